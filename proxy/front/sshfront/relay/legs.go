@@ -70,6 +70,7 @@ func (l *leg) aversion() aversion {
 
 // isSilent reports whether the server has stopped answering, so that open channels must drop it. Failed health checks alone
 // are not enough, because sshd's sessions keep working when its listener has died.
+// "When a leg is dead" in docs/design/servers.md has the rule, and the reasons for these numbers.
 func (l *leg) isSilent() bool {
 	return !l.up || l.missed >= probesPerLimit || l.state == conn.ServerDown && l.missed >= probesWhenDown
 }

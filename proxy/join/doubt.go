@@ -10,7 +10,7 @@ import (
 
 // This file finds out whether the only leg of an HTTP connection is dead (H3, H10). A failed health check does not show that,
 // because an overloaded server fails its checks too, and repeating its requests would overload the other servers. So the
-// daemon sends TCP probes on the leg itself.
+// daemon sends TCP probes on the leg itself. "When a leg is dead" in docs/design/servers.md has the rule.
 
 const (
 	probeEvery = 250 * time.Millisecond

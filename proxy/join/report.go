@@ -57,8 +57,10 @@ func (c *tracked) report() (Report, bool) {
 // describe returns the part of a Report that says whether a new leg could continue the connection if its server failed now.
 // end is the sequence number after the forwarded responses; for hasGap, see resume.HasGap.
 func (c *tracked) describe(end uint32, hasGap bool) Report {
-	r := Report{ID: c.conn.ID, Position: c.conn.Session.Position(), Obstacle: c.conn.Session.Obstacle(), Failure: c.failure, Joins: c.conn.Joins}
-	r.SuitsNoOther = c.suitsNoOther
+	r := Report{
+		ID: c.conn.ID, Position: c.conn.Session.Position(), Obstacle: c.conn.Session.Obstacle(),
+		Failure: c.failure, Joins: c.conn.Joins, SuitsNoOther: c.suitsNoOther,
+	}
 	if !c.requests.HasOpen() {
 		return r
 	}

@@ -222,7 +222,8 @@ type milestone struct {
 // NoteMilestone restarts the grace periods if the open exchanges have reached another state.
 func (q *Requests) NoteMilestone(now time.Time) {
 	current := milestone{
-		requestEnd: q.conn.Ends()[session.Requests], hasBegun: q.HasBegunResponse(), position: q.conn.Session.Position(), since: q.milestone.since,
+		requestEnd: q.conn.Ends()[session.Requests], hasBegun: q.HasBegunResponse(),
+		position: q.conn.Session.Position(), since: q.milestone.since,
 	}
 	if current != q.milestone {
 		q.milestone = current

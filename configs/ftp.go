@@ -73,16 +73,7 @@ func (r PortRange) mayBePassive() bool {
 	return r.First >= firstUnprivileged
 }
 
-// unusedByFTP has the keys that an FTP service must not have, each with the reason.
-var unusedByFTP = map[string]string{
-	"serialize_timeout": "the gateway knows when each write has ended",
-	"session":           "the gateway always repeats the login, the settings and the directory at another server",
-	"lag.hold":          "all servers in use must always confirm a write",
-	"boundary":          "only the reply codes of writes are compared",
-	"compare":           "only the reply codes of writes are compared",
-}
-
-// ftpTermination refuses what an FTP service cannot do, and the keys that only the data plane obeys.
+// ftpTermination refuses what an FTP service cannot do.
 func (k *checker) ftpTermination(s located) {
 	const unlessMistaken = "; if this is not FTP, set protocol: tcp"
 	if len(s.Ports) > 1 || s.Ports[0].First != s.Ports[0].Last {
@@ -103,11 +94,6 @@ func (k *checker) ftpTermination(s located) {
 	if s.Serialize {
 		k.at(s.path+".serialize", "true is not needed with FTP, because the gateway itself gives all writes one order; remove it")
 	}
-	for key, why := range unusedByFTP {
-		if k.has(s, key) {
-			k.at(s.path+"."+key, "has no effect with FTP, where %s; remove it", why)
-		}
-	}
 	if s.TLS != nil && len(s.TLS.KeepForwarded) > 0 {
 		k.at(s.path+".tls.keep_forwarded", "has no effect with FTP, whose requests have no headers; remove it")
 	}
@@ -125,20 +111,18 @@ func (s located) warnOfFTP(c *Config, earlier []located, warn func(format string
 	if s.IsFTP() && s.TLS != nil && !s.HasServerTLS() {
 		warn(stealableFTPS, s.Name)
 	}
-	if c.Cluster == nil || !s.mirrorsFTP() {
+	if c.Cluster == nil || s.Mode() != ModeMirrorFTP {
 		return
 	}
 	for _, other := range earlier {
 		shared := slices.IndexFunc(s.Servers, func(x Server) bool {
 			return slices.ContainsFunc(other.Servers, func(y Server) bool { return x.Host == y.Host })
 		})
-		if shared >= 0 && other.vip != s.vip && other.mirrorsFTP() {
+		if shared >= 0 && other.vip != s.vip && other.Mode() == ModeMirrorFTP {
 			warn(unorderedFTP, other.Name, s.Name, s.Servers[shared].Name)
 		}
 	}
 }
-
-func (s *Service) mirrorsFTP() bool { return s.IsFTP() && s.MirrorsFiles() }
 
 func (s *Service) listedPassivePorts() string {
 	var all []string

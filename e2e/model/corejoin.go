@@ -22,11 +22,7 @@ const (
 	longDownload   = C.LONG_DOWNLOAD
 )
 
-// isDetached reports whether a connection is detached, or was so when it was replicated or has finished.
-func isDetached(c *coreConn) bool {
-	hasFinishedAlone := phaseOf(c) == conn.PhaseFinished && !hasLeg(c, leg0) && !hasLeg(c, leg1)
-	return hasFinishedAlone || (*conn.RawConn)(unsafe.Pointer(c)).IsOrWillBe(conn.PhaseDetached)
-}
+func isDetached(c *coreConn) bool { return (*conn.RawConn)(unsafe.Pointer(c)).IsDetached() }
 
 func isSuspended(c *coreConn) bool { return phaseOf(c) == conn.PhaseParked || isDetached(c) }
 

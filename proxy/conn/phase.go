@@ -24,3 +24,9 @@ func (c *RawConn) SetPhase(phase Phase) { c.Phase = phase }
 func (c *RawConn) IsOrWillBe(phase Phase) bool {
 	return c.Phase == phase || c.Phase == PhaseRecovering && c.RecordedPhase == phase
 }
+
+// IsDetached reports whether a connection is detached, or was so when it was replicated or when it finished.
+func (c *RawConn) IsDetached() bool {
+	hasFinishedAlone := c.Phase == PhaseFinished && !c.HasLeg(0) && !c.HasLeg(1)
+	return hasFinishedAlone || c.IsOrWillBe(PhaseDetached)
+}

@@ -15,7 +15,8 @@ import (
 //
 // Version 0.1 has no store either. Its digests of both legs become the balance, and the digest of the client's stream.
 
-// continuedVersions has each connVersion whose connections this build continues without a recovery. Version 0.1 has 2.
+// continuedVersions has each connVersion whose connections this build continues without a recovery. Version 0.1 has 2,
+// and later builds without phases have 3.
 var continuedVersions = []int{2, 3, connVersion}
 
 // The fields by whose absence an entry or a record shows that it needs deriveGate and deriveProof.
@@ -105,27 +106,24 @@ func (e *planeEntry) deriveProof(former formerFields) {
 }
 
 // completerOfEntries returns the function that completes the conversion of an entry with a former shape.
-func completerOfEntries(former *shape) func(to, from []byte) error {
+func completerOfEntries(former *shape) func(to, from []byte) {
 	byName := map[string]field{}
 	for _, f := range appendFields(nil, field{}, former) {
 		byName[f.name] = f
 	}
 	_, hasState := byName[stateField]
-	return func(to, from []byte) error {
+	return func(to, from []byte) {
 		e, _ := cut[planeEntry](to)
 		fields := func(name string) (uint64, bool) {
 			f, exists := byName[name]
 			return readInteger(from[f.offset:][:f.size]), exists
 		}
 		if hasState {
-			if err := e.derivePhase(fields); err != nil {
-				return err
-			}
+			e.derivePhase(fields)
 		}
 		if e.Tenure != otherTenure { // otherwise it is only a record
 			e.complete(fields)
 		}
-		return nil
 	}
 }
 

@@ -1,7 +1,6 @@
 package datapath
 
 import (
-	"fmt"
 	"maps"
 
 	"sttcp/proxy/conn"
@@ -21,31 +20,47 @@ var (
 )
 
 // derivePhase sets the phase in an entry or a record of a build without phases.
-func (e *planeEntry) derivePhase(former formerFields) error {
+func (e *planeEntry) derivePhase(former formerFields) {
 	state, hold := former.value(stateField), former.value(holdField)
 	if state >= uint64(len(phaseOfState)) || hold >= uint64(len(phaseOfHold)) {
-		return fmt.Errorf("%s and %s have the unknown values %d and %d", stateField, holdField, state, hold)
+		e.Conn.SetPhase(conn.PhaseClosed) // a rollback has left the number of a phase here, see withStateAlias
+		return
 	}
-	c := &e.Conn
 	phase, whileOpen := phaseOfState[state], phaseOfHold[hold]
 	if former.value(splicedField) != 0 {
 		whileOpen = conn.PhaseSplicing
 	}
-	if whileOpen == conn.PhaseDetached { // version 0.1 keeps a live leg, with a FIN after the last response
-		leg := &c.Leg[c.Primary&1]
-		leg.State = conn.LegDropped
-		if c.Sent.End != leg.Fin { // a record lacks this field; it includes a FIN that the client was sent
-			c.Sent.End = leg.Fin - 1
-		}
+	if whileOpen == conn.PhaseDetached {
+		e.dropFormerLeg()
 	}
 	if phase == conn.PhaseRecovering {
-		c.RecordedPhase = whileOpen
+		e.Conn.RecordedPhase = whileOpen
 	}
 	if phase == conn.PhaseServing {
 		phase = whileOpen
 	}
-	c.SetPhase(phase)
-	return nil
+	e.Conn.SetPhase(phase)
+}
+
+// addFormerLeg gives the copy of a detached connection the form of version 0.1, which records still have: a live leg whose FIN
+// marks the end of the responses.
+func (e *planeEntry) addFormerLeg() {
+	leg := &e.Conn.Leg[e.Conn.Primary&1]
+	leg.State = conn.LegEstablished
+	leg.Close = conn.CloseFin
+	leg.Fin = e.Conn.Sent.End + 1
+	if e.Conn.Sent.Closed != 0 {
+		leg.Fin = e.Conn.Sent.Fin
+	}
+}
+
+// dropFormerLeg reverses addFormerLeg.
+func (e *planeEntry) dropFormerLeg() {
+	leg := &e.Conn.Leg[e.Conn.Primary&1]
+	leg.State = conn.LegDropped
+	if wasSentFIN := e.Conn.Sent.Closed != 0 && e.Conn.Sent.End == leg.Fin; !wasSentFIN {
+		e.Conn.Sent.End = leg.Fin - 1
+	}
 }
 
 // derivedField is a field that a record carries for the standbys of a former version. This build skips it.
@@ -54,12 +69,12 @@ type derivedField struct {
 	isSet func(*planeEntry) bool
 }
 
-// formerPhaseFields tell a standby of version 0.1 what it needs for a takeover. That version cannot represent a connection without
-// a leg, so a detached connection counts as closed. A takeover closes such a connection anyway.
+// formerPhaseFields tell a standby of version 0.1 what it needs for a takeover.
 var formerPhaseFields = []derivedField{
+	{&replica.Field{Name: stateField, Constants: map[uint64]string{0: "CONN_CLOSED", 1: "CONN_OPEN"}}, (*planeEntry).isEstablished},
 	{
-		&replica.Field{Name: stateField, Constants: map[uint64]string{0: "CONN_CLOSED", 1: "CONN_OPEN"}},
-		func(e *planeEntry) bool { return e.isEstablished() && !e.Conn.IsOrWillBe(conn.PhaseDetached) },
+		&replica.Field{Name: holdField, Constants: map[uint64]string{0: "HOLD_NONE", 1: "HOLD_DETACHED"}},
+		func(e *planeEntry) bool { return e.Conn.IsDetached() },
 	},
 	{&replica.Field{Name: splicedField}, func(e *planeEntry) bool { return e.Conn.IsOrWillBe(conn.PhaseSplicing) }},
 }

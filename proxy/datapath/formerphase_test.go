@@ -58,7 +58,7 @@ func TestFormerPhase(t *testing.T) {
 		labtest.Must(t, err)
 		var upgraded planeEntry
 		newConverter(ownLayout().Maps[planeMapEntries].Value, formerShape)(wholeOf(&upgraded), entry)
-		labtest.Must(t, completerOfEntries(formerShape)(wholeOf(&upgraded), entry))
+		completerOfEntries(formerShape)(wholeOf(&upgraded), entry)
 		for _, e := range []*planeEntry{&replicated, &upgraded} {
 			if e.Conn.Phase != tc.phase || e.Conn.RecordedPhase != tc.recorded {
 				t.Errorf("%+v: the phase is %v, and the recorded phase %v", tc, e.Conn.Phase, e.Conn.RecordedPhase)
@@ -84,7 +84,7 @@ func TestFormerStandbyReadsPhases(t *testing.T) {
 		{conn.PhaseParked, 0, "CONN_OPEN", 0},
 		{conn.PhaseSplicing, 0, "CONN_OPEN", 1},
 		{conn.PhaseRecovering, conn.PhaseSplicing, "CONN_OPEN", 1},
-		{conn.PhaseDetached, 0, "CONN_CLOSED", 0},
+		{conn.PhaseDetached, 0, "CONN_OPEN", 0},
 		{conn.PhaseFinished, 0, "CONN_CLOSED", 0},
 	} {
 		var e planeEntry
@@ -94,6 +94,25 @@ func TestFormerStandbyReadsPhases(t *testing.T) {
 		if state != tc.state || sent.value(splicedField) != tc.spliced {
 			t.Errorf("%+v: the standby reads %s, and spliced %d", tc, state, sent.value(splicedField))
 		}
+	}
+}
+
+// A detached connection's record has a closed leg for a standby of version 0.1. A standby of this version has no leg.
+func TestRecordOfDetached(t *testing.T) {
+	const responseEnd = 500
+	active, standby := tableOf(labtest.Rand(t), 1), tableOf(labtest.Rand(t), 1)
+	standby.table.globals.Standby[0], standby.table.entries[0].Tenure = 1, otherTenure
+	c := &active.table.entries[0].Conn
+	c.Phase, c.Sent.End, c.Leg[0].State = conn.PhaseDetached, responseEnd, conn.LegDropped
+	labtest.Must(t, receive(active.replication.Snapshot, func(batch *replica.Batch) error {
+		sent := fieldsOfRecords(batch.Layout)(batch.Records[0])
+		if hold, fin := sent.value(holdField), sent.value("conn.leg[0].fin"); hold == 0 || fin != responseEnd+1 {
+			t.Errorf("version 0.1 reads the hold %d, and a FIN before %d", hold, fin)
+		}
+		return standby.replication.Apply(batch)
+	}))
+	if e := &standby.table.entries[0]; e.Conn.Phase != conn.PhaseDetached || e.HasLeg(0) || e.Conn.Sent.End != responseEnd {
+		t.Errorf("the standby has %+v", e.Conn)
 	}
 }
 
@@ -112,6 +131,10 @@ func TestRollbackReadsPhases(t *testing.T) {
 		fits := newConverter(formerShape, pinned.Maps[planeMapEntries].Value)(entry, wholeOf(&e))
 		if got := state.layout().Fields[0].Constants[uint64(entry[state.fields[0].offset])]; !fits || got != want[phase] {
 			t.Errorf("version 0.1 reads %v as %q (fits: %v), want %q", phase, got, fits, want[phase])
+		}
+		completerOfEntries(formerShape)(wholeOf(&e), entry)
+		if want[phase] == "" && e.Conn.Phase != conn.PhaseClosed {
+			t.Errorf("after a rollback and a second upgrade, a connection that was %v is %v", phase, e.Conn.Phase)
 		}
 	}
 	encoded, err := json.Marshal(description{Layout: pinned})

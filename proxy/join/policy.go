@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/state"
 )
 
-// policy decides when one connection needs a new leg. Each mode of a service that has joins has its own type: statefulPolicy,
+// policy decides when one connection needs a new leg. The service's mode selects one of four types: statefulPolicy,
 // mirrorPolicy, movePolicy and resume.Policy.
 type policy interface {
 	// WatchServer reports whether the connection's only server has failed. With two legs the data plane fails over by itself,
@@ -60,9 +60,7 @@ type mirrorPolicy struct {
 func (*mirrorPolicy) WatchServer(time.Time, *conn.Progress) (hasFailed bool) { return false }
 
 // wantsBackup reports whether a lost backup is replaced. It is not if the servers can never give equal responses.
-func (p *mirrorPolicy) wantsBackup() bool {
-	return p.service.Config.Does().ReplacesBackup && p.service.Legs == 2
-}
+func (p *mirrorPolicy) wantsBackup() bool { return p.service.Legs == 2 }
 
 func (p *mirrorPolicy) Need(st *conn.Progress) pool.Need {
 	if !p.wantsBackup() {

@@ -58,15 +58,11 @@ var joinTexts = map[conn.JoinState]string{
 	conn.JoinCancelled:  "the join of %s is cancelled",
 }
 
-func hasServer(c *conn.RawConn, l int) bool {
-	return c.Leg[l].State >= conn.LegSynSent
-}
-
 // serversOf lists the servers after a step, each with the source that its own log shows.
 func (n Names) serversOf(r *Record) string {
 	var all []string
 	for i, role := range []string{"primary", "backup"} {
-		if l := (int(r.After.Primary) + i) % 2; hasServer(&r.After, l) {
+		if l := (int(r.After.Primary) + i) % 2; r.After.HasLeg(l) {
 			source, _ := r.Leg[l].AddrPorts()
 			all = append(all, fmt.Sprintf("%s %s (sees %v)", role, n.end(r, l), source))
 		}
@@ -123,7 +119,7 @@ func (e *events) addSegment(r *Record, sender string) {
 	e.addIf(in.Flags&flagSYN != 0 && isClient, "the client connects (SYN)")
 	e.addIf(in.Flags&flagFIN != 0, "%s closes (FIN)", sender)
 	e.addIf(in.Flags&flagRST != 0, "%s resets (RST)", sender)
-	isKnown := isClient || hasServer(was, int(r.From))
+	isKnown := isClient || was.HasLeg(int(r.From))
 	if !isKnown || !was.Phase.IsOpen() || was.Takeover == conn.TakeoverEstimated || in.Flags&(flagSYN|flagRST) != 0 {
 		return
 	}
@@ -217,7 +213,7 @@ func isClientFull(c *conn.RawConn) bool {
 func waitForLeg(c *conn.RawConn, l int) (what string, position uint32) {
 	leg, other := &c.Leg[l], &c.Leg[1-l]
 	switch {
-	case !hasServer(c, l):
+	case !c.HasLeg(l):
 	case leg.State == conn.LegSynSent:
 		return "accept the connection", 0
 	case leg.State == conn.LegRecovering:
@@ -227,7 +223,7 @@ func waitForLeg(c *conn.RawConn, l int) (what string, position uint32) {
 		return "read (its window is full)", leg.RcvNxt
 	case conn.Before(leg.RcvNxt, c.Client.SndNxt):
 		return "acknowledge data", leg.RcvNxt
-	case hasServer(c, 1-l) && conn.Before(leg.DataEnd, other.DataEnd) && c.Proof.State == conn.ProofEqual && !isClientFull(c):
+	case c.HasLeg(1-l) && conn.Before(leg.DataEnd, other.DataEnd) && c.Proof.State == conn.ProofEqual && !isClientFull(c):
 		return "send what the other server has sent", leg.DataEnd
 	}
 	return "", 0

@@ -56,8 +56,8 @@ func (c *Choice) BeginAnew() {
 	c.isQueued = false
 }
 
-// Candidates returns the servers that could get a new leg: those that are up, have a weight, have no leg of this connection,
-// and are not in its NoRetry list.
+// Candidates returns the servers that could get a new leg: those that are up, have a weight, are not the
+// connection's own server (conn.Progress.IsOwnServer), and are not in its NoRetry list.
 func (c *Choice) Candidates(st *conn.Progress) (all []*Server) {
 	for _, s := range c.service.Members {
 		if c.isCandidate(s, st) {
@@ -109,14 +109,13 @@ func (c *Choice) NoteDrain(st *conn.Progress) {
 // the balancing method.
 func (c *Choice) Choose(now time.Time, st *conn.Progress, n Need) *Server {
 	s := c.service
-	hasPlaceAt := func(at *Server) bool { return st.HasLegAt(at.ID) }
-	if hasNoChoice := s.Config.Stateful || hasPlaceAt(n.Servers[0]); hasNoChoice {
+	if hasNoChoice := s.Config.Stateful || st.HasLegAt(n.Servers[0].ID); hasNoChoice {
 		return n.Servers[0]
 	}
 	var candidates []balance.Candidate
 	for _, each := range n.Servers {
 		legs := c.service.plane.Legs(each.ID) + len(each.queue)
-		if hasPlaceAt(each) {
+		if st.HasLegAt(each.ID) {
 			legs = max(legs-1, 0)
 		}
 		candidates = append(candidates, balance.Candidate{Server: each.Server, Index: s.Find(each.ID), State: conn.ServerUp, Legs: legs})

@@ -47,7 +47,7 @@ func (r *Retry) EndPause() {
 
 // StopRetrying keeps the connection from trying a server again.
 func (r *Retry) StopRetrying(server uint16) {
-	if !slices.Contains(r.NoRetry, server) {
+	if r.MayTry(server) {
 		r.NoRetry = append(r.NoRetry, server)
 	}
 }

@@ -81,19 +81,17 @@ func newCrashSchedule(seed uint64) schedule {
 // first bytes for which the backup could not stand in.
 func (s schedule) exposures() (moments []int64) {
 	s.takeover = crashAt(longest)
-	w := newWorld(s, viaPlane)
 	var status u8
 	var wasExposed bool
-	var steppedAt int64 // the witness sees the result of the previous step
-	w.witness = func(c *coreConn, _ *step, _ *store, _ *packet) {
+	s.rehearse(func(p *plane) {
+		c, now := &p.conn, p.world.now
 		isExposed := !isProtected(c) && c.sent.end != c.client.acked
 		isNews := c.gate.status != status || isExposed && !wasExposed
-		if phaseOf(c).IsOpen() && isNews && steppedAt > 5 && steppedAt < longest/2 {
-			moments = append(moments, steppedAt)
+		if phaseOf(c).IsOpen() && isNews && now > 5 && now < longest/2 {
+			moments = append(moments, now)
 		}
-		status, wasExposed, steppedAt = c.gate.status, isExposed, w.now
-	}
-	w.run()
+		status, wasExposed = c.gate.status, isExposed
+	})
 	return moments
 }
 

@@ -46,8 +46,9 @@ func TestLateCommandsLeaveConnectionDetached(t *testing.T) {
 	}
 }
 
-func TestDetachedClientClosesWithoutDaemon(t *testing.T) {
+func closeDetachedWithoutDaemon(t *testing.T, seen *coverage) {
 	d := newDetachedDrill(t)
+	d.seen = seen
 	d.step.policy.daemon_runs = 0
 	ends := d.ends()
 	d.receive(clientEnd, segment{seq: ends[0], ack: ends[1], flags: flagACK | flagFIN, window: openWindow})

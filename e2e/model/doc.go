@@ -11,5 +11,8 @@
 // join succeeds in time unless a limit prevents it (joinlimits.go). Resume schedules do the same for HTTP, and check R1 to R5
 // (resume.go) and H1 to H5 (http.go).
 //
+// Each run may make only the transitions of phase.h, and reach only the phases of its mode (phase.go). Phase schedules let each
+// kind of fault strike in each phase of each mode (strike.go).
+//
 // The package needs cgo: CGO_ENABLED=1 go test ./e2e/model. Without cgo it is empty.
 package model

@@ -51,7 +51,7 @@ func (p *plane) checkHTTP(was *coreConn) {
 func (p *plane) checkRepeatIsNeeded() {
 	w, l := p.world, uint8(p.conn.primary)
 	v := w.servers[l]
-	mayHaveSeemedDead := w.facts.lostPacket || w.plan.has(cutOff) || w.second != nil
+	mayHaveSeemedDead := w.facts.lostPacket || w.hasOutage(cutOff) || w.second != nil
 	hasOpenLeg := p.holds(l) && v.tcp.state == open && !v.orphan
 	if !w.plan.hasOneLeg || mayHaveSeemedDead || !hasOpenLeg {
 		return

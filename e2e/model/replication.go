@@ -77,7 +77,7 @@ func (r *replication) noteStep() {
 		return
 	}
 	was := r.record
-	copyReplicated(&r.record, &r.world.plane.conn)
+	r.world.checkTransitions(copyReplicated(&r.record, &r.world.plane.conn))
 	// Like hash_replicated(), ignore the numbers that move with each packet.
 	was.proof.same, was.sent.ack = r.record.proof.same, r.record.sent.ack
 	for l := range uint8(2) {
@@ -185,7 +185,7 @@ func (r *replication) applyDistrust() {
 	e.Distrust(r.mayLackMask)
 	var record coreConn
 	copy(bytesOf(&record), bytesOf(&e.Conn))
-	copyReplicated(c, &record) // like begin_tenure in replicate.h
+	r.world.checkTransitions(copyReplicated(c, &record)) // like begin_tenure in replicate.h
 }
 
 // isApplied reports whether the last record has had the time to reach the standby.

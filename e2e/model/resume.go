@@ -21,8 +21,6 @@ type poison struct {
 	restart int64 // time until the program runs again, in ms
 }
 
-func (p *plan) resumes() bool { return p != nil && p.session.Framing == configs.FramingHTTP }
-
 // newResumeSchedule returns a resume schedule. Its seeds have nothing to do with those of the other schedules.
 func newResumeSchedule(seed uint64) schedule {
 	r := rand.New(rand.NewPCG(seed, 4))

@@ -7,12 +7,15 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	"sttcp/configs"
 	"sttcp/e2e/lab/firewall"
 )
 
 // world is one run of a schedule.
 type world struct {
 	schedule
+	mode           configs.Mode
+	does           configs.Behaviour
 	now            int64
 	queue          queue
 	random         *rand.Rand
@@ -39,12 +42,19 @@ type world struct {
 	failure        error  // first violation
 	trace          func(format string, args ...any)
 	witness        func(c *coreConn, s *step, st *store, got *packet) // called before each step; for tests
+	watch          func(p *plane)                                     // called after each step
+	made           transitionSet                                      // the transitions of both gateways so far
 }
 
 const viaPlane = -1
 
 func newWorld(s schedule, way int) *world {
 	w := &world{schedule: s, now: 1, way: way, scripts: map[int]*script{}, random: rand.New(rand.NewPCG(s.seed, uint64(way+10)))}
+	w.mode = s.config().Mode()
+	w.does = configs.Modes[w.mode]
+	if s.strike != nil && way == viaPlane {
+		w.after(s.strike.at-w.now, w.carryOutStrike) // before all other events of that millisecond
+	}
 	w.client = newClient(w)
 	w.servers = [2]*server{newServer(w, leg0), newServer(w, leg1)}
 	if way == viaPlane {

@@ -21,7 +21,7 @@ func formerLayout(t *testing.T) layout {
 	return was.Layout
 }
 
-func wholeOf(e *planeEntry) []byte { return (&field{size: int(unsafe.Sizeof(*e))}).bytesIn(e) }
+func memoryOf(e *planeEntry) []byte { return (&field{size: int(unsafe.Sizeof(*e))}).bytesIn(e) }
 
 // An entry and a record of version 0.1 get the phase that their three fields stand for.
 func TestFormerPhase(t *testing.T) {
@@ -57,8 +57,8 @@ func TestFormerPhase(t *testing.T) {
 		replicated, err := decodeOne(newCodec(ownLayout(), replicatedParts), former.layout(), record, 0)
 		labtest.Must(t, err)
 		var upgraded planeEntry
-		newConverter(ownLayout().Maps[planeMapEntries].Value, formerShape)(wholeOf(&upgraded), entry)
-		completerOfEntries(formerShape)(wholeOf(&upgraded), entry)
+		newConverter(ownLayout().Maps[planeMapEntries].Value, formerShape)(memoryOf(&upgraded), entry)
+		completerOfEntries(formerShape)(memoryOf(&upgraded), entry)
 		for _, e := range []*planeEntry{&replicated, &upgraded} {
 			if e.Conn.Phase != tc.phase || e.Conn.RecordedPhase != tc.recorded {
 				t.Errorf("%+v: the phase is %v, and the recorded phase %v", tc, e.Conn.Phase, e.Conn.RecordedPhase)
@@ -128,11 +128,11 @@ func TestRollbackReadsPhases(t *testing.T) {
 		var e planeEntry
 		e.Conn.Phase = phase
 		entry := make([]byte, formerShape.Size)
-		fits := newConverter(formerShape, pinned.Maps[planeMapEntries].Value)(entry, wholeOf(&e))
+		fits := newConverter(formerShape, pinned.Maps[planeMapEntries].Value)(entry, memoryOf(&e))
 		if got := state.layout().Fields[0].Constants[uint64(entry[state.fields[0].offset])]; !fits || got != want[phase] {
 			t.Errorf("version 0.1 reads %v as %q (fits: %v), want %q", phase, got, fits, want[phase])
 		}
-		completerOfEntries(formerShape)(wholeOf(&e), entry)
+		completerOfEntries(formerShape)(memoryOf(&e), entry)
 		if want[phase] == "" && e.Conn.Phase != conn.PhaseClosed {
 			t.Errorf("after a rollback and a second upgrade, a connection that was %v is %v", phase, e.Conn.Phase)
 		}

@@ -111,7 +111,7 @@ func TestFormerGate(t *testing.T) {
 			Records: []*replica.Record{{Values: []uint64{tc.doubt}}},
 		})(&handedOver)
 		former := &shape{Fields: map[string]*shape{"conn": {Fields: map[string]*shape{"proof": {Fields: map[string]*shape{"tainted": {Size: 1}}}}}}}
-		completerOfEntries(former)(wholeOf(&upgraded), []byte{byte(tc.doubt)})
+		completerOfEntries(former)(memoryOf(&upgraded), []byte{byte(tc.doubt)})
 		for _, e := range []*planeEntry{&handedOver, &upgraded} {
 			if e.Conn.Gate.Status != tc.status || e.Differs() != tc.diverges || e.IsExposed() != (tc.status == conn.GateOpen) {
 				t.Errorf("%s: the gate is %+v, and the proof %+v", name, e.Conn.Gate, e.Conn.Proof)

@@ -223,7 +223,7 @@ INLINE void count_probe(struct conn *c, __u32 l, __u32 now)
 	leg->probed_at = now;
 }
 
-INLINE void forget_probes(struct conn *c, __u32 l) { writable_leg(c, l)->probes = 0; }
+INLINE void clear_probes(struct conn *c, __u32 l) { writable_leg(c, l)->probes = 0; }
 INLINE void set_lag(struct conn *c, __u32 l, enum leg_lag lag) { writable_leg(c, l)->lag = lag; }
 
 /* restart_lag records whether a server is behind, and counts that time from now. */

@@ -27,8 +27,8 @@ const (
 	CommandSwitchOn      CommandKind = 15 // turn the connection to the joining server into a leg
 	CommandCancelJoin    CommandKind = 16
 	CommandLeave         CommandKind = 17 // drop the leg, if the other one can go on, so that another server can join
-	CommandHold          CommandKind = 18
-	CommandPark          CommandKind = 19
+	CommandHold          CommandKind = 18 // make a serving connection with one leg enter PHASE_HOLDING
+	CommandPark          CommandKind = 19 // make a serving or holding connection with one leg enter PHASE_PARKED
 	CommandRelease       CommandKind = 20 // end a parking; the client gets the server's FIN or RST
 	CommandEndHold       CommandKind = 21 // end what COMMAND_HOLD has begun, unless the connection has been parked since
 	CommandSkipRequests  CommandKind = 22 // the daemon needs no taps before request_end

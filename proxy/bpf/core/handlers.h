@@ -18,8 +18,8 @@ INLINE void follow_daemon(struct conn *c, struct step *s)
 		confirm_close(c, s->command.leg);
 }
 
-/* run_command carries out a command of the daemon. The stages run after any command, and those that are missing here
- * are for a stage: settle_gate(), settle_idle() or report_tap(). */
+/* run_command carries out a command of the daemon. The stages run after any command. A command that is missing here is
+ * carried out by the phase's handler or by a stage (settle_gate, settle_idle, report_tap), or means nothing in this phase. */
 FUNCTION run_command(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -204,7 +204,8 @@ INLINE int step_holding(struct conn *c, struct step *s)
  * phase. It also runs in the step in which the primary changes, so most splices end within that step. */
 INLINE int step_splicing(struct conn *c, struct step *s) { return serve(c, s); }
 
-/* step_parked keeps the client and its only server apart, until the connection is released (park.h). */
+/* step_parked keeps the client and its only server apart, until the connection is released (park.h). If the server
+ * closes an idle HTTP connection, settle_idle() then detaches the connection. */
 INLINE int step_parked(struct conn *c, struct step *s)
 {
 	if (is_released(s)) {
@@ -269,7 +270,8 @@ FUNCTION step_detached(struct conn *c, struct step *s)
 /* step_finished handles late packets as before the end, so that an endpoint whose last ACK was lost gets that ACK again. */
 INLINE int step_finished(struct conn *c, struct step *s) { return has_no_leg(c) ? step_detached(c, s) : serve(c, s); }
 
-/* step_closed answers packets by a RST. A new connection's SYN does not get here, because it has reused the entry. */
+/* step_closed answers each packet but a RST by a RST. A new connection's SYN does not get here, because it has
+ * reused the entry. */
 FUNCTION step_closed(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

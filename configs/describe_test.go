@@ -80,7 +80,7 @@ func TestOneLegGetsNoAdviceOfStateful(t *testing.T) {
 
 // Operators copy the shipped files, so each service in them must say how many servers execute a request.
 func TestExamplesStateTheirLegs(t *testing.T) {
-	for _, pattern := range []string{"*.yaml", "applications/*.yaml", "docker/*.yaml"} {
+	for _, pattern := range []string{"examples/*.yaml", "examples/applications/*.yaml", "docker/*.yaml"} {
 		files, _ := filepath.Glob(pattern) // the pattern is correct
 		for _, file := range files {
 			text, err := os.ReadFile(file)

@@ -14,7 +14,7 @@ var errorLine = regexp.MustCompile(`^fuzz\.yaml:[1-9][0-9]*: [^\n]+$`)
 // FuzzLoad checks that Parse returns either a complete configuration or errors of one line each,
 // and never panics.
 func FuzzLoad(f *testing.F) {
-	files, err := filepath.Glob("*.yaml")
+	files, err := filepath.Glob("examples/*.yaml")
 	if err != nil {
 		f.Fatal(err)
 	}

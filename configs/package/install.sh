@@ -23,13 +23,11 @@ install -D -t "$to/share/sttcp" configs/package/copy-tree
 gzip -9nf "$to"/share/man/man8/sttcp*.8
 
 copy "$doc" CHANGELOG.md docs/*.md
-sed -i 's|](\.\./configs/|](examples/|g' "$doc"/*.md # the links must follow the files to their installed places
+sed -i 's|](\.\./configs/examples/|](examples/|g' "$doc"/*.md # the links must follow the files to their installed places
 copy "$doc/design" docs/design/*.md
-copy "$doc/examples" configs/*.yaml configs/package/{alerts.yaml,grafana.json}
-for folder in configs/{frr,applications}; do
-	find "$folder" -type f ! -name '*.go' | while read -r file; do
-		copy "$doc/examples/$(dirname "${file#configs/}")" "$file"
-	done
+copy "$doc/examples" configs/examples/*.yaml configs/package/{alerts.yaml,grafana.json}
+for folder in applications frr; do
+	copy "$doc/examples/$folder" configs/examples/"$folder"/*
 done
 
 # The program is linked statically, so it comes with the licence of every module in it. Go has that of golang.org/x.

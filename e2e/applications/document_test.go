@@ -32,9 +32,9 @@ func TestDocument(t *testing.T) {
 	}
 }
 
-// TestConfigurations checks that each row's file is valid, and that configs/applications has no other files.
+// TestConfigurations checks that each row's file is valid, and that configs/examples/applications has no other files.
 func TestConfigurations(t *testing.T) {
-	unused, _ := filepath.Glob("../../configs/applications/*") // the pattern is correct
+	unused, _ := filepath.Glob("../../configs/examples/applications/*") // the pattern is correct
 	for _, r := range rows {
 		if s := loadService(t, r); s.Stateful && r.shared.script == "" {
 			t.Errorf("row %s is stateful, but has no clients that share data", r.name)

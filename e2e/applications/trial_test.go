@@ -116,7 +116,7 @@ func newTrial(test *testing.T, r row, c column) *trial {
 }
 
 // configPath returns the path of a row's configuration file.
-func (r row) configPath() string { return filepath.Join("../../configs", r.config) }
+func (r row) configPath() string { return filepath.Join("../../configs/examples", r.config) }
 
 // loadService validates a row's configuration file, and returns its first service.
 func loadService(t *testing.T, r row) *configs.Service {

@@ -63,7 +63,7 @@ func (s Spread) Config(services ...Service) Config {
 func (s Spread) sources() (all []string) {
 	next4 := lab.IPv4(lab.LAN, 101)
 	next6 := lab.IPv6(lab.LAN, 101)
-	if s.Routed { // as in configs/frr
+	if s.Routed { // as in configs/examples/frr
 		next4 = netip.MustParseAddr("10.6.1.0")
 		next6 = netip.MustParseAddr("fd06::1:0")
 	}

@@ -155,7 +155,7 @@ func TestPostgresPromotion(t *testing.T) {
 	_, err := w.Lab.Host("s1").Run(w.Ctx, "pgbench", "-h", "127.0.0.1", "-U", "postgres", "-i", "-I", "dtGp", "postgres")
 	w.Must(err)
 	startReplica(w, "s2")
-	text, err := os.ReadFile("../../../configs/replicated-postgres.yaml")
+	text, err := os.ReadFile("../../../configs/examples/replicated-postgres.yaml")
 	w.Must(err)
 	example, err := configs.Parse("example", text, configs.Host{})
 	w.Must(err)

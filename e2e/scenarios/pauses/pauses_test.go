@@ -28,7 +28,7 @@ func gateway(w *world.World) *lab.Host { return w.Gateway.Host }
 
 const (
 	stateful = world.Stateful + "\nprotocol: http"
-	// rareChecks is the longest interval of a stateful service in configs/applications. These files have no other timers.
+	// rareChecks is the longest interval of a stateful service in configs/examples/applications. These files have no other timers.
 	rareChecks = "\nhealth: {interval: 1s}"
 )
 

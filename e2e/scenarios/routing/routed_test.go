@@ -18,7 +18,7 @@ import (
 	"sttcp/proxy/status"
 )
 
-// routedVIP belongs to no network, as in configs/routed.yaml.
+// routedVIP belongs to no network, as in configs/examples/routed.yaml.
 var routedVIP = netip.MustParseAddr("10.6.0.100")
 
 // routed is a cluster whose gateways share no network with each other, the servers or the client.
@@ -224,7 +224,7 @@ func TestRouteNeverFollows(t *testing.T) {
 	r.endure("loss of the route", r.Standby(), 1, func() { r.routeTo(next) })
 }
 
-// TestBGP lets FRR move the route, with the examples in configs/frr. 1,000 connections survive a switchover and the death of the
+// TestBGP lets FRR move the route, with the examples in configs/examples/frr. 1,000 connections survive a switchover and the death of the
 // active machine. STTCP_FULL=1 repeats both ten times, and then ends BGP on the active gateway.
 func TestBGP(t *testing.T) {
 	world.ParallelUnlessFull(t)
@@ -267,7 +267,7 @@ func (r *routed) startFRR(h *lab.Host, examples ...string) {
 	r.Helper()
 	var config string
 	for _, example := range examples {
-		content, err := os.ReadFile("../../../configs/frr/" + example)
+		content, err := os.ReadFile("../../../configs/examples/frr/" + example)
 		r.Must(err)
 		config += string(content)
 	}

@@ -17,7 +17,7 @@ import (
 	"sttcp/proxy/status"
 )
 
-// TestSpreadByBGP lets three gateways in three networks announce one address of each IP version, with the examples in configs/frr
+// TestSpreadByBGP lets three gateways in three networks announce one address of each IP version, with the examples in configs/examples/frr
 // and without offloads. Connections survive a re-hash, the death and return of a gateway, and a rolling restart. STTCP_FULL=1 has
 // 1,000 connections and ten rounds, and restarts all gateways instead of one.
 func TestSpreadByBGP(t *testing.T) {

@@ -124,7 +124,7 @@ func findSSHService(cfg *configs.Config, args []string) (vip *configs.VirtualIP,
 	}
 	switch {
 	case len(names) == 0:
-		return nil, nil, errors.New("no service has the key ssh; see configs/encrypted.yaml")
+		return nil, nil, errors.New("no service has the key ssh; see configs/examples/encrypted.yaml")
 	case len(names) > 1 || len(args) > 0:
 		return nil, nil, fmt.Errorf("name one of the services with ssh: %s", strings.Join(names, ", "))
 	}

@@ -22,7 +22,7 @@ var ftpRows = []row{
 		name: "FTP in active mode", server: "ProFTPD", client: "Python's ftplib",
 		use: "The client uploads two files in active mode. It cancels and resumes the larger upload, checks both servers' disks, " +
 			"and then downloads as for FTP. The servers have the settings of Debian's package.",
-		limits:   "As for FTP. Without the setting below, ProFTPD refuses to resume an upload, with or without the gateway.",
+		limits:   "As for FTP. Without the setting above, ProFTPD refuses to resume an upload, with or without the gateway.",
 		config:   "applications/ftp.yaml",
 		settings: "AllowStoreRestart on", settingsIn: "`proftpd.conf`",
 		killed: survives, serviced: survives, gatewayLost: reconnect,

@@ -16,9 +16,7 @@ var redisRows = []row{
 			"Only the writable server gets connections, so all commands may be used. A rolling restart follows " +
 			"[DATABASES.md](DATABASES.md#redis). After a crash, the test promotes the replica.",
 		note: "you promote the replica",
-		limits: "A crash ends the connections, because the replica may lack writes that clients have seen confirmed. The " +
-			"gateway does not promote the replica: you or Sentinel do. The pool of redis-py would silently replace a closed " +
-			"idle connection; the test's client does not allow that. A connection with `SUBSCRIBE` or [similar " +
+		limits: "A crash ends the connections. A connection with `SUBSCRIBE` or [similar " +
 			"state](DATABASES.md#state-in-redis) cannot move in a rolling restart.",
 		config:   "replicated-redis.yaml",
 		settings: "repl-diskless-sync-delay 0", settingsIn: "`redis.conf`",

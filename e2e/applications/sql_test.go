@@ -15,10 +15,8 @@ var sqlRows = []row{
 			"Only the writable server gets connections, so times, sequences and locks work as usual. A rolling restart " +
 			"follows [DATABASES.md](DATABASES.md#postgresql). After a crash, the test promotes the replica.",
 		note: "you promote the replica; no TLS or SCRAM",
-		limits: "A crash ends the connections, because the replica may lack commits that clients have seen confirmed. The gateway " +
-			"does not promote the replica: you or Patroni do. A connection moves in a rolling restart only if its login can be " +
-			"replayed, which rules out `scram-sha-256`, `md5` and TLS. `LISTEN`, temporary tables and " +
-			"[similar state](DATABASES.md#state-in-postgresql) keep it from moving too.",
+		limits: "A crash ends the connections. A connection with TLS, SCRAM, `LISTEN` or " +
+			"[similar state](DATABASES.md#state-in-postgresql) cannot move in a rolling restart.",
 		config:     "replicated-postgres.yaml",
 		settings:   "host  postgres  sttcp  10.9.0.0/24  password\nhost  all  app  10.9.0.100/32  password",
 		settingsIn: "`pg_hba.conf`, with `ssl = off` in `postgresql.conf`",

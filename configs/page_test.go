@@ -5,6 +5,7 @@ import (
 	"maps"
 	"os"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -112,9 +113,13 @@ func unfold(n *yaml.Node) {
 	}
 }
 
+// commonFormat matches the formats that the top of the page explains, so that the entries only name them.
+var commonFormat = regexp.MustCompile(`^(a duration|a name|an absolute path) .*`)
+
 // describeValue says what the parser accepts, in the words of its error messages.
 func describeValue(t reflect.Type, tag reflect.StructTag) string {
 	wants, _, _ := strings.Cut(formatOf(t, tag).wants, " such as '") // Markdown would garble a regular expression
+	wants = commonFormat.ReplaceAllString(wants, "$1")
 	switch {
 	case t == timingType:
 		return "`fast`, `lan`, `wan`, or a section with `heartbeat` and `lease`"
@@ -135,7 +140,7 @@ func describeDefault(f reflect.StructField) string {
 	case f.Tag.Get("default") != "":
 		return "`" + f.Tag.Get("default") + "`"
 	case f.Tag.Get("need") != "":
-		return "none; the key is required in its section"
+		return "none; required"
 	case f.Type.Kind() == reflect.Struct:
 		return "the defaults of its keys"
 	}

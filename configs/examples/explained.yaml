@@ -45,17 +45,17 @@ node:
   # Example: node: {name: g1, session_memory: 268435456}
   session_memory: 134217728  # (default)
 
-  # Settings of the worker, the unprivileged process that terminates TLS and SSH and reads PROXY headers. The worker runs only if
-  # a service has `tls`, `ssh` or `accept_proxy`.
+  # Settings of the worker, the unprivileged process that terminates TLS, SSH and FTP and reads PROXY headers. The worker runs only if
+  # a service has FTP, `tls`, `ssh` or `accept_proxy`.
   # Example: node: {name: g1, worker: {max_connections: 20000}}
   worker:
 
-    # The unprivileged user that the worker process for TLS and SSH runs as.
+    # The unprivileged user that the worker process runs as.
     # Default: `sttcp` if the host has this user, otherwise `nobody`
     # Example: node: {name: g1, worker: {user: proxy}}
     user: ""  # (default)
 
-    # The maximum number of connections of all services with `tls`, `ssh` or `accept_proxy` together.
+    # The maximum number of connections of all services with FTP, `tls`, `ssh` or `accept_proxy` together.
     # Example: node: {name: g1, worker: {max_connections: 20000}}
     max_connections: 10000  # (default)
 
@@ -64,7 +64,7 @@ node:
     # Example: node: {name: g1, worker: {max_handshakes: 500}}
     max_handshakes: 2000  # (default)
 
-    # The memory limit of the worker process for TLS and SSH, in bytes. Above this limit, the worker finds the client address with
+    # The memory limit of the worker process, in bytes. Above this limit, the worker finds the client address with
     # the most connections and SSH channels, and closes half of them.
     # Default: `2147483648` (2 GiB)
     # Example: node: {name: g1, worker: {max_memory: 1073741824}}
@@ -324,7 +324,7 @@ virtual_ips:  # (none)
         maxconn: 10000  # (none)
 
         # The maximum number of open connections from one client address. A further connection gets no place in the queue; the
-        # client's TCP retries it. The key cannot be combined with `ssh`.
+        # client's TCP retries it. The key cannot be combined with `ssh` or FTP.
         # Default: `0`, which means no limit
         # Example: maxconn_per_client: 100
         maxconn_per_client: 100  # (none)
@@ -459,7 +459,7 @@ virtual_ips:  # (none)
         # Tells the gateway how to attach an open connection to a new server, for example by replaying the client's login. You can
         # then restart all servers in turn without closing connections. If the gateway knows your protocol, naming it in
         # `protocol` is enough.
-        # Default: set by `protocol`; none for `auto`, `tcp`, `telnet` and `request-reply`
+        # Default: set by `protocol`; none for `auto`, `ftp`, `tcp`, `telnet` and `request-reply`
         # Example: session: {replay: login, first: 1, framing: lines}
         session:
 

@@ -20,6 +20,7 @@ const (
 	commandKill    = C.COMMAND_KILL
 	tapHeld        = C.TAP_HELD
 	longDownload   = C.LONG_DOWNLOAD
+	joinDistance   = C.JOIN_DISTANCE
 )
 
 func isDetached(c *coreConn) bool { return (*conn.RawConn)(unsafe.Pointer(c)).IsDetached() }

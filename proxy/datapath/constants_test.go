@@ -18,6 +18,7 @@ func TestConstantsMatchPlane(t *testing.T) {
 		"conn.Client":               {conn.Client, int(planeSenderCLIENT)},
 		"compare.GateWindow":        {compare.GateWindow, int(planeConstantC_GATE_WINDOW)},
 		"compare.MaskContext":       {compare.MaskContext, int(planeConstantC_MASK_CONTEXT)},
+		"conn.FINFollows":           {int(conn.FINFollows.Milliseconds()), int(planeConstantC_FIN_FOLLOWS)},
 		"conn.BlockSize":            {conn.BlockSize, int(planeConstantC_BLOCK)},
 		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_BANK_PORTS)},
 		"the size of a pool":        {configs.MaxSourceAddresses + 1, int(planeConstantC_POOL_ADDRESSES)},
@@ -47,7 +48,7 @@ func TestEnumFieldsAreKnown(t *testing.T) {
 		}
 	}
 	structs := regexp.MustCompile(`(?ms)^struct (\w+) \{$(.*?)^\}`)
-	enumFields := regexp.MustCompile(`(\w+)(?:\[\w+\])?;\s*/\* enum (\w+)`)
+	enumFields := regexp.MustCompile(`(\w+)(?:\[\w+\])?;\s*/\* (?:\w+\.h: )?enum (\w+)`)
 	for _, file := range []string{"core/conn.h", "core/view.h", "tc/table.h"} {
 		source, err := os.ReadFile(filepath.Join("../bpf", file))
 		if err != nil {

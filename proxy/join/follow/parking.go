@@ -14,8 +14,6 @@ const (
 	exitTime = 700 * time.Millisecond
 	// shortExitTime replaces exitTime while a request of the client is waiting.
 	shortExitTime = 300 * time.Millisecond
-	// responseTime is how soon after a response a FIN counts as that response's end, for which the client may be waiting.
-	responseTime = 20 * time.Millisecond
 )
 
 // Cause records why a server has closed a parked connection, as found by connecting to the server's port. If the program has
@@ -89,7 +87,7 @@ func (c *Conn) NoteParking(now time.Time, st *conn.Progress, service *state.Serv
 }
 
 // closesAfterResponse reports whether the server's FIN has directly followed its last byte.
-func closesAfterResponse(l *conn.Leg) bool { return !l.WasReset() && l.IdleToFIN < responseTime }
+func closesAfterResponse(l *conn.Leg) bool { return !l.WasReset() && l.IdleToFIN < conn.FINFollows }
 
 // exitTime returns how long the port must stay open before a server's close counts as intended. A FIN directly after a
 // response gets only one check, because the client may be waiting for that FIN.

@@ -1,0 +1,69 @@
+//go:build cgo
+
+package model
+
+import (
+	"testing"
+
+	"sttcp/proxy/conn"
+)
+
+// Both servers send a whole response, but only one server closes. The other server's kernel answers probes, and its program may
+// hang. The client gets the FIN only if that FIN is a part of the response. See ends_response_with_fin().
+func TestFINOfOneServerAfterResponse(t *testing.T) {
+	const short, download = 100, 200 << 10
+	for name, tc := range map[string]struct {
+		closer        uint8
+		length, pause uint32
+		isUnconfirmed bool
+		clientGetsFIN bool
+	}{
+		"the primary closes at once":               {closer: leg0, length: short, clientGetsFIN: true},
+		"the backup closes after a download":       {closer: leg1, length: download, clientGetsFIN: true},
+		"the backup closes after a short response": {closer: leg1, length: short},
+		"the primary closes an idle connection":    {closer: leg0, length: download, pause: 1000},
+		"the primary may have crashed":             {closer: leg0, length: download, isUnconfirmed: true},
+	} {
+		d := newDrill(t, false)
+		d.answer(leg0, 0, tc.length, 0)
+		d.answer(leg1, 0, tc.length, 0)
+		d.acknowledge(tc.length, openWindow)
+		d.wait(tc.pause)
+		d.answer(tc.closer, tc.length, tc.length, flagFIN)
+		if !tc.isUnconfirmed {
+			d.command(commandPortOpen, u8(tc.closer))
+		}
+		for waited := 0; waited < 3*lagLimit; waited += 1000 {
+			if waited <= lagLimit && d.conn.sent.closed != 0 {
+				t.Errorf("%s: the client gets a FIN after only %d ms", name, waited)
+			}
+			d.wait(1000)
+			d.answer(tc.closer, tc.length, tc.length, flagFIN)
+			d.answer(tc.closer^1, tc.length, tc.length, 0)
+		}
+		if hasFIN := d.conn.sent.end == u32(drillFirst+tc.length+1); hasFIN != tc.clientGetsFIN {
+			t.Errorf("%s: the client gets a FIN: %v", name, hasFIN)
+		}
+	}
+}
+
+// The record is older than a join at the same server, so the server's reply has the numbers of another leg. The connection cannot
+// continue, and its client must not hang. See has_missed_join().
+func TestTakeoverWithRecordOfFormerLeg(t *testing.T) {
+	for distance, wantsReset := range map[uint32]bool{joinDistance: true, 2 * maxFlight: false} {
+		d := newDrill(t, false)
+		d.step.policy.has_session = 1
+		d.answer(leg1, 0, 0, flagRST)
+		former := d.conn
+		copyReplicated(&d.conn, &former)
+		d.command(commandRecheck, 0)
+		d.receive(leg0, segment{seq: drillFirst, ack: drillFirst + d.asked + distance, flags: flagACK, window: openWindow})
+		d.acknowledge(0, openWindow)
+		if d.clientGets(flagRST) != wantsReset {
+			t.Errorf("the server is %d bytes ahead, and the client gets %+v", distance, d.sent(clientEnd))
+		}
+		if phase := phaseOf(&d.conn); phase != conn.PhaseServing {
+			t.Errorf("the segment may be forged, but the connection is %v", phase)
+		}
+	}
+}

@@ -9,7 +9,7 @@ import (
 )
 
 // Both servers send a whole response, but only one server closes. The other server's kernel answers probes, and its program may
-// hang. The client gets the FIN only if that FIN is a part of the response. See ends_response_with_fin().
+// hang. The client gets the FIN only if that FIN is the end of a download. See ends_download_with_fin().
 func TestFINOfOneServerAfterResponse(t *testing.T) {
 	const short, download = 100, 200 << 10
 	for name, tc := range map[string]struct {
@@ -18,11 +18,12 @@ func TestFINOfOneServerAfterResponse(t *testing.T) {
 		isUnconfirmed bool
 		clientGetsFIN bool
 	}{
-		"the primary closes at once":               {closer: leg0, length: short, clientGetsFIN: true},
-		"the backup closes after a download":       {closer: leg1, length: download, clientGetsFIN: true},
-		"the backup closes after a short response": {closer: leg1, length: short},
-		"the primary closes an idle connection":    {closer: leg0, length: download, pause: 1000},
-		"the primary may have crashed":             {closer: leg0, length: download, isUnconfirmed: true},
+		"the primary closes after a download":       {closer: leg0, length: download, clientGetsFIN: true},
+		"the primary closes after a short response": {closer: leg0, length: short},
+		"the backup closes after a download":        {closer: leg1, length: download, clientGetsFIN: true},
+		"the backup closes after a short response":  {closer: leg1, length: short},
+		"the primary closes an idle connection":     {closer: leg0, length: download, pause: 1000},
+		"the primary may have crashed":              {closer: leg0, length: download, isUnconfirmed: true},
 	} {
 		d := newDrill(t, false)
 		d.answer(leg0, 0, tc.length, 0)

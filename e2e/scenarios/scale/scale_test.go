@@ -157,6 +157,7 @@ func TestCrowdJoins(t *testing.T) {
 
 	w.Must(w.Servers["s1"].Kill())
 	waitProtected(0)
+	w.WaitLegs(crowd[0], "s2") // a program that is back before its port is checked seems to have closed on purpose
 	w.ServeOn("s1", serve)
 	returned := time.Now()
 	waitProtected(size)

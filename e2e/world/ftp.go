@@ -88,18 +88,27 @@ func (d FTPDialog) Ask(c *rig.Conn, _ int) error {
 	return err
 }
 
-// DialData opens a data connection in passive mode.
-func (d FTPDialog) DialData(c *rig.Conn) (*rig.Conn, error) {
+// EnterPassive asks for passive mode, and returns the address for the data connection.
+func (d FTPDialog) EnterPassive(c *rig.Conn) (netip.AddrPort, error) {
 	text, err := d.Command(c, "PASV", 227)
 	if err != nil {
-		return nil, err
+		return netip.AddrPort{}, err
 	}
 	var ip [4]byte
 	var high, low uint16
 	if _, err := fmt.Sscanf(text, "Entering Passive Mode (%d,%d,%d,%d,%d,%d)", &ip[0], &ip[1], &ip[2], &ip[3], &high, &low); err != nil {
-		return nil, fmt.Errorf("read %q: %w", text, err)
+		return netip.AddrPort{}, fmt.Errorf("read %q: %w", text, err)
 	}
-	data, err := rig.Dial(d.World.Ctx, d.World.Lab.Host(ClientHost), netip.AddrPortFrom(netip.AddrFrom4(ip), high<<8|low))
+	return netip.AddrPortFrom(netip.AddrFrom4(ip), high<<8|low), nil
+}
+
+// DialData opens a data connection in passive mode.
+func (d FTPDialog) DialData(c *rig.Conn) (*rig.Conn, error) {
+	address, err := d.EnterPassive(c)
+	if err != nil {
+		return nil, err
+	}
+	data, err := rig.Dial(d.World.Ctx, d.World.Lab.Host(ClientHost), address)
 	if err != nil {
 		return nil, err
 	}

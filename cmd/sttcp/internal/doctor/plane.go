@@ -29,7 +29,8 @@ func Capabilities() error {
 	if maps.DeleteFunc(has, func(_ string, there bool) bool { return there }); len(has) == 0 {
 		return nil
 	}
-	return fmt.Errorf("this process lacks %s: run as root, or with AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_BPF CAP_PERFMON",
+	return fmt.Errorf("this process lacks %s: run as root, or with AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_BPF CAP_PERFMON; "+
+		"in a container, add them with --cap-add",
 		strings.Join(slices.Sorted(maps.Keys(has)), ", "))
 }
 

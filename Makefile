@@ -6,7 +6,7 @@ BIN   := bin/sttcp
 PACKAGES = $(shell $(GO) list ./...)
 export CGO_ENABLED ?= 0
 # With the same flags, the program, its tests and the linters share their compiled packages.
-export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
+export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS 2>/dev/null)) -trimpath
 # Compilers and linters need less processor time if they collect garbage less often. Tests keep the defaults.
 COMPILE = GOGC=400 GOMEMLIMIT=2GiB $(GO)
 
@@ -17,7 +17,7 @@ build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
-.PHONY: build install release machine testrun lab check test test-units test-race test-model test-promises test-scenarios \
+.PHONY: build install release image machine testrun lab check test test-units test-race test-model test-promises test-scenarios \
         test-subjects test-experiments test-layout test-timing search test-generated test-kernels applications ftp-servers \
         demo demo-docker pictures bench bench-spread vet lint format generate clean
 
@@ -25,14 +25,17 @@ PREFIX ?= /usr/local
 INSTALL       := @e2e/install-packages
 # `$(UNPACK) NAME PACKAGE...` only unpacks packages, because they conflict with installed packages.
 UNPACK        := @e2e/unpack-packages
-DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server
+DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server vsftpd
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
-                 redis-server postgresql dovecot-imapd vsftpd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus
+                 redis-server postgresql dovecot-imapd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus
 FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
 
 build:
+	@command -v $(GO) >/dev/null || { \
+	  echo 'This needs Go (https://go.dev/dl), but $(GO) is not in PATH. If Go is installed, sudo may have replaced your PATH. Then run:'; \
+	  echo '  sudo env "PATH=$$PATH:/usr/sbin:/sbin" make $(MAKECMDGOALS)'; exit 1; } >&2
 	@mkdir -p bin
 	$(COMPILE) build -ldflags "-X $(VERSION_SYMBOL)=$(build_version)" -o $(BIN) ./cmd/sttcp
 
@@ -59,6 +62,10 @@ release:
 	  done; \
 	done
 	cd dist && export LC_ALL=C && sha256sum sttcp* >SHA256SUMS
+
+# Builds the container image sttcp. Docker compiles the program, so this host needs no Go.
+image:
+	docker build -f configs/docker/Dockerfile --build-arg LDFLAGS='-X $(VERSION_SYMBOL)=$(build_version)' -t sttcp .
 
 # With -short, the tests that need root or a package are skipped. The model needs gcc, so it is not compiled.
 check: vet
@@ -217,9 +224,9 @@ pictures: lab
 	STTCP_PICTURES=$(CURDIR)/bin $(TEST) -run '^TestStatusPage$$' ./e2e/scenarios/operator
 	for theme in light dark; do pngquant --force --strip --nofs --output docs/pictures/status-$$theme.png bin/status-$$theme.png || exit 1; done
 
-# Runs docker-compose.yml on a Docker engine of its own, which leaves no files.
+# Tests the image and its capabilities, and runs docker-compose.yml, on a Docker engine of its own, which leaves no files.
 demo-docker: build
-	$(INSTALL) docker.io docker-compose iproute2 nginx-light curl
+	$(INSTALL) docker.io docker-compose iproute2 nginx-light curl openssl libcap2-bin
 	unshare --mount --net --pid --fork --kill-child --mount-proc configs/docker/demo.sh
 
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one

@@ -21,12 +21,13 @@
 #
 # This needs Linux 6.1 and a bpffs on the host (systemd mounts one).
 # `make demo-docker` does all this by itself; `make demo` shows more, without Docker.
+# The image is that of `make image`. For real use, see "Run in a container" in docs/RECIPES.md.
 
 x-gateway: &gateway
   image: sttcp
   cap_drop: [ALL]
   # Services with FTP, tls, ssh or accept_proxy also need SETUID, SETGID and KILL, for the worker.
-  cap_add: [NET_ADMIN, NET_RAW, SYS_ADMIN]  # BPF and PERFMON instead of SYS_ADMIN, if your engine knows them
+  cap_add: [NET_ADMIN, NET_RAW, SYS_ADMIN]  # since Docker 23, BPF and PERFMON can replace SYS_ADMIN
   sysctls:                          # the gateway cannot set them: /proc/sys is read-only in a container
     net.ipv4.conf.default.forwarding: 1
     net.ipv6.conf.default.forwarding: 1
@@ -34,12 +35,21 @@ x-gateway: &gateway
   restart: always
 
 services:
+  secret:                           # makes the cluster's secret at the first start, and exits
+    image: nginx:stable
+    command: [sh, -c, "umask 077; test -s /secret/cluster.key || head -c 32 /dev/urandom | base64 > /secret/cluster.key"]
+    volumes: ["secret:/secret"]
+    network_mode: none
+
   g1:
     <<: *gateway
     build: {context: ., dockerfile: configs/docker/Dockerfile}
+    depends_on: {secret: {condition: service_completed_successfully}}
     environment: {STTCP_NODE_NAME: g1}
     ports: ["127.0.0.1:9781:9780"]  # the status page and the metrics, only for this host
     volumes:
+      - ./configs/docker/gateway.yaml:/etc/sttcp/sttcp.yaml:ro
+      - secret:/secret:ro
       - /sys/fs/bpf/sttcp-g1:/bpf   # directory where the data plane's maps are pinned
       - run1:/run/sttcp             # a volume, because a tmpfs is emptied when the container stops
     mac_address: "02:42:0a:09:00:01"  # stays the same after a restart, so that ARP entries remain valid
@@ -49,7 +59,11 @@ services:
     depends_on: [g1]                # g1 builds the image
     environment: {STTCP_NODE_NAME: g2}
     ports: ["127.0.0.1:9782:9780"]
-    volumes: ["/sys/fs/bpf/sttcp-g2:/bpf", "run2:/run/sttcp"]
+    volumes:
+      - ./configs/docker/gateway.yaml:/etc/sttcp/sttcp.yaml:ro
+      - secret:/secret:ro
+      - /sys/fs/bpf/sttcp-g2:/bpf
+      - run2:/run/sttcp
     mac_address: "02:42:0a:09:00:02"
     networks: {lan: {ipv4_address: 10.9.0.2}}
 
@@ -100,7 +114,7 @@ services:
           'http://10.9.0.100:8080/[1-1000000]'
     networks: {lan: {ipv4_address: 10.9.0.9}}
 
-volumes: {run1: {}, run2: {}}
+volumes: {secret: {}, run1: {}, run2: {}}
 
 networks:
   lan:

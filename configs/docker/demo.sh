@@ -1,10 +1,12 @@
 #!/bin/bash
-# Runs the commands that docker-compose.yml suggests: a rolling restart, and kills of servers and gateways. It checks the status
-# pages, that the client gets every byte, and that the visitor keeps its connection. `make demo-docker` runs this script in new
-# mount, network and process namespaces. The script starts a Docker engine there, which ends with them and leaves no files.
+# Builds the image, and tests it with recipe.sh. Then runs the commands that docker-compose.yml suggests: a rolling restart, and
+# kills of servers and gateways. It checks the status pages, that the client gets every byte, and that the visitor keeps its
+# connection. `make demo-docker` runs this script in new mount, network and process namespaces. The script starts a Docker engine
+# there, which ends with them and leaves no files.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export COMPOSE_PROJECT_NAME=sttcp DOCKER_HOST=unix:///run/docker.sock
+source configs/docker/recipe.sh
 
 start_engine() {
 	mount -t tmpfs tmpfs /run
@@ -14,12 +16,12 @@ start_engine() {
 	umount -R /sys/fs/cgroup
 	mount -t cgroup2 cgroup2 /sys/fs/cgroup
 	ip link set lo up
-	dockerd --data-root /run/data >/run/dockerd.log 2>&1 &
+	dockerd --data-root /run/data --add-runtime wrapper=/run/runc-wrapper >/run/dockerd.log 2>&1 &
 	wait_for "Docker engine" docker info
 }
 
-# make_images makes the images from this host's Debian packages and bin/sttcp, because the namespace
-# has no access to the Internet.
+# make_images makes substitutes for the public images from this host's Debian packages, because the namespace has no access to
+# the Internet. The substitute for golang compiles nothing: it already has bin/sttcp where the Dockerfile expects the result.
 make_images() {
 	local packages
 	packages=$(apt-cache depends --recurse --installed --no-{recommends,suggests,conflicts,breaks,replaces,enhances} \
@@ -28,19 +30,29 @@ make_images() {
 	dpkg -L $packages | grep '^/' | grep -vxE '/(\.|s?bin|lib(64)?)' | sort -u |
 		tar -cP --no-recursion -T - /etc/passwd /etc/group | docker import - nginx:stable
 	docker tag nginx:stable curlimages/curl
-	docker tag nginx:stable golang:1.26
-	sed -e '/^RUN go mod/d' -e 's|^RUN CGO.*|COPY bin/sttcp /sttcp|' configs/docker/Dockerfile | docker build -q -t sttcp -f - .
+	mkdir /run/golang
+	cp bin/sttcp /run/golang
+	docker build -q -t golang:1.26 -f - /run/golang <<-END
+		FROM nginx:stable
+		RUN ln -s /bin/true /bin/go
+		COPY sttcp /sttcp
+	END
+	make --no-print-directory image
 }
 
 wait_for() { # WHAT COMMAND...
 	local end=$((SECONDS + 60))
 	until "${@:2}" &>/dev/null; do
-		((SECONDS < end)) || { echo "no $1 after 60 s"; docker-compose logs --tail 20; exit 1; }
+		((SECONDS < end)) || fail "no $1 after 60 s"
 		sleep 0.2
 	done
 }
 
-fail() { echo "FAIL: $*"; exit 1; }
+fail() {
+	docker ps -aq | xargs -rn1 docker logs --tail 20 || true
+	echo "FAIL: $*"
+	exit 1
+}
 
 # protected succeeds if a download is in progress, and it and the visitor's connection would survive the loss of any container.
 protected() { # GATEWAY
@@ -97,8 +109,9 @@ check_clients() {
 }
 
 start_engine
-trap 'docker-compose down -t 0 -v; rmdir /sys/fs/cgroup/docker' EXIT
+trap 'docker rm --force sttcp &>/dev/null; docker-compose down -t 0 -v; rmdir /sys/fs/cgroup/docker' EXIT
 make_images
+check_recipe
 docker-compose up -d
 wait_for "protection" protected g1
 check_pages

@@ -6,7 +6,7 @@ admin: {metrics: "0.0.0.0:9780"}   # Docker cannot publish a port on the loopbac
 cluster:
   join: ["10.9.0.1:7946", "10.9.0.2:7946"]
   voters: [g1, g2]
-  secret_file: /etc/sttcp/cluster.key
+  secret_file: /secret/cluster.key
 virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100/24, interface: eth0}]

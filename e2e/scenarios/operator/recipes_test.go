@@ -38,6 +38,8 @@ func TestRecipes(t *testing.T) {
 		}
 		all = append(all, steps...)
 	}
+	// `make demo-docker` runs this recipe, because it needs a Docker engine.
+	all = slices.DeleteFunc(all, func(s snippet.Step) bool { return s.Section == "Run in a container" })
 	at := func(section string) int {
 		i := slices.IndexFunc(all, func(s snippet.Step) bool { return s.Section == section })
 		if i < 0 {

@@ -135,11 +135,12 @@ func (e Compared) apply(g *Group) {
 	switch {
 	case e.Equal:
 		s.early = 0
-		if !g.decided.Services[e.Service].HasAgreed {
-			g.changeNow(func(d *Decisions) { d.Services[e.Service].HasAgreed = true })
+		if config.Stateful || !g.hasJustDiffered(e.Service, g.now) {
+			g.setAgreed(e.Service, true)
 		}
 	case !config.Stateful:
 		s.differs = newNote(e.Place, g.now)
+		g.setAgreed(e.Service, false) // the next daemon will not know this difference, and must not rely on earlier responses
 	case e.Delivered:
 		g.distrustBackups(newNote(g.explain(e.Service, e.Place), g.now))
 	case s.differs == nil:
@@ -148,6 +149,19 @@ func (e Compared) apply(g *Group) {
 			g.check(i)
 		}
 	}
+}
+
+// setAgreed records whether the servers of service v are known to give equal responses.
+func (g *Group) setAgreed(v int, hasAgreed bool) {
+	if g.decided.Services[v].HasAgreed != hasAgreed {
+		g.changeNow(func(d *Decisions) { d.Services[v].HasAgreed = hasAgreed })
+	}
+}
+
+// hasJustDiffered reports whether the responses of service v have differed within differenceLimit.
+func (g *Group) hasJustDiffered(v int, now time.Time) bool {
+	differs := g.services[v].differs
+	return differs != nil && now.Sub(differs.Since) < differenceLimit
 }
 
 // distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response

@@ -301,7 +301,7 @@ func (g *Group) disagreement(v int, now time.Time) Redundancy {
 			Reason: "on several connections in a row, one server has responded differently and closed",
 			Help:   fmt.Sprintf("read the servers' logs; after sttcp server ready NAME, sttcp compare %s shows what differs", g.catalog[v].Name),
 		}
-	case s.differs != nil && now.Sub(s.differs.Since) < differenceLimit:
+	case g.hasJustDiffered(v, now):
 		return Redundancy{
 			Reason: fmt.Sprintf("the servers' responses differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
 			Help:   fmt.Sprintf("sttcp compare %s shows what differs", g.catalog[v].Name),

@@ -95,7 +95,7 @@ test: lab
 	$(INSTALL) $(TEST_PACKAGES)
 	$(PARTS) --jobs=2 vet test-promises test-units test-race test-model
 
-# The race detector would double the time of datapath's own tests, which get it in test-full-packages. In test-race it sees
+# The race detector would double the time of datapath's own tests, which get it in test-full-race. In test-race it sees
 # that package in the tests of proxy.
 test-units: lab
 	@$(TEST) -p=2 -parallel=4 -timeout=20m sttcp/proxy/datapath $(SEQUENTIAL) $(TOOLS)
@@ -134,57 +134,92 @@ test-timing: lab
 	$(INSTALL) $(TEST_PACKAGES)
 	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/control sttcp/proxy/datapath
 
+# PATTERN selects tests. With FULL=all, the search runs the parts of test-full in their exhaustive form.
 DURATION ?= 10m
 search: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_BIN=$(CURDIR)/$(BIN) e2e/search $(DURATION)
+	@STTCP_BIN=$(CURDIR)/$(BIN) e2e/search $(DURATION) '$(PATTERN)' $(if $(EXHAUSTIVE),$(SEARCHED_PARTS))
 
-# Each part of test-full also runs alone.
-FULL_PARTS := $(addprefix test-full-,model packages scenarios networks control gray consistency edits)
-.PHONY: test-full $(FULL_PARTS)
+# The parts of test-full run the long form of each test instead of its short form. FULL=all gives the exhaustive form, which
+# takes hours: see e2e/lab/labtest/form.go.
+FULL       ?= 1
+EXHAUSTIVE := $(filter all,$(FULL))
+FULL_FLAGS := $(if $(EXHAUSTIVE),-timeout=6h -v,-timeout=30m)
+TEST_FULL   = STTCP_FULL=$(FULL) $(TEST) $(FULL_FLAGS)
+
+# test-full must end within 90 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
+#
+#   units 14   large 8   scenarios 18   networks 4   control 7   gray 3   consistency 5   edits 5
+#   serialized 1   applications 6   demo-docker 2   test-kernels 13
+FULL_PARTS     := $(addprefix test-full-,units large scenarios networks control gray consistency edits serialized)
+UNIT_PARTS     := $(addprefix test-full-,model packages race)
+SEARCHED_PARTS := $(addprefix test-full-,packages large scenarios networks control consistency edits serialized model)
+.PHONY: test-full $(FULL_PARTS) $(UNIT_PARTS)
 test-full: lab
-	$(PARTS) test test-scenarios lint test-generated $(FULL_PARTS) applications demo-docker test-kernels
+	$(PARTS) test-generated $(FULL_PARTS) applications demo-docker test-kernels
 
-# All schedules of the model, and the mistakes that it must find.
+# These parts do not depend on the gateway's default timers, so two run side by side.
+test-full-units: lab
+	$(INSTALL) $(FULL_PACKAGES) clang-format
+	$(PARTS) --jobs=2 $(UNIT_PARTS) vet lint
+
+# The model, and the mistakes that it must find.
 test-full-model: lab
 	$(INSTALL) $(CGO_PACKAGES) iproute2
-	STTCP_FULL=1 CGO_ENABLED=1 $(TEST) -timeout=2h -v sttcp/e2e/model
+	CGO_ENABLED=1 $(TEST_FULL) sttcp/e2e/model
 
-# The large simulations, and tables with a million connections.
+# The other simulations, and the mistakes that they must find.
 test-full-packages: lab
 	$(INSTALL) $(FULL_PACKAGES)
-	@STTCP_FULL=1 $(TEST) -p=1 -parallel=3 -timeout=1h $(SEQUENTIAL) $(CONCURRENT) sttcp/proxy/datapath
-	$(TEST_RACE) -parallel=4 -timeout=30m sttcp/proxy/datapath
+	@$(TEST_FULL) -p=1 -parallel=3 $(SEQUENTIAL) $(TOOLS)
+
+# These tests fill large tables or keep both cores busy, so they run one at a time, and without the race detector.
+LARGE_UNITS     := '^Test(LargestBudget|Million|ManySourceAddresses)$$'
+LARGE_SCENARIOS := '^Test(Maxima|Largest.*|MillionInCluster|IdleCrowd|CrowdJoins|LongDifferentResponse|ResumeBeyondOneGiB|TLSIdleMemory)$$'
+test-full-large: lab
+	$(INSTALL) $(TEST_PACKAGES)
+	$(TEST_FULL) -p=1 -parallel=1 -run=$(LARGE_UNITS)\|$(LARGE_SCENARIOS) sttcp/proxy/checkpoint sttcp/proxy/datapath $(SCENARIOS)
+
+test-full-race: lab
+	$(INSTALL) $(FULL_PACKAGES)
+	@STTCP_FULL=$(FULL) $(TEST_RACE) $(FULL_FLAGS) -p=2 -parallel=4 -skip=$(LARGE_UNITS) sttcp/proxy/datapath $(CONCURRENT)
 
 # Only TestStacks links the two libraries, into programs of its own.
 test-full-scenarios: lab
 	$(INSTALL) $(FULL_PACKAGES) liblwip-dev libslirp-dev
-	STTCP_FULL=1 $(TEST) -parallel=3 -timeout=4h -v -p=1 $(SCENARIOS)
+	$(TEST_FULL) -p=$(if $(EXHAUSTIVE),1,2) -parallel=3 -skip=$(LARGE_SCENARIOS) $(SCENARIOS)
 
-# The short scenarios without the offloads of network interfaces, and with two other congestion controls.
+# The scenarios of `make test` without the offloads of network interfaces, and with two congestion controls. FULL=all runs the
+# short form of every scenario in this way.
+test-full-networks: private SELECT = $(if $(EXHAUSTIVE),,-only e2e/promises.txt)
 test-full-networks: lab
 	$(INSTALL) $(FULL_PACKAGES)
-	STTCP_LAB=no-offload,cubic $(TEST) -parallel=4 -timeout=30m -p=1 $(SCENARIOS)
-	STTCP_LAB=bbr $(TEST) -parallel=4 -timeout=30m -p=1 $(SCENARIOS)
+	STTCP_LAB=no-offload,cubic $(TEST) -p=2 -parallel=3 -timeout=30m $(SCENARIOS)
+	STTCP_LAB=bbr $(TEST) -p=2 -parallel=3 -timeout=30m $(SCENARIOS)
 
-# The control experiment skips what bin/passed lists, so an interrupted run can be continued. `make clean` deletes this list.
+# The gateway beside HAProxy and direct connections.
 test-full-control: lab
 	$(INSTALL) $(FULL_PACKAGES) inetutils-telnet sendmail-bin sendmail-cf m4 python3-pyftpdlib
-	STTCP_FULL=1 STTCP_PASSED=$(CURDIR)/bin/passed $(TEST) -parallel=3 -timeout=3h -v sttcp/e2e/control
+	$(TEST_FULL) -parallel=4 sttcp/e2e/control
 
 # All rows of the gray-failure test.
 test-full-gray: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=1h -v sttcp/e2e/control/gray
+	$(TEST_FULL) -parallel=4 sttcp/e2e/control/gray
 
 test-full-consistency: lab
 	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd openssh-server rsync socat
-	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=4h -v sttcp/e2e/consistency
+	$(TEST_FULL) -parallel=4 sttcp/e2e/consistency
 
 # Each key of the configuration is added, changed and removed under traffic.
 test-full-edits: lab
 	$(INSTALL) iproute2 nftables openssh-server
-	STTCP_FULL=1 $(TEST) -parallel=4 -timeout=1h -v sttcp/e2e/edits
+	$(TEST_FULL) -parallel=4 sttcp/e2e/edits
+
+# Many requests of clients that share an MQTT broker.
+test-full-serialized: lab
+	$(INSTALL) $(TEST_PACKAGES) mosquitto python3-paho-mqtt
+	$(TEST_FULL) -run TestSerialized sttcp/e2e/applications
 
 # Tries every application of docs/APPLICATIONS.md, and writes this document if all outcomes are those of the rows in
 # e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
@@ -194,17 +229,19 @@ applications: lab ftp-servers
 	  mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
 	$(UNPACK) postfix postfix
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
-	CI=true STTCP_FULL=1 $(TEST) -timeout=1h -v -run TestSerialized sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
 # The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
-# They run in virtual machines, which are slow without KVM.
+# They run in virtual machines, which are slow without KVM. Each machine needs an idle core, or its tests time out.
 test-kernels: build
-	$(INSTALL) iproute2 nftables ethtool
+	$(INSTALL) iproute2 nftables ethtool qemu-system-x86 busybox-static cpio kmod
 	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/datapath
 	CGO_ENABLED=0 $(GO) test -c -o bin/proof.test ./e2e/scenarios/proof
 	CGO_ENABLED=0 $(GO) test -c -o bin/takeover.test ./e2e/scenarios/takeover
-	for kernel in 6.1 6.12; do CPUS=1 e2e/on-kernel $$kernel e2e/kernels.sh || exit 1; done
+	@$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync on-kernel-6.1 on-kernel-6.12
+
+on-kernel-%:
+	CPUS=1 e2e/on-kernel $* e2e/kernels.sh
 
 demo: machine build
 	$(INSTALL) $(DEMO_PACKAGES)

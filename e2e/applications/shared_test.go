@@ -1,7 +1,6 @@
 package applications
 
 import (
-	"flag"
 	"slices"
 	"strings"
 	"testing"
@@ -19,8 +18,6 @@ const (
 )
 
 const serialize = "serialize: true"
-
-var divisor = flag.Int("divisor", 1, "divide the counts of TestSerializedCounts by this number")
 
 var sharedData = column{
 	name: "shared data",
@@ -60,7 +57,7 @@ func TestSerializedCounts(t *testing.T) {
 		t.checkBothUp()
 		t.Logf("%d in %v without a divergence", count, time.Since(begin).Round(time.Millisecond))
 	}
-	count := 200_000 / *divisor
+	count := labtest.Size(0, 10_000, 200_000)
 	t.Run("near", func(t *testing.T) { try(t, lab.Path{}, count) })
 	t.Run("lossy", func(t *testing.T) { try(t, lab.Path{Delay: time.Millisecond, Loss: 0.1}, count/10) })
 }

@@ -10,8 +10,8 @@
 //
 // TestPromises has a random operator instead, who relies on what the gateway says: see promise_test.go.
 //
-// A run lasts 15 seconds, with STTCP_FULL=1 twenty minutes, or as long as STTCP_DURATION says. It logs the seed
-// of its rounds; STTCP_SEED=N repeats their workloads and faults, but not the timing of their packets.
+// A run lasts 15 seconds, with STTCP_FULL=1 45 seconds, with STTCP_FULL=all twenty minutes, or as long as STTCP_DURATION says. It
+// logs the seed of its rounds; STTCP_SEED=N repeats their workloads and faults, but not the timing of their packets.
 package consistency
 
 import (
@@ -209,8 +209,5 @@ func served(ctx context.Context, h *history, when string) error {
 
 // duration returns the time after which no further round begins.
 func duration(t *testing.T) time.Duration {
-	if labtest.Full() {
-		return labtest.Duration(t, 20*time.Minute)
-	}
-	return labtest.Duration(t, 15*time.Second)
+	return labtest.Duration(t, labtest.Size(15*time.Second, 45*time.Second, 20*time.Minute))
 }

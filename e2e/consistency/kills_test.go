@@ -26,10 +26,7 @@ type sharedData interface {
 // TestKills kills the servers in turn, and sometimes the active gateway, while clients share data. Nobody gives a command:
 // `sttcp resync` brings each server back. Only a connection from before a gateway's crash may fail.
 func TestKills(t *testing.T) {
-	kills, killsPerCrash := 3, 3
-	if labtest.Full() {
-		kills, killsPerCrash = 50, 10
-	}
+	kills, killsPerCrash := labtest.Size(3, 3*len(crashMoments), 50), labtest.Size(3, 3, 10)
 	for s, data := range map[*subject]sharedData{
 		&resyncedRedis: &counterAndQueue{history: newHistory()},
 		&resyncedFTP:   &dropFolder{winners: map[string][]int{}},

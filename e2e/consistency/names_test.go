@@ -21,10 +21,7 @@ import (
 func TestSameNames(t *testing.T) {
 	t.Parallel()
 	const sessions = 5
-	kills := 4
-	if labtest.Full() {
-		kills = 50
-	}
+	kills := labtest.Size(4, 6, 50)
 	data := &sameNames{folder: dropFolder{winners: map[string][]int{}}}
 	k := &killer{operator: newOperator(t, resyncedFTP, nil, nil), data: data}
 	reload := func() {

@@ -71,7 +71,7 @@ func TestPromises(t *testing.T) {
 	}{{"one gateway", nil}, {"cluster", []string{"g1", "g2", witnessHost}}}
 	for i, s := range subjects {
 		for k, scene := range scenes {
-			if isShortForm := i < shortSubjects && k == i%len(scenes); !isShortForm && !labtest.Full() {
+			if isShortForm := i < shortSubjects && k == i%len(scenes); !isShortForm && !labtest.Covers(i, k, len(scenes)) {
 				continue
 			}
 			t.Run(scene.name+"/"+s.name, func(t *testing.T) {

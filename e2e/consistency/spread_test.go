@@ -26,11 +26,12 @@ func runWithSpread(t *testing.T) {
 		{name: "no data with a session", store: newMirrorStore(), keys: "session: {replay: nothing, framing: lines}"},
 		{name: "no data", store: newMirrorStore(), getsNoBackups: true},
 	}, subjects)
-	if !labtest.Full() {
-		all = all[:1]
-	}
 	spread := &rig.Spread{Gateways: 3, Shards: 3, StaysPut: true}
-	for _, s := range all {
+	for i, s := range all {
+		// The long form has the subjects that spread, and the first stateful subject.
+		if runs := labtest.Size(i == 0, i < 3 || s.replication != nil, true); !runs {
+			continue
+		}
 		t.Run("spread/"+s.name, func(t *testing.T) {
 			t.Parallel()
 			newOperator(t, s, spread.Names(), spread).play()

@@ -16,8 +16,8 @@
 // can cause a stall, so only `make test-timing` judges stalls.
 //
 // `go test` runs each network and machine once, with the events that are marked as a sample.
-// STTCP_FULL=1 runs each pair of values. TestRealServers does the same to nginx, sshd, telnetd and
-// sendmail, and prints what their clients saw.
+// STTCP_FULL=1 adds the other events that last less than a minute, and STTCP_FULL=all runs each pair of values.
+// TestRealServers does the same to nginx, sshd, telnetd and sendmail, and prints what their clients saw.
 package control
 
 import (
@@ -49,13 +49,9 @@ func TestControl(t *testing.T) {
 	for _, s := range scenarios(t) {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
-			if s.passed() {
-				t.Skipf("passed before: it is in %s", os.Getenv("STTCP_PASSED"))
-			}
 			if err := errors.Join(s.compare(t)...); err != nil {
 				t.Fatalf("%v\nrepeat it: STTCP_SCENARIOS=%v go test ./e2e/control -run TestControl", err, s)
 			}
-			s.pass(t)
 		})
 	}
 }
@@ -96,8 +92,8 @@ func (s scenario) String() string {
 }
 
 // scenarios returns the scenarios that STTCP_SCENARIOS names, separated by blanks. By default it
-// returns each value of each list once, or with STTCP_FULL=1 each pair of values, chosen with
-// STTCP_SEED. Events of a minute or more only run in the first network.
+// returns each value of each list once, or with STTCP_FULL=all each pair of values, chosen with
+// STTCP_SEED. Events of a minute or more only run in that form, in the first network.
 func scenarios(t *testing.T) (list []scenario) {
 	named := strings.Fields(os.Getenv("STTCP_SCENARIOS"))
 	networks := slices.DeleteFunc(slices.Clone(networks), func(n network) bool {
@@ -107,25 +103,23 @@ func scenarios(t *testing.T) (list []scenario) {
 		t.Run(n.name, func(t *testing.T) { t.Skip("this kernel cannot do that: `make test-kernels`") })
 		return true
 	})
-	onlySamples := !labtest.Full() && len(named) == 0
-	events := slices.DeleteFunc(slices.Clone(events), func(e event) bool { return onlySamples && !e.sample })
+	events := slices.Clone(events)
 	var rows [][]int
 	switch {
 	case len(named) > 0:
 		for i := range len(networks) * len(machines) * len(events) {
 			rows = append(rows, []int{i % len(networks), i / len(networks) % len(machines), i / len(networks) / len(machines)})
 		}
-	case labtest.Full():
-		long := func(e event) bool { return e.lasts >= time.Minute }
+	case labtest.Exhaustive():
 		slices.SortStableFunc(events, func(a, b event) int { return cmp.Compare(a.lasts, b.lasts) })
-		short := slices.IndexFunc(events, long)
+		short := slices.IndexFunc(events, event.isLong)
 		rows = pairs(labtest.Rand(t), len(networks), len(machines), short)
 		for i := range events[short:] {
 			rows = append(rows, []int{0, 0, short + i})
 		}
 	default:
-		for i := range max(len(networks), len(machines), len(events)) {
-			rows = append(rows, []int{i % len(networks), i % len(machines), i % len(events)})
+		for i, e := range eventsInTurn(max(len(networks), len(machines))) {
+			rows = append(rows, []int{i % len(networks), i % len(machines), e})
 		}
 	}
 	for _, row := range rows {
@@ -140,33 +134,26 @@ func scenarios(t *testing.T) (list []scenario) {
 	return list
 }
 
+// eventsInTurn returns at least count indexes of events. It repeats the samples, and in the long form it adds the other short events.
+func eventsInTurn(count int) (list []int) {
+	var samples, others []int
+	for i, e := range events {
+		if e.sample {
+			samples = append(samples, i)
+		} else if labtest.Full() && !e.isLong() {
+			others = append(others, i)
+		}
+	}
+	for i := range max(count, len(samples)) {
+		list = append(list, samples[i%len(samples)])
+	}
+	return append(list, others...)
+}
+
 // kernelSupports reports whether a shell command succeeds in an empty host with the interface dummy0.
 func kernelSupports(t *testing.T, command string) bool {
 	_, err := labtest.EmptyHost(t).Run(t.Context(), "sh", "-c", "ip link add dummy0 type dummy; "+command)
 	return err == nil
-}
-
-// passed reports whether the file that STTCP_PASSED names contains the scenario. So an interrupted run can be
-// continued.
-func (s scenario) passed() bool {
-	text, _ := os.ReadFile(os.Getenv("STTCP_PASSED")) // the file may be missing
-	return strings.Contains("\n"+string(text), "\n"+s.String()+"\n")
-}
-
-// pass adds the scenario to the file that STTCP_PASSED names.
-func (s scenario) pass(t *testing.T) {
-	path := os.Getenv("STTCP_PASSED")
-	if path == "" {
-		return
-	}
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err == nil {
-		_, err = fmt.Fprintln(f, s)
-		err = errors.Join(err, f.Close())
-	}
-	if err != nil {
-		t.Error(err)
-	}
 }
 
 // TestManyServers kills servers one after another until one is left.

@@ -38,15 +38,18 @@ var dataServers = []struct {
 }
 
 // TestData makes clients count, each with its own number, on servers that keep the same data. No client may
-// get a lower number than before, whatever happens to a server. With STTCP_FULL=1 it prints the results of 50
+// get a lower number than before, whatever happens to a server. With STTCP_FULL=all it prints the results of 50
 // clients for each program as Markdown.
 func TestData(t *testing.T) {
 	if labtest.Full() {
 		t.Setenv("INITDB", initdb(t))
 	}
-	for _, s := range dataServers {
-		for _, e := range dataEvents {
-			if !labtest.Full() && (!e.sample || s.service.name != "redis") {
+	for column, s := range dataServers {
+		for row, e := range dataEvents {
+			if e.isLong() && !labtest.Exhaustive() {
+				continue
+			}
+			if isSample := e.sample && s.service.name == "redis"; !isSample && !labtest.Covers(row, column, len(dataServers)) {
 				continue
 			}
 			t.Run(e.String()+"/"+s.service.name, func(t *testing.T) {
@@ -56,7 +59,7 @@ func TestData(t *testing.T) {
 				}
 				p := newPlace(t, []service{s.service})
 				c := crowd{kinds: []kind{s.client}, ways: []way{viaGateway}, each: 10, lead: time.Second}
-				if labtest.Full() {
+				if labtest.Exhaustive() {
 					c.each, c.lead = 50, 15*time.Second
 				}
 				o := p.run(t, e, c)[s.client.name][viaGateway]

@@ -69,6 +69,9 @@ func (e event) String() string {
 	return name
 }
 
+// isLong reports whether only the exhaustive form of the tests has time for the event.
+func (e event) isLong() bool { return e.lasts >= time.Minute }
+
 // rest is how long clients continue after the event. TCP doubles the time between its retransmissions, so a
 // connection may need as long as the outage lasted.
 func (e event) rest() time.Duration { return 3*time.Second + e.lasts }

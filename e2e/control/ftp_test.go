@@ -25,16 +25,17 @@ var ftpServers = []struct{ name, script, check, packages string }{
 // are killed in turn, or a server hangs or is cut off. Each transfer uses a new connection, for which the two servers choose
 // different ports. No transfer may be lost.
 func TestFTP(t *testing.T) {
-	for _, s := range ftpServers {
-		events := []event{{what: "killed", victim: "s1", happen: killServerAndGateway}}
-		if labtest.Full() {
-			events = []event{
-				{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: killInTurn},
-				{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang},
-				{what: "cable-out", victim: "s1", lasts: 5 * time.Second, happen: unplug},
+	events := []event{
+		{what: "killed", victim: "s1", happen: killServerAndGateway, sample: true},
+		{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang},
+		{what: "killed-in-turn", victim: "s1", lasts: 12 * time.Second, happen: killInTurn},
+		{what: "cable-out", victim: "s1", lasts: 5 * time.Second, happen: unplug},
+	}
+	for column, s := range ftpServers {
+		for row, e := range events {
+			if !e.sample && !labtest.Covers(row, column, len(ftpServers)) {
+				continue
 			}
-		}
-		for _, e := range events {
 			t.Run(s.name+"/"+e.String(), func(t *testing.T) {
 				t.Parallel()
 				if out, err := exec.Command("sh", "-c", s.check).CombinedOutput(); err != nil {

@@ -11,6 +11,7 @@ import (
 	"net/smtp"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -46,9 +47,10 @@ func TestRealServers(t *testing.T) {
 		}
 	}
 	table := "\n| event | clients | behind HAProxy | behind the gateway |\n|---|---|---|---|\n"
-	for _, e := range events {
-		for _, s := range realServers {
-			if e.real {
+	isOmitted := func(e event) bool { return !e.real || e.isLong() && !labtest.Exhaustive() }
+	for row, e := range slices.DeleteFunc(slices.Clone(events), isOmitted) {
+		for column, s := range realServers {
+			if labtest.Covers(row, column, len(realServers)) {
 				t.Run(e.String()+"/"+s.service.name, func(t *testing.T) { table += s.suffer(t, e) })
 			}
 		}

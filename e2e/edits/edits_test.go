@@ -6,9 +6,10 @@
 //   - docs/REFERENCE.md says that a reload cannot change the key. The refusal names the key and the documented remedy, and
 //     nothing has changed. If the remedy is a restart, the test carries it out, and then the first rule applies.
 //
-// testdata/rows.yaml has the edits. By default only a sample runs, and with STTCP_FULL=1 every row:
+// testdata/rows.yaml has the edits. By default only a sample runs. STTCP_FULL=1 runs every row on one layout, together with
+// other rows. STTCP_FULL=all runs every row on both layouts, and alone on one gateway:
 //
-//	STTCP_FULL=1 go test -run 'TestEdits/gateway/service.legs' ./e2e/edits
+//	STTCP_FULL=all go test -run 'TestEdits/gateway/service.legs' ./e2e/edits
 package edits
 
 import (

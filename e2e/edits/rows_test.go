@@ -73,24 +73,28 @@ func fullKey(short string) string {
 
 func isClusterKey(key string) bool { return strings.HasPrefix(key, "cluster.") }
 
+// layouts returns where a row runs. Only the exhaustive form repeats all rows of one gateway in a cluster.
 func (r row) layouts() []layout {
 	switch {
 	case r.Only != "":
 		return []layout{r.Only}
 	case isClusterKey(r.key):
 		return []layout{inCluster}
+	case r.Sample || labtest.Exhaustive():
+		return []layout{oneGateway, inCluster}
 	}
-	return []layout{oneGateway, inCluster}
+	return []layout{oneGateway}
 }
 
 // batch is a set of rows that are edited together. They have the same With.
 type batch []row
 
-// batches returns the batches for a layout. On one gateway each row has its own, so that no edit can hide a fault of another.
-// A cluster costs three times as many starts, so its rows share them if they can.
+// batches returns the batches for a layout. Rows share a batch if they can, which saves starts. But in the exhaustive form each
+// row has its own batch on one gateway, so that no edit can hide a fault of another.
 func batches(t *testing.T, rows []row, on layout, remedies map[string]remedy) (all []batch) {
 	t.Helper()
-	canShare := func(r row) bool { return on == inCluster && r.Ends == nil && remedies[r.key] == "" }
+	savesStarts := on == inCluster || !labtest.Exhaustive()
+	canShare := func(r row) bool { return savesStarts && r.Ends == nil && remedies[r.key] == "" }
 	for _, r := range rows {
 		if !slices.Contains(r.layouts(), on) {
 			continue

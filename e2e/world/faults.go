@@ -30,9 +30,4 @@ var PrimaryFaults = []rig.Fault{rig.Killed, rig.CutOff, rig.Paused}
 func IsFatal(fault rig.Fault) bool { return fault.Name == rig.Killed.Name }
 
 // Rounds returns how often both servers are lost in turn.
-func Rounds() int {
-	if labtest.Full() {
-		return 10
-	}
-	return 1
-}
+func Rounds() int { return labtest.Size(1, 2, 10) }

@@ -59,10 +59,7 @@ func New(t *testing.T, opt lab.Options, more ...string) *World {
 // WithHosts creates a world with only the hosts of opt.
 func WithHosts(t *testing.T, opt lab.Options) *World {
 	t.Helper()
-	limit := Patience
-	if labtest.Full() {
-		limit = 20 * time.Minute
-	}
+	limit := labtest.Size(Patience, 5*Patience, 20*time.Minute)
 	w := &World{T: labtest.Limit(t, limit), Servers: map[string]*lab.Process{}, lastStarted: map[string]StartServer{}}
 	w.Scene = rig.Scene{Lab: labtest.New(t, opt), StartPrograms: w.startProgram}
 	return w
@@ -138,9 +135,10 @@ var Slow = func() time.Duration {
 // Patience limits one scenario, or one client of a long one. It only ends tests that hang.
 var Patience = 90 * time.Second * Slow
 
-// ParallelUnlessFull lets a test run at the same time as others. Its long form has so many clients that it runs alone.
-func ParallelUnlessFull(t *testing.T) {
-	if !labtest.Full() {
+// ParallelUnlessExhaustive lets a test run at the same time as others. Its exhaustive form has so many clients that
+// it runs alone.
+func ParallelUnlessExhaustive(t *testing.T) {
+	if !labtest.Exhaustive() {
 		t.Parallel()
 	}
 }

@@ -86,12 +86,7 @@ func (w *world) recover() {
 	}
 }
 
-func randomRuns() int {
-	if labtest.Full() {
-		return 100_000
-	}
-	return 1000
-}
+func randomRuns() int { return labtest.Size(1000, 5000, 100_000) }
 
 // TestRandom runs random schedules of events and faults.
 func TestRandom(t *testing.T) {

@@ -31,9 +31,6 @@ func NeedRoot(t testing.TB) {
 	}
 }
 
-// Full reports whether STTCP_FULL=1 requests the long form of the tests.
-func Full() bool { return os.Getenv("STTCP_FULL") == "1" }
-
 // Duration returns how long an open-ended test should run: STTCP_DURATION if that is set, and otherwise usual.
 func Duration(t testing.TB, usual time.Duration) time.Duration {
 	t.Helper()

@@ -37,7 +37,7 @@ func TestEndurance(t *testing.T) {
 	for name, reloads := range map[string]bool{"reloads": true, "one daemon": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			endure(t, labtest.Duration(t, 5*time.Minute), reloads)
+			endure(t, labtest.Duration(t, labtest.Size(0, 100*time.Second, 5*time.Minute)), reloads)
 		})
 	}
 }

@@ -43,6 +43,9 @@ var trials = []trial{
 	{name: "lossy", loss: 2, short: 5, full: 50},
 }
 
+// count returns the number of downloads for the form in which the test runs.
+func (t trial) count() int { return labtest.Size(t.short, max(t.short, t.full/8), t.full) }
+
 // mustBeExact reports whether the backup must complete each download.
 func (t trial) mustBeExact() bool { return !t.differ && t.loss == 0 }
 
@@ -68,9 +71,9 @@ func TestDownloads(t *testing.T) {
 	t.Parallel()
 	random := labtest.Rand(t)
 	for _, trial := range trials {
-		want, atOnce, seed := trial.short, 7, random.Uint64()
-		if labtest.Full() {
-			want, atOnce = trial.full, min(busiest/len(fileProtocols), trial.full/len(world.PrimaryFaults)+3)
+		want, atOnce, seed := trial.count(), 7, random.Uint64()
+		if labtest.Exhaustive() {
+			atOnce = min(busiest/len(fileProtocols), trial.full/len(world.PrimaryFaults)+3)
 		}
 		t.Run(trial.name, func(t *testing.T) {
 			t.Parallel()

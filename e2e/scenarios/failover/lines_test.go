@@ -32,7 +32,7 @@ type lineTrial struct {
 	trial
 	legs       int
 	serverLoss float64 // percentage of the frames that the cable of each server drops
-	atOnce     int     // downloads of a round with STTCP_FULL
+	atOnce     int     // downloads of a round with STTCP_FULL=all
 }
 
 var lineTrials = []lineTrial{
@@ -53,9 +53,9 @@ func TestDownloadsOnBadLines(t *testing.T) {
 	t.Parallel()
 	random := labtest.Rand(t)
 	for _, trial := range lineTrials {
-		want, atOnce := trial.short, 2*len(lines)
-		if labtest.Full() {
-			want, atOnce = trial.full, trial.atOnce
+		want, atOnce := trial.count(), 2*len(lines)
+		if labtest.Exhaustive() {
+			atOnce = trial.atOnce
 		}
 		seed := random.Uint64()
 		if want == 0 {

@@ -18,10 +18,7 @@ import (
 // stallFor returns how long an end does not read. With net.ipv4.tcp_retries2=5 the sender's kernel closes the
 // connection after 12.6 s, unless it gets a window of 0: then it continues with window probes.
 func stallFor() time.Duration {
-	if labtest.Full() {
-		return 20 * time.Minute
-	}
-	return 25 * time.Second
+	return labtest.Size(25*time.Second, 90*time.Second, 20*time.Minute)
 }
 
 // stalled is a way in which a connection can stand still.

@@ -152,7 +152,7 @@ func TestSurvive(t *testing.T) {
 	t.Parallel()
 	r := labtest.Rand(t)
 	list := world.Settings(scenarios)
-	if labtest.Full() {
+	if labtest.Exhaustive() {
 		list = product()
 	}
 	for _, s := range append(list, world.Settings(more)...) {

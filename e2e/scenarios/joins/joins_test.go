@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
 	"sttcp/proxy/join"
@@ -22,7 +21,7 @@ import (
 
 // TestRollingRestart kills both servers in turn, and brings each one back. One connection of each protocol must outlive them.
 func TestRollingRestart(t *testing.T) {
-	world.ParallelUnlessFull(t)
+	world.ParallelUnlessExhaustive(t)
 	for _, app := range []struct {
 		name   string
 		port   int
@@ -35,7 +34,7 @@ func TestRollingRestart(t *testing.T) {
 		{"redis", world.RedisPort, "protocol: redis\n" + world.Stateful, func(*world.World) world.Dialog { return &redisDialog{} }},
 	} {
 		t.Run(app.name, func(t *testing.T) {
-			world.ParallelUnlessFull(t)
+			world.ParallelUnlessExhaustive(t)
 			w := world.New(t, lab.Options{})
 			d := app.dialog(w)
 			w.Serve(d.Serve)
@@ -79,7 +78,7 @@ func bringBack(w *world.World, talk *rig.Client, host string) time.Duration {
 	return talk.Stall(began)
 }
 
-// joinSettings are the circumstances of TestJoin. With STTCP_FULL=1 it also tries each word alone.
+// joinSettings are the circumstances of TestJoin.
 var joinSettings = []string{
 	"ipv6 source-client busy",
 	"vanished proxy-header no-timestamps",
@@ -89,11 +88,7 @@ var joinSettings = []string{
 // TestJoin lets one HTTP connection outlive both servers, with other networks, clients and faults than TestRollingRestart.
 func TestJoin(t *testing.T) {
 	t.Parallel()
-	list := world.Settings(joinSettings)
-	if labtest.Full() {
-		list = append(list, world.Settings(strings.Fields(strings.Join(joinSettings, " ")))...)
-	}
-	for _, s := range list {
+	for _, s := range world.Settings(joinSettings) {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
 			w, d, c := startWeb(t, s)

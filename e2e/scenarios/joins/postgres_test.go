@@ -24,11 +24,8 @@ import (
 
 // TestPostgresRollingRestart keeps one connection with two legs while both servers are restarted in turn.
 func TestPostgresRollingRestart(t *testing.T) {
-	world.ParallelUnlessFull(t)
-	rounds := 1
-	if labtest.Full() {
-		rounds = 10
-	}
+	world.ParallelUnlessExhaustive(t)
+	rounds := world.Rounds()
 	w := world.New(t, lab.Options{})
 	w.Serve(rig.StartPostgres)
 	for _, server := range []string{"s1", "s2"} {
@@ -144,9 +141,9 @@ func (c *sqlCounter) increase() error {
 
 // TestPostgresPromotion changes the writable server twice, by the steps in docs/DATABASES.md, while pgbench runs.
 func TestPostgresPromotion(t *testing.T) {
-	world.ParallelUnlessFull(t)
+	world.ParallelUnlessExhaustive(t)
 	transactions, rate := 30, "-R30" // between two changes; per second and pgbench
-	if labtest.Full() {
+	if labtest.Exhaustive() {
 		transactions, rate = 5000, "-R1000"
 	}
 	w := world.New(t, lab.Options{})

@@ -127,10 +127,7 @@ func TestOvertakingSegmentIsCut(t *testing.T) {
 func TestPrimaryFailsAtFullSpeed(t *testing.T) {
 	t.Parallel()
 	const atOnce, size = 5, 48 << 20
-	rounds, random := 4, labtest.Rand(t)
-	if labtest.Full() {
-		rounds = 40
-	}
+	rounds, random := labtest.Size(4, 8, 40), labtest.Rand(t)
 	var failures atomic.Int32
 	t.Cleanup(func() {
 		t.Logf("%d of %d downloads have failed", failures.Load(), rounds*atOnce)

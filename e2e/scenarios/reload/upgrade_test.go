@@ -39,10 +39,7 @@ const statelessPort, statefulPort, drainedPort = 9000, 9001, 9002
 // reloadBetween reloads a gateway back and forth between two builds, under checked traffic. No connection may fail or
 // lose its backup. At the end the primary is killed, which shows that the proofs have survived too.
 func reloadBetween(t *testing.T, builds [2]string) {
-	upgrades := 2
-	if labtest.Full() {
-		upgrades = 21
-	}
+	upgrades := labtest.Size(2, 5, 21)
 	w := world.New(t, lab.Options{})
 	dial := longDialer(w, upgrades/2)
 	w.Serve(world.TestServer(statelessPort))

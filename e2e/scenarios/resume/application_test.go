@@ -58,8 +58,10 @@ func TestWebApplication(t *testing.T) {
 	for _, isEncrypted := range []bool{false, true} {
 		scenes, faults := 1, len(world.PrimaryFaults)
 		switch {
-		case labtest.Full():
+		case labtest.Exhaustive():
 			scenes, faults = 2, 50
+		case labtest.Full():
+			faults *= 2 // each fault meets each server
 		case isEncrypted:
 			faults = 1
 		}

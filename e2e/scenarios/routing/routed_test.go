@@ -225,9 +225,9 @@ func TestRouteNeverFollows(t *testing.T) {
 }
 
 // TestBGP lets FRR move the route, with the examples in configs/frr. 1,000 connections survive a switchover and the death of the
-// active machine. STTCP_FULL=1 repeats both ten times, and then ends BGP on the active gateway.
+// active machine. STTCP_FULL=1 repeats both, and then ends BGP on the active gateway.
 func TestBGP(t *testing.T) {
-	world.ParallelUnlessFull(t)
+	world.ParallelUnlessExhaustive(t)
 	r := newRouted(t, false, "source_addresses: [10.6.1.0/31]")
 	r.startFRR(r.router, "router.conf")
 	for _, g := range r.Gateways {
@@ -237,11 +237,7 @@ func TestBGP(t *testing.T) {
 	r.Until("the first routes", func() error { return r.router.IP("route get %v\nroute get 10.6.1.0\nroute get 10.6.1.1", routedVIP) })
 	r.Must(r.WaitActive(r.Ctx))
 	r.connect(1000)
-	rounds := 1
-	if labtest.Full() {
-		rounds = 10
-	}
-	for range rounds {
+	for range world.Rounds() {
 		r.Must(r.WaitActive(r.Ctx))
 		r.survive("switchover", r.Standby(), 1, r.switchOver)
 		dead, next := r.Roles()

@@ -18,14 +18,11 @@ import (
 )
 
 // TestSpreadByBGP lets three gateways in three networks announce one address of each IP version, with the examples in configs/frr
-// and without offloads. Connections survive a re-hash, the death and return of a gateway, and a rolling restart. STTCP_FULL=1 has
-// 1,000 connections and ten rounds, and restarts all gateways instead of one.
+// and without offloads. Connections survive a re-hash, the death and return of a gateway, and a rolling restart. STTCP_FULL=1
+// restarts all gateways instead of one, and STTCP_FULL=all also has 1,000 connections.
 func TestSpreadByBGP(t *testing.T) {
-	world.ParallelUnlessFull(t)
-	connections, restarts := 120, 1
-	if labtest.Full() {
-		connections, restarts = 1000, 3
-	}
+	world.ParallelUnlessExhaustive(t)
+	connections, restarts := labtest.Size(120, 120, 1000), labtest.Size(1, 3, 3)
 	e := newECMP(t)
 	e.clients = e.dialShared(connections)
 	e.waitBackups()

@@ -188,7 +188,7 @@ func maxima(site rig.Site) []maximum {
 // TestMaxima runs a gateway at each limit of the configuration. It must serve a client at the last item, also through a reload,
 // and `check` must refuse one more. Most limits need STTCP_FULL=1.
 func TestMaxima(t *testing.T) {
-	world.ParallelUnlessFull(t)
+	world.ParallelUnlessExhaustive(t)
 	for i, m := range maxima(rig.Site{}) {
 		if !m.isQuick && !labtest.Full() {
 			continue
@@ -326,8 +326,8 @@ func largestCluster(t *testing.T, vips int) {
 // TestTakeoverOfManyVirtualIPs logs how much longer a takeover takes with 100 virtual IPs than with one. It should be at most twice as
 // long. TestChecksShareServers in package cluster counts the connections.
 func TestTakeoverOfManyVirtualIPs(t *testing.T) {
-	if !labtest.Full() {
-		t.Skip("needs STTCP_FULL=1")
+	if !labtest.Exhaustive() {
+		t.Skip("a measurement; set STTCP_FULL=all")
 	}
 	const rounds, many = 3, 100
 	for _, busy := range []int{0, 2} {

@@ -20,12 +20,12 @@ import (
 )
 
 // TestIdleCrowd fails the primary of a stateful Redis in a cluster with many idle connections, which must all go on. It
-// logs what they cost: the gateways' processor time, and the pause of one busy client. STTCP_FULL=1 compares 100 with
-// 19,900 connections, which fit a limit of 20,000 open files.
+// logs what they cost: the gateways' processor time, and the pause of one busy client. STTCP_FULL=1 has 19,900
+// connections, which fit a limit of 20,000 open files. STTCP_FULL=all compares them with 100.
 func TestIdleCrowd(t *testing.T) {
-	sizes, faults := []int{500}, []rig.Fault{rig.Killed}
+	sizes, faults := labtest.Size([]int{500}, []int{19_900}, []int{100, 19_900}), []rig.Fault{rig.Killed}
 	if labtest.Full() {
-		sizes, faults = []int{100, 19_900}, []rig.Fault{rig.Killed, rig.CutOff}
+		faults = append(faults, rig.CutOff)
 	}
 	for _, fault := range faults {
 		for _, size := range sizes {
@@ -56,7 +56,7 @@ func idleCrowd(t *testing.T, fault rig.Fault, size int) {
 		}
 		return nil
 	}))
-	if labtest.Full() {
+	if labtest.Exhaustive() {
 		t.Logf("idle: %.2f %% of a core for g1, g2 and w1", processorShares(w, slices.Concat(w.Gateways, w.Witnesses), 15*time.Second))
 	}
 
@@ -123,7 +123,7 @@ func processorShares(w *world.World, all []*rig.Gateway, during time.Duration) (
 // TestCrowdJoins restarts a server of many idle connections, and logs when all have their backups again. Each one has a
 // name in its session, which it must still have after the other server's death. STTCP_FULL=1 uses 10,000 connections.
 func TestCrowdJoins(t *testing.T) {
-	world.ParallelUnlessFull(t)
+	world.ParallelUnlessExhaustive(t)
 	size := 200
 	if labtest.Full() {
 		size = 10_000

@@ -80,7 +80,7 @@ func TestIdleServersNeedConfirmation(t *testing.T) {
 	waitSources(w, "", "s1")
 }
 
-// TestIdlePairIsLeftAlone counts the connections that reach the program of an idle server, for a minute in the long form. The
+// TestIdlePairIsLeftAlone counts the connections that reach the program of an idle server, for up to a minute. The
 // default health check never reaches it.
 func TestIdlePairIsLeftAlone(t *testing.T) {
 	t.Parallel()
@@ -98,10 +98,7 @@ func TestIdlePairIsLeftAlone(t *testing.T) {
 		return nil
 	})
 	before := connections()
-	observation := 3 * time.Second
-	if labtest.Full() {
-		observation = time.Minute
-	}
+	observation := labtest.Size(3*time.Second, 20*time.Second, time.Minute)
 	time.Sleep(observation)
 	if n := connections() - before - 1; n != 0 { // one connection is the test's own
 		t.Errorf("the gateway has opened %d connections in %s", n, observation)

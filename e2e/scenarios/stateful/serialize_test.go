@@ -97,11 +97,7 @@ func TestSerializedCounter(t *testing.T) {
 func TestSerializedBacklog(t *testing.T) {
 	s := startSerialized(t, rig.Service{Ports: "6379", Extra: "protocol: redis\nserialize_timeout: 1s"})
 	s.addRedis(4)
-	pauses := 3
-	if labtest.Full() {
-		pauses = 12
-	}
-	for range pauses {
+	for range labtest.Size(3, 6, 12) {
 		s.goOn()
 		s.Must(rig.Paused.For(s.Ctx, &s.Scene, s.Gateway.Host, 1500*time.Millisecond))
 		s.goOn()

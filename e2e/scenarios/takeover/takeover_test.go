@@ -60,14 +60,11 @@ var takeoverCases = []takeoverCase{
 
 // TestTakeover causes a fault while clients communicate. All responses must be correct, and `make test-timing` judges the pauses.
 func TestTakeover(t *testing.T) {
-	world.ParallelUnlessFull(t)
-	clients, runs := 100, 1
-	if labtest.Full() {
-		clients, runs = 1000, 20
-	}
+	world.ParallelUnlessExhaustive(t)
+	clients, runs := labtest.Size(100, 100, 1000), labtest.Size(1, 2, 20)
 	for _, e := range takeoverCases {
 		t.Run(e.String(), func(t *testing.T) {
-			world.ParallelUnlessFull(t)
+			world.ParallelUnlessExhaustive(t)
 			d := world.NewDuo(t, e.stateful)
 			for range runs {
 				outlive(d, e, clients)

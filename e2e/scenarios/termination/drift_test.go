@@ -99,15 +99,13 @@ func serverCommand(name string, args ...string) rig.Fault {
 // TestSSHCommandsMeetFaults lets commands with input, uploads and scripts meet a fault of either server. Each server must run each
 // command completely, or lose its connection. No file may be replaced by a part. If the servers then differ, the status must say so.
 func TestSSHCommandsMeetFaults(t *testing.T) {
-	world.ParallelUnlessFull(t)
-	random, perRound, repeats, longest := labtest.Rand(t), 4, 1, 3*time.Second
-	if labtest.Full() {
-		perRound, repeats, longest = 8, 7, 10*time.Second
-	}
+	world.ParallelUnlessExhaustive(t)
+	random, perRound, repeats := labtest.Rand(t), labtest.Size(4, 4, 8), labtest.Size(1, 2, 7)
+	longest := labtest.Size(3*time.Second, 10*time.Second, 10*time.Second)
 	for _, fault := range commandFaults {
 		seed := random.Uint64()
 		t.Run(fault.Name, func(t *testing.T) {
-			world.ParallelUnlessFull(t)
+			world.ParallelUnlessExhaustive(t)
 			w, random := newSSHWorld(t), rand.New(rand.NewPCG(seed, 0))
 			for round := range repeats {
 				var writes []*sshWrite

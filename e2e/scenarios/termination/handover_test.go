@@ -173,12 +173,11 @@ func (e *entrance) browse() (finish func()) {
 
 // TestPlannedHandoverFailsNoRequest moves the virtual IP under busy HTTPS clients: by switchovers, and at last by a stop.
 func TestPlannedHandoverFailsNoRequest(t *testing.T) {
-	world.ParallelUnlessFull(t)
-	clients := 10
+	world.ParallelUnlessExhaustive(t)
+	clients := labtest.Size(10, 10, 50)
 	e := newEntrance(t, "g1", "g2")
 	finishBrowser := func() {}
 	if labtest.Full() {
-		clients = 50
 		finishBrowser = e.browse()
 	}
 	finish := e.keepBusy(clients)

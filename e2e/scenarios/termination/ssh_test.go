@@ -197,11 +197,8 @@ func (w *sshWorld) download(n int, random *rand.Rand) sshJob {
 // TestSSHFailovers makes the primary fail during many commands and copies by OpenSSH's clients, each at another point. With equal
 // servers all must be exact. With servers that differ in a random byte, a client must get one server's file, or an error.
 func TestSSHFailovers(t *testing.T) {
-	world.ParallelUnlessFull(t)
-	random, count := labtest.Rand(t), 2
-	if labtest.Full() {
-		count = 34 // of each kind, for each of the three faults
-	}
+	world.ParallelUnlessExhaustive(t)
+	random, count := labtest.Rand(t), labtest.Size(2, 4, 34) // of each kind, for each of the three faults
 	for _, differ := range []bool{false, true} {
 		for _, fault := range world.PrimaryFaults {
 			seed := random.Uint64()
@@ -209,7 +206,7 @@ func TestSSHFailovers(t *testing.T) {
 				continue
 			}
 			t.Run(fmt.Sprintf("%s differ %v", fault.Name, differ), func(t *testing.T) {
-				world.ParallelUnlessFull(t)
+				world.ParallelUnlessExhaustive(t)
 				w := newSSHWorld(t)
 				w.meetFailover(w.startJobs(count, rand.New(rand.NewPCG(seed, 0)), differ), fault, differ)
 				if !differ {
@@ -323,8 +320,8 @@ func (w *sshWorld) openTerminal(address netip.Addr) (keystroke func() time.Durat
 // TestSSHCosts measures what termination adds to a keystroke, and the memory of an idle session. It only prints them;
 // docs/PERFORMANCE.md has the results.
 func TestSSHCosts(t *testing.T) {
-	if !labtest.Full() {
-		t.Skip("a measurement; set STTCP_FULL=1")
+	if !labtest.Exhaustive() {
+		t.Skip("a measurement; set STTCP_FULL=all")
 	}
 	const keystrokes, sessions = 500, 300
 	w := newSSHWorld(t)

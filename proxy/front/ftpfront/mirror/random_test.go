@@ -38,10 +38,7 @@ type client struct {
 
 // TestRandom checks that servers that are not stale have equal files and all confirmed writes, and that only a fault costs a server.
 func TestRandom(t *testing.T) {
-	schedules := uint64(20_000)
-	if labtest.Full() {
-		schedules = 300_000
-	}
+	schedules := labtest.Size[uint64](20_000, 60_000, 300_000)
 	for schedule, seed := uint64(0), labtest.Seed(t); schedule < schedules; schedule++ {
 		w := &world{Rand: rand.New(rand.NewPCG(seed, schedule)), disks: [2]map[string]*[]byte{{}, {}}, locks: map[string]*client{}}
 		w.stamps = map[string]uint64{}

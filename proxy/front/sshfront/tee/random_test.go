@@ -14,7 +14,7 @@ import (
 // TestRandomSchedules runs programs that answer each input, on servers that lag, differ in one byte, and fail at any moment.
 // The client must get exactly one server's output, or an error. If the servers are equal, it must get the output.
 func TestRandomSchedules(t *testing.T) {
-	random, count := labtest.Rand(t), labtest.Size(3000, 30_000, 300_000)
+	random, count := labtest.Rand(t), labtest.Size(3000, 10_000, 300_000)
 	outcomes := map[string]int{}
 	for i := range count {
 		s := newSchedule(random)

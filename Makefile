@@ -156,8 +156,8 @@ TEST_FULL   = STTCP_FULL=$(FULL) $(TEST) $(FULL_FLAGS)
 
 # test-full must end within 90 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
 #
-#   units 14   large 8   scenarios 18   networks 4   control 7   gray 3   consistency 5   edits 5
-#   serialized 1   applications 6   demo-docker 2   test-kernels 13
+#   units 14   large 9   scenarios 14   networks 4   control 7   gray 3   consistency 7   edits 6
+#   serialized 1   applications 5   demo-docker 3   test-kernels 13
 FULL_PARTS     := $(addprefix test-full-,units large scenarios networks control gray consistency edits serialized)
 UNIT_PARTS     := $(addprefix test-full-,model packages race)
 SEARCHED_PARTS := $(addprefix test-full-,packages large scenarios networks control consistency edits serialized model)

@@ -29,5 +29,5 @@
 //   - A parked connection passes no new data in either direction, and hides the server's close from the client.
 //   - A detached connection is an idle HTTP connection without a server.
 //
-// Labels such as J5, R3 and H1 name the rules in docs/design/joins.md and docs/design/resume.md.
+// Labels such as J5, R3 and H1 name the rules in proxy/bpf/core/join.h and docs/design/resume.md.
 package join

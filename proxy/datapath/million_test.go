@@ -209,12 +209,12 @@ func numberIn(t *testing.T, file, key string) int {
 	return n
 }
 
-// kernelMemory returns the bytes of all pinned maps.
+// kernelMemory returns the bytes of all pinned maps, without the payload in the store, which `sttcp doctor` counts separately.
 func (s *synthetic) kernelMemory() (bytes int) {
 	for _, m := range pinned(&s.objs.planeMaps) {
 		bytes += numberIn(s.t, fmt.Sprint("/proc/self/fdinfo/", m.FD()), "memlock")
 	}
-	return bytes
+	return bytes - StoreSize(s.cfg.Connections)
 }
 
 // processMemory returns the bytes of this process without garbage, and without the data plane's maps.

@@ -84,9 +84,11 @@ lab: machine build testrun
 SCENARIOS   := sttcp/e2e/scenarios/...
 EXPERIMENTS := $(addprefix sttcp/e2e/,control/... consistency edits applications)
 # These packages have no goroutines, so they gain nothing from the race detector.
-SEQUENTIAL := $(addprefix sttcp/,docs cluster/election cluster/lease cluster/role takeover/store cmd/sttcp/internal/doctor cmd/sttcp/internal/explain \
-                $(addprefix proxy/,balance capture compare conn ipsec queue route servers protocol protocol/codec protocol/session \
-                  protocol/starttls front/keys front/sshfront/sftp front/sshfront/tee front/ftpfront/mirror front/ftpfront/wire))
+SEQUENTIAL := $(addprefix sttcp/,docs takeover/store $(addprefix cluster/,election lease pledge role) \
+                $(addprefix cmd/sttcp/internal/,doctor explain node/record node/reload) \
+                $(addprefix proxy/,balance capture compare conn ipsec order queue route servers protocol \
+                  $(addprefix protocol/,codec session starttls) $(addprefix join/,follow meter pool resume) \
+                  $(addprefix front/,keys sshfront/rsync sshfront/sftp sshfront/tee ftpfront/mirror ftpfront/wire)))
 TOOLS      := $(addprefix sttcp/e2e/,golden lab/... rig/... testrun)
 CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
 
@@ -97,10 +99,10 @@ TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race
 # `$(PARTS) TARGET...` makes one target after the other, also after a failure, and ends with one summary.
 PARTS = @bin/testrun -summarize $(MAKE) --no-print-directory --keep-going --jobs=1 --assume-old=lab
 
-# No part judges a time, and most of them wait a lot, so two run side by side.
+# No part judges a time, and most of them wait a lot, so two run side by side. The shortest part is last.
 test: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(PARTS) --jobs=2 vet test-promises test-units test-race test-model
+	$(PARTS) --jobs=2 test-promises test-model test-units test-race vet
 
 # The race detector would double the time of datapath's own tests, which get it in test-full-race. In test-race it sees
 # that package in the tests of proxy.

@@ -127,3 +127,20 @@ func TestEarlierFaultsAreLogged(t *testing.T) {
 		}
 	}
 }
+
+// The log must not claim a pause that nobody has measured, or the loss of a transfer that may have been complete.
+func TestLinesOfFTP(t *testing.T) {
+	files := &catalog.Service{Config: &configs.Service{Protocol: configs.ProtocolFTP, Ports: []configs.PortRange{{First: 21, Last: 21}}}}
+	callerTo := func(address string) conn.RawTuple {
+		return conn.TupleBetween(netip.MustParseAddrPort("10.9.0.10:4000"), netip.MustParseAddrPort(address))
+	}
+	var log bytes.Buffer
+	endLog := NewEndLog(configs.LogConnectionsAll, slog.New(slog.NewTextHandler(&log, nil)))
+	endLog.Add(files, ended(conn.EndClosed))
+	endLog.AddLost(files, []conn.RawTuple{callerTo("10.9.0.100:21"), callerTo("10.9.0.100:30000")})
+	for part, want := range map[string]bool{"end=closed": true, "stall=": false, "10.9.0.100:21": true, "10.9.0.100:30000": false} {
+		if strings.Contains(log.String(), part) != want {
+			t.Errorf("the log has %q: %v, want %v:\n%s", part, !want, want, &log)
+		}
+	}
+}

@@ -178,7 +178,7 @@ func TestFTPEndsWithItsGateway(t *testing.T) {
 			for _, server := range []string{"s1", "s2"} {
 				w.Must(w.Lab.Host(server).IP("route replace %s via %v", world.Clients6, lab.VIP6))
 			}
-			active, _ := w.StartPair(rig.Service{
+			active, standby := w.StartPair(rig.Service{
 				Name: "files", Ports: "2121", IPv6: setting.IPv6(), Servers: []string{"s1:21", "s2:21"},
 				Extra: "protocol: ftp\nsource: " + setting[1],
 			})
@@ -190,6 +190,10 @@ func TestFTPEndsWithItsGateway(t *testing.T) {
 			}
 			if setting.Has("crash") {
 				w.Cause(rig.PoweredOff, active.Host)
+				w.Gateway = standby
+				w.Until("the successor's line", func() error {
+					return w.Logged("connection lost in a takeover", first.control.LocalAddr().String())
+				})
 			} else {
 				_, err := active.Command(w.Ctx, "switchover", "front4", "--yes")
 				w.Must(err)

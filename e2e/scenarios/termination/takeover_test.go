@@ -29,7 +29,7 @@ func TestReadersGetResetAfterTakeover(t *testing.T) {
 		{Name: "encrypted", Ports: "443", Extra: site.TerminationTo(site)},
 		{Name: "plain", Ports: "444", IPv6: true, Servers: world.PlainServers, Extra: site.Termination()},
 	}})
-	active, _ := w.Roles()
+	active, standby := w.Roles()
 
 	socket := w.Dial(lab.VIP4, 22)
 	login, _, requests, err := ssh.NewClientConn(socket.TCPConn, "", keys.ClientConfig())
@@ -52,6 +52,11 @@ func TestReadersGetResetAfterTakeover(t *testing.T) {
 			t.Errorf("the client of service %s reads %v, want a reset", service, err)
 		}
 	}
+	w.Gateway = standby
+	for _, c := range []*rig.Conn{socket, encrypted, plain} {
+		w.Until("the successor's line", func() error { return w.Logged("connection lost in a takeover", c.LocalAddr().String()) })
+	}
+	w.Until("the end of the legs", func() error { return w.Logged("connection ended", "service=plain", "end=virtual_ip_moved") })
 }
 
 // startInTurn starts one gateway after the other. Gateways that start together may each get one of two virtual IPs.

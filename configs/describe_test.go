@@ -36,6 +36,7 @@ func TestDescribe(t *testing.T) {
 		{base + "cluster: {voters: [g1], secret_file: /k}", "(no second gateway)"},
 		{base + clust, "Gateway failure: connections survive if another gateway is in sync."},
 		{svcWith("stateful: true") + clust, "reaches a majority of the voters"},
+		{svcWith("protocol: ftp") + clust, "before you copy files to a stale server, start that gateway"},
 		{svcWith(withTLS) + clust, "end (the gateway terminates TLS)"},
 		{svcWith(withSSH, "legs: 2") + clust, "end (the gateway terminates SSH)"},
 		{svcWith("accept_proxy: true") + clust, "end (the gateway reads their PROXY header)"},
@@ -46,6 +47,20 @@ func TestDescribe(t *testing.T) {
 				t.Errorf("%s\n got %s\nwant %s", c.text, got, c.want)
 			}
 		}
+	}
+}
+
+func TestDescribeSharedMarks(t *testing.T) {
+	const elsewhere = "servers: [{name: s3, address: 10.9.0.13}, {name: s4, address: 10.9.0.14}]"
+	for keys, want := range map[string]bool{
+		"protocol: ftp, " + two:          true,
+		"stateful: true, " + two:         true,
+		"protocol: ftp, legs: 1, " + two: false,
+		"protocol: ftp, " + elsewhere:    false,
+	} {
+		c := parse(t, base+"      - {name: data, ports: [2121], "+keys+"}\n")
+		v := &c.VirtualIPs[0]
+		equal(t, keys, strings.Contains(c.Describe(v, &v.Services[0]), "stale for service data"), want)
 	}
 }
 

@@ -115,9 +115,7 @@ func (s located) warnOfFTP(c *Config, earlier []located, warn func(format string
 		return
 	}
 	for _, other := range earlier {
-		shared := slices.IndexFunc(s.Servers, func(x Server) bool {
-			return slices.ContainsFunc(other.Servers, func(y Server) bool { return x.Host == y.Host })
-		})
+		shared := slices.IndexFunc(s.Servers, other.hasHostOf)
 		if shared >= 0 && other.vip != s.vip && other.Mode() == ModeMirrorFTP {
 			warn(unorderedFTP, other.Name, s.Name, s.Servers[shared].Name)
 		}

@@ -75,6 +75,7 @@ const maxReports = 64
 func (e Report) apply(g *Group) {
 	if e.Problem == HasEndedEarly {
 		g.services[e.Service].early++
+		g.voidAgreement(e.Service)
 	}
 	if !g.catalog[e.Service].Config.Stateful || g.stale(e.Server) {
 		return
@@ -116,7 +117,10 @@ func (g *Group) setMissed(i int, why string) {
 	}
 }
 
-func (e Encrypted) apply(g *Group) { g.services[e.Service].encrypted = true }
+func (e Encrypted) apply(g *Group) {
+	g.services[e.Service].encrypted = true
+	g.voidAgreement(e.Service)
+}
 
 func (e StartedTLS) apply(g *Group) { g.services[e.Service].tlsStartedAt = g.now }
 
@@ -135,12 +139,12 @@ func (e Compared) apply(g *Group) {
 	switch {
 	case e.Equal:
 		s.early = 0
-		if config.Stateful || !g.hasJustDiffered(e.Service, g.now) {
+		if !g.isAgreementRefuted(e.Service) {
 			g.setAgreed(e.Service, true)
 		}
 	case !config.Stateful:
 		s.differs = newNote(e.Place, g.now)
-		g.setAgreed(e.Service, false) // the next daemon will not know this difference, and must not rely on earlier responses
+		g.voidAgreement(e.Service)
 	case e.Delivered:
 		g.distrustBackups(newNote(g.explain(e.Service, e.Place), g.now))
 	case s.differs == nil:
@@ -148,6 +152,18 @@ func (e Compared) apply(g *Group) {
 		for i := range g.servers {
 			g.check(i)
 		}
+	}
+}
+
+// isAgreementRefuted reports whether service v is stateless, and this daemon has evidence that its servers respond differently.
+func (g *Group) isAgreementRefuted(v int) bool {
+	return !g.catalog[v].Config.Stateful && (g.disagrees(v) || g.hasJustDiffered(v, g.now))
+}
+
+// voidAgreement forgets a refuted agreement. The next daemon will lack the evidence, and must not rely on earlier responses.
+func (g *Group) voidAgreement(v int) {
+	if g.isAgreementRefuted(v) {
+		g.setAgreed(v, false)
 	}
 }
 

@@ -354,7 +354,8 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 	}
 	switch p {
 	case planThaw:
-		if !g.catalog[c.Target].Config.Stateful {
+		isCopyDue := slices.ContainsFunc(g.allServers(), func(i int) bool { return g.needsCopy(c.Target, i) })
+		if !g.catalog[c.Target].Config.Stateful && !isCopyDue {
 			return nil, nil
 		}
 		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready --copied instead, " +
@@ -367,7 +368,7 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 		}
 		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
 		if g.catalog[c.Target].Config.IsFTP() {
-			cost[0] = fmt.Sprintf("New writes to service %s wait until sttcp service thaw %[1]s; logins and downloads go on.", name)
+			cost[0] = fmt.Sprintf("New writes to service %s wait until the freeze ends; logins and downloads go on.", name)
 		}
 		if c.Limit > 0 {
 			cost = append(cost, fmt.Sprintf("The freeze ends by itself after %v.", c.Limit))
@@ -400,8 +401,25 @@ func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
 		}, nil
 	case planAdminState:
 		return g.statelessCost(c, loads), nil
+	case planClear:
+		return g.copyCost(c), nil
 	}
 	return nil, nil
+}
+
+// copyCost returns the consequences of acceptCopies.
+func (g *Group) copyCost(c Operation) (cost []string) {
+	for _, s := range g.concerned(c) {
+		switch v := s.Index; {
+		case !g.hasCopy(c, v), g.decided.whyStale(v, c.Target) == nil:
+		case !g.Frozen(v):
+			cost = append(cost, fmt.Sprintf("Service %s is not frozen: if a client has written since the copy began, %s may lack that write.",
+				s.Name, c.Name))
+		case !g.thawsWithReturn(v):
+			cost = append(cost, fmt.Sprintf("The freeze of service %s ends.", s.Name))
+		}
+	}
+	return cost
 }
 
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections

@@ -150,3 +150,11 @@ func TestAcknowledgedStreams(t *testing.T) {
 		t.Errorf("%+v, want the risk %q", listed, survey.NeedsTwoLegs)
 	}
 }
+
+func TestFTPNeedsNoSessionToJoin(t *testing.T) {
+	r := newResuming()
+	r.service.Config = &configs.Service{Protocol: configs.ProtocolFTP, Legs: 2}
+	if got := describe(r.surveyed()); got.CannotJoin != "" || got.AwaitsJoin != "" {
+		t.Errorf("the status has an obstacle to a join: %+v", got)
+	}
+}

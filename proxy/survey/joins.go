@@ -30,7 +30,7 @@ func (source Source) Report(s *state.Service, id conn.ID) JoinReport {
 }
 
 // NoSession is the reason why a connection of a service without a session cannot join.
-const NoSession = "its service has no session"
+const NoSession = "its service has no session settings, so the client must reconnect to get another server"
 
 // WhyCannotJoin returns why no server can join the connection now, or "" if nothing is known against that.
 func (r JoinReport) WhyCannotJoin() string {

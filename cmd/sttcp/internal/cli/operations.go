@@ -172,7 +172,8 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 		case err != nil:
 			return err
 		case op == servers.FreezeService:
-			fmt.Fprintf(a.out, "service %s is frozen: its clients wait until sttcp service thaw\n", args[0])
+			fmt.Fprintf(a.out, "service %s is frozen until sttcp service thaw %[1]s\n", args[0])
+			fmt.Fprintln(a.out, "After a copy to a stale server, do not thaw: sttcp server ready NAME --copied ends the freeze.")
 		case op == servers.ThawService:
 			fmt.Fprintf(a.out, "service %s continues\n", args[0])
 		}

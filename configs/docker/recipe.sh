@@ -50,7 +50,8 @@ check_contents() {
 	mkdir /run/image
 	docker save sttcp | tar -xC /run/image
 	files=$(grep -oP '"Layers":\[\K[^]]*' /run/image/manifest.json | tr , '\n' | xargs -I{} tar -tf /run/image/{})
-	[[ $files == sttcp ]] || fail "the image has other files than the program: $files"
+	[[ $(grep -v ^doc/ <<<"$files") == sttcp ]] || fail "the image has other files than the program and its licences: $files"
+	[[ $files == *doc/copyright* && $files == *doc/licenses/plane/LICENSE* ]] || fail "the image lacks a licence: $files"
 }
 
 # check_serves starts a gateway without some capabilities. A download must survive a reload and a command.

@@ -3,7 +3,6 @@
 # This is the only list of these files: `make install` and the packages of `make release` both use it.
 # It runs in the top folder of the repository, and does not execute PROGRAM, which may be for another architecture.
 set -euo pipefail
-shopt -s nullglob
 umask 022
 program=$1 destdir=$2 prefix=$3
 to=$destdir$prefix
@@ -30,10 +29,4 @@ for folder in applications frr; do
 	copy "$doc/examples/$folder" configs/examples/"$folder"/*
 done
 
-# The program is linked statically, so it comes with the licence of every module in it. Go has that of golang.org/x.
-install -m 644 LICENSE "$doc/copyright"
-copy "$doc/licenses/plane" proxy/bpf/LICENSE.*
-modules='{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}'
-"$go" list -deps -f "$modules" ./cmd/sttcp | sort -u | while read -r module folder; do
-	copy "$doc/licenses/$module" "$folder"/{LICEN[CS]E,COPYING,NOTICE}*
-done
+configs/package/licenses.sh "$doc"

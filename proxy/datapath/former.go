@@ -143,16 +143,6 @@ func fieldsOfRecords(layout *replica.Layout) func(*replica.Record) formerFields 
 	}
 }
 
-// completerOfRecords returns the function that completes the connections of a handover. Call it once for each of the batch's
-// records, in their order.
-func completerOfRecords(batch *replica.Batch) func(*planeEntry) {
-	fieldsOf, records := fieldsOfRecords(batch.Layout), batch.Records
-	return func(e *planeEntry) {
-		e.complete(fieldsOf(records[0]))
-		records = records[1:]
-	}
-}
-
 // warnEvery is well below the ten minutes for which version 0.1 remembers a difference.
 const warnEvery = time.Minute
 

@@ -100,16 +100,15 @@ func TestFormerGate(t *testing.T) {
 		"the backup is behind": {sent: 200, status: conn.GateOpen},
 		"bytes were skipped":   {sent: 100, doubt: 1, status: conn.GateOpen, diverges: true},
 	} {
-		newEntry := func() (e planeEntry) {
-			e.Conn.Phase, e.Conn.Proof.Same, e.Conn.Sent.End = conn.PhaseServing, 100, tc.sent
-			e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegEstablished, conn.LegEstablished
-			return e
-		}
-		handedOver, upgraded := newEntry(), newEntry()
-		completerOfRecords(&replica.Batch{
-			Layout:  &replica.Layout{Fields: []*replica.Field{{Name: "conn.proof.restarted"}}},
-			Records: []*replica.Record{{Values: []uint64{tc.doubt}}},
-		})(&handedOver)
+		var upgraded planeEntry
+		upgraded.Conn.Phase, upgraded.Conn.Proof.Same, upgraded.Conn.Sent.End = conn.PhaseServing, 100, tc.sent
+		upgraded.Conn.Leg[0].State, upgraded.Conn.Leg[1].State = conn.LegEstablished, conn.LegEstablished
+		sender := newCodec(ownLayout(), []string{phaseField, "conn.proof.same", "conn.sent.end", "conn.leg"})
+		layout, record := sender.layout(), sender.encode(0, &upgraded, 0)
+		layout.Fields = append(layout.Fields, &replica.Field{Name: "conn.proof.restarted"})
+		record.Values = append(record.Values, tc.doubt)
+		handedOver, err := decodeOne(newCodec(ownLayout(), exactParts), layout, record, 0)
+		labtest.Must(t, err)
 		former := &shape{Fields: map[string]*shape{"conn": {Fields: map[string]*shape{"proof": {Fields: map[string]*shape{"tainted": {Size: 1}}}}}}}
 		completerOfEntries(former)(memoryOf(&upgraded), []byte{byte(tc.doubt)})
 		for _, e := range []*planeEntry{&handedOver, &upgraded} {

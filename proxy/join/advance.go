@@ -67,7 +67,7 @@ func (c *tracked) noteEnd(now time.Time, st *conn.Progress) {
 	switch st.Join {
 	case conn.JoinSwitchedOn:
 		c.conn.Joins++
-		if mirror, isMirrored := c.policy.(*mirrorPolicy); isMirrored {
+		if mirror := c.mirror(); mirror != nil {
 			mirror.noteNewLeg(a.server.ID)
 		}
 		a.server.IsGone = false

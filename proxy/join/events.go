@@ -117,8 +117,8 @@ func (j *Joiner) PortChecked(id conn.ID, serverID uint16, refuses bool) {
 	if c == nil {
 		return
 	}
-	mirror, isMirrored := c.policy.(*mirrorPolicy)
-	if !isMirrored || !mirror.wantsBackup() {
+	mirror := c.mirror()
+	if mirror == nil || !mirror.wantsBackup() {
 		return
 	}
 	if mirror.hasOutlived(serverID) {

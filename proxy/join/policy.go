@@ -57,6 +57,12 @@ type mirrorPolicy struct {
 	outlived []uint16 // servers that may have crashed or restarted since the connection got its leg there
 }
 
+// mirror returns the connection's policy if that is a mirrorPolicy, and otherwise nil.
+func (c *tracked) mirror() *mirrorPolicy {
+	p, _ := c.policy.(*mirrorPolicy)
+	return p
+}
+
 func (*mirrorPolicy) WatchServer(time.Time, *conn.Progress) (hasFailed bool) { return false }
 
 // wantsBackup reports whether a lost backup is replaced. It is not if the servers can never give equal responses.

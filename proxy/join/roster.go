@@ -94,7 +94,7 @@ func (r *roster) setGone(of *pool.Server, isGone bool) (isNews bool) {
 		return false
 	}
 	for c := range r.conns {
-		if mirror, isMirrored := c.policy.(*mirrorPolicy); isMirrored {
+		if mirror := c.mirror(); mirror != nil {
 			mirror.noteExit(of.ID)
 		}
 	}

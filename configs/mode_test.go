@@ -3,12 +3,11 @@ package configs
 import (
 	"fmt"
 	"maps"
-	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"sttcp/e2e/golden"
 	"sttcp/e2e/lab/labtest"
 )
 
@@ -71,17 +70,7 @@ func TestWriteEachMode(t *testing.T) {
 
 // TestModesPage checks the table of modes in docs/design/core.md. With STTCP_UPDATE=1 it writes the table.
 func TestModesPage(t *testing.T) {
-	const path = "../docs/design/core.md"
-	page, err := os.ReadFile(path)
-	labtest.Must(t, err)
-	table := regexp.MustCompile(`(?m)^\| mode \|.*\n(\|.*\n)*`)
-	if os.Getenv("STTCP_UPDATE") != "" {
-		page = table.ReplaceAllLiteral(page, []byte(modesTable()))
-		labtest.Must(t, os.WriteFile(path, page, 0o644))
-	}
-	if string(table.Find(page)) != modesTable() {
-		t.Errorf("%s is out of date; run STTCP_UPDATE=1 go test -run TestModesPage ./configs", path)
-	}
+	golden.Block(t, "../docs/design/core.md", "| mode |", modesTable())
 }
 
 func modesTable() string {

@@ -4,37 +4,26 @@ package model
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/golden"
 	"sttcp/proxy/conn"
 )
 
 // TestPhasesPage checks the tables and the diagram of the phases in docs/design/core.md. With STTCP_UPDATE=1 it writes them.
 func TestPhasesPage(t *testing.T) {
 	const path = "../../docs/design/core.md"
-	page, err := os.ReadFile(path)
-	labtest.Must(t, err)
 	diagram, causes := "stateDiagram-v2\n", "| from | to | cause |\n|---|---|---|\n"
 	for _, each := range transitions {
 		diagram += fmt.Sprintf("    %v --> %v\n", each.from, each.to)
 		causes += fmt.Sprintf("| %v | %v | %s |\n", each.from, each.to, each.cause)
 	}
-	for _, want := range []string{phasesTable(t), diagram, causes} {
-		firstLine, _, _ := strings.Cut(want, "\n")
-		part := regexp.MustCompile(regexp.QuoteMeta(firstLine) + `\n([| ].*\n)*`)
-		if os.Getenv("STTCP_UPDATE") != "" {
-			page = part.ReplaceAllLiteral(page, []byte(want))
-			labtest.Must(t, os.WriteFile(path, page, 0o644))
-		}
-		if string(part.Find(page)) != want {
-			t.Errorf("%s is out of date at %q; run STTCP_UPDATE=1 CGO_ENABLED=1 go test -run TestPhasesPage ./e2e/model", path, firstLine)
-		}
-	}
+	golden.Block(t, path, "| phase | meaning |", phasesTable(t))
+	golden.Block(t, path, "stateDiagram-v2", diagram)
+	golden.Block(t, path, "| from | to | cause |", causes)
 }
 
 // phasesTable takes each phase's meaning from conn.h, and its handler from step_phase().

@@ -21,6 +21,8 @@ type action struct {
 	do   func(*operator)
 	// renewsPromises means that it ends no connection without a new promise, so former ones need not be collected before.
 	renewsPromises bool
+	// dropsSessions means that open connections may never get a new backup afterwards (limit 8 in docs/FAILURES.md).
+	dropsSessions bool
 }
 
 var (
@@ -34,7 +36,7 @@ var (
 		{name: "rename a server", do: func(o *operator) { o.edit(func() { o.names[o.anyHost().Name] = o.newName() }) }},
 		{name: "reorder the servers", do: func(o *operator) { o.edit(func() { slices.Reverse(o.hosts) }) }},
 		{name: "exchange the addresses", do: (*operator).exchangeAddresses},
-		{name: "the daemon crashes", do: (*operator).crashDaemon},
+		{name: "the daemon crashes", do: (*operator).crashDaemon, dropsSessions: true},
 	}
 	twoLegActions = slices.Concat(
 		slices.Repeat([]action{{name: "rely on the status", do: (*operator).relyOnStatus, renewsPromises: true}}, 5),
@@ -56,7 +58,7 @@ var (
 	}
 	clusterActions = []action{
 		{name: "switchover", do: func(o *operator) { o.command("switchover front4") }},
-		{name: "the gateway crashes", do: (*operator).crashGateway},
+		{name: "the gateway crashes", do: (*operator).crashGateway, dropsSessions: true},
 	}
 )
 

@@ -35,6 +35,8 @@ type subject struct {
 	replication *replication // nil: the service has two legs
 	// getsNoBackups means that only a new connection is protected again after a server's loss, and no command closes the others.
 	getsNoBackups bool
+	// hasNoData means that no server becomes stale, so no recipe closes the connections that a server cannot join.
+	hasNoData bool
 	// newCopier is set if each gateway runs `sttcp resync`. The operator then copies only to the servers in drain or maint.
 	newCopier     func(labtest.T, *lab.Lab) copier
 	sharesCounter bool // all writers also increment one key, so the servers stay equal only with serialize
@@ -157,6 +159,7 @@ func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *
 	}
 	o.repair()
 	gateways := slices.Clone(o.Gateways)
+	o.watch.logf = o.note
 	running.Go(func() { o.watch.run(o.Ctx, gateways, s) })
 	return o
 }
@@ -200,6 +203,7 @@ func (o *operator) load(h *lab.Host, dump string) {
 // playRound carries out some random actions, and then repairs everything.
 func (o *operator) playRound() {
 	o.chooseClients()
+	mustRenewConnections := o.getsNoBackups
 	for range 2 + o.random.IntN(4) {
 		a := pick(o.random, o.actions())
 		if !a.renewsPromises {
@@ -208,6 +212,9 @@ func (o *operator) playRound() {
 		o.note("%s", a.name)
 		o.counts["actions"]++
 		a.do(o)
+		if a.dropsSessions && o.hasNoData {
+			mustRenewConnections = true
+		}
 		if o.random.IntN(2) == 0 { // otherwise idle connections stay idle
 			o.collect()
 		}
@@ -215,7 +222,7 @@ func (o *operator) playRound() {
 	}
 	o.collect()
 	o.repair()
-	if o.getsNoBackups {
+	if mustRenewConnections {
 		o.killUnjoinable()
 	}
 	o.audit()

@@ -23,8 +23,8 @@ func TestMain(m *testing.M) {
 // each of them. Only the services without data and the replicated ones spread; the others stay in the first shard.
 func runWithSpread(t *testing.T) {
 	all := slices.Concat([]subject{
-		{name: "no data with a session", store: newMirrorStore(), keys: "session: {replay: nothing, framing: lines}"},
-		{name: "no data", store: newMirrorStore(), getsNoBackups: true},
+		{name: "no data with a session", store: newMirrorStore(), hasNoData: true, keys: "session: {replay: nothing, framing: lines}"},
+		{name: "no data", store: newMirrorStore(), hasNoData: true, getsNoBackups: true},
 	}, subjects)
 	spread := &rig.Spread{Gateways: 3, Shards: 3, StaysPut: true}
 	for i, s := range all {
@@ -44,7 +44,7 @@ var spreadActions = []action{
 	{name: "rebalance", do: func(o *operator) { o.command("switchover front --rebalance") }},
 	{name: "the router hashes anew", do: func(o *operator) { o.Must(o.Rehash()) }},
 	{name: "several drains", do: (*operator).drainRepeatedly},
-	{name: "a gateway crashes", do: (*operator).crashSharingGateway},
+	{name: "a gateway crashes", do: (*operator).crashSharingGateway, dropsSessions: true},
 }
 
 // drainRepeatedly drains servers while a single client is connected, so that only one gateway can know an objection.

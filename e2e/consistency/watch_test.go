@@ -15,6 +15,8 @@ import (
 type watch struct {
 	healthy   atomic.Int64 // samples in which both servers were up; with replication, the writable one
 	protected atomic.Int64 // those in which the service and all its connections had the protection of their configuration
+
+	logf func(format string, args ...any) // gets the reason of each other sample with healthy servers
 }
 
 func (w *watch) run(ctx context.Context, gateways []*rig.Gateway, s subject) {
@@ -35,6 +37,9 @@ func isActive(st admin.Status) bool {
 func (w *watch) add(st admin.Status, s subject) {
 	up := 0
 	for _, server := range st.Servers {
+		if server.Incomplete {
+			return // a gateway with a shard is down or reloading; without spread, such a time has no samples either
+		}
 		if server.State == servers.Up {
 			up++
 		}
@@ -45,7 +50,9 @@ func (w *watch) add(st admin.Status, s subject) {
 	w.healthy.Add(1)
 	survives := st.Protection[0].Server.Survives
 	protectsAllItCan := s.getsNoBackups && survives == status.SurvivalPartly
-	if survives.IsAsConfigured() || protectsAllItCan {
-		w.protected.Add(1)
+	if !survives.IsAsConfigured() && !protectsAllItCan {
+		w.logf("%s says %q: %s", st.Node, survives, st.Protection[0].Server.Reason)
+		return
 	}
+	w.protected.Add(1)
 }

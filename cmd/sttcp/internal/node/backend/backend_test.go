@@ -75,7 +75,7 @@ func TestBackendStatus(t *testing.T) {
 	want := []string{
 		"service web: shared state not verified",
 		"no second gateway: connections survive a restart of this daemon, but not of this host",
-		"service ssh is frozen: its clients wait until `sttcp service thaw ssh`; the ID of the freeze is 7",
+		"service ssh is frozen until `sttcp service thaw ssh`; the ID of the freeze is 7",
 		"service web would not survive",
 	}
 	if !slices.EqualFunc(st.Findings, want, func(f status.Finding, text string) bool { return f.Text == text }) {

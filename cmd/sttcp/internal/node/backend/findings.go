@@ -105,7 +105,7 @@ func smallerTables(nodes []cluster.Node) (out []status.Finding) {
 func frozen(services []status.Service) (out []status.Finding) {
 	for _, s := range services {
 		if s.Frozen {
-			text := fmt.Sprintf("service %s is frozen: its clients wait until `sttcp service thaw %[1]s`", s.Name)
+			text := fmt.Sprintf("service %s is frozen until `sttcp service thaw %[1]s`", s.Name)
 			if !s.ThawAt.IsZero() {
 				text += ", at most until " + s.ThawAt.Format(time.DateTime)
 			}

@@ -53,5 +53,8 @@ func (e *Election) followRoute() {
 	}
 }
 
+// Wake makes the election read Gateway.AwaitsRoute now, instead of at its next tick.
+func (e *Election) Wake() { signal(e.news) }
+
 // endOfPause returns the end of a pause that begins now, in nanoseconds of CLOCK_BOOTTIME.
 func (e *Election) endOfPause() uint64 { return uint64(now().Add(e.m.timing().Lease).UnixNano()) }

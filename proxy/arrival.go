@@ -181,6 +181,9 @@ func (shard *Shard) awaitRoute(ctx context.Context, current *routeWait) {
 			break
 		}
 	}
+	if shard.election != nil {
+		shard.election.Wake() // if this gateway dies while it seems to await the route, the standbys take over late
+	}
 	shard.takeOverHealth()
 	if wasLate { // the replies to the first probes went elsewhere
 		shard.recheck()

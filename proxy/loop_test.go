@@ -34,6 +34,7 @@ func TestLeasePathDoesNotWaitForTheLoop(t *testing.T) {
 // fakeElection is an Election without other gateways.
 type fakeElection struct {
 	store func(ctx context.Context, decisions []byte) error
+	wake  func()
 }
 
 func (e fakeElection) Store(ctx context.Context, decisions []byte) error {
@@ -41,6 +42,7 @@ func (e fakeElection) Store(ctx context.Context, decisions []byte) error {
 }
 func (fakeElection) IsReachedElsewhere(string) bool { return false }
 func (fakeElection) Active() string                 { return "" }
+func (e fakeElection) Wake()                        { e.wake() }
 
 func TestStatusDoesNotWaitForTheLoop(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {

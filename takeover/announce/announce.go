@@ -77,7 +77,12 @@ func New(addrs []vip.Addr, log *slog.Logger) (*Announcer, error) {
 // Announce announces addresses at once, several times within 5 s, and then every 30 s until Stop. It also
 // announces them when their interface has returned. It returns after the first round has been sent. Errors
 // are logged, and the next round follows anyway.
-func (a *Announcer) Announce(addrs []vip.Addr) { a.start(locations(addrs)) }
+func (a *Announcer) Announce(addrs []vip.Addr) {
+	a.mu.Lock()
+	fresh := a.replace(locations(addrs))
+	a.mu.Unlock()
+	a.start(fresh)
+}
 
 // Repeat starts the rounds of Announce again, for those of the addresses that are being announced.
 func (a *Announcer) Repeat(addrs []vip.Addr) { a.again(locations(addrs)) }
@@ -85,8 +90,9 @@ func (a *Announcer) Repeat(addrs []vip.Addr) { a.again(locations(addrs)) }
 func (a *Announcer) again(list []location) {
 	a.mu.Lock()
 	list = slices.DeleteFunc(list, func(s location) bool { return a.current[s] == nil })
+	fresh := a.replace(list) // under the same lock, or this could undo a Stop
 	a.mu.Unlock()
-	a.start(list)
+	a.start(fresh)
 }
 
 // Stop stops announcing the addresses. A frame that is just being sent can still follow.
@@ -133,9 +139,8 @@ func (a *Announcer) Close() error {
 	return errors.Join(err, a.wire.close())
 }
 
-// start starts announcements and sends their first round. It replaces running ones.
-func (a *Announcer) start(list []location) {
-	fresh := a.replace(list)
+// start sends the first round of new announcements, and starts their repetition.
+func (a *Announcer) start(fresh []*announcement) {
 	for _, an := range fresh {
 		a.send(an)
 	}
@@ -144,9 +149,8 @@ func (a *Announcer) start(list []location) {
 	}
 }
 
+// replace registers new announcements in place of running ones. The caller holds mu, and must pass the result to start.
 func (a *Announcer) replace(list []location) (fresh []*announcement) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
 	if a.closed {
 		return nil
 	}

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -276,6 +277,30 @@ func TestRepeatAndStop(t *testing.T) {
 	onItsWay := len(claims(lab.VIP4, mac{})) // the round that is just being sent can follow at any time
 	if after := sent(t, seen, lab.VIP4); after > n+onItsWay {
 		t.Errorf("%d frames after Stop", after-n)
+	}
+}
+
+// A Repeat that runs at the same time as Stop must not revive the announcement. A standby would attract the packets for ever.
+func TestRepeatDuringStop(t *testing.T) {
+	l := labtest.New(t, lab.Options{Hosts: lab.Standard("g1")})
+	a, addrs := announcer(t, l.Host("g1"), never, lan4), []vip.Addr{lan4}
+	for round := range 20 {
+		a.Announce(addrs)
+		var calls sync.WaitGroup
+		a.mu.Lock()
+		for _, call := range []func([]vip.Addr){a.Repeat, a.Stop} {
+			calls.Go(func() { call(addrs) })
+			time.Sleep(2 * time.Millisecond)
+		}
+		// A mutex whose waiter has lost it once after such a long wait serves the waiters in turn.
+		a.mu.Unlock()
+		a.mu.Lock()
+		time.Sleep(time.Millisecond)
+		a.mu.Unlock()
+		calls.Wait()
+		if a.isAnnounced(locations(addrs)[0]) {
+			t.Fatalf("in round %d, the address is announced after Stop", round)
+		}
 	}
 }
 

@@ -46,6 +46,22 @@ func TestLateCommandsLeaveConnectionDetached(t *testing.T) {
 	}
 }
 
+// The client's FIN was held or lost, so its acknowledgement of the gateway's FIN has a number beyond what the gateway knows.
+// A reset could destroy the last response in the client's buffer.
+func TestDetachedCloseCrossesClientsFIN(t *testing.T) {
+	d := newDetachedDrill(t)
+	ends := d.ends()
+	d.order(conn.Command{Kind: conn.CommandClose})
+	d.receive(clientEnd, segment{seq: ends[0] + 1, ack: ends[1] + 1, flags: flagACK, window: openWindow})
+	if d.clientGets(flagRST) {
+		t.Fatal("the client is reset, although it has sent no data")
+	}
+	d.receive(clientEnd, segment{seq: ends[0], ack: ends[1] + 1, flags: flagACK | flagFIN, window: openWindow})
+	if s := d.sent(clientEnd); s == nil || s.ack != ends[0]+1 || phaseOf(&d.conn) != conn.PhaseFinished {
+		t.Errorf("the client's repeated FIN gets %+v, and the connection is %v", s, phaseOf(&d.conn))
+	}
+}
+
 func closeDetachedWithoutDaemon(t *testing.T, seen *coverage) {
 	d := newDetachedDrill(t)
 	d.seen = seen

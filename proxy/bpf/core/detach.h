@@ -79,8 +79,9 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 			reset_sender(c, s); /* the connection has gone on through the former gateway */
 		return 0;
 	}
+	/* A closed socket answers data by a RST (RFC 9293, 3.6.1). But a bare ACK can also follow a FIN that was held or lost. */
 	if (follows_new_data && c->sent.closed)
-		return abort_all(c, s); /* as a closed socket does: RFC 9293, 3.6.1 */
+		return in->len ? abort_all(c, s) : parked_client_segment(c, s);
 	if (follows_new_data) {
 		hold_request(c, s);
 		return 0;

@@ -111,4 +111,7 @@ func TestDetachedClientGetsFINAfterTakeover(t *testing.T) {
 	if s := d.sent(clientEnd); !d.clientGets(flagFIN) || [2]uint32{s.ack, s.seq} != d.ends() {
 		t.Errorf("the client gets %+v, want a FIN at %v", s, d.ends())
 	}
+	if d.requestAt(d.asked+10, 0); !d.clientGets(flagRST) {
+		t.Error("the client gets no reset, although the former gateway has passed another request")
+	}
 }

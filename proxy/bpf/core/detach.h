@@ -72,6 +72,7 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	const struct segment *in = &s->in;
 	bool follows_new_data = seq_after(in->seq + in->len, c->client.snd_nxt);
+	bool may_follow_fin = in->seq == c->client.snd_nxt + 1 && segment_end(in) == in->seq;
 
 	if (!is_acceptable_from_client(c, in)) {
 		s->effects.drop = DROP_OUT_OF_WINDOW;
@@ -79,9 +80,10 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 			reset_sender(c, s); /* the connection has gone on through the former gateway */
 		return 0;
 	}
-	/* A closed socket answers data by a RST (RFC 9293, 3.6.1). But a bare ACK can also follow a FIN that was held or lost. */
+	if (may_follow_fin && c->sent.closed)
+		return parked_client_segment(c, s); /* the client repeats its FIN, which was held or lost */
 	if (follows_new_data && c->sent.closed)
-		return in->len ? abort_all(c, s) : parked_client_segment(c, s);
+		return abort_all(c, s); /* as a closed socket does: RFC 9293, 3.6.1 */
 	if (follows_new_data) {
 		hold_request(c, s);
 		return 0;

@@ -374,6 +374,9 @@ func (o *operator) checkUsefulness() {
 	if protected, healthy := o.watch.protected.Load(), o.watch.healthy.Load(); 2*protected <= healthy && labtest.Full() {
 		o.Errorf("the service was protected in only %d of %d samples with healthy servers", protected, healthy)
 	}
+	if incomplete, all := o.watch.incomplete.Load(), o.watch.all.Load(); 2*incomplete > all && labtest.Full() {
+		o.Errorf("the status was incomplete in %d of %d samples", incomplete, all)
+	}
 }
 
 // TestStandbyKnowsStaleFTPServer crashes the gateway right after it has confirmed uploads that one server has missed.

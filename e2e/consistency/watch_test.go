@@ -13,8 +13,12 @@ import (
 
 // watch samples the status, to show how much of the time a service is protected.
 type watch struct {
+	all       atomic.Int64
 	healthy   atomic.Int64 // samples in which both servers were up; with replication, the writable one
 	protected atomic.Int64 // those in which the service and all its connections had the protection of their configuration
+	// incomplete counts the samples in which a gateway with a shard was down or reloading. Without spread, such a time has
+	// no samples.
+	incomplete atomic.Int64
 
 	logf func(format string, args ...any) // gets the reason of each other sample with healthy servers
 }
@@ -35,10 +39,12 @@ func isActive(st admin.Status) bool {
 }
 
 func (w *watch) add(st admin.Status, s subject) {
+	w.all.Add(1)
 	up := 0
 	for _, server := range st.Servers {
 		if server.Incomplete {
-			return // a gateway with a shard is down or reloading; without spread, such a time has no samples either
+			w.incomplete.Add(1)
+			return
 		}
 		if server.State == servers.Up {
 			up++

@@ -25,6 +25,8 @@ type Service struct {
 	ServerKeys map[string]string
 	// ServerNames has the names in the file of those servers that are not named after their hosts.
 	ServerNames map[string]string
+	// ServerAddresses has the addresses of those servers that the file does not give by their hosts' first addresses.
+	ServerAddresses map[string]netip.Addr
 }
 
 // Config is the configuration of a gateway, or of a witness.
@@ -150,6 +152,8 @@ func (s Service) write(b *strings.Builder, l *lab.Lab) {
 		name, port, _ := strings.Cut(server, ":")
 		address := l.Host(name).Addr4().String()
 		switch {
+		case s.ServerAddresses[name].IsValid():
+			address = s.ServerAddresses[name].String()
 		case s.HostName != "":
 			address = s.HostName
 		case s.Domain != "":

@@ -105,6 +105,9 @@ func (s *side) startNodes(t labtest.T, nodes []string) {
 		if s.hasMask && svc.legs == 2 {
 			entry.Extra += "\n" + `compare: {mask: ['\r\nX-Request-Id: (?P<masked>\w+)\r\n']}`
 		}
+		if svc == stateful {
+			s.separateServers(t, &entry)
+		}
 		config.Services = append(config.Services, entry)
 	}
 	for _, name := range nodes {
@@ -119,6 +122,18 @@ func (s *side) startNodes(t labtest.T, nodes []string) {
 		if name != s.proxy.Name {
 			s.voters = append(s.voters, s.scene.Lab.Host(name))
 		}
+	}
+}
+
+// separateServers gives a service's servers their own names and addresses, as `sttcp check` advises. Otherwise a server that
+// is stale for this service would leave the other services too.
+func (s *side) separateServers(t labtest.T, entry *rig.Service) {
+	const offset = 50 // no host has such a number
+	entry.ServerNames, entry.ServerAddresses = map[string]string{}, map[string]netip.Addr{}
+	for _, h := range s.servers {
+		address := lab.IPv4(lab.LAN, h.Number+offset)
+		t.Must(h.IP("addr add %v/24 dev eth0", address))
+		entry.ServerNames[h.Name], entry.ServerAddresses[h.Name] = h.Name+"-data", address
 	}
 }
 

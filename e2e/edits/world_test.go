@@ -242,15 +242,17 @@ func (w *world) bringBack(t target, server string) {
 }
 
 // bringBackStale does what an operator does after an edit that has given a stateful service a server without its data.
-func (w *world) bringBackStale() {
+func (w *world) bringBackStale() (wasStale bool) {
 	w.Helper()
 	for _, t := range w.targets() {
 		for _, server := range w.status(w.active(t.vip.Name)).Servers {
 			if t.Stateful && server.Service == t.Name && server.State == servers.Stale {
 				w.bringBack(t, server.Name)
+				wasStale = true
 			}
 		}
 	}
+	return wasStale
 }
 
 // decisions are those that an edit keeps, although a fresh start could make others.

@@ -3,6 +3,7 @@ package labtest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -47,7 +48,7 @@ func KeepEvidence(t testing.TB, l *lab.Lab, dir string) {
 
 // evidenceDir returns the directory for a failed test. The next failure of that test overwrites the files.
 func evidenceDir(t testing.TB) string {
-	name := filepath.Base(os.Args[0]) + "-" + t.Name()
+	name := fmt.Sprintf("%s-%.200s", filepath.Base(os.Args[0]), t.Name()) // NAME_MAX is 255
 	return filepath.Join(os.TempDir(), "sttcp.failed", regexp.MustCompile(`[^\w.-]`).ReplaceAllString(name, "_"))
 }
 

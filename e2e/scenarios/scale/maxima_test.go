@@ -167,12 +167,12 @@ func maxima(site rig.Site) []maximum {
 		},
 	}, {
 		name: "ports of services", most: configs.MaxPortBlocks, refusal: "16385 ports at the addresses of all", port: 2*configs.MaxPortBlocks - 1,
-		vips: func(n int) string { return oneVIP(farmService(0, oddPorts(n), oneServer)) },
+		vips: func(n int) string { return oneVIP(farmService(0, oddPorts(n), "protocol: tcp, "+oneServer)) },
 	}, {
 		name: "ports of servers", most: configs.MaxPortBlocks / configs.MaxServiceServers, refusal: "16640 ports at all servers", port: 127,
 		vips: func(n int) string {
 			servers := strings.ReplaceAll(onlyLast(configs.MaxServiceServers), fmt.Sprintf("port: %d,", farmPort), "")
-			return oneVIP(farmService(0, oddPorts(n), servers))
+			return oneVIP(farmService(0, oddPorts(n), "protocol: tcp, "+servers))
 		},
 	}, {
 		name: "a range of ports", most: 65535, refusal: "expected a port from 1 to 65535", port: 65535, isQuick: true,

@@ -158,8 +158,8 @@ TEST_FULL   = STTCP_FULL=$(FULL) $(TEST) $(FULL_FLAGS)
 
 # test-full must end within 90 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
 #
-#   units 14   large 9   scenarios 14   networks 4   control 7   gray 3   consistency 7   edits 6
-#   serialized 1   applications 5   demo-docker 3   test-kernels 13
+#   units 14   large 8   scenarios 16   networks 3   control 7   gray 4   consistency 8   edits 6
+#   serialized 1   applications 3   demo-docker 3   test-kernels 13
 FULL_PARTS     := $(addprefix test-full-,units large scenarios networks control gray consistency edits serialized)
 UNIT_PARTS     := $(addprefix test-full-,model packages race)
 SEARCHED_PARTS := $(addprefix test-full-,packages large scenarios networks control consistency edits serialized model)

@@ -93,7 +93,7 @@ func (e *editor) edit(next file, in order) {
 	}
 	e.Must(e.traffic.check(e.Ctx, e.row.Ends))
 	e.traffic.stop(e.isConcerned) // older connections keep their legs and workers, which a fresh start lacks
-	if e.bringBackStale() { // a stale machine leaves the bystanders too, whose connections must go on without a backup
+	if e.bringBackStale() {       // a stale machine leaves the bystanders too, whose connections must go on without a backup
 		e.Must(e.traffic.check(e.Ctx, e.row.Ends))
 		e.traffic.stop(isBystander)
 	}

@@ -158,14 +158,14 @@ TEST_FULL   = STTCP_FULL=$(FULL) $(TEST) $(FULL_FLAGS)
 
 # test-full must end within 90 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
 #
-#   units 14   large 8   scenarios 16   networks 3   control 7   gray 4   consistency 8   edits 6
-#   serialized 1   applications 3   demo-docker 3   test-kernels 13
+#   test-kernels 13   units 14   large 8   scenarios 16   networks 3   control 7   gray 4   consistency 8   edits 6
+#   serialized 1   applications 3   demo-docker 3
 FULL_PARTS     := $(addprefix test-full-,units large scenarios networks control gray consistency edits serialized)
 UNIT_PARTS     := $(addprefix test-full-,model packages race)
 SEARCHED_PARTS := $(addprefix test-full-,packages large scenarios networks control consistency edits serialized model)
 .PHONY: test-full $(FULL_PARTS) $(UNIT_PARTS)
 test-full: lab
-	$(PARTS) test-generated $(FULL_PARTS) applications demo-docker test-kernels
+	$(PARTS) test-generated test-kernels $(FULL_PARTS) applications demo-docker
 
 # These parts do not depend on the gateway's default timers, so two run side by side.
 test-full-units: lab

@@ -20,7 +20,7 @@ type watch struct {
 	// no samples.
 	incomplete atomic.Int64
 
-	logf func(format string, args ...any) // gets the reason of each other sample with healthy servers
+	logf func(format string, args ...any) // logs why a service with healthy servers is not protected
 }
 
 func (w *watch) run(ctx context.Context, gateways []*rig.Gateway, s subject) {

@@ -81,7 +81,7 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 		return 0;
 	}
 	if (may_follow_fin && c->sent.closed)
-		return parked_client_segment(c, s); /* the client repeats its FIN, which was held or lost */
+		return parked_client_segment(c, s); /* the client's FIN was held or lost, so it will come again */
 	if (follows_new_data && c->sent.closed)
 		return abort_all(c, s); /* as a closed socket does: RFC 9293, 3.6.1 */
 	if (follows_new_data) {

@@ -73,7 +73,7 @@ INLINE void add_digest(struct conn *c, const struct digest *digest)
  * response cannot be resumed then. */
 INLINE void skip_missed_bytes(struct conn *c, const struct step *s)
 {
-	__u32 acked = seq_min(c->client.acked, data_delivered(c));
+	__u32 acked = data_acked(c);
 
 	if (tracks_passed(c, s) && seq_after(acked, c->passed.stream.cursor))
 		restart_passed(c, acked, 0);

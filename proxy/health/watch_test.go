@@ -2,6 +2,7 @@ package health
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -14,6 +15,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/servers"
+	"sttcp/takeover/listen"
 )
 
 // program is a server that closes each connection at a time that follows from its start. Its restart keeps the listener, as with socket
@@ -214,4 +216,41 @@ func TestChallengeExposesChildProcess(t *testing.T) {
 	p.restartBehindChild()
 	m.Challenge(0)
 	labtest.WaitFor(t, func() bool { return !m.IsWatched(0) })
+}
+
+// leaveChain opens two connections to a program, and keeps them for the next daemon. The older connection has the higher address.
+func leaveChain(t *testing.T, p *program) (conns []*net.TCPConn) {
+	label := fmt.Sprint(p.addr, "/", time.Now().UnixNano())
+	for _, from := range []string{"127.0.0.3", "127.0.0.2"} {
+		conn, err := net.DialTCP("tcp", &net.TCPAddr{IP: net.ParseIP(from)}, net.TCPAddrFromAddrPort(p.addr))
+		labtest.Must(t, err)
+		t.Cleanup(func() { listen.CloseConnection(conn) })
+		listen.PassOnConnection(label, conn)
+		conns = append(conns, conn)
+		p.awaitConnections(t, 1, nil)
+		labtest.WaitFor(t, func() bool { return ageOf(conn) > firstGap/10 })
+	}
+	labtest.WaitFor(t, func() bool { return ageOf(conns[1]) > quietGap })
+	listen.Keep()
+	t.Cleanup(listen.Release)
+	return conns
+}
+
+// One connection ends during a reload, and a renewal is due when the next daemon starts. That daemon must replace the ended
+// connection, and keep the other connection.
+func TestChainOutlastsEndDuringReload(t *testing.T) {
+	for i, name := range []string{"older", "newer"} {
+		t.Run(name, func(t *testing.T) {
+			p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
+			conns := leaveChain(t, p)
+			ended, kept := conns[i], conns[1-i]
+			labtest.Must(t, ended.CloseWrite())
+			labtest.WaitFor(t, func() bool { return !isOpenAtServer(ended) })
+			_, breaks := watchProgram(t, p)
+			p.awaitConnections(t, 1, breaks)
+			if !isOpenAtServer(kept) {
+				t.Error("the watch has closed its last connection")
+			}
+		})
+	}
 }

@@ -239,13 +239,24 @@ func leaveChain(t *testing.T, p *program) (conns []*net.TCPConn) {
 // One connection ends during a reload, and a renewal is due when the next daemon starts. That daemon must replace the ended
 // connection, and keep the other connection.
 func TestChainOutlastsEndDuringReload(t *testing.T) {
-	for i, name := range []string{"older", "newer"} {
-		t.Run(name, func(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		index     int
+		isTimeout bool
+	}{{"the older times out", 0, true}, {"the newer was asked to close", 1, false}, {"the seemingly older was asked to close", 0, false}} {
+		t.Run(c.name, func(t *testing.T) {
 			p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
 			conns := leaveChain(t, p)
-			ended, kept := conns[i], conns[1-i]
-			labtest.Must(t, ended.CloseWrite())
+			ended, kept := conns[c.index], conns[1-c.index]
+			if c.isTimeout {
+				labtest.Must(t, p.conns[c.index].Close())
+			} else {
+				labtest.Must(t, ended.CloseWrite())
+			}
 			labtest.WaitFor(t, func() bool { return !isOpenAtServer(ended) })
+			if got := wasAskedToClose(ended); got == c.isTimeout {
+				t.Errorf("wasAskedToClose is %t", got)
+			}
 			_, breaks := watchProgram(t, p)
 			p.awaitConnections(t, 1, breaks)
 			if !isOpenAtServer(kept) {

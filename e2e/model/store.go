@@ -117,6 +117,9 @@ func (st *store) update(c *coreConn, s *step, payload []byte) {
 		leg, kept := &st.legs[l], storedRange(c, l)
 		first, length := uint32(kept.from-c.proof.shift[l]), int(kept.to-kept.from)
 		freed := min(int(first-leg.first), len(leg.data))
+		if hasRestarted := freed+length < len(leg.data); hasRestarted {
+			freed = len(leg.data)
+		}
 		leg.first, leg.data, leg.isWritten = first, resized(leg.data[freed:], length), resized(leg.isWritten[freed:], length)
 	}
 	if r := s.effects.store; r.from != r.to {

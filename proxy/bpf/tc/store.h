@@ -274,15 +274,16 @@ static long next_free(__u32 i, struct freeing *freeing)
 	return 0;
 }
 
-/* hold_pages sets the positions at which leg l has pages, and frees the leg's other pages. A range either moves forward, or becomes
- * empty. */
+/* hold_pages sets the positions at which leg l has pages, and frees the leg's other pages. A range moves forward, unless its
+ * stream has restarted, and needs none of its former bytes. */
 __noinline int hold_pages(struct work *w, struct entry *e, __u32 l, __u32 from, __u32 to)
 {
 	if (!w || !e)
 		return 0;
 	struct range *held = &e->held[leg_index(l)];
 	struct freeing freeing = {key_of(w->slot, l, held->from), w};
-	__u32 end = from == to ? held->to + PAGE - 1 : seq_min(from, held->to + PAGE - 1);
+	bool frees_all = from == to || seq_after(held->to, to);
+	__u32 end = frees_all ? held->to + PAGE - 1 : seq_min(from, held->to + PAGE - 1);
 	__u32 count = is_empty(*held) ? 0 : ((end & -PAGE) - (held->from & -PAGE)) / PAGE;
 
 	if (count)

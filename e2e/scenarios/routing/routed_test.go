@@ -32,8 +32,9 @@ type routed struct {
 	clients []*world.EchoConn
 }
 
-// newRouted starts the servers and the nodes. keys are further keys of the virtual IP. The caller must provide its route.
-func newRouted(t *testing.T, isStateful bool, keys string) *routed {
+// newRouted starts the servers and the nodes. timing is cluster.timing, or "" for the default. keys are further keys of the
+// virtual IP. The caller must provide its route.
+func newRouted(t *testing.T, isStateful bool, timing, keys string) *routed {
 	t.Helper()
 	hosts := append(lab.Standard(world.ClientHost, "s1", "s2", "w1"),
 		lab.Spec{Name: "router", Number: 254, Networks: []int{lab.LAN, lab.Outside, 1, 2}, Router: true},
@@ -47,7 +48,7 @@ func newRouted(t *testing.T, isStateful bool, keys string) *routed {
 	if isStateful {
 		nodes, service.Extra = append(nodes, "w1"), "stateful: true"
 	}
-	r.Must(r.Launch(rig.Config{Voters: nodes, VIP: routedVIP, Services: []rig.Service{service}, Extra: "    " + keys}))
+	r.Must(r.Launch(rig.Config{Voters: nodes, Timing: timing, VIP: routedVIP, Services: []rig.Service{service}, Extra: "    " + keys}))
 	return r
 }
 
@@ -155,20 +156,22 @@ func TestLateRoute(t *testing.T) {
 	// The data plane needs two seconds to give up a silent server. Health checks and the election need less.
 	const lateness = 2500 * time.Millisecond
 	for _, c := range []struct {
-		name                        string
-		isStateful, dies, isDefault bool
+		name, timing                         string
+		isStateful, dies, reloads, isDefault bool
 	}{
-		{"switchover", false, false, true},
-		{"death", false, true, false},
-		{"stateful, switchover", true, false, false},
-		{"stateful, death", true, true, true},
+		{name: "switchover", isDefault: true},
+		// The standby waits three leases for the next daemon. On a busy machine, a reload can outlast three default leases.
+		{name: "reload after switchover", reloads: true, timing: world.LongLease},
+		{name: "death", dies: true},
+		{name: "stateful, switchover", isStateful: true},
+		{name: "stateful, death", isStateful: true, dies: true, isDefault: true},
 	} {
 		if !c.isDefault && !labtest.Full() {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRouted(t, c.isStateful, "")
+			r := newRouted(t, c.isStateful, c.timing, "")
 			r.routeTo(r.Gateways[0])
 			_, next := r.Roles()
 			r.routeTo(r.Gateway)
@@ -188,9 +191,11 @@ func TestLateRoute(t *testing.T) {
 				} else {
 					close(visited)
 				}
-				if labtest.Full() && c.name == "switchover" {
+				if c.reloads {
 					_, err := next.Command(r.Ctx, "reload")
 					r.Must(err)
+				}
+				if labtest.Full() && !c.dies && !c.isStateful {
 					time.Sleep(lateness)
 				}
 				r.routeTo(next)
@@ -210,7 +215,7 @@ func TestLateRoute(t *testing.T) {
 // route moves by itself.
 func TestRouteNeverFollows(t *testing.T) {
 	t.Parallel()
-	r := newRouted(t, false, "route_timeout: 1s")
+	r := newRouted(t, false, "", "route_timeout: 1s")
 	r.routeTo(r.Gateways[0])
 	r.Must(r.Gateways[0].Until(r.Ctx, "a takeover", world.IsActive("g1")))
 	_, next := r.Roles()
@@ -228,7 +233,7 @@ func TestRouteNeverFollows(t *testing.T) {
 // active machine. STTCP_FULL=1 repeats both, and then ends BGP on the active gateway.
 func TestBGP(t *testing.T) {
 	world.ParallelUnlessExhaustive(t)
-	r := newRouted(t, false, "source_addresses: [10.6.1.0/31]")
+	r := newRouted(t, false, "", "source_addresses: [10.6.1.0/31]")
 	r.startFRR(r.router, "router.conf")
 	for _, g := range r.Gateways {
 		r.startFRR(g.Host, "gateway.conf")

@@ -28,7 +28,8 @@ type user struct {
 	*rig.Progress
 	place  *place
 	way    way
-	victim string
+	victim string // the server to which a direct client connects
+	second string // the server to which a direct client moves after a failure, if any
 	kind   kind
 	name   string        // first word of its requests
 	late   time.Duration // delay of its start
@@ -48,6 +49,9 @@ func (u *user) work(ctx context.Context) {
 	for again := true; again; again = time.Now().Before(u.end) {
 		if err := u.kind.session(ctx, u); err != nil {
 			u.fail(err)
+			if u.second != "" {
+				u.victim, u.second = u.second, u.victim
+			}
 			time.Sleep(pause)
 			continue
 		}

@@ -260,6 +260,11 @@ func (c crowd) users(p *place, e event, end time.Time, seed uint64) (list []*use
 				u := &user{place: p, way: w, victim: e.victim, kind: k, name: name, late: late, end: end}
 				u.random = rand.New(rand.NewPCG(seed, uint64(len(list))))
 				u.promised = w == viaGateway && e.survivable && !k.differs
+				if k.differs {
+					// While the victim is down, any load balancer sends a client that reconnects to the other server. So such a
+					// client loses a connection with each server, and the direct clients must meet both faults too.
+					u.second = e.second
+				}
 				list = append(list, u)
 			}
 		}

@@ -14,6 +14,7 @@ import (
 type event struct {
 	what   string
 	victim string        // the affected server, or the first one
+	second string        // the server that is affected after the victim has recovered, if any
 	lasts  time.Duration // approximate duration of happen
 	happen plot
 
@@ -35,7 +36,7 @@ var events = []event{
 	{what: "hung", victim: "s2", lasts: 3 * time.Second, happen: hang, survivable: true},
 	{what: "hung", victim: "s1", lasts: 15 * time.Second, happen: hang, survivable: true, real: true},
 	{what: "hung", victim: "s2", lasts: 15 * time.Second, happen: hang, survivable: true},
-	{what: "restarted-in-turn", victim: "s1", lasts: 3 * time.Second, happen: restartInTurn, sample: true, real: true},
+	{what: "restarted-in-turn", victim: "s1", second: "s2", lasts: 3 * time.Second, happen: restartInTurn, sample: true, real: true},
 	{what: "cable-out", victim: "s1", lasts: time.Second / 2, happen: unplug, survivable: true, outage: true, sample: true, real: true},
 	{what: "cable-out", victim: "s2", lasts: time.Second / 2, happen: unplug, survivable: true, outage: true},
 	{what: "cable-out", victim: "s1", lasts: 5 * time.Second, happen: unplug, survivable: true, outage: true, real: true},
@@ -154,7 +155,7 @@ func refuseConnections(ctx context.Context, _ *rig.Scene, server *lab.Host) (rig
 // restartInTurn restarts the programs of one server, and a little later those of the
 // other one, as an operator does to upgrade them.
 func restartInTurn(ctx context.Context, p *place, e event) error {
-	return errors.Join(restart(ctx, p, e), pause(ctx, e.lasts), restart(ctx, p, event{victim: "s2"}))
+	return errors.Join(restart(ctx, p, e), pause(ctx, e.lasts), restart(ctx, p, event{victim: e.second}))
 }
 
 // unplugAll unplugs the cables of both servers.

@@ -9,7 +9,7 @@ import (
 )
 
 // Both servers send a whole response, but only one server closes. The other server's kernel answers probes, and its program may
-// hang. The client gets the FIN only if that FIN is the end of a download. See ends_download_with_fin().
+// hang. The client gets the FIN only if it is the primary's, and ends a download. See ends_download_with_fin().
 func TestFINOfOneServerAfterResponse(t *testing.T) {
 	const short, download = 100, 200 << 10
 	for name, tc := range map[string]struct {
@@ -20,7 +20,7 @@ func TestFINOfOneServerAfterResponse(t *testing.T) {
 	}{
 		"the primary closes after a download":       {closer: leg0, length: download, clientGetsFIN: true},
 		"the primary closes after a short response": {closer: leg0, length: short},
-		"the backup closes after a download":        {closer: leg1, length: download, clientGetsFIN: true},
+		"the backup closes after a download":        {closer: leg1, length: download},
 		"the backup closes after a short response":  {closer: leg1, length: short},
 		"the primary closes an idle connection":     {closer: leg0, length: download, pause: 1000},
 		"the primary may have crashed":              {closer: leg0, length: download, isUnconfirmed: true},
@@ -45,6 +45,38 @@ func TestFINOfOneServerAfterResponse(t *testing.T) {
 		if hasFIN := d.conn.sent.end == u32(drillFirst+tc.length+1); hasFIN != tc.clientGetsFIN {
 			t.Errorf("%s: the client gets a FIN: %v", name, hasFIN)
 		}
+	}
+}
+
+// The backup closes while its port stays open, as when the process of one session dies. The primary has sent no less than the backup,
+// so it must stay. See backup_owes_fin() and must_leave().
+func TestFINOfBackupSparesPrimary(t *testing.T) {
+	for name, tc := range map[string]struct {
+		isStateful, isDrained bool
+		clientFlags           uint8
+	}{
+		"after a message that needs no response": {},
+		"after the client's FIN":                 {clientFlags: flagFIN},
+		"stateful":                               {isStateful: true},
+		"the primary is drained":                 {isDrained: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newDrill(t, tc.isStateful)
+			d.wait(1000)
+			d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, length: 5, flags: flagACK | tc.clientFlags, window: openWindow})
+			d.asked = uint32(d.conn.client.snd_nxt) - drillFirst
+			d.answer(leg0, 0, 0, 0)
+			d.answer(leg1, 0, 0, flagFIN)
+			d.command(commandPortOpen, leg1)
+			d.step.policy.not_up, d.step.policy.drained = flag(tc.isDrained), flag(tc.isDrained)
+			for waited := 0; waited < 3*lagLimit; waited += 1000 {
+				d.wait(1000)
+				d.answer(leg1, 0, 0, flagFIN)
+				d.wantLost(leg0, 0)
+				d.answer(leg0, 0, 0, 0)
+				d.wantLost(leg0, 0)
+			}
+		})
 	}
 }
 

@@ -94,16 +94,14 @@ INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u3
 
 /* must_leave reports whether leg l should be dropped because its server is not up, while the other server is.
  *
- * A server that is only drained still works, so its leg is kept while the other leg is unverified, or has closed and may be
- * replaced by a join. The drained server may hang, however, so no join is awaited if the other server has sent more and then
- * closed on purpose. */
+ * A server that is only drained still works, so its leg is kept while the other leg is unverified, or has closed. The drained
+ * server may hang, however, so its leg goes if the other server has sent more and then closed on purpose. */
 INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
-	bool may_get_new_leg = is_tapped(c, s) && s->policy.daemon_runs;
 	bool other_has_responded = other->close_confirmed && seq_after(data_sent(other), data_sent(leg));
-	bool awaits_new_leg = has_closed(other) && may_get_new_leg && !other_has_responded;
-	bool is_needed = is_drained(s, l) && (awaits_new_leg || is_other_unverified(c, s, l));
+	bool other_has_left = has_closed(other) && !other_has_responded;
+	bool is_needed = is_drained(s, l) && (other_has_left || is_other_unverified(c, s, l));
 
 	return is_only_one_not_up(s, l) && !is_needed;
 }

@@ -21,7 +21,7 @@ func TestBalanceInForce(t *testing.T) {
 		{Service{Legs: 2, Servers: two, Stateful: true}, BalancePrimary, ""},
 		{Service{Legs: 2, Servers: two, Stateful: true, Balance: BalanceSource}, BalancePrimary, ""},
 	} {
-		got, note := c.service.BalanceWith(c.service.Legs), c.service.BalanceNote()
+		got, note := c.service.BalanceInForce(), c.service.BalanceNote()
 		hasRightNote := strings.Contains(note, c.note) && (note == "") == (c.note == "")
 		if got != c.want || !hasRightNote {
 			t.Errorf("%+v: %s with the note %q, want %s with %q", c.service, got, note, c.want, c.note)

@@ -246,24 +246,6 @@ func TestResponses(t *testing.T) {
 	}
 }
 
-// TestOneLeg checks that a service gets one leg after a response that looks like TLS or SSH, and that other
-// services keep two.
-func TestOneLeg(t *testing.T) {
-	for text, want := range map[string]int{"\x16\x03\x03 hello": 1, "SSH-2.0-OpenSSH\r\n": 1, "220 hello\r\n": 2} {
-		p, k := newFake(t, t.TempDir())
-		web := p.services[0]
-		answer(p, 0, conn.ProofEqual, text, text)
-		for range 5 {
-			p.observer.Lost(conn.Lost{ID: k.connections[0].ID, Service: web.ID, Leg: 1, Server: web.Servers[1].ID, Why: conn.LostEnded})
-		}
-		p.loop.catchUp()
-		if web.legs != want || strings.Count(fmt.Sprint(notesOf(p)), "service web") != 2-want {
-			t.Errorf("%q: %d legs, want %d; notes %q", text, web.legs, want, notesOf(p))
-		}
-		p.finish(t)
-	}
-}
-
 func TestCheckPort(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	l, err := net.Listen("tcp", "127.0.0.1:0")

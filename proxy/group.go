@@ -139,8 +139,6 @@ func (g *group) apply(effect servers.Effect) error {
 		if e.Open { // a hidden restart would explain the difference
 			g.services[e.Service].challengeAll()
 		}
-	case servers.Legs:
-		return g.services[e.Service].setLegs(e.Number)
 	case servers.ConfirmClose:
 		return g.services[e.Service].confirmClose(e.Conn, e.Server)
 	case servers.Doubt:

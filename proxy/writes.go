@@ -124,7 +124,6 @@ func (c *Controller) isDurable(storedAt time.Time) bool {
 
 // answerWrites adds to the settings of an FTP service what its writes wait for.
 func (w *workers) answerWrites(s *state.Service, to *control.Service) {
-	to.Legs = uint32(s.Config.Legs) // with fewer legs, the worker would not report that a server misses a write
 	to.FreezeId = s.FreezeID
 	to.StoredIntents = nil
 	if len(s.Intents) > 0 && w.c.isDurable(s.IntentsStoredAt) {

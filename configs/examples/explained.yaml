@@ -220,17 +220,17 @@ virtual_ips:  # (none)
 
         # The application's protocol. It selects a profile, which is a set of defaults: the health check, the text that may differ
         # between servers (such as HTTP's `Date`), and how to move a connection to another server. `tcp` assumes nothing about the
-        # traffic. `auto` guesses the protocol from the port in order to compare responses, but takes no health check, `session`
-        # or `legs` from the profile. `sttcp check --effective` prints the resulting keys. With `auto`, port 21 means FTP, and so
-        # does port 990 with `tls`. FTP has rules of its own, and refuses `stateful`, `serialize`, `session`, `lag.hold`,
+        # traffic. `auto` guesses the protocol from the port in order to compare responses, but takes no health check, `session`,
+        # `boundary` or `legs` from the profile. `sttcp check --effective` prints the resulting keys. With `auto`, port 21 means FTP,
+        # and so does port 990 with `tls`. FTP has rules of its own, and refuses `stateful`, `serialize`, `session`, `lag.hold`,
         # `boundary` and `compare`.
         # Example: protocol: http
         protocol: auto  # (default)
 
         # After two servers have responded differently, the backup cannot take the connection over. This key says where the
-        # comparison starts afresh, so that the backup is usable again. `http` means after each HTTP/1 response. `turn` means when
-        # the client next sends data. `none` means never. A stateless service with one leg refuses the key.
-        # Default: set by `protocol`
+        # comparison starts afresh, so that the backup is usable again. `http` means after the response to a safe HTTP/1 request, such
+        # as `GET`. `turn` means when the client next sends data. `none` means never. A stateless service with one leg refuses the key.
+        # Default: set by `protocol`; `none` for `auto`
         # Example: boundary: turn
         boundary: http  # (none)
 

@@ -100,7 +100,7 @@ func (w *world) addNewClients(p *picture, t target) error {
 	ctx, cancel := context.WithTimeout(w.Ctx, stepLimit)
 	defer cancel() // closes the connections
 	count := 1
-	if balance := t.BalanceWith(t.Legs); balance == configs.BalanceRoundRobin || balance == configs.BalanceLeastConn {
+	if balance := t.BalanceInForce(); balance == configs.BalanceRoundRobin || balance == configs.BalanceLeastConn {
 		count = 2 * len(t.Servers) // each server gets a turn, if no weight is above 2
 	}
 	for _, to := range t.endpoints() {

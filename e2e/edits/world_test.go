@@ -274,7 +274,7 @@ func (w *world) decisions() (made decisions, err error) {
 
 // primary returns the primary of all new clients of a service, or "" if the service balances them.
 func (w *world) primary(t target) (string, error) {
-	if t.BalanceWith(t.Legs) != configs.BalancePrimary {
+	if t.BalanceInForce() != configs.BalancePrimary {
 		return "", nil
 	}
 	ctx, cancel := context.WithTimeout(w.Ctx, stepLimit)

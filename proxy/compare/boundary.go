@@ -23,9 +23,10 @@ var withinHead = regexp.MustCompile(`\AHTTP/1\.[01] \d{3}(?:[^\r\n]*\r\n[^\r\n])
 // boundaries finds the stream positions at which both servers have completed a response. It never infers such a position from
 // a pause in the traffic.
 type boundaries struct {
-	kind configs.Boundary // BoundaryNone once no further one can be known
+	kind configs.Boundary
 
-	// BoundaryHTTP:
+	// If Rules.FramesHTTP:
+	isFraming   bool // the framers know their position in both streams
 	requests    protocol.Requests
 	nextRequest uint32             // number of the client's next byte
 	responses   protocol.Responses // has read the proven bytes
@@ -41,7 +42,8 @@ type boundaries struct {
 func (b *boundaries) begin(rules *Rules, first *conn.View) {
 	b.kind = rules.Boundary
 	b.nextRequest = first.FirstRequest
-	if b.kind == configs.BoundaryHTTP && !first.Resumed {
+	b.isFraming = rules.FramesHTTP()
+	if b.isFraming && !first.Resumed {
 		b.asked = []uint32{first.Same} // the request may have passed before the first view
 	}
 	if first.Joins != 0 {
@@ -55,44 +57,32 @@ func (b *boundaries) begin(rules *Rules, first *conn.View) {
 // dropFramer stops the HTTP parsing, because the daemon has lost its position in the stream. BoundaryTurn needs no parser,
 // and keeps working.
 func (b *boundaries) dropFramer() {
-	if b.kind == configs.BoundaryHTTP {
-		b.kind = configs.BoundaryNone
-	}
-	b.turn = nil
+	b.isFraming = false
 	b.atEnd = false
 }
 
-func (b *boundaries) mayCome() bool { return b.kind != configs.BoundaryNone }
-
-// confirm disables boundaries if the server's first bytes do not match the protocol that its port suggests.
-func (b *boundaries) confirm(rules *Rules, v *conn.View) {
-	isFirst := v.Seq == v.FirstResponse && v.Same == v.FirstResponse
-	needsCheck := b.kind == configs.BoundaryTurn && rules.FirstBytes != nil // the HTTP framer checks every byte itself
-	if isFirst && needsCheck && !rules.FirstBytes.Match(v.Data) {
-		b.kind = configs.BoundaryNone
+// mayCome reports whether a boundary can end a difference that begins after the proven bytes. None can in the response to an
+// unsafe request: each server may have created something under another id, which the client will use in its next request.
+func (b *boundaries) mayCome() bool {
+	if b.kind == configs.BoundaryHTTP {
+		return b.isFraming && !b.responses.AnswersWrite(&b.requests)
 	}
+	return b.kind == configs.BoundaryTurn
 }
 
 // noteRequest records a segment of the client.
 func (b *boundaries) noteRequest(rules *Rules, v *conn.View) {
-	if rules.Boundary == configs.BoundaryHTTP && v.Turn && v.Ack == v.Cursor[v.Reference] {
+	if rules.FramesHTTP() && v.Turn && v.Ack == v.Cursor[v.Reference] {
 		b.noteAsked(v)
 	}
-	switch b.kind {
-	case configs.BoundaryHTTP:
-		part := chunk{seq: v.Seq, data: v.Data}.from(b.nextRequest)
-		if len(part.data) == 0 {
-			return
-		}
-		if part.seq != b.nextRequest {
-			b.requests.Skip(int(part.seq - b.nextRequest))
-		}
+	if b.kind == configs.BoundaryTurn && v.Turn && v.State != conn.ProofEqual {
+		b.noteTurn(v)
+	}
+	part := chunk{seq: v.Seq, data: v.Data}.from(b.nextRequest)
+	if b.isFraming && len(part.data) > 0 {
+		b.requests.Skip(int(part.seq - b.nextRequest))
 		b.requests.Write(part.data)
 		b.nextRequest = part.end()
-	case configs.BoundaryTurn:
-		if v.Turn && v.State != conn.ProofEqual {
-			b.noteTurn(v)
-		}
 	}
 }
 
@@ -129,7 +119,7 @@ func (b *boundaries) noteTurn(v *conn.View) {
 
 // noteProven passes proven bytes to the framer: data, or the number of bytes that the daemon has not seen.
 func (b *boundaries) noteProven(data []byte, unseen int) {
-	if b.kind != configs.BoundaryHTTP {
+	if !b.isFraming {
 		return
 	}
 	for len(data)+unseen > 0 {
@@ -154,7 +144,7 @@ func (b *boundaries) frame(r *protocol.Responses, data []byte, unseen int) (n in
 // isInHead reports whether the byte after the proven bytes and these further ones belongs to the head of a response.
 // known is false if the framer could not follow the proven bytes.
 func (b *boundaries) isInHead(further []byte) (inHead, known bool) {
-	if b.kind != configs.BoundaryHTTP {
+	if !b.isFraming {
 		return false, false
 	}
 	framer := b.responses
@@ -184,7 +174,7 @@ func (b *boundaries) dropOldTurn(v *conn.View) {
 func (c *Conn) nextBoundary() *conn.Command {
 	b := &c.bounds
 	v := &c.view
-	if b.kind != configs.BoundaryHTTP {
+	if b.kind == configs.BoundaryTurn || !b.isFraming {
 		return c.usable(b.turn)
 	}
 	if b.responses.Count() < b.shiftedIn {
@@ -209,7 +199,8 @@ func (c *Conn) nextBoundary() *conn.Command {
 	return nil
 }
 
-// responseEnds returns the ends of a server's responses after Same, and whether no further one can be found.
+// responseEnds returns the ends of a server's responses after Same, and whether no further one can be found. It stops before
+// a later response to an unsafe request, because no boundary may skip that response.
 func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 	framer := c.bounds.responses
 	for from, to := c.view.Same, c.view.Cursor[leg]; conn.Before(from, to) && !framer.Lost(); {
@@ -218,6 +209,9 @@ func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 		from += uint32(n)
 		if ended {
 			ends = append(ends, from)
+		}
+		if ended && framer.AnswersWrite(&c.bounds.requests) {
+			break
 		}
 	}
 	tooLong := c.view.Cursor[leg]-c.view.Same > 1<<30 // the numbers will soon wrap around

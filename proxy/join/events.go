@@ -107,6 +107,18 @@ func (j *Joiner) Differed(id conn.ID) {
 	c.isTrial = false
 }
 
+// Diverged records that a difference between a connection's responses is final. Call it before telling the data plane, which then
+// drops the backup. A stateful server joins only with a fresh copy of the data, so an earlier difference does not matter there.
+func (j *Joiner) Diverged(id conn.ID) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if c := j.table.find(id); c != nil && !c.service.Config.Stateful {
+		c.conn.Session.NoteDivergence()
+		c.noteStanding()
+		j.table.noteChange(c)
+	}
+}
+
 // PortChecked records the result of a port check after a server has closed a leg. One refusal shows the crash for all
 // connections, because their own checks can miss it: a program with many connections closes them long before its listening
 // socket, and may restart at once.
@@ -118,7 +130,7 @@ func (j *Joiner) PortChecked(id conn.ID, serverID uint16, refuses bool) {
 		return
 	}
 	mirror := c.mirror()
-	if mirror == nil || !mirror.wantsBackup() {
+	if mirror == nil {
 		return
 	}
 	if mirror.hasOutlived(serverID) {

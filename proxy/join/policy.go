@@ -65,13 +65,7 @@ func (c *tracked) mirror() *mirrorPolicy {
 
 func (*mirrorPolicy) WatchServer(time.Time, *conn.Progress) (hasFailed bool) { return false }
 
-// wantsBackup reports whether a lost backup is replaced. It is not if the servers can never give equal responses.
-func (p *mirrorPolicy) wantsBackup() bool { return p.service.Legs == 2 }
-
 func (p *mirrorPolicy) Need(st *conn.Progress) pool.Need {
-	if !p.wantsBackup() {
-		return pool.Need{}
-	}
 	if !st.BackupLeg().Up {
 		return pool.Need{IsWanted: !p.service.ClosesIdle, Servers: p.choice.Candidates(st)}
 	}

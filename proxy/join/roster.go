@@ -47,7 +47,7 @@ func hasNews(was, now *state.Service) bool {
 	}
 	hasSameServers := slices.EqualFunc(was.States, now.States, hasSameUse) && maps.Equal(was.FormerUses, now.FormerUses)
 	hasMoved := was.Service != now.Service // a host name has another address
-	hasSameRules := was.Legs == now.Legs && was.IsFrozen == now.IsFrozen && was.Task == now.Task
+	hasSameRules := was.IsFrozen == now.IsFrozen && was.Task == now.Task
 	return hasMoved || !hasSameRules || !hasSameServers
 }
 

@@ -4,13 +4,14 @@ import "bytes"
 
 // This file recognises handshakes that contain random data, so that two servers never give equal responses.
 
-// HandshakeWithin is the number of bytes at the beginning of a server's stream in which such a handshake is expected.
-const HandshakeWithin = 4 << 10
+// handshakeWithin is the number of bytes at the beginning of a server's stream in which such a handshake is expected.
+const handshakeWithin = 4 << 10
 
-// IsEncrypted reports whether a response is the beginning of SSH (RFC 4253, 4.2) or TLS (RFC 8446, 5.1). These
-// handshakes contain random data, so the responses of two servers always differ.
-func IsEncrypted(response []byte) bool {
-	return bytes.HasPrefix(response, []byte("SSH-")) || bytes.HasPrefix(response, []byte{0x16, 0x03})
+// IsHandshake reports whether the bytes at an offset of a server's stream look like the beginning of SSH (RFC 4253, 4.2) or TLS.
+// Other protocols can have the same bytes, so the result may only serve to explain a difference.
+func IsHandshake(response []byte, offset uint32) bool {
+	isSSH := offset == 0 && bytes.HasPrefix(response, []byte("SSH-"))
+	return isSSH || offset < handshakeWithin && IsServerHello(response)
 }
 
 // IsServerHello reports whether data begin with a TLS record that contains a ServerHello (RFC 8446, 5.1 and 4.1.3).

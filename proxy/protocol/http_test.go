@@ -140,8 +140,8 @@ func TestRemovedRequests(t *testing.T) {
 	if r.Read(&q, []byte(hello)); !r.Lost() {
 		t.Error("a response to a forgotten request was framed")
 	}
-	q.Write(bytes.Repeat([]byte(headOnly), 2*maxHeadRequests))
-	if len(q.heads) != maxHeadRequests || q.count != 2+maxHeadRequests {
+	q.Write(bytes.Repeat([]byte(headOnly), 2*maxRemembered))
+	if len(q.heads) != maxRemembered || q.count != 2+maxRemembered {
 		t.Errorf("%d requests, %d with HEAD", q.count, len(q.heads))
 	}
 }

@@ -79,13 +79,15 @@ func (g *Group) settleDifferences() {
 		}
 		if g.services[v].differs != nil && answered == len(g.servers) {
 			g.services[v].differs = nil
-			g.demoteBackups(differs)
+			g.demoteBackups(v, differs)
 		}
 	}
 }
 
-func (g *Group) demoteBackups(why *Note) {
+// demoteBackups marks the backups as diverged because of a difference in service v.
+func (g *Group) demoteBackups(v int, why *Note) {
 	g.changeNow(func(r *Decisions) {
+		r.Services[v].LastDifference = why
 		for i := range r.Servers {
 			if s := &r.Servers[i]; i != r.Primary && s.Stale == nil && s.Diverged == nil {
 				s.Diverged = why

@@ -74,8 +74,7 @@ const maxReports = 64
 
 func (e Report) apply(g *Group) {
 	if e.Problem == HasEndedEarly {
-		g.services[e.Service].early++
-		g.voidAgreement(e.Service)
+		g.services[e.Service].hasEndedEarly = true
 	}
 	if !g.catalog[e.Service].Config.Stateful || g.stale(e.Server) {
 		return
@@ -117,79 +116,16 @@ func (g *Group) setMissed(i int, why string) {
 	}
 }
 
-func (e Encrypted) apply(g *Group) {
-	g.services[e.Service].encrypted = true
-	g.voidAgreement(e.Service)
-}
-
-func (e StartedTLS) apply(g *Group) { g.services[e.Service].tlsStartedAt = g.now }
-
-// explain returns the reason to show operators when a service's servers disagree: the TLS or SSH handshake, if the gateway has
-// just seen one, and otherwise symptom.
-func (g *Group) explain(v int, symptom string) string {
-	if s := &g.services[v]; s.encrypted || g.now.Sub(s.tlsStartedAt) < reportTimeout {
-		return refusesTLS
-	}
-	return symptom
-}
-
-func (e Compared) apply(g *Group) {
-	s := &g.services[e.Service]
-	config := g.catalog[e.Service].Config
-	switch {
-	case e.Equal:
-		s.early = 0
-		if !g.isAgreementRefuted(e.Service) {
-			g.setAgreed(e.Service, true)
-		}
-	case !config.Stateful:
-		s.differs = newNote(e.Place, g.now)
-		g.voidAgreement(e.Service)
-	case e.Delivered:
-		g.distrustBackups(newNote(g.explain(e.Service, e.Place), g.now))
-	case s.differs == nil:
-		s.differs = newNote(g.explain(e.Service, e.Place), g.now)
-		for i := range g.servers {
-			g.check(i)
-		}
-	}
-}
-
-// isAgreementRefuted reports whether service v is stateless, and this daemon has evidence that its servers respond differently.
-func (g *Group) isAgreementRefuted(v int) bool {
-	return !g.catalog[v].Config.Stateful && (g.disagrees(v) || g.hasJustDiffered(v, g.now))
-}
-
-// voidAgreement forgets a refuted agreement. The next daemon will lack the evidence, and must not rely on earlier responses.
-func (g *Group) voidAgreement(v int) {
-	if g.isAgreementRefuted(v) {
-		g.setAgreed(v, false)
-	}
-}
-
-// setAgreed records whether the servers of service v are known to give equal responses.
-func (g *Group) setAgreed(v int, hasAgreed bool) {
-	if g.decided.Services[v].HasAgreed != hasAgreed {
-		g.changeNow(func(d *Decisions) { d.Services[v].HasAgreed = hasAgreed })
-	}
-}
-
-// hasJustDiffered reports whether the responses of service v have differed within differenceLimit.
-func (g *Group) hasJustDiffered(v int, now time.Time) bool {
-	differs := g.services[v].differs
-	return differs != nil && now.Sub(differs.Since) < differenceLimit
-}
-
 // distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response
 // that they have not given. It also cancels a pending failover or return.
-func (g *Group) distrustBackups(why *Note) {
+func (g *Group) distrustBackups(v int, why *Note) {
 	for i, s := range g.decided.Servers {
 		switch {
 		case i == g.joining:
 			g.setMissed(i, "it responded differently after the data was copied: "+why.Reason)
 		case i != g.primary() && s.Stale == nil && s.Diverged == nil:
 			g.revoke(i)
-			g.demoteBackups(why)
+			g.demoteBackups(v, why)
 		}
 	}
 }
@@ -340,7 +276,7 @@ func (g *Group) resolve(r report) (done bool) {
 // returns true if the report can be removed.
 func (g *Group) resolveMissed(r report, works bool) (done bool) {
 	why := "it lacks data of a closed connection"
-	if haveDiffered := g.services[r.Service].early > 0 || g.decided.Servers[r.Server].Diverged != nil; haveDiffered {
+	if haveDiffered := g.services[r.Service].hasEndedEarly || g.decided.Servers[r.Server].Diverged != nil; haveDiffered {
 		why = "one server closed a connection after the responses had differed"
 	}
 	why = g.explain(r.Service, why)

@@ -289,7 +289,12 @@ func (d *Decisions) inheritService(v int, former formerService) {
 	s.FreezeLimit = former.FreezeLimit
 	s.ThawAt = former.ThawAt
 	s.HasFreezeExpired = former.HasFreezeExpired
-	s.HasAgreed = former.HasAgreed && former.knows(*s) == len(s.Programs)
+	knowsAllServers := former.knows(*s) == len(s.Programs)
+	s.HasAgreed = former.HasAgreed && knowsAllServers
+	s.LastDifference = former.LastDifference
+	if keepsServers := former.knows(*s) == len(former.Programs); keepsServers && s.Rules == former.Rules {
+		s.UnprotectedUntil = former.UnprotectedUntil
+	}
 	s.Intents = former.Intents
 	s.HasUploads = former.HasUploads && former.knows(*s) > 0
 }

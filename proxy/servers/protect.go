@@ -23,9 +23,11 @@ type Redundancy struct {
 	// never.
 	Until time.Time `json:"-"`
 
-	// LacksComparison qualifies Protected: the group has not been told of any equal responses yet. An open connection may
-	// still show some.
+	// LacksComparison qualifies Protected: the group has not been told of any equal responses since the last difference
+	// stopped counting. An open connection may still show some.
 	LacksComparison bool `json:"lacks_comparison"`
+	// LastDifference qualifies Protected: it describes the last difference between the responses, if there has been one.
+	LastDifference string `json:"last_difference,omitempty"`
 
 	// MayHaveReplica means that the service has one leg, and that a server answers its check with "no". That need not be a
 	// fault: a database's replica does so by design.
@@ -33,13 +35,9 @@ type Redundancy struct {
 }
 
 const (
-	neverAgree = "two servers never give equal responses with TLS or SSH"
 	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or switch encryption off on the servers"
 	refusesTLS = "a client has begun a TLS or SSH handshake, which only one server can complete"
 )
-
-// differenceLimit is how long a service counts as unprotected after its servers' responses have differed.
-const differenceLimit = 10 * time.Minute
 
 // Redundancy returns whether a service would survive the loss of a server, and if not, the first reason found.
 func (g *Group) Redundancy(service int, now time.Time) Redundancy {
@@ -287,27 +285,4 @@ func (g *Group) drift(v int) (p Redundancy, ok bool) {
 		}
 	}
 	return p, false
-}
-
-// disagreement returns the Redundancy that follows from the comparison of the responses. A service is unprotected if they can
-// never be equal, or have differed recently.
-func (g *Group) disagreement(v int, now time.Time) Redundancy {
-	s := &g.services[v]
-	switch {
-	case s.encrypted:
-		return Redundancy{Reason: neverAgree, Help: agree}
-	case g.disagrees(v):
-		return Redundancy{
-			Reason: "on several connections in a row, one server has responded differently and closed",
-			Help:   fmt.Sprintf("read the servers' logs; after sttcp server ready NAME, sttcp compare %s shows what differs", g.catalog[v].Name),
-		}
-	case g.hasJustDiffered(v, now):
-		return Redundancy{
-			Reason: fmt.Sprintf("the servers' responses differed at %s: %s", s.differs.Since.Format(time.TimeOnly), s.differs.Reason),
-			Help:   fmt.Sprintf("sttcp compare %s shows what differs", g.catalog[v].Name),
-			Until:  s.differs.Since.Add(differenceLimit),
-		}
-	}
-	needsEqualResponses := !g.catalog[v].Config.IsFTP()
-	return Redundancy{Protected: true, LacksComparison: needsEqualResponses && !g.decided.Services[v].HasAgreed}
 }

@@ -31,9 +31,8 @@ type Status struct {
 // emitted is the state that the effects so far have set. emitChanges compares with it, and emits only the differences.
 type emitted struct {
 	primary int
-	active  []int     // indexed by service
-	frozen  []*Freeze // nil: none was emitted
-	legs    []int
+	active  []int                // indexed by service
+	frozen  []*Freeze            // nil: none was emitted
 	gates   []*Gate              // nil: none was emitted
 	uses    [][]conn.ServerState // indexed by service and server
 	status  [][]Status
@@ -47,7 +46,6 @@ func (g *Group) nothingEmitted() emitted {
 	s := emitted{primary: g.primary(), frozen: make([]*Freeze, len(g.catalog)), gates: make([]*Gate, len(g.catalog))}
 	for range g.catalog {
 		s.active = append(s.active, len(g.servers))
-		s.legs = append(s.legs, 0)
 		s.uses = append(s.uses, slices.Repeat([]conn.ServerState{noState}, len(g.servers)))
 		s.status = append(s.status, slices.Repeat([]Status{{State: Up}}, len(g.servers)))
 	}
@@ -59,9 +57,6 @@ func (g *Group) Status(service, server int) Status { return g.emitted.status[ser
 
 // Use returns the data plane's state of a server for one service, as last set by the effect Use.
 func (g *Group) Use(service, server int) conn.ServerState { return g.emitted.uses[service][server] }
-
-// Legs returns the number of servers for a service's new connections, as last set by the effect Legs.
-func (g *Group) Legs(service int) int { return g.emitted.legs[service] }
 
 // emitChanges emits effects for everything that has changed since the previous step. A server becomes active
 // only after all other changes.
@@ -75,10 +70,6 @@ func (g *Group) emitChanges() {
 	}
 	for v := range g.catalog {
 		g.emitUses(v)
-		if n := g.legs(v); n != g.emitted.legs[v] {
-			g.emitted.legs[v] = n
-			g.emit(Legs{v, n})
-		}
 	}
 	for v := range g.catalog {
 		g.emitGate(v, true)
@@ -148,20 +139,6 @@ func (g *Group) serverState(v, i int, anyServes bool) conn.ServerState {
 		return conn.ServerDown
 	}
 	return conn.ServerUp
-}
-
-// legs returns the number of servers for new connections. It is 1 for a stateless service whose servers never
-// give equal responses.
-func (g *Group) legs(v int) int {
-	if s := g.catalog[v].Config; s.Stateful || !g.disagrees(v) {
-		return s.Legs
-	}
-	return 1
-}
-
-// disagrees reports whether the servers of a service can never give equal responses, as with TLS.
-func (g *Group) disagrees(v int) bool {
-	return g.services[v].encrypted || g.services[v].early >= earlyEnds
 }
 
 func (g *Group) emitStatus(v int) {

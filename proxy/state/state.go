@@ -23,7 +23,6 @@ type Service struct {
 	*catalog.Service
 	States     []Server                    // in the order of Servers
 	FormerUses map[uint16]conn.ServerState // the data plane's state of each server in Former, by ID
-	Legs       int                         // of a new connection; less than configured if the servers can never give equal responses
 	Redundancy servers.Redundancy
 	Task       Task
 	IsFrozen   bool      // the data plane forwards no new data of clients
@@ -99,7 +98,7 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 		}
 	}
 	return &Service{
-		Service: s, States: states, Legs: g.Legs(s.Index), Redundancy: g.Redundancy(s.Index, now),
+		Service: s, States: states, Redundancy: g.Redundancy(s.Index, now),
 		Task: task, IsFrozen: g.Frozen(s.Index), FreezeID: g.FreezeID(s.Index), ThawAt: g.ThawAt(s.Index), IsDeciding: g.Deciding(),
 		Intents: g.Intents(s.Index), IntentsStoredAt: g.IntentsStoredAt(s.Index),
 	}
@@ -107,7 +106,7 @@ func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service
 
 // Undecided returns the state of a service about which nothing has been decided yet. All its servers are down.
 func Undecided(s *catalog.Service) *Service {
-	return &Service{Service: s, Legs: s.Config.Legs, States: slices.Repeat([]Server{{Use: conn.ServerDown}}, len(s.Servers))}
+	return &Service{Service: s, States: slices.Repeat([]Server{{Use: conn.ServerDown}}, len(s.Servers))}
 }
 
 // StopsClients reports whether the service is frozen, or on its way to a freeze.

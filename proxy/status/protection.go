@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -85,7 +86,8 @@ func protectionOf(s *state.Service, n counts) Protection {
 			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
 		}
 	case p.LacksComparison && n.Agreed == 0:
-		return Protection{Survives: SurvivalUnverified, Reason: "no response has been compared yet", Help: "let a client use the service"}
+		reason := cmp.Or(p.LastDifference, "no response has been compared yet")
+		return Protection{Survives: SurvivalUnverified, Reason: reason, Help: "let a client use the service"}
 	case n.Unverified > 0:
 		return Protection{
 			Survives: SurvivalPartly,

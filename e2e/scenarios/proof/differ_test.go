@@ -104,13 +104,40 @@ func TestLongDifferentResponse(t *testing.T) {
 	}
 }
 
-// TestOneLegIsBalanced checks that the second client of an SSH service gets the other server. The first one has
-// got the primary, before the gateway knew that these servers never agree.
-func TestOneLegIsBalanced(t *testing.T) {
+// TestSignOfEncryptionOnlyExplains sends responses that begin like TLS and like SSH. While both servers send the same bytes, later
+// connections keep their backup. When the bytes differ, the status names the handshake.
+func TestSignOfEncryptionOnlyExplains(t *testing.T) {
 	t.Parallel()
-	w, _ := differing(t, "say SSH-s1", "say SSH-s2")
-	w.WaitStates("s1 up, s2 up") // the controller answers this only after it has handled the observer's report
-	w.Must(w.Dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s2"))
+	w := world.New(t, lab.Options{})
+	w.Serve(world.TestServer(7000))
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "app", Ports: "7000"}}})
+	wantProtected := func(response string) {
+		c := w.Dial(lab.VIP4, 7000)
+		w.Must(c.Ask("say "+response, response))
+		w.Until("a protected connection", func() error { return w.ProtectedBy(c, "s1", "s2") })
+	}
+	wantProtected("\x16\x03\x03\x01\x01\x02")
+	wantProtected("SSH-2.0")
+	w.Must(w.Dial(lab.VIP4, 7000).Ask("@s1 say SSH-s1\n@s2 say SSH-s2", "SSH-s1"))
+	w.WaitFinding(status.Unprotected, "TLS or SSH")
+	wantProtected("plain")
+}
+
+// TestStatusRemembersDifference reloads the gateway after a difference: first with the same file, and then with a mask.
+func TestStatusRemembersDifference(t *testing.T) {
+	t.Parallel()
+	const difference = "responses differed at"
+	w, c := differing(t, "say one", "say two")
+	w.WaitFinding(status.Unprotected, difference)
+	w.Must(c.Close())
+	w.WaitNoConnections()
+	config := rig.Config{Services: []rig.Service{{Name: "app", Ports: "7000"}}}
+	w.Reload(config)
+	w.WaitFinding(status.Unprotected, difference)
+
+	config.Services[0].Extra = "compare: {mask: [one|two]}"
+	w.Reload(config)
+	w.WaitFinding(status.Unverified, difference)
 }
 
 // TestMaskedResponsesStayProtected asks for the status right after each masked response, when the daemon may not have sent its

@@ -125,7 +125,7 @@ func (c *Choice) Choose(now time.Time, st *conn.Progress, n Need) *Server {
 		primary = c.service.plane.Active(s.ID)
 	}
 	request := balance.Request{
-		Method: s.Config.BalanceWith(s.Config.Legs), AllBackups: s.Config.AllBackups,
+		Method: s.Config.BalanceInForce(), AllBackups: s.Config.AllBackups,
 		Client: st.Client.Addr(), Role: n.role(), Primary: s.Find(primary),
 	}
 	ranked := balance.Rank(request, candidates, &s.schedule)

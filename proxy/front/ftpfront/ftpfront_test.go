@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 )
 
@@ -189,5 +190,30 @@ func TestWritesFollowRenamedDirectory(t *testing.T) {
 	u.talk("DELE f", "200")
 	if _, has := u.servers[1].seen.Load("CWD /e"); !has {
 		t.Error("the backup has deleted another file than the primary")
+	}
+}
+
+// The thief shares the client's address, and reaches the passive port first.
+func TestRefusedDataConnectionCannotResume(t *testing.T) {
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		for _, alpn := range [][]string{nil, {"ftp"}} {
+			t.Run(fmt.Sprint(tls.VersionName(version), alpn), func(t *testing.T) {
+				b := newBed(t)
+				b.handler = New(b, b.handler.keys, configs.TLSOptions{StartTLS: true, ALPN: alpn})
+				u := b.connect()
+				u.talk("", "220", "AUTH TLS", "234")
+				u.startTLS()
+				u.tls.MaxVersion, u.tls.NextProtos = version, alpn
+				u.talk("USER alice", "331", "PASS sesame", "230", "PROT P", "200")
+				u.store("secret")
+				client, thief := u.tls, u.tls.Clone()
+				thief.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+				u.tls = thief
+				u.fetch("522")
+				u.fetch("522")
+				u.tls = client
+				u.fetch("226")
+			})
+		}
 	}
 }

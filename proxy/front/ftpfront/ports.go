@@ -120,7 +120,7 @@ func (s *session) openData(r *request) *dataConn {
 	data := newDataConn(r.ctx, socket)
 	context.AfterFunc(r.waiting, data.noteOrphaned)
 	if s.isPrivate {
-		data.encrypt(tls.Server, s.tls)
+		data.encrypt(tls.Server, s.forData())
 		if data.tls.HandshakeContext(opening) != nil {
 			data.reset()
 			return nil

@@ -86,6 +86,27 @@ func (s *session) startTLS() error {
 	return nil
 }
 
+// forData returns the TLS configuration for the client's data connections. Only a connection that has resumed the session gets a
+// valid ticket. Otherwise a thief whom the server has refused could resume at the next attempt, and would pass for the client.
+func (s *session) forData() *tls.Config {
+	config := s.tls.Clone()
+	config.WrapSession = func(state tls.ConnectionState, ticket *tls.SessionState) ([]byte, error) {
+		if !state.DidResume {
+			return []byte("void"), nil // crypto/tls cannot omit the ticket at this point
+		}
+		return s.tls.EncryptTicket(state, ticket)
+	}
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		withALPN, err := s.tls.GetConfigForClient(hello)
+		if withALPN != nil {
+			withALPN = withALPN.Clone()
+			withALPN.WrapSession = config.WrapSession
+		}
+		return withALPN, err
+	}
+	return config
+}
+
 func (s *session) startImplicitTLS() error {
 	s.isPrivate = true
 	if s.encryptsForServers() {

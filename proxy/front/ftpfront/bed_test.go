@@ -35,6 +35,7 @@ type bed struct {
 	handler       *Handler
 	servers       [2]*server
 	isStale       [2]atomic.Bool
+	hasDrifted    atomic.Bool
 	locks         *locks.Table
 	lagLimit      time.Duration
 }
@@ -62,6 +63,13 @@ func (b *bed) must(err error) {
 	}
 }
 
+// atBoth gives both servers a fault.
+func (b *bed) atBoth(verb string, fault any) {
+	for _, s := range b.servers {
+		s.faults.Store(verb, fault)
+	}
+}
+
 // check checks which servers are not stale, and that these have the file "f" with some content.
 func (b *bed) check(content string, up ...int) {
 	b.t.Helper()
@@ -78,6 +86,7 @@ func (b *bed) LagLimit() time.Duration                      { return b.lagLimit 
 func (b *bed) Log() *slog.Logger                            { return slog.New(slog.DiscardHandler) }
 func (b *bed) Locks() *locks.Table                          { return b.locks }
 func (b *bed) ReportFailover(_, _ string)                   {}
+func (b *bed) ReportDrift(uint16, string, bool)             { b.hasDrifted.Store(true) }
 func (b *bed) LogsRequests() bool                           { return true }
 func (b *bed) LogRequest(requestlog.Line)                   {}
 func (b *bed) ReportTransfer(_, _ net.Conn)                 {}
@@ -161,9 +170,11 @@ func (b *bed) connect() *user {
 	return u
 }
 
-func (b *bed) logIn() *user {
+func (b *bed) logIn() *user { return b.logInAs("alice") }
+
+func (b *bed) logInAs(name string) *user {
 	u := b.connect()
-	u.talk("", "220", "USER alice", "331", "PASS sesame", "230")
+	u.talk("", "220", "USER "+name, "331", "PASS sesame", "230")
 	return u
 }
 

@@ -1,10 +1,10 @@
 package ftpfront
 
 import (
-	"cmp"
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 
 	"sttcp/proxy/front/ftpfront/wire"
 )
@@ -18,7 +18,7 @@ const (
 // execute returns the final reply to a command, or wire.Lost if no server is left.
 func (s *session) execute(c wire.Command) wire.Reply {
 	switch kind := c.Kind(); {
-	case kind == wire.Malformed:
+	case kind == wire.Malformed, strings.Contains(c.Argument, "\r") && !s.allowsCR():
 		return "500 The line is malformed or too long."
 	case kind == wire.Unsupported:
 		return unsupported
@@ -34,10 +34,26 @@ func (s *session) execute(c wire.Command) wire.Reply {
 		return s.read(c)
 	case !s.isLoggedIn:
 		return "530 Please log in with USER and PASS."
+	case kind == wire.Unknown && s.isMirrored():
+		// ProFTPD closes the session at GET. That looks like the loss of all servers in a write, which makes a server stale.
+		return "500 The gateway does not know this command."
 	case s.isOnlyEPSV && (kind == wire.Active || c.Verb == "PASV"):
 		return badSequence
 	}
 	return s.executeForUser(c)
+}
+
+// allowsCR reports whether the primary takes a CR for a part of a name. A server that ends the line there would reply twice, and
+// the gateway would take the second reply for that of the next command.
+func (s *session) allowsCR() bool {
+	return s.isLoggedIn && s.atPrimary(func(l *leg) wire.Reply {
+		l.askFinal("NOOP \rNOOP")
+		next := l.askFinal("PWD")
+		if !next.Has("257") {
+			l.drop()
+		}
+		return next
+	}).Has("257")
 }
 
 // executeForUser executes the commands that need a login.
@@ -56,7 +72,7 @@ func (s *session) executeForUser(c wire.Command) wire.Reply {
 	default:
 		source := s.source
 		s.source = wire.Command{}
-		if needsSource := c.Verb == "RNTO" || c.Verb == "SITE" && c.Subcommand() == "CPTO"; !needsSource {
+		if needsSource := c.Verb == "RNTO" || c.Name() == "SITE CPTO"; !needsSource {
 			source = wire.Command{}
 		} else if source.Verb == "" { // a server might still remember the source of a failed attempt
 			return badSequence
@@ -131,16 +147,14 @@ func (s *session) changeDirectory(c wire.Command) wire.Reply {
 		if !reply.IsPositive() {
 			return reply
 		}
-		named := l.askFinal("PWD")
-		if named == wire.Lost {
+		switch l.locate(); {
+		case !l.isOpen():
 			return wire.Lost
-		}
-		l.directory = named.Directory()
-		s.directory = cmp.Or(l.directory, s.directory)
-		if l.directory == "" {
+		case l.directory == "":
 			l.drop()
 			return "550 The gateway needs the server's reply to PWD."
 		}
+		s.directory = l.directory
 		return reply
 	})
 }

@@ -46,6 +46,16 @@ func (c *control[Message]) take(r received[Message]) (Message, error) {
 	return r.message, r.err
 }
 
+// hasMessageBy waits until receive would not block, but at most until a deadline.
+func (c *control[Message]) hasMessageBy(deadline time.Time) bool {
+	select {
+	case r := <-c.next():
+		c.pending <- r
+	case <-time.After(time.Until(deadline)):
+	}
+	return len(c.pending) > 0
+}
+
 // receive waits for the next message.
 func (c *control[Message]) receive() (Message, error) {
 	if c.pending != nil {

@@ -82,8 +82,7 @@ func TestKilledUploadCostsNoServer(t *testing.T) {
 
 func TestOverlappingUploadsAreCompared(t *testing.T) {
 	b := newBed(t)
-	alice, bob := b.logIn(), b.connect()
-	bob.talk("", "220", "USER bob", "331", "PASS sesame", "230")
+	alice, bob := b.logIn(), b.logInAs("bob")
 	data := alice.beginUpload("abc")
 	bob.store("xyz")
 	b.check("xyz", 0, 1)

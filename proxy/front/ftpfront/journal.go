@@ -2,6 +2,7 @@ package ftpfront
 
 import (
 	"slices"
+	"strings"
 
 	"sttcp/proxy/front/ftpfront/wire"
 )
@@ -25,7 +26,7 @@ func (j *journal) hasRoomFor(c wire.Command) bool { return len(*j) < mostSetting
 
 // keep adds a command, or replaces the former value of its setting. SITE UMASK without a value only asks for the value.
 func (j *journal) keep(c wire.Command) {
-	isQuestion := c.Verb == "SITE" && wire.ParseCommand(c.Argument).Argument == ""
+	isQuestion := c.Verb == "SITE" && len(strings.Fields(c.Argument)) == 1
 	switch i := j.indexOf(c); {
 	case isQuestion:
 	case i >= 0:

@@ -19,7 +19,8 @@ type server struct {
 	listener *net.TCPListener
 	tls      *tls.Config
 	files    sync.Map // name -> string
-	// faults has, for a verb or "" for the greeting, what the server does instead: a reply, "hang", or "die".
+	// faults has, for a verb or "" for the greeting, what the server does instead: a reply, a function of the
+	// argument that returns the reply, "hang", "close", or "die".
 	faults sync.Map
 	seen   sync.Map // each command line -> whether it was encrypted
 }
@@ -36,6 +37,11 @@ func (s *server) file(name string) string {
 	content, _ := s.files.Load(name)
 	text, _ := content.(string)
 	return text
+}
+
+func (s *server) hasSeen(line string) bool {
+	_, has := s.seen.Load(line)
+	return has
 }
 
 func (s *server) run() {
@@ -59,7 +65,13 @@ func (v *visit) run() {
 	for c, err := (wire.Command{}), error(nil); err == nil; c, err = v.in.Command() {
 		_, isEncrypted := v.Conn.(*tls.Conn)
 		v.seen.Store(c.String(), isEncrypted)
-		switch fault, _ := v.faults.Load(c.Verb); fault {
+		fault, _ := v.faults.Load(c.Verb)
+		if reply, isFunction := fault.(func(string) string); isFunction {
+			fault = reply(c.Argument)
+		}
+		switch fault {
+		case "close":
+			return
 		case nil:
 			v.send(v.execute(c))
 		case "hang":

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -26,6 +27,10 @@ import (
 // The pauses between the attempts to get a lock from another worker. A blocking fcntl could not be cancelled.
 const shortestPause, longestPause = 200 * time.Microsecond, 20 * time.Millisecond
 
+// precedence is how long a waiting request keeps later requests of its worker back. Without it, a stream of shared locks would
+// starve an exclusive lock. With more, one slow holder and one waiter could stall all who only want to share the lock.
+const precedence = 500 * time.Millisecond
+
 // Table is one worker's access to the locks. Its methods may be called concurrently.
 type Table struct {
 	file *os.File
@@ -35,10 +40,19 @@ type Table struct {
 	queues map[int64]*queue // by offset
 }
 
-// queue orders the goroutines of this worker that want one lock.
+// queue has the requests of this worker that hold or want one lock.
 type queue struct {
-	head   chan struct{} // full while a goroutine has the lock, or asks the kernel for it
-	length int
+	requests []*request // the oldest first
+	holders  int        // how many of them have the kernel's lock, which belongs to the whole worker
+}
+
+// request is a call of LockAll.
+type request struct {
+	isExclusive map[int64]bool // by the offsets of its locks
+	began       time.Time
+	hasTurn     bool    // no request of this worker is in its way any more
+	held        []int64 // the locks that the kernel has granted
+	ended       chan struct{}
 }
 
 // The contents of the file are the stamps.
@@ -65,44 +79,57 @@ func New(file *os.File) *Table {
 	return &Table{file: file, fd: file.Fd(), queues: map[int64]*queue{}}
 }
 
-// LockAll takes several locks, or none if ctx ends first. Waiters get their turns in order.
-func (t *Table) LockAll(ctx context.Context, names []string) (unlockAll func(), err error) {
-	var taken []func()
-	unlockAll = func() {
-		for _, unlock := range slices.Backward(taken) {
-			unlock()
-		}
+// LockAll takes several locks, or none if ctx ends first. A lock has either one exclusive holder, or any number that share it.
+func (t *Table) LockAll(ctx context.Context, exclusive, shared []string) (unlockAll func(), err error) {
+	r := &request{isExclusive: map[int64]bool{}, began: time.Now(), ended: make(chan struct{})}
+	for _, name := range shared {
+		r.isExclusive[offsetOf(name)] = false
 	}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) { // one order prevents deadlocks
-		unlock, err := t.lock(ctx, name)
-		if err != nil {
-			unlockAll()
-			return nil, err
-		}
-		taken = append(taken, unlock)
+	for _, name := range exclusive {
+		r.isExclusive[offsetOf(name)] = true
 	}
-	return unlockAll, nil
-}
-
-func (t *Table) lock(ctx context.Context, name string) (unlock func(), err error) {
-	offset := offsetOf(name)
-	q := t.join(offset)
-	select {
-	case q.head <- struct{}{}:
-	case <-ctx.Done():
-		t.leave(offset)
-		return nil, ctx.Err()
-	}
-	unlock = func() {
-		t.release(offset)
-		<-q.head
-		t.leave(offset)
-	}
-	if err := t.acquireInTurn(ctx, offset); err != nil {
-		unlock()
+	t.join(r)
+	if err := t.lock(ctx, r); err != nil {
+		t.leave(r)
 		return nil, err
 	}
-	return unlock, nil
+	return func() { t.leave(r) }, nil
+}
+
+func (t *Table) lock(ctx context.Context, r *request) error {
+	for rival := t.takeTurn(r); rival != nil; rival = t.takeTurn(r) {
+		select {
+		case <-rival.ended:
+		case <-time.After(precedence / 4):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for _, offset := range slices.Sorted(maps.Keys(r.isExclusive)) { // one order prevents deadlocks between workers
+		if err := t.acquireInTurn(ctx, r, offset); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeTurn gives a request its turn at all its locks, or else returns a request that is in its way.
+func (t *Table) takeTurn(r *request) (rival *request) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for offset, isExclusive := range r.isExclusive {
+		for _, other := range slices.Backward(t.queues[offset].requests) {
+			if conflicts := isExclusive || other.isExclusive[offset]; conflicts && other.goesBefore(r) {
+				return other
+			}
+		}
+	}
+	r.hasTurn = true
+	return nil
+}
+
+func (r *request) goesBefore(other *request) bool {
+	return r.hasTurn || r.began.Before(other.began) && time.Since(r.began) < precedence
 }
 
 // Stamp returns a number that changes whenever any worker calls Touch with the name. Rarely, two names share a stamp.
@@ -127,38 +154,65 @@ func offsetOf(name string) int64 {
 	return int64(binary.BigEndian.Uint64(sum[:])>>2) &^ 1
 }
 
-func (t *Table) join(offset int64) *queue {
+func (t *Table) join(r *request) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.queues[offset] == nil {
-		t.queues[offset] = &queue{head: make(chan struct{}, 1)}
+	for offset := range r.isExclusive {
+		if t.queues[offset] == nil {
+			t.queues[offset] = &queue{}
+		}
+		t.queues[offset].requests = append(t.queues[offset].requests, r)
 	}
-	t.queues[offset].length++
-	return t.queues[offset]
 }
 
-func (t *Table) leave(offset int64) {
+func (t *Table) leave(r *request) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.queues[offset].length--
-	if t.queues[offset].length == 0 {
-		delete(t.queues, offset)
+	for _, offset := range r.held {
+		t.queues[offset].holders--
+		if t.queues[offset].holders == 0 {
+			t.release(offset)
+		}
 	}
+	for offset := range r.isExclusive {
+		q := t.queues[offset]
+		q.requests = slices.DeleteFunc(q.requests, func(each *request) bool { return each == r })
+		if len(q.requests) == 0 {
+			delete(t.queues, offset)
+		}
+	}
+	close(r.ended)
 }
 
 // acquireInTurn holds the next byte, the turnstile, while it waits. So a busy worker cannot take the lock again and again.
-func (t *Table) acquireInTurn(ctx context.Context, offset int64) error {
+func (t *Table) acquireInTurn(ctx context.Context, r *request, offset int64) error {
 	turnstile := offset + 1
-	if err := t.acquire(ctx, turnstile); err != nil {
+	if err := t.poll(ctx, func() error { return t.set(turnstile, unix.F_WRLCK) }); err != nil {
 		return err
 	}
 	defer t.release(turnstile)
-	return t.acquire(ctx, offset)
+	return t.poll(ctx, func() error { return t.acquire(r, offset) })
 }
 
-func (t *Table) acquire(ctx context.Context, offset int64) error {
+func (t *Table) acquire(r *request, offset int64) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	kind := int16(unix.F_RDLCK)
+	if r.isExclusive[offset] {
+		kind = unix.F_WRLCK
+	}
+	err := t.set(offset, kind)
+	if err == nil {
+		t.queues[offset].holders++
+		r.held = append(r.held, offset)
+	}
+	return err
+}
+
+// poll repeats an attempt as long as another worker has the lock.
+func (t *Table) poll(ctx context.Context, attempt func() error) error {
 	for pause := shortestPause; ; pause = min(2*pause, longestPause) {
-		switch err := t.set(offset, unix.F_WRLCK); {
+		switch err := attempt(); {
 		case err == nil:
 			return nil
 		case !errors.Is(err, unix.EAGAIN):

@@ -20,9 +20,15 @@ type world struct {
 	faultOdds int // one operation of a server in so many fails; 0: none fails, and no timeout expires
 	disks     [2]map[string]*[]byte
 	isStale   [2]bool
-	locks     map[string]*client
+	locks     []held
 	stamps    map[string]uint64
 	confirmed [][]uint16 // for each confirmed write, the servers that have executed it
+}
+
+// held is a step whose locks a client holds.
+type held struct {
+	Step
+	by *client
 }
 
 type client struct {
@@ -40,7 +46,7 @@ type client struct {
 func TestRandom(t *testing.T) {
 	schedules := labtest.Size[uint64](20_000, 60_000, 300_000)
 	for schedule, seed := uint64(0), labtest.Seed(t); schedule < schedules; schedule++ {
-		w := &world{Rand: rand.New(rand.NewPCG(seed, schedule)), disks: [2]map[string]*[]byte{{}, {}}, locks: map[string]*client{}}
+		w := &world{Rand: rand.New(rand.NewPCG(seed, schedule)), disks: [2]map[string]*[]byte{{}, {}}}
 		w.stamps = map[string]uint64{}
 		w.faultOdds = []int{0, 8, 40, 400}[schedule%4]
 		w.run()
@@ -51,14 +57,12 @@ func TestRandom(t *testing.T) {
 }
 
 func (w *world) run() {
-	// Clients either rename files or use different accounts. docs/FTP.md has the limit of doing both at once.
-	renames := w.IntN(2) == 0
 	var running []func() (struct{}, bool)
 	for i := range 3 {
 		next, stop := iter.Pull(func(yield func(struct{}) bool) {
 			for j := range 3 {
 				c := &client{world: w, yield: yield, letter: byte('A' + 3*i + j), order: [][]uint16{{0, 1}, {1, 0}}[i%2]}
-				c.write(renames)
+				c.write()
 			}
 		})
 		defer stop()
@@ -96,33 +100,30 @@ func (w *world) problem() string {
 func (w *world) fails() bool    { return w.faultOdds > 0 && w.IntN(w.faultOdds) == 0 }
 func (w *world) timesOut() bool { return w.faultOdds > 0 && w.IntN(6) == 0 }
 
-func (c *client) write(renames bool) {
+func (c *client) write() {
 	name := func() string { return strconv.Itoa(c.IntN(2)) }
 	c.Write = Write{IsMirrored: true, LagLimit: 20 * time.Millisecond}
 	c.Command = wire.Command{Verb: []string{"STOR", "STOR", "APPE", "DELE"}[c.IntN(4)], Argument: name()}
 	switch {
-	case renames && c.IntN(4) == 0:
+	case c.IntN(4) == 0:
 		c.Command.Verb = "RNTO"
 		c.Prefix = wire.Command{Verb: "RNFR", Argument: name()}
 	case c.Command.Verb == "STOR" && c.IntN(3) == 0:
 		c.Prefix = wire.Command{Verb: "REST", Argument: "1"}
 	}
-	if !renames {
-		c.User = name()
-	}
+	c.User = name()
 	if c.Run(c.do).IsPositive() {
 		c.confirmed = append(c.confirmed, c.executed)
 	}
-	maps.DeleteFunc(c.locks, func(_ string, holder *client) bool { return holder == c })
+	c.unlock(Lock)
+	c.unlock(Order)
 }
 
 func (c *client) do(step Step) (outcome Outcome) {
 	c.yield(struct{}{})
 	switch step.Action {
-	case Lock:
+	case Lock, Order:
 		outcome.HasFailed = !c.lock(step)
-	case Unlock:
-		c.unlock(step.Text)
 	case Stamp:
 		outcome.Stamp = c.stamps[step.Text]
 	case Touch:
@@ -142,6 +143,9 @@ func (c *client) do(step Step) (outcome Outcome) {
 	case Transfer:
 		outcome.Responses = c.transfer(step.Servers)
 	case Ask, Size, Digest:
+		if step.Action == Ask && c.timesOut() {
+			c.unlock(Order)
+		}
 		outcome.Responses = c.atEach(step.Servers, func(server uint16) wire.Reply { return c.ask(server, step) })
 	default:
 	}
@@ -149,20 +153,23 @@ func (c *client) do(step Step) (outcome Outcome) {
 }
 
 func (c *client) lock(step Step) bool {
-	for c.locks[step.Text] != nil {
+	excludes := func(a, b Step) bool {
+		return slices.ContainsFunc(a.Exclusive, func(name string) bool {
+			return slices.Contains(b.Exclusive, name) || slices.Contains(b.Shared, name)
+		})
+	}
+	for slices.ContainsFunc(c.locks, func(h held) bool { return excludes(h.Step, step) || excludes(step, h.Step) }) {
 		if step.Timeout > 0 && c.timesOut() {
 			return false
 		}
 		c.yield(struct{}{})
 	}
-	c.locks[step.Text] = c
+	c.locks = append(c.locks, held{step, c})
 	return true
 }
 
-func (c *client) unlock(name string) {
-	if c.locks[name] == c {
-		delete(c.locks, name)
-	}
+func (c *client) unlock(action Action) {
+	c.locks = slices.DeleteFunc(c.locks, func(h held) bool { return h.by == c && h.Action == action })
 }
 
 func (w *world) keep(servers []uint16) bool {

@@ -44,7 +44,14 @@ type script struct {
 var usualReplies = map[Action]string{Prepare: "200", Enter: "250", Ask: "250", Open: "150", Transfer: "226", Size: "213 9", Digest: "213 abc"}
 
 func (s *script) do(step Step) (outcome Outcome) {
-	name := strings.TrimSpace(string(step.Action) + " " + step.Text)
+	locks := step.Exclusive
+	for _, shared := range step.Shared {
+		locks = append(locks, "("+shared+")")
+	}
+	if step.Action == Lock && len(locks) == 0 {
+		return outcome
+	}
+	name := strings.TrimSpace(string(step.Action) + " " + step.Text + strings.Join(locks, ", "))
 	event := ""
 	if len(s.events) > 0 {
 		if at, what, _ := strings.Cut(s.events[0], ": "); strings.HasPrefix(name, at) {
@@ -69,6 +76,9 @@ func (s *script) do(step Step) (outcome Outcome) {
 	case "", "overlaps":
 	case "fails":
 		outcome.HasFailed = true
+	case "dismissed":
+		outcome.IsDismissed = true
+		replies = []string{"", ""}
 	case "slow":
 		outcome.Took = time.Minute
 	default:

@@ -16,10 +16,10 @@ type Action string
 
 // The actions. The caller releases whatever a write still holds when Write.Run returns.
 const (
-	// Lock takes the lock with the name Text. It fails if the client gives up, or after Timeout unless that is 0.
+	// Lock takes the locks Exclusive and Shared. It fails if the client gives up, or after Timeout unless that is 0.
 	Lock Action = "lock"
-	// Unlock releases the lock with the name Text.
-	Unlock Action = "unlock"
+	// Order is like Lock, for the locks of the write's turn, which Ask and Open can end early.
+	Order Action = "order"
 	// Stamp returns the stamp with the name Text, a number that all writes share.
 	Stamp Action = "stamp"
 	// Touch changes that stamp.
@@ -31,11 +31,12 @@ const (
 	// Prepare gives Servers the session's login and settings, and for an upload a data connection. Without Servers, it prepares
 	// all servers that are up, the primary first. A positive reply means that the server is ready.
 	Prepare Action = "prepare"
-	// Enter sends CWD to Servers, with the present path of the primary's working directory.
+	// Enter sends CWD to Servers, unless the primary's working directory has been renamed, which gives a negative reply.
 	Enter Action = "enter"
-	// Ask sends the command Text to Servers, and waits for their final replies.
+	// Ask sends the command Text to Servers, and waits for their final replies. It ends the turn if no server has replied
+	// after Timeout.
 	Ask Action = "ask"
-	// Open sends the upload's command Text to Servers, and waits for their first replies. It releases the lock Order at its end, or
+	// Open sends the upload's command Text to Servers, and waits for their first replies. It ends the turn when it has them, or
 	// after Timeout, and in the latter case it fails.
 	Open Action = "open"
 	// Transfer sends the reply Text to the client, copies the client's data to Servers, and waits for their final replies. Only a
@@ -45,14 +46,11 @@ const (
 	Size Action = "size"
 	// Digest reads the file Text from Servers. Positive replies are equal if the contents are equal.
 	Digest Action = "digest"
-	// Doubt reports that the files of Servers may differ from the primary's.
+	// Doubt reports that the files of Servers may differ from the primary's, for the reason Text.
 	Doubt Action = "doubt"
 	// Keep makes all servers but Servers stale. It fails if Servers are stale themselves.
 	Keep Action = "keep"
 )
-
-// Order is the name of the lock whose holder may create, rename or delete files.
-const Order = "order"
 
 // Step is an effect of a write.
 type Step struct {
@@ -60,14 +58,17 @@ type Step struct {
 	Servers []uint16 // IDs, the primary first
 	Text    string
 	Timeout time.Duration
+
+	Exclusive, Shared []string // the names of locks
 }
 
 // Outcome is the result of a Step.
 type Outcome struct {
-	HasFailed bool
-	Responses Responses // in the order of the servers
-	Stamp     uint64
-	Took      time.Duration
+	HasFailed   bool
+	IsDismissed bool      // all servers are lost, because each has ended the session with 421
+	Responses   Responses // in the order of the servers
+	Stamp       uint64
+	Took        time.Duration
 }
 
 // Response is one server's reply.

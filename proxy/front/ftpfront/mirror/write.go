@@ -1,9 +1,7 @@
 package mirror
 
 import (
-	"fmt"
 	"path"
-	"slices"
 	"time"
 
 	"sttcp/proxy/front/ftpfront/wire"
@@ -13,11 +11,14 @@ import (
 const (
 	Aborted     wire.Reply = "426 The transfer was aborted."
 	Unavailable wire.Reply = "450 A server is not ready for this command; try again later."
+	Busy        wire.Reply = "450 Another command is using a file of this name; try again later."
+	TooDeep     wire.Reply = "550 The path has too many elements."
+	Dismissed   wire.Reply = "421 The server has ended the session."
 	Unconfirmed wire.Reply = "451 The server was lost; the command may or may not have been executed."
 )
 
 const (
-	// longestTurn is how long a write can delay the writes of other files.
+	// longestTurn is how long a write waits for a namesake, which may be another file, and how long silent servers prolong a turn.
 	longestTurn = time.Second
 	// Fresh is how long a server that has replied counts as ready. Afterwards its idle timeout may have ended the session.
 	Fresh = time.Second
@@ -40,6 +41,8 @@ type execution struct {
 	Write
 	do      func(Step) Outcome
 	servers []uint16 // those that have agreed so far, the primary first
+	// bases and folders are the result of Write.names.
+	bases, folders []string
 	// hasIntruded means that an upload goes on although another upload of the same base name is in flight.
 	hasIntruded bool
 	// overwrites means that an upload begins inside its file, so the length does not show how far it has come.
@@ -49,73 +52,37 @@ type execution struct {
 // Run executes the write by calling do for each step. It returns the client's final reply, which is wire.Lost if no server is left.
 func (w Write) Run(do func(Step) Outcome) wire.Reply {
 	e := &execution{Write: w, do: do}
+	e.bases, e.folders = w.names()
+	if w.IsMirrored && len(e.bases)+len(e.folders) > mostNames {
+		return TooDeep
+	}
 	if !e.lockPath() || do(Step{Action: Begin}).HasFailed {
 		return Aborted
 	}
-	e.lockBaseNames() // after the freeze, in which these locks would time out
+	if !e.lockContents() { // after the freeze, in which these locks would time out
+		return Busy
+	}
 	if reply := e.awaitTurn(); !reply.IsPositive() {
 		return reply
 	}
 	if reply := e.sendPreliminaries(); !reply.IsPositive() {
 		return reply
 	}
-	if w.Command.Kind() == wire.Upload {
+	if w.isUpload() {
 		return e.upload()
 	}
-	return e.conclude(e.atServers(Ask, w.Command.String()))
+	return e.conclude(e.ask(w.Command))
 }
 
 func (e *execution) atServers(action Action, text string) Responses {
 	return e.do(Step{Action: action, Servers: e.servers, Text: text}).Responses
 }
 
-func (e *execution) lock(name string, timeout time.Duration) Outcome {
-	if !e.IsMirrored {
-		return Outcome{}
-	}
-	return e.do(Step{Action: Lock, Text: name, Timeout: timeout})
+func (e *execution) ask(c wire.Command) Outcome {
+	return e.do(Step{Action: Ask, Servers: e.servers, Text: c.String(), Timeout: longestTurn})
 }
 
-// lockPath waits without a limit for an upload that certainly concerns the same file, because each server could mix two uploads
-// in its own way. It returns false if the client has given up.
-func (e *execution) lockPath() bool {
-	var file string
-	switch {
-	case e.Command.Kind() == wire.Upload:
-		file = e.Command.Argument
-	case e.Prefix.Verb != "": // under its new name, the file would be open to a second upload
-		file = e.Prefix.Argument
-	default:
-		return true
-	}
-	if !path.IsAbs(file) {
-		file = path.Join("/", e.Directory, file)
-	}
-	return !e.lock(fmt.Sprintf("path %q %s", e.User, path.Clean(file)), 0).HasFailed
-}
-
-// lockBaseNames waits briefly for the writes that may concern the same file. One file can have several paths: each user may have
-// another root, a directory may be a link, and a server may ignore case. Renames and deletions take part, because some servers
-// create a file only at the end of its upload.
-func (e *execution) lockBaseNames() {
-	names := []string{wire.BaseName(e.Command.Argument)}
-	switch {
-	case e.Command.Kind() == wire.Upload:
-		if e.hasIntruded = e.lock("upload "+names[0], longestTurn).HasFailed; e.hasIntruded {
-			return
-		}
-	case e.Prefix.Verb != "":
-		names = append(names, wire.BaseName(e.Prefix.Argument))
-	case e.Command.Verb != "DELE":
-		return
-	}
-	slices.Sort(names) // one order prevents a deadlock
-	for _, name := range slices.Compact(names) {
-		e.lock("name "+name, longestTurn)
-	}
-}
-
-// awaitTurn prepares the servers, and takes the lock Order. A server gets several attempts, because a quick restart or a passing
+// awaitTurn prepares the servers, and calls lockOrder. A server gets several attempts, because a quick restart or a passing
 // lack of ports must not make it stale.
 func (e *execution) awaitTurn() wire.Reply {
 	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.IsOverload() }
@@ -132,7 +99,7 @@ func (e *execution) awaitTurn() wire.Reply {
 	if !reply.IsPositive() {
 		return reply
 	}
-	switch locked := e.lock(Order, 0); {
+	switch locked := e.lockOrder(); {
 	case locked.HasFailed:
 		return Aborted
 	case prepared.Took+locked.Took > Fresh:
@@ -180,7 +147,7 @@ func (e *execution) sendPreliminaries() wire.Reply {
 		e.overwrites = e.Prefix.Verb == "REST" && size != wire.Reply("213 "+e.Prefix.Argument)
 	}
 	if e.Prefix.Verb != "" && reply.IsPositive() {
-		reply = e.followPrimary(e.atServers(Ask, e.Prefix.String()))
+		reply = e.followPrimary(e.ask(e.Prefix).Responses)
 	}
 	if reply == wire.Lost {
 		return Unavailable
@@ -192,26 +159,36 @@ func (w Write) hasRelativePath() bool {
 	return !path.IsAbs(w.Command.Argument) || w.Prefix.Verb == "RNFR" && !path.IsAbs(w.Prefix.Argument)
 }
 
+func (w Write) mayStopHalfway() bool { return w.isCopy() || w.is("SITE RMDIR", "SITE MKDIR", "RMDA") }
+
 // conclude decides about the replies to a command. The primary's refusal wins. If no server has accepted the command, no server
 // becomes stale, so a client without the permission to write cannot take a server out.
-func (e *execution) conclude(all Responses) wire.Reply {
-	reply := e.followPrimary(all)
-	hasChangedFiles := func(r wire.Reply) bool { return r.IsPositive() && (e.Command.Verb != "MDTM" || !r.IsFileTime()) }
-	if reply != wire.Lost && !all.any(hasChangedFiles) {
+func (e *execution) conclude(asked Outcome) wire.Reply {
+	// Any user can let the servers' timeouts expire during a command. 421 is a refusal, but it may interrupt the server's work.
+	if asked.IsDismissed && len(e.servers) > 1 && !e.mayStopHalfway() {
+		e.do(Step{Action: Doubt, Servers: e.servers[1:], Text: "all servers have ended a session during a write"})
+		return Dismissed
+	}
+	reply := e.followPrimary(asked.Responses)
+	hasChangedFiles := func(r wire.Reply) bool {
+		tellsTime := e.is("MDTM") && r.IsFileTime()
+		return r.IsPositive() && !r.OnlyInforms() && !tellsTime
+	}
+	if reply != wire.Lost && !asked.Responses.any(hasChangedFiles) {
 		return reply
 	}
 	return e.confirm(reply)
 }
 
-// upload begins the transfer in the order of all writes, and then lets other writes go on. A server that stores the whole file
+// upload begins the transfer in its turn, and then lets other writes go on. A server that stores the whole file
 // wins, also against the primary.
 func (e *execution) upload() wire.Reply {
-	name := wire.BaseName(e.Command.Argument)
+	name := e.bases[0]
 	stamp := e.do(Step{Action: Stamp, Text: name}).Stamp
 	// vsftpd does not reply before the downloads of the same file have ended.
 	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: longestTurn})
 	if opened.Responses.Leading().Class() != wire.Preliminary {
-		return e.conclude(opened.Responses)
+		return e.conclude(opened)
 	}
 	invitation := e.followPrimary(opened.Responses)
 	ends := e.atServers(Transfer, string(invitation))
@@ -236,15 +213,12 @@ func (e *execution) compareFiles(needsDigest bool) {
 	if len(e.servers) == 1 {
 		return
 	}
-	e.lock(Order, longestTurn) // without the lock, a concurrent deletion can cause a false alarm, but nothing worse
-	size := e.compare(Size)
-	e.do(Step{Action: Unlock, Text: Order})
-	switch {
+	switch size := e.compare(Size); {
 	case size.IsNoSuchFile() && !needsDigest: // some servers delete an incomplete file
 	case !size.IsPositive():
 		e.servers = e.servers[:1]
 	case needsDigest && !e.compare(Digest).IsPositive() && len(e.servers) > 1:
-		e.do(Step{Action: Doubt, Servers: e.servers[1:]})
+		e.do(Step{Action: Doubt, Servers: e.servers[1:], Text: "an upload may have left different files, and its user may not read them"})
 	}
 }
 

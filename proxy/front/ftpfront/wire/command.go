@@ -6,10 +6,8 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"path"
 	"regexp"
 	"strings"
-	"unicode"
 )
 
 // LongestCommand is the length of the longest command in bytes, with its line break. It is below the limits of the common
@@ -31,14 +29,32 @@ func (c Command) String() string {
 }
 
 // Subcommand returns the first word of the argument in upper case, such as CHMOD of SITE CHMOD.
-func (c Command) Subcommand() string { return ParseCommand(c.Argument).Verb }
+func (c Command) Subcommand() string {
+	word, _ := cutWord(c.Argument)
+	return ParseCommand(word).Verb
+}
+
+// cutWord returns the first word of a text, and what follows the space after that word.
+func cutWord(text string) (word, rest string) {
+	const spaces = " \t\v\f\r"
+	text = strings.TrimLeft(text, spaces)
+	if i := strings.IndexAny(text, spaces); i >= 0 {
+		return text[:i], text[i+1:]
+	}
+	return text, ""
+}
 
 // ParseCommand parses a line without its line break. A line is malformed if a server could read another command in it than the
 // gateway does.
 func ParseCommand(line string) Command {
 	verb, argument, _ := strings.Cut(line, " ")
-	if !plainVerb.MatchString(verb) || strings.ContainsAny(argument, "\x00\r\n") {
+	if !plainVerb.MatchString(verb) || strings.ContainsAny(argument, "\x00\n") {
 		return Command{}
+	}
+	for _, afterCR := range strings.Split(argument, "\r")[1:] {
+		if word, _ := cutWord(string(withoutSignals([]byte(afterCR)))); kinds[strings.ToUpper(word)] != Unknown {
+			return Command{}
+		}
 	}
 	return Command{strings.ToUpper(verb), argument}
 }
@@ -104,20 +120,6 @@ func withoutOptions(text []byte) []byte {
 	return text
 }
 
-// BaseName returns the last element of a path, without whatever a server may ignore or replace in it: case, spaces, control
-// characters, underscores and Telnet commands. Paths with different base names do not lead to the same directory entry.
-func BaseName(file string) string {
-	var name []byte
-	for rest := []byte(file + "\r\n"); len(rest) > 0; rest = rest[1:] {
-		rest = withoutOptions(rest)
-		isPrintable := rest[0] > ' ' && rest[0] != unicode.MaxASCII && rest[0] < firstSignal
-		if isPrintable && rest[0] != '_' {
-			name = append(name, rest[0])
-		}
-	}
-	return strings.ToLower(path.Base(strings.ReplaceAll(string(name), `\`, "/")))
-}
-
 // withoutSignals removes the Telnet signals that precede ABOR (RFC 959, 4.1.3).
 func withoutSignals(line []byte) []byte {
 	for len(line) > 0 && line[0] >= firstSignal {
@@ -131,7 +133,8 @@ type Kind uint8
 
 // The kinds of commands.
 const (
-	Write       Kind = iota // it may change files. That includes all unknown commands
+	Unknown     Kind = iota // the gateway cannot tell what it does
+	Write                   // it may change files. That includes all unknown subcommands of SITE
 	Upload                  // a write with a data connection
 	Read                    // it changes neither files nor the session
 	Download                // a read with a data connection
@@ -149,9 +152,10 @@ const (
 var kinds = func() map[string]Kind {
 	byName := map[string]Kind{"": Malformed}
 	for kind, names := range map[Kind]string{
+		Write:  "DELE,RNTO,MKD,XMKD,RMD,XRMD,RMDA,MFMT,MFCT,MFF,SITE",
 		Upload: "STOR,APPE,STOU",
 		Read: "NOOP,PWD,XPWD,SIZE,MDTM,MLST,STAT,SYST,FEAT,HELP,QUIT,ABOR,CLNT,CSID,AVBL,DSIZ,ALLO,PRET," +
-			"HASH,MD5,XCRC,XMD5,XSHA,XSHA1,XSHA256,XSHA512,SITE HELP,SITE TIME,SITE ZONE,SITE WHO,SITE QUOTA,SITE ALIAS",
+			"HASH,MD5,MMD5,XCRC,XMD5,XSHA,XSHA1,XSHA256,XSHA512,SITE HELP,SITE TIME,SITE ZONE,SITE WHO,SITE QUOTA,SITE ALIAS",
 		Download:    "RETR,LIST,NLST,MLSD",
 		Setting:     "TYPE,MODE,STRU,OPTS,LANG,HOST,SITE UMASK,SITE IDLE",
 		Login:       "USER,PASS,ACCT",
@@ -180,9 +184,5 @@ func (c Command) Kind() Kind {
 	if kind, isListed := kinds[c.Verb+" "+c.Subcommand()]; isListed {
 		return kind
 	}
-	kind, isListed := kinds[c.Verb]
-	if !isListed && strings.ContainsAny(c.Verb, "0123456789") { // Pure-FTPd would never reply, and all other writes would wait
-		return Unsupported
-	}
-	return kind
+	return kinds[c.Verb]
 }

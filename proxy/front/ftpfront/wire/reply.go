@@ -62,6 +62,12 @@ func (r Reply) IsOverload() bool {
 // IsFileTime reports whether a reply to MDTM tells a file's time (RFC 3659, 3.1), which means that the server has not set it.
 func (r Reply) IsFileTime() bool { return fileTime.MatchString(string(r)) }
 
+// OnlyInforms reports whether a positive reply says that the server has executed nothing: the command is superfluous or
+// incomplete, or has asked for a status or for help (RFC 959, 4.2.1).
+func (r Reply) OnlyInforms() bool {
+	return r.Class() == Intermediate || slices.ContainsFunc([]string{"202", "211", "212", "214", "215"}, r.Has)
+}
+
 // IsNoSuchFile reports whether a file is missing. Only the text tells that from a lack of permission.
 func (r Reply) IsNoSuchFile() bool { return r.Has("550") && !denial.MatchString(string(r)) }
 
@@ -71,7 +77,7 @@ var (
 	limitReached = regexp.MustCompile(`(?i)maximum|too many`)
 	fileTime     = regexp.MustCompile(`^213 [\d.]+$`)
 	denial       = regexp.MustCompile(`(?i)denied|not permitted|not allowed|privilege`)
-	quoted       = regexp.MustCompile(`(?m)^257[ -]"([^\x00\r\n]+)"`)
+	quoted       = regexp.MustCompile(`(?m)^257[ -]"([^\x00\n]+)"`)
 )
 
 var errNoReply = errors.New("the text is no reply of FTP")
@@ -96,13 +102,25 @@ func (r *Reader) Reply() (Reply, error) {
 	return Lost, fmt.Errorf("the reply is longer than %d bytes", longestReply)
 }
 
-// Directory returns the path in a reply to PWD (RFC 959, appendix II), or "". Not all servers double the quotes in a path.
-func (r Reply) Directory() string {
+// Directories returns the arguments of CWD that may lead to the path in a reply to PWD (RFC 959, appendix II). Most paths have only
+// one spelling. But Pure-FTPd does not double quotes, and the byte 0xFF is doubled in vsftpd's replies and in ProFTPD's commands.
+func (r Reply) Directories() (spellings []string) {
 	match := quoted.FindStringSubmatch(string(r))
 	if match == nil {
-		return ""
+		return nil
 	}
-	return strings.ReplaceAll(match[1], `""`, `"`)
+	text := match[1]
+	if strings.HasSuffix(text, "\r") { // it would count as a part of the line break
+		text += "/"
+	}
+	for _, name := range []string{strings.ReplaceAll(text, `""`, `"`), text} {
+		for _, each := range []string{strings.ReplaceAll(name, "\xff\xff", "\xff"), name, strings.ReplaceAll(name, "\xff", "\xff\xff")} {
+			if ParseCommand("CWD "+each).Kind() == Directory && !slices.Contains(spellings, each) {
+				spellings = append(spellings, each)
+			}
+		}
+	}
+	return spellings
 }
 
 // Features turns a server's reply to FEAT (RFC 2389) into the gateway's reply.

@@ -22,12 +22,12 @@ func readAll[T any](in io.Reader, parse func(*Reader) (T, error)) (all []T) {
 var commands = map[string][]Kind{
 	"noop\r\n\r\nDele a\n":                            {Read, Write},
 	"\xff\xf4\xff\xf2ABOR\r\n":                        {Read},
-	"XYZZY\r\nSITE CHMOD 600 a\r\n":                   {Write, Write},
+	"XYZZY\r\nSITE CHMOD 600 a\r\n":                   {Unknown, Write},
 	"site umask 077\r\nMODE b\r\n":                    {Setting, Unsupported},
 	"MDTM a\r\nMDTM  20260101120000 a\r\n":            {Read, Write},
 	"NOOP \rDELE a\r\nSIZE a\x00b\r\n":                {Malformed, Malformed},
 	"DELE\ta\r\n NOOP\r\nſIZE a\r\n":                  {Malformed, Malformed, Malformed},
-	"SSH-2\r\nFOO2\r\nXSHA1 a\r\nMDTM 2020+1+1 a\r\n": {Malformed, Unsupported, Read, Write},
+	"SSH-2\r\nFOO2\r\nXSHA1 a\r\nMDTM 2020+1+1 a\r\n": {Malformed, Unknown, Read, Write},
 	"DELE a": nil,
 	"NOOP " + strings.Repeat("x", 2*LongestCommand-5) + "DELE a\r\nPWD\r\n": {Malformed, Read},
 	strings.Repeat("x", LongestCommand):                                     {Malformed},
@@ -85,19 +85,22 @@ func TestAddresses(t *testing.T) {
 
 func TestDirectory(t *testing.T) {
 	for reply, want := range map[Reply]string{
-		`257 "/a""b" is the current directory`: `/a"b`, `257 "/a"b" is your current location`: `/a"b`,
+		`257 "/a""b" is the current directory`: `/a"b|/a""b`, `257 "/a"b" is your current location`: `/a"b`,
 		"257 \"/a\rDELE b\"": "", "550 Permission denied.": "",
 	} {
-		if got := reply.Directory(); got != want {
+		if got := strings.Join(reply.Directories(), "|"); got != want {
 			t.Errorf("%q names %q, want %q", reply, got, want)
 		}
 	}
 }
 
-func TestBaseName(t *testing.T) {
-	for _, alias := range []string{"/d/F_g", `d\f_g `, "f\x01g", "f\xff\xf4_g", "f_g\xff\xfbx"} {
-		if got := BaseName(alias); got != BaseName("f_g") || got == BaseName("f_h") {
-			t.Errorf("%q has the base name %q", alias, got)
+func TestElements(t *testing.T) {
+	for file, want := range map[string]string{
+		"/d/F_g": "d/fg", `e\f_g `: "d/e/fg", "f\x01g": "d/fg", "f\xff\xf4_g": "d/fg", "f_g\xff\xfbx": "d/fg",
+		"../Ä/.": "ä", "A\xe4\xf6": "d/a\xe4\xf6", "e\xff\xfe/f": "d/e/f", "/": "",
+	} {
+		if folders, base := Elements("/d", file); strings.Join(append(folders, base), "/") != want {
+			t.Errorf("%q has the folders %q and the base name %q", file, folders, base)
 		}
 	}
 }
@@ -126,6 +129,9 @@ func FuzzCommands(f *testing.F) {
 			if at, ok := c.Address(); ok && at.Port() < firstDataPort {
 				t.Errorf("%q names a well-known port", c)
 			}
+			for _, file := range c.Paths() {
+				Elements(c.Argument, file)
+			}
 			again := readAll(strings.NewReader(c.String()+"\n"), (*Reader).Command)
 			if c.Kind() != Malformed && !slices.Equal(again, []Command{c}) {
 				t.Errorf("a server reads %q as %q", c, again)
@@ -142,8 +148,10 @@ func FuzzReplies(f *testing.F) {
 	f.Fuzz(func(t *testing.T, input string) {
 		for _, r := range readAll(strings.NewReader(input), (*Reader).Reply) {
 			_, _ = r.Address()
-			if ParseCommand("CWD "+r.Directory()).Kind() != Directory {
-				t.Errorf("the directory of %q fits into no command", r)
+			for _, directory := range r.Directories() {
+				if ParseCommand("CWD "+directory).Kind() != Directory {
+					t.Errorf("the directory of %q fits into no command", r)
+				}
 			}
 			if got := readAll(strings.NewReader(string(Features(r, true))+"\r\n"), (*Reader).Reply); len(got) != 1 {
 				t.Errorf("the features of %q are %q", r, got)

@@ -1,0 +1,137 @@
+package ftpfront
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab/labtest"
+)
+
+func TestCommandsThatMeetAnUpload(t *testing.T) {
+	for _, dialogue := range [][]string{
+		{"DELE f", "450"},
+		{"RNFR f", "350", "RNTO g", "450"},
+		{"RNFR g", "350", "RNTO link/F", "450"},
+		{"SITE CPFR f", "350", "SITE CPTO g", "450"},
+		{"SITE  CPFR g", "350", "site  cpto f", "450"},
+		{"SITE CPFR /d/", "350", "SITE CPTO e", "450"},
+		{"SITE COPY f g", "450"},
+		{"SITE CHMOD 600 f", "450"},
+		{"DELE g", "200", "MKD /d", "200", "RNFR /d", "350", "RNTO /e", "200"},
+	} {
+		t.Run(strings.Join(dialogue, " "), func(t *testing.T) {
+			b := newBed(t)
+			alice := b.logIn()
+			alice.talk("CWD d", "200")
+			data := alice.beginUpload("abc")
+			b.logInAs("bob").talk(dialogue...)
+			alice.finish(data, "def")
+			b.check("abcdef", 0, 1)
+		})
+	}
+}
+
+func TestDeletionMeetsTheSecondOfTwoUploads(t *testing.T) {
+	b := newBed(t)
+	alice := b.logIn()
+	data := alice.beginUpload("abc")
+	b.logInAs("bob").beginUpload("xyz")
+	alice.finish(data, "def")
+	alice.talk("DELE f", "450")
+}
+
+// beginCommand returns when both servers have got a command.
+func (u *user) beginCommand(line string) {
+	u.send(line)
+	labtest.WaitFor(u.t, func() bool { return u.servers[0].hasSeen(line) && u.servers[1].hasSeen(line) })
+}
+
+func TestSlowCommandsStallNoOtherFolder(t *testing.T) {
+	b := newBed(t)
+	b.servers[1].faults.Store("RMD", "hang")
+	b.atBoth("MKD", "hang")
+	b.logInAs("bob").beginCommand("RMD /slow/x")
+	b.logInAs("bob").beginCommand("MKD /slow/d")
+	u := b.logIn()
+	u.talk("CWD d", "200", "DELE g", "200")
+	u.store("abc")
+	b.check("abc", 0, 1)
+}
+
+func TestWriteWaitsForItsFolder(t *testing.T) {
+	for slow := range 2 {
+		t.Run(fmt.Sprint("slow server ", slow), func(t *testing.T) {
+			b := newBed(t)
+			u := b.logIn()
+			u.talk("CWD d", "200")
+			b.servers[0].faults.Store("PWD", `257 "/renamed"`)
+			var hasEnded atomic.Bool
+			b.servers[slow].faults.Store("RMD", func(string) string {
+				time.Sleep(1500 * time.Millisecond) // longer than a turn
+				hasEnded.Store(true)
+				return "250"
+			})
+			b.logInAs("bob").beginCommand("RMD /home/alice/renamed")
+			if u.talk("MKD e", "200"); !hasEnded.Load() {
+				t.Error("the servers have executed the commands in different orders")
+			}
+		})
+	}
+}
+
+func TestReaderMakesNoServerStale(t *testing.T) {
+	for _, c := range []struct{ command, primary, backup, want string }{
+		{"GET readme", "close", "close", "500"},
+		{"EHLO there", "close", "close", "500"},
+		{"SITE", "214 Help", "close", "214"},
+		{"SITE  HELP", "200 Help", "close", "200"},
+		{"MKD d", "421 Timeout.", "421 Timeout.", "421"},
+	} {
+		t.Run(c.command, func(t *testing.T) {
+			b := newBed(t)
+			verb := strings.Fields(c.command)[0]
+			b.servers[0].faults.Store(verb, c.primary)
+			b.servers[1].faults.Store(verb, c.backup)
+			b.logIn().talk(c.command, c.want)
+			b.check("", 0, 1)
+			if b.hasDrifted.Load() != (c.want == "421") {
+				t.Errorf("the service is unverified: %v", b.hasDrifted.Load())
+			}
+		})
+	}
+}
+
+func TestDirectoriesWithAnyBytes(t *testing.T) {
+	for name, c := range map[string]struct{ inCommand, inReply string }{
+		"vsftpd":    {"/\xe4\xff\"", "/\xe4\xff\xff\"\""},
+		"ProFTPD":   {"/\xff\xff\xf2\"", "/\xff\xf2\"\""},
+		"Pure-FTPd": {"/\xff\xff\"\"", "/\xff\xff\"\""},
+		"spaces":    {"/ a ", "/ a "},
+		"CR":        {"/a\rb\r/", "/a\rb\r"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBed(t)
+			for _, s := range b.servers {
+				var isThere atomic.Bool // all other spellings lead to another directory
+				s.faults.Store("CWD", func(to string) string { isThere.Store(to == c.inCommand); return "250" })
+				s.faults.Store("PWD", func(string) string {
+					return map[bool]string{true: `257 "` + c.inReply + `"`, false: `257 "/other"`}[isThere.Load()]
+				})
+				s.faults.Store("DELE", func(string) string { return map[bool]string{true: "250", false: "550"}[isThere.Load()] })
+			}
+			b.logIn().talk("CWD "+c.inCommand, "250", "DELE f", "250")
+			b.check("", 0, 1)
+		})
+	}
+}
+
+func TestServerThatEndsLinesAtCR(t *testing.T) {
+	u := newBed(t).logIn()
+	u.servers[0].faults.Store("", "200\r\n200") // a malformed line has no verb
+	u.talk("DELE a\rb", "500")
+	u.servers[0].faults.Delete("")
+	u.talk("PWD", "257")
+}

@@ -22,6 +22,8 @@ const (
 		"the files of FTP servers equal; for FTP, make a service with ports: [21] and protocol: ftp"
 	stealableFTPS = "service %s: without tls.servers, nobody demands that a data connection resumes its client's TLS session, " +
 		"so another user at the client's address can take a transfer; set tls.servers, and let the servers demand that"
+	dataWithoutHeader = "service %s: FTP's data connections get no PROXY header, so transfers fail if a server expects a header " +
+		"there, or compares their address with the client's; use source: client instead of proxy_protocol (docs/FTP.md)"
 	unorderedFTP = "services %s and %s both write to FTP server %s, but different gateways can have their virtual IPs, and only " +
 		"the writes within one gateway have an order; so the servers' files can come to differ; put both services into one virtual IP"
 )
@@ -110,6 +112,9 @@ func (s located) warnOfFTP(c *Config, earlier []located, warn func(format string
 	}
 	if s.IsFTP() && s.TLS != nil && !s.HasServerTLS() {
 		warn(stealableFTPS, s.Name)
+	}
+	if s.IsFTP() && s.ProxyProtocol != ProxyNone {
+		warn(dataWithoutHeader, s.Name)
 	}
 	if c.Cluster == nil || s.Mode() != ModeMirrorFTP {
 		return

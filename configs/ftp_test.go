@@ -46,6 +46,7 @@ func TestFTPWarnings(t *testing.T) {
 		atPorts("21", "source: client", withTLS):    fmt.Sprintf(plainToClient+"\n"+stealableFTPS, "web", "web"),
 		atPorts("990", withStandIns):                "",
 		atPorts("2121, 21"):                         fmt.Sprintf(listsPassivePorts, "web", 21, "2121"),
+		atPorts("21", "proxy_protocol: v2"):         fmt.Sprintf(dataWithoutHeader, "web"),
 		atPorts("1-1000"):                           fmt.Sprintf(hidesFTP, "web"),
 		atPorts("21") + second:                      "",
 		atPorts("21") + second + cluster:            fmt.Sprintf(unorderedFTP, "web", "more", "s2"),

@@ -356,7 +356,7 @@ virtual_ips:  # (none)
         source: vip  # (default)
 
         # Begins each connection to a server with a PROXY protocol header that has the client's address, like `send-proxy` and
-        # `send-proxy-v2` in HAProxy.
+        # `send-proxy-v2` in HAProxy. A health check sends a header with the addresses of its own connection.
         # Example: proxy_protocol: v2
         proxy_protocol: none  # (default)
 

@@ -12,12 +12,12 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
+	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers"
 )
 
 // TestTLS checks a server that expects a PROXY header, then TLS, then a request.
 func TestTLS(t *testing.T) {
-	const header = "PROXY UNKNOWN\r\n"
 	trusted := cert.New("www")
 	for name, tt := range map[string]struct {
 		presented cert.Cert
@@ -31,11 +31,11 @@ func TestTLS(t *testing.T) {
 		"request, false certificate": {cert.New("www"), "ping", regexp.MustCompile("^ping"), servers.Silent},
 	} {
 		addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) {
-			io.CopyN(io.Discard, c, int64(len(header)))
+			protocol.ReadHeader(c)
 			encrypted := tls.Server(c, tt.presented.Server())
 			io.Copy(encrypted, encrypted)
 		})
-		_, err := check(t.Context(), Config{Timeout: patient, Header: header, TLS: trusted.Client(), Send: tt.send, Expect: tt.expect}, addr)
+		_, err := check(t.Context(), Config{Timeout: patient, Header: configs.ProxyV1, TLS: trusted.Client(), Send: tt.send, Expect: tt.expect}, addr)
 		got := classify(Result{Err: err, Answered: err == nil && tt.expect != nil})
 		if mustFail := tt.want == servers.Silent; got != tt.want || mustFail != (err != nil) {
 			t.Errorf("%s: result %v, error %v", name, got, err)

@@ -25,9 +25,9 @@ var headers = map[string]string{
 	startV2 + "\x21\x11\x00\x0c" + addressesV2:                    named,
 	startV2 + "\x21\x11\x00\x11" + addressesV2 + "\xea\x00\x02hi": named,
 
-	localV1:                              nobody,
-	localV2:                              nobody,
-	"PROXY UNKNOWN whatever follows\r\n": nobody,
+	"PROXY UNKNOWN\r\n":                        nobody,
+	startV2 + "\x20\x00\x00\x00":               nobody,
+	"PROXY UNKNOWN whatever follows\r\n":       nobody,
 	startV2 + "\x20\x11\x00\x0c" + addressesV2: nobody, // LOCAL with addresses
 	startV2 + "\x20\x11\x00\x00":               nobody, // LOCAL with only a family
 	startV2 + "\x21\x00\x00\x02hi":             nobody, // UNSPEC

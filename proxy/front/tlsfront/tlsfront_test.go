@@ -340,7 +340,7 @@ func TestSecondClientWithTheSameHeaderIsRefused(t *testing.T) {
 
 func FuzzReadCaller(f *testing.F) {
 	f.Add(protocol.ClientHeader(configs.ProxyV2, stranger.From, stranger.To))
-	f.Add([]byte(protocol.LocalHeader(configs.ProxyV2, "")))
+	f.Add([]byte("\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00")) // LOCAL
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if caller, err := readCaller(bytes.NewReader(data)); err == nil && !caller.From.IsValid() {
 			t.Errorf("got %v", caller)

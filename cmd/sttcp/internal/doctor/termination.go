@@ -3,7 +3,6 @@ package doctor
 import (
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"strings"
@@ -67,8 +66,8 @@ func tlsServer(s server, path health.Path) finding {
 			return fail("switch on its "+command+"; "+remedy, "%s cannot serve clients that use %s (%v)", s, command, err)
 		}
 	} else {
-		header := protocol.LocalHeader(s.service.ProxyProtocol, "")
-		if err := health.Handshake(context.Background(), path, header, parsed.ForChecks(s.service.TLS.ALPN), handshakeTime); err != nil {
+		config := parsed.ForChecks(s.service.TLS.ALPN)
+		if err := health.Handshake(context.Background(), path, s.service.ProxyProtocol, config, handshakeTime); err != nil {
 			return fail(remedy+"; if it speaks plaintext, remove tls.servers", "%s gets no clients (%v)", s, err)
 		}
 	}
@@ -152,7 +151,7 @@ func dialAsGateway(ctx context.Context, s server, path health.Path) (net.Conn, e
 	dialer := path.Dialer()
 	conn, err := dialer.DialContext(ctx, "tcp", path.To.String())
 	if err == nil {
-		_, _ = io.WriteString(conn, protocol.LocalHeader(s.service.ProxyProtocol, "")) // the next write returns the error too
+		_, _ = conn.Write(protocol.OwnHeader(s.service.ProxyProtocol, conn)) // the next write returns the error too
 	}
 	return conn, err
 }

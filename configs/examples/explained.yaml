@@ -370,7 +370,10 @@ virtual_ips:  # (none)
         # Example: keepalive: 10m
         keepalive: 2h  # (default)
 
-        # The gateway resets a connection that has carried no data in either direction for this long.
+        # The gateway resets a connection that has carried no data in either direction for this long. With
+        # `protocol: http`, a client that waits for a response gets a TCP keep-alive instead, because after a reset it might send
+        # its request again. So does a client whose requests the gateway can no longer follow, such as after a crash of the daemon
+        # or with HTTP/2. A WebSocket does time out, and so does a client that stops within its request or stops reading.
         # Default: no timeout
         # Example: idle_timeout: 12h
         idle_timeout: 12h  # (none)

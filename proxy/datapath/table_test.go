@@ -22,7 +22,7 @@ var service4 = netip.AddrPortFrom(vip4, port)
 func maintain(t *testing.T, d *Datapath) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { d.Maintain(ctx, func(err error) { t.Error(err) }) })
+	running.Go(func() { d.Maintain(ctx, nil, func(err error) { t.Error(err) }) })
 	t.Cleanup(func() { cancel(); running.Wait() })
 }
 
@@ -278,6 +278,19 @@ func TestIdleTimeout(t *testing.T) {
 		t.Errorf("the idle client reads %v, want a reset", err)
 	}
 	echo(t, busy, "still there")
+}
+
+// A request can arrive between the daemon's decision and its command.
+func TestLateIdleTimeoutIsIgnored(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	l.echo(t)
+	c := l.client.dial(t, service4)
+	echo(t, c, "hello")
+	id := conn.ID{Generation: d.table.entries[0].read().Generation}
+	labtest.Must(t, d.relay.sendCommand(pendingCommand{id: id, kind: conn.CommandIdleTimeout}))
+	echo(t, c, "still there")
 }
 
 // census returns how many connections Census yields one by one, how many in classes, and how many have a leg at server 0.

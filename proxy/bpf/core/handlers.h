@@ -66,8 +66,10 @@ FUNCTION run_command(struct conn *c, struct step *s)
 	case COMMAND_KEEP_ALIVE:
 		keep_alive(c, s);
 		return 0;
-	case COMMAND_KILL:
 	case COMMAND_IDLE_TIMEOUT:
+		time_out(c, s);
+		return 0;
+	case COMMAND_KILL:
 		return abort_all(c, s);
 	}
 	return 0;
@@ -118,8 +120,10 @@ FUNCTION serve(struct conn *c, struct step *s)
 INLINE void run_client_command(struct conn *c, struct step *s)
 {
 	switch (s->command.kind) {
-	case COMMAND_KILL:
 	case COMMAND_IDLE_TIMEOUT:
+		time_out(c, s);
+		break;
+	case COMMAND_KILL:
 		abort_all(c, s);
 		break;
 	case COMMAND_KEEP_ALIVE:

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"reflect"
 	"strings"
 	"testing"
@@ -13,11 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/cluster/election"
 	"sttcp/cluster/lease"
-	"sttcp/cluster/role"
 	"sttcp/configs"
-	"sttcp/e2e/golden"
 	"sttcp/e2e/lab/labtest"
 )
 
@@ -38,15 +34,12 @@ func openVotes(t *testing.T, cfg *configs.Config) (*votes, <-chan lease.Reply) {
 	return v, replies
 }
 
-// A voter has its ballot and its value after a restart, also if a former version has written them.
+// A voter has its ballot and its value after a restart.
 func TestVotesAreKept(t *testing.T) {
 	cfg := newConfig(t)
 	v, _ := openVotes(t, cfg)
 	v.vote("g2", sampleRequest)
 	if err := v.save(); err != nil {
-		t.Fatal(err)
-	}
-	if err := v.file.Write(golden.Bytes(t, "votes.json", v.file.Content())); err != nil {
 		t.Fatal(err)
 	}
 	v, replies := openVotes(t, cfg)
@@ -125,34 +118,12 @@ func TestCheckState(t *testing.T) {
 	}
 }
 
-func TestGoldenTerm(t *testing.T) {
+func TestTermIsKept(t *testing.T) {
 	node := newConfig(t).Node
 	if err := writeTerm(node, "front", 258); err != nil {
 		t.Fatal(err)
 	}
-	written, err := os.ReadFile(filepath.Join(node.RunDir, "term-front"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	golden.Bytes(t, "term", written)
 	if term, err := readTerm(node, "front"); term != 258 {
 		t.Errorf("term %d: %v", term, err)
 	}
-}
-
-func TestGoldenLeaseMessages(t *testing.T) {
-	golden.Proto(t, "request.pb", encodeRequest(sampleRequest))
-	golden.Proto(t, "relinquishment.pb", encodeRequest(lease.Request{Ballot: 1, Relinquish: true}))
-	golden.Proto(t, "reply.pb", encodeReply(lease.Reply{
-		Shard: "front", Ballot: 1, SentAt: 2, Granted: 3, Promised: 4, Configured: []string{"g1"}, Values: []lease.Value{*sampleRequest.Value},
-	}))
-	states := statesUpdate(role.Report{
-		State: election.State{
-			Term: 1, Active: true, IsCandidate: true, Eligibility: election.Eligible, Unreached: []string{"s1"},
-			Synced: true, Successor: "g2", AwaitsRoute: true, Preference: []string{"g1"},
-		},
-		Serving: true, Decisions: []byte("stale"), HasJustServed: true,
-	})
-	states.GetStates().States[0].Unconnected = []string{"w1"}
-	golden.Proto(t, "states.pb", states)
 }

@@ -1,3 +1,4 @@
+// Package golden keeps the generated parts of the documents up to date.
 package golden
 
 import (
@@ -15,7 +16,7 @@ func Block(t testing.TB, path, prefix, want string) {
 		t.Fatal(err)
 	}
 	block := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(prefix) + `.*\n([| ].*\n)*`)
-	if mayUpdate() {
+	if os.Getenv("STTCP_UPDATE") != "" {
 		page = block.ReplaceAllLiteral(page, []byte(want))
 		if err := os.WriteFile(path, page, 0o644); err != nil {
 			t.Fatal(err)

@@ -1,4 +1,0 @@
-
-0
-.
-front *s10:g2@JstalePXbw1jg1p

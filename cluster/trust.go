@@ -36,8 +36,7 @@ func (m *Member) watchAll(event func(*pledge.Watch)) {
 func (m *Member) renewPledges() { m.onEachTick(m.askForPledges) }
 
 // askForPledges sends a request to each gateway whose pledge this gateway needs, unless the last request is unanswered. So a
-// former version, which never answers, gets only one request. And a standby that falls behind in the stream does not keep the
-// active gateway waiting.
+// standby that falls behind in the stream does not keep the active gateway waiting.
 func (m *Member) askForPledges() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -109,17 +108,16 @@ func (e *Election) awaitPledge() {
 	ctx, cancel := context.WithTimeout(e.m.ctx, e.m.timing().Heartbeat)
 	defer cancel()
 	e.m.askForPledges()
-	_ = e.mu.await(ctx, func() bool { return !e.pledge.IsOverdue(now()) }) // a former version gives no pledge
+	_ = e.mu.await(ctx, func() bool { return !e.pledge.IsOverdue(now()) }) // without a pledge, the takeover distrusts the records
 }
 
 // lacksPledgeOf reports whether this gateway is a standby that waits for a pledge of the active gateway. It would then distrust
-// its records in a takeover, so its status must not say that it is in sync. Another version may give no pledges at all.
+// its records in a takeover, so its status must not say that it is in sync.
 func (e *Election) lacksPledgeOf(active string) bool {
 	m := e.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	node := m.peers[active]
-	if node == nil || node.Version != m.version || !m.needsPledge(active) {
+	if m.peers[active] == nil || !m.needsPledge(active) {
 		return false
 	}
 	return query(e, func(*role.Machine) bool { return !e.pledge.IsInForce(now()) })

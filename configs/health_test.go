@@ -75,9 +75,6 @@ func TestHTTPCheck(t *testing.T) {
 
 func TestErrorsOfChecks(t *testing.T) {
 	for keys, want := range map[string]string{
-		"health: {send_hex: 123}":                           "; write the bytes as send: ",
-		"health: {expect_hex: 61}":                          "; write the bytes as expect: ",
-		"compare: {mode: off}":                              "compare.mode: this key was removed; responses are always compared",
 		"health: {send: a, http: {}}":                       "health.http: sends its own request",
 		"health: {http: {status: 2xx}}":                     "health.http.status: expected status codes",
 		"health: {http: {status: 299-200}}":                 "health.http.status: expected status codes",

@@ -119,7 +119,7 @@ func runScript(t *testing.T, fakes string, nameAndArgs ...string) string {
 func TestMaintainerScripts(t *testing.T) {
 	const stopsResync = "stop sttcp-resync@*\ndisable sttcp-resync@.service\n"
 	for want, calls := range map[string][]string{
-		"daemon-reload\nreload sttcp\ntry-restart sttcp-resync@*": {"postinst configure", "postinst configure 0.1.0-1", "postinst 1", "postinst 2"},
+		"daemon-reload\nreload sttcp\ntry-restart sttcp-resync@*": {"postinst configure", "postinst configure 0.2.0-1", "postinst 1", "postinst 2"},
 		stopsResync + "disable --now sttcp\nsttcp cleanup":        {"prerm remove", "prerm 0"},
 		"daemon-reload": {"postrm remove", "postrm 0"},
 		"rm -rf /etc/sttcp /run/sttcp /var/lib/sttcp": {"postrm purge"},

@@ -16,7 +16,7 @@ func (p Phase) IsFinal() bool { return p == PhaseFinished || p == PhaseClosed }
 
 func (p Phase) String() string { return PhaseNames[p] }
 
-// SetPhase sets the phase in a record, or in an entry that an upgrade converts. The phase of a connection that this gateway serves
+// SetPhase sets the phase in a record. The phase of a connection that this gateway serves
 // is changed only by the data plane.
 func (c *RawConn) SetPhase(phase Phase) { c.Phase = phase }
 

@@ -42,15 +42,15 @@ func TestFTPTickets(t *testing.T) {
 	})
 }
 
-// In a rolling upgrade, the active gateway may still serve FTP without the worker. Its successor must not continue that.
-func TestFTPOfFormerVersionBecomesOrphan(t *testing.T) {
+// During a change to protocol: ftp, the active gateway may still serve FTP without the worker. Its successor must not continue that.
+func TestFTPWithoutWorkerBecomesOrphan(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 64, nil)
 	next := p.planes[1]
-	upgraded := next.services.get(0)
-	upgraded.IsFTP = true
-	upgraded.Termination = conn.TerminationClients
-	if err := next.SetServices([]Service{upgraded}); err != nil {
+	changed := next.services.get(0)
+	changed.IsFTP = true
+	changed.Termination = conn.TerminationClients
+	if err := next.SetServices([]Service{changed}); err != nil {
 		t.Fatal(err)
 	}
 	p.echo(t)

@@ -100,18 +100,3 @@ func TestLaterProgramsGetOtherPackets(t *testing.T) {
 		t.Errorf("after %d SYNs, the later program has the statistics %+v (%v)", syns, stats, err)
 	}
 }
-
-func TestLinkReplacesFilter(t *testing.T) {
-	t.Parallel()
-	l, eth0 := newTCXLab(t)
-	d := l.open(t, nil)
-	l.gateway.do(t, func() error { return errors.Join(d.pins.detachLink(eth0), d.hooks.attachFilter(eth0)) })
-	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
-	d.Close()
-	d = l.load(t, d.cfg)
-	echo(t, c, "hello")
-	l.expectPrograms(t, eth0, 1, 0)
-	if filter, err := findFilter(d.net, eth0); filter != nil || err != nil {
-		t.Errorf("the former filter is %v (%v), want none", filter, err)
-	}
-}

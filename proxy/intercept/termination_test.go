@@ -92,8 +92,7 @@ func TestTermination(t *testing.T) {
 	}
 }
 
-// The next daemon gets the same worker listeners, with the clients that wait there. It replaces the keeper of a build that
-// had none.
+// The next daemon gets the same worker listeners, with the clients that wait there. It replaces a keeper that lacks them.
 func TestKeeperKeepsWorkerListeners(t *testing.T) {
 	l, filter := newLab(t), newCounter(t)
 	addresses := func(listeners []int) (all []netip.AddrPort) {

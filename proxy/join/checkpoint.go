@@ -18,8 +18,7 @@ type Checkpoint struct {
 	State []byte    // contains passwords; empty: the connection has ended
 }
 
-// CheckpointVersion is the version of the encoding of Checkpoint.State. Increase it with each change, unless the change only
-// appends an optional field.
+// CheckpointVersion is the version of the encoding of Checkpoint.State. Increase it with each change.
 const CheckpointVersion = 2
 
 // unreadable is the reason why a connection cannot move if Import could not decode its checkpoint.
@@ -54,9 +53,7 @@ func (e *exported) transcode(c *codec.Codec) {
 	c.Bool(&e.isTrial)
 	c.Int(&e.joins, &e.casualties.Count)
 	codec.Number(c, &e.casualties.At, math.MaxUint32)
-	if c.HasMore() {
-		codec.Number(c, &e.balancedOn, math.MaxUint32)
-	}
+	codec.Number(c, &e.balancedOn, math.MaxUint32)
 }
 
 func (c *tracked) checkpoint() Checkpoint {

@@ -28,8 +28,7 @@ var failureText = map[Failure]string{
 // Text describes the failure for operators. The status shows it until a check by this daemon provides details.
 func (f Failure) Text() string { return failureText[f] }
 
-// UnmarshalText reads any unknown value as CheckFailed. Earlier builds stored a sentence here, and later builds may add
-// codes.
+// UnmarshalText reads any unknown value as CheckFailed, so that each failure has a text.
 func (f *Failure) UnmarshalText(text []byte) error {
 	*f = Failure(text)
 	if *f != "" && f.Text() == "" {

@@ -99,7 +99,7 @@ func (m Marks) Encode() []byte {
 	return encoded
 }
 
-// DecodeMarks reads what Encode has written. Empty input, as from an older build, gives no marks.
+// DecodeMarks reads what Encode has written. Empty input, as from a witness, gives no marks.
 func DecodeMarks(encoded []byte) (m Marks, err error) {
 	if len(encoded) == 0 {
 		return nil, nil

@@ -32,13 +32,13 @@ func TestDecisionsHaveNoTextOfServers(t *testing.T) {
 	}
 }
 
-func TestDecisionsOfEarlierBuild(t *testing.T) {
+func TestUnknownFailureIsFailedCheck(t *testing.T) {
 	m, err := Decode([]byte(`{"groups":[{"primary":0,"services":[{"at":"10.0.0.1 80","programs":["10.0.0.2 80"],"legs":1}],
-		"servers":[{"programs":[{"down":"health check failed: (\"secret\")","identity":"run 1","waits":true}]}]}]}`))
+		"servers":[{"programs":[{"down":"unknown","waits":true}]}]}]}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := ProgramDecisions{Down: CheckFailed, Identity: identityOf("run 1"), Waits: true}
+	want := ProgramDecisions{Down: CheckFailed, Waits: true}
 	if got := m.Groups[0].Servers[0].Programs[0]; got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -6,7 +6,7 @@ import (
 	"sttcp/proxy/protocol/session"
 )
 
-// The first gateway has an older version, which counts no responses.
+// The first gateway reports no responses.
 func TestSumAddsResponses(t *testing.T) {
 	counts := session.ResponseCounts{Classes: [...]uint64{1: 3, 4: 1}, Seconds: 40}
 	counts.Buckets[1] = 3

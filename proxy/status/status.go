@@ -25,8 +25,7 @@ type Service struct {
 	Legs        int      `json:"legs"`       // as configured
 	Check       string   `json:"check"`      // describes the health check, for people
 	Connections int      `json:"connections"`
-	// ProtectedConnections is the number of connections that would survive the loss of a server now. The
-	// JSON key has its old name, because scripts use it.
+	// ProtectedConnections is the number of connections that would survive the loss of a server now.
 	ProtectedConnections int `json:"two_legs"`
 	// UnprotectedConnections is the number of connections that would not survive. It excludes closing connections whose
 	// responses are complete.

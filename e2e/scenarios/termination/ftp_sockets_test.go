@@ -141,7 +141,7 @@ func TestFTPAvoidsPortOfService(t *testing.T) {
 	c.must("EPSV", 425)
 }
 
-// Nothing keeps track of the writes of a connection that bypasses the worker. Former versions have left such connections too.
+// Nothing keeps track of the writes of a connection that bypasses the worker.
 func TestFTPWithoutWorkerIsReset(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})

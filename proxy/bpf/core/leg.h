@@ -276,17 +276,16 @@ INLINE void confirm_close(struct conn *c, __u32 l)
 
 /* ---- after a takeover (takeover.h) ---- */
 
-/* begin_leg_recovery sets the numbers for a leg's first probe from the replicated state. Older builds replicate 0 there; the
- * initial sequence numbers are used then. */
+/* begin_leg_recovery sets the numbers for a leg's first probe from the replicated state. */
 INLINE void begin_leg_recovery(struct conn *c, const struct step *s, __u32 l)
 {
 	struct leg *leg = writable_leg(c, l);
 	bool lacks_first_ack = leg->acked == c->sent.iss; /* a server in its handshake would answer that number by a RST */
 
-	if (!leg->acked || lacks_first_ack)
+	if (lacks_first_ack)
 		leg->acked = c->sent.iss + 1;
 	leg->snd_nxt = leg->data_end = leg->acked;
-	leg->rcv_nxt = leg->rcv_edge = c->sent.ack ? c->sent.ack : c->client.iss + 1;
+	leg->rcv_nxt = leg->rcv_edge = c->sent.ack;
 	leg->closed_at = s->now;
 	leg->received_at = s->now - 1; /* as if this packet came before the first probe */
 	leg->probed_at = s->now - PROBE_EVERY;

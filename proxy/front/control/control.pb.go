@@ -2035,7 +2035,7 @@ const file_control_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2#.sttcp.front.Settings.ServicesEntryR\bservices\x1aQ\n" +
 	"\rServicesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12*\n" +
-	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\x81\x04\n" +
+	"\x05value\x18\x02 \x01(\v2\x14.sttcp.front.ServiceR\x05value:\x028\x01\"\xfb\x03\n" +
 	"\aService\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x1b\n" +
 	"\tdirect_id\x18\x02 \x01(\rR\bdirectId\x12-\n" +
@@ -2054,10 +2054,10 @@ const file_control_proto_rawDesc = "" +
 	"\vtaken_ports\x18\x14 \x03(\v2\x16.sttcp.front.PortRangeR\n" +
 	"takenPorts\x12!\n" +
 	"\fhas_standbys\x18\x15 \x01(\bR\vhasStandbys\x12#\n" +
-	"\rlogs_requests\x18\x16 \x01(\bR\flogsRequestsJ\x04\b\x06\x10\a\"5\n" +
+	"\rlogs_requests\x18\x16 \x01(\bR\flogsRequests\"5\n" +
 	"\tPortRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\rR\x05first\x12\x12\n" +
-	"\x04last\x18\x02 \x01(\rR\x04last\"\xea\x01\n" +
+	"\x04last\x18\x02 \x01(\rR\x04last\"\xe4\x01\n" +
 	"\x06Server\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2068,7 +2068,7 @@ const file_control_proto_rawDesc = "" +
 	"\x05state\x18\b \x01(\tR\x05state\x12\x1b\n" +
 	"\thost_name\x18\t \x01(\tR\bhostName\x12\x19\n" +
 	"\bis_stale\x18\n" +
-	" \x01(\bR\aisStaleJ\x04\b\x04\x10\x05\"\xd5\x03\n" +
+	" \x01(\bR\aisStale\"\xd5\x03\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
@@ -2146,7 +2146,7 @@ const file_control_proto_rawDesc = "" +
 	"serverName\x12\x1a\n" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12\x18\n" +
 	"\aarrival\x18\a \x01(\tR\aarrival\x12)\n" +
-	"\x10accepted_attempt\x18\b \x01(\x04R\x0facceptedAttempt\"\x8f\x01\n" +
+	"\x10accepted_attempt\x18\b \x01(\x04R\x0facceptedAttempt\"\x89\x01\n" +
 	"\x05Ended\x127\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\v2\x17.sttcp.front.ConnectionR\n" +
@@ -2154,7 +2154,7 @@ const file_control_proto_rawDesc = "" +
 	"\n" +
 	"unix_nanos\x18\x02 \x01(\x03R\tunixNanos\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\tR\x03endJ\x04\b\x03\x10\x04\"\xfe\x02\n" +
+	"\x03end\x18\x05 \x01(\tR\x03end\"\xfe\x02\n" +
 	"\aListing\x129\n" +
 	"\vconnections\x18\x01 \x03(\v2\x17.sttcp.front.ConnectionR\vconnections\x12>\n" +
 	"\bservices\x18\x02 \x03(\v2\".sttcp.front.Listing.ServicesEntryR\bservices\x12\x18\n" +

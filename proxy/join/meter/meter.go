@@ -28,9 +28,6 @@ func New(service *catalog.Service, responses []session.ResponseCounts, log *requ
 // Measure gives the session the arrival time of a tap's bytes and the responding server, for the response metrics. Both come
 // from the tap, because the daemon reads taps in batches, and its own clock would be late.
 func (m *Meter) Measure(s *session.Session, service *catalog.Service, t *conn.Tap) {
-	if t.Time == 0 {
-		return // an older data plane, from before an upgrade, reports neither time nor server
-	}
 	s.Measure(m.delay.arrivalOf(t), m.responsesOf(service, t.Server))
 	if m.Log != nil {
 		m.Log.Server = nameOf(service, t.Server)

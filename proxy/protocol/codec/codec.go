@@ -1,8 +1,7 @@
 // Package codec serializes the state of protocol parsers. A single "transcode" function lists the fields for both encoding
 // and decoding, so the two cannot disagree.
 //
-// Fields are identified by position. A later build may append fields, and must guard them with HasMore; an earlier build
-// ignores them. Any other change needs a new version of the encoding.
+// Fields are identified by position, so each change needs a new version of the encoding.
 package codec
 
 import (
@@ -37,9 +36,6 @@ func Decode(data []byte, transcode func(*Codec)) error {
 	}
 	return nil
 }
-
-// HasMore reports whether a further variable follows. It does not if an earlier build has written the data.
-func (c *Codec) HasMore() bool { return !c.reads || len(c.data) > 0 }
 
 // Require makes Decode fail unless a condition holds for what has been read.
 func (c *Codec) Require(condition bool) {

@@ -121,10 +121,6 @@ func (f *recorder) transcode(c *codec.Codec) {
 	c.Bytes(&f.request)
 	c.Int(&f.unseen)
 	c.Bool(&f.answered)
-	if !c.HasMore() {
-		f.hasGap = true
-		return
-	}
 	codec.Number(c, &f.checksum, math.MaxUint32)
 	c.Bool(&f.hasGap)
 }

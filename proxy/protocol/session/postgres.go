@@ -577,7 +577,5 @@ func (f *pgFramer) transcode(c *codec.Codec) {
 	c.Int(&f.stringsEnded)
 	c.Bytes(&f.login)
 	c.Bool(&f.unsynced, &f.inBatch, &f.skips, &f.copies, &f.ignoredEnd)
-	if c.HasMore() {
-		c.Bytes(&f.description)
-	}
+	c.Bytes(&f.description)
 }

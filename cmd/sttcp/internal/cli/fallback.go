@@ -18,7 +18,7 @@ import (
 // it executes them, so the reload has changed nothing although both may be gone from the disk.
 type fallback struct{ program, configuration *os.File }
 
-// The daemons pass descriptors in the environment, because an older build would refuse an unknown flag.
+// The daemons pass descriptors in the environment.
 const (
 	fallbackVariable = "_STTCP_FALLBACK" // to the successor: the descriptors of the program and the configuration
 	refusalVariable  = "_STTCP_REFUSAL"  // back from it, with the same descriptors: why it could not start

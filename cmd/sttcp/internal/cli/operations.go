@@ -157,14 +157,7 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 		operation.Confirmed = *yes
 		operation.TimeoutMS = timeout.Milliseconds()
 		operation.ForMS = limit.Milliseconds()
-		hasPrintedCost := false
-		done, err := c.Operate(ctx, operation, func(p ops.Progress) {
-			hasPrintedCost = hasPrintedCost || len(p.Cost) > 0
-			printProgress(a.out, p)
-		})
-		if !hasPrintedCost { // a node of an older version sends no progress
-			printProgress(a.out, ops.Progress{Cost: done.Cost})
-		}
+		done, err := c.Operate(ctx, operation, func(p ops.Progress) { printProgress(a.out, p) })
 		printResult(a.out, done)
 		switch {
 		case err != nil && done.Unfinished:

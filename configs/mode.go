@@ -83,7 +83,7 @@ func (s *Service) Mode() Mode {
 		return byLegs(ModeFTP, ModeMirrorFTP)
 	case !s.HasSession():
 		return byLegs(ModeForward, ModeMirror)
-	case s.Session.OnFailure != FailureMove, s.Session.Replay == ReplayAll:
+	case s.Session.OnFailure != FailureMove:
 		return byLegs(ModeMoveOnDrain, ModeMirrorJoin)
 	case s.Session.Framing != FramingHTTP:
 		return byLegs(ModeMove, ModeMirrorJoin)

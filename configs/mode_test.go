@@ -18,7 +18,7 @@ var modeExamples = [len(Modes)][]string{
 	ModeMove:         {"legs: 1; protocol: smtp", "legs: 1; protocol: redis; session: {on_failure: move}"},
 	ModeResume:       {"protocol: http", "protocol: http; tls: {cert: /c, key: /k}", "legs: 1; session: {replay: nothing, framing: http}"},
 	ModeMirror:       {"legs: 2", "protocol: telnet", "accept_proxy: true"},
-	ModeMirrorJoin:   {"legs: 2; protocol: smtp", "session: {replay: all}", "legs: 2; protocol: http; session: {on_failure: close}"},
+	ModeMirrorJoin:   {"legs: 2; protocol: smtp", "legs: 2; protocol: http; session: {on_failure: close}"},
 	ModeMirrorResume: {"legs: 2; protocol: http"},
 	ModeStateful:     {"stateful: true", "stateful: true; protocol: http", "stateful: true; serialize: true"},
 	ModeFTP:          {"legs: 1; protocol: ftp"},

@@ -11,7 +11,7 @@ func (s *Service) IsHTTP() bool {
 func (c *Config) RequestLogNote(s *Service) string {
 	const cannot = "log.requests cannot log its requests, because "
 	hasWebPort := slices.ContainsFunc([]uint16{80, 443, 8000, 8080, 8443}, s.reaches)
-	isFollowed := s.HasSession() && s.Session.Replay != ReplayAll && s.Session.Framing == FramingHTTP
+	isFollowed := s.HasSession() && s.Session.Framing == FramingHTTP
 	switch {
 	case !c.Log.Requests, s.HasOwnLegs(), !s.IsHTTP() && !hasWebPort:
 		return ""

@@ -8,15 +8,14 @@ import (
 
 func TestSessionInForce(t *testing.T) {
 	for keys, want := range map[string]string{
-		"protocol: auto":                                  "off  0 ",
-		"protocol: telnet":                                "off  0 ",
-		"protocol: smtp, session: {replay: off}":          "off  0 ",
-		"protocol: http":                                  "nothing http 65536 move",
-		"protocol: imap, session: {limit: 2000}":          "login imap 2000 close",
-		"protocol: postgres":                              "login postgres 65536 close",
-		"session: {replay: login, framing: redis}":        "login redis 65536 close",
-		"protocol: redis, session: {on_failure: move}":    "login redis 65536 move",
-		"protocol: http, legs: 2, session: {replay: all}": "all  1048576 ",
+		"protocol: auto":                               "off  0 ",
+		"protocol: telnet":                             "off  0 ",
+		"protocol: smtp, session: {replay: off}":       "off  0 ",
+		"protocol: http":                               "nothing http 65536 move",
+		"protocol: imap, session: {limit: 2000}":       "login imap 2000 close",
+		"protocol: postgres":                           "login postgres 65536 close",
+		"session: {replay: login, framing: redis}":     "login redis 65536 close",
+		"protocol: redis, session: {on_failure: move}": "login redis 65536 move",
 	} {
 		x := parse(t, base+"      - {name: b, listen: 10.8.0.1, ports: [80], "+keys+", "+two+"}\n").VirtualIPs[0].Services[1].Session
 		equal(t, keys, fmt.Sprintf("%s %s %d %s", x.Replay, x.Framing, x.Limit, x.OnFailure), want)
@@ -28,11 +27,6 @@ func TestSessionErrors(t *testing.T) {
 		"session: {first: 1}":                                          "replay: is missing, and protocol: auto brings no session",
 		"session: {replay: nothing}":                                   "framing: is missing",
 		"session: {replay: off, limit: 2000}":                          "limit: has no meaning with replay: off",
-		"session: {replay: all, framing: lines}":                       "framing: has no meaning with replay: all",
-		"session: {replay: all}, stateful: true":                       "replay: all needs stateful: false",
-		"session: {replay: all}, legs: 1":                              "replay: all needs legs: 2",
-		"session: {replay: all}, protocol: smtp":                       "replay: all would deliver each mail",
-		"session: {replay: all}, protocol: tcp, ports: [465]":          "replay: all would deliver each mail",
 		"session: {replay: nothing}, protocol: imap":                   "replay: nothing would leave a client of imap without its login",
 		"session: {keep: [a]}, protocol: hl7":                          "replay: nothing contradicts first and keep",
 		"session: {replay: login, first: 1}, protocol: http":           "replay: login has no meaning for HTTP",
@@ -52,10 +46,6 @@ func TestSessionErrors(t *testing.T) {
 			t.Errorf("%s: got %v, want %s", keys, err, want)
 		}
 	}
-}
-
-func TestReplayAllIsExplained(t *testing.T) {
-	equal(t, "warnings", parse(t, svcWith("session: {replay: all}")).Warnings, []string{fmt.Sprintf(replaysAll, "web")})
 }
 
 func TestWriteOwnFraming(t *testing.T) {

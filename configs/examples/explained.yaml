@@ -467,9 +467,8 @@ virtual_ips:  # (none)
         session:
 
           # What the gateway sends to a new server before it attaches an open connection to that server. `nothing` suits protocols
-          # whose requests are independent. `login` replays the requests that set up the session. `all` replays everything that
-          # the client has sent, so the server executes every command again. With `off`, an open connection never gets a new
-          # server.
+          # whose requests are independent. `login` replays the requests that set up the session. With `off`, an open connection
+          # never gets a new server.
           # Default: set by `protocol`, otherwise `off`
           # Example: session: {replay: nothing, framing: lines}
           replay: login  # (none)
@@ -489,7 +488,7 @@ virtual_ips:  # (none)
 
           # The maximum size, in bytes, of the requests that the gateway records for the replay of one connection. A connection
           # that needs more keeps working, but cannot get a new server.
-          # Default: `65536`; with `replay: all`, `1048576`
+          # Default: `65536`
           # Example: protocol: smtp, session: {limit: 131072}
           limit: 65536  # (none)
 

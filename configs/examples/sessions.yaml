@@ -39,10 +39,3 @@ virtual_ips:
         legs: 2                        # both servers execute every request, including writes
         servers: *both
         session: {replay: nothing, framing: length, length: {size: 2}}
-
-      - name: terminal
-        ports: [23]
-        protocol: telnet
-        legs: 2                        # both servers execute every request, including writes
-        servers: *both
-        session: {replay: all}         # a server that joins executes all that the user has typed again

@@ -12,14 +12,12 @@ var loginRows = []row{
 	{
 		name: "Telnet", server: "telnetd", client: "telnet",
 		use:  "A user works in a shell, whose directory and variable exist only in the session.",
-		note: "a rolling restart executes all input again",
+		note: "both servers execute every command",
 		limits: "The login prompt and the shell prompt contain the host name, so both servers need the same host name. " +
-			"Both servers execute every command. When the gateway adds a restarted server to an open connection, that " +
-			"server executes all earlier commands again. If that would do harm, remove the key `session`; `drain` then waits " +
-			"for the connection. After a command whose output differs between the servers, such as `hostname`, the connection " +
-			"cannot fail over until the next keystroke.",
+			"Both servers execute every command. After a command whose output differs between the servers, such as " +
+			"`hostname`, the connection cannot fail over until the next keystroke.",
 		config: "applications/telnet.yaml",
-		killed: survives, serviced: survives, gatewayLost: survives,
+		killed: survives, serviced: delaysDrain, gatewayLost: survives,
 		script: "shell.py",
 		start:  func(t *trial, h *lab.Host) { t.started(rig.StartTelnetd(t.Ctx, h)) },
 	},

@@ -74,13 +74,11 @@ var webRows = []row{
 	{
 		name: "WebSocket", server: "websocketd", client: "Python's websockets",
 		use:  "The client adds numbers to a total that exists only in its session, in the calculator `bc`.",
-		note: "two legs; a rolling restart executes all messages again",
-		limits: "To add a restarted server to an open connection, the gateway replays all earlier messages there, so they " +
-			"must fit into `session.limit`. If that would do harm, remove the key `session`; `drain` then waits for the " +
-			"connection. The servers' streams differ if each server sends pings by its own timer, or relays other clients' " +
+		note: "two legs",
+		limits: "The servers' streams differ if each server sends pings by its own timer, or relays other clients' " +
 			"messages in its own order. The connection then cannot fail over.",
 		config: "applications/websocket.yaml",
-		killed: survives, serviced: survives, gatewayLost: survives,
+		killed: survives, serviced: delaysDrain, gatewayLost: survives,
 		script: "calculator.py",
 		start:  func(t *trial, h *lab.Host) { t.startScript(h, 80, "exec websocketd --port 80 bc -q") },
 	},

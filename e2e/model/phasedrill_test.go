@@ -35,16 +35,6 @@ var rareDrills = map[string]func(t *testing.T, seen *coverage){
 		d.answer(leg0, drillResponse+s.length, drillResponse+s.length+5000, flagFIN)
 		d.wantPhase(conn.PhaseServing)
 	},
-	"a takeover remembers a replay of all input": func(t *testing.T, seen *coverage) {
-		d := newSoleDrill(t)
-		d.seen = seen
-		switchOn := d.replay()
-		switchOn.ReplayedAll = true
-		d.order(switchOn)
-		if d.takeOver(); d.conn.proof.replayed == 0 {
-			t.Error("the record lacks proof.replayed")
-		}
-	},
 }
 
 func (d *drill) wantPhase(want conn.Phase) {

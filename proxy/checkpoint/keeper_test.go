@@ -2,6 +2,9 @@ package checkpoint
 
 import (
 	"bytes"
+	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -34,7 +37,7 @@ func (t table) Find(slot uint32, numbers [2]uint32) (conn.ID, conn.Part, bool) {
 func (table) Progress(conn.ID) (conn.Progress, bool)  { return conn.Progress{}, true }
 func (table) SendCommand(conn.ID, conn.Command) error { return nil }
 
-// gateway has a joiner for a service that replays all input.
+// gateway has a joiner for a service that replays every request.
 type gateway struct {
 	*testing.T
 	*Keeper
@@ -46,7 +49,9 @@ type gateway struct {
 
 func newGateway(t *testing.T, memory, journalLimit int) *gateway {
 	g := &gateway{T: t, table: table{ended: map[uint32]bool{}}, sent: map[uint32][2]uint32{}, now: time.Now()}
-	rules := session.NewRules(&configs.Service{Session: configs.Session{Replay: configs.ReplayAll, Limit: journalLimit}})
+	rules := session.NewRules(&configs.Service{Session: configs.Session{
+		Replay: configs.ReplayLogin, Framing: configs.FramingLines, Keep: []*regexp.Regexp{regexp.MustCompile(".")}, Limit: journalLimit,
+	}})
 	budget := &join.Budget{Limit: memory}
 	g.joiner = join.New(join.Config{
 		Plane: g.table, Services: []*catalog.Service{{ID: service, Session: rules, Config: &configs.Service{Legs: 2}}},
@@ -71,10 +76,17 @@ func (g *gateway) serve() {
 	}
 }
 
-// exchange taps a request and a prompt.
-func (g *gateway) exchange(slot uint32, request string) {
+// exchange puts a text into a connection's journal. A long text takes several requests.
+func (g *gateway) exchange(slot uint32, text string) {
+	for line := range slices.Chunk([]byte(text), 2000) {
+		g.tap(slot, fmt.Sprintf("%d %s\n", g.sent[slot][0], line)) // numbered, because the journal omits a repetition
+	}
+}
+
+// tap taps a request and its response.
+func (g *gateway) tap(slot uint32, request string) {
 	sent := g.sent[slot]
-	for d, data := range []string{request, "$ "} {
+	for d, data := range []string{request, "OK\n"} {
 		next := [2]uint32{first[0] + sent[0], first[1] + sent[1]}
 		g.joiner.Tap(&conn.Tap{
 			ID: conn.ID{Slot: slot}, Service: service, Kind: []conn.TapKind{conn.TapRequest, conn.TapResponse}[d],

@@ -429,7 +429,7 @@ type RawCommand struct {
 	Replaces    uint8
 	Resumes     uint8
 	Uncompared  uint8
-	ReplayedAll uint8
+	Padding     uint8
 }
 
 // RawCommandFrame is struct command_frame.
@@ -591,8 +591,7 @@ type RawConn struct {
 		IsDoubted   uint8
 		Uncompared  uint8
 		IsResumed   uint8
-		Replayed    uint8
-		Padding     [4]uint8
+		Padding     [5]uint8
 	}
 	Passed struct {
 		_        structs.HostLayout

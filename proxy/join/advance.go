@@ -175,7 +175,7 @@ func (c *tracked) newAttempt(now time.Time, st *conn.Progress, target *pool.Serv
 		a.timeout = clearingTimeout
 	}
 	_, epoch := c.conn.Session.Journal()
-	a.replay = replay{masks: c.service.Config.Compare.Mask, replaysAll: c.service.Session.ReplaysAll(), epoch: epoch}
+	a.replay = replay{masks: c.service.Config.Compare.Mask, epoch: epoch}
 	return a
 }
 

@@ -77,8 +77,6 @@ func (j *Joiner) Lost(now time.Time, id conn.ID, serverID uint16, why conn.LostR
 	switch {
 	case hasServerFailed && (st.HasProof || c.conn.Joins == 0):
 		c.choice.Retry.ResetFailures()
-	case !hasServerFailed && c.service.Session.ReplaysAll():
-		c.choice.Retry.StopRetrying(serverID) // it has executed the input already
 	case why == conn.LostManual:
 		c.choice.Retry.Allow(serverID)
 	case why == conn.LostLags:

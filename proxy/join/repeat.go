@@ -11,6 +11,9 @@ import (
 // This file is the part of a join that repeats open HTTP requests. It moves the bytes to and from the joining server, and
 // resume.CatchUp compares them with what the client has.
 
+// repeatTimeout is how long a server may be silent after a repeated request. It can be long, because health checks find a hung server.
+const repeatTimeout = 5 * time.Minute
+
 // beginResume sends the joining server the open requests.
 func (a *attempt) beginResume(now time.Time, st *conn.Progress) Reason {
 	for _, open := range a.conn.Session.Flight().Open {
@@ -65,7 +68,7 @@ func (a *attempt) checkResume(now time.Time, st *conn.Progress) Reason {
 	case hasSentAll && isIncomplete:
 		a.requests.NoteCasualty(st)
 		return ServerEnded
-	case owesBytes && silence >= commandTimeout: // the timeout can be long, because health checks find a hung server
+	case owesBytes && silence >= repeatTimeout:
 		a.requests.NoteCasualty(st)
 		return TimedOut
 	case r.HasReachedGoal() && (r.IsRepairAbandoned(now) || gapStays):

@@ -105,7 +105,7 @@ type Operation struct {
 	// ResetsBlockers makes a freeze reset the connections for which it has waited in vain, instead of failing.
 	ResetsBlockers bool `json:"-"`
 	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
-	// and the operation does not wait for the connections of a service without a session, because they may stay for days.
+	// and a drain does not wait for a service with one leg and no session, whose connections can never leave their server.
 	Timeout  time.Duration  `json:"timeout,omitempty"`
 	Progress func(Progress) `json:"-"` // is called by the goroutine that calls Runner.Run; may be nil
 	// Call returns the other gateways of some services that spread. It is nil without a cluster.

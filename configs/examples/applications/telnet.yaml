@@ -8,9 +8,6 @@ virtual_ips:
         ports: [23]
         protocol: telnet
         legs: 2                 # both servers execute every request, including writes
-        # A server that returns gets all that each user has typed, and executes it again, also if it was only stale for
-        # another service. Remove this key if a command must not run twice.
-        session: {replay: all}
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -8,9 +8,6 @@ virtual_ips:
         ports: [80]
         protocol: http          # a connection begins as HTTP
         legs: 2                 # a WebSocket survives its server only with two legs; both servers execute every write
-        # A server that returns gets all messages of each open connection, and executes them again. Remove this key if a
-        # message changes anything outside its connection.
-        session: {replay: all}
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

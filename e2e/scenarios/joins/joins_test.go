@@ -30,7 +30,6 @@ func TestRollingRestart(t *testing.T) {
 	}{
 		{"http", 80, world.WebKeys, func(*world.World) world.Dialog { return &world.WebDialog{Address: lab.VIP4} }},
 		{"ftp", 21, "protocol: ftp", func(w *world.World) world.Dialog { return world.FTPDialog{World: w} }},
-		{"telnet", 23, "protocol: telnet\nsession: {replay: all}", func(*world.World) world.Dialog { return world.ShellDialog{} }},
 		{"redis", world.RedisPort, "protocol: redis\n" + world.Stateful, func(*world.World) world.Dialog { return &redisDialog{} }},
 	} {
 		t.Run(app.name, func(t *testing.T) {

@@ -180,20 +180,6 @@ func TestReadyReportsSettledState(t *testing.T) {
 	wantAnswer(w, "server ready s1", "is up", "1 connections have no backup")
 }
 
-// TestFailoverRepeatsNoInput checks that a server which has executed a session's input does not get it again.
-func TestFailoverRepeatsNoInput(t *testing.T) {
-	t.Parallel()
-	w := world.New(t, lab.Options{})
-	w.Serve(world.ShellDialog{}.Serve)
-	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "23", Extra: "protocol: telnet\nsession: {replay: all}"}}})
-	talk := w.Converse(w.Dial(lab.VIP4, 23), world.ShellDialog{}, world.UsualPause)
-	w.WaitJoined(talk, "s1", "s2")
-	wantAnswer(w, "connections failover "+talk.Conn.LocalAddr().String(), "from s1 to s2", "gets no new backup")
-	w.GoesOn(talk)
-	w.Must(w.HasLegs(talk.Conn, "s2"))
-	w.End(talk)
-}
-
 // TestFailoverNeedsWorkingBackup requests failovers while the health checks have not noticed that the backup is useless.
 func TestFailoverNeedsWorkingBackup(t *testing.T) {
 	t.Parallel()

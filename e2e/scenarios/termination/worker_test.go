@@ -277,7 +277,7 @@ func TestWorkerOperations(t *testing.T) {
 	w.Operate("server", "drain", "s1", "--timeout", "1m")
 	w.Must(w.Lab.Host("s1").KillAll())
 	w.reflect(kept...)
-	if text, _ := w.Gateway.Command(w.Ctx, "server", "drain", "ssh/s2", "--yes"); !strings.Contains(text, "not safe") {
+	if text, _ := w.Gateway.Command(w.Ctx, "server", "drain", "ssh/s2", "--yes", "--timeout=1s"); !strings.Contains(text, "not safe") {
 		t.Errorf("the drain of an SSH connection's last server: %s", text)
 	}
 

@@ -86,10 +86,10 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
 }
 
 /* is_other_unverified reports whether it is uncertain that the other leg could replace leg l: its server may have been
- * restarted since its last packet, or some of its bytes were never compared. */
+ * restarted since its last packet, or its bytes have not been compared since a takeover. */
 INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u32 l)
 {
-	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && may_have_skipped_bytes(c));
+	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && is_estimated(c));
 }
 
 /* must_leave reports whether leg l should be dropped because its server is not up, while the other server is.

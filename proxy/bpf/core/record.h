@@ -47,7 +47,6 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	to->sent.fin = from->sent.fin;
 	to->proof.same = from->proof.same;
 	to->proof.is_doubted = from->proof.is_doubted;
-	to->proof.replayed = from->proof.replayed;
 	to->proof.has_floor = from->proof.has_floor;
 	to->proof.floor = from->proof.floor;
 	copy_gate(to, from);

@@ -68,9 +68,7 @@ func (c *Choice) Candidates(st *conn.Progress) (all []*Server) {
 }
 
 func (c *Choice) isCandidate(s *Server, st *conn.Progress) bool {
-	backup := st.BackupLeg()
-	hasExecutedInput := backup.Server == s.ID && backup.Lost == conn.LostDiffers && c.service.Session.ReplaysAll() // Lost may come later
-	return c.MayUse(s) && !st.IsOwnServer(s.ID) && !hasExecutedInput
+	return c.MayUse(s) && !st.IsOwnServer(s.ID)
 }
 
 // MayUse reports whether a server takes new legs, and the connection may try it. The server may be nil.

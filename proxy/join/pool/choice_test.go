@@ -8,7 +8,6 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/catalog"
 	"sttcp/proxy/conn"
-	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/state"
 )
 
@@ -98,21 +97,6 @@ func TestRebalanceGivesNoHeadStart(t *testing.T) {
 		c.takeTurn(n, first)
 		if second := c.Choose(time.Time{}, &conn.Progress{}, n); second == first {
 			t.Errorf("server %d gets both connections", first.ID)
-		}
-	}
-}
-
-// The data plane drops a diverged backup by itself, and the joiner may see that before the event which reports it.
-func TestDivergedServerDoesNotExecuteInputAgain(t *testing.T) {
-	config := &configs.Service{Legs: 2, Session: configs.Session{Replay: configs.ReplayAll}}
-	s := newService(&catalog.Service{
-		Config: config, Session: session.NewRules(config), Servers: []catalog.Server{{Server: configs.Server{Weight: 1}, ID: 2}},
-	})
-	s.States[0].Use = conn.ServerUp
-	for lost, want := range map[conn.LostReason]int{conn.LostDiffers: 0, conn.LostSilent: 1} {
-		st := &conn.Progress{Legs: [2]conn.Leg{{Server: 1, Up: true}, {Server: 2, Lost: lost}}}
-		if got := (&Choice{service: s}).Candidates(st); len(got) != want {
-			t.Errorf("a backup that was lost as %v: %d candidates, want %d", lost, len(got), want)
 		}
 	}
 }

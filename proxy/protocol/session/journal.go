@@ -12,13 +12,11 @@ import (
 type Exchange struct {
 	ID      uint64 // from 1; increases with each exchange that enters the journal
 	Request []byte // empty for a greeting
-	// Response is what a joining server must answer, apart from masked text. With `replay: all`, only the end is kept: up to
-	// 4 KiB of the last response, and the last line (1 to 32 bytes) of each earlier response.
+	// Response is what a joining server must answer, apart from masked text.
 	Response []byte
 	// Pattern is an optional regular expression. If it is set, the server's answer must consist of a match, followed by
 	// exactly Response. A pattern must not match an incomplete answer.
 	Pattern string
-	Length  int // with replay: all, the bytes of the whole response
 
 	key string // the state that the request sets, if a later one can replace it
 }
@@ -47,7 +45,7 @@ type journal struct {
 }
 
 // Journal returns the exchanges to replay to a new server, in order. The caller must not modify them, and Abandon zeroes
-// their bytes. With `replay: all`, the last exchange may still grow.
+// their bytes.
 //
 // The journal can change during a join. While epoch stays the same, the join only needs to replay the exchanges with higher
 // IDs than it has sent. epoch changes when an exchange is removed without a replacement; the join must then start over.
@@ -77,7 +75,10 @@ func (s *Session) extend(key string, e Exchange) {
 	e.Request = bytes.Clone(e.Request)
 	e.Response = bytes.Clone(e.Response)
 	j.exchanges = append(j.exchanges, e)
-	s.grow(e.size())
+	j.size += e.size()
+	if j.size > s.rules.config.Limit {
+		s.forbid(journalFull)
+	}
 }
 
 // extendUnlessRepeated is extend for a request whose repetition has no effect.
@@ -109,14 +110,6 @@ func (s *Session) rename(from, to string) {
 
 // removeKey removes the exchanges with a key. If there are any, running joins begin again.
 func (s *Session) removeKey(key string) { s.remove(func(other string) bool { return other == key }) }
-
-// grow accounts for a change of the journal's size.
-func (s *Session) grow(bytes int) {
-	s.journal.size += bytes
-	if s.journal.size > s.rules.config.Limit {
-		s.forbid(journalFull)
-	}
-}
 
 // remove removes the exchanges whose keys match. If there are any, running joins begin again.
 func (s *Session) remove(matches func(key string) bool) {
@@ -165,7 +158,6 @@ func (j *journal) transcode(c *codec.Codec) {
 		c.Bytes(&e.Request, &e.Response)
 		codec.String(c, &e.Pattern)
 		codec.String(c, &e.key)
-		c.Int(&e.Length)
 	})
 	j.measure()
 }

@@ -71,7 +71,7 @@ virtual IP.`
 
 The command waits until no connection needs the server, and lists the
 connections that still do. If the service cannot move open connections (it has
-no "session"), the command waits only with --timeout.
+one leg and no "session"), the command waits only with --timeout.
 
 A drained server of a stateful service misses writes. It becomes stale, and
 needs a copy of the data before it can return.`

@@ -30,6 +30,8 @@ type serverState struct {
 	isUpElsewhere   bool      // see SetUpElsewhere
 	isSilent        bool      // the last check on the legs' path got no reply
 	unacceptedSince time.Time // beginning of the first of the consecutive checks whose handshakes have timed out, or zero
+	troubledAt      time.Time // when the server was last down or silent
+	misroutedSince  time.Time // beginning of the first of the consecutive checks that only the legs' source address has lost, or zero
 	chain           chain     // of the watch
 }
 
@@ -167,6 +169,7 @@ func (m *Monitor) report(r Result) {
 	var agrees, hasReappeared bool
 	var now state
 	m.with(r.Server, func(s *serverState) {
+		s.notePath(r)
 		agrees = !r.Began.Before(s.countsFrom) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
 		now = s.health.state
 		wasSilent := s.isSilent
@@ -193,23 +196,56 @@ func (m *Monitor) report(r Result) {
 // short, to detect a dead machine quickly. But a machine that still answers on older connections is alive: its accept queue
 // is full, or only the checks are lost. Like any slow server, it gets lag.limit to recover.
 func (m *Monitor) excuseHandshake(r Result) bool {
-	isUnaccepted := isOfConnect(r.Err) && classify(r) == servers.Silent
 	var since time.Time
 	m.with(r.Server, func(s *serverState) {
 		switch {
-		case !isUnaccepted:
+		case !isUnaccepted(r):
 			s.unacceptedSince = time.Time{}
 		case s.unacceptedSince.IsZero():
 			s.unacceptedSince = r.Began
 		}
 		since = s.unacceptedSince
 	})
-	if !isUnaccepted || time.Since(since) >= m.service.Config.Lag.Limit {
+	if !isUnaccepted(r) || time.Since(since) >= m.service.Config.Lag.Limit {
 		return false
 	}
 	after := r.Began.Add(slack) // the last packets of a dead machine can arrive after the check has begun
 	heardAt, _ := m.LastHeard(r.Server, r.Began)
 	return heardAt.After(after) || m.gateway.HasHeardLeg(r.Server, after)
+}
+
+// isUnaccepted reports whether a check's TCP handshake has got no reply.
+func isUnaccepted(r Result) bool { return isOfConnect(r.Err) && classify(r) == servers.Silent }
+
+// mayBeOwnNetwork reports whether the gateway's own network may have failed a check. A server's silence counts only if another
+// server was up and answering throughout the check.
+//
+// A gateway that returns from an isolation has the virtual IP for a moment beside its successor, and each server replies to only
+// one of them. So a server that answers the host's own address gets lag.limit to answer the virtual IP again.
+func (m *Monitor) mayBeOwnNetwork(r Result) bool {
+	var networkWorks, mayReplyElsewhere bool
+	for server := range m.states {
+		m.with(server, func(s *serverState) { networkWorks = networkWorks || !s.isTroubled() && !s.troubledAt.After(r.Began) })
+	}
+	m.with(r.Server, func(s *serverState) {
+		mayReplyElsewhere = m.gateway.HasCluster && time.Since(s.misroutedSince) < m.service.Config.Lag.Limit
+	})
+	return classify(r) == servers.Silent && (!networkWorks || mayReplyElsewhere)
+}
+
+func (s *serverState) isTroubled() bool { return s.isSilent || s.health.state.isDown() }
+
+// notePath records the times that mayBeOwnNetwork needs. Call it before the check is counted.
+func (s *serverState) notePath(r Result) {
+	if s.isTroubled() {
+		s.troubledAt = time.Now()
+	}
+	switch answersOwnAddress := s.reach.bad == 0; {
+	case !isUnaccepted(r) || !answersOwnAddress:
+		s.misroutedSince = time.Time{}
+	case s.misroutedSince.IsZero():
+		s.misroutedSince = r.Began
+	}
 }
 
 // countReach counts a check from the host's own address.
@@ -227,6 +263,7 @@ func (m *Monitor) diagnose(r Result) servers.Health {
 		diagnosis.Failure = failureOf(r)
 		diagnosis.Reason = fmt.Sprintf("health check failed: %v", r.Err)
 		diagnosis.Declines = m.saysNo(r.Err)
+		diagnosis.IsExcused = m.mayBeOwnNetwork(r)
 	case !hasAnswered && m.states[r.Server].hang.isRecent():
 		diagnosis.Failure = servers.Hanging
 		diagnosis.Reason = servers.Hanging.Text()

@@ -156,3 +156,49 @@ func TestUnacceptedChecks(t *testing.T) {
 		})
 	}
 }
+
+// TestExcuses plays checks of two servers, a second apart. A "late" check has begun before the previous one, and is silent.
+func TestExcuses(t *testing.T) {
+	silence := &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+	results := map[string]error{"silent": silence, "late": silence, "refused": unix.ECONNREFUSED}
+	const outage = "a:silent b:silent a:silent b:silent "
+	for _, tt := range []struct {
+		name, script          string
+		hasCluster, isExcused bool // the excuse is that of server a
+	}{
+		{"one server dies", "a:silent b:pass a:silent", false, false},
+		{"an outage begins", "a:silent b:silent a:silent", false, true},
+		{"a refusal is an answer", "a:refused b:silent a:refused", false, false},
+		{"a short outage", "a:silent b:silent b:pass a:late", false, true},
+		{"a check from the outage", outage + "b:pass b:pass a:late", false, true},
+		{"a check after the outage", outage + "b:pass b:pass a:silent", false, false},
+		{"the replies go to another gateway", "a:silent a:silent", true, true},
+		{"for longer than lag.limit", "a:silent a:silent a:silent a:silent", true, false},
+		{"one server of a cluster dies", "a:silent own:silent a:silent", true, false},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			cfg := &configs.Service{
+				Ports: []configs.PortRange{{First: 80, Last: 80}}, Health: configs.Health{Rise: 2, Fall: 2}, Lag: configs.Lag{Limit: 3 * time.Second},
+			}
+			m := NewMonitor(&catalog.Service{Config: cfg, Servers: make([]catalog.Server, 2)}, Gateway{
+				Report: func(servers.Event) {}, IsStandby: func() bool { return false }, HasCluster: tt.hasCluster,
+			})
+			for word := range strings.FieldsSeq("a:pass b:pass " + tt.script) {
+				time.Sleep(time.Second)
+				who, result, _ := strings.Cut(word, ":")
+				r := Result{Server: strings.Count(who, "b"), Began: time.Now(), Err: results[result], IsRegular: true}
+				if result == "late" {
+					r.Began = r.Began.Add(-1500 * ms)
+				}
+				if who == "own" {
+					m.countReach(r)
+				} else {
+					m.report(r)
+				}
+			}
+			if got, _ := m.Diagnosis(0); got.Up || got.IsExcused != tt.isExcused {
+				t.Errorf("%s: %+v", tt.name, got)
+			}
+		})
+	}
+}

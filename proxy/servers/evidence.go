@@ -210,7 +210,10 @@ var problemText = [...]string{
 // if it answers its checks, and clients wait as they would without a gateway.
 func (g *Group) confirms(r report) bool {
 	p := g.program(r.Service, r.Server)
-	failed := g.programDecisions(r.Service, r.Server).Down != "" || !p.failed.Before(r.at)
+	if g.programDecisions(r.Service, r.Server).IsExcused {
+		return false
+	}
+	failed := g.IsDown(r.Service, r.Server) || !p.failed.Before(r.at)
 	// For a silent or slow server, a check that failed just before the report is enough. Waiting for another check to time
 	// out would double the clients' pause.
 	isFailing := failed || p.failed.After(p.answered)

@@ -135,7 +135,7 @@ func (g *Group) serverState(v, i int, anyServes bool) conn.ServerState {
 	case g.stale(i):
 		return conn.ServerOut
 	}
-	if g.IsDown(v, i) {
+	if g.IsDown(v, i) && !g.programDecisions(v, i).IsExcused {
 		return conn.ServerDown
 	}
 	return conn.ServerUp

@@ -67,7 +67,7 @@ func Largest(services catalog.Group, gateways []string) Decisions {
 			s.Programs[v] = ProgramDecisions{
 				Down: CheckDeclined, Hangs: true, Waits: true, Identity: identityOf("x"), AdminState: Drain,
 				Declines: true, DropsLegs: true, Stale: note, Drift: note, Loss: note, AwaySince: longestTime, IsPrecaution: true,
-				History: history,
+				History: history, IsExcused: true,
 			}
 		}
 	}

@@ -83,6 +83,15 @@ func TestRequestAtServerThatIsCutOff(t *testing.T) {
 	})
 }
 
+// If no server answers, the gateway itself may be cut off. A write then waits for its server, as on a direct connection.
+func TestWriteOutlastsOutage(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, rig.Service{Extra: impatient})
+	c, id, _ := s.begin("POST", "work=4s")
+	s.Must(rig.CutOff.For(s.Ctx, &s.Scene, s.Gateway.Host, 6*time.Second))
+	s.Must(readReceipt(c, id))
+}
+
 // Both servers close a connection at an unwanted request. No request is saved then, and nothing has failed over.
 func TestRefusalIsNoFailover(t *testing.T) {
 	t.Parallel()

@@ -63,7 +63,8 @@ func (p *Policy) watchLeg(now time.Time, st *conn.Progress) {
 	d.seemsHung = d.seemsHung || now.Sub(d.stalledSince) >= lagLimit
 	p.probeLeg(now, st, server)
 
-	staysDead := d.isDead() && server.IsDown && time.Duration(d.unanswered)*probeEvery >= lagLimit
+	isToBlame := server.IsDown && server.Use != conn.ServerUp // otherwise the gateway itself may be cut off
+	staysDead := d.isDead() && isToBlame && time.Duration(d.unanswered)*probeEvery >= lagLimit
 	if staysDead && !p.requests.MayResume(st) {
 		p.isGivenUp = true
 		p.conn.Send(conn.Command{Kind: conn.CommandKill})

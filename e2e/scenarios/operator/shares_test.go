@@ -153,7 +153,7 @@ func (w sharing) checkCosts() {
 	_, c := w.dialAt("g3", singlePort)
 	w.expect("g2", "server maint single/"+c.Primary, exitRefused, "1 that no other server can continue are closed", "--yes")
 	w.expect("w1", "server drain single/"+c.Primary+" --timeout 200ms", exitUnfinished, "1 continue until", "not safe", c.Client)
-	w.expect("g1", "server drain secure/"+c.Primary, exitDone, "not safe", "same address and port")
+	w.expect("g1", "server drain secure/"+c.Primary, exitUnfinished, "not safe", "same address and port")
 	w.expect("g1", "connections kill "+c.Client, exitDone, "1 reset")
 	w.expect("g3", "server ready "+c.Primary, exitDone)
 }

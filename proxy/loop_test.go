@@ -143,6 +143,24 @@ func TestCommandAwaitsTheVoters(t *testing.T) {
 	})
 }
 
+// A command right after a reload or takeover meets the write of the first decisions.
+func TestCommandAwaitsEarlierDecision(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		p, _, finishWrite := newLeader(t)
+		defer p.finish(t)
+		done := make(chan error)
+		go func() {
+			_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.MaintServer, Name: "d2", Confirmed: true})
+			done <- err
+		}()
+		time.Sleep(votersTimeout / 2)
+		finishWrite()
+		if err := <-done; errors.Is(err, servers.ErrStoring) {
+			t.Error(err)
+		}
+	})
+}
+
 // The decisions of a new lease can have the same number as those of the former one. They must not count as stored
 // when the write of the former ones ends.
 func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {

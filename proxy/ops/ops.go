@@ -293,7 +293,11 @@ func (e *execution) enforce(ctx context.Context) (Result, error) {
 			e.Action, e.Name, gap)
 	}
 	costForClients, closesSome := e.costForClients(counted.Losses)
-	result, err := e.group.Do(e.command(), counted.loadsOf(e.group.Catalog()), closesSome)
+	var result Result
+	_ = awaitStep(ctx, "for an earlier decision", func() bool { // after a timeout, err has the reason
+		result, err = e.group.Do(e.command(), counted.loadsOf(e.group.Catalog()), closesSome)
+		return !errors.Is(err, servers.ErrStoring)
+	})
 	cost := slices.Concat(result.Cost, costForClients)
 	switch {
 	case errors.Is(err, servers.ErrUnconfirmed):

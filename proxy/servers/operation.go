@@ -18,6 +18,8 @@ var (
 	ErrLastServer = errors.New("no other server is up and in sync")
 	// ErrNotReady: the operator must do something else first, which the error describes.
 	ErrNotReady = errors.New("not ready")
+	// ErrStoring: the command must wait for the event Stored.
+	ErrStoring = fmt.Errorf("%w: another decision is being written to disk; try again", ErrNotReady)
 	// ErrUnconfirmed: the command has consequences that the operator must confirm.
 	ErrUnconfirmed = errors.New("needs a confirmation")
 )
@@ -223,7 +225,7 @@ func (g *Group) plan(c Operation) (plan, error) {
 	}
 	switch {
 	case g.stateful && g.next != nil:
-		return 0, fmt.Errorf("%s %s: %w: another decision is being written to disk; try again", c.Action, c.Name, ErrNotReady)
+		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrStoring)
 	case c.Action == ReadyServer:
 		return g.planReady(c)
 	case c.Action == PromoteServer:

@@ -89,7 +89,7 @@ SEQUENTIAL := $(addprefix sttcp/,docs takeover/store $(addprefix cluster/,electi
                 $(addprefix proxy/,balance capture compare conn ipsec order queue route servers protocol \
                   $(addprefix protocol/,codec session starttls) $(addprefix join/,follow meter pool resume) \
                   $(addprefix front/,keys sshfront/rsync sshfront/sftp sshfront/tee ftpfront/mirror ftpfront/wire)))
-TOOLS      := $(addprefix sttcp/e2e/,golden lab/... rig/... testrun)
+TOOLS      := $(addprefix sttcp/e2e/,lab/... rig/... testrun)
 CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
 
 # A target may set SELECT to `-only FILE`.

@@ -20,7 +20,7 @@ type server struct {
 	tls      *tls.Config
 	files    sync.Map // name -> string
 	// faults has, for a verb or "" for the greeting, what the server does instead: a reply, a function of the
-	// argument that returns the reply, "hang", "close", or "die".
+	// argument that returns the reply, "hang", "close", or "die". A func() only delays the command.
 	faults sync.Map
 	seen   sync.Map // each command line -> whether it was encrypted
 }
@@ -68,6 +68,10 @@ func (v *visit) run() {
 		fault, _ := v.faults.Load(c.Verb)
 		if reply, isFunction := fault.(func(string) string); isFunction {
 			fault = reply(c.Argument)
+		}
+		if delay, isDelay := fault.(func()); isDelay {
+			delay()
+			fault = nil
 		}
 		switch fault {
 		case "close":

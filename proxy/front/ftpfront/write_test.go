@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/front/ftpfront/mirror"
 )
 
 func TestCommandsThatMeetAnUpload(t *testing.T) {
@@ -134,4 +135,47 @@ func TestServerThatEndsLinesAtCR(t *testing.T) {
 	u.talk("DELE a\rb", "500")
 	u.servers[0].faults.Delete("")
 	u.talk("PWD", "257")
+}
+
+// vsftpd sends no 150 while somebody downloads the file.
+func TestUploadWaitsAtThePrimary(t *testing.T) {
+	b := newBed(t)
+	u := b.logIn()
+	u.talk("CWD d", "200")
+	u.store("abc")
+	b.servers[1].faults.Store("STOR", "421 Data timeout.")
+	b.servers[0].faults.Store("STOR", func() {
+		time.Sleep(mirror.Fresh + time.Second/2)
+		b.servers[1].faults.Delete("STOR")
+		b.atBoth("NOOP", "421 Timeout.") // vsftpd reports the primary's timeout after the upload
+		b.servers[0].faults.Store("SIZE", func(string) string {
+			return map[bool]string{true: "213 6", false: "421 Timeout."}[b.servers[0].hasSeen("USER alice")]
+		})
+		b.servers[0].seen.Clear()
+		b.servers[1].seen.Clear()
+	})
+	u.talk("REST 3", "350")
+	u.store("def")
+	b.check("abcdef", 0, 1)
+	if !b.servers[1].hasSeen("CWD /d") {
+		t.Error("the backup's new session has not entered the directory")
+	}
+}
+
+func TestSlowLoginHoldsNoName(t *testing.T) {
+	b := newBed(t)
+	alice := b.logIn()
+	alice.talk("MKD d", "200")
+	b.servers[1].faults.Store("USER", "hang")
+	b.logInAs("bob").send("DELE /bob/f")
+	labtest.WaitFor(t, func() bool { return b.servers[1].hasSeen("USER bob") })
+	alice.talk("DELE /alice/f", "200")
+}
+
+func TestDeepPaths(t *testing.T) {
+	u := newBed(t).logIn()
+	u.talk("DELE "+strings.Repeat("a/", 127)+"f", "200")
+	u.talk("DELE "+strings.Repeat("a/", 128)+"f", "550")
+	u.talk("DELE "+strings.Repeat(`a\..\/`, 128)+"f", "550")
+	u.talk("RNFR "+strings.Repeat("a/", 128)+"f", "350", "RNTO f", "550")
 }

@@ -3,6 +3,7 @@ package mirror
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"sttcp/proxy/front/ftpfront/wire"
 )
@@ -24,6 +25,12 @@ func (w Write) names() (bases, folders []string) {
 		}
 	}
 	return bases, folders
+}
+
+// isTooDeep also counts repeated names, because ProFTPD needs many seconds to refuse a deep path, while the write holds its locks.
+func (e *execution) isTooDeep() bool {
+	slashes := max(strings.Count(e.Prefix.Argument, "/"), strings.Count(e.Command.Argument, "/"))
+	return slashes >= mostNames || len(e.bases)+len(e.folders) > mostNames
 }
 
 func union(set []string, names ...string) []string {
@@ -69,8 +76,8 @@ func (e *execution) lockPath() bool {
 
 // lockContents keeps those writes apart that could leave different files although all servers give the same replies. For example,
 // some servers create a file only at the end of its upload, so a deletion could hit the old file at one server, and the new file
-// at the other server. The write must not go on if lockContents returns false.
-func (e *execution) lockContents() bool {
+// at the other server. The write must not go on if lockContents fails.
+func (e *execution) lockContents() Outcome {
 	step := Step{Action: Lock, Shared: locksOf("tree", e.folders)}
 	switch {
 	case e.isUpload():
@@ -87,7 +94,7 @@ func (e *execution) lockContents() bool {
 	if createsFolders := e.isCopy() || e.is("SITE MKDIR"); createsFolders { // it succeeds both before and after their removal
 		step.Shared = append(step.Shared, locksOf("name", e.folders)...)
 	}
-	return !e.lock(step).HasFailed
+	return e.lock(step)
 }
 
 // lockOrder waits for the writes that could change this write's reply, such as the creation of its folder. In different orders,

@@ -36,8 +36,8 @@ const (
 	// Ask sends the command Text to Servers, and waits for their final replies. It ends the turn if no server has replied
 	// after Timeout.
 	Ask Action = "ask"
-	// Open sends the upload's command Text to Servers, and waits for their first replies. It ends the turn when it has them, or
-	// after Timeout, and in the latter case it fails.
+	// Open sends the upload's command Text to Servers, each after the first reply of the one before. It ends the turn when it
+	// has all replies, or after Timeout, and in the latter case it fails.
 	Open Action = "open"
 	// Transfer sends the reply Text to the client, copies the client's data to Servers, and waits for their final replies. Only a
 	// server that has got the whole file can give a positive reply.

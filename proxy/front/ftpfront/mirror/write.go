@@ -53,13 +53,13 @@ type execution struct {
 func (w Write) Run(do func(Step) Outcome) wire.Reply {
 	e := &execution{Write: w, do: do}
 	e.bases, e.folders = w.names()
-	if w.IsMirrored && len(e.bases)+len(e.folders) > mostNames {
+	if w.IsMirrored && e.isTooDeep() {
 		return TooDeep
 	}
 	if !e.lockPath() || do(Step{Action: Begin}).HasFailed {
 		return Aborted
 	}
-	if !e.lockContents() { // after the freeze, in which these locks would time out
+	if w.isUpload() && e.lockContents().HasFailed { // an upload may wait for long, and must occupy no passive port meanwhile
 		return Busy
 	}
 	if reply := e.awaitTurn(); !reply.IsPositive() {
@@ -82,8 +82,8 @@ func (e *execution) ask(c wire.Command) Outcome {
 	return e.do(Step{Action: Ask, Servers: e.servers, Text: c.String(), Timeout: longestTurn})
 }
 
-// awaitTurn prepares the servers, and calls lockOrder. A server gets several attempts, because a quick restart or a passing
-// lack of ports must not make it stale.
+// awaitTurn prepares the servers, and takes the last locks. A server gets several attempts, because a quick restart or a
+// passing lack of ports must not make it stale.
 func (e *execution) awaitTurn() wire.Reply {
 	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.IsOverload() }
 	prepared := e.do(Step{Action: Prepare})
@@ -99,10 +99,17 @@ func (e *execution) awaitTurn() wire.Reply {
 	if !reply.IsPositive() {
 		return reply
 	}
+	var contents Outcome
+	if !e.isUpload() { // only now, because namesakes would otherwise fail during a slow login at the backup
+		contents = e.lockContents()
+	}
+	if contents.HasFailed {
+		return Busy
+	}
 	switch locked := e.lockOrder(); {
 	case locked.HasFailed:
 		return Aborted
-	case prepared.Took+locked.Took > Fresh:
+	case prepared.Took+contents.Took+locked.Took > Fresh:
 		return e.retainReady(e.atServers(Prepare, ""))
 	}
 	return reply

@@ -48,13 +48,17 @@ func TestFINOfOneServerAfterResponse(t *testing.T) {
 	}
 }
 
-// The backup closes while its port stays open, as when the process of one session dies. The primary has sent no less than the backup,
-// so it must stay. See backup_owes_fin() and must_leave().
+// The backup closes while its port stays open, as when the process of one session dies. The primary owes the client nothing,
+// so it must stay. See backup_owes_fin(), has_said_goodbye() and must_leave().
 func TestFINOfBackupSparesPrimary(t *testing.T) {
 	for name, tc := range map[string]struct {
 		isStateful, isDrained bool
 		clientFlags           uint8
+		response, goodbye     uint32 // lengths
 	}{
+		"with a goodbye":                         {response: 5, goodbye: 12},
+		"with a goodbye, stateful":               {response: 5, goodbye: 12, isStateful: true},
+		"with a goodbye, drained":                {response: 5, goodbye: 12, isDrained: true},
 		"after a message that needs no response": {},
 		"after the client's FIN":                 {clientFlags: flagFIN},
 		"stateful":                               {isStateful: true},
@@ -65,15 +69,18 @@ func TestFINOfBackupSparesPrimary(t *testing.T) {
 			d.wait(1000)
 			d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, length: 5, flags: flagACK | tc.clientFlags, window: openWindow})
 			d.asked = uint32(d.conn.client.snd_nxt) - drillFirst
-			d.answer(leg0, 0, 0, 0)
-			d.answer(leg1, 0, 0, flagFIN)
+			d.answer(leg0, 0, tc.response, 0)
+			d.answer(leg1, 0, tc.response, 0)
+			d.acknowledge(tc.response, openWindow)
+			d.wait(1000)
+			d.answer(leg1, tc.response, tc.response+tc.goodbye, flagFIN)
 			d.command(commandPortOpen, leg1)
 			d.step.policy.not_up, d.step.policy.drained = flag(tc.isDrained), flag(tc.isDrained)
 			for waited := 0; waited < 3*lagLimit; waited += 1000 {
 				d.wait(1000)
-				d.answer(leg1, 0, 0, flagFIN)
+				d.answer(leg1, tc.response, tc.response+tc.goodbye, flagFIN)
 				d.wantLost(leg0, 0)
-				d.answer(leg0, 0, 0, 0)
+				d.answer(leg0, tc.response, tc.response, 0)
 				d.wantLost(leg0, 0)
 			}
 		})

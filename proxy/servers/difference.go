@@ -20,8 +20,8 @@ const (
 type Comparison struct {
 	HasAgreed      bool  `json:"has_agreed,omitempty"` // two of these servers have given equal responses after UnprotectedUntil
 	LastDifference *Note `json:"last_difference,omitempty"`
-	// UnprotectedUntil is when LastDifference stops counting. An operator who may have removed the cause ends it early, by
-	// `server ready` or by an edit of the servers or the rules (see rulesOf).
+	// UnprotectedUntil is when LastDifference stops counting. An edit of the servers or of the rules (see rulesOf) clears it,
+	// because that edit may have removed the cause.
 	UnprotectedUntil time.Time `json:"unprotected_until,omitzero"`
 }
 

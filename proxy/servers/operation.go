@@ -176,7 +176,6 @@ func (g *Group) clearAdminState(c Operation) {
 			p.AdminState = Ready
 		})
 		g.services[s.Index] = service{}
-		g.changeNow(func(d *Decisions) { d.Services[s.Index].UnprotectedUntil = time.Time{} })
 	}
 }
 

@@ -17,6 +17,7 @@ const recheckFull = time.Second
 // starts, continues or cancels the join and the hold accordingly. It is safe to call at any time.
 func (c *tracked) advance(now time.Time, st *conn.Progress) {
 	c.noteEnd(now, st)
+	c.noteLostBackup(st)
 	c.requests.NoteState(st)
 	c.requests.NoteMilestone(now)
 	c.noteFailure(now, st)
@@ -46,6 +47,13 @@ func (c *tracked) advance(now time.Time, st *conn.Progress) {
 		c.http.DetachForStop(now, st, c.attempt != nil)
 	}
 	c.hold.settle(now, st, n, c.attempt, c.failure)
+}
+
+// noteLostBackup tells the session if a working server has left before its responses were found equal. Unknown is not equal.
+func (c *tracked) noteLostBackup(st *conn.Progress) {
+	if lost := st.BackupLeg().Lost; c.mirror() != nil && (lost == conn.LostLags || lost == conn.LostDiffers) {
+		c.conn.Session.NoteDivergence()
+	}
 }
 
 // noteFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client

@@ -72,7 +72,7 @@ func TestFINOfBackupSparesPrimary(t *testing.T) {
 			d.answer(leg0, 0, tc.response, 0)
 			d.answer(leg1, 0, tc.response, 0)
 			d.acknowledge(tc.response, openWindow)
-			d.wait(1000)
+			d.wait(2 * lagLimit)
 			d.answer(leg1, tc.response, tc.response+tc.goodbye, flagFIN)
 			d.command(commandPortOpen, leg1)
 			d.step.policy.not_up, d.step.policy.drained = flag(tc.isDrained), flag(tc.isDrained)

@@ -93,13 +93,16 @@ INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u3
 }
 
 /* has_said_goodbye reports whether leg l is a backup that has closed after a short message which answers no request, such as
- * "421 Timeout". The client does not wait for that message, so the primary does not owe it. */
-INLINE bool has_said_goodbye(const struct conn *c, __u32 l)
+ * "421 Timeout". The primary does not owe that message. If the message is in fact the late end of a response, the client waits
+ * for the primary, as on a direct connection. */
+INLINE bool has_said_goodbye(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 	bool is_short = !seq_after(data_sent(backup), primary->data_end + SHORT_HEAD);
 	bool is_unasked = !c->client.unanswered || time_after(c->client.request_at, backup->closed_at);
-	bool follows_silence = time_after(backup->data_at, primary->data_at + LONG_ROUND_TRIP);
+	__u32 level_at = time_max(primary->data_at, c->proof.progress_at);
+	__u32 began_at = primary->lag == LAG_NONE ? backup->data_at : primary->behind_at;
+	bool follows_silence = time_after(began_at, level_at + time_min(s->policy.lag_limit, GOODBYE_AFTER));
 
 	if (is_primary(c, l) || !has_closed(backup))
 		return false;
@@ -114,7 +117,7 @@ INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
 	bool other_has_responded = other->close_confirmed && seq_after(data_sent(other), data_sent(leg));
-	bool other_has_left = has_closed(other) && (!other_has_responded || has_said_goodbye(c, l + 1));
+	bool other_has_left = has_closed(other) && (!other_has_responded || has_said_goodbye(c, s, l + 1));
 	bool is_needed = is_drained(s, l) && (other_has_left || is_other_unverified(c, s, l));
 
 	return is_only_one_not_up(s, l) && !is_needed;

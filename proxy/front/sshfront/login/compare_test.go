@@ -95,7 +95,7 @@ func (b *bed) rights(address string, config *ssh.ClientConfig) string {
 // comparison is a login that is tried directly and through the gateway.
 type comparison struct {
 	name    string
-	lines   string // of authorized_keys; KEY is the user's usual key, and BLOB its base64 part
+	lines   string // of authorized_keys; $KEY is the user's usual key, and $BLOB its base64 part
 	user    string // empty: the usual one
 	methods []ssh.AuthMethod
 	direct  string // the rights
@@ -106,7 +106,7 @@ func (b *bed) compare(g *gateway, sshdConfig string, cases []comparison) {
 	b.startSSHD(sshdConfig+"\n"+sshdBase, b.servers...)
 	usual := lineOf(b.keys.User)
 	for _, c := range cases {
-		lines := strings.NewReplacer("KEY", usual, "BLOB", strings.Fields(usual)[1]).Replace(c.lines) + "\n"
+		lines := strings.NewReplacer("$KEY", usual, "$BLOB", strings.Fields(usual)[1]).Replace(c.lines) + "\n"
 		for _, home := range []string{"", "root/"} {
 			b.write(home+".ssh/authorized_keys", lines, b.servers...)
 			b.write(home+".ssh/rc", "echo rc\n", b.servers...)
@@ -157,33 +157,33 @@ func TestSameRightsAsDirectly_Options(t *testing.T) {
 
 	b.compare(b.startGateway(), "", []comparison{
 		// Each option of sshd(8).
-		{lines: "KEY", direct: all},
-		{lines: "restrict KEY", direct: restricted},
-		{lines: "restrict,pty,X11-forwarding,agent-forwarding,user-rc,port-forwarding KEY", direct: all},
-		{lines: "no-pty,no-agent-forwarding,no-port-forwarding KEY", direct: "x11 rc command"},
-		{lines: "no-X11-forwarding,no-user-rc KEY", direct: allBut("x11", "rc")},
-		{lines: `command="echo forced" KEY a comment`, direct: running("forced")},
-		{lines: `environment="COLOUR=red" KEY`, direct: running("command red")},
-		{lines: `permitopen="127.0.0.2:22",permitlisten="9999" KEY`, direct: allBut("open1", "listen")},
-		{lines: `expiry-time="20200101" KEY`, direct: none},
-		{lines: `expiry-time="29990101",from="10.9.0.0/24" KEY`, direct: all},
-		{lines: `from="192.0.2.1" KEY`, direct: none},
-		{lines: "KEY", user: "root", direct: all + " tunnel"},
-		{lines: `tunnel="999" KEY`, user: "root", direct: all},
-		{lines: "cert-authority KEY", direct: none},
-		{lines: `principals="alice" KEY`, direct: none},
+		{lines: "$KEY", direct: all},
+		{lines: "restrict $KEY", direct: restricted},
+		{lines: "restrict,pty,X11-forwarding,agent-forwarding,user-rc,port-forwarding $KEY", direct: all},
+		{lines: "no-pty,no-agent-forwarding,no-port-forwarding $KEY", direct: "x11 rc command"},
+		{lines: "no-X11-forwarding,no-user-rc $KEY", direct: allBut("x11", "rc")},
+		{lines: `command="echo forced" $KEY a comment`, direct: running("forced")},
+		{lines: `environment="COLOUR=red" $KEY`, direct: running("command red")},
+		{lines: `permitopen="127.0.0.2:22",permitlisten="9999" $KEY`, direct: allBut("open1", "listen")},
+		{lines: `expiry-time="20200101" $KEY`, direct: none},
+		{lines: `expiry-time="29990101",from="10.9.0.0/24" $KEY`, direct: all},
+		{lines: `from="192.0.2.1" $KEY`, direct: none},
+		{lines: "$KEY", user: "root", direct: all + " tunnel"},
+		{lines: `tunnel="999" $KEY`, user: "root", direct: all},
+		{lines: "cert-authority $KEY", direct: none},
+		{lines: `principals="alice" $KEY`, direct: none},
 		// If the command skipped a line that sshd accepts, a later one would grant its rights.
-		{lines: "restrict KEY M\xfcller in Latin-1\nKEY", direct: restricted},
-		{lines: "restrict,environment=\"NAME=M\xfcller\" KEY\nKEY", direct: restricted},
-		{lines: "restrict ssh-ed25519 \vBLOB\nKEY", direct: restricted, gateway: none},
-		{lines: "restrict KEY\x00\nKEY", direct: restricted, gateway: none},
+		{lines: "restrict $KEY M\xfcller in Latin-1\n$KEY", direct: restricted},
+		{lines: "restrict,environment=\"NAME=M\xfcller\" $KEY\n$KEY", direct: restricted},
+		{lines: "restrict ssh-ed25519 \v$BLOB\n$KEY", direct: restricted, gateway: none},
+		{lines: "restrict $KEY\x00\n$KEY", direct: restricted, gateway: none},
 		{lines: lineOf(touched), methods: signing(touched), direct: all},
 		{lines: lineOf(untouched), methods: signing(untouched), direct: none},
 		{lines: "verify-required " + lineOf(touched), methods: signing(touched), direct: none},
 
 		// The differences that docs/TERMINATION.md names.
-		{lines: `from="10.9.0.10" KEY`, direct: all, gateway: none},
-		{lines: `from="10.9.0.1" KEY`, direct: none, gateway: all},
+		{lines: `from="10.9.0.10" $KEY`, direct: all, gateway: none},
+		{lines: `from="10.9.0.1" $KEY`, direct: none, gateway: all},
 		{lines: "verify-required " + lineOf(withPIN), methods: signing(withPIN), direct: all, gateway: none},
 		{lines: "no-touch-required " + lineOf(untouched), methods: signing(untouched), direct: all, gateway: none},
 		{
@@ -192,13 +192,13 @@ func TestSameRightsAsDirectly_Options(t *testing.T) {
 		},
 
 		// Lines that SSHDLines must read as sshd does.
-		{lines: "# KEY\nunknown-option KEY\nssh-rsa BLOB\nrestrict KEY\nKEY", direct: restricted},
-		{lines: "no-pty,Cert-Authority KEY\nprincipals=\"x\" KEY\nrestrict KEY cert-authority\nKEY", direct: restricted},
-		{lines: "from=\"192.0.2.1\" KEY\nexpiry-time=\"20200101\" KEY\nrestrict KEY\nKEY", direct: restricted},
-		{lines: "command=\"echo forced #1\" KEY\nKEY", direct: running("forced")},
-		{lines: "command=\"echo \\\"a b\\\" >&1; : ,cert-authority KEY\" KEY\nKEY", direct: running("a b")},
-		{lines: " \trestrict\tssh-ed25519\tBLOB\r\nKEY", direct: restricted},
-		{lines: fmt.Sprintf("%s KEY\ncommand=\"echo \\\" KEY \" %[1]s\nrestrict KEY", lineOf(other)), direct: restricted},
+		{lines: "# $KEY\nunknown-option $KEY\nssh-rsa $BLOB\nrestrict $KEY\n$KEY", direct: restricted},
+		{lines: "no-pty,Cert-Authority $KEY\nprincipals=\"x\" $KEY\nrestrict $KEY cert-authority\n$KEY", direct: restricted},
+		{lines: "from=\"192.0.2.1\" $KEY\nexpiry-time=\"20200101\" $KEY\nrestrict $KEY\n$KEY", direct: restricted},
+		{lines: "command=\"echo forced #1\" $KEY\n$KEY", direct: running("forced")},
+		{lines: "command=\"echo \\\"a b\\\" >&1; : ,cert-authority $KEY\" $KEY\n$KEY", direct: running("a b")},
+		{lines: " \trestrict\tssh-ed25519\t$BLOB\r\n$KEY", direct: restricted},
+		{lines: fmt.Sprintf("%s $KEY\ncommand=\"echo \\\" $KEY \" %[1]s\nrestrict $KEY", lineOf(other)), direct: restricted},
 	})
 }
 
@@ -223,9 +223,9 @@ func TestSameRightsAsDirectly_Methods(t *testing.T) {
 		{name: "unknown user", user: "bob", methods: with(right), direct: none},
 		{name: "right response", methods: with(typing(rig.SSHPassword)), direct: all},
 		{name: "wrong response", methods: with(typing("barley")), direct: none},
-		{name: "second key ", lines: "KEY", methods: signing(other, b.keys.User), direct: all},
-		{name: "the gateway's keys ", lines: "KEY", methods: signing(b.keys.Login, b.keys.Host), direct: none},
-		{name: "false signature ", lines: "KEY", methods: signing(impostor{other, b.keys.User.PublicKey()}), direct: none},
+		{name: "second key ", lines: "$KEY", methods: signing(other, b.keys.User), direct: all},
+		{name: "the gateway's keys ", lines: "$KEY", methods: signing(b.keys.Login, b.keys.Host), direct: none},
+		{name: "false signature ", lines: "$KEY", methods: signing(impostor{other, b.keys.User.PublicKey()}), direct: none},
 		{name: "revoked ", lines: lineOf(revoked), methods: signing(revoked), direct: none},
 		{lines: lineOf(curve), methods: signing(curve), direct: all},
 		{name: "short ", lines: lineOf(shortRSA), methods: signing(shortRSA), direct: none},
@@ -234,11 +234,11 @@ func TestSameRightsAsDirectly_Methods(t *testing.T) {
 		{name: "SHA-1 ", lines: lineOf(longRSA), methods: signingBy(ssh.KeyAlgoRSA), direct: none},
 	})
 	b.compare(g, "AllowUsers root\nPermitRootLogin forced-commands-only", []comparison{
-		{name: "not in AllowUsers ", lines: "KEY", methods: with(ssh.PublicKeys(b.keys.User), right), direct: none},
-		{name: "root ", lines: "KEY", user: "root", direct: none},
-		{name: "root ", lines: `restrict,command="echo forced" KEY`, user: "root", direct: "forced tunnel"},
+		{name: "not in AllowUsers ", lines: "$KEY", methods: with(ssh.PublicKeys(b.keys.User), right), direct: none},
+		{name: "root ", lines: "$KEY", user: "root", direct: none},
+		{name: "root ", lines: `restrict,command="echo forced" $KEY`, user: "root", direct: "forced tunnel"},
 	})
-	twoKeys := "no-pty KEY\nno-user-rc " + lineOf(other)
+	twoKeys := "no-pty $KEY\nno-user-rc " + lineOf(other)
 	b.compare(g, "AuthenticationMethods publickey,publickey publickey,password", []comparison{
 		{name: "password alone ", lines: twoKeys, methods: with(right), direct: none},
 		{name: "one key twice ", lines: twoKeys, methods: signing(b.keys.User), direct: none},

@@ -217,15 +217,20 @@ func (m *Monitor) excuseHandshake(r Result) bool {
 // isUnaccepted reports whether a check's TCP handshake has got no reply.
 func isUnaccepted(r Result) bool { return isOfConnect(r.Err) && classify(r) == servers.Silent }
 
+// neighborRetry is how long Linux waits before it repeats a lost ARP request or neighbor solicitation (retrans_time_ms in arp(7)).
+// A server can stay unreachable for that long after the network has returned.
+const neighborRetry = time.Second
+
 // mayBeOwnNetwork reports whether the gateway's own network may have failed a check. A server's silence counts only if another
-// server was up and answering throughout the check.
+// server has been up and answering since neighborRetry before the check.
 //
 // A gateway that returns from an isolation has the virtual IP for a moment beside its successor, and each server replies to only
 // one of them. So a server that answers the host's own address gets lag.limit to answer the virtual IP again.
 func (m *Monitor) mayBeOwnNetwork(r Result) bool {
 	var networkWorks, mayReplyElsewhere bool
+	since := r.Began.Add(-neighborRetry)
 	for server := range m.states {
-		m.with(server, func(s *serverState) { networkWorks = networkWorks || !s.isTroubled() && !s.troubledAt.After(r.Began) })
+		m.with(server, func(s *serverState) { networkWorks = networkWorks || !s.isTroubled() && s.troubledAt.Before(since) })
 	}
 	m.with(r.Server, func(s *serverState) {
 		mayReplyElsewhere = m.gateway.HasCluster && time.Since(s.misroutedSince) < m.service.Config.Lag.Limit

@@ -16,8 +16,8 @@ const (
 	differenceEvery = 10 * time.Second
 )
 
-// Comparison is what is known about the responses of a service's servers.
-type Comparison struct {
+// Agreement is what is known about the responses of a service's servers.
+type Agreement struct {
 	HasAgreed      bool  `json:"has_agreed,omitempty"` // two of these servers have given equal responses after UnprotectedUntil
 	LastDifference *Note `json:"last_difference,omitempty"`
 	// UnprotectedUntil is when LastDifference stops counting. An edit of the servers or of the rules (see rulesOf) clears it,
@@ -70,9 +70,9 @@ func (g *Group) noteAgreement(v int) {
 }
 
 func (g *Group) noteStatelessDifference(v int, difference *Note) {
-	next := Comparison{LastDifference: difference, UnprotectedUntil: g.now.Add(differenceLimit)}
+	next := Agreement{LastDifference: difference, UnprotectedUntil: g.now.Add(differenceLimit)}
 	if next.UnprotectedUntil.Sub(g.decided.Services[v].UnprotectedUntil) >= differenceEvery {
-		g.changeNow(func(d *Decisions) { d.Services[v].Comparison = next })
+		g.changeNow(func(d *Decisions) { d.Services[v].Agreement = next })
 	}
 }
 
@@ -80,16 +80,16 @@ func (g *Group) noteStatelessDifference(v int, difference *Note) {
 func (g *Group) keepDifferences(former *Group) {
 	for v, s := range former.decided.Services {
 		if s.UnprotectedUntil.After(g.decided.Services[v].UnprotectedUntil) {
-			g.changeNow(func(d *Decisions) { d.Services[v].Comparison = s.Comparison })
+			g.changeNow(func(d *Decisions) { d.Services[v].Agreement = s.Agreement })
 		}
 	}
 }
 
 // disagreement returns the Redundancy that follows from the comparison of the responses.
 func (g *Group) disagreement(v int, now time.Time) Redundancy {
-	known := g.decided.Services[v].Comparison
+	known := g.decided.Services[v].Agreement
 	if unsettled := g.services[v].differs; unsettled != nil {
-		known = Comparison{LastDifference: unsettled, UnprotectedUntil: unsettled.Since.Add(differenceLimit)}
+		known = Agreement{LastDifference: unsettled, UnprotectedUntil: unsettled.Since.Add(differenceLimit)}
 	}
 	lacksComparison := !known.HasAgreed && !g.catalog[v].Config.IsFTP()
 	last := known.LastDifference

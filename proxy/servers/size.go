@@ -53,7 +53,7 @@ func Largest(services catalog.Group, gateways []string) Decisions {
 		d.Services[v].ThawAt = longestTime
 		d.Services[v].HasFreezeExpired = true
 		d.Services[v].IsNew = true
-		d.Services[v].Comparison = Comparison{HasAgreed: true, LastDifference: note, UnprotectedUntil: longestTime}
+		d.Services[v].Agreement = Agreement{HasAgreed: true, LastDifference: note, UnprotectedUntil: longestTime}
 		d.Services[v].HasUploads = true
 		d.Services[v].Intents = Intents{note.Reason: longestNumber} // an edit of the protocol can leave an intent behind
 		if services[v].Config.IsFTP() {

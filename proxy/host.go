@@ -134,6 +134,7 @@ func (c *Controller) updateDrops() error {
 	if err == nil {
 		counters.Dropped[intercept.Translations.Counter] = intercept.CountTranslated()
 		c.drops.Update(counters.Dropped)
+		c.overflows.Update(counters)
 	}
 	return err
 }

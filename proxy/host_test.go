@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -86,12 +87,18 @@ func TestOutageNotes(t *testing.T) {
 func TestDropsAreFound(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	defer p.finish(t)
-	kinds := map[string]status.Kind{"table_full": status.TableFull, "port_taken": status.PortTaken, "no_port": status.NoFreePort}
-	for counter, kind := range kinds {
-		before := findingOf(p, kind)
+	for counter, want := range map[string]status.Finding{
+		"table_full": {Kind: status.Full, Resource: "table"},
+		"no_port":    {Kind: status.Full, Resource: "ports"},
+		"port_taken": {Kind: status.PortTaken},
+	} {
+		isWanted := func(f status.Finding) bool { return f.Kind == want.Kind && f.Resource == want.Resource }
+		before := reporterOf(p).Findings()
 		k.dropped[counter]++
-		if err := p.updateDrops(); err != nil || before.Text != "" || findingOf(p, kind).Text == "" {
-			t.Errorf("%s: before %q, then %+v, %v", counter, before.Text, reporterOf(p).Findings(), err)
+		err := p.updateDrops()
+		after := reporterOf(p).Findings()
+		if err != nil || slices.ContainsFunc(before, isWanted) || !slices.ContainsFunc(after, isWanted) {
+			t.Errorf("%s: before %+v, then %+v, %v", counter, before, after, err)
 		}
 	}
 }

@@ -1,5 +1,5 @@
 // Package origin decides which clients to evict when a shared resource runs out, so that a flood from one address hurts only
-// that address.
+// that address. It also records which resources are full.
 package origin
 
 import (
@@ -15,6 +15,17 @@ type ID struct{ netip.Prefix }
 func Of(address netip.Addr) ID {
 	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
 	return ID{prefix}
+}
+
+// String returns an IPv4 address or an IPv6 prefix. It is empty for the zero value.
+func (id ID) String() string {
+	switch {
+	case !id.IsValid():
+		return ""
+	case id.IsSingleIP():
+		return id.Addr().String()
+	}
+	return id.Prefix.String()
 }
 
 // Ranked is an item in the result of HeaviestFirst.

@@ -4,13 +4,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
-)
 
-const (
-	// dropShownFor is how long a finding stays after the last drop.
-	dropShownFor = 10 * time.Second
-	// dropLoggedEvery is the minimum time between two warnings about one counter.
-	dropLoggedEvery = time.Minute
+	"sttcp/proxy/origin"
 )
 
 // Drop describes a counter of the data plane that grows when new connections fail.
@@ -21,27 +16,13 @@ type Drop struct {
 	Remedy  func() string // called after the counter has grown; may be slow
 }
 
-// The data plane's own reasons to drop the SYN of a new connection.
-var (
-	FullTable = Drop{
-		Counter: "table_full", Kind: TableFull, Message: "the connection table is full, so new connections are refused",
-		Remedy: func() string {
-			return "set idle_timeout, or distribute clients over another virtual IP on separate gateways"
-		},
-	}
-	NoPort = Drop{
-		Counter: "no_port", Kind: NoFreePort, Message: "each port towards the servers is in use, so new connections are refused",
-		Remedy: func() string {
-			return "add source_addresses to the virtual IP, each for 30,720 connections, or set idle_timeout"
-		},
-	}
-	TakenPort = Drop{
-		Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
-		Remedy: func() string {
-			return "let clients use ports above 1023; with `source: client`, give each port of the service its own port on the servers"
-		},
-	}
-)
+// TakenPort counts the SYNs for which the data plane has found no source port that their server would accept.
+var TakenPort = Drop{
+	Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
+	Remedy: func() string {
+		return "let clients use ports above 1023; with `source: client`, give each port of the service its own port on the servers"
+	},
+}
 
 // The configured limits, at which new connections wait or are refused.
 var (
@@ -97,7 +78,7 @@ func (d *Drops) Update(dropped map[string]uint64) {
 			continue
 		}
 		remedy, now := w.Remedy(), time.Now()
-		if now.Sub(w.loggedAt) >= dropLoggedEvery {
+		if now.Sub(w.loggedAt) >= origin.LoggedEvery {
 			w.loggedAt = now
 			d.log.Warn(w.Message, "since_start", w.count, "remedy", remedy)
 		}
@@ -113,7 +94,7 @@ func (d *Drops) Findings() (out []Finding) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i := range d.watched {
-		if w := &d.watched[i]; time.Since(w.grewAt) < dropShownFor {
+		if w := &d.watched[i]; time.Since(w.grewAt) < origin.ShownFor {
 			out = append(out, w.finding)
 		}
 	}

@@ -9,13 +9,14 @@ import (
 	"time"
 
 	"sttcp/e2e/bubble"
+	"sttcp/proxy/origin"
 )
 
 func TestDrops(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		dropped := map[string]uint64{"table_full": 5}
-		drops := NewDrops(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullTable, TakenPort)
+		dropped := map[string]uint64{"queue_full": 5}
+		drops := NewDrops(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullQueue, TakenPort)
 		expect := func(when string, findings, lines int) {
 			t.Helper()
 			drops.Update(dropped)
@@ -24,14 +25,14 @@ func TestDrops(t *testing.T) {
 			}
 		}
 		expect("drops of the former daemon", 0, 0)
-		dropped["table_full"]++
+		dropped["queue_full"]++
 		expect("a new drop", 1, 1)
-		time.Sleep(dropShownFor)
+		time.Sleep(origin.ShownFor)
 		expect("some seconds later", 0, 1)
-		dropped["table_full"]++
+		dropped["queue_full"]++
 		expect("another drop in the same minute", 1, 1)
-		time.Sleep(dropLoggedEvery)
-		dropped["table_full"]++
+		time.Sleep(origin.LoggedEvery)
+		dropped["queue_full"]++
 		dropped["port_taken"]++
 		expect("two kinds in the next minute", 2, 3)
 	})

@@ -1,12 +1,20 @@
 package status
 
-import "fmt"
+import (
+	"fmt"
+
+	"sttcp/proxy/origin"
+)
 
 // Finding is something that an operator should know about a running node. Programs decide by Kind and Service.
 type Finding struct {
 	Kind    Kind   `json:"kind"`
 	Service string `json:"service,omitempty"` // the service that it concerns, if it concerns one
 	Text    string `json:"text"`              // the problem and its remedy, for people; the wording may change
+
+	// Only for the kind Full. Text never has the client, because anybody may read the status page.
+	Resource string `json:"resource,omitempty"`
+	Client   string `json:"client,omitempty"` // the address or IPv6 prefix that holds most of the resource, if that is known
 }
 
 // Kind is the kind of a finding. docs/REFERENCE.md lists the values.
@@ -34,12 +42,10 @@ const (
 const (
 	ClientUnreachable Kind = "client_unreachable" // the host cannot send to a client
 	Refused           Kind = "refused"            // the host does not let new connections through
-	TableFull         Kind = "table_full"         // new connections find no free slot
-	NoFreePort        Kind = "no_port"            // established connections have all ports of the source addresses
+	Full              Kind = "full"               // a resource that all clients share is full, or was full recently
 	PortTaken         Kind = "port_taken"         // new connections find no free source port
 	MaxConn           Kind = "maxconn"            // new connections wait at a configured limit
 	WorkerFailed      Kind = "worker_failed"      // the worker for TLS, SSH and FTP has ended or does not answer
-	WorkerFull        Kind = "worker_full"        // it has node.worker.max_connections clients
 	HostSetting       Kind = "host_setting"       // a setting keeps the gateway from working
 	ConfigWarning     Kind = "config_warning"     // the configuration has a warning
 	ReloadFailed      Kind = "reload_failed"      // the daemon of the last reload could not start, so the former one runs again
@@ -65,4 +71,20 @@ const (
 // Findingf returns a finding that concerns no single service.
 func Findingf(kind Kind, format string, args ...any) Finding {
 	return Finding{Kind: kind, Text: fmt.Sprintf(format, args...)}
+}
+
+// fullFindings returns a finding for each shortage.
+func fullFindings(shortages []origin.Shortage) (out []Finding) {
+	for _, s := range shortages {
+		out = append(out, Finding{Kind: Full, Resource: s.Name, Client: s.Heaviest.String(), Text: s.Problem + ": " + s.Remedy})
+	}
+	return out
+}
+
+// TextWithClient returns the text for a reader who may see the addresses of clients.
+func (f Finding) TextWithClient() string {
+	if f.Client == "" {
+		return f.Text
+	}
+	return f.Text + "; the client " + f.Client + " holds most"
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/origin"
 )
 
 // Workers returns the status of the workers, or nil if there are none and none has failed.
@@ -37,10 +38,17 @@ func workerFindings(found supervisor.Survey) (out []Finding) {
 	for _, w := range found.Workers {
 		if w.Err != nil {
 			add(WorkerFailed, "%v, so its clients may wait, and its SSH and FTP connections are not shown; it is killed if it hangs", w.Err)
-		} else if w.IsFull {
-			add(WorkerFull, "the worker has %d clients and refuses further ones: "+
-				"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)", w.Clients)
 		}
 	}
 	return out
+}
+
+// shortages returns the recent shortages, including that of a worker which is full now.
+func (r *Reporter) shortages(found supervisor.Survey) []origin.Shortage {
+	for _, w := range found.Workers {
+		if w.IsFull {
+			r.gateway.Shortages.Note(origin.Worker, origin.ID{})
+		}
+	}
+	return r.gateway.Shortages.Recent()
 }

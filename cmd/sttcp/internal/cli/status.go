@@ -166,9 +166,9 @@ func notesOf(st admin.Status) []string {
 	var current, permanent []string
 	for _, f := range st.Findings {
 		if f.Kind == status.ConfigWarning || f.Kind == status.NoCluster {
-			permanent = append(permanent, f.Text)
+			permanent = append(permanent, f.TextWithClient())
 		} else {
-			current = append(current, f.Text)
+			current = append(current, f.TextWithClient())
 		}
 	}
 	for _, p := range st.Protection { // no finding reports a standby that is in sync, but may be unable to take over

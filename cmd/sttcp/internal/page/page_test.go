@@ -189,13 +189,21 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose that server's connections"},
 		{[]status.ServiceProtection{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
 		{[]status.ServiceProtection{elsewhere}, "", "neutral g1 serves no clients now"},
-		{[]status.ServiceProtection{safe}, status.TableFull, "bad Some clients are not being served"},
+		{[]status.ServiceProtection{safe}, status.Refused, "bad Some clients are not being served"},
 		{[]status.ServiceProtection{elsewhere}, status.NoActiveGateway, "bad This node knows of no active gateway"},
 		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served + "the service would survive, but"},
 	} {
 		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding}}})
 		if got := fmt.Sprintln(s.Tone, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}
+
+func TestFullResourceIsOutageIfItRefusesClients(t *testing.T) {
+	for resource, want := range map[string]bool{"table": true, "ports": true, "worker": true, "store": false} {
+		if got := HasOutage(admin.Status{Findings: []status.Finding{{Kind: status.Full, Resource: resource}}}); got != want {
+			t.Errorf("%s: outage is %t", resource, got)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/status"
 )
 
@@ -73,7 +74,7 @@ func newSnapshot(source Source, timeline []entry) snapshot {
 	}
 	s := snapshot{
 		Time: time.Now(), Node: st.Node, Role: st.Role, Version: st.Version, Started: st.Started,
-		Summary: summarize(st), Protection: st.Protection, Findings: slices.DeleteFunc(slices.Clone(st.Findings), isInProtection),
+		Summary: summarize(st), Protection: st.Protection, Findings: slices.DeleteFunc(withoutClients(st.Findings), isInProtection),
 		Gateways: gateways(st), Shares: st.Shares, Services: st.Services, Servers: st.Servers, Timeline: timeline,
 	}
 	// A witness cannot list connections, and a standby would walk through all those of the active gateway to find none.
@@ -85,8 +86,20 @@ func newSnapshot(source Source, timeline []entry) snapshot {
 
 // outages are the findings that mean that clients are not served now. They matter more than any gap in the protection.
 var outages = []status.Kind{
-	status.Outage, status.NoHealthyServer, status.Unanswered, status.Frozen, status.RouteLate,
-	status.Refused, status.TableFull, status.NoFreePort, status.WorkerFull,
+	status.Outage, status.NoHealthyServer, status.Unanswered, status.Frozen, status.RouteLate, status.Refused,
+}
+
+func isOutage(f status.Finding) bool {
+	return slices.Contains(outages, f.Kind) || origin.RefusesClients(f.Resource)
+}
+
+// withoutClients returns a copy of findings without the addresses of clients, because anybody may read the page.
+func withoutClients(findings []status.Finding) []status.Finding {
+	public := slices.Clone(findings)
+	for i := range public {
+		public[i].Client = ""
+	}
+	return public
 }
 
 // Headline returns the page's verdict on a node: whether clients are served, and then the reason or what would survive a failure.
@@ -100,7 +113,7 @@ func HasOutage(st admin.Status) bool { return summarize(st).Tone == bad }
 
 // summarize says first whether clients are served, and then what would survive.
 func summarize(st admin.Status) summary {
-	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return slices.Contains(outages, f.Kind) }); i >= 0 {
+	if i := slices.IndexFunc(st.Findings, isOutage); i >= 0 {
 		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
 	}
 	// A gateway that this node does not hear, or that has not joined the cluster yet, may be serving the clients.

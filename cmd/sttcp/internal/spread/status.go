@@ -124,8 +124,8 @@ func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []r
 
 // ofClients lists the kinds of findings that affect clients. This node's status repeats such findings of other gateways.
 var ofClients = []status.Kind{
-	status.Unanswered, status.ClientUnreachable, status.Refused, status.TableFull, status.NoFreePort, status.PortTaken, status.MaxConn,
-	status.WorkerFailed, status.WorkerFull, status.AddressMissing, status.RouteLate, status.NotifyFailed,
+	status.Unanswered, status.ClientUnreachable, status.Refused, status.Full, status.PortTaken, status.MaxConn,
+	status.WorkerFailed, status.AddressMissing, status.RouteLate, status.NotifyFailed,
 	status.SlotConflict,
 }
 

@@ -1,0 +1,108 @@
+package origin
+
+import (
+	"cmp"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// ShownFor is how long the status shows a shortage after its last occurrence.
+	ShownFor = 10 * time.Second
+	// LoggedEvery is the minimum time between two warnings about the same shortage.
+	LoggedEvery = time.Minute
+)
+
+// Resource is something that all clients share. docs/SECURITY.md has each resource's bound, and says who gives way.
+type Resource struct {
+	Name    string // for programs
+	Problem string // what happens while the resource is full; a constant phrase for the log
+	Remedy  string // names the key to raise, if there is such a key
+}
+
+// The resources without which the gateway cannot accept a client.
+var (
+	Table = Resource{
+		"table", "the connection table is full, so new connections are refused",
+		"raise node.max_connections, or set idle_timeout",
+	}
+	Ports = Resource{
+		"ports", "each port towards the servers is in use, so new connections are refused",
+		"add source_addresses to the virtual IP, each for 30,720 connections, or set idle_timeout",
+	}
+	Worker = Resource{
+		"worker", "the worker is full, and refuses further clients",
+		"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)",
+	}
+)
+
+// RefusesClients reports whether some clients are not served while the resource with a name is full.
+func RefusesClients(resource string) bool {
+	return slices.Contains([]string{Table.Name, Ports.Name, Worker.Name}, resource)
+}
+
+// Shortage says that a resource is full, or was full recently.
+type Shortage struct {
+	Resource
+	Heaviest ID // the origin that holds most of the resource; the zero value if that is unknown
+}
+
+// Shortages collects shortages for the status, and warns of them in the log. Its methods may be called concurrently.
+type Shortages struct {
+	log *slog.Logger
+
+	mu     sync.Mutex
+	byName map[string]notedShortage
+}
+
+type notedShortage struct {
+	Shortage
+	notedAt, loggedAt time.Time
+}
+
+func (n notedShortage) isRecent() bool { return time.Since(n.notedAt) < ShownFor }
+
+// NewShortages returns an empty collection.
+func NewShortages(log *slog.Logger) *Shortages {
+	return &Shortages{log: log, byName: map[string]notedShortage{}}
+}
+
+// Note records that a resource is full now. A caller that does not know the heaviest origin passes the zero value. A nil
+// collection records nothing.
+func (s *Shortages) Note(resource Resource, heaviest ID) {
+	if s != nil && s.record(Shortage{resource, heaviest}) {
+		s.log.Warn(resource.Problem, "resource", resource.Name, "client", cmp.Or(heaviest.String(), "-"), "remedy", resource.Remedy)
+	}
+}
+
+func (s *Shortages) record(shortage Shortage) (isWarningDue bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	noted := s.byName[shortage.Name]
+	if noted.isRecent() {
+		shortage.Heaviest = cmp.Or(shortage.Heaviest, noted.Heaviest)
+	}
+	noted.Shortage = shortage
+	noted.notedAt = time.Now()
+	isWarningDue = time.Since(noted.loggedAt) >= LoggedEvery
+	if isWarningDue {
+		noted.loggedAt = noted.notedAt
+	}
+	s.byName[shortage.Name] = noted
+	return isWarningDue
+}
+
+// Recent returns the shortages of the last ShownFor, sorted by name.
+func (s *Shortages) Recent() (recent []Shortage) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, noted := range s.byName {
+		if noted.isRecent() {
+			recent = append(recent, noted.Shortage)
+		}
+	}
+	slices.SortFunc(recent, func(a, b Shortage) int { return cmp.Compare(a.Name, b.Name) })
+	return recent
+}

@@ -38,6 +38,30 @@ var (
 	}
 )
 
+// The resources whose shortage costs the heaviest origin speed, protection or lines in the log.
+var (
+	Store = Resource{
+		"store", "the store of responses is full, so the heaviest client's responses slow down",
+		"raise node.max_connections, or set maxconn_per_client",
+	}
+	Events = Resource{
+		"events", "the ring buffer of events is full, so the heaviest client loses protection and log lines",
+		"give the daemon more processor time, or set maxconn_per_client",
+	}
+	Copies = Resource{
+		"copies", "the memory for comparing responses is full, so the heaviest client may lose protection",
+		"set maxconn_per_client",
+	}
+	ConnectionLog = Resource{
+		"connection_log", "too many connections end in a second, so the log omits some of the heaviest client",
+		"set log.connections to abnormal or off",
+	}
+	Log = Resource{
+		"log", "the log's reader is too slow, so the log omits lines, first those of the heaviest client",
+		"check the reader, or log less with log.requests and log.connections",
+	}
+)
+
 // RefusesClients reports whether some clients are not served while the resource with a name is full.
 func RefusesClients(resource string) bool {
 	return slices.Contains([]string{Table.Name, Ports.Name, Worker.Name}, resource)
@@ -96,6 +120,9 @@ func (s *Shortages) record(shortage Shortage) (isWarningDue bool) {
 
 // Recent returns the shortages of the last ShownFor, sorted by name.
 func (s *Shortages) Recent() (recent []Shortage) {
+	if s == nil {
+		return nil
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, noted := range s.byName {

@@ -6,6 +6,7 @@ package requestlog
 
 import (
 	"cmp"
+	"io"
 	"sync"
 	"time"
 
@@ -45,25 +46,35 @@ type Line struct {
 	WasResumed              bool // a second server has continued the response
 }
 
+// Sink takes the lines of a Log. Its methods must not block.
+type Sink interface {
+	io.Writer
+	// Admits reports whether there is room for a line about a client.
+	Admits(client string) bool
+}
+
 // Log collects lines. Its methods may be called concurrently, and never wait for the log's reader.
 type Log struct {
-	write func(lines []byte)
+	sink Sink
 
 	mu    sync.Mutex // guards the fields below
 	batch encoder
 	timer *time.Timer // calls Flush
 }
 
-// New returns a Log, or nil if the configuration wants none. write must neither block nor retain the lines.
-func New(cfg configs.Log, write func(lines []byte)) *Log {
+// New returns a Log, or nil if the configuration wants none.
+func New(cfg configs.Log, sink Sink) *Log {
 	if !cfg.Requests {
 		return nil
 	}
-	return &Log{write: write, batch: encoder{isJSON: cfg.Format == configs.LogJSON}}
+	return &Log{sink: sink, batch: encoder{isJSON: cfg.Format == configs.LogJSON}}
 }
 
 // Add logs a request.
 func (l *Log) Add(line *Line) {
+	if !l.sink.Admits(line.Client) {
+		return
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.batch.out) == 0 {
@@ -86,7 +97,7 @@ func (l *Log) Flush() {
 
 func (l *Log) writeBatch() {
 	l.timer.Stop()
-	l.write(l.batch.out)
+	_, _ = l.sink.Write(l.batch.out) // the sink counts lost lines
 	l.batch.out = l.batch.out[:0]
 }
 

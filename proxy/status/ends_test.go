@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -82,6 +83,15 @@ func TestEndsAreLimited(t *testing.T) {
 	out := logEnds(t, configs.LogConnectionsAll, many...)
 	if n := strings.Count(out, "\n"); n != linesPerSecond+1 || !strings.Contains(out, "connections=5") {
 		t.Errorf("%d lines, want %d and one that 5 are missing", n, linesPerSecond)
+	}
+}
+
+func TestFloodOfEndsLeavesLinesForOthers(t *testing.T) {
+	flood := slices.Repeat([]conn.Ended{ended(conn.EndClientClosed)}, 3*linesPerSecond)
+	other := ended(conn.EndClientClosed)
+	other.Client = netip.MustParseAddrPort("192.0.2.99:1000")
+	if out := logEnds(t, configs.LogConnectionsAll, append(flood, other)...); !strings.Contains(out, other.Client.String()) {
+		t.Error("the other client's connection is not logged")
 	}
 }
 

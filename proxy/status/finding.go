@@ -73,8 +73,8 @@ func Findingf(kind Kind, format string, args ...any) Finding {
 	return Finding{Kind: kind, Text: fmt.Sprintf(format, args...)}
 }
 
-// fullFindings returns a finding for each shortage.
-func fullFindings(shortages []origin.Shortage) (out []Finding) {
+// FullFindings returns a finding for each shortage.
+func FullFindings(shortages []origin.Shortage) (out []Finding) {
 	for _, s := range shortages {
 		out = append(out, Finding{Kind: Full, Resource: s.Name, Client: s.Heaviest.String(), Text: s.Problem + ": " + s.Remedy})
 	}

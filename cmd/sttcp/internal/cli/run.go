@@ -54,7 +54,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	lines := node.NewLogWriter(a.err)
 	a.err = lines
 	a.flush = lines.Flush
-	o := node.Options{Version: Version(), Events: events.NewBuffer(), LogLost: lines.Lost, Refusal: refusal}
+	o := node.Options{Version: Version(), Events: events.NewBuffer(), LogLost: lines.Lost, LogShortages: lines.Shortages, Refusal: refusal}
 	if former != nil {
 		fallBack := func(cause error) error { return former.exec(cause, []string{"-c", source.file}, lines.Flush) }
 		o.Fallback = &reload.Fallback{Exec: fallBack, Release: former.close}
@@ -68,9 +68,10 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	case err != nil:
 		return err
 	}
-	o.ConnLog = node.NewLogger(cfg.Log, lines)
-	o.Log = slog.New(slog.NewMultiHandler(o.ConnLog.Handler(), o.Events.Handler()))
-	o.Requests = requestlog.New(cfg.Log, lines.WriteBatch)
+	log := node.NewLogger(cfg.Log, lines)
+	o.ConnLog = lines.ForClients(log)
+	o.Log = slog.New(slog.NewMultiHandler(log.Handler(), o.Events.Handler()))
+	o.Requests = requestlog.New(cfg.Log, lines)
 	panics.LogTo(o.Log)
 	o.Next = nextDaemon(source.content, source.arguments(cfg), lines.Flush)
 	return node.Run(ctx, cfg, o)

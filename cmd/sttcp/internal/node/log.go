@@ -2,12 +2,16 @@ package node
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"log/slog"
+	"net/netip"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/origin"
 )
 
 // NewLogger returns a logger that writes to w, with the level and format of a checked configuration.
@@ -22,23 +26,36 @@ func NewLogger(cfg configs.Log, w io.Writer) *slog.Logger {
 }
 
 const (
-	maxWaiting = 10_000                 // lines that wait to be written
-	maxBatches = 128                    // batches of the request log that wait; about 8 MiB
-	flushTime  = 200 * time.Millisecond // maximum duration of Flush; during a reload, new clients must wait for it
+	// The queue's limits. A write has one line, or a batch of the request log.
+	maxWaiting, maxWaitingBytes = 10_000, 32 << 20
+	// With more than this in the queue, the reader is behind. Until it has caught up, clients share linesWhileBehind, which leaves
+	// room for warnings.
+	behindWrites, behindBytes = maxWaiting / 2, maxWaitingBytes / 4
+	linesWhileBehind          = 4000
+
+	flushTime = 200 * time.Millisecond // maximum duration of Flush; during a reload, new clients must wait for it
 )
 
 // LogWriter writes a log in the background, so that a slow reader of the log does not delay the
 // gateway. It drops lines when its queue is full.
 type LogWriter struct {
-	waiting chan func() // each function writes a line, or signals that Flush is done
-	to      io.Writer
-	lost    atomic.Uint64
-	batches atomic.Int32 // in waiting
+	Shortages *origin.Shortages // has origin.Log after a line was dropped
+
+	waiting      chan func() // each function writes lines, or signals that Flush is done
+	waitingBytes atomic.Int64
+	to           io.Writer
+	lost         atomic.Uint64
+
+	mu    sync.Mutex // guards quota
+	quota origin.Quota
 }
 
 // NewLogWriter returns a LogWriter that writes to w until the daemon ends.
 func NewLogWriter(w io.Writer) *LogWriter {
-	l := &LogWriter{waiting: make(chan func(), maxWaiting), to: w}
+	l := &LogWriter{
+		Shortages: origin.NewShortages(slog.New(slog.DiscardHandler)),
+		waiting:   make(chan func(), maxWaiting), to: w, quota: origin.Quota{Size: linesWhileBehind},
+	}
 	go func() {
 		for write := range l.waiting {
 			write()
@@ -47,38 +64,65 @@ func NewLogWriter(w io.Writer) *LogWriter {
 	return l
 }
 
-// Write queues a line. It never returns an error.
-func (l *LogWriter) Write(line []byte) (int, error) {
-	line = bytes.Clone(line)
-	select {
-	case l.waiting <- func() { _, _ = l.to.Write(line) }:
-	default:
-		l.lost.Add(1)
-	}
-	return len(line), nil
-}
-
-// WriteBatch queues lines of the request log for a single write. Batches may fill only a small part of the queue, so that they
-// do not displace a warning.
-func (l *LogWriter) WriteBatch(lines []byte) {
-	if l.batches.Add(1) <= maxBatches {
+// Write queues whole lines for a single write. It never returns an error.
+func (l *LogWriter) Write(lines []byte) (int, error) {
+	if l.waitingBytes.Add(int64(len(lines))) <= maxWaitingBytes {
 		kept := bytes.Clone(lines)
 		write := func() {
 			n, _ := l.to.Write(kept)
-			l.endBatch(kept[n:])
+			l.endWrite(kept, n)
 		}
 		select {
 		case l.waiting <- write:
-			return
+			return len(lines), nil
 		default:
 		}
 	}
-	l.endBatch(lines)
+	l.endWrite(lines, 0)
+	l.Shortages.Note(origin.Log, origin.ID{})
+	return len(lines), nil
 }
 
-func (l *LogWriter) endBatch(unwritten []byte) {
-	l.batches.Add(-1)
-	l.lost.Add(uint64(bytes.Count(unwritten, []byte("\n"))))
+func (l *LogWriter) endWrite(lines []byte, written int) {
+	l.waitingBytes.Add(-int64(len(lines)))
+	l.lost.Add(uint64(bytes.Count(lines[written:], []byte("\n"))))
+}
+
+// Admits reports whether the queue has room for a line about the client with an address and port. Otherwise the line counts as lost.
+func (l *LogWriter) Admits(client string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.waiting) <= behindWrites && l.waitingBytes.Load() <= behindBytes {
+		l.quota.Reset()
+		return true
+	}
+	address, _ := netip.ParseAddrPort(client) // unknown clients count as one origin
+	from := origin.Of(address.Addr())
+	if l.quota.Take(from) {
+		return true
+	}
+	l.lost.Add(1)
+	l.Shortages.Note(origin.Log, l.quota.Heaviest())
+	return false
+}
+
+// ForClients returns a logger that drops a record unless Admits accepts its attribute "client". log must write to l.
+func (l *LogWriter) ForClients(log *slog.Logger) *slog.Logger {
+	return slog.New(clientHandler{log.Handler(), l})
+}
+
+type clientHandler struct {
+	slog.Handler
+	writer *LogWriter
+}
+
+func (h clientHandler) Handle(ctx context.Context, record slog.Record) error {
+	for attr := range record.Attrs {
+		if attr.Key == "client" && !h.writer.Admits(attr.Value.String()) {
+			return nil
+		}
+	}
+	return h.Handler.Handle(ctx, record)
 }
 
 // Lost returns the number of dropped lines.

@@ -4,11 +4,14 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/e2e/bubble"
+	"sttcp/proxy/requestlog"
 )
 
 // TestLogThatNobodyReads checks that a log without a reader does not block, and that a later reader
@@ -48,17 +51,33 @@ func testLogThatNobodyReads(t *testing.T) {
 	close(w.waiting) // ends the writer's goroutine
 }
 
-// TestBatchesThatNobodyReads checks that surplus lines of the request log are counted, and leave room for other lines.
-func TestBatchesThatNobodyReads(t *testing.T) {
-	r, to := io.Pipe()
-	defer r.Close()
-	w := NewLogWriter(to)
-	defer close(w.waiting)
-	for range maxBatches + maxWaiting {
-		w.WriteBatch([]byte("one\ntwo\n"))
-	}
-	fmt.Fprintln(w, "a warning")
-	if w.Lost() != 2*maxWaiting {
-		t.Errorf("%d lines were lost, want %d", w.Lost(), 2*maxWaiting)
+// While nobody reads the log, one client's lines must leave room for those of another client, and for warnings.
+func TestFloodOfLinesDisplacesItself(t *testing.T) {
+	cfg := configs.Log{Level: "info", Requests: true}
+	for _, flooded := range []string{"connections", "requests"} {
+		r, to := io.Pipe()
+		w := NewLogWriter(to)
+		ends, requests := w.ForClients(NewLogger(cfg, w)), requestlog.New(cfg, w)
+		path := strings.Repeat("/", requestlog.MaxPath)
+		add := map[string]func(client string){
+			"connections": func(client string) { ends.Info("connection ended", "client", client) },
+			"requests":    func(client string) { requests.Add(&requestlog.Line{Client: client, Path: path}) },
+		}
+		for i := range maxWaitingBytes / len(path) {
+			add[flooded](fmt.Sprintf("[2001:db8::%x]:1000", i))
+		}
+		lost := w.Lost()
+		add["connections"]("10.0.0.1:1000")
+		add["requests"]("10.0.0.1:1000")
+		requests.Flush()
+		fmt.Fprintln(w, "a warning")
+		if lost == 0 || w.Lost() != lost {
+			t.Errorf("%s: the flood has lost %d lines, and the others %d", flooded, lost, w.Lost()-lost)
+		}
+		if got := w.Shortages.Recent(); len(got) != 1 || got[0].Heaviest.String() != "2001:db8::/64" {
+			t.Errorf("%s: the shortages are %v", flooded, got)
+		}
+		close(w.waiting)
+		_ = r.Close()
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/ops"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/panics"
 	"sttcp/proxy/status"
 	"sttcp/proxy/trace"
@@ -39,6 +40,7 @@ type Backend struct {
 	Certificates     []keys.Validity // as the files were at the start, when the worker got them
 	Notifiers        host.Notifiers
 	LogLost          func() uint64
+	LogShortages     *origin.Shortages       // may be nil
 	HostProblems     func() []string         // may be nil
 	MissingAddresses func() []status.Finding // may be nil
 
@@ -95,6 +97,7 @@ func (b *Backend) Status() admin.Status {
 		st.VirtualIPs = b.ownVirtualIPs()
 	}
 	st.Findings = slices.Concat(b.aboutHost(), Expiring(b.Certificates, time.Now()), b.aboutGateways(st), failedCommands(st.Notify))
+	st.Findings = append(st.Findings, status.FullFindings(b.LogShortages.Recent())...)
 	if b.Proxy != nil {
 		if counters, err := b.Counters(); err == nil {
 			st.Plane = &counters

@@ -193,3 +193,31 @@ func TestRingIsShared(t *testing.T) {
 		}
 	}
 }
+
+// While the daemon is behind, one origin's connections end more often than the ring buffer can report. Another origin loses no event.
+func TestFloodOfEndsLeavesRoomInRing(t *testing.T) {
+	l := newLab(t, true)
+	d := l.open(t, withResume)
+	l.startServers(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+	endsLostAfter := func(connections int, vip netip.Addr, size int) uint64 {
+		for range connections {
+			c := l.client.dial(t, netip.AddrPortFrom(vip, port))
+			_ = c.SetDeadline(time.Now().Add(patience))
+			_, err := c.Write(make([]byte, size))
+			labtest.Must(t, err, c.CloseWrite())
+			_, err = io.Copy(io.Discard, c)
+			labtest.Must(t, err, c.Close())
+		}
+		counters, err := d.Counters()
+		labtest.Must(t, err)
+		return counters.EndsLost
+	}
+	var lost uint64
+	for lost == 0 {
+		lost = endsLostAfter(100, vip4, 8<<10)
+	}
+	const others = 100 // the flood's last ends may still be counted meanwhile
+	if more := endsLostAfter(others, vip6, 1) - lost; more > others/2 {
+		t.Errorf("the other origin has lost %d of %d ends", more, others)
+	}
+}

@@ -43,19 +43,19 @@ func (c *Config) storePages(former *ebpf.Map) uint32 {
 type store struct {
 	table *table
 	pages *ebpf.Map
-	used  *int64 // number of pages; the data plane changes it
-	id    uint8  // see store_id
+	usage *planeUsage // the data plane changes it
+	id    uint8       // see store_id
 
-	mayHaveOrphans atomic.Bool // see sweep
-	sweptAt        time.Time   // only Maintain uses it
+	mayHaveOrphans      atomic.Bool // see sweep
+	sweptAt, relievedAt time.Time   // only Maintain uses them
 }
 
 func openStore(t *table, maps *planeMaps, id uint8) (*store, error) {
-	used, err := view[int64](maps.UsedPages)
+	usage, err := view[planeUsage](maps.UsedPages)
 	if err != nil {
 		return nil, err
 	}
-	s := &store{table: t, pages: maps.Pages, used: &used[0], id: id}
+	s := &store{table: t, pages: maps.Pages, usage: &usage[0], id: id}
 	s.mayHaveOrphans.Store(true) // of the former daemon
 	return s, nil
 }
@@ -65,7 +65,7 @@ func (s *store) fill() (used, size uint64) {
 	if s.pages.MaxEntries() < fewestPages {
 		return 0, 0
 	}
-	return uint64(max(0, atomic.LoadInt64(s.used))) * uint64(pageSize), uint64(s.pages.MaxEntries()) * uint64(pageSize)
+	return uint64(max(0, atomic.LoadInt64(&s.usage.Pages))) * uint64(pageSize), uint64(s.pages.MaxEntries()) * uint64(pageSize)
 }
 
 // Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's cursor in the view. It
@@ -106,13 +106,13 @@ func (s *store) read(slot uint32, leg int, position, length uint32) []byte {
 	return data
 }
 
-// withDigests returns a paused connection for a handover, which does not transfer pages. If the backup still owes bytes that the
+// withDigests returns a connection that needs no pages, for a handover or an eviction. If the backup still owes bytes that the
 // client has, their digests replace the stored bytes, as when the data plane moves the mark (plan_digests in core/store.h).
-func (s *store) withDigests(slot uint32, e planeEntry, key *conn.Key) planeEntry {
-	next := e
+func (s *store) withDigests(slot uint32, e planeEntry, key *conn.Key) (next planeEntry, keepsProof bool) {
+	next = e
 	proof, end := &next.Conn.Proof, e.Conn.Sent.End
 	if e.Conn.Gate.Status != conn.GateOpen || e.StoreId != s.id || !e.holdsPages() || !conn.Before(proof.Mark, end) {
-		return e
+		return e, true
 	}
 	if e.Conn.Sent.Closed != 0 && end == e.Conn.Sent.Fin {
 		end--
@@ -126,17 +126,17 @@ func (s *store) withDigests(slot uint32, e planeEntry, key *conn.Key) planeEntry
 			}
 			data := s.read(slot, l, from-proof.Shift[l], to-from)
 			if data == nil || conn.Before(from, proof.Kept[l]) {
-				return e
+				return e, false
 			}
 			sums[l] += key.Sum(from, data)
 		}
 	}
-	if s.table.entries[slot].read() != e { // the pause has ended
-		return e
+	if s.table.entries[slot].read() != e { // a packet has arrived
+		return e, false
 	}
 	proof.Mark = end
 	proof.Balance += sums[0] - sums[1]
-	return next
+	return next, true
 }
 
 func (e *planeEntry) holdsPages() bool {
@@ -190,7 +190,8 @@ func (s *store) sweep(now time.Time) error {
 
 // freeOrphan frees a page, unless the data plane has done so, or a connection has begun to use the page.
 func (s *store) freeOrphan(key planePageKey) {
-	if s.pages.Lookup(unsafe.Pointer(&key), unsafe.Pointer(new(planePage))) != nil {
+	var page planePage
+	if s.pages.Lookup(unsafe.Pointer(&key), unsafe.Pointer(&page)) != nil {
 		return // spare a busy connection the lock
 	}
 	if int(key.Slot) < len(s.table.entries) {
@@ -202,6 +203,7 @@ func (s *store) freeOrphan(key planePageKey) {
 		}
 	}
 	if s.pages.Delete(unsafe.Pointer(&key)) == nil {
-		atomic.AddInt64(s.used, -1)
+		atomic.AddInt64(&s.usage.Pages, -1)
+		atomic.AddInt32(&s.usage.OfOrigin[page.Origin], -1)
 	}
 }

@@ -23,7 +23,7 @@ func TestSweepFreesOnlyOrphans(t *testing.T) {
 	}
 	for key := range isHeld {
 		labtest.Must(t, s.pages.Put(key, new(planePage)))
-		atomic.AddInt64(s.used, 1)
+		atomic.AddInt64(&s.usage.Pages, 1)
 	}
 	labtest.Must(t, s.sweep(time.Now()))
 	for key, want := range isHeld {

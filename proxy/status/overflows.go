@@ -14,8 +14,9 @@ type Overflows struct {
 // overflowsOf returns how often the data plane has found each resource full.
 func overflowsOf(counters datapath.Counters) map[origin.Resource]uint64 {
 	return map[origin.Resource]uint64{
-		origin.Table: counters.Dropped["table_full"],
-		origin.Ports: counters.Dropped["no_port"],
+		origin.Table:  counters.Dropped["table_full"],
+		origin.Ports:  counters.Dropped["no_port"],
+		origin.Events: counters.EventsRefused + counters.CopiesLost + counters.EndsLost,
 	}
 }
 

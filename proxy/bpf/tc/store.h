@@ -10,15 +10,28 @@
 
 #define PAGE 4096
 #define RUN 128                            /* bytes that are compared in one round */
-#define GATE_WINDOW (512 << 10)            /* policy.gate_window while the store is at most half full */
+#define GATE_WINDOW (512 << 10)            /* policy.gate_window while the store is not crowded */
 #define SPARE_PAGES 256                    /* for the packets that other CPUs are storing right now */
 #define MOST_PAGES (2 * MAX_FLIGHT / PAGE) /* more than one leg can have */
+#define ORIGINS (1 << 16) /* cells in which the pages of origins are counted; origins with the same hash share a cell */
 
+/* With less room than so many eighths of the store, an origin finds the store crowded, or full. */
+#define CROWDED_EIGHTHS 3
+#define FULL_EIGHTHS 1
+
+const volatile __u64 origin_key[3];   /* secret, so that no client can choose another client's cell; changes with store_id */
 const volatile __u32 store_pages = 1; /* the size of the store */
 const volatile __u8 store_id = 1;     /* changes when the daemon replaces the store; never 0 */
 
 struct page {
 	__u8 byte[PAGE + RUN] __attribute__((aligned(8))); /* the last RUN bytes are only for the verifier */
+	__u64 origin;                                      /* the cell that counts this page, for the daemon's sweep */
+};
+
+/* The number of pages in use. */
+struct usage {
+	__s64 pages;
+	__s32 of_origin[ORIGINS];
 };
 
 struct page_key {
@@ -38,7 +51,7 @@ struct {
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, __s64);
+	__type(value, struct usage);
 } used_pages SEC(".maps");
 
 /* Each CPU's buffers for payload on its way into the store, or to a comparison. */
@@ -53,39 +66,70 @@ struct {
 
 static __always_inline struct page *cpu_page(__u32 buffer) { return bpf_map_lookup_elem(&page_buffers, &buffer); }
 
-/* count_pages changes the number of pages in use, and returns it. */
-static __always_inline __s64 count_pages(int change)
+static __always_inline struct usage *store_usage(void)
 {
 	__u32 zero = 0;
-	__s64 *used = bpf_map_lookup_elem(&used_pages, &zero);
 
-	if (!used)
-		return 0;
-	if (change)
-		__sync_fetch_and_add(used, change);
-	return *used;
+	return bpf_map_lookup_elem(&used_pages, &zero);
 }
 
-/* share_store tells the core how much of the store a connection may use. All windows narrow as the store fills, and the last
- * sixteenth is only for each connection's next bytes. So downloads leave room for short responses. */
+/* origin_cell hashes the origin of a connection's client: its IPv4 address, or its IPv6 /64, as in proxy/origin. */
+__noinline int origin_cell(const struct entry *e)
+{
+	if (!e)
+		return 0;
+	const __u32 *word = client_address(e)->word;
+	__u32 ipv4 = word[0] | word[1] ? 0 : word[3];
+	__u64 sum = origin_key[0] * word[0] + origin_key[1] * word[1] + origin_key[2] * ipv4;
+
+	return sum >> (64 - __builtin_ctz(ORIGINS));
+}
+
+/* count_pages records that a connection has taken or freed pages. */
+static __always_inline void count_pages(const struct entry *e, int change)
+{
+	struct usage *usage = store_usage();
+
+	if (!usage)
+		return;
+	__sync_fetch_and_add(&usage->pages, change);
+	__sync_fetch_and_add(&usage->of_origin[masked(origin_cell(e), ORIGINS)], change);
+}
+
+/* room_for returns the room of a connection's origin: the free pages, less the pages that the origin holds. So no origin gets more
+ * than half of the store, and the heaviest origin runs short first (dynamic thresholds; Choudhury and Hahne, 1998). */
+__noinline int room_for(const struct entry *e)
+{
+	const struct usage *usage = store_usage();
+
+	if (!usage)
+		return 0;
+	int used = usage->pages;
+	bool is_plenty = used <= (int)(store_pages / 4); /* even if this origin has all used pages, so its cell need not be read */
+	int held = is_plenty ? used : usage->of_origin[masked(origin_cell(e), ORIGINS)];
+
+	return store_pages - SPARE_PAGES - used - held;
+}
+
+/* share_store tells the core how much of the store a connection may use. Between a crowded and a full store, the window narrows
+ * evenly. A full store takes only each connection's next bytes, so that an origin's downloads leave room for its short responses. */
 static __always_inline void share_store(struct policy *policy, const struct entry *e)
 {
 	bool may_store = has_twin(&e->conn) || e->conn.gate.status != GATE_OPEN;
-	__s64 used = may_store ? SPARE_PAGES + count_pages(0) : 0; /* all CPUs write that count, so reading it is not free */
-	__s64 free = store_pages - used;
+	int room = may_store ? room_for(e) : store_pages; /* all CPUs write the counts, so reading them is not free */
+	int crowded = store_pages / 8 * CROWDED_EIGHTHS, full = store_pages / 8 * FULL_EIGHTHS;
 
 	policy->store_is_lost = e->store_id != store_id;
-	policy->store_is_crowded = free < store_pages / 2;
-	if (!policy->store_is_crowded)
+	policy->store_is_crowded = room < crowded;
+	policy->store_room = MAX_FLIGHT;
+	if (room >= crowded) {
 		policy->gate_window = GATE_WINDOW;
-	else if (free >= store_pages / 4)
-		policy->gate_window = GATE_WINDOW / 4;
-	else
-		policy->gate_window = free >= store_pages / 8 ? GATE_WINDOW / 16 : HEAD / 2;
-	if (free > store_pages / 16)
-		policy->store_room = MAX_FLIGHT;
-	else
-		policy->store_room = free > 0 ? HEAD : 0;
+	} else if (room >= full) {
+		policy->gate_window = HEAD / 2 + (__u64)(GATE_WINDOW - HEAD / 2) * (room - full) / (crowded - full);
+	} else {
+		policy->gate_window = HEAD / 2;
+		policy->store_room = room > 0 ? HEAD : 0;
+	}
 }
 
 /* position_of returns where the store has the byte of leg l that has a number. That is the number without the leg's shift, so that
@@ -253,6 +297,8 @@ __noinline int store_page(struct __sk_buff *skb, struct work *w, const struct en
 		page = cpu_page(OWN_PAGE);
 	if (!page || load_into(skb, page, packet_offset(w, w->walk.from), position, len))
 		return false;
+	if (is_new)
+		page->origin = origin_cell(e);
 	if (is_new && bpf_map_update_elem(&pages, &key, page, BPF_NOEXIST))
 		return false;
 	w->new_pages += is_new;
@@ -316,7 +362,8 @@ __noinline int update_store(struct __sk_buff *skb, struct work *w, struct entry 
 	} else if (e->store_id != store_id) { /* other CPUs only read this cache line */
 		e->store_id = store_id;
 	}
-	count_pages(w->new_pages);
+	if (w->new_pages)
+		count_pages(e, w->new_pages);
 	return 0;
 }
 

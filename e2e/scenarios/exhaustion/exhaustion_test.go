@@ -1,0 +1,120 @@
+package exhaustion
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"sttcp/cmd/admin/events"
+	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/rig"
+	"sttcp/e2e/world"
+	"sttcp/proxy/status"
+)
+
+// resource is something that all clients of a gateway share. docs/SECURITY.md has the list.
+type resource struct {
+	name     string
+	nodeKeys string // make the resource small
+	// service returns the service that the stranger uses. It starts the servers, unless the test server at strangerPort will do.
+	service func(*scene) rig.Service
+	// exhaust uses the resource up from the stranger's address. It returns when it has evidence of that. What it has opened or
+	// started goes on until the test ends.
+	exhaust func(*scene)
+	// The status must then have a finding of this kind, which contains these words.
+	finding status.Kind
+	words   string
+}
+
+var resources = []resource{
+	table,
+}
+
+// TestExhaustion lets a stranger use up each resource. The open connections of other services must go on meanwhile, and no
+// server may change its state.
+func TestExhaustion(t *testing.T) {
+	for _, r := range resources {
+		t.Run(r.name, func(t *testing.T) {
+			s := newScene(t, r)
+			bystanders := s.startBystanders()
+			changesAtStart := len(s.Events(events.ServerState))
+
+			r.exhaust(s)
+			s.WaitFinding(r.finding, r.words)
+			s.awaitRequests(bystanders)
+
+			labtest.Within(t, "the longest pause of a bystander", s.End(bystanders...), time.Second)
+			if changes := s.Events(events.ServerState)[changesAtStart:]; len(changes) > 0 {
+				t.Errorf("servers have changed their states: %+v", changes)
+			}
+		})
+	}
+}
+
+const strangerHost = "client"
+
+// The ports of the test server. Each port has its own service.
+const (
+	strangerPort = 9000 + iota
+	plainPort
+	statefulPort
+	tlsPort
+)
+
+// scene is a gateway with a service for the stranger, and with four services for bystanders, who have another address.
+type scene struct {
+	*world.World
+	site rig.Site
+}
+
+func newScene(t *testing.T, r resource) *scene {
+	s := &scene{World: world.New(t, lab.Options{}, strangerHost)}
+	s.site = s.NewSite("site")
+	s.Serve((&world.WebDialog{IsNameless: true}).Serve)
+	for _, host := range []string{"s1", "s2"} {
+		_, err := rig.StartTestServer(s.Ctx, s.Lab.Host(host), strangerPort, plainPort, statefulPort, tlsPort)
+		s.Must(err)
+	}
+	s.MustStart(rig.Config{NodeKeys: r.nodeKeys, Services: []rig.Service{
+		r.service(s),
+		{Name: "plain", Ports: "9001"},
+		{Name: "stateful", Ports: "9002", Extra: world.Stateful},
+		{Name: "tls", Ports: "9003", Extra: s.site.Termination()},
+		{Name: "http", Ports: "80", Extra: "protocol: http"},
+	}})
+	return s
+}
+
+// serviceWith returns a resource's service for the test server at strangerPort.
+func serviceWith(keys string) func(*scene) rig.Service {
+	return func(*scene) rig.Service { return rig.Service{Name: "stranger", Ports: "9000", Extra: keys} }
+}
+
+// startBystanders opens a connection to each of the bystanders' services, and keeps sending requests on them.
+func (s *scene) startBystanders() []*rig.Client {
+	web := s.Dial(lab.VIP4, 80)
+	all := []*rig.Client{s.Converse(web, &world.WebDialog{Address: lab.VIP4}, world.UsualPause)}
+	for _, c := range []*rig.Conn{s.Dial(lab.VIP4, plainPort), s.Dial(lab.VIP4, statefulPort), s.DialTLS(s.site, lab.VIP4, tlsPort)} {
+		client := rig.Repeat(world.UsualPause, (&world.EchoConn{Conn: c}).Echo)
+		s.GoesOn(client)
+		all = append(all, client)
+	}
+	return all
+}
+
+// awaitRequests waits until each client has completed further requests, which take more than a second.
+func (s *scene) awaitRequests(clients []*rig.Client) {
+	const requests = int64(time.Second/world.UsualPause) + 1
+	s.ForAll(len(clients), func(i int) error { return clients[i].Reach(s.Ctx, clients[i].Value()+requests) })
+}
+
+// dialAsStranger connects the stranger to a port of the virtual IP. The connection is closed when the test ends.
+func (s *scene) dialAsStranger(port uint16) (*rig.Conn, error) {
+	c, err := rig.Dial(s.Ctx, s.Lab.Host(strangerHost), netip.AddrPortFrom(lab.VIP4, port))
+	if err != nil {
+		return nil, err
+	}
+	s.Cleanup(func() { _ = c.Close() })
+	return c, c.SetDeadline(time.Now().Add(world.Patience))
+}

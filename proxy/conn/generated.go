@@ -95,9 +95,9 @@ const (
 	DropOpening      DropReason = 4 // the handshake is not complete, and this packet is not part of it
 	DropHeld         DropReason = 5 // a takeover or a proof has not ended, or the packet's server is not active
 	DropMalformed    DropReason = 6
-	DropTableFull    DropReason = 7  // each slot has an established connection
+	DropTableFull    DropReason = 7  // no slot is free, apart from those that the client must leave to others
 	DropPortTaken    DropReason = 8  // other connections have each tuple that the legs could use
-	DropNoPort       DropReason = 9  // established connections have each port of each source address
+	DropNoPort       DropReason = 9  // the same for the ports of each source address
 	DropNotAdmitted  DropReason = 10 // the host's firewall has not accepted the SYN
 	DropNoServer     DropReason = 11
 	DropLocked       DropReason = 12 // another CPU has held the connection's lock for too long

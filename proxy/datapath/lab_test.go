@@ -141,7 +141,7 @@ var (
 // open loads the data plane on the gateway, and configures a service for IPv4 and one for IPv6.
 func (l *lab) open(t *testing.T, change func(*Service)) *Datapath {
 	t.Helper()
-	d := l.load(t, Config{Dir: pinDir(t), Connections: 64})
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 64, hasNoReserve: true})
 	l.serve(t, d, change)
 	l.admit(t, d)
 	return d

@@ -11,10 +11,19 @@ import (
 	"github.com/cilium/ebpf"
 
 	"sttcp/proxy/conn"
+	"sttcp/proxy/origin"
 )
 
 // clientCells is the number of clients that one element of the data plane's map `clients` can count.
 const clientCells = uint32(planeConstantC_CLIENT_CELLS)
+
+// reserveRatio returns the constant for has_room in slots.h.
+func (c *Config) reserveRatio() uint32 {
+	if c.hasNoReserve {
+		return math.MaxUint32
+	}
+	return origin.ReserveRatio
+}
 
 // setMaxConns gives the data plane the limits of a service and its servers (load.h). The caller holds mu.
 func (book *serviceBook) setMaxConns(s *Service) {

@@ -50,7 +50,7 @@ func newSynthetic(t *testing.T, connections int) *synthetic {
 	s := &synthetic{t: t, random: labtest.Rand(t), host: newHost(t)}
 	s.host.run(t, `ip link add sink up type veth peer name void && ip link set void up && ip addr add 10.0.0.1/24 dev sink`)
 	s.host.run(t, `ip neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev sink && ip route add default via 10.0.0.2`)
-	s.load(Config{Dir: pinDir(t), Connections: connections, Replicates: true})
+	s.load(Config{Dir: pinDir(t), Connections: connections, Replicates: true, hasNoReserve: true})
 	return s
 }
 

@@ -23,7 +23,7 @@ var (
 func (l *lab) openWithPorts(t *testing.T, ports uint32, change func(*Service)) *Datapath {
 	t.Helper()
 	l.gateway.addr(t, "eth1", secondSource.String()+"/32")
-	d := l.load(t, Config{Dir: pinDir(t), Connections: 256, fewerPorts: ports})
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 256, fewerPorts: ports, hasNoReserve: true})
 	l.serve(t, d, change)
 	l.admit(t, d)
 	return d
@@ -309,7 +309,7 @@ func TestManySourceAddresses(t *testing.T) {
 	t.Logf("a packet with SourceClient: %v", s.packetCost(few))
 
 	s = newSynthetic(t, many+few)
-	s.load(Config{Dir: s.cfg.Dir, Connections: s.cfg.Connections, fewerPorts: ports})
+	s.load(Config{Dir: s.cfg.Dir, Connections: s.cfg.Connections, fewerPorts: ports, hasNoReserve: true})
 	service, pool := s.services.byID[0], []netip.Addr{secondSource}
 	for len(pool) < addresses {
 		pool = append(pool, pool[len(pool)-1].Next())

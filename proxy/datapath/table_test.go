@@ -84,7 +84,7 @@ func age(t *testing.T, d *Datapath, slots int, by time.Duration) {
 func TestFullTable(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
-	d := l.load(t, Config{Dir: pinDir(t), Connections: 300})
+	d := l.load(t, Config{Dir: pinDir(t), Connections: 300, hasNoReserve: true})
 	l.serve(t, d, nil)
 	l.admit(t, d)
 	r := l.events(t, d)

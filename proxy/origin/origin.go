@@ -28,6 +28,14 @@ func (id ID) String() string {
 	return id.Prefix.String()
 }
 
+// ReserveRatio is the number of units that an origin may hold for each unit that it leaves free.
+const ReserveRatio = 32
+
+// MayTake reports whether an origin that holds some units of a resource may take another one of the free units. The more an
+// origin holds, the more it must leave to others (dynamic thresholds; Choudhury and Hahne, 1998). So the heaviest origin is
+// refused first, nothing has to be taken back, and a proxy from which all clients come can still use 97 %.
+func MayTake(held, free int) bool { return free > held/ReserveRatio }
+
 // Ranked is an item in the result of HeaviestFirst.
 type Ranked[Item any] struct {
 	Item Item

@@ -25,18 +25,42 @@ type Resource struct {
 // The resources without which the gateway cannot accept a client.
 var (
 	Table = Resource{
-		"table", "the connection table is full, so new connections are refused",
+		"table", "the connection table is full, so the addresses that hold most get no new connections",
 		"raise node.max_connections, or set idle_timeout",
 	}
 	Ports = Resource{
-		"ports", "each port towards the servers is in use, so new connections are refused",
+		"ports", "the ports towards the servers are used up, so the addresses that hold most get no new connections",
 		"add source_addresses to the virtual IP, each for 30,720 connections, or set idle_timeout",
 	}
 	Worker = Resource{
-		"worker", "the worker is full, and refuses further clients",
+		"worker", "the worker is full, so the addresses that hold most get no new connections",
 		"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)",
 	}
 )
+
+// The further resources of the worker.
+var (
+	Handshakes = Resource{
+		"handshakes", "the worker has too many unfinished handshakes and logins, and resets those of the address that has most",
+		"raise node.worker.max_handshakes, unless it is an attack",
+	}
+	WorkerMemory = Resource{
+		"worker_memory", "the worker lacks memory, and resets clients", "raise node.worker.max_memory, unless it is an attack",
+	}
+	PassivePorts = Resource{
+		"passive_ports", "an FTP client has found no free passive port",
+		"widen the servers' range of passive ports, and give each FTP service its own range",
+	}
+)
+
+// OfWorker lists the resources of which a worker may report a shortage.
+var OfWorker = []Resource{Worker, Handshakes, WorkerMemory, PassivePorts}
+
+// Sessions is the memory for what the gateway replays on another server.
+var Sessions = Resource{
+	"sessions", "the memory for sessions is full, so connections of the address that holds most cannot move to another server",
+	"raise node.session_memory",
+}
 
 // RefusesClients reports whether some clients are not served while the resource with a name is full.
 func RefusesClients(resource string) bool {

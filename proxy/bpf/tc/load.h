@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Counts the connections of each server, service and client address, and enforces their limits (maxconn).
+/* Counts the connections of each server, service and client address, and enforces their limits (maxconn). It also keeps
+ * one origin (an IPv4 address or an IPv6 /64) from taking the last slots and ports.
  *
  * Each slot has a charge, which records the counters that include the slot's connection. Only set_charge() changes charges
  * and counters. It runs in the kernel under the entry's lock, so a killed daemon cannot leave a half-done update. When the
@@ -11,31 +12,39 @@
 #ifndef LOAD_H
 #define LOAD_H
 
+#include "ports.h"
 #include "queue.h"
 #include "slots.h"
 
 #define PERIOD_SHIFT 10 /* a half-open connection counts until the end of the 1024 ms in which it has opened */
+#define ORIGINS 0x10000 /* counters for origins; origins with the same hash share a counter */
+#define SHARES 128      /* the most shards of all virtual IPs */
 
 struct load {
 	__u32 established; /* legs of a server, or connections of a service */
 	__u32 opening;     /* a server's half-open legs of the current period; an estimate, which no limit uses */
 	__u32 period;
 	__u32 due[LEGS]; /* see balance.h */
-	__u32 padding;
+	__u32 no_room;   /* how often the worker has got no slot or port for a connection to this server */
 };
 
 struct load_table {
 	struct load server[SERVERS]; /* first, because workers read it (proxy/front/loads) */
 	struct load service[SERVICES];
+	__u32 share[SHARES];   /* established connections in each share of the slots */
+	__u32 origin[ORIGINS]; /* established connections of all services, by origin_of() */
 };
 
-/* The counters that include a slot's connection. Servers, services and cells are stored as their number + 1; 0 means none. */
+/* The counters that include a slot's connection. Servers, services, cells and shares are stored as their number + 1;
+ * 0 means none. */
 struct charge {
 	__u64 client; /* hash of the client's address and the service; 0: none */
 	__u16 server[LEGS];
 	__u16 service; /* none while the connection is half-open */
 	__u8 period;   /* while it is half-open: the low bits of the period in which it has opened */
 	__u8 cell;     /* of the client's bucket */
+	__u16 share;   /* none while the connection is half-open */
+	__u16 origin;  /* counts only together with a share */
 };
 
 /* Connections per client are counted in a hash table. A cell holds the high bits of the client's hash, with a count in the
@@ -152,6 +161,73 @@ static __always_inline void leave_cell(const struct charge *charge)
 		__sync_fetch_and_sub(&bucket->cell[masked(charge->cell - 1, CLIENT_CELLS)], 1);
 }
 
+/* ---- origins ---- */
+
+/* origin_of returns the index of a client's counter in load_table.origin. The key is secret, as in client_hash(). */
+static __always_inline __u16 origin_of(const struct globals *set, const struct address *client)
+{
+	__u64 sum = set->key.seed + set->key.word[0] * client->word[0] + set->key.word[1] * client->word[1];
+
+	if (is_ip4(client))
+		sum += set->key.word[3] * client->word[3];
+	return sum >> 48;
+}
+
+/* origin_load returns the number of established connections of a client's origin. */
+__noinline int origin_load(const struct globals *set, const struct address *client)
+{
+	const struct load_table *all = all_loads();
+
+	return all && set && client ? all->origin[masked(origin_of(set, client), ORIGINS)] : 0;
+}
+
+static __always_inline __u32 share_of(__u32 slot, const struct globals *set) { return slot % (set->shares ?: 1); }
+
+/* may_take_slot applies has_room() to the slots of a share, which may be ANY_SHARE. */
+__noinline int may_take_slot(const struct globals *set, __u32 share, __u32 held)
+{
+	const struct load_table *all = all_loads();
+
+	if (!set || !all || held < reserve_ratio) /* such an origin gets any slot that take_slot() finds */
+		return true;
+	__u32 shares = set->shares ?: 1, own_shares = 0, used = 0;
+
+	if (share != ANY_SHARE)
+		return has_room(held, all->share[masked(share, SHARES)], slots / shares);
+	for (__u32 i = 0; i < SHARES && i < shares; i++) {
+		__u32 is_own = ~set->foreign[i / WORD_SLOTS] >> (i % WORD_SLOTS) & 1; /* slot i belongs to share i */
+
+		asm volatile("" : "+r"(is_own)); /* a branch would multiply the verifier's work */
+		own_shares += is_own;
+		used += is_own * all->share[i];
+	}
+	return has_room(held, used, slots * own_shares / shares);
+}
+
+/* origin_refusal repeats the checks of a SYN at the end of its handshake. Otherwise an origin could take all slots and ports
+ * by beginning many handshakes before it completes the first. It returns a drop reason, or DROP_NONE. */
+__noinline int origin_refusal(__u32 slot, const struct entry *e, const struct globals *set)
+{
+	if (!e || !set || e->termination == TERMINATION_DIRECT) /* the worker would take the wait for a silent server */
+		return DROP_NONE;
+	__u32 held = origin_load(set, client_address(e)), id = e->service;
+
+	if (held < reserve_ratio)
+		return DROP_NONE;
+	const struct service *service = bpf_map_lookup_elem(&services, &id);
+
+	if (!may_take_slot(set, service && service->spreads ? share_of(slot, set) : ANY_SHARE, held))
+		return DROP_TABLE_FULL;
+	for (int l = 0; l < LEGS; l++) {
+		const struct tuple *to = &e->end[l].to;
+		const struct bank *bank = place_of(to->sport) < BANK_PORTS ? bank_of(&to->src) : 0;
+
+		if (bank && !has_room(held, bank->established_count, ports))
+			return DROP_NO_PORT;
+	}
+	return DROP_NONE;
+}
+
 /* ---- charges ---- */
 
 /* occupies_server reports whether leg l counts towards its server's maxconn: the leg is open or joining. It stops counting as
@@ -181,13 +257,18 @@ static __always_inline bool is_counted(const struct entry *e, const struct globa
 
 /* find_charge computes the charge that an entry should have. is_established selects between the charge of an established
  * connection and that of a half-open connection. */
-__noinline int find_charge(struct charge *charge, const struct entry *e, const struct globals *set, int is_established)
+__noinline int find_charge(struct charge *charge, __u32 slot, const struct entry *e, const struct globals *set,
+                           int is_established)
 {
 	if (!charge || !e || !set)
 		return 0;
 	__u32 service = e->service & (SERVICES - 1);
 
 	*charge = (struct charge){};
+	if (is_established && slot < slots) {
+		charge->share = share_of(slot, set) + 1;
+		charge->origin = origin_of(set, client_address(e));
+	}
 	if (!is_counted(e, set))
 		return 0;
 	for (int l = 0; l < LEGS; l++)
@@ -233,6 +314,21 @@ static __always_inline void count_service(const struct charge *charge, int chang
 		__sync_fetch_and_add(&all->service[masked(charge->service - 1, SERVICES)].established, change);
 }
 
+static __always_inline void count_origin(const struct charge *charge, int change)
+{
+	struct load_table *all = all_loads();
+
+	if (!all || !charge->share)
+		return;
+	__sync_fetch_and_add(&all->share[masked(charge->share - 1, SHARES)], change);
+	__sync_fetch_and_add(&all->origin[masked(charge->origin, ORIGINS)], change);
+}
+
+static __always_inline bool is_same_holder(const struct charge *a, const struct charge *b)
+{
+	return a->share == b->share && a->origin == b->origin;
+}
+
 static __always_inline bool is_same_stage(const struct charge *a, const struct charge *b)
 {
 	return a->service == b->service && a->period == b->period;
@@ -254,6 +350,10 @@ __noinline int set_charge(__u32 slot, struct charge *next, __u32 now)
 	if (was->service != next->service) {
 		count_service(was, -1);
 		count_service(next, 1);
+	}
+	if (!is_same_holder(was, next)) {
+		count_origin(was, -1);
+		count_origin(next, 1);
 	}
 	next->cell = was->cell;
 	if (was->client != next->client) {
@@ -337,15 +437,18 @@ __noinline int reserve_room(struct work *w, const struct entry *e, const struct 
 	w->outline = outline_of(e);
 	if (!joins && !may_complete_handshake(w, e))
 		return DROP_NONE;
+	int refusal = joins ? DROP_NONE : origin_refusal(w->slot, e, set);
+
+	if (refusal)
+		return refusal;
 	w->outline = RESERVED;
-	find_charge(&charge, e, set, true);
+	find_charge(&charge, w->slot, e, set, true);
 	if (!charge.service)
 		return DROP_NONE;
 	if (joins)
 		return reserve_joining_leg(w, &charge, set);
 	set_charge(w->slot, &charge, w->now);
-	int refusal = service_refusal(set, e->service, charge.client, 0);
-
+	refusal = service_refusal(set, e->service, charge.client, 0);
 	if (refusal)
 		return refusal;
 	return overloads_server(set, &charge, LEG0) || overloads_server(set, &charge, LEG1) ? DROP_SERVER_FULL : DROP_NONE;
@@ -358,7 +461,7 @@ __noinline int settle_charge(struct work *w, const struct entry *e, const struct
 		return 0;
 	struct charge charge = {};
 
-	find_charge(&charge, e, set, is_established_entry(e));
+	find_charge(&charge, w->slot, e, set, is_established_entry(e));
 	set_charge(w->slot, &charge, w->now);
 	note_settled(w, e, set);
 	return 0;
@@ -379,17 +482,17 @@ __noinline int recount_slot(__u32 slot)
 
 	if (!was || !e)
 		return 0;
-	find_charge(&next, e, set, is_established_entry(e));
+	find_charge(&next, slot, e, set, is_established_entry(e));
 	bool has_same_servers = was->server[LEG0] == next.server[LEG0] && was->server[LEG1] == next.server[LEG1];
 
-	if (has_same_servers && is_same_stage(was, &next) && was->client == next.client)
+	if (has_same_servers && is_same_stage(was, &next) && is_same_holder(was, &next) && was->client == next.client)
 		return 0;
 	if (!entry_try_lock(e)) {
 		if (bits && summary)
 			mark_slot(slot, &bits->touched, &summary->touched); /* the daemon tries again */
 		return 0;
 	}
-	find_charge(&next, e, set, is_established_entry(e));
+	find_charge(&next, slot, e, set, is_established_entry(e));
 	set_charge(slot, &next, bpf_ktime_get_ns() / 1000000);
 	entry_unlock(e);
 	return 0;

@@ -237,7 +237,7 @@ static long next_bank(__u32 i, struct pool_visit *of)
 	search->address = of->pool->address[index & (POOL_ADDRESSES - 1)];
 	struct bank_visit visit = {of->work, bank_of(&search->address)};
 
-	if (!visit.bank || visit.bank->established_count >= ports)
+	if (!visit.bank || !has_room(search->held, visit.bank->established_count, ports))
 		return 0;
 	search->next = visit.bank->next % ports;
 	search->left = ports;
@@ -247,8 +247,8 @@ static long next_bank(__u32 i, struct pool_visit *of)
 
 /* take_port gives w->slot a free port of an address in a pool, and stores both in w->port_search. The caller holds the
  * entry's lock. FTP uses only the first address, because a server accepts data connections only from the address of the
- * control connection. If it returns false, w->refusal is the reason. */
-__noinline int take_port(struct work *w, __u32 pool, int is_ftp)
+ * control connection. `held` is for has_room(). If it returns false, w->refusal is the reason. */
+__noinline int take_port(struct work *w, __u32 pool, int is_ftp, __u32 held)
 {
 	if (!w)
 		return false;
@@ -260,6 +260,7 @@ __noinline int take_port(struct work *w, __u32 pool, int is_ftp)
 		return false;
 	search->addresses = is_ftp ? 1 : visit.pool->count;
 	search->next_address = bpf_get_prandom_u32() >> 1;
+	search->held = held;
 	search->candidates = search->is_found = 0;
 	bpf_loop(search->addresses, next_bank, &visit, 0);
 	if (!search->candidates)

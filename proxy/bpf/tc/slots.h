@@ -101,6 +101,14 @@ __noinline int note_slot(__u32 slot, const struct entry *e)
 	return 0;
 }
 
+/* has_room reports whether a client's origin that has `held` connections may take another one of `size` slots or ports, of
+ * which `used` are taken. It is MayTake of proxy/origin, which explains the rule. The origin's connections may use other
+ * shares or source addresses, so at most `used` of them count. */
+static __always_inline bool has_room(__u32 held, __u32 used, __u32 size)
+{
+	return used + (held < used ? held : used) / reserve_ratio < size;
+}
+
 /* skip_slots advances a search. It returns true if no slot remains. */
 static __always_inline bool skip_slots(struct search *search, __u32 count)
 {

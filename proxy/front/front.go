@@ -22,6 +22,7 @@ package front
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -163,3 +164,7 @@ type End struct {
 	Reason conn.EndReason
 	Detail string // for the log; without secrets or payload
 }
+
+// ErrNoRoom means that the gateway has no slot or source port for a connection to a server. A Handler must not go on without
+// that server, because any client that fills the table could then make the server stale.
+var ErrNoRoom = errors.New("the gateway has no room for another connection")

@@ -8,6 +8,7 @@ import (
 	"sttcp/proxy/conn"
 	"sttcp/proxy/join/follow"
 	"sttcp/proxy/join/pool"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/requestlog"
 )
 
@@ -40,6 +41,8 @@ type Config struct {
 	ShardOf func(conn.ID) uint8
 	// Budget limits the memory of the sessions. If it runs short, the largest clients' connections cannot join. nil: there is no limit.
 	Budget *Budget
+	// Shortages learns when the Budget is exceeded. It may be nil.
+	Shortages *origin.Shortages
 	// Requests gets a line for each HTTP request, unless it is nil.
 	Requests *requestlog.Log
 	// TracksChanges enables Changed, which the caller must then call regularly.

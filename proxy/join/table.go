@@ -129,10 +129,15 @@ func (t *table) keepWithinBudget(c *tracked) {
 		ofOtherGateways -= r.counters.JournalBytes
 	}
 	if ofOtherGateways >= goal { // other gateways' checkpoints fill the budget, so no scan could reach the goal
+		t.config.Shortages.Note(origin.Sessions, origin.ID{})
 		c.shrink()
 		return
 	}
-	for _, each := range t.largestFirst() {
+	ranked := t.largestFirst()
+	if len(ranked) > 0 {
+		t.config.Shortages.Note(origin.Sessions, origin.Of(ranked[0].Item.client))
+	}
+	for _, each := range ranked {
 		if budget.Used() <= goal {
 			return
 		}

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"sttcp/proxy/front/supervisor"
-	"sttcp/proxy/origin"
 )
 
 // Workers returns the status of the workers, or nil if there are none and none has failed.
@@ -41,14 +40,4 @@ func workerFindings(found supervisor.Survey) (out []Finding) {
 		}
 	}
 	return out
-}
-
-// shortages returns the recent shortages, including that of a worker which is full now.
-func (r *Reporter) shortages(found supervisor.Survey) []origin.Shortage {
-	for _, w := range found.Workers {
-		if w.IsFull {
-			r.gateway.Shortages.Note(origin.Worker, origin.ID{})
-		}
-	}
-	return r.gateway.Shortages.Recent()
 }

@@ -703,6 +703,7 @@ type Event struct {
 	//	*Event_Question
 	//	*Event_Transfer
 	//	*Event_Request
+	//	*Event_Shortage
 	Kind          isEvent_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -826,6 +827,15 @@ func (x *Event) GetRequest() *Request {
 	return nil
 }
 
+func (x *Event) GetShortage() *Shortage {
+	if x != nil {
+		if x, ok := x.Kind.(*Event_Shortage); ok {
+			return x.Shortage
+		}
+	}
+	return nil
+}
+
 type isEvent_Kind interface {
 	isEvent_Kind()
 }
@@ -866,6 +876,10 @@ type Event_Request struct {
 	Request *Request `protobuf:"bytes,13,opt,name=request,proto3,oneof"`
 }
 
+type Event_Shortage struct {
+	Shortage *Shortage `protobuf:"bytes,14,opt,name=shortage,proto3,oneof"`
+}
+
 func (*Event_Heartbeat) isEvent_Kind() {}
 
 func (*Event_Record) isEvent_Kind() {}
@@ -883,6 +897,61 @@ func (*Event_Question) isEvent_Kind() {}
 func (*Event_Transfer) isEvent_Kind() {}
 
 func (*Event_Request) isEvent_Kind() {}
+
+func (*Event_Shortage) isEvent_Kind() {}
+
+// Shortage is an origin.Shortage.
+type Shortage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // its name
+	Heaviest      string                 `protobuf:"bytes,2,opt,name=heaviest,proto3" json:"heaviest,omitempty"` // an address of that origin; may be empty
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Shortage) Reset() {
+	*x = Shortage{}
+	mi := &file_control_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Shortage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Shortage) ProtoMessage() {}
+
+func (x *Shortage) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Shortage.ProtoReflect.Descriptor instead.
+func (*Shortage) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Shortage) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *Shortage) GetHeaviest() string {
+	if x != nil {
+		return x.Heaviest
+	}
+	return ""
+}
 
 // Request is the requestlog.Line of an FTP transfer that has ended.
 type Request struct {
@@ -906,7 +975,7 @@ type Request struct {
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -918,7 +987,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -931,7 +1000,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Request) GetService() string {
@@ -1037,7 +1106,7 @@ type Transfer struct {
 
 func (x *Transfer) Reset() {
 	*x = Transfer{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1118,7 @@ func (x *Transfer) String() string {
 func (*Transfer) ProtoMessage() {}
 
 func (x *Transfer) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1131,7 @@ func (x *Transfer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transfer.ProtoReflect.Descriptor instead.
 func (*Transfer) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Transfer) GetLeg() string {
@@ -1099,7 +1168,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1180,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1193,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Heartbeat) GetPhase() Phase {
@@ -1167,7 +1236,7 @@ type Writes struct {
 
 func (x *Writes) Reset() {
 	*x = Writes{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1248,7 @@ func (x *Writes) String() string {
 func (*Writes) ProtoMessage() {}
 
 func (x *Writes) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1261,7 @@ func (x *Writes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Writes.ProtoReflect.Descriptor instead.
 func (*Writes) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Writes) GetIntent() uint64 {
@@ -1226,7 +1295,7 @@ type PartialWrite struct {
 
 func (x *PartialWrite) Reset() {
 	*x = PartialWrite{}
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1307,7 @@ func (x *PartialWrite) String() string {
 func (*PartialWrite) ProtoMessage() {}
 
 func (x *PartialWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1320,7 @@ func (x *PartialWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartialWrite.ProtoReflect.Descriptor instead.
 func (*PartialWrite) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{14}
+	return file_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PartialWrite) GetServers() []uint32 {
@@ -1272,7 +1341,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1353,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1366,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{15}
+	return file_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Freeze) GetId() string {
@@ -1327,7 +1396,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1408,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1421,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{16}
+	return file_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Record) GetUnixNanos() int64 {
@@ -1394,7 +1463,7 @@ type MissedUpload struct {
 
 func (x *MissedUpload) Reset() {
 	*x = MissedUpload{}
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1475,7 @@ func (x *MissedUpload) String() string {
 func (*MissedUpload) ProtoMessage() {}
 
 func (x *MissedUpload) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1488,7 @@ func (x *MissedUpload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissedUpload.ProtoReflect.Descriptor instead.
 func (*MissedUpload) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{17}
+	return file_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MissedUpload) GetService() string {
@@ -1448,7 +1517,7 @@ type Drift struct {
 
 func (x *Drift) Reset() {
 	*x = Drift{}
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1529,7 @@ func (x *Drift) String() string {
 func (*Drift) ProtoMessage() {}
 
 func (x *Drift) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1542,7 @@ func (x *Drift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drift.ProtoReflect.Descriptor instead.
 func (*Drift) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{18}
+	return file_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Drift) GetService() string {
@@ -1514,7 +1583,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +1595,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +1608,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{19}
+	return file_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Hello) GetService() string {
@@ -1611,7 +1680,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_control_proto_msgTypes[20]
+	mi := &file_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1692,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[20]
+	mi := &file_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1705,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{20}
+	return file_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Ended) GetConnection() *Connection {
@@ -1679,7 +1748,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1760,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +1773,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{21}
+	return file_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Listing) GetConnections() []*Connection {
@@ -1749,7 +1818,7 @@ type Counts struct {
 
 func (x *Counts) Reset() {
 	*x = Counts{}
-	mi := &file_control_proto_msgTypes[22]
+	mi := &file_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1761,7 +1830,7 @@ func (x *Counts) String() string {
 func (*Counts) ProtoMessage() {}
 
 func (x *Counts) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[22]
+	mi := &file_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1774,7 +1843,7 @@ func (x *Counts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counts.ProtoReflect.Descriptor instead.
 func (*Counts) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{22}
+	return file_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Counts) GetPending() uint32 {
@@ -1835,7 +1904,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1916,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1929,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{23}
+	return file_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Connection) GetSerial() uint32 {
@@ -1971,7 +2040,7 @@ type Leg struct {
 
 func (x *Leg) Reset() {
 	*x = Leg{}
-	mi := &file_control_proto_msgTypes[24]
+	mi := &file_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2052,7 @@ func (x *Leg) String() string {
 func (*Leg) ProtoMessage() {}
 
 func (x *Leg) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[24]
+	mi := &file_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2065,7 @@ func (x *Leg) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leg.ProtoReflect.Descriptor instead.
 func (*Leg) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{24}
+	return file_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Leg) GetServer() uint32 {
@@ -2068,7 +2137,7 @@ const file_control_proto_rawDesc = "" +
 	"\x05state\x18\b \x01(\tR\x05state\x12\x1b\n" +
 	"\thost_name\x18\t \x01(\tR\bhostName\x12\x19\n" +
 	"\bis_stale\x18\n" +
-	" \x01(\bR\aisStale\"\xd5\x03\n" +
+	" \x01(\bR\aisStale\"\x8a\x04\n" +
 	"\x05Event\x126\n" +
 	"\theartbeat\x18\x01 \x01(\v2\x16.sttcp.front.HeartbeatH\x00R\theartbeat\x12-\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.sttcp.front.RecordH\x00R\x06record\x12*\n" +
@@ -2078,8 +2147,12 @@ const file_control_proto_rawDesc = "" +
 	"\x05drift\x18\x06 \x01(\v2\x12.sttcp.front.DriftH\x00R\x05drift\x120\n" +
 	"\bquestion\x18\a \x01(\v2\x12.sttcp.front.HelloH\x00R\bquestion\x123\n" +
 	"\btransfer\x18\f \x01(\v2\x15.sttcp.front.TransferH\x00R\btransfer\x120\n" +
-	"\arequest\x18\r \x01(\v2\x14.sttcp.front.RequestH\x00R\arequestB\x06\n" +
-	"\x04kind\"\xf8\x02\n" +
+	"\arequest\x18\r \x01(\v2\x14.sttcp.front.RequestH\x00R\arequest\x123\n" +
+	"\bshortage\x18\x0e \x01(\v2\x15.sttcp.front.ShortageH\x00R\bshortageB\x06\n" +
+	"\x04kind\"B\n" +
+	"\bShortage\x12\x1a\n" +
+	"\bresource\x18\x01 \x01(\tR\bresource\x12\x1a\n" +
+	"\bheaviest\x18\x02 \x01(\tR\bheaviest\"\xf8\x02\n" +
 	"\aRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x16\n" +
@@ -2223,7 +2296,7 @@ func file_control_proto_rawDescGZIP() []byte {
 }
 
 var file_control_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_control_proto_goTypes = []any{
 	(Phase)(0),           // 0: sttcp.front.Phase
 	(*Nothing)(nil),      // 1: sttcp.front.Nothing
@@ -2236,70 +2309,72 @@ var file_control_proto_goTypes = []any{
 	(*PortRange)(nil),    // 8: sttcp.front.PortRange
 	(*Server)(nil),       // 9: sttcp.front.Server
 	(*Event)(nil),        // 10: sttcp.front.Event
-	(*Request)(nil),      // 11: sttcp.front.Request
-	(*Transfer)(nil),     // 12: sttcp.front.Transfer
-	(*Heartbeat)(nil),    // 13: sttcp.front.Heartbeat
-	(*Writes)(nil),       // 14: sttcp.front.Writes
-	(*PartialWrite)(nil), // 15: sttcp.front.PartialWrite
-	(*Freeze)(nil),       // 16: sttcp.front.Freeze
-	(*Record)(nil),       // 17: sttcp.front.Record
-	(*MissedUpload)(nil), // 18: sttcp.front.MissedUpload
-	(*Drift)(nil),        // 19: sttcp.front.Drift
-	(*Hello)(nil),        // 20: sttcp.front.Hello
-	(*Ended)(nil),        // 21: sttcp.front.Ended
-	(*Listing)(nil),      // 22: sttcp.front.Listing
-	(*Counts)(nil),       // 23: sttcp.front.Counts
-	(*Connection)(nil),   // 24: sttcp.front.Connection
-	(*Leg)(nil),          // 25: sttcp.front.Leg
-	nil,                  // 26: sttcp.front.Settings.ServicesEntry
-	nil,                  // 27: sttcp.front.Heartbeat.WritesEntry
-	nil,                  // 28: sttcp.front.Listing.ServicesEntry
-	nil,                  // 29: sttcp.front.Listing.FreezesEntry
+	(*Shortage)(nil),     // 11: sttcp.front.Shortage
+	(*Request)(nil),      // 12: sttcp.front.Request
+	(*Transfer)(nil),     // 13: sttcp.front.Transfer
+	(*Heartbeat)(nil),    // 14: sttcp.front.Heartbeat
+	(*Writes)(nil),       // 15: sttcp.front.Writes
+	(*PartialWrite)(nil), // 16: sttcp.front.PartialWrite
+	(*Freeze)(nil),       // 17: sttcp.front.Freeze
+	(*Record)(nil),       // 18: sttcp.front.Record
+	(*MissedUpload)(nil), // 19: sttcp.front.MissedUpload
+	(*Drift)(nil),        // 20: sttcp.front.Drift
+	(*Hello)(nil),        // 21: sttcp.front.Hello
+	(*Ended)(nil),        // 22: sttcp.front.Ended
+	(*Listing)(nil),      // 23: sttcp.front.Listing
+	(*Counts)(nil),       // 24: sttcp.front.Counts
+	(*Connection)(nil),   // 25: sttcp.front.Connection
+	(*Leg)(nil),          // 26: sttcp.front.Leg
+	nil,                  // 27: sttcp.front.Settings.ServicesEntry
+	nil,                  // 28: sttcp.front.Heartbeat.WritesEntry
+	nil,                  // 29: sttcp.front.Listing.ServicesEntry
+	nil,                  // 30: sttcp.front.Listing.FreezesEntry
 }
 var file_control_proto_depIdxs = []int32{
 	5,  // 0: sttcp.front.Exchanges.exchanges:type_name -> sttcp.front.Exchange
 	0,  // 1: sttcp.front.Settings.phase:type_name -> sttcp.front.Phase
-	26, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
+	27, // 2: sttcp.front.Settings.services:type_name -> sttcp.front.Settings.ServicesEntry
 	9,  // 3: sttcp.front.Service.servers:type_name -> sttcp.front.Server
 	8,  // 4: sttcp.front.Service.taken_ports:type_name -> sttcp.front.PortRange
-	13, // 5: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
-	17, // 6: sttcp.front.Event.record:type_name -> sttcp.front.Record
-	21, // 7: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
-	18, // 8: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
-	22, // 9: sttcp.front.Event.last:type_name -> sttcp.front.Listing
-	19, // 10: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
-	20, // 11: sttcp.front.Event.question:type_name -> sttcp.front.Hello
-	12, // 12: sttcp.front.Event.transfer:type_name -> sttcp.front.Transfer
-	11, // 13: sttcp.front.Event.request:type_name -> sttcp.front.Request
-	0,  // 14: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
-	27, // 15: sttcp.front.Heartbeat.writes:type_name -> sttcp.front.Heartbeat.WritesEntry
-	15, // 16: sttcp.front.Writes.partials:type_name -> sttcp.front.PartialWrite
-	24, // 17: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
-	24, // 18: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
-	28, // 19: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
-	29, // 20: sttcp.front.Listing.freezes:type_name -> sttcp.front.Listing.FreezesEntry
-	25, // 21: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
-	7,  // 22: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
-	14, // 23: sttcp.front.Heartbeat.WritesEntry.value:type_name -> sttcp.front.Writes
-	23, // 24: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
-	16, // 25: sttcp.front.Listing.FreezesEntry.value:type_name -> sttcp.front.Freeze
-	6,  // 26: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
-	1,  // 27: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
-	3,  // 28: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
-	2,  // 29: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
-	20, // 30: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
-	20, // 31: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
-	10, // 32: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
-	22, // 33: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
-	4,  // 34: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
-	1,  // 35: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
-	20, // 36: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
-	1,  // 37: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
-	32, // [32:38] is the sub-list for method output_type
-	26, // [26:32] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	14, // 5: sttcp.front.Event.heartbeat:type_name -> sttcp.front.Heartbeat
+	18, // 6: sttcp.front.Event.record:type_name -> sttcp.front.Record
+	22, // 7: sttcp.front.Event.ended:type_name -> sttcp.front.Ended
+	19, // 8: sttcp.front.Event.missed_upload:type_name -> sttcp.front.MissedUpload
+	23, // 9: sttcp.front.Event.last:type_name -> sttcp.front.Listing
+	20, // 10: sttcp.front.Event.drift:type_name -> sttcp.front.Drift
+	21, // 11: sttcp.front.Event.question:type_name -> sttcp.front.Hello
+	13, // 12: sttcp.front.Event.transfer:type_name -> sttcp.front.Transfer
+	12, // 13: sttcp.front.Event.request:type_name -> sttcp.front.Request
+	11, // 14: sttcp.front.Event.shortage:type_name -> sttcp.front.Shortage
+	0,  // 15: sttcp.front.Heartbeat.phase:type_name -> sttcp.front.Phase
+	28, // 16: sttcp.front.Heartbeat.writes:type_name -> sttcp.front.Heartbeat.WritesEntry
+	16, // 17: sttcp.front.Writes.partials:type_name -> sttcp.front.PartialWrite
+	25, // 18: sttcp.front.Ended.connection:type_name -> sttcp.front.Connection
+	25, // 19: sttcp.front.Listing.connections:type_name -> sttcp.front.Connection
+	29, // 20: sttcp.front.Listing.services:type_name -> sttcp.front.Listing.ServicesEntry
+	30, // 21: sttcp.front.Listing.freezes:type_name -> sttcp.front.Listing.FreezesEntry
+	26, // 22: sttcp.front.Connection.legs:type_name -> sttcp.front.Leg
+	7,  // 23: sttcp.front.Settings.ServicesEntry.value:type_name -> sttcp.front.Service
+	15, // 24: sttcp.front.Heartbeat.WritesEntry.value:type_name -> sttcp.front.Writes
+	24, // 25: sttcp.front.Listing.ServicesEntry.value:type_name -> sttcp.front.Counts
+	17, // 26: sttcp.front.Listing.FreezesEntry.value:type_name -> sttcp.front.Freeze
+	6,  // 27: sttcp.front.Worker.Follow:input_type -> sttcp.front.Settings
+	1,  // 28: sttcp.front.Worker.List:input_type -> sttcp.front.Nothing
+	3,  // 29: sttcp.front.Worker.ListExchanges:input_type -> sttcp.front.Shard
+	2,  // 30: sttcp.front.Worker.Kill:input_type -> sttcp.front.Serials
+	21, // 31: sttcp.front.Worker.Complete:input_type -> sttcp.front.Hello
+	21, // 32: sttcp.front.Worker.Answer:input_type -> sttcp.front.Hello
+	10, // 33: sttcp.front.Worker.Follow:output_type -> sttcp.front.Event
+	23, // 34: sttcp.front.Worker.List:output_type -> sttcp.front.Listing
+	4,  // 35: sttcp.front.Worker.ListExchanges:output_type -> sttcp.front.Exchanges
+	1,  // 36: sttcp.front.Worker.Kill:output_type -> sttcp.front.Nothing
+	21, // 37: sttcp.front.Worker.Complete:output_type -> sttcp.front.Hello
+	1,  // 38: sttcp.front.Worker.Answer:output_type -> sttcp.front.Nothing
+	33, // [33:39] is the sub-list for method output_type
+	27, // [27:33] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -2317,6 +2392,7 @@ func file_control_proto_init() {
 		(*Event_Question)(nil),
 		(*Event_Transfer)(nil),
 		(*Event_Request)(nil),
+		(*Event_Shortage)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2324,7 +2400,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

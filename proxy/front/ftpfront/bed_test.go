@@ -22,6 +22,7 @@ import (
 	"sttcp/proxy/front/ftpfront/wire"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/locks"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/requestlog"
 )
 
@@ -87,6 +88,7 @@ func (b *bed) Log() *slog.Logger                            { return slog.New(sl
 func (b *bed) Locks() *locks.Table                          { return b.locks }
 func (b *bed) ReportFailover(_, _ string)                   {}
 func (b *bed) ReportDrift(uint16, string, bool)             { b.hasDrifted.Store(true) }
+func (b *bed) ReportLackOfPorts(origin.ID)                  {}
 func (b *bed) LogsRequests() bool                           { return true }
 func (b *bed) LogRequest(requestlog.Line)                   {}
 func (b *bed) ReportTransfer(_, _ net.Conn)                 {}

@@ -70,7 +70,8 @@ func (h *Handler) probe(caller front.Caller, server uint16) *probe {
 	ctx, cancel := context.WithTimeout(context.Background(), h.service.LagLimit()/2)
 	defer cancel()
 	l := h.newLeg(ctx, caller, server)
-	p.hasGreeted = l.connect() != wire.Lost
+	greeting := l.connect()
+	p.hasGreeted = greeting != wire.Lost && greeting != gatewayFull
 	p.isSilent = !p.hasGreeted && l.control != nil && ctx.Err() != nil
 	return p
 }

@@ -12,12 +12,17 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/mirror"
 	"sttcp/proxy/front/ftpfront/wire"
+	"sttcp/proxy/origin"
+	"sttcp/proxy/wait"
 )
 
 // This file opens the data connections, first those of the client, and then those to the servers.
 
 // portAttempts is how often the gateway asks a server for a passive port. Another session may hold the port that a server names.
 const portAttempts = 8
+
+// freeingTime lets a server notice the end of a leg, and close its passive port.
+const freeingTime = 100 * time.Millisecond
 
 const (
 	cannotOpen  wire.Reply = "425 Cannot open the data connection."
@@ -32,7 +37,7 @@ func (s *session) closeDataPort() {
 	s.active = netip.AddrPort{}
 }
 
-// enterPassiveMode listens at the port that the primary names, so the servers' range of passive ports stays in force.
+// enterPassiveMode executes PASV or EPSV. If no port is free, the address that holds most idle ports gives way.
 func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 	if c.Verb == "EPSV" && strings.EqualFold(c.Argument, "ALL") {
 		s.isOnlyEPSV = true
@@ -42,6 +47,20 @@ func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 	if c.Verb == "PASV" && !s.caller.To.Addr().Is4() {
 		return "425 PASV works only with IPv4; use EPSV."
 	}
+	reply := s.listenForData(c)
+	for attempt := 0; attempt < portAttempts && reply.Has("425"); attempt++ {
+		heaviest, hasFreed := s.idlePorts.reclaim(origin.Of(s.caller.From.Addr()))
+		s.service.ReportLackOfPorts(heaviest)
+		if !hasFreed || !wait.Sleep(s.ctx, freeingTime) {
+			break
+		}
+		reply = s.listenForData(c)
+	}
+	return reply
+}
+
+// listenForData listens at the port that the primary names, so the servers' range of passive ports stays in force.
+func (s *session) listenForData(c wire.Command) wire.Reply {
 	return s.atPrimary(func(l *leg) wire.Reply {
 		for range portAttempts {
 			if reply := s.askForPorts(l); !reply.IsPositive() {
@@ -203,6 +222,9 @@ func (l *leg) openData() wire.Reply {
 			return unreachable
 		}
 		err = l.dialPassive()
+		if errors.Is(err, front.ErrNoRoom) {
+			return cannotOpen
+		}
 	}
 	return accepted
 }

@@ -7,6 +7,7 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/locks"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/requestlog"
 )
 
@@ -36,6 +37,8 @@ type Sockets interface {
 	// ReportTransfer tells the standbys about a client's data connection, which they reset if this gateway dies. They remember
 	// it as long as leg is open, which is one of the session's control connections from DialPort.
 	ReportTransfer(data, leg net.Conn)
+	// ReportLackOfPorts tells the status that a session has found no passive port. heaviest may be the zero value.
+	ReportLackOfPorts(heaviest origin.ID)
 }
 
 // Bookkeeper records which servers have the clients' writes.

@@ -156,6 +156,8 @@ func (s *session) reply(r wire.Reply) {
 
 // awaitCommand returns the client's next command, or else how the session has ended.
 func (s *session) awaitCommand() (wire.Command, *front.End) {
+	withdraw := s.offerIdlePort()
+	defer withdraw()
 	for len(s.queued) == 0 || s.ctx.Err() != nil {
 		if errors.Is(s.clientErr, io.EOF) {
 			return wire.Command{}, &front.End{Reason: conn.EndClosed}

@@ -17,7 +17,8 @@ const Servers = 4096
 // load mirrors the data plane's C struct load.
 type load struct {
 	established atomic.Uint32
-	_           [5]uint32
+	_           [4]uint32
+	noRoom      atomic.Uint32
 }
 
 // Table contains the counts. Its methods may be called concurrently.
@@ -35,3 +36,6 @@ func Open(file *os.File) (*Table, error) {
 
 // Legs returns the number of live legs of the server with an ID.
 func (t *Table) Legs(server uint16) int { return int(t.servers[server%Servers].established.Load()) }
+
+// NoRoom returns how often the data plane has had no slot or port for a worker's connection to the server with an ID.
+func (t *Table) NoRoom(server uint16) uint32 { return t.servers[server%Servers].noRoom.Load() }

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/panics"
 )
 
@@ -163,10 +164,21 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		}
 	case *control.Event_Request:
 		s.cfg.Request(e.Request)
+	case *control.Event_Shortage:
+		s.noteShortage(e.Shortage)
 	case *control.Event_Question:
 		s.answer(p, e.Question)
 	case *control.Event_Last:
 		s.change(func() { p.counts, p.hasDrained = e.Last.GetServices(), true })
+	}
+}
+
+func (s *Supervisor) noteShortage(shortage *control.Shortage) {
+	heaviest, _ := netip.ParseAddr(shortage.GetHeaviest()) // the zero value stands for an unknown origin
+	for _, resource := range origin.OfWorker {
+		if resource.Name == shortage.GetResource() {
+			s.cfg.Shortages.Note(resource, origin.Of(heaviest))
+		}
 	}
 }
 

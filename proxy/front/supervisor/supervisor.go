@@ -21,6 +21,7 @@ import (
 
 	"sttcp/proxy/conn"
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/origin"
 )
 
 const (
@@ -35,6 +36,8 @@ type Config struct {
 	Dir   string        // for the workers' sockets and output
 	Setup control.Setup // without services, the supervisor only drains the workers of former daemons
 	Log   *slog.Logger
+	// Shortages learns of the full resources of workers. It may be nil.
+	Shortages *origin.Shortages
 
 	// The supervisor calls these functions concurrently, from Start until Detach or Abort returns.
 	Ended        func(service string, ended conn.Ended) // also of a client that was never admitted; without the ID of the service

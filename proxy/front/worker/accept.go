@@ -13,6 +13,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/panics"
 )
 
@@ -79,8 +80,7 @@ func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
 	handler.ServeStandIn(context.Background(), socket, server)
 }
 
-// newClient registers a client that is about to begin its handshake. If that exceeds a limit, it evicts the oldest pending
-// client of the origin that has the most pending clients.
+// newClient registers a client that is about to begin its handshake.
 func (w *worker) newClient(socket *net.TCPConn, caller front.Caller, s *service) *client {
 	c := &client{worker: w, service: s, conn: socket, caller: caller, began: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -92,16 +92,49 @@ func (w *worker) newClient(socket *net.TCPConn, caller front.Caller, s *service)
 	c.serial = w.lastSerial
 	c.shard = s.settings().ShardOf(caller.From, caller.To.Addr())
 	w.clients[c.serial] = c
-	w.occupied++
+	w.count(c, 1)
 	w.pending.add(c)
 	c.limit(w.limits.HandshakeTimeout, conn.EndHandshakeTimeout)
-	switch {
-	case w.phase >= control.Phase_STOPPING:
+	if w.phase >= control.Phase_STOPPING {
 		w.abort(c, conn.EndKilled)
-	case w.occupied > w.limits.MaxConnections:
-		w.abort(w.pending.worst(), conn.EndWorkerFull)
-	case w.pending.size > w.limits.MaxHandshakes:
-		w.abort(w.pending.worst(), conn.EndCrowdedOut)
+	} else {
+		w.makeRoomFor(c)
 	}
 	return c
+}
+
+func (c *client) from() origin.ID { return origin.Of(c.caller.From.Addr()) }
+
+// count adds 1 or -1 to the numbers of clients. The caller holds mu.
+func (w *worker) count(c *client, change int) {
+	w.occupied += change
+	w.held[c.from()] += change
+	if w.held[c.from()] == 0 {
+		delete(w.held, c.from())
+	}
+}
+
+// makeRoomFor evicts a client of the crowd if the pending client c has exceeded a limit. That may be c itself. The caller
+// holds mu.
+func (w *worker) makeRoomFor(c *client) {
+	heldBefore, freeBefore := w.held[c.from()]-1, w.limits.MaxConnections-w.occupied+1
+	switch {
+	case freeBefore <= 0:
+		w.outbox.addShortage(origin.Worker, origin.ID{})
+		w.abort(w.pending.worst(), conn.EndWorkerFull)
+	case !origin.MayTake(heldBefore, freeBefore):
+		w.outbox.addShortage(origin.Worker, c.from())
+		w.abort(c.origin.oldest(), conn.EndWorkerFull)
+	default:
+		w.limitHandshakes()
+	}
+}
+
+// limitHandshakes evicts a client if the crowd exceeds max_handshakes. The caller holds mu.
+func (w *worker) limitHandshakes() {
+	if w.pending.size > w.limits.MaxHandshakes {
+		worst := w.pending.worst()
+		w.outbox.addShortage(origin.Handshakes, worst.from())
+		w.abort(worst, conn.EndCrowdedOut)
+	}
 }

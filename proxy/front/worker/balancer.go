@@ -60,11 +60,16 @@ func (c *client) setCaller(caller front.Caller) {
 	w := c.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	c.caller = caller
-	if c.isPending() {
-		w.pending.remove(c)
-		w.pending.add(c)
+	if !c.isPending() { // the worker has aborted the client, and no longer counts it
+		c.caller = caller
+		return
 	}
+	w.pending.remove(c)
+	w.count(c, -1)
+	c.caller = caller
+	w.count(c, 1)
+	w.pending.add(c)
+	w.makeRoomFor(c)
 }
 
 // isEndOfCheck reports whether a balancer's health check has ended before it has reached a server. That is not worth a report.

@@ -33,7 +33,7 @@ func (cr *crowd) add(c *client) {
 		cr.origins = map[origin.ID]*cohort{}
 	}
 	cr.size++
-	id := origin.Of(c.caller.From.Addr())
+	id := c.from()
 	if o := cr.origins[id]; o != nil {
 		c.origin = o
 		c.place = o.clients.PushBack(c)

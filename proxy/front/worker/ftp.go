@@ -13,6 +13,7 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/requestlog"
 )
 
@@ -69,6 +70,11 @@ func (s *service) ReportTransfer(data, leg net.Conn) {
 		Leg: leg.LocalAddr().String(), ClientPort: uint32(ends.From.Port()), GatewayPort: uint32(ends.To.Port()),
 	}
 	s.outbox.add(&control.Event{Kind: &control.Event_Transfer{Transfer: transfer}})
+}
+
+// ReportLackOfPorts implements ftpfront.Sockets.
+func (s *service) ReportLackOfPorts(heaviest origin.ID) {
+	s.outbox.addShortage(origin.PassivePorts, heaviest)
 }
 
 // LogsRequests implements ftpfront.Service.

@@ -68,8 +68,7 @@ func (w *worker) shed() {
 		return
 	}
 	heaviest, weight := ranked[0].Item.origin, ranked[0].Left
-	w.log.Warn("the worker lacks memory, and resets clients", "origin", heaviest.String(),
-		"remedy", "raise node.worker.max_memory, unless it is an attack")
+	w.outbox.addShortage(origin.WorkerMemory, heaviest)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, each := range ranked {
@@ -84,7 +83,7 @@ func (w *worker) weigh() (loads []load) {
 	w.mu.Lock()
 	for _, c := range w.clients {
 		if c.stage < aborted {
-			loads = append(loads, load{client: c, origin: origin.Of(c.caller.From.Addr()), describe: c.describe, weight: 1})
+			loads = append(loads, load{client: c, origin: c.from(), describe: c.describe, weight: 1})
 		}
 	}
 	w.mu.Unlock()

@@ -6,10 +6,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/origin"
 )
 
 const (
@@ -25,10 +27,12 @@ type outbox struct {
 	mu     sync.Mutex // guards the fields below
 	events []*control.Event
 	lost   uint64 // since the last call of takeLost
+
+	shortageAt map[string]time.Time // by resource: when its last shortage was added
 }
 
 func newOutbox() *outbox {
-	return &outbox{filled: make(chan struct{}, 1), beatNow: make(chan struct{}, 1)}
+	return &outbox{filled: make(chan struct{}, 1), beatNow: make(chan struct{}, 1), shortageAt: map[string]time.Time{}}
 }
 
 // add adds an event, or counts it as lost if the outbox is full.
@@ -55,6 +59,25 @@ func (o *outbox) addVital(event *control.Event) {
 		o.events = append(o.events, event)
 		wake(o.filled)
 	}
+}
+
+// addShortage reports a full resource, at most once a second. heaviest may be the zero value.
+func (o *outbox) addShortage(resource origin.Resource, heaviest origin.ID) {
+	if !o.claimShortage(resource) {
+		return
+	}
+	address, _ := heaviest.Addr().MarshalText() // it cannot fail
+	o.add(&control.Event{Kind: &control.Event_Shortage{Shortage: &control.Shortage{Resource: resource.Name, Heaviest: string(address)}}})
+}
+
+func (o *outbox) claimShortage(resource origin.Resource) (isDue bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	isDue = time.Since(o.shortageAt[resource.Name]) >= time.Second
+	if isDue {
+		o.shortageAt[resource.Name] = time.Now()
+	}
+	return isDue
 }
 
 // wake signals a channel with room for one signal.

@@ -25,6 +25,7 @@ import (
 	"sttcp/proxy/front/loads"
 	"sttcp/proxy/front/locks"
 	"sttcp/proxy/front/ticket"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/panics"
 )
 
@@ -56,6 +57,17 @@ type sharedMemory struct {
 	*loads.Table
 }
 
+// Dial returns front.ErrNoRoom if the data plane has lacked room for the ticket's server meanwhile. That may have concerned
+// another connection. The client then gets a needless error, but no server is blamed.
+func (m sharedMemory) Dial(ctx context.Context, t ticket.Ticket) (*net.TCPConn, error) {
+	before := m.NoRoom(t.Server)
+	socket, err := m.Book.Dial(ctx, t)
+	if errors.Is(err, syscall.ECONNREFUSED) && t.Server != ticket.AnyServer && m.NoRoom(t.Server) != before {
+		return nil, front.ErrNoRoom
+	}
+	return socket, err
+}
+
 // worker is the state of the process.
 type worker struct {
 	// These fields do not change after newWorker.
@@ -71,6 +83,7 @@ type worker struct {
 	phase      control.Phase
 	clients    map[uint32]*client // by serial number
 	occupied   int                // number of clients that are not aborted
+	held       map[origin.ID]int  // the same for each origin that has any
 	pending    crowd              // those of them that are not admitted
 	processors processors
 	lastSerial uint32
@@ -137,7 +150,7 @@ func inheritListener(fd int) (net.Listener, error) {
 func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlane, newHandler NewHandler) (*worker, error) {
 	w := &worker{
 		limits: setup.Limits, listeners: listeners, outbox: newOutbox(), drained: make(chan struct{}), clients: map[uint32]*client{},
-		processors: newProcessors(),
+		processors: newProcessors(), held: map[origin.ID]int{},
 	}
 	w.log = slog.New(&logHandler{outbox: w.outbox, level: setup.LogLevel})
 	for _, each := range setup.Services {

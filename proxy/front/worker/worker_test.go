@@ -24,6 +24,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/ticket"
+	"sttcp/proxy/origin"
 	"sttcp/proxy/panics"
 )
 
@@ -110,7 +111,7 @@ func newBed(t *testing.T, change func(*control.Setup)) *bed {
 	t.Cleanup(func() {
 		b.set(control.Phase_ABORTING, nil)
 		<-b.drained
-		if b.occupied+b.pending.size+len(b.clients)+len(b.pending.origins) != 0 {
+		if b.occupied+len(b.held)+b.pending.size+len(b.clients)+len(b.pending.origins) != 0 {
 			t.Errorf("the worker still counts %d clients, %d pending", b.occupied, b.pending.size)
 		}
 	})
@@ -168,6 +169,7 @@ func (b *bed) next() (event *control.Event) {
 			b.Fatal("no event")
 		}
 		_ = b.outbox.flush(func(e *control.Event) error { b.events = append(b.events, e); return nil })
+		b.events = slices.DeleteFunc(b.events, func(e *control.Event) bool { return e.GetShortage() != nil }) // see TestExhaustion
 	}
 	event, b.events = b.events[0], b.events[1:]
 	return event
@@ -249,6 +251,18 @@ func TestFloodBehindABalancerDisplacesItself(t *testing.T) {
 		b.checkAborted(flood[i], conn.EndCrowdedOut)
 	}
 	b.send(other, "hello")
+}
+
+func TestClientBehindABalancerLeavesRoom(t *testing.T) {
+	b := newBed(t, func(s *control.Setup) {
+		behindBalancer(s)
+		s.Limits.MaxConnections = origin.ReserveRatio + 1
+	})
+	for range origin.ReserveRatio {
+		b.connectFor("192.0.2.2", "plane")
+	}
+	b.checkAborted(b.connectFor("192.0.2.2"), conn.EndWorkerFull)
+	b.connectFor("192.0.2.1", "plane")
 }
 
 func TestOnlyBalancersWithAHeaderAreServed(t *testing.T) {

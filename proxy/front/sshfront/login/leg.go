@@ -145,6 +145,9 @@ func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, 
 
 func (l *leg) logInOnce(a *Acceptor, caller front.Caller, user string) (relay.Peer, error) {
 	socket, err := a.service.DialServer(l.ctx, caller, l.server.ID)
+	if errors.Is(err, front.ErrNoRoom) {
+		return relay.Peer{}, errBusy
+	}
 	if err != nil {
 		return relay.Peer{}, fmt.Errorf("connect: %w", err)
 	}

@@ -22,17 +22,18 @@ type resource struct {
 	// exhaust uses the resource up from the stranger's address. It returns when it has evidence of that. What it has opened or
 	// started goes on until the test ends.
 	exhaust func(*scene)
-	// The status must then have a finding of this kind, which contains these words.
+	// The status must then have a finding of this kind, which contains these words. The kind may be empty.
 	finding status.Kind
 	words   string
 }
 
 var resources = []resource{
-	table,
+	table, tableForFTP, tableForSSH, ports, sessions, queue,
+	worker, workerMemory, handshakes, passivePorts, orderOfFTP,
 }
 
-// TestExhaustion lets a stranger use up each resource. The open connections of other services must go on meanwhile, and no
-// server may change its state.
+// TestExhaustion lets a stranger use up each resource. The open connections of other services must go on meanwhile, new
+// clients must get in, and no server may change its state.
 func TestExhaustion(t *testing.T) {
 	for _, r := range resources {
 		t.Run(r.name, func(t *testing.T) {
@@ -41,7 +42,11 @@ func TestExhaustion(t *testing.T) {
 			changesAtStart := len(s.Events(events.ServerState))
 
 			r.exhaust(s)
-			s.WaitFinding(r.finding, r.words)
+			newcomers := s.startBystanders()
+			bystanders = append(bystanders, newcomers...)
+			if r.finding != "" {
+				s.WaitFinding(r.finding, r.words)
+			}
 			s.awaitRequests(bystanders)
 
 			labtest.Within(t, "the longest pause of a bystander", s.End(bystanders...), time.Second)
@@ -66,6 +71,7 @@ const (
 type scene struct {
 	*world.World
 	site rig.Site
+	keys *rig.SSHKeys // nil unless the stranger uses SSH
 }
 
 func newScene(t *testing.T, r resource) *scene {
@@ -117,4 +123,11 @@ func (s *scene) dialAsStranger(port uint16) (*rig.Conn, error) {
 	}
 	s.Cleanup(func() { _ = c.Close() })
 	return c, c.SetDeadline(time.Now().Add(world.Patience))
+}
+
+func (s *scene) mustDialAsStranger(port uint16) *rig.Conn {
+	s.Helper()
+	c, err := s.dialAsStranger(port)
+	s.Must(err)
+	return c
 }

@@ -13,13 +13,11 @@
 #define GATE_WINDOW (512 << 10)            /* policy.gate_window while the store is not crowded */
 #define SPARE_PAGES 256                    /* for the packets that other CPUs are storing right now */
 #define MOST_PAGES (2 * MAX_FLIGHT / PAGE) /* more than one leg can have */
-#define ORIGINS (1 << 16) /* cells in which the pages of origins are counted; origins with the same hash share a cell */
 
 /* With less room than so many eighths of the store, an origin finds the store crowded, or full. */
 #define CROWDED_EIGHTHS 3
 #define FULL_EIGHTHS 1
 
-const volatile __u64 origin_key[3];   /* secret, so that no client can choose another client's cell; changes with store_id */
 const volatile __u32 store_pages = 1; /* the size of the store */
 const volatile __u8 store_id = 1;     /* changes when the daemon replaces the store; never 0 */
 
@@ -73,17 +71,8 @@ static __always_inline struct usage *store_usage(void)
 	return bpf_map_lookup_elem(&used_pages, &zero);
 }
 
-/* origin_cell hashes the origin of a connection's client: its IPv4 address, or its IPv6 /64, as in proxy/origin. */
-__noinline int origin_cell(const struct entry *e)
-{
-	if (!e)
-		return 0;
-	const __u32 *word = client_address(e)->word;
-	__u32 ipv4 = word[0] | word[1] ? 0 : word[3];
-	__u64 sum = origin_key[0] * word[0] + origin_key[1] * word[1] + origin_key[2] * ipv4;
-
-	return sum >> (64 - __builtin_ctz(ORIGINS));
-}
+/* origin_cell returns origin_of() for a connection's client. */
+__noinline int origin_cell(const struct entry *e) { return e ? origin_of(client_address(e)) : 0; }
 
 /* count_pages records that a connection has taken or freed pages. */
 static __always_inline void count_pages(const struct entry *e, int change)

@@ -30,6 +30,7 @@ type resource struct {
 var resources = []resource{
 	table, tableForFTP, tableForSSH, ports, sessions, queue,
 	worker, workerMemory, handshakes, passivePorts, orderOfFTP,
+	storeByPrimary, storeByBackup, ringBuffer, connectionLog,
 }
 
 // TestExhaustion lets a stranger use up each resource. The open connections of other services must go on meanwhile, new

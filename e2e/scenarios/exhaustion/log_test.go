@@ -1,0 +1,43 @@
+package exhaustion
+
+import (
+	"syscall"
+
+	"sttcp/e2e/rig"
+	"sttcp/proxy/origin"
+	"sttcp/proxy/status"
+)
+
+var connectionLog = resource{
+	name: "connection log", service: serviceWith(""), finding: status.Full, words: origin.ConnectionLog.Problem,
+	exhaust: func(s *scene) {
+		var all []*rig.Conn
+		for range 2500 {
+			c := s.mustDialAsStranger(strangerPort)
+			s.Echoes(c)
+			all = append(all, c)
+		}
+		for _, c := range all {
+			s.Must(c.SetLinger(0), c.Close())
+		}
+	},
+}
+
+// The daemon is suspended, because it would read the events as fast as a test can cause them.
+var ringBuffer = resource{
+	name: "ring buffer", service: serviceWith("protocol: redis\nlegs: 1\nhealth: {send: \"name\\n\", expect: served}"),
+	finding: status.Full, words: origin.Events.Problem,
+	exhaust: func(s *scene) {
+		s.Must(s.Gateway.Signal(syscall.SIGSTOP))
+		upload := make([]byte, 1<<20)
+		for range 32 {
+			c := s.mustDialAsStranger(strangerPort)
+			s.Must(c.Send("recv %d", len(upload)))
+			_, err := c.Write(upload)
+			s.Must(err)
+			_, err = c.ReadLine()
+			s.Must(err)
+		}
+		s.Must(s.Gateway.Signal(syscall.SIGCONT))
+	},
+}

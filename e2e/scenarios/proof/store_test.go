@@ -198,7 +198,7 @@ func TestFullStore(t *testing.T) {
 		})
 	}
 	w.Must(w.Gateway.Until(w.Ctx, "a crowded store", func(st admin.Status) error {
-		if 2*st.Plane.StoreUsed < st.Plane.StoreSize {
+		if 3*st.Plane.StoreUsed < st.Plane.StoreSize { // one origin never gets half
 			return fmt.Errorf("%d of %d bytes are in use", st.Plane.StoreUsed, st.Plane.StoreSize)
 		}
 		return nil

@@ -259,6 +259,10 @@ func families() []family {
 			"data_plane_ends_lost_total", "Closed connections that were neither logged nor counted because a buffer was full.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.EndsLost }),
 		},
+		{
+			"data_plane_events_refused_total", "Events that exceeded their client's quota in the ring buffer.",
+			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.EventsRefused }),
+		},
 		{"data_plane_dropped_packets_total", "Packets that the data plane has dropped.", counter, labels("reason"), planeDrops},
 	}
 }

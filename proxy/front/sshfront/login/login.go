@@ -307,7 +307,7 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 	if l.end == nil && len(l.legs.list) == 0 {
 		l.usedKeys = nil // new legs begin with the first step
 		if isBusy := l.legs.connect(l.ctx, user); isBusy {
-			l.abort(conn.EndRefused, "a server has too many unfinished logins, or has penalised the gateway")
+			l.abort(conn.EndRefused, "a server has too many unfinished logins or has penalised the gateway, or the gateway is full")
 		}
 		if len(l.legs.list) == 0 && l.ctx.Err() == nil {
 			l.abort(conn.EndRefused, "no server is available")

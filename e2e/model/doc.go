@@ -2,7 +2,7 @@
 // network. The real packages servers and compare play the daemon. A schedule, generated from a seed, describes one run: its
 // requests, TCP options and faults.
 //
-// The model checks the invariants P1 to P6 (docs/ARCHITECTURE.md) after every packet, and the client's bytes at the end. Each
+// The model checks the invariants P1 to P7 (docs/ARCHITECTURE.md) after every packet, and the client's bytes at the end. Each
 // client must be served about as well as on a direct connection. Otherwise a named limit must explain the failure: a known
 // and documented case, such as the loss of both servers (limits.go).
 //

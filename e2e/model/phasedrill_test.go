@@ -11,6 +11,7 @@ import (
 // rareDrills reach the transitions and flags that phase schedules reach seldom or never. TestPhases runs them.
 var rareDrills = map[string]func(t *testing.T, seen *coverage){
 	"a detached client closes without a daemon": closeDetachedWithoutDaemon,
+	"a server gives a paused client up":         givePausedClientUp,
 	"the last ACK comes during a splice": func(t *testing.T, seen *coverage) {
 		d := newDrill(t, false)
 		d.seen, d.step.policy.has_peers = seen, 1
@@ -35,6 +36,30 @@ var rareDrills = map[string]func(t *testing.T, seen *coverage){
 		d.answer(leg0, drillResponse+s.length, drillResponse+s.length+5000, flagFIN)
 		d.wantPhase(conn.PhaseServing)
 	},
+}
+
+// givePausedClientUp lets a stateful backup time out before the primary. The client gets the primary's bytes, but its next request
+// must not reach that server alone.
+func givePausedClientUp(t *testing.T, seen *coverage) {
+	d := newDrill(t, true)
+	d.seen = seen
+	d.answer(leg0, 0, 5000, 0)
+	d.answer(leg1, 0, 5000, 0)
+	d.acknowledge(5000, 0)
+	d.wait(60_000)
+	d.acknowledge(5000, openWindow)
+	d.answer(leg0, 5000, 9000, 0)
+	d.answer(leg1, 5000, 6000, flagFIN)
+	d.command(commandPortOpen, leg1)
+	d.step.command.request_end = u32(drillFirst + d.asked)
+	d.command(u8(conn.CommandAbandoned), 0)
+	if d.answer(leg0, 6000, 9000, 0); d.sent(clientEnd) == nil || d.sent(clientEnd).length != 3000 {
+		t.Fatalf("the client gets %+v, want the rest of the primary's bytes", d.sent(clientEnd))
+	}
+	d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst + 9000, length: 10, flags: flagACK, window: openWindow})
+	if !d.clientGets(flagRST) || d.sent(leg0).length > 0 {
+		t.Errorf("the client gets %+v, and the primary %+v", d.sent(clientEnd), d.sent(leg0))
+	}
 }
 
 func (d *drill) wantPhase(want conn.Phase) {

@@ -24,14 +24,11 @@ type poison struct {
 // newResumeSchedule returns a resume schedule. Its seeds have nothing to do with those of the other schedules.
 func newResumeSchedule(seed uint64) schedule {
 	r := rand.New(rand.NewPCG(seed, 4))
-	p := &plan{hasOneLeg: r.IntN(5) != 0}
-	p.session = configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, Limit: 1 << 20, OnFailure: configs.FailureMove}
-	s := schedule{seed: seed, connections: 1, primary: uint8(r.IntN(2)), legs: 3, boundary: configs.BoundaryHTTP, plan: p}
+	hasOneLeg := r.IntN(5) != 0
+	s := schedule{seed: seed, connections: 1, primary: uint8(r.IntN(2)), legs: 3}
 	s.planEndpoints(r)
-	s.mss[leg1] = s.mss[leg0]
-	if p.hasOneLeg {
-		s.legs = 1 << s.primary
-	}
+	s.planResume(hasOneLeg)
+	p := s.plan
 	if r.IntN(6) == 0 {
 		s.header = []byte("PROXY TCP4 192.0.2.1 192.0.2.2 40000 80\r\n")
 	}
@@ -60,6 +57,17 @@ func newResumeSchedule(seed uint64) schedule {
 		p.closesIdle = oneOf[int64](r, 0, 0, 500)
 	}
 	return s
+}
+
+// planResume gives the service `protocol: http`.
+func (s *schedule) planResume(hasOneLeg bool) {
+	session := configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, Limit: 1 << 20, OnFailure: configs.FailureMove}
+	s.plan = &plan{hasOneLeg: hasOneLeg, session: session, hungAfter: 30_000, balance: configs.BalancePrimary}
+	s.boundary = configs.BoundaryHTTP
+	s.mss[leg1] = s.mss[leg0]
+	if hasOneLeg {
+		s.legs = 1 << s.primary
+	}
 }
 
 // planRequests chooses exchanges that are open for most of the time in which the outages last.

@@ -240,3 +240,9 @@ func (c *Conn) usable(boundary *conn.Command) *conn.Command {
 	c.setBalance(&verdict, text)
 	return &verdict
 }
+
+// hasFramedRequests reports whether the client's bytes before a number are HTTP requests whose heads the framer has all read.
+func (b *boundaries) hasFramedRequests(end uint32) bool {
+	isHTTP := b.isFraming && !b.requests.Lost() && b.requests.Count() > 0
+	return isHTTP && int(end-b.nextRequest) <= b.requests.Opaque()
+}

@@ -16,33 +16,34 @@ const (
 	CommandDiffers       CommandKind = 4  // verdict: the responses differ after at[leg], until a boundary
 	CommandDiverged      CommandKind = 5  // verdict: the streams differ, and no boundary will be known
 	CommandUndecided     CommandKind = 6  // verdict: the bytes differ, and only later bytes can show whether a mask covers that
-	CommandRecheck       CommandKind = 7  // decide again, because time has passed or the policy has changed
-	CommandKill          CommandKind = 8  // reset the client and both servers
-	CommandFails         CommandKind = 9  // the leg's server reports an error, but the other one does not
-	CommandUnreachable   CommandKind = 10 // send the client an ICMP error (tc/icmp.h)
-	CommandKeepAlive     CommandKind = 11 // probe the client, or end the connection if it has not answered the former probes
-	CommandIdleTimeout   CommandKind = 12 // as COMMAND_KILL, because no data have passed for too long
-	CommandJoin          CommandKind = 13 // open a connection to the server for `leg`
-	CommandAcknowledge   CommandKind = 14 // acknowledge the joining server's bytes, and let it send more
-	CommandSwitchOn      CommandKind = 15 // turn the connection to the joining server into a leg
-	CommandCancelJoin    CommandKind = 16
-	CommandLeave         CommandKind = 17 // drop the leg, if the other one can go on, so that another server can join
-	CommandHold          CommandKind = 18 // make a serving connection with one leg enter PHASE_HOLDING
-	CommandPark          CommandKind = 19 // make a serving or holding connection with one leg enter PHASE_PARKED
-	CommandRelease       CommandKind = 20 // end a parking; the client gets the server's FIN or RST
-	CommandEndHold       CommandKind = 21 // end what COMMAND_HOLD has begun, unless the connection has been parked since
-	CommandSkipRequests  CommandKind = 22 // the daemon needs no taps before request_end
-	CommandSkipResponses CommandKind = 23 // the daemon needs no taps before response_end
-	CommandEndTaps       CommandKind = 24
-	CommandProbe         CommandKind = 25 // probe the ends whose numbers are unknown since a takeover, or else the only leg
-	CommandFailOver      CommandKind = 26 // probe the backup; if it has just answered a probe, drop the primary
-	CommandProbeLeg      CommandKind = 27 // ask the leg's server whether it still has the connection
-	CommandDropBackup    CommandKind = 28 // go on with the primary alone
-	CommandReplicate     CommandKind = 29 // replicate the connection again, as when it has become idle (tc/replicate.h)
-	CommandMarkIdle      CommandKind = 30 // the HTTP connection is between two requests, and any server could answer the next request
-	CommandDetach        CommandKind = 31 // as COMMAND_MARK_IDLE, and disconnect from the server
-	CommandClose         CommandKind = 32 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
-	CommandConfirm       CommandKind = 33 // the standby gateways have the record as it was when gate.ticket became `attempt`
+	CommandAbandoned     CommandKind = 7  // verdict: the servers have stopped at different bytes, but no request up to request_end is in doubt
+	CommandRecheck       CommandKind = 8  // decide again, because time has passed or the policy has changed
+	CommandKill          CommandKind = 9  // reset the client and both servers
+	CommandFails         CommandKind = 10 // the leg's server reports an error, but the other one does not
+	CommandUnreachable   CommandKind = 11 // send the client an ICMP error (tc/icmp.h)
+	CommandKeepAlive     CommandKind = 12 // probe the client, or end the connection if it has not answered the former probes
+	CommandIdleTimeout   CommandKind = 13 // as COMMAND_KILL, because no data have passed for too long
+	CommandJoin          CommandKind = 14 // open a connection to the server for `leg`
+	CommandAcknowledge   CommandKind = 15 // acknowledge the joining server's bytes, and let it send more
+	CommandSwitchOn      CommandKind = 16 // turn the connection to the joining server into a leg
+	CommandCancelJoin    CommandKind = 17
+	CommandLeave         CommandKind = 18 // drop the leg, if the other one can go on, so that another server can join
+	CommandHold          CommandKind = 19 // make a serving connection with one leg enter PHASE_HOLDING
+	CommandPark          CommandKind = 20 // make a serving or holding connection with one leg enter PHASE_PARKED
+	CommandRelease       CommandKind = 21 // end a parking; the client gets the server's FIN or RST
+	CommandEndHold       CommandKind = 22 // end what COMMAND_HOLD has begun, unless the connection has been parked since
+	CommandSkipRequests  CommandKind = 23 // the daemon needs no taps before request_end
+	CommandSkipResponses CommandKind = 24 // the daemon needs no taps before response_end
+	CommandEndTaps       CommandKind = 25
+	CommandProbe         CommandKind = 26 // probe the ends whose numbers are unknown since a takeover, or else the only leg
+	CommandFailOver      CommandKind = 27 // probe the backup; if it has just answered a probe, drop the primary
+	CommandProbeLeg      CommandKind = 28 // ask the leg's server whether it still has the connection
+	CommandDropBackup    CommandKind = 29 // go on with the primary alone
+	CommandReplicate     CommandKind = 30 // replicate the connection again, as when it has become idle (tc/replicate.h)
+	CommandMarkIdle      CommandKind = 31 // the HTTP connection is between two requests, and any server could answer the next request
+	CommandDetach        CommandKind = 32 // as COMMAND_MARK_IDLE, and disconnect from the server
+	CommandClose         CommandKind = 33 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
+	CommandConfirm       CommandKind = 34 // the standby gateways have the record as it was when gate.ticket became `attempt`
 )
 
 // CommandKindNames has the name of each value.
@@ -54,6 +55,7 @@ var CommandKindNames = map[CommandKind]string{
 	CommandDiffers:       "differs",
 	CommandDiverged:      "diverged",
 	CommandUndecided:     "undecided",
+	CommandAbandoned:     "abandoned",
 	CommandRecheck:       "recheck",
 	CommandKill:          "kill",
 	CommandFails:         "fails",
@@ -591,7 +593,9 @@ type RawConn struct {
 		IsDoubted   uint8
 		Uncompared  uint8
 		IsResumed   uint8
-		Padding     [5]uint8
+		WasPaused   uint8
+		IsAbandoned uint8
+		Padding     [3]uint8
 	}
 	Passed struct {
 		_        structs.HostLayout
@@ -886,9 +890,9 @@ type RawStep struct {
 		Forwarded    uint8
 		Connects     uint8
 		Acknowledges uint8
+		EndsPause    uint8
 		WantsOutline uint8
 		SpliceFailed uint8
-		Padding      uint8
 	}
 	Out [3]RawSegment
 }
@@ -1001,6 +1005,8 @@ type RawView struct {
 	FirstRequest       uint32
 	JoinedResponse     uint32
 	JoinedRequest      uint32
+	Requested          uint32
+	Turn               uint32
 	Seq                uint32
 	Len                uint32
 	Ack                uint32
@@ -1019,7 +1025,10 @@ type RawView struct {
 	IsUncompared       uint8
 	IsResumed          uint8
 	IsAfterSame        uint8
-	Padding            uint8
+	SeemsAbandoned     uint8
+	IsAbandoned        uint8
+	BeginsExchange     uint8
+	Padding            [6]uint8
 }
 
 // RawWaiter is struct waiter.

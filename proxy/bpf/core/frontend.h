@@ -81,12 +81,18 @@ INLINE void replace_estimates(struct conn *c, const struct segment *in)
 	c->sent.end = in->ack;
 }
 
+/* client_window returns the window in a segment of the client, in bytes. */
+INLINE __u32 client_window(const struct conn *c, const struct segment *in)
+{
+	return (__u32)in->window << (c->client.wscale & 15);
+}
+
 /* note_client updates the client's state from a segment. */
 INLINE void note_client(struct conn *c, const struct step *s)
 {
 	const struct segment *in = &s->in;
 	struct client *client = &c->client;
-	__u32 end = segment_end(in), window = (__u32)in->window << (client->wscale & 15);
+	__u32 end = segment_end(in), window = client_window(c, in);
 
 	client->checked_at = s->now;
 	client->keep_alives = 0;

@@ -35,6 +35,9 @@ FUNCTION run_command(struct conn *c, struct step *s)
 	case COMMAND_DIVERGED:
 		apply_diverged(c, s);
 		return 0;
+	case COMMAND_ABANDONED:
+		apply_abandoned(c, s);
+		return 0;
 	case COMMAND_PORT_REFUSES:
 		port_refuses(c, s, l);
 		return 0;

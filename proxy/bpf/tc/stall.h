@@ -29,7 +29,7 @@ static __always_inline void begin_resume_wait(const struct work *w, struct entry
 {
 	const struct conn *c = &e->conn;
 
-	if (!seq_after(c->client.edge, c->sent.end + c->client.mss))
+	if (is_window_small(c, c->sent.end))
 		return;
 	count_wait(e, w->now);
 	e->waits_since = time_max(w->before.data_at, c->client.request_at);
@@ -89,7 +89,8 @@ __noinline int note_stall(const struct work *w, struct entry *e, const struct gl
 	if (c->phase == PHASE_RECOVERING)
 		return 0; /* the sequence numbers are unknown */
 	bool is_held = holds_payload(&w->step);
-	bool lacks = is_splicing(c) || client_lacks(c, &c->leg[0]) || client_lacks(c, &c->leg[1]);
+	bool is_withheld = is_splicing(c) || client_lacks(c, &c->leg[0]) || client_lacks(c, &c->leg[1]);
+	bool lacks = is_withheld && !is_window_small(c, c->sent.end); /* a client that does not read does not wait */
 	bool progress = w->before.delivered != data_delivered(c) || (w->before.ack != c->sent.ack && !lacks);
 	bool waits = lacks || is_held || c->phase == PHASE_OPENING || seq_after(c->client.snd_nxt, c->sent.ack);
 

@@ -1,0 +1,65 @@
+package compare
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/conn"
+)
+
+// TestEarlyStop lets the backup stop after the common bytes, and the primary one byte later.
+func TestEarlyStop(t *testing.T) {
+	const (
+		get, put = "GET / HTTP/1.1\r\n\r\n", "PUT / HTTP/1.1\r\n\r\n"
+		head     = "HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\n"
+		redisGet = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n"
+	)
+	download := strings.Repeat("x", 5000)
+	for name, tc := range map[string]struct {
+		isHTTP, staysInSync bool
+		request, common     string
+		interjection        string // the client sends it within the response
+	}{
+		"a greeting":                        {staysInSync: true},
+		"a read without a response":         {isHTTP: true, request: get, staysInSync: true},
+		"two reads":                         {isHTTP: true, request: get + get, common: head, staysInSync: true},
+		"a write that both have answered":   {isHTTP: true, request: put, common: head, staysInSync: true},
+		"a write without a response":        {isHTTP: true, request: put},
+		"a write behind a download":         {isHTTP: true, request: get + put, common: head + download},
+		"a write during a download":         {isHTTP: true, request: get, common: head + download, interjection: put},
+		"HTTP without its framer":           {request: get, common: head, staysInSync: true},
+		"a write behind it":                 {request: get + put, common: head + download},
+		"a line":                            {request: "RETR 1\r\n", common: "+OK", staysInSync: true},
+		"a line without a response":         {request: "DELE 1\r\n"},
+		"a line behind a download":          {request: "RETR 1\r\nDELE 1\r\n", common: download},
+		"a Redis command":                   {request: redisGet, common: "$", staysInSync: true},
+		"two Redis commands":                {request: redisGet + redisGet, common: download},
+		"a binary download":                 {request: "\x00\n\x01\n\x02", common: download, staysInSync: true},
+		"binary input with short responses": {request: "\x00\x01\x00\x02", common: "\x01"},
+		"binary input during a download":    {request: "\x00", common: download, interjection: "\x01"},
+	} {
+		rules := Rules{Strict: true}
+		if tc.isHTTP {
+			rules.Boundary = configs.BoundaryHTTP
+		}
+		v := conn.View{Proving: true, GateClosed: true}
+		c := NewConn(&rules, nil, nil, &Budget{Free: 1 << 20}, &v)
+		for ack, request := range []string{tc.request, tc.interjection} {
+			if request != "" {
+				v.From, v.Turn, v.Seq, v.Data = conn.Client, true, v.Requested, []byte(request)
+				v.Ack, v.LastTurn = uint32(ack), uint32(ack)
+				v.Requested += uint32(len(request))
+				c.Observe(&v)
+			}
+		}
+		v.From, v.Seq, v.Data = 0, 0, []byte(tc.common)
+		v.Same = uint32(len(tc.common))
+		v.Mark, v.Cursor, v.SeemsAbandoned = v.Same, [2]uint32{v.Same + 1, v.Same}, true
+		c.Observe(&v)
+		if verdict := c.Decide(time.Now()).Verdict; (verdict.Kind == conn.CommandAbandoned) != tc.staysInSync {
+			t.Errorf("%s: the verdict is %q", name, conn.CommandKindNames[verdict.Kind])
+		}
+	}
+}

@@ -27,6 +27,10 @@ type Path struct {
 	// Loss is the percentage of the frames that are dropped. With offloads, up to 64 KiB are lost with one frame.
 	// ARP is spared, because a host gives up after three requests.
 	Loss float64
+	// SparesResets exempts RSTs from Loss. Nobody retransmits a RST, so its loss leaves a connection open at one end.
+	SparesResets bool
+	// Batch makes the frames arrive together at this interval, as from a network card that coalesces its interrupts.
+	Batch time.Duration
 	// Reordering is the percentage of the frames with data that arrive late, so that other frames overtake them.
 	Reordering int
 	// Mbits is the rate of a bottleneck with a bounded queue, in Mbit/s. Each connection has its own bottleneck, so transfers
@@ -38,11 +42,11 @@ type Path struct {
 
 // SetPath applies p to the host's first cable, permanently. The host must not be isolated. A second call may only add loss.
 func (h *Host) SetPath(p Path) (err error) {
-	if onlyLoss := (Path{Loss: p.Loss}); p != onlyLoss {
+	if onlyLoss := (Path{Loss: p.Loss, SparesResets: p.SparesResets}); p != onlyLoss {
 		err = h.startRelays(p)
 	}
 	if err == nil && p.Loss > 0 {
-		err = h.dropRandom(p.Loss)
+		err = h.dropRandom(p)
 	}
 	if err != nil {
 		return fmt.Errorf("set the path of %s: %w", h.Name, err)
@@ -52,11 +56,15 @@ func (h *Host) SetPath(p Path) (err error) {
 
 // dropRandom drops a percentage of the frames. It drops them after they have left the relay, because the relay's packet
 // socket receives incoming frames before nftables could drop them.
-func (h *Host) dropRandom(percent float64) error {
+func (h *Host) dropRandom(p Path) error {
+	rules := "add rule netdev %[1]s %[2]s ether type != arp numgen random mod 10000 < %.0[4]f drop"
+	if p.SparesResets {
+		rules = "add rule netdev %[1]s %[2]s tcp flags & rst != 0 accept; " + rules
+	}
 	for hook, dev := range map[string]string{"ingress": h.bridgePort(), "egress": h.port(0)} {
 		_, err := h.Lab.net.Run(context.Background(), "nft", fmt.Sprintf(
-			"add table netdev %[1]s; add chain netdev %[1]s %[2]s { type filter hook %[2]s device %[3]s priority 0; }; "+
-				"add rule netdev %[1]s %[2]s ether type != arp numgen random mod 10000 < %.0[4]f drop", h.Name, hook, dev, 100*percent))
+			"add table netdev %[1]s; add chain netdev %[1]s %[2]s { type filter hook %[2]s device %[3]s priority 0; }; "+rules,
+			h.Name, hook, dev, 100*p.Loss))
 		if err != nil {
 			return err
 		}

@@ -101,6 +101,9 @@ func (r *relay) hold(data []byte, now time.Time) {
 		wait += reorderedBy
 	}
 	due := now.Add(wait)
+	if r.Batch > 0 {
+		due = due.Truncate(r.Batch).Add(r.Batch)
+	}
 	place := sort.Search(len(r.held), func(i int) bool { return r.held[i].due.After(due) })
 	r.held = slices.Insert(r.held, place, frame{bytes.Clone(data), due})
 }

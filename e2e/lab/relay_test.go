@@ -36,3 +36,14 @@ func TestReorderedFrameIsOvertaken(t *testing.T) {
 		t.Error("the frames have kept their order")
 	}
 }
+
+func TestFramesOfBatchArriveTogether(t *testing.T) {
+	r, now := newRelay(Path{Batch: time.Second}, nil, nil), time.Unix(7, 0)
+	r.hold(frameFrom(1), now)
+	r.hold(frameFrom(2), now.Add(time.Millisecond))
+	for i, f := range r.held {
+		if wait := f.due.Sub(now); wait != time.Second {
+			t.Errorf("frame %d is due after %v", i, wait)
+		}
+	}
+}

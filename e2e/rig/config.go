@@ -44,13 +44,13 @@ type Config struct {
 	Program   string   // path of another build of the gateway; default: this one
 }
 
-// hasPatientTimers reports whether STTCP_TIMERS=patient asks for longer default timeouts, so that the gateway does not
+// HasPatientTimers reports whether STTCP_TIMERS=patient asks for longer default timeouts, so that the gateway does not
 // declare a program dead that is only waiting for CPU time. Timeouts that a test sets explicitly stay.
-func hasPatientTimers() bool { return os.Getenv("STTCP_TIMERS") == "patient" }
+func HasPatientTimers() bool { return os.Getenv("STTCP_TIMERS") == "patient" }
 
 // timing returns the value of cluster.timing.
 func (c Config) timing() string {
-	if hasPatientTimers() {
+	if HasPatientTimers() {
 		return cmp.Or(c.Timing, "{heartbeat: 500ms, lease: 3s}")
 	}
 	return cmp.Or(c.Timing, "lan")
@@ -60,7 +60,7 @@ func (c Config) timing() string {
 func (s Service) keys() []string {
 	keys := strings.Split(s.Extra, "\n")
 	hasPatientDefaults := strings.Contains(s.Extra, "stateful: true")
-	if !hasPatientTimers() || hasPatientDefaults {
+	if !HasPatientTimers() || hasPatientDefaults {
 		return keys
 	}
 	if !strings.Contains(s.Extra, "health:") {

@@ -1,0 +1,84 @@
+package ordinary
+
+import (
+	"slices"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/e2e/rig"
+)
+
+// openFaults are counted, but fail a trial only with STTCP_OPEN_FAULTS=1. docs/design/limits.md describes them.
+var openFaults = []kind{
+	slowIfUneven,
+}
+
+// excuse is a limit by which a connection may differ from its direct twin.
+type excuse struct {
+	limit   string // its words in docs/FAILURES.md
+	kinds   []kind
+	applies func(*record, *pair) bool
+}
+
+// ofLoss are the faults that the loss of a connection causes. No limit excuses a wrong byte or a broken promise.
+var ofLoss = []kind{clientDiffers, serverDiffers, late, untrueEnd, untrueStall}
+
+var excuses = []excuse{
+	{"a connection ends with its server", ofLoss, func(r *record, p *pair) bool {
+		return r.losesOnlyLeg(p) && !r.service.does().MovesOnFailure
+	}},
+	{"With one leg, a write in flight fails with its server", ofLoss, func(r *record, p *pair) bool {
+		return r.losesOnlyLeg(p) && r.isStruckWhile(p, func(m move) bool { return m.isWriting })
+	}},
+	{"A connection that either side is closing does not move", ofLoss, func(r *record, p *pair) bool {
+		return r.losesOnlyLeg(p) && r.isStruckWhile(p, func(m move) bool { return m.mayBeClosed || m.verb.isAmong(endings...) })
+	}},
+	{"A lagging stateless backup does not protect its connection", ofLoss, func(r *record, p *pair) bool {
+		hasGate := r.service.does().WritesTo == configs.TwoServers
+		return hasGate && r.event.losesServer() && p.endLine().field("end") == "unproven"
+	}},
+	{"a terminated connection ends when the gateway's machine dies", ofLoss, func(r *record, p *pair) bool {
+		return r.event.name == takeover && r.hasTLS && r.life(p).overlaps(r.struck)
+	}},
+	{"The standby does not know the connections that opened in the last", ofLoss, func(r *record, p *pair) bool {
+		moment := 50*time.Millisecond + 2*r.hiccup
+		return r.event.name == takeover && p.gateway.timings[0].overlaps(span{r.struck.from - moment, r.struck.from + moment})
+	}},
+	{"it closes an idle connection", []kind{late}, func(r *record, p *pair) bool {
+		isPunctualBefore := p.waitForData() < p.serverTime()+r.allowance(p, r.life(p))
+		return r.service.mode == configs.ModeResume && p.last().verb == await && p.first(serverCloses).n > 0 && isPunctualBefore
+	}},
+}
+
+// excuseFor returns the limit that explains a fault, or "".
+func (r *record) excuseFor(f *fault) string {
+	for _, e := range excuses {
+		if slices.Contains(e.kinds, f.kind) && e.applies(r, f.pair) {
+			return e.limit
+		}
+	}
+	return ""
+}
+
+// losesOnlyLeg reports whether the event may have hit the only server of a connection.
+func (r *record) losesOnlyLeg(p *pair) bool {
+	last, isKnown := p.lastSample(span{0, r.struck.from})
+	isElsewhere := isKnown && last.Primary == rig.OtherServer(r.event.victim)
+	isOpen := isKnown || r.life(p).overlaps(r.disturbance())
+	return r.event.losesServer() && !r.service.hasTwoLegs() && isOpen && !isElsewhere
+}
+
+// isStruckWhile reports whether a connection was in some state during the event's disturbance. The state after a move can
+// begin with that move, and last until the end of the next move.
+func (r *record) isStruckWhile(p *pair, isInState func(move) bool) bool {
+	for i, t := range p.gateway.timings {
+		lasts := span{t.from, t.to + p.serverTime() + r.slack()}
+		if i+1 < len(p.gateway.timings) {
+			lasts.to = p.gateway.timings[i+1].to
+		}
+		if isInState(p.moves[i]) && lasts.overlaps(r.disturbance()) {
+			return true
+		}
+	}
+	return false
+}

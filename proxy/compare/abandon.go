@@ -60,18 +60,19 @@ func (c *Conn) haveExecutedAlike() bool {
 	if b.hasFramedRequests(v.Requested) {
 		return !b.responses.OwesWrite(&b.requests)
 	}
-	if bothHaveResponded := conn.Before(v.LastTurn, v.Same); !bothHaveResponded || in.isPipelined {
-		return false
-	}
 	var length uint32
 	if len(in.beginning) > 0 {
 		length = v.Requested - in.first
 	}
-	count := protocol.CountRequests(in.beginning)
-	if count > 1 {
+	isWhole := int(length) == len(in.beginning)
+	count, areSafe := protocol.CountRequests(in.beginning)
+	if isWhole && areSafe {
+		return true
+	}
+	if bothHaveResponded := conn.Before(v.LastTurn, v.Same); !bothHaveResponded || in.isPipelined || count > 1 {
 		return false
 	}
-	isOneRequest := count == 1 && int(length) == len(in.beginning)
+	isOneRequest := isWhole && count == 1
 	isDownload := conn.Before(v.LastTurn+length+minDownload, conn.Later(v.Cursor[0], v.Cursor[1]))
 	return isOneRequest || isDownload
 }

@@ -29,7 +29,7 @@ func TestEarlyStop(t *testing.T) {
 		"a write without a response":        {isHTTP: true, request: put},
 		"a write behind a download":         {isHTTP: true, request: get + put, common: head + download},
 		"a write during a download":         {isHTTP: true, request: get, common: head + download, interjection: put},
-		"HTTP without its framer":           {request: get, common: head, staysInSync: true},
+		"HTTP without its framer":           {request: get + get, staysInSync: true},
 		"a write behind it":                 {request: get + put, common: head + download},
 		"a line":                            {request: "RETR 1\r\n", common: "+OK", staysInSync: true},
 		"a line without a response":         {request: "DELE 1\r\n"},

@@ -7,7 +7,7 @@ func FuzzCountRequests(f *testing.F) {
 		f.Add([]byte(input))
 	}
 	f.Fuzz(func(t *testing.T, input []byte) {
-		if count := CountRequests(input); count < 0 || count > len(input) {
+		if count, _ := CountRequests(input); count < 0 || count > len(input) {
 			t.Errorf("%d bytes contain %d requests", len(input), count)
 		}
 	})

@@ -208,6 +208,7 @@ func printPlane(w io.Writer, p *datapath.Counters) {
 	add("switches", p.Switches)
 	add("copies_lost", p.CopiesLost)
 	add("ends_lost", p.EndsLost)
+	add("events_refused", p.EventsRefused)
 	for _, reason := range slices.Sorted(maps.Keys(p.Dropped)) {
 		add("dropped: "+reason, p.Dropped[reason])
 	}

@@ -17,7 +17,7 @@ build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
-.PHONY: build install release image machine testrun lab check test test-units test-race test-model test-promises test-scenarios \
+.PHONY: build install release image machine testrun lab check test test-units test-race test-model test-promises test-ordinary test-scenarios \
         test-subjects test-experiments test-layout test-timing search test-generated test-kernels applications ftp-servers \
         demo demo-docker pictures bench bench-spread vet lint format generate clean
 
@@ -82,7 +82,7 @@ lab: machine build testrun
 
 # The tests of these packages start the gateway as a separate process.
 SCENARIOS   := sttcp/e2e/scenarios/...
-EXPERIMENTS := $(addprefix sttcp/e2e/,control/... consistency edits applications)
+EXPERIMENTS := $(addprefix sttcp/e2e/,control control/gray consistency edits applications)
 # These packages have no goroutines, so they gain nothing from the race detector.
 SEQUENTIAL := $(addprefix sttcp/,docs takeover/store $(addprefix cluster/,election lease pledge role) \
                 $(addprefix cmd/sttcp/internal/,doctor explain node/record node/reload) \
@@ -102,7 +102,7 @@ PARTS = @bin/testrun -summarize $(MAKE) --no-print-directory --keep-going --jobs
 # No part judges a time, and most of them wait a lot, so two run side by side. The shortest part is last.
 test: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(PARTS) --jobs=2 test-promises test-model test-units test-race vet
+	$(PARTS) --jobs=2 test-promises test-ordinary test-model test-units test-race vet
 
 # The race detector would double the time of datapath's own tests, which get it in test-full-race. In test-race it sees
 # that package in the tests of proxy.
@@ -118,6 +118,9 @@ test-model: lab
 test-promises: private SELECT = -only e2e/promises.txt
 test-promises: lab
 	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=2 -timeout=20m $(SCENARIOS)
+
+test-ordinary: lab
+	@STTCP_TIMERS=patient STTCP_SHRINK=0 $(TEST) -parallel=5 -timeout=20m sttcp/e2e/control/ordinary
 
 # The short form of every scenario, with the gateway's default timers. Few tests run at a time, because the timers are real.
 test-scenarios: lab
@@ -141,7 +144,7 @@ test-layout: lab
 test-timing: private SELECT = -only e2e/timing.txt
 test-timing: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/control sttcp/proxy/datapath
+	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/control/... sttcp/proxy/datapath
 
 # PATTERN selects tests. With FULL=all, the search runs the parts of test-full in their exhaustive form.
 DURATION ?= 10m
@@ -158,7 +161,7 @@ TEST_FULL   = STTCP_FULL=$(FULL) $(TEST) $(FULL_FLAGS)
 
 # test-full must end within 90 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
 #
-#   test-kernels 16   units 15   large 8   scenarios 16   networks 3   control 7   gray 4   consistency 8   edits 5
+#   test-kernels 16   units 15   large 8   scenarios 16   networks 3   control 9   gray 4   consistency 8   edits 5
 #   serialized 1   applications 3   demo-docker 3
 FULL_PARTS     := $(addprefix test-full-,units large scenarios networks control gray consistency edits serialized)
 UNIT_PARTS     := $(addprefix test-full-,model packages race)
@@ -210,6 +213,7 @@ test-full-networks: lab
 test-full-control: lab
 	$(INSTALL) $(FULL_PACKAGES) inetutils-telnet sendmail-bin sendmail-cf m4 python3-pyftpdlib
 	$(TEST_FULL) -parallel=4 sttcp/e2e/control
+	STTCP_TIMERS=patient $(TEST_FULL) -parallel=3 sttcp/e2e/control/ordinary
 
 # All rows of the gray-failure test.
 test-full-gray: lab

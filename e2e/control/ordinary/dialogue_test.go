@@ -40,9 +40,7 @@ type exchange struct {
 type move struct {
 	step
 	unread      int  // bytes of the greeting and of the responses to complete requests that the client has not read
-	unanswered  int  // complete requests of whose responses the client has read nothing
-	isMidway    bool // a request is partly sent
-	isWriting   bool // an unsafe request has begun, and the client has not read its whole response
+	isWriting   bool // a request is partly sent, or the client lacks a part of the response to an unsafe request
 	mayBeClosed bool // the server has got the request after which it closes
 }
 
@@ -92,14 +90,10 @@ func (d *dialogue) moveTo(s step, sent, got int) move {
 	m := move{step: s, unread: len(d.greeting) - got}
 	for number, e := range d.exchanges {
 		if sent < len(e.request) {
-			m.isMidway = sent > 0
-			m.isWriting = m.isWriting || m.isMidway && !e.isSafe
+			m.isWriting = m.isWriting || sent > 0
 			break
 		}
 		sent -= len(e.request)
-		if m.unread >= 0 {
-			m.unanswered++
-		}
 		m.unread += len(e.response)
 		m.isWriting = m.isWriting || m.unread > 0 && !e.isSafe
 		m.mayBeClosed = d.closesAfter(number)

@@ -44,6 +44,9 @@ var excuses = []excuse{
 		moment := 50*time.Millisecond + 2*r.hiccup
 		return r.event.name == takeover && p.gateway.timings[0].overlaps(span{r.struck.from - moment, r.struck.from + moment})
 	}},
+	{"A connection that ends just as the gateway crashes may lack its line", []kind{untrueEnd}, func(r *record, p *pair) bool {
+		return r.event.name == takeover && r.struck.overlaps(span{p.gateway.life().to - r.slack(), r.life(p).to})
+	}},
 	{"it closes an idle connection", []kind{late}, func(r *record, p *pair) bool {
 		isPunctualBefore := p.waitForData() < p.serverTime()+r.allowance(p, r.life(p))
 		return r.service.mode == configs.ModeResume && p.last().verb == await && p.first(serverCloses).n > 0 && isPunctualBefore

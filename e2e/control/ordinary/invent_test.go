@@ -35,27 +35,29 @@ func invent(seed uint64) trial {
 	if !d.oneIn(3) {
 		t.wire = d.wire()
 	}
-	if d.oneIn(4) {
+	if sharesStore := t.service.hasTwoLegs(); d.oneIn(6) || sharesStore && d.oneIn(4) {
 		t.neighbour = d.badScript()
 	}
 	if d.oneIn(2) {
 		t.event = d.event()
 	}
-	// A trial has only one disguise, so that the gateway's reaction to one protocol does not hide the others.
+	// A trial has only one disguise, and lacks some traits altogether, so that a frequent fault does not hide the others.
 	disguise := pick(d, slices.Sorted(maps.Keys(disguises))...)
+	omitted := slices.DeleteFunc([]verb{disguise, serverQuits, serverCloses, serverWaits, serverPaces}, func(verb) bool { return !d.oneIn(3) })
+	isOmitted := func(s step) bool { return s.verb.isAmong(omitted...) }
 	for range scriptsPerTrial {
-		t.scripts = append(t.scripts, d.script(disguise))
+		t.scripts = append(t.scripts, slices.DeleteFunc(d.script(disguise), isOmitted))
 	}
 	return t
 }
 
 func (d dice) wire() (wire []flaw) {
 	for _, name := range flawNames {
-		if !d.oneIn(3) {
-			continue
-		}
-		for _, host := range pick(d, []string{"client"}, []string{"client"}, []string{"s1", "s2"}, []string{pick(d, "s1", "s2")}) {
-			wire = append(wire, flaw{host, name})
+		for _, host := range flawedHosts {
+			f := flaw{host, name}
+			if isUsual := f == (flaw{"client", distant}); d.oneIn(6) || isUsual && d.oneIn(2) {
+				wire = append(wire, f)
+			}
 		}
 	}
 	return wire
@@ -133,13 +135,13 @@ func (d dice) script(disguise verb) script {
 func (d dice) badScript() script {
 	const forGood = 60_000
 	request := step{verb: ask, m: pick(d, segment, page-segment, page, 2*page)}
-	opening := script{pick(d, step{serverWaits, 100, 0}, step{serverWaits, 0, 100}), request, request}
-	sendFirst := script{opening[0], request, {verb: send}, {verb: pause, n: d.IntN(40)}}
-	return pick(d,
-		slices.Concat(opening, script{{verb: send, n: 9}, {verb: pause, n: forGood}}),
-		slices.Concat(opening, script{{verb: buffer, n: 2048}, {verb: send}, {verb: pause, n: forGood}}),
-		slices.Concat(sendFirst, script{{verb: choke}, request, {verb: send, n: 1}, {verb: pause, n: forGood}}),
-		slices.Concat(sendFirst, script{{verb: vanish, n: forGood}}),
-		slices.Concat(sendFirst, script{{verb: pick(d, hangUp, reset)}}),
-	)
+	s := script{pick(d, step{serverWaits, 100, 0}, step{serverWaits, 0, 100}), request, {verb: send}, {verb: pause, n: d.IntN(40)}}
+	if d.oneIn(4) {
+		s = append(s, step{verb: buffer, n: 2048})
+	}
+	if d.oneIn(2) {
+		s = append(s, step{verb: choke})
+	}
+	s = append(s, request, step{verb: send, n: pick(d, 0, 1, 9)})
+	return append(s, pick(d, step{verb: pause, n: forGood}, step{verb: vanish, n: forGood}, step{verb: pick(d, hangUp, reset)}))
 }

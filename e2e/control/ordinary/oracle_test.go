@@ -23,6 +23,7 @@ const (
 	stateChanged  kind = "3 a server changed its state"
 	legDropped    kind = "3 a leg was dropped"
 	warned        kind = "3 a warning"
+	eventFailed   kind = "3 the event has failed"
 	brokenPromise kind = "4 protected, but lost"
 	unprotected   kind = "4 quiet, but unprotected"
 	untrueEnd     kind = "5 untrue end"
@@ -44,7 +45,7 @@ func faultf(k kind, format string, args ...any) *fault {
 // judge returns the faults of a trial, including those that a limit excuses. Each connection has at most one fault, because its
 // first fault causes others.
 func (r *record) judge() (faults []*fault) {
-	faults = []*fault{r.checkStates(), r.checkWarnings(), r.checkRate()}
+	faults = []*fault{r.checkStates(), r.checkWarnings(), r.checkEvent(), r.checkRate()}
 	for _, p := range r.pairs {
 		for _, check := range []func(*pair) *fault{
 			r.checkControl, r.checkBytes, r.checkClient, r.checkLegs, r.checkServers, r.checkProtection, r.checkTimes,
@@ -203,20 +204,21 @@ func (r *record) checkTimes(p *pair) *fault {
 }
 
 func (r *record) checkRate() *fault {
-	if !r.isStrict || !r.isUneven() || r.event.exists() {
+	if !r.isStrict || !r.isUneven() {
 		return nil
 	}
 	var direct, gateway time.Duration
 	for _, p := range r.pairs {
 		for i := range min(len(p.direct.timings), len(p.gateway.timings)) {
-			if m := p.moves[i]; m.verb.isAmong(send, read) && m.n > 2*window {
+			isLarge := p.moves[i].verb == read && p.moves[i].n > 2*window
+			if isLarge && !p.has(serverPaces) && !p.gateway.timings[i].overlaps(r.disturbance()) {
 				direct += p.direct.timings[i].length()
 				gateway += p.gateway.timings[i].length()
 			}
 		}
 	}
 	if gateway > 2*direct+r.slack() {
-		return faultf(slowIfUneven, "the large transfers took %.1fs together; directly %.1fs", gateway.Seconds(), direct.Seconds())
+		return faultf(slowIfUneven, "the large downloads took %.1fs together; directly %.1fs", gateway.Seconds(), direct.Seconds())
 	}
 	return nil
 }
@@ -234,6 +236,14 @@ func (r *record) checkStates() *fault {
 		if isChange && line.field("service") == ownService && !r.mayLose(line.field("server")) {
 			return faultf(stateChanged, "%s", line)
 		}
+	}
+	return nil
+}
+
+// checkEvent finds a command that the gateway has refused.
+func (r *record) checkEvent() *fault {
+	if r.refusal != nil {
+		return faultf(eventFailed, "%q", r.refusal)
 	}
 	return nil
 }
@@ -280,7 +290,7 @@ func (r *record) wasPromised(p *pair) bool {
 
 func (r *record) checkProtection(p *pair) *fault {
 	for i, m := range p.moves {
-		canResume := r.service.does().RetriesReads && !m.isWriting && !m.isMidway
+		canResume := r.service.does().RetriesReads && !m.isWriting
 		last, exists := p.lastSample(r.quietPart(p, i))
 		if exists && !last.Protected && (r.service.hasTwoLegs() || canResume) {
 			return faultf(unprotected, "in %q at %.2fs: %s", m.step, last.from.Seconds(), last.Unprotected)

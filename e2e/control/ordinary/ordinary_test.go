@@ -26,6 +26,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -40,6 +41,8 @@ func TestMain(m *testing.M) {
 	if part, file, isServer := strings.Cut(os.Getenv(serverVariable), " "); isServer {
 		log.Fatal(serve(part, file))
 	}
+	// Each relay of a cable blocks in a system call, and would keep the clients from running.
+	runtime.GOMAXPROCS(max(8, runtime.NumCPU()))
 	m.Run()
 }
 
@@ -47,7 +50,7 @@ func TestMain(m *testing.M) {
 // first failure of each kind.
 func TestOrdinaryDays(t *testing.T) {
 	labtest.NeedRoot(t)
-	first, count := labtest.Seed(t), uint64(labtest.Size(len(services), 2*len(services), 200))
+	first, count := labtest.Seed(t), uint64(labtest.Size(labsAtOnce, 2*len(services), 200))
 	duration, began := labtest.Duration(t, 0), time.Now()
 	isWanted := func(n uint64) bool { return duration == 0 && n < count || time.Since(began) < duration }
 

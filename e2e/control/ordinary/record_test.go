@@ -16,6 +16,7 @@ type record struct {
 	trial
 	pairs     []*pair
 	struck    span          // from the event's beginning until its command has returned
+	refusal   error         // of that command
 	log       []logLine     // of the gateways, since they were ready
 	leftovers error         // what the gateway has kept after the last client
 	hiccup    time.Duration // the longest time for which the machine did not run the test

@@ -200,9 +200,8 @@ func (s *stage) runClients() {
 	s.sample()
 	s.struck.from = s.clock()
 	repair, err := s.strike()
-	s.struck.to = s.clock()
+	s.struck.to, s.refusal = s.clock(), err
 	clients.Wait()
-	s.Must(err)
 	s.Must(repair())
 }
 

@@ -52,7 +52,6 @@ func serviceNamed(name string) (service, error) {
 
 func (s service) does() configs.Behaviour { return configs.Modes[s.mode] }
 func (s service) hasTwoLegs() bool        { return s.does().WritesTo != configs.OneServer }
-func (s service) isStateful() bool        { return s.mode == configs.ModeStateful }
 
 // flaw is a property of a host's cable or of its TCP. By default, cables are clean and hosts use CUBIC.
 type flaw struct{ host, name string }

@@ -41,6 +41,7 @@ type move struct {
 	step
 	unread      int  // bytes of the greeting and of the responses to complete requests that the client has not read
 	isWriting   bool // a request is partly sent, or the client lacks a part of the response to an unsafe request
+	hasSentAll  bool // the last request is complete
 	mayBeClosed bool // the server has got the request after which it closes
 }
 
@@ -96,7 +97,7 @@ func (d *dialogue) moveTo(s step, sent, got int) move {
 		sent -= len(e.request)
 		m.unread += len(e.response)
 		m.isWriting = m.isWriting || m.unread > 0 && !e.isSafe
-		m.mayBeClosed = d.closesAfter(number)
+		m.hasSentAll, m.mayBeClosed = number == len(d.exchanges)-1, d.closesAfter(number)
 	}
 	return m
 }
@@ -115,6 +116,23 @@ func (d *dialogue) isAborted() bool {
 // isCutShort reports whether the client's FIN stops the server at a byte that depends on chance.
 func (d *dialogue) isCutShort() bool {
 	return d.last().verb == halfClose && d.last().unread > 0 && d.has(serverQuits)
+}
+
+// leavesInDoubt reports whether the client's FIN can stop the servers so early that nobody knows which requests they have
+// executed. There is no doubt about HTTP's reads, and about a lone request whose response has turned out to be a download.
+func (d *dialogue) leavesInDoubt() bool {
+	last := d.last()
+	if !d.has(serverQuits) || !last.verb.isAmong(hangUp, halfClose) || last.unread == 0 || !last.isWriting {
+		return false
+	}
+	for i, m := range d.moves[1:] {
+		if isPipelined := m.verb == send && d.moves[i].unread > 0; isPipelined {
+			return true
+		}
+	}
+	const leastSurplus = 1 << 10
+	e := d.exchanges[len(d.exchanges)-1]
+	return !last.hasSentAll || len(e.response)-last.unread <= len(e.request)+leastSurplus
 }
 
 // streams returns all bytes that the client and the server can send.

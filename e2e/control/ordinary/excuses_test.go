@@ -23,6 +23,9 @@ type excuse struct {
 // ofLoss are the faults that the loss of a connection causes. No limit excuses a wrong byte or a broken promise.
 var ofLoss = []kind{clientDiffers, serverDiffers, late, untrueEnd, untrueStall}
 
+// ofDivergence are the faults that follow when a stateful service has lost its backup.
+var ofDivergence = append([]kind{stateChanged, warned, legDropped, unprotected, eventFailed}, ofLoss...)
+
 var excuses = []excuse{
 	{"a connection ends with its server", ofLoss, func(r *record, p *pair) bool {
 		return r.losesOnlyLeg(p) && !r.service.does().MovesOnFailure
@@ -41,15 +44,20 @@ var excuses = []excuse{
 		return r.event.name == takeover && r.hasTLS && r.life(p).overlaps(r.struck)
 	}},
 	{"The standby does not know the connections that opened in the last", ofLoss, func(r *record, p *pair) bool {
-		moment := 50*time.Millisecond + 2*r.hiccup
-		return r.event.name == takeover && p.gateway.timings[0].overlaps(span{r.struck.from - moment, r.struck.from + moment})
+		opened, moment := p.gateway.timings[0].to, 50*time.Millisecond+r.hiccup
+		return r.event.name == takeover && r.struck.overlaps(span{opened - moment, opened + moment})
 	}},
 	{"A connection that ends just as the gateway crashes may lack its line", []kind{untrueEnd}, func(r *record, p *pair) bool {
 		return r.event.name == takeover && r.struck.overlaps(span{p.gateway.life().to - r.slack(), r.life(p).to})
 	}},
-	{"it closes an idle connection", []kind{late}, func(r *record, p *pair) bool {
+	{"it closes an idle connection", []kind{late, clientDiffers}, func(r *record, p *pair) bool {
+		awaitsTimeout := p.last().verb == await && p.first(serverCloses).n > 0 && p.gateway.bytes == p.direct.bytes
+		isKeptLonger := p.gateway.end == hanging && r.event.exists() && r.event.victim != "gateway"
 		isPunctualBefore := p.waitForData() < p.serverTime()+r.allowance(p, r.life(p))
-		return r.service.mode == configs.ModeResume && p.last().verb == await && p.first(serverCloses).n > 0 && isPunctualBefore
+		return r.service.mode == configs.ModeResume && awaitsTimeout && isPunctualBefore && (p.gateway.end == byFIN || isKeptLonger)
+	}},
+	{"A stateful backup diverges if a client leaves with a request", ofDivergence, func(r *record, _ *pair) bool {
+		return slices.ContainsFunc(r.pairs, func(p *pair) bool { return p.leavesInDoubt() && p.hasLogged("the client has left") })
 	}},
 }
 

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"sttcp/configs"
 )
 
 const (
@@ -48,7 +50,19 @@ func invent(seed uint64) trial {
 	for range scriptsPerTrial {
 		t.scripts = append(t.scripts, slices.DeleteFunc(d.script(disguise), isOmitted))
 	}
+	if t.service.mode == configs.ModeStateful && !d.oneIn(8) {
+		t.removeDoubts()
+	}
 	return t
+}
+
+// removeDoubts lets the servers finish those requests that could rightly cost a stateful service its backup, and so hide all faults.
+func (t trial) removeDoubts() {
+	for i, s := range t.scripts {
+		if quits := slices.Index(s, step{verb: serverQuits}); quits >= 0 && newDialogue(s, t.service.dialect).leavesInDoubt() {
+			t.scripts[i] = without(s, quits)
+		}
+	}
 }
 
 func (d dice) wire() (wire []flaw) {

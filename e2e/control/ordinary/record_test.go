@@ -101,6 +101,10 @@ func (p *pair) endLine() logLine {
 	return ""
 }
 
+func (p *pair) hasLogged(words string) bool {
+	return slices.ContainsFunc(p.lines, func(line logLine) bool { return strings.Contains(string(line), words) })
+}
+
 func (v view) life() span { return span{v.timings[0].from, v.timings[len(v.timings)-1].to} }
 
 func (v view) longestWait() (longest time.Duration) {

@@ -223,8 +223,7 @@ func (s *stage) strike() (rig.Repair, error) {
 		return rig.Reloaded.Begin(s.Ctx, &s.Scene, s.Gateway.Host)
 	}
 	_, err := s.Gateway.Host.PowerOff()
-	s.FollowTakeover()
-	return rig.NoRepair, err
+	return func() error { s.FollowTakeover(); return nil }, err
 }
 
 func (s *stage) runStranger(ctx context.Context) {

@@ -230,11 +230,23 @@ func (r *record) mayLose(server string) bool {
 	return server == r.event.victim || r.event.name == takeover
 }
 
+// firstWarnedOf returns the first connection that a warning names, or nil. That connection is the likely cause.
+func (r *record) firstWarnedOf() *pair {
+for _, line := range r.log {
+for _, p := range r.pairs {
+if slices.Contains(p.lines, line) && line.field("level") == "WARN" {
+return p
+}
+}
+}
+return nil
+}
+
 func (r *record) checkStates() *fault {
 	for _, line := range r.log {
 		isChange := line.field("msg") == "server state changed" && line.field("to") != "up"
 		if isChange && line.field("service") == ownService && !r.mayLose(line.field("server")) {
-			return faultf(stateChanged, "%s", line)
+			return &fault{stateChanged, string(line), r.firstWarnedOf()}
 		}
 	}
 	return nil
@@ -260,7 +272,7 @@ func (r *record) checkWarnings() *fault {
 		isWarning := line.field("level") == "WARN" || line.field("level") == "ERROR"
 		mayConcernStranger := r.neighbour != nil && line.field("service") != ownService
 		if isWarning && !mayConcernStranger && !r.event.exists() {
-			return faultf(warned, "%s", line)
+			return &fault{warned, string(line), r.firstWarnedOf()}
 		}
 	}
 	return nil

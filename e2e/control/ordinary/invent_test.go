@@ -153,10 +153,10 @@ func (d dice) badScript() script {
 	if d.oneIn(4) {
 		s = append(s, step{verb: buffer, n: 2048})
 	}
-leave := hangUp
+	leave := hangUp
 	if d.oneIn(2) {
 		s = append(s, step{verb: choke})
-leave = reset // after a close, the kernel would keep the window shut for a minute
+		leave = reset // after a close, the kernel would keep the window shut for a minute
 	}
 	s = append(s, request, step{verb: send, n: pick(d, 0, 1, 9)})
 	return append(s, pick(d, step{verb: pause, n: forGood}, step{verb: vanish, n: forGood}, step{verb: pick(d, leave, reset)}))

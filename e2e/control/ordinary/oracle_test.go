@@ -99,7 +99,8 @@ func (r *record) checkClient(p *pair) *fault {
 	if r.wasPromised(p) {
 		k = brokenPromise
 	}
-	return faultf(k, "in %q, the client got %v; directly %v", p.moves[len(p.gateway.timings)-1].step, p.gateway, p.direct)
+opened, last := p.gateway.timings[0].to, p.moves[len(p.gateway.timings)-1]
+return faultf(k, "connected at %.2fs; in %q, the client got %v; directly %v", opened.Seconds(), last.step, p.gateway, p.direct)
 }
 
 func (r *record) checkServers(p *pair) *fault {
@@ -232,14 +233,14 @@ func (r *record) mayLose(server string) bool {
 
 // firstWarnedOf returns the first connection that a warning names, or nil. That connection is the likely cause.
 func (r *record) firstWarnedOf() *pair {
-for _, line := range r.log {
-for _, p := range r.pairs {
-if slices.Contains(p.lines, line) && line.field("level") == "WARN" {
-return p
-}
-}
-}
-return nil
+	for _, line := range r.log {
+		for _, p := range r.pairs {
+			if slices.Contains(p.lines, line) && line.field("level") == "WARN" {
+				return p
+			}
+		}
+	}
+	return nil
 }
 
 func (r *record) checkStates() *fault {
@@ -285,7 +286,11 @@ func (r *record) quietPart(p *pair, i int) span {
 	if p.moves[i].verb != pause || p.moves[i].mayBeClosed {
 		return span{}
 	}
-	return span{p.gateway.timings[i].from + p.serverTime() + r.slack(), p.gateway.timings[i].to}
+settling := p.serverTime() + r.slack()
+if r.isUneven() {
+settling += 3 * time.Second // behind an open gate, the backup may still be recovering from its own losses
+}
+	return span{p.gateway.timings[i].from + settling, p.gateway.timings[i].to}
 }
 
 // wasPromised reports whether the status has called a connection protected just before it lost a server, and the client has

@@ -93,7 +93,7 @@ func TestKeptTrials(t *testing.T) {
 // verdict is the result of a trial.
 type verdict struct {
 	trial    trial
-	log      []logLine
+record *record
 	failures []*fault
 	excused  []string // the limit or open fault, for each of the other faults
 }
@@ -103,7 +103,7 @@ func verdictOf(t *testing.T, tr trial) verdict {
 	v := verdict{trial: tr}
 	t.Run("lab", func(t *testing.T) {
 		r := play(t, tr)
-		v.log = r.log
+		v.record = r
 		for _, f := range r.judge() {
 			if limit := r.excuseFor(f); limit != "" {
 				v.excused = append(v.excused, "limit: "+limit)
@@ -124,7 +124,10 @@ func try(t *testing.T, tr trial) verdict {
 	if len(v.failures) == 0 {
 		return v
 	}
-	report := tr.with().String()
+	report := fmt.Sprintf("%v\n# the machine's longest hiccup: %.2fs", tr.with(), v.record.hiccup.Seconds())
+if struck := v.record.struck; tr.event.exists() {
+report += fmt.Sprintf("; the event: from %.2fs to %.2fs", struck.from.Seconds(), struck.to.Seconds())
+}
 	for _, f := range v.failures {
 		if seen[f.kind]++; seen[f.kind] <= shownOfKind {
 			report += "\n" + f.String()
@@ -133,7 +136,7 @@ func try(t *testing.T, tr trial) verdict {
 	path := filepath.Join(os.TempDir(), "sttcp.failed", strings.ReplaceAll(t.Name(), "/", "_"))
 	t.Errorf("%v; the whole trial and the gateway's log are in %s.*\n%s", seen, path, report)
 	labtest.Must(t, os.MkdirAll(filepath.Dir(path), 0o700),
-		os.WriteFile(path+".trial", []byte(tr.String()), 0o600), os.WriteFile(path+".log", []byte(joinLines("", v.log)), 0o600))
+		os.WriteFile(path+".trial", []byte(tr.String()), 0o600), os.WriteFile(path+".log", []byte(joinLines("", v.record.log)), 0o600))
 	return v
 }
 

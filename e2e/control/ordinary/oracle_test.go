@@ -23,6 +23,7 @@ const (
 	stateChanged  kind = "3 a server changed its state"
 	legDropped    kind = "3 a leg was dropped"
 	warned        kind = "3 a warning"
+	eventFailed   kind = "3 the event has failed"
 	brokenPromise kind = "4 protected, but lost"
 	unprotected   kind = "4 quiet, but unprotected"
 	untrueEnd     kind = "5 untrue end"
@@ -44,7 +45,7 @@ func faultf(k kind, format string, args ...any) *fault {
 // judge returns the faults of a trial, including those that a limit excuses. Each connection has at most one fault, because its
 // first fault causes others.
 func (r *record) judge() (faults []*fault) {
-	faults = []*fault{r.checkStates(), r.checkWarnings(), r.checkRate()}
+	faults = []*fault{r.checkStates(), r.checkWarnings(), r.checkEvent(), r.checkRate()}
 	for _, p := range r.pairs {
 		for _, check := range []func(*pair) *fault{
 			r.checkControl, r.checkBytes, r.checkClient, r.checkLegs, r.checkServers, r.checkProtection, r.checkTimes,
@@ -98,7 +99,8 @@ func (r *record) checkClient(p *pair) *fault {
 	if r.wasPromised(p) {
 		k = brokenPromise
 	}
-	return faultf(k, "in %q, the client got %v; directly %v", p.moves[len(p.gateway.timings)-1].step, p.gateway, p.direct)
+opened, last := p.gateway.timings[0].to, p.moves[len(p.gateway.timings)-1]
+return faultf(k, "connected at %.2fs; in %q, the client got %v; directly %v", opened.Seconds(), last.step, p.gateway, p.direct)
 }
 
 func (r *record) checkServers(p *pair) *fault {
@@ -203,20 +205,21 @@ func (r *record) checkTimes(p *pair) *fault {
 }
 
 func (r *record) checkRate() *fault {
-	if !r.isStrict || !r.isUneven() || r.event.exists() {
+	if !r.isStrict || !r.isUneven() {
 		return nil
 	}
 	var direct, gateway time.Duration
 	for _, p := range r.pairs {
 		for i := range min(len(p.direct.timings), len(p.gateway.timings)) {
-			if m := p.moves[i]; m.verb.isAmong(send, read) && m.n > 2*window {
+			isLarge := p.moves[i].verb == read && p.moves[i].n > 2*window
+			if isLarge && !p.has(serverPaces) && !p.gateway.timings[i].overlaps(r.disturbance()) {
 				direct += p.direct.timings[i].length()
 				gateway += p.gateway.timings[i].length()
 			}
 		}
 	}
 	if gateway > 2*direct+r.slack() {
-		return faultf(slowIfUneven, "the large transfers took %.1fs together; directly %.1fs", gateway.Seconds(), direct.Seconds())
+		return faultf(slowIfUneven, "the large downloads took %.1fs together; directly %.1fs", gateway.Seconds(), direct.Seconds())
 	}
 	return nil
 }
@@ -228,12 +231,32 @@ func (r *record) mayLose(server string) bool {
 	return server == r.event.victim || r.event.name == takeover
 }
 
+// firstWarnedOf returns the first connection that a warning names, or nil. That connection is the likely cause.
+func (r *record) firstWarnedOf() *pair {
+	for _, line := range r.log {
+		for _, p := range r.pairs {
+			if slices.Contains(p.lines, line) && line.field("level") == "WARN" {
+				return p
+			}
+		}
+	}
+	return nil
+}
+
 func (r *record) checkStates() *fault {
 	for _, line := range r.log {
 		isChange := line.field("msg") == "server state changed" && line.field("to") != "up"
 		if isChange && line.field("service") == ownService && !r.mayLose(line.field("server")) {
-			return faultf(stateChanged, "%s", line)
+			return &fault{stateChanged, string(line), r.firstWarnedOf()}
 		}
+	}
+	return nil
+}
+
+// checkEvent finds a command that the gateway has refused.
+func (r *record) checkEvent() *fault {
+	if r.refusal != nil {
+		return faultf(eventFailed, "%q", r.refusal)
 	}
 	return nil
 }
@@ -250,7 +273,7 @@ func (r *record) checkWarnings() *fault {
 		isWarning := line.field("level") == "WARN" || line.field("level") == "ERROR"
 		mayConcernStranger := r.neighbour != nil && line.field("service") != ownService
 		if isWarning && !mayConcernStranger && !r.event.exists() {
-			return faultf(warned, "%s", line)
+			return &fault{warned, string(line), r.firstWarnedOf()}
 		}
 	}
 	return nil
@@ -263,7 +286,11 @@ func (r *record) quietPart(p *pair, i int) span {
 	if p.moves[i].verb != pause || p.moves[i].mayBeClosed {
 		return span{}
 	}
-	return span{p.gateway.timings[i].from + p.serverTime() + r.slack(), p.gateway.timings[i].to}
+settling := p.serverTime() + r.slack()
+if r.isUneven() {
+settling += 3 * time.Second // behind an open gate, the backup may still be recovering from its own losses
+}
+	return span{p.gateway.timings[i].from + settling, p.gateway.timings[i].to}
 }
 
 // wasPromised reports whether the status has called a connection protected just before it lost a server, and the client has
@@ -280,7 +307,7 @@ func (r *record) wasPromised(p *pair) bool {
 
 func (r *record) checkProtection(p *pair) *fault {
 	for i, m := range p.moves {
-		canResume := r.service.does().RetriesReads && !m.isWriting && !m.isMidway
+		canResume := r.service.does().RetriesReads && !m.isWriting
 		last, exists := p.lastSample(r.quietPart(p, i))
 		if exists && !last.Protected && (r.service.hasTwoLegs() || canResume) {
 			return faultf(unprotected, "in %q at %.2fs: %s", m.step, last.from.Seconds(), last.Unprotected)

@@ -26,6 +26,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -40,6 +41,8 @@ func TestMain(m *testing.M) {
 	if part, file, isServer := strings.Cut(os.Getenv(serverVariable), " "); isServer {
 		log.Fatal(serve(part, file))
 	}
+	// Each relay of a cable blocks in a system call, and would keep the clients from running.
+	runtime.GOMAXPROCS(max(8, runtime.NumCPU()))
 	m.Run()
 }
 
@@ -47,7 +50,7 @@ func TestMain(m *testing.M) {
 // first failure of each kind.
 func TestOrdinaryDays(t *testing.T) {
 	labtest.NeedRoot(t)
-	first, count := labtest.Seed(t), uint64(labtest.Size(len(services), 2*len(services), 200))
+	first, count := labtest.Seed(t), uint64(labtest.Size(labsAtOnce, 2*len(services), 200))
 	duration, began := labtest.Duration(t, 0), time.Now()
 	isWanted := func(n uint64) bool { return duration == 0 && n < count || time.Since(began) < duration }
 
@@ -90,7 +93,7 @@ func TestKeptTrials(t *testing.T) {
 // verdict is the result of a trial.
 type verdict struct {
 	trial    trial
-	log      []logLine
+record *record
 	failures []*fault
 	excused  []string // the limit or open fault, for each of the other faults
 }
@@ -100,7 +103,7 @@ func verdictOf(t *testing.T, tr trial) verdict {
 	v := verdict{trial: tr}
 	t.Run("lab", func(t *testing.T) {
 		r := play(t, tr)
-		v.log = r.log
+		v.record = r
 		for _, f := range r.judge() {
 			if limit := r.excuseFor(f); limit != "" {
 				v.excused = append(v.excused, "limit: "+limit)
@@ -121,7 +124,10 @@ func try(t *testing.T, tr trial) verdict {
 	if len(v.failures) == 0 {
 		return v
 	}
-	report := tr.with().String()
+	report := fmt.Sprintf("%v\n# the machine's longest hiccup: %.2fs", tr.with(), v.record.hiccup.Seconds())
+if struck := v.record.struck; tr.event.exists() {
+report += fmt.Sprintf("; the event: from %.2fs to %.2fs", struck.from.Seconds(), struck.to.Seconds())
+}
 	for _, f := range v.failures {
 		if seen[f.kind]++; seen[f.kind] <= shownOfKind {
 			report += "\n" + f.String()
@@ -130,7 +136,7 @@ func try(t *testing.T, tr trial) verdict {
 	path := filepath.Join(os.TempDir(), "sttcp.failed", strings.ReplaceAll(t.Name(), "/", "_"))
 	t.Errorf("%v; the whole trial and the gateway's log are in %s.*\n%s", seen, path, report)
 	labtest.Must(t, os.MkdirAll(filepath.Dir(path), 0o700),
-		os.WriteFile(path+".trial", []byte(tr.String()), 0o600), os.WriteFile(path+".log", []byte(joinLines("", v.log)), 0o600))
+		os.WriteFile(path+".trial", []byte(tr.String()), 0o600), os.WriteFile(path+".log", []byte(joinLines("", v.record.log)), 0o600))
 	return v
 }
 

@@ -16,6 +16,7 @@ type record struct {
 	trial
 	pairs     []*pair
 	struck    span          // from the event's beginning until its command has returned
+	refusal   error         // of that command
 	log       []logLine     // of the gateways, since they were ready
 	leftovers error         // what the gateway has kept after the last client
 	hiccup    time.Duration // the longest time for which the machine did not run the test
@@ -98,6 +99,10 @@ func (p *pair) endLine() logLine {
 		}
 	}
 	return ""
+}
+
+func (p *pair) hasLogged(words string) bool {
+	return slices.ContainsFunc(p.lines, func(line logLine) bool { return strings.Contains(string(line), words) })
 }
 
 func (v view) life() span { return span{v.timings[0].from, v.timings[len(v.timings)-1].to} }

@@ -200,9 +200,8 @@ func (s *stage) runClients() {
 	s.sample()
 	s.struck.from = s.clock()
 	repair, err := s.strike()
-	s.struck.to = s.clock()
+	s.struck.to, s.refusal = s.clock(), err
 	clients.Wait()
-	s.Must(err)
 	s.Must(repair())
 }
 
@@ -224,8 +223,7 @@ func (s *stage) strike() (rig.Repair, error) {
 		return rig.Reloaded.Begin(s.Ctx, &s.Scene, s.Gateway.Host)
 	}
 	_, err := s.Gateway.Host.PowerOff()
-	s.FollowTakeover()
-	return rig.NoRepair, err
+	return func() error { s.FollowTakeover(); return nil }, err
 }
 
 func (s *stage) runStranger(ctx context.Context) {

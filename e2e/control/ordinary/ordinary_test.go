@@ -93,7 +93,7 @@ func TestKeptTrials(t *testing.T) {
 // verdict is the result of a trial.
 type verdict struct {
 	trial    trial
-record *record
+	record   *record
 	failures []*fault
 	excused  []string // the limit or open fault, for each of the other faults
 }
@@ -125,9 +125,9 @@ func try(t *testing.T, tr trial) verdict {
 		return v
 	}
 	report := fmt.Sprintf("%v\n# the machine's longest hiccup: %.2fs", tr.with(), v.record.hiccup.Seconds())
-if struck := v.record.struck; tr.event.exists() {
-report += fmt.Sprintf("; the event: from %.2fs to %.2fs", struck.from.Seconds(), struck.to.Seconds())
-}
+	if struck := v.record.struck; tr.event.exists() {
+		report += fmt.Sprintf("; the event: from %.2fs to %.2fs", struck.from.Seconds(), struck.to.Seconds())
+	}
 	for _, f := range v.failures {
 		if seen[f.kind]++; seen[f.kind] <= shownOfKind {
 			report += "\n" + f.String()

@@ -107,3 +107,16 @@ func TestTakeoverWithRecordOfFormerLeg(t *testing.T) {
 		}
 	}
 }
+
+// The backup's process dies within a request that may write. The rest of the primary's response could confirm that write.
+func TestAbandonedWriteIsNotConfirmed(t *testing.T) {
+	d := newDrill(t, true)
+	d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, flags: flagACK | flagFIN, window: openWindow})
+	d.answer(leg0, 0, 9000, 0)
+	d.answer(leg1, 0, 5000, flagFIN)
+	d.command(commandPortOpen, leg1)
+	d.step.command.request_end = u32(drillFirst + d.asked)
+	if d.command(u8(conn.CommandAbandoned), 0); !d.clientGets(flagRST) {
+		t.Errorf("the client gets %+v, want a RST", d.sent(clientEnd))
+	}
+}

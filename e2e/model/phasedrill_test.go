@@ -52,6 +52,7 @@ func givePausedClientUp(t *testing.T, seen *coverage) {
 	d.answer(leg1, 5000, 6000, flagFIN)
 	d.command(commandPortOpen, leg1)
 	d.step.command.request_end = u32(drillFirst + d.asked)
+	d.step.command.only_reads = 1
 	d.command(u8(conn.CommandAbandoned), 0)
 	if d.answer(leg0, 6000, 9000, 0); d.sent(clientEnd) == nil || d.sent(clientEnd).length != 3000 {
 		t.Fatalf("the client gets %+v, want the rest of the primary's bytes", d.sent(clientEnd))

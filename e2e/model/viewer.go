@@ -51,19 +51,24 @@ func newLeaveSchedule(seed uint64) schedule {
 	s := newViewerSchedule(seed, r)
 	s.stateful, s.ending, s.abortAt = true, clientLeaves, 100+r.Int64N(200)
 	s.exchanges[0].parts = 30
+	s.boundary = configs.BoundaryHTTP
 	if s.pipelined = r.IntN(3) == 0; s.pipelined {
-		s.boundary = configs.BoundaryHTTP
 		s.exchanges = append(s.exchanges, exchange{request: 20, response: 20, parts: 1, verb: writes})
 	}
 	return s
 }
 
-// watchPause checks that a paused client is protected, and gets new bytes as soon as it reads again.
+// watchPause checks that a paused client comes to rest, is protected, and gets new bytes as soon as it reads again.
 func (w *world) watchPause() {
 	if w.pause == (span{}) || w.plane == nil {
 		return
 	}
+	var atHalfTime uint32
+	w.after(w.pause.to/2, func() { atHalfTime = w.client.rcv() })
 	w.after(w.pause.to-1-w.now, func() {
+		if w.client.rcv() != atHalfTime {
+			w.violated("pause: the client's window never closes")
+		}
 		if c := &w.plane.conn; hasLeg(c, leg0) && hasLeg(c, leg1) && !isProtected(c) {
 			w.violated("pause: the client is not protected")
 		}

@@ -8,8 +8,8 @@ import (
 )
 
 // This file decides what it means that the servers of a stateful service have stopped at different bytes, after their client has
-// left or stopped reading. Within one response, that is harmless. But if further requests were waiting, the server that has
-// come further may have executed more of them.
+// left or stopped reading. Within a download, that is harmless. But if a write was under way or waiting, the server that has
+// come further may have changed more data.
 
 const (
 	// maxInput is how many bytes of the open requests a connection keeps.
@@ -26,6 +26,9 @@ type input struct {
 	isPipelined bool   // the client has sent more while it was receiving a response
 }
 
+// end returns the number after the bytes that are kept.
+func (in *input) end() uint32 { return in.first + uint32(len(in.beginning)) }
+
 // noteRequest records a segment of the client.
 func (in *input) noteRequest(rules *Rules, v *conn.View) {
 	if !rules.Strict || !v.Turn {
@@ -35,7 +38,7 @@ func (in *input) noteRequest(rules *Rules, v *conn.View) {
 		*in = input{beginning: in.beginning[:0], first: v.Seq, ack: v.Ack}
 	}
 	in.isPipelined = in.isPipelined || v.Ack != in.ack
-	if v.Seq == in.first+uint32(len(in.beginning)) {
+	if v.Seq == in.end() {
 		in.beginning = append(in.beginning, v.Data[:min(len(v.Data), maxInput-len(in.beginning))]...)
 	}
 }
@@ -43,36 +46,39 @@ func (in *input) noteRequest(rules *Rules, v *conn.View) {
 // afterEarlyStop returns the verdict for a connection that seems abandoned.
 func (c *Conn) afterEarlyStop() *conn.Command {
 	v := &c.view
-	if c.haveExecutedAlike() {
-		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}}
+	if onlyReads := c.onlyReads(); onlyReads || c.isSingleDownload() {
+		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}, OnlyReads: onlyReads}
 	}
 	c.place = fmt.Sprintf("the client has left, and one server has closed after byte %d of the connection, perhaps before a request "+
 		"that the other server has executed", v.Same-v.FirstResponse)
 	return c.verdict(conn.CommandDiverged)
 }
 
-// haveExecutedAlike reports whether each open request only reads, or has the beginning of a response from both servers.
-func (c *Conn) haveExecutedAlike() bool {
-	v, b, in := &c.view, &c.bounds, &c.input
+// onlyReads reports whether all open requests are known to change no data.
+func (c *Conn) onlyReads() bool {
+	v, b := &c.view, &c.bounds
 	if v.Requested == v.FirstRequest {
 		return true
 	}
 	if b.hasFramedRequests(v.Requested) {
 		return !b.responses.OwesWrite(&b.requests)
 	}
-	var length uint32
-	if len(in.beginning) > 0 {
-		length = v.Requested - in.first
-	}
-	isWhole := int(length) == len(in.beginning)
-	count, areSafe := protocol.CountRequests(in.beginning)
-	if isWhole && areSafe {
-		return true
-	}
-	if bothHaveResponded := conn.Before(v.LastTurn, v.Same); !bothHaveResponded || in.isPipelined || count > 1 {
+	var http protocol.Requests
+	http.Write(c.input.beginning)
+	return c.input.end() == v.Requested && !http.Lost() && http.Count() > 0 && !http.HasWritten()
+}
+
+// isSingleDownload reports whether both servers have begun a long response, and nothing shows a second request. The headers of an
+// HTTP request count as several commands, so HTTP's writes never qualify.
+func (c *Conn) isSingleDownload() bool {
+	v, in := &c.view, &c.input
+	if in.isPipelined || protocol.HasSeveralCommands(in.beginning) {
 		return false
 	}
-	isOneRequest := isWhole && count == 1
-	isDownload := conn.Before(v.LastTurn+length+minDownload, conn.Later(v.Cursor[0], v.Cursor[1]))
-	return isOneRequest || isDownload
+	least := uint32(minDownload)
+	if len(in.beginning) > 0 {
+		least += v.Requested - in.first
+	}
+	bothHaveBegun := conn.Before(v.LastTurn, v.Same)
+	return bothHaveBegun && conn.Before(v.LastTurn+least, conn.Later(v.Cursor[0], v.Cursor[1]))
 }

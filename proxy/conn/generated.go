@@ -431,7 +431,7 @@ type RawCommand struct {
 	Replaces    uint8
 	Resumes     uint8
 	Uncompared  uint8
-	Padding     uint8
+	OnlyReads   uint8
 }
 
 // RawCommandFrame is struct command_frame.

@@ -54,19 +54,21 @@ INLINE void note_syn_ack_sent(struct conn *c, const struct segment *out)
 
 /* ---- the client's segments ---- */
 
+/* has_all_responses reports whether the client's segment acknowledges all that the primary has sent. */
+INLINE bool has_all_responses(const struct conn *c, const struct step *s) { return s->in.ack == data_sent(primary_leg(c)); }
+
 /* note_turn records that the client has sent new data (a turn). The server's next response may begin at the acknowledgement
  * number of this segment. */
 INLINE void note_turn(struct conn *c, struct step *s)
 {
 	struct client *client = &c->client;
-	bool has_all_responses = s->in.ack == data_sent(primary_leg(c));
 
 	if (!client->unanswered)
 		client->request = client->snd_nxt;
 	client->unanswered = s->found.is_turn = 1;
 	client->turn = s->in.ack;
 	client->request_at = s->now;
-	if (c->takeover == TAKEOVER_RECENT && has_all_responses)
+	if (c->takeover == TAKEOVER_RECENT && has_all_responses(c, s))
 		c->takeover = TAKEOVER_SETTLED;
 }
 

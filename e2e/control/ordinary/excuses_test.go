@@ -2,7 +2,6 @@ package ordinary
 
 import (
 	"slices"
-	"time"
 
 	"sttcp/configs"
 	"sttcp/e2e/rig"
@@ -44,8 +43,8 @@ var excuses = []excuse{
 		return r.event.name == takeover && r.hasTLS && r.life(p).overlaps(r.struck)
 	}},
 	{"The standby does not know the connections that opened in the last", ofLoss, func(r *record, p *pair) bool {
-		opened, moment := p.gateway.timings[0].to, 50*time.Millisecond+r.hiccup
-		return r.event.name == takeover && r.struck.overlaps(span{opened - moment, opened + moment})
+		opened, isUnknown := p.gateway.timings[0].to, p.endLine() == ""
+		return r.event.name == takeover && isUnknown && r.struck.overlaps(span{opened - r.slack(), opened + r.slack()})
 	}},
 	{"A connection that ends just as the gateway crashes may lack its line", []kind{untrueEnd}, func(r *record, p *pair) bool {
 		return r.event.name == takeover && r.struck.overlaps(span{p.gateway.life().to - r.slack(), r.life(p).to})

@@ -99,8 +99,8 @@ func (r *record) checkClient(p *pair) *fault {
 	if r.wasPromised(p) {
 		k = brokenPromise
 	}
-opened, last := p.gateway.timings[0].to, p.moves[len(p.gateway.timings)-1]
-return faultf(k, "connected at %.2fs; in %q, the client got %v; directly %v", opened.Seconds(), last.step, p.gateway, p.direct)
+	opened, last := p.gateway.timings[0].to, p.moves[len(p.gateway.timings)-1]
+	return faultf(k, "connected at %.2fs; in %q, the client got %v; directly %v", opened.Seconds(), last.step, p.gateway, p.direct)
 }
 
 func (r *record) checkServers(p *pair) *fault {
@@ -286,10 +286,10 @@ func (r *record) quietPart(p *pair, i int) span {
 	if p.moves[i].verb != pause || p.moves[i].mayBeClosed {
 		return span{}
 	}
-settling := p.serverTime() + r.slack()
-if r.isUneven() {
-settling += 3 * time.Second // behind an open gate, the backup may still be recovering from its own losses
-}
+	settling := p.serverTime() + r.slack()
+	if r.isUneven() {
+		settling += 3 * time.Second // behind an open gate, the backup may still be recovering from its own losses
+	}
 	return span{p.gateway.timings[i].from + settling, p.gateway.timings[i].to}
 }
 

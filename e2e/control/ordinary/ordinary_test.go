@@ -46,13 +46,18 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// TestOrdinaryDays plays the trials of consecutive seeds: a few, or as many as begin within STTCP_DURATION. Then it shrinks the
+// TestOrdinaryDays plays the trials of a few seeds, or as many as begin within STTCP_DURATION. Then it shrinks the
 // first failure of each kind.
 func TestOrdinaryDays(t *testing.T) {
 	labtest.NeedRoot(t)
+	t.Parallel()
 	first, count := labtest.Seed(t), uint64(labtest.Size(labsAtOnce, 2*len(services), 200))
 	duration, began := labtest.Duration(t, 0), time.Now()
 	isWanted := func(n uint64) bool { return duration == 0 && n < count || time.Since(began) < duration }
+	stride := uint64(1)
+	if duration == 0 {
+		stride = max(1, uint64(len(services))/count) // so that a few trials have very different services
+	}
 
 	sum := &summary{seeds: map[string][]uint64{}}
 	var begun atomic.Uint64
@@ -60,7 +65,8 @@ func TestOrdinaryDays(t *testing.T) {
 	for range labsAtOnce {
 		labs.Go(func() {
 			for n := begun.Add(1) - 1; isWanted(n); n = begun.Add(1) - 1 {
-				t.Run(fmt.Sprint(first+n), func(t *testing.T) { sum.add(first+n, try(t, invent(first+n))) })
+				seed := first + n*stride
+				t.Run(fmt.Sprint(seed), func(t *testing.T) { sum.add(seed, try(t, invent(seed))) })
 			}
 		})
 	}
@@ -74,6 +80,7 @@ func TestOrdinaryDays(t *testing.T) {
 // TestKeptTrials plays the trials that have once failed, or the files that match STTCP_TRIAL.
 func TestKeptTrials(t *testing.T) {
 	labtest.NeedRoot(t)
+	t.Parallel()
 	files, err := filepath.Glob(cmp.Or(os.Getenv("STTCP_TRIAL"), "testdata/*.trial"))
 	if len(files) == 0 {
 		t.Fatal("no file has a trial:", err)
@@ -93,7 +100,7 @@ func TestKeptTrials(t *testing.T) {
 // verdict is the result of a trial.
 type verdict struct {
 	trial    trial
-record *record
+	record   *record
 	failures []*fault
 	excused  []string // the limit or open fault, for each of the other faults
 }
@@ -125,9 +132,9 @@ func try(t *testing.T, tr trial) verdict {
 		return v
 	}
 	report := fmt.Sprintf("%v\n# the machine's longest hiccup: %.2fs", tr.with(), v.record.hiccup.Seconds())
-if struck := v.record.struck; tr.event.exists() {
-report += fmt.Sprintf("; the event: from %.2fs to %.2fs", struck.from.Seconds(), struck.to.Seconds())
-}
+	if struck := v.record.struck; tr.event.exists() {
+		report += fmt.Sprintf("; the event: from %.2fs to %.2fs", struck.from.Seconds(), struck.to.Seconds())
+	}
 	for _, f := range v.failures {
 		if seen[f.kind]++; seen[f.kind] <= shownOfKind {
 			report += "\n" + f.String()

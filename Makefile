@@ -120,7 +120,7 @@ test-promises: lab
 	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=2 -timeout=20m $(SCENARIOS)
 
 test-ordinary: lab
-	@STTCP_TIMERS=patient STTCP_SHRINK=0 $(TEST) -parallel=5 -timeout=20m sttcp/e2e/control/ordinary
+	@STTCP_TIMERS=patient STTCP_SHRINK=0 $(TEST) -parallel=3 -timeout=20m sttcp/e2e/control/ordinary
 
 # The short form of every scenario, with the gateway's default timers. Few tests run at a time, because the timers are real.
 test-scenarios: lab

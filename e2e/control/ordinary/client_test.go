@@ -10,6 +10,8 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 
@@ -35,10 +37,10 @@ const (
 // client is the client's side of one connection.
 type client struct {
 	*dialogue
-	host  *lab.Host
-	to    netip.AddrPort
-	site  *rig.Site // nil: no TLS
-	clock clock
+	inHost func(func() error) error // see lab.Host.Do
+	to     netip.AddrPort
+	site   *rig.Site // nil: no TLS
+	clock  clock
 
 	conn                *rig.Conn
 	requests, responses io.Reader
@@ -102,7 +104,7 @@ func (c *client) connect(ctx context.Context) error {
 		dialer.Control = func(_, _ string, socket syscall.RawConn) error { return setOption(socket, unix.SO_RCVBUF, size) }
 	}
 	began := c.clock()
-	err := c.host.Do(func() error {
+	err := c.inHost(func() error {
 		conn, err := dialer.DialTCP(ctx, "tcp", netip.AddrPort{}, c.to)
 		if err == nil {
 			c.conn = &rig.Conn{TCPConn: conn, Reader: bufio.NewReader(conn)}
@@ -166,6 +168,28 @@ func (c *client) mark(mark int) error {
 		return err
 	}
 	return setOption(socket, unix.SO_MARK, mark)
+}
+
+// pester is the program of the stranger. It runs one script on many connections, and resets the open connections at SIGTERM.
+func pester(text string) error {
+	const atOnce, interval = 20, 20 * time.Millisecond
+	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM)
+	defer stop()
+	s, err := parseScript(text)
+	if err != nil {
+		return err
+	}
+	here := func(call func() error) error { return call() }
+	stranger := client{dialogue: newDialogue(s, inHTTP), inHost: here, to: netip.AddrPortFrom(lab.VIP4, neighbourPort), clock: newClock()}
+	var connections sync.WaitGroup
+	for opened := 0; opened < strangerConnections && wait.Sleep(ctx, interval); opened += atOnce {
+		for range atOnce {
+			connections.Go(func() { stranger.run(ctx) })
+		}
+	}
+	connections.Wait()
+	<-ctx.Done()
+	return nil
 }
 
 func setOption(socket syscall.RawConn, option, value int) error {

@@ -2,6 +2,7 @@ package ordinary
 
 import (
 	"slices"
+	"time"
 
 	"sttcp/configs"
 	"sttcp/e2e/rig"
@@ -68,6 +69,12 @@ func (r *record) excuseFor(f *fault) string {
 		}
 	}
 	return ""
+}
+
+// mayBeOverload reports whether the machine has stood still for so long that the gateway was right to give a server up. The
+// cables lead through the test's process, so such a hiccup is an outage that the trial has not planned.
+func (r *record) mayBeOverload(f *fault) bool {
+	return r.hiccup > time.Second && f.kind != wrongBytes && f.kind != repeatedWrite
 }
 
 // losesOnlyLeg reports whether the event may have hit the only server of a connection.

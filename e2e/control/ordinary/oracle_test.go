@@ -42,9 +42,9 @@ func faultf(k kind, format string, args ...any) *fault {
 	return &fault{kind: k, text: fmt.Sprintf(format, args...)}
 }
 
-// judge returns the faults of a trial, including those that a limit excuses. Each connection has at most one fault, because its
+// faults returns the faults of a trial, including those that a limit excuses. Each connection has at most one fault, because its
 // first fault causes others.
-func (r *record) judge() (faults []*fault) {
+func (r *record) faults() (faults []*fault) {
 	faults = []*fault{r.checkStates(), r.checkWarnings(), r.checkEvent(), r.checkRate()}
 	for _, p := range r.pairs {
 		for _, check := range []func(*pair) *fault{
@@ -226,8 +226,8 @@ func (r *record) checkRate() *fault {
 
 // Rule 3: no server is blamed for what a client did.
 
-// mayLose reports whether the event is a reason to stop using a server.
-func (r *record) mayLose(server string) bool {
+// isAffected reports whether the event is a reason to stop using a server.
+func (r *record) isAffected(server string) bool {
 	return server == r.event.victim || r.event.name == takeover
 }
 
@@ -246,7 +246,7 @@ func (r *record) firstWarnedOf() *pair {
 func (r *record) checkStates() *fault {
 	for _, line := range r.log {
 		isChange := line.field("msg") == "server state changed" && line.field("to") != "up"
-		if isChange && line.field("service") == ownService && !r.mayLose(line.field("server")) {
+		if isChange && line.field("service") == ownService && !r.isAffected(line.field("server")) {
 			return &fault{stateChanged, string(line), r.firstWarnedOf()}
 		}
 	}

@@ -41,6 +41,12 @@ func TestMain(m *testing.M) {
 	if part, file, isServer := strings.Cut(os.Getenv(serverVariable), " "); isServer {
 		log.Fatal(serve(part, file))
 	}
+	if text, isStranger := os.LookupEnv(strangerVariable); isStranger {
+		if err := pester(text); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
 	// Each relay of a cable blocks in a system call, and would keep the clients from running.
 	runtime.GOMAXPROCS(max(8, runtime.NumCPU()))
 	m.Run()
@@ -111,12 +117,15 @@ func verdictOf(t *testing.T, tr trial) verdict {
 	t.Run("lab", func(t *testing.T) {
 		r := play(t, tr)
 		v.record = r
-		for _, f := range r.judge() {
-			if limit := r.excuseFor(f); limit != "" {
+		for _, f := range r.faults() {
+			switch limit := r.excuseFor(f); {
+			case limit != "":
 				v.excused = append(v.excused, "limit: "+limit)
-			} else if slices.Contains(openFaults, f.kind) && os.Getenv("STTCP_OPEN_FAULTS") != "1" {
+			case r.mayBeOverload(f):
+				v.excused = append(v.excused, "no verdict: the machine was overloaded")
+			case slices.Contains(openFaults, f.kind) && os.Getenv("STTCP_OPEN_FAULTS") != "1":
 				v.excused = append(v.excused, "open fault: "+string(f.kind))
-			} else {
+			default:
 				v.failures = append(v.failures, f)
 			}
 		}

@@ -65,6 +65,11 @@ type receipt struct {
 // clock returns the time since the beginning of a trial.
 type clock func() time.Duration
 
+func newClock() clock {
+	began := time.Now()
+	return func() time.Duration { return time.Since(began) }
+}
+
 type span struct{ from, to time.Duration }
 
 func (s span) length() time.Duration    { return s.to - s.from }

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
@@ -28,6 +30,8 @@ const (
 
 	// serverVariable makes the test's program a server. Its value is the server's part, a blank, and the file of the trial.
 	serverVariable = "STTCP_ORDINARY_SERVER"
+	// strangerVariable makes the program the stranger. Its value is the script.
+	strangerVariable = "STTCP_ORDINARY_STRANGER"
 
 	neighbourPort       = 6000
 	strangerConnections = 3000
@@ -51,8 +55,7 @@ func play(t *testing.T, tr trial) *record {
 	s := &stage{record: record{trial: tr, isStrict: labtest.Timing(), hasPatientTimers: rig.HasPatientTimers()}}
 	s.build(t)
 	oldLines := s.logLines()
-	began := time.Now()
-	s.clock = func() time.Duration { return time.Since(began) }
+	s.clock = newClock()
 
 	stopHiccups, stopStranger := wait.Go(s.measureHiccups), wait.Go(s.runStranger)
 	defer stopHiccups()
@@ -163,9 +166,7 @@ func scriptedServer(part string, t trial) world.StartServer {
 		if err := os.WriteFile(h.File("trial"), []byte(t.String()), 0o600); err != nil {
 			return nil, err
 		}
-		cmd := exec.Command("/proc/self/exe")
-		cmd.Env = append(os.Environ(), serverVariable+"="+part+" "+h.File("trial"))
-		process, err := h.Start("server", cmd)
+		process, err := h.Start("server", ownProgram(serverVariable, part+" "+h.File("trial")))
 		if err != nil {
 			return nil, err
 		}
@@ -180,7 +181,7 @@ func (s *stage) runClients() {
 		visit := func(to netip.Addr, site *rig.Site) view {
 			time.Sleep(millis(p.first(start).n + i/len(s.scripts)*repeatInterval))
 			address := netip.AddrPortFrom(to, uint16(firstPort+i))
-			return client{dialogue: p.dialogue, host: s.Lab.Host(world.ClientHost), to: address, site: site, clock: s.clock}.run(s.Ctx)
+			return client{dialogue: p.dialogue, inHost: s.Lab.Host(world.ClientHost).Do, to: address, site: site, clock: s.clock}.run(s.Ctx)
 		}
 		clients.Go(func() { p.direct = visit(s.Lab.Host(directHost).Addr4(), nil) })
 		clients.Go(func() { p.gateway = visit(lab.VIP4, s.site) })
@@ -226,20 +227,26 @@ func (s *stage) strike() (rig.Repair, error) {
 	return func() error { s.FollowTakeover(); return nil }, err
 }
 
+// runStranger runs the stranger as a program of its own, because its goroutines would delay the clients and the cables' relays.
 func (s *stage) runStranger(ctx context.Context) {
 	if s.neighbour == nil {
 		return
 	}
-	const atOnce, interval = 20, 20 * time.Millisecond
-	to := netip.AddrPortFrom(lab.VIP4, neighbourPort)
-	stranger := client{dialogue: newDialogue(s.neighbour, inHTTP), host: s.Lab.Host(strangerHost), to: to, clock: s.clock}
-	var connections sync.WaitGroup
-	for opened := 0; opened < strangerConnections && wait.Sleep(ctx, interval); opened += atOnce {
-		for range atOnce {
-			connections.Go(func() { stranger.run(ctx) })
-		}
+	stranger, err := s.Lab.Host(strangerHost).Start("stranger", ownProgram(strangerVariable, s.neighbour.String()))
+	if err == nil {
+		<-ctx.Done()
+		err = errors.Join(stranger.Signal(unix.SIGTERM), stranger.Wait(s.Ctx))
 	}
-	connections.Wait()
+	if err != nil {
+		s.Errorf("run the stranger: %v", err)
+	}
+}
+
+// ownProgram returns a command that runs the test's program in another role: see TestMain.
+func ownProgram(variable, value string) *exec.Cmd {
+	cmd := exec.Command("/proc/self/exe")
+	cmd.Env = append(os.Environ(), variable+"="+value)
+	return cmd
 }
 
 func (s *stage) measureHiccups(ctx context.Context) {

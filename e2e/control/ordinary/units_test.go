@@ -149,7 +149,7 @@ func TestOracle(t *testing.T) {
 			apply(r, p)
 		}
 		var got kind
-		for _, f := range r.judge() {
+		for _, f := range r.faults() {
 			if r.excuseFor(f) == "" {
 				got += f.kind
 			}

@@ -1,5 +1,5 @@
 // Package origin decides which clients to evict when a shared resource runs out, so that a flood from one address hurts only
-// that address.
+// that address. It also records which resources are full.
 package origin
 
 import (
@@ -16,6 +16,25 @@ func Of(address netip.Addr) ID {
 	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
 	return ID{prefix}
 }
+
+// String returns an IPv4 address or an IPv6 prefix. It is empty for the zero value.
+func (id ID) String() string {
+	switch {
+	case !id.IsValid():
+		return ""
+	case id.IsSingleIP():
+		return id.Addr().String()
+	}
+	return id.Prefix.String()
+}
+
+// ReserveRatio is the number of units that an origin may hold for each unit that it leaves free.
+const ReserveRatio = 32
+
+// MayTake reports whether an origin that holds some units of a resource may take another one of the free units. The more an
+// origin holds, the more it must leave to others (dynamic thresholds; Choudhury and Hahne, 1998). So the heaviest origin is
+// refused first, nothing has to be taken back, and a proxy from which all clients come can still use 97 %.
+func MayTake(held, free int) bool { return free > held/ReserveRatio }
 
 // Ranked is an item in the result of HeaviestFirst.
 type Ranked[Item any] struct {

@@ -51,10 +51,13 @@ var excuses = []excuse{
 		return r.event.name == takeover && r.struck.overlaps(span{p.gateway.life().to - r.slack(), r.life(p).to})
 	}},
 	{"it closes an idle connection", []kind{late, clientDiffers}, func(r *record, p *pair) bool {
-		awaitsTimeout := p.last().verb == await && p.first(serverCloses).n > 0 && p.gateway.bytes == p.direct.bytes
 		isKeptLonger := p.gateway.end == hanging && r.event.exists() && r.event.victim != "gateway"
 		isPunctualBefore := p.waitForData() < p.serverTime()+r.allowance(p, r.life(p))
-		return r.service.mode == configs.ModeResume && awaitsTimeout && isPunctualBefore && (p.gateway.end == byFIN || isKeptLonger)
+		return r.service.mode == configs.ModeResume && p.lacksOnlyIdleClose() && isPunctualBefore && (p.gateway.end == byFIN || isKeptLonger)
+	}},
+	{"A server's idle timeout begins anew when a connection moves", []kind{clientDiffers}, func(r *record, p *pair) bool {
+		hasMoved := r.event.exists() && r.service.does().MovesOnDrain && p.hasLogged("changes=1")
+		return hasMoved && p.lacksOnlyIdleClose() && p.gateway.end == hanging
 	}},
 	{"A stateful backup diverges if a client leaves with a request", ofDivergence, func(r *record, _ *pair) bool {
 		return slices.ContainsFunc(r.pairs, func(p *pair) bool { return p.leavesInDoubt() && p.hasLogged("the client has left") })
@@ -75,6 +78,11 @@ func (r *record) excuseFor(f *fault) string {
 // cables lead through the test's process, so such a hiccup is an outage that the trial has not planned.
 func (r *record) mayBeOverload(f *fault) bool {
 	return r.hiccup > time.Second && f.kind != wrongBytes && f.kind != repeatedWrite
+}
+
+// lacksOnlyIdleClose reports whether the client has got all bytes, and has then waited for the server's idle timeout.
+func (p *pair) lacksOnlyIdleClose() bool {
+	return p.last().verb == await && p.first(serverCloses).n > 0 && p.gateway.bytes == p.direct.bytes
 }
 
 // losesOnlyLeg reports whether the event may have hit the only server of a connection.

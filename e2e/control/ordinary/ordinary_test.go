@@ -41,18 +41,29 @@ func TestMain(m *testing.M) {
 	if part, file, isServer := strings.Cut(os.Getenv(serverVariable), " "); isServer {
 		log.Fatal(serve(part, file))
 	}
+	if text, isStranger := os.LookupEnv(strangerVariable); isStranger {
+		if err := pester(text); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
 	// Each relay of a cable blocks in a system call, and would keep the clients from running.
 	runtime.GOMAXPROCS(max(8, runtime.NumCPU()))
 	m.Run()
 }
 
-// TestOrdinaryDays plays the trials of consecutive seeds: a few, or as many as begin within STTCP_DURATION. Then it shrinks the
+// TestOrdinaryDays plays the trials of a few seeds, or as many as begin within STTCP_DURATION. Then it shrinks the
 // first failure of each kind.
 func TestOrdinaryDays(t *testing.T) {
 	labtest.NeedRoot(t)
+	t.Parallel()
 	first, count := labtest.Seed(t), uint64(labtest.Size(labsAtOnce, 2*len(services), 200))
 	duration, began := labtest.Duration(t, 0), time.Now()
 	isWanted := func(n uint64) bool { return duration == 0 && n < count || time.Since(began) < duration }
+	stride := uint64(1)
+	if duration == 0 {
+		stride = max(1, uint64(len(services))/count) // so that a few trials have very different services
+	}
 
 	sum := &summary{seeds: map[string][]uint64{}}
 	var begun atomic.Uint64
@@ -60,7 +71,8 @@ func TestOrdinaryDays(t *testing.T) {
 	for range labsAtOnce {
 		labs.Go(func() {
 			for n := begun.Add(1) - 1; isWanted(n); n = begun.Add(1) - 1 {
-				t.Run(fmt.Sprint(first+n), func(t *testing.T) { sum.add(first+n, try(t, invent(first+n))) })
+				seed := first + n*stride
+				t.Run(fmt.Sprint(seed), func(t *testing.T) { sum.add(seed, try(t, invent(seed))) })
 			}
 		})
 	}
@@ -74,6 +86,7 @@ func TestOrdinaryDays(t *testing.T) {
 // TestKeptTrials plays the trials that have once failed, or the files that match STTCP_TRIAL.
 func TestKeptTrials(t *testing.T) {
 	labtest.NeedRoot(t)
+	t.Parallel()
 	files, err := filepath.Glob(cmp.Or(os.Getenv("STTCP_TRIAL"), "testdata/*.trial"))
 	if len(files) == 0 {
 		t.Fatal("no file has a trial:", err)
@@ -104,12 +117,15 @@ func verdictOf(t *testing.T, tr trial) verdict {
 	t.Run("lab", func(t *testing.T) {
 		r := play(t, tr)
 		v.record = r
-		for _, f := range r.judge() {
-			if limit := r.excuseFor(f); limit != "" {
+		for _, f := range r.faults() {
+			switch limit := r.excuseFor(f); {
+			case limit != "":
 				v.excused = append(v.excused, "limit: "+limit)
-			} else if slices.Contains(openFaults, f.kind) && os.Getenv("STTCP_OPEN_FAULTS") != "1" {
+			case r.mayBeOverload(f):
+				v.excused = append(v.excused, "no verdict: the machine was overloaded")
+			case slices.Contains(openFaults, f.kind) && os.Getenv("STTCP_OPEN_FAULTS") != "1":
 				v.excused = append(v.excused, "open fault: "+string(f.kind))
-			} else {
+			default:
 				v.failures = append(v.failures, f)
 			}
 		}

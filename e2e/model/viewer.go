@@ -20,7 +20,7 @@ func newViewerSchedule(seed uint64, r *rand.Rand) schedule {
 	s.planEndpoints(r)
 	s.timestamps[leg1], s.sack[leg1] = s.timestamps[leg0], s.sack[leg0]
 	s.capacity[clientEnd], s.shift[clientEnd] = oneOf(r, 20_000, 65_535), oneOf[uint8](r, 0, 7, 7)
-	s.readEvery, s.avoidsSmallSegments = 0, true
+	s.readEvery, s.avoidsSmallSegments, s.staysInWindow = 0, true, true
 	s.exchanges = []exchange{{request: 20, response: 100_000 + r.IntN(50_000), parts: oneOf(r, 1, 7, 30), every: 5}}
 	return s
 }
@@ -30,10 +30,11 @@ func newPauseSchedule(seed uint64) schedule {
 	r := rand.New(rand.NewPCG(seed, 6))
 	s := newViewerSchedule(seed, r)
 	s.pause = span{1, 20_000 + r.Int64N(30_000)}
+	s.exchanges = append(s.exchanges, exchange{request: 2000, response: 20, parts: 1, pause: 15_000, verb: reads})
+	s.pipelined = r.IntN(2) == 0
 	at := 3000 + r.Int64N(2000)
 	if resumes := r.IntN(2) == 0; resumes {
 		s.planResume(r.IntN(3) != 0)
-		s.exchanges = append(s.exchanges, newExchange(r, reads, 0))
 		s.plan.outages = []outage{{cause: oneOf(r, byFailure, byDrain), failure: aborts, after: at, lasts: 1000}}
 	} else {
 		s.stateful = r.IntN(4) == 0
@@ -68,6 +69,9 @@ func (w *world) watchPause() {
 	w.after(w.pause.to-1-w.now, func() {
 		if w.client.rcv() != atHalfTime {
 			w.violated("pause: the client's window never closes")
+		}
+		if w.client.una != w.client.end() {
+			w.violated("pause: the client's next request is not acknowledged")
 		}
 		if c := &w.plane.conn; hasLeg(c, leg0) && hasLeg(c, leg1) && !isProtected(c) {
 			w.violated("pause: the client is not protected")

@@ -90,7 +90,8 @@ __noinline int note_stall(const struct work *w, struct entry *e, const struct gl
 		return 0; /* the sequence numbers are unknown */
 	bool is_held = holds_payload(&w->step);
 	bool is_withheld = is_splicing(c) || client_lacks(c, &c->leg[0]) || client_lacks(c, &c->leg[1]);
-	bool lacks = is_withheld && !is_window_small(c, c->sent.end); /* a client that does not read does not wait */
+	bool client_is_ready = !lacks_delivered(c) && !is_window_small(c, c->sent.end);
+	bool lacks = is_withheld && client_is_ready;
 	bool progress = w->before.delivered != data_delivered(c) || (w->before.ack != c->sent.ack && !lacks);
 	bool waits = lacks || is_held || c->phase == PHASE_OPENING || seq_after(c->client.snd_nxt, c->sent.ack);
 

@@ -21,7 +21,7 @@ func newViewerSchedule(seed uint64, r *rand.Rand) schedule {
 	s.timestamps[leg1], s.sack[leg1] = s.timestamps[leg0], s.sack[leg0]
 	s.capacity[clientEnd], s.shift[clientEnd] = oneOf(r, 20_000, 65_535), oneOf[uint8](r, 0, 7, 7)
 	s.readEvery, s.avoidsSmallSegments, s.staysInWindow = 0, true, true
-	s.exchanges = []exchange{{request: 20, response: 100_000 + r.IntN(50_000), parts: oneOf(r, 1, 7, 30), every: 5}}
+	s.exchanges = []exchange{{request: 20, response: 120_000 + r.IntN(50_000), parts: oneOf(r, 1, 7, 30), every: 5}}
 	return s
 }
 

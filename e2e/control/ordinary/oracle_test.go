@@ -180,6 +180,11 @@ func (r *record) allowance(p *pair, during span) time.Duration {
 	if r.hasFlaw(lossy) || p.has(buffer) {
 		allowed += p.pauses()
 	}
+	// Each window of a tiny buffer may wait for the sender's persist timer, and a client of TLS sees no progress within a record.
+	if size := p.first(buffer).n; size > 0 && r.hasTLS {
+		const recordSize, persistTimer = 16 << 10, 200 * time.Millisecond
+		allowed += time.Duration(2*recordSize/size) * persistTimer
+	}
 	return allowed
 }
 

@@ -92,6 +92,7 @@ func (c *Controller) inspectHost(ctx context.Context) {
 		chore{what: "keep the listening sockets open", do: c.interceptor.StartKeeper},
 		chore{what: "restore the nftables table", do: c.restoreTable},
 		chore{what: "find out why connections are refused", do: c.updateDrops},
+		chore{what: "look for missed data", do: c.reportMissed},
 		chore{what: "find out why connections get no reply", do: c.handshakeLogger()},
 	)
 }

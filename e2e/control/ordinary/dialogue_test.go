@@ -118,12 +118,20 @@ func (d *dialogue) isCutShort() bool {
 	return d.last().verb == halfClose && d.last().unread > 0 && d.has(serverQuits)
 }
 
+// stopsServers reports whether the client's FIN can stop the servers within a response.
+func (d *dialogue) stopsServers() bool {
+	return d.has(serverQuits) && d.last().verb.isAmong(hangUp, halfClose) && d.last().unread > 0
+}
+
 // leavesInDoubt reports whether the client's FIN can stop the servers so early that nobody knows which requests they have
-// executed. There is no doubt about HTTP's reads, and about a lone request whose response has turned out to be a download.
+// executed. There is no doubt about HTTP's reads, and about a lone request of another protocol whose response has turned out to be a download.
 func (d *dialogue) leavesInDoubt() bool {
 	last := d.last()
-	if !d.has(serverQuits) || !last.verb.isAmong(hangUp, halfClose) || last.unread == 0 || !last.isWriting {
+	if !d.stopsServers() || !last.isWriting {
 		return false
+	}
+	if d.dialect == inHTTP {
+		return true
 	}
 	for i, m := range d.moves[1:] {
 		if isPipelined := m.verb == send && d.moves[i].unread > 0; isPipelined {

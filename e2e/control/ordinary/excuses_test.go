@@ -60,7 +60,18 @@ var excuses = []excuse{
 		return hasMoved && p.lacksOnlyIdleClose() && p.gateway.end == hanging
 	}},
 	{"A stateful backup diverges if a client leaves with a request", ofDivergence, func(r *record, _ *pair) bool {
-		return slices.ContainsFunc(r.pairs, func(p *pair) bool { return p.leavesInDoubt() && p.hasLogged("the client has left") })
+		return slices.ContainsFunc(r.pairs, func(p *pair) bool {
+			return (p.leavesInDoubt() || p.stopsServers() && r.changesDaemonOf(p)) && p.hasLogged("the client has left")
+		})
+	}},
+	{"A single download that the backup gives up first ends with a reset", []kind{clientDiffers}, func(r *record, p *pair) bool {
+		mayWrite := p.dialect != inHTTP || r.changesDaemonOf(p)
+		return r.service.mode == configs.ModeStateful && mayWrite && p.isCutShort() && p.gateway.end == byRST
+	}},
+	{"stale if a client resets its connection while a packet to one server is lost or late", ofDivergence, func(r *record, _ *pair) bool {
+		isUnevenCable := func(f flaw) bool { return f.host != "client" && (f.name == lossy || f.name == reordering) }
+		lacksData := func(line logLine) bool { return line.field("reason") == "it lacks data of a closed connection" }
+		return slices.ContainsFunc(r.wire, isUnevenCable) && slices.ContainsFunc(r.log, lacksData)
 	}},
 }
 
@@ -78,6 +89,11 @@ func (r *record) excuseFor(f *fault) string {
 // cables lead through the test's process, so such a hiccup is an outage that the trial has not planned.
 func (r *record) mayBeOverload(f *fault) bool {
 	return r.hiccup > time.Second && f.kind != wrongBytes && f.kind != repeatedWrite
+}
+
+// changesDaemonOf reports whether a connection ends under another daemon than it has begun.
+func (r *record) changesDaemonOf(p *pair) bool {
+	return r.event.victim == "gateway" && r.life(p).overlaps(r.struck)
 }
 
 // lacksOnlyIdleClose reports whether the client has got all bytes, and has then waited for the server's idle timeout.

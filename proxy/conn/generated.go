@@ -838,16 +838,18 @@ type RawStep struct {
 			From uint32
 			To   uint32
 		}
-		Report    uint8
-		Send      uint8
-		Twice     uint8
-		Headers   uint8
-		Check     uint8
-		Drop      DropReason
-		Lost      [2]LostReason
-		Readdress uint8
-		Padding   [7]uint8
-		Tap       struct {
+		ProbeSeq   [2]uint32
+		Report     uint8
+		Send       uint8
+		Twice      uint8
+		ProbeFlags uint8
+		Headers    uint8
+		Check      uint8
+		Drop       DropReason
+		Lost       [2]LostReason
+		Readdress  uint8
+		Padding    [6]uint8
+		Tap        struct {
 			_          structs.HostLayout
 			Digest     uint64
 			DigestAt   uint32

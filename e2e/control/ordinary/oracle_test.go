@@ -377,7 +377,8 @@ func (r *record) checkLeftovers() *fault {
 	}
 	f := faultf(leftOver, "%v", r.leftovers)
 	for _, p := range r.pairs {
-		if _, isListed := p.lastSample(span{p.gateway.life().to + patience, math.MaxInt64}); isListed {
+		if last, isListed := p.lastSample(span{p.gateway.life().to + patience, math.MaxInt64}); isListed {
+			f = faultf(leftOver, "%v; the status has %+v", r.leftovers, last)
 			f.pair = p
 		}
 	}

@@ -48,7 +48,8 @@ var excuses = []excuse{
 		return r.event.name == takeover && isUnknown && r.struck.overlaps(span{opened - r.slack(), opened + r.slack()})
 	}},
 	{"A connection that ends just as the gateway crashes may lack its line", []kind{untrueEnd}, func(r *record, p *pair) bool {
-		return r.event.name == takeover && r.struck.overlaps(span{p.gateway.life().to - r.slack(), r.life(p).to})
+		lastMove := p.gateway.timings[len(p.gateway.timings)-1]
+		return r.event.name == takeover && r.struck.overlaps(span{lastMove.from - r.slack(), r.life(p).to})
 	}},
 	{"it closes an idle connection", []kind{late, clientDiffers}, func(r *record, p *pair) bool {
 		isKeptLonger := p.gateway.end == hanging && r.event.exists() && r.event.victim != "gateway"

@@ -14,6 +14,21 @@ static __always_inline int client_lacks(const struct conn *c, const struct leg *
 	return is_live(leg) && seems_equal(c) && seq_after(leg->data_end, c->sent.end);
 }
 
+/* awaits_data reports whether the client is ready for bytes that it has not been sent. A client that does not read, or owes an
+ * acknowledgement, causes its pause itself. */
+__noinline int awaits_data(const struct conn *c, const struct step *s)
+{
+	if (!c || !s)
+		return false;
+	bool has_hole = has_gap(&c->passed.stream) && tracks_passed(c, s);
+
+	if (!has_hole && !is_splicing(c) && !client_lacks(c, &c->leg[LEG0]) && !client_lacks(c, &c->leg[LEG1]))
+		return false;
+	__u32 next = has_hole ? c->passed.stream.cursor : data_delivered(c);
+
+	return !seq_after(next, c->client.acked) && !is_window_small(c, next);
+}
+
 static __always_inline bool holds_payload(const struct step *s) { return s->effects.tap.kind == TAP_HELD && s->effects.tap.len; }
 
 /* count_wait keeps the length of the client's present wait, if that is the longest so far. */
@@ -89,9 +104,7 @@ __noinline int note_stall(const struct work *w, struct entry *e, const struct gl
 	if (c->phase == PHASE_RECOVERING)
 		return 0; /* the sequence numbers are unknown */
 	bool is_held = holds_payload(&w->step);
-	bool is_withheld = is_splicing(c) || client_lacks(c, &c->leg[0]) || client_lacks(c, &c->leg[1]);
-	bool client_is_ready = !lacks_delivered(c) && !is_window_small(c, c->sent.end);
-	bool lacks = is_withheld && client_is_ready;
+	bool lacks = awaits_data(c, &w->step);
 	bool progress = w->before.delivered != data_delivered(c) || (w->before.ack != c->sent.ack && !lacks);
 	bool waits = lacks || is_held || c->phase == PHASE_OPENING || seq_after(c->client.snd_nxt, c->sent.ack);
 

@@ -14,6 +14,7 @@ import (
 
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/front/ftpfront/mirror"
 )
 
 // TestSameNames kills the FTP servers in turn and reloads the gateway, while five clients change the same files. Only
@@ -81,13 +82,18 @@ func (s *sameNames) use(db database, client int, unique string) error {
 	s.mu.Lock()
 	s.journal = append(s.journal, unique)
 	s.mu.Unlock()
-	if err := f.rename(name("from"), name("to")); err != nil && !isMissingFile(err) {
+	if err := f.rename(name("from"), name("to")); err != nil && !hasLostRace(err) {
 		return err
 	}
-	if _, err := f.command("DELE " + name("delete")); err != nil && !isMissingFile(err) {
+	if _, err := f.command("DELE " + name("delete")); err != nil && !hasLostRace(err) {
 		return err
 	}
 	return s.folder.use(db, client, unique)
+}
+
+// hasLostRace reports whether another client has removed the file, or is still uploading it because a server has fallen silent.
+func hasLostRace(err error) bool {
+	return isMissingFile(err) || strings.Contains(err.Error(), string(mirror.Busy))
 }
 
 func (s *sameNames) check(o *operator) error {

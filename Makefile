@@ -100,9 +100,11 @@ TEST_RACE = CGO_ENABLED=1 GORACE=atexit_sleep_ms=50 $(TEST) -race
 PARTS = @bin/testrun -summarize $(MAKE) --no-print-directory --keep-going --jobs=1 --assume-old=lab
 
 # No part judges a time, and most of them wait a lot, so two run side by side. The shortest part is last.
+# test-ordinary runs alone, because its cables are relays that would stand still on a busy machine.
 test: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(PARTS) --jobs=2 test-promises test-ordinary test-model test-units test-race vet
+	$(PARTS) --jobs=2 test-promises test-model test-units test-race vet
+	$(PARTS) test-ordinary
 
 # The race detector would double the time of datapath's own tests, which get it in test-full-race. In test-race it sees
 # that package in the tests of proxy.

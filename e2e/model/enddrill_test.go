@@ -120,3 +120,20 @@ func TestAbandonedWriteIsNotConfirmed(t *testing.T) {
 		t.Errorf("the client gets %+v, want a RST", d.sent(clientEnd))
 	}
 }
+
+// A probe carries the client's last bytes and its FIN to the servers, so the client never repeats that FIN.
+func TestFINDuringRecoveryCounts(t *testing.T) {
+	d := newDrill(t, false)
+	former := d.conn
+	former.gate.status = u8(conn.GateClosed)
+	copyReplicated(&d.conn, &former)
+	d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, length: 5, flags: flagACK | flagFIN, window: openWindow})
+	d.answer(leg0, 0, 0, 0)
+	d.answer(leg1, 0, 0, 0)
+	d.asked += 5 + 1
+	d.answer(leg0, 0, 0, flagFIN)
+	d.answer(leg1, 0, 0, flagFIN)
+	d.acknowledge(0, openWindow)
+	d.acknowledge(1, openWindow)
+	d.wantPhase(conn.PhaseFinished)
+}

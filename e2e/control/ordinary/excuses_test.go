@@ -40,6 +40,9 @@ var excuses = []excuse{
 		hasGate := r.service.does().WritesTo == configs.TwoServers
 		return hasGate && r.event.losesServer() && p.endLine().field("end") == "unproven"
 	}},
+	{"it has missed some of the failed server's last", ofLoss, func(r *record, p *pair) bool {
+		return r.losesOnlyLeg(p) && r.hasGapsAt(r.event.victim) && p.endLine().field("end") == "request_lost"
+	}},
 	{"a terminated connection ends when the gateway's machine dies", ofLoss, func(r *record, p *pair) bool {
 		return r.event.name == takeover && r.hasTLS && r.life(p).overlaps(r.struck)
 	}},
@@ -70,9 +73,8 @@ var excuses = []excuse{
 		return r.service.mode == configs.ModeStateful && mayWrite && p.isCutShort() && p.gateway.end == byRST
 	}},
 	{"stale if a client resets its connection while a packet to one server is lost or late", ofDivergence, func(r *record, _ *pair) bool {
-		isUnevenCable := func(f flaw) bool { return f.host != "client" && (f.name == lossy || f.name == reordering) }
 		lacksData := func(line logLine) bool { return line.field("reason") == "it lacks data of a closed connection" }
-		return slices.ContainsFunc(r.wire, isUnevenCable) && slices.ContainsFunc(r.log, lacksData)
+		return (r.hasGapsAt("s1") || r.hasGapsAt("s2")) && slices.ContainsFunc(r.log, lacksData)
 	}},
 }
 
@@ -90,6 +92,11 @@ func (r *record) excuseFor(f *fault) string {
 // cables lead through the test's process, so such a hiccup is an outage that the trial has not planned.
 func (r *record) mayBeOverload(f *fault) bool {
 	return r.hiccup > time.Second && f.kind != wrongBytes && f.kind != repeatedWrite
+}
+
+// hasGapsAt reports whether a host's cable loses or reorders packets.
+func (r *record) hasGapsAt(host string) bool {
+	return slices.Contains(r.wire, flaw{host, lossy}) || slices.Contains(r.wire, flaw{host, reordering})
 }
 
 // changesDaemonOf reports whether a connection ends under another daemon than it has begun.

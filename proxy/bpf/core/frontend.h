@@ -182,12 +182,26 @@ INLINE void begin_estimates(struct conn *c, const struct step *s)
 /* note_unchecked_ack keeps the client's acknowledgement number for the probes to the servers. */
 INLINE void note_unchecked_ack(struct conn *c, __u32 ack) { c->client.acked = ack; }
 
+/* note_unchecked_fin keeps the number after a FIN that a probe may carry to the servers. */
+INLINE void note_unchecked_fin(struct conn *c, const struct segment *in)
+{
+	if (in->flags & TCP_FIN && !c->client.closed)
+		c->client.fin = segment_end(in);
+}
+
+/* learn_client_end takes the end of the client's stream from a server's acknowledgement, which may confirm an unchecked FIN. */
+INLINE void learn_client_end(struct conn *c, __u32 end)
+{
+	c->client.snd_nxt = end;
+	c->client.closed |= c->client.fin && c->client.fin == end;
+}
+
 /* estimate_requests learns from a server's reply to a probe how much the client has sent. */
 INLINE void estimate_requests(struct conn *c, const struct step *s)
 {
 	const struct leg *leg = leg_at(c, s->from), *other = other_leg(c, s->from);
 
-	c->client.snd_nxt = has_answered(other) ? seq_max(leg->rcv_nxt, other->rcv_nxt) : leg->rcv_nxt;
+	learn_client_end(c, has_answered(other) ? seq_max(leg->rcv_nxt, other->rcv_nxt) : leg->rcv_nxt);
 	c->client.tsval = s->in.tsecr;
 }
 
@@ -229,7 +243,7 @@ INLINE void note_bypassed_data(struct conn *c, const struct step *s)
 
 	if (!routes_may_differ || !seq_within(s->in.ack, c->client.snd_nxt, c->client.snd_nxt + MAX_FLIGHT))
 		return;
-	c->client.snd_nxt = s->in.ack;
+	learn_client_end(c, s->in.ack);
 	c->client.is_idle = 0;
 }
 

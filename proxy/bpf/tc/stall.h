@@ -20,13 +20,15 @@ __noinline int awaits_data(const struct conn *c, const struct step *s)
 {
 	if (!c || !s)
 		return false;
+	if (lacks_delivered(c) && is_overdue_reply(primary_leg(c), s->now))
+		return true; /* nobody repeats what the client has lost */
 	bool has_hole = has_gap(&c->passed.stream) && tracks_passed(c, s);
 
 	if (!has_hole && !is_splicing(c) && !client_lacks(c, &c->leg[LEG0]) && !client_lacks(c, &c->leg[LEG1]))
 		return false;
 	__u32 next = has_hole ? c->passed.stream.cursor : data_delivered(c);
 
-	return !seq_after(next, c->client.acked) && !is_window_small(c, next);
+	return !seq_after(next, c->client.acked) && !is_window_closed(c, next);
 }
 
 static __always_inline bool holds_payload(const struct step *s) { return s->effects.tap.kind == TAP_HELD && s->effects.tap.len; }

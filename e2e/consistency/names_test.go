@@ -14,7 +14,6 @@ import (
 
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/front/ftpfront/mirror"
 )
 
 // TestSameNames kills the FTP servers in turn and reloads the gateway, while five clients change the same files. Only
@@ -93,7 +92,7 @@ func (s *sameNames) use(db database, client int, unique string) error {
 
 // hasLostRace reports whether another client has removed the file, or is still uploading it because a server has fallen silent.
 func hasLostRace(err error) bool {
-	return isMissingFile(err) || strings.Contains(err.Error(), string(mirror.Busy))
+	return isMissingFile(err) || strings.Contains(err.Error(), " 450 Another command is using ")
 }
 
 func (s *sameNames) check(o *operator) error {

@@ -29,7 +29,7 @@ type resource struct {
 
 var resources = []resource{
 	table, tableForFTP, tableForSSH, ports, sessions, queue,
-	worker, workerMemory, handshakes, passivePorts, orderOfFTP,
+	worker, workerMemory, handshakes, passivePorts, awaitedPorts, orderOfFTP,
 	storeByPrimary, storeByBackup, ringBuffer, connectionLog,
 }
 
@@ -39,18 +39,20 @@ func TestExhaustion(t *testing.T) {
 	for _, r := range resources {
 		t.Run(r.name, func(t *testing.T) {
 			s := newScene(t, r)
-			bystanders := s.startBystanders()
+			s.addBystanders()
 			changesAtStart := len(s.Events(events.ServerState))
 
 			r.exhaust(s)
-			newcomers := s.startBystanders()
-			bystanders = append(bystanders, newcomers...)
+			s.addBystanders()
 			if r.finding != "" {
 				s.WaitFinding(r.finding, r.words)
 			}
-			s.awaitRequests(bystanders)
+			s.awaitRequests()
+			for _, b := range s.bystanders {
+				s.AwaitStatusOf(b.Conn, "a bystander's protection", func(c status.Connection) bool { return c.Protected })
+			}
 
-			labtest.Within(t, "the longest pause of a bystander", s.End(bystanders...), time.Second)
+			labtest.Within(t, "the longest pause of a bystander", s.End(s.bystanders...), time.Second)
 			if changes := s.Events(events.ServerState)[changesAtStart:]; len(changes) > 0 {
 				t.Errorf("servers have changed their states: %+v", changes)
 			}
@@ -73,6 +75,8 @@ type scene struct {
 	*world.World
 	site rig.Site
 	keys *rig.SSHKeys // nil unless the stranger uses SSH
+
+	bystanders []*rig.Client
 }
 
 func newScene(t *testing.T, r resource) *scene {
@@ -98,20 +102,21 @@ func serviceWith(keys string) func(*scene) rig.Service {
 	return func(*scene) rig.Service { return rig.Service{Name: "stranger", Ports: "9000", Extra: keys} }
 }
 
-// startBystanders opens a connection to each of the bystanders' services, and keeps sending requests on them.
-func (s *scene) startBystanders() []*rig.Client {
+// addBystanders opens a connection to each of the bystanders' services, and keeps sending requests on them.
+func (s *scene) addBystanders() {
 	web := s.Dial(lab.VIP4, 80)
-	all := []*rig.Client{s.Converse(web, &world.WebDialog{Address: lab.VIP4}, world.UsualPause)}
+	s.bystanders = append(s.bystanders, s.Converse(web, &world.WebDialog{Address: lab.VIP4}, world.UsualPause))
 	for _, c := range []*rig.Conn{s.Dial(lab.VIP4, plainPort), s.Dial(lab.VIP4, statefulPort), s.DialTLS(s.site, lab.VIP4, tlsPort)} {
 		client := rig.Repeat(world.UsualPause, (&world.EchoConn{Conn: c}).Echo)
+		client.Conn = c
 		s.GoesOn(client)
-		all = append(all, client)
+		s.bystanders = append(s.bystanders, client)
 	}
-	return all
 }
 
-// awaitRequests waits until each client has completed further requests, which take more than a second.
-func (s *scene) awaitRequests(clients []*rig.Client) {
+// awaitRequests waits until each bystander has completed further requests, which take more than a second.
+func (s *scene) awaitRequests() {
+	clients := s.bystanders
 	const requests = int64(time.Second/world.UsualPause) + 1
 	s.ForAll(len(clients), func(i int) error { return clients[i].Reach(s.Ctx, clients[i].Value()+requests) })
 }

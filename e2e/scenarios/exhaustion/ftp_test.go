@@ -6,8 +6,10 @@ import (
 	"net/netip"
 	"net/textproto"
 	"os"
+	"time"
 
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
 	"sttcp/proxy/origin"
@@ -88,19 +90,35 @@ var tableForFTP = resource{
 	},
 }
 
+// takePassivePorts returns sessions of the stranger that hold all passive ports.
+func (s *scene) takePassivePorts() (holders []ftpSession) {
+	for len(holders) < passiveRange { // vsftpd tries random ports, so it may refuse while some are free
+		f := s.logInStranger()
+		_, err := f.EnterPassive(f.conn)
+		if refusal, ok := errors.AsType[*textproto.Error](err); ok && refusal.Code == 425 {
+			continue
+		}
+		s.Must(err)
+		holders = append(holders, f)
+	}
+	return holders
+}
+
+// The stranger asks for listings, but opens no data connection.
+var awaitedPorts = resource{
+	name: "awaited passive ports", service: serviceWithFTP, finding: status.Full, words: origin.PassivePorts.Problem,
+	exhaust: func(s *scene) {
+		for _, holder := range s.takePassivePorts() {
+			s.Must(holder.conn.Send("LIST"))
+		}
+		s.logInNeighbour().upload("file")
+	},
+}
+
 var passivePorts = resource{
 	name: "passive ports", service: serviceWithFTP, finding: status.Full, words: origin.PassivePorts.Problem,
 	exhaust: func(s *scene) {
-		var holders []ftpSession
-		for len(holders) < passiveRange { // vsftpd tries random ports, so it may refuse while some are free
-			f := s.logInStranger()
-			_, err := f.EnterPassive(f.conn)
-			if refusal, ok := errors.AsType[*textproto.Error](err); ok && refusal.Code == 425 {
-				continue
-			}
-			s.Must(err)
-			holders = append(holders, f)
-		}
+		holders := s.takePassivePorts()
 		s.logInNeighbour().upload("file")
 		holders[0].want("STOR file", 425)
 		holders[0].want("SIZE file", 213)
@@ -114,7 +132,9 @@ var orderOfFTP = resource{
 		s.logInStranger().beginUpload("endless")
 		neighbour := s.logInNeighbour()
 		neighbour.want("DELE endless", 450)
+		began := time.Now()
 		neighbour.upload("file")
 		neighbour.want("DELE file", 250)
+		labtest.Within(s, "the writes to another name", time.Since(began), time.Second)
 	},
 }

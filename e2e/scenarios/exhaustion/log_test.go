@@ -38,6 +38,9 @@ var ringBuffer = resource{
 			_, err = c.ReadLine()
 			s.Must(err)
 		}
+		for _, c := range s.bystanders {
+			s.GoesOn(c) // while the ring buffer is full
+		}
 		s.Must(s.Gateway.Signal(syscall.SIGCONT))
 	},
 }

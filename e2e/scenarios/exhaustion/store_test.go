@@ -10,6 +10,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
+	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/world"
@@ -26,9 +27,11 @@ func storeWithSlower(server string) resource {
 		exhaust: func(s *scene) {
 			s.deafenStranger()
 			s.stallResponses(1500, server)
-			const size = 8 << 20
-			c := s.Dial(lab.VIP4, statefulPort)
-			s.Must(c.Send("send %d 0s 1", size), readContent(c, size))
+			s.WaitFinding(status.Full, origin.Store.Problem)
+			file := content.Content{Seed: 1, Size: 8 << 20}
+			c, progress := s.Dial(lab.VIP4, statefulPort), rig.NewProgress()
+			s.Must(c.Send("send %d 0s %d", file.Size, file.Seed), world.ReadChecked(c.Reader, progress, file))
+			labtest.Within(s, "the longest pause of a download", progress.Stall(time.Time{}), time.Second)
 		},
 	}
 }

@@ -71,9 +71,13 @@ var tableForSSH = resource{
 	},
 	exhaust: func(s *scene) {
 		s.Must(s.fillTable(plainPort).HangUp())
-		if _, _, _, err := ssh.NewClientConn(s.mustDialAsStranger(22), "gateway", s.keys.ClientConfig()); err == nil {
-			s.Fatal("the stranger has logged in without room for two legs")
+		c := s.mustDialAsStranger(22)
+		if _, _, _, err := ssh.NewClientConn(c, "gateway", s.keys.ClientConfig()); err == nil {
+			// Two processors can each find the last slot before the reserve free, so that both legs get in.
+			s.AwaitStatusOf(c, "both legs", func(c status.Connection) bool { return len(world.LiveLegs(c)) == 2 })
+			return
 		}
+		s.Until("the refusal of a leg", func() error { return s.Logged("service=stranger", "the gateway is full") })
 	},
 }
 

@@ -320,3 +320,27 @@ func TestStopDeliversLastBytes(t *testing.T) {
 	}
 	w.WaitExit()
 }
+
+// TestWorkerFlood has 1,000 handshakes that never finish, from the address of the real clients, and room for 300.
+func TestWorkerFlood(t *testing.T) {
+	w := prepareWorkerWorld(t, "")
+	file, err := w.config.Write(w.Lab.Host("g1"))
+	w.Must(err)
+	w.Must(os.WriteFile(strings.TrimSuffix(file, "yaml")+"env",
+		[]byte("STTCP_NODE_WORKER_MAX_HANDSHAKES=300\nSTTCP_NODE_WORKER_HANDSHAKE_TIMEOUT=1h\n"), 0o600))
+	w.MustStart(w.config)
+	earlier := w.dialBoth()
+	for range 500 {
+		w.Must(w.Dial(lab.VIP4, 7).Send("\x16\x03\x01\x01"))
+		w.Must(w.Dial(lab.VIP4, 22).Send("SSH-2.0-flood\r"))
+	}
+	w.Must(w.Gateway.Until(w.Ctx, "a full crowd", func(st admin.Status) error {
+		a, b := st.Services[0], st.Services[1]
+		if a.HalfOpen+b.HalfOpen != 300 || a.Ended["crowded_out"]+b.Ended["crowded_out"] != 700 {
+			return fmt.Errorf("%+v", st.Services)
+		}
+		return nil
+	}))
+	w.dialBoth()
+	w.reflect(earlier...)
+}

@@ -71,7 +71,13 @@ func (h *Handler) probe(caller front.Caller, server uint16) *probe {
 	defer cancel()
 	l := h.newLeg(ctx, caller, server)
 	greeting := l.connect()
-	p.hasGreeted = greeting != wire.Lost && greeting != gatewayFull
+	if greeting == gatewayFull { // another caller may find room
+		h.probesMu.Lock()
+		defer h.probesMu.Unlock()
+		delete(h.probes, server)
+		return p
+	}
+	p.hasGreeted = greeting != wire.Lost
 	p.isSilent = !p.hasGreeted && l.control != nil && ctx.Err() != nil
 	return p
 }

@@ -10,8 +10,8 @@ import (
 	"sttcp/proxy/origin"
 )
 
-// idlePorts has the passive ports of the sessions that wait for their next command. The servers usually see only the gateway's
-// address, so they cannot keep one client from holding all ports. Its methods may be called concurrently.
+// idlePorts has the passive ports of the sessions that wait for their next command or data connection. The servers usually see only
+// the gateway's address, so they cannot keep one client from holding all ports. Its methods may be called concurrently.
 type idlePorts struct {
 	mu  sync.Mutex
 	all map[*idlePort]bool

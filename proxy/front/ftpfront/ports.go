@@ -155,6 +155,9 @@ func (s *session) connectData(ctx context.Context) (*net.TCPConn, error) {
 		return s.service.DialClient(ctx, s.caller, s.active)
 	}
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
+	port := &idlePort{holder: origin.Of(s.caller.From.Addr()), since: time.Now(), listener: listener}
+	s.idlePorts.offer(port)
+	defer s.idlePorts.withdraw(port)
 	for {
 		socket, err := listener.AcceptTCP()
 		if err != nil || front.CallerOf(socket).From.Addr() == s.caller.From.Addr() {

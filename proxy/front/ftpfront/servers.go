@@ -113,6 +113,9 @@ func (s *session) atPrimary(ask func(*leg) wire.Reply) wire.Reply {
 			return reply
 		}
 		s.closingReply = cmp.Or(s.legs[server].closingReply, s.closingReply)
+		if s.legs[server].closingReply == gatewayFull {
+			break // the server has not failed
+		}
 	}
 	return wire.Lost
 }

@@ -123,7 +123,11 @@ func (w *worker) makeRoomFor(c *client) {
 		w.outbox.addShortage(origin.Worker, origin.ID{})
 		w.abort(w.pending.worst(), conn.EndWorkerFull)
 	case !origin.MayTake(heldBefore, freeBefore):
-		w.outbox.addShortage(origin.Worker, c.from())
+		var heaviest origin.ID
+		if 2*heldBefore > w.occupied {
+			heaviest = c.from()
+		}
+		w.outbox.addShortage(origin.Worker, heaviest)
 		w.abort(c.origin.oldest(), conn.EndWorkerFull)
 	default:
 		w.limitHandshakes()

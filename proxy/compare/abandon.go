@@ -12,8 +12,8 @@ import (
 // come further may have changed more data.
 
 const (
-	// maxInput is how many bytes of the open requests a connection keeps.
-	maxInput = 2 << 10
+	// maxInput is how many bytes of the open requests a connection keeps. Web servers limit a header to this size.
+	maxInput = 8 << 10
 	// minDownload is by how many bytes a download is longer than its request, at least.
 	minDownload = 1 << 10
 )
@@ -24,18 +24,31 @@ type input struct {
 	first       uint32 // number of the first byte
 	ack         uint32 // the acknowledgement number with which that byte was sent
 	isPipelined bool   // the client has sent more while it was receiving a response
+
+	// mayFollowWrite is set if some earlier input was no known read. Its response may only have paused when this input began.
+	mayFollowWrite bool
 }
 
 // end returns the number after the bytes that are kept.
 func (in *input) end() uint32 { return in.first + uint32(len(in.beginning)) }
+
+// hasOnlyReads reports whether the input is known up to a number, and consists of safe HTTP requests.
+func (in *input) hasOnlyReads(upTo uint32) bool {
+	var http protocol.Requests
+	http.Write(in.beginning)
+	return in.end() == upTo && !http.Lost() && http.Count() > 0 && !http.HasWritten()
+}
 
 // noteRequest records a segment of the client.
 func (in *input) noteRequest(rules *Rules, v *conn.View) {
 	if !rules.Strict || !v.Turn {
 		return
 	}
-	if v.BeginsExchange || v.Seq == v.FirstRequest {
-		*in = input{beginning: in.beginning[:0], first: v.Seq, ack: v.Ack}
+	if v.Seq == v.FirstRequest {
+		*in = input{first: v.Seq, ack: v.Ack}
+	} else if v.BeginsExchange {
+		mayFollowWrite := in.mayFollowWrite || !in.hasOnlyReads(v.Seq)
+		*in = input{beginning: in.beginning[:0], first: v.Seq, ack: v.Ack, mayFollowWrite: mayFollowWrite}
 	}
 	in.isPipelined = in.isPipelined || v.Ack != in.ack
 	if v.Seq == in.end() {
@@ -47,7 +60,8 @@ func (in *input) noteRequest(rules *Rules, v *conn.View) {
 func (c *Conn) afterEarlyStop() *conn.Command {
 	v := &c.view
 	if onlyReads := c.onlyReads(); onlyReads || c.isSingleDownload() {
-		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}, OnlyReads: onlyReads}
+		isCertain := c.bounds.hasFramedRequests(v.Requested) || !c.input.mayFollowWrite
+		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}, OnlyReads: onlyReads && isCertain}
 	}
 	c.place = fmt.Sprintf("the client has left, and one server has closed after byte %d of the connection, perhaps before a request "+
 		"that the other server has executed", v.Same-v.FirstResponse)
@@ -63,9 +77,7 @@ func (c *Conn) onlyReads() bool {
 	if b.hasFramedRequests(v.Requested) {
 		return !b.responses.OwesWrite(&b.requests)
 	}
-	var http protocol.Requests
-	http.Write(c.input.beginning)
-	return c.input.end() == v.Requested && !http.Lost() && http.Count() > 0 && !http.HasWritten()
+	return c.input.hasOnlyReads(v.Requested)
 }
 
 // isSingleDownload reports whether both servers have begun a long response, and nothing shows a second request. The headers of an

@@ -21,16 +21,20 @@ func TestEarlyStop(t *testing.T) {
 		isHTTP, staysInSync bool
 		request, common     string
 		interjection        string // the client sends it within the response
+		inPause             bool   // so that it looks like the next exchange
+		getsRest            bool   // the client may get the rest of the primary's stream
 	}{
-		"a greeting":                        {staysInSync: true},
-		"a read without a response":         {isHTTP: true, request: get, staysInSync: true},
-		"two reads":                         {isHTTP: true, request: get + get, common: head, staysInSync: true},
+		"a greeting":                        {staysInSync: true, getsRest: true},
+		"a read without a response":         {isHTTP: true, request: get, staysInSync: true, getsRest: true},
+		"two reads":                         {isHTTP: true, request: get + get, common: head, staysInSync: true, getsRest: true},
 		"a write that reports its progress": {isHTTP: true, request: put, common: head + download},
 		"a write without a response":        {isHTTP: true, request: put},
 		"a write behind a download":         {isHTTP: true, request: get + put, common: head + download},
 		"a write during a download":         {isHTTP: true, request: get, common: head + download, interjection: put},
-		"HTTP without its framer":           {request: get + get, staysInSync: true},
+		"HTTP without its framer":           {request: get + get, staysInSync: true, getsRest: true},
 		"a write behind it":                 {request: get + put, common: head + download},
+		"a read in the pause of a write":    {request: put, common: head, interjection: get, inPause: true, staysInSync: true},
+		"a read with cookies":               {request: "GET / HTTP/1.1\r\nCookie: " + download + "\r\n\r\n", staysInSync: true, getsRest: true},
 		"a line":                            {request: "RETR 1\r\n", common: download, staysInSync: true},
 		"a line with a short response":      {request: "BOOK 1\r\n", common: "started"},
 		"a line without a response":         {request: "DELE 1\r\n"},
@@ -51,6 +55,7 @@ func TestEarlyStop(t *testing.T) {
 			if request != "" {
 				v.From, v.Turn, v.Seq, v.Data = conn.Client, true, v.Requested, []byte(request)
 				v.Ack, v.LastTurn = uint32(ack), uint32(ack)
+				v.BeginsExchange = tc.inPause
 				v.Requested += uint32(len(request))
 				c.Observe(&v)
 			}
@@ -59,8 +64,12 @@ func TestEarlyStop(t *testing.T) {
 		v.Same = uint32(len(tc.common))
 		v.Mark, v.Cursor, v.SeemsAbandoned = v.Same, [2]uint32{v.Same + 1, v.Same}, true
 		c.Observe(&v)
-		if verdict := c.Decide(time.Now()).Verdict; (verdict.Kind == conn.CommandAbandoned) != tc.staysInSync {
-			t.Errorf("%s: the verdict is %q", name, conn.CommandKindNames[verdict.Kind])
+		want := conn.CommandDiverged
+		if tc.staysInSync {
+			want = conn.CommandAbandoned
+		}
+		if got := c.Decide(time.Now()).Verdict; got.Kind != want || got.OnlyReads != tc.getsRest {
+			t.Errorf("%s: the verdict is %+v", name, got)
 		}
 	}
 }

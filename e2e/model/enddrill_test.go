@@ -123,6 +123,11 @@ func TestAbandonedWriteIsNotConfirmed(t *testing.T) {
 
 // A probe carries the client's last bytes and its FIN to the servers, so the client never repeats that FIN.
 func TestFINDuringRecoveryCounts(t *testing.T) {
+	t.Run("the servers speak first", func(t *testing.T) { closeDuringRecovery(t, false) })
+	t.Run("the client speaks first", func(t *testing.T) { closeDuringRecovery(t, true) })
+}
+
+func closeDuringRecovery(t *testing.T, isClientFirst bool) {
 	d := newDrill(t, false)
 	former := d.conn
 	former.gate.status = u8(conn.GateClosed)
@@ -131,6 +136,9 @@ func TestFINDuringRecoveryCounts(t *testing.T) {
 	d.answer(leg0, 0, 0, 0)
 	d.answer(leg1, 0, 0, 0)
 	d.asked += 5 + 1
+	if isClientFirst {
+		d.acknowledge(0, openWindow)
+	}
 	d.answer(leg0, 0, 0, flagFIN)
 	d.answer(leg1, 0, 0, flagFIN)
 	d.acknowledge(0, openWindow)

@@ -90,7 +90,9 @@ func (p *plane) checkWindow(s *segment) {
 	w, end := p.world, s.seq+s.length
 	offeredInSYN := w.client.in.first + uint32(min(w.client.capacity, 0xffff))
 	offered := conn.Later(w.client.offered, offeredInSYN)
-	if s.length > 0 && p == w.plane && p.knows() && w.client.state == open && conn.Before(offered, end) {
+	knowsWindow := p == w.plane && p.knows()
+	exceedsWindow := s.length > 0 && conn.Before(offered, end)
+	if knowsWindow && exceedsWindow && w.client.state == open {
 		w.violated("P7: the client gets %d bytes beyond its window", end-offered)
 	}
 }

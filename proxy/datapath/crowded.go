@@ -35,7 +35,9 @@ func (d *Datapath) relieveStore(now time.Time) error {
 		d.cfg.Shortages.Note(origin.Store, ranked[0].Item.origin)
 	}
 	for _, each := range ranked {
-		if s.eighthsFor(each.Left) >= int(planeConstantC_CROWDED_EIGHTHS) {
+		hasRoom := s.eighthsFor(each.Left) >= int(planeConstantC_CROWDED_EIGHTHS)
+		isBystander := each.Left < ranked[0].Left/2 // it must not pay for heavier origins whose pages cannot be evicted
+		if hasRoom || isBystander {
 			break
 		}
 		if !s.disown(each.Item.id, d.Key()) {

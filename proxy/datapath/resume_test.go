@@ -213,7 +213,10 @@ func TestFloodOfEndsLeavesRoomInRing(t *testing.T) {
 		return counters.EndsLost
 	}
 	var lost uint64
-	for lost == 0 {
+	for began := time.Now(); lost == 0; {
+		if time.Since(began) > time.Minute {
+			t.Fatal("the flood has lost no end")
+		}
 		lost = endsLostAfter(100, vip4, 8<<10)
 	}
 	const others = 100 // the flood's last ends may still be counted meanwhile

@@ -57,7 +57,8 @@ var excuses = []excuse{
 	{"it closes an idle connection", []kind{late, clientDiffers}, func(r *record, p *pair) bool {
 		isKeptLonger := p.gateway.end == hanging && r.event.exists() && r.event.victim != "gateway"
 		isPunctualBefore := p.waitForData() < p.serverTime()+r.allowance(p, r.life(p))
-		return r.service.mode == configs.ModeResume && p.lacksOnlyIdleClose() && isPunctualBefore && (p.gateway.end == byFIN || isKeptLonger)
+		endsLater := p.lacksOnlyIdleClose() && (p.gateway.end == byFIN || isKeptLonger)
+		return r.service.mode == configs.ModeResume && isPunctualBefore && endsLater
 	}},
 	{"A server's idle timeout begins anew when a connection moves", []kind{clientDiffers}, func(r *record, p *pair) bool {
 		hasMoved := r.event.exists() && r.service.does().MovesOnDrain && p.hasLogged("changes=1")

@@ -15,7 +15,7 @@ const (
 
 	// Sizes at which TCP or the gateway change their behaviour.
 	segment = 1448
-	page    = 16 << 10  // of the store
+	page    = 16 << 10  // four pages of the store, and the payload of one event
 	window  = 64 << 10  // a client's first
 	lead    = 512 << 10 // by which a server may be ahead of the other server
 	film    = 3 << 20   // more than all buffers on the way

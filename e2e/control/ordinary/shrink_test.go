@@ -61,10 +61,18 @@ func (s *shrinker) alone(suspects []script) (candidates []trial) {
 }
 
 func (s *shrinker) withFewerScripts() (candidates []trial) {
-	if count := len(s.best.scripts); count > 1 {
-		for part := range slices.Chunk(s.best.scripts, (count+labsAtOnce-1)/labsAtOnce) {
-			candidates = append(candidates, s.best.with(part...))
-		}
+	all := s.best.scripts
+	if len(all) < 2 {
+		return nil
+	}
+	size := (len(all) + labsAtOnce - 1) / labsAtOnce
+	for part := range slices.Chunk(all, size) {
+		candidates = append(candidates, s.best.with(part...))
+	}
+	// A culprit and its victim may be in different parts, so each part is also left out.
+	for from := 0; len(all) > 2*size && from < len(all); from += size {
+		rest := slices.Concat(all[:from], all[min(from+size, len(all)):])
+		candidates = append(candidates, s.best.with(rest...))
 	}
 	return candidates
 }

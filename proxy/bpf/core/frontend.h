@@ -241,10 +241,11 @@ INLINE void note_bypassed_data(struct conn *c, const struct step *s)
 {
 	bool routes_may_differ = was_just_taken_over(c) || (was_taken_over(c) && s->now - c->opened_at < ROUTES_SETTLE);
 
-	if (!routes_may_differ || !seq_within(s->in.ack, c->client.snd_nxt, c->client.snd_nxt + MAX_FLIGHT))
+	if (!routes_may_differ || !seq_within(s->in.ack, c->client.snd_nxt - 1, c->client.snd_nxt + MAX_FLIGHT))
 		return;
-	learn_client_end(c, s->in.ack);
-	c->client.is_idle = 0;
+	if (s->in.ack != c->client.snd_nxt)
+		c->client.is_idle = 0;
+	learn_client_end(c, s->in.ack); /* a bare ACK of the client may have shown the number already, but not the FIN */
 }
 
 /* discount_fin corrects an estimate that has counted a server's FIN as a byte of data. `fin` is the number after that FIN. */

@@ -20,7 +20,9 @@ __noinline int awaits_data(const struct conn *c, const struct step *s)
 {
 	if (!c || !s)
 		return false;
-	if (lacks_delivered(c) && is_overdue_reply(primary_leg(c), s->now))
+	bool is_primary_silent = primary_leg(c)->probes && is_overdue_reply(primary_leg(c), s->now);
+
+	if (lacks_delivered(c) && is_primary_silent)
 		return true; /* nobody repeats what the client has lost */
 	bool has_hole = has_gap(&c->passed.stream) && tracks_passed(c, s);
 

@@ -638,13 +638,7 @@ func TestSecondLegJoinsADownload(t *testing.T) {
 			v.readPart(r)
 		}
 		v.AwaitStatusOf(v.conn, "two legs", func(c status.Connection) bool { return len(world.LiveLegs(c)) == 2 && !c.Unverified })
-		v.Until("protection", func() error {
-			err := v.ProtectedBy(v.conn, "s1", "s2")
-			if err != nil {
-				v.readPart(r) // the client's closed window can keep the backup a few bytes behind
-			}
-			return err
-		})
+		v.Until("protection", func() error { return v.ProtectedBy(v.conn, "s1", "s2") })
 	}
 	v.checkResult(r, theFile)
 	v.checkExecutions(r, 4)

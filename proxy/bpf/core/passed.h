@@ -15,10 +15,23 @@ INLINE bool keeps_digest(const struct conn *c, const struct step *s)
 	return s->policy.resumes && is_tapped(c, s) && knows_numbers(c);
 }
 
+/* can_fill_hole reports whether the store has bytes of the primary that later bytes have overtaken. A gate leaves such a hole if
+ * it opens while a segment of the backup is missing. The primary would fill the hole only after its timeout has backed off. */
+INLINE bool can_fill_hole(const struct conn *c)
+{
+	const struct stream *passed = &c->passed.stream;
+
+	return has_gap(passed) &&
+	       seq_within(passed->cursor + 1, c->proof.kept[leg_index(c->primary)], stream_at(c, c->primary)->cursor);
+}
+
+/* is_gate_done reports whether the gate is open, and has left no hole to fill. */
+INLINE bool is_gate_done(const struct conn *c) { return c->gate.status == GATE_OPEN && !can_fill_hole(c); }
+
 /* tracks_passed reports whether passed.stream is kept up to date. Otherwise the primary's segments pass as they arrive. */
 INLINE bool tracks_passed(const struct conn *c, const struct step *s)
 {
-	bool gate_may_hold = (has_twin(c) && c->proof.state != PROOF_DIVERGED) || c->gate.status != GATE_OPEN;
+	bool gate_may_hold = (has_twin(c) && c->proof.state != PROOF_DIVERGED) || !is_gate_done(c);
 
 	return keeps_digest(c, s) || (gate_may_hold && knows_numbers(c));
 }

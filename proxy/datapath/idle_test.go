@@ -2,20 +2,30 @@ package datapath
 
 import (
 	"testing"
+	"time"
 
 	"sttcp/proxy/conn"
 )
 
-// After a takeover, a half-closed connection may have finished through the former gateway. It must not keep its slot for hours.
-func TestHalfClosedIsProbedAfterTakeover(t *testing.T) {
+// A connection may have finished during a takeover. It must not keep its slot for hours.
+func TestKeepAliveAfterTakeover(t *testing.T) {
 	x := &index{table: &table{globals: &planeGlobals{}}}
-	var byClient, byServer planeEntry
-	byClient.Conn.Client.Closed = 1
-	byServer.Conn.Sent.Closed = 1
-	for closer, e := range map[string]*planeEntry{"client": &byClient, "server": &byServer} {
+	for name, tc := range map[string]struct {
+		clientFIN, serverFIN uint8
+		heardAt              uint32 // ms after the takeover
+		want                 time.Duration
+	}{
+		"only the client's FIN is known": {clientFIN: 1, heardAt: 9000, want: closingKeepAlive},
+		"only the server's FIN is known": {serverFIN: 1, heardAt: 9000, want: closingKeepAlive},
+		"no FIN is known":                {heardAt: 20, want: closingKeepAlive},
+		"the client has answered again":  {heardAt: 5020, want: defaultLimits.keepAlive},
+	} {
+		var e planeEntry
 		e.Conn.Takeover = conn.TakeoverRecent
-		if got, want := x.idleCommand(0, e, 0), (planned{conn.CommandKeepAlive, closingKeepAlive}); got != want {
-			t.Errorf("after the %s's FIN, the plan is %+v, want %+v", closer, got, want)
+		e.Conn.Client.Closed, e.Conn.Sent.Closed = tc.clientFIN, tc.serverFIN
+		e.Conn.Client.CheckedAt = tc.heardAt
+		if got := x.idleCommand(0, &e, tc.heardAt); got != (planned{conn.CommandKeepAlive, tc.want}) {
+			t.Errorf("%s: the plan is %+v, want a keep-alive after %v", name, got, tc.want)
 		}
 	}
 }

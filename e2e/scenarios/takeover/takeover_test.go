@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"testing"
@@ -141,6 +142,28 @@ func TestOutdatedNeighbourEntry(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestCloseDuringTakeover lets both FINs pass a gateway that no longer replicates. Only the client's last ACK is left for the
+// successor, which must not keep the finished connection.
+func TestCloseDuringTakeover(t *testing.T) {
+	t.Parallel()
+	d := world.NewDuo(t, false)
+	active, _ := d.Roles()
+	c := d.Dial(lab.VIP4, world.EchoPort)
+	d.Echoes(c)
+	d.WaitReplicated(c)
+	d.Must(active.Stop())
+	const lastACK = "tcp flags == ack"
+	repair1, err1 := d.Lab.Host("s1").DropArriving(lastACK)
+	repair2, err2 := d.Lab.Host("s2").DropArriving(lastACK)
+	d.Must(err1, err2, c.CloseWrite())
+	_, err := io.Copy(io.Discard, c)
+	d.Must(err)
+	_, err = active.Host.PowerOff()
+	d.Must(err, repair1(), repair2())
+	d.FollowTakeover()
+	d.WaitNoConnections()
 }
 
 // TestThereAndBack checks that a gateway that was isolated learns what has happened to a connection since then: the

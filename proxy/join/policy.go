@@ -142,7 +142,8 @@ func (p *movePolicy) Need(st *conn.Progress) pool.Need {
 	case isManual && (use != conn.ServerUp || hasClosed):
 	case s.StopsClients():
 		return pool.Need{}
-	case use == conn.ServerDrained, hasFailed && s.Config.Does().MovesOnFailure:
+	case use == conn.ServerDrained && !p.parking.MayEndResponse(leg):
+	case hasFailed && s.Config.Does().MovesOnFailure:
 	default:
 		return pool.Need{}
 	}

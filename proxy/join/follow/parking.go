@@ -89,6 +89,12 @@ func (c *Conn) NoteParking(now time.Time, st *conn.Progress, service *state.Serv
 // closesAfterResponse reports whether the server's FIN has directly followed its last byte.
 func closesAfterResponse(l *conn.Leg) bool { return !l.WasReset() && l.IdleToFIN < conn.FINFollows }
 
+// MayEndResponse reports whether the client may be waiting for a leg's FIN as the end of a response. A server that has exited
+// has not meant that.
+func (p *Parking) MayEndResponse(l *conn.Leg) bool {
+	return l.Ended && closesAfterResponse(l) && p.Cause != Exited
+}
+
 // exitTime returns how long the port must stay open before a server's close counts as intended. A FIN directly after a
 // response gets only one check, because the client may be waiting for that FIN.
 func (c *Conn) exitTime(st *conn.Progress) time.Duration {

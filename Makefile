@@ -279,6 +279,7 @@ demo-docker: build
 # A second table (FIGURES=Redis) has stateful Redis with and without serialize.
 # BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # PATHS=1 measures only clients at 40 and 100 ms, also with 1 % loss, with 2 % reordering and without timestamps.
+# Its last rows (FIGURES=servers) have a client at 20 ms, and servers of whose packets 1 % come 0.5 ms late, or 0.1 % are lost.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 bench: machine build
 	$(INSTALL) iproute2 nftables ethtool nginx-light haproxy wrk redis-server

@@ -110,14 +110,16 @@ func transfer(move func(*rig.Conn) error) measurement {
 // buffer holds the data of both directions. An upload sends its bytes, which are random at first.
 var buffer, _ = io.ReadAll(content.Content{Seed: 3, Size: 256 << 10}.Reader())
 
-func download(c *rig.Conn) error {
-	r, err := c.Get("/large")
+func download(c *rig.Conn) error { return downloadFile(c, "/large", large.Size) }
+
+func downloadFile(c *rig.Conn, path string, size int64) error {
+	r, err := c.Get(path)
 	if err != nil {
 		return err
 	}
 	n, err := io.CopyBuffer(io.Discard, struct{ io.Reader }{r.Body}, buffer)
-	if err == nil && n != large.Size {
-		err = fmt.Errorf("got %d bytes of %d", n, large.Size)
+	if err == nil && n != size {
+		err = fmt.Errorf("got %d bytes of %d", n, size)
 	}
 	return err
 }

@@ -30,7 +30,9 @@ const (
 var medium = content.Content{Seed: 4, Size: 32 << 20}
 
 // pathWays are the ways that -paths measures by default.
-var pathWays = regexp.MustCompile("^HAProxy$|leg")
+var pathWays = regexp.MustCompile("^HAProxy$|protocol|leg")
+
+var congestionControls = []string{"bbr", "cubic"}
 
 // distance describes the network of a distant client.
 type distance struct {
@@ -67,7 +69,7 @@ func (d distance) String() string {
 func distantFigures(paths []distance) (all []figure) {
 	for _, roundTrip := range []time.Duration{40 * time.Millisecond, 100 * time.Millisecond} {
 		for _, d := range paths {
-			for _, algorithm := range []string{"bbr", "cubic"} {
+			for _, algorithm := range congestionControls {
 				far := d
 				far.path.Delay = roundTrip / 2
 				far.path.Mbits = distantMbits
@@ -101,10 +103,13 @@ func (d distance) addClient(l *lab.Lab) (*lab.Host, error) {
 	return client, errors.Join(err, client.SetPath(d.path))
 }
 
-// measureDistant measures a figure for a distant client. Such transfers use little CPU, so it measures all ways, and several
-// runs, in parallel.
+// measureDistant measures a figure for a distant client. Transfers through a bottleneck use little CPU, so it measures all
+// their ways, and several runs, in parallel.
 func (got results) measureDistant(ctx context.Context, l *lab.Lab, f figure, runs int) error {
 	client, err := f.distance.addClient(l)
+	if err == nil && f.distance.path.Mbits == 0 {
+		return got.measureInTurn(ctx, slices.Repeat(ways, runs), f, client)
+	}
 	atOnce := max(1, maxSideBySide/len(ways))
 	for ; runs > 0 && err == nil; runs -= atOnce {
 		var mu sync.Mutex

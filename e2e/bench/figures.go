@@ -22,6 +22,8 @@ type figure struct {
 	port     int
 	measure  measurement
 	distance *distance // instead of client: the figure gets a distant client of its own
+
+	serverPath lab.Path // of both servers
 }
 
 func (f figure) isDistant() bool { return f.distance != nil }
@@ -105,18 +107,25 @@ func compare(ctx context.Context, l *lab.Lab, runs int) error {
 	return nil
 }
 
-// measureNear measures the figures without a distance. It takes the ways in turn, so that other load on the machine affects
-// all of them equally.
+// measureNear measures the figures without a distance.
 func (got results) measureNear(ctx context.Context, l *lab.Lab, runs int) error {
 	near := slices.DeleteFunc(slices.Clone(figures), figure.isDistant)
 	for _, f := range slices.Repeat(near, runs) {
-		for _, w := range ways {
-			values, err := f.measureOn(ctx, w, l.Host(f.client))
-			if err != nil {
-				return err
-			}
-			got.add(w, f, values)
+		if err := got.measureInTurn(ctx, ways, f, l.Host(f.client)); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// measureInTurn measures a figure on one way after the other, so that other load on the machine affects all ways equally.
+func (got results) measureInTurn(ctx context.Context, turns []way, f figure, client *lab.Host) error {
+	for _, w := range turns {
+		values, err := f.measureOn(ctx, w, client)
+		if err != nil {
+			return err
+		}
+		got.add(w, f, values)
 	}
 	return nil
 }

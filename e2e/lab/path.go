@@ -16,7 +16,7 @@ import (
 const (
 	// maxQueueTime is how long a frame may wait at a bottleneck. Further frames are dropped.
 	maxQueueTime = 50 * time.Millisecond
-	// reorderedBy is how late a reordered frame arrives.
+	// reorderedBy is the default of Path.ReorderedBy.
 	reorderedBy  = 5 * time.Millisecond
 	socketBuffer = 16 << 20 // bytes
 )
@@ -33,6 +33,8 @@ type Path struct {
 	Batch time.Duration
 	// Reordering is the percentage of the frames with data that arrive late, so that other frames overtake them.
 	Reordering int
+	// ReorderedBy is how late these frames arrive; 5 ms by default.
+	ReorderedBy time.Duration
 	// Mbits is the rate of a bottleneck with a bounded queue, in Mbit/s. Each connection has its own bottleneck, so transfers
 	// can be compared side by side. Such a path has no offloads, and its delay is up to a millisecond longer.
 	Mbits int

@@ -2,6 +2,7 @@ package lab
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"math/rand/v2"
@@ -98,7 +99,7 @@ func (r *relay) hold(data []byte, now time.Time) {
 		wait += queued
 	}
 	if len(data) > maxBareFrame && rand.IntN(100) < r.Reordering {
-		wait += reorderedBy
+		wait += cmp.Or(r.ReorderedBy, reorderedBy)
 	}
 	due := now.Add(wait)
 	if r.Batch > 0 {

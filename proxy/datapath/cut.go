@@ -9,22 +9,54 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The ends of the veth pair that cuts packets (proxy/bpf/tc/cut.h).
-const (
-	cutOut = "sttcp-cut"
-	cutIn  = "sttcp-cut-in"
-)
+// splitter is the macvlan on relayIn at which the kernel segments the packets that the data plane cuts (proxy/bpf/tc/cut.h).
+const splitter = "sttcp-split"
 
-// openCutter creates the pair that cuts packets if necessary, and sets its offloads.
-func (r *relay) openCutter(h *netlink.Handle) (err error) {
-	r.cutter, err = openPair(h, cutOut, cutIn, func(h *netlink.Handle) error { return makePair(h, cutOut, cutIn) })
+// splitSize is the size from which the splitter segments a packet whose number of segments is unknown. The kernel refuses
+// much lower values.
+const splitSize = 576
+
+// cutFilterName is the name of the filters with the program `cut`.
+const cutFilterName = "sttcp_cut"
+
+// openSplitter creates the splitter if necessary, and makes the splitter and relayIn accept only single segments.
+func (r *relay) openSplitter(h *netlink.Handle) error {
+	attrs := netlink.NewLinkAttrs()
+	attrs.Name = splitter
+	attrs.ParentIndex = r.in
+	if err := h.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs}); err != nil && !errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("make interface %s, which needs the kernel module macvlan: %w", splitter, err)
+	}
+	l, err := h.LinkByName(splitter)
+	if err != nil {
+		return fmt.Errorf("find interface %s: %w", splitter, err)
+	}
+	r.splitter = l.Attrs().Index
+	// The TSO of a macvlan cannot be switched off.
+	err = errors.Join(h.LinkSetGSOMaxSegs(l, 1), h.LinkSetGSOMaxSize(l, splitSize), r.setOffload(relayIn, unix.ETHTOOL_STSO, 0))
+	if err != nil {
+		return fmt.Errorf("set offloads of %s, %s: %w", splitter, relayIn, err)
+	}
+	return setUpWithoutAddress(h, splitter)
+}
+
+// attachCut attaches the program `cut` where it is missing.
+func (d *Datapath) attachCut() error {
+	id, err := idOf(d.objs.Cut)
 	if err != nil {
 		return err
 	}
-	// A veth pair applies GRO only to packets from an end without TSO (veth_skb_is_eligible_for_gro in drivers/net/veth.c).
-	err = errors.Join(r.setOffload(cutOut, unix.ETHTOOL_STSO, 0), r.setOffload(cutIn, unix.ETHTOOL_STSO, 0), r.setOffload(cutOut, unix.ETHTOOL_SGRO, 1))
-	if err != nil {
-		return fmt.Errorf("set offloads of %s, %s: %w", cutOut, cutIn, err)
+	for _, place := range []filterPlace{
+		{d.relay.in, netlink.HANDLE_MIN_EGRESS, cutFilterName},
+		{d.relay.out, netlink.HANDLE_MIN_INGRESS, cutFilterName},
+	} {
+		filter, err := place.find(d.net)
+		if filter == nil || filter.Id != int(id) {
+			err = errors.Join(err, place.attach(d.net, d.objs.Cut))
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

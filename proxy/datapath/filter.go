@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -16,14 +17,26 @@ const (
 	filterPriority = 10
 )
 
-// findFilter returns the data plane's filter on an interface, or nil if there is none.
-func findFilter(h *netlink.Handle, ifindex int) (*netlink.BpfFilter, error) {
-	all, err := h.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}, netlink.HANDLE_MIN_INGRESS)
+// filterPlace identifies a tc filter of the data plane.
+type filterPlace struct {
+	ifindex int
+	parent  uint32 // ingress or egress
+	name    string
+}
+
+// planeFilter returns the place of the program `plane` on an interface.
+func planeFilter(ifindex int) filterPlace {
+	return filterPlace{ifindex, netlink.HANDLE_MIN_INGRESS, filterName}
+}
+
+// find returns the filter, or nil if there is none.
+func (p filterPlace) find(h *netlink.Handle) (*netlink.BpfFilter, error) {
+	all, err := h.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: p.ifindex}}, p.parent)
 	if err != nil {
-		return nil, unlessGone(fmt.Errorf("list filters of interface %d: %w", ifindex, err))
+		return nil, unlessGone(fmt.Errorf("list filters of interface %d: %w", p.ifindex, err))
 	}
 	for _, f := range all {
-		if b, ok := f.(*netlink.BpfFilter); ok && b.Name == filterName {
+		if b, ok := f.(*netlink.BpfFilter); ok && b.Name == p.name {
 			return b, nil
 		}
 	}
@@ -38,26 +51,26 @@ func clsact(ifindex int) netlink.Qdisc {
 	}
 }
 
-// attachFilter attaches the program to an interface. It replaces a former daemon's filter atomically.
-func (h hooks) attachFilter(ifindex int) error {
-	if err := h.net.QdiscAdd(clsact(ifindex)); err != nil && !errors.Is(err, unix.EEXIST) {
-		return unlessGone(fmt.Errorf("attach data plane to interface %d: add clsact: %w", ifindex, err))
+// attach attaches a program. It replaces a former daemon's filter atomically.
+func (p filterPlace) attach(h *netlink.Handle, program *ebpf.Program) error {
+	if err := h.QdiscAdd(clsact(p.ifindex)); err != nil && !errors.Is(err, unix.EEXIST) {
+		return unlessGone(fmt.Errorf("attach data plane to interface %d: add clsact: %w", p.ifindex, err))
 	}
 	filter := &netlink.BpfFilter{
 		FilterAttrs: netlink.FilterAttrs{
-			LinkIndex: ifindex, Parent: netlink.HANDLE_MIN_INGRESS, Handle: 1, Priority: filterPriority, Protocol: unix.ETH_P_ALL,
+			LinkIndex: p.ifindex, Parent: p.parent, Handle: 1, Priority: filterPriority, Protocol: unix.ETH_P_ALL,
 		},
-		Fd: h.program.FD(), Name: filterName, DirectAction: true,
+		Fd: program.FD(), Name: p.name, DirectAction: true,
 	}
-	if err := h.net.FilterReplace(filter); err != nil {
-		return unlessGone(fmt.Errorf("attach data plane to interface %d: %w", ifindex, err))
+	if err := h.FilterReplace(filter); err != nil {
+		return unlessGone(fmt.Errorf("attach data plane to interface %d: %w", p.ifindex, err))
 	}
 	return nil
 }
 
 // removeFilter removes the data plane's filter from an interface that has it. It also removes the clsact qdisc if nothing else uses it.
 func removeFilter(h *netlink.Handle, ifindex int) (isRemoved bool, err error) {
-	filter, err := findFilter(h, ifindex)
+	filter, err := planeFilter(ifindex).find(h)
 	if filter == nil {
 		return false, err
 	}

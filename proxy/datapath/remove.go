@@ -38,6 +38,9 @@ func Remove(dir string) (removed []string, err error) {
 	return removed, nil
 }
 
+// ownPairs are the veth pairs that a daemon of any version may have left. The kernel deletes the splitter together with relayIn.
+var ownPairs = [][2]string{{relayOut, relayIn}, {"sttcp-cut", "sttcp-cut-in"}}
+
 // removeFromLinks detaches the data plane from all interfaces, and then deletes its veth pairs. It continues after an error.
 func removeFromLinks(h *netlink.Handle, pins pinStore) (removed []string, err error) {
 	links, err := listLinks(h)
@@ -54,7 +57,7 @@ func removeFromLinks(h *netlink.Handle, pins pinStore) (removed []string, err er
 			note("the data plane on "+l.Attrs().Name, pins.detachLink(i))
 		}
 	}
-	for _, ends := range [][2]string{{relayOut, relayIn}, {cutOut, cutIn}} {
+	for _, ends := range ownPairs {
 		if i := slices.IndexFunc(links, func(l netlink.Link) bool { return l.Attrs().Name == ends[0] }); i >= 0 {
 			note("the interfaces "+ends[0]+" and "+ends[1], unlessGone(h.LinkDel(links[i])))
 		}

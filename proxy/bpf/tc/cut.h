@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Cuts the end off a packet to the client, if only its first bytes may pass the gate.
+/* The program `cut` sends the copies that send_to() cannot give to an interface itself. It runs within send_to(), as the egress
+ * filter of relay_in. So no copy waits in a queue, where the connection's next packets would overtake the copy.
  *
- * No helper can shorten a packet that an offload has yet to segment. So send_to() sends it through a veth pair without TSO, where
- * the kernel segments it without copying the payload. The wanted segments go back through the same pair, and GRO joins them again:
+ * Its main job is to cut the end off a packet to the client, if only the first bytes may pass the gate. No helper can shorten a
+ * packet that an offload has yet to segment. So such a packet first crosses the splitter, a macvlan on relay_in that accepts only
+ * single segments. The kernel segments the packet there without copying the payload.
  *
- *   send_to() -> cut_out ==> cut_in: cut_segment() ==> cut_out: relay() -> the client */
+ *   send_to() -> splitter -> relay_in: cut() for each segment -> the client */
 #ifndef CUT_H
 #define CUT_H
 
@@ -27,24 +29,44 @@ static __always_inline int trim_packet(struct __sk_buff *skb, struct packet *p, 
 	       bpf_l4_csum_replace(skb, check, 0, pseudo, BPF_F_PSEUDO_HDR);
 }
 
-/* cut_segment removes a segment's bytes from the number on that send_to() has put into the frame. It reports whether any remain. */
-__noinline int cut_segment(struct __sk_buff *skb, struct work *w)
+/* The working memory of cut(). The caller of send_to() still needs `scratch`. */
+struct cut_work {
+	struct packet packet;
+	struct segment segment;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct cut_work);
+} cut_scratch SEC(".maps");
+
+/* cut removes a segment's bytes from the number on that hand_to_cut() has named, and sends the rest. */
+SEC("tc")
+int cut(struct __sk_buff *skb)
 {
-	__u32 end;
+	__u32 zero = 0, end = skb->cb[CB_END];
+	struct cut_work *work = bpf_map_lookup_elem(&cut_scratch, &zero);
 
-	if (!w || bpf_skb_load_bytes(skb, CUT_AT, &end, sizeof(end)))
-		return false;
-	struct segment *in = &w->step.in;
+	if (!work || !skb->mark)
+		return TC_ACT_SHOT; /* the host has sent this frame */
+	struct segment *in = &work->segment;
 
-	w->packet.link = sizeof(struct ethhdr);
-	if (read_packet(skb, &w->packet, in) != TCP || !seq_after(end, in->seq))
-		return false;
+	work->packet.link = sizeof(struct ethhdr);
+	if (read_packet(skb, &work->packet, in) != TCP)
+		return drop_packet(DROP_MALFORMED);
 	if (!seq_after(in->seq + in->len, end))
-		return true;
-	if (!skb->gso_size && !trim_packet(skb, &w->packet, end - in->seq))
-		return true;
-	drop_packet(DROP_MALFORMED);
-	return false;
+		return relay(skb, skb->cb[CB_IS_DIRECT]);
+	if (!seq_after(end, in->seq))
+		return TC_ACT_STOLEN; /* unlike TC_ACT_SHOT, this is no failure for the sender */
+	/* A kernel from before 2024 ignores gso_max_size, so the splitter passes a packet whose number of segments is unknown, as
+	 * from virtio. Then relay_in segments the packet, and the segments come here again at relay_out, after a queue. */
+	if (skb->gso_size && skb->ifindex == relay_in)
+		return TC_ACT_OK;
+	if (skb->gso_size || trim_packet(skb, &work->packet, end - in->seq))
+		return drop_packet(DROP_MALFORMED);
+	return relay(skb, skb->cb[CB_IS_DIRECT]);
 }
 
 #endif

@@ -20,7 +20,8 @@
 
 #define OWN_PAYLOAD 128 /* maximum number of payload bytes that the data plane itself can add; a power of two */
 
-#define IP6_MIN_MTU 1280 /* RFC 8200, 5 */
+#define IP6_MIN_MTU 1280       /* RFC 8200, 5 */
+#define IP6_FLOW_LABEL 0xfffff /* mask in the first word of the header */
 #define IP_DF 0x4000
 #define IP_MF 0x2000
 #define IP_OFFSET 0x1fff /* mask of the fragment offset, which counts units of 8 bytes */

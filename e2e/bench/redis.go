@@ -51,7 +51,7 @@ func redisFigure(name string, clients, size, requests int) figure {
 
 // compareRedis builds a lab with two Redis servers, and measures the ways in it.
 func compareRedis(ctx context.Context, runs int, other string) (err error) {
-	l, err := lab.New(lab.Options{Hosts: lab.Standard("client", "g1", "g2", "s1", "s2")})
+	l, err := lab.New(lab.Options{Cards: lab.NoCards, Hosts: lab.Standard("client", "g1", "g2", "s1", "s2")})
 	if err != nil {
 		return err
 	}

@@ -99,7 +99,7 @@ func compareClusters(ctx context.Context, runs int, keys string) (err error) {
 	defer statistics.Close()
 	clusters := newClusters(rig.Service{Name: "web", Ports: fmt.Sprint(webPort), Extra: keys})
 	for _, c := range clusters {
-		if c.Lab, err = lab.New(lab.Options{Hosts: c.hosts}); err != nil {
+		if c.Lab, err = lab.New(lab.Options{Cards: lab.NoCards, Hosts: c.hosts}); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, c.Lab.Close()) }()

@@ -24,7 +24,7 @@ func showFTP(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	fmt.Print(ftpIntro)
-	l, err := lab.New(lab.Options{Hosts: lab.Standard("client", "g1", "s1", "s2")})
+	l, err := lab.New(lab.Options{Cards: lab.NoCards, Hosts: lab.Standard("client", "g1", "s1", "s2")})
 	if err != nil {
 		return err
 	}

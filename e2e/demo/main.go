@@ -78,7 +78,7 @@ func main() {
 
 func run(ctx context.Context, keep bool) (err error) {
 	fmt.Print(intro)
-	l, err := lab.New(lab.Options{Hosts: lab.Standard("client", "haproxy", "g1", "g2", "s1", "s2")})
+	l, err := lab.New(lab.Options{Cards: lab.NoCards, Hosts: lab.Standard("client", "haproxy", "g1", "g2", "s1", "s2")})
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func showSpread(ctx context.Context) (err error) {
 	defer cancel()
 	fmt.Print(spreadIntro)
 	spread := rig.Spread{Gateways: 3, Shards: 6}
-	l, err := lab.New(lab.Options{Hosts: spread.Hosts()})
+	l, err := lab.New(lab.Options{Cards: lab.NoCards, Hosts: spread.Hosts()})
 	if err != nil {
 		return err
 	}

@@ -158,6 +158,8 @@ func (h *Host) plug(i int) error {
 			IPv4(network, h.Number), dev, IPv6(network, h.Number)))
 	if err == nil && h.Lab.opt.NoOffloads {
 		err = errors.Join(h.noOffloads(dev), h.Lab.net.noOffloads(port))
+	} else if err == nil && h.hasCards() {
+		err = h.emulateCard(card, port)
 	}
 	return err
 }

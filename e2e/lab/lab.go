@@ -34,6 +34,8 @@ type Options struct {
 	// NoOffloads switches checksum and segmentation offloads off, so that each frame is one real
 	// packet with a real checksum.
 	NoOffloads bool
+	// Cards has no effect with NoOffloads.
+	Cards Cards
 	// CongestionControl is the hosts' algorithm; empty is the kernel's default.
 	CongestionControl string
 	// Interfaces are commands of ip(8) that make the interface eth%[1]d from the network card card%[1]d, such

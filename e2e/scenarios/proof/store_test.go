@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -93,7 +92,9 @@ func TestGateNeedsNoDaemon(t *testing.T) {
 // with a valid checksum, although no daemon runs.
 func TestOvertakingSegmentIsCut(t *testing.T) {
 	t.Parallel()
-	for _, way := range []struct{ ipv6, noOffloads bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
+	for _, way := range []struct{ ipv6, noOffloads, splitsLate bool }{
+		{}, {ipv6: true}, {noOffloads: true}, {ipv6: true, noOffloads: true}, {splitsLate: true},
+	} {
 		t.Run(fmt.Sprintf("%+v", way), func(t *testing.T) {
 			t.Parallel()
 			w := world.New(t, lab.Options{NoOffloads: way.noOffloads})
@@ -102,13 +103,10 @@ func TestOvertakingSegmentIsCut(t *testing.T) {
 			c := w.Dial(world.VIP(way.ipv6), 9000)
 			w.Echoes(w.Dial(world.VIP(way.ipv6), 9000)) // the gateway knows its neighbours
 			w.Must(w.Gateway.Crash())
-			cuts := func() int {
-				text, err := w.Gateway.Host.Run(w.Ctx, "sh", "-c", "awk '$1 == \"sttcp-cut:\" { print $3 }' /proc/net/dev")
-				w.Must(err)
-				n, err := strconv.Atoi(strings.TrimSpace(text))
-				w.Must(err)
-				return n
+			if way.splitsLate { // as on a kernel that ignores the splitter's limits
+				w.Must(w.Gateway.Host.IP("link set sttcp-split gso_max_segs 1000 gso_max_size 65536"))
 			}
+			cuts := func() int { return packetsSent(w, "sttcp-split") }
 			before := cuts()
 			const common = 5001
 			w.Must(c.Send("@s2 send %d 0s 1\n@s2 silent\nwait 100ms\nsend 9000 0s 1", common))

@@ -21,8 +21,8 @@ const (
 	handshakesPause = time.Minute            // time for which it does not look for them after a warning
 )
 
-// PrepareHost attaches the data plane to all interfaces, except members of a bridge or bond. It adds routing rules
-// for service addresses that the host does not have and for IPsec policies, and looks up the routes to servers.
+// PrepareHost attaches the data plane to all interfaces, except members of a bridge or bond, and switches harmful offloads off.
+// It adds routing rules for service addresses that the host does not have and for IPsec policies, and looks up the routes to servers.
 // It returns what was missing, as text for the log.
 func (c *Controller) PrepareHost() (missing []string, err error) {
 	c.readingRoutes.Lock()
@@ -34,6 +34,9 @@ func (c *Controller) PrepareHost() (missing []string, err error) {
 	}
 	ipsecErr := ipsec.Enforce(datapath.LookupInterface)
 	defer func() { err = errors.Join(ipsecErr, err) }()
+	for _, o := range c.datapath.DisableOffloads() {
+		c.log.Info("switched off an offload that breaks forwarding", "interface", o.Interface, "offload", o.Feature)
+	}
 	without, err := c.datapath.Attach(routes.Interfaces)
 	for _, name := range without {
 		missing = append(missing, "data plane on "+name)

@@ -1,0 +1,88 @@
+package datapath
+
+import (
+	"fmt"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	featureSet   = 4 // ETH_SS_FEATURES
+	maxFeatures  = 256
+	bitsPerBlock = 32
+)
+
+// ethtool reads and switches the features of interfaces, as `ethtool -k` and `ethtool -K` do. The requests are those of
+// linux/ethtool.h.
+type ethtool struct {
+	socket int            // any socket in the interfaces' network namespace
+	bits   map[string]int // the number of each feature, which depends on the kernel's version
+	blocks uint32         // how many blocks the kernel's features take
+}
+
+// newEthtool asks the kernel for the names of its features. Any interface can tell them.
+func newEthtool(socket int, device string) (ethtool, error) {
+	e := ethtool{socket: socket, bits: map[string]int{}}
+	request := struct { // struct ethtool_gstrings
+		command, set, count uint32
+		names               [maxFeatures][32]byte
+	}{command: unix.ETHTOOL_GSTRINGS, set: featureSet}
+	if err := e.call(device, unsafe.Pointer(&request)); err != nil {
+		return e, fmt.Errorf("list the features of %s: %w", device, err)
+	}
+	for bit, name := range request.names[:request.count] {
+		e.bits[unix.ByteSliceToString(name[:])] = bit
+	}
+	e.blocks = (request.count + bitsPerBlock - 1) / bitsPerBlock
+	return e, nil
+}
+
+// locate returns where a feature is in a request. The mask is 0 if the kernel lacks the feature.
+func (e ethtool) locate(feature string) (block int, mask uint32) {
+	bit, exists := e.bits[feature]
+	if !exists {
+		return 0, 0
+	}
+	return bit / bitsPerBlock, 1 << (bit % bitsPerBlock)
+}
+
+// read reports whether a feature is on, and whether the driver forbids a change.
+func (e ethtool) read(device, feature string) (isOn, isFixed bool, err error) {
+	request := struct { // struct ethtool_gfeatures
+		command, count uint32
+		blocks         [maxFeatures / bitsPerBlock]struct{ available, _, active, _ uint32 }
+	}{command: unix.ETHTOOL_GFEATURES, count: e.blocks}
+	if err := e.call(device, unsafe.Pointer(&request)); err != nil {
+		return false, false, fmt.Errorf("read the features of %s: %w", device, err)
+	}
+	block, mask := e.locate(feature)
+	return request.blocks[block].active&mask != 0, request.blocks[block].available&mask == 0, nil
+}
+
+// switchOff asks the driver to switch a feature off. A refusal of the driver is no error.
+func (e ethtool) switchOff(device, feature string) error {
+	request := struct { // struct ethtool_sfeatures
+		command, count uint32
+		blocks         [maxFeatures / bitsPerBlock]struct{ valid, _ uint32 }
+	}{command: unix.ETHTOOL_SFEATURES, count: e.blocks}
+	block, mask := e.locate(feature)
+	request.blocks[block].valid = mask
+	if err := e.call(device, unsafe.Pointer(&request)); err != nil {
+		return fmt.Errorf("switch %s of %s off: %w", feature, device, err)
+	}
+	return nil
+}
+
+func (e ethtool) call(device string, request unsafe.Pointer) error {
+	ifreq := struct {
+		name [unix.IFNAMSIZ]byte
+		data unsafe.Pointer
+		_    [16]byte
+	}{data: request}
+	copy(ifreq.name[:], device)
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(e.socket), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&ifreq))); errno != 0 {
+		return errno
+	}
+	return nil
+}

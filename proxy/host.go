@@ -22,8 +22,8 @@ const (
 )
 
 // PrepareHost attaches the data plane to all interfaces, except members of a bridge or bond, and switches harmful offloads off.
-// It adds routing rules for service addresses that the host does not have and for IPsec policies, and looks up the routes to servers.
-// It returns what was missing, as text for the log.
+// It adds routing rules for service addresses that the host does not have and for IPsec policies, and looks up the routes to
+// servers. It returns what was missing, as text for the log.
 func (c *Controller) PrepareHost() (missing []string, err error) {
 	c.readingRoutes.Lock()
 	defer c.readingRoutes.Unlock()

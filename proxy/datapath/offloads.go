@@ -51,6 +51,13 @@ func (d *Datapath) DisableOffloads() []Offload {
 	for _, o := range harmful {
 		_ = all.ethtool.switchOff(o.Interface, o.Feature)
 	}
+	for _, l := range all.links {
+		// A container does not see the card below its VLAN, and the VLAN does not show the card's LRO. But the kernel passes this
+		// request down (netdev_sync_lower_features).
+		if l.Type() == "vlan" && l.Attrs().NetNsID >= 0 {
+			_ = all.ethtool.switchOff(l.Attrs().Name, largeReceive)
+		}
+	}
 	return slices.DeleteFunc(harmful, func(o Offload) bool {
 		isOn, _, err := all.ethtool.read(o.Interface, o.Feature)
 		return isOn || err != nil

@@ -1,0 +1,59 @@
+package doctor
+
+import (
+	"fmt"
+
+	"github.com/vishvananda/netlink"
+
+	"sttcp/proxy/datapath"
+)
+
+// offloads finds the harmful offloads that the gateway cannot switch off.
+func offloads(h *host) []finding {
+	if h.isWitness() {
+		return nil
+	}
+	harmful, err := datapath.HarmfulOffloads()
+	if err != nil {
+		return []finding{warn("permit the ioctl SIOCETHTOOL, and run ethtool -K INTERFACE lro off",
+			"large receive offload (LRO) may be on, which stalls transfers (%v)", err)}
+	}
+	if harmful == nil {
+		return []finding{ok("large receive offload (LRO) is off")}
+	}
+	plane, _ := datapath.ProgramID() // foreignPrograms reports errors
+	var out []finding
+	for _, o := range harmful {
+		out = append(out, judgeOffload(o, plane != 0))
+	}
+	return out
+}
+
+func judgeOffload(o datapath.Offload, gatewayRuns bool) finding {
+	const problem = "the receive offload %s of %s is on, so transfers through this interface stall"
+	switch {
+	case o.IsFixed:
+		return fail("the driver forbids a change; switch LRO off on the card below this interface, in the driver's options, "+
+			"or in the hypervisor", problem, o.Feature, o.Interface)
+	case gatewayRuns:
+		return fail(fmt.Sprintf("the gateway has not switched it off; try ethtool -K %s %s off, and see dmesg", o.Interface, o.Feature),
+			problem, o.Feature, o.Interface)
+	}
+	return ok("the gateway will switch off the receive offload %s of %s", o.Feature, o.Interface)
+}
+
+// bigTCP finds interfaces that merge received segments into longer packets than an IP header can describe.
+func bigTCP(h *host) (out []finding) {
+	const usual = 64 << 10
+	if h.isWitness() {
+		return nil
+	}
+	links, _ := netlink.LinkList() // offloads reports errors
+	for _, link := range links {
+		if a := link.Attrs(); max(a.GROMaxSize, a.GROIPv4MaxSize) > usual {
+			out = append(out, warn(fmt.Sprintf("ip link set %s gro_max_size %d", a.Name, usual),
+				"%s merges received packets beyond 64 KiB (BIG TCP), so fast connections can break or lose their protection", a.Name))
+		}
+	}
+	return out
+}

@@ -1,0 +1,21 @@
+package doctor
+
+import (
+	"os/exec"
+	"testing"
+
+	"sttcp/proxy/datapath"
+)
+
+func TestOffloads(t *testing.T) {
+	in(t, func() error {
+		expect(t, offloads(&host{})[0].String(), "ok", "(LRO) is off")
+		err := exec.Command("ethtool", "-K", "eth0", "rx-gro-list", "on").Run()
+		expect(t, offloads(&host{})[0].String(), "ok", "will switch off", "rx-gro-list of eth0")
+		return err
+	})
+	lro := datapath.Offload{Interface: "eth0", Feature: "rx-lro"}
+	expect(t, judgeOffload(lro, true).String(), "FAIL", "ethtool -K eth0 rx-lro off")
+	lro.IsFixed = true
+	expect(t, judgeOffload(lro, false).String(), "FAIL", "rx-lro of eth0", "hypervisor")
+}

@@ -113,7 +113,12 @@ const (
 	DropQueueFull    DropReason = 20 // the service's queue has maxqueue clients
 	DropQueueTimeout DropReason = 21 // the client has waited for queue_timeout
 	DropOtherShard   DropReason = 22 // this gateway does not serve the packet's shard, and must not pass it on
-	Drops            DropReason = 23
+	DropMoving       DropReason = 23 // the service is moving to another gateway
+	DropNoLease      DropReason = 24 // this gateway has no lease
+	DropNoDaemon     DropReason = 25 // a SYN has found no listening socket that could admit it
+	DropOutOfTurn    DropReason = 26 // the client's data must wait for their turn, and the daemon cannot take them
+	DropUnsent       DropReason = 27 // the kernel or an interface has refused the packet
+	Drops            DropReason = 28
 )
 
 // DropReasonNames has the name of each value.
@@ -141,6 +146,11 @@ var DropReasonNames = map[DropReason]string{
 	DropQueueFull:    "queue_full",
 	DropQueueTimeout: "queue_timeout",
 	DropOtherShard:   "other_shard",
+	DropMoving:       "moving",
+	DropNoLease:      "no_lease",
+	DropNoDaemon:     "no_daemon",
+	DropOutOfTurn:    "out_of_turn",
+	DropUnsent:       "unsent",
 }
 
 // EndReason is enum end_reason. Reasons for the end of a connection. package proxy has the names for the log.
@@ -375,9 +385,7 @@ const (
 	TraceStep    TraceKind = 0 // the core has handled a packet or a command
 	TraceDropped TraceKind = 1 // a packet or command has not reached the core
 	TraceUnsent  TraceKind = 2 // a segment of the previous step could not be sent
-	TracePaused  TraceKind = 3 // dropped, because the service is moving to another gateway
-	TraceNoLease TraceKind = 4 // dropped, because this gateway has no lease
-	TraceEarly   TraceKind = 5 // the client's data must wait for their turn (order.h)
+	TraceEarly   TraceKind = 3 // the client's data must wait for their turn (order.h)
 )
 
 // TurnState is enum turn_state. How far the servers have come with the data of the token's holder.

@@ -10,9 +10,9 @@ import (
 
 // This file puts a single record into words. docs/TROUBLESHOOTING.md quotes them.
 
-var dropTexts = map[conn.TraceKind]string{
-	conn.TracePaused:  "the service is moving between gateways",
-	conn.TraceNoLease: "this gateway has no lease",
+var dropTexts = map[conn.DropReason]string{
+	conn.DropMoving:  "the service is moving between gateways",
+	conn.DropNoLease: "this gateway has no lease",
 }
 
 var lostTexts = map[conn.LostReason]string{
@@ -82,7 +82,7 @@ func (e *events) addIf(happened bool, format string, args ...any) {
 // eventsOf returns what has happened in a record, with causes before their effects.
 func (n Names) eventsOf(r *Record) (e events) {
 	sender := n.end(r, int(r.From))
-	reason := cmp.Or(dropTexts[r.Kind], conn.DropReasonNames[r.Drop])
+	reason := cmp.Or(dropTexts[r.Drop], conn.DropReasonNames[r.Drop])
 	switch {
 	case r.Kind == conn.TraceEarly:
 		return events{"the client's data must wait for their turn (serialize)"}

@@ -6,7 +6,7 @@
 #ifndef FRAGMENT_H
 #define FRAGMENT_H
 
-#include "packet.h"
+#include "table.h"
 
 #define DATAGRAM 2048 /* maximum length of a reassembled datagram in bytes, without the IP header */
 
@@ -47,6 +47,13 @@ static __always_inline struct datagram *find_datagram(const struct fragment_id *
 	return bpf_map_lookup_elem(&datagrams, id);
 }
 
+/* drop_fragment counts a fragment that cannot be used. It returns 0, because the datagram is not complete. */
+static __always_inline int drop_fragment(void)
+{
+	drop_packet(DROP_MALFORMED);
+	return 0;
+}
+
 /* add_fragment copies a fragment's payload into its datagram, and reports whether the datagram
  * is complete. A duplicate fragment makes it complete too early. Then the segment's checksum is
  * wrong, the receiver drops it, and the client retransmits it. */
@@ -55,13 +62,13 @@ static __always_inline int add_fragment(struct __sk_buff *skb, const struct pack
 	__u32 offset = (bpf_ntohs(p->ip4.frag_off) & IP_OFFSET) * 8, len = bpf_ntohs(p->ip4.tot_len) - sizeof(p->ip4);
 
 	if (!len || offset + len > DATAGRAM)
-		return 0;
+		return drop_fragment();
 	len--;
 	asm volatile("" : "+r"(offset), "+r"(len)); /* the compiler must not remove the masks, which the verifier needs */
 	offset &= DATAGRAM - 1;
 	len = (len & (DATAGRAM - 1)) + 1;
 	if (bpf_skb_load_bytes(skb, p->link + sizeof(p->ip4), datagram->data + offset, len))
-		return 0;
+		return drop_fragment();
 	if (!(p->ip4.frag_off & bpf_htons(IP_MF)))
 		datagram->total = offset + len;
 	return __sync_add_and_fetch(&datagram->have, len) >= datagram->total && datagram->total;
@@ -79,7 +86,9 @@ __noinline int defragment(struct __sk_buff *skb, struct packet *p)
 	__u32 at = p->link + sizeof(p->ip4);
 
 	datagram = find_datagram(&id);
-	if (!datagram || !add_fragment(skb, p, datagram))
+	if (!datagram)
+		return drop_fragment();
+	if (!add_fragment(skb, p, datagram))
 		return 0;
 	__u32 len = datagram->total;
 
@@ -93,7 +102,7 @@ __noinline int defragment(struct __sk_buff *skb, struct packet *p)
 	if (bpf_skb_change_tail(skb, at + len, 0) ||
 	    bpf_skb_store_bytes(skb, p->link, &p->ip4, sizeof(p->ip4), BPF_F_RECOMPUTE_CSUM) ||
 	    bpf_skb_store_bytes(skb, at, datagram->data, len, BPF_F_RECOMPUTE_CSUM))
-		return 0;
+		return drop_fragment();
 	bpf_map_delete_elem(&datagrams, &id);
 	return 1;
 }

@@ -209,6 +209,11 @@ static __always_inline int read_tcp(struct __sk_buff *skb, struct packet *p, str
 	return 0;
 }
 
+#define VLAN_ID 0xfff /* mask in a tag */
+
+/* belongs_to_vlan reports whether a frame has the tag of a VLAN. A tag with the ID 0 only carries a priority (IEEE 802.1Q). */
+static __always_inline bool belongs_to_vlan(const struct __sk_buff *skb) { return skb->vlan_present && skb->vlan_tci & VLAN_ID; }
+
 enum { OTHER, TCP, FRAGMENT, MALFORMED };
 
 /* read_packet reads the headers. It returns TCP if the packet is complete and has no IP options
@@ -224,6 +229,8 @@ __noinline int read_packet(struct __sk_buff *skb, struct packet *p, struct segme
 			return OTHER;
 		if (p->ip4.protocol != IPPROTO_TCP || p->ip4.ihl != 5)
 			return OTHER;
+		if (p->ip4.version != 4 || sum_ip4(&p->ip4))
+			return MALFORMED;
 		p->ip_len = sizeof(p->ip4);
 		p->tuple.src = mapped_ip4(p->ip4.saddr);
 		p->tuple.dst = mapped_ip4(p->ip4.daddr);
@@ -235,6 +242,8 @@ __noinline int read_packet(struct __sk_buff *skb, struct packet *p, struct segme
 			return OTHER;
 		if (p->ip6.nexthdr != IPPROTO_TCP)
 			return OTHER;
+		if (p->ip6.version != 6)
+			return MALFORMED;
 		p->ip_len = sizeof(p->ip6);
 		__builtin_memcpy(&p->tuple.src, &p->ip6.saddr, 32);
 		if (is_ip4(&p->tuple.src) || is_ip4(&p->tuple.dst))
@@ -246,9 +255,7 @@ __noinline int read_packet(struct __sk_buff *skb, struct packet *p, struct segme
 	}
 	if (!total) /* BIG TCP packets are too long for this header field */
 		total = skb->len - p->link;
-	if (total < p->ip_len + 20 || total > skb->len || read_tcp(skb, p, in, total - p->ip_len))
-		return MALFORMED;
-	if (p->ip_len == sizeof(p->ip4) && sum_ip4(&p->ip4))
+	if (total < p->ip_len + 20 || p->link + total > skb->len || read_tcp(skb, p, in, total - p->ip_len))
 		return MALFORMED;
 	return TCP;
 }
@@ -326,10 +333,10 @@ static __always_inline long store_tcp(struct __sk_buff *skb, struct packet *p, _
 static __always_inline void new_ip(struct packet *p, int ip4)
 {
 	if (ip4) {
-		p->ip4 = (struct iphdr){.version = 4, .ihl = 5, .protocol = IPPROTO_TCP, .tot_len = 1, .frag_off = bpf_htons(IP_DF)};
+		p->ip4 = (struct iphdr){.version = 4, .ihl = 5, .protocol = IPPROTO_TCP, .frag_off = bpf_htons(IP_DF)};
 		p->ip_len = sizeof(p->ip4);
 	} else {
-		p->ip6 = (struct ipv6hdr){.version = 6, .nexthdr = IPPROTO_TCP, .payload_len = 1};
+		p->ip6 = (struct ipv6hdr){.version = 6, .nexthdr = IPPROTO_TCP};
 		p->ip_len = sizeof(p->ip6);
 	}
 }
@@ -361,6 +368,9 @@ __noinline int change_family(struct __sk_buff *skb, struct packet *p, int ip4)
 	return bpf_skb_change_proto(skb, ip4 ? bpf_htons(ETH_P_IP) : bpf_htons(ETH_P_IPV6), 0);
 }
 
+/* length_field returns a length as an IP header has it. A BIG TCP packet has 0 there. */
+static __always_inline __be16 length_field(__u32 len) { return len > 0xffff ? 0 : bpf_htons(len); }
+
 /* store_ip writes the Ethernet and IP headers into the packet. */
 static __always_inline long store_ip(struct __sk_buff *skb, struct packet *p, __u32 len)
 {
@@ -368,16 +378,14 @@ static __always_inline long store_ip(struct __sk_buff *skb, struct packet *p, __
 		p->ip4.ttl = p->hops;
 		p->ip4.saddr = p->tuple.src.word[3];
 		p->ip4.daddr = p->tuple.dst.word[3];
-		if (p->ip4.tot_len)
-			p->ip4.tot_len = bpf_htons(len + sizeof(p->ip4));
+		p->ip4.tot_len = length_field(len + sizeof(p->ip4));
 		p->ip4.check = 0;
 		p->ip4.check = sum_ip4(&p->ip4);
 		return bpf_skb_store_bytes(skb, 0, &p->eth, sizeof(p->eth) + sizeof(p->ip4), 0);
 	}
 	p->ip6.hop_limit = p->hops;
 	__builtin_memcpy(&p->ip6.saddr, &p->tuple.src, 32);
-	if (p->ip6.payload_len)
-		p->ip6.payload_len = bpf_htons(len);
+	p->ip6.payload_len = length_field(len);
 	return bpf_skb_store_bytes(skb, 0, &p->eth, sizeof(p->eth) + sizeof(p->ip6), 0);
 }
 
@@ -397,6 +405,21 @@ __noinline int store_own(struct __sk_buff *skb, const struct packet *p, __u32 at
 	for (int i = 0; i < OWN_PAYLOAD / 4; i++)
 		sum += word[i];
 	return checksum_fold(sum);
+}
+
+/* strip_frame removes what the receiving card has left with a single frame that should have len bytes: the Ethernet padding, and
+ * the card's sum of all bytes (CHECKSUM_COMPLETE). That sum is wrong for the new headers, so a receiver on this host would log
+ * "hw csum failure". No helper discards the sum, but each change of the length does. After a failure the packet is still valid. */
+static __always_inline void strip_frame(struct __sk_buff *skb, __u32 len)
+{
+	if (skb->gso_size)
+		return;
+	bool has_sum = bpf_csum_update(skb, 0) >= 0;
+
+	if (has_sum)
+		bpf_skb_change_tail(skb, len + 1, 0);
+	if (skb->len > len)
+		bpf_skb_change_tail(skb, len, 0);
 }
 
 /* write_packet replaces the headers of the packet. A segment without payload truncates the packet,
@@ -420,6 +443,7 @@ __noinline int write_packet(struct __sk_buff *skb, struct packet *p, const struc
 	} else {
 		change = checksum_difference(sum_tcp(p->next), sum_tcp(p->tcp));
 	}
+	strip_frame(skb, at + len);
 	p->tuple = *tuple;
 	p->tcp_len = 4 * words;
 	p->payload = out->len + own;

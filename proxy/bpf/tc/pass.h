@@ -108,8 +108,10 @@ __noinline int pass_on(struct __sk_buff *skb, struct work *w)
 	struct bpf_redir_neigh next_hop = {.nh_family = w->fib.family};
 
 	__builtin_memcpy(next_hop.ipv6_nh, w->fib.ipv6_dst, sizeof(next_hop.ipv6_nh)); /* both are unions with the IPv4 address */
-	counts->passed++;
 	add_link_header(skb, &w->packet);
+	if (!w->packet.link)
+		return drop_packet(DROP_UNSENT);
+	counts->passed++;
 	return bpf_redirect_neigh(w->fib.ifindex, &next_hop, sizeof(next_hop), 0);
 }
 

@@ -18,12 +18,10 @@ const volatile __u32 traces_all; /* for the tests' lab: record all connections, 
 
 /* What a record of the flight recorder describes. */
 enum trace_kind {
-	TRACE_STEP,     /* the core has handled a packet or a command */
-	TRACE_DROPPED,  /* a packet or command has not reached the core */
-	TRACE_UNSENT,   /* a segment of the previous step could not be sent */
-	TRACE_PAUSED,   /* dropped, because the service is moving to another gateway */
-	TRACE_NO_LEASE, /* dropped, because this gateway has no lease */
-	TRACE_EARLY,    /* the client's data must wait for their turn (order.h) */
+	TRACE_STEP,    /* the core has handled a packet or a command */
+	TRACE_DROPPED, /* a packet or command has not reached the core */
+	TRACE_UNSENT,  /* a segment of the previous step could not be sent */
+	TRACE_EARLY,   /* the client's data must wait for their turn (order.h) */
 };
 
 /* A step has the connection's complete state, so it can be replayed without any earlier record. */
@@ -265,25 +263,15 @@ __noinline int trace_unsent(struct work *w)
 	return 0;
 }
 
-/* why_silent returns why may_answer() is false. */
-static __always_inline __u32 why_silent(const struct globals *set, __u32 part)
-{
-	return is_paused(set, part) ? TRACE_PAUSED : TRACE_NO_LEASE;
-}
-
 /* trace_stray records a packet that was dropped before it had an entry, such as a SYN that no server can take. */
-__noinline int trace_stray(struct work *w, const struct globals *set)
+__noinline int trace_stray(struct work *w)
 {
-	if (!w || !set)
-		return 0;
 	__u32 reason = take_drop();
-	__u32 service = service_at(&w->packet.tuple);
-	__u32 part = part_in(service, w->shard);
 
-	if (!reason && (service >= SERVICES || may_answer(set, part)))
+	if (!w || !reason)
 		return 0;
-	open_record(w, 0, service);
-	close_record(w, reason ? TRACE_DROPPED : why_silent(set, part), reason);
+	open_record(w, 0, service_at(&w->packet.tuple));
+	close_record(w, TRACE_DROPPED, reason);
 	return 0;
 }
 

@@ -24,12 +24,12 @@ func offloads(h *host) []finding {
 	plane, _ := datapath.ProgramID() // foreignPrograms reports errors
 	var out []finding
 	for _, o := range harmful {
-		out = append(out, judgeOffload(o, plane != 0))
+		out = append(out, offloadFinding(o, plane != 0))
 	}
 	return out
 }
 
-func judgeOffload(o datapath.Offload, gatewayRuns bool) finding {
+func offloadFinding(o datapath.Offload, gatewayRuns bool) finding {
 	const problem = "the receive offload %s of %s is on, so transfers through this interface stall"
 	switch {
 	case o.IsFixed:

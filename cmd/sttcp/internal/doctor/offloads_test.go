@@ -15,7 +15,7 @@ func TestOffloads(t *testing.T) {
 		return err
 	})
 	lro := datapath.Offload{Interface: "eth0", Feature: "rx-lro"}
-	expect(t, judgeOffload(lro, true).String(), "FAIL", "ethtool -K eth0 rx-lro off")
+	expect(t, offloadFinding(lro, true).String(), "FAIL", "ethtool -K eth0 rx-lro off")
 	lro.IsFixed = true
-	expect(t, judgeOffload(lro, false).String(), "FAIL", "rx-lro of eth0", "hypervisor")
+	expect(t, offloadFinding(lro, false).String(), "FAIL", "rx-lro of eth0", "hypervisor")
 }

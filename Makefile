@@ -223,12 +223,12 @@ test-full-gray: lab
 	$(TEST_FULL) -parallel=4 sttcp/e2e/control/gray
 
 test-full-consistency: lab
-	$(INSTALL) iproute2 nftables redis-server postgresql vsftpd openssh-server rsync socat
+	$(INSTALL) iproute2 nftables ethtool redis-server postgresql vsftpd openssh-server rsync socat
 	$(TEST_FULL) -parallel=4 sttcp/e2e/consistency
 
 # Each key of the configuration is added, changed and removed under traffic.
 test-full-edits: lab
-	$(INSTALL) iproute2 nftables openssh-server
+	$(INSTALL) iproute2 nftables ethtool openssh-server
 	$(TEST_FULL) -parallel=4 sttcp/e2e/edits
 
 # Many requests of clients that share an MQTT broker.
@@ -265,7 +265,7 @@ demo: machine build
 
 # Takes the pictures of the status page. The test fills the graphs first, which takes a minute.
 pictures: lab
-	$(INSTALL) iproute2 nginx-light chromium fonts-inter pngquant
+	$(INSTALL) iproute2 ethtool nginx-light chromium fonts-inter pngquant
 	STTCP_PICTURES=$(CURDIR)/bin $(TEST) -run '^TestStatusPage$$' ./e2e/scenarios/operator
 	for theme in light dark; do pngquant --force --strip --nofs --output docs/pictures/status-$$theme.png bin/status-$$theme.png || exit 1; done
 

@@ -59,7 +59,7 @@ int cut(struct __sk_buff *skb)
 	if (!seq_after(in->seq + in->len, end))
 		return relay(skb, skb->cb[CB_IS_DIRECT]);
 	if (!seq_after(end, in->seq))
-		return TC_ACT_STOLEN; /* unlike TC_ACT_SHOT, this is no failure for the sender */
+		return TC_ACT_STOLEN; /* send_copy() would count TC_ACT_SHOT as a drop; only a filter knows this action, and tcx does not */
 	/* A kernel from before 2024 ignores gso_max_size, so the splitter passes a packet whose number of segments is unknown, as
 	 * from virtio. Then relay_in segments the packet, and the segments come here again at relay_out, after a queue. */
 	if (skb->gso_size && skb->ifindex == relay_in)

@@ -18,7 +18,7 @@ VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
 .PHONY: build install release image machine testrun lab check test test-units test-race test-model test-promises test-ordinary test-scenarios \
-        test-subjects test-experiments test-layout test-timing search test-generated test-kernels applications ftp-servers \
+        test-subjects test-experiments test-layout test-timing search test-generated test-kernels test-cards applications ftp-servers \
         demo demo-docker pictures bench bench-spread vet lint format generate clean
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
@@ -28,6 +28,7 @@ UNPACK        := @e2e/unpack-packages
 DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server vsftpd
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
+VM_PACKAGES   := iproute2 nftables ethtool qemu-system-x86 busybox-static cpio kmod
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
                  redis-server postgresql dovecot-imapd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus
 FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
@@ -246,14 +247,21 @@ applications: lab ftp-servers
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
-# The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13.
+# The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13; then test-cards.
 # They run in virtual machines, which are slow without KVM. Each machine needs an idle core, or its tests time out.
+KERNELS ?= 6.1 6.12
 test-kernels: build
-	$(INSTALL) iproute2 nftables ethtool qemu-system-x86 busybox-static cpio kmod
+	$(INSTALL) $(VM_PACKAGES)
 	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/datapath
 	CGO_ENABLED=0 $(GO) test -c -o bin/proof.test ./e2e/scenarios/proof
 	CGO_ENABLED=0 $(GO) test -c -o bin/takeover.test ./e2e/scenarios/takeover
-	@$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync on-kernel-6.1 on-kernel-6.12
+	@$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync $(addprefix on-kernel-,$(KERNELS))
+	@$(MAKE) --no-print-directory test-cards
+
+# The gateway behind emulated network cards. One machine runs at a time, because its clients and servers need the other core.
+test-cards: lab
+	$(INSTALL) $(VM_PACKAGES) socat nginx-light
+	@STTCP_KERNELS='$(KERNELS)' $(TEST) -timeout=30m sttcp/e2e/cards
 
 on-kernel-%:
 	CPUS=1 e2e/on-kernel $* e2e/kernels.sh

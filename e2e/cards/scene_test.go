@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
@@ -150,7 +149,6 @@ func (s *scene) startGateway(u uplink, c rig.Config) {
 		s.signalDaemon("TERM")
 		s.Must(daemon.Wait(s.Ctx))
 	})
-	t0 := time.Now() //TMP
 	// Asking for the status meanwhile would take the processor from the kernel's verifier.
 	s.Until("the gateway's start", func() error {
 		if !daemon.Running() {
@@ -158,7 +156,6 @@ func (s *scene) startGateway(u uplink, c rig.Config) {
 		}
 		return s.Logged("msg=ready")
 	})
-	s.Log("start", time.Since(t0)) //TMP
 }
 
 func (s *scene) signalDaemon(signal string) { s.shell("kill -%s $(<%s)", signal, pidFile) }

@@ -164,7 +164,7 @@ TEST_FULL   = STTCP_FULL=$(FULL) $(TEST) $(FULL_FLAGS)
 
 # test-full must end within 90 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
 #
-#   test-kernels 16   units 15   large 8   scenarios 16   networks 3   control 9   gray 4   consistency 8   edits 5
+#   test-kernels 24   units 15   large 8   scenarios 16   networks 3   control 9   gray 4   consistency 8   edits 5
 #   serialized 1   applications 3   demo-docker 3
 FULL_PARTS     := $(addprefix test-full-,units large scenarios networks control gray consistency edits serialized)
 UNIT_PARTS     := $(addprefix test-full-,model packages race)

@@ -13,7 +13,7 @@ import (
 func newHTTPDrill(t *testing.T) *drill {
 	d := newSoleDrill(t)
 	d.step.policy.moves_on_failure = 1
-	d.step.policy.resumes = 1
+	d.allowResume()
 	return d
 }
 

@@ -121,6 +121,23 @@ func TestAbandonedWriteIsNotConfirmed(t *testing.T) {
 	}
 }
 
+// The primary has stopped early, and its last bytes are late. They may differ, so the comparison must not end before they arrive.
+func TestAbandonWaitsForLateBytes(t *testing.T) {
+	d := newDrill(t, true)
+	d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, flags: flagACK | flagFIN, window: openWindow})
+	d.answer(leg1, 0, 9000, 0)
+	d.answer(leg0, 5000, 5000, flagFIN)
+	d.command(commandPortOpen, leg0)
+	d.step.command.request_end = u32(drillFirst + d.asked)
+	for _, isCompared := range []bool{false, true} {
+		d.command(u8(conn.CommandAbandoned), 0)
+		if isAbandoned := d.conn.proof.is_abandoned != 0; isAbandoned != isCompared {
+			t.Fatalf("compared: %t; abandoned: %t", isCompared, isAbandoned)
+		}
+		d.answer(leg0, 0, 5000, 0)
+	}
+}
+
 // A probe carries the client's last bytes and its FIN to the servers, so the client never repeats that FIN.
 func TestFINDuringRecoveryCounts(t *testing.T) {
 	t.Run("the servers speak first", func(t *testing.T) { closeDuringRecovery(t, false) })

@@ -55,7 +55,7 @@ func TestResumeScripts(t *testing.T) {
 func TestResumeWaitsForClient(t *testing.T) {
 	for _, clientHasAll := range []bool{false, true} {
 		d := newSoleDrill(t)
-		d.step.policy.resumes = 1
+		d.allowResume()
 		command := d.replay()
 		d.answer(leg0, drillResponse, drillResponse+10, 0)
 		if clientHasAll {
@@ -74,7 +74,7 @@ func TestResumeWaitsForClient(t *testing.T) {
 func TestResumedBackupGetsRoomForProof(t *testing.T) {
 	const rest = 16
 	d := newSoleDrill(t)
-	d.step.policy.resumes = 1
+	d.allowResume()
 	command := d.replay()
 	command.Resumes = true
 	command.Digest = entryOf(&d.conn).Progress().Digest.Sum

@@ -81,9 +81,9 @@ func (st *store) read(c *coreConn, l int, r seqRange) []byte {
 func (st *store) examine(c *coreConn, s *step, payload []byte) {
 	in, own := &s.intake, int(s.from)
 	var sums [2]uint64
-	sums[own] = sumOfPayload(s, payload, in.fresh)
-	for l, parts := range in.stored {
-		for _, part := range parts {
+	sums[own] = sumOfPayload(s, payload, &c.proof.stream[own], in.fresh)
+	for l := range sums {
+		for _, part := range seenParts(&c.proof.stream[l], in.stored) {
 			sums[l] += key.Sum(uint32(part.from), st.read(c, l, part))
 		}
 	}
@@ -100,13 +100,16 @@ func (st *store) examine(c *coreConn, s *step, payload []byte) {
 	}
 }
 
-func sumOfPayload(s *step, payload []byte, parts [2]seqRange) (sum uint64) {
-	for _, part := range parts {
-		if part.from != part.to {
-			sum += key.Sum(uint32(part.from), payload[part.from-s.in.seq:part.to-s.in.seq])
-		}
+// sumOfPayload is like digest_fresh in proxy/bpf/tc/digest.h.
+func sumOfPayload(s *step, payload []byte, known *coreStream, fresh seqRange) uint64 {
+	if fresh.from == fresh.to {
+		return 0
 	}
-	return sum
+	data := slices.Clone(payload[fresh.from-s.in.seq : fresh.to-s.in.seq])
+	for _, part := range seenParts(known, fresh) {
+		clear(data[part.from-fresh.from : part.to-fresh.from]) // zeros add nothing to a digest
+	}
+	return key.Sum(uint32(fresh.from), data)
 }
 
 // update frees and stores bytes after a step, like update_store in proxy/bpf/tc/store.h.

@@ -118,7 +118,8 @@ const (
 	DropNoDaemon     DropReason = 25 // a SYN has found no listening socket that could admit it
 	DropOutOfTurn    DropReason = 26 // the client's data must wait for their turn, and the daemon cannot take them
 	DropUnsent       DropReason = 27 // the kernel or an interface has refused the packet
-	Drops            DropReason = 28
+	DropNotStored    DropReason = 28 // a server's payload has no place in its stream (PLACED_NOWHERE)
+	Drops            DropReason = 29
 )
 
 // DropReasonNames has the name of each value.
@@ -151,6 +152,7 @@ var DropReasonNames = map[DropReason]string{
 	DropNoDaemon:     "no_daemon",
 	DropOutOfTurn:    "out_of_turn",
 	DropUnsent:       "unsent",
+	DropNotStored:    "not_stored",
 }
 
 // EndReason is enum end_reason. Reasons for the end of a connection. package proxy has the names for the log.
@@ -485,6 +487,8 @@ type RawConn struct {
 		Turn       uint32
 		RequestAt  uint32
 		CheckedAt  uint32
+		Gap        uint32
+		GapAt      uint32
 		Mss        uint16
 		Wscale     uint8
 		Closed     uint8
@@ -577,7 +581,12 @@ type RawConn struct {
 		_       structs.HostLayout
 		Balance uint64
 		Stream  [2]struct {
-			_     structs.HostLayout
+			_       structs.HostLayout
+			Between [7]struct {
+				_    structs.HostLayout
+				From uint32
+				To   uint32
+			}
 			Ahead struct {
 				_    structs.HostLayout
 				From uint32
@@ -606,11 +615,14 @@ type RawConn struct {
 		Padding     [3]uint8
 	}
 	Passed struct {
-		_        structs.HostLayout
-		Sum      uint64
-		AheadSum uint64
-		Stream   struct {
-			_     structs.HostLayout
+		_      structs.HostLayout
+		Stream struct {
+			_       structs.HostLayout
+			Between [7]struct {
+				_    structs.HostLayout
+				From uint32
+				To   uint32
+			}
 			Ahead struct {
 				_    structs.HostLayout
 				From uint32
@@ -618,7 +630,12 @@ type RawConn struct {
 			}
 			Cursor uint32
 		}
-		Padding uint32
+		Unsummed uint32
+		Sum      uint64
+		AheadSum uint64
+		Surplus  uint32
+		IsVoid   uint8
+		Padding  [3]uint8
 	}
 	Taps struct {
 		_            structs.HostLayout
@@ -706,6 +723,7 @@ type RawEntry struct {
 		To   uint32
 	}
 	Conn RawConn
+	_    [8]byte
 }
 
 // RawEvent is struct event.
@@ -797,12 +815,12 @@ type RawStep struct {
 	Intake  struct {
 		_       structs.HostLayout
 		Balance uint64
-		Fresh   [2]struct {
+		Fresh   struct {
 			_    structs.HostLayout
 			From uint32
 			To   uint32
 		}
-		Stored [2][2]struct {
+		Stored struct {
 			_    structs.HostLayout
 			From uint32
 			To   uint32
@@ -819,15 +837,28 @@ type RawStep struct {
 		Padding   [6]uint8
 	}
 	Digest struct {
-		_    structs.HostLayout
-		Sum  uint64
-		Part [2]struct {
+		_     structs.HostLayout
+		Sum   uint64
+		Fresh struct {
 			_    structs.HostLayout
 			From uint32
 			To   uint32
 		}
-		Placement uint8
-		Padding   [7]uint8
+		Known struct {
+			_       structs.HostLayout
+			Between [7]struct {
+				_    structs.HostLayout
+				From uint32
+				To   uint32
+			}
+			Ahead struct {
+				_    structs.HostLayout
+				From uint32
+				To   uint32
+			}
+			Cursor uint32
+		}
+		Padding uint32
 	}
 	Effects struct {
 		_     structs.HostLayout
@@ -872,37 +903,40 @@ type RawStep struct {
 		}
 	}
 	Found struct {
-		_            structs.HostLayout
-		WireSeq      uint32
-		WireAck      uint32
-		Failed       uint8
-		Accepted     uint8
-		FromServer   uint8
-		IsTaken      uint8
-		MatchesAhead uint8
-		IsTurn       uint8
-		IsWaiting    uint8
-		IsProbe      uint8
-		IsDuplicate  uint8
-		IsNew        uint8
-		MadeProgress uint8
-		HasBackedOff uint8
-		Proved       uint8
-		Realigned    uint8
-		WasLate      uint8
-		WasTimely    uint8
-		Unblocks     uint8
-		Disputed     uint8
-		Pass         uint8
-		Reply        uint8
-		Fin          uint8
-		Probe        uint8
-		Forwarded    uint8
-		Connects     uint8
-		Acknowledges uint8
-		EndsPause    uint8
-		WantsOutline uint8
-		SpliceFailed uint8
+		_              structs.HostLayout
+		WireSeq        uint32
+		WireAck        uint32
+		Failed         uint8
+		Accepted       uint8
+		FromServer     uint8
+		IsTaken        uint8
+		MatchesAhead   uint8
+		IsTurn         uint8
+		IsWaiting      uint8
+		IsProbe        uint8
+		IsDuplicate    uint8
+		RepeatsAcked   uint8
+		IsNew          uint8
+		MadeProgress   uint8
+		HasBackedOff   uint8
+		Proved         uint8
+		Realigned      uint8
+		WasLate        uint8
+		WasTimely      uint8
+		Unblocks       uint8
+		Disputed       uint8
+		Pass           uint8
+		Reply          uint8
+		Fin            uint8
+		Probe          uint8
+		Forwarded      uint8
+		Connects       uint8
+		Acknowledges   uint8
+		IsDuplicateAck uint8
+		EndsPause      uint8
+		WantsOutline   uint8
+		SpliceFailed   uint8
+		Padding        [6]uint8
 	}
 	Out [3]RawSegment
 }
@@ -923,7 +957,8 @@ type RawTap struct {
 	HasChanged     uint8
 	Attempt        uint8
 	WasIdle        uint8
-	Padding        [5]uint8
+	IsDigestVoid   uint8
+	Padding        [4]uint8
 	Server         uint16
 	Time           uint64
 }

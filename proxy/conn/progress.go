@@ -16,8 +16,9 @@ type Progress struct {
 	HasProof    bool      // the newest leg has given an equal response
 	Ends        [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
 
-	ClientAcked uint32 // the client has the responses up to here
-	Digest      Digest // up to the first byte that has not passed the data plane; only if the service resumes
+	ClientAcked  uint32 // the client has the responses up to here
+	Digest       Digest // up to the first byte that has not passed the data plane; only if the service resumes
+	IsDigestVoid bool   // the digest has missed a byte of the open responses, or has a byte twice
 
 	Uses TCPOptions // what the client relies on
 
@@ -38,22 +39,23 @@ func (e *RawEntry) Progress() Progress {
 		firstRequest = c.Join.FirstRequest
 	}
 	p := Progress{
-		Legs:        [2]Leg{e.DecodeLeg(0, e.SeenAt), e.DecodeLeg(1, e.SeenAt)},
-		Primary:     int(c.Primary & 1),
-		IsClosing:   e.IsClosing(),
-		IsUnsure:    e.IsHalfOpen() || isTakenOver || c.Phase == PhaseSplicing,
-		IsIdle:      c.Client.IsIdle != 0,
-		IsLegUnused: primary.RcvNxt == firstRequest,
-		HasProof:    c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
-		Ends:        [2]uint32{c.Client.SndNxt, c.Sent.End},
-		ClientAcked: c.Client.Acked,
-		Digest:      Digest{At: c.Passed.Stream.Cursor, Sum: c.Passed.Sum},
-		Uses:        TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: Option(c.Options) & BindingOptions},
-		Phase:       c.Phase,
-		Join:        c.Join.State,
-		Attempt:     c.Join.Attempt,
-		ReplayAcked: c.Join.Acked - c.Join.Iss - 1,
-		ReplayEdge:  c.Join.Edge - c.Join.Iss - 1,
+		Legs:         [2]Leg{e.DecodeLeg(0, e.SeenAt), e.DecodeLeg(1, e.SeenAt)},
+		Primary:      int(c.Primary & 1),
+		IsClosing:    e.IsClosing(),
+		IsUnsure:     e.IsHalfOpen() || isTakenOver || c.Phase == PhaseSplicing,
+		IsIdle:       c.Client.IsIdle != 0,
+		IsLegUnused:  primary.RcvNxt == firstRequest,
+		HasProof:     c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
+		Ends:         [2]uint32{c.Client.SndNxt, c.Sent.End},
+		ClientAcked:  c.Client.Acked,
+		Digest:       Digest{At: c.Passed.Stream.Cursor - c.Passed.Unsummed, Sum: c.Passed.Sum},
+		IsDigestVoid: c.Passed.IsVoid != 0,
+		Uses:         TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: Option(c.Options) & BindingOptions},
+		Phase:        c.Phase,
+		Join:         c.Join.State,
+		Attempt:      c.Join.Attempt,
+		ReplayAcked:  c.Join.Acked - c.Join.Iss - 1,
+		ReplayEdge:   c.Join.Edge - c.Join.Iss - 1,
 	}
 	if c.IsDetached() { // the recovery needs no server, and ends with the next command
 		p.Phase = PhaseDetached

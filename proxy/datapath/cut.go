@@ -3,8 +3,8 @@ package datapath
 import (
 	"errors"
 	"fmt"
-	"unsafe"
 
+	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -33,7 +33,7 @@ func (r *relay) openSplitter(h *netlink.Handle) error {
 	}
 	r.splitter = l.Attrs().Index
 	// The TSO of a macvlan cannot be switched off.
-	err = errors.Join(h.LinkSetGSOMaxSegs(l, 1), h.LinkSetGSOMaxSize(l, splitSize), r.setOffload(relayIn, unix.ETHTOOL_STSO, 0))
+	err = errors.Join(h.LinkSetGSOMaxSegs(l, 1), h.LinkSetGSOMaxSize(l, splitSize), ethtool{socket: r.socket}.switchOffTSO(relayIn))
 	if err != nil {
 		return fmt.Errorf("set offloads of %s, %s: %w", splitter, relayIn, err)
 	}
@@ -41,36 +41,22 @@ func (r *relay) openSplitter(h *netlink.Handle) error {
 }
 
 // attachCut attaches the program `cut` where it is missing.
-func (d *Datapath) attachCut() error {
-	id, err := idOf(d.objs.Cut)
+func (r *relay) attachCut(h *netlink.Handle, cut *ebpf.Program) error {
+	id, err := idOf(cut)
 	if err != nil {
 		return err
 	}
 	for _, place := range []filterPlace{
-		{d.relay.in, netlink.HANDLE_MIN_EGRESS, cutFilterName},
-		{d.relay.out, netlink.HANDLE_MIN_INGRESS, cutFilterName},
+		{r.in, netlink.HANDLE_MIN_EGRESS, cutFilterName},
+		{r.out, netlink.HANDLE_MIN_INGRESS, cutFilterName},
 	} {
-		filter, err := place.find(d.net)
+		filter, err := place.find(h)
 		if filter == nil || filter.Id != int(id) {
-			err = errors.Join(err, place.attach(d.net, d.objs.Cut))
+			err = errors.Join(err, place.attach(h, cut))
 		}
 		if err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// setOffload switches an offload of an interface on or off, as `ethtool -K` does.
-func (r *relay) setOffload(name string, command, isOn uint32) error {
-	request := struct { // struct ifreq with a pointer to a struct ethtool_value
-		name  [unix.IFNAMSIZ]byte
-		value *[2]uint32
-		_     [16]byte
-	}{value: &[2]uint32{command, isOn}}
-	copy(request.name[:], name)
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(r.socket), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&request))); errno != 0 {
-		return errno
 	}
 	return nil
 }

@@ -74,6 +74,12 @@ func (e ethtool) switchOff(device, feature string) error {
 	return nil
 }
 
+// switchOffTSO switches all kinds of TCP segmentation offload off. It needs only the socket.
+func (e ethtool) switchOffTSO(device string) error {
+	request := struct{ command, _ uint32 }{command: unix.ETHTOOL_STSO} // struct ethtool_value
+	return e.call(device, unsafe.Pointer(&request))
+}
+
 func (e ethtool) call(device string, request unsafe.Pointer) error {
 	ifreq := struct {
 		name [unix.IFNAMSIZ]byte

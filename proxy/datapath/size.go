@@ -11,7 +11,7 @@ import (
 )
 
 // BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the daemon together.
-const BytesPerConnection = 1024
+const BytesPerConnection = 1216
 
 // sizesFor returns the number of values in each map that grows with the table, by name.
 func sizesFor(slots uint32) map[string]uint32 {

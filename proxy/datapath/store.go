@@ -119,7 +119,11 @@ func (s *store) withDigests(slot uint32, e planeEntry, key *conn.Key) (next plan
 	}
 	var sums [2]uint64
 	for l, stream := range proof.Stream {
-		for _, part := range [][2]uint32{{proof.Mark, stream.Cursor}, {stream.Ahead.From, stream.Ahead.To}} {
+		parts := [][2]uint32{{proof.Mark, stream.Cursor}}
+		for _, r := range append(stream.Between[:], stream.Ahead) {
+			parts = append(parts, [2]uint32{r.From, r.To})
+		}
+		for _, part := range parts {
 			from, to := conn.Later(part[0], proof.Mark), conn.Earlier(part[1], end)
 			if part[0] == part[1] || !conn.Before(from, to) {
 				continue

@@ -59,6 +59,8 @@ func (a *attempt) checkResume(now time.Time, st *conn.Progress) Reason {
 	owesBytes := !r.HasReachedGoal() || len(replay.unacked) > 0
 	gapStays := r.IsStuckAtGap(st) && silence >= settleTimeout
 	switch {
+	case st.IsDigestVoid:
+		return Interrupted
 	case r.Difference() != "":
 		a.requests.NoteUnrepeatable()
 		return ResponseDiffers

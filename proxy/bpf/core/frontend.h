@@ -89,6 +89,19 @@ INLINE __u32 client_window(const struct conn *c, const struct segment *in)
 	return (__u32)in->window << (c->client.wscale & 15);
 }
 
+/* note_gap_report records since when the client reports its first gap. It must run before note_client(). */
+INLINE void note_gap_report(struct conn *c, struct step *s)
+{
+	const struct segment *in = &s->in;
+	bool has_same_window = in->ack == c->client.acked && in->ack + client_window(c, in) == c->client.edge;
+
+	s->found.is_duplicate_ack = has_same_window && segment_end(in) == in->seq && !s->found.is_waiting && lacks_delivered(c);
+	if ((!in->sacks && !s->found.is_duplicate_ack) || in->ack == c->client.gap)
+		return;
+	c->client.gap = in->ack;
+	c->client.gap_at = s->now;
+}
+
 /* note_client updates the client's state from a segment. */
 INLINE void note_client(struct conn *c, const struct step *s)
 {

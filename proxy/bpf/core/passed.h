@@ -43,53 +43,82 @@ INLINE void restart_passed(struct conn *c, __u32 at, __u64 sum)
 
 	restart_stream(&passed->stream, at);
 	passed->sum = sum;
-	passed->ahead_sum = 0;
+	passed->ahead_sum = passed->unsummed = passed->surplus = passed->is_void = 0;
 }
 
-/* can_track reports whether the step's payload may pass up to a number. Bytes after a second gap may not. */
-INLINE bool can_track(const struct conn *c, const struct step *s, __u32 end)
+/* digest_end returns the number up to which passed.sum covers the client's stream. */
+INLINE __u32 digest_end(const struct conn *c) { return c->passed.stream.cursor - c->passed.unsummed; }
+
+/* settle_digest runs after the stream has grown from a former cursor. When the last gap closes, it brings the running digest up to
+ * date. Each byte must have been digested exactly once by then; otherwise the open responses cannot be resumed. */
+INLINE void settle_digest(struct conn *c, struct step *s, __u32 former_cursor)
 {
-	return !tracks_passed(c, s) || placement_of(&c->passed.stream, s->in.seq, end) != PLACED_NOWHERE;
+	struct passed *passed = &c->passed;
+
+	passed->unsummed += passed->stream.cursor - former_cursor;
+	if (has_gap(&passed->stream))
+		return;
+	if (passed->surplus && keeps_digest(c, s))
+		s->effects.tap.has_changed = passed->is_void = 1;
+	passed->sum += passed->ahead_sum + passed->surplus; /* without the surplus, missed bytes would match zeros */
+	passed->ahead_sum = passed->unsummed = passed->surplus = 0;
 }
 
 /* note_passed records that the step's payload passes. If a digest is kept, the caller of decide() digests the new
- * bytes, and end_step() adds that sum. */
-INLINE void note_passed(struct conn *c, struct step *s)
+ * bytes, and end_step() adds that sum.
+ *
+ * No number of gaps holds a byte back. The stream forgets a range instead, which the client's acknowledgement brings back. The
+ * digest stays right, unless a forgotten byte passes again before that. */
+FUNCTION note_passed(struct conn *c, struct step *s)
 {
-	struct stream *stream = &c->passed.stream;
-	__u32 end = s->in.seq + s->in.len;
+	GIVEN(c, s);
+	struct passed *passed = &c->passed;
+	__u32 cursor = passed->stream.cursor, end = s->in.seq + s->in.len;
 
+	if (!tracks_passed(c, s))
+		return 0;
 	if (keeps_digest(c, s)) {
-		s->digest.placement = placement_of(stream, s->in.seq, end);
-		name_unseen(stream, s->in.seq, end, s->digest.part);
+		s->digest.fresh = range_of(seq_max(s->in.seq, cursor), end);
+		s->digest.known = passed->stream;
 	}
-	if (tracks_passed(c, s))
-		extend_stream(stream, s->in.seq, end);
+	passed->surplus += extend_stream(&passed->stream, s->in.seq, end);
+	settle_digest(c, s, cursor);
+	return 0;
 }
 
 /* add_digest adds the sum of the bytes that note_passed() has named. */
 INLINE void add_digest(struct conn *c, const struct digest *digest)
 {
-	struct passed *passed = &c->passed;
-
-	if (digest->placement == PLACED_IN_ORDER)
-		passed->sum += digest->sum;
+	if (has_gap(&c->passed.stream))
+		c->passed.ahead_sum += digest->sum;
 	else
-		passed->ahead_sum += digest->sum;
-	if (has_gap(&passed->stream))
-		return;
-	passed->sum += passed->ahead_sum;
-	passed->ahead_sum = 0;
+		c->passed.sum += digest->sum;
 }
 
-/* skip_missed_bytes goes on after the client's acknowledgement, if that covers bytes which have passed another gateway. The current
- * response cannot be resumed then. */
-INLINE void skip_missed_bytes(struct conn *c, const struct step *s)
+/* note_acked_as_passed adds the bytes that the client has acknowledged to the stream. The stream lacks such bytes if it has
+ * forgotten them, or if they have passed another gateway. */
+FUNCTION note_acked_as_passed(struct conn *c, struct step *s)
 {
-	__u32 acked = data_acked(c);
+	GIVEN(c, s);
+	struct passed *passed = &c->passed;
+	__u32 cursor = passed->stream.cursor, acked = data_acked(c);
 
-	if (tracks_passed(c, s) && seq_after(acked, c->passed.stream.cursor))
-		restart_passed(c, acked, 0);
+	if (!seq_after(acked, cursor) || !tracks_passed(c, s))
+		return 0;
+	__u32 digested = count_seen(&passed->stream) + passed->surplus;
+
+	extend_stream(&passed->stream, cursor, acked);
+	passed->surplus = digested - count_seen(&passed->stream);
+	settle_digest(c, s, cursor);
+	return 0;
+}
+
+/* renew_digest makes a void digest valid when the client begins a request and has all earlier responses. A resume needs only
+ * the difference from the value at the start of its response. */
+INLINE void renew_digest(struct conn *c, const struct step *s)
+{
+	if (s->found.is_turn && has_all_responses(c, s))
+		c->passed.is_void = 0;
 }
 
 #endif

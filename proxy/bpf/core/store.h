@@ -50,23 +50,12 @@ INLINE __u32 intake_limit(const struct conn *c, const struct step *s)
 }
 
 /* plan_digests names the bytes before the new mark that are not digested yet. */
-FUNCTION plan_digests(const struct conn *c, struct step *s)
+INLINE void plan_digests(const struct conn *c, struct step *s)
 {
-	GIVEN(c, s);
 	struct intake *intake = &s->intake;
 
-	name_unseen(stream_at(c, s->from), s->in.seq, seq_min(intake->end, intake->mark), intake->fresh);
-	if (intake->mark == c->proof.mark)
-		return 0;
-	for (int l = 0; l < LEGS; l++) {
-		const struct stream *stream = &c->proof.stream[l];
-		struct range *part = intake->stored[l];
-
-		part[0] = range_of(c->proof.mark, seq_min(stream->cursor, intake->mark));
-		if (has_gap(stream))
-			part[1] = range_of(seq_max(c->proof.mark, stream->ahead.from), seq_min(stream->ahead.to, intake->mark));
-	}
-	return 0;
+	intake->fresh = range_of(seq_max(s->in.seq, stream_at(c, s->from)->cursor), seq_min(intake->end, intake->mark));
+	intake->stored = range_of(c->proof.mark, intake->mark);
 }
 
 /* plan_match names the bytes to compare: those after the mark that both servers will have sent without a gap. If the payload lies
@@ -75,11 +64,9 @@ FUNCTION plan_match(const struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	struct intake *intake = &s->intake;
-	const struct stream *other = stream_at(c, s->from + 1);
-	struct stream own = *stream_at(c, s->from);
-
-	extend_stream(&own, s->in.seq, intake->end);
-	__u32 common = seq_min(own.cursor, other->cursor);
+	const struct stream *own = stream_at(c, s->from), *other = stream_at(c, s->from + 1);
+	__u32 cursor = intake->placement == PLACED_IN_ORDER ? seq_max(intake->end, run_end(own, intake->end)) : own->cursor;
+	__u32 common = seq_min(cursor, other->cursor);
 
 	if (!seq_after(s->in.seq, common))
 		intake->match = range_of(intake->mark, common);

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Tracks which bytes of a stream have been seen: all bytes before a cursor, and at most one range after a gap.
+/* Tracks which bytes of a stream have been seen: all bytes before a cursor, and the ranges after at most GAPS gaps.
  *
- *              cursor      ahead
- *   =============|       |=======|   */
+ *            cursor    between    between     ahead
+ *   ===========|      |=======|  |=======|  |=======|   */
 #ifndef CORE_STREAM_H
 #define CORE_STREAM_H
 
@@ -10,54 +10,156 @@
 
 INLINE struct range range_of(__u32 from, __u32 to) { return (struct range){from, seq_max(from, to)}; }
 INLINE bool is_empty(struct range r) { return r.from == r.to; }
+INLINE __u32 length_of(struct range r) { return r.to - r.from; }
+
+/* overlap returns the part of a range that lies within another range. */
+INLINE struct range overlap(struct range r, struct range within)
+{
+	return is_empty(r) ? r : range_of(seq_max(r.from, within.from), seq_min(r.to, within.to));
+}
+
+/* touches reports whether a range has bytes that overlap or adjoin those between two numbers. */
+INLINE bool touches(struct range r, __u32 from, __u32 to)
+{
+	return !is_empty(r) && !seq_after(from, r.to) && !seq_after(r.from, to);
+}
+
 INLINE bool has_gap(const struct stream *stream) { return !is_empty(stream->ahead); }
 
 /* stream_end returns the number after the highest byte that was seen. */
 INLINE __u32 stream_end(const struct stream *stream) { return has_gap(stream) ? stream->ahead.to : stream->cursor; }
 
+/* range_at returns one of the GAPS ranges after the cursor, in no particular order. The range may be empty. */
+INLINE struct range range_at(const struct stream *stream, __u32 i) { return i < GAPS - 1 ? stream->between[i] : stream->ahead; }
+
+/* seen_part returns one of the GAPS + 1 parts of a range that a stream has. The part may be empty. */
+INLINE struct range seen_part(const struct stream *stream, struct range within, __u32 i)
+{
+	return overlap(i < GAPS ? range_at(stream, i) : range_of(within.from, stream->cursor), within);
+}
+
+/* first_range returns the range that follows the first gap. */
+INLINE struct range first_range(const struct stream *stream)
+{
+	struct range first = stream->ahead;
+
+	for (int i = 0; i < GAPS - 1; i++)
+		if (!is_empty(stream->between[i]) && seq_after(first.from, stream->between[i].from))
+			first = stream->between[i];
+	return first;
+}
+
 /* run_end returns how far a stream has its bytes from a number on without a gap. If it lacks that byte, the result is not after
  * the number. */
 INLINE __u32 run_end(const struct stream *stream, __u32 from)
 {
-	return seq_after(stream->ahead.from, from) ? stream->cursor : stream_end(stream);
+	for (int i = 0; i < GAPS && has_gap(stream); i++)
+		if (touches(range_at(stream, i), from, from))
+			return range_at(stream, i).to;
+	return stream->cursor;
 }
 
-/* restart_stream makes a stream have all bytes before a number, and no others. */
-INLINE void restart_stream(struct stream *stream, __u32 at) { stream->cursor = stream->ahead.from = stream->ahead.to = at; }
-
-/* placement_of returns how some bytes fit into a stream. */
-INLINE enum placement placement_of(const struct stream *stream, __u32 from, __u32 to)
+/* count_seen returns a count that grows by one with each byte that a stream has. */
+INLINE __u32 count_seen(const struct stream *stream)
 {
-	bool is_apart = seq_after(from, stream->ahead.to) || seq_after(stream->ahead.from, to);
+	__u32 count = stream->cursor;
 
-	if (!seq_after(to, stream->cursor))
+	for (int i = 0; i < GAPS; i++)
+		count += length_of(range_at(stream, i));
+	return count;
+}
+
+/* placement_of returns how some bytes fit into a stream (enum placement). */
+FUNCTION placement_of(const struct stream *stream, __u32 from, __u32 to)
+{
+	if (!stream || !seq_after(to, stream->cursor))
 		return PLACED_BEFORE;
 	if (!seq_after(from, stream->cursor))
 		return PLACED_IN_ORDER;
-	return has_gap(stream) && is_apart ? PLACED_NOWHERE : PLACED_AHEAD;
+	for (int i = 0; i < GAPS; i++)
+		if (is_empty(range_at(stream, i)) || touches(range_at(stream, i), from, to))
+			return PLACED_AHEAD;
+	return PLACED_NOWHERE;
 }
 
-/* name_unseen sets the two parts of some bytes that a stream lacks: those within its gap, and those after its end. */
-INLINE void name_unseen(const struct stream *stream, __u32 from, __u32 to, struct range *part)
+/* ---- changes ---- */
+
+/* restart_stream makes a stream have all bytes before a number, and no others. */
+INLINE void restart_stream(struct stream *stream, __u32 at)
 {
-	from = seq_max(from, stream->cursor);
-	part[0] = range_of(from, has_gap(stream) ? seq_min(to, stream->ahead.from) : from);
-	part[1] = range_of(seq_max(from, stream_end(stream)), to);
+	__builtin_memset(stream, 0, sizeof(*stream));
+	stream->cursor = at;
 }
 
-/* extend_stream adds some bytes to a stream, if they fit. */
-INLINE void extend_stream(struct stream *stream, __u32 from, __u32 to)
+/* absorb moves a stream's range into `merged`, if the two touch. */
+INLINE void absorb(struct range *merged, struct range *r)
 {
-	enum placement placement = placement_of(stream, from, to);
+	if (!touches(*r, merged->from, merged->to))
+		return;
+	*merged = (struct range){seq_min(merged->from, r->from), seq_max(merged->to, r->to)};
+	*r = (struct range){};
+}
 
-	if (placement == PLACED_AHEAD && has_gap(stream))
-		stream->ahead = range_of(seq_min(stream->ahead.from, from), seq_max(stream->ahead.to, to));
-	else if (placement == PLACED_AHEAD)
-		stream->ahead = range_of(from, to);
-	else if (placement == PLACED_IN_ORDER && has_gap(stream) && seq_after(stream->ahead.from, to))
-		stream->cursor = to;
-	else if (placement == PLACED_IN_ORDER)
-		restart_stream(stream, seq_max(stream_end(stream), to));
+/* keep_highest swaps a range with stream.ahead if that range is the higher of the two. */
+INLINE void keep_highest(struct stream *stream, struct range *r)
+{
+	struct range former = stream->ahead;
+
+	if (is_empty(*r) || seq_after(stream_end(stream), r->from))
+		return;
+	stream->ahead = *r;
+	*r = former;
+}
+
+/* extend_stream adds some bytes to a stream. If that makes too many gaps (PLACED_NOWHERE), the stream forgets a range other than
+ * the highest. The result is the number of forgotten bytes. */
+FUNCTION extend_stream(struct stream *stream, __u32 from, __u32 to)
+{
+	struct range added = {from, to};
+
+	if (!stream || !seq_after(to, stream->cursor))
+		return 0;
+	for (int i = 0; i < GAPS - 1 && has_gap(stream); i++)
+		absorb(&added, &stream->between[i]);
+	absorb(&added, &stream->ahead);
+	if (!seq_after(from, stream->cursor)) {
+		stream->cursor = added.to;
+		return 0;
+	}
+	keep_highest(stream, &added);
+	for (int i = 0; i < GAPS - 1; i++)
+		if (is_empty(stream->between[i])) {
+			stream->between[i] = added;
+			return 0;
+		}
+	return length_of(added);
+}
+
+/* truncate_stream forgets the bytes from a number on. */
+FUNCTION truncate_stream(struct stream *stream, __u32 at)
+{
+	if (!stream)
+		return 0;
+	stream->cursor = seq_min(stream->cursor, at);
+	struct range rest = {stream->cursor, at};
+
+	stream->ahead = overlap(stream->ahead, rest);
+	for (int i = 0; i < GAPS - 1; i++) {
+		stream->between[i] = overlap(stream->between[i], rest);
+		keep_highest(stream, &stream->between[i]);
+	}
+	return 0;
+}
+
+INLINE struct range shifted(struct range r, __u32 by) { return (struct range){r.from + by, r.to + by}; }
+
+/* shift_stream adds an offset to all numbers of a stream. */
+INLINE void shift_stream(struct stream *stream, __u32 by)
+{
+	stream->cursor += by;
+	stream->ahead = shifted(stream->ahead, by);
+	for (int i = 0; i < GAPS - 1; i++)
+		stream->between[i] = shifted(stream->between[i], by);
 }
 
 #endif

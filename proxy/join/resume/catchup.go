@@ -86,7 +86,10 @@ func (q *Requests) NoteUnrepeatable() { q.conn.Session.Flight().Open[0].Differs 
 
 func (r *CatchUp) beginRound(now time.Time, st *conn.Progress) {
 	r.goal = st.Digest
-	r.goalOffset = r.requests.offsetOf(st.Digest.At)
+	if r.requests.offsetOf(st.Digest.At) < r.offset { // the digest waits at a gap in an earlier response
+		r.goal = r.digest
+	}
+	r.goalOffset = r.requests.offsetOf(r.goal.At)
 	r.roundBegan = now
 }
 
@@ -184,7 +187,7 @@ func isTooSlow(took time.Duration, repeated, all int64) bool {
 
 // IsStuckAtGap reports whether the goal cannot advance, because a segment of the failed server never reached the gateway.
 func (r *CatchUp) IsStuckAtGap(st *conn.Progress) bool {
-	return r.conn.HasFailed && HasGap(st) && r.goal == st.Digest
+	return r.conn.HasFailed && HasGap(st) && !conn.Before(r.goal.At, st.Digest.At)
 }
 
 // IsRepairAbandoned reports whether the client has ignored the retransmissions of Repair for too long.
@@ -201,13 +204,15 @@ func (r *CatchUp) Room(unmatched int) uint32 {
 // caught up. A server that replaces the only leg must match everything that the client has (R3). A new backup may be up to
 // maxLag behind. attempt is the number of the join.
 func (r *CatchUp) EndRound(now time.Time, st *conn.Progress, attempt uint8) (hasCaughtUp bool) {
-	lag := st.Digest.At - r.goal.At
+	lag := conn.Later(st.Digest.At, r.goal.At) - r.goal.At
 	r.isLevel = lag == 0 && !HasGap(st)
+	// The digest advances only at a moment without gaps, which a server that keeps sending may never have.
+	isLastRound := lag == 0 || now.Sub(r.roundBegan) < shortRound
+	if r.replaces && !r.isLevel && isLastRound {
+		r.conn.Send(conn.Command{Kind: conn.CommandPark, Attempt: attempt, Resumes: true})
+	}
 	if isBehind := r.replaces && lag > 0 || lag > maxLag; !isBehind {
 		return true
-	}
-	if r.replaces && now.Sub(r.roundBegan) < shortRound {
-		r.conn.Send(conn.Command{Kind: conn.CommandPark, Attempt: attempt, Resumes: true})
 	}
 	r.beginRound(now, st)
 	return false

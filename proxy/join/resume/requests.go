@@ -88,7 +88,7 @@ func (q *Requests) NoteAcked(acked uint32) {
 func (q *Requests) NoteState(st *conn.Progress) {
 	if !st.IsUnsure {
 		q.NoteAcked(st.ClientAcked)
-		q.NoteDigests(&conn.Tap{Digest: st.Digest})
+		q.NoteDigests(&conn.Tap{Digest: st.Digest, IsDigestVoid: st.IsDigestVoid})
 	}
 }
 
@@ -97,6 +97,10 @@ func (q *Requests) NoteState(st *conn.Progress) {
 // daemon adds the tap's earlier bytes to the digest itself.
 func (q *Requests) NoteDigests(t *conn.Tap) {
 	if !q.HasOpen() {
+		return
+	}
+	if t.IsDigestVoid {
+		q.DropDigests()
 		return
 	}
 	digest, open := t.Digest, q.conn.Session.Flight().Open
@@ -122,7 +126,7 @@ func (q *Requests) NoteDigests(t *conn.Tap) {
 	}
 }
 
-// DropDigests invalidates the recorded digests, because the data plane has restarted its running digest.
+// DropDigests invalidates the recorded digests, because the data plane has restarted or voided its running digest.
 func (q *Requests) DropDigests() {
 	if f := q.conn.Session.Flight(); f != nil {
 		for i := range f.Open {
@@ -131,8 +135,8 @@ func (q *Requests) DropDigests() {
 	}
 }
 
-// HasGap reports whether the digest ends before the forwarded bytes, because a segment of the server never reached the
-// gateway. The client may have the bytes after that gap, and they cannot be compared with another server's.
+// HasGap reports whether the digest ends before the forwarded bytes, usually because a segment of the server is late or
+// lost. The client may have the bytes after that gap, and they cannot be compared with another server's.
 func HasGap(st *conn.Progress) bool { return st.Digest.At != st.Ends[session.Responses] }
 
 // resumeObstacle returns why no other server may repeat the open requests, or "" if a server may. The connection must have

@@ -8,9 +8,9 @@ import (
 
 func TestTableMemory(t *testing.T) {
 	for _, test := range []struct{ file, limit, want string }{
-		{"user.slice/memory.max", "max", "ok   1048576 connections take 1280 MiB, and the host's memory is 4096 MiB"},
+		{"user.slice/memory.max", "max", "ok   1048576 connections take 1472 MiB, and the host's memory is 4096 MiB"},
 		{"other.slice/memory.max", "1000", "ok   "},
-		{"user.slice/memory.max", "2000000000", "warn 1048576 connections take 1280 MiB, and /sys/fs/cgroup/user.slice/memory.max"},
+		{"user.slice/memory.max", "2000000000", "warn 1048576 connections take 1472 MiB, and /sys/fs/cgroup/user.slice/memory.max"},
 		{"system.slice/sttcp.service/memory.max", "1200000000", "FAIL "},
 		{"memory.max", "1200000000", "FAIL "}, // in a container
 	} {

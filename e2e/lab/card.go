@@ -53,6 +53,20 @@ func (h *Host) emulateCard(card, port string) error {
 	return errors.Join(h.Lab.net.configure(atSwitch), h.configure(atHost))
 }
 
+// removeCards lets the gateways' cables carry large packets again. A card would reorder the segments of each large packet from a relay, because
+// only the last segment still belongs to the relay's socket, and GRO takes that segment for another flow.
+func (l *Lab) removeCards() (err error) {
+	for _, h := range l.Hosts {
+		for i := range h.Networks {
+			if h.hasCards() {
+				err = errors.Join(err, l.net.configure(fmt.Sprintf("ethtool -K %s tso on", h.port(i))))
+			}
+		}
+	}
+	l.opt.Cards = NoCards
+	return err
+}
+
 // PinFrames makes one processor deliver all frames that the host sends on its first cable. Otherwise each frame waits at the
 // processor that has sent it, so the lab itself reorders a few frames.
 func (h *Host) PinFrames(processor int) error {

@@ -92,6 +92,8 @@ func (h *Host) startRelays(p Path) error {
 		if err := errors.Join(h.noOffloads("eth0"), sw.noOffloads(inner), sw.noOffloads(port)); err != nil {
 			return err
 		}
+	} else if err := h.Lab.removeCards(); err != nil {
+		return err
 	}
 	hostSide, err1 := h.Lab.openPacketSocket(cable)
 	switchSide, err2 := h.Lab.openPacketSocket(inner)

@@ -162,7 +162,7 @@ EXHAUSTIVE := $(filter all,$(FULL))
 FULL_FLAGS := $(if $(EXHAUSTIVE),-timeout=6h -v,-timeout=30m)
 TEST_FULL   = STTCP_FULL=$(FULL) $(TEST) $(FULL_FLAGS)
 
-# test-full must end within 90 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
+# test-full must end within 100 minutes on two cores. Each part also runs alone. These are their budgets in minutes:
 #
 #   test-kernels 24   units 15   large 8   scenarios 16   networks 3   control 9   gray 4   consistency 8   edits 5
 #   serialized 1   applications 3   demo-docker 3

@@ -15,7 +15,7 @@ import (
 const (
 	unevenRoundTrip = 20 * time.Millisecond // of the client
 	// unevenDownloads is the number of downloads in one measurement. A download's time depends much on when its first gap comes.
-	unevenDownloads = 4
+	unevenDownloads = 12
 )
 
 // photo is the file that a distant client downloads from servers with uneven cables.

@@ -8,11 +8,6 @@ import (
 	"sttcp/e2e/rig"
 )
 
-// openFaults are counted, but fail a trial only with STTCP_OPEN_FAULTS=1. docs/design/limits.md describes them.
-var openFaults = []kind{
-	slowIfUneven,
-}
-
 // excuse is a limit by which a connection may differ from its direct twin.
 type excuse struct {
 	limit   string // its words in docs/FAILURES.md

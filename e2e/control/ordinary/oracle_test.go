@@ -203,11 +203,7 @@ func (r *record) checkTimes(p *pair) *fault {
 			took = got.longestWait // one early loss changes a transfer's rate severalfold, so checkRate compares only the sum
 		}
 		if took > slowdown*direct+p.serverTime()+r.allowance(p, got.span) {
-			k := late
-			if hasGaps := r.hasFlaw(reordering, lossy); hasGaps && p.gateway.bytes > lead {
-				k = slowIfUneven
-			}
-			return faultf(k, "%q at %.2fs took %.2fs; directly at most %.2fs", m.step, got.from.Seconds(), took.Seconds(), direct.Seconds())
+			return faultf(late, "%q at %.2fs took %.2fs; directly at most %.2fs", m.step, got.from.Seconds(), took.Seconds(), direct.Seconds())
 		}
 	}
 	return nil

@@ -108,7 +108,7 @@ type verdict struct {
 	trial    trial
 	record   *record
 	failures []*fault
-	excused  []string // the limit or open fault, for each of the other faults
+	excused  []string // the limit, for each of the other faults
 }
 
 // verdictOf plays a trial in a subtest, whose end removes the lab.
@@ -123,8 +123,6 @@ func verdictOf(t *testing.T, tr trial) verdict {
 				v.excused = append(v.excused, "limit: "+limit)
 			case r.mayBeOverload(f):
 				v.excused = append(v.excused, "no verdict: the machine was overloaded")
-			case slices.Contains(openFaults, f.kind) && os.Getenv("STTCP_OPEN_FAULTS") != "1":
-				v.excused = append(v.excused, "open fault: "+string(f.kind))
 			default:
 				v.failures = append(v.failures, f)
 			}

@@ -1,10 +1,12 @@
 package failover
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -199,28 +201,18 @@ func markGaps(list []*transfer, segments []world.Segment, server netip.Addr) {
 }
 
 // hasGap reports whether the gateway ends up with bytes behind a gap, after the segments of one direction. The first one is
-// the SYN. The data plane keeps one range behind a gap, and drops a segment behind a second gap. Such bytes are missed too,
-// until the server retransmits them.
+// the SYN.
 func hasGap(segments []world.Segment) bool {
-	var complete, aheadFrom, aheadTo uint32 // offsets in the stream; aheadTo is 0 without a gap
-	for _, s := range segments {
-		from := s.Seq - (segments[0].Seq + 1)
-		to := from + uint32(s.Length)
-		switch {
-		case s.Length == 0:
-		case from <= complete:
-			complete = max(complete, to)
-		case aheadTo == 0:
-			aheadFrom = from
-			aheadTo = to
-		case from <= aheadTo && to >= aheadFrom:
-			aheadFrom = min(aheadFrom, from)
-			aheadTo = max(aheadTo, to)
+	offset := func(s world.Segment) uint32 { return s.Seq - (segments[0].Seq + 1) }
+	var complete uint32
+	for _, s := range slices.SortedFunc(slices.Values(segments), func(a, b world.Segment) int { return cmp.Compare(offset(a), offset(b)) }) {
+		if s.Length == 0 {
+			continue
 		}
-		if aheadFrom <= complete {
-			complete = max(complete, aheadTo)
-			aheadTo = 0
+		if offset(s) > complete {
+			return true
 		}
+		complete = max(complete, offset(s)+uint32(s.Length))
 	}
-	return aheadTo != 0
+	return false
 }

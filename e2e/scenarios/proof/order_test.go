@@ -23,6 +23,12 @@ func readNumber(w *world.World, h *lab.Host, command string) int {
 	return n
 }
 
+// tcpCounter returns one of the counters that nstat shows on a host.
+func tcpCounter(w *world.World, h *lab.Host, name string) int {
+	w.Helper()
+	return readNumber(w, h, "nstat -asz "+name+" | awk '/^Tcp/ { print $2 }'")
+}
+
 // packetsSent returns how many packets an interface of the gateway has sent.
 func packetsSent(w *world.World, dev string) int {
 	w.Helper()
@@ -55,7 +61,7 @@ func TestGateKeepsOrder(t *testing.T) {
 			w.MustStart(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80", IPv6: way.ipv6, Extra: "lag: {hold: 1m, limit: 1m}"}}})
 			w.Must(download(w.Dial(world.VIP(way.ipv6), 80), 0, file))
 			client := w.Lab.Host(world.ClientHost)
-			if n := readNumber(w, client, "nstat -asz TcpExtTCPOFOQueue | awk '/OFO/ { print $2 }'"); n > 0 {
+			if n := tcpCounter(w, client, "TcpExtTCPOFOQueue"); n > 0 {
 				t.Fatalf("%d packets have reached the client out of order", n)
 			}
 			if packetsSent(w, "sttcp-split") == 0 {

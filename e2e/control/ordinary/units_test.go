@@ -132,7 +132,7 @@ func TestOracle(t *testing.T) {
 		"slow long after a kill":    {late, []change{isSlow, strikes(kill, "s1")}},
 		"slow just after a cut":     {"", []change{isSlow, strikes(cut, "s1")}},
 		"slow on a busy machine":    {"", []change{isSlow, func(r *record, _ *pair) { r.hiccup = 2 * time.Second }}},
-		"slow with reordering":      {late, []change{isSlow, func(r *record, _ *pair) { r.wire = []flaw{{"s1", reordering}} }}},
+		"slow with reordering":      {slowIfUneven, []change{isSlow, func(r *record, _ *pair) { r.wire = []flaw{{"s1", reordering}} }}},
 		"diverged":                  {stateChanged, []change{logs(`msg="server state changed" service=ordinary server=s2 to=diverged`)}},
 		"warning":                   {warned, []change{logs("level=WARN")}},
 		"lost leg":                  {legDropped, []change{endsWith("lost=s2:lags")}},

@@ -16,7 +16,7 @@ import (
 // the sizes of the structs, and renumber enums.
 var otherLayout = []struct{ file, old, new string }{
 	{"tc/table.h", "struct entry {", "struct entry { __u8 added[64];"},
-	{"tc/table.h", "sizeof(struct entry) <= 896", "sizeof(struct entry) > 896"},
+	{"tc/table.h", "sizeof(struct entry) <= 1088", "sizeof(struct entry) > 1088"},
 	{"core/conn.h", "struct conn {", "struct conn { __u64 added;"},
 	{"core/conn.h", "struct leg {", "struct leg { __u32 added;"},
 	{"core/conn.h", "struct client client;", ""},

@@ -185,9 +185,14 @@ func isTooSlow(took time.Duration, repeated, all int64) bool {
 	return took >= feedTimeout+earned && !isOnSchedule
 }
 
+// lag returns by how many bytes the data plane's digest has advanced beyond the goal.
+func (r *CatchUp) lag(st *conn.Progress) int64 {
+	return max(0, r.requests.offsetOf(st.Digest.At)-r.goalOffset)
+}
+
 // IsStuckAtGap reports whether the goal cannot advance, because a segment of the failed server never reached the gateway.
 func (r *CatchUp) IsStuckAtGap(st *conn.Progress) bool {
-	return r.conn.HasFailed && HasGap(st) && !conn.Before(r.goal.At, st.Digest.At)
+	return r.conn.HasFailed && HasGap(st) && r.lag(st) == 0
 }
 
 // IsRepairAbandoned reports whether the client has ignored the retransmissions of Repair for too long.
@@ -204,7 +209,7 @@ func (r *CatchUp) Room(unmatched int) uint32 {
 // caught up. A server that replaces the only leg must match everything that the client has (R3). A new backup may be up to
 // maxLag behind. attempt is the number of the join.
 func (r *CatchUp) EndRound(now time.Time, st *conn.Progress, attempt uint8) (hasCaughtUp bool) {
-	lag := conn.Later(st.Digest.At, r.goal.At) - r.goal.At
+	lag := r.lag(st)
 	r.isLevel = lag == 0 && !HasGap(st)
 	// The digest advances only at a moment without gaps, which a server that keeps sending may never have.
 	isLastRound := lag == 0 || now.Sub(r.roundBegan) < shortRound

@@ -121,3 +121,9 @@ func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(
 		}
 	}
 }
+
+// sendLine sends a line of JSON at once.
+func sendLine(w http.ResponseWriter, line any, timeout time.Duration) error {
+	response := http.NewResponseController(w)
+	return errors.Join(response.SetWriteDeadline(time.Now().Add(timeout)), json.NewEncoder(w).Encode(line), response.Flush())
+}

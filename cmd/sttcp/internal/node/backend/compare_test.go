@@ -3,12 +3,10 @@ package backend
 import (
 	"strings"
 	"testing"
-
-	"sttcp/cmd/admin"
 )
 
 func TestCompareNamesTheActiveGateway(t *testing.T) {
-	_, err := clustered(newFakeCluster()).Compare(admin.CompareRequest{Service: "web"})
+	_, err := clustered(newFakeCluster()).Compare(t.Context(), "web")
 	if err == nil || !strings.Contains(err.Error(), "run the command on g2") {
 		t.Errorf("got %v", err)
 	}

@@ -2,33 +2,25 @@ package proxy
 
 import (
 	"fmt"
-	"net/netip"
 	"slices"
 
-	"sttcp/configs"
-	"sttcp/proxy/capture"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/compare"
 	"sttcp/proxy/ops"
 	"sttcp/proxy/state"
 )
 
-// Capture starts to copy the traffic of a service for `sttcp compare`, for the clients that isChosen selects. The caller must
-// close the result. If the service has nothing to compare, the error explains why, and what to do instead.
-func (c *Controller) Capture(name string, isChosen func(client netip.AddrPort) bool) (*capture.Capture, error) {
+// Samples returns the latest differences between the responses of a service's servers, the oldest first. If there are none and
+// the service has nothing to compare, the error explains why, and what to do instead.
+func (c *Controller) Samples(name string) ([]compare.Sample, error) {
 	i := slices.IndexFunc(c.services, func(s *service) bool { return s.Name == name })
 	if i < 0 {
 		return nil, fmt.Errorf("service %q: %w", name, ops.ErrUnknown)
 	}
 	s := c.services[i]
-	if err := checkComparable(s.published.Load()); err != nil {
-		return nil, err
+	if samples := c.observer.Samples(s.ID); len(samples) > 0 {
+		return samples, nil
 	}
-	find := func(source, server netip.AddrPort) (datapath.Wiring, bool) {
-		w, ok := c.datapath.FindLeg(source, server)
-		isOfService := ok && w.Service == s.ID
-		return w, isOfService && isChosen(w.Client)
-	}
-	return capture.Start(s.legEnds(), c.datapath.Relay(), capture.Table{Find: find, ServerOf: s.Latest().ServerOf})
+	return nil, checkComparable(s.published.Load())
 }
 
 // checkComparable returns why the data plane does not get two responses to the service's requests, or nil.
@@ -58,24 +50,4 @@ func checkComparable(s *state.Service) error {
 			s.Name, s.Redundancy.Reason, s.Redundancy.Help)
 	}
 	return nil
-}
-
-// legEnds returns the destinations to capture. If the worker encrypts towards the servers, these are its stand-ins on lo,
-// where the traffic is still plaintext.
-func (s *service) legEnds() (ends []capture.Server) {
-	all := s.Config.Ports[0]
-	for _, ports := range s.Config.Ports {
-		all = configs.PortRange{First: min(all.First, ports.First), Last: max(all.Last, ports.Last)}
-	}
-	for _, server := range s.Latest().Servers {
-		end := capture.Server{Addr: server.Address, Ports: all}
-		if server.Port != 0 {
-			end.Ports = configs.PortRange{First: server.Port, Last: server.Port}
-		}
-		if s.Config.HasStandIns() {
-			end.Addr = datapath.StandIn(server.ID)
-		}
-		ends = append(ends, end)
-	}
-	return ends
 }

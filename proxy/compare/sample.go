@@ -1,0 +1,39 @@
+package compare
+
+import (
+	"bytes"
+	"time"
+)
+
+// A sample has at most this many bytes of each response before and after the first byte that differs.
+const sampleBefore, sampleAfter = 1 << 10, 2 << 10
+
+// Sample is a difference that no mask has covered. It contains the clients' data, so it must not reach a log or a file.
+type Sample struct {
+	At      time.Time `json:"at"`
+	Client  string    `json:"client"`  // address and port, or "-" if unknown
+	Place   string    `json:"place"`   // see Difference
+	Servers [2]string `json:"servers"` // their names, or "-" if unknown
+	// Text has the response of each of Servers from the beginning of the line that differs. Each text may end anywhere, because
+	// the rest was too long or had not arrived. Both are empty if the gateway had no copy of the bytes.
+	Text [2][]byte `json:"text"`
+}
+
+// excerpts returns Sample.Text for the difference at which a match has stopped.
+func excerpts(text [2][]byte, match Match) (parts [2][]byte) {
+	if !match.Differs {
+		return parts
+	}
+	var before [2]int
+	for l, at := range match.Equal {
+		before[l] = at - (bytes.LastIndexByte(text[l][:at], '\n') + 1)
+	}
+	if max(before[0], before[1]) > sampleBefore { // cut after any masked text, so that both parts begin at the same place
+		identical := min(sampleBefore, match.Equal[0]-match.Masked[0])
+		before = [2]int{identical, identical}
+	}
+	for l, at := range match.Equal {
+		parts[l] = bytes.Clone(text[l][at-before[l] : min(at+sampleAfter, len(text[l]))])
+	}
+	return parts
+}

@@ -3,7 +3,7 @@
 // A command prints its result to standard output, and an error to standard error as one line `sttcp: ...`
 // (`check`: a line for each error). The exit status is 0 for success, 1 for a failure, 2 for wrong usage, and 3 for
 // a command that has taken effect but timed out while waiting, such as a drain whose connections are still open.
-// Only `status --check` differs, see plugin.go.
+// `try` has further statuses for its verdicts, and `status --check` has those of a monitoring plugin.
 //
 // Commands connect to a running node at its admin socket. --socket names this socket, or -c the
 // configuration of the node.
@@ -74,6 +74,9 @@ func (a *app) status(err error) int {
 	if err == nil {
 		return 0
 	}
+	if verdict, ok := errors.AsType[verdictError](err); ok {
+		return verdictStatus[verdict.Verdict]
+	}
 	if !errors.Is(err, errPrinted) { // joined errors have several lines
 		fmt.Fprintf(a.err, "sttcp: %s\n", protocol.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
@@ -88,7 +91,7 @@ func (a *app) status(err error) int {
 
 func (a *app) root() *cobra.Command {
 	root := group("sttcp", "ST-TCP gateway: TCP connections that survive the failure of their server", a.versionCmd())
-	addSection(root, "Set up and run a node:", a.checkCmd(), a.doctorCmd(), a.runCmd(), a.reloadCmd(), a.cleanupCmd(), a.sshdConfigCmd())
+	addSection(root, "Set up and run a node:", a.tryCmd(), a.checkCmd(), a.doctorCmd(), a.runCmd(), a.reloadCmd(), a.cleanupCmd(), a.sshdConfigCmd())
 	addSection(root, "See what is happening:", a.statusCmd(), a.serversCmd(), a.connectionsCmd(), a.eventsCmd(), a.compareCmd(), a.traceCmd())
 	addSection(root, "Maintain servers and gateways:", a.serverCmd(), a.serviceCmd(), a.resyncCmd(), a.switchoverCmd())
 	addExamples(root)

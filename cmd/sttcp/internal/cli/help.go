@@ -8,8 +8,10 @@ import (
 
 // examples has the examples for each command's help and manual page. TestHelp checks that they parse.
 var examples = map[string][]string{
-	"sttcp":       {"sttcp check     # what will the configuration do?", "sttcp status    # what would survive a failure now?"},
-	"sttcp run":   {"sttcp run -c cluster.yaml --node-name g2 --set log.level=debug"},
+	"sttcp":     {"sttcp check     # what will the configuration do?", "sttcp status    # what would survive a failure now?"},
+	"sttcp run": {"sttcp run -c cluster.yaml --node-name g2 --set log.level=debug"},
+	"sttcp try": {"sttcp try 10.9.0.11:4949 10.9.0.12:4949", "sttcp try web1:8080 web2:8080 -- curl http://127.0.0.1:8080/",
+		"sttcp try -c new.yaml --service munin    # tests this service's masks"},
 	"sttcp check": {"sttcp check", "sttcp check --no-host -c new.yaml    # a file for another machine"},
 
 	"sttcp doctor":      {"sttcp doctor | grep -v '^ok'    # only the problems"},
@@ -21,7 +23,7 @@ var examples = map[string][]string{
 	"sttcp status":      {"sttcp status --watch", "sttcp status --details", "sttcp status --json | jq .findings"},
 	"sttcp servers":     {"sttcp servers --watch"},
 	"sttcp events":      {"sttcp events | tail", "sttcp events --watch"},
-	"sttcp compare":     {"sttcp compare web --client 10.8.0.10    # then use the application there"},
+	"sttcp compare":     {"sttcp compare web", "sttcp compare web --client 10.8.0.10"},
 	"sttcp trace":       {"sttcp trace --client 10.8.0.10", "sttcp trace --service web --for 1m --save web.trace", "sttcp trace --read web.trace"},
 	"sttcp connections": {"sttcp connections --service web --client 10.8.0.0/24"},
 

@@ -1,0 +1,181 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"os/signal"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"sttcp/cmd/sttcp/internal/explain"
+	"sttcp/cmd/sttcp/internal/try"
+	"sttcp/configs"
+)
+
+const aboutTry = `Find out whether a service can have two legs. This needs no root, no gateway
+and no configuration.
+
+The command is a small proxy in front of two servers, each given as HOST:PORT.
+Both servers execute each request. Point the real client at the proxy, use it
+as at least two different users, and press Ctrl-C. The command then shows each
+kind of difference, a verdict, and the service's YAML. With -- COMMAND, it runs
+the client itself, and ends with it. The output contains the clients' data.
+
+The exit status is 0 if two legs work, 4 if that is unsure, 5 if they cannot
+work, and 6 if the gateway must terminate TLS, SSH or FTP.`
+
+// verdictError ends `sttcp try` with the status of a verdict that has been printed.
+type verdictError struct{ explain.Verdict }
+
+func (e verdictError) Error() string { return e.String() }
+
+var verdictStatus = map[explain.Verdict]int{explain.Unsure: 4, explain.CannotWork: 5, explain.NeedsTermination: 6}
+
+// trial is one run of the command try.
+type trial struct {
+	service  explain.Service
+	header   configs.ProxyProtocol
+	listen   string
+	command  []string
+	showsAll bool
+}
+
+func (a *app) tryCmd() *cobra.Command {
+	var t trial
+	cmd := &cobra.Command{Use: "try SERVER SERVER [-- COMMAND]", Short: "Find out whether a service can have two legs", Long: aboutTry}
+	flags := cmd.Flags()
+	flags.StringVar(&t.listen, "listen", "", "accept clients at `ADDRESS:PORT` (default: 127.0.0.1, if possible at the first server's port)")
+	flags.BoolVar(&t.showsAll, "all", false, "show each occurrence of a difference")
+	protocol := flags.String("protocol", "", "compare by the profile with this `NAME` (default: the first bytes choose)")
+	service := flags.String("service", "", "take the servers, protocol and masks from the service with this `NAME`")
+	input := configFlags(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		if dash := cmd.ArgsLenAtDash(); dash >= 0 {
+			args, t.command = args[:dash], args[dash:]
+		}
+		switch {
+		case *protocol != "" && !slices.Contains(configs.Protocols(), *protocol):
+			return usagef(cmd, "--protocol %s has no profile; leave the flag out, or use one of: %s", *protocol, strings.Join(configs.Protocols(), ", "))
+		case *service != "" && len(args) == 0:
+			err = t.readService(input, *service)
+		case *service == "" && len(args) == 2 && !flags.Changed("config"):
+			err = t.parseServers(cmd, args)
+		default:
+			return usagef(cmd, "give either two servers as HOST:PORT, or --service NAME of a configuration")
+		}
+		if err != nil {
+			return err
+		}
+		if *protocol != "" {
+			t.service.Protocol = configs.Protocol(*protocol)
+		}
+		return a.try(cmd.Context(), t)
+	}
+	return cmd
+}
+
+func (t *trial) parseServers(cmd *cobra.Command, args []string) error {
+	t.service = explain.Service{Name: "app", Protocol: configs.ProtocolAuto}
+	for i, address := range args {
+		host, digits, _ := net.SplitHostPort(address)
+		port, err := strconv.ParseUint(digits, 10, 16)
+		if err != nil || host == "" {
+			return usagef(cmd, "write the server %q as HOST:PORT, such as 10.9.0.11:4949 or [2001:db8::11]:4949", address)
+		}
+		t.service.Servers[i] = explain.Server{Name: address, Host: host, Port: uint16(port)}
+	}
+	return nil
+}
+
+// readService takes the first two servers of a service.
+func (t *trial) readService(input *configInput, name string) error {
+	cfg, err := input.load(configs.Host{})
+	if err != nil {
+		return err
+	}
+	s := cfg.Service(name)
+	switch {
+	case s == nil:
+		return fmt.Errorf("%s has no service %q", input.file, name)
+	case len(s.Servers) < 2:
+		return fmt.Errorf("service %s has only one server, so there is nothing to compare", name)
+	case s.HasServerTLS() || s.SSH != nil || s.IsFTP():
+		return fmt.Errorf("the servers of service %s speak TLS, SSH or FTP, which only a running gateway can compare", name)
+	}
+	t.service = explain.Service{Name: name, Protocol: s.Protocol, Masks: s.OwnMasks(), IsConfigured: true}
+	t.header = s.ProxyProtocol
+	for i, server := range s.Servers[:2] {
+		t.service.Servers[i] = explain.Server{Name: server.Name, Host: server.Host, Port: s.ServerAddr(server).Port()}
+	}
+	return nil
+}
+
+// openListener listens at --listen. By default it takes the first server's port, or else that port plus 10000, or else any port.
+func (t *trial) openListener() (listener net.Listener, err error) {
+	if t.listen != "" {
+		return net.Listen("tcp", t.listen)
+	}
+	usual := int(t.service.Servers[0].Port)
+	for _, port := range []int{usual, usual + 10000, 0} {
+		if listener, err = net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port)); err == nil {
+			break
+		}
+	}
+	return listener, err
+}
+
+func (a *app) try(ctx context.Context, t trial) error {
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
+	defer stop()
+	proxy, err := try.New(ctx, t.service, t.header, a.out)
+	if err != nil {
+		return err
+	}
+	listener, err := t.openListener()
+	if err != nil {
+		return fmt.Errorf("%w; choose another address with --listen", err)
+	}
+	fmt.Fprintf(a.out, "Both servers will execute each request, and the output will contain the clients' data.\n"+
+		"Point your client at %s and use it as usual, at least twice and as different users.\n", listener.Addr())
+	served := make(chan *explain.Trial)
+	go func() { served <- proxy.Serve(ctx, listener.(*net.TCPListener)) }()
+	err = a.runClient(ctx, t.command)
+	stop()
+	evidence := <-served
+	if errors.As(err, new(*exec.ExitError)) {
+		evidence.Doubt(fmt.Sprintf("The client has failed (%v), so the dialogue may be incomplete.", err))
+	} else if err != nil {
+		return fmt.Errorf("run the client: %w", err)
+	}
+	report, verdict := evidence.Report(t.showsAll)
+	fmt.Fprint(a.out, "\n", report)
+	if verdict >= explain.Unsure {
+		return verdictError{verdict}
+	}
+	return nil
+}
+
+// runClient returns when the command has ended, or at the end of ctx.
+func (a *app) runClient(ctx context.Context, command []string) error {
+	if len(command) == 0 {
+		fmt.Fprintln(a.err, "Then press Ctrl-C.")
+		<-ctx.Done()
+		return nil
+	}
+	client := exec.CommandContext(ctx, command[0], command[1:]...)
+	client.Stdin = os.Stdin
+	client.Stdout = a.err // the standard output has only the report
+	client.Stderr = a.err
+	if err := client.Run(); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}

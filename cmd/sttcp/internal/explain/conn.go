@@ -1,0 +1,282 @@
+package explain
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/protocol"
+)
+
+const (
+	maxPending    = 256 << 10 // bytes of a server that wait for those of the other server
+	maxPiece      = 64 << 10  // a longer response becomes several exchanges
+	maxRequest    = 4 << 10   // bytes that an exchange keeps of its request
+	maxWrites     = 1000      // of a client, whose order is kept
+	shortResponse = 4 << 10   // a client may expect so many bytes in a single read
+
+	// hold is how long a response waits for the backup. It is the longest lag.hold that the default lag.limit allows.
+	hold = 2 * time.Second
+	// patience is how long a difference waits for further bytes after which the streams may agree again.
+	patience = 300 * time.Millisecond
+	// unaskedAfter is the silence of all clients after which a further message of a server counts as unasked.
+	unaskedAfter = time.Second
+	// noticeableLag is a third of the default lag.hold.
+	noticeableLag = 50 * time.Millisecond
+)
+
+// Conn is a client's connection to both servers. Like the gateway's gate, a Conn releases the primary's bytes when the backup has
+// sent the corresponding bytes. So a backup never gets a request earlier than it would behind the gateway.
+//
+// The sides are 0 for the primary and 1 for the backup.
+type Conn struct {
+	trial          *Trial
+	number         int     // from 1
+	probes         int     // how many more connections the backup had got than the primary
+	sent, received []byte  // the transcripts of the client
+	writes         []write // in sent
+	lowerSent      []byte  // sent in lower case, once the report has needed that
+	isOpaque       bool    // see Trial.obstacle
+
+	current *exchange // has the bytes that are lined up
+	pending [2][]byte // the bytes after those
+	early   int       // bytes of pending[0] that were released, because the backup is late
+	ended   [2]bool
+
+	waitsSince time.Time // since when the pending bytes have made no progress
+	lastEvent  time.Time
+	unasked    []byte // the beginning of the latest message, if no client has asked for it
+	timed      []byte // such a message that the servers have sent at different times
+}
+
+// write is the moment at which a client has sent the bytes up to an offset.
+type write struct{ event, end int }
+
+// Open adds a connection. probes is the number of connections that only the backup has got so far.
+func (t *Trial) Open(now time.Time, probes int) *Conn {
+	t.connCount++
+	t.lastRequest = now
+	c := &Conn{trial: t, number: t.connCount, probes: probes, lastEvent: now}
+	c.current = &exchange{conn: c, isGreeting: true}
+	if len(t.conns) < maxConns {
+		t.conns = append(t.conns, c)
+	}
+	return c
+}
+
+// Request records bytes of the client. Call it before a server gets them. It does not keep data.
+func (c *Conn) Request(now time.Time, data []byte) {
+	t := c.trial
+	c.noteEvent(now)
+	if c.timed != nil {
+		t.Doubt(fmt.Sprintf("Each server has sent %s unasked, at a time of its own. If a request comes between these two "+
+			"moments, the responses have different orders. Switch such heartbeats off.", quote(c.timed)))
+	}
+	if c.finishExchange() {
+		c.current.request = nil
+	}
+	e := c.current
+	e.request = append(e.request, head(data, maxRequest-len(e.request))...)
+	e.isGreeting = e.isGreeting && isTelnetOption(data)
+
+	t.events++
+	t.lastRequest = now
+	wanted := len(c.sent) + len(data)
+	c.sent = t.transcribe(c.sent, data)
+	t.lacksRequests = t.lacksRequests || len(c.sent) < wanted || c.number > maxConns
+	c.writes = append(head(c.writes, maxWrites), write{t.events, len(c.sent)})
+}
+
+// sentAround splits the client's transcript into the bytes up to an event, and the later bytes.
+func (c *Conn) sentAround(event int) (before, after []byte) {
+	end := 0
+	for _, w := range c.writes {
+		if w.event <= event {
+			end = w.end
+		}
+	}
+	return c.sent[:end], c.sent[end:]
+}
+
+// Accepts reports whether the caller may pass further bytes of a server.
+func (c *Conn) Accepts(side int) bool { return !c.ended[side] && len(c.pending[side]) < maxPending }
+
+// Response records bytes of a server, or with no data the end of its stream. It does not keep data. Call Release afterwards.
+func (c *Conn) Response(now time.Time, side int, data []byte) {
+	t := c.trial
+	c.noteEvent(now)
+	switch {
+	case len(data) == 0:
+		c.ended[side] = true
+	case !c.hasPending():
+		c.waitsSince = now
+		c.unasked = nil
+		if hasResponded := !c.current.at.IsZero(); hasResponded && now.Sub(t.lastRequest) >= unaskedAfter {
+			c.unasked = bytes.Clone(head(data, maxLine))
+			t.hasUnasked = true
+		}
+	case len(c.pending[side]) == 0:
+		c.noteLag(now.Sub(c.waitsSince))
+		c.waitsSince = now
+	}
+	c.pending[side] = append(c.pending[side], data...)
+	if side == 0 {
+		c.inspect(data)
+	}
+}
+
+func (c *Conn) hasPending() bool { return len(c.pending[0])+len(c.pending[1]) > 0 }
+
+func (c *Conn) noteEvent(now time.Time) {
+	c.trial.longestIdle = max(c.trial.longestIdle, now.Sub(c.lastEvent))
+	c.lastEvent = now
+}
+
+// noteLag records by how much one server has followed the other server.
+func (c *Conn) noteLag(lag time.Duration) {
+	c.trial.longestLag = max(c.trial.longestLag, lag)
+	if lag > noticeableLag && c.unasked != nil {
+		c.timed = c.unasked
+	}
+}
+
+// http2Preface begins each HTTP/2 connection, also after an upgrade (RFC 9113, 3.4).
+const http2Preface = "PRI * HTTP/2.0\r\n"
+
+// inspect transcribes the primary's next bytes, and looks for a known protocol and for an obstacle.
+func (c *Conn) inspect(data []byte) {
+	t := c.trial
+	offset := len(c.received)
+	c.received = t.transcribe(c.received, data)
+	if t.service.Protocol == configs.ProtocolAuto {
+		t.service.Protocol = recognise(c.sent, c.received)
+	}
+	switch {
+	case t.service.Protocol == configs.ProtocolFTP:
+		t.obstacle = usesFTP
+	case bytes.HasPrefix(c.received, []byte("SSH-")):
+		t.obstacle = usesSSH
+	case protocol.IsHandshake(data, uint32(offset)):
+		t.obstacle = usesTLS
+	case bytes.HasPrefix(c.current.request, []byte(http2Preface)):
+		t.obstacle = usesHTTP2
+	default:
+		return
+	}
+	c.isOpaque = true
+}
+
+// Release returns the bytes that the client gets now. Unless again is zero, call Release once more at that time.
+func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
+	if c.isOpaque {
+		released = c.pending[0][c.early:]
+		c.pending = [2][]byte{}
+		c.early = 0
+		return released, time.Time{}
+	}
+	released = c.take(now, c.lineUp())
+	if !c.hasPending() {
+		return released, time.Time{}
+	}
+	all := [2]int{len(c.pending[0]), len(c.pending[1])}
+	isBehind := func(side int) bool { return all[side] == 0 && !c.ended[side] }
+	oneIsBehind := isBehind(0) || isBehind(1)
+	again = c.waitsSince.Add(patience)
+	if oneIsBehind {
+		again = c.waitsSince.Add(hold)
+	}
+	mayGrow := c.Accepts(0) || c.Accepts(1)
+	switch {
+	case mayGrow && now.Before(again):
+		return released, again
+	case oneIsBehind && max(all[0], all[1]) < maxPending: // lateness is no difference, so the bytes stay pending
+		return slices.Concat(released, c.deliver(now, all[0])), time.Time{}
+	}
+	return slices.Concat(released, c.take(now, all)), time.Time{}
+}
+
+// lineUp returns how many pending bytes of each server correspond: they are equal, or differ only in complete values.
+func (c *Conn) lineUp() [2]int {
+	p := pair{text: c.pending}
+	if equal := advance([2]int{}, p.agreeing([2]int{})); p.hasEnded(equal) {
+		return equal
+	}
+	p = pairAfter(c.current.text[0], c.pending)
+	for s := range p.spans(c.trial.masks()) {
+		switch {
+		case s.class.isValue():
+		case p.hasEnded(s.begin), s.begin[0] > p.from+shortResponse:
+			return advance(s.begin, -p.from)
+		default:
+			return [2]int{}
+		}
+	}
+	return advance(p.ends(), -p.from)
+}
+
+// deliver returns those of the primary's first n pending bytes that the client has not got yet.
+func (c *Conn) deliver(now time.Time, n int) []byte {
+	if e := c.current; e.at.IsZero() {
+		e.at = now
+		e.event = c.trial.events
+	}
+	from := min(c.early, n)
+	c.early = max(c.early, n)
+	return c.pending[0][from:n]
+}
+
+// take moves pending bytes into the current exchange, and returns the bytes for the client.
+func (c *Conn) take(now time.Time, n [2]int) []byte {
+	if n == [2]int{} {
+		return nil
+	}
+	released, e := c.deliver(now, n[0]), c.current
+	for side, data := range c.pending {
+		e.text[side] = append(e.text[side], data[:n[side]]...)
+		c.pending[side] = data[n[side]:]
+	}
+	c.early -= n[0]
+	c.waitsSince = now
+	if max(len(e.text[0]), len(e.text[1])) >= maxPiece {
+		c.finishExchange()
+	}
+	return released
+}
+
+// finishExchange begins a new exchange with the same request, and returns true. It does nothing before a response.
+func (c *Conn) finishExchange() bool {
+	t, e := c.trial, c.current
+	if e.ends() == [2]int{e.from, e.from} {
+		return false
+	}
+	t.exchangeCount++
+	t.compared += int64(len(e.text[0]) - e.from)
+	if !bytes.Equal(e.text[0], e.text[1]) || len(e.clocks(span{end: e.ends()})) > 0 {
+		t.keep(e)
+	}
+	c.current = &exchange{pair: pairAfter(e.text[0], [2][]byte{}), conn: c, request: slices.Clip(e.request), isGreeting: e.isGreeting}
+	return true
+}
+
+// Excuse says that the caller has not read from the servers for a while, because the client was slow. No server was late meanwhile.
+func (c *Conn) Excuse(pause time.Duration) { c.waitsSince = c.waitsSince.Add(pause) }
+
+// Number returns the number by which the report refers to the connection.
+func (c *Conn) Number() int { return c.number }
+
+// IsDelivered reports whether the primary's stream has ended, and all of it was released.
+func (c *Conn) IsDelivered() bool { return c.ended[0] && c.early == len(c.pending[0]) }
+
+// Close ends the connection. Bytes whose counterpart may still be on its way count neither as equal nor as different.
+func (c *Conn) Close(now time.Time) {
+	c.noteEvent(now)
+	all := [2]int{len(c.pending[0]), len(c.pending[1])}
+	if min(all[0], all[1]) > 0 || now.Sub(c.waitsSince) >= hold {
+		c.take(now, all)
+	}
+	c.finishExchange()
+	c.pending = [2][]byte{}
+	c.current = nil
+}

@@ -1,0 +1,245 @@
+package explain
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sttcp/proxy/compare"
+)
+
+const (
+	anchorWords  = 3 // of fixed text before a value
+	binaryAround = 6 // bytes of context before and after a binary value
+	lineStart    = `(?m)^`
+	anyByte      = `[\x00-\xff]`
+)
+
+// piece is a part of the text before a value.
+type piece struct {
+	pattern string
+	isFixed bool // it is a word that every user gets
+}
+
+var (
+	nextPiece = prefix(anyTime.String() + `|\w+=?|`) // a time, a word, or nothing
+	replyCode = prefix(`\d{3}[ -]`)
+)
+
+// anchor returns the patterns of the text before the value, back to anchorWords fixed words or to the beginning of the line. They
+// contain nothing that may be different for the next user: no other value, no number, and no word that the client has sent.
+func (p place) anchor() (pieces []piece) {
+	text := p.text[0][:p.begin[0]]
+	at := len(text) - len(p.line())
+	if at == 0 || text[at-1] == '\n' {
+		pieces = append(pieces, piece{pattern: lineStart})
+	}
+	if code := replyCode.Find(text[at:]); code != nil {
+		pieces = append(pieces, piece{string(code), true})
+		at += len(code)
+	}
+	for at < len(text) {
+		next, length := p.pieceAt(at)
+		pieces = append(pieces, next)
+		at += length
+	}
+	words := 0
+	for i, next := range slices.Backward(pieces) {
+		if next.isFixed {
+			words++
+		}
+		isVariable := slices.Contains([]string{wordPattern, anyText}, next.pattern)
+		switch {
+		case words == anchorWords:
+			return pieces[i:]
+		case words > 0 && isVariable:
+			return pieces[i+1:]
+		}
+	}
+	return pieces
+}
+
+const anyText = `[^\r\n]+?`
+
+func (p place) pieceAt(at int) (next piece, length int) {
+	for _, s := range slices.Backward(p.earlier) {
+		switch {
+		case at < s.begin[0] || s.end[0] <= at:
+		case s.class == wordValue:
+			return piece{pattern: wordPattern}, s.end[0] - at
+		default:
+			return piece{pattern: anyText}, s.end[0] - at
+		}
+	}
+	token := nextPiece.Find(p.text[0][at:p.begin[0]])
+	switch {
+	case len(token) == 0:
+		return piece{pattern: literal(p.text[0][at])}, 1
+	case anyTime.Match(token):
+		return piece{pattern: anyText}, len(token)
+	case bytes.HasSuffix(token, []byte("=")): // the name of a parameter, which both directions may use
+	case isDigit(token[0]), p.header() == "" && p.conn.hasSentWord(token):
+		return piece{pattern: wordPattern}, len(token)
+	}
+	return piece{string(token), true}, len(token)
+}
+
+// hasSentWord reports whether the client has sent a word, in any case.
+func (c *Conn) hasSentWord(word []byte) bool {
+	if c.lowerSent == nil {
+		c.lowerSent = bytes.ToLower(c.sent)
+	}
+	return indexWord(c.lowerSent, bytes.ToLower(word)) >= 0
+}
+
+// indexWord is bytes.Index for a text that is no part of a longer word or number.
+func indexWord(data, text []byte) int {
+	isInside := func(at int) bool {
+		return 0 < at && at < len(data) && isAlphanumeric(data[at-1]) && isAlphanumeric(data[at])
+	}
+	for at := 0; at < len(data); at++ {
+		n := bytes.Index(data[at:], text)
+		if n < 0 {
+			break
+		}
+		if at += n; !isInside(at) && !isInside(at+len(text)) {
+			return at
+		}
+	}
+	return -1
+}
+
+// label returns a text that is equal for the places of one field: the anchor from its last fixed word on.
+func (p place) label() string {
+	switch p.class {
+	case binaryValue:
+		return fmt.Sprint(tail(p.text[0][min(p.from, p.begin[0]):p.begin[0]], 2), len(p.value(0)))
+	case oneSided:
+		return shapeOf(p.value(0)) + "\n" + shapeOf(p.value(1))
+	}
+	label := ""
+	for _, next := range p.anchor() {
+		if next.isFixed {
+			label = ""
+		}
+		label += next.pattern
+	}
+	return p.header() + label
+}
+
+// literal returns the pattern for one byte.
+func literal(b byte) string {
+	if isPrintable(b) {
+		return regexp.QuoteMeta(string(b))
+	}
+	return escape([]byte{b})
+}
+
+// findMask returns the narrowest mask that covers the field at all its places, or nil.
+func (f *field) findMask() *regexp.Regexp {
+	for _, pattern := range f.candidates() {
+		mask, err := regexp.Compile(pattern)
+		if err == nil && f.all(func(p place) bool { return p.isCoveredBy(mask) }) {
+			return mask
+		}
+	}
+	return nil
+}
+
+// isCoveredBy reports whether the gateway's comparison gets past the place. For equal clocks, it asks what happens when they differ.
+func (p place) isCoveredBy(masks ...*regexp.Regexp) bool {
+	text := p.text
+	if bytes.Equal(p.value(0), p.value(1)) {
+		text[1] = bytes.Clone(text[1])
+		text[1][p.end[1]-1] ^= 1 // gives another digit
+	}
+	differing := pair{text: text}
+	_, end, isCovered := compare.Cover(masks, text, [2]int{}, advance(p.begin, differing.agreeing(p.begin)))
+	return isCovered && end[0]+differing.agreeing(end) >= p.end[0]
+}
+
+// candidates returns the patterns that may cover the field, the narrowest first.
+func (f *field) candidates() []string {
+	first := f.places[0]
+	switch {
+	case f.isHostName: // each name may stand for the other name, and for nothing else
+		names := maskedGroup(regexp.QuoteMeta(first.values()[0]) + "|" + regexp.QuoteMeta(first.values()[1]))
+		return []string{`\b` + names + `\W`, names}
+	case first.class == binaryValue:
+		return f.binaryCandidates()
+	case first.class == timeValue:
+		return f.textCandidates(timePatterns...)
+	case first.class == wordValue:
+		return f.textCandidates(numberPattern, wordPattern)
+	case first.class == otherText && first.isTextAt(first.begin):
+		return f.textCandidates(`[^\r\n]*`)
+	}
+	return nil
+}
+
+func maskedGroup(pattern string) string { return "(?P<masked>" + pattern + ")" }
+
+// textCandidates puts each pattern between the text that all places have before the value, and the byte after the value.
+func (f *field) textCandidates(values ...string) (patterns []string) {
+	shared := f.places[0].anchor()
+	for _, p := range f.places {
+		own := p.anchor()
+		for len(shared) > len(own) || !slices.Equal(shared, own[len(own)-len(shared):]) {
+			shared = shared[1:]
+		}
+	}
+	before := ""
+	for _, next := range shared {
+		before += next.pattern
+	}
+	isAnchored := slices.ContainsFunc(shared, func(p piece) bool { return p.isFixed })
+	for _, value := range values {
+		switch {
+		case isAnchored, f.places[0].class == timeValue:
+		case f.all(place.isTime):
+			value = `\d{10}[\d.]*`
+		default: // such a mask would hide every word or number
+			return nil
+		}
+		for _, b := range head(f.places[0].text[0][f.places[0].end[0]:], 1) {
+			patterns = append(patterns, before+maskedGroup(value)+literal(b))
+		}
+		patterns = append(patterns, before+maskedGroup(value)+`[^\w+/.-]`)
+	}
+	return patterns
+}
+
+// binaryCandidates puts the value between the bytes around it. Bytes that vary may have any value, and are still compared.
+func (f *field) binaryCandidates() []string {
+	width := len(f.places[0].value(0))
+	var before, after string
+	for distance := range binaryAround {
+		before += f.byteAt(distance - binaryAround)
+		after += f.byteAt(width + distance)
+	}
+	if fixed := strings.ReplaceAll(before+after, anyByte, ""); len(fixed) < 2*len(`\x00`) {
+		return nil
+	}
+	value := maskedGroup(fmt.Sprintf("%s{%d}", anyByte, width))
+	return []string{before + value + after, before + value}
+}
+
+// byteAt returns the pattern for the byte at a distance from the beginning of all values, or "" if a response lacks that byte.
+func (f *field) byteAt(distance int) string {
+	var seen []byte
+	for _, p := range f.places {
+		for side, text := range p.text {
+			at := p.begin[side] + distance
+			if at < p.from || at >= len(text) {
+				return ""
+			}
+			seen = append(seen, text[at])
+		}
+	}
+	if slices.Min(seen) != slices.Max(seen) {
+		return anyByte
+	}
+	return fmt.Sprintf(`\x%02x`, seen[0])
+}

@@ -1,0 +1,149 @@
+// Package explain shows how the responses of two servers differ, and says whether a service can have two legs. It is the analysis
+// behind `sttcp try` and `sttcp compare`. The package reads no clock, and its only output is text.
+//
+// A Conn lines the two streams of a connection up, and cuts them into exchanges (conn.go). The responses of an exchange differ at
+// spans (diff.go). Spans at the same place of several exchanges make a field (field.go), which gets a mask (mask.go) and a
+// judgement by the evidence (evidence.go). The worst judgement is the Trial's verdict (report.go).
+package explain
+
+import (
+	"regexp"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/compare"
+)
+
+// These limits bound a Trial's memory. The report says when it lacks evidence because of them.
+const (
+	maxConns         = 1000      // whose transcripts are kept
+	maxTranscript    = 256 << 10 // bytes of each direction of a connection
+	maxTranscripts   = 4 << 20   // bytes of all of them
+	maxExchangeBytes = 16 << 20  // of all exchanges that are kept
+	maxSpans         = 5000
+)
+
+// Server is one of the two servers of a trial.
+type Server struct {
+	Name string // as it appears in the report
+	Host string
+	Port uint16
+}
+
+// Service is what the operator has said about the service on trial.
+type Service struct {
+	Name     string
+	Servers  [2]Server        // the primary and the backup
+	Protocol configs.Protocol // with configs.ProtocolAuto, the first bytes choose the profile
+	Masks    []*regexp.Regexp // in addition to those of the profile
+	// IsConfigured means that the service comes from a file, where it may have further keys.
+	IsConfigured bool
+}
+
+// Trial collects the evidence of all connections. Neither a Trial nor its connections are safe for concurrent use.
+type Trial struct {
+	service Service
+	// obstacle applies to the whole service, whatever the responses are. A Conn compares nothing after it has met an obstacle.
+	obstacle judgement
+	doubts   []judgement
+
+	conns           []*Conn
+	transcriptBytes int
+	lacksRequests   bool
+	events          int // counts the clients' writes, and so orders them
+	lastRequest     time.Time
+
+	exchanges     []*exchange // those with a difference or with the current time
+	exchangeBytes int
+
+	connCount, exchangeCount int
+	compared                 int64 // bytes of the primary
+	longestLag, longestIdle  time.Duration
+	hasUnasked               bool // a server has sent something although no client has asked for a while
+}
+
+// NewTrial returns a Trial without connections.
+func NewTrial(service Service) *Trial { return &Trial{service: service} }
+
+// Doubt records a reason, as whole sentences, why the verdict can be at best Unsure.
+func (t *Trial) Doubt(reason string) {
+	if j := (judgement{Unsure, reason}); len(t.doubts) < maxReasons && !slices.Contains(t.doubts, j) {
+		t.doubts = append(t.doubts, j)
+	}
+}
+
+func (t *Trial) masks() []*regexp.Regexp {
+	return slices.Concat(t.service.Protocol.Masks(), t.service.Masks)
+}
+
+// transcribe adds data to a transcript, as far as there is room.
+func (t *Trial) transcribe(transcript, data []byte) []byte {
+	data = head(data, min(maxTranscript-len(transcript), maxTranscripts-t.transcriptBytes))
+	t.transcriptBytes += len(data)
+	return append(transcript, data...)
+}
+
+const tooManyDifferences = "The responses differ too often to examine each difference. Repeat the trial with less traffic."
+
+// keep stores an exchange for the report.
+func (t *Trial) keep(e *exchange) {
+	const overhead = 1 << 10 // bytes of an exchange and its connection
+	switch {
+	case t.exchangeBytes < maxExchangeBytes:
+		t.exchanges = append(t.exchanges, e)
+		t.exchangeBytes += len(e.text[0]) + len(e.text[1]) + len(e.request) + overhead
+	case !e.isEqualUnder(t.masks()):
+		t.Doubt(tooManyDifferences)
+	}
+}
+
+// exchange is a request with both responses, or with a piece of long responses.
+type exchange struct {
+	pair
+	conn       *Conn
+	request    []byte    // its beginning
+	isGreeting bool      // the client has sent nothing yet, except for options of Telnet
+	event      int       // Trial.events when the client got the first byte
+	at         time.Time // of that moment; zero before
+}
+
+// isEqualUnder reports whether the gateway would find the responses equal.
+func (p pair) isEqualUnder(masks []*regexp.Regexp) bool {
+	return compare.UnderMasks(masks, p.text, [2]int{p.from, p.from}, true).Equal == p.ends()
+}
+
+// signatures recognise the protocols that have a profile by the first bytes of both directions.
+var signatures = []struct {
+	protocol       configs.Protocol
+	client, server *regexp.Regexp
+}{
+	{configs.ProtocolHTTP, prefix(`[A-Z]+ `), prefix(`HTTP/1\.[01] \d{3}`)},
+	{configs.ProtocolSMTP, prefix(`(?i)EHLO |HELO `), prefix(`220[ -]`)},
+	{configs.ProtocolFTP, prefix(`(?i)USER |AUTH (?:TLS|SSL)|FEAT|SYST|OPTS `), prefix(`220[ -]`)},
+	{configs.ProtocolIMAP, prefix(``), prefix(`\* (?:OK|PREAUTH) `)},
+	{"hl7", prefix(`\x0bMSH\|`), prefix(`\x0bMSH\|`)},
+	{"redis", prefix(`\*\d+\r\n\$`), prefix(`[-+:$*%]`)},
+	{"postgres", prefix(`\x00\x00`), prefix(`N*R\x00\x00\x00`)},
+}
+
+func prefix(pattern string) *regexp.Regexp { return regexp.MustCompile(`\A(?:` + pattern + `)`) }
+
+// isTelnetOption reports whether data begin with WILL, WONT, DO, DONT or SB (RFC 854).
+func isTelnetOption(data []byte) bool {
+	const iac, sb = 255, 250
+	return len(data) > 2 && data[0] == iac && sb <= data[1] && data[1] < iac
+}
+
+// recognise returns the protocol of a connection's first bytes, or configs.ProtocolAuto.
+func recognise(sent, received []byte) configs.Protocol {
+	for _, s := range signatures {
+		if s.client.Match(sent) && s.server.Match(received) {
+			return s.protocol
+		}
+	}
+	if isTelnetOption(received) {
+		return "telnet"
+	}
+	return configs.ProtocolAuto
+}

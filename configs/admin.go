@@ -23,7 +23,7 @@ func (f *File) FindAdmin() (address, tokenFile string, ok bool) {
 	if root == nil {
 		return "", "", false
 	}
-	r := &report{lines: map[string]int{}, sources: map[string]string{}}
+	r := newReport()
 	for _, o := range f.Overrides {
 		r.override(root, o)
 	}

@@ -84,6 +84,12 @@ func TestLikelyMistakes(t *testing.T) {
 		{atPort("443", "protocol: http", withTLS), ""},
 		{atPort("22", "legs: 2", withSSH), ""},
 		{atPort("1-1000", "legs: 2"), ""},
+
+		{svcWith("legs: 2", `health: {send: 'PING\n', expect: PONG}`), fmt.Sprintf(literalEscape, "web", "health.send", `\n`)},
+		{svcWith("legs: 2", `health: {send: PING\x0a, expect: PONG}`), fmt.Sprintf(literalEscape, "web", "health.send", `\x0a`)},
+		{svcWith("legs: 2", `session: {replay: nothing, framing: delimiter, delimiter: '\0'}`),
+			fmt.Sprintf(literalEscape, "web", "session.delimiter", `\0`)},
+		{svcWith("legs: 2", `health: {send: "DIR C:\\new", expect: 'OK\n'}`), ""},
 	} {
 		equal(t, c.text, strings.Join(parse(t, c.text).LikelyMistakes, "\n"), c.want)
 	}

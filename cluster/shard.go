@@ -46,6 +46,7 @@ type Election struct {
 	isPreempting atomic.Bool
 	outage       outage
 	voters       []string // the lease's voters as last logged; only run uses them
+	standbys     []string // those in sync as last logged; only run uses them
 
 	// As exchangeMarks has last seen them.
 	ownMarks          []byte
@@ -174,6 +175,7 @@ func (e *Election) run() {
 			e.readDecisions()
 			e.exchangeMarks()
 			e.preempt()
+			e.logStandbys()
 		case <-e.news:
 		}
 		var effect role.Effect
@@ -200,6 +202,31 @@ func (e *Election) tick() {
 			e.log.Warn("handing over virtual IP", "to", to, "unreached_servers", unreached)
 		}
 	})
+}
+
+// logStandbys logs which standbys the active gateway has lost or gained. Gossip does not tell that: a node can be alive while its
+// link is cut, or while its table is too small.
+func (e *Election) logStandbys() {
+	var isActive bool
+	standbys := query(e, func(machine *role.Machine) []string {
+		isActive = machine.State().Active
+		return slices.DeleteFunc(machine.Synced(), func(name string) bool { return name == e.m.cfg.Node.Name })
+	})
+	if !isActive {
+		e.standbys = nil
+		return
+	}
+	for _, name := range e.standbys {
+		if !slices.Contains(standbys, name) {
+			e.log.Warn("standby lost", "node", name, "standbys_left", len(standbys))
+		}
+	}
+	for _, name := range standbys {
+		if !slices.Contains(e.standbys, name) {
+			e.log.Info("standby in sync", "node", name)
+		}
+	}
+	e.standbys = standbys
 }
 
 // readDecisions reads this gateway's decisions about servers for the other gateways, if it serves the shard. It reads them

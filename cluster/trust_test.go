@@ -108,10 +108,12 @@ func (f *fakePlane) Write(line []byte) (int, error) {
 	return f.log.Write(line)
 }
 
-func (f *fakePlane) hasWarned() bool {
+func (f *fakePlane) hasWarned() bool { return f.countLogged(LogDistrust) > 0 }
+
+func (f *fakePlane) countLogged(text string) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return strings.Contains(f.log.String(), LogDistrust)
+	return strings.Count(f.log.String(), text)
 }
 
 // newPledger returns a member that is not connected yet. Its timers are patient, because the machine may be busy.
@@ -355,4 +357,17 @@ func TestNoPledgeDuringOverlap(t *testing.T) {
 	}
 	g2.nodeDown("g3")
 	eventually(t, "a pledge after the overlap", g2.holdsPledge)
+}
+
+func TestActiveGatewayLogsItsStandby(t *testing.T) {
+	const inSync, lost = `"standby in sync" virtual_ip=front node=g2`, `"standby lost" virtual_ip=front node=g2 standbys_left=0`
+	g1, g2 := connectPledgers(t, nil)
+	eventually(t, "the standby's arrival", func() bool { return g1.plane.countLogged(inSync) == 1 })
+	g1.nodeDown("g2")
+	eventually(t, "its loss", func() bool { return g1.plane.countLogged(lost) == 1 })
+	g1.mu.change(func() { g1.addPeer(g1.peers["g2"].Node) })
+	eventually(t, "its return", func() bool { return g1.plane.countLogged(inSync) == 2 })
+	if n := g2.plane.countLogged(`msg="standby`); n > 0 {
+		t.Errorf("the standby has logged %d lines about standbys", n)
+	}
 }

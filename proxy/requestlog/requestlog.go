@@ -42,8 +42,9 @@ type Line struct {
 	FirstByte, LastByte     time.Duration // since the request
 	Outcome                 Outcome
 	IsUpload                bool
-	WasRetried              bool // the gateway has sent the request again
-	WasResumed              bool // a second server has continued the response
+	WasRetried              bool   // the gateway has sent the request again
+	WasResumed              bool   // a second server has continued the response
+	Refusal                 string // the reply to an FTP upload that has failed; only the connection log shows it
 }
 
 // Sink takes the lines of a Log. Its methods must not block.

@@ -51,3 +51,33 @@ func TestRequestLogOfFTP(t *testing.T) {
 		"request_method=RETR uri=/missing status=550 outcome=incomplete bytes_sent=0 upstream_first_byte_time= retried=",
 		"uri=/pub/deep/endless status=226 bytes_sent=67108864 retried=true resumed=true server="+rig.OtherServer(first.Name))
 }
+
+func TestFailedUploadIsLogged(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	serveFTP(w, "write_enable=YES\nanon_upload_enable=YES\n")
+	for host := range w.Servers {
+		w.Must(os.Chmod(w.Lab.Host(host).File("ftp")+"/pub/deep", 0o777))
+	}
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "files", Ports: "21"}}})
+	c := logInToFTP(w, false, 21)
+	upload, err := c.DialData(c.control)
+	w.Must(err)
+	c.must("STOR private-upload", 150)
+	w.Must(upload.Close())
+	_, err = c.Reply(c.control, 226)
+	w.Must(err)
+	c.must("EPSV", 229)
+	c.must("RETR private-download", 550)
+
+	for _, file := range []string{"missing/a", "missing/b"} {
+		c.must("EPSV", 229)
+		c.must("STOR "+file, 553)
+		w.Until("the line of "+file, func() error {
+			return w.Logged("upload failed", "service=files", "file=/pub/deep/"+file, `reply="553 Could not create file."`)
+		})
+	}
+	if w.Logged("private-") == nil {
+		t.Error("the log names other transfers too")
+	}
+}

@@ -969,6 +969,7 @@ type Request struct {
 	IsUpload       bool                   `protobuf:"varint,11,opt,name=is_upload,json=isUpload,proto3" json:"is_upload,omitempty"`
 	WasRetried     bool                   `protobuf:"varint,12,opt,name=was_retried,json=wasRetried,proto3" json:"was_retried,omitempty"`
 	WasResumed     bool                   `protobuf:"varint,13,opt,name=was_resumed,json=wasResumed,proto3" json:"was_resumed,omitempty"`
+	Refusal        string                 `protobuf:"bytes,14,opt,name=refusal,proto3" json:"refusal,omitempty"` // the reply to an upload that has failed
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1092,6 +1093,13 @@ func (x *Request) GetWasResumed() bool {
 		return x.WasResumed
 	}
 	return false
+}
+
+func (x *Request) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
 }
 
 // Transfer reports an FTP client's data connection, so that another gateway can reset it after a takeover.
@@ -2152,7 +2160,7 @@ const file_control_proto_rawDesc = "" +
 	"\x04kind\"B\n" +
 	"\bShortage\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\tR\bresource\x12\x1a\n" +
-	"\bheaviest\x18\x02 \x01(\tR\bheaviest\"\xf8\x02\n" +
+	"\bheaviest\x18\x02 \x01(\tR\bheaviest\"\x92\x03\n" +
 	"\aRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x16\n" +
@@ -2169,7 +2177,8 @@ const file_control_proto_rawDesc = "" +
 	"\vwas_retried\x18\f \x01(\bR\n" +
 	"wasRetried\x12\x1f\n" +
 	"\vwas_resumed\x18\r \x01(\bR\n" +
-	"wasResumed\"`\n" +
+	"wasResumed\x12\x18\n" +
+	"\arefusal\x18\x0e \x01(\tR\arefusal\"`\n" +
 	"\bTransfer\x12\x10\n" +
 	"\x03leg\x18\x01 \x01(\tR\x03leg\x12\x1f\n" +
 	"\vclient_port\x18\x02 \x01(\rR\n" +

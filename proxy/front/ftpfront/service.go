@@ -20,7 +20,7 @@ type Service interface {
 	Locks() *locks.Table
 	// LogsRequests returns log.requests.
 	LogsRequests() bool
-	// LogRequest adds the service to a line, and passes the line to the request log. It never waits.
+	// LogRequest adds the service to a line, and passes the line to the daemon's logs. It never waits.
 	LogRequest(requestlog.Line)
 }
 

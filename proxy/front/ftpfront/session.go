@@ -149,9 +149,14 @@ func (s *session) reply(r wire.Reply) {
 	if s.ctx.Err() != nil {
 		return
 	}
-	r = cmp.Or(r, s.closingReply, "421 No server is available.")
+	r = s.orClosingReply(r)
 	s.shown.count(0, len(r)+len("\r\n"))
 	s.client.send(string(r))
+}
+
+// orClosingReply replaces wire.Lost by the reply with which the session then ends.
+func (s *session) orClosingReply(r wire.Reply) wire.Reply {
+	return cmp.Or(r, s.closingReply, "421 No server is available.")
 }
 
 // awaitCommand returns the client's next command, or else how the session has ended.

@@ -86,6 +86,7 @@ func (s *service) LogRequest(line requestlog.Line) {
 		Service: s.Key, Client: line.Client, Server: line.Server, Method: line.Method, Path: clean(line.Path),
 		Status: uint32(line.Status), Bytes: line.Bytes, FirstByteNanos: int64(line.FirstByte), LastByteNanos: int64(line.LastByte),
 		Outcome: string(line.Outcome), IsUpload: line.IsUpload, WasRetried: line.WasRetried, WasResumed: line.WasResumed,
+		Refusal: clean(line.Refusal),
 	}
 	s.outbox.addWithin(outboxSize/2, &control.Event{Kind: &control.Event_Request{Request: request}})
 }

@@ -205,8 +205,10 @@ func (c *Conn) lineUp() [2]int {
 	}
 	p = pairAfter(c.current.text[0], c.pending)
 	for s := range p.spans(c.trial.masks()) {
+		// Another first word may begin another message, which the other server is about to send too.
+		isFirstWord := s.class == wordValue && len(lastLine(p.text[0][:s.begin[0]])) == 0 && !isDigit(p.text[0][s.begin[0]])
 		switch {
-		case s.class.isValue():
+		case s.class.isValue() && !isFirstWord:
 		case p.hasEnded(s.begin), s.begin[0] > p.from+shortResponse:
 			return advance(s.begin, -p.from)
 		default:

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"fmt"
-	"maps"
 	"math"
 	"net/url"
 	"regexp"
@@ -138,31 +137,33 @@ func (f *field) hasFixedDistance(excess func(place) int) bool {
 	return f.all(func(p place) bool { return math.Abs(distance(p)-distance(f.places[0])) < rounding })
 }
 
-// changesByItself reports whether each value has changed when a client has repeated its request at once. Stored data change only by
-// other requests, and two counters keep their distance.
+// changesByItself reports whether each value is a number or an id that has changed when a client has repeated its request at once.
+// Stored data change only by other requests, and two counters keep their distance.
 func (f *field) changesByItself() bool {
 	hasChanged, latest := map[string]bool{}, map[string]place{}
 	for _, p := range f.places {
 		key := string(p.request) + shapeOf(p.line())
-		if last, exists := latest[key]; exists && p.repeats(last.exchange) {
-			both := field{places: []place{last, p}}
-			hasChanged[key] = hasChanged[key] || !both.isConstant() && !both.hasFixedDistance(nil)
-		} else if !exists {
-			hasChanged[key] = false
+		last, exists := latest[key]
+		both := field{places: []place{last, p}}
+		isMadeUp := number.Match(p.value(0)) || isRandom(string(p.value(0)))
+		if exists && isMadeUp && p.repeats(last.exchange) && !both.isConstant() && !both.hasFixedDistance(nil) {
+			hasChanged[key] = true
 		}
 		latest[key] = p
 	}
-	return !slices.Contains(slices.Collect(maps.Values(hasChanged)), false)
+	return len(hasChanged) == len(latest)
 }
 
-// repeats reports whether an exchange follows an earlier exchange with the same request directly, or ends an equal dialogue.
+var farewell = prefix(`(?i)(?:quit|bye|exit|logout)?\s*\z`)
+
+// repeats reports whether an exchange directly follows an earlier exchange with the same request, or whether both end equal dialogues.
 func (e *exchange) repeats(earlier *exchange) bool {
 	now, _ := e.conn.sentAround(e.event)
-	then, _ := earlier.conn.sentAround(earlier.event)
+	then, between := earlier.conn.sentAround(earlier.event)
 	if e.conn == earlier.conn {
 		return len(e.request) > 0 && len(now) == len(then)+len(e.request)
 	}
-	return bytes.Equal(now, then)
+	return bytes.Equal(now, then) && farewell.Match(between)
 }
 
 // isLength reports whether the values are numbers that differ as much as the lengths of the text after them.
@@ -196,10 +197,11 @@ func (t *Trial) judgeReturn(f *field) (j judgement, found bool) {
 	searched := map[string]bool{}
 	for _, p := range f.places {
 		value := p.core()[0]
-		if p.isTime() || f.isHostName {
+		if p.isTime() || f.isHostName || p.class == binaryValue {
 			value = []byte(p.values()[0])
 		}
-		if !p.class.isValue() || searched[string(value)] || len(searched) == maxSearched {
+		isOwn := p.class.isValue() && !bytes.Equal(p.value(0), p.value(1))
+		if !isOwn || searched[string(value)] || len(searched) == maxSearched {
 			continue
 		}
 		searched[string(value)] = true
@@ -224,7 +226,8 @@ func (t *Trial) findReturn(p place, value []byte) []byte {
 	const shownBefore = 16
 	before, _ := p.conn.sentAround(p.event)
 	isUnique := len(value) >= minUnique
-	if len(value) == 0 || isUnique && bytes.Contains(before, value) || !isUnique && p.class == masked {
+	occursAnywhere := len(bytes.Trim(value, "\x00")) == 0 || p.class == binaryValue && len(value) == 1 || p.class == masked && !isUnique
+	if occursAnywhere || isUnique && bytes.Contains(before, value) {
 		return nil
 	}
 	forms, index := [][]byte{value}, indexWord

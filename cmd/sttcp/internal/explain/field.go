@@ -55,13 +55,16 @@ func (p place) line() []byte { return lastLine(p.text[0][:p.begin[0]]) }
 func (p place) header() string { return strings.ToLower(compare.HeaderAt(p.text[0], p.begin[0])) }
 
 // isAboutServer reports whether the place lies where servers describe themselves, and not a client's data: in a greeting that the
-// client has answered, or in an HTTP header.
-func (p place) isAboutServer() bool { return p.isGreeting && len(p.conn.sent) > 0 || p.header() != "" }
+// client has answered, or in certain HTTP headers.
+func (p place) isAboutServer() bool {
+	return p.isGreeting && len(p.conn.sent) > 0 || serverHeader.MatchString(p.header())
+}
 
 var (
-	hostLabel  = regexp.MustCompile(`(?i)(?:@|\b(?:host|server|served.by|node)(?:[_-]?name)?\W+)\z`)
-	domainName = prefix(`[\w-]+\.(?:[\w-]+\.)+[a-z]{2,}\z|[\w-]+\.(?:com|net|org|lan|local|localdomain|internal|example|test)\z`)
-	number     = prefix(numberPattern + `\z`)
+	serverHeader = regexp.MustCompile(`serve|via|host|node|backend|instance|request|trace|correlation|time|^age$`)
+	hostLabel    = regexp.MustCompile(`(?i)(?:@|\b(?:host|server|served.by|node)(?:[_-]?name)?\W+)\z`)
+	domainName   = prefix(`[\w-]+\.(?:[\w-]+\.)+[a-z]{2,}\z|[\w-]+\.(?:com|net|org|lan|local|localdomain|internal|example|test)\z`)
+	number       = prefix(numberPattern + `\z`)
 )
 
 // mayBeHostName reports whether the values look like the servers' names. A program may choose another random name at its next start.
@@ -109,7 +112,7 @@ func isBinaryTime(value []byte, now time.Time) bool {
 	})
 }
 
-// widen adds the bytes of a binary time that are equal today. The time does not begin before floor.
+// widen adds the bytes of a binary value that are equal today: those of a time, or a number's leading zeros. It stops at floor.
 func (p place) widen(floor [2]int) place {
 	for _, size := range []int{8, 4} {
 		for back := range min(size-len(p.value(0)), p.begin[0]-floor[0]) + 1 {
@@ -120,6 +123,9 @@ func (p place) widen(floor [2]int) place {
 				return wide
 			}
 		}
+	}
+	for len(p.value(0)) < 4 && p.begin[0] > floor[0] && p.text[0][p.begin[0]-1] == 0 {
+		p.begin = advance(p.begin, -1)
 	}
 	return p
 }

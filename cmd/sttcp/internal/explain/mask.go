@@ -96,15 +96,17 @@ func (c *Conn) hasSentWord(word []byte) bool {
 
 // indexWord is bytes.Index for a text that is no part of a longer word or number.
 func indexWord(data, text []byte) int {
-	isInside := func(at int) bool {
-		return 0 < at && at < len(data) && isAlphanumeric(data[at-1]) && isAlphanumeric(data[at])
+	isAt := func(at int, is func(byte) bool) bool { return 0 <= at && at < len(data) && is(data[at]) }
+	continues := func(edge, step int) bool {
+		isDotted := isAt(edge+2*step, isDigit) && data[edge+step] == '.' && isDigit(data[edge])
+		return isDotted || isAlphanumeric(data[edge]) && isAt(edge+step, isAlphanumeric)
 	}
 	for at := 0; at < len(data); at++ {
 		n := bytes.Index(data[at:], text)
 		if n < 0 {
 			break
 		}
-		if at += n; !isInside(at) && !isInside(at+len(text)) {
+		if at += n; !continues(at, -1) && !continues(at+len(text)-1, 1) {
 			return at
 		}
 	}
@@ -117,7 +119,7 @@ func (p place) label() string {
 	case binaryValue:
 		return fmt.Sprint(tail(p.text[0][min(p.from, p.begin[0]):p.begin[0]], 2), len(p.value(0)))
 	case oneSided:
-		return shapeOf(p.value(0)) + "\n" + shapeOf(p.value(1))
+		return fmt.Sprint(len(p.value(0)) > 0, p.end == p.ends())
 	}
 	label := ""
 	for _, next := range p.anchor() {

@@ -18,6 +18,9 @@ const maxReasons = 3 // that follow the verdict
 func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	var out printer
 	fields := t.fields()
+	if !showsAll {
+		fields = withoutConsequences(fields)
+	}
 	var masks []*regexp.Regexp
 	judgements := []judgement{t.obstacle}
 	for i, f := range fields {
@@ -31,7 +34,7 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	judgements = append(judgements, t.doubts...)
 	verdict := slices.MaxFunc(judgements, func(a, b judgement) int { return cmp.Compare(a.verdict, b.verdict) }).verdict
 
-	out.line("Compared %s with %s and %s: %s of difference.\n", count(t.connCount, "connection"), count(t.exchangeCount, "exchange"),
+	out.line("Compared %s with %s (%s), and found %s of difference.\n", count(t.connCount, "connection"), count(t.exchangeCount, "exchange"),
 		count(t.compared, "byte"), count(len(fields), "kind"))
 	out.line("Verdict: %s", verdict)
 	if verdict >= Unsure {
@@ -44,6 +47,18 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	}
 	t.printService(&out, verdict, fields)
 	return out.String(), verdict
+}
+
+// withoutConsequences leaves out the rest of responses that have nothing in common, such as a page and an error.
+func withoutConsequences(fields []*field) []*field {
+	unrelated := map[*exchange]bool{}
+	return slices.DeleteFunc(fields, func(f *field) bool {
+		isConsequence := f.all(func(p place) bool { return unrelated[p.exchange] })
+		for _, p := range f.places {
+			unrelated[p.exchange] = unrelated[p.exchange] || f.verdict == CannotWork && f.mask == nil
+		}
+		return isConsequence
+	})
 }
 
 func (t *Trial) printField(out *printer, number int, f *field, showsAll bool) {
@@ -63,6 +78,8 @@ func (t *Trial) printField(out *printer, number int, f *field, showsAll bool) {
 	out.line("%s\n", Wrap("  ", "  ", f.reason, width))
 }
 
+var httpSuccess = regexp.MustCompile(`HTTP/1\.[01] (?:101|2\d\d|304)`)
+
 // verify doubts a trial that has seen too little, or whose exchanges the gateway would not accept with these further masks.
 func (t *Trial) verify(masks []*regexp.Regexp) {
 	masks = slices.Concat(t.masks(), masks)
@@ -71,6 +88,10 @@ func (t *Trial) verify(masks []*regexp.Regexp) {
 	}
 	if t.compared == 0 {
 		t.Doubt("No response was compared. Use the service while this command runs.")
+	}
+	hasSucceeded := func(c *Conn) bool { return httpSuccess.Match(c.received) }
+	if t.service.Protocol == configs.ProtocolHTTP && !slices.ContainsFunc(t.conns, hasSucceeded) {
+		t.Doubt("No HTTP request has succeeded. If the servers refuse the name localhost, let the command --listen at another address.")
 	}
 	if t.longestLag >= hold {
 		t.Doubt(fmt.Sprintf("One server was %v behind the other server. The gateway gives a server up after lag.limit, which is %v by default.",
@@ -87,14 +108,14 @@ func (t *Trial) notes(verdict Verdict, fields []*field) (notes []string) {
 	}
 	protocol, mayWork := t.service.Protocol, verdict <= Unsure && t.compared > 0
 	challenge := slices.IndexFunc(fields, (*field).mayBeChallenge)
-	add(challenge >= 0 && verdict < NeedsTermination, fmt.Sprintf("Difference %d is random. If a client computes its login from such a "+
-		"challenge, the backup refuses that login. Two legs need a login without a challenge.", challenge+1))
+	add(challenge >= 0 && protocol != configs.ProtocolHTTP, fmt.Sprintf("Difference %d may be a challenge. "+
+		"If a client computes its login from it, the backup refuses that login. Two legs need a login without a challenge.", challenge+1))
 	add(verdict == WorksWithMasks, "The gateway's own comparison accepts all exchanges with the masks below. A mask hides a difference, "+
 		"so use it only for text that no client relies on or sends back.")
 	add(mayWork, "Both servers execute every request, so they must not share a database, a disk or a mail relay. If clients change data "+
 		"of which each server keeps a copy, add `stateful: true`.")
 	add(mayWork, fmt.Sprintf("Not seen: other requests and logins, clients that change the same data at once, and heartbeats after more "+
-		"than %v of silence. To see those, leave a connection idle for some minutes, and then use it again.", t.longestIdle.Round(time.Second)))
+		"than %v of silence. To see those, leave a connection idle for some minutes, and then use it again.", t.longestIdle.Round(time.Second/10)))
 	add(mayWork && t.connCount == 1, "Not seen: a second connection. Repeat the trial with two users.")
 	add(mayWork && t.lacksRequests && len(fields) > 0, "Not seen: whether the later parts of long requests contain a value that differs.")
 	add(mayWork && t.hasUnasked, "The servers send messages unasked. If a request crosses such a message, the connection can lose its backup.")
@@ -106,10 +127,11 @@ func (t *Trial) notes(verdict Verdict, fields []*field) (notes []string) {
 
 // mayBeChallenge reports whether each connection gets another long value before the client has sent much.
 func (f *field) mayBeChallenge() bool {
-	return !f.isConstant() && f.all(func(p place) bool {
+	isOnePerConn := len(f.places) > 1 && f.places[0].conn != f.places[1].conn
+	return isOnePerConn && !f.isConstant() && f.all(func(p place) bool {
 		before, _ := p.conn.sentAround(p.event)
 		isLong := len(p.core()[0]) >= minUnique && len(p.core()[1]) >= minUnique
-		return isLong && p.class != masked && !p.isTime() && p.header() == "" && len(before) < maxLine && len(before) < len(p.conn.sent)
+		return isLong && p.class != masked && !p.isTime() && len(before) < maxLine && len(before) < len(p.conn.sent)
 	})
 }
 

@@ -123,6 +123,7 @@ var signatures = []struct {
 	{configs.ProtocolFTP, prefix(`(?i)USER |AUTH (?:TLS|SSL)|FEAT|SYST|OPTS `), prefix(`220[ -]`)},
 	{configs.ProtocolIMAP, prefix(``), prefix(`\* (?:OK|PREAUTH) `)},
 	{"hl7", prefix(`\x0bMSH\|`), prefix(`\x0bMSH\|`)},
+	{"modbus", prefix(`(?s)..\x00\x00\x00\x06.[\x01-\x06]`), prefix(`(?s)..\x00\x00\x00..[\x01-\x06]`)},
 	{"redis", prefix(`\*\d+\r\n\$`), prefix(`[-+:$*%]`)},
 	{"postgres", prefix(`\x00\x00`), prefix(`N*R\x00\x00\x00`)},
 }

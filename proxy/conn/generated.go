@@ -717,13 +717,16 @@ type RawEntry struct {
 	FromClient        uint64
 	WaitsSince        uint32
 	Stall             uint32
+	AwaitedSince      uint32
+	AwaitedLeg        uint8
+	BlamedLeg         uint8
+	StallServer       uint16
 	Held              [2]struct {
 		_    structs.HostLayout
 		From uint32
 		To   uint32
 	}
 	Conn RawConn
-	_    [8]byte
 }
 
 // RawEvent is struct event.
@@ -958,7 +961,8 @@ type RawTap struct {
 	Attempt        uint8
 	WasIdle        uint8
 	IsDigestVoid   uint8
-	Padding        [4]uint8
+	Padding        [2]uint8
+	SlowBackup     uint16
 	Server         uint16
 	Time           uint64
 }

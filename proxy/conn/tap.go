@@ -22,6 +22,8 @@ type Tap struct {
 	Attempt      uint8     // number of the last join
 	First        [2]uint32 // number of each stream's first byte
 	Acked        [2]uint32 // each stream's receiver has it up to here
+
+	SlowBackup OptionalServer // the backup, if a response has waited long for it
 }
 
 // Tap decodes an event of the kind EventTap from the parts that follow it. The result refers to payload.
@@ -31,6 +33,7 @@ func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
 		Service:      event.Service,
 		Kind:         t.Kind,
 		Server:       t.Server,
+		SlowBackup:   OptionalServer(t.SlowBackup),
 		Time:         time.Duration(t.Time),
 		Segment:      Segment{Seq: t.Seq + event.Offset, Data: event.Payload(payload), FIN: t.Flags&tcpFIN != 0},
 		Skipped:      t.Skipped,

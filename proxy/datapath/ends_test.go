@@ -86,6 +86,9 @@ func TestEndAfterChange(t *testing.T) {
 	if e.End != conn.EndServerClosed || e.Changes != 1 || len(e.Legs) != 2 || e.Legs[0].Lost != conn.LostSilent || e.Legs[1].Lost != 0 {
 		t.Errorf("%+v was reported, want a close by the server after a change", e)
 	}
+	if id, exists := e.StallServer.ID(); !exists || id != e.Legs[0].Server {
+		t.Errorf("the stall is blamed on server %d, want the lost one", id)
+	}
 	if e.Stall == 0 {
 		t.Errorf("no stall was reported, but the client has waited for %v", waited)
 	}

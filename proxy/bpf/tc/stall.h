@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Measures the longest pause of a connection's client, for the log. The time that a working server needs for its response is
- * no pause. Nothing here affects a packet. */
+/* Measures the longest pause of a connection's client, for the log, and how long clients wait for each server. The time that
+ * the faster server needs for its response is no pause. Nothing here affects a packet. */
 #ifndef STALL_H
 #define STALL_H
 
@@ -35,11 +35,76 @@ __noinline int awaits_data(const struct conn *c, const struct step *s)
 
 static __always_inline bool holds_payload(const struct step *s) { return s->effects.tap.kind == TAP_HELD && s->effects.tap.len; }
 
-/* count_wait keeps the length of the client's present wait, if that is the longest so far. */
+/* count_wait ends the client's present wait. It keeps the wait's length and server, if the wait is the longest so far. */
 static __always_inline void count_wait(struct entry *e, __u32 now)
 {
-	if (e->waits_since && time_after(now, e->waits_since + e->stall))
+	if (e->waits_since && time_after(now, e->waits_since + e->stall)) {
 		e->stall = now - e->waits_since;
+		e->stall_server = e->blamed_leg ? 1 + e->server[leg_index(e->blamed_leg - 1)] : 0;
+	}
+	e->blamed_leg = 0;
+}
+
+/* keeps_waiting reports whether the client waits for something that only the other leg's server has sent. A server is not blamed
+ * for a delayed ACK, or while the server itself waits for the client's window or acknowledgement. */
+static __always_inline bool keeps_waiting(const struct conn *c, const struct step *s, __u32 l)
+{
+	const struct leg *leg = &c->leg[l], *other = &c->leg[!l];
+
+	if (seq_after(other->rcv_nxt, leg->rcv_nxt) && is_overdue_reply(leg, s->now))
+		return true;
+	return client_lacks(c, other) && !needs_client(c, leg) && !has_said_goodbye(c, s, !l);
+}
+
+/* find_awaited_leg returns the value of entry.awaited_leg. */
+__noinline int find_awaited_leg(const struct conn *c, const struct step *s)
+{
+	if (!c || !s || c->phase != PHASE_SERVING)
+		return 0;
+	if (keeps_waiting(c, s, LEG0))
+		return 1 + LEG0;
+	return keeps_waiting(c, s, LEG1) ? 1 + LEG1 : 0;
+}
+
+static __always_inline struct waits *waits_of(const struct entry *e, __u32 l)
+{
+	__u32 server = e->server[leg_index(l)];
+
+	return bpf_map_lookup_elem(&server_waits, &server);
+}
+
+/* charge_awaited_leg counts a wait that has just ended. */
+static __always_inline void charge_awaited_leg(const struct work *w, struct entry *e)
+{
+	__u32 l = e->awaited_leg - 1;
+	__u32 waited = time_max(w->now, e->awaited_since) - e->awaited_since; /* another CPU may have read the clock later */
+	bool begins_response = w->before.delivered == e->conn.client.turn;
+	struct waits *slower = waits_of(e, l), *faster = waits_of(e, l + 1);
+
+	if (!slower || !faster)
+		return;
+	slower->millis += waited;
+	slower->responses += begins_response;
+	faster->responses += begins_response;
+	if (waited < LONG_WAIT)
+		return;
+	slower->behind++;
+	faster->ahead++;
+	if (e->waits_since && waited >= (w->now - e->waits_since) / 2)
+		e->blamed_leg = e->awaited_leg;
+}
+
+/* note_awaited_leg measures how long the client waits for the slower one of two servers. */
+static __always_inline void note_awaited_leg(const struct work *w, struct entry *e)
+{
+	__u8 awaited = has_two_legs(&e->conn) ? find_awaited_leg(&e->conn, &w->step) : 0;
+
+	if (awaited == e->awaited_leg)
+		return;
+	if (e->awaited_leg)
+		charge_awaited_leg(w, e);
+	e->awaited_leg = awaited;
+	e->awaited_since = w->now;
 }
 
 /* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the former
@@ -103,6 +168,7 @@ __noinline int note_stall(const struct work *w, struct entry *e, const struct gl
 		return 0;
 	const struct conn *c = &e->conn;
 
+	note_awaited_leg(w, e);
 	if (e->wait_cause != WAIT_PLAIN && continue_wait(w, e, set))
 		return 0;
 	if (c->phase == PHASE_RECOVERING)

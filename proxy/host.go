@@ -94,7 +94,7 @@ func (c *Controller) inspectHost(ctx context.Context) {
 	c.repeat(ctx, inspectEvery,
 		chore{what: "keep the listening sockets open", do: c.interceptor.StartKeeper},
 		chore{what: "restore the nftables table", do: c.restoreTable},
-		chore{what: "find out why connections are refused", do: c.updateDrops},
+		chore{what: "find out why clients wait or are refused", do: c.watchCounters},
 		chore{what: "look for missed data", do: c.reportMissed},
 		chore{what: "find out why connections get no reply", do: c.handshakeLogger()},
 	)
@@ -133,12 +133,13 @@ func (c *Controller) restoreTable() error {
 	return err
 }
 
-func (c *Controller) updateDrops() error {
+func (c *Controller) watchCounters() error {
 	counters, err := c.datapath.Counters()
 	if err == nil {
 		counters.Dropped[intercept.Translations.Counter] = intercept.CountTranslated()
 		c.drops.Update(counters.Dropped)
 		c.overflows.Update(counters)
+		c.waits.Update(counters.Waits)
 	}
 	return err
 }

@@ -20,7 +20,7 @@ func TestRefusals(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	note := func() string {
 		t.Helper()
-		l.in(t, "g", p.updateDrops)
+		l.in(t, "g", p.watchCounters)
 		return findingOf(p, status.Refused).Text
 	}
 	expect := func(got, want string) {
@@ -95,7 +95,7 @@ func TestDropsAreFound(t *testing.T) {
 		isWanted := func(f status.Finding) bool { return f.Kind == want.Kind && f.Resource == want.Resource }
 		before := reporterOf(p).Findings()
 		k.dropped[counter]++
-		err := p.updateDrops()
+		err := p.watchCounters()
 		after := reporterOf(p).Findings()
 		if err != nil || slices.ContainsFunc(before, isWanted) || !slices.ContainsFunc(after, isWanted) {
 			t.Errorf("%s: before %+v, then %+v, %v", counter, before, after, err)

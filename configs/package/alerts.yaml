@@ -30,6 +30,11 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "Both servers of service {{ $labels.service }} execute every write: sttcp status says what to do."}
+      - alert: SttcpSlowServer
+        expr: max by (job, service) (sttcp_findings{kind="slow_server"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A server of service {{ $labels.service }} keeps clients waiting: sttcp status names the server."}
       - alert: SttcpServerOut
         expr: max by (job, service, server) (sttcp_server_state{state=~"stale|down"} and on (instance, service) sttcp_service_active == 1)
         for: 1m

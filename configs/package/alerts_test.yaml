@@ -70,6 +70,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'sttcp_findings{job="sttcp", instance="g1", service="web", kind="slow_server"}', values: '_x21 1x20'}
+      - {series: 'sttcp_findings{job="sttcp", instance="g2", service="web", kind="slow_server"}', values: '_x21 1x20'}
+    alert_rule_test:
+      - {alertname: SttcpSlowServer, eval_time: 20m}
+      - alertname: SttcpSlowServer
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sttcp, service: web}
+            exp_annotations: {summary: "A server of service web keeps clients waiting: sttcp status names the server."}
+
+  - interval: 1m
+    input_series:
       - {series: 'sttcp_server_state{job="sttcp", instance="g1", service="web", server="s1", state="down"}', values: '_x21 1x20'}
       - {series: 'sttcp_server_state{job="sttcp", instance="g2", service="web", server="s1", state="stale"}', values: '_x21 1x20'}
       - {series: 'sttcp_server_state{job="sttcp", instance="g2", service="other", server="s1", state="down"}', values: '1x41'}

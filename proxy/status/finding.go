@@ -31,6 +31,7 @@ const (
 	StreamsWithOneLeg      Kind = "needs_two_legs"          // it has one leg, and WebSockets or event streams, which cannot resume
 	ResumesDiffer          Kind = "resumes_differ"          // a resume has failed lately, because its servers respond differently
 	OptionsDiffer          Kind = "tcp_options_differ"      // its clients do without a TCP option or a larger MSS, because one server lacks it
+	SlowServer             Kind = "slow_server"             // its clients keep waiting for the same one of their two servers
 	Frozen                 Kind = "frozen"                  // an operator has frozen it
 	Unanswered             Kind = "unanswered"              // its servers do not answer SYNs
 	Certificate            Kind = "certificate"             // one of its certificates is not valid, or expires soon

@@ -117,6 +117,8 @@ type Server struct {
 	AwaitsCheck bool `json:"awaits_check,omitempty"`
 	// DataLoss is why the server may have lost data although it is in use.
 	DataLoss string `json:"data_loss,omitempty"`
+	// WaitSeconds is how long clients have waited for this server while their other server was ahead, since the daemon started.
+	WaitSeconds float64 `json:"wait_seconds,omitempty"`
 	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.
 	Incomplete bool `json:"incomplete,omitempty"`
 	Outcomes

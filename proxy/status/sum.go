@@ -147,6 +147,7 @@ func sumOfServer(sum Server, views []View) Server {
 func (s *Server) add(other Server) {
 	s.Legs += other.Legs
 	s.Primaries += other.Primaries
+	s.WaitSeconds += other.WaitSeconds
 	s.Outcomes.add(other.Outcomes)
 	s.Responses = sumOfResponses(s.Responses, other.Responses)
 	s.Healthy = s.Healthy && other.Healthy

@@ -50,7 +50,8 @@ func TestResponsesAreCounted(t *testing.T) {
 			responder += response.Header.Get("X-Server")
 		}
 		w.Must(c.Close())
-		got := awaitResponses(w, service.Name, responder[:len("s1")], map[string]uint64{"2xx": 2, "4xx": 1})
+		awaitResponses(w, service.Name, responder[:len("s1")], map[string]uint64{"2xx": 2, "4xx": 1})
+		got := w.Service(service.Name).Responses // the time counts for the backup if that was slower
 		if got.Within["0.025"] != 0 || got.Within["30"] != 3 {
 			t.Errorf("%s: the times are %v, want three above 25 ms", service.Name, got.Within)
 		}
@@ -75,8 +76,9 @@ func TestResumedResponseCountsOnce(t *testing.T) {
 }
 
 // awaitResponses waits until a server has exactly these responses by class.
-func awaitResponses(w *world.World, service, server string, want map[string]uint64) (got *status.Responses) {
+func awaitResponses(w *world.World, service, server string, want map[string]uint64) {
 	w.Helper()
+	var got *status.Responses
 	w.Until(fmt.Sprintf("the responses %v of %s/%s", want, service, server), func() error {
 		servers, err := w.Gateway.Admin.Servers(w.Ctx)
 		w.Must(err)
@@ -91,5 +93,4 @@ func awaitResponses(w *world.World, service, server string, want map[string]uint
 		}
 		return nil
 	})
-	return got
 }

@@ -28,9 +28,13 @@ func New(service *catalog.Service, responses []session.ResponseCounts, log *requ
 // Measure gives the session the arrival time of a tap's bytes and the responding server, for the response metrics. Both come
 // from the tap, because the daemon reads taps in batches, and its own clock would be late.
 func (m *Meter) Measure(s *session.Session, service *catalog.Service, t *conn.Tap) {
-	s.Measure(m.delay.arrivalOf(t), m.responsesOf(service, t.Server))
+	var slowBackup *session.ResponseCounts
+	if id, exists := t.SlowBackup.ID(); exists {
+		slowBackup = m.responsesOf(service, id)
+	}
+	s.Measure(m.delay.arrivalOf(t), m.responsesOf(service, t.Server), slowBackup)
 	if m.Log != nil {
-		m.Log.Server = nameOf(service, t.Server)
+		m.Log.Server = service.NameOf(t.Server)
 	}
 }
 
@@ -98,15 +102,4 @@ func successorOf(s *catalog.Service, id uint16) int {
 		}
 	}
 	return -1
-}
-
-// nameOf returns the name of a server, also if it was removed or has moved. It returns "" for an unknown ID.
-func nameOf(s *catalog.Service, id uint16) string {
-	if i := s.Find(id); i >= 0 {
-		return s.Servers[i].Name
-	}
-	if i := slices.IndexFunc(s.Former, func(former catalog.Server) bool { return former.ID == id }); i >= 0 {
-		return s.Former[i].Name
-	}
-	return ""
 }

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -39,10 +40,12 @@ func (c *ResponseCounts) addTime(took time.Duration) {
 }
 
 // Measure prepares the HTTP statistics for the next calls of Read. now is when those bytes reached the gateway, on any
-// monotonic clock, or 0 if unknown. Responses are counted in counts, unless it is nil. Other protocols ignore Measure.
-func (s *Session) Measure(now time.Duration, counts *ResponseCounts) {
+// monotonic clock, or 0 if unknown. Responses are counted in counts, unless it is nil. If they have waited for a
+// slowBackup, their times are counted there instead. Other protocols ignore Measure.
+func (s *Session) Measure(now time.Duration, counts, slowBackup *ResponseCounts) {
 	s.now = now
 	s.counts = counts
+	s.times = cmp.Or(slowBackup, counts)
 }
 
 // arrival is the time at which the head of a request was complete.
@@ -73,7 +76,7 @@ func (f *httpFramer) noteResponseHead(s *Session, request int) {
 	}
 	s.counts.addStatus(f.responses.Status())
 	if isKnown {
-		s.counts.addTime(max(s.now-requestedAt, 0))
+		s.times.addTime(max(s.now-requestedAt, 0))
 	}
 }
 

@@ -45,7 +45,7 @@ func TestMeasure(t *testing.T) {
 			var got ResponseCounts
 			s := newMeasuredSession()
 			for i, turn := range c.turns {
-				s.Measure(time.Duration(1+i)*time.Second, &got)
+				s.Measure(time.Duration(1+i)*time.Second, &got, nil)
 				for segment := range slices.Chunk([]byte(turn), segmentSize) {
 					s.Read(Direction(i%2), segment)
 				}
@@ -61,9 +61,9 @@ func TestMeasureAllocatesNothing(t *testing.T) {
 	var counts ResponseCounts
 	s, request, response := newMeasuredSession(), []byte(measuredGet), []byte(measuredOK)
 	allocations := testing.AllocsPerRun(100, func() {
-		s.Measure(time.Second, &counts)
+		s.Measure(time.Second, &counts, nil)
 		s.Read(Requests, request)
-		s.Measure(time.Second+TimeBounds[1], &counts)
+		s.Measure(time.Second+TimeBounds[1], &counts, nil)
 		s.Read(Responses, response)
 	})
 	if allocations > 0 || counts.Buckets[1] == 0 {

@@ -15,7 +15,7 @@ func trackTurns(segmentSize int, turns ...string) (lines []requestlog.Line) {
 	s := newMeasuredSession()
 	s.TrackRequests(&RequestTracker{Done: func(l *requestlog.Line) { lines = append(lines, *l) }})
 	for i, turn := range turns {
-		s.Measure(time.Duration(1+i), nil)
+		s.Measure(time.Duration(1+i), nil, nil)
 		for segment := range slices.Chunk([]byte(turn), segmentSize) {
 			s.Read(Direction(i%2), segment)
 		}

@@ -223,6 +223,10 @@ func families() []family {
 			counter, ofServer, servers(func(s status.Server) float64 { return float64(s.FailedConnections) }),
 		},
 		{
+			"server_wait_seconds_total", "Time that clients with two legs have waited for the server while their other server was ahead.",
+			counter, ofServer, servers(func(s status.Server) float64 { return s.WaitSeconds }),
+		},
+		{
 			"server_http_responses_total", "Final HTTP responses that clients have got from the server, by the class of the status code.",
 			counter, labels("service", "server", "code"), responses,
 		},

@@ -152,6 +152,7 @@ var notExported = map[string]bool{
 	"Node.Role": true, "Node.Version": true, "Node.Self": true, "Server.Address": true, "Server.Since": true,
 	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
 	"Server.HostName": true, "Service.UnprotectedConnections": true, "VirtualIP.LessEligible": true, "Node.Namesake": true,
+	"Counters.Waits":            true,
 	"Node.Link":                 true,
 	"VirtualIP.WithoutMajority": true,
 	"Service.Protection":        true, // Status.Protection has it

@@ -199,7 +199,7 @@ func (o *operator) run(machine, commands string) string {
 }
 
 // showsState has the commands that an operator repeats until the gateway has reached a state.
-var showsState = []string{"sttcp status", "sttcp connections --", "ip route show"}
+var showsState = []string{"sttcp status", "sttcp connections --", "sttcp compare", "ip route show"}
 
 // runCommands runs a step's commands once, and compares their output.
 func (o *operator) runCommands(machine string, step snippet.Step) error {

@@ -40,7 +40,7 @@ var (
 		"with which the gateway compares the plaintext (docs/TERMINATION.md). To try the plaintext, repeat this command without TLS."}
 	usesSSH = judgement{NeedsTermination, "The client uses SSH, for which each server chooses its own keys. Two legs need the key `ssh`, " +
 		"with which the gateway compares the channels (docs/TERMINATION.md)."}
-	usesFTP = judgement{NeedsTermination, "The client uses FTP, whose data connections this command cannot follow, so an upload has reached " +
+	usesFTP = judgement{NeedsTermination, "The client uses FTP, whose data connections this command cannot follow: a transfer fails, or reaches " +
 		"only the first server. With `protocol: ftp`, the gateway serves FTP with two legs too (docs/FTP.md)."}
 	usesHTTP2 = judgement{CannotWork, "The client uses HTTP/2, in which each server chooses the order of its frames."}
 )
@@ -51,10 +51,10 @@ var returnedHeaders = []string{"etag", "last-modified", "location", "set-cookie"
 // judge decides what a field means for two legs. A mask counts as safe only with evidence that its value is not a client's data.
 func (t *Trial) judge(f *field) judgement {
 	first := f.places[0]
-	if j, found := t.judgeReturn(f); found {
+	nature := f.nature()
+	if j, found := t.judgeReturn(f, nature.verdict); found {
 		return j
 	}
-	nature := f.nature()
 	switch {
 	case first.class == masked:
 		return judgement{Works, "A mask of the service or of its protocol covers this difference."}
@@ -191,8 +191,8 @@ func (t *Trial) fitsSeveralUsers(f *field) bool {
 		slices.ContainsFunc(t.conns, func(c *Conn) bool { return c != own && f.mask.Match(c.received) })
 }
 
-// judgeReturn looks for a value of the primary in the requests that have followed it.
-func (t *Trial) judgeReturn(f *field) (j judgement, found bool) {
+// judgeReturn looks for a value of the primary in the requests that have followed it. nature is the verdict by the values.
+func (t *Trial) judgeReturn(f *field, nature Verdict) (j judgement, found bool) {
 	const maxSearched = 64 // different values
 	searched := map[string]bool{}
 	for _, p := range f.places {
@@ -206,7 +206,7 @@ func (t *Trial) judgeReturn(f *field) (j judgement, found bool) {
 		}
 		searched[string(value)] = true
 		request := t.findReturn(p, value)
-		if request == nil {
+		if request == nil || nature == WorksWithMasks && f.isSentAnyway(value) {
 			continue
 		}
 		evidence := fmt.Sprintf("Only the first server has sent %s, and a later request contains it: %s. ", quote(value), quote(request))
@@ -219,6 +219,21 @@ func (t *Trial) judgeReturn(f *field) (j judgement, found bool) {
 		return judgement{CannotWork, evidence + "The backup does not know this value."}, true
 	}
 	return j, false
+}
+
+// isSentAnyway reports whether all clients have sent a short value, also a client that has got only other values.
+func (f *field) isSentAnyway(value []byte) bool {
+	hasGotIt := map[*Conn]bool{}
+	for _, p := range f.places {
+		hasGotIt[p.conn] = hasGotIt[p.conn] || bytes.Equal(p.core()[0], value)
+	}
+	isSentByAll := len(value) < minUnique && !f.isHostName
+	oneLacksIt := false
+	for c, has := range hasGotIt {
+		isSentByAll = isSentByAll && indexWord(c.sent, value) >= 0
+		oneLacksIt = oneLacksIt || !has
+	}
+	return isSentByAll && oneLacksIt
 }
 
 // findReturn returns a part of a later request that contains a value, or nil.

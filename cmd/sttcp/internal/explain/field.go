@@ -146,7 +146,8 @@ func (e *exchange) clocks(equal span) (found []span) {
 			if !isValue {
 				s, isValue = e.wordAt(at, before[equal.begin[0]:at[0]])
 			}
-			if p := (place{span: s, exchange: e}); isValue && p.isTime() && !e.conn.trial.wasSent(p.value(0)) {
+			p := place{span: s, exchange: e}
+			if isValue && p.isTime() && p.header() != "last-modified" && !e.conn.trial.wasSent(p.value(0)) {
 				found = append(found, s)
 			}
 		}

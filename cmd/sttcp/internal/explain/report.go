@@ -1,6 +1,7 @@
 package explain
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"regexp"
@@ -22,16 +23,18 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 		fields = withoutConsequences(fields)
 	}
 	var masks []*regexp.Regexp
-	judgements := []judgement{t.obstacle}
+	var judgements []judgement
 	for i, f := range fields {
 		t.printField(&out, i+1, f, showsAll)
-		judgements = append(judgements, judgement{f.verdict, fmt.Sprintf("Difference %d: %s", i+1, f.reason)})
+		if isNew := !slices.ContainsFunc(fields[:i], func(earlier *field) bool { return earlier.reason == f.reason }); isNew {
+			judgements = append(judgements, judgement{f.verdict, fmt.Sprintf("Difference %d: %s", i+1, f.reason)})
+		}
 		if f.mask != nil {
 			masks = append(masks, f.mask)
 		}
 	}
 	t.verify(masks)
-	judgements = append(judgements, t.doubts...)
+	judgements = slices.Concat([]judgement{t.obstacle}, t.doubts, judgements)
 	verdict := slices.MaxFunc(judgements, func(a, b judgement) int { return cmp.Compare(a.verdict, b.verdict) }).verdict
 
 	out.line("Compared %s with %s (%s), and found %s of difference.\n", count(t.connCount, "connection"), count(t.exchangeCount, "exchange"),
@@ -93,6 +96,10 @@ func (t *Trial) verify(masks []*regexp.Regexp) {
 	if t.service.Protocol == configs.ProtocolHTTP && !slices.ContainsFunc(t.conns, hasSucceeded) {
 		t.Doubt("No HTTP request has succeeded. If the servers refuse the name localhost, let the command --listen at another address.")
 	}
+	if slices.ContainsFunc(t.conns, func(c *Conn) bool { return bytes.HasPrefix(c.received, []byte("8=FIX")) }) {
+		t.Doubt("Each FIX message has a time (52=) and a checksum (10=), and a failover between both gives the client a garbled message. " +
+			"Each server also sends heartbeats by its own timer.")
+	}
 	if t.longestLag >= hold {
 		t.Doubt(fmt.Sprintf("One server was %v behind the other server. The gateway gives a server up after lag.limit, which is %v by default.",
 			t.longestLag.Round(time.Millisecond), hold))
@@ -120,8 +127,8 @@ func (t *Trial) notes(verdict Verdict, fields []*field) (notes []string) {
 	add(mayWork && t.lacksRequests && len(fields) > 0, "Not seen: whether the later parts of long requests contain a value that differs.")
 	add(mayWork && t.hasUnasked, "The servers send messages unasked. If a request crosses such a message, the connection can lose its backup.")
 	add(protocol == "redis" || protocol == "postgres", "Two databases do not stay equal for long. Read docs/DATABASES.md.")
-	add(protocol == configs.ProtocolHTTP, "HTTP needs no second leg for reads: with `legs: 1`, another server resumes a GET.")
-	add(verdict >= Unsure && protocol != configs.ProtocolHTTP, "With `legs: 1`, clients reconnect when their server dies, as with HAProxy.")
+	add(protocol == configs.ProtocolHTTP, "With `legs: 1`, another server resumes a GET, but not a WebSocket or an event stream.")
+	add(verdict >= Unsure && protocol != configs.ProtocolHTTP && t.obstacle != usesFTP, "With `legs: 1`, clients reconnect when their server dies, as with HAProxy.")
 	return notes
 }
 

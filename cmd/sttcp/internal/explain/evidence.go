@@ -156,14 +156,14 @@ func (f *field) changesByItself() bool {
 
 var farewell = prefix(`(?i)(?:quit|bye|exit|logout)?\s*\z`)
 
-// repeats reports whether an exchange directly follows an earlier exchange with the same request, or whether both end equal dialogues.
+// repeats reports whether an exchange directly follows an earlier exchange with the same request, on the same or a new connection.
 func (e *exchange) repeats(earlier *exchange) bool {
 	now, _ := e.conn.sentAround(e.event)
 	then, between := earlier.conn.sentAround(earlier.event)
 	if e.conn == earlier.conn {
 		return len(e.request) > 0 && len(now) == len(then)+len(e.request)
 	}
-	return bytes.Equal(now, then) && farewell.Match(between)
+	return bytes.Equal(now, e.request) && farewell.Match(between)
 }
 
 // isLength reports whether the values are numbers that differ as much as the lengths of the text after them.

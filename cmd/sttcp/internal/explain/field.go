@@ -204,6 +204,7 @@ func (f *field) all(holds func(place) bool) bool {
 func (t *Trial) fields() (fields []*field) {
 	var places []place
 	masks := t.masks()
+	slices.SortStableFunc(t.exchanges, func(a, b *exchange) int { return a.event - b.event })
 	for _, e := range t.exchanges {
 		places = append(places, e.places(masks, maxSpans-len(places))...)
 		if len(places) >= maxSpans && !e.isEqualUnder(masks) {

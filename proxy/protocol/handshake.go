@@ -11,11 +11,11 @@ const handshakeWithin = 4 << 10
 // Other protocols can have the same bytes, so the result may only serve to explain a difference.
 func IsHandshake(response []byte, offset uint32) bool {
 	isSSH := offset == 0 && bytes.HasPrefix(response, []byte("SSH-"))
-	return isSSH || offset < handshakeWithin && IsServerHello(response)
+	return isSSH || offset < handshakeWithin && isServerHello(response)
 }
 
-// IsServerHello reports whether data begin with a TLS record that contains a ServerHello (RFC 8446, 5.1 and 4.1.3).
-func IsServerHello(data []byte) bool {
+// isServerHello reports whether data begin with a TLS record that contains a ServerHello (RFC 8446, 5.1 and 4.1.3).
+func isServerHello(data []byte) bool {
 	const recordHeader, handshake, majorVersion, serverHello = 5, 22, 3, 2
 	return len(data) > recordHeader && data[0] == handshake && data[1] == majorVersion && data[recordHeader] == serverHello
 }

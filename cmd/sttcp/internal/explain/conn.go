@@ -38,12 +38,14 @@ type Conn struct {
 	sent, received []byte  // the transcripts of the client
 	writes         []write // in sent
 	lowerSent      []byte  // sent in lower case, once the report has needed that
-	isOpaque       bool    // see Trial.obstacle
+	isOpaque       bool    // nothing more is compared
 
 	current *exchange // has the bytes that are lined up
 	pending [2][]byte // the bytes after those
 	early   int       // bytes of pending[0] that were released, because the backup is late
 	ended   [2]bool
+	endedAt time.Time
+	hasLeft bool // the client has closed its side during or after a response
 
 	waitsSince time.Time // since when the pending bytes have made no progress
 	lastEvent  time.Time
@@ -74,6 +76,9 @@ func (c *Conn) Request(now time.Time, data []byte) {
 		t.Doubt(fmt.Sprintf("Each server has sent %s unasked, at a time of its own. If a request comes between these two "+
 			"moments, the responses have different orders. Switch such heartbeats off.", quote(c.timed)))
 	}
+	if c.ended[0] != c.ended[1] && now.Sub(c.endedAt) >= patience && !c.isOpaque {
+		t.Doubt("Only one server has closed a connection on which the client went on sending.")
+	}
 	if c.finishExchange() {
 		c.current.request = nil
 	}
@@ -83,11 +88,15 @@ func (c *Conn) Request(now time.Time, data []byte) {
 
 	t.events++
 	t.lastRequest = now
-	wanted := len(c.sent) + len(data)
-	c.sent = t.transcribe(c.sent, data)
-	t.lacksRequests = t.lacksRequests || len(c.sent) < wanted || c.number > maxConns
+	kept := head(data, maxSentBytes-t.sentBytes)
+	c.sent = append(c.sent, kept...)
+	t.sentBytes += len(kept)
+	t.lacksRequests = t.lacksRequests || len(kept) < len(data) || c.number > maxConns
 	c.writes = append(head(c.writes, maxWrites), write{t.events, len(c.sent)})
 }
+
+// Leave records the client's FIN.
+func (c *Conn) Leave() { c.hasLeft = !c.current.at.IsZero() || len(c.received) == maxReceived }
 
 // sentAround splits the client's transcript into the bytes up to an event, and the later bytes.
 func (c *Conn) sentAround(event int) (before, after []byte) {
@@ -110,6 +119,7 @@ func (c *Conn) Response(now time.Time, side int, data []byte) {
 	switch {
 	case len(data) == 0:
 		c.ended[side] = true
+		c.endedAt = now
 	case !c.hasPending():
 		c.waitsSince = now
 		c.unasked = nil
@@ -149,9 +159,13 @@ const http2Preface = "PRI * HTTP/2.0\r\n"
 func (c *Conn) inspect(data []byte) {
 	t := c.trial
 	offset := len(c.received)
-	c.received = t.transcribe(c.received, data)
+	c.received = append(c.received, head(data, maxReceived-offset)...)
 	if t.service.Protocol == configs.ProtocolAuto {
 		t.service.Protocol = recognise(c.sent, c.received)
+	}
+	if t.service.Protocol == configs.ProtocolHTTP && protocol.IsWrite(c.current.request) {
+		t.Doubt("Both servers have executed an HTTP write. Most web servers share a database, which then gets each write twice. " +
+			"If each server has data of its own, two legs need `acknowledge: [shared_state]`.")
 	}
 	switch {
 	case t.service.Protocol == configs.ProtocolFTP:
@@ -193,6 +207,10 @@ func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
 		return released, again
 	case oneIsBehind && max(all[0], all[1]) < maxPending: // lateness is no difference, so the bytes stay pending
 		return slices.Concat(released, c.deliver(now, all[0])), time.Time{}
+	case oneIsBehind, c.hasLeft && min(all[0], all[1]) == 0:
+		c.trial.Doubt("The end of a response was not compared: one server was far behind, or has stopped earlier when the client closed.")
+		c.isOpaque = true
+		return slices.Concat(released, c.deliver(now, all[0])), now
 	}
 	return slices.Concat(released, c.take(now, all)), time.Time{}
 }
@@ -275,7 +293,7 @@ func (c *Conn) IsDelivered() bool { return c.ended[0] && c.early == len(c.pendin
 func (c *Conn) Close(now time.Time) {
 	c.noteEvent(now)
 	all := [2]int{len(c.pending[0]), len(c.pending[1])}
-	if min(all[0], all[1]) > 0 || now.Sub(c.waitsSince) >= hold {
+	if isFinal := min(all[0], all[1]) > 0 || now.Sub(c.waitsSince) >= hold; isFinal && !c.isOpaque {
 		c.take(now, all)
 	}
 	c.finishExchange()

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"fmt"
-	"math"
 	"net/url"
 	"regexp"
 	"slices"
@@ -45,14 +44,10 @@ var (
 	usesHTTP2 = judgement{CannotWork, "The client uses HTTP/2, in which each server chooses the order of its frames."}
 )
 
-// returnedHeaders are the HTTP headers whose values clients put into later requests (RFC 9110 and RFC 6265).
-var returnedHeaders = []string{"etag", "last-modified", "location", "set-cookie"}
-
-// judge decides what a field means for two legs. A mask counts as safe only with evidence that its value is not a client's data.
-func (t *Trial) judge(f *field) judgement {
-	first := f.places[0]
-	nature := f.nature()
-	if j, found := t.judgeReturn(f, nature.verdict); found {
+// assess decides what a field means for two legs.
+func (t *Trial) assess(f *field) judgement {
+	first, nature := f.places[0], f.nature()
+	if j, found := t.assessReturn(f, nature.verdict); found {
 		return j
 	}
 	switch {
@@ -63,113 +58,67 @@ func (t *Trial) judge(f *field) judgement {
 	case first.class == oneSided:
 		return judgement{CannotWork, "Only one server has sent this here. Either each server sends such messages at a time of its own, as " +
 			"with heartbeats, or the servers' data differ, or the other server has closed the connection."}
+	case first.class == binaryValue:
+		return judgement{Unsure, "A binary value, whose meaning and width this command cannot know. It may be a time, a length, an id or a " +
+			"challenge. Make the servers equal, or write a mask from the protocol's specification."}
 	case f.mask == nil:
 		return judgement{CannotWork, "The servers have responded differently, and no narrow mask covers that. If their data, names or " +
-			"settings differ, make them equal and try again."}
-	case slices.ContainsFunc(f.places, func(p place) bool { return slices.Contains(returnedHeaders, p.header()) }):
-		return judgement{Unsure, "HTTP clients send the value of this header back. If it describes a file, copy the files with their times."}
-	case nature.verdict == WorksWithMasks && !t.fitsSeveralUsers(f):
-		return judgement{Unsure, "Only one connection has shown this text, so its mask may not fit the next user. Do the same as two users."}
+			"settings differ, make them equal. If the backup refuses a login, the client has answered the first server's challenge."}
+	case nature.verdict == WorksWithMasks && !t.suitsSeveralUsers(f):
+		return judgement{Unsure, "Only one user seems to have got this text, so its mask may not fit the next user. Do the same as two users."}
 	}
 	return nature
 }
 
-// nature judges a field by its values.
+// nature judges a field by its values. A mask counts as safe only with evidence that its value describes the server, and is not a
+// client's data. That a value changes is no such evidence, because the id of a new order changes too.
 func (f *field) nature() judgement {
 	const mayBeData = " Make the servers equal, or use the mask if you know that no client relies on the value."
 	switch {
 	case f.isHostName:
 		return judgement{WorksWithMasks, "Always the same on each server: a name. Equal names are better than a mask."}
-	case f.all(place.isTime):
+	case f.places[0].header() == "last-modified", f.places[0].header() == "etag":
+		return judgement{Unsure, "HTTP clients send the value of this header back. Copy the servers' files with their times."}
+	case f.all(place.isClock):
 		return judgement{WorksWithMasks, "A time. Two clocks do not always agree."}
-	case slices.ContainsFunc(f.places, place.isLength):
-		return judgement{Unsure, "It may be the length of what follows. A failover between both would give the client a wrong length."}
 	case f.places[0].class != wordValue:
 	case f.all(place.isMeasurement):
 		return judgement{WorksWithMasks, "A number that each server measures for itself."}
-	case f.hasFixedDistance(func(p place) int { return p.conn.probes }) && !f.hasFixedDistance(nil):
+	case f.countsConnections():
 		return judgement{WorksWithMasks, "A counter of connections. Health checks make such counters differ."}
 	case f.all(place.isAboutServer):
-		return judgement{WorksWithMasks, "An id or a number in a greeting or a header, which no client has sent back."}
-	case f.changesByItself():
-		return judgement{WorksWithMasks, "It changes on each server for the same request, and no client has sent it back: a measurement or an id."}
+		return judgement{WorksWithMasks, "An id in a greeting or a header, which no client has sent back. If it is a challenge, then " +
+			"only logins that ignore it can have two legs."}
 	}
-	if len(f.places) > 1 && f.isConstant() {
+	isConstant := f.all(func(p place) bool { return p.values() == f.places[0].values() })
+	if isConstant && len(f.places) > 1 {
 		return judgement{Unsure, "Always the same on each server: a name, a setting or stored data." + mayBeData}
 	}
-	return judgement{Unsure, "It may be stored data, the id of something new, a checksum or a challenge." + mayBeData}
-}
-
-func (f *field) isConstant() bool {
-	return f.all(func(p place) bool { return p.values() == f.places[0].values() })
+	return judgement{Unsure, "It may be a mere measurement, but also stored data, the id of something new, a length or a checksum." + mayBeData}
 }
 
 var (
-	duration         = prefix(numberPattern + ` ?(?:[mun]?s|µs|[mu]?secs?|(?:milli)?seconds?)\b`)
-	measurementLabel = regexp.MustCompile(`(?i)\b(?:uptime|pid|load|elapsed|took)(?:\.value)?\W+\z`)
+	duration         = prefix(numberPattern + ` ?(?:[mun]s|µs|[mu]secs?|milliseconds?)\b|\d+\.\d{3,} ?s`)
+	measurementLabel = regexp.MustCompile(`(?i)\b(?:uptime|load|elapsed|took)(?:\.value)?\W+\z`)
 )
 
 func (p place) isMeasurement() bool {
 	return duration.Match(p.text[0][p.begin[0]:]) || number.Match(p.value(0)) && measurementLabel.Match(p.line())
 }
 
-// distance returns by how much the backup's number is greater, or NaN if the values are no numbers.
-func (p place) distance() float64 {
-	for _, values := range [][2][]byte{{p.value(0), p.value(1)}, p.core()} {
-		a, errA := strconv.ParseFloat(string(values[0]), 64)
-		b, errB := strconv.ParseFloat(string(values[1]), 64)
-		if errA == nil && errB == nil {
-			return b - a
-		}
-	}
-	return math.NaN()
-}
-
-// hasFixedDistance reports whether the numbers are equally far apart at all places, except for what excess returns. excess may be nil.
-func (f *field) hasFixedDistance(excess func(place) int) bool {
-	const rounding = 1e-6
-	distance := func(p place) float64 {
-		if excess == nil {
-			return math.Abs(p.distance()) // servers that share a counter take turns
-		}
-		return p.distance() - float64(excess(p))
-	}
-	return f.all(func(p place) bool { return math.Abs(distance(p)-distance(f.places[0])) < rounding })
-}
-
-// changesByItself reports whether each value is a number or an id that has changed when a client has repeated its request at once.
-// Stored data change only by other requests, and two counters keep their distance.
-func (f *field) changesByItself() bool {
-	hasChanged, latest := map[string]bool{}, map[string]place{}
+// countsConnections reports whether the backup's number has gained exactly one on the primary's number with each probe.
+func (f *field) countsConnections() bool {
+	leads, probes := map[int]bool{}, map[int]bool{}
 	for _, p := range f.places {
-		key := string(p.request) + shapeOf(p.line())
-		last, exists := latest[key]
-		both := field{places: []place{last, p}}
-		isMadeUp := number.Match(p.value(0)) || isRandom(string(p.value(0)))
-		if exists && isMadeUp && p.repeats(last.exchange) && !both.isConstant() && !both.hasFixedDistance(nil) {
-			hasChanged[key] = true
+		primary, primaryErr := strconv.Atoi(string(p.core()[0]))
+		backup, backupErr := strconv.Atoi(string(p.core()[1]))
+		if primaryErr != nil || backupErr != nil {
+			return false
 		}
-		latest[key] = p
+		leads[backup-primary-p.conn.probes] = true
+		probes[p.conn.probes] = true
 	}
-	return len(hasChanged) == len(latest)
-}
-
-var farewell = prefix(`(?i)(?:quit|bye|exit|logout)?\s*\z`)
-
-// repeats reports whether an exchange directly follows an earlier exchange with the same request, on the same or a new connection.
-func (e *exchange) repeats(earlier *exchange) bool {
-	now, _ := e.conn.sentAround(e.event)
-	then, between := earlier.conn.sentAround(earlier.event)
-	if e.conn == earlier.conn {
-		return len(e.request) > 0 && len(now) == len(then)+len(e.request)
-	}
-	return bytes.Equal(now, e.request) && farewell.Match(between)
-}
-
-// isLength reports whether the values are numbers that differ as much as the lengths of the text after them.
-func (p place) isLength() bool {
-	growth := len(p.text[1][p.end[1]:]) - len(p.text[0][p.end[0]:])
-	return p.header() == "content-length" || !p.isAboutServer() && growth != 0 && p.distance() == float64(growth)
+	return len(leads) == 1 && len(probes) > 1
 }
 
 // isReordered reports whether the place's exchange differs only in the order of its bytes, and that in more than one value.
@@ -184,24 +133,27 @@ func (p place) isReordered() bool {
 	return balance == [256]int{} && !isOnlyValue
 }
 
-// fitsSeveralUsers reports whether the field's mask matches in more than one connection.
-func (t *Trial) fitsSeveralUsers(f *field) bool {
+// suitsSeveralUsers reports whether the field's mask also matches for a client that has sent something else. If all clients
+// have sent the same, the service has no users, and any second connection will do.
+func (t *Trial) suitsSeveralUsers(f *field) bool {
 	own := f.places[0].conn
-	return !f.all(func(p place) bool { return p.conn == own }) ||
-		slices.ContainsFunc(t.conns, func(c *Conn) bool { return c != own && f.mask.Match(c.received) })
+	hasUsers := slices.ContainsFunc(t.conns, func(c *Conn) bool { return !bytes.Equal(c.sent, own.sent) })
+	return slices.ContainsFunc(t.conns, func(c *Conn) bool {
+		isOther := c != own && (!hasUsers || !bytes.Equal(c.sent, own.sent))
+		return isOther && (f.mask.Match(c.received) || !f.all(func(p place) bool { return p.conn != c }))
+	})
 }
 
-// judgeReturn looks for a value of the primary in the requests that have followed it. nature is the verdict by the values.
-func (t *Trial) judgeReturn(f *field, nature Verdict) (j judgement, found bool) {
-	const maxSearched = 64 // different values
+// assessReturn looks for a value of the primary in the requests that have followed it. nature is the verdict by the values.
+func (t *Trial) assessReturn(f *field, nature Verdict) (j judgement, found bool) {
 	searched := map[string]bool{}
 	for _, p := range f.places {
 		value := p.core()[0]
-		if p.isTime() || f.isHostName || p.class == binaryValue {
+		if p.isClock() || f.isHostName || p.class == binaryValue {
 			value = []byte(p.values()[0])
 		}
 		isOwn := p.class.isValue() && !bytes.Equal(p.value(0), p.value(1))
-		if !isOwn || searched[string(value)] || len(searched) == maxSearched {
+		if !isOwn || searched[string(value)] {
 			continue
 		}
 		searched[string(value)] = true
@@ -213,7 +165,7 @@ func (t *Trial) judgeReturn(f *field, nature Verdict) (j judgement, found bool) 
 		switch {
 		case f.isHostName:
 			return judgement{Unsure, evidence + "Give both servers the same name, and try again."}, true
-		case len(value) < minUnique, p.isTime():
+		case len(value) < minUnique, p.isClock():
 			return judgement{Unsure, evidence + "That may be chance. If not, the backup does the wrong thing, and no mask is safe."}, true
 		}
 		return judgement{CannotWork, evidence + "The backup does not know this value."}, true

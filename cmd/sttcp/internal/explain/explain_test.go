@@ -102,6 +102,8 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 		case s.sender == client && len(s.data) > 0:
 			await(c)
 			c.Request(now, s.data)
+		case s.sender == client:
+			c.Leave()
 		case s.sender < client && c.Accepts(s.sender):
 			c.Response(now, s.sender, s.data)
 			if s.sender == 0 {

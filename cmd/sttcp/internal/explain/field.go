@@ -2,7 +2,6 @@ package explain
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"regexp"
 	"slices"
@@ -13,10 +12,7 @@ import (
 	"sttcp/proxy/compare"
 )
 
-const (
-	maxFields = 200
-	minUnique = 6 // bytes from which a value does not occur by chance
-)
+const minUnique = 6 // bytes from which a value does not occur by chance
 
 // place is a span in its exchange.
 type place struct {
@@ -54,16 +50,17 @@ func (p place) line() []byte { return lastLine(p.text[0][:p.begin[0]]) }
 // header returns the lower-case name of the HTTP header in which the place lies, or "".
 func (p place) header() string { return strings.ToLower(compare.HeaderAt(p.text[0], p.begin[0])) }
 
-// isAboutServer reports whether the place lies where servers describe themselves, and not a client's data: in a greeting that the
-// client has answered, or in certain HTTP headers.
+// isAboutServer reports whether the place lies where servers describe themselves: in certain HTTP headers, or in a greeting that the
+// client has answered. A whole number in a greeting may still be a state, such as the next sequence number.
 func (p place) isAboutServer() bool {
-	return p.isGreeting && len(p.conn.sent) > 0 || serverHeader.MatchString(p.header())
+	return serverHeader.MatchString(p.header()) || p.isGreeting && len(p.conn.sent) > 0 && shapeOf(p.value(0)) != ""
 }
 
 var (
-	serverHeader = regexp.MustCompile(`serve|via|host|node|backend|instance|request|trace|correlation|time|^age$`)
-	hostLabel    = regexp.MustCompile(`(?i)(?:@|\b(?:host|server|served.by|node)(?:[_-]?name)?\W+)\z`)
-	domainName   = prefix(`[\w-]+\.(?:[\w-]+\.)+[a-z]{2,}\z|[\w-]+\.(?:com|net|org|lan|local|localdomain|internal|example|test)\z`)
+	serverHeader = regexp.MustCompile(`\b(?:server|served|via|host|hostname|node|backend|instance|request-id|trace|runtime|response-time)\b`)
+	hostLabel    = regexp.MustCompile(`(?i)(?:@|\b(?:host|server|served.by|node)(?:[_-]?name| is)?\W+)\z`)
+	serverLabel  = regexp.MustCompile(`(?i)\bserver\b`)
+	minutes      = regexp.MustCompile(`(\d\d):?(\d\d)(?:[.,]\d+)?\z`) // and seconds, at the end of a time
 	number       = prefix(numberPattern + `\z`)
 )
 
@@ -71,7 +68,7 @@ var (
 func (p place) mayBeHostName() bool {
 	isChosen := func(name string) bool { return name != "" && isLetter(name[0]) && !isRandom(name) }
 	names := p.values()
-	hasEvidence := p.isAboutServer() || hostLabel.Match(p.line()) || domainName.MatchString(names[0])
+	hasEvidence := p.isAboutServer() || hostLabel.Match(p.line())
 	return p.class == wordValue && isChosen(names[0]) && isChosen(names[1]) && hasEvidence
 }
 
@@ -87,47 +84,22 @@ func isRandom(value string) bool {
 	return changes > maxChanges
 }
 
-// isTime reports whether both values are times: as a date, or as a number that is the current time.
-func (p place) isTime() bool {
-	isCurrentAt := func(side int) bool {
-		if p.class == binaryValue {
-			return isBinaryTime(p.value(side), p.at)
-		}
-		n, err := strconv.ParseFloat(string(p.value(side)), 64)
-		return err == nil && isCurrent(n, p.at)
-	}
-	return p.class == timeValue || isCurrentAt(0) && isCurrentAt(1)
+// isClock reports whether both values are the current time, or a time that describes the server, such as that of its start.
+func (p place) isClock() bool {
+	isOfServer := p.class == timeValue && (p.isAboutServer() || serverLabel.Match(p.line()))
+	return isOfServer || p.isCurrent(0) && p.isCurrent(1)
 }
 
-// isCurrent reports whether a number is the time since 1970, in seconds or down to nanoseconds, within a day of now.
-func isCurrent(n float64, now time.Time) bool {
-	return slices.ContainsFunc([]float64{1, 1e3, 1e6, 1e9}, func(perSecond float64) bool {
-		return now.Sub(time.Unix(int64(n/perSecond), 0)).Abs() < 24*time.Hour
-	})
-}
-
-func isBinaryTime(value []byte, now time.Time) bool {
-	return slices.ContainsFunc([]binary.ByteOrder{binary.BigEndian, binary.LittleEndian}, func(order binary.ByteOrder) bool {
-		return len(value) == 4 && isCurrent(float64(order.Uint32(value)), now) || len(value) == 8 && isCurrent(float64(order.Uint64(value)), now)
-	})
-}
-
-// widen adds the bytes of a binary value that are equal today: those of a time, or a number's leading zeros. It stops at floor.
-func (p place) widen(floor [2]int) place {
-	for _, size := range []int{8, 4} {
-		for back := range min(size-len(p.value(0)), p.begin[0]-floor[0]) + 1 {
-			wide := p
-			wide.begin = advance(p.begin, -back)
-			wide.end = advance(wide.begin, size)
-			if wide.end[0]-p.end[0] <= p.agreeing(p.end) && wide.isTime() {
-				return wide
-			}
-		}
+// isCurrent reports whether a value is the time of its exchange: as a date in any time zone, or in seconds or their fractions since 1970.
+func (p place) isCurrent(side int) bool {
+	const tolerance, zoneStep = 20 * time.Second, 15 * time.Minute
+	if match := minutes.FindSubmatch(p.value(side)); match != nil && p.class == timeValue {
+		shown, _ := time.ParseDuration(fmt.Sprintf("%sm%ss", match[1], match[2])) // both are digits
+		hour := p.at.Add(-shown)
+		return hour.Sub(hour.Round(zoneStep)).Abs() < tolerance
 	}
-	for len(p.value(0)) < 4 && p.begin[0] > floor[0] && p.text[0][p.begin[0]-1] == 0 {
-		p.begin = advance(p.begin, -1)
-	}
-	return p
+	seconds, err := strconv.ParseInt(string(head(p.value(side), len("1700000000"))), 10, 64)
+	return err == nil && number.Match(p.value(side)) && p.at.Sub(time.Unix(seconds, 0)).Abs() < tolerance
 }
 
 // clocks returns the current times within equal text. Two clocks that show whole seconds mostly agree, but not always, so they need a
@@ -147,7 +119,7 @@ func (e *exchange) clocks(equal span) (found []span) {
 				s, isValue = e.wordAt(at, before[equal.begin[0]:at[0]])
 			}
 			p := place{span: s, exchange: e}
-			if isValue && p.isTime() && p.header() != "last-modified" && !e.conn.trial.wasSent(p.value(0)) {
+			if isValue && p.isClock() && p.header() != "last-modified" && !e.conn.trial.wasSent(p.value(0)) {
 				found = append(found, s)
 			}
 		}
@@ -176,12 +148,8 @@ func (e *exchange) places(masks []*regexp.Regexp, limit int) (all []place) {
 			return all
 		}
 		addClocks(s.begin)
-		p := place{s, e, earlier}
-		if s.class == binaryValue {
-			p = p.widen(floor)
-		}
-		all = append(all, p)
-		earlier = append(earlier, p.span)
+		all = append(all, place{s, e, earlier})
+		earlier = append(earlier, s)
 		floor = s.end
 	}
 	addClocks(e.ends())
@@ -225,13 +193,9 @@ func (t *Trial) fields() (fields []*field) {
 		}
 		byKey[key].places = append(byKey[key].places, p)
 	}
-	if len(fields) > maxFields {
-		t.Doubt(tooManyDifferences)
-		fields = fields[:maxFields]
-	}
 	for _, f := range fields {
 		f.mask = f.findMask()
-		f.judgement = t.judge(f)
+		f.judgement = t.assess(f)
 	}
 	return fields
 }

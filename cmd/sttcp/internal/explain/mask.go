@@ -5,16 +5,14 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 
 	"sttcp/proxy/compare"
 )
 
 const (
-	anchorWords  = 3 // of fixed text before a value
-	binaryAround = 6 // bytes of context before and after a binary value
-	lineStart    = `(?m)^`
-	anyByte      = `[\x00-\xff]`
+	anchorWords = 3 // of fixed text before a value
+	lineStart   = `(?m)^`
+	anyText     = `[^\r\n]+?`
 )
 
 // piece is a part of the text before a value.
@@ -60,8 +58,6 @@ func (p place) anchor() (pieces []piece) {
 	}
 	return pieces
 }
-
-const anyText = `[^\r\n]+?`
 
 func (p place) pieceAt(at int) (next piece, length int) {
 	for _, s := range slices.Backward(p.earlier) {
@@ -169,8 +165,6 @@ func (f *field) candidates() []string {
 	case f.isHostName: // each name may stand for the other name, and for nothing else
 		names := maskedGroup(regexp.QuoteMeta(first.values()[0]) + "|" + regexp.QuoteMeta(first.values()[1]))
 		return []string{`\b` + names + `\W`, names}
-	case first.class == binaryValue:
-		return f.binaryCandidates()
 	case first.class == timeValue:
 		return f.textCandidates(timePatterns...)
 	case first.class == wordValue:
@@ -200,8 +194,8 @@ func (f *field) textCandidates(values ...string) (patterns []string) {
 	for _, value := range values {
 		switch {
 		case isAnchored, f.places[0].class == timeValue:
-		case f.all(place.isTime):
-			value = `\d{10}[\d.]*`
+		case f.all(place.isClock):
+			value = `(?:1[7-9]|2\d)\d{8}[\d.]*`
 		default: // such a mask would hide every word or number
 			return nil
 		}
@@ -211,37 +205,4 @@ func (f *field) textCandidates(values ...string) (patterns []string) {
 		patterns = append(patterns, before+maskedGroup(value)+`[^\w+/.-]`)
 	}
 	return patterns
-}
-
-// binaryCandidates puts the value between the bytes around it. Bytes that vary may have any value, and are still compared.
-func (f *field) binaryCandidates() []string {
-	width := len(f.places[0].value(0))
-	var before, after string
-	for distance := range binaryAround {
-		before += f.byteAt(distance - binaryAround)
-		after += f.byteAt(width + distance)
-	}
-	if fixed := strings.ReplaceAll(before+after, anyByte, ""); len(fixed) < 2*len(`\x00`) {
-		return nil
-	}
-	value := maskedGroup(fmt.Sprintf("%s{%d}", anyByte, width))
-	return []string{before + value + after, before + value}
-}
-
-// byteAt returns the pattern for the byte at a distance from the beginning of all values, or "" if a response lacks that byte.
-func (f *field) byteAt(distance int) string {
-	var seen []byte
-	for _, p := range f.places {
-		for side, text := range p.text {
-			at := p.begin[side] + distance
-			if at < p.from || at >= len(text) {
-				return ""
-			}
-			seen = append(seen, text[at])
-		}
-	}
-	if slices.Min(seen) != slices.Max(seen) {
-		return anyByte
-	}
-	return fmt.Sprintf(`\x%02x`, seen[0])
 }

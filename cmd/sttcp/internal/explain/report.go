@@ -1,7 +1,6 @@
 package explain
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"regexp"
@@ -22,18 +21,14 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	if !showsAll {
 		fields = withoutConsequences(fields)
 	}
-	var masks []*regexp.Regexp
 	var judgements []judgement
 	for i, f := range fields {
 		t.printField(&out, i+1, f, showsAll)
 		if isNew := !slices.ContainsFunc(fields[:i], func(earlier *field) bool { return earlier.reason == f.reason }); isNew {
 			judgements = append(judgements, judgement{f.verdict, fmt.Sprintf("Difference %d: %s", i+1, f.reason)})
 		}
-		if f.mask != nil {
-			masks = append(masks, f.mask)
-		}
 	}
-	t.verify(masks)
+	t.verify(fields)
 	judgements = slices.Concat([]judgement{t.obstacle}, t.doubts, judgements)
 	verdict := slices.MaxFunc(judgements, func(a, b judgement) int { return cmp.Compare(a.verdict, b.verdict) }).verdict
 
@@ -45,7 +40,7 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 			out.item(j.reason)
 		}
 	}
-	for _, note := range t.notes(verdict, fields) {
+	for _, note := range t.notes(verdict) {
 		out.item(note)
 	}
 	t.printService(&out, verdict, fields)
@@ -83,40 +78,44 @@ func (t *Trial) printField(out *printer, number int, f *field, showsAll bool) {
 
 var httpSuccess = regexp.MustCompile(`HTTP/1\.[01] (?:101|2\d\d|304)`)
 
-// verify doubts a trial that has seen too little, or whose exchanges the gateway would not accept with these further masks.
-func (t *Trial) verify(masks []*regexp.Regexp) {
-	masks = slices.Concat(t.masks(), masks)
-	if slices.ContainsFunc(t.exchanges, func(e *exchange) bool { return !e.isEqualUnder(masks) }) {
-		t.Doubt("Even with all masks, the gateway's comparison does not accept every exchange.")
+// verify doubts a trial that has seen too little, or whose exchanges the gateway would not accept with the new masks.
+func (t *Trial) verify(fields []*field) {
+	masks, isMaskMissing := t.masks(), false
+	for _, f := range fields {
+		isMaskMissing = isMaskMissing || f.mask == nil && f.verdict > Works
+		if f.mask != nil {
+			masks = append(masks, f.mask)
+		}
 	}
-	if t.compared == 0 {
-		t.Doubt("No response was compared. Use the service while this command runs.")
+	hasReceived := func(text *regexp.Regexp) bool {
+		return slices.ContainsFunc(t.conns, func(c *Conn) bool { return text.Match(c.received) })
 	}
-	hasSucceeded := func(c *Conn) bool { return httpSuccess.Match(c.received) }
-	if t.service.Protocol == configs.ProtocolHTTP && !slices.ContainsFunc(t.conns, hasSucceeded) {
-		t.Doubt("No HTTP request has succeeded. If the servers refuse the name localhost, let the command --listen at another address.")
-	}
-	if slices.ContainsFunc(t.conns, func(c *Conn) bool { return bytes.HasPrefix(c.received, []byte("8=FIX")) }) {
-		t.Doubt("Each FIX message has a time (52=) and a checksum (10=), and a failover between both gives the client a garbled message. " +
-			"Each server also sends heartbeats by its own timer.")
-	}
-	if t.longestLag >= hold {
+	switch {
+	case t.longestLag >= hold:
 		t.Doubt(fmt.Sprintf("One server was %v behind the other server. The gateway gives a server up after lag.limit, which is %v by default.",
 			t.longestLag.Round(time.Millisecond), hold))
+	case t.compared == 0:
+		t.Doubt("No response was compared. Use the service while this command runs.")
+	case !isMaskMissing && slices.ContainsFunc(t.exchanges, func(e *exchange) bool { return !e.isEqualUnder(masks) }):
+		t.Doubt("Even with all masks, the gateway's comparison does not accept every exchange.")
+	case t.lacksRequests && len(masks) > len(t.masks()):
+		t.Doubt("The clients have sent too much to search all of it for the values that differ. Repeat the trial with less traffic.")
+	case t.service.Protocol == configs.ProtocolHTTP && !hasReceived(httpSuccess):
+		t.Doubt("No HTTP request has succeeded. If the servers refuse the name localhost, let the command --listen at another address.")
+	case hasReceived(prefix("8=FIX")):
+		t.Doubt("Each FIX message has a time (52=) and a checksum (10=), and a failover between both gives the client a garbled message. " +
+			"Each server also sends heartbeats by its own timer.")
 	}
 }
 
 // notes returns what the operator must know beside the verdict.
-func (t *Trial) notes(verdict Verdict, fields []*field) (notes []string) {
+func (t *Trial) notes(verdict Verdict) (notes []string) {
 	add := func(applies bool, note string) {
 		if applies {
 			notes = append(notes, note)
 		}
 	}
 	protocol, mayWork := t.service.Protocol, verdict <= Unsure && t.compared > 0
-	challenge := slices.IndexFunc(fields, (*field).mayBeChallenge)
-	add(challenge >= 0 && protocol != configs.ProtocolHTTP, fmt.Sprintf("Difference %d may be a challenge. "+
-		"If a client computes its login from it, the backup refuses that login. Two legs need a login without a challenge.", challenge+1))
 	add(verdict == WorksWithMasks, "The gateway's own comparison accepts all exchanges with the masks below. A mask hides a difference, "+
 		"so use it only for text that no client relies on or sends back.")
 	add(mayWork, "Both servers execute every request, so they must not share a database, a disk or a mail relay. If clients change data "+
@@ -124,22 +123,11 @@ func (t *Trial) notes(verdict Verdict, fields []*field) (notes []string) {
 	add(mayWork, fmt.Sprintf("Not seen: other requests and logins, clients that change the same data at once, and heartbeats after more "+
 		"than %v of silence. To see those, leave a connection idle for some minutes, and then use it again.", t.longestIdle.Round(time.Second/10)))
 	add(mayWork && t.connCount == 1, "Not seen: a second connection. Repeat the trial with two users.")
-	add(mayWork && t.lacksRequests && len(fields) > 0, "Not seen: whether the later parts of long requests contain a value that differs.")
 	add(mayWork && t.hasUnasked, "The servers send messages unasked. If a request crosses such a message, the connection can lose its backup.")
 	add(protocol == "redis" || protocol == "postgres", "Two databases do not stay equal for long. Read docs/DATABASES.md.")
 	add(protocol == configs.ProtocolHTTP, "With `legs: 1`, another server resumes a GET, but not a WebSocket or an event stream.")
 	add(verdict >= Unsure && protocol != configs.ProtocolHTTP && t.obstacle != usesFTP, "With `legs: 1`, clients reconnect when their server dies, as with HAProxy.")
 	return notes
-}
-
-// mayBeChallenge reports whether each connection gets another long value before the client has sent much.
-func (f *field) mayBeChallenge() bool {
-	isOnePerConn := len(f.places) > 1 && f.places[0].conn != f.places[1].conn
-	return isOnePerConn && !f.isConstant() && f.all(func(p place) bool {
-		before, _ := p.conn.sentAround(p.event)
-		isLong := len(p.core()[0]) >= minUnique && len(p.core()[1]) >= minUnique
-		return isLong && p.class != masked && !p.isTime() && len(before) < maxLine && len(before) < len(p.conn.sent)
-	})
 }
 
 // printService prints the keys of the service. If the verdict is Unsure, the keys for two legs are comments.

@@ -17,11 +17,11 @@ import (
 
 // These limits bound a Trial's memory. The report says when it lacks evidence because of them.
 const (
-	maxConns         = 1000      // whose transcripts are kept
-	maxTranscript    = 256 << 10 // bytes of each direction of a connection
-	maxTranscripts   = 4 << 20   // bytes of all of them
-	maxExchangeBytes = 16 << 20  // of all exchanges that are kept
-	maxSpans         = 5000
+	maxConns         = 1000     // whose transcripts are kept
+	maxSentBytes     = 2 << 20  // of all clients
+	maxReceived      = 16 << 10 // bytes of each client
+	maxExchangeBytes = 16 << 20 // of all exchanges that are kept
+	maxSpans         = 1000
 )
 
 // Server is one of the two servers of a trial.
@@ -48,11 +48,11 @@ type Trial struct {
 	obstacle judgement
 	doubts   []judgement
 
-	conns           []*Conn
-	transcriptBytes int
-	lacksRequests   bool
-	events          int // counts the clients' writes, and so orders them
-	lastRequest     time.Time
+	conns         []*Conn
+	sentBytes     int
+	lacksRequests bool
+	events        int // counts the clients' writes, and so orders them
+	lastRequest   time.Time
 
 	exchanges     []*exchange // those with a difference or with the current time
 	exchangeBytes int
@@ -77,18 +77,11 @@ func (t *Trial) masks() []*regexp.Regexp {
 	return slices.Concat(t.service.Protocol.Masks(), t.service.Masks)
 }
 
-// transcribe adds data to a transcript, as far as there is room.
-func (t *Trial) transcribe(transcript, data []byte) []byte {
-	data = head(data, min(maxTranscript-len(transcript), maxTranscripts-t.transcriptBytes))
-	t.transcriptBytes += len(data)
-	return append(transcript, data...)
-}
-
 const tooManyDifferences = "The responses differ too often to examine each difference. Repeat the trial with less traffic."
 
 // keep stores an exchange for the report.
 func (t *Trial) keep(e *exchange) {
-	const overhead = 1 << 10 // bytes of an exchange and its connection
+	const overhead = maxReceived / 4 // bytes of an exchange and its connection
 	switch {
 	case t.exchangeBytes < maxExchangeBytes:
 		t.exchanges = append(t.exchanges, e)

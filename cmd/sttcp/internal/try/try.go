@@ -182,6 +182,7 @@ func (p *Proxy) serve(ctx context.Context, client *net.TCPConn) {
 func (r relay) forwardRequests() error {
 	_, err := io.Copy(r, r.client)
 	if err == nil {
+		r.locked(func(time.Time) { r.conn.Leave() })
 		_ = errors.Join(r.legs[0].CloseWrite(), r.legs[1].CloseWrite())
 	}
 	return err
@@ -189,8 +190,13 @@ func (r relay) forwardRequests() error {
 
 func (r relay) Write(request []byte) (int, error) {
 	r.locked(func(now time.Time) { r.conn.Request(now, request) })
-	for _, leg := range r.legs {
-		_, _ = leg.Write(request)
+	_, _ = r.legs[0].Write(request)
+	began := time.Now()
+	_, _ = r.legs[1].Write(request)
+	if time.Since(began) >= linger {
+		r.locked(func(time.Time) {
+			r.trial.Doubt("The second server has stopped reading a request that the first server had taken.")
+		})
 	}
 	return len(request), nil
 }

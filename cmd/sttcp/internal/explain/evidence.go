@@ -73,7 +73,7 @@ func (t *Trial) assess(f *field) judgement {
 // nature judges a field by its values. A mask counts as safe only with evidence that its value describes the server, and is not a
 // client's data. That a value changes is no such evidence, because the id of a new order changes too.
 func (f *field) nature() judgement {
-	const mayBeData = " Make the servers equal, or use the mask if you know that no client relies on the value."
+	const mayBeData = " Make the servers equal, or mask the value if you know that no client relies on it."
 	switch {
 	case f.isHostName:
 		return judgement{WorksWithMasks, "Always the same on each server: a name. Equal names are better than a mask."}
@@ -98,6 +98,7 @@ func (f *field) nature() judgement {
 }
 
 var (
+	plainWord        = prefix(`[A-Za-z][a-z]{0,9}\z|[A-Z]{1,10}\z`)
 	duration         = prefix(numberPattern + ` ?(?:[mun]s|µs|[mu]secs?|milliseconds?)\b|\d+\.\d{3,} ?s`)
 	measurementLabel = regexp.MustCompile(`(?i)\b(?:uptime|load|elapsed|took)(?:\.value)?\W+\z`)
 )
@@ -165,7 +166,7 @@ func (t *Trial) assessReturn(f *field, nature Verdict) (j judgement, found bool)
 		switch {
 		case f.isHostName:
 			return judgement{Unsure, evidence + "Give both servers the same name, and try again."}, true
-		case len(value) < minUnique, p.isClock():
+		case len(value) < minUnique, p.isClock(), plainWord.Match(value):
 			return judgement{Unsure, evidence + "That may be chance. If not, the backup does the wrong thing, and no mask is safe."}, true
 		}
 		return judgement{CannotWork, evidence + "The backup does not know this value."}, true

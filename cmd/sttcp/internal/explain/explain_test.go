@@ -165,7 +165,7 @@ func resegment(random *rand.Rand, steps []step) (cut []step) {
 }
 
 // boilerplate matches the parts of a report that only the command "report" shows.
-var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway's own|With .legs|Difference \d+:).*\n` +
+var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway's own|With .legs|A write of|Difference \d+:).*\n` +
 	`(?:    .*\n)*|(?:Put this|Compared| +(?:- name|ports|servers|- \{|# If)).*\n|\n)`)
 
 // TestScripts compares the reports with those in testdata; -rewrite stores them. The commands are "try" and "report". Files in

@@ -95,7 +95,7 @@ func (t *Trial) verify(fields []*field) {
 		t.Doubt(fmt.Sprintf("One server was %v behind the other server. The gateway gives a server up after lag.limit, which is %v by default.",
 			t.longestLag.Round(time.Millisecond), hold))
 	case t.compared == 0:
-		t.Doubt("No response was compared. Use the service while this command runs.")
+		t.Doubt("No response was compared: no client has come, or the servers have sent nothing. Does the client work without this command?")
 	case !isMaskMissing && slices.ContainsFunc(t.exchanges, func(e *exchange) bool { return !e.isEqualUnder(masks) }):
 		t.Doubt("Even with all masks, the gateway's comparison does not accept every exchange.")
 	case t.lacksRequests && len(masks) > len(t.masks()):
@@ -120,13 +120,15 @@ func (t *Trial) notes(verdict Verdict) (notes []string) {
 		"so use it only for text that no client relies on or sends back.")
 	add(mayWork, "Both servers execute every request, so they must not share a database, a disk or a mail relay. If clients change data "+
 		"of which each server keeps a copy, add `stateful: true`.")
-	add(mayWork, fmt.Sprintf("Not seen: other requests and logins, clients that change the same data at once, and heartbeats after more "+
-		"than %v of silence. To see those, leave a connection idle for some minutes, and then use it again.", t.longestIdle.Round(time.Second/10)))
+	add(mayWork, fmt.Sprintf("Not seen: other requests and logins; clients that change the same data at once, which need `serialize`; "+
+		"heartbeats of connections that are idle for %v or longer.", t.longestIdle.Truncate(time.Second)+time.Second))
 	add(mayWork && t.connCount == 1, "Not seen: a second connection. Repeat the trial with two users.")
 	add(mayWork && t.hasUnasked, "The servers send messages unasked. If a request crosses such a message, the connection can lose its backup.")
 	add(protocol == "redis" || protocol == "postgres", "Two databases do not stay equal for long. Read docs/DATABASES.md.")
 	add(protocol == configs.ProtocolHTTP, "With `legs: 1`, another server resumes a GET, but not a WebSocket or an event stream.")
-	add(verdict >= Unsure && protocol != configs.ProtocolHTTP && t.obstacle != usesFTP, "With `legs: 1`, clients reconnect when their server dies, as with HAProxy.")
+	add(verdict >= Unsure && protocol != configs.ProtocolHTTP, "With `legs: 1`, each client has one server, as with HAProxy. "+
+		"`backup: true` keeps all clients on the first server while that server is up; remove it to balance servers that share their data.")
+	add(verdict >= CannotWork, "A write of this trial may have succeeded on only one server. Check the servers' data before you go on.")
 	return notes
 }
 
@@ -146,8 +148,12 @@ func (t *Trial) printService(out *printer, verdict Verdict, fields []*field) {
 	out.line(indent+"ports: [%d]", s.Servers[0].Port)
 	out.line(indent+"protocol: %s", s.Protocol)
 	out.line(indent + "servers:")
+	var roles [2]string
+	if verdict >= Unsure && s.Protocol != configs.ProtocolHTTP {
+		roles[1] = ", backup: true"
+	}
 	for i, server := range s.Servers {
-		out.line(indent+"  - {name: s%d, address: %s, port: %d}", i+1, yamlString(server.Host), server.Port)
+		out.line(indent+"  - {name: s%d, address: %s, port: %d%s}", i+1, yamlString(server.Host), server.Port, roles[i])
 	}
 	lead := indent
 	if verdict >= Unsure {

@@ -34,7 +34,8 @@ type client struct {
 
 // script is a client in testdata. testdata/trial.py is the other side.
 type script struct {
-	requests io.Writer
+	process  *lab.Process
+	requests io.WriteCloser
 	results  *os.File
 	reader   *bufio.Reader // of results
 }
@@ -43,7 +44,7 @@ type script struct {
 func (t *trial) startClient(number int) *client {
 	t.Helper()
 	if t.row.browse == nil {
-		return &client{step: t.startClientScript(number).step}
+		return &client{step: t.startClientScript(lab.VIP4.String(), number).step}
 	}
 	browser, err := rig.StartBrowser(t.Ctx, t.Lab.Host("rc"))
 	t.Must(err)
@@ -53,7 +54,7 @@ func (t *trial) startClient(number int) *client {
 	return c
 }
 
-func (t *trial) startClientScript(number int) *script {
+func (t *trial) startClientScript(address string, number int) *script {
 	t.Helper()
 	results, resultsEnd, err := os.Pipe()
 	t.Must(err)
@@ -61,14 +62,14 @@ func (t *trial) startClientScript(number int) *script {
 	t.Cleanup(func() { _ = results.Close() })
 
 	words := strings.Fields(t.row.script)
-	cmd := exec.Command("/usr/bin/python3", "-B", "testdata/"+words[0], lab.VIP4.String(), fmt.Sprint(t.port()), t.Lab.Dir,
-		fmt.Sprint(number))
+	cmd := exec.Command("/usr/bin/python3", "-B", "testdata/"+words[0], address, fmt.Sprint(t.port()), t.Lab.Dir, fmt.Sprint(number))
 	cmd.Args = append(cmd.Args, words[1:]...)
 	cmd.ExtraFiles = []*os.File{resultsEnd}
 	requests, err := cmd.StdinPipe()
 	t.Must(err)
-	t.started(t.Lab.Host("rc").Start("client", cmd))
-	return &script{requests: requests, results: results, reader: bufio.NewReader(results)}
+	process, err := t.Lab.Host("rc").Start("client", cmd)
+	t.Must(err)
+	return &script{process: process, requests: requests, results: results, reader: bufio.NewReader(results)}
 }
 
 // steps lets the client do n steps, unless it stops before.

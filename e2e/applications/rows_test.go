@@ -1,6 +1,7 @@
 // Package applications tries real applications behind the gateway, and generates docs/APPLICATIONS.md.
 //
 // A row describes an application. Each of its trials keeps the connections of a real client in use across a fault.
+// TestTry checks the verdicts of `sttcp try` in the same way, and its rows are the table of docs/TRY.md.
 // STTCP_APPLICATIONS=all also runs the rows that `make test-scenarios` omits; `make applications` installs their programs.
 package applications
 
@@ -84,10 +85,11 @@ const (
 	delaysDrain outcome = "drain waits"
 )
 
+func allRowsRun() bool { return os.Getenv("STTCP_APPLICATIONS") == "all" }
+
 func TestApplications(t *testing.T) {
-	all := os.Getenv("STTCP_APPLICATIONS") == "all"
 	for _, r := range rows {
-		if !r.inMakeTest && !all {
+		if !r.inMakeTest && !allRowsRun() {
 			continue
 		}
 		for _, c := range columns {
@@ -96,7 +98,7 @@ func TestApplications(t *testing.T) {
 			}
 			t.Run(r.name+"/"+c.name, func(t *testing.T) {
 				t.Parallel()
-				runTrial(t, r, c)
+				newTrial(t, r, c).checkOutcome(1, c.cause)
 			})
 		}
 	}

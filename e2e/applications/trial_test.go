@@ -43,15 +43,14 @@ type trial struct {
 	drainWaited bool
 }
 
-// runTrial fails the test unless the application's client experiences the fault as the row says.
-func runTrial(test *testing.T, r row, c column) {
-	t := newTrial(test, r, c)
-	t.client = t.startClient(1)
+// checkOutcome fails the test unless a new client with this number experiences a fault as the row says.
+func (t *trial) checkOutcome(number int, cause func(*trial)) {
+	t.client = t.startClient(number)
 	t.client.steps(stepsAround)
 	t.checkClientWorks("before the fault")
 	before := t.clientSockets()
 
-	c.cause(t)
+	cause(t)
 
 	t.client.steps(stepsAround)
 	if got := t.outcome(before); got != t.want {
@@ -94,11 +93,7 @@ func newTrial(test *testing.T, r row, c column) *trial {
 		nodes = []string{"g1", "g2", "w1"}
 		voters = nodes
 	}
-	t.Lab = labtest.New(test, lab.Options{Hosts: lab.Standard(slices.Concat([]string{"rc", "router", "s1", "s2"}, nodes, r.hosts)...)})
-	t.s1, t.s2 = t.Lab.Host("s1"), t.Lab.Host("s2")
-	if r.prepare != nil {
-		r.prepare(t)
-	}
+	t.createHosts(nodes...)
 	r.start(t, t.s1)
 	r.start(t, t.s2)
 
@@ -115,6 +110,16 @@ func newTrial(test *testing.T, r row, c column) *trial {
 	return t
 }
 
+// createHosts creates the lab with hosts for these nodes, and with what the row's programs need.
+func (t *trial) createHosts(nodes ...string) {
+	hosts := slices.Concat([]string{"rc", "router", "s1", "s2"}, nodes, t.row.hosts)
+	t.Lab = labtest.New(t.T.T, lab.Options{Hosts: lab.Standard(hosts...)})
+	t.s1, t.s2 = t.Lab.Host("s1"), t.Lab.Host("s2")
+	if t.row.prepare != nil {
+		t.row.prepare(t)
+	}
+}
+
 // configPath returns the path of a row's configuration file.
 func (r row) configPath() string { return filepath.Join("../../configs/examples", r.config) }
 
@@ -125,7 +130,13 @@ func loadService(t *testing.T, r row) *configs.Service {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := configs.Parse(r.configPath(), text, configs.Host{})
+	return parseService(t, r.configPath(), string(text))
+}
+
+// parseService validates a configuration, and returns its first service.
+func parseService(t *testing.T, name, text string) *configs.Service {
+	t.Helper()
+	c, err := configs.Parse(name, []byte(text), configs.Host{})
 	if err != nil {
 		t.Fatal(err)
 	}

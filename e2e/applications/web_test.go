@@ -107,14 +107,15 @@ func startNginx(t *trial, h *lab.Host) {
 	t.started(rig.StartNginx(t.Ctx, h, t.files(), t.row.settings))
 }
 
-// createDjangoSite creates a project with the user anna. Both servers run it, so they share its SQLite database.
+// createDjangoSite creates a project with the users alice and bob. Both servers run it, so they share its SQLite database.
 func createDjangoSite(t *trial) {
 	t.run(t.s1, "sh", "-ec", `mkdir "$0"; cd "$0"
 /usr/bin/python3 -m django startproject shop .
 echo "ALLOWED_HOSTS = ['*']; DEBUG = False" >>shop/settings.py
 /usr/bin/python3 manage.py migrate
-DJANGO_SUPERUSER_PASSWORD=secret /usr/bin/python3 manage.py createsuperuser --noinput --username anna --email anna@example.org`,
-		t.Lab.Dir+"/site")
+for user in alice bob; do
+  DJANGO_SUPERUSER_PASSWORD=secret /usr/bin/python3 manage.py createsuperuser --noinput --username $user --email $user@example.org
+done`, t.Lab.Dir+"/site")
 }
 
 // startGunicorn serves the WSGI application of a module in dir at port 8000.

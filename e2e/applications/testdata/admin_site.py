@@ -6,7 +6,7 @@ import itertools
 import re
 import urllib.parse
 
-from trial import HOST, NUMBER, PORT, expect, run
+from trial import HOST, NUMBER, PORT, USER, expect, run
 
 
 def client():
@@ -31,7 +31,7 @@ def client():
         form["csrfmiddlewaretoken"] = re.search('name="csrfmiddlewaretoken" value="(.*?)"', request("GET", path, 200))[1]
         request("POST", path, 302, urllib.parse.urlencode(form))
 
-    submit("login/", username="anna", password="secret", next="/admin/")
+    submit("login/", username=USER, password="secret", next="/admin/")
     for n in itertools.count(1):
         submit("auth/group/add/", name=f"team-{NUMBER}-{n}")
         page = request("GET", f"auth/group/?q=team-{NUMBER}-", 200)

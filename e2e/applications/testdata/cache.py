@@ -4,7 +4,7 @@ import itertools
 
 import redis
 
-from trial import HOST, NUMBER, PORT, expect, run
+from trial import HOST, NUMBER, PORT, USER, expect, run
 
 
 class OnlyConnection(redis.Connection):
@@ -26,8 +26,8 @@ def client():
         expect(db.incr("visits"), i)
         db.set(f"page:{i}", "x" * i, ex=3600)
         expect(db.mget("page:1", f"page:{i}"), ["x", "x" * i])
-        db.hset("user", mapping={"name": "anna", "seen": i})
-        expect(db.hgetall("user"), {"name": "anna", "seen": str(i)})
+        db.hset("user", mapping={"name": USER, "seen": i})
+        expect(db.hgetall("user"), {"name": USER, "seen": str(i)})
         db.zadd("scores", {f"player{i}": i})
         expect(db.zrange("scores", 0, -1), [f"player{n}" for n in range(1, i + 1)])
         expect(db.pipeline().rpush("log", i).lindex("log", -1).execute(), [i, str(i)])

@@ -3,12 +3,12 @@
 import imaplib
 import itertools
 
-from trial import HOST, expect, run
+from trial import HOST, USER, expect, run
 
 
 def client():
     imap = imaplib.IMAP4(HOST)
-    imap.login("anna", "secret")
+    imap.login(USER, "secret")
     expect(imap.select(), ("OK", [b"3"]))
     for n in itertools.cycle([1, 2, 3]):
         expect(imap.fetch(str(n), "(BODY.PEEK[])")[1][0][1], b"Subject: %d\r\n\r\nHello\r\n" % n)

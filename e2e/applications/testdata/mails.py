@@ -5,7 +5,7 @@ import itertools
 import smtplib
 import sys
 
-from trial import HOST, LAB, NUMBER, expect, run
+from trial import HOST, LAB, NUMBER, USER, expect, run
 
 
 def read(path):
@@ -36,11 +36,11 @@ def client():
     if "starttls" in sys.argv:
         expect(smtp.starttls()[0], 220)
         expect(smtp.ehlo()[0], 250)
-        expect(smtp.mail("anna@example.org")[0], 250)
+        expect(smtp.mail(f"{USER}@example.org")[0], 250)
         expect(smtp.rcpt("stranger@example.com")[0], 454)
         expect(smtp.rset()[0], 250)
     for n in itertools.count(1):
-        expect(smtp.mail("anna@example.org")[0], 250)
+        expect(smtp.mail(f"{USER}@example.org")[0], 250)
         expect(smtp.rcpt("ben@example.net")[0], 250)
         expect(smtp.docmd("DATA")[0], 354)
         smtp.send(f"Subject: test\r\n\r\nmail {n}\r\n")

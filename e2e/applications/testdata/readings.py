@@ -4,7 +4,7 @@ import itertools
 
 from paho.mqtt import client as mqtt
 
-from trial import HOST, NUMBER, PORT, expect, run
+from trial import HOST, PORT, USER, expect, run
 
 
 def check(error):
@@ -18,7 +18,7 @@ def work_until(connection, is_done):
 
 
 def connect(name):
-    connection = mqtt.Client(f"{name}{NUMBER}")
+    connection = mqtt.Client(f"{name}-{USER}")
     connection.connect(HOST, PORT, keepalive=3600)
     work_until(connection, connection.is_connected)
     return connection

@@ -5,7 +5,7 @@ import itertools
 from pymodbus.client import ModbusTcpClient
 from pymodbus.exceptions import ConnectionException, ModbusIOException
 
-from trial import HOST, PORT, expect, run
+from trial import HOST, NUMBER, PORT, expect, run
 
 
 def checked(response):
@@ -17,11 +17,11 @@ def checked(response):
 
 def client():
     device = ModbusTcpClient(HOST, PORT, timeout=3600)
-    registers = [0] * 100
+    first, registers = 100 * (NUMBER - 1), [0] * 100
     for i in itertools.count(1):
         registers[i % 100] = i
-        checked(device.write_register(i % 100, i, slave=1))
-        expect(checked(device.read_holding_registers(0, 100, slave=1)).registers, registers)
+        checked(device.write_register(first + i % 100, i, slave=1))
+        expect(checked(device.read_holding_registers(first, 100, slave=1)).registers, registers)
         yield
 
 

@@ -5,7 +5,7 @@ import itertools
 
 import hl7.mllp
 
-from trial import HOST, PORT, expect, run
+from trial import HOST, PORT, USER, expect, run
 
 
 def client():
@@ -13,7 +13,7 @@ def client():
     reader, writer = wait(hl7.mllp.open_hl7_connection(HOST, PORT))
     for i in itertools.count(1):
         header = f"MSH|^~\\&|LAB|WARD|HIS|MAIN|20260101120000||ORU^R01|{i}|P|2.4"
-        writer.writemessage(hl7.parse(f"{header}\rPID|||{i}||TEST^PATIENT\rOBX|1|NM|GLU||{i % 200}|mg/dl"))
+        writer.writemessage(hl7.parse(f"{header}\rPID|||{i}||TEST^{USER}\rOBX|1|NM|GLU||{i % 200}|mg/dl"))
         acknowledgement = wait(reader.readmessage())
         expect((acknowledgement["MSA.1"], acknowledgement["MSA.2"]), ("AA", str(i)))
         yield

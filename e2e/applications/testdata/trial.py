@@ -2,15 +2,17 @@
 
 A client is a generator function. It opens one connection, checks each response with expect(), and yields after each step.
 A server or a gateway is lost while the client waits at its fifth yield. The client sets no timeouts, and never reconnects.
+The end of the input closes the generator, so that the client can log out.
 """
 
 import os
 import sys
 
-HOST = sys.argv[1]  # the virtual IP
+HOST = sys.argv[1]  # the virtual IP, or the address of `sttcp try`
 PORT = int(sys.argv[2])
 LAB = sys.argv[3]  # the lab's directory
-NUMBER = int(sys.argv[4])  # 1 for the client that meets the fault, 2 for the one that connects after its error
+NUMBER = int(sys.argv[4])  # counts the clients of a trial from 1
+USER = ["alice", "bob", "charlotte"][NUMBER - 1]
 ARGUMENTS = sys.argv[5:]  # the words after the script's name in the row
 
 
@@ -48,3 +50,4 @@ def run(client, errors=()):
             print("wrong", e, file=results)
         except (ConnectionError, EOFError, *errors) as e:
             print("disconnected", repr(e), file=results)
+    steps.close()

@@ -18,7 +18,7 @@ VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
 PREFIX ?= /usr/local
 
 .PHONY: build install release image machine testrun lab check test test-units test-race test-model test-promises test-ordinary test-scenarios \
-        test-subjects test-experiments test-layout test-timing search test-generated test-kernels test-cards applications ftp-servers \
+        test-try test-subjects test-experiments test-layout test-timing search test-generated test-kernels test-cards applications ftp-servers \
         demo demo-docker pictures bench bench-spread vet lint format generate clean
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
@@ -30,7 +30,8 @@ BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 VM_PACKAGES   := iproute2 nftables ethtool qemu-system-x86 busybox-static cpio kmod
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
-                 redis-server postgresql dovecot-imapd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus
+                 redis-server postgresql dovecot-imapd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus \
+                 munin-node python3-psycopg2
 FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
 
 build:
@@ -104,7 +105,7 @@ PARTS = @bin/testrun -summarize $(MAKE) --no-print-directory --keep-going --jobs
 # test-ordinary runs alone, because its cables are relays that would stand still on a busy machine.
 test: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(PARTS) --jobs=2 test-promises test-model test-units test-race vet
+	$(PARTS) --jobs=2 test-promises test-model test-units test-race test-try vet
 	$(PARTS) test-ordinary
 
 # The race detector would double the time of datapath's own tests, which get it in test-full-race. In test-race it sees
@@ -121,6 +122,9 @@ test-model: lab
 test-promises: private SELECT = -only e2e/promises.txt
 test-promises: lab
 	@STTCP_TIMERS=patient $(TEST) -p=3 -parallel=2 -timeout=20m $(SCENARIOS)
+
+test-try: lab
+	@STTCP_TIMERS=patient $(TEST) -run=Try sttcp/e2e/applications
 
 test-ordinary: lab
 	@STTCP_TIMERS=patient STTCP_SHRINK=0 $(TEST) -parallel=3 -timeout=20m sttcp/e2e/control/ordinary
@@ -237,14 +241,16 @@ test-full-serialized: lab
 	$(INSTALL) $(TEST_PACKAGES) mosquitto python3-paho-mqtt
 	$(TEST_FULL) -run TestSerialized sttcp/e2e/applications
 
-# Tries every application of docs/APPLICATIONS.md, and writes this document if all outcomes are those of the rows in
-# e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
+# Tries every application of docs/APPLICATIONS.md and docs/TRY.md, and writes their tables if all outcomes are those of the rows
+# in e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
 applications: lab ftp-servers
 	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets python3-django wordpress wordpress-theme-twentytwentythree \
-	  php-cli sendmail-bin inetutils-telnet python3-redis python3-psycopg2 mariadb-server \
-	  mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio
+	  php-cli sendmail-bin inetutils-telnet python3-redis mariadb-server \
+	  mosquitto python3-paho-mqtt python3-hl7 python3-pymodbus python3-serial-asyncio \
+	  dovecot-pop3d ngircd python3-irc cups-daemon cups-client python3-cups nats-server libnats-dev g++ libquickfix-dev \
+	  rabbitmq-server python3-pika beanstalkd php-pda-pheanstalk memcached python3-pymemcache python3-pymysql slapd python3-ldap3
 	$(UNPACK) postfix postfix
-	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run TestApplications sttcp/e2e/applications
+	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run 'TestApplications|TestTry' sttcp/e2e/applications
 	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
 
 # The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13; then test-cards.

@@ -3,6 +3,7 @@ package applications
 import (
 	_ "embed"
 	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -12,23 +13,47 @@ import (
 	"text/template"
 )
 
-const documentPath = "../../docs/APPLICATIONS.md"
-
-var update = flag.Bool("update", false, "write docs/APPLICATIONS.md; `make applications` does so when all trials have passed")
+var update = flag.Bool("update", false, "write the documents; `make applications` does so when all trials have passed")
 
 //go:embed testdata/document.tmpl
 var documentTemplate string
 
 // TestDocument checks that the document says what the rows say.
-func TestDocument(t *testing.T) {
-	want := document(t)
+func TestDocument(t *testing.T) { checkDocument(t, "../../docs/APPLICATIONS.md", document(t)) }
+
+const programsHeader = "| program | client | verdict | why | primary killed |\n|---|---|---|---|---|\n"
+
+// programsTable matches the table of programs in docs/TRY.md.
+var programsTable = regexp.MustCompile(regexp.QuoteMeta(programsHeader) + `(\|.*\n)*`)
+
+// TestDocumentOfTry checks that the table of programs says what the rows say. The rest of its page is written by hand.
+func TestDocumentOfTry(t *testing.T) {
+	const path = "../../docs/TRY.md"
+	page, err := os.ReadFile(path)
+	if err != nil || !programsTable.Match(page) {
+		t.Fatalf("%s has no table of programs (error: %v)", path, err)
+	}
+	table := programsHeader
+	for _, p := range programs {
+		killed := untried
+		if p.verdict.promisesFailover() {
+			killed = survives
+		}
+		table += fmt.Sprintf("| %s | %s | %s | %s | %s |\n", p.name, p.row.client, p.verdict, p.why, killed)
+	}
+	checkDocument(t, path, programsTable.ReplaceAllLiteralString(string(page), table))
+}
+
+// checkDocument fails the test unless a file has the wanted text. With -update, it writes the file first.
+func checkDocument(t *testing.T, path, want string) {
+	t.Helper()
 	if *update {
-		if err := os.WriteFile(documentPath, []byte(want), 0o644); err != nil {
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got, err := os.ReadFile(documentPath); err != nil || string(got) != want {
-		t.Errorf("docs/APPLICATIONS.md is out of date; run `make applications` (error: %v)", err)
+	if got, err := os.ReadFile(path); err != nil || string(got) != want {
+		t.Errorf("%s is out of date; run `make applications` (error: %v)", path, err)
 	}
 }
 

@@ -16,7 +16,7 @@ type program struct {
 	reason  string // words that the verdict's reasons must contain
 	why     string // for the table, in Markdown
 
-	inMakeTest bool // e2e/promises.txt names the row, and TEST_PACKAGES of the Makefile has its programs
+	inMakeTest bool // the row is quick, and TEST_PACKAGES of the Makefile has its programs
 }
 
 var programs = []program{
@@ -84,7 +84,7 @@ var programs = []program{
 		name: "Redis", port: 6379, row: rowNamed("Redis, replicated").withStart(startRedis),
 	},
 	{
-		name: "PostgreSQL", port: 5432,
+		name: "PostgreSQL", port: 5432, inMakeTest: true,
 		row: row{client: "psycopg2", script: "sums.py psycopg2 postgres", start: startPostgresWithSCRAM},
 	},
 	{

@@ -154,10 +154,15 @@ var serversKey = regexp.MustCompile(`(?m)^( +)servers:`)
 func (t *trial) configText(keys []string) string {
 	text, err := os.ReadFile(t.row.configPath())
 	t.Must(err)
+	return strings.ReplaceAll(nodeKey.ReplaceAllString(withKeys(string(text), keys), ""), "/etc/sttcp", t.Lab.Dir)
+}
+
+// withKeys adds keys to the service of a configuration.
+func withKeys(config string, keys []string) string {
 	for _, key := range keys {
-		text = serversKey.ReplaceAll(text, []byte("${1}"+key+"\n$0"))
+		config = serversKey.ReplaceAllString(config, "${1}"+key+"\n$0")
 	}
-	return strings.ReplaceAll(nodeKey.ReplaceAllString(string(text), ""), "/etc/sttcp", t.Lab.Dir)
+	return config
 }
 
 // started ends the test if a function of rig could not start its program.
@@ -188,7 +193,7 @@ func (t *trial) startScript(h *lab.Host, port int, script string) {
 	t.Helper()
 	const machine = `hostname "$0"
 mount -t tmpfs tmpfs /run
-echo "127.0.0.1 localhost $0.example.org $0" >/run/hosts
+printf '%s\n' "127.0.0.1 localhost" "127.0.1.1 $0.example.org $0" >/run/hosts
 mount --bind /run/hosts /etc/hosts
 mount --bind /dev/null /etc/resolv.conf
 `

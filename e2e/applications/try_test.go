@@ -34,6 +34,13 @@ func (v verdict) promisesFailover() bool { return v == works || v == worksWithMa
 var report = regexp.MustCompile(`(?ms)^Verdict: (` + string(worksWithMasks+"|"+works+"|"+unsure+"|"+cannotWork+"|"+mustTerminate) +
 	`)(.*?)^(      - name: .*)`)
 
+// virtualIP is what precedes a service in a configuration.
+const virtualIP = `virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services:
+`
+
 // TestTry runs `sttcp try` once for each program, with two users. If the verdict is that two legs work, a third user must survive
 // the loss of the primary behind a gateway that has the printed service.
 func TestTry(test *testing.T) {
@@ -48,11 +55,10 @@ func TestTry(test *testing.T) {
 			if got != p.verdict || !strings.Contains(reasons, p.reason) {
 				t.Errorf("the verdict is %q, but the row says %q with %q among its reasons", got, p.verdict, p.reason)
 			}
-			config := fmt.Sprintf("virtual_ips:\n  - name: front\n    addresses: [{address: %v/24, interface: eth0}]\n    services:\n%s",
-				lab.VIP4, service)
+			config := virtualIP + service
 			t.service = parseService(test, "the printed service", "node: {name: g1}\n"+config)
 			if got.promisesFailover() {
-				t.Must(t.Start(t.Ctx, rig.Config{Extra: config}))
+				t.Must(t.Start(t.Ctx, rig.Config{Extra: withKeys(config, rig.PatientKeys(service))}))
 				t.checkOutcome(3, killServer)
 			}
 		})

@@ -58,15 +58,19 @@ func (c Config) timing() string {
 
 // keys returns the further keys of a service.
 func (s Service) keys() []string {
-	keys := strings.Split(s.Extra, "\n")
-	hasPatientDefaults := strings.Contains(s.Extra, "stateful: true")
+	return append(strings.Split(s.Extra, "\n"), PatientKeys(s.Extra)...)
+}
+
+// PatientKeys returns the keys that STTCP_TIMERS=patient adds to a service with this text.
+func PatientKeys(service string) (keys []string) {
+	hasPatientDefaults := strings.Contains(service, "stateful: true")
 	if !HasPatientTimers() || hasPatientDefaults {
-		return keys
+		return nil
 	}
-	if !strings.Contains(s.Extra, "health:") {
+	if !strings.Contains(service, "health:") {
 		keys = append(keys, "health: {timeout: 2s}")
 	}
-	if !strings.Contains(s.Extra, "lag:") {
+	if !strings.Contains(service, "lag:") {
 		keys = append(keys, "lag: {limit: 5s}")
 	}
 	return keys

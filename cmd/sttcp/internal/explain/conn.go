@@ -2,350 +2,281 @@ package explain
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
+	"time"
 
-	"sttcp/proxy/capture"
-	"sttcp/proxy/compare"
+	"sttcp/configs"
 	"sttcp/proxy/protocol"
 )
 
 const (
-	maxPiece   = 64 << 10 // a longer response becomes several exchanges
-	maxAhead   = 2 << 20  // bytes of a server that wait for the other one's; later ones count as missed
-	maxRequest = 16 << 10 // bytes that are kept of a request
-	maxTurns   = 4096     // requests that wait for a response; later ones become part of the last one
-	lookahead  = 1 << 10  // bytes of the next responses that help to find the end of the backup's response
-	maxContext = 2 << 10  // bytes before a response that a mask can see
+	maxPending    = 256 << 10 // bytes of a server that wait for those of the other server
+	maxPiece      = 64 << 10  // a longer response becomes several exchanges
+	maxRequest    = 4 << 10   // bytes that an exchange keeps of its request
+	maxWrites     = 1000      // of a client, whose order is kept
+	shortResponse = 4 << 10   // a client may expect so many bytes in a single read
+
+	// hold is how long a response waits for the backup. It is the longest lag.hold that the default lag.limit allows.
+	hold = 2 * time.Second
+	// patience is how long a difference waits for further bytes after which the streams may agree again.
+	patience = 300 * time.Millisecond
+	// unaskedAfter is the silence of all clients after which a further message of a server counts as unasked.
+	unaskedAfter = time.Second
+	// noticeableLag is a third of the default lag.hold.
+	noticeableLag = 50 * time.Millisecond
 )
 
-// streamState says whether a stream can have further bytes.
-type streamState int
+// Conn is a client's connection to both servers. Like the gateway's gate, a Conn releases the primary's bytes when the backup has
+// sent the corresponding bytes. So a backup never gets a request earlier than it would behind the gateway.
+//
+// The sides are 0 for the primary and 1 for the backup.
+type Conn struct {
+	trial          *Trial
+	number         int     // from 1
+	probes         int     // how many more connections the backup had got than the primary
+	sent, received []byte  // the transcripts of the client
+	writes         []write // in sent
+	lowerSent      []byte  // sent in lower case, once the report has needed that
+	isOpaque       bool    // see Trial.obstacle
 
-const (
-	flowing     streamState = iota
-	missed                  // it may have, but the capture lacks them
-	interrupted             // the server has reset it after the client's end, so it may have had more to send
-	ended                   // the server has closed it after the client's end
-	aborted                 // the server has closed or reset it first
-)
+	current *exchange // has the bytes that are lined up
+	pending [2][]byte // the bytes after those
+	early   int       // bytes of pending[0] that were released, because the backup is late
+	ended   [2]bool
 
-// isOver reports whether all bytes of the stream are known.
-func (s streamState) isOver() bool { return s == ended || s == aborted }
-
-// stream contains the bytes of a server that belong to no exchange yet.
-type stream struct {
-	data   []byte
-	begin  int // the position of data in the stream
-	state  streamState
-	atTick [2]int // its length at the last tick but one, and at the last one
-	framer protocol.Responses
+	waitsSince time.Time // since when the pending bytes have made no progress
+	lastEvent  time.Time
+	unasked    []byte // the beginning of the latest message, if no client has asked for it
+	timed      []byte // such a message that the servers have sent at different times
 }
 
-func (s *stream) length() int { return s.begin + len(s.data) }
+// write is the moment at which a client has sent the bytes up to an offset.
+type write struct{ event, end int }
 
-// isQuiet reports whether no bytes have come for the time between two ticks.
-func (s *stream) isQuiet() bool { return s.atTick[0] == s.length() }
-
-// turn is what the client has sent between two bytes of the primary.
-type turn struct {
-	request
-	at [2]int // the lengths of the servers' streams when it began
-}
-
-// request is the beginning of what a client has sent.
-type request struct {
-	data   []byte
-	length int
-	record int // the number of the record with which it began
-}
-
-// conn cuts a connection into exchanges. The client's turns cut the primary's stream, because the client reacts to that
-// one. The backup may lag, so its stream is cut where it corresponds to the primary's.
-type conn struct {
-	origin    *origin
-	servers   [2]stream
-	turns     []turn
-	requests  protocol.Requests
-	clientEnd streamState
-	context   []byte // the primary's last bytes
-	size      int    // bytes in servers and turns
-	exchanges int
-	offset    int // bytes of the current response in earlier exchanges
-	record    int // the number of the record with which the last request began
-}
-
-// origin describes the connection of an exchange.
-type origin struct {
-	client      string
-	servers     [2]string
-	late        bool
-	first       []byte // the primary's first bytes
-	isEncrypted bool
-	isHTTP2     bool
-	differing   int // the record of the last request whose responses differed
-}
-
-// isOpaque reports whether masks cannot see the text in the connection's bytes.
-func (o *origin) isOpaque() bool { return o.isEncrypted || o.isHTTP2 }
-
-// exchange is a request with both responses, or with a piece of long ones.
-type exchange struct {
-	pair
-	origin  *origin
-	number  int // from 1 in its connection
-	request request
-	offset  int    // bytes of the response in earlier pieces
-	unknown [2]int // bytes after each text for which the other server's are not known
-	aborted [2]bool
-	spans   []span // under the service's masks
-	differs bool   // in spite of them
-}
-
-// add records the bytes or the end of a stream. number counts the records of all connections.
-func (c *conn) add(r capture.Record, number int) {
-	state := &c.clientEnd
-	if r.Stream != capture.Client {
-		state = &c.servers[r.Stream].state
+// Open adds a connection. probes is the number of connections that only the backup has got so far.
+func (t *Trial) Open(now time.Time, probes int) *Conn {
+	t.connCount++
+	t.lastRequest = now
+	c := &Conn{trial: t, number: t.connCount, probes: probes, lastEvent: now}
+	c.current = &exchange{conn: c, isGreeting: true}
+	if len(t.conns) < maxConns {
+		t.conns = append(t.conns, c)
 	}
+	return c
+}
+
+// Request records bytes of the client. Call it before a server gets them. It does not keep data.
+func (c *Conn) Request(now time.Time, data []byte) {
+	t := c.trial
+	c.noteEvent(now)
+	if c.timed != nil {
+		t.Doubt(fmt.Sprintf("Each server has sent %s unasked, at a time of its own. If a request comes between these two "+
+			"moments, the responses have different orders. Switch such heartbeats off.", quote(c.timed)))
+	}
+	if c.finishExchange() {
+		c.current.request = nil
+	}
+	e := c.current
+	e.request = append(e.request, head(data, maxRequest-len(e.request))...)
+	e.isGreeting = e.isGreeting && isTelnetOption(data)
+
+	t.events++
+	t.lastRequest = now
+	wanted := len(c.sent) + len(data)
+	c.sent = t.transcribe(c.sent, data)
+	t.lacksRequests = t.lacksRequests || len(c.sent) < wanted || c.number > maxConns
+	c.writes = append(head(c.writes, maxWrites), write{t.events, len(c.sent)})
+}
+
+// sentAround splits the client's transcript into the bytes up to an event, and the later bytes.
+func (c *Conn) sentAround(event int) (before, after []byte) {
+	end := 0
+	for _, w := range c.writes {
+		if w.event <= event {
+			end = w.end
+		}
+	}
+	return c.sent[:end], c.sent[end:]
+}
+
+// Accepts reports whether the caller may pass further bytes of a server.
+func (c *Conn) Accepts(side int) bool { return !c.ended[side] && len(c.pending[side]) < maxPending }
+
+// Response records bytes of a server, or with no data the end of its stream. It does not keep data. Call Release afterwards.
+func (c *Conn) Response(now time.Time, side int, data []byte) {
+	t := c.trial
+	c.noteEvent(now)
 	switch {
-	case *state != flowing:
-	case r.Kind == capture.Gap:
-		*state = missed
-	case r.Kind != capture.Data && (c.clientEnd == flowing || c.clientEnd == missed):
-		*state = aborted
-	case r.Kind == capture.Reset:
-		*state = interrupted
-	case r.Kind != capture.Data:
-		*state = ended
-	case r.Stream == capture.Client:
-		c.addRequest(r.Data, number)
-	case len(c.servers[r.Stream].data) > maxAhead:
-		*state = missed
-	default:
-		c.servers[r.Stream].data = append(c.servers[r.Stream].data, r.Data...)
-		c.size += len(r.Data)
+	case len(data) == 0:
+		c.ended[side] = true
+	case !c.hasPending():
+		c.waitsSince = now
+		c.unasked = nil
+		if hasResponded := !c.current.at.IsZero(); hasResponded && now.Sub(t.lastRequest) >= unaskedAfter {
+			c.unasked = bytes.Clone(head(data, maxLine))
+			t.hasUnasked = true
+		}
+	case len(c.pending[side]) == 0:
+		c.noteLag(now.Sub(c.waitsSince))
+		c.waitsSince = now
 	}
-	if first := c.origin.first; r.Stream == capture.Primary {
-		c.origin.first = append(first, r.Data[:min(len(r.Data), firstBytes-len(first))]...)
+	c.pending[side] = append(c.pending[side], data...)
+	if side == 0 {
+		c.inspect(data)
+	}
+}
+
+func (c *Conn) hasPending() bool { return len(c.pending[0])+len(c.pending[1]) > 0 }
+
+func (c *Conn) noteEvent(now time.Time) {
+	c.trial.longestIdle = max(c.trial.longestIdle, now.Sub(c.lastEvent))
+	c.lastEvent = now
+}
+
+// noteLag records by how much one server has followed the other server.
+func (c *Conn) noteLag(lag time.Duration) {
+	c.trial.longestLag = max(c.trial.longestLag, lag)
+	if lag > noticeableLag && c.unasked != nil {
+		c.timed = c.unasked
 	}
 }
 
 // http2Preface begins each HTTP/2 connection, also after an upgrade (RFC 9113, 3.4).
 const http2Preface = "PRI * HTTP/2.0\r\n"
 
-func (c *conn) addRequest(data []byte, number int) {
-	c.requests.Write(data)
-	at := [2]int{c.servers[0].length(), c.servers[1].length()}
-	if n := len(c.turns); n == 0 || c.turns[n-1].at[0] < at[0] && n < maxTurns {
-		c.turns = append(c.turns, turn{request{record: number}, at})
+// inspect transcribes the primary's next bytes, and looks for a known protocol and for an obstacle.
+func (c *Conn) inspect(data []byte) {
+	t := c.trial
+	offset := len(c.received)
+	c.received = t.transcribe(c.received, data)
+	if t.service.Protocol == configs.ProtocolAuto {
+		t.service.Protocol = recognise(c.sent, c.received)
 	}
-	last := &c.turns[len(c.turns)-1]
-	c.size -= len(last.data)
-	last.extend(data, len(data))
-	c.size += len(last.data)
-	c.origin.isHTTP2 = c.origin.isHTTP2 || bytes.HasPrefix(last.data, []byte(http2Preface))
+	switch {
+	case t.service.Protocol == configs.ProtocolFTP:
+		t.obstacle = usesFTP
+	case bytes.HasPrefix(c.received, []byte("SSH-")):
+		t.obstacle = usesSSH
+	case protocol.IsHandshake(data, uint32(offset)):
+		t.obstacle = usesTLS
+	case bytes.HasPrefix(c.current.request, []byte(http2Preface)):
+		t.obstacle = usesHTTP2
+	default:
+		return
+	}
+	c.isOpaque = true
 }
 
-func (r *request) extend(data []byte, length int) {
-	r.data = append(r.data, data[:min(len(data), maxRequest-len(r.data))]...)
-	r.length += length
+// Release returns the bytes that the client gets now. Unless again is zero, call Release once more at that time.
+func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
+	if c.isOpaque {
+		released = c.pending[0][c.early:]
+		c.pending = [2][]byte{}
+		c.early = 0
+		return released, time.Time{}
+	}
+	released = c.take(now, c.lineUp())
+	if !c.hasPending() {
+		return released, time.Time{}
+	}
+	all := [2]int{len(c.pending[0]), len(c.pending[1])}
+	isBehind := func(side int) bool { return all[side] == 0 && !c.ended[side] }
+	oneIsBehind := isBehind(0) || isBehind(1)
+	again = c.waitsSince.Add(patience)
+	if oneIsBehind {
+		again = c.waitsSince.Add(hold)
+	}
+	mayGrow := c.Accepts(0) || c.Accepts(1)
+	switch {
+	case mayGrow && now.Before(again):
+		return released, again
+	case oneIsBehind && max(all[0], all[1]) < maxPending: // lateness is no difference, so the bytes stay pending
+		return slices.Concat(released, c.deliver(now, all[0])), time.Time{}
+	}
+	return slices.Concat(released, c.take(now, all)), time.Time{}
 }
 
-// patience says which exchanges next returns.
-type patience int
-
-const (
-	whenLong    patience = iota // those that are followed by plenty of bytes of both servers
-	whenSettled                 // those that the primary had answered at the last tick but one
-	atOnce                      // all, because no record will follow
-)
-
-// next returns the next exchange, or nil if more records or ticks must come first.
-func (c *conn) next(r rules, when patience) *exchange {
-	primary, backup := &c.servers[0], &c.servers[1]
-	if when == whenLong && min(len(primary.data), len(backup.data)) < 2*maxPiece {
-		return nil
+// lineUp returns how many pending bytes of each server correspond: they are equal, or differ only in complete values.
+func (c *Conn) lineUp() [2]int {
+	p := pair{text: c.pending}
+	if equal := advance([2]int{}, p.agreeing([2]int{})); p.hasEnded(equal) {
+		return equal
 	}
-	if len(primary.data) == 0 || len(backup.data) == 0 {
-		return c.rest(when)
-	}
-	cut, isFramed := c.cutResponses()
-	if !isFramed {
-		cut[0] = c.cutPrimary()
-	}
-	isSettled := primary.begin+cut[0] <= primary.atTick[0]
-	if when == whenSettled && !isSettled {
-		return nil
-	}
-	if !isFramed {
-		var isComplete bool
-		cut, isComplete = c.cutBackup(r, cut[0])
-		if !isComplete && when == whenSettled {
-			return nil
-		}
-	}
-	if cut == [2]int{} { // the streams end within their first difference
-		return c.rest(when)
-	}
-	return c.remove(cut, isFramed)
-}
-
-// rest returns the bytes for which the other server has sent nothing, when that is final.
-func (c *conn) rest(when patience) *exchange {
-	left := [2]int{len(c.servers[0].data), len(c.servers[1].data)}
-	if when != atOnce || left[0]+left[1]+len(c.turns) == 0 {
-		return nil
-	}
-	shorter := 0
-	if left[0] > 0 {
-		shorter = 1
-	}
-	short, long := c.servers[shorter].state, c.servers[1-shorter].state
-	var cut [2]int
-	var isAborted [2]bool
-	lacksBytes := left[shorter] == 0 && left[1-shorter] > 0
-	isFinal := short == aborted || short == ended && long.isOver()
-	if lacksBytes && isFinal {
-		isAborted[shorter] = short == aborted && (!long.isOver() || len(c.turns) > 0)
-		cut[1-shorter] = min(left[1-shorter], maxPiece)
-		left = [2]int{}
-	}
-	for i := range c.turns {
-		c.turns[i].at[0] = -1 // all requests belong to this exchange
-	}
-	e := c.remove(cut, false)
-	e.unknown = left
-	e.aborted = isAborted
-	c.servers[0].data = nil
-	c.servers[1].data = nil
-	c.size = 0
-	return e
-}
-
-// cutResponses returns the lengths of both servers' next HTTP responses, if both have ended.
-func (c *conn) cutResponses() (cut [2]int, found bool) {
-	for side := range c.servers {
-		data, framer := c.servers[side].data, c.servers[side].framer
-		cut[side], found = framer.Read(&c.requests, data[:min(len(data), maxPiece)])
-		if !found {
-			return cut, false
-		}
-	}
-	return cut, true
-}
-
-// cutPrimary returns the length of the primary's next response. A client that pipelines can send within one of its lines.
-func (c *conn) cutPrimary() int {
-	primary := &c.servers[0]
-	cut := min(len(primary.data), maxPiece)
-	if i := slices.IndexFunc(c.turns, func(t turn) bool { return t.at[0] > primary.begin }); i >= 0 {
-		cut = min(cut, c.turns[i].at[0]-primary.begin)
-	}
-	line, _, hasEnd := bytes.Cut(primary.data[cut-1:min(len(primary.data), cut+maxLine)], []byte("\n"))
-	if hasEnd && isText(primary.data[max(0, cut-maxLine):cut+len(line)]) {
-		cut += len(line)
-	}
-	return cut
-}
-
-// cutBackup returns the corresponding lengths of both responses, given that of the primary's. If the backup may not have
-// sent its whole response, they are the lengths that can be compared.
-func (c *conn) cutBackup(r rules, length int) (cut [2]int, isComplete bool) {
-	primary, backup := &c.servers[0], &c.servers[1]
-	next := primary.data[length:min(len(primary.data), length+lookahead)]
-	agreeingAt := func(n int) int { return compare.CommonPrefix(next, backup.data[n:]) }
-	if bytes.HasPrefix(backup.data, primary.data[:length]) && agreeingAt(length) >= min(len(next), minAgreeing) {
-		return [2]int{length, length}, true
-	}
-	p := newPair(c.context, primary.data[:length+len(next)], backup.data[:min(len(backup.data), 2*length+4*lookahead)])
-	spans, end := p.diff(r)
-	if n := len(spans) - 1; n >= 0 && c.isUnfinished(p, spans[n]) {
-		spans, end = spans[:n], spans[n].begin
-	}
-	cut = advance(p.corresponding(spans, end, p.from+length), -p.from)
-	// A backup that keeps up had sent exactly its response when the client sent again.
-	if i := slices.IndexFunc(c.turns, func(t turn) bool { return t.at[0] == primary.begin+length }); i >= 0 {
-		atTurn := c.turns[i].at[1] - backup.begin
-		keepsUp := atTurn > 0 && agreeingAt(atTurn) >= min(len(next), minAgreeing) // fewer bytes agree by chance
-		if keepsUp && cut[0] >= length && agreeingAt(atTurn) > agreeingAt(cut[1]) {
-			cut = [2]int{length, atTurn}
-		}
-	}
-	mayGrow := len(spans) > 0 && cut[1] == len(backup.data) && !backup.isQuiet()
-	// If a lagging backup pauses near a difference, that seems to extend into the primary's next responses.
-	mayLag := backup.state == flowing && cut[0] > length && len(backup.data)-cut[1] < 2*minAgreeing
-	return cut, cut[0] >= length && !mayGrow && !mayLag
-}
-
-// isUnfinished reports whether a span reaches the end of a stream whose next bytes could show that it is a mere value.
-func (c *conn) isUnfinished(p pair, s span) bool {
-	for side := range c.servers {
-		server := &c.servers[side]
-		isAtEnd := s.end[side] == p.from+len(server.data)
-		isShort := s.end[side]-s.begin[side] < maxLine
-		mayBeValue := isUnexplained(s) && isShort && !bytes.HasSuffix(server.data, []byte("\n"))
-		hasLines := bytes.Contains(p.answer(1-side), []byte("\n")) && isText(p.answer(1-side))
-		hasPaused := server.state == flowing && server.isQuiet() && !hasLines
-		isOver := server.state.isOver() || hasPaused
-		if isAtEnd && mayBeValue && !isOver {
-			return true
-		}
-	}
-	return false
-}
-
-// corresponding returns the first corresponding positions from position at of the primary's text on, or end.
-func (p pair) corresponding(spans []span, end [2]int, at int) [2]int {
-	for _, s := range spans {
-		isInsertion := s.begin[0] == s.end[0]
-		isValue := s.covered || s.class != nil && s.class != binaryField
-		isDivisible := !isValue && at-s.begin[0] < s.end[1]-s.begin[1] && !isText(p.value(s, 0))
+	p = pairAfter(c.current.text[0], c.pending)
+	for s := range p.spans(c.trial.masks()) {
 		switch {
-		case at < s.begin[0], at == s.begin[0] && !isInsertion:
-			return advance(s.begin, at-s.begin[0])
-		case at < s.end[0] && isDivisible:
-			return advance(s.begin, at-s.begin[0])
-		case at <= s.end[0]:
-			return s.end
+		case s.class.isValue():
+		case p.hasEnded(s.begin), s.begin[0] > p.from+shortResponse:
+			return advance(s.begin, -p.from)
+		default:
+			return [2]int{}
 		}
 	}
-	return advance(end, min(0, at-end[0]))
+	return advance(p.ends(), -p.from)
 }
 
-// remove makes an exchange of the first bytes of both streams.
-func (c *conn) remove(cut [2]int, endsResponse bool) *exchange {
-	primary, backup := &c.servers[0], &c.servers[1]
-	c.exchanges++
-	e := &exchange{pair: newPair(c.context, primary.data[:cut[0]], backup.data[:cut[1]]), origin: c.origin, number: c.exchanges}
-	for len(c.turns) > 0 && c.turns[0].at[0] < primary.begin+cut[0] {
-		if e.request.length == 0 {
-			c.record = c.turns[0].record
-			c.offset = 0
-		}
-		e.request.extend(c.turns[0].data, c.turns[0].length)
-		c.size -= len(c.turns[0].data)
-		c.turns = c.turns[1:]
+// deliver returns those of the primary's first n pending bytes that the client has not got yet.
+func (c *Conn) deliver(now time.Time, n int) []byte {
+	if e := c.current; e.at.IsZero() {
+		e.at = now
+		e.event = c.trial.events
 	}
-	e.request.record = c.record
-	e.offset = c.offset
-	c.offset += cut[0]
-	c.size -= cut[0] + cut[1]
-	c.context = bytes.Clone(e.text[0][max(0, len(e.text[0])-maxContext):])
-	if endsResponse {
-		c.context = nil // as in the gateway
+	from := min(c.early, n)
+	c.early = max(c.early, n)
+	return c.pending[0][from:n]
+}
+
+// take moves pending bytes into the current exchange, and returns the bytes for the client.
+func (c *Conn) take(now time.Time, n [2]int) []byte {
+	if n == [2]int{} {
+		return nil
 	}
-	for side := range c.servers {
-		s := &c.servers[side]
-		for data := s.data[:cut[side]]; len(data) > 0; {
-			n, _ := s.framer.Read(&c.requests, data)
-			data = data[n:]
-		}
-		s.data = s.data[cut[side]:]
-		s.begin += cut[side]
-		if len(s.data) == 0 {
-			s.data = nil // an idle connection keeps no buffer
-		}
+	released, e := c.deliver(now, n[0]), c.current
+	for side, data := range c.pending {
+		e.text[side] = append(e.text[side], data[:n[side]]...)
+		c.pending[side] = data[n[side]:]
 	}
-	c.requests.Remove(min(primary.framer.Count(), backup.framer.Count()))
-	return e
+	c.early -= n[0]
+	c.waitsSince = now
+	if max(len(e.text[0]), len(e.text[1])) >= maxPiece {
+		c.finishExchange()
+	}
+	return released
+}
+
+// finishExchange begins a new exchange with the same request, and returns true. It does nothing before a response.
+func (c *Conn) finishExchange() bool {
+	t, e := c.trial, c.current
+	if e.ends() == [2]int{e.from, e.from} {
+		return false
+	}
+	t.exchangeCount++
+	t.compared += int64(len(e.text[0]) - e.from)
+	if !bytes.Equal(e.text[0], e.text[1]) || len(e.clocks(span{end: e.ends()})) > 0 {
+		t.keep(e)
+	}
+	c.current = &exchange{pair: pairAfter(e.text[0], [2][]byte{}), conn: c, request: slices.Clip(e.request), isGreeting: e.isGreeting}
+	return true
+}
+
+// Excuse says that the caller has not read from the servers for a while, because the client was slow. No server was late meanwhile.
+func (c *Conn) Excuse(pause time.Duration) { c.waitsSince = c.waitsSince.Add(pause) }
+
+// Number returns the number by which the report refers to the connection.
+func (c *Conn) Number() int { return c.number }
+
+// IsDelivered reports whether the primary's stream has ended, and all of it was released.
+func (c *Conn) IsDelivered() bool { return c.ended[0] && c.early == len(c.pending[0]) }
+
+// Close ends the connection. Bytes whose counterpart may still be on its way count neither as equal nor as different.
+func (c *Conn) Close(now time.Time) {
+	c.noteEvent(now)
+	all := [2]int{len(c.pending[0]), len(c.pending[1])}
+	if min(all[0], all[1]) > 0 || now.Sub(c.waitsSince) >= hold {
+		c.take(now, all)
+	}
+	c.finishExchange()
+	c.pending = [2][]byte{}
+	c.current = nil
 }

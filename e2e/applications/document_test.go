@@ -38,6 +38,8 @@ func TestDocumentOfTry(t *testing.T) {
 		killed := untried
 		if p.verdict.promisesFailover() {
 			killed = survives
+		} else if p.doubtsAreHarmless {
+			killed = survives + " with the suggested masks"
 		}
 		table += fmt.Sprintf("| %s | %s | %s | %s | %s |\n", p.name, p.row.client, p.verdict, p.why, killed)
 	}

@@ -4,7 +4,7 @@ import (
 	"sttcp/e2e/lab"
 )
 
-// program is a row of the table in docs/TRY.md. A server keeps its default settings, except those that let a remote client in.
+// program is a row of the table in docs/TRY.md. No server is configured to make its responses equal to those of the other.
 type program struct {
 	name string
 	port uint16
@@ -13,111 +13,169 @@ type program struct {
 	earlierUse string
 
 	verdict verdict
-	reason  string // words that the verdict's reasons must contain
+	says    string // words that the verdict's reasons or the service must contain
 	why     string // for the table, in Markdown
+	// doubtsAreHarmless: after the verdict "unsure", the operator enables the keys that the service has in comments.
+	doubtsAreHarmless bool
 
 	inMakeTest bool // the row is quick, and TEST_PACKAGES of the Makefile has its programs
 }
 
+const equalResponses = "The responses are equal."
+
 var programs = []program{
 	{
 		name: "Dovecot POP3", port: 110, row: pop3,
+		verdict: works, why: equalResponses,
 	},
 	{
 		name: "Dovecot POP3 with UIDL", port: 110, row: pop3.withScript("pop3.py uidl"),
+		verdict: cannotWork, says: "make them equal",
+		why: "Each server has given the mails its own ids.",
 	},
 	{
 		name: "Dovecot IMAP", port: 143, row: rowNamed("IMAP"),
+		verdict: works, says: "protocol: imap",
+		why: "`protocol: imap` ignores the timings.",
 	},
 	{
 		name: "Postfix", port: 25, row: rowNamed("SMTP with STARTTLS").withScript("mails.py"),
+		verdict: works, says: "protocol: smtp",
+		why: "`protocol: smtp` ignores host names and queue ids.",
 	},
 	{
 		name: "Postfix with STARTTLS", port: 25, row: rowNamed("SMTP with STARTTLS"),
+		verdict: mustTerminate, says: "uses TLS",
+		why: "Each server chooses its own keys.",
 	},
 	{
 		name: "ngIRCd", port: 6667,
-		row: row{client: "Python's irc", script: "chat.py", start: startInstalled("exec ngircd --nodaemon")},
+		row:     row{client: "Python's irc", script: "chat.py", start: startInstalled("exec ngircd --nodaemon")},
+		verdict: worksWithMasks, says: "has been started",
+		why: "The greeting has the server's starting time, and a count of connections.",
 	},
 	{
 		name: "Munin", port: 4949, inMakeTest: true,
-		row: row{client: "a script with munin-update's commands", script: "munin.py", start: startInstalled(`. "$TESTDATA/munin.sh"`)},
+		row:     row{client: "a script with munin-update's commands", script: "munin.py", start: startInstalled(`. "$TESTDATA/munin.sh"`)},
+		verdict: worksWithMasks, says: ".value",
+		why: "The host name and the measured values differ.",
 	},
 	{
 		name: "CUPS", port: 631, row: cups,
+		verdict: unsure, says: "uuid",
+		why: "Times and the printer's UUID differ, in a binary format.",
 	},
 	{
 		name: "CUPS with unequal job numbers", port: 631, row: cups, earlierUse: "echo letter | lp -h 127.0.0.1 -d office",
+		verdict: cannotWork, says: "responded differently",
+		why: "The client sends its job's number back, which means another job to the backup.",
 	},
 	{
 		name: "NATS", port: 4222,
-		row: row{client: "nats.c", script: "subjects.py", start: startInstalled("exec nats-server")},
+		row:     row{client: "nats.c", script: "subjects.py", start: startInstalled("exec nats-server")},
+		verdict: worksWithMasks, says: "server_id",
+		why: "The greeting has the server's random id, and the client's number.",
 	},
 	{
 		name: "QuickFIX", port: 9876,
-		row: row{client: "QuickFIX", script: "trader.py", prepare: compileFIX, start: startInstalled(`. "$TESTDATA/fix.sh"`)},
+		row:     row{client: "QuickFIX", script: "trader.py", prepare: compileFIX, start: startInstalled(`. "$TESTDATA/fix.sh"`)},
+		verdict: unsure, says: "checksum", doubtsAreHarmless: true,
+		why: "Times differ, and so does the checksum, which could as well be an id.",
 	},
 	{
 		name: "RabbitMQ", port: 5672, row: rabbitMQ,
+		verdict: worksWithMasks, says: "masked>s1",
+		why: "The greeting has the host name.",
 	},
 	{
 		name: "RabbitMQ with an unnamed queue", port: 5672, row: rabbitMQ.withScript("amqp.py unnamed"),
+		verdict: cannotWork, says: "does not know this value",
+		why: "Each broker invents a name for the queue, and the client sends that name back.",
 	},
 	{
 		name: "Mosquitto", port: 1883, row: rowNamed("MQTT"),
+		verdict: works, why: equalResponses,
 	},
 	{
 		name: "beanstalkd", port: 11300, row: beanstalkd,
+		verdict: works,
+		why:     "The responses are equal while both servers get the same jobs in the same order.",
 	},
 	{
 		name: "beanstalkd with unequal job numbers", port: 11300, row: beanstalkd,
 		earlierUse: `printf 'put 0 0 60 1\r\nx\r\nquit\r\n' | socat -t 60 - TCP:127.0.0.1:11300,shut-none`,
+		verdict:    unsure, says: "delete 1",
+		why: "The client sends a job's number back. With a mask, the backup would delete the wrong job.",
 	},
 	{
 		name: "memcached", port: 11211, row: memcached,
+		verdict: works, why: equalResponses,
 	},
 	{
 		name: "memcached with compare-and-swap", port: 11211, row: memcached.withScript("memcache.py cas"),
 		earlierUse: `printf 'set x 0 0 1\r\nx\r\nquit\r\n' | socat -t 60 - TCP:127.0.0.1:11211,shut-none`,
+		verdict:    cannotWork, says: "responded differently",
+		why: "The servers' version counters differ, so the backup refuses the swap.",
 	},
 	{
 		name: "Redis", port: 6379, row: rowNamed("Redis, replicated").withStart(startRedis),
+		verdict: works, says: "DATABASES.md",
+		why: "The responses to these commands are equal, but see [DATABASES.md](DATABASES.md).",
 	},
 	{
 		name: "PostgreSQL", port: 5432, inMakeTest: true,
-		row: row{client: "psycopg2", script: "sums.py psycopg2 postgres", start: startPostgresWithSCRAM},
+		row:     row{client: "psycopg2", script: "sums.py psycopg2 postgres", start: startPostgresWithSCRAM},
+		verdict: cannotWork, says: "challenge",
+		why: "The login (SCRAM) answers a random challenge of the first server.",
 	},
 	{
 		name: "MariaDB", port: 3306,
-		row: row{client: "PyMySQL", script: "sums.py pymysql shop", start: startInstalled(`. "$TESTDATA/mariadb.sh"`)},
+		row:     row{client: "PyMySQL", script: "sums.py pymysql shop", start: startInstalled(`. "$TESTDATA/mariadb.sh"`)},
+		verdict: cannotWork, says: "challenge",
+		why: "The login answers a random challenge of the first server.",
 	},
 	{
 		name: "OpenLDAP", port: 389,
-		row: row{client: "ldap3", script: "directory.py", start: startInstalled(`. "$TESTDATA/slapd.sh"`)},
+		row:     row{client: "ldap3", script: "directory.py", start: startInstalled(`. "$TESTDATA/slapd.sh"`)},
+		verdict: works, why: equalResponses,
 	},
 	{
 		name: "nginx", port: 80, row: rowNamed("HTTP"),
+		verdict: works, says: "protocol: http",
+		why: "`protocol: http` ignores the `Date` header.",
 	},
 	{
 		name: "Django admin", port: 8000, row: rowNamed("Django admin").withStart(startOwnDjangoSite),
+		verdict: cannotWork, says: "sessionid",
+		why: "The client sends the first server's session cookie and CSRF token back.",
 	},
 	{
 		name: "websocketd", port: 80, row: rowNamed("WebSocket"),
+		verdict: works, why: equalResponses,
 	},
 	{
 		name: "pymodbus", port: 502, row: rowNamed("Modbus TCP"),
+		verdict: works, why: equalResponses,
 	},
 	{
 		name: "python-hl7", port: 2575, row: rowNamed("HL7"),
+		verdict: works, says: "protocol: hl7",
+		why: "`protocol: hl7` ignores an acknowledgement's time and id.",
 	},
 	{
 		name: "telnetd", port: 23, row: rowNamed("Telnet"),
+		verdict: works,
+		why:     "The responses are equal, because this shell's prompt has no host name.",
 	},
 	{
 		name: "OpenSSH", port: 22, row: rowNamed("SSH"),
+		verdict: mustTerminate, says: "uses SSH",
+		why: "Each server chooses its own keys.",
 	},
 	{
 		name: "vsftpd", port: 21, row: rowNamed("FTP"),
+		verdict: mustTerminate, says: "protocol: ftp",
+		why: "Each server chooses its own port for a data connection.",
 	},
 }
 

@@ -34,6 +34,9 @@ func (v verdict) promisesFailover() bool { return v == works || v == worksWithMa
 var report = regexp.MustCompile(`(?ms)^Verdict: (` + string(worksWithMasks+"|"+works+"|"+unsure+"|"+cannotWork+"|"+mustTerminate) +
 	`)(.*?)^(      - name: .*)`)
 
+// caution matches what an operator deletes from the service of the verdict "unsure" to get two legs, and captures an indentation.
+var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|^( +)# `)
+
 // virtualIP is what precedes a service in a configuration.
 const virtualIP = `virtual_ips:
   - name: front
@@ -52,12 +55,16 @@ func TestTry(test *testing.T) {
 			test.Parallel()
 			t := startProgram(test, p)
 			got, reasons, service := t.tryWithTwoUsers()
-			if got != p.verdict || !strings.Contains(reasons, p.reason) {
-				t.Errorf("the verdict is %q, but the row says %q with %q among its reasons", got, p.verdict, p.reason)
+			unwrapped := strings.Join(strings.Fields(reasons+service), " ")
+			if got != p.verdict || !strings.Contains(unwrapped, p.says) {
+				t.Errorf("the verdict is %q, but the row says %q with the words %q", got, p.verdict, p.says)
+			}
+			if p.doubtsAreHarmless {
+				service = caution.ReplaceAllString(service, "$1")
 			}
 			config := virtualIP + service
 			t.service = parseService(test, "the printed service", "node: {name: g1}\n"+config)
-			if got.promisesFailover() {
+			if got.promisesFailover() || p.doubtsAreHarmless {
 				t.Must(t.Start(t.Ctx, rig.Config{Extra: withKeys(config, rig.PatientKeys(service))}))
 				t.checkOutcome(3, killServer)
 			}

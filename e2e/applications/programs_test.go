@@ -85,7 +85,7 @@ var programs = []program{
 	{
 		name: "RabbitMQ", port: 5672, row: rabbitMQ,
 		verdict: worksWithMasks, says: "masked>s1",
-		why: "The greeting has the host name.",
+		why: "The greeting has the host name. With names of different lengths, the verdict is \"unsure\".",
 	},
 	{
 		name: "RabbitMQ with an unnamed queue", port: 5672, row: rabbitMQ.withScript("amqp.py unnamed"),

@@ -35,7 +35,7 @@ var report = regexp.MustCompile(`(?ms)^Verdict: (` + string(worksWithMasks+"|"+w
 	`)(.*?)^(      - name: .*)`)
 
 // caution matches what an operator deletes from the service of the verdict "unsure" to get two legs, and captures an indentation.
-var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|^( +)# `)
+var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|, backup: true|^( +)# `)
 
 // virtualIP is what precedes a service in a configuration.
 const virtualIP = `virtual_ips:

@@ -107,29 +107,25 @@ func (p place) isCurrent(side int) bool {
 func (e *exchange) clocks(equal span) (found []span) {
 	before := e.text[0][:equal.end[0]]
 	from := min(max(equal.begin[0], e.from), len(before))
-	for _, moment := range []time.Time{e.at, e.at.Add(-time.Second)} {
-		for _, shown := range []string{moment.Format(":04:05"), strconv.FormatInt(moment.Unix(), 10)} {
-			n := bytes.Index(head(before[from:], shortResponse), []byte(shown))
-			if n < 0 {
-				continue
+	searched, earlier := head(before[from:], shortResponse), e.at.Add(-time.Second)
+	for _, shown := range []string{e.at.Format(":04:05"), earlier.Format(":04:05"), fmt.Sprint(e.at.Unix()), fmt.Sprint(earlier.Unix())} {
+		at := advance(equal.begin, from-equal.begin[0])
+		for part := range bytes.SplitAfterSeq(searched, []byte(shown)) {
+			if !bytes.HasSuffix(part, []byte(shown)) {
+				break
 			}
-			at := advance(equal.begin, from+n-equal.begin[0])
-			s, isValue := e.timeAt(at, before[equal.begin[0]:at[0]])
+			at = advance(at, len(part))
+			lastDigit := advance(at, -1)
+			s, isValue := e.timeAt(lastDigit, before[equal.begin[0]:lastDigit[0]])
 			if !isValue {
-				s, isValue = e.wordAt(at, before[equal.begin[0]:at[0]])
+				s, isValue = e.wordAt(lastDigit, before[equal.begin[0]:lastDigit[0]])
 			}
-			p := place{span: s, exchange: e}
-			if isValue && p.isClock() && p.header() != "last-modified" && !e.conn.trial.wasSent(p.value(0)) {
+			if p := (place{span: s, exchange: e}); isValue && p.isClock() && p.header() != "last-modified" {
 				found = append(found, s)
 			}
 		}
 	}
 	return found
-}
-
-// wasSent reports whether any client has sent a text.
-func (t *Trial) wasSent(text []byte) bool {
-	return slices.ContainsFunc(t.conns, func(c *Conn) bool { return bytes.Contains(c.sent, text) })
 }
 
 // places returns the differences of an exchange, and the clocks that the masks do not cover. It stops after limit places.

@@ -164,7 +164,7 @@ func (t *Trial) printService(out *printer, verdict Verdict, fields []*field) {
 		return
 	}
 	if verdict == Unsure {
-		out.line(lead + "If you can rule out the doubts above, write instead:")
+		out.line(lead + "If you can rule out the doubts above, remove any `backup: true`, and write instead:")
 	}
 	out.line(lead + "legs: 2")
 	if t.longestLag > noticeableLag {

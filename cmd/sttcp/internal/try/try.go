@@ -23,6 +23,8 @@ const (
 	dialTimeout  = 5 * time.Second
 	probeTimeout = 200 * time.Millisecond // for a server to close a probe
 	maxProbes    = 4
+	// skew delays the backup's first request, so that times in milliseconds, and their checksums, do not agree by chance.
+	skew = 3 * time.Millisecond
 	// linger is how long the backup may take to close after the primary. The same time remains to open connections after a stop.
 	linger = 2500 * time.Millisecond
 )
@@ -142,9 +144,10 @@ func (p *Proxy) connect(ctx context.Context) (legs [2]*net.TCPConn, probes int, 
 // relay is a client with its legs.
 type relay struct {
 	*Proxy
-	client *net.TCPConn
-	legs   [2]*net.TCPConn
-	conn   *explain.Conn
+	client   *net.TCPConn
+	legs     [2]*net.TCPConn
+	conn     *explain.Conn
+	skewOnce func()
 }
 
 func (p *Proxy) serve(ctx context.Context, client *net.TCPConn) {
@@ -154,7 +157,7 @@ func (p *Proxy) serve(ctx context.Context, client *net.TCPConn) {
 		p.fail(err)
 		return
 	}
-	r := relay{Proxy: p, client: client, legs: legs}
+	r := relay{Proxy: p, client: client, legs: legs, skewOnce: sync.OnceFunc(func() { time.Sleep(skew) })}
 	p.locked(func(now time.Time) {
 		r.conn = p.trial.Open(now, probes)
 		fmt.Fprintf(p.log, "connection %d from %s\n", r.conn.Number(), client.RemoteAddr())
@@ -191,6 +194,7 @@ func (r relay) forwardRequests() error {
 func (r relay) Write(request []byte) (int, error) {
 	r.locked(func(now time.Time) { r.conn.Request(now, request) })
 	_, _ = r.legs[0].Write(request)
+	r.skewOnce()
 	began := time.Now()
 	_, _ = r.legs[1].Write(request)
 	if time.Since(began) >= linger {

@@ -92,7 +92,7 @@ SEQUENTIAL := $(addprefix sttcp/,docs takeover/store $(addprefix cluster/,electi
                   $(addprefix protocol/,codec session starttls) $(addprefix join/,follow meter pool resume) \
                   $(addprefix front/,keys sshfront/rsync sshfront/sftp sshfront/tee ftpfront/mirror ftpfront/wire)))
 TOOLS      := $(addprefix sttcp/e2e/,lab/... rig/... testrun)
-CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/datapath $(SEQUENTIAL),$(PACKAGES))
+CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/plane/datapath $(SEQUENTIAL),$(PACKAGES))
 
 # A target may set SELECT to `-only FILE`.
 TEST = STTCP_BIN=$(CURDIR)/$(BIN) bin/testrun $(SELECT) $(GO) test -vet=off -count=1
@@ -111,7 +111,7 @@ test: lab
 # The race detector would double the time of datapath's own tests, which get it in test-full-race. In test-race it sees
 # that package in the tests of proxy.
 test-units: lab
-	@$(TEST) -p=2 -parallel=4 -timeout=20m sttcp/proxy/datapath $(SEQUENTIAL) $(TOOLS)
+	@$(TEST) -p=2 -parallel=4 -timeout=20m sttcp/proxy/plane/datapath $(SEQUENTIAL) $(TOOLS)
 
 test-race: lab
 	@$(TEST_RACE) -p=2 -parallel=4 -timeout=20m $(CONCURRENT)
@@ -146,12 +146,12 @@ test-experiments: lab ftp-servers
 
 # This is the only unit test that needs clang.
 test-layout: lab
-	@STTCP_FULL=1 $(TEST) -run='^TestUpgradeLayout$$' sttcp/proxy/datapath
+	@STTCP_FULL=1 $(TEST) -run='^TestUpgradeLayout$$' sttcp/proxy/plane/datapath
 
 test-timing: private SELECT = -only e2e/timing.txt
 test-timing: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/control/... sttcp/proxy/datapath
+	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/control/... sttcp/proxy/plane/datapath
 
 # PATTERN selects tests. With FULL=all, the search runs the parts of test-full in their exhaustive form.
 DURATION ?= 10m
@@ -197,11 +197,11 @@ LARGE_UNITS     := '^Test(LargestBudget|Million|ManySourceAddresses)$$'
 LARGE_SCENARIOS := '^Test(Maxima|Largest.*|MillionInCluster|IdleCrowd|CrowdJoins|LongDifferentResponse|ResumeBeyondOneGiB|TLSIdleMemory)$$'
 test-full-large: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(TEST_FULL) -p=1 -parallel=1 -run=$(LARGE_UNITS)\|$(LARGE_SCENARIOS) sttcp/proxy/checkpoint sttcp/proxy/datapath $(SCENARIOS)
+	$(TEST_FULL) -p=1 -parallel=1 -run=$(LARGE_UNITS)\|$(LARGE_SCENARIOS) sttcp/proxy/streams/checkpoint sttcp/proxy/plane/datapath $(SCENARIOS)
 
 test-full-race: lab
 	$(INSTALL) $(FULL_PACKAGES)
-	@STTCP_FULL=$(FULL) $(TEST_RACE) $(FULL_FLAGS) -p=2 -parallel=4 -skip=$(LARGE_UNITS) sttcp/proxy/datapath $(CONCURRENT)
+	@STTCP_FULL=$(FULL) $(TEST_RACE) $(FULL_FLAGS) -p=2 -parallel=4 -skip=$(LARGE_UNITS) sttcp/proxy/plane/datapath $(CONCURRENT)
 
 # Only TestStacks links the two libraries, into programs of its own.
 test-full-scenarios: lab
@@ -258,7 +258,7 @@ applications: lab ftp-servers
 KERNELS ?= 6.1 6.12
 test-kernels: build
 	$(INSTALL) $(VM_PACKAGES)
-	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/datapath
+	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/plane/datapath
 	CGO_ENABLED=0 $(GO) test -c -o bin/proof.test ./e2e/scenarios/proof
 	CGO_ENABLED=0 $(GO) test -c -o bin/takeover.test ./e2e/scenarios/takeover
 	@$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync $(addprefix on-kernel-,$(KERNELS))
@@ -330,7 +330,7 @@ format:
 # Fails if the generated files in the repository do not match their sources. It compares bytes, so it needs the version
 # of clang that has compiled the committed data plane: that of Debian 12.
 CLANG_VERSION := 14.0.6
-made = proxy/conn/generated.go proxy/datapath/plane_bpfel.go proxy/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
+made = proxy/types/conn/generated.go proxy/plane/datapath/plane_bpfel.go proxy/plane/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
 test-generated:
 	$(INSTALL) $(BPF_PACKAGES)
 	@have=$$(clang -dumpversion); [ "$$have" = $(CLANG_VERSION) ] || { \

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/proxy/compare"
+	"sttcp/proxy/streams/compare"
 )
 
 func masksOf(t *testing.T, protocol string) []*regexp.Regexp {

@@ -80,7 +80,7 @@ func TestRetiredWords(t *testing.T) {
 			}
 		}
 	}
-	sources, _ := filepath.Glob("../proxy/bpf/*/*.[ch]") // the pattern is correct
+	sources, _ := filepath.Glob("../proxy/plane/bpf/*/*.[ch]") // the pattern is correct
 	for _, path := range sources {
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -150,8 +150,8 @@ var makesNamespace = regexp.MustCompile(
 func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 	allowed := []string{
 		"e2e/lab/lab.go",
-		"proxy/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
-		"docs/docs_test.go",           // has the pattern
+		"proxy/plane/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
+		"docs/docs_test.go",                 // has the pattern
 	}
 	parse(t, parser.PackageClauseOnly, func(path string, _ *ast.File) {
 		source, err := os.ReadFile(filepath.Join("..", path))
@@ -167,8 +167,8 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 // TestVocabularyComesFirst checks that package conn imports none of ours, and that the datapath does not import its users.
 func TestVocabularyComesFirst(t *testing.T) {
 	forbidden := map[string]*regexp.Regexp{
-		"proxy/conn":     regexp.MustCompile(`^"sttcp/`),
-		"proxy/datapath": regexp.MustCompile(`^"sttcp/proxy/(join|compare)["/]`),
+		"proxy/types/conn":     regexp.MustCompile(`^"sttcp/`),
+		"proxy/plane/datapath": regexp.MustCompile(`^"sttcp/proxy/(join|compare)["/]`),
 	}
 	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
 		pattern := forbidden[filepath.Dir(path)]
@@ -214,7 +214,7 @@ func readC(t *testing.T, path string) string {
 // coreFiles returns the paths of the core's files in the order that decide.h states.
 func coreFiles(t *testing.T) (paths []string) {
 	t.Helper()
-	text, err := os.ReadFile("../proxy/bpf/core/decide.h")
+	text, err := os.ReadFile("../proxy/plane/bpf/core/decide.h")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -223,19 +223,19 @@ func coreFiles(t *testing.T) (paths []string) {
 		t.Fatal("decide.h does not state the order of the core's files")
 	}
 	for _, name := range identifier.FindAllString(string(order[1]), -1) {
-		paths = append(paths, "../proxy/bpf/core/"+name+".h")
+		paths = append(paths, "../proxy/plane/bpf/core/"+name+".h")
 	}
-	existing, _ := filepath.Glob("../proxy/bpf/core/*") // the pattern is correct
+	existing, _ := filepath.Glob("../proxy/plane/bpf/core/*") // the pattern is correct
 	if !slices.Equal(slices.Sorted(slices.Values(paths)), existing) {
 		t.Fatalf("decide.h lists %v, but the core has %v", paths, existing)
 	}
 	return paths
 }
 
-// TestCoreCallsEarlierFiles checks that no file of the core calls a function of a later file, or of proxy/bpf/tc.
+// TestCoreCallsEarlierFiles checks that no file of the core calls a function of a later file, or of proxy/plane/bpf/tc.
 func TestCoreCallsEarlierFiles(t *testing.T) {
 	core := coreFiles(t)
-	tc, _ := filepath.Glob("../proxy/bpf/tc/*.[ch]") // the pattern is correct
+	tc, _ := filepath.Glob("../proxy/plane/bpf/tc/*.[ch]") // the pattern is correct
 	all := slices.Concat(core, tc)
 	definedIn := map[string]int{} // for each function: index of the first file in all that defines it
 	for i, path := range slices.Backward(all) {

@@ -14,9 +14,9 @@ import (
 	"testing"
 )
 
-const joinFolder = "../proxy/join"
+const joinFolder = "../proxy/streams/join"
 
-// joinOrder matches the list of files in proxy/join/doc.go.
+// joinOrder matches the list of files in proxy/streams/join/doc.go.
 var joinOrder = regexp.MustCompile(`uses only earlier files:\n//\n//\t(.*)`)
 
 // resolveNames returns what the identifiers of a package declare and use. To be fast, it reads no imported package, and
@@ -42,7 +42,7 @@ func resolveNames(t *testing.T, folder string) (*token.FileSet, *types.Info) {
 	return positions, info
 }
 
-// TestJoinUsesEarlierFiles checks that at most a quarter of the references between the files of proxy/join run against the
+// TestJoinUsesEarlierFiles checks that at most a quarter of the references between the files of proxy/streams/join run against the
 // order in its doc.go. That holds for single references, and for pairs of files.
 func TestJoinUsesEarlierFiles(t *testing.T) {
 	doc, err := os.ReadFile(filepath.Join(joinFolder, "doc.go"))
@@ -88,7 +88,7 @@ func TestJoinUsesEarlierFiles(t *testing.T) {
 	}
 }
 
-// TestTypesOfJoinStaySmall checks that no type in proxy/join or its subpackages declares more than 30 methods.
+// TestTypesOfJoinStaySmall checks that no type in proxy/streams/join or its subpackages declares more than 30 methods.
 func TestTypesOfJoinStaySmall(t *testing.T) {
 	const maxMethods = 30
 	folders := []string{joinFolder}

@@ -14,8 +14,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy/ops"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/status"
 )
 
 // ErrToken means that the token of a request is missing or wrong.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
 )
 
 func (*fake) Compare(context.Context, string) (Comparison, error) { return Comparison{}, nil }

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"sttcp/proxy/ops"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/status"
 )
 
 // ConnFilter selects connections. An empty field matches all.

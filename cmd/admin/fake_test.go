@@ -17,10 +17,10 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy/datapath"
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

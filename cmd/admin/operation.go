@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // streamType is the media type of a response with several lines of JSON. A client that accepts it gets the progress of an

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/servers"
 )
 

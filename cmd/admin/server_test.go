@@ -16,8 +16,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 var update = flag.Bool("update", false, "write testdata/status.json anew; only keys may be added to it")

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"sttcp/proxy/trace"
+	"sttcp/proxy/plane/trace"
 )
 
 // PlanTrace returns what the caller needs to trace the connections that match f. The records do not pass the daemon.

@@ -9,7 +9,7 @@ import (
 	"sttcp/cmd/sttcp/internal/cli"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/worker"
-	"sttcp/proxy/intercept"
+	"sttcp/proxy/plane/intercept"
 	"sttcp/takeover/guard"
 )
 

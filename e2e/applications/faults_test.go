@@ -7,7 +7,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // column is a column of the document's table: what happens to each application.

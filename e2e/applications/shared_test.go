@@ -8,7 +8,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // As in testdata/shared.py.

@@ -17,7 +17,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/plane/datapath"
 )
 
 // This file measures how gateways that share an address divide the work. All gateways run on this machine, so adding gateways

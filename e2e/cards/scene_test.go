@@ -16,7 +16,7 @@ import (
 	"sttcp/e2e/lab/vm"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // scene is a world whose host g1 has a virtual machine.

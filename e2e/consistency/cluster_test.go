@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 const clientHost, witnessHost = "rc", "w1"

@@ -11,8 +11,8 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // This file has the steps of docs/RECIPES.md and docs/DATABASES.md for the operator of the promise test.

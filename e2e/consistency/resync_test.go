@@ -19,9 +19,9 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/rig"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // watch samples the status, to show how much of the time a service is protected.

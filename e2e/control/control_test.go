@@ -35,7 +35,7 @@ import (
 
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 func TestMain(m *testing.M) {

@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 func TestEdits(t *testing.T) {

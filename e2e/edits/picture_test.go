@@ -18,8 +18,8 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
 )
 
 // picture describes what the nodes of a lab have and do, with one fact in each line. It leaves out what depends on their

@@ -10,7 +10,7 @@ import "C"
 import (
 	"unsafe"
 
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // Constants of the core.

@@ -5,8 +5,8 @@ package model
 import (
 	"testing"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/types/conn"
 )
 
 // newHTTPDrill returns an HTTP connection with one leg that rests between two requests.

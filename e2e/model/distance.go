@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // newDistantSchedule returns an ordinary schedule whose client is 40 or 100 ms away. Half of the servers that send no greeting

@@ -5,7 +5,7 @@ package model
 import (
 	"testing"
 
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // Both servers send a whole response, but only one server closes. The other server's kernel answers probes, and its program may

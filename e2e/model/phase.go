@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // commonPhases are the phases that a connection of each mode can enter.

@@ -5,7 +5,7 @@ package model
 import (
 	"testing"
 
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // rareDrills reach the transitions and flags that phase schedules reach seldom or never. TestPhases runs them.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"sttcp/e2e/golden"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // TestPhasesPage checks the tables and the diagram of the phases in docs/design/core.md. With STTCP_UPDATE=1 it writes them.

@@ -2,7 +2,7 @@
 
 package model
 
-import "sttcp/proxy/conn"
+import "sttcp/proxy/types/conn"
 
 // receive handles a packet as Linux does: it checks the numbers, then handles the ACK, then the payload.
 func (t *tcp) receive(p *packet) {

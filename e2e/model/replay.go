@@ -7,8 +7,8 @@ import (
 	"reflect"
 	"strings"
 
-	"sttcp/proxy/conn"
-	"sttcp/proxy/trace"
+	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/types/conn"
 )
 
 // replayTrace runs each step of a saved trace through the core, from the state that was recorded with it. It returns an

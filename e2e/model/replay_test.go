@@ -12,7 +12,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	scenario "sttcp/e2e/world"
-	"sttcp/proxy/trace"
+	"sttcp/proxy/plane/trace"
 )
 
 // TestMain lets this program be the lab's test server.

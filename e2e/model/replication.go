@@ -2,7 +2,7 @@
 
 package model
 
-import "sttcp/proxy/conn"
+import "sttcp/proxy/types/conn"
 
 // Times of the link between the gateways, in milliseconds, as in package cluster with `timing: lan`.
 const (

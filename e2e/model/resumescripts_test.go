@@ -8,7 +8,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/mutate"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // plainResumeSchedule returns a schedule with these outages and nothing else that fails: two short exchanges, a download
@@ -94,16 +94,16 @@ var daemonMistakes = map[string]mutate.Mutation{
 		File: "../../proxy/protocol/session/http.go", Old: "case f.requests.IsRepeatable():", New: "case true:",
 	},
 	"R3: the digests are not compared": {
-		File: "../../proxy/join/resume/catchup.go", Old: "&& r.digest != r.goal", New: "&& false",
+		File: "../../proxy/streams/join/resume/catchup.go", Old: "&& r.digest != r.goal", New: "&& false",
 	},
 	"H1: an idle connection gets a leg": {
-		File: "../../proxy/join/resume/policy.go", Old: "p.conn.CanJoinNow() && p.conn.HasHeldRequest()", New: "p.conn.CanJoinNow()",
+		File: "../../proxy/streams/join/resume/policy.go", Old: "p.conn.CanJoinNow() && p.conn.HasHeldRequest()", New: "p.conn.CanJoinNow()",
 	},
 	"H3: a failed check counts as a hang": {
-		File: "../../proxy/join/resume/doubt.go", Old: "now.Sub(d.stalledSince) >= lagLimit", New: "true",
+		File: "../../proxy/streams/join/resume/doubt.go", Old: "now.Sub(d.stalledSince) >= lagLimit", New: "true",
 	},
 	"R4: casualties do not count": {
-		File: "../../proxy/join/resume/casualties.go", Old: "failures >= maxCasualties", New: "failures < 0",
+		File: "../../proxy/streams/join/resume/casualties.go", Old: "failures >= maxCasualties", New: "failures < 0",
 	},
 }
 

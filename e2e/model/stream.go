@@ -4,7 +4,7 @@ package model
 
 import (
 	"slices"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 	"sync"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // A connection spends only milliseconds in most phases, so random faults seldom hit them. The phase schedules in this file are

@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // The clients of these schedules pause a download, or give it up. Their network is perfect, so the gateway has no excuse.

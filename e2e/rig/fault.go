@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/lab"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // Fault is a failure or an operator's action that a test can inflict on a host. The test chooses the victim, and checks what

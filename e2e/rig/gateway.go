@@ -18,7 +18,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
-	"sttcp/proxy/trace"
+	"sttcp/proxy/plane/trace"
 )
 
 // Gateway is a daemon in a host. It may have ended.

@@ -8,7 +8,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/e2e/lab"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // WaitComplete waits until a node's status has the connections of all shards, and all gateways that it knows are in sync.

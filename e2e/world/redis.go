@@ -9,7 +9,7 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 const (

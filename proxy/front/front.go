@@ -28,8 +28,8 @@ import (
 	"net/netip"
 	"time"
 
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 // Handler serves the clients of one service.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 func TestEncoding(t *testing.T) {

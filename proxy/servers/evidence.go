@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // report is a problem that the data plane has reported, and about which the group has not decided yet.

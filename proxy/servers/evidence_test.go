@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // Each event goes through all reports, so the thousands of a dying program must not pile up. Another problem still counts.

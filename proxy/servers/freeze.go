@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 // Frozen reports whether an operator has frozen a service.

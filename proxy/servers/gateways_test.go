@@ -9,8 +9,8 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 // site simulates two FTP services on one pair of servers, behind two gateways without a witness. The gateways stop, start, lose

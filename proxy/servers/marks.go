@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 // This file contains the stale marks. A mark records which service's data a server lacks, but it holds for the whole machine,

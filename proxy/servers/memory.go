@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 // Memory is the stored form of all decisions. A gateway passes it to its next daemon and to other gateways, whose

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 // Errors that Do and Cost wrap when they refuse a command.

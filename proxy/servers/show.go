@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/conn"
 )
 
 // State is the state of a server for a service as operators see it.

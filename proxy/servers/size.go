@@ -6,7 +6,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 // maxReason limits the length of a note's reason in JSON. A reason can contain text from a server or client, such as a

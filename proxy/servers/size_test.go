@@ -9,7 +9,7 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/configs"
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 // The details of a failure and the captured text reach the status at most. A new group still has a reason.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 var serverNames = []string{"s1", "s2"}

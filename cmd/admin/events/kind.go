@@ -2,8 +2,8 @@ package events
 
 import (
 	"sttcp/cluster"
-	"sttcp/proxy/logsum"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/logsum"
 )
 
 // Kind lets programs select events without reading their messages. Most events have none.

@@ -17,7 +17,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/rig/webapp"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/webapp"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // disturbance does something to a side, and returns when all is repaired.

@@ -20,7 +20,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // patience is the time without progress after which a connection hangs. It exceeds each pause that the oracle allows.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // record is all that was observed in a trial. The oracle needs nothing else.

@@ -21,7 +21,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // The tests in this file need no lab.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
-	"sttcp/proxy/trace"
+	"sttcp/proxy/plane/trace"
 )
 
 // keptLabs has the directories of the labs whose evidence was kept.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"sttcp/e2e/lab"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
 )
 
 // NeedRoot skips a test that runs with -short or without root. With CI=true, the lack of root fails the test.

@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // waitPrimaries waits until each server of a service is the primary of so many connections.
@@ -33,7 +33,7 @@ func waitPrimaries(w *world.World, service string, want map[string]int) {
 	}))
 }
 
-// TestBalanceKeys gives each key of the file to a service of its own. The tests of proxy/datapath have the details.
+// TestBalanceKeys gives each key of the file to a service of its own. The tests of proxy/plane/datapath have the details.
 func TestBalanceKeys(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})

@@ -24,7 +24,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // TestEndurance runs steady traffic while both servers' host names move every few seconds, with a reload every 5 s and without

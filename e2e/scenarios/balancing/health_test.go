@@ -21,7 +21,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestHealthPort checks that the health checks use health.port, and clients the service's port.

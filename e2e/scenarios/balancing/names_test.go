@@ -18,7 +18,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // nameServer answers for the IPv4 addresses of some hosts, and fails for all other names.

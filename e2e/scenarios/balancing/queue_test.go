@@ -17,7 +17,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // waitQueued waits until so many clients are in the queue of a service.
@@ -33,7 +33,7 @@ func waitQueued(w *world.World, service string, want int) {
 	}))
 }
 
-// TestQueues lets clients of each kind wait through a reload, which makes room for one more. The tests of proxy/datapath
+// TestQueues lets clients of each kind wait through a reload, which makes room for one more. The tests of proxy/plane/datapath
 // have the details.
 func TestQueues(t *testing.T) {
 	t.Parallel()

@@ -4,8 +4,8 @@ import (
 	"syscall"
 
 	"sttcp/e2e/rig"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/origin"
 )
 
 var connectionLog = resource{

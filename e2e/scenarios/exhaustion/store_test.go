@@ -14,8 +14,8 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/world"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/origin"
 )
 
 var storeByPrimary, storeByBackup = storeWithSlower("s2"), storeWithSlower("s1")

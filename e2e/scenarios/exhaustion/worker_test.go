@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"sttcp/e2e/rig"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/origin"
 )
 
 func serviceWithTLS(s *scene) rig.Service { return serviceWith(s.site.Termination())(s) }

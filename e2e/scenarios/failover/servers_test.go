@@ -20,7 +20,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // script is a conversation in which a server misbehaves. The client's lines tell the server what to do, see package

@@ -19,7 +19,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // knock begins a connection from the client, and does not wait long for a response.

@@ -3,7 +3,7 @@ package host
 import (
 	"testing"
 
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestHarmfulOffloads switches an offload on while the gateway runs, also on a new member of a bridge. rx-gro-list stands for LRO,

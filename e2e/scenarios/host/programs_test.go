@@ -9,7 +9,7 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/link"
 
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestProgramBeforeDataPlane lets another program take the packets first: by tcx, or by a tc filter if the kernel has no tcx.

@@ -14,7 +14,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // newLoginDuo starts two gateways for Redis with a password, and returns when d.Gateway is the active one.

@@ -16,7 +16,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/join"
+	"sttcp/proxy/streams/join"
 )
 
 // TestRollingRestart kills both servers in turn, and brings each one back. One connection of each protocol must outlive them.

@@ -19,7 +19,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestPostgresRollingRestart keeps one connection with two legs while both servers are restarted in turn.

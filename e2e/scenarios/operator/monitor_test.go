@@ -8,7 +8,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestServersDieInTurn follows the death of both servers in `status --check`. Each gateway must log a death only once, although

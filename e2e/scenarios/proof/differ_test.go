@@ -11,8 +11,8 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
 )
 
 // differing returns a connection on which the primary s1 and the backup s2 have got different requests. The

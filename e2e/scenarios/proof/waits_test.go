@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 const slowBy = 90 * time.Millisecond

@@ -16,7 +16,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 	"sttcp/takeover/notify"
 )
 

@@ -19,7 +19,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/webapp"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // This file tests the connections that are between two requests: H1, H2 and H9 of docs/design/resume.md.

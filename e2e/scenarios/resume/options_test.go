@@ -7,8 +7,8 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
 )
 
 // A connection moves to a server that has fewer TCP options and a smaller MTU, and that has never had a client.

@@ -17,7 +17,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/webapp"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // This file tests the requests that are in flight at a server that is down: H3, H5 and H10 of docs/design/resume.md.

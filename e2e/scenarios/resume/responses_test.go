@@ -10,7 +10,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestResponsesAreCounted sends a pipeline through each kind of HTTP service, and looks for its responses in the status.

@@ -21,8 +21,8 @@ import (
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/rig/webapp"
 	"sttcp/e2e/world"
-	"sttcp/proxy/join"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/streams/join"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
 )
 
 // TestStatusWithResume asks what each kind of connection with one leg risks, kills their server, and compares.

@@ -16,8 +16,8 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/balance"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/servers/balance"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestSpreadByBGP lets three gateways in three networks announce one address of each IP version, with the examples in configs/examples/frr

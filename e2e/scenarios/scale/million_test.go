@@ -17,8 +17,8 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/types/catalog"
 	"sttcp/takeover/replica"
 )
 

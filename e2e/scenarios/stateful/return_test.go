@@ -8,7 +8,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 var redisWithSession = rig.Service{Name: "svc", Ports: "6379", Extra: "stateful: true\nprotocol: redis"}

@@ -14,7 +14,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestChangeVoters follows the recipes in docs/RECIPES.md while a client writes: it adds a gateway and removes the

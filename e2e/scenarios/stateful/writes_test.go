@@ -12,7 +12,7 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/servers"
 )
 

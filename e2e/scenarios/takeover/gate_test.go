@@ -14,8 +14,8 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
 )
 
 // TestNoMixtureAfterTakeover cuts off the active gateway and the primary when the client has the first part of a response. The

@@ -15,8 +15,8 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
 	"sttcp/e2e/world"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/protocol"
-	"sttcp/proxy/status"
 )
 
 // balancer is the host of the HAProxy in front of the gateway.

@@ -22,7 +22,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/content"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // sshWrite is an SSH command that leaves a file when it has run completely.

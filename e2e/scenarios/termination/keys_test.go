@@ -17,7 +17,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/cert"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // encryptedEcho returns a service that terminates TLS for the test server.

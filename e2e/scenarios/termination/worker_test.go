@@ -22,7 +22,7 @@ import (
 	"sttcp/e2e/rig"
 	"sttcp/e2e/rig/cert"
 	"sttcp/e2e/world"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // workerWorld has the test server behind the service "tls", and sshd behind the service "ssh".

@@ -4,12 +4,12 @@ import (
 	"math/bits"
 	"net/netip"
 
-	"sttcp/proxy/balance"
+	"sttcp/proxy/servers/balance"
 )
 
 // The methods in this file accept nil, like the generated ones.
 
-// ShardOf returns the shard of a new connection from a client to an address, like choose_shard in proxy/bpf/tc/shard.h.
+// ShardOf returns the shard of a new connection from a client to an address, like choose_shard in proxy/plane/bpf/tc/shard.h.
 func (x *Service) ShardOf(client netip.AddrPort, to netip.Addr) uint8 {
 	switch {
 	case len(x.GetBuckets()) != balance.Buckets:

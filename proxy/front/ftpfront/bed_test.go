@@ -16,14 +16,14 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/wire"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/locks"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/requestlog"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 // gateway is the address of the passive ports. The servers have the same ports at 127.0.0.1.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sttcp/proxy/front/ftpfront/wire"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
 )
 
 // control is the gateway's end of a control connection, on which it receives commands or replies. One goroutine at a time may use it.

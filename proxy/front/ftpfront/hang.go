@@ -7,7 +7,7 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/wire"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
 )
 
 // This file finds a server that hangs. Its kernel still passes the default health check, and its silence alone proves nothing: it

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
 )
 
 // idlePorts has the passive ports of the sessions that wait for their next command or data connection. The servers usually see only

@@ -12,8 +12,8 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/mirror"
 	"sttcp/proxy/front/ftpfront/wire"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/wait"
 )
 
 // This file opens the data connections, first those of the client, and then those to the servers.

@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/mirror"
 	"sttcp/proxy/front/ftpfront/wire"
+	"sttcp/proxy/types/conn"
 )
 
 // This file chooses the servers that execute a session's commands.

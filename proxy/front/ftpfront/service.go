@@ -7,8 +7,8 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/locks"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/requestlog"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/requestlog"
 )
 
 // Service is what a Handler knows about its service. A stale server has the state conn.ServerOut.

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/wire"
+	"sttcp/proxy/types/conn"
 )
 
 // windDownTime is how long a write may go on at the servers after the worker has aborted its client. A write that was cut off

@@ -4,8 +4,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
+	"sttcp/proxy/types/conn"
 )
 
 // shown is what other goroutines may read of a session.

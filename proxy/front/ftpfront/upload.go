@@ -7,7 +7,7 @@ import (
 
 	"sttcp/proxy/front/ftpfront/mirror"
 	"sttcp/proxy/front/ftpfront/wire"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // settleTime lets a server read the last bytes of a broken upload from its socket.

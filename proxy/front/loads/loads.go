@@ -1,5 +1,5 @@
 // Package loads lets a worker read how many connections (legs) each server has, for load balancing. The data plane keeps
-// these counts (proxy/bpf/tc/load.h), so they include the connections of all workers.
+// these counts (proxy/plane/bpf/tc/load.h), so they include the connections of all workers.
 package loads
 
 import (

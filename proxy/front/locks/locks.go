@@ -21,7 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // The pauses between the attempts to get a lock from another worker. A blocking fcntl could not be cancelled.

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/panics"
 )
 
 // The limits of a worker's messages, in bytes.

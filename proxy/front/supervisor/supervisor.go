@@ -19,9 +19,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/types/conn"
 )
 
 const (

@@ -21,11 +21,11 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/conn"
-	"sttcp/proxy/datapath"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/worker"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/types/conn"
 )
 
 // The tests run real workers, with their confinement, on the loopback interface.

@@ -17,11 +17,11 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/protocol"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
+	"sttcp/proxy/types/conn"
 )
 
 // TestDismissal runs steps: ">TEXT" from the client, "<TEXT" from the servers, and "dismiss". The connection must close in order after

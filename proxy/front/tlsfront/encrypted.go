@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sttcp/proxy/front"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
 )
 
 // encrypted is the stream of plaintext within a TLS connection.

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
+	"sttcp/proxy/types/conn"
 )
 
 const postLine = "POST / HTTP/1.1\r\n"

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"sttcp/proxy/front"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
 )
 
 var errBroken = errors.New("the connection has broken")

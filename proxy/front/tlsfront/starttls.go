@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/protocol/starttls"
+	"sttcp/proxy/types/conn"
 )
 
 // This file has the streams of a service with tls.starttls. The command STARTTLS and its answer pass through the data plane

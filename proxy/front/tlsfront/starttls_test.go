@@ -9,8 +9,8 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/rig/cert"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front/keys"
+	"sttcp/proxy/types/conn"
 )
 
 const greeting, request, consent, refusal, password = "220 hi\r\n", "STARTTLS\r\n", "220-go\r\n220 on\r\n", "454 no\r\n", "AUTH PLAIN x\r\n"

@@ -16,10 +16,10 @@ import (
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig/cert"
 	"sttcp/e2e/rig/content"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/protocol"
+	"sttcp/proxy/types/conn"
 )
 
 func noise(size int) []byte {

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/front/ticket"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/plane/ticket"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 // acceptPause is the time after an error of accept(2), such as a lack of file descriptors.

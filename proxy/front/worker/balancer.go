@@ -7,9 +7,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/protocol"
+	"sttcp/proxy/types/conn"
 )
 
 // This file has what a service with accept_proxy does before its Handler gets a client.

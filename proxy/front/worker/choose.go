@@ -2,9 +2,9 @@ package worker
 
 import (
 	"sttcp/configs"
-	"sttcp/proxy/balance"
-	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
+	"sttcp/proxy/servers/balance"
+	"sttcp/proxy/types/catalog"
 )
 
 // Choose implements front.Service. It leaves out servers that are full, unless the primary must wait for one.

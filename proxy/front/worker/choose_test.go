@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/types/conn"
 )
 
 // chooser returns a function that applies settings, and then returns the names of the servers for a client.

@@ -9,10 +9,10 @@ import (
 
 	"google.golang.org/grpc"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 // controlServer is a control.WorkerServer.

@@ -4,7 +4,7 @@ import (
 	"container/heap"
 	"container/list"
 
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
 )
 
 // crowd contains the clients that have not finished their handshake or login, grouped by origin (address or network). The

@@ -13,8 +13,8 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/requestlog"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/requestlog"
 )
 
 // ListenForData implements ftpfront.Sockets.

@@ -5,9 +5,9 @@ import (
 	"runtime/metrics"
 	"time"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/types/conn"
 )
 
 const (

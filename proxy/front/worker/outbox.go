@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
 )
 
 const (

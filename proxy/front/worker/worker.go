@@ -19,14 +19,14 @@ import (
 	"syscall"
 
 	"sttcp/configs"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/loads"
 	"sttcp/proxy/front/locks"
-	"sttcp/proxy/front/ticket"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/plane/ticket"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 // NewHandler returns the Handler of a service.

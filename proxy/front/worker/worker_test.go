@@ -20,12 +20,12 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/front/ticket"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/plane/ticket"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 // patience only ends tests that hang.

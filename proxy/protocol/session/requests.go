@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/proxy/requestlog"
+	"sttcp/proxy/support/requestlog"
 )
 
 // RequestTracker pairs the HTTP requests of a session with their responses, for the request log. A checkpoint lacks it.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/requestlog"
+	"sttcp/proxy/support/requestlog"
 )
 
 // trackTurns returns the requests of a connection on which the client and the server send in turn, a nanosecond apart.

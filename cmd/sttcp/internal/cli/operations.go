@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/servers"
 )
 

@@ -9,8 +9,8 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/cmd/sttcp/internal/page"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/protocol"
-	"sttcp/proxy/status"
 )
 
 // This file implements `sttcp status --check`, which follows the conventions of monitoring plugins for Nagios and Icinga.

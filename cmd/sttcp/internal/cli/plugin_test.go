@@ -5,7 +5,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 func TestCheckProtection(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"sttcp/cmd/sttcp/internal/node"
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
-	"sttcp/proxy/panics"
-	"sttcp/proxy/requestlog"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/support/requestlog"
 )
 
 // ownHost selects all checks of the host on which a configuration will run.

@@ -12,8 +12,8 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/cmd/sttcp/internal/page"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 const aboutStatus = `Show whether clients are being served, and which failures they would survive.

@@ -7,7 +7,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // sevenServices returns the status of a single gateway whose services all have the same long note.

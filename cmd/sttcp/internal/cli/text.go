@@ -15,9 +15,9 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy/datapath"
-	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/plane/datapath"
 )
 
 // table prints rows in aligned columns. It prints nothing if there are no rows.

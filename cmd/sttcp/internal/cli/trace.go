@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"sttcp/cmd/admin"
-	"sttcp/proxy/trace"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/support/wait"
 )
 
 // tracePoll is the pause between two reads of the flight recorder.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // sysctls creates a directory like /proc/sys with some keys.

@@ -3,8 +3,8 @@ package doctor
 import (
 	"strings"
 
-	"sttcp/proxy/health"
-	"sttcp/proxy/intercept"
+	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/servers/health"
 )
 
 // ftpPorts says what the firewall must accept for each FTP service. It cannot try the passive ports, because a server names them

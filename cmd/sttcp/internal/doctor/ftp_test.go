@@ -9,7 +9,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/rig/cert"
-	"sttcp/proxy/health"
+	"sttcp/proxy/servers/health"
 )
 
 // answerAsFTP plays an FTP server that lists one feature.

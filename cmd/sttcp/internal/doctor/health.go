@@ -8,7 +8,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
-	"sttcp/proxy/health"
+	"sttcp/proxy/servers/health"
 )
 
 // healthChecks runs the configured health checks. It skips plain TCP checks of the service's port, which serverAnswers

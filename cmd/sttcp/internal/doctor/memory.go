@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/plane/datapath"
 )
 
 // packagedUnit is the cgroup of the package's systemd unit.

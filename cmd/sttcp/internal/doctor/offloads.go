@@ -5,7 +5,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/plane/datapath"
 )
 
 // offloads finds the harmful offloads that the gateway cannot switch off.

@@ -4,7 +4,7 @@ import (
 	"os/exec"
 	"testing"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/plane/datapath"
 )
 
 func TestOffloads(t *testing.T) {

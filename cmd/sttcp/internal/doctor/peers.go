@@ -14,8 +14,8 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/cmd/admin"
-	"sttcp/proxy/health"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/servers/health"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )

@@ -10,7 +10,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/plane/datapath"
 )
 
 // capable reports whether the calling thread has one of these capabilities.

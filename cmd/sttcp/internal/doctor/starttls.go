@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/health"
+	"sttcp/proxy/servers/health"
 )
 
 // clearStep is a command before TLS has begun, with a pattern for the last line of its reply.

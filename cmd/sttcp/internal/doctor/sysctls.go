@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/proxy/datapath"
+	"sttcp/proxy/plane/datapath"
 	"sttcp/takeover/vip"
 )
 

@@ -11,8 +11,8 @@ import (
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
 	"sttcp/proxy/front/supervisor"
-	"sttcp/proxy/health"
 	"sttcp/proxy/protocol"
+	"sttcp/proxy/servers/health"
 )
 
 // This file has the checks for services with termination. Loading the configuration has shown that their keys can be used.

@@ -13,7 +13,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/rig/cert"
-	"sttcp/proxy/health"
+	"sttcp/proxy/servers/health"
 )
 
 func lines(found ...finding) string {

@@ -16,7 +16,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/compare"
+	"sttcp/proxy/streams/compare"
 )
 
 const (

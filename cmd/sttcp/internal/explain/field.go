@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/streams/compare"
 )
 
 const minUnique = 6 // bytes from which a value does not occur by chance

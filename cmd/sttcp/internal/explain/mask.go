@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"slices"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/streams/compare"
 )
 
 const (

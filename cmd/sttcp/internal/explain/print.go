@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/proxy/compare"
+	"sttcp/proxy/streams/compare"
 )
 
 const width = 100 // of prose, in columns

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/compare"
+	"sttcp/proxy/streams/compare"
 )
 
 // These limits bound a Trial's memory. The report says when it lacks evidence because of them.

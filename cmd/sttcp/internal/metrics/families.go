@@ -5,8 +5,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy/datapath"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/plane/datapath"
 	"sttcp/takeover/notify"
 )
 

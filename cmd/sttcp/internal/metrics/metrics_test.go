@@ -20,11 +20,11 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy/datapath"
 	"sttcp/proxy/front/keys"
-	"sttcp/proxy/order"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/protocol/session"
-	"sttcp/proxy/status"
+	"sttcp/proxy/streams/order"
 	"sttcp/takeover/notify"
 )
 

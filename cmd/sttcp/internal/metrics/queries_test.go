@@ -232,12 +232,12 @@ func checkKind(f family, hasRange bool) error {
 
 // valueSources names the files that define the values of a metric's label.
 var valueSources = map[[2]string][]string{
-	{"sttcp_findings", "kind"}:                          {"proxy/status/finding.go"},
+	{"sttcp_findings", "kind"}:                          {"proxy/operator/status/finding.go"},
 	{"sttcp_server_http_responses_total", "code"}:       {"proxy/protocol/session/measure.go"},
 	{"sttcp_server_state", "state"}:                     {"proxy/servers/show.go"},
-	{"sttcp_service_resync_state", "state"}:             {"proxy/status/resync.go"},
-	{"sttcp_service_protection", "survives"}:            {"proxy/status/protection.go"},
-	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/conn/end.go"},
+	{"sttcp_service_resync_state", "state"}:             {"proxy/operator/status/resync.go"},
+	{"sttcp_service_protection", "survives"}:            {"proxy/operator/status/protection.go"},
+	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/types/conn/end.go"},
 }
 
 // checkMatchers checks that each alternative of a matcher is empty, the label's variable, or a value that the gateway defines.

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/status"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/wait"
 )
 
 // firstLookupTime limits how long the daemon's start waits for new host names to resolve. Slower answers are applied when

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // Interval is the time between two lookups of a name.

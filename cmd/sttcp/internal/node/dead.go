@@ -12,7 +12,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/controller"
 	"sttcp/takeover/notify"
 	"sttcp/takeover/vip"
 )
@@ -41,9 +41,9 @@ func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) 
 	// clients. The virtual IPs go before the data plane, or the kernel would reset the connections that another gateway is
 	// taking over.
 	collect := func(more []string, failure error) { removed, err = append(removed, more...), errors.Join(err, failure) }
-	collect(proxy.AbortWorkers(node, log))
+	collect(controller.AbortWorkers(node, log))
 	collect(removeAllAddresses())
-	collect(proxy.Remove(node))
+	collect(controller.Remove(node))
 	collect(removeRunFiles(node.RunDir))
 	return removed, err
 }

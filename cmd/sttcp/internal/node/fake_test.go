@@ -23,10 +23,10 @@ import (
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
-	"sttcp/proxy"
-	"sttcp/proxy/datapath"
-	"sttcp/proxy/requestlog"
-	"sttcp/proxy/status"
+	"sttcp/proxy/controller"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/support/requestlog"
 	"sttcp/takeover/vip"
 )
 
@@ -168,8 +168,8 @@ func (*fakeProxy) Workers() *status.Workers { return nil }
 func (*fakeProxy) ResetFrom([]netip.Addr)   {}
 
 func (*fakeProxy) SetAddresses(configs.Addresses) error { return nil }
-func (*fakeProxy) ContinueChecks(proxy.Checks)          {}
-func (*fakeProxy) Checks() proxy.Checks                 { return nil }
+func (*fakeProxy) ContinueChecks(controller.Checks)     {}
+func (*fakeProxy) Checks() controller.Checks            { return nil }
 
 func (*fakeProxy) AwaitWorker(context.Context) {}
 func (*fakeProxy) AwaitChecks(context.Context) {}

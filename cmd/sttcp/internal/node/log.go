@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
 )
 
 // NewLogger returns a logger that writes to w, with the level and format of a checked configuration.

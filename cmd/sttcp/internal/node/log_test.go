@@ -11,7 +11,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/bubble"
-	"sttcp/proxy/requestlog"
+	"sttcp/proxy/support/requestlog"
 )
 
 // TestLogThatNobodyReads checks that a log without a reader does not block, and that a later reader

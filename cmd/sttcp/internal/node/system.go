@@ -10,10 +10,10 @@ import (
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
-	"sttcp/proxy"
-	"sttcp/proxy/ops"
-	"sttcp/proxy/requestlog"
-	"sttcp/proxy/status"
+	"sttcp/proxy/controller"
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/requestlog"
 )
 
 // system has the functions through which a node reaches the kernel. Tests replace them.
@@ -34,7 +34,7 @@ var production = system{
 		return reload.CheckRequiredState(cfg)
 	},
 	newProxy: func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (controller, error) {
-		c, err := proxy.New(cfg, log, ended, requests)
+		c, err := controller.New(cfg, log, ended, requests)
 		if err != nil {
 			return nil, err
 		}
@@ -50,8 +50,8 @@ type controller interface {
 	Intercept() error
 	Start() error
 	SetAddresses(configs.Addresses) error
-	ContinueChecks(proxy.Checks)
-	Checks() proxy.Checks
+	ContinueChecks(controller.Checks)
+	Checks() controller.Checks
 	ResetFrom(sources []netip.Addr)
 	AwaitWorker(ctx context.Context)
 	AwaitChecks(ctx context.Context)
@@ -62,7 +62,7 @@ type controller interface {
 
 // controlled is the controller of a real gateway. A gateway in a cluster needs this type.
 type controlled struct {
-	*proxy.Controller
+	*controller.Controller
 	*status.Reporter
 	*ops.Runner
 }

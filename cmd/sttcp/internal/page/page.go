@@ -17,7 +17,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/cmd/admin/events"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 //go:embed static

@@ -17,8 +17,8 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/cmd/admin/events"
 	"sttcp/e2e/bubble"
-	"sttcp/proxy/logsum"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/logsum"
 )
 
 // node is a Source with a million connections, of which every hundredth is unprotected.

@@ -10,8 +10,8 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/proxy/origin"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/origin"
 )
 
 // The page examines at most maxExamined connections, however many are open, and lists maxListed of them.

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"sttcp/cmd/admin"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
 )
 
 // pair names the two servers of a copy.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // setState passes the unit's state to keepReporting.

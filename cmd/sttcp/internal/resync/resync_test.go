@@ -19,11 +19,11 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/e2e/bubble"
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/status"
-	"sttcp/proxy/survey"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // world is a gateway and a copy command. The server "a" is stale at first.

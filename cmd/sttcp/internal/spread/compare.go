@@ -9,7 +9,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/proxy/compare"
+	"sttcp/proxy/streams/compare"
 )
 
 var errNoGateway = errors.New("compare shows the clients' data, so only a gateway may use it")

@@ -7,9 +7,9 @@ import (
 	"iter"
 
 	"sttcp/cmd/admin"
-	"sttcp/proxy/ops"
-	"sttcp/proxy/state"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/servers/state"
 )
 
 // sharedNode is this gateway as other nodes see it. It hides the connections of virtual IPs without spread.

@@ -10,10 +10,10 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/lists"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/types/catalog"
 )
 
 // errWitness is the result of a witness's command about anything but a virtual IP with spread.

@@ -11,7 +11,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/lists"
-	"sttcp/proxy/ops"
+	"sttcp/proxy/operator/ops"
 )
 
 // peer is an RPC session with another gateway. The first request opens the session.

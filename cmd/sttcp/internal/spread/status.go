@@ -11,8 +11,8 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/lists"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/types/catalog"
 )
 
 // statusTimeout limits how long the status waits for another gateway.

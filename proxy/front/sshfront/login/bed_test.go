@@ -22,12 +22,12 @@ import (
 	"sttcp/e2e/lab"
 	"sttcp/e2e/lab/labtest"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
 	"sttcp/proxy/front/sshfront/relay"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 // bed has a client, a gateway without the data plane, and servers with OpenSSH.

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/front"
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
 )
 
 func TestGuessesAreRegainedAndForgotten(t *testing.T) {

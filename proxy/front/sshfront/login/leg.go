@@ -14,11 +14,11 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
-	"sttcp/proxy/panics"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/types/catalog"
 )
 
 // maxBanner bounds the banners that a server sends with one reply, in bytes.

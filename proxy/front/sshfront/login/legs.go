@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/catalog"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/types/catalog"
 )
 
 const (

@@ -15,11 +15,11 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/relay"
-	"sttcp/proxy/origin"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/types/conn"
 )
 
 const (

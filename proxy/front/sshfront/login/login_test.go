@@ -17,9 +17,9 @@ import (
 
 	"sttcp/e2e/lab"
 	"sttcp/e2e/rig"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
+	"sttcp/proxy/types/conn"
 )
 
 func (b *bed) wantLegs(what, got, want string) {

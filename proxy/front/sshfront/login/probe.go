@@ -15,7 +15,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/front/keys"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // probeUser is the name of a user that does not exist.

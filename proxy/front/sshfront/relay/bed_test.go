@@ -16,10 +16,10 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/e2e/lab/labtest"
-	"sttcp/proxy/catalog"
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -10,10 +10,10 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 // What the client gets on stderr.

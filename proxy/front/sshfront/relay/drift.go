@@ -7,7 +7,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/front/sshfront/tee"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
 )
 
 // This file handles drift: a channel has had different results on the two servers, so their data may differ.

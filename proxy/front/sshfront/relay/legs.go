@@ -3,10 +3,10 @@ package relay
 import (
 	"time"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 const (

@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
-	"sttcp/proxy/panics"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 // MaxChannels bounds the channels of one connection, including those that only a server has not closed yet.

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/proxy/conn"
 	"sttcp/proxy/front/sshfront/tee"
+	"sttcp/proxy/types/conn"
 )
 
 func differs(s conn.Conn) bool { return s.Differs }

@@ -3,7 +3,7 @@ package tee
 import (
 	"time"
 
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // readiness is whether the backup can replace the primary now.

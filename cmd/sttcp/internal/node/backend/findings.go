@@ -10,7 +10,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 	"sttcp/takeover/notify"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/configs"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // protectionOfServices returns, for each service, whether it would survive the loss of a server, and the loss of the active

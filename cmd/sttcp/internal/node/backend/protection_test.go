@@ -7,7 +7,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 )
 
 // TestProtection changes one thing at a time in a cluster whose service would survive both losses.

@@ -9,7 +9,7 @@ import (
 
 	"sttcp/cmd/sttcp/internal/doctor"
 	"sttcp/configs"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 )
 
 // inspectEvery is the interval at which the node looks for problems with the host's settings and its firewall.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 	"sttcp/takeover/vip"
 )
 

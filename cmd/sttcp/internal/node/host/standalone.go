@@ -8,7 +8,7 @@ import (
 	"strings"
 	"sync"
 
-	"sttcp/proxy/status"
+	"sttcp/proxy/operator/status"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )

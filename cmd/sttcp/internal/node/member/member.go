@@ -16,9 +16,9 @@ import (
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/controller"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/support/wait"
 	"sttcp/takeover/guard"
 	"sttcp/takeover/notify"
 	"sttcp/takeover/vip"
@@ -41,7 +41,7 @@ type Gateway struct {
 
 // Options has the other parts of the gateway that a change of its roles affects.
 type Options struct {
-	Proxy     *proxy.Controller
+	Proxy     *controller.Controller
 	Addresses *host.Addresses
 	Notifiers host.Notifiers
 	Former    record.Record
@@ -64,7 +64,7 @@ func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 // InheritRoles tells the data plane for which shards this gateway is a standby. Call it before the data plane gets the new
 // services and shards, or the data plane would reset clients that other gateways serve. onHost has the host's virtual IPs
 // from before the start.
-func InheritRoles(cfg *configs.Config, p *proxy.Controller, former record.Record, onHost []netip.Addr) (err error) {
+func InheritRoles(cfg *configs.Config, p *controller.Controller, former record.Record, onHost []netip.Addr) (err error) {
 	for _, s := range cfg.Shards() {
 		wasActive := former.WasActive(&s.VirtualIP, onHost)
 		err = errors.Join(err, p.Shard(s.Name).SetStandby(!wasActive))

@@ -13,7 +13,7 @@ import (
 	"sttcp/cluster/role"
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/controller"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/notify"
 	"sttcp/takeover/replica"
@@ -22,7 +22,7 @@ import (
 
 // shard implements cluster.Gateway: it serves a configs.Shard while this gateway is active for it.
 type shard struct {
-	*proxy.Shard
+	*controller.Shard
 	cfg       *configs.Shard
 	log       *slog.Logger
 	announcer host.Announcer

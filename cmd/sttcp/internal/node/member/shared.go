@@ -10,8 +10,8 @@ import (
 
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/configs"
-	"sttcp/proxy/datapath"
-	"sttcp/proxy/wait"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/support/wait"
 	"sttcp/takeover/vip"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"sttcp/cmd/sttcp/internal/names"
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/controller"
 	"sttcp/takeover/vip"
 )
 
@@ -27,8 +27,8 @@ type Record struct {
 	Placements map[string]Placement // by the name of the virtual IP
 	Metrics    string               // the value of admin.metrics
 	Names      names.Watcher
-	Checks     proxy.Checks // empty unless the daemon has ended in order
-	Formats    proxy.Formats
+	Checks     controller.Checks // empty unless the daemon has ended in order
+	Formats    controller.Formats
 }
 
 // FileName is the name of the record in run_dir.
@@ -81,7 +81,7 @@ func NewFile(node configs.Node, former Record, log *slog.Logger) *File {
 func (f *File) Begin(cfg *configs.Config, hostNames names.Watcher) {
 	r := Record{
 		VirtualIPs: map[string][]netip.Addr{}, Placements: map[string]Placement{},
-		Metrics: cfg.Admin.Metrics, Names: hostNames, Formats: proxy.OwnFormats(),
+		Metrics: cfg.Admin.Metrics, Names: hostNames, Formats: controller.OwnFormats(),
 	}
 	for _, shard := range cfg.Shards() {
 		r.VirtualIPs[shard.Name] = addressesOf(&shard.VirtualIP)
@@ -103,7 +103,7 @@ func (f *File) SaveNames(hostNames names.Watcher) {
 }
 
 // SaveChecks stores the counts of the health checks.
-func (f *File) SaveChecks(checks proxy.Checks) {
+func (f *File) SaveChecks(checks controller.Checks) {
 	f.record.Checks = checks
 	f.write()
 }

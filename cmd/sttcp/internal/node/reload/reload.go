@@ -11,7 +11,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/configs"
-	"sttcp/proxy/catalog"
+	"sttcp/proxy/types/catalog"
 )
 
 // Next has the functions that check and execute the new program at a reload.

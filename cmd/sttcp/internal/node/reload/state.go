@@ -7,7 +7,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
-	"sttcp/proxy"
+	"sttcp/proxy/controller"
 	"sttcp/takeover/notify"
 )
 
@@ -36,7 +36,7 @@ func checkConnections(node configs.Node) error {
 	if exists && len(former.Formats) == 0 { // unknown formats do not count as equal
 		return errors.New("the gateway's version does not name its formats")
 	}
-	return proxy.CheckConnections(node, former.Formats)
+	return controller.CheckConnections(node, former.Formats)
 }
 
 // CheckRequiredState returns an error if a state file that the daemon needs is unreadable. Every start begins with this
@@ -44,7 +44,7 @@ func checkConnections(node configs.Node) error {
 func CheckRequiredState(cfg *configs.Config) error {
 	errs := []error{cluster.CheckState(cfg)}
 	if cfg.Node.Role != configs.RoleWitness {
-		errs = append(errs, proxy.CheckDecisions(cfg.Node))
+		errs = append(errs, controller.CheckDecisions(cfg.Node))
 		for _, shard := range cfg.Shards() {
 			errs = append(errs, notify.CheckState(cfg.Node, &shard.VirtualIP))
 		}

@@ -1,0 +1,60 @@
+package controller
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"sttcp/configs"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/streams/join"
+	"sttcp/proxy/types/catalog"
+	"sttcp/takeover/replica"
+	"sttcp/takeover/store"
+)
+
+// This file checks whether this program can continue with what another daemon has left. Its functions change nothing, and the
+// other daemon may still run.
+
+// CheckDecisions returns an error if New could not read the stored decisions about servers.
+func CheckDecisions(node configs.Node) error {
+	content, err := store.Read(decisionsPath(node), decisionsSize)
+	if err != nil {
+		return withRemedy(err)
+	}
+	_, err = decodeDecisions(node, content)
+	return err
+}
+
+// CheckConnections returns an error if New could not take over the open connections. former has the other daemon's formats.
+// A format that only one of the two versions names is not compared.
+func CheckConnections(node configs.Node, former Formats) error {
+	own := OwnFormats()
+	for _, name := range slices.Sorted(maps.Keys(own)) {
+		if was, isNamed := former[name]; isNamed && was != own[name] {
+			return fmt.Errorf("the gateway's %s have format %d, but this program needs format %d", name, was, own[name])
+		}
+	}
+	if err := catalog.CheckNumbers(numbersPath(node)); err != nil {
+		return err
+	}
+	return datapath.Check(node.BPFDir)
+}
+
+// Formats maps the names of data formats to their versions. These data live in the memory of other processes, so the check
+// before an upgrade cannot test-read them, and compares versions instead.
+type Formats map[string]int
+
+// OwnFormats returns the formats of this program.
+func OwnFormats() Formats {
+	return Formats{
+		"records":         replica.Version,
+		"checkpoints":     join.CheckpointVersion,
+		"sessions":        session.FormatVersion,
+		"worker messages": control.Version,
+		"keeper messages": intercept.KeeperVersion,
+	}
+}

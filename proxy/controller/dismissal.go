@@ -1,0 +1,175 @@
+package controller
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/front"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/support/wait"
+)
+
+const (
+	// exchangeTime is how long a planned handover waits for one request and its response. It also limits each of the two
+	// phases of DismissClients.
+	exchangeTime = 5 * time.Second
+	// slowAfter is the age from which an exchange is not expected to end soon.
+	slowAfter = 250 * time.Millisecond
+	// intentTime limits awaitNoIntents.
+	intentTime = time.Second
+	// longestHandover limits how much longer new clients are kept waiting, in case the daemon dies during the handover.
+	longestHandover = 10 * time.Second
+)
+
+// DismissClients gracefully closes FTP sessions and the connections that the worker relays, such as TLS, because they cannot
+// survive a planned handover.
+//
+// First it waits for a moment without slow requests in flight, and calls atLull. Until atLull returns, all clients
+// are served normally. After that, new clients must wait, and the workers close each connection as soon as it is idle. Call
+// end after the handover, whether or not it has succeeded.
+func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
+	d := &dismissal{
+		shard:    shard,
+		services: slices.DeleteFunc(shard.carried(), func(s *service) bool { return !s.Config.DismissesClients() }),
+	}
+	d.awaitLull(ctx)
+	atLull()
+	d.setLeaving(datapath.BootTime() + uint64(exchangeTime+longestHandover))
+	d.awaitEnds(ctx)
+	d.awaitNoIntents(ctx)
+	return func() { d.setLeaving(0) }
+}
+
+// dismissal follows the relayed connections of a shard before a planned handover.
+type dismissal struct {
+	shard    *Shard
+	services []*service
+
+	// The results of the last refresh:
+	open     int                           // number of connections
+	inFlight map[front.Caller]seenExchange // by socket
+}
+
+// seenExchange is an exchange in flight.
+type seenExchange struct {
+	number uint64    // see front.Exchange
+	since  time.Time // when the dismissal has first seen the exchange
+}
+
+// awaitLull waits until no slow request is in flight. Otherwise the clients that are disconnected first could not reconnect
+// until that request has finished.
+func (d *dismissal) awaitLull(ctx context.Context) {
+	d.refresh()
+	if len(d.inFlight) == 0 {
+		return
+	}
+	began := time.Now()
+	limit := exchangeTime
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2) // a stop with a short drain needs time for the dismissal too
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	d.shard.c.log.Info("the handover waits for requests in flight", "virtual_ip", d.shard.cfg.Name, "connections", len(d.inFlight))
+	_ = wait.Poll(ctx, func() bool { // the handover goes on without a lull too
+		d.refresh()
+		// The exchanges from before the handover have an unknown age, so they count as slow.
+		return d.countOlderThan(min(slowAfter, time.Since(began))) == 0
+	})
+}
+
+// awaitEnds waits until each connection has ended, or its exchange has had its time.
+func (d *dismissal) awaitEnds(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
+	defer cancel()
+	_ = wait.Poll(ctx, func() bool { // d.open shows the result
+		d.refresh()
+		return d.countOlderThan(exchangeTime) == d.open
+	})
+	if d.open > 0 {
+		d.shard.c.log.Warn("some connections of the worker have not come to rest, and end with the handover",
+			"virtual_ip", d.shard.cfg.Name, "connections", d.open)
+	}
+}
+
+// awaitNoIntents waits until the standbys know that no write of FTP is in flight. It is brief, because the writes have had their
+// time, so it does not end with ctx.
+func (d *dismissal) awaitNoIntents(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), intentTime)
+	defer cancel()
+	_ = wait.Poll(ctx, func() bool { // otherwise the successor makes a server stale, and logs why
+		return !slices.ContainsFunc(d.services, (*service).mayLeaveIntent)
+	})
+}
+
+// setLeaving tells the workers to close idle connections, and makes new clients wait until a deadline of datapath.BootTime. 0
+// cancels both.
+func (d *dismissal) setLeaving(until uint64) {
+	shard := d.shard
+	for _, s := range d.services {
+		shard.c.datapath.DeferClients(shard.part(s.ID), until)
+		shard.c.workers.Update(s.Key, func(to *control.Service) { control.Mark(&to.LeavingShards, shard.number(), until != 0) })
+	}
+}
+
+// refresh updates open and inFlight. A socket that no worker reports counts as in flight: it is still in its handshake, or
+// the kernel is sending its last bytes.
+func (d *dismissal) refresh() {
+	sockets := d.openSockets()
+	former := d.inFlight
+	d.open = len(sockets)
+	d.inFlight = map[front.Caller]seenExchange{}
+	if d.open == 0 {
+		return
+	}
+	latest, err := d.shard.c.workers.Exchanges(d.shard.number())
+	if err != nil { // no exchange is known to be old, so the dismissal begins now, and waits for all connections
+		d.shard.c.log.Debug("the requests in flight are unknown", "error", err)
+		return
+	}
+	for ends, socket := range sockets {
+		exchange := latest[ends]
+		isDelivered := socket.WQueue == 0 // the kernel may have megabytes of a download that is over for the worker
+		if exchange.IsOver && isDelivered {
+			continue
+		}
+		seen, wasInFlight := former[ends]
+		if !wasInFlight || exchange.Number > seen.number {
+			seen = seenExchange{number: exchange.Number, since: time.Now()}
+		}
+		d.inFlight[ends] = seen
+	}
+}
+
+// countOlderThan returns how many exchanges have been in flight for more than a time.
+func (d *dismissal) countOlderThan(age time.Duration) (count int) {
+	for _, exchange := range d.inFlight {
+		if time.Since(exchange.since) > age {
+			count++
+		}
+	}
+	return count
+}
+
+// openSockets returns the sockets of the shard's relayed connections.
+func (d *dismissal) openSockets() map[front.Caller]*netlink.Socket {
+	sockets := map[front.Caller]*netlink.Socket{}
+	for s, socket := range clientSockets(d.services) {
+		ends := endsOf(socket)
+		isInShard := d.shard.c.workers.Settings(s.Key).ShardOf(ends.From, ends.To.Addr()) == d.shard.number()
+		if isInShard && lacksEnd(socket) {
+			sockets[ends] = socket
+		}
+	}
+	return sockets
+}
+
+// lacksEnd reports whether the peer of a socket has not acknowledged its FIN yet. That includes clients that no worker has accepted.
+func lacksEnd(socket *netlink.Socket) bool {
+	return !slices.Contains([]uint8{unix.BPF_TCP_FIN_WAIT2, unix.BPF_TCP_TIME_WAIT, unix.BPF_TCP_CLOSE}, socket.State)
+}

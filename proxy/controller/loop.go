@@ -1,0 +1,87 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"sync"
+)
+
+// loop is the only goroutine that changes the state of services and groups, so that state has no lock. It steps a group,
+// carries out the effects, and publishes the result (package state). Other goroutines read what it has published, and
+// reach it by post and call. A function that uses its state says "It runs in the loop".
+//
+// The loop waits for nobody. It only steps state machines and writes to the data plane. Disk, netlink, nftables, counts of
+// connections and other nodes are the work of other goroutines, which post their results. So any goroutine may wait
+// for the loop, whatever locks it holds.
+type loop struct {
+	*tasks                // the loop itself, and the work that it has started
+	stopped chan struct{} // closed when run has returned
+	inbox   chan func()   // what it must do, in this order
+}
+
+func newLoop() *loop {
+	return &loop{tasks: newTasks(), stopped: make(chan struct{}), inbox: make(chan func(), inboxSize)}
+}
+
+// inboxSize is the number of messages that can wait for the loop. When the inbox is full, senders wait.
+const inboxSize = 1024
+
+var errClosed = errors.New("the gateway has stopped")
+
+// run handles the inbox until ctx ends.
+func (l *loop) run(ctx context.Context) {
+	defer close(l.stopped)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case handle := <-l.inbox:
+			handle()
+		}
+	}
+}
+
+// post makes the loop run f after everything that was posted before. After Close it does nothing. The loop itself must
+// not use post or call.
+func (l *loop) post(f func()) {
+	select {
+	case l.inbox <- f:
+	case <-l.ctx.Done():
+	}
+}
+
+// call is like post, but waits for f and returns its error. After Close it returns errClosed.
+func (l *loop) call(f func() error) error {
+	result := make(chan error, 1)
+	l.post(func() { result <- f() })
+	select {
+	case err := <-result:
+		return err
+	case <-l.stopped:
+		return errClosed
+	}
+}
+
+// catchUp waits until the loop has handled everything that was posted before.
+func (l *loop) catchUp() { _ = l.call(func() error { return nil }) }
+
+// tasks are goroutines that end together.
+type tasks struct {
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+func newTasks() *tasks {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &tasks{ctx: ctx, cancel: cancel}
+}
+
+// start runs f in a new goroutine. f must return when its context ends.
+func (t *tasks) start(f func(context.Context)) { t.running.Go(func() { f(t.ctx) }) }
+
+// end ends all tasks and waits for them.
+func (t *tasks) end() {
+	t.cancel()
+	t.running.Wait()
+}

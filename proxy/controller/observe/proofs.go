@@ -1,0 +1,215 @@
+package observe
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"sttcp/proxy/protocol"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/streams/compare"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// logEvery is the minimum time between two log lines about differences of a service.
+const logEvery = time.Minute
+
+// proof is the daemon's part of a connection's proof.
+type proof struct {
+	*compare.Conn  // nil after the connection has ended
+	id             conn.ID
+	origin         origin.ID // see originOf
+	service        *Service
+	joins          uint8 // see conn.View; a new leg has a new proof
+	isDue          bool
+	seemsEncrypted bool // a response has looked like a handshake of TLS or SSH
+	differed       bool
+	trusts         uint64 // service.trusts when the responses first differed
+}
+
+// Rules returns the rules for comparing a service's responses.
+func Rules(s *catalog.Service) compare.Rules {
+	return compare.Rules{
+		Strict:   s.Config.Stateful,
+		Masks:    compare.NewMasks(s.Config.Compare.Mask...),
+		Boundary: s.Config.Boundary,
+	}
+}
+
+// View passes the state of a connection's proof, and a copy of payload, to package compare.
+func (o *Observer) View(view *conn.View) {
+	p := o.proofs[view.Slot]
+	if p == nil || p.id != view.ID || p.joins != view.Joins {
+		p = o.beginProof(view)
+		if p == nil {
+			return
+		}
+	}
+	defer panics.Contain(func() { o.giveUpAfterPanic(p) })
+	if view.From != conn.Client && protocol.IsHandshake(view.Data, view.Seq-view.FirstResponse) {
+		p.seemsEncrypted = true
+	}
+	o.makeRoomForCopies()
+	p.Observe(view)
+	if !p.isDue {
+		p.isDue = true
+		o.due = append(o.due, p)
+	}
+}
+
+// beginProof returns the proof of a new connection, or nil if its service was removed.
+func (o *Observer) beginProof(view *conn.View) *proof {
+	o.endProof(view.Slot)
+	s := o.services[view.Service]
+	if s == nil {
+		return nil
+	}
+	p := &proof{Conn: compare.NewConn(&s.rules, o.kernel.Key(), o.kernel, &o.budget, view), id: view.ID, service: s, joins: view.Joins}
+	o.proofs[view.Slot] = p
+	return p
+}
+
+// endProof removes the proof in a slot. A difference that it has not reported yet still counts.
+func (o *Observer) endProof(slot uint32) {
+	p := o.proofs[slot]
+	if p == nil {
+		return
+	}
+	defer panics.Contain(func() { o.giveUpAfterPanic(p) })
+	if difference := p.Finish(); difference != nil {
+		o.reportDifference(p, difference)
+	}
+	o.removeProof(p)
+}
+
+func (o *Observer) removeProof(p *proof) {
+	p.Close()
+	p.Conn = nil
+	delete(o.proofs, p.id.Slot)
+}
+
+// giveUpAfterPanic ends the comparison of a connection's responses. Unknown is not equal, so the connection loses its backup,
+// and the backup of a stateful service counts as diverged at once, because the client may have the response already.
+func (o *Observer) giveUpAfterPanic(p *proof) {
+	o.removeProof(p)
+	result := compare.Result{Verdict: &conn.Command{Kind: conn.CommandDiverged, Uncompared: true}}
+	if p.service.rules.Strict {
+		result.Difference = &compare.Difference{Place: "they could not be compared: " + panics.ErrContained.Error(), Delivered: true}
+	}
+	_ = o.carryOut(p, result) // without the verdict, the next view begins a new proof
+}
+
+// Flush evaluates the views that have arrived since the last call, and sends the resulting verdicts and released bytes to the
+// data plane.
+func (o *Observer) Flush() {
+	now, due := time.Now(), o.due
+	o.due = o.due[:0]
+	var errs []error
+	postponed := o.decideFairly(due, func(p *proof) {
+		p.isDue = false
+		errs = append(errs, o.decide(now, p))
+	})
+	o.due = slices.Insert(o.due, 0, postponed...)
+	if err := errors.Join(errs...); err != nil && err.Error() != o.lastError {
+		o.lastError = err.Error()
+		o.log.Error("the data plane does not get the results of comparisons", "error", err)
+	}
+}
+
+func (o *Observer) decide(now time.Time, p *proof) error {
+	defer panics.Contain(func() { o.giveUpAfterPanic(p) })
+	o.makeRoomForCopies()
+	result := p.Decide(now)
+	if result.Again {
+		p.isDue = true
+		o.due = append(o.due, p)
+	}
+	return o.carryOut(p, result)
+}
+
+func (o *Observer) carryOut(p *proof, result compare.Result) (err error) {
+	if result.Difference != nil && p.isTrustedAgain() {
+		return o.kernel.SendCommand(p.id, conn.Command{Kind: conn.CommandKill})
+	}
+	if result.Difference != nil {
+		o.reportDifference(p, result.Difference)
+		o.joiner.Differed(p.id)
+	}
+	if result.HasDiverged() {
+		o.joiner.Diverged(p.id)
+	}
+	if result.Verdict != nil {
+		err = o.kernel.SendCommand(p.id, *result.Verdict)
+	}
+	for _, release := range result.Releases {
+		err = errors.Join(err, o.kernel.Release(p.id, release))
+	}
+	if result.Confirmation != nil {
+		p.service.AfterStandbys(p.id, *result.Confirmation)
+	}
+	return err
+}
+
+// recheckHeld makes the data plane decide again about the bytes that wait at the gate. A stateless gate then opens if they would
+// wait for a verdict, and the next daemon finds a view of the others. Call it after the last event.
+func (o *Observer) recheckHeld() {
+	for _, p := range o.proofs {
+		if p.HoldsBytes() {
+			_ = o.kernel.SendCommand(p.id, conn.Command{Kind: conn.CommandRecheck}) // a retransmission has the same effect
+		}
+	}
+}
+
+// TrustBackup notes that an operator has declared the diverged backup of the service with an ID in sync.
+func (o *Observer) TrustBackup(service uint16) { o.services[service].trusts.Add(1) }
+
+// isTrustedAgain reports whether an operator has declared the backup in sync since this connection's responses differed.
+// The connection can never pass the gate again, so it ends; otherwise it would mark the backup as diverged once more.
+func (p *proof) isTrustedAgain() bool { return p.differed && p.trusts != p.service.trusts.Load() }
+
+// reportDifference passes a difference to the service's group, and keeps a sample. It logs at most one difference a minute.
+func (o *Observer) reportDifference(p *proof, difference *compare.Difference) {
+	s := p.service
+	if !p.differed {
+		p.differed = true
+		p.trusts = s.trusts.Load()
+	}
+	p.explain()
+	s.Report(servers.Compared{Service: s.Index, Place: difference.Place, Delivered: difference.Delivered})
+	if difference.Repeated {
+		return
+	}
+	sample := o.sampleOf(p, difference)
+	s.samples.add(sample, o.originOf(p))
+	if time.Since(s.differenceLogged) < logEvery {
+		return
+	}
+	s.differenceLogged = time.Now()
+	o.log.Warn("responses differ: such a connection does not survive its server", "service", s.Name, "client", sample.Client,
+		"place", difference.Place, "remedy", "sttcp compare "+s.Name)
+}
+
+// reportEqual calls reportAgreement if both servers have given equal responses on a closed connection.
+func (s *Service) reportEqual(c conn.Conn) {
+	if hadBothLegs := len(c.Legs) == 2 && c.Legs[0].Lost == 0 && c.Legs[1].Lost == 0; hadBothLegs && c.HasAgreed {
+		s.reportAgreement()
+	}
+}
+
+// reportAgreement reports equal responses, at most once a second.
+func (s *Service) reportAgreement() {
+	if time.Since(s.equalReported) > time.Second {
+		s.equalReported = time.Now()
+		s.Report(servers.Compared{Service: s.Index, Equal: true})
+	}
+}
+
+// explain precedes the report of a problem with the connection. It names encryption as the likely cause, if there is a sign of it.
+func (p *proof) explain() {
+	if p.seemsEncrypted {
+		p.service.Report(servers.Encrypted{Service: p.service.Index})
+	}
+}

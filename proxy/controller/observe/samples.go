@@ -1,0 +1,67 @@
+package observe
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"sttcp/proxy/streams/compare"
+	"sttcp/proxy/support/origin"
+)
+
+const maxSamples = 32 // of each service
+
+// samples has the latest differences of a service. Its methods may be called concurrently.
+type samples struct {
+	mu   sync.Mutex
+	kept []keptSample // the oldest first
+}
+
+type keptSample struct {
+	compare.Sample
+	origin origin.ID
+}
+
+// add keeps a sample. If there is no room, the origin with the most samples loses its oldest sample, so that a busy client does
+// not displace the samples of an operator who tries something.
+func (s *samples) add(sample compare.Sample, from origin.ID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.kept = append(s.kept, keptSample{sample, from})
+	if len(s.kept) <= maxSamples {
+		return
+	}
+	counts, most := map[origin.ID]int{}, 0
+	for _, each := range s.kept {
+		counts[each.origin]++
+		most = max(most, counts[each.origin])
+	}
+	oldest := slices.IndexFunc(s.kept, func(each keptSample) bool { return counts[each.origin] == most })
+	s.kept = slices.Delete(s.kept, oldest, oldest+1)
+}
+
+func (s *samples) list() (all []compare.Sample) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, each := range s.kept {
+		all = append(all, each.Sample)
+	}
+	return all
+}
+
+// Samples returns the latest differences of the service with an ID, the oldest first.
+func (o *Observer) Samples(service uint16) []compare.Sample {
+	return o.services[service].samples.list()
+}
+
+// sampleOf describes a difference. The client and the servers are unknown if another connection has reused the slot.
+func (o *Observer) sampleOf(p *proof, difference *compare.Difference) compare.Sample {
+	sample := compare.Sample{At: time.Now(), Client: "-", Place: difference.Place, Servers: [2]string{"-", "-"}, Text: difference.Text}
+	if c, exists := o.kernel.Lookup(p.id); exists {
+		sample.Client = c.Client.String()
+		for l, leg := range c.Legs {
+			sample.Servers[l] = p.service.Latest().ServerOf(leg)
+		}
+	}
+	return sample
+}

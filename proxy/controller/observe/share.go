@@ -1,0 +1,69 @@
+package observe
+
+import (
+	"time"
+
+	"sttcp/proxy/support/origin"
+)
+
+const (
+	copyMemory = 128 << 20 // bytes of responses that all connections together may keep
+	// When less than leastFreeCopies is left, copies are evicted until freeAfterEviction is, because ranking them takes long.
+	leastFreeCopies, freeAfterEviction = copyMemory / 16, copyMemory / 4
+
+	// When a Flush has taken flushTime, each origin gets only extraTime more. Its other connections wait for the next Flush, so that
+	// responses with costly masks do not delay the events of other clients.
+	flushTime, extraTime = 20 * time.Millisecond, 2 * time.Millisecond
+)
+
+// originOf returns the origin of a proof's client, or the zero value if another connection has reused the slot.
+func (o *Observer) originOf(p *proof) origin.ID {
+	if p.origin.IsValid() {
+		return p.origin
+	}
+	if c, exists := o.kernel.Lookup(p.id); exists {
+		p.origin = origin.Of(c.Client.Addr())
+	}
+	return p.origin
+}
+
+// makeRoomForCopies evicts the copies of the heaviest origins if little of copyMemory is left.
+func (o *Observer) makeRoomForCopies() {
+	if o.budget.Free >= leastFreeCopies {
+		return
+	}
+	var holders []*proof
+	for _, p := range o.proofs {
+		if p.Size() > 0 {
+			holders = append(holders, p)
+		}
+	}
+	for i, each := range origin.HeaviestFirst(holders, o.originOf, (*proof).Size) {
+		if i == 0 {
+			o.Shortages.Note(origin.Copies, each.Item.origin)
+		}
+		if o.budget.Free >= freeAfterEviction {
+			return
+		}
+		each.Item.Evict()
+	}
+}
+
+// decideFairly calls decide for the open proofs that their origin has time for, and returns the other open proofs.
+func (o *Observer) decideFairly(due []*proof, decide func(*proof)) (postponed []*proof) {
+	began := time.Now()
+	extra := map[origin.ID]time.Duration{}
+	for _, p := range due {
+		switch elapsed := time.Since(began); {
+		case p.Conn == nil:
+		case elapsed < flushTime:
+			decide(p)
+		case extra[o.originOf(p)] < extraTime:
+			decide(p)
+			extra[p.origin] += time.Since(began) - elapsed
+		default:
+			postponed = append(postponed, p)
+		}
+	}
+	return postponed
+}

@@ -1,0 +1,96 @@
+package controller
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"sttcp/proxy/operator/ops"
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/servers/health"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/types/catalog"
+)
+
+// Operations returns the runner of operators' commands.
+func (c *Controller) Operations() *ops.Runner {
+	groups := make([]ops.Group, len(c.groups))
+	for i, g := range c.groups {
+		groups[i] = g
+	}
+	return ops.NewRunner(groups, c.source(), c.datapath)
+}
+
+// The following methods implement ops.Group. They must not run in the loop.
+
+func (g *group) Catalog() catalog.Group { return g.catalog.Latest() }
+
+func (g *group) Health(service int) *health.Monitor { return g.services[service].health }
+
+func (g *group) WhereActive() string { return g.firstShard.whereActive() }
+
+func (g *group) State() []*state.Service {
+	g.c.loop.catchUp()
+	return latestOf(g.services)
+}
+
+func (g *group) Loads(connections *survey.Survey) [][]servers.Load {
+	return g.loads(connections.Census, &tally{})
+}
+
+func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (result ops.Result, err error) {
+	err = g.c.loop.call(func() (err error) {
+		result.Cost, err = g.machine.Cost(operation, loads)
+		if err != nil {
+			return err
+		}
+		if closesSome && !operation.Confirmed {
+			return fmt.Errorf("%s %s: %w", operation.Action, operation.Name, servers.ErrUnconfirmed)
+		}
+		formerReturn := g.lastReturn
+		effects, err := g.machine.Do(time.Now(), operation)
+		g.carryOut(effects)
+		g.unstored = version{g.machine, g.newest.Number}
+		g.c.archive.writeSoon()
+		if operation.Action == servers.FreezeService {
+			result.FreezeID = g.machine.FreezeID(operation.Target)
+		}
+		if g.lastReturn != formerReturn {
+			result.Returned = g.lastReturn
+		}
+		return err
+	})
+	return result, err
+}
+
+func (g *group) IsStored() (isStored bool, err error) {
+	err = g.c.loop.call(func() error {
+		isStored = g.unstored == version{}
+		if !isStored && (g.unstored.machine != g.machine || g.isPassive()) {
+			return ops.ErrReplaced
+		}
+		return nil
+	})
+	return isStored, err
+}
+
+var errBusy = errors.New("another command about it is running; wait for it, or interrupt it")
+
+func (g *group) Assign(service int, task state.Task) (end func(), err error) {
+	s := g.services[service]
+	replace := func(former, next state.Task) error {
+		return g.c.loop.call(func() error {
+			if s.task != former {
+				return fmt.Errorf("service %s: %w", s.Name, errBusy)
+			}
+			s.task = next
+			g.publish()
+			return nil
+		})
+	}
+	if err := replace(state.Task{}, task); err != nil {
+		return nil, err
+	}
+	return func() { _ = replace(task, state.Task{}) }, nil // after Close, the next daemon begins without tasks
+}

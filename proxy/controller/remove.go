@@ -1,0 +1,74 @@
+package controller
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+
+	"sttcp/configs"
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/plane/ipsec"
+	"sttcp/proxy/support/logsum"
+	"sttcp/proxy/types/conn"
+)
+
+// This file removes what outlives a daemon. Its functions need only the directories of a node. They continue after an
+// error, and describe each object that they have removed.
+
+// numbersPath returns the path of the file that stores the IDs of services and servers.
+func numbersPath(node configs.Node) string { return filepath.Join(node.RunDir, "numbers") }
+
+// keeperPath returns the path of the socket keeper's Unix socket, see package intercept.
+func keeperPath(node configs.Node) string { return filepath.Join(node.RunDir, "keeper.sock") }
+
+// workersDir returns the directory of the workers' sockets.
+func workersDir(node configs.Node) string { return filepath.Join(node.RunDir, "front") }
+
+// AbortWorkers ends the workers of former daemons, which reset their clients. No Controller may run.
+func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err error) {
+	pids, err := supervisor.AbortFormer(supervisor.Config{
+		Dir: workersDir(node), Log: log, Ended: func(string, conn.Ended) {},
+		MissedUpload: func(service string, _ uint16) {
+			log.Warn("a server lacks part of an upload: compare the files of the servers", "service", service)
+		},
+		Transfer: func(netip.AddrPort, uint16, uint16) {}, Request: func(*control.Request) {},
+		// The stored intents tell the next daemon about interrupted writes.
+		Watched: func(int) {}, Writes: func(int, map[string]*control.Writes) {}, Exited: func(int) {},
+		Drift: func(service string, _ uint16, reason string) {
+			log.Warn(logsum.Drifts.Message, "service", service, "reason", reason)
+		},
+	})
+	for _, pid := range pids {
+		removed = append(removed, fmt.Sprint("the worker with process ID ", pid))
+	}
+	return removed, err
+}
+
+// Remove removes the data plane, the interception and the routing rules of former daemons. No Controller may run.
+func Remove(node configs.Node) (removed []string, err error) {
+	return removeFromHost(node, func() ([]string, error) { return datapath.Remove(node.BPFDir) })
+}
+
+// removeFromHost is the last step of a clean stop, and of Remove.
+func removeFromHost(node configs.Node, removePlane func() ([]string, error)) (removed []string, err error) {
+	removed, interceptErr := intercept.Remove(keeperPath(node))
+	ofPlane, planeErr := removePlane()
+	removed = append(removed, ofPlane...)
+	wasEnforced := ipsec.IsEnforced()
+	ipsecErr := ipsec.Remove()
+	if wasEnforced && ipsecErr == nil {
+		removed = append(removed, "the routing rules for IPsec policies")
+	}
+	if err = os.Remove(numbersPath(node)); err == nil {
+		removed = append(removed, numbersPath(node))
+	} else if errors.Is(err, os.ErrNotExist) {
+		err = nil
+	}
+	return removed, errors.Join(interceptErr, planeErr, ipsecErr, err)
+}

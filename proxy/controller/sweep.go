@@ -1,0 +1,146 @@
+package controller
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	closeFor = 3 * time.Second // after this time a sweep closes connections even if they are not idle
+	// joinFor is how long a return waits for joins while none of them succeeds. The logins were replayed before it began.
+	joinFor = 5 * time.Second
+)
+
+// sweep closes the connections that have no leg to a given server. It closes each connection when it is idle, or after
+// closeFor at the latest. It scans all connections, so it runs in its own goroutine, outside the loop.
+type sweep struct {
+	group  *group
+	server int
+	began  time.Time
+
+	closed    survey.Remainder
+	wasClosed map[conn.ID]bool
+}
+
+func (g *group) newSweep(server int) *sweep {
+	return &sweep{group: g, server: server, began: time.Now(), wasClosed: map[conn.ID]bool{}}
+}
+
+// afterPromotion carries out the effect servers.Close.
+func (w *sweep) afterPromotion(ctx context.Context) {
+	defer w.logResult()
+	isStateful := func(s *state.Service) bool { return s.Config.Stateful }
+	sparesNone := func(survey.Connection) bool { return false }
+	for {
+		walkedAt := time.Now()
+		left, err := w.walk(isStateful, sparesNone)
+		isDone := left == 0 && err == nil
+		if isDone || time.Since(w.began) > 2*closeFor || !survey.Pause(ctx, walkedAt) {
+			return
+		}
+	}
+}
+
+// duringReturn carries out the effect servers.Join, while goesOn returns true. When a stale server returns, its services stay
+// frozen until every connection has a leg to it. The joiner adds these legs (state.SwitchOn), and the sweep closes the
+// connections that cannot get one. It spares pending joins as long as their number keeps falling.
+func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
+	defer w.logResult()
+	progressAt := time.Now()
+	fewest := 0
+	for goesOn() {
+		walkedAt := time.Now()
+		joining := 0
+		_, err := w.walk(awaitsReturn, func(c survey.Connection) bool {
+			if !awaitsReturn(w.group.services[c.Service.Index].published.Load()) { // the freeze has ended during the walk
+				return true
+			}
+			// If the server has closed its new leg, it may have died. A health check then cancels the return.
+			hasClosedLeg := slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Up && l.Server == c.Service.Task.Server })
+			mayJoin := survey.WhyJoiningInFreeze(c) != "" || c.MayBeFollowedSoon() || hasClosedLeg
+			if mayJoin && walkedAt.Sub(progressAt) < joinFor {
+				joining++
+				return true
+			}
+			return false
+		})
+		if joining > 0 && (fewest == 0 || joining < fewest) {
+			progressAt = time.Now()
+			fewest = joining
+		}
+		if err != nil || !survey.Pause(ctx, walkedAt) {
+			return
+		}
+	}
+}
+
+func awaitsReturn(s *state.Service) bool { return s.Task.Kind == state.SwitchOn }
+
+// walk closes the connections that are due and not spared. It returns how many lacked the server, and logs its error.
+func (w *sweep) walk(covers func(*state.Service) bool, spares func(survey.Connection) bool) (lacking int, err error) {
+	c := w.group.c
+	var covered []*state.Service
+	for _, s := range w.group.State() {
+		if covers(s) {
+			covered = append(covered, s)
+		}
+	}
+	err = c.source().Full(covered).Each(func(each survey.Connection) {
+		server := each.Service.Servers[w.server].ID
+		if each.HasOpenLeg(server) {
+			return
+		}
+		lacking++
+		isDue := each.IsAtRest() || time.Since(w.began) > closeFor
+		if !spares(each) && isDue {
+			w.close(each, server)
+		}
+	})
+	if err != nil {
+		c.log.Error("cannot close connections without a leg at a server", "server", w.group.catalog.ServerName(w.server), "error", err)
+	}
+	return lacking, err
+}
+
+// close resets a connection, unless the server with an ID has joined it since the walk has read its legs.
+func (w *sweep) close(c survey.Connection, server uint16) {
+	plane := w.group.c.datapath
+	if now, exists := plane.Lookup(c.ID); exists && now.HasOpenLeg(server) {
+		return
+	}
+	err := plane.SendCommand(c.ID, conn.Command{Kind: conn.CommandKill})
+	if err == nil && !w.wasClosed[c.ID] { // after an error, the next walk tries again
+		w.wasClosed[c.ID] = true
+		w.closed.Add(c, c.Joins.WhyNotJoined())
+	}
+}
+
+func (w *sweep) logResult() {
+	w.group.c.log.Info("closed connections without a leg at a server",
+		"server", w.group.catalog.ServerName(w.server), "connections", w.closed.Count())
+}
+
+// startReturn starts the sweep for a stale server's return, and returns the value of ops.Result.Returned. It runs in the loop.
+func (g *group) startReturn(server int) <-chan survey.Remainder {
+	returned := make(chan survey.Remainder, 1)
+	requester := g.machine
+	goesOn := func() (holds bool) {
+		_ = g.c.loop.call(func() error { // after Close it does not hold
+			isLatest := g.lastReturn == returned && g.machine == requester
+			holds = isLatest && requester.Returning() == server && !g.isPassive()
+			return nil
+		})
+		return holds
+	}
+	w := g.newSweep(server)
+	g.c.loop.start(func(ctx context.Context) {
+		w.duringReturn(ctx, goesOn)
+		returned <- w.closed
+	})
+	return returned
+}

@@ -1,0 +1,69 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/types/catalog"
+)
+
+// In the functions of this file, `what` describes the awaited condition, and begins with "until". After the time has run
+// out, their errors wrap ErrTimeout.
+
+const (
+	stepTimeout   = 20 * time.Second // limits a wait for the gateway itself, such as for a decision
+	progressEvery = time.Second      // the minimum time between two reports of progress
+)
+
+// awaitStep waits until done returns true, at most for stepTimeout.
+func awaitStep(ctx context.Context, what string, done func() bool) error {
+	return awaitBy(ctx, time.Now().Add(stepTimeout), what, done)
+}
+
+// await waits until done returns true, at most until the operation's deadline. It tells the operator if it has to wait.
+func (e *execution) await(ctx context.Context, what string, done func() bool) error {
+	if done() {
+		return nil
+	}
+	e.report(Progress{Waiting: what})
+	return awaitBy(ctx, e.deadline, what, done)
+}
+
+func awaitBy(ctx context.Context, deadline time.Time, what string, done func() bool) error {
+	ctx, cancel := context.WithDeadlineCause(ctx, deadline, ErrTimeout)
+	defer cancel()
+	if err := wait.Poll(ctx, done); err != nil {
+		return fmt.Errorf("wait %s: %w", what, err)
+	}
+	return nil
+}
+
+// awaitNone waits until no connection of some services is pending, at most until the operation's deadline, and reports the
+// progress. It returns the pending connections.
+func (e *execution) awaitNone(ctx context.Context, what string, pending step, of ...*catalog.Service) (survey.Remainder, error) {
+	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, ErrTimeout)
+	defer cancel()
+	var reportedAt time.Time
+	for reported := 0; ; {
+		began := time.Now()
+		rest, err := e.remainder(ctx, pending, of...)
+		switch {
+		case err != nil:
+			return rest, fmt.Errorf("wait %s: %w", what, err)
+		case e.isStandby(): // its connections are no longer listed here
+			return rest, fmt.Errorf("wait %s: this gateway has become a standby: %s", what, e.group.WhereActive())
+		case rest.Count() == 0:
+			return rest, nil
+		case rest.Count() != reported && time.Since(reportedAt) >= progressEvery:
+			reported = rest.Count()
+			reportedAt = time.Now()
+			e.report(Progress{Waiting: fmt.Sprintf("%s: %d to go", what, reported)})
+		}
+		if !survey.Pause(ctx, began) {
+			return rest, fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
+		}
+	}
+}

@@ -1,0 +1,355 @@
+// Package ops carries out operators' commands: drain, maint, ready, promote and discard for a server (server.go), freeze and
+// thaw for a service (service.go), and kill and failover for connections (connection.go).
+//
+// An operation runs in its caller's goroutine. It submits the command to the servers' state machine (see Group), and then
+// polls until the command has taken full effect. A drain, for example, waits until no connection needs the server. The work
+// on connections and health checks is divided into steps (step.go), because with `spread` every gateway must do it
+// (gateways.go).
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/servers/health"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+var (
+	// ErrUnknown means that the configuration has nothing with the given name.
+	ErrUnknown = errors.New("not configured")
+	// ErrAmbiguous means that a server's name needs its service.
+	ErrAmbiguous = errors.New("several services have a server with this name")
+	// ErrTimeout means that an operation has not reached its aim in time.
+	ErrTimeout = errors.New("timed out")
+	// ErrReplaced means that the gateway has lost its lease before the voters had stored a command.
+	ErrReplaced = errors.New("the gateway has lost its lease, and the command may have been undone; see sttcp status, and repeat it")
+)
+
+// Group is what the controller offers operations about the services that have the same servers. Its methods may be
+// called concurrently.
+type Group interface {
+	// Catalog returns the services as they are now.
+	Catalog() catalog.Group
+	// State returns the state of the services, by their index, after all events that were reported before the call.
+	State() []*state.Service
+	// Health returns the health checks of the service with an index.
+	Health(service int) *health.Monitor
+	// Loads counts the surveyed connections, by the indexes of service and server.
+	Loads(connections *survey.Survey) [][]servers.Load
+	// Do submits a command to the group. If the command needs the operator's confirmation and lacks it, the result contains
+	// only the cost. loads covers all services of the group. closesSome means that the command may close connections, and
+	// therefore always needs confirmation.
+	Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (Result, error)
+	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
+	Assign(service int, task state.Task) (end func(), err error)
+	// IsStored reports whether the last command is durable, so that it would survive a takeover or a restart. It returns
+	// ErrReplaced if another gateway's decisions have replaced the command before that.
+	IsStored() (bool, error)
+	// WhereActive tells an operator which gateway takes the commands about the group, for which this one is a standby.
+	WhereActive() string
+}
+
+// Result is what a group has made of a command.
+type Result struct {
+	Cost     []string // what clients or servers lose, in sentences
+	FreezeID string   // of the freeze that the command has begun
+	// Returned is nil unless the command has started to bring a stale server back. When that has finished or is cancelled,
+	// the channel delivers the connections that were closed because the server could not join them.
+	Returned <-chan survey.Remainder
+}
+
+// Plane is the part of the data plane that operations use.
+type Plane interface {
+	Lookup(conn.ID) (conn.Conn, bool)
+	Progress(conn.ID) (conn.Progress, bool)
+	SendCommand(conn.ID, conn.Command) error
+	Doubt(servers ...uint16)
+	Settle(service uint16)
+	IsSettled(service uint16) bool
+}
+
+// Runner runs the operations of a gateway. Its methods may be called concurrently.
+type Runner struct {
+	groups []Group
+	source survey.Source
+	plane  Plane
+
+	settled sync.Map // by the ID of a service: the time.Time at which its last freeze was complete
+}
+
+// NewRunner returns the runner for all groups of a gateway.
+func NewRunner(groups []Group, source survey.Source, plane Plane) *Runner {
+	return &Runner{groups: groups, source: source, plane: plane}
+}
+
+// Operation is an operator's command about a service or a server.
+type Operation struct {
+	Action    servers.Action `json:"action"`
+	Name      string         `json:"name"` // of the service or the server; a server's name can be SERVICE/SERVER
+	Confirmed bool           `json:"confirmed,omitempty"`
+	Copied    bool           `json:"copied,omitempty"` // see servers.Operation, also for the next three
+	Source    string         `json:"-"`
+	FreezeIDs []string       `json:"-"`
+	Limit     time.Duration  `json:"-"`
+	// ResetsBlockers makes a freeze reset the connections for which it has waited in vain, instead of failing.
+	ResetsBlockers bool `json:"-"`
+	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
+	// and a drain does not wait for a service with one leg and no session, whose connections can never leave their server.
+	Timeout  time.Duration  `json:"timeout,omitempty"`
+	Progress func(Progress) `json:"-"` // is called by the goroutine that calls Runner.Run; may be nil
+	// Call returns the other gateways of some services that spread. It is nil without a cluster.
+	Call func([]*catalog.Service) Gateways `json:"-"`
+}
+
+// Names reports whether the operation names a service, or one of its servers.
+func (o Operation) Names(s *catalog.Service) bool {
+	if isAboutService(o.Action) {
+		return s.Name == o.Name
+	}
+	for server := range s.Servers {
+		if s.IsNamed(server, o.Name) {
+			return true
+		}
+	}
+	return false
+}
+
+// LongestDefaultTimeout is the highest result of DefaultTimeout.
+const LongestDefaultTimeout = 30 * time.Second
+
+// DefaultTimeout returns the default of Operation.Timeout. It is shorter for operations during which clients wait.
+func DefaultTimeout(action servers.Action) time.Duration {
+	if isAboutService(action) {
+		return 10 * time.Second
+	}
+	return LongestDefaultTimeout
+}
+
+func isAboutService(action servers.Action) bool {
+	return action == servers.FreezeService || action == servers.ThawService
+}
+
+// execution is an operation that is running.
+type execution struct {
+	Operation
+	*Runner
+	group    Group
+	target   int       // index of the server or the service in the group
+	deadline time.Time // of the waits that depend on clients or servers
+	outcome  Outcome
+	gateways Gateways // nil in an Assistant
+	tasks    []func() // each ends a task of the joiner, see assign
+}
+
+// Run carries out an operation, and waits until it has taken full effect. If it needs a confirmation that is missing, Run
+// changes nothing, and the error describes the consequences. After an error, Outcome.Unfinished says whether the command was
+// applied nevertheless.
+func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
+	e, err := r.newExecution(o)
+	if err != nil {
+		return Outcome{}, err
+	}
+	if e.isStandby() {
+		return Outcome{}, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, e.group.WhereActive())
+	}
+	e.gateways = e.callGateways()
+	before := e.group.Catalog()
+	switch o.Action {
+	case servers.FreezeService:
+		err = e.freeze(ctx)
+	case servers.ThawService:
+		err = e.thaw(ctx)
+	case servers.DrainServer:
+		err = e.drain(ctx)
+	case servers.MaintServer:
+		err = e.withdraw(ctx)
+	case servers.ReadyServer:
+		err = e.ready(ctx)
+	case servers.PromoteServer:
+		err = e.promote(ctx)
+	case servers.DiscardServer:
+		err = e.discard(ctx)
+	}
+	if err == nil && e.group.Catalog().IsStateful() {
+		err = e.awaitStored(ctx)
+	}
+	if err == nil && !isAboutService(o.Action) && hasMoved(before[0], e.target) {
+		err = e.unfinished(fmt.Errorf("the host name of server %s has got another address meanwhile; repeat the command", o.Name))
+		e.outcome.Summary = "" // it would speak of both addresses
+	}
+	err = e.withGap(err)
+	return e.outcome, err
+}
+
+// hasMoved reports whether the server with an index has another address than in an earlier description of its service.
+func hasMoved(was *catalog.Service, server int) bool {
+	return was.Latest().ServerAddr(server) != was.ServerAddr(server)
+}
+
+// awaitStored waits until the command is durable. In a cluster, a takeover would lose a command that the voters have not
+// stored.
+func (e *execution) awaitStored(ctx context.Context) error {
+	var err error
+	isDecided := func() (isStored bool) {
+		isStored, err = e.group.IsStored()
+		return isStored || err != nil
+	}
+	if timeout := awaitStep(ctx, "until the command is stored", isDecided); timeout != nil {
+		return e.unfinished(timeout)
+	}
+	if err != nil {
+		return fmt.Errorf("%s %s: %w", e.Action, e.Name, err)
+	}
+	return nil
+}
+
+func (r *Runner) newExecution(o Operation) (*execution, error) {
+	find := r.findServer
+	if isAboutService(o.Action) {
+		find = r.findService
+	}
+	group, target, err := find(o.Name)
+	if err != nil {
+		return nil, err
+	}
+	e := &execution{Operation: o, Runner: r, group: group, target: target}
+	e.restartTimeout()
+	return e, nil
+}
+
+// findService returns the group of a service, and the service's index in it.
+func (r *Runner) findService(name string) (Group, int, error) {
+	for _, g := range r.groups {
+		if i := slices.IndexFunc(g.Catalog(), func(s *catalog.Service) bool { return s.Name == name }); i >= 0 {
+			return g, i, nil
+		}
+	}
+	return nil, 0, fmt.Errorf("service %q: %w", name, ErrUnknown)
+}
+
+// findServer returns the group of a server, and the server's index in it.
+func (r *Runner) findServer(name string) (found Group, server int, err error) {
+	for _, g := range r.groups {
+		for i := range g.Catalog()[0].Servers {
+			if len(g.Catalog().Concerned(i, name)) == 0 {
+				continue
+			}
+			if found != nil {
+				return nil, 0, fmt.Errorf("server %q: %w; use SERVICE/%[1]s", name, ErrAmbiguous)
+			}
+			found = g
+			server = i
+		}
+	}
+	if found == nil {
+		return nil, 0, fmt.Errorf("server %q: %w", name, ErrUnknown)
+	}
+	return found, server, nil
+}
+
+// now returns the current state of one of the group's services.
+func (e *execution) now(s *catalog.Service) *state.Service { return e.group.State()[s.Index] }
+
+func (e *execution) isStandby() bool { return e.group.State()[0].IsStandby }
+
+// survey returns a new survey of some of the group's services.
+func (e *execution) survey(services ...*catalog.Service) *survey.Survey {
+	all := e.group.State()
+	var chosen []*state.Service
+	for _, s := range services {
+		chosen = append(chosen, all[s.Index])
+	}
+	return e.source.Full(chosen)
+}
+
+// command returns the operation as the group gets it.
+func (e *execution) command() servers.Operation {
+	return servers.Operation{
+		Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed,
+		Copied: e.Copied, Source: e.Source, FreezeIDs: e.FreezeIDs, Limit: e.Limit,
+	}
+}
+
+// enforce passes the command to the group, reports its cost, and waits until the other gateways have applied it.
+func (e *execution) enforce(ctx context.Context) (Result, error) {
+	counted, err := e.gather(ctx, stepCount, e.group.Catalog()...)
+	if err != nil && !e.Confirmed {
+		return Result{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
+	}
+	gap := e.gateways.Gap()
+	if gap != nil && e.mayHarmUnseen() && !e.Confirmed {
+		return Result{}, fmt.Errorf("%s %s: nothing has changed, because the cost is unknown: %w. Use --yes to go on",
+			e.Action, e.Name, gap)
+	}
+	costForClients, closesSome := e.costForClients(counted.Losses)
+	var result Result
+	_ = awaitStep(ctx, "for an earlier decision", func() bool { // after a timeout, err has the reason
+		result, err = e.group.Do(e.command(), counted.loadsOf(e.group.Catalog()), closesSome)
+		return !errors.Is(err, servers.ErrStoring)
+	})
+	cost := slices.Concat(result.Cost, costForClients)
+	switch {
+	case errors.Is(err, servers.ErrUnconfirmed):
+		return result, fmt.Errorf("%w. %s Use --yes to confirm", err, strings.Join(cost, " "))
+	case err != nil:
+		return result, err
+	}
+	if gap != nil && len(cost) > 0 {
+		cost = append(cost, fmt.Sprintf("These numbers may be too low: %v.", gap))
+	}
+	e.outcome.Cost = cost
+	e.outcome.FreezeID = result.FreezeID
+	e.report(Progress{Cost: cost})
+	e.askOthers(stepAwaitDecision, e.subjects())
+	return result, nil
+}
+
+func (e *execution) report(p Progress) {
+	if e.Progress != nil {
+		e.Progress(p)
+	}
+}
+
+// unfinished marks the operation as unfinished if err is not nil, and returns err with this fact.
+func (e *execution) unfinished(err error) error {
+	if err == nil {
+		return nil
+	}
+	e.outcome.Unfinished = true
+	return fmt.Errorf("the command is in force; %w", err)
+}
+
+// conclude adds a sentence to the summary of the outcome, and the connections that it mentions.
+func (e *execution) conclude(rest survey.Remainder, format string, args ...any) {
+	e.outcome.Remaining = append(e.outcome.Remaining, rest.List()...)
+	e.outcome.Summary = strings.TrimSpace(e.outcome.Summary + " " + fmt.Sprintf(format, args...))
+}
+
+// only returns those services for which a condition holds.
+func only(services []*catalog.Service, holds func(*catalog.Service) bool) []*catalog.Service {
+	return slices.DeleteFunc(slices.Clone(services), func(s *catalog.Service) bool { return !holds(s) })
+}
+
+// restartTimeout resets the operation's deadline, so that the next phase gets the full timeout. An operation calls it at most
+// twice.
+func (e *execution) restartTimeout() {
+	timeout := cmp.Or(e.Timeout, DefaultTimeout(e.Action))
+	if e.Limit > 0 { // clients already wait while a freeze is prepared
+		timeout = min(timeout, e.Limit)
+	}
+	e.deadline = time.Now().Add(timeout)
+}
+
+// overrides reports whether the operator wants to go on although a wait has failed.
+func (e *execution) overrides(err error) bool { return e.Confirmed && errors.Is(err, ErrTimeout) }

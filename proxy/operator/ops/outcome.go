@@ -1,0 +1,33 @@
+package ops
+
+import (
+	"sttcp/proxy/operator/survey"
+)
+
+// Progress is news about an operation that is running.
+type Progress struct {
+	Cost    []string `json:"cost,omitempty"`    // as in Outcome; it comes once, when the operation is in force
+	Waiting string   `json:"waiting,omitempty"` // for what the operation waits, as a phrase that begins with "until"
+}
+
+// Outcome is the result of an operation. One that fails can have one too.
+type Outcome struct {
+	Cost      []string           `json:"cost,omitempty"`      // what clients or servers lose by the operation, in sentences
+	Remaining []survey.Remaining `json:"remaining,omitempty"` // the connections for which the operation has not reached its aim
+	Summary   string             `json:"summary,omitempty"`   // what Remaining lists, and whether it is safe to go on, in sentences
+	FreezeID  string             `json:"freeze_id,omitempty"` // of the freeze that the operation has begun
+	// Unfinished is true if the operation has failed, but is in force: what it waited for has not happened.
+	Unfinished bool `json:"unfinished,omitempty"`
+}
+
+// Failover is the result of a failover that an operator has asked for. Exactly one of its last three fields is set.
+type Failover struct {
+	Service string `json:"service"`
+	Client  string `json:"client"`
+	From    string `json:"from"` // the former primary
+	To      string `json:"to"`
+
+	Backup     string `json:"backup,omitempty"`      // the server that has joined the connection since
+	AwaitsJoin string `json:"awaits_join,omitempty"` // why none has yet
+	CannotJoin string `json:"cannot_join,omitempty"` // why none will
+}

@@ -1,0 +1,176 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/types/catalog"
+)
+
+// A step is a part of an operation that each gateway carries out for its own connections and health checks. Other gateways
+// get its name, so keep the values.
+type step string
+
+const (
+	stepProbe         step = "probe"
+	stepCount         step = "count"
+	stepLeaveIdle     step = "leave_idle"
+	stepSettle        step = "settle"
+	stepMove          step = "move"
+	stepEndTask       step = "end_task"
+	stepAwaitQuiet    step = "await_quiet"
+	stepConfirmHealth step = "confirm_health"
+	stepAwaitUp       step = "await_up"
+	stepFindFailing   step = "find_failing"
+	stepAwaitDecision step = "await_decision" // only for the gateways that do not decide
+
+	stepResetUnsettled  step = "reset_unsettled"
+	stepResetUnanswered step = "reset_unanswered"
+
+	selectNeedsServer     step = "select_needs_server"
+	selectNeedsProgram    step = "select_needs_program"
+	selectJoining         step = "select_joining"
+	selectJoiningInFreeze step = "select_joining_in_freeze"
+	selectNotReplayed     step = "select_not_replayed"
+	selectNotMoved        step = "select_not_moved"
+	selectUnprotected     step = "select_unprotected"
+	selectUnsettled       step = "select_unsettled"
+	selectUnanswered      step = "select_unanswered"
+	selectStuck           step = "select_stuck"
+)
+
+// found is what one gateway, or all of them, have found in a step.
+type found struct {
+	Rest    survey.Remainder        `json:"rest"`
+	Losses  map[string]losses       `json:"losses,omitempty"`  // by the name of the service
+	Loads   map[string]servers.Load `json:"loads,omitempty"`   // by SERVICE/SERVER
+	Failing string                  `json:"failing,omitempty"` // a service for which the server is down
+}
+
+// add adds what another gateway has found about the same services. Only stateful services need the other fields of a load,
+// and they do not spread.
+func (f *found) add(other found) {
+	f.Rest.Merge(other.Rest)
+	f.Failing = cmp.Or(f.Failing, other.Failing)
+	for name, sum := range f.Losses {
+		sum.All += other.Losses[name].All
+		sum.Closed += other.Losses[name].Closed
+		sum.Unverified += other.Losses[name].Unverified
+		f.Losses[name] = sum
+	}
+	for name, sum := range f.Loads {
+		sum.Legs += other.Loads[name].Legs
+		sum.Without += other.Loads[name].Without
+		f.Loads[name] = sum
+	}
+}
+
+// here carries out a step for some of the group's services on this gateway. The steps of freeze and thaw have one service.
+func (e *execution) here(ctx context.Context, what step, services []*catalog.Service) (f found, err error) {
+	switch what {
+	case stepProbe:
+		err = e.probeOthers(ctx, services)
+	case stepCount:
+		f, err = e.count(services)
+	case stepLeaveIdle:
+		err = e.leaveIdle(ctx, services)
+	case stepSettle:
+		err = e.assign(services[0], state.Settle)
+	case stepMove:
+		err = e.assign(services[0], state.Move)
+	case stepEndTask:
+		e.endTasks()
+	case stepAwaitQuiet:
+		err = e.awaitQuiet(ctx, services[0])
+	case stepResetUnsettled:
+		f.Rest, err = e.resetSelected(ctx, services[0], whyUnsettled)
+	case stepResetUnanswered:
+		f.Rest, err = e.resetSelected(ctx, services[0], whyUnanswered)
+	case stepConfirmHealth:
+		err = e.confirmHealth(ctx, services[0])
+	case stepAwaitUp:
+		err = e.awaitUp(ctx, services)
+	case stepFindFailing:
+		f.Failing, err = e.findFailing(ctx, services)
+	case selectNeedsServer:
+		f.Rest, err = e.survey(services...).Select(e.whyNeedsServer)
+	case selectNeedsProgram:
+		f.Rest, err = e.source.Full(e.states()).WithRemoved().Select(e.whyNeedsProgram)
+	default:
+		f.Rest, err = e.survey(services...).Select(selectors[what])
+	}
+	return f, err
+}
+
+// selectors contains the steps that select connections without regard to the operation.
+var selectors = map[step]survey.Selector{
+	selectJoining:         whyJoining,
+	selectJoiningInFreeze: survey.WhyJoiningInFreeze,
+	selectNotReplayed:     whyNotReplayed,
+	selectNotMoved:        whyNotMoved,
+	selectUnprotected:     whyUnprotected,
+	selectUnsettled:       whyUnsettled,
+	selectUnanswered:      whyUnanswered,
+	selectStuck:           whyStuck,
+}
+
+// check returns an error unless an operation with an action can have the step for so many services.
+func (s step) check(action servers.Action, services int) error {
+	own := []step{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram}
+	if isAboutService(action) {
+		own = []step{stepSettle, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetUnsettled, stepResetUnanswered}
+	}
+	isCommon := s == stepCount || s == stepAwaitDecision || selectors[s] != nil
+	if !isCommon && !slices.Contains(own, s) {
+		return fmt.Errorf("its version does not know the step %q of %s", s, action)
+	}
+	if services == 0 && s != selectNeedsProgram {
+		return fmt.Errorf("the step %q names no service", s)
+	}
+	return nil
+}
+
+// count counts what the cost of the operation depends on. After an error, the numbers lack the connections of a worker.
+func (e *execution) count(services []*catalog.Service) (found, error) {
+	connections := e.survey(services...)
+	f := found{Losses: e.countLosses(connections), Loads: map[string]servers.Load{}}
+	loads := e.group.Loads(connections)
+	for _, s := range services {
+		for server, load := range loads[s.Index] {
+			f.Loads[s.FullName(server)] = load
+		}
+	}
+	return f, connections.Workers.Err()
+}
+
+// loadsOf returns the loads by the indexes of service and server.
+func (f *found) loadsOf(group catalog.Group) [][]servers.Load {
+	loads := make([][]servers.Load, len(group))
+	for _, s := range group {
+		for server := range s.Servers {
+			loads[s.Index] = append(loads[s.Index], f.Loads[s.FullName(server)])
+		}
+	}
+	return loads
+}
+
+// assign gives the joiner a task until endTasks.
+func (e *execution) assign(s *catalog.Service, kind state.TaskKind) error {
+	end, err := e.group.Assign(s.Index, state.Task{Kind: kind})
+	if err == nil {
+		e.tasks = append(e.tasks, end)
+	}
+	return err
+}
+
+func (e *execution) endTasks() {
+	for _, end := range e.tasks {
+		end()
+	}
+	e.tasks = nil
+}

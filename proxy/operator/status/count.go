@@ -1,0 +1,131 @@
+package status
+
+import (
+	"net/netip"
+	"slices"
+
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/streams/join"
+	"sttcp/proxy/types/conn"
+)
+
+// counts contains the numbers of a service's connections, and the paths on which it can have no legs.
+type counts struct {
+	HalfOpen    int `json:"half_open"`
+	Established int `json:"established"` // open or closing
+	Protected   int `json:"protected"`
+	Unprotected int `json:"unprotected"` // of those that are closing, only those whose primary may still answer
+	Unverified  int `json:"unverified"`  // of the unprotected ones
+	Agreed      int `json:"agreed"`      // those on which two servers have given equal bytes
+	Streams     int `json:"streams"`     // WebSockets and event streams that have one leg
+
+	TwoLegs          int `json:"two_legs"` // established ones whose requests reach two servers
+	ProtectedTwoLegs int `json:"protected_two_legs"`
+
+	BlockedPaths []BlockedPath `json:"blocked_paths,omitempty"`
+}
+
+// BlockedPath says that a server which is up does not reply to the address of a shard.
+type BlockedPath struct {
+	Server string     `json:"server"` // SERVICE/SERVER
+	Shard  netip.Addr `json:"shard"`
+}
+
+// unhindered is the optimistic report that is assumed for all connections of a census. A census aggregates connections
+// without their IDs, so their sessions cannot be looked up. subtractSessions corrects the counts afterwards.
+var unhindered = survey.JoinReport{HasSession: true, IsFollowed: true}
+
+// add counts n connections like c.
+func (sum *counts) add(c survey.Connection, n int) {
+	if c.State == conn.StateOpening {
+		sum.HalfOpen += n
+		return
+	}
+	sum.Established += n
+	withoutSession := c
+	c.Joins = unhindered
+	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
+	if c.HasTwoLegs() {
+		sum.TwoLegs += n
+	}
+	if c.HasAgreed {
+		sum.Agreed += n
+	}
+	if risk.Kind.IsUnverified() {
+		sum.Unverified += n
+	}
+	switch {
+	case !risk.Exists() && c.HasTwoLegs():
+		sum.Protected += n
+		sum.ProtectedTwoLegs += n
+	case !risk.Exists():
+		sum.Protected += n
+	case risk.Kind != survey.Closing || withoutSession.Risk(c.Legs[c.Primary].Server, toleratedWhileClosing...).Exists():
+		sum.Unprotected += n
+	}
+}
+
+// subtractSessions corrects the counts of a service with one leg: a connection is unprotected if its session cannot resume,
+// or is not tracked. Only the number of such sessions is known. So it assumes the worst case, in which all of them have one
+// leg and were counted as protected.
+func (sum *counts) subtractSessions(sessions join.Counters) {
+	hindered := max(0, sum.Established-sessions.Sessions)
+	for standing, n := range sessions.Standings {
+		if survey.HindersResume(standing) {
+			hindered += n
+		}
+		if survey.IsStream(standing.Obstacle) {
+			sum.Streams += n
+		}
+	}
+	sum.Streams = min(sum.Streams, sum.Established-sum.TwoLegs)
+	hindered = min(hindered, sum.Protected-sum.ProtectedTwoLegs)
+	sum.Protected -= hindered
+	sum.Unprotected += hindered
+}
+
+// toleratedByStatus lists the risks that do not make a connection count as unprotected. Disputed and Pending occur
+// briefly for masked or late responses, so a service's verdict and its alert would flap with them; after lag.limit they become
+// OtherServerLags. NotMovedYet is the normal state of a resumable connection, which moves only when its server fails.
+var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.Pending, survey.NotMovedYet}
+
+// toleratedWhileClosing are the risks with which a closing connection counts neither as protected nor as unprotected. Others
+// still matter, because a client may send its FIN right after its request, long before the end of the response.
+var toleratedWhileClosing = slices.Concat(toleratedByStatus, []survey.RiskKind{survey.Closing, survey.OtherServerClosed})
+
+// count counts the connections by the ID of their service.
+func count(connections *survey.Survey, joins survey.Joins) map[uint16]counts {
+	all := map[uint16]counts{}
+	connections.Census(func(c conn.Conn, n int) {
+		if s := connections.Service(c.Service); s != nil {
+			sum := all[c.Service]
+			sum.add(survey.Connection{Conn: c, Service: s}, n)
+			all[c.Service] = sum
+		}
+	})
+	for _, s := range connections.Services {
+		if s.Config.Legs == 1 {
+			sum := all[s.ID]
+			sessions, _ := joins.Counters(s.ID) // without a session there are none
+			sum.subtractSessions(sessions)
+			all[s.ID] = sum
+		}
+	}
+	return all
+}
+
+// countJoins returns the numbers of a service, or nil if it has no session. Failed has all reasons.
+func countJoins(joins survey.Joins, service uint16) *JoinCounts {
+	counters, hasSession := joins.Counters(service)
+	if !hasSession {
+		return nil
+	}
+	counts := &JoinCounts{
+		Joined: counters.Joined, Failed: map[string]uint64{}, Sessions: counters.Sessions, JournalBytes: counters.JournalBytes,
+		Differences: counters.Differences,
+	}
+	for reason := range join.Reasons {
+		counts.Failed[string(reason)] = counters.Failed[reason]
+	}
+	return counts
+}

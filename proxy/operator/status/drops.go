@@ -1,0 +1,102 @@
+package status
+
+import (
+	"log/slog"
+	"sync"
+	"time"
+
+	"sttcp/proxy/support/origin"
+)
+
+// Drop describes a counter of the data plane that grows when new connections fail.
+type Drop struct {
+	Counter string // key in datapath.Counters.Dropped
+	Kind    Kind
+	Message string        // for the log, and the beginning of the finding's text
+	Remedy  func() string // called after the counter has grown; may be slow
+}
+
+// TakenPort counts the SYNs for which the data plane has found no source port that their server would accept.
+var TakenPort = Drop{
+	Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
+	Remedy: func() string {
+		return "let clients use ports above 1023; with `source: client`, give each port of the service its own port on the servers"
+	},
+}
+
+// The configured limits, at which new connections wait or are refused.
+var (
+	FullServers = limitDrop("server_full", "new connections wait, because their servers have maxconn legs",
+		"add a server, or raise the servers' maxconn; sttcp servers shows their legs")
+	FullService = limitDrop("service_full", "new connections wait, because their service has maxconn connections",
+		"raise maxconn, or set idle_timeout; sttcp status shows each service's connections")
+	FullClient = limitDrop("client_full", "new connections wait, because their client has maxconn_per_client connections",
+		"sttcp connections shows the clients; raise the limit if many share an address")
+	FullQueue = limitDrop("queue_full", "new connections are refused, because maxqueue clients wait at a maxconn or for a promotion",
+		"add a server, or raise maxconn or maxqueue; sttcp status shows each service's queue")
+	QueueTimeout = limitDrop("queue_timeout", "new connections are refused, because they have waited for queue_timeout at a maxconn or for a promotion",
+		"add a server, or raise maxconn or queue_timeout; sttcp status shows each service's queue")
+)
+
+func limitDrop(counter, message, remedy string) Drop {
+	return Drop{Counter: counter, Kind: MaxConn, Message: message, Remedy: func() string { return remedy }}
+}
+
+// Drops turns the growth of counters into findings and warnings. One goroutine calls Update; all may call Findings.
+type Drops struct {
+	log     *slog.Logger
+	watched []watchedDrop
+
+	mu sync.Mutex // guards finding and grewAt of each watchedDrop
+}
+
+type watchedDrop struct {
+	Drop
+	count    uint64
+	loggedAt time.Time
+
+	finding Finding
+	grewAt  time.Time
+}
+
+// NewDrops watches counters. dropped contains their current values, which a former daemon has reported.
+func NewDrops(log *slog.Logger, dropped map[string]uint64, drops ...Drop) *Drops {
+	d := &Drops{log: log}
+	for _, drop := range drops {
+		d.watched = append(d.watched, watchedDrop{Drop: drop, count: dropped[drop.Counter]})
+	}
+	return d
+}
+
+// Update compares the counters with those of the last call.
+func (d *Drops) Update(dropped map[string]uint64) {
+	for i := range d.watched {
+		w := &d.watched[i]
+		hasGrown := dropped[w.Counter] > w.count
+		w.count = dropped[w.Counter] // a counter of nftables begins anew with its table
+		if !hasGrown {
+			continue
+		}
+		remedy, now := w.Remedy(), time.Now()
+		if now.Sub(w.loggedAt) >= origin.LoggedEvery {
+			w.loggedAt = now
+			d.log.Warn(w.Message, "since_start", w.count, "remedy", remedy)
+		}
+		d.mu.Lock()
+		w.finding = Finding{Kind: w.Kind, Text: w.Message + ": " + remedy}
+		w.grewAt = now
+		d.mu.Unlock()
+	}
+}
+
+// Findings returns a finding for each counter that has grown recently.
+func (d *Drops) Findings() (out []Finding) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for i := range d.watched {
+		if w := &d.watched[i]; time.Since(w.grewAt) < origin.ShownFor {
+			out = append(out, w.finding)
+		}
+	}
+	return out
+}

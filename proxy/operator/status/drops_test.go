@@ -1,0 +1,61 @@
+package status
+
+import (
+	"log/slog"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/e2e/bubble"
+	"sttcp/proxy/support/origin"
+)
+
+func TestDrops(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		dropped := map[string]uint64{"queue_full": 5}
+		drops := NewDrops(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullQueue, TakenPort)
+		expect := func(when string, findings, lines int) {
+			t.Helper()
+			drops.Update(dropped)
+			if got := drops.Findings(); len(got) != findings || strings.Count(log.String(), "\n") != lines {
+				t.Errorf("%s: want %d findings and %d lines, got %v and:\n%s", when, findings, lines, got, &log)
+			}
+		}
+		expect("drops of the former daemon", 0, 0)
+		dropped["queue_full"]++
+		expect("a new drop", 1, 1)
+		time.Sleep(origin.ShownFor)
+		expect("some seconds later", 0, 1)
+		dropped["queue_full"]++
+		expect("another drop in the same minute", 1, 1)
+		time.Sleep(origin.LoggedEvery)
+		dropped["queue_full"]++
+		dropped["port_taken"]++
+		expect("two kinds in the next minute", 2, 3)
+	})
+}
+
+func TestKindsAreExplained(t *testing.T) {
+	source, err := os.ReadFile("finding.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := os.ReadFile("../../../docs/REFERENCE.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(text), "## Findings\n")
+	section, _, _ = strings.Cut(section, "\n#")
+	kinds := regexp.MustCompile(`Kind = "(\w+)"`).FindAllStringSubmatch(string(source), -1)
+	if len(kinds) == 0 {
+		t.Fatal("finding.go has no kinds")
+	}
+	for _, kind := range kinds {
+		if !strings.Contains(section, "`"+kind[1]+"`") {
+			t.Errorf("the section Findings of docs/REFERENCE.md does not explain %s", kind[1])
+		}
+	}
+}

@@ -1,0 +1,166 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"sttcp/configs"
+	"sttcp/proxy/servers/state"
+)
+
+// ServiceProtection says what would become of a service's connections if a server or the active gateway were lost now.
+// `sttcp status` and the status page both show it as it is.
+type ServiceProtection struct {
+	Service   string     `json:"service"`
+	VirtualIP string     `json:"virtual_ip"`
+	Server    Protection `json:"server"`
+	Gateway   Protection `json:"gateway"`
+}
+
+// Protection says whether a service's connections would survive one kind of loss.
+type Protection struct {
+	Survives Survival `json:"survives"`
+	Reason   string   `json:"reason,omitempty"` // for people; never empty unless Survives is SurvivalYes
+	Help     string   `json:"help,omitempty"`   // a command or a change that helps, if there is one
+}
+
+// Survival is the short form of a Protection.
+type Survival string
+
+// The values of Survival.
+const (
+	SurvivalYes          Survival = "yes"
+	SurvivalSafeRequests Survival = "safe_requests" // one leg with resume: idle connections and safe requests would survive
+	SurvivalOneLeg       Survival = "one_leg"       // a connection ends with its server, as the configuration intends
+	SurvivalPartly       Survival = "partly"        // new connections would survive, but some open ones would not
+	SurvivalNo           Survival = "no"
+	SurvivalUnverified   Survival = "unverified" // no problem is known, but the gateway lacks evidence
+	SurvivalUnknown      Survival = "unknown"    // this node cannot know it
+)
+
+// IsAsConfigured reports whether a service has all the protection that its configuration can give.
+func (s Survival) IsAsConfigured() bool {
+	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalOneLeg
+}
+
+// isProtected reports whether new connections would survive.
+func (s Survival) isProtected() bool {
+	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalPartly
+}
+
+// setProtection sets a service's protection, and the fields that repeat it.
+func (s *Service) setProtection(p Protection) {
+	s.Protection = p
+	s.Protected = p.Survives.isProtected()
+	s.Unverified = p.Survives == SurvivalUnverified
+	s.Unprotected = ""
+	s.Help = ""
+	if !s.Protected {
+		s.Unprotected = p.Reason
+		s.Help = p.Help
+	}
+}
+
+// protectionOf returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
+func protectionOf(s *state.Service, n counts) Protection {
+	p := s.Redundancy
+	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a web server that says "no" is broken
+	switch {
+	case len(n.BlockedPaths) > 0 && !p.Out:
+		return Protection{
+			Survives: SurvivalNo, Reason: describeBlocked(n.BlockedPaths), Help: "check that routes and firewalls cover all source_addresses",
+		}
+	case s.Resumes() && p.Protected:
+		return Protection{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
+	case s.Config.Does().WritesTo == configs.OneServer && (p.Protected || awaitsPromotion):
+		return Protection{Survives: SurvivalOneLeg, Reason: describeOneLeg(s) + describeOlder(n)}
+	case p.Unverified:
+		return Protection{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
+	case !p.Protected:
+		return Protection{Survives: SurvivalNo, Reason: p.Reason, Help: p.Help}
+	case n.Unprotected > n.Unverified:
+		return Protection{
+			Survives: SurvivalPartly,
+			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones would not", n.Unprotected, n.Established),
+			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
+		}
+	case p.LacksComparison && n.Agreed == 0:
+		reason := cmp.Or(p.LastDifference, "no response has been compared yet")
+		return Protection{Survives: SurvivalUnverified, Reason: reason, Help: "let a client use the service"}
+	case n.Unverified > 0:
+		return Protection{
+			Survives: SurvivalPartly,
+			Reason:   fmt.Sprintf("new connections would survive, but %d of %d open ones are unverified", n.Unverified, n.Established),
+			Help:     "sttcp connections --service " + s.Name + " gives the reasons",
+		}
+	}
+	return Protection{Survives: SurvivalYes}
+}
+
+// describeBlocked names the first blocked path. The log has all paths.
+func describeBlocked(paths []BlockedPath) string {
+	text := fmt.Sprintf("server %s does not reply to the shard %v, whose clients cannot use it", paths[0].Server, paths[0].Shard)
+	if len(paths) > 1 {
+		text += fmt.Sprintf(" (%d paths are blocked, see sttcp events on the gateways)", len(paths))
+	}
+	return text
+}
+
+// describeResume returns what becomes of the clients of a service that resumes when their server fails.
+func describeResume(n counts) string {
+	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; " +
+		"a begun response survives if the other server sends the same bytes; a write under way fails"
+	if n.Unprotected > 0 {
+		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.Unprotected, n.Established)
+	}
+	return rule
+}
+
+// describeOlder returns a clause about the connections that have kept two legs through a reload to one leg, or "".
+func describeOlder(n counts) string {
+	if n.TwoLegs == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; %d older connections still have two legs, so both servers execute their writes", n.TwoLegs)
+}
+
+// describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.
+func describeOneLeg(s *state.Service) string {
+	switch {
+	case !s.Redundancy.Protected:
+		return "a connection ends with its server, and new ones wait until another server passes its check"
+	case s.Config.Does().MovesOnFailure:
+		return "a request fails with its server; idle connections move to another one if they can"
+	}
+	return "a connection ends with its server, and new ones go to another one"
+}
+
+func triesServersThatAreDown(s *state.Service) bool {
+	return slices.ContainsFunc(s.States, func(server state.Server) bool { return server.IsTried })
+}
+
+// findingOf returns a service's protection as a finding. ok is false if an operator need not do anything.
+func findingOf(s *state.Service, p Protection, n counts) (f Finding, ok bool) {
+	isServedElsewhere := s.IsStandby && !s.Spreads
+	kind, problem := Unprotected, "would not survive the loss of a server"
+	switch {
+	case isServedElsewhere || p.Survives.IsAsConfigured():
+		return Finding{}, false
+	case s.Redundancy.Out && triesServersThatAreDown(s):
+		kind = NoHealthyServer
+		problem = "has no healthy server, so new clients try those that are down"
+	case s.Redundancy.Out:
+		kind = Outage
+		problem = "cannot serve new clients"
+	case len(n.BlockedPaths) > 0:
+		kind = ShardBlocked
+	case p.Survives == SurvivalUnverified:
+		kind = Unverified
+		problem = "may not survive the loss of a server"
+	case p.Survives == SurvivalPartly:
+		kind = UnprotectedConnections
+		problem = "would survive the loss of a server only in part"
+	}
+	return Finding{Kind: kind, Service: s.Name, Text: fmt.Sprintf("service %s %s: %s. To fix it: %s", s.Name, problem, p.Reason, p.Help)}, true
+}

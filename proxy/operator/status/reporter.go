@@ -1,0 +1,276 @@
+package status
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/streams/join"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// Gateway contains what a Reporter reads. Its functions must not wait for the controller's loop.
+type Gateway struct {
+	survey.Source
+	// States returns a copy of the latest state of each service, in the order of the configuration.
+	States func() []*state.Service
+	// BlockedPaths returns the blocked paths of this gateway's shards, by the ID of the service.
+	BlockedPaths func() map[uint16][]BlockedPath
+	// SlotConflicts returns the values of Basis.SlotConflicts, by the ID of the service.
+	SlotConflicts func() map[uint16]int
+	// IsHealthy reports whether this gateway's own health checks do not find a service's server down.
+	IsHealthy func(s *catalog.Service, server int) bool
+	// IsConfirmed reports whether a check that began at or after `since` has confirmed the result of IsHealthy.
+	IsConfirmed func(s *catalog.Service, server int, since time.Time) bool
+	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
+	ShardFindings func() []Finding
+	Counters      func() (datapath.Counters, error)
+	Ends          *EndLog
+	Drops         *Drops
+	Waits         *Waits
+	Shortages     *origin.Shortages
+	Log           *slog.Logger
+}
+
+// Reporter makes the status of a gateway. Its methods may be called concurrently.
+type Reporter struct {
+	gateway Gateway
+	resyncs resyncReports
+}
+
+// NewReporter returns the reporter of a gateway.
+func NewReporter(gateway Gateway) *Reporter { return &Reporter{gateway: gateway} }
+
+// survey surveys all services. Those with termination are out of service while no worker accepts clients.
+func (r *Reporter) survey() *survey.Survey {
+	connections := r.gateway.Brief(r.gateway.States())
+	for _, s := range connections.Services {
+		if s.Config.HasTermination() && !connections.Workers.Accepts() {
+			s.Redundancy = servers.Redundancy{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
+		}
+		s.Redundancy.Help += resyncAdvice(s, r.resyncs.of(s.Name))
+	}
+	return connections
+}
+
+// count returns the counts of the services, by their IDs.
+func (r *Reporter) count(connections *survey.Survey) map[uint16]counts {
+	all := count(connections, r.gateway.Joins)
+	for id, paths := range r.gateway.BlockedPaths() {
+		n := all[id]
+		n.BlockedPaths = paths
+		all[id] = n
+	}
+	return all
+}
+
+// Counters returns the data plane's counters. They start when it is first loaded.
+func (r *Reporter) Counters() (datapath.Counters, error) { return r.gateway.Counters() }
+
+// readCounters is like Counters, but logs the error.
+func (r *Reporter) readCounters() datapath.Counters {
+	counters, err := r.Counters()
+	isClosed := errors.Is(err, unix.EBADF) // a reload does not wait for a long status
+	if err != nil && !isClosed {
+		r.gateway.Log.Error("cannot read the counters of services", "error", err)
+	}
+	return counters
+}
+
+// queuedOf returns the number of clients that wait at a maxconn of a service.
+func queuedOf(s *state.Service, traffic map[uint16]datapath.Traffic) (clients int) {
+	for _, id := range s.IDs() {
+		clients += traffic[id].Queued
+	}
+	return clients
+}
+
+// Services returns the status of all services, in the order of the configuration.
+func (r *Reporter) Services() []Service {
+	connections := r.survey()
+	counted := r.count(connections)
+	traffic := r.readCounters().Services
+	conflicts := r.gateway.SlotConflicts()
+	out := make([]Service, 0, len(connections.Services))
+	for _, s := range connections.Services {
+		n := counted[s.ID]
+		inTable := traffic[s.ID]
+		inWorkers := connections.Workers.Traffic[s.Key]
+		service := Service{
+			Name: s.Name, VirtualIP: s.VIP.Name, Addresses: addressesOf(s), Legs: s.Config.Legs, Check: s.Config.Health.Describe(),
+			Frozen: s.IsFrozen, FreezeID: s.FreezeID, ThawAt: s.ThawAt, Spreads: s.Spreads,
+			Connections: n.Established, ProtectedConnections: n.Protected, UnprotectedConnections: n.Unprotected,
+			HalfOpen: n.HalfOpen + connections.Workers.Pending[s.Key],
+			Queued:   queuedOf(s, traffic),
+			Accepted: inTable.Connections + inWorkers.Connections,
+			BytesIn:  inTable.FromClient + inWorkers.FromClient,
+			BytesOut: inTable.ToClient + inWorkers.ToClient,
+			Ended:    r.gateway.Ends.countsOf(s.ID),
+			Basis:    Basis{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s), SlotConflicts: conflicts[s.ID]},
+			Joins:    countJoins(r.gateway.Joins, s.ID), Termination: string(s.Config.Front()), DuplicateWrites: inTable.DuplicateWrites,
+			Turns: inTable.Turns, Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
+			Resync: r.resyncs.of(s.Name),
+		}
+		for _, each := range r.outcomes(s) {
+			service.Outcomes.add(each)
+		}
+		service.setProtection(protectionOf(s, n))
+		out = append(out, service)
+	}
+	return out
+}
+
+// Servers returns the status of all servers, in the order of the configuration.
+func (r *Reporter) Servers() (out []Server) {
+	connections := r.survey()
+	waits := r.readCounters().Waits
+	legs, primaries := map[uint16]int{}, map[uint16]int{}
+	connections.Census(func(c conn.Conn, n int) {
+		if c.IsDetached {
+			return
+		}
+		for i, leg := range c.Legs {
+			if leg.Up {
+				legs[leg.Server] += n
+			}
+			if i == c.Primary {
+				primaries[leg.Server] += n
+			}
+		}
+	})
+	for _, s := range connections.Services {
+		outcomes := r.outcomes(s)
+		responses := r.responses(s)
+		for i, server := range s.Servers {
+			now := s.States[i]
+			address, _ := server.Address.MarshalText() // it never fails
+			// This comes before IsHealthy, so that a check that fails in between cannot confirm the former result.
+			awaitsCheck := now.CopyFrom != "" && !r.gateway.IsConfirmed(s.Service, i, now.Since)
+			out = append(out, Server{
+				Service: s.Name, Name: server.Name, Address: string(address), HostName: server.HostName(),
+				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.gateway.IsHealthy(s.Service, i),
+				Legs: legs[server.ID], Primaries: primaries[server.ID], Outcomes: outcomes[i], Responses: responses[i],
+				AdminState: now.AdminState, CopyFrom: now.CopyFrom, AwaitsCheck: awaitsCheck, DataLoss: now.DataLoss,
+				WaitSeconds: waits[server.ID].Time.Seconds(),
+			})
+		}
+	}
+	return out
+}
+
+// outcomes returns the outcomes of a service's servers.
+func (r *Reporter) outcomes(s *state.Service) (all []Outcomes) {
+	sessions, _ := r.gateway.Joins.Counters(s.ID) // without a session nothing is saved
+	for _, server := range s.Servers {
+		all = append(all, Outcomes{SavedRequests: sessions.Saved[server.ID], FailedConnections: r.gateway.Ends.failedAt(server.ID)})
+	}
+	return all
+}
+
+// Findings returns why new connections fail now, and the services that cannot serve clients, have less protection than
+// their configuration gives, have a slow server, or have the wrong number of legs for their clients.
+func (r *Reporter) Findings() []Finding {
+	connections := r.survey()
+	out := slices.Concat(Handshakes(connections), r.gateway.Drops.Findings(), r.gateway.ShardFindings(), workerFindings(connections.Workers))
+	out = append(out, FullFindings(r.gateway.Shortages.Recent())...)
+	counted := r.count(connections)
+	traffic := r.readCounters().Services
+	for _, s := range connections.Services {
+		n := counted[s.ID]
+		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.gateway.Joins, s.ID))...)
+		out = append(out, r.gateway.Waits.findings(s.Service)...)
+		if finding, ok := differingOptions(s); ok {
+			out = append(out, finding)
+		}
+	}
+	return out
+}
+
+// findingsOf returns the findings that follow from a service's protection and numbers. Kind.IsSummed lists their kinds.
+func findingsOf(s *state.Service, p Protection, n counts, writes uint64, joins *JoinCounts) (out []Finding) {
+	if finding, ok := duplicateWrites(s, n, writes); ok {
+		out = append(out, finding)
+	}
+	if finding, ok := findingOf(s, p, n); ok {
+		out = append(out, finding)
+	}
+	if finding, ok := resumesDiffer(s, joins); ok {
+		out = append(out, finding)
+	}
+	if finding, ok := streamsWithOneLeg(s, n); ok {
+		out = append(out, finding)
+	}
+	return out
+}
+
+// Connections yields the connections whose handshake is complete, in no order. A caller that stops early does not pay for
+// the others.
+func (r *Reporter) Connections(yield func(Connection) bool) {
+	err := r.survey().WithRemoved().Walk(func(c survey.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
+	if err != nil {
+		r.gateway.Log.Error("cannot list connections", "error", err)
+	}
+}
+
+// describe describes a connection for operators.
+func describe(c survey.Connection) Connection {
+	s := c.Service
+	joins := c.Joins
+	risk := c.Risk(survey.AnyServer, survey.NotMovedYet)
+	out := Connection{
+		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(), Shard: int(c.Shard),
+		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(), Unanswered: c.AwaitsResponse(),
+		Protected: !risk.Exists(), Risk: risk.Kind.WithoutDetail(), Unprotected: risk.Sentence(), Unverified: risk.Kind.IsUnverified(),
+		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Termination: string(s.Config.Front()),
+	}
+	if s.Config.IsFTP() {
+		out.CannotJoin = "" // the worker logs in to another server whenever a command needs it
+	}
+	if s.Resumes() && out.Protected && !c.HasTwoLegs() {
+		out.Resumes = "between requests"
+		if joins.Resumable {
+			out.Resumes = "safe request"
+		}
+		if joins.Resumable && joins.HasBegunResponse {
+			out.Resumes = "safe request, if the other server sends the same bytes"
+		}
+	}
+	if joins.Stage != join.NeedsNothing && out.CannotJoin == "" {
+		out.AwaitsJoin = joins.WhyNotJoined()
+	}
+	if c.IsDetached {
+		out.Legs = []Leg{}
+		return out
+	}
+	for i, leg := range c.Legs {
+		name := s.ServerOf(leg)
+		if i == c.Primary {
+			out.Primary = name
+		}
+		out.Legs = append(out.Legs, Leg{Server: name, Up: leg.Up})
+	}
+	return out
+}
+
+// addressesOf returns the value of Service.Addresses.
+func addressesOf(s *state.Service) (all []string) {
+	var ports []string
+	for _, r := range s.Config.Ports {
+		ports = append(ports, r.String())
+	}
+	for _, address := range s.Destinations {
+		all = append(all, net.JoinHostPort(address.String(), strings.Join(ports, ",")))
+	}
+	return all
+}

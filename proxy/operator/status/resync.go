@@ -1,0 +1,89 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"sttcp/proxy/servers"
+	"sttcp/proxy/servers/state"
+)
+
+// This file contains what the daemon knows about `sttcp resync`, which is a process of its own.
+
+// ResyncState is what `sttcp resync` does for a service.
+type ResyncState string
+
+// The values of ResyncState.
+const (
+	ResyncWaiting ResyncState = "waiting" // no copy is needed, or the servers are not ready for a copy
+	ResyncCopying ResyncState = "copying"
+	ResyncFailed  ResyncState = "failed"  // a copy is needed, but the unit has given up for now
+	ResyncStopped ResyncState = "stopped" // the unit has ended, or no longer reports
+)
+
+const (
+	// ResyncReportEvery is the interval at which `sttcp resync` repeats its report.
+	ResyncReportEvery = time.Second
+	resyncSilence     = 3 * ResyncReportEvery // after this time without a report, the unit counts as stopped
+)
+
+// Resync is the status of the unit that restores a service's servers.
+type Resync struct {
+	State    ResyncState `json:"state"`
+	Failures int         `json:"failures"` // attempts that have failed in a row
+}
+
+// ResyncReport is a message of `sttcp resync` to its daemon.
+type ResyncReport struct {
+	Service string `json:"service"`
+	Resync
+}
+
+// resyncReports contains the latest report for each service. The zero value is empty.
+type resyncReports struct{ byService sync.Map }
+
+type receivedReport struct {
+	Resync
+	at time.Time
+}
+
+// of returns the status of a service's unit, or the zero value if no unit has reported to this daemon.
+func (r *resyncReports) of(service string) Resync {
+	stored, exists := r.byService.Load(service)
+	if !exists {
+		return Resync{}
+	}
+	report := stored.(receivedReport)
+	if time.Since(report.at) > resyncSilence {
+		return Resync{State: ResyncStopped}
+	}
+	return report.Resync
+}
+
+// NoteResync stores a report of `sttcp resync`.
+func (r *Reporter) NoteResync(report ResyncReport) error {
+	if !slices.ContainsFunc(r.gateway.States(), func(s *state.Service) bool { return s.Name == report.Service }) {
+		return fmt.Errorf("service %q is not configured", report.Service)
+	}
+	r.resyncs.byService.Store(report.Service, receivedReport{report.Resync, time.Now()})
+	return nil
+}
+
+// resyncAdvice returns a sentence for the remedy of a service, if its unit would compete with a copy by hand. Otherwise it
+// returns "".
+func resyncAdvice(s *state.Service, unit Resync) string {
+	isLeftToUnit := func(server state.Server) bool { return server.CopyFrom != "" && server.AdminState == servers.Ready }
+	if s.Redundancy.Out || s.Redundancy.Help == "" || !slices.ContainsFunc(s.States, isLeftToUnit) {
+		return ""
+	}
+	switch {
+	case unit.State == ResyncFailed, unit.Failures > 0:
+		return fmt.Sprintf(". The unit sttcp-resync@%s has failed, and its log says why. It will try again, "+
+			"so drain the server before you copy by hand", s.Name)
+	case unit.State == ResyncWaiting, unit.State == ResyncCopying:
+		return fmt.Sprintf(". The unit sttcp-resync@%s is running: leave the copy to it", s.Name)
+	}
+	return ""
+}

@@ -1,0 +1,83 @@
+package status
+
+import (
+	"fmt"
+	"sync"
+	"time"
+
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/types/catalog"
+)
+
+// Waits finds the servers that keep clients waiting. The zero value is ready, and its methods may be called concurrently.
+type Waits struct {
+	mu      sync.Mutex
+	servers map[uint16]waitHistory // by the ID of the server
+}
+
+// waitHistory has a server's counters at each of the last seconds, the oldest first.
+type waitHistory []datapath.Waits
+
+// Equal servers on busy machines make clients wait too, but rarely or in turn. These limits tell a slow server from them.
+const (
+	waitSeconds    = 60 // length of a waitHistory
+	calmSeconds    = 10 // without a slow second, after which a server is no longer slow
+	minSlowSeconds = 5  // a single pause can delay many connections
+	minLongWaits   = 20
+	oneSided       = 10 // a slow server is behind so many times as often as it is ahead
+	rare           = 20 // fewer long waits than one in so many responses do not make a second slow
+)
+
+// Update takes the counters of all servers. It must be called once a second.
+func (w *Waits) Update(counters map[uint16]datapath.Waits) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	next := make(map[uint16]waitHistory, len(counters))
+	for id, now := range counters {
+		history := w.servers[id]
+		next[id] = append(history[max(0, len(history)-waitSeconds):], now)
+	}
+	w.servers = next
+}
+
+// findings returns a finding for each slow server of a service.
+func (w *Waits) findings(s *catalog.Service) (out []Finding) {
+	const text = "service %s: server %s is slow: in the last minute, clients have waited %d times for data that their other server " +
+		"had already sent, for %v in all. Look at this server's load and network"
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, server := range s.Servers {
+		if history := w.servers[server.ID]; history.isSlow() {
+			sum := history.sum()
+			problem := fmt.Sprintf(text, s.Name, server.Name, sum.Behind, sum.Time.Round(100*time.Millisecond))
+			out = append(out, Finding{Kind: SlowServer, Service: s.Name, Text: problem})
+		}
+	}
+	return out
+}
+
+// sum returns by how much the counters have grown during the history, which must not be empty.
+func (h waitHistory) sum() datapath.Waits {
+	first, last := h[0], h[len(h)-1]
+	return datapath.Waits{
+		Responses: last.Responses - first.Responses, Time: last.Time - first.Time,
+		Behind: last.Behind - first.Behind, Ahead: last.Ahead - first.Ahead,
+	}
+}
+
+func (h waitHistory) isSlow() bool {
+	var slowSeconds, fastSeconds, sinceSlow int
+	for i := 1; i < len(h); i++ {
+		second := h[i-1 : i+1].sum()
+		sinceSlow++
+		switch {
+		case second.Behind > second.Ahead && second.Behind*rare >= second.Responses:
+			slowSeconds++
+			sinceSlow = 0
+		case second.Ahead > second.Behind && second.Ahead*rare >= second.Responses:
+			fastSeconds++
+		}
+	}
+	isLasting := slowSeconds >= max(minSlowSeconds, oneSided*fastSeconds) && sinceSlow < calmSeconds
+	return isLasting && h.sum().Behind >= max(minLongWaits, oneSided*h.sum().Ahead)
+}

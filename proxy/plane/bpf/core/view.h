@@ -1,0 +1,186 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* A view is an event that gives the daemon the state of the comparison, and a copy of payload. proxy/streams/compare uses views to
+ * apply masks, and to release bytes that the gate has held. */
+#ifndef CORE_VIEW_H
+#define CORE_VIEW_H
+
+#include "join.h"
+
+/* The state of the proof after a step, and the step's payload. Numbers are those that the client sees now. */
+struct view {
+	__u32 cursor[LEGS];
+	__u32 shift[LEGS];
+	__u32 same, mark;
+	__u32 delivered;                       /* end of the bytes that the data plane has sent to the client */
+	__u32 passed;                          /* it has sent all bytes before this number */
+	__u32 releasable;                      /* the client may get the reference's bytes up to here */
+	__u32 first_response;                  /* number of the servers' first byte */
+	__u32 first_request;                   /* number of the client's first byte */
+	__u32 joined_response, joined_request; /* if joins is not 0: where the newest leg began */
+	__u32 requested;                       /* end of the client's data */
+	__u32 turn;                            /* see struct client */
+	__u32 seq, len;                        /* the payload; the daemon gets only the part in effects.copy */
+	__u32 ack;                             /* the segment's acknowledgement number */
+	__u8 from;                             /* enum sender */
+	__u8 state;                            /* enum proof_state */
+	__u8 primary, reference;
+	__u8 epoch;
+	__u8 is_proving;
+	__u8 is_gate_closed;
+	__u8 awaits_confirmation; /* held bytes wait for COMMAND_CONFIRM */
+	__u8 ticket;              /* see struct gate */
+	__u8 was_taken_over;
+	__u8 is_turn; /* the segment has new data of the client */
+	__u8 joins;   /* changes with each new leg */
+	__u8 is_uncompared;
+	__u8 is_resumed;      /* the newest leg began within an exchange */
+	__u8 is_after_same;   /* the step has accepted or refused a COMMAND_SAME */
+	__u8 seems_abandoned; /* the data plane awaits COMMAND_ABANDONED or COMMAND_DIVERGED */
+	__u8 is_abandoned;    /* see struct proof */
+	__u8 begins_exchange; /* the segment is the first one of a request, and no earlier response is known to be incomplete */
+	__u8 padding[6];
+};
+
+/* payload_end returns the number after the payload, including a rest that the gate has cut off and stored. */
+INLINE __u32 payload_end(const struct step *s) { return s->found.is_taken ? s->intake.end : s->in.seq + s->in.len; }
+
+/* head_of returns the part of the payload to copy, if only the start of the message that begins at `first` is wanted. The rate
+ * limit spares a stateful service's requests, because an unknown request can cost that service its backup. */
+INLINE struct range head_of(const struct step *s, __u32 first)
+{
+	bool is_spared = s->policy.stateful && s->from == CLIENT;
+	__u32 head = s->policy.has_budget || is_spared ? HEAD : SHORT_HEAD, seq = s->in.seq;
+
+	return range_of(seq, seq_after(first + head, seq) ? seq_min(payload_end(s), seq + head) : seq);
+}
+
+/* response_copy returns the part of a server's payload that is copied to the daemon. The store has a byte only until it is proven
+ * or digested, and cannot tell where a segment has ended. So the daemon gets the start of each response, to find its end, and each
+ * short or urgent segment. That is also where masked text usually is. */
+INLINE struct range response_copy(const struct conn *c, const struct step *s)
+{
+	const struct segment *in = &s->in;
+	__u32 end = payload_end(s);
+	bool client_lacks_it = is_primary(c, s->from) && !s->found.pass && seq_after(end, c->sent.end);
+	bool is_unproven = is_proving(c) && (has_difference(c) || seq_after(end, c->proof.same));
+	bool is_short = in->flags & TCP_PSH && end - in->seq < SHORT_HEAD;
+
+	if (client_lacks_it && s->intake.placement == UNTRACKED && seq_after(end, window_limit(c)))
+		return range_of(in->seq, seq_min(end, in->seq + HEAD)); /* with one leg, the daemon holds it instead of the store */
+	if (s->intake.placement == PLACED_NOWHERE || is_estimated(c) || (!is_unproven && !client_lacks_it))
+		return range_of(in->seq, in->seq);
+	return head_of(s, in->flags & TCP_URG || (is_short && s->policy.has_budget) ? in->seq : c->client.turn);
+}
+
+/* context_copy returns the last bytes that the step has proven. Masked text may begin there, and differ only in the next segment.
+ * The daemon has the start of a response anyway, though less of it if the rate limit was reached a moment ago. A stateful service
+ * cannot take that chance, because it would lose its backup. */
+INLINE struct range context_copy(const struct conn *c, const struct step *s)
+{
+	const struct range *match = &s->intake.match;
+	bool is_proven = s->found.proved && !is_empty(*match) && match->to == c->proof.same;
+	__u32 copied = s->policy.has_budget && !s->policy.stateful ? HEAD : SHORT_HEAD;
+	bool is_needed = s->policy.has_masks && seq_after(match->to, c->client.turn + copied);
+
+	return range_of(is_proven && is_needed ? seq_max(match->from, match->to - MASK_CONTEXT) : match->to, match->to);
+}
+
+/* awaits_confirmation reports whether the client waits until the standby gateways have confirmed the record. While no byte is
+ * held, the daemon need not ask them. */
+INLINE bool awaits_confirmation(const struct conn *c) { return is_unconfirmed(c) && (gate_holds(c) || is_splicing(c)); }
+
+/* needs_daemon reports whether the client waits for bytes that only the daemon can prove or return. */
+INLINE bool needs_daemon(const struct conn *c, const struct step *s)
+{
+	if (has_backlog(c, s) || awaits_confirmation(c))
+		return true;
+	if (is_proving(c) && seems_equal(c))
+		return seq_after(common_cursor(c), c->proof.same); /* the last verdict has not covered all stored bytes */
+	return is_splicing(c) ? !seems_equal(c) : needs_verdict(c);
+}
+
+/* report_view is the stage that decides whether the daemon gets a view of this step, and how urgently. If no daemon runs, the
+ * view waits in the ring buffer for the next daemon. */
+FUNCTION report_view(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	struct effects *effects = &s->effects;
+	bool has_payload = s->in.len && s->from != DAEMON;
+	bool awaits_verdict = is_proving(c) && !seems_equal(c);
+
+	if (s->origin == ORIGIN_RELEASED) {
+		bool has_closed_gap = seq_after(gate_position(c), s->in.seq + s->in.len); /* a view names only the first gap */
+
+		if (has_closed_gap && has_backlog(c, s))
+			effects->report = REPORT_NOW;
+		return 0;
+	}
+	if (has_payload && s->found.from_server) {
+		effects->context = context_copy(c, s);
+		effects->copy = response_copy(c, s);
+	}
+	if (has_payload && s->from == CLIENT && s->policy.copies_requests && is_proving(c))
+		effects->copy = head_of(s, c->client.request);
+	bool has_copy = !is_empty(effects->copy) || !is_empty(effects->context);
+	bool is_news = has_payload || s->from == DAEMON || s->found.is_waiting || s->found.unblocks;
+	bool is_verdict = s->from == DAEMON && s->command.kind >= COMMAND_SAME && s->command.kind <= COMMAND_ABANDONED;
+
+	if (s->found.disputed || (is_news && needs_daemon(c, s)))
+		effects->report = REPORT_NOW;
+	else if (has_copy || is_verdict || (is_news && awaits_verdict))
+		effects->report = REPORT_LATER;
+	return 0;
+}
+
+/* begins_exchange reports whether the client begins a request when it has all bytes of the primary, and room for more. */
+INLINE bool begins_exchange(const struct conn *c, const struct step *s)
+{
+	bool is_first = s->found.is_turn && s->in.seq == c->client.request;
+
+	return is_first && has_all_responses(c, s) && !is_window_closed(c, s->in.ack);
+}
+
+/* describe_step fills in a view after decide(). */
+INLINE void describe_step(const struct conn *c, const struct step *s, struct view *view)
+{
+	for (int l = 0; l < LEGS; l++) {
+		view->cursor[l] = c->proof.stream[l].cursor;
+		view->shift[l] = c->proof.shift[l];
+	}
+	view->same = c->proof.same;
+	view->mark = c->proof.mark;
+	view->delivered = data_delivered(c);
+	view->passed = seq_min(gate_position(c), view->delivered);
+	view->releasable = releasable(c, s);
+	if (c->gate.status != GATE_OPEN && has_gap(&c->passed.stream))
+		view->releasable = seq_min(view->releasable, first_range(&c->passed.stream).from);
+	view->first_response = c->sent.iss + 1;
+	view->first_request = c->client.iss + 1;
+	view->joined_response = c->join.first_response;
+	view->joined_request = c->join.first_request;
+	view->joins = c->join.count;
+	view->seq = s->in.seq;
+	view->len = s->in.len;
+	view->ack = s->in.ack;
+	view->from = s->from;
+	view->state = c->proof.state;
+	view->primary = c->primary;
+	view->reference = reference_of(c);
+	view->epoch = c->proof.epoch;
+	view->is_proving = is_proving(c);
+	view->is_gate_closed = is_gate_closed(c, s);
+	view->awaits_confirmation = awaits_confirmation(c);
+	view->ticket = c->gate.ticket;
+	view->is_uncompared = c->proof.uncompared;
+	view->is_resumed = c->proof.is_resumed;
+	view->is_after_same = s->from == DAEMON && s->command.kind == COMMAND_SAME;
+	view->was_taken_over = was_taken_over(c);
+	view->is_turn = s->found.is_turn;
+	view->requested = data_requested(c);
+	view->turn = c->client.turn;
+	view->seems_abandoned = seems_abandoned(c, s);
+	view->is_abandoned = c->proof.is_abandoned;
+	view->begins_exchange = begins_exchange(c, s);
+}
+
+#endif

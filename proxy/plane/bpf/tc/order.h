@@ -1,0 +1,247 @@
+/* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
+/* With `serialize: true`, both servers get the requests of all clients in the same order (docs/design/order.md).
+ *
+ * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts
+ * the packets of other connections to the daemon, and records in the token how far the servers have got with the holder's
+ * request. The daemon decides when the holder's turn ends, passes the token on, and reinjects the next connection's packets
+ * (proxy/streams/order). The core sees these as ordinary delayed packets. */
+#ifndef ORDER_H
+#define ORDER_H
+
+#include "ends.h"
+
+#define ONE_READ 4096 /* bytes that a server is sure to take from its socket at once */
+#define NS_PER_MS 1000000ull
+#define BOTH_LEGS 3
+
+/* How far the servers have come with the data of the token's holder. */
+enum turn_state {
+	TURN_FREE,           /* the token has no holder, or the holder's data need no order any more */
+	TURN_GRANTED,        /* the daemon is returning the holder's packets */
+	TURN_UNUSED,         /* these packets had nothing for the servers: they were duplicates, or a freeze holds them */
+	TURN_UNACKNOWLEDGED, /* a server may lack some of the data */
+	TURN_SERVER_LAGS,    /* one server has responded less than the other, and nothing hinders it */
+	TURN_CLIENT_LAGS,    /* the same, but that server may be waiting for the client's acknowledgement */
+	TURN_WINDOW_FULL,    /* the client does not read, so the servers cannot respond */
+	TURN_SILENT,         /* both servers have the data, and neither has responded */
+	TURN_RESPONDING,     /* both have responded equally far, but the data may have been several requests */
+	TURN_ANSWERED,       /* both have responded equally far to one short segment */
+};
+
+/* token.turn packs the holder's slot, the turn's state and the end of the request into one word. A single compare-and-swap
+ * thus prevents the daemon from moving the token just while the data plane forwards a packet of the holder. */
+#define TURN_SLOT_BITS 24
+
+static __always_inline __u64 make_turn(__u32 slot, enum turn_state state, __u32 request_end)
+{
+	return (__u64)request_end << 32 | state << TURN_SLOT_BITS | slot;
+}
+
+static __always_inline __u32 turn_slot(__u64 turn) { return turn & ((1 << TURN_SLOT_BITS) - 1); }
+static __always_inline enum turn_state state_of_turn(__u64 turn) { return (__u32)turn >> TURN_SLOT_BITS; }
+static __always_inline __u32 turn_request_end(__u64 turn) { return turn >> 32; }
+static __always_inline __u64 current_turn(const struct token *t) { return *(volatile __u64 *)&t->turn; }
+
+static __always_inline bool replace_turn(struct token *t, __u64 former, __u64 next)
+{
+	return __sync_val_compare_and_swap(&t->turn, former, next) == former;
+}
+
+static __always_inline bool holds_token(const struct work *w, __u64 turn)
+{
+	return state_of_turn(turn) != TURN_FREE && turn_slot(turn) == w->slot;
+}
+
+/* is_ordered reports whether a connection's requests must be serialized, because two servers with the same data execute them. */
+static __always_inline bool is_ordered(const struct entry *e, const struct step *s)
+{
+	const struct conn *c = &e->conn;
+
+	if (!has_two_legs(c) || !s->policy.gated)
+		return false;
+	return is_open(c) || c->phase == PHASE_RECOVERING;
+}
+
+/* needs_token reports whether a client's segment would give a server data or a FIN that it has not received yet. That
+ * includes the retransmission of a lost segment. */
+static __always_inline bool needs_token(const struct entry *e, const struct step *s)
+{
+	const struct conn *c = &e->conn;
+	__u32 end = segment_end(&s->in);
+
+	if (end == s->in.seq || s->in.flags & (TCP_SYN | TCP_RST) || !is_ordered(e, s))
+		return false;
+	if (c->phase == PHASE_RECOVERING)
+		return true; /* the probes carry the data */
+	if (is_frozen_out(c, s) || (is_held(c, s) && seq_after(end, c->client.snd_nxt)))
+		return false; /* hold_back() removes the data */
+	if (!seq_after(end, common_ack(c)))
+		return false;
+	return s->origin == ORIGIN_RETURNED || is_acceptable_from_client(c, &s->in); /* a returned segment has no ACK number */
+}
+
+/* may_seize reports whether a connection may take the token without the daemon. While the daemon is absent, waiting clients
+ * retransmit, and the first client that comes after the end of a turn gets the token. */
+static __always_inline bool may_seize(const struct token *t, enum turn_state state, const struct policy *policy)
+{
+	if (!policy->daemon_is_late)
+		return state == TURN_FREE && !t->has_queue;
+	if (state == TURN_FREE || state == TURN_ANSWERED)
+		return true;
+	bool lags = state >= TURN_UNACKNOWLEDGED && state <= TURN_CLIENT_LAGS;
+
+	return bpf_ktime_get_ns() > t->active_at + (lags ? policy->lag_limit : t->timeout) * NS_PER_MS;
+}
+
+/* may_extend reports whether the holder may send more than the daemon has granted. */
+static __always_inline bool may_extend(const struct token *t, const struct policy *policy)
+{
+	return !t->has_queue || policy->daemon_is_late;
+}
+
+/* take_token reports whether a client's segment may pass now. */
+__noinline int take_token(const struct work *w, const struct entry *e, struct token *t)
+{
+	if (!w || !e || !t || !needs_token(e, &w->step))
+		return true;
+	__u64 turn = current_turn(t);
+	enum turn_state state = state_of_turn(turn);
+	bool is_holder = holds_token(w, turn);
+	__u32 end = segment_end(&w->step.in);
+
+	if (is_holder && !seq_after(end, turn_request_end(turn)))
+		end = turn_request_end(turn);
+	else if (is_holder ? !may_extend(t, &w->step.policy) : !may_seize(t, state, &w->step.policy))
+		return false;
+	t->active_at = bpf_ktime_get_ns(); /* first, so that the new turn never seems to have timed out */
+	if (!replace_turn(t, turn, make_turn(w->slot, TURN_UNACKNOWLEDGED, end)))
+		return false;
+	bool is_unanswered = is_holder && state >= TURN_UNACKNOWLEDGED && state <= TURN_SILENT;
+
+	t->is_batch = is_unanswered || w->step.in.len > ONE_READ;
+	for (int l = 0; l < LEGS; l++)
+		if (!is_unanswered || seq_after(end, e->conn.leg[l].rcv_nxt))
+			t->responded &= ~(1 << l);
+	return true;
+}
+
+/* may_lack_request reports whether the holder's data may still be on their way to a server. It returns false if both servers
+ * have acknowledged up to the same gap: the client must then retransmit, which takes another turn. */
+static __always_inline bool may_lack_request(const struct conn *c, __u32 request_end)
+{
+	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
+
+	if (a->rcv_nxt != b->rcv_nxt)
+		return !is_full(c, a) && !is_full(c, b);
+	return seq_after(request_end, a->rcv_nxt) && (a->awaited || b->awaited);
+}
+
+/* have_responded_equally reports whether both servers have sent equally much. If their responses differ, the lengths mean
+ * nothing, so it only checks that both or neither have responded. */
+static __always_inline bool have_responded_equally(const struct conn *c, const struct token *t)
+{
+	if (has_difference(c))
+		return !t->responded || t->responded == BOTH_LEGS;
+	return data_sent(&c->leg[LEG0]) == data_sent(&c->leg[LEG1]);
+}
+
+/* next_turn_state returns the state of a turn after a step of its holder. */
+static __always_inline enum turn_state next_turn_state(const struct entry *e, const struct step *s, const struct token *t,
+                                                       __u64 turn)
+{
+	const struct conn *c = &e->conn;
+	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
+	enum turn_state state = state_of_turn(turn);
+
+	if (!is_ordered(e, s) || (has_closed(a) && has_closed(b)))
+		return TURN_FREE;
+	if (state == TURN_GRANTED || state == TURN_UNUSED)
+		return state;
+	if (c->phase == PHASE_RECOVERING)
+		return TURN_UNACKNOWLEDGED;
+	if (is_window_small(c, a->snd_nxt) && is_window_small(c, b->snd_nxt))
+		return may_lack_request(c, turn_request_end(turn)) ? TURN_UNACKNOWLEDGED : TURN_WINDOW_FULL;
+	if (!have_responded_equally(c, t))
+		return lacks_delivered(c) ? TURN_CLIENT_LAGS : TURN_SERVER_LAGS;
+	if (may_lack_request(c, turn_request_end(turn)))
+		return TURN_UNACKNOWLEDGED;
+	if (t->responded != BOTH_LEGS)
+		return TURN_SILENT;
+	return t->is_batch ? TURN_RESPONDING : TURN_ANSWERED;
+}
+
+/* note_turn_response records new data or the FIN of a server. Only a server that has the whole request responds to it. */
+static __always_inline void note_turn_response(const struct work *w, struct token *t, __u64 turn)
+{
+	if (!seq_after(turn_request_end(turn), w->step.in.ack))
+		t->responded |= 1 << leg_index(w->from);
+}
+
+/* settle_token updates the token after a step of its holder, and wakes the daemon if the turn may be over. Call it after
+ * send_tap(): the daemon consults the session's parser, which must have seen this step's data. */
+__noinline int settle_token(const struct work *w, const struct entry *e, struct token *t)
+{
+	if (!w || !e || !t)
+		return 0;
+	const struct step *s = &w->step;
+	__u64 turn = current_turn(t);
+
+	if (!holds_token(w, turn))
+		return 0;
+	if (s->found.is_new)
+		note_turn_response(w, t, turn);
+	enum turn_state state = next_turn_state(e, s, t, turn);
+
+	if (state == TURN_GRANTED && w->from == CLIENT && s->origin != ORIGIN_WIRE)
+		state = TURN_UNUSED;
+	if (state == state_of_turn(turn) && !s->found.is_new && !s->found.pass)
+		return 0;
+	t->active_at = bpf_ktime_get_ns();
+	if (replace_turn(t, turn, make_turn(w->slot, state, turn_request_end(turn))) && t->has_queue && state != TURN_SERVER_LAGS)
+		wake_daemon(w, e);
+	return 0;
+}
+
+/* send_early_chunk sends the daemon the prepared header with the next part of the payload, and returns this part's length. */
+__noinline int send_early_chunk(struct __sk_buff *skb, const struct work *w, struct copy *copy)
+{
+	if (!w || !copy)
+		return 0;
+	int len = load_chunk(skb, w, &copy->event, w->step.in.len, copy->early);
+
+	if (len < 0)
+		return 0;
+	if (bpf_ringbuf_output(&events, copy, sizeof(copy->event) + sizeof(copy->segment) + len, BPF_RB_NO_WAKEUP))
+		drop_packet(DROP_OUT_OF_TURN);
+	return len;
+}
+
+/* send_early sends the daemon a client's segment that has come before its turn. If the ring buffer is short of room, the client
+ * retransmits the segment. */
+__noinline int send_early(struct __sk_buff *skb, struct work *w, const struct entry *e, struct token *t)
+{
+	__u32 zero = 0;
+	struct copy *copy = bpf_map_lookup_elem(&copies, &zero);
+
+	if (!copy || !w || !e || !t || !has_room_for_event(e, sizeof(copy->segment) + w->step.in.len, REPEATED_QUOTA))
+		return drop_packet(DROP_OUT_OF_TURN);
+	if (w->step.origin == ORIGIN_WIRE && is_damaged(skb, &w->packet))
+		return drop_packet(DROP_MALFORMED); /* the returned segment gets a new checksum */
+	copy->event = new_event(w, e, EVENT_EARLY);
+	copy->event.why = w->step.origin;
+	if (w->step.in.flags & TCP_URG)
+		copy->event.urgent = bpf_ntohl(w->packet.tcp[4]);
+	copy->segment = w->step.in;
+	for (int i = 0; i < CHUNKS; i++) {
+		copy->event.offset += send_early_chunk(skb, w, copy);
+		if (copy->event.offset >= w->step.in.len)
+			break;
+	}
+	bool is_first = !__sync_lock_test_and_set(&t->has_queue, 1);
+
+	if (is_first)
+		wake_daemon(w, e);
+	return 0;
+}
+
+#endif

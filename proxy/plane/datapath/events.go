@@ -1,0 +1,357 @@
+package datapath
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/ringbuf"
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// pollEvery is the interval at which the daemon reads events. The data plane wakes it only if a connection waits for it.
+	pollEvery = 20 * time.Millisecond
+	// sleepAfter is the time without events after which the daemon stops polling. Each event then wakes it.
+	sleepAfter = time.Second
+	// maxSleep limits a sleep, because an event that arrives just as the sleep begins may not wake the daemon.
+	maxSleep = time.Second
+	// maxBatch is the number of events after which Handler.Flush is called although more are waiting.
+	maxBatch = 1024
+	// closeGrace is how long the daemon waits for the second server's FIN before it checks whether the first server still
+	// listens. One server always closes first, so without this delay short connections would cause constant checks.
+	closeGrace = 10 * time.Millisecond
+)
+
+// Events passes the data plane's events to h, and runs the queues for maxconn and serialize. When ctx ends, it passes on the
+// remaining events and returns. It returns an error if it cannot read the ring buffer, inherit the previous daemon's queues,
+// or save the queues for the next daemon. Only one call may run at a time.
+func (d *Datapath) Events(ctx context.Context, h Handler) (err error) {
+	events, err := openRing(d.objs.Events)
+	if err != nil {
+		return fmt.Errorf("open ring buffer of events: %w", err)
+	}
+	defer events.close()
+	reader := d.events
+	lostQueues := reader.begin(events, h) // no reason to stop, because their clients retransmit
+	defer func() { err = errors.Join(err, lostQueues, reader.end()) }()
+	defer context.AfterFunc(ctx, events.interrupt)()
+	reader.setSleeping(false) // a former daemon may have been killed in its sleep
+	defer reader.setSleeping(false)
+	atomic.StoreUint32(&d.table.globals.HasLeft, 0)
+	defer atomic.StoreUint32(&d.table.globals.HasLeft, 1)
+	lastEvent := time.Now()
+	for last := false; !last; {
+		last = ctx.Err() != nil // after the end of ctx, read the remaining events
+		timeout := pollEvery
+		if time.Since(lastEvent) > sleepAfter {
+			reader.setSleeping(true)
+			timeout = maxSleep
+		}
+		if reader.holdsChecks() {
+			timeout = closeGrace
+		}
+		if reader.hasQueues() {
+			timeout = min(timeout, queueEvery)
+		}
+		if wait := reader.untilNextTurn(); wait > 0 {
+			timeout = min(timeout, wait)
+		}
+		if err := events.wait(timeout); err != nil {
+			return fmt.Errorf("wait for events: %w", err)
+		}
+		if events.hasEvents() {
+			lastEvent = time.Now()
+			reader.setSleeping(false)
+		}
+		if err := reader.read(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// FlushEvents synchronously passes all pending events to the handler that was given to Events. Calls of the handler never
+// overlap. FlushEvents does nothing unless Events is running.
+func (d *Datapath) FlushEvents() error { return d.events.read() }
+
+// eventReader passes the events of the ring buffer to a handler.
+type eventReader struct {
+	table    *table
+	services *serviceBook
+	wakes    atomic.Pointer[chan struct{}] // see Asleep; only Events writes it
+
+	mu        sync.Mutex // guards the fields below, and the calls of the handler
+	ring      *ring      // nil unless Events runs
+	handler   Handler
+	queues    *queues
+	tokens    *tokens
+	record    ringbuf.Record
+	inherited [][]byte        // the taps in the ring buffer that an upgrade has replaced
+	checks    []conn.RawEvent // requests for port checks that wait for passChecks
+
+	// These are used again for each event, so that the most frequent ones need no allocation.
+	view conn.View
+	tap  conn.Tap
+}
+
+func (r *eventReader) holdsChecks() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.checks) > 0
+}
+
+func (r *eventReader) hasQueues() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.queues.byService) > 0
+}
+
+func (r *eventReader) untilNextTurn() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.tokens.wait
+}
+
+// passChecks passes pending requests for port checks to the handler, and drops those that are obsolete. A request stays
+// pending while its FIN is younger than grace, unless the responses differ.
+func (r *eventReader) passChecks(now uint32, grace time.Duration) {
+	r.checks = slices.DeleteFunc(r.checks, func(event conn.RawEvent) (isDone bool) {
+		e, leg := r.table.entries[event.Slot].read(), int(event.Leg)
+		if e.Generation != event.Generation || !e.doubtsFIN(leg) {
+			return true
+		}
+		if !e.Differs() && conn.Elapsed(now, e.Conn.Leg[leg].ClosedAt) < grace {
+			return false
+		}
+		r.handler.CheckPort(r.portCheck(&event, &e))
+		return true
+	})
+}
+
+// begin processes what the previous daemon has left: the taps from a replaced ring buffer, and the queues. These come first,
+// because they are older than all events in the current ring buffer.
+func (r *eventReader) begin(events *ring, h Handler) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.ring = events
+	r.handler = h
+	for _, sample := range r.inherited {
+		r.handle(sample)
+	}
+	r.inherited = nil
+	return errors.Join(r.queues.inherit(), r.tokens.inherit())
+}
+
+func (r *eventReader) end() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.passChecks(planeClock(), 0) // the next daemon will not get them
+	r.ring = nil
+	return errors.Join(r.queues.leave(), r.tokens.leave())
+}
+
+// read passes on all events that wait now, and then serves the queues. With only a part of the events, an old response could end
+// the turn of a client that has sent its next request.
+func (r *eventReader) read() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ring == nil {
+		return nil
+	}
+	r.tokens.beginBatch()
+	// A record takes a few bytes more than its sample, so some later events may be read too.
+	waiting := r.ring.reader.AvailableBytes()
+	for count := 1; waiting > 0 && r.ring.hasEvents(); count++ {
+		if err := r.ring.reader.ReadInto(&r.record); err != nil {
+			return fmt.Errorf("read events: %w", err)
+		}
+		waiting -= len(r.record.RawSample)
+		r.handle(r.record.RawSample)
+		if count%maxBatch == 0 {
+			r.handler.Flush()
+		}
+	}
+	if len(r.checks) > 0 { // the clock costs a system call
+		r.passChecks(planeClock(), closeGrace)
+	}
+	r.queues.serve()
+	r.tokens.serve(r.handler)
+	r.handler.Flush()
+	return nil
+}
+
+// setSleeping sets whether the data plane wakes the daemon for each event.
+// It writes only a change, because all CPUs read this memory.
+func (r *eventReader) setSleeping(isSleeping bool) {
+	if value := uint32(conn.Flag(isSleeping)); atomic.LoadUint32(&r.table.globals.IsSleeping) != value {
+		atomic.StoreUint32(&r.table.globals.IsSleeping, value)
+	}
+	switch wakes := r.wakes.Load(); {
+	case isSleeping && wakes == nil:
+		next := make(chan struct{})
+		r.wakes.Store(&next)
+	case !isSleeping && wakes != nil:
+		r.wakes.Store(nil)
+		close(*wakes)
+	}
+}
+
+// Asleep lets the caller of Changes stop polling while the data plane is idle. Call it before each call of Changes. If it
+// returns a channel, there are no further changes until that channel is closed. If it returns nil, keep polling.
+func (d *Datapath) Asleep() <-chan struct{} {
+	if wakes := d.events.wakes.Load(); wakes != nil {
+		return *wakes
+	}
+	return nil
+}
+
+// ring is a ring buffer for which a goroutine waits in Go's network poller. A ringbuf.Reader would wait in a system
+// call. The runtime's monitor thread then wakes up about 50 times for each wait, which costs more than the events do.
+type ring struct {
+	reader *ringbuf.Reader // use it only while hasEvents is true
+	file   *os.File
+	poller syscall.RawConn
+
+	isInterrupted atomic.Bool
+}
+
+func openRing(m *ebpf.Map) (*ring, error) {
+	fd, err := unix.FcntlInt(uintptr(m.FD()), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.SetNonblock(fd, true); err != nil { // os.NewFile adds only such files to the poller
+		return nil, errors.Join(err, unix.Close(fd))
+	}
+	r := &ring{file: os.NewFile(uintptr(fd), "events")}
+	if r.poller, err = r.file.SyscallConn(); err != nil {
+		return nil, errors.Join(err, r.file.Close())
+	}
+	if r.reader, err = ringbuf.NewReader(m); err != nil {
+		return nil, errors.Join(err, r.file.Close())
+	}
+	r.reader.SetDeadline(time.Now()) // its first read would otherwise wait for a wake-up
+	return r, nil
+}
+
+func (r *ring) hasEvents() bool { return r.reader.AvailableBytes() > 0 }
+
+// wait returns at once if there are events. Otherwise it returns when the data plane wakes the daemon, or after a timeout.
+func (r *ring) wait(timeout time.Duration) error {
+	if err := r.file.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	err := r.poller.Read(func(uintptr) bool { return r.hasEvents() || r.isInterrupted.Load() })
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return nil
+	}
+	return err
+}
+
+// interrupt ends the current wait, and makes all later ones return at once.
+func (r *ring) interrupt() {
+	r.isInterrupted.Store(true)
+	_ = r.file.SetReadDeadline(time.Now()) // it fails only if the ring is closed
+}
+
+func (r *ring) close() { _, _ = r.reader.Close(), r.file.Close() }
+
+// cut returns the C struct at the beginning of b, and the rest. It returns nil if b is too short.
+func cut[T any](b []byte) (*T, []byte) {
+	var t T
+	if size := int(unsafe.Sizeof(t)); len(b) >= size {
+		return (*T)(unsafe.Pointer(unsafe.SliceData(b))), b[size:]
+	}
+	return nil, nil
+}
+
+func (r *eventReader) handle(sample []byte) {
+	h := r.handler
+	event, rest := cut[conn.RawEvent](sample)
+	if event == nil || int(event.Slot) >= len(r.table.entries) {
+		return
+	}
+	switch event.Kind {
+	case conn.EventView:
+		if v, payload := cut[conn.RawView](rest); v != nil {
+			r.view = event.View(v, payload)
+			h.View(&r.view)
+		}
+	case conn.EventTap:
+		if t, payload := cut[conn.RawTap](rest); t != nil {
+			r.tap = event.Tap(t, payload)
+			h.Tap(&r.tap)
+		}
+	case conn.EventEnd, conn.EventLegEnd:
+		if e, _ := cut[planeEntry](rest); e != nil {
+			r.handleEnd(event, e)
+		}
+	case conn.EventFailover:
+		if servers, _ := cut[[2]uint16](rest); servers != nil {
+			h.FailedOver(conn.Failover{Service: event.Service, From: servers[0], To: servers[1]})
+		}
+	case conn.EventWaiter:
+		if w, packet := cut[conn.RawWaiter](rest); w != nil {
+			r.queues.add(w, event.Payload(packet))
+		}
+	case conn.EventEarly:
+		if s, payload := cut[conn.RawSegment](rest); s != nil {
+			r.tokens.add(event.Service, event.Early(s, payload))
+		}
+	case conn.EventSettled:
+		if tuple, _ := cut[conn.RawTuple](rest); tuple != nil {
+			r.queues.settle(event.Service, *tuple)
+		}
+	case conn.EventCheck:
+		r.checks = append(r.checks, *event)
+	case conn.EventLost:
+		if e := r.table.entries[event.Slot].read(); e.Generation == event.Generation {
+			h.Lost(event.Lost(&e.RawEntry))
+		}
+	}
+}
+
+// handleEnd handles the end of a connection or of a leg. e is the event's copy of the entry.
+func (r *eventReader) handleEnd(event *conn.RawEvent, e *planeEntry) {
+	c := e.Decode(event.Slot, e.SeenAt)
+	if event.Kind == conn.EventLegEnd {
+		r.handler.LegEnded(c, e.DecodeLeg(int(event.Leg&1), e.SeenAt))
+		return
+	}
+	end := conn.EndReason(event.Why)
+	if end == conn.EndClientReset && e.isOrphan() { // this host has sent the RST
+		end = conn.EndVirtualIPMoved
+	}
+	r.handler.Ended(conn.Ended{
+		Conn: c, End: end, At: timeOf(e.SeenAt), ServerClosedFirst: conn.EndReason(e.Closed) == conn.EndServerClosed,
+	})
+}
+
+// doubtsFIN reports whether the data plane has yet to decide if a leg's FIN is a normal close or a server failure.
+func (e *planeEntry) doubtsFIN(leg int) bool {
+	return e.Conn.Sent.Closed == 0 && e.IsLive() && e.HasLeg(leg)
+}
+
+func (r *eventReader) portCheck(event *conn.RawEvent, e *planeEntry) conn.PortCheck {
+	leg := int(event.Leg)
+	return conn.PortCheck{
+		ID: event.ID(), Service: event.Service, Leg: leg, Server: e.Server[leg], Addr: r.services.serverAddr(e, leg),
+	}
+}
+
+// timeOf converts a time of the data plane's clock to wall-clock time.
+func timeOf(at uint32) time.Time {
+	now := monotonic()
+	return time.Now().Add(-conn.Elapsed(now, at))
+}

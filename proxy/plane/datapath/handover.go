@@ -1,0 +1,162 @@
+package datapath
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/types/conn"
+	"sttcp/takeover/replica"
+)
+
+// connVersion versions the semantics of struct conn. Increase it if a connection cannot continue with an earlier build's
+// field values and zeros in the new fields. An upgrade or a handover then recovers each connection as after a crash.
+const connVersion = 4
+
+// Pause makes the data plane drop the packets of a part until a time, in nanoseconds of CLOCK_BOOTTIME. 0 ends a pause.
+func (d *Datapath) Pause(part conn.Part, until uint64) {
+	atomic.StoreUint64(&d.table.globals.Paused[part], until)
+}
+
+// DeferClients makes the data plane drop the SYNs of a part with termination until a deadline, given as for Pause. New
+// clients then retransmit their SYNs, and reach the gateway that takes over.
+func (d *Datapath) DeferClients(part conn.Part, until uint64) {
+	atomic.StoreUint64(&d.table.globals.Leaving[part], until)
+}
+
+// IsPaused reports whether a part is paused now, see Pause.
+func (d *Datapath) IsPaused(part conn.Part) bool {
+	return atomic.LoadUint64(&d.table.globals.Paused[part]) > BootTime()
+}
+
+// BootTime returns the time of CLOCK_BOOTTIME in nanoseconds.
+func BootTime() uint64 {
+	var t unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &t) // cannot fail
+	return uint64(t.Nano())
+}
+
+// maxExact is the largest number of idle connections that a handover transfers with their exact state. Each connection
+// lengthens the pause by some microseconds.
+const maxExact = 1 << 16
+
+// handedOver returns the slots whose exact state a handover may transfer. With more than maxExact idle connections, it
+// returns only the busy slots. The successor recovers the idle connections as after a crash.
+func (r *Replication) handedOver(parts []conn.Part) slotSet {
+	d := r.d
+	d.index.mu.Lock()
+	defer d.index.mu.Unlock()
+	d.index.refreshLocked(nil)
+	slots := slices.Clone(d.index.busy)
+	if d.index.resting(parts) <= maxExact {
+		for i, word := range d.table.marks.establishedSlots() {
+			slots[i] |= word
+		}
+	}
+	return slots
+}
+
+// HandOver begins a planned move of some parts to another gateway. It pauses the parts until a deadline (see Pause), and then
+// yields the complete state of their connections. The batches form a separate stream, for the successor's ApplyHandover.
+func (r *Replication) HandOver(parts []conn.Part, until uint64, yield func(batch []byte) bool) {
+	for _, part := range parts {
+		r.d.Pause(part, until)
+	}
+	var b batch
+	layout := r.exact.layout()
+	layout.Tag = r.exactTag()
+	b.add(&replica.Batch{Layout: layout})
+	for slot := range r.handedOver(parts).all() {
+		e := r.d.table.entries[slot].read() // waits for a packet that came before the pause
+		isExact := e.Tenure == r.d.table.globals.Tenure[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
+		isWanted := e.isReplicated() && slices.Contains(parts, e.Part())
+		if !e.IsLive() || !isExact || !isWanted {
+			continue
+		}
+		e, _ = r.d.store.withDigests(slot, e, &r.d.key) // otherwise the successor gives the proof up
+		r.d.services.addressToService(&e)
+		b.addRecord(r.exact.encode(slot, &e, planeClock()))
+		if len(b) >= batchSize && !b.flush(yield) {
+			return
+		}
+	}
+	b.flush(yield)
+}
+
+// ApplyHandover writes the connections from another gateway's HandOver to the table, where they continue without recovery.
+// Call it after SetStandby has made this gateway active. If it fails, the data plane recovers the connections as after a
+// crash.
+func (r *Replication) ApplyHandover(batch *replica.Batch) error {
+	if len(batch.Records) > 0 && batch.Layout.Tag != r.exactTag() {
+		return errors.New("apply handover of another gateway: it has another key of digests, or another version")
+	}
+	now := planeClock()
+	err := r.exact.decode(batch, now, func(slot uint32, e *planeEntry) error {
+		if !e.IsLive() || !e.isReplicated() {
+			return errors.New("it is no open connection that another gateway can continue")
+		}
+		return r.continueExactly(slot, e, now)
+	})
+	if err != nil {
+		return fmt.Errorf("apply handover of another gateway: %w", err)
+	}
+	return nil
+}
+
+// continueExactly writes a connection of a handover to the table, under this gateway's tenure.
+func (r *Replication) continueExactly(slot uint32, e *planeEntry, now uint32) error {
+	if int(slot) >= len(r.d.table.entries) || !r.localize(e) {
+		return nil // the gateways' configurations differ
+	}
+	e.Tenure = atomic.LoadUint32(&r.d.table.globals.Tenure[e.Part()])
+	if own := r.d.table.entries[slot].read(); own.IsLive() && own.Tenure == e.Tenure-1 {
+		return nil // this gateway has forwarded its packets as a standby, so the other one's state is out of date
+	}
+	if c := &e.Conn; c.Phase.IsOpen() { // after its pause, the other gateway forwards packets that still reach it
+		c.OpenedAt = now
+		c.Gate.IsOpenElsewhere = conn.Flag(c.Gate.Status == conn.GateOpen)
+		e.WaitCause = conn.WaitTakeover
+		e.WaitsSince = now
+		if c.Takeover == conn.TakeoverNone {
+			c.Takeover = conn.TakeoverSettled
+		}
+	}
+	restartWaits(&e.Conn, now)
+	return r.write(slot, e)
+}
+
+// restartWaits restarts the timeouts of servers that lag or are silent. The fault may have been in the previous gateway's
+// path to these servers, which is one of the reasons for a handover.
+func restartWaits(c *conn.RawConn, now uint32) {
+	for l := range c.Leg {
+		leg := &c.Leg[l]
+		leg.Probes = 0
+		if leg.Awaited != 0 {
+			leg.AwaitedAt = now
+		}
+		if leg.Lag != conn.LagNone {
+			leg.Lag = conn.LagBehind
+			leg.BehindAt = now
+		}
+	}
+}
+
+// exactTag hashes connVersion and the digests' key. A handover can transfer exact state only between gateways with the same
+// tag.
+func (r *Replication) exactTag() uint64 {
+	sum := sha256.Sum256(fmt.Append(nil, connVersion, r.d.key))
+	return binary.BigEndian.Uint64(sum[:])
+}
+
+// planeClock returns the time of the data plane's coarse clock in milliseconds. No later packet has an earlier time.
+func planeClock() uint32 {
+	var t unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC_COARSE, &t) // cannot fail
+	return uint32(t.Nano() / int64(time.Millisecond))
+}

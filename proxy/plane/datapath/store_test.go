@@ -1,0 +1,72 @@
+package datapath
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/types/conn"
+)
+
+// The daemon closes and overwrites entries without the data plane, which would free their pages.
+func TestSweepFreesOnlyOrphans(t *testing.T) {
+	t.Parallel()
+	d := newLab(t, true).open(t, nil)
+	s, e := d.store, &d.table.entries[3]
+	e.Conn.Phase, e.StoreId = conn.PhaseServing, s.id
+	e.Held[1].From, e.Held[1].To = pageSize+100, 2*pageSize+1
+	isHeld := map[planePageKey]bool{
+		{Slot: 3, First: 1}: false, {Slot: 3, First: pageSize + 1}: true, {Slot: 3, First: 2*pageSize + 1}: true,
+		{Slot: 3, First: 3*pageSize + 1}: false, {Slot: 3, First: pageSize}: false, {Slot: 4, First: pageSize + 1}: false,
+		{Slot: MaxConnections, First: 0}: false,
+	}
+	for key := range isHeld {
+		labtest.Must(t, s.pages.Put(key, new(planePage)))
+		atomic.AddInt64(&s.usage.Pages, 1)
+	}
+	labtest.Must(t, s.sweep(time.Now()))
+	for key, want := range isHeld {
+		if exists := s.pages.Lookup(key, new(planePage)) == nil; exists != want {
+			t.Errorf("page %+v exists: %t", key, exists)
+		}
+	}
+	e.Conn.Phase = conn.PhaseClosed
+	s.noteEnded(e)
+	labtest.Must(t, s.sweep(time.Now().Add(2*sweepEvery)))
+	if used, _ := s.fill(); used != 0 {
+		t.Errorf("%d bytes are in use after the connection has ended", used)
+	}
+}
+
+// Pages are not cleared, so the daemon must never read for a view whose numbers have lost their meaning.
+func TestStoredNeedsCurrentView(t *testing.T) {
+	t.Parallel()
+	d := newLab(t, true).open(t, nil)
+	const shift, from = 1000, 1000 + pageSize - 2
+	for i, text := range []string{"ab", "cd"} {
+		var page planePage
+		copy(page.Byte[(1-i)*int(pageSize-2):], text)
+		labtest.Must(t, d.store.pages.Put(planePageKey{Slot: 3, First: uint32(i)*pageSize + 1}, &page))
+	}
+	view := &conn.View{ID: conn.ID{Slot: 3, Generation: 5}, Epoch: 7, Shift: [2]uint32{0, shift}}
+	for name, change := range map[string]func(*planeEntry){
+		"":                   func(*planeEntry) {},
+		"another connection": func(e *planeEntry) { e.Generation++ },
+		"another epoch":      func(e *planeEntry) { e.Conn.Proof.Epoch++ },
+		"another store":      func(e *planeEntry) { e.StoreId++ },
+		"another shift":      func(e *planeEntry) { e.Conn.Proof.Shift[1]++ },
+		"unwritten bytes":    func(e *planeEntry) { e.Conn.Proof.Stream[1].Cursor-- },
+		"freed bytes":        func(e *planeEntry) { e.Conn.Proof.Kept[1]++ },
+	} {
+		e := &d.table.entries[3]
+		*e = planeEntry{}
+		e.Generation, e.StoreId = view.Generation, d.store.id
+		e.Conn.Proof.Epoch, e.Conn.Proof.Kept[1], e.Held[1].To = view.Epoch, from, 2*pageSize
+		e.Conn.Proof.Shift, e.Conn.Proof.Stream[1].Cursor = view.Shift, from+4
+		change(e)
+		if got := string(d.Stored(view, 1, from, from+4)); got != map[string]string{"": "abcd"}[name] {
+			t.Errorf("%q: the daemon reads %q", name, got)
+		}
+	}
+}

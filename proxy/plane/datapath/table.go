@@ -1,0 +1,136 @@
+package datapath
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync/atomic"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/types/conn"
+)
+
+// table is the memory that the daemon shares with the data plane: the connections, the ways to find them, and the settings.
+// It has no lock. Each entry has its own, and single words are read and written atomically.
+type table struct {
+	entries []planeEntry
+	usable  int // number of slots in which the data plane opens connections; less than all until the table has shrunk
+	marks   slotMarks
+	flows   flowTable
+	globals *planeGlobals
+	loads   *planeLoadTable
+}
+
+// mapTable maps the table into the daemon's memory.
+func mapTable(maps *planeMaps, key flowKey, usable int) (*table, error) {
+	entries, errEntries := view[planeEntry](maps.Entries)
+	bits, errBits := view[planeSlotBits](maps.Bitmaps)
+	summaries, errSummaries := view[planeSummary](maps.Summaries)
+	buckets, errBuckets := view[planeFlowBucket](maps.Flows)
+	globals, errGlobals := view[planeGlobals](maps.Global)
+	loads, errLoads := view[planeLoadTable](maps.Loads)
+	if err := errors.Join(errEntries, errBits, errSummaries, errBuckets, errGlobals, errLoads); err != nil {
+		return nil, err
+	}
+	return &table{
+		entries: entries, usable: usable, marks: slotMarks{bits, summaries}, flows: flowTable{buckets, key, entries},
+		globals: &globals[0], loads: &loads[0],
+	}, nil
+}
+
+// repair mends what a killed daemon may have left in the table, and makes the index read all connections.
+func (t *table) repair() {
+	t.unlockAll()
+	t.marks.clearBeyond(len(t.entries))
+	t.touchAll()
+	t.marks.clearFullMarks()
+}
+
+// unlockAll unlocks the entries that a killed daemon has left locked.
+func (t *table) unlockAll() {
+	for i := range t.entries {
+		if e := &t.entries[i]; atomic.LoadUint32(&e.Lock) == daemonLock {
+			e.unlock()
+		}
+	}
+}
+
+// touchAll makes the next refresh read all entries that were ever used, or that count as established.
+func (t *table) touchAll() {
+	established := t.marks.establishedSlots()
+	for slot := range uint32(len(t.entries)) {
+		if t.entries[slot].Generation != 0 || established.has(slot) {
+			t.noteWritten(slot)
+		}
+	}
+}
+
+// noteWritten updates a slot's bits after the daemon has changed its entry, as note_slot in slots.h does for the data plane.
+func (t *table) noteWritten(slot uint32) {
+	t.marks.setEstablished(slot, t.entries[slot].isEstablished())
+	t.marks.touch(slot)
+}
+
+// serves reports whether this gateway is the active one for a part.
+func (t *table) serves(part conn.Part) bool { return t.globals.Standby[part] == 0 }
+
+// isCurrent reports whether an entry's sequence numbers are up to date. They are not if another gateway has served the
+// connection since, or if this gateway is still recovering them from the servers.
+func (t *table) isCurrent(e *planeEntry) bool {
+	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Part()]) && e.Conn.Phase != conn.PhaseRecovering
+}
+
+// isForwardedHere reports whether this gateway serves a connection, and has handled a packet of it since the takeover.
+func (t *table) isForwardedHere(e *planeEntry) bool {
+	return t.serves(e.Part()) && e.Tenure == t.globals.Tenure[e.Part()]
+}
+
+func (t *table) servesConnections() bool {
+	for slot := range t.entries { // the index is still empty, and a gateway that serves must soon renew its lease
+		if e := &t.entries[slot]; t.serves(e.Part()) && e.isInUse() {
+			return true
+		}
+	}
+	return false
+}
+
+func (t *table) serverState(id uint16) conn.ServerState {
+	return conn.ServerState(t.globals.Server[id&maxServerID])
+}
+
+// describe returns the connection of an entry, with what the states of its servers mean for its legs.
+func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
+	c := e.Decode(slot, now)
+	c.IsForeign = !t.serves(e.Part())
+	return t.withoutEvicted(t.withUnheard(c, e))
+}
+
+// withoutEvicted clears Up on the legs to servers in state ServerOut. It anticipates the data plane, which drops these legs
+// only at the connection's next packet or recheck.
+func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
+	for i, leg := range c.Legs {
+		if t.serverState(leg.Server) == conn.ServerOut {
+			c.Legs[i].Up = false
+		}
+	}
+	return c
+}
+
+// view maps the memory of an eBPF array into the daemon. T must have the size of the array's values, a multiple
+// of 8. The mapping remains until the daemon ends, because other goroutines may still read it after Close.
+func view[T any](m *ebpf.Map) ([]T, error) {
+	var t T
+	if uintptr(m.ValueSize()) != unsafe.Sizeof(t) {
+		return nil, fmt.Errorf("map memory of %v: %d bytes per value, want %d", m, m.ValueSize(), unsafe.Sizeof(t))
+	}
+	page, n := os.Getpagesize(), int(m.MaxEntries())
+	size := (n*int(m.ValueSize()) + page - 1) / page * page
+	b, err := unix.Mmap(m.FD(), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	if err != nil {
+		return nil, fmt.Errorf("map memory of %v: %w", m, err)
+	}
+	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), n), nil
+}

@@ -1,0 +1,71 @@
+package datapath
+
+import (
+	"container/heap"
+
+	"sttcp/proxy/types/conn"
+)
+
+// timers has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
+type timers struct {
+	heap  []timer
+	place []int32 // by slot: 1 + the timer's index in heap; 0: the slot has none
+}
+
+type timer struct {
+	due  uint32 // ms of the data plane's clock; less than 24 days from now
+	slot uint32
+	kind conn.CommandKind // what the data plane is told then
+	of   uint32           // generation of the connection
+}
+
+func (t *timers) init(slots int) {
+	t.heap = outsideHeap[timer](slots)[:0]
+	t.place = outsideHeap[int32](slots)
+}
+
+// set starts or replaces the timer of a slot.
+func (t *timers) set(next timer) {
+	if at := int(t.place[next.slot]) - 1; at >= 0 {
+		t.heap[at] = next
+		heap.Fix(t, at)
+		return
+	}
+	heap.Push(t, next)
+}
+
+// stop removes the timer of a slot, if it has one.
+func (t *timers) stop(slot uint32) {
+	if at := int(t.place[slot]) - 1; at >= 0 {
+		heap.Remove(t, at)
+	}
+}
+
+// popDue removes and returns the earliest timer, if it has expired.
+func (t *timers) popDue(now uint32) (due timer, ok bool) {
+	if len(t.heap) == 0 || int32(t.heap[0].due-now) > 0 {
+		return due, false
+	}
+	return heap.Pop(t).(timer), true
+}
+
+func (t *timers) Len() int           { return len(t.heap) }
+func (t *timers) Less(i, j int) bool { return int32(t.heap[i].due-t.heap[j].due) < 0 }
+
+func (t *timers) Swap(i, j int) {
+	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]
+	t.place[t.heap[i].slot] = int32(i + 1)
+	t.place[t.heap[j].slot] = int32(j + 1)
+}
+
+func (t *timers) Push(x any) {
+	t.heap = append(t.heap, x.(timer))
+	t.place[x.(timer).slot] = int32(len(t.heap))
+}
+
+func (t *timers) Pop() any {
+	last := t.heap[len(t.heap)-1]
+	t.heap = t.heap[:len(t.heap)-1]
+	t.place[last.slot] = 0
+	return last
+}

@@ -1,0 +1,187 @@
+package datapath
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"reflect"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"unsafe"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/ringbuf"
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/types/conn"
+)
+
+// isReusable reports whether a build with the layout `now` can reuse the named map of layout l. Any change of the layout
+// requires a new connection table, because the upgrade stops the old program by locking the old entries. It also requires a
+// new ring buffer, because events contain entries.
+func (l layout) isReusable(name string, now layout) bool {
+	if name == planeMapEntries || name == planeMapEvents {
+		return reflect.DeepEqual(l, now)
+	}
+	if former, exists := l.Maps[name]; exists && name == planeMapTickets {
+		// The former workers keep their tickets, so a new map would refuse the clients that they are still accepting.
+		return now.Maps[name].Value.extends(former.Value)
+	}
+	return reflect.DeepEqual(l.Maps[name], now.Maps[name])
+}
+
+// isCache reports whether a map belongs to the flight recorder or to the store. An upgrade does not convert such a map, because its
+// content must neither delay nor prevent the upgrade.
+func isCache(name string) bool {
+	return slices.Contains([]string{planeMapTraceControl, planeMapTraceRing, planeMapPages, planeMapUsedPages}, name)
+}
+
+// memory maps the values of an array into the daemon. The caller unmaps them.
+func memory(m *ebpf.Map) ([]byte, error) {
+	size := int(m.MaxEntries()) * int(m.ValueSize())
+	b, err := unix.Mmap(m.FD(), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	if err != nil {
+		return nil, fmt.Errorf("map memory of %v: %w", m, err)
+	}
+	return b, nil
+}
+
+// upgrade moves the state from maps of another layout or size to the new ones, and replaces the program. First it locks all
+// former entries for good. The former program then drops their packets and opens no connection, so the copy is exact.
+func (l *loader) upgrade(former, reused map[string]*ebpf.Map, was, now layout) error {
+	from, err := memory(former[planeMapEntries])
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(from) //nolint:errcheck // cannot fail
+	shape := was.Maps[planeMapEntries].Value
+	var locks []*uint32
+	for entry := range slices.Chunk(from, shape.Size) {
+		locks = append(locks, (*uint32)(unsafe.Pointer(&entry[shape.Fields["lock"].Offset])))
+	}
+	for _, lock := range locks {
+		for !atomic.CompareAndSwapUint32(lock, 0, daemonLock) && atomic.LoadUint32(lock) != daemonLock {
+			runtime.Gosched()
+		}
+	}
+	err = l.convertEntries(from, was, now)
+	for name, m := range pinned(&l.objs.planeMaps) {
+		switch {
+		case err != nil || reused[name] != nil || name == planeMapEntries || isCache(name):
+		case name == planeMapFlows:
+			err = fillFlows(m, l.objs.Entries, l.flowKey)
+		case former[name] != nil:
+			err = convertMap(m, former[name], now.Maps[name], was.Maps[name])
+		}
+	}
+	if err == nil && reused[planeMapBanks] == nil {
+		err = l.ports.refill(l.objs.Entries)
+	}
+	if err == nil && reused[planeMapLoads] == nil {
+		err = recountAll(&l.objs)
+	}
+	if err == nil {
+		err = l.preparePins(reused, now)
+	}
+	if err != nil {
+		for _, lock := range locks {
+			atomic.StoreUint32(lock, 0)
+		}
+		return fmt.Errorf("take over the connections of another version, whose program goes on: %w", err)
+	}
+	err = errors.Join(l.pins.finish(), l.relay.attachCut(l.net, l.objs.Cut), l.hooks.replaceAll())
+	if reused[planeMapEvents] == nil {
+		l.inherited = remainingTaps(former[planeMapEvents], was, now)
+	}
+	return err
+}
+
+// remainingTaps returns the unread taps (copies of stream data) from the old ring buffer, converted to this build's layout.
+// Only taps are rescued, because no later event makes up for them. If they cannot be read, the sessions detect the gaps.
+func remainingTaps(former *ebpf.Map, was, now layout) (samples [][]byte) {
+	if former == nil || len(was.Events) <= tapShape {
+		return nil
+	}
+	events, err := openRing(former)
+	if err != nil {
+		return nil
+	}
+	defer events.close()
+	convertEvent := newConverter(now.Events[eventShape], was.Events[eventShape])
+	convertTap := newConverter(now.Events[tapShape], was.Events[tapShape])
+	formerTap, ownTap := was.Events[eventShape].Size, now.Events[eventShape].Size // offsets
+	formerPayload, ownPayload := formerTap+was.Events[tapShape].Size, ownTap+now.Events[tapShape].Size
+	var record ringbuf.Record
+	for events.hasEvents() && events.reader.ReadInto(&record) == nil {
+		from := record.RawSample
+		if len(from) < formerPayload {
+			continue
+		}
+		to := append(make([]byte, ownPayload), from[formerPayload:]...)
+		event, _ := cut[conn.RawEvent](to)
+		isTap := convertEvent(to, from) && event.Kind == conn.EventTap
+		if isTap && convertTap(to[ownTap:], from[formerTap:]) {
+			samples = append(samples, to)
+		}
+	}
+	return samples
+}
+
+func (l *loader) convertEntries(from []byte, was, now layout) error {
+	to, err := memory(l.objs.Entries)
+	if err != nil {
+		return err
+	}
+	defer unix.Munmap(to) //nolint:errcheck // cannot fail
+	former, own := was.Maps[planeMapEntries].Value, now.Maps[planeMapEntries].Value
+	convert := newConverter(own, former)
+	for slot := range min(len(to)/own.Size, len(from)/former.Size) {
+		entry := to[slot*own.Size:]
+		if !convert(entry, from[slot*former.Size:]) {
+			return fmt.Errorf("the connection in slot %d does not fit this version", slot)
+		}
+		binary.NativeEndian.PutUint32(entry[own.Fields["lock"].Offset:], 0)
+		if was.ConnVersion != connVersion {
+			binary.NativeEndian.PutUint32(entry[own.Fields["tenure"].Offset:], otherTenure)
+		}
+	}
+	return nil
+}
+
+// convertMap copies a map's content.
+func convertMap(to, from *ebpf.Map, now, was mapLayout) error {
+	var writeErr error
+	err := readConverted(from, now, was, func(key, value []byte) bool {
+		if now.Type == ebpf.Array && binary.NativeEndian.Uint32(key) >= to.MaxEntries() {
+			return false // the table has shrunk
+		}
+		writeErr = to.Put(key, value)
+		return writeErr == nil
+	})
+	if writeErr != nil {
+		return fmt.Errorf("write %v: %w", to, writeErr)
+	}
+	return err
+}
+
+// readConverted yields a map's content in the layout `now`. It skips counters, events and sockets, which the data plane or
+// the daemon renews.
+func readConverted(from *ebpf.Map, now, was mapLayout, yield func(key, value []byte) bool) error {
+	if !slices.Contains([]ebpf.MapType{ebpf.Array, ebpf.Hash, ebpf.LRUHash, ebpf.LPMTrie}, was.Type) {
+		return nil
+	}
+	convertKey, convertValue := newConverter(now.Key, was.Key), newConverter(now.Value, was.Value)
+	var formerKey, formerValue []byte
+	all := from.Iterate()
+	for all.Next(&formerKey, &formerValue) {
+		key, value := make([]byte, now.Key.Size), make([]byte, now.Value.Size)
+		if !convertKey(key, formerKey) || !convertValue(value, formerValue) {
+			return fmt.Errorf("a value of %v does not fit this version", from)
+		}
+		if !yield(key, value) {
+			break
+		}
+	}
+	return all.Err()
+}

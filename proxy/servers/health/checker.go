@@ -1,0 +1,217 @@
+// Package health finds out whether servers work. A service's Monitor runs the checks, keeps a connection open to each
+// stateful server, and notices servers that hang. PortChecks answers the data plane when a server has closed a connection.
+//
+// A check is a TCP handshake. If configured, it also verifies the server by a TLS handshake, sends a request, and
+// expects a response.
+//
+// Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall
+// failed ones. CheckNow requests an additional check at once. It does not count towards Rise and Fall, because
+// these stand for a duration. If nothing is known about a server, its first check decides.
+//
+// A check can also fail because this daemon got no CPU time, or because the host lacks resources. Such a result is
+// not reported, and the check is repeated.
+package health
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	"sttcp/proxy/types/conn"
+)
+
+// Config describes how servers are checked.
+type Config struct {
+	Interval, Timeout time.Duration         // time between the beginnings of two checks; time limit for a whole check
+	ConnectTimeout    time.Duration         // the part of Timeout that the TCP handshake may take; 0: all of it
+	RequestInterval   time.Duration         // see configs.Health
+	KeepsShakingHands bool                  // TCP handshakes go on while a request waits, as they do with RequestInterval
+	Rise, Fall        int                   // number of consecutive successful or failed checks after which a server is up or down
+	Send              string                // text to send after connecting; "": nothing
+	Expect            *regexp.Regexp        // must match within the first 16 KiB of the response; nil: any response will do
+	HTTP              *configs.HTTPCheck    // replaces Send, and Expect sees the body; nil: the check is no HTTP request
+	IsPaused          func() bool           // no check runs while it returns true; may be nil
+	Header            configs.ProxyProtocol // version of the PROXY header, which precedes all else
+	TLS               *tls.Config           // nil: plaintext
+	Dialer            net.Dialer            // opens the connections; its Control can set the source address
+
+	onConnect func(*net.TCPConn) // gets the connection after the TCP handshake; may be nil
+}
+
+// ConnectsOnly reports whether a check is only a TCP handshake.
+func (c Config) ConnectsOnly() bool { return c.Send == "" && !c.needsResponse() && c.TLS == nil }
+
+// limitOf returns the time limit of the step at which a check has failed.
+func (c Config) limitOf(err error) time.Duration {
+	if isOfConnect(err) {
+		return cmp.Or(c.ConnectTimeout, c.Timeout)
+	}
+	return c.Timeout
+}
+
+// isOfConnect reports whether a check has failed at the TCP handshake.
+func isOfConnect(err error) bool {
+	failed, ok := errors.AsType[*net.OpError](err)
+	return ok && failed.Op == "dial"
+}
+
+func (c Config) needsResponse() bool { return c.Expect != nil || c.HTTP != nil }
+
+// Result is the result of one check.
+type Result struct {
+	Server    int
+	Began     time.Time
+	Err       error  // nil if the check was successful
+	Captured  string // text that the groups of Config.Expect have matched
+	Answered  bool   // the check was successful, and the server's program has answered
+	IsRegular bool   // false: CheckNow has requested the check
+}
+
+// Checker checks the servers of one service.
+type Checker struct {
+	cfg     Config
+	check   func(ctx context.Context, server int) (captured string, err error)
+	connect func(ctx context.Context, server int) error // only the TCP handshake of check
+	report  func(Result)
+	targets []*target // by server
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+// target is a server of a Checker.
+type target struct {
+	addr      atomic.Pointer[netip.AddrPort]
+	options   atomic.Pointer[conn.TCPOptions] // see Monitor.TCPOptions
+	requested chan struct{}                   // signals that CheckNow was called
+	answers   atomic.Int64                    // consecutive regular requests that have passed at addr, without a failed check between them
+	askedAt   time.Time                       // beginning of the last request; owned by the server's goroutine
+	Schedule                                  // owned by the server's goroutine while that runs
+}
+
+// check runs one check of the server, and learns its TCP options.
+func (t *target) check(ctx context.Context, cfg Config) (captured string, err error) {
+	cfg.onConnect = t.learnOptions
+	return check(ctx, cfg, *t.addr.Load())
+}
+
+// New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is
+// called with each result, by one goroutine for each server. It must not call Close.
+func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
+	c := &Checker{cfg: cfg, report: report}
+	c.check = func(ctx context.Context, server int) (string, error) {
+		return c.targets[server].check(ctx, cfg)
+	}
+	c.connect = func(ctx context.Context, server int) error {
+		_, err := c.targets[server].check(ctx, Config{Timeout: cfg.ConnectTimeout, Dialer: cfg.Dialer})
+		return err
+	}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	for server, addr := range addrs {
+		c.targets = append(c.targets, &target{requested: make(chan struct{}, 1)})
+		c.setAddr(server, addr)
+	}
+	return c
+}
+
+// setAddr sets the address of a server for all checks that begin later.
+func (c *Checker) setAddr(server int, addr netip.AddrPort) {
+	c.targets[server].addr.Store(&addr)
+	c.targets[server].options.Store(&conn.TCPOptions{})
+	c.targets[server].answers.Store(0)
+}
+
+// Run starts the checks and returns. Each server is checked when it is due, and then at the interval. The caller must call Close.
+func (c *Checker) Run() {
+	for server := range c.targets {
+		c.running.Go(func() { c.run(server) })
+	}
+}
+
+// Close stops all checks and waits until they have ended.
+func (c *Checker) Close() {
+	c.cancel()
+	c.running.Wait()
+}
+
+// CheckNow requests an additional check of a server. Several calls may be coalesced into one check, which starts after the
+// last call.
+func (c *Checker) CheckNow(server int) {
+	select {
+	case c.targets[server].requested <- struct{}{}:
+	default:
+	}
+}
+
+const (
+	maxExcused = 3                     // maximum number of consecutive failures that are ignored because this daemon was too slow
+	slack      = 50 * time.Millisecond // a failed check that took longer than its limit by more than this was too slow
+	spacing    = 25 * time.Millisecond // minimum interval between two checks
+)
+
+func (c *Checker) run(server int) {
+	excused := 0
+	var earliest time.Time // for the next check
+	t := c.targets[server]
+	if latest := time.Now().Add(c.cfg.Interval); t.Due.After(latest) { // the former daemon had a longer interval
+		t.Due = latest
+	}
+	if t.Waited >= c.cfg.Timeout {
+		t.Waited = 0
+		c.report(Result{Server: server, Began: time.Now(), Err: errInterrupted, IsRegular: true})
+	}
+	for {
+		regular := true
+		select {
+		case <-c.ctx.Done():
+			return
+		case <-time.After(time.Until(t.Due)):
+		case <-t.requested:
+			regular = false
+		}
+		if c.cfg.IsPaused != nil && c.cfg.IsPaused() {
+			t.Due = time.Now().Add(c.cfg.Interval)
+			continue
+		}
+		time.Sleep(time.Until(earliest))
+		if !regular && len(t.requested) > 0 {
+			<-t.requested // this check also serves a request that has come meanwhile
+		}
+		r := c.checkOnce(server, regular)
+		earliest = r.Began.Add(spacing)
+		if c.ctx.Err() != nil {
+			t.Waited += time.Since(r.Began)
+			return
+		}
+		t.Waited = 0
+		if r.IsRegular {
+			t.Due = r.Began.Add(c.cfg.Interval)
+		}
+		late := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack && excused < maxExcused
+		if r.Err != nil && (late || isOwnFault(r.Err)) {
+			excused++
+			c.CheckNow(server)
+		} else {
+			excused = 0
+			c.report(r)
+		}
+	}
+}
+
+// isOwnFault reports whether a check failed because this host lacks resources or a permission.
+func isOwnFault(err error) bool {
+	return slices.ContainsFunc([]unix.Errno{
+		unix.EMFILE, unix.ENFILE, unix.ENOMEM, unix.ENOBUFS, unix.EADDRNOTAVAIL, unix.EADDRINUSE, unix.EPERM, unix.EACCES,
+	}, func(e unix.Errno) bool { return errors.Is(err, e) })
+}

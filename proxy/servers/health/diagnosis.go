@@ -1,0 +1,315 @@
+package health
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/types/catalog"
+)
+
+// This file contains what a Monitor concludes from the results of checks.
+
+// serverState is what a Monitor knows about one server.
+type serverState struct {
+	hang hang
+
+	mu        sync.Mutex     // guards the following fields
+	health    counter        // of the checks that take the legs' path
+	reach     counter        // of the checks from the host's own address; only in a cluster
+	diagnosis servers.Health // the last one that was reported or inherited
+	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
+	confirmed       time.Time
+	countsFrom      time.Time // checks that began earlier had another source or destination, and do not count
+	isKnown         bool      // this daemon has checked the server, or continues the checks of a former one
+	isUpElsewhere   bool      // see SetUpElsewhere
+	isSilent        bool      // the last check on the legs' path got no reply
+	unacceptedSince time.Time // beginning of the first of the consecutive checks whose handshakes have timed out, or zero
+	troubledAt      time.Time // when the server was last down or silent
+	misroutedSince  time.Time // beginning of the first of the consecutive checks that only the legs' source address has lost, or zero
+	chain           chain     // of the watch
+}
+
+// with calls do with the locked state of a server. do must not call the Gateway's Report.
+func (m *Monitor) with(server int, do func(*serverState)) {
+	s := &m.states[server]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	do(s)
+}
+
+// Inherit sets a server's initial health from the stored decisions. Call it before Run.
+func (m *Monitor) Inherit(former servers.Health) {
+	isKept := m.service.Servers[former.Server].Origin == catalog.Kept
+	m.with(former.Server, func(s *serverState) {
+		s.diagnosis = former
+		s.isKnown = isKept
+		switch {
+		case !former.Up && isKept:
+			s.health.state = down
+		case !former.Up:
+			s.health.state = guessedDown
+		case isKept || m.service.Config.Stateful: // one lost check must not make a server stale
+			s.health.state = up
+		}
+	})
+}
+
+// Move restarts a server's checks after its address has changed. now is its initial health at the new address. A single
+// successful check marks it up.
+func (m *Monitor) Move(now servers.Health) {
+	addr := checkedAddr(m.service.Config, m.service.Latest().ServerAddr(now.Server))
+	m.checker.setAddr(now.Server, addr)
+	m.reacher.setAddr(now.Server, addr)
+	m.with(now.Server, func(s *serverState) {
+		s.diagnosis = now
+		s.health = counter{state: guessedUp}
+		if !now.Up {
+			s.health.state = guessedDown
+		}
+		s.reach = counter{state: up}
+		s.countsFrom = time.Now()
+		s.hang.reset()
+	})
+	m.CheckNow(now.Server)
+}
+
+// SetUpElsewhere records whether a server is up in the decisions of the active gateway, while this one is a standby.
+func (m *Monitor) SetUpElsewhere(server int, isUp bool) {
+	m.with(server, func(s *serverState) { s.isUpElsewhere = isUp })
+}
+
+// TakeOver must be called when this gateway may have become active. A server that has failed only this standby's checks may
+// simply accept no source but the virtual IP. So TakeOver checks such a server at once, and a single success marks it up.
+func (m *Monitor) TakeOver() {
+	for server := range m.states {
+		m.with(server, func(s *serverState) {
+			if s.isUpElsewhere && s.health.state.isDown() {
+				s.health = counter{state: guessedDown}
+				s.countsFrom = time.Now()
+				m.CheckNow(server)
+			}
+		})
+	}
+}
+
+// Diagnosis returns a server's health according to this gateway's checks. isSure is false if there is no result yet, or if
+// the server still counts as up but has failed its last check.
+func (m *Monitor) Diagnosis(server int) (diagnosis servers.Health, isSure bool) {
+	m.with(server, func(s *serverState) {
+		diagnosis = s.diagnosis
+		isSure = s.health.state.isDown() || s.health.state == up && s.health.bad == 0
+	})
+	return diagnosis, isSure
+}
+
+// IsDown reports whether this gateway's checks find a server down.
+func (m *Monitor) IsDown(server int) (isDown bool) {
+	m.with(server, func(s *serverState) { isDown = !s.diagnosis.Up })
+	return isDown
+}
+
+// IsUnreached reports whether a server fails the checks from this host's own address. Only these can be compared between
+// gateways, because a standby does not have the virtual IP. It is false without a cluster.
+func (m *Monitor) IsUnreached(server int) (isUnreached bool) {
+	m.with(server, func(s *serverState) { isUnreached = s.reach.state.isDown() })
+	return isUnreached
+}
+
+// IsMisrouted reports whether a server answers checks from this host's own address, but not from the source address of the
+// legs. That points to a routing problem.
+func (m *Monitor) IsMisrouted(server int) (isMisrouted bool) {
+	m.with(server, func(s *serverState) { isMisrouted = s.isSilent && !s.reach.state.isDown() })
+	return isMisrouted
+}
+
+// IsConfirmed reports whether a check that began at or after `since` has confirmed the server's current state, and that state
+// has been reported. It is false while the server is changing between up and down, which takes several checks.
+func (m *Monitor) IsConfirmed(server int, since time.Time) (isConfirmed bool) {
+	m.with(server, func(s *serverState) { isConfirmed = !s.confirmed.IsZero() && !s.confirmed.Before(since) })
+	return isConfirmed
+}
+
+// KnowsAll reports whether every server has been checked at least once, by this daemon or a previous daemon, and the results
+// have been reported.
+func (m *Monitor) KnowsAll() bool {
+	knowsAll := true
+	for server := range m.states {
+		m.with(server, func(s *serverState) { knowsAll = knowsAll && s.isKnown })
+	}
+	return knowsAll
+}
+
+// report turns the result of a check into events.
+func (m *Monitor) report(r Result) {
+	if m.service.Config.Stateful {
+		if m.excuseHandshake(r) {
+			return
+		}
+		result := classify(r)
+		if result == servers.Refused && !m.service.Config.Health.Watch { // it may take one connection at a time, and merely be busy
+			result = servers.Silent
+			if m.gateway.HasOpenLeg(r.Server) {
+				result, r.Err = servers.Accepted, nil
+			}
+		}
+		m.gateway.Report(servers.Checked{
+			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: result, Identity: r.Captured,
+			Elsewhere: r.Err != nil && m.gateway.IsReachedElsewhere(r.Server),
+		})
+	}
+	if m.gateway.IsStandby() { // the check came from the host's own address
+		m.countReach(r)
+	}
+	var agrees, hasReappeared bool
+	var now state
+	m.with(r.Server, func(s *serverState) {
+		s.notePath(r)
+		agrees = !r.Began.Before(s.countsFrom) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
+		now = s.health.state
+		wasSilent := s.isSilent
+		s.isSilent = classify(r) == servers.Silent
+		hasReappeared = wasSilent && !s.isSilent
+	})
+	if hasReappeared && !m.service.Config.Stateful {
+		m.gateway.Report(servers.Reappeared{Service: m.service.Index, Server: r.Server})
+	}
+	if r.Err != nil && now == up && !m.service.Config.Stateful {
+		m.gateway.Report(servers.Failing{Service: m.service.Index, Server: r.Server})
+	}
+	if agrees {
+		diagnosis := m.diagnose(r)
+		diagnosis.DropsLegs = now == down && m.dropsLegs(r.Server)
+		m.with(r.Server, func(s *serverState) { s.diagnosis = diagnosis })
+		m.gateway.Report(diagnosis)
+		m.with(r.Server, func(s *serverState) { s.confirmed = r.Began })
+	}
+	m.with(r.Server, func(s *serverState) { s.isKnown = true })
+}
+
+// excuseHandshake reports whether to ignore a stateful server's check whose TCP handshake has timed out. That timeout is
+// short, to detect a dead machine quickly. But a machine that still answers on older connections is alive: its accept queue
+// is full, or only the checks are lost. Like any slow server, it gets lag.limit to recover.
+func (m *Monitor) excuseHandshake(r Result) bool {
+	var since time.Time
+	m.with(r.Server, func(s *serverState) {
+		switch {
+		case !isUnaccepted(r):
+			s.unacceptedSince = time.Time{}
+		case s.unacceptedSince.IsZero():
+			s.unacceptedSince = r.Began
+		}
+		since = s.unacceptedSince
+	})
+	if !isUnaccepted(r) || time.Since(since) >= m.service.Config.Lag.Limit {
+		return false
+	}
+	after := r.Began.Add(slack) // the last packets of a dead machine can arrive after the check has begun
+	heardAt, _ := m.LastHeard(r.Server, r.Began)
+	return heardAt.After(after) || m.gateway.HasHeardLeg(r.Server, after)
+}
+
+// isUnaccepted reports whether a check's TCP handshake has got no reply.
+func isUnaccepted(r Result) bool { return isOfConnect(r.Err) && classify(r) == servers.Silent }
+
+// neighborRetry is how long Linux waits before it repeats a lost ARP request or neighbor solicitation (retrans_time_ms in arp(7)).
+// A server can stay unreachable for that long after the network has returned.
+const neighborRetry = time.Second
+
+// mayBeOwnNetwork reports whether the gateway's own network may have failed a check. A server's silence counts only if another
+// server has been up and answering since neighborRetry before the check.
+//
+// A gateway that returns from an isolation has the virtual IP for a moment beside its successor, and each server replies to only
+// one of them. So a server that answers the host's own address gets lag.limit to answer the virtual IP again.
+func (m *Monitor) mayBeOwnNetwork(r Result) bool {
+	var networkWorks, mayReplyElsewhere bool
+	since := r.Began.Add(-neighborRetry)
+	for server := range m.states {
+		m.with(server, func(s *serverState) { networkWorks = networkWorks || !s.isTroubled() && s.troubledAt.Before(since) })
+	}
+	m.with(r.Server, func(s *serverState) {
+		mayReplyElsewhere = m.gateway.HasCluster && time.Since(s.misroutedSince) < m.service.Config.Lag.Limit
+	})
+	return classify(r) == servers.Silent && (!networkWorks || mayReplyElsewhere)
+}
+
+func (s *serverState) isTroubled() bool { return s.isSilent || s.health.state.isDown() }
+
+// notePath records the times that mayBeOwnNetwork needs. Call it before the check is counted.
+func (s *serverState) notePath(r Result) {
+	if s.isTroubled() {
+		s.troubledAt = time.Now()
+	}
+	switch answersOwnAddress := s.reach.bad == 0; {
+	case !isUnaccepted(r) || !answersOwnAddress:
+		s.misroutedSince = time.Time{}
+	case s.misroutedSince.IsZero():
+		s.misroutedSince = r.Began
+	}
+}
+
+// countReach counts a check from the host's own address.
+func (m *Monitor) countReach(r Result) {
+	m.with(r.Server, func(s *serverState) { s.reach.add(m.reacher.cfg, r.Err == nil, r.IsRegular) })
+}
+
+// diagnose returns a server's health after a check that agrees with its state.
+func (m *Monitor) diagnose(r Result) servers.Health {
+	diagnosis := servers.Health{Service: m.service.Index, Server: r.Server}
+	// Between two requests, a check is only a handshake if the program has answered the last request.
+	hasAnswered := r.Answered || m.checker.cfg.RequestInterval > 0
+	switch {
+	case r.Err != nil:
+		diagnosis.Failure = failureOf(r)
+		diagnosis.Reason = fmt.Sprintf("health check failed: %v", r.Err)
+		diagnosis.Declines = m.saysNo(r.Err)
+		diagnosis.IsExcused = m.mayBeOwnNetwork(r)
+	case !hasAnswered && m.states[r.Server].hang.isRecent():
+		diagnosis.Failure = servers.Hanging
+		diagnosis.Reason = servers.Hanging.Text()
+		diagnosis.Hangs = true
+	default:
+		diagnosis.Up = true
+	}
+	return diagnosis
+}
+
+// failureOf returns the code for a check that has failed.
+func failureOf(r Result) servers.Failure {
+	switch {
+	case errors.Is(r.Err, errWrongResponse):
+		return servers.CheckDeclined
+	case classify(r) == servers.Refused:
+		return servers.CheckRefused
+	case isOfConnect(r.Err):
+		return servers.CheckUnreachable
+	case classify(r) == servers.Silent && !errors.Is(r.Err, errHandshake):
+		return servers.CheckSilent
+	}
+	return servers.CheckFailed
+}
+
+// saysNo reports whether a check has failed because the server actively declines clients: by a wrong response, or by a closed
+// health.port. A closed service port does not count: trying such a server does no harm, because it refuses clients too.
+func (m *Monitor) saysNo(err error) bool {
+	if m.service.Config.Health.IsAdvisory {
+		return false
+	}
+	hasClosedHealthPort := m.service.Config.Health.Port != 0 && errors.Is(err, unix.ECONNREFUSED)
+	return hasClosedHealthPort || errors.Is(err, errWrongResponse)
+}
+
+// dropsLegs reports whether on_marked_down should close the connections to a server that is down. In a cluster it returns
+// false if the fault may lie with this gateway, because the connections could still continue: on another gateway, or once the
+// route to the virtual IP is back.
+func (m *Monitor) dropsLegs(server int) bool {
+	if m.service.Config.OnMarkedDown != configs.MarkedDownShutdown || m.gateway.IsStandby() {
+		return false
+	}
+	return !m.gateway.HasCluster || m.IsUnreached(server) && !m.gateway.IsReachedElsewhere(server)
+}

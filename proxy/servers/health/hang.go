@@ -1,0 +1,101 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/servers"
+	"sttcp/proxy/types/conn"
+)
+
+// A server whose program hangs still accepts connections, because its kernel does that. Only a health check with
+// `expect` would notice. Without it, a server counts as down for hungFor after hungAfter connections in a row have
+// dropped it because of lag.limit. Then new connections try it again. awaitRecovery can end that time early.
+const (
+	hungAfter = 3
+	hungFor   = 10 * time.Second
+)
+
+// hang records whether connections find that a server hangs.
+type hang struct {
+	lags atomic.Int32              // number of connections that have dropped the server since it last answered one
+	at   atomic.Pointer[time.Time] // time when that number last reached or exceeded hungAfter
+}
+
+// isRecent reports whether connections have found the server hung within hungFor.
+func (h *hang) isRecent() bool {
+	at := h.at.Load()
+	return at != nil && time.Since(*at) < hungFor
+}
+
+func (h *hang) reset() {
+	h.lags.Store(0)
+	h.at.Store(nil)
+}
+
+// NoteLost handles a lost leg. For a stateless service, a server that has not answered for lag.limit moves closer to counting
+// as hung. For a stateful service, the group decides; NoteLost only tells it if no other gateway reaches a silent server
+// either.
+func (m *Monitor) NoteLost(lost conn.Lost) {
+	server := m.service.Latest().Find(lost.Server)
+	if server < 0 {
+		return
+	}
+	if m.service.Config.Stateful {
+		if lost.Why == conn.LostSilent && !m.gateway.IsReachedElsewhere(server) {
+			m.gateway.Report(servers.ReachedNowhere{Service: m.service.Index, Server: server})
+		}
+		return
+	}
+	hasNotAnswered := lost.Why == conn.LostLags && lost.Age >= m.service.Config.Lag.Limit && !lost.Differs
+	if !hasNotAnswered {
+		return
+	}
+	h := &m.states[server].hang
+	if h.lags.Add(1) < hungAfter {
+		return
+	}
+	isNews := !h.isRecent()
+	h.at.Store(new(time.Now()))
+	if isNews {
+		select {
+		case m.hung <- server:
+		default: // the server stays down for hungFor
+		}
+	}
+}
+
+// awaitRecovery detects that a hung server's process has resumed, so that the server need not stay down for all of hungFor.
+// It opens a connection, half-closes it, and waits for the process to react. Only a delayed reaction counts. A prompt
+// reaction means that the process was not paused, and that some other part of it hangs.
+func (m *Monitor) awaitRecovery(ctx context.Context, server int) {
+	ctx, cancel := context.WithTimeout(ctx, hungFor)
+	defer cancel()
+	c, err := m.checker.cfg.Dialer.DialContext(ctx, "tcp", m.service.Latest().ServerAddr(server).String())
+	if err != nil {
+		return
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
+	began := time.Now()
+	_ = c.(*net.TCPConn).CloseWrite() // Read fails too
+	_, err = c.Read(make([]byte, 1))
+	hasReacted := err == nil || errors.Is(err, io.EOF)
+	if hasReacted && time.Since(began) > m.service.Config.Health.ConnectTimeout {
+		m.states[server].hang.reset()
+	}
+}
+
+// NoteEnded resets the hang counter of each server that has sent its whole response on a closed connection.
+func (m *Monitor) NoteEnded(c conn.Conn) {
+	for _, leg := range c.Legs {
+		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !conn.Before(leg.Sent, c.ResponseEnd-1)
+		if server := m.service.Latest().Find(leg.Server); server >= 0 && hasAnswered {
+			m.states[server].hang.lags.Store(0)
+		}
+	}
+}

@@ -1,0 +1,72 @@
+package health
+
+import (
+	"errors"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/e2e/bubble"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// TestHungServer checks that a server is down although it accepts connections, if several connections in a row
+// have dropped it because it did not answer.
+func TestHungServer(t *testing.T) { bubble.Test(t, testHungServer) }
+
+func testHungServer(t *testing.T) {
+	cfg := &configs.Service{Lag: configs.Lag{Limit: time.Second}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
+	m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{{ID: 7}, {ID: 8}}}, Gateway{})
+	down := func() bool { return !m.diagnose(Result{Server: 1}).Up }
+	lost := conn.Lost{Server: 8, Why: conn.LostLags, Age: cfg.Lag.Limit}
+	other := lost
+	other.Age = 0
+	for range hungAfter {
+		m.NoteLost(other) // the server has responded, but differently
+	}
+	m.NoteLost(lost)
+	m.NoteLost(lost)
+	if down() {
+		t.Error("a server that has given other responses is down")
+	}
+	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
+	m.NoteLost(lost)
+	if down() {
+		t.Error("a server that has answered in between is down")
+	}
+	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8, Sent: ^uint32(99)}}}) // it lacks 100 bytes
+	m.NoteLost(lost)
+	m.NoteLost(lost)
+	if !down() || !m.diagnose(Result{}).Up {
+		t.Errorf("down: s2 %v, s1 %q", down(), m.diagnose(Result{}).Reason)
+	}
+	time.Sleep(hungFor)
+	if down() || m.diagnose(Result{Server: 1, Err: errors.New("refused")}).Up {
+		t.Error("the server is not tried again, or a failed check does not count")
+	}
+}
+
+// A hung server is up again if its program reacts after a pause. A program that has reacted all the time hangs elsewhere.
+func TestRecoveryFromHang(t *testing.T) {
+	const pause = 100 * ms
+	for prompt, wantsUp := range map[time.Duration]bool{ms: true, time.Minute: false} {
+		addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) {
+			io.Copy(io.Discard, c)
+			time.Sleep(pause)
+		})
+		cfg := &configs.Service{Health: configs.Health{ConnectTimeout: prompt}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
+		server := catalog.Server{Server: configs.Server{Address: addr.Addr(), Port: addr.Port()}}
+		m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{server}}, Gateway{})
+		m.checker.cfg.Dialer = net.Dialer{}
+		for range hungAfter {
+			m.NoteLost(conn.Lost{Why: conn.LostLags})
+		}
+		m.awaitRecovery(t.Context(), <-m.hung)
+		if isUp := m.diagnose(Result{}).Up; isUp != wantsUp {
+			t.Errorf("a reaction after %v, where %v is prompt: up is %t", pause, prompt, isUp)
+		}
+	}
+}

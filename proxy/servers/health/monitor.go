@@ -1,0 +1,143 @@
+package health
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/servers"
+	"sttcp/proxy/types/catalog"
+)
+
+// Gateway is what a Monitor needs from the rest of the gateway. The Monitor calls these functions concurrently.
+type Gateway struct {
+	// Report passes an event to the service's group.
+	Report func(servers.Event)
+	// Source returns the source address for connections to a server. If it is invalid, the kernel chooses.
+	Source func(server netip.Addr) netip.Addr
+	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
+	IsReachedElsewhere func(server int) bool
+	// HasHeardLeg reports whether the server with an index has sent a packet after a time, on a leg that was open before.
+	HasHeardLeg func(server int, since time.Time) bool
+	// HasOpenLeg reports whether the server with an index has a leg that it has not closed.
+	HasOpenLeg func(server int) bool
+	// IsStandby reports whether another gateway is active, or may still get the packets for the virtual IP. Source then
+	// leaves the choice to the kernel.
+	IsStandby func() bool
+	// HasCluster is true if the gateway is compared with others, see Monitor.IsUnreached.
+	HasCluster bool
+	// TLS is the configuration for checks by TLS, or nil.
+	TLS *tls.Config
+}
+
+// Monitor finds out which servers of one service work, and reports that as events. It identifies a server by its index
+// in the service. Its methods may be called concurrently, and only Run blocks.
+type Monitor struct {
+	service *catalog.Service
+	gateway Gateway
+	checker *Checker // its checks take the legs' path
+	reacher *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
+
+	challenges []chan struct{} // wakes the watch of each server, see Challenge
+	states     []serverState
+	hung       chan int // servers that have just been found to hang, for Run
+}
+
+// NewMonitor returns the monitor of a service. All servers count as up until Inherit or Run say otherwise.
+func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
+	m := &Monitor{service: s, gateway: gateway, states: make([]serverState, len(s.Servers)), hung: make(chan int, len(s.Servers))}
+	cfg := configOf(s.Config, gateway.TLS)
+	cfg.Dialer = Dialer(gateway.Source)
+	var addrs []netip.AddrPort
+	for i := range s.Servers {
+		addrs = append(addrs, checkedAddr(s.Config, s.ServerAddr(i)))
+	}
+	m.checker = New(cfg, addrs, m.report)
+	cfg.Dialer = net.Dialer{}
+	cfg.IsPaused = gateway.IsStandby
+	if s.Config.Stateful { // a failover waits until the standby misses the server too
+		cfg.Fall = 1
+	}
+	m.reacher = New(cfg, addrs, m.countReach)
+	for i := range m.states {
+		m.states[i].diagnosis = servers.Health{Service: s.Index, Server: i, Up: true}
+		m.states[i].reach.state = up
+		m.challenges = append(m.challenges, make(chan struct{}, 1))
+		if s.Config.Watches() {
+			m.states[i].chain = m.inheritChain(i)
+		}
+	}
+	return m
+}
+
+// Run checks the servers until ctx ends. Call it once.
+func (m *Monitor) Run(ctx context.Context) {
+	m.checker.Run()
+	if m.gateway.HasCluster {
+		m.reacher.Run()
+	}
+	var watches sync.WaitGroup
+	if m.service.Config.Watches() {
+		for server := range m.states {
+			watches.Go(func() { m.watch(ctx, server) })
+		}
+	}
+	for ctx.Err() == nil {
+		select {
+		case server := <-m.hung:
+			watches.Go(func() { m.awaitRecovery(ctx, server) })
+		case <-ctx.Done():
+		}
+	}
+	m.checker.Close()
+	m.reacher.Close()
+	watches.Wait()
+}
+
+// CheckNow requests an additional check of a server, see Checker.CheckNow.
+func (m *Monitor) CheckNow(server int) { m.checker.CheckNow(server) }
+
+// Path returns the way on which the checks reach a port of a server.
+func (m *Monitor) Path(to netip.AddrPort) Path {
+	return Path{From: m.gateway.Source(to.Addr()), To: to}
+}
+
+// classify returns what a check shows about a server. A server's kernel accepts connections even if the program
+// hangs, so only a response shows that the program works.
+func classify(r Result) servers.Result {
+	var failed *net.OpError
+	switch {
+	case r.Answered:
+		return servers.Answered
+	case errors.Is(r.Err, unix.ECONNREFUSED):
+		return servers.Refused
+	case errors.Is(r.Err, errHandshake): // no request reaches such a server, so it has not closed a leg on purpose
+		return servers.Silent
+	case isOfConnect(r.Err), errors.As(r.Err, &failed) && failed.Timeout():
+		return servers.Silent
+	}
+	return servers.Accepted
+}
+
+// CheckPort runs TCP checks of addr at the service's interval until ctx ends. It pauses while isNeeded returns false. It
+// calls report after each check whose result agrees with the port's state, which follows `rise` and `fall`.
+func (m *Monitor) CheckPort(ctx context.Context, addr netip.AddrPort, isNeeded func() bool, report func(isUp bool)) {
+	keys := m.checker.cfg
+	cfg := Config{Interval: keys.Interval, Timeout: keys.ConnectTimeout, Rise: keys.Rise, Fall: keys.Fall, Dialer: keys.Dialer}
+	cfg.IsPaused = func() bool { return !isNeeded() }
+	results := counter{state: up}
+	checker := New(cfg, []netip.AddrPort{addr}, func(r Result) {
+		if results.add(cfg, r.Err == nil, r.IsRegular) {
+			report(r.Err == nil)
+		}
+	})
+	checker.Run()
+	<-ctx.Done()
+	checker.Close()
+}

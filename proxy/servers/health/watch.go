@@ -1,0 +1,414 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/servers"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/support/wait"
+	"sttcp/takeover/listen"
+)
+
+// This file contains the watch: an unbroken chain of idle connections to a stateful program, which proves that the program has
+// not restarted. Many servers close idle connections, so the chain has two connections of different ages:
+//
+//	A |-----------x
+//	B |-----x
+//	C       |-----------x
+//	D             |-----------x
+//
+// An open connection alone is no sign of life, because a child process can keep it open after the program's death, as during a
+// snapshot of Redis. A new connection would then lead to the next process. So the watch opens a connection only after the program
+// has closed one of the two connections and kept the other: at its idle timeout (A, C), or in response to the watch's FIN (B).
+
+const (
+	keepAliveEvery = time.Second
+	// overlap is how long an older connection must outlive the handshake of a new one, which then belongs to the same process.
+	// It covers the retransmission of a crashed program's FIN.
+	overlap = 300 * time.Millisecond
+	// finTimeout is how long a program may take to respond to a FIN before it counts as not watched. The resync unit waits for
+	// longer than this before it overwrites a server.
+	finTimeout = 600 * time.Millisecond
+	// redialAfter is the pause after a failed attempt to connect. After each chain that has lasted less than shortChain, the
+	// pause doubles, up to maxWatchPause.
+	redialAfter, shortChain, maxWatchPause = 250 * time.Millisecond, 2 * time.Second, time.Minute
+)
+
+// Until the server has closed a connection, the gap between the chain's two connections doubles from firstGap up to lastGap. A
+// server that closes idle connections in periodic sweeps needs a gap longer than its period: Redis sweeps each second, and
+// Node.js every 30 s. But each connection may start a process, or upset an old server by its end. So if the health checks leave
+// the program alone, the only gaps are quietGap and lastGap.
+const firstGap, quietGap, lastGap = 600 * time.Millisecond, 1200 * time.Millisecond, 75 * time.Second
+
+var keepAlives = net.KeepAliveConfig{Enable: true, Idle: keepAliveEvery, Interval: keepAliveEvery, Count: 100}
+
+// chain contains the open connections that are known to lead to one process, the oldest first. The zero value is no chain.
+type chain struct {
+	since time.Time
+	conns []*net.TCPConn
+	// isUnresponsive means that the program has not responded to a FIN, although it has done so before.
+	isUnresponsive bool
+}
+
+// gap returns the difference between the ages of the connections.
+func (c chain) gap() time.Duration { return ageOf(c.conns[0]) - ageOf(c.conns[len(c.conns)-1]) }
+
+// wasRenewed reports whether the program has closed a connection of the chain. Some programs never read, and so never see a FIN.
+func (c chain) wasRenewed() bool { return c.gap() > firstGap/2 }
+
+// watch keeps a chain to a stateful server until ctx ends, and reports when a chain begins and breaks.
+func (m *Monitor) watch(ctx context.Context, server int) {
+	w := watcher{Monitor: m, server: server}
+	for pause := time.Duration(0); wait.Sleep(ctx, pause) && w.begin(ctx); {
+		since := w.chain().since
+		heardAt := w.extend(ctx)
+		w.replace(chain{})
+		if ctx.Err() != nil {
+			return
+		}
+		m.gateway.Report(servers.Disconnected{Service: m.service.Index, Server: server, HeardAt: heardAt})
+		pause = min(max(2*pause, redialAfter), maxWatchPause)
+		if time.Since(since) >= shortChain {
+			pause = 0
+		}
+	}
+}
+
+// watcher is the goroutine of one server's watch. Only it writes serverState.chain.
+type watcher struct {
+	*Monitor
+	server int
+}
+
+func (w watcher) chain() (c chain) {
+	w.with(w.server, func(s *serverState) { c = s.chain })
+	return c
+}
+
+// replace sets the chain, and closes the connections that have left it. The next daemon inherits the chain at a reload.
+func (w watcher) replace(next chain) {
+	former := w.chain()
+	w.with(w.server, func(s *serverState) { s.chain = next })
+	for _, conn := range next.conns {
+		listen.PassOnConnection(fmt.Sprint(w.labelOfChain(w.server), next.since.UnixNano()), conn)
+	}
+	for _, conn := range former.conns {
+		if !slices.Contains(next.conns, conn) {
+			_ = listen.CloseConnection(conn) // nothing was written that could be lost
+		}
+	}
+}
+
+func (m *Monitor) labelOfChain(server int) string { return m.service.ServerAddr(server).String() + "/" }
+
+// inheritChain returns the chain to a server that the daemon before a reload has left, if there is one.
+func (m *Monitor) inheritChain(server int) (c chain) {
+	label, conns := listen.InheritConnections(m.labelOfChain(server))
+	since, _ := strconv.ParseInt(strings.TrimPrefix(label, m.labelOfChain(server)), 10, 64) // replace has formatted it
+	for _, conn := range conns {
+		_ = conn.SetKeepAliveConfig(keepAlives) // it fails only if the connection has ended, which extend notices
+		c = chain{since: time.Unix(0, since), conns: append(c.conns, conn)}
+	}
+	slices.SortFunc(c.conns, func(a, b *net.TCPConn) int { return cmp.Compare(ageOf(b), ageOf(a)) })
+	if len(c.conns) == 2 && wasAskedToClose(c.conns[0]) { // a chain's first two connections have about the same age
+		slices.Reverse(c.conns)
+	}
+	return c
+}
+
+// begin returns true when there is a chain, or false when ctx has ended.
+func (w watcher) begin(ctx context.Context) bool {
+	c := w.chain()
+	for isFirst := true; len(c.conns) == 0; isFirst = false {
+		if conn := w.dial(ctx); conn != nil {
+			c = chain{since: time.Now(), conns: []*net.TCPConn{conn}}
+			break
+		}
+		if isFirst {
+			w.gateway.Report(servers.Watched{Service: w.service.Index, Server: w.server})
+		}
+		if !wait.Sleep(ctx, redialAfter) {
+			return false
+		}
+	}
+	w.replace(c)
+	w.gateway.Report(servers.Watched{Service: w.service.Index, Server: w.server, IsOpen: true})
+	return true
+}
+
+// dial returns a new connection, or nil. In a cluster it prefers the host's own address, because a connection from the virtual IP
+// would end when that address moves.
+func (w watcher) dial(ctx context.Context) *net.TCPConn {
+	path := w.Path(w.service.ServerAddr(w.server))
+	paths := []Path{path}
+	if w.gateway.HasCluster && path.From.IsValid() {
+		paths = []Path{{To: path.To}, path}
+	}
+	for _, path := range paths {
+		dialer := path.Dialer()
+		dialer.KeepAliveConfig = keepAlives
+		dialer.Timeout = keepAliveEvery
+		if conn, err := dialer.DialContext(ctx, "tcp", path.To.String()); err == nil {
+			return conn.(*net.TCPConn)
+		}
+	}
+	return nil
+}
+
+// ending is the end of a connection.
+type ending struct {
+	conn *net.TCPConn
+	err  error
+}
+
+// renewal is the state of extend.
+type renewal struct {
+	watcher
+	ends      chan ending
+	lifetime  time.Duration // of the last connection that the server has closed by itself, or 0
+	askedAt   time.Time     // when the newer connection has sent its FIN, or zero
+	overlap   time.Duration // how long the remaining connection must outlive the candidate's handshake
+	candidate *net.TCPConn  // it joins the chain after the overlap
+	due       <-chan time.Time
+}
+
+// extend keeps the chain whole. It returns when the chain breaks, with the last time at which the process is known to have run,
+// or when ctx ends.
+func (w watcher) extend(ctx context.Context) (heardAt time.Time) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r := renewal{watcher: w, ends: make(chan ending), overlap: overlap}
+	defer func() { _ = closeIfAny(r.candidate) }()
+	for _, conn := range w.chain().conns {
+		go w.awaitEnd(ctx, conn, r.ends)
+	}
+	r.due = time.After(r.untilRenewal())
+	if conns := w.chain().conns; len(conns) == 2 && wasAskedToClose(conns[1]) { // the daemon before a reload has begun a renewal
+		r.askedAt = time.Now().Add(-overlap)
+		r.due = time.After(finTimeout)
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return time.Time{}
+		case end := <-r.ends:
+			if isLast := len(w.chain().conns) == 1; end.conn != r.candidate && (isLast || end.showsReboot()) {
+				return lastData(end.conn).Add(-slack) // an ACK would prove less: a child process can outlive the program
+			}
+			r.remove(end.conn)
+		case <-w.challenges[w.server]:
+			if w.chain().wasRenewed() && r.askedAt.IsZero() {
+				r.askToClose()
+			}
+		case <-r.due:
+			r.advance(ctx)
+		}
+	}
+}
+
+// remove takes a connection that has ended out of the chain, and plans its replacement.
+func (r *renewal) remove(ended *net.TCPConn) {
+	c := r.chain()
+	r.overlap = overlap
+	r.due = time.After(0)
+	switch {
+	case ended == c.conns[0]:
+		r.lifetime = ageOf(ended)
+	case !r.askedAt.IsZero():
+		// A prompt close is the response to the FIN. A longer overlap would only risk meeting the other connection's idle timeout.
+		r.overlap = min(overlap, time.Since(r.askedAt))
+	default:
+		r.due = time.After(maxWatchPause) // the server has no room for a second connection
+	}
+	_ = closeIfAny(r.candidate) // if there is a candidate, that is what has ended
+	r.candidate = nil
+	r.askedAt = time.Time{}
+	c.conns = slices.DeleteFunc(slices.Clone(c.conns), func(conn *net.TCPConn) bool { return conn == ended })
+	r.replace(c)
+}
+
+// advance takes the next step towards a new connection of the chain.
+func (r *renewal) advance(ctx context.Context) {
+	switch c := r.chain(); {
+	case !r.askedAt.IsZero():
+		r.setUnresponsive(c.wasRenewed())
+	case len(c.conns) == 2:
+		r.askToClose()
+	case r.candidate == nil:
+		r.openCandidate(ctx)
+	case isOpenAtServer(c.conns[0]): // otherwise the end of that connection is about to arrive
+		c.conns = []*net.TCPConn{c.conns[0], r.candidate}
+		r.candidate = nil
+		r.replace(c)
+		r.setUnresponsive(false)
+		r.due = time.After(r.untilRenewal())
+	}
+}
+
+// askToClose sends a FIN on the newer connection, unless the server has just closed the older connection.
+func (r *renewal) askToClose() {
+	conns := r.chain().conns
+	if !isOpenAtServer(conns[0]) {
+		return // that end is about to arrive
+	}
+	_ = conns[1].CloseWrite() // it fails only if the connection has ended, which extend notices
+	r.askedAt = time.Now()
+	r.due = time.After(finTimeout)
+}
+
+func (r *renewal) openCandidate(ctx context.Context) {
+	if r.candidate = r.dial(ctx); r.candidate == nil {
+		r.due = time.After(redialAfter)
+		return
+	}
+	go r.awaitEnd(ctx, r.candidate, r.ends)
+	r.due = time.After(r.overlap)
+}
+
+// setUnresponsive reports a change of chain.isUnresponsive. The program may only be busy, so it keeps its clients. But the status
+// promises nothing meanwhile, and the program is no source for a copy.
+func (w watcher) setUnresponsive(is bool) {
+	if w.chain().isUnresponsive != is {
+		w.with(w.server, func(s *serverState) { s.chain.isUnresponsive = is })
+		w.gateway.Report(servers.Watched{Service: w.service.Index, Server: w.server, IsOpen: !is})
+	}
+}
+
+// untilRenewal returns the time until the chain needs a new connection.
+func (r *renewal) untilRenewal() time.Duration {
+	const never = 1 << 62
+	c := r.chain()
+	var wantedGap time.Duration
+	switch isQuiet := r.leavesProgramAlone(); {
+	case len(c.conns) == 1:
+		return 0
+	case r.lifetime > 0:
+		wantedGap = max(r.lifetime/2, firstGap)
+	case isQuiet && !c.wasRenewed():
+		wantedGap = quietGap
+	case isQuiet:
+		wantedGap = lastGap
+	default:
+		wantedGap = min(max(2*c.gap(), firstGap), lastGap)
+	}
+	if isNearEnough := c.gap() > wantedGap*3/4; isNearEnough {
+		return never
+	}
+	return wantedGap - ageOf(c.conns[0])
+}
+
+// Challenge asks a server's program for a sign of life, because something suggests a restart that the watch has not seen. It does
+// not wait. If the program gives no sign, the watch reports servers.Watched.
+func (m *Monitor) Challenge(server int) {
+	select {
+	case m.challenges[server] <- struct{}{}:
+	default:
+	}
+}
+
+// leavesProgramAlone reports whether the health checks reach the service's program rarely or never.
+func (m *Monitor) leavesProgramAlone() bool {
+	const rarely = 10 * time.Second
+	return m.checker.cfg.ConnectsOnly() || m.service.Config.Health.Port != 0 || m.checker.cfg.Interval >= rarely
+}
+
+// awaitEnd discards what the server sends, and reports the end of the connection. It first introduces a new connection.
+func (w watcher) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- ending) {
+	if infoOf(conn).Bytes_sent == 0 {
+		w.introduce(conn)
+	}
+	_, err := io.Copy(io.Discard, conn)
+	select {
+	case ends <- ending{conn, err}:
+	case <-ctx.Done():
+	}
+}
+
+// introduce sends the PROXY header, and completes the TLS handshake. After a failure, the server ends the connection.
+func (w watcher) introduce(conn *net.TCPConn) {
+	defer panics.Contain(func() { _ = conn.Close() })
+	_, _ = introduce(conn, Config{Header: w.service.Config.ProxyProtocol, TLS: w.gateway.TLS})
+}
+
+// showsReboot reports whether the server's kernel has answered a keep-alive by a RST, because it has lost the connection. A RST at
+// any other time comes from a program that has aborted the connection.
+func (e ending) showsReboot() bool {
+	return errors.Is(e.err, unix.ECONNRESET) && infoOf(e.conn).Probes > 0
+}
+
+func closeIfAny(conn *net.TCPConn) error {
+	if conn == nil {
+		return nil
+	}
+	return conn.Close()
+}
+
+// IsWatched reports whether the watch has a chain to a server, and would notice a restart.
+func (m *Monitor) IsWatched(server int) bool {
+	c := watcher{m, server}.chain()
+	return len(c.conns) > 0 && !c.isUnresponsive
+}
+
+// LastHeard returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if
+// their chain has begun before openedBy, and its break has not been reported.
+func (m *Monitor) LastHeard(server int, openedBy time.Time) (heardAt time.Time, isOpen bool) {
+	c := watcher{m, server}.chain()
+	if len(c.conns) == 0 || !c.since.Before(openedBy) {
+		return time.Time{}, false
+	}
+	for _, conn := range c.conns {
+		if at := lastAck(conn); at.After(heardAt) && isOpenAtServer(conn) {
+			heardAt = at
+		}
+	}
+	return heardAt, true
+}
+
+func isOpenAtServer(conn *net.TCPConn) bool {
+	return slices.Contains([]uint8{unix.BPF_TCP_ESTABLISHED, unix.BPF_TCP_FIN_WAIT1, unix.BPF_TCP_FIN_WAIT2}, infoOf(conn).State)
+}
+
+// wasAskedToClose reports whether the server's kernel has acknowledged the watch's FIN. A SYN and a FIN count as one byte each.
+func wasAskedToClose(conn *net.TCPConn) bool {
+	info := infoOf(conn)
+	return info.Bytes_acked == info.Bytes_sent-info.Bytes_retrans+2
+}
+
+func lastAck(conn *net.TCPConn) time.Time {
+	return time.Now().Add(-milliseconds(infoOf(conn).Last_ack_recv))
+}
+
+// lastData returns when the server has last sent data on a connection, or else when the connection was opened.
+func lastData(conn *net.TCPConn) time.Time {
+	return time.Now().Add(-milliseconds(infoOf(conn).Last_data_recv))
+}
+
+// ageOf returns how long a connection has been idle. The watch sends data only at the beginning.
+func ageOf(conn *net.TCPConn) time.Duration { return milliseconds(infoOf(conn).Last_data_sent) }
+
+func milliseconds(n uint32) time.Duration { return time.Duration(n) * time.Millisecond }
+
+// infoOf returns the kernel's state of a connection, or the zero value if that is closed.
+func infoOf(conn *net.TCPConn) (info unix.TCPInfo) {
+	socket, err := conn.SyscallConn()
+	if err != nil {
+		return info
+	}
+	_ = socket.Control(func(fd uintptr) { // it fails only if the connection is closed
+		if now, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			info = *now
+		}
+	})
+	return info
+}

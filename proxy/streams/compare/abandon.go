@@ -1,0 +1,96 @@
+package compare
+
+import (
+	"fmt"
+
+	"sttcp/proxy/protocol"
+	"sttcp/proxy/types/conn"
+)
+
+// This file decides what it means that the servers of a stateful service have stopped at different bytes, after their client has
+// left or stopped reading. Within a download, that is harmless. But if a write was under way or waiting, the server that has
+// come further may have changed more data.
+
+const (
+	// maxInput is how many bytes of the open requests a connection keeps. Web servers limit a header to this size.
+	maxInput = 8 << 10
+	// minDownload is by how many bytes a download is longer than its request, at least.
+	minDownload = 1 << 10
+)
+
+// input is what a client has sent since it last had all responses.
+type input struct {
+	beginning   []byte // at most maxInput bytes; empty if the daemon has missed them
+	first       uint32 // number of the first byte
+	ack         uint32 // the acknowledgement number with which that byte was sent
+	isPipelined bool   // the client has sent more while it was receiving a response
+
+	// mayFollowWrite is set if some earlier input was no known read. Its response may only have paused when this input began.
+	mayFollowWrite bool
+}
+
+// end returns the number after the bytes that are kept.
+func (in *input) end() uint32 { return in.first + uint32(len(in.beginning)) }
+
+// hasOnlyReads reports whether the input is known up to a number, and consists of safe HTTP requests.
+func (in *input) hasOnlyReads(upTo uint32) bool {
+	var http protocol.Requests
+	http.Write(in.beginning)
+	return in.end() == upTo && !http.Lost() && http.Count() > 0 && !http.HasWritten()
+}
+
+// noteRequest records a segment of the client.
+func (in *input) noteRequest(rules *Rules, v *conn.View) {
+	if !rules.Strict || !v.Turn {
+		return
+	}
+	if v.Seq == v.FirstRequest {
+		*in = input{first: v.Seq, ack: v.Ack}
+	} else if v.BeginsExchange {
+		mayFollowWrite := in.mayFollowWrite || !in.hasOnlyReads(v.Seq)
+		*in = input{beginning: in.beginning[:0], first: v.Seq, ack: v.Ack, mayFollowWrite: mayFollowWrite}
+	}
+	in.isPipelined = in.isPipelined || v.Ack != in.ack
+	if v.Seq == in.end() {
+		in.beginning = append(in.beginning, v.Data[:min(len(v.Data), maxInput-len(in.beginning))]...)
+	}
+}
+
+// afterEarlyStop returns the verdict for a connection that seems abandoned.
+func (c *Conn) afterEarlyStop() *conn.Command {
+	v := &c.view
+	if onlyReads := c.onlyReads(); onlyReads || c.isSingleDownload() {
+		isCertain := c.bounds.hasFramedRequests(v.Requested) || !c.input.mayFollowWrite
+		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}, OnlyReads: onlyReads && isCertain}
+	}
+	c.place = fmt.Sprintf("the client has left, and one server has closed after byte %d of the connection, perhaps before a request "+
+		"that the other server has executed", v.Same-v.FirstResponse)
+	return c.verdict(conn.CommandDiverged)
+}
+
+// onlyReads reports whether all open requests are known to change no data.
+func (c *Conn) onlyReads() bool {
+	v, b := &c.view, &c.bounds
+	if v.Requested == v.FirstRequest {
+		return true
+	}
+	if b.hasFramedRequests(v.Requested) {
+		return !b.responses.OwesWrite(&b.requests)
+	}
+	return c.input.hasOnlyReads(v.Requested)
+}
+
+// isSingleDownload reports whether both servers have begun a long response, and nothing shows a second request. The headers of an
+// HTTP request count as several commands, so HTTP's writes never qualify.
+func (c *Conn) isSingleDownload() bool {
+	v, in := &c.view, &c.input
+	if in.isPipelined || protocol.HasSeveralCommands(in.beginning) {
+		return false
+	}
+	least := uint32(minDownload)
+	if len(in.beginning) > 0 {
+		least += v.Requested - in.first
+	}
+	bothHaveBegun := conn.Before(v.LastTurn, v.Same)
+	return bothHaveBegun && conn.Before(v.LastTurn+least, conn.Later(v.Cursor[0], v.Cursor[1]))
+}

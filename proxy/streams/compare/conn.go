@@ -1,0 +1,609 @@
+package compare
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/types/conn"
+)
+
+// Rules are what a service's configuration says about its responses.
+type Rules struct {
+	Masks    Masks
+	Boundary configs.Boundary
+	Strict   bool // a difference marks the backup as diverged, and the gate stays closed until then
+}
+
+// FramesHTTP reports whether the comparison parses the streams as HTTP/1, to find boundaries or to apply a mask for heads.
+func (r Rules) FramesHTTP() bool {
+	return r.Boundary == configs.BoundaryHTTP || r.Masks.hasOneForHeads()
+}
+
+// NeedsRequests reports whether the comparison needs copies of the clients' requests.
+func (r Rules) NeedsRequests() bool { return r.FramesHTTP() || r.Strict }
+
+const (
+	// maskPatience is how long a difference waits for more bytes that may let a mask match.
+	maskPatience = 50 * time.Millisecond
+	// strictPatience replaces maskPatience if a difference would mark the backup as diverged. It is long enough for a
+	// retransmission.
+	strictPatience = 300 * time.Millisecond
+	// segmentPatience limits how long the matching part of a short segment is held until the rest matches too. The wait must
+	// end, because the twin may not send the rest before it gets an acknowledgement (Nagle's algorithm, RFC 9293, 3.7.4).
+	segmentPatience = 40 * time.Millisecond
+	// shortSegment is the length up to which a client may expect one read to return a whole segment.
+	shortSegment = 4 << 10
+	// verdictPatience is how long the data plane may take to show that it has accepted a verdict.
+	verdictPatience = 200 * time.Millisecond
+	// repeatEvery is how often a difference is reported again while the client waits at the gate.
+	repeatEvery = time.Second
+)
+
+// Store has the bytes that the data plane keeps (proxy/plane/bpf/core/store.h).
+type Store interface {
+	// Stored returns a leg's bytes in a range that ends at or before the leg's cursor in the view, or nil if it lacks them.
+	Stored(v *conn.View, leg int, from, to uint32) []byte
+}
+
+// Conn compares the two servers' responses on one connection. Pass each of the connection's views to Observe, in order, and
+// call Decide after one or more views.
+type Conn struct {
+	rules  *Rules
+	key    *conn.Key
+	store  Store
+	budget *Budget
+
+	view    conn.View // the last view, without its data
+	copies  [2]copies // each server's bytes that are not proven or not delivered
+	context []byte    // the last proven bytes, which a mask may need
+	bounds  boundaries
+	input   input // if the rules are strict
+
+	released  uint32       // the reference's bytes up to here were returned to the data plane
+	doubtedAt time.Time    // since when the bytes after view.Same do not match; zero: they do
+	splitAt   time.Time    // since when a short segment is proven only in part; zero: none is
+	place     string       // of the last difference
+	offered   conn.Command // the last verdict of the kind CommandSame
+	offeredAt time.Time
+	wasJudged bool      // a view has shown what the data plane has made of it
+	closed    bool      // no more bytes will come
+	reported  time.Time // time of its last report; zero: it has none
+
+	finding     finding // about the bytes after view.Same
+	watchedFrom uint32  // with isBehind: the end of the bytes that the servers had sent before the first view
+	isBehind    bool    // the Conn has begun within the connection, and nothing after watchedFrom is proven yet
+}
+
+// finding is the reason why the comparison cannot advance, even with masks.
+type finding uint8
+
+const (
+	noFinding       finding = iota
+	foundDifference         // the servers have responded differently
+	foundGap                // the gateway has missed bytes that it needs to tell
+)
+
+// Result is what the caller of Decide must do, in the order of the fields.
+type Result struct {
+	Difference   *Difference
+	Verdict      *conn.Command
+	Releases     []conn.Release
+	Confirmation *conn.Command // send it when the standby gateways have the connection's current record
+	Again        bool          // call Decide again soon, even without a new view
+}
+
+// HasDiverged reports whether the verdict ends the comparison for good, because the responses are known to differ.
+func (r Result) HasDiverged() bool {
+	return r.Verdict != nil && r.Verdict.Kind == conn.CommandDiverged && !r.Verdict.Uncompared
+}
+
+// NewConn returns a Conn that begins with a view. The caller passes this view to Observe too.
+func NewConn(rules *Rules, key *conn.Key, store Store, budget *Budget, first *conn.View) *Conn {
+	c := &Conn{rules: rules, key: key, store: store, budget: budget}
+	c.begin(first)
+	return c
+}
+
+// begin drops all knowledge, and expects the streams from the beginning of the connection, or of its newest leg.
+func (c *Conn) begin(first *conn.View) {
+	c.Close()
+	*c = Conn{rules: c.rules, key: c.key, store: c.store, budget: c.budget, released: first.Passed}
+	c.view = conn.View{Same: first.FirstResponse, Epoch: first.Epoch, Shift: first.Shift, Primary: first.Primary, Joins: first.Joins}
+	if first.Joins != 0 {
+		c.view.Same = first.JoinedResponse
+	}
+	c.watchedFrom = sentBefore(first)
+	c.isBehind = c.watchedFrom != c.view.Same || first.TakenOver && first.Joins == 0
+	c.bounds.begin(c.rules, first)
+}
+
+// sentBefore returns the end of the bytes that either server had sent before a view.
+func sentBefore(v *conn.View) uint32 {
+	latest := v.Same
+	for l, end := range v.Cursor {
+		if l == v.From && len(v.Data) > 0 {
+			end = conn.Earlier(end, v.Seq)
+		}
+		latest = conn.Later(latest, end)
+	}
+	return latest
+}
+
+// Finish notes that no more bytes will come. It returns a difference that Decide has not reported yet, or nil.
+func (c *Conn) Finish() *Difference {
+	var r Result
+	if c.awaitsMasks() && c.view.Proving {
+		c.closed = true
+		c.examine(time.Unix(0, 0), &r)
+	}
+	return r.Difference
+}
+
+// Close returns the connection's memory to the budget.
+func (c *Conn) Close() {
+	for l := range c.copies {
+		c.copies[l].dropAll(c.budget)
+	}
+}
+
+// Size returns the bytes that the connection has of the budget.
+func (c *Conn) Size() int { return c.copies[0].size + c.copies[1].size }
+
+// Evict frees the copies of an open connection. Bytes that the store lacks too then count as missed, so that the servers are not
+// blamed for a difference that a mask would have covered. Strict rules excuse no missed bytes, so there such a difference counts.
+func (c *Conn) Evict() {
+	c.Close()
+	c.watchedFrom = sentBefore(&c.view)
+	c.isBehind = true
+}
+
+// Observe records a view. It does not keep v.Data.
+func (c *Conn) Observe(v *conn.View) {
+	if v.Joins != c.view.Joins {
+		c.begin(v)
+	}
+	for l := range c.copies {
+		if by := v.Shift[l] - c.view.Shift[l]; by != 0 {
+			c.copies[l].shift(by)
+		}
+	}
+	if v.From == conn.Client {
+		c.bounds.noteRequest(c.rules, v)
+		c.input.noteRequest(c.rules, v)
+	} else if len(v.Data) > 0 {
+		c.copies[v.From].add(c.budget, chunk{v.Seq, v.Data, v.Urgent})
+	}
+	if v.Same != c.view.Same || v.Epoch != c.view.Epoch {
+		c.advance(v)
+	}
+	isRetransmitted := v.From == v.Primary && v.IsDue // a release was refused, or a packet was lost
+	if v.Primary != c.view.Primary || !conn.Before(v.Passed, c.released) || isRetransmitted {
+		c.released = v.Passed
+	}
+	c.wasJudged = c.wasJudged || v.AfterSame
+	c.view = *v
+	c.view.Data = nil
+	c.bounds.dropOldTurn(v)
+	c.dropUnneeded()
+}
+
+// advance passes the newly proven bytes to the context and to the framer.
+func (c *Conn) advance(v *conn.View) {
+	from := c.view.Same
+	shifted := v.Shift != c.view.Shift
+	beganAnew := v.TakenOver && v.Epoch != c.view.Epoch && !shifted // an eviction changes the epoch too, but skips no bytes
+	c.doubtedAt, c.reported, c.finding = time.Time{}, time.Time{}, noFinding
+	c.isBehind = c.isBehind && !conn.Before(c.watchedFrom, v.Same)
+	if beganAnew || conn.Before(v.Same, from) {
+		c.context = nil
+		c.bounds.turn = nil
+		c.bounds.dropFramer()
+		return
+	}
+	// Without a verdict, both servers have sent the same bytes, so either one's copy will do.
+	twinIsEqual := c.view.State == conn.ProofEqual && !shifted
+	for conn.Before(from, v.Same) {
+		part, unseen := c.copies[v.Reference].next(from, v.Same)
+		if unseen > 0 && twinIsEqual {
+			part, unseen = c.copies[1-v.Reference].next(from, from+uint32(unseen))
+		}
+		c.bounds.noteProven(part.data, unseen)
+		c.extendContext(part.data, unseen)
+		from += uint32(len(part.data) + unseen)
+	}
+	if shifted {
+		c.bounds.noteShift()
+	}
+}
+
+func (c *Conn) extendContext(data []byte, unseen int) {
+	if len(c.rules.Masks.all) == 0 || unseen > 0 || c.bounds.atEnd {
+		c.context = c.context[:0]
+		return
+	}
+	data = data[max(0, len(data)-maskReachBefore):]
+	if excess := len(c.context) + len(data) - maskReachBefore; excess > 0 {
+		c.context = append(c.context[:0], c.context[excess:]...)
+	}
+	c.context = append(c.context, data...)
+}
+
+// dropUnneeded frees the copies that are both delivered and no longer needed for the comparison. It keeps undelivered bytes
+// of the twin too, because that leg may become the primary.
+func (c *Conn) dropUnneeded() {
+	needed := c.released
+	if c.view.Proving {
+		needed = conn.Earlier(needed, c.view.Same)
+	}
+	for l := range c.copies {
+		c.copies[l].dropBefore(c.budget, needed)
+	}
+	if !c.view.Proving && !c.view.GateClosed {
+		c.copies[1-c.view.Primary].dropAll(c.budget)
+	}
+}
+
+// Decide evaluates the views observed so far, and returns what the caller must do.
+func (c *Conn) Decide(now time.Time) (r Result) {
+	v := &c.view
+	switch {
+	case v.Abandoned:
+	case v.State == conn.ProofDiverged:
+		c.repeatDifference(now, &r)
+	case !v.Proving:
+	case v.State == conn.ProofDiffers && !c.awaitsMasks():
+		r.Verdict = c.afterDifference()
+	case v.State != conn.ProofEqual, c.mustCompareEarly():
+		c.examine(now, &r)
+	case v.SeemsAbandoned:
+		r.Verdict = c.afterEarlyStop()
+	}
+	c.limitOffers(now, &r)
+	c.release(now, &r)
+	if v.AwaitsConfirmation {
+		r.Confirmation = &conn.Command{Kind: conn.CommandConfirm, Attempt: v.Ticket}
+	}
+	return r
+}
+
+// awaitsMasks reports whether the streams differ, and no daemon has examined that yet.
+func (c *Conn) awaitsMasks() bool {
+	v := &c.view
+	return v.State == conn.ProofDisputed || v.State == conn.ProofDiffers && v.Uncompared && c.finding == noFinding
+}
+
+// limitOffers keeps the daemon from repeating a CommandSame that the data plane has refused. The data plane refuses to shift
+// the twin's sequence numbers if it has only a digest of the bytes beyond the shift. The comparison cannot continue
+// then, so the responses count as different.
+func (c *Conn) limitOffers(now time.Time, r *Result) {
+	switch {
+	case r.Verdict == nil || r.Verdict.Kind != conn.CommandSame:
+	case *r.Verdict != c.offered:
+		c.offered = *r.Verdict
+		c.offeredAt = now
+		c.wasJudged = false
+	case now.Sub(c.offeredAt) < verdictPatience:
+		r.Verdict, r.Again = nil, true
+	case !c.wasJudged: // the verdict was lost, or its view has not been read yet
+		c.offeredAt = now
+	case c.view.GateClosed: // the store has all held bytes, so the refusal does not last
+		c.offeredAt = now
+	case c.view.State == conn.ProofDisputed:
+		r.Verdict = c.verdict(conn.CommandDiffers)
+	case c.awaitsMasks():
+		c.finding = foundGap
+		r.Verdict = c.afterDifference()
+	default:
+		r.Verdict = nil
+	}
+}
+
+// mustCompareEarly reports whether the daemon must compare bytes that both servers have sent, before the data plane does so.
+// The data plane compares stored bytes only when a server sends, so some may be left after a verdict. It compares digests only at
+// the mark, which a shorter response of the twin never reaches.
+func (c *Conn) mustCompareEarly() bool {
+	v := &c.view
+	bothHaveMore := conn.Before(v.Same, v.Cursor[0]) && conn.Before(v.Same, v.Cursor[1])
+	return bothHaveMore && (v.Same == v.Mark || c.copiesDiffer())
+}
+
+// copyStored completes the copies of the unproven bytes from the store.
+func (c *Conn) copyStored() {
+	v := &c.view
+	for l := range c.copies {
+		to := conn.Earlier(v.Cursor[l], v.Same+GateWindow)
+		for from := v.Mark; conn.Before(from, to); {
+			part, unseen := c.copies[l].next(from, to)
+			if unseen > 0 {
+				c.copies[l].add(c.budget, chunk{seq: from, data: c.store.Stored(v, l, from, from+uint32(unseen))})
+			}
+			from += uint32(len(part.data) + unseen)
+		}
+	}
+}
+
+// copiesDiffer reports whether the copies differ between Same and the first byte that one of them lacks. It copies
+// nothing, because a leg that leads can be many responses ahead.
+func (c *Conn) copiesDiffer() bool {
+	v := &c.view
+	for from, to := v.Same, conn.Earlier(v.Cursor[0], v.Cursor[1]); conn.Before(from, to); {
+		a, _ := c.copies[0].next(from, to)
+		b, _ := c.copies[1].next(from, to)
+		n := min(len(a.data), len(b.data))
+		if n == 0 {
+			break
+		}
+		if !bytes.Equal(a.data[:n], b.data[:n]) {
+			return true
+		}
+		from += uint32(n)
+	}
+	return false
+}
+
+// examine compares the bytes that are not yet known to be equal, ignoring masked text, and puts the outcome into r.
+func (c *Conn) examine(now time.Time, r *Result) {
+	v := &c.view
+	c.copyStored()
+	text, from := c.unproven(), [2]int{len(c.context), len(c.context)}
+	uncut := text
+	masks := c.masksAt(&text, from)
+	match := UnderMasks(masks, text, from, false)
+	if match.Differs && c.isComplete(now, text, match) {
+		match = UnderMasks(masks, text, from, true)
+	} else if match.Differs {
+		r.Again = true
+		if v.GateClosed && !v.AwaitsConfirmation && !c.rules.Strict { // most such bytes really differ, so the client need not wait
+			r.Verdict = c.verdict(conn.CommandUndecided)
+		}
+		return
+	}
+	if !match.Differs && match.Equal != from {
+		if needsVerdict := v.State != conn.ProofEqual || v.Same == v.Mark || match.Masked != from; needsVerdict {
+			r.Verdict = c.sameAt(text, from, match)
+		}
+		return
+	}
+	if !match.Differs && c.awaitsCopies(text) {
+		return
+	}
+	at := v.Same + uint32(match.Equal[v.Reference]-len(c.context))
+	if c.isGap(text, match, at) {
+		c.finding = foundGap
+		r.Verdict = c.afterDifference()
+		return
+	}
+	c.finding = foundDifference
+	place := Place(text[v.Reference], match.Equal[v.Reference])
+	c.place = fmt.Sprintf("they differ at byte %d of the connection%s", at-v.FirstResponse, place)
+	if !match.Differs {
+		c.place = fmt.Sprintf("they differ after byte %d of the connection, where the gateway had no copy to apply masks to",
+			at-v.FirstResponse)
+	}
+	if c.reported.IsZero() {
+		c.reported = now
+		r.Difference = &Difference{Place: c.place, Text: excerpts(uncut, match), Delivered: conn.Before(at, v.Delivered)}
+	}
+	r.Verdict = c.afterDifference()
+}
+
+// isGap reports whether the comparison stops at `at` only because the gateway has missed data: either the bytes there, or the
+// request that would show them to be an HTTP head. For a strict service it returns false, because the client waits at the
+// gate and needs a definite verdict.
+func (c *Conn) isGap(text [2][]byte, match Match, at uint32) bool {
+	switch {
+	case c.rules.Strict || len(c.rules.Masks.all) == 0:
+		return false
+	case !match.Differs:
+		return c.view.Uncompared || c.isBehind && conn.Before(at, c.watchedFrom)
+	}
+	from := [2]int{len(c.context), len(c.context)}
+	return c.isBehind && UnderMasks(c.rules.Masks.all, text, from, true).Equal != match.Equal
+}
+
+// masksAt returns the masks for the next difference. If that lies in the head of a response, it cuts the texts at the
+// end of this head; the next verdict continues there.
+func (c *Conn) masksAt(text *[2][]byte, from [2]int) []*regexp.Regexp {
+	all, anywhere := c.rules.Masks.all, c.rules.Masks.anywhere
+	if !c.rules.Masks.hasOneForHeads() {
+		return anywhere
+	}
+	reference := c.view.Reference
+	next := UnderMasks(anywhere, *text, from, false)
+	if !next.Differs {
+		return anywhere
+	}
+	inHead, known := c.bounds.isInHead(text[reference][from[reference]:next.Equal[reference]])
+	if !known && c.rules.Strict {
+		return all // otherwise a reload of the gateway would mark the backup as diverged
+	}
+	if !known {
+		inHead = c.bounds.followsRequest(text[reference][:next.Equal[reference]], c.view.Same-uint32(len(c.context)))
+	}
+	if !inHead {
+		return anywhere
+	}
+	for l, at := range next.Equal {
+		const endOfHead = "\r\n\r\n"
+		if n := bytes.Index(text[l][at:], []byte(endOfHead)); n >= 0 {
+			text[l] = text[l][:at+n+len(endOfHead)]
+		}
+	}
+	return all
+}
+
+// unproven returns, for each server, c.context followed by the bytes after Same. After a failover, the former primary's text
+// ends with the last byte that was sent to the client.
+func (c *Conn) unproven() (text [2][]byte) {
+	v := &c.view
+	for l := range text {
+		to := v.Cursor[l]
+		if l == v.Reference && l != v.Primary {
+			to = conn.Earlier(to, v.Delivered)
+		}
+		room := len(c.context) + c.copies[l].size
+		text[l] = c.copies[l].appendTo(append(make([]byte, 0, room), c.context...), v.Same, to)
+	}
+	return text
+}
+
+// isComplete reports whether to stop waiting for more bytes at a difference: they could not make a mask match, or the wait
+// has timed out.
+func (c *Conn) isComplete(now time.Time, text [2][]byte, match Match) bool {
+	if c.doubtedAt.IsZero() {
+		c.doubtedAt = now
+	}
+	patience := maskPatience
+	if c.rules.Strict {
+		patience = strictPatience
+	}
+	inReach := min(len(text[0])-match.Equal[0], len(text[1])-match.Equal[1]) < maskReachAfter
+	if c.closed || len(c.rules.Masks.all) == 0 || !inReach {
+		return true
+	}
+	return now.Sub(c.doubtedAt) >= patience || c.nextBoundary() != nil
+}
+
+// awaitsCopies reports whether the missing bytes can still reach the daemon. They can if a server has not sent them yet, or
+// if the gate holds them, which makes the server retransmit.
+func (c *Conn) awaitsCopies(text [2][]byte) bool {
+	v := &c.view
+	for l := range text {
+		if len(text[l]) == len(c.context) && !conn.Before(v.Same, v.Cursor[l]) {
+			return true
+		}
+	}
+	return v.State == conn.ProofEqual || v.GateClosed && !conn.Before(v.Same, v.Passed)
+}
+
+// sameAt returns the verdict for texts that are equal under the masks.
+func (c *Conn) sameAt(text [2][]byte, from [2]int, match Match) *conn.Command {
+	v := &c.view
+	verdict := c.verdict(conn.CommandSame)
+	for l := range text {
+		text[l] = text[l][from[l]:match.Equal[l]]
+		verdict.At[l] = v.Same + uint32(len(text[l]))
+	}
+	verdict.From = verdict.At[v.Reference]
+	if !v.GateClosed || v.Same != v.Mark { // the mark can move only behind an open gate
+		c.setBalance(verdict, text)
+	}
+	verdict.Floor = v.Same + uint32(match.Masked[v.Reference]-from[v.Reference])
+	return verdict
+}
+
+// setBalance sets a verdict's balance from both servers' bytes between Same and At.
+func (c *Conn) setBalance(verdict *conn.Command, text [2][]byte) {
+	verdict.From = c.view.Same
+	verdict.Balance = c.key.Sum(verdict.From, text[0]) - c.key.Sum(verdict.From, text[1])
+}
+
+func (c *Conn) verdict(kind conn.CommandKind) *conn.Command {
+	v := &c.view
+	uncompared := kind != conn.CommandSame && (c.finding == foundGap || c.finding == noFinding && v.Uncompared)
+	return &conn.Command{Kind: kind, At: [2]uint32{v.Same, v.Same}, Leg: v.Reference, Epoch: v.Epoch, Uncompared: uncompared}
+}
+
+// afterDifference returns the verdict for responses that differ, or nil if the data plane already has it.
+func (c *Conn) afterDifference() *conn.Command {
+	if c.rules.Strict {
+		return c.verdict(conn.CommandDiverged)
+	}
+	boundary := c.nextBoundary()
+	if !c.bounds.mayCome() {
+		return c.verdict(conn.CommandDiverged)
+	}
+	if boundary != nil {
+		return boundary
+	}
+	verdict := c.verdict(conn.CommandDiffers)
+	if c.view.State == conn.ProofDiffers && c.view.Uncompared == verdict.Uncompared {
+		return nil
+	}
+	return verdict
+}
+
+// repeatDifference reports a difference for which the client still waits.
+func (c *Conn) repeatDifference(now time.Time, r *Result) {
+	waits := c.rules.Strict && c.view.GateClosed && now.Sub(c.reported) >= repeatEvery
+	if !waits {
+		return
+	}
+	if c.place == "" {
+		c.place = fmt.Sprintf("they differ, or cannot be compared, after byte %d of the connection", c.view.Same-c.view.FirstResponse)
+	}
+	r.Difference = &Difference{Place: c.place, Delivered: conn.Before(c.view.Same, c.view.Delivered), Repeated: !c.reported.IsZero()}
+	c.reported = now
+}
+
+// release adds the held bytes that the client may now get to r. It delays splitting a short segment, because many clients
+// expect a short response in a single read. It does not delay within a long response: a twin that recovers from packet loss
+// needs the client's acknowledgements, and would stall.
+func (c *Conn) release(now time.Time, r *Result) {
+	v := &c.view
+	for conn.Before(c.released, v.Releasable) {
+		part, unseen := c.copies[v.Reference].next(c.released, c.released+conn.MaxRelease)
+		if unseen > 0 {
+			part = c.storedChunk(c.released, conn.Earlier(c.released+uint32(unseen), v.Releasable))
+		}
+		if len(part.data) == 0 {
+			break
+		}
+		if conn.Before(v.Releasable, part.end()) {
+			endsResponse := conn.Before(v.Cursor[v.Reference], part.seq+shortSegment)
+			if endsResponse && len(part.data) < shortSegment && c.awaitsRest(now) {
+				r.Again = true
+				break
+			}
+			part.data = part.data[:v.Releasable-part.seq]
+		}
+		r.Releases = appendRelease(r.Releases, v.Reference, part)
+		c.released, c.splitAt = part.end(), time.Time{}
+	}
+	if len(r.Releases) > 0 {
+		c.dropUnneeded()
+	}
+}
+
+// storedChunk returns the reference's bytes in a range from the store, as far as it has them.
+func (c *Conn) storedChunk(from, to uint32) chunk {
+	v := &c.view
+	if to = conn.Earlier(to, v.Cursor[v.Reference]); !conn.Before(from, to) {
+		return chunk{}
+	}
+	return chunk{seq: from, data: c.store.Stored(v, v.Reference, from, to)}
+}
+
+// HoldsBytes reports whether the last view has shown bytes that wait at the gate.
+func (c *Conn) HoldsBytes() bool {
+	return c.view.GateClosed && conn.Before(c.released, c.view.Cursor[c.view.Primary])
+}
+
+func (c *Conn) awaitsRest(now time.Time) bool {
+	if c.splitAt.IsZero() {
+		c.splitAt = now
+	}
+	return now.Sub(c.splitAt) < segmentPatience
+}
+
+// appendRelease adds a chunk to the last release if there is room, or as a new one.
+func appendRelease(all []conn.Release, leg int, part chunk) []conn.Release {
+	n := len(all) - 1
+	follows := n >= 0 && all[n].Seq+uint32(len(all[n].Data)) == part.seq
+	if follows && part.urgent == 0 && len(all[n].Data)+len(part.data) <= conn.MaxRelease {
+		all[n].Data = append(all[n].Data, part.data...)
+		return all
+	}
+	return append(all, conn.Release{Leg: leg, Seq: part.seq, Data: append([]byte(nil), part.data...), Urgent: part.urgent})
+}
+
+// Difference reports that two responses differ, and that no mask covers it.
+type Difference struct {
+	Place     string    // where they differ, as text for operators; it contains no payload
+	Text      [2][]byte // of each leg, see Sample
+	Delivered bool      // the client has got the bytes that differ
+	Repeated  bool      // the difference was reported before, and the client still waits at the gate
+}

@@ -1,0 +1,248 @@
+package join
+
+import (
+	"slices"
+	"time"
+
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/streams/join/pool"
+	"sttcp/proxy/types/conn"
+)
+
+// recheckFull is the time after which a connection looks again for a server that is below its maxconn.
+const recheckFull = time.Second
+
+// advance reconciles one connection. From the data plane's state, it works out whether the connection needs a new leg, and
+// starts, continues or cancels the join and the hold accordingly. It is safe to call at any time.
+func (c *tracked) advance(now time.Time, st *conn.Progress) {
+	c.noteEnd(now, st)
+	c.noteLostBackup(st)
+	c.requests.NoteState(st)
+	c.requests.NoteMilestone(now)
+	c.noteFailure(now, st)
+	c.hold.noteParking(now, st)
+	c.choice.NoteDrain(st)
+	c.noteSuitability(st)
+	n := c.need(st)
+	if st.IsUnsure && (n.IsWanted || n.Detaches || c.service.StopsClients()) {
+		c.conn.Probe(now)
+	}
+	c.cancelUnwanted(now, st, n)
+	if c.attempt == nil && n.IsWanted {
+		c.begin(now, st, n)
+	}
+	if c.attempt != nil {
+		if failure := c.attempt.step(now, st, c.hold.isHeldTooLong(now)); failure != "" {
+			c.fail(now, failure)
+		}
+	}
+	if len(n.Servers) == 0 || c.attempt != nil || c.choice.IsQueued() {
+		c.choice.LeaveLine()
+	}
+	if c.service.Resumes() {
+		c.http.SettleIdle(now, st, n, c.attempt != nil)
+	}
+	if c.service.ClosesIdle {
+		c.http.DetachForStop(now, st, c.attempt != nil)
+	}
+	c.hold.settle(now, st, n, c.attempt, c.failure)
+}
+
+// noteLostBackup tells the session if a working server has left before its responses were found equal. Unknown is not equal.
+func (c *tracked) noteLostBackup(st *conn.Progress) {
+	if lost := st.BackupLeg().Lost; c.mirror() != nil && (lost == conn.LostLags || lost == conn.LostDiffers) {
+		c.conn.Session.NoteDivergence()
+	}
+}
+
+// noteFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client
+// now waits for the next join.
+func (c *tracked) noteFailure(now time.Time, st *conn.Progress) {
+	hadFailed := c.conn.HasFailed
+	c.conn.HasFailed = c.policy.WatchServer(now, st)
+	if c.conn.HasFailed && !hadFailed {
+		c.choice.Retry.EndPause()
+	}
+}
+
+// noteEnd finishes the running attempt if the data plane reports that the join has succeeded or failed.
+func (c *tracked) noteEnd(now time.Time, st *conn.Progress) {
+	a := c.attempt
+	if a == nil || st.Attempt != a.number {
+		return
+	}
+	switch st.Join {
+	case conn.JoinSwitchedOn:
+		c.conn.Joins++
+		if mirror := c.mirror(); mirror != nil {
+			mirror.noteNewLeg(a.server.ID)
+		}
+		a.server.IsGone = false
+		c.isTrial = a.replay.logins > 0 && !a.replaces
+		c.failure = ""
+		c.count(a.server.ID, "")
+		c.http.NoteMoved(a.former, a.server.ID, a.replay.received > 0)
+		c.requests.NoteResumed()
+		c.conn.Parking = follow.Parking{}
+		c.conn.HasFailed = false
+		c.dropAttempt()
+	case conn.JoinRefused:
+		c.fail(now, ServerRefuses)
+	case conn.JoinUnsuitable:
+		c.fail(now, OptionsDiffer)
+	case conn.JoinEnded:
+		c.requests.NoteCasualty(st)
+		c.fail(now, ServerEnded)
+	case conn.JoinNone, conn.JoinCancelled:
+		c.fail(now, Interrupted)
+	}
+}
+
+// cancelUnwanted cancels a join that the connection no longer needs or permits, or that another daemon has begun.
+func (c *tracked) cancelUnwanted(now time.Time, st *conn.Progress, n pool.Need) {
+	a := c.attempt
+	switch {
+	case a == nil && st.Join.IsRunning():
+		c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: st.Attempt})
+	case a == nil:
+	case c.conn.Session.Position() == session.Unknown:
+		c.fail(now, NoBoundary)
+	case n.IsWanted && c.http.IsResumingAtBusyServer(a.server.ID, now.Sub(a.replay.changedAt)):
+	case !n.IsWanted, !slices.Contains(n.Servers, a.server):
+		if c.service.StateOf(a.server.ID).IsFailing() {
+			c.requests.NoteCasualty(st)
+		}
+		c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: a.number})
+		c.dropAttempt()
+	}
+}
+
+// mayJoin reports whether the session permits a join, now or at its next boundary.
+func (c *tracked) mayJoin(st *conn.Progress) bool {
+	return c.conn.Session.Obstacle() == "" || c.requests.MayResume(st)
+}
+
+// begin starts a join if possible. Otherwise it prepares for the join: it drops the leg to be replaced, queues the
+// connection, or schedules a retry.
+func (c *tracked) begin(now time.Time, st *conn.Progress, n pool.Need) {
+	if !c.mayJoin(st) {
+		c.awaitsBoundary = true
+		c.requests.AwaitRepair(now, st)
+		return
+	}
+	if n.Leaves {
+		c.conn.Send(conn.Command{Kind: conn.CommandLeave, Leg: n.Leg})
+		c.conn.WakeAt(now.Add(follow.RecheckLater))
+		return
+	}
+	if len(n.Servers) == 0 || c.choice.IsQueued() {
+		return
+	}
+	if n.Repeats && !c.requests.IsResumeDue(now, st, n.Replaces) {
+		return
+	}
+	target := c.choice.Choose(now, st, n)
+	hasMissedOneBoundary := c.failure == NoBoundary && c.choice.Retry.Failures() == 1
+	maySkipPause := hasMissedOneBoundary && c.conn.CanJoinNow()
+	switch {
+	case now.Before(c.choice.Retry.PausedTo()) && !maySkipPause:
+		c.awaitsBoundary = hasMissedOneBoundary
+		c.conn.WakeAt(c.choice.Retry.PausedTo())
+	case st.IsUnsure || st.PrimaryLeg().Ended && !n.Replaces:
+		c.conn.WakeAt(now.Add(follow.RecheckLater))
+	case n.Rebalances && (target == nil || st.IsOwnServer(target.ID)):
+		c.choice.Stay(n, target)
+	case c.service.Resumes() && (target == nil || c.choice.HasEarlierWaiter(now)):
+		c.choice.WaitInLine(now)
+	case target == nil:
+		c.conn.WakeAt(now.Add(recheckFull))
+	case c.config.StandbysKnow != nil && !c.config.StandbysKnow(now, c.conn.ID):
+		c.conn.WakeAt(now.Add(follow.RecheckSoon))
+	case target.Room(now) <= 0:
+		c.choice.QueueAt(n, target)
+	default:
+		c.choice.BeginLogin(n, target)
+		c.attempt = c.newAttempt(now, st, target, n.Replaces)
+		if c.config.Header != nil {
+			c.attempt.replay.write(c.config.Header(c.service.ID, st.Client, st.Destination))
+		}
+	}
+}
+
+func (c *tracked) newAttempt(now time.Time, st *conn.Progress, target *pool.Server, replaces bool) *attempt {
+	a := &attempt{
+		conn: c.conn, service: c.service, requests: c.requests, http: c.http, log: c.meter.Log,
+		number: st.Attempt%255 + 1, server: target, leg: 1 - st.Primary, replaces: replaces, stage: Connecting,
+		former: st.PrimaryLeg().Server, began: now, timeout: firstTimeout, retransmitAt: now,
+	}
+	if target.ID == st.PrimaryLeg().Server {
+		a.leg = st.Primary
+	}
+	if a.leg == st.Primary && st.Phase == conn.PhaseParked {
+		a.timeout = clearingTimeout
+	}
+	_, epoch := c.conn.Session.Journal()
+	a.replay = replay{masks: c.service.Config.Compare.Mask, epoch: epoch}
+	return a
+}
+
+// fail cancels the running join, counts the failure, and sets the backoff.
+func (c *tracked) fail(now time.Time, reason Reason) {
+	a := c.attempt
+	c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: a.number})
+	if r := c.requests.CatchUp(); r != nil && r.Difference() != "" {
+		c.counters.Differences = Differences{Count: c.counters.Differences.Count + 1, Last: r.Difference(), LastAt: now}
+	}
+	c.count(a.server.ID, reason)
+	c.failure = reason
+	c.choice.MustRebalance = false
+
+	if a.forbidsRetry(reason) {
+		c.choice.Retry.StopRetrying(a.server.ID)
+	}
+	if isServersFault := a.replayedAt.IsZero() && reason != Interrupted && reason != NoBoundary; isServersFault {
+		a.server.NoteFailure(now)
+	}
+	if reason == ServerRefuses {
+		c.choice.Retry.ResetFailures() // the server is gone, and the server's own backoff limits the retries
+	} else {
+		c.choice.Retry.Pause(now)
+	}
+	c.dropAttempt()
+	c.conn.MarkDue()
+}
+
+// count counts and reports the end of a join.
+func (c *tracked) count(server uint16, failure Reason) {
+	if failure == "" {
+		c.counters.Joined++
+	} else {
+		c.counters.Failed[failure]++
+	}
+	result := Result{ID: c.conn.ID, Service: c.service.ID, Server: server, Failure: failure, IsBalancing: c.http.IsBalancing()}
+	if r := c.requests.CatchUp(); r != nil {
+		result.Difference = r.Difference()
+	}
+	if c.config.OnResult != nil {
+		c.config.OnResult(result)
+	}
+}
+
+func (c *tracked) dropAttempt() {
+	if c.attempt.replayedAt.IsZero() {
+		c.attempt.server.CancelLogin()
+	}
+	c.requests.EndCatchUp()
+	clear(c.attempt.replay.unacked)
+	c.attempt = nil
+	c.agenda.Ring() // a queued connection may begin
+}
+
+// stopJoining drops the connection's running join and its place in the maxconn queue, so that other connections can proceed.
+func (c *tracked) stopJoining() {
+	if c.attempt != nil {
+		c.dropAttempt()
+	}
+	c.choice.LeaveLine()
+}

@@ -1,0 +1,86 @@
+package join
+
+import (
+	"bytes"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// clientsPlane is a data plane in which the generation of a connection is the last byte of its client's address.
+type clientsPlane struct{ Plane }
+
+func (clientsPlane) Progress(id conn.ID) (conn.Progress, bool) {
+	return conn.Progress{Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(id.Generation)}), 1)}, true
+}
+
+// One client fills the budget with many small requests. Another client's larger request comes later, and keeps its protection (H11).
+func TestLargestClientLosesProtectionFirst(t *testing.T) {
+	const greedy, modest = 1, 2
+	config := &configs.Service{
+		Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove, Limit: 1 << 20},
+	}
+	budget := &Budget{Limit: 100_000}
+	j := New(Config{Plane: clientsPlane{}, Budget: budget, Services: []*catalog.Service{{Config: config, Session: session.NewRules(config)}}})
+	request := func(id conn.ID, size int) {
+		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET / HTTP/1.1\r\nA: " + strings.Repeat("a", size))}})
+	}
+	late := conn.ID{Slot: 1000, Generation: modest}
+	for slot := range uint32(400) {
+		if slot == 200 {
+			request(late, 20_000)
+		}
+		request(conn.ID{Slot: slot, Generation: greedy}, 1000)
+	}
+	if obstacle := j.table.find(late).conn.Session.Obstacle(); obstacle != "" || budget.Used() > budget.Limit {
+		t.Errorf("the modest client's obstacle is %q, and %d bytes are in use", obstacle, budget.Used())
+	}
+}
+
+func TestFloodOfShortLinesCostsOnlyItsSessions(t *testing.T) {
+	const request = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+	for name, flood := range map[string]struct{ first, repeated string }{
+		"empty lines": {"", "\r\n"},
+		"headers":     {"GET / HTTP/1.1\r\n", "a:\r\n"},
+		"chunks":      {"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", "1\r\na\r\n"},
+	} {
+		j := newHTTPJoiner(&recordingPlane{})
+		now := time.Second
+		send := func(slot uint32, data []byte) *tracked {
+			tap := conn.Tap{ID: conn.ID{Slot: slot}, Kind: conn.TapRequest, Time: now, Segment: conn.Segment{Data: data}}
+			if c := j.table.find(tap.ID); c != nil {
+				tap.Seq = c.conn.Streams[session.Requests].Next
+			}
+			j.Tap(&tap)
+			return j.table.find(tap.ID)
+		}
+		// sendFlood sends 4 MB in segments of 16 kB.
+		sendFlood := func(slot uint32, pause time.Duration) *tracked {
+			c := send(slot, []byte(flood.first))
+			for range 250 {
+				now += pause
+				send(slot, bytes.Repeat([]byte(flood.repeated), 16_000/len(flood.repeated)))
+			}
+			return c
+		}
+		if got := sendFlood(1, 10*time.Millisecond).conn.Session.Obstacle(); got != "" {
+			t.Errorf("%s at a modest rate: %s", name, got)
+		}
+		now += parsingPeriod
+		if c := sendFlood(2, 0); c.conn.Session.Obstacle() != tooCostly {
+			t.Errorf("%s: the daemon has parsed %d parts of a flood", name, c.conn.Session.Parts())
+		}
+		if c := sendFlood(3, 0); c.conn.Session.Parts() > maxParts/10 {
+			t.Errorf("%s: the daemon has parsed %d parts of the client's next connection", name, c.conn.Session.Parts())
+		}
+		if got := send(4, []byte(request)).conn.Session.Obstacle(); got != "" {
+			t.Errorf("%s: an ordinary connection from the same address: %s", name, got)
+		}
+	}
+}

@@ -1,0 +1,94 @@
+package join
+
+import (
+	"fmt"
+	"slices"
+
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
+)
+
+// Export calls yield with a current checkpoint of each connection of one service and shard. It holds no lock during these
+// calls.
+func (j *Joiner) Export(part conn.Part, yield func(Checkpoint)) {
+	for _, c := range j.connsOf(part) {
+		var checkpoint Checkpoint
+		j.mu.Lock()
+		if !c.conn.IsRemoved() {
+			checkpoint = c.checkpoint()
+		}
+		j.mu.Unlock()
+		if checkpoint.State != nil {
+			yield(checkpoint)
+		}
+	}
+}
+
+func (j *Joiner) connsOf(part conn.Part) (all []*tracked) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if r := j.table.rosters[part.Service()]; r != nil {
+		for c := range r.conns {
+			if c.shard == part.Shard() {
+				all = append(all, c)
+			}
+		}
+	}
+	return all
+}
+
+// Import starts following a connection from its checkpoint. It does not retain checkpoint.State, and ignores a service
+// without a session. After an error the connection keeps working, but no server can join it.
+func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	r := j.table.rosters[serviceID]
+	if r == nil {
+		return nil
+	}
+	c := j.table.add(id, r, checkpoint.First)
+	defer panics.Contain(func() { j.table.giveUpAfterPanic(c) })
+	c.isExported = true
+	c.conn.MarkDue()
+	if err := c.restore(checkpoint.State); err != nil {
+		c.conn.Session.Abandon(unreadable)
+		return fmt.Errorf("continue the session in slot %d: %w", id.Slot, err)
+	}
+	st, _ := j.config.Plane.Progress(id)
+	c.notePeers(&st)
+	if st.IsUnsure {
+		c.conn.Held = follow.Queue{} // the data plane must learn the client's numbers from the client's own segments
+		c.requests.DropDigests()
+	}
+	j.table.keepWithinBudget(c)
+	c.noteStanding()
+	return nil
+}
+
+// Changed returns new checkpoints for the connections that have changed, and have been idle since the previous call. Busy
+// connections are skipped, because their checkpoints would be outdated at once. Changed stops after maxCount checkpoints or
+// maxBytes, and continues there at the next call. It also returns an empty checkpoint for each exported connection that has
+// ended.
+func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.table.changed = slices.DeleteFunc(j.table.changed, func(c *tracked) (isDone bool) {
+		switch {
+		case c.conn.IsRemoved() && c.isExported:
+			checkpoints = append(checkpoints, Checkpoint{Slot: c.conn.ID.Slot, First: c.conn.First})
+		case c.conn.IsRemoved():
+		case c.change == stirred || maxCount <= 0 || maxBytes <= 0:
+			c.change = resting
+			return false
+		default:
+			checkpoint := c.checkpoint()
+			checkpoints = append(checkpoints, checkpoint)
+			maxCount--
+			maxBytes -= len(checkpoint.State)
+		}
+		c.change = unchanged
+		return true
+	})
+	return checkpoints
+}

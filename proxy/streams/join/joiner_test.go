@@ -1,0 +1,146 @@
+package join
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/e2e/lab/labtest"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// emptyPlane is a data plane in which all connections have ended.
+type emptyPlane struct{ Plane }
+
+func (emptyPlane) Progress(conn.ID) (conn.Progress, bool) { return conn.Progress{}, false }
+func (emptyPlane) QueuedSince(uint16) time.Time           { return time.Time{} }
+
+func newHTTPJoiner(plane Plane) *Joiner {
+	config := &configs.Service{
+		Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove, Limit: 1 << 20},
+	}
+	return New(Config{Plane: plane, Services: []*catalog.Service{{Config: config, Session: session.NewRules(config)}}})
+}
+
+// The joiner can find a connection ended before the observer has read the event of that end.
+func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
+	j := newHTTPJoiner(emptyPlane{})
+	reported, lost := conn.ID{Slot: 1}, conn.ID{Slot: 2}
+	for _, id := range []conn.ID{reported, lost} {
+		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
+		j.table.find(id).conn.MarkDue()
+	}
+	now := time.Now()
+	j.Tick(now)
+	if !j.HasLostRequest(closedByServer(reported, 0)) {
+		t.Error("the request does not count as unanswered")
+	}
+	j.Tick(now.Add(time.Minute))
+	if j.table.find(lost) != nil {
+		t.Error("the joiner keeps a connection whose event was lost")
+	}
+}
+
+// closedByServer returns the end of a connection whose server has sent some bytes, and then the first FIN.
+func closedByServer(id conn.ID, bytes int) conn.Ended {
+	return conn.Ended{Conn: conn.Conn{ID: id, HasAsked: true, ResponseEnd: uint32(bytes) + 1}, End: conn.EndServerClosed, ServerClosedFirst: true}
+}
+
+// keyedPlane is a recordingPlane with which the joiner can follow responses.
+type keyedPlane struct{ recordingPlane }
+
+func (*keyedPlane) Key() *conn.Key { return &conn.Key{} }
+
+func TestLostRequests(t *testing.T) {
+	const head = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
+	for name, tc := range map[string]struct {
+		response string
+		change   func(*conn.Ended)
+		isLost   bool
+	}{
+		"no response":           {isLost: true},
+		"half a response":       {response: head + "o", isLost: true},
+		"a reset after the FIN": {change: func(e *conn.Ended) { e.End = conn.EndClientReset }, isLost: true},
+		"a whole response":      {response: head + "ok"},
+		"the FIN ends the body": {response: "HTTP/1.1 200 OK\r\n\r\nok"},
+		"a dropped tap":         {change: func(e *conn.Ended) { e.ResponseEnd += 40 }},
+		"the client has left":   {change: func(e *conn.Ended) { e.ServerClosedFirst = false }},
+		"an operator's kill":    {change: func(e *conn.Ended) { e.End = conn.EndKilled }},
+	} {
+		j := newHTTPJoiner(&keyedPlane{})
+		j.Tap(&conn.Tap{Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
+		j.Tap(&conn.Tap{Kind: conn.TapResponse, Segment: conn.Segment{Data: []byte(tc.response)}})
+		ended := closedByServer(conn.ID{}, len(tc.response))
+		if tc.change != nil {
+			tc.change(&ended)
+		}
+		if got := j.HasLostRequest(ended); got != tc.isLost {
+			t.Errorf("%s: the request counts as lost: %v", name, got)
+		}
+	}
+}
+
+// recordingPlane is an emptyPlane that records its commands.
+type recordingPlane struct {
+	emptyPlane
+	commands []conn.CommandKind
+}
+
+func (p *recordingPlane) SendCommand(_ conn.ID, command conn.Command) error {
+	p.commands = append(p.commands, command.Kind)
+	return nil
+}
+
+// defectivePlane panics whenever the joiner follows a response, and on request when it reads a connection's progress.
+type defectivePlane struct {
+	recordingPlane
+	hasDefectiveProgress bool
+}
+
+func (*defectivePlane) Key() *conn.Key { panic("a defect") }
+
+func (p *defectivePlane) Progress(id conn.ID) (conn.Progress, bool) {
+	if p.hasDefectiveProgress {
+		panic("a defect")
+	}
+	return p.emptyPlane.Progress(id)
+}
+
+func TestPanicCostsOneSession(t *testing.T) {
+	labtest.ContainPanics(t, 2)
+	plane := &defectivePlane{}
+	j := newHTTPJoiner(plane)
+	victim, bystander := conn.ID{Slot: 1}, conn.ID{Slot: 2}
+	for _, id := range []conn.ID{victim, bystander} {
+		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET /1 HTTP/1.1\r\n\r\nGET /2 HTTP/1.1\r\n\r\n")}})
+	}
+	j.Tap(&conn.Tap{ID: victim, Kind: conn.TapResponse, Segment: conn.Segment{Data: []byte("HTTP/1.1 204\r\n\r\nHTTP/1.1 200")}})
+	if got := j.table.find(victim).conn.Session.Obstacle(); got != metDefect || slices.Contains(plane.commands, conn.CommandKill) {
+		t.Errorf("the connection must continue without its session; obstacle %q, commands %v", got, plane.commands)
+	}
+	if got := j.table.find(bystander).conn.Session.Obstacle(); got != "" {
+		t.Errorf("another connection has the obstacle %q", got)
+	}
+
+	j.Ended(bystander)
+	plane.hasDefectiveProgress = true
+	j.Tick(time.Now())
+	if j.table.find(victim) != nil || !slices.Contains(plane.commands, conn.CommandKill) {
+		t.Errorf("a second panic must reset the connection; commands %v", plane.commands)
+	}
+}
+
+// The next daemon imports the same checkpoints, so a panic there could keep every daemon from starting.
+func TestPanicInImportCostsOneSession(t *testing.T) {
+	labtest.ContainPanics(t, 1)
+	id := conn.ID{Slot: 1}
+	former := newHTTPJoiner(emptyPlane{})
+	former.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET")}})
+	j := newHTTPJoiner(&defectivePlane{hasDefectiveProgress: true})
+	if err := j.Import(id, 0, former.table.find(id).checkpoint()); err != nil || j.table.find(id).conn.Session.Obstacle() != metDefect {
+		t.Errorf("error %v, obstacle %q", err, j.table.find(id).conn.Session.Obstacle())
+	}
+}

@@ -1,0 +1,105 @@
+// Package meter measures the HTTP requests that the joiner follows, for the response metrics and the request log. It has no
+// influence on a connection. The lock of package join guards all state here.
+package meter
+
+import (
+	"slices"
+	"time"
+
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// Meter measures the requests of one connection.
+type Meter struct {
+	Log       *RequestLogger // nil unless its requests are logged
+	responses []session.ResponseCounts
+	delay     delay
+}
+
+// New returns the Meter for a new connection. It counts into responses, which has an element for each server of an HTTP
+// service, and is nil otherwise. log may be nil.
+func New(service *catalog.Service, responses []session.ResponseCounts, log *requestlog.Log) Meter {
+	return Meter{Log: newRequestLogger(log, service), responses: responses}
+}
+
+// Measure gives the session the arrival time of a tap's bytes and the responding server, for the response metrics. Both come
+// from the tap, because the daemon reads taps in batches, and its own clock would be late.
+func (m *Meter) Measure(s *session.Session, service *catalog.Service, t *conn.Tap) {
+	var slowBackup *session.ResponseCounts
+	if id, exists := t.SlowBackup.ID(); exists {
+		slowBackup = m.responsesOf(service, id)
+	}
+	s.Measure(m.delay.arrivalOf(t), m.responsesOf(service, t.Server), slowBackup)
+	if m.Log != nil {
+		m.Log.Server = service.NameOf(t.Server)
+	}
+}
+
+// delay remembers when held bytes of the client first arrived. A request may be held for a new leg, at a maxconn, or during a
+// freeze, and the measured response time must include that wait.
+type delay struct {
+	since time.Duration // conn.Tap.Time of the first held bytes; 0: all held bytes have been forwarded
+	end   uint32        // number after the last held byte
+}
+
+// arrivalOf returns when a tap's bytes first reached the gateway. It must be called for every tap.
+func (d *delay) arrivalOf(t *conn.Tap) time.Duration {
+	switch {
+	case len(t.Data) == 0:
+	case t.Kind == conn.TapHeld:
+		d.extend(t)
+	case t.Kind == conn.TapRequest && d.since != 0:
+		return d.forward(t)
+	}
+	return t.Time
+}
+
+func (d *delay) extend(t *conn.Tap) {
+	isNewHold := d.since == 0 || !conn.Before(t.Acked[session.Requests], d.end)
+	if isNewHold {
+		*d = delay{since: t.Time, end: t.End()}
+	} else if conn.Before(d.end, t.End()) {
+		d.end = t.End()
+	}
+}
+
+// forward returns the original arrival time of bytes that are forwarded now. It resets d after the last held byte.
+func (d *delay) forward(t *conn.Tap) time.Duration {
+	arrival := t.Time
+	if conn.Before(t.Seq, d.end) {
+		arrival = d.since
+	}
+	if !conn.Before(t.End()+t.Skipped, d.end) {
+		*d = delay{}
+	}
+	return arrival
+}
+
+// responsesOf returns the response counters of a server. If the ID belongs to a server's former address, it returns those of
+// the current server with that name. The result is nil if the service is not HTTP, or a reload has removed the server.
+func (m *Meter) responsesOf(s *catalog.Service, id uint16) *session.ResponseCounts {
+	if m.responses == nil {
+		return nil
+	}
+	i := s.Find(id)
+	if i < 0 {
+		i = successorOf(s, id)
+	}
+	if i < 0 {
+		return nil
+	}
+	return &m.responses[i]
+}
+
+// successorOf returns the index of the server that has the name of a former server, or -1.
+func successorOf(s *catalog.Service, id uint16) int {
+	for _, former := range s.Former {
+		if former.ID == id {
+			return slices.IndexFunc(s.Servers, func(server catalog.Server) bool { return server.Name == former.Name })
+		}
+	}
+	return -1
+}

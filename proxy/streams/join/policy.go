@@ -1,0 +1,156 @@
+package join
+
+import (
+	"slices"
+	"time"
+
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/streams/join/pool"
+	"sttcp/proxy/types/conn"
+)
+
+// policy decides when one connection needs a new leg. The service's mode selects one of four types: statefulPolicy,
+// mirrorPolicy, movePolicy and resume.Policy.
+type policy interface {
+	// WatchServer reports whether the connection's only server has failed. With two legs the data plane fails over by itself,
+	// so the result is false. Each advance calls it once.
+	WatchServer(now time.Time, st *conn.Progress) (hasFailed bool)
+	// Need returns how the connection's legs should change, whether or not its session permits a join. It changes nothing.
+	Need(st *conn.Progress) pool.Need
+}
+
+// statefulPolicy gives a connection a new leg only at the server that an operator is bringing back with `server ready`.
+type statefulPolicy struct {
+	service *pool.Service
+	choice  *pool.Choice
+}
+
+func (*statefulPolicy) WatchServer(time.Time, *conn.Progress) (hasFailed bool) { return false }
+
+func (p *statefulPolicy) Need(st *conn.Progress) pool.Need {
+	task := p.service.Task
+	returning := p.service.Member(task.Server)
+	isReturn := task.Kind == state.Replay || task.Kind == state.SwitchOn
+	if !isReturn || returning == nil {
+		return pool.Need{}
+	}
+	if st.HasLegAt(returning.ID) && p.service.StateOf(returning.ID) != conn.ServerOut {
+		return pool.Need{}
+	}
+	n := pool.Need{IsWanted: true}
+	if p.choice.Retry.MayTry(returning.ID) {
+		n.Servers = []*pool.Server{returning}
+	}
+	if st.HasLegAt(returning.ID) { // the data plane drops that leg at the next command
+		n.Leaves = true
+		n.Leg = slices.IndexFunc(st.Legs[:], func(l conn.Leg) bool { return l.Server == returning.ID })
+	}
+	return n
+}
+
+// mirrorPolicy keeps two legs on a connection of a stateless service. The connection needs a new leg if it has no backup, or
+// if one of its legs must be replaced.
+type mirrorPolicy struct {
+	service  *pool.Service
+	choice   *pool.Choice
+	outlived []uint16 // servers that may have crashed or restarted since the connection got its leg there
+}
+
+// mirror returns the connection's policy if that is a mirrorPolicy, and otherwise nil.
+func (c *tracked) mirror() *mirrorPolicy {
+	p, _ := c.policy.(*mirrorPolicy)
+	return p
+}
+
+func (*mirrorPolicy) WatchServer(time.Time, *conn.Progress) (hasFailed bool) { return false }
+
+func (p *mirrorPolicy) Need(st *conn.Progress) pool.Need {
+	if !st.BackupLeg().Up {
+		return pool.Need{IsWanted: !p.service.ClosesIdle, Servers: p.choice.Candidates(st)}
+	}
+	for _, leg := range []int{1 - st.Primary, st.Primary} {
+		if p.mustReplace(st, leg) {
+			return pool.Need{IsWanted: true, Servers: p.choice.Candidates(st), Leaves: true, Leg: leg}
+		}
+	}
+	return pool.Need{}
+}
+
+// mustReplace reports whether one of two live legs must be dropped for a new leg. A leg at a failed or drained server is
+// dropped at once, because that server may restart and forget the connection. A backup is also dropped if it could not take
+// over.
+func (p *mirrorPolicy) mustReplace(st *conn.Progress, leg int) bool {
+	otherIsUp := p.service.StateOf(st.Legs[1-leg].Server) == conn.ServerUp
+	if p.hasLostServer(st.Legs[leg]) && otherIsUp {
+		return true
+	}
+	return leg != st.Primary && p.hasUselessBackup(st)
+}
+
+// hasLostServer reports whether a leg's server is not up, or has closed the leg because it has failed.
+func (p *mirrorPolicy) hasLostServer(leg conn.Leg) bool {
+	hasCrashed := leg.Ended && p.hasOutlived(leg.Server)
+	return p.service.StateOf(leg.Server) != conn.ServerUp || hasCrashed
+}
+
+// hasUselessBackup reports whether the backup should be replaced because it has closed. A backup that a healthy server has
+// closed is replaced only when the primary is drained. Otherwise the gateway would reconnect after each idle timeout, and idle
+// connections would never end.
+func (p *mirrorPolicy) hasUselessBackup(st *conn.Progress) bool {
+	hasClosedAlone := st.BackupLeg().Ended && !st.PrimaryLeg().Ended
+	return hasClosedAlone && p.service.StateOf(st.PrimaryLeg().Server) == conn.ServerDrained
+}
+
+func (p *mirrorPolicy) hasOutlived(server uint16) bool { return slices.Contains(p.outlived, server) }
+
+// noteExit records that a server's program seems to have exited.
+func (p *mirrorPolicy) noteExit(server uint16) {
+	if !p.hasOutlived(server) {
+		p.outlived = append(p.outlived, server)
+	}
+}
+
+// noteNewLeg records that the connection has got a leg at a server, to which earlier exits do not matter.
+func (p *mirrorPolicy) noteNewLeg(server uint16) {
+	p.outlived = slices.DeleteFunc(p.outlived, func(id uint16) bool { return id == server })
+}
+
+// movePolicy replaces the only leg of a connection that does not resume HTTP. The connection moves if its server is drained,
+// on an operator's command, or with `on_failure: move` if its server has failed.
+type movePolicy struct {
+	service *pool.Service
+	choice  *pool.Choice
+	parking *follow.Parking
+}
+
+func (p *movePolicy) WatchServer(_ time.Time, st *conn.Progress) (hasFailed bool) {
+	leg := st.PrimaryLeg()
+	return !leg.IsOpen() || p.service.StateOf(leg.Server).IsFailing()
+}
+
+func (p *movePolicy) Need(st *conn.Progress) pool.Need {
+	s, leg := p.service, st.PrimaryLeg()
+	use := s.StateOf(leg.Server)
+	isManual := s.Task.Kind == state.Move
+	hasClosed := st.Phase == conn.PhaseParked && (leg.Ended || p.parking.WasDown)
+	hasFailed := use.IsFailing() || p.parking.Cause == follow.Exited
+
+	switch {
+	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped
+		return pool.Need{}
+	case isManual && (use != conn.ServerUp || hasClosed):
+	case s.StopsClients():
+		return pool.Need{}
+	case use == conn.ServerDrained && !p.parking.MayEndResponse(leg):
+	case hasFailed && s.Config.Does().MovesOnFailure:
+	default:
+		return pool.Need{}
+	}
+	n := pool.Need{IsWanted: true, Replaces: true, Servers: p.choice.Candidates(st)}
+	mayReturn := hasClosed && use == conn.ServerUp && p.choice.Retry.MayTry(leg.Server)
+	if mayReturn && len(n.Servers) == 0 {
+		n.Servers = []*pool.Server{s.Member(leg.Server)}
+	}
+	return n
+}

@@ -1,0 +1,185 @@
+package pool
+
+import (
+	"container/list"
+	"slices"
+	"time"
+
+	"sttcp/proxy/servers/balance"
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/types/conn"
+)
+
+// Need describes how a connection's legs must change. The zero value means no change.
+type Need struct {
+	Servers  []*Server // candidates for the new leg; may be empty although IsWanted is set
+	IsWanted bool
+	Replaces bool // the new leg replaces the connection's only leg
+	Leaves   bool // a live leg must be dropped first
+	Leg      int  // index of the leg to drop
+
+	// HTTP with one leg:
+	Repeats    bool // the new server must repeat the open requests
+	Detaches   bool // the connection must give up its leg at the next boundary
+	Rebalances bool // the next request must wait for the choice of a server, which may be the present server
+}
+
+// role returns whether the new leg is balanced as a primary or as a second leg.
+func (n Need) role() balance.Role {
+	if n.Replaces {
+		return balance.Primary
+	}
+	return balance.Second
+}
+
+// Choice is one connection's search for a server: which servers it may try, and where it waits.
+type Choice struct {
+	Retry         Retry
+	MustRebalance bool // its next HTTP request is balanced anew, for example because a server has returned (H9)
+
+	conn    *follow.Conn
+	service *Service
+
+	isQueued bool    // the connection is in a Server.queue
+	waitedAt *Server // the server whose queue it was last in; cleared when a join begins
+
+	placeInLine *list.Element // in Line.waiting, or nil
+	inLineSince time.Time
+}
+
+// NewChoice returns the Choice of a new connection.
+func NewChoice(c *follow.Conn, s *Service) *Choice { return &Choice{conn: c, service: s} }
+
+// BeginAnew resets the connection's backoff and its NoRetry list, after Service.BeginAnew has emptied the queues.
+func (c *Choice) BeginAnew() {
+	c.Retry = Retry{}
+	c.isQueued = false
+}
+
+// Candidates returns the servers that could get a new leg: those that are up, have a weight, are not the
+// connection's own server (conn.Progress.IsOwnServer), and are not in its NoRetry list.
+func (c *Choice) Candidates(st *conn.Progress) (all []*Server) {
+	for _, s := range c.service.Members {
+		if c.isCandidate(s, st) {
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+func (c *Choice) isCandidate(s *Server, st *conn.Progress) bool {
+	return c.MayUse(s) && !st.IsOwnServer(s.ID)
+}
+
+// MayUse reports whether a server takes new legs, and the connection may try it. The server may be nil.
+func (c *Choice) MayUse(s *Server) bool {
+	if s == nil || !c.Retry.MayTry(s.ID) {
+		return false
+	}
+	return c.service.StateOf(s.ID) == conn.ServerUp && s.Weight > 0
+}
+
+// HasSuitableCandidate reports whether one of the candidates is known to have the TCP options that the connection uses.
+func (c *Choice) HasSuitableCandidate(st *conn.Progress) bool {
+	for i, s := range c.service.Members {
+		if c.isCandidate(s, st) && c.service.States[i].TCPOptions.Covers(st.Uses) {
+			return true
+		}
+	}
+	return false
+}
+
+// IsRefusedEverywhere reports whether failed joins have left the connection no server to try.
+func (c *Choice) IsRefusedEverywhere(n Need) bool {
+	return len(n.Servers) == 0 && len(c.Retry.NoRetry) > 0
+}
+
+// NoteDrain makes a connection at a drained server try another server for its next request, even if no server is known to
+// have the right TCP options. If the attempt fails, the connection keeps its leg.
+func (c *Choice) NoteDrain(st *conn.Progress) {
+	if c.service.StateOf(st.PrimaryLeg().Server) == conn.ServerDrained && len(c.Candidates(st)) > 0 {
+		c.MustRebalance = true
+	}
+}
+
+// Choose returns the server for a join, or nil if the eligible servers are at their maxconn. Within the best tier of servers,
+// it prefers those without recently failed joins, then the server in whose queue the connection has waited, and then follows
+// the balancing method.
+func (c *Choice) Choose(now time.Time, st *conn.Progress, n Need) *Server {
+	s := c.service
+	if hasNoChoice := s.Config.Stateful || st.HasLegAt(n.Servers[0].ID); hasNoChoice {
+		return n.Servers[0]
+	}
+	var candidates []balance.Candidate
+	for _, each := range n.Servers {
+		legs := c.service.plane.Legs(each.ID) + len(each.queue)
+		if st.HasLegAt(each.ID) {
+			legs = max(legs-1, 0)
+		}
+		candidates = append(candidates, balance.Candidate{Server: each.Server, Index: s.Find(each.ID), State: conn.ServerUp, Legs: legs})
+	}
+	primary := st.PrimaryLeg().Server
+	if n.role() == balance.Primary {
+		primary = c.service.plane.Active(s.ID)
+	}
+	request := balance.Request{
+		Method: s.Config.BalanceInForce(), AllBackups: s.Config.AllBackups,
+		Client: st.Client.Addr(), Role: n.role(), Primary: s.Find(primary),
+	}
+	ranked := balance.Rank(request, candidates, &s.schedule)
+
+	var equals []*Server
+	for _, each := range ranked {
+		if !each.IsFull() && request.IsSameTier(ranked[0], each) {
+			equals = append(equals, s.Members[each.Index])
+		}
+	}
+	if len(equals) == 0 {
+		return nil
+	}
+	equals = prefer(equals, func(each *Server) bool { return !each.hasFailedLately(now) })
+	return prefer(equals, func(each *Server) bool { return each == c.waitedAt })[0]
+}
+
+// prefer returns the servers that meet a condition, or all if none does. It overwrites its argument.
+func prefer(all []*Server, condition func(*Server) bool) []*Server {
+	if !slices.ContainsFunc(all, condition) {
+		return all
+	}
+	return slices.DeleteFunc(all, func(s *Server) bool { return !condition(s) })
+}
+
+// takeTurn advances the round-robin schedule when a connection is assigned to a server. A connection that has waited in this
+// server's queue was counted already.
+func (c *Choice) takeTurn(n Need, at *Server) {
+	if s := c.service; at != c.waitedAt && at.Weight > 0 {
+		s.schedule.Advance(n.role(), balance.Candidate{Server: at.Server, Index: s.Find(at.ID)})
+	}
+}
+
+// Stay ends a rebalancing without a move. own is the connection's current server if that was chosen again, or nil if all
+// servers are full.
+func (c *Choice) Stay(n Need, own *Server) {
+	c.MustRebalance = false
+	if own != nil {
+		c.takeTurn(n, own)
+	}
+}
+
+// QueueAt makes the connection wait until the chosen server has room for another login. Server.Admit wakes it.
+func (c *Choice) QueueAt(n Need, at *Server) {
+	c.takeTurn(n, at)
+	c.isQueued = true
+	c.waitedAt = at
+	at.queue = append(at.queue, c)
+}
+
+// IsQueued reports whether the connection waits for its turn to log in.
+func (c *Choice) IsQueued() bool { return c.isQueued }
+
+// BeginLogin records that a join begins at the chosen server. Server.NoteLogin or Server.CancelLogin must follow.
+func (c *Choice) BeginLogin(n Need, at *Server) {
+	c.takeTurn(n, at)
+	c.waitedAt = nil
+	at.logins++
+}

@@ -1,0 +1,91 @@
+package pool
+
+import (
+	"net/netip"
+	"time"
+
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// maxLogins limits the concurrent joins that connect or replay at one server. Otherwise a restarted server would get the
+	// logins of all connections at once.
+	maxLogins = 32
+	// maxServerPause limits the backoff after failed joins at a server.
+	maxServerPause = 2 * time.Second
+)
+
+// Server is a server of a service, and what the joiner has learnt about it.
+type Server struct {
+	catalog.Server
+	IsGone bool // the server was last seen down, or its port has refused
+
+	direct   map[netip.AddrPort]conn.ID // the last result of Plane.DirectConnections
+	directAt time.Time
+
+	logins   int       // joins that connect or replay
+	failures int       // consecutive failures; while not 0, only one join runs at a time
+	pausedTo time.Time // no join begins before this time
+	queue    []*Choice // connections that wait for their turn
+}
+
+// Room returns how many more joins may begin at the server now.
+func (s *Server) Room(now time.Time) int {
+	switch {
+	case now.Before(s.pausedTo):
+		return 0
+	case s.failures > 0:
+		return 1 - s.logins
+	}
+	return maxLogins - s.logins
+}
+
+// NoteLogin records that a join has completed its replay, which makes room for the next join.
+func (s *Server) NoteLogin() {
+	s.logins--
+	s.failures = 0
+}
+
+// CancelLogin records that a join has ended before its replay was complete.
+func (s *Server) CancelLogin() { s.logins-- }
+
+// NoteFailure backs off from joining at a server. Joins that fail during the same pause count as one failure.
+func (s *Server) NoteFailure(now time.Time) {
+	if !now.Before(s.pausedTo) {
+		s.pausedTo = now.Add(follow.Backoff(s.failures, maxServerPause))
+		s.failures++
+	}
+}
+
+// EndPause ends the server's backoff.
+func (s *Server) EndPause() {
+	s.failures = 0
+	s.pausedTo = time.Time{}
+}
+
+// hasFailedLately reports whether a join has recently failed at this server, so that other servers are preferred. The
+// condition expires, or no request would ever try the server again.
+func (s *Server) hasFailedLately(now time.Time) bool {
+	return s.failures > 0 && now.Sub(s.pausedTo) < maxServerPause
+}
+
+// Admit wakes as many queued connections as may start a join at the server. It returns the end of the server's backoff, or
+// zero if no timer is needed.
+func (s *Server) Admit(now time.Time, agenda *follow.Agenda) (next time.Time) {
+	if len(s.queue) > 0 && now.Before(s.pausedTo) {
+		return s.pausedTo
+	}
+	if agenda.HasDue() {
+		return time.Time{} // connections woken by the last call may not be counted in logins yet
+	}
+	for room := s.Room(now); room > 0 && len(s.queue) > 0; room-- {
+		c := s.queue[0]
+		s.queue[0] = nil
+		s.queue = s.queue[1:]
+		c.isQueued = false
+		c.conn.MarkDue()
+	}
+	return time.Time{}
+}

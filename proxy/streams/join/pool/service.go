@@ -1,0 +1,98 @@
+// Package pool chooses the server for a connection's new leg, and makes the connection wait while no server has room. It
+// ranks the servers with package balance, backs off after failed joins, and limits the logins at each server.
+//
+// Package join explains the terms, and its lock guards all state here.
+package pool
+
+import (
+	"net/netip"
+	"time"
+
+	"sttcp/proxy/servers/balance"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// Plane is the part of the data plane that knows the load of the servers.
+type Plane interface {
+	// Legs returns the number of a server's legs, including those that join.
+	Legs(server uint16) int
+	// QueuedSince returns when the first new client that waits at a maxconn has arrived; zero: no client waits.
+	QueuedSince(service uint16) time.Time
+	// DirectConnections returns the connections from the local TLS proxies (tls.servers) to a server, by client address. It
+	// is slow.
+	DirectConnections(server uint16) map[netip.AddrPort]conn.ID
+	// Active returns the ID of the server that is the first choice for a service's new connections.
+	Active(service uint16) uint16
+}
+
+// Service is the state of a service with a session, and what the joiner has learnt about its servers.
+type Service struct {
+	*state.Service           // the last state with a relevant change; only Joiner.Follow replaces it
+	Members        []*Server // in the order of Servers
+	ClosesIdle     bool      // the gateway stops, see Joiner.CloseIdle
+	Line           Line
+
+	plane    Plane
+	schedule balance.Schedule
+}
+
+// New returns a Service whose servers all count as down.
+func New(described *catalog.Service, plane Plane) *Service {
+	s := &Service{Service: state.Undecided(described), plane: plane}
+	s.Line.service = s
+	for _, each := range described.Servers {
+		s.Members = append(s.Members, &Server{Server: each})
+	}
+	return s
+}
+
+// Member returns the server with an ID, or nil.
+func (s *Service) Member(id uint16) *Server {
+	if i := s.Find(id); i >= 0 {
+		return s.Members[i]
+	}
+	return nil
+}
+
+// StateOf returns the state of the server with an ID, such as up, down or drained.
+func (s *Service) StateOf(id uint16) conn.ServerState { return s.Server(id).Use }
+
+// MoveServer replaces the server at index i, because its host name resolves to a new address. Running joins to the old
+// address continue.
+func (s *Service) MoveServer(i int) {
+	for _, c := range s.Members[i].queue {
+		c.isQueued = false
+	}
+	s.Members[i] = &Server{Server: s.Servers[i], IsGone: s.States[i].Use.IsFailing()}
+}
+
+// BeginAnew resets the backoffs and login queues of all servers. Call Choice.BeginAnew for each connection too.
+func (s *Service) BeginAnew() {
+	for _, each := range s.Members {
+		each.EndPause()
+		each.queue = nil
+	}
+}
+
+// ResetSchedule restarts the round robin when a server returns. Otherwise the server that has missed turns would get two in
+// a row, which skews a small pool.
+func (s *Service) ResetSchedule() { s.schedule = balance.Schedule{} }
+
+// PoolHash returns a number that changes when a reload adds a server or changes a weight. All gateways compute the same number.
+func (s *Service) PoolHash() (sum uint32) {
+	for _, each := range s.Servers {
+		sum += balance.ServerHash(each.Name) * uint32(each.Weight)
+	}
+	return sum | 1
+}
+
+// DirectConnections is Plane.DirectConnections, but reuses a result that is younger than maxAge.
+func (s *Service) DirectConnections(now time.Time, to *Server, maxAge time.Duration) map[netip.AddrPort]conn.ID {
+	if now.Sub(to.directAt) >= maxAge {
+		to.direct = s.plane.DirectConnections(to.ID)
+		to.directAt = now
+	}
+	return to.direct
+}

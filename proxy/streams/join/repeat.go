@@ -1,0 +1,119 @@
+package join
+
+import (
+	"time"
+
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/types/conn"
+)
+
+// This file is the part of a join that repeats open HTTP requests. It moves the bytes to and from the joining server, and
+// resume.CatchUp compares them with what the client has.
+
+// repeatTimeout is how long a server may be silent after a repeated request. It can be long, because health checks find a hung server.
+const repeatTimeout = 5 * time.Minute
+
+// beginResume sends the joining server the open requests.
+func (a *attempt) beginResume(now time.Time, st *conn.Progress) Reason {
+	for _, open := range a.conn.Session.Flight().Open {
+		a.replay.write(open.Request)
+	}
+	a.replay.changedAt = now
+	a.stage = InReplay
+	a.requests.BeginCatchUp(now, st, a.replaces)
+	a.log.NoteRetry()
+	return a.continueResume(now, st)
+}
+
+// continueResume takes the next step of a resume.
+func (a *attempt) continueResume(now time.Time, st *conn.Progress) Reason {
+	r := a.requests.CatchUp()
+	if r.IsOvertaken(st) {
+		a.requests.NoteOvertaken()
+		return Interrupted
+	}
+	a.replay.noteNews(now)
+	a.transmit(now, st)
+	rest := r.Compare(st, a.replay.unmatched, a.replay.masks)
+	a.replay.unmatched = append(a.replay.unmatched[:0], rest...)
+	if failure := a.checkResume(now, st); failure != "" {
+		return failure
+	}
+	if a.isRoundComplete() {
+		a.endRound(now, st)
+	}
+	a.acknowledge(a.taken(), a.resumeRoom())
+	a.conn.WakeAt(now.Add(follow.RecheckAfter(now.Sub(a.replay.changedAt))))
+	return ""
+}
+
+// checkResume returns why the running resume has failed, or "". It also records a differing response or a failed server,
+// which limits further attempts for the same requests.
+func (a *attempt) checkResume(now time.Time, st *conn.Progress) Reason {
+	replay, r := &a.replay, a.requests.CatchUp()
+	silence := now.Sub(replay.changedAt)
+
+	hasSentAll := replay.hasEnded && len(replay.unmatched) == 0
+	isIncomplete := !r.HasReachedGoal() || a.conn.IsUnanswered()
+	owesBytes := !r.HasReachedGoal() || len(replay.unacked) > 0
+	gapStays := r.IsStuckAtGap(st) && silence >= settleTimeout
+	switch {
+	case st.IsDigestVoid:
+		return Interrupted
+	case r.Difference() != "":
+		a.requests.NoteUnrepeatable()
+		return ResponseDiffers
+	case r.SeemsLiveFeed(now):
+		a.requests.NoteUnrepeatable()
+		return TooSlow
+	case hasSentAll && isIncomplete:
+		a.requests.NoteCasualty(st)
+		return ServerEnded
+	case owesBytes && silence >= repeatTimeout:
+		a.requests.NoteCasualty(st)
+		return TimedOut
+	case r.HasReachedGoal() && (r.IsRepairAbandoned(now) || gapStays):
+		return Interrupted
+	}
+	return ""
+}
+
+// isRoundComplete reports whether the joining server has sent all that this round needs. While the former server may still
+// respond first, its leg is kept until the joining server begins its response (H3).
+func (a *attempt) isRoundComplete() bool {
+	awaitsFirstResponder := a.http.MayStillRespond() && a.replay.received == 0
+	return a.requests.CatchUp().HasReachedGoal() && !awaitsFirstResponder
+}
+
+// taken returns how many of the joining server's bytes the resume has consumed. Only these are acknowledged, so that the
+// server can send the rest again for the client.
+func (a *attempt) taken() uint32 { return a.replay.received - uint32(len(a.replay.unmatched)) }
+
+// resumeRoom returns the receive window for the joining server.
+func (a *attempt) resumeRoom() uint32 {
+	if a.isRoundComplete() {
+		return 0
+	}
+	return a.requests.CatchUp().Room(len(a.replay.unmatched))
+}
+
+// endRound switches the leg on if the server has caught up, and the client has acknowledged all compared bytes.
+func (a *attempt) endRound(now time.Time, st *conn.Progress) {
+	r := a.requests.CatchUp()
+	if hasCaughtUp := r.EndRound(now, st, a.number); !hasCaughtUp {
+		a.replay.changedAt = now
+		return
+	}
+	ends, digest := r.Goal()
+	if conn.Before(st.ClientAcked, ends[session.Responses]) {
+		if hasSent := r.Repair(now, st); hasSent {
+			a.replay.changedAt = now // so the Joiner looks for the acknowledgement soon
+		}
+		return
+	}
+	a.conn.Send(conn.Command{
+		Kind: conn.CommandSwitchOn, Attempt: a.number, Ends: ends, Replayed: a.replay.written, Received: a.taken(),
+		Replaces: a.replaces, Resumes: true, Digest: digest,
+	})
+}

@@ -1,0 +1,235 @@
+package resume
+
+import (
+	"regexp"
+	"time"
+
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/streams/compare"
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/types/conn"
+)
+
+// This file resumes an HTTP response on another server. The joining server gets the open requests again, and must reproduce
+// what the client already has. The daemon compares the headers, ignoring masked text, and digests the bodies.
+//
+// The former server may still be sending, so the new server catches up in rounds. Each round takes the data plane's current
+// digest of the delivered bytes as its goal, reads the new server's response up to there, and compares the two digests:
+//
+//	          head                        goal   the former server goes on
+//	client  |------|------------------------|- - - - ->
+//	server  |--------|-----------|
+//	                           digest
+
+const (
+	// shortRound decides when the new server has nearly caught up. After a shorter round the former server is paused, so that
+	// the next round is the last.
+	shortRound = 100 * time.Millisecond
+	// A server that repeats a response without Content-Length has feedTimeout to catch up, and a further second for each
+	// feedRate bytes that it sends. Without this limit, the client of a live feed would hang for as long as it had been
+	// listening (H6). The server may go on if, at its pace so far, it will have caught up within feedLimit.
+	feedTimeout, feedLimit, feedRate = 3 * time.Second, 5 * time.Second, 8 << 20
+	// maxLag is how many bytes a new backup may still be behind when it is switched on. The data plane accepts up to FAR / 2.
+	maxLag = 256 << 20
+	// allRoom is the receive window that all resuming servers share. It is small enough to leave most of the ring buffer to
+	// other connections. Each server gets at least minRoom.
+	allRoom, minRoom = 4 << 20, 32 << 10
+)
+
+// CatchUp is the state of a join after the open requests were repeated to the new server.
+type CatchUp struct {
+	conn     *follow.Conn
+	requests *Requests
+	replaces bool // the new leg replaces the connection's only leg
+
+	repeated   int    // number of repeated requests
+	requestEnd uint32 // sequence number after the last repeated request
+
+	offset int64       // how far the server has reproduced the client's response stream
+	digest conn.Digest // digest up to offset, of the client's headers and the new server's bodies
+
+	goal       conn.Digest // the data plane's digest at the start of this round
+	goalOffset int64
+	roundBegan time.Time
+	isLevel    bool
+
+	backlog    *compare.Backlog
+	difference string
+}
+
+// BeginCatchUp records that the open requests were repeated to a joining server, and starts the first round.
+func (q *Requests) BeginCatchUp(now time.Time, st *conn.Progress, replaces bool) {
+	open := q.conn.Session.Flight().Open
+	q.catchUp = &CatchUp{
+		conn: q.conn, requests: q, replaces: replaces,
+		repeated: len(open), requestEnd: st.Ends[session.Requests],
+		offset: open[0].Start, digest: conn.Digest{At: q.seqOf(open[0].Start), Sum: open[0].Digest},
+		backlog: compare.NewBacklog(st.ClientAcked),
+	}
+	q.shared.catchUps++
+	q.catchUp.beginRound(now, st)
+}
+
+// EndCatchUp drops the running resume, if any, because its join has ended.
+func (q *Requests) EndCatchUp() {
+	if q.catchUp != nil {
+		q.shared.catchUps--
+		q.catchUp = nil
+	}
+}
+
+// NoteOvertaken lengthens the grace periods after a wasted resume (see CatchUp.IsOvertaken).
+func (q *Requests) NoteOvertaken() { q.overtaken++ }
+
+// NoteUnrepeatable records that another server could not reproduce the response, so that no further server is tried.
+func (q *Requests) NoteUnrepeatable() { q.conn.Session.Flight().Open[0].Differs = true }
+
+func (r *CatchUp) beginRound(now time.Time, st *conn.Progress) {
+	r.goal = st.Digest
+	if r.requests.offsetOf(st.Digest.At) < r.offset { // the digest waits at a gap in an earlier response
+		r.goal = r.digest
+	}
+	r.goalOffset = r.requests.offsetOf(r.goal.At)
+	r.roundBegan = now
+}
+
+// Goal returns where both streams end when this round is complete, and the digest of the responses up to there.
+func (r *CatchUp) Goal() (ends [2]uint32, digest uint64) {
+	return [2]uint32{r.requestEnd, r.goal.At}, r.goal.Sum
+}
+
+// HasReachedGoal reports whether the server has repeated all bytes of this round.
+func (r *CatchUp) HasReachedGoal() bool { return r.offset >= r.goalOffset }
+
+// IsLevel reports whether the server has repeated all that the client has or may have.
+func (r *CatchUp) IsLevel() bool { return r.isLevel }
+
+// Difference returns what the server has sent differently, as in join.Result.Difference, or "" if nothing is known to differ.
+func (r *CatchUp) Difference() string { return r.difference }
+
+// Size returns the bytes that are kept for retransmission to the client.
+func (r *CatchUp) Size() int { return r.backlog.Len() }
+
+// Compare digests the server's next bytes up to the goal, and returns the bytes that it has not consumed. It stops at a head
+// that differs.
+func (r *CatchUp) Compare(st *conn.Progress, server []byte, masks []*regexp.Regexp) (rest []byte) {
+	r.backlog.Acked(st.ClientAcked)
+	key, f := r.conn.Plane.Key(), r.conn.Session.Flight()
+	framedTo := f.Answered + int64(r.conn.Session.Opaque(session.Responses))
+	acked := r.requests.offsetOf(st.ClientAcked)
+	rest = server
+	for limit := min(r.goalOffset, framedTo); r.offset < limit && len(rest) > 0; {
+		part, n, isEqual := r.nextPart(f, limit, rest, masks)
+		if !isEqual {
+			break
+		}
+		r.offset += int64(len(part))
+		if r.replaces && r.offset > acked {
+			r.backlog.Add(r.digest.At, part)
+		}
+		r.digest.Add(key, part)
+		rest = rest[n:]
+	}
+	if r.HasReachedGoal() && r.digest != r.goal {
+		r.difference = "body"
+	}
+	return rest
+}
+
+// nextPart consumes the first n bytes of server, and returns the corresponding bytes of the client's stream, up to the offset
+// limit. In a body, these are the server's own bytes. For headers, which may differ slightly, they are the version that the
+// client has received.
+func (r *CatchUp) nextPart(f *session.Flight, limit int64, server []byte, masks []*regexp.Regexp) (part []byte, n int, isEqual bool) {
+	for i := range f.Open {
+		x := &f.Open[i]
+		if x.IsAnswered && x.End <= r.offset {
+			continue
+		}
+		if done := r.offset - x.Start; done < int64(len(x.Head)) {
+			part = x.Head[done:min(int64(len(x.Head)), limit-x.Start)]
+			n, isEqual, r.difference = matchHead(part, server, masks)
+			return part, n, isEqual
+		}
+		if x.IsAnswered {
+			limit = min(limit, x.End)
+		}
+		break
+	}
+	n = int(min(int64(len(server)), limit-r.offset))
+	return server[:n], n, true
+}
+
+// IsOvertaken reports whether the connection has moved on, so that the resume must be cancelled: the former server has
+// finished the response first, or has got a new request, which must not reach two servers (R2).
+func (r *CatchUp) IsOvertaken(st *conn.Progress) bool {
+	if !r.requests.MayResume(st) || st.Ends[session.Requests] != r.requestEnd {
+		return true
+	}
+	hasAllResponses := r.conn.Session.Position() == session.AtBoundary && st.ClientAcked == r.conn.Ends()[session.Responses]
+	return hasAllResponses && !r.HasReachedGoal()
+}
+
+// SeemsLiveFeed reports whether the joining server repeats a response without Content-Length too slowly (H6).
+func (r *CatchUp) SeemsLiveFeed(now time.Time) bool {
+	first := &r.conn.Session.Flight().Open[0]
+	if r.HasReachedGoal() || !r.replaces || first.IsAnswered {
+		return false
+	}
+	return lacksLength(first.Head) && isTooSlow(now.Sub(r.roundBegan), r.offset-first.Start, r.goalOffset-first.Start)
+}
+
+// isTooSlow reports whether a server that has taken some time to repeat a part of all bytes will not catch up soon.
+func isTooSlow(took time.Duration, repeated, all int64) bool {
+	earned := time.Duration(repeated/feedRate) * time.Second
+	isOnSchedule := float64(repeated)/float64(all) > took.Seconds()/(feedLimit+earned).Seconds()
+	return took >= feedTimeout+earned && !isOnSchedule
+}
+
+// lag returns by how many bytes the data plane's digest has advanced beyond the goal.
+func (r *CatchUp) lag(st *conn.Progress) int64 {
+	return max(0, r.requests.offsetOf(st.Digest.At)-r.goalOffset)
+}
+
+// IsStuckAtGap reports whether the goal cannot advance, because a segment of the failed server never reached the gateway.
+func (r *CatchUp) IsStuckAtGap(st *conn.Progress) bool {
+	return r.conn.HasFailed && HasGap(st) && r.lag(st) == 0
+}
+
+// IsRepairAbandoned reports whether the client has ignored the retransmissions of Repair for too long.
+func (r *CatchUp) IsRepairAbandoned(now time.Time) bool { return r.backlog.IsAbandoned(now) }
+
+// Room returns the receive window for the joining server: what it needs to reach the goal, limited to its share of allRoom.
+// unmatched is the number of its bytes that Compare has left.
+func (r *CatchUp) Room(unmatched int) uint32 {
+	needed := max(r.goalOffset-r.offset, int64(unmatched)+1) // the new server's headers may be longer
+	return uint32(min(needed, int64(max(allRoom/r.requests.shared.catchUps, minRoom))))
+}
+
+// EndRound runs when the new server has matched all bytes up to the goal. It starts another round, unless the server has
+// caught up. A server that replaces the only leg must match everything that the client has (R3). A new backup may be up to
+// maxLag behind. attempt is the number of the join.
+func (r *CatchUp) EndRound(now time.Time, st *conn.Progress, attempt uint8) (hasCaughtUp bool) {
+	lag := r.lag(st)
+	r.isLevel = lag == 0 && !HasGap(st)
+	// The digest advances only at a moment without gaps, which a server that keeps sending may never have.
+	isLastRound := lag == 0 || now.Sub(r.roundBegan) < shortRound
+	if r.replaces && !r.isLevel && isLastRound {
+		r.conn.Send(conn.Command{Kind: conn.CommandPark, Attempt: attempt, Resumes: true})
+	}
+	if isBehind := r.replaces && lag > 0 || lag > maxLag; !isBehind {
+		return true
+	}
+	r.beginRound(now, st)
+	return false
+}
+
+// Repair retransmits bytes that the client has lost, from the new server's verified copy, in case the former server no longer
+// does.
+func (r *CatchUp) Repair(now time.Time, st *conn.Progress) (hasSent bool) {
+	releases, again := r.backlog.Repair(now, r.goal.At, st.Primary)
+	for _, release := range releases {
+		_ = r.conn.Plane.Release(r.conn.ID, release) // retransmission covers an error
+	}
+	r.conn.WakeAt(again)
+	return len(releases) > 0
+}

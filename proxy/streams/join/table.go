@@ -1,0 +1,169 @@
+package join
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/streams/join/meter"
+	"sttcp/proxy/streams/join/pool"
+	"sttcp/proxy/streams/join/resume"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/types/conn"
+)
+
+// table has all connections that the Joiner follows. It adds and removes them, keeps their memory within the budget, and
+// knows which checkpoints are out of date.
+type table struct {
+	config  *Config
+	agenda  *follow.Agenda
+	http    *resume.Shared
+	rosters map[uint16]*roster  // by the service's ID; the map itself is constant
+	conns   map[uint32]*tracked // by slot
+	changed []*tracked          // connections whose last checkpoint is out of date
+}
+
+func newTable(config *Config, agenda *follow.Agenda, http *resume.Shared) *table {
+	t := &table{config: config, agenda: agenda, http: http, rosters: map[uint16]*roster{}, conns: map[uint32]*tracked{}}
+	for _, s := range config.Services {
+		t.rosters[s.ID] = newRoster(s, config.Plane)
+	}
+	return t
+}
+
+// find returns the connection with an ID, or nil.
+func (t *table) find(id conn.ID) *tracked {
+	if c := t.conns[id.Slot]; c != nil && c.conn.ID == id {
+		return c
+	}
+	return nil
+}
+
+// add starts tracking a connection, and removes any earlier connection in the same slot.
+func (t *table) add(id conn.ID, r *roster, first [2]uint32) *tracked {
+	if former := t.conns[id.Slot]; former != nil {
+		t.remove(former)
+	}
+	s := r.service
+	c := &tracked{config: t.config, agenda: t.agenda, service: s, counters: &r.counters, parsing: &r.parsing, shard: t.shardOf(id)}
+	c.conn = follow.New(id, first, s.Session, t.config.Plane, t.agenda)
+	c.choice = pool.NewChoice(c.conn, s)
+	c.requests = resume.NewRequests(c.conn, t.http)
+	c.http = resume.NewPolicy(c.requests, s, c.choice)
+	c.policy = c.newPolicy()
+	c.hold = hold{config: t.config, conn: c.conn, service: s, choice: c.choice, requests: c.requests, http: c.http}
+	c.meter = meter.New(s.Service.Service, r.counters.Responses, t.config.Requests)
+	c.meter.Log.Follow(c.conn.Session)
+	t.conns[id.Slot] = c
+	r.conns[c] = struct{}{}
+	return c
+}
+
+func (t *table) shardOf(id conn.ID) uint8 {
+	if t.config.ShardOf == nil {
+		return 0
+	}
+	return t.config.ShardOf(id)
+}
+
+func (t *table) remove(c *tracked) {
+	c.stopJoining()
+	c.conn.Session.Abandon(hasEnded) // this erases the passwords
+	c.meter.Log.Flush()
+	t.agenda.Remove(c.conn)
+	t.config.Budget.Add(-c.charged)
+	c.counters.JournalBytes -= c.charged
+	c.setStanding(Standing{})
+	if c.isExported {
+		t.noteChange(c)
+	}
+	delete(t.conns, c.conn.ID.Slot)
+	delete(t.rosters[c.service.ID].conns, c)
+}
+
+// endEventTimeout is how long the joiner waits for the event of a connection's end. A full ring buffer can lose that event.
+const endEventTimeout = 10 * time.Second
+
+// awaitEndEvent handles a connection that has ended in the data plane before Ended was called. A connection with an unanswered
+// request stays until that call, because its failure would not be counted otherwise.
+func (t *table) awaitEndEvent(now time.Time, c *tracked) {
+	if c.removeAt.IsZero() {
+		c.removeAt = now.Add(endEventTimeout)
+	}
+	needsEvent := c.isClientWaiting() || c.meter.Log.NeedsEndEvent()
+	if !needsEvent || !now.Before(c.removeAt) {
+		t.remove(c)
+		return
+	}
+	c.stopJoining()
+	c.conn.WakeAt(c.removeAt)
+}
+
+// giveUpAfterPanic drops a connection's session, so that the connection continues with its present servers. If even that
+// panics, nothing could release a held request, so the client gets a reset.
+func (t *table) giveUpAfterPanic(c *tracked) {
+	switch {
+	case c.conn.IsRemoved():
+	case c.hasPanicked:
+		c.conn.Send(conn.Command{Kind: conn.CommandKill})
+		t.remove(c)
+	default:
+		c.hasPanicked = true
+		c.abandon(metDefect)
+		c.charge()
+	}
+}
+
+// keepWithinBudget frees memory if a connection's growth has exceeded the budget. It drops the sessions of the client that
+// uses most, so that one greedy client cannot take failover away from all others (H11). Finding that client means scanning
+// all connections, so a sixteenth of the budget is freed at once.
+func (t *table) keepWithinBudget(c *tracked) {
+	if c.charge() {
+		return
+	}
+	budget := t.config.Budget
+	goal := budget.Limit - budget.Limit/16
+	ofOtherGateways := budget.Used()
+	for _, r := range t.rosters {
+		ofOtherGateways -= r.counters.JournalBytes
+	}
+	if ofOtherGateways >= goal { // other gateways' checkpoints fill the budget, so no scan could reach the goal
+		t.config.Shortages.Note(origin.Sessions, origin.ID{})
+		c.shrink()
+		return
+	}
+	ranked := t.largestFirst()
+	if len(ranked) > 0 {
+		t.config.Shortages.Note(origin.Sessions, origin.Of(ranked[0].Item.client))
+	}
+	for _, each := range ranked {
+		if budget.Used() <= goal {
+			return
+		}
+		each.Item.shrink()
+	}
+}
+
+// largestFirst returns the connections that use memory, those of the heaviest client first. A client's usage is summed per
+// service, because the client may be a proxy in front of all services.
+func (t *table) largestFirst() []origin.Ranked[*tracked] {
+	type client struct {
+		service *pool.Service
+		from    origin.ID
+	}
+	clientOf := func(c *tracked) client { return client{c.service, origin.Of(c.client)} }
+	all := slices.DeleteFunc(slices.Collect(maps.Values(t.conns)), func(c *tracked) bool { return c.charged == 0 })
+	return origin.HeaviestFirst(all, clientOf, func(c *tracked) int { return c.charged })
+}
+
+// noteChange marks the connection's checkpoint as outdated. Changed returns a new checkpoint once the connection is idle.
+func (t *table) noteChange(c *tracked) {
+	if !t.config.TracksChanges {
+		return
+	}
+	if c.change == unchanged {
+		t.changed = append(t.changed, c)
+	}
+	c.change = stirred
+}

@@ -1,0 +1,164 @@
+package join
+
+import (
+	"net/netip"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/streams/join/follow"
+	"sttcp/proxy/streams/join/meter"
+	"sttcp/proxy/streams/join/pool"
+	"sttcp/proxy/streams/join/resume"
+	"sttcp/proxy/types/conn"
+)
+
+// Reasons why no server can join a connection, in addition to those of package session.
+const (
+	hasEnded  session.Obstacle = "it is closing"
+	metDefect session.Obstacle = "it has met a defect of the gateway; see the log"
+)
+
+// tracked is the Joiner's state of one connection.
+type tracked struct {
+	config   *Config
+	agenda   *follow.Agenda
+	service  *pool.Service
+	counters *Counters // shared by the service's connections
+	parsing  *parsing  // shared by the service's connections
+	client   netip.Addr
+	shard    uint8
+
+	conn     *follow.Conn
+	choice   *pool.Choice
+	requests *resume.Requests
+	policy   policy
+	http     *resume.Policy // exists in every mode, because a reload or a stop can leave any service with detached connections
+	hold     hold
+	meter    meter.Meter
+
+	attempt        *attempt // the running join, or nil
+	failure        Reason   // why the last join has failed, or ""
+	isTrial        bool     // the newest leg has replayed a login, but none of its live responses has matched yet
+	awaitsBoundary bool     // advance the connection as soon as it reaches a boundary
+
+	charged         int      // bytes charged to the Budget
+	standing        Standing // the key under which Counters.Standings counts it
+	suitsNoOther    bool     // see Report.SuitsNoOther
+	change          change
+	isExported      bool // another gateway may have a checkpoint
+	exportedNoRetry int  // number of servers that are not retried in the last checkpoint
+
+	hasPanicked bool
+	removeAt    time.Time // see awaitEndEvent
+}
+
+// change records whether a connection needs a new checkpoint, and whether it has been idle long enough to take one.
+type change uint8
+
+const (
+	unchanged change = iota // it is not in table.changed
+	stirred                 // it has changed since the last call of Changed
+	resting                 // it changed before the last call of Changed, and has been idle since
+)
+
+// newPolicy returns the policy for the mode of the connection's service.
+func (c *tracked) newPolicy() policy {
+	switch c.service.Config.Mode() {
+	case configs.ModeStateful:
+		return &statefulPolicy{service: c.service, choice: c.choice}
+	case configs.ModeResume:
+		return c.http
+	case configs.ModeMove, configs.ModeMoveOnDrain:
+		return &movePolicy{service: c.service, choice: c.choice, parking: &c.conn.Parking}
+	default: // the other modes with a session have two legs
+		return &mirrorPolicy{service: c.service, choice: c.choice}
+	}
+}
+
+// need returns how the connection's legs should change, whether or not its session permits a join.
+func (c *tracked) need(st *conn.Progress) pool.Need {
+	switch {
+	case st.IsClosing:
+		return pool.Need{}
+	case st.Phase == conn.PhaseDetached && !c.service.Config.Stateful: // a reload may have given the service two legs
+		return c.http.Need(st)
+	}
+	return c.policy.Need(st)
+}
+
+// notePeers records a new connection's client address, and whether another server supports its TCP options.
+func (c *tracked) notePeers(st *conn.Progress) {
+	c.client = st.Client.Addr()
+	c.noteSuitability(st)
+	c.meter.Log.SetClient(st.Client)
+}
+
+// noteSuitability records whether TCP options keep the connection from moving. That happens if the connection has opened before
+// the gateway knew the present options of the other servers.
+func (c *tracked) noteSuitability(st *conn.Progress) {
+	c.suitsNoOther = !c.choice.HasSuitableCandidate(st) && len(c.choice.Candidates(st)) > 0
+}
+
+// noteTap passes a tap to the session, to the queue of held segments, and to the running join.
+func (c *tracked) noteTap(t *conn.Tap) {
+	if s := c.conn.Session; s.Position() != session.Unknown {
+		c.meter.Measure(s, c.service.Service.Service, t)
+		partsBefore := s.Parts()
+		c.conn.Read(t)
+		if fits := c.parsing.add(c.client, t, s.Parts()-partsBefore); !fits {
+			c.abandon(tooCostly)
+		}
+		c.requests.NoteAcked(t.Acked[session.Responses])
+		c.requests.NoteDigests(t)
+	}
+	c.conn.LimitTaps()
+	if t.Kind == conn.TapHeld {
+		c.conn.Held.Add(t.Segment)
+	}
+	if a := c.attempt; a != nil && a.number == t.Attempt {
+		a.noteTap(t)
+	}
+}
+
+// abandon stops following a connection, and frees its buffers.
+func (c *tracked) abandon(why session.Obstacle) {
+	c.conn.Session.Abandon(why)
+	c.meter.Log.Flush()
+	c.conn.DropOutOfOrder()
+	c.conn.MarkDue()
+}
+
+// isClientWaiting reports whether the client waits for a response, from a server or while its HTTP request is held.
+func (c *tracked) isClientWaiting() bool {
+	awaitsServer := c.service.Resumes() && c.conn.CanJoinNow() && c.conn.HasHeldRequest()
+	return c.conn.Session.OwesResponse() || awaitsServer || c.http.IsGivenUp()
+}
+
+// charge updates the budget with a connection's current size. It returns false if the connection has grown and the budget is
+// exceeded.
+func (c *tracked) charge() (fits bool) {
+	size := c.conn.Size() + c.meter.Log.Size()
+	if c.attempt != nil {
+		size += c.attempt.size()
+	}
+	growth := size - c.charged
+	if growth == 0 {
+		return true
+	}
+	c.charged += growth
+	c.counters.JournalBytes += growth
+	return c.config.Budget.Add(growth) || growth < 0
+}
+
+// shrink frees a connection's memory by dropping its session, after which the connection cannot move. If the client must wait
+// anyway and has held segments, only these are dropped, because the client retransmits them.
+func (c *tracked) shrink() {
+	mustWait := c.service.IsFrozen || c.http.IsDetaching()
+	if mustWait && !c.conn.Held.IsEmpty() {
+		c.conn.Held = follow.Queue{}
+	} else {
+		c.abandon(overBudget)
+	}
+	c.charge()
+}

@@ -77,7 +77,7 @@ machine:
 	@e2e/check-machine
 
 testrun:
-	@$(GO) build -o bin/testrun ./e2e/testrun
+	@$(GO) build -o bin/testrun ./e2e/harness/testrun
 
 # What each target needs that tests the gateway in a lab.
 lab: machine build testrun
@@ -127,7 +127,7 @@ test-try: lab
 	@STTCP_TIMERS=patient $(TEST) -run=Try sttcp/e2e/applications
 
 test-ordinary: lab
-	@STTCP_TIMERS=patient STTCP_SHRINK=0 $(TEST) -parallel=3 -timeout=20m sttcp/e2e/control/ordinary
+	@STTCP_TIMERS=patient STTCP_SHRINK=0 $(TEST) -parallel=3 -timeout=20m sttcp/e2e/ordinarydays
 
 # The short form of every scenario, with the gateway's default timers. Few tests run at a time, because the timers are real.
 test-scenarios: lab
@@ -151,7 +151,7 @@ test-layout: lab
 test-timing: private SELECT = -only e2e/timing.txt
 test-timing: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/control/... sttcp/proxy/plane/datapath
+	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/parity/... sttcp/proxy/plane/datapath
 
 # PATTERN selects tests. With FULL=all, the search runs the parts of test-full in their exhaustive form.
 DURATION ?= 10m
@@ -160,7 +160,7 @@ search: lab
 	@STTCP_BIN=$(CURDIR)/$(BIN) e2e/search $(DURATION) '$(PATTERN)' $(if $(EXHAUSTIVE),$(SEARCHED_PARTS))
 
 # The parts of test-full run the long form of each test instead of its short form. FULL=all gives the exhaustive form, which
-# takes hours: see e2e/lab/labtest/form.go.
+# takes hours: see e2e/harness/lab/labtest/form.go.
 FULL       ?= 1
 EXHAUSTIVE := $(filter all,$(FULL))
 FULL_FLAGS := $(if $(EXHAUSTIVE),-timeout=6h -v,-timeout=30m)
@@ -219,13 +219,13 @@ test-full-networks: lab
 # The gateway beside HAProxy and direct connections.
 test-full-control: lab
 	$(INSTALL) $(FULL_PACKAGES) inetutils-telnet sendmail-bin sendmail-cf m4 python3-pyftpdlib
-	$(TEST_FULL) -parallel=4 sttcp/e2e/control
-	STTCP_TIMERS=patient $(TEST_FULL) -parallel=3 sttcp/e2e/control/ordinary
+	$(TEST_FULL) -parallel=4 sttcp/e2e/parity
+	STTCP_TIMERS=patient $(TEST_FULL) -parallel=3 sttcp/e2e/ordinarydays
 
 # All rows of the gray-failure test.
 test-full-gray: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(TEST_FULL) -parallel=4 sttcp/e2e/control/gray
+	$(TEST_FULL) -parallel=4 sttcp/e2e/grayfailures
 
 test-full-consistency: lab
 	$(INSTALL) iproute2 nftables ethtool redis-server postgresql vsftpd openssh-server rsync socat
@@ -234,7 +234,7 @@ test-full-consistency: lab
 # Each key of the configuration is added, changed and removed under traffic.
 test-full-edits: lab
 	$(INSTALL) iproute2 nftables ethtool openssh-server
-	$(TEST_FULL) -parallel=4 sttcp/e2e/edits
+	$(TEST_FULL) -parallel=4 sttcp/e2e/configedits
 
 # Many requests of clients that share an MQTT broker.
 test-full-serialized: lab
@@ -267,7 +267,7 @@ test-kernels: build
 # The gateway behind emulated network cards. One machine runs at a time, because its clients and servers need the other core.
 test-cards: lab
 	$(INSTALL) $(VM_PACKAGES) socat nginx-light
-	@STTCP_KERNELS='$(KERNELS)' $(TEST) -timeout=30m sttcp/e2e/cards
+	@STTCP_KERNELS='$(KERNELS)' $(TEST) -timeout=30m sttcp/e2e/networkcards
 
 on-kernel-%:
 	CPUS=1 e2e/on-kernel $* e2e/kernels.sh

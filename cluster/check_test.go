@@ -12,7 +12,7 @@ import (
 
 	"sttcp/cluster/election"
 	"sttcp/configs"
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 )
 
 func (standby) RemoveNeighbours() {}
@@ -20,7 +20,7 @@ func (standby) RemoveNeighbours() {}
 // TestChecksShareServers counts the connections of one round of checks, in which no virtual IP replies. Only those virtual IPs
 // may count that as silence whose own server has replied.
 func TestChecksShareServers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		const vips = 100
 		dead, first, second := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.3")
 		cfg := &configs.Config{

@@ -14,7 +14,7 @@ import (
 
 	"sttcp/cluster/lease"
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 var sampleRequest = lease.Request{

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/golden"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/golden"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // modeExamples has the keys of some services in each mode, separated by "; ". docs/design/core.md shows the first example.

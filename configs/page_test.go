@@ -13,7 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 const pagePath = "../docs/CONFIGURATION.md"

@@ -145,11 +145,11 @@ func TestImports(t *testing.T) {
 var makesNamespace = regexp.MustCompile(
 	`netns\.New(Named)?\(|CLONE_NEWNET|netns[", ]+add\b|unshare[", ]+([-\w=]+[", ]+)*(-[a-zA-Z]*n[a-zA-Z]*|--net)\b`)
 
-// TestOnlyTheLabMakesNamespaces holds the rule of CONTRIBUTING.md: tests get their hosts from e2e/lab, which also
+// TestOnlyTheLabMakesNamespaces holds the rule of CONTRIBUTING.md: tests get their hosts from e2e/harness/lab, which also
 // removes what a killed test has left.
 func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 	allowed := []string{
-		"e2e/lab/lab.go",
+		"e2e/harness/lab/lab.go",
 		"proxy/plane/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
 		"docs/docs_test.go",                 // has the pattern
 	}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/docs/snippet"
+	"sttcp/e2e/harness/snippet"
 )
 
 var (

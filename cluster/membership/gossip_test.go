@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 const secret = "0nly.for.these.Tests.of.the.cluster"

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/mutate"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/mutate"
 )
 
 var schedules = flag.Int("schedules", 600, "random schedules")

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 const (

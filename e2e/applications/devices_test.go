@@ -1,6 +1,6 @@
 package applications
 
-import "sttcp/e2e/lab"
+import "sttcp/e2e/harness/lab"
 
 var deviceRows = []row{
 	{

@@ -5,8 +5,8 @@ import (
 	"os/exec"
 	"slices"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
 )
 

@@ -1,8 +1,8 @@
 package applications
 
 import (
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 var ftpRows = []row{

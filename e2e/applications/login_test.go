@@ -4,8 +4,8 @@ import (
 	"os"
 	"strings"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 var loginRows = []row{

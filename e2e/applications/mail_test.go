@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"os"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig/cert"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig/cert"
 )
 
 var mailRows = []row{

@@ -1,7 +1,7 @@
 package applications
 
 import (
-	"sttcp/e2e/lab"
+	"sttcp/e2e/harness/lab"
 )
 
 // program is a row of the table in docs/TRY.md. No server is configured to make its responses equal to those of the other.

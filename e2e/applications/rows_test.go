@@ -10,8 +10,8 @@ import (
 	"slices"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 // rows are the applications, in the order of the document.

@@ -3,8 +3,8 @@ package applications
 import (
 	"strings"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 var sqlRows = []row{

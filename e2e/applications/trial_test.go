@@ -14,9 +14,9 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
 )
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os/exec"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 var wordPressRow = row{

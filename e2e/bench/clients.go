@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
 )
 
 // wrkTime is the length of one run of wrk for a figure.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"sttcp/e2e/lab"
+	"sttcp/e2e/harness/lab"
 )
 
 // target says which client connects to which port, and through which proxy (way).

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"sttcp/e2e/lab"
+	"sttcp/e2e/harness/lab"
 )
 
 // endure runs short connections at full rate on each way, and prints each second's count. It fails if a second has less

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 // This file has the way whose responses all differ in masked text. Its gateways are a cluster, because masked text passes only

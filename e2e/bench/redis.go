@@ -7,8 +7,8 @@ import (
 	"regexp"
 	"strconv"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 const redisPort = 6379

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 // workload is what the clients of a round do. No workload has two writes of a key that overlap and have equal

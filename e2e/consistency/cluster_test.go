@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
 )
 

@@ -23,9 +23,9 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
 )
 
 const (

@@ -3,8 +3,8 @@ package consistency
 import (
 	"context"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 // roles are the parts of the cluster, as they were at the beginning of a round.

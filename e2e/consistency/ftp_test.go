@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
 )
 
 // ftpStore keeps each value in a file. It cannot swap.

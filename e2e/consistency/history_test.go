@@ -15,7 +15,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"sttcp/e2e/rig/content"
+	"sttcp/e2e/harness/rig/content"
 )
 
 // verb is what a request does with a key.

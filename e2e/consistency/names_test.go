@@ -12,8 +12,8 @@ import (
 	"sync"
 	"testing"
 
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
 )
 
 // TestSameNames kills the FTP servers in turn and reloads the gateway, while five clients change the same files. Only

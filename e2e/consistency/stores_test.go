@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
 )
 
 // store is a server program that keeps values by key. Its data survive a kill.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
 )

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"time"
 
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/rig"
 )
 
 // haproxyRetries makes HAProxy retry all that it can, and use its first server while that server is up.

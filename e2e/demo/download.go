@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/rig"
 )
 
 // download is a transfer of the large file that runs in the background, and checks every byte.

@@ -8,9 +8,9 @@ import (
 	"net/netip"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 const ftpIntro = `FTP (protocol: ftp, legs: 2). Two vsftpd servers have separate disks, and each upload reaches both.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 // outlive kills and restarts both servers in turn, twice, while a client sends requests on one connection.

@@ -9,8 +9,8 @@ import (
 	"os"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 const oneLegIntro = `ONE LEG (protocol: http). One server executes each request. If that server fails, another server repeats a read.

@@ -7,8 +7,8 @@ import (
 	"net/netip"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 )
 
 const spreadIntro = `ONE ADDRESS ON THREE GATEWAYS (spread: true). The router spreads the flows, and each gateway serves a third.

@@ -5,7 +5,7 @@ package model
 import (
 	"math/rand/v2"
 
-	"sttcp/e2e/lab/firewall"
+	"sttcp/e2e/harness/lab/firewall"
 )
 
 // planFirewalls puts firewalls on the links of half of the schedules with a takeover.

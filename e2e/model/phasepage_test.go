@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/golden"
+	"sttcp/e2e/harness/golden"
 	"sttcp/proxy/types/conn"
 )
 

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	scenario "sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	scenario "sttcp/e2e/harness/world"
 	"sttcp/proxy/plane/trace"
 )
 

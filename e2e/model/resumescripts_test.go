@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/e2e/mutate"
+	"sttcp/e2e/harness/mutate"
 	"sttcp/proxy/types/conn"
 )
 

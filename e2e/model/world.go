@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/firewall"
+	"sttcp/e2e/harness/lab/firewall"
 )
 
 // world is one run of a schedule.

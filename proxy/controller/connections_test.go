@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"

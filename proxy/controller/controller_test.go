@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/plane/datapath"
@@ -331,7 +331,7 @@ func TestLeaseEndsDuringWrite(t *testing.T) {
 
 // TestPrimaryChangesMakeOneLine lets a group's primary go back and forth, as when the checks of many services fail in turn.
 func TestPrimaryChangesMakeOneLine(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		p, _ := newFake(t, t.TempDir())
 		defer p.finish(t)
 		var log strings.Builder

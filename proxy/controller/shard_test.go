@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"

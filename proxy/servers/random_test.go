@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // step makes one random event happen. `faults` determines whether this can be a fault.

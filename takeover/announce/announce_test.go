@@ -18,8 +18,8 @@ import (
 	"github.com/gopacket/gopacket/layers"
 	"go.uber.org/goleak"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/takeover/vip"
 )
 

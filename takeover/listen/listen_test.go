@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // virtual has an address of each IP version. The test's host also has the addresses own.

@@ -12,8 +12,8 @@ import (
 	"go.uber.org/goleak"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

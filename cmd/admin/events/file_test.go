@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/takeover/store"
 )
 
@@ -79,7 +79,7 @@ func TestFileOfLaterBuild(t *testing.T) {
 
 // TestKilledDaemon checks that a client gets all events of the next daemon, although it has read others with their numbers.
 func TestKilledDaemon(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		path, atKill := filepath.Join(t.TempDir(), "events"), t.TempDir()
 		first := start(t, path)
 		defer first.mustStop(t)

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"sttcp/cmd/admin/events"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
 )
 

@@ -3,7 +3,7 @@ package exhaustion
 import (
 	"syscall"
 
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/support/origin"
 )

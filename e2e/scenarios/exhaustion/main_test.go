@@ -4,7 +4,7 @@ package exhaustion
 import (
 	"testing"
 
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/world"
 )
 
 func TestMain(m *testing.M) { world.Main(m) }

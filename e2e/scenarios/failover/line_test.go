@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestLineOfLostServer checks that the log tells a killed primary from a hung backup.

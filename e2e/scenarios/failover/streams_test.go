@@ -6,10 +6,10 @@ import (
 	"io"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
+	"sttcp/e2e/harness/world"
 )
 
 // upload is a load that sends a stream at a constant rate.

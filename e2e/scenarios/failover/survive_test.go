@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // dims are the dimensions of the scenarios: the client's load, the fault, the failing server, and the

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestUrgentData sends urgent data in both directions before, during and after a failover. The urgent byte must

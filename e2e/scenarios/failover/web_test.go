@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
+	"sttcp/e2e/harness/world"
 )
 
 // masks match the parts of responses that differ between two web servers: the time and their names.

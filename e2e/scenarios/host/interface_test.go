@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestInterfaceMadeAgain recreates the gateway's interface. New and existing connections must then work, also

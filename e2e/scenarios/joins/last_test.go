@@ -9,9 +9,9 @@ import (
 	"strconv"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestDrainWaitsForLastServer takes the primary from a connection that no server can join. The connection fails over, and then

@@ -18,11 +18,11 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"sttcp/docs/snippet"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/snippet"
+	"sttcp/e2e/harness/world"
 )
 
 // TestRecipes carries out every block of the tutorial, the recipes and TROUBLESHOOTING.md as it is written, on machines with files

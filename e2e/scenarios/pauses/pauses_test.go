@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // promise is a pause that README.md or docs/FAILURES.md names, for a service with two legs and the default timers.

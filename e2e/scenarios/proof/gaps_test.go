@@ -4,10 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
+	"sttcp/e2e/harness/world"
 )
 
 // TestReorderingIsNoLoss lets a distant client download from servers whose cables reorder. The gateway must lose no packets, and

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
+	"sttcp/e2e/harness/world"
 )
 
 // readNumber returns the number that a shell command prints on a host.

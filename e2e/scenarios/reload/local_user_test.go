@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/world"
 )
 
 // TestLocalUserCannotFailReload tries during a reload to take what the daemon needs, by means that need no privileges.

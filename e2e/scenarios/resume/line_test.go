@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
+	"sttcp/e2e/harness/lab"
 )
 
 // TestLineOfLostRequest checks the log's line for a POST that dies with its server. A server's ordinary close is no failure.

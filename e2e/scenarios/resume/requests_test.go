@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestRequestLog sends a 200, a 500 and a slow request through each kind of HTTP service.

@@ -6,9 +6,9 @@ import (
 	"io"
 	"time"
 
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
+	"sttcp/e2e/harness/world"
 )
 
 // The sizes are small, because lwIP and 4.4BSD need a second or more for many of their retransmissions.

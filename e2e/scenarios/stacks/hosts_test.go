@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/world"
 )
 
 // stack is an implementation of TCP: the host's kernel with some settings, or a program of testdata.

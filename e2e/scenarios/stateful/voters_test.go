@@ -10,10 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
-	"sttcp/docs/snippet"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/snippet"
+	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
 )
 

@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestTakeoverBehindFirewalls checks that a download and an idle connection survive their gateway, although firewalls in front of

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestHandoverCarriesProof moves the virtual IP while the backup owes a response that the client already has from the

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestProgramsSeeOnlyClients runs the health checks of two gateways, `doctor` and an election. None of their connections may reach

@@ -6,9 +6,9 @@ import (
 	"net/netip"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // The router and the servers ignore announcements, and would keep the dead gateway's Ethernet address for an hour.

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestServersReturnInTurn ends an outage of both servers so that s1 is up several checks before s2. That must not cost s2 its legs.

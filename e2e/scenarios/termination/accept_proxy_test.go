@@ -12,9 +12,9 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/protocol"
 )

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // inventory returns the footprint of the gateway's host, and its interfaces, filters, processes and pins.

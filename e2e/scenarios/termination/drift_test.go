@@ -17,11 +17,11 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/content"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/content"
+	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
 )
 

@@ -17,10 +17,10 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // floodTime is the length of a flood, and floodRate its new connections a second: several times what two processors can sign.

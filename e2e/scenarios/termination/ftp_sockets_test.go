@@ -14,9 +14,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // serveFTP starts vsftpd for both IP versions, with the files "short" and "endless". It accepts a data connection only from the

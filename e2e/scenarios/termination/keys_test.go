@@ -13,10 +13,10 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/cmd/admin"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/cert"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/cert"
+	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
 )
 

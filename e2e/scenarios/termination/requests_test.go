@@ -5,9 +5,9 @@ import (
 	"os"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
 )
 
 // TestRequestLogOfFTP checks the lines of an upload, a refused download, and a download whose server dies.

@@ -10,11 +10,11 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
-	"sttcp/e2e/rig/cert"
-	"sttcp/e2e/world"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/rig/cert"
+	"sttcp/e2e/harness/world"
 )
 
 const imapPort, imapPassword = 143, "open-sesame"

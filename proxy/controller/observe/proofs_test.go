@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/health"

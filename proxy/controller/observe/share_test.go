@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/streams/compare"
 	"sttcp/proxy/types/conn"
 )
@@ -47,7 +47,7 @@ func TestCostlyComparisonsDelayOnlyTheirOrigin(t *testing.T) {
 		o.View(&conn.View{ID: conn.ID{Slot: firstOfFlood + i}})
 	}
 	o.View(&conn.View{ID: conn.ID{Slot: 1}})
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var decided []*proof
 		postponed := o.decideFairly(o.due, func(p *proof) {

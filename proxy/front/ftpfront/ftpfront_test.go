@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 func TestDownloadFailsOver(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"sync"
 
-	"sttcp/e2e/rig/cert"
+	"sttcp/e2e/harness/rig/cert"
 	"sttcp/proxy/front/ftpfront/wire"
 )
 

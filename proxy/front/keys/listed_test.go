@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/rig/cert"
+	"sttcp/e2e/harness/rig/cert"
 )
 
 func TestServersOwnCertificates(t *testing.T) {

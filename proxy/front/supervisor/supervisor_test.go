@@ -19,8 +19,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/worker"

@@ -15,8 +15,8 @@ import (
 	"go.uber.org/goleak"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig/cert"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig/cert"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/protocol"

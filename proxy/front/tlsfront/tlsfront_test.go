@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig/cert"
-	"sttcp/e2e/rig/content"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig/cert"
+	"sttcp/e2e/harness/rig/content"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/protocol"

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/front/control"
 )
 
@@ -26,7 +26,7 @@ type booksBed struct {
 }
 
 func testBooks(t *testing.T, test func(*booksBed)) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		b := &booksBed{T: t}
 		b.follow(withStale())
 		test(b)

@@ -19,7 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/plane/ticket"

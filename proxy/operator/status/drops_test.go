@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/support/origin"
 )
 
 func TestDrops(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		dropped := map[string]uint64{"queue_full": 5}
 		drops := NewDrops(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullQueue, TakenPort)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -22,7 +22,7 @@ func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.Ended) stri
 	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Server: configs.Server{Name: "s1"}}, {Server: configs.Server{Name: "s2"}, ID: 1}}}
 	web.Config = &configs.Service{Legs: 2}
 	endLog := NewEndLog(mode, slog.New(slog.NewTextHandler(&log, nil)))
-	bubble.Test(t, func(*testing.T) {
+	fakeclock.Test(t, func(*testing.T) {
 		for _, e := range ends {
 			for i := range e.Legs {
 				e.Legs[i].Server = web.Servers[i].ID

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/front/loads"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/types/conn"
 )
 

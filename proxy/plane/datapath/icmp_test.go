@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	netlab "sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	netlab "sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // run runs shell commands on the host, one for each line.

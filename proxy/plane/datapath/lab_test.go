@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	netlab "sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	netlab "sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/types/catalog"
 )
 

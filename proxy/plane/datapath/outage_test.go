@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	netlab "sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	netlab "sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/types/conn"
 )
 

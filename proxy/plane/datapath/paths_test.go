@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	netlab "sttcp/e2e/lab"
+	netlab "sttcp/e2e/harness/lab"
 	"sttcp/proxy/types/conn"
 )
 

@@ -23,7 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/types/conn"
 )

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // Of 66 slots or ports, one origin may have 64.

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	netlab "sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	netlab "sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/types/conn"
 )

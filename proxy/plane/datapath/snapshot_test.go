@@ -10,7 +10,7 @@ import (
 	"github.com/cilium/ebpf"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/replica"
 )

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/front"
 	"sttcp/proxy/plane/ticket"
 	"sttcp/proxy/types/conn"

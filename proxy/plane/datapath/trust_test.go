@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/replica"
 )

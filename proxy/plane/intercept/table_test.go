@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	netlab "sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	netlab "sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // The program `steer` is not loaded in these tests, so only TPROXY can lead a SYN to the listening sockets.

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // policies are added in an order that differs from that of their priorities.

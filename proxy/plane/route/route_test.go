@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/plane/datapath"
 )
 

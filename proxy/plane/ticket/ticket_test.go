@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // These tests have no data plane. Those in proxy/plane/datapath show that it understands the tickets.

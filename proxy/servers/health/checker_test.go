@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 )
 
 const ms = time.Millisecond
@@ -22,7 +22,7 @@ var defaults = Config{Interval: 250 * ms, Timeout: 200 * ms, Rise: 2, Fall: 2}
 // play runs a checker of one server for the time d, with a simulated clock and server. It returns the times at
 // which checks began, and their results: + for success and - for failure, or p and f for a requested check.
 func play(t *testing.T, d time.Duration, check func(ctx context.Context, n int) error, requests ...time.Duration) (begun []time.Duration, results string) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		start := time.Now()
 		c := New(defaults, make([]netip.AddrPort, 1), func(r Result) {
 			mark := "+-"[btoi(r.Err != nil)]
@@ -163,7 +163,7 @@ func TestChecksContinue(t *testing.T) {
 	fails := func(context.Context) error { return unix.ECONNREFUSED }
 	hangs := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 	for name, check := range map[string]func(context.Context) error{"fails": fails, "hangs": hangs} {
-		bubble.Test(t, func(t *testing.T) {
+		fakeclock.Test(t, func(t *testing.T) {
 			var schedule Schedule
 			failures := 0
 			for range 12 {

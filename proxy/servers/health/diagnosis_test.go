@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/catalog"
 )
@@ -140,7 +140,7 @@ func TestConfirmed(t *testing.T) {
 func TestUnacceptedChecks(t *testing.T) {
 	const timeout = 1200 * ms
 	for isHeard, want := range map[bool]time.Duration{false: 2 * timeout, true: 10 * timeout} {
-		bubble.Test(t, func(t *testing.T) {
+		fakeclock.Test(t, func(t *testing.T) {
 			b := newBench(configs.Service{Stateful: true, Lag: configs.Lag{Limit: 10 * time.Second}}, catalog.Kept, false)
 			b.gateway.HasHeardLeg = func(int, time.Time) bool { return isHeard }
 			b.Inherit(servers.Health{Up: true})
@@ -177,7 +177,7 @@ func TestExcuses(t *testing.T) {
 		{"for longer than lag.limit", "a:silent a:silent a:silent a:silent", true, false},
 		{"one server of a cluster dies", "a:silent own:silent a:silent", true, false},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		fakeclock.Test(t, func(t *testing.T) {
 			cfg := &configs.Service{
 				Ports: []configs.PortRange{{First: 80, Last: 80}}, Health: configs.Health{Rise: 2, Fall: 2}, Lag: configs.Lag{Limit: 3 * time.Second},
 			}

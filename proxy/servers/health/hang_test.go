@@ -8,14 +8,14 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
 
 // TestHungServer checks that a server is down although it accepts connections, if several connections in a row
 // have dropped it because it did not answer.
-func TestHungServer(t *testing.T) { bubble.Test(t, testHungServer) }
+func TestHungServer(t *testing.T) { fakeclock.Test(t, testHungServer) }
 
 func testHungServer(t *testing.T) {
 	cfg := &configs.Service{Lag: configs.Lag{Limit: time.Second}, Ports: []configs.PortRange{{First: 80, Last: 80}}}

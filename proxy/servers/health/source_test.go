@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // A check comes from the path's address, and never from a port of a leg, even if the kernel would choose only such ports.

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig/cert"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig/cert"
 	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers"
 )

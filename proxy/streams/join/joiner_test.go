@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"

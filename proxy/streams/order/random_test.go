@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/types/conn"
 )

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 )
 
 func TestSums(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		var written strings.Builder
 		l := New(slog.New(slog.NewTextHandler(&written, nil)))
 		expect := func(what, want string) {

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/docs/snippet"
+	"sttcp/e2e/harness/snippet"
 )
 
 // documentedCode returns the code in all documents.

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/net/ipv6"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
+	"sttcp/e2e/harness/lab"
 )
 
 func shell(script string) error {

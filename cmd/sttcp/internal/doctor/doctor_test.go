@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 func TestMain(m *testing.M) {

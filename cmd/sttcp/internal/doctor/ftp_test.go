@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/e2e/rig/cert"
+	"sttcp/e2e/harness/rig/cert"
 	"sttcp/proxy/servers/health"
 )
 

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/takeover/vip"
 )
 

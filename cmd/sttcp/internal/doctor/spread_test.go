@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
 )
 
 // spreadExample is example with shared addresses on eth0, and these source addresses.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/rig/cert"
+	"sttcp/e2e/harness/rig/cert"
 	"sttcp/proxy/servers/health"
 )
 

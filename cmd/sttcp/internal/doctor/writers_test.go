@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // TestWritableFiles makes one mistake at a time. The remedies must end all warnings.

@@ -14,7 +14,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // The addresses of testConfig, and those that the fake ensure returns.

@@ -16,7 +16,7 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/cmd/admin/events"
-	"sttcp/e2e/bubble"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/support/logsum"
 )
@@ -78,7 +78,7 @@ func TestRequests(t *testing.T) {
 }
 
 func TestViewersShareACheapSnapshot(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		n := &node{}
 		p := New(n, events.NewBuffer())
 		snapshotOf(t, p)
@@ -109,7 +109,7 @@ func (v slowViewer) Write(p []byte) (int, error) {
 }
 
 func TestSlowViewersAreLimited(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		p, reads := New(&node{}, events.NewBuffer()), make(chan struct{})
 		var viewers sync.WaitGroup
 		for range maxRequests {
@@ -128,7 +128,7 @@ func TestSlowViewersAreLimited(t *testing.T) {
 }
 
 func TestTimeline(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
 		buffer := events.NewBuffer()
 		log, p := slog.New(buffer.Handler()), New(&node{}, buffer)
 		failOver := func(service string, n int) {

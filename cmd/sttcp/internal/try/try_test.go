@@ -13,7 +13,7 @@ import (
 
 	"sttcp/cmd/sttcp/internal/explain"
 	"sttcp/configs"
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 func listen(t *testing.T) *net.TCPListener {

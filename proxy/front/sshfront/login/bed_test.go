@@ -19,9 +19,9 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/configs"
-	"sttcp/e2e/lab"
-	"sttcp/e2e/lab/labtest"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/front/sshfront/login"
 )
 

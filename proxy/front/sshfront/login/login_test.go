@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/e2e/lab"
-	"sttcp/e2e/rig"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/front/sshfront/login"
 	"sttcp/proxy/types/conn"

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/crypto/ssh"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/tee"
 	"sttcp/proxy/types/catalog"

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/e2e/lab/labtest"
+	"sttcp/e2e/harness/lab/labtest"
 )
 
 // TestRandomSchedules runs programs that answer each input, on servers that lag, differ in one byte, and fail at any moment.

@@ -1,0 +1,102 @@
+package world
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"sttcp/e2e/harness/lab/labtest"
+)
+
+// otherLayout lists the changes of the data plane's source for the other build. They move each field of a connection, change
+// the sizes of the structs, and renumber enums.
+var otherLayout = []struct{ file, old, new string }{
+	{"tc/table.h", "struct entry {", "struct entry { __u8 added[64];"},
+	{"tc/table.h", "sizeof(struct entry) <= 1088", "sizeof(struct entry) > 1088"},
+	{"core/conn.h", "struct conn {", "struct conn { __u64 added;"},
+	{"core/conn.h", "struct leg {", "struct leg { __u32 added;"},
+	{"core/conn.h", "struct client client;", ""},
+	{"core/conn.h", "struct sent sent;", "struct sent sent; struct client client;"},
+	{"core/conn.h", "\tPHASE_OPENING,", "\tPHASE_OPENING = 2,"},
+	{"core/conn.h", "\tLEG_SYN_SENT,", "\tLEG_SYN_SENT = 7,"},
+	{"core/conn.h", "CLOSE_FIN, CLOSE_RESET }", "CLOSE_RESET, CLOSE_FIN }"},
+	{"tc/table.h", "\tSERVER_DOWN,", "\tSERVER_DOWN = 7,"},
+	{"tc/table.h", "struct globals {", "struct globals { __u64 added;"},
+	{"tc/table.h", "struct service {", "struct service { __u32 added;"},
+}
+
+// furtherFields lists the changes of the Go source for the other build. Each adds a field to something that the gateway stores
+// or sends: the decisions, a standby's record, a checkpoint, the votes, the description of the pinned maps, and the
+// configuration that a reload passes on.
+var furtherFields = []struct{ file, old, new string }{
+	{"proxy/servers/decisions.go", "type Decisions struct {", "type Decisions struct { Added int;"},
+	{"proxy/servers/memory.go", "type Memory struct {", "type Memory struct { Added int;"},
+	{"proxy/plane/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
+	{"proxy/protocol/codec/codec.go", "return c.data", "return append(c.data, 7)"},
+	{"cluster/lease/voter.go", "type Record struct {", "type Record struct { Added int;"},
+	{"proxy/plane/datapath/layout.go", "type layout struct {", "type layout struct { Added int;"},
+	{"configs/load.go", "type File struct {", "type File struct { Added int;"},
+}
+
+// root is the top of the repository, seen from a folder of scenarios.
+const root = "../../.."
+
+// BuildOtherLayout builds the gateway with otherLayout and furtherFields, and returns the program's path. It changes
+// no file of the project.
+func BuildOtherLayout(t *testing.T) string {
+	t.Helper()
+	run := func(dir string, args ...string) {
+		t.Helper()
+		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "CGO_ENABLED=0")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %v: %s", args, err, out)
+		}
+	}
+	edit := func(from, to, old, new string) {
+		t.Helper()
+		source, err := os.ReadFile(from)
+		labtest.Must(t, err)
+		if !strings.Contains(string(source), old) {
+			t.Fatalf("%s lacks %q: update the changes for the other build", from, old)
+		}
+		labtest.Must(t, os.WriteFile(to, []byte(strings.Replace(string(source), old, new, 1)), 0o600))
+	}
+	dir := t.TempDir()
+	labtest.Must(t, os.CopyFS(dir, os.DirFS(root+"/proxy/plane/bpf")))
+	for _, change := range otherLayout {
+		path := filepath.Join(dir, change.file)
+		edit(path, path, change.old, change.new)
+	}
+
+	// Run the package's own go:generate lines, with the changed source and another place for their output.
+	datapath, err := filepath.Abs(root + "/proxy/plane/datapath")
+	labtest.Must(t, err)
+	gen, err := os.ReadFile(filepath.Join(datapath, "gen.go"))
+	labtest.Must(t, err)
+	moved := strings.NewReplacer(
+		"/bpf2go ", "/bpf2go -output-dir "+dir+" ", "plane_bpfel.o", dir+"/plane_bpfel.o", "../bpf", dir, "../conn", dir,
+	)
+	for _, generate := range strings.Split(string(gen), "//go:generate ")[1:] {
+		run(datapath, strings.Fields(moved.Replace(generate))...)
+	}
+
+	replace := map[string]string{filepath.Join(datapath, "../conn/generated.go"): filepath.Join(dir, "generated.go")}
+	for _, name := range []string{"plane_bpfel.go", "plane_bpfel.o"} {
+		replace[filepath.Join(datapath, name)] = filepath.Join(dir, name)
+	}
+	for i, change := range furtherFields {
+		path, changed := filepath.Join(datapath, "../..", change.file), filepath.Join(dir, fmt.Sprint(i, ".go"))
+		edit(path, changed, change.old, change.new)
+		replace[path] = changed
+	}
+	overlay, err := json.Marshal(struct{ Replace map[string]string }{replace})
+	labtest.Must(t, err)
+	labtest.Must(t, os.WriteFile(dir+"/overlay.json", overlay, 0o600))
+	run(".", "go", "build", "-trimpath", "-overlay", dir+"/overlay.json", "-o", dir+"/sttcp", "sttcp/cmd/sttcp")
+	return dir + "/sttcp"
+}

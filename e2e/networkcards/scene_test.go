@@ -1,0 +1,178 @@
+package networkcards
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"sttcp/cmd/admin"
+	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/lab/vm"
+	"sttcp/e2e/harness/rig"
+	"sttcp/e2e/harness/world"
+	"sttcp/proxy/operator/status"
+)
+
+// scene is a world whose host g1 has a virtual machine.
+type scene struct {
+	world.World
+	machine *vm.Machine
+	site    rig.Site
+}
+
+// boot starts the servers, and a machine with the cards of all uplinks.
+func boot(t *testing.T, kernel string) *scene {
+	s := &scene{World: *world.New(t, lab.Options{}, "g2")}
+	s.T = labtest.Limit(t, 10*world.Patience)
+	s.site = s.NewSite("site")
+	for _, h := range s.Lab.Hosts {
+		s.Must(h.Sysctl(smallBuffers...))
+	}
+	s.Must(payload.WriteFile(filepath.Join(s.Lab.Dir, "site", "payload")))
+	s.Serve(startServers)
+
+	g1 := s.Lab.Host("g1")
+	program, err := rig.Program()
+	s.Must(err)
+	s.Must(exec.Command("cp", program, g1.File("sttcp")).Run()) // the path may be in /proc, which the machine does not see
+	var cards []vm.Card
+	for _, u := range uplinks {
+		cards = append(cards, u.cards...)
+	}
+	s.machine, err = vm.Boot(s.Ctx, g1, "../on-kernel", kernel, cards...)
+	s.Must(err)
+	s.Must(s.machine.Forward(g1.File("admin.sock"), g1.File("run/admin.sock")))
+	for _, setting := range smallBuffers {
+		s.shell("busybox sysctl -w %q", setting)
+	}
+	s.shell("dmesg --clear")
+	return s
+}
+
+// run runs a subtest with a copy of the scene.
+func (s *scene) run(name string, test func(*scene)) {
+	s.Run(name, func(t *testing.T) {
+		sub := *s
+		sub.T = labtest.Limit(t, 5*world.Patience)
+		test(&sub)
+	})
+}
+
+// runWatched runs a subtest during which no packet may go to a stranger. After a failure, the further subtests are omitted, because
+// each would wait for its own timeout.
+func (s *scene) runWatched(name string, test func(*scene)) {
+	if s.Failed() {
+		return
+	}
+	s.run(name, func(s *scene) {
+		defer s.checkNoStrangers(labtest.Capture(s, s.machine.Host))
+		test(s)
+	})
+}
+
+func (s *scene) checkNoStrangers(wire *labtest.Captured) {
+	known := []netip.Addr{lab.VIP4, lab.VIP6}
+	for _, h := range s.Lab.Hosts {
+		known = append(known, h.Addr4(), h.Addr6())
+	}
+	strays := slices.DeleteFunc(s.Segments(wire), func(p world.Segment) bool { return slices.Contains(known, p.Dst.Addr()) })
+	if len(strays) > 0 {
+		s.Errorf("%d packets went to strangers, the first from %v to %v", len(strays), strays[0].Src, strays[0].Dst)
+	}
+}
+
+// checkKernelLog checks what the machine's kernel has logged since the last call.
+func (s *scene) checkKernelLog() {
+	if warnings := s.shell("dmesg --read-clear --level=emerg,alert,crit,err,warn"); warnings != "" {
+		s.Errorf("the kernel has logged:\n%s", warnings)
+	}
+}
+
+// shell runs commands in the machine, and returns their output. It has its own time limit, so that it also cleans up after a hang.
+func (s *scene) shell(format string, args ...any) string {
+	s.Helper()
+	out, err := s.machine.Run(labtest.Limit(s.T.T, world.Patience).Ctx, fmt.Sprintf(format, args...))
+	s.Must(err)
+	return out
+}
+
+// connect gives the machine its addresses on an uplink, until the test ends.
+func (s *scene) connect(u uplink) {
+	s.Cleanup(s.checkKernelLog)
+	for _, card := range u.cards {
+		s.Must(s.machine.Plug(s.Ctx, card))
+		s.Cleanup(func() { s.Must(s.machine.Unplug(card)) })
+	}
+	s.Cleanup(func() { s.shell("ip addr flush dev %s; ip link set %[1]s down", u.name) })
+	g1, router := s.machine.Host, s.Lab.Host("router")
+	s.shell("%s\nip link set %s up", u.build, u.name)
+	s.shell("ip addr add %v/24 dev %s; ip route add default via %v", g1.Addr4(), u.name, router.Addr4())
+	s.shell("ip addr add %v/64 dev %s nodad; ip route add default via %v", g1.Addr6(), u.name, router.Addr6())
+	for _, h := range s.Lab.Hosts {
+		s.Must(h.IP("neigh flush all")) // the former uplink had another MAC address
+	}
+}
+
+// hasLRO returns nil if large receive offload is "on" or "off" throughout an uplink.
+func (s *scene) hasLRO(u uplink, want string) error {
+	for _, name := range u.withLRO {
+		if !strings.Contains(s.shell("ethtool -k %s", name), "large-receive-offload: "+want) {
+			return fmt.Errorf("LRO of %s is not %s", name, want)
+		}
+	}
+	return nil
+}
+
+// pidFile is the machine's file with the process ID of the daemon.
+const pidFile = "/run/daemon.pid"
+
+// startGateway runs the gateway in the machine, until the test ends.
+func (s *scene) startGateway(u uplink, c rig.Config) {
+	g1 := s.machine.Host
+	c.Interface = u.name
+	written, err := c.Write(g1)
+	s.Must(err)
+	name := strings.ReplaceAll(s.Name(), "/", "-")
+	file := g1.File(name + ".yaml") // the machine would not see a change of the former file
+	s.Must(os.Rename(written, file))
+	daemon, err := s.machine.Start(name, fmt.Sprintf("echo $$ >%s; exec %s run -c %s", pidFile, g1.File("sttcp"), file))
+	s.Must(err)
+	s.Add(&rig.Gateway{Process: daemon, Admin: admin.Dial(g1.File("admin.sock"), "")})
+	s.Cleanup(func() {
+		s.signalDaemon("CONT")
+		s.signalDaemon("TERM")
+		s.Must(daemon.Wait(s.Ctx))
+	})
+	// Asking for the status meanwhile would take the processor from the kernel's verifier.
+	s.Until("the gateway's start", func() error {
+		if !daemon.Running() {
+			s.Fatalf("the gateway has ended: %s", daemon.Log())
+		}
+		return s.Logged("msg=ready")
+	})
+}
+
+func (s *scene) signalDaemon(signal string) { s.shell("kill -%s $(<%s)", signal, pidFile) }
+
+// primary returns the name of a connection's primary.
+func (s *scene) primary(c *rig.Conn) string {
+	s.Helper()
+	return s.AwaitStatusOf(c, "a primary", func(c status.Connection) bool { return c.Primary != "" }).Primary
+}
+
+// whileKilled kills the programs of a server, calls f, and brings the server back.
+func (s *scene) whileKilled(server string, f func()) {
+	func() {
+		repair := s.Cause(rig.Killed, s.Lab.Host(server))
+		defer repair() // also after a failure, because the next uplink needs the server
+		f()
+		s.Must(s.Gateway.WaitHealth(s.Ctx, server, false)) // or WaitUp could see the state from before the kill
+	}()
+	s.Must(s.WaitUp(s.Ctx))
+}

@@ -1,0 +1,163 @@
+package ordinarydays
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+)
+
+const (
+	scriptsPerTrial = 120
+	longestPauses   = 12 * time.Second // of one script together
+
+	// Sizes at which TCP or the gateway change their behaviour.
+	segment = 1448
+	page    = 16 << 10  // four pages of the store, and the payload of one event
+	window  = 64 << 10  // a client's first
+	lead    = 512 << 10 // by which a server may be ahead of the other server
+	film    = 3 << 20   // more than all buffers on the way
+)
+
+// dice makes the random choices.
+type dice struct{ *rand.Rand }
+
+func newDice(seed uint64) dice { return dice{rand.New(rand.NewPCG(seed, 0))} }
+
+func (d dice) oneIn(n int) bool { return d.IntN(n) == 0 }
+
+func pick[T any](d dice, values ...T) T { return values[d.IntN(len(values))] }
+
+// invent returns the trial of a seed. Consecutive seeds take the services in turn.
+func invent(seed uint64) trial {
+	d := newDice(seed)
+	t := trial{service: services[seed%uint64(len(services))], hasTLS: d.oneIn(5)}
+	if !d.oneIn(3) {
+		t.wire = d.wire()
+	}
+	if sharesStore := t.service.hasTwoLegs(); d.oneIn(6) || sharesStore && d.oneIn(4) {
+		t.neighbour = d.badScript()
+	}
+	if d.oneIn(2) {
+		t.event = d.event()
+	}
+	// A trial has only one disguise, and lacks some traits altogether, so that a frequent fault does not hide the others.
+	disguise := pick(d, slices.Sorted(maps.Keys(disguises))...)
+	omitted := slices.DeleteFunc([]verb{disguise, serverQuits, serverCloses, serverWaits, serverPaces}, func(verb) bool { return !d.oneIn(3) })
+	isOmitted := func(s step) bool { return s.verb.isAmong(omitted...) }
+	for range scriptsPerTrial {
+		t.scripts = append(t.scripts, slices.DeleteFunc(d.script(disguise), isOmitted))
+	}
+	if t.service.mode == configs.ModeStateful && !d.oneIn(8) {
+		t.removeDoubts()
+	}
+	return t
+}
+
+// removeDoubts lets the servers finish those requests that could rightly cost a stateful service its backup, and so hide all faults.
+func (t trial) removeDoubts() {
+	for i, s := range t.scripts {
+		if quits := slices.Index(s, step{verb: serverQuits}); quits >= 0 && newDialogue(s, t.service.dialect).leavesInDoubt() {
+			t.scripts[i] = without(s, quits)
+		}
+	}
+}
+
+func (d dice) wire() (wire []flaw) {
+	for _, name := range flawNames {
+		for _, host := range flawedHosts {
+			f := flaw{host, name}
+			if isUsual := f == (flaw{"client", distant}); d.oneIn(6) || isUsual && d.oneIn(2) {
+				wire = append(wire, f)
+			}
+		}
+	}
+	return wire
+}
+
+func (d dice) event() event {
+	e := event{pick(d, kill, cut, drain, reload, takeover), pick(d, "s1", "s2"), 500 + d.IntN(5000)}
+	if e.name == reload || e.name == takeover {
+		e.victim = "gateway"
+	}
+	return e
+}
+
+// size returns a number of bytes at or around one of the sizes that matter, up to about largest.
+func (d dice) size(largest int) int {
+	size := min(largest, pick(d, 2, 12, 100, 100, segment, segment, 2*segment, page, page, window, 2*window, 4*window, lead))
+	if size == lead && d.oneIn(3) {
+		size = largest
+	}
+	return size + pick(d, -1, 0, 1, d.IntN(size), -d.IntN(size/2))
+}
+
+// pause returns a pause that is short, longer than lag.hold, or longer than lag.limit.
+func (d dice) pause() step {
+	return step{verb: pause, n: pick(d, 1, 10, 200, 400, 3000, 6000, 8000, 11000) + d.IntN(40)}
+}
+
+func (d dice) script(disguise verb) script {
+	s, largest := script{{verb: start, n: d.IntN(3000)}}, film
+	sometimes := func(oneIn int, steps ...step) bool {
+		happens := d.oneIn(oneIn) && s.pauses()+script(steps).pauses() <= longestPauses
+		if happens {
+			s = append(s, steps...)
+		}
+		return happens
+	}
+
+	sometimes(5, step{verb: disguise})
+	sometimes(4, step{verb: serverGreets, n: d.size(segment)})
+	sometimes(3, step{serverWaits, pick(d, 0, 5, 40, 250), pick(d, 0, 5, 40, 250)})
+	sometimes(8, step{serverNaps, pick(d, 0, 40, 250), pick(d, 0, 40, 250)})
+	sometimes(4, step{verb: serverCloses, n: pick(d, 0, 0, 300, 1500)})
+	sometimes(3, step{verb: serverQuits})
+	sometimes(4, step{verb: serverPaces, n: 1 + d.IntN(10)})
+	if pieces := (step{serverWrites, d.size(window), d.size(window)}); sometimes(3, pieces) {
+		largest = min(largest, 50*pieces.n, 50*pieces.m)
+	}
+	if sometimes(8, step{verb: buffer, n: pick(d, 2048, 4096, page)}) {
+		largest = min(largest, page)
+	}
+
+	for range 1 + d.IntN(4) {
+		sometimes(5, d.pause())
+		s = append(s, step{pick(d, ask, ask, ask, ask, askChunked, askHead), pick(d, 0, 0, d.size(lead)), d.size(largest)})
+		sometimes(8, step{verb: send, n: d.size(window)}, d.pause())
+		s = append(s, step{verb: send})
+		if isPipelined := d.oneIn(6); isPipelined {
+			continue
+		}
+		sometimes(8, step{verb: sip, n: d.size(100)})
+		sometimes(2, step{verb: read, n: d.size(window)})
+		sometimes(3, d.pause())
+		s = append(s, step{verb: read})
+	}
+	if leavesEarly := d.oneIn(2); leavesEarly {
+		s = s[:len(s)-1-d.IntN(3)]
+	}
+	if sometimes(10, step{verb: vanish, n: pick(d, 500, 6000)}, step{verb: reset}) {
+		return s
+	}
+	return append(s, step{verb: pick(d, endings...)})
+}
+
+// badScript returns the script of a client that asks for something, and does not take it.
+func (d dice) badScript() script {
+	const forGood = 60_000
+	request := step{verb: ask, m: pick(d, segment, page-segment, page, 2*page)}
+	s := script{pick(d, step{serverWaits, 100, 0}, step{serverWaits, 0, 100}), request, {verb: send}, {verb: pause, n: d.IntN(40)}}
+	if d.oneIn(4) {
+		s = append(s, step{verb: buffer, n: 2048})
+	}
+	leave := hangUp
+	if d.oneIn(2) {
+		s = append(s, step{verb: choke})
+		leave = reset // after a close, the kernel would keep the window shut for a minute
+	}
+	s = append(s, request, step{verb: send, n: pick(d, 0, 1, 9)})
+	return append(s, pick(d, step{verb: pause, n: forGood}, step{verb: vanish, n: forGood}, step{verb: pick(d, leave, reset)}))
+}

@@ -1,0 +1,180 @@
+package ordinarydays
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Each script has a port of its own. So a server knows its part before the first byte, and all bytes are free for the script.
+const (
+	healthPort = 7000
+	firstPort  = healthPort + 1
+)
+
+// serve is the program of a server. It prints a receipt for each request and for each end.
+func serve(host, file string) error {
+	t, err := readTrial(file)
+	if err != nil {
+		return err
+	}
+	for i, s := range t.scripts {
+		prepared := sync.OnceValue(func() *dialogue { return newDialogue(s, t.service.dialect) })
+		err = errors.Join(err, listen(firstPort+i, func(c net.Conn) {
+			(&server{dialogue: prepared(), conn: c, receipt: receipt{Host: host, Script: i}}).run()
+		}))
+	}
+	if err := errors.Join(err, listen(healthPort, answerCheck)); err != nil {
+		return err
+	}
+	select {}
+}
+
+func listen(port int, handle func(net.Conn)) error {
+	config := net.ListenConfig{KeepAlive: -1} // a keep-alive could wake a connection that hangs
+	config.SetMultipathTCP(false)
+	listener, err := config.Listen(context.Background(), "tcp4", fmt.Sprint(":", port))
+	if err != nil {
+		return err
+	}
+	go func() {
+		for {
+			c, err := listener.Accept()
+			if err != nil {
+				panic(err)
+			}
+			go handle(c)
+		}
+	}()
+	return nil
+}
+
+func answerCheck(c net.Conn) {
+	defer c.Close()
+	if _, err := http.ReadRequest(bufio.NewReader(c)); err == nil {
+		fmt.Fprint(c, "HTTP/1.0 200 OK\r\n\r\n")
+	}
+}
+
+// server is the server's side of one connection. It reads while it writes, so that no pipeline can block both sides.
+type server struct {
+	*dialogue
+	conn    net.Conn
+	receipt receipt
+}
+
+func (s *server) run() {
+	requests := make(chan int, len(s.exchanges))
+	go s.readAll(requests)
+	defer s.conn.Close()
+	s.write(s.greeting)
+	for number := range requests {
+		time.Sleep(millis(s.own(serverWaits)))
+		s.write(s.exchanges[number].response)
+		if s.closesAfter(number) {
+			time.Sleep(millis(s.first(serverCloses).n))
+			return
+		}
+	}
+}
+
+// own returns this server's number of a trait. The direct server is as slow as the slower of the other two.
+func (s *server) own(v verb) int {
+	switch s.receipt.Host {
+	case "s1":
+		return s.first(v).n
+	case "s2":
+		return s.first(v).m
+	}
+	return s.slower(v)
+}
+
+func (s *server) write(data []byte) {
+	for piece := range slices.Chunk(data, cmp.Or(s.own(serverWrites), window)) {
+		if _, err := s.conn.Write(piece); err != nil {
+			return
+		}
+		time.Sleep(millis(s.first(serverPaces).n))
+	}
+}
+
+// Read counts the client's bytes, and notes their end.
+func (s *server) Read(p []byte) (int, error) {
+	n, err := s.conn.Read(p)
+	if errors.Is(err, io.EOF) && s.isReset() {
+		err = unix.ECONNRESET
+	}
+	s.receipt.Bytes += n
+	s.receipt.End = cmp.Or(s.receipt.End, endOf(err))
+	return n, err
+}
+
+// isReset reports whether a RST has arrived. The kernel reports a RST only once, so if the writer is told, the reader sees a FIN.
+func (s *server) isReset() bool {
+	socket, err := s.conn.(*net.TCPConn).SyscallConn()
+	if err == nil {
+		_ = socket.Control(func(fd uintptr) { _, err = unix.Getpeername(int(fd)) }) // fails if the server has closed
+	}
+	return errors.Is(err, unix.ENOTCONN)
+}
+
+func (s *server) readAll(requests chan<- int) {
+	defer close(requests)
+	in, out := bufio.NewReader(s), json.NewEncoder(os.Stdout)
+	for next := 0; s.receipt.End == stillOpen; next++ {
+		time.Sleep(millis(s.own(serverNaps)))
+		number, body, err := s.readRequest(in, next)
+		var want []byte
+		if number < len(s.exchanges) {
+			want = s.exchanges[number].body
+		}
+		isBrokenOff := s.receipt.End != stillOpen && bytes.HasPrefix(want, body)
+		if err == nil && bytes.Equal(want, body) {
+			s.receipt.Request = number
+			requests <- number
+		} else if !isBrokenOff {
+			s.receipt.End = wrongByte
+		}
+		_ = out.Encode(s.receipt) // the oracle notices a missing receipt
+	}
+	if s.has(serverQuits) {
+		_ = s.conn.Close()
+	}
+}
+
+// readRequest returns as much of a request's body as has arrived. A request without a number has the number next.
+func (s *server) readRequest(in *bufio.Reader, next int) (number int, body []byte, err error) {
+	switch s.dialect {
+	case inHTTP:
+		request, err := http.ReadRequest(in)
+		if err != nil {
+			return next, nil, err
+		}
+		_, noNumber := fmt.Sscanf(request.URL.Path, "/%d", &number)
+		body, err = io.ReadAll(request.Body)
+		return number, body, errors.Join(err, noNumber)
+	case inLines:
+		body, err = in.ReadBytes('\n')
+		_, noNumber := fmt.Fscan(bytes.NewReader(body), &number)
+		return number, body, errors.Join(err, noNumber)
+	}
+	body = make([]byte, 1)
+	if next < len(s.exchanges) {
+		body = make([]byte, len(s.exchanges[next].body))
+	}
+	n, err := io.ReadFull(in, body)
+	return next, body[:n], err
+}

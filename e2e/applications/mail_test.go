@@ -22,7 +22,7 @@ var mailRows = []row{
 		killed: survives, serviced: survives, gatewayLost: survives,
 		script: "mails.py",
 		start: func(t *trial, h *lab.Host) {
-			t.startScript(h, 25, `D=$PWD H=$0; cd "$TESTDATA/../../control"; . testdata/sendmail.sh`)
+			t.startScript(h, 25, `D=$PWD H=$0; cd "$TESTDATA/../../parity"; . testdata/sendmail.sh`)
 		},
 	},
 	{

@@ -247,8 +247,8 @@ func (c *Controller) restore(k kernel) error {
 	if err != nil {
 		return err
 	}
-	counters.Dropped[intercept.Translations.Counter] = intercept.CountTranslated()
-	c.drops = status.NewDrops(c.log, counters.Dropped, intercept.Refusals, intercept.Translations,
+	counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
+	c.drops = status.NewDrops(c.log, counters.Dropped, status.Refusals, status.Translations,
 		status.TakenPort, status.FullServers, status.FullService, status.FullClient, status.FullQueue, status.QueueTimeout)
 	c.overflows = status.NewOverflows(c.shortages, counters)
 	var observed []*observe.Service

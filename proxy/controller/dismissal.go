@@ -8,10 +8,10 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/support/wait"
+	"sttcp/proxy/types/conn"
 )
 
 const (
@@ -51,8 +51,8 @@ type dismissal struct {
 	services []*service
 
 	// The results of the last refresh:
-	open     int                           // number of connections
-	inFlight map[front.Caller]seenExchange // by socket
+	open     int                          // number of connections
+	inFlight map[conn.Caller]seenExchange // by socket
 }
 
 // seenExchange is an exchange in flight.
@@ -123,7 +123,7 @@ func (d *dismissal) refresh() {
 	sockets := d.openSockets()
 	former := d.inFlight
 	d.open = len(sockets)
-	d.inFlight = map[front.Caller]seenExchange{}
+	d.inFlight = map[conn.Caller]seenExchange{}
 	if d.open == 0 {
 		return
 	}
@@ -157,8 +157,8 @@ func (d *dismissal) countOlderThan(age time.Duration) (count int) {
 }
 
 // openSockets returns the sockets of the shard's relayed connections.
-func (d *dismissal) openSockets() map[front.Caller]*netlink.Socket {
-	sockets := map[front.Caller]*netlink.Socket{}
+func (d *dismissal) openSockets() map[conn.Caller]*netlink.Socket {
+	sockets := map[conn.Caller]*netlink.Socket{}
 	for s, socket := range clientSockets(d.services) {
 		ends := endsOf(socket)
 		isInShard := d.shard.c.workers.Settings(s.Key).ShardOf(ends.From, ends.To.Addr()) == d.shard.number()

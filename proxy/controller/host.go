@@ -136,7 +136,7 @@ func (c *Controller) restoreTable() error {
 func (c *Controller) watchCounters() error {
 	counters, err := c.datapath.Counters()
 	if err == nil {
-		counters.Dropped[intercept.Translations.Counter] = intercept.CountTranslated()
+		counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
 		c.drops.Update(counters.Dropped)
 		c.overflows.Update(counters)
 		c.waits.Update(counters.Waits)

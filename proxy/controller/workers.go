@@ -13,7 +13,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/servers"
@@ -247,10 +246,10 @@ func clientSockets(services []*service) iter.Seq2[*service, *netlink.Socket] {
 }
 
 // endsOf returns the peer of a socket, and the address to which the peer has connected.
-func endsOf(socket *netlink.Socket) front.Caller {
+func endsOf(socket *netlink.Socket) conn.Caller {
 	local, _ := netip.AddrFromSlice(socket.ID.Source)
 	remote, _ := netip.AddrFromSlice(socket.ID.Destination)
-	return front.Caller{
+	return conn.Caller{
 		From: netip.AddrPortFrom(remote.Unmap(), socket.ID.DestinationPort),
 		To:   netip.AddrPortFrom(local.Unmap(), socket.ID.SourcePort),
 	}

@@ -20,7 +20,6 @@
 package front
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -45,7 +44,7 @@ type Client interface {
 	// Serve, or earlier if the handshake times out or the worker has too many clients.
 	Conn() *net.TCPConn
 	// Caller returns the real client. Behind a balancer, that is not the socket's peer.
-	Caller() Caller
+	Caller() conn.Caller
 	// TakeProcessor waits for a permit to spend CPU time on the handshake, so that a flood of handshakes cannot starve the
 	// open connections. The Handler calls it when input has arrived, and calls ReleaseProcessor before it waits for the
 	// client again. Both methods are idempotent, and do nothing outside a handshake. An error means that the worker has
@@ -89,23 +88,13 @@ type Hello struct {
 	AcceptedAttempt uint64
 }
 
-// Caller contains the addresses of a client's connection to the gateway.
-type Caller struct {
-	From, To  netip.AddrPort
-	Announced netip.AddrPort // the destination in the PROXY header of a balancer in front, or zero
-	IsCheck   bool           // the client is that balancer itself, as in its health checks
-}
-
-// Destination returns what the client has connected to. The servers' PROXY header and the log name it.
-func (c Caller) Destination() netip.AddrPort { return cmp.Or(c.Announced, c.To) }
-
 // CallerOf returns the addresses of an accepted TCP connection.
-func CallerOf(conn net.Conn) Caller {
+func CallerOf(c net.Conn) conn.Caller {
 	unmap := func(a net.Addr) netip.AddrPort {
 		at := a.(*net.TCPAddr).AddrPort()
 		return netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	}
-	return Caller{From: unmap(conn.RemoteAddr()), To: unmap(conn.LocalAddr())}
+	return conn.Caller{From: unmap(c.RemoteAddr()), To: unmap(c.LocalAddr())}
 }
 
 // Reset closes a connection by a RST.
@@ -118,12 +107,12 @@ func Reset(conn *net.TCPConn) {
 type Service interface {
 	// Dial connects through the data plane on behalf of a client. The data plane chooses the servers, and compares their
 	// responses.
-	Dial(ctx context.Context, caller Caller) (*net.TCPConn, error)
+	Dial(ctx context.Context, caller conn.Caller) (*net.TCPConn, error)
 	// DialServer connects to one given server on behalf of a client. The data plane applies the service's source address and
 	// PROXY header.
-	DialServer(ctx context.Context, caller Caller, server uint16) (*net.TCPConn, error)
+	DialServer(ctx context.Context, caller conn.Caller, server uint16) (*net.TCPConn, error)
 	// AskForHello fetches the Hello of a client whose connection is in another worker, as happens after a reload.
-	AskForHello(ctx context.Context, caller Caller) (Hello, error)
+	AskForHello(ctx context.Context, caller conn.Caller) (Hello, error)
 	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
 	// modify the slice.
 	Servers() (servers []catalog.Server, changed <-chan struct{})
@@ -132,7 +121,7 @@ type Service interface {
 	StateOf(server uint16) conn.ServerState
 	// Choose returns the servers for a new connection, in the order in which to try them. The connection uses the first
 	// Legs() servers that answer, and the first of those is its primary.
-	Choose(caller Caller) []catalog.Server
+	Choose(caller conn.Caller) []catalog.Server
 	// Legs returns the number of servers for a new connection.
 	Legs() int
 	// LagLimit returns lag.limit.

@@ -38,7 +38,7 @@ func TestSummaryRepeatsFailures(t *testing.T) {
 	}
 
 	t.Setenv("STTCP_SEED", "")
-	t.Chdir("../..")
+	t.Chdir("../../..")
 	again, _ := exec.Command("sh", "-c", commands[0][1]+" -vet=off -v").CombinedOutput() // it fails again
 	if !strings.Contains(string(again), "the reason is 7") || strings.Contains(string(again), "good") {
 		t.Errorf("%s prints:\n%s", commands[0][1], again)

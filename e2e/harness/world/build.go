@@ -79,18 +79,18 @@ func BuildOtherLayout(t *testing.T) string {
 	gen, err := os.ReadFile(filepath.Join(datapath, "gen.go"))
 	labtest.Must(t, err)
 	moved := strings.NewReplacer(
-		"/bpf2go ", "/bpf2go -output-dir "+dir+" ", "plane_bpfel.o", dir+"/plane_bpfel.o", "../bpf", dir, "../conn", dir,
+		"/bpf2go ", "/bpf2go -output-dir "+dir+" ", "plane_bpfel.o", dir+"/plane_bpfel.o", "../bpf", dir, "../../types/conn", dir,
 	)
 	for _, generate := range strings.Split(string(gen), "//go:generate ")[1:] {
 		run(datapath, strings.Fields(moved.Replace(generate))...)
 	}
 
-	replace := map[string]string{filepath.Join(datapath, "../conn/generated.go"): filepath.Join(dir, "generated.go")}
+	replace := map[string]string{filepath.Join(datapath, "../../types/conn/generated.go"): filepath.Join(dir, "generated.go")}
 	for _, name := range []string{"plane_bpfel.go", "plane_bpfel.o"} {
 		replace[filepath.Join(datapath, name)] = filepath.Join(dir, name)
 	}
 	for i, change := range furtherFields {
-		path, changed := filepath.Join(datapath, "../..", change.file), filepath.Join(dir, fmt.Sprint(i, ".go"))
+		path, changed := filepath.Join(datapath, "../../..", change.file), filepath.Join(dir, fmt.Sprint(i, ".go"))
 		edit(path, changed, change.old, change.new)
 		replace[path] = changed
 	}

@@ -81,7 +81,7 @@ func (b *bed) check(content string, up ...int) {
 	}
 }
 
-func (b *bed) Servers() ([]catalog.Server, <-chan struct{}) { return b.Choose(front.Caller{}), nil }
+func (b *bed) Servers() ([]catalog.Server, <-chan struct{}) { return b.Choose(conn.Caller{}), nil }
 func (b *bed) Legs() int                                    { return 2 }
 func (b *bed) LagLimit() time.Duration                      { return b.lagLimit }
 func (b *bed) Log() *slog.Logger                            { return slog.New(slog.DiscardHandler) }
@@ -94,7 +94,7 @@ func (b *bed) LogRequest(requestlog.Line)                   {}
 func (b *bed) ReportTransfer(_, _ net.Conn)                 {}
 func (b *bed) BeginWrite(context.Context) (func(), error)   { return func() {}, nil }
 
-func (b *bed) Choose(front.Caller) []catalog.Server {
+func (b *bed) Choose(conn.Caller) []catalog.Server {
 	at := configs.Server{Address: netip.MustParseAddr("127.0.0.1"), Port: explicitPort}
 	return []catalog.Server{{ID: 0, Server: at}, {ID: 1, Server: at}}
 }
@@ -113,16 +113,16 @@ func (b *bed) KeepOnly(_ context.Context, servers []uint16) error {
 	return nil
 }
 
-func (b *bed) DialPort(ctx context.Context, caller front.Caller, server, port uint16) (*net.TCPConn, error) {
+func (b *bed) DialPort(ctx context.Context, caller conn.Caller, server, port uint16) (*net.TCPConn, error) {
 	to := b.servers[server].listener.Addr().(*net.TCPAddr).AddrPort()
 	return b.DialClient(ctx, caller, netip.AddrPortFrom(to.Addr(), cmp.Or(port, to.Port())))
 }
 
-func (b *bed) DialClient(ctx context.Context, _ front.Caller, to netip.AddrPort) (*net.TCPConn, error) {
+func (b *bed) DialClient(ctx context.Context, _ conn.Caller, to netip.AddrPort) (*net.TCPConn, error) {
 	return new(net.Dialer).DialTCP(ctx, "tcp4", netip.AddrPort{}, to)
 }
 
-func (b *bed) ListenForData(_ front.Caller, port uint16) (*net.TCPListener, error) {
+func (b *bed) ListenForData(_ conn.Caller, port uint16) (*net.TCPListener, error) {
 	return net.ListenTCP("tcp4", net.TCPAddrFromAddrPort(netip.AddrPortFrom(gateway, port)))
 }
 
@@ -130,7 +130,7 @@ func (b *bed) ListenForData(_ front.Caller, port uint16) (*net.TCPListener, erro
 type owner struct{ socket *net.TCPConn }
 
 func (o owner) Conn() *net.TCPConn                            { return o.socket }
-func (o owner) Caller() front.Caller                          { return front.CallerOf(o.socket) }
+func (o owner) Caller() conn.Caller                           { return front.CallerOf(o.socket) }
 func (owner) TakeProcessor() error                            { return nil }
 func (owner) ReleaseProcessor()                               {}
 func (owner) EndHandshake()                                   {}
@@ -157,7 +157,7 @@ func (b *bed) dial(from byte, to string) net.Conn {
 }
 
 func (b *bed) connect() *user {
-	l, err := b.ListenForData(front.Caller{}, 0)
+	l, err := b.ListenForData(conn.Caller{}, 0)
 	b.must(err)
 	defer l.Close()
 	ctx, kill := context.WithCancel(b.t.Context())

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/wire"
 	"sttcp/proxy/support/panics"
+	"sttcp/proxy/types/conn"
 )
 
 // This file finds a server that hangs. Its kernel still passes the default health check, and its silence alone proves nothing: it
@@ -54,7 +54,7 @@ func (l *leg) examineSilence() {
 }
 
 // probe returns a recent probe of a server when that is done.
-func (h *Handler) probe(caller front.Caller, server uint16) *probe {
+func (h *Handler) probe(caller conn.Caller, server uint16) *probe {
 	h.probesMu.Lock()
 	p := h.probes[server]
 	if p != nil && time.Since(p.began) < h.service.LagLimit() {

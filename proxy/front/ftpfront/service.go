@@ -9,6 +9,7 @@ import (
 	"sttcp/proxy/front/locks"
 	"sttcp/proxy/support/origin"
 	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/types/conn"
 )
 
 // Service is what a Handler knows about its service. A stale server has the state conn.ServerOut.
@@ -28,12 +29,12 @@ type Service interface {
 type Sockets interface {
 	// DialPort connects to a server on behalf of a client, however many connections that client has already. port is the
 	// server's passive port for a data connection, or 0 for a control connection.
-	DialPort(ctx context.Context, caller front.Caller, server, port uint16) (*net.TCPConn, error)
+	DialPort(ctx context.Context, caller conn.Caller, server, port uint16) (*net.TCPConn, error)
 	// ListenForData listens for a client's data connection, at a port of the address to which the client has connected. It
 	// fails if that port is in use.
-	ListenForData(caller front.Caller, port uint16) (*net.TCPListener, error)
+	ListenForData(caller conn.Caller, port uint16) (*net.TCPListener, error)
 	// DialClient opens a data connection in active mode.
-	DialClient(ctx context.Context, caller front.Caller, to netip.AddrPort) (*net.TCPConn, error)
+	DialClient(ctx context.Context, caller conn.Caller, to netip.AddrPort) (*net.TCPConn, error)
 	// ReportTransfer tells the standbys about a client's data connection, which they reset if this gateway dies. They remember
 	// it as long as leg is open, which is one of the session's control connections from DialPort.
 	ReportTransfer(data, leg net.Conn)

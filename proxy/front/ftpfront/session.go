@@ -29,7 +29,7 @@ type session struct {
 	legsCtx  context.Context // its end closes all connections to servers
 	dropLegs context.CancelFunc
 	owner    front.Client
-	caller   front.Caller
+	caller   conn.Caller
 
 	client    *control[wire.Command]
 	queued    []wire.Command // commands that have arrived during a transfer

@@ -38,7 +38,7 @@ type bed struct {
 	handler   *Handler
 	listener  *net.TCPListener
 	standIns  sync.WaitGroup
-	announced front.Caller      // of all further clients
+	announced conn.Caller       // of all further clients
 	dialed    chan *net.TCPConn // the handler gets these from Dial and DialServer
 }
 
@@ -76,24 +76,24 @@ type service struct {
 
 func (s service) Log() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-func (s service) Dial(context.Context, front.Caller) (*net.TCPConn, error) {
+func (s service) Dial(context.Context, conn.Caller) (*net.TCPConn, error) {
 	return <-s.bed.dialed, nil
 }
 
-func (s service) DialServer(context.Context, front.Caller, uint16) (*net.TCPConn, error) {
+func (s service) DialServer(context.Context, conn.Caller, uint16) (*net.TCPConn, error) {
 	return <-s.bed.dialed, nil
 }
 
 func (s service) Servers() ([]catalog.Server, <-chan struct{}) { return nil, nil }
 
-func (s service) AskForHello(context.Context, front.Caller) (front.Hello, error) {
+func (s service) AskForHello(context.Context, conn.Caller) (front.Hello, error) {
 	return front.Hello{}, nil
 }
 
 // client is a front.Client.
 type client struct {
 	conn         *net.TCPConn
-	announced    front.Caller // zero: it has no balancer
+	announced    conn.Caller // zero: it has no balancer
 	hasProcessor bool
 	dismiss      chan func(time.Duration) // has room for one
 
@@ -101,7 +101,7 @@ type client struct {
 }
 
 func (c *client) Conn() *net.TCPConn                      { return c.conn }
-func (c *client) Caller() front.Caller                    { return cmp.Or(c.announced, front.CallerOf(c.conn)) }
+func (c *client) Caller() conn.Caller                     { return cmp.Or(c.announced, front.CallerOf(c.conn)) }
 func (c *client) TakeProcessor() error                    { c.hasProcessor = true; return nil }
 func (c *client) ReleaseProcessor()                       { c.hasProcessor = false }
 func (c *client) EndHandshake()                           {}
@@ -156,7 +156,7 @@ func (p *peer) rest() (data []byte, how ending, err error) {
 type served struct {
 	client   *peer
 	plane    *net.TCPConn
-	caller   front.Caller
+	caller   conn.Caller
 	inner    [2]*net.TCPConn // the handler's sockets to the client and to the data plane
 	ended    chan front.End
 	accepted *client
@@ -213,7 +213,7 @@ func (b *bed) wantEnd(c *served, want conn.EndReason) {
 }
 
 // standIn starts ServeStandIn for a caller, and returns the data plane's end of the leg and the server's end.
-func (b *bed) standIn(caller front.Caller, presented cert.Cert) (leg *net.TCPConn, server *peer) {
+func (b *bed) standIn(caller conn.Caller, presented cert.Cert) (leg *net.TCPConn, server *peer) {
 	leg, accepted := b.pair()
 	tcp, dialed := b.pair()
 	b.dialed <- dialed

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/proxy/front"
 	"sttcp/proxy/types/conn"
 )
 
@@ -38,7 +37,7 @@ func TestWhoseHeadersAreKept(t *testing.T) {
 		{"10.0.0.2:5", configs.HTTP2, sent},
 	} {
 		b := newBed(t, nil)
-		b.announced = front.Caller{From: netip.MustParseAddrPort(tt.announced)}
+		b.announced = conn.Caller{From: netip.MustParseAddrPort(tt.announced)}
 		config := www.Client()
 		config.NextProtos = []string{tt.alpn}
 		b.handler = New(b.handler.service, b.handler.keys, configs.TLSOptions{

@@ -256,7 +256,7 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-var stranger = front.Caller{From: netip.MustParseAddrPort("[fd08::1]:40000"), To: netip.MustParseAddrPort("[fd09::100]:443")}
+var stranger = conn.Caller{From: netip.MustParseAddrPort("[fd08::1]:40000"), To: netip.MustParseAddrPort("[fd09::100]:443")}
 
 func TestFalseServer(t *testing.T) {
 	mail := cert.New("mail")
@@ -330,7 +330,7 @@ func TestEndingOfTwoServers(t *testing.T) {
 // The stand-ins could not tell two such clients apart.
 func TestSecondClientWithTheSameHeaderIsRefused(t *testing.T) {
 	b := newBed(t, nil)
-	b.announced = front.Caller{From: stranger.From, To: stranger.To, Announced: stranger.To}
+	b.announced = conn.Caller{From: stranger.From, To: stranger.To, Announced: stranger.To}
 	first := b.connect(www.Client())
 	second := b.begin(www.Client())
 	_ = second.client.Handshake() // the reset may come before its end

@@ -81,7 +81,7 @@ func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
 }
 
 // newClient registers a client that is about to begin its handshake.
-func (w *worker) newClient(socket *net.TCPConn, caller front.Caller, s *service) *client {
+func (w *worker) newClient(socket *net.TCPConn, caller conn.Caller, s *service) *client {
 	c := &client{worker: w, service: s, conn: socket, caller: caller, began: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	w.mu.Lock()

@@ -39,7 +39,7 @@ func (c *client) meetBalancer() error {
 
 // announced returns the real client behind a balancer's connection. from and to are the addresses in the PROXY header, and
 // may be zero.
-func announced(balancer front.Caller, from, to netip.AddrPort) front.Caller {
+func announced(balancer conn.Caller, from, to netip.AddrPort) conn.Caller {
 	if !from.IsValid() || from == balancer.From { // version 1 has no LOCAL, so a health check names its own connection
 		balancer.IsCheck = true
 		return balancer
@@ -47,7 +47,7 @@ func announced(balancer front.Caller, from, to netip.AddrPort) front.Caller {
 	if from.Port() == 0 { // it would count as privileged, and could not tell the client's connections apart
 		from = netip.AddrPortFrom(from.Addr(), balancer.From.Port())
 	}
-	caller := front.Caller{From: from, To: balancer.To}
+	caller := conn.Caller{From: from, To: balancer.To}
 	if to.Port() != 0 {
 		caller.Announced = to
 	}
@@ -56,7 +56,7 @@ func announced(balancer front.Caller, from, to netip.AddrPort) front.Caller {
 
 // setCaller replaces the client's addresses. A pending client then counts towards the limits of its real address, and not the
 // balancer's.
-func (c *client) setCaller(caller front.Caller) {
+func (c *client) setCaller(caller conn.Caller) {
 	w := c.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()

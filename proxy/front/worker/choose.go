@@ -2,13 +2,13 @@ package worker
 
 import (
 	"sttcp/configs"
-	"sttcp/proxy/front"
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 // Choose implements front.Service. It leaves out servers that are full, unless the primary must wait for one.
-func (s *service) Choose(caller front.Caller) (order []catalog.Server) {
+func (s *service) Choose(caller conn.Caller) (order []catalog.Server) {
 	now := s.now.Load()
 	if now.settings == nil {
 		return nil

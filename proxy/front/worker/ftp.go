@@ -15,10 +15,11 @@ import (
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/support/origin"
 	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/types/conn"
 )
 
 // ListenForData implements ftpfront.Sockets.
-func (s *service) ListenForData(caller front.Caller, port uint16) (*net.TCPListener, error) {
+func (s *service) ListenForData(caller conn.Caller, port uint16) (*net.TCPListener, error) {
 	if s.isTaken(port) {
 		return nil, fmt.Errorf("listen at port %d, which belongs to a service or to the gateway: %w", port, unix.EADDRINUSE)
 	}
@@ -41,7 +42,7 @@ func (s *service) isTaken(port uint16) bool {
 
 // DialClient implements ftpfront.Sockets. It connects from the port below the control port (RFC 959, 3.2) if it can, and
 // otherwise from any port. The worker may bind port 20 only if net.ipv4.ip_unprivileged_port_start permits that.
-func (s *service) DialClient(ctx context.Context, caller front.Caller, to netip.AddrPort) (*net.TCPConn, error) {
+func (s *service) DialClient(ctx context.Context, caller conn.Caller, to netip.AddrPort) (*net.TCPConn, error) {
 	own := caller.To.Addr()
 	if usual := caller.To.Port() - 1; !s.isTaken(usual) {
 		sharing := net.Dialer{Control: sharePort}

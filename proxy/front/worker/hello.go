@@ -8,6 +8,7 @@ import (
 
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/control"
+	"sttcp/proxy/types/conn"
 )
 
 // After a reload, the new worker opens all new TLS connections to the servers, even for clients of the former worker. It
@@ -17,12 +18,12 @@ var errUnknownCaller = errors.New("no worker has its client")
 
 // question is a stand-in that waits for a hello.
 type question struct {
-	caller front.Caller
+	caller conn.Caller
 	answer chan *control.Hello // has room for one
 }
 
 // AskForHello implements front.Service.
-func (s *service) AskForHello(ctx context.Context, caller front.Caller) (front.Hello, error) {
+func (s *service) AskForHello(ctx context.Context, caller conn.Caller) (front.Hello, error) {
 	q := &question{caller: caller, answer: make(chan *control.Hello, 1)}
 	s.questionsMu.Lock()
 	s.questions = append(s.questions, q)
@@ -87,8 +88,8 @@ func (s *controlServer) Complete(_ context.Context, asked *control.Hello) (*cont
 	return out, nil
 }
 
-func callerOf(hello *control.Hello) front.Caller {
+func callerOf(hello *control.Hello) conn.Caller {
 	from, _ := netip.ParseAddrPort(hello.Client) // an invalid address matches no client
 	to, _ := netip.ParseAddrPort(hello.Destination)
-	return front.Caller{From: from, To: to}
+	return conn.Caller{From: from, To: to}
 }

@@ -36,7 +36,7 @@ type NewHandler func(front.Service, control.ServiceSetup) (front.Handler, error)
 type standInHandler interface {
 	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
 	// HelloOf returns the hello of one of the Handler's clients.
-	HelloOf(caller front.Caller) (hello front.Hello, exists bool)
+	HelloOf(caller conn.Caller) (hello front.Hello, exists bool)
 }
 
 // politeHandler is a Handler whose protocol can tell a client why its connection ends.

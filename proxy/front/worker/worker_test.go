@@ -331,7 +331,7 @@ func TestSmallFloodStarvesNoBrowser(t *testing.T) {
 	var pending crowd
 	p := processors{count: 1}
 	arrive := func(host byte) *client {
-		c := &client{caller: front.Caller{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}}
+		c := &client{caller: conn.Caller{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}}
 		pending.add(c)
 		p.ask(c)
 		return c
@@ -503,7 +503,7 @@ func TestCrowd(t *testing.T) {
 			} else {
 				address := rapid.SampledFrom(addresses).Draw(t, "added")
 				from := netip.AddrPortFrom(netip.MustParseAddr(address), 1)
-				c := &client{caller: front.Caller{From: from}, began: time.Unix(int64(step), 0)}
+				c := &client{caller: conn.Caller{From: from}, began: time.Unix(int64(step), 0)}
 				all, origins[c] = append(all, c), cmp.Or(sameOrigin[address], address)
 				cr.add(c)
 			}
@@ -559,17 +559,17 @@ func TestSettings(t *testing.T) {
 	if changes(settingsWith(configs.BalanceSource, conn.ServerDrained)) || s.StateOf(1) != conn.ServerUp {
 		t.Error("another method changes the servers, or a removed server loses its connections")
 	}
-	if _, _ = s.Dial(t.Context(), front.Caller{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {
+	if _, _ = s.Dial(t.Context(), conn.Caller{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {
 		t.Errorf("Dial has the ticket %v", plane.last)
 	}
-	if _, _ = s.DialServer(t.Context(), front.Caller{}, 1); plane.last != (ticket.Ticket{Service: 8, Server: 1}) {
+	if _, _ = s.DialServer(t.Context(), conn.Caller{}, 1); plane.last != (ticket.Ticket{Service: 8, Server: 1}) {
 		t.Errorf("DialServer has the ticket %v", plane.last)
 	}
 	if changes(nil) {
 		t.Error("the connections of a removed service lose their servers")
 	}
-	_, err := s.Dial(t.Context(), front.Caller{})
-	if _, directErr := s.DialServer(t.Context(), front.Caller{}, 1); err != errRemoved || directErr != errRemoved {
+	_, err := s.Dial(t.Context(), conn.Caller{})
+	if _, directErr := s.DialServer(t.Context(), conn.Caller{}, 1); err != errRemoved || directErr != errRemoved {
 		t.Error("a removed service uses its ID, which another one may have")
 	}
 }

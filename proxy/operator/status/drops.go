@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"sttcp/proxy/plane/intercept"
 	"sttcp/proxy/support/origin"
 )
 
@@ -14,6 +15,18 @@ type Drop struct {
 	Kind    Kind
 	Message string        // for the log, and the beginning of the finding's text
 	Remedy  func() string // called after the counter has grown; may be slow
+}
+
+// Refusals counts the new connections that this host has not let through to the listening sockets.
+var Refusals = Drop{Counter: "not_admitted", Kind: Refused, Message: "this host refuses new connections", Remedy: intercept.ExplainRefusals}
+
+// Translations counts the clients whom only DNAT leads to a service. intercept.CountTranslated returns its counter.
+var Translations = Drop{
+	Counter: "translated", Kind: Refused,
+	Message: "this host translates the destination of new connections to a service (DNAT), and the data plane cannot serve these",
+	Remedy: func() string {
+		return "make the original address a virtual IP and the original port one of the service's, or translate on another host"
+	},
 }
 
 // TakenPort counts the SYNs for which the data plane has found no source port that their server would accept.

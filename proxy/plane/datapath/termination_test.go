@@ -99,7 +99,7 @@ func (w *worker) standIn(leg *net.TCPConn, server uint16) {
 	if err != nil {
 		return
 	}
-	c, err := w.try(directTicket(front.Caller{From: unmapped(header.SourceAddr), To: unmapped(header.DestinationAddr)}, server))
+	c, err := w.try(directTicket(conn.Caller{From: unmapped(header.SourceAddr), To: unmapped(header.DestinationAddr)}, server))
 	if err != nil {
 		return
 	}
@@ -139,24 +139,24 @@ func (w *worker) dial(t *testing.T, tk ticket.Ticket) *net.TCPConn {
 }
 
 // callerAt returns a connection of the lab's client from a port to a virtual IP.
-func callerAt(vip netip.AddrPort, from uint16) front.Caller {
+func callerAt(vip netip.AddrPort, from uint16) conn.Caller {
 	address := netip.MustParseAddr("10.1.0.2")
 	if vip.Addr().Is6() {
 		address = netip.MustParseAddr("fd01::2")
 	}
-	return front.Caller{From: netip.AddrPortFrom(address, from), To: vip}
+	return conn.Caller{From: netip.AddrPortFrom(address, from), To: vip}
 }
 
-func serviceTicket(caller front.Caller) ticket.Ticket {
+func serviceTicket(caller conn.Caller) ticket.Ticket {
 	return ticket.Ticket{Caller: caller, Service: uint16(conn.Flag(caller.To.Addr().Is6())), Server: ticket.AnyServer}
 }
 
-func directTicket(caller front.Caller, server uint16) ticket.Ticket {
+func directTicket(caller conn.Caller, server uint16) ticket.Ticket {
 	return ticket.Ticket{Caller: caller, Service: serviceTicket(caller).Service + directOf, Server: server}
 }
 
 // connectionsOf returns the connections of a caller.
-func connectionsOf(t *testing.T, d *Datapath, caller front.Caller) (found []conn.Conn) {
+func connectionsOf(t *testing.T, d *Datapath, caller conn.Caller) (found []conn.Conn) {
 	t.Helper()
 	err := d.Connections(func(c conn.Conn) bool {
 		if c.Client == caller.From && c.Destination == caller.To {
@@ -191,7 +191,7 @@ func TestTicket(t *testing.T) {
 				accepted := <-w.clients
 				defer accepted.Close()
 				caller := front.CallerOf(accepted)
-				if want := (front.Caller{From: unmapped(client.LocalAddr()), To: vip}); caller != want {
+				if want := (conn.Caller{From: unmapped(client.LocalAddr()), To: vip}); caller != want {
 					t.Fatalf("the worker has accepted %v, want %v", caller, want)
 				}
 				c := w.dial(t, serviceTicket(caller))
@@ -264,7 +264,7 @@ func TestCallerChooses(t *testing.T) {
 	for i := range 8 {
 		address, servers := netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), map[uint16]bool{}
 		for _, from := range []uint16{900, 40000, 40001} {
-			caller := front.Caller{From: netip.AddrPortFrom(address, from), To: netip.AddrPortFrom(vip4, port)}
+			caller := conn.Caller{From: netip.AddrPortFrom(address, from), To: netip.AddrPortFrom(vip4, port)}
 			w.dial(t, serviceTicket(caller))
 			leg := connectionsOf(t, d, caller)[0].Legs[0]
 			if servers[leg.Server] = true; (leg.Source.Port() < privileged) != (from < privileged) {

@@ -7,15 +7,10 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-
-	"sttcp/proxy/operator/status"
 )
 
-// Refusals is the finding about new connections that this host has not let through to the listening sockets.
-var Refusals = status.Drop{Counter: "not_admitted", Kind: status.Refused, Message: "this host refuses new connections", Remedy: remedy}
-
-// remedy names the chains of the firewall that may refuse new connections, or the other causes if there is none.
-func remedy() string {
+// ExplainRefusals names the chains of the firewall that may refuse new connections, or the other causes if there is none.
+func ExplainRefusals() string {
 	chains, err := RefusingChains()
 	switch {
 	case err != nil:

@@ -7,8 +7,6 @@ import (
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
-
-	"sttcp/proxy/operator/status"
 )
 
 // The data plane gets packets before the host's DNAT, so it does not serve a client whom only DNAT leads to a service.
@@ -21,15 +19,6 @@ const (
 	statusDNAT = 1 << 5 // IPS_DST_NAT in linux/netfilter/nf_conntrack_common.h
 	loopback   = 1      // index of lo in every network namespace
 )
-
-// Translations is the finding about these clients. CountTranslated returns its counter.
-var Translations = status.Drop{
-	Counter: "translated", Kind: status.Refused,
-	Message: "this host translates the destination of new connections to a service (DNAT), and the data plane cannot serve these",
-	Remedy: func() string {
-		return "make the original address a virtual IP and the original port one of the service's, or translate on another host"
-	},
-}
 
 // countTranslated returns the expressions that count translated SYNs to a destination in set. The host's own connections are
 // translated before the data plane gets them on lo.

@@ -20,9 +20,9 @@ import (
 	"syscall"
 	"unsafe"
 
-	"golang.org/x/sys/unix"
+	"sttcp/proxy/types/conn"
 
-	"sttcp/proxy/front"
+	"golang.org/x/sys/unix"
 )
 
 // AnyServer lets the data plane choose the servers of a connection.
@@ -30,7 +30,7 @@ const AnyServer uint16 = 1<<16 - 1
 
 // Ticket describes a connection that the data plane must open.
 type Ticket struct {
-	Caller  front.Caller
+	Caller  conn.Caller
 	Service uint16 // catalog.Service.ID with AnyServer, otherwise catalog.Service.DirectID
 	Server  uint16 // ID of the only server, or AnyServer
 	// DataPort replaces the server's port for an FTP data connection.

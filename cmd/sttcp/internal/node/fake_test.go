@@ -110,7 +110,7 @@ func (w *world) system() system {
 	return system{
 		network: network,
 		check:   func(*configs.Config) error { return nil },
-		newProxy: func(_ *configs.Config, _, _ *slog.Logger, _ *requestlog.Log) (controller, error) {
+		newProxy: func(_ *configs.Config, _, _ *slog.Logger, _ *requestlog.Log) (proxyController, error) {
 			return &fakeProxy{w: w}, w.do("new proxy")
 		},
 	}

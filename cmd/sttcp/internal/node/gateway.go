@@ -26,7 +26,7 @@ type gateway struct {
 	names     *names.Follower
 	addresses *host.Addresses
 	notifiers host.Notifiers
-	proxy     controller
+	proxy     proxyController
 	cluster   *member.Gateway // nil without a cluster
 }
 

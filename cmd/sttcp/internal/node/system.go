@@ -20,7 +20,7 @@ import (
 type system struct {
 	network  host.Network
 	check    func(*configs.Config) error // returns an error if the node cannot start; changes nothing
-	newProxy func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (controller, error)
+	newProxy func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (proxyController, error)
 }
 
 var production = system{
@@ -33,7 +33,7 @@ var production = system{
 		}
 		return reload.CheckRequiredState(cfg)
 	},
-	newProxy: func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (controller, error) {
+	newProxy: func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (proxyController, error) {
 		c, err := controller.New(cfg, log, ended, requests)
 		if err != nil {
 			return nil, err
@@ -42,8 +42,8 @@ var production = system{
 	},
 }
 
-// controller is what a node uses of package proxy.
-type controller interface {
+// proxyController is what a node uses of package controller.
+type proxyController interface {
 	backend.Proxy
 	host.Plane
 
@@ -60,7 +60,7 @@ type controller interface {
 	Close() error
 }
 
-// controlled is the controller of a real gateway. A gateway in a cluster needs this type.
+// controlled is the proxyController of a real gateway. A gateway in a cluster needs this type.
 type controlled struct {
 	*controller.Controller
 	*status.Reporter

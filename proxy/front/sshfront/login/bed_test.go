@@ -220,13 +220,13 @@ func (g *gateway) Write(line []byte) (int, error) {
 	return g.log.Write(line)
 }
 
-func (g *gateway) Dial(context.Context, front.Caller) (*net.TCPConn, error) { panic("not for SSH") }
+func (g *gateway) Dial(context.Context, conn.Caller) (*net.TCPConn, error) { panic("not for SSH") }
 
-func (g *gateway) AskForHello(context.Context, front.Caller) (front.Hello, error) {
+func (g *gateway) AskForHello(context.Context, conn.Caller) (front.Hello, error) {
 	panic("not for SSH")
 }
 
-func (g *gateway) DialServer(ctx context.Context, _ front.Caller, server uint16) (*net.TCPConn, error) {
+func (g *gateway) DialServer(ctx context.Context, _ conn.Caller, server uint16) (*net.TCPConn, error) {
 	conn, err := g.bed.lab.Host("g1").Dial(ctx, "tcp", sshAddress(g.bed.servers[server]).String())
 	if err != nil {
 		return nil, err
@@ -237,9 +237,9 @@ func (g *gateway) DialServer(ctx context.Context, _ front.Caller, server uint16)
 	return conn.(*net.TCPConn), nil
 }
 
-func (g *gateway) Servers() ([]catalog.Server, <-chan struct{}) { return g.Choose(front.Caller{}), nil }
+func (g *gateway) Servers() ([]catalog.Server, <-chan struct{}) { return g.Choose(conn.Caller{}), nil }
 
-func (g *gateway) Choose(front.Caller) (servers []catalog.Server) {
+func (g *gateway) Choose(conn.Caller) (servers []catalog.Server) {
 	for id, h := range g.bed.servers {
 		at := sshAddress(h)
 		servers = append(servers, catalog.Server{ID: uint16(id), Server: configs.Server{Name: h.Name, Address: at.Addr(), Port: at.Port()}})
@@ -262,7 +262,7 @@ func (g *gateway) Log() *slog.Logger {
 type client struct{ conn *net.TCPConn }
 
 func (c client) Conn() *net.TCPConn              { return c.conn }
-func (c client) Caller() front.Caller            { return front.CallerOf(c.conn) }
+func (c client) Caller() conn.Caller             { return front.CallerOf(c.conn) }
 func (c client) TakeProcessor() error            { return nil }
 func (c client) ReleaseProcessor()               {}
 func (c client) EndHandshake()                   {}

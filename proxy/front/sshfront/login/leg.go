@@ -19,6 +19,7 @@ import (
 	"sttcp/proxy/support/panics"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 // maxBanner bounds the banners that a server sends with one reply, in bytes.
@@ -117,7 +118,7 @@ type legReply struct {
 }
 
 // run logs in until the server has admitted the client, or the leg is lost or dropped.
-func (l *leg) run(a *Acceptor, caller front.Caller, user string) {
+func (l *leg) run(a *Acceptor, caller conn.Caller, user string) {
 	defer panics.Contain(func() { l.send(reply{err: panics.ErrContained}) })
 	peer, err := l.logIn(a, caller, user)
 	if err != nil {
@@ -129,7 +130,7 @@ func (l *leg) run(a *Acceptor, caller front.Caller, user string) {
 
 // logIn logs in at the leg's server. While the server has too many unfinished logins, logIn evicts an idle login and retries,
 // for up to busyTimeout.
-func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, error) {
+func (l *leg) logIn(a *Acceptor, caller conn.Caller, user string) (relay.Peer, error) {
 	for deadline := time.Now().Add(a.busyTimeout); ; {
 		peer, err := l.logInOnce(a, caller, user)
 		if !errors.Is(err, errBusy) {
@@ -143,7 +144,7 @@ func (l *leg) logIn(a *Acceptor, caller front.Caller, user string) (relay.Peer, 
 	}
 }
 
-func (l *leg) logInOnce(a *Acceptor, caller front.Caller, user string) (relay.Peer, error) {
+func (l *leg) logInOnce(a *Acceptor, caller conn.Caller, user string) (relay.Peer, error) {
 	socket, err := a.service.DialServer(l.ctx, caller, l.server.ID)
 	if errors.Is(err, front.ErrNoRoom) {
 		return relay.Peer{}, errBusy

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/front"
 	"sttcp/proxy/front/sshfront/relay"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 const (
@@ -25,14 +25,14 @@ const (
 // legs contains the server connections of one login. They go through the login in lockstep.
 type legs struct {
 	acceptor   *Acceptor
-	caller     front.Caller
+	caller     conn.Caller
 	list       []*leg // the primary first
 	replies    chan legReply
 	lastLost   reply // of the last leg that was lost
 	hasMetBusy bool  // a server has turned the gateway away for busyTimeout
 }
 
-func newLegs(a *Acceptor, caller front.Caller) *legs {
+func newLegs(a *Acceptor, caller conn.Caller) *legs {
 	return &legs{acceptor: a, caller: caller, replies: make(chan legReply)}
 }
 

@@ -107,7 +107,7 @@ type login struct {
 	*Acceptor
 	ctx    context.Context // ends when the client has gone, and closes the legs then
 	client front.Client
-	caller front.Caller
+	caller conn.Caller
 	origin origin.ID
 	legs   *legs
 

@@ -319,4 +319,4 @@ func (b *bed) expectReason(want conn.EndReason, byClient bool) {
 	}
 }
 
-func (b *bed) Caller() front.Caller { return front.CallerOf(b.socket) }
+func (b *bed) Caller() conn.Caller { return front.CallerOf(b.socket) }

@@ -1,4 +1,4 @@
-package docs_test
+package repository
 
 import (
 	"go/ast"

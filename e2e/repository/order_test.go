@@ -1,4 +1,4 @@
-package docs_test
+package repository
 
 import (
 	"go/ast"
@@ -14,10 +14,31 @@ import (
 	"testing"
 )
 
-const joinFolder = "../proxy/streams/join"
+// fileOrder matches the list of files in the doc.go of a large package. The list may have several lines.
+var fileOrder = regexp.MustCompile(`uses only earlier files:\n//\n((?://\t.*\n)+)`)
 
-// joinOrder matches the list of files in proxy/streams/join/doc.go.
-var joinOrder = regexp.MustCompile(`uses only earlier files:\n//\n//\t(.*)`)
+// orderedPackages returns the order of the files for each folder whose doc.go states one.
+func orderedPackages(t *testing.T) map[string][]string {
+	orders := map[string][]string{}
+	parse(t, parser.PackageClauseOnly, func(path string, _ *ast.File) {
+		if filepath.Base(path) != "doc.go" {
+			return
+		}
+		doc, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if list := fileOrder.FindSubmatch(doc); list != nil {
+			orders[filepath.Dir(path)] = identifier.FindAllString(string(list[1]), -1)
+		}
+	})
+	for _, folder := range []string{"proxy/streams/join"} {
+		if orders[folder] == nil {
+			t.Errorf("%s/doc.go does not state the order of the files", folder)
+		}
+	}
+	return orders
+}
 
 // resolveNames returns what the identifiers of a package declare and use. To be fast, it reads no imported package, and
 // ignores the resulting errors. Names that the package itself declares are resolved all the same.
@@ -42,19 +63,16 @@ func resolveNames(t *testing.T, folder string) (*token.FileSet, *types.Info) {
 	return positions, info
 }
 
-// TestJoinUsesEarlierFiles checks that at most a quarter of the references between the files of proxy/streams/join run against the
-// order in its doc.go. That holds for single references, and for pairs of files.
-func TestJoinUsesEarlierFiles(t *testing.T) {
-	doc, err := os.ReadFile(filepath.Join(joinFolder, "doc.go"))
-	if err != nil {
-		t.Fatal(err)
+// TestFilesUseEarlierFiles checks that at most a quarter of the references between a package's files run against the order in its
+// doc.go. That holds for single references, and for pairs of files.
+func TestFilesUseEarlierFiles(t *testing.T) {
+	for folder, order := range orderedPackages(t) {
+		t.Run(filepath.Base(folder), func(t *testing.T) { checkOrder(t, folder, order) })
 	}
-	list := joinOrder.FindSubmatch(doc)
-	if list == nil {
-		t.Fatal("doc.go does not state the order of the files")
-	}
-	order := strings.Fields(string(list[1]))
-	positions, info := resolveNames(t, joinFolder)
+}
+
+func checkOrder(t *testing.T, folder string, order []string) {
+	positions, info := resolveNames(t, folder)
 	rank := func(at token.Pos) int {
 		name := filepath.Base(positions.File(at).Name())
 		i := slices.Index(order, strings.TrimSuffix(name, ".go"))
@@ -88,13 +106,16 @@ func TestJoinUsesEarlierFiles(t *testing.T) {
 	}
 }
 
-// TestTypesOfJoinStaySmall checks that no type in proxy/streams/join or its subpackages declares more than 30 methods.
-func TestTypesOfJoinStaySmall(t *testing.T) {
+// TestTypesStaySmall checks that no type in these packages or their subpackages declares more than 30 methods.
+func TestTypesStaySmall(t *testing.T) {
 	const maxMethods = 30
-	folders := []string{joinFolder}
-	sources, _ := filepath.Glob(joinFolder + "/*/*.go") // the pattern is correct
-	for _, path := range sources {
-		folders = append(folders, filepath.Dir(path))
+	var folders []string
+	for folder := range orderedPackages(t) {
+		folders = append(folders, folder)
+		sources, _ := filepath.Glob(folder + "/*/*.go") // the pattern is correct
+		for _, path := range sources {
+			folders = append(folders, filepath.Dir(path))
+		}
 	}
 	for _, folder := range slices.Compact(folders) {
 		_, info := resolveNames(t, folder)

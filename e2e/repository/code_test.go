@@ -1,5 +1,5 @@
-// Package docs_test holds the code to what the documents say about it.
-package docs_test
+// Package repository checks the structure of the code, and that the documents agree with the code. It starts no gateway.
+package repository
 
 import (
 	"go/ast"
@@ -15,11 +15,22 @@ import (
 	"testing"
 )
 
+// TestMain makes all paths relative to the top of the repository.
+func TestMain(m *testing.M) {
+	if err := os.Chdir("../.."); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
+
 // parse calls do with each Go file of the repository, and its path from there.
 func parse(t *testing.T, mode parser.Mode, do func(path string, f *ast.File)) {
 	t.Helper()
-	root := os.DirFS("..")
+	root := os.DirFS(".")
 	err := fs.WalkDir(root, ".", func(path string, d fs.DirEntry, err error) error {
+		if path == "bin" { // has unpacked packages
+			return fs.SkipDir
+		}
 		if err != nil || filepath.Ext(path) != ".go" {
 			return err
 		}
@@ -80,7 +91,7 @@ func TestRetiredWords(t *testing.T) {
 			}
 		}
 	}
-	sources, _ := filepath.Glob("../proxy/plane/bpf/*/*.[ch]") // the pattern is correct
+	sources, _ := filepath.Glob("proxy/plane/bpf/*/*.[ch]") // the pattern is correct
 	for _, path := range sources {
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -120,20 +131,43 @@ func TestRetiredWords(t *testing.T) {
 	})
 }
 
-// TestImports holds the rule of ARCHITECTURE.md: imports run downwards, and proxy and cluster do not
-// import each other.
+// floors has the folders of ARCHITECTURE.md from the top down. A folder may import only those on lower floors.
+var floors = [][]string{
+	{"e2e"}, {"cmd"},
+	{"proxy/controller"}, {"proxy/operator"}, {"proxy/front"}, {"proxy/plane"}, {"proxy/streams"},
+	{"proxy/servers"}, {"proxy/types"}, {"proxy/protocol"}, {"proxy/support", "cluster"},
+	{"takeover"}, {"configs"},
+}
+
+// floorOf returns the folder of floors that contains a path, and its index.
+func floorOf(t *testing.T, path string) (folder string, floor int) {
+	for floor, folders := range floors {
+		for _, folder := range folders {
+			if strings.HasPrefix(path+"/", folder+"/") {
+				return folder, floor
+			}
+		}
+	}
+	t.Fatalf("%s is in none of the folders %v", path, floors)
+	return "", 0
+}
+
+// TestImports checks that imports run downwards, and that proxy does not import cluster.
 func TestImports(t *testing.T) {
-	layer := map[string]int{"e2e": 4, "cmd": 3, "proxy": 2, "cluster": 2, "takeover": 1, "configs": 0}
-	top := func(path string) string { name, _, _ := strings.Cut(path, "/"); return name }
 	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
-		from := top(path)
+		from, fromFloor := floorOf(t, path)
 		if strings.HasSuffix(path, "_test.go") {
 			return // may use the lab of e2e
 		}
 		for _, i := range f.Imports {
 			name, _ := strconv.Unquote(i.Path.Value)
-			name, ours := strings.CutPrefix(name, "sttcp/")
-			if to := top(name); ours && to != from && layer[to] >= layer[from] {
+			name, isOurs := strings.CutPrefix(name, "sttcp/")
+			if !isOurs {
+				continue
+			}
+			to, toFloor := floorOf(t, name)
+			runsUpwards := to != from && toFloor <= fromFloor
+			if runsUpwards || to == "cluster" && strings.HasPrefix(from, "proxy/") {
 				t.Errorf("%s imports %s", path, name)
 			}
 		}
@@ -151,10 +185,10 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 	allowed := []string{
 		"e2e/harness/lab/lab.go",
 		"proxy/plane/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
-		"docs/docs_test.go",                 // has the pattern
+		"e2e/repository/code_test.go",       // has the pattern
 	}
 	parse(t, parser.PackageClauseOnly, func(path string, _ *ast.File) {
-		source, err := os.ReadFile(filepath.Join("..", path))
+		source, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -168,7 +202,7 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 func TestVocabularyComesFirst(t *testing.T) {
 	forbidden := map[string]*regexp.Regexp{
 		"proxy/types/conn":     regexp.MustCompile(`^"sttcp/`),
-		"proxy/plane/datapath": regexp.MustCompile(`^"sttcp/proxy/(join|compare)["/]`),
+		"proxy/plane/datapath": regexp.MustCompile(`^"sttcp/proxy/streams/(join|compare)["/]`),
 	}
 	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
 		pattern := forbidden[filepath.Dir(path)]
@@ -179,16 +213,6 @@ func TestVocabularyComesFirst(t *testing.T) {
 			if pattern.MatchString(i.Path.Value) {
 				t.Errorf("%s imports %s", path, i.Path.Value)
 			}
-		}
-	})
-}
-
-// TestPartsOfProxy checks that the packages in the folder proxy do not import the controller.
-func TestPartsOfProxy(t *testing.T) {
-	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
-		isPart := strings.HasPrefix(filepath.Dir(path), "proxy/")
-		if isPart && slices.ContainsFunc(f.Imports, func(i *ast.ImportSpec) bool { return i.Path.Value == `"sttcp/proxy"` }) {
-			t.Errorf("%s imports sttcp/proxy; send the controller an event, or read a snapshot", path)
 		}
 	})
 }
@@ -214,7 +238,7 @@ func readC(t *testing.T, path string) string {
 // coreFiles returns the paths of the core's files in the order that decide.h states.
 func coreFiles(t *testing.T) (paths []string) {
 	t.Helper()
-	text, err := os.ReadFile("../proxy/plane/bpf/core/decide.h")
+	text, err := os.ReadFile("proxy/plane/bpf/core/decide.h")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -223,9 +247,9 @@ func coreFiles(t *testing.T) (paths []string) {
 		t.Fatal("decide.h does not state the order of the core's files")
 	}
 	for _, name := range identifier.FindAllString(string(order[1]), -1) {
-		paths = append(paths, "../proxy/plane/bpf/core/"+name+".h")
+		paths = append(paths, "proxy/plane/bpf/core/"+name+".h")
 	}
-	existing, _ := filepath.Glob("../proxy/plane/bpf/core/*") // the pattern is correct
+	existing, _ := filepath.Glob("proxy/plane/bpf/core/*") // the pattern is correct
 	if !slices.Equal(slices.Sorted(slices.Values(paths)), existing) {
 		t.Fatalf("decide.h lists %v, but the core has %v", paths, existing)
 	}
@@ -235,7 +259,7 @@ func coreFiles(t *testing.T) (paths []string) {
 // TestCoreCallsEarlierFiles checks that no file of the core calls a function of a later file, or of proxy/plane/bpf/tc.
 func TestCoreCallsEarlierFiles(t *testing.T) {
 	core := coreFiles(t)
-	tc, _ := filepath.Glob("../proxy/plane/bpf/tc/*.[ch]") // the pattern is correct
+	tc, _ := filepath.Glob("proxy/plane/bpf/tc/*.[ch]") // the pattern is correct
 	all := slices.Concat(core, tc)
 	definedIn := map[string]int{} // for each function: index of the first file in all that defines it
 	for i, path := range slices.Backward(all) {

@@ -1,4 +1,4 @@
-package docs_test
+package repository
 
 import (
 	"go/ast"
@@ -27,11 +27,11 @@ var (
 // documents returns the texts of all documents by their paths.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
-	paths, _ := filepath.Glob("*.md") // the pattern is correct
-	designs, _ := filepath.Glob("design/*.md")
-	paths = append(paths, designs...)
+	paths, _ := filepath.Glob("docs/*.md") // the pattern is correct
+	deeper, _ := filepath.Glob("docs/*/*.md")
+	paths = append(paths, deeper...)
 	texts := map[string]string{}
-	for _, path := range append(paths, "../README.md", "../CONTRIBUTING.md") {
+	for _, path := range append(paths, "README.md", "CONTRIBUTING.md") {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -44,7 +44,7 @@ func documents(t *testing.T) map[string]string {
 func TestPathsInDocumentsExist(t *testing.T) {
 	for document, text := range documents(t) {
 		for _, match := range repositoryPath.FindAllStringSubmatch(text, -1) {
-			if _, err := os.Stat(filepath.Join("..", match[1])); err != nil {
+			if _, err := os.Stat(match[1]); err != nil {
 				t.Errorf("%s mentions a path: %v", document, err)
 			}
 		}
@@ -75,8 +75,8 @@ var codeName = regexp.MustCompile(`^(\w+(\.\w+)+|\w*[a-z][A-Z]\w*|[a-z]+(_[a-z]+
 // TestNamesInDocumentsExist finds functions, types and keys that the contributors' documents name, but the code has lost.
 func TestNamesInDocumentsExist(t *testing.T) {
 	known := namesInCode(t)
-	designs, _ := filepath.Glob("design/*.md") // the pattern is correct
-	for _, document := range append(designs, "ARCHITECTURE.md", "../CONTRIBUTING.md") {
+	designs, _ := filepath.Glob("docs/design/*.md") // the pattern is correct
+	for _, document := range append(designs, "docs/ARCHITECTURE.md", "CONTRIBUTING.md") {
 		snippets, err := snippet.Read(document)
 		if err != nil {
 			t.Fatal(err)
@@ -98,7 +98,7 @@ func namesInCode(t *testing.T) map[string]bool {
 			known[name] = true
 		}
 	}
-	sources, _ := filepath.Glob("../proxy/plane/bpf/*/*.[ch]") // the pattern is correct
+	sources, _ := filepath.Glob("proxy/plane/bpf/*/*.[ch]") // the pattern is correct
 	for _, path := range sources {
 		add(readC(t, path))
 	}
@@ -144,7 +144,7 @@ func TestLinksInDocuments(t *testing.T) {
 // TestBlocksOfRecipesAreSteps finds a block that TestRecipes in e2e could not carry out, without the cost of its lab.
 func TestBlocksOfRecipesAreSteps(t *testing.T) {
 	for _, page := range snippet.PagesWithSteps {
-		if _, err := snippet.Steps(page); err != nil {
+		if _, err := snippet.Steps("docs/" + page); err != nil {
 			t.Error(err)
 		}
 	}

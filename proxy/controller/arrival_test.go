@@ -10,12 +10,12 @@ func TestEndOfRouteWaitWakesElection(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
 	shard := p.Shard("front")
-	shard.services = nil // without a server to probe, the first round ends the wait
+	shard.paths.services = nil // without a server to probe, the first round ends the wait
 	isReported := false
 	shard.SetElection(fakeElection{wake: func() { isReported = !shard.AwaitsRoute() }})
-	shard.arrival.changeRole(true, time.Minute)
-	wait, _ := shard.arrival.current()
-	shard.awaitRoute(t.Context(), wait)
+	shard.role.arrival.changeRole(true, time.Minute)
+	wait, _ := shard.role.arrival.current()
+	shard.route.awaitRoute(t.Context(), wait)
 	if !isReported {
 		t.Error("the election learns of the route only at its next tick")
 	}

@@ -31,7 +31,7 @@ func TestUnprotected(t *testing.T) {
 	k.connections[0].Differs = true
 	check("the servers' responses differ")
 	k.connections[0].Differs = false
-	p.services[0].group.report(servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
+	p.services[0].events.report(servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
 	check("s2 is down: health check failed")
 	leg := &k.connections[0].Legs[1]
 	leg.Up, leg.Lost = false, conn.LostSilent
@@ -70,8 +70,8 @@ func TestUnansweredIsNoted(t *testing.T) {
 	}
 	var log strings.Builder
 	p.loop.catchUp()
-	logHandshakes := p.handshakeLogger()
-	p.log = slog.New(slog.NewTextHandler(&log, nil))
+	logHandshakes := p.inspector.handshakeLogger()
+	p.inspector.log = slog.New(slog.NewTextHandler(&log, nil))
 	if err := errors.Join(logHandshakes(), logHandshakes()); err != nil || strings.Count(log.String(), "have not answered") != 1 {
 		t.Errorf("%v; want one line in the log: %s", err, &log)
 	}

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/configs"
 	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
@@ -109,7 +108,7 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 	dir := t.TempDir()
 	fresh, k := newFake(t, dir)
 	web := fresh.services[0]
-	web.group.report(servers.Health{Service: web.Index, Server: 0, Reason: "no response"})
+	web.events.report(servers.Health{Service: web.Index, Server: 0, Reason: "no response"})
 	fresh.loop.catchUp()
 	decisions := fresh.Shard("front").Decisions()
 	apply := func(standby *Controller, want servers.State) {
@@ -122,7 +121,7 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 		}
 	}
 	apply(fresh, servers.Down)
-	web.group.report(servers.Health{Service: web.Index, Server: 0, Up: true})
+	web.events.report(servers.Health{Service: web.Index, Server: 0, Up: true})
 	fresh.finish(t)
 	informed := next(t, dir, k)
 	defer informed.finish(t)
@@ -134,10 +133,11 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 func TestStandbyWritesDecisions(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
-	p.cfg.Cluster, p.shards["front"].groups = &configs.Cluster{}, p.groups[2:] // only the stateful service
-	<-p.archive.unsaved
+	p.addCluster()
+	p.Shard("front").groups = p.groups[2:] // only the stateful service
+	<-p.decisions.unsaved
 	err := errors.Join(p.Shard("front").SetStandby(true), p.Shard("front").ApplyDecisions(p.Shard("front").Decisions()))
-	if err != nil || len(p.archive.unsaved) == 0 {
+	if err != nil || len(p.decisions.unsaved) == 0 {
 		t.Errorf("no write was requested: %v", err)
 	}
 }
@@ -150,7 +150,7 @@ func TestStateful(t *testing.T) {
 	db := p.services[2]
 	answer := func() { // sends successful health checks
 		for i := range db.Servers {
-			db.group.report(servers.Checked{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
+			db.events.report(servers.Checked{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
 		}
 	}
 	settle := func(what string, done func() bool) {
@@ -162,7 +162,7 @@ func TestStateful(t *testing.T) {
 			answer()
 		}
 	}
-	state := func(i int) servers.State { return db.group.State()[db.Index].States[i].State }
+	state := func(i int) servers.State { return groupOf(p.groups, db).State()[db.Index].States[i].State }
 	if k.Active(db.ID) != datapath.NoServer {
 		t.Error("a server is active before the disk knows that connections may be open")
 	}
@@ -201,7 +201,7 @@ func TestStateful(t *testing.T) {
 
 	// The servers differ while the operation still runs.
 	differ := func(ops.Progress) {
-		db.group.report(servers.Compared{Service: db.Index, Place: "at byte 0", Delivered: true})
+		db.events.report(servers.Compared{Service: db.Index, Place: "at byte 0", Delivered: true})
 		p.loop.catchUp()
 	}
 	out, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1", Progress: differ})
@@ -279,7 +279,7 @@ func TestNamesOfOneMachine(t *testing.T) {
 	_, k := newFake(t, t.TempDir())
 	p := start(t, strings.ReplaceAll(example, "10.9.0.2", "10.9.0.1"), t.TempDir(), k) // d1 is s1, d2 is s2
 	web, db := p.services[0], p.services[2]
-	if web.group != db.group {
+	if groupOf(p.groups, web) != groupOf(p.groups, db) {
 		t.Fatal("the services do not share their servers")
 	}
 	if err := p.archive.write(); err != nil {
@@ -338,8 +338,8 @@ func TestPrimaryChangesMakeOneLine(t *testing.T) {
 		p.loop.post(func() { p.primaries.log = slog.New(slog.NewTextHandler(&log, nil)) })
 		web := p.services[0]
 		for _, server := range []int{0, 1, 0} {
-			web.group.report(servers.Health{Service: web.Index, Server: server, Reason: "no response"})
-			web.group.report(servers.Health{Service: web.Index, Server: server, Up: true})
+			web.events.report(servers.Health{Service: web.Index, Server: server, Reason: "no response"})
+			web.events.report(servers.Health{Service: web.Index, Server: server, Up: true})
 		}
 		time.Sleep(2 * primarySettles)
 		p.loop.catchUp()

@@ -1,14 +1,19 @@
 package controller
 
 import (
-	"context"
 	"slices"
 
 	"sttcp/proxy/servers"
-	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
+
+// counter counts how the connections of a group depend on each server.
+type counter struct {
+	catalog catalog.Group
+	plane   kernel
+	latest  *tally // of the machine's latest count, or nil; owned by the loop
+}
 
 // tally fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number
 // that any server had acknowledged at the first count. Later counts check whether each server has caught up with that number.
@@ -18,27 +23,21 @@ type tally struct {
 	acked map[conn.ID]uint32
 }
 
-// startCount carries out the effect servers.Count. It runs in the loop; another goroutine counts.
-func (g *group) startCount(count servers.Count) {
-	if g.counting == nil || g.counting.id != count.ID {
-		g.counting = &tally{id: count.ID}
+// tallyFor returns the tally for the counts with an ID. It runs in the loop.
+func (co *counter) tallyFor(id uint64) *tally {
+	if co.latest == nil || co.latest.id != id {
+		co.latest = &tally{id: id}
 	}
-	requester := g.machine
-	counting := g.counting
-	g.c.loop.start(func(ctx context.Context) {
-		if wait.Sleep(ctx, count.After) {
-			g.postResult(requester, servers.Counted{ID: count.ID, Loads: g.loads(g.c.datapath.Census, counting)})
-		}
-	})
+	return co.latest
 }
 
 // loads counts the group's connections in a census. The result is indexed by service and server.
-func (g *group) loads(census func(yield func(conn.Conn, int)), counting *tally) [][]servers.Load {
-	loads := make([][]servers.Load, len(g.services))
-	for _, s := range g.services {
+func (co *counter) loads(census func(yield func(conn.Conn, int)), counting *tally) [][]servers.Load {
+	loads := make([][]servers.Load, len(co.catalog))
+	for _, s := range co.catalog {
 		loads[s.Index] = make([]servers.Load, len(s.Servers))
 	}
-	services := g.Catalog()
+	services := co.catalog.Latest()
 	census(func(c conn.Conn, n int) {
 		switch s := services.Find(c.Service); {
 		case s == nil:
@@ -50,29 +49,13 @@ func (g *group) loads(census func(yield func(conn.Conn, int)), counting *tally) 
 	})
 	for _, s := range services { // closed connections come last, so that one that closes meanwhile is not left out
 		for i, server := range s.Servers {
-			missed, settling := g.c.datapath.Missed(server.ID)
+			missed, settling := co.plane.Missed(server.ID)
 			loads[s.Index][i].Missed = missed
 			loads[s.Index][i].Lacking += settling
-			loads[s.Index][i].Unsettled = !g.c.datapath.IsSettled(s.FrozenID())
+			loads[s.Index][i].Unsettled = !co.plane.IsSettled(s.FrozenID())
 		}
 	}
 	return loads
-}
-
-// reportMissed reports the stateful servers that lack data of an aborted connection. Otherwise only the count before a failover
-// would find that, and until then the status would promise a backup that cannot take over.
-func (c *Controller) reportMissed() error {
-	for _, s := range c.services {
-		if !s.Config.Stateful {
-			continue
-		}
-		for i, server := range s.Servers {
-			if missed, _ := c.datapath.Missed(server.ID); missed > 0 {
-				s.group.report(servers.Report{Service: s.Index, Server: i, Problem: servers.HasMissed})
-			}
-		}
-	}
-	return nil
 }
 
 // add counts n connections like c in the loads of their service's servers.

@@ -41,7 +41,7 @@ func TestHalfOpenCountsAsWithout(t *testing.T) {
 	c := &k.connections[0]
 	c.State, c.Legs = conn.StateOpening, c.Legs[:1]
 	want := []servers.Load{{Unsettled: true}, {Without: 1, Unsettled: true}}
-	if loads := p.services[0].group.loads(k.Census, &tally{})[0]; !slices.Equal(loads, want) {
+	if loads := groupOf(p.groups, p.services[0]).counter.loads(k.Census, &tally{})[0]; !slices.Equal(loads, want) {
 		t.Errorf("%+v", loads)
 	}
 }

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -9,7 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/front/control"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/conn"
 )
@@ -26,29 +26,13 @@ const (
 	longestHandover = 10 * time.Second
 )
 
-// DismissClients gracefully closes FTP sessions and the connections that the worker relays, such as TLS, because they cannot
-// survive a planned handover.
-//
-// First it waits for a moment without slow requests in flight, and calls atLull. Until atLull returns, all clients
-// are served normally. After that, new clients must wait, and the workers close each connection as soon as it is idle. Call
-// end after the handover, whether or not it has succeeded.
-func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
-	d := &dismissal{
-		shard:    shard,
-		services: slices.DeleteFunc(shard.carried(), func(s *service) bool { return !s.Config.DismissesClients() }),
-	}
-	d.awaitLull(ctx)
-	atLull()
-	d.setLeaving(datapath.BootTime() + uint64(exchangeTime+longestHandover))
-	d.awaitEnds(ctx)
-	d.awaitNoIntents(ctx)
-	return func() { d.setLeaving(0) }
-}
-
 // dismissal follows the relayed connections of a shard before a planned handover.
 type dismissal struct {
-	shard    *Shard
-	services []*service
+	shard    *role
+	services serviceList
+	plane    kernel
+	workers  *workers
+	log      *slog.Logger
 
 	// The results of the last refresh:
 	open     int                          // number of connections
@@ -75,7 +59,7 @@ func (d *dismissal) awaitLull(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	d.shard.c.log.Info("the handover waits for requests in flight", "virtual_ip", d.shard.cfg.Name, "connections", len(d.inFlight))
+	d.log.Info("the handover waits for requests in flight", "virtual_ip", d.shard.cfg.Name, "connections", len(d.inFlight))
 	_ = wait.Poll(ctx, func() bool { // the handover goes on without a lull too
 		d.refresh()
 		// The exchanges from before the handover have an unknown age, so they count as slow.
@@ -92,7 +76,7 @@ func (d *dismissal) awaitEnds(ctx context.Context) {
 		return d.countOlderThan(exchangeTime) == d.open
 	})
 	if d.open > 0 {
-		d.shard.c.log.Warn("some connections of the worker have not come to rest, and end with the handover",
+		d.log.Warn("some connections of the worker have not come to rest, and end with the handover",
 			"virtual_ip", d.shard.cfg.Name, "connections", d.open)
 	}
 }
@@ -103,7 +87,7 @@ func (d *dismissal) awaitNoIntents(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), intentTime)
 	defer cancel()
 	_ = wait.Poll(ctx, func() bool { // otherwise the successor makes a server stale, and logs why
-		return !slices.ContainsFunc(d.services, (*service).mayLeaveIntent)
+		return !slices.ContainsFunc(d.services, d.workers.mayLeaveIntent)
 	})
 }
 
@@ -112,8 +96,8 @@ func (d *dismissal) awaitNoIntents(ctx context.Context) {
 func (d *dismissal) setLeaving(until uint64) {
 	shard := d.shard
 	for _, s := range d.services {
-		shard.c.datapath.DeferClients(shard.part(s.ID), until)
-		shard.c.workers.Update(s.Key, func(to *control.Service) { control.Mark(&to.LeavingShards, shard.number(), until != 0) })
+		d.plane.DeferClients(shard.part(s.ID), until)
+		d.workers.Update(s.Key, func(to *control.Service) { control.Mark(&to.LeavingShards, shard.number(), until != 0) })
 	}
 }
 
@@ -127,9 +111,9 @@ func (d *dismissal) refresh() {
 	if d.open == 0 {
 		return
 	}
-	latest, err := d.shard.c.workers.Exchanges(d.shard.number())
+	latest, err := d.workers.Exchanges(d.shard.number())
 	if err != nil { // no exchange is known to be old, so the dismissal begins now, and waits for all connections
-		d.shard.c.log.Debug("the requests in flight are unknown", "error", err)
+		d.log.Debug("the requests in flight are unknown", "error", err)
 		return
 	}
 	for ends, socket := range sockets {
@@ -161,7 +145,7 @@ func (d *dismissal) openSockets() map[conn.Caller]*netlink.Socket {
 	sockets := map[conn.Caller]*netlink.Socket{}
 	for s, socket := range clientSockets(d.services) {
 		ends := endsOf(socket)
-		isInShard := d.shard.c.workers.Settings(s.Key).ShardOf(ends.From, ends.To.Addr()) == d.shard.number()
+		isInShard := d.workers.Settings(s.Key).ShardOf(ends.From, ends.To.Addr()) == d.shard.number()
 		if isInShard && lacksEnd(socket) {
 			sockets[ends] = socket
 		}

@@ -16,6 +16,7 @@ import (
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/route"
 	"sttcp/proxy/types/conn"
 )
 
@@ -220,12 +221,13 @@ func start(t *testing.T, config, runDir string, k kernel) *Controller {
 		t.Fatal(err)
 	}
 	log := slog.New(slog.DiscardHandler)
-	p := newController(cfg, control.Setup{}, log, log)
-	if p.archive, err = openArchive(p); err != nil {
+	p := &Controller{cfg: cfg, log: log, logs: newLogs(cfg, log, log, nil), plane: k}
+	if p.decisions, err = openDecisions(cfg.Node); err != nil {
 		t.Fatal(err)
 	}
+	grouped := p.addServices(&route.Table{}, control.Setup{})
 	t.Cleanup(p.loop.end)
-	if err := p.restore(k); err != nil {
+	if err := p.restore(grouped); err != nil {
 		t.Fatal(err)
 	}
 	if err := p.loop.call(p.configurePlane); err != nil {
@@ -238,6 +240,10 @@ func start(t *testing.T, config, runDir string, k kernel) *Controller {
 func (c *Controller) addCluster() {
 	_ = c.loop.call(func() error {
 		c.cfg.Cluster = &configs.Cluster{}
+		c.config.hasCluster = true
+		for _, r := range c.roles {
+			r.hasCluster = true
+		}
 		return nil
 	})
 }
@@ -247,7 +253,7 @@ func (c *Controller) finish(t *testing.T) {
 	t.Helper()
 	err := c.archive.write()
 	c.loop.end()
-	if err := errors.Join(err, c.archive.store.Close()); err != nil {
+	if err := errors.Join(err, c.decisions.store.Close()); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -3,7 +3,12 @@ package controller
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
+	"time"
+
+	"sttcp/proxy/servers"
+	"sttcp/proxy/support/wait"
 )
 
 // loop is the only goroutine that changes the state of services and groups, so that state has no lock. It steps a group,
@@ -65,6 +70,15 @@ func (l *loop) call(f func() error) error {
 // catchUp waits until the loop has handled everything that was posted before.
 func (l *loop) catchUp() { _ = l.call(func() error { return nil }) }
 
+// events is the way into a group's state machine. The parts that find something out about servers get this instead of the group.
+type events struct {
+	loop *loop
+	step func(servers.Event) // passes an event to the group, and carries out the effects; only for callers in the loop
+}
+
+// report sends an event to the group. It does not wait for the effects.
+func (e *events) report(event servers.Event) { e.loop.post(func() { e.step(event) }) }
+
 // tasks are goroutines that end together.
 type tasks struct {
 	ctx     context.Context
@@ -84,4 +98,35 @@ func (t *tasks) start(f func(context.Context)) { t.running.Go(func() { f(t.ctx) 
 func (t *tasks) end() {
 	t.cancel()
 	t.running.Wait()
+}
+
+// wake wakes the goroutine that waits for a channel with a capacity of 1. It never blocks.
+func wake(wanted chan<- struct{}) {
+	select {
+	case wanted <- struct{}{}:
+	default:
+	}
+}
+
+// chore is periodic work.
+type chore struct {
+	what string // completes the log message "failed to"
+	do   func() error
+}
+
+// repeat does chores at an interval until ctx ends. It logs an error only if it differs from the chore's last one.
+func repeat(ctx context.Context, log *slog.Logger, interval time.Duration, chores ...chore) {
+	lastErrors := make([]string, len(chores))
+	for wait.Sleep(ctx, interval) {
+		for i, each := range chores {
+			text := ""
+			if err := each.do(); err != nil {
+				text = err.Error()
+			}
+			if text != "" && text != lastErrors[i] {
+				log.Error("failed to "+each.what, "error", text)
+			}
+			lastErrors[i] = text
+		}
+	}
 }

@@ -65,7 +65,7 @@ func TestDifferencesExpire(t *testing.T) {
 		defer p.finish(t)
 		for _, isProtected := range []bool{false, false, true} {
 			if !isProtected {
-				p.services[0].group.report(servers.Compared{Place: "byte 7"})
+				p.services[0].events.report(servers.Compared{Place: "byte 7"})
 			}
 			time.Sleep(6 * time.Minute)
 			if got := reporterOf(p).Services()[0]; got.Protected != isProtected {
@@ -115,7 +115,7 @@ func TestLoopDoesNotWaitForVoters(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		defer finishWrite()
-		p.services[0].group.report(servers.Health{Server: 1, Reason: "no response"})
+		p.services[0].events.report(servers.Health{Server: 1, Reason: "no response"})
 		if got := reporterOf(p).Servers()[1].State; got != servers.Down {
 			t.Errorf("the server is %s", got)
 		}
@@ -171,7 +171,7 @@ func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {
 			t.Fatal(err)
 		}
 		finishWrite()
-		if got := p.services[2].group.machine.Decisions().Ballot; got == 2 {
+		if got := groupOf(p.groups, p.services[2]).machine.Decisions().Ballot; got == 2 {
 			t.Error("the decisions of ballot 2 are in force, but were never written")
 		}
 	})
@@ -203,8 +203,8 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 			return nil
 		}})
 		written := make(chan error, 1)
-		p.datapath = pausedKernel{k, func() {
-			go func() { written <- p.services[2].group.firstShard.storeAtVoters() }()
+		p.groups[2].plane = pausedKernel{k, func() {
+			go func() { written <- p.archive.storeAtVoters(p.services[2].firstShard) }()
 			synctest.Wait()
 		}}
 		if err := errors.Join(p.Shard("front").Lead(1, nil, true), <-written); err != nil {
@@ -218,20 +218,20 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		p, k := newFake(t, dir)
-		p.parts.start(p.archive.run)
-		p.parts.start(func(ctx context.Context) {
+		p.tasks.start(p.archive.run)
+		p.tasks.start(func(ctx context.Context) {
 			<-ctx.Done()
-			p.services[2].group.report(servers.Compared{Place: "byte 7", Delivered: true})
+			p.services[2].events.report(servers.Compared{Place: "byte 7", Delivered: true})
 		})
 		synctest.Wait()
 		p.Detach()
 		p.loop.end()
-		if err := p.archive.store.Close(); err != nil {
+		if err := p.decisions.store.Close(); err != nil {
 			t.Fatal(err)
 		}
 		after := next(t, dir, k)
 		defer after.finish(t)
-		if backup := after.services[2].group.machine.Decisions().Servers[1]; backup.Diverged == nil {
+		if backup := groupOf(after.groups, after.services[2]).machine.Decisions().Servers[1]; backup.Diverged == nil {
 			t.Errorf("the next daemon trusts the backup: %+v", backup)
 		}
 	})

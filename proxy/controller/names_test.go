@@ -28,7 +28,7 @@ func TestMoveSparesBackups(t *testing.T) {
 		named := "servers: [{name: a, address: a.example, backup: " + c.moved + "}, {name: b, address: 10.9.0.12, backup: " + c.other +
 			"}, {name: c, address: 10.9.0.13, weight: 0}]\n        legs: 1\n        " + c.keys
 		p, k := newFakeWith(t, strings.Replace(example, web, named, 1), t.TempDir())
-		if err := p.loop.call(func() error { return p.move(configs.Addresses{"a.example": netip.MustParseAddr("10.9.0.11")}) }); err != nil {
+		if err := p.loop.call(func() error { return p.mover.move(configs.Addresses{"a.example": netip.MustParseAddr("10.9.0.11")}) }); err != nil {
 			t.Fatal(err)
 		}
 		if got := k.servers[p.services[0].serverID(0)]; (got != conn.ServerUp) != c.waits {
@@ -44,23 +44,23 @@ func TestMarkedUpReachesFormerAddress(t *testing.T) {
 	dir := t.TempDir()
 	p, k := newFakeWith(t, config, dir)
 	setRegular := func(isUp bool) {
-		p.groups[0].report(servers.Health{Up: isUp})
+		p.groups[0].events.report(servers.Health{Up: isUp})
 		if err := p.archive.write(); err != nil {
 			t.Fatal(err)
 		}
 		p.loop.catchUp()
 	}
 	move := func(to string) {
-		if err := p.loop.call(func() error { return p.move(configs.Addresses{"b.example": netip.MustParseAddr(to)}) }); err != nil {
+		if err := p.loop.call(func() error { return p.mover.move(configs.Addresses{"b.example": netip.MustParseAddr(to)}) }); err != nil {
 			t.Fatal(err)
 		}
-		p.numbering.Store()
+		p.mover.numbering.Store()
 	}
 	setRegular(false)
 	move("10.9.0.12")
 	left := p.services[0].serverID(1)
 	k.connections[0].Legs[1].Server = left
-	if err := p.numbering.Release(k); err != nil {
+	if err := p.mover.numbering.Release(k); err != nil {
 		t.Fatal(err)
 	}
 	move("10.9.0.14")

@@ -13,34 +13,25 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// Operations returns the runner of operators' commands.
-func (c *Controller) Operations() *ops.Runner {
-	groups := make([]ops.Group, len(c.groups))
-	for i, g := range c.groups {
-		groups[i] = g
-	}
-	return ops.NewRunner(groups, c.source(), c.datapath)
-}
-
-// The following methods implement ops.Group. They must not run in the loop.
+// The methods of this file implement ops.Group. They must not run in the loop.
 
 func (g *group) Catalog() catalog.Group { return g.catalog.Latest() }
 
 func (g *group) Health(service int) *health.Monitor { return g.services[service].health }
 
-func (g *group) WhereActive() string { return g.firstShard.whereActive() }
+func (g *group) WhereActive() string { return g.authority.firstShard.whereActive() }
 
 func (g *group) State() []*state.Service {
-	g.c.loop.catchUp()
-	return latestOf(g.services)
+	g.loop.catchUp()
+	return g.services.latest()
 }
 
 func (g *group) Loads(connections *survey.Survey) [][]servers.Load {
-	return g.loads(connections.Census, &tally{})
+	return g.counter.loads(connections.Census, &tally{})
 }
 
 func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (result ops.Result, err error) {
-	err = g.c.loop.call(func() (err error) {
+	err = g.loop.call(func() (err error) {
 		result.Cost, err = g.machine.Cost(operation, loads)
 		if err != nil {
 			return err
@@ -51,8 +42,8 @@ func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSo
 		formerReturn := g.lastReturn
 		effects, err := g.machine.Do(time.Now(), operation)
 		g.carryOut(effects)
-		g.unstored = version{g.machine, g.newest.Number}
-		g.c.archive.writeSoon()
+		g.ledger.unstored = version{g.machine, g.ledger.newest.Number}
+		g.ledger.file.writeSoon()
 		if operation.Action == servers.FreezeService {
 			result.FreezeID = g.machine.FreezeID(operation.Target)
 		}
@@ -65,9 +56,9 @@ func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSo
 }
 
 func (g *group) IsStored() (isStored bool, err error) {
-	err = g.c.loop.call(func() error {
-		isStored = g.unstored == version{}
-		if !isStored && (g.unstored.machine != g.machine || g.isPassive()) {
+	err = g.loop.call(func() error {
+		isStored = g.ledger.unstored == version{}
+		if !isStored && (g.ledger.unstored.machine != g.machine || g.authority.isPassive()) {
 			return ops.ErrReplaced
 		}
 		return nil
@@ -78,13 +69,13 @@ func (g *group) IsStored() (isStored bool, err error) {
 var errBusy = errors.New("another command about it is running; wait for it, or interrupt it")
 
 func (g *group) Assign(service int, task state.Task) (end func(), err error) {
-	s := g.services[service]
+	p := g.publishers[service]
 	replace := func(former, next state.Task) error {
-		return g.c.loop.call(func() error {
-			if s.task != former {
-				return fmt.Errorf("service %s: %w", s.Name, errBusy)
+		return g.loop.call(func() error {
+			if p.task != former {
+				return fmt.Errorf("service %s: %w", p.service.Name, errBusy)
 			}
-			s.task = next
+			p.task = next
 			g.publish()
 			return nil
 		})

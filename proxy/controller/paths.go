@@ -2,11 +2,12 @@ package controller
 
 import (
 	"context"
+	"log/slog"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 
-	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers/health"
 	"sttcp/proxy/support/wait"
 )
@@ -25,27 +26,36 @@ type legPath struct {
 	from    netip.Addr
 }
 
-// watchPaths probes the paths of a shard with a shared address while this gateway serves it, until ctx ends.
-func (shard *Shard) watchPaths(ctx context.Context) {
+// pathWatch probes the paths from a shard to the servers.
+type pathWatch struct {
+	role     *role
+	services serviceList // those that the shard carries
+	config   *planeConfig
+	log      *slog.Logger
+	blocked  atomic.Pointer[[]legPath] // written by run
+}
+
+// run probes the paths of a shard with a shared address while this gateway serves it, until ctx ends.
+func (w *pathWatch) run(ctx context.Context) {
 	var silent []legPath
-	for shard.cfg.Of.Spread && wait.Sleep(ctx, probePathsEvery) {
+	for w.role.cfg.Of.Spread && wait.Sleep(ctx, probePathsEvery) {
 		wereSilent := silent
-		silent = shard.silentPaths(ctx)
+		silent = w.silentPaths(ctx)
 		blocked := slices.DeleteFunc(wereSilent, func(p legPath) bool { return !slices.Contains(silent, p) })
 		for _, p := range blocked {
-			if !slices.Contains(shard.blockedPaths(), p) {
-				shard.c.log.Error("a server does not reply to a shard", "virtual_ip", shard.cfg.Name, "server", p.service.FullName(p.server))
+			if !slices.Contains(w.blockedPaths(), p) {
+				w.log.Error("a server does not reply to a shard", "virtual_ip", w.role.cfg.Name, "server", p.service.FullName(p.server))
 			}
 		}
-		shard.blocked.Store(&blocked)
+		w.blocked.Store(&blocked)
 	}
 }
 
 // legPaths returns a path for each route that the shard's legs need, if the daemon can use the route's source address.
-func (shard *Shard) legPaths() (all []legPath) {
-	for _, s := range shard.carried() {
+func (w *pathWatch) legPaths() (all []legPath) {
+	for _, s := range w.services {
 		for i, server := range s.Latest().Servers {
-			for _, source := range shard.routedSources(s, server.Address) {
+			for _, source := range w.config.routedSources(s.Service, w.role.cfg, server.Address) {
 				all = append(all, legPath{s, i, source})
 			}
 		}
@@ -54,9 +64,9 @@ func (shard *Shard) legPaths() (all []legPath) {
 }
 
 // silentPaths makes one round of probes. It skips the servers that are down.
-func (shard *Shard) silentPaths(ctx context.Context) (silent []legPath) {
-	for _, p := range shard.legPaths() {
-		mustReply := shard.isReached() && !p.service.health.IsDown(p.server)
+func (w *pathWatch) silentPaths(ctx context.Context) (silent []legPath) {
+	for _, p := range w.legPaths() {
+		mustReply := w.role.isReached() && !p.service.health.IsDown(p.server)
 		if mustReply && p.service.health.CheckArrival(ctx, p.server, p.from) != health.Arrived {
 			silent = append(silent, p)
 		}
@@ -64,22 +74,10 @@ func (shard *Shard) silentPaths(ctx context.Context) (silent []legPath) {
 	return silent
 }
 
-// blockedPaths returns the last result of watchPaths, unless the shard has left this gateway.
-func (shard *Shard) blockedPaths() []legPath {
-	if blocked := shard.blocked.Load(); blocked != nil && shard.isReached() {
+// blockedPaths returns the last result of run, unless the shard has left this gateway.
+func (w *pathWatch) blockedPaths() []legPath {
+	if blocked := w.blocked.Load(); blocked != nil && w.role.isReached() {
 		return *blocked
 	}
 	return nil
-}
-
-// blockedPaths implements status.Gateway.BlockedPaths.
-func (c *Controller) blockedPaths() map[uint16][]status.BlockedPath {
-	all := map[uint16][]status.BlockedPath{}
-	for _, shard := range c.cfg.Shards() {
-		for _, p := range c.shards[shard.Name].blockedPaths() {
-			s := p.service
-			all[s.ID] = append(all[s.ID], status.BlockedPath{Server: s.FullName(p.server), Shard: p.from})
-		}
-	}
-	return all
 }

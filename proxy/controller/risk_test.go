@@ -17,7 +17,7 @@ import (
 func TestCommandsAgreeAboutRisk(t *testing.T) {
 	type change func(*Controller, *conn.Conn)
 	backupFails := func(p *Controller, _ *conn.Conn) {
-		p.services[0].group.report(servers.Health{Server: 1, Reason: "health check failed"})
+		p.services[0].events.report(servers.Health{Server: 1, Reason: "health check failed"})
 	}
 	for _, tc := range []struct {
 		name      string
@@ -113,16 +113,16 @@ func TestOneLegIsHealthy(t *testing.T) {
 		}
 	}
 	check(status.SurvivalOneLeg)
-	p.services[0].group.report(servers.Health{Server: 1, Reason: "health check failed"})
+	p.services[0].events.report(servers.Health{Server: 1, Reason: "health check failed"})
 	check(status.SurvivalNo)
-	p.services[0].group.report(servers.Health{Server: 1, Reason: "it is a replica", Declines: true})
+	p.services[0].events.report(servers.Health{Server: 1, Reason: "it is a replica", Declines: true})
 	check(status.SurvivalOneLeg)
 }
 
 // TestWebServerIsNoReplica checks that a web server whose check gets a 502 is a finding, also without resume.
 func TestWebServerIsNoReplica(t *testing.T) {
 	p, _ := newFakeWeb(t, "protocol: http", "session: {on_failure: close}")
-	p.services[0].group.report(servers.Health{Server: 1, Reason: "status 502", Declines: true})
+	p.services[0].events.report(servers.Health{Server: 1, Reason: "status 502", Declines: true})
 	if got := reporterOf(p).Services()[0].Protection; got.Survives != status.SurvivalNo {
 		t.Errorf("the protection is %+v", got)
 	}
@@ -143,7 +143,7 @@ func TestOnlyWrittenHTTPRepeats(t *testing.T) {
 		{[]string{"session: {replay: nothing, framing: http}"}, true},
 	} {
 		p, _ := newFakeWeb(t, tc.keys...)
-		if got := p.services[0].forPlane().Resumes; got != tc.repeats {
+		if got := p.config.describe(p.services[0].Service).Resumes; got != tc.repeats {
 			t.Errorf("%q: resume is %t", tc.keys, got)
 		}
 	}

@@ -39,7 +39,7 @@ func TestDirectService(t *testing.T) {
 	k := &standbyKernel{fakeKernel: fake}
 	p := start(t, withTermination, runDir, k)
 	defer p.finish(t)
-	if n := p.countConnections(); n != 0 || p.services[1].DirectID != id {
+	if n := countConnections(p.plane); n != 0 || p.services[1].DirectID != id {
 		t.Errorf("%d connections are counted; the number is %d, and was %d", n, p.services[1].DirectID, id)
 	}
 	if err := p.Shard("front").SetStandby(true); err != nil {

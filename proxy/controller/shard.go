@@ -3,13 +3,12 @@ package controller
 import (
 	"context"
 	"errors"
-	"fmt"
+	"log/slog"
 	"net/netip"
 	"slices"
-	"sync/atomic"
 	"time"
 
-	"sttcp/configs"
+	"sttcp/proxy/operator/status"
 	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"
@@ -21,127 +20,104 @@ import (
 // cluster, the election calls its methods to make this gateway active or standby. Only Lead and ApplyDecisions wait for the
 // loop, so a busy loop delays neither the election nor the renewal of a lease.
 type Shard struct {
-	c        *Controller
-	cfg      *configs.Shard
-	siblings *siblings
-	services []*service // all of its virtual IP, see carries
-	groups   []*group   // only in a first shard: those whose first service belongs to its virtual IP
-	election Election   // nil without a cluster
-	arrival  arrival
-	heard    hearing
+	role     *role
+	services serviceList // all of its virtual IP
+	carried  serviceList // those whose connections can be in this shard
+	groups   []*group    // only in a first shard: those whose first service belongs to its virtual IP
+	route    *routeWatch
+	paths    *pathWatch
 
-	isStandby atomic.Bool                      // another gateway serves it; written by SetStandby
-	hasLease  atomic.Bool                      // set by Lead, cleared by SetLease
-	decisions atomic.Pointer[encodedDecisions] // written by the loop, see Decisions
-	blocked   atomic.Pointer[[]legPath]        // written by watchPaths
+	// All shards share these parts.
+	loop        *loop
+	plane       kernel
+	replication *Replication
+	joins       *joins
+	workers     *workers
+	decisions   *decisionsFile
+	ends        *status.EndLog
+	log         *slog.Logger
 }
-
-// Election is the part of cluster.Election that a shard uses. The loop never calls these methods, so they may wait
-// for a lock that a caller of the Shard holds.
-type Election interface {
-	// Store stores decisions on a majority of the voters. They take effect only after it has succeeded.
-	Store(ctx context.Context, decisions []byte) error
-	// IsReachedElsewhere reports whether another gateway reaches a server, as named by Unreached, and can take over.
-	IsReachedElsewhere(server string) bool
-	// Active returns the name of the active gateway, or "" if none is known.
-	Active() string
-	// Wake makes the election read AwaitsRoute now, and report it to the other gateways.
-	Wake()
-}
-
-// siblings are the shards of one virtual IP.
-type siblings struct {
-	all []*Shard // by their numbers
-	// passedWithoutRoute is datapath.Counters.Passed as it was when one of them last lacked its route, see mayLackRoute.
-	passedWithoutRoute atomic.Pointer[uint64]
-}
-
-// addShard adds a shard after those with lower numbers.
-func (c *Controller) addShard(cfg *configs.Shard) {
-	shard := &Shard{c: c, cfg: cfg, siblings: &siblings{}, arrival: arrival{due: make(chan struct{}, 1)}}
-	if cfg.Number > 0 {
-		shard.siblings = c.shards[cfg.Of.Name].siblings
-	}
-	shard.siblings.all = append(shard.siblings.all, shard)
-	c.shards[cfg.Name] = shard
-}
-
-func (shard *Shard) number() uint8 { return uint8(shard.cfg.Number) }
-
-// part returns the shard's part of the service with an ID.
-func (shard *Shard) part(service uint16) conn.Part { return conn.PartIn(service, shard.number()) }
 
 func (shard *Shard) parts() (all []conn.Part) {
 	for _, s := range shard.services {
-		all = append(all, shard.part(s.ID))
+		all = append(all, shard.role.part(s.ID))
 	}
 	return all
 }
 
-// carries reports whether the shard gets connections of one of its services.
-func (shard *Shard) carries(s *service) bool { return s.Spreads || shard == s.firstShard }
-
-// carried returns the services whose connections can be in this shard.
-func (shard *Shard) carried() []*service {
-	return slices.DeleteFunc(slices.Clone(shard.services), func(s *service) bool { return !shard.carries(s) })
-}
-
-// Shard returns the shard with a name, or nil if it is not configured.
-func (c *Controller) Shard(name string) *Shard { return c.shards[name] }
-
 // SetElection connects the shard to a cluster. Call it before Controller.Start and Lead.
-func (shard *Shard) SetElection(election Election) { shard.election = election }
-
-// whereActive tells the operator of a standby which gateway takes the commands about the virtual IP.
-func (shard *Shard) whereActive() string {
-	if active := shard.election.Active(); active != "" {
-		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, shard.cfg.Name)
-	}
-	return fmt.Sprintf("no gateway is active for virtual IP %s now; see sttcp status", shard.cfg.Name)
-}
-
-// leads reports whether this gateway has the lease to decide about the group's stateful services.
-func (g *group) leads() bool { return g.firstShard.hasLease.Load() && g.catalog.IsStateful() }
-
-// isPassive reports whether another gateway decides about the group's servers.
-func (g *group) isPassive() bool {
-	return g.c.cfg.Cluster != nil && g.catalog.IsStateful() && !g.leads()
-}
+func (shard *Shard) SetElection(election Election) { shard.role.election = election }
 
 // SetStandby sets whether another gateway is active for the shard. The error joins those of its services.
 func (shard *Shard) SetStandby(standby bool) (err error) {
-	c := shard.c
-	if shard.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
-		shard.arrival.changeRole(!standby, shard.cfg.RouteTimeout)
+	if shard.role.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
+		shard.role.arrival.changeRole(!standby, shard.role.cfg.RouteTimeout)
 	}
-	if shard.isStandby.Load() && !standby { // before a heartbeat can end the intent of a write that standing by has aborted
+	if shard.role.isStandby.Load() && !standby { // before a heartbeat can end the intent of a write that standing by has aborted
 		shard.endFormerWrites()
 	}
-	wasStandby := shard.isStandby.Swap(standby)
+	wasStandby := shard.role.isStandby.Swap(standby)
 	for _, s := range shard.services {
-		err = errors.Join(err, s.setStandby(shard, standby))
-		if standby {
-			c.checkpoints.StandBy(shard.part(s.ID), func() { c.joiner.SetStandby(shard.part(s.ID), true) })
-		} else {
-			c.joiner.SetStandby(shard.part(s.ID), false)
-		}
+		err = errors.Join(err, shard.setServiceStandby(s, standby))
+		shard.joins.setStandby(shard.role.part(s.ID), standby)
 	}
 	if wasStandby && !standby {
-		shard.takeOverHealth()
+		shard.carried.takeOverHealth()
 	}
 	return err
 }
+
+// setServiceStandby tells the data plane and the workers whether another gateway serves a service in the shard.
+func (shard *Shard) setServiceStandby(s *service, standby bool) (err error) {
+	shard.workers.setStandby(s.Service, shard.role.number(), standby)
+	for _, id := range s.IDs() {
+		err = errors.Join(err, shard.plane.SetStandby(shard.role.part(id), standby))
+	}
+	return err
+}
+
+// endFormerWrites reports that no write from before a takeover goes on.
+func (shard *Shard) endFormerWrites() {
+	for _, s := range shard.services {
+		if s.Config.IsFTP() && shard.role == s.firstShard {
+			s.events.report(servers.Writers{Service: s.Index})
+		}
+	}
+}
+
+// DismissClients gracefully closes FTP sessions and the connections that the worker relays, such as TLS, because they cannot
+// survive a planned handover.
+//
+// First it waits for a moment without slow requests in flight, and calls atLull. Until atLull returns, all clients
+// are served normally. After that, new clients must wait, and the workers close each connection as soon as it is idle. Call
+// end after the handover, whether or not it has succeeded.
+func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
+	d := &dismissal{
+		shard: shard.role, plane: shard.plane, workers: shard.workers, log: shard.log,
+		services: shard.carried.where(func(s *service) bool { return s.Config.DismissesClients() }),
+	}
+	d.awaitLull(ctx)
+	atLull()
+	d.setLeaving(datapath.BootTime() + uint64(exchangeTime+longestHandover))
+	d.awaitEnds(ctx)
+	d.awaitNoIntents(ctx)
+	return func() { d.setLeaving(0) }
+}
+
+// Pause makes the data plane drop the shard's packets until a deadline, in nanoseconds of CLOCK_BOOTTIME, or until this
+// gateway takes the shard over. This keeps the connections from advancing beyond the state that the next active gateway has.
+func (shard *Shard) Pause(until uint64) { shard.role.arrival.yield(until) }
 
 // HandOver pauses the connections until a time, in nanoseconds of CLOCK_BOOTTIME, and yields their exact state and their
 // sessions in batches for the successor's TakeOver.
 func (shard *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
 	parts := shard.parts()
 	shard.Pause(until)
-	shard.c.replication.table.HandOver(parts, until, yield)
-	if err := shard.c.datapath.FlushEvents(); err != nil { // the sessions need the last taps before the pause
-		shard.c.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", shard.cfg.Name, "error", err)
+	shard.replication.table.HandOver(parts, until, yield)
+	if err := shard.plane.FlushEvents(); err != nil { // the sessions need the last taps before the pause
+		shard.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", shard.role.cfg.Name, "error", err)
 	}
-	shard.c.checkpoints.Export(parts, yield)
+	shard.joins.checkpoints.Export(parts, yield)
 }
 
 // TakeOver makes this gateway serve the shard's connections and their sessions. Call it before the address is added to this
@@ -151,47 +127,41 @@ func (shard *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
 // The data plane is paused during the call, because packets to a shared address are already arriving. Without the pause, it
 // would recover their connections as after a crash, and the sessions would miss those bytes.
 func (shard *Shard) TakeOver(handover [][]byte, outage time.Duration, trust replica.Trust) error {
-	shard.c.replication.table.Distrust(shard.parts(), trust)
-	shard.c.datapath.NoteOutage(outage)
+	shard.replication.table.Distrust(shard.parts(), trust)
+	shard.plane.NoteOutage(outage)
 	shard.Pause(datapath.BootTime() + uint64(pauseFor))
 	defer shard.Pause(0)
 	err := shard.SetStandby(false)
-	if inexact := shard.c.replication.applyHandover(handover); inexact != nil {
-		shard.c.log.Warn("digests begin anew after the handover", "virtual_ip", shard.cfg.Name, "error", inexact)
+	if inexact := shard.replication.applyHandover(handover); inexact != nil {
+		shard.log.Warn("digests begin anew after the handover", "virtual_ip", shard.role.cfg.Name, "error", inexact)
 	}
-	shard.continueSessions()
+	shard.joins.continueSessions(shard.role, shard.services)
 	return err
 }
 
 // NoteOverlap tells the data plane that another gateway has served the connections too, so that their numbers may be out of date.
-func (shard *Shard) NoteOverlap() { shard.c.replication.table.NoteOverlap(shard.parts()) }
-
-// continueSessions makes the joiner follow the connections from their checkpoints.
-func (shard *Shard) continueSessions() {
-	for _, s := range shard.services {
-		if err := shard.c.checkpoints.Serve(shard.part(s.ID)); err != nil {
-			shard.c.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
-		}
-	}
-}
+func (shard *Shard) NoteOverlap() { shard.replication.table.NoteOverlap(shard.parts()) }
 
 // Resume restarts the connections after a takeover, and begins to probe whether the route has moved to this gateway. Call it
 // once the address has been announced.
 func (shard *Shard) Resume() {
-	shard.arrival.startAsking()
-	shard.recheck()
+	shard.role.arrival.startAsking()
+	shard.route.recheck()
 }
+
+// AwaitsRoute reports whether this gateway has taken the shard over, but does not know yet that the servers' packets arrive.
+func (shard *Shard) AwaitsRoute() bool { return shard.role.arrival.isAwaited() }
 
 // TakePeers returns whom to notify of a takeover. peers has the addresses of the servers, followed by those of known clients.
 // lost has the connections that died with the previous gateway's worker; each is returned and logged only once.
 func (shard *Shard) TakePeers() (peers []netip.Addr, lost []announce.Connection) {
-	table := shard.c.replication.table
+	table := shard.replication.table
 	for _, s := range shard.services {
 		for _, server := range s.Latest().Servers {
 			peers = append(peers, server.Address)
 		}
-		callers := table.TakeCallers(shard.part(s.ID))
-		go shard.c.ends.AddLost(s.Latest(), callers) // a slow log must not delay the takeover
+		callers := table.TakeCallers(shard.role.part(s.ID))
+		go shard.ends.AddLost(s.Latest(), callers) // a slow log must not delay the takeover
 		for _, caller := range callers {
 			if !s.Config.AcceptsProxy() { // otherwise the caller is connected to a balancer in front
 				client, service := caller.AddrPorts()
@@ -203,113 +173,6 @@ func (shard *Shard) TakePeers() (peers []netip.Addr, lost []announce.Connection)
 		peers = append(peers, each.Client.Addr())
 	}
 	return append(peers, table.SomeClients(shard.parts())...), lost
-}
-
-// Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
-// ApplyDecisions or Lead. The caller must not change them.
-func (shard *Shard) Decisions() []byte { return shard.decisions.Load().all() }
-
-// ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway, but keeps its stale marks. If
-// they cannot be decoded, it returns an error and changes nothing.
-func (shard *Shard) ApplyDecisions(encoded []byte) error {
-	memory, err := servers.Decode(encoded)
-	if err != nil {
-		return err
-	}
-	return shard.c.loop.call(func() error {
-		for _, g := range shard.groups {
-			if shard.isStandby.Load() && !g.leads() {
-				decisions := g.recall(memory)
-				g.continueFrom(decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
-				g.dropSettledBreaks()
-				g.seenAt = time.Time{}
-			}
-		}
-		shard.c.archive.writeSoon() // this gateway may run without the cluster later
-		return nil
-	})
-}
-
-// Lead makes this gateway decide about the servers of stateful services, under the ballot of its lease.
-// encoded contains the decisions of the former gateway. inSync is false if this gateway may not know all connections; then
-// only the primary counts as in sync. The data plane answers clients only after SetLease. If the decisions cannot be decoded,
-// Lead returns an error and changes nothing.
-func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
-	memory, err := servers.Decode(encoded)
-	if err != nil {
-		return err
-	}
-	return shard.c.loop.call(func() error {
-		shard.hasLease.Store(true)
-		for _, g := range shard.groups {
-			if !g.catalog.IsStateful() {
-				continue
-			}
-			memory := memory
-			if g.recall(memory).Predate(g.newest) {
-				memory = servers.Memory{}
-			}
-			decisions, start := g.recall(memory), g.start()
-			start.Ballot = ballot
-			if atVoters := memory.Recall(g.catalog, time.Now()); inSync && atVoters.Plane != "" {
-				start.Plane = decisions.Plane
-				decisions.Ballot = ballot // the voters that have granted the lease have stored these decisions
-			}
-			if start.Active == servers.None || shard.isStandby.Load() {
-				start.Active = decisions.Primary
-			}
-			g.continueFrom(decisions, start)
-			g.applyOwnWatch()
-			for _, s := range g.services {
-				s.reportWrites()
-			}
-			g.seenAt = time.Time{}
-		}
-		return nil
-	})
-}
-
-// continueFrom makes the group continue from the decisions of another gateway. It runs in the loop.
-func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
-	g.keepOwnFindings(&start)
-	decisions.Unite(newestOf([]*group{g}).Marks(), time.Now())
-	effects := g.newMachine(decisions, start)
-	g.noteHealthElsewhere()
-	g.firstShard.publishDecisions()
-	if g.isPassive() {
-		g.publish()
-		g.shareMarks()
-		return
-	}
-	g.carryOut(effects)
-	g.applyOwnHealth()
-	g.logStates()
-}
-
-// SetLease sets the time until which the data plane may answer clients of stateful services, in nanoseconds of
-// CLOCK_BOOTTIME. 0 ends the lease, and this gateway stops deciding about their servers.
-func (shard *Shard) SetLease(until uint64) (err error) {
-	if until == 0 {
-		shard.hasLease.Store(false)
-	}
-	for _, s := range shard.services {
-		if s.Config.Stateful && shard.carries(s) {
-			err = errors.Join(err, shard.c.datapath.SetLease(s.ID, until))
-		}
-	}
-	return err
-}
-
-// endOutdatedLeases ends the lease of each stateful service from which a reload has removed a server, so that clients wait
-// for a new lease. The removed server misses all further writes, and the voters learn that only with the new lease. Call it
-// before setServices.
-func (g *group) endOutdatedLeases() (err error) {
-	for _, s := range g.services {
-		if g.isPassive() && s.Config.Stateful && s.HasLostServer {
-			err = errors.Join(err, g.c.datapath.SetLease(s.ID, 0))
-		}
-	}
-	return err
 }
 
 // Unreached returns the names of the servers that fail the health checks from this host's own address. A missing route to the
@@ -325,8 +188,104 @@ func (shard *Shard) Unreached() (names []string, others bool) {
 			others = others || !isUnreached || !s.health.IsDown(server)
 		}
 	}
-	if shard.mayLackRoute() {
+	if shard.route.mayLackRoute() {
 		names = append(names, "route to the virtual IP")
 	}
 	return names, others
+}
+
+// Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
+// ApplyDecisions or Lead. The caller must not change them.
+func (shard *Shard) Decisions() []byte { return shard.role.bulletin.encoded.Load().all() }
+
+// Marks returns the stale marks of FTP and SSH, for Meet on the other gateways. The caller must not change them.
+func (shard *Shard) Marks() []byte { return shard.role.bulletin.encoded.Load().marks() }
+
+// Meet unites this gateway's stale marks with those of all nodes that it hears now, which are listed by name. A witness has none.
+// isServedElsewhere means that one of them is the active gateway.
+func (shard *Shard) Meet(marks map[string][]byte, isServedElsewhere bool) {
+	shard.loop.post(func() {
+		shard.role.heard.noteServing(isServedElsewhere)
+		shard.role.heard.nodes = map[string]bool{}
+		for node, encoded := range marks {
+			decoded, err := servers.DecodeMarks(encoded)
+			if err != nil {
+				shard.log.Error("cannot read another gateway's stale marks", "node", node, "error", err)
+				continue
+			}
+			shard.role.heard.nodes[node] = true
+			for _, g := range shard.groups {
+				if len(decoded) > 0 {
+					g.step(decoded)
+				}
+			}
+		}
+		for _, g := range shard.groups {
+			g.surroundings.update()
+			g.breaks.dropSettled(g.machine)
+		}
+	})
+}
+
+// ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway, but keeps its stale marks. If
+// they cannot be decoded, it returns an error and changes nothing.
+func (shard *Shard) ApplyDecisions(encoded []byte) error {
+	memory, err := servers.Decode(encoded)
+	if err != nil {
+		return err
+	}
+	return shard.loop.call(func() error {
+		for _, g := range shard.groups {
+			if shard.role.isStandby.Load() && !g.authority.leads() {
+				g.follow(memory)
+			}
+		}
+		shard.decisions.writeSoon() // this gateway may run without the cluster later
+		return nil
+	})
+}
+
+// Lead makes this gateway decide about the servers of stateful services, under the ballot of its lease.
+// encoded contains the decisions of the former gateway. inSync is false if this gateway may not know all connections; then
+// only the primary counts as in sync. The data plane answers clients only after SetLease. If the decisions cannot be decoded,
+// Lead returns an error and changes nothing.
+func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
+	memory, err := servers.Decode(encoded)
+	if err != nil {
+		return err
+	}
+	return shard.loop.call(func() error {
+		shard.role.hasLease.Store(true)
+		for _, g := range shard.groups {
+			if g.catalog.IsStateful() {
+				g.lead(ballot, memory, inSync)
+			}
+		}
+		return nil
+	})
+}
+
+// SetLease sets the time until which the data plane may answer clients of stateful services, in nanoseconds of
+// CLOCK_BOOTTIME. 0 ends the lease, and this gateway stops deciding about their servers.
+func (shard *Shard) SetLease(until uint64) (err error) {
+	if until == 0 {
+		shard.role.hasLease.Store(false)
+	}
+	for _, s := range shard.carried {
+		if s.Config.Stateful {
+			err = errors.Join(err, shard.plane.SetLease(s.ID, until))
+		}
+	}
+	return err
+}
+
+// shardList has the shards of a gateway, in the order of the configuration.
+type shardList []*Shard
+
+// named returns the shard with a name, or nil.
+func (l shardList) named(name string) *Shard {
+	if i := slices.IndexFunc(l, func(shard *Shard) bool { return shard.role.cfg.Name == name }); i >= 0 {
+		return l[i]
+	}
+	return nil
 }

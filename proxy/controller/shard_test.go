@@ -56,7 +56,7 @@ func startShards(t *testing.T) (*Controller, *shardKernel) {
 // The first shard's gateway has lost its path to a server. The connections of other gateways must not notice that.
 func TestShardKeepsOwnHealth(t *testing.T) {
 	first, _ := startShards(t)
-	first.groups[0].report(servers.Health{Reason: "no response", DropsLegs: true})
+	first.groups[0].events.report(servers.Health{Reason: "no response", DropsLegs: true})
 	first.loop.catchUp()
 	second, k := startShards(t)
 	labtest.Must(t, second.Shard("front").SetStandby(true), second.Shard("front").ApplyDecisions(first.Shard("front").Decisions()))
@@ -75,7 +75,7 @@ func TestShardRemembersMissingRoute(t *testing.T) {
 			t.Errorf("%s: unreached: %q", when, names)
 		}
 	}
-	first.arrival.wait = &routeWait{last: round{late: map[*service]string{p.services[0]: "web/s1"}}}
+	first.role.arrival.wait = &routeWait{last: round{late: map[uint16]string{p.services[0].ID: "web/s1"}}}
 	check(first, "after route_timeout", 1)
 	labtest.Must(t, first.SetStandby(true), second.SetStandby(true))
 	check(second, "after the handover", 1)

@@ -1,35 +1,16 @@
 package controller
 
 import (
-	"cmp"
 	"context"
-	"crypto/hkdf"
-	"crypto/sha256"
-	"fmt"
 	"log/slog"
 	"sync"
 	"time"
 
-	"sttcp/configs"
 	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/streams/checkpoint"
 	"sttcp/proxy/types/conn"
-	"sttcp/takeover/replica"
 )
 
-// Replication carries the connections of all shards, and their sessions, between this gateway and the others. It
-// implements cluster.Replication, and never waits for the loop.
-type Replication struct {
-	kernel        kernel
-	table         *datapath.Replication
-	checkpoints   *checkpoint.Keeper
-	log           *slog.Logger
-	confirmations *confirmations
-	gates         *waitingGates
-	standbys      Standbys // nil without a cluster
-}
-
-// Standbys is the part of cluster.Member that the Replication uses.
+// Standbys is the part of cluster.Member that this package uses.
 type Standbys interface {
 	// AwaitStandbys waits, for a limited time, until the other gateways have applied all earlier changes and decisions. It
 	// returns the names of those that have not confirmed this.
@@ -38,65 +19,81 @@ type Standbys interface {
 	AwaitPledged(ctx context.Context)
 }
 
-// Replication returns what a cluster needs to replicate the connections.
-func (c *Controller) Replication() *Replication { return c.replication }
-
-// SetStandbys connects the Replication to a cluster. Call it before Controller.Start.
-func (r *Replication) SetStandbys(standbys Standbys) { r.standbys = standbys }
-
-// Changes yields the connections whose replicated state has changed since the last call, in batches for Apply on other
-// gateways, and then changed sessions.
-func (r *Replication) Changes(yield func(batch []byte) bool) {
-	r.table.Changes(yield)
-	r.checkpoints.Changes(time.Now(), yield)
+// confirmer tells joins, FTP and the gates of stateful connections when the standbys know what these depend on.
+type confirmer struct {
+	plane         kernel
+	table         *datapath.Replication
+	log           *slog.Logger
+	confirmations *confirmations
+	gates         *waitingGates
+	standbys      Standbys // nil without a cluster
 }
 
-// Asleep returns a channel that is closed at the next change, or nil if the caller of Changes must poll.
-func (r *Replication) Asleep() <-chan struct{} { return r.kernel.Asleep() }
-
-// Snapshot yields all connections that this gateway serves, in batches for Apply. A stream begins with a snapshot.
-func (r *Replication) Snapshot(yield func(batch []byte) bool) { r.table.Snapshot(yield) }
-
-// Sessions yields the sessions of these connections, for Apply after the Snapshot.
-func (r *Replication) Sessions(yield func(batch []byte) bool) { r.checkpoints.Snapshot(yield) }
-
-// Apply stores another gateway's connections in the data plane's table, and keeps their sessions. The error is that of
-// datapath.Replication.Apply.
-func (r *Replication) Apply(batch *replica.Batch) error {
-	err := r.table.Apply(batch)
-	r.checkpoints.Apply(batch)
-	return err
+func newConfirmer(plane kernel, log *slog.Logger) *confirmer {
+	return &confirmer{plane: plane, table: plane.Replication(), log: log, confirmations: newConfirmations(), gates: newWaitingGates()}
 }
 
-// Pledge is datapath.Replication.Pledge.
-func (r *Replication) Pledge(until time.Time) { r.table.Pledge(until) }
+// isConfirmed reports whether the standbys know a connection as it is now. If not, it asks them.
+func (c *confirmer) isConfirmed(id conn.ID) bool {
+	return c.confirmations.isConfirmed(id, c.table.Version(id))
+}
 
-// applyHandover stores the exact state of connections, and keeps their sessions. It returns the first error, and goes on
-// after it, because the other batches are still of use.
-func (r *Replication) applyHandover(handover [][]byte) (first error) {
-	var stream replica.Reader
-	for _, encoded := range handover {
-		batch, err := stream.Decode(encoded)
-		if err == nil {
-			err = r.table.ApplyHandover(batch)
-			r.checkpoints.Apply(batch)
+// hasShared reports whether the standbys know the decisions about servers that were made until a time. If not, it asks them.
+func (c *confirmer) hasShared(decidedAt time.Time) bool {
+	return c.standbys == nil || c.confirmations.covers(decidedAt)
+}
+
+// isDurable reports whether a decision would survive this gateway. storedAt is when the disk has got it, or zero. If the standbys
+// have yet to confirm the decision, the FTP services are published again when they have.
+func (c *confirmer) isDurable(storedAt time.Time) bool {
+	return !storedAt.IsZero() && c.hasShared(storedAt)
+}
+
+// confirmChanges runs the rounds that joins and FTP wait for, until ctx ends. It calls afterRound after each round.
+func (c *confirmer) confirmChanges(ctx context.Context, afterRound func()) {
+	wasLate := false
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.confirmations.wanted:
 		}
-		first = cmp.Or(first, err)
+		c.confirmations.round(func() {
+			late := c.standbys.AwaitStandbys(ctx)
+			if len(late) > 0 && !wasLate && ctx.Err() == nil {
+				c.log.Warn("joins go on without the confirmation of a standby", "nodes", late)
+			}
+			wasLate = len(late) > 0
+		})
+		afterRound()
 	}
-	return first
 }
 
-// keySeed derives the seed of the digests' key from the cluster's secret, so that all gateways compute the same digests.
-func keySeed(cluster *configs.Cluster) (*[32]byte, error) {
-	secrets, err := configs.ReadSecrets(cluster.SecretFile)
-	if err != nil {
-		return nil, err
+// confirmGates sends the waiting gates their confirmations, until ctx ends. One wait for the standbys covers all gates that have
+// asked before it.
+func (c *confirmer) confirmGates(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.gates.wanted:
+		}
+		commands := c.gates.take()
+		for id := range commands {
+			if !c.table.IsServed(id) { // the gateway that serves the connection ignores this gateway's records
+				delete(commands, id)
+			}
+		}
+		if c.standbys != nil && len(commands) > 0 {
+			c.standbys.AwaitPledged(ctx)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		for id, command := range commands {
+			_ = c.plane.SendCommand(id, command) // the primary's retransmission repeats the request
+		}
 	}
-	seed, err := hkdf.Key(sha256.New, secrets[0], nil, "sttcp plane: key of digests, 1", 32)
-	if err != nil {
-		return nil, fmt.Errorf("derive key of digests: %w", err)
-	}
-	return (*[32]byte)(seed), nil
 }
 
 // confirmations delays a join until the standby gateways know that the connection's old leg is gone. The new leg may reuse
@@ -146,14 +143,6 @@ func (c *confirmations) covers(at time.Time) bool {
 	return false
 }
 
-// wake wakes the goroutine that waits for a channel with a capacity of 1. It never blocks.
-func wake(wanted chan<- struct{}) {
-	select {
-	case wanted <- struct{}{}:
-	default:
-	}
-}
-
 // round runs a round, in which await waits for the standbys.
 func (c *confirmations) round(await func()) {
 	c.mu.Lock()
@@ -165,36 +154,6 @@ func (c *confirmations) round(await func()) {
 	defer c.mu.Unlock()
 	c.ended = c.begun
 	c.knownUntil = began
-}
-
-// isConfirmed reports whether the standbys know a connection as it is now. If not, it asks them.
-func (r *Replication) isConfirmed(id conn.ID) bool {
-	return r.confirmations.isConfirmed(id, r.table.Version(id))
-}
-
-// hasShared reports whether the standbys know the decisions about servers that were made until a time. If not, it asks them.
-func (r *Replication) hasShared(decidedAt time.Time) bool {
-	return r.standbys == nil || r.confirmations.covers(decidedAt)
-}
-
-// confirmChanges runs the rounds that joins and FTP wait for, until ctx ends. It calls afterRound after each round.
-func (r *Replication) confirmChanges(ctx context.Context, afterRound func()) {
-	wasLate := false
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.confirmations.wanted:
-		}
-		r.confirmations.round(func() {
-			late := r.standbys.AwaitStandbys(ctx)
-			if len(late) > 0 && !wasLate && ctx.Err() == nil {
-				r.log.Warn("joins go on without the confirmation of a standby", "nodes", late)
-			}
-			wasLate = len(late) > 0
-		})
-		afterRound()
-	}
 }
 
 // waitingGates are the connections whose responses wait at the gate for the standbys (proxy/plane/bpf/core/gate.h). They have rounds of
@@ -223,31 +182,4 @@ func (g *waitingGates) take() map[conn.ID]conn.Command {
 	taken := g.commands
 	g.commands = map[conn.ID]conn.Command{}
 	return taken
-}
-
-// confirmGates sends the waiting gates their confirmations, until ctx ends. One wait for the standbys covers all gates that have
-// asked before it.
-func (r *Replication) confirmGates(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.gates.wanted:
-		}
-		commands := r.gates.take()
-		for id := range commands {
-			if !r.table.IsServed(id) { // the gateway that serves the connection ignores this gateway's records
-				delete(commands, id)
-			}
-		}
-		if r.standbys != nil && len(commands) > 0 {
-			r.standbys.AwaitPledged(ctx)
-		}
-		if ctx.Err() != nil {
-			return
-		}
-		for id, command := range commands {
-			_ = r.kernel.SendCommand(id, command) // the primary's retransmission repeats the request
-		}
-	}
 }

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -19,16 +20,17 @@ const (
 // sweep closes the connections that have no leg to a given server. It closes each connection when it is idle, or after
 // closeFor at the latest. It scans all connections, so it runs in its own goroutine, outside the loop.
 type sweep struct {
-	group  *group
-	server int
-	began  time.Time
+	services serviceList // of the group
+	loop     *loop
+	plane    kernel
+	source   survey.Source
+	log      *slog.Logger
+	name     string // of the server
+	server   int
+	began    time.Time
 
 	closed    survey.Remainder
 	wasClosed map[conn.ID]bool
-}
-
-func (g *group) newSweep(server int) *sweep {
-	return &sweep{group: g, server: server, began: time.Now(), wasClosed: map[conn.ID]bool{}}
 }
 
 // afterPromotion carries out the effect servers.Close.
@@ -57,7 +59,7 @@ func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
 		walkedAt := time.Now()
 		joining := 0
 		_, err := w.walk(awaitsReturn, func(c survey.Connection) bool {
-			if !awaitsReturn(w.group.services[c.Service.Index].published.Load()) { // the freeze has ended during the walk
+			if !awaitsReturn(w.services[c.Service.Index].published.Load()) { // the freeze has ended during the walk
 				return true
 			}
 			// If the server has closed its new leg, it may have died. A health check then cancels the return.
@@ -83,14 +85,14 @@ func awaitsReturn(s *state.Service) bool { return s.Task.Kind == state.SwitchOn 
 
 // walk closes the connections that are due and not spared. It returns how many lacked the server, and logs its error.
 func (w *sweep) walk(covers func(*state.Service) bool, spares func(survey.Connection) bool) (lacking int, err error) {
-	c := w.group.c
+	w.loop.catchUp()
 	var covered []*state.Service
-	for _, s := range w.group.State() {
+	for _, s := range w.services.latest() {
 		if covers(s) {
 			covered = append(covered, s)
 		}
 	}
-	err = c.source().Full(covered).Each(func(each survey.Connection) {
+	err = w.source.Full(covered).Each(func(each survey.Connection) {
 		server := each.Service.Servers[w.server].ID
 		if each.HasOpenLeg(server) {
 			return
@@ -102,18 +104,17 @@ func (w *sweep) walk(covers func(*state.Service) bool, spares func(survey.Connec
 		}
 	})
 	if err != nil {
-		c.log.Error("cannot close connections without a leg at a server", "server", w.group.catalog.ServerName(w.server), "error", err)
+		w.log.Error("cannot close connections without a leg at a server", "server", w.name, "error", err)
 	}
 	return lacking, err
 }
 
 // close resets a connection, unless the server with an ID has joined it since the walk has read its legs.
 func (w *sweep) close(c survey.Connection, server uint16) {
-	plane := w.group.c.datapath
-	if now, exists := plane.Lookup(c.ID); exists && now.HasOpenLeg(server) {
+	if now, exists := w.plane.Lookup(c.ID); exists && now.HasOpenLeg(server) {
 		return
 	}
-	err := plane.SendCommand(c.ID, conn.Command{Kind: conn.CommandKill})
+	err := w.plane.SendCommand(c.ID, conn.Command{Kind: conn.CommandKill})
 	if err == nil && !w.wasClosed[c.ID] { // after an error, the next walk tries again
 		w.wasClosed[c.ID] = true
 		w.closed.Add(c, c.Joins.WhyNotJoined())
@@ -121,26 +122,6 @@ func (w *sweep) close(c survey.Connection, server uint16) {
 }
 
 func (w *sweep) logResult() {
-	w.group.c.log.Info("closed connections without a leg at a server",
-		"server", w.group.catalog.ServerName(w.server), "connections", w.closed.Count())
-}
-
-// startReturn starts the sweep for a stale server's return, and returns the value of ops.Result.Returned. It runs in the loop.
-func (g *group) startReturn(server int) <-chan survey.Remainder {
-	returned := make(chan survey.Remainder, 1)
-	requester := g.machine
-	goesOn := func() (holds bool) {
-		_ = g.c.loop.call(func() error { // after Close it does not hold
-			isLatest := g.lastReturn == returned && g.machine == requester
-			holds = isLatest && requester.Returning() == server && !g.isPassive()
-			return nil
-		})
-		return holds
-	}
-	w := g.newSweep(server)
-	g.c.loop.start(func(ctx context.Context) {
-		w.duringReturn(ctx, goesOn)
-		returned <- w.closed
-	})
-	return returned
+	w.log.Info("closed connections without a leg at a server",
+		"server", w.name, "connections", w.closed.Count())
 }

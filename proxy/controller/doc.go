@@ -1,0 +1,29 @@
+// Package controller is the control plane of a gateway.
+//
+// The data plane in the kernel (proxy/plane/datapath) forwards packets by itself. The Controller decides which servers it uses. If
+// the daemon crashes or reloads, the data plane keeps forwarding, and the next daemon takes over the open connections.
+//
+// A single goroutine, called the loop, makes all decisions about servers. Other goroutines send it events, and read the state that
+// it publishes.
+//
+// The Controller makes the parts (wiring.go), and starts and stops them (controller.go). A part gets what it needs when it is made,
+// and has no pointer to its owner. A part that has news for a group sends an event. There are six layers:
+//  1. The base. planeConfig describes the services to the data plane. A ledger has a group's decisions. A role says whether
+//     this gateway serves a shard, and has the shard's lease.
+//  2. A service has its health checks and its published state.
+//  3. The parts that deal with single connections: the confirmer and the Replication talk to the standbys, joins runs the joiner,
+//     and workers runs the worker processes. Package observe reads the data plane's events.
+//  4. A group steps the state machine of package servers. Its steering writes the effects to the data plane, its publishers publish
+//     the new state, and the archive stores the decisions.
+//  5. A Shard carries out what the election decides, and watches its route and its paths to the servers.
+//  6. The host, the inspector and the Controller look after the whole gateway.
+//
+// Start reading at group.go. Each line below is a layer, and each file uses only earlier files:
+//
+//	kernel loop planeconfig decisions arrival role
+//	probe writes service health
+//	standbys replication joins workerreports workers
+//	steering former publish logs marks restarts count sweep group machine operations names archive
+//	paths routewatch dismissal shard
+//	host inspect reload remove check controller status wiring
+package controller

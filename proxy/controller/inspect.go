@@ -1,0 +1,109 @@
+package controller
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/support/origin"
+)
+
+const (
+	heartbeatEvery  = 200 * time.Millisecond // how often the daemon shows the data plane that it runs
+	inspectEvery    = time.Second            // how often the inspector looks for problems
+	handshakesEvery = 5 * time.Second        // how often it looks for clients that wait for a SYN-ACK
+	handshakesPause = time.Minute            // time for which it does not look for them after a warning
+)
+
+// inspector does the periodic work: it sends heartbeats to the data plane, and looks for problems that no event reports.
+type inspector struct {
+	services serviceList
+	plane    kernel
+	source   survey.Source
+	log      *slog.Logger
+
+	drops     *status.Drops
+	overflows *status.Overflows
+	waits     status.Waits
+}
+
+// startCounting reads the data plane's counters, so that only later drops count as problems.
+func (in *inspector) startCounting(shortages *origin.Shortages) error {
+	counters, err := in.plane.Counters()
+	if err != nil {
+		return err
+	}
+	counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
+	in.drops = status.NewDrops(in.log, counters.Dropped, status.Refusals, status.Translations,
+		status.TakenPort, status.FullServers, status.FullService, status.FullClient, status.FullQueue, status.QueueTimeout)
+	in.overflows = status.NewOverflows(shortages, counters)
+	return nil
+}
+
+// sendHeartbeats shows the data plane that the daemon runs, until ctx ends.
+//
+// The last heartbeat also tells the next daemon until when the stateful programs were watched (servers.Start.SeenAt). It is sent at
+// the very end, because a watch that has begun after it would prove nothing.
+func (in *inspector) sendHeartbeats(ctx context.Context) {
+	heartbeat := chore{what: "send heartbeat", do: func() error { return in.plane.Heartbeat(!in.services.reachesServer()) }}
+	repeat(ctx, in.log, heartbeatEvery, heartbeat)
+	_ = heartbeat.do() // without it, the next daemon only trusts less
+}
+
+// inspectHost keeps the interception intact, and finds out why new connections fail, until ctx ends.
+func (in *inspector) inspectHost(ctx context.Context, h *host) {
+	repeat(ctx, in.log, inspectEvery,
+		chore{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},
+		chore{what: "restore the nftables table", do: h.restoreTable},
+		chore{what: "find out why clients wait or are refused", do: in.watchCounters},
+		chore{what: "look for missed data", do: in.reportMissed},
+		chore{what: "find out why connections get no reply", do: in.handshakeLogger()},
+	)
+}
+
+func (in *inspector) watchCounters() error {
+	counters, err := in.plane.Counters()
+	if err == nil {
+		counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
+		in.drops.Update(counters.Dropped)
+		in.overflows.Update(counters)
+		in.waits.Update(counters.Waits)
+	}
+	return err
+}
+
+// reportMissed reports the stateful servers that lack data of an aborted connection. Otherwise only the count before a failover
+// would find that, and until then the status would promise a backup that cannot take over.
+func (in *inspector) reportMissed() error {
+	for _, s := range in.services {
+		if !s.Config.Stateful {
+			continue
+		}
+		for i, server := range s.Servers {
+			if missed, _ := in.plane.Missed(server.ID); missed > 0 {
+				s.events.report(servers.Report{Service: s.Index, Server: i, Problem: servers.HasMissed})
+			}
+		}
+	}
+	return nil
+}
+
+// handshakeLogger returns a chore that logs why clients wait for a SYN-ACK.
+func (in *inspector) handshakeLogger() func() error {
+	var next time.Time
+	return func() error {
+		if time.Now().Before(next) {
+			return nil
+		}
+		next = time.Now().Add(handshakesEvery)
+		for _, finding := range status.Handshakes(in.source.InTable(in.services.latest())) {
+			in.log.Warn("new connections get no reply", "problem", finding.Text)
+			next = time.Now().Add(handshakesPause)
+		}
+		return nil
+	}
+}

@@ -1,0 +1,105 @@
+package controller
+
+import (
+	"context"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"os"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/controller/observe"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/streams/checkpoint"
+	"sttcp/proxy/streams/join"
+	"sttcp/proxy/support/origin"
+	"sttcp/proxy/types/conn"
+)
+
+// kernel is the part of datapath.Datapath that this package uses.
+type kernel interface {
+	Attach(interfaces []int) (missing []string, err error)
+	DisableOffloads() []datapath.Offload
+	SetRoutes(map[netip.Prefix]datapath.Route) error
+	Steer(listeners, workerListeners []int) error
+	SetServices([]datapath.Service) error
+	SetServer(id uint16, s conn.ServerState) error
+	ServerState(id uint16) conn.ServerState
+	Doubt(servers ...uint16)
+	Serves(service uint16) bool
+	SetActive(service, server uint16) error
+	Active(service uint16) uint16
+	SetFrozen(service uint16, on bool) (wasOn bool)
+	Settle(service uint16)
+	IsSettled(service uint16) bool
+	Table() string
+	Tickets() (*os.File, error)
+	Loads() (*os.File, error)
+	Legs(server uint16) int
+	Missed(server uint16) (missed, settling int)
+	ClearMissed(server uint16)
+	LimitOptions(service uint16, most conn.TCPOptions)
+	SetGate(service uint16, open bool) (wasOpen bool)
+	Heartbeat(isolated bool) error
+	LastHeartbeat() time.Time
+	Connections(yield func(conn.Conn) bool) error
+	ServicesInUse() map[uint16]bool
+	Conflicts() map[uint16]int
+	Census(yield func(c conn.Conn, n int))
+	Recheck(service uint16) error
+	ResetFrom(source netip.Addr) (int, error)
+	Maintain(ctx context.Context, sessions datapath.Sessions, report func(error))
+	observe.Kernel
+	join.Plane
+	checkpoint.Table
+	Stash(batches [][]byte) error
+	Unstash(apply func(batch []byte) error) error
+	ShardOf(conn.ID) uint8
+	SetStandby(part conn.Part, standby bool) error
+	NoteOutage(time.Duration)
+	SetLease(service uint16, until uint64) error
+	Pause(part conn.Part, until uint64)
+	DeferClients(part conn.Part, until uint64)
+	IsPaused(part conn.Part) bool
+	Asleep() <-chan struct{}
+	FlushEvents() error
+	Replication() *datapath.Replication
+	Counters() (datapath.Counters, error)
+	ResetTraffic(service uint16) error
+	Close() error
+	Remove() error
+}
+
+func openPlane(cfg *configs.Config, shortages *origin.Shortages, log *slog.Logger) (plane *datapath.Datapath, err error) {
+	config := datapath.Config{Dir: cfg.Node.BPFDir, Connections: cfg.TableSize(), NeedsNoStore: !cfg.ComparesInKernel()}
+	config.Shortages = shortages
+	config.TracesAll = os.Getenv(trace.AllVariable) == "1"
+	if cluster := cfg.Cluster; cluster != nil {
+		config.Replicates = true
+		if config.KeySeed, err = keySeed(cluster); err != nil {
+			return nil, err
+		}
+	}
+	if plane, err = datapath.Open(config); err == nil && plane.Slots() > config.Connections {
+		log.Warn("the connection table keeps its memory, because open connections may be in the slots beyond node.max_connections",
+			"slots", plane.Slots(), "max_connections", config.Connections, "remedy", "reload again when they have ended")
+	}
+	return plane, err
+}
+
+// keySeed derives the seed of the digests' key from the cluster's secret, so that all gateways compute the same digests.
+func keySeed(cluster *configs.Cluster) (*[32]byte, error) {
+	secrets, err := configs.ReadSecrets(cluster.SecretFile)
+	if err != nil {
+		return nil, err
+	}
+	seed, err := hkdf.Key(sha256.New, secrets[0], nil, "sttcp plane: key of digests, 1", 32)
+	if err != nil {
+		return nil, fmt.Errorf("derive key of digests: %w", err)
+	}
+	return (*[32]byte)(seed), nil
+}

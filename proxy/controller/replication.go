@@ -1,0 +1,64 @@
+package controller
+
+import (
+	"cmp"
+	"time"
+
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/streams/checkpoint"
+	"sttcp/takeover/replica"
+)
+
+// Replication carries the connections of all shards, and their sessions, between this gateway and the others. It
+// implements cluster.Replication, and never waits for the loop.
+type Replication struct {
+	plane       kernel
+	table       *datapath.Replication
+	checkpoints *checkpoint.Keeper
+	confirmer   *confirmer
+}
+
+// SetStandbys connects the Replication to a cluster. Call it before Controller.Start.
+func (r *Replication) SetStandbys(standbys Standbys) { r.confirmer.standbys = standbys }
+
+// Changes yields the connections whose replicated state has changed since the last call, in batches for Apply on other
+// gateways, and then changed sessions.
+func (r *Replication) Changes(yield func(batch []byte) bool) {
+	r.table.Changes(yield)
+	r.checkpoints.Changes(time.Now(), yield)
+}
+
+// Asleep returns a channel that is closed at the next change, or nil if the caller of Changes must poll.
+func (r *Replication) Asleep() <-chan struct{} { return r.plane.Asleep() }
+
+// Snapshot yields all connections that this gateway serves, in batches for Apply. A stream begins with a snapshot.
+func (r *Replication) Snapshot(yield func(batch []byte) bool) { r.table.Snapshot(yield) }
+
+// Sessions yields the sessions of these connections, for Apply after the Snapshot.
+func (r *Replication) Sessions(yield func(batch []byte) bool) { r.checkpoints.Snapshot(yield) }
+
+// Apply stores another gateway's connections in the data plane's table, and keeps their sessions. The error is that of
+// datapath.Replication.Apply.
+func (r *Replication) Apply(batch *replica.Batch) error {
+	err := r.table.Apply(batch)
+	r.checkpoints.Apply(batch)
+	return err
+}
+
+// Pledge is datapath.Replication.Pledge.
+func (r *Replication) Pledge(until time.Time) { r.table.Pledge(until) }
+
+// applyHandover stores the exact state of connections, and keeps their sessions. It returns the first error, and goes on
+// after it, because the other batches are still of use.
+func (r *Replication) applyHandover(handover [][]byte) (first error) {
+	var stream replica.Reader
+	for _, encoded := range handover {
+		batch, err := stream.Decode(encoded)
+		if err == nil {
+			err = r.table.ApplyHandover(batch)
+			r.checkpoints.Apply(batch)
+		}
+		first = cmp.Or(first, err)
+	}
+	return first
+}

@@ -1,0 +1,190 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/servers/health"
+	"sttcp/proxy/support/wait"
+)
+
+const (
+	askRouteEvery = 50 * time.Millisecond // between two rounds of probes
+	// Once one server's packets arrive, the wait for the other servers is limited to route_timeout / stragglersShare, because
+	// one of them may never get the route.
+	stragglersShare = 4
+)
+
+// routeWatch finds out whether the route to a shard leads to this gateway. arrival.go says why.
+type routeWatch struct {
+	role     *role
+	services serviceList // those that the shard carries
+	legPaths func() []legPath
+	plane    kernel
+	log      *slog.Logger
+	// passedWithoutRoute is datapath.Counters.Passed as it was when a shard of the virtual IP last lacked its route. These shards
+	// share the value, see mayLackRoute.
+	passedWithoutRoute *atomic.Pointer[uint64]
+}
+
+// inheritWait resumes a wait for the route that a restart has interrupted. The sign of such a wait is a paused data
+// plane on an active gateway.
+func (w *routeWatch) inheritWait() {
+	if w.role.arrival.isPaused() && !w.role.isStandby.Load() {
+		w.role.arrival.changeRole(true, w.role.cfg.RouteTimeout)
+		w.role.arrival.startAsking()
+	}
+}
+
+// run awaits the route to the shard after each takeover, until ctx ends.
+func (w *routeWatch) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.role.arrival.due:
+		}
+		if wait, _ := w.role.arrival.current(); wait != nil {
+			w.awaitRoute(ctx, wait)
+		}
+	}
+}
+
+// awaitRoute probes the servers until their packets arrive, or this gateway's role changes. If only some servers lack the
+// route, the wait times out. If all lack it, the wait goes on: the gateway could serve nobody, and hands the shard over (see
+// lacksRoute).
+func (w *routeWatch) awaitRoute(ctx context.Context, current *routeWait) {
+	began := time.Now()
+	var stragglersEnd time.Time
+	var wasLate, wasOverdue bool
+	for ; ; wait.Sleep(ctx, askRouteEvery) {
+		found := w.askServers(ctx)
+		now := time.Now()
+		if found.someArrive && stragglersEnd.IsZero() {
+			stragglersEnd = now.Add(w.role.cfg.RouteTimeout / stragglersShare)
+		}
+		isOverdue := now.After(current.deadline)
+		if found.someArrive {
+			isOverdue = now.After(stragglersEnd)
+		}
+		isOver := found.isComplete() || isOverdue && !found.isMissing()
+		if ctx.Err() != nil || !w.role.arrival.noteRound(current, found, isOver) {
+			return
+		}
+		isLate := len(found.late) > 0
+		switch {
+		case isLate && !wasLate:
+			w.log.Warn("waiting for the route to the virtual IP", "virtual_ip", w.role.cfg.Name, "servers", found.lateServers())
+		case isLate && isOverdue && !wasOverdue:
+			w.log.Error("the route to the virtual IP has not followed", "virtual_ip", w.role.cfg.Name, "servers", found.lateServers())
+			wasOverdue = true
+		case found.isComplete() && wasLate:
+			w.log.Info("the route to the virtual IP has followed", "virtual_ip", w.role.cfg.Name, "waited", now.Sub(began))
+		}
+		wasLate = wasLate || isLate
+		if isOver {
+			break
+		}
+	}
+	if w.role.election != nil {
+		w.role.election.Wake() // if this gateway dies while it seems to await the route, the standbys take over late
+	}
+	w.services.takeOverHealth()
+	if wasLate { // the replies to the first probes went elsewhere
+		w.recheck()
+	}
+}
+
+// askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
+func (w *routeWatch) askServers(ctx context.Context) round {
+	found := round{late: map[uint16]string{}}
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	ask := func(p legPath) {
+		result := p.service.health.CheckArrival(ctx, p.server, p.from)
+		mu.Lock()
+		defer mu.Unlock()
+		switch result {
+		case health.Arrived:
+			found.someArrive = true
+		case health.Late:
+			found.late[p.service.ID] = p.service.FullName(p.server)
+		case health.Unknown:
+			found.someSilent = true
+		}
+	}
+	for _, p := range w.legPaths() {
+		asking.Go(func() { ask(p) })
+	}
+	asking.Wait()
+	return found
+}
+
+// lacksRoute reports whether the servers can reach this active gateway at the host's own address, but none can at the virtual
+// IP. Either the route has not moved within route_timeout, or it was withdrawn later.
+func (w *routeWatch) lacksRoute() bool {
+	if wait, last := w.role.arrival.current(); wait != nil {
+		return last.isMissing() && time.Now().After(wait.deadline)
+	}
+	isMisrouted := false
+	for _, s := range w.services {
+		for server := range s.Servers {
+			if !s.health.IsDown(server) {
+				return false
+			}
+			isMisrouted = isMisrouted || s.health.IsMisrouted(server)
+		}
+	}
+	return isMisrouted && !w.role.isStandby.Load()
+}
+
+// mayLackRoute is like lacksRoute. With a shared address, it stays true after the shards were handed over, until a router
+// sends this gateway a packet again. Otherwise a gateway whose routing daemon has died would reclaim its shards again and
+// again.
+func (w *routeWatch) mayLackRoute() bool {
+	lacksIt := w.lacksRoute()
+	passedThen := w.passedWithoutRoute.Load()
+	if !w.role.cfg.Of.Spread || !lacksIt && passedThen == nil {
+		return lacksIt
+	}
+	counters, err := w.plane.Counters()
+	switch {
+	case err != nil:
+	case lacksIt:
+		w.passedWithoutRoute.Store(&counters.Passed)
+	case counters.Passed == *passedThen:
+		return w.role.isStandby.Load()
+	default:
+		w.passedWithoutRoute.CompareAndSwap(passedThen, nil)
+	}
+	return lacksIt
+}
+
+// recheck makes the data plane look at all connections of the shard.
+// Otherwise each one would continue only at its next packet.
+func (w *routeWatch) recheck() {
+	var err error
+	for _, s := range w.services {
+		err = errors.Join(err, w.plane.Recheck(s.ID))
+	}
+	if err != nil {
+		w.log.Error("some connections will continue only at their next packet", "virtual_ip", w.role.cfg.Name, "error", err)
+	}
+}
+
+// findings returns a finding if the clients wait for the route.
+func (w *routeWatch) findings() []status.Finding {
+	_, last := w.role.arrival.current()
+	if len(last.late) == 0 {
+		return nil
+	}
+	return []status.Finding{{Kind: status.RouteLate, Text: fmt.Sprintf(
+		"clients of virtual IP %s wait, because the packets of server %s do not reach this gateway yet: "+
+			"check that notify or BGP has moved the route", w.role.cfg.Of.Name, last.lateServers()[0])}}
+}

@@ -1,0 +1,104 @@
+package controller
+
+import (
+	"log/slog"
+	"net/netip"
+	"time"
+
+	"sttcp/proxy/front/control"
+	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/servers"
+	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/types/conn"
+)
+
+// workerReports passes what the workers report to the logs, the groups and the standbys.
+type workerReports struct {
+	services serviceList // those with termination
+	loop     *loop
+	table    *datapath.Replication
+	log      *slog.Logger
+	ends     *status.EndLog
+	requests *requestlog.Log // nil without log.requests
+}
+
+// callbacks returns a supervisor's configuration with only the functions that get reports.
+func (w *workerReports) callbacks() supervisor.Config {
+	return supervisor.Config{
+		Ended: w.logEnd, MissedUpload: w.reportMissedUpload, Drift: w.reportDrift, Transfer: w.noteTransfer, Request: w.logRequest,
+		Watched: func(pid int) { w.postToFTP(func(s *service) { s.writers.noteWatched(pid) }) },
+		Exited:  func(pid int) { w.postToFTP(func(s *service) { s.writers.noteExited(pid) }) },
+		Writes: func(pid int, byService map[string]*control.Writes) {
+			w.postToFTP(func(s *service) { s.writers.noteWrites(pid, byService[s.Key]) })
+		},
+	}
+}
+
+// postToFTP makes the loop call f for each FTP service.
+func (w *workerReports) postToFTP(f func(*service)) {
+	for _, s := range w.services {
+		if s.Config.IsFTP() {
+			w.loop.post(func() { f(s) })
+		}
+	}
+}
+
+func (w *workerReports) noteTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) {
+	if err := w.table.NoteTransfer(leg, clientPort, gatewayPort); err != nil {
+		w.log.Warn("the standbys do not know an FTP data connection", "error", err)
+	}
+}
+
+func (w *workerReports) logRequest(r *control.Request) {
+	s := w.services.withKey(r.GetService())
+	if s == nil { // a reload has removed the service
+		return
+	}
+	if r.Refusal != "" {
+		client, _ := netip.ParseAddrPort(r.Client) // the zero value stands for an unknown client
+		w.ends.AddFailedUpload(s.Name, client, r.Path, r.Refusal)
+	}
+	if w.requests == nil {
+		return
+	}
+	w.requests.Add(&requestlog.Line{
+		Service: s.Name, Client: r.Client, Server: r.Server, Method: r.Method, Path: r.Path,
+		Status: int(r.Status), Bytes: r.Bytes, FirstByte: time.Duration(r.FirstByteNanos), LastByte: time.Duration(r.LastByteNanos),
+		Outcome: requestlog.Outcome(r.Outcome), IsUpload: r.IsUpload, WasRetried: r.WasRetried, WasResumed: r.WasResumed,
+	})
+}
+
+func (w *workerReports) logEnd(service string, ended conn.Ended) {
+	if s := w.services.withKey(service); s != nil {
+		ended.Service = s.ID
+		w.ends.Add(s.Latest(), ended)
+		if ended.HasAgreed {
+			s.events.report(servers.Compared{Service: s.Index, Equal: true})
+		}
+	}
+}
+
+// findOwnServer returns the service with a key, and the index of its server with an ID. ok is false unless both exist, and the service
+// is SSH or FTP.
+func (w *workerReports) findOwnServer(key string, id uint16) (s *service, server int, ok bool) {
+	s = w.services.withKey(key)
+	if s == nil || !s.Config.HasOwnLegs() {
+		return nil, 0, false
+	}
+	server = s.Latest().Find(id)
+	return s, server, server >= 0
+}
+
+func (w *workerReports) reportMissedUpload(service string, id uint16) {
+	if s, server, ok := w.findOwnServer(service, id); ok {
+		s.events.report(servers.MissedUpload{Service: s.Index, Server: server})
+	}
+}
+
+func (w *workerReports) reportDrift(service string, id uint16, reason string) {
+	if s, server, ok := w.findOwnServer(service, id); ok {
+		s.events.report(servers.Drifted{Service: s.Index, Server: server, Reason: reason})
+	}
+}

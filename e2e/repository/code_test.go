@@ -179,7 +179,7 @@ func TestImports(t *testing.T) {
 var makesNamespace = regexp.MustCompile(
 	`netns\.New(Named)?\(|CLONE_NEWNET|netns[", ]+add\b|unshare[", ]+([-\w=]+[", ]+)*(-[a-zA-Z]*n[a-zA-Z]*|--net)\b`)
 
-// TestOnlyTheLabMakesNamespaces holds the rule of CONTRIBUTING.md: tests get their hosts from e2e/harness/lab, which also
+// TestOnlyTheLabMakesNamespaces holds the rule of e2e/README.md: tests get their hosts from e2e/harness/lab, which also
 // removes what a killed test has left.
 func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 	allowed := []string{

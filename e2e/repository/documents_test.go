@@ -31,7 +31,7 @@ func documents(t *testing.T) map[string]string {
 	deeper, _ := filepath.Glob("docs/*/*.md")
 	paths = append(paths, deeper...)
 	texts := map[string]string{}
-	for _, path := range append(paths, "README.md", "CONTRIBUTING.md") {
+	for _, path := range append(paths, "README.md", "CONTRIBUTING.md", "e2e/README.md") {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

@@ -69,9 +69,7 @@ func openLink(t *testing.T, m *Member, name string, events link.Handler) string 
 		t.Fatal(err)
 	}
 	options := link.Options{Self: name, Credentials: credentials, Timeout: time.Minute, Handler: events, Log: slog.New(slog.DiscardHandler)}
-	if m.link, err = link.New(options); err != nil {
-		t.Fatal(err)
-	}
+	m.link = link.New(options)
 	listener, err := listen.TCP("127.0.0.1:0", nil)
 	if err != nil {
 		t.Fatal(err)

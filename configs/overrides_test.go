@@ -97,7 +97,7 @@ func TestEveryKeyCanBeOverridden(t *testing.T) {
 	want, err := Parse("all.yaml", []byte(`
 node: {name: w1, role: witness, run_dir: /r, state_dir: /s, bpf_dir: /b}
 cluster: {gossip: "10.0.0.1:1", link: "[fd00::1]:2", join: ["a:1", "[fd00::2]:1"], voters: [w1, g1], secret_file: /k,
-  timing: {heartbeat: 1s, lease: 9s}, tls: {ca: /ca, cert: /cert, key: /key}}
+  timing: {heartbeat: 1s, lease: 9s}}
 admin: {listen: "h:1", token_file: /t, metrics: ""}
 drain: 1m
 log: {level: debug, format: json, connections: "off"}
@@ -108,7 +108,7 @@ log: {level: debug, format: json, connections: "off"}
 	got := invocation{environment: `STTCP_NODE_NAME=w1 STTCP_NODE_ROLE=witness STTCP_NODE_RUN_DIR=/r STTCP_NODE_STATE_DIR=/s
 		STTCP_NODE_BPF_DIR=/b STTCP_CLUSTER_GOSSIP=10.0.0.1:1 STTCP_CLUSTER_LINK=[fd00::1]:2 STTCP_CLUSTER_JOIN=a:1,[fd00::2]:1
 		STTCP_CLUSTER_VOTERS=w1,g1 STTCP_CLUSTER_SECRET_FILE=/k STTCP_CLUSTER_TIMING=wan STTCP_CLUSTER_TIMING_LEASE=9s
-		STTCP_CLUSTER_TLS_CA=/ca STTCP_CLUSTER_TLS_CERT=/cert STTCP_CLUSTER_TLS_KEY=/key STTCP_ADMIN_LISTEN=h:1
+		STTCP_ADMIN_LISTEN=h:1
 		STTCP_ADMIN_TOKEN_FILE=/t STTCP_ADMIN_METRICS= STTCP_DRAIN=1m STTCP_LOG_LEVEL=debug STTCP_LOG_FORMAT=json
 		STTCP_LOG_CONNECTIONS=off`}.mustLoad(t)
 	if got.Overrides = nil; !reflect.DeepEqual(got, want) {

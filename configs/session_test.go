@@ -13,7 +13,6 @@ func TestSessionInForce(t *testing.T) {
 		"protocol: smtp, session: {replay: off}":       "off  0 ",
 		"protocol: http":                               "nothing http 65536 move",
 		"protocol: imap, session: {limit: 2000}":       "login imap 2000 close",
-		"protocol: postgres":                           "login postgres 65536 close",
 		"session: {replay: login, framing: redis}":     "login redis 65536 close",
 		"protocol: redis, session: {on_failure: move}": "login redis 65536 move",
 	} {

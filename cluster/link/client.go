@@ -63,10 +63,7 @@ type callee struct {
 
 // dial returns a new connection to the node. It connects when a stream is opened.
 func (c *callee) dial() (*grpc.ClientConn, error) {
-	config, err := c.opt.Credentials.config(c.node)
-	if err != nil {
-		return nil, err
-	}
+	config := c.opt.Credentials.config(c.node)
 	return grpc.NewClient("passthrough:///"+c.address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithIdleTimeout(0), grpc.WithNoProxy(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessage)), grpc.WithContextDialer(dialWithKeepAlives))

@@ -13,71 +13,46 @@ import (
 	"fmt"
 	"math/big"
 	"net"
-	"os"
-	"slices"
 	"time"
 
 	"sttcp/configs"
 )
 
-// Credentials returns this node's certificate and the CAs of the cluster. It is called for each TLS
-// handshake, so that certificate files can be replaced while the node runs.
-type Credentials func() (own tls.Certificate, ca *x509.CertPool, err error)
+// Credentials are this node's certificate and the cluster's certificate authorities (CAs).
+type Credentials struct {
+	own tls.Certificate
+	ca  *x509.CertPool
+}
 
-// ReadCredentials reads the files in cluster.tls, or derives the credentials from cluster.secret_file. It returns an error
-// if a file is not readable, or if the certificate is not for the node's name or not from the cluster's CA.
-func ReadCredentials(cfg *configs.Config) (Credentials, error) {
+// ReadCredentials derives the credentials from cluster.secret_file. It returns an error if that file is not readable.
+func ReadCredentials(cfg *configs.Config) (*Credentials, error) {
 	secrets, err := configs.ReadSecrets(cfg.Cluster.SecretFile)
 	if err != nil {
 		return nil, err
 	}
-	var c Credentials
-	if t := cfg.Cluster.TLS; t.Cert != "" {
-		c = fromFiles(t)
-	} else if c, err = fromSecrets(secrets, cfg.Node.Name); err != nil {
-		return nil, err
-	}
-	own, ca, err := c()
-	if err != nil {
-		return nil, err
-	}
-	chain, err := x509.ParseCertificates(slices.Concat(own.Certificate...))
-	if err == nil {
-		err = verify(ca, chain)
-	}
-	if err == nil && !isNamed(own.Leaf, cfg.Node.Name) {
-		err = fmt.Errorf("it is not for the node's name, %s", cfg.Node.Name)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("certificate of this node: %w", err)
-	}
-	return c, nil
+	return fromSecrets(secrets, cfg.Node.Name)
 }
 
-// ErrForeign is returned for a node that has another secret or another CA.
-var ErrForeign = errors.New("the peer is not of this cluster: it has another secret or CA")
+// ErrForeign is returned for a node that has another secret.
+var ErrForeign = errors.New("the peer is not of this cluster: it has another secret")
 
 // Reach checks whether another node accepts connections at its cluster.link, and belongs to this cluster. If the node has a
-// different secret or CA, the error wraps ErrForeign.
+// different secret, the error wraps ErrForeign.
 func Reach(cfg *configs.Config, address string, timeout time.Duration) error {
 	c, err := ReadCredentials(cfg)
 	if err != nil {
 		return err
 	}
-	t, err := c.config("")
-	if err != nil {
-		return err
-	}
-	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: timeout}, "tcp", address, t)
+	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: timeout}, "tcp", address, c.config(""))
 	if err == nil {
 		err = conn.Close()
 	}
 	return err
 }
 
-// fromSecrets derives a certificate authority (CA) from each secret (HKDF, RFC 5869). The first CA issues the
+// fromSecrets derives a CA from each secret (HKDF, RFC 5869). The first CA issues the
 // certificate of this daemon. Certificates of other nodes may be from any of the CAs.
-func fromSecrets(secrets [][]byte, self string) (Credentials, error) {
+func fromSecrets(secrets [][]byte, self string) (*Credentials, error) {
 	pool := x509.NewCertPool()
 	var own tls.Certificate
 	for i, s := range secrets {
@@ -95,7 +70,7 @@ func fromSecrets(secrets [][]byte, self string) (Credentials, error) {
 		}
 		pool.AddCert(ca)
 	}
-	return func() (tls.Certificate, *x509.CertPool, error) { return own, pool, nil }, nil
+	return &Credentials{own, pool}, nil
 }
 
 func authority() *x509.Certificate {
@@ -134,55 +109,29 @@ func issue(c, by *x509.Certificate, public crypto.PublicKey, key crypto.Signer) 
 	return x509.ParseCertificate(der)
 }
 
-func fromFiles(t configs.TLS) Credentials {
-	return func() (tls.Certificate, *x509.CertPool, error) {
-		own, err := tls.LoadX509KeyPair(t.Cert, t.Key)
-		if err != nil {
-			return own, nil, fmt.Errorf("read cluster.tls.cert: %w", err)
-		}
-		pem, err := os.ReadFile(t.CA)
-		if err != nil {
-			return own, nil, fmt.Errorf("read cluster.tls.ca: %w", err)
-		}
-		pool := x509.NewCertPool()
-		if !pool.AppendCertsFromPEM(pem) {
-			return own, nil, fmt.Errorf("read cluster.tls.ca: no certificate in %s", t.CA)
-		}
-		return own, pool, nil
-	}
-}
-
 // config returns the TLS configuration for a connection to the node named peer, or for incoming
 // connections if peer is "". Certificates contain names of nodes, not of hosts, so VerifyConnection
 // replaces Go's own verification.
-func (c Credentials) config(peer string) (*tls.Config, error) {
-	own, ca, err := c()
-	if err != nil {
-		return nil, err
-	}
+func (c *Credentials) config(peer string) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}, SessionTicketsDisabled: true,
-		Certificates: []tls.Certificate{own}, ClientAuth: tls.RequireAnyClientCert,
+		Certificates: []tls.Certificate{c.own}, ClientAuth: tls.RequireAnyClientCert,
 		InsecureSkipVerify: true,
 		VerifyConnection: func(s tls.ConnectionState) error {
-			err := verify(ca, s.PeerCertificates)
+			err := verify(c.ca, s.PeerCertificates)
 			if err == nil && peer != "" && !isNamed(s.PeerCertificates[0], peer) {
 				err = fmt.Errorf("the peer is not %s", peer)
 			}
 			return err
 		},
-	}, nil
+	}
 }
 
 func verify(ca *x509.CertPool, chain []*x509.Certificate) error {
 	if len(chain) == 0 {
 		return errors.New("no certificate")
 	}
-	o := x509.VerifyOptions{Roots: ca, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
-	for _, c := range chain[1:] {
-		o.Intermediates.AddCert(c)
-	}
-	_, err := chain[0].Verify(o)
+	_, err := chain[0].Verify(x509.VerifyOptions{Roots: ca, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
 		return ErrForeign
 	}
@@ -190,8 +139,5 @@ func verify(ca *x509.CertPool, chain []*x509.Certificate) error {
 }
 
 func isNamed(c *x509.Certificate, name string) bool {
-	return name != "" && (c.Subject.CommonName == name || slices.Contains(c.DNSNames, name))
+	return name != "" && c.Subject.CommonName == name
 }
-
-// forClient makes the server read the certificate files again for each connection.
-func (c Credentials) forClient(*tls.ClientHelloInfo) (*tls.Config, error) { return c.config("") }

@@ -55,7 +55,7 @@ type Handler interface {
 // Options are the parameters of a Link.
 type Options struct {
 	Self        string // name of this node
-	Credentials Credentials
+	Credentials *Credentials
 	// Timeout limits the opening of a stream. A node closes an incoming stream if the caller's host is silent for
 	// twice this time.
 	Timeout time.Duration
@@ -80,9 +80,8 @@ type Link struct {
 	candidates map[string]chan *LeaseReply    // see routeReplies
 }
 
-// New returns a link without streams. It returns an error if the files of the credentials are not readable. Otherwise
-// the caller must call Close.
-func New(opt Options) (*Link, error) {
+// New returns a link without streams. The caller must call Close.
+func New(opt Options) *Link {
 	l := &Link{
 		opt:        opt,
 		peers:      map[string]context.CancelFunc{},
@@ -90,12 +89,9 @@ func New(opt Options) (*Link, error) {
 		voters:     map[*Sender[LeaseRequest]]bool{},
 		candidates: map[string]chan *LeaseReply{},
 	}
-	var err error
-	if l.server, err = newServer(l); err != nil {
-		return nil, err
-	}
+	l.server = newServer(l)
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	return l, nil
+	return l
 }
 
 // Serve accepts the streams of other nodes in the background. Close closes the listener.

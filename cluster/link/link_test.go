@@ -53,10 +53,7 @@ func start(t *testing.T, name, secret string, timeout time.Duration) *node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.Link, err = New(Options{Self: name, Credentials: credentials, Timeout: timeout, Handler: n, Log: slog.New(slog.NewTextHandler(n, nil))})
-	if err != nil {
-		t.Fatal(err)
-	}
+	n.Link = New(Options{Self: name, Credentials: credentials, Timeout: timeout, Handler: n, Log: slog.New(slog.NewTextHandler(n, nil))})
 	t.Cleanup(n.Close)
 	listener, err := listen.TCP("127.0.0.1:0", nil)
 	if err != nil {

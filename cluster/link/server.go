@@ -30,12 +30,8 @@ type service struct {
 	link *Link
 }
 
-func newServer(l *Link) (*grpc.Server, error) {
-	config, err := l.opt.Credentials.config("")
-	if err != nil {
-		return nil, err
-	}
-	config.GetConfigForClient = l.opt.Credentials.forClient
+func newServer(l *Link) *grpc.Server {
+	config := l.opt.Credentials.config("")
 	server := grpc.NewServer(
 		grpc.Creds(trustingTLS{credentials.NewTLS(config), l}),
 		grpc.ConnectionTimeout(l.opt.Timeout),
@@ -48,7 +44,7 @@ func newServer(l *Link) (*grpc.Server, error) {
 		grpc.WaitForHandlers(true),
 	)
 	RegisterLinkServer(server, service{link: l})
-	return server, nil
+	return server
 }
 
 // trustingTLS tells the link's listener which callers have shown a certificate of the cluster.

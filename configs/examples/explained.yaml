@@ -113,27 +113,6 @@ cluster:
   # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, timing: {heartbeat: 500ms, lease: 3s}}
   timing: lan  # (default)
 
-  # Your own certificates for the connections between nodes (`cluster.link`). Give all three files or none.
-  # Default: the nodes derive certificates from the shared secret
-  # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, tls: {ca: /etc/sttcp/ca.pem,
-  #   cert: /etc/sttcp/g1.pem, key: /etc/sttcp/g1.key}}
-  tls:
-
-    # The file with the certificate of the CA that has signed the certificates of all nodes.
-    # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, tls: {ca: /etc/sttcp/ca.pem,
-    #   cert: /etc/sttcp/g1.pem, key: /etc/sttcp/g1.key}}
-    ca: ""  # (default)
-
-    # The file with the certificate that this node shows to other nodes.
-    # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, tls: {ca: /etc/sttcp/ca.pem,
-    #   cert: /etc/sttcp/g1.pem, key: /etc/sttcp/g1.key}}
-    cert: ""  # (default)
-
-    # The file with the private key for `cluster.tls.cert`.
-    # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, tls: {ca: /etc/sttcp/ca.pem,
-    #   cert: /etc/sttcp/g1.pem, key: /etc/sttcp/g1.key}}
-    key: ""  # (default)
-
 # The addresses that clients connect to, with the services behind them. A virtual IP is like a `vrrp_instance` of keepalived: one
 # gateway serves it, and another gateway takes it over after a failure.
 # Default: none; a gateway needs at least one virtual IP
@@ -474,15 +453,13 @@ virtual_ips:  # (none)
           replay: login  # (none)
 
           # With `replay: login`, the gateway replays this many requests from the start of the connection, in addition to the
-          # login requests that it knows for the protocol. These requests must not change data. The key has no effect with
-          # Redis and PostgreSQL.
+          # login requests that it knows for the protocol. These requests must not change data. The key has no effect with Redis.
           # Default: `0`
           # Example: session: {replay: login, framing: lines, first: 2}
           first: 1  # (none)
 
           # With `replay: login`, the gateway also replays later requests that match any of these regular expressions, such as a
-          # command that selects a database. These requests must not change data. The key has no effect with Redis and
-          # PostgreSQL.
+          # command that selects a database. These requests must not change data. The key has no effect with Redis.
           # Example: session: {replay: login, framing: lines, keep: ['(?i)^USE ']}
           keep: ['(?i)^USE ']  # (none)
 

@@ -1,6 +1,5 @@
-# PostgreSQL with streaming replication. Each connection has one leg, at the writable server. Between sttcp service freeze
-# and sttcp service thaw, an operator can promote the replica, and open connections continue there: docs/DATABASES.md.
-# While no server is writable, new clients wait for up to queue_timeout.
+# PostgreSQL with streaming replication. Each connection has one leg, at the writable server.
+# While no server is writable, new clients wait for up to queue_timeout: docs/DATABASES.md.
 node:
   name: g1
 virtual_ips:
@@ -9,7 +8,7 @@ virtual_ips:
     services:
       - name: postgres
         ports: [5432]
-        protocol: postgres      # when a connection moves, the gateway replays its login, SET and prepared statements
+        protocol: postgres      # new clients wait during a promotion
         legs: 1
         stateful: false         # PostgreSQL copies the data, not the gateway
         servers:

@@ -18,7 +18,7 @@ type program struct {
 	// doubtsAreHarmless: after the verdict "unsure", the operator enables the keys that the service has in comments.
 	doubtsAreHarmless bool
 
-	inMakeTest bool // the row is quick, and TEST_PACKAGES of the Makefile has its programs
+	inMakeTest bool // the row is quick, and TEST_PACKAGES of e2e/tests.mk has its programs
 }
 
 const equalResponses = "The responses are equal."

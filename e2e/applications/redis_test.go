@@ -17,7 +17,7 @@ var redisRows = []row{
 			"[DATABASES.md](DATABASES.md#redis). After a crash, the test promotes the replica.",
 		note: "you promote the replica",
 		limits: "A crash ends the connections. A connection with `SUBSCRIBE` or [similar " +
-			"state](DATABASES.md#state-in-redis) cannot move in a rolling restart.",
+			"state](DATABASES.md#what-a-connection-keeps) cannot move in a rolling restart.",
 		config:   "replicated-redis.yaml",
 		settings: "repl-diskless-sync-delay 0", settingsIn: "`redis.conf`",
 		killed: reconnect, serviced: survives, gatewayLost: survives,

@@ -46,7 +46,7 @@ type row struct {
 	shared sharing // each stateful row with two legs has it
 
 	script     string   // the client in testdata, and its arguments; see testdata/trial.py
-	inMakeTest bool     // the trials are quick, and DEPS of the Makefile has their programs
+	inMakeTest bool     // the trials are quick, and TEST_PACKAGES of e2e/tests.mk has their programs
 	replicated bool     // s2 begins as a replica, which does not pass its health check
 	hosts      []string // further standard hosts, such as that of a shared database
 

@@ -14,13 +14,12 @@ var sqlRows = []row{
 			"The server or the gateway is lost within a transaction. " +
 			"Only the writable server gets connections, so times, sequences and locks work as usual. A rolling restart " +
 			"follows [DATABASES.md](DATABASES.md#postgresql). After a crash, the test promotes the replica.",
-		note: "you promote the replica; no TLS or SCRAM",
-		limits: "A crash ends the connections. A connection with TLS, SCRAM, `LISTEN` or " +
-			"[similar state](DATABASES.md#state-in-postgresql) cannot move in a rolling restart.",
+		note:       "you promote the replica",
+		limits:     "A connection ends with its server.",
 		config:     "replicated-postgres.yaml",
-		settings:   "host  postgres  sttcp  10.9.0.0/24  password\nhost  all  app  10.9.0.100/32  password",
-		settingsIn: "`pg_hba.conf`, with `ssl = off` in `postgresql.conf`",
-		killed:     reconnect, serviced: survives, gatewayLost: survives,
+		settings:   "host  postgres  sttcp  10.9.0.0/24  password\nhost  all  app  10.9.0.100/32  scram-sha-256",
+		settingsIn: "`pg_hba.conf`",
+		killed:     reconnect, serviced: reconnect, gatewayLost: survives,
 		script: "orders_postgres.py", replicated: true,
 		prepare: createPostgres, start: startReplicatedPostgres, service: serviceReplicatedPostgres,
 		afterKill: func(t *trial, survivor *lab.Host) { t.psql(survivor, "SELECT pg_promote()") },
@@ -76,10 +75,8 @@ func stopPostgres(t *trial, h *lab.Host) {
 
 // serviceReplicatedPostgres gets the writable server, and leaves it as a replica of the other one.
 func serviceReplicatedPostgres(t *trial, server, other *lab.Host) {
-	t.sttcp("service", "freeze", t.service.Name, commandTimeout)
 	stopPostgres(t, server)
 	t.psql(other, "SELECT pg_promote()")
-	t.sttcp("service", "thaw", t.service.Name, commandTimeout)
 	startPostgresReplica(t, server)
 }
 

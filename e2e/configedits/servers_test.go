@@ -31,8 +31,8 @@ type sharedFiles struct {
 
 // writeFiles writes these files:
 //
-//	NAME.pem, NAME.key, NAME.both   for the names a, b, g1, g2 and w1: a certificate, its key, and both in one file
-//	sites.pem, nodes.pem, all.pem   the certificates of a and b; those of the nodes; all
+//	NAME.pem, NAME.key, NAME.both   for the names a, b and c: a certificate, its key, and both in one file
+//	sites.pem, all.pem              the certificates of a and b; all
 //	a/ssh-*, b/ssh-*                two sets of rig.SSHKeys, of which the servers have the first
 //	one-cert.pub, two-cert.pub      certificates of a/ssh-host
 //	known_hosts                     the host keys of both sets
@@ -51,14 +51,13 @@ func writeFiles(t *testing.T) *sharedFiles {
 		}
 		write(name, all)
 	}
-	for _, name := range []string{"a", "b", "g1", "g2", "w1"} {
+	for _, name := range []string{"a", "b", "c"} {
 		shared.certs[name] = cert.New(name)
 		labtest.Must(t, shared.certs[name].Write(path(name)))
 		concatenate(name+".both", name+".pem", name+".key")
 	}
-	concatenate("nodes.pem", "g1.pem", "g2.pem", "w1.pem")
 	concatenate("sites.pem", "a.pem", "b.pem")
-	concatenate("all.pem", "sites.pem", "nodes.pem")
+	concatenate("all.pem", "sites.pem", "c.pem")
 
 	newKeys := func(dir string) *rig.SSHKeys {
 		labtest.Must(t, os.Mkdir(path(dir), 0o755))

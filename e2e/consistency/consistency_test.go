@@ -4,7 +4,7 @@
 //  1. the clients start with empty servers,
 //  2. random faults happen, and at last a server is lost,
 //  3. an operator repairs everything and brings back stale and diverged servers, while the clients continue and
-//     their open connections join the returning server,
+//     their open connections to Redis join the returning server,
 //  4. the primary is killed, so that the clients depend on these new legs, and the operator brings it back too,
 //  5. a client reads all keys, and porcupine checks that the history is linearizable.
 //
@@ -102,17 +102,18 @@ func TestConsistency(t *testing.T) {
 			t.Parallel()
 			random, c := labtest.Rand(t), newCluster(t, s)
 			var sum tally
+			lacksJoins := func() bool { return s.name == redisStore.name && !sum.hasJoins() } // PostgreSQL has no session
 			defer func() { t.Logf("%+v", sum) }()
 			for end := time.Now().Add(duration(t)); time.Now().Before(end); {
 				c.play(newRound(sum.rounds+1, random), &sum)
 			}
-			for i := 0; i < spareRounds && !(sum.hasFailovers() && sum.hasJoins()); i++ {
+			for i := 0; i < spareRounds && (!sum.hasFailovers() || lacksJoins()); i++ {
 				c.play(newRound(sum.rounds+1, random), &sum)
 			}
 			if !sum.hasFailovers() {
 				t.Errorf("the backup has taken over in only %d of %d rounds", sum.failovers, sum.rounds)
 			}
-			if !sum.hasJoins() {
+			if lacksJoins() {
 				t.Errorf("no server has joined connections and then taken over, in %d rounds with %d joins", sum.rounds, sum.joins)
 			}
 			if sum.failed > sum.succeeded/10 {

@@ -51,16 +51,12 @@ var (
 // The stateful subjects without resync have no identity in their checks, as with a password.
 var subjects = []subject{
 	{name: "stateful redis", store: redisStore, isStateful: true, keys: `health: {send: "PING\r\n", expect: PONG}`},
-	{name: "stateful postgres without a session", store: postgresStore, isStateful: true, keys: `session: {replay: "off"}`},
+	{name: "stateful postgres", store: postgresStore, isStateful: true},
 	{name: "ftp", store: ftpStore},
 	resyncedRedis,
 	resyncedFTP,
-	{name: "stateful postgres", store: postgresStore, isStateful: true},
 	{name: "replicated redis", store: redisStore, replication: &redisReplication,
 		keys: `health: {send: "INFO replication\r\n", expect: "role:master"}`},
-	{name: "replicated postgres", store: postgresStore, replication: &postgresReplication,
-		keys: `health: {send: "\0\0\0\x29\0\x03\0\0user\0postgres\0database\0postgres\0\0X\0\0\0\x04", expect: "in_hot_standby\\x00off",
-          interval: 500ms, timeout: 2s}`},
 }
 
 // shortSubjects is the number of subjects in the short form, which gives each only one of the two scenes.

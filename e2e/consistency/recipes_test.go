@@ -7,8 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
@@ -118,22 +116,6 @@ var redisReplication = replication{rig.StartRedisReplica, func(o *operator, mast
 		})
 	}
 	return errors.Join(replicate(replica, "NO", "ONE"), replicate(master, replica.Addr4().String(), "6379"))
-}}
-
-var postgresReplication = replication{rig.StartPostgresReplica, func(o *operator, master, replica *lab.Host) error {
-	query := func(h *lab.Host, sql string) error {
-		return o.store.directly(o.Ctx, h, sql, func(db database) error {
-			result, err := db.(postgres).Query(sql)
-			if err == nil && result != "t" {
-				return fmt.Errorf("the result is %q", result)
-			}
-			return err
-		})
-	}
-	o.Must(query(replica, "SELECT count(*) = 1 FROM pg_stat_wal_receiver WHERE status = 'streaming'"))
-	o.Must(errors.Join(o.programs[master].Signal(unix.SIGINT), o.programs[master].Wait(o.Ctx))) // a fast shutdown
-	o.Must(query(replica, "SELECT NOT pg_is_in_recovery() OR pg_promote()"))
-	return o.start(master)
 }}
 
 // exchangeRoles moves the clients to the replica. If thaw reports no connection, it has promised that all have moved.

@@ -40,10 +40,6 @@ cluster.join: {values: [["10.9.0.2:7946", "10.9.0.1:7946"], ["10.9.0.1:7946"]], 
 cluster.voters: {values: [[g1, g2, w1], [w1, g2, g1], [g2, g1]]}
 cluster.secret_file: {values: [$files/secrets]}
 cluster.timing: {values: [wan, {heartbeat: 300ms, lease: 1500ms}]}
-cluster.tls: {values: [&link {ca: $files/nodes.pem, cert: $files/$host.pem, key: $files/$host.key}]}
-cluster.tls.ca: {values: [$files/all.pem], with: {cluster.tls: *link}, limited: it comes and goes with cluster.tls}
-cluster.tls.cert: {values: [$files/$host.both], with: {cluster.tls: *link}, limited: it comes and goes with cluster.tls}
-cluster.tls.key: {values: [$files/$host.both], with: {cluster.tls: *link}, limited: it comes and goes with cluster.tls}
 
 virtual_ips:
   limited: a gateway needs one
@@ -164,7 +160,7 @@ service.session.response_end: {values: ['^GET', '^.'], with: *session}
 service.tls: {values: [{cert: $files/a.pem, key: $files/a.key}, &b {cert: $files/b.pem, key: $files/b.key}], with: {service.legs: 2}} # not beside a new address
 service.tls.cert: {values: [$files/a.both], with: *tls}
 service.tls.key: {values: [$files/a.both], with: *tls}
-service.tls.sni: {values: [[*b], [{cert: $files/g1.pem, key: $files/g1.key}, *b]], with: *tls}
+service.tls.sni: {values: [[*b], [{cert: $files/c.pem, key: $files/c.key}, *b]], with: *tls}
 service.tls.sni[].cert:
   values: [$files/b.both]
   with: &fullTLS

@@ -166,12 +166,3 @@ func (c Postgres) Query(text string) (value string, err error) {
 		}
 	}
 }
-
-// Prepare creates a named statement, and asks for its types, as drivers do that keep them.
-func (c Postgres) Prepare(name, text string) error {
-	err := errors.Join(c.send("P", []byte(name+"\x00"+text+"\x00\x00\x00")), c.send("D", []byte("S"+name+"\x00")), c.send("S"))
-	for kind := byte(0); err == nil && kind != 'Z'; {
-		kind, _, err = c.receive()
-	}
-	return err
-}

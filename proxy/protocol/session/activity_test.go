@@ -1,15 +1,13 @@
 package session
 
 import (
-	"slices"
 	"testing"
 
 	"sttcp/configs"
 )
 
 func TestActivity(t *testing.T) {
-	const redis, postgres = configs.FramingRedis, configs.FramingPostgres
-	loggedIn := func(turns ...string) []string { return slices.Concat(pgTestLogin, turns) }
+	const redis = configs.FramingRedis
 	for _, c := range []struct {
 		name    string
 		framing configs.Framing
@@ -24,10 +22,6 @@ func TestActivity(t *testing.T) {
 		{"BRPOP", redis, []string{resp("brpop a 0", "PING")}, Blocking},
 		{"MULTI", redis, []string{resp("MULTI"), "+OK\r\n"}, Idle},
 		{"MONITOR", redis, []string{resp("MONITOR")}, Unframed},
-		{"the server asks for a password", postgres, pgTestLogin[:4], Idle},
-		{"a query", postgres, loggedIn(pg('Q', "select 1")), Executing},
-		{"BEGIN", postgres, loggedIn(pg('Q', "begin"), pgDone("T", "BEGIN")), Idle},
-		{"no Sync yet", postgres, loggedIn(pgParseOf("", "select 1") + pgRun("")), Idle},
 	} {
 		if got := play(loginRules(c.framing), c.turns, atOnce).Activity(); got != c.want {
 			t.Errorf("%s, %s: activity %d, want %d", c.framing, c.name, got, c.want)

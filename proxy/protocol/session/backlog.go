@@ -69,13 +69,6 @@ func (b *backlog) removeFirst() {
 	}
 }
 
-// removeSecond removes the summary after the oldest one, which must exist.
-func (b *backlog) removeSecond() {
-	gap := b.second().size()
-	copy(b.data[b.start+gap:], b.data[b.start:][:b.first().size()])
-	b.advance(gap)
-}
-
 // advance zeroes and removes the first n bytes.
 func (b *backlog) advance(n int) {
 	clear(b.data[b.start:][:n])

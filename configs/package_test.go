@@ -26,7 +26,7 @@ func TestInstalledFiles(t *testing.T) {
 		"opt/share/bash-completion/completions/sttcp":                          0o644,
 		"opt/share/doc/sttcp/CHANGELOG.md":                                     0o644,
 		"opt/share/doc/sttcp/CONFIGURATION.md":                                 0o644,
-		"opt/share/doc/sttcp/REFERENCE.md":                                     0o644,
+		"opt/share/doc/sttcp/reference/status.md":                              0o644,
 		"opt/share/doc/sttcp/copyright":                                        0o644,
 		"opt/share/doc/sttcp/design/proof.md":                                  0o644,
 		"opt/share/doc/sttcp/examples/alerts.yaml":                             0o644,

@@ -28,6 +28,21 @@ type level struct {
 // entry describes a key. Only the keys that the page's index lists have an Anchor.
 type entry struct{ Name, Anchor, Value, Default, Meaning, Example string }
 
+// commonKeys are the keys that most users write. They come first at their level, each with the keys of its section.
+var commonKeys = strings.Fields(`name ports protocol legs servers health balance maxconn idle_timeout proxy_protocol tls compare stateful
+	addresses services prefer node virtual_ips cluster log`)
+
+func (e entry) rank() int {
+	section, _, _ := strings.Cut(e.Name, ".")
+	if i := slices.Index(commonKeys, section); i >= 0 {
+		return i
+	}
+	return len(commonKeys)
+}
+
+// IsCommon reports whether most users write the key.
+func (e entry) IsCommon() bool { return e.rank() < len(commonKeys) }
+
 // TestPage checks that each key has a meaning and a valid example in explained.yaml, and that docs/CONFIGURATION.md is up to date.
 // With STTCP_UPDATE=1 it writes the page.
 func TestPage(t *testing.T) {
@@ -46,6 +61,10 @@ func TestPage(t *testing.T) {
 			levels[depth].Entries = append(levels[depth].Entries, e)
 		})
 	})
+	slices.Reverse(levels) // most keys that users write are those of a service
+	for _, l := range levels {
+		slices.SortStableFunc(l.Entries, func(a, b entry) int { return a.rank() - b.rank() })
+	}
 	var page strings.Builder
 	labtest.Must(t, template.Must(template.ParseFiles("testdata/page.tmpl")).Execute(&page, levels))
 	if os.Getenv("STTCP_UPDATE") != "" {

@@ -43,7 +43,7 @@ func TestKindsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile("../../../docs/REFERENCE.md")
+	text, err := os.ReadFile("../../../docs/reference/status.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +55,7 @@ func TestKindsAreExplained(t *testing.T) {
 	}
 	for _, kind := range kinds {
 		if !strings.Contains(section, "`"+kind[1]+"`") {
-			t.Errorf("the section Findings of docs/REFERENCE.md does not explain %s", kind[1])
+			t.Errorf("the section Findings of docs/reference/status.md does not explain %s", kind[1])
 		}
 	}
 }

@@ -17,7 +17,7 @@ type Finding struct {
 	Client   string `json:"client,omitempty"` // the address or IPv6 prefix that holds most of the resource, if that is known
 }
 
-// Kind is the kind of a finding. docs/REFERENCE.md lists the values.
+// Kind is the kind of a finding. docs/reference/status.md lists the values.
 type Kind string
 
 // Findings about a service.

@@ -19,7 +19,7 @@ const (
 // response.
 const EndRequestLost EndReason = 127
 
-// endNames contains the name of each end: in the log, in the metrics, and in the messages of workers. docs/REFERENCE.md
+// endNames contains the name of each end: in the log, in the metrics, and in the messages of workers. docs/reference/logs.md
 // explains them.
 var endNames = map[EndReason]string{
 	EndClientClosed: "client_closed", EndServerClosed: "server_closed", EndClientReset: "client_reset",

@@ -14,7 +14,7 @@ import (
 // documentedCode returns the code in all documents.
 func documentedCode(t *testing.T) (all []snippet.Snippet) {
 	t.Helper()
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/design/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
 		paths, _ := filepath.Glob("../../../../" + pattern) // the pattern is correct
 		for _, path := range paths {
 			snippets, err := snippet.Read(path)

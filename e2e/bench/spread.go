@@ -14,7 +14,7 @@ import (
 
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/datapath/attach"
 )
 
 // This file measures how gateways that share an address divide the work. All gateways run on this machine, so adding gateways
@@ -210,7 +210,7 @@ func (c *cluster) readWork() (all []work, err error) {
 func planeTime(h *lab.Host) (time.Duration, error) {
 	var plane ebpf.ProgramID
 	err := h.Do(func() (err error) {
-		plane, err = datapath.ProgramID()
+		plane, err = attach.ProgramID()
 		return err
 	})
 	if err != nil {

@@ -25,6 +25,7 @@ import (
 	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/datapath/netdev"
 	"sttcp/proxy/plane/intercept"
 	"sttcp/proxy/plane/route"
 	"sttcp/proxy/plane/trace"
@@ -92,7 +93,7 @@ const (
 // kernel is the part of datapath.Datapath that this package uses.
 type kernel interface {
 	Attach(interfaces []int) (missing []string, err error)
-	DisableOffloads() []datapath.Offload
+	DisableOffloads() []netdev.Offload
 	SetRoutes(map[netip.Prefix]datapath.Route) error
 	Steer(listeners, workerListeners []int) error
 	SetServices([]datapath.Service) error

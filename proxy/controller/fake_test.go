@@ -16,6 +16,7 @@ import (
 	"sttcp/proxy/front/control"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/datapath/netdev"
 	"sttcp/proxy/types/conn"
 )
 
@@ -103,7 +104,7 @@ func (k *fakeKernel) Replication() *datapath.Replication              { return n
 func (k *fakeKernel) DeferClients(conn.Part, uint64)                  {}
 func (k *fakeKernel) Pause(conn.Part, uint64)                         {}
 func (k *fakeKernel) IsPaused(conn.Part) bool                         { return false }
-func (k *fakeKernel) DisableOffloads() []datapath.Offload             { return nil }
+func (k *fakeKernel) DisableOffloads() []netdev.Offload               { return nil }
 func (k *fakeKernel) Attach([]int) ([]string, error)                  { return nil, nil }
 func (k *fakeKernel) SetRoutes(map[netip.Prefix]datapath.Route) error { return nil }
 func (k *fakeKernel) Steer(_, _ []int) error                          { return nil }

@@ -4,20 +4,23 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"github.com/cilium/ebpf"
+
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/bpfmap"
+	"sttcp/proxy/plane/datapath/shape"
 )
 
 // Check returns an error if Open could not take over the maps that are pinned in a directory. It converts their content as an
 // upgrade would, and discards the result. It changes nothing, so the data plane and its daemon may run meanwhile.
 func Check(dir string) error {
-	pins := pinStore(dir)
-	if _, err := os.Stat(pins.nextPin(descriptionMap)); err == nil {
+	pins := bpffs.Dir(dir)
+	if pins.IsPrepared() {
 		return errors.New("a daemon has not finished replacing the pinned maps")
 	}
-	was, err := pins.readDescription()
+	was, err := readDescription(pins)
 	if was == nil {
 		return err
 	}
@@ -26,11 +29,11 @@ func Check(dir string) error {
 		return fmt.Errorf("read programs: %w", err)
 	}
 	now := layoutOf(spec)
-	former, err := pins.openMaps(now)
+	former, err := pins.OpenMaps(pinnedNames)
 	if err != nil {
 		return err
 	}
-	defer closeMaps(former)
+	defer bpffs.CloseMaps(former)
 	for name, m := range former {
 		switch {
 		case was.Layout.isReusable(name, now), isCache(name):
@@ -38,20 +41,20 @@ func Check(dir string) error {
 		case name == planeMapEntries:
 			err = checkEntries(m, now.Maps[name].Value, was.Layout.Maps[name].Value)
 		default:
-			err = readConverted(m, now.Maps[name], was.Layout.Maps[name], func(_, _ []byte) bool { return true })
+			err = shape.ReadConverted(m, now.Maps[name], was.Layout.Maps[name], func(_, _ []byte) bool { return true })
 		}
 		if err != nil {
-			return fmt.Errorf("read %s: %w", pins.pin(name), err)
+			return fmt.Errorf("read %s: %w", pins.Pin(name), err)
 		}
 	}
 	return nil
 }
 
 // checkEntries returns an error if an entry of the connection table does not fit this version's shape.
-func checkEntries(entries *ebpf.Map, own, former *shape) error {
-	convert := newConverter(own, former)
+func checkEntries(entries *ebpf.Map, own, former *shape.Shape) error {
+	convert := shape.NewConverter(own, former)
 	discarded := make([]byte, own.Size)
-	return withValues(entries, func(table []byte) error {
+	return bpfmap.WithValues(entries, func(table []byte) error {
 		var previous []byte
 		for entry := range slices.Chunk(table, former.Size) {
 			if bytes.Equal(entry, previous) { // most slots of a large table were never used

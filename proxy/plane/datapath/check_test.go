@@ -35,7 +35,7 @@ func TestCheck(t *testing.T) {
 		}
 		other := description{Layout: layoutOf(spec)}
 		c.change(other.Layout)
-		if err := errors.Join(d.pins.prepare(&d.objs.planeMaps, pinned(&d.objs.planeMaps), other), d.pins.finish()); err != nil {
+		if err := errors.Join(d.pins.Prepare(pinned(&d.objs.planeMaps), pinned(&d.objs.planeMaps), other), d.pins.Finish(pinnedNames)); err != nil {
 			t.Fatal(err)
 		}
 		err = Check(d.cfg.Dir)

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/support/origin"
 	"sttcp/proxy/types/conn"
 )
@@ -43,7 +44,7 @@ func (d *Datapath) relieveStore(now time.Time) error {
 		if !s.disown(each.Item.id, d.Key()) {
 			continue
 		}
-		if err := d.relay.sendCommand(pendingCommand{id: each.Item.id, kind: conn.CommandRecheck}); err != nil {
+		if err := d.relay.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
 			return err
 		}
 	}

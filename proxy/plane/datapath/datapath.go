@@ -1,23 +1,3 @@
-// Package datapath loads the data plane (proxy/plane/bpf) into the kernel, attaches it to the gateway's interfaces, and controls
-// it.
-//
-// The data plane forwards each client's connection to one or two servers, without a socket on the gateway. Its programs and
-// maps are pinned, so it keeps forwarding while no daemon runs. The next daemon takes them over with Open.
-//
-// docs/design/packets.md describes the connection table. This package and proxy/plane/bpf/tc use these terms:
-//
-//	slot     a connection's index in the table, the same on all gateways
-//	entry    the state of the connection in a slot
-//	record   an entry as it is replicated to other gateways
-//	resting  idle: nothing changes until the connection's next packet. All other connections are busy
-//	bank     the ports of one source address
-//	pool     the source addresses from which a server can be reached
-//	doubt    the suspicion that a server has restarted. Its legs are then "unheard" until they answer a probe
-//	charge   the maxconn counters (of servers, service and client) that include a slot's connection
-//	part     the connections of one service in one shard, which move between gateways together
-//	tenure   how often this gateway has taken a part over. Connections from an earlier tenure must be recovered
-//	share    the slots in which one shard may open connections
-//	stash    a pinned map in which a daemon leaves its sessions or queues for the next daemon
 package datapath
 
 import (

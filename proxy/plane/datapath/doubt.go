@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -96,11 +97,11 @@ func (t *table) nextProbe(e *planeEntry, now uint32) (next planned) {
 }
 
 // probesOf returns a command for each doubted leg of a connection.
-func (t *table) probesOf(id conn.ID) (probes []pendingCommand) {
+func (t *table) probesOf(id conn.ID) (probes []relay.Command) {
 	e := t.entries[id.Slot].read()
 	for l := range e.Conn.Leg {
 		if t.isDoubted(&e, l) {
-			probes = append(probes, pendingCommand{id: id, kind: conn.CommandProbeLeg, leg: l})
+			probes = append(probes, relay.Command{ID: id, Kind: conn.CommandProbeLeg, Leg: l})
 		}
 	}
 	return probes

@@ -4,18 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
-	"unsafe"
 
-	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/ringbuf"
-	"golang.org/x/sys/unix"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -37,15 +33,15 @@ const (
 // remaining events and returns. It returns an error if it cannot read the ring buffer, inherit the previous daemon's queues,
 // or save the queues for the next daemon. Only one call may run at a time.
 func (d *Datapath) Events(ctx context.Context, h Handler) (err error) {
-	events, err := openRing(d.objs.Events)
+	events, err := bpfmap.OpenRing(d.objs.Events)
 	if err != nil {
 		return fmt.Errorf("open ring buffer of events: %w", err)
 	}
-	defer events.close()
+	defer events.Close()
 	reader := d.events
 	lostQueues := reader.begin(events, h) // no reason to stop, because their clients retransmit
 	defer func() { err = errors.Join(err, lostQueues, reader.end()) }()
-	defer context.AfterFunc(ctx, events.interrupt)()
+	defer context.AfterFunc(ctx, events.Interrupt)()
 	reader.setSleeping(false) // a former daemon may have been killed in its sleep
 	defer reader.setSleeping(false)
 	atomic.StoreUint32(&d.table.globals.HasLeft, 0)
@@ -67,10 +63,10 @@ func (d *Datapath) Events(ctx context.Context, h Handler) (err error) {
 		if wait := reader.untilNextTurn(); wait > 0 {
 			timeout = min(timeout, wait)
 		}
-		if err := events.wait(timeout); err != nil {
+		if err := events.Wait(timeout); err != nil {
 			return fmt.Errorf("wait for events: %w", err)
 		}
-		if events.hasEvents() {
+		if events.HasEvents() {
 			lastEvent = time.Now()
 			reader.setSleeping(false)
 		}
@@ -91,8 +87,8 @@ type eventReader struct {
 	services *serviceBook
 	wakes    atomic.Pointer[chan struct{}] // see Asleep; only Events writes it
 
-	mu        sync.Mutex // guards the fields below, and the calls of the handler
-	ring      *ring      // nil unless Events runs
+	mu        sync.Mutex   // guards the fields below, and the calls of the handler
+	ring      *bpfmap.Ring // nil unless Events runs
 	handler   Handler
 	queues    *queues
 	tokens    *tokens
@@ -141,7 +137,7 @@ func (r *eventReader) passChecks(now uint32, grace time.Duration) {
 
 // begin processes what the previous daemon has left: the taps from a replaced ring buffer, and the queues. These come first,
 // because they are older than all events in the current ring buffer.
-func (r *eventReader) begin(events *ring, h Handler) error {
+func (r *eventReader) begin(events *bpfmap.Ring, h Handler) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.ring = events
@@ -171,9 +167,9 @@ func (r *eventReader) read() error {
 	}
 	r.tokens.beginBatch()
 	// A record takes a few bytes more than its sample, so some later events may be read too.
-	waiting := r.ring.reader.AvailableBytes()
-	for count := 1; waiting > 0 && r.ring.hasEvents(); count++ {
-		if err := r.ring.reader.ReadInto(&r.record); err != nil {
+	waiting := r.ring.Reader.AvailableBytes()
+	for count := 1; waiting > 0 && r.ring.HasEvents(); count++ {
+		if err := r.ring.Reader.ReadInto(&r.record); err != nil {
 			return fmt.Errorf("read events: %w", err)
 		}
 		waiting -= len(r.record.RawSample)
@@ -216,101 +212,41 @@ func (d *Datapath) Asleep() <-chan struct{} {
 	return nil
 }
 
-// ring is a ring buffer for which a goroutine waits in Go's network poller. A ringbuf.Reader would wait in a system
-// call. The runtime's monitor thread then wakes up about 50 times for each wait, which costs more than the events do.
-type ring struct {
-	reader *ringbuf.Reader // use it only while hasEvents is true
-	file   *os.File
-	poller syscall.RawConn
-
-	isInterrupted atomic.Bool
-}
-
-func openRing(m *ebpf.Map) (*ring, error) {
-	fd, err := unix.FcntlInt(uintptr(m.FD()), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	if err := unix.SetNonblock(fd, true); err != nil { // os.NewFile adds only such files to the poller
-		return nil, errors.Join(err, unix.Close(fd))
-	}
-	r := &ring{file: os.NewFile(uintptr(fd), "events")}
-	if r.poller, err = r.file.SyscallConn(); err != nil {
-		return nil, errors.Join(err, r.file.Close())
-	}
-	if r.reader, err = ringbuf.NewReader(m); err != nil {
-		return nil, errors.Join(err, r.file.Close())
-	}
-	r.reader.SetDeadline(time.Now()) // its first read would otherwise wait for a wake-up
-	return r, nil
-}
-
-func (r *ring) hasEvents() bool { return r.reader.AvailableBytes() > 0 }
-
-// wait returns at once if there are events. Otherwise it returns when the data plane wakes the daemon, or after a timeout.
-func (r *ring) wait(timeout time.Duration) error {
-	if err := r.file.SetReadDeadline(time.Now().Add(timeout)); err != nil {
-		return err
-	}
-	err := r.poller.Read(func(uintptr) bool { return r.hasEvents() || r.isInterrupted.Load() })
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil
-	}
-	return err
-}
-
-// interrupt ends the current wait, and makes all later ones return at once.
-func (r *ring) interrupt() {
-	r.isInterrupted.Store(true)
-	_ = r.file.SetReadDeadline(time.Now()) // it fails only if the ring is closed
-}
-
-func (r *ring) close() { _, _ = r.reader.Close(), r.file.Close() }
-
-// cut returns the C struct at the beginning of b, and the rest. It returns nil if b is too short.
-func cut[T any](b []byte) (*T, []byte) {
-	var t T
-	if size := int(unsafe.Sizeof(t)); len(b) >= size {
-		return (*T)(unsafe.Pointer(unsafe.SliceData(b))), b[size:]
-	}
-	return nil, nil
-}
-
 func (r *eventReader) handle(sample []byte) {
 	h := r.handler
-	event, rest := cut[conn.RawEvent](sample)
+	event, rest := bpfmap.Cut[conn.RawEvent](sample)
 	if event == nil || int(event.Slot) >= len(r.table.entries) {
 		return
 	}
 	switch event.Kind {
 	case conn.EventView:
-		if v, payload := cut[conn.RawView](rest); v != nil {
+		if v, payload := bpfmap.Cut[conn.RawView](rest); v != nil {
 			r.view = event.View(v, payload)
 			h.View(&r.view)
 		}
 	case conn.EventTap:
-		if t, payload := cut[conn.RawTap](rest); t != nil {
+		if t, payload := bpfmap.Cut[conn.RawTap](rest); t != nil {
 			r.tap = event.Tap(t, payload)
 			h.Tap(&r.tap)
 		}
 	case conn.EventEnd, conn.EventLegEnd:
-		if e, _ := cut[planeEntry](rest); e != nil {
+		if e, _ := bpfmap.Cut[planeEntry](rest); e != nil {
 			r.handleEnd(event, e)
 		}
 	case conn.EventFailover:
-		if servers, _ := cut[[2]uint16](rest); servers != nil {
+		if servers, _ := bpfmap.Cut[[2]uint16](rest); servers != nil {
 			h.FailedOver(conn.Failover{Service: event.Service, From: servers[0], To: servers[1]})
 		}
 	case conn.EventWaiter:
-		if w, packet := cut[conn.RawWaiter](rest); w != nil {
+		if w, packet := bpfmap.Cut[conn.RawWaiter](rest); w != nil {
 			r.queues.add(w, event.Payload(packet))
 		}
 	case conn.EventEarly:
-		if s, payload := cut[conn.RawSegment](rest); s != nil {
+		if s, payload := bpfmap.Cut[conn.RawSegment](rest); s != nil {
 			r.tokens.add(event.Service, event.Early(s, payload))
 		}
 	case conn.EventSettled:
-		if tuple, _ := cut[conn.RawTuple](rest); tuple != nil {
+		if tuple, _ := bpfmap.Cut[conn.RawTuple](rest); tuple != nil {
 			r.queues.settle(event.Service, *tuple)
 		}
 	case conn.EventCheck:

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -35,24 +36,24 @@ func TestWakeUpEndsWait(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	r, err := openRing(m)
+	r, err := bpfmap.OpenRing(m)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.close()
+	defer r.Close()
 	for range 100 {
 		produced := make(chan error, 1)
 		go func() {
-			_, err := producer.Run(&ebpf.RunOptions{Data: make([]byte, commandSize)})
+			_, err := producer.Run(&ebpf.RunOptions{Data: make([]byte, 64)})
 			produced <- err
 		}()
-		if err := r.wait(time.Hour); err != nil {
+		if err := r.Wait(time.Hour); err != nil {
 			t.Fatal(err)
 		}
 		if err := <-produced; err != nil {
 			t.Fatal(err)
 		}
-		if err := r.reader.ReadInto(new(ringbuf.Record)); err != nil {
+		if err := r.Reader.ReadInto(new(ringbuf.Record)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -63,14 +64,14 @@ func TestEventWakesSleepingDaemon(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
-	r, err := openRing(d.objs.Events)
+	r, err := bpfmap.OpenRing(d.objs.Events)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.close()
+	defer r.Close()
 	d.events.setSleeping(true)
 	woken := make(chan error, 1)
-	go func() { woken <- r.wait(time.Hour) }()
+	go func() { woken <- r.Wait(time.Hour) }()
 	if _, err := l.client.connect(netip.AddrPortFrom(vip4, port)); err == nil {
 		t.Fatal("connected although nothing listens on the servers")
 	}

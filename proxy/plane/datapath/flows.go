@@ -5,6 +5,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -112,8 +113,8 @@ func (t *flowTable) remove(slot uint32, e *planeEntry) {
 // fillFlows adds the flows of all entries to a new map. It adds live connections last, so that they replace closed
 // connections with the same tuple.
 func fillFlows(flows, entries *ebpf.Map, key flowKey) error {
-	return withValues(entries, func(entries []planeEntry) error {
-		return withValues(flows, func(buckets []planeFlowBucket) error {
+	return bpfmap.WithValues(entries, func(entries []planeEntry) error {
+		return bpfmap.WithValues(flows, func(buckets []planeFlowBucket) error {
 			t := flowTable{buckets, key, entries}
 			for _, wantsLive := range []bool{false, true} {
 				for slot := range entries {

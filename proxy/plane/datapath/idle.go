@@ -3,6 +3,7 @@ package datapath
 import (
 	"time"
 
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -172,12 +173,12 @@ type Sessions interface {
 func (d *Datapath) runTimers(sessions Sessions) error {
 	due := d.index.expiredTimers()
 	for i, command := range due {
-		if command.kind == conn.CommandIdleTimeout && d.mayAwaitHTTPResponse(command.id, sessions) {
-			due[i].kind = conn.CommandKeepAlive
-			d.index.restartIdleTimeout(command.id.Slot)
+		if command.Kind == conn.CommandIdleTimeout && d.mayAwaitHTTPResponse(command.ID, sessions) {
+			due[i].Kind = conn.CommandKeepAlive
+			d.index.restartIdleTimeout(command.ID.Slot)
 		}
 	}
-	return d.relay.sendAll(due)
+	return d.relay.Send(due...)
 }
 
 // mayAwaitHTTPResponse reports whether an HTTP client waits for its server, or whether that is unknown.
@@ -209,7 +210,7 @@ func (x *index) restartIdleTimeout(slot uint32) {
 
 // expiredTimers removes the timers that are due, and returns their commands. The next refresh sets each slot's timer anew,
 // also if the data plane ignores the command.
-func (x *index) expiredTimers() (out []pendingCommand) {
+func (x *index) expiredTimers() (out []relay.Command) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for now := planeClock(); len(out) < maxExpired; {
@@ -222,7 +223,7 @@ func (x *index) expiredTimers() (out []pendingCommand) {
 		if due.kind == conn.CommandProbeLeg {
 			out = append(out, x.table.probesOf(id)...)
 		} else {
-			out = append(out, pendingCommand{id: id, kind: due.kind})
+			out = append(out, relay.Command{ID: id, Kind: due.kind})
 		}
 	}
 	return out

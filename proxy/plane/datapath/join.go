@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -104,7 +105,7 @@ func (e *planeEntry) sourceTowards(s *Service, server Server) (netip.Addr, error
 // Replay sends recorded requests to a server that is joining a connection. data has at most conn.MaxRelease bytes, and starts
 // at the given offset in the stream to that server.
 func (d *Datapath) Replay(id conn.ID, attempt uint8, offset uint32, data []byte) error {
-	segment := injected{conn.Segment{Seq: offset, Data: data}, conn.Header{Ack: uint32(attempt)}}
+	segment := relay.Segment{Segment: conn.Segment{Seq: offset, Data: data}, Header: conn.Header{Ack: uint32(attempt)}}
 	if err := d.inject(id, conn.OriginReplayed, conn.Client, segment); err != nil {
 		return fmt.Errorf("replay the journal of connection %v: %w", id, err)
 	}
@@ -113,7 +114,7 @@ func (d *Datapath) Replay(id conn.ID, attempt uint8, offset uint32, data []byte)
 
 // Return reinjects a client's segment that was held back, so that the data plane forwards it now.
 func (d *Datapath) Return(id conn.ID, s conn.Segment) error {
-	if err := d.inject(id, conn.OriginReturned, conn.Client, injected{Segment: s}); err != nil {
+	if err := d.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: s}); err != nil {
 		return fmt.Errorf("return held bytes of connection %v: %w", id, err)
 	}
 	return nil

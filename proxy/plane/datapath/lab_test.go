@@ -19,6 +19,7 @@ import (
 	"sttcp/configs"
 	netlab "sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/bpffs"
 	"sttcp/proxy/types/catalog"
 )
 
@@ -239,7 +240,7 @@ func pinDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "bpf")
 	t.Cleanup(func() {
-		if err := removeDir(dir); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := bpffs.Dir(dir).Remove(); err != nil && !errors.Is(err, os.ErrNotExist) {
 			t.Error(err)
 		}
 	})

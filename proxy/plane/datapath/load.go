@@ -10,6 +10,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/support/origin"
 	"sttcp/proxy/types/conn"
 )
@@ -88,4 +89,4 @@ func (t *table) legs(server uint16) int {
 }
 
 // Loads returns a new file for loads.Open. The caller closes it.
-func (d *Datapath) Loads() (*os.File, error) { return fileOf(d.objs.Loads, "loads") }
+func (d *Datapath) Loads() (*os.File, error) { return bpfmap.File(d.objs.Loads, "loads") }

@@ -13,19 +13,22 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 
+	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
 // loader loads the programs once, and takes over the maps that a former daemon has pinned.
 type loader struct {
 	cfg   Config
-	pins  pinStore
+	pins  bpffs.Dir
 	net   *netlink.Handle
-	relay *relay
+	relay *relay.Relay
 
 	// The results of load:
 	objs      planeObjects
-	hooks     hooks
+	hooks     attach.Hooks
 	name      string // see Datapath.Table
 	flowKey   flowKey
 	storeID   uint8
@@ -36,20 +39,20 @@ type loader struct {
 
 // load loads the data plane's programs. It reuses the pinned maps if their layout and size fit, and otherwise converts them.
 func (l *loader) load(spec *ebpf.CollectionSpec) error {
-	if err := l.pins.finish(); err != nil {
+	if err := l.pins.Finish(pinnedNames); err != nil {
 		return err
 	}
-	was, err := l.pins.readDescription()
+	was, err := readDescription(l.pins)
 	if err != nil {
 		return err
 	}
 	now, size := layoutOf(spec), uint32(l.cfg.Connections)
 	former, reused := map[string]*ebpf.Map{}, map[string]*ebpf.Map{}
 	if was != nil { // otherwise any pinned maps have outlived their table
-		if former, err = l.pins.openMaps(now); err != nil {
+		if former, err = l.pins.OpenMaps(pinnedNames); err != nil {
 			return err
 		}
-		defer closeMaps(former)
+		defer bpffs.CloseMaps(former)
 		l.name = was.Table
 		l.flowKey = was.FlowKey
 		l.storeID = was.StoreID
@@ -84,7 +87,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	if err := spec.LoadAndAssign(&l.objs, &ebpf.CollectionOptions{MapReplacements: reused}); err != nil {
 		return fmt.Errorf("load programs (Linux 6.1 or newer is needed, and memory for %d connections): %w", size, err)
 	}
-	if l.hooks, err = l.newHooks(); err != nil {
+	if l.hooks, err = attach.NewHooks(l.net, l.pins, l.relay, l.objs.Plane, l.objs.Cut); err != nil {
 		return err
 	}
 	if l.ports, err = openPorts(&l.cfg, &l.objs.planeMaps, spec); err != nil {
@@ -100,7 +103,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	if err := l.preparePins(reused, now); err != nil {
 		return err
 	}
-	return l.pins.finish()
+	return l.pins.Finish(pinnedNames)
 }
 
 // sizeStore sets the size of the store. If the pinned store does not fit, a new and empty one replaces it.
@@ -117,7 +120,7 @@ func (l *loader) sizeStore(spec *ebpf.CollectionSpec, former, reused map[string]
 
 // preparePins prepares the pins of the maps that are not reused.
 func (l *loader) preparePins(reused map[string]*ebpf.Map, now layout) error {
-	return l.pins.prepare(&l.objs.planeMaps, reused, description{l.name, now, l.cfg.Connections, l.flowKey, l.storeID, l.originKey})
+	return l.pins.Prepare(pinned(&l.objs.planeMaps), reused, description{l.name, now, l.cfg.Connections, l.flowKey, l.storeID, l.originKey})
 }
 
 func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
@@ -135,9 +138,9 @@ func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
 		spec.Variables[planeVarStorePages].Set(spec.Maps[planeMapPages].MaxEntries),
 		spec.Variables[planeVarStoreId].Set(l.storeID),
 		spec.Variables[planeVarOriginKey].Set(l.originKey),
-		spec.Variables[planeVarSplitter].Set(uint32(l.relay.splitter)),
-		spec.Variables[planeVarRelayIn].Set(uint32(l.relay.in)),
-		spec.Variables[planeVarRelayOut].Set(uint32(l.relay.out)),
+		spec.Variables[planeVarSplitter].Set(uint32(l.relay.Splitter)),
+		spec.Variables[planeVarRelayIn].Set(uint32(l.relay.In)),
+		spec.Variables[planeVarRelayOut].Set(uint32(l.relay.Out)),
 		spec.Variables[planeVarWallClock].Set(uint32(time.Now().UnixMilli())-now),
 	)
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -26,22 +27,6 @@ const (
 	recheckSearch = 8192
 	recheckPause  = 4 * time.Millisecond
 )
-
-// pendingCommand is a command that is sent when the index is no longer locked.
-type pendingCommand struct {
-	id   conn.ID
-	kind conn.CommandKind
-	leg  int
-}
-
-func (r *relay) sendAll(commands []pendingCommand) error {
-	for _, c := range commands {
-		if err := r.sendCommand(c); err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // Maintain does the table's periodic work until ctx ends: rechecks, probes, keep-alives, idle timeouts, and errors
 // about unreachable servers. It passes errors to report, and goes on.
@@ -68,7 +53,7 @@ func (d *Datapath) Maintain(ctx context.Context, sessions Sessions, report func(
 			}
 			err = d.rechecks.send(recheckBatch, recheckSearch) // continues after an error
 			d.index.noteCrowding(d.ports.freeShare())
-			err = errors.Join(err, d.relay.sendAll(d.index.overdueCommands(tellUnreachable)), d.runTimers(sessions), d.ports.dropUnusedBanks(now))
+			err = errors.Join(err, d.relay.Send(d.index.overdueCommands(tellUnreachable)...), d.runTimers(sessions), d.ports.dropUnusedBanks(now))
 			err = errors.Join(err, d.store.sweep(now), d.relieveStore(now))
 		}
 		if err != nil {
@@ -78,13 +63,13 @@ func (d *Datapath) Maintain(ctx context.Context, sessions Sessions, report func(
 }
 
 // overdueCommands refreshes the index, and returns the commands for connections that have waited for too long.
-func (x *index) overdueCommands(tellUnreachable bool) (out []pendingCommand) {
+func (x *index) overdueCommands(tellUnreachable bool) (out []relay.Command) {
 	x.refresh(func(slot uint32, e *planeEntry, now uint32) {
 		if e.isSlow(now) || e.awaitsSilentServer(now) {
-			out = append(out, pendingCommand{id: conn.ID{Slot: slot, Generation: e.Generation}, kind: conn.CommandRecheck})
+			out = append(out, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
 		}
 		if tellUnreachable && x.table.isUnreachable(e, now) {
-			out = append(out, pendingCommand{id: conn.ID{Slot: slot, Generation: e.Generation}, kind: conn.CommandUnreachable})
+			out = append(out, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandUnreachable})
 		}
 	})
 	return out
@@ -137,7 +122,7 @@ func (t *table) isUnreachable(e *planeEntry, now uint32) bool {
 // service is done when the cursor has made one full cycle since the service was queued.
 type recheckQueue struct {
 	table *table
-	relay *relay
+	relay *relay.Relay
 
 	mu     sync.Mutex     // also held while their commands are sent
 	cursor int            // number of slots passed since Open
@@ -160,13 +145,13 @@ func (d *Datapath) Recheck(service uint16) error {
 	if !d.Serves(service) {
 		return nil
 	}
-	var busy []pendingCommand
+	var busy []relay.Command
 	d.index.refresh(func(slot uint32, e *planeEntry, _ uint32) {
 		if e.Service == service && e.IsLive() && d.table.serves(e.Part()) {
-			busy = append(busy, pendingCommand{id: conn.ID{Slot: slot, Generation: e.Generation}, kind: conn.CommandRecheck})
+			busy = append(busy, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
 		}
 	})
-	err := d.relay.sendAll(busy)
+	err := d.relay.Send(busy...)
 	d.rechecks.add(service)
 	return err
 }
@@ -191,7 +176,7 @@ func (q *recheckQueue) send(commands, slots int) error {
 			continue
 		}
 		id := conn.ID{Slot: slot, Generation: q.table.entries[slot].read().Generation}
-		if err := q.relay.sendCommand(pendingCommand{id: id, kind: conn.CommandRecheck}); err != nil {
+		if err := q.relay.Send(relay.Command{ID: id, Kind: conn.CommandRecheck}); err != nil {
 			return err
 		}
 		commands--

@@ -20,8 +20,11 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
+
+const ethernetHeader = 14
 
 // synthetic is a gateway whose clients and servers are made-up packets (BPF_PROG_TEST_RUN). Its service has SourceClient,
 // with which a connection has the most flows.
@@ -89,7 +92,7 @@ func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, 
 	ip[0], ip[3], ip[8], ip[9] = 0x45, byte(len(ip)), 64, unix.IPPROTO_TCP
 	*(*[4]byte)(ip[12:]), *(*[4]byte)(ip[16:]) = from.Addr().As4(), to.Addr().As4()
 	clear(ip[10:12])
-	binary.BigEndian.PutUint16(ip[10:], checksum(ip[:20]))
+	binary.BigEndian.PutUint16(ip[10:], relay.Checksum(ip[:20]))
 	binary.BigEndian.PutUint32(tcp, uint32(from.Port())<<16|uint32(to.Port()))
 	binary.BigEndian.PutUint64(tcp[4:], uint64(seq)<<32|uint64(ack))
 	tcp[12], tcp[13], tcp[14] = 5<<4, flags, 0xff
@@ -348,7 +351,7 @@ func TestResize(t *testing.T) {
 	resize(100, 200)
 	s.reset(100, 199)
 	s.wantFull()
-	was, err := s.pins.readDescription()
+	was, err := readDescription(s.pins)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,13 +3,15 @@ package datapath
 import (
 	"slices"
 	"testing"
+
+	"sttcp/proxy/plane/datapath/netdev"
 )
 
 // harmfulOffloads returns each harmful offload of a host as "interface feature".
 func (h *host) harmfulOffloads(t *testing.T) (names []string) {
 	t.Helper()
 	h.do(t, func() error {
-		all, err := HarmfulOffloads()
+		all, err := netdev.HarmfulOffloads()
 		for _, o := range all {
 			names = append(names, o.Interface+" "+o.Feature)
 		}

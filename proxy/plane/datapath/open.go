@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	mathrand "math/rand/v2"
 	"sync"
 	"time"
@@ -13,6 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/servers/queue"
 	"sttcp/proxy/streams/order"
 	"sttcp/proxy/types/conn"
@@ -31,13 +35,13 @@ const (
 type Datapath struct {
 	cfg  Config
 	objs planeObjects
-	pins pinStore
+	pins bpffs.Dir
 	name string // see Table
 	key  conn.Key
 
 	net   *netlink.Handle // for the network namespace in which Open was called
-	hooks hooks
-	relay *relay
+	hooks attach.Hooks
+	relay *relay.Relay
 
 	table       *table
 	store       *store
@@ -60,7 +64,7 @@ func Open(cfg Config) (*Datapath, error) {
 	if cfg.Connections < 1 || cfg.Connections > MaxConnections {
 		return nil, fmt.Errorf("open datapath: %d connections, want 1 to %d", cfg.Connections, MaxConnections)
 	}
-	d := &Datapath{cfg: cfg, pins: pinStore(cfg.Dir)}
+	d := &Datapath{cfg: cfg, pins: bpffs.Dir(cfg.Dir)}
 	if err := d.open(); err != nil {
 		return nil, fmt.Errorf("open datapath: %w", errors.Join(err, d.closeObjects()))
 	}
@@ -68,13 +72,13 @@ func Open(cfg Config) (*Datapath, error) {
 }
 
 func (d *Datapath) open() (err error) {
-	if err := ensureDir(d.cfg.Dir); err != nil {
+	if err := d.pins.Create(); err != nil {
 		return err
 	}
 	if d.net, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		return fmt.Errorf("open netlink: %w", err)
 	}
-	if d.relay, err = openRelay(d.net); err != nil {
+	if d.relay, err = relay.Open(d.net, uint16(planeConstantC_ETH_P_COMMAND)); err != nil {
 		return err
 	}
 	spec, err := loadPlane()
@@ -105,7 +109,7 @@ func (d *Datapath) open() (err error) {
 	if err := d.readKey(); err != nil {
 		return err
 	}
-	return errors.Join(d.relay.attachCut(d.net, d.objs.Cut), d.hooks.attach(d.relay.in))
+	return errors.Join(d.hooks.AttachCut(), d.hooks.Attach(d.relay.In))
 }
 
 // assemble repairs the table after a possible crash, and creates the Datapath's components.
@@ -170,10 +174,33 @@ func (d *Datapath) closeObjects() error {
 		err = errors.Join(err, d.objs.planeMaps.Close())
 	}
 	if d.relay != nil {
-		err = errors.Join(err, d.relay.close())
+		err = errors.Join(err, d.relay.Close())
 	}
 	if d.net != nil {
 		d.net.Close()
 	}
 	return err
+}
+
+// stashMap is the stash in which a daemon leaves its sessions.
+const stashMap = "stash"
+
+// Stash saves batches for the next daemon, which reads them with Unstash. No batch may be empty. Remove deletes the stash.
+func (d *Datapath) Stash(batches [][]byte) error {
+	if len(batches) == 0 {
+		return nil
+	}
+	if err := d.pins.Stash(stashMap, batches); err != nil {
+		return fmt.Errorf("leave sessions in %s: %w", d.pins.Pin(stashMap), err)
+	}
+	return nil
+}
+
+// Unstash passes the batches that the former daemon has left to apply, and erases them. A batch is valid until apply
+// returns. The error joins those of apply.
+func (d *Datapath) Unstash(apply func(batch []byte) error) error {
+	if err := d.pins.Unstash(stashMap, apply); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read sessions from %s: %w", d.pins.Pin(stashMap), err)
+	}
+	return nil
 }

@@ -4,6 +4,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/streams/order"
 	"sttcp/proxy/types/conn"
 )
@@ -31,8 +33,8 @@ func (t turn) requestEnd() uint32    { return uint32(t >> 32) }
 type tokens struct {
 	table    *table
 	services *serviceBook
-	pins     pinStore
-	inject   func(conn.ID, conn.Origin, int, injected) error
+	pins     bpffs.Dir
+	inject   func(conn.ID, conn.Origin, int, relay.Segment) error
 
 	byService map[uint16]*order.Queue
 	now       time.Duration // see beginBatch
@@ -128,7 +130,7 @@ func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d orde
 	atomic.AddUint64(&token.Waits, 1)
 	atomic.AddUint64(&token.Waited, uint64(now-packets[0].Since))
 	for _, p := range packets {
-		_ = all.inject(p.ID, p.Origin, conn.Client, injected{p.Segment, p.Header}) // like a lost packet
+		_ = all.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, Header: p.Header}) // like a lost packet
 	}
 }
 
@@ -140,7 +142,7 @@ func (all *tokens) probe(id conn.ID) {
 		return // the takeover sends probes of its own
 	}
 	keepAlive := conn.Segment{Seq: e.Conn.Sent.Ack - 1, Data: []byte{0}}
-	_ = all.inject(id, conn.OriginReturned, conn.Client, injected{Segment: keepAlive}) // the acknowledgements come later anyway
+	_ = all.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: keepAlive}) // the acknowledgements come later anyway
 }
 
 // leave empties the queues, and stashes their packets for the next daemon.
@@ -152,7 +154,7 @@ func (all *tokens) leave() error {
 		}
 	}
 	clear(all.byService)
-	return stashQueues(all.pins, earlyMap, packets)
+	return bpffs.StashQueues(all.pins, earlyMap, packets)
 }
 
 // inherit takes over the packets that the previous daemon has stashed. After a crash there are no packets, but HasQueue may
@@ -163,7 +165,7 @@ func (all *tokens) inherit() error {
 			all.of(service)
 		}
 	}
-	return unstashQueues(all.pins, earlyMap, func(service uint16, p order.Packet) {
+	return bpffs.UnstashQueues(all.pins, earlyMap, func(service uint16, p order.Packet) {
 		if int(p.ID.Slot) < len(all.table.entries) {
 			all.of(service).Add(p)
 		}

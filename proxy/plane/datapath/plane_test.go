@@ -24,6 +24,8 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/plane/datapath/bpffs"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/types/conn"
 )
@@ -469,8 +471,8 @@ func TestNoResetWithoutPlane(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				_, err = removeFilter(d.net, from.Attrs().Index)
-				return errors.Join(err, d.pins.detachLink(from.Attrs().Index))
+				_, err = attach.Detach(d.net, d.pins, from.Attrs().Index)
+				return err
 			})
 			if _, err := fmt.Fprintln(c, "again"); err != nil {
 				t.Error(err)
@@ -720,7 +722,7 @@ func TestSupported(t *testing.T) {
 func TestBusyMountIsRemoved(t *testing.T) {
 	labtest.NeedRoot(t)
 	dir := pinDir(t)
-	if err := errors.Join(os.Mkdir(dir, 0o700), mountBPF(dir)); err != nil {
+	if err := bpffs.Dir(dir).Create(); err != nil {
 		t.Fatal(err)
 	}
 	user, err := os.Open(dir)
@@ -728,7 +730,7 @@ func TestBusyMountIsRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer user.Close()
-	if err := removeDir(dir); err != nil {
+	if err := bpffs.Dir(dir).Remove(); err != nil {
 		t.Error(err)
 	}
 }

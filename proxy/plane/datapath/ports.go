@@ -17,6 +17,8 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -120,7 +122,7 @@ func (book *portBook) unpinOtherBanks() error {
 }
 
 func viewBank(m *ebpf.Map, neededAt time.Time) (*bank, error) {
-	shared, err := view[planeBank](m)
+	shared, err := bpfmap.View[planeBank](m)
 	if err != nil {
 		return nil, err
 	}
@@ -386,7 +388,7 @@ func (book *portBook) avoidAfter(e *planeEntry) {
 
 // refill enters the connections into new banks, in an upgrade that cannot reuse the former ones.
 func (book *portBook) refill(entries *ebpf.Map) (err error) {
-	if book.entries, err = view[planeEntry](entries); err != nil {
+	if book.entries, err = bpfmap.View[planeEntry](entries); err != nil {
 		return err
 	}
 	for slot := range book.entries {
@@ -406,14 +408,14 @@ func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
 	if b == nil {
 		return 0, nil
 	}
-	var kills []pendingCommand
+	var kills []relay.Command
 	for place := range b.Port {
 		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
 		if e := d.ports.otherUser(p, noSlot); e != nil && d.table.serves(e.Part()) {
-			kills = append(kills, pendingCommand{id: conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, kind: conn.CommandKill})
+			kills = append(kills, relay.Command{ID: conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, Kind: conn.CommandKill})
 		}
 	}
-	return len(kills), d.relay.sendAll(kills)
+	return len(kills), d.relay.Send(kills...)
 }
 
 const noSlot = 1<<32 - 1

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/netdev"
 	"sttcp/proxy/types/conn"
 )
 
@@ -144,7 +145,7 @@ func TestPortKeepsItsNumbers(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.openWithPorts(t, 1, nil)
-	l.client.do(t, func() error { _, err := setSysctl("net/ipv4/tcp_timestamps", "0"); return err })
+	l.client.do(t, func() error { _, err := netdev.SetSysctl("net/ipv4/tcp_timestamps", "0"); return err })
 	l.startServers(t, func(c net.Conn) { _, _ = io.CopyN(c, c, int64(len("hello\nbye\n"))) })
 	var lastSeq uint32
 	for round := range 30 {

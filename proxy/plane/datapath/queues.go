@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/servers/queue"
 	"sttcp/proxy/types/conn"
@@ -22,8 +24,8 @@ const (
 type queues struct {
 	table    *table
 	services *serviceBook
-	relay    *relay
-	pins     pinStore
+	relay    *relay.Relay
+	pins     bpffs.Dir
 
 	byService map[uint16]*queue.Queue              // only those that are needed
 	lengths   [maxID + 1]atomic.Int32              // by service; they need no lock
@@ -44,17 +46,10 @@ func clientOf(tuple conn.RawTuple) queue.Client {
 
 // add handles EventWaiter. The data plane has checked the lengths in the packet's headers.
 func (all *queues) add(raw *conn.RawWaiter, packet []byte) {
-	ip := ip4Header
-	if packet[0]>>4 == ip6Version {
-		ip = ip6Header
-	}
-	headers := ip + int(packet[ip+tcpOffset]>>4)*4
-	if raw.IsCut != 0 {
-		packet[ip+tcpFlags] &^= tcpFIN
-	}
+	packet, payload := relay.Repair(packet, raw.IsCut != 0)
 	w := queue.Waiter{
 		Client: clientOf(raw.Tuple), Since: timeOf(raw.Since), Servers: raw.Server, IsHalfOpen: raw.IsHalfOpen != 0,
-		Packet: repaired(packet), Payload: len(packet) - headers, Interface: raw.Ifindex, Clamp: raw.Clamp,
+		Packet: packet, Payload: payload, Interface: raw.Ifindex, Clamp: raw.Clamp,
 	}
 	if raw.WasOffered != 0 {
 		all.of(raw.Service).Return(w, time.Now())
@@ -84,7 +79,7 @@ func (all *queues) serve() {
 		since := q.Since()
 		all.oldest[id].Store(&since)
 		for _, d := range decisions {
-			_ = all.relay.offer(id, d) // after an error, the client retransmits its packet
+			_ = all.offer(id, d) // after an error, the client retransmits its packet
 		}
 		if !q.IsNeeded() {
 			all.discard(id)
@@ -106,12 +101,12 @@ func (all *queues) leave() error {
 		waiters[id] = q.Waiters()
 		all.discard(id)
 	}
-	return stashQueues(all.pins, waitersMap, waiters)
+	return bpffs.StashQueues(all.pins, waitersMap, waiters)
 }
 
 // inherit takes over the waiters that the former daemon has left.
 func (all *queues) inherit() error {
-	return unstashQueues(all.pins, waitersMap, func(service uint16, w queue.Waiter) { all.of(service).Add(w) })
+	return bpffs.UnstashQueues(all.pins, waitersMap, func(service uint16, w queue.Waiter) { all.of(service).Add(w) })
 }
 
 // refusals contains the reason that the data plane counts for each verdict.
@@ -122,14 +117,14 @@ var refusals = map[queue.Verdict]conn.DropReason{
 }
 
 // offer returns a waiter's packet to the data plane, with the verdict.
-func (r *relay) offer(service uint16, d queue.Decision) error {
+func (all *queues) offer(service uint16, d queue.Decision) error {
 	header, err := binary.Append(nil, binary.NativeEndian, planeOffer{
 		Mark: uint8(planeConstantC_OFFER_MARK), Refusal: uint8(refusals[d.Verdict]), Service: service, Ifindex: d.Interface, Clamp: d.Clamp,
 	})
 	if err != nil {
 		return err
 	}
-	return r.send(offload{}, binary.BigEndian.AppendUint16(header, etherType(d.Packet)), d.Packet)
+	return all.relay.SendPacket(header, d.Packet)
 }
 
 // roomOf returns the argument of queue.Queue.Step for a service. It reads the counts for each set of servers only once.

@@ -3,11 +3,11 @@ package datapath
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"unsafe"
 
+	"sttcp/proxy/plane/datapath/shape"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/replica"
 )
@@ -50,72 +50,21 @@ func isTime(name string) bool {
 
 // field is an integer in struct entry.
 type field struct {
-	name         string            // its path, such as "conn.leg[0].snd_nxt"
-	part         string            // the same without indexes
-	offset, size int               // bytes
-	highest      uint64            // the reader refuses higher values
-	isTime       bool              // it is sent as an age, because each host has its own clock
-	enum         map[string]uint64 // the constants by name, if it holds an enum
+	shape.Field
+	isTime bool // it is sent as an age, because each host has its own clock
 }
 
-// appendFields flattens a value of shape s into its integer fields, and appends them. f has the value's path, and its
-// parent's offset.
-func appendFields(all []field, f field, s *shape) []field {
-	f.offset += s.Offset
-	switch {
-	case s.Fields != nil:
-		for _, name := range slices.Sorted(maps.Keys(s.Fields)) {
-			all = appendFields(all, field{name: f.name + "." + name, part: f.part + "." + name, offset: f.offset}, s.Fields[name])
-		}
-	case s.Element != nil:
-		for i := range s.Size / s.Element.Size {
-			element := field{name: fmt.Sprintf("%s[%d]", f.name, i), part: f.part, offset: f.offset + i*s.Element.Size}
-			all = appendFields(all, element, s.Element)
-		}
-	default:
-		part := strings.TrimPrefix(f.part, ".")
-		all = append(all, field{
-			name: strings.TrimPrefix(f.name, "."), part: part, offset: f.offset, size: s.Size,
-			highest: cmp.Or(highestValues[part], 1<<(8*s.Size)-1), isTime: isTime(part), enum: s.Enum,
-		})
-	}
-	return all
-}
-
-// isIn reports whether the field belongs to a part of struct entry.
-func (f *field) isIn(part string) bool { return strings.HasPrefix(f.part+".", part+".") }
-
-// bytesIn returns the memory of the field in an entry.
-func (f *field) bytesIn(e *planeEntry) []byte {
-	return unsafe.Slice((*byte)(unsafe.Pointer(e)), unsafe.Sizeof(*e))[f.offset:][:f.size]
-}
-
-// read returns the field's value for a record. now is the time of the data plane's clock, in ms.
-func (f *field) read(e *planeEntry, now uint32) uint64 {
-	value := readInteger(f.bytesIn(e))
+// flipTime turns a time into an age, or an age into a time. Other values stay. now is the time of the data plane's clock, in ms.
+func (f *field) flipTime(value uint64, now uint32) uint64 {
 	if f.isTime {
 		return uint64(now - uint32(value))
 	}
 	return value
 }
 
-// write sets the field to another gateway's value, which `sent` describes. It returns an error if the value does not fit.
-func (f *field) write(e *planeEntry, value uint64, sent *replica.Field, now uint32) error {
-	if f.enum != nil {
-		own, isKnown := f.enum[sent.Constants[value]]
-		if !isKnown {
-			return fmt.Errorf("%s has the unknown value %d (%q)", f.name, value, sent.Constants[value])
-		}
-		value = own
-	}
-	if value > f.highest {
-		return fmt.Errorf("%s is %d, want at most %d", f.name, value, f.highest)
-	}
-	if f.isTime {
-		value = uint64(now - uint32(value))
-	}
-	writeInteger(f.bytesIn(e), value)
-	return nil
+// bytesOf returns the memory of an entry.
+func bytesOf(e *planeEntry) []byte {
+	return unsafe.Slice((*byte)(unsafe.Pointer(e)), unsafe.Sizeof(*e))
 }
 
 // codec converts between entries and records with some of their fields.
@@ -127,10 +76,12 @@ type codec struct {
 // newCodec returns the codec for some parts of a build's struct entry.
 func newCodec(l layout, parts []string) *codec {
 	c := &codec{byName: map[string]*field{}}
-	for _, f := range appendFields(nil, field{}, l.Maps[planeMapEntries].Value) {
-		if slices.ContainsFunc(parts, f.isIn) {
+	for _, integer := range l.Maps[planeMapEntries].Value.Flatten() {
+		if slices.ContainsFunc(parts, integer.IsIn) {
+			f := field{integer, isTime(integer.Part)}
+			f.Highest = cmp.Or(highestValues[f.Part], f.Highest)
 			c.fields = append(c.fields, f)
-			c.byName[f.name] = &f
+			c.byName[f.Name] = &f
 		}
 	}
 	return c
@@ -141,10 +92,10 @@ func (c *codec) layout() *replica.Layout {
 	layout := &replica.Layout{}
 	for _, f := range c.fields {
 		constants := map[uint64]string{}
-		for name, value := range f.enum {
+		for name, value := range f.Enum {
 			constants[value] = name
 		}
-		layout.Fields = append(layout.Fields, &replica.Field{Name: f.name, Constants: constants})
+		layout.Fields = append(layout.Fields, &replica.Field{Name: f.Name, Constants: constants})
 	}
 	return layout
 }
@@ -153,14 +104,15 @@ func (c *codec) layout() *replica.Layout {
 func (c *codec) encode(slot uint32, e *planeEntry, now uint32) *replica.Record {
 	values := make([]uint64, len(c.fields))
 	for i := range c.fields {
-		values[i] = c.fields[i].read(e, now)
+		f := &c.fields[i]
+		values[i] = f.flipTime(f.Get(bytesOf(e)), now)
 	}
 	return &replica.Record{Slot: slot, Values: values}
 }
 
 // find returns the field with a name, or nil. It first tries the sender's index, because both gateways mostly run the same build.
 func (c *codec) find(name string, index int) *field {
-	if index < len(c.fields) && c.fields[index].name == name {
+	if index < len(c.fields) && c.fields[index].Name == name {
 		return &c.fields[index]
 	}
 	return c.byName[name]
@@ -181,9 +133,11 @@ func (c *codec) decode(batch *replica.Batch, now uint32, visit func(slot uint32,
 			if f == nil {
 				continue
 			}
-			if err := f.write(&e, record.Values[i], sent[i], now); err != nil {
+			value, err := f.Translate(record.Values[i], sent[i].Constants)
+			if err != nil {
 				return fmt.Errorf("slot %d: %w", record.Slot, err)
 			}
+			f.Set(bytesOf(&e), f.flipTime(value, now))
 		}
 		if err := visit(record.Slot, &e); err != nil {
 			return fmt.Errorf("slot %d: %w", record.Slot, err)

@@ -64,10 +64,10 @@ func TestNamesOfFieldsStay(t *testing.T) {
 		conn.OptTs, conn.OptSackOk, conn.OptWscale, conn.OptMss)}
 	for _, f := range newCodec(ownLayout(), exactParts).fields {
 		receiver := "successor:"
-		if slices.ContainsFunc(replicatedParts, f.isIn) {
+		if slices.ContainsFunc(replicatedParts, f.IsIn) {
 			receiver = "standby:"
 		}
-		lines = append(lines, strings.Join(append([]string{receiver, f.part}, slices.Sorted(maps.Keys(f.enum))...), " "))
+		lines = append(lines, strings.Join(append([]string{receiver, f.Part}, slices.Sorted(maps.Keys(f.Enum))...), " "))
 	}
 	slices.Sort(lines)
 	lines = slices.Compact(lines)
@@ -92,7 +92,7 @@ func TestNamesOfFieldsStay(t *testing.T) {
 func TestPartsExist(t *testing.T) {
 	fields := newCodec(ownLayout(), exactParts).fields
 	for _, part := range slices.Concat(exactParts, slices.Collect(maps.Keys(highestValues))) {
-		if !slices.ContainsFunc(fields, func(f field) bool { return f.isIn(part) }) {
+		if !slices.ContainsFunc(fields, func(f field) bool { return f.IsIn(part) }) {
 			t.Errorf("struct entry has no %s", part)
 		}
 	}
@@ -113,7 +113,7 @@ func TestRecordIsComplete(t *testing.T) {
 	fields := newCodec(ownLayout(), replicatedParts).fields
 	for _, r := range read {
 		part := map[string]string{"from": "conn.", "leg": "conn.leg."}[r[1]] + r[2]
-		if !slices.ContainsFunc(fields, func(f field) bool { return f.isIn(part) }) {
+		if !slices.ContainsFunc(fields, func(f field) bool { return f.IsIn(part) }) {
 			t.Errorf("replicatedParts lacks %s", part)
 		}
 	}
@@ -156,9 +156,9 @@ func TestRecordRoundTrip(t *testing.T) {
 	c, want := newCodec(ownLayout(), exactParts), &replica.Record{Slot: 7}
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, f := range c.fields {
-		value := min(random.Uint64()>>(64-8*f.size), f.highest)
-		if f.enum != nil {
-			value = slices.Max(slices.Collect(maps.Values(f.enum)))
+		value := min(random.Uint64()>>(64-8*f.Size), f.Highest)
+		if f.Enum != nil {
+			value = slices.Max(slices.Collect(maps.Values(f.Enum)))
 		}
 		want.Values = append(want.Values, value)
 	}

@@ -18,6 +18,7 @@ import (
 
 	netlab "sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/relay"
 )
 
 // This file tests the table "A router's duties" in docs/design/packets.md.
@@ -38,7 +39,8 @@ func (h *host) atEgress(t *testing.T, device string, program ...asm.Instruction)
 		if err != nil {
 			return err
 		}
-		if err := netlink.QdiscAdd(clsact(i.Index)); err != nil && !errors.Is(err, unix.EEXIST) {
+		qdisc := netlink.QdiscAttrs{LinkIndex: i.Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT}
+		if err := netlink.QdiscAdd(&netlink.Clsact{QdiscAttrs: qdisc}); err != nil && !errors.Is(err, unix.EEXIST) {
 			return err
 		}
 		attrs := netlink.FilterAttrs{LinkIndex: i.Index, Parent: netlink.HANDLE_MIN_EGRESS, Protocol: unix.ETH_P_ALL}
@@ -100,7 +102,7 @@ func strayFrame(payload int, change func(ip []byte)) []byte {
 	tcp := []byte{0: 0x80, 2: port >> 8, 3: port & 0xff, 12: 5 << 4, 13: 0x10, 19: 0}
 	binary.BigEndian.PutUint16(ip[2:], uint16(len(ip)+len(tcp)+payload))
 	change(ip)
-	binary.BigEndian.PutUint16(ip[10:], checksum(ip))
+	binary.BigEndian.PutUint16(ip[10:], relay.Checksum(ip))
 	return slices.Concat([]byte{12: unix.ETH_P_IP >> 8, 13: 0}, ip, tcp, make([]byte, payload))
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -21,7 +22,7 @@ func (d *Datapath) SetRoutes(routes map[netip.Prefix]Route) error {
 	for prefix, r := range routes {
 		want[routeKey(prefix)] = planeHostRoute{Mtu: r.MTU, IsLocal: conn.Flag(r.IsLocal)}
 	}
-	if err := replace(d.objs.HostRoutes, want); err != nil {
+	if err := bpfmap.Replace(d.objs.HostRoutes, want); err != nil {
 		return fmt.Errorf("set routes: %w", err)
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/cilium/ebpf"
 
 	"sttcp/configs"
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/types/conn"
 )
@@ -115,10 +116,10 @@ func (d *Datapath) SetServices(services []Service) error {
 			return fmt.Errorf("set services: %w", err)
 		}
 	}
-	if err := errors.Join(d.services.putShards(&d.objs.planeMaps), replace(d.objs.Destinations, want), replace(d.objs.Addresses, own)); err != nil {
+	if err := errors.Join(d.services.putShards(&d.objs.planeMaps), bpfmap.Replace(d.objs.Destinations, want), bpfmap.Replace(d.objs.Addresses, own)); err != nil {
 		return fmt.Errorf("set services: %w", err)
 	}
-	return errors.Join(d.services.dropRemoved(), replace(d.objs.Pools, pools))
+	return errors.Join(d.services.dropRemoved(), bpfmap.Replace(d.objs.Pools, pools))
 }
 
 // prepare initializes the global state of a service that is new to the data plane, including its active server. A removed
@@ -256,33 +257,6 @@ func (book *serviceBook) dropRemoved() error {
 	}
 	if err != nil {
 		return fmt.Errorf("set services: remove old ones: %w", err)
-	}
-	return nil
-}
-
-// replace makes the contents of an eBPF map equal to want. Keys that stay are never missing, not even briefly.
-func replace[K comparable, V any](m *ebpf.Map, want map[K]V) error {
-	for k, v := range want {
-		if err := m.Put(k, v); err != nil {
-			return fmt.Errorf("add to %v: %w", m, err)
-		}
-	}
-	var k K
-	var v V
-	var old []K
-	all := m.Iterate()
-	for all.Next(&k, &v) {
-		if _, ok := want[k]; !ok {
-			old = append(old, k)
-		}
-	}
-	if err := all.Err(); err != nil {
-		return fmt.Errorf("list %v: %w", m, err)
-	}
-	for _, k := range old {
-		if err := m.Delete(k); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-			return fmt.Errorf("remove from %v: %w", m, err)
-		}
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/types/conn"
 )
@@ -168,7 +169,7 @@ func (book *serviceBook) putShards(to *planeMaps) error {
 		book.renumberShards()
 	}
 	book.table.globals.HasSpread = uint32(conn.Flag(len(spreads) > 0))
-	return errors.Join(all.Err(), replace(to.ShardAddresses, addresses), replace(to.Spreads, spreads))
+	return errors.Join(all.Err(), bpfmap.Replace(to.ShardAddresses, addresses), bpfmap.Replace(to.Spreads, spreads))
 }
 
 func (book *serviceBook) spreadOf(s *Service) planeSpread {

@@ -8,6 +8,8 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/plane/datapath/bpfmap"
 )
 
 // BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the daemon together.
@@ -34,7 +36,7 @@ func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (si
 	if opensBeyond || !reflect.DeepEqual(was.Layout, now) {
 		return size, nil
 	}
-	err = withValues(former, func(entries []planeEntry) error {
+	err = bpfmap.WithValues(former, func(entries []planeEntry) error {
 		if !slices.ContainsFunc(entries[wanted:], func(e planeEntry) bool { return e.isNeeded() }) {
 			size = wanted
 		}
@@ -51,20 +53,6 @@ func (e *planeEntry) isNeeded() bool {
 // Slots returns the size of the table. It is larger than Config.Connections until a table has shrunk.
 func (d *Datapath) Slots() int { return len(d.table.entries) }
 
-// withValues maps the values of an array into the daemon while f runs. T must be their type.
-func withValues[T any](m *ebpf.Map, f func(values []T) error) error {
-	b, err := memory(m)
-	if err != nil {
-		return err
-	}
-	defer unix.Munmap(b) //nolint:errcheck // cannot fail
-	return f(valuesIn[T](b))
-}
-
-func valuesIn[T any](b []byte) []T {
-	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b))/unsafe.Sizeof(*new(T)))
-}
-
 // outsideHeap allocates n values outside the Go heap, and never frees them. T must contain no pointer. The garbage
 // collector's threshold grows with the live heap, so a large array there would let several times its size in garbage pile up.
 func outsideHeap[T any](n int) []T {
@@ -76,5 +64,5 @@ func outsideHeap[T any](n int) []T {
 	if err != nil {
 		return make([]T, n) // it works as well, or ends the daemon as any lack of memory does
 	}
-	return valuesIn[T](b)
+	return bpfmap.ValuesIn[T](b)
 }

@@ -3,14 +3,11 @@ package datapath
 import (
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 
 	"github.com/cilium/ebpf"
-	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 
+	"sttcp/proxy/plane/datapath/attach"
 	"sttcp/proxy/types/conn"
 )
 
@@ -21,7 +18,7 @@ func (d *Datapath) Steer(listeners, workerListeners []int) error {
 	if err := errors.Join(putListeners(d.objs.Listeners, listeners), putListeners(d.objs.WorkerListeners, workerListeners)); err != nil {
 		return fmt.Errorf("steer SYNs: add listener: %w", err)
 	}
-	if err := d.attachSteer(); err != nil {
+	if err := attach.Steer(d.pins, d.objs.Steer); err != nil {
 		return fmt.Errorf("steer SYNs: %w", err)
 	}
 	return nil
@@ -39,24 +36,4 @@ func putListeners(m *ebpf.Map, listeners []int) error {
 		}
 	}
 	return nil
-}
-
-// attachSteer attaches the data plane's program `steer` to the network namespace. It removes the attachment of a
-// former daemon, which may be to another namespace if the gateway runs in a container.
-func (d *Datapath) attachSteer() error {
-	ns, err := os.Open("/proc/thread-self/ns/net")
-	if err != nil {
-		return err
-	}
-	defer ns.Close()
-	l, err := link.AttachNetNs(int(ns.Fd()), d.objs.Steer)
-	if err != nil {
-		return fmt.Errorf("attach to network namespace: %w", err)
-	}
-	defer l.Close()
-	path := filepath.Join(d.cfg.Dir, "link_steer")
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return l.Pin(path)
 }

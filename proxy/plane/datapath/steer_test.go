@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/attach"
 )
 
 // After a restart, a container has a new network namespace but still the pins of the old one. The program
@@ -23,7 +24,7 @@ func TestSteerInNewNamespace(t *testing.T) {
 				return err
 			}
 			defer d.Close()
-			if err := d.attachSteer(); err != nil {
+			if err := attach.Steer(d.pins, d.objs.Steer); err != nil {
 				return err
 			}
 			l, err := link.LoadPinnedLink(filepath.Join(dir, "link_steer"), nil)

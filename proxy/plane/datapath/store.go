@@ -9,6 +9,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -51,7 +52,7 @@ type store struct {
 }
 
 func openStore(t *table, maps *planeMaps, id uint8) (*store, error) {
-	usage, err := view[planeUsage](maps.UsedPages)
+	usage, err := bpfmap.View[planeUsage](maps.UsedPages)
 	if err != nil {
 		return nil, err
 	}

@@ -8,6 +8,9 @@ import (
 	"runtime"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/plane/datapath/bpffs"
 )
 
 // Supported checks whether the kernel has everything that the data plane needs.
@@ -32,7 +35,7 @@ func trySupport() error {
 	defer os.Remove(dir)
 	d, err := Open(Config{Dir: filepath.Join(dir, "bpf"), Connections: 1})
 	if err != nil {
-		return errors.Join(err, removeDir(filepath.Join(dir, "bpf")))
+		return errors.Join(err, bpffs.Dir(filepath.Join(dir, "bpf")).Remove())
 	}
-	return errors.Join(d.attachSteer(), d.Remove())
+	return errors.Join(attach.Steer(d.pins, d.objs.Steer), d.Remove())
 }

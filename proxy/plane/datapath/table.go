@@ -2,14 +2,9 @@ package datapath
 
 import (
 	"errors"
-	"fmt"
-	"os"
 	"sync/atomic"
-	"unsafe"
 
-	"github.com/cilium/ebpf"
-	"golang.org/x/sys/unix"
-
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -26,12 +21,12 @@ type table struct {
 
 // mapTable maps the table into the daemon's memory.
 func mapTable(maps *planeMaps, key flowKey, usable int) (*table, error) {
-	entries, errEntries := view[planeEntry](maps.Entries)
-	bits, errBits := view[planeSlotBits](maps.Bitmaps)
-	summaries, errSummaries := view[planeSummary](maps.Summaries)
-	buckets, errBuckets := view[planeFlowBucket](maps.Flows)
-	globals, errGlobals := view[planeGlobals](maps.Global)
-	loads, errLoads := view[planeLoadTable](maps.Loads)
+	entries, errEntries := bpfmap.View[planeEntry](maps.Entries)
+	bits, errBits := bpfmap.View[planeSlotBits](maps.Bitmaps)
+	summaries, errSummaries := bpfmap.View[planeSummary](maps.Summaries)
+	buckets, errBuckets := bpfmap.View[planeFlowBucket](maps.Flows)
+	globals, errGlobals := bpfmap.View[planeGlobals](maps.Global)
+	loads, errLoads := bpfmap.View[planeLoadTable](maps.Loads)
 	if err := errors.Join(errEntries, errBits, errSummaries, errBuckets, errGlobals, errLoads); err != nil {
 		return nil, err
 	}
@@ -117,20 +112,4 @@ func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
 		}
 	}
 	return c
-}
-
-// view maps the memory of an eBPF array into the daemon. T must have the size of the array's values, a multiple
-// of 8. The mapping remains until the daemon ends, because other goroutines may still read it after Close.
-func view[T any](m *ebpf.Map) ([]T, error) {
-	var t T
-	if uintptr(m.ValueSize()) != unsafe.Sizeof(t) {
-		return nil, fmt.Errorf("map memory of %v: %d bytes per value, want %d", m, m.ValueSize(), unsafe.Sizeof(t))
-	}
-	page, n := os.Getpagesize(), int(m.MaxEntries())
-	size := (n*int(m.ValueSize()) + page - 1) / page * page
-	b, err := unix.Mmap(m.FD(), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
-	if err != nil {
-		return nil, fmt.Errorf("map memory of %v: %w", m, err)
-	}
-	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), n), nil
 }

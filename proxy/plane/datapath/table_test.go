@@ -13,6 +13,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -239,7 +240,7 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 		age(t, d, 1, time.Minute)
 		d.index.noteCrowding(d.ports.freeShare())
 		d.index.refresh(nil)
-		if err := d.relay.sendAll(d.index.expiredTimers()); err != nil {
+		if err := d.relay.Send(d.index.expiredTimers()...); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -289,7 +290,7 @@ func TestLateIdleTimeoutIsIgnored(t *testing.T) {
 	c := l.client.dial(t, service4)
 	echo(t, c, "hello")
 	id := conn.ID{Generation: d.table.entries[0].read().Generation}
-	labtest.Must(t, d.relay.sendCommand(pendingCommand{id: id, kind: conn.CommandIdleTimeout}))
+	labtest.Must(t, d.relay.Send(relay.Command{ID: id, Kind: conn.CommandIdleTimeout}))
 	echo(t, c, "still there")
 }
 

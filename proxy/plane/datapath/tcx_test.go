@@ -6,6 +6,8 @@ import (
 	"syscall"
 	"testing"
 
+	"sttcp/proxy/plane/datapath/attach"
+
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/link"
@@ -16,7 +18,7 @@ import (
 func newTCXLab(t *testing.T) (l *lab, eth0 int) {
 	t.Helper()
 	l = newLab(t, true)
-	if !hasTCX() {
+	if !attach.HasTCX() {
 		t.Skip("the kernel has no tcx")
 	}
 	l.echo(t)
@@ -49,8 +51,8 @@ func (l *lab) attachGreedy(t *testing.T, ifindex int) (program *ebpf.Program) {
 func (l *lab) expectPrograms(t *testing.T, ifindex, wantAll, wantBefore int) {
 	t.Helper()
 	l.gateway.do(t, func() error {
-		all, allErr := tcxPrograms(ifindex)
-		before, beforeErr := ProgramsBefore(ifindex)
+		all, allErr := attach.TCXPrograms(ifindex)
+		before, beforeErr := attach.ProgramsBefore(ifindex)
 		if len(all) != wantAll || len(before) != wantBefore {
 			t.Errorf("the programs are %v, and %q run before the data plane; want %d and %d", all, before, wantAll, wantBefore)
 		}

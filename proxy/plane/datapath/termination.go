@@ -1,15 +1,12 @@
 package datapath
 
 import (
-	"fmt"
 	"net/netip"
 	"os"
 	"slices"
 	"time"
 
-	"github.com/cilium/ebpf"
-	"golang.org/x/sys/unix"
-
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/plane/ticket"
 	"sttcp/proxy/types/conn"
 )
@@ -20,16 +17,7 @@ const ErrorMark = uint32(planeConstantC_ERROR_MARK)
 const loopbackIndex = int(planeConstantC_LOOPBACK)
 
 // Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the daemon and an upgrade.
-func (d *Datapath) Tickets() (*os.File, error) { return fileOf(d.objs.Tickets, "tickets") }
-
-// fileOf returns a new file for one of the data plane's maps.
-func fileOf(m *ebpf.Map, name string) (*os.File, error) {
-	fd, err := unix.FcntlInt(uintptr(m.FD()), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return nil, fmt.Errorf("open the %s: %w", name, err)
-	}
-	return os.NewFile(uintptr(fd), name), nil
-}
+func (d *Datapath) Tickets() (*os.File, error) { return bpfmap.File(d.objs.Tickets, "tickets") }
 
 // Direct derives from s the service for direct connections, which the worker opens to a single server of its choice. The
 // ticket names that server, which must not be in state ServerOut. Direct connections use the source address and the PROXY

@@ -21,6 +21,7 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/front"
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/plane/ticket"
 	"sttcp/proxy/types/conn"
 )
@@ -547,7 +548,7 @@ func TestTicketWaitsForLease(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.Leased = true })
 	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.echo(t)
-	books, err := view[planeTicketBook](d.objs.Tickets)
+	books, err := bpfmap.View[planeTicketBook](d.objs.Tickets)
 	if err != nil {
 		t.Fatal(err)
 	}

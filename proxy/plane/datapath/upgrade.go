@@ -14,6 +14,8 @@ import (
 	"github.com/cilium/ebpf/ringbuf"
 	"golang.org/x/sys/unix"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
+	"sttcp/proxy/plane/datapath/shape"
 	"sttcp/proxy/types/conn"
 )
 
@@ -26,7 +28,7 @@ func (l layout) isReusable(name string, now layout) bool {
 	}
 	if former, exists := l.Maps[name]; exists && name == planeMapTickets {
 		// The former workers keep their tickets, so a new map would refuse the clients that they are still accepting.
-		return now.Maps[name].Value.extends(former.Value)
+		return now.Maps[name].Value.Extends(former.Value)
 	}
 	return reflect.DeepEqual(l.Maps[name], now.Maps[name])
 }
@@ -37,28 +39,18 @@ func isCache(name string) bool {
 	return slices.Contains([]string{planeMapTraceControl, planeMapTraceRing, planeMapPages, planeMapUsedPages}, name)
 }
 
-// memory maps the values of an array into the daemon. The caller unmaps them.
-func memory(m *ebpf.Map) ([]byte, error) {
-	size := int(m.MaxEntries()) * int(m.ValueSize())
-	b, err := unix.Mmap(m.FD(), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
-	if err != nil {
-		return nil, fmt.Errorf("map memory of %v: %w", m, err)
-	}
-	return b, nil
-}
-
 // upgrade moves the state from maps of another layout or size to the new ones, and replaces the program. First it locks all
 // former entries for good. The former program then drops their packets and opens no connection, so the copy is exact.
 func (l *loader) upgrade(former, reused map[string]*ebpf.Map, was, now layout) error {
-	from, err := memory(former[planeMapEntries])
+	from, err := bpfmap.Memory(former[planeMapEntries])
 	if err != nil {
 		return err
 	}
 	defer unix.Munmap(from) //nolint:errcheck // cannot fail
-	shape := was.Maps[planeMapEntries].Value
+	entryShape := was.Maps[planeMapEntries].Value
 	var locks []*uint32
-	for entry := range slices.Chunk(from, shape.Size) {
-		locks = append(locks, (*uint32)(unsafe.Pointer(&entry[shape.Fields["lock"].Offset])))
+	for entry := range slices.Chunk(from, entryShape.Size) {
+		locks = append(locks, (*uint32)(unsafe.Pointer(&entry[entryShape.Fields["lock"].Offset])))
 	}
 	for _, lock := range locks {
 		for !atomic.CompareAndSwapUint32(lock, 0, daemonLock) && atomic.LoadUint32(lock) != daemonLock {
@@ -72,7 +64,7 @@ func (l *loader) upgrade(former, reused map[string]*ebpf.Map, was, now layout) e
 		case name == planeMapFlows:
 			err = fillFlows(m, l.objs.Entries, l.flowKey)
 		case former[name] != nil:
-			err = convertMap(m, former[name], now.Maps[name], was.Maps[name])
+			err = shape.ConvertMap(m, former[name], now.Maps[name], was.Maps[name])
 		}
 	}
 	if err == nil && reused[planeMapBanks] == nil {
@@ -90,7 +82,7 @@ func (l *loader) upgrade(former, reused map[string]*ebpf.Map, was, now layout) e
 		}
 		return fmt.Errorf("take over the connections of another version, whose program goes on: %w", err)
 	}
-	err = errors.Join(l.pins.finish(), l.relay.attachCut(l.net, l.objs.Cut), l.hooks.replaceAll())
+	err = errors.Join(l.pins.Finish(pinnedNames), l.hooks.AttachCut(), l.hooks.ReplaceAll())
 	if reused[planeMapEvents] == nil {
 		l.inherited = remainingTaps(former[planeMapEvents], was, now)
 	}
@@ -103,23 +95,23 @@ func remainingTaps(former *ebpf.Map, was, now layout) (samples [][]byte) {
 	if former == nil || len(was.Events) <= tapShape {
 		return nil
 	}
-	events, err := openRing(former)
+	events, err := bpfmap.OpenRing(former)
 	if err != nil {
 		return nil
 	}
-	defer events.close()
-	convertEvent := newConverter(now.Events[eventShape], was.Events[eventShape])
-	convertTap := newConverter(now.Events[tapShape], was.Events[tapShape])
+	defer events.Close()
+	convertEvent := shape.NewConverter(now.Events[eventShape], was.Events[eventShape])
+	convertTap := shape.NewConverter(now.Events[tapShape], was.Events[tapShape])
 	formerTap, ownTap := was.Events[eventShape].Size, now.Events[eventShape].Size // offsets
 	formerPayload, ownPayload := formerTap+was.Events[tapShape].Size, ownTap+now.Events[tapShape].Size
 	var record ringbuf.Record
-	for events.hasEvents() && events.reader.ReadInto(&record) == nil {
+	for events.HasEvents() && events.Reader.ReadInto(&record) == nil {
 		from := record.RawSample
 		if len(from) < formerPayload {
 			continue
 		}
 		to := append(make([]byte, ownPayload), from[formerPayload:]...)
-		event, _ := cut[conn.RawEvent](to)
+		event, _ := bpfmap.Cut[conn.RawEvent](to)
 		isTap := convertEvent(to, from) && event.Kind == conn.EventTap
 		if isTap && convertTap(to[ownTap:], from[formerTap:]) {
 			samples = append(samples, to)
@@ -129,13 +121,13 @@ func remainingTaps(former *ebpf.Map, was, now layout) (samples [][]byte) {
 }
 
 func (l *loader) convertEntries(from []byte, was, now layout) error {
-	to, err := memory(l.objs.Entries)
+	to, err := bpfmap.Memory(l.objs.Entries)
 	if err != nil {
 		return err
 	}
 	defer unix.Munmap(to) //nolint:errcheck // cannot fail
 	former, own := was.Maps[planeMapEntries].Value, now.Maps[planeMapEntries].Value
-	convert := newConverter(own, former)
+	convert := shape.NewConverter(own, former)
 	for slot := range min(len(to)/own.Size, len(from)/former.Size) {
 		entry := to[slot*own.Size:]
 		if !convert(entry, from[slot*former.Size:]) {
@@ -147,41 +139,4 @@ func (l *loader) convertEntries(from []byte, was, now layout) error {
 		}
 	}
 	return nil
-}
-
-// convertMap copies a map's content.
-func convertMap(to, from *ebpf.Map, now, was mapLayout) error {
-	var writeErr error
-	err := readConverted(from, now, was, func(key, value []byte) bool {
-		if now.Type == ebpf.Array && binary.NativeEndian.Uint32(key) >= to.MaxEntries() {
-			return false // the table has shrunk
-		}
-		writeErr = to.Put(key, value)
-		return writeErr == nil
-	})
-	if writeErr != nil {
-		return fmt.Errorf("write %v: %w", to, writeErr)
-	}
-	return err
-}
-
-// readConverted yields a map's content in the layout `now`. It skips counters, events and sockets, which the data plane or
-// the daemon renews.
-func readConverted(from *ebpf.Map, now, was mapLayout, yield func(key, value []byte) bool) error {
-	if !slices.Contains([]ebpf.MapType{ebpf.Array, ebpf.Hash, ebpf.LRUHash, ebpf.LPMTrie}, was.Type) {
-		return nil
-	}
-	convertKey, convertValue := newConverter(now.Key, was.Key), newConverter(now.Value, was.Value)
-	var formerKey, formerValue []byte
-	all := from.Iterate()
-	for all.Next(&formerKey, &formerValue) {
-		key, value := make([]byte, now.Key.Size), make([]byte, now.Value.Size)
-		if !convertKey(key, formerKey) || !convertValue(value, formerValue) {
-			return fmt.Errorf("a value of %v does not fit this version", from)
-		}
-		if !yield(key, value) {
-			break
-		}
-	}
-	return all.Err()
 }

@@ -3,9 +3,10 @@ package doctor
 import (
 	"fmt"
 
-	"github.com/vishvananda/netlink"
+	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/plane/datapath/netdev"
 
-	"sttcp/proxy/plane/datapath"
+	"github.com/vishvananda/netlink"
 )
 
 // offloads finds the harmful offloads that the gateway cannot switch off.
@@ -13,7 +14,7 @@ func offloads(h *host) []finding {
 	if h.isWitness() {
 		return nil
 	}
-	harmful, err := datapath.HarmfulOffloads()
+	harmful, err := netdev.HarmfulOffloads()
 	if err != nil {
 		return []finding{warn("permit the ioctl SIOCETHTOOL, and run ethtool -K INTERFACE lro off",
 			"large receive offload (LRO) may be on, which stalls transfers (%v)", err)}
@@ -21,7 +22,7 @@ func offloads(h *host) []finding {
 	if harmful == nil {
 		return []finding{ok("large receive offload (LRO) is off")}
 	}
-	plane, _ := datapath.ProgramID() // foreignPrograms reports errors
+	plane, _ := attach.ProgramID() // foreignPrograms reports errors
 	var out []finding
 	for _, o := range harmful {
 		out = append(out, offloadFinding(o, plane != 0))
@@ -29,7 +30,7 @@ func offloads(h *host) []finding {
 	return out
 }
 
-func offloadFinding(o datapath.Offload, gatewayRuns bool) finding {
+func offloadFinding(o netdev.Offload, gatewayRuns bool) finding {
 	const problem = "the receive offload %s of %s is on, so transfers through this interface stall"
 	switch {
 	case o.IsFixed:

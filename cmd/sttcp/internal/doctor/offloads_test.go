@@ -4,7 +4,7 @@ import (
 	"os/exec"
 	"testing"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/datapath/netdev"
 )
 
 func TestOffloads(t *testing.T) {
@@ -14,7 +14,7 @@ func TestOffloads(t *testing.T) {
 		expect(t, offloads(&host{})[0].String(), "ok", "will switch off", "rx-gro-list of eth0")
 		return err
 	})
-	lro := datapath.Offload{Interface: "eth0", Feature: "rx-lro"}
+	lro := netdev.Offload{Interface: "eth0", Feature: "rx-lro"}
 	expect(t, offloadFinding(lro, true).String(), "FAIL", "ethtool -K eth0 rx-lro off")
 	lro.IsFixed = true
 	expect(t, offloadFinding(lro, false).String(), "FAIL", "rx-lro of eth0", "hypervisor")

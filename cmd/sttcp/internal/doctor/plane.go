@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/datapath/attach"
 )
 
 // capable reports whether the calling thread has one of these capabilities.
@@ -63,7 +64,7 @@ func foreignPrograms(h *host) []finding {
 		if err != nil {
 			continue
 		}
-		ahead, err := datapath.ProgramsBefore(link.Attrs().Index)
+		ahead, err := attach.ProgramsBefore(link.Attrs().Index)
 		if err != nil {
 			return []finding{warn("run as root", "tc programs cannot be listed (%v)", err)}
 		}

@@ -1,4 +1,4 @@
-package datapath
+package netdev
 
 import (
 	"errors"
@@ -42,8 +42,9 @@ func HarmfulOffloads() ([]Offload, error) {
 
 // DisableOffloads switches the harmful offloads off, and returns those that are off now. A failure does not stop the gateway,
 // because the interface may carry no connections. Instead, the status reports what HarmfulOffloads still finds, or its error.
-func (d *Datapath) DisableOffloads() []Offload {
-	all, err := listDevices(d.net, d.relay.socket)
+// socket is any socket in the network namespace of h.
+func DisableOffloads(h *netlink.Handle, socket int) []Offload {
+	all, err := listDevices(h, socket)
 	if err != nil {
 		return nil
 	}
@@ -71,7 +72,7 @@ type devices struct {
 }
 
 func listDevices(h *netlink.Handle, socket int) (all devices, err error) {
-	if all.links, err = listLinks(h); err != nil {
+	if all.links, err = List(h); err != nil {
 		return all, err
 	}
 	all.ethtool, err = newEthtool(socket, "lo")
@@ -82,7 +83,7 @@ func (all devices) harmfulOffloads() (harmful []Offload, err error) {
 	for _, l := range all.links {
 		for _, feature := range []string{largeReceive, listReceive} {
 			isOn, isFixed, readErr := all.ethtool.read(l.Attrs().Name, feature)
-			err = errors.Join(err, unlessGone(readErr))
+			err = errors.Join(err, UnlessGone(readErr))
 			if isOn {
 				harmful = append(harmful, Offload{Interface: l.Attrs().Name, Feature: feature, IsFixed: isFixed})
 			}

@@ -1,4 +1,4 @@
-package datapath
+package attach
 
 import (
 	"errors"
@@ -12,23 +12,27 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
+
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/netdev"
 )
 
 // Since Linux 6.6, each interface has a list of tcx programs, which run before all tc filters. The data plane attaches at the
 // head of the list, because many programs do not pass an accepted packet on to the next program. The data plane's links are
 // pinned, so that they outlive the daemon.
 
-// hasTCX reports whether the kernel has tcx.
-func hasTCX() bool {
-	_, err := tcxPrograms(int(planeConstantC_LOOPBACK))
+// HasTCX reports whether the kernel has tcx.
+func HasTCX() bool {
+	const loopback = 1 // the index in every network namespace
+	_, err := TCXPrograms(loopback)
 	return err == nil
 }
 
-// tcxPrograms returns the tcx programs of an interface, in the order in which they get an incoming packet.
-func tcxPrograms(ifindex int) (ids []ebpf.ProgramID, err error) {
+// TCXPrograms returns the tcx programs of an interface, in the order in which they get an incoming packet.
+func TCXPrograms(ifindex int) (ids []ebpf.ProgramID, err error) {
 	found, err := link.QueryPrograms(link.QueryOptions{Target: ifindex, Attach: ebpf.AttachTCXIngress})
 	if err != nil {
-		return nil, unlessGone(fmt.Errorf("list tcx programs of interface %d: %w", ifindex, err))
+		return nil, netdev.UnlessGone(fmt.Errorf("list tcx programs of interface %d: %w", ifindex, err))
 	}
 	for _, program := range found.Programs {
 		ids = append(ids, program.ID)
@@ -36,20 +40,23 @@ func tcxPrograms(ifindex int) (ids []ebpf.ProgramID, err error) {
 	return ids, nil
 }
 
+// linkPins is the directory with the pins of the data plane's tcx links.
+type linkPins bpffs.Dir
+
 // linkPinPrefix is followed by the index of the interface.
 const linkPinPrefix = "link_tcx_"
 
-func (pins pinStore) linkPin(ifindex int) string {
+func (pins linkPins) linkPin(ifindex int) string {
 	return filepath.Join(string(pins), linkPinPrefix+strconv.Itoa(ifindex))
 }
 
-func (pins pinStore) hasLink(ifindex int) bool {
+func (pins linkPins) hasLink(ifindex int) bool {
 	_, err := os.Stat(pins.linkPin(ifindex))
 	return err == nil
 }
 
 // attachLink makes the program the first tcx program of an interface.
-func (h hooks) attachLink(ifindex int) error {
+func (h Hooks) attachLink(ifindex int) error {
 	if isUpdated, err := h.updateFirstLink(ifindex); isUpdated || err != nil {
 		return err
 	}
@@ -67,8 +74,8 @@ func (h hooks) attachLink(ifindex int) error {
 // updateFirstLink atomically replaces the program in a previous daemon's link, if that link is still first on the interface.
 // It may not be: another program may have attached in front, or the link may belong to the network namespace of an earlier
 // container.
-func (h hooks) updateFirstLink(ifindex int) (isUpdated bool, err error) {
-	programs, err := tcxPrograms(ifindex)
+func (h Hooks) updateFirstLink(ifindex int) (isUpdated bool, err error) {
+	programs, err := TCXPrograms(ifindex)
 	if len(programs) == 0 || !h.pins.hasLink(ifindex) {
 		return false, err
 	}
@@ -86,7 +93,7 @@ func (h hooks) updateFirstLink(ifindex int) (isUpdated bool, err error) {
 
 // detachLink removes the data plane's link from an interface, if there is one. It detaches explicitly, because unpinning
 // alone takes effect only later.
-func (pins pinStore) detachLink(ifindex int) error {
+func (pins linkPins) detachLink(ifindex int) error {
 	pinned, err := link.LoadPinnedLink(pins.linkPin(ifindex), nil)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -101,8 +108,8 @@ func (pins pinStore) detachLink(ifindex int) error {
 }
 
 // detachLinksExcept removes the links of all other interfaces, including interfaces that no longer exist.
-func (pins pinStore) detachLinksExcept(ifindexes []int) error {
-	paths, err := listPins(string(pins))
+func (pins linkPins) detachLinksExcept(ifindexes []int) error {
+	paths, err := bpffs.Dir(pins).List()
 	for _, path := range paths {
 		ifindex, notALink := strconv.Atoi(strings.TrimPrefix(filepath.Base(path), linkPinPrefix))
 		if notALink == nil && !slices.Contains(ifindexes, ifindex) {
@@ -118,7 +125,7 @@ func tcxProgramsBefore(ifindex int) (names []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	programs, err := tcxPrograms(ifindex)
+	programs, err := TCXPrograms(ifindex)
 	place := max(slices.Index(programs, plane), 0) // a data plane that is not attached will take the first place
 	for _, id := range programs[:place] {
 		names = append(names, fmt.Sprintf("the tcx program with ID %d", id))

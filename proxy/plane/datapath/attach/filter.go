@@ -1,4 +1,4 @@
-package datapath
+package attach
 
 import (
 	"errors"
@@ -8,6 +8,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/plane/datapath/netdev"
 )
 
 // Name and priority of the data plane's tc filter. Filters with lower priorities run before it.
@@ -33,7 +35,7 @@ func planeFilter(ifindex int) filterPlace {
 func (p filterPlace) find(h *netlink.Handle) (*netlink.BpfFilter, error) {
 	all, err := h.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: p.ifindex}}, p.parent)
 	if err != nil {
-		return nil, unlessGone(fmt.Errorf("list filters of interface %d: %w", p.ifindex, err))
+		return nil, netdev.UnlessGone(fmt.Errorf("list filters of interface %d: %w", p.ifindex, err))
 	}
 	for _, f := range all {
 		if b, ok := f.(*netlink.BpfFilter); ok && b.Name == p.name {
@@ -54,7 +56,7 @@ func clsact(ifindex int) netlink.Qdisc {
 // attach attaches a program. It replaces a former daemon's filter atomically.
 func (p filterPlace) attach(h *netlink.Handle, program *ebpf.Program) error {
 	if err := h.QdiscAdd(clsact(p.ifindex)); err != nil && !errors.Is(err, unix.EEXIST) {
-		return unlessGone(fmt.Errorf("attach data plane to interface %d: add clsact: %w", p.ifindex, err))
+		return netdev.UnlessGone(fmt.Errorf("attach data plane to interface %d: add clsact: %w", p.ifindex, err))
 	}
 	filter := &netlink.BpfFilter{
 		FilterAttrs: netlink.FilterAttrs{
@@ -63,7 +65,7 @@ func (p filterPlace) attach(h *netlink.Handle, program *ebpf.Program) error {
 		Fd: program.FD(), Name: p.name, DirectAction: true,
 	}
 	if err := h.FilterReplace(filter); err != nil {
-		return unlessGone(fmt.Errorf("attach data plane to interface %d: %w", p.ifindex, err))
+		return netdev.UnlessGone(fmt.Errorf("attach data plane to interface %d: %w", p.ifindex, err))
 	}
 	return nil
 }
@@ -75,16 +77,16 @@ func removeFilter(h *netlink.Handle, ifindex int) (isRemoved bool, err error) {
 		return false, err
 	}
 	if err := h.FilterDel(filter); err != nil {
-		return false, unlessGone(fmt.Errorf("detach data plane from interface %d: %w", ifindex, err))
+		return false, netdev.UnlessGone(fmt.Errorf("detach data plane from interface %d: %w", ifindex, err))
 	}
 	link := &netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}
 	in, inErr := h.FilterList(link, netlink.HANDLE_MIN_INGRESS)
 	out, outErr := h.FilterList(link, netlink.HANDLE_MIN_EGRESS)
 	if err := errors.Join(inErr, outErr); err != nil || len(in)+len(out) > 0 {
-		return true, unlessGone(err)
+		return true, netdev.UnlessGone(err)
 	}
 	if err := h.QdiscDel(clsact(ifindex)); err != nil {
-		return true, unlessGone(fmt.Errorf("detach data plane from interface %d: delete clsact: %w", ifindex, err))
+		return true, netdev.UnlessGone(fmt.Errorf("detach data plane from interface %d: delete clsact: %w", ifindex, err))
 	}
 	return true, nil
 }
@@ -106,4 +108,28 @@ func filtersBefore(ifindex int) (names []string, err error) {
 		names = append(names, fmt.Sprintf("%s (priority %d)", name, f.Attrs().Priority))
 	}
 	return slices.Compact(names), nil // some types of filters are listed several times
+}
+
+// cutFilterName is the name of the filters with the program `cut`.
+const cutFilterName = "sttcp_cut"
+
+// AttachCut attaches the program `cut` where it is missing.
+func (h Hooks) AttachCut() error {
+	id, err := idOf(h.cut)
+	if err != nil {
+		return err
+	}
+	for _, place := range []filterPlace{
+		{h.relay.In, netlink.HANDLE_MIN_EGRESS, cutFilterName},
+		{h.relay.Out, netlink.HANDLE_MIN_INGRESS, cutFilterName},
+	} {
+		filter, err := place.find(h.net)
+		if filter == nil || filter.Id != int(id) {
+			err = errors.Join(err, place.attach(h.net, h.cut))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -1,4 +1,4 @@
-package datapath
+package netdev
 
 import (
 	"fmt"
@@ -74,10 +74,10 @@ func (e ethtool) switchOff(device, feature string) error {
 	return nil
 }
 
-// switchOffTSO switches all kinds of TCP segmentation offload off. It needs only the socket.
-func (e ethtool) switchOffTSO(device string) error {
+// SwitchOffTSO switches all kinds of TCP segmentation offload off. socket is any socket in the interface's network namespace.
+func SwitchOffTSO(socket int, device string) error {
 	request := struct{ command, _ uint32 }{command: unix.ETHTOOL_STSO} // struct ethtool_value
-	return e.call(device, unsafe.Pointer(&request))
+	return ethtool{socket: socket}.call(device, unsafe.Pointer(&request))
 }
 
 func (e ethtool) call(device string, request unsafe.Pointer) error {

@@ -1,4 +1,4 @@
-package datapath
+package bpffs
 
 import (
 	"encoding/binary"
@@ -10,29 +10,20 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/plane/datapath/bpfmap"
 )
 
-// The stash is a pinned eBPF array in which a daemon leaves batches of data for the next daemon. The batches contain
+// A stash is a pinned eBPF array in which a daemon leaves batches of data for the next daemon. The batches contain
 // passwords and must not reach a disk, and the kernel never swaps a map out. Each batch is prefixed by its length; the length
 // 0 marks the end.
 const (
-	stashMap    = "stash"
 	stashPage   = 4096 // bytes in a value of the array
 	stashLength = 4    // bytes of a batch's length
 )
 
-// Stash saves batches for the next daemon, which reads them with Unstash. No batch may be empty. Remove deletes the stash.
-func (d *Datapath) Stash(batches [][]byte) error {
-	if len(batches) == 0 {
-		return nil
-	}
-	if err := d.pins.stash(stashMap, batches); err != nil {
-		return fmt.Errorf("leave sessions in %s: %w", d.pins.pin(stashMap), err)
-	}
-	return nil
-}
-
-func (pins pinStore) stash(name string, batches [][]byte) error {
+// Stash creates the stash with a name. No batch may be empty.
+func (pins Dir) Stash(name string, batches [][]byte) error {
 	size := 0
 	for _, batch := range batches {
 		size += stashLength + len(batch)
@@ -44,34 +35,26 @@ func (pins pinStore) stash(name string, batches [][]byte) error {
 		return err
 	}
 	defer m.Close()
-	content, err := memory(m)
+	content, err := bpfmap.Memory(m)
 	if err != nil {
 		return err
 	}
 	defer unix.Munmap(content) //nolint:errcheck // cannot fail
 	writeBatches(content, batches)
-	return m.Pin(pins.pin(name))
+	return m.Pin(pins.Pin(name))
 }
 
-// Unstash passes the batches that the former daemon has left to apply, and erases them. A batch is valid until apply
-// returns. The error joins those of apply.
-func (d *Datapath) Unstash(apply func(batch []byte) error) error {
-	if err := d.pins.unstash(stashMap, apply); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read sessions from %s: %w", d.pins.pin(stashMap), err)
-	}
-	return nil
-}
-
-func (pins pinStore) unstash(name string, apply func(batch []byte) error) error {
-	m, err := ebpf.LoadPinnedMap(pins.pin(name), nil)
+// Unstash passes the batches of a stash to apply, and erases the stash. It returns fs.ErrNotExist if there is no such stash.
+func (pins Dir) Unstash(name string, apply func(batch []byte) error) error {
+	m, err := ebpf.LoadPinnedMap(pins.Pin(name), nil)
 	if err != nil {
 		return err
 	}
 	defer m.Close()
-	if err := os.Remove(pins.pin(name)); err != nil {
+	if err := os.Remove(pins.Pin(name)); err != nil {
 		return err
 	}
-	content, err := memory(m)
+	content, err := bpfmap.Memory(m)
 	if err != nil {
 		return err
 	}
@@ -101,27 +84,27 @@ func readBatches(content []byte, apply func(batch []byte) error) (err error) {
 	return err
 }
 
-// stashQueues leaves what waits in each service's queue to the next daemon.
-func stashQueues[T any](pins pinStore, name string, byService map[uint16][]T) error {
+// StashQueues leaves what waits in each service's queue to the next daemon.
+func StashQueues[T any](pins Dir, name string, byService map[uint16][]T) error {
 	if len(byService) == 0 {
 		return nil
 	}
 	batch, err := json.Marshal(byService)
 	if err == nil {
-		err = pins.stash(name, [][]byte{batch})
+		err = pins.Stash(name, [][]byte{batch})
 	}
 	if err != nil {
-		return fmt.Errorf("leave the queues in %s: %w", pins.pin(name), err)
+		return fmt.Errorf("leave the queues in %s: %w", pins.Pin(name), err)
 	}
 	return nil
 }
 
-// unstashQueues passes what stashQueues has left to add, in the order of each queue.
-func unstashQueues[T any](pins pinStore, name string, add func(service uint16, waiting T)) error {
+// UnstashQueues passes what StashQueues has left to add, in the order of each queue.
+func UnstashQueues[T any](pins Dir, name string, add func(service uint16, waiting T)) error {
 	var byService map[uint16][]T
-	err := pins.unstash(name, func(batch []byte) error { return json.Unmarshal(batch, &byService) })
+	err := pins.Unstash(name, func(batch []byte) error { return json.Unmarshal(batch, &byService) })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read the queues from %s: %w", pins.pin(name), err)
+		return fmt.Errorf("read the queues from %s: %w", pins.Pin(name), err)
 	}
 	for service, line := range byService {
 		for _, waiting := range line {

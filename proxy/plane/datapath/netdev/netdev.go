@@ -1,0 +1,66 @@
+// Package netdev lists and configures network interfaces, and switches off the offloads that harm the data plane.
+package netdev
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// List returns all interfaces.
+func List(h *netlink.Handle) ([]netlink.Link, error) {
+	links, err := h.LinkList()
+	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries <= 10; tries++ { // an interface has come or gone
+		links, err = h.LinkList()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list interfaces: %w", err)
+	}
+	return links, nil
+}
+
+// UnlessGone returns err, or nil if the error is that the interface no longer exists.
+func UnlessGone(err error) error {
+	if errors.Is(err, unix.ENODEV) || errors.As(err, new(netlink.LinkNotFoundError)) {
+		return nil
+	}
+	return err
+}
+
+// SetUpWithoutAddress sets an interface up, and keeps the kernel from giving it a link-local address.
+func SetUpWithoutAddress(h *netlink.Handle, name string) error {
+	if _, err := SetSysctl("net/ipv6/conf/"+name+"/addr_gen_mode", "1"); err != nil {
+		return err
+	}
+	l, err := h.LinkByName(name)
+	if err != nil {
+		return fmt.Errorf("find interface %s: %w", name, err)
+	}
+	if err := h.LinkSetUp(l); err != nil {
+		return fmt.Errorf("set interface %s up: %w", name, err)
+	}
+	return nil
+}
+
+// SetSysctl sets a kernel parameter, and returns a function that restores the old value. It ignores parameters
+// that do not exist, as on a host without IPv6. It does not write a value that is already set, because
+// /proc/sys can be read-only in a container.
+func SetSysctl(key, value string) (restore func() error, err error) {
+	path := "/proc/sys/" + key
+	old, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && strings.TrimSpace(string(old)) == value {
+		return func() error { return nil }, nil
+	}
+	if err == nil {
+		err = os.WriteFile(path, []byte(value), 0o644)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("set sysctl %s: %w", key, err)
+	}
+	return func() error { return os.WriteFile(path, old, 0o644) }, nil
+}

@@ -166,8 +166,8 @@ func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log)
 	if err != nil {
 		return nil, errors.Join(err, c.archive.store.Close())
 	}
-	if err = c.restore(plane); err == nil {
-		c.interceptor, err = intercept.Open(keeperPath(c.cfg.Node), plane.AdmissionFilter())
+	if err = c.restore(componentsOf(plane)); err == nil {
+		c.interceptor, err = intercept.Open(keeperPath(c.cfg.Node), plane.Network.AdmissionFilter())
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())

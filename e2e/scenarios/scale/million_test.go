@@ -70,7 +70,7 @@ func fillTable(dir string, slots, connections int) error {
 		return err
 	}
 	defer d.Close()
-	err = d.SetServices([]datapath.Service{{
+	err = d.Services.SetServices([]datapath.Service{{
 		Destinations: []netip.Addr{lab.VIP4}, Ports: []configs.PortRange{{First: world.RedisPort, Last: world.RedisPort}},
 		Source: datapath.SourceClient, Legs: 2,
 		Servers: []datapath.Server{{Server: catalog.Server{Server: configs.Server{Address: lab.VIP4, Weight: 1}}}},
@@ -84,7 +84,7 @@ func fillTable(dir string, slots, connections int) error {
 		for _, field := range layout.Fields {
 			record.Values = append(record.Values, values[field.Name])
 		}
-		err = d.Replication().Apply(&replica.Batch{Layout: layout, Records: []*replica.Record{record}})
+		err = d.Replication.Apply(&replica.Batch{Layout: layout, Records: []*replica.Record{record}})
 	}
 	return err
 }

@@ -106,7 +106,7 @@ func (v *Survey) inTable(yield func(conn.Conn) bool) error {
 }
 
 // Census yields all connections without scanning the table: each c represents n similar connections. It includes services
-// that are not surveyed. See datapath.Datapath.Census.
+// that are not surveyed. See datapath.Queries.Census.
 func (v *Survey) Census(yield func(c conn.Conn, n int)) {
 	v.source.Table.Census(yield)
 	for _, c := range v.inWorkers() {

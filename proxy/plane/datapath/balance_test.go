@@ -35,7 +35,7 @@ func newFarm(t *testing.T) *farm {
 	l.serve(t, f.plane, nil)
 	l.admit(t, f.plane)
 	l.echo(t)
-	f.service = f.plane.services.byID[0]
+	f.service = f.plane.Services.byID[0]
 	return f
 }
 
@@ -59,7 +59,7 @@ func (f *farm) set(t *testing.T, s Service, servers ...configs.Server) {
 		s.Servers = append(s.Servers, Server{Server: catalog.Server{Server: keys, ID: farmID(i)}, Source: f.service.Servers[0].Source})
 		f.setState(t, i, conn.ServerUp)
 	}
-	if err := f.plane.SetServices([]Service{s}); err != nil {
+	if err := f.plane.Services.SetServices([]Service{s}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -68,7 +68,7 @@ func farmID(index int) uint16 { return maxServerID - 1 - uint16(index) }
 
 func (f *farm) setState(t *testing.T, server int, state conn.ServerState) {
 	t.Helper()
-	if err := f.plane.SetServer(farmID(server), state); err != nil {
+	if err := f.plane.Servers.SetServer(farmID(server), state); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -144,9 +144,9 @@ func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
 	for _, c := range all {
 		isWanted[unmapped(c.LocalAddr())] = true
 	}
-	servers := len(f.plane.services.byID[0].Servers)
+	servers := len(f.plane.Services.byID[0].Servers)
 	primaries, seconds = make([]int, servers), make([]int, servers)
-	err := f.plane.Connections(func(c conn.Conn) bool {
+	err := f.plane.Queries.Connections(func(c conn.Conn) bool {
 		for i, leg := range c.Legs {
 			switch index := farmID(0) - leg.Server; {
 			case !isWanted[c.Client]:
@@ -285,7 +285,7 @@ func TestLimits(t *testing.T) {
 	})
 	run("stateful", func(t *testing.T) {
 		f.set(t, Service{Legs: 2, Stateful: true}, regular, limitedTo(1))
-		if err := f.plane.SetActive(0, farmID(0)); err != nil {
+		if err := f.plane.Services.SetActive(0, farmID(0)); err != nil {
 			t.Fatal(err)
 		}
 		f.wantSpread(t, []int{1, 0}, []int{0, 1})
@@ -295,7 +295,7 @@ func TestLimits(t *testing.T) {
 		f.set(t, Service{Legs: 2}, regular, regular)
 		first := served(t, f.begin(t, 1))
 		f.set(t, Service{Legs: 2, MaxConnPerClient: 2}, regular, regular)
-		f.plane.index.refresh(nil)
+		f.plane.Queries.index.refresh(nil)
 		served(t, f.begin(t, 1))
 		pending := f.waits(t, 1, "client_full")
 		served(t, f.begin(t, 2))
@@ -329,7 +329,7 @@ func TestLimits(t *testing.T) {
 // beginTogether lets n connections open before any of them has its SYN-ACK. They arrive in the order in which they are served.
 func (f *farm) beginTogether(t *testing.T, n int) <-chan net.Conn {
 	opened := func() uint64 {
-		counters, _ := f.plane.Counters()
+		counters, _ := f.plane.Meters.Counters()
 		return counters.Connections
 	}
 	f.client.run(t, `nft 'table inet late { chain in { type filter hook input priority 0; ip daddr 10.75.0.1 drop; }; }'`)
@@ -363,7 +363,7 @@ func (f *farm) compete(t *testing.T, reason string) {
 func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
 	t.Helper()
 	labtest.WaitFor(t, func() bool {
-		d.index.refresh(nil)
+		d.Queries.index.refresh(nil)
 		var index uint32
 		var cells [clientCells]uint64
 		ofClients := 0
@@ -372,7 +372,7 @@ func wantCounts(t *testing.T, d *Datapath, connections, legs0, legs1 int) {
 				ofClients += int(cell & 0xffffff)
 			}
 		}
-		got := []int{int(atomic.LoadUint32(&d.table.loads.Service[0].Established)), ofClients, d.Legs(0), d.Legs(1)}
+		got := []int{int(atomic.LoadUint32(&d.table.loads.Service[0].Established)), ofClients, d.Servers.Legs(0), d.Servers.Legs(1)}
 		return slices.Equal(got, []int{connections, connections, legs0, legs1})
 	})
 }
@@ -399,7 +399,7 @@ func TestCountsStayExact(t *testing.T) {
 	d := p.planes[1]
 	echo(t, open[0], "after the takeover")
 	abort(open[0])
-	if err := errors.Join(d.SetServer(1, conn.ServerOut), d.Recheck(0)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(1, conn.ServerOut), d.Rechecks.Recheck(0)); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range open[1:] {
@@ -455,12 +455,12 @@ func TestJoinObeysLimit(t *testing.T) {
 		return c
 	}
 	first := login()
-	labtest.WaitFor(t, func() bool { return d.Legs(1) == 1 })
+	labtest.WaitFor(t, func() bool { return d.Servers.Legs(1) == 1 })
 	login()
 	labtest.WaitFor(t, func() bool { return drops(t, d, "server_full") > 0 })
 	hangUp(t, first)
 	expectJoin(t, results, 1)
-	if d.Legs(0) != 1 || d.Legs(1) != 1 {
-		t.Errorf("the servers have %d and %d legs, want one each", d.Legs(0), d.Legs(1))
+	if d.Servers.Legs(0) != 1 || d.Servers.Legs(1) != 1 {
+		t.Errorf("the servers have %d and %d legs, want one each", d.Servers.Legs(0), d.Servers.Legs(1))
 	}
 }

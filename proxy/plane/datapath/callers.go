@@ -2,11 +2,9 @@ package datapath
 
 import (
 	"maps"
-	"net/netip"
 	"slices"
 	"sync"
 
-	"sttcp/proxy/plane/ticket"
 	"sttcp/proxy/types/conn"
 )
 
@@ -58,41 +56,4 @@ func (c *callers) take(part conn.Part) []conn.RawTuple {
 		}
 	}
 	return slices.Collect(maps.Keys(taken))
-}
-
-// TakeCallers returns and forgets the clients of a part whose connections were terminated by the previous gateway's worker.
-// Call it after a takeover.
-func (r *Replication) TakeCallers(part conn.Part) []conn.RawTuple { return r.callers.take(part) }
-
-// NoteTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeCallers returns it too. It
-// stores them with the worker's direct connection from the address leg, and does nothing if that has ended.
-func (r *Replication) NoteTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
-	f := r.d.table.flows.find(conn.TupleBetween(leg, ticket.Door))
-	if f == noFlow {
-		return nil
-	}
-	e := &r.d.table.entries[f.slot()]
-	// The entry's lock would make the connection drop packets. If the slot has just been reused, a client gets a needless ACK.
-	e.Transfer = conn.RawTransfer{ClientPort: conn.BigEndian(clientPort), GatewayPort: conn.BigEndian(gatewayPort)}
-	return r.d.SendCommand(conn.ID{Slot: f.slot(), Generation: e.Generation}, conn.Command{Kind: conn.CommandReplicate})
-}
-
-// maxSampled limits the connections that SomeClients reads, so that a full table does not slow a takeover.
-const maxSampled = 16384
-
-// SomeClients returns the addresses of the clients in some parts, among the first maxSampled connections of the table.
-func (r *Replication) SomeClients(parts []conn.Part) []netip.Addr {
-	clients := map[netip.Addr]bool{}
-	sampled := 0
-	for slot := range r.d.index.liveSlots().all() {
-		if e := &r.d.table.entries[slot]; slices.Contains(parts, e.Part()) {
-			client, _ := e.CallerAddrs()
-			clients[client.Addr()] = true
-		}
-		sampled++
-		if sampled == maxSampled {
-			break
-		}
-	}
-	return slices.Collect(maps.Keys(clients))
 }

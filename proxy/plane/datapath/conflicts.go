@@ -32,18 +32,3 @@ func (c *conflicts) dropPart(part conn.Part) {
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.bySlot, func(_ uint32, each conn.Part) bool { return each == part })
 }
-
-// Conflicts returns, by service ID, the number of other gateways' connections that this gateway could not take over, because
-// its own connections occupied their slots.
-func (d *Datapath) Conflicts() map[uint16]int {
-	c := &d.replication.conflicts
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	counts := map[uint16]int{}
-	for _, part := range c.bySlot {
-		if !d.table.serves(part) { // otherwise the takeover has ended the connection
-			counts[part.Service()]++
-		}
-	}
-	return counts
-}

@@ -6,17 +6,59 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"sttcp/proxy/streams/order"
 	"sttcp/proxy/types/conn"
 )
 
+// Counters contains the data plane's counters. They start when the data plane is first loaded.
+type Counters struct {
+	Packets       uint64             `json:"packets"`        // number of packets that the data plane has handled for connections
+	Connections   uint64             `json:"connections"`    // number of connections that were opened
+	Switches      uint64             `json:"switches"`       // how often the primary of a connection has changed
+	CopiesLost    uint64             `json:"copies_lost"`    // number of copied parts of responses that did not reach the daemon
+	EndsLost      uint64             `json:"ends_lost"`      // number of closed connections that the data plane could not report
+	EventsRefused uint64             `json:"events_refused"` // number of events that exceeded their client's quota in the ring buffer
+	Passed        uint64             `json:"passed"`         // number of packets that were passed on to the gateway of their shard
+	StoreUsed     uint64             `json:"store_used"`     // bytes of the store that are in use now
+	StoreSize     uint64             `json:"store_size"`     // bytes; 0 if no service has two legs
+	Dropped       map[string]uint64  `json:"dropped"`        // number of dropped packets by reason
+	Services      map[uint16]Traffic `json:"-"`
+	Waits         map[uint16]Waits   `json:"-"` // by the ID of each server of a service with two legs
+}
+
+// Waits is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
+type Waits struct {
+	Responses     uint64        // responses that this server and another server have both begun
+	Behind, Ahead uint64        // long waits for this server, and for the other server
+	Time          time.Duration // sum of all waits for this server
+}
+
+// Traffic contains the counters of a service.
+type Traffic struct {
+	Connections, FromClient, ToClient uint64
+	DuplicateWrites                   uint64 // unsafe HTTP requests that both servers of a stateless service have got
+	Queued                            int    // number of clients in its queue now
+	Turns                             order.Counts
+}
+
+// Meters sums up the counters that the data plane keeps for each CPU.
+type Meters struct {
+	totals, traffic, waits *ebpf.Map // for the gateway, by service and by server
+
+	table    *table
+	services *ServiceBook
+	store    *Store
+	queues   *queues
+}
+
 // Counters returns the data plane's counters.
-func (d *Datapath) Counters() (Counters, error) {
+func (m *Meters) Counters() (Counters, error) {
 	var each []planeCounts
-	if err := d.objs.Counters.Lookup(uint32(0), &each); err != nil {
+	if err := m.totals.Lookup(uint32(0), &each); err != nil {
 		return Counters{}, fmt.Errorf("read counters: %w", err)
 	}
 	sum := Counters{Dropped: map[string]uint64{}}
-	sum.StoreUsed, sum.StoreSize = d.store.fill()
+	sum.StoreUsed, sum.StoreSize = m.store.fill()
 	for _, c := range each {
 		sum.Packets += c.Packets
 		sum.Connections += c.Connections
@@ -29,30 +71,30 @@ func (d *Datapath) Counters() (Counters, error) {
 			sum.Dropped[conn.DropReasonNames[reason]] += c.Drops[reason]
 		}
 	}
-	return sum, d.countServices(&sum)
+	return sum, m.countServices(&sum)
 }
 
 // ResetTraffic sets the counters of the service with an ID to 0.
-func (d *Datapath) ResetTraffic(service uint16) error {
-	d.table.resetTurnCounts(service)
-	if err := d.objs.ServiceTraffic.Put(uint32(service), make([]planeTraffic, ebpf.MustPossibleCPU())); err != nil {
-		return fmt.Errorf("reset counters of service %d: %w", service, err)
+func (m *Meters) ResetTraffic(service uint16) error {
+	m.table.token(service).resetTurnCounts()
+	if err := m.traffic.Put(uint32(service), make([]planeTraffic, ebpf.MustPossibleCPU())); err != nil {
+		return fmt.Errorf("reset counters of service %m: %w", service, err)
 	}
 	return nil
 }
 
 // countServices adds the traffic of each existing service, and the waits for its servers.
-func (d *Datapath) countServices(sum *Counters) error {
-	d.services.mu.Lock()
-	defer d.services.mu.Unlock()
+func (m *Meters) countServices(sum *Counters) error {
+	m.services.mu.Lock()
+	defer m.services.mu.Unlock()
 	sum.Services = map[uint16]Traffic{}
 	sum.Waits = map[uint16]Waits{}
-	for id, service := range d.services.byID {
+	for id, service := range m.services.byID {
 		var each []planeTraffic
-		if err := d.objs.ServiceTraffic.Lookup(uint32(id), &each); err != nil {
-			return fmt.Errorf("read counters of service %d: %w", id, err)
+		if err := m.traffic.Lookup(uint32(id), &each); err != nil {
+			return fmt.Errorf("read counters of service %m: %w", id, err)
 		}
-		t := Traffic{Queued: int(d.queues.lengths[id].Load()), Turns: d.table.turnCounts(id)}
+		t := Traffic{Queued: int(m.queues.lengths[id].Load()), Turns: m.table.token(id).turnCounts()}
 		for _, c := range each {
 			t.Connections += c.Connections
 			t.FromClient += c.FromClient
@@ -64,21 +106,21 @@ func (d *Datapath) countServices(sum *Counters) error {
 		t.FromClient = uint64(max(0, int64(t.FromClient)))
 		t.ToClient = uint64(max(0, int64(t.ToClient)))
 		sum.Services[id] = t
-		if err := d.countWaits(sum, service); err != nil {
+		if err := m.countWaits(sum, service); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (d *Datapath) countWaits(sum *Counters, service Service) error {
+func (m *Meters) countWaits(sum *Counters, service Service) error {
 	if service.Legs == 1 {
 		return nil
 	}
 	for _, server := range service.Servers {
 		var each []planeWaits
-		if err := d.objs.ServerWaits.Lookup(uint32(server.ID), &each); err != nil {
-			return fmt.Errorf("read counters of server %d: %w", server.ID, err)
+		if err := m.waits.Lookup(uint32(server.ID), &each); err != nil {
+			return fmt.Errorf("read counters of server %m: %w", server.ID, err)
 		}
 		var w Waits
 		for _, c := range each {

@@ -1,159 +1,234 @@
 package datapath
 
 import (
-	"net/netip"
-	"time"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"sync"
 
-	"sttcp/configs"
-	"sttcp/proxy/protocol/session"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/bpfmap"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/servers/queue"
 	"sttcp/proxy/streams/order"
-	"sttcp/proxy/support/origin"
-	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
+	"sttcp/takeover/replica"
 )
 
-const (
-	// MaxConnections is the maximum size of the connection table. A higher slot number would not fit into a cell of the flow
-	// table.
-	MaxConnections = 1 << (flowBits - flowEndBits)
-)
+// Datapath is the daemon's handle on the data plane in the kernel. It creates the components, and owns the kernel objects
+// that they use. All may be used concurrently. The lock order is services, index, ports.
+type Datapath struct {
+	Network     *Network
+	Services    *ServiceBook
+	Switches    *Switches
+	Servers     *Servers
+	Rechecks    *RecheckQueue
+	Queries     *Queries
+	Commands    *Commands
+	EventReader *EventReader
+	Store       *Store
+	Meters      *Meters
+	Upkeep      *Upkeep
+	Pulse       *Pulse
+	Roles       *Roles
+	Replication *Replication
 
-// LegPorts are the gateway's source ports towards servers with SourceVIP.
-var LegPorts = configs.PortRange{First: firstPort, Last: lastPort}
-
-// Config describes the data plane's connection table.
-type Config struct {
-	Dir          string // directory for the pinned maps, on a bpffs
-	Connections  int    // size of the connection table, at most MaxConnections; an existing table is resized, see Slots
-	NeedsNoStore bool   // no service has two legs, see StoreSize
-	Replicates   bool   // other gateways get the connections, see Changes
-	TracesAll    bool   // the flight recorder is always on, see trace.AllVariable
-
-	Shortages *origin.Shortages // learns of a full store; may be nil
-	KeySeed   *[32]byte         // secret from which all gateways derive the same key of digests; nil: a random key
-
-	fewerPorts   uint32 // for tests: the ports of each source address; 0: all
-	hasNoReserve bool   // for tests: one address may take all slots and ports
+	cfg     Config
+	objs    planeObjects
+	pins    bpffs.Dir
+	net     *netlink.Handle // for the network namespace in which Open was called
+	relay   *relay.Relay
+	table   *table
+	name    string // see Table
+	closing sync.Once
 }
 
-// SourceMode determines the source address of packets to servers.
-type SourceMode uint8
-
-const (
-	// SourceVIP is an address of the gateway, so that the servers' packets return to it.
-	SourceVIP = SourceMode(planeSourceModeSOURCE_VIP)
-	// SourceClient is the client's own address and port. The servers must route their replies through the gateway.
-	SourceClient = SourceMode(planeSourceModeSOURCE_CLIENT)
-)
-
-// MaxServers is the maximum number of servers of a service.
-const MaxServers = int(planeConstantC_SERVICE_SERVERS)
-
-// Service is a service with its addresses, ports and servers.
-type Service struct {
-	ID           uint16 // unique number from 0 to 1023
-	VirtualIP    string // name of the virtual IP; its services move between gateways together
-	Destinations []netip.Addr
-	Ports        []configs.PortRange // empty: all ports
-	Source       SourceMode
-	Servers      []Server        // at most MaxServers
-	Legs         int             // number of servers for each connection: 1 or 2
-	Balance      configs.Balance // the method in force
-	AllBackups   bool            // backup servers share the connections; otherwise the first one gets them
-	MSS          uint16          // largest MSS that fits the routes to all servers; 0: 1460
-	LagLimit     time.Duration   // a server that is behind the other one for longer is dropped
-	KeepAlive    time.Duration   // silence of a client after which it gets keep-alives; 0: it gets none
-	IdleTimeout  time.Duration   // a connection without data for so long is reset; 0: never. At most 20 days, as KeepAlive
-	IsHTTP       bool            // IdleTimeout spares a client that waits for a response
-	IsFTP        bool            // the worker's direct connections may go to data ports
-	ProxyHeader  int             // version of the PROXY header that the servers get; 0: none
-	Stateful     bool            // the servers keep the same data; the data plane drops their legs only in state ServerOut
-	Leased       bool            // the data plane answers clients only while it has a lease, see SetLease
-
-	MaxConn          int          // limit of established connections; further clients wait. 0: none
-	MaxConnPerClient int          // the same for each client address
-	Queue            queue.Limits // for clients that wait at the service's or a server's MaxConn, while Events runs; zero: no queue
-	isExempt         bool         // no limit applies, because the legs to the stand-ins count for these connections
-
-	Shards     []*configs.Shard // by their numbers; none unless all gateways have Destinations
-	Spreads    bool             // all shards get new connections; otherwise only the first shard
-	NeedsLoads bool             // count replicated connections at once, because a limit or the balancing depends on them
-
-	Termination conn.Termination
-	ParentID    uint16 // with TerminationDirect: ID of the service to which the callers connect
-
-	HoldLimit      time.Duration // how long a response of a stateless service waits for the backup; 0: not at all
-	CopiesRequests bool          // Handler.View also gets the heads of the clients' requests
-	HasMasks       bool          // only the daemon can tell whether responses with different bytes are equivalent
-
-	Serialize order.Timeouts // when a connection's turn to send ends; zero: requests are not serialized
-
-	AwaitsPromotion bool // a new client that no server accepts waits, instead of being refused
-
-	HasSession     bool // Handler.Tap gets the connections' streams
-	MovesOnFailure bool // with HasSession and one leg: after the server's FIN or RST, the connection waits for another server
-	Resumes        bool // with HasSession: responses are digested even with one leg, and taps omit HTTP bodies
+// Open loads the programs, reuses the maps that are pinned in the directory, and creates the data plane's own
+// interfaces. Call it in the gateway's network namespace. The data plane forwards packets after Attach and SetServices.
+func Open(cfg Config) (*Datapath, error) {
+	if cfg.Connections < 1 || cfg.Connections > MaxConnections {
+		return nil, fmt.Errorf("open datapath: %d connections, want 1 to %d", cfg.Connections, MaxConnections)
+	}
+	d := &Datapath{cfg: cfg, pins: bpffs.Dir(cfg.Dir)}
+	if err := d.open(); err != nil {
+		return nil, fmt.Errorf("open datapath: %w", errors.Join(err, d.closeObjects()))
+	}
+	return d, nil
 }
 
-// Server is a server of a service, with the route to it. One without an address gets no connections.
-type Server struct {
-	catalog.Server
-	Interface int        // index of the interface that leads to the server
-	Source    netip.Addr // with SourceVIP: source address of packets to the server
-	// MoreSources are further source addresses of its legs, with SourceVIP; at most configs.MaxSourceAddresses.
-	MoreSources []netip.Addr
-
-	behind netip.Addr // if Address is a stand-in: the address of the real server
+func (d *Datapath) open() (err error) {
+	if err := d.pins.Create(); err != nil {
+		return err
+	}
+	if d.net, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
+		return fmt.Errorf("open netlink: %w", err)
+	}
+	if d.relay, err = relay.Open(d.net, uint16(planeConstantC_ETH_P_COMMAND)); err != nil {
+		return err
+	}
+	spec, err := loadPlane()
+	if err != nil {
+		return fmt.Errorf("read programs: %w", err)
+	}
+	l := &loader{cfg: d.cfg, pins: d.pins, net: d.net, relay: d.relay}
+	err = l.load(spec)
+	d.objs = l.objs // also after an error, so that they are closed
+	if err != nil {
+		return err
+	}
+	if err := l.ports.unpinOtherBanks(); err != nil {
+		return err
+	}
+	table, err := mapTable(&d.objs.planeMaps, l.flowKey, d.cfg.Connections)
+	if err != nil {
+		return err
+	}
+	if d.Store, err = openStore(table, &d.objs.planeMaps, l.storeID); err != nil {
+		return err
+	}
+	d.name = l.name
+	d.Network = &Network{
+		interfaces: d.objs.Interfaces, routes: d.objs.HostRoutes, listeners: d.objs.Listeners, workerListeners: d.objs.WorkerListeners,
+		steer: d.objs.Steer, admit: d.objs.Admit, net: d.net, hooks: l.hooks, relay: d.relay, pins: d.pins,
+	}
+	d.assemble(table, l.ports, layoutOf(spec))
+	d.EventReader.inherited = l.inherited
+	d.Servers.doubtAllAfterAbsence()
+	if err := table.readKey(d.cfg.KeySeed); err != nil {
+		return err
+	}
+	return errors.Join(l.hooks.AttachCut(), l.hooks.Attach(d.relay.In))
 }
 
-// NoServer is used instead of a server's ID if there is no server.
-const NoServer uint16 = 1<<16 - 1
+// assemble repairs the table after a possible crash, and creates the components that use the table. Each component gets only
+// earlier components.
+func (d *Datapath) assemble(t *table, ports *portBook, l layout) {
+	t.repair()
+	ports.entries = t.entries
+	d.table = t
+	objs := &d.objs
+	schedule := newSchedule(t, d.cfg.Replicates)
+	index := newIndex(t, schedule, objs.Recount)
+	d.Pulse = &Pulse{globals: t.globals, replicates: d.cfg.Replicates}
+	d.Switches = &Switches{globals: t.globals}
+	d.Services = &ServiceBook{
+		table: t, switches: d.Switches, ports: ports, schedule: schedule, primary: map[uint16]uint16{},
+		maps: serviceMaps{objs.Services, objs.Destinations, objs.Addresses, objs.ShardAddresses, objs.Spreads},
+	}
+	d.Queries = &Queries{table: t, index: index, services: d.Services}
+	d.Commands = &Commands{table: t, services: d.Services, ports: ports, relay: d.relay}
 
-// Handler gets the data plane's events, one after the other.
-type Handler interface {
-	// A view, a tap and their data are valid until the call returns.
-	View(*conn.View)
-	Tap(*conn.Tap)
-	CheckPort(conn.PortCheck)
-	Lost(conn.Lost)
-	FailedOver(conn.Failover)
-	Ended(conn.Ended)
-	// LegEnded reports a leg that Ended will not: a joining leg takes its place, or its connection is direct.
-	LegEnded(conn.Conn, conn.Leg)
-	// Activity returns what the servers are doing for a connection, given the client's bytes up to the sequence number
-	// requestEnd.
-	Activity(id conn.ID, requestEnd uint32) session.Activity
-	Flush() // follows a batch of events, and comes every 20 ms for a second after it
+	d.Rechecks = &RecheckQueue{
+		table: t, index: index, services: d.Services, relay: d.relay, until: map[uint16]int{}, wake: make(chan struct{}, 1),
+	}
+	doubts := make(chan struct{}, 1)
+	d.Servers = &Servers{table: t, index: index, rechecks: d.Rechecks, doubts: doubts}
+	d.Upkeep = &Upkeep{
+		table: t, index: index, schedule: schedule, services: d.Services, ports: ports, store: d.Store, rechecks: d.Rechecks,
+		relay: d.relay, doubts: doubts, evictor: evictor{store: d.Store, relay: d.relay, shortages: d.cfg.Shortages},
+	}
+
+	queues := &queues{table: t, services: d.Services, relay: d.relay, pins: d.pins, byService: map[uint16]*queue.Queue{}}
+	tokens := &tokens{table: t, services: d.Services, pins: d.pins, commands: d.Commands, byService: map[uint16]*order.Queue{}}
+	d.EventReader = &EventReader{table: t, services: d.Services, buffer: objs.Events, queues: queues, tokens: tokens}
+	d.Meters = &Meters{
+		totals: objs.Counters, traffic: objs.ServiceTraffic, waits: objs.ServerWaits,
+		table: t, services: d.Services, store: d.Store, queues: queues,
+	}
+
+	distrust := &distrust{globals: t.globals, byPart: map[conn.Part]replica.Trust{}}
+	d.Roles = &Roles{table: t, services: d.Services, distrust: distrust}
+	d.Replication = &Replication{
+		table: t, index: index, services: d.Services, ports: ports, store: d.Store, commands: d.Commands, roles: d.Roles,
+		replicated: newCodec(l, replicatedParts), exact: newCodec(l, exactParts), distrust: distrust,
+		conflicts: conflicts{bySlot: map[uint32]conn.Part{}}, callers: callers{bySlot: map[uint32]caller{}},
+	}
 }
 
-// Counters contains the data plane's counters. They start when the data plane is first loaded.
-type Counters struct {
-	Packets       uint64             `json:"packets"`        // number of packets that the data plane has handled for connections
-	Connections   uint64             `json:"connections"`    // number of connections that were opened
-	Switches      uint64             `json:"switches"`       // how often the primary of a connection has changed
-	CopiesLost    uint64             `json:"copies_lost"`    // number of copied parts of responses that did not reach the daemon
-	EndsLost      uint64             `json:"ends_lost"`      // number of closed connections that the data plane could not report
-	EventsRefused uint64             `json:"events_refused"` // number of events that exceeded their client's quota in the ring buffer
-	Passed        uint64             `json:"passed"`         // number of packets that were passed on to the gateway of their shard
-	StoreUsed     uint64             `json:"store_used"`     // bytes of the store that are in use now
-	StoreSize     uint64             `json:"store_size"`     // bytes; 0 if no service has two legs
-	Dropped       map[string]uint64  `json:"dropped"`        // number of dropped packets by reason
-	Services      map[uint16]Traffic `json:"-"`
-	Waits         map[uint16]Waits   `json:"-"` // by the ID of each server of a service with two legs
+// Key returns the secret key with which the data plane digests responses. The caller must not change it.
+func (d *Datapath) Key() *conn.Key { return &d.table.key }
+
+// stashMap is the stash in which a daemon leaves its sessions.
+const stashMap = "stash"
+
+// Stash saves batches for the next daemon, which reads them with Unstash. No batch may be empty. Remove deletes the stash.
+func (d *Datapath) Stash(batches [][]byte) error {
+	if len(batches) == 0 {
+		return nil
+	}
+	if err := d.pins.Stash(stashMap, batches); err != nil {
+		return fmt.Errorf("leave sessions in %s: %w", d.pins.Pin(stashMap), err)
+	}
+	return nil
 }
 
-// Waits is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
-type Waits struct {
-	Responses     uint64        // responses that this server and another server have both begun
-	Behind, Ahead uint64        // long waits for this server, and for the other server
-	Time          time.Duration // sum of all waits for this server
+// Unstash passes the batches that the former daemon has left to apply, and erases them. A batch is valid until apply
+// returns. The error joins those of apply.
+func (d *Datapath) Unstash(apply func(batch []byte) error) error {
+	if err := d.pins.Unstash(stashMap, apply); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read sessions from %s: %w", d.pins.Pin(stashMap), err)
+	}
+	return nil
 }
 
-// Traffic contains the counters of a service.
-type Traffic struct {
-	Connections, FromClient, ToClient uint64
-	DuplicateWrites                   uint64 // unsafe HTTP requests that both servers of a stateless service have got
-	Queued                            int    // number of clients in its queue now
-	Turns                             order.Counts
+// Table returns the name of the connection table, which is unique among all tables on all hosts.
+func (d *Datapath) Table() string { return d.name }
+
+// Slots returns the size of the table. It is larger than Config.Connections until a table has shrunk.
+func (d *Datapath) Slots() int { return len(d.table.entries) }
+
+// Tickets returns a new file for ticket.Open. The caller closes it. The tickets outlive the daemon and an upgrade.
+func (d *Datapath) Tickets() (*os.File, error) { return bpfmap.File(d.objs.Tickets, "tickets") }
+
+// Loads returns a new file for loads.Open. The caller closes it.
+func (d *Datapath) Loads() (*os.File, error) { return bpfmap.File(d.objs.Loads, "loads") }
+
+// Close closes the daemon's access to the data plane, which continues to forward packets.
+func (d *Datapath) Close() (err error) {
+	d.closing.Do(func() { err = d.closeObjects() })
+	return err
+}
+
+func (d *Datapath) closeObjects() error {
+	err := d.objs.planePrograms.Close()
+	if d.objs.Entries != nil {
+		err = errors.Join(err, d.objs.planeMaps.Close())
+	}
+	if d.relay != nil {
+		err = errors.Join(err, d.relay.Close())
+	}
+	if d.net != nil {
+		d.net.Close()
+	}
+	return err
+}
+
+// Remove removes the data plane and all its connections from the kernel.
+func (d *Datapath) Remove() error {
+	_, err := attach.RemoveAll(d.net, d.pins)
+	if err = errors.Join(err, d.Close(), d.pins.Remove()); err != nil {
+		return fmt.Errorf("remove datapath: %w", err)
+	}
+	return nil
+}
+
+// Remove removes the data plane that a former daemon of any version has left, and describes each removed object. dir is that
+// daemon's Config.Dir. A directory without the data plane's pins stays.
+func Remove(dir string) (removed []string, err error) {
+	removed, err = attach.RemoveAll(&netlink.Handle{}, bpffs.Dir(dir))
+	pins, pinErr := bpffs.Dir(dir).List()
+	if len(pins) > 0 {
+		if pinErr = bpffs.Dir(dir).Remove(); pinErr == nil {
+			removed = append(removed, "the pinned maps in "+dir)
+		}
+	}
+	if err = errors.Join(err, pinErr); err != nil {
+		return removed, fmt.Errorf("remove datapath: %w", err)
+	}
+	return removed, nil
 }

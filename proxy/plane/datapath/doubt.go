@@ -22,34 +22,6 @@ const (
 	unwatchedFor = 10 * time.Second
 )
 
-// Doubt records that some servers may have restarted and lost their connections. Their legs are marked conn.Leg.Unheard until
-// they answer a probe. Until then, no connection switches from a drained server to such a leg. The mark survives a restart of
-// the daemon.
-func (d *Datapath) Doubt(servers ...uint16) {
-	now := max(planeClock(), 1)
-	for _, id := range servers {
-		atomic.StoreUint32(&d.table.globals.DoubtedAt[id&maxServerID], now)
-	}
-	d.table.marks.touchEstablished()
-	select {
-	case d.doubts <- struct{}{}:
-	default:
-	}
-}
-
-// doubtAllAfterAbsence calls Doubt for all servers if no daemon has run for unwatchedFor.
-func (d *Datapath) doubtAllAfterAbsence() {
-	aliveAt := atomic.LoadUint32(&d.table.globals.AliveAt)
-	if aliveAt == 0 || conn.Elapsed(planeClock(), aliveAt) < unwatchedFor {
-		return
-	}
-	all := make([]uint16, maxServerID+1)
-	for id := range all {
-		all[id] = uint16(id)
-	}
-	d.Doubt(all...)
-}
-
 func (t *table) doubtedAt(e *planeEntry, l int) uint32 {
 	return atomic.LoadUint32(&t.globals.DoubtedAt[e.Server[l]&maxServerID])
 }
@@ -105,4 +77,22 @@ func (t *table) probesOf(id conn.ID) (probes []relay.Command) {
 		}
 	}
 	return probes
+}
+
+// describe returns the connection of an entry, with what the states of its servers mean for its legs.
+func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
+	c := e.Decode(slot, now)
+	c.IsForeign = !t.serves(e.Part())
+	return t.withoutEvicted(t.withUnheard(c, e))
+}
+
+// withoutEvicted clears Up on the legs to servers in state ServerOut. It anticipates the data plane, which drops these legs
+// only at the connection's next packet or recheck.
+func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
+	for i, leg := range c.Legs {
+		if t.serverState(leg.Server) == conn.ServerOut {
+			c.Legs[i].Up = false
+		}
+	}
+	return c
 }

@@ -35,7 +35,9 @@ func TestEnds(t *testing.T) {
 		"the client closes": {conn.EndClientClosed, func(c *net.TCPConn) { c.Close() }},
 		"the client resets": {conn.EndClientReset, func(c *net.TCPConn) { _ = c.SetLinger(0); c.Close() }},
 		"an operator kills": {conn.EndKilled, func(c *net.TCPConn) {
-			_ = d.Connections(func(x conn.Conn) bool { return d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil })
+			_ = d.Queries.Connections(func(x conn.Conn) bool {
+				return d.Commands.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil
+			})
 		}},
 	}
 	for name, x := range ends {
@@ -131,7 +133,7 @@ func TestFlood(t *testing.T) {
 	for range 3 {
 		echo(t, l.client.dial(t, vip), "hello")
 	}
-	err := d.Connections(func(c conn.Conn) bool {
+	err := d.Queries.Connections(func(c conn.Conn) bool {
 		if c.State != conn.StateOpening {
 			open++
 		}

@@ -1,11 +1,27 @@
 package datapath
 
 import (
+	"net/netip"
 	"runtime"
 	"sync/atomic"
+	"time"
 
 	"sttcp/proxy/types/conn"
 )
+
+// halfOpenFor is how long servers repeat their SYN-ACK. After that time, a half-open connection no longer
+// exists at the servers.
+const halfOpenFor = time.Minute
+
+// settle is how long after the end of a connection the servers' last acknowledgements can arrive.
+const settle = time.Second
+
+// otherTenure is the tenure of connections that another gateway serves (replicate.h).
+const otherTenure = 1<<32 - 1
+
+// hopExpired is subtracted from the current time to mark a cached next hop as expired, in ms. The margin is needed because
+// the data plane's coarse clock lags behind the daemon's.
+const hopExpired = 1000
 
 // planeEntry is an entry of the connection table. It adds the methods that only this package needs.
 type planeEntry struct{ conn.RawEntry }
@@ -55,3 +71,49 @@ func (e *planeEntry) read() planeEntry {
 }
 
 func (e *planeEntry) unlock() { atomic.StoreUint32(&e.Lock, 0) }
+
+// mayHaveMissed reports whether a server lacks data of a closed connection, or may still be working on them.
+func (e *planeEntry) mayHaveMissed(leg int, now uint32) bool {
+	return e.lacksData(leg) || e.wasInSync(leg) && e.owesResponse(leg) && conn.Elapsed(now, e.SeenAt) < settle
+}
+
+// lacksData reports whether a server lacks data of the client that the other one has, like lacking_legs in conn.h.
+func (e *planeEntry) lacksData(leg int) bool {
+	c := &e.Conn
+	has := c.Leg[leg].RcvNxt
+	return e.wasInSync(0) && e.wasInSync(1) && conn.Before(has, c.Leg[1-leg].RcvNxt) && conn.Before(has, e.EndOfRequests())
+}
+
+// owesResponse reports whether a leg's server has sent less of the response than the client has.
+func (e *planeEntry) owesResponse(leg int) bool {
+	wasRefused := e.Conn.Sent.Iss == 0
+	return !wasRefused && conn.Before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
+}
+
+// isReplicated reports whether another gateway could recover the connection. That excludes legs to stand-ins, which are on
+// this host's loopback interface, and the worker's direct connections, which have no second server to compare.
+func (e *planeEntry) isReplicated() bool {
+	return !e.HasTermination() || e.Termination == conn.TerminationClients
+}
+
+// An orphan is a connection whose client was another gateway's worker, so it cannot continue after a takeover. The data plane
+// recovers it anyway, to detect whether a stateful server has missed data. A keep-alive to the orphan's address then draws a
+// RST from the host, and the data plane resets the servers.
+var orphans = netip.MustParsePrefix("127.79.0.0/16")
+
+// orphan changes a connection's client address to one that no socket uses. The original loopback address could collide with a
+// socket of this gateway's worker.
+func (e *planeEntry) orphan(slot uint32) {
+	address := orphans.Addr().As4()
+	address[2] = byte(slot >> 8)
+	address[3] = byte(slot)
+	end := &e.End[conn.Client]
+	// the door's port is privileged
+	end.To.Dst.Word = conn.WordsOf(netip.AddrFrom4(address))
+	end.To.Dport = end.To.Sport
+	end.Hop.Ifindex = uint32(loopbackIndex)
+}
+
+func (e *planeEntry) isOrphan() bool {
+	return e.HasTermination() && orphans.Contains(conn.AddrOf(e.End[conn.Client].To.Dst.Word))
+}

@@ -9,9 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/ringbuf"
 
 	"sttcp/proxy/plane/datapath/bpfmap"
+	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/types/conn"
 )
 
@@ -29,62 +31,28 @@ const (
 	closeGrace = 10 * time.Millisecond
 )
 
-// Events passes the data plane's events to h, and runs the queues for maxconn and serialize. When ctx ends, it passes on the
-// remaining events and returns. It returns an error if it cannot read the ring buffer, inherit the previous daemon's queues,
-// or save the queues for the next daemon. Only one call may run at a time.
-func (d *Datapath) Events(ctx context.Context, h Handler) (err error) {
-	events, err := bpfmap.OpenRing(d.objs.Events)
-	if err != nil {
-		return fmt.Errorf("open ring buffer of events: %w", err)
-	}
-	defer events.Close()
-	reader := d.events
-	lostQueues := reader.begin(events, h) // no reason to stop, because their clients retransmit
-	defer func() { err = errors.Join(err, lostQueues, reader.end()) }()
-	defer context.AfterFunc(ctx, events.Interrupt)()
-	reader.setSleeping(false) // a former daemon may have been killed in its sleep
-	defer reader.setSleeping(false)
-	atomic.StoreUint32(&d.table.globals.HasLeft, 0)
-	defer atomic.StoreUint32(&d.table.globals.HasLeft, 1)
-	lastEvent := time.Now()
-	for last := false; !last; {
-		last = ctx.Err() != nil // after the end of ctx, read the remaining events
-		timeout := pollEvery
-		if time.Since(lastEvent) > sleepAfter {
-			reader.setSleeping(true)
-			timeout = maxSleep
-		}
-		if reader.holdsChecks() {
-			timeout = closeGrace
-		}
-		if reader.hasQueues() {
-			timeout = min(timeout, queueEvery)
-		}
-		if wait := reader.untilNextTurn(); wait > 0 {
-			timeout = min(timeout, wait)
-		}
-		if err := events.Wait(timeout); err != nil {
-			return fmt.Errorf("wait for events: %w", err)
-		}
-		if events.HasEvents() {
-			lastEvent = time.Now()
-			reader.setSleeping(false)
-		}
-		if err := reader.read(); err != nil {
-			return err
-		}
-	}
-	return nil
+// Handler gets the data plane's events, one after the other.
+type Handler interface {
+	// A view, a tap and their data are valid until the call returns.
+	View(*conn.View)
+	Tap(*conn.Tap)
+	CheckPort(conn.PortCheck)
+	Lost(conn.Lost)
+	FailedOver(conn.Failover)
+	Ended(conn.Ended)
+	// LegEnded reports a leg that Ended will not: a joining leg takes its place, or its connection is direct.
+	LegEnded(conn.Conn, conn.Leg)
+	// Activity returns what the servers are doing for a connection, given the client's bytes up to the sequence number
+	// requestEnd.
+	Activity(id conn.ID, requestEnd uint32) session.Activity
+	Flush() // follows a batch of events, and comes every 20 ms for a second after it
 }
 
-// FlushEvents synchronously passes all pending events to the handler that was given to Events. Calls of the handler never
-// overlap. FlushEvents does nothing unless Events is running.
-func (d *Datapath) FlushEvents() error { return d.events.read() }
-
-// eventReader passes the events of the ring buffer to a handler.
-type eventReader struct {
+// EventReader passes the events of the ring buffer to a handler.
+type EventReader struct {
 	table    *table
-	services *serviceBook
+	services *ServiceBook
+	buffer   *ebpf.Map                     // the ring buffer
 	wakes    atomic.Pointer[chan struct{}] // see Asleep; only Events writes it
 
 	mu        sync.Mutex   // guards the fields below, and the calls of the handler
@@ -101,19 +69,87 @@ type eventReader struct {
 	tap  conn.Tap
 }
 
-func (r *eventReader) holdsChecks() bool {
+// Events passes the data plane's events to h, and runs the queues for maxconn and serialize. When ctx ends, it passes on the
+// remaining events and returns. It returns an error if it cannot read the ring buffer, inherit the previous daemon's queues,
+// or save the queues for the next daemon. Only one call may run at a time.
+func (r *EventReader) Events(ctx context.Context, h Handler) (err error) {
+	events, err := bpfmap.OpenRing(r.buffer)
+	if err != nil {
+		return fmt.Errorf("open ring buffer of events: %w", err)
+	}
+	defer events.Close()
+	lostQueues := r.begin(events, h) // no reason to stop, because their clients retransmit
+	defer func() { err = errors.Join(err, lostQueues, r.end()) }()
+	defer context.AfterFunc(ctx, events.Interrupt)()
+	r.setSleeping(false) // a former daemon may have been killed in its sleep
+	defer r.setSleeping(false)
+	atomic.StoreUint32(&r.table.globals.HasLeft, 0)
+	defer atomic.StoreUint32(&r.table.globals.HasLeft, 1)
+	lastEvent := time.Now()
+	for last := false; !last; {
+		last = ctx.Err() != nil // after the end of ctx, read the remaining events
+		timeout := pollEvery
+		if time.Since(lastEvent) > sleepAfter {
+			r.setSleeping(true)
+			timeout = maxSleep
+		}
+		if r.holdsChecks() {
+			timeout = closeGrace
+		}
+		if r.hasQueues() {
+			timeout = min(timeout, queueEvery)
+		}
+		if wait := r.untilNextTurn(); wait > 0 {
+			timeout = min(timeout, wait)
+		}
+		if err := events.Wait(timeout); err != nil {
+			return fmt.Errorf("wait for events: %w", err)
+		}
+		if events.HasEvents() {
+			lastEvent = time.Now()
+			r.setSleeping(false)
+		}
+		if err := r.read(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// FlushEvents synchronously passes all pending events to the handler that was given to Events. Calls of the handler never
+// overlap. FlushEvents does nothing unless Events is running.
+func (r *EventReader) FlushEvents() error { return r.read() }
+
+// Asleep lets the caller of Changes stop polling while the data plane is idle. Call it before each call of Changes. If it
+// returns a channel, there are no further changes until that channel is closed. If it returns nil, keep polling.
+func (r *EventReader) Asleep() <-chan struct{} {
+	if wakes := r.wakes.Load(); wakes != nil {
+		return *wakes
+	}
+	return nil
+}
+
+// QueuedSince returns when the first new client in a service's queue began to wait, or the zero time if no client waits.
+func (r *EventReader) QueuedSince(service uint16) time.Time {
+	if since := r.queues.oldest[service&maxID].Load(); since != nil {
+		return *since
+	}
+	return time.Time{}
+}
+
+func (r *EventReader) holdsChecks() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.checks) > 0
 }
 
-func (r *eventReader) hasQueues() bool {
+func (r *EventReader) hasQueues() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.queues.byService) > 0
 }
 
-func (r *eventReader) untilNextTurn() time.Duration {
+func (r *EventReader) untilNextTurn() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.tokens.wait
@@ -121,7 +157,7 @@ func (r *eventReader) untilNextTurn() time.Duration {
 
 // passChecks passes pending requests for port checks to the handler, and drops those that are obsolete. A request stays
 // pending while its FIN is younger than grace, unless the responses differ.
-func (r *eventReader) passChecks(now uint32, grace time.Duration) {
+func (r *EventReader) passChecks(now uint32, grace time.Duration) {
 	r.checks = slices.DeleteFunc(r.checks, func(event conn.RawEvent) (isDone bool) {
 		e, leg := r.table.entries[event.Slot].read(), int(event.Leg)
 		if e.Generation != event.Generation || !e.doubtsFIN(leg) {
@@ -137,7 +173,7 @@ func (r *eventReader) passChecks(now uint32, grace time.Duration) {
 
 // begin processes what the previous daemon has left: the taps from a replaced ring buffer, and the queues. These come first,
 // because they are older than all events in the current ring buffer.
-func (r *eventReader) begin(events *bpfmap.Ring, h Handler) error {
+func (r *EventReader) begin(events *bpfmap.Ring, h Handler) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.ring = events
@@ -149,7 +185,7 @@ func (r *eventReader) begin(events *bpfmap.Ring, h Handler) error {
 	return errors.Join(r.queues.inherit(), r.tokens.inherit())
 }
 
-func (r *eventReader) end() error {
+func (r *EventReader) end() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.passChecks(planeClock(), 0) // the next daemon will not get them
@@ -159,7 +195,7 @@ func (r *eventReader) end() error {
 
 // read passes on all events that wait now, and then serves the queues. With only a part of the events, an old response could end
 // the turn of a client that has sent its next request.
-func (r *eventReader) read() error {
+func (r *EventReader) read() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ring == nil {
@@ -182,14 +218,14 @@ func (r *eventReader) read() error {
 		r.passChecks(planeClock(), closeGrace)
 	}
 	r.queues.serve()
-	r.tokens.serve(r.handler)
+	r.tokens.serve(r.handler.Activity)
 	r.handler.Flush()
 	return nil
 }
 
 // setSleeping sets whether the data plane wakes the daemon for each event.
 // It writes only a change, because all CPUs read this memory.
-func (r *eventReader) setSleeping(isSleeping bool) {
+func (r *EventReader) setSleeping(isSleeping bool) {
 	if value := uint32(conn.Flag(isSleeping)); atomic.LoadUint32(&r.table.globals.IsSleeping) != value {
 		atomic.StoreUint32(&r.table.globals.IsSleeping, value)
 	}
@@ -203,16 +239,7 @@ func (r *eventReader) setSleeping(isSleeping bool) {
 	}
 }
 
-// Asleep lets the caller of Changes stop polling while the data plane is idle. Call it before each call of Changes. If it
-// returns a channel, there are no further changes until that channel is closed. If it returns nil, keep polling.
-func (d *Datapath) Asleep() <-chan struct{} {
-	if wakes := d.events.wakes.Load(); wakes != nil {
-		return *wakes
-	}
-	return nil
-}
-
-func (r *eventReader) handle(sample []byte) {
+func (r *EventReader) handle(sample []byte) {
 	h := r.handler
 	event, rest := bpfmap.Cut[conn.RawEvent](sample)
 	if event == nil || int(event.Slot) >= len(r.table.entries) {
@@ -259,7 +286,7 @@ func (r *eventReader) handle(sample []byte) {
 }
 
 // handleEnd handles the end of a connection or of a leg. e is the event's copy of the entry.
-func (r *eventReader) handleEnd(event *conn.RawEvent, e *planeEntry) {
+func (r *EventReader) handleEnd(event *conn.RawEvent, e *planeEntry) {
 	c := e.Decode(event.Slot, e.SeenAt)
 	if event.Kind == conn.EventLegEnd {
 		r.handler.LegEnded(c, e.DecodeLeg(int(event.Leg&1), e.SeenAt))
@@ -279,15 +306,9 @@ func (e *planeEntry) doubtsFIN(leg int) bool {
 	return e.Conn.Sent.Closed == 0 && e.IsLive() && e.HasLeg(leg)
 }
 
-func (r *eventReader) portCheck(event *conn.RawEvent, e *planeEntry) conn.PortCheck {
+func (r *EventReader) portCheck(event *conn.RawEvent, e *planeEntry) conn.PortCheck {
 	leg := int(event.Leg)
 	return conn.PortCheck{
 		ID: event.ID(), Service: event.Service, Leg: leg, Server: e.Server[leg], Addr: r.services.serverAddr(e, leg),
 	}
-}
-
-// timeOf converts a time of the data plane's clock to wall-clock time.
-func timeOf(at uint32) time.Time {
-	now := monotonic()
-	return time.Now().Add(-conn.Elapsed(now, at))
 }

@@ -69,7 +69,7 @@ func TestEventWakesSleepingDaemon(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	d.events.setSleeping(true)
+	d.EventReader.setSleeping(true)
 	woken := make(chan error, 1)
 	go func() { woken <- r.Wait(time.Hour) }()
 	if _, err := l.client.connect(netip.AddrPortFrom(vip4, port)); err == nil {
@@ -95,7 +95,7 @@ func TestChangeWakesSleepingDaemon(t *testing.T) {
 	l.echo(t)
 	l.events(t, d)
 	var woken <-chan struct{}
-	labtest.WaitFor(t, func() bool { woken = d.Asleep(); return woken != nil })
+	labtest.WaitFor(t, func() bool { woken = d.EventReader.Asleep(); return woken != nil })
 	l.client.dial(t, service4)
 	select {
 	case <-woken:
@@ -116,7 +116,7 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		"the responses differ": {func(e *planeEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
 	} {
 		got := &recorder{checks: make(chan conn.PortCheck, 3)}
-		r := &eventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}
+		r := &EventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}
 		e := &r.table.entries[0]
 		e.Conn.Phase, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.PhaseServing, conn.LegSynSent, closedAt
 		r.checks = []conn.RawEvent{{}}

@@ -27,14 +27,14 @@ func TestFTPTickets(t *testing.T) {
 	})
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		caller := callerAt(vip, 40000)
-		tk := directTicket(caller, d.services.byID[serviceTicket(caller).Service].Servers[0].ID)
+		tk := directTicket(caller, d.Services.byID[serviceTicket(caller).Service].Servers[0].ID)
 		for dataPort, firstWord := range map[uint16]string{0: "PROXY", port: "payload"} {
 			tk.DataPort = dataPort
 			c := w.dial(t, tk)
 			fmt.Fprintln(c, "payload")
 			expectLine(t, c, fmt.Sprint(caller.From.Addr(), " ", firstWord))
 		}
-		server := d.services.byID[tk.Service].Servers[0]
+		server := d.Services.byID[tk.Service].Servers[0]
 		l.server[0].listen(t, netip.AddrPortFrom(server.Address, 22), nil)
 		tk.DataPort = 22
 		_, err := w.try(tk)
@@ -47,10 +47,10 @@ func TestFTPWithoutWorkerBecomesOrphan(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 64, nil)
 	next := p.planes[1]
-	changed := next.services.get(0)
+	changed := next.Services.get(0)
 	changed.IsFTP = true
 	changed.Termination = conn.TerminationClients
-	if err := next.SetServices([]Service{changed}); err != nil {
+	if err := next.Services.SetServices([]Service{changed}); err != nil {
 		t.Fatal(err)
 	}
 	p.echo(t)
@@ -59,7 +59,7 @@ func TestFTPWithoutWorkerBecomesOrphan(t *testing.T) {
 	echo(t, c, "without the worker")
 	labtest.WaitFor(t, func() bool { return len(p.known(t, 1)) == 1 })
 	want := []conn.RawTuple{conn.TupleBetween(unmapped(c.LocalAddr()), vip)}
-	if got := next.replication.TakeCallers(0); !slices.Equal(got, want) {
+	if got := next.Replication.TakeCallers(0); !slices.Equal(got, want) {
 		t.Errorf("the successor would reset %v, want %v", got, want)
 	}
 	if next.table.flows.find(want[0]) != noFlow {

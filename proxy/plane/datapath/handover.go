@@ -7,40 +7,10 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/replica"
 )
-
-// connVersion versions the semantics of struct conn. Increase it if a connection cannot continue with an earlier build's
-// field values and zeros in the new fields. An upgrade or a handover then recovers each connection as after a crash.
-const connVersion = 4
-
-// Pause makes the data plane drop the packets of a part until a time, in nanoseconds of CLOCK_BOOTTIME. 0 ends a pause.
-func (d *Datapath) Pause(part conn.Part, until uint64) {
-	atomic.StoreUint64(&d.table.globals.Paused[part], until)
-}
-
-// DeferClients makes the data plane drop the SYNs of a part with termination until a deadline, given as for Pause. New
-// clients then retransmit their SYNs, and reach the gateway that takes over.
-func (d *Datapath) DeferClients(part conn.Part, until uint64) {
-	atomic.StoreUint64(&d.table.globals.Leaving[part], until)
-}
-
-// IsPaused reports whether a part is paused now, see Pause.
-func (d *Datapath) IsPaused(part conn.Part) bool {
-	return atomic.LoadUint64(&d.table.globals.Paused[part]) > BootTime()
-}
-
-// BootTime returns the time of CLOCK_BOOTTIME in nanoseconds.
-func BootTime() uint64 {
-	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &t) // cannot fail
-	return uint64(t.Nano())
-}
 
 // maxExact is the largest number of idle connections that a handover transfers with their exact state. Each connection
 // lengthens the pause by some microseconds.
@@ -49,13 +19,12 @@ const maxExact = 1 << 16
 // handedOver returns the slots whose exact state a handover may transfer. With more than maxExact idle connections, it
 // returns only the busy slots. The successor recovers the idle connections as after a crash.
 func (r *Replication) handedOver(parts []conn.Part) slotSet {
-	d := r.d
-	d.index.mu.Lock()
-	defer d.index.mu.Unlock()
-	d.index.refreshLocked(nil)
-	slots := slices.Clone(d.index.busy)
-	if d.index.resting(parts) <= maxExact {
-		for i, word := range d.table.marks.establishedSlots() {
+	r.index.mu.Lock()
+	defer r.index.mu.Unlock()
+	r.index.refreshLocked(nil)
+	slots := slices.Clone(r.index.busy)
+	if r.index.resting(parts) <= maxExact {
+		for i, word := range r.table.marks.establishedSlots() {
 			slots[i] |= word
 		}
 	}
@@ -66,21 +35,21 @@ func (r *Replication) handedOver(parts []conn.Part) slotSet {
 // yields the complete state of their connections. The batches form a separate stream, for the successor's ApplyHandover.
 func (r *Replication) HandOver(parts []conn.Part, until uint64, yield func(batch []byte) bool) {
 	for _, part := range parts {
-		r.d.Pause(part, until)
+		r.roles.Pause(part, until)
 	}
 	var b batch
 	layout := r.exact.layout()
 	layout.Tag = r.exactTag()
 	b.add(&replica.Batch{Layout: layout})
 	for slot := range r.handedOver(parts).all() {
-		e := r.d.table.entries[slot].read() // waits for a packet that came before the pause
-		isExact := e.Tenure == r.d.table.globals.Tenure[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
+		e := r.table.entries[slot].read() // waits for a packet that came before the pause
+		isExact := e.Tenure == r.table.globals.Tenure[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
 		isWanted := e.isReplicated() && slices.Contains(parts, e.Part())
 		if !e.IsLive() || !isExact || !isWanted {
 			continue
 		}
-		e, _ = r.d.store.withDigests(slot, e, &r.d.key) // otherwise the successor gives the proof up
-		r.d.services.addressToService(&e)
+		e, _ = r.store.withDigests(slot, e) // otherwise the successor gives the proof up
+		r.services.addressToService(&e)
 		b.addRecord(r.exact.encode(slot, &e, planeClock()))
 		if len(b) >= batchSize && !b.flush(yield) {
 			return
@@ -111,11 +80,11 @@ func (r *Replication) ApplyHandover(batch *replica.Batch) error {
 
 // continueExactly writes a connection of a handover to the table, under this gateway's tenure.
 func (r *Replication) continueExactly(slot uint32, e *planeEntry, now uint32) error {
-	if int(slot) >= len(r.d.table.entries) || !r.localize(e) {
+	if int(slot) >= len(r.table.entries) || !r.localize(e) {
 		return nil // the gateways' configurations differ
 	}
-	e.Tenure = atomic.LoadUint32(&r.d.table.globals.Tenure[e.Part()])
-	if own := r.d.table.entries[slot].read(); own.IsLive() && own.Tenure == e.Tenure-1 {
+	e.Tenure = atomic.LoadUint32(&r.table.globals.Tenure[e.Part()])
+	if own := r.table.entries[slot].read(); own.IsLive() && own.Tenure == e.Tenure-1 {
 		return nil // this gateway has forwarded its packets as a standby, so the other one's state is out of date
 	}
 	if c := &e.Conn; c.Phase.IsOpen() { // after its pause, the other gateway forwards packets that still reach it
@@ -150,13 +119,6 @@ func restartWaits(c *conn.RawConn, now uint32) {
 // exactTag hashes connVersion and the digests' key. A handover can transfer exact state only between gateways with the same
 // tag.
 func (r *Replication) exactTag() uint64 {
-	sum := sha256.Sum256(fmt.Append(nil, connVersion, r.d.key))
+	sum := sha256.Sum256(fmt.Append(nil, connVersion, r.table.key))
 	return binary.BigEndian.Uint64(sum[:])
-}
-
-// planeClock returns the time of the data plane's coarse clock in milliseconds. No later packet has an earlier time.
-func planeClock() uint32 {
-	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC_COARSE, &t) // cannot fail
-	return uint32(t.Nano() / int64(time.Millisecond))
 }

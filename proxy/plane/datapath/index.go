@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
@@ -20,20 +21,16 @@ import (
 //   - free: neither of these.
 type index struct {
 	table     *table
+	schedule  *schedule
 	recounter *ebpf.Program // see recount
 
-	mu         sync.Mutex
-	busy       slotSet
-	busyWords  slotSet // the words of busy that are not 0
-	groups     map[class]*group
-	numbered   map[uint32]*group     // the same groups by their numbers
-	lastGroup  uint32                // the number of the newest group
-	groupOf    []uint32              // by slot: the number of its group; 0 unless it is resting
-	limits     map[uint16]idleLimits // by service
-	sparedAt   map[uint32]uint32     // by slot: when the idle timeout has last spared a waiting client
-	timers     timers                // the next scheduled command of each established connection that this gateway serves
-	replicates bool                  // other gateways get the connections
-	crowded    bool                  // few slots are free, so keep-alives begin early
+	mu        *sync.Mutex // that of the schedule
+	busy      slotSet
+	busyWords slotSet // the words of busy that are not 0
+	groups    map[class]*group
+	numbered  map[uint32]*group // the same groups by their numbers
+	lastGroup uint32            // the number of the newest group
+	groupOf   []uint32          // by slot: the number of its group; 0 unless it is resting
 }
 
 // class is what all resting connections of a group have in common.
@@ -63,15 +60,12 @@ type group struct {
 	number uint32
 }
 
-func newIndex(t *table, recounter *ebpf.Program, replicates bool) *index {
-	slots, words := len(t.entries), len(t.marks.bits)
-	x := &index{
-		table: t, recounter: recounter, replicates: replicates, busy: make(slotSet, words), busyWords: make(slotSet, wordsFor(uint32(words))),
-		groups: map[class]*group{}, numbered: map[uint32]*group{}, groupOf: outsideHeap[uint32](slots), limits: map[uint16]idleLimits{},
-		sparedAt: map[uint32]uint32{},
+func newIndex(t *table, s *schedule, recounter *ebpf.Program) *index {
+	words := len(t.marks.bits)
+	return &index{
+		table: t, schedule: s, recounter: recounter, mu: s.mu, busy: make(slotSet, words), busyWords: make(slotSet, wordsFor(uint32(words))),
+		groups: map[class]*group{}, numbered: map[uint32]*group{}, groupOf: outsideHeap[uint32](len(t.entries)),
 	}
-	x.timers.init(slots)
-	return x
 }
 
 // join adds a slot to the count of a class.
@@ -150,7 +144,7 @@ func (x *index) classify(slot uint32, e *planeEntry, now uint32) {
 	x.leave(slot)
 	x.busy.remove(slot)
 	x.table.marks.setEstablished(slot, e.isEstablished())
-	x.setTimer(slot, e, now)
+	x.schedule.setTimer(slot, e, now)
 	switch {
 	case x.isBusy(e, now):
 		x.busy.add(slot)
@@ -242,35 +236,6 @@ func (c class) describe() conn.Conn {
 	return out
 }
 
-// Census calls yield for the connections that this gateway serves, except the worker's direct connections. Its cost does not
-// depend on the number of idle connections.
-//
-// A connection that is opening, waiting or lagging is yielded individually, with n = 1. Idle connections are aggregated: c
-// then represents n connections with the same part, state, servers and protection. Such a c has no ID, client, times or byte
-// counts, and its sequence numbers show only whether a leg is behind.
-func (d *Datapath) Census(yield func(c conn.Conn, n int)) {
-	var busy []conn.Conn
-	var groups []group
-	d.index.mu.Lock()
-	d.index.refreshLocked(func(slot uint32, e *planeEntry, now uint32) {
-		if e.IsLive() && d.table.serves(e.Part()) && !e.IsDirect() {
-			busy = append(busy, d.table.describe(slot, e, now))
-		}
-	})
-	for _, g := range d.index.groups {
-		groups = append(groups, *g)
-	}
-	d.index.mu.Unlock()
-	for _, c := range busy {
-		yield(c, 1)
-	}
-	for _, g := range groups {
-		if d.table.serves(g.class.part) {
-			yield(d.table.withoutEvicted(g.class.describe()), g.count)
-		}
-	}
-}
-
 // refreshedEstablishedSlots is like establishedSlots, but first corrects bits that are wrong because an earlier refresh raced
 // with the data plane, see setEstablished.
 func (x *index) refreshedEstablishedSlots() slotSet {
@@ -291,4 +256,15 @@ func (x *index) liveSlots() slotSet {
 		live.add(slot)
 	}
 	return live
+}
+
+// recount updates the data plane's counts for some slots of word i of the bitmaps, whose entries the daemon may have written.
+func recount(program *ebpf.Program, i int, slots uint64) error {
+	if program == nil {
+		return nil // a table without a kernel, in tests
+	}
+	if _, err := program.Run(&ebpf.RunOptions{Context: [2]uint64{uint64(i), slots}}); err != nil {
+		return fmt.Errorf("count connections: %w", err)
+	}
+	return nil
 }

@@ -46,7 +46,15 @@ func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Sess
 	var hasStandIns [2]bool
 	results := make(chan join.Result, 1000)
 	rules := session.NewRules(&configs.Service{Session: keys})
-	config := join.Config{Plane: d, OnResult: func(r join.Result) {
+	plane := struct {
+		*Datapath
+		*Queries
+		*Commands
+		*Servers
+		*Switches
+		*EventReader
+	}{d, d.Queries, d.Commands, d.Servers, d.Switches, d.EventReader}
+	config := join.Config{Plane: plane, OnResult: func(r join.Result) {
 		if r.Failure != join.Interrupted { // by a late heartbeat; the joiner then begins again
 			results <- r
 		}
@@ -61,7 +69,7 @@ func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Sess
 	described.Compare.Mask = []*regexp.Regexp{regexp.MustCompile(`X-Repeated: (?P<masked>\w+)\r`)}
 	server := configs.Server{Weight: 1}
 	for id := range uint16(2) {
-		hasStandIns[id] = d.services.byID[id].Termination == conn.TerminationStandIns
+		hasStandIns[id] = d.Services.byID[id].Termination == conn.TerminationStandIns
 		config.Services = append(config.Services, &catalog.Service{
 			ID: id, Config: described, Session: rules, Servers: []catalog.Server{{Server: server, ID: 0}, {Server: server, ID: 1}},
 		})
@@ -69,7 +77,7 @@ func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Sess
 	joiner := join.New(config)
 	states := [2]conn.ServerState{conn.ServerDown, conn.ServerDown}
 	setServer = func(server uint16, to conn.ServerState) {
-		if err := d.SetServer(server, to); err != nil {
+		if err := d.Servers.SetServer(server, to); err != nil {
 			t.Fatal(err)
 		}
 		states[server] = to
@@ -83,7 +91,7 @@ func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Sess
 	running.Go(func() { // without a daemon, the data plane cancels joins
 		beat := time.NewTicker(100 * time.Millisecond)
 		defer beat.Stop()
-		for t.Context().Err() == nil && d.Heartbeat(false) == nil {
+		for t.Context().Err() == nil && d.Pulse.Heartbeat(false) == nil {
 			<-beat.C
 		}
 	})

@@ -156,7 +156,7 @@ func (l *lab) load(t *testing.T, cfg Config) *Datapath {
 		if d, err = Open(cfg); err != nil {
 			return err
 		}
-		_, err = d.Attach(l.interfaces(t))
+		_, err = d.Network.Attach(l.interfaces(t))
 		return err
 	})
 	t.Cleanup(func() { d.Close() })
@@ -195,7 +195,7 @@ func (l *lab) serve(t *testing.T, d *Datapath, change func(*Service)) {
 		useSources(&s, netip.MustParseAddr("10.2.0.1"), netip.MustParseAddr("fd02::1"))
 		services = append(services, s)
 	}
-	if err := d.SetServices(services); err != nil {
+	if err := d.Services.SetServices(services); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -227,12 +227,12 @@ func (l *lab) admit(t *testing.T, d *Datapath) {
 		l.gateway.listen(t, netip.MustParseAddrPort(local), func(_, _ string, c syscall.RawConn) (err error) {
 			e := c.Control(func(fd uintptr) {
 				listeners = append(listeners, int(fd))
-				err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_BPF, d.AdmissionFilter().FD())
+				err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_BPF, d.Network.AdmissionFilter().FD())
 			})
 			return errors.Join(e, err)
 		})
 	}
-	l.gateway.do(t, func() error { return d.Steer(listeners, nil) })
+	l.gateway.do(t, func() error { return d.Network.Steer(listeners, nil) })
 }
 
 // pinDir returns a directory for pinned maps, which is removed after the test.

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +17,7 @@ import (
 
 	"sttcp/proxy/plane/datapath/attach"
 	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
@@ -160,4 +163,43 @@ func nameTable(entries *ebpf.Map) (string, error) {
 		return "", fmt.Errorf("name table of connections: the kernel gives maps no numbers")
 	}
 	return fmt.Sprintf("%s-%d", strings.TrimSpace(string(boot)), id), nil
+}
+
+// nextSize returns the table's size after this Open. The table grows at once. It shrinks in two steps, because a connection
+// cannot change its slot: first the data plane stops opening connections in the excess slots, and a later Open frees these
+// slots if they are unused.
+func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (size uint32, err error) {
+	size = former.MaxEntries()
+	if wanted >= size {
+		return wanted, nil
+	}
+	opensBeyond := was.Connections == 0 || was.Connections > int(wanted) // the former program still runs
+	if opensBeyond || !reflect.DeepEqual(was.Layout, now) {
+		return size, nil
+	}
+	err = bpfmap.WithValues(former, func(entries []planeEntry) error {
+		if !slices.ContainsFunc(entries[wanted:], func(e planeEntry) bool { return e.isNeeded() }) {
+			size = wanted
+		}
+		return nil
+	})
+	return size, err
+}
+
+// isNeeded reports whether an entry is in use, or shows that a stateful server has missed data.
+func (e *planeEntry) isNeeded() bool {
+	return e.isInUse() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
+}
+
+// keepCountsTogether ensures that the three maps of load.h are reused either all or not at all. They refer to each other and
+// to the table's size, so an upgrade cannot convert them one by one. It discards them, and recounts the connections.
+func keepCountsTogether(former, reused map[string]*ebpf.Map) {
+	names := []string{planeMapLoads, planeMapCharges, planeMapClients}
+	if !slices.ContainsFunc(names, func(name string) bool { return reused[name] == nil }) {
+		return
+	}
+	for _, name := range names {
+		delete(former, name)
+		delete(reused, name)
+	}
 }

@@ -75,7 +75,7 @@ func (s *synthetic) load(cfg Config) {
 		server.Port = at.Port()
 		service.Servers = append(service.Servers, server)
 	}
-	if err := d.SetServices([]Service{service}); err != nil {
+	if err := d.Services.SetServices([]Service{service}); err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -196,7 +196,7 @@ func (s *synthetic) wantFull() {
 }
 
 func (s *synthetic) count() (all int) {
-	s.Census(func(_ conn.Conn, n int) { all += n })
+	s.Queries.Census(func(_ conn.Conn, n int) { all += n })
 	return all
 }
 
@@ -262,12 +262,12 @@ func (s *synthetic) failover() (err error) {
 		err = errors.Join(err, s.request(n))
 	}
 	s.count()
-	return errors.Join(err, s.SetServer(2, conn.ServerDown), s.Recheck(0)) // no connection has this server, so the next round is the same
+	return errors.Join(err, s.Servers.SetServer(2, conn.ServerDown), s.Rechecks.Recheck(0)) // no connection has this server, so the next round is the same
 }
 
 // takeover does what the controller does when the gateway becomes active, and passes the first packet.
 func (s *synthetic) takeover() error {
-	return errors.Join(s.SetStandby(0, true), s.SetStandby(0, false), s.Recheck(0), s.request(0))
+	return errors.Join(s.Roles.SetStandby(0, true), s.Roles.SetStandby(0, false), s.Rechecks.Recheck(0), s.request(0))
 }
 
 // TestMillion compares a full table with one of a thousand connections. Only with STTCP_FULL=1 does it have a million, and

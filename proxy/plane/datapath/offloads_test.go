@@ -44,7 +44,7 @@ func TestLROIsSwitchedOff(t *testing.T) {
 			if before := c.owner.harmfulOffloads(t); !slices.Contains(before, "card rx-lro") {
 				t.Fatalf("harmful at first: %q, want the card's LRO", before)
 			}
-			d.DisableOffloads()
+			d.Network.DisableOffloads()
 			if after := c.owner.harmfulOffloads(t); after != nil {
 				t.Errorf("still on: %q", after)
 			}

@@ -67,7 +67,7 @@ func (l *lab) cutOff(t *testing.T, d *Datapath) {
 	t.Helper()
 	for i := range l.server {
 		l.server[i].unplug(t)
-		if err := d.SetServer(uint16(i), conn.ServerDown); err != nil {
+		if err := d.Servers.SetServer(uint16(i), conn.ServerDown); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -118,7 +118,7 @@ func TestNewClientWaits(t *testing.T) {
 		connected <- err
 	}()
 	labtest.WaitFor(t, func() (waits bool) {
-		err := d.Connections(func(c conn.Conn) bool {
+		err := d.Queries.Connections(func(c conn.Conn) bool {
 			waits = c.State == conn.StateOpening && c.Age > unreachableAfter+2*unreachableEvery
 			return !waits
 		})

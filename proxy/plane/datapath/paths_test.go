@@ -56,7 +56,7 @@ func newPathLab(t *testing.T) *pathLab {
 		l.gateway.addr(t, "eth0", hostPrefix(s.Destinations[0]).String())
 		l.gateway.addr(t, "eth1", inVersion('4', 2, 110+id).String()+"/32", inVersion('6', 2, 110+id).String()+"/128")
 	}
-	if err := l.plane.SetServices(services); err != nil {
+	if err := l.plane.Services.SetServices(services); err != nil {
 		t.Fatal(err)
 	}
 	l.admit(t, l.plane)
@@ -98,7 +98,7 @@ func (l *pathLab) unlockedRoute(t *testing.T) {
 
 func setRoutes(t *testing.T, d *Datapath, routes map[netip.Prefix]Route) {
 	t.Helper()
-	if err := d.SetRoutes(routes); err != nil {
+	if err := d.Network.SetRoutes(routes); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -181,7 +181,7 @@ func TestEveryPacketArrives(t *testing.T) {
 
 func listed(t *testing.T, d *Datapath) (all []conn.Conn) {
 	t.Helper()
-	if err := d.Connections(func(c conn.Conn) bool { all = append(all, c); return true }); err != nil {
+	if err := d.Queries.Connections(func(c conn.Conn) bool { all = append(all, c); return true }); err != nil {
 		t.Fatal(err)
 	}
 	return all
@@ -243,13 +243,13 @@ func TestTakeoverByTheHostOfBothEnds(t *testing.T) {
 	for _, c := range conns {
 		echo(t, c, "through the other gateway")
 	}
-	apply(t, p.planes[1], slices.Collect(p.planes[0].replication.Snapshot))
+	apply(t, p.planes[1], slices.Collect(p.planes[0].Replication.Snapshot))
 	standby.run(t, strings.ReplaceAll(moving, "VERB", "add"))
 	p.move(t, 1)
 	for _, c := range conns {
 		echo(t, c, "through this host")
 	}
-	if err := p.planes[1].SetServer(0, conn.ServerOut); err != nil {
+	if err := p.planes[1].Servers.SetServer(0, conn.ServerOut); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range conns {

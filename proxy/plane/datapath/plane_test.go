@@ -103,13 +103,13 @@ func TestServerLost(t *testing.T) {
 			c := l.client.dial(t, vip)
 			echo(t, c, "both servers")
 			l.server[0].unplug(t)
-			health := d.SetServer(0, conn.ServerDown)
+			health := d.Servers.SetServer(0, conn.ServerDown)
 			echo(t, c, "the second one alone")
 			if lost := <-r.lost; lost.Server != 0 {
 				t.Errorf("server %d was lost, want 0", lost.Server)
 			}
 			l.server[0].replug(t)
-			if err := errors.Join(health, d.SetServer(0, conn.ServerUp)); err != nil {
+			if err := errors.Join(health, d.Servers.SetServer(0, conn.ServerUp)); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -158,7 +158,7 @@ func (l *lab) handle(t *testing.T, d *Datapath, h Handler) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
-	go func() { done <- d.Events(ctx, h) }()
+	go func() { done <- d.EventReader.Events(ctx, h) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -174,7 +174,7 @@ func TestResponsesAreCopied(t *testing.T) {
 	d := l.open(t, nil)
 	l.echo(t)
 	r := l.events(t, d)
-	if err := d.Heartbeat(false); err != nil {
+	if err := d.Pulse.Heartbeat(false); err != nil {
 		t.Fatal(err)
 	}
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
@@ -191,8 +191,8 @@ func TestKill(t *testing.T) {
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		c := l.client.dial(t, vip)
 		echo(t, c, "hello")
-		err := d.Connections(func(x conn.Conn) bool {
-			if err := d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}); err != nil {
+		err := d.Queries.Connections(func(x conn.Conn) bool {
+			if err := d.Commands.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}); err != nil {
 				t.Error(err)
 			}
 			return true
@@ -216,9 +216,9 @@ func TestKillUnansweredHandshake(t *testing.T) {
 	}
 	l.beginHandshakes(t, 2000, 2000)
 	kill := func() (found int) {
-		err := d.Connections(func(x conn.Conn) bool {
+		err := d.Queries.Connections(func(x conn.Conn) bool {
 			found++
-			return d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil
+			return d.Commands.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -260,7 +260,7 @@ func TestTransfer(t *testing.T) {
 				t.Errorf("%d bytes from the client and %d to it were counted, want %d", e.FromClient, e.ToClient, size)
 			}
 		})
-		n, err := d.Counters()
+		n, err := d.Meters.Counters()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -287,7 +287,7 @@ func TestGoesOnWithoutDaemon(t *testing.T) {
 	d = l.load(t, Config{Dir: dir, Connections: 64})
 	echo(t, c, "with the next one")
 	n := 0
-	if err := d.Connections(func(conn.Conn) bool { n++; return true }); err != nil || n != 1 {
+	if err := d.Queries.Connections(func(conn.Conn) bool { n++; return true }); err != nil || n != 1 {
 		t.Errorf("%d connections (%v), want 1", n, err)
 	}
 }
@@ -392,8 +392,8 @@ func TestOtherFamily(t *testing.T) {
 				transfer(t, l.client.dial(t, vip), 5<<20)
 				c := l.client.dial(t, vip)
 				echo(t, c, "hello")
-				err := d.Connections(func(x conn.Conn) bool {
-					return errors.Join(d.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill})) == nil
+				err := d.Queries.Connections(func(x conn.Conn) bool {
+					return errors.Join(d.Commands.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill})) == nil
 				})
 				if err != nil {
 					t.Fatal(err)
@@ -440,7 +440,7 @@ func TestPortsAreUsedAgain(t *testing.T) {
 			c.Close()
 		}
 	})
-	n, err := d.Counters()
+	n, err := d.Meters.Counters()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -482,7 +482,7 @@ func TestNoResetWithoutPlane(t *testing.T) {
 				refuses(l.server[0], port+1)
 			}
 			l.gateway.do(t, func() error {
-				missing, err := d.Attach(l.interfaces(t))
+				missing, err := d.Network.Attach(l.interfaces(t))
 				if !slices.Equal(missing, []string{name}) {
 					t.Errorf("the data plane was missing on %v, want %s", missing, name)
 				}
@@ -575,7 +575,7 @@ func TestBalance(t *testing.T) {
 		echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
 	}
 	servers := map[uint16]int{}
-	err := d.Connections(func(c conn.Conn) bool {
+	err := d.Queries.Connections(func(c conn.Conn) bool {
 		servers[c.Legs[c.Primary].Server]++
 		return true
 	})
@@ -610,7 +610,7 @@ func TestManyServers(t *testing.T) {
 		t.Errorf("clients by heard server: %v, want some for each", heard)
 	}
 	for down := range uint16(len(l.server) - 1) {
-		if err := d.SetServer(down, conn.ServerDown); err != nil {
+		if err := d.Servers.SetServer(down, conn.ServerDown); err != nil {
 			t.Fatal(err)
 		}
 		for from, now := range l.legsOf(t, d, clients) {
@@ -636,7 +636,7 @@ func (l *lab) legsOf(t *testing.T, d *Datapath, clients []netip.Addr) map[netip.
 			}
 			defer c.Close()
 			echo(t, c, "hello")
-			return d.Connections(func(x conn.Conn) bool {
+			return d.Queries.Connections(func(x conn.Conn) bool {
 				if x.Client.String() != c.LocalAddr().String() {
 					return true
 				}

@@ -18,7 +18,6 @@ import (
 	"github.com/cilium/ebpf"
 
 	"sttcp/proxy/plane/datapath/bpfmap"
-	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -31,6 +30,9 @@ const (
 	// needPrecision is the shortest interval between two updates of a bank's neededAt.
 	needPrecision = 5 * time.Second
 )
+
+// address is an IP address as the key of a map.
+type address struct{ Word [4]uint32 }
 
 // bank is the ports of one source address.
 type bank struct {
@@ -203,9 +205,6 @@ func (book *portBook) noteNeed(a netip.Addr, now time.Time) {
 	}
 }
 
-// pool returns the source addresses of legs to a server.
-func (x *Server) pool() []netip.Addr { return append([]netip.Addr{x.Source}, x.MoreSources...) }
-
 // poolKey returns the key of a pool in the data plane's map. It is never 0.
 func poolKey(pool []netip.Addr) uint32 { return max(1, crc32.ChecksumIEEE(fmt.Append(nil, pool))) }
 
@@ -244,6 +243,11 @@ func (book *portBook) addPools(services map[uint16]Service) (map[uint32]planePoo
 		added[key] = pool
 	}
 	return added, nil
+}
+
+// keepOnlyPools removes all pools but those that addPools has returned.
+func (book *portBook) keepOnlyPools(pools map[uint32]planePool) error {
+	return bpfmap.Replace(book.poolMap, pools)
 }
 
 // freeShare returns the fraction of ports without an established connection, in the fullest pool.
@@ -400,22 +404,3 @@ func (book *portBook) refill(entries *ebpf.Map) (err error) {
 	}
 	return nil
 }
-
-// ResetFrom resets the connections that use a source address which the host no longer has, because the servers' replies
-// cannot arrive. It returns their number, and skips connections that other gateways serve.
-func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
-	b := d.ports.bankOf(source)
-	if b == nil {
-		return 0, nil
-	}
-	var kills []relay.Command
-	for place := range b.Port {
-		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
-		if e := d.ports.otherUser(p, noSlot); e != nil && d.table.serves(e.Part()) {
-			kills = append(kills, relay.Command{ID: conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, Kind: conn.CommandKill})
-		}
-	}
-	return len(kills), d.relay.Send(kills...)
-}
-
-const noSlot = 1<<32 - 1

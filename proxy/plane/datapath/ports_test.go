@@ -62,7 +62,7 @@ func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
 }
 
 func establishedPorts(d *Datapath, source netip.Addr) uint32 {
-	return d.ports.banks[source].EstablishedCount
+	return d.Services.ports.banks[source].EstablishedCount
 }
 
 // The time for which a bank stays does not begin anew with each daemon, or frequent reloads would keep all banks for ever.
@@ -71,13 +71,13 @@ func TestBanksAgeThroughReloads(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, withSecondSource)
 	lastNeed := time.Now().Add(-bankKeptFor / 2)
-	labtest.Must(t, d.ports.dropUnusedBanks(lastNeed))
+	labtest.Must(t, d.Services.ports.dropUnusedBanks(lastNeed))
 
 	d = l.load(t, d.cfg)
 	l.serve(t, d, nil)
 	hasBankAfter := func(age time.Duration) bool {
-		labtest.Must(t, d.ports.dropUnusedBanks(lastNeed.Add(age)))
-		return d.ports.bankOf(secondSource) != nil
+		labtest.Must(t, d.Services.ports.dropUnusedBanks(lastNeed.Add(age)))
+		return d.Services.ports.bankOf(secondSource) != nil
 	}
 	if !hasBankAfter(bankKeptFor - time.Second) {
 		t.Error("the bank of the former source address has gone early")
@@ -98,7 +98,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 	all := l.dialMany(t, ports, service4)
 	_, err := l.client.connect(service4)
 	wantRefusal(t, d, err, "no_port")
-	if free := d.ports.freeShare(); free != 0 {
+	if free := d.Services.ports.freeShare(); free != 0 {
 		t.Errorf("the share of free ports is %v", free)
 	}
 	all = append(all, l.dialMany(t, 3, netip.AddrPortFrom(vip6, port))...)
@@ -117,13 +117,13 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 
 	l.serve(t, d, nil) // the bank stays for its connections
 	later := time.Now().Add(2 * bankKeptFor)
-	if err := d.ports.dropUnusedBanks(later); err != nil {
+	if err := d.Services.ports.dropUnusedBanks(later); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range added {
 		echo(t, c, "still there")
 	}
-	if n, err := d.ResetFrom(secondSource); n != ports || err != nil {
+	if n, err := d.Commands.ResetFrom(secondSource); n != ports || err != nil {
 		t.Fatalf("%d connections are reset: %v", n, err)
 	}
 	for _, c := range added {
@@ -131,8 +131,8 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 			t.Fatalf("a client of the removed address reads %v, want a reset", err)
 		}
 	}
-	err = d.ports.dropUnusedBanks(later.Add(2 * bankKeptFor))
-	if pins, _ := filepath.Glob(d.ports.pinPrefix + "*"); err != nil || len(pins) != 2 {
+	err = d.Services.ports.dropUnusedBanks(later.Add(2 * bankKeptFor))
+	if pins, _ := filepath.Glob(d.Services.ports.pinPrefix + "*"); err != nil || len(pins) != 2 {
 		t.Errorf("the banks %v remain (%v), want one for each IP version", pins, err)
 	}
 	for _, c := range all {
@@ -242,7 +242,7 @@ func TestRecordWaitsForLockedEntry(t *testing.T) {
 	e := &d.table.entries[0]
 	e.lock()
 	time.AfterFunc(100*time.Millisecond, e.unlock) // as if a hypervisor had paused the processor that handles a packet
-	d.replication.write(0, &record)
+	d.Replication.write(0, &record)
 	if got := e.read(); !got.IsLive() {
 		t.Error("the record was left out")
 	}
@@ -252,7 +252,7 @@ func TestRecordWaitsForLockedEntry(t *testing.T) {
 // from a connection of this gateway.
 func TestRecordsClaimPorts(t *testing.T) {
 	d := tableOf(labtest.Rand(t), wordSlots)
-	template, b := d.table.entries[0], d.ports.banks[vip4]
+	template, b := d.table.entries[0], d.Services.ports.banks[vip4]
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
 	const place, isEstablished, hasEnded = 7, conn.PhaseRecovering, conn.PhaseClosed
@@ -260,7 +260,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 		e := template
 		e.Tenure, e.Conn.Phase, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
 		e.End[0].To.Sport, e.End[1].To.Sport = conn.BigEndian(firstPort+uint16(place)), conn.BigEndian(firstPort+uint16(place))
-		d.replication.write(slot, &e)
+		d.Replication.write(slot, &e)
 	}
 	want := func(what string, slot, established uint32) {
 		t.Helper()
@@ -291,7 +291,7 @@ func TestRecordKeepsItsSourceMode(t *testing.T) {
 	e.End[0].To = conn.RawTuple{}
 	e.End[1].To.Src, e.End[1].To.Sport = e.End[conn.Client].To.Dst, conn.BigEndian(firstPort)
 	e.End[conn.Client].To.Dport, e.End[1].To.Dport = conn.BigEndian(firstPort), conn.BigEndian(port)
-	if !d.replication.localize(&e) || len(e.bankedSources()) > 0 {
+	if !d.Replication.localize(&e) || len(e.bankedSources()) > 0 {
 		t.Errorf("the connection needs the banks of %v", e.bankedSources())
 	}
 }
@@ -311,7 +311,7 @@ func TestManySourceAddresses(t *testing.T) {
 
 	s = newSynthetic(t, many+few)
 	s.load(Config{Dir: s.cfg.Dir, Connections: s.cfg.Connections, fewerPorts: ports, hasNoReserve: true})
-	service, pool := s.services.byID[0], []netip.Addr{secondSource}
+	service, pool := s.Services.byID[0], []netip.Addr{secondSource}
 	for len(pool) < addresses {
 		pool = append(pool, pool[len(pool)-1].Next())
 	}
@@ -319,7 +319,7 @@ func TestManySourceAddresses(t *testing.T) {
 	for i := range service.Servers {
 		service.Servers[i].Source, service.Servers[i].MoreSources = pool[0], pool[1:]
 	}
-	if err := s.SetServices([]Service{service}); err != nil {
+	if err := s.Services.SetServices([]Service{service}); err != nil {
 		t.Fatal(err)
 	}
 	costOf := func(n int) time.Duration {

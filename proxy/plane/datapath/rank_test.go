@@ -26,7 +26,7 @@ func TestRankAgrees(t *testing.T) {
 				allBackups := seed%2 == 0
 				candidates := f.setRandomServers(t, random, Service{Legs: 2, Balance: method, AllBackups: allBackups})
 				request := balance.Request{Method: method, AllBackups: allBackups, Primary: random.IntN(len(candidates))}
-				if err := f.plane.SetActive(0, farmID(request.Primary)); err != nil {
+				if err := f.plane.Services.SetActive(0, farmID(request.Primary)); err != nil {
 					t.Fatal(err)
 				}
 				f.compareRanks(t, random, request, candidates)
@@ -62,7 +62,7 @@ func (f *farm) compareRanks(t *testing.T, random *rand.Rand, request balance.Req
 		changed.State = states[random.IntN(len(states))]
 		f.setState(t, changed.Index, changed.State)
 		for i := range candidates {
-			candidates[i].Legs = f.plane.Legs(farmID(i))
+			candidates[i].Legs = f.plane.Servers.Legs(farmID(i))
 		}
 		client := random.IntN(1 << 16)
 		request.Client = netip.AddrFrom4([4]byte{10, 75, byte(client >> 8), byte(client)})

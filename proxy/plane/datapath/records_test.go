@@ -229,11 +229,11 @@ func TestInvalidRecords(t *testing.T) {
 			}
 		}
 		before := slices.Clone(other.table.entries)
-		asStandby := receive(active.replication.Snapshot, damaged(other.replication.Apply))
+		asStandby := receive(active.Replication.Snapshot, damaged(other.Replication.Apply))
 		if !slices.Equal(other.table.entries, before) {
 			t.Errorf("%s: the standby has written a part of the batch", c.field)
 		}
-		asSuccessor := receive(slices.Values(handOver(active, 0)), damaged(other.replication.ApplyHandover))
+		asSuccessor := receive(slices.Values(handOver(active, 0)), damaged(other.Replication.ApplyHandover))
 		for _, err := range []error{asStandby, asSuccessor} {
 			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%s = %d: got %v, want %q", c.field, c.value, err, c.want)
@@ -244,7 +244,7 @@ func TestInvalidRecords(t *testing.T) {
 
 // handOver returns the batches of a handover of service 0.
 func handOver(d *Datapath, until uint64) [][]byte {
-	return slices.Collect(func(yield func([]byte) bool) { d.replication.HandOver([]conn.Part{0}, until, yield) })
+	return slices.Collect(func(yield func([]byte) bool) { d.Replication.HandOver([]conn.Part{0}, until, yield) })
 }
 
 // No server can tell a successor where the responses of a detached connection end.
@@ -254,7 +254,7 @@ func TestRecordOfDetached(t *testing.T) {
 	standby.table.globals.Standby[0], standby.table.entries[0].Tenure = 1, otherTenure
 	c := &active.table.entries[0].Conn
 	c.Phase, c.Sent.End, c.Leg[0].State = conn.PhaseDetached, responseEnd, conn.LegDropped
-	labtest.Must(t, receive(active.replication.Snapshot, standby.replication.Apply))
+	labtest.Must(t, receive(active.Replication.Snapshot, standby.Replication.Apply))
 	if e := &standby.table.entries[0]; e.Conn.Phase != conn.PhaseDetached || e.HasLeg(0) || e.Conn.Sent.End != responseEnd {
 		t.Errorf("the standby has %+v", e.Conn)
 	}

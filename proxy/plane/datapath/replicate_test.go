@@ -72,7 +72,7 @@ func (p *pair) replicate(t *testing.T) {
 	var running sync.WaitGroup
 	for i := range p.planes {
 		var stream replica.Reader
-		from, to := p.planes[i].replication, p.planes[1-i].replication
+		from, to := p.planes[i].Replication, p.planes[1-i].Replication
 		if err := receiveOn(&stream, from.Snapshot, to.Apply); err != nil {
 			t.Fatal(err)
 		}
@@ -99,7 +99,7 @@ func (p *pair) replicate(t *testing.T) {
 func (p *pair) move(t *testing.T, to int) {
 	t.Helper()
 	for id := range uint16(2) {
-		if err := errors.Join(p.planes[to].SetStandby(conn.PartIn(id, 0), false), p.planes[1-to].SetStandby(conn.PartIn(id, 0), true)); err != nil {
+		if err := errors.Join(p.planes[to].Roles.SetStandby(conn.PartIn(id, 0), false), p.planes[1-to].Roles.SetStandby(conn.PartIn(id, 0), true)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -266,7 +266,7 @@ func TestTakeoverWithServerLost(t *testing.T) {
 	labtest.WaitFor(t, func() bool { return len(p.known(t, 1)) == crowdSize })
 	p.server[0].unplug(t)
 	p.move(t, 1)
-	if err := p.planes[1].SetServer(0, conn.ServerDown); err != nil {
+	if err := p.planes[1].Servers.SetServer(0, conn.ServerDown); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(500 * time.Millisecond)
@@ -297,7 +297,7 @@ func TestCountAfterTakeover(t *testing.T) {
 	}
 	slot := connectionOf(t, p.planes[1], c).ID.Slot
 	labtest.WaitFor(t, func() bool { return p.planes[1].table.entries[slot].read().Conn.Client.Closed != 0 })
-	counters, err := p.planes[1].Counters()
+	counters, err := p.planes[1].Meters.Counters()
 	own, total := connectionOf(t, p.planes[1], c).FromClient, counters.Services[0].FromClient
 	if most := uint64(len("two\n")); err != nil || own > most || total > most {
 		t.Errorf("the connection has counted %d bytes, and its service %d: %v", own, total, err)
@@ -307,7 +307,7 @@ func TestCountAfterTakeover(t *testing.T) {
 // connectionOf returns what a data plane knows about a client's connection.
 func connectionOf(t *testing.T, d *Datapath, c net.Conn) (found conn.Conn) {
 	t.Helper()
-	err := d.Connections(func(x conn.Conn) bool {
+	err := d.Queries.Connections(func(x conn.Conn) bool {
 		if x.Client.String() == c.LocalAddr().String() {
 			found = x
 		}
@@ -341,7 +341,7 @@ func records(n int) (batches [][]byte) {
 
 func apply(t *testing.T, d *Datapath, batches [][]byte) {
 	t.Helper()
-	if err := receive(slices.Values(batches), d.replication.Apply); err != nil {
+	if err := receive(slices.Values(batches), d.Replication.Apply); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -359,7 +359,7 @@ func TestTakeoverOfMany(t *testing.T) {
 		labtest.WaitFor(t, func() bool { _, ok := p.known(t, 1)[addrPort(c.LocalAddr())]; return ok })
 		start = time.Now()
 		for id := range uint16(2) {
-			if err := p.planes[1].SetStandby(conn.PartIn(id, 0), false); err != nil {
+			if err := p.planes[1].Roles.SetStandby(conn.PartIn(id, 0), false); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -387,7 +387,7 @@ func TestSnapshot(t *testing.T) {
 	for range 3 {
 		echo(t, p.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
 	}
-	apply(t, p.planes[0], slices.Collect(p.planes[1].replication.Snapshot))
+	apply(t, p.planes[0], slices.Collect(p.planes[1].Replication.Snapshot))
 	if has, want := p.known(t, 0), p.known(t, 1); len(want) != 3 || !maps.Equal(has, want) {
 		t.Errorf("the other gateway has %v, want %v", has, want)
 	}
@@ -397,7 +397,7 @@ func TestSnapshot(t *testing.T) {
 func (p *pair) known(t *testing.T, gateway int) map[netip.AddrPort]uint32 {
 	t.Helper()
 	all := map[netip.AddrPort]uint32{}
-	err := p.planes[gateway].Connections(func(c conn.Conn) bool {
+	err := p.planes[gateway].Queries.Connections(func(c conn.Conn) bool {
 		all[c.Client] = c.Slot
 		return true
 	})
@@ -431,7 +431,7 @@ func TestStandbyIsSilent(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, nil)
 	l.echo(t)
-	if err := d.SetStandby(0, true); err != nil {
+	if err := d.Roles.SetStandby(0, true); err != nil {
 		t.Fatal(err)
 	}
 	refused := make(chan error, 1)
@@ -447,10 +447,10 @@ func TestStandbyIsSilent(t *testing.T) {
 		t.Fatalf("the client got a response: %v", err)
 	case <-time.After(500 * time.Millisecond):
 	}
-	if n, err := d.Counters(); err != nil || n.Dropped["not_admitted"] > 0 {
+	if n, err := d.Meters.Counters(); err != nil || n.Dropped["not_admitted"] > 0 {
 		t.Errorf("%v, %v", n.Dropped, err)
 	}
-	if err := d.SetStandby(0, false); err != nil {
+	if err := d.Roles.SetStandby(0, false); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-refused; err != nil { // the client has repeated its SYN
@@ -468,11 +468,11 @@ func TestLease(t *testing.T) {
 		t.Helper()
 		var now unix.Timespec
 		err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now)
-		if err = errors.Join(err, d.SetLease(0, uint64(now.Nano()+int64(of)))); err != nil {
+		if err = errors.Join(err, d.Switches.SetLease(0, uint64(now.Nano()+int64(of)))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := d.SetActive(0, 0); err != nil {
+	if err := d.Services.SetActive(0, 0); err != nil {
 		t.Fatal(err)
 	}
 	lease(time.Hour)
@@ -499,16 +499,16 @@ func TestLease(t *testing.T) {
 func FuzzApply(f *testing.F) {
 	f.Add(records(2)[0])
 	random := labtest.Rand(f)
-	f.Add(slices.Collect(tableOf(random, 2).replication.Snapshot)[0])
+	f.Add(slices.Collect(tableOf(random, 2).Replication.Snapshot)[0])
 	f.Add(handOver(tableOf(random, 2), 0)[0])
 	d := tableOf(random, 4)
 	clear(d.table.entries)
-	d.services.byID = map[uint16]Service{0: {Servers: []Server{serverAt(0, vip4)}}}
-	d.services.idsAt = map[netip.Addr][]uint16{vip4: {0}, vip6: {0}}
+	d.Services.byID = map[uint16]Service{0: {Servers: []Server{serverAt(0, vip4)}}}
+	d.Services.idsAt = map[netip.Addr][]uint16{vip4: {0}, vip6: {0}}
 	f.Fuzz(func(t *testing.T, encoded []byte) {
 		if batch, err := new(replica.Reader).Decode(encoded); err == nil {
-			_ = d.replication.Apply(batch)
-			_ = d.replication.ApplyHandover(batch)
+			_ = d.Replication.Apply(batch)
+			_ = d.Replication.ApplyHandover(batch)
 		}
 	})
 }
@@ -524,14 +524,14 @@ func TestHandoverAfterRoute(t *testing.T) {
 	exact := handOver(p.planes[0], 0)
 	next := p.planes[1]
 	p.move(t, 1)
-	if err := next.SetStandby(0, true); err != nil {
+	if err := next.Roles.SetStandby(0, true); err != nil {
 		t.Fatal(err)
 	}
 	echo(t, c, "at the standby")
-	if err := errors.Join(next.SetStandby(0, false), receive(slices.Values(exact), next.replication.ApplyHandover)); err != nil {
+	if err := errors.Join(next.Roles.SetStandby(0, false), receive(slices.Values(exact), next.Replication.ApplyHandover)); err != nil {
 		t.Fatal(err)
 	}
-	for slot := range next.index.liveSlots().all() {
+	for slot := range next.Queries.index.liveSlots().all() {
 		e := next.table.entries[slot].read() // a late packet may begin its recovery, but only a new response settles that
 		if next.table.isForwardedHere(&e) && e.Conn.Takeover == conn.TakeoverSettled {
 			t.Error("the predecessor's old state counts as exact")
@@ -546,8 +546,8 @@ func TestHandoverRestartsWaits(t *testing.T) {
 	p := newPair(t, 64, func(s *Service) { s.Stateful = true })
 	p.echo(t)
 	former, next := p.planes[0], p.planes[1]
-	labtest.Must(t, former.SetActive(0, 0), next.SetActive(0, 0))
-	former.SetGate(0, true) // one server will respond alone
+	labtest.Must(t, former.Services.SetActive(0, 0), next.Services.SetActive(0, 0))
+	former.Switches.SetGate(0, true) // one server will respond alone
 	c := p.client.dial(t, netip.AddrPortFrom(vip4, port))
 	echo(t, c, "both servers")
 	p.server[1].unplug(t)
@@ -565,7 +565,7 @@ func TestHandoverRestartsWaits(t *testing.T) {
 
 	handedOverAt := planeClock()
 	exact := handOver(former, 0)
-	labtest.Must(t, next.SetStandby(0, false), receive(slices.Values(exact), next.replication.ApplyHandover))
+	labtest.Must(t, next.Roles.SetStandby(0, false), receive(slices.Values(exact), next.Replication.ApplyHandover))
 	if lag, since, probes := backup(next); lag != conn.LagBehind || probes > 0 || int32(since-handedOverAt) < 0 {
 		t.Errorf("the backup has the lag %d since %d, and %d probes; the handover was at %d", lag, since, probes, handedOverAt)
 	}
@@ -578,11 +578,11 @@ func TestRecoveryAfterOverlap(t *testing.T) {
 	p.echo(t)
 	c := p.client.dial(t, netip.AddrPortFrom(vip4, port))
 	echo(t, c, "through the first")
-	labtest.WaitFor(t, func() bool { return p.planes[1].ServicesInUse()[0] })
-	labtest.Must(t, p.planes[1].SetStandby(0, false))
+	labtest.WaitFor(t, func() bool { return p.planes[1].Queries.ServicesInUse()[0] })
+	labtest.Must(t, p.planes[1].Roles.SetStandby(0, false))
 	p.route(t, 1)
 	echo(t, c, "through the second")
 	p.move(t, 0)
-	p.planes[0].replication.NoteOverlap([]conn.Part{0})
+	p.planes[0].Replication.NoteOverlap([]conn.Part{0})
 	echo(t, c, "through the first again")
 }

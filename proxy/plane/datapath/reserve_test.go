@@ -40,7 +40,7 @@ func TestHandshakesAtOnceLeaveTheReserve(t *testing.T) {
 			_, err := second.Write([]byte("hello"))
 			labtest.Must(t, err)
 			labtest.WaitFor(t, func() bool {
-				n, err := d.Counters()
+				n, err := d.Meters.Counters()
 				return err == nil && n.Dropped[reason] > 0
 			})
 			if got := establishedInTable(d); got != mostOfOrigin {

@@ -45,7 +45,7 @@ func TestResume(t *testing.T) {
 	set, _ := l.startJoiner(t, d, 1, httpSession)
 	set(0, conn.ServerUp)
 	set(1, conn.ServerUp)
-	if err := d.Heartbeat(false); err != nil {
+	if err := d.Pulse.Heartbeat(false); err != nil {
 		t.Fatal(err)
 	}
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
@@ -111,7 +111,7 @@ func TestOutline(t *testing.T) {
 		{"HEAD in a pipeline", "HTTP/1.1 200 OK\r\nContent-Length: 40000\r\n\r\n", "HTTP/1.1 204 OK\r\n\r\n", false, false},
 	} {
 		t.Run(each.name, func(t *testing.T) {
-			if err := d.Heartbeat(false); err != nil {
+			if err := d.Pulse.Heartbeat(false); err != nil {
 				t.Fatal(err)
 			}
 			c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
@@ -141,8 +141,8 @@ func TestOutline(t *testing.T) {
 func awaitFIN(t *testing.T, d *Datapath) (isParked bool) {
 	t.Helper()
 	labtest.WaitFor(t, func() (isDecided bool) {
-		_ = d.Connections(func(c conn.Conn) bool {
-			st, _ := d.Progress(c.ID)
+		_ = d.Queries.Connections(func(c conn.Conn) bool {
+			st, _ := d.Queries.Progress(c.ID)
 			isParked = st.Phase == conn.PhaseParked
 			isDecided = isParked || st.IsClosing
 			return true
@@ -208,7 +208,7 @@ func TestFloodOfEndsLeavesRoomInRing(t *testing.T) {
 			_, err = io.Copy(io.Discard, c)
 			labtest.Must(t, err, c.Close())
 		}
-		counters, err := d.Counters()
+		counters, err := d.Meters.Counters()
 		labtest.Must(t, err)
 		return counters.EndsLost
 	}

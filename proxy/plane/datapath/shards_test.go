@@ -82,9 +82,9 @@ func (p *sharingPair) configureOne(t *testing.T, gateway int, order ...int) {
 	useSources(&s, p.shards[0].AddressLike(vip4), p.shards[0].AddressLike(vip6))
 	d := p.planes[gateway]
 	for number, shard := range order {
-		labtest.Must(t, d.SetStandby(conn.PartIn(0, uint8(number)), p.holders[shard] != gateway))
+		labtest.Must(t, d.Roles.SetStandby(conn.PartIn(0, uint8(number)), p.holders[shard] != gateway))
 	}
-	labtest.Must(t, d.SetServices([]Service{s}))
+	labtest.Must(t, d.Services.SetServices([]Service{s}))
 }
 
 // dialMany opens connections of both IP versions. After each connection it waits until both gateways know it. Gateways with
@@ -101,12 +101,12 @@ func (p *sharingPair) dialMany(t *testing.T) (all []*net.TCPConn) {
 
 func (p *sharingPair) known(t *testing.T, gateway int) []conn.Conn {
 	t.Helper()
-	return slices.Collect(func(yield func(conn.Conn) bool) { labtest.Must(t, p.planes[gateway].Connections(yield)) })
+	return slices.Collect(func(yield func(conn.Conn) bool) { labtest.Must(t, p.planes[gateway].Queries.Connections(yield)) })
 }
 
 func (p *sharingPair) counters(t *testing.T, gateway int) Counters {
 	t.Helper()
-	counters, err := p.planes[gateway].Counters()
+	counters, err := p.planes[gateway].Meters.Counters()
 	labtest.Must(t, err)
 	return counters
 }
@@ -194,7 +194,7 @@ func TestShardGetsPacketOnce(t *testing.T) {
 	p.configure(t, 101)
 	c := p.client.dial(t, netip.AddrPortFrom(vip4, port))
 	echo(t, c, "before")
-	labtest.Must(t, p.planes[1].SetStandby(0, true), p.hosts[1].IP("addr del %v/32 dev lo", p.shards[0].AddressLike(vip4)))
+	labtest.Must(t, p.planes[1].Roles.SetStandby(0, true), p.hosts[1].IP("addr del %v/32 dev lo", p.shards[0].AddressLike(vip4)))
 	labtest.Must(t, c.CloseWrite())
 	labtest.WaitFor(t, func() bool { return p.counters(t, 1).Dropped["other_shard"] >= 2 })
 	if passed := p.counters(t, 1).Passed; passed > 0 {
@@ -207,7 +207,7 @@ func TestShardLostWithoutDaemon(t *testing.T) {
 	t.Parallel()
 	p := newSharingPair(t, true, 0)
 	p.place(t, 101, 1)
-	labtest.Must(t, p.planes[1].SetStandby(0, false))
+	labtest.Must(t, p.planes[1].Roles.SetStandby(0, false))
 	p.dialMany(t)
 }
 

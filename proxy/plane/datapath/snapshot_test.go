@@ -49,8 +49,8 @@ func tableOf(random *rand.Rand, n int) *Datapath {
 		spec: &ebpf.MapSpec{}, perBank: bankPorts, banks: map[netip.Addr]*bank{vip4: {planeBank: &planeBank{}}},
 	}
 	d.assemble(t, ports, ownLayout())
-	d.services.byID = map[uint16]Service{0: {Destinations: []netip.Addr{vip4}, Ports: []configs.PortRange{{First: port, Last: port}}}}
-	d.services.idsAt = map[netip.Addr][]uint16{vip4: {0}}
+	d.Services.byID = map[uint16]Service{0: {Destinations: []netip.Addr{vip4}, Ports: []configs.PortRange{{First: port, Last: port}}}}
+	d.Services.idsAt = map[netip.Addr][]uint16{vip4: {0}}
 	return d
 }
 
@@ -65,7 +65,7 @@ func BenchmarkSnapshot(b *testing.B) {
 		size := 0
 		for b.Loop() {
 			batches, size = nil, 0
-			for batch := range active.replication.Snapshot {
+			for batch := range active.Replication.Snapshot {
 				batches, size = append(batches, batch), size+len(batch)
 			}
 		}
@@ -73,7 +73,7 @@ func BenchmarkSnapshot(b *testing.B) {
 	})
 	b.Run("apply", func(b *testing.B) {
 		for b.Loop() {
-			if err := receive(slices.Values(batches), standby.replication.Apply); err != nil {
+			if err := receive(slices.Values(batches), standby.Replication.Apply); err != nil {
 				b.Fatal(err)
 			}
 		}
@@ -83,7 +83,7 @@ func BenchmarkSnapshot(b *testing.B) {
 // A snapshot that has waited for its stream leaves out the connections that another gateway has taken over meanwhile.
 func TestSnapshotStopsAtTakeover(t *testing.T) {
 	d, batches := tableOf(labtest.Rand(t), 2000), 0
-	for range d.replication.Snapshot {
+	for range d.Replication.Snapshot {
 		batches++
 		d.table.globals.Standby[0] = 1
 	}
@@ -97,7 +97,7 @@ func TestSnapshotForSmallerTable(t *testing.T) {
 	random := labtest.Rand(t)
 	active, standby := tableOf(random, 20), tableOf(random, 10)
 	standby.table.globals.Standby[0] = 1
-	if err := receive(active.replication.Snapshot, standby.replication.Apply); !errors.Is(err, replica.ErrNoRoom) {
+	if err := receive(active.Replication.Snapshot, standby.Replication.Apply); !errors.Is(err, replica.ErrNoRoom) {
 		t.Errorf("got %v, want %v", err, replica.ErrNoRoom)
 	}
 	if standby.table.entries[9].Conn.Client.Iss != active.table.entries[9].Conn.Client.Iss {
@@ -113,11 +113,11 @@ func TestHandoverIsBounded(t *testing.T) {
 		d.table.marks.touch(slot)
 	}
 	busy(7)
-	if got := slices.Collect(d.replication.handedOver([]conn.Part{0}).all()); !slices.Equal(got, []uint32{7}) {
+	if got := slices.Collect(d.Replication.handedOver([]conn.Part{0}).all()); !slices.Equal(got, []uint32{7}) {
 		t.Errorf("%d connections, want only the busy one", len(got))
 	}
 	busy(8)
-	if got := slices.Collect(d.replication.handedOver([]conn.Part{0}).all()); len(got) != len(d.table.entries) {
+	if got := slices.Collect(d.Replication.handedOver([]conn.Part{0}).all()); len(got) != len(d.table.entries) {
 		t.Errorf("%d connections, want all", len(got))
 	}
 }

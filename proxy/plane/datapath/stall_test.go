@@ -37,11 +37,11 @@ func TestClientDoesNotRead(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, false)
 	d := l.open(t, func(s *Service) { s.Stateful, s.LagLimit = true, time.Second })
-	d.SetGate(0, true) // no daemon releases the bytes that the servers split differently
+	d.Switches.SetGate(0, true) // no daemon releases the bytes that the servers split differently
 	r := l.events(t, d)
 	l.echo(t)
 	l.server[1].run(t, "sysctl -qw net.ipv4.tcp_rmem='4096 131072 131072'")
-	if err := errors.Join(d.SetServer(0, conn.ServerUp), d.SetActive(0, 0)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))

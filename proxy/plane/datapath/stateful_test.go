@@ -17,7 +17,9 @@ import (
 // recheckAll makes the data plane decide again about all connections.
 func recheckAll(t *testing.T, d *Datapath) {
 	t.Helper()
-	err := d.Connections(func(c conn.Conn) bool { return d.SendCommand(c.ID, conn.Command{Kind: conn.CommandRecheck}) == nil })
+	err := d.Queries.Connections(func(c conn.Conn) bool {
+		return d.Commands.SendCommand(c.ID, conn.Command{Kind: conn.CommandRecheck}) == nil
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,31 +52,31 @@ func TestStateful(t *testing.T) {
 		if vip.Addr().Is6() {
 			id = 1
 		}
-		if err := errors.Join(d.SetServer(0, conn.ServerUp), d.SetActive(id, 0)); err != nil {
+		if err := errors.Join(d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(id, 0)); err != nil {
 			t.Fatal(err)
 		}
 		c := l.client.dial(t, vip)
 		echo(t, c, "both servers")
 
-		d.SetFrozen(id, true)
+		d.Switches.SetFrozen(id, true)
 		waits(t, c, "frozen")
-		d.SetFrozen(id, false)
+		d.Switches.SetFrozen(id, false)
 		recheckAll(t, d)
 		expectLine(t, c, "frozen")
 
-		silent := d.SetActive(id, NoServer)
+		silent := d.Services.SetActive(id, NoServer)
 		waits(t, c, "nobody speaks")
-		heard := d.SetActive(id, 0)
+		heard := d.Services.SetActive(id, 0)
 		recheckAll(t, d)
 		expectLine(t, c, "nobody speaks")
 
 		l.server[0].unplug(t)
-		down := d.SetServer(0, conn.ServerDown)
+		down := d.Servers.SetServer(0, conn.ServerDown)
 		waits(t, c, "the first server is lost")
 		if lost := <-r.lost; lost.Server != 0 || lost.Why != conn.LostSilent {
 			t.Errorf("%+v was reported, want that server 0 is silent", lost)
 		}
-		out := errors.Join(d.SetServer(0, conn.ServerOut), d.SetActive(id, 1))
+		out := errors.Join(d.Servers.SetServer(0, conn.ServerOut), d.Services.SetActive(id, 1))
 		recheckAll(t, d)
 		expectLine(t, c, "the first server is lost")
 		echo(t, c, "the second one alone")
@@ -91,20 +93,20 @@ func TestRemovedService(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Stateful = true })
 	l.echo(t)
-	if err := errors.Join(d.SetServer(0, conn.ServerUp), d.SetActive(0, 0)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	echo(t, c, "configured")
-	services := slices.Collect(maps.Values(d.services.byID))
-	if err := d.SetServices(nil); err != nil {
+	services := slices.Collect(maps.Values(d.Services.byID))
+	if err := d.Services.SetServices(nil); err != nil {
 		t.Fatal(err)
 	}
 	echo(t, c, "removed")
-	if err := d.SetServices(services); err != nil {
+	if err := d.Services.SetServices(services); err != nil {
 		t.Fatal(err)
 	}
-	if active := d.Active(0); active != NoServer {
+	if active := d.Switches.Active(0); active != NoServer {
 		t.Errorf("server %d is active for a new service", active)
 	}
 }
@@ -139,7 +141,7 @@ func replyEarly(t *testing.T, stateful bool, greeting string) {
 			_, _ = io.Copy(c, c)
 		}()
 	}
-	if err := errors.Join(d.SetServer(0, conn.ServerUp), d.SetActive(0, 0)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
 	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
@@ -148,7 +150,7 @@ func replyEarly(t *testing.T, stateful bool, greeting string) {
 	if err := <-early; !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("the slower server's first read ended with %v, want no data yet", err)
 	}
-	if err := errors.Join(d.SetServer(0, conn.ServerOut), d.SetActive(0, 1)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(0, conn.ServerOut), d.Services.SetActive(0, 1)); err != nil {
 		t.Fatal(err)
 	}
 	recheckAll(t, d)
@@ -161,10 +163,10 @@ func statefulClient(t *testing.T) (*lab, *Datapath, *net.TCPConn) {
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Stateful = true })
 	l.echo(t)
-	if err := errors.Join(d.SetServer(0, conn.ServerUp), d.SetActive(0, 0)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
-	d.SetGate(0, true) // the tests let one server respond alone
+	d.Switches.SetGate(0, true) // the tests let one server respond alone
 	return l, d, l.client.dial(t, netip.AddrPortFrom(vip4, port))
 }
 
@@ -175,7 +177,7 @@ func TestRequestMissed(t *testing.T) {
 	l.server[1].unplug(t)
 	echo(t, c, "request")
 	l.server[1].replug(t)
-	if err := errors.Join(d.SetServer(0, conn.ServerOut), d.SetActive(0, 1)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(0, conn.ServerOut), d.Services.SetActive(0, 1)); err != nil {
 		t.Fatal(err)
 	}
 	recheckAll(t, d)
@@ -193,16 +195,16 @@ func TestMissedBeforeTakeover(t *testing.T) {
 	e.Conn.Client.SndNxt, e.Conn.Leg[0].RcvNxt, e.Conn.Leg[1].RcvNxt = 100, 100, 50
 	e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegDropped, conn.LegDropped
 	d.table.marks.touch(7)
-	if a, _ := d.Missed(0); a != 0 {
+	if a, _ := d.Servers.Missed(0); a != 0 {
 		t.Fatalf("server 0 has missed %d connections, want 0", a)
 	}
-	if b, _ := d.Missed(1); b != 1 {
+	if b, _ := d.Servers.Missed(1); b != 1 {
 		t.Fatalf("server 1 has missed %d connections, want 1", b)
 	}
-	if err := errors.Join(d.SetStandby(0, true), d.SetStandby(0, false)); err != nil {
+	if err := errors.Join(d.Roles.SetStandby(0, true), d.Roles.SetStandby(0, false)); err != nil {
 		t.Fatal(err)
 	}
-	if n, _ := d.Missed(1); n != 0 {
+	if n, _ := d.Servers.Missed(1); n != 0 {
 		t.Errorf("missed after a takeover: %d connections, want 0", n)
 	}
 }
@@ -218,17 +220,17 @@ func TestMissedBeforeReturn(t *testing.T) {
 	e.Conn.Client.SndNxt, e.Conn.Leg[0].RcvNxt, e.Conn.Leg[1].RcvNxt = 100, 100, 50
 	e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegDropped, conn.LegDropped
 	d.table.marks.touch(7)
-	if missed, settling := d.Missed(1); missed+settling != 1 {
+	if missed, settling := d.Servers.Missed(1); missed+settling != 1 {
 		t.Fatalf("%d missed and %d settling connections, want one", missed, settling)
 	}
-	if err := d.SetServer(1, conn.ServerOut); err != nil {
+	if err := d.Servers.SetServer(1, conn.ServerOut); err != nil {
 		t.Fatal(err)
 	}
-	d.ClearMissed(1)
-	if err := d.SetServer(1, conn.ServerUp); err != nil {
+	d.Servers.ClearMissed(1)
+	if err := d.Servers.SetServer(1, conn.ServerUp); err != nil {
 		t.Fatal(err)
 	}
-	if missed, settling := d.Missed(1); missed+settling != 0 {
+	if missed, settling := d.Servers.Missed(1); missed+settling != 0 {
 		t.Errorf("after the return: %d missed and %d settling connections, want none", missed, settling)
 	}
 }
@@ -245,7 +247,7 @@ func TestMissedAtTheEnd(t *testing.T) {
 	}
 	seen := 0
 	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		missed, settling := d.Missed(1)
+		missed, settling := d.Servers.Missed(1)
 		if missed > 0 {
 			break
 		}
@@ -257,7 +259,7 @@ func TestMissedAtTheEnd(t *testing.T) {
 	if seen == 0 {
 		t.Error("the server was not at work on the connection")
 	}
-	if missed, _ := d.Missed(1); missed != 1 {
+	if missed, _ := d.Servers.Missed(1); missed != 1 {
 		t.Errorf("the server has missed %d connections, want 1", missed)
 	}
 }

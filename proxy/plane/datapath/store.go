@@ -40,58 +40,37 @@ func (c *Config) storePages(former *ebpf.Map) uint32 {
 	return 1 // a map cannot be empty
 }
 
-// store is the daemon's handle on the pages in which the data plane keeps payload (proxy/plane/bpf/tc/store.h).
-type store struct {
+// Store is the daemon's handle on the pages in which the data plane keeps payload (proxy/plane/bpf/tc/store.h).
+type Store struct {
 	table *table
 	pages *ebpf.Map
 	usage *planeUsage // the data plane changes it
 	id    uint8       // see store_id
 
-	mayHaveOrphans      atomic.Bool // see sweep
-	sweptAt, relievedAt time.Time   // only Maintain uses them
+	mayHaveOrphans atomic.Bool // see sweep
+	sweptAt        time.Time   // only Maintain uses it
 }
 
-func openStore(t *table, maps *planeMaps, id uint8) (*store, error) {
+func openStore(t *table, maps *planeMaps, id uint8) (*Store, error) {
 	usage, err := bpfmap.View[planeUsage](maps.UsedPages)
 	if err != nil {
 		return nil, err
 	}
-	s := &store{table: t, pages: maps.Pages, usage: &usage[0], id: id}
+	s := &Store{table: t, pages: maps.Pages, usage: &usage[0], id: id}
 	s.mayHaveOrphans.Store(true) // of the former daemon
 	return s, nil
 }
 
 // fill returns the bytes of the pages that are in use, and of all pages. Both are 0 if no service has had two legs.
-func (s *store) fill() (used, size uint64) {
+func (s *Store) fill() (used, size uint64) {
 	if s.pages.MaxEntries() < fewestPages {
 		return 0, 0
 	}
 	return uint64(max(0, atomic.LoadInt64(&s.usage.Pages))) * uint64(pageSize), uint64(s.pages.MaxEntries()) * uint64(pageSize)
 }
 
-// Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's cursor in the view. It
-// returns nil if the store no longer has the first byte, or if the view's numbers are out of date.
-func (d *Datapath) Stored(v *conn.View, leg int, from, to uint32) []byte {
-	s := d.store
-	isStored := func() bool {
-		e := s.table.entries[v.Slot].read()
-		proof := &e.Conn.Proof
-		isCurrent := e.Generation == v.Generation && proof.Epoch == v.Epoch && proof.Shift == v.Shift
-		hasRange := !conn.Before(from, proof.Kept[leg]) && !conn.Before(proof.Stream[leg].Cursor, to)
-		return isCurrent && hasRange && e.StoreId == s.id && e.holdsPages()
-	}
-	if !isStored() {
-		return nil
-	}
-	data := s.read(v.Slot, leg, from-v.Shift[leg], to-from)
-	if !isStored() { // a page that was freed during the lookup may have got another connection's bytes
-		return nil
-	}
-	return data
-}
-
 // read returns bytes of a leg from a position on, or nil if a page is missing. The caller must know that the bytes are stored.
-func (s *store) read(slot uint32, leg int, position, length uint32) []byte {
+func (s *Store) read(slot uint32, leg int, position, length uint32) []byte {
 	var page planePage
 	data := make([]byte, 0, length)
 	for len(data) < int(length) {
@@ -109,7 +88,7 @@ func (s *store) read(slot uint32, leg int, position, length uint32) []byte {
 
 // withDigests returns a connection that needs no pages, for a handover or an eviction. If the backup still owes bytes that the
 // client has, their digests replace the stored bytes, as when the data plane moves the mark (plan_digests in core/store.h).
-func (s *store) withDigests(slot uint32, e planeEntry, key *conn.Key) (next planeEntry, keepsProof bool) {
+func (s *Store) withDigests(slot uint32, e planeEntry) (next planeEntry, keepsProof bool) {
 	next = e
 	proof, end := &next.Conn.Proof, e.Conn.Sent.End
 	if e.Conn.Gate.Status != conn.GateOpen || e.StoreId != s.id || !e.holdsPages() || !conn.Before(proof.Mark, end) {
@@ -133,7 +112,7 @@ func (s *store) withDigests(slot uint32, e planeEntry, key *conn.Key) (next plan
 			if data == nil || conn.Before(from, proof.Kept[l]) {
 				return e, false
 			}
-			sums[l] += key.Sum(from, data)
+			sums[l] += s.table.key.Sum(from, data)
 		}
 	}
 	if s.table.entries[slot].read() != e { // a packet has arrived
@@ -149,21 +128,21 @@ func (e *planeEntry) holdsPages() bool {
 }
 
 // noteEnded makes the next sweep free an entry's pages. Call it with the former entry after the daemon has closed or overwritten it.
-func (s *store) noteEnded(former *planeEntry) {
+func (s *Store) noteEnded(former *planeEntry) {
 	if former.holdsPages() {
 		s.mayHaveOrphans.Store(true)
 	}
 }
 
 // holdsPage reports whether a page has bytes of the entry's connection.
-func (s *store) holdsPage(e *planeEntry, key planePageKey) bool {
+func (s *Store) holdsPage(e *planeEntry, key planePageKey) bool {
 	held, first := e.Held[key.First&1], key.First&^1
 	overlaps := held.From != held.To && conn.Before(held.From, first+pageSize) && conn.Before(first, held.To)
 	return overlaps && e.StoreId == s.id && e.Conn.Phase.IsOpen()
 }
 
 // sweep frees the pages of connections that the daemon has closed or overwritten, if that is due. The data plane frees all others.
-func (s *store) sweep(now time.Time) error {
+func (s *Store) sweep(now time.Time) error {
 	if now.Sub(s.sweptAt) < sweepEvery || !s.mayHaveOrphans.Swap(false) {
 		return nil
 	}
@@ -194,7 +173,7 @@ func (s *store) sweep(now time.Time) error {
 }
 
 // freeOrphan frees a page, unless the data plane has done so, or a connection has begun to use the page.
-func (s *store) freeOrphan(key planePageKey) {
+func (s *Store) freeOrphan(key planePageKey) {
 	var page planePage
 	if s.pages.Lookup(unsafe.Pointer(&key), unsafe.Pointer(&page)) != nil {
 		return // spare a busy connection the lock
@@ -211,4 +190,24 @@ func (s *store) freeOrphan(key planePageKey) {
 		atomic.AddInt64(&s.usage.Pages, -1)
 		atomic.AddInt32(&s.usage.OfOrigin[page.Origin], -1)
 	}
+}
+
+// Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's cursor in the view. It
+// returns nil if the store no longer has the first byte, or if the view's numbers are out of date.
+func (s *Store) Stored(v *conn.View, leg int, from, to uint32) []byte {
+	isStored := func() bool {
+		e := s.table.entries[v.Slot].read()
+		proof := &e.Conn.Proof
+		isCurrent := e.Generation == v.Generation && proof.Epoch == v.Epoch && proof.Shift == v.Shift
+		hasRange := !conn.Before(from, proof.Kept[leg]) && !conn.Before(proof.Stream[leg].Cursor, to)
+		return isCurrent && hasRange && e.StoreId == s.id && e.holdsPages()
+	}
+	if !isStored() {
+		return nil
+	}
+	data := s.read(v.Slot, leg, from-v.Shift[leg], to-from)
+	if !isStored() { // a page that was freed during the lookup may have got another connection's bytes
+		return nil
+	}
+	return data
 }

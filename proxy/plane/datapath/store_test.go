@@ -13,7 +13,7 @@ import (
 func TestSweepFreesOnlyOrphans(t *testing.T) {
 	t.Parallel()
 	d := newLab(t, true).open(t, nil)
-	s, e := d.store, &d.table.entries[3]
+	s, e := d.Store, &d.table.entries[3]
 	e.Conn.Phase, e.StoreId = conn.PhaseServing, s.id
 	e.Held[1].From, e.Held[1].To = pageSize+100, 2*pageSize+1
 	isHeld := map[planePageKey]bool{
@@ -47,7 +47,7 @@ func TestStoredNeedsCurrentView(t *testing.T) {
 	for i, text := range []string{"ab", "cd"} {
 		var page planePage
 		copy(page.Byte[(1-i)*int(pageSize-2):], text)
-		labtest.Must(t, d.store.pages.Put(planePageKey{Slot: 3, First: uint32(i)*pageSize + 1}, &page))
+		labtest.Must(t, d.Store.pages.Put(planePageKey{Slot: 3, First: uint32(i)*pageSize + 1}, &page))
 	}
 	view := &conn.View{ID: conn.ID{Slot: 3, Generation: 5}, Epoch: 7, Shift: [2]uint32{0, shift}}
 	for name, change := range map[string]func(*planeEntry){
@@ -61,11 +61,11 @@ func TestStoredNeedsCurrentView(t *testing.T) {
 	} {
 		e := &d.table.entries[3]
 		*e = planeEntry{}
-		e.Generation, e.StoreId = view.Generation, d.store.id
+		e.Generation, e.StoreId = view.Generation, d.Store.id
 		e.Conn.Proof.Epoch, e.Conn.Proof.Kept[1], e.Held[1].To = view.Epoch, from, 2*pageSize
 		e.Conn.Proof.Shift, e.Conn.Proof.Stream[1].Cursor = view.Shift, from+4
 		change(e)
-		if got := string(d.Stored(view, 1, from, from+4)); got != map[string]string{"": "abcd"}[name] {
+		if got := string(d.Store.Stored(view, 1, from, from+4)); got != map[string]string{"": "abcd"}[name] {
 			t.Errorf("%q: the daemon reads %q", name, got)
 		}
 	}

@@ -1,7 +1,12 @@
 package datapath
 
 import (
+	"crypto/rand"
+	"encoding/binary"
 	"errors"
+	"fmt"
+	mathrand "math/rand/v2"
+	"slices"
 	"sync/atomic"
 
 	"sttcp/proxy/plane/datapath/bpfmap"
@@ -17,6 +22,7 @@ type table struct {
 	flows   flowTable
 	globals *planeGlobals
 	loads   *planeLoadTable
+	key     conn.Key // see readKey
 }
 
 // mapTable maps the table into the daemon's memory.
@@ -96,20 +102,45 @@ func (t *table) serverState(id uint16) conn.ServerState {
 	return conn.ServerState(t.globals.Server[id&maxServerID])
 }
 
-// describe returns the connection of an entry, with what the states of its servers mean for its legs.
-func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
-	c := e.Decode(slot, now)
-	c.IsForeign = !t.serves(e.Part())
-	return t.withoutEvicted(t.withUnheard(c, e))
+// readKey reads the secret key of the digests, and creates it for a new table. An existing table switches to the cluster's
+// key only if this gateway serves no connection, because a new key would invalidate the digests of open connections.
+func (t *table) readKey(seed *[32]byte) error {
+	k := &t.globals.Key
+	source := rand.Reader
+	if seed != nil {
+		source = mathrand.NewChaCha8(*seed)
+	}
+	if k.Seed == 0 || seed != nil && !t.servesConnections() {
+		if err := binary.Read(source, binary.LittleEndian, &t.key); err != nil {
+			return fmt.Errorf("make key of digests: %w", err)
+		}
+		for i, word := range t.key.Word {
+			k.Word[i] = word | 1
+		}
+		k.Seed = t.key.Seed | 1
+	}
+	t.key = conn.Key{Word: k.Word, Seed: k.Seed}
+	return nil
 }
 
-// withoutEvicted clears Up on the legs to servers in state ServerOut. It anticipates the data plane, which drops these legs
-// only at the connection's next packet or recheck.
-func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
-	for i, leg := range c.Legs {
-		if t.serverState(leg.Server) == conn.ServerOut {
-			c.Legs[i].Up = false
+// servesAny reports whether this gateway serves a service in any shard.
+func (t *table) servesAny(s *Service) bool { return slices.ContainsFunc(s.parts(), t.serves) }
+
+func (t *table) legs(server uint16) int {
+	return int(atomic.LoadUint32(&t.loads.Server[server&maxServerID].Established))
+}
+
+func (t *table) token(service uint16) *planeToken { return &t.globals.Token[service&maxID] }
+
+// setStateful applies a change of the setting `stateful` to a service's open connections.
+func (t *table) setStateful(service uint16, isStateful bool) {
+	for slot := range t.entries {
+		if e := &t.entries[slot]; e.Service == service && e.IsLive() {
+			e.lock()
+			if e.Service == service {
+				e.Stateful = conn.Flag(isStateful)
+			}
+			e.unlock()
 		}
 	}
-	return c
 }

@@ -23,7 +23,7 @@ var service4 = netip.AddrPortFrom(vip4, port)
 func maintain(t *testing.T, d *Datapath) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { d.Maintain(ctx, nil, func(err error) { t.Error(err) }) })
+	running.Go(func() { d.Upkeep.Maintain(ctx, nil, func(err error) { t.Error(err) }) })
 	t.Cleanup(func() { cancel(); running.Wait() })
 }
 
@@ -63,7 +63,7 @@ func wantRefusal(t *testing.T, d *Datapath, err error, reason string) {
 	if !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Fatalf("the new connection: %v, want a refusal", err)
 	}
-	if n, err := d.Counters(); err != nil || n.Dropped[reason] != 1 {
+	if n, err := d.Meters.Counters(); err != nil || n.Dropped[reason] != 1 {
 		t.Errorf("drops: %v (%v), want one %s", n.Dropped, err, reason)
 	}
 }
@@ -238,9 +238,9 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 	round := func() {
 		t.Helper()
 		age(t, d, 1, time.Minute)
-		d.index.noteCrowding(d.ports.freeShare())
-		d.index.refresh(nil)
-		if err := d.relay.Send(d.index.expiredTimers()...); err != nil {
+		d.Upkeep.schedule.noteCrowding(d.Services.ports.freeShare())
+		d.Queries.index.refresh(nil)
+		if err := d.relay.Send(d.Upkeep.schedule.expiredTimers()...); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -296,7 +296,7 @@ func TestLateIdleTimeoutIsIgnored(t *testing.T) {
 
 // census returns how many connections Census yields one by one, how many in classes, and how many have a leg at server 0.
 func census(d *Datapath) (busy, resting, legs int) {
-	d.Census(func(c conn.Conn, n int) {
+	d.Queries.Census(func(c conn.Conn, n int) {
 		if c.Client.IsValid() {
 			busy += n
 		} else {
@@ -328,7 +328,7 @@ func TestCensusAndRecheck(t *testing.T) {
 		}
 		return n
 	}
-	labtest.Must(t, d.SetActive(0, 0))
+	labtest.Must(t, d.Services.SetActive(0, 0))
 	all := l.fillTable(t, d)
 	n := len(all)
 	want(0, n, n)
@@ -336,14 +336,14 @@ func TestCensusAndRecheck(t *testing.T) {
 	waits(t, all[5], "waiting")
 	want(1, n-1, n)
 
-	labtest.Must(t, d.SetServer(0, conn.ServerOut), d.SetActive(0, 1), d.Recheck(0))
+	labtest.Must(t, d.Servers.SetServer(0, conn.ServerOut), d.Services.SetActive(0, 1), d.Rechecks.Recheck(0))
 	expectLine(t, all[5], "waiting")
 	want(0, n, 0)
 	if left := withLeg(); left != n-1 {
 		t.Errorf("%d entries still have the leg, want all that rest", left)
 	}
 	l.server[0].replug(t)
-	labtest.Must(t, d.SetServer(0, conn.ServerUp))
+	labtest.Must(t, d.Servers.SetServer(0, conn.ServerUp))
 	labtest.WaitFor(t, func() bool { return withLeg() == 0 })
 	want(0, n, 0)
 }
@@ -355,7 +355,7 @@ func TestSlotsFollowVirtualIPs(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.VirtualIP = fmt.Sprint("vip", s.ID) })
 	l.echo(t)
 	for _, standby := range []bool{true, false} {
-		if err := d.SetStandby(1, standby); err != nil {
+		if err := d.Roles.SetStandby(1, standby); err != nil {
 			t.Fatal(err)
 		}
 		for range len(d.table.entries) / 2 {
@@ -381,16 +381,16 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 	l.serve(t, d, func(s *Service) { s.VirtualIP = fmt.Sprint("vip", s.ID) })
 	l.admit(t, d)
 	l.echo(t)
-	if err := d.SetStandby(1, true); err != nil {
+	if err := d.Roles.SetStandby(1, true); err != nil {
 		t.Fatal(err)
 	}
 	otherOpens := func(slot uint32) {
 		e := planeEntry{conn.RawEntry{Service: 1, Tenure: otherTenure}}
 		e.Conn.Phase = conn.PhaseRecovering
-		d.replication.write(slot, &e)
+		d.Replication.write(slot, &e)
 	}
 	halfOpen := func() (n int) {
-		d.Census(func(c conn.Conn, _ int) {
+		d.Queries.Census(func(c conn.Conn, _ int) {
 			if c.State == conn.StateOpening {
 				n++
 			}
@@ -426,7 +426,7 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 func TestSnapshotCorrectsEstablishedBit(t *testing.T) {
 	d := tableOf(labtest.Rand(t), wordSlots)
 	d.table.marks.setEstablished(7, false)
-	if !slotSet(d.replication.inventory().Slots).has(7) {
+	if !slotSet(d.Replication.inventory().Slots).has(7) {
 		t.Error("the inventory lacks the connection")
 	}
 }

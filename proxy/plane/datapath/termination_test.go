@@ -61,7 +61,7 @@ func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Termination) *worke
 		w.listeners = append(w.listeners, ln)
 		go w.accept(ln)
 	}
-	h.do(t, func() error { return d.Steer(nil, sockets) })
+	h.do(t, func() error { return d.Network.Steer(nil, sockets) })
 	w.setTermination(t, kind)
 	return w
 }
@@ -70,11 +70,11 @@ func (w *worker) setTermination(t *testing.T, kind conn.Termination) {
 	t.Helper()
 	var all []Service
 	for id := range uint16(2) {
-		s := w.plane.services.byID[id]
+		s := w.plane.Services.byID[id]
 		s.Termination = kind
 		all = append(all, s, s.Direct(id+directOf))
 	}
-	if err := w.plane.SetServices(all); err != nil {
+	if err := w.plane.Services.SetServices(all); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -159,7 +159,7 @@ func directTicket(caller conn.Caller, server uint16) ticket.Ticket {
 // connectionsOf returns the connections of a caller.
 func connectionsOf(t *testing.T, d *Datapath, caller conn.Caller) (found []conn.Conn) {
 	t.Helper()
-	err := d.Connections(func(c conn.Conn) bool {
+	err := d.Queries.Connections(func(c conn.Conn) bool {
 		if c.Client == caller.From && c.Destination == caller.To {
 			found = append(found, c)
 		}
@@ -205,14 +205,14 @@ func TestTicket(t *testing.T) {
 				c = w.dial(t, serviceTicket(caller))
 				expectLine(t, c, fmt.Sprintf("v1 %v %v", caller.From, vip))
 				l.server[0].unplug(t)
-				health := d.SetServer(0, conn.ServerDown)
+				health := d.Servers.SetServer(0, conn.ServerDown)
 				echo(t, c, "the second server alone")
 				hangUp(t, c)
 				if ended := <-r.ended; ended.Changes != 1 {
 					t.Errorf("the end after a failover is reported as %+v", ended)
 				}
 				l.server[0].replug(t)
-				if err := errors.Join(health, d.SetServer(0, conn.ServerUp)); err != nil {
+				if err := errors.Join(health, d.Servers.SetServer(0, conn.ServerUp)); err != nil {
 					t.Fatal(err)
 				}
 			})
@@ -233,12 +233,12 @@ func TestDirect(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.Source = SourceClient })
 	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.startServers(t, sendAddresses)
-	if err := d.SetServer(1, conn.ServerDown); err != nil {
+	if err := d.Servers.SetServer(1, conn.ServerDown); err != nil {
 		t.Fatal(err)
 	}
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		caller := callerAt(vip, 40000)
-		for _, server := range d.services.byID[serviceTicket(caller).Service].Servers {
+		for _, server := range d.Services.byID[serviceTicket(caller).Service].Servers {
 			c := w.dial(t, directTicket(caller, server.ID))
 			expectLine(t, c, fmt.Sprint(caller.From, server.Address))
 			echo(t, c, "direct")
@@ -247,9 +247,9 @@ func TestDirect(t *testing.T) {
 		if len(found) != 2 || slices.ContainsFunc(found, func(c conn.Conn) bool { return !c.IsDirect || len(c.Legs) != 1 }) {
 			t.Errorf("the table has %+v, want two direct connections", found)
 		}
-		d.Census(func(c conn.Conn, _ int) { t.Errorf("the census has %+v", c) })
+		d.Queries.Census(func(c conn.Conn, _ int) { t.Errorf("the census has %+v", c) })
 	})
-	if counters, err := d.Counters(); err != nil || counters.Connections != 0 {
+	if counters, err := d.Meters.Counters(); err != nil || counters.Connections != 0 {
 		t.Errorf("%d connections are counted: %v", counters.Connections, err)
 	}
 }
@@ -290,7 +290,7 @@ func TestTicketRefused(t *testing.T) {
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	otherPort := callerAt(netip.AddrPortFrom(vip4, 22), 40000)
 	l.server[0].listen(t, netip.MustParseAddrPort("0.0.0.0:22"), nil)
-	if err := errors.Join(d.SetServer(1, conn.ServerOut), d.SetStandby(1, true)); err != nil {
+	if err := errors.Join(d.Servers.SetServer(1, conn.ServerOut), d.Roles.SetStandby(1, true)); err != nil {
 		t.Fatal(err)
 	}
 	for what, tk := range map[string]ticket.Ticket{
@@ -334,7 +334,7 @@ func (h *host) sendSyn(t *testing.T, from, to netip.AddrPort) (fd int) {
 // drops returns how many packets the data plane has dropped for a reason.
 func drops(t *testing.T, d *Datapath, reason string) uint64 {
 	t.Helper()
-	counters, err := d.Counters()
+	counters, err := d.Meters.Counters()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -414,7 +414,7 @@ func TestTerminationChanges(t *testing.T) {
 		echo(t, c, "with TLS or SSH termination")
 	}
 
-	if _, err := d.Attach(nil); err != nil {
+	if _, err := d.Network.Attach(nil); err != nil {
 		t.Fatal(err)
 	}
 	var interfaces []int
@@ -429,7 +429,7 @@ func TestTerminationChanges(t *testing.T) {
 	}
 	labtest.WaitFor(t, func() bool { return retransmitted(t, plain) > 0 && retransmitted(t, inner) > 0 })
 	l.gateway.do(t, func() error {
-		_, err := d.Attach(interfaces)
+		_, err := d.Network.Attach(interfaces)
 		return err
 	})
 	w.setTermination(t, conn.TerminationNone)
@@ -465,7 +465,7 @@ func TestJoinStandIn(t *testing.T) {
 		ask()
 	}
 	found := slices.DeleteFunc(connectionsOf(t, d, caller), func(c conn.Conn) bool { return c.IsDirect })
-	state, _ := d.Progress(found[0].ID)
+	state, _ := d.Queries.Progress(found[0].ID)
 	if got, want := state.Legs[0].Addr, netip.AddrPortFrom(netip.MustParseAddr("fd02::11"), port); got != want {
 		t.Errorf("a port check goes to %v, want %v", got, want)
 	}
@@ -488,21 +488,21 @@ func TestOrphans(t *testing.T) {
 			echo(t, w.dial(t, directTicket(caller, 0)), "not replicated")
 			echo(t, w.dial(t, serviceTicket(caller)), "replicated")
 			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
-			apply(t, next, slices.Collect(p.planes[0].replication.Snapshot))
+			apply(t, next, slices.Collect(p.planes[0].Replication.Snapshot))
 			if found := connectionsOf(t, next, caller); len(found) != 1 || len(found[0].Legs) != 2 {
 				t.Fatalf("the standby has %+v, want one connection with two legs", found)
 			}
 			var exact [][]byte
 			if isHandover {
-				next.key = p.planes[0].key
+				next.table.key = p.planes[0].table.key
 				exact = handOver(p.planes[0], 1<<63)
 			}
 			p.move(t, 1)
-			if err := receive(slices.Values(exact), next.replication.ApplyHandover); err != nil {
+			if err := receive(slices.Values(exact), next.Replication.ApplyHandover); err != nil {
 				t.Fatal(err)
 			}
 			maintain(t, next)
-			if err := next.Recheck(0); err != nil {
+			if err := next.Rechecks.Recheck(0); err != nil {
 				t.Fatal(err)
 			}
 			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) == 0 && len(ends) == 2 })
@@ -520,10 +520,10 @@ func TestOrphanHasMissed(t *testing.T) {
 	w, next := newWorker(t, p.hosts[0], p.planes[0], conn.TerminationClients), p.planes[1]
 	newWorker(t, p.hosts[1], next, conn.TerminationClients)
 	p.echo(t)
-	if err := errors.Join(p.planes[0].SetActive(0, 0), next.SetActive(0, 0)); err != nil {
+	if err := errors.Join(p.planes[0].Services.SetActive(0, 0), next.Services.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
-	p.planes[0].SetGate(0, true) // one server will respond alone
+	p.planes[0].Switches.SetGate(0, true) // one server will respond alone
 	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
 	c := w.dial(t, serviceTicket(caller))
 	echo(t, c, "both servers")
@@ -532,11 +532,11 @@ func TestOrphanHasMissed(t *testing.T) {
 	echo(t, c, "only the first server")
 	p.move(t, 1)
 	maintain(t, next)
-	if err := next.Recheck(0); err != nil {
+	if err := next.Rechecks.Recheck(0); err != nil {
 		t.Fatal(err)
 	}
-	labtest.WaitFor(t, func() bool { missed, _ := next.Missed(1); return missed == 1 })
-	if missed, _ := next.Missed(0); missed != 0 {
+	labtest.WaitFor(t, func() bool { missed, _ := next.Servers.Missed(1); return missed == 1 })
+	if missed, _ := next.Servers.Missed(0); missed != 0 {
 		t.Errorf("the first server has missed %d connections", missed)
 	}
 }
@@ -570,7 +570,7 @@ func TestTicketWaitsForLease(t *testing.T) {
 	if found := connectionsOf(t, d, caller); len(found) > 0 {
 		t.Fatalf("without a lease the table has %+v", found)
 	}
-	if err := errors.Join(d.SetLease(1, 1<<63), <-done); err != nil { // the worker repeats its SYN
+	if err := errors.Join(d.Switches.SetLease(1, 1<<63), <-done); err != nil { // the worker repeats its SYN
 		t.Fatal(err)
 	}
 }

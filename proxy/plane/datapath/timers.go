@@ -2,7 +2,13 @@ package datapath
 
 import (
 	"container/heap"
+	"os"
+	"time"
+	"unsafe"
 
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -68,4 +74,31 @@ func (t *timers) Pop() any {
 	t.heap = t.heap[:len(t.heap)-1]
 	t.place[last.slot] = 0
 	return last
+}
+
+// outsideHeap allocates n values outside the Go heap, and never frees them. T must contain no pointer. The garbage
+// collector's threshold grows with the live heap, so a large array there would let several times its size in garbage pile up.
+func outsideHeap[T any](n int) []T {
+	size := n * int(unsafe.Sizeof(*new(T)))
+	if size < os.Getpagesize() {
+		return make([]T, n)
+	}
+	b, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return make([]T, n) // it works as well, or ends the daemon as any lack of memory does
+	}
+	return bpfmap.ValuesIn[T](b)
+}
+
+// planned is a command that is due after a wait. The zero value is none.
+type planned struct {
+	kind conn.CommandKind
+	wait time.Duration
+}
+
+func sooner(a, b planned) planned {
+	if a.kind == conn.CommandNone || b.kind != conn.CommandNone && b.wait < a.wait {
+		return b
+	}
+	return a
 }

@@ -50,7 +50,7 @@ func TestTakeoverTrustsOnlyClosedGate(t *testing.T) {
 				t.Fatalf("the record of a new connection has the gate %d", got)
 			}
 			record.Conn.Gate.Status = tc.status
-			p.planes[1].replication.Distrust([]conn.Part{record.Part()}, tc.trust)
+			p.planes[1].Replication.Distrust([]conn.Part{record.Part()}, tc.trust)
 			p.move(t, 1)
 			echo(t, c, "the primary goes on")
 			if x := connectionOf(t, p.planes[1], c); x.HasTwoLegs() != tc.isProtected || x.Differs == tc.isProtected {
@@ -68,19 +68,19 @@ func TestGateWaitsForConfirmation(t *testing.T) {
 			t.Parallel()
 			p, c, entry := newGatedPair(t)
 			active, id := p.planes[0], connectionOf(t, p.planes[0], c).ID
-			active.replication.Pledge(time.Now().Add(time.Hour))
+			active.Replication.Pledge(time.Now().Add(time.Hour))
 			_, err := fmt.Fprintln(c, "who")
 			labtest.Must(t, err)
 			labtest.WaitFor(t, func() bool { return entry(1).Conn.Gate.Status == conn.GateUnconfirmedOpen })
 			ticket := entry(0).Conn.Gate.Ticket
-			labtest.Must(t, active.SendCommand(id, conn.Command{Kind: conn.CommandConfirm, Attempt: ticket - 1}))
+			labtest.Must(t, active.Commands.SendCommand(id, conn.Command{Kind: conn.CommandConfirm, Attempt: ticket - 1}))
 			if e := entry(0); e.Conn.Gate.Status != conn.GateUnconfirmedOpen || e.ToClient != 0 {
 				t.Fatalf("after an outdated confirmation the gate is %d, and the client has %d bytes", e.Conn.Gate.Status, e.ToClient)
 			}
 			if ending == "expiry" {
 				active.table.globals.PledgedUntil = 1
 			} else {
-				labtest.Must(t, active.SendCommand(id, conn.Command{Kind: conn.CommandConfirm, Attempt: ticket}))
+				labtest.Must(t, active.Commands.SendCommand(id, conn.Command{Kind: conn.CommandConfirm, Attempt: ticket}))
 			}
 			_, err = bufio.NewReader(c).ReadString('\n')
 			labtest.Must(t, err)

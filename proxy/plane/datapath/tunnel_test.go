@@ -69,7 +69,7 @@ func TestTunnel(t *testing.T) {
 		ip -6 route add default dev tun`)
 	l.gateway.do(t, func() error {
 		i, err := net.InterfaceByName("tun")
-		_, e := d.Attach(append(l.interfaces(t), i.Index))
+		_, e := d.Network.Attach(append(l.interfaces(t), i.Index))
 		return errors.Join(err, e)
 	})
 	versions(t, func(t *testing.T, vip netip.AddrPort) {

@@ -1,10 +1,11 @@
 package datapath
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"reflect"
+	"math"
 	"runtime"
 	"slices"
 	"sync/atomic"
@@ -14,30 +15,11 @@ import (
 	"github.com/cilium/ebpf/ringbuf"
 	"golang.org/x/sys/unix"
 
+	"sttcp/proxy/plane/datapath/bpffs"
 	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/plane/datapath/shape"
 	"sttcp/proxy/types/conn"
 )
-
-// isReusable reports whether a build with the layout `now` can reuse the named map of layout l. Any change of the layout
-// requires a new connection table, because the upgrade stops the old program by locking the old entries. It also requires a
-// new ring buffer, because events contain entries.
-func (l layout) isReusable(name string, now layout) bool {
-	if name == planeMapEntries || name == planeMapEvents {
-		return reflect.DeepEqual(l, now)
-	}
-	if former, exists := l.Maps[name]; exists && name == planeMapTickets {
-		// The former workers keep their tickets, so a new map would refuse the clients that they are still accepting.
-		return now.Maps[name].Value.Extends(former.Value)
-	}
-	return reflect.DeepEqual(l.Maps[name], now.Maps[name])
-}
-
-// isCache reports whether a map belongs to the flight recorder or to the store. An upgrade does not convert such a map, because its
-// content must neither delay nor prevent the upgrade.
-func isCache(name string) bool {
-	return slices.Contains([]string{planeMapTraceControl, planeMapTraceRing, planeMapPages, planeMapUsedPages}, name)
-}
 
 // upgrade moves the state from maps of another layout or size to the new ones, and replaces the program. First it locks all
 // former entries for good. The former program then drops their packets and opens no connection, so the copy is exact.
@@ -139,4 +121,69 @@ func (l *loader) convertEntries(from []byte, was, now layout) error {
 		}
 	}
 	return nil
+}
+
+func recountAll(objs *planeObjects) error {
+	for i := range int(wordsFor(objs.Entries.MaxEntries())) {
+		if err := recount(objs.Recount, i, math.MaxUint64); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Check returns an error if Open could not take over the maps that are pinned in a directory. It converts their content as an
+// upgrade would, and discards the result. It changes nothing, so the data plane and its daemon may run meanwhile.
+func Check(dir string) error {
+	pins := bpffs.Dir(dir)
+	if pins.IsPrepared() {
+		return errors.New("a daemon has not finished replacing the pinned maps")
+	}
+	was, err := readDescription(pins)
+	if was == nil {
+		return err
+	}
+	spec, err := loadPlane()
+	if err != nil {
+		return fmt.Errorf("read programs: %w", err)
+	}
+	now := layoutOf(spec)
+	former, err := pins.OpenMaps(pinnedNames)
+	if err != nil {
+		return err
+	}
+	defer bpffs.CloseMaps(former)
+	for name, m := range former {
+		switch {
+		case was.Layout.isReusable(name, now), isCache(name):
+		case name == planeMapFlows: // an upgrade fills the map anew
+		case name == planeMapEntries:
+			err = checkEntries(m, now.Maps[name].Value, was.Layout.Maps[name].Value)
+		default:
+			err = shape.ReadConverted(m, now.Maps[name], was.Layout.Maps[name], func(_, _ []byte) bool { return true })
+		}
+		if err != nil {
+			return fmt.Errorf("read %s: %w", pins.Pin(name), err)
+		}
+	}
+	return nil
+}
+
+// checkEntries returns an error if an entry of the connection table does not fit this version's shape.
+func checkEntries(entries *ebpf.Map, own, former *shape.Shape) error {
+	convert := shape.NewConverter(own, former)
+	discarded := make([]byte, own.Size)
+	return bpfmap.WithValues(entries, func(table []byte) error {
+		var previous []byte
+		for entry := range slices.Chunk(table, former.Size) {
+			if bytes.Equal(entry, previous) { // most slots of a large table were never used
+				continue
+			}
+			if !convert(discarded, entry) {
+				return errors.New("a connection does not fit this version")
+			}
+			previous = entry
+		}
+		return nil
+	})
 }

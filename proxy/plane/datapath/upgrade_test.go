@@ -70,7 +70,7 @@ func TestUpgradeLayout(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Stateful = true })
 	l.echo(t)
-	if err := errors.Join(d.SetActive(0, 1), d.SetActive(1, 1)); err != nil {
+	if err := errors.Join(d.Services.SetActive(0, 1), d.Services.SetActive(1, 1)); err != nil {
 		t.Fatal(err)
 	}
 	spec, p := otherBuild(t), &pair{lab: l}
@@ -90,8 +90,8 @@ func TestUpgradeLayout(t *testing.T) {
 	}
 	p.gather(t, 20).end(t) // the other program opens connections
 	d = l.load(t, d.cfg)
-	if d.Table() != table || *d.Key() != key || d.Active(0) != 1 {
-		t.Errorf("table %s, was %s; same key: %v; active server %d", d.Table(), table, *d.Key() == key, d.Active(0))
+	if d.Table() != table || *d.Key() != key || d.Switches.Active(0) != 1 {
+		t.Errorf("table %s, was %s; same key: %v; active server %d", d.Table(), table, *d.Key() == key, d.Switches.Active(0))
 	}
 	if mapID(t, d.objs.Tickets) != tickets {
 		t.Error("the tickets of running workers are no longer the data plane's")

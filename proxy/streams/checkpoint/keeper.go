@@ -33,7 +33,7 @@ type Joiner interface {
 	Changed(maxCount, maxBytes int) []join.Checkpoint
 }
 
-// Table is the part of datapath.Datapath that this package uses.
+// Table is the part of datapath.Queries that this package uses.
 type Table interface {
 	Find(slot uint32, first [2]uint32) (id conn.ID, part conn.Part, isLive bool)
 }

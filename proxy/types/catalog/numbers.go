@@ -70,7 +70,7 @@ func (n numbers) write(path string) error {
 	return errors.Join(file.WriteUnsynced(content), file.Close()) // a reboot ends the connections too
 }
 
-// Table is the part of datapath.Datapath that Number uses.
+// Table is the part of datapath.Queries that Number uses.
 type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 }

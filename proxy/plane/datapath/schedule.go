@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"sync"
 	"time"
 
 	"sttcp/proxy/plane/datapath/relay"
@@ -16,6 +17,8 @@ const (
 
 	// closingKeepAlive is the longest silence before the first keep-alive if mayHaveMissedFIN.
 	closingKeepAlive = 5 * time.Second
+	// orphanKeepAlive is the same for an orphan.
+	orphanKeepAlive = 500 * time.Millisecond
 	// crowdedKeepAlive is the longest silence of a client before keep-alives begin, while the table is crowded.
 	crowdedKeepAlive = 30 * time.Second
 	// The table becomes crowded when the free fraction of its slots falls below crowdedBelow, and stays so until it exceeds
@@ -29,73 +32,78 @@ type idleLimits struct{ keepAlive, timeout time.Duration }
 // defaultLimits apply to connections whose service was removed. The time is that of RFC 1122, 4.2.3.6.
 var defaultLimits = idleLimits{keepAlive: 2 * time.Hour}
 
+// schedule has the next timed command of each established connection that this gateway serves. The index updates the schedule
+// whenever it reads an entry, so both have the same lock.
+type schedule struct {
+	table      *table
+	replicates bool // other gateways get the connections
+
+	mu       *sync.Mutex
+	timers   timers
+	limits   map[uint16]idleLimits // by service
+	sparedAt map[uint32]uint32     // by slot: when the idle timeout has last spared a waiting client
+	crowded  bool                  // few slots are free, so keep-alives begin early
+}
+
+func newSchedule(t *table, replicates bool) *schedule {
+	s := &schedule{table: t, replicates: replicates, mu: new(sync.Mutex), limits: map[uint16]idleLimits{}, sparedAt: map[uint32]uint32{}}
+	s.timers.init(len(t.entries))
+	return s
+}
+
 // setLimits stores the services' idle limits. If any limit has changed, the timers of all connections are recomputed.
-func (x *index) setLimits(services []Service) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+func (s *schedule) setLimits(services []Service) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	changed := false
-	for _, s := range services {
-		limits := idleLimits{s.KeepAlive, s.IdleTimeout}
-		former, known := x.limits[s.ID]
+	for _, service := range services {
+		limits := idleLimits{service.KeepAlive, service.IdleTimeout}
+		former, known := s.limits[service.ID]
 		changed = changed || !known || former != limits
-		x.limits[s.ID] = limits
+		s.limits[service.ID] = limits
 	}
 	if changed {
-		x.table.marks.touchEstablished()
+		s.table.marks.touchEstablished()
 	}
 }
 
 // noteCrowding records whether slots or ports are running out. Keep-alives then start earlier, so a change reschedules all
 // timers.
-func (x *index) noteCrowding(freePorts float64) {
-	free := min(x.table.freeShare(), freePorts)
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if crowded := free < crowdedBelow || x.crowded && free <= roomyAbove; crowded != x.crowded {
-		x.crowded = crowded
-		x.table.marks.touchEstablished()
+func (s *schedule) noteCrowding(freePorts float64) {
+	free := min(s.table.freeShare(), freePorts)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if crowded := free < crowdedBelow || s.crowded && free <= roomyAbove; crowded != s.crowded {
+		s.crowded = crowded
+		s.table.marks.touchEstablished()
 	}
 }
 
 // limitsOf returns the times that apply to a service now.
-func (x *index) limitsOf(service uint16) idleLimits {
-	limits, known := x.limits[service]
+func (s *schedule) limitsOf(service uint16) idleLimits {
+	limits, known := s.limits[service]
 	if !known {
 		limits = defaultLimits
 	}
-	if x.crowded {
+	if s.crowded {
 		limits.keepAlive = min(limits.keepAlive, crowdedKeepAlive)
 	}
 	return limits
 }
 
-// setTimer schedules a connection's next timed command: a keep-alive, idle timeout, probe or replication. The caller has
-// locked the index.
-func (x *index) setTimer(slot uint32, e *planeEntry, now uint32) {
-	if !e.isEstablished() || !x.table.serves(e.Part()) {
-		x.timers.stop(slot)
-		delete(x.sparedAt, slot)
+// setTimer schedules a connection's next timed command: a keep-alive, idle timeout, probe or replication. The caller holds mu.
+func (s *schedule) setTimer(slot uint32, e *planeEntry, now uint32) {
+	if !e.isEstablished() || !s.table.serves(e.Part()) {
+		s.timers.stop(slot)
+		delete(s.sparedAt, slot)
 		return
 	}
-	next := sooner(x.idleCommand(slot, e, now), sooner(x.table.nextProbe(e, now), x.restingRecord(e, now)))
+	next := sooner(s.idleCommand(slot, e, now), sooner(s.table.nextProbe(e, now), s.restingRecord(e, now)))
 	if next.kind == conn.CommandNone {
-		x.timers.stop(slot)
+		s.timers.stop(slot)
 		return
 	}
-	x.timers.set(timer{due: now + uint32(max(next.wait, 0).Milliseconds()), slot: slot, of: e.Generation, kind: next.kind})
-}
-
-// planned is a command that is due after a wait. The zero value is none.
-type planned struct {
-	kind conn.CommandKind
-	wait time.Duration
-}
-
-func sooner(a, b planned) planned {
-	if a.kind == conn.CommandNone || b.kind != conn.CommandNone && b.wait < a.wait {
-		return b
-	}
-	return a
+	s.timers.set(timer{due: now + uint32(max(next.wait, 0).Milliseconds()), slot: slot, of: e.Generation, kind: next.kind})
 }
 
 // restsAfter is the idle time after which a connection is replicated again, so that the standbys learn how far its responses
@@ -108,8 +116,8 @@ const outdatedAfter = 32 << 10
 
 // restingRecord schedules the replication of an idle connection's current state. If the connection then stays idle, a
 // takeover leaves none of its bytes uncompared, and probes the servers with current sequence numbers.
-func (x *index) restingRecord(e *planeEntry, now uint32) planned {
-	hasStandby := x.replicates && e.isReplicated() && x.table.isCurrent(e)
+func (s *schedule) restingRecord(e *planeEntry, now uint32) planned {
+	hasStandby := s.replicates && e.isReplicated() && s.table.isCurrent(e)
 	if !hasStandby || e.HasRested != 0 {
 		return planned{}
 	}
@@ -121,8 +129,8 @@ func (x *index) restingRecord(e *planeEntry, now uint32) planned {
 }
 
 // idleCommand plans a connection's next keep-alive or its idle timeout, whichever comes first.
-func (x *index) idleCommand(slot uint32, e *planeEntry, now uint32) planned {
-	limits := x.limitsOf(e.Service)
+func (s *schedule) idleCommand(slot uint32, e *planeEntry, now uint32) planned {
+	limits := s.limitsOf(e.Service)
 	if e.isOrphan() {
 		limits.keepAlive = orphanKeepAlive
 	}
@@ -132,10 +140,10 @@ func (x *index) idleCommand(slot uint32, e *planeEntry, now uint32) planned {
 	client := &e.Conn.Client
 	silent := conn.Elapsed(now, client.CheckedAt)
 	withoutData := min(conn.Elapsed(now, client.RequestAt), conn.Elapsed(now, e.Conn.Leg[e.Conn.Primary&1].DataAt))
-	if at, wasSpared := x.sparedAt[slot]; wasSpared {
+	if at, wasSpared := s.sparedAt[slot]; wasSpared {
 		withoutData = min(withoutData, conn.Elapsed(now, at))
 	}
-	if !x.table.isCurrent(e) {
+	if !s.table.isCurrent(e) {
 		// Only the gateway that has served the connection knows how long it has been idle.
 		silent = 0
 		withoutData = 0
@@ -163,65 +171,26 @@ func (e *planeEntry) mayHaveMissedFIN() bool {
 	return isSilentSinceRecovery || c.Takeover != conn.TakeoverNone && e.IsClosing()
 }
 
-// Sessions knows the requests and responses of the connections whose service has a session.
-type Sessions interface {
-	MayAwaitResponse(id conn.ID, requestEnd uint32) bool
-}
-
-// runTimers sends the commands that are due. The idle timeout must not reset an HTTP client that waits for its response, because
-// that client would send its request again, even a POST. It gets a keep-alive instead, so a vanished client still loses its slot.
-func (d *Datapath) runTimers(sessions Sessions) error {
-	due := d.index.expiredTimers()
-	for i, command := range due {
-		if command.Kind == conn.CommandIdleTimeout && d.mayAwaitHTTPResponse(command.ID, sessions) {
-			due[i].Kind = conn.CommandKeepAlive
-			d.index.restartIdleTimeout(command.ID.Slot)
-		}
-	}
-	return d.relay.Send(due...)
-}
-
-// mayAwaitHTTPResponse reports whether an HTTP client waits for its server, or whether that is unknown.
-func (d *Datapath) mayAwaitHTTPResponse(id conn.ID, sessions Sessions) bool {
-	e := d.table.entries[id.Slot].read()
-	service, client, sent := d.services.get(e.Service), &e.Conn.Client, &e.Conn.Sent
-	hasAsked := e.EndOfRequests() != client.Iss+1 || client.AwaitsLeg != 0
-	clientReads, serversRead := conn.Before(client.Acked, client.Edge), conn.Before(sent.Ack, sent.Edge)
-	switch {
-	case !service.IsHTTP, sent.Closed != 0:
-		return false
-	case !d.table.isCurrent(&e), e.Progress().IsUnsure:
-		return true
-	case !hasAsked, !clientReads:
-		return false
-	case client.Unanswered != 0 && !serversRead:
-		return true
-	case !service.HasSession:
-		return client.Unanswered != 0
-	}
-	return sessions.MayAwaitResponse(id, e.EndOfRequests())
-}
-
-func (x *index) restartIdleTimeout(slot uint32) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.sparedAt[slot] = planeClock()
+func (s *schedule) restartIdleTimeout(slot uint32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sparedAt[slot] = planeClock()
 }
 
 // expiredTimers removes the timers that are due, and returns their commands. The next refresh sets each slot's timer anew,
 // also if the data plane ignores the command.
-func (x *index) expiredTimers() (out []relay.Command) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
+func (s *schedule) expiredTimers() (out []relay.Command) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for now := planeClock(); len(out) < maxExpired; {
-		due, ok := x.timers.popDue(now)
+		due, ok := s.timers.popDue(now)
 		if !ok {
 			break
 		}
-		x.table.marks.touch(due.slot)
+		s.table.marks.touch(due.slot)
 		id := conn.ID{Slot: due.slot, Generation: due.of}
 		if due.kind == conn.CommandProbeLeg {
-			out = append(out, x.table.probesOf(id)...)
+			out = append(out, s.table.probesOf(id)...)
 		} else {
 			out = append(out, relay.Command{ID: id, Kind: due.kind})
 		}

@@ -9,7 +9,7 @@ import (
 
 // A connection may have finished during a takeover. It must not keep its slot for hours.
 func TestKeepAliveAfterTakeover(t *testing.T) {
-	x := &index{table: &table{globals: &planeGlobals{}}}
+	x := &schedule{table: &table{globals: &planeGlobals{}}}
 	for name, tc := range map[string]struct {
 		clientFIN, serverFIN uint8
 		heardAt              uint32 // ms after the takeover

@@ -3,7 +3,6 @@ package datapath
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"sttcp/proxy/plane/datapath/relay"
@@ -28,9 +27,28 @@ const (
 	recheckPause  = 4 * time.Millisecond
 )
 
+// Sessions knows the requests and responses of the connections whose service has a session.
+type Sessions interface {
+	MayAwaitResponse(id conn.ID, requestEnd uint32) bool
+}
+
+// Upkeep does the work that no packet triggers, because the data plane has no timers.
+type Upkeep struct {
+	table    *table
+	index    *index
+	schedule *schedule
+	services *ServiceBook
+	ports    *portBook
+	store    *Store
+	evictor  evictor
+	rechecks *RecheckQueue
+	relay    *relay.Relay
+	doubts   <-chan struct{} // see Servers.Doubt
+}
+
 // Maintain does the table's periodic work until ctx ends: rechecks, probes, keep-alives, idle timeouts, and errors
 // about unreachable servers. It passes errors to report, and goes on.
-func (d *Datapath) Maintain(ctx context.Context, sessions Sessions, report func(error)) {
+func (u *Upkeep) Maintain(ctx context.Context, sessions Sessions, report func(error)) {
 	tick := time.NewTicker(maintainEvery)
 	defer tick.Stop()
 	var unreachableAt time.Time
@@ -39,22 +57,22 @@ func (d *Datapath) Maintain(ctx context.Context, sessions Sessions, report func(
 		select {
 		case <-ctx.Done():
 			return
-		case <-d.rechecks.wake:
-			err = d.rechecks.send(recheckBatch, recheckSearch)
+		case <-u.rechecks.wake:
+			err = u.rechecks.send(recheckBatch, recheckSearch)
 			time.Sleep(recheckPause)
-		case <-d.doubts:
+		case <-u.doubts:
 			time.Sleep(2 * clockTick)
-			d.index.refresh(nil)
-			err = d.runTimers(sessions)
+			u.index.refresh(nil)
+			err = u.runTimers(sessions)
 		case now := <-tick.C:
 			tellUnreachable := now.Sub(unreachableAt) >= unreachableEvery-maintainEvery/2
 			if tellUnreachable {
 				unreachableAt = now
 			}
-			err = d.rechecks.send(recheckBatch, recheckSearch) // continues after an error
-			d.index.noteCrowding(d.ports.freeShare())
-			err = errors.Join(err, d.relay.Send(d.index.overdueCommands(tellUnreachable)...), d.runTimers(sessions), d.ports.dropUnusedBanks(now))
-			err = errors.Join(err, d.store.sweep(now), d.relieveStore(now))
+			err = u.rechecks.send(recheckBatch, recheckSearch) // continues after an error
+			u.schedule.noteCrowding(u.ports.freeShare())
+			err = errors.Join(err, u.relay.Send(u.overdueCommands(tellUnreachable)...), u.runTimers(sessions), u.ports.dropUnusedBanks(now))
+			err = errors.Join(err, u.store.sweep(now), u.evictor.relieveStore(now))
 		}
 		if err != nil {
 			report(err)
@@ -62,13 +80,47 @@ func (d *Datapath) Maintain(ctx context.Context, sessions Sessions, report func(
 	}
 }
 
+// runTimers sends the commands that are due. The idle timeout must not reset an HTTP client that waits for its response, because
+// that client would send its request again, even a POST. It gets a keep-alive instead, so a vanished client still loses its slot.
+func (u *Upkeep) runTimers(sessions Sessions) error {
+	due := u.schedule.expiredTimers()
+	for i, command := range due {
+		if command.Kind == conn.CommandIdleTimeout && u.mayAwaitHTTPResponse(command.ID, sessions) {
+			due[i].Kind = conn.CommandKeepAlive
+			u.schedule.restartIdleTimeout(command.ID.Slot)
+		}
+	}
+	return u.relay.Send(due...)
+}
+
+// mayAwaitHTTPResponse reports whether an HTTP client waits for its server, or whether that is unknown.
+func (u *Upkeep) mayAwaitHTTPResponse(id conn.ID, sessions Sessions) bool {
+	e := u.table.entries[id.Slot].read()
+	service, client, sent := u.services.get(e.Service), &e.Conn.Client, &e.Conn.Sent
+	hasAsked := e.EndOfRequests() != client.Iss+1 || client.AwaitsLeg != 0
+	clientReads, serversRead := conn.Before(client.Acked, client.Edge), conn.Before(sent.Ack, sent.Edge)
+	switch {
+	case !service.IsHTTP, sent.Closed != 0:
+		return false
+	case !u.table.isCurrent(&e), e.Progress().IsUnsure:
+		return true
+	case !hasAsked, !clientReads:
+		return false
+	case client.Unanswered != 0 && !serversRead:
+		return true
+	case !service.HasSession:
+		return client.Unanswered != 0
+	}
+	return sessions.MayAwaitResponse(id, e.EndOfRequests())
+}
+
 // overdueCommands refreshes the index, and returns the commands for connections that have waited for too long.
-func (x *index) overdueCommands(tellUnreachable bool) (out []relay.Command) {
-	x.refresh(func(slot uint32, e *planeEntry, now uint32) {
+func (u *Upkeep) overdueCommands(tellUnreachable bool) (out []relay.Command) {
+	u.index.refresh(func(slot uint32, e *planeEntry, now uint32) {
 		if e.isSlow(now) || e.awaitsSilentServer(now) {
 			out = append(out, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
 		}
-		if tellUnreachable && x.table.isUnreachable(e, now) {
+		if tellUnreachable && u.table.isUnreachable(e, now) {
 			out = append(out, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandUnreachable})
 		}
 	})
@@ -116,73 +168,4 @@ func (t *table) isUnreachable(e *planeEntry, now uint32) bool {
 		return isAbsent(0) && isAbsent(1) && conn.Elapsed(now, c.OpenedAt) > unreachableAfter
 	}
 	return c.Phase.IsOpen() && (isSilent(0) || isSilent(1))
-}
-
-// recheckQueue tracks the idle connections that the data plane has yet to recheck. A cursor cycles through the table. A
-// service is done when the cursor has made one full cycle since the service was queued.
-type recheckQueue struct {
-	table *table
-	relay *relay.Relay
-
-	mu     sync.Mutex     // also held while their commands are sent
-	cursor int            // number of slots passed since Open
-	until  map[uint16]int // by service: the cursor at the end of its round
-	end    int            // the highest of these
-	wake   chan struct{}  // signals Maintain that rechecks are pending
-}
-
-func (q *recheckQueue) signal() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
-}
-
-// Recheck makes the data plane apply a changed policy to the open connections of a service. It rechecks busy connections
-// before it returns; Maintain rechecks idle connections soon afterwards. Any packet that arrives meanwhile is already handled
-// under the new policy.
-func (d *Datapath) Recheck(service uint16) error {
-	if !d.Serves(service) {
-		return nil
-	}
-	var busy []relay.Command
-	d.index.refresh(func(slot uint32, e *planeEntry, _ uint32) {
-		if e.Service == service && e.IsLive() && d.table.serves(e.Part()) {
-			busy = append(busy, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
-		}
-	})
-	err := d.relay.Send(busy...)
-	d.rechecks.add(service)
-	return err
-}
-
-// add queues all connections of a service for Maintain. It includes busy connections, because they may have been idle when
-// Recheck looked at them.
-func (q *recheckQueue) add(service uint16) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.end = q.cursor + len(q.table.entries)
-	q.until[service] = q.end
-	q.signal()
-}
-
-// send rechecks queued connections. It stops after the given number of commands or of slots, whichever comes first.
-func (q *recheckQueue) send(commands, slots int) error {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for end := min(q.end, q.cursor+slots); q.cursor < end && commands > 0; q.cursor++ {
-		slot := uint32(q.cursor % len(q.table.entries))
-		if e := &q.table.entries[slot]; !q.table.marks.isEstablished(slot) || q.cursor >= q.until[e.Service] || !q.table.serves(e.Part()) {
-			continue
-		}
-		id := conn.ID{Slot: slot, Generation: q.table.entries[slot].read().Generation}
-		if err := q.relay.Send(relay.Command{ID: id, Kind: conn.CommandRecheck}); err != nil {
-			return err
-		}
-		commands--
-	}
-	if q.cursor < q.end {
-		q.signal()
-	}
-	return nil
 }

@@ -20,16 +20,16 @@ const (
 	waitersMap = "waiters"
 )
 
-// queues connects the maxconn queues of all services to the data plane (queue.h). Callers hold the lock of the eventReader.
+// queues connects the maxconn queues of all services to the data plane (queue.h). Callers hold the lock of the EventReader.
 type queues struct {
 	table    *table
-	services *serviceBook
+	services *ServiceBook
 	relay    *relay.Relay
 	pins     bpffs.Dir
 
 	byService map[uint16]*queue.Queue              // only those that are needed
 	lengths   [maxID + 1]atomic.Int32              // by service; they need no lock
-	oldest    [maxID + 1]atomic.Pointer[time.Time] // the same; see Datapath.QueuedSince
+	oldest    [maxID + 1]atomic.Pointer[time.Time] // the same; see EventReader.QueuedSince
 }
 
 func (all *queues) of(service uint16) *queue.Queue {

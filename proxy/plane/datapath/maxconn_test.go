@@ -22,7 +22,7 @@ func (quietHandler) CheckPort(conn.PortCheck) {}
 func (quietHandler) Lost(conn.Lost)           {}
 func (quietHandler) Ended(conn.Ended)         {}
 
-func (f *farm) queued() int { return int(f.plane.queues.lengths[0].Load()) }
+func (f *farm) queued() int { return int(f.plane.EventReader.queues.lengths[0].Load()) }
 
 // lineUp begins a connection for each client, when the one before it is in the queue.
 func (f *farm) lineUp(t *testing.T, clients ...int) (pending []<-chan net.Conn) {
@@ -59,7 +59,7 @@ func TestQueue(t *testing.T) {
 	f.handle(t, f.plane, quietHandler{newRecorder()})
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
-		labtest.WaitFor(t, func() bool { return f.established() == 0 && !f.plane.events.hasQueues() })
+		labtest.WaitFor(t, func() bool { return f.established() == 0 && !f.plane.EventReader.hasQueues() })
 	}
 	const syns = "tcp flags syn / syn,ack"
 	for name, limited := range map[string]struct {
@@ -86,8 +86,8 @@ func TestQueue(t *testing.T) {
 		second := f.lineUp(t, 2)[0]
 		f.silence(t, "ip saddr 10.75.0.2 "+syns)
 		third := func() (pending <-chan net.Conn) {
-			f.plane.events.mu.Lock() // the daemon is slower than the next client, but keeps its queue alive
-			defer f.plane.events.mu.Unlock()
+			f.plane.EventReader.mu.Lock() // the daemon is slower than the next client, but keeps its queue alive
+			defer f.plane.EventReader.mu.Unlock()
 			f.end(t, first)
 			before := drops(t, f.plane, "queued")
 			labtest.WaitFor(t, func() bool {
@@ -106,8 +106,8 @@ func TestQueue(t *testing.T) {
 		f.set(t, Service{Legs: 1, Queue: longQueue}, limitedTo(1))
 		first := served(t, f.begin(t, 1))
 		second := f.lineUp(t, 2)[0]
-		f.plane.events.mu.Lock()
-		defer f.plane.events.mu.Unlock()
+		f.plane.EventReader.mu.Lock()
+		defer f.plane.EventReader.mu.Unlock()
 		abort(first)
 		served(t, second)
 	})
@@ -169,9 +169,9 @@ func TestQueue(t *testing.T) {
 
 // queuedBytes returns the payload of all waiters.
 func (f *farm) queuedBytes() (sum int) {
-	f.plane.events.mu.Lock()
-	defer f.plane.events.mu.Unlock()
-	for _, q := range f.plane.queues.byService {
+	f.plane.EventReader.mu.Lock()
+	defer f.plane.EventReader.mu.Unlock()
+	for _, q := range f.plane.EventReader.queues.byService {
 		for _, w := range q.Waiters() {
 			sum += w.Payload
 		}

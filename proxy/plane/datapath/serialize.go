@@ -6,6 +6,7 @@ import (
 
 	"sttcp/proxy/plane/datapath/bpffs"
 	"sttcp/proxy/plane/datapath/relay"
+	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/streams/order"
 	"sttcp/proxy/types/conn"
 )
@@ -28,13 +29,16 @@ func (t turn) slot() uint32          { return uint32(t) & (1<<turnSlotBits - 1) 
 func (t turn) state() conn.TurnState { return conn.TurnState(uint32(t) >> turnSlotBits) }
 func (t turn) requestEnd() uint32    { return uint32(t >> 32) }
 
+// activityOf is Handler.Activity.
+type activityOf func(id conn.ID, requestEnd uint32) session.Activity
+
 // tokens connects the queues of services with `serialize: true` to the data plane (order.h). Callers hold the lock of the
-// eventReader.
+// EventReader.
 type tokens struct {
 	table    *table
-	services *serviceBook
+	services *ServiceBook
 	pins     bpffs.Dir
-	inject   func(conn.ID, conn.Origin, int, relay.Segment) error
+	commands *Commands
 
 	byService map[uint16]*order.Queue
 	now       time.Duration // see beginBatch
@@ -48,8 +52,6 @@ func (all *tokens) of(service uint16) *order.Queue {
 	}
 	return all.byService[service]
 }
-
-func (t *table) token(service uint16) *planeToken { return &t.globals.Token[service&maxID] }
 
 // add handles EventEarly.
 func (all *tokens) add(service uint16, early conn.Early) {
@@ -67,22 +69,22 @@ func (all *tokens) beginBatch() {
 }
 
 // serve moves each token whose turn is over.
-func (all *tokens) serve(h Handler) {
+func (all *tokens) serve(activity activityOf) {
 	all.wait = 0
 	for service, q := range all.byService {
-		if wait := all.serveQueue(service, q, h); all.wait == 0 || wait > 0 && wait < all.wait {
+		if wait := all.serveQueue(service, q, activity); all.wait == 0 || wait > 0 && wait < all.wait {
 			all.wait = wait
 		}
 	}
 }
 
 // serveQueue carries out a queue's decisions until it must wait. It returns that waiting time, or 0 if the queue is empty.
-func (all *tokens) serveQueue(service uint16, q *order.Queue, h Handler) time.Duration {
+func (all *tokens) serveQueue(service uint16, q *order.Queue, activity activityOf) time.Duration {
 	token, timeouts := all.table.token(service), all.services.get(service).Serialize
 	for !q.IsEmpty() {
 		atomic.StoreUint32(&token.HasQueue, 1) // first, so that each later change of the turn wakes the daemon
 		current := turn(atomic.LoadUint64(&token.Turn))
-		holder := all.holder(token, current, h)
+		holder := all.holder(token, current, activity)
 		switch d := q.Step(all.now, holder, timeouts); d.Action {
 		case order.Wait:
 			return d.Until - all.now
@@ -97,7 +99,7 @@ func (all *tokens) serveQueue(service uint16, q *order.Queue, h Handler) time.Du
 }
 
 // holder describes the connection that has a turn.
-func (all *tokens) holder(token *planeToken, current turn, h Handler) order.Holder {
+func (all *tokens) holder(token *planeToken, current turn, activity activityOf) order.Holder {
 	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
 		return order.Holder{} // a reload has switched serialize off, or has shrunk the table
 	}
@@ -110,7 +112,7 @@ func (all *tokens) holder(token *planeToken, current turn, h Handler) order.Hold
 		ActiveAt: time.Duration(atomic.LoadUint64(&token.ActiveAt)),
 	}
 	if e.Conn.Client.Closed == 0 { // no framer knows what a server does at a FIN
-		holder.Activity = h.Activity(holder.ID, current.requestEnd())
+		holder.Activity = activity(holder.ID, current.requestEnd())
 	}
 	return holder
 }
@@ -130,7 +132,7 @@ func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d orde
 	atomic.AddUint64(&token.Waits, 1)
 	atomic.AddUint64(&token.Waited, uint64(now-packets[0].Since))
 	for _, p := range packets {
-		_ = all.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, Header: p.Header}) // like a lost packet
+		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, Header: p.Header}) // like a lost packet
 	}
 }
 
@@ -142,7 +144,7 @@ func (all *tokens) probe(id conn.ID) {
 		return // the takeover sends probes of its own
 	}
 	keepAlive := conn.Segment{Seq: e.Conn.Sent.Ack - 1, Data: []byte{0}}
-	_ = all.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: keepAlive}) // the acknowledgements come later anyway
+	_ = all.commands.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: keepAlive}) // the acknowledgements come later anyway
 }
 
 // leave empties the queues, and stashes their packets for the next daemon.
@@ -173,8 +175,7 @@ func (all *tokens) inherit() error {
 }
 
 // turnCounts returns the counters of a service's token.
-func (t *table) turnCounts(service uint16) order.Counts {
-	token := t.token(service)
+func (token *planeToken) turnCounts() order.Counts {
 	return order.Counts{
 		Waits:       atomic.LoadUint64(&token.Waits),
 		WaitSeconds: time.Duration(atomic.LoadUint64(&token.Waited)).Seconds(),
@@ -183,8 +184,7 @@ func (t *table) turnCounts(service uint16) order.Counts {
 }
 
 // resetTurnCounts sets the counters of a service's token to 0.
-func (t *table) resetTurnCounts(service uint16) {
-	token := t.token(service)
+func (token *planeToken) resetTurnCounts() {
 	for _, counter := range []*uint64{&token.Waits, &token.Waited, &token.Timeouts} {
 		atomic.StoreUint64(counter, 0)
 	}

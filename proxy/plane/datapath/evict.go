@@ -23,17 +23,25 @@ type pageHolder struct {
 	pages  int
 }
 
+// evictor takes pages of the store away from connections. Only Maintain uses it.
+type evictor struct {
+	store      *Store
+	relay      *relay.Relay
+	shortages  *origin.Shortages // may be nil
+	relievedAt time.Time
+}
+
 // relieveStore evicts pages from a full store, those of the heaviest origin first, until no origin finds the store crowded. The data
 // plane only stops an origin from taking more. Without eviction, a few origins could each keep half of what the others have left.
-func (d *Datapath) relieveStore(now time.Time) error {
-	s := d.store
-	if now.Sub(s.relievedAt) < relieveEvery || !s.isFull() {
+func (v *evictor) relieveStore(now time.Time) error {
+	s := v.store
+	if now.Sub(v.relievedAt) < relieveEvery || !s.isFull() {
 		return nil
 	}
-	s.relievedAt = now
+	v.relievedAt = now
 	ranked := origin.HeaviestFirst(s.holders(), func(h pageHolder) origin.ID { return h.origin }, func(h pageHolder) int { return h.pages })
 	if len(ranked) > 0 {
-		d.cfg.Shortages.Note(origin.Store, ranked[0].Item.origin)
+		v.shortages.Note(origin.Store, ranked[0].Item.origin)
 	}
 	for _, each := range ranked {
 		hasRoom := s.eighthsFor(each.Left) >= int(planeConstantC_CROWDED_EIGHTHS)
@@ -41,10 +49,10 @@ func (d *Datapath) relieveStore(now time.Time) error {
 		if hasRoom || isBystander {
 			break
 		}
-		if !s.disown(each.Item.id, d.Key()) {
+		if !s.disown(each.Item.id) {
 			continue
 		}
-		if err := d.relay.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
+		if err := v.relay.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
 			return err
 		}
 	}
@@ -52,14 +60,14 @@ func (d *Datapath) relieveStore(now time.Time) error {
 }
 
 // eighthsFor returns the room of an origin that holds so many pages, like room_for in store.h, in eighths of the store.
-func (s *store) eighthsFor(held int) int {
+func (s *Store) eighthsFor(held int) int {
 	size := int(s.pages.MaxEntries())
 	free := size - int(planeConstantC_SPARE_PAGES) - int(atomic.LoadInt64(&s.usage.Pages))
 	return 8 * (free - held) / size
 }
 
 // isFull reports whether the heaviest origin has so little room that its servers get the smallest window.
-func (s *store) isFull() bool {
+func (s *Store) isFull() bool {
 	if used, size := s.fill(); used <= size/4 {
 		return false
 	}
@@ -70,7 +78,7 @@ func (s *store) isFull() bool {
 	return s.eighthsFor(int(most)) < int(planeConstantC_FULL_EIGHTHS)
 }
 
-func (s *store) holders() (all []pageHolder) {
+func (s *Store) holders() (all []pageHolder) {
 	for i, word := range s.table.marks.establishedSlots() {
 		for slot := range slotsIn(i, word) {
 			if !s.table.entries[slot].holdsPages() {
@@ -96,13 +104,13 @@ func (e *planeEntry) heldPages() (pages int) {
 
 // disown makes a connection's next step free its pages (drop_stored in core/proof.h), and reports whether it has done so. It
 // spares a connection that would lose bytes or its proof.
-func (s *store) disown(id conn.ID, key *conn.Key) bool {
+func (s *Store) disown(id conn.ID) bool {
 	e := &s.table.entries[id.Slot]
 	seen := e.read()
 	if seen.Generation != id.Generation || !seen.canRepeatStored() || !seen.isHeldUpByClient(planeClock()) {
 		return false
 	}
-	next, keepsProof := s.withDigests(id.Slot, seen, key)
+	next, keepsProof := s.withDigests(id.Slot, seen)
 	seen.Lock = daemonLock
 	e.lock()
 	defer e.unlock()

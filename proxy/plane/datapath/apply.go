@@ -1,0 +1,236 @@
+package datapath
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"sttcp/proxy/types/conn"
+	"sttcp/takeover/replica"
+)
+
+// This file writes other gateways' connections to the table.
+
+// Apply writes a batch of another gateway's connections to the table. It does not overwrite a connection whose packets this
+// gateway has handled since a takeover. If it returns replica.ErrNoRoom, it has written the connections that fit. After any
+// other error it has written nothing.
+func (r *Replication) Apply(batch *replica.Batch) error {
+	now := monotonic()
+	err := r.replicated.decode(batch, now, checkReplicated)
+	if err != nil {
+		return fmt.Errorf("apply connections of another gateway: %w", err)
+	}
+	if batch.Inventory != nil {
+		r.applyInventory(batch.Inventory)
+	}
+	r.distrust.mu.RLock()
+	defer r.distrust.mu.RUnlock()
+	var noRoom error
+	err = r.replicated.decode(batch, now, func(slot uint32, e *planeEntry) error {
+		e.SeenAt = now
+		e.Tenure = otherTenure
+		wasTerminated := e.HasTermination()
+		fits := int(slot) < len(r.table.entries)
+		if fits && r.localize(e) { // otherwise the gateways' configurations differ
+			bypassesWorker := !wasTerminated && e.hasCallerHere() // see adoptFTP
+			r.callers.note(slot, e, bypassesWorker || slices.Contains(batch.CallerSlots, slot))
+			r.distrust.weaken(e) // the record may have been on its way since before a takeover
+			noRoom = cmp.Or(noRoom, r.write(slot, e))
+		}
+		if !fits && e.IsLive() {
+			noRoom = replica.ErrNoRoom
+		}
+		return nil
+	})
+	return cmp.Or(err, noRoom)
+}
+
+// checkReplicated returns an error for a connection that no other gateway can continue.
+func checkReplicated(_ uint32, e *planeEntry) error {
+	if e.IsLive() && !e.isReplicated() {
+		return errors.New("it is no connection that another gateway can continue")
+	}
+	return nil
+}
+
+func (r *Replication) applyInventory(inventory *replica.Inventory) {
+	slots := inventory.Slots
+	parts := map[conn.Part]bool{}
+	r.services.mu.Lock()
+	for _, at := range inventory.Services {
+		if part, ok := r.services.partAt(at.AddrPort()); ok && !r.table.serves(part) {
+			parts[part] = true
+			r.conflicts.dropPart(part) // the snapshot brings those that still exist
+			r.callers.take(part)
+		}
+	}
+	r.services.mu.Unlock()
+	for slot := range r.index.liveSlots().all() {
+		if e := &r.table.entries[slot]; !slotSet(slots).has(slot) && parts[e.Part()] {
+			e.lock()
+			r.ports.free(slot, e)
+			e.Conn.SetPhase(conn.PhaseClosed)
+			r.store.noteEnded(e)
+			clear(e.Held[:]) // or the slot's next connection would free the pages on its own account
+			e.unlock()
+			r.table.noteWritten(slot)
+		}
+	}
+}
+
+// localize sets the fields of a connection that depend on this gateway's configuration. It returns false if
+// the service is not configured.
+func (r *Replication) localize(e *planeEntry) bool {
+	_, to := e.CallerAddrs()
+	r.services.mu.Lock()
+	defer r.services.mu.Unlock()
+	s, ok := r.services.at(to)
+	if !ok {
+		return false
+	}
+	e.Service = s.ID
+	e.Source = uint8(e.sourceMode())
+	if s.IsFTP {
+		s.adoptFTP(e)
+	}
+	if e.Shard, ok = r.services.shardOf(&s, e); !ok {
+		if e.Shard, ok = s.unknownShard(); !ok {
+			return false
+		}
+	}
+	e.Stateful = conn.Flag(s.Stateful)
+	e.LagLimit = uint32(cmp.Or(s.LagLimit, defaultLagLimit).Milliseconds())
+	e.Mss = min(cmp.Or(s.MSS, defaultMSS), e.Conn.Client.Mss)
+	for i := range e.End {
+		e.End[i].Hop.Until = e.SeenAt - hopExpired
+	}
+	for l := range e.Server {
+		s.identifyServer(e, l)
+	}
+	return true
+}
+
+// adoptFTP prepares another gateway's FTP connection for becoming an orphan. This gateway must reset it after a takeover, or
+// the server would keep a file locked that the client wants to resume. The record may also come from a gateway whose
+// configuration still has plain TCP at this port. That connection must end too, because nothing would keep track of its writes.
+func (s *Service) adoptFTP(e *planeEntry) {
+	e.Caller = e.CallerTuple()
+	e.Termination = conn.TerminationDirect
+	e.Source = uint8(s.Source) // sourceMode cannot tell, because these legs never have the client's port
+}
+
+// identifyServer sets the server of leg l of another gateway's connection.
+func (s *Service) identifyServer(e *planeEntry, l int) {
+	_, at := e.End[l].To.AddrPorts()
+	i := slices.IndexFunc(s.Servers, func(x Server) bool {
+		fitsPort := x.Port == 0 || x.Port == at.Port() || e.IsFtpData != 0
+		return x.Address == at.Addr() && fitsPort
+	})
+	if i < 0 {
+		e.Server[l] = maxServerID // number of no server, because this one is not configured here
+		return
+	}
+	e.Server[l] = s.Servers[i].ID
+	e.End[l].Hop.Ifindex = uint32(s.Servers[i].Interface)
+}
+
+// IdentifyServers retries the lookup of servers whose addresses were unknown here when their connections were replicated.
+// Call it when a server's host name resolves to a new address, because the other gateway may have seen the change first.
+func (r *Replication) IdentifyServers() {
+	r.services.mu.Lock()
+	services := r.services.byID // SetServices replaces the map
+	r.services.mu.Unlock()
+	for slot := range r.index.liveSlots().all() {
+		e := &r.table.entries[slot]
+		if !slices.Contains(e.Server[:], maxServerID) {
+			continue
+		}
+		e.lock()
+		s := services[e.Service]
+		for l, server := range e.Server {
+			if server == maxServerID {
+				s.identifyServer(e, l)
+			}
+		}
+		e.unlock()
+		r.table.noteWritten(slot)
+	}
+}
+
+// write stores a connection of another gateway in the table, unless this gateway has forwarded packets of the
+// connection in that slot.
+func (r *Replication) write(slot uint32, next *planeEntry) error {
+	if err := r.ports.addBanksOf(next); err != nil {
+		return fmt.Errorf("%w: %w", replica.ErrNoRoom, err)
+	}
+	if next.IsLive() && r.hasLostPort(slot, next) {
+		return nil // no packet of its servers could reach it
+	}
+	e := &r.table.entries[slot]
+	e.lock()
+	if next.HasTermination() {
+		next.orphan(slot)
+	}
+	old := *e
+	same := old.Generation > 0 && old.CallerTuple() == next.CallerTuple() && old.Conn.Client.Iss == next.Conn.Client.Iss
+	isOwn := r.table.isForwardedHere(&old) && (same || old.IsLive())
+	r.conflicts.note(slot, next.Part(), isOwn && !same && next.IsLive())
+	if isOwn || isLateEnd(next, &old) {
+		e.unlock()
+		return nil
+	}
+	next.Generation = old.Generation
+	next.Lock = old.Lock
+	if !same {
+		next.Generation++
+	}
+	r.ports.free(slot, &old)
+	*e = *next
+	r.ports.claim(slot, next)
+	e.unlock()
+	r.followWrite(slot, &old, next)
+	return nil
+}
+
+// followWrite updates the bitmaps, counters, allocators and flow table after a replicated record has replaced a slot's entry.
+func (r *Replication) followWrite(slot uint32, old, next *planeEntry) {
+	same := old.Generation == next.Generation
+	r.table.noteWritten(slot)
+	r.store.noteEnded(old)
+	share, needsLoads := r.services.accountingOf(next.Part())
+	if needsLoads {
+		_ = recount(r.index.recounter, int(slot/wordSlots), bitOf(slot)) // the next refresh of the index tries again
+	}
+	if !same {
+		r.table.avoidSlotsAfter(slot, share)
+	}
+	if !same && !r.table.serves(next.Part()) {
+		r.ports.avoidAfter(next)
+	}
+	hasJoined := old.End[0].To != next.End[0].To || old.End[1].To != next.End[1].To
+	isOrphaned := old.End[conn.Client].To != next.End[conn.Client].To
+	if !same || hasJoined || isOrphaned {
+		r.table.flows.remove(slot, old)
+		if next.IsLive() {
+			r.table.flows.add(slot, next)
+		}
+	}
+}
+
+// isLateEnd reports whether a record closes a connection whose slot another shard has reused since. Such a record must not
+// overwrite the new connection. Two gateways send records for the same slot if the list of shards changed while the old
+// connection was open.
+func isLateEnd(record, inSlot *planeEntry) bool {
+	isEnd := record.isReplicated() && !record.IsLive()
+	return isEnd && inSlot.IsLive() && inSlot.Shard != record.Shard
+}
+
+// hasLostPort reports whether a replicated connection has arrived so late that this gateway has already given one of its
+// ports to a local connection.
+func (r *Replication) hasLostPort(slot uint32, e *planeEntry) bool {
+	return slices.ContainsFunc(r.ports.portsOf(e), func(p legPort) bool {
+		other := r.ports.otherUser(p, slot)
+		return other != nil && r.table.isForwardedHere(other)
+	})
+}

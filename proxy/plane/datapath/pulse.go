@@ -1,0 +1,38 @@
+package datapath
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// Pulse tells the data plane whether a daemon runs. Only one goroutine at a time may call Heartbeat.
+type Pulse struct {
+	globals    *planeGlobals
+	replicates bool   // see Config
+	isolatedAt uint32 // ms
+}
+
+// Heartbeat tells the data plane that the daemon is alive. Call it every 200 ms: after a second without a heartbeat, the data
+// plane stops waiting for the daemon's checks.
+//
+// isolated means that no server is reachable. In that case, or after a gap in the heartbeats (the host was suspended),
+// another gateway may have taken over. For a while, packets of unknown connections then get no RST, which could kill that
+// gateway's connections.
+func (p *Pulse) Heartbeat(isolated bool) error {
+	now := monotonic()
+	if before := atomic.SwapUint32(&p.globals.AliveAt, now); isolated || before > 0 && now-before > 500 {
+		p.isolatedAt = now
+	}
+	if p.replicates && now-p.isolatedAt < 2000 {
+		atomic.StoreUint32(&p.globals.MovedAt, now)
+	}
+	return nil
+}
+
+// LastHeartbeat returns the time of the last Heartbeat, also of a former daemon. It is zero if there has been none.
+func (p *Pulse) LastHeartbeat() time.Time {
+	if at := atomic.LoadUint32(&p.globals.AliveAt); at != 0 {
+		return timeOf(at)
+	}
+	return time.Time{}
+}

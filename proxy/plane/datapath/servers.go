@@ -1,0 +1,129 @@
+package datapath
+
+import (
+	"fmt"
+	"sync/atomic"
+
+	"sttcp/proxy/types/conn"
+)
+
+// Servers has what the data plane knows about each server: its state, its legs, and the data that it has missed.
+type Servers struct {
+	table    *table
+	index    *index
+	rechecks *RecheckQueue
+	doubts   chan<- struct{} // signals Maintain that Doubt was called
+}
+
+// SetServer sets the state of a server. Before a server leaves ServerOut, SetServer completes all pending rechecks, so that
+// none of the server's old legs comes back into use. It fails if id is above maxServerID, or if a recheck fails.
+func (s *Servers) SetServer(id uint16, state conn.ServerState) error {
+	if id > maxServerID {
+		return fmt.Errorf("set server %s: the number must be at most %s", id, maxServerID)
+	}
+	if s.table.serverState(id) == conn.ServerOut && state != conn.ServerOut {
+		if err := s.rechecks.send(len(s.table.entries), len(s.table.entries)); err != nil {
+			return fmt.Errorf("set server %s: drop its former legs: %w", id, err)
+		}
+		s.dropEnded(id)
+	}
+	s.table.globals.Server[id] = uint8(state)
+	return nil
+}
+
+// ServerState returns the state that SetServer has set, also in a former daemon.
+func (s *Servers) ServerState(id uint16) conn.ServerState { return s.table.serverState(id) }
+
+// Legs returns the number of a server's live or joining legs, which its MaxConn limits. Connections of other gateways
+// count after the next round of Maintain.
+func (s *Servers) Legs(server uint16) int { return s.table.legs(server) }
+
+// Doubt records that some servers may have restarted and lost their connections. Their legs are marked conn.Leg.Unheard until
+// they answer a probe. Until then, no connection switches from a drained server to such a leg. The mark survives a restart of
+// the daemon.
+func (s *Servers) Doubt(servers ...uint16) {
+	now := max(planeClock(), 1)
+	for _, id := range servers {
+		atomic.StoreUint32(&s.table.globals.DoubtedAt[id&maxServerID], now)
+	}
+	s.table.marks.touchEstablished()
+	select {
+	case s.doubts <- struct{}{}:
+	default:
+	}
+}
+
+// doubtAllAfterAbsence calls Doubt for all servers if no daemon has run for unwatchedFor.
+func (s *Servers) doubtAllAfterAbsence() {
+	aliveAt := atomic.LoadUint32(&s.table.globals.AliveAt)
+	if aliveAt == 0 || conn.Elapsed(planeClock(), aliveAt) < unwatchedFor {
+		return
+	}
+	all := make([]uint16, maxServerID+1)
+	for id := range all {
+		all[id] = uint16(id)
+	}
+	s.Doubt(all...)
+}
+
+// Missed returns the number of closed connections on which a stateful server has missed client data: the other server has
+// acknowledged the data, and this server has not. settling counts the connections that closed less than a second ago, for
+// which the outcome is still open. The data plane also counts while no daemon runs.
+func (s *Servers) Missed(server uint16) (missed, settling int) {
+	if server > maxServerID {
+		return 0, 0
+	}
+	s.eachEnded(server, func(_ uint32, e *planeEntry, leg int, settled bool) {
+		switch lacks := e.lacksData(leg); {
+		case settled && lacks:
+			missed++
+		case !settled && (lacks || e.owesResponse(leg)):
+			settling++
+		}
+	})
+	return missed + int(atomic.LoadUint32(&s.table.globals.Missed[server])), settling // read last: reused slots add to it
+}
+
+// ClearMissed resets the number of missed connections that Missed returns for a server.
+func (s *Servers) ClearMissed(server uint16) {
+	if server > maxServerID {
+		return
+	}
+	s.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {
+		if settled && ended.lacksData(leg) {
+			s.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
+		}
+	})
+	atomic.StoreUint32(&s.table.globals.Missed[server], 0)
+}
+
+// dropEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
+// returns with a copy of the data, which contains what it has missed.
+func (s *Servers) dropEnded(server uint16) {
+	s.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) {
+		s.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
+	})
+	atomic.StoreUint32(&s.table.globals.Missed[server], 0)
+}
+
+// evictEnded marks a leg of a closed connection as evicted, so that Missed ignores it.
+func (s *Servers) evictEnded(id conn.ID, leg int) {
+	e := &s.table.entries[id.Slot]
+	e.lock()
+	defer e.unlock()
+	if e.Generation == id.Generation {
+		e.Conn.Leg[leg].State = conn.LegEvicted
+	}
+}
+
+// eachEnded calls do for a server's leg in each closed connection on which some server may have missed data. Connections
+// whose slots were reused are counted in globals.Missed instead.
+func (s *Servers) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
+	s.index.refresh(func(slot uint32, e *planeEntry, now uint32) {
+		for l := range e.Conn.Leg {
+			if !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
+				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= settle)
+			}
+		}
+	})
+}

@@ -1,0 +1,95 @@
+package datapath
+
+import (
+	"net/netip"
+	"sync"
+
+	"github.com/cilium/ebpf"
+
+	"sttcp/configs"
+	"sttcp/proxy/types/conn"
+)
+
+// serviceMaps are the maps that only the ServiceBook writes.
+type serviceMaps struct{ services, destinations, addresses, shardAddresses, spreads *ebpf.Map }
+
+// ServiceBook contains the services as they were last set, and keeps the data plane's copy of each one.
+type ServiceBook struct {
+	table    *table
+	maps     serviceMaps
+	switches *Switches
+	ports    *portBook
+	schedule *schedule
+
+	mu      sync.Mutex
+	byID    map[uint16]Service
+	idsAt   map[netip.Addr][]uint16
+	primary map[uint16]uint16 // last argument of SetActive for each service
+
+	shardAt      map[netip.Addr]*configs.Shard // those of shared addresses, by their own addresses
+	partsByShard map[string][]conn.Part        // by the shard's name
+	shardNames   []string                      // sorted
+	shares       []bool                        // for each of these: this gateway uses its slots, see shareSlots
+}
+
+// at returns the service of an address and port. The caller holds mu.
+func (book *ServiceBook) at(to netip.AddrPort) (s Service, ok bool) {
+	for _, id := range book.idsAt[to.Addr()] {
+		s = book.byID[id]
+		for _, r := range s.ports() {
+			if r.Contains(to.Port()) {
+				return s, true
+			}
+		}
+	}
+	return s, false
+}
+
+// get returns the service with an ID, or the zero value.
+func (book *ServiceBook) get(id uint16) Service {
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	return book.byID[id]
+}
+
+// serverAddr returns the address and port of a leg's real server. It returns that of the stand-in, which refuses
+// connections, if the service no longer has the server.
+func (book *ServiceBook) serverAddr(e *planeEntry, leg int) netip.AddrPort {
+	_, at := e.End[leg].To.AddrPorts()
+	if e.Termination != conn.TerminationStandIns {
+		return at
+	}
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	for _, server := range book.byID[e.Service].Servers {
+		if server.Address == at.Addr() {
+			return netip.AddrPortFrom(server.behind, at.Port())
+		}
+	}
+	return at
+}
+
+// addressToService prepares a copy of an entry for replication. Other gateways identify the service by the destination, so a
+// destination from a PROXY header is replaced by the service's own. If the service no longer exists, the unspecified address
+// is used, which matches no service.
+func (book *ServiceBook) addressToService(e *planeEntry) {
+	if !e.HasAnnouncedDestination() {
+		return
+	}
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	address := netip.IPv6Unspecified()
+	if s := book.byID[e.Service]; len(s.Destinations) > 0 {
+		address = s.Destinations[0]
+	}
+	e.Caller.Dst.Word = conn.WordsOf(address)
+	e.Caller.Dport = e.ServicePort
+	e.ServicePort = 0
+}
+
+// Serves reports whether this gateway serves a service in any shard, see SetStandby.
+func (book *ServiceBook) Serves(service uint16) bool {
+	s := book.get(service)
+	s.ID = service // a removed service may still have connections
+	return book.table.servesAny(&s)
+}

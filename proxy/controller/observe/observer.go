@@ -23,7 +23,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Kernel is the part of datapath.Datapath that this package uses.
+// Kernel is what this package uses of the components of a datapath.Datapath.
 type Kernel interface {
 	SendCommand(conn.ID, conn.Command) error
 	Events(context.Context, datapath.Handler) error

@@ -162,7 +162,8 @@ func (c *Commands) ResetFrom(source netip.Addr) (int, error) {
 	for place := range b.Port {
 		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
 		if e := c.ports.otherUser(p, noSlot); e != nil && c.table.serves(e.Part()) {
-			kills = append(kills, relay.Command{ID: conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, Kind: conn.CommandKill})
+			id := conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}
+			kills = append(kills, relay.Command{ID: id, Kind: conn.CommandKill})
 		}
 	}
 	return len(kills), c.relay.Send(kills...)

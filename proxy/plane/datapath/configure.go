@@ -31,7 +31,7 @@ func (book *ServiceBook) SetServices(services []Service) error {
 	for _, s := range services {
 		s.Servers = slices.DeleteFunc(slices.Clone(s.Servers), func(x Server) bool { return !x.Address.IsValid() })
 		if err := checkService(&s); err != nil {
-			return fmt.Errorf("set services: service %book: %w", s.ID, err)
+			return fmt.Errorf("set services: service %d: %w", s.ID, err)
 		}
 		if s.Termination == conn.TerminationStandIns {
 			s.useStandIns()
@@ -70,7 +70,8 @@ func (book *ServiceBook) SetServices(services []Service) error {
 			return fmt.Errorf("set services: %w", err)
 		}
 	}
-	if err := errors.Join(book.putShards(), bpfmap.Replace(book.maps.destinations, want), bpfmap.Replace(book.maps.addresses, own)); err != nil {
+	err = errors.Join(book.putShards(), bpfmap.Replace(book.maps.destinations, want), bpfmap.Replace(book.maps.addresses, own))
+	if err != nil {
 		return fmt.Errorf("set services: %w", err)
 	}
 	return errors.Join(book.dropRemoved(), book.ports.keepOnlyPools(pools))
@@ -80,7 +81,7 @@ func (book *ServiceBook) SetServices(services []Service) error {
 // connections; with NoServer they get none. For a stateless service it is the preferred primary of new connections.
 func (book *ServiceBook) SetActive(service, server uint16) error {
 	if service > maxID {
-		return fmt.Errorf("set service %book: the number must be at most %book", service, maxID)
+		return fmt.Errorf("set service %d: the number must be at most %d", service, maxID)
 	}
 	book.mu.Lock()
 	defer book.mu.Unlock()

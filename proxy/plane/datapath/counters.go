@@ -78,7 +78,7 @@ func (m *Meters) Counters() (Counters, error) {
 func (m *Meters) ResetTraffic(service uint16) error {
 	m.table.token(service).resetTurnCounts()
 	if err := m.traffic.Put(uint32(service), make([]planeTraffic, ebpf.MustPossibleCPU())); err != nil {
-		return fmt.Errorf("reset counters of service %m: %w", service, err)
+		return fmt.Errorf("reset counters of service %d: %w", service, err)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (m *Meters) countServices(sum *Counters) error {
 	for id, service := range m.services.byID {
 		var each []planeTraffic
 		if err := m.traffic.Lookup(uint32(id), &each); err != nil {
-			return fmt.Errorf("read counters of service %m: %w", id, err)
+			return fmt.Errorf("read counters of service %d: %w", id, err)
 		}
 		t := Traffic{Queued: int(m.queues.lengths[id].Load()), Turns: m.table.token(id).turnCounts()}
 		for _, c := range each {
@@ -120,7 +120,7 @@ func (m *Meters) countWaits(sum *Counters, service Service) error {
 	for _, server := range service.Servers {
 		var each []planeWaits
 		if err := m.waits.Lookup(uint32(server.ID), &each); err != nil {
-			return fmt.Errorf("read counters of server %m: %w", server.ID, err)
+			return fmt.Errorf("read counters of server %d: %w", server.ID, err)
 		}
 		var w Waits
 		for _, c := range each {

@@ -120,7 +120,8 @@ func (d *Datapath) assemble(t *table, ports *portBook, l layout) {
 		table: t, switches: d.Switches, ports: ports, schedule: schedule, primary: map[uint16]uint16{},
 		maps: serviceMaps{objs.Services, objs.Destinations, objs.Addresses, objs.ShardAddresses, objs.Spreads},
 	}
-	d.Queries = &Queries{table: t, index: index, services: d.Services}
+	conflicts := &conflicts{bySlot: map[uint32]conn.Part{}}
+	d.Queries = &Queries{table: t, index: index, services: d.Services, conflicts: conflicts}
 	d.Commands = &Commands{table: t, services: d.Services, ports: ports, relay: d.relay}
 
 	d.Rechecks = &RecheckQueue{
@@ -146,7 +147,7 @@ func (d *Datapath) assemble(t *table, ports *portBook, l layout) {
 	d.Replication = &Replication{
 		table: t, index: index, services: d.Services, ports: ports, store: d.Store, commands: d.Commands, roles: d.Roles,
 		replicated: newCodec(l, replicatedParts), exact: newCodec(l, exactParts), distrust: distrust,
-		conflicts: conflicts{bySlot: map[uint32]conn.Part{}}, callers: callers{bySlot: map[uint32]caller{}},
+		conflicts: conflicts, callers: callers{bySlot: map[uint32]caller{}},
 	}
 }
 

@@ -8,9 +8,10 @@ import (
 
 // Queries reads connections from the table. It locks no entry, so a slow daemon never stalls a connection.
 type Queries struct {
-	table    *table
-	index    *index
-	services *ServiceBook
+	table     *table
+	index     *index
+	services  *ServiceBook
+	conflicts *conflicts
 }
 
 // Lookup returns a connection as of its last packet. It reports whether the table still has it.
@@ -113,4 +114,19 @@ func (q *Queries) ServicesInUse() map[uint16]bool {
 		used[q.table.entries[slot].Service] = true
 	}
 	return used
+}
+
+// Conflicts returns, by service ID, the number of other gateways' connections that this gateway could not take over, because
+// its own connections occupied their slots.
+func (q *Queries) Conflicts() map[uint16]int {
+	c := q.conflicts
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	counts := map[uint16]int{}
+	for _, part := range c.bySlot {
+		if !q.table.serves(part) { // otherwise the takeover has ended the connection
+			counts[part.Service()]++
+		}
+	}
+	return counts
 }

@@ -19,7 +19,7 @@ type Replication struct {
 	roles    *Roles
 
 	replicated, exact *codec // for standbys, and for the successor in a handover
-	conflicts         conflicts
+	conflicts         *conflicts
 	callers           callers
 	distrust          *distrust
 }

@@ -19,11 +19,11 @@ type Servers struct {
 // none of the server's old legs comes back into use. It fails if id is above maxServerID, or if a recheck fails.
 func (s *Servers) SetServer(id uint16, state conn.ServerState) error {
 	if id > maxServerID {
-		return fmt.Errorf("set server %s: the number must be at most %s", id, maxServerID)
+		return fmt.Errorf("set server %d: the number must be at most %d", id, maxServerID)
 	}
 	if s.table.serverState(id) == conn.ServerOut && state != conn.ServerOut {
 		if err := s.rechecks.send(len(s.table.entries), len(s.table.entries)); err != nil {
-			return fmt.Errorf("set server %s: drop its former legs: %w", id, err)
+			return fmt.Errorf("set server %d: drop its former legs: %w", id, err)
 		}
 		s.dropEnded(id)
 	}

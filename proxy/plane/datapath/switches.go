@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Switches has the settings of services that apply to open connections at once. They are words of the map `global`, so they need
+// Switches has the settings of services that change without a reload. They are words of the map `global`, so they need
 // no lock, and survive the daemon.
 type Switches struct{ globals *planeGlobals }
 
@@ -86,7 +86,7 @@ func (s *Switches) requireLease(service uint16, isRequired bool) {
 // set, the data plane stops answering its clients at that time. SetLease fails only if service is above maxID.
 func (s *Switches) SetLease(service uint16, until uint64) error {
 	if service > maxID {
-		return fmt.Errorf("set lease of service %s: the number must be at most %s", service, maxID)
+		return fmt.Errorf("set lease of service %d: the number must be at most %d", service, maxID)
 	}
 	atomic.StoreUint64(&s.globals.Lease[service], until)
 	return nil

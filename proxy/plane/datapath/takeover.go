@@ -66,21 +66,6 @@ func (r *Replication) NoteOverlap(parts []conn.Part) {
 	}
 }
 
-// Conflicts returns, by service ID, the number of other gateways' connections that this gateway could not take over, because
-// its own connections occupied their slots.
-func (r *Replication) Conflicts() map[uint16]int {
-	c := &r.conflicts
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	counts := map[uint16]int{}
-	for _, part := range c.bySlot {
-		if !r.table.serves(part) { // otherwise the takeover has ended the connection
-			counts[part.Service()]++
-		}
-	}
-	return counts
-}
-
 // TakeCallers returns and forgets the clients of a part whose connections were terminated by the previous gateway's worker.
 // Call it after a takeover.
 func (r *Replication) TakeCallers(part conn.Part) []conn.RawTuple { return r.callers.take(part) }

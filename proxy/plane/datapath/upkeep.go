@@ -71,8 +71,8 @@ func (u *Upkeep) Maintain(ctx context.Context, sessions Sessions, report func(er
 			}
 			err = u.rechecks.send(recheckBatch, recheckSearch) // continues after an error
 			u.schedule.noteCrowding(u.ports.freeShare())
-			err = errors.Join(err, u.relay.Send(u.overdueCommands(tellUnreachable)...), u.runTimers(sessions), u.ports.dropUnusedBanks(now))
-			err = errors.Join(err, u.store.sweep(now), u.evictor.relieveStore(now))
+			err = errors.Join(err, u.relay.Send(u.overdueCommands(tellUnreachable)...), u.runTimers(sessions))
+			err = errors.Join(err, u.ports.dropUnusedBanks(now), u.store.sweep(now), u.evictor.relieveStore(now))
 		}
 		if err != nil {
 			report(err)

@@ -20,7 +20,7 @@
 //
 // Start reading at group.go. Each line below is a layer, and each file uses only earlier files:
 //
-//	kernel loop planeconfig decisions arrival role
+//	kernel components loop planeconfig decisions arrival role
 //	probe writes service health
 //	standbys replication joins workerreports workers
 //	steering former publish logs marks restarts count sweep group machine operations names archive

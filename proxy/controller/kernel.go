@@ -13,6 +13,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
 	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/plane/datapath/netdev"
 	"sttcp/proxy/plane/trace"
 	"sttcp/proxy/streams/checkpoint"
 	"sttcp/proxy/streams/join"
@@ -23,7 +24,7 @@ import (
 // kernel is the part of datapath.Datapath that this package uses.
 type kernel interface {
 	Attach(interfaces []int) (missing []string, err error)
-	DisableOffloads() []datapath.Offload
+	DisableOffloads() []netdev.Offload
 	SetRoutes(map[netip.Prefix]datapath.Route) error
 	Steer(listeners, workerListeners []int) error
 	SetServices([]datapath.Service) error

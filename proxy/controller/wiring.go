@@ -46,16 +46,16 @@ func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log)
 	if err != nil {
 		return nil, errors.Join(err, decisions.store.Close())
 	}
-	c := &Controller{cfg: cfg, log: log, logs: logs, plane: plane, decisions: decisions}
+	c := &Controller{cfg: cfg, log: log, logs: logs, plane: componentsOf(plane), decisions: decisions}
 	grouped := c.addServices(routes, setup)
 	if err := c.restore(grouped); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	interceptor, err := intercept.Open(keeperPath(cfg.Node), plane.AdmissionFilter())
+	interceptor, err := intercept.Open(keeperPath(cfg.Node), plane.Network.AdmissionFilter())
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	c.host = &host{plane: plane, interceptor: interceptor, config: c.config, loop: c.loop, log: log, resolved: cfg}
+	c.host = &host{plane: c.plane, interceptor: interceptor, config: c.config, loop: c.loop, log: log, resolved: cfg}
 	return c, nil
 }
 

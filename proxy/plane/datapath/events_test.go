@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -35,24 +36,24 @@ func TestWakeUpEndsWait(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	r, err := openRing(m)
+	r, err := bpfmap.OpenRing(m)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.close()
+	defer r.Close()
 	for range 100 {
 		produced := make(chan error, 1)
 		go func() {
-			_, err := producer.Run(&ebpf.RunOptions{Data: make([]byte, commandSize)})
+			_, err := producer.Run(&ebpf.RunOptions{Data: make([]byte, 64)})
 			produced <- err
 		}()
-		if err := r.wait(time.Hour); err != nil {
+		if err := r.Wait(time.Hour); err != nil {
 			t.Fatal(err)
 		}
 		if err := <-produced; err != nil {
 			t.Fatal(err)
 		}
-		if err := r.reader.ReadInto(new(ringbuf.Record)); err != nil {
+		if err := r.Reader.ReadInto(new(ringbuf.Record)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -63,14 +64,14 @@ func TestEventWakesSleepingDaemon(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
-	r, err := openRing(d.objs.Events)
+	r, err := bpfmap.OpenRing(d.objs.Events)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.close()
-	d.events.setSleeping(true)
+	defer r.Close()
+	d.EventReader.setSleeping(true)
 	woken := make(chan error, 1)
-	go func() { woken <- r.wait(time.Hour) }()
+	go func() { woken <- r.Wait(time.Hour) }()
 	if _, err := l.client.connect(netip.AddrPortFrom(vip4, port)); err == nil {
 		t.Fatal("connected although nothing listens on the servers")
 	}
@@ -94,7 +95,7 @@ func TestChangeWakesSleepingDaemon(t *testing.T) {
 	l.echo(t)
 	l.events(t, d)
 	var woken <-chan struct{}
-	labtest.WaitFor(t, func() bool { woken = d.Asleep(); return woken != nil })
+	labtest.WaitFor(t, func() bool { woken = d.EventReader.Asleep(); return woken != nil })
 	l.client.dial(t, service4)
 	select {
 	case <-woken:
@@ -115,7 +116,7 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		"the responses differ": {func(e *planeEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
 	} {
 		got := &recorder{checks: make(chan conn.PortCheck, 3)}
-		r := &eventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}
+		r := &EventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}
 		e := &r.table.entries[0]
 		e.Conn.Phase, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.PhaseServing, conn.LegSynSent, closedAt
 		r.checks = []conn.RawEvent{{}}

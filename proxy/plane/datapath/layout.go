@@ -1,36 +1,82 @@
 package datapath
 
 import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
 	"reflect"
+	"slices"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/btf"
+
+	"sttcp/proxy/plane/datapath/bpffs"
+	"sttcp/proxy/plane/datapath/shape"
 )
+
+// connVersion versions the semantics of struct conn. Increase it if a connection cannot continue with an earlier build's
+// field values and zeros in the new fields. An upgrade or a handover then recovers each connection as after a crash.
+const connVersion = 4
+
+// pinned returns the maps that remain in the kernel when the daemon ends, by name.
+func pinned(m *planeMaps) map[string]*ebpf.Map {
+	return map[string]*ebpf.Map{
+		planeMapAddresses: m.Addresses, planeMapAdmitted: m.Admitted, planeMapCounters: m.Counters, planeMapDestinations: m.Destinations,
+		planeMapEntries:         m.Entries,
+		planeMapFlows:           m.Flows,
+		planeMapGlobal:          m.Global,
+		planeMapServices:        m.Services,
+		planeMapServiceTraffic:  m.ServiceTraffic,
+		planeMapHostRoutes:      m.HostRoutes,
+		planeMapInterfaces:      m.Interfaces,
+		planeMapListeners:       m.Listeners,
+		planeMapWorkerListeners: m.WorkerListeners,
+		planeMapTickets:         m.Tickets,
+		planeMapBanks:           m.Banks,
+		planeMapPools:           m.Pools,
+		planeMapSpreads:         m.Spreads,
+		planeMapShardAddresses:  m.ShardAddresses,
+		planeMapLoads:           m.Loads,
+		planeMapCharges:         m.Charges,
+		planeMapClients:         m.Clients,
+		planeMapBitmaps:         m.Bitmaps,
+		planeMapSummaries:       m.Summaries,
+		planeMapPages:           m.Pages,
+		planeMapUsedPages:       m.UsedPages,
+		planeMapTraceControl:    m.TraceControl,
+		planeMapTraceRing:       m.TraceRing,
+		planeMapEvents:          m.Events, // contains packets that the former daemon has not handled yet
+	}
+}
+
+// pinnedNames are the names of these maps.
+var pinnedNames = slices.Sorted(maps.Keys(pinned(&planeMaps{})))
+
+// clientCells is the number of clients that one element of the data plane's map `clients` can count.
+const clientCells = uint32(planeConstantC_CLIENT_CELLS)
+
+// sizesFor returns the number of values in each map that grows with the table, by name.
+func sizesFor(slots uint32) map[string]uint32 {
+	words := wordsFor(slots)
+	return map[string]uint32{
+		planeMapEntries: slots, planeMapFlows: flowBucketsFor(slots), planeMapBitmaps: words, planeMapSummaries: wordsFor(words),
+		planeMapCharges: slots, planeMapClients: (slots + clientCells - 1) / clientCells,
+	}
+}
 
 // layout describes the types in a build's pinned maps. It is pinned next to them, so that another build can convert their
 // fields by name.
 type layout struct {
 	ConnVersion int
-	Maps        map[string]mapLayout
-	Events      []*shape // of struct event, struct view and struct tap
+	Maps        map[string]shape.Map
+	Events      []*shape.Shape // of struct event, struct view and struct tap
 }
 
 // Indexes in layout.Events.
 const eventShape, tapShape = 0, 2
-
-type mapLayout struct {
-	Type           ebpf.MapType
-	Flags, Entries uint32
-	Key, Value     *shape
-}
-
-// shape describes a C type: a struct, an array, or else an unsigned integer.
-type shape struct {
-	Offset, Size int
-	Fields       map[string]*shape `json:",omitempty"`
-	Element      *shape            `json:",omitempty"`
-	Enum         map[string]uint64 `json:",omitempty"`
-}
 
 // enumOf names the enums of fields, which C declares as plain integers.
 var enumOf = map[string]string{
@@ -44,8 +90,9 @@ var enumOf = map[string]string{
 }
 
 func layoutOf(spec *ebpf.CollectionSpec) layout {
-	l := layout{ConnVersion: connVersion, Maps: map[string]mapLayout{}}
-	for name := range pinned(&planeMaps{}) {
+	types := shape.Types{Spec: spec.Types, EnumOf: enumOf}
+	l := layout{ConnVersion: connVersion, Maps: map[string]shape.Map{}}
+	for _, name := range pinnedNames {
 		m := spec.Maps[name]
 		entries := m.MaxEntries
 		if _, growsWithTable := sizesFor(1)[name]; growsWithTable || name == planeMapPages {
@@ -55,136 +102,72 @@ func layoutOf(spec *ebpf.CollectionSpec) layout {
 		if m.InnerMap != nil {
 			value = m.InnerMap.Value
 		}
-		l.Maps[name] = mapLayout{m.Type, m.Flags, entries, shapeOf(spec.Types, m.Key, ""), shapeOf(spec.Types, value, "")}
+		l.Maps[name] = shape.Map{Type: m.Type, Flags: m.Flags, Entries: entries, Key: types.Shape(m.Key), Value: types.Shape(value)}
 	}
 	for _, name := range []string{"event", "view", "tap"} {
 		var s *btf.Struct
 		if spec.Types.TypeByName(name, &s) == nil {
-			l.Events = append(l.Events, shapeOf(spec.Types, s, ""))
+			l.Events = append(l.Events, types.Shape(s))
 		}
 	}
 	return l
 }
 
-func shapeOf(types *btf.Spec, t btf.Type, enum string) *shape {
-	s := &shape{}
-	if t == nil {
-		return s
+// isReusable reports whether a build with the layout `now` can reuse the named map of layout l. Any change of the layout
+// requires a new connection table, because the upgrade stops the old program by locking the old entries. It also requires a
+// new ring buffer, because events contain entries.
+func (l layout) isReusable(name string, now layout) bool {
+	if name == planeMapEntries || name == planeMapEvents {
+		return reflect.DeepEqual(l, now)
 	}
-	s.Size, _ = btf.Sizeof(t) // only void has no size
-	var e *btf.Enum
-	switch t := btf.UnderlyingType(t).(type) {
-	case *btf.Struct:
-		s.Fields = map[string]*shape{}
-		for _, m := range t.Members {
-			if m.Name != "padding" {
-				s.Fields[m.Name] = shapeOf(types, m.Type, enumOf[t.Name+"."+m.Name])
-				s.Fields[m.Name].Offset = int(m.Offset.Bytes())
-			}
-		}
-	case *btf.Array:
-		s.Element = shapeOf(types, t.Type, enum)
-	default:
-		if enum != "" && types.TypeByName(enum, &e) == nil {
-			s.Enum = map[string]uint64{}
-			for _, v := range e.Values {
-				s.Enum[v.Name] = v.Value
-			}
-		}
+	if former, exists := l.Maps[name]; exists && name == planeMapTickets {
+		// The former workers keep their tickets, so a new map would refuse the clients that they are still accepting.
+		return now.Maps[name].Value.Extends(former.Value)
 	}
-	return s
+	return reflect.DeepEqual(l.Maps[name], now.Maps[name])
 }
 
-// converter copies a value of one shape to a zeroed value of another. It returns false if a number does not fit.
-type converter func(to, from []byte) bool
-
-// newConverter matches fields and enum constants by name. Fields that `from` lacks stay 0.
-func newConverter(to, from *shape) converter {
-	a, b := *to, *from
-	a.Offset = 0
-	b.Offset = 0
-	switch {
-	case reflect.DeepEqual(a, b):
-		return func(dst, src []byte) bool { copy(dst[:to.Size], src); return true }
-	case to.Fields != nil && from.Fields != nil:
-		return structConverter(to, from)
-	case to.Element != nil && from.Element != nil:
-		convert := newConverter(to.Element, from.Element)
-		return func(dst, src []byte) bool {
-			fits := true
-			for i := range min(to.Size/to.Element.Size, from.Size/from.Element.Size) {
-				fits = convert(dst[i*to.Element.Size:], src[i*from.Element.Size:]) && fits
-			}
-			return fits
-		}
-	case to.isInteger() && from.isInteger():
-		return integerConverter(to, from)
-	}
-	return func(_, _ []byte) bool { return false }
+// isCache reports whether a map belongs to the flight recorder or to the store. An upgrade does not convert such a map, because its
+// content must neither delay nor prevent the upgrade.
+func isCache(name string) bool {
+	return slices.Contains([]string{planeMapTraceControl, planeMapTraceRing, planeMapPages, planeMapUsedPages}, name)
 }
 
-func (s *shape) isInteger() bool { return s.Fields == nil && s.Element == nil && s.Size <= 8 }
+// description is the content of the pinned map `description`.
+type description struct {
+	Table  string // see Datapath.Table; an upgrade keeps it, because the new table has all connections
+	Layout layout
 
-// extends reports whether s differs from a former shape at most by new fields, which lie in the former padding.
-func (s *shape) extends(former *shape) bool {
-	if s == nil || former == nil {
-		return s == former
-	}
-	for name, field := range former.Fields {
-		if !s.Fields[name].extends(field) {
-			return false
-		}
-	}
-	return s.Offset == former.Offset && s.Size == former.Size && s.Element.extends(former.Element)
+	Connections int // Config.Connections of the last daemon
+	FlowKey     flowKey
+	StoreID     uint8     `json:",omitempty"` // see store_id in store.h
+	OriginKey   [3]uint64 // see origin_key in table.h
 }
 
-func structConverter(to, from *shape) converter {
-	var all []converter
-	for name, field := range to.Fields {
-		if former := from.Fields[name]; former != nil {
-			convert := newConverter(field, former)
-			all = append(all, func(dst, src []byte) bool { return convert(dst[field.Offset:], src[former.Offset:]) })
-		}
+// readDescription returns the description of the pinned maps, or nil if there is no connection table.
+func readDescription(pins bpffs.Dir) (*description, error) {
+	if _, err := os.Stat(pins.Pin(planeMapEntries)); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
 	}
-	return func(dst, src []byte) bool {
-		for _, convert := range all {
-			if !convert(dst, src) {
-				return false
-			}
-		}
-		return true
+	var was description
+	b, err := pins.Description()
+	if err == nil {
+		was, err = decodeDescription(b)
 	}
+	if err != nil {
+		return nil, fmt.Errorf("the connection table has no description: %w; stop the version that made it, "+
+			"or remove %s with its connections", err, string(pins))
+	}
+	return &was, nil
 }
 
-func integerConverter(to, from *shape) converter {
-	renumbered := map[uint64]uint64{}
-	for name, former := range from.Enum {
-		if now, ok := to.Enum[name]; ok {
-			renumbered[former] = now
-		}
+// decodeDescription returns an error unless the description has what an upgrade needs to stop the former program.
+func decodeDescription(encoded []byte) (d description, err error) {
+	if err := json.Unmarshal(encoded, &d); err != nil {
+		return d, err
 	}
-	return func(dst, src []byte) bool {
-		n, known := readInteger(src[:from.Size]), true
-		if to.Enum != nil && from.Enum != nil {
-			n, known = renumbered[n]
-		}
-		writeInteger(dst[:to.Size], n)
-		return known && n>>(8*to.Size) == 0
+	if entry := d.Layout.Maps[planeMapEntries].Value; entry == nil || entry.Fields["lock"] == nil {
+		return d, errors.New("the layout of its entries is unknown")
 	}
-}
-
-// readInteger returns the value of an unsigned little-endian integer of up to 8 bytes.
-func readInteger(from []byte) (value uint64) {
-	for i, b := range from {
-		value |= uint64(b) << (8 * i)
-	}
-	return value
-}
-
-// writeInteger is the reverse of readInteger. It drops the bytes that do not fit.
-func writeInteger(to []byte, value uint64) {
-	for i := range to {
-		to[i] = byte(value)
-		value >>= 8
-	}
+	return d, nil
 }

@@ -20,8 +20,11 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
+
+const ethernetHeader = 14
 
 // synthetic is a gateway whose clients and servers are made-up packets (BPF_PROG_TEST_RUN). Its service has SourceClient,
 // with which a connection has the most flows.
@@ -72,7 +75,7 @@ func (s *synthetic) load(cfg Config) {
 		server.Port = at.Port()
 		service.Servers = append(service.Servers, server)
 	}
-	if err := d.SetServices([]Service{service}); err != nil {
+	if err := d.Services.SetServices([]Service{service}); err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -89,7 +92,7 @@ func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, 
 	ip[0], ip[3], ip[8], ip[9] = 0x45, byte(len(ip)), 64, unix.IPPROTO_TCP
 	*(*[4]byte)(ip[12:]), *(*[4]byte)(ip[16:]) = from.Addr().As4(), to.Addr().As4()
 	clear(ip[10:12])
-	binary.BigEndian.PutUint16(ip[10:], checksum(ip[:20]))
+	binary.BigEndian.PutUint16(ip[10:], relay.Checksum(ip[:20]))
 	binary.BigEndian.PutUint32(tcp, uint32(from.Port())<<16|uint32(to.Port()))
 	binary.BigEndian.PutUint64(tcp[4:], uint64(seq)<<32|uint64(ack))
 	tcp[12], tcp[13], tcp[14] = 5<<4, flags, 0xff
@@ -193,7 +196,7 @@ func (s *synthetic) wantFull() {
 }
 
 func (s *synthetic) count() (all int) {
-	s.Census(func(_ conn.Conn, n int) { all += n })
+	s.Queries.Census(func(_ conn.Conn, n int) { all += n })
 	return all
 }
 
@@ -259,12 +262,12 @@ func (s *synthetic) failover() (err error) {
 		err = errors.Join(err, s.request(n))
 	}
 	s.count()
-	return errors.Join(err, s.SetServer(2, conn.ServerDown), s.Recheck(0)) // no connection has this server, so the next round is the same
+	return errors.Join(err, s.Servers.SetServer(2, conn.ServerDown), s.Rechecks.Recheck(0)) // no connection has this server, so the next round is the same
 }
 
 // takeover does what the controller does when the gateway becomes active, and passes the first packet.
 func (s *synthetic) takeover() error {
-	return errors.Join(s.SetStandby(0, true), s.SetStandby(0, false), s.Recheck(0), s.request(0))
+	return errors.Join(s.Roles.SetStandby(0, true), s.Roles.SetStandby(0, false), s.Rechecks.Recheck(0), s.request(0))
 }
 
 // TestMillion compares a full table with one of a thousand connections. Only with STTCP_FULL=1 does it have a million, and
@@ -348,7 +351,7 @@ func TestResize(t *testing.T) {
 	resize(100, 200)
 	s.reset(100, 199)
 	s.wantFull()
-	was, err := s.pins.readDescription()
+	was, err := readDescription(s.pins)
 	if err != nil {
 		t.Fatal(err)
 	}

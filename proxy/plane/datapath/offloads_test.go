@@ -3,13 +3,15 @@ package datapath
 import (
 	"slices"
 	"testing"
+
+	"sttcp/proxy/plane/datapath/netdev"
 )
 
 // harmfulOffloads returns each harmful offload of a host as "interface feature".
 func (h *host) harmfulOffloads(t *testing.T) (names []string) {
 	t.Helper()
 	h.do(t, func() error {
-		all, err := HarmfulOffloads()
+		all, err := netdev.HarmfulOffloads()
 		for _, o := range all {
 			names = append(names, o.Interface+" "+o.Feature)
 		}
@@ -42,7 +44,7 @@ func TestLROIsSwitchedOff(t *testing.T) {
 			if before := c.owner.harmfulOffloads(t); !slices.Contains(before, "card rx-lro") {
 				t.Fatalf("harmful at first: %q, want the card's LRO", before)
 			}
-			d.DisableOffloads()
+			d.Network.DisableOffloads()
 			if after := c.owner.harmfulOffloads(t); after != nil {
 				t.Errorf("still on: %q", after)
 			}

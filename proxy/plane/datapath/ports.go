@@ -17,6 +17,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -29,6 +30,9 @@ const (
 	// needPrecision is the shortest interval between two updates of a bank's neededAt.
 	needPrecision = 5 * time.Second
 )
+
+// address is an IP address as the key of a map.
+type address struct{ Word [4]uint32 }
 
 // bank is the ports of one source address.
 type bank struct {
@@ -120,7 +124,7 @@ func (book *portBook) unpinOtherBanks() error {
 }
 
 func viewBank(m *ebpf.Map, neededAt time.Time) (*bank, error) {
-	shared, err := view[planeBank](m)
+	shared, err := bpfmap.View[planeBank](m)
 	if err != nil {
 		return nil, err
 	}
@@ -201,9 +205,6 @@ func (book *portBook) noteNeed(a netip.Addr, now time.Time) {
 	}
 }
 
-// pool returns the source addresses of legs to a server.
-func (x *Server) pool() []netip.Addr { return append([]netip.Addr{x.Source}, x.MoreSources...) }
-
 // poolKey returns the key of a pool in the data plane's map. It is never 0.
 func poolKey(pool []netip.Addr) uint32 { return max(1, crc32.ChecksumIEEE(fmt.Append(nil, pool))) }
 
@@ -242,6 +243,11 @@ func (book *portBook) addPools(services map[uint16]Service) (map[uint32]planePoo
 		added[key] = pool
 	}
 	return added, nil
+}
+
+// keepOnlyPools removes all pools but those that addPools has returned.
+func (book *portBook) keepOnlyPools(pools map[uint32]planePool) error {
+	return bpfmap.Replace(book.poolMap, pools)
 }
 
 // freeShare returns the fraction of ports without an established connection, in the fullest pool.
@@ -386,7 +392,7 @@ func (book *portBook) avoidAfter(e *planeEntry) {
 
 // refill enters the connections into new banks, in an upgrade that cannot reuse the former ones.
 func (book *portBook) refill(entries *ebpf.Map) (err error) {
-	if book.entries, err = view[planeEntry](entries); err != nil {
+	if book.entries, err = bpfmap.View[planeEntry](entries); err != nil {
 		return err
 	}
 	for slot := range book.entries {
@@ -398,22 +404,3 @@ func (book *portBook) refill(entries *ebpf.Map) (err error) {
 	}
 	return nil
 }
-
-// ResetFrom resets the connections that use a source address which the host no longer has, because the servers' replies
-// cannot arrive. It returns their number, and skips connections that other gateways serve.
-func (d *Datapath) ResetFrom(source netip.Addr) (int, error) {
-	b := d.ports.bankOf(source)
-	if b == nil {
-		return 0, nil
-	}
-	var kills []pendingCommand
-	for place := range b.Port {
-		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
-		if e := d.ports.otherUser(p, noSlot); e != nil && d.table.serves(e.Part()) {
-			kills = append(kills, pendingCommand{id: conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}, kind: conn.CommandKill})
-		}
-	}
-	return len(kills), d.relay.sendAll(kills)
-}
-
-const noSlot = 1<<32 - 1

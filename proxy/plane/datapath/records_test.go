@@ -64,10 +64,10 @@ func TestNamesOfFieldsStay(t *testing.T) {
 		conn.OptTs, conn.OptSackOk, conn.OptWscale, conn.OptMss)}
 	for _, f := range newCodec(ownLayout(), exactParts).fields {
 		receiver := "successor:"
-		if slices.ContainsFunc(replicatedParts, f.isIn) {
+		if slices.ContainsFunc(replicatedParts, f.IsIn) {
 			receiver = "standby:"
 		}
-		lines = append(lines, strings.Join(append([]string{receiver, f.part}, slices.Sorted(maps.Keys(f.enum))...), " "))
+		lines = append(lines, strings.Join(append([]string{receiver, f.Part}, slices.Sorted(maps.Keys(f.Enum))...), " "))
 	}
 	slices.Sort(lines)
 	lines = slices.Compact(lines)
@@ -92,7 +92,7 @@ func TestNamesOfFieldsStay(t *testing.T) {
 func TestPartsExist(t *testing.T) {
 	fields := newCodec(ownLayout(), exactParts).fields
 	for _, part := range slices.Concat(exactParts, slices.Collect(maps.Keys(highestValues))) {
-		if !slices.ContainsFunc(fields, func(f field) bool { return f.isIn(part) }) {
+		if !slices.ContainsFunc(fields, func(f field) bool { return f.IsIn(part) }) {
 			t.Errorf("struct entry has no %s", part)
 		}
 	}
@@ -113,7 +113,7 @@ func TestRecordIsComplete(t *testing.T) {
 	fields := newCodec(ownLayout(), replicatedParts).fields
 	for _, r := range read {
 		part := map[string]string{"from": "conn.", "leg": "conn.leg."}[r[1]] + r[2]
-		if !slices.ContainsFunc(fields, func(f field) bool { return f.isIn(part) }) {
+		if !slices.ContainsFunc(fields, func(f field) bool { return f.IsIn(part) }) {
 			t.Errorf("replicatedParts lacks %s", part)
 		}
 	}
@@ -156,9 +156,9 @@ func TestRecordRoundTrip(t *testing.T) {
 	c, want := newCodec(ownLayout(), exactParts), &replica.Record{Slot: 7}
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, f := range c.fields {
-		value := min(random.Uint64()>>(64-8*f.size), f.highest)
-		if f.enum != nil {
-			value = slices.Max(slices.Collect(maps.Values(f.enum)))
+		value := min(random.Uint64()>>(64-8*f.Size), f.Highest)
+		if f.Enum != nil {
+			value = slices.Max(slices.Collect(maps.Values(f.Enum)))
 		}
 		want.Values = append(want.Values, value)
 	}
@@ -229,11 +229,11 @@ func TestInvalidRecords(t *testing.T) {
 			}
 		}
 		before := slices.Clone(other.table.entries)
-		asStandby := receive(active.replication.Snapshot, damaged(other.replication.Apply))
+		asStandby := receive(active.Replication.Snapshot, damaged(other.Replication.Apply))
 		if !slices.Equal(other.table.entries, before) {
 			t.Errorf("%s: the standby has written a part of the batch", c.field)
 		}
-		asSuccessor := receive(slices.Values(handOver(active, 0)), damaged(other.replication.ApplyHandover))
+		asSuccessor := receive(slices.Values(handOver(active, 0)), damaged(other.Replication.ApplyHandover))
 		for _, err := range []error{asStandby, asSuccessor} {
 			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%s = %d: got %v, want %q", c.field, c.value, err, c.want)
@@ -244,7 +244,7 @@ func TestInvalidRecords(t *testing.T) {
 
 // handOver returns the batches of a handover of service 0.
 func handOver(d *Datapath, until uint64) [][]byte {
-	return slices.Collect(func(yield func([]byte) bool) { d.replication.HandOver([]conn.Part{0}, until, yield) })
+	return slices.Collect(func(yield func([]byte) bool) { d.Replication.HandOver([]conn.Part{0}, until, yield) })
 }
 
 // No server can tell a successor where the responses of a detached connection end.
@@ -254,7 +254,7 @@ func TestRecordOfDetached(t *testing.T) {
 	standby.table.globals.Standby[0], standby.table.entries[0].Tenure = 1, otherTenure
 	c := &active.table.entries[0].Conn
 	c.Phase, c.Sent.End, c.Leg[0].State = conn.PhaseDetached, responseEnd, conn.LegDropped
-	labtest.Must(t, receive(active.replication.Snapshot, standby.replication.Apply))
+	labtest.Must(t, receive(active.Replication.Snapshot, standby.Replication.Apply))
 	if e := &standby.table.entries[0]; e.Conn.Phase != conn.PhaseDetached || e.HasLeg(0) || e.Conn.Sent.End != responseEnd {
 		t.Errorf("the standby has %+v", e.Conn)
 	}

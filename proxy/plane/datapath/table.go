@@ -1,15 +1,15 @@
 package datapath
 
 import (
+	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"os"
+	mathrand "math/rand/v2"
+	"slices"
 	"sync/atomic"
-	"unsafe"
 
-	"github.com/cilium/ebpf"
-	"golang.org/x/sys/unix"
-
+	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
 )
 
@@ -22,16 +22,17 @@ type table struct {
 	flows   flowTable
 	globals *planeGlobals
 	loads   *planeLoadTable
+	key     conn.Key // see readKey
 }
 
 // mapTable maps the table into the daemon's memory.
 func mapTable(maps *planeMaps, key flowKey, usable int) (*table, error) {
-	entries, errEntries := view[planeEntry](maps.Entries)
-	bits, errBits := view[planeSlotBits](maps.Bitmaps)
-	summaries, errSummaries := view[planeSummary](maps.Summaries)
-	buckets, errBuckets := view[planeFlowBucket](maps.Flows)
-	globals, errGlobals := view[planeGlobals](maps.Global)
-	loads, errLoads := view[planeLoadTable](maps.Loads)
+	entries, errEntries := bpfmap.View[planeEntry](maps.Entries)
+	bits, errBits := bpfmap.View[planeSlotBits](maps.Bitmaps)
+	summaries, errSummaries := bpfmap.View[planeSummary](maps.Summaries)
+	buckets, errBuckets := bpfmap.View[planeFlowBucket](maps.Flows)
+	globals, errGlobals := bpfmap.View[planeGlobals](maps.Global)
+	loads, errLoads := bpfmap.View[planeLoadTable](maps.Loads)
 	if err := errors.Join(errEntries, errBits, errSummaries, errBuckets, errGlobals, errLoads); err != nil {
 		return nil, err
 	}
@@ -101,36 +102,45 @@ func (t *table) serverState(id uint16) conn.ServerState {
 	return conn.ServerState(t.globals.Server[id&maxServerID])
 }
 
-// describe returns the connection of an entry, with what the states of its servers mean for its legs.
-func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
-	c := e.Decode(slot, now)
-	c.IsForeign = !t.serves(e.Part())
-	return t.withoutEvicted(t.withUnheard(c, e))
+// readKey reads the secret key of the digests, and creates it for a new table. An existing table switches to the cluster's
+// key only if this gateway serves no connection, because a new key would invalidate the digests of open connections.
+func (t *table) readKey(seed *[32]byte) error {
+	k := &t.globals.Key
+	source := rand.Reader
+	if seed != nil {
+		source = mathrand.NewChaCha8(*seed)
+	}
+	if k.Seed == 0 || seed != nil && !t.servesConnections() {
+		if err := binary.Read(source, binary.LittleEndian, &t.key); err != nil {
+			return fmt.Errorf("make key of digests: %w", err)
+		}
+		for i, word := range t.key.Word {
+			k.Word[i] = word | 1
+		}
+		k.Seed = t.key.Seed | 1
+	}
+	t.key = conn.Key{Word: k.Word, Seed: k.Seed}
+	return nil
 }
 
-// withoutEvicted clears Up on the legs to servers in state ServerOut. It anticipates the data plane, which drops these legs
-// only at the connection's next packet or recheck.
-func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
-	for i, leg := range c.Legs {
-		if t.serverState(leg.Server) == conn.ServerOut {
-			c.Legs[i].Up = false
+// servesAny reports whether this gateway serves a service in any shard.
+func (t *table) servesAny(s *Service) bool { return slices.ContainsFunc(s.parts(), t.serves) }
+
+func (t *table) legs(server uint16) int {
+	return int(atomic.LoadUint32(&t.loads.Server[server&maxServerID].Established))
+}
+
+func (t *table) token(service uint16) *planeToken { return &t.globals.Token[service&maxID] }
+
+// setStateful applies a change of the setting `stateful` to a service's open connections.
+func (t *table) setStateful(service uint16, isStateful bool) {
+	for slot := range t.entries {
+		if e := &t.entries[slot]; e.Service == service && e.IsLive() {
+			e.lock()
+			if e.Service == service {
+				e.Stateful = conn.Flag(isStateful)
+			}
+			e.unlock()
 		}
 	}
-	return c
-}
-
-// view maps the memory of an eBPF array into the daemon. T must have the size of the array's values, a multiple
-// of 8. The mapping remains until the daemon ends, because other goroutines may still read it after Close.
-func view[T any](m *ebpf.Map) ([]T, error) {
-	var t T
-	if uintptr(m.ValueSize()) != unsafe.Sizeof(t) {
-		return nil, fmt.Errorf("map memory of %v: %d bytes per value, want %d", m, m.ValueSize(), unsafe.Sizeof(t))
-	}
-	page, n := os.Getpagesize(), int(m.MaxEntries())
-	size := (n*int(m.ValueSize()) + page - 1) / page * page
-	b, err := unix.Mmap(m.FD(), 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
-	if err != nil {
-		return nil, fmt.Errorf("map memory of %v: %w", m, err)
-	}
-	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), n), nil
 }

@@ -29,6 +29,7 @@ func advisesWithoutWarning(line string) bool {
 // TestAdviceWarnsOfDoubledWrites finds messages and documents that advise two legs without their price. If the servers
 // share a database, that advice makes each order count twice.
 func TestAdviceWarnsOfDoubledWrites(t *testing.T) {
+	t.Chdir(top)
 	check := func(path, text string) {
 		for line := range strings.Lines(text) {
 			if advisesWithoutWarning(line) {

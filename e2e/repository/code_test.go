@@ -15,13 +15,9 @@ import (
 	"testing"
 )
 
-// TestMain makes all paths relative to the top of the repository.
-func TestMain(m *testing.M) {
-	if err := os.Chdir("../.."); err != nil {
-		panic(err)
-	}
-	m.Run()
-}
+// top is the top of the repository. Each test changes there itself, because the test cache would miss a change in TestMain, and
+// watch the wrong files.
+const top = "../.."
 
 // parse calls do with each Go file of the repository, and its path from there.
 func parse(t *testing.T, mode parser.Mode, do func(path string, f *ast.File)) {
@@ -84,6 +80,7 @@ var retired = map[string]string{
 
 // TestRetiredWords finds declarations, and names in the data plane, that contain a retired word.
 func TestRetiredWords(t *testing.T) {
+	t.Chdir(top)
 	checkName := func(path, name string) {
 		for _, w := range word.FindAllString(name, -1) {
 			if better := retired[strings.ToLower(w)]; better != "" {
@@ -154,6 +151,7 @@ func floorOf(t *testing.T, path string) (folder string, floor int) {
 
 // TestImports checks that imports run downwards, and that proxy does not import cluster.
 func TestImports(t *testing.T) {
+	t.Chdir(top)
 	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
 		from, fromFloor := floorOf(t, path)
 		if strings.HasSuffix(path, "_test.go") {
@@ -182,6 +180,7 @@ var makesNamespace = regexp.MustCompile(
 // TestOnlyTheLabMakesNamespaces holds the rule of e2e/README.md: tests get their hosts from e2e/harness/lab, which also
 // removes what a killed test has left.
 func TestOnlyTheLabMakesNamespaces(t *testing.T) {
+	t.Chdir(top)
 	allowed := []string{
 		"e2e/harness/lab/lab.go",
 		"proxy/plane/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
@@ -200,6 +199,7 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 
 // TestVocabularyComesFirst checks that package conn imports none of ours, and that the datapath does not import its users.
 func TestVocabularyComesFirst(t *testing.T) {
+	t.Chdir(top)
 	forbidden := map[string]*regexp.Regexp{
 		"proxy/types/conn":     regexp.MustCompile(`^"sttcp/`),
 		"proxy/plane/datapath": regexp.MustCompile(`^"sttcp/proxy/streams/(join|compare)["/]`),
@@ -258,6 +258,7 @@ func coreFiles(t *testing.T) (paths []string) {
 
 // TestCoreCallsEarlierFiles checks that no file of the core calls a function of a later file, or of proxy/plane/bpf/tc.
 func TestCoreCallsEarlierFiles(t *testing.T) {
+	t.Chdir(top)
 	core := coreFiles(t)
 	tc, _ := filepath.Glob("proxy/plane/bpf/tc/*.[ch]") // the pattern is correct
 	all := slices.Concat(core, tc)

@@ -42,6 +42,7 @@ func documents(t *testing.T) map[string]string {
 }
 
 func TestPathsInDocumentsExist(t *testing.T) {
+	t.Chdir(top)
 	for document, text := range documents(t) {
 		for _, match := range repositoryPath.FindAllStringSubmatch(text, -1) {
 			if _, err := os.Stat(match[1]); err != nil {
@@ -52,6 +53,7 @@ func TestPathsInDocumentsExist(t *testing.T) {
 }
 
 func TestTestsInDocumentsExist(t *testing.T) {
+	t.Chdir(top)
 	declared := map[string]bool{}
 	parse(t, parser.SkipObjectResolution, func(_ string, f *ast.File) {
 		for _, declaration := range f.Decls {
@@ -74,6 +76,7 @@ var codeName = regexp.MustCompile(`^(\w+(\.\w+)+|\w*[a-z][A-Z]\w*|[a-z]+(_[a-z]+
 
 // TestNamesInDocumentsExist finds functions, types and keys that the contributors' documents name, but the code has lost.
 func TestNamesInDocumentsExist(t *testing.T) {
+	t.Chdir(top)
 	known := namesInCode(t)
 	designs, _ := filepath.Glob("docs/design/*.md") // the pattern is correct
 	for _, document := range append(designs, "docs/ARCHITECTURE.md", "CONTRIBUTING.md") {
@@ -125,6 +128,7 @@ func anchors(text string) (out []string) {
 }
 
 func TestLinksInDocuments(t *testing.T) {
+	t.Chdir(top)
 	for document, text := range documents(t) {
 		for _, match := range link.FindAllStringSubmatch(text, -1) {
 			target, anchor := document, match[2]
@@ -143,6 +147,7 @@ func TestLinksInDocuments(t *testing.T) {
 
 // TestBlocksOfRecipesAreSteps finds a block that TestRecipes in e2e could not carry out, without the cost of its lab.
 func TestBlocksOfRecipesAreSteps(t *testing.T) {
+	t.Chdir(top)
 	for _, page := range snippet.PagesWithSteps {
 		if _, err := snippet.Steps("docs/" + page); err != nil {
 			t.Error(err)

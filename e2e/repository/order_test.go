@@ -66,6 +66,7 @@ func resolveNames(t *testing.T, folder string) (*token.FileSet, *types.Info) {
 // TestFilesUseEarlierFiles checks that at most a quarter of the references between a package's files run against the order in its
 // doc.go. That holds for single references, and for pairs of files.
 func TestFilesUseEarlierFiles(t *testing.T) {
+	t.Chdir(top)
 	for folder, order := range orderedPackages(t) {
 		t.Run(filepath.Base(folder), func(t *testing.T) { checkOrder(t, folder, order) })
 	}
@@ -108,6 +109,7 @@ func checkOrder(t *testing.T, folder string, order []string) {
 
 // TestTypesStaySmall checks that no type in these packages or their subpackages declares more than 30 methods.
 func TestTypesStaySmall(t *testing.T) {
+	t.Chdir(top)
 	const maxMethods = 30
 	var folders []string
 	for folder := range orderedPackages(t) {

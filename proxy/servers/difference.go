@@ -4,94 +4,130 @@ import (
 	"fmt"
 	"time"
 
-	"sttcp/configs"
+	"sttcp/proxy/types/catalog"
 )
-
-// This file keeps track of whether the servers of a service give equal responses.
 
 const (
 	// differenceLimit is how long a stateless service counts as unprotected after its servers' responses have differed.
 	differenceLimit = 10 * time.Minute
 	// differenceEvery limits how often a service's differences cause a write to disk.
 	differenceEvery = 10 * time.Second
+	// reportTimeout is how long a report of the data plane counts if the data plane does not repeat it.
+	reportTimeout = 5 * time.Second
 )
 
-// Agreement is what is known about the responses of a service's servers.
-type Agreement struct {
-	HasAgreed      bool  `json:"has_agreed,omitempty"` // two of these servers have given equal responses after UnprotectedUntil
-	LastDifference *Note `json:"last_difference,omitempty"`
-	// UnprotectedUntil is when LastDifference stops counting. An edit of the servers or of the rules (see rulesOf) clears it,
-	// because that edit may have removed the cause.
-	UnprotectedUntil time.Time `json:"unprotected_until,omitzero"`
+const (
+	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or switch encryption off on the servers"
+	refusesTLS = "a client has begun a TLS or SSH handshake, which only one server can complete"
+)
+
+// differences keeps track of whether the servers of each service give equal responses.
+type differences struct {
+	catalog  catalog.Group
+	step     *step
+	ledger   *ledger
+	checks   *checks
+	proofs   *proofs
+	replicas *replicas
+
+	services []comparison
 }
 
-// rulesOf returns a hash of the keys with which an operator can end the differences between a service's responses.
-func rulesOf(s *configs.Service) string {
-	return identityOf(fmt.Sprint(s.Compare.Mask, s.Lag.Hold, s.Stateful, s.HasTermination()))
+// comparison is what the group knows about a service's responses in addition to its Agreement.
+type comparison struct {
+	differs       *Note     // a difference between stateful servers that waits for their health checks; nil: none
+	hasEndedEarly bool      // a server has responded differently and closed, and no responses have been equal since
+	encryptedAt   time.Time // time of the last event Encrypted
 }
 
-func (e Encrypted) apply(g *Group) { g.services[e.Service].encryptedAt = g.now }
+func (ds *differences) noteEncrypted(v int)      { ds.services[v].encryptedAt = ds.step.now }
+func (ds *differences) noteEarlyEnd(v int)       { ds.services[v].hasEndedEarly = true }
+func (ds *differences) hasEndedEarly(v int) bool { return ds.services[v].hasEndedEarly }
+func (ds *differences) forget(v int)             { ds.services[v] = comparison{} }
 
 // explain returns the reason to show operators when a service's servers disagree: the TLS or SSH handshake, if one has just been
 // reported, and otherwise symptom.
-func (g *Group) explain(v int, symptom string) string {
-	if g.now.Sub(g.services[v].encryptedAt) < reportTimeout {
+func (ds *differences) explain(v int, symptom string) string {
+	if ds.step.now.Sub(ds.services[v].encryptedAt) < reportTimeout {
 		return refusesTLS
 	}
 	return symptom
 }
 
-func (e Compared) apply(g *Group) {
-	s := &g.services[e.Service]
+func (ds *differences) noteCompared(e Compared) {
+	s := &ds.services[e.Service]
 	if e.Equal {
 		s.hasEndedEarly = false
-		g.noteAgreement(e.Service)
+		ds.noteAgreement(e.Service)
 		return
 	}
-	difference := newNote(g.explain(e.Service, e.Place), g.now)
+	difference := newNote(ds.explain(e.Service, e.Place), ds.step.now)
 	switch {
-	case !g.catalog[e.Service].Config.Stateful:
-		g.noteStatelessDifference(e.Service, difference)
+	case !ds.catalog[e.Service].Config.Stateful:
+		ds.noteStatelessDifference(e.Service, difference)
 	case e.Delivered:
-		g.distrustBackups(e.Service, difference)
+		ds.replicas.distrustBackups(e.Service, difference)
 	case s.differs == nil:
 		s.differs = difference
-		for i := range g.servers {
-			g.check(i)
-		}
+		ds.checks.requestAll()
 	}
 }
 
 // noteAgreement records equal responses. They do not outweigh a recent difference, which another request may have shown.
-func (g *Group) noteAgreement(v int) {
-	if known := g.decided.Services[v]; !known.HasAgreed && !g.now.Before(known.UnprotectedUntil) {
-		g.changeNow(func(d *Decisions) { d.Services[v].HasAgreed = true })
+func (ds *differences) noteAgreement(v int) {
+	if known := ds.ledger.service(v); !known.HasAgreed && !ds.step.now.Before(known.UnprotectedUntil) {
+		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].HasAgreed = true })
 	}
 }
 
-func (g *Group) noteStatelessDifference(v int, difference *Note) {
-	next := Agreement{LastDifference: difference, UnprotectedUntil: g.now.Add(differenceLimit)}
-	if next.UnprotectedUntil.Sub(g.decided.Services[v].UnprotectedUntil) >= differenceEvery {
-		g.changeNow(func(d *Decisions) { d.Services[v].Agreement = next })
+func (ds *differences) noteStatelessDifference(v int, difference *Note) {
+	next := Agreement{LastDifference: difference, UnprotectedUntil: ds.step.now.Add(differenceLimit)}
+	if next.UnprotectedUntil.Sub(ds.ledger.service(v).UnprotectedUntil) >= differenceEvery {
+		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].Agreement = next })
 	}
 }
 
-// keepDifferences takes over each difference of a former group that is newer than the difference in the decisions.
-func (g *Group) keepDifferences(former *Group) {
-	for v, s := range former.decided.Services {
-		if s.UnprotectedUntil.After(g.decided.Services[v].UnprotectedUntil) {
-			g.changeNow(func(d *Decisions) { d.Services[v].Agreement = s.Agreement })
+// settle marks the backups as diverged if the servers' responses have differed. It first waits until all servers
+// have passed a new check. The difference may be the last output of a dying primary, and marking the healthy backup would
+// then block the failover. Waiting is safe, because the data plane withholds the differing bytes from the client.
+func (ds *differences) settle() {
+	for _, v := range ds.ledger.stateful {
+		differs := ds.services[v].differs
+		if differs == nil {
+			continue
+		}
+		answered := 0
+		for i := range ds.ledger.servers {
+			p := ds.checks.of(v, i)
+			if !p.failed.Before(differs.Since) || ds.ledger.isStale(i) {
+				ds.services[v].differs = nil
+			} else if !p.answered.Before(differs.Since) && !ds.proofs.isInDoubt(i) {
+				answered++
+			}
+		}
+		if ds.services[v].differs != nil && answered == len(ds.ledger.servers) {
+			ds.services[v].differs = nil
+			ds.replicas.demoteBackups(v, differs)
 		}
 	}
 }
 
-// disagreement returns the Redundancy that follows from the comparison of the responses.
-func (g *Group) disagreement(v int, now time.Time) Redundancy {
-	known := g.decided.Services[v].Agreement
-	if unsettled := g.services[v].differs; unsettled != nil {
+// inherit takes over each difference of a former group that is newer than the difference in the decisions.
+func (ds *differences) inherit(former Decisions) {
+	for v, s := range former.Services {
+		if s.UnprotectedUntil.After(ds.ledger.service(v).UnprotectedUntil) {
+			ds.ledger.changeNow(func(d *Decisions) { d.Services[v].Agreement = s.Agreement })
+		}
+	}
+}
+
+// redundancy returns the Redundancy that follows from the comparison of the responses.
+func (ds *differences) redundancy(v int, now time.Time) Redundancy {
+	known := ds.ledger.service(v).Agreement
+	if unsettled := ds.services[v].differs; unsettled != nil {
 		known = Agreement{LastDifference: unsettled, UnprotectedUntil: unsettled.Since.Add(differenceLimit)}
 	}
-	lacksComparison := !known.HasAgreed && !g.catalog[v].Config.IsFTP()
+	lacksComparison := !known.HasAgreed && !ds.catalog[v].Config.IsFTP()
 	last := known.LastDifference
 	if last == nil {
 		return Redundancy{Protected: true, LacksComparison: lacksComparison}
@@ -100,7 +136,7 @@ func (g *Group) disagreement(v int, now time.Time) Redundancy {
 	if !now.Before(known.UnprotectedUntil) {
 		return Redundancy{Protected: true, LacksComparison: lacksComparison, LastDifference: reason}
 	}
-	help := fmt.Sprintf("sttcp compare %s shows what differs", g.catalog[v].Name)
+	help := fmt.Sprintf("sttcp compare %s shows what differs", ds.catalog[v].Name)
 	if last.Reason == refusesTLS {
 		help = agree
 	}

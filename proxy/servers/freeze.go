@@ -4,85 +4,92 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"sttcp/proxy/types/catalog"
 )
 
-// Frozen reports whether an operator has frozen a service.
-func (g *Group) Frozen(v int) bool { return !g.decided.Services[v].Frozen.IsZero() }
-
-// FreezeID returns the ID of a service's freeze, or "" if the service is not frozen.
-func (g *Group) FreezeID(v int) string {
-	if !g.Frozen(v) {
-		return ""
-	}
-	return strconv.FormatInt(g.decided.Services[v].Frozen.UnixNano(), 36)
+// freezes begins the freezes of services, watches their time limits, and refuses commands that would break them.
+type freezes struct {
+	catalog catalog.Group
+	step    *step
+	ledger  *ledger
 }
 
-// ThawAt returns when the time limit of a service's freeze expires, or the zero time if there is no limit.
-func (g *Group) ThawAt(v int) time.Time { return g.decided.Services[v].ThawAt }
+func (f *freezes) isFrozen(v int) bool { return !f.ledger.service(v).Frozen.IsZero() }
 
-// freeze begins a freeze of service v, replacing any current freeze. The new freeze has a new ID, so that a copy made during
+// id returns the ID of a service's freeze, or "" if the service is not frozen.
+func (f *freezes) id(v int) string {
+	if !f.isFrozen(v) {
+		return ""
+	}
+	return strconv.FormatInt(f.ledger.service(v).Frozen.UnixNano(), 36)
+}
+
+// begin begins a freeze of service v, replacing any current freeze. The new freeze has a new ID, so that a copy made during
 // the former freeze, which may be outdated, is not accepted for it.
-func (g *Group) freeze(v int, limit time.Duration) {
-	g.changeNow(func(d *Decisions) {
+func (f *freezes) begin(v int, limit time.Duration) {
+	f.ledger.changeNow(func(d *Decisions) {
 		d.thaw(v)
-		d.Services[v].Frozen = g.now
+		d.Services[v].Frozen = f.step.now
 		d.Services[v].FreezeLimit = limit
 	})
 	if limit > 0 {
-		g.thawAfter(v, limit)
+		f.thawAfter(v, limit)
 	}
 }
 
 // thawAfter schedules the end of the freeze of service v. While this daemon runs, the monotonic clock measures the time.
-func (g *Group) thawAfter(v int, rest time.Duration) {
-	at := g.now.Add(rest)
-	g.changeNow(func(d *Decisions) { d.Services[v].ThawAt = at })
-	g.emit(Wake{at})
+func (f *freezes) thawAfter(v int, rest time.Duration) {
+	at := f.step.now.Add(rest)
+	f.ledger.changeNow(func(d *Decisions) { d.Services[v].ThawAt = at })
+	f.step.emit(Wake{at})
 }
 
-// resumeFreezes restarts the timers of freezes that a former daemon has begun, possibly on another gateway. If that daemon's
+// resume restarts the timers of freezes that a former daemon has begun, possibly on another gateway. If that daemon's
 // clock was ahead, the remaining time is capped at the freeze's limit. If its clock was behind, the freeze ends early, which
 // is safe because the copy is then refused.
-func (g *Group) resumeFreezes() {
-	for v, s := range g.decided.Services {
+func (f *freezes) resume() {
+	for v, s := range f.ledger.decided.Services {
 		if !s.ThawAt.IsZero() {
-			g.thawAfter(v, min(s.ThawAt.Sub(g.now), s.FreezeLimit))
+			f.thawAfter(v, min(s.ThawAt.Sub(f.step.now), s.FreezeLimit))
 		}
 	}
 }
 
-// apply ends the freezes whose limits have expired. Like a thaw, that cancels the return of a server.
-func (Woken) apply(g *Group) {
-	for v, s := range g.decided.Services {
-		if s.ThawAt.IsZero() || g.now.Before(s.ThawAt) {
+// expire ends the freezes whose limits have expired. Like a thaw, that cancels the return of a server.
+func (f *freezes) expire() {
+	for v, s := range f.ledger.decided.Services {
+		if s.ThawAt.IsZero() || f.step.now.Before(s.ThawAt) {
 			continue
 		}
-		g.emit(FreezeExpired{v})
-		g.changeNow(func(d *Decisions) {
+		f.step.emit(FreezeExpired{v})
+		f.ledger.changeNow(func(d *Decisions) {
 			d.thaw(v)
 			d.Services[v].HasFreezeExpired = true
 		})
 	}
 }
 
-// thaw ends the freeze of service v.
-func (d *Decisions) thaw(v int) {
-	s := &d.Services[v]
-	s.Frozen = time.Time{}
-	s.FreezeLimit = 0
-	s.ThawAt = time.Time{}
-	s.HasFreezeExpired = false
+// missingCommands returns the command lines that would freeze the stateful services which are not frozen yet, or "". It leaves out
+// the service with the index except, which may be None.
+func (f *freezes) missingCommands(except int) string {
+	var all []string
+	for _, v := range f.ledger.stateful {
+		if v != except && !f.isFrozen(v) {
+			all = append(all, "sttcp service freeze "+f.catalog[v].Name)
+		}
+	}
+	return strings.Join(all, "; ")
 }
 
 // checkLimit refuses a time limit that would shorten the freeze in force, because somebody else may rely on that freeze.
-func (g *Group) checkLimit(c Operation) error {
-	if c.Action != FreezeService || c.Limit == 0 || !g.Frozen(c.Target) {
+func (f *freezes) checkLimit(c command) error {
+	if c.Action != FreezeService || c.Limit == 0 || !f.isFrozen(c.Target) {
 		return nil
 	}
-	if end := g.ThawAt(c.Target); end.IsZero() || end.After(g.now.Add(c.Limit)) {
+	if end := f.ledger.service(c.Target).ThawAt; end.IsZero() || end.After(f.step.now.Add(c.Limit)) {
 		return fmt.Errorf("freeze %s: %w: it is already frozen for longer; first run sttcp service thaw %[1]s", c.Name, ErrNotReady)
 	}
 	return nil
@@ -90,36 +97,55 @@ func (g *Group) checkLimit(c Operation) error {
 
 // checkThaw refuses a thaw that names freeze IDs if the current freeze is not among them. So a script cannot end somebody
 // else's freeze.
-func (g *Group) checkThaw(c Operation) error {
-	if len(c.FreezeIDs) == 0 || !g.Frozen(c.Target) {
+func (f *freezes) checkThaw(c command) error {
+	if len(c.FreezeIDs) == 0 || !f.isFrozen(c.Target) {
 		return nil
 	}
-	if id := g.FreezeID(c.Target); !slices.Contains(c.FreezeIDs, id) {
+	if id := f.id(c.Target); !slices.Contains(c.FreezeIDs, id) {
 		return fmt.Errorf("thaw %s: %w: it has another freeze now, with the ID %s, which goes on", c.Name, ErrNotReady, id)
 	}
 	return nil
 }
 
-// checkFreezeOfCopy refuses `ready --copied` if the freeze in which the copy was made has ended, because clients may have
+// checkCopy refuses `ready --copied` if the freeze in which the copy was made has ended, because clients may have
 // written since. If the command names freeze IDs, it must name every freeze that it would end, because somebody else may
 // still be copying under another freeze.
-func (g *Group) checkFreezeOfCopy(c Operation) error {
+func (f *freezes) checkCopy(c command) error {
 	const remedy = "so the copy may be out of date. Repeat the freeze and the copy"
 	for _, id := range c.FreezeIDs {
-		hasID := func(s *catalog.Service) bool { return g.Frozen(s.Index) && g.FreezeID(s.Index) == id }
-		if !slices.ContainsFunc(g.catalog, hasID) {
+		hasID := func(s *catalog.Service) bool { return f.isFrozen(s.Index) && f.id(s.Index) == id }
+		if !slices.ContainsFunc(f.catalog, hasID) {
 			return fmt.Errorf("ready %s: %w: the freeze %q is not in force, %s", c.Name, ErrNotReady, id, remedy)
 		}
 	}
-	for _, s := range g.concerned(c) {
-		if g.decided.Services[s.Index].HasFreezeExpired && g.needsCopy(s.Index, c.Target) {
+	for _, s := range c.services {
+		if f.ledger.service(s.Index).HasFreezeExpired && f.ledger.needsCopy(s.Index, c.Target) {
 			return fmt.Errorf("ready %s: %w: the freeze of service %s has reached its time limit, %s", c.Name, ErrNotReady, s.Name, remedy)
 		}
-		isOtherFreeze := len(c.FreezeIDs) > 0 && g.Frozen(s.Index) && !slices.Contains(c.FreezeIDs, g.FreezeID(s.Index))
-		if isOtherFreeze && g.needsCopy(s.Index, c.Target) {
+		isOtherFreeze := len(c.FreezeIDs) > 0 && f.isFrozen(s.Index) && !slices.Contains(c.FreezeIDs, f.id(s.Index))
+		if isOtherFreeze && f.ledger.needsCopy(s.Index, c.Target) {
 			return fmt.Errorf("ready %s: %w: service %s needs a copy too. If it has got one, also name its freeze with --freeze",
 				c.Name, ErrNotReady, s.Name)
 		}
 	}
 	return nil
+}
+
+// ofFiles returns the IDs of the freezes of FTP and SSH that a command covers. They must last until the return is complete:
+// the whole machine is out until then, so it would miss the first write.
+func (f *freezes) ofFiles(c command) (ids []string) {
+	for _, s := range c.services {
+		id := f.id(s.Index)
+		isCovered := len(c.FreezeIDs) == 0 || slices.Contains(c.FreezeIDs, id)
+		if s.Config.Does().MirrorsFiles && id != "" && isCovered {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// coversCopy reports whether a command's --copied applies to the stateless service v. If the command also covers stateful
+// services, the operator may have copied only their data, so v counts only if it is frozen too.
+func (f *freezes) coversCopy(c command, v int) bool {
+	return c.Copied && (f.isFrozen(v) || !c.concernsStateful())
 }

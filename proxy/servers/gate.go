@@ -17,15 +17,6 @@ type divergenceProgress struct {
 	number uint64 // with divergenceWritten: number of the first version that has the divergence
 }
 
-func (r *Decisions) hasDivergence() bool {
-	for i, s := range r.Servers {
-		if s.Diverged != nil && i != r.Primary {
-			return true
-		}
-	}
-	return false
-}
-
 // loadedDivergence returns the state for decisions that come from the disk.
 func loadedDivergence(r *Decisions) divergenceProgress {
 	if r.hasDivergence() {
@@ -47,15 +38,5 @@ func (d *divergenceProgress) noteWrite(r *Decisions) {
 func (d *divergenceProgress) noteStored(number uint64) {
 	if d.state == divergenceWritten && number >= d.number {
 		d.state = divergenceOnDisk
-	}
-}
-
-// emitGate emits a pending change of a stateful service's gate, but only in the direction given by open. That lets
-// emitChanges close gates before all other changes, and open them afterwards.
-func (g *Group) emitGate(v int, open bool) {
-	gate := Gate{v, g.divergence.state == divergenceOnDisk}
-	if last := g.emitted.gates[v]; g.catalog[v].Config.Stateful && gate.Open == open && (last == nil || *last != gate) {
-		g.emitted.gates[v] = &gate
-		g.emit(gate)
 	}
 }

@@ -178,19 +178,6 @@ func (d Decisions) Predate(other Decisions) bool {
 	return false
 }
 
-// mirrorsData reports whether each server of the service must have all that clients have written.
-func (s ServiceDecisions) mirrorsData() bool { return s.Stateful || s.HasUploads && s.Legs == 2 }
-
-// servicesThatAre returns the indexes of the stateful services, or those of the others.
-func (d Decisions) servicesThatAre(stateful bool) (indexes []int) {
-	for v, s := range d.Services {
-		if s.Stateful == stateful {
-			indexes = append(indexes, v)
-		}
-	}
-	return indexes
-}
-
 // formerService is a service in a Memory. The zero value has no servers.
 type formerService struct {
 	ServiceDecisions
@@ -370,4 +357,18 @@ func (d *Decisions) replacePrimary() {
 		}
 	}
 	d.Primary = max(0, slices.IndexFunc(d.Servers, func(s ServerDecisions) bool { return s.Stale == nil }))
+}
+
+// Marks returns the marks in m.Groups.
+func (m Memory) Marks() (all Marks) {
+	for _, d := range m.Groups {
+		for i, server := range d.Servers {
+			for v, p := range server.Programs {
+				if p.History != nil {
+					all = append(all, Mark{d.Services[v].Programs[i], *p.History})
+				}
+			}
+		}
+	}
+	return all
 }

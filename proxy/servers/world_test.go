@@ -413,7 +413,7 @@ func (w *world) suspend(s int) {
 func (w *world) excuse() {
 	versions := append([]Decisions{w.disk}, w.writes...)
 	if w.group != nil {
-		versions = append(versions, w.group.decided)
+		versions = append(versions, w.group.ledger.decided)
 	}
 	for _, r := range versions {
 		p := r.Primary
@@ -450,7 +450,7 @@ func (w *world) openWatch(s int) bool {
 	if w.reaches(s) {
 		h.watch = watch{opened: w.now, life: h.life}
 	}
-	if w.reaches(s) || !w.group.program(0, s).isUnwatched && len(w.inbox) == 0 {
+	if w.reaches(s) || !w.group.restarts.isUnwatched[0][s] && len(w.inbox) == 0 {
 		w.inbox = append(w.inbox, Watched{0, s, w.reaches(s)}, Watched{1, s, w.reaches(s)})
 	}
 	return true
@@ -585,7 +585,7 @@ func (w *world) crashMachine() bool {
 
 // stop stops the gateway cleanly and starts it again. The watch ends with it.
 func (w *world) stop() bool {
-	if w.group == nil || !w.group.mayHaveConnections() {
+	if w.group == nil || !w.group.startup.mayHaveConnections() {
 		return false
 	}
 	w.logf("the gateway stops")
@@ -615,7 +615,7 @@ func (w *world) daemon() bool {
 	case Disconnected: // the daemon notices the exit, even if the program already runs again
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
-	backup := w.group.decided.Servers[1-w.group.primary()]
+	backup := w.group.ledger.decided.Servers[1-w.group.ledger.primary()]
 	wasTrusted := backup.Diverged == nil && backup.Stale == nil // otherwise only an operator can have promoted it
 	effects := w.group.Step(w.now, ev)
 	if e, ok := ev.(Compared); ok && e.Delivered && wasTrusted {
@@ -631,9 +631,9 @@ func (w *world) daemon() bool {
 // checkDistrusted fails if the backup could still become primary by itself.
 func (w *world) checkDistrusted() {
 	g := w.group
-	backup := 1 - g.primary()
-	isPromoted := g.next != nil && g.next.Primary == backup
-	if isPromoted || g.successor != None || g.canSucceed(backup, time.Time{}) {
+	backup := 1 - g.ledger.primary()
+	isPromoted := g.ledger.next != nil && g.ledger.next.Primary == backup
+	if isPromoted || g.failover.successor != None || g.failover.canSucceed(backup, time.Time{}) {
 		w.fail("s%d can take over after a difference that a client has got", backup+1)
 	}
 }
@@ -941,7 +941,7 @@ func (w *world) operate() bool {
 	actions := []Action{DrainServer, MaintServer, FreezeService, ThawService, ReadyServer, PromoteServer, DiscardServer}
 	c := Operation{Action: actions[w.rng.IntN(len(actions))], Target: w.rng.IntN(2), Confirmed: true}
 	c.Copied = w.hosts[c.Target].copied
-	isDiverged := w.group.decided.Servers[c.Target].Diverged != nil
+	isDiverged := w.group.ledger.decided.Servers[c.Target].Diverged != nil
 	if c.Action == ReadyServer && !c.Copied && isDiverged && w.frozen[0] && w.frozen[1] {
 		return false // an operator does this only after copying the data
 	}
@@ -975,10 +975,10 @@ func (w *world) operation(c Operation) bool {
 	if _, err := w.group.Cost(c, w.loads()); err != nil && !errors.Is(err, ErrLastServer) && !errors.Is(err, ErrNotReady) {
 		w.fail("cost: %v", err)
 	}
-	p, _ := w.group.plan(c)
+	p, _ := w.group.planner.plan(newCommand(c, w.services))
 	effects, err := w.group.Do(w.now, c)
 	if p == planTrust && err == nil {
-		w.trusted = w.group.decided.Number
+		w.trusted = w.group.ledger.decided.Number
 	}
 	if p == planPromote && err == nil {
 		w.forced = true

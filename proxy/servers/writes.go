@@ -4,114 +4,156 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"sttcp/proxy/types/catalog"
 )
 
-// This file keeps the books of the writes that the workers send to the servers of an FTP service.
+// writes keeps the books of the changes of files by FTP and SSH, and marks each server that has missed such a write.
 //
 // A worker that dies in the middle of a write cannot say which servers have executed it. So the decisions record beforehand
 // that the worker writes, like the dirty flag of a RAID. That record is called an intent. It covers a whole burst of writes, so
 // that a busy service does not wait for the disk. If an intent outlives its worker, one server goes on, and the others become
 // stale. Any server in use will do, because each has all confirmed writes.
+type writes struct {
+	catalog   catalog.Group
+	step      *step
+	ledger    *ledger
+	replicas  *replicas
+	marks     *marks
+	failover  *failover
+	stateless *statelessPolicy
 
-// Intents contains the ID of each worker's intent, by the worker's name. No two workers have the same name, even on different
-// gateways. A map is never changed once the decisions have it.
-type Intents map[string]uint64
-
-// Executed reports a write that only some servers of an FTP service have executed. Its client has no confirmation yet.
-type Executed struct {
-	Service int
-	Servers []int
+	gateway string     // name of this gateway
+	began   time.Time  // when the group was made
+	intents []record   // of the latest change of each service's Intents
+	misses  [][]record // of each program's missed upload
 }
 
-// Writers reports all workers that can still account for their writes to an FTP service.
-type Writers struct {
-	Service int
-	Intents Intents  // 0: the worker has no write in flight
-	Unheard []string // workers that run, but have not reported to this daemon yet
+func (w *writes) noteUploaded(e Uploaded) {
+	if !w.ledger.service(e.Service).HasUploads {
+		w.ledger.changeNow(func(d *Decisions) { d.Services[e.Service].HasUploads = true })
+	}
 }
 
-// apply makes the other servers stale. If only servers that are out already have the write, an earlier write has won. These
+// noteDrifted records the drift. The first reason is kept until an operator runs `ready --copied`.
+func (w *writes) noteDrifted(e Drifted) {
+	if w.ledger.program(e.Service, e.Server).Drift == nil {
+		w.ledger.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) { p.Drift = newNote(e.Reason, w.step.now) })
+	}
+}
+
+// noteExecuted makes the other servers stale. If only servers that are out already have the write, an earlier write has won. These
 // servers then need a copy of this service's files too, and the client gets an error.
-func (e Executed) apply(g *Group) {
-	stands := slices.ContainsFunc(e.Servers, func(i int) bool { return !g.isOut(e.Service, i) })
+func (w *writes) noteExecuted(e Executed) {
+	stands := slices.ContainsFunc(e.Servers, func(i int) bool { return !w.marks.isOut(e.Service, i) })
 	losers := e.Servers
 	if stands {
-		losers = slices.DeleteFunc(g.allServers(), func(i int) bool { return slices.Contains(e.Servers, i) })
+		losers = slices.DeleteFunc(slices.Clone(w.ledger.servers), func(i int) bool { return slices.Contains(e.Servers, i) })
 	}
 	for _, i := range losers {
-		MissedUpload{Service: e.Service, Server: i}.apply(g)
+		w.noteMiss(e.Service, i)
 	}
 }
 
-func (e Writers) apply(g *Group) {
+func (w *writes) noteWriters(e Writers) {
 	v := e.Service
 	next := Intents{}
 	maps.Copy(next, e.Intents)
 	isInterrupted := false
-	for worker, id := range g.Intents(v) {
+	for worker, id := range w.ledger.service(v).Intents {
 		if slices.Contains(e.Unheard, worker) {
 			next[worker] = id
 		} else if _, runs := e.Intents[worker]; !runs {
 			isInterrupted = true
 		}
 	}
-	if isInterrupted && g.catalog[v].Config.Does().MirrorsFiles {
-		g.keepOneServer(v)
+	if isInterrupted && w.catalog[v].Config.Does().MirrorsFiles {
+		w.keepOneServer(v)
 	}
 	maps.DeleteFunc(next, func(_ string, id uint64) bool { return id == 0 })
-	if !maps.Equal(next, g.Intents(v)) {
-		g.changeNow(func(d *Decisions) { d.Services[v].Intents = next })
-		g.intents[v] = g.newRecord()
+	if !maps.Equal(next, w.ledger.service(v).Intents) {
+		w.ledger.changeNow(func(d *Decisions) { d.Services[v].Intents = next })
+		w.intents[v] = w.ledger.newRecord()
 	}
 }
 
 // keepOneServer makes all servers of service v stale but one. It prefers a server that works.
-func (g *Group) keepOneServer(v int) {
-	kept := g.preferred(v)
-	if g.isOut(v, kept) {
-		kept = slices.IndexFunc(g.allServers(), func(i int) bool { return !g.isOut(v, i) })
+func (w *writes) keepOneServer(v int) {
+	kept := w.stateless.active(v)
+	if w.marks.isOut(v, kept) {
+		kept = slices.IndexFunc(w.ledger.servers, func(i int) bool { return !w.marks.isOut(v, i) })
 	}
 	if kept == None {
 		return
 	}
-	g.emit(WritesInterrupted{Service: v, Kept: kept})
-	Executed{Service: v, Servers: []int{kept}}.apply(g)
+	w.step.emit(WritesInterrupted{Service: v, Kept: kept})
+	w.noteExecuted(Executed{Service: v, Servers: []int{kept}})
 }
 
-// Intents returns the intents of service v. The caller must not change them.
-func (g *Group) Intents(v int) Intents { return g.decided.Services[v].Intents }
-
-// IntentsStoredAt returns since when the disk has the Intents of service v, or the zero time if it does not have them yet.
-func (g *Group) IntentsStoredAt(v int) time.Time {
-	if !g.intents[v].exists() { // they are those of a former daemon
-		return g.began
+// noteMiss marks the server. Each Group records a miss once, even if the mark exists: another gateway may have ended that mark by a
+// copy while this gateway was away, and this write is later than the copy.
+func (w *writes) noteMiss(v, i int) {
+	isLast := !w.marks.isOut(v, i) && w.marks.areOthersMarked(i)
+	isRecorded := w.ledger.decided.whyStale(v, i) != nil && w.misses[v][i].exists()
+	if w.catalog[v].Config.Stateful || isRecorded {
+		return
 	}
-	return g.intents[v].storedAt
+	if isLast {
+		w.step.emit(LossAccepted{i, "it has missed part of an upload, and the other servers have missed earlier writes"})
+	}
+	w.misses[v][i] = w.ledger.newRecord()
+	version := max(w.step.now.UnixNano(), w.ledger.program(v, i).History.misses()[w.gateway].Version+1)
+	w.ledger.changeNow(func(d *Decisions) {
+		p := &d.Servers[i].Programs[v]
+		p.History = p.History.with(map[string]Miss{w.gateway: {Version: version}})
+		d.Services[v].HasUploads = true
+		d.makeStale(v, i, &Note{missedUpload, w.step.now})
+	})
+	w.markStatefulToo()
 }
 
-// record follows a change of the decisions on its way to the disk. The zero value means that this Group has made no such change.
-type record struct {
-	number   uint64    // of the first version that has the change
-	storedAt time.Time // zero until that version is on disk
-}
-
-// newRecord returns the record of a change in the current step.
-func (g *Group) newRecord() record { return record{number: g.decided.Number + 1} }
-
-func (r *record) exists() bool { return r.number != 0 }
-
-func (r *record) noteStored(number uint64, now time.Time) {
-	if r.exists() && r.number <= number && r.storedAt.IsZero() {
-		r.storedAt = now
+func (w *writes) unite(e Marks) {
+	if trial := w.ledger.decided.clone(); trial.Unite(e, w.step.now) {
+		w.ledger.changeNow(func(d *Decisions) { d.Unite(e, w.step.now) })
+		w.markStatefulToo()
 	}
 }
 
-// noteStoredRecords notes which intents and misses are on disk with the version that has a number.
-func (g *Group) noteStoredRecords(number uint64) {
-	for v := range g.catalog {
-		g.intents[v].noteStored(number, g.now)
-		for i := range g.servers {
-			g.program(v, i).miss.noteStored(number, g.now)
+// noteSurroundings passes a missed upload of another group on to the stateful services only once. Otherwise two groups would
+// mark each other again after each copy.
+func (w *writes) noteSurroundings(e Surroundings) {
+	former := w.marks.surroundings
+	w.marks.setSurroundings(e)
+	for i := range w.ledger.servers {
+		if why := e.MarkedElsewhere[i]; why != nil && why.Reason == missedUpload && former.MarkedElsewhere[i] == nil {
+			w.markStateful(i, why)
+		}
+	}
+}
+
+// markStatefulToo takes a server that has missed an upload out of the stateful services, if the other server can replace it.
+func (w *writes) markStatefulToo() {
+	for i := range w.ledger.servers {
+		w.markStateful(i, w.ledger.decided.markOf(i))
+	}
+}
+
+// markStateful takes server i out of the stateful services because of a mark, which may be nil.
+func (w *writes) markStateful(i int, why *Note) {
+	if why == nil || !w.ledger.isStateful() || w.ledger.isStale(i) {
+		return
+	}
+	if hasSuccessor := !w.marks.areOthersMarked(i) && w.failover.isReplaceable(i); hasSuccessor {
+		w.replicas.setMissed(i, why.Reason)
+	}
+}
+
+// noteStored notes which intents and misses are on disk with the version that has a number.
+func (w *writes) noteStored(number uint64) {
+	for v := range w.catalog {
+		w.intents[v].noteStored(number, w.step.now)
+		for i := range w.ledger.servers {
+			w.misses[v][i].noteStored(number, w.step.now)
 		}
 	}
 }

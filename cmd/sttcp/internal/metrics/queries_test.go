@@ -234,7 +234,7 @@ func checkKind(f family, hasRange bool) error {
 var valueSources = map[[2]string][]string{
 	{"sttcp_findings", "kind"}:                          {"proxy/operator/status/finding.go"},
 	{"sttcp_server_http_responses_total", "code"}:       {"proxy/protocol/session/measure.go"},
-	{"sttcp_server_state", "state"}:                     {"proxy/servers/show.go"},
+	{"sttcp_server_state", "state"}:                     {"proxy/servers/status.go"},
 	{"sttcp_service_resync_state", "state"}:             {"proxy/operator/status/resync.go"},
 	{"sttcp_service_protection", "survives"}:            {"proxy/operator/status/protection.go"},
 	{"sttcp_service_connections_ended_total", "reason"}: {"proxy/types/conn/end.go"},

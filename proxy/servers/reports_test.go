@@ -18,7 +18,7 @@ func TestReportsAreBounded(t *testing.T) {
 		g.Step(now, Report{Problem: HasEnded, Conn: conn.ID{Slot: slot}})
 	}
 	g.Step(now, Report{Problem: IsSilent})
-	if n := len(g.program(0, 0).reports); n != maxReports+1 {
+	if n := len(g.reports.pending[0][0]); n != maxReports+1 {
 		t.Errorf("%d reports are kept, want %d", n, maxReports+1)
 	}
 }

@@ -1,0 +1,130 @@
+package servers
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"sttcp/configs"
+)
+
+// cost returns the consequences of a command's plan, in sentences.
+func (pl *planner) cost(c command, loads [][]Load) ([]string, error) {
+	p, err := pl.plan(c)
+	if err != nil {
+		return nil, err
+	}
+	switch p {
+	case planThaw:
+		isCopyDue := slices.ContainsFunc(pl.ledger.servers, func(i int) bool { return pl.ledger.needsCopy(c.Target, i) })
+		if !pl.catalog[c.Target].Config.Stateful && !isCopyDue {
+			return nil, nil
+		}
+		return []string{"Data that was copied during the freeze will be out of date. Use sttcp server ready --copied instead, " +
+			"which ends the freeze."}, nil
+	case planFreeze:
+		open := 0
+		name := pl.catalog[c.Target].Name
+		for _, l := range loads[c.Target] {
+			open = max(open, l.Legs+l.Without)
+		}
+		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
+		if pl.catalog[c.Target].Config.IsFTP() {
+			cost[0] = fmt.Sprintf("New writes to service %s wait until the freeze ends; logins and downloads go on.", name)
+		}
+		if c.Limit > 0 {
+			cost = append(cost, fmt.Sprintf("The freeze ends by itself after %v.", c.Limit))
+		}
+		if others := pl.freezes.missingCommands(c.Target); others != "" && pl.catalog[c.Target].Config.Stateful {
+			cost = append(cost, "Other stateful services on these servers are not frozen. Before you copy data, also run "+others+".")
+		}
+		return cost, nil
+	}
+	name := c.Name
+	data := totalLoad(loads, pl.ledger.stateful, c.Target)
+	switch p {
+	case planLeave:
+		return append([]string{
+			fmt.Sprintf("Server %s will be stale: it gets no more data, and needs a copy of the data to return.", name),
+			"Until it returns, no other server can take over.",
+		}, pl.statelessCost(c, loads)...), nil
+	case planPromote:
+		return []string{
+			fmt.Sprintf("Server %s lacks data: %s. Data that only other servers have will be lost.", name, pl.whyLacksData(c.Target)),
+			fmt.Sprintf("All other servers will be stale. %d connections are closed.", data.Without),
+		}, nil
+	case planReturn:
+		return pl.returnCost(c, loads), nil
+	case planTrust:
+		return []string{
+			fmt.Sprintf("Server %s may become primary, although its responses differed (%s).",
+				name, pl.ledger.server(c.Target).Diverged.Reason),
+			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
+		}, nil
+	case planAdminState:
+		return pl.statelessCost(c, loads), nil
+	case planClear:
+		return pl.copyCost(c), nil
+	}
+	return nil, nil
+}
+
+// returnCost returns the consequences of a stale server's return.
+func (pl *planner) returnCost(c command, loads [][]Load) []string {
+	var cost []string
+	for _, v := range pl.ledger.stateful {
+		s := pl.catalog[v]
+		without := loads[v][c.Target].Without
+		if s.Config.HasSession() {
+			cost = append(cost, fmt.Sprintf("Service %s: %d connections do not include %s. It joins them; those that it cannot join "+
+				"are closed.", s.Name, without, c.Name))
+		} else {
+			cost = append(cost, fmt.Sprintf("Service %s has no session: %d connections that do not include %s will be closed "+
+				"as soon as they are idle.", s.Name, without, c.Name))
+		}
+	}
+	return append(cost, "The freeze ends.")
+}
+
+// copyCost returns the consequences of acceptCopies.
+func (pl *planner) copyCost(c command) (cost []string) {
+	for _, s := range c.services {
+		switch v := s.Index; {
+		case !pl.freezes.coversCopy(c, v), pl.ledger.decided.whyStale(v, c.Target) == nil:
+		case !pl.freezes.isFrozen(v):
+			cost = append(cost, fmt.Sprintf("Service %s is not frozen: if a client has written since the copy began, %s may lack that write.",
+				s.Name, c.Name))
+		case !pl.returns.willThaw(v):
+			cost = append(cost, fmt.Sprintf("The freeze of service %s ends.", s.Name))
+		}
+	}
+	return cost
+}
+
+// statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections
+// survive a maint is not known here.
+func (pl *planner) statelessCost(c command, loads [][]Load) (cost []string) {
+	for _, s := range c.stateless {
+		l := loads[s.Index][c.Target]
+		switch does := s.Config.Does(); {
+		case c.Action == DrainServer && (does.MovesOnDrain || does.WritesTo == configs.TwoServers):
+			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d open ones leave it if they can.",
+				s.Name, s.Servers[c.Target].Name, l.Legs))
+		case c.Action == DrainServer:
+			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
+				s.Name, s.Servers[c.Target].Name, l.Legs))
+		}
+		if !slices.ContainsFunc(pl.ledger.servers, func(o int) bool { return o != c.Target && pl.stateless.serves(s.Index, o) }) {
+			cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", s.Name))
+		}
+	}
+	return cost
+}
+
+// whyLacksData returns the reason why server i may lack data.
+func (pl *planner) whyLacksData(i int) string {
+	if lost := cmp.Or(pl.ledger.server(i).Stale, pl.ledger.server(i).Missed, pl.sources.loss(pl.ledger.stateful[0], i)); lost != nil {
+		return lost.Reason
+	}
+	return "it may not have everything that the primary has"
+}

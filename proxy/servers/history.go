@@ -1,0 +1,94 @@
+package servers
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"sttcp/proxy/types/catalog"
+)
+
+// This file contains the stale marks of FTP and SSH as gateways exchange them.
+//
+// The voters order the decisions about stateful services. FTP and SSH need no majority, so two gateways can each have marks that
+// the other gateway lacks. The gateways therefore exchange their marks, and unite them (Decisions.Unite).
+
+// History tells a mark that another gateway has not learnt yet from a mark that a copy has ended since. It is a version vector
+// (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A History never changes.
+type History struct {
+	ByGateway map[string]Miss `json:"by_gateway"`
+}
+
+// Miss is a gateway's latest record that a program has missed a write.
+type Miss struct {
+	Version  int64 `json:"version"` // grows with each record of this gateway. It is a time, so it also grows after the loss of a disk
+	IsCopied bool  `json:"copied,omitempty"`
+}
+
+func (m Miss) isNewerThan(other Miss) bool {
+	return m.Version > other.Version || m.Version == other.Version && m.IsCopied && !other.IsCopied
+}
+
+// misses returns the entries of h, which may be nil.
+func (h *History) misses() map[string]Miss {
+	if h == nil {
+		return nil
+	}
+	return h.ByGateway
+}
+
+// with returns the union of h and some entries. That is h itself if the entries add nothing.
+func (h *History) with(entries map[string]Miss) *History {
+	union := map[string]Miss{}
+	maps.Copy(union, h.misses())
+	for gateway, miss := range entries {
+		if miss.isNewerThan(union[gateway]) {
+			union[gateway] = miss
+		}
+	}
+	if maps.Equal(union, h.misses()) {
+		return h
+	}
+	return &History{union}
+}
+
+// copied returns h after a copy, which makes up for all misses that this gateway knows.
+func (h *History) copied() *History {
+	covered := map[string]Miss{}
+	for gateway, miss := range h.misses() {
+		covered[gateway] = Miss{Version: miss.Version, IsCopied: true}
+	}
+	return h.with(covered)
+}
+
+// lacksCopy reports whether the program has missed a write for which no copy has made up.
+func (h *History) lacksCopy() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(h.misses())), func(m Miss) bool { return !m.IsCopied })
+}
+
+// Marks is what gateways exchange about the programs of FTP and SSH that have ever missed a write.
+type Marks []Mark
+
+// Mark is the History of the program at a location.
+type Mark struct {
+	Location catalog.Location `json:"at"`
+	History
+}
+
+// Encode returns the marks as JSON.
+func (m Marks) Encode() []byte {
+	encoded, _ := json.Marshal(m) // it cannot fail for these types
+	return encoded
+}
+
+// DecodeMarks reads what Encode has written. Empty input, as from a witness, gives no marks.
+func DecodeMarks(encoded []byte) (m Marks, err error) {
+	if len(encoded) == 0 {
+		return nil, nil
+	}
+	if err := json.Unmarshal(encoded, &m); err != nil {
+		return nil, fmt.Errorf("decode stale marks: %w", err)
+	}
+	return m, nil
+}

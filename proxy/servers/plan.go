@@ -1,0 +1,137 @@
+package servers
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"sttcp/proxy/types/catalog"
+)
+
+// plan is what a command does in the current state of the group.
+type plan uint8
+
+const (
+	planAdminState plan = iota // drain or maint: no stateful service uses the server, or it is already stale
+	planLeave                  // drain or maint: the server becomes stale
+	planClear                  // ready: cancels drain or maint; with --yes, it also confirms an unverified server
+	planTrust                  // ready: a diverged server, whose data the operator has compared, may become primary; a freeze ends
+	planDropLegs               // discard, or ready after a copy: a diverged server becomes stale, so that it can return with new legs
+	planReturn                 // ready: a stale server, to which the data were copied, returns
+	planPromote                // promote: a server that lacks data becomes primary, because no other one can
+	planFreeze
+	planThaw
+)
+
+// planner finds out what an operator's command would do, and what that would cost (cost.go). It changes nothing.
+type planner struct {
+	catalog   catalog.Group
+	ledger    *ledger
+	checks    *checks
+	reports   *reports
+	marks     *marks
+	freezes   *freezes
+	returns   *returns
+	failover  *failover
+	stateless *statelessPolicy
+	sources   *sources
+}
+
+// plan returns what a command does in the current state, or an error if it is not possible.
+func (pl *planner) plan(c command) (plan, error) {
+	switch c.Action {
+	case FreezeService:
+		return planFreeze, nil
+	case ThawService:
+		return planThaw, pl.freezes.checkThaw(c)
+	}
+	switch {
+	case pl.ledger.isStateful() && pl.ledger.isStoring():
+		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrStoring)
+	case c.Action == ReadyServer:
+		return pl.planReady(c)
+	case c.Action == PromoteServer:
+		return pl.planPromote(c)
+	case c.Action == DiscardServer:
+		return pl.planDiscard(c)
+	case !c.concernsStateful() || pl.ledger.isStale(c.Target):
+		return planAdminState, nil
+	case !pl.failover.isReplaceable(c.Target):
+		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrLastServer)
+	}
+	return planLeave, nil
+}
+
+func (pl *planner) planReady(c command) (plan, error) {
+	if c.Copied {
+		if err := cmp.Or(pl.freezes.checkCopy(c), pl.sources.checkCopy(c)); err != nil {
+			return 0, err
+		}
+	}
+	r := pl.ledger.server(c.Target)
+	for _, s := range c.stateless {
+		if pl.marks.isStaleFor(s.Index, c.Target) && !pl.freezes.coversCopy(c, s.Index) {
+			why := pl.ledger.decided.whyStale(s.Index, c.Target)
+			return 0, fmt.Errorf("ready %s: %w: it is stale for service %s (%s). Run sttcp service freeze %[3]s, copy the data to it, "+
+				"and repeat this command with --copied", c.Name, ErrNotReady, s.Name, why.Reason)
+		}
+	}
+	isInSync := r.Stale == nil && r.Missed == nil && r.Diverged == nil
+	if isInSync || !c.concernsStateful() {
+		return planClear, nil
+	}
+	switch {
+	case r.Stale == nil && r.Missed != nil:
+		return 0, fmt.Errorf("ready %s: %w: it lacks data (%s); sttcp server promote %[1]s makes it primary with the data "+
+			"that it has", c.Name, ErrNotReady, r.Missed.Reason)
+	case r.Stale == nil && !c.Copied:
+		return planTrust, nil
+	case !pl.checks.isWorking(c.Target):
+		return 0, fmt.Errorf("ready %s: %w", c.Name, errCheckFails)
+	}
+	if p, hasLoss := pl.sources.lossProblem(pl.ledger.stateful[0]); hasLoss && !c.Copied {
+		return 0, fmt.Errorf("ready %s: %w: %s. To fix it: %s", c.Name, ErrNotReady, p.Reason, p.Help)
+	}
+	if freeze := pl.freezes.missingCommands(None); freeze != "" {
+		return 0, fmt.Errorf("ready %s: %w: it lacks data. Run %s, copy the primary's data to %[1]s, "+
+			"and run this command with --copied, which ends the freeze",
+			c.Name, ErrNotReady, freeze)
+	}
+	if !c.Copied {
+		return 0, fmt.Errorf("ready %s: %w: it lacks data. If you have copied the primary's data to it since the freeze was complete, "+
+			"state that with --copied", c.Name, ErrNotReady)
+	}
+	switch {
+	case r.Stale != nil:
+		return planReturn, nil
+	case !pl.failover.isReplaceable(c.Target):
+		return 0, fmt.Errorf("ready %s: %w: the primary does not work. To go on with the data of %[1]s, use --yes instead of --copied",
+			c.Name, ErrNotReady)
+	}
+	return planDropLegs, nil
+}
+
+// planDiscard gives up a diverged server only while the source of its copy can replace it.
+func (pl *planner) planDiscard(c command) (plan, error) {
+	switch {
+	case !pl.ledger.isStateful(), pl.ledger.server(c.Target).Diverged == nil:
+		return 0, fmt.Errorf("discard %s: %w: it is not diverged", c.Name, ErrNotReady)
+	case pl.sources.find(pl.ledger.stateful[0], c.Target) == None:
+		return 0, fmt.Errorf("discard %s: %w", c.Name, ErrLastServer)
+	}
+	return planDropLegs, nil
+}
+
+// planPromote permits a promotion only if the primary does not work, or may have lost data.
+func (pl *planner) planPromote(c command) (plan, error) {
+	hasLoss := slices.ContainsFunc(pl.ledger.stateful, func(v int) bool { return pl.sources.serverWithLoss(v) != None })
+	p := pl.ledger.primary()
+	primaryWorks := pl.failover.activeServer() != None && pl.reports.whyUnreliable(p) == nil && pl.checks.isWorking(p)
+	switch {
+	case !pl.ledger.isStateful(), primaryWorks && !hasLoss:
+		return 0, fmt.Errorf("promote %s: %w: the primary works; use sttcp server ready", c.Name, ErrNotReady)
+	case !pl.checks.isWorking(c.Target):
+		return 0, fmt.Errorf("promote %s: %w", c.Name, errCheckFails)
+	}
+	return planPromote, nil
+}

@@ -1,0 +1,319 @@
+package servers
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/types/catalog"
+)
+
+// advisor tells operators whether a service would survive the loss of a server, and what they can do if not. It changes nothing.
+type advisor struct {
+	catalog     catalog.Group
+	ledger      *ledger
+	checks      *checks
+	proofs      *proofs
+	restarts    *restarts
+	differences *differences
+	reports     *reports
+	marks       *marks
+	freezes     *freezes
+	failover    *failover
+	stateless   *statelessPolicy
+	sources     *sources
+	announcer   *announcer
+}
+
+// redundancy looks for the problems of a service, the most urgent first.
+func (a *advisor) redundancy(service int, now time.Time) Redundancy {
+	s := a.catalog[service].Config
+	if s.Stateful {
+		if p, ok := a.primaryProblem(a.catalog[service].ServerNames()); ok {
+			return p
+		}
+	}
+	if p, ok := a.outage(service); ok {
+		return p
+	}
+	if p, ok := a.sources.lossProblem(service); ok {
+		return p
+	}
+	if p, ok := a.weightProblem(service); ok {
+		return p
+	}
+	if len(a.ledger.servers) == 1 {
+		return Redundancy{Reason: "it has one server", Help: "add a second one to servers"}
+	}
+	if p, ok := a.backupProblem(service); ok {
+		declines := func(i int) bool { return a.ledger.program(service, i).Declines }
+		p.MayHaveReplica = s.Legs == 1 && slices.ContainsFunc(a.ledger.servers, declines)
+		return p
+	}
+	if s.Legs == 1 {
+		return Redundancy{Protected: true}
+	}
+	if p, ok := a.displacementProblem(service); ok {
+		return p
+	}
+	if p, ok := a.drift(service); ok {
+		return p
+	}
+	p := a.differences.redundancy(service, now)
+	if !p.Protected {
+		return p
+	}
+	if reason := a.whyUncertain(service); reason != "" {
+		return Redundancy{Unverified: true, Reason: reason, Help: "wait a moment"}
+	}
+	if unverified, ok := a.unverified(service); ok {
+		return unverified
+	}
+	return p
+}
+
+// whyUncertain returns why a server that is up may not be able to replace another server, or "". Its next checks decide that.
+func (a *advisor) whyUncertain(v int) string {
+	for i, name := range a.catalog[v].ServerNames() {
+		switch {
+		case a.catalog[v].Config.Stateful && a.proofs.isInDoubt(i):
+			return "it is not known yet whether " + name + " was restarted"
+		case a.checks.of(v, i).isFailing && a.stateless.serves(v, i):
+			return name + " has failed its last health check"
+		}
+	}
+	return ""
+}
+
+// outage describes a service none of whose servers is up. ok is false if a server is up.
+func (a *advisor) outage(v int) (p Redundancy, ok bool) {
+	var all []string
+	for i, name := range a.catalog[v].ServerNames() {
+		st := a.announcer.statusOf(v, i)
+		if st.State == Up || st.State == Diverged {
+			return p, false
+		}
+		all = append(all, fmt.Sprintf("%s is %s (%s)", name, st.State, st.Reason))
+		p.Help = cmp.Or(p.Help, a.remedy(v, i, st.State))
+	}
+	p.Out = true
+	p.Reason = "no server is up: " + strings.Join(all, ", ")
+	return p, true
+}
+
+// weightProblem describes a service that has fewer than two usable servers because a healthy server has weight 0. ok is false
+// otherwise.
+func (a *advisor) weightProblem(v int) (p Redundancy, ok bool) {
+	usable, unused := 0, ""
+	for i, server := range a.catalog[v].Servers {
+		switch {
+		case a.announcer.statusOf(v, i).State != Up:
+		case server.Weight == 0:
+			unused = server.Name
+		default:
+			usable++
+		}
+	}
+	if unused == "" || usable >= 2 {
+		return p, false
+	}
+	return Redundancy{
+		Out:    usable == 0,
+		Reason: fmt.Sprintf("%s has weight 0, and too few other servers are up", unused),
+		Help:   fmt.Sprintf("give %s a weight; with backup: true it is primary only if no other server is up", unused),
+	}, true
+}
+
+// displacementProblem describes a service whose connections get no second server, because on_marked_up keeps the backup
+// servers unused. ok is false otherwise.
+func (a *advisor) displacementProblem(v int) (p Redundancy, ok bool) {
+	usable, displaced := 0, ""
+	for i, server := range a.catalog[v].Servers {
+		switch {
+		case !a.stateless.serves(v, i) || server.Weight == 0:
+		case a.stateless.isDisplaced(v, i):
+			displaced = server.Name
+		default:
+			usable++
+		}
+	}
+	if displaced == "" || usable >= 2 {
+		return p, false
+	}
+	return Redundancy{
+		Reason: fmt.Sprintf("on_marked_up keeps second legs from the backup server %s, and only one regular server is up", displaced),
+		Help:   "remove on_marked_up, or write legs: 1",
+	}, true
+}
+
+// primaryProblem returns why the clients of a stateful service wait for the primary. It returns false if they do not.
+func (a *advisor) primaryProblem(names []string) (Redundancy, bool) {
+	i := a.ledger.primary()
+	lost := a.reports.whyUnreliable(i)
+	if a.ledger.isStale(i) {
+		lost = a.ledger.server(i).Stale
+	}
+	if lost == nil && a.proofs.leastTrust(i) <= suspended && a.proofs.awaitsOtherServer(i) && !a.ledger.isLastInSync(i) {
+		lost = &Note{Reason: noProof}
+	}
+	switch {
+	case lost == nil:
+		return Redundancy{}, false
+	case a.failover.successor != None:
+		return Redundancy{
+			Out:    true,
+			Reason: fmt.Sprintf("%s is taking over from %s (%s)", names[a.failover.successor], names[i], lost.Reason),
+			Help:   "wait",
+		}, true
+	}
+	why := fmt.Sprintf("clients wait: primary %s cannot answer (%s)", names[i], lost.Reason)
+	for o, r := range a.ledger.decided.Servers {
+		if r.Diverged != nil {
+			return Redundancy{
+				Out:    true,
+				Reason: fmt.Sprintf("%s, and %s has responded differently (%s)", why, names[o], r.Diverged.Reason),
+				Help:   fmt.Sprintf("check the data of %s; sttcp server ready %[1]s --yes makes it primary", names[o]),
+			}, true
+		}
+	}
+	return Redundancy{Out: true, Reason: why, Help: a.advice(names)}, true
+}
+
+// advice returns what an operator can do if no server can become primary.
+func (a *advisor) advice(names []string) string {
+	works := slices.IndexFunc(a.ledger.servers, a.checks.isWorking)
+	if works < 0 {
+		return "repair the servers"
+	}
+	return fmt.Sprintf("repair the other server, or, if its data are lost, use the data of %s: sttcp server promote %[1]s", names[works])
+}
+
+// backupProblem returns why no backup could replace the primary. It returns false if one could.
+func (a *advisor) backupProblem(v int) (Redundancy, bool) {
+	needsAll := a.catalog[v].Config.Does().WritesTo == configs.AllServers
+	var first Redundancy
+	for i, name := range a.catalog[v].ServerNames() {
+		st := a.announcer.statusOf(v, i)
+		if lost := a.reports.whyUnreliable(i); lost != nil && st.State == Up && needsAll {
+			return Redundancy{Reason: fmt.Sprintf("%s is about to become stale: %s", name, lost.Reason), Help: "wait"}, true
+		}
+		if !needsAll && i == a.stateless.active(v) {
+			continue
+		}
+		if st.State == Up && !needsAll {
+			return Redundancy{}, false
+		}
+		if st.State != Up && first.Reason == "" {
+			first.Reason = fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason)
+			first.Help = a.remedy(v, i, st.State) + a.orderAdvice(v, st)
+		}
+	}
+	return first, first.Reason != ""
+}
+
+func (a *advisor) remedy(v, i int, st State) string {
+	server := a.catalog[v].Servers[i].Name
+	reason := a.announcer.statusOf(v, i).Reason
+	ready := "sttcp server ready " + a.catalog[v].Name + "/" + server
+	if p, hasLoss := a.sources.lossProblem(v); hasLoss && st == Stale {
+		return p.Help
+	}
+	if a.announcer.statusOf(v, i).IsOfOtherService {
+		return "bring " + server + " back for the service whose data it lacks"
+	}
+	if st == Stale && a.marks.mayBeIncomplete(v) {
+		reason, help := a.describeUnheard(v)
+		return "do not overwrite " + server + " yet: " + reason + ". First " + help
+	}
+	copyStep := "copy the data to " + server
+	if source := a.sources.find(v, i); source != None {
+		copyStep += " from " + a.catalog[v].Servers[source].Name
+	}
+	copyData := fmt.Sprintf("%s; sttcp server ready %s --copied", copyStep, server)
+	if freeze := a.freezes.missingCommands(None); freeze != "" {
+		copyData = freeze + "; " + copyData
+	}
+	switch {
+	case st == Stale && !a.catalog[v].Config.Stateful:
+		return fmt.Sprintf("sttcp service freeze %s; %s; %s --copied", a.catalog[v].Name, copyStep, ready)
+	case reason == refusesTLS:
+		return agree + "; then " + copyData
+	case st == Stale:
+		return copyData
+	case a.ledger.program(v, i).Down != "":
+		return "repair " + server
+	case st == Diverged:
+		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s. If they are the same: "+
+			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, a.catalog[v].Name)
+	}
+	return ready
+}
+
+// orderAdvice returns a sentence that recommends `serialize` if the backup may have diverged or lagged because the servers
+// executed requests in different orders. Otherwise it returns "".
+func (a *advisor) orderAdvice(v int, st Status) string {
+	mayBeOrder := st.State == Diverged || st.Reason == problemText[Lags]
+	if !mayBeOrder || !a.catalog[v].Config.IsUnordered() {
+		return ""
+	}
+	return ". " + configs.SerializeAdvice
+}
+
+// drift describes an SSH or FTP service as unverified if one of its servers may have different data. ok is false otherwise.
+func (a *advisor) drift(v int) (p Redundancy, ok bool) {
+	for i, name := range a.catalog[v].ServerNames() {
+		if drift := a.ledger.program(v, i).Drift; drift != nil {
+			return Redundancy{
+				Unverified: true,
+				Reason:     fmt.Sprintf("%s may differ from the other servers since %s: %s", name, drift.Since.Format(time.DateTime), drift.Reason),
+				Help:       fmt.Sprintf("compare their files, and copy what differs; sttcp server ready %s --copied", a.catalog[v].FullName(i)),
+			}, true
+		}
+	}
+	return p, false
+}
+
+// unverified describes a service with two servers in use, of which one may lack data. ok is false if both are known to have all.
+func (a *advisor) unverified(v int) (p Redundancy, ok bool) {
+	s := a.catalog[v]
+	var names, commands []string
+	var loss *Note
+	for i, name := range s.ServerNames() {
+		if why := a.ledger.program(v, i).Loss; why != nil {
+			loss = why
+			names = append(names, name)
+			commands = append(commands, a.confirmation(v, i))
+		}
+	}
+	unwatched := slices.IndexFunc(a.ledger.servers, func(i int) bool { return a.restarts.mayRestartUnnoticed(v, i) })
+	switch {
+	case loss != nil:
+		p.Reason = fmt.Sprintf("%s may have lost data before %s (%s)", strings.Join(names, " and "), loss.Since.Format(time.DateTime), loss.Reason)
+		p.Help = "look at the data, and confirm that they are complete: " + strings.Join(commands, "; ")
+	case unwatched != None && s.Config.Health.Watch:
+		p.Reason = s.Servers[unwatched].Name + " refuses or ignores the idle connections of the gateway, so a quick restart would go unnoticed"
+		p.Help = "check that the program runs and accepts two of them, or let health.expect capture a text that changes at each start"
+	case unwatched != None:
+		p.Reason = "with health.watch: false, a quick restart of a server would go unnoticed"
+		p.Help = "let health.expect capture a text that changes at each start"
+	case a.marks.mayBeIncomplete(v) && a.marks.surroundings.MayHaveBeenAway:
+		p.Reason, p.Help = a.describeUnheard(v)
+	}
+	p.Unverified = p.Reason != ""
+	return p, p.Unverified
+}
+
+// describeUnheard says why this gateway may lack marks, and what an operator can do.
+func (a *advisor) describeUnheard(v int) (reason, help string) {
+	names := strings.Join(a.marks.surroundings.Unheard, " and ")
+	return fmt.Sprintf("%s has not been heard, and may know that a server has missed an upload", names),
+		fmt.Sprintf("start %s, or look at the files and confirm that they are complete: %s", names, a.confirmation(v, a.stateless.active(v)))
+}
+
+// confirmation returns the command with which an operator confirms that server i has all data of service v.
+func (a *advisor) confirmation(v, i int) string {
+	return "sttcp server ready " + a.catalog[v].FullName(i) + " --yes"
+}

@@ -1,0 +1,186 @@
+package servers
+
+import (
+	"slices"
+	"time"
+
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	handOverTime = 5 * time.Second // time for a takeover by a gateway that reaches a silent server
+	exitTime     = time.Second     // time that a program may need to exit after it has closed a connection
+)
+
+// reports keeps the data plane's reports about stateful servers until the health checks confirm or refute them.
+type reports struct {
+	catalog     catalog.Group
+	step        *step
+	ledger      *ledger
+	checks      *checks
+	proofs      *proofs
+	replicas    *replicas
+	differences *differences
+
+	pending [][][]report // by service and server
+}
+
+// report is a problem that the data plane has reported, and about which the group has not decided yet.
+type report struct {
+	Report
+	at   time.Time // time when the data plane reported the problem first
+	last time.Time // time when the data plane reported the problem last
+}
+
+// maxReports limits the pending reports for one program. A crash causes a report for each connection, and further reports of
+// the same kind add nothing. Dropping a report is safe, because the data plane repeats it while the client waits.
+const maxReports = 64
+
+func (rs *reports) add(e Report) {
+	if e.Problem == HasEndedEarly {
+		rs.differences.noteEarlyEnd(e.Service)
+	}
+	if !rs.catalog[e.Service].Config.Stateful || rs.ledger.isStale(e.Server) {
+		return
+	}
+	pending := rs.pending[e.Service][e.Server]
+	if i := slices.IndexFunc(pending, func(r report) bool { return r.Report == e }); i >= 0 {
+		pending[i].last = rs.step.now
+		return
+	}
+	isKnownProblem := slices.ContainsFunc(pending, func(r report) bool { return r.Problem == e.Problem })
+	if len(pending) >= maxReports && isKnownProblem && e.Problem != HasMissed {
+		return
+	}
+	rs.pending[e.Service][e.Server] = append(pending, report{e, rs.step.now, rs.step.now})
+	rs.checks.requestAll()
+	if e.mayBeDying() {
+		rs.step.emit(Check{e.Service, e.Server, exitTime})
+	}
+}
+
+// mayBeDying reports whether the server's program may be exiting, because it has closed a connection. If the
+// program has several processes, its port stays open until the last one has exited.
+func (e Report) mayBeDying() bool {
+	return e.Problem == HasEnded || e.Problem == HasMissed && e.Conn != conn.ID{}
+}
+
+// addMissed records which servers lack data of closed connections.
+func (rs *reports) addMissed(loads [][]Load) {
+	for v, i := range rs.ledger.statefulPrograms() {
+		if loads[v][i].Missed > 0 {
+			rs.add(Report{Service: v, Server: i, Problem: HasMissed})
+		}
+	}
+	rs.settle()
+}
+
+// whyUnreliable returns the reason why a server must not be used for clients, or nil if there is none.
+func (rs *reports) whyUnreliable(i int) *Note {
+	if missed := rs.ledger.server(i).Missed; missed != nil {
+		return missed
+	}
+	for _, v := range rs.ledger.stateful {
+		for _, r := range rs.pending[v][i] {
+			if rs.confirms(r) {
+				return &Note{rs.describe(r), r.at}
+			}
+		}
+	}
+	return nil
+}
+
+// describe returns a problem as text. A backup that cannot complete a handshake looks as if it were slow.
+func (rs *reports) describe(r report) string {
+	if r.Problem == Lags && r.Server != rs.ledger.primary() {
+		return rs.differences.explain(r.Service, problemText[Lags])
+	}
+	return problemText[r.Problem]
+}
+
+var problemText = [...]string{
+	IsSilent: "it does not reply", Lags: "it delayed a client for longer than lag.limit",
+	HasRefused: "it refuses connections", HasEnded: "it closed connections", HasEndedEarly: "it closed connections",
+}
+
+// confirms reports whether a problem that the data plane has reported justifies giving the server up. In general a health
+// check must have failed too. A slow backup is given up without that, so that it does not delay clients. A slow primary stays
+// if it answers its checks, and clients wait as they would without a gateway.
+func (rs *reports) confirms(r report) bool {
+	p := rs.checks.of(r.Service, r.Server)
+	if rs.ledger.program(r.Service, r.Server).IsExcused {
+		return false
+	}
+	failed := rs.ledger.isDown(r.Service, r.Server) || !p.failed.Before(r.at)
+	// For a silent or slow server, a check that failed just before the report is enough. Waiting for another check to time
+	// out would double the clients' pause.
+	isFailing := failed || p.hasFailedLast()
+	switch r.Problem {
+	case HasMissed:
+		return false // resolveMissed() decides about this problem
+	case IsSilent:
+		return isFailing && (!p.elsewhere || rs.step.now.Sub(r.at) > handOverTime)
+	case Lags:
+		return isFailing || r.Server != rs.ledger.primary() || !p.answered.Before(r.at)
+	}
+	return failed
+}
+
+// settle drops reports that no longer matter, because the server works or the data plane has stopped
+// repeating the report.
+func (rs *reports) settle() {
+	for _, v := range rs.ledger.stateful {
+		for i := range rs.ledger.servers {
+			rs.pending[v][i] = slices.DeleteFunc(rs.pending[v][i], rs.resolve)
+		}
+	}
+}
+
+// resolve acts on a report if the health checks have settled it. For example, if a server that closed a connection turns out
+// to be healthy, it confirms the close. It returns true if the report can be removed.
+func (rs *reports) resolve(r report) (done bool) {
+	p, i := rs.checks.of(r.Service, r.Server), r.Server
+	primary := rs.ledger.server(rs.ledger.primary())
+	since := r.at
+	if r.mayBeDying() {
+		since = since.Add(exitTime)
+	}
+	works := !p.answered.Before(since) && !rs.proofs.isInDoubt(i) && rs.ledger.server(i).Missed == nil
+	switch {
+	case rs.ledger.isStale(i):
+		return true
+	case r.Problem == HasMissed:
+		return rs.resolveMissed(r, works)
+	case rs.step.now.Sub(r.last) > reportTimeout:
+		return true
+	case r.Problem == Lags:
+		// A slow backup may stay if the primary lacks data.
+		return i == rs.ledger.primary() && !p.replied.Before(r.at) || i != rs.ledger.primary() && primary.Missed != nil
+	case works && r.Problem != IsSilent:
+		rs.step.emit(ConfirmClose{r.Service, i, r.Conn})
+	}
+	return works
+}
+
+// resolveMissed handles the report that a server lacks data of a closed connection, so that the servers now differ. If the
+// server is a backup, it is marked as Missed. If it is a working primary, the backups are marked instead, because clients
+// have seen the primary's state.
+//
+// works means that the server has passed a check since the report, and is not suspected of lacking other data. resolveMissed
+// returns true if the report can be removed.
+func (rs *reports) resolveMissed(r report, works bool) (done bool) {
+	why := "it lacks data of a closed connection"
+	if haveDiffered := rs.differences.hasEndedEarly(r.Service) || rs.ledger.server(r.Server).Diverged != nil; haveDiffered {
+		why = "one server closed a connection after the responses had differed"
+	}
+	why = rs.differences.explain(r.Service, why)
+	if r.Server != rs.ledger.primary() {
+		rs.replicas.setMissed(r.Server, why)
+		return true
+	}
+	if works {
+		rs.replicas.setBackupsMissed(why)
+	}
+	return works || rs.ledger.server(r.Server).Missed != nil
+}

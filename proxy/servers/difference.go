@@ -43,7 +43,7 @@ type comparison struct {
 func (ds *differences) noteEncrypted(v int)      { ds.services[v].encryptedAt = ds.step.now }
 func (ds *differences) noteEarlyEnd(v int)       { ds.services[v].hasEndedEarly = true }
 func (ds *differences) hasEndedEarly(v int) bool { return ds.services[v].hasEndedEarly }
-func (ds *differences) forget(v int)             { ds.services[v] = comparison{} }
+func (ds *differences) reset(v int)              { ds.services[v] = comparison{} }
 
 // explain returns the reason to show operators when a service's servers disagree: the TLS or SSH handshake, if one has just been
 // reported, and otherwise symptom.

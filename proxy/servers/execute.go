@@ -68,6 +68,6 @@ func (x *executor) clearAdminState(c command) {
 			p.Waits = false
 			p.AdminState = Ready
 		})
-		x.differences.forget(s.Index)
+		x.differences.reset(s.Index)
 	}
 }

@@ -94,7 +94,7 @@ func (g *group) apply(effect servers.Effect) error {
 		return g.steering.confirmClose(g.services[e.Service], e.Conn, e.Server)
 	case servers.Doubt:
 		g.steering.doubt(g.services[e.Service], e.Server)
-		g.services[e.Service].health.Challenge(e.Server)
+		g.services[e.Service].health.Watch(e.Server).Challenge()
 	case servers.Probe:
 		g.startProbe(e)
 	case servers.Write:

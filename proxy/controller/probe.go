@@ -23,11 +23,11 @@ type legProbe struct {
 
 // awaitAnswer finds out whether a server still has its older connections, which would rule out a restart. It waits until the
 // server answers on one of them, or none is left to answer.
-func (p legProbe) awaitAnswer(ctx context.Context, probe servers.Probe, watch *health.Monitor) servers.Answer {
+func (p legProbe) awaitAnswer(ctx context.Context, probe servers.Probe, monitor *health.Monitor) servers.Answer {
 	for {
 		began := time.Now()
 		answer, isPending := p.answerOfLegs(probe)
-		heardAt, isOpen := watch.LastHeard(probe.Server, probe.OpenedBy)
+		heardAt, isOpen := monitor.Watch(probe.Server).LastHeard(probe.OpenedBy)
 		if answer == servers.KeptConnection || heardAt.After(probe.Since) {
 			return servers.KeptConnection
 		}

@@ -53,7 +53,7 @@ func (k *keptBreaks) report(machine *servers.Group) {
 	k.breaks = nil
 	for _, s := range k.services {
 		for i := range s.Servers {
-			k.events.step(servers.Watched{Service: s.Index, Server: i, IsOpen: s.health.IsWatched(i)})
+			k.events.step(servers.Watched{Service: s.Index, Server: i, IsOpen: s.health.Watch(i).IsOpen()})
 		}
 	}
 }

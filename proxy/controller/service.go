@@ -79,7 +79,7 @@ func (s *service) serverID(server int) uint16 { return s.Latest().Servers[server
 // challengeAll asks the programs of all servers for a sign of life.
 func (s *service) challengeAll() {
 	for i := range s.Servers {
-		s.health.Challenge(i)
+		s.health.Watch(i).Challenge()
 	}
 }
 

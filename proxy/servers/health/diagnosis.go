@@ -32,7 +32,6 @@ type serverState struct {
 	unacceptedSince time.Time // beginning of the first of the consecutive checks whose handshakes have timed out, or zero
 	troubledAt      time.Time // when the server was last down or silent
 	misroutedSince  time.Time // beginning of the first of the consecutive checks that only the legs' source address has lost, or zero
-	chain           chain     // of the watch
 }
 
 // with calls do with the locked state of a server. do must not call the Gateway's Report.
@@ -210,7 +209,7 @@ func (m *Monitor) excuseHandshake(r Result) bool {
 		return false
 	}
 	after := r.Began.Add(slack) // the last packets of a dead machine can arrive after the check has begun
-	heardAt, _ := m.LastHeard(r.Server, r.Began)
+	heardAt, _ := m.Watch(r.Server).LastHeard(r.Began)
 	return heardAt.After(after) || m.gateway.HasHeardLeg(r.Server, after)
 }
 

@@ -44,9 +44,9 @@ type Monitor struct {
 	checker *Checker // its checks take the legs' path
 	reacher *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
 
-	challenges []chan struct{} // wakes the watch of each server, see Challenge
-	states     []serverState
-	hung       chan int // servers that have just been found to hang, for Run
+	watches []*Watch
+	states  []serverState
+	hung    chan int // servers that have just been found to hang, for Run
 }
 
 // NewMonitor returns the monitor of a service. All servers count as up until Inherit or Run say otherwise.
@@ -68,10 +68,7 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 	for i := range m.states {
 		m.states[i].diagnosis = servers.Health{Service: s.Index, Server: i, Up: true}
 		m.states[i].reach.state = up
-		m.challenges = append(m.challenges, make(chan struct{}, 1))
-		if s.Config.Watches() {
-			m.states[i].chain = m.inheritChain(i)
-		}
+		m.watches = append(m.watches, newWatch(s, i, gateway, m.checker.cfg))
 	}
 	return m
 }
@@ -84,8 +81,8 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 	var watches sync.WaitGroup
 	if m.service.Config.Watches() {
-		for server := range m.states {
-			watches.Go(func() { m.watch(ctx, server) })
+		for _, w := range m.watches {
+			watches.Go(func() { w.run(ctx) })
 		}
 	}
 	for ctx.Err() == nil {
@@ -104,9 +101,12 @@ func (m *Monitor) Run(ctx context.Context) {
 func (m *Monitor) CheckNow(server int) { m.checker.CheckNow(server) }
 
 // Path returns the way on which the checks reach a port of a server.
-func (m *Monitor) Path(to netip.AddrPort) Path {
-	return Path{From: m.gateway.Source(to.Addr()), To: to}
-}
+func (m *Monitor) Path(to netip.AddrPort) Path { return m.gateway.pathTo(to) }
+
+func (g Gateway) pathTo(to netip.AddrPort) Path { return Path{From: g.Source(to.Addr()), To: to} }
+
+// Watch returns the watch of a server. It has a chain only if the service is watched, see configs.Service.Watches.
+func (m *Monitor) Watch(server int) *Watch { return m.watches[server] }
 
 // classify returns what a check shows about a server. A server's kernel accepts connections even if the program
 // hangs, so only a response shows that the program works.

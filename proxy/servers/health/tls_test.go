@@ -61,11 +61,11 @@ func TestPanicEndsWatchedConnection(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := newBench(configs.Service{Stateful: true}, 0, false).Monitor
-	m.gateway.TLS = trusted.Client()
-	m.gateway.TLS.VerifyConnection = func(tls.ConnectionState) error { panic("a defect") }
+	w := newBench(configs.Service{Stateful: true}, 0, false).Watch(0)
+	w.gateway.TLS = trusted.Client()
+	w.gateway.TLS.VerifyConnection = func(tls.ConnectionState) error { panic("a defect") }
 	ends := make(chan ending, 1)
-	watcher{m, 0}.awaitEnd(t.Context(), c, ends)
+	w.awaitEnd(t.Context(), c, ends)
 	if end := <-ends; end.conn != c {
 		t.Errorf("the watch gets %+v", end)
 	}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -17,6 +18,7 @@ import (
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/panics"
 	"sttcp/proxy/support/wait"
+	"sttcp/proxy/types/catalog"
 	"sttcp/takeover/listen"
 )
 
@@ -67,9 +69,31 @@ func (c chain) gap() time.Duration { return ageOf(c.conns[0]) - ageOf(c.conns[le
 // wasRenewed reports whether the program has closed a connection of the chain. Some programs never read, and so never see a FIN.
 func (c chain) wasRenewed() bool { return c.gap() > firstGap/2 }
 
-// watch keeps a chain to a stateful server until ctx ends, and reports when a chain begins and breaks.
-func (m *Monitor) watch(ctx context.Context, server int) {
-	w := watcher{Monitor: m, server: server}
+// Watch keeps a chain to one stateful server. Its exported methods may be called concurrently.
+type Watch struct {
+	service    *catalog.Service
+	server     int
+	gateway    Gateway
+	isQuiet    bool          // the health checks reach the program rarely or never
+	challenges chan struct{} // see Challenge
+
+	mu      sync.Mutex
+	current chain // only run writes it
+}
+
+// newWatch returns the watch of a server that has these health checks.
+func newWatch(s *catalog.Service, server int, gateway Gateway, checks Config) *Watch {
+	const rarely = 10 * time.Second
+	w := &Watch{service: s, server: server, gateway: gateway, challenges: make(chan struct{}, 1)}
+	w.isQuiet = checks.ConnectsOnly() || s.Config.Health.Port != 0 || checks.Interval >= rarely
+	if s.Config.Watches() {
+		w.current = w.inheritChain()
+	}
+	return w
+}
+
+// run keeps a chain until ctx ends, and reports when a chain begins and breaks.
+func (w *Watch) run(ctx context.Context) {
 	for pause := time.Duration(0); wait.Sleep(ctx, pause) && w.begin(ctx); {
 		since := w.chain().since
 		heardAt := w.extend(ctx)
@@ -77,7 +101,7 @@ func (m *Monitor) watch(ctx context.Context, server int) {
 		if ctx.Err() != nil {
 			return
 		}
-		m.gateway.Report(servers.Disconnected{Service: m.service.Index, Server: server, HeardAt: heardAt})
+		w.gateway.Report(servers.Disconnected{Service: w.service.Index, Server: w.server, HeardAt: heardAt})
 		pause = min(max(2*pause, redialAfter), maxWatchPause)
 		if time.Since(since) >= shortChain {
 			pause = 0
@@ -85,23 +109,24 @@ func (m *Monitor) watch(ctx context.Context, server int) {
 	}
 }
 
-// watcher is the goroutine of one server's watch. Only it writes serverState.chain.
-type watcher struct {
-	*Monitor
-	server int
+func (w *Watch) chain() chain {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.current
 }
 
-func (w watcher) chain() (c chain) {
-	w.with(w.server, func(s *serverState) { c = s.chain })
-	return c
+func (w *Watch) setChain(c chain) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.current = c
 }
 
 // replace sets the chain, and closes the connections that have left it. The next daemon inherits the chain at a reload.
-func (w watcher) replace(next chain) {
+func (w *Watch) replace(next chain) {
 	former := w.chain()
-	w.with(w.server, func(s *serverState) { s.chain = next })
+	w.setChain(next)
 	for _, conn := range next.conns {
-		listen.PassOnConnection(fmt.Sprint(w.labelOfChain(w.server), next.since.UnixNano()), conn)
+		listen.PassOnConnection(fmt.Sprint(w.label(), next.since.UnixNano()), conn)
 	}
 	for _, conn := range former.conns {
 		if !slices.Contains(next.conns, conn) {
@@ -110,12 +135,12 @@ func (w watcher) replace(next chain) {
 	}
 }
 
-func (m *Monitor) labelOfChain(server int) string { return m.service.ServerAddr(server).String() + "/" }
+func (w *Watch) label() string { return w.service.ServerAddr(w.server).String() + "/" }
 
-// inheritChain returns the chain to a server that the daemon before a reload has left, if there is one.
-func (m *Monitor) inheritChain(server int) (c chain) {
-	label, conns := listen.InheritConnections(m.labelOfChain(server))
-	since, _ := strconv.ParseInt(strings.TrimPrefix(label, m.labelOfChain(server)), 10, 64) // replace has formatted it
+// inheritChain returns the chain that the daemon before a reload has left, if there is one.
+func (w *Watch) inheritChain() (c chain) {
+	label, conns := listen.InheritConnections(w.label())
+	since, _ := strconv.ParseInt(strings.TrimPrefix(label, w.label()), 10, 64) // replace has formatted it
 	for _, conn := range conns {
 		_ = conn.SetKeepAliveConfig(keepAlives) // it fails only if the connection has ended, which extend notices
 		c = chain{since: time.Unix(0, since), conns: append(c.conns, conn)}
@@ -128,7 +153,7 @@ func (m *Monitor) inheritChain(server int) (c chain) {
 }
 
 // begin returns true when there is a chain, or false when ctx has ended.
-func (w watcher) begin(ctx context.Context) bool {
+func (w *Watch) begin(ctx context.Context) bool {
 	c := w.chain()
 	for isFirst := true; len(c.conns) == 0; isFirst = false {
 		if conn := w.dial(ctx); conn != nil {
@@ -149,8 +174,8 @@ func (w watcher) begin(ctx context.Context) bool {
 
 // dial returns a new connection, or nil. In a cluster it prefers the host's own address, because a connection from the virtual IP
 // would end when that address moves.
-func (w watcher) dial(ctx context.Context) *net.TCPConn {
-	path := w.Path(w.service.ServerAddr(w.server))
+func (w *Watch) dial(ctx context.Context) *net.TCPConn {
+	path := w.gateway.pathTo(w.service.ServerAddr(w.server))
 	paths := []Path{path}
 	if w.gateway.HasCluster && path.From.IsValid() {
 		paths = []Path{{To: path.To}, path}
@@ -174,7 +199,7 @@ type ending struct {
 
 // renewal is the state of extend.
 type renewal struct {
-	watcher
+	*Watch
 	ends      chan ending
 	lifetime  time.Duration // of the last connection that the server has closed by itself, or 0
 	askedAt   time.Time     // when the newer connection has sent its FIN, or zero
@@ -185,10 +210,10 @@ type renewal struct {
 
 // extend keeps the chain whole. It returns when the chain breaks, with the last time at which the process is known to have run,
 // or when ctx ends.
-func (w watcher) extend(ctx context.Context) (heardAt time.Time) {
+func (w *Watch) extend(ctx context.Context) (heardAt time.Time) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := renewal{watcher: w, ends: make(chan ending), overlap: overlap}
+	r := renewal{Watch: w, ends: make(chan ending), overlap: overlap}
 	defer func() { _ = closeIfAny(r.candidate) }()
 	for _, conn := range w.chain().conns {
 		go w.awaitEnd(ctx, conn, r.ends)
@@ -207,7 +232,7 @@ func (w watcher) extend(ctx context.Context) (heardAt time.Time) {
 				return lastData(end.conn).Add(-slack) // an ACK would prove less: a child process can outlive the program
 			}
 			r.remove(end.conn)
-		case <-w.challenges[w.server]:
+		case <-w.challenges:
 			if w.chain().wasRenewed() && r.askedAt.IsZero() {
 				r.askToClose()
 			}
@@ -278,9 +303,10 @@ func (r *renewal) openCandidate(ctx context.Context) {
 
 // setUnresponsive reports a change of chain.isUnresponsive. The program may only be busy, so it keeps its clients. But the status
 // promises nothing meanwhile, and the program is no source for a copy.
-func (w watcher) setUnresponsive(is bool) {
-	if w.chain().isUnresponsive != is {
-		w.with(w.server, func(s *serverState) { s.chain.isUnresponsive = is })
+func (w *Watch) setUnresponsive(is bool) {
+	if c := w.chain(); c.isUnresponsive != is {
+		c.isUnresponsive = is
+		w.setChain(c)
 		w.gateway.Report(servers.Watched{Service: w.service.Index, Server: w.server, IsOpen: !is})
 	}
 }
@@ -290,14 +316,14 @@ func (r *renewal) untilRenewal() time.Duration {
 	const never = 1 << 62
 	c := r.chain()
 	var wantedGap time.Duration
-	switch isQuiet := r.leavesProgramAlone(); {
+	switch {
 	case len(c.conns) == 1:
 		return 0
 	case r.lifetime > 0:
 		wantedGap = max(r.lifetime/2, firstGap)
-	case isQuiet && !c.wasRenewed():
+	case r.isQuiet && !c.wasRenewed():
 		wantedGap = quietGap
-	case isQuiet:
+	case r.isQuiet:
 		wantedGap = lastGap
 	default:
 		wantedGap = min(max(2*c.gap(), firstGap), lastGap)
@@ -310,21 +336,15 @@ func (r *renewal) untilRenewal() time.Duration {
 
 // Challenge asks a server's program for a sign of life, because something suggests a restart that the watch has not seen. It does
 // not wait. If the program gives no sign, the watch reports servers.Watched.
-func (m *Monitor) Challenge(server int) {
+func (w *Watch) Challenge() {
 	select {
-	case m.challenges[server] <- struct{}{}:
+	case w.challenges <- struct{}{}:
 	default:
 	}
 }
 
-// leavesProgramAlone reports whether the health checks reach the service's program rarely or never.
-func (m *Monitor) leavesProgramAlone() bool {
-	const rarely = 10 * time.Second
-	return m.checker.cfg.ConnectsOnly() || m.service.Config.Health.Port != 0 || m.checker.cfg.Interval >= rarely
-}
-
 // awaitEnd discards what the server sends, and reports the end of the connection. It first introduces a new connection.
-func (w watcher) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- ending) {
+func (w *Watch) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- ending) {
 	if infoOf(conn).Bytes_sent == 0 {
 		w.introduce(conn)
 	}
@@ -336,7 +356,7 @@ func (w watcher) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- en
 }
 
 // introduce sends the PROXY header, and completes the TLS handshake. After a failure, the server ends the connection.
-func (w watcher) introduce(conn *net.TCPConn) {
+func (w *Watch) introduce(conn *net.TCPConn) {
 	defer panics.Contain(func() { _ = conn.Close() })
 	_, _ = introduce(conn, Config{Header: w.service.Config.ProxyProtocol, TLS: w.gateway.TLS})
 }
@@ -354,16 +374,16 @@ func closeIfAny(conn *net.TCPConn) error {
 	return conn.Close()
 }
 
-// IsWatched reports whether the watch has a chain to a server, and would notice a restart.
-func (m *Monitor) IsWatched(server int) bool {
-	c := watcher{m, server}.chain()
+// IsOpen reports whether the watch has a chain, and would notice a restart.
+func (w *Watch) IsOpen() bool {
+	c := w.chain()
 	return len(c.conns) > 0 && !c.isUnresponsive
 }
 
 // LastHeard returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if
 // their chain has begun before openedBy, and its break has not been reported.
-func (m *Monitor) LastHeard(server int, openedBy time.Time) (heardAt time.Time, isOpen bool) {
-	c := watcher{m, server}.chain()
+func (w *Watch) LastHeard(openedBy time.Time) (heardAt time.Time, isOpen bool) {
+	c := w.chain()
 	if len(c.conns) == 0 || !c.since.Before(openedBy) {
 		return time.Time{}, false
 	}

@@ -98,7 +98,7 @@ func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.Disconnect
 		},
 	})
 	var watch sync.WaitGroup
-	watch.Go(func() { m.watch(t.Context(), 0) })
+	watch.Go(func() { m.Watch(0).run(t.Context()) })
 	t.Cleanup(watch.Wait)
 	return m, breaks
 }
@@ -129,7 +129,7 @@ func TestChainOutlastsIdleTimeouts(t *testing.T) {
 			p.awaitConnections(t, 2, breaks)
 			secondAt := time.Now()
 			p.awaitConnections(t, 3, breaks)
-			if _, isOpen := m.LastHeard(0, secondAt); !isOpen {
+			if _, isOpen := m.Watch(0).LastHeard(secondAt); !isOpen {
 				t.Error("the chain is no proof for the time of its first connections")
 			}
 		})
@@ -150,7 +150,7 @@ func TestQuickRestartBreaksChain(t *testing.T) {
 			t.Fatalf("a restart after %d connections goes unnoticed", connections)
 		}
 		p.awaitConnections(t, 1, breaks)
-		if _, isOpen := m.LastHeard(0, restartedAt); isOpen {
+		if _, isOpen := m.Watch(0).LastHeard(restartedAt); isOpen {
 			t.Errorf("after %d connections, the chain to the new process is a proof for the former process", connections)
 		}
 	}
@@ -164,7 +164,7 @@ func TestBreakDatesBackToLastConnection(t *testing.T) {
 	p.awaitConnections(t, 3, breaks)
 	diedAt := time.Now()
 	labtest.WaitFor(t, func() bool {
-		heardAt, _ := m.LastHeard(0, diedAt)
+		heardAt, _ := m.Watch(0).LastHeard(diedAt)
 		return heardAt.After(diedAt.Add(keepAliveEvery / 2))
 	})
 	p.restart()
@@ -196,7 +196,7 @@ func TestChainDoesNotContinueAtNextProcess(t *testing.T) {
 	exit := p.restartBehindChild()
 	restartedAt := time.Now()
 	labtest.WaitFor(t, func() bool {
-		heardAt, _ := m.LastHeard(0, restartedAt)
+		heardAt, _ := m.Watch(0).LastHeard(restartedAt)
 		return heardAt.After(restartedAt.Add(quietGap + 2*overlap))
 	})
 	exit()
@@ -211,11 +211,11 @@ func TestChallengeExposesChildProcess(t *testing.T) {
 	t.Parallel()
 	p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
 	m, breaks := watchProgram(t, p)
-	labtest.WaitFor(t, func() bool { return m.IsWatched(0) && watcher{m, 0}.chain().wasRenewed() })
+	labtest.WaitFor(t, func() bool { return m.Watch(0).IsOpen() && m.Watch(0).chain().wasRenewed() })
 	p.awaitConnections(t, 3, breaks)
 	p.restartBehindChild()
-	m.Challenge(0)
-	labtest.WaitFor(t, func() bool { return !m.IsWatched(0) })
+	m.Watch(0).Challenge()
+	labtest.WaitFor(t, func() bool { return !m.Watch(0).IsOpen() })
 }
 
 // leaveChain opens two connections to a program, and keeps them for the next daemon. The older connection has the higher address.

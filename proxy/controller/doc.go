@@ -7,7 +7,8 @@
 // it publishes.
 //
 // The Controller makes the parts (wiring.go), and starts and stops them (controller.go). A part gets what it needs when it is made,
-// and has no pointer to its owner. A part that has news for a group sends an event. There are six layers:
+// and has no pointer to its owner. A part that has news for a group sends an event, or calls a function that it was given.
+// There are six layers:
 //  1. The base. planeConfig describes the services to the data plane. A ledger has a group's decisions. A role says whether
 //     this gateway serves a shard, and has the shard's lease.
 //  2. A service has its health checks and its published state.
@@ -23,7 +24,7 @@
 //	kernel components loop planeconfig decisions arrival role
 //	probe writes service health
 //	standbys replication joins workerreports workers
-//	steering former publish logs marks restarts count sweep group machine operations names archive
+//	steering former publish logs marks keptbreaks count sweep group machine operations names archive
 //	paths routewatch dismissal shard
 //	host inspect reload remove check controller status wiring
 package controller

@@ -7,6 +7,7 @@ import (
 
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/plane/intercept"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/origin"
@@ -31,13 +32,21 @@ type inspector struct {
 	waits     status.Waits
 }
 
+// counters returns the data plane's counters, together with that of nftables.
+func (in *inspector) counters() (datapath.Counters, error) {
+	counters, err := in.plane.Counters()
+	if err == nil {
+		counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
+	}
+	return counters, err
+}
+
 // startCounting reads the data plane's counters, so that only later drops count as problems.
 func (in *inspector) startCounting(shortages *origin.Shortages) error {
-	counters, err := in.plane.Counters()
+	counters, err := in.counters()
 	if err != nil {
 		return err
 	}
-	counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
 	in.drops = status.NewDrops(in.log, counters.Dropped, status.Refusals, status.Translations,
 		status.TakenPort, status.FullServers, status.FullService, status.FullClient, status.FullQueue, status.QueueTimeout)
 	in.overflows = status.NewOverflows(shortages, counters)
@@ -66,9 +75,8 @@ func (in *inspector) inspectHost(ctx context.Context, h *host) {
 }
 
 func (in *inspector) watchCounters() error {
-	counters, err := in.plane.Counters()
+	counters, err := in.counters()
 	if err == nil {
-		counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
 		in.drops.Update(counters.Dropped)
 		in.overflows.Update(counters)
 		in.waits.Update(counters.Waits)

@@ -23,7 +23,7 @@ type mover struct {
 func (m *mover) move(addresses configs.Addresses) (err error) {
 	var continuations []func()
 	for _, g := range m.groups {
-		was := g.Catalog()
+		was := g.catalog.Latest()
 		if !slices.ContainsFunc(was, func(s *catalog.Service) bool { return s.Moves(addresses) }) {
 			continue
 		}

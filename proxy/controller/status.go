@@ -19,7 +19,7 @@ import (
 func (c *Controller) Reporter() *status.Reporter {
 	return status.NewReporter(status.Gateway{
 		Source: c.source,
-		States: func() []*state.Service { return c.services.latest() },
+		States: c.services.latest,
 		IsHealthy: func(s *catalog.Service, server int) bool {
 			return !c.services.withID(s.ID).health.IsDown(server)
 		},

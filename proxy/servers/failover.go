@@ -140,9 +140,7 @@ func (f *failover) makeStale(i, primary int) {
 	f.ledger.changeWhenStored(func(d *Decisions) {
 		d.Primary = primary
 		s := &d.Servers[i]
-		s.Stale = &Note{why, f.step.now}
-		s.Diverged = nil
-		s.Missed = nil
+		s.setStale(&Note{why, f.step.now})
 		s.AdminState = adminState
 	})
 }
@@ -185,9 +183,7 @@ func (f *failover) promote(i int) {
 		d.BeforeEdit = nil
 		for o := range d.Servers {
 			if d.Servers[o].Stale == nil {
-				d.Servers[o].Diverged = nil
-				d.Servers[o].Missed = nil
-				d.Servers[o].Stale = &Note{"another server was promoted by the operator and has other data", f.step.now}
+				d.Servers[o].setStale(&Note{"another server was promoted by the operator and has other data", f.step.now})
 			}
 		}
 		d.Servers[i] = f.replicas.inSync(i)

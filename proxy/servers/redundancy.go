@@ -243,7 +243,7 @@ func (a *advisor) remedy(v, i int, st State) string {
 		return agree + "; then " + copyData
 	case st == Stale:
 		return copyData
-	case a.ledger.program(v, i).Down != "":
+	case a.ledger.isDown(v, i):
 		return "repair " + server
 	case st == Diverged:
 		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s. If they are the same: "+

@@ -15,9 +15,12 @@ type replicas struct {
 	joining int // server that is still stale, but has a copy of the data and is returning, or None
 }
 
+// isOut reports whether a server gets no packets. A returning server is still stale, but must get packets.
+func (rs *replicas) isOut(i int) bool { return rs.ledger.isStale(i) && i != rs.joining }
+
 // setMissed records that a server lacks data. failover.decide then decides whether it becomes stale.
 func (rs *replicas) setMissed(i int, why string) {
-	if rs.ledger.isStale(i) && i != rs.joining || rs.ledger.server(i).Missed != nil {
+	if rs.isOut(i) || rs.ledger.server(i).Missed != nil {
 		return
 	}
 	rs.ledger.revoke(i)

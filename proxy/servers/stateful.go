@@ -29,7 +29,7 @@ func (sp *statefulPolicy) uses(v int) []conn.ServerState {
 	states := make([]conn.ServerState, len(sp.ledger.servers))
 	for i := range states {
 		switch {
-		case sp.ledger.isStale(i) && i != sp.replicas.joining: // a returning server is still stale, but must get packets
+		case sp.replicas.isOut(i):
 			states[i] = conn.ServerOut
 		case sp.ledger.isDown(v, i) && !sp.ledger.program(v, i).IsExcused:
 			states[i] = conn.ServerDown

@@ -33,7 +33,7 @@ node:
   # Example: node: {name: g1, bpf_dir: /bpf/sttcp}
   bpf_dir: /sys/fs/bpf/sttcp  # (default)
 
-  # The size of the connection table. Each entry takes 1.2 KiB, and 2 KiB more if a service has two legs. Use the same value on all
+  # The size of the connection table. Each entry takes 1.2 KiB. Two legs add 2 KiB each, up to 256 MiB in all. Use the same value on all
   # gateways. With `source: vip`, more than 30,720 connections also need `source_addresses`.
   # Default: `0`, which means 30,720, or 65,536 if a service has `source: client`
   # Example: node: {name: g1, max_connections: 20000}

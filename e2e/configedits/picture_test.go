@@ -145,7 +145,7 @@ func (w *world) newClient(ctx context.Context, t target, to netip.AddrPort) (c *
 
 // pastInStatus matches the fields of the status that count or date something, or say how it has come about.
 var pastInStatus = regexp.MustCompile(`\.(pid|started|since|term|data_plane|connections|two_legs|half_open|accepted|bytes_in|bytes_out|ended|` +
-	`turns|responses\.\w+|joins\.\w+|clients|primaries|servers\[\d+\]\.legs)$`)
+	`turns|responses\.\w+|joins\.\w+|clients|primaries|wait_seconds|servers\[\d+\]\.legs)$`)
 
 // missingHost matches both errors of a connection to a host that does not exist. Which one comes first depends on the timer of ARP.
 var missingHost = regexp.MustCompile(`i/o timeout|connect: no route to host`)

@@ -141,7 +141,7 @@ func (t *Trial) suitsSeveralUsers(f *field) bool {
 	hasUsers := slices.ContainsFunc(t.conns, func(c *Conn) bool { return !bytes.Equal(c.sent, own.sent) })
 	return slices.ContainsFunc(t.conns, func(c *Conn) bool {
 		isOther := c != own && (!hasUsers || !bytes.Equal(c.sent, own.sent))
-		return isOther && (f.mask.Match(c.received) || !f.all(func(p place) bool { return p.conn != c }))
+		return isOther && (f.mask.Match(c.received) || slices.ContainsFunc(f.places, func(p place) bool { return p.conn == c }))
 	})
 }
 
@@ -194,8 +194,12 @@ func (t *Trial) findReturn(p place, value []byte) []byte {
 	const shownBefore = 16
 	before, _ := p.conn.sentAround(p.event)
 	isUnique := len(value) >= minUnique
-	occursAnywhere := len(bytes.Trim(value, "\x00")) == 0 || p.class == binaryValue && len(value) == 1 || p.class == masked && !isUnique
-	if occursAnywhere || isUnique && bytes.Contains(before, value) {
+	switch {
+	case len(bytes.Trim(value, "\x00")) == 0, p.class == binaryValue && len(value) == 1: // any binary request has such bytes
+		return nil
+	case p.class == masked && !isUnique: // a match by chance must not discredit a mask that the service has already
+		return nil
+	case isUnique && bytes.Contains(before, value): // the value is the client's own
 		return nil
 	}
 	forms, index := [][]byte{value}, indexWord

@@ -40,12 +40,13 @@ type Conn struct {
 	lowerSent      []byte  // sent in lower case, once the report has needed that
 	isOpaque       bool    // nothing more is compared
 
-	current *exchange // has the bytes that are lined up
-	pending [2][]byte // the bytes after those
-	early   int       // bytes of pending[0] that were released, because the backup is late
-	ended   [2]bool
-	endedAt time.Time
-	hasLeft bool // the client has closed its side during or after a response
+	current    *exchange // has the bytes that are lined up
+	pending    [2][]byte // the bytes after those
+	early      int       // bytes of pending[0] that were released, because the backup is late
+	ended      [2]bool
+	endedAt    time.Time
+	isAnswered bool // a response has followed the client's last bytes
+	hasLeft    bool // the client has closed its side during or after a response
 
 	waitsSince time.Time // since when the pending bytes have made no progress
 	lastEvent  time.Time
@@ -79,8 +80,10 @@ func (c *Conn) Request(now time.Time, data []byte) {
 	if c.ended[0] != c.ended[1] && now.Sub(c.endedAt) >= patience && !c.isOpaque {
 		t.Doubt("Only one server has closed a connection on which the client went on sending.")
 	}
-	if c.finishExchange() {
+	c.finishExchange()
+	if c.isAnswered {
 		c.current.request = nil
+		c.isAnswered = false
 	}
 	e := c.current
 	e.request = append(e.request, head(data, maxRequest-len(e.request))...)
@@ -96,7 +99,7 @@ func (c *Conn) Request(now time.Time, data []byte) {
 }
 
 // Leave records the client's FIN.
-func (c *Conn) Leave() { c.hasLeft = !c.current.at.IsZero() || len(c.received) == maxReceived }
+func (c *Conn) Leave() { c.hasLeft = c.isAnswered }
 
 // sentAround splits the client's transcript into the bytes up to an event, and the later bytes.
 func (c *Conn) sentAround(event int) (before, after []byte) {
@@ -123,7 +126,7 @@ func (c *Conn) Response(now time.Time, side int, data []byte) {
 	case !c.hasPending():
 		c.waitsSince = now
 		c.unasked = nil
-		if hasResponded := !c.current.at.IsZero(); hasResponded && now.Sub(t.lastRequest) >= unaskedAfter {
+		if c.isAnswered && now.Sub(t.lastRequest) >= unaskedAfter {
 			c.unasked = bytes.Clone(head(data, maxLine))
 			t.hasUnasked = true
 		}
@@ -242,6 +245,7 @@ func (c *Conn) deliver(now time.Time, n int) []byte {
 		e.at = now
 		e.event = c.trial.events
 	}
+	c.isAnswered = true
 	from := min(c.early, n)
 	c.early = max(c.early, n)
 	return c.pending[0][from:n]
@@ -265,11 +269,11 @@ func (c *Conn) take(now time.Time, n [2]int) []byte {
 	return released
 }
 
-// finishExchange begins a new exchange with the same request, and returns true. It does nothing before a response.
-func (c *Conn) finishExchange() bool {
+// finishExchange begins a new exchange with the same request. It does nothing before a response.
+func (c *Conn) finishExchange() {
 	t, e := c.trial, c.current
 	if e.ends() == [2]int{e.from, e.from} {
-		return false
+		return
 	}
 	t.exchangeCount++
 	t.compared += int64(len(e.text[0]) - e.from)
@@ -277,7 +281,6 @@ func (c *Conn) finishExchange() bool {
 		t.keep(e)
 	}
 	c.current = &exchange{pair: pairAfter(e.text[0], [2][]byte{}), conn: c, request: slices.Clip(e.request), isGreeting: e.isGreeting}
-	return true
 }
 
 // Excuse says that the caller has not read from the servers for a while, because the client was slow. No server was late meanwhile.

@@ -108,6 +108,11 @@ func translateClients(w *world.World) {
 	_, err := w.Lab.Host("g1").Run(w.Ctx, "nft", "table ip t { chain c { type nat hook prerouting priority -100; tcp dport 8 dnat to :7; }; }")
 	w.Must(err)
 	w.Echoes(w.Dial(lab.VIP4, 7))
+	w.Until("the gateway has noticed conntrack", func() error {
+		_, err := w.Lab.Host("g1").Run(w.Ctx, "nft", "list chain inet sttcp translated")
+		return err
+	})
+	w.Echoes(w.Dial(lab.VIP4, 7))
 	if table, err := w.Lab.Host("g1").Run(w.Ctx, "nft", "list chain inet sttcp translated"); !strings.Contains(table, "packets 0 ") {
 		w.Errorf("a client without NAT counts: %s %v", table, err)
 	}

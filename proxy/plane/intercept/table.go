@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 
@@ -52,8 +53,11 @@ var policyType = nftables.ObjTypeCtTimeout
 
 // table is the content that the nftables table should have.
 type table struct {
-	mu    sync.Mutex // guards rules; also held while the kernel's table is written
+	mu    sync.Mutex // guards the fields below; also held while the kernel's table is written
 	rules []rule     // empty: there should be no table
+	// hasConntrack is true once the host has been seen to track connections. Until then, the table does not mention conntrack,
+	// because that would turn it on for all packets of the host.
+	hasConntrack bool
 }
 
 // rule is a TPROXY rule for destinations of one IP version, which all have termination, or all have none.
@@ -87,19 +91,34 @@ func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	if len(rules) == 0 {
 		return removeTable()
 	}
-	_, err := ensureTable(rules)
+	in.table.noticeConntrack()
+	_, err := in.table.ensure()
 	return err
 }
 
 // RestoreTable writes the nftables table again if another program has removed or changed its rules, as a reload of
-// the host's firewall does. restored is true if it has written the table.
+// the host's firewall does. restored is true in that case. RestoreTable also adapts the table when the host begins to track connections.
 func (in *Interceptor) RestoreTable() (restored bool, err error) {
 	in.table.mu.Lock()
 	defer in.table.mu.Unlock()
 	if len(in.table.rules) == 0 {
 		return false, nil
 	}
-	return ensureTable(in.table.rules)
+	restored, err = in.table.ensure()
+	if err == nil && in.table.noticeConntrack() {
+		_, err = in.table.ensure()
+	}
+	return restored, err
+}
+
+// noticeConntrack sets hasConntrack if the host tracks a connection now, and reports whether that is new.
+func (t *table) noticeConntrack() (isNew bool) {
+	if t.hasConntrack {
+		return false
+	}
+	count, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_count") // missing without the kernel module
+	t.hasConntrack = err == nil && string(count) != "0\n"
+	return t.hasConntrack
 }
 
 // withTermination returns the destinations that have termination, or the others.
@@ -125,24 +144,25 @@ func newRules(all []Destination, listener netip.AddrPort, ifLocal bool) (rules [
 
 // comment returns the rule's comment, which contains a fingerprint of the rule. The library does not read all
 // expressions back, so only the comment shows whether the kernel has this rule.
-func (r rule) comment() []byte {
-	text := fmt.Appendln(nil, ruleFormat, r.listener, r.ifLocal, r.to)
+func (r rule) comment(hasConntrack bool) []byte {
+	text := fmt.Appendln(nil, ruleFormat, r.listener, r.ifLocal, r.to, hasConntrack)
 	sum := sha256.Sum256(text)
 	return userdata.AppendString(nil, userdata.TypeComment, fmt.Sprintf("sttcp %x", sum[:8]))
 }
 
-// ensureTable writes the table unless it has exactly these rules.
-func ensureTable(rules []rule) (written bool, err error) {
+// ensure writes the kernel's table unless it has exactly this content.
+func (t *table) ensure() (written bool, err error) {
 	has, exists, err := readTable()
 	if err != nil {
 		return false, err
 	}
-	if exists && slices.EqualFunc(has, rules, func(h *nftables.Rule, r rule) bool { return bytes.Equal(h.UserData, r.comment()) }) {
+	isSame := func(h *nftables.Rule, r rule) bool { return bytes.Equal(h.UserData, r.comment(t.hasConntrack)) }
+	if exists && slices.EqualFunc(has, t.rules, isSame) {
 		return false, nil
 	}
-	err = writeTable(rules, true)
+	err = writeTable(t, t.hasConntrack)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) { // the kernel may lack CONFIG_NF_CONNTRACK_TIMEOUT
-		err = writeTable(rules, false)
+		err = writeTable(t, false)
 	}
 	if err != nil {
 		err = fmt.Errorf("write nftables table inet %s (it needs the kernel modules nft_tproxy and nft_fib_inet): %w", tableName, err)
@@ -198,7 +218,7 @@ func removeTable() error {
 
 // writeTable replaces the table in one transaction. withConntrack adds what needs conntrack: the timeout policy,
 // and the chain that counts translated SYNs.
-func writeTable(rules []rule, withConntrack bool) error {
+func writeTable(content *table, withConntrack bool) error {
 	conn, err := nftables.New(nftables.WithSockOptions(enlargeBuffers))
 	if err != nil {
 		return err
@@ -225,7 +245,7 @@ func writeTable(rules []rule, withConntrack bool) error {
 		setTimeout = []expr.Any{&expr.Objref{Type: int(policyType), Name: policyName}}
 		translated = addChain(translatedChain)
 	}
-	for i, r := range rules {
+	for i, r := range content.rules {
 		set, err := r.addSet(conn, t, 2*i+1)
 		if err != nil {
 			return err
@@ -239,7 +259,7 @@ func writeTable(rules []rule, withConntrack bool) error {
 			conn.AddRule(&nftables.Rule{Table: t, Chain: translated, Exprs: r.countTranslated(set)})
 		}
 		all = append(all, &expr.Counter{})
-		conn.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: all, UserData: r.comment()})
+		conn.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: all, UserData: r.comment(content.hasConntrack)})
 	}
 	return conn.Flush()
 }

@@ -156,6 +156,15 @@ func TestTPROXY(t *testing.T) {
 	}
 }
 
+// The table does not turn conntrack on, which would cost each packet of the host a lookup.
+func TestConntrackStaysOff(t *testing.T) {
+	l := newTableLab(t)
+	l.expect(t, true, "10.9.0.1:80", "[fd09::1]:80")
+	if entries := l.timeouts(t, 80); len(entries) > 0 {
+		t.Errorf("conntrack has %d entries", len(entries))
+	}
+}
+
 // Conntrack keeps an intercepted SYN only for synTimeout. A kernel without timeout policies gets the rules all the same.
 func TestConntrackTimeout(t *testing.T) {
 	for name, hasPolicies := range map[string]bool{"with policies": true, "without": false} {
@@ -166,6 +175,14 @@ func TestConntrackTimeout(t *testing.T) {
 			}
 			l := newTableLab(t)
 			l.nft(t, "add table inet f; add chain inet f in { type filter hook input priority 0; }; add rule inet f in ct state new accept")
+			l.expect(t, true, "10.9.0.1:30000")
+			in(t, l.gateway, func() error {
+				restored, err := l.RestoreTable()
+				if restored {
+					t.Error("the start of tracking counts as a damaged table")
+				}
+				return err
+			})
 			l.expect(t, true, "10.9.0.1:80", "[fd09::1]:80")
 			longest := uint32(0) // the entries may have expired already
 			for _, seconds := range l.timeouts(t, 80) {

@@ -31,7 +31,7 @@ func newProcessors() processors {
 // collector takes a quarter of all threads, and the flood's connections must be accepted and closed. Without a flood, spare threads
 // would cost each request a tenth more. addThreadsInFloods never returns.
 func (p *processors) addThreadsInFloods() {
-	const calm = 5 * time.Second
+	const calm = 100 * time.Millisecond // short, because a browser's six connections can already make a handshake wait
 	spare := p.count + 4
 	for range p.crowded {
 		runtime.GOMAXPROCS(p.count + spare)

@@ -149,9 +149,12 @@ func (s *schedule) idleCommand(slot uint32, e *planeEntry, now uint32) planned {
 		withoutData = 0
 	}
 	kind, wait := conn.CommandKeepAlive, limits.keepAlive-silent
-	if client.KeepAlives > 0 {
+	switch {
+	case int(client.KeepAlives) == keepAlives/2 && e.mayHaveMissedFIN(limits.keepAlive):
+		// The series may have begun early. A client that is only away, like a suspended laptop, still gets the service's whole time.
+	case client.KeepAlives > 0:
 		wait = min(limits.keepAlive/time.Duration(keepAlives), maxKeepAliveInterval) - silent
-	} else if e.mayHaveMissedFIN() {
+	case e.mayHaveMissedFIN(closingKeepAlive):
 		wait = min(wait, closingKeepAlive-silent)
 	}
 	if untilTimeout := limits.timeout - withoutData; limits.keepAlive == 0 || limits.timeout > 0 && untilTimeout < wait {
@@ -163,11 +166,11 @@ func (s *schedule) idleCommand(slot uint32, e *planeEntry, now uint32) planned {
 
 // mayHaveMissedFIN reports whether a connection may have finished without this gateway's knowledge, because one FIN or both have
 // passed the former gateway just before its crash. The recovery's probes can then carry the last ACK. A later keep-alive, or the
-// client's reply to it, draws a RST.
-func (e *planeEntry) mayHaveMissedFIN() bool {
+// client's reply to it, draws a RST. Without a known FIN, the doubt ends when the client is checked so long after the takeover.
+func (e *planeEntry) mayHaveMissedFIN(doubtLasts time.Duration) bool {
 	c := &e.Conn
 	heardFor := time.Duration(c.Client.CheckedAt-c.OpenedAt) * time.Millisecond
-	isSilentSinceRecovery := c.Takeover == conn.TakeoverRecent && heardFor < closingKeepAlive
+	isSilentSinceRecovery := c.Takeover == conn.TakeoverRecent && heardFor < doubtLasts
 	return isSilentSinceRecovery || c.Takeover != conn.TakeoverNone && e.IsClosing()
 }
 

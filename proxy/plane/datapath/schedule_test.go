@@ -29,3 +29,20 @@ func TestKeepAliveAfterTakeover(t *testing.T) {
 		}
 	}
 }
+
+// The early keep-alives after a takeover must not end the connection of a client that is away for less than the service's time.
+func TestAbsentClientAfterTakeover(t *testing.T) {
+	x := &schedule{table: &table{globals: &planeGlobals{}}}
+	for _, clientFIN := range []uint8{0, 1} {
+		var e planeEntry
+		client := &e.Conn.Client
+		e.Conn.Takeover, client.Closed = conn.TakeoverRecent, clientFIN
+		for ; int(client.KeepAlives) <= keepAlives; client.KeepAlives++ {
+			client.CheckedAt += uint32(x.idleCommand(0, &e, client.CheckedAt).wait.Milliseconds())
+		}
+		least := defaultLimits.keepAlive
+		if took := conn.Elapsed(client.CheckedAt, 0); took < least || took > least+10*time.Minute {
+			t.Errorf("FIN %d: the client is reset after %v, want a little more than %v", clientFIN, took, least)
+		}
+	}
+}

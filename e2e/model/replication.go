@@ -24,6 +24,7 @@ type replication struct {
 	world *world
 
 	record    coreConn // the latest replicated state of the connection
+	applied   coreConn // the last record that the standby has applied
 	sending   timer    // sends the record
 	appliedAt int64    // when the standby applies the last update of the stream
 	recordAt  int64    // when it applies the last record
@@ -109,7 +110,7 @@ func (r *replication) sendRecord() {
 		if second.joiner != nil {
 			second.joiner.id = id
 		}
-		second.conn = record
+		second.conn, r.applied = record, record
 		r.applyDistrust()
 	})
 	r.recordAt = r.appliedAt

@@ -165,6 +165,8 @@ func (x *index) isBusy(e *planeEntry, now uint32) bool {
 		return false
 	case e.isEstablished():
 		return e.hasWait() || e.AwaitsVerdict()
+	case e.isSlow(now):
+		return true
 	}
 	return e.Stateful != 0 && e.Conn.Phase != conn.PhaseNew && (e.mayHaveMissed(0, now) || e.mayHaveMissed(1, now))
 }

@@ -121,7 +121,7 @@ func (s *Servers) evictEnded(id conn.ID, leg int) {
 func (s *Servers) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
 	s.index.refresh(func(slot uint32, e *planeEntry, now uint32) {
 		for l := range e.Conn.Leg {
-			if !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
+			if e.Stateful != 0 && !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
 				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= settle)
 			}
 		}

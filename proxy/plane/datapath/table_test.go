@@ -228,6 +228,27 @@ func TestKeepAlives(t *testing.T) {
 	echo(t, silent, "still there")
 }
 
+// A silent client learns of a kill, although it has lost the RST.
+func TestKillOutlastsLostReset(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	maintain(t, d)
+	l.echo(t)
+	c := l.client.dial(t, service4)
+	labtest.Must(t, c.SetKeepAlive(false))
+	echo(t, c, "hello")
+	// Only the first RST has the flag ACK.
+	l.client.run(t, "nft 'table inet f { chain in { type filter hook input priority 0; tcp flags == (rst | ack) drop; }; }'")
+	labtest.Must(t, d.Queries.Connections(func(x conn.Conn) bool {
+		return d.Commands.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil
+	}))
+	labtest.Must(t, c.SetDeadline(time.Now().Add(patience)))
+	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the client gets %v, want a reset", err)
+	}
+}
+
 // In a crowded table keep-alives begin after half a minute, whatever the service's time is.
 func TestCrowdedTableProbesEarly(t *testing.T) {
 	t.Parallel()

@@ -131,7 +131,7 @@ func (u *Upkeep) overdueCommands(tellUnreachable bool) (out []relay.Command) {
 // the data plane would decide only when an endpoint retransmits, which can take a minute.
 func (e *planeEntry) isSlow(now uint32) bool {
 	over := conn.Elapsed(now, e.Conn.WaitingSince) - time.Duration(e.LagLimit)*time.Millisecond
-	return e.IsLive() && e.Conn.Waits != 0 && over >= 0 && over <= slowFor
+	return e.AwaitsRecheck() && over >= 0 && over <= slowFor
 }
 
 // awaitsSilentServer reports whether a stateful server has recently left a probe unanswered. The data plane reports the

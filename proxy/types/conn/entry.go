@@ -19,6 +19,10 @@ func (e *RawEntry) IsLive() bool {
 	return e.Conn.Phase != PhaseNew && !e.Conn.Phase.IsFinal()
 }
 
+// AwaitsRecheck reports whether the data plane has asked for CommandRecheck. A closed connection does that if its client may have
+// missed the RST (settle_reset in takeover.h).
+func (e *RawEntry) AwaitsRecheck() bool { return e.Conn.Waits != 0 && e.Conn.Phase != PhaseFinished }
+
 // Differs reports whether the responses differ since the last boundary, or cannot be compared.
 func (e *RawEntry) Differs() bool { return e.Conn.Proof.State != ProofEqual }
 

@@ -612,7 +612,8 @@ type RawConn struct {
 		IsResumed   uint8
 		WasPaused   uint8
 		IsAbandoned uint8
-		Padding     [3]uint8
+		HadOpenGate uint8
+		Padding     [2]uint8
 	}
 	Passed struct {
 		_      structs.HostLayout

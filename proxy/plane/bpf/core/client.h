@@ -125,6 +125,14 @@ INLINE bool has_missed_join(const struct conn *c, const struct step *s)
 	return is_estimated(c) && s->policy.has_session && seq_after(c->sent.ack - JOIN_DISTANCE / 2, s->in.seq);
 }
 
+/* has_missed_failover reports whether the client's segment shows that a takeover has used the record from before a failover: the
+ * client has bytes that the primary has not sent. Nobody has compared these bytes, so the primary must not continue them (P3).
+ * snd_nxt is one too low if it stems from a keep-alive. */
+INLINE bool has_missed_failover(const struct conn *c, const struct step *s)
+{
+	return may_lack_failover(c, s) && seq_after(s->in.ack, primary_leg(c)->snd_nxt + 1);
+}
+
 /* classify_window records what a wider window of the client means for the bytes that wait. It must run before note_client(). */
 FUNCTION classify_window(const struct conn *c, struct step *s)
 {
@@ -145,9 +153,13 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 
 	if (!is_acceptable_from_client(c, in)) {
 		s->effects.drop = DROP_OUT_OF_WINDOW;
-		if (has_missed_join(c, s))
+		if (has_missed_join(c, s) || has_missed_failover(c, s))
 			reset_sender(c, s); /* the connection stays, because the segment may be forged */
 		return 0;
+	}
+	if (has_missed_failover(c, s)) {
+		note_unchecked_ack(c, in->ack); /* the number of the RST */
+		return abort_all(c, s);
 	}
 	if (c->proof.is_abandoned && in->len && seq_after(in->seq + in->len, common_ack(c)))
 		return abort_all(c, s); /* only one server would execute this request */

@@ -152,25 +152,26 @@ enum proof_state {
 struct proof {
 	__u64 balance; /* of the bytes between `same` and `mark`: the digest of leg 0 minus that of leg 1 */
 	struct stream stream[LEGS];
-	__u32 kept[LEGS];  /* the store has each stream's bytes from here on */
-	__u32 shift[LEGS]; /* total by which the daemon has renumbered each stream; see shift_leg() */
-	__u32 same;        /* both streams are equal from the last boundary up to here, but see keep_same_near() */
-	__u32 mark;        /* unproven bytes are digested before this number, and stored from it on; usually it equals `same` */
-	__u32 floor;       /* if has_floor: the client must not get the twin's bytes before this number */
-	__u32 same_at;     /* unless is_protected: the oldest unproven byte was delivered at this time or later */
-	__u32 sample;      /* the end of the bytes that were delivered by sample_at */
-	__u32 sample_at;   /* the time that same_at gets when the proof reaches `sample` */
-	__u32 progress_at; /* time when the proof last made progress, or began to wait for a server */
-	__u8 state;        /* enum proof_state */
-	__u8 has_floor;    /* the client has not yet acknowledged bytes that the twin cannot retransmit identically */
-	__u8 epoch;        /* changes when the streams restart or shift, which invalidates pending verdicts */
-	__u8 is_protected; /* the value of is_protected() after the last step, for the daemon */
-	__u8 is_doubted;   /* this gateway may have missed a floor or a shift of the former gateway; see doubt_alignment() */
-	__u8 uncompared;   /* the daemon could not apply its masks in time, so nobody knows whether the responses differ */
-	__u8 is_resumed;   /* the newest leg has joined within an exchange, so the proof has not begun at a boundary */
-	__u8 was_paused;   /* the client has not read for LONG_PAUSE since its last request, so a server may have timed out */
-	__u8 is_abandoned; /* the client has left, and the servers have stopped at different bytes; neither is blamed */
-	__u8 padding[3];
+	__u32 kept[LEGS];   /* the store has each stream's bytes from here on */
+	__u32 shift[LEGS];  /* total by which the daemon has renumbered each stream; see shift_leg() */
+	__u32 same;         /* both streams are equal from the last boundary up to here, but see keep_same_near() */
+	__u32 mark;         /* unproven bytes are digested before this number, and stored from it on; usually it equals `same` */
+	__u32 floor;        /* if has_floor: the client must not get the twin's bytes before this number */
+	__u32 same_at;      /* unless is_protected: the oldest unproven byte was delivered at this time or later */
+	__u32 sample;       /* the end of the bytes that were delivered by sample_at */
+	__u32 sample_at;    /* the time that same_at gets when the proof reaches `sample` */
+	__u32 progress_at;  /* time when the proof last made progress, or began to wait for a server */
+	__u8 state;         /* enum proof_state */
+	__u8 has_floor;     /* the client has not yet acknowledged bytes that the twin cannot retransmit identically */
+	__u8 epoch;         /* changes when the streams restart or shift, which invalidates pending verdicts */
+	__u8 is_protected;  /* the value of is_protected() after the last step, for the daemon */
+	__u8 is_doubted;    /* this gateway may have missed a floor or a shift of the former gateway; see doubt_alignment() */
+	__u8 uncompared;    /* the daemon could not apply its masks in time, so nobody knows whether the responses differ */
+	__u8 is_resumed;    /* the newest leg has joined within an exchange, so the proof has not begun at a boundary */
+	__u8 was_paused;    /* the client has not read for LONG_PAUSE since its last request, so a server may have timed out */
+	__u8 is_abandoned;  /* the client has left, and the servers have stopped at different bytes; neither is blamed */
+	__u8 had_open_gate; /* the record from which the connection was taken over has two legs and an open gate */
+	__u8 padding[2];
 };
 
 /*   CLOSED <-> UNCONFIRMED_FLOOR

@@ -144,6 +144,8 @@ FUNCTION decide(struct conn *c, struct step *s)
 		if (is_open_or_finished(c))
 			run_stages(c, s);
 	}
+	if (c->phase == PHASE_CLOSED)
+		settle_reset(c, s, former);
 	settle_join(c, s);
 	if (s->from == DAEMON || c->phase == PHASE_PARKED)
 		settle_idle(c, s);

@@ -450,7 +450,7 @@ FUNCTION send_syn_ack(struct conn *c, struct step *s)
 	out->ack = c->client.iss + 1;
 	out->flags = TCP_SYN | TCP_ACK;
 	out->window = is_live(backup) && backup->window < primary->window ? backup->window : primary->window;
-	out->mss = is_live(backup) && backup->mss < primary->mss ? backup->mss : primary->mss;
+	out->mss = announced_mss(c);
 	out->wscale = c->sent.wscale;
 	stamp(c, s, out);
 	out->tsecr = c->client.tsval; /* echo the last SYN, so that a wait for a silent server does not count as round trip */

@@ -326,6 +326,10 @@ FUNCTION switch_on(struct conn *c, struct step *s)
 	if (command->replaces && !is_primary(c, join->leg))
 		drop_former_leg(c, s);
 	to_leg(c, s, join->leg, c->client.snd_nxt, TCP_ACK); /* tell the new server the client's window */
+	if (is_splicing(c)) { /* the client's reply ends the splice, which would not survive a takeover */
+		s->found.probe = s->found.reply = 1;
+		to_client(c, s);
+	}
 	end_join(c, s, JOIN_SWITCHED_ON);
 	return 0;
 }

@@ -364,12 +364,18 @@ INLINE void estimate_former_leg(struct conn *c, const struct step *s)
 
 /* ---- a joining server (join.h) ---- */
 
-/* client_mss_bound returns an upper bound for the size of the client's segments. It is the smaller of the client's own MSS
- * and the MSS that the client was told in the handshake, which the legs remember. */
-INLINE __u32 client_mss_bound(const struct conn *c)
+/* announced_mss returns the MSS in each SYN-ACK to the client. The legs remember that MSS even after their end. */
+INLINE __u32 announced_mss(const struct conn *c)
 {
 	__u32 primary = primary_leg(c)->mss, backup = backup_leg(c)->mss;
-	__u32 announced = backup && backup < primary ? backup : primary;
+
+	return backup && backup < primary ? backup : primary;
+}
+
+/* client_mss_bound returns an upper bound for the size of the client's segments. */
+INLINE __u32 client_mss_bound(const struct conn *c)
+{
+	__u32 announced = announced_mss(c);
 
 	return c->client.mss < announced ? c->client.mss : announced;
 }

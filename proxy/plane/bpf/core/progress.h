@@ -31,12 +31,17 @@ INLINE bool is_dead(const struct conn *c, const struct step *s, __u32 l)
 
 /* fail_silent_leg fails the leg of a silent server. If that is a primary which the backup cannot replace, the client keeps
  * waiting, and the backup is dropped after PRIMARY_OUTAGE. Otherwise the backup would answer the client's keep-alives for
- * ever, and the client would never notice the failure. */
+ * ever, and the client would never notice the failure.
+ *
+ * In a recovery the primary is dropped instead, which resets the client. The former gateway may have reset that server already,
+ * and a firewall then drops all probes, so the wait would never end. */
 INLINE void fail_silent_leg(const struct conn *c, struct step *s, __u32 l)
 {
-	if (!is_irreplaceable(c, s, l))
+	bool is_long_outage = s->now - leg_at(c, l)->awaited_at > PRIMARY_OUTAGE;
+
+	if (!is_irreplaceable(c, s, l) || (is_long_outage && c->phase == PHASE_RECOVERING))
 		fail_leg(s, l, LOST_SILENT);
-	else if (s->now - leg_at(c, l)->awaited_at > PRIMARY_OUTAGE)
+	else if (is_long_outage)
 		fail_leg(s, l + 1, LOST_DIFFERS);
 }
 

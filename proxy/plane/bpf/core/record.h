@@ -49,6 +49,7 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	to->proof.is_doubted = from->proof.is_doubted;
 	to->proof.has_floor = from->proof.has_floor;
 	to->proof.floor = from->proof.floor;
+	to->proof.had_open_gate = has_two_legs(from) && has_gate_opened(from);
 	copy_gate(to, from);
 	for (int l = 0; l < LEGS; l++) {
 		const struct leg *leg = &from->leg[l];

@@ -56,7 +56,7 @@ INLINE __u32 probe_ack(const struct conn *c, const struct step *s, __u32 l)
 		return leg->acked; /* the client has sent nothing since the takeover */
 	/* A closed gate has waited for each server. But a record that is doubted may lack a shift of the server's numbers. */
 	bool has_sent_all = !has_gate_opened(c) && s->policy.gated && !c->proof.is_doubted;
-	bool is_only_source = has_sole_leg(c) && c->recorded_phase != PHASE_SPLICING;
+	bool is_only_source = has_sole_leg(c) && c->recorded_phase != PHASE_SPLICING && !may_lack_failover(c, s);
 
 	if (is_only_source || has_sent_all)
 		return recent_number(leg->acked, c->client.acked);
@@ -123,6 +123,17 @@ FUNCTION request_numbers(struct conn *c, struct step *s, __u32 l)
 	return 0;
 }
 
+/* probe_client sends the client a keep-alive without a timestamp, because the current timestamp may be unknown. */
+INLINE void probe_client(const struct conn *c, struct step *s, __u32 ack, __u32 edge)
+{
+	struct segment *out = new_segment(s, CLIENT);
+
+	out->seq = likely_client_ack(c, s) - 1;
+	out->ack = ack;
+	out->window = window_field(ack, edge, c->sent.wscale);
+	out->flags = TCP_ACK;
+}
+
 /* request_client_numbers probes the client if a server retransmits, but answers no probe. A firewall may be dropping the
  * probes to the server because their acknowledgement number is too old, and only the client knows the current number. */
 FUNCTION request_client_numbers(struct conn *c, struct step *s)
@@ -131,14 +142,29 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
 	const struct leg *leg = leg_at(c, s->from);
 	bool has_content = segment_end(&s->in) != s->in.seq;
 
-	if (leg->state != LEG_RECOVERING || !has_content || !is_overdue_reply(leg, s->now))
-		return 0;
-	struct segment *out = new_segment(s, CLIENT);
+	if (leg->state == LEG_RECOVERING && has_content && is_overdue_reply(leg, s->now))
+		probe_client(c, s, common_ack(c), common_edge(c));
+	return 0;
+}
 
-	out->seq = likely_client_ack(c, s) - 1;
-	out->ack = common_ack(c);
-	out->window = window_field(out->ack, common_edge(c), c->sent.wscale);
-	out->flags = TCP_ACK;
+/* settle_reset is the stage that makes sure that a silent client learns of a reset. After a takeover the RST can have an outdated
+ * number, and the RST of a kill can be lost. So each recheck sends a keep-alive, whose reply draws a RST with the right number
+ * (closed_segment). A client that knows of the end replies with a RST. `former` is the phase before the step. */
+FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
+{
+	GIVEN(c, s);
+	bool is_killed = command_of(s) == COMMAND_KILL && is_among(former, OPEN_PHASES);
+
+	if (input_of(s) == INPUT_CLIENT_RESET || has_vanished(c)) {
+		cancel_recheck(c);
+	} else if (former != PHASE_CLOSED) {
+		cancel_recheck(c);
+		if (is_estimated(c) || is_killed)
+			request_recheck(c, s->now - s->policy.lag_limit); /* due at once */
+	} else if (c->waits && command_of(s) == COMMAND_RECHECK) {
+		probe_client(c, s, c->sent.ack, c->sent.ack);
+		count_keep_alive(c, s->now);
+	}
 	return 0;
 }
 
@@ -177,6 +203,7 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 	if (in->flags & TCP_SYN && in->ack != c->client.iss + 1)
 		return 0; /* the SYN-ACK belongs to another connection */
 	learn_bounds(c, s);
+	settle_header(c, s);
 	bool answers_probe = segment_end(in) == in->seq && leg->awaited;
 
 	if (!has_answered(leg) && !answers_probe)
@@ -187,6 +214,17 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 }
 
 INLINE bool owes_numbers(const struct leg *leg) { return leg->state == LEG_RECOVERING && !has_reset(leg); }
+
+/* may_never_catch_up reports whether the primary lacks bytes that the backup has, and that the client may have discarded after a
+ * failover. The recovery then waits until the client retransmits these bytes, because the primary would wait for ever. */
+INLINE bool may_never_catch_up(const struct conn *c, const struct step *s)
+{
+	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
+	bool lacks_bytes = has_answered(primary) && has_answered(backup) && seq_after(backup->rcv_nxt, primary->rcv_nxt);
+	bool client_has_them = s->from == CLIENT && !seq_after(s->in.seq, primary->rcv_nxt);
+
+	return may_lack_failover(c, s) && lacks_bytes && !client_has_them;
+}
 
 /* most_delivered returns the end of the data that the former gateway can have sent to the client. */
 INLINE __u32 most_delivered(const struct conn *c)
@@ -206,11 +244,19 @@ FUNCTION finish_recovery(struct conn *c, struct step *s)
 		return abort_all(c, s);
 	if (owes_numbers(&c->leg[LEG0]) || owes_numbers(&c->leg[LEG1]))
 		return 0;
+	if (may_never_catch_up(c, s)) {
+		request_recheck(c, primary_leg(c)->probed_at + PRIMARY_OUTAGE);
+		if (!is_overdue(s, c->waiting_since))
+			return 0;
+		drop_leg(c, s, c->primary, LEG_DROPPED);
+	}
 	for (__u32 l = 0; l < LEGS; l++) {
 		const struct leg *leg = leg_at(c, l);
 
 		if (!has_answered(leg))
 			assume_same_numbers(c, l);
+		if (!is_live(leg) && has_reset(leg))
+			report_lost(s, l, LOST_RESET); /* the daemon may let another server join */
 		if (!is_live(leg) || !has_reset(leg))
 			continue;
 		assume_nothing_received(c, l);
@@ -226,6 +272,8 @@ FUNCTION finish_recovery(struct conn *c, struct step *s)
 	s->effects.send &= ~s->effects.twice; /* client_segment() now forwards the client's data */
 	s->effects.twice = 0;
 	s->found.accepted = 1;
+	if (may_lack_failover(c, s) && s->from != CLIENT)
+		s->found.probe = s->found.reply = 1; /* has_missed_failover() needs the client's ACK before the primary sends more */
 	if (!is_live(primary_leg(c)))
 		change_primary(c, s);
 	return 0;

@@ -143,7 +143,7 @@ test-full-race: lab
 	$(INSTALL) $(FULL_PACKAGES)
 	@STTCP_FULL=$(FULL) $(TEST_RACE) $(FULL_FLAGS) -p=2 -parallel=4 -skip=$(LARGE_UNITS) sttcp/proxy/plane/datapath $(CONCURRENT)
 
-# Only TestStacks links the two libraries, into programs of its own.
+# Only the tests in scenarios/stacks link the two libraries, into programs of their own.
 test-full-scenarios: lab
 	$(INSTALL) $(FULL_PACKAGES) liblwip-dev libslirp-dev
 	$(TEST_FULL) -p=$(if $(EXHAUSTIVE),1,2) -parallel=3 -skip=$(LARGE_SCENARIOS) $(SCENARIOS)

@@ -1,6 +1,7 @@
 package stacks
 
 import (
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -70,6 +71,19 @@ func (r request) stalls(c *rig.Conn, p *rig.Progress) error {
 	p.Add(1)
 	restUntilEnd(p)
 	return world.ReadChecked(stream, p, file)
+}
+
+// runsOutOfMemory pauses a download with a buffer that is smaller than the window which the client has offered.
+func runsOutOfMemory(c *rig.Conn, p *rig.Progress) error {
+	const smallBuffer, usualBuffer, longerThanTimeout = 16 << 10, 128 << 10, 4 * time.Second
+	if err := request(fromTestServer).fetch(c, p, file); err != nil { // so that the servers send whole windows at once
+		return err
+	}
+	if err := errors.Join(c.SetReadBuffer(smallBuffer), c.Send("send %d 0s %d", file.Size, file.Seed)); err != nil {
+		return err
+	}
+	p.Think(longerThanTimeout)
+	return errors.Join(c.SetReadBuffer(usualBuffer), world.ReadChecked(c.Reader, p, file))
 }
 
 // idles meets the fault between two requests.

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/world"
 )
 
@@ -24,9 +25,13 @@ var (
 		sysctls: []string{"net.ipv4.tcp_timestamps=0", "net.ipv4.tcp_sack=0", "net.ipv4.tcp_window_scaling=0"}}
 )
 
-// compileStack compiles the program for a library.
+// compileStack compiles the program for a library. It skips a test in its short form.
 func compileStack(t *testing.T, name, library string) stack {
 	t.Helper()
+	labtest.NeedRoot(t)
+	if !labtest.Full() {
+		t.Skip("the test needs the libraries of other stacks: run `make test-full-scenarios`")
+	}
 	program := filepath.Join(t.TempDir(), library)
 	gcc := exec.Command("gcc", "-O2", "-Wall", "-isystem", "/usr/include/lwip", "-o", program, "testdata/"+library+".c", "-l"+library)
 	if out, err := gcc.CombinedOutput(); err != nil {

@@ -554,7 +554,7 @@ type RawConn struct {
 		Options        uint8
 		Sacks          uint8
 		HasLoss        uint8
-		Padding        uint8
+		IsProbing      uint8
 		Sack           [8]uint32
 	}
 	Gate struct {

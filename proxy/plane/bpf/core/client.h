@@ -56,6 +56,12 @@ INLINE bool hides_gap(const struct conn *c, const struct step *s, __u32 l)
 	return may_be_late && is_proving(c) && is_twin(c, l) && seq_after(stream_at(c, l)->cursor, c->client.acked);
 }
 
+/* needs_duplicate_ack reports whether leg l gets a duplicate ACK of the client. */
+INLINE bool needs_duplicate_ack(const struct conn *c, const struct step *s, __u32 l)
+{
+	return has_shrunk_window(c) ? leg_at(c, l)->is_probing : !hides_gap(c, s, l);
+}
+
 /* has_dsack reports whether a segment's first SACK block reports a duplicate (RFC 2883, 5). */
 INLINE bool has_dsack(const struct segment *in)
 {
@@ -99,7 +105,7 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 
 	if (!is_live(leg) || awaits_closed_primary(c, s, l))
 		return 0;
-	if (s->found.is_duplicate_ack && hides_gap(c, s, l))
+	if (s->found.is_duplicate_ack && !needs_duplicate_ack(c, s, l))
 		return 0;
 	/* If the data plane has closed the client's window, the client sends ACKs with an older sequence number. The server
 	 * would ignore the window in such a segment (SND.WL1: RFC 9293, 3.10.7.4), so the data plane uses the current number. */

@@ -44,33 +44,33 @@ enum leg_lag {
 /* One server's side of a connection. */
 struct leg {
 	struct seqmap from_server, to_server;
-	__u32 snd_nxt;        /* after the last byte or FIN that the server has sent */
-	__u32 data_end;       /* after the last data byte that the data plane has seen */
-	__u32 fin;            /* after the server's FIN; valid unless close is CLOSE_NONE */
-	__u32 rcv_nxt;        /* highest acknowledgement number of the server */
-	__u32 rcv_edge;       /* right edge of the server's receive window */
-	__u32 acked;          /* highest acknowledgement number sent to the server */
-	__u32 tsval;          /* highest timestamp (TSval) that the server has sent */
-	__u32 ts_offset;      /* timestamp that the client sees = tsval + ts_offset */
-	__u32 received_at;    /* time of the server's last packet */
-	__u32 data_at;        /* time of the server's last new data */
-	__u32 closed_at;      /* time of the server's first FIN */
-	__u32 probed_at;      /* time of the last probe */
-	__u32 awaited_at;     /* time since which the data plane expects a packet; valid if awaited */
-	__u32 behind_at;      /* time since which the server is behind; valid unless lag is LAG_NONE */
-	__u16 window, mss;    /* both from the server's SYN-ACK */
-	__u8 state;           /* enum leg_state */
-	__u8 close;           /* enum leg_close */
-	__u8 close_confirmed; /* the daemon has found that the server works, so it has closed on purpose */
-	__u8 lag;             /* enum leg_lag */
-	__u8 awaited;         /* the data plane expects a packet of this server */
-	__u8 probes;          /* number of unanswered probes, sent a second apart */
-	__u8 syn_acks;        /* number of SYN-ACKs, a second apart, at most 3 */
-	__u8 wscale;          /* window scale of the server's segments */
-	__u8 options;         /* TCP options in the server's SYN-ACK (bits OPT_*) */
-	__u8 sacks;           /* number of blocks in sack */
-	__u8 has_loss;        /* a segment of this server was lost before the gateway, and its stream still has that gap */
-	__u8 padding;
+	__u32 snd_nxt;               /* after the last byte or FIN that the server has sent */
+	__u32 data_end;              /* after the last data byte that the data plane has seen */
+	__u32 fin;                   /* after the server's FIN; valid unless close is CLOSE_NONE */
+	__u32 rcv_nxt;               /* highest acknowledgement number of the server */
+	__u32 rcv_edge;              /* right edge of the server's receive window */
+	__u32 acked;                 /* highest acknowledgement number sent to the server */
+	__u32 tsval;                 /* highest timestamp (TSval) that the server has sent */
+	__u32 ts_offset;             /* timestamp that the client sees = tsval + ts_offset */
+	__u32 received_at;           /* time of the server's last packet */
+	__u32 data_at;               /* time of the server's last new data */
+	__u32 closed_at;             /* time of the server's first FIN */
+	__u32 probed_at;             /* time of the last probe */
+	__u32 awaited_at;            /* time since which the data plane expects a packet; valid if awaited */
+	__u32 behind_at;             /* time since which the server is behind; valid unless lag is LAG_NONE */
+	__u16 window, mss;           /* both from the server's SYN-ACK */
+	__u8 state;                  /* enum leg_state */
+	__u8 close;                  /* enum leg_close */
+	__u8 close_confirmed;        /* the daemon has found that the server works, so it has closed on purpose */
+	__u8 lag;                    /* enum leg_lag */
+	__u8 awaited;                /* the data plane expects a packet of this server */
+	__u8 probes;                 /* number of unanswered probes, sent a second apart */
+	__u8 syn_acks;               /* number of SYN-ACKs, a second apart, at most 3 */
+	__u8 wscale;                 /* window scale of the server's segments */
+	__u8 options;                /* TCP options in the server's SYN-ACK (bits OPT_*) */
+	__u8 sacks;                  /* number of blocks in sack */
+	__u8 has_loss;               /* a segment of this server was lost before the gateway, and its stream still has that gap */
+	__u8 is_probing;             /* the server's last segment began at or before `acked`, as a window probe does */
 	__u32 sack[2 * SACK_BLOCKS]; /* SACK blocks of the server's last packet */
 };
 
@@ -394,6 +394,11 @@ INLINE bool is_full(const struct conn *c, const struct leg *leg)
 
 /* is_window_closed reports whether a server that has sent its bytes up to a number sees a window of 0 from the client. */
 INLINE bool is_window_closed(const struct conn *c, __u32 from) { return !window_field(from, c->client.edge, c->client.wscale); }
+
+/* has_shrunk_window reports whether the client has closed its window before bytes that it was sent, as Linux does when it is out
+ * of memory. A server must then get no needless duplicate ACKs. They would start a fast retransmit that the window forbids, after
+ * which lwIP 2.1 never sends the missing segment again (tcp_rexmit_rto_prepare). */
+INLINE bool has_shrunk_window(const struct conn *c) { return is_window_closed(c, c->client.acked) && lacks_delivered(c); }
 
 /* lacks_room reports whether a window of the client is too small for a segment of a size. A server then sends only when its
  * persist timer expires (RFC 9293, 3.8.6.2.1). */

@@ -134,6 +134,7 @@ INLINE void note_server(struct conn *c, const struct step *s)
 	if (in->options & OPT_TS && !may_be_accepting(c, leg))
 		leg->tsval = seq_max(leg->tsval, in->tsval);
 	leg->received_at = s->now;
+	leg->is_probing = !seq_after(in->seq, leg->acked);
 	leg->awaited = leg->probes = 0;
 	leg->sacks = in->sacks;
 	if (in->sacks)

@@ -259,6 +259,8 @@ INLINE bool may_have_failed(const struct conn *c, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
 
+	if (has_shrunk_window(c))
+		return false; /* the servers wait for the client, and lwIP counts a probe as a duplicate ACK */
 	if (!is_primary(c, l) && gate_holds(c))
 		return true;
 	return seq_after(other->snd_nxt, is_primary(c, l) ? c->client.acked : leg->data_end) ||

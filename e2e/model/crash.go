@@ -100,7 +100,7 @@ func (s schedule) exposures() (moments []int64) {
 // gate is open at the crash, and the successor drops that backup.
 var (
 	crashShares        = map[string]float64{"backup already lost": 30, "responses differ": 20, "proof prevented": 7, "takeover": 4}
-	jointFailureShares = map[string]float64{"backup already lost": 7, "proof prevented": 4, "takeover": 2}
+	jointFailureShares = map[string]float64{"backup already lost": 5, "proof prevented": 5, "takeover": 2}
 )
 
 // withShares returns a copy of limits in which some have other shares.

@@ -86,10 +86,13 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 }
 
 /* is_irreplaceable reports whether leg l is a stateless primary whose backup is not proven to have sent the same bytes.
- * Dropping the leg could cost the connection, so the client waits for this server, as on a direct connection. */
+ * Dropping the leg could cost the connection, so the client waits for this server, as on a direct connection. A floor does not count
+ * in a recovery: the client has probably passed the floor, but only the splice can find that out. */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
-	return !s->policy.stateful && is_primary(c, l) && !is_protected(c);
+	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) : !is_protected(c);
+
+	return !s->policy.stateful && is_primary(c, l) && is_unproven;
 }
 
 /* is_other_unverified reports whether it is uncertain that the other leg could replace leg l: its server may have been

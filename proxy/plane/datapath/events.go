@@ -84,7 +84,7 @@ func (r *EventReader) Events(ctx context.Context, h Handler) (err error) {
 	r.setSleeping(false) // a former daemon may have been killed in its sleep
 	defer r.setSleeping(false)
 	atomic.StoreUint32(&r.table.globals.HasLeft, 0)
-	defer atomic.StoreUint32(&r.table.globals.HasLeft, 1)
+	defer r.announceLeaving()
 	lastEvent := time.Now()
 	for last := false; !last; {
 		last = ctx.Err() != nil // after the end of ctx, read the remaining events
@@ -109,16 +109,37 @@ func (r *EventReader) Events(ctx context.Context, h Handler) (err error) {
 			lastEvent = time.Now()
 			r.setSleeping(false)
 		}
-		if err := r.read(); err != nil {
+		if err := r.FlushEvents(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// announceLeaving tells the data plane that nobody reads its events until the next daemon has started.
+func (r *EventReader) announceLeaving() {
+	atomic.StoreUint32(&r.table.globals.LeftAt, monotonic())
+	atomic.StoreUint32(&r.table.globals.HasLeft, 1)
+}
+
 // FlushEvents synchronously passes all pending events to the handler that was given to Events. Calls of the handler never
 // overlap. FlushEvents does nothing unless Events is running.
-func (r *EventReader) FlushEvents() error { return r.read() }
+func (r *EventReader) FlushEvents() error { return r.AfterEvents(func() {}) }
+
+// AfterEvents passes all pending events to the handler, and then calls do, which may use the handler's state. It does nothing
+// unless Events is running.
+func (r *EventReader) AfterEvents(do func()) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ring == nil {
+		return nil
+	}
+	if err := r.read(); err != nil {
+		return err
+	}
+	do()
+	return nil
+}
 
 // Asleep lets the caller of Changes stop polling while the data plane is idle. Call it before each call of Changes. If it
 // returns a channel, there are no further changes until that channel is closed. If it returns nil, keep polling.
@@ -194,13 +215,8 @@ func (r *EventReader) end() error {
 }
 
 // read passes on all events that wait now, and then serves the queues. With only a part of the events, an old response could end
-// the turn of a client that has sent its next request.
+// the turn of a client that has sent its next request. The caller holds mu.
 func (r *EventReader) read() error {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.ring == nil {
-		return nil
-	}
 	r.tokens.beginBatch()
 	// A record takes a few bytes more than its sample, so some later events may be read too.
 	waiting := r.ring.Reader.AvailableBytes()

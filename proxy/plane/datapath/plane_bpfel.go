@@ -95,11 +95,13 @@ type planeGlobals struct {
 	_                structs.HostLayout
 	AliveAt          uint32
 	HasLeft          uint32
+	LeftAt           uint32
 	HasSpread        uint32
 	NextUnprivileged uint32
 	NextPrivileged   uint32
 	IsSleeping       uint32
 	Server           [4096]uint8
+	_                [4]byte
 	Key              struct {
 		_    structs.HostLayout
 		Word [64]uint64

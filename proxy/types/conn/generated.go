@@ -119,7 +119,8 @@ const (
 	DropOutOfTurn    DropReason = 26 // the client's data must wait for their turn, and the daemon cannot take them
 	DropUnsent       DropReason = 27 // the kernel or an interface has refused the packet
 	DropNotStored    DropReason = 28 // a server's payload has no place in its stream (PLACED_NOWHERE)
-	Drops            DropReason = 29
+	DropReloading    DropReason = 29 // the daemon restarts, and the ring buffer has no room for a copy of the payload
+	Drops            DropReason = 30
 )
 
 // DropReasonNames has the name of each value.
@@ -153,6 +154,7 @@ var DropReasonNames = map[DropReason]string{
 	DropOutOfTurn:    "out_of_turn",
 	DropUnsent:       "unsent",
 	DropNotStored:    "not_stored",
+	DropReloading:    "reloading",
 }
 
 // EndReason is enum end_reason. Reasons for the end of a connection. package proxy has the names for the log.

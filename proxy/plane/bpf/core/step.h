@@ -212,6 +212,7 @@ enum drop_reason {
 	DROP_OUT_OF_TURN,   /* the client's data must wait for their turn, and the daemon cannot take them */
 	DROP_UNSENT,        /* the kernel or an interface has refused the packet */
 	DROP_NOT_STORED,    /* a server's payload has no place in its stream (PLACED_NOWHERE) */
+	DROP_RELOADING,     /* the daemon restarts, and the ring buffer has no room for a copy of the payload */
 	DROPS,
 };
 

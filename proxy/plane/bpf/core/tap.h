@@ -74,6 +74,12 @@ INLINE void note_outline(struct conn *c, const struct step *s, enum direction d)
 		c->taps.announced_end = s->outline.announced_end;
 }
 
+/* is_skipped_to reports whether the daemon needs none of a stream's next bytes before a number. */
+INLINE bool is_skipped_to(const struct taps *taps, enum direction d, __u32 end)
+{
+	return taps->is_skipping[d] && !seq_after(end, taps->skip_to[d]);
+}
+
 /* tap_stream copies the payload of a request or response to the daemon. Of a message whose body is skipped, the daemon gets
  * only the headers, and an empty tap for the last segment. */
 INLINE void tap_stream(struct conn *c, struct step *s, enum direction d)
@@ -82,7 +88,7 @@ INLINE void tap_stream(struct conn *c, struct step *s, enum direction d)
 
 	note_outline(c, s, d);
 	__u32 end = s->in.seq + s->in.len, head = s->outline.head < s->in.len ? s->outline.head : s->in.len;
-	bool is_skipped = taps->is_skipping[d] && !seq_after(end, taps->skip_to[d]) && !(s->in.flags & TCP_URG);
+	bool is_skipped = is_skipped_to(taps, d, end) && !(s->in.flags & TCP_URG);
 
 	if (!seq_after(taps->skip_to[d], end))
 		taps->is_skipping[d] = 0;

@@ -113,6 +113,8 @@ __noinline int extend_backlog(__u32 cell, __u32 bytes, __u64 limit)
 	return true;
 }
 
+static __always_inline bool backlog_exceeds(__u32 cell, __u64 limit) { return !extend_backlog(cell, 0, limit); }
+
 #define UNSHARED_BYTES (EVENT_BYTES / 4) /* no quota applies while less is unread */
 
 /* A client's quota, as a multiple of the ring buffer's free space. A client first loses segments that it will repeat, then
@@ -120,6 +122,14 @@ __noinline int extend_backlog(__u32 cell, __u32 bytes, __u64 limit)
 #define REPEATED_QUOTA 1
 #define PAYLOAD_QUOTA 3
 #define STATE_QUOTA 7
+
+#define CONNECTION_SHARE 4 /* one connection's taps may take the free space divided by this number */
+
+static __always_inline __u32 backlog_of_connection(const struct work *w) { return w->slot % BACKLOGS; }
+static __always_inline __u32 backlog_of_client(const struct entry *e)
+{
+	return BACKLOGS + (__u32)(origin_cell(e) + e->service) % BACKLOGS;
+}
 
 /* has_room_for_event shares the ring buffer while the daemon is behind. Each origin of a service has a quota that shrinks with the
  * free space, as in room_for(). So the heaviest client loses events, and not a bystander. `bytes` follow the struct event. */
@@ -129,9 +139,7 @@ __noinline int has_room_for_event(const struct entry *e, __u32 bytes, __u32 quot
 
 	if (!e || unread < UNSHARED_BYTES)
 		return true;
-	__u32 client = origin_cell(e) + e->service;
-
-	if (extend_backlog(BACKLOGS + client % BACKLOGS, sizeof(struct event) + bytes, quota * (EVENT_BYTES - unread)))
+	if (extend_backlog(backlog_of_client(e), sizeof(struct event) + bytes, quota * (EVENT_BYTES - unread)))
 		return true;
 	struct counts *counts = cpu_counts();
 
@@ -255,8 +263,59 @@ static __always_inline bool has_room_for_tap(const struct work *w, const struct 
 		return has_room_for_event(e, bytes, STATE_QUOTA);
 	if (room < EVENT_BYTES / 16 && is_tap_bulk(&e->conn, &w->step))
 		return false;
-	return extend_backlog(w->slot % BACKLOGS, sizeof(struct event) + bytes, room / 4) &&
+	return extend_backlog(backlog_of_connection(w), sizeof(struct event) + bytes, room / CONNECTION_SHARE) &&
 	       has_room_for_event(e, bytes, PAYLOAD_QUOTA);
+}
+
+/* is_reloading reports whether a daemon has left recently. Its successor then starts, or works off what has piled up. */
+static __always_inline bool is_reloading(const struct globals *set, __u32 now)
+{
+	return set->left_at && now + COARSE - set->left_at < DAEMON_RESTART;
+}
+
+/* may_need_tap reports, before the step, whether a packet has payload that the daemon must see if it passes. */
+static __always_inline bool may_need_tap(const struct work *w, const struct conn *c)
+{
+	const struct step *s = &w->step;
+	const struct leg *leg = leg_at(c, w->from);
+	__u32 end = s->in.seq + s->in.len;
+
+	if (!s->in.len || !is_tapped(c, s))
+		return false;
+	if (w->from == CLIENT)
+		return !is_skipped_to(&c->taps, REQUESTS, end);
+	return is_live(leg) && !is_skipped_to(&c->taps, RESPONSES, seqmap_seq(&leg->from_server, end, end));
+}
+
+/* can_pause reports whether a pause costs a connection only time. A failover and a server's close have deadlines, and a stateful
+ * server that retransmits later than the other server could become stale. */
+static __always_inline bool can_pause(const struct entry *e)
+{
+	const struct conn *c = &e->conn;
+	bool is_closing = has_closed(primary_leg(c)) || (has_two_legs(c) && has_closed(backup_leg(c)));
+
+	return c->phase == PHASE_SERVING && !is_closing && !e->stateful;
+}
+
+#define RELOAD_RESERVE (EVENT_BYTES / 8)
+
+/* must_await_daemon reports whether a packet is dropped during a reload, because its tap could be refused. The sender
+ * retransmits the packet, whereas a lost tap would cost the connection its protection. The quotas are those of
+ * has_room_for_tap(), for a ring buffer that is smaller by RELOAD_RESERVE, so the tap of a packet that passes has room. */
+__noinline int must_await_daemon(const struct work *w, const struct entry *e)
+{
+	if (!w || !e || w->step.origin != ORIGIN_WIRE || !may_need_tap(w, &e->conn) || !can_pause(e))
+		return false;
+	__u64 unread = bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA);
+
+	if (unread < UNSHARED_BYTES)
+		return false;
+	if (unread > EVENT_BYTES - RELOAD_RESERVE)
+		return true;
+	__u64 room = EVENT_BYTES - RELOAD_RESERVE - unread;
+
+	return backlog_exceeds(backlog_of_connection(w), room / CONNECTION_SHARE) ||
+	       backlog_exceeds(backlog_of_client(e), PAYLOAD_QUOTA * room);
 }
 
 /* slow_backup returns 1 + the number of the backup's server if the gate has held the latest bytes for LONG_WAIT, and otherwise 0. */

@@ -251,6 +251,7 @@ struct token {
 struct globals {
 	__u32 alive_at;          /* ms; last heartbeat of the daemon */
 	__u32 has_left;          /* the daemon has stopped reading events on purpose, as for a reload */
+	__u32 left_at;           /* ms; when a daemon has last done so; 0: never */
 	__u32 has_spread;        /* a virtual IP has `spread: true` */
 	__u32 next_unprivileged; /* where the search for a port of FTP with SOURCE_CLIENT begins (open.h) */
 	__u32 next_privileged;   /* where the search for a privileged port begins (open.h) */

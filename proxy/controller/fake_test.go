@@ -315,6 +315,7 @@ func kinds(events []told) (out []conn.CommandKind) {
 func (k *fakeKernel) Find(uint32, [2]uint32) (conn.ID, conn.Part, bool) { return conn.ID{}, 0, false }
 func (k *fakeKernel) Stash([][]byte) error                              { return nil }
 func (k *fakeKernel) Unstash(func([]byte) error) error                  { return nil }
+func (k *fakeKernel) AfterEvents(func()) error                          { return nil }
 func (k *fakeKernel) FlushEvents() error                                { return nil }
 
 func (*fakeKernel) ResetFrom(netip.Addr) (int, error) { return 0, nil }

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"sttcp/proxy/controller/observe"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/plane/datapath"
@@ -25,6 +26,7 @@ type inspector struct {
 	services serviceList
 	plane    kernel
 	source   survey.Source
+	observer *observe.Observer
 	log      *slog.Logger
 
 	drops     *status.Drops
@@ -76,12 +78,13 @@ func (in *inspector) inspectHost(ctx context.Context, h *host) {
 
 func (in *inspector) watchCounters() error {
 	counters, err := in.counters()
-	if err == nil {
-		in.drops.Update(counters.Dropped)
-		in.overflows.Update(counters)
-		in.waits.Update(counters.Waits)
+	if err != nil {
+		return err
 	}
-	return err
+	in.drops.Update(counters.Dropped)
+	in.overflows.Update(counters)
+	in.waits.Update(counters.Waits)
+	return in.observer.RemoveEnded(counters.EndsLost)
 }
 
 // reportMissed reports the stateful servers that lack data of an aborted connection. Otherwise only the count before a failover

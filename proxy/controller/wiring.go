@@ -133,7 +133,7 @@ func (c *Controller) restore(grouped []serviceList) error {
 		return err
 	}
 	c.addFollowers()
-	c.inspector = &inspector{services: c.services, plane: c.plane, source: c.source, log: c.log}
+	c.inspector = &inspector{services: c.services, plane: c.plane, source: c.source, observer: c.observer, log: c.log}
 	if err := c.inspector.startCounting(c.logs.shortages); err != nil {
 		return err
 	}

@@ -27,6 +27,8 @@ import (
 type Kernel interface {
 	SendCommand(conn.ID, conn.Command) error
 	Events(context.Context, datapath.Handler) error
+	AfterEvents(do func()) error
+	Progress(conn.ID) (conn.Progress, bool)
 	Lookup(conn.ID) (conn.Conn, bool)
 	compare.Store
 	Key() *conn.Key
@@ -51,7 +53,7 @@ type Service struct {
 	trusts           atomic.Uint64 // how often the backup has ceased to count as diverged
 }
 
-// Observer is the datapath.Handler of a gateway. Only TrustBackup and Samples may be called while Run runs.
+// Observer is the datapath.Handler of a gateway. Only TrustBackup, Samples and RemoveEnded may be called while Run runs.
 type Observer struct {
 	Shortages *origin.Shortages // may be nil; set it before Run
 
@@ -69,6 +71,8 @@ type Observer struct {
 	proofs    map[uint32]*proof // by slot
 	due       []*proof          // proofs for which Flush must call Decide
 	lastError string            // the last error that Flush has logged
+
+	endsLost *uint64 // the argument of the last RemoveEnded that has searched, or nil
 }
 
 // New returns an Observer that adds closed connections to ends, and failovers to sums. The services must have their IDs.
@@ -156,14 +160,11 @@ func (o *Observer) FailedOver(f conn.Failover) {
 // Ended counts and logs a closed connection, and notes what it shows about its servers.
 func (o *Observer) Ended(ended conn.Ended) {
 	o.joiner.EndRequests(&ended)
-	if p := o.proofs[ended.Slot]; p != nil && p.id == ended.ID {
-		o.endProof(ended.Slot)
-	}
 	if o.joiner.HasLostRequest(ended) {
 		ended.End = conn.EndRequestLost
 	}
-	o.joiner.Ended(ended.ID)
 	ended.FormerLegs = o.takeFormerLegs(ended.ID)
+	o.remove(ended.ID)
 	s := o.services[ended.Service]
 	if s == nil {
 		return

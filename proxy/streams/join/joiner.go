@@ -109,7 +109,7 @@ func (j *Joiner) advanceAndNote(now time.Time, c *tracked) {
 	if st, exists := j.config.Plane.Progress(c.conn.ID); exists {
 		c.advance(now, &st)
 	} else {
-		j.table.awaitEndEvent(now, c)
+		j.table.awaitEndEvent(c)
 	}
 	if c.conn.IsRemoved() {
 		return
@@ -196,6 +196,17 @@ func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 	counters.Standings = maps.Clone(counters.Standings)
 	counters.Responses = slices.Clone(counters.Responses)
 	return counters, true
+}
+
+// Followed returns the connections that the Joiner follows.
+func (j *Joiner) Followed() []conn.ID {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	ids := make([]conn.ID, 0, len(j.table.conns))
+	for _, c := range j.table.conns {
+		ids = append(ids, c.conn.ID)
+	}
+	return ids
 }
 
 // Report describes a connection. It returns false if the Joiner does not follow it: its service has no session, or its

@@ -28,19 +28,12 @@ func newHTTPJoiner(plane Plane) *Joiner {
 // The joiner can find a connection ended before the observer has read the event of that end.
 func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
 	j := newHTTPJoiner(emptyPlane{})
-	reported, lost := conn.ID{Slot: 1}, conn.ID{Slot: 2}
-	for _, id := range []conn.ID{reported, lost} {
-		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
-		j.table.find(id).conn.MarkDue()
-	}
-	now := time.Now()
-	j.Tick(now)
-	if !j.HasLostRequest(closedByServer(reported, 0)) {
+	id := conn.ID{Slot: 1}
+	j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
+	j.table.find(id).conn.MarkDue()
+	j.Tick(time.Now())
+	if !j.HasLostRequest(closedByServer(id, 0)) {
 		t.Error("the request does not count as unanswered")
-	}
-	j.Tick(now.Add(time.Minute))
-	if j.table.find(lost) != nil {
-		t.Error("the joiner keeps a connection whose event was lost")
 	}
 }
 

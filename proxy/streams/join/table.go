@@ -3,7 +3,6 @@ package join
 import (
 	"maps"
 	"slices"
-	"time"
 
 	"sttcp/proxy/streams/join/follow"
 	"sttcp/proxy/streams/join/meter"
@@ -82,22 +81,14 @@ func (t *table) remove(c *tracked) {
 	delete(t.rosters[c.service.ID].conns, c)
 }
 
-// endEventTimeout is how long the joiner waits for the event of a connection's end. A full ring buffer can lose that event.
-const endEventTimeout = 10 * time.Second
-
 // awaitEndEvent handles a connection that has ended in the data plane before Ended was called. A connection with an unanswered
 // request stays until that call, because its failure would not be counted otherwise.
-func (t *table) awaitEndEvent(now time.Time, c *tracked) {
-	if c.removeAt.IsZero() {
-		c.removeAt = now.Add(endEventTimeout)
-	}
-	needsEvent := c.isClientWaiting() || c.meter.Log.NeedsEndEvent()
-	if !needsEvent || !now.Before(c.removeAt) {
+func (t *table) awaitEndEvent(c *tracked) {
+	if c.isClientWaiting() || c.meter.Log.NeedsEndEvent() {
+		c.stopJoining()
+	} else {
 		t.remove(c)
-		return
 	}
-	c.stopJoining()
-	c.conn.WakeAt(c.removeAt)
 }
 
 // giveUpAfterPanic drops a connection's session, so that the connection continues with its present servers. If even that

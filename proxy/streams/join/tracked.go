@@ -2,7 +2,6 @@ package join
 
 import (
 	"net/netip"
-	"time"
 
 	"sttcp/configs"
 	"sttcp/proxy/protocol/session"
@@ -50,7 +49,6 @@ type tracked struct {
 	exportedNoRetry int  // number of servers that are not retried in the last checkpoint
 
 	hasPanicked bool
-	removeAt    time.Time // see awaitEndEvent
 }
 
 // change records whether a connection needs a new checkpoint, and whether it has been idle long enough to take one.

@@ -1,0 +1,60 @@
+package observe
+
+import (
+	"slices"
+
+	"sttcp/proxy/types/conn"
+)
+
+// remove frees all that the daemon keeps about a connection that has ended. The slot may have another connection already.
+func (o *Observer) remove(id conn.ID) {
+	if p := o.proofs[id.Slot]; p != nil && p.id == id {
+		o.endProof(id.Slot)
+	}
+	if o.former[id.Slot].id == id {
+		delete(o.former, id.Slot)
+	}
+	o.joiner.Ended(id)
+}
+
+// RemoveEnded removes the connections whose end no event has reported. One goroutine calls it periodically, with the number of
+// ends that a full ring buffer has lost. It searches only if that number has changed, and once after the start, because an
+// upgrade discards the ends in the former ring buffer.
+func (o *Observer) RemoveEnded(endsLost uint64) error {
+	if o.endsLost != nil && *o.endsLost == endsLost {
+		return nil
+	}
+	var known []conn.ID
+	err := o.kernel.AfterEvents(func() {
+		known = o.knownConnections()
+		o.endsLost = &endsLost
+	})
+	if err != nil {
+		return err
+	}
+	ended := slices.DeleteFunc(known, o.isOpen) // this may take long, so events are read meanwhile
+
+	// Some of these connections have only just ended, and their events still need the sessions.
+	return o.kernel.AfterEvents(func() {
+		for _, id := range ended {
+			o.remove(id)
+		}
+	})
+}
+
+// knownConnections returns the connections about which the daemon keeps anything, some of them repeatedly.
+func (o *Observer) knownConnections() []conn.ID {
+	known := o.joiner.Followed()
+	for _, p := range o.proofs {
+		known = append(known, p.id)
+	}
+	for _, former := range o.former {
+		known = append(known, former.id)
+	}
+	return known
+}
+
+func (o *Observer) isOpen(id conn.ID) bool {
+	_, isOpen := o.kernel.Progress(id)
+	return isOpen
+}

@@ -31,6 +31,7 @@ func TestUpgradeToOtherLayout(t *testing.T) {
 	builds := [2]string{own, world.BuildOtherLayout(t)}
 	t.Run("reload", func(t *testing.T) { reloadBetween(t, builds) })
 	t.Run("session", func(t *testing.T) { upgradeSession(t, builds) })
+	t.Run("downloads", func(t *testing.T) { reloadAmidTaps(t, nil, builds) })
 	t.Run("cluster", func(t *testing.T) { upgradeCluster(t, builds) })
 }
 
@@ -269,7 +270,7 @@ func newConnections(w *world.World, port int) func(*rig.Conn, *rig.Progress) err
 }
 
 // upgradeSession upgrades a gateway to another build while a connection goes on, so that the former ring buffer has taps
-// that no daemon has read. The connection must still get a new leg.
+// that no daemon has read. The connection must still get a new leg, and a connection that has ended meanwhile must leave no session.
 func upgradeSession(t *testing.T, builds [2]string) {
 	w := world.New(t, lab.Options{})
 	w.Serve(world.LockedRedis)
@@ -279,8 +280,10 @@ func upgradeSession(t *testing.T, builds [2]string) {
 	c := w.LogIn()
 	w.Must(errors.Join(w.Gateway.Signal(unix.SIGUSR2), w.Gateway.Wait(w.Ctx)))
 	w.Must(world.AskRedis(c, "OK", "CLIENT", "SETNAME", "bob"))
+	w.Must(w.LogIn().HangUp())
 	w.Must(errors.Join(os.Remove(installed), os.Symlink(builds[1], installed)))
 	w.RestartGateway("s1 up, s2 up")
+	waitSessions(w, "login", 1)
 	w.RestartPrimary(c, func() error { return world.AskRedis(c, "bob", "CLIENT", "GETNAME") })
 }
 

@@ -26,7 +26,7 @@ sed -i 's|](\.\./configs/examples/|](examples/|g' "$doc"/*.md # the links must f
 copy "$doc/reference" docs/reference/*.md
 copy "$doc/design" docs/design/*.md
 copy "$doc/examples" configs/examples/*.yaml configs/package/{alerts.yaml,grafana.json}
-for folder in applications frr; do
+for folder in ansible applications frr; do
 	copy "$doc/examples/$folder" configs/examples/"$folder"/*
 done
 

@@ -10,7 +10,7 @@ export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS 2>/dev/null))
 COMPILE = GOGC=400 GOMEMLIMIT=2GiB $(GO)
 
 # The first heading of CHANGELOG.md names the release. Any other build adds the time and hash of its commit.
-# VERSION=0.2.1 replaces both.
+# VERSION=0.3.1 replaces both.
 release_version = $(or $(VERSION),$(shell awk '/^## / { print $$2; exit }' CHANGELOG.md))
 build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format=%cd.%h --date=format:%Y%m%d.%H%M%S))
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version

@@ -51,6 +51,21 @@ func TestResumeScripts(t *testing.T) {
 	}
 }
 
+// The daemon crashes while its command to detach is on its way. The next daemon must follow the connection, although the first tap
+// that it reads is older than the idle mark (H2).
+func TestDaemonCrashesAtDetach(t *testing.T) {
+	const drainAt = 1070 // the daemon has read the first response, but has not marked the connection yet
+	s := plainResumeSchedule(true, outage{cause: byDrain, failure: dies, after: drainAt, lasts: 100})
+	s.exchanges, s.readEvery = plainSchedule(100).exchanges, 0
+	s.plan.commandTakes, s.plan.daemonCrashes, s.daemonAway = 40, true, span{drainAt + 2, 3000}
+	for s.seed = range 10 {
+		if r := play(s, nil); r.err != nil || r.outcome != served {
+			play(s, t.Logf)
+			t.Fatalf("seed %d: the outcome is %q: %v", s.seed, r.outcome, r.err)
+		}
+	}
+}
+
 // The data plane does not rely on the daemon for J3.
 func TestResumeWaitsForClient(t *testing.T) {
 	for _, clientHasAll := range []bool{false, true} {

@@ -25,8 +25,7 @@ func (j *Joiner) Tap(t *conn.Tap) {
 			return
 		}
 		c = j.table.add(t.ID, r, t.First)
-		c.conn.BeginAt(t)
-		j.noteNew(c)
+		j.noteNew(c, t)
 	}
 	defer panics.Contain(func() { j.table.giveUpAfterPanic(c) })
 	c.noteTap(t)
@@ -52,10 +51,11 @@ func (j *Joiner) releaseUnknown(t *conn.Tap) {
 	}
 }
 
-// noteNew schedules advance for a new connection only if it already needs another leg, or the gateway is stopping. So a
-// healthy new connection causes no further work.
-func (j *Joiner) noteNew(c *tracked) {
+// noteNew begins to follow a connection at its first tap. It schedules advance only if the connection already needs another leg,
+// or the gateway is stopping. So a healthy new connection causes no further work.
+func (j *Joiner) noteNew(c *tracked, first *conn.Tap) {
 	st, exists := j.config.Plane.Progress(c.conn.ID)
+	c.conn.BeginAt(first, &st)
 	c.notePeers(&st)
 	if exists && c.need(&st).IsWanted || c.service.ClosesIdle {
 		c.conn.MarkDue()

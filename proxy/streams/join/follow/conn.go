@@ -60,22 +60,27 @@ type Conn struct {
 // New begins to follow a connection whose streams start at the sequence numbers in first.
 func New(id conn.ID, first [2]uint32, rules *session.Rules, plane Plane, agenda *Agenda) *Conn {
 	c := &Conn{ID: id, Plane: plane, First: first, Session: session.New(rules), agenda: agenda}
-	for d := range c.Streams {
-		c.Streams[d].Next = first[d]
-	}
+	c.startStreams(first)
 	return c
 }
 
 // BeginAt handles the first tap that this daemon sees of a connection. If earlier bytes were missed, the session cannot be
-// followed. The exception is an HTTP connection that was marked idle, because it has no state between requests (H2).
-func (c *Conn) BeginAt(t *conn.Tap) {
+// followed. The exception is an HTTP connection that was marked idle, because it has no state between requests (H2). The former
+// daemon's last command may have set that mark after the tap, so the connection's present state counts too.
+func (c *Conn) BeginAt(t *conn.Tap, st *conn.Progress) {
 	switch {
 	case t.WasIdle:
-		for d := range c.Streams {
-			c.Streams[d].Next = t.Acked[d]
-		}
+		c.startStreams(t.Acked)
+	case st.IsIdle:
+		c.startStreams(st.Ends)
 	case t.Acked != t.First:
 		c.Session.Abandon(missedBeginning)
+	}
+}
+
+func (c *Conn) startStreams(at [2]uint32) {
+	for d := range c.Streams {
+		c.Streams[d].Next = at[d]
 	}
 }
 

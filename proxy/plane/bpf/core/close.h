@@ -80,14 +80,19 @@ INLINE bool has_missed_idle_mark(const struct conn *c, const struct step *s)
 	return s->policy.resumes && s->policy.daemon_is_late && seems_idle && !c->client.is_idle;
 }
 
+/* may_move reports whether the daemon would try to move the connection if its only server failed. */
+INLINE bool may_move(const struct conn *c, const struct step *s)
+{
+	return s->policy.moves_on_failure && s->policy.daemon_runs && is_tapped(c, s);
+}
+
 /* withholds_end reports whether the FIN or RST of a connection's only server is hidden from the client, so that the daemon
  * can try to move the connection to another server. */
 INLINE bool withholds_end(const struct conn *c, const struct step *s)
 {
-	bool may_move = s->policy.moves_on_failure && s->policy.daemon_runs && is_tapped(c, s);
 	bool is_intended = primary_leg(c)->close_confirmed || has_closed_as_announced(c, s);
 
-	return may_move && is_in_use(c) && has_sole_leg(c) && !is_intended && !has_missed_idle_mark(c, s);
+	return may_move(c, s) && is_in_use(c) && has_sole_leg(c) && !is_intended && !has_missed_idle_mark(c, s);
 }
 
 /* has_client_left reports whether the client has closed, or has not read for a while. A working server may then give up its response,
@@ -383,6 +388,15 @@ INLINE bool is_server_reset(const struct leg *leg, const struct segment *in)
 	return in->flags & TCP_RST && (in->seq == leg->snd_nxt || in->seq == leg->acked);
 }
 
+/* is_too_early_to_park reports whether a connection with one leg could move, but first needs the client's ACK, which ends the
+ * handshake or the splice. The server's RST is then ignored, because the server will answer that ACK by another RST. */
+INLINE bool is_too_early_to_park(const struct conn *c, const struct step *s)
+{
+	bool awaits_client = lacks_syn_ack(c) || (is_splicing(c) && is_protected(c));
+
+	return awaits_client && may_move(c, s) && !has_two_legs(c);
+}
+
 /* server_reset handles a server's RST. Only a RST with exactly the expected sequence number is valid. For any other number
  * within the window, the data plane probes the server. RSTs on a finished connection are ignored, because a server's kernel
  * sends them in reply to late packets. */
@@ -396,6 +410,8 @@ FUNCTION server_reset(struct conn *c, struct step *s)
 	if (is_server_reset(leg, &s->in) && withholds_end(c, s)) {
 		mark_reset(c, s->from);
 		enter(c, PHASE_PARKED);
+	} else if (is_server_reset(leg, &s->in) && is_too_early_to_park(c, s)) {
+		s->found.accepted = 1; /* settle_splice() probes the client */
 	} else if (is_server_reset(leg, &s->in)) {
 		s->found.accepted = 1;
 		if (s->policy.stateful)

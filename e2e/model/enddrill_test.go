@@ -9,7 +9,7 @@ import (
 )
 
 // Both servers send a whole response, but only one server closes. The other server's kernel answers probes, and its program may
-// hang. The client gets the FIN only if it is the primary's, and ends a download. See ends_download_with_fin().
+// hang. The client gets the FIN only if it is the primary's, and ends a download. See ends_response_with_fin().
 func TestFINOfOneServerAfterResponse(t *testing.T) {
 	const short, download = 100, 200 << 10
 	for name, tc := range map[string]struct {

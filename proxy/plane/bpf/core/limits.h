@@ -33,6 +33,7 @@
 #define MIN_IDLE_TIMEOUT 1000 /* the lowest value of the key idle_timeout */
 #define GOODBYE_AFTER 3000    /* longest silence after which a backup's last bytes count as the rest of a response */
 #define CLOSE_DELAY 3000      /* longest wait of a primary's FIN for the comparison with a longer response */
+#define FIN_REPEATS 7000      /* within this time, a nearby server retransmits a lost FIN five times */
 #define DAEMON_RESTART 10000  /* longest wait for a restarting daemon (detached connections) */
 #define ROUTES_SETTLE 120000  /* after a takeover, client data may still pass the former gateway (maximum RTO) */
 #define PRIMARY_OUTAGE 120000 /* how long the backup is kept while a primary that it cannot replace is silent */

@@ -106,22 +106,32 @@ INLINE bool answered_by_fin(const struct conn *c, const struct leg *leg)
 	return has_closed(leg) && has_all_requests && (c->client.closed || closed_after_request);
 }
 
-/* ends_download_with_fin reports whether a stateless server that still listens has closed right after a download. The client may
- * need that FIN to know that the response is complete, so the other server owes a FIN too.
- *
- * A program that crashes at this moment and restarts at once looks the same. That must not end an interactive session, so a FIN
- * after a shorter response does not count. */
-INLINE bool ends_download_with_fin(const struct conn *c, const struct step *s, __u32 l)
+/* is_unused_since_join reports whether a server has joined, and has neither acknowledged nor sent data since. */
+INLINE bool is_unused_since_join(const struct conn *c, const struct leg *leg)
 {
-	const struct leg *leg = leg_at(c, l);
+	return c->join.count && may_be_accepting(c, leg);
+}
 
-	if (!leg->close_confirmed || s->policy.stateful || !seems_equal(c))
+/* ends_response_with_fin reports whether a stateless primary that still listens has closed right after a response. The client may
+ * need that FIN to know that the response is complete, so the backup owes a FIN too.
+ *
+ * A program that crashes at this moment and restarts at once looks the same. That must not end an interactive session, so normally
+ * only a FIN after a download counts. But a backup that has joined after the response has never seen the request, and will not
+ * close. So there each response counts, and so does a FIN that is late because the network has lost it. */
+INLINE bool ends_response_with_fin(const struct conn *c, const struct step *s)
+{
+	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
+	__u32 pause = primary->closed_at - primary->data_at;
+
+	if (!primary->close_confirmed || s->policy.stateful || !seems_equal(c))
 		return false;
-	if (may_be_accepting(c, leg) || was_just_taken_over(c))
+	if (may_be_accepting(c, primary) || was_just_taken_over(c))
 		return false; /* data_at is not the time of a response */
-	if (c->client.unanswered || data_sent(leg) != data_sent(other_leg(c, l)))
+	if (c->client.unanswered || data_sent(primary) != data_sent(backup))
 		return false; /* the exchange has gone on */
-	return leg->closed_at - leg->data_at < FIN_FOLLOWS && is_download(c);
+	if (is_unused_since_join(c, backup))
+		return pause < FIN_REPEATS;
+	return pause < FIN_FOLLOWS && is_download(c);
 }
 
 /* awaits_window reports whether a server's window is so small that it sends only when its persist timer expires. */
@@ -141,7 +151,7 @@ INLINE bool backup_owes_fin(const struct conn *c, const struct step *s)
 
 	if (answered_by_fin(c, primary) || (s->policy.stateful && has_closed(primary) && c->client.unanswered))
 		return true;
-	return ends_download_with_fin(c, s, c->primary) && !awaits_window(c, s, backup_leg(c));
+	return ends_response_with_fin(c, s) && !awaits_window(c, s, backup_leg(c));
 }
 
 /* lacks_reply reports whether the client waits for leg l, which has responded less than the other leg. */
@@ -230,6 +240,17 @@ INLINE bool is_overtaken(const struct conn *c, const struct step *s, __u32 l)
 	return is_protected(c) && lacks_reply(c, s, l);
 }
 
+/* why_behind returns the reason to report for a leg that is dropped because it is behind. The daemon takes LOST_LAGS as a sign that
+ * the server hangs, so that reason must spare a backup which has only joined too late to close. */
+INLINE enum lost_reason why_behind(const struct conn *c, const struct step *s, __u32 l)
+{
+	const struct leg *leg = leg_at(c, l);
+
+	if (is_only_one_not_up(s, l) || leg->probes >= 2)
+		return LOST_SILENT;
+	return is_unused_since_join(c, leg) && ends_response_with_fin(c, s) ? LOST_DIFFERS : LOST_LAGS;
+}
+
 /* check_lag handles a server that is behind. It returns true if it has failed the leg, or swapped primary and backup. */
 FUNCTION check_lag(struct conn *c, struct step *s, __u32 l)
 {
@@ -243,7 +264,7 @@ FUNCTION check_lag(struct conn *c, struct step *s, __u32 l)
 		return false;
 	}
 	if ((must_leave(c, s, l) || is_slow(c, s, l)) && !is_irreplaceable(c, s, l)) {
-		fail_leg(s, l, is_only_one_not_up(s, l) || leg->probes >= 2 ? LOST_SILENT : LOST_LAGS);
+		fail_leg(s, l, why_behind(c, s, l));
 		return true;
 	}
 	if (!is_overtaken(c, s, l))

@@ -19,6 +19,9 @@ const (
 	originReplayed = C.ORIGIN_REPLAYED
 	commandKill    = C.COMMAND_KILL
 	tapHeld        = C.TAP_HELD
+	downloadLength = C.DOWNLOAD
+	shortHead      = C.SHORT_HEAD
+	goodbyeAfter   = C.GOODBYE_AFTER
 	longDownload   = C.LONG_DOWNLOAD
 	joinDistance   = C.JOIN_DISTANCE
 )

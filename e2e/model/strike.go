@@ -160,7 +160,7 @@ func (s *schedule) leadTo(phase conn.Phase, r *rand.Rand) {
 			s.standby.delay = 300
 		}
 	case conn.PhaseClosed:
-		s.ending, s.abortAt = clientAborts, at
+		s.ending, s.abortAt = clientAborts, at/int64(s.connections) // each connection lasts that long
 	case conn.PhaseHolding:
 		s.plan.commandTakes = oneOf[int64](r, 3, 40)
 	case conn.PhaseSplicing:

@@ -99,6 +99,13 @@ INLINE bool withholds_end(const struct conn *c, const struct step *s)
  * and two servers never do that at the same byte. */
 INLINE bool has_client_left(const struct conn *c) { return c->client.closed || c->proof.was_paused; }
 
+/* drop_without_blame drops a leg that is not reported as lost. A tap makes the daemon look for a new backup instead. */
+INLINE void drop_without_blame(struct conn *c, struct step *s, __u32 l)
+{
+	drop_leg(c, s, l, LEG_DROPPED);
+	s->effects.tap.has_changed |= is_tapped(c, s);
+}
+
 /* replace_short_primary lets the backup continue a response that the primary has ended early. If the client may be the reason, the
  * daemon checks the server's port first, so that only a crash is reported as a failure (port_refuses). */
 INLINE void replace_short_primary(struct conn *c, struct step *s)
@@ -106,7 +113,7 @@ INLINE void replace_short_primary(struct conn *c, struct step *s)
 	if (!has_client_left(c) || s->policy.daemon_is_late || is_proof_late(c, s))
 		fail_leg(s, c->primary, LOST_ENDED);
 	else if (primary_leg(c)->close_confirmed)
-		drop_leg(c, s, c->primary, LEG_DROPPED);
+		drop_without_blame(c, s, c->primary);
 }
 
 /* drop_short_backup drops a stateless backup that has ended a response early. That is no failure if the client may be the reason. */
@@ -115,7 +122,7 @@ INLINE void drop_short_backup(struct conn *c, struct step *s)
 	if (has_difference(c))
 		fail_leg(s, !c->primary, LOST_DIFFERS);
 	else if (has_client_left(c))
-		drop_leg(c, s, !c->primary, LEG_DROPPED);
+		drop_without_blame(c, s, !c->primary);
 	else
 		fail_leg(s, !c->primary, LOST_ENDED);
 }

@@ -80,19 +80,31 @@ INLINE bool has_missed_idle_mark(const struct conn *c, const struct step *s)
 	return s->policy.resumes && s->policy.daemon_is_late && seems_idle && !c->client.is_idle;
 }
 
+/* may_move reports whether the daemon would try to move the connection if its only server failed. */
+INLINE bool may_move(const struct conn *c, const struct step *s)
+{
+	return s->policy.moves_on_failure && s->policy.daemon_runs && is_tapped(c, s);
+}
+
 /* withholds_end reports whether the FIN or RST of a connection's only server is hidden from the client, so that the daemon
  * can try to move the connection to another server. */
 INLINE bool withholds_end(const struct conn *c, const struct step *s)
 {
-	bool may_move = s->policy.moves_on_failure && s->policy.daemon_runs && is_tapped(c, s);
 	bool is_intended = primary_leg(c)->close_confirmed || has_closed_as_announced(c, s);
 
-	return may_move && is_in_use(c) && has_sole_leg(c) && !is_intended && !has_missed_idle_mark(c, s);
+	return may_move(c, s) && is_in_use(c) && has_sole_leg(c) && !is_intended && !has_missed_idle_mark(c, s);
 }
 
 /* has_client_left reports whether the client has closed, or has not read for a while. A working server may then give up its response,
  * and two servers never do that at the same byte. */
 INLINE bool has_client_left(const struct conn *c) { return c->client.closed || c->proof.was_paused; }
+
+/* drop_without_blame drops a leg that is not reported as lost. A tap makes the daemon look for a new backup instead. */
+INLINE void drop_without_blame(struct conn *c, struct step *s, __u32 l)
+{
+	drop_leg(c, s, l, LEG_DROPPED);
+	s->effects.tap.has_changed |= is_tapped(c, s);
+}
 
 /* replace_short_primary lets the backup continue a response that the primary has ended early. If the client may be the reason, the
  * daemon checks the server's port first, so that only a crash is reported as a failure (port_refuses). */
@@ -101,7 +113,7 @@ INLINE void replace_short_primary(struct conn *c, struct step *s)
 	if (!has_client_left(c) || s->policy.daemon_is_late || is_proof_late(c, s))
 		fail_leg(s, c->primary, LOST_ENDED);
 	else if (primary_leg(c)->close_confirmed)
-		drop_leg(c, s, c->primary, LEG_DROPPED);
+		drop_without_blame(c, s, c->primary);
 }
 
 /* drop_short_backup drops a stateless backup that has ended a response early. That is no failure if the client may be the reason. */
@@ -110,7 +122,7 @@ INLINE void drop_short_backup(struct conn *c, struct step *s)
 	if (has_difference(c))
 		fail_leg(s, !c->primary, LOST_DIFFERS);
 	else if (has_client_left(c))
-		drop_leg(c, s, !c->primary, LEG_DROPPED);
+		drop_without_blame(c, s, !c->primary);
 	else
 		fail_leg(s, !c->primary, LOST_ENDED);
 }
@@ -383,6 +395,15 @@ INLINE bool is_server_reset(const struct leg *leg, const struct segment *in)
 	return in->flags & TCP_RST && (in->seq == leg->snd_nxt || in->seq == leg->acked);
 }
 
+/* is_too_early_to_park reports whether a connection with one leg could move, but first needs the client's ACK, which ends the
+ * handshake or the splice. The server's RST is then ignored, because the server will answer that ACK by another RST. */
+INLINE bool is_too_early_to_park(const struct conn *c, const struct step *s)
+{
+	bool awaits_client = lacks_syn_ack(c) || (is_splicing(c) && is_protected(c));
+
+	return awaits_client && may_move(c, s) && !has_two_legs(c);
+}
+
 /* server_reset handles a server's RST. Only a RST with exactly the expected sequence number is valid. For any other number
  * within the window, the data plane probes the server. RSTs on a finished connection are ignored, because a server's kernel
  * sends them in reply to late packets. */
@@ -396,6 +417,8 @@ FUNCTION server_reset(struct conn *c, struct step *s)
 	if (is_server_reset(leg, &s->in) && withholds_end(c, s)) {
 		mark_reset(c, s->from);
 		enter(c, PHASE_PARKED);
+	} else if (is_server_reset(leg, &s->in) && is_too_early_to_park(c, s)) {
+		s->found.accepted = 1; /* settle_splice() probes the client */
 	} else if (is_server_reset(leg, &s->in)) {
 		s->found.accepted = 1;
 		if (s->policy.stateful)

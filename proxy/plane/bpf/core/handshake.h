@@ -88,7 +88,9 @@ INLINE void repeated_syn(struct conn *c, struct step *s)
 		send_syn_ack(c, s);
 		return;
 	}
-	forward_syn(c, s, LEG0); /* the servers must repeat their SYN-ACKs */
+	if (!(c->options & OPT_WSCALE))
+		s->in.options &= ~OPT_WSCALE; /* a server that has restarted would scale the client's windows */
+	forward_syn(c, s, LEG0);          /* the servers must repeat their SYN-ACKs */
 	forward_syn(c, s, LEG1);
 }
 

@@ -30,11 +30,23 @@ INLINE void prepare_legs(struct conn *c, const struct step *s)
 	}
 }
 
+/* note_offer records the numbers and options of a server's SYN-ACK. */
+INLINE void note_offer(struct leg *leg, const struct step *s)
+{
+	const struct segment *in = &s->in;
+
+	leg->snd_nxt = s->found.wire_seq;
+	leg->tsval = in->tsval;
+	leg->window = in->window;
+	leg->mss = in->options & OPT_MSS ? in->mss : DEFAULT_MSS;
+	leg->wscale = in->options & OPT_WSCALE ? in->wscale : 0;
+	leg->options = in->options;
+}
+
 /* note_syn_ack records a server's SYN-ACK. */
 INLINE void note_syn_ack(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
-	const struct segment *in = &s->in;
 	bool is_retransmission = s->now - leg->probed_at >= PROBE_EVERY - 100;
 
 	if (!leg->syn_acks || is_retransmission) {
@@ -44,12 +56,7 @@ INLINE void note_syn_ack(struct conn *c, const struct step *s)
 	leg->state = LEG_ESTABLISHED;
 	leg->close = CLOSE_NONE;
 	leg->close_confirmed = 0;
-	leg->snd_nxt = s->found.wire_seq;
-	leg->tsval = in->tsval;
-	leg->window = in->window;
-	leg->mss = in->options & OPT_MSS ? in->mss : DEFAULT_MSS;
-	leg->wscale = in->options & OPT_WSCALE ? in->wscale : 0;
-	leg->options = in->options;
+	note_offer(leg, s);
 }
 
 /* note_refusal records that a server has refused the connection. A stateful leg stays live, because the daemon decides. */
@@ -91,8 +98,7 @@ INLINE void note_repeated_syn_ack(struct conn *c, const struct step *s)
 	leg->received_at = s->now;
 	leg->lag = LAG_NONE;                                              /* the server is not slow: it lacks the client's ACK */
 	if (!has_same_number && lacks_syn_ack(c) && !was_taken_over(c)) { /* the server has forgotten its first SYN-ACK */
-		leg->snd_nxt = s->found.wire_seq;
-		leg->tsval = s->in.tsval;
+		note_offer(leg, s);
 		start_leg(c, s, s->from);
 	}
 	/* With an echo of the first SYN-ACK, the server would measure a round-trip time of a second, and

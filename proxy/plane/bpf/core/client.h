@@ -180,7 +180,9 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	s->found.is_waiting = is_probe || (has_content && !seq_after(end, c->client.snd_nxt));
 	if (is_first)
 		replace_estimates(c, in);
-	if (is_first && is_tapped(c, s))
+	bool has_unseen_bytes = seq_after(in->ack, c->sent.end); /* the former gateway has delivered them */
+
+	if ((is_first || has_unseen_bytes) && is_tapped(c, s))
 		s->effects.tap.has_changed = 1; /* the daemon learns whether its checkpoint of the session is current */
 	if (in->len && seq_after(end, c->client.snd_nxt))
 		note_turn(c, s);

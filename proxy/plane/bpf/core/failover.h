@@ -50,7 +50,7 @@ FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
 INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
 
 /* may_lack_failover reports whether the former gateway may have replaced the primary after the connection's last record. A data
- * plane does that even without a daemon, but only a daemon replicates. A record whose gate is closed rules that out. */
+ * plane does that even without a daemon, but only a daemon replicates. Behind a closed gate, the client has got no byte since. */
 INLINE bool may_lack_failover(const struct conn *c, const struct step *s)
 {
 	return c->proof.had_open_gate && is_estimated(c) && may_drop_alone(s);

@@ -169,7 +169,7 @@ FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
 }
 
 /* recover_reset handles a server's RST, if it answers a probe. */
-INLINE void recover_reset(struct conn *c, struct step *s)
+INLINE void recover_reset(struct conn *c, const struct step *s)
 {
 	const struct leg *leg = leg_at(c, s->from);
 	__u32 seq = s->in.seq;
@@ -179,11 +179,8 @@ INLINE void recover_reset(struct conn *c, struct step *s)
 	if (!answers_probe)
 		return;
 	mark_reset(c, s->from);
-	if (s->policy.stateful)
-		return;
-	if (has_two_legs(c))
-		report_lost(s, s->from, LOST_RESET); /* so that the daemon looks for a new backup */
-	set_leg_state(c, s->from, LEG_DROPPED);
+	if (!s->policy.stateful)
+		set_leg_state(c, s->from, LEG_DROPPED);
 }
 
 /* recover_leg learns a server's sequence numbers from its reply to a probe. Other packets, such as retransmissions and

@@ -81,8 +81,11 @@ func (a *announcer) emitActive(v, i int) {
 	}
 }
 
+// emitFreeze emits a pending change of a service's freeze, but only in the direction given by on. A new stateful service is frozen
+// until the disk says that it has been served. Otherwise the next daemon would demand no proof of programs that have executed writes.
 func (a *announcer) emitFreeze(v int, on bool) {
-	if last := a.frozen[v]; a.freezes.isFrozen(v) == on && (last == nil || last.On != on) {
+	holdsRequests := a.freezes.isFrozen(v) || a.ledger.service(v).IsNew
+	if last := a.frozen[v]; holdsRequests == on && (last == nil || last.On != on) {
 		a.frozen[v] = &Freeze{v, on}
 		a.step.emit(Freeze{v, on})
 	}

@@ -162,3 +162,23 @@ func closeDuringRecovery(t *testing.T, isClientFirst bool) {
 	d.acknowledge(1, openWindow)
 	d.wantPhase(conn.PhaseFinished)
 }
+
+// The client must learn of a kill even if no server ever answers. The legs stay until they have shown which server lacks data.
+func TestKillInStatefulRecovery(t *testing.T) {
+	d := newDrill(t, true)
+	d.takeOver()
+	if d.command(commandKill, 0); !d.clientGets(flagACK) {
+		t.Error("a silent client gets no keep-alive")
+	}
+	d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, length: 5, flags: flagACK, window: openWindow})
+	if !d.clientGets(flagRST) {
+		t.Error("the client gets no RST")
+	}
+	if s := d.sent(leg0); s != nil && s.length > 0 {
+		t.Error("a server gets a request after the kill")
+	}
+	d.answer(leg0, 0, 0, 0)
+	d.wantPhase(conn.PhaseRecovering)
+	d.answer(leg1, 0, 0, 0)
+	d.wantPhase(conn.PhaseClosed)
+}

@@ -513,7 +513,7 @@ type RawConn struct {
 		Wscale     uint8
 		Closed     uint8
 		HadOverlap uint8
-		Padding    uint8
+		IsKilled   uint8
 	}
 	Leg [2]struct {
 		_          structs.HostLayout

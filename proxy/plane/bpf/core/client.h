@@ -110,7 +110,7 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 	/* If the data plane has closed the client's window, the client sends ACKs with an older sequence number. The server
 	 * would ignore the window in such a segment (SND.WL1: RFC 9293, 3.10.7.4), so the data plane uses the current number. */
 	if (end == seq && !(in->flags & TCP_SYN) && !seq_after(c->sent.ack, seq))
-		seq = end = seq_max(seq, leg->rcv_nxt);
+		seq = end = acceptable_seq(leg, seq_max(seq, leg->rcv_nxt));
 	to_leg(c, s, l, seq, in->flags & ~(TCP_ECE | TCP_CWR));
 	out->seq = seqmap_seq(&leg->to_server, seq, end);
 	out->len = in->len;

@@ -113,7 +113,7 @@ struct sent {
 	__u8 wscale;      /* window scale */
 	__u8 closed;      /* the data plane has decided to send a FIN after the last byte */
 	__u8 had_overlap; /* another gateway was active too, and may have sent more (tc/replicate.h) */
-	__u8 padding;
+	__u8 is_killed;   /* a stateful connection was killed in its recovery, and only waits for the servers' numbers */
 };
 
 /* The sequence numbers from `from` up to, but without, `to`. */

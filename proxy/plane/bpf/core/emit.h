@@ -172,6 +172,10 @@ INLINE void add_own_sacks(const struct conn *c, struct step *s, __u32 l)
 		report_gap(c, s, l);
 }
 
+/* acceptable_seq limits the sequence number of a bare ACK to a server's window, as tcp_acceptable_seq() of Linux does. A server that
+ * is short of memory takes back its window, and then ignores each segment beyond that window (RFC 9293, 3.10.7.4). */
+INLINE __u32 acceptable_seq(const struct leg *leg, __u32 seq) { return seq_min(seq, seq_max(leg->rcv_edge, leg->rcv_nxt)); }
+
 /* to_leg sends a server a segment without payload. seq is in the client's numbers. */
 FUNCTION to_leg(struct conn *c, struct step *s, __u32 l, __u32 seq, __u32 flags)
 {
@@ -195,6 +199,12 @@ FUNCTION to_leg(struct conn *c, struct step *s, __u32 l, __u32 seq, __u32 flags)
 		add_own_sacks(c, s, l);
 	s->effects.send |= 1 << (l & 1);
 	return 0;
+}
+
+/* acknowledge_leg sends a server a bare ACK on the client's behalf. */
+INLINE int acknowledge_leg(struct conn *c, struct step *s, __u32 l)
+{
+	return to_leg(c, s, l, acceptable_seq(leg_at(c, l), c->client.snd_nxt), TCP_ACK);
 }
 
 /* probe_first sends leg l the step's segment twice: first as a probe, with a sequence number that is lower by `back`. */

@@ -192,6 +192,8 @@ INLINE void begin_estimates(struct conn *c, const struct step *s)
 	c->sent.end = c->proof.same;
 }
 
+INLINE void note_kill(struct conn *c) { c->sent.is_killed = 1; }
+
 /* note_unchecked_ack keeps the client's acknowledgement number for the probes to the servers. */
 INLINE void note_unchecked_ack(struct conn *c, __u32 ack) { c->client.acked = ack; }
 

@@ -303,6 +303,8 @@ INLINE int step_recovering(struct conn *c, struct step *s)
 	follow_daemon(c, s);
 	if (input_of(s) != INPUT_RELEASED)
 		recover(c, s);
+	if (is_open(c) && c->sent.is_killed)
+		abort_all(c, s);
 	if (c->phase == PHASE_CLOSED)
 		return step_closed(c, s);
 	if (is_open(c))

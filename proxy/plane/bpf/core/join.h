@@ -325,8 +325,8 @@ FUNCTION switch_on(struct conn *c, struct step *s)
 	note_new_leg(c);
 	if (command->replaces && !is_primary(c, join->leg))
 		drop_former_leg(c, s);
-	to_leg(c, s, join->leg, c->client.snd_nxt, TCP_ACK); /* tell the new server the client's window */
-	if (is_splicing(c)) { /* the client's reply ends the splice, which would not survive a takeover */
+	acknowledge_leg(c, s, join->leg); /* tell the new server the client's window */
+	if (is_splicing(c)) {             /* the client's reply ends the splice, which would not survive a takeover */
 		s->found.probe = s->found.reply = 1;
 		to_client(c, s);
 	}

@@ -110,7 +110,7 @@ FUNCTION parked_server_segment(struct conn *c, struct step *s)
 		if (in->flags & TCP_FIN && segment_end(in) == leg->snd_nxt)
 			note_fin(c, s);
 		else if (!in->len && seq_after(leg->snd_nxt, in->seq))
-			to_leg(c, s, s->from, c->client.snd_nxt, TCP_ACK);
+			acknowledge_leg(c, s, s->from);
 		pass_repeat(c, s);
 	}
 	s->effects.tap.has_changed |= leg->close != closed_before || (has_closed(leg) && in->flags & TCP_FIN); /* a tap can be lost */

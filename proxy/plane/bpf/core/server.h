@@ -193,9 +193,9 @@ FUNCTION answer_server(struct conn *c, struct step *s)
 	bool client_has_it = runs_free(c, s->from) || !seq_after(end, c->client.acked);
 
 	if (advances && client_has_it)
-		return to_leg(c, s, s->from, c->client.snd_nxt, TCP_ACK);
+		return acknowledge_leg(c, s, s->from);
 	if (shows_gap(c, s) || ignores_window(c, s, leg))
-		to_leg(c, s, s->from, c->client.snd_nxt, TCP_ACK);
+		acknowledge_leg(c, s, s->from);
 	if (s->in.len)
 		pass_payload(c, s);
 	if (s->in.flags & TCP_FIN && c->sent.closed && end == c->sent.fin)
@@ -220,7 +220,7 @@ FUNCTION acknowledge_twin(struct conn *c, struct step *s)
 	bool needs_room = s->found.is_new && must_fill_window(c, s, l);
 
 	if (!has_bit(s->effects.send, l) && (needs_room || seq_after(leg_ack(c, s, l), twin->acked)))
-		to_leg(c, s, l, c->client.snd_nxt, TCP_ACK);
+		acknowledge_leg(c, s, l);
 	return 0;
 }
 

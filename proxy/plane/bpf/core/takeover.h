@@ -33,7 +33,7 @@ INLINE void carry_client_data(const struct conn *c, struct step *s, __u32 l)
  * not go to a single leg that a join may replace, or the new server would execute them a second time (J4). */
 INLINE bool may_carry_data(const struct conn *c, const struct step *s)
 {
-	return !s->policy.frozen && (has_two_legs(c) || !is_tapped(c, s));
+	return !s->policy.frozen && !c->sent.is_killed && (has_two_legs(c) || !is_tapped(c, s));
 }
 
 /* probe_seq returns the sequence number of a probe without payload: that of the last byte which the server has acknowledged.
@@ -288,6 +288,17 @@ INLINE void begin_recovery(struct conn *c, const struct step *s)
 	request_recheck(c, s->now); /* on an idle connection, only a command repeats a probe that was lost */
 }
 
+/* kill_client_first resets only the client of a killed stateful connection, because the servers must first show how much each has
+ * got (lacking_legs). The RST needs the client's number, which a keep-alive fetches. */
+INLINE void kill_client_first(struct conn *c, struct step *s)
+{
+	note_kill(c);
+	if (s->from == DAEMON)
+		probe_client(c, s, c->sent.ack, c->sent.ack);
+	else if (input_of(s) == INPUT_CLIENT_SEGMENT)
+		reset_sender(c, s);
+}
+
 /* recover handles a packet or command of a connection whose servers have yet to tell their numbers. */
 FUNCTION recover(struct conn *c, struct step *s)
 {
@@ -299,8 +310,10 @@ FUNCTION recover(struct conn *c, struct step *s)
 			enter(c, PHASE_CLOSED);
 		return 0;
 	}
-	if (s->from == DAEMON && s->command.kind == COMMAND_KILL && !s->policy.stateful)
-		return abort_all(c, s); /* stateful servers must first show how much each has got */
+	if (command_of(s) == COMMAND_KILL && !s->policy.stateful)
+		return abort_all(c, s);
+	if (command_of(s) == COMMAND_KILL || c->sent.is_killed)
+		kill_client_first(c, s);
 	if (s->from == CLIENT && s->in.flags & TCP_SYN && s->in.seq != c->client.iss) {
 		send_syn_ack(c, s);         /* a client that no longer has this connection replies with a RST */
 		s->out[CLIENT].options = 0; /* the current timestamp is still unknown */

@@ -63,7 +63,7 @@ static __always_inline __u8 why_ended(const struct work *w, const struct entry *
 
 	if (c->phase == PHASE_FINISHED || has_primary_finished)
 		return e->closed;
-	if (w->from == DAEMON && w->step.command.kind == COMMAND_KILL)
+	if (c->sent.is_killed || (w->from == DAEMON && w->step.command.kind == COMMAND_KILL))
 		return END_KILLED;
 	if (w->from == DAEMON && w->step.command.kind == COMMAND_IDLE_TIMEOUT)
 		return END_IDLE_TIMEOUT;

@@ -15,6 +15,8 @@ const (
 	parkTimeout = 10 * time.Second
 	// settleTimeout is how long a parked connection waits for retransmissions, acknowledgements and taps that are under way.
 	settleTimeout = time.Second
+	// requestTimeout is how long a failed server's FIN waits for a request which shows that the client does not expect that FIN.
+	requestTimeout = 3 * time.Second
 	// holdTimeout is how long a join may hold a request while the client waits for an earlier response (J5).
 	holdTimeout = 300 * time.Millisecond
 )
@@ -76,6 +78,9 @@ func (h *hold) staysParked(now time.Time, st *conn.Progress, n pool.Need, isJoin
 		return true
 	case n.Detaches && h.conn.CanJoinNow(): // the client may still have to acknowledge its last response
 		return waited < parkLimit
+	case !n.IsWanted && !h.service.Resumes() && h.conn.MayAwaitFIN(st):
+		mayHaveFailed := h.conn.Parking.Cause == follow.Exited || h.needsPortCheck(st)
+		return mayHaveFailed && waited < requestTimeout
 	}
 	seeksServer := n.IsWanted && st.PrimaryLeg().Ended && !h.choice.IsRefusedEverywhere(n)
 	mayMove := couldMove && (seeksServer || isJoining)
@@ -112,7 +117,7 @@ func (h *hold) settle(now time.Time, st *conn.Progress, n pool.Need, running *at
 	wantsHold := awaitsSwitchOn || h.http.HoldsNextRequest(now, n, h.isHeldTooLong(now))
 	switch {
 	case st.Phase == conn.PhaseParked && h.staysParked(now, st, n, isJoining, parkLimit):
-		for _, timeout := range []time.Duration{settleTimeout, parkLimit} {
+		for _, timeout := range []time.Duration{settleTimeout, requestTimeout, parkLimit} {
 			if deadline := h.conn.Parking.Since.Add(timeout); now.Before(deadline) {
 				h.conn.WakeAt(deadline)
 			}

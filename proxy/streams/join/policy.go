@@ -121,7 +121,7 @@ func (p *mirrorPolicy) noteNewLeg(server uint16) {
 type movePolicy struct {
 	service *pool.Service
 	choice  *pool.Choice
-	parking *follow.Parking
+	conn    *follow.Conn
 }
 
 func (p *movePolicy) WatchServer(_ time.Time, st *conn.Progress) (hasFailed bool) {
@@ -133,16 +133,16 @@ func (p *movePolicy) Need(st *conn.Progress) pool.Need {
 	s, leg := p.service, st.PrimaryLeg()
 	use := s.StateOf(leg.Server)
 	isManual := s.Task.Kind == state.Move
-	hasClosed := st.Phase == conn.PhaseParked && (leg.Ended || p.parking.WasDown)
-	hasFailed := use.IsFailing() || p.parking.Cause == follow.Exited
+	hasClosed := st.Phase == conn.PhaseParked && (leg.Ended || p.conn.Parking.WasDown)
+	hasFailed := use.IsFailing() || p.conn.Parking.Cause == follow.Exited
 
 	switch {
 	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped
 		return pool.Need{}
 	case isManual && (use != conn.ServerUp || hasClosed):
-	case s.StopsClients():
+	case s.StopsClients(), p.conn.MayAwaitFIN(st):
 		return pool.Need{}
-	case use == conn.ServerDrained && !p.parking.MayEndResponse(leg):
+	case use == conn.ServerDrained && !p.conn.Parking.MayEndResponse(leg):
 	case hasFailed && s.Config.Does().MovesOnFailure:
 	default:
 		return pool.Need{}

@@ -68,7 +68,7 @@ func (c *tracked) newPolicy() policy {
 	case configs.ModeResume:
 		return c.http
 	case configs.ModeMove, configs.ModeMoveOnDrain:
-		return &movePolicy{service: c.service, choice: c.choice, parking: &c.conn.Parking}
+		return &movePolicy{service: c.service, choice: c.choice, conn: c.conn}
 	default: // the other modes with a session have two legs
 		return &mirrorPolicy{service: c.service, choice: c.choice}
 	}

@@ -13,6 +13,7 @@ type Progress struct {
 	IsUnsure    bool      // the handshake, a takeover or a change of the primary is not complete
 	IsIdle      bool      // no data have passed since CommandMarkIdle
 	IsLegUnused bool      // the primary has acknowledged no data of the client since the newest leg began
+	HasResponse bool      // the primary has responded since the newest leg began, and since a takeover
 	HasProof    bool      // the newest leg has given an equal response
 	Ends        [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
 
@@ -34,9 +35,9 @@ func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
 	primary := &c.Leg[c.Primary&1]
 	isTakenOver := c.Phase == PhaseRecovering || c.Takeover == TakeoverEstimated
-	firstRequest := c.Client.Iss + 1
+	firstRequest, firstResponse := c.Client.Iss+1, c.Sent.Iss+1
 	if c.Join.Count != 0 {
-		firstRequest = c.Join.FirstRequest
+		firstRequest, firstResponse = c.Join.FirstRequest, c.Join.FirstResponse
 	}
 	p := Progress{
 		Legs:         [2]Leg{e.DecodeLeg(0, e.SeenAt), e.DecodeLeg(1, e.SeenAt)},
@@ -45,6 +46,7 @@ func (e *RawEntry) Progress() Progress {
 		IsUnsure:     e.IsHalfOpen() || isTakenOver || c.Phase == PhaseSplicing,
 		IsIdle:       c.Client.IsIdle != 0,
 		IsLegUnused:  primary.RcvNxt == firstRequest,
+		HasResponse:  primary.DataEnd != firstResponse && !isTakenOver && c.Takeover != TakeoverRecent,
 		HasProof:     c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
 		Ends:         [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked:  c.Client.Acked,

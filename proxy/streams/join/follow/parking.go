@@ -95,6 +95,13 @@ func (p *Parking) MayEndResponse(l *conn.Leg) bool {
 	return l.Ended && closesAfterResponse(l) && p.Cause != Exited
 }
 
+// MayAwaitFIN reports whether the client may be waiting for the FIN that has directly followed its last response. Even a server that
+// has failed since may have meant that FIN, which a new server would never send. Only a further request shows the opposite.
+func (c *Conn) MayAwaitFIN(st *conn.Progress) bool {
+	leg := st.PrimaryLeg()
+	return st.HasResponse && leg.Ended && closesAfterResponse(leg) && !c.HasHeldRequest()
+}
+
 // exitTime returns how long the port must stay open before a server's close counts as intended. A FIN directly after a
 // response gets only one check, because the client may be waiting for that FIN.
 func (c *Conn) exitTime(st *conn.Progress) time.Duration {

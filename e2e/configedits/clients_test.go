@@ -233,11 +233,15 @@ func (all traffic) check(ctx context.Context, mayEnd []string) error {
 	return nil
 }
 
-// stop ends the flows of some services.
-func (all traffic) stop(isChosen func(service string) bool) {
+// stop ends the flows of some services between two requests. Within a request, SIGPIPE could end the SSH command at only one
+// server, which the gateway rightly reports.
+func (all traffic) stop(ctx context.Context, isChosen func(service string) bool) {
+	ctx, cancel := context.WithTimeout(ctx, stepLimit)
+	defer cancel()
 	maps.DeleteFunc(all, func(_ string, f *flow) bool {
 		if isChosen(f.service) {
-			f.cancel() // the next request fails, which ends the client
+			_ = f.End(ctx) // check judges the errors
+			f.cancel()
 		}
 		return isChosen(f.service)
 	})

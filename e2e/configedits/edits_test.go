@@ -52,7 +52,7 @@ type editor struct {
 
 // run goes through the files and back to the first one, once for each order of the nodes.
 func (e *editor) run(files []file, on layout) {
-	defer e.traffic.stop(func(string) bool { return true })
+	defer e.traffic.stop(e.Ctx, func(string) bool { return true })
 	e.renewTraffic()
 	orders := []order{activeLast}
 	if on == inCluster {
@@ -73,7 +73,7 @@ func (e *editor) run(files []file, on layout) {
 			}
 		}
 		e.Must(e.traffic.check(e.Ctx, terminated))
-		e.traffic.stop(e.isConcerned)
+		e.traffic.stop(e.Ctx, e.isConcerned)
 		e.renewTraffic()
 	}
 }
@@ -92,10 +92,10 @@ func (e *editor) edit(next file, in order) {
 		return // a stop and a start are a fresh start
 	}
 	e.Must(e.traffic.check(e.Ctx, e.row.Ends))
-	e.traffic.stop(e.isConcerned) // older connections keep their legs and workers, which a fresh start lacks
-	if e.bringBackStale() {       // a stale machine leaves the bystanders too, whose connections must go on without a backup
+	e.traffic.stop(e.Ctx, e.isConcerned) // older connections keep their legs and workers, which a fresh start lacks
+	if e.bringBackStale() {              // a stale machine leaves the bystanders too, whose connections must go on without a backup
 		e.Must(e.traffic.check(e.Ctx, e.row.Ends))
-		e.traffic.stop(isBystander)
+		e.traffic.stop(e.Ctx, isBystander)
 	}
 	e.checkLikeFresh()
 	e.renewTraffic()

@@ -178,10 +178,11 @@ struct proof {
  *    ^  |       |
  *    |  v       v
  *    | UNCONFIRMED_OPEN
- *    |  |
+ *    |  ^
  *    |  v
  *    OPEN
  *
+ * A change of the primary also leads from both open states to UNCONFIRMED_FLOOR; see hold_for_standbys().
  * GATE_OPEN must be 0, so that a record or a table without this field proves nothing. */
 enum gate_status {
 	GATE_OPEN,              /* the primary's bytes pass at once, so the client may have bytes that are not proven */

@@ -90,8 +90,8 @@ FUNCTION settle_legs(struct conn *c, struct step *s)
 			settle_close(c, s);
 	}
 	apply_failures(c, s);
-	if (!has_two_legs(c) && is_gate_closed(c, s))
-		settle_gate(c, s); /* a leg may have been lost since */
+	if ((!has_two_legs(c) || is_unconfirmed(c)) && is_gate_closed(c, s))
+		settle_gate(c, s); /* a leg may have been lost since, or the primary may have changed */
 	return has_no_leg(c) && c->phase != PHASE_CLOSED ? abort_all(c, s) : 0;
 }
 

@@ -12,8 +12,23 @@
 
 #include "emit.h"
 
+INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
+
 /* set_primary chooses the primary where the client notices no change: in the handshake, or between two HTTP requests. */
 INLINE void set_primary(struct conn *c, __u32 l) { c->primary = l & 1; }
+
+/* hold_for_standbys stops an open gate until the standby gateways know the new primary. Otherwise a successor could let the former
+ * primary continue the new primary's bytes (P3). A closed gate requests that confirmation when it opens.
+ *
+ * If the failover waits only for the client, the gate closes meanwhile. So the connection stays protected even if the daemon finds
+ * a difference in bytes that the client has not got. */
+INLINE void hold_for_standbys(struct conn *c)
+{
+	bool awaits_only_client = is_splicing(c) && !has_two_legs(c) && is_protected(c);
+	bool closes = awaits_only_client && !c->gate.is_open_elsewhere;
+
+	request_confirmation(c, closes ? GATE_UNCONFIRMED_FLOOR : GATE_UNCONFIRMED_OPEN);
+}
 
 /* change_primary makes the backup the primary. The client gets its bytes when the proof permits that (proof.h). */
 FUNCTION change_primary(struct conn *c, struct step *s)
@@ -28,6 +43,8 @@ FUNCTION change_primary(struct conn *c, struct step *s)
 		return 0;
 	continue_clock(c);
 	begin_splice(c, s);
+	if (has_gate_opened(c) && s->policy.has_peers && may_drop_alone(s))
+		hold_for_standbys(c);
 	return 0;
 }
 
@@ -47,10 +64,9 @@ FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
 	return 0;
 }
 
-INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
-
-/* may_lack_failover reports whether the former gateway may have replaced the primary after the connection's last record. A data
- * plane does that even without a daemon, but only a daemon replicates. Behind a closed gate, the client has got no byte since. */
+/* may_lack_failover reports whether the former gateway may have replaced the primary after the connection's last record. That
+ * gateway does not wait for a standby that hangs, nor for its daemon if the primary has ended the leg. Behind a closed gate, the
+ * client has got no byte since. */
 INLINE bool may_lack_failover(const struct conn *c, const struct step *s)
 {
 	return c->proof.had_open_gate && is_estimated(c) && may_drop_alone(s);
@@ -85,14 +101,17 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* is_irreplaceable reports whether leg l is a stateless primary whose backup is not proven to have sent the same bytes.
- * Dropping the leg could cost the connection, so the client waits for this server, as on a direct connection. A floor does not count
- * in a recovery: the client has probably passed the floor, but only the splice can find that out. */
+/* is_irreplaceable reports whether leg l is a stateless primary that the client must wait for, as on a direct connection:
+ *
+ *   - The backup is not proven to have sent the same bytes, so dropping the leg could cost the connection. A floor does not count
+ *     in a recovery: the client has probably passed the floor, but only the splice can find that out.
+ *   - No daemon would replicate the failover, so a successor could let this server continue the backup's bytes (P3). */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) : !is_protected(c);
+	bool cannot_tell_standbys = s->policy.has_peers && s->policy.daemon_is_late;
 
-	return !s->policy.stateful && is_primary(c, l) && is_unproven;
+	return !s->policy.stateful && is_primary(c, l) && (is_unproven || cannot_tell_standbys);
 }
 
 /* is_other_unverified reports whether it is uncertain that the other leg could replace leg l: its server may have been

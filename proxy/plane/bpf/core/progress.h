@@ -33,13 +33,13 @@ INLINE bool is_dead(const struct conn *c, const struct step *s, __u32 l)
  * waiting, and the backup is dropped after PRIMARY_OUTAGE. Otherwise the backup would answer the client's keep-alives for
  * ever, and the client would never notice the failure.
  *
- * In a recovery the primary is dropped instead, which resets the client. The former gateway may have reset that server already,
- * and a firewall then drops all probes, so the wait would never end. */
+ * In a recovery with an open gate the primary is dropped instead, which resets the client. The former gateway may have reset that
+ * server already, and a firewall then drops all probes, so the wait would never end. */
 INLINE void fail_silent_leg(const struct conn *c, struct step *s, __u32 l)
 {
 	bool is_long_outage = s->now - leg_at(c, l)->awaited_at > PRIMARY_OUTAGE;
 
-	if (!is_irreplaceable(c, s, l) || (is_long_outage && c->phase == PHASE_RECOVERING))
+	if (!is_irreplaceable(c, s, l) || (is_long_outage && c->phase == PHASE_RECOVERING && owes_proof(c)))
 		fail_leg(s, l, LOST_SILENT);
 	else if (is_long_outage)
 		fail_leg(s, l + 1, LOST_DIFFERS);
@@ -242,7 +242,7 @@ INLINE bool is_overtaken(const struct conn *c, const struct step *s, __u32 l)
 
 	if (!in_download || !has_paused || !backup_can_serve || is_estimated(c))
 		return false;
-	return is_protected(c) && lacks_reply(c, s, l);
+	return !is_irreplaceable(c, s, l) && lacks_reply(c, s, l);
 }
 
 /* why_behind returns the reason to report for a leg that is dropped because it is behind. The daemon takes LOST_LAGS as a sign that

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"syscall"
 	"testing"
 	"time"
@@ -55,6 +56,24 @@ func TestNoMixtureAfterTakeover(t *testing.T) {
 		cutWithinResponse(w, c, "apples", "apples")
 		w.Must(world.WantLine(c, "more apples"), c.Ask("name", "served by host=s2 today"), c.HangUp())
 	})
+}
+
+// TestFailoverAwaitsDaemon cuts off the primary while no daemon could replicate a failover. The gate is open, so the backup's
+// response then needs the standby's confirmation only because the primary has changed.
+func TestFailoverAwaitsDaemon(t *testing.T) {
+	t.Parallel()
+	service := rig.Service{Name: "echo", Ports: fmt.Sprint(world.EchoPort), Extra: "lag: {hold: 0s}"}
+	w := world.NewDuoFor(t, world.UsualTiming(), world.TestServer(world.EchoPort), service, "g1", "g2")
+	c := dialReplicated(w)
+	restart := w.Cause(rig.DaemonKilled, w.Gateway.Host)
+	w.Cause(rig.CutOff, w.Lab.Host("s1"))
+	_, err := fmt.Fprintln(c, "name")
+	w.Must(err, c.SetReadDeadline(time.Now().Add(2*longStall)))
+	if n, err := c.TCPConn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatalf("without a daemon, the client got %d bytes and the error %v, want a pause", n, err)
+	}
+	restart()
+	w.Must(c.SetReadDeadline(time.Now().Add(world.Patience)), world.WantLine(c, "served by host=s2 today"))
 }
 
 // suspended hangs a whole machine. If only its programs hung, its kernel would keep the active gateway's records for them.

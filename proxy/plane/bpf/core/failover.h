@@ -109,9 +109,9 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) : !is_protected(c);
-	bool cannot_tell_standbys = s->policy.has_peers && s->policy.daemon_is_late;
+	bool cannot_replicate = s->policy.has_peers && s->policy.daemon_is_late;
 
-	return !s->policy.stateful && is_primary(c, l) && (is_unproven || cannot_tell_standbys);
+	return !s->policy.stateful && is_primary(c, l) && (is_unproven || cannot_replicate);
 }
 
 /* is_other_unverified reports whether it is uncertain that the other leg could replace leg l: its server may have been

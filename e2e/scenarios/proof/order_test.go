@@ -76,6 +76,7 @@ func TestCopyForUnknownNeighbourIsNotQueued(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})
 	w.Serve(world.TestServer(9000))
+	w.Must(w.Lab.Host("g1").Sysctl("net.ipv6.conf.default.disable_ipv6=1")) // or the kernel sends MLD reports on the new pair
 	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "9000", Extra: "lag: {hold: 1m, limit: 1m}"}}})
 	c := w.Dial(lab.VIP4, 9000)
 	w.Echoes(c)

@@ -260,7 +260,9 @@ func TestOpenDuringTakeover(t *testing.T) {
 // Connections continue if the primary server fails at the same moment as the active gateway.
 func TestTakeoverWithServerLost(t *testing.T) {
 	p := newPair(t, 4096, func(s *Service) { s.HoldLimit = time.Minute })
-	p.planes[0].table.globals.AliveAt = monotonic() + uint32(time.Minute.Milliseconds()) // without a daemon, gates would open
+	for _, d := range p.planes { // without a daemon, gates would open, and a silent primary would stay
+		d.table.globals.AliveAt = monotonic() + uint32(time.Minute.Milliseconds())
+	}
 	p.echo(t)
 	c := p.gather(t, crowdSize)
 	labtest.WaitFor(t, func() bool { return len(p.known(t, 1)) == crowdSize })

@@ -101,14 +101,19 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 	return 0;
 }
 
+/* may_be_below_floor reports whether the client of a recovering connection has yet to show that it has passed the record's floor. */
+INLINE bool may_be_below_floor(const struct conn *c)
+{
+	return c->proof.has_floor && (is_client_unheard(c) || seq_after(c->proof.floor, c->client.acked));
+}
+
 /* is_irreplaceable reports whether leg l is a stateless primary that the client must wait for, as on a direct connection:
  *
- *   - The backup is not proven to have sent the same bytes, so dropping the leg could cost the connection. A floor does not count
- *     in a recovery: the client has probably passed the floor, but only the splice can find that out.
+ *   - The backup is not proven to have sent the same bytes, so dropping the leg could cost the connection.
  *   - No daemon would replicate the failover, so a successor could let this server continue the backup's bytes (P3). */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
-	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) : !is_protected(c);
+	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) || may_be_below_floor(c) : !is_protected(c);
 	bool cannot_replicate = s->policy.has_peers && s->policy.daemon_is_late;
 
 	return !s->policy.stateful && is_primary(c, l) && (is_unproven || cannot_replicate);

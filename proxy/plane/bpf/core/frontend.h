@@ -192,6 +192,9 @@ INLINE void begin_estimates(struct conn *c, const struct step *s)
 	c->sent.end = c->proof.same;
 }
 
+/* is_client_unheard reports whether the client of a recovering connection has acknowledged no data since the takeover. */
+INLINE bool is_client_unheard(const struct conn *c) { return c->client.acked == c->sent.iss + 1; }
+
 INLINE void note_kill(struct conn *c) { c->sent.is_killed = 1; }
 
 /* note_unchecked_ack keeps the client's acknowledgement number for the probes to the servers. */

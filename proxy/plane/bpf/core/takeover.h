@@ -52,8 +52,8 @@ INLINE __u32 probe_ack(const struct conn *c, const struct step *s, __u32 l)
 
 	if (runs_free(c, l))
 		return leg->snd_nxt;
-	if (c->client.acked == c->sent.iss + 1)
-		return leg->acked; /* the client has sent nothing since the takeover */
+	if (is_client_unheard(c))
+		return leg->acked;
 	/* A closed gate has waited for each server. But a record that is doubted may lack a shift of the server's numbers. */
 	bool has_sent_all = !has_gate_opened(c) && s->policy.gated && !c->proof.is_doubted;
 	bool is_only_source = has_sole_leg(c) && c->recorded_phase != PHASE_SPLICING && !may_lack_failover(c, s);
@@ -326,6 +326,8 @@ FUNCTION recover(struct conn *c, struct step *s)
 		recover_leg(c, s);
 		request_client_numbers(c, s);
 	}
+	if (s->from != CLIENT && may_be_below_floor(c) && is_overdue_reply(primary_leg(c), s->now))
+		probe_client(c, s, common_ack(c), common_edge(c)); /* the reply shows whether the backup can replace the primary */
 	request_numbers(c, s, LEG0);
 	request_numbers(c, s, LEG1);
 	apply_failures(c, s);

@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"errors"
 	"net/netip"
 	"testing"
 	"time"
@@ -101,6 +102,31 @@ func TestChangeWakesSleepingDaemon(t *testing.T) {
 	case <-woken:
 	case <-time.After(patience):
 		t.Error("the change has not woken the daemon")
+	}
+}
+
+// During a reload, one address fills the ring buffer with the ends of its connections. That must not pause another client.
+func TestFloodDuringReloadPausesNoBystander(t *testing.T) {
+	l := newLab(t, true)
+	d := l.open(t, func(s *Service) { s.Legs, s.HasSession = 1, true })
+	l.echo(t)
+	bystander := l.client.dial(t, service4)
+	for range 15_000 {
+		c := l.client.dial(t, netip.AddrPortFrom(vip6, port))
+		labtest.Must(t, errors.Join(c.SetLinger(0), c.Close()))
+	}
+	counters, err := d.Meters.Counters()
+	labtest.Must(t, err)
+	if counters.EndsLost == 0 {
+		t.Fatal("the flood has not used up its quota")
+	}
+
+	d.EventReader.announceLeaving()
+	for range 10 {
+		echo(t, bystander, "hello")
+	}
+	if n := drops(t, d, "reloading"); n > 0 {
+		t.Errorf("%d packets of the bystander were dropped", n)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"sync"
@@ -313,6 +314,41 @@ func TestLateIdleTimeoutIsIgnored(t *testing.T) {
 	id := conn.ID{Generation: d.table.entries[0].read().Generation}
 	labtest.Must(t, d.relay.Send(relay.Command{ID: id, Kind: conn.CommandIdleTimeout}))
 	echo(t, c, "still there")
+}
+
+// A client that has waited at a closed window needs a round trip until it sends again.
+func TestIdleTimeRestartsWhenWindowReopens(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	mayRead := make(chan struct{})
+	l.startServers(t, func(c net.Conn) {
+		<-mayRead
+		_, _ = io.Copy(io.Discard, c)
+	})
+	c := l.client.dial(t, service4)
+	uploaded := make(chan error, 1)
+	go func() {
+		_, err := c.Write(make([]byte, 16<<20))
+		uploaded <- err
+	}()
+	isWindowOpen := func() bool {
+		sent := d.table.entries[0].read().Conn.Sent
+		return conn.Before(sent.Ack, sent.Edge)
+	}
+	const minIdleTimeout = time.Second
+	labtest.WaitFor(t, func() bool {
+		return !isWindowOpen() && conn.Elapsed(planeClock(), d.table.entries[0].read().Conn.Client.RequestAt) > minIdleTimeout
+	})
+
+	repair, err := l.client.DropArriving("meta l4proto tcp")
+	labtest.Must(t, err)
+	close(mayRead)
+	labtest.WaitFor(t, isWindowOpen)
+	id := conn.ID{Generation: d.table.entries[0].read().Generation}
+	labtest.Must(t, d.relay.Send(relay.Command{ID: id, Kind: conn.CommandIdleTimeout}))
+	labtest.Must(t, repair())
+	labtest.Must(t, <-uploaded)
 }
 
 // census returns how many connections Census yields one by one, how many in classes, and how many have a leg at server 0.

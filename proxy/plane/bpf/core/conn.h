@@ -86,7 +86,7 @@ struct client {
 	__u32 tsval;      /* highest timestamp (TSval) */
 	__u32 request;    /* start of the current request: its first byte since it last received data */
 	__u32 turn;       /* its acknowledgement number when it last sent new data: a response may begin here */
-	__u32 request_at; /* time of its last new data; if awaits_leg, see await_leg() */
+	__u32 request_at; /* time of its last new data; but see await_leg() and note_reopening() */
 	__u32 checked_at; /* time of its last segment, or of the last keep-alive to it */
 	__u32 gap;        /* the last acknowledgement number with which it has reported a gap */
 	__u32 gap_at;     /* time of the first such report */

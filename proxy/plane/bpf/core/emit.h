@@ -444,6 +444,7 @@ FUNCTION to_client(struct conn *c, struct step *s)
 	stamp(c, s, out);
 	if (found->pass)
 		note_passed(c, s);
+	note_reopening(c, s, out);
 	note_sent(c, out, sacked);
 	s->effects.send |= 1 << CLIENT;
 	return 0;

@@ -131,6 +131,16 @@ INLINE void note_client(struct conn *c, const struct step *s)
 
 /* ---- segments to the client ---- */
 
+/* note_reopening counts a request as continued when its window reopens. Otherwise the idle timeout could reset a client that has
+ * waited for a slow server, before its next bytes arrive. It must run before note_sent(). */
+INLINE void note_reopening(struct conn *c, const struct step *s, const struct segment *out)
+{
+	bool was_blocked = c->client.unanswered && !seq_after(c->sent.edge, c->sent.ack);
+
+	if (was_blocked && out->window && !out->len)
+		c->client.request_at = s->now;
+}
+
 /* note_sent records a segment to the client. Its SACK blocks end `sacked` bytes after its acknowledgement number. */
 INLINE void note_sent(struct conn *c, const struct segment *out, __u32 sacked)
 {

@@ -123,7 +123,8 @@ static __always_inline bool backlog_exceeds(__u32 cell, __u64 limit) { return !e
 #define PAYLOAD_QUOTA 3
 #define STATE_QUOTA 7
 
-#define CONNECTION_SHARE 4 /* one connection's taps may take the free space divided by this number */
+#define CONNECTION_SHARE 4              /* one connection's taps may take the free space divided by this number */
+#define BULK_RESERVE (EVENT_BYTES / 16) /* the free space that bulk taps may not take; one client's quotas leave more free */
 
 static __always_inline __u32 backlog_of_connection(const struct work *w) { return w->slot % BACKLOGS; }
 static __always_inline __u32 backlog_of_client(const struct entry *e)
@@ -261,7 +262,7 @@ static __always_inline bool has_room_for_tap(const struct work *w, const struct 
 		return true;
 	if (!w->step.effects.tap.len)
 		return has_room_for_event(e, bytes, STATE_QUOTA);
-	if (room < EVENT_BYTES / 16 && is_tap_bulk(&e->conn, &w->step))
+	if (room < BULK_RESERVE && is_tap_bulk(&e->conn, &w->step))
 		return false;
 	return extend_backlog(backlog_of_connection(w), sizeof(struct event) + bytes, room / CONNECTION_SHARE) &&
 	       has_room_for_event(e, bytes, PAYLOAD_QUOTA);
@@ -297,10 +298,10 @@ static __always_inline bool can_pause(const struct entry *e)
 	return c->phase == PHASE_SERVING && !is_closing && !e->stateful;
 }
 
-#define RELOAD_RESERVE (EVENT_BYTES / 8)
+#define RELOAD_RESERVE (CONNECTION_SHARE * CHUNKS * CHUNK) /* a connection's share of it holds the tap of one packet */
 
 /* must_await_daemon reports whether a packet is dropped during a reload, because its tap could be refused. The sender
- * retransmits the packet, whereas a lost tap would cost the connection its protection. The quotas are those of
+ * retransmits the packet, whereas a lost tap would cost the connection its protection. The limits are those of
  * has_room_for_tap(), for a ring buffer that is smaller by RELOAD_RESERVE, so the tap of a packet that passes has room. */
 __noinline int must_await_daemon(const struct work *w, const struct entry *e)
 {
@@ -310,7 +311,7 @@ __noinline int must_await_daemon(const struct work *w, const struct entry *e)
 
 	if (unread < UNSHARED_BYTES)
 		return false;
-	if (unread > EVENT_BYTES - RELOAD_RESERVE)
+	if (unread > EVENT_BYTES - RELOAD_RESERVE - BULK_RESERVE)
 		return true;
 	__u64 room = EVENT_BYTES - RELOAD_RESERVE - unread;
 

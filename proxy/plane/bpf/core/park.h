@@ -88,6 +88,10 @@ INLINE void pass_repeat(const struct conn *c, struct step *s)
 		s->in.len = length_of(repeated);
 }
 
+/* keeps_fin reports whether a parked server's FIN still counts after its RST. The client may be waiting for that FIN, which a
+ * new server would never send. With HTTP the daemon knows where a response ends, and takes the RST as the sign of a failure. */
+INLINE bool keeps_fin(const struct leg *leg, const struct step *s) { return has_closed(leg) && !s->policy.resumes; }
+
 /* parked_server_segment handles a server's segment on a parked connection. It records a FIN or RST, answers keep-alives, and
  * forwards retransmissions. New data are dropped; the server retransmits them later. */
 FUNCTION parked_server_segment(struct conn *c, struct step *s)
@@ -104,7 +108,8 @@ FUNCTION parked_server_segment(struct conn *c, struct step *s)
 		return 0;
 	note_bypassed_data(c, s);
 	if (is_server_reset(leg, in)) {
-		mark_reset(c, s->from);
+		if (!keeps_fin(leg, s))
+			mark_reset(c, s->from);
 	} else if (!(in->flags & (TCP_SYN | TCP_RST)) && is_acceptable_from_server(c, s)) {
 		note_parked_server(c, s);
 		if (in->flags & TCP_FIN && segment_end(in) == leg->snd_nxt)

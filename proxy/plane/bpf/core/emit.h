@@ -36,9 +36,10 @@ INLINE __u32 leg_ack(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
 	__u32 ack = is_estimated(c) ? leg->acked : c->client.acked;
+	bool is_difference_unreplicated = is_unconfirmed(c) && gate_holds(c) && !s->policy.stateful;
 
-	if (runs_free(c, l))
-		return leg->snd_nxt;
+	if (runs_free(c, l)) /* a successor that lacks the verdict would wait for these bytes to compare them */
+		return is_difference_unreplicated ? leg->acked : leg->snd_nxt;
 	if (s->from == CLIENT)
 		ack = seq_min(ack, s->in.ack); /* the client may send an old number, for example in a probe */
 	if (is_twin(c, l) && is_proving(c) && is_unconfirmed(c))

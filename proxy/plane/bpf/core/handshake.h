@@ -94,15 +94,12 @@ INLINE void repeated_syn(struct conn *c, struct step *s)
 	forward_syn(c, s, LEG1);
 }
 
-/* opening_syn handles a client's SYN while the connection opens. If no server answers for a second, the first SYN may have
- * been an old or forged one, and a SYN with another number replaces it. After an answer, a forged SYN must not end the handshake. The
- * client will then get a SYN-ACK, and reset the connection if the number is not its own. */
+/* opening_syn handles a client's SYN while the connection opens. If that lasts for LONG_HANDSHAKE, the first SYN may have been
+ * an old or forged one. Only then does a SYN with another number replace it, because that SYN may be forged too. */
 FUNCTION opening_syn(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	bool has_answer = has_answered(&c->leg[LEG0]) || has_answered(&c->leg[LEG1]);
-
-	if (s->in.seq != c->client.iss && !has_answer && s->now - c->opened_at >= PROBE_EVERY)
+	if (s->in.seq != c->client.iss && s->now - c->opened_at >= LONG_HANDSHAKE)
 		begin_opening(c, s);
 	if (s->in.seq != c->client.iss) {
 		s->effects.drop = DROP_OPENING;

@@ -33,6 +33,7 @@
 #define MIN_IDLE_TIMEOUT 1000 /* the lowest value of the key idle_timeout */
 #define GOODBYE_AFTER 3000    /* longest silence after which a backup's last bytes count as the rest of a response */
 #define CLOSE_DELAY 3000      /* longest wait of a primary's FIN for the comparison with a longer response */
+#define LONG_HANDSHAKE 4000   /* longer than a handshake waits for a silent second server (is_too_late) */
 #define FIN_REPEATS 7000      /* within this time, a nearby server retransmits a lost FIN five times */
 #define DAEMON_RESTART 10000  /* longest wait for a restarting daemon */
 #define ROUTES_SETTLE 120000  /* after a takeover, client data may still pass the former gateway (maximum RTO) */

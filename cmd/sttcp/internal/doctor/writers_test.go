@@ -76,6 +76,12 @@ func TestSecondInterface(t *testing.T) {
 				commands = check()[0].fix
 			}
 			labtest.Must(t, exec.Command("sh", "-ec", commands).Run())
+			labtest.WaitFor(t, func() bool { // a link drops its frames until the kernel has noticed the carrier
+				near, nearErr := exec.Command("ip", "link", "show", "eth1").Output()
+				far, farErr := neighbour.Run(t.Context(), "ip", "link", "show", "far")
+				labtest.Must(t, nearErr, farErr)
+				return strings.Contains(string(near), "state UP") && strings.Contains(far, "state UP")
+			})
 			ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 			defer cancel()
 			_, _ = neighbour.Dial(ctx, "tcp", "10.9.0.100:1") // only its ARP request matters

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	netlab "sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/types/conn"
 )
 
@@ -57,5 +59,40 @@ func TestClientDoesNotRead(t *testing.T) {
 	}
 	if n, err := io.Copy(io.Discard, c); n != int64(sent) || err != nil {
 		t.Errorf("the client got %d bytes (%v), want %d", n, err, sent)
+	}
+}
+
+// While the client pauses, the backup runs out of memory and drops a flight of the upload. The backup reads again only after it has
+// sent its response, so the backup must learn that the client's window has reopened. See may_ignore_window().
+func TestServerWithoutMemoryLearnsOfWindow(t *testing.T) {
+	t.Parallel()
+	const response, upload = 256 << 10, 32 << 10
+	l := newLab(t, false)
+	d := l.open(t, func(s *Service) { s.Stateful, s.LagLimit = true, time.Minute })
+	d.Switches.SetGate(0, true)
+	labtest.Must(t, d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(0, 0))
+	labtest.Must(t, l.client.SetPath(netlab.Path{Delay: 10 * time.Millisecond}), l.client.Sysctl("net.ipv4.tcp_rmem=4096 65536 65536"))
+	backups := make(chan *net.TCPConn, 1)
+	l.startServers(t, func(c net.Conn) {
+		server := c.(*net.TCPConn)
+		if server.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap() == l.server[1].Addr4() {
+			backups <- server
+		}
+		_ = server.SetWriteBuffer(16 << 10) // the client notices each error
+		_, _ = server.Write(make([]byte, response))
+		_, _ = io.CopyN(server, server, upload)
+	})
+	c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
+	backup := <-backups
+	labtest.WaitFor(t, func() bool { return tcpInfo(t, backup).Snd_wnd == 0 })
+
+	labtest.Must(t, backup.SetReadBuffer(1))
+	_, err := c.Write(make([]byte, upload))
+	labtest.Must(t, err)
+	labtest.WaitFor(t, func() bool { return tcpInfo(t, c).Snd_wnd == 0 })
+
+	labtest.Must(t, c.SetReadDeadline(time.Now().Add(patience)))
+	if n, err := io.CopyN(io.Discard, c, response+upload); err != nil {
+		t.Errorf("the client got %d of %d bytes: %v", n, response+upload, err)
 	}
 }

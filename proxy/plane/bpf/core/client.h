@@ -94,6 +94,19 @@ FUNCTION forward_sack(const struct conn *c, struct step *s, __u32 l, __u32 left,
 	return 0;
 }
 
+/* may_ignore_window reports whether leg l may ignore the open window in the step's bare ACK, and would then never send again.
+ *
+ * A server that is short of memory drops data and takes back its window, so the ACKs get lower sequence numbers than the dropped
+ * data had. Most versions of Linux take a window only from a segment with the highest number so far (SND.WL1), or from one that
+ * acknowledges new data. Other versions reject the highest number (acceptable_seq). So the server needs an ACK with each number. */
+INLINE bool may_ignore_window(const struct conn *c, struct step *s, __u32 l, __u32 seq)
+{
+	const struct leg *leg = leg_at(c, l);
+	bool is_lowered = seq_after(c->client.snd_nxt, seq) && seq_after(c->client.snd_nxt, common_edge(c));
+
+	return is_lowered && leg->acked == leg->snd_nxt && out_to_leg(s, l)->window;
+}
+
 /* forward sends the client's segment to a server. */
 FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 {
@@ -102,6 +115,7 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 	const struct segment *in = &s->in;
 	struct segment *out = out_to_leg(s, l);
 	__u32 seq = in->seq, end = segment_end(in);
+	bool is_bare_ack = end == seq && !(in->flags & TCP_SYN) && !seq_after(c->sent.ack, seq);
 
 	if (!is_live(leg) || awaits_closed_primary(c, s, l))
 		return 0;
@@ -109,11 +123,13 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 		return 0;
 	/* If the data plane has closed the client's window, the client sends ACKs with an older sequence number. The server
 	 * would ignore the window in such a segment (SND.WL1: RFC 9293, 3.10.7.4), so the data plane uses the current number. */
-	if (end == seq && !(in->flags & TCP_SYN) && !seq_after(c->sent.ack, seq))
+	if (is_bare_ack)
 		seq = end = acceptable_seq(leg, seq_max(seq, leg->rcv_nxt));
 	to_leg(c, s, l, seq, in->flags & ~(TCP_ECE | TCP_CWR));
 	out->seq = seqmap_seq(&leg->to_server, seq, end);
 	out->len = in->len;
+	if (is_bare_ack && may_ignore_window(c, s, l, seq))
+		probe_first(s, l, c->client.snd_nxt - seq, TCP_ACK);
 	if (!in->sacks || !gets_client_sacks(c, s, l) || hides_gap(c, s, l))
 		return 0;
 	__u32 first = is_misleading_dsack(c, s, l) ? 1 : 0;

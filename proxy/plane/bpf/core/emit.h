@@ -174,8 +174,11 @@ INLINE void add_own_sacks(const struct conn *c, struct step *s, __u32 l)
 }
 
 /* acceptable_seq limits the sequence number of a bare ACK to a server's window, as tcp_acceptable_seq() of Linux does. A server that
- * is short of memory takes back its window, and then ignores each segment beyond that window (RFC 9293, 3.10.7.4). */
+ * is short of memory takes back its window, and may then ignore each segment beyond that window (RFC 9293, 3.10.7.4). */
 INLINE __u32 acceptable_seq(const struct leg *leg, __u32 seq) { return seq_min(seq, seq_max(leg->rcv_edge, leg->rcv_nxt)); }
+
+/* cancel_probe undoes probe_first(), because the step's segment to leg l is replaced or not sent. */
+INLINE void cancel_probe(struct step *s, __u32 l) { s->effects.twice &= ~(1 << (l & 1)); }
 
 /* to_leg sends a server a segment without payload. seq is in the client's numbers. */
 FUNCTION to_leg(struct conn *c, struct step *s, __u32 l, __u32 seq, __u32 flags)
@@ -185,6 +188,7 @@ FUNCTION to_leg(struct conn *c, struct step *s, __u32 l, __u32 seq, __u32 flags)
 	struct segment *out = out_to_leg(s, l);
 	__u32 ack = leg_ack(c, s, l), edge = leg_edge(c, s, l, ack);
 
+	cancel_probe(s, l);
 	out->seq = seqmap_seq(&leg->to_server, seq, seq);
 	out->ack = seqmap_ack(&leg->from_server, ack);
 	out->flags = flags;
@@ -208,11 +212,11 @@ INLINE int acknowledge_leg(struct conn *c, struct step *s, __u32 l)
 	return to_leg(c, s, l, acceptable_seq(leg_at(c, l), c->client.snd_nxt), TCP_ACK);
 }
 
-/* probe_first sends leg l the step's segment twice: first as a probe, with a sequence number that is lower by `back`. */
-INLINE void probe_first(struct step *s, __u32 l, __u32 back, __u8 flags)
+/* probe_first sends leg l the step's segment twice: first as a probe, with a sequence number that differs by `offset`. */
+INLINE void probe_first(struct step *s, __u32 l, __s32 offset, __u8 flags)
 {
 	s->effects.twice |= 1 << (l & 1);
-	s->effects.probe_seq[leg_index(l)] = out_to_leg(s, l)->seq - back;
+	s->effects.probe_seq[leg_index(l)] = out_to_leg(s, l)->seq + offset;
 	s->effects.probe_flags = flags;
 }
 
@@ -270,6 +274,7 @@ FUNCTION add_header(struct conn *c, struct step *s, __u32 l)
 		to_leg(c, s, l, c->client.iss + 1, TCP_ACK);
 	if (!has_bit(s->effects.send, l & 1) || out->len || out->flags & TCP_RST)
 		return 0;
+	cancel_probe(s, l);
 	out->seq = leg->to_server.at + leg->to_server.before;
 	out->flags = TCP_ACK | TCP_PSH;
 	s->effects.headers |= 1 << (l & 1);
@@ -498,7 +503,7 @@ INLINE void abort_leg(struct conn *c, struct step *s, __u32 l, __u32 seq)
 	set_leg_state(c, l, LEG_DROPPED);
 	reset_leg(c, s, l, seq);
 	if (s->policy.stateful && owes_ack)
-		probe_first(s, l, seq - leg_at(c, l)->rcv_nxt + 2, TCP_ACK | TCP_FIN);
+		probe_first(s, l, leg_at(c, l)->rcv_nxt - 2 - seq, TCP_ACK | TCP_FIN);
 }
 
 /* abort_all resets the client and both servers. */

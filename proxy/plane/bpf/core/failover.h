@@ -56,7 +56,7 @@ FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
 	bool server_has_reset = s->from == (l & 1) && s->in.flags & TCP_RST;
 
 	set_leg_state(c, l, state);
-	s->effects.twice &= ~(1 << (l & 1));
+	cancel_probe(s, l);
 	if (!server_has_reset)
 		reset_leg(c, s, l, leg->rcv_nxt);
 	if (is_primary(c, l) && is_live(other_leg(c, l)))

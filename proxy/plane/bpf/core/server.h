@@ -154,16 +154,6 @@ INLINE bool must_probe_client(const struct conn *c, const struct step *s)
 	return s->found.is_probe || (!s->found.pass && (is_estimated(c) || is_beyond_window));
 }
 
-/* ignores_window reports whether a server probes a window that is open. A server without memory closes its own window
- * and drops data. The client then sends lower sequence numbers than before, so the server ignores the client's window
- * (SND.WL1). It needs an ACK with the highest number. */
-INLINE bool ignores_window(const struct conn *c, const struct step *s, const struct leg *leg)
-{
-	bool has_dropped_data = is_full(c, leg) && seq_after(c->client.snd_nxt, leg->rcv_nxt);
-
-	return s->found.is_probe && has_dropped_data && seq_after(c->client.edge, leg->snd_nxt);
-}
-
 /* pass_payload lets as much of a server's payload pass as the client may get. The later stages see only that part. */
 INLINE void pass_payload(const struct conn *c, struct step *s)
 {
@@ -186,7 +176,6 @@ INLINE bool shows_gap(const struct conn *c, const struct step *s)
 FUNCTION answer_server(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	const struct leg *leg = leg_at(c, s->from);
 	struct findings *found = &s->found;
 	__u32 end = segment_end(&s->in);
 	bool advances = end != s->in.seq || found->is_new;
@@ -194,7 +183,7 @@ FUNCTION answer_server(struct conn *c, struct step *s)
 
 	if (advances && client_has_it)
 		return acknowledge_leg(c, s, s->from);
-	if (shows_gap(c, s) || ignores_window(c, s, leg))
+	if (shows_gap(c, s))
 		acknowledge_leg(c, s, s->from);
 	if (s->in.len)
 		pass_payload(c, s);

@@ -26,7 +26,7 @@ INLINE void carry_client_data(const struct conn *c, struct step *s, __u32 l)
 	out->window = s->in.window;
 	out->flags = s->in.flags & (TCP_ACK | TCP_PSH | TCP_URG | TCP_FIN);
 	out->len = s->in.len;
-	probe_first(s, l, FAR, out->flags);
+	probe_first(s, l, -FAR, out->flags);
 }
 
 /* may_carry_data reports whether a probe may carry the client's data. Such data are not recorded as forwarded. So they must

@@ -89,7 +89,7 @@ func TestServerWithoutMemoryLearnsOfWindow(t *testing.T) {
 	labtest.Must(t, backup.SetReadBuffer(1))
 	_, err := c.Write(make([]byte, upload))
 	labtest.Must(t, err)
-	labtest.WaitFor(t, func() bool { return tcpInfo(t, c).Snd_wnd == 0 })
+	labtest.WaitFor(t, func() bool { return tcpInfo(t, c).Total_retrans > 0 })
 
 	labtest.Must(t, c.SetReadDeadline(time.Now().Add(patience)))
 	if n, err := io.CopyN(io.Discard, c, response+upload); err != nil {

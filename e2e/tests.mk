@@ -133,11 +133,12 @@ test-full-packages: lab
 	@$(TEST_FULL) -p=1 -parallel=3 $(SEQUENTIAL) $(TOOLS)
 
 # These tests fill large tables or keep both cores busy, so they run one at a time, and without the race detector.
-LARGE_UNITS     := '^Test(LargestBudget|Million|ManySourceAddresses)$$'
+LARGE_UNITS     := '^Test(LargestBudget|Million|ManySourceAddresses|LongResponseNeedsLittleMemory)$$'
 LARGE_SCENARIOS := '^Test(Maxima|Largest.*|MillionInCluster|IdleCrowd|CrowdJoins|LongDifferentResponse|ResumeBeyondOneGiB|TLSIdleMemory)$$'
 test-full-large: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	$(TEST_FULL) -p=1 -parallel=1 -run=$(LARGE_UNITS)\|$(LARGE_SCENARIOS) sttcp/proxy/streams/checkpoint sttcp/proxy/plane/datapath $(SCENARIOS)
+	$(TEST_FULL) -p=1 -parallel=1 -run=$(LARGE_UNITS)\|$(LARGE_SCENARIOS) \
+	  sttcp/cmd/sttcp/internal/try sttcp/proxy/streams/checkpoint sttcp/proxy/plane/datapath $(SCENARIOS)
 
 test-full-race: lab
 	$(INSTALL) $(FULL_PACKAGES)

@@ -73,7 +73,7 @@ func randomBlock(seed byte) []byte {
 	return block
 }
 
-func TestMemoryIsBounded(t *testing.T) {
+func TestLongResponseNeedsLittleMemory(t *testing.T) {
 	const limit = 64 << 20
 	blocks := labtest.Size(100, 10_000, 10_000)
 	for name, c := range map[string]struct {

@@ -49,6 +49,8 @@ func reloadAmidTaps(t *testing.T, s world.Setting, builds [2]string) {
 		service.Extra = world.WebKeys
 	case s.Has("tls"):
 		service.Extra += "\n" + site.Termination()
+		// The clients must set the pace. With the default buffers, the worker reads up to 32 MiB ahead, which can outrun a busy daemon.
+		w.Must(w.Lab.Host("g1").Sysctl("net.ipv4.tcp_rmem=4096 131072 262144", "net.ipv4.tcp_wmem=4096 16384 262144"))
 	case s.Has("cluster"):
 		config.Voters = []string{"g1", "g2"}
 	case s.Has("requests"):
@@ -78,22 +80,29 @@ func reloadAmidTaps(t *testing.T, s world.Setting, builds [2]string) {
 		}
 	}
 	goOn(1)
+	wantFollowed(w, clients, "before the reload")
 	w.Must(errors.Join(os.Remove(config.Program), os.Symlink(builds[1], config.Program)))
 	began := time.Now()
 	w.Operate("reload")
 	took := time.Since(began)
 	goOn(2 * clientBuffer / part)
 	t.Logf("the reload has taken %v, and the first client has paused for %v", took, clients[0].Stall(began))
+	wantFollowed(w, clients, "after the reload")
+	w.Must(w.Servers["s1"].Kill())
+	goOn((serverBuffer + 2*clientBuffer) / part)
+	w.End(clients...)
+}
+
+// wantFollowed checks that the daemon has missed no bytes of the clients' connections.
+func wantFollowed(w *world.World, clients []*rig.Client, when string) {
+	w.Helper()
 	for _, c := range clients {
 		listed, err := w.Connection(c.Conn)
 		w.Must(err)
 		if strings.Contains(listed.CannotJoin, "has missed") {
-			t.Errorf("after the reload, a connection is %+v", listed)
+			w.Errorf("%s, a connection is %+v", when, listed)
 		}
 	}
-	w.Must(w.Servers["s1"].Kill())
-	goOn((serverBuffer + 2*clientBuffer) / part)
-	w.End(clients...)
 }
 
 const (

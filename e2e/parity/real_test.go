@@ -30,8 +30,11 @@ type realServer struct {
 // realServers have the configuration of their Debian packages, but no limits on simultaneous clients.
 var realServers = []realServer{
 	{service{name: "nginx", port: 80, start: startNginx}, []kind{{name: "pages", session: overTCP(80, (*user).browse)}, {name: "a download", session: overTCP(80, (*user).fetch)}}},
-	{service{name: "sshd", port: 22, start: startScript("sshd.sh")}, []kind{{name: "a session", session: overProgram(ssh), differs: true}}},
-	{service{name: "telnetd", port: 23, start: startScript("telnetd.sh")}, []kind{{name: "a session", session: overProgram(telnet), differs: true}}},
+	{service{name: "sshd", port: 22, start: startScript("sshd.sh"), keys: "legs: 1"},
+		[]kind{{name: "a session", session: overProgram(ssh), differs: true}}},
+	// These servers greet with different host names, so a session may end with its primary. Hence they take turns, as behind HAProxy.
+	{service{name: "telnetd", port: 23, start: startScript("telnetd.sh"), keys: "protocol: telnet\nbalance: roundrobin"},
+		[]kind{{name: "a session", session: overProgram(telnet), differs: true}}},
 	{service{name: "sendmail", port: 25, start: startScript("sendmail.sh")}, []kind{{name: "mails", session: overTCP(25, (*user).mail)}}},
 }
 

@@ -325,6 +325,9 @@ INLINE bool lacks_syn_ack(const struct conn *c) { return c->client.acked == c->s
 /* is_overdue_reply reports whether a server's kernel should have replied by now. */
 INLINE bool is_overdue_reply(const struct leg *leg, __u32 now) { return leg->awaited && now - leg->awaited_at > PATIENCE; }
 
+/* owes_probe_reply reports whether a server stays silent although it has been probed. */
+INLINE bool owes_probe_reply(const struct leg *leg, __u32 now) { return leg->probes && is_overdue_reply(leg, now); }
+
 /* data_sent returns the end of the data that a server has sent, as far as the data plane knows. */
 INLINE __u32 data_sent(const struct leg *leg) { return has_closed(leg) ? leg->fin - 1 : leg->data_end; }
 

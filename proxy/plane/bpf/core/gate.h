@@ -94,6 +94,15 @@ INLINE bool twin_may_pass(const struct conn *c, const struct step *s, __u32 end)
 	return is_new && !is_below_floor;
 }
 
+/* twin_must_repair reports whether only the twin can retransmit what the client has lost behind an open gate, because the primary
+ * is silent. A lagging twin would otherwise get no further acknowledgement, and so could never catch up and replace the primary. */
+INLINE bool twin_must_repair(const struct conn *c, const struct step *s)
+{
+	bool is_comparable = is_proving(c) && seems_equal(c) && !is_estimated(c);
+
+	return owes_probe_reply(primary_leg(c), s->now) && is_comparable && !is_gate_closed(c, s);
+}
+
 /* deliverable_end returns the number up to which the client may get a server's payload. Unless that is after in.seq, the client
  * gets none of it. */
 FUNCTION deliverable_end(const struct conn *c, const struct step *s)
@@ -105,8 +114,8 @@ FUNCTION deliverable_end(const struct conn *c, const struct step *s)
 		return none;
 	if (may_exceed_window(c))
 		end = seq_min(end, window_limit(c));
-	if (is_splicing(c))
-		return is_primary(c, s->from) && !c->proof.has_floor ? seq_min(end, seq_min(c->proof.same, releasable(c, s))) : none;
+	if (is_splicing(c) || twin_must_repair(c, s))
+		return is_twin(c, s->from) && !c->proof.has_floor ? seq_min(end, seq_min(c->proof.same, releasable(c, s))) : none;
 	if (is_gate_closed(c, s)) {
 		end = seq_min(end, gated_end(c, s));
 		return is_primary(c, s->from) || twin_may_pass(c, s, end) ? end : none;

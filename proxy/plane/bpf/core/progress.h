@@ -12,7 +12,7 @@
  * down, so the unanswered probe must not count against this server. */
 INLINE bool were_both_silent(const struct leg *leg, const struct leg *other, __u32 now)
 {
-	return leg->probes && is_overdue_reply(leg, now) && time_after(leg->probed_at, other->received_at);
+	return owes_probe_reply(leg, now) && time_after(leg->probed_at, other->received_at);
 }
 
 /* has_missed_probes reports whether a server has left two probes unanswered for a second each. The other server must have

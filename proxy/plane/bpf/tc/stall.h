@@ -20,10 +20,8 @@ __noinline int awaits_data(const struct conn *c, const struct step *s)
 {
 	if (!c || !s)
 		return false;
-	bool is_primary_silent = primary_leg(c)->probes && is_overdue_reply(primary_leg(c), s->now);
-
-	if (lacks_delivered(c) && is_primary_silent)
-		return true; /* nobody repeats what the client has lost */
+	if (lacks_delivered(c) && owes_probe_reply(primary_leg(c), s->now))
+		return true; /* the primary does not repeat what the client has lost */
 	bool has_hole = has_gap(&c->passed.stream) && tracks_passed(c, s);
 
 	if (!has_hole && !is_splicing(c) && !client_lacks(c, &c->leg[LEG0]) && !client_lacks(c, &c->leg[LEG1]))

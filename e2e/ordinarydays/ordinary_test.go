@@ -21,6 +21,7 @@ package ordinarydays
 import (
 	"cmp"
 	"context"
+	"flag"
 	"fmt"
 	"log"
 	"maps"
@@ -68,7 +69,7 @@ func TestOrdinaryDays(t *testing.T) {
 	sum := &summary{seeds: map[string][]uint64{}}
 	var begun atomic.Uint64
 	var labs sync.WaitGroup
-	for range labsAtOnce {
+	for range min(labsAtOnce, allowedParallel()) {
 		labs.Go(func() {
 			for n := begun.Add(1) - 1; isWanted(n); n = begun.Add(1) - 1 {
 				seed := first + n*stride
@@ -82,6 +83,9 @@ func TestOrdinaryDays(t *testing.T) {
 		shrinkAndPrint(t, v)
 	}
 }
+
+// allowedParallel returns the flag -parallel. `make test-timing` sets it to 1, so that no other lab delays a trial.
+func allowedParallel() int { return flag.Lookup("test.parallel").Value.(flag.Getter).Get().(int) }
 
 // TestKeptTrials plays the trials that have once failed, or the files that match STTCP_TRIAL.
 func TestKeptTrials(t *testing.T) {

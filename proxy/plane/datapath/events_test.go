@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"errors"
+	"io"
 	"net/netip"
 	"testing"
 	"time"
@@ -127,6 +128,29 @@ func TestFloodDuringReloadPausesNoBystander(t *testing.T) {
 	}
 	if n := drops(t, d, "reloading"); n > 0 {
 		t.Errorf("%d packets of the bystander were dropped", n)
+	}
+}
+
+// The time for which a reload drops a connection's data counts as a stall.
+func TestPauseInReloadIsStall(t *testing.T) {
+	l := newLab(t, true)
+	d := l.open(t, func(s *Service) { s.Legs, s.HasSession = 1, true })
+	l.echo(t)
+	c := l.client.dial(t, service4)
+	message := make([]byte, 16<<10)
+	for drops(t, d, "reloading") == 0 {
+		d.EventReader.announceLeaving()
+		_, err := c.Write(message)
+		labtest.Must(t, err, c.SetReadDeadline(time.Now().Add(time.Second)))
+		_, _ = io.ReadFull(c, message) // times out when the ring buffer is full
+	}
+	r := l.events(t, d)
+	labtest.Must(t, c.SetReadDeadline(time.Now().Add(patience)))
+	labtest.Must(t, c.CloseWrite())
+	_, err := io.Copy(io.Discard, c)
+	labtest.Must(t, err)
+	if e := <-r.ended; e.Stall < time.Second/2 {
+		t.Errorf("the reported stall is %v, but the client has waited for over a second", e.Stall)
 	}
 }
 

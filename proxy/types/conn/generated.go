@@ -415,7 +415,7 @@ type WaitCause uint8
 // The values of WaitCause.
 const (
 	WaitPlain    WaitCause = 0 // the sequence numbers show whether it waits
-	WaitHold     WaitCause = 1 // the gateway holds its request
+	WaitHold     WaitCause = 1 // the gateway holds its request, or drops payload during a reload
 	WaitResume   WaitCause = 2 // another server repeats its request, and has sent nothing new yet
 	WaitTakeover WaitCause = 3 // no payload has arrived since this gateway took over
 )

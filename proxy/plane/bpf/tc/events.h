@@ -274,18 +274,25 @@ static __always_inline bool is_reloading(const struct globals *set, __u32 now)
 	return set->left_at && now + COARSE - set->left_at < DAEMON_RESTART;
 }
 
+/* arriving_end returns, before the step, the end of a packet's payload in the numbers that the client sees. */
+static __always_inline __u32 arriving_end(const struct work *w, const struct conn *c)
+{
+	__u32 end = w->step.in.seq + w->step.in.len;
+
+	return w->from == CLIENT ? end : seqmap_seq(&leg_at(c, w->from)->from_server, end, end);
+}
+
 /* may_need_tap reports, before the step, whether a packet has payload that the daemon must see if it passes. */
 static __always_inline bool may_need_tap(const struct work *w, const struct conn *c)
 {
 	const struct step *s = &w->step;
-	const struct leg *leg = leg_at(c, w->from);
-	__u32 end = s->in.seq + s->in.len;
+	__u32 end = arriving_end(w, c);
 
 	if (!s->in.len || !is_tapped(c, s))
 		return false;
 	if (w->from == CLIENT)
 		return !is_skipped_to(&c->taps, REQUESTS, end);
-	return is_live(leg) && !is_skipped_to(&c->taps, RESPONSES, seqmap_seq(&leg->from_server, end, end));
+	return is_live(leg_at(c, w->from)) && !is_skipped_to(&c->taps, RESPONSES, end);
 }
 
 /* can_pause reports whether a pause costs a connection only time. A failover and a server's close have deadlines, and a stateful

@@ -332,8 +332,10 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct work *w
 		return TC_ACT_SHOT;
 	}
 	w->refusal = reserve_room(w, e, set);
-	if (!w->refusal && is_reloading(set, w->now) && must_await_daemon(w, e))
+	if (!w->refusal && is_reloading(set, w->now) && must_await_daemon(w, e)) {
 		w->refusal = DROP_RELOADING;
+		note_refused_payload(w, e);
+	}
 	if (w->refusal || !run_step(skb, w, e, set)) {
 		if (w->is_traced)
 			trace_drop(w, e, TRACE_DROPPED, w->refusal ? w->refusal : DROP_MALFORMED);

@@ -126,6 +126,22 @@ static __always_inline bool may_be_delayed(const struct work *w, const struct en
 	return w->now + COARSE - e->waits_since <= 2 * set->outage + FIRST_TIMEOUT + COARSE;
 }
 
+/* note_refused_payload begins a wait if the gateway drops new payload before the step, so that no sequence number shows it. */
+__noinline int note_refused_payload(const struct work *w, struct entry *e)
+{
+	if (!w || !e || e->wait_cause != WAIT_PLAIN)
+		return 0;
+	const struct conn *c = &e->conn;
+	__u32 passed = w->from == CLIENT ? c->client.snd_nxt : c->sent.end;
+
+	if (!seq_after(arriving_end(w, c), passed))
+		return 0;
+	e->wait_cause = WAIT_HOLD;
+	if (!e->waits_since)
+		e->waits_since = w->now;
+	return 0;
+}
+
 /* continue_wait handles a step of a connection that has a wait_cause. It returns true while that cause lasts. */
 __noinline int continue_wait(const struct work *w, struct entry *e, const struct globals *set)
 {

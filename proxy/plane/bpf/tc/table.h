@@ -138,7 +138,7 @@ struct transfer {
 /* Why a client may be waiting although its sequence numbers do not show that (stall.h). */
 enum wait_cause {
 	WAIT_PLAIN,    /* the sequence numbers show whether it waits */
-	WAIT_HOLD,     /* the gateway holds its request */
+	WAIT_HOLD,     /* the gateway holds its request, or drops payload during a reload */
 	WAIT_RESUME,   /* another server repeats its request, and has sent nothing new yet */
 	WAIT_TAKEOVER, /* no payload has arrived since this gateway took over */
 };

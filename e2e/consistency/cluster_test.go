@@ -187,6 +187,9 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	if err := errors.Join(h.KillAll(), c.waitStale(g, h, false), c.restart(c.Ctx, h), c.waitStale(g, h, true)); err != nil {
 		return err
 	}
+	if err := c.waitAnswered(g); err != nil {
+		return err
+	}
 	freeze := c.freezes.Add(1)
 	if _, err := g.Command(c.Ctx, "service", "freeze", c.store.name); err != nil {
 		return err
@@ -203,6 +206,31 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	}
 	c.lastReady.Store(freeze)
 	return nil
+}
+
+// waitAnswered waits until the gateway has seen a response on each open connection. After a takeover, a connection blocks a freeze
+// until its client uses the connection again: see docs/FAILURES.md. The clients continue, so the freeze still meets requests in flight.
+func (c *cluster) waitAnswered(g *rig.Gateway) error {
+	wasAnswered := map[uint64]bool{} // by the ID of the connection
+	return lab.Until(c.Ctx, "a response on each connection", func() error {
+		list, err := g.Admin.Connections(c.Ctx, admin.ConnFilter{})
+		if err != nil {
+			return err
+		}
+		var unanswered []string
+		for _, conn := range list.Connections {
+			if !conn.Unanswered {
+				wasAnswered[conn.ID] = true
+			}
+			if !wasAnswered[conn.ID] {
+				unanswered = append(unanswered, conn.Client)
+			}
+		}
+		if len(unanswered) > 0 {
+			return fmt.Errorf("the gateway has seen no response to %v", unanswered)
+		}
+		return nil
+	})
 }
 
 // waitStale waits until a server is stale, and its health checks have a result.

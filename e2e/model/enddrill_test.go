@@ -121,20 +121,44 @@ func TestAbandonedWriteIsNotConfirmed(t *testing.T) {
 	}
 }
 
-// The primary has stopped early, and its last bytes are late. They may differ, so the comparison must not end before they arrive.
+// A server has stopped early, and its last bytes are late. They may differ, so the comparison must not end before they arrive.
 func TestAbandonWaitsForLateBytes(t *testing.T) {
+	for name, short := range map[string]uint8{"primary": leg0, "backup": leg1} {
+		t.Run(name, func(t *testing.T) {
+			d := newDrillWithLateBytes(t, short)
+			d.wantAbandoned(false)
+			d.answer(short, 0, 5000, 0)
+			d.wantAbandoned(true)
+		})
+	}
+}
+
+// A backup that has reset its leg retransmits nothing, so the client must not wait for the late bytes.
+func TestResetEndsWaitForLateBytes(t *testing.T) {
+	d := newDrillWithLateBytes(t, leg1)
+	d.answer(leg1, 0, 0, flagRST)
+	d.command(commandPortOpen, leg1)
+	d.wantAbandoned(true)
+}
+
+// newDrillWithLateBytes returns a stateful connection whose client has left. One server has stopped after 5000 of 9000 bytes, and
+// only its FIN has arrived.
+func newDrillWithLateBytes(t *testing.T, short uint8) *drill {
 	d := newDrill(t, true)
 	d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, flags: flagACK | flagFIN, window: openWindow})
-	d.answer(leg1, 0, 9000, 0)
-	d.answer(leg0, 5000, 5000, flagFIN)
-	d.command(commandPortOpen, leg0)
+	d.answer(short^1, 0, 9000, 0)
+	d.answer(short, 5000, 5000, flagFIN)
+	d.command(commandPortOpen, u8(short))
+	return d
+}
+
+// wantAbandoned sends CommandAbandoned, and checks whether the data plane accepts that verdict.
+func (d *drill) wantAbandoned(want bool) {
+	d.t.Helper()
 	d.step.command.request_end = u32(drillFirst + d.asked)
-	for _, isCompared := range []bool{false, true} {
-		d.command(u8(conn.CommandAbandoned), 0)
-		if isAbandoned := d.conn.proof.is_abandoned != 0; isAbandoned != isCompared {
-			t.Fatalf("compared: %t; abandoned: %t", isCompared, isAbandoned)
-		}
-		d.answer(leg0, 0, 5000, 0)
+	d.command(u8(conn.CommandAbandoned), 0)
+	if got := d.conn.proof.is_abandoned != 0; got != want {
+		d.t.Fatalf("abandoned: %t, want %t", got, want)
 	}
 }
 

@@ -231,8 +231,11 @@ INLINE bool has_stopped_early(const struct conn *c, const struct step *s, __u32 
 	return leg->close_confirmed && has_sent_beyond(c, s, other_leg(c, l), data_sent(leg));
 }
 
-/* is_primary_compared reports whether the backup has matched all bytes of the primary. */
-INLINE bool is_primary_compared(const struct conn *c) { return !seq_after(data_sent(primary_leg(c)), c->proof.same); }
+/* is_compared reports whether the other server has matched all bytes that a server has sent. */
+INLINE bool is_compared(const struct conn *c, const struct leg *leg) { return !seq_after(data_sent(leg), c->proof.same); }
+
+/* awaits_backup_bytes reports whether the backup has sent bytes that are not compared yet, and that its TCP can still retransmit. */
+INLINE bool awaits_backup_bytes(const struct conn *c) { return !is_compared(c, backup_leg(c)) && !has_reset(backup_leg(c)); }
 
 /* seems_abandoned reports whether the client may be the reason why a stateful server has stopped early. Whether both servers have
  * executed the same requests is for the daemon to say, by COMMAND_ABANDONED or COMMAND_DIVERGED. */
@@ -247,8 +250,8 @@ FUNCTION seems_abandoned(const struct conn *c, const struct step *s)
 	if (!both_have_requests || is_reading)
 		return false;
 	if (has_stopped_early(c, s, !c->primary))
-		return true;
-	return has_stopped_early(c, s, c->primary) && is_primary_compared(c) && !c->sent.closed;
+		return !awaits_backup_bytes(c);
+	return has_stopped_early(c, s, c->primary) && is_compared(c, primary_leg(c)) && !c->sent.closed;
 }
 
 /* apply_abandoned carries out COMMAND_ABANDONED. The client gets the rest of the primary's stream. If that rest could confirm a write
@@ -273,7 +276,7 @@ INLINE void settle_early_stop(struct conn *c, struct step *s)
 
 /* settle_short_backup handles a stateful backup that has closed without sending the response that the primary has sent, and
  * that the gate holds. First the leg is reported, so that the daemon checks the server. If the server is healthy, it has
- * closed on purpose. */
+ * closed on purpose. Its bytes are still compared first: they may differ, or be shorter only in masked text. */
 INLINE void settle_short_backup(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -282,10 +285,10 @@ INLINE void settle_short_backup(struct conn *c, struct step *s)
 		return;
 	if (!has_sent_beyond(c, s, primary, data_sent(backup)))
 		return;
-	if (backup->close_confirmed)
-		settle_early_stop(c, s);
-	else
+	if (!backup->close_confirmed)
 		fail_leg(s, !c->primary, why_closed(backup, primary));
+	else if (!awaits_backup_bytes(c))
+		settle_early_stop(c, s);
 }
 
 /* gate_holds_fin reports whether a stateful primary's FIN must wait for the backup. Closing can be a server's response to a
@@ -304,7 +307,7 @@ INLINE void settle_stateful_fin(struct conn *c, struct step *s)
 {
 	if (!gate_holds_fin(c, s))
 		close_client(c, s, data_sent(primary_leg(c)));
-	else if (backup_goes_on(c, s) && seems_equal(c) && !gate_holds(c) && is_primary_compared(c))
+	else if (backup_goes_on(c, s) && seems_equal(c) && !gate_holds(c) && is_compared(c, primary_leg(c)))
 		settle_early_stop(c, s);
 	else if (!seems_equal(c) && s->from != DAEMON)
 		s->found.disputed = 1; /* the daemon reports the difference until the gate opens */

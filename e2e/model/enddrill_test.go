@@ -187,6 +187,23 @@ func closeDuringRecovery(t *testing.T, isClientFirst bool) {
 	d.wantPhase(conn.PhaseFinished)
 }
 
+// The backup has closed short of the bytes that the client has. A client that only waits must learn of that, although the RST is lost.
+func TestFailedFailoverReachesSilentClient(t *testing.T) {
+	d := newDrill(t, false)
+	d.answer(leg0, 0, 100, 0)
+	d.acknowledge(100, openWindow)
+	d.answer(leg0, 100, 100, flagRST)
+	d.wantPhase(conn.PhaseSplicing)
+	d.answer(leg1, 0, 50, flagFIN)
+	d.wantPhase(conn.PhaseClosed)
+	if d.command(commandRecheck, 0); !d.clientGets(flagACK) {
+		t.Fatal("the client gets no keep-alive")
+	}
+	if d.acknowledge(100, openWindow); !d.clientGets(flagRST) {
+		t.Error("the client's reply draws no RST")
+	}
+}
+
 // The client must learn of a kill even if no server ever answers. The legs stay until they have shown which server lacks data.
 func TestKillInStatefulRecovery(t *testing.T) {
 	d := newDrill(t, true)

@@ -148,8 +148,8 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
 }
 
 /* settle_reset is the stage that makes sure that a silent client learns of a reset. After a takeover the RST can have an outdated
- * number, and the RST of a kill can be lost. So each recheck sends a keep-alive, whose reply draws a RST with the right number
- * (closed_segment). A client that knows of the end replies with a RST. `former` is the phase before the step. */
+ * number, and the RST of a kill or a failed failover can be lost. So each recheck sends a keep-alive, whose reply draws a RST with
+ * the right number (closed_segment). A client that knows of the end replies with a RST. `former` is the phase before the step. */
 FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
 {
 	GIVEN(c, s);
@@ -159,7 +159,7 @@ FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
 		cancel_recheck(c);
 	} else if (former != PHASE_CLOSED) {
 		cancel_recheck(c);
-		if (is_estimated(c) || is_killed)
+		if (is_estimated(c) || is_killed || s->found.splice_failed)
 			request_recheck(c, s->now - s->policy.lag_limit); /* due at once */
 	} else if (c->waits && command_of(s) == COMMAND_RECHECK) {
 		probe_client(c, s, c->sent.ack, c->sent.ack);

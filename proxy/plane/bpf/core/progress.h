@@ -233,7 +233,8 @@ INLINE bool is_slow(const struct conn *c, const struct step *s, __u32 l)
 
 /* is_overtaken reports whether leg l is a stateless primary that has stalled in a download for a third of lag_limit, while
  * the backup has sent more. The servers then swap roles, which hides the pause as a proxy's buffers would. A swap keeps both
- * legs, so it need not wait for the full lag_limit.
+ * legs, so it need not wait for the full lag_limit. But only a record tells a successor of a swap, so in a cluster a standby
+ * must be listening (P3).
  *
  * The pause counts only up to the backup's last packet, to rule out a network outage. A backup whose bytes have waited throughout
  * an outage takes that time for its round trip. As the primary, that server would need many seconds to repair a loss. */
@@ -242,8 +243,9 @@ INLINE bool is_overtaken(const struct conn *c, const struct step *s, __u32 l)
 	bool in_download = !s->policy.stateful && is_primary(c, l) && is_download(c);
 	bool has_paused = time_after(other_leg(c, l)->received_at, leg_at(c, l)->behind_at + s->policy.lag_limit / 3);
 	bool backup_can_serve = other_leg(c, l)->lag == LAG_NONE && !is_only_one_not_up(s, l + 1);
+	bool is_standby_absent = s->policy.has_peers && !s->policy.needs_confirmation;
 
-	if (!in_download || !has_paused || !backup_can_serve || is_estimated(c))
+	if (!in_download || !has_paused || !backup_can_serve || is_estimated(c) || is_standby_absent)
 		return false;
 	return !is_irreplaceable(c, s, l) && lacks_reply(c, s, l);
 }

@@ -147,19 +147,21 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* settle_reset is the stage that makes sure that a silent client learns of a reset. After a takeover the RST can have an outdated
- * number, and the RST of a kill or a failed failover can be lost. So each recheck sends a keep-alive, whose reply draws a RST with
- * the right number (closed_segment). A client that knows of the end replies with a RST. `former` is the phase before the step. */
+/* settle_reset is the stage that makes sure that a silent client learns of a reset. The RST can be lost, or have a number that the
+ * client ignores. So each recheck sends a keep-alive, whose reply draws a RST with the right number (closed_segment). A client that
+ * knows of the end replies with a RST. A server's RST that passes at once is as reliable as on a direct connection, unless the
+ * client's numbers are estimated. `former` is the phase before the step. */
 FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
 {
 	GIVEN(c, s);
-	bool is_killed = command_of(s) == COMMAND_KILL && is_among(former, OPEN_PHASES);
+	bool passes_reset = input_of(s) == INPUT_SERVER_SEGMENT && s->in.flags & TCP_RST;
+	bool is_own_reset = is_among(former, OPEN_PHASES) && !passes_reset;
 
 	if (input_of(s) == INPUT_CLIENT_RESET || has_vanished(c)) {
 		cancel_recheck(c);
 	} else if (former != PHASE_CLOSED) {
 		cancel_recheck(c);
-		if (is_estimated(c) || is_killed || s->found.splice_failed)
+		if (is_estimated(c) || is_own_reset)
 			request_recheck(c, s->now - s->policy.lag_limit); /* due at once */
 	} else if (c->waits && command_of(s) == COMMAND_RECHECK) {
 		probe_client(c, s, c->sent.ack, c->sent.ack);

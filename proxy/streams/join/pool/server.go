@@ -80,12 +80,15 @@ func (s *Server) Admit(now time.Time, agenda *follow.Agenda) (next time.Time) {
 	if agenda.HasDue() {
 		return time.Time{} // connections woken by the last call may not be counted in logins yet
 	}
-	for room := s.Room(now); room > 0 && len(s.queue) > 0; room-- {
+	for room := s.Room(now); room > 0 && len(s.queue) > 0; {
 		c := s.queue[0]
 		s.queue[0] = nil
 		s.queue = s.queue[1:]
 		c.isQueued = false
-		c.conn.MarkDue()
+		if !c.conn.IsRemoved() {
+			c.conn.MarkDue()
+			room--
+		}
 	}
 	return time.Time{}
 }

@@ -239,10 +239,11 @@ func (c *tracked) dropAttempt() {
 	c.agenda.Ring() // a queued connection may begin
 }
 
-// stopJoining drops the connection's running join and its place in the maxconn queue, so that other connections can proceed.
+// stopJoining drops the connection's running join and its places in the queues, so that other connections can proceed.
 func (c *tracked) stopJoining() {
 	if c.attempt != nil {
 		c.dropAttempt()
 	}
+	c.choice.LeaveQueue()
 	c.choice.LeaveLine()
 }

@@ -40,8 +40,8 @@ type Choice struct {
 	conn    *follow.Conn
 	service *Service
 
-	isQueued bool    // the connection is in a Server.queue
-	waitedAt *Server // the server whose queue it was last in; cleared when a join begins
+	placeInQueue *list.Element // in waitedAt.queue, or nil
+	waitedAt     *Server       // the server whose queue it was last in; cleared when a join begins
 
 	placeInLine *list.Element // in Line.waiting, or nil
 	inLineSince time.Time
@@ -50,10 +50,10 @@ type Choice struct {
 // NewChoice returns the Choice of a new connection.
 func NewChoice(c *follow.Conn, s *Service) *Choice { return &Choice{conn: c, service: s} }
 
-// BeginAnew resets the connection's backoff and its NoRetry list, after Service.BeginAnew has emptied the queues.
+// BeginAnew resets the connection's backoff and its NoRetry list, and leaves the server's queue.
 func (c *Choice) BeginAnew() {
 	c.Retry = Retry{}
-	c.isQueued = false
+	c.LeaveQueue()
 }
 
 // Candidates returns the servers that could get a new leg: those that are up, have a weight, are not the
@@ -112,7 +112,7 @@ func (c *Choice) Choose(now time.Time, st *conn.Progress, n Need) *Server {
 	}
 	var candidates []balance.Candidate
 	for _, each := range n.Servers {
-		legs := c.service.plane.Legs(each.ID) + len(each.queue)
+		legs := c.service.plane.Legs(each.ID) + each.queue.Len()
 		if st.HasLegAt(each.ID) {
 			legs = max(legs-1, 0)
 		}
@@ -169,13 +169,20 @@ func (c *Choice) Stay(n Need, own *Server) {
 // QueueAt makes the connection wait until the chosen server has room for another login. Server.Admit wakes it.
 func (c *Choice) QueueAt(n Need, at *Server) {
 	c.takeTurn(n, at)
-	c.isQueued = true
 	c.waitedAt = at
-	at.queue = append(at.queue, c)
+	c.placeInQueue = at.queue.PushBack(c)
+}
+
+// LeaveQueue gives up the connection's turn to log in, if the connection waits for a turn.
+func (c *Choice) LeaveQueue() {
+	if c.IsQueued() {
+		c.waitedAt.queue.Remove(c.placeInQueue)
+		c.placeInQueue = nil
+	}
 }
 
 // IsQueued reports whether the connection waits for its turn to log in.
-func (c *Choice) IsQueued() bool { return c.isQueued }
+func (c *Choice) IsQueued() bool { return c.placeInQueue != nil }
 
 // BeginLogin records that a join begins at the chosen server. Server.NoteLogin or Server.CancelLogin must follow.
 func (c *Choice) BeginLogin(n Need, at *Server) {

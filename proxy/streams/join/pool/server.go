@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"container/list"
 	"net/netip"
 	"time"
 
@@ -28,7 +29,7 @@ type Server struct {
 	logins   int       // joins that connect or replay
 	failures int       // consecutive failures; while not 0, only one join runs at a time
 	pausedTo time.Time // no join begins before this time
-	queue    []*Choice // connections that wait for their turn
+	queue    list.List // of *Choice: connections that wait for their turn
 }
 
 // Room returns how many more joins may begin at the server now.
@@ -74,21 +75,21 @@ func (s *Server) hasFailedLately(now time.Time) bool {
 // Admit wakes as many queued connections as may start a join at the server. It returns the end of the server's backoff, or
 // zero if no timer is needed.
 func (s *Server) Admit(now time.Time, agenda *follow.Agenda) (next time.Time) {
-	if len(s.queue) > 0 && now.Before(s.pausedTo) {
+	if s.queue.Len() > 0 && now.Before(s.pausedTo) {
 		return s.pausedTo
 	}
 	if agenda.HasDue() {
 		return time.Time{} // connections woken by the last call may not be counted in logins yet
 	}
-	for room := s.Room(now); room > 0 && len(s.queue) > 0; {
-		c := s.queue[0]
-		s.queue[0] = nil
-		s.queue = s.queue[1:]
-		c.isQueued = false
-		if !c.conn.IsRemoved() {
-			c.conn.MarkDue()
-			room--
-		}
-	}
+	s.wakeQueued(s.Room(now))
 	return time.Time{}
+}
+
+// wakeQueued takes up to n connections from the head of the queue, and wakes them.
+func (s *Server) wakeQueued(n int) {
+	for range min(n, s.queue.Len()) {
+		c := s.queue.Front().Value.(*Choice)
+		c.LeaveQueue()
+		c.conn.MarkDue()
+	}
 }

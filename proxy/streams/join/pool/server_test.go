@@ -14,14 +14,14 @@ import (
 func TestAdmitSkipsEndedConnections(t *testing.T) {
 	agenda, server, now := follow.NewAgenda(), &Server{}, time.Now()
 	rules := session.NewRules(&configs.Service{Session: configs.Session{Replay: configs.ReplayLogin, Framing: configs.FramingRedis}})
-	enqueue := func(slot uint32) *follow.Conn {
-		c := follow.New(conn.ID{Slot: slot}, [2]uint32{}, rules, nil, agenda)
-		NewChoice(c, nil).QueueAt(Need{}, server)
+	enqueue := func(slot uint32) *Choice {
+		c := NewChoice(follow.New(conn.ID{Slot: slot}, [2]uint32{}, rules, nil, agenda), nil)
+		c.QueueAt(Need{}, server)
 		return c
 	}
 	server.NoteFailure(now)
-	agenda.Remove(enqueue(1))
-	next := enqueue(2)
+	enqueue(1).LeaveQueue()
+	next := enqueue(2).conn
 	enqueue(3)
 
 	server.Admit(now.Add(maxServerPause), agenda)

@@ -62,17 +62,14 @@ func (s *Service) StateOf(id uint16) conn.ServerState { return s.Server(id).Use 
 // MoveServer replaces the server at index i, because its host name resolves to a new address. Running joins to the old
 // address continue.
 func (s *Service) MoveServer(i int) {
-	for _, c := range s.Members[i].queue {
-		c.isQueued = false
-	}
+	s.Members[i].wakeQueued(s.Members[i].queue.Len())
 	s.Members[i] = &Server{Server: s.Servers[i], IsGone: s.States[i].Use.IsFailing()}
 }
 
-// BeginAnew resets the backoffs and login queues of all servers. Call Choice.BeginAnew for each connection too.
+// BeginAnew resets the backoffs of all servers. Call Choice.BeginAnew for each connection too.
 func (s *Service) BeginAnew() {
 	for _, each := range s.Members {
 		each.EndPause()
-		each.queue = nil
 	}
 }
 

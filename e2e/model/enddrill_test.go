@@ -141,6 +141,14 @@ func TestResetEndsWaitForLateBytes(t *testing.T) {
 	d.wantAbandoned(true)
 }
 
+// The digests are compared only at the mark. If the backup has closed before the mark, the client must not wait for that comparison.
+func TestUnreachableMarkEndsWaitForLateBytes(t *testing.T) {
+	d := newDrillWithLateBytes(t, leg1)
+	d.conn.proof.mark = drillFirst + 9000
+	d.answer(leg1, 0, 5000, 0)
+	d.wantAbandoned(true)
+}
+
 // newDrillWithLateBytes returns a stateful connection whose client has left. One server has stopped after 5000 of 9000 bytes, and
 // only its FIN has arrived.
 func newDrillWithLateBytes(t *testing.T, short uint8) *drill {
@@ -189,18 +197,47 @@ func closeDuringRecovery(t *testing.T, isClientFirst bool) {
 
 // The backup has closed short of the bytes that the client has. A client that only waits must learn of that, although the RST is lost.
 func TestFailedFailoverReachesSilentClient(t *testing.T) {
-	d := newDrill(t, false)
-	d.answer(leg0, 0, 100, 0)
-	d.acknowledge(100, openWindow)
-	d.answer(leg0, 100, 100, flagRST)
-	d.wantPhase(conn.PhaseSplicing)
-	d.answer(leg1, 0, 50, flagFIN)
-	d.wantPhase(conn.PhaseClosed)
-	if d.command(commandRecheck, 0); !d.clientGets(flagACK) {
-		t.Fatal("the client gets no keep-alive")
+	for name, endBackup := range map[string]func(d *drill){
+		"FIN": func(d *drill) { d.answer(leg1, 0, 50, flagFIN) },
+		"RST": func(d *drill) { d.answer(leg1, 0, 0, flagRST) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newDrill(t, false)
+			d.answer(leg0, 0, 100, 0)
+			d.acknowledge(100, openWindow)
+			d.answer(leg0, 100, 100, flagRST)
+			d.wantPhase(conn.PhaseSplicing)
+			endBackup(d)
+			d.wantPhase(conn.PhaseClosed)
+			if d.command(commandRecheck, 0); !d.clientGets(flagACK) {
+				t.Fatal("the client gets no keep-alive")
+			}
+			if d.acknowledge(100, openWindow); !d.clientGets(flagRST) {
+				t.Error("the client's reply draws no RST")
+			}
+		})
 	}
-	if d.acknowledge(100, openWindow); !d.clientGets(flagRST) {
-		t.Error("the client's reply draws no RST")
+}
+
+// Both servers have closed, the backup's masked text is shorter, and the primary resets before the daemon has applied the mask.
+func TestFINFollowsShorterBackup(t *testing.T) { wantServed(t, newSchedule(1248888521)) }
+
+// The client's FIN waits behind bytes that only the failed primary had.
+func TestUnreachableFINResetsClient(t *testing.T) {
+	d := newDrill(t, false)
+	d.answerBoth(0, 50)
+	d.acknowledge(50, openWindow)
+	d.answer(leg1, 50, 50, flagFIN)
+	d.conn.sent.closed, d.conn.sent.fin = 1, drillFirst+100+1
+	d.answer(leg0, 50, 50, flagRST)
+	d.acknowledge(50, openWindow)
+	d.wantPhase(conn.PhaseClosed)
+}
+
+// The only server dies within a request, and the tap that reports the parking is lost.
+func TestParkingIsReportedAgain(t *testing.T) {
+	if r := play(newJoinSchedule(1797130473), nil); r.err != nil {
+		t.Error(r.err)
 	}
 }
 

@@ -65,11 +65,12 @@ func (p *plane) checkRepeatIsNeeded() {
 
 // hasFailedWithoutLength reports whether the only server has failed during a response that declares no length. Either the
 // response was short, so that the server's FIN counted as its end (H5), or another server has not caught up within a few
-// seconds (H6).
+// seconds (H6). Or the client has got all bytes, and the server's RST has replaced a FIN that was waiting for the daemon.
 func (w *world) hasFailedWithoutLength() bool {
 	c, last := w.client, len(w.exchanges)
 	got := c.in.inOrder()
 	isInBody := bytes.Contains(got[bytes.LastIndexByte(got, terminator)+1:], []byte("\r\n\r\n"))
 	gotShortFIN := c.eof && c.message == last && isInBody && w.exchanges[last-1].response < longDownload
-	return w.facts.crashed && w.plan.endsWithClose && (gotShortFIN || w.facts.wasTooSlow)
+	gotResetForFIN := c.trouble == "reset" && c.message > last && w.facts.sawClose
+	return w.facts.crashed && w.plan.endsWithClose && (gotShortFIN || gotResetForFIN || w.facts.wasTooSlow)
 }

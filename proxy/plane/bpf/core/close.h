@@ -163,13 +163,16 @@ INLINE void settle_primary_close(struct conn *c, struct step *s)
 	close_client(c, s, data_sent(primary));
 }
 
+/* is_compared reports whether the other server has matched all bytes that a server has sent. */
+INLINE bool is_compared(const struct conn *c, const struct leg *leg) { return !seq_after(data_sent(leg), c->proof.same); }
+
 /* may_be_masked reports whether a backup that has closed early may still have sent a complete response. Text that is allowed
  * to differ (masked) can be shorter at the backup, and the daemon has not checked that yet. */
 INLINE bool may_be_masked(const struct conn *c, const struct step *s)
 {
-	__u32 end = data_sent(backup_leg(c));
-	bool awaits_masks = s->policy.has_masks && s->policy.daemon_runs && seems_equal(c) && seq_after(end, c->proof.same);
-	bool seems_cut_off = has_sent_beyond(c, s, primary_leg(c), end + SHORT_HEAD);
+	const struct leg *backup = backup_leg(c);
+	bool awaits_masks = s->policy.has_masks && s->policy.daemon_runs && seems_equal(c) && !is_compared(c, backup);
+	bool seems_cut_off = has_sent_beyond(c, s, primary_leg(c), data_sent(backup) + SHORT_HEAD);
 
 	return c->proof.state == PROOF_DISPUTED || (awaits_masks && !seems_cut_off);
 }
@@ -182,6 +185,16 @@ INLINE bool has_last_words(const struct conn *c, const struct step *s)
 	bool can_be_released = s->policy.daemon_runs && !is_estimated(c);
 
 	return !has_two_legs(c) && can_be_released && has_undelivered(c);
+}
+
+/* is_fin_out_of_reach reports whether the client's FIN waits for bytes that will never come: a former primary has set the FIN's number,
+ * and the only remaining server has closed before that number. */
+INLINE bool is_fin_out_of_reach(const struct conn *c)
+{
+	const struct leg *primary = primary_leg(c);
+	bool lacks_bytes = seq_after(c->sent.fin - 1, seq_max(c->sent.end, data_sent(primary)));
+
+	return has_sole_leg(c) && !is_splicing(c) && has_closed(primary) && lacks_bytes;
 }
 
 /* settle_stateless_close evaluates the FINs of a stateless service's servers. */
@@ -198,15 +211,19 @@ INLINE void settle_stateless_close(struct conn *c, struct step *s)
 		for (__u32 l = 0; l < LEGS; l++)
 			if (is_live(&c->leg[l]) && seq_after(data_sent(&c->leg[l]), c->sent.fin - 1))
 				fail_leg(s, l, LOST_DIFFERS); /* the server has sent data after the end of the client's stream */
+		if (is_fin_out_of_reach(c))
+			fail_leg(s, c->primary, LOST_ENDED);
 		return;
 	}
 	bool backup_ends_short = is_live(backup) && has_closed(backup) && has_sent_beyond(c, s, primary, data_sent(backup));
 	bool ends_anyway = (c->client.closed || has_closed(primary)) && !gate_holds(c);
 
-	if (backup_ends_short && !ends_anyway && !may_be_masked(c, s))
-		drop_short_backup(c, s);
-	else if (is_live(primary) && has_closed(primary))
+	if (backup_ends_short && !ends_anyway) {
+		if (!may_be_masked(c, s)) /* otherwise the FIN's number is unknown, because either response may yet be delivered */
+			drop_short_backup(c, s);
+	} else if (is_live(primary) && has_closed(primary)) {
 		settle_primary_close(c, s);
+	}
 }
 
 /* why_closed returns the reason to report to the daemon for a stateful server's FIN or RST. */
@@ -231,11 +248,15 @@ INLINE bool has_stopped_early(const struct conn *c, const struct step *s, __u32 
 	return leg->close_confirmed && has_sent_beyond(c, s, other_leg(c, l), data_sent(leg));
 }
 
-/* is_compared reports whether the other server has matched all bytes that a server has sent. */
-INLINE bool is_compared(const struct conn *c, const struct leg *leg) { return !seq_after(data_sent(leg), c->proof.same); }
+/* awaits_backup_bytes reports whether a backup that has closed has sent bytes whose comparison is still to come. Its TCP must be
+ * able to retransmit these bytes, and they must reach the mark at which the digests are compared. */
+INLINE bool awaits_backup_bytes(const struct conn *c)
+{
+	const struct leg *backup = backup_leg(c);
+	bool reaches_mark = !seq_after(c->proof.mark, data_sent(backup));
 
-/* awaits_backup_bytes reports whether the backup has sent bytes that are not compared yet, and that its TCP can still retransmit. */
-INLINE bool awaits_backup_bytes(const struct conn *c) { return !is_compared(c, backup_leg(c)) && !has_reset(backup_leg(c)); }
+	return !is_compared(c, backup) && !has_reset(backup) && reaches_mark;
+}
 
 /* seems_abandoned reports whether the client may be the reason why a stateful server has stopped early. Whether both servers have
  * executed the same requests is for the daemon to say, by COMMAND_ABANDONED or COMMAND_DIVERGED. */

@@ -244,8 +244,9 @@ INLINE bool is_overtaken(const struct conn *c, const struct step *s, __u32 l)
 	bool has_paused = time_after(other_leg(c, l)->received_at, leg_at(c, l)->behind_at + s->policy.lag_limit / 3);
 	bool backup_can_serve = other_leg(c, l)->lag == LAG_NONE && !is_only_one_not_up(s, l + 1);
 	bool is_standby_absent = s->policy.has_peers && !s->policy.needs_confirmation;
+	bool may_swap = backup_can_serve && !is_estimated(c) && !is_standby_absent;
 
-	if (!in_download || !has_paused || !backup_can_serve || is_estimated(c) || is_standby_absent)
+	if (!in_download || !has_paused || !may_swap)
 		return false;
 	return !is_irreplaceable(c, s, l) && lacks_reply(c, s, l);
 }

@@ -154,7 +154,8 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
 FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
 {
 	GIVEN(c, s);
-	bool passes_reset = input_of(s) == INPUT_SERVER_SEGMENT && s->in.flags & TCP_RST;
+	bool ends_failover = former == PHASE_SPLICING || s->found.splice_failed;
+	bool passes_reset = input_of(s) == INPUT_SERVER_SEGMENT && s->in.flags & TCP_RST && !ends_failover;
 	bool is_own_reset = is_among(former, OPEN_PHASES) && !passes_reset;
 
 	if (input_of(s) == INPUT_CLIENT_RESET || has_vanished(c)) {

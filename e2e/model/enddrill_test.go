@@ -234,6 +234,9 @@ func TestUnreachableFINResetsClient(t *testing.T) {
 	d.wantPhase(conn.PhaseClosed)
 }
 
+// The only server dies while the command that ends a freeze's parking is under way.
+func TestOutdatedReleaseKeepsParking(t *testing.T) { wantServed(t, newJoinSchedule(4474)) }
+
 // The only server dies within a request, and the tap that reports the parking is lost.
 func TestParkingIsReportedAgain(t *testing.T) {
 	if r := play(newJoinSchedule(1797130473), nil); r.err != nil {

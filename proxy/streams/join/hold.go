@@ -126,7 +126,7 @@ func (h *hold) settle(now time.Time, st *conn.Progress, n pool.Need, running *at
 		return
 	case st.Phase == conn.PhaseParked:
 		h.conn.Parking.IsEnding = true
-		h.conn.Send(conn.Command{Kind: conn.CommandRelease})
+		h.conn.Send(conn.Command{Kind: conn.CommandRelease, Resumes: !st.PrimaryLeg().Ended})
 		h.conn.WakeAt(now.Add(follow.RecheckSoon))
 		return
 	case h.mustPark(st) && h.conn.CanJoinNow():

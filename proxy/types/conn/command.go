@@ -11,6 +11,7 @@ package conn
 //	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, Digest
 //	CancelJoin                                      Attempt
 //	Park                                            Ends; or Attempt, Resumes
+//	Release                                         Resumes
 //	SkipRequests, SkipResponses, MarkIdle, Detach   Ends
 type Command struct {
 	Kind CommandKind
@@ -35,7 +36,7 @@ type Command struct {
 	Room               uint32    // further bytes that the joining server may send
 	SACK               [2]uint32 // offsets of that server's bytes that the daemon has received out of order
 	Replaces           bool      // the new leg replaces the old leg
-	Resumes            bool      // the new leg takes over in the middle of a request or response
+	Resumes            bool      // the new leg takes over in the middle of a request or response; with CommandRelease: the leg goes on
 	Digest             uint64    // the Sum of the Digest there
 }
 

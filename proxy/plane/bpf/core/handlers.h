@@ -202,7 +202,7 @@ INLINE int step_holding(struct conn *c, struct step *s)
 		enter(c, PHASE_PARKED);
 		return 0;
 	}
-	if (command_of(s) == COMMAND_END_HOLD || is_released(s))
+	if (command_of(s) == COMMAND_END_HOLD || is_released(c, s))
 		enter(c, PHASE_SERVING);
 	return serve(c, s);
 }
@@ -215,7 +215,7 @@ INLINE int step_splicing(struct conn *c, struct step *s) { return serve(c, s); }
  * closes an idle HTTP connection, settle_idle() then detaches the connection. */
 INLINE int step_parked(struct conn *c, struct step *s)
 {
-	if (is_released(s)) {
+	if (is_released(c, s)) {
 		unpark(c, s);
 		return serve(c, s);
 	}

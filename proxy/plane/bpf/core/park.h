@@ -59,12 +59,13 @@ INLINE void park_after_fin(struct conn *c, struct step *s)
 }
 
 /* is_released reports whether a hold or a parking ends. If no daemon runs, nobody would send COMMAND_RELEASE, so only a freeze
- * keeps the client waiting then. */
-INLINE bool is_released(const struct step *s)
+ * keeps the client waiting then. If the server has closed while the command was under way, the daemon decides again. */
+INLINE bool is_released(const struct conn *c, const struct step *s)
 {
 	bool is_abandoned = !s->policy.daemon_runs && !s->policy.frozen;
+	bool is_outdated = s->command.resumes && has_closed(primary_leg(c));
 
-	return command_of(s) == COMMAND_RELEASE || is_abandoned;
+	return (command_of(s) == COMMAND_RELEASE && !is_outdated) || is_abandoned;
 }
 
 /* unpark ends a parking without a new server. If the server has sent a RST meanwhile, its leg fails now. If it has sent a FIN,

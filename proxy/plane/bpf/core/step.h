@@ -132,9 +132,9 @@ struct command {
 	__u32 sack_from, sack_to;        /* COMMAND_ACKNOWLEDGE: offsets of a range that has arrived out of order */
 	__u32 random;                    /* COMMAND_JOIN: for the initial sequence number */
 	__u8 replaces;                   /* COMMAND_SWITCH_ON: drop the former leg */
-	__u8 resumes;                    /* COMMAND_SWITCH_ON: response_end lies within an exchange */
-	__u8 uncompared;                 /* COMMAND_DIFFERS, COMMAND_DIVERGED: see struct proof */
-	__u8 only_reads;                 /* COMMAND_ABANDONED: the open requests change no data */
+	__u8 resumes;    /* COMMAND_SWITCH_ON: response_end lies within an exchange; COMMAND_RELEASE: the leg goes on */
+	__u8 uncompared; /* COMMAND_DIFFERS, COMMAND_DIVERGED: see struct proof */
+	__u8 only_reads; /* COMMAND_ABANDONED: the open requests change no data */
 };
 
 /* How some bytes fit into a stream. */

@@ -187,7 +187,7 @@ INLINE bool has_last_words(const struct conn *c, const struct step *s)
 	return !has_two_legs(c) && can_be_released && has_undelivered(c);
 }
 
-/* is_fin_out_of_reach reports whether the client's FIN waits for bytes that will never come: a former primary has set the FIN's number,
+/* is_fin_out_of_reach reports whether the FIN to the client waits for bytes that will never come: a former primary has set its number,
  * and the only remaining server has closed before that number. */
 INLINE bool is_fin_out_of_reach(const struct conn *c)
 {
@@ -195,6 +195,16 @@ INLINE bool is_fin_out_of_reach(const struct conn *c)
 	bool lacks_bytes = seq_after(c->sent.fin - 1, seq_max(c->sent.end, data_sent(primary)));
 
 	return has_sole_leg(c) && !is_splicing(c) && has_closed(primary) && lacks_bytes;
+}
+
+/* settle_short_successor handles a new primary that has closed after fewer bytes than the former primary. Disputed bytes are a
+ * response of their own, which ends at this server's FIN. Otherwise the response is truncated, and must not look complete. */
+INLINE void settle_short_successor(struct conn *c, struct step *s)
+{
+	if (c->proof.state == PROOF_DISPUTED)
+		close_client(c, s, data_sent(primary_leg(c)));
+	else
+		fail_leg(s, c->primary, LOST_ENDED);
 }
 
 /* settle_stateless_close evaluates the FINs of a stateless service's servers. */
@@ -212,18 +222,16 @@ INLINE void settle_stateless_close(struct conn *c, struct step *s)
 			if (is_live(&c->leg[l]) && seq_after(data_sent(&c->leg[l]), c->sent.fin - 1))
 				fail_leg(s, l, LOST_DIFFERS); /* the server has sent data after the end of the client's stream */
 		if (is_fin_out_of_reach(c))
-			fail_leg(s, c->primary, LOST_ENDED);
+			settle_short_successor(c, s);
 		return;
 	}
 	bool backup_ends_short = is_live(backup) && has_closed(backup) && has_sent_beyond(c, s, primary, data_sent(backup));
 	bool ends_anyway = (c->client.closed || has_closed(primary)) && !gate_holds(c);
 
-	if (backup_ends_short && !ends_anyway) {
-		if (!may_be_masked(c, s)) /* otherwise the FIN's number is unknown, because either response may yet be delivered */
-			drop_short_backup(c, s);
-	} else if (is_live(primary) && has_closed(primary)) {
+	if (backup_ends_short && !ends_anyway && !may_be_masked(c, s))
+		drop_short_backup(c, s);
+	else if (is_live(primary) && has_closed(primary))
 		settle_primary_close(c, s);
-	}
 }
 
 /* why_closed returns the reason to report to the daemon for a stateful server's FIN or RST. */

@@ -141,7 +141,7 @@ FUNCTION parked_client_segment(struct conn *c, struct step *s)
 		forward(c, s, c->primary);
 	if (s->in.len && is_tapped(c, s)) /* a retransmission, which may complete a request that another server can get */
 		plan_tap(s, TAP_REQUEST, s->in.seq);
-	s->effects.tap.has_changed |= needs_repair;
+	s->effects.tap.has_changed = 1; /* the tap that has reported the parking can be lost */
 	s->found.reply |= seq_after(c->sent.ack, s->in.seq);
 	return 0;
 }

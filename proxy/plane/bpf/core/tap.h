@@ -108,9 +108,7 @@ INLINE bool is_carried_by_probes(const struct conn *c, const struct step *s)
 }
 
 /* report_hold is the stage that tells the daemon when a hold, a parking or a detachment begins or ends. `former` is the phase before
- * the step. A restarted daemon asks by COMMAND_RECHECK, and also learns whether the connection is idle.
- *
- * A tap can be lost, and only the daemon ends a parking. So the client's retransmissions and replies to keep-alives repeat the report. */
+ * the step. A restarted daemon asks by COMMAND_RECHECK, and also learns whether the connection is idle. */
 INLINE void report_hold(const struct conn *c, struct step *s, enum phase former)
 {
 	bool holds = is_among(c->phase, HELD_PHASES);
@@ -119,8 +117,6 @@ INLINE void report_hold(const struct conn *c, struct step *s, enum phase former)
 		s->effects.tap.has_changed |= holds || is_among(former, HELD_PHASES);
 	if (command_of(s) == COMMAND_RECHECK)
 		s->effects.tap.has_changed |= holds || c->client.is_idle;
-	if (c->phase == PHASE_PARKED && input_of(s) == INPUT_CLIENT_SEGMENT)
-		s->effects.tap.has_changed = 1;
 }
 
 /* report_tap is the stage that decides whether the daemon gets the step's payload. */

@@ -105,7 +105,7 @@ func TestInterruptedProgramIsSignalled(t *testing.T) {
 	if r := <-servers[1].requests; r == nil || r.Type != "signal" || firstString(r.Payload) != "TERM" {
 		t.Fatalf("got %+v, want the signal", r)
 	}
-	servers[1].exit(143)
+	servers[1].sendStatus(143) // the relay then disconnects, so closing the channel could fail
 	_ = b.servers[1].Conn.Wait()
 	b.expectDrift(1, tee.Interrupted)
 }

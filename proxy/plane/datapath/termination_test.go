@@ -358,12 +358,11 @@ func TestStandInIsClosed(t *testing.T) {
 
 	l.gateway.listen(t, netip.AddrPortFrom(netip.IPv4Unspecified(), port), nil)
 	for _, ln := range w.listeners {
-		// Close would not suffice, because a child process of another test shares the socket until its exec.
+		// The socket stops listening, but stays in the data plane's map.
 		raw, err := ln.(*net.TCPListener).SyscallConn()
 		labtest.Must(t, err)
 		labtest.Must(t, raw.Control(func(fd uintptr) { err = unix.Shutdown(int(fd), unix.SHUT_RD) }))
 		labtest.Must(t, err)
-		ln.Close()
 	}
 	_, err = w.try(serviceTicket(callerAt(vip, 40000)))
 	wantRefused(t, "stand-ins without a listener", err)

@@ -717,7 +717,7 @@ static __always_inline __u32 link_header_len(__u32 ifindex)
 	return header && *header == NO_LINK_HEADER ? 0 : sizeof(struct ethhdr);
 }
 
-/* assign gives a packet to the socket for its IP version in a map of listeners. It returns false if there is none. */
+/* assign gives a packet to the socket for its IP version in a map of listeners. It returns false if no such socket listens. */
 static __always_inline bool assign(struct bpf_sk_lookup *ctx, void *sockets)
 {
 	__u32 ip6 = ctx->family == AF_INET6;
@@ -725,9 +725,10 @@ static __always_inline bool assign(struct bpf_sk_lookup *ctx, void *sockets)
 
 	if (!listener)
 		return false;
-	bpf_sk_assign(ctx, listener, 0);
+	long err = bpf_sk_assign(ctx, listener, 0);
+
 	bpf_sk_release(listener);
-	return true;
+	return !err;
 }
 
 /* is_for_worker reports whether a packet to a service must go to the worker. Connections that were opened before the service

@@ -69,7 +69,8 @@ func Boot(ctx context.Context, h *lab.Host, onKernel, kernel string, cards ...Ca
 		return nil, fmt.Errorf("prepare the machine of %s: %w", h.Name, err)
 	}
 	cmd := exec.Command(onKernel, kernel, script)
-	cmd.Env = append(cmd.Environ(), "CPUS=1", "TMPDIR="+h.Lab.Dir, "DEVICES="+m.devices(cards))
+	// With high-resolution timers, Linux logs a warning if a busy host pauses QEMU within a timer interrupt (hrtimer_interrupt).
+	cmd.Env = append(cmd.Environ(), "CPUS=1", "CMDLINE=highres=off", "TMPDIR="+h.Lab.Dir, "DEVICES="+m.devices(cards))
 	qemu, err := h.Start("console", cmd)
 	if err != nil {
 		return nil, err

@@ -70,7 +70,9 @@ func (w *world) hasFailedWithoutLength() bool {
 	c, last := w.client, len(w.exchanges)
 	got := c.in.inOrder()
 	isInBody := bytes.Contains(got[bytes.LastIndexByte(got, terminator)+1:], []byte("\r\n\r\n"))
-	gotShortFIN := c.eof && c.message == last && isInBody && w.exchanges[last-1].response < longDownload
+	gotFINInLastBody := c.eof && c.message == last && isInBody
+	gotShortFIN := gotFINInLastBody && w.exchanges[last-1].response < longDownload
 	gotResetForFIN := c.trouble == "reset" && c.message > last && w.facts.sawClose
-	return w.facts.crashed && w.plan.endsWithClose && (gotShortFIN || gotResetForFIN || w.facts.wasTooSlow)
+	couldNotResume := gotShortFIN || gotResetForFIN || w.facts.wasTooSlow
+	return w.facts.crashed && w.plan.endsWithClose && couldNotResume
 }

@@ -8,6 +8,7 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/streams/join/pool"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -34,6 +35,20 @@ func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
 	j.Tick(time.Now())
 	if !j.HasLostRequest(closedByServer(id, 0)) {
 		t.Error("the request does not count as unanswered")
+	}
+}
+
+// A connection that has ended must not take the turn of the connections behind it.
+func TestEndedConnectionLeavesLoginQueue(t *testing.T) {
+	j := newHTTPJoiner(emptyPlane{})
+	id := conn.ID{Slot: 1}
+	j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET / HTTP/1.1\r\n\r\n")}})
+	c := j.table.find(id)
+	c.choice.QueueAt(pool.Need{}, &pool.Server{})
+	c.conn.MarkDue()
+	j.Tick(time.Now())
+	if c.choice.IsQueued() {
+		t.Error("the connection is still queued")
 	}
 }
 

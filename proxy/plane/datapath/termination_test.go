@@ -365,6 +365,14 @@ func TestStandInIsClosed(t *testing.T) {
 		labtest.Must(t, err)
 	}
 	_, err = w.try(serviceTicket(callerAt(vip, 40000)))
+	wantRefused(t, "stand-ins with a socket that no longer listens", err)
+	_, err = l.client.connect(vip)
+	wantRefused(t, "termination with a socket that no longer listens", err)
+
+	for _, ln := range w.listeners {
+		labtest.Must(t, ln.Close())
+	}
+	_, err = w.try(serviceTicket(callerAt(vip, 40001)))
 	wantRefused(t, "stand-ins without a listener", err)
 	_, err = l.client.connect(vip)
 	wantRefused(t, "termination without a listener", err)

@@ -15,12 +15,30 @@ import (
 
 // promise is a pause that README.md or docs/FAILURES.md names, for a service with two legs and the default timers.
 type promise struct {
-	name   string
-	keys   string // of the service
-	fault  rig.Fault
-	victim func(*world.World) *lab.Host
-	pause  time.Duration
+	name     string
+	workload workload
+	keys     string // of the service
+	fault    rig.Fault
+	victim   func(*world.World) *lab.Host
+	pause    time.Duration
 }
+
+// workload is the servers' program, and the request that client number n repeats.
+type workload struct {
+	serve world.StartServer
+	ask   func(c *rig.Conn, n int) error
+}
+
+var (
+	equalResponses = workload{world.TestServer(80), askForEcho}
+	// datedResponses differ in their Date header if a new second begins between the two servers' responses.
+	datedResponses = workload{(&world.WebDialog{IsNameless: true}).Serve, askForPage}
+	// maskedResponses always differ in the server's name.
+	maskedResponses = workload{(&world.WebDialog{}).Serve, askForPage}
+)
+
+func askForEcho(c *rig.Conn, n int) error { return c.Ask(fmt.Sprint("say ", n), fmt.Sprint(n)) }
+func askForPage(c *rig.Conn, n int) error { return (&world.WebDialog{Address: lab.VIP4}).Ask(c, n) }
 
 func primary(w *world.World) *lab.Host { return w.PrimaryHost() }
 func backup(w *world.World) *lab.Host  { return w.Lab.Host(rig.OtherServer(primary(w).Name)) }
@@ -33,19 +51,20 @@ const (
 )
 
 var promises = []promise{
-	{"server killed", "", rig.Killed, primary, 300 * time.Millisecond},
-	{"server cut off", "", rig.CutOff, primary, 600 * time.Millisecond},
-	{"server cut off, HTTP checks", "protocol: http\nlegs: 2", rig.CutOff, primary, 2800 * time.Millisecond},
-	{"server hangs", "", rig.Paused, primary, 4 * time.Second},
-	{"stateful primary killed", stateful, rig.Killed, primary, 300 * time.Millisecond},
-	{"stateful backup killed", stateful, rig.Killed, backup, 300 * time.Millisecond},
-	{"stateful primary loses power", stateful, rig.PoweredOff, primary, 3 * time.Second},
-	{"stateful primary loses power, rare checks", stateful + rareChecks, rig.PoweredOff, primary, 3 * time.Second},
-	{"daemon killed", "", rig.DaemonKilled, gateway, 100 * time.Millisecond},
-	{"gateway dies", "", rig.PoweredOff, gateway, 1900 * time.Millisecond}, // 0.9 s if the takeover precedes the third retransmission
-	{"gateway of a stateful service dies", stateful, rig.PoweredOff, gateway, 1900 * time.Millisecond},
-	{"gateway stopped", "", rig.ShutDown, gateway, 300 * time.Millisecond},
-	{"switchover", "", rig.Switchover, gateway, 300 * time.Millisecond},
+	{"server killed", datedResponses, "", rig.Killed, primary, 300 * time.Millisecond},
+	{"server cut off", datedResponses, "", rig.CutOff, primary, 600 * time.Millisecond},
+	{"server cut off, HTTP checks", datedResponses, "protocol: http\nlegs: 2", rig.CutOff, primary, 2800 * time.Millisecond},
+	{"server hangs", datedResponses, "", rig.Paused, primary, 4 * time.Second},
+	{"stateful primary killed", datedResponses, stateful, rig.Killed, primary, 300 * time.Millisecond},
+	{"stateful backup killed", datedResponses, stateful, rig.Killed, backup, 300 * time.Millisecond},
+	{"stateful primary loses power", datedResponses, stateful, rig.PoweredOff, primary, 3 * time.Second},
+	{"stateful primary loses power, rare checks", datedResponses, stateful + rareChecks, rig.PoweredOff, primary, 3 * time.Second},
+	{"daemon killed", equalResponses, "", rig.DaemonKilled, gateway, 100 * time.Millisecond},
+	{"daemon killed, masked responses", maskedResponses, world.WebKeys, rig.DaemonKilled, gateway, 900 * time.Millisecond},
+	{"gateway dies", datedResponses, "", rig.PoweredOff, gateway, 1900 * time.Millisecond}, // 0.9 s if the takeover precedes the third retransmission
+	{"gateway of a stateful service dies", datedResponses, stateful, rig.PoweredOff, gateway, 1900 * time.Millisecond},
+	{"gateway stopped", datedResponses, "", rig.ShutDown, gateway, 300 * time.Millisecond},
+	{"switchover", datedResponses, "", rig.Switchover, gateway, 300 * time.Millisecond},
 }
 
 // TestPauses measures the longest wait of 50 clients in five runs of each fault. As in the documents, the figure is the median
@@ -82,14 +101,14 @@ func (p promise) measure(t *testing.T, phase time.Duration) time.Duration {
 		nodes = append(nodes, "w1")
 	}
 	w := world.New(t, lab.Options{}, nodes[1:]...)
-	w.Serve((&world.WebDialog{IsNameless: true}).Serve)
+	w.Serve(p.workload.serve)
 	w.MustStart(rig.Config{Voters: nodes, Services: []rig.Service{{Name: "web", Ports: "80", Extra: p.keys}}})
 	var all []*rig.Client
 	var newest *rig.Conn
 	for n := range clients {
-		c, web := w.Dial(lab.VIP4, 80), &world.WebDialog{Address: lab.VIP4}
-		w.Must(web.Ask(c, n))
-		all = append(all, rig.Repeat(think, func() error { return web.Ask(c, n) }))
+		c := w.Dial(lab.VIP4, 80)
+		w.Must(p.workload.ask(c, n))
+		all = append(all, rig.Repeat(think, func() error { return p.workload.ask(c, n) }))
 		newest = c
 	}
 	w.WaitReplicated(newest)

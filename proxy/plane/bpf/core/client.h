@@ -70,15 +70,21 @@ INLINE bool has_dsack(const struct segment *in)
 	return in->sacks && (seq_after(in->ack, in->sack[0]) || is_in_second);
 }
 
+/* answers_loss_probe reports whether a client that has no gap has got its last bytes twice. Both servers repeat these bytes if an
+ * ACK is delayed, as at the start of a pause. Without the D-SACK, a server takes its probe for the repair of a loss, and slows down
+ * (RFC 8985, 7.4.2). */
+INLINE bool answers_loss_probe(const struct segment *in) { return in->sacks == 1 && in->sack[1] == in->ack; }
+
 /* is_misleading_dsack reports whether the client's first SACK block is a D-SACK that leg l must not get. At a closed gate, the
  * client gets either server's segments, which are cut differently. So even a needed retransmission repeats some bytes. Linux would
  * detect losses later after each such D-SACK (RFC 8985, 6.2), and would count a delivered segment, so that BBR sends too fast.
- * Only a full segment shows that a retransmission was needless, and only the primary's retransmissions reach the client twice. */
+ * Amid losses, only a full segment shows that a retransmission was needless, and only the primary's reach the client twice. */
 INLINE bool is_misleading_dsack(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool is_full_segment = s->in.sack[1] - s->in.sack[0] + MAX_OPTIONS >= client_mss_bound(c);
+	bool is_evidence = answers_loss_probe(&s->in) || (is_full_segment && is_primary(c, l));
 
-	return is_gate_closed(c, s) && has_dsack(&s->in) && !(is_full_segment && is_primary(c, l));
+	return is_gate_closed(c, s) && has_dsack(&s->in) && !is_evidence;
 }
 
 /* forward_sack adds a SACK block of the client to the segment for leg l. A server does not retransmit SACKed bytes, so it gets

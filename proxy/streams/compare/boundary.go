@@ -109,7 +109,7 @@ func (b *boundaries) noteTurn(v *conn.View) {
 	if v.Ack != v.Cursor[v.Reference] {
 		return
 	}
-	if v.Ack == v.Cursor[1-v.Reference] {
+	if v.Ack == v.Cursor[1-v.Reference] && !v.LacksBytes {
 		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.Cursor, From: v.Ack, Floor: v.Ack, Leg: v.Reference, Epoch: v.Epoch}
 		b.uneven = 0
 	} else if b.uneven++; b.uneven == maxUnevenTurns {

@@ -360,6 +360,16 @@ func TestTurnIsBoundary(t *testing.T) {
 		s.wantEqualAt(s.decide(0).Verdict, [2]int{9, 9}, 9)
 	})
 	t.Run("but not after others", func(t *testing.T) { play(t, "12:00:01.5\n").wantNoVerdict() })
+	t.Run("nor if the data plane lacks the rest of a response", func(t *testing.T) {
+		s := newScript(t, Rules{Boundary: configs.BoundaryTurn})
+		s.ask("time\n")
+		s.answer(0, "12:00:00\n")
+		s.answer(1, "12:00:01.")
+		s.wantDifference(s.decide(0), conn.ProofDiffers)
+		s.view.LacksBytes = true
+		s.ask("next\n")
+		s.wantNoVerdict()
+	})
 }
 
 func TestShortSegmentIsNotSplit(t *testing.T) {

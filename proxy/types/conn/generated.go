@@ -1080,7 +1080,8 @@ type RawView struct {
 	SeemsAbandoned     uint8
 	IsAbandoned        uint8
 	BeginsExchange     uint8
-	Padding            [6]uint8
+	LacksBytes         uint8
+	Padding            [5]uint8
 }
 
 // RawWaiter is struct waiter.

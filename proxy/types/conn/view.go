@@ -8,6 +8,7 @@ type View struct {
 	Service uint16
 
 	Cursor        [2]uint32 // each server has sent its bytes up to here, without a gap
+	LacksBytes    bool      // a server has sent bytes beyond its Cursor: a segment was lost, or the store had no room
 	Shift         [2]uint32 // by how much verdicts have moved each stream in total
 	Same          uint32    // both streams are equal from the last boundary up to here
 	Mark          uint32    // the data plane has only digests of the bytes between Same and here; its store has the later ones
@@ -66,6 +67,7 @@ func (event *RawEvent) View(v *RawView, payload []byte) View {
 		FirstResponse:      v.FirstResponse,
 		FirstRequest:       v.FirstRequest,
 		Requested:          v.Requested,
+		LacksBytes:         v.LacksBytes != 0,
 		LastTurn:           v.Turn,
 		SeemsAbandoned:     v.SeemsAbandoned != 0,
 		Abandoned:          v.IsAbandoned != 0,

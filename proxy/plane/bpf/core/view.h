@@ -38,7 +38,8 @@ struct view {
 	__u8 seems_abandoned; /* the data plane awaits COMMAND_ABANDONED or COMMAND_DIVERGED */
 	__u8 is_abandoned;    /* see struct proof */
 	__u8 begins_exchange; /* the segment is the first one of a request, and no earlier response is known to be incomplete */
-	__u8 padding[6];
+	__u8 lacks_bytes;     /* a server has sent bytes beyond its cursor: a segment was lost, or the store had no room */
+	__u8 padding[5];
 };
 
 /* payload_end returns the number after the payload, including a rest that the gate has cut off and stored. */
@@ -140,9 +141,15 @@ INLINE bool begins_exchange(const struct conn *c, const struct step *s)
 	return is_first && has_all_responses(c, s) && !is_window_closed(c, s->in.ack);
 }
 
+INLINE bool has_sent_beyond_cursor(const struct conn *c, __u32 l)
+{
+	return seq_after(data_sent(leg_at(c, l)), stream_at(c, l)->cursor);
+}
+
 /* describe_step fills in a view after decide(). */
 INLINE void describe_step(const struct conn *c, const struct step *s, struct view *view)
 {
+	view->lacks_bytes = has_sent_beyond_cursor(c, LEG0) || has_sent_beyond_cursor(c, LEG1);
 	for (int l = 0; l < LEGS; l++) {
 		view->cursor[l] = c->proof.stream[l].cursor;
 		view->shift[l] = c->proof.shift[l];

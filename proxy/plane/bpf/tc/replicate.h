@@ -41,8 +41,8 @@ static __always_inline __u32 hash_replicated(const struct conn *c)
 	return sum >> 32;
 }
 
-/* note_change marks a connection whose replicated state has changed. It ignores half-open ones, because
- * their clients retransmit the SYN to the new gateway. */
+/* note_change marks a connection whose replicated state has changed. It ignores half-open connections, so that a SYN flood is not
+ * replicated. After a takeover, their clients retransmit the SYN, or get a RST if they already have the SYN-ACK. */
 static __always_inline void note_change(const struct work *w, struct entry *e, const struct globals *set)
 {
 	__u32 now = hash_replicated(&e->conn);

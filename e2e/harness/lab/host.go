@@ -316,11 +316,19 @@ func (h *Host) breakPort(port, fault, normal string) (repair func() error, err e
 // DropArriving makes the host drop the frames that arrive on its first cable and match an expression of nft(8), until repair
 // is called.
 func (h *Host) DropArriving(match string) (repair func() error, err error) {
+	return h.dropAt("ingress", match)
+}
+
+// DropLeaving is like DropArriving, for the frames that the host sends.
+func (h *Host) DropLeaving(match string) (repair func() error, err error) {
+	return h.dropAt("egress", match)
+}
+
+func (h *Host) dropAt(hook, match string) (repair func() error, err error) {
 	nft := func(commands string) error {
 		_, err := h.Run(context.Background(), "nft", commands)
 		return err
 	}
-	const rules = "add table netdev lost; add chain netdev lost in { type filter hook ingress device eth0 priority 0; }; " +
-		"add rule netdev lost in %s drop"
-	return func() error { return nft("delete table netdev lost") }, nft(fmt.Sprintf(rules, match))
+	const rules = "table netdev lost_%[1]s { chain frames { type filter hook %[1]s device eth0 priority 0; %[2]s drop; }; }"
+	return func() error { return nft("delete table netdev lost_" + hook) }, nft(fmt.Sprintf(rules, hook, match))
 }

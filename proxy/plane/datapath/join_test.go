@@ -88,13 +88,7 @@ func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Sess
 	l.handle(t, d, joinHandler{joiner})
 	var running sync.WaitGroup
 	running.Go(func() { joiner.Run(t.Context()) })
-	running.Go(func() { // without a daemon, the data plane cancels joins
-		beat := time.NewTicker(100 * time.Millisecond)
-		defer beat.Stop()
-		for t.Context().Err() == nil && d.Pulse.Heartbeat(false) == nil {
-			<-beat.C
-		}
-	})
+	sendHeartbeats(t, d) // without a daemon, the data plane cancels joins
 	t.Cleanup(running.Wait)
 	return setServer, results
 }

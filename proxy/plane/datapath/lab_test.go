@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -233,6 +234,18 @@ func (l *lab) admit(t *testing.T, d *Datapath) {
 		})
 	}
 	l.gateway.do(t, func() error { return d.Network.Steer(listeners, nil) })
+}
+
+// sendHeartbeats tells a data plane that its daemon runs, until the test ends.
+func sendHeartbeats(t *testing.T, d *Datapath) {
+	var running sync.WaitGroup
+	running.Go(func() {
+		beat := time.Tick(100 * time.Millisecond)
+		for t.Context().Err() == nil && d.Pulse.Heartbeat(false) == nil {
+			<-beat
+		}
+	})
+	t.Cleanup(running.Wait)
 }
 
 // pinDir returns a directory for pinned maps, which is removed after the test.

@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -36,6 +37,7 @@ type pair struct {
 	*lab
 	hosts  [2]*host
 	planes [2]*Datapath
+	link   sync.RWMutex // a test locks the link to delay the records
 }
 
 func newPair(t *testing.T, connections int, change func(*Service)) *pair {
@@ -83,9 +85,11 @@ func (p *pair) replicate(t *testing.T) {
 					return
 				case <-tick:
 				}
+				p.link.RLock()
 				if err := receiveOn(&stream, from.Changes, to.Apply); err != nil {
 					t.Error(err)
 				}
+				p.link.RUnlock()
 			}
 		})
 	}
@@ -104,6 +108,17 @@ func (p *pair) move(t *testing.T, to int) {
 		}
 	}
 	p.route(t, to)
+}
+
+// handOver is like move, but planned: the successor gets the exact state of the connections of service 0.
+func (p *pair) handOver(t *testing.T, to int) {
+	t.Helper()
+	former, next := p.planes[1-to], p.planes[to]
+	exact := handOver(former, BootTime()+uint64(patience))
+	labtest.Must(t, former.Roles.SetStandby(0, true), next.Roles.SetStandby(0, false))
+	labtest.Must(t, receive(slices.Values(exact), next.Replication.ApplyHandover))
+	p.move(t, to)
+	former.Roles.Pause(0, 0)
 }
 
 // route leads the packets of the client and the servers to a gateway.
@@ -223,21 +238,19 @@ func TestStandbyTakesOver(t *testing.T) {
 	}
 }
 
-// Clients that connect during a takeover are neither refused nor left without a response.
-func TestOpenDuringTakeover(t *testing.T) {
-	p := newPair(t, 4096, nil)
+// openWhileMoving moves the service back and forth while clients open short connections. Each client must get its response.
+func (p *pair) openWhileMoving(t *testing.T, connect func(netip.AddrPort) (*net.TCPConn, error), move func(t *testing.T, to int)) {
+	t.Helper()
 	p.echo(t)
 	var clients sync.WaitGroup
-	stop := make(chan struct{})
+	defer clients.Wait()
+	// No daemon starts the recoveries, so each takeover can cost a retransmission. The duration bounds the backoff.
+	moving, stop := context.WithTimeout(t.Context(), 2*time.Second)
+	defer stop()
 	for i := range 30 {
 		clients.Go(func() {
-			for r := rand.New(rand.NewSource(int64(i))); ; {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				c, err := p.client.connect(netip.AddrPortFrom(vip4, port))
+			for r := rand.New(rand.NewSource(int64(i))); moving.Err() == nil; {
+				c, err := connect(service4)
 				if err == nil {
 					err = exchange(c, r)
 					c.Close()
@@ -249,12 +262,103 @@ func TestOpenDuringTakeover(t *testing.T) {
 			}
 		})
 	}
-	for i := range 10 {
+	for to := 1; moving.Err() == nil; to = 1 - to {
 		time.Sleep(200 * time.Millisecond)
-		p.move(t, 1-i%2)
+		move(t, to)
 	}
-	close(stop)
-	clients.Wait()
+}
+
+// Clients that connect during a handover are neither refused nor left without a response.
+func TestOpenDuringHandover(t *testing.T) {
+	p := newPair(t, 4096, nil)
+	p.openWhileMoving(t, p.client.connect, p.handOver)
+}
+
+// Clients that connect just before or after a takeover are served, although records are still on their way. No takeover
+// interrupts a handshake here, because the outcome then depends on the segment: see TestMoveWithinHandshake.
+func TestOpenAroundTakeover(t *testing.T) {
+	p := newPair(t, 4096, nil)
+	var handshakes sync.RWMutex
+	connect := func(to netip.AddrPort) (*net.TCPConn, error) {
+		handshakes.RLock()
+		defer handshakes.RUnlock()
+		return p.client.connect(to)
+	}
+	p.openWhileMoving(t, connect, func(t *testing.T, to int) {
+		handshakes.Lock()
+		defer handshakes.Unlock()
+		p.move(t, to)
+	})
+}
+
+// A connection survives if its record arrives after the takeover. Meanwhile the successor neither resets the client, nor gives
+// the connection's slot or port to a new client.
+func TestLateRecord(t *testing.T) {
+	t.Parallel()
+	p := newPair(t, 64, nil)
+	p.echo(t)
+	echo(t, p.client.dial(t, service4), "shows which slots and ports come next")
+	labtest.WaitFor(t, func() bool { return len(p.known(t, 1)) == 1 })
+	p.link.Lock()
+	deliverRecords := sync.OnceFunc(p.link.Unlock)
+	defer deliverRecords()
+	late := p.client.dial(t, service4)
+	echo(t, late, "before the takeover")
+
+	p.move(t, 1)
+	echo(t, p.client.dial(t, service4), "a new client")
+	waits(t, late, "before the record")
+	deliverRecords()
+	expectLine(t, late, "before the record")
+}
+
+// Only a handover transfers half-open connections. After a takeover, a client that lacks the SYN-ACK repeats its SYN and is
+// served. A client that has the SYN-ACK is reset (docs/FAILURES.md).
+func TestMoveWithinHandshake(t *testing.T) {
+	t.Parallel()
+	// Each function drops a segment of the handshake until repair is called.
+	dropSYN := func(p *pair) (repair func() error, err error) { return p.server[0].DropArriving("tcp flags syn") }
+	dropSYNACK := func(p *pair) (repair func() error, err error) { return p.client.DropArriving("tcp flags syn") }
+	dropACK := func(p *pair) (repair func() error, err error) { return p.client.DropLeaving("tcp flags ack") }
+	for _, each := range []struct {
+		name       string
+		move       func(p *pair, t *testing.T, to int)
+		drop       func(*pair) (repair func() error, err error)
+		getsSYNACK bool // before the move
+		want       error
+	}{
+		{"handover at the SYN", (*pair).handOver, dropSYN, false, nil},
+		{"handover at the SYN-ACK", (*pair).handOver, dropSYNACK, false, nil},
+		{"handover at the ACK", (*pair).handOver, dropACK, true, nil},
+		{"takeover at the SYN", (*pair).move, dropSYN, false, nil},
+		{"takeover at the SYN-ACK", (*pair).move, dropSYNACK, false, nil},
+		{"takeover at the ACK", (*pair).move, dropACK, true, unix.ECONNRESET},
+	} {
+		t.Run(each.name, func(t *testing.T) {
+			t.Parallel()
+			p := newPair(t, 64, nil)
+			p.echo(t)
+			sendHeartbeats(t, p.planes[1]) // otherwise unknown connections get no RST
+			repair, err := each.drop(p)
+			labtest.Must(t, err)
+			var c *net.TCPConn
+			var connecting sync.WaitGroup
+			connecting.Go(func() { c, err = p.client.connect(service4) })
+			labtest.WaitFor(t, func() bool { return len(p.known(t, 0)) == 1 })
+			if each.getsSYNACK {
+				connecting.Wait()
+			}
+
+			each.move(p, t, 1)
+			labtest.Must(t, repair())
+			connecting.Wait()
+			labtest.Must(t, err)
+			defer c.Close()
+			if err := exchange(c, rand.New(rand.NewSource(0))); !errors.Is(err, each.want) {
+				t.Errorf("the client's request ends with %v, want %v", err, each.want)
+			}
+		})
+	}
 }
 
 // Connections continue if the primary server fails at the same moment as the active gateway.

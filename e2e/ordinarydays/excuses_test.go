@@ -41,7 +41,7 @@ var excuses = []excuse{
 	{"a terminated connection ends when the gateway's machine dies", ofLoss, func(r *record, p *pair) bool {
 		return r.event.name == takeover && r.hasTLS && r.life(p).overlaps(r.struck)
 	}},
-	{"The standby does not know the connections that opened in the last", ofLoss, func(r *record, p *pair) bool {
+	{"The standby does not know the connections whose handshake was incomplete", ofLoss, func(r *record, p *pair) bool {
 		opened, isUnknown := p.gateway.timings[0].to, p.endLine() == ""
 		return r.event.name == takeover && isUnknown && r.struck.overlaps(span{opened - r.slack(), opened + r.slack()})
 	}},

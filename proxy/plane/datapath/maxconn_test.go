@@ -37,8 +37,9 @@ func (f *farm) lineUp(t *testing.T, clients ...int) (pending []<-chan net.Conn) 
 
 // silence drops the clients' packets that match, until the test ends. So no retransmission can help a waiter.
 func (f *farm) silence(t *testing.T, match string) {
-	f.client.run(t, `nft 'table inet silent { chain out { type filter hook output priority 0; `+match+` drop; }; }'`)
-	t.Cleanup(func() { f.client.run(t, "nft delete table inet silent") })
+	repair, err := f.client.DropLeaving(match)
+	labtest.Must(t, err)
+	t.Cleanup(func() { labtest.Must(t, repair()) })
 }
 
 func (f *farm) wantRefused(t *testing.T, pending <-chan net.Conn, reason string) {

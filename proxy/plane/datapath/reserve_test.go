@@ -34,10 +34,11 @@ func TestHandshakesAtOnceLeaveTheReserve(t *testing.T) {
 			l := newLab(t, true)
 			d := l.openWithReserve(t, cfg)
 			l.dialMany(t, mostOfOrigin-1, service4)
-			l.client.run(t, `nft 'table inet f { chain out { type filter hook output priority 0; tcp flags == ack drop; }; }'`)
+			_, err := l.client.DropLeaving("tcp flags == ack")
+			labtest.Must(t, err)
 			first, second := l.client.dial(t, service4), l.client.dial(t, service4)
 			echo(t, first, "hello")
-			_, err := second.Write([]byte("hello"))
+			_, err = second.Write([]byte("hello"))
 			labtest.Must(t, err)
 			labtest.WaitFor(t, func() bool {
 				n, err := d.Meters.Counters()

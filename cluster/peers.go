@@ -11,6 +11,7 @@ import (
 	"sttcp/cluster/pledge"
 	"sttcp/cluster/role"
 	"sttcp/configs"
+	"sttcp/takeover/clock"
 	"sttcp/takeover/replica"
 )
 
@@ -147,6 +148,7 @@ func (h handler) ReceiverClosed(node string) {
 func (h handler) HandleUpdate(node string, update *link.Update) error {
 	switch kind := update.Kind.(type) {
 	case *link.Update_States:
+		clock.Learn(clock.Reading{Boot: kind.States.GetBoot(), SinceBoot: time.Duration(kind.States.GetSinceBoot())})
 		states, err := decodeStates(kind.States)
 		if err != nil {
 			return err

@@ -8,6 +8,7 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/cluster/role"
+	"sttcp/takeover/clock"
 )
 
 // How often a gateway polls for changed connections to replicate: changesEvery while it finds changes (see changesInterval),
@@ -153,7 +154,8 @@ type state struct {
 
 // states returns the update with this gateway's state for each shard.
 func (m *Member) states(unconnected []string) *link.Update {
-	states := &link.States{}
+	reading := clock.ReadingAt(time.Now())
+	states := &link.States{Boot: reading.Boot, SinceBoot: int64(reading.SinceBoot)}
 	for _, e := range m.elections {
 		s := state{Report: query(e, func(machine *role.Machine) role.Report { return machine.Report(now()) })}
 		s.Marks = e.gateway.Marks()

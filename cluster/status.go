@@ -18,6 +18,7 @@ type Node struct {
 
 	Link           string `json:"link,omitempty"`            // its cluster.link, as host:port
 	MaxConnections int    `json:"max_connections,omitempty"` // size of a gateway's connection table
+	Certificates   string `json:"certificates,omitempty"`    // a hash of a gateway's certificates
 	Namesake       string `json:"namesake,omitempty"`        // gossip address of another node that has the same name
 }
 
@@ -43,6 +44,7 @@ func (m *Member) Nodes() (out []Node) {
 		out = append(out, Node{
 			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
 			Self: isSelf, Link: n.Link, Connected: m.isConnected(n.Name), MaxConnections: n.MaxConnections, Namesake: n.Namesake,
+			Certificates: n.Certificates,
 		})
 	}
 	return out

@@ -60,9 +60,6 @@ func (s *Service) completeFTP(given func(key string) bool) {
 	if s.TLS != nil && !given("tls.starttls") {
 		s.TLS.StartTLS = !s.HasPort(ftpsPort)
 	}
-	if !given("lag.limit") {
-		s.Lag.Limit = statefulLagLimit // a slower server becomes stale here too
-	}
 }
 
 // mayBePassive reports whether a range can be the passive ports of FTP servers, rather than the port of another program.

@@ -27,7 +27,7 @@ import (
 )
 
 const (
-	hashLength   = 16                     // number of characters of the configuration's hash that a node publishes
+	hashLength   = 16                     // number of characters of each hash that a node publishes
 	joinEvery    = 500 * time.Millisecond // interval between attempts to join missing nodes
 	leaveTimeout = 500 * time.Millisecond // limits how long a node announces that it stops
 	conflictFor  = 20 * joinEvery         // how long a duplicate node name is reported after it was last seen
@@ -42,15 +42,17 @@ type Node struct {
 	Role           configs.Role
 	Version        string // version of its program
 	ConfigMatches  bool   // its configuration equals this node's
+	Certificates   string // see Options
 	MaxConnections int    // size of its connection table; 0 for a witness, or if not published
 	Namesake       string // gossip address of another node that has the same name; "": none
 }
 
 // Options are the parameters of Gossip besides the configuration.
 type Options struct {
-	Link    netip.AddrPort // where this node accepts streams; the address may be unspecified
-	Version string         // version of this program
-	Log     *slog.Logger
+	Link         netip.AddrPort // where this node accepts streams; the address may be unspecified
+	Version      string         // version of this program
+	Certificates string         // a hash of this gateway's certificates, or ""
+	Log          *slog.Logger
 	// Up is called when another node joins, returns, restarts or changes its claims, and Down when it has stopped or is silent.
 	// The calls come one after another, and gossip waits for them.
 	Up   func(node Node)
@@ -98,6 +100,7 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 	g.heardAt = map[string]time.Time{}
 	g.meta = &Meta{
 		Daemon: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
+		CertificatesHash: opt.Certificates[:min(len(opt.Certificates), hashLength)],
 	}
 	if cfg.Node.Role == configs.RoleGateway {
 		g.meta.MaxConnections = uint32(cfg.TableSize())
@@ -239,6 +242,7 @@ func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, []uint
 	node.Link = meta.Link
 	node.Role = configs.Role(meta.Role)
 	node.Version = meta.Version
+	node.Certificates = meta.CertificatesHash
 	node.MaxConnections = int(meta.MaxConnections)
 	node.ConfigMatches = meta.ConfigHash == ownConfigHash
 	return node, meta.Claims, nil

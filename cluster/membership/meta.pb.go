@@ -40,9 +40,11 @@ type Meta struct {
 	MaxConnections uint32 `protobuf:"varint,6,opt,name=max_connections,json=maxConnections,proto3" json:"max_connections,omitempty"`
 	// A number for each shard that the gateway serves or has just served. The lowest 32 bits are the CRC-32 of the shard's name,
 	// the next bit is set while the gateway serves, and the other bits are the term.
-	Claims        []uint64 `protobuf:"varint,7,rep,packed,name=claims,proto3" json:"claims,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Claims []uint64 `protobuf:"varint,7,rep,packed,name=claims,proto3" json:"claims,omitempty"`
+	// The start of the hash of a gateway's certificates; empty if it has none.
+	CertificatesHash string `protobuf:"bytes,8,opt,name=certificates_hash,json=certificatesHash,proto3" json:"certificates_hash,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
@@ -124,12 +126,19 @@ func (x *Meta) GetClaims() []uint64 {
 	return nil
 }
 
+func (x *Meta) GetCertificatesHash() string {
+	if x != nil {
+		return x.CertificatesHash
+	}
+	return ""
+}
+
 var File_meta_proto protoreflect.FileDescriptor
 
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\x10sttcp.membership\"\xc2\x01\n" +
+	"meta.proto\x12\x10sttcp.membership\"\xef\x01\n" +
 	"\x04Meta\x12\x16\n" +
 	"\x06daemon\x18\x01 \x01(\x06R\x06daemon\x12\x12\n" +
 	"\x04link\x18\x02 \x01(\tR\x04link\x12\x12\n" +
@@ -138,7 +147,8 @@ const file_meta_proto_rawDesc = "" +
 	"\vconfig_hash\x18\x05 \x01(\tR\n" +
 	"configHash\x12'\n" +
 	"\x0fmax_connections\x18\x06 \x01(\rR\x0emaxConnections\x12\x16\n" +
-	"\x06claims\x18\a \x03(\x04R\x06claimsB\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
+	"\x06claims\x18\a \x03(\x04R\x06claims\x12+\n" +
+	"\x11certificates_hash\x18\b \x01(\tR\x10certificatesHashB\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
 
 var (
 	file_meta_proto_rawDescOnce sync.Once

@@ -33,7 +33,7 @@ node:
   # Example: node: {name: g1, bpf_dir: /bpf/sttcp}
   bpf_dir: /sys/fs/bpf/sttcp  # (default)
 
-  # The size of the connection table. Each entry takes 1.2 KiB. Two legs add 2 KiB each, up to 256 MiB in all. Use the same value on all
+  # The size of the connection table. Each entry takes 1.4 KiB. Two legs add 2 KiB each, up to 256 MiB in all. Use the same value on all
   # gateways. With `source: vip`, more than 30,720 connections also need `source_addresses`.
   # Default: `0`, which means 30,720, or 65,536 if a service has `source: client`
   # Example: node: {name: g1, max_connections: 20000}
@@ -267,12 +267,13 @@ virtual_ips:  # (none)
 
         # If true, both servers get the requests of all clients in the same order. This keeps the servers equal when several
         # clients change the same data, such as a counter. The price is that one slow request delays all clients. The service must
-        # be stateful.
+        # be stateful. Without a framing, the order holds only while no client sends a request before it has the last response.
         # Example: stateful: true, serialize: true
         serialize: false  # (default)
 
         # Silences notes of `sttcp check` and `sttcp status` that you have considered. It does not change how traffic is handled.
         # `shared_state` silences the notes that both servers execute every write, and that their data can come to differ.
+        # `missed_requests` silences the notes and the log line that a server [misses requests](reference/two-legs.md#missed-requests).
         # `needs_two_legs` silences the note that WebSockets and event streams end with their server if the service has one leg.
         # Example: acknowledge: [shared_state]
         acknowledge: [shared_state]  # (none)
@@ -345,7 +346,8 @@ virtual_ips:  # (none)
         accept_proxy: false  # (default)
 
         # The gateway sends TCP keep-alives to a client that has been silent for this long, and resets the connection if eight of
-        # them go unanswered. While the connection table is 90 % full, the gateway waits at most 30 s.
+        # them go unanswered. While the connection table is 90 % full, the gateway waits at most 30 s. It also probes each idle
+        # leg this often, and at least every three minutes. Choose a time below the idle timeout of any firewall on the way.
         # Example: keepalive: 10m
         keepalive: 2h  # (default)
 
@@ -364,7 +366,7 @@ virtual_ips:  # (none)
           # With two legs, if one server makes no progress for this long while the other server does, the connection continues
           # without the slow server. For HTTP with one leg, this is how long a request keeps waiting at a server that fails its
           # health checks, but may only be busy.
-          # Default: `2s`; `10s` in a stateful service and for FTP; `30s` for HTTP with one leg, unless `session` switches retries off
+          # Default: `2s`; `10s` in a stateful service, and for FTP and HL7; `30s` for HTTP with one leg, unless `session` switches retries off
           # Example: lag: {limit: 5s}
           limit: 2s  # (default)
 
@@ -373,8 +375,8 @@ virtual_ips:  # (none)
           # connections, and a shorter time shortens the pause that a slow backup causes. With `0s`, responses never wait. The time
           # cannot exceed `lag.limit`. A stateful service always waits for `lag.limit`, and refuses any other value.
           # A stateless service with one leg refuses the key.
-          # Default: `150ms`; `2s` with the protocols `hl7`, `imap`, `modbus`, `postgres`, `request-reply`, `smtp` and `telnet`;
-          #   never more than `lag.limit`
+          # Default: `150ms`; `2s` with the protocols `imap`, `modbus`, `postgres`, `request-reply`, `smtp` and `telnet`;
+          #   `10s` with `hl7`; never more than `lag.limit`
           # Example: lag: {hold: 1s}
           hold: 150ms  # (default)
 

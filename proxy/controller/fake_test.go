@@ -88,6 +88,8 @@ func (k *fakeKernel) Missed(server uint16) (int, int)                     { retu
 func (k *fakeKernel) ClearMissed(server uint16)                           { delete(k.missed, server) }
 func (*fakeKernel) LimitOptions(uint16, conn.TCPOptions)                  {}
 
+func (k *fakeKernel) SetRefusing(uint16, bool) {}
+
 func (k *fakeKernel) SetGate(service uint16, open bool) (wasOpen bool) {
 	wasOpen, k.gateOpen[service] = k.gateOpen[service], open
 	return wasOpen
@@ -151,6 +153,8 @@ func (k *fakeKernel) Lookup(id conn.ID) (conn.Conn, bool) {
 }
 
 func (k *fakeKernel) Maintain(context.Context, datapath.Sessions, func(error)) {}
+
+func (k *fakeKernel) IsSilent(netip.AddrPort, uint16) bool { return false }
 
 func (k *fakeKernel) Census(yield func(conn.Conn, int)) {
 	for _, c := range k.connections {

@@ -83,6 +83,8 @@ func (g *group) apply(effect servers.Effect) error {
 		return g.steering.setServer(g.services[e.Service], e.Server, e.State)
 	case servers.Activate:
 		return g.steering.activate(g.services[e.Service], e.Server)
+	case servers.Refuse:
+		g.steering.refuse(g.services[e.Service], e.On)
 	case servers.Freeze:
 		g.steering.freeze(g.services[e.Service], e.On)
 	case servers.Gate:
@@ -92,6 +94,8 @@ func (g *group) apply(effect servers.Effect) error {
 		}
 	case servers.ConfirmClose:
 		return g.steering.confirmClose(g.services[e.Service], e.Conn, e.Server)
+	case servers.ClearMissed:
+		g.steering.plane.ClearMissed(g.services[e.Service].serverID(e.Server))
 	case servers.Doubt:
 		g.steering.doubt(g.services[e.Service], e.Server)
 		g.services[e.Service].health.Watch(e.Server).Challenge()
@@ -103,6 +107,8 @@ func (g *group) apply(effect servers.Effect) error {
 		g.ledger.file.writeSoon()
 	case servers.Check:
 		time.AfterFunc(e.After, func() { g.services[e.Service].health.CheckNow(e.Server) })
+	case servers.CheckProgram:
+		g.services[e.Service].health.CheckProgram(e.Server)
 	case servers.Wake:
 		time.AfterFunc(time.Until(e.At), func() { g.events.report(servers.Woken{}) })
 	case servers.FreezeExpired:

@@ -32,6 +32,7 @@ type inspector struct {
 	drops     *status.Drops
 	overflows *status.Overflows
 	waits     status.Waits
+	misses    status.Misses
 }
 
 // counters returns the data plane's counters, together with that of nftables.
@@ -84,11 +85,14 @@ func (in *inspector) watchCounters() error {
 	in.drops.Update(counters.Dropped)
 	in.overflows.Update(counters)
 	in.waits.Update(counters.Waits)
+	for _, s := range in.services {
+		in.misses.Update(s.Service, counters.Waits, time.Now(), in.log)
+	}
 	return in.observer.RemoveEnded(counters.EndsLost)
 }
 
 // reportMissed reports the stateful servers that lack data of an aborted connection. Otherwise only the count before a failover
-// would find that, and until then the status would promise a backup that cannot take over.
+// would find that, and until then the status would promise more than is known.
 func (in *inspector) reportMissed() error {
 	for _, s := range in.services {
 		if !s.Config.Stateful {
@@ -96,7 +100,7 @@ func (in *inspector) reportMissed() error {
 		}
 		for i, server := range s.Servers {
 			if missed, _ := in.plane.Missed(server.ID); missed > 0 {
-				s.events.report(servers.Report{Service: s.Index, Server: i, Problem: servers.HasMissed})
+				s.events.report(servers.Report{Service: s.Index, Server: i, Problem: servers.HasPartialWrite})
 			}
 		}
 	}

@@ -45,12 +45,14 @@ type kernel interface {
 	ClearMissed(server uint16)
 	LimitOptions(service uint16, most conn.TCPOptions)
 	SetGate(service uint16, open bool) (wasOpen bool)
+	SetRefusing(service uint16, on bool)
 	Heartbeat(isolated bool) error
 	LastHeartbeat() time.Time
 	Connections(yield func(conn.Conn) bool) error
 	ServicesInUse() map[uint16]bool
 	Conflicts() map[uint16]int
 	Census(yield func(c conn.Conn, n int))
+	IsSilent(client netip.AddrPort, server uint16) bool
 	Recheck(service uint16) error
 	ResetFrom(source netip.Addr) (int, error)
 	Maintain(ctx context.Context, sessions datapath.Sessions, report func(error))

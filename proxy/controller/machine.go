@@ -39,7 +39,7 @@ func (g *group) start() servers.Start {
 
 // restore continues from the decisions of the former daemon. Their effects wait for begin.
 func (g *group) restore() {
-	g.seenAt = cmp.Or(g.plane.LastHeartbeat(), time.Unix(0, 0))
+	g.seenAt = cmp.Or(g.plane.LastHeartbeat(), servers.LongAgo)
 	start := g.start()
 	start.Health = g.services.addedServers()
 	g.firstEffects = g.newMachine(g.ledger.recall(g.ledger.file.inherited), start)

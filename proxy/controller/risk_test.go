@@ -37,6 +37,7 @@ func TestCommandsAgreeAboutRisk(t *testing.T) {
 		{"dispute", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed, c.IsGateOpen = true, true, true }, "masks", "status failover"},
 		{"dispute at the gate", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed = true, true }, "to match", "status drain maint failover"},
 		{"backup is behind", func(_ *Controller, c *conn.Conn) { c.IsExposed = true }, "to match", "status drain maint failover"},
+		{"silent backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].IsSilent = true }, "s2 does not answer its probes", ""},
 		{"unheard backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].Unheard = true }, "s2 has not answered a probe", ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

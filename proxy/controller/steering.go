@@ -62,6 +62,14 @@ func (st *steering) activate(s *service, server int) error {
 	return st.plane.SetActive(s.ID, s.serverID(server))
 }
 
+// refuse begins or ends the refusal of a stateful service's clients. The recheck resets the silent ones.
+func (st *steering) refuse(s *service, on bool) {
+	st.plane.SetRefusing(s.ID, on)
+	if on {
+		st.recheckLater(s.ID)
+	}
+}
+
 func (st *steering) freeze(s *service, on bool) {
 	if wasOn := st.plane.SetFrozen(s.FrozenID(), on); wasOn && !on {
 		st.recheckLater(s.FrozenID())

@@ -9,7 +9,7 @@ const handshakeWithin = 4 << 10
 
 // IsHandshake reports whether the bytes at an offset of a server's stream look like the beginning of SSH (RFC 4253, 4.2) or TLS.
 // Other protocols can have the same bytes, so the result may only serve to explain a difference.
-func IsHandshake(response []byte, offset uint32) bool {
+func IsHandshake(response []byte, offset int64) bool {
 	isSSH := offset == 0 && bytes.HasPrefix(response, []byte("SSH-"))
 	return isSSH || offset < handshakeWithin && isServerHello(response)
 }

@@ -12,6 +12,7 @@ import (
 type policy interface {
 	noteHealth(e Health)
 	active(v int) int              // the server whose responses clients get, or None
+	refusesClients() bool          // no server will become active without an operator
 	uses(v int) []conn.ServerState // the state that each server should have in the data plane
 	status(v, i int) Status        // the state that operators see
 	triesDownServers(v int) bool   // servers that are down may get clients now, because no server is up
@@ -28,6 +29,7 @@ type announcer struct {
 
 	primary int
 	active  []int                // by service
+	refuses []bool               // by service
 	frozen  []*Freeze            // nil: none was emitted
 	gates   []*Gate              // nil: none was emitted
 	uses    [][]conn.ServerState // by service and server
@@ -42,7 +44,7 @@ func newAnnouncer(services catalog.Group, s *step, l *ledger, f *freezes, polici
 	return &announcer{
 		catalog: services, step: s, ledger: l, freezes: f, policies: policies,
 		primary: l.primary(), active: slices.Repeat([]int{len(l.servers)}, len(services)),
-		frozen: make([]*Freeze, len(services)), gates: make([]*Gate, len(services)),
+		refuses: make([]bool, len(services)), frozen: make([]*Freeze, len(services)), gates: make([]*Gate, len(services)),
 		uses: perProgram(l, noState), status: perProgram(l, Status{State: Up}),
 	}
 }
@@ -65,6 +67,7 @@ func (a *announcer) emitChanges() {
 	for v := range a.catalog {
 		a.emitGate(v, true)
 		a.emitActive(v, a.policies[v].active(v))
+		a.emitRefusal(v)
 		a.emitFreeze(v, false)
 		a.emitStatus(v)
 	}
@@ -78,6 +81,13 @@ func (a *announcer) emitActive(v, i int) {
 	if i != a.active[v] {
 		a.active[v] = i
 		a.step.emit(Activate{v, i})
+	}
+}
+
+func (a *announcer) emitRefusal(v int) {
+	if refuses := a.policies[v].refusesClients(); refuses != a.refuses[v] {
+		a.refuses[v] = refuses
+		a.step.emit(Refuse{v, refuses})
 	}
 }
 

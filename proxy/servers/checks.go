@@ -19,6 +19,7 @@ type checkResults struct {
 	answered  time.Time // beginning of the last check in which the server accepted the connection
 	replied   time.Time // beginning of the last check that the program answered as expected
 	failed    time.Time // beginning of the last check that failed
+	reacted   time.Time // beginning of the last check to which the program has reacted in any way
 	hasRun    bool      // it has passed a check, or a former daemon has served its service
 	identity  string    // hash of the text that the last check has captured, see identityOf
 	whyDown   string    // Health.Reason of the last event; "" if this group has had none
@@ -50,6 +51,9 @@ func (c *checks) noteReachedNowhere(v, i int) { c.programs[v][i].elsewhere = fal
 
 func (c *checks) noteResult(e Checked) {
 	p := &c.programs[e.Service][e.Server]
+	if e.Result == Reacted || e.Result == Answered {
+		p.reacted = later(p.reacted, e.Began)
+	}
 	p.elsewhere = e.Elsewhere
 	switch e.Result {
 	case Answered:

@@ -81,7 +81,7 @@ func (c *counter) noteCounted(e Counted) {
 // or a server with a shorter response would block the failover for ever.
 func (c *counter) hasCaughtUp(i int, loads [][]Load) bool {
 	l := totalLoad(loads, c.ledger.stateful, i)
-	hasAllRequests := c.ledger.server(i).Missed == nil && l.Lacking+l.Missed == 0
+	hasAllRequests := c.ledger.server(i).Missed == nil && l.Lacking == 0
 	isOverdue := c.step.now.Sub(c.countedFrom) >= catchUpTimeout
 	return hasAllRequests && (l.Behind == 0 || isOverdue)
 }
@@ -99,6 +99,5 @@ func (l *Load) add(o Load) {
 	l.Without += o.Without
 	l.Lacking += o.Lacking
 	l.Behind += o.Behind
-	l.Missed += o.Missed
 	l.Unsettled = l.Unsettled || o.Unsettled
 }

@@ -10,18 +10,19 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/types/catalog"
+	"sttcp/takeover/clock"
 )
 
 func TestEncoding(t *testing.T) {
 	at := time.Date(2026, 12, 20, 12, 0, 0, 5, time.UTC)
 	d := newDecisions(groupOf(serverNames, configs.Service{Name: "db", Stateful: true}))
 	d.Ballot, d.Number, d.Plane, d.Primary = 3, 9, "p1", 1
-	d.Services[0].Frozen = at
-	d.Servers[0].AdminState, d.Servers[0].Stale = Drain, &Note{"it does not answer", at}
-	d.Servers[1].Diverged, d.Servers[1].Missed = &Note{`line "7"`, at}, &Note{"restart", at}
-	d.Servers[1].Programs[0] = ProgramDecisions{Down: CheckSilent, Waits: true, Identity: "aa", AwaySince: at}
+	d.Services[0].Frozen = clock.Of(at)
+	d.Servers[0].AdminState, d.Servers[0].Stale = Drain, newNote("it does not answer", at)
+	d.Servers[1].Diverged, d.Servers[1].Missed = newNote(`line "7"`, at), newNote("restart", at)
+	d.Servers[1].Programs[0] = ProgramDecisions{Down: CheckSilent, Waits: true, Identity: "aa", AwaySince: clock.Of(at)}
 	named := catalog.Location{Addresses: []netip.Addr{netip.MustParseAddr("fd00::7")}, HostName: "db.example", Ports: []configs.PortRange{{First: 20, Last: 21}}}
-	m := Memory{Groups: []Decisions{d}, Stale: []StaleProgram{{Location: named, Note: Note{"lag", at}}}}
+	m := Memory{Groups: []Decisions{d}, Stale: []StaleProgram{{Location: named, Note: Note{"lag", clock.Of(at)}}}}
 	b, err := m.Encode()
 	if err != nil {
 		t.Fatal(err)
@@ -83,7 +84,7 @@ func TestRecall(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			first := newDecisions(groupOf(serverNames, db))
-			first.Servers[1].Stale = &Note{"lag", now}
+			first.Servers[1].Stale = newNote("lag", now)
 			m := Memory{Groups: []Decisions{first}}
 			var names []string
 			for _, e := range c.edits {
@@ -153,7 +154,7 @@ func TestRecallPrefersStatefulService(t *testing.T) {
 	db := configs.Service{Name: "db", Stateful: true}
 	former := newDecisions(groupOf(serverNames, configs.Service{Name: "direct"}, db))
 	former.Services[0].Programs = former.Services[1].Programs
-	former.Primary, former.Servers[0].Stale = 1, &Note{"lag", now}
+	former.Primary, former.Servers[0].Stale = 1, newNote("lag", now)
 	moved := groupOf(serverNames, db)
 	for i := range moved[0].Servers {
 		moved[0].Servers[i].Port = former.Services[1].Location.Ports[0].First
@@ -177,7 +178,7 @@ func TestRecallOfDoubts(t *testing.T) {
 	}{
 		"a backup replaces the primary":  {db, db, func(*Decisions) {}, "s2 s3", []bool{false, true}},
 		"a diverged one does not":        {db, db, func(d *Decisions) { d.Servers[1].Diverged = &Note{} }, "s2 s3", []bool{true, true}},
-		"nor one that is away":           {db, db, func(d *Decisions) { d.Servers[1].Programs[0].AwaySince = now }, "s2 s3", []bool{true, true}},
+		"nor one that is away":           {db, db, func(d *Decisions) { d.Servers[1].Programs[0].AwaySince = clock.Of(now) }, "s2 s3", []bool{true, true}},
 		"a new server without uploads":   {ftp, ftp, func(*Decisions) {}, "s1 s3", []bool{false, false}},
 		"a new server lacks the uploads": {ftp, ftp, upload, "s1 s3", []bool{false, true}},
 		"one leg mirrors nothing":        {oneLeg, oneLeg, upload, "s1 s3", []bool{false, false}},

@@ -5,10 +5,12 @@ import (
 	"time"
 
 	"sttcp/proxy/types/catalog"
+	"sttcp/takeover/clock"
 )
 
 const (
-	// differenceLimit is how long a stateless service counts as unprotected after its servers' responses have differed.
+	// differenceLimit is how long a stateless service counts as unprotected after its servers' responses have differed, and a
+	// stateful service as unverified after a partial write.
 	differenceLimit = 10 * time.Minute
 	// differenceEvery limits how often a service's differences cause a write to disk.
 	differenceEvery = 10 * time.Second
@@ -75,21 +77,46 @@ func (ds *differences) noteCompared(e Compared) {
 
 // noteAgreement records equal responses. They do not outweigh a recent difference, which another request may have shown.
 func (ds *differences) noteAgreement(v int) {
-	if known := ds.ledger.service(v); !known.HasAgreed && !ds.step.now.Before(known.UnprotectedUntil) {
+	if known := ds.ledger.service(v); !known.HasAgreed && !ds.step.now.Before(known.unprotectedUntil()) {
 		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].HasAgreed = true })
 	}
 }
 
 func (ds *differences) noteStatelessDifference(v int, difference *Note) {
-	next := Agreement{LastDifference: difference, UnprotectedUntil: ds.step.now.Add(differenceLimit)}
-	if next.UnprotectedUntil.Sub(ds.ledger.service(v).UnprotectedUntil) >= differenceEvery {
-		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].Agreement = next })
+	if ds.step.now.Sub(ds.ledger.service(v).UnprotectedSince.Time) >= differenceEvery {
+		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].Agreement = agreementAfter(difference) })
 	}
+}
+
+// notePartialWrite records that the data of a stateful service may differ, in a write that no client has seen confirmed.
+func (ds *differences) notePartialWrite(v int) {
+	if ds.step.now.Sub(ds.ledger.service(v).PartialWriteAt.Time) >= differenceEvery {
+		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].PartialWriteAt = clock.Of(ds.step.now) })
+	}
+}
+
+// partialWrite describes a service as unverified after a recent partial write. ok is false otherwise.
+//
+// A failover is safe all the while, because the gate makes the backup diverge before any client sees an effect that the backup lacks.
+// But that may be about to happen. The warning expires like that of a difference, or each aborted upload would need an operator.
+func (ds *differences) partialWrite(v int, now time.Time) (p Redundancy, ok bool) {
+	at := ds.ledger.service(v).PartialWriteAt.Time
+	until := at.Add(differenceLimit)
+	if !now.Before(until) {
+		return p, false
+	}
+	return Redundancy{
+		Unverified: true,
+		Reason:     fmt.Sprintf("only one server may have the last bytes of a connection that was reset at %s", at.Format(time.DateTime)),
+		Help:       "wait: no client has seen these bytes confirmed, and the backup diverges if they change a response",
+		Until:      until,
+	}, true
 }
 
 // settle marks the backups as diverged if the servers' responses have differed. It first waits until all servers
 // have passed a new check. The difference may be the last output of a dying primary, and marking the healthy backup would
 // then block the failover. Waiting is safe, because the data plane withholds the differing bytes from the client.
+// A server that is known to lack data explains a difference too.
 func (ds *differences) settle() {
 	for _, v := range ds.ledger.stateful {
 		differs := ds.services[v].differs
@@ -99,9 +126,9 @@ func (ds *differences) settle() {
 		answered := 0
 		for i := range ds.ledger.servers {
 			p := ds.checks.of(v, i)
-			if !p.failed.Before(differs.Since) || ds.ledger.isStale(i) {
+			if !p.failed.Before(differs.Since.Time) || ds.ledger.lacksData(i) {
 				ds.services[v].differs = nil
-			} else if !p.answered.Before(differs.Since) && !ds.proofs.isInDoubt(i) {
+			} else if !p.answered.Before(differs.Since.Time) && !ds.proofs.isInDoubt(i) {
 				answered++
 			}
 		}
@@ -115,7 +142,7 @@ func (ds *differences) settle() {
 // inherit takes over each difference of a former group that is newer than the difference in the decisions.
 func (ds *differences) inherit(former Decisions) {
 	for v, s := range former.Services {
-		if s.UnprotectedUntil.After(ds.ledger.service(v).UnprotectedUntil) {
+		if s.UnprotectedSince.After(ds.ledger.service(v).UnprotectedSince.Time) {
 			ds.ledger.changeNow(func(d *Decisions) { d.Services[v].Agreement = s.Agreement })
 		}
 	}
@@ -125,7 +152,7 @@ func (ds *differences) inherit(former Decisions) {
 func (ds *differences) redundancy(v int, now time.Time) Redundancy {
 	known := ds.ledger.service(v).Agreement
 	if unsettled := ds.services[v].differs; unsettled != nil {
-		known = Agreement{LastDifference: unsettled, UnprotectedUntil: unsettled.Since.Add(differenceLimit)}
+		known = agreementAfter(unsettled)
 	}
 	lacksComparison := !known.HasAgreed && !ds.catalog[v].Config.IsFTP()
 	last := known.LastDifference
@@ -133,12 +160,12 @@ func (ds *differences) redundancy(v int, now time.Time) Redundancy {
 		return Redundancy{Protected: true, LacksComparison: lacksComparison}
 	}
 	reason := fmt.Sprintf("the servers' responses differed at %s: %s", last.Since.Format(time.DateTime), last.Reason)
-	if !now.Before(known.UnprotectedUntil) {
+	if !now.Before(known.unprotectedUntil()) {
 		return Redundancy{Protected: true, LacksComparison: lacksComparison, LastDifference: reason}
 	}
 	help := fmt.Sprintf("sttcp compare %s shows what differs", ds.catalog[v].Name)
 	if last.Reason == refusesTLS {
 		help = agree
 	}
-	return Redundancy{Reason: reason, Help: help, Until: known.UnprotectedUntil}
+	return Redundancy{Reason: reason, Help: help, Until: known.unprotectedUntil()}
 }

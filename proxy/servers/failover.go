@@ -76,6 +76,20 @@ func (f *failover) activeServer() int {
 	return p
 }
 
+// needsOperator reports whether the primary has lost data, and only a diverged server could replace it. No server then becomes
+// active by itself, so clients get an error instead of waiting.
+func (f *failover) needsOperator() bool {
+	p := f.ledger.primary()
+	if f.ledger.server(p).Missed == nil || f.ledger.isLastInSync(p) {
+		return false
+	}
+	isUndecided := func(i int) bool { // it may still replace the primary, or become stale so that the primary goes on
+		s := f.ledger.server(i)
+		return i != p && s.Stale == nil && (s.Diverged == nil || s.Missed != nil)
+	}
+	return !slices.ContainsFunc(f.ledger.servers, isUndecided)
+}
+
 // nextActive returns the server that is to be active: the successor if there is one, otherwise the primary.
 func (f *failover) nextActive() int {
 	if f.successor != None {
@@ -124,9 +138,9 @@ func (f *failover) mustBecomeStale(i int) bool {
 	case lost == nil:
 		return f.leaving[i] != Ready && f.checks.isWorking(p)
 	case primaryMissed != nil:
-		return f.checks.worksSince(p, later(lost.Since, primaryMissed.Since))
+		return f.checks.worksSince(p, later(lost.Since.Time, primaryMissed.Since.Time))
 	}
-	return f.checks.worksSince(p, lost.Since)
+	return f.checks.worksSince(p, lost.Since.Time)
 }
 
 // makeStale makes server i stale, and `primary` the primary server. Both take effect when the decision is on disk.
@@ -140,7 +154,7 @@ func (f *failover) makeStale(i, primary int) {
 	f.ledger.changeWhenStored(func(d *Decisions) {
 		d.Primary = primary
 		s := &d.Servers[i]
-		s.setStale(&Note{why, f.step.now})
+		s.setStale(newNote(why, f.step.now))
 		s.AdminState = adminState
 	})
 }
@@ -150,7 +164,7 @@ func (f *failover) findSuccessor() {
 	var since time.Time
 	p := f.ledger.primary()
 	if lost := f.reports.whyUnreliable(p); lost != nil {
-		since = lost.Since
+		since = lost.Since.Time
 	}
 	for i := range f.ledger.servers {
 		if i != p && f.canSucceed(i, since) {
@@ -183,7 +197,7 @@ func (f *failover) promote(i int) {
 		d.BeforeEdit = nil
 		for o := range d.Servers {
 			if d.Servers[o].Stale == nil {
-				d.Servers[o].setStale(&Note{"another server was promoted by the operator and has other data", f.step.now})
+				d.Servers[o].setStale(newNote("another server was promoted by the operator and has other data", f.step.now))
 			}
 		}
 		d.Servers[i] = f.replicas.inSync(i)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sttcp/proxy/types/catalog"
+	"sttcp/takeover/clock"
 )
 
 // freezes begins the freezes of services, watches their time limits, and refuses commands that would break them.
@@ -20,40 +21,30 @@ type freezes struct {
 func (f *freezes) isFrozen(v int) bool { return !f.ledger.service(v).Frozen.IsZero() }
 
 // id returns the ID of a service's freeze, or "" if the service is not frozen.
-func (f *freezes) id(v int) string {
-	if !f.isFrozen(v) {
-		return ""
-	}
-	return strconv.FormatInt(f.ledger.service(v).Frozen.UnixNano(), 36)
-}
+func (f *freezes) id(v int) string { return f.ledger.service(v).FreezeID }
 
 // begin begins a freeze of service v, replacing any current freeze. The new freeze has a new ID, so that a copy made during
 // the former freeze, which may be outdated, is not accepted for it.
 func (f *freezes) begin(v int, limit time.Duration) {
 	f.ledger.changeNow(func(d *Decisions) {
 		d.thaw(v)
-		d.Services[v].Frozen = f.step.now
+		d.Services[v].Frozen = clock.Of(f.step.now)
+		d.Services[v].FreezeID = strconv.FormatInt(f.step.now.UnixNano(), 36)
 		d.Services[v].FreezeLimit = limit
 	})
 	if limit > 0 {
-		f.thawAfter(v, limit)
+		f.step.emit(Wake{f.ledger.service(v).thawAt()})
 	}
 }
 
-// thawAfter schedules the end of the freeze of service v. While this daemon runs, the monotonic clock measures the time.
-func (f *freezes) thawAfter(v int, rest time.Duration) {
-	at := f.step.now.Add(rest)
-	f.ledger.changeNow(func(d *Decisions) { d.Services[v].ThawAt = at })
-	f.step.emit(Wake{at})
-}
-
-// resume restarts the timers of freezes that a former daemon has begun, possibly on another gateway. If that daemon's
-// clock was ahead, the remaining time is capped at the freeze's limit. If its clock was behind, the freeze ends early, which
-// is safe because the copy is then refused.
+// resume restarts the timers of freezes that a former daemon has begun, possibly on another gateway. After a reboot, only the
+// wall clock says when a freeze began. If that clock has stepped forward, the freeze ends early, which is safe because the copy
+// is then refused. If it has stepped back, the whole limit may begin again.
 func (f *freezes) resume() {
-	for v, s := range f.ledger.decided.Services {
-		if !s.ThawAt.IsZero() {
-			f.thawAfter(v, min(s.ThawAt.Sub(f.step.now), s.FreezeLimit))
+	for _, s := range f.ledger.decided.Services {
+		if s.FreezeLimit > 0 {
+			f.ledger.changeNow(func(*Decisions) {}) // stores Frozen by this boot's clock, so that no reload extends the freeze
+			f.step.emit(Wake{s.thawAt()})
 		}
 	}
 }
@@ -61,7 +52,7 @@ func (f *freezes) resume() {
 // expire ends the freezes whose limits have expired. Like a thaw, that cancels the return of a server.
 func (f *freezes) expire() {
 	for v, s := range f.ledger.decided.Services {
-		if s.ThawAt.IsZero() || f.step.now.Before(s.ThawAt) {
+		if s.FreezeLimit == 0 || f.step.now.Before(s.thawAt()) {
 			continue
 		}
 		f.step.emit(FreezeExpired{v})
@@ -89,7 +80,7 @@ func (f *freezes) checkLimit(c command) error {
 	if c.Action != FreezeService || c.Limit == 0 || !f.isFrozen(c.Target) {
 		return nil
 	}
-	if end := f.ledger.service(c.Target).ThawAt; end.IsZero() || end.After(f.step.now.Add(c.Limit)) {
+	if end := f.ledger.service(c.Target).thawAt(); end.IsZero() || end.After(f.step.now.Add(c.Limit)) {
 		return fmt.Errorf("freeze %s: %w: it is already frozen for longer; first run sttcp service thaw %[1]s", c.Name, ErrNotReady)
 	}
 	return nil

@@ -50,6 +50,9 @@ func (l *ledger) adminState(v, i int) AdminState {
 	return cmp.Or(l.program(v, i).AdminState, l.server(i).AdminState)
 }
 
+// lacksData reports whether server i is stale, or has missed data and is not stale yet.
+func (l *ledger) lacksData(i int) bool { return l.isStale(i) || l.server(i).Missed != nil }
+
 // needsCopy reports whether server i is stale, has missed data or has diverged for service v.
 func (l *ledger) needsCopy(v, i int) bool { return l.decided.whyMayLackData(v, i) != nil }
 

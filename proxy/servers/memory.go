@@ -250,7 +250,7 @@ func (d *Decisions) addServer(v, i int, remembered []StaleProgram, hasMirrored b
 		d.Servers[i].Programs[v].History = remembered[k].History
 		d.makeStale(v, i, &remembered[k].Note)
 	} else if hasMirrored {
-		d.makeStale(v, i, &Note{"new in the configuration", now})
+		d.makeStale(v, i, newNote("new in the configuration", now))
 	}
 }
 
@@ -274,14 +274,15 @@ func (d *Decisions) inheritService(v int, former formerService) {
 	s.IsNew = s.Stateful && (former.IsNew || !former.Stateful)
 	s.Frozen = former.Frozen
 	s.FreezeLimit = former.FreezeLimit
-	s.ThawAt = former.ThawAt
+	s.FreezeID = former.FreezeID
 	s.HasFreezeExpired = former.HasFreezeExpired
 	knowsAllServers := former.knows(*s) == len(s.Programs)
 	s.HasAgreed = former.HasAgreed && knowsAllServers
 	s.LastDifference = former.LastDifference
 	if keepsServers := former.knows(*s) == len(former.Programs); keepsServers && s.Rules == former.Rules {
-		s.UnprotectedUntil = former.UnprotectedUntil
+		s.UnprotectedSince = former.UnprotectedSince
 	}
+	s.PartialWriteAt = former.PartialWriteAt
 	s.Intents = former.Intents
 	s.HasUploads = former.HasUploads && former.knows(*s) > 0
 }
@@ -302,11 +303,11 @@ func (d *Decisions) inheritServer(v, i int, former formerService, k int, now tim
 			s.Missed = cmp.Or(s.Missed, was.Missed)
 		}
 	case isStateful && k != former.group.Primary:
-		d.makeStale(v, i, &Note{"it may have missed writes while the service was not stateful", now})
+		d.makeStale(v, i, newNote("it may have missed writes while the service was not stateful", now))
 	case beginsToMirror && k != former.group.Primary:
-		d.makeStale(v, i, &Note{"with one leg, each upload has reached only one server, so merge the files of all servers", now})
+		d.makeStale(v, i, newNote("with one leg, each upload has reached only one server, so merge the files of all servers", now))
 	case beginsToMirror && !isStateful && len(former.Programs) > 1:
-		s.Programs[v].Loss = &Note{"with one leg, other servers may have got uploads that it lacks", now}
+		s.Programs[v].Loss = newNote("with one leg, other servers may have got uploads that it lacks", now)
 		fallthrough
 	default:
 		d.makeStale(v, i, former.group.whyMayLackData(former.index, k))
@@ -352,7 +353,7 @@ func (d *Decisions) replacePrimary() {
 		for i, s := range d.Servers {
 			d.makeStale(v, i, d.whyMayLackData(v, i))
 			if since := s.Programs[v].AwaySince; !since.IsZero() && !s.Programs[v].IsPrecaution {
-				d.makeStale(v, i, &Note{"it was away when the primary left the configuration", since})
+				d.makeStale(v, i, newNote("it was away when the primary left the configuration", since.Time))
 			}
 		}
 	}

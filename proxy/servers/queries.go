@@ -71,14 +71,14 @@ func (g *Group) Frozen(v int) bool { return g.freezes.isFrozen(v) }
 func (g *Group) FreezeID(v int) string { return g.freezes.id(v) }
 
 // ThawAt returns when the time limit of a service's freeze expires, or the zero time if there is no limit.
-func (g *Group) ThawAt(v int) time.Time { return g.ledger.service(v).ThawAt }
+func (g *Group) ThawAt(v int) time.Time { return g.ledger.service(v).thawAt() }
 
 // Mark returns why the machine of server i is stale for a service of this group, or nil.
 func (g *Group) Mark(i int) *Note { return g.ledger.decided.markOf(i) }
 
 // MayLackData reports whether server i is stale, has missed data or is unverified for service v.
 func (g *Group) MayLackData(v, i int) bool {
-	return g.ledger.isStale(i) || g.ledger.server(i).Missed != nil || g.ledger.program(v, i).Loss != nil
+	return g.ledger.lacksData(i) || g.ledger.program(v, i).Loss != nil
 }
 
 // Loss returns why server i, although in use, may have lost data of service v, or nil. It reports a loss only while another

@@ -72,6 +72,9 @@ func (a *advisor) redundancy(service int, now time.Time) Redundancy {
 	if unverified, ok := a.unverified(service); ok {
 		return unverified
 	}
+	if unverified, ok := a.differences.partialWrite(service, now); ok {
+		return unverified
+	}
 	return p
 }
 
@@ -169,7 +172,11 @@ func (a *advisor) primaryProblem(names []string) (Redundancy, bool) {
 			Help:   "wait",
 		}, true
 	}
-	why := fmt.Sprintf("clients wait: primary %s cannot answer (%s)", names[i], lost.Reason)
+	effect := "clients wait"
+	if a.failover.needsOperator() {
+		effect = "clients are refused"
+	}
+	why := fmt.Sprintf("%s: primary %s cannot answer (%s)", effect, names[i], lost.Reason)
 	for o, r := range a.ledger.decided.Servers {
 		if r.Diverged != nil {
 			return Redundancy{

@@ -2,7 +2,8 @@ package servers
 
 import (
 	"slices"
-	"time"
+
+	"sttcp/takeover/clock"
 )
 
 // replicas records which servers have the data of the stateful services. The parts that find a loss of data report it here.
@@ -74,7 +75,7 @@ func (rs *replicas) noteLoss(v, i int, why string) {
 // keepLastServer puts the last server in sync back into use after it has lost data, as soon as it passes a check. All other
 // servers are stale, so none could replace it.
 func (rs *replicas) keepLastServer(i int) {
-	if missed := rs.ledger.server(i).Missed; missed != nil && rs.checks.worksSince(i, missed.Since) {
+	if missed := rs.ledger.server(i).Missed; missed != nil && rs.checks.worksSince(i, missed.Since.Time) {
 		rs.acceptLoss(i)
 	}
 }
@@ -93,7 +94,7 @@ func (rs *replicas) inSync(i int) ServerDecisions {
 	r := ServerDecisions{Programs: slices.Clone(rs.ledger.server(i).Programs)}
 	for v := range r.Programs {
 		r.Programs[v].Identity = rs.checks.of(v, i).identity
-		r.Programs[v].AwaySince = time.Time{}
+		r.Programs[v].AwaySince = clock.Time{}
 		r.Programs[v].IsPrecaution = false
 	}
 	return r

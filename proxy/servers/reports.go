@@ -11,6 +11,9 @@ import (
 const (
 	handOverTime = 5 * time.Second // time for a takeover by a gateway that reaches a silent server
 	exitTime     = time.Second     // time that a program may need to exit after it has closed a connection
+
+	// ExitDelay is how long a single process that exits may keep its port open, because it can close its listening socket last.
+	ExitDelay = 20 * time.Millisecond
 )
 
 // reports keeps the data plane's reports about stateful servers until the health checks confirm or refute them.
@@ -44,6 +47,10 @@ func (rs *reports) add(e Report) {
 	if !rs.catalog[e.Service].Config.Stateful || rs.ledger.isStale(e.Server) {
 		return
 	}
+	if e.Problem == HasPartialWrite {
+		rs.addPartialWrite(e.Service, e.Server)
+		return
+	}
 	pending := rs.pending[e.Service][e.Server]
 	if i := slices.IndexFunc(pending, func(r report) bool { return r.Report == e }); i >= 0 {
 		pending[i].last = rs.step.now
@@ -55,22 +62,54 @@ func (rs *reports) add(e Report) {
 	}
 	rs.pending[e.Service][e.Server] = append(pending, report{e, rs.step.now, rs.step.now})
 	rs.checks.requestAll()
-	if e.mayBeDying() {
-		rs.step.emit(Check{e.Service, e.Server, exitTime})
+	if wait := e.timeToExit(); wait > 0 {
+		rs.step.emit(Check{e.Service, e.Server, wait})
+	}
+	if rs.mayBeFaultOfPrimary(e) {
+		rs.step.emitOnce(CheckProgram{e.Service, e.Server})
+		rs.step.emitOnce(CheckProgram{e.Service, rs.ledger.primary()})
 	}
 }
 
-// mayBeDying reports whether the server's program may be exiting, because it has closed a connection. If the
-// program has several processes, its port stays open until the last one has exited.
-func (e Report) mayBeDying() bool {
-	return e.Problem == HasEnded || e.Problem == HasMissed && e.Conn != conn.ID{}
+// mayBeFaultOfPrimary reports whether a backup that has reset a connection alone may be the only server that works. A hung
+// primary refuses no input and closes no idle connection, while its kernel still takes the client's data.
+func (rs *reports) mayBeFaultOfPrimary(e Report) bool {
+	isBackup := e.Server != rs.ledger.primary()
+	return e.Problem == HasMissed && e.Conn != conn.ID{} && isBackup && !rs.ledger.decided.hasDivergence()
+}
+
+// addPartialWrite handles the report that only one server has acknowledged the last bytes of a closed connection. The client has got
+// no acknowledgement of these bytes, and the gate has held each response to them. So the client cannot know whether its write has
+// happened, and either server's data are right. Any stranger can cause this, so it must not cost the backup.
+//
+// But the gate does not wait for a diverged backup. The primary may then have confirmed a write that the backup lacks.
+func (rs *reports) addPartialWrite(v, i int) {
+	if rs.ledger.decided.hasDivergence() {
+		rs.add(Report{Service: v, Server: i, Problem: HasMissed})
+		return
+	}
+	rs.differences.notePartialWrite(v)
+	rs.step.emit(ClearMissed{v, i})
+}
+
+// timeToExit returns how long a successful check proves nothing, because the program that has closed a connection may be exiting. If
+// the program has several processes, its port stays open until the last process has exited. But servers whose responses differ close
+// most connections at different bytes, and each of those clients would wait that long.
+func (e Report) timeToExit() time.Duration {
+	switch {
+	case e.Problem == HasEnded, e.Problem == HasMissed && e.Conn != conn.ID{}:
+		return exitTime
+	case e.Problem == HasEndedEarly:
+		return ExitDelay
+	}
+	return 0
 }
 
 // addMissed records which servers lack data of closed connections.
 func (rs *reports) addMissed(loads [][]Load) {
 	for v, i := range rs.ledger.statefulPrograms() {
 		if loads[v][i].Missed > 0 {
-			rs.add(Report{Service: v, Server: i, Problem: HasMissed})
+			rs.add(Report{Service: v, Server: i, Problem: HasPartialWrite})
 		}
 	}
 	rs.settle()
@@ -84,7 +123,7 @@ func (rs *reports) whyUnreliable(i int) *Note {
 	for _, v := range rs.ledger.stateful {
 		for _, r := range rs.pending[v][i] {
 			if rs.confirms(r) {
-				return &Note{rs.describe(r), r.at}
+				return newNote(rs.describe(r), r.at)
 			}
 		}
 	}
@@ -142,14 +181,13 @@ func (rs *reports) settle() {
 func (rs *reports) resolve(r report) (done bool) {
 	p, i := rs.checks.of(r.Service, r.Server), r.Server
 	primary := rs.ledger.server(rs.ledger.primary())
-	since := r.at
-	if r.mayBeDying() {
-		since = since.Add(exitTime)
-	}
+	since := r.at.Add(r.timeToExit())
 	works := !p.answered.Before(since) && !rs.proofs.isInDoubt(i) && rs.ledger.server(i).Missed == nil
 	switch {
 	case rs.ledger.isStale(i):
 		return true
+	case rs.mayBeFaultOfPrimary(r.Report):
+		return rs.resolveLoneReset(r)
 	case r.Problem == HasMissed:
 		return rs.resolveMissed(r, works)
 	case rs.step.now.Sub(r.last) > reportTimeout:
@@ -161,6 +199,25 @@ func (rs *reports) resolve(r report) (done bool) {
 		rs.step.emit(ConfirmClose{r.Service, i, r.Conn})
 	}
 	return works
+}
+
+// resolveLoneReset decides which server is to blame when only the backup has reset a connection. That is the backup, unless only its
+// program reacts to a new connection. It returns true if the report can be removed.
+func (rs *reports) resolveLoneReset(r report) (done bool) {
+	primary := rs.ledger.primary()
+	primaryReacts := !rs.checks.of(r.Service, primary).reacted.Before(r.at)
+	backupReacts := !rs.checks.of(r.Service, r.Server).reacted.Before(r.at)
+	waited, unrepeated := rs.step.now.Sub(r.at), rs.step.now.Sub(r.last)
+	switch {
+	case primaryReacts && waited > exitTime && unrepeated > 0:
+		return unrepeated > reportTimeout // the primary was paused, and may have ended the connection too by now
+	case primaryReacts, !backupReacts && waited >= exitTime:
+		return rs.resolveMissed(r, false)
+	case waited >= rs.catalog[r.Service].Config.Lag.Limit && backupReacts:
+		rs.add(Report{Service: r.Service, Server: primary, Problem: Lags})
+		return true
+	}
+	return false
 }
 
 // resolveMissed handles the report that a server lacks data of a closed connection, so that the servers now differ. If the

@@ -2,11 +2,14 @@ package servers
 
 import (
 	"encoding/json"
+	"math"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
 
 	"sttcp/proxy/types/catalog"
+	"sttcp/takeover/clock"
 )
 
 // maxReason limits the length of a note's reason in JSON. A reason can contain text from a server or client, such as a
@@ -23,7 +26,7 @@ func newNote(reason string, since time.Time) *Note {
 		_, last := utf8.DecodeLastRuneInString(reason)
 		reason = reason[:len(reason)-last]
 	}
-	return &Note{reason, since}
+	return &Note{reason, clock.Of(since)}
 }
 
 func encodedLength(text string) int {
@@ -35,7 +38,7 @@ func encodedLength(text string) int {
 // uses them to reserve disk space.
 func Largest(services catalog.Group, gateways []string) Decisions {
 	const longestNumber = 1<<64 - 1
-	longestTime := time.Date(2000, 1, 1, 0, 0, 0, 1, time.FixedZone("", 3600))
+	longestTime := clock.Of(LongAgo) // all times have the same length
 	note := &Note{strings.Repeat("x", maxReason), longestTime}
 	history := &History{map[string]Miss{}}
 	for _, name := range gateways {
@@ -50,10 +53,11 @@ func Largest(services catalog.Group, gateways []string) Decisions {
 		d.Services[v].Conversions = longestNumber
 		d.Services[v].Frozen = longestTime
 		d.Services[v].FreezeLimit = longestNumber / 2
-		d.Services[v].ThawAt = longestTime
+		d.Services[v].FreezeID = strconv.FormatInt(math.MinInt64, 36)
 		d.Services[v].HasFreezeExpired = true
 		d.Services[v].IsNew = true
-		d.Services[v].Agreement = Agreement{HasAgreed: true, LastDifference: note, UnprotectedUntil: longestTime}
+		d.Services[v].Agreement = Agreement{HasAgreed: true, LastDifference: note, UnprotectedSince: longestTime}
+		d.Services[v].PartialWriteAt = longestTime
 		d.Services[v].HasUploads = true
 		d.Services[v].Intents = Intents{note.Reason: longestNumber} // an edit of the protocol can leave an intent behind
 		if services[v].Config.IsFTP() {

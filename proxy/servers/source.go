@@ -85,7 +85,7 @@ func (ss *sources) checkCopy(c command) error {
 }
 
 func (ss *sources) hasLossInFreeze(v, i int) bool {
-	return ss.freezes.isFrozen(v) && ss.loss(v, i).Since.After(ss.ledger.service(v).Frozen)
+	return ss.freezes.isFrozen(v) && ss.loss(v, i).Since.After(ss.ledger.service(v).Frozen.Time)
 }
 
 // lossProblem describes a server that is in use although it may have lost data, and what an operator can do. ok is false if

@@ -23,6 +23,7 @@ func (sp *statefulPolicy) noteHealth(e Health) {
 }
 
 func (sp *statefulPolicy) active(int) int            { return sp.failover.activeServer() }
+func (sp *statefulPolicy) refusesClients() bool      { return sp.failover.needsOperator() }
 func (sp *statefulPolicy) triesDownServers(int) bool { return false }
 
 func (sp *statefulPolicy) uses(v int) []conn.ServerState {

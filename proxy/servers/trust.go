@@ -3,6 +3,8 @@ package servers
 import (
 	"slices"
 	"time"
+
+	"sttcp/takeover/clock"
 )
 
 // trust is how far the group believes that a stateful program has not restarted. More is better.
@@ -43,8 +45,8 @@ type proof struct {
 	gapSince   time.Time // when the watch last heard the program, if a proof must cover the time since then
 }
 
-// longAgo is an AwaySince that no connection is older than.
-var longAgo = time.Unix(1, 0).UTC()
+// LongAgo is an AwaySince that no connection is older than, even on a host whose wall clock has begun again at 1970.
+var LongAgo = time.Time{}.Add(time.Second)
 
 // storedProofs returns the proofs that the programs owed to a former daemon.
 func storedProofs(l *ledger) [][]proof {
@@ -80,7 +82,7 @@ func (ps *proofs) setTrust(v, i int, to trust, awaySince time.Time) {
 	ps.programs[v][i].trust = to
 	ps.programs[v][i].isProbing = false
 	ps.ledger.changeProgram(v, i, func(p *ProgramDecisions) {
-		p.AwaySince = awaySince
+		p.AwaySince = clock.Of(awaySince)
 		p.IsPrecaution = to == suspected || to == unproven
 	})
 }
@@ -94,8 +96,8 @@ func (ps *proofs) demand(v, i int, level trust, seenAt time.Time) {
 	if ps.trust(v, i) <= suspended {
 		level = suspended
 	}
-	awaySince := ps.ledger.program(v, i).AwaySince
-	seenAt = later(seenAt, longAgo)
+	awaySince := ps.ledger.program(v, i).AwaySince.Time
+	seenAt = later(seenAt, LongAgo)
 	if awaySince.IsZero() || seenAt.Before(awaySince) {
 		awaySince = seenAt
 	}
@@ -112,7 +114,7 @@ func (ps *proofs) fail(v, i int) {
 	if ps.trust(v, i) == suspended {
 		to = discredited
 	}
-	ps.setTrust(v, i, to, ps.ledger.program(v, i).AwaySince)
+	ps.setTrust(v, i, to, ps.ledger.program(v, i).AwaySince.Time)
 }
 
 // waive ends all doubts about a program, because its data up to now are decided: they are lost, copied or accepted.
@@ -151,7 +153,7 @@ func (ps *proofs) suspectOthers(i int) {
 
 // countsOn reports whether a program has run before, and is believed to have all data.
 func (ps *proofs) countsOn(v, i int) bool {
-	return !ps.ledger.isStale(i) && ps.ledger.server(i).Missed == nil && ps.checks.of(v, i).hasRun
+	return !ps.ledger.lacksData(i) && ps.checks.of(v, i).hasRun
 }
 
 // hasIdentity reports whether health.expect has captured a text that identifies the program's process. A text that another
@@ -184,7 +186,7 @@ func (ps *proofs) advance() {
 			if p.demandedAt.After(ps.began) { // a new daemon and a takeover probe all legs anyway
 				ps.step.emit(Doubt{v, i})
 			}
-			ps.step.emit(Probe{Service: v, Server: i, Since: p.demandedAt, OpenedBy: ps.ledger.program(v, i).AwaySince})
+			ps.step.emit(Probe{Service: v, Server: i, Since: p.demandedAt, OpenedBy: ps.ledger.program(v, i).AwaySince.Time})
 		}
 	}
 }

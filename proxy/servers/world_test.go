@@ -302,6 +302,9 @@ func (w *world) answer(c int) bool {
 	if !l.on || !l.done || !w.reaches(s) {
 		return false
 	}
+	if isGated := !w.open[k.service] && w.mode[1-s] != conn.ServerOut; isGated && !k.legs[1-s].got {
+		return false // the gate waits for the other server
+	}
 	if lost := l.lacks & w.confirmed &^ (w.hosts[s].data | w.coming(s)); lost != 0 {
 		w.fail("client %d gets responses of s%d, which lacks %x", c, s+1, lost)
 	}
@@ -332,7 +335,7 @@ func (w *world) end(c int) {
 		}
 		if k.waiting && !l.got && o.got && !l.dropped && w.mode[s] != conn.ServerOut {
 			w.missed[s] = true
-			w.report(k.service, s, c, HasMissed)
+			w.report(k.service, s, c, HasPartialWrite)
 		}
 	}
 	*k = client{}
@@ -694,6 +697,8 @@ func (w *world) do(e Effect) {
 		if c := int(e.Conn.Slot); w.clients[c].open && !w.clients[c].legs[e.Server].on {
 			w.end(c)
 		}
+	case ClearMissed:
+		w.missed[e.Server] = false
 	case LossAccepted:
 		w.hosts[e.Server].lost = false
 		if w.group.CopySource(0, 1-e.Server) != None {

@@ -107,7 +107,7 @@ func (w *writes) noteMiss(v, i int) {
 		p := &d.Servers[i].Programs[v]
 		p.History = p.History.with(map[string]Miss{w.gateway: {Version: version}})
 		d.Services[v].HasUploads = true
-		d.makeStale(v, i, &Note{missedUpload, w.step.now})
+		d.makeStale(v, i, newNote(missedUpload, w.step.now))
 	})
 	w.markStatefulToo()
 }

@@ -4,9 +4,11 @@
 #   (umask 077; head -c 32 /dev/urandom | base64 >cluster.key)    # once; `ansible-vault encrypt cluster.key` protects it
 #   ansible-playbook -i inventory.ini cluster.yaml -e sttcp_package=sttcp_0.3.0-1_amd64.deb
 #
-# sttcp.yaml must have `cluster.secret_file: /etc/sttcp/cluster.key`. Other files that it names, such as certificates, must already
-# be on the hosts. The playbook stops at the first node that fails. To replace the secret or remove a node, see
-# "Change a cluster" in RECIPES.md.
+# sttcp.yaml must have `cluster.secret_file: /etc/sttcp/cluster.key`. If it names certificates or keys, put them into the folder
+# `certificates` beside the playbook. Each gateway gets them in /etc/sttcp/certificates; run the playbook again after a renewal.
+#
+# The playbook stops at the first node that fails. If a node is down, leave it out with `--limit 'sttcp:!g2'`, and run the playbook
+# again when that node is back. To replace the secret or remove a node, see "Change a cluster" in RECIPES.md.
 - name: Find the active gateways
   hosts: sttcp
   become: true
@@ -25,6 +27,10 @@
         holders: "{{ status.virtual_ips | default([]) | map(attribute='holder') | list }}"
       ansible.builtin.group_by:
         key: sttcp_{{ 'stopped' if not status else 'active' if inventory_hostname in holders else 'standby' }}
+      changed_when: false
+
+    - name: Note the nodes that take part
+      ansible.builtin.group_by: {key: sttcp_included}
       changed_when: false
 
 - name: Install or upgrade each node, and the active gateways last
@@ -55,6 +61,12 @@
       ansible.builtin.copy: {src: cluster.key, dest: /etc/sttcp/cluster.key, mode: "0600", force: false}
       diff: false
 
+    - name: Copy the certificates and their keys
+      ansible.builtin.copy: {src: certificates/, dest: /etc/sttcp/certificates, mode: "0600", directory_mode: "0700"}
+      when: "'sttcp_gateways' in group_names and (playbook_dir + '/certificates') is directory"
+      diff: false
+      register: certificates
+
     - name: Check and copy the configuration
       ansible.builtin.copy:
         src: sttcp.yaml
@@ -71,7 +83,7 @@
       ansible.builtin.systemd:
         name: sttcp
         enabled: true
-        state: "{{ 'reloaded' if configuration is changed else 'started' }}"
+        state: "{{ 'reloaded' if configuration is changed or certificates is changed else 'started' }}"
 
     - name: Read the installed version
       ansible.builtin.command: sttcp version
@@ -89,8 +101,8 @@
           until:
             - after.stdout != ''
             - status.version in installed.stdout.split()
-            - status.nodes | selectattr('alive') | map(attribute='name') | list is superset(groups.sttcp)
-            - status.virtual_ips | rejectattr('in_sync', 'superset', groups.sttcp_gateways) | list == []
+            - status.nodes | selectattr('alive') | map(attribute='name') | list is superset(groups.sttcp_included)
+            - status.virtual_ips | rejectattr('in_sync', 'superset', groups.sttcp_gateways | intersect(groups.sttcp_included)) | list == []
           retries: 60
           delay: 2
           changed_when: false
@@ -104,6 +116,6 @@
 
     - name: Check that all nodes run the same configuration
       ansible.builtin.assert:
-        that: (after.stdout | from_json).nodes | rejectattr('config_matches') | list == []
+        that: (after.stdout | from_json).nodes | selectattr('alive') | rejectattr('config_matches') | list == []
         fail_msg: A reload has failed. Run `sttcp reload` on each node to see why.
         quiet: true

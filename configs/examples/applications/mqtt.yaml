@@ -1,4 +1,4 @@
-# Two MQTT brokers that both get every message. They are not bridged.
+# Two MQTT brokers. The second broker gets clients only while the first broker is down.
 node: {name: g1}
 virtual_ips:
   - name: front
@@ -7,9 +7,7 @@ virtual_ips:
       - name: mqtt
         ports: [1883]
         protocol: tcp
-        legs: 2                 # both servers execute every request, including writes
-        stateful: true          # a publisher and its subscribers need the same broker
-        serialize: true         # both servers get all clients' requests in the same order; a slow request delays everyone
+        legs: 1                 # brokers act by their own timers, so two brokers do not stay equal
         servers:
           - {name: s1, address: 10.9.0.11}
-          - {name: s2, address: 10.9.0.12}
+          - {name: s2, address: 10.9.0.12, backup: true} # a publisher and its subscribers need the same broker

@@ -49,7 +49,7 @@ func (o *Observer) View(view *conn.View) {
 		}
 	}
 	defer panics.Contain(func() { o.giveUpAfterPanic(p) })
-	if view.From != conn.Client && protocol.IsHandshake(view.Data, view.Seq-view.FirstResponse) {
+	if view.From != conn.Client && protocol.IsHandshake(view.Data, view.Offset(view.Seq)) {
 		p.seemsEncrypted = true
 	}
 	o.makeRoomForCopies()

@@ -19,7 +19,7 @@ const (
 	// stallTimeout ends a transfer in which the client makes no progress. It is just below the common servers' own limit of five
 	// minutes, at which they would end the whole session.
 	stallTimeout = 290 * time.Second
-	// orphanTimeout replaces it when the control connection has ended, because the client's next attempt may wait for the file.
+	// orphanTimeout replaces it when the control connection has ended, because the client's next attempt may wait for vsftpd's lock.
 	orphanTimeout = 10 * time.Second
 
 	bufferSize = 256 << 10

@@ -141,9 +141,10 @@ func (v *visit) transfer(c wire.Command) string {
 	}
 	for buffer := make([]byte, 99); err == nil; {
 		var n int
-		n, err = data.Read(buffer)
-		before += string(buffer[:n])
-		v.files.Store(c.Argument, before)
+		if n, err = data.Read(buffer); n > 0 {
+			before += string(buffer[:n])
+			v.files.Store(c.Argument, before)
+		}
 	}
 	return "226" // also after a reset, like some real servers
 }

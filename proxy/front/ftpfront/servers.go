@@ -8,6 +8,7 @@ import (
 	"sttcp/proxy/front"
 	"sttcp/proxy/front/ftpfront/mirror"
 	"sttcp/proxy/front/ftpfront/wire"
+	"sttcp/proxy/support/panics"
 	"sttcp/proxy/types/conn"
 )
 
@@ -142,6 +143,20 @@ func atAll(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) (resp
 		inTime()
 	}
 	return responses
+}
+
+// atOnce is like atAll, but calls ask for all legs at the same time.
+func atOnce(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
+	replies := map[*leg]chan wire.Reply{}
+	for _, l := range legs {
+		reply := make(chan wire.Reply, 1)
+		replies[l] = reply
+		go func() {
+			defer panics.Contain(func() { reply <- wire.Lost })
+			reply <- ask(l)
+		}()
+	}
+	return atAll(legs, lagLimit, func(l *leg) wire.Reply { return <-replies[l] })
 }
 
 // askAll sends a command to all legs before it waits for a reply, so that the servers work at the same time.

@@ -13,17 +13,72 @@ import (
 // settleTime lets a server read the last bytes of a broken upload from its socket.
 const settleTime = 100 * time.Millisecond
 
-// upload carries out mirror.Transfer.
-func (s *session) upload(r *request, legs []*leg) mirror.Responses {
-	defer func() { s.uploadedAt = time.Now() }()
-	client := s.openData(r)
+// transfer carries out mirror.Transfer.
+func (w *write) transfer(legs []*leg, step mirror.Step) mirror.Outcome {
+	s := w.session
+	quiet := &silence{write: w, step: step}
+	quiet.begin()
+	s.reply(wire.Reply(step.Text))
+	w.client = s.openData(w.request)
 	for _, l := range legs {
-		s.encryptData(l, client.hasResumed())
+		s.encryptData(l, w.client.hasResumed())
 	}
-	isWhole := client != nil && s.tee(r, client, legs)
-	if !isWhole {
-		client.reset()
+	if isWhole := w.client != nil && s.tee(w.request, w.client, legs, quiet); !isWhole {
+		w.client.reset()
+		w.client = nil
 	}
+	quiet.end()
+	return mirror.Outcome{HasFailed: quiet.lacksLocks, WasSilent: quiet.wasLong}
+}
+
+// silence releases the locks of a mirror.Transfer while the upload waits for its client for long.
+type silence struct {
+	write *write
+	step  mirror.Step
+
+	timer      *time.Timer   // nil between two waits
+	released   chan struct{} // closed when the timer has released the locks
+	wasLong    bool          // the latest wait has exceeded the step's Timeout
+	lacksLocks bool
+}
+
+// begin begins a wait for the client. Until its end, the caller must not use the write's locks.
+func (q *silence) begin() {
+	q.released = make(chan struct{})
+	q.timer = time.AfterFunc(q.step.Timeout, func() {
+		defer close(q.released)
+		for _, name := range q.step.Exclusive {
+			q.write.unlock(name)
+		}
+	})
+}
+
+// end ends the wait, if there is one.
+func (q *silence) end() {
+	if q.timer == nil {
+		return
+	}
+	if q.wasLong = !q.timer.Stop(); q.wasLong {
+		<-q.released
+		q.lacksLocks = true
+	}
+	q.timer = nil
+}
+
+// interrupt ends the wait because the client has sent data, and takes the locks again. It cannot wait for them without a limit,
+// because vsftpd lets their holder wait for this upload.
+func (q *silence) interrupt() {
+	if q.end(); q.wasLong {
+		q.wasLong = false
+		q.lacksLocks = q.write.lock(q.step) != nil
+	}
+}
+
+// finish carries out mirror.Finish.
+func (w *write) finish(legs []*leg) mirror.Responses {
+	s, r, client := w.session, w.request, w.client
+	defer func() { s.uploadedAt = time.Now() }()
+	isWhole := client != nil
 	lagLimit := patience * s.service.LagLimit()
 	atAll(legs, lagLimit, func(l *leg) wire.Reply {
 		if !isWhole || !l.endFile(client) {
@@ -48,7 +103,7 @@ func (s *session) upload(r *request, legs []*leg) mirror.Responses {
 }
 
 // tee gives each server the client's bytes. It reports whether the client has ended them in order.
-func (s *session) tee(r *request, client *dataConn, legs []*leg) (isWhole bool) {
+func (s *session) tee(r *request, client *dataConn, legs []*leg, quiet *silence) (isWhole bool) {
 	buffer := buffers.Get().(*[bufferSize]byte)
 	defer buffers.Put(buffer)
 	for {
@@ -56,8 +111,12 @@ func (s *session) tee(r *request, client *dataConn, legs []*leg) (isWhole bool) 
 		n, err := client.Read(buffer[:])
 		s.shown.count(n, 0)
 		r.countData(n)
-		if n > 0 && !s.sendToAll(legs, buffer[:n]) {
-			return false
+		if n > 0 {
+			quiet.interrupt()
+			if !s.sendToAll(legs, buffer[:n]) {
+				return false
+			}
+			quiet.begin()
 		}
 		if err != nil {
 			return errors.Is(err, io.EOF)

@@ -1,6 +1,7 @@
 package ftpfront
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -13,14 +14,15 @@ import (
 
 func TestCommandsThatMeetAnUpload(t *testing.T) {
 	for _, dialogue := range [][]string{
-		{"DELE f", "450"},
-		{"RNFR f", "350", "RNTO g", "450"},
-		{"RNFR g", "350", "RNTO link/F", "450"},
-		{"SITE CPFR f", "350", "SITE CPTO g", "450"},
-		{"SITE  CPFR g", "350", "site  cpto f", "450"},
-		{"SITE CPFR /d/", "350", "SITE CPTO e", "450"},
-		{"SITE COPY f g", "450"},
-		{"SITE CHMOD 600 f", "450"},
+		{"DELE f", "200"},
+		{"RNFR f", "350", "RNTO g", "200"},
+		{"RNFR g", "350", "RNTO link/F", "200"},
+		{"SITE CPFR f", "350", "SITE CPTO g", "200"},
+		{"SITE  CPFR g", "350", "site  cpto f", "200"},
+		{"SITE CPFR /d/", "350", "SITE CPTO e", "200"},
+		{"SITE COPY f g", "200"},
+		{"SITE CHMOD 600 f", "200"},
+		{"MFMT 20260101120000 f", "200", "MKD f", "200", "RMD f", "200"},
 		{"DELE g", "200", "MKD /d", "200", "RNFR /d", "350", "RNTO /e", "200"},
 	} {
 		t.Run(strings.Join(dialogue, " "), func(t *testing.T) {
@@ -30,18 +32,142 @@ func TestCommandsThatMeetAnUpload(t *testing.T) {
 			data := alice.beginUpload("abc")
 			b.logInAs("bob").talk(dialogue...)
 			alice.finish(data, "def")
-			b.check("abcdef", 0, 1)
+			b.checkVerified("abcdef")
 		})
 	}
 }
 
-func TestDeletionMeetsTheSecondOfTwoUploads(t *testing.T) {
+// checkVerified checks that both servers are up and have the file "f" with some content, and that the gateway has no doubt of it.
+func (b *bed) checkVerified(content string) {
+	b.t.Helper()
+	b.check(content, 0, 1)
+	if b.hasDrifted.Load() {
+		b.t.Error("the service is unverified")
+	}
+}
+
+func TestRenameTakesAnUploadAway(t *testing.T) {
 	b := newBed(t)
 	alice := b.logIn()
 	data := alice.beginUpload("abc")
-	b.logInAs("bob").beginUpload("xyz")
+	b.logInAs("bob").talk("RNFR f", "350", "RNTO g", "200")
+	b.atBoth("SIZE", "550 No such file.")
 	alice.finish(data, "def")
-	alice.talk("DELE f", "450")
+	b.check("abcdef", 0, 1)
+	if !b.hasDrifted.Load() {
+		t.Error("the gateway has lost track of the file, but the service is not unverified")
+	}
+}
+
+func TestWritesOvertakeSlowNamesake(t *testing.T) {
+	b := newBed(t)
+	b.atBoth("DELE", "hang")
+	b.logInAs("bob").beginCommand("DELE f")
+	alice := b.logIn()
+	alice.store("abc")
+	alice.talk("SITE CHMOD 600 f", "200", "RNFR g", "350", "RNTO f", "200")
+	b.checkVerified("abc")
+
+	b.servers[1].files.Store("f", "xyz")
+	alice.talk("RNFR g", "350", "RNTO f", "200")
+	b.check("abc", 0)
+}
+
+// The gateway compares the file of a cancelled upload. A deletion in between would look like a difference.
+func TestDeletionWaitsForItsOwnFile(t *testing.T) {
+	b := newBed(t)
+	var hasEnded atomic.Bool
+	b.servers[1].faults.Store("SIZE", func() {
+		time.Sleep(1500 * time.Millisecond) // longer than a turn
+		hasEnded.Store(true)
+	})
+	b.servers[0].faults.Store("DELE", func(string) string { return map[bool]string{true: "250", false: "550"}[hasEnded.Load()] })
+	sender := b.logIn()
+	sender.beginUpload("abc")
+	sender.send("ABOR")
+	labtest.WaitFor(t, func() bool { return b.servers[1].hasSeen("SIZE f") })
+	b.logIn().talk("DELE f", "250")
+	b.checkVerified("abc")
+}
+
+func TestServersAreReadBackAtOnce(t *testing.T) {
+	b := newBed(t)
+	b.logInAs("bob").beginUpload("abc")
+	backupIsAsked, noteAsked := context.WithCancel(t.Context())
+	b.servers[0].faults.Store("RETR", func() { <-backupIsAsked.Done() })
+	b.servers[1].faults.Store("RETR", func() { noteAsked() })
+	b.logIn().store("xyz")
+	b.checkVerified("xyz")
+}
+
+func TestWritesAfterLostLink(t *testing.T) {
+	for name, c := range map[string]struct {
+		write func(*user)
+		want  string
+	}{
+		"repeated": {func(u *user) { u.store("uvwxyz") }, "uvwxyz"},
+		"resumed":  {func(u *user) { u.talk("REST 3", "350"); u.store("def") }, "abcdef"},
+		"deleted":  {func(u *user) { u.talk("DELE f", "200") }, "abc"},
+		"renamed":  {func(u *user) { u.talk("RNFR f", "350", "RNTO g", "200") }, "abc"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBed(t)
+			lost := b.logIn()
+			lost.beginUpload("abc")
+			c.write(b.logIn())
+			b.checkVerified(c.want)
+			b.atBoth("SIZE", "550 No such file.")
+			lost.talk("ABOR", "426")
+			b.checkVerified(c.want)
+		})
+	}
+}
+
+func TestLinkIsLostBeforeTheDataConnection(t *testing.T) {
+	b := newBed(t)
+	lost := b.logIn()
+	lost.talk("PASV", "227", "STOR f", "150")
+	b.logIn().store("abc")
+	lost.talk("ABOR", "426")
+	b.checkVerified("abc")
+}
+
+// A client that pauses looks like a client whose link has dropped.
+func TestPausedUploadGoesOn(t *testing.T) {
+	b := newBed(t)
+	paused := b.logIn()
+	data := paused.beginUpload("abc")
+	b.logIn().store("xyz")
+	paused.finish(data, "def")
+	b.checkVerified("abcdef")
+}
+
+// Two servers could mix two uploads in different ways, so the second upload waits while the first makes progress.
+func TestSlowUploadKeepsItsFile(t *testing.T) {
+	for _, hasPaused := range []bool{false, true} {
+		t.Run(fmt.Sprint("after a pause: ", hasPaused), func(t *testing.T) {
+			b := newBed(t)
+			slow, second := b.logIn(), b.logIn()
+			data := slow.beginUpload("abc")
+			if hasPaused {
+				second.store("xyz")
+			}
+			fmt.Fprint(data, "d")
+			labtest.WaitFor(t, func() bool { return b.servers[0].file("f") == "abcd" })
+			secondData := second.dial(1, second.passive())
+			second.send("STOR f")
+			for range 20 {
+				if second.hasMessageBy(time.Now().Add(250 * time.Millisecond)) {
+					t.Fatal("the second upload has not waited")
+				}
+				fmt.Fprint(data, ".")
+			}
+			slow.finish(data, "e")
+			second.talk("", "150")
+			second.finish(secondData, "xyz")
+			b.checkVerified("xyz")
+		})
+	}
 }
 
 // beginCommand returns when both servers have got a command.

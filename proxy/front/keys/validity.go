@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"crypto/sha256"
 	"crypto/x509"
 	"fmt"
 	"slices"
@@ -21,6 +22,8 @@ type Validity struct {
 	Subject   string    `json:"subject"` // of the certificate that decides about NotAfter
 	NotBefore time.Time `json:"not_before"`
 	NotAfter  time.Time `json:"not_after"`
+
+	hash [sha256.Size]byte // of the file's certificates
 }
 
 // ReadValidities returns the validity period of every certificate file in cfg. It skips a service whose files cannot be read.
@@ -37,6 +40,19 @@ func ReadValidities(cfg *configs.Config) (all []Validity) {
 	return all
 }
 
+// HashCertificates returns hexadecimal digits that are equal on all gateways whose services have the same certificates and
+// authorities. It returns "" if there are none.
+func HashCertificates(cfg *configs.Config) string {
+	var all []byte
+	for _, v := range ReadValidities(cfg) {
+		all = append(all, v.hash[:]...)
+	}
+	if all == nil {
+		return ""
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(all))
+}
+
 // validities returns the validity period of each file. A chain expires as soon as any of its certificates does. A CA bundle
 // expires only when all of its certificates have.
 func (f *Files) validities(service string) (all []Validity) {
@@ -47,7 +63,9 @@ func (f *Files) validities(service string) (all []Validity) {
 			return
 		}
 		deciding := choose(certificates, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
-		all = append(all, Validity{service, file.Key, file.Path, deciding.Subject.String(), deciding.NotBefore, deciding.NotAfter})
+		all = append(all, Validity{
+			service, file.Key, file.Path, deciding.Subject.String(), deciding.NotBefore, deciding.NotAfter, hashOf(certificates),
+		})
 	}
 	for _, pair := range f.Certificates {
 		add(&pair.Cert, slices.MinFunc)
@@ -58,6 +76,14 @@ func (f *Files) validities(service string) (all []Validity) {
 		}
 	}
 	return all
+}
+
+func hashOf(certificates []*x509.Certificate) [sha256.Size]byte {
+	var all []byte
+	for _, c := range certificates {
+		all = append(all, c.Raw...)
+	}
+	return sha256.Sum256(all)
 }
 
 // IsValid reports whether the file can be used at a time.

@@ -80,6 +80,7 @@ func New(file *os.File) *Table {
 }
 
 // LockAll takes several locks, or none if ctx ends first. A lock has either one exclusive holder, or any number that share it.
+// If ctx has ended already, LockAll succeeds only if it need not wait.
 func (t *Table) LockAll(ctx context.Context, exclusive, shared []string) (unlockAll func(), err error) {
 	r := &request{isExclusive: map[int64]bool{}, began: time.Now(), ended: make(chan struct{})}
 	for _, name := range shared {

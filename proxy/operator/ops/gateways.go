@@ -147,7 +147,7 @@ func (e *execution) askOthers(what step, services []*catalog.Service) []Response
 	for _, s := range only(services, spreads) {
 		request.Services = append(request.Services, s.Name)
 	}
-	if len(request.Services) == 0 && what != selectNeedsProgram {
+	if len(request.Services) == 0 && !what.coversAllServices() {
 		return nil
 	}
 	return e.gateways.Ask(request)

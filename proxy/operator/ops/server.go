@@ -8,6 +8,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"sttcp/configs"
@@ -177,14 +178,50 @@ func (e *execution) drain(ctx context.Context) error {
 	case slices.ContainsFunc(drained, isReady):
 		return fmt.Errorf("drain %s: another command has made the server ready again, so it is not safe to stop it", e.Name)
 	case rest.Count() == 0:
-		e.conclude(rest, "No connection needs %s: it is safe to stop it.", e.Name)
-		return nil
+		return e.concludeDrain(ctx)
 	case waitErr == nil && len(awaited) == len(all):
 		waitErr = errors.New("a connection of another service needs the server, or one has just begun to need it")
 	}
 	e.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
 		"To wait for them, repeat the command with --timeout.", e.Name)
 	return e.unfinished(waitErr)
+}
+
+// concludeDrain says what the operator may stop, now that no connection needs the server's program.
+func (e *execution) concludeDrain(ctx context.Context) error {
+	const onlyProgram = "No connection needs the program of %s, so you may stop that program. Do not stop its machine: "
+	rest, err := e.remainder(ctx, selectNeedsMachine)
+	switch others := e.readyOnMachine(); {
+	case err != nil:
+		return e.unfinished(err)
+	case len(others) > 0:
+		e.conclude(rest, onlyProgram+"first drain %s at the same address.", e.Name, strings.Join(others, ", "))
+	case rest.Count() > 0:
+		e.conclude(rest, onlyProgram+"these connections use other programs at the same address.", e.Name)
+	default:
+		e.conclude(rest, "No connection needs %s: it is safe to stop it.", e.Name)
+	}
+	return nil
+}
+
+// isOnMachine reports whether any service's server has the address of the operation's server.
+func (e *execution) isOnMachine(other catalog.Server) bool {
+	return other.Address.IsValid() && slices.ContainsFunc(e.concerned(), func(s *catalog.Service) bool {
+		return s.Servers[e.target].Address == other.Address
+	})
+}
+
+// readyOnMachine returns SERVICE/SERVER of the servers that have the server's address under another name, and can still get new connections.
+func (e *execution) readyOnMachine() (names []string) {
+	name := e.group.Catalog().ServerName(e.target)
+	for _, s := range e.states() {
+		for i, other := range s.Servers {
+			if other.Name != name && e.isOnMachine(other) && s.States[i].AdminState == servers.Ready {
+				names = append(names, s.FullName(i))
+			}
+		}
+	}
+	return names
 }
 
 // leaveIdle drops the server's legs of idle connections that the other server can continue. Otherwise those clients would get
@@ -239,6 +276,21 @@ func (e *execution) whyNeedsProgram(c survey.Connection) string {
 		})
 		if risk := c.Risk(leg.Server, toleratedAtStop...); isAtProgram && leg.IsOpen() && risk.Exists() {
 			return "it uses the same address and port, and " + risk.Sentence()
+		}
+	}
+	return ""
+}
+
+// whyNeedsMachine selects the connections that would be lost with another server at this server's address.
+func (e *execution) whyNeedsMachine(c survey.Connection) string {
+	isOnMachine := func(leg conn.Leg) bool {
+		i := c.Service.Find(leg.Server)
+		return i >= 0 && e.isOnMachine(c.Service.Servers[i])
+	}
+	hasLegElsewhere := slices.ContainsFunc(c.Legs, func(leg conn.Leg) bool { return leg.IsOpen() && !isOnMachine(leg) })
+	for _, leg := range c.Legs {
+		if leg.IsOpen() && isOnMachine(leg) && (!hasLegElsewhere || c.Risk(leg.Server, toleratedAtStop...).Exists()) {
+			return "it needs the server " + c.Service.ServerOf(leg)
 		}
 	}
 	return ""

@@ -34,6 +34,7 @@ const (
 
 	selectNeedsServer     step = "select_needs_server"
 	selectNeedsProgram    step = "select_needs_program"
+	selectNeedsMachine    step = "select_needs_machine"
 	selectJoining         step = "select_joining"
 	selectJoiningInFreeze step = "select_joining_in_freeze"
 	selectNotReplayed     step = "select_not_replayed"
@@ -43,6 +44,9 @@ const (
 	selectUnanswered      step = "select_unanswered"
 	selectStuck           step = "select_stuck"
 )
+
+// coversAllServices reports whether a step examines all services of a gateway, and so names none.
+func (s step) coversAllServices() bool { return s == selectNeedsProgram || s == selectNeedsMachine }
 
 // found is what one gateway, or all of them, have found in a step.
 type found struct {
@@ -101,6 +105,8 @@ func (e *execution) here(ctx context.Context, what step, services []*catalog.Ser
 		f.Rest, err = e.survey(services...).Select(e.whyNeedsServer)
 	case selectNeedsProgram:
 		f.Rest, err = e.source.Full(e.states()).WithRemoved().Select(e.whyNeedsProgram)
+	case selectNeedsMachine:
+		f.Rest, err = e.source.Full(e.states()).Select(e.whyNeedsMachine)
 	default:
 		f.Rest, err = e.survey(services...).Select(selectors[what])
 	}
@@ -121,7 +127,7 @@ var selectors = map[step]survey.Selector{
 
 // check returns an error unless an operation with an action can have the step for so many services.
 func (s step) check(action servers.Action, services int) error {
-	own := []step{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram}
+	own := []step{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram, selectNeedsMachine}
 	if isAboutService(action) {
 		own = []step{stepSettle, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetUnsettled, stepResetUnanswered}
 	}
@@ -129,7 +135,7 @@ func (s step) check(action servers.Action, services int) error {
 	if !isCommon && !slices.Contains(own, s) {
 		return fmt.Errorf("its version does not know the step %q of %s", s, action)
 	}
-	if services == 0 && s != selectNeedsProgram {
+	if services == 0 && !s.coversAllServices() {
 		return fmt.Errorf("the step %q names no service", s)
 	}
 	return nil

@@ -25,6 +25,7 @@ const linesPerSecond = 1000
 // failedEnds are the ends that a client suffers because of its servers.
 var failedEnds = []conn.EndReason{
 	conn.EndRequestLost, conn.EndServerReset, conn.EndServersOut, conn.EndDiffers, conn.EndUnproven, conn.EndServerLost,
+	conn.EndGateTimeout,
 }
 
 // EndLog counts and logs closed connections. Its methods may be called concurrently.
@@ -128,7 +129,7 @@ func (ends *EndLog) takeLine(client netip.AddrPort) bool {
 
 // countFailure counts a failed connection for the server that its client has lost.
 func (ends *EndLog) countFailure(e conn.Ended) {
-	if !e.HasPrimary() {
+	if !e.HasPrimary() || e.End == conn.EndGateTimeout { // no server is known to be the cause
 		return
 	}
 	lost := e.Primary

@@ -28,10 +28,11 @@ const (
 	Unverified             Kind = "unverified"              // it may not: something is missing that would show it
 	UnprotectedConnections Kind = "unprotected_connections" // new connections would survive, but some open ones would not
 	DuplicateWrites        Kind = "duplicate_writes"        // both of its servers execute HTTP requests that are not safe
+	MissedRequests         Kind = "missed_requests"         // it is not stateful, and a server has not got some requests
 	StreamsWithOneLeg      Kind = "needs_two_legs"          // it has one leg, and WebSockets or event streams, which cannot resume
 	ResumesDiffer          Kind = "resumes_differ"          // a resume has failed lately, because its servers respond differently
 	OptionsDiffer          Kind = "tcp_options_differ"      // its clients do without a TCP option or a larger MSS, because one server lacks it
-	SlowServer             Kind = "slow_server"             // its clients keep waiting for the same one of their two servers
+	SlowServer             Kind = "slow_server"             // the same one of its servers is late again and again
 	Frozen                 Kind = "frozen"                  // an operator has frozen it
 	Unanswered             Kind = "unanswered"              // its servers do not answer SYNs
 	Certificate            Kind = "certificate"             // one of its certificates is not valid, or expires soon
@@ -55,18 +56,19 @@ const (
 
 // Findings about the gateways.
 const (
-	NoCluster       Kind = "no_cluster"        // the gateway runs alone, as configured
-	NoActiveGateway Kind = "no_active_gateway" // this node knows of no gateway that serves a virtual IP
-	NoStandby       Kind = "no_standby"        // no second gateway is in sync
-	Incomplete      Kind = "incomplete"        // the status lacks the connections of a shard
-	RouteLate       Kind = "route_late"        // this gateway has taken a virtual IP over, but the route has not followed yet
-	MissingVotes    Kind = "missing_votes"     // a lease or a change of the voters waits for some nodes
-	LastMajority    Kind = "last_majority"     // the loss of one more voter stops stateful services
-	NodeUnconnected Kind = "node_unconnected"  // a live node has no connection to this node
-	NotifyFailed    Kind = "notify_failed"     // the notify command of a virtual IP has failed
-	SameName        Kind = "same_name"         // two nodes have the same name
-	ConfigDiffers   Kind = "config_differs"    // a live node has another configuration
-	TableTooSmall   Kind = "table_too_small"   // a live gateway has a smaller connection table than another one
+	NoCluster          Kind = "no_cluster"          // the gateway runs alone, as configured
+	NoActiveGateway    Kind = "no_active_gateway"   // this node knows of no gateway that serves a virtual IP
+	NoStandby          Kind = "no_standby"          // no second gateway is in sync
+	Incomplete         Kind = "incomplete"          // the status lacks the connections of a shard
+	RouteLate          Kind = "route_late"          // this gateway has taken a virtual IP over, but the route has not followed yet
+	MissingVotes       Kind = "missing_votes"       // a lease or a change of the voters waits for some nodes
+	LastMajority       Kind = "last_majority"       // the loss of one more voter stops stateful services
+	NodeUnconnected    Kind = "node_unconnected"    // a live node has no connection to this node
+	NotifyFailed       Kind = "notify_failed"       // the notify command of a virtual IP has failed
+	SameName           Kind = "same_name"           // two nodes have the same name
+	ConfigDiffers      Kind = "config_differs"      // a live node has another configuration
+	CertificatesDiffer Kind = "certificates_differ" // a live gateway uses other certificates
+	TableTooSmall      Kind = "table_too_small"     // a live gateway has a smaller connection table than another one
 )
 
 // Findingf returns a finding that concerns no single service.

@@ -39,6 +39,7 @@ type Gateway struct {
 	Ends          *EndLog
 	Drops         *Drops
 	Waits         *Waits
+	Misses        *Misses
 	Shortages     *origin.Shortages
 	Log           *slog.Logger
 }
@@ -190,6 +191,7 @@ func (r *Reporter) Findings() []Finding {
 		n := counted[s.ID]
 		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.gateway.Joins, s.ID))...)
 		out = append(out, r.gateway.Waits.findings(s.Service)...)
+		out = append(out, r.gateway.Misses.findings(s.Service)...)
 		if finding, ok := differingOptions(s); ok {
 			out = append(out, finding)
 		}

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -49,6 +50,8 @@ func (r *resuming) Counters(uint16) (join.Counters, bool) {
 	}
 	return join.Counters{Sessions: 1, Standings: map[join.Standing]int{r.report.Standing(): 1}}, true
 }
+
+func (r *resuming) IsSilent(netip.AddrPort, uint16) bool { return false }
 
 func (r *resuming) Census(yield func(conn.Conn, int)) { yield(r.connection, 1) }
 

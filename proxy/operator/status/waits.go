@@ -42,8 +42,8 @@ func (w *Waits) Update(counters map[uint16]datapath.Waits) {
 
 // findings returns a finding for each slow server of a service.
 func (w *Waits) findings(s *catalog.Service) (out []Finding) {
-	const text = "service %s: server %s is slow: in the last minute, clients have waited %d times for data that their other server " +
-		"had already sent, for %v in all. Look at this server's load and network"
+	const text = "service %s: server %s is slow: in the last minute, it was late %d times with data that the other server " +
+		"had already sent, and clients have waited %v in all. Look at this server's load and network"
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, server := range s.Servers {

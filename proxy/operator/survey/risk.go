@@ -29,6 +29,7 @@ const (
 	LegLost            RiskKind = "leg_lost"
 	OtherServerNotUp   RiskKind = "server_not_up"
 	OtherServerClosed  RiskKind = "server_closed"
+	OtherServerSilent  RiskKind = "server_silent"
 	OtherServerLags    RiskKind = "server_lags"
 	Differs            RiskKind = "differs"
 	Uncompared         RiskKind = "uncompared"
@@ -61,6 +62,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	LegLost:            {"it continues without $other$lost", "$help"},
 	OtherServerNotUp:   {"$other is $state", "$help"},
 	OtherServerClosed:  {"$other has closed it", "$help"},
+	OtherServerSilent:  {"$other does not answer its probes", "look for a firewall between the gateway and $other, and set keepalive below its idle timeout"},
 	OtherServerLags:    {"$other lags for longer than lag.limit", "find out why $other is slower, or raise lag.limit"},
 	Differs:            {"the servers' responses differ", "`sttcp compare $service` shows the difference"},
 	Disputed:           {"the masks have not been applied to its last response yet", "wait a moment"},
@@ -220,6 +222,7 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 		{ServiceUnprotected, s.Config.Stateful && !s.Redundancy.Protected && !s.Redundancy.Unverified},
 		{OtherServerNotUp, s.Server(other.Server).State != servers.Up},
 		{OtherServerClosed, other.Ended},
+		{OtherServerSilent, other.IsSilent},
 		{Unconfirmed, losesPrimary && c.Unconfirmed},
 		{OtherServerLags, lag > s.Config.Lag.Limit},
 		{Unheard, other.Unheard},

@@ -8,6 +8,7 @@ package survey
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -21,6 +22,7 @@ import (
 type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 	Census(yield func(c conn.Conn, n int))
+	IsSilent(client netip.AddrPort, server uint16) bool
 	SendCommand(conn.ID, conn.Command) error
 }
 
@@ -91,6 +93,10 @@ func (v *Survey) inWorkers() (all []conn.Conn) {
 		c.Service = unknownService
 		if i >= 0 {
 			c.Service = v.Services[i].ID
+		}
+		c.Legs = slices.Clone(c.Legs)
+		for l, leg := range c.Legs {
+			c.Legs[l].IsSilent = v.source.Table.IsSilent(c.Client, leg.Server)
 		}
 		all = append(all, c.Conn)
 	}

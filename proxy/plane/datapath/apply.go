@@ -36,7 +36,7 @@ func (r *Replication) Apply(batch *replica.Batch) error {
 			bypassesWorker := !wasTerminated && e.hasCallerHere() // see adoptFTP
 			r.callers.note(slot, e, bypassesWorker || slices.Contains(batch.CallerSlots, slot))
 			r.distrust.weaken(e) // the record may have been on its way since before a takeover
-			noRoom = cmp.Or(noRoom, r.write(slot, e))
+			noRoom = cmp.Or(noRoom, r.write(slot, e, batch))
 		}
 		if !fits && e.IsLive() {
 			noRoom = replica.ErrNoRoom
@@ -158,9 +158,9 @@ func (r *Replication) IdentifyServers() {
 	}
 }
 
-// write stores a connection of another gateway in the table, unless this gateway has forwarded packets of the
+// write stores a connection from another gateway's batch in the table, unless this gateway has forwarded packets of the
 // connection in that slot.
-func (r *Replication) write(slot uint32, next *planeEntry) error {
+func (r *Replication) write(slot uint32, next *planeEntry, batch *replica.Batch) error {
 	if err := r.ports.addBanksOf(next); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrNoRoom, err)
 	}
@@ -190,6 +190,7 @@ func (r *Replication) write(slot uint32, next *planeEntry) error {
 	r.ports.claim(slot, next)
 	e.unlock()
 	r.followWrite(slot, &old, next)
+	r.held.replace(slot, batch)
 	return nil
 }
 

@@ -9,14 +9,14 @@ import (
 )
 
 // planeClock returns the time of the data plane's coarse clock in milliseconds. No later packet has an earlier time.
-func planeClock() uint32 {
+func planeClock() int64 {
 	var t unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC_COARSE, &t) // cannot fail
-	return uint32(t.Nano() / int64(time.Millisecond))
+	return time.Duration(t.Nano()).Milliseconds()
 }
 
-// monotonic returns exactClock in the data plane's unit: ms that wrap around.
-func monotonic() uint32 { return uint32(exactClock().Milliseconds()) }
+// monotonic returns exactClock in the data plane's unit, milliseconds.
+func monotonic() int64 { return exactClock().Milliseconds() }
 
 // exactClock returns the time of CLOCK_MONOTONIC, like bpf_ktime_get_ns.
 func exactClock() time.Duration {
@@ -25,10 +25,13 @@ func exactClock() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-// timeOf converts a time of the data plane's clock to wall-clock time.
-func timeOf(at uint32) time.Time {
-	now := monotonic()
-	return time.Now().Add(-conn.Elapsed(now, at))
+// Go reads CLOCK_MONOTONIC without a system call, but does not show its value. These are one moment on both clocks.
+var startTime, startClock = time.Now(), exactClock()
+
+// timeOf converts a time of the data plane's clock to wall-clock time. It is exact enough for the log, and runs for each connection.
+func timeOf(at int64) time.Time {
+	now := time.Now()
+	return now.Add(-conn.Elapsed((startClock + now.Sub(startTime)).Milliseconds(), at))
 }
 
 // BootTime returns the time of CLOCK_BOOTTIME in nanoseconds.

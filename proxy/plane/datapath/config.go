@@ -11,7 +11,10 @@ import (
 const MaxConnections = 1 << int(planeConstantC_FLOW_BITS-planeConstantC_FLOW_END_BITS)
 
 // BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the daemon together.
-const BytesPerConnection = 1216
+const BytesPerConnection = 1416
+
+// BytesPerProcessor is the most memory that the data plane's maps take for each possible processor, even if it is offline.
+const BytesPerProcessor = 256 << 10
 
 const (
 	// The source ports of packets to servers end before those that Linux chooses for the host's own connections.

@@ -29,8 +29,9 @@ type Counters struct {
 // Waits is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
 type Waits struct {
 	Responses     uint64        // responses that this server and another server have both begun
-	Behind, Ahead uint64        // long waits for this server, and for the other server
+	Behind, Ahead uint64        // how often this server was much later than the other server, and much earlier
 	Time          time.Duration // sum of all waits for this server
+	Alone         uint64        // segments of clients that no second server has got
 }
 
 // Traffic contains the counters of a service.
@@ -127,6 +128,7 @@ func (m *Meters) countWaits(sum *Counters, service Service) error {
 			w.Responses += c.Responses
 			w.Behind += c.Behind
 			w.Ahead += c.Ahead
+			w.Alone += c.Alone
 			w.Time += time.Duration(c.Millis) * time.Millisecond
 		}
 		sum.Waits[server.ID] = w

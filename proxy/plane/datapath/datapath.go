@@ -16,6 +16,7 @@ import (
 	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/servers/queue"
 	"sttcp/proxy/streams/order"
+	"sttcp/proxy/support/origin"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/replica"
 )
@@ -129,9 +130,11 @@ func (d *Datapath) assemble(t *table, ports *portBook, l layout) {
 	}
 	doubts := make(chan struct{}, 1)
 	d.Servers = &Servers{table: t, index: index, rechecks: d.Rechecks, doubts: doubts}
+	held := &heldBytes{table: t, commands: d.Commands, byConn: map[uint32]heldOfConn{}, sizeOf: map[origin.ID]int{}}
 	d.Upkeep = &Upkeep{
 		table: t, index: index, schedule: schedule, services: d.Services, ports: ports, store: d.Store, rechecks: d.Rechecks,
 		relay: d.relay, doubts: doubts, evictor: evictor{store: d.Store, relay: d.relay, shortages: d.cfg.Shortages},
+		held: held, deadlocks: deadlocks{table: t},
 	}
 
 	queues := &queues{table: t, services: d.Services, relay: d.relay, pins: d.pins, byService: map[uint16]*queue.Queue{}}
@@ -147,7 +150,7 @@ func (d *Datapath) assemble(t *table, ports *portBook, l layout) {
 	d.Replication = &Replication{
 		table: t, index: index, services: d.Services, ports: ports, store: d.Store, commands: d.Commands, roles: d.Roles,
 		replicated: newCodec(l, replicatedParts), exact: newCodec(l, exactParts), distrust: distrust,
-		conflicts: conflicts, callers: callers{bySlot: map[uint32]caller{}},
+		conflicts: conflicts, callers: callers{bySlot: map[uint32]caller{}}, held: held,
 	}
 }
 

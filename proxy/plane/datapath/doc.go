@@ -33,10 +33,10 @@
 // With few exceptions, each file uses only earlier files:
 //
 //	gen plane_bpfel clock config service
-//	entry slots flows table shares timers doubt schedule index ports store evict
+//	entry slots flows table shares timers probes doubt schedule index ports store evict
 //	layout loader upgrade network
 //	pulse switches servicebook shards configure
-//	conflicts queries commands recheck servers upkeep maxconn serialize events counters
+//	conflicts queries commands recheck servers held deadlock upkeep maxconn serialize events counters
 //	roles records callers replicate apply takeover handover
 //	datapath supported
 //

@@ -4,7 +4,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sttcp/proxy/plane/datapath/relay"
 	"sttcp/proxy/types/conn"
 )
 
@@ -16,14 +15,12 @@ const (
 	// clockTick is the worst resolution of the data plane's clock. Probes wait that long after Doubt, because a reply within
 	// the same tick could not be told from an older packet.
 	clockTick = 10 * time.Millisecond
-	// The pause between two probes of a leg doubles between these limits. Linux answers only one probe in 500 ms.
-	firstProbePause, lastProbePause = 520 * time.Millisecond, time.Minute
 	// If no daemon has run for unwatchedFor, a server may have restarted unnoticed.
 	unwatchedFor = 10 * time.Second
 )
 
-func (t *table) doubtedAt(e *planeEntry, l int) uint32 {
-	return atomic.LoadUint32(&t.globals.DoubtedAt[e.Server[l]&maxServerID])
+func (t *table) doubtedAt(e *planeEntry, l int) int64 {
+	return atomic.LoadInt64(&t.globals.DoubtedAt[e.Server[l]&maxServerID])
 }
 
 // isDoubted reports whether an open leg has been silent since Doubt was called for its server, like is_unheard in table.h.
@@ -32,8 +29,7 @@ func (t *table) isDoubted(e *planeEntry, l int) bool {
 	if doubtedAt == 0 || !e.HasLeg(l) || leg.Close == conn.CloseReset {
 		return false
 	}
-	now := planeClock()
-	return now-leg.ReceivedAt >= now-doubtedAt
+	return leg.ReceivedAt <= doubtedAt
 }
 
 // isUnheard returns the value of conn.Leg.Unheard.
@@ -42,48 +38,34 @@ func (t *table) isUnheard(e *planeEntry, l int) bool {
 	return e.HasLeg(l) && awaitsRecovery || t.isDoubted(e, l)
 }
 
-// withUnheard marks the unheard legs of an entry's connection.
-func (t *table) withUnheard(c conn.Conn, e *planeEntry) conn.Conn {
+// withProbes marks the unheard and the silent legs of an entry's connection.
+func (t *table) withProbes(c conn.Conn, e *planeEntry) conn.Conn {
 	for l, server := range e.Server {
 		for i, leg := range c.Legs {
-			if leg.Up && leg.Server == server && t.isUnheard(e, l) {
-				c.Legs[i].Unheard = true
+			if leg.Up && leg.Server == server && e.HasLeg(l) {
+				c.Legs[i].Unheard = t.isUnheard(e, l)
+				c.Legs[i].IsSilent = t.isSilent(e, l)
 			}
 		}
 	}
 	return c
 }
 
-// nextProbe schedules the next probe of a connection's legs that have been silent since Doubt.
-func (t *table) nextProbe(e *planeEntry, now uint32) (next planned) {
-	for l := range e.Conn.Leg {
-		if !t.isDoubted(e, l) || e.Conn.Phase == conn.PhaseParked {
-			continue
-		}
-		doubtedAt, probedAt := t.doubtedAt(e, l), e.Conn.Leg[l].ProbedAt
-		pause := min(max(conn.Elapsed(probedAt, doubtedAt), firstProbePause), lastProbePause)
-		sinceProbe := time.Duration(now-probedAt) * time.Millisecond
-		next = sooner(next, planned{conn.CommandProbeLeg, max(pause-sinceProbe, clockTick-conn.Elapsed(now, doubtedAt))})
+// doubtProbe plans the next probe of leg l, if it has been silent since Doubt.
+func (t *table) doubtProbe(e *planeEntry, l int, now int64) planned {
+	if !t.isDoubted(e, l) || e.Conn.Phase == conn.PhaseParked {
+		return planned{}
 	}
-	return next
-}
-
-// probesOf returns a command for each doubted leg of a connection.
-func (t *table) probesOf(id conn.ID) (probes []relay.Command) {
-	e := t.entries[id.Slot].read()
-	for l := range e.Conn.Leg {
-		if t.isDoubted(&e, l) {
-			probes = append(probes, relay.Command{ID: id, Kind: conn.CommandProbeLeg, Leg: l})
-		}
-	}
-	return probes
+	doubtedAt, probedAt := t.doubtedAt(e, l), e.Conn.Leg[l].ProbedAt
+	pause := min(max(conn.Elapsed(probedAt, doubtedAt), firstProbePause), lastProbePause)
+	return planned{conn.CommandProbeLeg, max(pause-conn.Elapsed(now, probedAt), clockTick-conn.Elapsed(now, doubtedAt))}
 }
 
 // describe returns the connection of an entry, with what the states of its servers mean for its legs.
-func (t *table) describe(slot uint32, e *planeEntry, now uint32) conn.Conn {
+func (t *table) describe(slot uint32, e *planeEntry, now int64) conn.Conn {
 	c := e.Decode(slot, now)
 	c.IsForeign = !t.serves(e.Part())
-	return t.withoutEvicted(t.withUnheard(c, e))
+	return t.withoutEvicted(t.withProbes(c, e))
 }
 
 // withoutEvicted clears Up on the legs to servers in state ServerOut. It anticipates the data plane, which drops these legs

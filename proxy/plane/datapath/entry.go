@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"bytes"
 	"net/netip"
 	"runtime"
 	"sync/atomic"
@@ -61,9 +62,11 @@ func (e *planeEntry) lock() {
 // read returns a consistent copy of an entry. It retries until two reads are equal and the entry was unlocked between them.
 // It does not take the lock, because the connection would stall if the daemon were suspended or killed while holding it.
 func (e *planeEntry) read() planeEntry {
+	var barrier atomic.Uint32
 	for {
 		first := *e
-		if atomic.LoadUint32(&e.Lock) == 0 && first == *e {
+		barrier.Store(0)                                                                 // on arm64, an atomic load alone could overtake the copy
+		if atomic.LoadUint32(&e.Lock) == 0 && bytes.Equal(bytesOf(&first), bytesOf(e)) { // == would compare field by field
 			return first
 		}
 		runtime.Gosched()
@@ -73,7 +76,7 @@ func (e *planeEntry) read() planeEntry {
 func (e *planeEntry) unlock() { atomic.StoreUint32(&e.Lock, 0) }
 
 // mayHaveMissed reports whether a server lacks data of a closed connection, or may still be working on them.
-func (e *planeEntry) mayHaveMissed(leg int, now uint32) bool {
+func (e *planeEntry) mayHaveMissed(leg int, now int64) bool {
 	return e.lacksData(leg) || e.wasInSync(leg) && e.owesResponse(leg) && conn.Elapsed(now, e.SeenAt) < settle
 }
 

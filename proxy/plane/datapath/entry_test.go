@@ -21,7 +21,7 @@ func TestReadIsConsistent(t *testing.T) {
 		}
 	})
 	for range 200_000 {
-		if got := e.read(); got.Generation != got.Stall {
+		if got := e.read(); int64(got.Generation) != got.Stall {
 			t.Fatalf("two fields that change together are %d and %d", got.Generation, got.Stall)
 		}
 	}

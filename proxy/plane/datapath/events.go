@@ -118,7 +118,7 @@ func (r *EventReader) Events(ctx context.Context, h Handler) (err error) {
 
 // announceLeaving tells the data plane that nobody reads its events until the next daemon has started.
 func (r *EventReader) announceLeaving() {
-	atomic.StoreUint32(&r.table.globals.LeftAt, monotonic())
+	atomic.StoreInt64(&r.table.globals.LeftAt, monotonic())
 	atomic.StoreUint32(&r.table.globals.HasLeft, 1)
 }
 
@@ -178,7 +178,7 @@ func (r *EventReader) untilNextTurn() time.Duration {
 
 // passChecks passes pending requests for port checks to the handler, and drops those that are obsolete. A request stays
 // pending while its FIN is younger than grace, unless the responses differ.
-func (r *EventReader) passChecks(now uint32, grace time.Duration) {
+func (r *EventReader) passChecks(now int64, grace time.Duration) {
 	r.checks = slices.DeleteFunc(r.checks, func(event conn.RawEvent) (isDone bool) {
 		e, leg := r.table.entries[event.Slot].read(), int(event.Leg)
 		if e.Generation != event.Generation || !e.doubtsFIN(leg) {
@@ -324,7 +324,12 @@ func (e *planeEntry) doubtsFIN(leg int) bool {
 
 func (r *EventReader) portCheck(event *conn.RawEvent, e *planeEntry) conn.PortCheck {
 	leg := int(event.Leg)
-	return conn.PortCheck{
+	check := conn.PortCheck{
 		ID: event.ID(), Service: event.Service, Leg: leg, Server: e.Server[leg], Addr: r.services.serverAddr(e, leg),
 	}
+	if backup := 1 - leg; leg == int(e.Conn.Primary) && e.HasLeg(backup) {
+		check.Withheld = conn.Elapsed(e.SeenAt, e.Conn.Leg[leg].ClosedAt)
+		check.Backup = r.services.serverAddr(e, backup)
+	}
+	return check
 }

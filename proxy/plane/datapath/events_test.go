@@ -155,7 +155,7 @@ func TestPauseInReloadIsStall(t *testing.T) {
 }
 
 func TestPortCheckAwaitsOtherFIN(t *testing.T) {
-	const closedAt, grace = 1000, uint32(closeGrace / time.Millisecond)
+	const closedAt, grace = 1000, int64(closeGrace / time.Millisecond)
 	for name, c := range map[string]struct {
 		meanwhile  func(*planeEntry)
 		early, all int // numbers of checks within the grace, and in all

@@ -130,7 +130,7 @@ func (e *planeEntry) canRepeatStored() bool {
 
 // isHeldUpByClient reports whether the servers have stopped because the client acknowledges nothing, or has closed its window.
 // Other connections free their pages by themselves, and an eviction would make them wait for a server's retransmission timeout.
-func (e *planeEntry) isHeldUpByClient(now uint32) bool {
+func (e *planeEntry) isHeldUpByClient(now int64) bool {
 	c := &e.Conn
 	hasStopped := func(l int) bool { return conn.Elapsed(now, c.Leg[l].DataAt) >= evictAfter }
 	owesAck := conn.Before(c.Client.Acked, c.Sent.End)

@@ -48,6 +48,7 @@ func (r *Replication) HandOver(parts []conn.Part, until uint64, yield func(batch
 		if !e.IsLive() || !isExact || !isWanted {
 			continue
 		}
+		r.addHeld(&b, slot, &e)
 		e, _ = r.store.withDigests(slot, e) // otherwise the successor gives the proof up
 		r.services.addressToService(&e)
 		b.addRecord(r.exact.encode(slot, &e, planeClock()))
@@ -70,7 +71,7 @@ func (r *Replication) ApplyHandover(batch *replica.Batch) error {
 		if !e.IsLive() || !e.isReplicated() {
 			return errors.New("it is no open connection that another gateway can continue")
 		}
-		return r.continueExactly(slot, e, now)
+		return r.continueExactly(slot, e, batch, now)
 	})
 	if err != nil {
 		return fmt.Errorf("apply handover of another gateway: %w", err)
@@ -79,7 +80,7 @@ func (r *Replication) ApplyHandover(batch *replica.Batch) error {
 }
 
 // continueExactly writes a connection of a handover to the table, under this gateway's tenure.
-func (r *Replication) continueExactly(slot uint32, e *planeEntry, now uint32) error {
+func (r *Replication) continueExactly(slot uint32, e *planeEntry, batch *replica.Batch, now int64) error {
 	if int(slot) >= len(r.table.entries) || !r.localize(e) {
 		return nil // the gateways' configurations differ
 	}
@@ -97,12 +98,12 @@ func (r *Replication) continueExactly(slot uint32, e *planeEntry, now uint32) er
 		}
 	}
 	restartWaits(&e.Conn, now)
-	return r.write(slot, e)
+	return r.write(slot, e, batch)
 }
 
 // restartWaits restarts the timeouts of servers that lag or are silent. The fault may have been in the previous gateway's
 // path to these servers, which is one of the reasons for a handover.
-func restartWaits(c *conn.RawConn, now uint32) {
+func restartWaits(c *conn.RawConn, now int64) {
 	for l := range c.Leg {
 		leg := &c.Leg[l]
 		leg.Probes = 0

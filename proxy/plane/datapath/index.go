@@ -51,6 +51,7 @@ type legClass struct {
 	lost      conn.LostReason
 	isBehind  bool // the server has sent less than the client has
 	isUnheard bool
+	isSilent  bool
 }
 
 // group counts the resting connections of a class.
@@ -107,15 +108,16 @@ func (x *index) resting(parts []conn.Part) (n int) {
 
 // refresh brings the index up to date, and calls visit with a copy of each busy entry. visit may be nil. It runs with the
 // index locked, and must not keep the copy.
-func (x *index) refresh(visit func(slot uint32, e *planeEntry, now uint32)) {
+func (x *index) refresh(visit func(slot uint32, e *planeEntry, now int64)) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.refreshLocked(visit)
 }
 
-func (x *index) refreshLocked(visit func(slot uint32, e *planeEntry, now uint32)) {
+func (x *index) refreshLocked(visit func(slot uint32, e *planeEntry, now int64)) {
 	now := planeClock()
 	var e planeEntry
+	var standInsHaveChanged bool
 	for i := range x.table.marks.markedWords(func(s *planeSummary) *uint64 { return &s.Touched }, x.busyWords) {
 		word := x.busy[i]
 		if touched := &x.table.marks.bits[i].Touched; atomic.LoadUint64(touched) != 0 {
@@ -128,6 +130,9 @@ func (x *index) refreshLocked(visit func(slot uint32, e *planeEntry, now uint32)
 		for slot := range slotsIn(i, word) {
 			e = x.table.entries[slot].read()
 			x.classify(slot, &e, now)
+			if x.table.silentDirect.update(slot, &e) {
+				standInsHaveChanged = true
+			}
 			if visit != nil && x.busy.has(slot) {
 				visit(slot, &e, now)
 			}
@@ -137,10 +142,13 @@ func (x *index) refreshLocked(visit func(slot uint32, e *planeEntry, now uint32)
 			x.busyWords.add(uint32(i))
 		}
 	}
+	if standInsHaveChanged { // see isSilent
+		x.table.marks.touchEstablished()
+	}
 }
 
 // classify records the condition of a slot. The caller has locked the index.
-func (x *index) classify(slot uint32, e *planeEntry, now uint32) {
+func (x *index) classify(slot uint32, e *planeEntry, now int64) {
 	x.leave(slot)
 	x.busy.remove(slot)
 	x.table.marks.setEstablished(slot, e.isEstablished())
@@ -155,7 +163,7 @@ func (x *index) classify(slot uint32, e *planeEntry, now uint32) {
 
 // isBusy reports whether a connection is opening, is waiting for something, or has closed while a stateful server may lack
 // data (see Missed).
-func (x *index) isBusy(e *planeEntry, now uint32) bool {
+func (x *index) isBusy(e *planeEntry, now int64) bool {
 	switch {
 	case e.IsHalfOpen():
 		return conn.Elapsed(now, e.SeenAt) <= halfOpenFor
@@ -199,7 +207,7 @@ func (t *table) classOf(e *planeEntry) class {
 		}
 		out.legs[l] = legClass{
 			server: e.Server[l], address: e.End[l].To.Dst.Word, state: e.Conn.Leg[l].State, close: c.Leg[l].Close,
-			isBehind: conn.Before(c.Leg[l].SndNxt, c.Sent.End), isUnheard: t.isUnheard(e, l),
+			isBehind: conn.Before(c.Leg[l].SndNxt, c.Sent.End), isUnheard: t.isUnheard(e, l), isSilent: t.isSilent(e, l),
 		}
 		if !e.HasLeg(l) {
 			out.legs[l].lost = e.Reported[l]
@@ -229,6 +237,7 @@ func (c class) describe() conn.Conn {
 		leg := conn.Leg{
 			Server: of.server, Addr: netip.AddrPortFrom(conn.AddrOf(of.address), 0), Up: of.state >= conn.LegSynSent, Lost: of.lost,
 			Ended: of.close != conn.CloseNone, Closed: of.close == conn.CloseFin, Sent: responseEnd, Unheard: of.isUnheard,
+			IsSilent: of.isSilent,
 		}
 		if of.isBehind {
 			leg.Sent--
@@ -248,7 +257,7 @@ func (x *index) refreshedEstablishedSlots() slotSet {
 // liveSlots returns the slots whose connections are established or opening.
 func (x *index) liveSlots() slotSet {
 	var opening []uint32
-	x.refresh(func(slot uint32, e *planeEntry, _ uint32) {
+	x.refresh(func(slot uint32, e *planeEntry, _ int64) {
 		if e.IsLive() {
 			opening = append(opening, slot)
 		}

@@ -19,7 +19,7 @@ import (
 
 // connVersion versions the semantics of struct conn. Increase it if a connection cannot continue with an earlier build's
 // field values and zeros in the new fields. An upgrade or a handover then recovers each connection as after a crash.
-const connVersion = 4
+const connVersion = 5
 
 // pinned returns the maps that remain in the kernel when the daemon ends, by name.
 func pinned(m *planeMaps) map[string]*ebpf.Map {

@@ -88,7 +88,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 		return err
 	}
 	if err := spec.LoadAndAssign(&l.objs, &ebpf.CollectionOptions{MapReplacements: reused}); err != nil {
-		return fmt.Errorf("load programs (Linux 6.1 or newer is needed, and memory for %d connections): %w", size, err)
+		return fmt.Errorf("load programs: %s: %w", causeOfRefusal(spec, size, err), err)
 	}
 	if l.hooks, err = attach.NewHooks(l.net, l.pins, l.relay, l.objs.Plane, l.objs.Cut); err != nil {
 		return err
@@ -144,7 +144,7 @@ func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
 		spec.Variables[planeVarSplitter].Set(uint32(l.relay.Splitter)),
 		spec.Variables[planeVarRelayIn].Set(uint32(l.relay.In)),
 		spec.Variables[planeVarRelayOut].Set(uint32(l.relay.Out)),
-		spec.Variables[planeVarWallClock].Set(uint32(time.Now().UnixMilli())-now),
+		spec.Variables[planeVarWallClock].Set(uint32(time.Now().UnixMilli()-now)),
 	)
 }
 

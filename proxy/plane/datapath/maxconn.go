@@ -10,6 +10,7 @@ import (
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/servers/queue"
 	"sttcp/proxy/types/conn"
+	"sttcp/takeover/clock"
 )
 
 const (
@@ -48,7 +49,7 @@ func clientOf(tuple conn.RawTuple) queue.Client {
 func (all *queues) add(raw *conn.RawWaiter, packet []byte) {
 	packet, payload := relay.Repair(packet, raw.IsCut != 0)
 	w := queue.Waiter{
-		Client: clientOf(raw.Tuple), Since: timeOf(raw.Since), Servers: raw.Server, IsHalfOpen: raw.IsHalfOpen != 0,
+		Client: clientOf(raw.Tuple), Since: clock.Of(timeOf(raw.Since)), Servers: raw.Server, IsHalfOpen: raw.IsHalfOpen != 0,
 		Packet: packet, Payload: payload, Interface: raw.Ifindex, Clamp: raw.Clamp,
 	}
 	if raw.WasOffered != 0 {
@@ -73,7 +74,7 @@ func (all *queues) serve() {
 			all.discard(id)
 			continue
 		}
-		atomic.StoreUint32(&all.table.globals.QueuedAt[id], planeClock()|1) // first, so that each later end is reported
+		atomic.StoreInt64(&all.table.globals.QueuedAt[id], planeClock()) // first, so that each later end is reported
 		decisions := q.Step(time.Now(), s.Queue, all.table.roomOf(&s))
 		all.lengths[id].Store(int32(q.Len()))
 		since := q.Since()
@@ -88,7 +89,7 @@ func (all *queues) serve() {
 }
 
 func (all *queues) discard(service uint16) {
-	atomic.StoreUint32(&all.table.globals.QueuedAt[service&maxID], 0)
+	atomic.StoreInt64(&all.table.globals.QueuedAt[service&maxID], 0)
 	all.lengths[service&maxID].Store(0)
 	all.oldest[service&maxID].Store(nil)
 	delete(all.byService, service)

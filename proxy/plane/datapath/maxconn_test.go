@@ -92,7 +92,7 @@ func TestQueue(t *testing.T) {
 			f.end(t, first)
 			before := drops(t, f.plane, "queued")
 			labtest.WaitFor(t, func() bool {
-				atomic.StoreUint32(&f.plane.table.globals.QueuedAt[0], planeClock()|1)
+				atomic.StoreInt64(&f.plane.table.globals.QueuedAt[0], planeClock())
 				if pending == nil {
 					pending = f.begin(t, 3)
 				}

@@ -66,6 +66,7 @@ const (
 	planeConstantC_MASK_CONTEXT    planeConstant = 2048
 	planeConstantC_FIN_FOLLOWS     planeConstant = 20
 	planeConstantC_KEEP_ALIVES     planeConstant = 8
+	planeConstantC_IDLE_PROBES     planeConstant = 3
 	planeConstantC_LOOPBACK        planeConstant = 1
 	planeConstantC_ERROR_MARK      planeConstant = 1470496768
 	planeConstantC_OFFER_MARK      planeConstant = 254
@@ -79,8 +80,8 @@ type planeCounts struct {
 	Switches      uint64
 	CopiesLost    uint64
 	Drops         [32]uint64
-	Window        uint32
-	Copied        uint32
+	Window        uint64
+	Copied        uint64
 	EndsLost      uint64
 	EventsRefused uint64
 	Passed        uint64
@@ -93,9 +94,9 @@ type planeFlowBucket struct {
 
 type planeGlobals struct {
 	_                structs.HostLayout
-	AliveAt          uint32
+	AliveAt          int64
+	LeftAt           int64
 	HasLeft          uint32
-	LeftAt           uint32
 	HasSpread        uint32
 	NextUnprivileged uint32
 	NextPrivileged   uint32
@@ -128,17 +129,20 @@ type planeGlobals struct {
 		Mss     uint16
 		Lacking uint16
 	}
-	Limits    [1024]planeLimits
-	DoubtedAt [4096]uint32
-	MaxLegs   [4096]uint32
-	QueuedAt  [1024]uint32
-	Frozen    [1024]uint8
-	Active    [1024]uint16
-	Token     [1024]planeToken
-	Silence   [1024]struct {
-		_     structs.HostLayout
-		Since uint32
-		Slot  uint32
+	Limits      [1024]planeLimits
+	DoubtedAt   [4096]int64
+	MaxLegs     [4096]uint32
+	QueuedAt    [1024]int64
+	Frozen      [1024]uint8
+	Refuses     [1024]uint8
+	HasServerUp [1024]uint8
+	Active      [1024]uint16
+	Token       [1024]planeToken
+	Silence     [1024]struct {
+		_       structs.HostLayout
+		Since   int64
+		Slot    uint32
+		Padding uint32
 	}
 	Unsettled    [1024]uint8
 	IsLate       [4096]uint8
@@ -147,13 +151,14 @@ type planeGlobals struct {
 	Foreign      [1024]uint64
 	PledgedUntil uint64
 	FirstShare   uint64
+	MovedAt      int64
+	OutageSince  int64
+	Outage       int64
 	Shares       uint32
-	MovedAt      uint32
-	OutageSince  uint32
-	Outage       uint32
 	NextSlots    [1024]uint32
 	Standby      [16384]uint8
 	Tenure       [16384]uint32
+	_            [4]byte
 	Paused       [16384]uint64
 	Leaving      [16384]uint64
 }
@@ -408,6 +413,7 @@ type planeWaits struct {
 	Behind    uint64
 	Ahead     uint64
 	Millis    uint64
+	Alone     uint64
 }
 
 // Names of all BPF objects in the ELF.
@@ -452,6 +458,7 @@ const (
 	planeMapTickets         = "tickets"
 	planeMapTraceControl    = "trace_control"
 	planeMapTraceRing       = "trace_ring"
+	planeMapTriedServers    = "tried_servers"
 	planeMapUsedPages       = "used_pages"
 	planeMapWorkerListeners = "worker_listeners"
 	planeProgAdmit          = "admit"
@@ -571,6 +578,7 @@ type planeMapSpecs struct {
 	Tickets         *ebpf.MapSpec `ebpf:"tickets"`
 	TraceControl    *ebpf.MapSpec `ebpf:"trace_control"`
 	TraceRing       *ebpf.MapSpec `ebpf:"trace_ring"`
+	TriedServers    *ebpf.MapSpec `ebpf:"tried_servers"`
 	UsedPages       *ebpf.MapSpec `ebpf:"used_pages"`
 	WorkerListeners *ebpf.MapSpec `ebpf:"worker_listeners"`
 }
@@ -658,6 +666,7 @@ type planeMaps struct {
 	Tickets         *ebpf.Map `ebpf:"tickets"`
 	TraceControl    *ebpf.Map `ebpf:"trace_control"`
 	TraceRing       *ebpf.Map `ebpf:"trace_ring"`
+	TriedServers    *ebpf.Map `ebpf:"tried_servers"`
 	UsedPages       *ebpf.Map `ebpf:"used_pages"`
 	WorkerListeners *ebpf.Map `ebpf:"worker_listeners"`
 }
@@ -702,6 +711,7 @@ func (m *planeMaps) Close() error {
 		m.Tickets,
 		m.TraceControl,
 		m.TraceRing,
+		m.TriedServers,
 		m.UsedPages,
 		m.WorkerListeners,
 	)

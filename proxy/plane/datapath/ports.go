@@ -19,6 +19,7 @@ import (
 
 	"sttcp/proxy/plane/datapath/bpfmap"
 	"sttcp/proxy/types/conn"
+	"sttcp/takeover/clock"
 )
 
 // This file keeps the banks and pools of the legs' ports, see ports.h.
@@ -39,9 +40,9 @@ type bank struct {
 	*planeBank // memory shared with the data plane
 
 	// neededAt is the last time at which the bank was in a pool or had an established connection. It is saved for the next
-	// daemon as the pin's modification time.
+	// daemon, see saveNeed.
 	neededAt time.Time
-	newestAt uint32 // ms; when the newest connection of another gateway began; 0: there was none
+	newestAt int64 // ms; when the newest connection of another gateway began; 0: there was none
 }
 
 // portBook manages the banks of source ports. Each bank is pinned separately, because opening an inner map by its ID needs
@@ -104,7 +105,7 @@ func openBank(pin string) (*bank, error) {
 		return nil, err
 	}
 	defer m.Close()
-	return viewBank(m, info.ModTime())
+	return viewBank(m, clock.At(time.Duration(info.ModTime().UnixNano())))
 }
 
 // unpinOtherBanks removes leftover pins of banks. They remain when an upgrade has replaced the map `banks`, or when a daemon
@@ -167,10 +168,12 @@ func (book *portBook) makeBank(a netip.Addr) (*bank, error) {
 	if err := m.Pin(book.pin(a)); err != nil {
 		return nil, err
 	}
+	now := time.Now()
+	book.saveNeed(a, now)
 	if err := book.bankMap.Put(address{Word: conn.WordsOf(a)}, m); err != nil {
 		return nil, errors.Join(err, m.Unpin())
 	}
-	return viewBank(m, time.Now())
+	return viewBank(m, now)
 }
 
 // dropUnusedBanks removes the banks that nothing has needed for bankKeptFor. The next daemon frees their memory.
@@ -201,8 +204,15 @@ func (book *portBook) dropUnusedBanks(now time.Time) error {
 func (book *portBook) noteNeed(a netip.Addr, now time.Time) {
 	if b := book.banks[a]; now.Sub(b.neededAt).Abs() >= needPrecision {
 		b.neededAt = now
-		_ = os.Chtimes(book.pin(a), now, now) // at worst the next daemon drops the bank as soon as it has no established connection
+		book.saveNeed(a, now)
 	}
+}
+
+// saveNeed stores a bank's neededAt as the modification time of its pin. That time counts from the boot, so that a step of the
+// wall clock does not make the next daemon drop the bank early.
+func (book *portBook) saveNeed(a netip.Addr, neededAt time.Time) {
+	modified := time.Unix(0, int64(clock.ReadingAt(neededAt).SinceBoot))
+	_ = os.Chtimes(book.pin(a), modified, modified) // at worst the next daemon drops an unused bank at another time
 }
 
 // poolKey returns the key of a pool in the data plane's map. It is never 0.
@@ -382,7 +392,7 @@ func (book *portBook) avoidAfter(e *planeEntry) {
 	defer book.mu.Unlock()
 	for _, p := range ports {
 		const jitter = 1000 // ms; records arrive with different delays
-		if age := int32(p.bank.newestAt - e.OpenedAt); p.bank.newestAt != 0 && age > jitter {
+		if age := p.bank.newestAt - e.OpenedAt; p.bank.newestAt != 0 && age > jitter {
 			continue
 		}
 		p.bank.newestAt = e.OpenedAt

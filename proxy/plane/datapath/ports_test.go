@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -72,6 +73,11 @@ func TestBanksAgeThroughReloads(t *testing.T) {
 	d := l.open(t, withSecondSource)
 	lastNeed := time.Now().Add(-bankKeptFor / 2)
 	labtest.Must(t, d.Services.ports.dropUnusedBanks(lastNeed))
+	pin, err := os.Stat(d.Services.ports.pin(secondSource))
+	labtest.Must(t, err)
+	if pin.ModTime().Sub(lastNeed).Abs() < bankKeptFor {
+		t.Error("the pin has the wall clock's time, so a step of that clock would change the bank's age")
+	}
 
 	d = l.load(t, d.cfg)
 	l.serve(t, d, nil)
@@ -242,7 +248,7 @@ func TestRecordWaitsForLockedEntry(t *testing.T) {
 	e := &d.table.entries[0]
 	e.lock()
 	time.AfterFunc(100*time.Millisecond, e.unlock) // as if a hypervisor had paused the processor that handles a packet
-	d.Replication.write(0, &record)
+	d.Replication.write(0, &record, nil)
 	if got := e.read(); !got.IsLive() {
 		t.Error("the record was left out")
 	}
@@ -260,7 +266,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 		e := template
 		e.Tenure, e.Conn.Phase, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
 		e.End[0].To.Sport, e.End[1].To.Sport = conn.BigEndian(firstPort+uint16(place)), conn.BigEndian(firstPort+uint16(place))
-		d.Replication.write(slot, &e)
+		d.Replication.write(slot, &e, nil)
 	}
 	want := func(what string, slot, established uint32) {
 		t.Helper()

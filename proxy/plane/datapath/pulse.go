@@ -8,8 +8,8 @@ import (
 // Pulse tells the data plane whether a daemon runs. Only one goroutine at a time may call Heartbeat.
 type Pulse struct {
 	globals    *planeGlobals
-	replicates bool   // see Config
-	isolatedAt uint32 // ms
+	replicates bool  // see Config
+	isolatedAt int64 // ms
 }
 
 // Heartbeat tells the data plane that the daemon is alive. Call it every 200 ms: after a second without a heartbeat, the data
@@ -20,18 +20,18 @@ type Pulse struct {
 // gateway's connections.
 func (p *Pulse) Heartbeat(isolated bool) error {
 	now := monotonic()
-	if before := atomic.SwapUint32(&p.globals.AliveAt, now); isolated || before > 0 && now-before > 500 {
+	if before := atomic.SwapInt64(&p.globals.AliveAt, now); isolated || before > 0 && now-before > 500 {
 		p.isolatedAt = now
 	}
 	if p.replicates && now-p.isolatedAt < 2000 {
-		atomic.StoreUint32(&p.globals.MovedAt, now)
+		atomic.StoreInt64(&p.globals.MovedAt, now)
 	}
 	return nil
 }
 
 // LastHeartbeat returns the time of the last Heartbeat, also of a former daemon. It is zero if there has been none.
 func (p *Pulse) LastHeartbeat() time.Time {
-	if at := atomic.LoadUint32(&p.globals.AliveAt); at != 0 {
+	if at := atomic.LoadInt64(&p.globals.AliveAt); at != 0 {
 		return timeOf(at)
 	}
 	return time.Time{}

@@ -17,7 +17,7 @@ type Queries struct {
 // Lookup returns a connection as of its last packet. It reports whether the table still has it.
 func (q *Queries) Lookup(id conn.ID) (conn.Conn, bool) {
 	e := q.table.entries[id.Slot].read()
-	return q.table.withUnheard(e.Decode(id.Slot, e.SeenAt), &e), e.Generation == id.Generation
+	return q.table.withProbes(e.Decode(id.Slot, e.SeenAt), &e), e.Generation == id.Generation
 }
 
 // Progress returns a connection as of its last packet. It reports whether the connection has not ended.
@@ -58,7 +58,7 @@ func (q *Queries) Census(yield func(c conn.Conn, n int)) {
 	var busy []conn.Conn
 	var groups []group
 	q.index.mu.Lock()
-	q.index.refreshLocked(func(slot uint32, e *planeEntry, now uint32) {
+	q.index.refreshLocked(func(slot uint32, e *planeEntry, now int64) {
 		if e.IsLive() && q.table.serves(e.Part()) && !e.IsDirect() {
 			busy = append(busy, q.table.describe(slot, e, now))
 		}
@@ -105,6 +105,11 @@ func (q *Queries) DirectConnections(server uint16) map[netip.AddrPort]conn.ID {
 		}
 	}
 	return byClient
+}
+
+// IsSilent reports whether a server ignores the probes of a direct connection that the worker has opened for a client.
+func (q *Queries) IsSilent(client netip.AddrPort, server uint16) bool {
+	return q.table.silentDirect.has(directLeg{client, server})
 }
 
 // ServicesInUse returns the IDs of the services that have an established connection, also those of other gateways.

@@ -37,7 +37,7 @@ func (q *RecheckQueue) Recheck(service uint16) error {
 		return nil
 	}
 	var busy []relay.Command
-	q.index.refresh(func(slot uint32, e *planeEntry, _ uint32) {
+	q.index.refresh(func(slot uint32, e *planeEntry, _ int64) {
 		if e.Service == service && e.IsLive() && q.table.serves(e.Part()) {
 			busy = append(busy, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
 		}

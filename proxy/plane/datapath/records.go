@@ -19,8 +19,8 @@ import (
 // copy_replicated in record.h reads. The name of a struct or an array includes everything in it.
 var replicatedParts = strings.Fields(`end.to termination caller opened_at last_seq last_ts proxy is_ftp_data transfer
 	conn.phase conn.recorded_phase conn.primary conn.options conn.ts_shift conn.client.snd_nxt conn.sent.tsval
-	conn.client.iss conn.client.mss conn.client.wscale conn.client.closed conn.client.fin
-	conn.sent.iss conn.sent.end conn.sent.ack conn.sent.wscale conn.sent.closed conn.sent.fin
+	conn.client.iss conn.client.base conn.client.mss conn.client.max_window conn.client.wscale conn.client.closed conn.client.fin
+	conn.sent.iss conn.sent.base conn.sent.end conn.sent.ack conn.sent.wscale conn.sent.closed conn.sent.fin
 	conn.proof.state conn.gate.status conn.proof.has_floor conn.proof.floor conn.proof.uncompared
 	conn.proof.same conn.proof.is_doubted
 	conn.leg.state conn.leg.close conn.leg.fin conn.leg.from_server conn.leg.to_server conn.leg.ts_offset
@@ -45,7 +45,7 @@ var highestValues = map[string]uint64{
 // isTime reports, by its name, whether a C field holds a time of the data plane's clock. TestTimesAreNamed enforces this
 // naming rule.
 func isTime(name string) bool {
-	return strings.HasSuffix(name, "_at") || strings.HasSuffix(name, "since")
+	return strings.HasSuffix(name, "_at") || strings.HasSuffix(name, "since") || strings.HasSuffix(name, "until")
 }
 
 // field is an integer in struct entry.
@@ -55,9 +55,9 @@ type field struct {
 }
 
 // flipTime turns a time into an age, or an age into a time. Other values stay. now is the time of the data plane's clock, in ms.
-func (f *field) flipTime(value uint64, now uint32) uint64 {
+func (f *field) flipTime(value uint64, now int64) uint64 {
 	if f.isTime {
-		return uint64(now - uint32(value))
+		return uint64(now - int64(value))
 	}
 	return value
 }
@@ -101,7 +101,7 @@ func (c *codec) layout() *replica.Layout {
 }
 
 // encode returns the record of a connection. now is the time of the data plane's clock, in ms.
-func (c *codec) encode(slot uint32, e *planeEntry, now uint32) *replica.Record {
+func (c *codec) encode(slot uint32, e *planeEntry, now int64) *replica.Record {
 	values := make([]uint64, len(c.fields))
 	for i := range c.fields {
 		f := &c.fields[i]
@@ -120,7 +120,7 @@ func (c *codec) find(name string, index int) *field {
 
 // decode is the reverse of encode, for the records of a batch that a replica.Reader has returned. It calls visit with each
 // entry, which is valid until visit returns, and stops at the first error. Fields that the sender lacks are derived, or 0.
-func (c *codec) decode(batch *replica.Batch, now uint32, visit func(slot uint32, e *planeEntry) error) error {
+func (c *codec) decode(batch *replica.Batch, now int64, visit func(slot uint32, e *planeEntry) error) error {
 	sent := batch.Layout.GetFields()
 	own := make([]*field, len(sent)) // nil if this build lacks the field
 	for i, f := range sent {

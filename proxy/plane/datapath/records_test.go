@@ -12,11 +12,15 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
+
+	"github.com/cilium/ebpf/btf"
 	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/plane/datapath/shape"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/replica"
 )
@@ -49,7 +53,7 @@ func receiveOn(stream *replica.Reader, batches iter.Seq[[]byte], apply func(*rep
 }
 
 // decodeOne returns the entry of one record.
-func decodeOne(c *codec, layout *replica.Layout, record *replica.Record, now uint32) (decoded planeEntry, err error) {
+func decodeOne(c *codec, layout *replica.Layout, record *replica.Record, now int64) (decoded planeEntry, err error) {
 	err = c.decode(&replica.Batch{Layout: layout, Records: []*replica.Record{record}}, now, func(_ uint32, e *planeEntry) error {
 		decoded = *e
 		return nil
@@ -175,14 +179,53 @@ func TestTimesAreNamed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fields := regexp.MustCompile(`(?m)^\t__u(?:32|64) (\w+);\s*/\*(.*)`).FindAllStringSubmatch(string(source), -1)
+	fields := regexp.MustCompile(`(?m)^\t__[us](?:32|64) (\w+);\s*/\*(.*)`).FindAllStringSubmatch(string(source), -1)
 	if len(fields) < 30 {
 		t.Fatalf("conn.h has %d fields with a comment: are they still there?", len(fields))
 	}
 	for _, field := range fields {
 		if name, comment := field[1], field[2]; isTime(name) != slices.Contains(strings.Fields(comment), "time") {
-			t.Errorf(`%s: a time, and only a time, ends in "_at" or "since" and has the word "time" in its comment`, name)
+			t.Errorf(`%s: a time, and only a time, ends in "_at", "since" or "until" and has the word "time" in its comment`, name)
 		}
+	}
+}
+
+// A time of 32 bits would seem to lie in the future after 25 days. This covers all structs of the data plane.
+func TestTimesHave64Bits(t *testing.T) {
+	spec, err := loadPlane()
+	labtest.Must(t, err)
+	times := 0
+	for each, err := range spec.Types.All() {
+		labtest.Must(t, err)
+		owner, isStruct := each.(*btf.Struct)
+		if !isStruct {
+			continue
+		}
+		for _, field := range (shape.Types{Spec: spec.Types}).Shape(owner).Flatten() {
+			if !isTime(field.Part) && field.Part != "now" {
+				continue
+			}
+			times++
+			if field.Size != 8 {
+				t.Fatalf("%s.%s has %d bits, but a time needs 64", owner.Name, field.Name, 8*field.Size)
+			}
+		}
+	}
+	if times == 0 {
+		t.Error("the data plane has no field that is named like a time")
+	}
+}
+
+// A record's connection may be older than the machine that reads the record.
+func TestRecordOlderThanBoot(t *testing.T) {
+	const age, uptime = 500 * 24 * time.Hour, time.Minute
+	var sent planeEntry
+	sent.OpenedAt = 7
+	c := newCodec(ownLayout(), replicatedParts)
+	record := c.encode(0, &sent, sent.OpenedAt+age.Milliseconds())
+	got, err := decodeOne(c, c.layout(), record, uptime.Milliseconds())
+	if gotAge := conn.Elapsed(uptime.Milliseconds(), got.OpenedAt); err != nil || gotAge != age {
+		t.Errorf("the connection is %v old (%v), want %v", gotAge, err, age)
 	}
 }
 

@@ -22,6 +22,7 @@ type Replication struct {
 	conflicts         *conflicts
 	callers           callers
 	distrust          *distrust
+	held              *heldBytes
 }
 
 // Changes yields batches with the connections whose replicated state has changed since the last call, for Apply on other
@@ -89,6 +90,7 @@ func (r *Replication) addConnections(b *batch, word int, set uint64) {
 	now := monotonic()
 	for slot := range slotsIn(word, set) {
 		e := r.table.entries[slot].read()
+		r.addHeld(b, slot, &e)
 		if e.hasCallerHere() {
 			b.add(&replica.Batch{CallerSlots: []uint32{slot}})
 		}
@@ -103,6 +105,26 @@ func (r *Replication) addConnections(b *batch, word int, set uint64) {
 		}
 		r.services.addressToService(&e)
 		b.addRecord(r.replicated.encode(slot, &e, now))
+	}
+}
+
+// addHeld adds the bytes that the store has for a paused client to a batch: see held.go.
+func (r *Replication) addHeld(b *batch, slot uint32, e *planeEntry) {
+	c := &e.Conn
+	if !e.IsLive() || !e.isReplicated() || c.HasRoom() {
+		return
+	}
+	view := conn.View{ID: conn.ID{Slot: slot, Generation: e.Generation}, Epoch: c.Proof.Epoch, Shift: c.Proof.Shift}
+	most := maxHeldSegments * (uint32(c.Client.Mss) + 1<<c.Client.Wscale) // full_segment in emit.h
+	for l := range c.Leg {
+		from, to := c.Sent.End, c.Proof.Stream[l].Cursor
+		if !conn.Before(from, to) || to-from > most {
+			continue
+		}
+		if data := r.store.Stored(&view, l, from, to); data != nil {
+			held := &replica.HeldBytes{Slot: slot, Leg: uint32(l), Seq: from - c.Leg[l].FromServer.After, Data: data}
+			b.add(&replica.Batch{Held: []*replica.HeldBytes{held}})
+		}
 	}
 }
 

@@ -365,7 +365,7 @@ func TestMoveWithinHandshake(t *testing.T) {
 func TestTakeoverWithServerLost(t *testing.T) {
 	p := newPair(t, 4096, func(s *Service) { s.HoldLimit = time.Minute })
 	for _, d := range p.planes { // without a daemon, gates would open, and a silent primary would stay
-		d.table.globals.AliveAt = monotonic() + uint32(time.Minute.Milliseconds())
+		d.table.globals.AliveAt = monotonic() + time.Minute.Milliseconds()
 	}
 	p.echo(t)
 	c := p.gather(t, crowdSize)
@@ -659,7 +659,7 @@ func TestHandoverRestartsWaits(t *testing.T) {
 	p.server[1].unplug(t)
 	echo(t, c, "one server")
 	slot := listed(t, former)[0].Slot
-	backup := func(d *Datapath) (lag conn.LegLag, since uint32, probes uint8) {
+	backup := func(d *Datapath) (lag conn.LegLag, since int64, probes uint8) {
 		e := d.table.entries[slot].read()
 		leg := e.Conn.Leg[slices.Index(e.Server[:], 1)]
 		return leg.Lag, leg.BehindAt, leg.Probes
@@ -672,7 +672,7 @@ func TestHandoverRestartsWaits(t *testing.T) {
 	handedOverAt := planeClock()
 	exact := handOver(former, 0)
 	labtest.Must(t, next.Roles.SetStandby(0, false), receive(slices.Values(exact), next.Replication.ApplyHandover))
-	if lag, since, probes := backup(next); lag != conn.LagBehind || probes > 0 || int32(since-handedOverAt) < 0 {
+	if lag, since, probes := backup(next); lag != conn.LagBehind || probes > 0 || since < handedOverAt {
 		t.Errorf("the backup has the lag %d since %d, and %d probes; the handover was at %d", lag, since, probes, handedOverAt)
 	}
 }

@@ -6,11 +6,25 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
 	"sttcp/e2e/harness/lab/labtest"
 )
 
 // Of 66 slots or ports, one origin may have 64.
 const reserveTestSize, mostOfOrigin = 66, 64
+
+// isLocal reports whether the host accepts packets for an address. Linux adds the local route of a new IPv6 address in the
+// background, even with nodad.
+func (h *host) isLocal(addr net.IP) bool {
+	var routes []netlink.Route
+	err := h.Do(func() (err error) {
+		routes, err = netlink.RouteGet(addr)
+		return err
+	})
+	return err == nil && routes[0].Type == unix.RTN_LOCAL
+}
 
 func (l *lab) openWithReserve(t *testing.T, cfg Config) *Datapath {
 	cfg.Dir = pinDir(t)
@@ -62,6 +76,7 @@ func TestOneNetworkLeavesTheReserve(t *testing.T) {
 	sibling := addrPort(all[0].LocalAddr()).Addr().As16()
 	sibling[8]++
 	l.client.addr(t, "eth0", netip.AddrFrom16(sibling).String()+"/64")
+	labtest.WaitFor(t, func() bool { return l.client.isLocal(sibling[:]) })
 	err := l.client.Do(func() error {
 		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: sibling[:]}, Timeout: patience}
 		_, err := dialer.Dial("tcp", service6.String())

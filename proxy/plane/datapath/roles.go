@@ -48,7 +48,7 @@ func (r *Roles) SetStandby(part conn.Part, standby bool) error {
 		r.distrust.end(part)
 	}
 	now := monotonic()
-	atomic.StoreUint32(&r.table.globals.MovedAt, now)
+	atomic.StoreInt64(&r.table.globals.MovedAt, now)
 	if !standby {
 		atomic.AddUint32(&r.table.globals.Tenure[part], 1)
 	}
@@ -62,9 +62,9 @@ func (r *Roles) SetStandby(part conn.Part, standby bool) error {
 
 // NoteOutage tells the data plane for how long clients may have waited for the takeover that follows (stall.h).
 func (r *Roles) NoteOutage(outage time.Duration) {
-	ms := uint32(outage.Milliseconds())
-	atomic.StoreUint32(&r.table.globals.OutageSince, planeClock()-ms)
-	atomic.StoreUint32(&r.table.globals.Outage, ms)
+	ms := outage.Milliseconds()
+	atomic.StoreInt64(&r.table.globals.OutageSince, planeClock()-ms)
+	atomic.StoreInt64(&r.table.globals.Outage, ms)
 }
 
 // Pause makes the data plane drop the packets of a part until a time, in nanoseconds of CLOCK_BOOTTIME. 0 ends a pause.

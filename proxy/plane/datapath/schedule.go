@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -41,12 +42,12 @@ type schedule struct {
 	mu       *sync.Mutex
 	timers   timers
 	limits   map[uint16]idleLimits // by service
-	sparedAt map[uint32]uint32     // by slot: when the idle timeout has last spared a waiting client
+	sparedAt map[uint32]int64      // by slot: when the idle timeout has last spared a waiting client
 	crowded  bool                  // few slots are free, so keep-alives begin early
 }
 
 func newSchedule(t *table, replicates bool) *schedule {
-	s := &schedule{table: t, replicates: replicates, mu: new(sync.Mutex), limits: map[uint16]idleLimits{}, sparedAt: map[uint32]uint32{}}
+	s := &schedule{table: t, replicates: replicates, mu: new(sync.Mutex), limits: map[uint16]idleLimits{}, sparedAt: map[uint32]int64{}}
 	s.timers.init(len(t.entries))
 	return s
 }
@@ -79,12 +80,17 @@ func (s *schedule) noteCrowding(freePorts float64) {
 	}
 }
 
-// limitsOf returns the times that apply to a service now.
-func (s *schedule) limitsOf(service uint16) idleLimits {
-	limits, known := s.limits[service]
-	if !known {
-		limits = defaultLimits
+// configuredLimits returns a service's own times.
+func (s *schedule) configuredLimits(service uint16) idleLimits {
+	if limits, known := s.limits[service]; known {
+		return limits
 	}
+	return defaultLimits
+}
+
+// limitsOf returns the times that apply to a service's clients now.
+func (s *schedule) limitsOf(service uint16) idleLimits {
+	limits := s.configuredLimits(service)
 	if s.crowded {
 		limits.keepAlive = min(limits.keepAlive, crowdedKeepAlive)
 	}
@@ -92,18 +98,40 @@ func (s *schedule) limitsOf(service uint16) idleLimits {
 }
 
 // setTimer schedules a connection's next timed command: a keep-alive, idle timeout, probe or replication. The caller holds mu.
-func (s *schedule) setTimer(slot uint32, e *planeEntry, now uint32) {
+func (s *schedule) setTimer(slot uint32, e *planeEntry, now int64) {
 	if !e.isEstablished() || !s.table.serves(e.Part()) {
 		s.timers.stop(slot)
 		delete(s.sparedAt, slot)
 		return
 	}
-	next := sooner(s.idleCommand(slot, e, now), sooner(s.table.nextProbe(e, now), s.restingRecord(e, now)))
+	probe := sooner(s.nextProbe(e, 0, now), s.nextProbe(e, 1, now))
+	next := sooner(s.idleCommand(slot, e, now), sooner(probe, s.restingRecord(e, now)))
 	if next.kind == conn.CommandNone {
 		s.timers.stop(slot)
 		return
 	}
-	s.timers.set(timer{due: now + uint32(max(next.wait, 0).Milliseconds()), slot: slot, of: e.Generation, kind: next.kind})
+	s.timers.set(timer{due: now + max(next.wait, 0).Milliseconds(), slot: slot, of: e.Generation, kind: next.kind})
+}
+
+// nextProbe plans the next probe of leg l.
+func (s *schedule) nextProbe(e *planeEntry, l int, now int64) planned {
+	afterDoubt := s.table.doubtProbe(e, l, now)
+	if !s.table.isCurrent(e) {
+		return afterDoubt // the recovery probes the leg
+	}
+	interval := min(cmp.Or(s.configuredLimits(e.Service).keepAlive, probeIdleAfter), probeIdleAfter)
+	return sooner(afterDoubt, e.idleProbe(l, interval, now))
+}
+
+// dueProbes returns a command for each leg of a connection whose probe is due.
+func (s *schedule) dueProbes(id conn.ID, now int64) (probes []relay.Command) {
+	e := s.table.entries[id.Slot].read()
+	for l := range e.Conn.Leg {
+		if probe := s.nextProbe(&e, l, now); probe.kind != conn.CommandNone && probe.wait <= 0 {
+			probes = append(probes, relay.Command{ID: id, Kind: probe.kind, Leg: l})
+		}
+	}
+	return probes
 }
 
 // restsAfter is the idle time after which a connection is replicated again, so that the standbys learn how far its responses
@@ -116,7 +144,7 @@ const outdatedAfter = 32 << 10
 
 // restingRecord schedules the replication of an idle connection's current state. If the connection then stays idle, a
 // takeover leaves none of its bytes uncompared, and probes the servers with current sequence numbers.
-func (s *schedule) restingRecord(e *planeEntry, now uint32) planned {
+func (s *schedule) restingRecord(e *planeEntry, now int64) planned {
 	hasStandby := s.replicates && e.isReplicated() && s.table.isCurrent(e)
 	if !hasStandby || e.HasRested != 0 {
 		return planned{}
@@ -129,7 +157,7 @@ func (s *schedule) restingRecord(e *planeEntry, now uint32) planned {
 }
 
 // idleCommand plans a connection's next keep-alive or its idle timeout, whichever comes first.
-func (s *schedule) idleCommand(slot uint32, e *planeEntry, now uint32) planned {
+func (s *schedule) idleCommand(slot uint32, e *planeEntry, now int64) planned {
 	limits := s.limitsOf(e.Service)
 	if e.isOrphan() {
 		limits.keepAlive = orphanKeepAlive
@@ -169,7 +197,7 @@ func (s *schedule) idleCommand(slot uint32, e *planeEntry, now uint32) planned {
 // client's reply to it, draws a RST. Without a known FIN, the doubt ends when the client is checked so long after the takeover.
 func (e *planeEntry) mayHaveMissedFIN(doubtLasts time.Duration) bool {
 	c := &e.Conn
-	heardFor := time.Duration(c.Client.CheckedAt-c.OpenedAt) * time.Millisecond
+	heardFor := conn.Elapsed(c.Client.CheckedAt, c.OpenedAt)
 	isSilentSinceRecovery := c.Takeover == conn.TakeoverRecent && heardFor < doubtLasts
 	return isSilentSinceRecovery || c.Takeover != conn.TakeoverNone && e.IsClosing()
 }
@@ -193,7 +221,7 @@ func (s *schedule) expiredTimers() (out []relay.Command) {
 		s.table.marks.touch(due.slot)
 		id := conn.ID{Slot: due.slot, Generation: due.of}
 		if due.kind == conn.CommandProbeLeg {
-			out = append(out, s.table.probesOf(id)...)
+			out = append(out, s.dueProbes(id, now)...)
 		} else {
 			out = append(out, relay.Command{ID: id, Kind: due.kind})
 		}
@@ -201,5 +229,5 @@ func (s *schedule) expiredTimers() (out []relay.Command) {
 	return out
 }
 
-// maxExpired limits the keep-alives of one round of Maintain, because thousands of clients may have fallen silent together.
+// maxExpired limits the keep-alives and probes of one round of Maintain, because thousands of clients may have fallen silent together.
 const maxExpired = 2000

@@ -12,7 +12,7 @@ func TestKeepAliveAfterTakeover(t *testing.T) {
 	x := &schedule{table: &table{globals: &planeGlobals{}}}
 	for name, tc := range map[string]struct {
 		clientFIN, serverFIN uint8
-		heardAt              uint32 // ms after the takeover
+		heardAt              int64 // ms after the takeover
 		want                 time.Duration
 	}{
 		"only the client's FIN is known": {clientFIN: 1, heardAt: 9000, want: closingKeepAlive},
@@ -38,7 +38,7 @@ func TestAbsentClientAfterTakeover(t *testing.T) {
 		client := &e.Conn.Client
 		e.Conn.Takeover, client.Closed = conn.TakeoverRecent, clientFIN
 		for ; int(client.KeepAlives) <= keepAlives; client.KeepAlives++ {
-			client.CheckedAt += uint32(x.idleCommand(0, &e, client.CheckedAt).wait.Milliseconds())
+			client.CheckedAt += x.idleCommand(0, &e, client.CheckedAt).wait.Milliseconds()
 		}
 		least := defaultLimits.keepAlive
 		if took := conn.Elapsed(client.CheckedAt, 0); took < least || took > least+10*time.Minute {

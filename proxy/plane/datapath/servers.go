@@ -42,9 +42,9 @@ func (s *Servers) Legs(server uint16) int { return s.table.legs(server) }
 // they answer a probe. Until then, no connection switches from a drained server to such a leg. The mark survives a restart of
 // the daemon.
 func (s *Servers) Doubt(servers ...uint16) {
-	now := max(planeClock(), 1)
+	now := planeClock()
 	for _, id := range servers {
-		atomic.StoreUint32(&s.table.globals.DoubtedAt[id&maxServerID], now)
+		atomic.StoreInt64(&s.table.globals.DoubtedAt[id&maxServerID], now)
 	}
 	s.table.marks.touchEstablished()
 	select {
@@ -55,7 +55,7 @@ func (s *Servers) Doubt(servers ...uint16) {
 
 // doubtAllAfterAbsence calls Doubt for all servers if no daemon has run for unwatchedFor.
 func (s *Servers) doubtAllAfterAbsence() {
-	aliveAt := atomic.LoadUint32(&s.table.globals.AliveAt)
+	aliveAt := atomic.LoadInt64(&s.table.globals.AliveAt)
 	if aliveAt == 0 || conn.Elapsed(planeClock(), aliveAt) < unwatchedFor {
 		return
 	}
@@ -119,7 +119,7 @@ func (s *Servers) evictEnded(id conn.ID, leg int) {
 // eachEnded calls do for a server's leg in each closed connection on which some server may have missed data. Connections
 // whose slots were reused are counted in globals.Missed instead.
 func (s *Servers) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
-	s.index.refresh(func(slot uint32, e *planeEntry, now uint32) {
+	s.index.refresh(func(slot uint32, e *planeEntry, now int64) {
 		for l := range e.Conn.Leg {
 			if e.Stateful != 0 && !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
 				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= settle)

@@ -51,8 +51,8 @@ type Service struct {
 	AllBackups   bool            // backup servers share the connections; otherwise the first one gets them
 	MSS          uint16          // largest MSS that fits the routes to all servers; 0: 1460
 	LagLimit     time.Duration   // a server that is behind the other one for longer is dropped
-	KeepAlive    time.Duration   // silence of a client after which it gets keep-alives; 0: it gets none
-	IdleTimeout  time.Duration   // a connection without data for so long is reset; 0: never. At most 20 days, as KeepAlive
+	KeepAlive    time.Duration   // silence of a client after which it gets keep-alives, or 0; legs are probed at least as often
+	IdleTimeout  time.Duration   // a connection without data for so long is reset; 0: never
 	IsHTTP       bool            // IdleTimeout spares a client that waits for a response
 	IsFTP        bool            // the worker's direct connections may go to data ports
 	ProxyHeader  int             // version of the PROXY header that the servers get; 0: none

@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"net/netip"
+	"slices"
 	"sync"
 
 	"github.com/cilium/ebpf"
@@ -50,6 +51,19 @@ func (book *ServiceBook) get(id uint16) Service {
 	book.mu.Lock()
 	defer book.mu.Unlock()
 	return book.byID[id]
+}
+
+// publishServersUp tells the data plane which services have a server that is up.
+func (book *ServiceBook) publishServersUp() {
+	book.mu.Lock()
+	defer book.mu.Unlock()
+	isUp := func(s Server) bool { return book.table.serverState(s.ID) == conn.ServerUp }
+	for id, s := range book.byID {
+		published, hasServerUp := &book.table.globals.HasServerUp[id], conn.Flag(slices.ContainsFunc(s.Servers, isUp))
+		if *published != hasServerUp { // all CPUs read this memory
+			*published = hasServerUp
+		}
+	}
 }
 
 // serverAddr returns the address and port of a leg's real server. It returns that of the stand-in, which refuses

@@ -24,6 +24,7 @@ func (s *Switches) Active(service uint16) uint16 {
 // activate stores the active server. The caller has checked the service's number.
 func (s *Switches) activate(service, server uint16) {
 	s.globals.Active[service] = server + 1 // NoServer is stored as 0
+	s.SetRefusing(service, false)
 	s.globals.Silence[service].Slot = 0
 }
 
@@ -90,4 +91,9 @@ func (s *Switches) SetLease(service uint16, until uint64) error {
 	}
 	atomic.StoreUint64(&s.globals.Lease[service], until)
 	return nil
+}
+
+// SetRefusing makes the data plane reset all connections of a service, each at its next packet or command. SetActive ends that.
+func (s *Switches) SetRefusing(service uint16, on bool) {
+	s.globals.Refuses[service&maxID] = conn.Flag(on)
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // table is the memory that the daemon shares with the data plane: the connections, the ways to find them, and the settings.
-// It has no lock. Each entry has its own, and single words are read and written atomically.
+// It has no common lock. Each entry has its own, and single words are read and written atomically.
 type table struct {
 	entries []planeEntry
 	usable  int // number of slots in which the data plane opens connections; less than all until the table has shrunk
@@ -23,6 +23,8 @@ type table struct {
 	globals *planeGlobals
 	loads   *planeLoadTable
 	key     conn.Key // see readKey
+
+	silentDirect silentDirect // the index updates it
 }
 
 // mapTable maps the table into the daemon's memory.
@@ -82,6 +84,12 @@ func (t *table) serves(part conn.Part) bool { return t.globals.Standby[part] == 
 // connection since, or if this gateway is still recovering them from the servers.
 func (t *table) isCurrent(e *planeEntry) bool {
 	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Part()]) && e.Conn.Phase != conn.PhaseRecovering
+}
+
+// mayAnswer reports whether the data plane handles a connection's packets now, like may_answer in replicate.h.
+func (t *table) mayAnswer(e *planeEntry) bool {
+	now := BootTime()
+	return atomic.LoadUint64(&t.globals.Paused[e.Part()]) <= now && now < atomic.LoadUint64(&t.globals.Lease[e.Service])
 }
 
 // isForwardedHere reports whether this gateway serves a connection, and has handled a packet of it since the takeover.

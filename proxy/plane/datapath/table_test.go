@@ -75,8 +75,8 @@ func age(t *testing.T, d *Datapath, slots int, by time.Duration) {
 	for slot := range uint32(slots) {
 		e := &d.table.entries[slot]
 		e.lock()
-		e.SeenAt -= uint32(by.Milliseconds())
-		e.Conn.Client.CheckedAt -= uint32(by.Milliseconds())
+		e.SeenAt -= by.Milliseconds()
+		e.Conn.Client.CheckedAt -= by.Milliseconds()
 		e.unlock()
 		d.table.marks.touch(slot)
 	}
@@ -444,7 +444,7 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 	otherOpens := func(slot uint32) {
 		e := planeEntry{conn.RawEntry{Service: 1, Tenure: otherTenure}}
 		e.Conn.Phase = conn.PhaseRecovering
-		d.Replication.write(slot, &e)
+		d.Replication.write(slot, &e, nil)
 	}
 	halfOpen := func() (n int) {
 		d.Queries.Census(func(c conn.Conn, _ int) {

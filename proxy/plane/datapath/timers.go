@@ -19,7 +19,7 @@ type timers struct {
 }
 
 type timer struct {
-	due  uint32 // ms of the data plane's clock; less than 24 days from now
+	due  int64 // ms of the data plane's clock
 	slot uint32
 	kind conn.CommandKind // what the data plane is told then
 	of   uint32           // generation of the connection
@@ -48,15 +48,15 @@ func (t *timers) stop(slot uint32) {
 }
 
 // popDue removes and returns the earliest timer, if it has expired.
-func (t *timers) popDue(now uint32) (due timer, ok bool) {
-	if len(t.heap) == 0 || int32(t.heap[0].due-now) > 0 {
+func (t *timers) popDue(now int64) (due timer, ok bool) {
+	if len(t.heap) == 0 || t.heap[0].due > now {
 		return due, false
 	}
 	return heap.Pop(t).(timer), true
 }
 
 func (t *timers) Len() int           { return len(t.heap) }
-func (t *timers) Less(i, j int) bool { return int32(t.heap[i].due-t.heap[j].due) < 0 }
+func (t *timers) Less(i, j int) bool { return t.heap[i].due < t.heap[j].due }
 
 func (t *timers) Swap(i, j int) {
 	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]

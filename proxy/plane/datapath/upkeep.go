@@ -34,16 +34,18 @@ type Sessions interface {
 
 // Upkeep does the work that no packet triggers, because the data plane has no timers.
 type Upkeep struct {
-	table    *table
-	index    *index
-	schedule *schedule
-	services *ServiceBook
-	ports    *portBook
-	store    *Store
-	evictor  evictor
-	rechecks *RecheckQueue
-	relay    *relay.Relay
-	doubts   <-chan struct{} // see Servers.Doubt
+	table     *table
+	index     *index
+	schedule  *schedule
+	services  *ServiceBook
+	ports     *portBook
+	store     *Store
+	evictor   evictor
+	held      *heldBytes
+	deadlocks deadlocks
+	rechecks  *RecheckQueue
+	relay     *relay.Relay
+	doubts    <-chan struct{} // see Servers.Doubt
 }
 
 // Maintain does the table's periodic work until ctx ends: rechecks, probes, keep-alives, idle timeouts, and errors
@@ -71,7 +73,8 @@ func (u *Upkeep) Maintain(ctx context.Context, sessions Sessions, report func(er
 			}
 			err = u.rechecks.send(recheckBatch, recheckSearch) // continues after an error
 			u.schedule.noteCrowding(u.ports.freeShare())
-			err = errors.Join(err, u.relay.Send(u.overdueCommands(tellUnreachable)...), u.runTimers(sessions))
+			u.services.publishServersUp()
+			err = errors.Join(err, u.held.restore(), u.relay.Send(u.overdueCommands(tellUnreachable)...), u.runTimers(sessions))
 			err = errors.Join(err, u.ports.dropUnusedBanks(now), u.store.sweep(now), u.evictor.relieveStore(now))
 		}
 		if err != nil {
@@ -97,7 +100,7 @@ func (u *Upkeep) runTimers(sessions Sessions) error {
 func (u *Upkeep) mayAwaitHTTPResponse(id conn.ID, sessions Sessions) bool {
 	e := u.table.entries[id.Slot].read()
 	service, client, sent := u.services.get(e.Service), &e.Conn.Client, &e.Conn.Sent
-	hasAsked := e.EndOfRequests() != client.Iss+1 || client.AwaitsLeg != 0
+	hasAsked := e.HasAsked() || client.AwaitsLeg != 0
 	clientReads, serversRead := conn.Before(client.Acked, client.Edge), conn.Before(sent.Ack, sent.Edge)
 	switch {
 	case !service.IsHTTP, sent.Closed != 0:
@@ -116,12 +119,17 @@ func (u *Upkeep) mayAwaitHTTPResponse(id conn.ID, sessions Sessions) bool {
 
 // overdueCommands refreshes the index, and returns the commands for connections that have waited for too long.
 func (u *Upkeep) overdueCommands(tellUnreachable bool) (out []relay.Command) {
-	u.index.refresh(func(slot uint32, e *planeEntry, now uint32) {
+	u.deadlocks.beginRound()
+	u.index.refresh(func(slot uint32, e *planeEntry, now int64) {
+		id := conn.ID{Slot: slot, Generation: e.Generation}
 		if e.isSlow(now) || e.awaitsSilentServer(now) {
-			out = append(out, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
+			out = append(out, relay.Command{ID: id, Kind: conn.CommandRecheck})
 		}
 		if tellUnreachable && u.table.isUnreachable(e, now) {
-			out = append(out, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandUnreachable})
+			out = append(out, relay.Command{ID: id, Kind: conn.CommandUnreachable})
+		}
+		if u.deadlocks.isDeadlocked(id, e, now) {
+			out = append(out, relay.Command{ID: id, Kind: conn.CommandGateTimeout})
 		}
 	})
 	return out
@@ -129,7 +137,7 @@ func (u *Upkeep) overdueCommands(tellUnreachable bool) (out []relay.Command) {
 
 // isSlow reports whether a connection has just waited for a server for longer than its lag limit. Without a recheck,
 // the data plane would decide only when an endpoint retransmits, which can take a minute.
-func (e *planeEntry) isSlow(now uint32) bool {
+func (e *planeEntry) isSlow(now int64) bool {
 	over := conn.Elapsed(now, e.Conn.WaitingSince) - time.Duration(e.LagLimit)*time.Millisecond
 	return e.AwaitsRecheck() && over >= 0 && over <= slowFor
 }
@@ -137,7 +145,7 @@ func (e *planeEntry) isSlow(now uint32) bool {
 // awaitsSilentServer reports whether a stateful server has recently left a probe unanswered. The data plane reports the
 // server after two probes. Rechecks keep the probes a second apart; without them, the probes would follow the exponential
 // backoff of the endpoints' retransmissions.
-func (e *planeEntry) awaitsSilentServer(now uint32) bool {
+func (e *planeEntry) awaitsSilentServer(now int64) bool {
 	isSilent := func(l int) bool {
 		leg := &e.Conn.Leg[l]
 		return e.HasLeg(l) && leg.Probes > 0 && conn.Elapsed(now, leg.AwaitedAt) <= slowFor
@@ -149,7 +157,7 @@ func (e *planeEntry) awaitsSilentServer(now uint32) bool {
 // server. On an established connection, the error stops the client's exponential backoff (RFC 6069), so the client continues
 // soon after the server is back. During the handshake the error is fatal. So it then requires that all servers are down, and
 // that the kernel has failed to resolve their next hops.
-func (t *table) isUnreachable(e *planeEntry, now uint32) bool {
+func (t *table) isUnreachable(e *planeEntry, now int64) bool {
 	c := &e.Conn
 	isSilent := func(l int) bool {
 		leg := &c.Leg[l]

@@ -30,6 +30,7 @@ var lostTexts = map[conn.LostReason]string{
 var commandTexts = map[conn.CommandKind]string{
 	conn.CommandKill:        "the daemon resets the connection",
 	conn.CommandIdleTimeout: "the daemon resets the connection, because it was idle for too long",
+	conn.CommandGateTimeout: "the daemon resets the connection, because the gate has held its response for too long",
 	conn.CommandKeepAlive:   "the daemon checks whether the silent client is alive",
 	conn.CommandFailOver:    "the daemon asks for a failover",
 	conn.CommandDropBackup:  "the daemon asks to drop the backup",
@@ -38,6 +39,7 @@ var commandTexts = map[conn.CommandKind]string{
 var legCommandTexts = map[conn.CommandKind]string{
 	conn.CommandPortOpen:    "the daemon finds that %s still accepts connections",
 	conn.CommandPortRefuses: "the daemon finds that %s accepts no connections any more",
+	conn.CommandHangs:       "the daemon finds that %s does not react to a new connection",
 	conn.CommandFails:       "the daemon finds that only %s responds with an error",
 	conn.CommandLeave:       "the daemon asks to leave %s",
 }
@@ -205,7 +207,7 @@ func (n Names) waitsAfter(r *Record) map[string]uint32 {
 
 // isClientFull reports whether the client's window has no room for a full segment.
 func isClientFull(c *conn.RawConn) bool {
-	hasConnected := c.Client.Acked != c.Sent.Iss
+	hasConnected := c.Phase != conn.PhaseOpening && c.Client.LacksSynAck == 0
 	return hasConnected && conn.Before(c.Client.Edge, c.Client.Acked+uint32(c.Client.Mss))
 }
 

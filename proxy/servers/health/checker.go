@@ -165,7 +165,7 @@ func (c *Checker) run(server int) {
 	var earliest time.Time // for the next check
 	t := c.targets[server]
 	if latest := time.Now().Add(c.cfg.Interval); t.Due.After(latest) { // the former daemon had a longer interval
-		t.Due = latest
+		t.Due.Time = latest
 	}
 	if t.Waited >= c.cfg.Timeout {
 		t.Waited = 0
@@ -176,12 +176,12 @@ func (c *Checker) run(server int) {
 		select {
 		case <-c.ctx.Done():
 			return
-		case <-time.After(time.Until(t.Due)):
+		case <-time.After(time.Until(t.Due.Time)):
 		case <-t.requested:
 			regular = false
 		}
 		if c.cfg.IsPaused != nil && c.cfg.IsPaused() {
-			t.Due = time.Now().Add(c.cfg.Interval)
+			t.Due.Time = time.Now().Add(c.cfg.Interval)
 			continue
 		}
 		time.Sleep(time.Until(earliest))
@@ -196,7 +196,7 @@ func (c *Checker) run(server int) {
 		}
 		t.Waited = 0
 		if r.IsRegular {
-			t.Due = r.Began.Add(c.cfg.Interval)
+			t.Due.Time = r.Began.Add(c.cfg.Interval)
 		}
 		late := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack && excused < maxExcused
 		if r.Err != nil && (late || isOwnFault(r.Err)) {

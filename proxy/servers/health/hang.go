@@ -2,8 +2,7 @@ package health
 
 import (
 	"context"
-	"errors"
-	"io"
+	"fmt"
 	"net"
 	"sync/atomic"
 	"time"
@@ -70,24 +69,44 @@ func (m *Monitor) NoteLost(lost conn.Lost) {
 }
 
 // awaitRecovery detects that a hung server's process has resumed, so that the server need not stay down for all of hungFor.
-// It opens a connection, half-closes it, and waits for the process to react. Only a delayed reaction counts. A prompt
-// reaction means that the process was not paused, and that some other part of it hangs.
-func (m *Monitor) awaitRecovery(ctx context.Context, server int) {
-	ctx, cancel := context.WithTimeout(ctx, hungFor)
+// Only a delayed reaction counts. A prompt reaction means that the process was not paused, and that some other part of it hangs.
+func (h *hang) awaitRecovery(ctx context.Context, path Path, prompt time.Duration) {
+	began := time.Now()
+	err := awaitReaction(ctx, path, hungFor)
+	if err == nil && time.Since(began) > prompt {
+		h.reset()
+	}
+}
+
+// awaitReaction opens a connection and half-closes it. It returns nil when the server's program has sent a byte, or has ended
+// the connection. The kernel of a hung program does neither.
+func awaitReaction(ctx context.Context, path Path, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	c, err := m.checker.cfg.Dialer.DialContext(ctx, "tcp", m.service.Latest().ServerAddr(server).String())
+	dialer := path.Dialer()
+	c, err := dialer.DialContext(ctx, "tcp", path.To.String())
 	if err != nil {
-		return
+		return fmt.Errorf("connect: %w", err)
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
-	began := time.Now()
 	_ = c.(*net.TCPConn).CloseWrite() // Read fails too
-	_, err = c.Read(make([]byte, 1))
-	hasReacted := err == nil || errors.Is(err, io.EOF)
-	if hasReacted && time.Since(began) > m.service.Config.Health.ConnectTimeout {
-		m.states[server].hang.reset()
+	_, _ = c.Read(make([]byte, 1))
+	return ctx.Err()
+}
+
+// CheckProgram reports servers.Reacted if a stateful server's program reacts to a new connection within lag.limit. It returns at once,
+// and does nothing if the program may accept only one connection at a time.
+func (m *Monitor) CheckProgram(server int) {
+	if !m.service.Config.Watches() {
+		return
 	}
+	began := time.Now()
+	m.programs.RequestReaction(m.Path(m.service.Latest().ServerAddr(server)), m.service.Config.Lag.Limit, func(program conn.PortState) {
+		if program == conn.PortOpen {
+			m.gateway.Report(servers.Checked{Service: m.service.Index, Server: server, Began: began, Result: servers.Reacted})
+		}
+	})
 }
 
 // NoteEnded resets the hang counter of each server that has sent its whole response on a closed connection.

@@ -57,14 +57,13 @@ func TestRecoveryFromHang(t *testing.T) {
 			io.Copy(io.Discard, c)
 			time.Sleep(pause)
 		})
-		cfg := &configs.Service{Health: configs.Health{ConnectTimeout: prompt}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
+		cfg := &configs.Service{Ports: []configs.PortRange{{First: 80, Last: 80}}}
 		server := catalog.Server{Server: configs.Server{Address: addr.Addr(), Port: addr.Port()}}
 		m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{server}}, Gateway{})
-		m.checker.cfg.Dialer = net.Dialer{}
 		for range hungAfter {
 			m.NoteLost(conn.Lost{Why: conn.LostLags})
 		}
-		m.awaitRecovery(t.Context(), <-m.hung)
+		m.states[<-m.hung].hang.awaitRecovery(t.Context(), Path{To: addr}, prompt)
 		if isUp := m.diagnose(Result{}).Up; isUp != wantsUp {
 			t.Errorf("a reaction after %v, where %v is prompt: up is %t", pause, prompt, isUp)
 		}

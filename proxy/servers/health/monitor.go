@@ -44,6 +44,8 @@ type Monitor struct {
 	checker *Checker // its checks take the legs' path
 	reacher *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
 
+	programs PortChecks // for CheckProgram
+
 	watches []*Watch
 	states  []serverState
 	hung    chan int // servers that have just been found to hang, for Run
@@ -88,7 +90,8 @@ func (m *Monitor) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
 		case server := <-m.hung:
-			watches.Go(func() { m.awaitRecovery(ctx, server) })
+			path := m.Path(m.service.Latest().ServerAddr(server))
+			watches.Go(func() { m.states[server].hang.awaitRecovery(ctx, path, m.service.Config.Health.ConnectTimeout) })
 		case <-ctx.Done():
 		}
 	}

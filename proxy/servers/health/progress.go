@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/types/conn"
+	"sttcp/takeover/clock"
 )
 
 // Progress is the state of a server's health checks: the counts towards `rise` and `fall`, and the schedule. A daemon passes
@@ -15,7 +16,7 @@ import (
 type Progress struct {
 	Health, Reach Streak          // of the checks on the legs' path, and of those from the host's own address
 	Lags          int32           // see hang
-	HungAt        time.Time       `json:",omitzero"`
+	HungAt        clock.Time      `json:",omitzero"`
 	TCPOptions    conn.TCPOptions `json:",omitzero"`
 }
 
@@ -28,7 +29,7 @@ type Streak struct {
 
 // Schedule is where a Checker has stopped checking a server.
 type Schedule struct {
-	Due    time.Time     `json:",omitzero"` // of the next regular check
+	Due    clock.Time    `json:",omitzero"` // of the next regular check
 	Waited time.Duration // sum of the checks that were interrupted since the last one has ended
 }
 
@@ -42,7 +43,7 @@ func (m *Monitor) Progress(server int) (p Progress) {
 		p.Reach = Streak{s.reach.state.isDown(), s.reach.good, s.reach.bad, m.reacher.targets[server].Schedule}
 		p.Lags = s.hang.lags.Load()
 		if at := s.hang.at.Load(); at != nil {
-			p.HungAt = *at
+			p.HungAt = clock.Of(*at)
 		}
 	})
 	p.TCPOptions = m.TCPOptions(server)
@@ -63,6 +64,6 @@ func (m *Monitor) Continue(server int, p Progress) {
 		}
 		m.reacher.targets[server].Schedule = p.Reach.Schedule
 		s.hang.lags.Store(p.Lags)
-		s.hang.at.Store(&p.HungAt)
+		s.hang.at.Store(&p.HungAt.Time)
 	})
 }

@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -19,6 +17,7 @@ import (
 	"sttcp/proxy/support/panics"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
+	"sttcp/takeover/clock"
 	"sttcp/takeover/listen"
 )
 
@@ -64,7 +63,15 @@ type chain struct {
 }
 
 // gap returns the difference between the ages of the connections.
-func (c chain) gap() time.Duration { return ageOf(c.conns[0]) - ageOf(c.conns[len(c.conns)-1]) }
+func (c chain) gap() time.Duration {
+	return gapBetween(infoOf(c.conns[0]).Last_data_sent, infoOf(c.conns[len(c.conns)-1]).Last_data_sent)
+}
+
+// gapBetween returns the distance between two of the kernel's ages. These are milliseconds that wrap around after 49.7 days,
+// and the older connection then seems to be the newer one.
+func gapBetween(older, newer uint32) time.Duration {
+	return milliseconds(min(older-newer, newer-older))
+}
 
 // wasRenewed reports whether the program has closed a connection of the chain. Some programs never read, and so never see a FIN.
 func (c chain) wasRenewed() bool { return c.gap() > firstGap/2 }
@@ -126,7 +133,7 @@ func (w *Watch) replace(next chain) {
 	former := w.chain()
 	w.setChain(next)
 	for _, conn := range next.conns {
-		listen.PassOnConnection(fmt.Sprint(w.label(), next.since.UnixNano()), conn)
+		listen.PassOnConnection(w.label()+clock.Format(next.since), conn)
 	}
 	for _, conn := range former.conns {
 		if !slices.Contains(next.conns, conn) {
@@ -140,10 +147,13 @@ func (w *Watch) label() string { return w.service.ServerAddr(w.server).String() 
 // inheritChain returns the chain that the daemon before a reload has left, if there is one.
 func (w *Watch) inheritChain() (c chain) {
 	label, conns := listen.InheritConnections(w.label())
-	since, _ := strconv.ParseInt(strings.TrimPrefix(label, w.label()), 10, 64) // replace has formatted it
+	since, err := clock.Parse(strings.TrimPrefix(label, w.label()))
+	if err != nil { // the chain then proves nothing about the time before this daemon
+		since = time.Now()
+	}
 	for _, conn := range conns {
 		_ = conn.SetKeepAliveConfig(keepAlives) // it fails only if the connection has ended, which extend notices
-		c = chain{since: time.Unix(0, since), conns: append(c.conns, conn)}
+		c = chain{since: since, conns: append(c.conns, conn)}
 	}
 	slices.SortFunc(c.conns, func(a, b *net.TCPConn) int { return cmp.Compare(ageOf(b), ageOf(a)) })
 	if len(c.conns) == 2 && wasAskedToClose(c.conns[0]) { // a chain's first two connections have about the same age

@@ -12,9 +12,11 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/harness/fakeclock"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/catalog"
+	"sttcp/takeover/clock"
 	"sttcp/takeover/listen"
 )
 
@@ -55,6 +57,13 @@ func (p *program) serve(c net.Conn) {
 	if !slices.Contains(p.ofChild, c) {
 		c.Close()
 	}
+}
+
+// close closes one of the accepted connections.
+func (p *program) close(index int) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.conns[index].Close()
 }
 
 // restartBehindChild restarts the program, while a child process keeps its connections open until exit is called.
@@ -219,8 +228,9 @@ func TestChallengeExposesChildProcess(t *testing.T) {
 }
 
 // leaveChain opens two connections to a program, and keeps them for the next daemon. The older connection has the higher address.
-func leaveChain(t *testing.T, p *program) (conns []*net.TCPConn) {
-	label := fmt.Sprint(p.addr, "/", time.Now().UnixNano())
+// Meanwhile the wall clock steps by some years.
+func leaveChain(t *testing.T, p *program, years int) (conns []*net.TCPConn) {
+	label := fmt.Sprintf("%s/%s", p.addr, fakeclock.StepWallClock([]byte(clock.Format(time.Now())), years))
 	for _, from := range []string{"127.0.0.3", "127.0.0.2"} {
 		conn, err := net.DialTCP("tcp", &net.TCPAddr{IP: net.ParseIP(from)}, net.TCPAddrFromAddrPort(p.addr))
 		labtest.Must(t, err)
@@ -246,10 +256,10 @@ func TestChainOutlastsEndDuringReload(t *testing.T) {
 	}{{"the older times out", 0, true}, {"the newer was asked to close", 1, false}, {"the seemingly older was asked to close", 0, false}} {
 		t.Run(c.name, func(t *testing.T) {
 			p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
-			conns := leaveChain(t, p)
+			conns := leaveChain(t, p, 0)
 			ended, kept := conns[c.index], conns[1-c.index]
 			if c.isTimeout {
-				labtest.Must(t, p.conns[c.index].Close())
+				labtest.Must(t, p.close(c.index))
 			} else {
 				labtest.Must(t, ended.CloseWrite())
 			}
@@ -263,5 +273,43 @@ func TestChainOutlastsEndDuringReload(t *testing.T) {
 				t.Error("the watch has closed its last connection")
 			}
 		})
+	}
+}
+
+func TestStepOfClockKeepsAgeOfChain(t *testing.T) {
+	for _, years := range fakeclock.Steps {
+		t.Run(fmt.Sprint(years), func(t *testing.T) {
+			p := newProgram(t, func(time.Time) time.Time { return time.Time{} })
+			before := time.Now()
+			leaveChain(t, p, years)
+			after := time.Now()
+			m, _ := watchProgram(t, p)
+			if _, isProof := m.Watch(0).LastHeard(before); isProof {
+				t.Error("the chain is a proof for the time before its beginning")
+			}
+			if _, isProof := m.Watch(0).LastHeard(after); !isProof {
+				t.Error("the chain is no proof for the time of the reload")
+			}
+		})
+	}
+}
+
+// A chain that seems never to have been renewed ignores Challenge.
+func TestGapOfOldConnections(t *testing.T) {
+	const day = 24 * time.Hour
+	inKernel := func(age time.Duration) uint32 { return uint32(age.Milliseconds()) }
+	for _, c := range []struct {
+		older, newer time.Duration
+		wasRenewed   bool
+	}{
+		{time.Minute, time.Second, true},
+		{60 * day, 30 * day, true},
+		{500 * day, 40 * day, true},
+		{time.Second, time.Second + time.Millisecond, false}, // the kernel's clock has ticked between the two readings
+		{1 << 32 * time.Millisecond, (1<<32 - 1) * time.Millisecond, false},
+	} {
+		if gap := gapBetween(inKernel(c.older), inKernel(c.newer)); gap > firstGap/2 != c.wasRenewed {
+			t.Errorf("the gap between %v and %v is %v", c.older, c.newer, gap)
+		}
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"sttcp/takeover/clock"
 )
 
 const (
@@ -34,7 +36,7 @@ var AnyServer Servers
 // Waiter is a client with the packet that has met a limit.
 type Waiter struct {
 	Client  Client
-	Since   time.Time
+	Since   clock.Time
 	Servers Servers
 	// IsHalfOpen means that the limit was reached during the client's handshake. Such a client is served before all SYNs.
 	IsHalfOpen bool
@@ -143,7 +145,7 @@ func (q *Queue) Step(now time.Time, limits Limits, room func(Servers) int) (deci
 		switch {
 		case p.hasOffer():
 			promised++
-		case now.Sub(p.Since) >= limits.Timeout:
+		case now.Sub(p.Since.Time) >= limits.Timeout:
 			q.remove(p)
 			decisions = append(decisions, Decision{p.Waiter, RefuseTimeout})
 		case !now.Before(q.pausedUntil) && q.claim(room(p.Servers), promised):
@@ -222,7 +224,7 @@ func (q *Queue) Waiters() (all []Waiter) {
 func (q *Queue) Since() time.Time {
 	for _, p := range q.line {
 		if !p.hasLeft {
-			return p.Since
+			return p.Since.Time
 		}
 	}
 	return time.Time{}

@@ -1,11 +1,15 @@
 package queue
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
 	"time"
+
+	"sttcp/e2e/harness/fakeclock"
+	"sttcp/takeover/clock"
 )
 
 // scene is a queue with a clock. Its clients have numbers.
@@ -25,12 +29,12 @@ func client(n int) Client { return Client{From: netip.AddrPortFrom(netip.IPv6Loo
 
 func (s *scene) syn(clients ...int) {
 	for _, n := range clients {
-		s.Add(Waiter{Client: client(n), Since: s.now})
+		s.Add(Waiter{Client: client(n), Since: clock.Of(s.now)})
 	}
 }
 
 func (s *scene) ack(n int, at Servers, payload int) {
-	s.Add(Waiter{Client: client(n), Since: s.now, Servers: at, IsHalfOpen: true, Payload: payload})
+	s.Add(Waiter{Client: client(n), Since: clock.Of(s.now), Servers: at, IsHalfOpen: true, Payload: payload})
 }
 
 // step lets some time pass, and returns the decisions with some room at any server.
@@ -146,5 +150,21 @@ func TestForgedSYNs(t *testing.T) {
 	}
 	if s.Len() > 0 || s.IsNeeded() {
 		t.Errorf("%d SYNs wait, and the queue is needed: %v", s.Len(), s.IsNeeded())
+	}
+}
+
+// A reload passes the waiters on as JSON.
+func TestStepOfClockKeepsTimeout(t *testing.T) {
+	for _, years := range fakeclock.Steps {
+		s := newScene(t)
+		s.now = time.Now()
+		encoded, _ := json.Marshal(Waiter{Client: client(1), Since: clock.Of(s.now)})
+		var inherited Waiter
+		if err := json.Unmarshal(fakeclock.StepWallClock(encoded, years), &inherited); err != nil {
+			t.Fatal(err)
+		}
+		s.Add(inherited)
+		s.want(s.limits.Timeout-time.Second, 0, "")
+		s.want(time.Second, 0, "1:timeout")
 	}
 }

@@ -64,7 +64,7 @@ func (c *Conn) afterEarlyStop() *conn.Command {
 		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}, OnlyReads: onlyReads && isCertain}
 	}
 	c.place = fmt.Sprintf("the client has left, and one server has closed after byte %d of the connection, perhaps before a request "+
-		"that the other server has executed", v.Same-v.FirstResponse)
+		"that the other server has executed", v.Offset(v.Same))
 	return c.verdict(conn.CommandDiverged)
 }
 

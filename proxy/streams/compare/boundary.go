@@ -78,6 +78,10 @@ func (b *boundaries) noteRequest(rules *Rules, v *conn.View) {
 	if b.kind == configs.BoundaryTurn && v.Turn && v.State != conn.ProofEqual {
 		b.noteTurn(v)
 	}
+	if b.isFraming && conn.Before(b.nextRequest, v.FirstRequest) { // a long upload, of which the daemon gets only the beginning
+		b.requests.Skip(int(v.FirstRequest - b.nextRequest))
+		b.nextRequest = v.FirstRequest
+	}
 	part := chunk{seq: v.Seq, data: v.Data}.from(b.nextRequest)
 	if b.isFraming && len(part.data) > 0 {
 		b.requests.Skip(int(part.seq - b.nextRequest))

@@ -378,10 +378,10 @@ func (c *Conn) examine(now time.Time, r *Result) {
 	}
 	c.finding = foundDifference
 	place := Place(text[v.Reference], match.Equal[v.Reference])
-	c.place = fmt.Sprintf("they differ at byte %d of the connection%s", at-v.FirstResponse, place)
+	c.place = fmt.Sprintf("they differ at byte %d of the connection%s", v.Offset(at), place)
 	if !match.Differs {
 		c.place = fmt.Sprintf("they differ after byte %d of the connection, where the gateway had no copy to apply masks to",
-			at-v.FirstResponse)
+			v.Offset(at))
 	}
 	if c.reported.IsZero() {
 		c.reported = now
@@ -533,7 +533,7 @@ func (c *Conn) repeatDifference(now time.Time, r *Result) {
 		return
 	}
 	if c.place == "" {
-		c.place = fmt.Sprintf("they differ, or cannot be compared, after byte %d of the connection", c.view.Same-c.view.FirstResponse)
+		c.place = fmt.Sprintf("they differ, or cannot be compared, after byte %d of the connection", c.view.Offset(c.view.Same))
 	}
 	r.Difference = &Difference{Place: c.place, Delivered: conn.Before(c.view.Same, c.view.Delivered), Repeated: !c.reported.IsZero()}
 	c.reported = now

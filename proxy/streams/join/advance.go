@@ -18,6 +18,7 @@ const recheckFull = time.Second
 func (c *tracked) advance(now time.Time, st *conn.Progress) {
 	c.noteEnd(now, st)
 	c.noteLostBackup(st)
+	c.noteReset(now, st)
 	c.requests.NoteState(st)
 	c.requests.NoteMilestone(now)
 	c.noteFailure(now, st)
@@ -53,6 +54,19 @@ func (c *tracked) advance(now time.Time, st *conn.Progress) {
 func (c *tracked) noteLostBackup(st *conn.Progress) {
 	if lost := st.BackupLeg().Lost; c.mirror() != nil && (lost == conn.LostLags || lost == conn.LostDiffers) {
 		c.conn.Session.NoteDivergence()
+	}
+}
+
+// noteReset delays the join of a new backup when a server has just reset its leg. The event of that loss can arrive too late for that.
+func (c *tracked) noteReset(now time.Time, st *conn.Progress) {
+	mirror := c.mirror()
+	if mirror == nil {
+		return
+	}
+	wasReset := mirror.isBackupReset
+	mirror.isBackupReset = st.BackupLeg().Lost == conn.LostReset
+	if mirror.isBackupReset && !wasReset {
+		c.choice.Retry.PauseAfterReset(now)
 	}
 }
 

@@ -76,6 +76,8 @@ func (h *hold) staysParked(now time.Time, st *conn.Progress, n pool.Need, isJoin
 		return st.PrimaryLeg().Ended || h.requests.CatchUp().IsLevel() || waited < settleTimeout
 	case st.PrimaryLeg().Ended && h.requests.IsUnsettled(st) && waited < settleTimeout:
 		return true
+	case st.PrimaryLeg().WasReset() && resume.HasGap(st) && n.Detaches: // nobody can repeat the bytes in the gap
+		return waited < settleTimeout
 	case n.Detaches && h.conn.CanJoinNow(): // the client may still have to acknowledge its last response
 		return waited < parkLimit
 	case !n.IsWanted && !h.service.Resumes() && h.conn.MayAwaitFIN(st):

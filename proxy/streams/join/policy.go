@@ -55,6 +55,8 @@ type mirrorPolicy struct {
 	service  *pool.Service
 	choice   *pool.Choice
 	outlived []uint16 // servers that may have crashed or restarted since the connection got its leg there
+
+	isBackupReset bool // the connection lacks its backup because a server has reset its leg
 }
 
 // mirror returns the connection's policy if that is a mirrorPolicy, and otherwise nil.

@@ -87,11 +87,13 @@ type Leg struct {
 	Closed bool           // the server has ended the connection by a FIN, and has not reset it
 	// Unheard means that the server has sent nothing on this leg since it may have been restarted, or since a takeover.
 	Unheard bool
-	Lag     time.Duration // how long the server has kept the client waiting while the other one went on
-	Lost    LostReason    // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
+	// IsSilent means that the server does not answer the probes of this idle leg. A firewall may have forgotten the leg.
+	IsSilent bool
+	Lag      time.Duration // how long the server has kept the client waiting while the other one went on
+	Lost     LostReason    // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
 
 	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
-	HeardAt   uint32        // time of the server's last packet on the data plane's clock, in ms
+	HeardAt   int64         // time of the server's last packet on the data plane's clock, in ms
 	Silence   time.Duration // time since that packet
 }
 
@@ -105,7 +107,7 @@ func (l Leg) IsOpen() bool { return l.Up && !l.Ended }
 func (l Leg) WasReset() bool { return l.Ended && !l.Closed }
 
 // Decode returns the connection in a slot. now is a time of the data plane's clock, in ms.
-func (e *RawEntry) Decode(slot, now uint32) Conn {
+func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 	c := Conn{
 		ID: ID{slot, e.Generation}, Service: e.Service, Shard: e.Shard, Primary: int(e.Conn.Primary),
 		FromClient: e.FromClient, ToClient: e.ToClient, Age: Elapsed(now, e.OpenedAt), Idle: Elapsed(now, e.SeenAt),
@@ -126,7 +128,7 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 	c.Uncompared = e.IsUncompared()
 	c.HasAgreed = e.HasAgreed()
 	c.IsStateful = e.Stateful != 0
-	c.HasAsked = e.EndOfRequests() != e.Conn.Client.Iss+1
+	c.HasAsked = e.HasAsked()
 	c.Unanswered = c.HasAsked && e.Conn.Client.Unanswered != 0
 	c.Quiet = Elapsed(now, e.Conn.Leg[e.Conn.Primary&1].DataAt)
 	c.IsExposed = e.IsExposed()
@@ -156,7 +158,7 @@ func (e *RawEntry) Decode(slot, now uint32) Conn {
 }
 
 // DecodeLeg returns leg l of the entry, whatever its state.
-func (e *RawEntry) DecodeLeg(l int, now uint32) Leg {
+func (e *RawEntry) DecodeLeg(l int, now int64) Leg {
 	raw := &e.Conn.Leg[l]
 	leg := Leg{
 		Server: e.Server[l], Up: e.HasLeg(l), Acked: raw.RcvNxt, Sent: raw.SndNxt,

@@ -25,7 +25,8 @@ var endNames = map[EndReason]string{
 	EndClientClosed: "client_closed", EndServerClosed: "server_closed", EndClientReset: "client_reset",
 	EndServerReset: "server_reset", EndRefused: "refused", EndServersOut: "servers_out",
 	EndDiffers: "responses_differ", EndUnproven: "unproven", EndKilled: "killed",
-	EndClientVanished: "client_vanished", EndIdleTimeout: "idle_timeout", EndRequestLost: "request_lost",
+	EndClientVanished: "client_vanished", EndIdleTimeout: "idle_timeout", EndGateTimeout: "gate_timeout",
+	EndRequestLost: "request_lost",
 
 	EndClosed: "closed", EndServerLost: "server_lost",
 	EndHandshakeFailed: "handshake_failed", EndHandshakeTimeout: "handshake_timeout",

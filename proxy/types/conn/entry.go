@@ -11,6 +11,28 @@ const Client = 2
 // HasLeg reports whether the server of leg l gets packets, like is_live in conn.h.
 func (c *RawConn) HasLeg(l int) bool { return c.Leg[l].State >= LegSynSent }
 
+// FirstRequest returns the number of the client's first byte, or a later base in a long stream, like first_request in conn.h.
+func (c *RawConn) FirstRequest() uint32 { return c.Client.Iss + 1 + uint32(c.Client.Base) }
+
+// FirstResponse is FirstRequest for the servers' bytes.
+func (c *RawConn) FirstResponse() uint32 { return c.Sent.Iss + 1 + uint32(c.Sent.Base) }
+
+// HasRoom reports whether the client's window is open.
+func (c *RawConn) HasRoom() bool { return !Before(c.Client.Edge, c.Client.Acked+1<<c.Client.Wscale) }
+
+// HasShrunkWindow reports whether a probe would harm a server, like has_shrunk_window in conn.h.
+func (c *RawConn) HasShrunkWindow() bool { return !c.HasRoom() && Before(c.Client.Acked, c.Sent.End) }
+
+// GateTimeout is how long a client may wait at the gate. It is Linux's longest retransmission timeout, so no endpoint's timer would
+// end a longer wait.
+const GateTimeout = 2 * time.Minute
+
+// WaitsAtGate reports whether the gate holds the client's next byte, although the client has all earlier bytes, and room for more.
+func (c *RawConn) WaitsAtGate() bool {
+	passed := Earlier(c.Passed.Stream.Cursor, c.Sent.End)
+	return c.Phase.IsOpen() && c.Gate.Holds != 0 && !Before(c.Client.Acked, passed) && c.HasRoom()
+}
+
 // HasLeg is RawConn.HasLeg for the entry's connection.
 func (e *RawEntry) HasLeg(l int) bool { return e.Conn.HasLeg(l) }
 
@@ -33,7 +55,7 @@ func (e *RawEntry) IsUncompared() bool { return e.Conn.Proof.Uncompared != 0 }
 // HasAgreed reports whether both servers have sent some bytes that were found equal.
 func (e *RawEntry) HasAgreed() bool {
 	c := &e.Conn
-	beginning := c.Sent.Iss + 1
+	beginning := c.FirstResponse()
 	if c.Join.Count != 0 {
 		beginning = c.Join.FirstResponse
 	}
@@ -50,6 +72,9 @@ func (e *RawEntry) EndOfRequests() uint32 {
 	}
 	return e.Conn.Client.SndNxt
 }
+
+// HasAsked reports whether the client has sent data.
+func (e *RawEntry) HasAsked() bool { return e.EndOfRequests() != e.Conn.FirstRequest() }
 
 // AwaitsVerdict reports whether the bytes differ, and the daemon has yet to check if masks cover the difference.
 func (e *RawEntry) AwaitsVerdict() bool { return e.Conn.Proof.State == ProofDisputed }
@@ -72,7 +97,7 @@ func (e *RawEntry) Distrust(mayLackVerdict bool) {
 
 // IsHalfOpen reports whether the client has not acknowledged the SYN-ACK yet, like is_half_open in table.h.
 func (e *RawEntry) IsHalfOpen() bool {
-	return e.Conn.Phase == PhaseOpening || e.Conn.Phase.IsOpen() && e.Conn.Client.Acked == e.Conn.Sent.Iss
+	return e.Conn.Phase == PhaseOpening || e.Conn.Phase.IsOpen() && e.Conn.Client.LacksSynAck != 0
 }
 
 // IsClosing reports whether the client has sent a FIN, or is getting one.
@@ -112,6 +137,6 @@ func (e *RawEntry) ArrivalPort() uint16 {
 }
 
 // Elapsed returns the time between two readings of the data plane's clock, or 0 if `at` is the later one.
-func Elapsed(now, at uint32) time.Duration {
-	return time.Duration(max(0, int32(now-at))) * time.Millisecond
+func Elapsed(now, at int64) time.Duration {
+	return time.Duration(max(0, now-at)) * time.Millisecond
 }

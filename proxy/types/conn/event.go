@@ -18,6 +18,10 @@ type PortCheck struct {
 	Leg     int
 	Server  uint16
 	Addr    netip.AddrPort
+
+	// If Leg is a primary whose FIN waits for the backup, Withheld says for how long, and Backup is the backup's address.
+	Withheld time.Duration
+	Backup   netip.AddrPort
 }
 
 // Lost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the
@@ -68,7 +72,7 @@ type Ended struct {
 // lostNames contains the names, in the log, of the reasons why a connection has lost a leg.
 var lostNames = map[LostReason]string{
 	LostSilent: "silent", LostLags: "lags", LostRefused: "refused", LostEnded: "ended",
-	LostReset: "reset", LostMissed: "missed", LostDiffers: "differs", LostManual: "manual",
+	LostReset: "reset", LostMissed: "missed", LostDiffers: "differs", LostManual: "manual", LostDrained: "drained",
 }
 
 // String returns the reason's name in the log.

@@ -44,6 +44,8 @@ const (
 	CommandDetach        CommandKind = 32 // as COMMAND_MARK_IDLE, and disconnect from the server
 	CommandClose         CommandKind = 33 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
 	CommandConfirm       CommandKind = 34 // the standby gateways have the record as it was when gate.ticket became `attempt`
+	CommandGateTimeout   CommandKind = 35 // as COMMAND_KILL, because the gate has held the client's next bytes for too long
+	CommandHangs         CommandKind = 36 // the program of the leg's server has not reacted to a new connection within lag_limit
 )
 
 // CommandKindNames has the name of each value.
@@ -83,6 +85,8 @@ var CommandKindNames = map[CommandKind]string{
 	CommandDetach:        "detach",
 	CommandClose:         "close",
 	CommandConfirm:       "confirm",
+	CommandGateTimeout:   "gate_timeout",
+	CommandHangs:         "hangs",
 }
 
 // DropReason is enum drop_reason. Why a packet was dropped. The label in the metrics is the name in lower case, without DROP_.
@@ -174,6 +178,7 @@ const (
 	EndKilled         EndReason = 9  // the daemon has reset it, on an operator's command or because the gateway stops
 	EndClientVanished EndReason = 10 // the client has not answered keep-alives
 	EndIdleTimeout    EndReason = 11
+	EndGateTimeout    EndReason = 12 // the gate has held the client's next bytes for too long
 )
 
 // EventKind is enum event_kind. The kinds of events that the data plane sends to the daemon.
@@ -275,9 +280,10 @@ const (
 	LostRefused LostReason = 3 // the server has refused the connection
 	LostEnded   LostReason = 4 // the server has closed the connection, but the other one has not
 	LostReset   LostReason = 5 // the server has reset the connection
-	LostMissed  LostReason = 6 // as LOST_RESET, and the other server has received more data of the client
+	LostMissed  LostReason = 6 // a stateful backup has reset the connection, and the primary goes on with more data of the client
 	LostDiffers LostReason = 7 // its responses differ from those of the other server
 	LostManual  LostReason = 8 // COMMAND_FAIL_OVER or COMMAND_DROP_BACKUP; nothing is wrong with the server
+	LostDrained LostReason = 9 // only for the log, instead of LOST_SILENT: the server takes no new connections, but its kernel replies
 )
 
 // Option is enum option. TCP options that the data plane forwards. It removes all others.
@@ -301,6 +307,7 @@ const (
 	OriginReleased Origin = 2 // the daemon injects response bytes that the client lacks, in the client's numbers
 	OriginReturned Origin = 3 // the daemon injects client data that the data plane has held (hold.h)
 	OriginReplayed Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
+	OriginRestored Origin = 5 // the daemon injects a server's bytes that the former gateway had in its store, in the server's numbers
 )
 
 // Phase is enum phase. The phase of a connection selects the handler of its next step. phase.h has the transitions.
@@ -453,54 +460,58 @@ type RawCommandFrame struct {
 	Generation uint32
 	Command    RawCommand
 	End        struct {
-		_   structs.HostLayout
-		To  RawTuple
-		Hop struct {
+		_       structs.HostLayout
+		To      RawTuple
+		Padding uint32
+		Hop     struct {
 			_       structs.HostLayout
+			Until   int64
 			Ifindex uint32
-			Until   uint32
 			Mtu     uint16
 			Direct  uint8
 			Dst     [6]uint8
 			Src     [6]uint8
-			Padding uint8
+			Padding [5]uint8
 		}
 	}
 	Pool    uint32
 	Server  uint16
 	Padding uint16
-	_       [4]byte
 }
 
 // RawConn is struct conn.
 type RawConn struct {
 	_      structs.HostLayout
 	Client struct {
-		_          structs.HostLayout
-		Iss        uint32
-		SndNxt     uint32
-		Fin        uint32
-		Acked      uint32
-		Edge       uint32
-		MaxEdge    uint32
-		MaxWindow  uint32
-		Tsval      uint32
-		Request    uint32
-		Turn       uint32
-		RequestAt  uint32
-		CheckedAt  uint32
-		Gap        uint32
-		GapAt      uint32
-		Mss        uint16
-		Wscale     uint8
-		Closed     uint8
-		Unanswered uint8
-		KeepAlives uint8
-		IsIdle     uint8
-		AwaitsLeg  uint8
+		_           structs.HostLayout
+		RequestAt   int64
+		CheckedAt   int64
+		GapAt       int64
+		Base        int64
+		Iss         uint32
+		SndNxt      uint32
+		Fin         uint32
+		Acked       uint32
+		Edge        uint32
+		MaxEdge     uint32
+		MaxWindow   uint32
+		Tsval       uint32
+		Request     uint32
+		Turn        uint32
+		Gap         uint32
+		Mss         uint16
+		Wscale      uint8
+		Closed      uint8
+		Unanswered  uint8
+		KeepAlives  uint8
+		IsIdle      uint8
+		AwaitsLeg   uint8
+		LacksSynAck uint8
+		Padding     [3]uint8
 	}
 	Sent struct {
 		_          structs.HostLayout
+		Base       int64
 		Iss        uint32
 		End        uint32
 		Fin        uint32
@@ -517,6 +528,12 @@ type RawConn struct {
 	}
 	Leg [2]struct {
 		_          structs.HostLayout
+		ReceivedAt int64
+		DataAt     int64
+		ClosedAt   int64
+		ProbedAt   int64
+		AwaitedAt  int64
+		BehindAt   int64
 		FromServer struct {
 			_      structs.HostLayout
 			At     uint32
@@ -536,41 +553,39 @@ type RawConn struct {
 		RcvEdge        uint32
 		Acked          uint32
 		Tsval          uint32
+		SynAckTsval    uint32
 		TsOffset       uint32
-		ReceivedAt     uint32
-		DataAt         uint32
-		ClosedAt       uint32
-		ProbedAt       uint32
-		AwaitedAt      uint32
-		BehindAt       uint32
 		Window         uint16
 		Mss            uint16
 		State          LegState
 		Close          LegClose
 		CloseConfirmed uint8
+		AnswersFin     uint8
 		Lag            LegLag
 		Awaited        uint8
 		Probes         uint8
+		IdleProbes     uint8
 		SynAcks        uint8
 		Wscale         uint8
 		Options        uint8
 		Sacks          uint8
 		HasLoss        uint8
 		IsProbing      uint8
+		Padding        [2]uint8
 		Sack           [8]uint32
 	}
 	Gate struct {
 		_               structs.HostLayout
-		Since           uint32
-		Until           uint32
+		Since           int64
+		End             uint32
 		Status          GateStatus
 		Ticket          uint8
 		Holds           uint8
 		IsOpenElsewhere uint8
 	}
+	OpenedAt      int64
+	WaitingSince  int64
 	TsShift       uint32
-	OpenedAt      uint32
-	WaitingSince  uint32
 	Phase         Phase
 	RecordedPhase Phase
 	Takeover      TakeoverState
@@ -579,10 +594,14 @@ type RawConn struct {
 	Changes       uint8
 	Spare         uint8
 	Waits         uint8
+	Padding       [4]uint8
 	Proof         struct {
-		_       structs.HostLayout
-		Balance uint64
-		Stream  [2]struct {
+		_          structs.HostLayout
+		SameAt     int64
+		SampleAt   int64
+		ProgressAt int64
+		Balance    uint64
+		Stream     [2]struct {
 			_       structs.HostLayout
 			Between [7]struct {
 				_    structs.HostLayout
@@ -601,10 +620,7 @@ type RawConn struct {
 		Same        uint32
 		Mark        uint32
 		Floor       uint32
-		SameAt      uint32
 		Sample      uint32
-		SampleAt    uint32
-		ProgressAt  uint32
 		State       ProofState
 		HasFloor    uint8
 		Epoch       uint8
@@ -615,7 +631,7 @@ type RawConn struct {
 		WasPaused   uint8
 		IsAbandoned uint8
 		HadOpenGate uint8
-		Padding     [2]uint8
+		Padding     [6]uint8
 	}
 	Passed struct {
 		_      structs.HostLayout
@@ -674,21 +690,23 @@ type RawConn struct {
 type RawEntry struct {
 	_   structs.HostLayout
 	End [3]struct {
-		_   structs.HostLayout
-		To  RawTuple
-		Hop struct {
+		_       structs.HostLayout
+		To      RawTuple
+		Padding uint32
+		Hop     struct {
 			_       structs.HostLayout
+			Until   int64
 			Ifindex uint32
-			Until   uint32
 			Mtu     uint16
 			Direct  uint8
 			Dst     [6]uint8
 			Src     [6]uint8
-			Padding uint8
+			Padding [5]uint8
 		}
 	}
+	OpenedAt          int64
+	ReportedAt        [2]int64
 	Generation        uint32
-	OpenedAt          uint32
 	LagLimit          uint32
 	Service           uint16
 	Server            [2]uint16
@@ -700,7 +718,6 @@ type RawEntry struct {
 	Closed            uint8
 	Reported          [2]LostReason
 	IsCheck           uint8
-	ReportedAt        [2]uint32
 	Tenure            uint32
 	Replicated        uint32
 	Transfer          RawTransfer
@@ -708,22 +725,22 @@ type RawEntry struct {
 	StoreId           uint8
 	ServicePort       uint16
 	Caller            RawTuple
+	Shard             uint8
+	HasDuplicateWrite uint8
+	StallServer       uint16
 	Lock              uint32
-	SeenAt            uint32
 	LastSeq           uint32
 	LastTs            uint32
-	HasDuplicateWrite uint8
 	HasRested         uint8
-	Shard             uint8
 	WaitCause         WaitCause
-	ToClient          uint64
-	FromClient        uint64
-	WaitsSince        uint32
-	Stall             uint32
-	AwaitedSince      uint32
 	AwaitedLeg        uint8
 	BlamedLeg         uint8
-	StallServer       uint16
+	SeenAt            int64
+	ToClient          uint64
+	FromClient        uint64
+	WaitsSince        int64
+	Stall             int64
+	AwaitedSince      int64
 	Held              [2]struct {
 		_    structs.HostLayout
 		From uint32
@@ -798,14 +815,14 @@ type RawStep struct {
 		HasPeers          uint8
 		StoreIsCrowded    uint8
 		StoreIsLost       uint8
-		Padding           uint8
+		HasServerUp       uint8
 	}
 	Choice struct {
-		_       structs.HostLayout
-		Primary uint8
-		Legs    uint8
-		Spare   uint8
-		Padding uint8
+		_                structs.HostLayout
+		Primary          uint8
+		Legs             uint8
+		Spare            uint8
+		HasFurtherServer uint8
 	}
 	Outline struct {
 		_            structs.HostLayout
@@ -814,7 +831,8 @@ type RawStep struct {
 		AnnouncedEnd uint8
 		Padding      [3]uint8
 	}
-	Now     uint32
+	_       [4]byte
+	Now     int64
 	From    uint8
 	Origin  Origin
 	Padding [6]uint8
@@ -883,21 +901,20 @@ type RawStep struct {
 			From uint32
 			To   uint32
 		}
-		ProbeSeq   [2]uint32
-		Report     uint8
-		Send       uint8
-		Twice      uint8
-		ProbeFlags uint8
-		Headers    uint8
-		Check      uint8
-		Drop       DropReason
-		Lost       [2]LostReason
-		Readdress  uint8
-		Padding    [6]uint8
-		Tap        struct {
+		ProbeSeq  [2]uint32
+		Report    uint8
+		Send      uint8
+		Twice     uint8
+		Headers   uint8
+		Check     uint8
+		Drop      DropReason
+		Lost      [2]LostReason
+		Readdress uint8
+		Padding   [7]uint8
+		Tap       struct {
 			_          structs.HostLayout
 			Digest     uint64
-			DigestAt   uint32
+			DigestEnd  uint32
 			Seq        uint32
 			Len        uint32
 			Skipped    uint32
@@ -909,40 +926,42 @@ type RawStep struct {
 		}
 	}
 	Found struct {
-		_              structs.HostLayout
-		WireSeq        uint32
-		WireAck        uint32
-		Failed         uint8
-		Accepted       uint8
-		FromServer     uint8
-		IsTaken        uint8
-		MatchesAhead   uint8
-		IsTurn         uint8
-		IsWaiting      uint8
-		IsProbe        uint8
-		IsDuplicate    uint8
-		RepeatsAcked   uint8
-		IsNew          uint8
-		MadeProgress   uint8
-		HasBackedOff   uint8
-		Proved         uint8
-		Realigned      uint8
-		WasLate        uint8
-		WasTimely      uint8
-		Unblocks       uint8
-		Disputed       uint8
-		Pass           uint8
-		Reply          uint8
-		Fin            uint8
-		Probe          uint8
-		Forwarded      uint8
-		Connects       uint8
-		Acknowledges   uint8
-		IsDuplicateAck uint8
-		EndsPause      uint8
-		WantsOutline   uint8
-		SpliceFailed   uint8
-		Padding        [6]uint8
+		_                structs.HostLayout
+		WireSeq          uint32
+		WireAck          uint32
+		Failed           uint8
+		Accepted         uint8
+		FromServer       uint8
+		IsTaken          uint8
+		MatchesAhead     uint8
+		IsTurn           uint8
+		IsWaiting        uint8
+		IsProbe          uint8
+		IsDuplicate      uint8
+		AnswersIdleProbe uint8
+		RepeatsAcked     uint8
+		IsNew            uint8
+		MadeProgress     uint8
+		HasBackedOff     uint8
+		Proved           uint8
+		Realigned        uint8
+		WasLate          uint8
+		WasTimely        uint8
+		Unblocks         uint8
+		Disputed         uint8
+		Pass             uint8
+		Reply            uint8
+		Fin              uint8
+		Probe            uint8
+		Forwarded        uint8
+		Connects         uint8
+		Acknowledges     uint8
+		IsDuplicateAck   uint8
+		EndsPause        uint8
+		WantsOutline     uint8
+		SpliceFailed     uint8
+		MovedBase        uint8
+		Padding          [4]uint8
 	}
 	Out [3]RawSegment
 }
@@ -951,7 +970,7 @@ type RawStep struct {
 type RawTap struct {
 	_              structs.HostLayout
 	Digest         uint64
-	DigestAt       uint32
+	DigestEnd      uint32
 	Skipped        uint32
 	FirstRequest   uint32
 	FirstResponse  uint32
@@ -964,7 +983,8 @@ type RawTap struct {
 	Attempt        uint8
 	WasIdle        uint8
 	IsDigestVoid   uint8
-	Padding        [2]uint8
+	HasAcked       uint8
+	Padding        uint8
 	SlowBackup     uint16
 	Server         uint16
 	Time           uint64
@@ -1046,6 +1066,7 @@ type RawTuple struct {
 // RawView is struct view.
 type RawView struct {
 	_                  structs.HostLayout
+	ResponseBase       int64
 	Cursor             [2]uint32
 	Shift              [2]uint32
 	Same               uint32
@@ -1087,8 +1108,8 @@ type RawView struct {
 // RawWaiter is struct waiter.
 type RawWaiter struct {
 	_          structs.HostLayout
+	Since      int64
 	Tuple      RawTuple
-	Since      uint32
 	Ifindex    uint32
 	Clamp      uint16
 	Service    uint16
@@ -1096,5 +1117,5 @@ type RawWaiter struct {
 	IsHalfOpen uint8
 	IsCut      uint8
 	WasOffered uint8
-	Padding    uint8
+	Padding    [5]uint8
 }

@@ -12,6 +12,7 @@ type Progress struct {
 	IsClosing   bool      // the client has sent a FIN, or is getting one
 	IsUnsure    bool      // the handshake, a takeover or a change of the primary is not complete
 	IsIdle      bool      // no data have passed since CommandMarkIdle
+	HasAsked    bool      // the client has sent data
 	IsLegUnused bool      // the primary has acknowledged no data of the client since the newest leg began
 	HasResponse bool      // the primary has responded since the newest leg began, and since a takeover
 	HasProof    bool      // the newest leg has given an equal response
@@ -35,7 +36,7 @@ func (e *RawEntry) Progress() Progress {
 	c := &e.Conn
 	primary := &c.Leg[c.Primary&1]
 	isTakenOver := c.Phase == PhaseRecovering || c.Takeover == TakeoverEstimated
-	firstRequest, firstResponse := c.Client.Iss+1, c.Sent.Iss+1
+	firstRequest, firstResponse := c.FirstRequest(), c.FirstResponse()
 	if c.Join.Count != 0 {
 		firstRequest, firstResponse = c.Join.FirstRequest, c.Join.FirstResponse
 	}
@@ -45,6 +46,7 @@ func (e *RawEntry) Progress() Progress {
 		IsClosing:    e.IsClosing(),
 		IsUnsure:     e.IsHalfOpen() || isTakenOver || c.Phase == PhaseSplicing,
 		IsIdle:       c.Client.IsIdle != 0,
+		HasAsked:     e.HasAsked(),
 		IsLegUnused:  primary.RcvNxt == firstRequest,
 		HasResponse:  primary.DataEnd != firstResponse && !isTakenOver && c.Takeover != TakeoverRecent,
 		HasProof:     c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,

@@ -19,7 +19,8 @@ type PortState uint8
 
 // The values of PortState.
 const (
-	PortSilent  PortState = iota // the check has failed in another way, so nothing is known
-	PortOpen                     // the program runs
-	PortRefuses                  // it has exited
+	PortSilent    PortState = iota // the server has not answered
+	PortOpen                       // the program runs
+	PortRefuses                    // the program has exited
+	PortUnchecked                  // the gateway has lacked a resource for the check, such as a file descriptor
 )

@@ -19,6 +19,7 @@ type Tap struct {
 	HasChanged   bool      // the connection's hold or join has changed
 	IsDigestVoid bool      // see Progress
 	WasIdle      bool      // before the step, an HTTP connection was between two requests at Acked
+	HasAcked     bool      // a receiver has acknowledged data. After 4 GiB, Acked can equal First even so
 	Attempt      uint8     // number of the last join
 	First        [2]uint32 // number of each stream's first byte
 	Acked        [2]uint32 // each stream's receiver has it up to here
@@ -37,11 +38,12 @@ func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
 		Time:         time.Duration(t.Time),
 		Segment:      Segment{Seq: t.Seq + event.Offset, Data: event.Payload(payload), FIN: t.Flags&tcpFIN != 0},
 		Skipped:      t.Skipped,
-		Digest:       Digest{At: t.DigestAt, Sum: t.Digest},
+		Digest:       Digest{At: t.DigestEnd, Sum: t.Digest},
 		Urgent:       t.Flags&tcpURG != 0,
 		HasChanged:   t.HasChanged != 0,
 		IsDigestVoid: t.IsDigestVoid != 0,
 		WasIdle:      t.WasIdle != 0,
+		HasAcked:     t.HasAcked != 0,
 		Attempt:      t.Attempt,
 		First:        [2]uint32{t.FirstRequest, t.FirstResponse},
 		Acked:        [2]uint32{t.RequestsAcked, t.ResponsesAcked},

@@ -15,8 +15,9 @@ type View struct {
 	Delivered     uint32    // end of the bytes that the data plane has sent to the client
 	Passed        uint32    // it has sent all bytes before this number
 	Releasable    uint32    // the client may get the source's bytes up to here
-	FirstResponse uint32    // number of the servers' first byte
-	FirstRequest  uint32    // number of the client's first byte
+	FirstResponse uint32    // see RawConn.FirstResponse
+	ResponseBase  int64     // offset of FirstResponse in the stream
+	FirstRequest  uint32    // see RawConn.FirstRequest
 	Requested     uint32    // end of the client's data
 	LastTurn      uint32    // the client's acknowledgement number when it last sent new data
 
@@ -51,6 +52,11 @@ type View struct {
 	AfterSame      bool // the step has accepted or refused a CommandSame
 }
 
+// Offset returns the position of a response's byte in the stream to the client.
+func (v *View) Offset(seq uint32) int64 {
+	return v.ResponseBase + int64(int32(seq-v.FirstResponse))
+}
+
 // View decodes an event of the kind EventView from the parts that follow it. The result refers to payload.
 func (event *RawEvent) View(v *RawView, payload []byte) View {
 	return View{
@@ -65,6 +71,7 @@ func (event *RawEvent) View(v *RawView, payload []byte) View {
 		Delivered:          v.Delivered,
 		Releasable:         v.Releasable,
 		FirstResponse:      v.FirstResponse,
+		ResponseBase:       v.ResponseBase,
 		FirstRequest:       v.FirstRequest,
 		Requested:          v.Requested,
 		LacksBytes:         v.LacksBytes != 0,

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,11 +26,11 @@ and no configuration.
 
 The command is a small proxy in front of two servers, each given as HOST:PORT.
 Both servers execute each request. Point the real client at the proxy, use it
-as at least two different users, and press Ctrl-C. The command then shows each
-kind of difference, a verdict, and the service's YAML. With -- COMMAND, it runs
+as at least two different users, and press Ctrl-C. The command then shows the
+differences, a verdict, and the service's YAML. With -- COMMAND, it runs
 the client itself, and ends with it. The output contains the clients' data.
 
-The exit status is 0 if two legs work, 4 if that is unsure, 5 if they cannot
+The exit status is 0 if two legs work, 4 if you must decide, 5 if they cannot
 work, and 6 if the gateway must terminate TLS, SSH or FTP.`
 
 // verdictError ends `sttcp try` with the status of a verdict that has been printed.
@@ -37,7 +38,7 @@ type verdictError struct{ explain.Verdict }
 
 func (e verdictError) Error() string { return e.String() }
 
-var verdictStatus = map[explain.Verdict]int{explain.Unsure: 4, explain.CannotWork: 5, explain.NeedsTermination: 6}
+var verdictStatus = map[explain.Verdict]int{explain.NeedsMasks: 4, explain.Unsure: 4, explain.CannotWork: 5, explain.NeedsTermination: 6}
 
 // trial is one run of the command try.
 type trial struct {
@@ -53,7 +54,7 @@ func (a *app) tryCmd() *cobra.Command {
 	cmd := &cobra.Command{Use: "try SERVER SERVER [-- COMMAND]", Short: "Find out whether a service can have two legs", Long: aboutTry}
 	flags := cmd.Flags()
 	flags.StringVar(&t.listen, "listen", "", "accept clients at `ADDRESS:PORT` (default: 127.0.0.1, if possible at the first server's port)")
-	flags.BoolVar(&t.showsAll, "all", false, "show each occurrence of a difference")
+	flags.BoolVar(&t.showsAll, "all", false, "show all differences, and each of their occurrences")
 	protocol := flags.String("protocol", "", "compare by the profile with this `NAME` (default: the first bytes choose)")
 	service := flags.String("service", "", "take the servers, protocol and masks from the service with this `NAME`")
 	input := configFlags(cmd)
@@ -82,6 +83,9 @@ func (a *app) tryCmd() *cobra.Command {
 	return cmd
 }
 
+var notInName = regexp.MustCompile(`[^\w.-]`)
+
+// parseServers names each server after its address, so that a name means the same machine in the YAML of all trials.
 func (t *trial) parseServers(cmd *cobra.Command, args []string) error {
 	t.service = explain.Service{Name: "app", Protocol: configs.ProtocolAuto}
 	for i, address := range args {
@@ -90,7 +94,12 @@ func (t *trial) parseServers(cmd *cobra.Command, args []string) error {
 		if err != nil || host == "" {
 			return usagef(cmd, "write the server %q as HOST:PORT, such as 10.9.0.11:4949 or [2001:db8::11]:4949", address)
 		}
-		t.service.Servers[i] = explain.Server{Name: address, Host: host, Port: uint16(port)}
+		t.service.Servers[i] = explain.Server{Name: notInName.ReplaceAllString(host, "-"), Host: host, Port: uint16(port)}
+	}
+	if servers := &t.service.Servers; servers[0].Name == servers[1].Name {
+		for i, server := range servers {
+			servers[i].Name = fmt.Sprintf("%s-%d", server.Name, server.Port)
+		}
 	}
 	return nil
 }
@@ -157,7 +166,7 @@ func (a *app) try(ctx context.Context, t trial) error {
 	}
 	report, verdict := evidence.Report(t.showsAll)
 	fmt.Fprint(a.out, "\n", report)
-	if verdict >= explain.Unsure {
+	if verdict != explain.Works {
 		return verdictError{verdict}
 	}
 	return nil

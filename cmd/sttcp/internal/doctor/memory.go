@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cilium/ebpf"
+
 	"sttcp/proxy/plane/datapath"
 )
 
@@ -24,15 +26,15 @@ func tableMemory(h *host) []finding {
 	if h.cfg == nil {
 		return nil
 	}
-	return checkTableMemory(h.cfg.TableSize(), h.cfg.ComparesInKernel(), os.DirFS("/"))
+	return checkTableMemory(h.cfg.TableSize(), ebpf.MustPossibleCPU(), h.cfg.ComparesInKernel(), os.DirFS("/"))
 }
 
-// checkTableMemory compares the size of the connection table and the store with the lowest memory limit. The kernel
-// allocates both at once, and never swaps them. An upgrade or a resize needs room for a second table.
-func checkTableMemory(connections int, hasStore bool, root fs.FS) []finding {
+// checkTableMemory compares the size of the connection table, the store and the maps of all possible processors with the lowest
+// memory limit. The kernel allocates them at once, and never swaps them. An upgrade or a resize needs room for a second table.
+func checkTableMemory(connections, processors int, hasStore bool, root fs.FS) []finding {
 	const mib = 1 << 20
 	limit, name := lowestMemoryLimit(root)
-	need := connections * datapath.BytesPerConnection
+	need := connections*datapath.BytesPerConnection + processors*datapath.BytesPerProcessor
 	if hasStore {
 		need += datapath.StoreSize(connections)
 	}

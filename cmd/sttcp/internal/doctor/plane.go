@@ -48,8 +48,7 @@ func planePrograms(*host) []finding {
 		return []finding{ok("this process has the capabilities of a gateway (loading the data plane is not tried without CAP_SYS_ADMIN)")}
 	}
 	if err := tryPlane(); err != nil {
-		return []finding{fail("modprobe -a veth macvlan sch_ingress cls_bpf; use Linux 6.1 or newer with CONFIG_BPF_SYSCALL, "+
-			"CONFIG_BPF_JIT and CONFIG_NET_CLS_BPF",
+		return []finding{fail("check the kernel against docs/reference/host.md; modprobe -a veth macvlan sch_ingress cls_bpf",
 			"the data plane does not load (%v)", err)}
 	}
 	return []finding{ok("the data plane loads")}

@@ -3,6 +3,7 @@ package explain
 import (
 	"bytes"
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -34,7 +35,6 @@ const (
 type Conn struct {
 	trial          *Trial
 	number         int     // from 1
-	probes         int     // how many more connections the backup had got than the primary
 	sent, received []byte  // the transcripts of the client
 	writes         []write // in sent
 	lowerSent      []byte  // sent in lower case, once the report has needed that
@@ -57,11 +57,11 @@ type Conn struct {
 // write is the moment at which a client has sent the bytes up to an offset.
 type write struct{ event, end int }
 
-// Open adds a connection. probes is the number of connections that only the backup has got so far.
-func (t *Trial) Open(now time.Time, probes int) *Conn {
+// Open adds a connection.
+func (t *Trial) Open(now time.Time) *Conn {
 	t.connCount++
 	t.lastRequest = now
-	c := &Conn{trial: t, number: t.connCount, probes: probes, lastEvent: now}
+	c := &Conn{trial: t, number: t.connCount, lastEvent: now}
 	c.current = &exchange{conn: c, isGreeting: true}
 	if len(t.conns) < maxConns {
 		t.conns = append(t.conns, c)
@@ -158,6 +158,12 @@ func (c *Conn) noteLag(lag time.Duration) {
 // http2Preface begins each HTTP/2 connection, also after an upgrade (RFC 9113, 3.4).
 const http2Preface = "PRI * HTTP/2.0\r\n"
 
+// The signs of a mail: the replies to DATA and to its text (RFC 5321, 4.1.1.4), and the requests BDAT (RFC 3030) and APPEND (RFC 9051).
+var (
+	acceptedMail = regexp.MustCompile(`\n354 .*\n250[ -]`)
+	mailRequest  = regexp.MustCompile(`(?im)^(?:BDAT \d+ LAST|\S+ APPEND .*\{\d+\+?\})\r`)
+)
+
 // inspect transcribes the primary's next bytes, and looks for a known protocol and for an obstacle.
 func (c *Conn) inspect(data []byte) {
 	t := c.trial
@@ -170,12 +176,16 @@ func (c *Conn) inspect(data []byte) {
 		t.Doubt("Both servers have executed an HTTP write. Most web servers share a database, which then gets each write twice. " +
 			"If each server has data of its own, two legs need `acknowledge: [shared_state]`.")
 	}
+	if offset < maxReceived && acceptedMail.Match(c.received) || mailRequest.Match(c.current.request) {
+		t.Doubt("Both servers have accepted a mail. Relays, and servers that share their mailboxes, then deliver it twice. " +
+			"Two legs suit only servers that have their own copies of the mailboxes.")
+	}
 	switch {
 	case t.service.Protocol == configs.ProtocolFTP:
 		t.obstacle = usesFTP
 	case bytes.HasPrefix(c.received, []byte("SSH-")):
 		t.obstacle = usesSSH
-	case protocol.IsHandshake(data, uint32(offset)):
+	case protocol.IsHandshake(data, int64(offset)):
 		t.obstacle = usesTLS
 	case bytes.HasPrefix(c.current.request, []byte(http2Preface)):
 		t.obstacle = usesHTTP2
@@ -209,11 +219,11 @@ func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
 	case mayGrow && now.Before(again):
 		return released, again
 	case oneIsBehind && max(all[0], all[1]) < maxPending: // lateness is no difference, so the bytes stay pending
-		return slices.Concat(released, c.deliver(now, all[0])), time.Time{}
+		return slices.Concat(released, c.deliver(all[0])), time.Time{}
 	case oneIsBehind, c.hasLeft && min(all[0], all[1]) == 0:
 		c.trial.Doubt("The end of a response was not compared: one server was far behind, or has stopped earlier when the client closed.")
 		c.isOpaque = true
-		return slices.Concat(released, c.deliver(now, all[0])), now
+		return slices.Concat(released, c.deliver(all[0])), now
 	}
 	return slices.Concat(released, c.take(now, all)), time.Time{}
 }
@@ -240,9 +250,9 @@ func (c *Conn) lineUp() [2]int {
 }
 
 // deliver returns those of the primary's first n pending bytes that the client has not got yet.
-func (c *Conn) deliver(now time.Time, n int) []byte {
-	if e := c.current; e.at.IsZero() {
-		e.at = now
+func (c *Conn) deliver(n int) []byte {
+	if e := c.current; !e.isDelivered {
+		e.isDelivered = true
 		e.event = c.trial.events
 	}
 	c.isAnswered = true
@@ -256,7 +266,7 @@ func (c *Conn) take(now time.Time, n [2]int) []byte {
 	if n == [2]int{} {
 		return nil
 	}
-	released, e := c.deliver(now, n[0]), c.current
+	released, e := c.deliver(n[0]), c.current
 	for side, data := range c.pending {
 		e.text[side] = append(e.text[side], data[:n[side]]...)
 		c.pending[side] = data[n[side]:]
@@ -277,7 +287,10 @@ func (c *Conn) finishExchange() {
 	}
 	t.exchangeCount++
 	t.compared += int64(len(e.text[0]) - e.from)
-	if !bytes.Equal(e.text[0], e.text[1]) || len(e.clocks(span{end: e.ends()})) > 0 {
+	for side, text := range e.text {
+		e.isOfOneServer = e.isOfOneServer || c.ended[side] && len(text) == e.from
+	}
+	if !bytes.Equal(e.text[0], e.text[1]) {
 		t.keep(e)
 	}
 	c.current = &exchange{pair: pairAfter(e.text[0], [2][]byte{}), conn: c, request: slices.Clip(e.request), isGreeting: e.isGreeting}

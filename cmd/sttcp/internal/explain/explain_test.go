@@ -70,7 +70,7 @@ func parseScript(t *testing.T, d *datadriven.TestData) (steps []step) {
 }
 
 // play runs a trial. A client sends only when it has all bytes of the primary, and must get exactly these bytes. The printed
-// YAML must be valid; play returns the service that it describes.
+// YAML must be valid with each of its choices. play returns the service that it describes, after NeedsMasks with the masks.
 func play(t testing.TB, service Service, steps []step) (string, Verdict, *configs.Service) {
 	trial := NewTrial(service)
 	now := time.Date(2027, time.January, 1, 9, 0, 30, 0, time.UTC)
@@ -94,7 +94,7 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 	}
 	for _, s := range steps {
 		for len(conns) < s.conn {
-			conns = append(conns, trial.Open(now, len(conns)+1))
+			conns = append(conns, trial.Open(now))
 		}
 		c := conns[s.conn-1]
 		now = now.Add(s.pause)
@@ -118,12 +118,24 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 	}
 	report, verdict := trial.Report(false)
 	checkPrintable(t, report)
-	config, err := configs.Parse("test", []byte(theFile+report[strings.Index(report, "\n      - name: "):]), configs.Host{})
-	if err != nil {
-		t.Fatalf("%v\n%s", err, report)
+	printed := report[strings.Index(report, "\n      - name: "):]
+	parse := func(text string) *configs.Service {
+		config, err := configs.Parse("test", []byte(theFile+text), configs.Host{})
+		if err != nil {
+			t.Fatalf("%v\n%s", err, text)
+		}
+		return config.Service("app")
 	}
-	return report, verdict, config.Service("app")
+	twoLegs := caution.ReplaceAllString(printed, "$1$2")
+	parse(strings.Replace(twoLegs, "stateful: false", "stateful: true", 1))
+	if masked := parse(twoLegs); verdict == NeedsMasks {
+		return report, verdict, masked
+	}
+	return report, verdict, parse(printed)
 }
+
+// caution matches what an operator deletes to get two legs, and captures an indentation.
+var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|, backup: true|^( +# (?:# )?One .*)|^( +)# `)
 
 func checkPrintable(t testing.TB, text string) {
 	if i := strings.IndexFunc(text, func(r rune) bool { return r != '\n' && (r < ' ' || r > '~') }); i >= 0 {
@@ -165,8 +177,8 @@ func resegment(random *rand.Rand, steps []step) (cut []step) {
 }
 
 // boilerplate matches the parts of a report that only the command "report" shows.
-var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway's own|With .legs|A write of|Difference \d+:).*\n` +
-	`(?:    .*\n)*|(?:Put this|Compared| +(?:- name|ports|servers|- \{|# If)).*\n|\n)`)
+var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway does not|Only you|With .legs|A write of|Difference \d+:).*\n` +
+	`(?:    .*\n)*|(?:Put this|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|# If)).*\n|\n)`)
 
 // TestScripts compares the reports with those in testdata; -rewrite stores them. The commands are "try" and "report". Files in
 // testdata/programs have the bytes of two real instances.
@@ -182,7 +194,7 @@ func TestScripts(t *testing.T) {
 				if other, got, _ := play(t, unknownService, resegment(random, steps)); (got < Unsure) != (verdict < Unsure) {
 					t.Errorf("%s: other segments give another verdict:\n%s", d.Pos, other)
 				}
-				if verdict == WorksWithMasks {
+				if verdict == NeedsMasks {
 					masked := unknownService
 					masked.Masks = printed.OwnMasks()
 					if other, got, _ := play(t, masked, steps); got != Works {

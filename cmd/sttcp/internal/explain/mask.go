@@ -27,7 +27,7 @@ var (
 )
 
 // anchor returns the patterns of the text before the value, back to anchorWords fixed words or to the beginning of the line. They
-// contain nothing that may be different for the next user: no other value, no number, and no word that the client has sent.
+// contain nothing that may be different for the next user: no other value, no number or version, and no word that the client has sent.
 func (p place) anchor() (pieces []piece) {
 	text := p.text[0][:p.begin[0]]
 	at := len(text) - len(p.line())
@@ -76,7 +76,7 @@ func (p place) pieceAt(at int) (next piece, length int) {
 	case anyTime.Match(token):
 		return piece{pattern: anyText}, len(token)
 	case bytes.HasSuffix(token, []byte("=")): // the name of a parameter, which both directions may use
-	case isDigit(token[0]), p.header() == "" && p.conn.hasSentWord(token):
+	case slices.ContainsFunc(token, isDigit), p.header() == "" && p.conn.hasSentWord(token):
 		return piece{pattern: wordPattern}, len(token)
 	}
 	return piece{string(token), true}, len(token)
@@ -146,33 +146,35 @@ func (f *field) findMask() *regexp.Regexp {
 	return nil
 }
 
-// isCoveredBy reports whether the gateway's comparison gets past the place. For equal clocks, it asks what happens when they differ.
-func (p place) isCoveredBy(masks ...*regexp.Regexp) bool {
-	text := p.text
-	if bytes.Equal(p.value(0), p.value(1)) {
-		text[1] = bytes.Clone(text[1])
-		text[1][p.end[1]-1] ^= 1 // gives another digit
-	}
-	differing := pair{text: text}
-	_, end, isCovered := compare.Cover(masks, text, [2]int{}, advance(p.begin, differing.agreeing(p.begin)))
-	return isCovered && end[0]+differing.agreeing(end) >= p.end[0]
+// isCoveredBy reports whether the gateway's comparison gets past the place.
+func (p place) isCoveredBy(mask *regexp.Regexp) bool {
+	_, end, isCovered := compare.Cover([]*regexp.Regexp{mask}, p.text, [2]int{}, advance(p.begin, p.agreeing(p.begin)))
+	return isCovered && end[0]+p.agreeing(end) >= p.end[0]
 }
 
 // candidates returns the patterns that may cover the field, the narrowest first.
 func (f *field) candidates() []string {
 	first := f.places[0]
 	switch {
-	case f.isHostName: // each name may stand for the other name, and for nothing else
-		names := maskedGroup(regexp.QuoteMeta(first.values()[0]) + "|" + regexp.QuoteMeta(first.values()[1]))
-		return []string{`\b` + names + `\W`, names}
 	case first.class == timeValue:
 		return f.textCandidates(timePatterns...)
 	case first.class == wordValue:
-		return f.textCandidates(numberPattern, wordPattern)
+		return append(f.textCandidates(numberPattern, wordPattern), f.nameCandidates()...)
 	case first.class == otherText && first.isTextAt(first.begin):
 		return f.textCandidates(`[^\r\n]*`)
 	}
 	return nil
+}
+
+// nameCandidates returns patterns by which two constant words may stand for each other, such as the host names in a prompt.
+func (f *field) nameCandidates() []string {
+	names := f.places[0].values()
+	isName := func(text string) bool { return len(text) > 1 && isLetter(text[0]) }
+	if len(f.places) == 1 || !f.isConstant() || !isName(names[0]) || !isName(names[1]) {
+		return nil
+	}
+	group := maskedGroup(regexp.QuoteMeta(names[0]) + "|" + regexp.QuoteMeta(names[1]))
+	return []string{`\b` + group + `\W`, group}
 }
 
 func maskedGroup(pattern string) string { return "(?P<masked>" + pattern + ")" }
@@ -191,14 +193,10 @@ func (f *field) textCandidates(values ...string) (patterns []string) {
 		before += next.pattern
 	}
 	isAnchored := slices.ContainsFunc(shared, func(p piece) bool { return p.isFixed })
+	if !isAnchored && f.places[0].class != timeValue { // such a mask would hide every word or number
+		return nil
+	}
 	for _, value := range values {
-		switch {
-		case isAnchored, f.places[0].class == timeValue:
-		case f.all(place.isClock):
-			value = `(?:1[7-9]|2\d)\d{8}[\d.]*`
-		default: // such a mask would hide every word or number
-			return nil
-		}
 		for _, b := range head(f.places[0].text[0][f.places[0].end[0]:], 1) {
 			patterns = append(patterns, before+maskedGroup(value)+literal(b))
 		}

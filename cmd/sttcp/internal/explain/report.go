@@ -11,24 +11,32 @@ import (
 	"sttcp/configs"
 )
 
-const maxReasons = 3 // that follow the verdict
+const (
+	maxShown   = 5 // differences
+	maxReasons = 3 // that follow the verdict
+)
 
-// Report returns the differences, the verdict with its reasons, and the service's YAML, as printable ASCII. It shows each kind of
-// difference once, unless showsAll is true. Close all connections first.
+// Report returns the differences, the verdict with its reasons, and the service's YAML, as printable ASCII. It shows the gravest kinds
+// of difference, each once, unless showsAll is true. Close all connections first.
 func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	var out printer
 	fields := t.fields()
+	t.verify(fields)
+	slices.SortStableFunc(fields, func(a, b *field) int { return cmp.Compare(b.verdict, a.verdict) })
+	shown := fields
 	if !showsAll {
-		fields = withoutConsequences(fields)
+		shown = head(fields, maxShown)
 	}
 	var judgements []judgement
-	for i, f := range fields {
+	for i, f := range shown {
 		t.printField(&out, i+1, f, showsAll)
-		if isNew := !slices.ContainsFunc(fields[:i], func(earlier *field) bool { return earlier.reason == f.reason }); isNew {
+		if isNew := !slices.ContainsFunc(shown[:i], func(earlier *field) bool { return earlier.reason == f.reason }); isNew {
 			judgements = append(judgements, judgement{f.verdict, fmt.Sprintf("Difference %d: %s", i+1, f.reason)})
 		}
 	}
-	t.verify(fields)
+	if len(shown) < len(fields) {
+		out.line("--all shows %d more.\n", len(fields)-len(shown))
+	}
 	judgements = slices.Concat([]judgement{t.obstacle}, t.doubts, judgements)
 	verdict := slices.MaxFunc(judgements, func(a, b judgement) int { return cmp.Compare(a.verdict, b.verdict) }).verdict
 
@@ -45,18 +53,6 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	}
 	t.printService(&out, verdict, fields)
 	return out.String(), verdict
-}
-
-// withoutConsequences leaves out the rest of responses that have nothing in common, such as a page and an error.
-func withoutConsequences(fields []*field) []*field {
-	unrelated := map[*exchange]bool{}
-	return slices.DeleteFunc(fields, func(f *field) bool {
-		isConsequence := f.all(func(p place) bool { return unrelated[p.exchange] })
-		for _, p := range f.places {
-			unrelated[p.exchange] = unrelated[p.exchange] || f.verdict == CannotWork && f.mask == nil
-		}
-		return isConsequence
-	})
 }
 
 func (t *Trial) printField(out *printer, number int, f *field, showsAll bool) {
@@ -76,7 +72,10 @@ func (t *Trial) printField(out *printer, number int, f *field, showsAll bool) {
 	out.line("%s\n", Wrap("  ", "  ", f.reason, width))
 }
 
-var httpSuccess = regexp.MustCompile(`HTTP/1\.[01] (?:101|2\d\d|304)`)
+var (
+	httpSuccess = regexp.MustCompile(`HTTP/1\.[01] (?:101|2\d\d|304)`)
+	mqttConnect = prefix(`(?s)\x10.{1,4}\x00(?:\x04MQTT|\x06MQIsdp)`)
+)
 
 // verify doubts a trial that has seen too little, or whose exchanges the gateway would not accept with the new masks.
 func (t *Trial) verify(fields []*field) {
@@ -87,25 +86,29 @@ func (t *Trial) verify(fields []*field) {
 			masks = append(masks, f.mask)
 		}
 	}
-	hasReceived := func(text *regexp.Regexp) bool {
-		return slices.ContainsFunc(t.conns, func(c *Conn) bool { return text.Match(c.received) })
-	}
 	switch {
 	case t.longestLag >= hold:
 		t.Doubt(fmt.Sprintf("One server was %v behind the other server. The gateway gives a server up after lag.limit, which is %v by default.",
 			t.longestLag.Round(time.Millisecond), hold))
-	case t.compared == 0:
-		t.Doubt("No response was compared: no client has come, or the servers have sent nothing. Does the client work without this command?")
+	case t.compared == 0 && t.sentBytes == 0:
+		t.Doubt("Nothing was compared: no client has come, or nobody has sent a byte. Does the client work without this command?")
 	case !isMaskMissing && slices.ContainsFunc(t.exchanges, func(e *exchange) bool { return !e.isEqualUnder(masks) }):
 		t.Doubt("Even with all masks, the gateway's comparison does not accept every exchange.")
 	case t.lacksRequests && len(masks) > len(t.masks()):
 		t.Doubt("The clients have sent too much to search all of it for the values that differ. Repeat the trial with less traffic.")
-	case t.service.Protocol == configs.ProtocolHTTP && !hasReceived(httpSuccess):
+	case slices.ContainsFunc(t.conns, func(c *Conn) bool { return mqttConnect.Match(c.sent) }):
+		t.Doubt("MQTT brokers send last wills and end sessions by their own timers, so two brokers do not stay equal. Use one leg.")
+	case t.service.Protocol == configs.ProtocolHTTP && !t.hasReceived(httpSuccess):
 		t.Doubt("No HTTP request has succeeded. If the servers refuse the name localhost, let the command --listen at another address.")
-	case hasReceived(prefix("8=FIX")):
+	case t.hasReceived(prefix("8=FIX")):
 		t.Doubt("Each FIX message has a time (52=) and a checksum (10=), and a failover between both gives the client a garbled message. " +
 			"Each server also sends heartbeats by its own timer.")
 	}
+}
+
+// hasReceived reports whether a client has got a text.
+func (t *Trial) hasReceived(text *regexp.Regexp) bool {
+	return slices.ContainsFunc(t.conns, func(c *Conn) bool { return text.Match(c.received) })
 }
 
 // notes returns what the operator must know beside the verdict.
@@ -115,24 +118,27 @@ func (t *Trial) notes(verdict Verdict) (notes []string) {
 			notes = append(notes, note)
 		}
 	}
-	protocol, mayWork := t.service.Protocol, verdict <= Unsure && t.compared > 0
-	add(verdict == WorksWithMasks, "The gateway's own comparison accepts all exchanges with the masks below. A mask hides a difference, "+
-		"so use it only for text that no client relies on or sends back.")
-	add(mayWork, "Both servers execute every request, so they must not share a database, a disk or a mail relay. If clients change data "+
-		"of which each server keeps a copy, add `stateful: true`.")
+	protocol, mayWork := t.service.Protocol, verdict <= Unsure && t.compared+int64(t.sentBytes) > 0
+	add(verdict == NeedsMasks, "Only you can know whether these values are harmless. Mask a value only if no client stores it, relies on "+
+		"it or sends it back: after a failover, the backup's value counts. A number that looks like a time can be an id.")
+	add(mayWork && t.exchangeCount == 0 && !t.hasReceived(prefix(`(?s).`)), "Neither server has sent a byte. That is right for a protocol without responses, such as "+
+		"syslog. Check that both servers have the client's data.")
+	add(mayWork, "Both servers execute every request, so they must not share a database, a disk or a mail relay.")
+	add(mayWork && !protocol.HasFraming(), "The gateway does not know where this protocol's requests end, so it cannot give an open "+
+		"connection a new backup, and a connection survives only one failure (docs/reference/sessions.md).")
 	add(mayWork, fmt.Sprintf("Not seen: other requests and logins; clients that change the same data at once, which need `serialize`; "+
 		"heartbeats of connections that are idle for %v or longer.", t.longestIdle.Truncate(time.Second)+time.Second))
 	add(mayWork && t.connCount == 1, "Not seen: a second connection. Repeat the trial with two users.")
 	add(mayWork && t.hasUnasked, "The servers send messages unasked. If a request crosses such a message, the connection can lose its backup.")
 	add(protocol == "redis" || protocol == "postgres", "Two databases do not stay equal for long. Read docs/DATABASES.md.")
 	add(protocol == configs.ProtocolHTTP, "With `legs: 1`, another server resumes a GET, but not a WebSocket or an event stream.")
-	add(verdict >= Unsure && protocol != configs.ProtocolHTTP, "With `legs: 1`, each client has one server, as with HAProxy. "+
+	add(verdict != Works && protocol != configs.ProtocolHTTP, "With `legs: 1`, each client has one server, as with HAProxy. "+
 		"`backup: true` keeps all clients on the first server while that server is up; remove it to balance servers that share their data.")
 	add(verdict >= CannotWork, "A write of this trial may have succeeded on only one server. Check the servers' data before you go on.")
 	return notes
 }
 
-// printService prints the keys of the service. If the verdict is Unsure, the keys for two legs are comments.
+// printService prints the keys of the service. If the operator must decide, the keys for two legs are comments.
 func (t *Trial) printService(out *printer, verdict Verdict, fields []*field) {
 	const indent = "        "
 	s := t.service
@@ -149,40 +155,42 @@ func (t *Trial) printService(out *printer, verdict Verdict, fields []*field) {
 	out.line(indent+"protocol: %s", s.Protocol)
 	out.line(indent + "servers:")
 	var roles [2]string
-	if verdict >= Unsure && s.Protocol != configs.ProtocolHTTP {
+	if verdict != Works && s.Protocol != configs.ProtocolHTTP {
 		roles[1] = ", backup: true"
 	}
 	for i, server := range s.Servers {
-		out.line(indent+"  - {name: s%d, address: %s, port: %d%s}", i+1, yamlString(server.Host), server.Port, roles[i])
+		out.line(indent+"  - {name: %s, address: %s, port: %d%s}", yamlString(server.Name), yamlString(server.Host), server.Port, roles[i])
 	}
 	lead := indent
-	if verdict >= Unsure {
+	if verdict != Works {
 		out.line(indent + "legs: 1")
 		lead += "# "
 	}
 	if verdict > Unsure {
 		return
 	}
-	if verdict == Unsure {
-		out.line(lead + "If you can rule out the doubts above, remove any `backup: true`, and write instead:")
+	if verdict != Works {
+		out.line(lead + "If you know that all of the above is harmless, remove any `backup: true`, and write instead:")
 	}
 	out.line(lead + "legs: 2")
+	out.line(lead + "stateful: false # true if clients change data of which each server keeps a copy")
 	if t.longestLag > noticeableLag {
-		out.line(lead+"lag: {hold: %v} # one server was up to %v behind", hold, t.longestLag.Round(time.Millisecond))
+		out.line(lead+"# One server was up to %v behind. Unless the service is stateful, add lag: {hold: %v}", t.longestLag.Round(time.Millisecond), hold)
 	}
 	for _, line := range t.maskKeys(fields) {
 		out.line("%s%s", lead, line)
 	}
 }
 
-// maskKeys returns the lines of the key compare, with the service's own masks and those of the fields.
+// maskKeys returns the lines of the key compare, with the service's own masks and those of the fields with their values.
 func (t *Trial) maskKeys(fields []*field) (lines []string) {
 	for _, mask := range t.service.Masks {
 		lines = append(lines, "    - "+yamlString(mask.String()))
 	}
 	for i, f := range fields {
-		if f.mask != nil {
-			lines = append(lines, fmt.Sprintf("    - %s # difference %d", yamlString(f.mask.String()), i+1))
+		isRepeated := slices.ContainsFunc(fields[:i], func(earlier *field) bool { return fmt.Sprint(earlier.mask) == fmt.Sprint(f.mask) })
+		if first := f.places[0]; f.mask != nil && !isRepeated {
+			lines = append(lines, fmt.Sprintf("    - %s # %s or %s", yamlString(f.mask.String()), quote(first.value(0)), quote(first.value(1))))
 		}
 	}
 	if lines == nil {

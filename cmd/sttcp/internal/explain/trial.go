@@ -26,7 +26,7 @@ const (
 
 // Server is one of the two servers of a trial.
 type Server struct {
-	Name string // as it appears in the report
+	Name string // for the report and its YAML
 	Host string
 	Port uint16
 }
@@ -54,7 +54,7 @@ type Trial struct {
 	events        int // counts the clients' writes, and so orders them
 	lastRequest   time.Time
 
-	exchanges     []*exchange // those with a difference or with the current time
+	exchanges     []*exchange // those with a difference
 	exchangeBytes int
 
 	connCount, exchangeCount int
@@ -94,11 +94,12 @@ func (t *Trial) keep(e *exchange) {
 // exchange is a request with both responses, or with a piece of long responses.
 type exchange struct {
 	pair
-	conn       *Conn
-	request    []byte    // its beginning
-	isGreeting bool      // the client has sent nothing yet, except for options of Telnet
-	event      int       // Trial.events when the client got the first byte
-	at         time.Time // of that moment; zero before
+	conn          *Conn
+	request       []byte // its beginning
+	isGreeting    bool   // the client has sent nothing yet, except for options of Telnet
+	isDelivered   bool   // the client has got the first byte
+	event         int    // Trial.events at that moment
+	isOfOneServer bool   // the other server has closed the connection instead of responding
 }
 
 // isEqualUnder reports whether the gateway would find the responses equal.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/takeover/clock"
 )
 
 // Answers maps host names to their addresses. An empty list means that the name server knows no address. A missing entry
@@ -115,20 +116,20 @@ type Watcher struct {
 // history is what the recent answers for a name have been.
 type history struct {
 	Last       []netip.Addr
-	SeenAt     map[netip.Addr]time.Time
+	SeenAt     map[netip.Addr]clock.Time
 	Returns    int // how often an address has disappeared and come back
-	ReturnedAt time.Time
+	ReturnedAt clock.Time
 }
 
 // with returns the history after a further answer.
 func (h history) with(now time.Time, answer []netip.Addr) history {
-	next := history{Last: answer, SeenAt: map[netip.Addr]time.Time{}}
-	if now.Sub(h.ReturnedAt) < rotationTime {
+	next := history{Last: answer, SeenAt: map[netip.Addr]clock.Time{}}
+	if now.Sub(h.ReturnedAt.Time) < rotationTime {
 		next.Returns = h.Returns
 		next.ReturnedAt = h.ReturnedAt
 	}
 	for address, at := range h.SeenAt {
-		if now.Sub(at) < rotationTime {
+		if now.Sub(at.Time) < rotationTime {
 			next.SeenAt[address] = at
 		}
 	}
@@ -137,10 +138,10 @@ func (h history) with(now time.Time, answer []netip.Addr) history {
 	}
 	if slices.ContainsFunc(answer, hasReturned) {
 		next.Returns = min(next.Returns+1, minReturns)
-		next.ReturnedAt = now
+		next.ReturnedAt = clock.Of(now)
 	}
 	for _, address := range answer {
-		next.SeenAt[address] = now
+		next.SeenAt[address] = clock.Of(now)
 	}
 	return next
 }

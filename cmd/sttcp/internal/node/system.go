@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -27,7 +28,7 @@ var production = system{
 	network: host.Kernel,
 	check: func(cfg *configs.Config) error {
 		if cfg.Node.Role != configs.RoleWitness {
-			if err := doctor.Capabilities(); err != nil {
+			if err := cmp.Or(doctor.Capabilities(), doctor.TimeNamespace()); err != nil {
 				return err
 			}
 		}

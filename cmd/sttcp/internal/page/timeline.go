@@ -16,6 +16,8 @@ const (
 	maxEntries = 100 // the length of the time line
 	// Events within gatherFor become one entry if they differ only in their service, as those of a failed server do.
 	gatherFor = 5 * time.Second
+	// A node that returns within briefAbsence is not shown as a failure, because each reload or upgrade looks like that.
+	briefAbsence = 30 * time.Second
 )
 
 // entry is a line of the time line.
@@ -48,6 +50,7 @@ type incident struct {
 	events.Event // the first one, without these attributes
 	services     []string
 	connections  int
+	absence      time.Duration // for events.NodeUp: how long the node was silent, if that was brief
 }
 
 // timeline follows the events of a node.
@@ -79,6 +82,7 @@ func (t *timeline) add(event events.Event) {
 	delete(event.Attrs, "service")
 	delete(event.Attrs, "connections")
 
+	absence := t.removeBriefAbsence(event)
 	i := slices.IndexFunc(t.incidents, func(each incident) bool {
 		isSame := each.Kind == event.Kind && maps.Equal(each.Attrs, event.Attrs)
 		isRepeated := slices.Contains(each.services, service) // it has happened again, and that is news
@@ -86,10 +90,23 @@ func (t *timeline) add(event events.Event) {
 	})
 	if i < 0 {
 		i = 0
-		t.incidents = slices.Insert(t.incidents[:min(len(t.incidents), maxEntries-1)], 0, incident{Event: event})
+		t.incidents = slices.Insert(t.incidents[:min(len(t.incidents), maxEntries-1)], 0, incident{Event: event, absence: absence})
 	}
 	t.incidents[i].services = append(t.incidents[i].services, service)
 	t.incidents[i].connections += connections
+}
+
+// removeBriefAbsence removes the incident of a silent node that has just returned. It returns how long that node was away, or 0.
+func (t *timeline) removeBriefAbsence(event events.Event) time.Duration {
+	i := slices.IndexFunc(t.incidents, func(each incident) bool {
+		return each.Kind == events.NodeSilent && each.Attrs["node"] == event.Attrs["node"] && event.Time.Sub(each.Time) < briefAbsence
+	})
+	if event.Kind != events.NodeUp || i < 0 {
+		return 0
+	}
+	absence := event.Time.Sub(t.incidents[i].Time)
+	t.incidents = slices.Delete(t.incidents, i, i+1)
+	return max(absence.Round(time.Second), time.Second)
 }
 
 func (i incident) describe() wording {
@@ -98,6 +115,8 @@ func (i incident) describe() wording {
 	case i.Kind == events.Takeover && to == "":
 		w.Tone = warning
 		w.Title = "No active gateway is known"
+	case i.absence > 0:
+		w = wording{neutral, "$node was away for " + i.absence.String(), "that is normal only for a reload or an upgrade"}
 	case i.Kind == events.ServerState && to == string(servers.Up):
 		w.Tone = good
 		w.Detail = "$service"

@@ -126,7 +126,7 @@ func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []r
 var ofClients = []status.Kind{
 	status.Unanswered, status.ClientUnreachable, status.Refused, status.Full, status.PortTaken, status.MaxConn,
 	status.WorkerFailed, status.AddressMissing, status.RouteLate, status.NotifyFailed,
-	status.SlotConflict, status.SlowServer,
+	status.SlotConflict, status.SlowServer, status.MissedRequests,
 }
 
 // findingsOf returns this node's findings, and the other gateways' findings that affect clients. It omits the findings that

@@ -10,6 +10,7 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"sttcp/cmd/sttcp/internal/explain"
@@ -98,8 +99,9 @@ func (p *Proxy) fail(err error) {
 	})
 }
 
-func (p *Proxy) dial(ctx context.Context, side int) (*net.TCPConn, error) {
-	server, dialer := p.servers[side], net.Dialer{Timeout: dialTimeout}
+// dial connects to a server from a source port, or with 0 from a free port. Another server's leg may have the same port.
+func (p *Proxy) dial(ctx context.Context, side, sourcePort int) (*net.TCPConn, error) {
+	server, dialer := p.servers[side], net.Dialer{Timeout: dialTimeout, LocalAddr: &net.TCPAddr{Port: sourcePort}, Control: sharePort}
 	leg, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(server.Host, strconv.Itoa(int(server.Port))))
 	if err != nil {
 		return nil, fmt.Errorf("connect to server %s: %w", server.Name, err)
@@ -108,9 +110,14 @@ func (p *Proxy) dial(ctx context.Context, side int) (*net.TCPConn, error) {
 	return leg.(*net.TCPConn), nil
 }
 
+func sharePort(_, _ string, socket syscall.RawConn) (err error) {
+	controlErr := socket.Control(func(fd uintptr) { err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1) })
+	return errors.Join(controlErr, err)
+}
+
 // probe opens and closes a connection, as a health check does, and returns the server's address.
 func (p *Proxy) probe(ctx context.Context, side int) (address string, err error) {
-	leg, err := p.dial(ctx, side)
+	leg, err := p.dial(ctx, side, 0)
 	if err != nil {
 		return "", err
 	}
@@ -121,24 +128,25 @@ func (p *Proxy) probe(ctx context.Context, side int) (address string, err error)
 	return leg.RemoteAddr().String(), nil
 }
 
-// connect opens the legs of a client. Behind a gateway, the servers get different numbers of health checks. So for the first clients, the
-// backup gets a probe too, and counters of connections do not agree by chance.
-func (p *Proxy) connect(ctx context.Context) (legs [2]*net.TCPConn, probes int, err error) {
+// connect opens the legs of a client. As behind a gateway, both have the same source port, which some servers put into their responses.
+// Behind a gateway, the servers also get different numbers of health checks. So for the first clients, the backup gets a probe too, and
+// counters of connections do not agree by chance.
+func (p *Proxy) connect(ctx context.Context) (legs [2]*net.TCPConn, err error) {
 	p.dialing.Lock()
 	defer p.dialing.Unlock()
 	if p.probes < maxProbes {
 		if _, err := p.probe(ctx, 1); err != nil {
-			return legs, 0, err
+			return legs, err
 		}
 		p.probes++
 	}
-	if legs[0], err = p.dial(ctx, 0); err != nil {
-		return legs, 0, err
+	if legs[0], err = p.dial(ctx, 0, 0); err != nil {
+		return legs, err
 	}
-	if legs[1], err = p.dial(ctx, 1); err != nil {
+	if legs[1], err = p.dial(ctx, 1, legs[0].LocalAddr().(*net.TCPAddr).Port); err != nil {
 		legs[0].Close()
 	}
-	return legs, p.probes, err
+	return legs, err
 }
 
 // relay is a client with its legs.
@@ -152,14 +160,14 @@ type relay struct {
 
 func (p *Proxy) serve(ctx context.Context, client *net.TCPConn) {
 	defer client.Close()
-	legs, probes, err := p.connect(ctx)
+	legs, err := p.connect(ctx)
 	if err != nil {
 		p.fail(err)
 		return
 	}
 	r := relay{Proxy: p, client: client, legs: legs, skewOnce: sync.OnceFunc(func() { time.Sleep(skew) })}
 	p.locked(func(now time.Time) {
-		r.conn = p.trial.Open(now, probes)
+		r.conn = p.trial.Open(now)
 		fmt.Fprintf(p.log, "connection %d from %s\n", r.conn.Number(), client.RemoteAddr())
 	})
 	ctx, abort := context.WithCancel(ctx)

@@ -74,12 +74,14 @@ func randomBlock(seed byte) []byte {
 }
 
 func TestLongResponseNeedsLittleMemory(t *testing.T) {
-	const limit = 64 << 20
-	blocks := labtest.Size(100, 10_000, 10_000)
+	if !labtest.Full() {
+		t.Skip("it moves 30 GB; set STTCP_FULL=1")
+	}
+	const limit, blocks = 64 << 20, 10_000
 	for name, c := range map[string]struct {
 		backup []byte
 		want   explain.Verdict
-	}{"equal": {randomBlock(0), explain.Works}, "different": {randomBlock(1), explain.CannotWork}, "closed": {nil, explain.CannotWork}} {
+	}{"equal": {randomBlock(0), explain.Works}, "different": {randomBlock(1), explain.Unsure}, "closed": {nil, explain.CannotWork}} {
 		t.Run(name, func(t *testing.T) {
 			sent := [2][]byte{randomBlock(0), c.backup}
 			var peak uint64
@@ -149,4 +151,10 @@ func TestOneServerIsRefused(t *testing.T) {
 	if _, err := New(t.Context(), service, "", io.Discard); err == nil || !strings.Contains(err.Error(), "two different servers") {
 		t.Error(err)
 	}
+}
+
+// TestLegsHaveOneSourcePort has servers that name the client's port, as ident and SMTP's greetings can.
+func TestLegsHaveOneSourcePort(t *testing.T) {
+	greet := func(_ int, c net.Conn) { io.WriteString(c, "hello "+c.RemoteAddr().String()+"\n") }
+	run(t, explain.Works, greet, func(c *net.TCPConn) { io.Copy(io.Discard, c) })
 }

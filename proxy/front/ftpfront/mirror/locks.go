@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"sttcp/proxy/front/ftpfront/wire"
 )
@@ -16,7 +17,7 @@ const mostNames = 128
 
 // names returns the base names of the write's paths, and the names of the folders that lead there.
 func (w Write) names() (bases, folders []string) {
-	for _, file := range append(w.Prefix.Paths(), w.Command.Paths()...) {
+	for _, file := range w.paths() {
 		above, base := wire.Elements(w.Directory, file)
 		bases = union(bases, base)
 		folders = union(folders, above...)
@@ -50,6 +51,10 @@ func (w Write) isUpload() bool          { return w.Command.Kind() == wire.Upload
 func (w Write) isCopy() bool            { return w.is("SITE CPTO", "SITE COPY") }
 func (w Write) isOfEmptyFolder() bool   { return w.is("MKD", "XMKD", "RMD", "XRMD") }
 func (w Write) setsTime() bool          { return w.is("MDTM", "MFMT", "MFCT", "SITE UTIME") }
+func (w Write) setsMode() bool          { return w.is("SITE CHMOD", "SITE CHGRP") }
+
+// paths returns the paths of the prefix and of the command. A destination comes last.
+func (w Write) paths() []string { return append(w.Prefix.Paths(), w.Command.Paths()...) }
 
 func (e *execution) lock(step Step) Outcome {
 	if !e.IsMirrored {
@@ -58,35 +63,67 @@ func (e *execution) lock(step Step) Outcome {
 	return e.do(step)
 }
 
-// lockPath waits without a limit for a write that certainly concerns the same file, because each server could mix two uploads
-// in its own way. It returns false if the client has given up.
-func (e *execution) lockPath() bool {
+// pathLocks returns the lock that keeps the writes apart that certainly concern the same file, if the write needs it.
+func (w Write) pathLocks() []string {
 	var file string
 	switch {
-	case e.isUpload(), e.isOfEmptyFolder():
-		file = e.Command.Argument
-	case e.Prefix.Verb == "RNFR":
-		file = e.Prefix.Argument
+	case !w.IsMirrored:
+		return nil
+	case w.isUpload(), w.isOfEmptyFolder():
+		file = w.Command.Argument
+	case w.Prefix.Verb != "": // the source of a rename or copy
+		file = w.Prefix.Paths()[0]
 	default:
-		return true
+		return nil
 	}
-	name := fmt.Sprintf("path %q %s", e.User, wire.Resolve(e.Directory, file))
-	return !e.lock(Step{Action: Lock, Exclusive: []string{name}}).HasFailed
+	return []string{"path " + w.identify(file)}
+}
+
+// identify returns a text that is the same for two paths only if they lead to the same file.
+func (w Write) identify(file string) string {
+	return fmt.Sprintf("%q %s", w.User, wire.Resolve(w.Directory, file))
+}
+
+// fileLocks returns the locks of the write's source and destination. In contrast to the lock of a name, their holder is certainly
+// busy with the same file, so a write waits for them without a limit. An upload holds them only after its last byte.
+func (w Write) fileLocks() []string {
+	paths := w.paths()
+	return locksOf("file", union(nil, w.identify(paths[0]), w.identify(paths[len(paths)-1])))
+}
+
+// lockPath waits without a limit, because each server could mix two uploads of one file in its own way. An upload does not hold
+// this lock while its client is silent: see Transfer.
+func (e *execution) lockPath() (ok bool) {
+	return !e.lock(Step{Action: Lock, Exclusive: e.pathLocks()}).HasFailed
+}
+
+// joinUploads waits briefly for the other uploads of the same base name, and then shows this upload to meetsUpload.
+func (e *execution) joinUploads() (ok bool) {
+	isSecond := e.lock(Step{Action: Lock, Exclusive: locksOf("upload", e.bases), Timeout: longestTurn}).HasFailed
+	if isSecond || e.meetsUpload() { // an earlier upload may have gone on without that lock
+		e.contested = e.bases
+	}
+	return !e.lock(Step{Action: Lock, Shared: locksOf("transfer", e.bases)}).HasFailed
+}
+
+// meetsUpload reports whether another write is uploading a file that has one of this write's base names.
+func (e *execution) meetsUpload() bool {
+	return e.lock(Step{Action: Probe, Exclusive: locksOf("transfer", e.bases)}).HasFailed
 }
 
 // lockContents keeps those writes apart that could leave different files although all servers give the same replies. For example,
 // some servers create a file only at the end of its upload, so a deletion could hit the old file at one server, and the new file
-// at the other server. The write must not go on if lockContents fails.
-func (e *execution) lockContents() Outcome {
-	step := Step{Action: Lock, Shared: locksOf("tree", e.folders)}
+// at the other server. It returns how long it has waited.
+func (e *execution) lockContents() time.Duration {
+	var waited time.Duration
+	step := Step{Shared: locksOf("tree", e.folders)}
 	switch {
 	case e.isUpload():
-		e.hasIntruded = e.lock(Step{Action: Lock, Exclusive: locksOf("upload", e.bases), Timeout: longestTurn}).HasFailed
-		step.Shared = append(step.Shared, locksOf("name", e.bases)...)
+		return e.lockOrContest(step) + e.shareName()
 	case e.isOfEmptyFolder(), e.setsTime():
 	default:
+		waited = e.lock(Step{Action: Lock, Exclusive: e.fileLocks()}).Took
 		step.Exclusive = locksOf("name", e.bases)
-		step.Timeout = longestTurn
 	}
 	if e.isCopy() { // it may read and write whole folders
 		step.Exclusive = append(step.Exclusive, locksOf("tree", e.bases)...)
@@ -94,7 +131,55 @@ func (e *execution) lockContents() Outcome {
 	if createsFolders := e.isCopy() || e.is("SITE MKDIR"); createsFolders { // it succeeds both before and after their removal
 		step.Shared = append(step.Shared, locksOf("name", e.folders)...)
 	}
-	return e.lock(step)
+	return waited + e.lockOrContest(step)
+}
+
+// shareName keeps deletions, renames and copies away while the servers open or close an upload's file. In between, a deletion or
+// rename has the same effect at all servers, because they go on writing to the open file.
+func (e *execution) shareName() time.Duration {
+	return e.lockOrContest(Step{Shared: locksOf("name", e.bases)})
+}
+
+// lockEnd takes the locks under which an upload's file is closed and compared.
+func (e *execution) lockEnd() {
+	e.lock(Step{Action: Lock, Shared: e.fileLocks()})
+	e.shareName()
+}
+
+func (e *execution) unlock(locks []string) { e.lock(Step{Action: Unlock, Text: locks[0]}) }
+
+// regainPath waits for the user's other sessions that have begun to write the upload's file while its client was silent. They
+// may need the locks of lockEnd meanwhile.
+func (e *execution) regainPath() (ok bool) {
+	e.unlock(e.fileLocks())
+	e.unlock(locksOf("name", e.bases))
+	if !e.lockPath() {
+		return false
+	}
+	e.lockEnd()
+	return true
+}
+
+// lockOrContest waits only briefly for the locks of a step, because their holder may be busy with another file of the same name.
+// Then it takes the locks that are free, and contests the others. It returns how long it has waited.
+func (e *execution) lockOrContest(step Step) time.Duration {
+	step.Action, step.Timeout = Lock, longestTurn
+	all := e.lock(step)
+	if !all.HasFailed {
+		return all.Took
+	}
+	for _, lock := range union(slices.Clone(step.Exclusive), step.Shared...) {
+		one := Step{Action: Lock, Shared: []string{lock}, Timeout: noWait}
+		if slices.Contains(step.Exclusive, lock) {
+			one.Exclusive, one.Shared = one.Shared, nil
+		}
+		if e.lock(one).HasFailed {
+			_, name, _ := strings.Cut(lock, " ")
+			e.contested = union(e.contested, name)
+			e.do(Step{Action: Touch, Text: name}) // the holder may end first, and has to compare its own files
+		}
+	}
+	return all.Took
 }
 
 // lockOrder waits for the writes that could change this write's reply, such as the creation of its folder. In different orders,

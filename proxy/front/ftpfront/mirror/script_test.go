@@ -22,7 +22,7 @@ func TestScripts(t *testing.T) {
 		for command := range strings.SplitSeq(lines[0], "; ") {
 			w.Prefix, w.Command = w.Command, wire.ParseCommand(command)
 		}
-		s := script{events: lines[1:], up: []uint16{1, 2}}
+		s := script{events: lines[1:], up: []uint16{1, 2}, stamps: map[string]uint64{}}
 		if !w.IsMirrored {
 			s.up = s.up[:1]
 		}
@@ -37,11 +37,11 @@ func TestScripts(t *testing.T) {
 type script struct {
 	events []string
 	up     []uint16
-	stamp  uint64
+	stamps map[string]uint64
 	trace  strings.Builder
 }
 
-var usualReplies = map[Action]string{Prepare: "200", Enter: "250", Ask: "250", Open: "150", Transfer: "226", Size: "213 9", Digest: "213 abc"}
+var usualReplies = map[Action]string{Prepare: "200", Enter: "250", Ask: "250", Open: "150", Finish: "226", Size: "213 9", Digest: "213 abc"}
 
 func (s *script) do(step Step) (outcome Outcome) {
 	locks := step.Exclusive
@@ -51,18 +51,15 @@ func (s *script) do(step Step) (outcome Outcome) {
 	if step.Action == Lock && len(locks) == 0 {
 		return outcome
 	}
-	name := strings.TrimSpace(string(step.Action) + " " + step.Text + strings.Join(locks, ", "))
+	name := strings.TrimSpace(string(step.Action) + " " + strings.TrimSpace(step.Text+" "+strings.Join(locks, ", ")))
 	event := ""
 	if len(s.events) > 0 {
 		if at, what, _ := strings.Cut(s.events[0], ": "); strings.HasPrefix(name, at) {
 			event, s.events = what, s.events[1:]
 		}
 	}
-	if step.Action == Touch || event == "overlaps" {
-		s.stamp++
-	}
 	if step.Action == Stamp {
-		return Outcome{Stamp: s.stamp}
+		return Outcome{Stamp: s.stamps[step.Text]}
 	}
 	s.trace.WriteString(name)
 	if step.Servers != nil {
@@ -73,7 +70,13 @@ func (s *script) do(step Step) (outcome Outcome) {
 	s.trace.WriteString(strings.TrimSuffix(": "+event, ": ") + "\n")
 	replies := []string{usualReplies[step.Action], usualReplies[step.Action]}
 	switch event {
-	case "", "overlaps":
+	case "":
+	case "overlaps":
+		s.stamps["a"]++
+	case "renamed":
+		s.stamps[renameStamp("a")]++
+	case "silent":
+		outcome.HasFailed, outcome.WasSilent = true, true
 	case "fails":
 		outcome.HasFailed = true
 	case "dismissed":

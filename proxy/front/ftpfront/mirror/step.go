@@ -16,10 +16,15 @@ type Action string
 
 // The actions. The caller releases whatever a write still holds when Write.Run returns.
 const (
-	// Lock takes the locks Exclusive and Shared. It fails if the client gives up, or after Timeout unless that is 0.
+	// Lock takes the locks Exclusive and Shared. It fails after Timeout unless that is 0, or if the client gives up before the
+	// servers have got the command.
 	Lock Action = "lock"
 	// Order is like Lock, for the locks of the write's turn, which Ask and Open can end early.
 	Order Action = "order"
+	// Unlock releases the lock Text, and the locks that were taken together with it.
+	Unlock Action = "unlock"
+	// Probe fails if another write holds one of the locks Exclusive. It neither waits nor keeps a lock.
+	Probe Action = "probe"
 	// Stamp returns the stamp with the name Text, a number that all writes share.
 	Stamp Action = "stamp"
 	// Touch changes that stamp.
@@ -39,12 +44,16 @@ const (
 	// Open sends the upload's command Text to Servers, each after the first reply of the one before. It ends the turn when it
 	// has all replies, or after Timeout, and in the latter case it fails.
 	Open Action = "open"
-	// Transfer sends the reply Text to the client, copies the client's data to Servers, and waits for their final replies. Only a
-	// server that has got the whole file can give a positive reply.
+	// Transfer sends the reply Text to the client, and copies the client's data to Servers. The write holds the locks Exclusive,
+	// and releases them whenever the client is silent for Timeout. When the client goes on, Transfer waits as long to take them
+	// again. It fails if it ends without these locks.
 	Transfer Action = "transfer"
+	// Finish ends the data at Servers as the client has ended them, and waits for the final replies. Only a server that has got
+	// the whole file can give a positive reply.
+	Finish Action = "finish"
 	// Size asks Servers for the length in bytes of the file Text.
 	Size Action = "size"
-	// Digest reads the file Text from Servers. Positive replies are equal if the contents are equal.
+	// Digest reads the file Text from Servers. Positive replies are equal if the contents are equal. It ends the turn.
 	Digest Action = "digest"
 	// Doubt reports that the files of Servers may differ from the primary's, for the reason Text.
 	Doubt Action = "doubt"
@@ -66,6 +75,7 @@ type Step struct {
 type Outcome struct {
 	HasFailed   bool
 	IsDismissed bool      // all servers are lost, because each has ended the session with 421
+	WasSilent   bool      // the client has sent nothing for the last Timeout of a Transfer
 	Responses   Responses // in the order of the servers
 	Stamp       uint64
 	Took        time.Duration

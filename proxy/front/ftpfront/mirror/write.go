@@ -11,7 +11,6 @@ import (
 const (
 	Aborted     wire.Reply = "426 The transfer was aborted."
 	Unavailable wire.Reply = "450 A server is not ready for this command; try again later."
-	Busy        wire.Reply = "450 Another command is using a file of this name; try again later."
 	TooDeep     wire.Reply = "550 The path has too many elements."
 	Dismissed   wire.Reply = "421 The server has ended the session."
 	Unconfirmed wire.Reply = "451 The server was lost; the command may or may not have been executed."
@@ -20,6 +19,11 @@ const (
 const (
 	// longestTurn is how long a write waits for a namesake, which may be another file, and how long silent servers prolong a turn.
 	longestTurn = time.Second
+	// noWait is the Timeout of a lock that is taken only if it is free.
+	noWait = time.Nanosecond
+	// longestSilence is how long an upload without data keeps its file from the user's other sessions. The link of its client may
+	// have dropped. But the client may as well have paused, so the upload is not ended.
+	longestSilence = 3 * time.Second
 	// Fresh is how long a server that has replied counts as ready. Afterwards its idle timeout may have ended the session.
 	Fresh = time.Second
 	// The pauses between the attempts to prepare the servers.
@@ -43,8 +47,10 @@ type execution struct {
 	servers []uint16 // those that have agreed so far, the primary first
 	// bases and folders are the result of Write.names.
 	bases, folders []string
-	// hasIntruded means that an upload goes on although another upload of the same base name is in flight.
-	hasIntruded bool
+	// contested has the names for which the write goes on although another write of that name is in flight.
+	contested []string
+	// stamps has the stamps that the write watches, as they were before the servers got the command.
+	stamps map[string]uint64
 	// overwrites means that an upload begins inside its file, so the length does not show how far it has come.
 	overwrites bool
 }
@@ -56,11 +62,12 @@ func (w Write) Run(do func(Step) Outcome) wire.Reply {
 	if w.IsMirrored && e.isTooDeep() {
 		return TooDeep
 	}
-	if !e.lockPath() || do(Step{Action: Begin}).HasFailed {
+	// An upload in flight may wait for its path, so a write that holds a path must never wait for the end of a freeze.
+	if do(Step{Action: Begin}).HasFailed || !e.lockPath() {
 		return Aborted
 	}
-	if w.isUpload() && e.lockContents().HasFailed { // an upload may wait for long, and must occupy no passive port meanwhile
-		return Busy
+	if w.isUpload() && !e.joinUploads() {
+		return Aborted
 	}
 	if reply := e.awaitTurn(); !reply.IsPositive() {
 		return reply
@@ -71,7 +78,7 @@ func (w Write) Run(do func(Step) Outcome) wire.Reply {
 	if w.isUpload() {
 		return e.upload()
 	}
-	return e.conclude(e.ask(w.Command))
+	return e.change()
 }
 
 func (e *execution) atServers(action Action, text string) Responses {
@@ -99,17 +106,11 @@ func (e *execution) awaitTurn() wire.Reply {
 	if !reply.IsPositive() {
 		return reply
 	}
-	var contents Outcome
-	if !e.isUpload() { // only now, because namesakes would otherwise fail during a slow login at the backup
-		contents = e.lockContents()
-	}
-	if contents.HasFailed {
-		return Busy
-	}
+	waited := e.lockContents() // only now, because namesakes would otherwise wait for a slow login at the backup
 	switch locked := e.lockOrder(); {
 	case locked.HasFailed:
 		return Aborted
-	case prepared.Took+contents.Took+locked.Took > Fresh:
+	case prepared.Took+waited+locked.Took > Fresh:
 		return e.retainReady(e.atServers(Prepare, ""))
 	}
 	return reply
@@ -150,7 +151,7 @@ func (e *execution) sendPreliminaries() wire.Reply {
 		reply = e.followPrimary(e.atServers(Enter, ""))
 	}
 	if continuesFile := e.Command.Verb == "APPE" || e.Prefix.Verb == "REST"; continuesFile && reply.IsPositive() {
-		size := e.compare(Size)
+		size := e.compare(Size, e.Command.Argument)
 		e.overwrites = e.Prefix.Verb == "REST" && size != wire.Reply("213 "+e.Prefix.Argument)
 	}
 	if e.Prefix.Verb != "" && reply.IsPositive() {
@@ -168,12 +169,21 @@ func (w Write) hasRelativePath() bool {
 
 func (w Write) mayStopHalfway() bool { return w.isCopy() || w.is("SITE RMDIR", "SITE MKDIR", "RMDA") }
 
+// change executes a write that is no upload.
+func (e *execution) change() wire.Reply {
+	e.watch(e.bases...)
+	if e.isCopy() && e.meetsUpload() { // each server may have stored another part of the source
+		e.contested = union(e.contested, e.bases...)
+	}
+	return e.conclude(e.ask(e.Command))
+}
+
 // conclude decides about the replies to a command. The primary's refusal wins. If no server has accepted the command, no server
 // becomes stale, so a client without the permission to write cannot take a server out.
 func (e *execution) conclude(asked Outcome) wire.Reply {
 	// Any user can let the servers' timeouts expire during a command. 421 is a refusal, but it may interrupt the server's work.
 	if asked.IsDismissed && len(e.servers) > 1 && !e.mayStopHalfway() {
-		e.do(Step{Action: Doubt, Servers: e.servers[1:], Text: "all servers have ended a session during a write"})
+		e.doubt("all servers have ended a session during a write")
 		return Dismissed
 	}
 	reply := e.followPrimary(asked.Responses)
@@ -184,62 +194,36 @@ func (e *execution) conclude(asked Outcome) wire.Reply {
 	if reply != wire.Lost && !asked.Responses.any(hasChangedFiles) {
 		return reply
 	}
+	if reply.IsPositive() {
+		e.announceRename()
+		e.compareChange(e.overlaps())
+	}
 	return e.confirm(reply)
 }
 
 // upload begins the transfer in its turn, and then lets other writes go on. A server that stores the whole file
 // wins, also against the primary.
 func (e *execution) upload() wire.Reply {
-	name := e.bases[0]
-	stamp := e.do(Step{Action: Stamp, Text: name}).Stamp
+	e.watch(e.bases[0], renameStamp(e.bases[0]))
 	// vsftpd does not reply before the downloads of the same file have ended.
 	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: longestTurn})
 	if opened.Responses.Leading().Class() != wire.Preliminary {
 		return e.conclude(opened)
 	}
-	invitation := e.followPrimary(opened.Responses)
-	ends := e.atServers(Transfer, string(invitation))
-	// Only the last of several overlapping uploads sees the final files. So an upload that has left the order tells the others.
-	if e.hasIntruded || opened.HasFailed {
-		e.do(Step{Action: Touch, Text: name})
+	if hasLeftOrder := opened.HasFailed; hasLeftOrder {
+		e.contested = union(e.contested, e.bases...)
 	}
-	mayHaveOverlapped := e.do(Step{Action: Stamp, Text: name}).Stamp != stamp
+	invitation := e.followPrimary(opened.Responses)
+	e.unlock(locksOf("name", e.bases))
+	sent := e.do(Step{Action: Transfer, Servers: e.servers, Text: string(invitation), Exclusive: e.pathLocks(), Timeout: longestSilence})
+	e.lockEnd()
+	ends := e.atServers(Finish, "")
 	if stored := ends.where(wire.Reply.IsPositive); len(stored) > 0 {
 		ends = stored
 	}
 	reply := e.followPrimary(ends)
-	if reply.IsNegative() || reply.IsPositive() && mayHaveOverlapped {
-		e.compareFiles(mayHaveOverlapped || e.overwrites)
-	}
+	e.compareUpload(sent, reply)
 	return e.confirm(reply)
-}
-
-// compareFiles keeps the servers at which the upload is known to have left the same file as at the primary. needsDigest
-// means that files of equal length may still differ.
-func (e *execution) compareFiles(needsDigest bool) {
-	if len(e.servers) == 1 {
-		return
-	}
-	switch size := e.compare(Size); {
-	case size.IsNoSuchFile() && !needsDigest: // some servers delete an incomplete file
-	case !size.IsPositive():
-		e.servers = e.servers[:1]
-	case needsDigest && !e.compare(Digest).IsPositive() && len(e.servers) > 1:
-		e.do(Step{Action: Doubt, Servers: e.servers[1:], Text: "an upload may have left different files, and its user may not read them"})
-	}
-}
-
-// compare keeps the servers that tell the same about the upload's file as the primary does, and returns the primary's reply. A
-// single server is not asked.
-func (e *execution) compare(property Action) wire.Reply {
-	if len(e.servers) == 1 {
-		return wire.Lost
-	}
-	all := e.atServers(property, e.Command.Argument)
-	if leading := all.Leading(); leading.IsPositive() {
-		return e.retain(all.where(func(r wire.Reply) bool { return r == leading }))
-	}
-	return e.followPrimary(all)
 }
 
 // confirm returns the client's reply when all servers that have left the write are stale. If all servers were lost, each may

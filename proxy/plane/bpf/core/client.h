@@ -17,7 +17,7 @@ INLINE __u32 client_may_have(const struct conn *c)
 /* is_acceptable_from_client checks a segment's numbers as a server would (P5; RFC 9293, 3.10.7.4; RFC 5961, 5.2). */
 INLINE bool is_acceptable_from_client(const struct conn *c, const struct segment *in)
 {
-	bool ack_fits = !seq_after(in->ack, client_may_have(c)) && !seq_after(c->client.acked - c->client.max_window, in->ack);
+	bool ack_fits = !seq_after(in->ack, client_may_have(c)) && !seq_after(c->client.acked - window_bound(c), in->ack);
 	bool seq_fits = !seq_after(in->seq, c->sent.max_edge) && !seq_after(c->sent.ack - c->sent.max_window, in->seq + in->len);
 
 	return in->flags & TCP_ACK && ack_fits && seq_fits;
@@ -135,7 +135,7 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 	out->seq = seqmap_seq(&leg->to_server, seq, end);
 	out->len = in->len;
 	if (is_bare_ack && may_ignore_window(c, s, l, seq))
-		probe_first(s, l, c->client.snd_nxt - seq, TCP_ACK);
+		probe_first(s, l, c->client.snd_nxt - seq);
 	if (!in->sacks || !gets_client_sacks(c, s, l) || hides_gap(c, s, l))
 		return 0;
 	__u32 first = is_misleading_dsack(c, s, l) ? 1 : 0;
@@ -198,7 +198,7 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 
 	s->found.accepted = s->found.forwarded = 1;
 	s->found.acknowledges = seq_after(in->ack, c->client.acked);
-	s->found.connects = lacks_syn_ack(c) && in->ack != c->sent.iss;
+	s->found.connects = lacks_syn_ack(c) && s->found.acknowledges;
 	s->found.is_waiting = is_probe || (has_content && !seq_after(end, c->client.snd_nxt));
 	if (is_first)
 		replace_estimates(c, in);
@@ -223,6 +223,8 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	}
 	if (s->found.is_waiting && !seq_after(end, c->sent.ack) && is_outage(c, s))
 		s->found.reply = 1;
+	if (is_probe && has_answered_probe(primary_leg(c), s->now))
+		s->found.reply = 1; /* Linux answers only one probe in 500 ms, and the gateway's own probe has used that answer up */
 	return 0;
 }
 

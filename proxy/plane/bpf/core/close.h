@@ -46,7 +46,7 @@ INLINE bool may_have_crashed(const struct conn *c, const struct step *s)
  * that long, the FIN is withheld in the hope that the backup's longer response proves to be a valid continuation. */
 INLINE bool is_proof_late(const struct conn *c, const struct step *s)
 {
-	return s->now - time_max(primary_leg(c)->closed_at, c->proof.progress_at) >= CLOSE_DELAY;
+	return s->now - max64(primary_leg(c)->closed_at, c->proof.progress_at) >= CLOSE_DELAY;
 }
 
 /* is_announced_at reports whether the headers of an HTTP response have announced a FIN at this sequence number. body_end is
@@ -235,12 +235,7 @@ INLINE void settle_stateless_close(struct conn *c, struct step *s)
 }
 
 /* why_closed returns the reason to report to the daemon for a stateful server's FIN or RST. */
-INLINE enum lost_reason why_closed(const struct leg *leg, const struct leg *other)
-{
-	if (!has_reset(leg))
-		return LOST_ENDED;
-	return seq_after(other->rcv_nxt, leg->rcv_nxt) ? LOST_MISSED : LOST_RESET;
-}
+INLINE enum lost_reason why_closed(const struct leg *leg) { return has_reset(leg) ? LOST_RESET : LOST_ENDED; }
 
 /* closes_alone reports whether the primary has ended the connection earlier or more abruptly than the backup. */
 INLINE bool closes_alone(const struct leg *primary, const struct leg *backup)
@@ -315,10 +310,57 @@ INLINE void settle_short_backup(struct conn *c, struct step *s)
 	if (!has_sent_beyond(c, s, primary, data_sent(backup)))
 		return;
 	if (!backup->close_confirmed)
-		fail_leg(s, !c->primary, why_closed(backup, primary));
+		fail_leg(s, !c->primary, why_closed(backup));
 	else if (!awaits_backup_bytes(c))
 		settle_early_stop(c, s);
 }
+
+INLINE bool backup_lacks_data(const struct conn *c) { return has_two_legs(c) && has_bit(lacking_legs(c), !c->primary); }
+
+/* have_refused_alike reports whether both servers have given the same response and have closed, although they have received
+ * different amounts. Servers that refuse a long input do that, because they never stop reading at the same byte. */
+INLINE bool have_refused_alike(const struct conn *c) { return have_closed_alike(c) && !has_gate_opened(c) && !gate_holds(c); }
+
+/* is_primary_late reports whether the primary may be giving the same last response as the backup, only later: it still has time to
+ * send the rest, or has just sent the last byte. */
+INLINE bool is_primary_late(const struct conn *c, const struct step *s)
+{
+	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
+
+	if (has_closed(primary) || !seems_equal(c) || has_sent_beyond(c, s, primary, data_sent(backup)))
+		return false;
+	return backup_goes_on(c, s) ? !is_overdue(s, backup->data_at) : s->now - primary->data_at < PATIENCE;
+}
+
+/* backup_blocks_client reports whether the client's data wait for the backup: it lacks bytes that the primary has (P1), or its window
+ * is closed. */
+INLINE bool backup_blocks_client(const struct conn *c)
+{
+	return backup_lacks_data(c) || (has_two_legs(c) && is_full(c, backup_leg(c)) && !c->client.closed);
+}
+
+/* settle_reset_backup handles a stateful backup that has reset the connection, and would block the client for ever. Either the backup or
+ * the connection must go.
+ *
+ * The primary may be about to refuse the same input, and a stranger must not be able to make the backup stale. So the daemon first
+ * checks the backup, which gives the primary a second to follow. Only if the primary goes on has the backup missed something. */
+INLINE void settle_reset_backup(struct conn *c, struct step *s)
+{
+	const struct leg *backup = backup_leg(c);
+
+	if (!has_reset(backup) || has_reset(primary_leg(c)) || !backup_blocks_client(c))
+		return;
+	if (!backup->close_confirmed)
+		fail_leg(s, !c->primary, LOST_RESET);
+	else if (have_refused_alike(c) && !lacks_delivered(c))
+		abort_all(c, s);
+	else if (!have_refused_alike(c) && !is_primary_late(c, s))
+		fail_leg(s, !c->primary, LOST_MISSED);
+}
+
+/* may_confirm_missing_data reports whether the client could take the primary's FIN for the confirmation of bytes that the backup
+ * lacks. A FIN confirms nothing if the backup has sent one too, without these bytes. */
+INLINE bool may_confirm_missing_data(const struct conn *c) { return backup_lacks_data(c) && backup_leg(c)->close != CLOSE_FIN; }
 
 /* gate_holds_fin reports whether a stateful primary's FIN must wait for the backup. Closing can be a server's response to a
  * request, so the client may see the FIN only if the backup responds the same way. */
@@ -326,7 +368,11 @@ INLINE bool gate_holds_fin(const struct conn *c, const struct step *s)
 {
 	bool backup_owes_response = c->client.unanswered && !has_closed(backup_leg(c));
 
-	if (!has_gate(c, s) || !is_open(c) || have_closed_alike(c))
+	if (!has_gate(c, s) || !is_open(c))
+		return false;
+	if (may_confirm_missing_data(c))
+		return true;
+	if (have_closed_alike(c))
 		return false;
 	return !seems_equal(c) || backup_goes_on(c, s) || backup_owes_response;
 }
@@ -348,18 +394,18 @@ INLINE void settle_stateful_close(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 	bool is_news = has_reset(primary) || (has_closed(primary) && !c->sent.closed);
-	bool backup_lacks_data = is_live(backup) && seq_after(primary->rcv_nxt, backup->rcv_nxt);
 
 	settle_short_backup(c, s);
+	settle_reset_backup(c, s);
 	if (has_closed_idle(c, s, !c->primary))
-		fail_leg(s, !c->primary, why_closed(backup, primary));
+		fail_leg(s, !c->primary, why_closed(backup));
 	if (!is_live(primary) || !is_news || !is_active(c, s))
 		return;
 	if (closes_alone(primary, backup) && !primary->close_confirmed)
-		fail_leg(s, c->primary, why_closed(primary, backup));
-	else if (has_reset(primary) && !backup_lacks_data)
+		fail_leg(s, c->primary, why_closed(primary));
+	else if (has_reset(primary))
 		abort_all(c, s);
-	else if (!has_reset(primary) && !is_splicing(c))
+	else if (!is_splicing(c))
 		settle_stateful_fin(c, s);
 }
 
@@ -408,17 +454,14 @@ FUNCTION note_fin(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* note_stateful_reset records the RST of a stateful service's server. If the other server has received more of the client's
- * data, it reports that leg l has missed data. */
-INLINE void note_stateful_reset(struct conn *c, struct step *s, __u32 l)
+/* note_stateful_reset records the RST of a stateful service's server. */
+INLINE void note_stateful_reset(struct conn *c, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
 
 	note_reset(c, l);
 	if (c->client.closed && leg->rcv_nxt == c->client.fin - 1)
 		note_received(c, l, c->client.fin); /* only the client's FIN was missing, so the server has all data */
-	if (seq_after(other_leg(c, l)->rcv_nxt, leg->rcv_nxt))
-		fail_leg(s, l, LOST_MISSED);
 }
 
 /* is_server_reset reports whether a server's segment is a RST with the number that the client would expect. */
@@ -451,10 +494,12 @@ FUNCTION server_reset(struct conn *c, struct step *s)
 		enter(c, PHASE_PARKED);
 	} else if (is_server_reset(leg, &s->in) && is_too_early_to_park(c, s)) {
 		s->found.accepted = 1; /* settle_splice() probes the client */
+		if (lacks_syn_ack(c))
+			send_syn_ack(c, s); /* the client's ACK may be lost, and a client that awaits a greeting sends no other */
 	} else if (is_server_reset(leg, &s->in)) {
 		s->found.accepted = 1;
 		if (s->policy.stateful)
-			note_stateful_reset(c, s, s->from);
+			note_stateful_reset(c, s->from);
 		else if (has_last_words(c, s))
 			note_reset(c, s->from);
 		else if (!is_primary(c, s->from) && has_closed(leg) && c->client.closed)
@@ -510,6 +555,16 @@ INLINE void port_refuses(const struct conn *c, struct step *s, __u32 l)
 
 	if (is_in_doubt && !other_is_worse && !must_fill_gap)
 		fail_leg(s, l, LOST_ENDED);
+}
+
+/* drop_hung_backup carries out COMMAND_HANGS. The primary's FIN is withheld so that the backup can continue the session, which a
+ * hung backup cannot do. The client then gets that FIN, as on a direct connection. */
+INLINE void drop_hung_backup(const struct conn *c, struct step *s, __u32 l)
+{
+	bool withholds_fin = has_closed(primary_leg(c)) && !c->sent.closed;
+
+	if (withholds_fin && has_two_legs(c) && !is_primary(c, l) && !has_closed(backup_leg(c)))
+		fail_leg(s, l, LOST_LAGS);
 }
 
 /* closed_segment answers a packet of a closed connection. */

@@ -3,7 +3,8 @@
  *
  * A connection has three ends: the client and two legs. A leg is the connection between the gateway and one server. All
  * sequence numbers are stored as the client sees them; each leg's seqmaps translate to and from the server's numbers. Times
- * are in ms and wrap around after 49 days. Integers are in host byte order. */
+ * are in ms of CLOCK_MONOTONIC, and negative before this machine's boot, as in another gateway's record. Integers are in
+ * host byte order. */
 #ifndef CORE_CONN_H
 #define CORE_CONN_H
 
@@ -43,64 +44,72 @@ enum leg_lag {
 
 /* One server's side of a connection. */
 struct leg {
+	__s64 received_at; /* time of the server's last packet */
+	__s64 data_at;     /* time of the server's last new data */
+	__s64 closed_at;   /* time of the server's first FIN */
+	__s64 probed_at;   /* time of the last probe */
+	__s64 awaited_at;  /* time since which the data plane expects a packet; valid if awaited */
+	__s64 behind_at;   /* time since which the server is behind; valid unless lag is LAG_NONE */
 	struct seqmap from_server, to_server;
-	__u32 snd_nxt;               /* after the last byte or FIN that the server has sent */
-	__u32 data_end;              /* after the last data byte that the data plane has seen */
-	__u32 fin;                   /* after the server's FIN; valid unless close is CLOSE_NONE */
-	__u32 rcv_nxt;               /* highest acknowledgement number of the server */
-	__u32 rcv_edge;              /* right edge of the server's receive window */
-	__u32 acked;                 /* highest acknowledgement number sent to the server */
-	__u32 tsval;                 /* highest timestamp (TSval) that the server has sent */
-	__u32 ts_offset;             /* timestamp that the client sees = tsval + ts_offset */
-	__u32 received_at;           /* time of the server's last packet */
-	__u32 data_at;               /* time of the server's last new data */
-	__u32 closed_at;             /* time of the server's first FIN */
-	__u32 probed_at;             /* time of the last probe */
-	__u32 awaited_at;            /* time since which the data plane expects a packet; valid if awaited */
-	__u32 behind_at;             /* time since which the server is behind; valid unless lag is LAG_NONE */
-	__u16 window, mss;           /* both from the server's SYN-ACK */
-	__u8 state;                  /* enum leg_state */
-	__u8 close;                  /* enum leg_close */
-	__u8 close_confirmed;        /* the daemon has found that the server works, so it has closed on purpose */
-	__u8 lag;                    /* enum leg_lag */
-	__u8 awaited;                /* the data plane expects a packet of this server */
-	__u8 probes;                 /* number of unanswered probes, sent a second apart */
-	__u8 syn_acks;               /* number of SYN-ACKs, a second apart, at most 3 */
-	__u8 wscale;                 /* window scale of the server's segments */
-	__u8 options;                /* TCP options in the server's SYN-ACK (bits OPT_*) */
-	__u8 sacks;                  /* number of blocks in sack */
-	__u8 has_loss;               /* a segment of this server was lost before the gateway, and its stream still has that gap */
-	__u8 is_probing;             /* the server's last segment began at or before `acked`, as a window probe does */
+	__u32 snd_nxt;        /* after the last byte or FIN that the server has sent */
+	__u32 data_end;       /* after the last data byte that the data plane has seen */
+	__u32 fin;            /* after the server's FIN; valid unless close is CLOSE_NONE */
+	__u32 rcv_nxt;        /* highest acknowledgement number of the server */
+	__u32 rcv_edge;       /* right edge of the server's receive window */
+	__u32 acked;          /* highest acknowledgement number sent to the server */
+	__u32 tsval;          /* highest timestamp (TSval) that the server has sent */
+	__u32 syn_ack_tsval;  /* timestamp of the server's latest SYN-ACK */
+	__u32 ts_offset;      /* timestamp that the client sees = tsval + ts_offset */
+	__u16 window, mss;    /* both from the server's SYN-ACK */
+	__u8 state;           /* enum leg_state */
+	__u8 close;           /* enum leg_close */
+	__u8 close_confirmed; /* the daemon has found that the server works, so it has closed on purpose */
+	__u8 answers_fin;     /* the server has sent its FIN after it had received the client's FIN */
+	__u8 lag;             /* enum leg_lag */
+	__u8 awaited;         /* the data plane expects a packet of this server */
+	__u8 probes;          /* number of unanswered probes, sent a second apart */
+	__u8 idle_probes;     /* number of unanswered probes for which nobody waits (ask_leg) */
+	__u8 syn_acks;        /* number of SYN-ACKs, a second apart, at most 3 */
+	__u8 wscale;          /* window scale of the server's segments */
+	__u8 options;         /* TCP options in the server's SYN-ACK (bits OPT_*) */
+	__u8 sacks;           /* number of blocks in sack */
+	__u8 has_loss;        /* a segment of this server was lost before the gateway, and its stream still has that gap */
+	__u8 is_probing;      /* the server's last segment began at or before `acked`, as a window probe does */
+	__u8 padding[2];
 	__u32 sack[2 * SACK_BLOCKS]; /* SACK blocks of the server's last packet */
 };
 
 /* What the client has sent. */
 struct client {
-	__u32 iss;        /* initial sequence number */
-	__u32 snd_nxt;    /* after its last byte or FIN */
-	__u32 fin;        /* after its FIN; valid if closed */
-	__u32 acked;      /* highest acknowledgement number */
-	__u32 edge;       /* right edge of its receive window */
-	__u32 max_edge;   /* highest right edge that this window has had */
-	__u32 max_window; /* largest window, in bytes */
-	__u32 tsval;      /* highest timestamp (TSval) */
-	__u32 request;    /* start of the current request: its first byte since it last received data */
-	__u32 turn;       /* its acknowledgement number when it last sent new data: a response may begin here */
-	__u32 request_at; /* time of its last new data; but see await_leg() and note_reopening() */
-	__u32 checked_at; /* time of its last segment, or of the last keep-alive to it */
-	__u32 gap;        /* the last acknowledgement number with which it has reported a gap */
-	__u32 gap_at;     /* time of the first such report */
-	__u16 mss;        /* from its SYN */
-	__u8 wscale;      /* window scale of its segments */
-	__u8 closed;      /* it has sent a FIN */
-	__u8 unanswered;  /* its latest data have not been answered yet */
-	__u8 keep_alives; /* number of keep-alives that were due since its last segment */
-	__u8 is_idle;     /* HTTP: the daemon has marked it as between two requests; new data clear this (detach.h) */
-	__u8 awaits_leg;  /* it has sent a request while the connection has no leg */
+	__s64 request_at;   /* time of its last new data; but see await_leg() and note_reopening() */
+	__s64 checked_at;   /* time of its last segment, or of the last keep-alive to it */
+	__s64 gap_at;       /* time of the first such report */
+	__s64 base;         /* offset of first_request() in its stream */
+	__u32 iss;          /* initial sequence number */
+	__u32 snd_nxt;      /* after its last byte or FIN */
+	__u32 fin;          /* after its FIN; valid if closed */
+	__u32 acked;        /* highest acknowledgement number */
+	__u32 edge;         /* right edge of its receive window */
+	__u32 max_edge;     /* highest right edge that this window has had */
+	__u32 max_window;   /* largest window, in bytes; after a takeover, the record's is a lower bound */
+	__u32 tsval;        /* highest timestamp (TSval) */
+	__u32 request;      /* start of the current request: its first byte since it last received data */
+	__u32 turn;         /* its acknowledgement number when it last sent new data: a response may begin here */
+	__u32 gap;          /* the last acknowledgement number with which it has reported a gap */
+	__u16 mss;          /* from its SYN */
+	__u8 wscale;        /* window scale of its segments */
+	__u8 closed;        /* it has sent a FIN */
+	__u8 unanswered;    /* its latest data have not been answered yet */
+	__u8 keep_alives;   /* number of keep-alives that were due since its last segment */
+	__u8 is_idle;       /* HTTP: the daemon has marked it as between two requests; new data clear this (detach.h) */
+	__u8 awaits_leg;    /* it has sent a request while the connection has no leg */
+	__u8 lacks_syn_ack; /* it has been sent the SYN-ACK, and has not acknowledged it */
+	__u8 padding[3];
 };
 
 /* What the data plane has sent to the client. */
 struct sent {
+	__s64 base;       /* offset of first_response() in the stream */
 	__u32 iss;        /* initial sequence number */
 	__u32 end;        /* after the last byte or FIN */
 	__u32 fin;        /* after the FIN; valid if closed */
@@ -150,17 +159,17 @@ enum proof_state {
 
 /* How far both servers' streams are proven equal. */
 struct proof {
-	__u64 balance; /* of the bytes between `same` and `mark`: the digest of leg 0 minus that of leg 1 */
+	__s64 same_at;     /* unless is_protected: the oldest unproven byte was delivered at this time or later */
+	__s64 sample_at;   /* the time that same_at gets when the proof reaches `sample` */
+	__s64 progress_at; /* time when the proof last made progress, or began to wait for a server */
+	__u64 balance;     /* of the bytes between `same` and `mark`: the digest of leg 0 minus that of leg 1 */
 	struct stream stream[LEGS];
 	__u32 kept[LEGS];   /* the store has each stream's bytes from here on */
 	__u32 shift[LEGS];  /* total by which the daemon has renumbered each stream; see shift_leg() */
 	__u32 same;         /* both streams are equal from the last boundary up to here, but see keep_same_near() */
 	__u32 mark;         /* unproven bytes are digested before this number, and stored from it on; usually it equals `same` */
 	__u32 floor;        /* if has_floor: the client must not get the twin's bytes before this number */
-	__u32 same_at;      /* unless is_protected: the oldest unproven byte was delivered at this time or later */
 	__u32 sample;       /* the end of the bytes that were delivered by sample_at */
-	__u32 sample_at;    /* the time that same_at gets when the proof reaches `sample` */
-	__u32 progress_at;  /* time when the proof last made progress, or began to wait for a server */
 	__u8 state;         /* enum proof_state */
 	__u8 has_floor;     /* the client has not yet acknowledged bytes that the twin cannot retransmit identically */
 	__u8 epoch;         /* changes when the streams restart or shift, which invalidates pending verdicts */
@@ -171,7 +180,7 @@ struct proof {
 	__u8 was_paused;    /* the client has not read for LONG_PAUSE since its last request, so a server may have timed out */
 	__u8 is_abandoned;  /* the client has left, and the servers have stopped at different bytes; neither is blamed */
 	__u8 had_open_gate; /* the record from which the connection was taken over has two legs and an open gate */
-	__u8 padding[2];
+	__u8 padding[6];
 };
 
 /*   CLOSED <-> UNCONFIRMED_FLOOR
@@ -193,8 +202,8 @@ enum gate_status {
 
 /* The state of the gate, which holds a response until both servers have sent it. */
 struct gate {
-	__u32 since; /* if holds: time since which the bytes before `until` are held */
-	__u32 until;
+	__s64 since; /* if holds: time since which the bytes before `end` are held */
+	__u32 end;
 	__u8 status; /* enum gate_status */
 	__u8 ticket; /* counts the requests for a confirmation, so that a late COMMAND_CONFIRM does not answer a newer request */
 	__u8 holds;  /* the primary has sent bytes that may not pass yet */
@@ -242,7 +251,7 @@ struct join {
 	__u32 rcv_edge;     /* the server may send up to here */
 	__u32 rcv_max;      /* after the last byte or FIN that it has sent */
 	__u32 tsval;        /* the server's highest timestamp */
-	__u32 first_request, first_response; /* if count is not 0: where the last new leg began, in the client's numbers */
+	__u32 first_request, first_response; /* if count is not 0: where the last new leg began, or a later base */
 	__u16 mss;
 	__u8 wscale, options;
 	__u8 state;   /* enum join_state of the last join */
@@ -276,9 +285,9 @@ struct conn {
 	struct sent sent;     /* frontend.h */
 	struct leg leg[LEGS]; /* leg.h */
 	struct gate gate;     /* gate.h */
-	__u32 ts_shift;       /* record.h: timestamp that the servers see = the client's timestamp + ts_shift */
-	__u32 opened_at;      /* frontend.h: time of the client's SYN; after a takeover: of the first packet */
-	__u32 waiting_since;  /* progress.h: if waits, the daemon sends COMMAND_RECHECK lag_limit after this time */
+	__s64 opened_at;      /* frontend.h: time of the client's SYN; after a takeover: of the first packet */
+	__s64 waiting_since;  /* progress.h: if waits, the daemon sends COMMAND_RECHECK lag_limit after this time */
+	__u32 ts_shift;       /* frontend.h: timestamp that the servers see = the client's timestamp + ts_shift */
 	__u8 phase;           /* phase.h: enum phase */
 	__u8 recorded_phase;  /* record.h: enum phase, in which a recovering connection will continue */
 	__u8 takeover;        /* frontend.h: enum takeover_state */
@@ -287,6 +296,7 @@ struct conn {
 	__u8 changes;         /* failover.h: how often the primary has changed, at most 255 */
 	__u8 spare;           /* handshake.h: bit l means that leg l replaces the other leg if that cannot connect */
 	__u8 waits;           /* progress.h: a timeout is running, so the daemon must send COMMAND_RECHECK */
+	__u8 padding[4];
 	struct proof proof;   /* proof.h */
 	struct passed passed; /* passed.h */
 	struct taps taps;     /* tap.h */
@@ -320,13 +330,27 @@ INLINE bool was_taken_over(const struct conn *c) { return c->takeover != TAKEOVE
 INLINE bool was_just_taken_over(const struct conn *c) { return is_estimated(c) || c->takeover == TAKEOVER_RECENT; }
 
 /* lacks_syn_ack reports whether the client has not acknowledged the SYN-ACK. */
-INLINE bool lacks_syn_ack(const struct conn *c) { return c->client.acked == c->sent.iss; }
+INLINE bool lacks_syn_ack(const struct conn *c) { return c->client.lacks_syn_ack; }
+
+/* first_request returns the number of the client's first byte, and first_response that of the servers' first byte.
+ *
+ * After 2 GiB such a number would seem to lie ahead, and after 4 GiB the stream would seem to be at its beginning again. So in a
+ * long stream these functions return a later number, the base, which stays between one and two BASE_STEPs behind (keep_bases_near).
+ * Only `iss` itself identifies a connection. */
+INLINE __u32 first_request(const struct conn *c) { return c->client.iss + 1 + c->client.base; }
+INLINE __u32 first_response(const struct conn *c) { return c->sent.iss + 1 + c->sent.base; }
+
+/* ignores_probes reports whether the server of an idle leg is silent. A firewall may have forgotten the leg. */
+INLINE bool ignores_probes(const struct leg *leg) { return leg->idle_probes >= IDLE_PROBES; }
+
+/* clock_of returns a server's highest timestamp as the client would see it. */
+INLINE __u32 clock_of(const struct leg *leg) { return leg->tsval + leg->ts_offset; }
 
 /* is_overdue_reply reports whether a server's kernel should have replied by now. */
-INLINE bool is_overdue_reply(const struct leg *leg, __u32 now) { return leg->awaited && now - leg->awaited_at > PATIENCE; }
+INLINE bool is_overdue_reply(const struct leg *leg, __s64 now) { return leg->awaited && now - leg->awaited_at > PATIENCE; }
 
 /* owes_probe_reply reports whether a server stays silent although it has been probed. */
-INLINE bool owes_probe_reply(const struct leg *leg, __u32 now) { return leg->probes && is_overdue_reply(leg, now); }
+INLINE bool owes_probe_reply(const struct leg *leg, __s64 now) { return leg->probes && is_overdue_reply(leg, now); }
 
 /* data_sent returns the end of the data that a server has sent, as far as the data plane knows. */
 INLINE __u32 data_sent(const struct leg *leg) { return has_closed(leg) ? leg->fin - 1 : leg->data_end; }
@@ -412,6 +436,12 @@ INLINE bool lacks_room(const struct conn *c, __u32 from, __u32 edge, __u32 mss)
 	__u32 half = c->client.max_window / 2, useful = mss < half ? mss : half;
 
 	return (__u32)window_field(from, edge, c->client.wscale) << (c->client.wscale & 15) < useful;
+}
+
+/* window_bound returns a generous bound of the client's window, for checking the numbers of segments. */
+INLINE __u32 window_bound(const struct conn *c)
+{
+	return is_estimated(c) ? 65535u << (c->client.wscale & 15) : max64(c->client.max_window, 65535);
 }
 
 /* is_window_small reports whether the client's window after a number has no room for a full segment. */

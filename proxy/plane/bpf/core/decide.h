@@ -52,13 +52,11 @@ FUNCTION begin_step(struct conn *c, struct step *s)
 	if (s->policy.resumes) {
 		s->effects.tap.was_idle = c->client.is_idle;
 		s->effects.tap.digest = c->passed.sum;
-		s->effects.tap.digest_at = digest_end(c);
+		s->effects.tap.digest_end = digest_end(c);
 	}
 	if (s->policy.store_is_lost)
 		drop_stored(c, s);
 	end_reneging(c, s);
-	if (s->origin == ORIGIN_DELAYED)
-		s->in.tsval = seq_max(s->in.tsval, c->client.tsval); /* the servers drop older timestamps (PAWS) */
 	if (s->origin == ORIGIN_RETURNED)
 		complete_returned(c, &s->in);
 	bool is_of_server = s->from < LEGS && s->origin != ORIGIN_RELEASED;
@@ -95,6 +93,19 @@ FUNCTION settle_legs(struct conn *c, struct step *s)
 	return has_no_leg(c) && c->phase != PHASE_CLOSED ? abort_all(c, s) : 0;
 }
 
+/* keep_bases_near is the stage that keeps each number at which something has begun from falling so far behind that it would wrap
+ * around: see first_request(). */
+FUNCTION keep_bases_near(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	s->found.moved_base = advance_bases(c);
+	if (!s->found.moved_base)
+		return 0;
+	raise_leg_bases(c);
+	raise_join_bases(c);
+	return 0;
+}
+
 /* send_results runs the stages that compose the step's remaining segments, and then updates the proof and the gate with what
  * was sent. */
 FUNCTION send_results(struct conn *c, struct step *s)
@@ -110,6 +121,8 @@ FUNCTION send_results(struct conn *c, struct step *s)
 	if (gate_holds(c))
 		note_held(c, s);
 	plan_recheck(c, s);
+	if (s->from == CLIENT && !is_estimated(c))
+		keep_bases_near(c, s);
 	report_view(c, s);
 	park_after_fin(c, s);
 	settle_finish(c);
@@ -140,7 +153,10 @@ FUNCTION decide(struct conn *c, struct step *s)
 	if (is_for_join(c, s)) {
 		handle_join(c, s);
 	} else {
-		step_phase(c, s);
+		if (s->origin == ORIGIN_RESTORED)
+			restored_segment(c, s);
+		else
+			step_phase(c, s);
 		if (is_open_or_finished(c))
 			run_stages(c, s);
 	}

@@ -86,7 +86,9 @@ INLINE void apply_failures(struct conn *c, struct step *s)
 FUNCTION apply_policy(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	for (__u32 l = 0; l < LEGS; l++) {
+	for (__u32 i = 0, backup = !c->primary; i < LEGS; i++) { /* a backup that is out too must not become the primary */
+		__u32 l = backup ^ i;
+
 		if (!has_bit(s->policy.out, l) || !is_live(leg_at(c, l)))
 			continue;
 		drop_leg(c, s, l, LEG_EVICTED);
@@ -110,13 +112,14 @@ INLINE bool may_be_below_floor(const struct conn *c)
 /* is_irreplaceable reports whether leg l is a stateless primary that the client must wait for, as on a direct connection:
  *
  *   - The backup is not proven to have sent the same bytes, so dropping the leg could cost the connection.
+ *   - The backup does not answer probes.
  *   - No daemon would replicate the failover, so a successor could let this server continue the backup's bytes (P3). */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) || may_be_below_floor(c) : !is_protected(c);
 	bool cannot_replicate = s->policy.has_peers && s->policy.daemon_is_late;
 
-	return !s->policy.stateful && is_primary(c, l) && (is_unproven || cannot_replicate);
+	return !s->policy.stateful && is_primary(c, l) && (is_unproven || ignores_probes(backup_leg(c)) || cannot_replicate);
 }
 
 /* is_other_unverified reports whether it is uncertain that the other leg could replace leg l: its server may have been
@@ -126,6 +129,14 @@ INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u3
 	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && is_estimated(c));
 }
 
+/* has_closed_unasked reports whether a server has closed although the client was not waiting for it, as at an idle timeout. */
+INLINE bool has_closed_unasked(const struct conn *c, const struct leg *leg)
+{
+	bool follows_request = c->client.unanswered && c->client.request_at <= leg->closed_at;
+
+	return !follows_request && !leg->answers_fin;
+}
+
 /* has_said_goodbye reports whether leg l is a backup that has closed after a short message which answers no request, such as
  * "421 Timeout". The primary does not owe that message. If the message is in fact the late end of a response, the client waits
  * for the primary, as on a direct connection. */
@@ -133,14 +144,13 @@ INLINE bool has_said_goodbye(const struct conn *c, const struct step *s, __u32 l
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 	bool is_short = !seq_after(data_sent(backup), primary->data_end + SHORT_HEAD);
-	bool is_unasked = !c->client.unanswered || time_after(c->client.request_at, backup->closed_at);
-	__u32 level_at = time_max(primary->data_at, c->proof.progress_at);
-	__u32 began_at = primary->lag == LAG_NONE ? backup->data_at : primary->behind_at;
-	bool follows_silence = time_after(began_at, level_at + time_min(s->policy.lag_limit, GOODBYE_AFTER));
+	__s64 level_at = max64(primary->data_at, c->proof.progress_at);
+	__s64 began_at = primary->lag == LAG_NONE ? backup->data_at : primary->behind_at;
+	bool follows_silence = began_at > level_at + min64(s->policy.lag_limit, GOODBYE_AFTER);
 
 	if (is_primary(c, l) || !has_closed(backup))
 		return false;
-	return is_short && is_unasked && follows_silence;
+	return is_short && has_closed_unasked(c, backup) && follows_silence;
 }
 
 /* must_leave reports whether leg l should be dropped because its server is not up, while the other server is.

@@ -18,7 +18,8 @@ INLINE void note_syn(struct conn *c, const struct step *s)
 	c->client.snd_nxt = in->seq + 1;
 	c->client.wscale = in->options & OPT_WSCALE ? in->wscale : 0;
 	c->client.mss = in->options & OPT_MSS ? in->mss : DEFAULT_MSS;
-	c->client.max_window = c->sent.max_window = 65535;
+	c->client.max_window = in->window;
+	c->sent.max_window = 65535;
 	c->client.max_edge = in->window; /* relative to sent.iss + 1, which is not known yet */
 	c->opened_at = s->now;
 }
@@ -39,6 +40,7 @@ INLINE void start_frontend(struct conn *c, const struct step *s)
 	c->client.max_edge += iss + 1;
 	c->client.edge = c->client.max_edge;
 	c->client.request_at = s->now;
+	c->client.lacks_syn_ack = 1;
 	if (!(c->options & OPT_WSCALE))
 		c->sent.wscale = c->client.wscale = 0;
 }
@@ -79,8 +81,9 @@ INLINE void replace_estimates(struct conn *c, const struct segment *in)
 	c->takeover = TAKEOVER_RECENT;
 	c->client.acked = c->client.turn = in->ack;
 	c->client.edge = c->client.max_edge = c->sent.end; /* initial values, which note_client() raises */
-	c->client.max_window = 65535;
 	c->sent.end = in->ack;
+	if (in->options & OPT_TS && c->client.tsval - in->tsval > MSL) /* the estimate is a server's echo, which may be of any age */
+		c->client.tsval = in->tsval;
 }
 
 /* client_window returns the window in a segment of the client, in bytes. */
@@ -102,31 +105,75 @@ INLINE void note_gap_report(struct conn *c, struct step *s)
 	c->client.gap_at = s->now;
 }
 
+/* note_client_clock records the client's timestamp. After a long silence, the former timestamp may seem to be the later one
+ * (RFC 7323, 5.5). After a takeover, the client's echo may show a later timestamp than this gateway has estimated. */
+FUNCTION note_client_clock(struct conn *c, struct step *s)
+{
+	GIVEN(c, s);
+	struct client *client = &c->client;
+	bool was_silent = client->keep_alives || s->now - client->checked_at > MSL;
+
+	client->tsval = was_silent ? s->in.tsval : seq_max(client->tsval, s->in.tsval);
+	if (was_just_taken_over(c) && s->in.tsecr)
+		c->sent.tsval = seq_max(c->sent.tsval, s->in.tsecr);
+	return 0;
+}
+
+/* shift_client_clock lets the client's timestamps continue from a server's echo that lies far ahead of them. That server may
+ * otherwise drop the client's segments as too old (PAWS). It has joined while the client was silent for half the range of its
+ * timestamps, so it has got the client's last timestamp only recently, and still trusts it. */
+INLINE void shift_client_clock(struct conn *c, const struct step *s)
+{
+	bool has_echo = s->in.options & c->options & OPT_TS;
+
+	if (has_echo && seq_after(s->in.tsecr, c->client.tsval + MSL) && !is_estimated(c))
+		c->ts_shift += s->in.tsecr - c->client.tsval;
+}
+
 /* note_client updates the client's state from a segment. */
-INLINE void note_client(struct conn *c, const struct step *s)
+INLINE void note_client(struct conn *c, struct step *s)
 {
 	const struct segment *in = &s->in;
 	struct client *client = &c->client;
 	__u32 end = segment_end(in), window = client_window(c, in);
 
+	if (in->options & OPT_TS)
+		note_client_clock(c, s);
 	client->checked_at = s->now;
 	client->keep_alives = 0;
+	if (seq_after(in->ack, client->acked))
+		client->lacks_syn_ack = 0;
 	if (seq_after(end, client->snd_nxt)) /* also true for a bare ACK that has overtaken the request */
 		client->is_idle = 0;
 	client->snd_nxt = seq_max(client->snd_nxt, end);
 	client->edge = window_update(in->ack, window, client->acked, client->edge);
 	client->acked = seq_max(client->acked, in->ack);
 	client->max_edge = seq_max(client->max_edge, in->ack + window);
-	client->turn = seq_max(client->turn, client->acked - FAR); /* keep it near, or it would wrap around after 2 GiB */
 	c->sent.end = seq_max(c->sent.end, in->ack);
 	if (window > client->max_window)
 		client->max_window = window;
-	if (in->options & OPT_TS)
-		client->tsval = seq_max(client->tsval, in->tsval);
 	if (in->flags & TCP_FIN && !seq_after(c->sent.ack, end)) {
 		client->closed = 1;
 		client->fin = end;
 	}
+}
+
+/* advance_bases moves first_request() and first_response() along with long streams, and reports whether one of them has moved. The
+ * beginnings of the current request and response move too. */
+INLINE bool advance_bases(struct conn *c)
+{
+	bool moves_requests = seq_after(c->sent.ack, first_request(c) + 2 * BASE_STEP);
+	bool moves_responses = seq_after(c->client.acked, first_response(c) + 2 * BASE_STEP);
+
+	if (moves_requests) {
+		c->client.base += BASE_STEP;
+		c->client.request = seq_max(c->client.request, first_request(c));
+	}
+	if (moves_responses) {
+		c->sent.base += BASE_STEP;
+		c->client.turn = seq_max(c->client.turn, first_response(c));
+	}
+	return moves_requests || moves_responses;
 }
 
 /* ---- segments to the client ---- */
@@ -166,7 +213,7 @@ INLINE void close_client(struct conn *c, struct step *s, __u32 end)
 }
 
 /* count_keep_alive records a keep-alive to the client. */
-INLINE void count_keep_alive(struct conn *c, __u32 now)
+INLINE void count_keep_alive(struct conn *c, __s64 now)
 {
 	c->client.checked_at = now;
 	c->client.keep_alives++;
@@ -177,7 +224,7 @@ INLINE void count_keep_alive(struct conn *c, __u32 now)
 INLINE void mark_idle(struct conn *c) { c->client.is_idle = 1; }
 
 /* await_leg records that a request waits for a server, and counts the daemon's absence from now. */
-INLINE void await_leg(struct conn *c, __u32 now)
+INLINE void await_leg(struct conn *c, __s64 now)
 {
 	c->client.awaits_leg = 1;
 	c->client.request_at = now;
@@ -198,12 +245,12 @@ INLINE void begin_estimates(struct conn *c, const struct step *s)
 {
 	c->takeover = TAKEOVER_ESTIMATED;
 	c->opened_at = s->now;
-	c->client.acked = c->sent.iss + 1;
+	c->client.acked = first_response(c);
 	c->sent.end = c->proof.same;
 }
 
 /* is_client_unheard reports whether the client of a recovering connection has acknowledged no data since the takeover. */
-INLINE bool is_client_unheard(const struct conn *c) { return c->client.acked == c->sent.iss + 1; }
+INLINE bool is_client_unheard(const struct conn *c) { return c->client.acked == first_response(c); }
 
 INLINE void note_kill(struct conn *c) { c->sent.is_killed = 1; }
 
@@ -244,7 +291,7 @@ INLINE void estimate_client(struct conn *c, __u32 end, __u32 tsval)
 	c->sent.max_window = seq_max(c->sent.max_edge - c->sent.ack, 65535);
 	c->sent.tsval = tsval;
 	c->client.acked = end - MAX_FLIGHT;
-	c->client.max_window = 65535u << (c->client.wscale & 15);
+	c->client.max_window = max64(c->client.max_window, c->client.mss); /* an older build's record lacks the window */
 	c->client.edge = c->client.max_edge = end + MAX_FLIGHT;
 	c->client.request_at = c->client.checked_at = c->opened_at;
 	c->client.unanswered = 1;

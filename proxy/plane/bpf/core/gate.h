@@ -177,7 +177,7 @@ INLINE bool is_confirmed(const struct conn *c, const struct step *s)
 INLINE bool is_backup_timely(const struct conn *c, const struct step *s)
 {
 	bool is_level = s->found.proved && seems_equal(c) && !seq_after(primary_leg(c)->data_end, c->proof.same);
-	bool is_in_time = s->policy.hold_limit && time_after(primary_leg(c)->data_at + s->policy.hold_limit, backup_leg(c)->data_at);
+	bool is_in_time = s->policy.hold_limit && primary_leg(c)->data_at + s->policy.hold_limit > backup_leg(c)->data_at;
 
 	return is_level && (s->policy.stateful || is_in_time);
 }
@@ -234,9 +234,9 @@ INLINE void note_held(struct conn *c, const struct step *s)
 {
 	struct gate *gate = &c->gate;
 
-	if (!gate->holds || !seq_after(gate->until, gate_position(c)) || is_wait_excused(c, s)) {
+	if (!gate->holds || !seq_after(gate->end, gate_position(c)) || is_wait_excused(c, s)) {
 		gate->since = s->now;
-		gate->until = primary_leg(c)->data_end;
+		gate->end = primary_leg(c)->data_end;
 	}
 	gate->holds = is_gate_closed(c, s) && seq_after(primary_leg(c)->data_end, gate_position(c));
 }
@@ -253,7 +253,7 @@ INLINE bool is_backup_late(const struct conn *c, const struct step *s)
 {
 	const struct leg *backup = backup_leg(c);
 
-	return has_gate(c, s) && seems_equal(c) && seq_after(c->gate.until, backup->data_end) && !needs_client(c, backup);
+	return has_gate(c, s) && seems_equal(c) && seq_after(c->gate.end, backup->data_end) && !needs_client(c, backup);
 }
 
 /* settle_gate is the stage that opens and closes the gate. It may run several times in a step. */

@@ -45,6 +45,9 @@ FUNCTION run_command(struct conn *c, struct step *s)
 		if (has_two_legs(c) && !c->sent.closed)
 			fail_leg(s, l, LOST_DIFFERS);
 		return 0;
+	case COMMAND_HANGS:
+		drop_hung_backup(c, s, l);
+		return 0;
 	case COMMAND_LEAVE:
 		leave_server(c, s, l);
 		return 0;
@@ -72,6 +75,8 @@ FUNCTION run_command(struct conn *c, struct step *s)
 	case COMMAND_IDLE_TIMEOUT:
 		time_out(c, s);
 		return 0;
+	case COMMAND_GATE_TIMEOUT:
+		return gate_holds(c) ? abort_all(c, s) : 0;
 	case COMMAND_KILL:
 		return abort_all(c, s);
 	}
@@ -164,6 +169,7 @@ FUNCTION step_opening(struct conn *c, struct step *s)
 		refuse(c, s);
 		return 0;
 	}
+	add_spare(c, s);
 	switch (input_of(s)) {
 	case INPUT_CLIENT_SYN:
 		opening_syn(c, s);

@@ -40,13 +40,17 @@ FUNCTION establish(struct conn *c, struct step *s)
 
 INLINE void drop_spare(struct conn *c) { c->spare = 0; }
 
+/* only_leg returns the live leg of an opening connection that has only one. That is not the primary if the primary has refused a
+ * connection with two legs. */
+INLINE __u32 only_leg(const struct conn *c) { return is_live(&c->leg[LEG1]) ? LEG1 : LEG0; }
+
 /* redispatch moves a connection from its only leg, l, to its spare server. It returns false if there is none. */
 INLINE bool redispatch(struct conn *c, __u32 l)
 {
 	if (!has_bit(c->spare, (l + 1) & 1))
 		return false;
 	set_leg_state(c, l, LEG_NONE);
-	set_leg_state(c, l + 1, LEG_SYN_SENT);
+	retry_leg(c, l + 1);
 	set_primary(c, l + 1);
 	drop_spare(c);
 	return true;
@@ -57,10 +61,16 @@ INLINE bool redispatch(struct conn *c, __u32 l)
  * the second server turns out to be dead. */
 INLINE void redispatch_silent(struct conn *c, const struct step *s)
 {
-	__u32 silent = c->primary & 1;
+	__u32 silent = only_leg(c);
 
 	if (!is_only_one_not_up(s, silent + 1) && redispatch(c, silent))
 		c->spare = 1 << silent;
+}
+
+/* is_syn_repeated reports whether the client has retransmitted its SYN, as opposed to a copy that the network has made. */
+INLINE bool is_syn_repeated(const struct conn *c, const struct step *s)
+{
+	return input_of(s) == INPUT_CLIENT_SYN && s->in.seq == c->client.iss && s->now != c->opened_at;
 }
 
 /* begin_opening starts a connection from the client's SYN. */
@@ -71,6 +81,14 @@ INLINE void begin_opening(struct conn *c, const struct step *s)
 	set_primary(c, s->choice.primary);
 	c->spare = s->choice.spare & ~s->choice.legs;
 	prepare_legs(c, s);
+}
+
+/* keep_choice lets a connection begin again with its present servers. The caller chooses servers only for a new entry. */
+INLINE void keep_choice(const struct conn *c, struct step *s)
+{
+	s->choice.primary = c->primary;
+	s->choice.legs = is_live(&c->leg[LEG0]) << LEG0 | is_live(&c->leg[LEG1]) << LEG1;
+	s->choice.spare = c->spare;
 }
 
 /* repeated_syn handles a SYN on an open connection. Unless the SYN-ACK was lost, the data plane answers by a challenge ACK,
@@ -99,14 +117,16 @@ INLINE void repeated_syn(struct conn *c, struct step *s)
 FUNCTION opening_syn(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	if (s->in.seq != c->client.iss && s->now - c->opened_at >= LONG_HANDSHAKE)
+	if (s->in.seq != c->client.iss && s->now - c->opened_at >= LONG_HANDSHAKE) {
+		keep_choice(c, s);
 		begin_opening(c, s);
+	}
 	if (s->in.seq != c->client.iss) {
 		s->effects.drop = DROP_OPENING;
 		return 0;
 	}
 	note_syn_timestamp(c, &s->in);
-	if (s->now != c->opened_at && !has_answered(primary_leg(c)))
+	if (is_syn_repeated(c, s) && !has_answered(primary_leg(c)))
 		redispatch_silent(c, s);
 	forward_syn(c, s, LEG0);
 	forward_syn(c, s, LEG1);
@@ -134,6 +154,32 @@ INLINE bool is_too_late(const struct conn *c, const struct step *s, __u32 l)
 }
 
 INLINE bool is_refusal(const struct segment *in) { return in->flags & TCP_RST; }
+
+/* replaceable_leg returns the leg that needs a further server, because an opening connection has got nowhere with its servers, or
+ * NOBODY. The caller asks before the step, and sets choice.has_further_server if it has found a server for that leg.
+ *
+ *   - If the last server refuses, the unused leg becomes its spare. Without a further server, the client is refused at once.
+ *   - If the client repeats its SYN, all live legs have been silent. The further server replaces the backup or the spare. So the
+ *     connection keeps a silent server, which may only be overloaded, in case all further servers refuse. */
+FUNCTION replaceable_leg(const struct conn *c, const struct step *s)
+{
+	if (!c || !s || c->phase != PHASE_OPENING)
+		return NOBODY;
+	if (has_answered(&c->leg[LEG0]) || has_answered(&c->leg[LEG1]))
+		return NOBODY;
+	if (has_two_legs(c))
+		return is_syn_repeated(c, s) ? !c->primary : NOBODY;
+	bool last_refuses = s->from == only_leg(c) && is_refusal(&s->in) && !c->spare;
+
+	return last_refuses || is_syn_repeated(c, s) ? !only_leg(c) : NOBODY;
+}
+
+/* add_spare lets an unused leg that has got a further server replace the only leg. */
+INLINE void add_spare(struct conn *c, const struct step *s)
+{
+	if (s->choice.has_further_server && !has_two_legs(c))
+		c->spare = 1 << !only_leg(c);
+}
 
 /* opening_segment handles a server's reply to the SYN. */
 FUNCTION opening_segment(struct conn *c, struct step *s)

@@ -334,6 +334,13 @@ FUNCTION switch_on(struct conn *c, struct step *s)
 	return 0;
 }
 
+/* raise_join_bases keeps the numbers at which the newest leg began from falling behind first_request() and first_response(). */
+INLINE void raise_join_bases(struct conn *c)
+{
+	c->join.first_request = seq_max(c->join.first_request, first_request(c));
+	c->join.first_response = seq_max(c->join.first_response, first_response(c));
+}
+
 /* ---- in decide() ---- */
 
 INLINE bool is_for_join(const struct conn *c, const struct step *s)

@@ -30,13 +30,22 @@ INLINE void prepare_legs(struct conn *c, const struct step *s)
 	}
 }
 
+/* retry_leg begins a leg that was unused, or whose server has refused the connection. */
+INLINE void retry_leg(struct conn *c, __u32 l)
+{
+	struct leg *leg = writable_leg(c, l);
+
+	leg->state = LEG_SYN_SENT;
+	leg->close = CLOSE_NONE;
+}
+
 /* note_offer records the numbers and options of a server's SYN-ACK. */
 INLINE void note_offer(struct leg *leg, const struct step *s)
 {
 	const struct segment *in = &s->in;
 
 	leg->snd_nxt = s->found.wire_seq;
-	leg->tsval = in->tsval;
+	leg->tsval = leg->syn_ack_tsval = in->tsval;
 	leg->window = in->window;
 	leg->mss = in->options & OPT_MSS ? in->mss : DEFAULT_MSS;
 	leg->wscale = in->options & OPT_WSCALE ? in->wscale : 0;
@@ -104,7 +113,7 @@ INLINE void note_repeated_syn_ack(struct conn *c, const struct step *s)
 	/* With an echo of the first SYN-ACK, the server would measure a round-trip time of a second, and
 	 * would retransmit only after three seconds (RFC 6298, 2.2). */
 	if (has_same_number && s->in.options & OPT_TS)
-		leg->tsval = seq_max(leg->tsval, s->in.tsval);
+		leg->tsval = leg->syn_ack_tsval = seq_max(leg->tsval, s->in.tsval);
 }
 
 /* ---- numbers and timestamps ---- */
@@ -113,9 +122,46 @@ INLINE void note_repeated_syn_ack(struct conn *c, const struct step *s)
  * such a server may still be in its handshake, and then drops a segment that echoes another timestamp than the SYN-ACK's. */
 INLINE bool may_be_accepting(const struct conn *c, const struct leg *leg)
 {
-	__u32 first_response = c->join.count ? c->join.first_response : c->sent.iss + 1;
+	__u32 first = c->join.count ? c->join.first_response : first_response(c);
 
-	return leg->rcv_nxt == leg->to_server.at && leg->data_end == first_response;
+	return leg->rcv_nxt == leg->to_server.at && leg->data_end == first;
+}
+
+/* set_clock offsets a server's timestamps, so that they continue CLOCK_MARGIN after a timestamp. */
+INLINE void set_clock(struct leg *leg, __u32 tsval) { leg->ts_offset = tsval + CLOCK_MARGIN - leg->tsval; }
+
+/* note_server_clock records a server's timestamp. After a long silence, the former timestamp may seem to be the later one
+ * (RFC 7323, 5.5).
+ *
+ * The client drops segments whose timestamps go backwards (PAWS). So a clock is set forward if it has fallen behind:
+ *   - The primary's clock has advanced by half its range since the client's last segment. That takes 25 days, or 36 minutes
+ *     with timestamps in microseconds.
+ *   - The backup's clock runs more slowly than the primary's. If the primary dies with the gateway, the successor has only the
+ *     backup's clock to go by. */
+FUNCTION note_server_clock(struct conn *c, const struct step *s)
+{
+	GIVEN(c, s);
+	struct leg *leg = writable_leg(c, s->from);
+	bool was_silent = s->now - leg->received_at > MSL;
+
+	leg->tsval = was_silent ? s->in.tsval : seq_max(leg->tsval, s->in.tsval);
+
+	__u32 latest = seq_max(c->sent.tsval, clock_of(primary_leg(c)));
+
+	if (seq_after(latest, clock_of(leg) + CLOCK_MARGIN))
+		set_clock(leg, latest);
+	return 0;
+}
+
+/* note_arrival records that a server has sent an acceptable segment. */
+INLINE void note_arrival(struct conn *c, const struct step *s)
+{
+	struct leg *leg = writable_leg(c, s->from);
+
+	if (s->in.options & c->options & OPT_TS)
+		note_server_clock(c, s);
+	leg->received_at = s->now;
+	leg->idle_probes = 0;
 }
 
 /* note_server updates a server's state from its segment. */
@@ -137,9 +183,7 @@ INLINE void note_server(struct conn *c, const struct step *s)
 	leg->snd_nxt = seq_max(leg->snd_nxt, segment_end(in));
 	leg->rcv_edge = window_update(in->ack, (__u32)in->window << (leg->wscale & 15), leg->rcv_nxt, leg->rcv_edge);
 	leg->rcv_nxt = seq_max(leg->rcv_nxt, in->ack);
-	if (in->options & OPT_TS && !may_be_accepting(c, leg))
-		leg->tsval = seq_max(leg->tsval, in->tsval);
-	leg->received_at = s->now;
+	note_arrival(c, s);
 	leg->is_probing = !seq_after(in->seq, leg->acked);
 	leg->awaited = leg->probes = 0;
 	leg->sacks = in->sacks;
@@ -152,7 +196,7 @@ INLINE void note_parked_server(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
-	leg->received_at = s->now;
+	note_arrival(c, s);
 	leg->snd_nxt = seq_max(leg->snd_nxt, segment_end(&s->in));
 	leg->rcv_nxt = seq_max(leg->rcv_nxt, s->in.ack);
 }
@@ -197,17 +241,19 @@ INLINE void renumber_leg(struct conn *c, __u32 l, __u32 by)
 /* continue_clock offsets a new primary's timestamps, so that they follow the last timestamp that the client has seen. The
  * client would drop segments with older timestamps (PAWS, RFC 7323, 5). CLOCK_MARGIN is added because the client still echoes
  * the former primary: the new primary would take that echo for recent, and measure too short a round trip (P6). */
-INLINE void continue_clock(struct conn *c)
-{
-	struct leg *leg = writable_leg(c, c->primary);
+INLINE void continue_clock(struct conn *c) { set_clock(writable_leg(c, c->primary), c->sent.tsval); }
 
-	leg->ts_offset = c->sent.tsval + CLOCK_MARGIN - leg->tsval;
+/* raise_leg_bases keeps the numbers at which the legs' requests began from falling behind first_request(). */
+INLINE void raise_leg_bases(struct conn *c)
+{
+	for (int l = 0; l < LEGS; l++)
+		c->leg[l].to_server.at = seq_max(c->leg[l].to_server.at, first_request(c));
 }
 
 /* ---- probes and lag (progress.h) ---- */
 
 /* await records that the data plane expects a packet of a server. */
-INLINE void await(struct conn *c, __u32 l, __u32 now)
+INLINE void await(struct conn *c, __u32 l, __s64 now)
 {
 	struct leg *leg = writable_leg(c, l);
 
@@ -217,11 +263,18 @@ INLINE void await(struct conn *c, __u32 l, __u32 now)
 	leg->awaited_at = now;
 }
 
-/* note_probe records a probe that may stay unanswered without harm. */
-INLINE void note_probe(struct conn *c, __u32 l, __u32 now) { writable_leg(c, l)->probed_at = now; }
+/* count_idle_probe records a probe whose silence does not fail the leg. */
+INLINE void count_idle_probe(struct conn *c, __u32 l, __s64 now)
+{
+	struct leg *leg = writable_leg(c, l);
+
+	if (leg->idle_probes < 255)
+		leg->idle_probes++;
+	leg->probed_at = now;
+}
 
 /* count_probe records a probe that counts against a server until the server answers. */
-INLINE void count_probe(struct conn *c, __u32 l, __u32 now)
+INLINE void count_probe(struct conn *c, __u32 l, __s64 now)
 {
 	struct leg *leg = writable_leg(c, l);
 
@@ -234,7 +287,7 @@ INLINE void clear_probes(struct conn *c, __u32 l) { writable_leg(c, l)->probes =
 INLINE void set_lag(struct conn *c, __u32 l, enum leg_lag lag) { writable_leg(c, l)->lag = lag; }
 
 /* restart_lag records whether a server is behind, and counts that time from now. */
-INLINE void restart_lag(struct conn *c, __u32 l, bool is_behind, __u32 now)
+INLINE void restart_lag(struct conn *c, __u32 l, bool is_behind, __s64 now)
 {
 	struct leg *leg = writable_leg(c, l);
 
@@ -252,6 +305,7 @@ INLINE void note_server_fin(struct conn *c, const struct step *s, __u32 fin)
 	if (!has_closed(leg)) {
 		leg->close = CLOSE_FIN;
 		leg->closed_at = s->now;
+		leg->answers_fin = c->client.closed && leg->rcv_nxt == c->client.fin;
 	}
 	leg->fin = fin;
 	leg->data_end = seq_min(leg->data_end, fin - 1); /* after a takeover, data_end may include the FIN */
@@ -287,10 +341,7 @@ INLINE void confirm_close(struct conn *c, __u32 l)
 INLINE void begin_leg_recovery(struct conn *c, const struct step *s, __u32 l)
 {
 	struct leg *leg = writable_leg(c, l);
-	bool lacks_first_ack = leg->acked == c->sent.iss; /* a server in its handshake would answer that number by a RST */
 
-	if (lacks_first_ack)
-		leg->acked = c->sent.iss + 1;
 	leg->snd_nxt = leg->data_end = leg->acked;
 	leg->rcv_nxt = leg->rcv_edge = c->sent.ack;
 	leg->closed_at = s->now;
@@ -336,6 +387,16 @@ INLINE void note_probe_reply(struct conn *c, const struct step *s)
 	leg->awaited = 0;
 }
 
+/* note_restored records that a server has sent some bytes to the former gateway. Its reply to a probe does not show bytes beyond a
+ * closed window (tcp_acceptable_seq in Linux). */
+INLINE void note_restored(struct conn *c, const struct step *s)
+{
+	struct leg *leg = writable_leg(c, s->from);
+
+	leg->data_end = seq_max(leg->data_end, s->in.seq + s->in.len);
+	leg->snd_nxt = seq_max(leg->snd_nxt, leg->data_end);
+}
+
 /* assume_same_numbers gives a leg that will never answer the numbers of the other leg. */
 INLINE void assume_same_numbers(struct conn *c, __u32 l)
 {
@@ -352,7 +413,7 @@ INLINE void assume_nothing_received(struct conn *c, __u32 l)
 {
 	struct leg *leg = writable_leg(c, l);
 
-	leg->rcv_nxt = c->client.iss + 1;
+	leg->rcv_nxt = first_request(c);
 	leg->fin = leg->snd_nxt + 1;
 }
 
@@ -407,7 +468,7 @@ INLINE void adopt_leg(struct conn *c, const struct step *s)
 	leg->snd_nxt = responses + (join->rcv_max - taken);
 	leg->rcv_nxt = requests;
 	leg->rcv_edge = requests + (join->edge - join->snd_nxt);
-	leg->tsval = join->tsval;
+	leg->tsval = leg->syn_ack_tsval = join->tsval;
 	leg->received_at = leg->data_at = s->now;
 	leg->probed_at = s->now - PROBE_EVERY;
 	leg->mss = mss;

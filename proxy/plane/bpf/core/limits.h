@@ -37,11 +37,13 @@
 #define FIN_REPEATS 7000      /* within this time, a nearby server retransmits a lost FIN five times */
 #define DAEMON_RESTART 10000  /* longest wait for a restarting daemon */
 #define ROUTES_SETTLE 120000  /* after a takeover, client data may still pass the former gateway (maximum RTO) */
-#define PRIMARY_OUTAGE 120000 /* how long the backup is kept while a primary that it cannot replace is silent */
-#define OUTAGE 900000 /* the data plane answers keep-alives for silent servers; Linux retransmits as long (tcp_retries2) */
+#define PRIMARY_OUTAGE 120000 /* how long a silent primary is awaited while another server is up */
+#define MSL 120000            /* maximum segment lifetime: no segment is delayed for longer (RFC 9293, 3.4.2) */
+#define OUTAGE 900000         /* how long silent servers are awaited while none is up; Linux retransmits as long (tcp_retries2) */
 
 #define GAPS 8           /* that a stream can have at a time; each costs a connection 24 bytes */
 #define KEEP_ALIVES 8    /* unanswered keep-alives after which a client has vanished */
+#define IDLE_PROBES 3    /* probes of an idle leg, of which the last may be in flight, after which its server is silent */
 #define DUP_THRESH 3     /* segments after a gap that make a sender retransmit: RFC 6675, 2 */
 #define CLOCK_MARGIN 200 /* ticks by which the timestamps that the client sees jump ahead at a failover */
 
@@ -57,5 +59,6 @@
 #define JOIN_DISTANCE (64 << 20) /* least distance between the sequence numbers of a new leg and the former leg */
 #define NEAR (32 << 10)          /* a number may be this far behind, and still pass a firewall that tracks windows */
 #define FAR (1 << 30)            /* sequence numbers can be compared safely up to this distance */
+#define BASE_STEP (FAR / 4)      /* by so much, the base of a long stream advances at a time: see first_request() */
 
 #endif

@@ -36,11 +36,14 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	to->options = from->options;
 	to->ts_shift = from->ts_shift;
 	to->client.iss = from->client.iss;
+	to->client.base = from->client.base;
 	to->client.mss = from->client.mss;
+	to->client.max_window = from->client.max_window;
 	to->client.wscale = from->client.wscale;
 	to->client.closed = from->client.closed;
 	to->client.fin = from->client.fin;
 	to->sent.iss = from->sent.iss;
+	to->sent.base = from->sent.base;
 	to->sent.ack = from->sent.ack;
 	to->sent.wscale = from->sent.wscale;
 	to->sent.closed = from->sent.closed;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Arithmetic of sequence numbers, times and windows. Numbers and times wrap around (RFC 9293, 3.4). */
+/* Arithmetic of sequence numbers and windows. Sequence numbers and TCP timestamps wrap around (RFC 9293, 3.4). */
 #ifndef CORE_SEQ_H
 #define CORE_SEQ_H
 
@@ -12,9 +12,8 @@ INLINE __u32 seq_min(__u32 a, __u32 b) { return seq_after(a, b) ? b : a; }
 /* seq_within reports whether from < n <= to. */
 INLINE bool seq_within(__u32 n, __u32 from, __u32 to) { return seq_after(n, from) && !seq_after(n, to); }
 
-INLINE bool time_after(__u32 a, __u32 b) { return (__s32)(a - b) > 0; }
-INLINE __u32 time_max(__u32 a, __u32 b) { return time_after(a, b) ? a : b; }
-INLINE __u32 time_min(__u32 a, __u32 b) { return time_after(a, b) ? b : a; }
+INLINE __s64 max64(__s64 a, __s64 b) { return a > b ? a : b; }
+INLINE __s64 min64(__s64 a, __s64 b) { return a < b ? a : b; }
 
 /* A seqmap translates the sequence numbers of one direction of a leg, like nf_conntrack_seqadj. The data plane can insert
  * bytes at one place of the stream, which it does for the PROXY header.

@@ -29,7 +29,7 @@ INLINE bool is_acceptable_from_server(const struct conn *c, const struct step *s
 {
 	const struct segment *in = &s->in;
 	const struct leg *leg = leg_at(c, s->from);
-	__u32 window = c->client.max_window;
+	__u32 window = window_bound(c);
 	__u32 edge = runs_free(c, s->from) ? leg->snd_nxt + window : seq_max(c->client.max_edge, leg->snd_nxt);
 	bool ack_fits = !seq_after(in->ack, c->client.snd_nxt) && !seq_after(c->sent.ack - c->sent.max_window, in->ack);
 	bool seq_fits = !seq_after(in->seq, edge) && !seq_after(leg->acked - window, segment_end(in));
@@ -73,6 +73,7 @@ INLINE void classify(const struct conn *c, struct step *s)
 	found->is_new = seq_after(segment_end(in), leg->snd_nxt);
 	found->is_probe = !has_content && has_probe_number(c, s);
 	found->is_duplicate = !has_content && in->ack == leg->rcv_nxt;
+	found->answers_idle_probe = found->is_duplicate && !found->is_probe && leg->idle_probes && !leg->awaited;
 	found->is_waiting = found->is_probe || (has_content && !found->is_new);
 	found->repeats_acked = in->len && !seq_after(in->seq + in->len, leg->acked);
 	found->made_progress = found->is_new || fills_gap || (had_to_catch_up && seq_after(in->ack, leg->rcv_nxt));
@@ -81,9 +82,9 @@ INLINE void classify(const struct conn *c, struct step *s)
 
 /* ends_outage reports whether this server's packet ends a period in which it was silent while the other server was probed.
  * The network was probably down, so the unanswered probes must not count against the other server. */
-INLINE bool ends_outage(const struct leg *leg, const struct leg *other, __u32 now)
+INLINE bool ends_outage(const struct leg *leg, const struct leg *other, __s64 now)
 {
-	return time_after(other->probed_at, leg->received_at) && now - other->probed_at > PROBE_EVERY;
+	return other->probed_at > leg->received_at && now - other->probed_at > PROBE_EVERY;
 }
 
 /* server_segment handles a segment of a live leg that is neither a SYN-ACK nor a RST. */
@@ -102,6 +103,7 @@ FUNCTION server_segment(struct conn *c, struct step *s)
 		clear_probes(c, s->from + 1);
 	classify(c, s);
 	note_server(c, s);
+	shift_client_clock(c, s);
 	settle_header(c, s);
 	take_payload(c, s);
 	if (in->flags & TCP_FIN && segment_end(in) == leg->snd_nxt) /* not a late FIN of the port's previous connection */
@@ -128,6 +130,17 @@ INLINE void released_segment(const struct conn *c, struct step *s)
 	s->effects.drop = DROP_HELD;
 	if (is_open(c))
 		s->effects.report = REPORT_LATER;
+}
+
+/* restored_segment handles bytes that a server has sent to the former gateway, beyond the window of a paused client. The server
+ * would repeat them only after a timeout that has doubled throughout the pause. The segment is no sign of life. */
+INLINE void restored_segment(struct conn *c, struct step *s)
+{
+	if (s->intake.placement != PLACED_IN_ORDER)
+		return;
+	note_restored(c, s);
+	take_payload(c, s);
+	s->found.accepted = 1;
 }
 
 /* ---- the reply to a server's segment ---- */
@@ -189,6 +202,8 @@ FUNCTION answer_server(struct conn *c, struct step *s)
 		pass_payload(c, s);
 	if (s->in.flags & TCP_FIN && c->sent.closed && end == c->sent.fin)
 		found->fin = 1;
+	if (found->answers_idle_probe)
+		return 0; /* the client may sleep, and another host may answer at its address by a RST */
 	if (must_probe_client(c, s))
 		found->probe = found->reply = 1;
 	else if (found->is_duplicate && answers_client(c, s))

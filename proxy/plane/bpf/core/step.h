@@ -26,6 +26,7 @@ enum origin {
 	ORIGIN_RELEASED, /* the daemon injects response bytes that the client lacks, in the client's numbers */
 	ORIGIN_RETURNED, /* the daemon injects client data that the data plane has held (hold.h) */
 	ORIGIN_REPLAYED, /* the daemon sends a joining server a part of the journal, or of the open requests (join.h) */
+	ORIGIN_RESTORED, /* the daemon injects a server's bytes that the former gateway had in its store, in the server's numbers */
 };
 
 /* What the daemon and the configuration have decided for the connection's service and servers. */
@@ -57,15 +58,15 @@ struct policy {
 	__u8 has_peers;          /* another gateway may take the connection over, perhaps while this gateway is cut off */
 	__u8 store_is_crowded;   /* the store has little room for this client */
 	__u8 store_is_lost;      /* the store lacks the connection's bytes: it is new, was full, or another gateway has them */
-	__u8 padding;
+	__u8 has_server_up;      /* some server of the service is up, perhaps one without a leg of this connection */
 };
 
 /* The servers of a new connection. */
 struct choice {
 	__u8 primary;
-	__u8 legs;  /* bit l: it has leg l */
-	__u8 spare; /* with one leg, bit l: leg l may replace that leg */
-	__u8 padding;
+	__u8 legs;               /* bit l: it has leg l */
+	__u8 spare;              /* with one leg, bit l: leg l may replace that leg */
+	__u8 has_further_server; /* in a later step of the handshake: the caller has redirected the replaceable_leg() */
 };
 
 /* The lengths of an HTTP message that starts at the beginning of a segment (tc/outline.h). The data plane uses them to avoid
@@ -104,15 +105,17 @@ enum command_kind {
 	COMMAND_SKIP_REQUESTS,  /* the daemon needs no taps before request_end */
 	COMMAND_SKIP_RESPONSES, /* the daemon needs no taps before response_end */
 	COMMAND_END_TAPS,
-	COMMAND_PROBE,       /* probe the ends whose numbers are unknown since a takeover, or else the only leg */
-	COMMAND_FAIL_OVER,   /* probe the backup; if it has just answered a probe, drop the primary */
-	COMMAND_PROBE_LEG,   /* ask the leg's server whether it still has the connection */
-	COMMAND_DROP_BACKUP, /* go on with the primary alone */
-	COMMAND_REPLICATE,   /* replicate the connection again, as when it has become idle (tc/replicate.h) */
-	COMMAND_MARK_IDLE,   /* the HTTP connection is between two requests, and any server could answer the next request */
-	COMMAND_DETACH,      /* as COMMAND_MARK_IDLE, and disconnect from the server */
-	COMMAND_CLOSE,       /* send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that */
-	COMMAND_CONFIRM,     /* the standby gateways have the record as it was when gate.ticket became `attempt` */
+	COMMAND_PROBE,        /* probe the ends whose numbers are unknown since a takeover, or else the only leg */
+	COMMAND_FAIL_OVER,    /* probe the backup; if it has just answered a probe, drop the primary */
+	COMMAND_PROBE_LEG,    /* ask the leg's server whether it still has the connection */
+	COMMAND_DROP_BACKUP,  /* go on with the primary alone */
+	COMMAND_REPLICATE,    /* replicate the connection again, as when it has become idle (tc/replicate.h) */
+	COMMAND_MARK_IDLE,    /* the HTTP connection is between two requests, and any server could answer the next request */
+	COMMAND_DETACH,       /* as COMMAND_MARK_IDLE, and disconnect from the server */
+	COMMAND_CLOSE,        /* send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that */
+	COMMAND_CONFIRM,      /* the standby gateways have the record as it was when gate.ticket became `attempt` */
+	COMMAND_GATE_TIMEOUT, /* as COMMAND_KILL, because the gate has held the client's next bytes for too long */
+	COMMAND_HANGS,        /* the program of the leg's server has not reacted to a new connection within lag_limit */
 };
 
 struct command {
@@ -176,9 +179,10 @@ enum lost_reason {
 	LOST_REFUSED, /* the server has refused the connection */
 	LOST_ENDED,   /* the server has closed the connection, but the other one has not */
 	LOST_RESET,   /* the server has reset the connection */
-	LOST_MISSED,  /* as LOST_RESET, and the other server has received more data of the client */
+	LOST_MISSED,  /* a stateful backup has reset the connection, and the primary goes on with more data of the client */
 	LOST_DIFFERS, /* its responses differ from those of the other server */
 	LOST_MANUAL,  /* COMMAND_FAIL_OVER or COMMAND_DROP_BACKUP; nothing is wrong with the server */
+	LOST_DRAINED, /* only for the log, instead of LOST_SILENT: the server takes no new connections, but its kernel replies */
 };
 
 /* Why a packet was dropped. The label in the metrics is the name in lower case, without DROP_. */
@@ -234,8 +238,8 @@ enum tap_kind {
 };
 
 struct tap_plan {
-	__u64 digest; /* with policy.resumes: passed.sum before the step, which ends at digest_at */
-	__u32 digest_at;
+	__u64 digest; /* with policy.resumes: passed.sum before the step, which ends at digest_end */
+	__u32 digest_end;
 	__u32 seq, len;
 	__u32 skipped;    /* number of payload bytes after these, which the daemon does not need */
 	__u8 kind;        /* enum tap_kind */
@@ -253,14 +257,13 @@ struct effects {
 	__u32 probe_seq[LEGS]; /* see `twice` */
 	__u8 report;           /* enum urgency */
 	__u8 send;             /* bit i: out[i] is sent */
-	__u8 twice;            /* bit l: first send out[l] as a probe, with probe_seq[l] and probe_flags */
-	__u8 probe_flags;
-	__u8 headers;    /* bit l: out[l] carries the PROXY header */
-	__u8 check;      /* bit l: the daemon must check whether leg l's server accepts connections */
-	__u8 drop;       /* enum drop_reason: why nothing is sent; DROP_NONE if that is normal */
-	__u8 lost[LEGS]; /* enum lost_reason; a stateful service's client then waits for a decision of the daemon */
-	__u8 readdress;  /* from now on, the packets of leg join.leg go to the command's server */
-	__u8 padding[6];
+	__u8 twice;            /* bit l: first send out[l] as a probe, with probe_seq[l] */
+	__u8 headers;          /* bit l: out[l] carries the PROXY header */
+	__u8 check;            /* bit l: the daemon must check whether leg l's server accepts connections */
+	__u8 drop;             /* enum drop_reason: why nothing is sent; DROP_NONE if that is normal */
+	__u8 lost[LEGS];       /* enum lost_reason; a stateful service's client then waits for a decision of the daemon */
+	__u8 readdress;        /* from now on, the packets of leg join.leg go to the command's server */
+	__u8 padding[7];
 	struct tap_plan tap;
 };
 
@@ -276,6 +279,7 @@ struct findings {
 	__u8 is_waiting;          /* the sender retransmits or probes, so it waits for something */
 	__u8 is_probe;            /* a server's keep-alive or window probe */
 	__u8 is_duplicate;        /* a server's acknowledgement that contains nothing new */
+	__u8 answers_idle_probe;  /* that acknowledgement only answers ask_leg() */
 	__u8 repeats_acked;       /* a server has been sent an acknowledgement of its whole payload before */
 	__u8 is_new;              /* a server has advanced its sequence number */
 	__u8 made_progress;       /* a server that was behind has advanced */
@@ -297,7 +301,8 @@ struct findings {
 	__u8 ends_pause;          /* the client widens a window that was too small for the next bytes */
 	__u8 wants_outline;       /* the caller of begin_step() may set step.outline */
 	__u8 splice_failed;       /* the client is reset, because the new primary cannot continue its stream */
-	__u8 padding[6];
+	__u8 moved_base;          /* first_request() or first_response() has advanced */
+	__u8 padding[4];
 };
 
 struct step {
@@ -305,11 +310,11 @@ struct step {
 	struct command command; /* if from is DAEMON */
 	struct segment in;
 	struct policy policy;
-	struct choice choice;   /* if `in` is the SYN of a new connection */
+	struct choice choice;   /* if `in` is the SYN of a new connection, or the connection is opening */
 	struct outline outline; /* after begin_step(), if found.wants_outline */
-	__u32 now;
-	__u8 from;   /* enum sender */
-	__u8 origin; /* enum origin */
+	__s64 now;              /* ms */
+	__u8 from;              /* enum sender */
+	__u8 origin;            /* enum origin */
 	__u8 padding[6];
 
 	/* The core sets these: */
@@ -368,7 +373,7 @@ INLINE bool is_active(const struct conn *c, const struct step *s)
 }
 
 /* is_overdue reports whether more than lag_limit has passed since a time. */
-INLINE bool is_overdue(const struct step *s, __u32 since) { return time_after(s->now, since + s->policy.lag_limit); }
+INLINE bool is_overdue(const struct step *s, __s64 since) { return s->now - since > s->policy.lag_limit; }
 
 /* is_tapped reports whether the connection's payload is copied to the daemon, so that the daemon can follow its session. */
 INLINE bool is_tapped(const struct conn *c, const struct step *s) { return s->policy.has_session && !c->taps.is_off; }

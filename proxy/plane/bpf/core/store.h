@@ -36,6 +36,19 @@ INLINE bool outruns_store(const struct conn *c, const struct step *s)
 	return passes && seq_after(s->in.seq + s->in.len, c->proof.mark + lead);
 }
 
+/* next_mark returns where the mark moves when the primary outruns the store.
+ *
+ * The twin gets no acknowledgement beyond the client's. If the primary dies before it has repaired a loss of the client, the twin
+ * can therefore reach only a mark that lies before that loss. So unacknowledged bytes stay in the store while there is room. */
+INLINE __u32 next_mark(const struct conn *c, const struct step *s)
+{
+	__u32 end = s->in.seq + s->in.len;
+
+	if (s->policy.store_is_crowded)
+		return end;
+	return seq_max(c->proof.mark, seq_max(data_acked(c), end - MAX_FLIGHT / 2));
+}
+
 /* intake_limit returns the number from which a server's payload is treated as lost, because the store has no room. Digested bytes
  * need no room, nor do next bytes that the other server has already sent. */
 INLINE __u32 intake_limit(const struct conn *c, const struct step *s)
@@ -59,7 +72,10 @@ INLINE void plan_digests(const struct conn *c, struct step *s)
 }
 
 /* plan_match names the bytes to compare: those after the mark that both servers will have sent without a gap. If the payload lies
- * beyond a gap of either server, they are its first bytes instead, so that a loss does not hold back all later bytes. */
+ * beyond a gap of either server, they are its first bytes instead, so that a loss does not hold back all later bytes.
+ *
+ * Masked text within the gap may shift the twin, which is impossible once later bytes have passed a closed gate (can_shift). A
+ * stateless service then opens its gate. A stateful service cannot, so its later bytes wait for the gap. */
 FUNCTION plan_match(const struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -67,10 +83,11 @@ FUNCTION plan_match(const struct conn *c, struct step *s)
 	const struct stream *own = stream_at(c, s->from), *other = stream_at(c, s->from + 1);
 	__u32 cursor = intake->placement == PLACED_IN_ORDER ? seq_max(intake->end, run_end(own, intake->end)) : own->cursor;
 	__u32 common = seq_min(cursor, other->cursor);
+	bool awaits_gap = s->policy.stateful && s->policy.has_masks;
 
 	if (!seq_after(s->in.seq, common))
 		intake->match = range_of(intake->mark, common);
-	else if (is_gate_closed(c, s) && !seq_after(intake->mark, s->in.seq))
+	else if (is_gate_closed(c, s) && !awaits_gap && !seq_after(intake->mark, s->in.seq))
 		intake->match = range_of(s->in.seq, seq_min(intake->end, run_end(other, s->in.seq)));
 	return 0;
 }
@@ -88,13 +105,13 @@ FUNCTION plan_intake(const struct conn *c, struct step *s)
 	intake->placement = placement_of(stream, seq, end);
 	if (intake->placement == PLACED_IN_ORDER || intake->placement == PLACED_AHEAD) {
 		if (outruns_store(c, s))
-			intake->mark = end;
+			intake->mark = next_mark(c, s);
 		intake->end = seq_min(end, seq_max(intake_limit(c, s), run_end(stream, seq)));
 		intake->placement = seq_after(intake->end, seq) ? placement_of(stream, seq, intake->end) : PLACED_NOWHERE;
 	}
 	if (intake->placement == PLACED_NOWHERE || !is_proving(c))
 		return 0;
-	if (seq_after(intake->mark, seq))
+	if (intake->mark != c->proof.mark || seq_after(intake->mark, seq))
 		plan_digests(c, s);
 	return seems_equal(c) ? plan_match(c, s) : 0;
 }

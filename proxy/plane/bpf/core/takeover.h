@@ -26,7 +26,7 @@ INLINE void carry_client_data(const struct conn *c, struct step *s, __u32 l)
 	out->window = s->in.window;
 	out->flags = s->in.flags & (TCP_ACK | TCP_PSH | TCP_URG | TCP_FIN);
 	out->len = s->in.len;
-	probe_first(s, l, -FAR, out->flags);
+	probe_first(s, l, -FAR);
 }
 
 /* may_carry_data reports whether a probe may carry the client's data. Such data are not recorded as forwarded. So they must
@@ -85,7 +85,7 @@ INLINE bool is_probe_due(const struct step *s, const struct leg *leg)
  * answered no probe for two seconds. */
 INLINE bool may_be_filtered(const struct conn *c, const struct step *s, const struct leg *leg)
 {
-	bool has_sent = !time_after(c->opened_at, leg->received_at);
+	bool has_sent = c->opened_at <= leg->received_at;
 
 	return has_sent && leg->awaited && s->now - leg->awaited_at > 2 * PROBE_EVERY;
 }
@@ -150,12 +150,13 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
 /* settle_reset is the stage that makes sure that a silent client learns of a reset. The RST can be lost, or have a number that the
  * client ignores. So each recheck sends a keep-alive, whose reply draws a RST with the right number (closed_segment). A client that
  * knows of the end replies with a RST. A server's RST that passes at once is as reliable as on a direct connection, unless the
- * client's numbers are estimated. `former` is the phase before the step. */
+ * client's numbers are estimated, or the client may lack bytes or a FIN before the RST. `former` is the phase before the step. */
 FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
 {
 	GIVEN(c, s);
 	bool ends_failover = former == PHASE_SPLICING || s->found.splice_failed;
-	bool passes_reset = input_of(s) == INPUT_SERVER_SEGMENT && s->in.flags & TCP_RST && !ends_failover;
+	bool is_server_rst = input_of(s) == INPUT_SERVER_SEGMENT && s->in.flags & TCP_RST;
+	bool passes_reset = is_server_rst && !ends_failover && !seq_after(c->sent.end, c->client.acked);
 	bool is_own_reset = is_among(former, OPEN_PHASES) && !passes_reset;
 
 	if (input_of(s) == INPUT_CLIENT_RESET || has_vanished(c)) {
@@ -263,11 +264,11 @@ FUNCTION finish_recovery(struct conn *c, struct step *s)
 		if (!is_live(leg) || !has_reset(leg))
 			continue;
 		assume_nothing_received(c, l);
-		note_stateful_reset(c, s, l);
+		note_stateful_reset(c, l);
 	}
 	const struct leg *clock = has_answered(primary_leg(c)) ? primary_leg(c) : backup_leg(c);
 
-	estimate_client(c, most_delivered(c), clock->tsval + clock->ts_offset);
+	estimate_client(c, most_delivered(c), clock_of(clock));
 	begin_proof(c, s, c->sent.end);
 	if (c->proof.is_doubted)
 		doubt_alignment(c);

@@ -10,20 +10,21 @@
 /* The header of a tap. It describes the payload, and has the acknowledged positions, from which the daemon detects missed
  * bytes. */
 struct tap {
-	__u64 digest; /* passed.sum before the step; it ends at digest_at */
-	__u32 digest_at;
-	__u32 skipped; /* number of bytes after the payload that the data plane has left out */
-	__u32 first_request, first_response;
-	__u32 requests_acked;  /* the primary has the client's bytes up to here */
-	__u32 responses_acked; /* the client has the responses up to here */
-	__u32 seq;             /* of the payload; with TAP_JOINING: its offset in the joining server's stream */
-	__u8 kind;             /* enum tap_kind */
-	__u8 flags;            /* of the segment */
-	__u8 has_changed;      /* the connection's hold or join has changed */
-	__u8 attempt;          /* ID of the last join attempt */
-	__u8 was_idle;         /* before the step, the connection was idle at both acknowledged numbers (detach.h) */
-	__u8 is_digest_void;   /* see struct passed */
-	__u8 padding[2];
+	__u64 digest; /* passed.sum before the step; it ends at digest_end */
+	__u32 digest_end;
+	__u32 skipped;                       /* number of bytes after the payload that the data plane has left out */
+	__u32 first_request, first_response; /* the numbers of both streams' first bytes, which identify the connection */
+	__u32 requests_acked;                /* the primary has the client's bytes up to here */
+	__u32 responses_acked;               /* the client has the responses up to here */
+	__u32 seq;                           /* of the payload; with TAP_JOINING: its offset in the joining server's stream */
+	__u8 kind;                           /* enum tap_kind */
+	__u8 flags;                          /* of the segment */
+	__u8 has_changed;                    /* the connection's hold or join has changed */
+	__u8 attempt;                        /* ID of the last join attempt */
+	__u8 was_idle;                       /* before the step, the connection was idle at both acknowledged numbers (detach.h) */
+	__u8 is_digest_void;                 /* see struct passed */
+	__u8 has_acked;                      /* a receiver has acknowledged data */
+	__u8 padding;
 	__u16 slow_backup; /* see slow_backup() in tc/events.h */
 	__u16 server;      /* number of the primary's server; send_tap() sets it, and the time */
 	__u64 time;        /* of the step, in ns of CLOCK_MONOTONIC */
@@ -92,6 +93,8 @@ INLINE void tap_stream(struct conn *c, struct step *s, enum direction d)
 
 	if (!seq_after(taps->skip_to[d], end))
 		taps->is_skipping[d] = 0;
+	if (d == RESPONSES && seq_after(end, taps->skip_to[d]))
+		taps->announced_end = ENDS_UNANNOUNCED; /* after 4 GiB, the stream would reach that number again */
 	if (is_skipped && !head && taps->is_skipping[d])
 		return;
 	plan_tap(s, d == REQUESTS ? TAP_REQUEST : TAP_RESPONSE, s->in.seq);
@@ -176,8 +179,9 @@ INLINE void describe_tap(const struct conn *c, const struct step *s, struct tap 
 		tap->requests_acked = s->in.seq;
 		tap->responses_acked = s->in.ack;
 	}
+	tap->has_acked = tap->requests_acked != first_request(c) || tap->responses_acked != first_response(c);
 	tap->digest = s->effects.tap.digest;
-	tap->digest_at = s->effects.tap.digest_at;
+	tap->digest_end = s->effects.tap.digest_end;
 	tap->skipped = s->effects.tap.skipped;
 	tap->seq = s->effects.tap.seq;
 	tap->kind = s->effects.tap.kind;

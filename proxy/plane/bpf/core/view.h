@@ -8,14 +8,15 @@
 
 /* The state of the proof after a step, and the step's payload. Numbers are those that the client sees now. */
 struct view {
+	__s64 response_base; /* offset of first_response in the stream */
 	__u32 cursor[LEGS];
 	__u32 shift[LEGS];
 	__u32 same, mark;
 	__u32 delivered;                       /* end of the bytes that the data plane has sent to the client */
 	__u32 passed;                          /* it has sent all bytes before this number */
 	__u32 releasable;                      /* the client may get the reference's bytes up to here */
-	__u32 first_response;                  /* number of the servers' first byte */
-	__u32 first_request;                   /* number of the client's first byte */
+	__u32 first_response;                  /* see first_response() */
+	__u32 first_request;                   /* see first_request() */
 	__u32 joined_response, joined_request; /* if joins is not 0: where the newest leg began */
 	__u32 requested;                       /* end of the client's data */
 	__u32 turn;                            /* see struct client */
@@ -125,10 +126,11 @@ FUNCTION report_view(struct conn *c, struct step *s)
 	bool has_copy = !is_empty(effects->copy) || !is_empty(effects->context);
 	bool is_news = has_payload || s->from == DAEMON || s->found.is_waiting || s->found.unblocks;
 	bool is_verdict = s->from == DAEMON && s->command.kind >= COMMAND_SAME && s->command.kind <= COMMAND_ABANDONED;
+	bool shows_progress = s->found.moved_base && is_proving(c); /* the daemon's numbers must not wrap around either */
 
 	if (s->found.disputed || (is_news && needs_daemon(c, s)))
 		effects->report = REPORT_NOW;
-	else if (has_copy || is_verdict || (is_news && awaits_verdict))
+	else if (has_copy || is_verdict || (is_news && awaits_verdict) || shows_progress)
 		effects->report = REPORT_LATER;
 	return 0;
 }
@@ -161,8 +163,9 @@ INLINE void describe_step(const struct conn *c, const struct step *s, struct vie
 	view->releasable = releasable(c, s);
 	if (c->gate.status != GATE_OPEN && has_gap(&c->passed.stream))
 		view->releasable = seq_min(view->releasable, first_range(&c->passed.stream).from);
-	view->first_response = c->sent.iss + 1;
-	view->first_request = c->client.iss + 1;
+	view->response_base = c->sent.base;
+	view->first_response = first_response(c);
+	view->first_request = first_request(c);
 	view->joined_response = c->join.first_response;
 	view->joined_request = c->join.first_request;
 	view->joins = c->join.count;

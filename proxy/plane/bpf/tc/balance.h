@@ -101,6 +101,14 @@ static __always_inline int state_for(const struct work *w, const struct service 
 	return ignores_state && state != SERVER_OUT ? SERVER_UP : state;
 }
 
+__noinline int has_tried(const struct tried *tried, __u32 server)
+{
+	for (__u32 i = 0; tried && i < MAX_TRIED && i < tried->count; i++)
+		if (tried->server[i] == server)
+			return true;
+	return false;
+}
+
 /* rank_server is the loop body of find_best(). It ranks server i, and remembers it in w->ranking if it is the best so far. */
 __noinline int rank_server(struct work *w, const struct service *service, const struct globals *set, __u32 i)
 {
@@ -113,6 +121,8 @@ __noinline int rank_server(struct work *w, const struct service *service, const 
 	int state = state_for(w, service, server, set);
 
 	if (i == ranking->taken || (state != SERVER_UP && state != SERVER_DOWN))
+		return 0;
+	if (ranking->tried.count && has_tried(&ranking->tried, server->id))
 		return 0;
 	__u32 id = masked(server->id, SERVERS), limit = set->max_legs[id];
 	const struct load *load = &all->server[id];
@@ -162,6 +172,18 @@ static __always_inline void find_best(struct server_search *search, const struct
 	bpf_loop(search->service->servers, rank_next, search, 0);
 }
 
+/* begin_ranking prepares the searches for the servers of the caller in w->ticket. */
+static __always_inline void begin_ranking(struct work *w, const struct service *service)
+{
+	const struct address *from = &w->ticket.caller.src;
+
+	w->ranking.client = from->word[0] ^ from->word[1] ^ from->word[2] ^ from->word[3];
+	/* Break ties in favour of the server after service->primary. The latter gets all clients until the daemon finds that the
+	 * service needs only one leg, so it has already had its turn. */
+	w->ranking.favourite = service->primary + (service->balance != BALANCE_PRIMARY);
+	w->ranking.tried.count = 0;
+}
+
 /* advance_schedule postpones the next pick of the server that was just chosen. If two CPUs choose the same server at once,
  * both picks count. */
 static __always_inline void advance_schedule(const struct ranking *ranking, const struct service *service, struct load_table *all,
@@ -196,10 +218,7 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 
 	if (refusal)
 		return refusal;
-	ranking->client = from->word[0] ^ from->word[1] ^ from->word[2] ^ from->word[3];
-	/* Break ties in favour of the server after service->primary. The latter gets all clients until the daemon finds that the
-	 * service needs only one leg, so it has already had its turn. */
-	ranking->favourite = service->primary + (service->balance != BALANCE_PRIMARY);
+	begin_ranking(w, service);
 	find_best(&search, of_service, ROLE_PRIMARY, SERVICE_SERVERS);
 	if (ranking->lowest == UNRANKED)
 		return set->sessions[masked(w->ticket.service, SERVICES)].awaits_promotion ? DROP_QUEUED : DROP_NO_SERVER;

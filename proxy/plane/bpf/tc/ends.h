@@ -19,6 +19,7 @@ enum end_reason {
 	END_KILLED,          /* the daemon has reset it, on an operator's command or because the gateway stops */
 	END_CLIENT_VANISHED, /* the client has not answered keep-alives */
 	END_IDLE_TIMEOUT,
+	END_GATE_TIMEOUT, /* the gate has held the client's next bytes for too long */
 };
 
 struct ending {
@@ -67,6 +68,8 @@ static __always_inline __u8 why_ended(const struct work *w, const struct entry *
 		return END_KILLED;
 	if (w->from == DAEMON && w->step.command.kind == COMMAND_IDLE_TIMEOUT)
 		return END_IDLE_TIMEOUT;
+	if (w->from == DAEMON && w->step.command.kind == COMMAND_GATE_TIMEOUT)
+		return END_GATE_TIMEOUT;
 	if (w->from == DAEMON && has_vanished(c))
 		return END_CLIENT_VANISHED;
 	if (before == PHASE_OPENING)
@@ -119,7 +122,7 @@ static __always_inline bool has_resumed(const struct work *w, const struct conn 
 static __always_inline bool has_given_up_request(const struct work *w, const struct conn *c)
 {
 	bool is_reset = is_among(w->before.phase, OPEN_PHASES) && c->phase == PHASE_CLOSED;
-	bool has_missed_probe = time_after(primary_leg(c)->probed_at, primary_leg(c)->received_at);
+	bool has_missed_probe = primary_leg(c)->probed_at > primary_leg(c)->received_at;
 
 	return is_reset && c->client.unanswered && has_missed_probe;
 }
@@ -143,7 +146,7 @@ __noinline int note_resume(const struct work *w, struct entry *e)
 	if (has_closed(former))
 		*why = has_reset(former) ? LOST_RESET : LOST_ENDED;
 	else
-		*why = LOST_SILENT;
+		*why = logged_reason(&w->step, e->conn.primary + 1, LOST_SILENT);
 	return 0;
 }
 

@@ -51,10 +51,12 @@ struct {
 } copies SEC(".maps");
 
 /* has_budget reports whether this CPU may copy more payload to the daemon now. */
-static __always_inline int has_budget(struct counts *counts, __u32 now)
+static __always_inline int has_budget(struct counts *counts, __s64 now)
 {
-	if (counts->window != now / WINDOW) {
-		counts->window = now / WINDOW;
+	__u64 window = (__u64)now / WINDOW;
+
+	if (counts->window != window) {
+		counts->window = window;
 		counts->copied = 0;
 	}
 	return counts->copied < copy_budget;
@@ -85,7 +87,7 @@ static __always_inline __u64 wakeup_flags(bool is_urgent)
 /* The bytes of unread events that one connection or one client has in the ring buffer. The count is an estimate, because
  * several connections or clients may share a cell, and CPUs update it without a lock. */
 struct backlog {
-	__u64 since; /* the ring buffer's position when the count began */
+	__u64 start; /* the ring buffer's position when the count began */
 	__u64 bytes;
 };
 
@@ -105,8 +107,8 @@ __noinline int extend_backlog(__u32 cell, __u32 bytes, __u64 limit)
 
 	if (!backlog)
 		return true;
-	if (bpf_ringbuf_query(&events, BPF_RB_CONS_POS) > backlog->since)
-		*backlog = (struct backlog){.since = bpf_ringbuf_query(&events, BPF_RB_PROD_POS)};
+	if (bpf_ringbuf_query(&events, BPF_RB_CONS_POS) > backlog->start)
+		*backlog = (struct backlog){.start = bpf_ringbuf_query(&events, BPF_RB_PROD_POS)};
 	if (backlog->bytes + bytes > limit)
 		return false;
 	backlog->bytes += bytes;
@@ -269,9 +271,9 @@ static __always_inline bool has_room_for_tap(const struct work *w, const struct 
 }
 
 /* is_reloading reports whether a daemon has left recently. Its successor then starts, or works off what has piled up. */
-static __always_inline bool is_reloading(const struct globals *set, __u32 now)
+static __always_inline bool is_reloading(const struct globals *set, __s64 now)
 {
-	return set->left_at && now + COARSE - set->left_at < DAEMON_RESTART;
+	return set->left_at && now - set->left_at < DAEMON_RESTART;
 }
 
 /* arriving_end returns, before the step, the end of a packet's payload in the numbers that the client sees. */
@@ -331,7 +333,7 @@ static __always_inline __u16 slow_backup(const struct entry *e)
 {
 	const struct conn *c = &e->conn;
 
-	if (has_gate_opened(c) || time_after(primary_leg(c)->data_at + LONG_WAIT, backup_leg(c)->data_at))
+	if (has_gate_opened(c) || primary_leg(c)->data_at + LONG_WAIT > backup_leg(c)->data_at)
 		return 0;
 	return 1 + e->server[leg_index(c->primary + 1)];
 }
@@ -379,6 +381,12 @@ __noinline int send_failover(const struct work *w, const struct entry *e)
 	return 0;
 }
 
+/* logged_reason returns why leg l is lost, for the log. The core treats a drained server like a silent server. */
+static __always_inline __u8 logged_reason(const struct step *s, __u32 l, __u8 why)
+{
+	return why == LOST_SILENT && is_drained(s, l) ? LOST_DRAINED : why;
+}
+
 /* send_leg_events asks the daemon to check whether a server still listens, and reports lost legs. It repeats the report of
  * the same loss at most once in REPORT_EVERY. The caller holds the entry's lock. */
 #define REPORT_EVERY 1000 /* ms */
@@ -391,14 +399,16 @@ __noinline int send_leg_events(const struct work *w, struct entry *e)
 	for (int l = 0; l < LEGS; l++) {
 		struct event event = new_event(w, e, EVENT_CHECK);
 		__u8 why = effects->lost[l];
-		bool is_repeated = e->reported[l] == why && w->now - e->reported_at[l] < REPORT_EVERY;
+		__u8 logged = logged_reason(&w->step, l, why);
+		bool is_repeated = e->reported[l] == logged && w->now - e->reported_at[l] < REPORT_EVERY;
 
 		event.leg = l;
 		if (has_bit(effects->check, l))
 			bpf_ringbuf_output(&events, &event, sizeof(event), wakeup_flags(has_difference(&e->conn)));
 		if (!why || is_repeated || has_no_leg(&e->conn))
 			continue;
-		e->reported[l] = event.why = why;
+		event.why = why;
+		e->reported[l] = logged;
 		e->reported_at[l] = w->now;
 		event.kind = EVENT_LOST;
 		bpf_ringbuf_output(&events, &event, sizeof(event), wakeup_flags(e->stateful));

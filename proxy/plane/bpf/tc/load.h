@@ -87,9 +87,9 @@ static __always_inline struct load_table *all_loads(void)
 	return bpf_map_lookup_elem(&loads, &zero);
 }
 
-static __always_inline __u32 period_of(__u32 time) { return time >> PERIOD_SHIFT; }
+static __always_inline __u32 period_of(__s64 time) { return time >> PERIOD_SHIFT; }
 
-static __always_inline __u32 opening_legs(const struct load *load, __u32 now)
+static __always_inline __u32 opening_legs(const struct load *load, __s64 now)
 {
 	__s32 opening = load->opening; /* CPUs that race at the start of a period can make it negative */
 
@@ -274,7 +274,7 @@ __noinline int find_charge(struct charge *charge, __u32 slot, const struct entry
 }
 
 /* count_leg adds 1 or -1 to the load of a charge's server. */
-__noinline int count_leg(const struct charge *charge, __u32 l, int change, __u32 now)
+__noinline int count_leg(const struct charge *charge, __u32 l, int change, __s64 now)
 {
 	struct load_table *all = all_loads();
 
@@ -283,7 +283,7 @@ __noinline int count_leg(const struct charge *charge, __u32 l, int change, __u32
 	struct load *load = &all->server[masked(charge->server[l & 1] - 1, SERVERS)];
 
 	if (charge->service) {
-		__sync_fetch_and_add(&load->established, change);
+		ordered(__sync_fetch_and_add(&load->established, change)); /* before has_queue() is read */
 		return 0;
 	}
 	if (load->period != period_of(now)) {
@@ -300,7 +300,7 @@ static __always_inline void count_service(const struct charge *charge, int chang
 	struct load_table *all = all_loads();
 
 	if (all && charge->service)
-		__sync_fetch_and_add(&all->service[masked(charge->service - 1, SERVICES)].established, change);
+		ordered(__sync_fetch_and_add(&all->service[masked(charge->service - 1, SERVICES)].established, change));
 }
 
 static __always_inline void count_origin(const struct charge *charge, int change)
@@ -324,7 +324,7 @@ static __always_inline bool is_same_stage(const struct charge *a, const struct c
 }
 
 /* set_charge replaces a slot's charge. It changes only the counts that differ. The caller holds the entry's lock. */
-__noinline int set_charge(__u32 slot, struct charge *next, __u32 now)
+__noinline int set_charge(__u32 slot, struct charge *next, __s64 now)
 {
 	struct charge *was = bpf_map_lookup_elem(&charges, &slot);
 

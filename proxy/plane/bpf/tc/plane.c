@@ -28,6 +28,7 @@
 #include "order.h"
 #include "outline.h"
 #include "pass.h"
+#include "redispatch.h"
 #include "replicate.h"
 #include "trace.h"
 
@@ -39,7 +40,7 @@ static __always_inline __u32 active_leg(const struct globals *set, const struct 
 	__u32 service = e->service & (SERVICES - 1), active = set->active[service];
 	const struct silence *by = &set->silence[service];
 
-	if (by->slot && time_after(e->opened_at, by->since))
+	if (by->slot && e->opened_at > by->since)
 		return NOBODY;
 	return active == e->server[0] + 1u ? LEG0 : active == e->server[1] + 1u ? LEG1 : NOBODY;
 }
@@ -78,11 +79,14 @@ __noinline int read_policy(struct work *w, const struct entry *e, const struct g
 	policy->lag_limit = e->lag_limit;
 	policy->not_up = (state0 != SERVER_UP) | (state1 != SERVER_UP) << 1;
 	policy->drained = (state0 == SERVER_DRAINED) | (state1 == SERVER_DRAINED) << 1;
-	policy->unheard = policy->drained ? is_unheard(set, e, LEG0, w->now) | is_unheard(set, e, LEG1, w->now) << 1 : 0;
+	policy->unheard = policy->drained ? is_unheard(set, e, LEG0) | is_unheard(set, e, LEG1) << 1 : 0;
 	policy->out = (state0 == SERVER_OUT) | (state1 == SERVER_OUT) << 1;
+	if (set->refuses[e->service & (SERVICES - 1)])
+		policy->out = 1 << LEG0 | 1 << LEG1;
 	policy->stateful = e->stateful;
 	policy->active = active_leg(set, e);
 	policy->frozen = set->frozen[e->service & (SERVICES - 1)];
+	policy->has_server_up = set->has_server_up[e->service & (SERVICES - 1)];
 	policy->gated = !comparison->gate_open;
 	policy->hold_limit = comparison->hold_limit;
 	policy->needs_confirmation = needs_confirmation(set, e);
@@ -91,7 +95,7 @@ __noinline int read_policy(struct work *w, const struct entry *e, const struct g
 	policy->copies_requests = comparison->copies_requests;
 	policy->has_masks = comparison->has_masks;
 	policy->daemon_runs = daemon_runs(set, w->now);
-	policy->daemon_is_late = set->has_left || time_after(w->now, set->alive_at + HEARTBEAT / 2);
+	policy->daemon_is_late = set->has_left || w->now > set->alive_at + HEARTBEAT / 2;
 	policy->has_budget = has_budget(counts, w->now);
 	policy->has_session = sessions->are_followed;
 	policy->settling = sessions->settling;
@@ -109,13 +113,7 @@ static __always_inline void readdress_leg(struct work *w, struct entry *e)
 
 	if (w->before.leg_state != LEG_NONE)
 		send_end(w, e, EVENT_LEG_END, l, END_NONE);
-	delete_flow(w, e, l);
-	note_ports(w->slot, e, false);
-	e->end[l] = w->frame.end;
-	note_ports(w->slot, e, w->before.is_established);
-	add_flow(w, e, l);
-	e->server[l] = w->frame.server;
-	e->reported[l] = 0;
+	direct_leg(w, e, l, w->before.is_established);
 }
 
 /* address_outputs prepares the outgoing segments for send_all(), which may run without the entry's lock: it copies their
@@ -196,7 +194,7 @@ static __always_inline void note_lateness(const struct work *w, const struct ent
  * changing its data. A greeting does not count, because it answers no request. */
 static __always_inline void note_response(const struct work *w, const struct entry *e, struct globals *set)
 {
-	bool has_asked = e->conn.client.snd_nxt != e->conn.client.iss + 1;
+	bool has_asked = e->conn.client.snd_nxt != first_request(&e->conn);
 
 	if (seq_after(data_delivered(&e->conn), w->before.delivered) && has_asked)
 		set->unsettled[e->service & (SERVICES - 1)] = 1;
@@ -249,6 +247,7 @@ __noinline int record_step(struct work *w, struct entry *e, struct globals *set,
 		send_failover(w, e);
 	if (w->step.effects.check || w->step.effects.lost[LEG0] || w->step.effects.lost[LEG1])
 		send_leg_events(w, e);
+	note_sole_server(w, e);
 	note_end(w, e, was->phase);
 	if (e->stateful)
 		silence_service(w, e, set);
@@ -323,6 +322,8 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct work *w
 		return drop_packet(w->refusal);
 	}
 	begin_tenure(w, e, set);
+	if (e->conn.phase == PHASE_OPENING)
+		offer_further_server(w, e, set);
 	read_policy(w, e, set, counts);
 	if (token->timeout && w->from == CLIENT && !take_token(w, e, token)) {
 		if (w->is_traced)
@@ -446,17 +447,13 @@ static __always_inline struct entry *read_returned(struct __sk_buff *skb, struct
 	return e;
 }
 
-/* take_joining_port allocates a source address and port for a joining leg. It is needed if the new server cannot be reached
- * from the source addresses that the connection already has. */
-static __always_inline bool take_joining_port(struct work *w, const struct entry *e)
+/* take_joining_port allocates a source address and port for a joining leg. An open connection may use the reserve. */
+static __always_inline bool take_joining_port(struct work *w)
 {
-	if (!take_port(w, w->frame.pool, false, 0)) { /* an open connection may use the reserve */
-		drop_packet(w->refusal);
-		return false;
-	}
-	w->frame.end.to.src = w->port_search.address;
-	w->frame.end.to.sport = w->port_search.port;
-	return true;
+	if (take_frame_port(w, w->frame.pool, 0))
+		return true;
+	drop_packet(w->refusal);
+	return false;
 }
 
 /* read_command reads a command of the daemon, and returns the locked entry of its connection. It returns null if the slot
@@ -477,7 +474,7 @@ static __always_inline struct entry *read_command(struct __sk_buff *skb, struct 
 	}
 	bool is_served = e->generation == frame->generation && !set->standby[part_of(e)];
 
-	if (!is_served || (frame->pool && !take_joining_port(w, e))) {
+	if (!is_served || (frame->pool && !take_joining_port(w))) {
 		entry_unlock(e);
 		return 0;
 	}
@@ -666,6 +663,7 @@ enum constant {
 	C_MASK_CONTEXT = MASK_CONTEXT,
 	C_FIN_FOLLOWS = FIN_FOLLOWS,
 	C_KEEP_ALIVES = KEEP_ALIVES,
+	C_IDLE_PROBES = IDLE_PROBES,
 	C_LOOPBACK = LOOPBACK,
 	C_ERROR_MARK = ERROR_MARK,
 	C_OFFER_MARK = OFFER_MARK,

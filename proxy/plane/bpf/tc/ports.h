@@ -134,9 +134,9 @@ __noinline int note_ports(__u32 slot, const struct entry *e, int is_established)
 /* can_take reports whether a port may be taken from the connection that uses it, whose entry the caller has locked. Only
  * half-open connections lose their port: abandoned ones at once, and any after CANDIDATES tries, so that a SYN flood cannot
  * lock clients out. */
-static __always_inline bool can_take(const struct port_search *search, const struct entry *owner, __u32 now)
+static __always_inline bool can_take(const struct port_search *search, const struct entry *owner, __s64 now)
 {
-	bool is_abandoned = !time_after(owner->seen_at + HANDSHAKE, now);
+	bool is_abandoned = owner->seen_at + HANDSHAKE <= now;
 
 	return is_half_open(owner) && (is_abandoned || search->candidates >= CANDIDATES);
 }

@@ -16,11 +16,11 @@
 #define WAITER_PAYLOAD 512 /* bytes of a client's first segment that wait with it; that fits each usual MSS */
 #define WAITER_PACKET 1024 /* room for these bytes and all headers; a power of two */
 
-static __always_inline bool has_queue(const struct globals *set, __u32 service, __u32 now)
+static __always_inline bool has_queue(const struct globals *set, __u32 service, __s64 now)
 {
-	__u32 at = set->queued_at[service & (SERVICES - 1)];
+	__s64 at = set->queued_at[service & (SERVICES - 1)];
 
-	return at && now + COARSE - at < QUEUE_LIFE + COARSE;
+	return at && now - at < QUEUE_LIFE;
 }
 
 static __always_inline bool is_offer(const struct work *w) { return w->offer.mark == OFFER_MARK; }

@@ -30,7 +30,8 @@ static __always_inline __u32 hash_replicated(const struct conn *c)
 	sum = add_to(sum, (has_gate_opened(c) && is_known_to_differ(c)) | proof->is_doubted << 8);
 	sum = add_to(sum, is_detached(c) ? c->client.snd_nxt | 1 : 0);
 	sum = add_to(sum, proof->floor);
-	sum = add_to(sum, (c->sent.end - c->sent.iss) / FAR); /* after 4 GiB, a recorded acknowledgement would seem current */
+	sum = add_to(add_to(sum, first_request(c)), first_response(c)); /* the recorded numbers must not wrap around */
+	sum = add_to(sum, c->ts_shift);
 	for (int l = 0; l < LEGS; l++) {
 		const struct leg *leg = &c->leg[l];
 
@@ -43,8 +44,10 @@ static __always_inline __u32 hash_replicated(const struct conn *c)
 
 /* note_change marks a connection whose replicated state has changed. It ignores half-open connections, so that a SYN flood is not
  * replicated. After a takeover, their clients retransmit the SYN, or get a RST if they already have the SYN-ACK. */
-static __always_inline void note_change(const struct work *w, struct entry *e, const struct globals *set)
+__noinline int note_change(struct work *w, struct entry *e, struct globals *set)
 {
+	if (!w || !e || !set)
+		return 0;
 	__u32 now = hash_replicated(&e->conn);
 	bool is_asked = w->from == DAEMON && w->step.command.kind == COMMAND_REPLICATE;
 	struct slot_bits *bits;
@@ -52,7 +55,7 @@ static __always_inline void note_change(const struct work *w, struct entry *e, c
 
 	e->has_rested = is_asked || (e->has_rested && !w->step.in.len);
 	if ((now == e->replicated && !is_asked) || is_half_open(e))
-		return;
+		return 0;
 	e->replicated = now;
 	bits = bits_of(w->slot);
 	summary = summary_of(w->slot);
@@ -60,6 +63,7 @@ static __always_inline void note_change(const struct work *w, struct entry *e, c
 		mark_slot(w->slot, &bits->changed, &summary->changed);
 	if (set->is_sleeping)
 		wake_daemon(w, e);
+	return 0;
 }
 
 static __always_inline void reduce_to_replicated(struct work *w, struct entry *e)
@@ -141,9 +145,9 @@ static __always_inline __u32 why_silent(const struct globals *set, __u32 part)
 /* is_moving reports whether a takeover has just happened, or may have happened while this host was suspended. Replicated
  * connections may then still arrive. So a packet of an unknown connection is dropped silently: a RST could kill a valid
  * connection. */
-static __always_inline int is_moving(const struct globals *set, __u32 now)
+static __always_inline int is_moving(const struct globals *set, __s64 now)
 {
-	return now + COARSE - set->moved_at < MOVE + COARSE || (replicates && now + COARSE - set->alive_at >= MOVE + COARSE);
+	return now - set->moved_at < MOVE || (replicates && now - set->alive_at >= MOVE);
 }
 
 #endif

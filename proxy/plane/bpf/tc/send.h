@@ -25,7 +25,7 @@ struct before {
 	__u8 phase, changes;
 	__u16 is_established, reference;
 	/* Only for a command, see read_command(): */
-	__u32 data_at;   /* of the primary */
+	__s64 data_at;   /* of the primary */
 	__u16 joins;     /* join.count */
 	__u16 leg_state; /* of the leg that the command names */
 };
@@ -35,10 +35,10 @@ struct search {
 	__u32 slots;      /* the search covers the slots below this number */
 	__u32 share;      /* and only those of this share, unless it is ANY_SHARE */
 	__u32 next, left; /* the next slot to visit, and how many remain */
-	__u32 now;
+	__s64 now;
 	__u32 candidates;       /* entries that were read */
 	__u32 slot, generation; /* the best one so far */
-	__u32 age;              /* ms; 1 + the time since its last packet; 0: there is none */
+	__s64 age;              /* ms; 1 + the time since its last packet; 0: there is none */
 	__u32 is_locked;        /* it is free, and the search has locked it */
 };
 
@@ -55,16 +55,25 @@ struct port_search {
 	__u32 last_seq, last_ts; /* then its highest numbers */
 };
 
+#define MAX_TRIED 16 /* servers that a connection tries before it is refused; a power of two */
+
+/* The servers to which an opening connection has sent its SYN (redispatch.h). */
+struct tried {
+	__u32 count;
+	__u16 server[MAX_TRIED];
+};
+
 /* The state of find_best(). */
 struct ranking {
-	__u64 lowest;    /* the lowest rank so far */
-	__u32 best;      /* index of the server that has it */
-	__u32 is_full;   /* that server has maxconn legs */
-	__u32 role;      /* enum role */
-	__u32 taken;     /* index of the server that has the other leg */
-	__u32 favourite; /* a tie goes to the first server at or after this index */
-	__u32 present;   /* the service's virtual time */
-	__u32 client;    /* hash of the client's address */
+	__u64 lowest;       /* the lowest rank so far */
+	__u32 best;         /* index of the server that has it */
+	__u32 is_full;      /* that server has maxconn legs */
+	__u32 role;         /* enum role */
+	__u32 taken;        /* index of the server that has the other leg */
+	__u32 favourite;    /* a tie goes to the first server at or after this index */
+	__u32 present;      /* the service's virtual time */
+	__u32 client;       /* hash of the client's address */
+	struct tried tried; /* these servers are left out too */
 };
 
 /* The working memory of one run of the program, which is too large for the stack. */
@@ -90,7 +99,7 @@ struct work {
 	__s32 new_pages;   /* by how many pages the step has changed the store */
 	__u32 shard;       /* number of the shard of a client's packet */
 	__u32 slot, generation;
-	__u32 now;         /* time of the current packet, in ms */
+	__s64 now;         /* time of the current packet, in ms */
 	__u32 from;        /* the end that has sent the packet, or DAEMON */
 	__u32 first_leg;   /* the leg that should get its segment first */
 	__u32 usable;      /* bit l: a new connection can have leg l */
@@ -286,7 +295,7 @@ __noinline int send_to(struct __sk_buff *skb, struct work *w, __u32 i, int last)
 		return TC_ACT_SHOT;
 	struct end *to = &w->to[i];
 	struct hop *hop = &to->hop;
-	int old = (__s32)(w->now - hop->until) >= 0, ip4 = is_ip4(&to->to.dst);
+	int old = w->now >= hop->until, ip4 = is_ip4(&to->to.dst);
 	int made = skb->protocol == bpf_htons(ETH_P_COMMAND); /* this frame becomes an IP packet on the veth pair */
 
 	if (!w->packet.link)
@@ -354,9 +363,9 @@ static __always_inline void keep_hops(struct work *w)
 /* first_leg_needs_renewal reports whether that leg's cached next hop has expired, and no later than the other leg's. */
 static __always_inline bool first_leg_needs_renewal(const struct work *w)
 {
-	__u32 until = w->to[w->first_leg & 1].hop.until, of_other = w->to[!(w->first_leg & 1)].hop.until;
+	__s64 until = w->to[w->first_leg & 1].hop.until, of_other = w->to[!(w->first_leg & 1)].hop.until;
 
-	return !time_after(until, w->now) && !time_after(until, of_other);
+	return until <= w->now && until <= of_other;
 }
 
 /* swap_with_probe turns the segment to leg l into its probe (effects.twice), or back. It is a function of its own, because Linux 6.1
@@ -366,12 +375,10 @@ __noinline int swap_with_probe(struct step *s, __u32 l)
 	if (!s)
 		return 0;
 	struct segment *out = out_to_leg(s, l);
-	__u32 seq = out->seq, flags = out->flags;
+	__u32 seq = out->seq;
 
 	out->seq = s->effects.probe_seq[leg_index(l)];
-	out->flags = s->effects.probe_flags;
 	s->effects.probe_seq[leg_index(l)] = seq;
-	s->effects.probe_flags = flags;
 	return 0;
 }
 

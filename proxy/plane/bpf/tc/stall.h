@@ -7,6 +7,7 @@
 #include "events.h"
 
 #define FIRST_TIMEOUT 300 /* ms within which a nearby endpoint first retransmits a lost segment */
+#define REFUSAL_SKEW 1000 /* ms by which two servers may differ in refusing the same input */
 
 /* client_lacks reports whether a server has sent data that the client has not got. */
 static __always_inline int client_lacks(const struct conn *c, const struct leg *leg)
@@ -31,12 +32,22 @@ __noinline int awaits_data(const struct conn *c, const struct step *s)
 	return !seq_after(next, c->client.acked) && !is_window_closed(c, next);
 }
 
+/* is_blocked_by_one reports whether the client cannot send only because the slower server has closed its window. */
+__noinline int is_blocked_by_one(const struct conn *c)
+{
+	if (!c || !has_two_legs(c) || c->client.closed)
+		return false;
+	__u32 l = is_full(c, &c->leg[LEG0]) ? LEG0 : LEG1;
+
+	return is_full(c, leg_at(c, l)) && lacks_requests(c, l);
+}
+
 static __always_inline bool holds_payload(const struct step *s) { return s->effects.tap.kind == TAP_HELD && s->effects.tap.len; }
 
 /* count_wait ends the client's present wait. It keeps the wait's length and server, if the wait is the longest so far. */
-static __always_inline void count_wait(struct entry *e, __u32 now)
+static __always_inline void count_wait(struct entry *e, __s64 now)
 {
-	if (e->waits_since && time_after(now, e->waits_since + e->stall)) {
+	if (e->waits_since && now > e->waits_since + e->stall) {
 		e->stall = now - e->waits_since;
 		e->stall_server = e->blamed_leg ? 1 + e->server[leg_index(e->blamed_leg - 1)] : 0;
 	}
@@ -71,11 +82,22 @@ static __always_inline struct waits *waits_of(const struct entry *e, __u32 l)
 	return bpf_map_lookup_elem(&server_waits, &server);
 }
 
+/* count_lateness counts that leg l's server has sent something much later than the other server. */
+static __always_inline void count_lateness(const struct entry *e, __u32 l)
+{
+	struct waits *slower = waits_of(e, l), *faster = waits_of(e, l + 1);
+
+	if (!slower || !faster)
+		return;
+	slower->behind++;
+	faster->ahead++;
+}
+
 /* charge_awaited_leg counts a wait that has just ended. */
 static __always_inline void charge_awaited_leg(const struct work *w, struct entry *e)
 {
 	__u32 l = e->awaited_leg - 1;
-	__u32 waited = time_max(w->now, e->awaited_since) - e->awaited_since; /* another CPU may have read the clock later */
+	__s64 waited = max64(w->now - e->awaited_since, 0); /* another CPU may have read the clock later */
 	bool begins_response = w->before.delivered == e->conn.client.turn;
 	struct waits *slower = waits_of(e, l), *faster = waits_of(e, l + 1);
 
@@ -86,9 +108,8 @@ static __always_inline void charge_awaited_leg(const struct work *w, struct entr
 	faster->responses += begins_response;
 	if (waited < LONG_WAIT)
 		return;
-	slower->behind++;
-	faster->ahead++;
-	if (e->waits_since && waited >= (w->now - e->waits_since) / 2)
+	count_lateness(e, l);
+	if (e->waits_since && 2 * waited >= w->now - e->waits_since)
 		e->blamed_leg = e->awaited_leg;
 }
 
@@ -105,6 +126,56 @@ static __always_inline void note_awaited_leg(const struct work *w, struct entry 
 	e->awaited_since = w->now;
 }
 
+/* note_late_backup counts a segment of a backup that is so late that the gate no longer waits for it. */
+static __always_inline void note_late_backup(const struct work *w, const struct entry *e)
+{
+	const struct step *s = &w->step;
+	__u32 l = !e->conn.primary;
+	bool repeats_old_bytes = s->from == l && s->found.proved && w->now - primary_leg(&e->conn)->data_at >= s->policy.hold_limit;
+
+	if (has_bit(s->policy.late, l) && repeats_old_bytes && has_gate_opened(&e->conn))
+		count_lateness(e, l);
+}
+
+/* may_be_refused reports whether the former backup has just ended the connection, although its server is up. Servers that refuse a
+ * long input never do that at the same byte, so the primary is probably about to follow. */
+static __always_inline bool may_be_refused(const struct work *w, const struct entry *e)
+{
+	__u32 l = leg_index(e->conn.primary + 1);
+	bool has_ended = e->reported[l] == LOST_RESET || e->reported[l] == LOST_ENDED;
+
+	return has_ended && w->now - e->reported_at[l] < REFUSAL_SKEW && !has_bit(w->step.policy.not_up, l);
+}
+
+/* has_dropped_request reports whether this step has dropped a leg that lacks a request, or has not begun to respond in time. */
+static __always_inline bool has_dropped_request(const struct step *s, const struct conn *c)
+{
+	const struct leg *former = backup_leg(c);
+	__u8 why = s->effects.lost[leg_index(c->primary + 1)];
+	bool lacks_request = seq_after(data_requested(c), former->rcv_nxt);
+
+	if (why == LOST_LAGS)
+		return lacks_request || !seq_after(data_sent(former), c->client.turn);
+	return why == LOST_SILENT && lacks_request;
+}
+
+/* note_sole_server counts bytes of a client that only one server gets. A server that has closed executes nothing more. */
+static __always_inline void note_sole_server(const struct work *w, const struct entry *e)
+{
+	const struct conn *c = &e->conn;
+
+	if (has_two_legs(c) || !is_among(w->before.phase, OPEN_PHASES) || !is_open(c) || e->termination == TERMINATION_DIRECT)
+		return;
+	bool has_new_request = seq_after(data_requested(c), w->before.requested) && !has_closed(primary_leg(c));
+
+	if (!has_new_request && !has_dropped_request(&w->step, c))
+		return;
+	struct waits *sole = waits_of(e, c->primary);
+
+	if (sole && !may_be_refused(w, e))
+		sole->alone++;
+}
+
 /* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the former
  * server was not just slow, so the wait is dated back to the last payload. A client with a full window has not waited. */
 static __always_inline void begin_resume_wait(const struct work *w, struct entry *e)
@@ -114,7 +185,7 @@ static __always_inline void begin_resume_wait(const struct work *w, struct entry
 	if (is_window_small(c, c->sent.end))
 		return;
 	count_wait(e, w->now);
-	e->waits_since = time_max(w->before.data_at, c->client.request_at);
+	e->waits_since = max64(w->before.data_at, c->client.request_at);
 	e->wait_cause = WAIT_RESUME;
 	count_wait(e, w->now);
 }
@@ -123,7 +194,7 @@ static __always_inline void begin_resume_wait(const struct work *w, struct entry
  * retransmission can take twice as long as the outage. */
 static __always_inline bool may_be_delayed(const struct work *w, const struct entry *e, const struct globals *set)
 {
-	return w->now + COARSE - e->waits_since <= 2 * set->outage + FIRST_TIMEOUT + COARSE;
+	return w->now - e->waits_since <= 2 * set->outage + FIRST_TIMEOUT;
 }
 
 /* note_refused_payload begins a wait if the gateway drops new payload before the step, so that no sequence number shows it. */
@@ -174,8 +245,8 @@ __noinline int continue_wait(const struct work *w, struct entry *e, const struct
 	return false;
 }
 
-/* note_stall measures how long the client waits for an acknowledgement, for data that a server has already sent, or for a new
- * primary to catch up. If the client lacks data, an acknowledgement does not end the stall. */
+/* note_stall measures how long the client waits for an acknowledgement, for the slower server's window, for data that a server has
+ * already sent, or for a new primary to catch up. If the client lacks data, an acknowledgement does not end the stall. */
 __noinline int note_stall(const struct work *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)
@@ -183,6 +254,7 @@ __noinline int note_stall(const struct work *w, struct entry *e, const struct gl
 	const struct conn *c = &e->conn;
 
 	note_awaited_leg(w, e);
+	note_late_backup(w, e);
 	if (e->wait_cause != WAIT_PLAIN && continue_wait(w, e, set))
 		return 0;
 	if (c->phase == PHASE_RECOVERING)
@@ -190,7 +262,8 @@ __noinline int note_stall(const struct work *w, struct entry *e, const struct gl
 	bool is_held = holds_payload(&w->step);
 	bool lacks = awaits_data(c, &w->step);
 	bool progress = w->before.delivered != data_delivered(c) || (w->before.ack != c->sent.ack && !lacks);
-	bool waits = lacks || is_held || c->phase == PHASE_OPENING || seq_after(c->client.snd_nxt, c->sent.ack);
+	bool cannot_send = seq_after(c->client.snd_nxt, c->sent.ack) || is_blocked_by_one(c);
+	bool waits = lacks || is_held || c->phase == PHASE_OPENING || cannot_send;
 
 	if (progress || !waits || c->phase == PHASE_CLOSED)
 		count_wait(e, w->now);

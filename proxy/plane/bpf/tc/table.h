@@ -11,7 +11,6 @@
 #define PARTS (SHARDS * SERVICES) /* see part_in() */
 #define ANY_SHARE (SERVICES - 1)  /* stands for the slots of all shards that this gateway serves */
 #define HEARTBEAT 1000            /* ms for which a heartbeat of the daemon is valid */
-#define COARSE 100                /* ms by which the daemon's clock can be ahead of the data plane's */
 #define SERVICE_SERVERS 256       /* maximum number of servers of one service */
 #define LONG_WAIT 20              /* ms; a shorter wait for a server may be only a tick of the clock (stall.h) */
 
@@ -28,16 +27,17 @@ const volatile __u32 wall_clock;        /* wall clock minus monotonic clock, in 
 
 /* The next hop for packets to one end of a connection. After the time `until` the data plane looks it up again. */
 struct hop {
+	__s64 until; /* ms; time after which the data plane looks the hop up again */
 	__u32 ifindex;
-	__u32 until; /* ms; time after which the data plane looks the hop up again */
 	__u16 mtu;   /* of the route; 0: no limit is known */
 	__u8 direct; /* dst and src are valid, so packets can go directly to the device */
 	__u8 dst[6], src[6];
-	__u8 padding;
+	__u8 padding[5];
 };
 
 struct end {
 	struct tuple to; /* addresses and ports of packets to this end */
+	__u32 padding;
 	struct hop hop;
 };
 
@@ -147,8 +147,9 @@ enum wait_cause {
  * only read, so that processors do not invalidate each other's caches. */
 struct entry {
 	struct end end[ENDS];
-	__u32 generation; /* number of connections that have used this slot */
-	__u32 opened_at;  /* time of the client's SYN, in ms */
+	__s64 opened_at;         /* time of the client's SYN, in ms */
+	__s64 reported_at[LEGS]; /* time of the report in `reported`, in ms */
+	__u32 generation;        /* number of connections that have used this slot */
 	__u32 lag_limit;
 	__u16 service, server[LEGS];
 	__u16 mss; /* largest MSS that fits the routes to all ends, and the firewall's clamp */
@@ -159,7 +160,6 @@ struct entry {
 	__u8 closed;              /* END_CLIENT_CLOSED or END_SERVER_CLOSED: which end has sent the first FIN; 0: none */
 	__u8 reported[LEGS];      /* enum lost_reason of the last report to the daemon */
 	__u8 is_check;            /* unless TERMINATION_NONE: as in struct announcement */
-	__u32 reported_at[LEGS];  /* time of that report, in ms */
 	__u32 tenure;             /* tenure of its part when the last packet arrived (replicate.h) */
 	__u32 replicated;         /* hash of the replicated state when it was last marked for the other gateways */
 	struct transfer transfer; /* the caller's latest data connection, or zero; the daemon writes it for the standbys */
@@ -167,26 +167,26 @@ struct entry {
 	__u8 store_id;            /* of the store that has the pages in `held`; 0 after an eviction, or if the store was full */
 	__be16 service_port;      /* unless TERMINATION_NONE: 0, or the service's port if the caller has an announced destination */
 	struct tuple caller;      /* unless TERMINATION_NONE: addresses and ports of the real client's packets */
+	__u8 shard;               /* 0 without spread */
+	__u8 has_duplicate_write; /* both servers have got an unsafe HTTP request, whose response has not begun (http.h) */
+	__u16 stall_server;       /* 1 + the number of the server that has caused most of `stall`; 0: none */
 
 	__u32 lock;                   /* 1 while a CPU handles a packet of this connection, 2 while the daemon writes the entry */
-	__u32 seen_at;                /* ms; time of the last packet */
 	__u32 last_seq, last_ts;      /* highest sequence number and timestamp that were sent to a server */
-	__u8 has_duplicate_write;     /* both servers have got an unsafe HTTP request, whose response has not begun (http.h) */
 	__u8 has_rested;              /* no data have come since COMMAND_REPLICATE */
-	__u8 shard;                   /* 0 without spread */
 	__u8 wait_cause;              /* enum wait_cause */
-	__u64 to_client, from_client; /* number of payload bytes in each direction */
-	__u32 waits_since;            /* ms; time since which the client waits for data or an acknowledgement; 0: it does not wait */
-	__u32 stall;                  /* ms; longest time that the client has waited */
-	__u32 awaited_since;          /* ms; valid if there is an awaited_leg */
 	__u8 awaited_leg;             /* 1 + the leg that alone keeps the client waiting; 0: none */
 	__u8 blamed_leg;              /* 1 + the leg that has caused most of the pause since waits_since; 0: none */
-	__u16 stall_server;           /* 1 + the number of the server that has caused most of `stall`; 0: none */
+	__s64 seen_at;                /* ms; time of the last packet */
+	__u64 to_client, from_client; /* number of payload bytes in each direction */
+	__s64 waits_since;            /* ms; time since which the client waits for data or an acknowledgement; 0: it does not wait */
+	__s64 stall;                  /* ms; longest time that the client has waited */
+	__s64 awaited_since;          /* ms; valid if there is an awaited_leg */
 	struct range held[LEGS];      /* the positions at which each leg has pages in the store (store.h) */
 	struct conn conn;
 } __attribute__((aligned(64)));
 _Static_assert(__builtin_offsetof(struct entry, caller) <= __builtin_offsetof(struct entry, lock) / 64 * 64, "cache lines");
-_Static_assert(sizeof(struct entry) <= 1088, "see BytesPerConnection in proxy/plane/datapath");
+_Static_assert(sizeof(struct entry) <= 1280, "see BytesPerConnection in proxy/plane/datapath");
 
 /* A SYN that the host's firewall has accepted. */
 struct syn {
@@ -203,8 +203,9 @@ struct prefix {
 
 /* A stateful service that does not answer new connections, see silence_service(). */
 struct silence {
-	__u32 since; /* ms; time since which new connections get no replies */
+	__s64 since; /* ms; time since which new connections get no replies */
 	__u32 slot;  /* 1 + slot of the connection that has caused this; 0: the service answers normally */
+	__u32 padding;
 };
 
 #define KEY_WORDS 64
@@ -249,9 +250,9 @@ struct token {
 
 /* State that the daemon sets for the data plane. */
 struct globals {
-	__u32 alive_at;          /* ms; last heartbeat of the daemon */
+	__s64 alive_at;          /* ms; last heartbeat of the daemon */
+	__s64 left_at;           /* ms; when a daemon has last done so; 0: never */
 	__u32 has_left;          /* the daemon has stopped reading events on purpose, as for a reload */
-	__u32 left_at;           /* ms; when a daemon has last done so; 0: never */
 	__u32 has_spread;        /* a virtual IP has `spread: true` */
 	__u32 next_unprivileged; /* where the search for a port of FTP with SOURCE_CLIENT begins (open.h) */
 	__u32 next_privileged;   /* where the search for a privileged port begins (open.h) */
@@ -262,11 +263,13 @@ struct globals {
 	struct sessions sessions[SERVICES];
 	struct option_limit option_limit[SERVICES];
 	struct limits limits[SERVICES];
-	__u32 doubted_at[SERVERS]; /* ms; the server may have been restarted before this time; 0: there was no such doubt */
-	__u32 max_legs[SERVERS];   /* limit of each server's live legs; 0: none */
-	__u32 queued_at[SERVICES]; /* ms; when the daemon has last looked at the service's queue (queue.h); 0: it has none */
-	__u8 frozen[SERVICES];     /* the data plane does not forward new data of clients */
-	__u16 active[SERVICES];    /* stateful: 1 + the number of the server whose responses clients get; 0: none */
+	__s64 doubted_at[SERVERS];    /* ms; the server may have been restarted before this time; 0: there was no such doubt */
+	__u32 max_legs[SERVERS];      /* limit of each server's live legs; 0: none */
+	__s64 queued_at[SERVICES];    /* ms; when the daemon has last looked at the service's queue (queue.h); 0: it has none */
+	__u8 frozen[SERVICES];        /* the data plane does not forward new data of clients */
+	__u8 refuses[SERVICES];       /* stateful: only an operator can make a server active, so no connection keeps its legs */
+	__u8 has_server_up[SERVICES]; /* see struct policy */
+	__u16 active[SERVICES];       /* stateful: 1 + the number of the server whose responses clients get; 0: none */
 	/* State that the data plane itself sets, also while no daemon runs: */
 	struct token token[SERVICES];
 	struct silence silence[SERVICES];
@@ -278,10 +281,10 @@ struct globals {
 	__u64 foreign[SERVICES];    /* slots in which other gateways open connections: word n of slots.h has foreign[n % shares] */
 	__u64 pledged_until;        /* until then a standby relies on its records, in ns of CLOCK_MONOTONIC */
 	__u64 first_share;          /* the slots of share 0 in word 0 */
+	__s64 moved_at;             /* ms; time when `standby` last changed for any part */
+	__s64 outage_since;         /* ms; the last sign of life of the gateway from which this gateway last took over */
+	__s64 outage;               /* ms from then to the takeover */
 	__u32 shares;               /* number of shards of all virtual IPs */
-	__u32 moved_at;             /* ms; time when `standby` last changed for any part */
-	__u32 outage_since;         /* ms; the last sign of life of the gateway from which this gateway last took over */
-	__u32 outage;               /* ms from then to the takeover */
 	__u32 next_slots[SERVICES]; /* for each share, and for ANY_SHARE: where the search for a free slot begins */
 	__u8 standby[PARTS];        /* another gateway serves the part */
 	__u32 tenure[PARTS];
@@ -292,7 +295,7 @@ struct globals {
 struct counts {
 	__u64 packets, connections, switches, copies_lost;
 	__u64 drops[32];
-	__u32 window, copied; /* number of the current WINDOW, and bytes copied in it: see has_budget() */
+	__u64 window, copied; /* number of the current WINDOW, and bytes copied in it: see has_budget() */
 	__u64 ends_lost;      /* number of closed connections that the data plane could not report to the daemon */
 	__u64 events_refused; /* number of events for which their client had no room in the ring buffer */
 	__u64 passed;         /* number of packets that were passed on to the gateway of their shard (pass.h) */
@@ -307,9 +310,10 @@ struct traffic {
 /* A server's part in the waits of clients for the slower one of their two servers (stall.h). */
 struct waits {
 	__u64 responses; /* responses that this server and another server have both begun */
-	__u64 behind;    /* waits of at least LONG_WAIT for this server */
-	__u64 ahead;     /* waits of at least LONG_WAIT for the other server */
+	__u64 behind;    /* waits of at least LONG_WAIT for this server, and its late segments for which no client waits */
+	__u64 ahead;     /* the same for the other server */
 	__u64 millis;    /* sum of all waits for this server */
+	__u64 alone;     /* segments of clients that no second server has got */
 };
 
 /* The kinds of events that the data plane sends to the daemon. */
@@ -341,8 +345,8 @@ struct event {
 
 /* A client that must wait because of maxconn (queue.h). */
 struct waiter {
+	__s64 since; /* ms; time of its SYN */
 	struct tuple tuple;
-	__u32 since;   /* ms; time of its SYN */
 	__u32 ifindex; /* at which the packet has arrived */
 	__u16 clamp;   /* see struct work */
 	__u16 service;
@@ -350,7 +354,7 @@ struct waiter {
 	__u8 is_half_open;  /* the packet would complete its handshake; otherwise it is a SYN */
 	__u8 is_cut;        /* the packet had more payload */
 	__u8 was_offered;   /* the packet has come from the daemon */
-	__u8 padding;
+	__u8 padding[5];
 };
 
 /* The daemon's decision about a packet that it returns from the maxconn queue. It is stored in place of the frame's MAC
@@ -443,6 +447,10 @@ struct {
 	__type(value, __u8);
 } addresses SEC(".maps");
 
+/* ordered uses the result of an atomic operation, so that clang emits the form that fetches. On arm64, only that form is a barrier;
+ * the other form lets later accesses overtake the operation. Counters need no order, but words that signal do (TestAtomicsAreOrdered). */
+static __always_inline void ordered(__u64 result) { asm volatile("" : : "r"(result)); }
+
 /* ---- counters ---- */
 
 static __always_inline struct counts *cpu_counts(void)
@@ -497,10 +505,7 @@ static __always_inline __u32 at_most(__u32 a, __u32 b) { return a < b ? a : b; }
 static __always_inline __u32 part_in(__u32 service, __u32 shard) { return masked(shard * SERVICES + service, PARTS); }
 static __always_inline __u32 part_of(const struct entry *e) { return part_in(e->service, e->shard); }
 
-static __always_inline bool daemon_runs(const struct globals *set, __u32 now)
-{
-	return now + COARSE - set->alive_at < HEARTBEAT + COARSE;
-}
+static __always_inline bool daemon_runs(const struct globals *set, __s64 now) { return now - set->alive_at < HEARTBEAT; }
 
 static __always_inline struct tuple tuple_reverse(const struct tuple *tuple)
 {
@@ -561,11 +566,11 @@ static __always_inline int is_half_open(const struct entry *e)
 static __always_inline int server_state(const struct globals *set, __u32 server) { return set->server[server & (SERVERS - 1)]; }
 
 /* is_unheard reports whether leg l's server is suspected of a restart, and has sent nothing on this connection since then. */
-static __always_inline bool is_unheard(const struct globals *set, const struct entry *e, __u32 l, __u32 now)
+static __always_inline bool is_unheard(const struct globals *set, const struct entry *e, __u32 l)
 {
-	__u32 doubted_at = set->doubted_at[e->server[leg_index(l)] & (SERVERS - 1)];
+	__s64 doubted_at = set->doubted_at[e->server[leg_index(l)] & (SERVERS - 1)];
 
-	return doubted_at && now - leg_at(&e->conn, l)->received_at >= now - doubted_at;
+	return doubted_at && leg_at(&e->conn, l)->received_at <= doubted_at;
 }
 
 /* ---- locks ---- */

@@ -2,6 +2,7 @@ package netdev
 
 import (
 	"fmt"
+	"sync/atomic"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -21,8 +22,14 @@ type ethtool struct {
 	blocks uint32         // how many blocks the kernel's features take
 }
 
-// newEthtool asks the kernel for the names of its features. Any interface can tell them.
+// knownFeatures is the first result of newEthtool. The names are those of the kernel, so they do not change.
+var knownFeatures atomic.Pointer[ethtool]
+
+// newEthtool asks the kernel for the names of its features, unless they are known. Any interface can tell them.
 func newEthtool(socket int, device string) (ethtool, error) {
+	if known := knownFeatures.Load(); known != nil {
+		return ethtool{socket, known.bits, known.blocks}, nil
+	}
 	e := ethtool{socket: socket, bits: map[string]int{}}
 	request := struct { // struct ethtool_gstrings
 		command, set, count uint32
@@ -35,6 +42,7 @@ func newEthtool(socket int, device string) (ethtool, error) {
 		e.bits[unix.ByteSliceToString(name[:])] = bit
 	}
 	e.blocks = (request.count + bitsPerBlock - 1) / bitsPerBlock
+	knownFeatures.Store(&e)
 	return e, nil
 }
 

@@ -73,7 +73,7 @@ func (c *Conn) BeginAt(t *conn.Tap, st *conn.Progress) {
 		c.startStreams(t.Acked)
 	case st.IsIdle:
 		c.startStreams(st.Ends)
-	case t.Acked != t.First:
+	case t.HasAcked:
 		c.Session.Abandon(missedBeginning)
 	}
 }

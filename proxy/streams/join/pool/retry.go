@@ -36,6 +36,17 @@ func (r *Retry) PauseAfterLag(now time.Time) {
 	r.Pause(now)
 }
 
+// resetPause is the time within which two servers that refuse the same input have both reset the connection.
+const resetPause = time.Second
+
+// PauseAfterReset delays the next join after a server has reset its leg. If that server has refused the client's input, the other
+// server is about to reset too. A new backup knows nothing of that input, and would keep the connection open for ever.
+func (r *Retry) PauseAfterReset(now time.Time) {
+	if until := now.Add(resetPause); until.After(r.pausedTo) {
+		r.pausedTo = until
+	}
+}
+
 // ResetFailures makes the next pause the shortest. A running pause continues.
 func (r *Retry) ResetFailures() { r.failures = 0 }
 

@@ -75,7 +75,7 @@ func (p *Policy) DetachForStop(now time.Time, st *conn.Progress, isJoining bool)
 	case st.IsUnsure:
 		p.conn.Probe(now)
 	case st.Ends != p.conn.Ends(), st.ClientAcked != st.Ends[session.Responses]: // bytes are in flight
-	case st.Ends == p.conn.First && quiet < firstRequestTime:
+	case !st.HasAsked && quiet < firstRequestTime:
 	case isBackupBehind(st) && quiet < p.service.Config.Lag.Limit: // a reset could abort a write on the backup
 	default:
 		p.conn.Send(conn.Command{Kind: conn.CommandDropBackup})

@@ -23,7 +23,7 @@ const (
 // the leg is not suspect.
 type doubt struct {
 	probeAt    time.Time // of the next probe
-	heardAt    uint32    // conn.Leg.HeardAt at the last probe
+	heardAt    int64     // conn.Leg.HeardAt at the last probe
 	unanswered int       // consecutive unanswered probes, not counting the probe in flight
 
 	ends         [2]uint32 // last seen end of the requests and of the responses

@@ -8,6 +8,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/configs"
 	"sttcp/proxy/front/keys"
 	"sttcp/proxy/operator/status"
@@ -84,6 +85,21 @@ func differing(nodes []cluster.Node) (out []status.Finding) {
 		}
 		if n.HasOtherConfiguration() {
 			out = append(out, status.Findingf(status.ConfigDiffers, "node %s: its configuration differs from this node's", n.Name))
+		}
+	}
+	return out
+}
+
+// otherCertificates returns a finding for each live gateway that has this node's configuration, but other certificates.
+func otherCertificates(nodes []cluster.Node) (out []status.Finding) {
+	const text = "node %s uses other certificates than this node, so clients get those after a takeover: " +
+		"copy the same files to all gateways, and run sttcp reload on each"
+	own := lists.Find(nodes, func(n cluster.Node) bool { return n.Self }).Certificates
+	for _, n := range nodes {
+		isLivePeer := n.Alive && n.ConfigMatches
+		bothHaveCertificates := own != "" && n.Certificates != ""
+		if isLivePeer && bothHaveCertificates && n.Certificates != own {
+			out = append(out, status.Findingf(status.CertificatesDiffer, text, n.Name))
 		}
 	}
 	return out

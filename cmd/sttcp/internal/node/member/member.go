@@ -17,6 +17,7 @@ import (
 	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/configs"
 	"sttcp/proxy/controller"
+	"sttcp/proxy/front/keys"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/wait"
 	"sttcp/takeover/guard"
@@ -92,7 +93,7 @@ func New(cfg *configs.Config, o Options) (*Gateway, error) {
 	}
 	g.Member, err = cluster.New(cfg, cluster.Options{
 		Version: o.Version, Log: o.Log, Gateways: gateways, Replication: o.Proxy.Replication(),
-		Decisions: o.Proxy.Stored(), Merge: servers.Merge,
+		Decisions: o.Proxy.Stored(), Merge: servers.Merge, Certificates: keys.HashCertificates(cfg),
 	})
 	if err != nil {
 		return nil, err

@@ -2,10 +2,13 @@ package record
 
 import (
 	"net/netip"
+	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"sttcp/configs"
+	"sttcp/takeover/clock"
 )
 
 // TestRoleAfterEdit edits a gateway that is active for front (.1 and .2), and a standby for back (.3).
@@ -40,4 +43,24 @@ func TestRoleAfterEdit(t *testing.T) {
 			t.Errorf("%s: active, although the guard has removed the addresses", c.edit)
 		}
 	}
+}
+
+// A time.Time would lose its monotonic reading in the file, and a step of the wall clock would then change a decision.
+func TestRecordHasNoWallClockTime(t *testing.T) {
+	allowed := "Checks.Since.Time" // only the status shows it
+	var visit func(path string, part reflect.Type)
+	visit = func(path string, part reflect.Type) {
+		switch kind := part.Kind(); {
+		case part == reflect.TypeFor[clock.Time](), part == reflect.TypeFor[netip.Addr](), path == allowed:
+		case part == reflect.TypeFor[time.Time]():
+			t.Errorf("%s must be a clock.Time", path)
+		case kind == reflect.Map, kind == reflect.Slice, kind == reflect.Pointer:
+			visit(path, part.Elem())
+		case kind == reflect.Struct:
+			for field := range part.Fields() {
+				visit(strings.TrimPrefix(path+"."+field.Name, "."), field.Type)
+			}
+		}
+	}
+	visit("", reflect.TypeFor[Record]())
 }

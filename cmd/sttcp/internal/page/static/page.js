@@ -117,7 +117,7 @@ function showSummary({ tone, title, detail }) {
   show("#summary", symbol(tone), h("div", {}, h("h1", {}, title), h("p", {}, detail)));
 }
 
-function showServices({ protection = [], services = [], shares }) {
+function showServices({ protection = [], services = [], shares, started }) {
   const serviceOf = (p) => services.find((s) => s.name === p.service);
   function name(p) {
     const s = serviceOf(p);
@@ -128,7 +128,8 @@ function showServices({ protection = [], services = [], shares }) {
     const s = serviceOf(p);
     if (!s || p.server.survives === "unknown") return "–";
     const saved = s.legs === 1 && `${counted(s.saved_requests, "request")} saved`;
-    return [h("p", {}, counted(s.connections, "connection")), remark(saved), remark(`${counted(s.failed_connections, "connection")} failed`)];
+    const failed = `${counted(s.failed_connections, "connection")} failed`;
+    return [h("p", {}, counted(s.connections, "connection")), ...[saved, failed, `since ${clock(started)}`].map(remark)];
   }
   show("#services > div", table(protection, (p) => p.service, [
     ["Service", "", name],
@@ -165,11 +166,12 @@ function showGateways({ gateways = [], shares = [], node }) {
 const serverTones = { up: "good", down: "bad", stale: "bad", diverged: "warning" };
 
 // showServers shows a row for each server, with the sums of its services. It names them at each state that they find.
-function showServers({ servers = [] }) {
+function showServers({ servers = [], started }) {
   const address = (s) => s.host_name ?? s.address;
   const state = (same) => statement(serverTones[same[0].state] ?? "neutral",
     [same[0].state, h("small", {}, ` for ${same.map((s) => s.service).join(", ")}`)], remark(same[0].reason));
   const keyOf = (s) => `${s.name} ${address(s)}`;
+  show("#counted", `saved and failed since ${clock(started)}`);
   show("#servers > div", !servers.length ? nothing("This node checks no servers.") : table(groups(servers, keyOf), ([s]) => keyOf(s), [
     ["Server", "", ([s]) => [h("b", {}, s.name), " ", h("span", { class: "address" }, address(s))]],
     ["State", "state", (all) => groups(all, (s) => `${s.state} ${s.reason}`).map(state)],

@@ -1,0 +1,28 @@
+package configs
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestMistakesOfServers(t *testing.T) {
+	for servers, want := range map[string]string{
+		"{name: s1, address: 10.9.0.11, port: 81}": "",
+		"{name: s3, address: 10.9.0.11}":           "",
+		"{name: s1, address: 10.9.0.13}":           "server s1 is 10.9.0.11 in service web, but 10.9.0.13 in service b",
+		"{name: s3, address: 127.0.0.1}":           "server s3 has a loopback address",
+		"{name: s3, address: localhost}":           "server s3 has a loopback address",
+	} {
+		c := parse(t, svcWith("legs: 2")+"      - {name: b, ports: [81], legs: 1, servers: ["+servers+"]}\n")
+		if got := strings.Join(c.LikelyMistakes, "\n"); !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", servers, got, want)
+		}
+	}
+}
+
+func TestMQTTWithTwoLegs(t *testing.T) {
+	for keys, want := range map[string]bool{"legs: 1": false, "legs: 2": true, "stateful: true": true} {
+		c := parse(t, atPorts("1")+"      - {name: b, ports: [1883], "+keys+", "+two+"}\n")
+		equal(t, keys, strings.Contains(strings.Join(c.Warnings, "\n"), "last wills"), want)
+	}
+}

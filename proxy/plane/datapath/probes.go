@@ -1,0 +1,108 @@
+package datapath
+
+import (
+	"net/netip"
+	"sync"
+	"time"
+
+	"sttcp/proxy/types/conn"
+)
+
+// A firewall forgets an idle leg without telling anybody, and that leg could then not replace the other leg. So Maintain probes
+// idle legs, which also keeps the firewall's state alive. A leg that does not answer is no protection. It stays nevertheless,
+// because only its cable may be out.
+
+const (
+	// probeIdleAfter is the longest silence of a server before its leg is probed. The shortest usual idle timeout of a firewall or
+	// a cloud's NAT is four minutes.
+	probeIdleAfter = 3 * time.Minute
+	// The pause between two unanswered probes of a leg doubles between these limits. Linux answers only one probe in 500 ms.
+	firstProbePause, lastProbePause = 520 * time.Millisecond, time.Minute
+	// idleProbes is the number of unanswered probes at which a leg is silent.
+	idleProbes = uint8(planeConstantC_IDLE_PROBES)
+)
+
+// idleProbe plans the next probe of leg l, whose server has been silent. interval is the service's time between two probes.
+func (e *planeEntry) idleProbe(l int, interval time.Duration, now int64) planned {
+	leg := &e.Conn.Leg[l]
+	switch {
+	case !e.HasLeg(l), !e.Conn.Phase.IsOpen(), e.Conn.Phase == conn.PhaseParked:
+		return planned{}
+	case leg.Close != conn.CloseNone:
+		return planned{} // the server may have discarded its socket, and a RST could cost the client its unread data
+	case e.Conn.HasShrunkWindow():
+		return planned{}
+	case leg.IdleProbes == 0:
+		return planned{conn.CommandProbeLeg, interval - conn.Elapsed(now, leg.ReceivedAt)}
+	}
+	const doublings = 7 // they reach lastProbePause
+	pause := min(firstProbePause<<min(leg.IdleProbes-1, doublings), lastProbePause, interval)
+	return planned{conn.CommandProbeLeg, pause - conn.Elapsed(now, leg.ProbedAt)}
+}
+
+// ignoresProbes reports whether the server of leg l is silent, like ignores_probes in conn.h.
+func ignoresProbes(c *conn.RawConn, l int) bool {
+	return c.HasLeg(l) && c.Leg[l].IdleProbes >= idleProbes
+}
+
+// isSilent returns the value of conn.Leg.IsSilent. A stand-in always answers, so the worker's connection to the server counts.
+func (t *table) isSilent(e *planeEntry, l int) bool {
+	if e.Termination == conn.TerminationStandIns {
+		return t.silentDirect.has(directLegOf(e, l))
+	}
+	return ignoresProbes(&e.Conn, l)
+}
+
+// directLeg names the direct connections that the worker has opened to a server for a client.
+type directLeg struct {
+	client netip.AddrPort
+	server uint16
+}
+
+func directLegOf(e *planeEntry, l int) directLeg {
+	client, _ := e.CallerAddrs()
+	return directLeg{client, e.Server[l]}
+}
+
+// silentDirect is the set of the direct connections whose servers ignore probes. The zero value is empty.
+type silentDirect struct {
+	mu     sync.Mutex
+	bySlot map[uint32]directLeg
+	counts map[directLeg]int
+}
+
+func (s *silentDirect) has(leg directLeg) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.counts[leg] > 0
+}
+
+// update records the entry of a slot, and reports whether the set has changed.
+func (s *silentDirect) update(slot uint32, e *planeEntry) (hasChanged bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	former, wasSilent := s.bySlot[slot]
+	if wasSilent {
+		delete(s.bySlot, slot)
+		s.counts[former]--
+		if s.counts[former] == 0 {
+			delete(s.counts, former)
+		}
+	}
+	primary := int(e.Conn.Primary & 1)
+	isSilent := e.IsDirect() && e.isEstablished() && ignoresProbes(&e.Conn, primary)
+	if isSilent {
+		s.add(slot, directLegOf(e, primary))
+	}
+	return isSilent != wasSilent
+}
+
+// add enters a slot. The caller holds mu.
+func (s *silentDirect) add(slot uint32, leg directLeg) {
+	if s.bySlot == nil {
+		s.bySlot = map[uint32]directLeg{}
+		s.counts = map[directLeg]int{}
+	}
+	s.bySlot[slot] = leg
+	s.counts[leg]++
+}

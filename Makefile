@@ -67,7 +67,7 @@ image: ## builds the container image
 check: vet ## runs the linters and the tests that need no root
 	$(GO) test -short -vet=off ./...
 
-demo: machine build ## breaks servers and gateways under open connections, in a minute (root)
+demo: machine ## breaks servers and gateways under open connections, in a minute (root)
 	$(INSTALL) $(DEMO_PACKAGES)
 	$(GO) build -o bin/demo ./e2e/demo
 	@STTCP_BIN=$(CURDIR)/$(BIN) bin/demo
@@ -82,7 +82,7 @@ vet:
 	$(COMPILE) vet ./...
 	$(COMPILE) tool staticcheck ./...
 
-# golangci-lint takes minutes to compile, so `make check` and `make test` only run vet.
+# golangci-lint takes minutes to compile, so `make check` only runs vet.
 GOLANGCI_LINT := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 C_FILES = $(shell git ls-files '*.c' '*.h')
 lint:

@@ -15,15 +15,18 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix: {debian: [bookworm, trixie]}
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0, persist-credentials: false}
-      # Debian 12 has the clang that `make test-generated` needs. The tests create namespaces and load eBPF programs.
+      # Only Debian 12 has the clang that `make test-generated` needs. The tests create namespaces and load eBPF programs.
       - name: Run .ci/run in a Debian container
         run: |
           docker run --rm --init --privileged --env CI \
             --volume "$PWD:/src" --workdir /src --volume /lib/modules:/lib/modules:ro \
-            golang:1.26-bookworm sh -c 'git config --global safe.directory /src && .ci/run'
+            golang:1.26-${{ matrix.debian }} sh -c 'git config --global safe.directory /src && .ci/run'
 
   release:
     if: github.ref_type == 'tag'

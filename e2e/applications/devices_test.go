@@ -6,24 +6,15 @@ var deviceRows = []row{
 	{
 		name: "MQTT", server: "Mosquitto", client: "Paho",
 		use:  "A publisher sends numbered readings with QoS 1. A subscriber on another connection must get each one once, and in order.",
-		note: "no subscribers of `$SYS`",
-		limits: "Each broker has its own statistics in `$SYS`, and its own timers for keep-alives and for the expiry of " +
-			"messages. If a subscriber sees such a difference, the gateway no longer fails over to the backup. A packet without " +
-			"a response, such as a message with QoS 0 or a subscriber's acknowledgement, delays all clients for " +
-			"`serialize_timeout`. For a busy broker use `legs: 1` with one broker as `backup: true`, and let clients " +
-			"reconnect.\n\nThe gateway does not parse MQTT. So it cannot add a restarted broker to open connections, and `sttcp " +
-			"server ready` closes them. If you use retained messages or persistent sessions, copy `mosquitto.db` while `sttcp " +
-			"service freeze` holds the requests; the test has none. The freeze needs `--yes`, because a subscriber's " +
-			"acknowledgement looks like a request without a response.",
+		note: "one leg",
+		limits: "Two legs do not work. Each broker sends last wills, and ends sessions and messages, by its own timers, so a " +
+			"pause of a few seconds makes two brokers differ. Retained messages and persistent sessions exist only at the " +
+			"broker that got them.",
 		config:   "applications/mqtt.yaml",
 		settings: "listener 1883\nallow_anonymous true", settingsIn: "`mosquitto.conf`",
-		killed: survives, serviced: reconnect, gatewayLost: survives,
-		shared: sharing{
-			script: "shared.py mqtt",
-			use:    "The clients publish to one topic with QoS 1. A subscriber with QoS 0 must get each publisher's readings in order.",
-		},
+		killed: reconnect, serviced: reconnect, gatewayLost: survives,
 		script: "readings.py",
-		start:  startMosquitto, service: serviceStateful(restoreMosquitto),
+		start:  startMosquitto, service: serviceAtOnce,
 	},
 	{
 		name: "Modbus TCP", server: "pymodbus", client: "pymodbus",
@@ -47,7 +38,8 @@ var deviceRows = []row{
 		use:  "The client sends laboratory results over MLLP, and checks that each acknowledgement names its message.",
 		note: "both receivers get each message",
 		limits: "Both receivers get every message. If they write to one database, it must ignore a control id (MSH-10) that " +
-			"it already has; otherwise use `legs: 1`. A receiver does not get the messages that were sent while it was out. The " +
+			"it already has; otherwise use `legs: 1`. A receiver does not get the messages that were sent while it was out, and " +
+			"[the status says so](reference/two-legs.md#missed-requests). The " +
 			"gateway cannot add a restarted receiver to a connection that has used batches, MLLP release 2, or two " +
 			"acknowledgements for one message.",
 		config: "applications/hl7.yaml",
@@ -64,11 +56,6 @@ func startPython(script string) func(*trial, *lab.Host) {
 
 func startMosquitto(t *trial, h *lab.Host) {
 	t.startScript(h, t.port(), `printf 'user root\n%s\n' "$SETTINGS" >mosquitto.conf; exec mosquitto -c mosquitto.conf`)
-}
-
-func restoreMosquitto(t *trial, server, _ *lab.Host, _ func()) {
-	startMosquitto(t, server)
-	t.sttcp("service", "freeze", t.service.Name, "--yes", "--timeout=3s") // see the row's limits
 }
 
 func restoreModbus(t *trial, server, other *lab.Host, freeze func()) {

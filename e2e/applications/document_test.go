@@ -36,10 +36,10 @@ func TestDocumentOfTry(t *testing.T) {
 	table := programsHeader
 	for _, p := range programs {
 		killed := untried
-		if p.verdict.promisesFailover() {
+		if p.verdict == works {
 			killed = survives
-		} else if p.doubtsAreHarmless {
-			killed = survives + " with the suggested masks"
+		} else if p.isHarmless {
+			killed = survives + " with the keys in the comments"
 		}
 		table += fmt.Sprintf("| %s | %s | %s | %s | %s |\n", p.name, p.row.client, p.verdict, p.why, killed)
 	}

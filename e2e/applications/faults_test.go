@@ -98,6 +98,13 @@ func serviceStateless(t *trial, server, _ *lab.Host) {
 	t.sttcp("server", "ready", t.nameOf(server), commandTimeout)
 }
 
+// serviceAtOnce services a server whose clients never leave by themselves.
+func serviceAtOnce(t *trial, server, _ *lab.Host) {
+	t.sttcp("server", "maint", t.nameOf(server), "--yes")
+	t.restart(server)
+	t.sttcp("server", "ready", t.nameOf(server), commandTimeout)
+}
+
 // drain waits until no connection needs a server. If the row says that the wait for a connection's last server
 // is in vain, the operator ends it.
 func (t *trial) drain(server *lab.Host) {

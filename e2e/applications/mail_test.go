@@ -37,7 +37,7 @@ var mailRows = []row{
 		killed: survives, serviced: survives, gatewayLost: reconnect,
 		script:  "mails.py starttls",
 		prepare: createMailCertificates,
-		start:   func(t *trial, h *lab.Host) { t.startScript(h, 25, `. "$TESTDATA/postfix.sh"`) },
+		start:   startUnpacked("postfix.sh"),
 	},
 	{
 		name: "IMAP", server: "Dovecot", client: "Python's imaplib",

@@ -8,15 +8,15 @@ import (
 type program struct {
 	name string
 	port uint16
-	row  row // only its fields client, script, settings, prepare and start are used
+	row  row // only its fields about the client and the servers' start are used
 	// earlierUse is a shell script by which s2 has served a client that s1 has not.
 	earlierUse string
 
 	verdict verdict
 	says    string // words that the verdict's reasons or the service must contain
 	why     string // for the table, in Markdown
-	// doubtsAreHarmless: after the verdict "unsure", the operator enables the keys that the service has in comments.
-	doubtsAreHarmless bool
+	// isHarmless: after a verdict that leaves the decision open, the operator enables the keys that the service has in comments.
+	isHarmless bool
 
 	inMakeTest bool // the row is quick, and TEST_PACKAGES of e2e/tests.mk has its programs
 }
@@ -30,7 +30,7 @@ var programs = []program{
 	},
 	{
 		name: "Dovecot POP3 with UIDL", port: 110, row: pop3.withScript("pop3.py uidl"),
-		verdict: cannotWork, says: "make them equal",
+		verdict: unsure, says: "make them equal",
 		why: "Each server has given the mails its own ids.",
 	},
 	{
@@ -40,8 +40,14 @@ var programs = []program{
 	},
 	{
 		name: "Postfix", port: 25, row: rowNamed("SMTP with STARTTLS").withScript("mails.py"),
-		verdict: works, says: "protocol: smtp",
-		why: "`protocol: smtp` ignores host names and queue ids.",
+		verdict: unsure, says: "accepted a mail", isHarmless: true,
+		why: "Both servers accept each mail. `protocol: smtp` ignores host names and queue ids.",
+	},
+	{
+		name: "Exim as a relay", port: 25,
+		row:     row{client: "Python's smtplib", script: "relay.py", start: startUnpacked("exim.sh")},
+		verdict: unsure, says: "deliver it twice",
+		why: "The responses are equal, but the recipient gets each mail twice. Use one leg.",
 	},
 	{
 		name: "Postfix with STARTTLS", port: 25, row: rowNamed("SMTP with STARTTLS"),
@@ -51,13 +57,13 @@ var programs = []program{
 	{
 		name: "ngIRCd", port: 6667,
 		row:     row{client: "Python's irc", script: "chat.py", start: startInstalled("exec ngircd --nodaemon")},
-		verdict: worksWithMasks, says: "has been started",
-		why: "The greeting has the server's starting time, and a count of connections.",
+		verdict: unsure, isHarmless: true, says: "has been started",
+		why: "The greeting has the server's starting time, and a count of connections, which a request contains by chance.",
 	},
 	{
 		name: "Munin", port: 4949, inMakeTest: true,
 		row:     row{client: "a script with munin-update's commands", script: "munin.py", start: startInstalled(`. "$TESTDATA/munin.sh"`)},
-		verdict: worksWithMasks, says: ".value",
+		verdict: needsMasks, isHarmless: true, says: ".value",
 		why: "The host name and the measured values differ.",
 	},
 	{
@@ -67,24 +73,24 @@ var programs = []program{
 	},
 	{
 		name: "CUPS with unequal job numbers", port: 631, row: cups, earlierUse: "echo letter | lp -h 127.0.0.1 -d office",
-		verdict: cannotWork, says: "responded differently",
+		verdict: unsure, says: "no narrow mask",
 		why: "The client sends its job's number back, which means another job to the backup.",
 	},
 	{
 		name: "NATS", port: 4222,
 		row:     row{client: "nats.c", script: "subjects.py", start: startInstalled("exec nats-server")},
-		verdict: worksWithMasks, says: "server_id",
-		why: "The greeting has the server's random id, and the client's number.",
+		verdict: unsure, isHarmless: true, says: "server_id",
+		why: "The greeting has the server's random id, and the client's number, which a request contains by chance.",
 	},
 	{
 		name: "QuickFIX", port: 9876,
 		row:     row{client: "QuickFIX", script: "trader.py", prepare: compileFIX, start: startInstalled(`. "$TESTDATA/fix.sh"`)},
-		verdict: unsure, says: "checksum", doubtsAreHarmless: true,
+		verdict: unsure, says: "checksum", isHarmless: true,
 		why: "Times differ, and so does the checksum, which could as well be an id.",
 	},
 	{
 		name: "RabbitMQ", port: 5672, row: rabbitMQ,
-		verdict: worksWithMasks, says: "masked>s1",
+		verdict: needsMasks, isHarmless: true, says: "rabbit@",
 		why: "The greeting has the host name. With names of different lengths, the verdict is \"unsure\".",
 	},
 	{
@@ -94,7 +100,8 @@ var programs = []program{
 	},
 	{
 		name: "Mosquitto", port: 1883, row: rowNamed("MQTT"),
-		verdict: works, why: equalResponses,
+		verdict: unsure, says: "last wills",
+		why: "Each broker sends last wills by its own timer. Use one leg.",
 	},
 	{
 		name: "beanstalkd", port: 11300, row: beanstalkd,
@@ -114,8 +121,8 @@ var programs = []program{
 	{
 		name: "memcached with compare-and-swap", port: 11211, row: memcached.withScript("memcache.py cas"),
 		earlierUse: `printf 'set x 0 0 1\r\nx\r\nquit\r\n' | socat -t 60 - TCP:127.0.0.1:11211,shut-none`,
-		verdict:    cannotWork, says: "responded differently",
-		why: "The servers' version counters differ, so the backup refuses the swap.",
+		verdict:    unsure, says: "a later request contains it",
+		why: "The client sends the first server's version counter back, so the backup refuses the swap.",
 	},
 	{
 		name: "Redis", port: 6379, row: rowNamed("Redis, replicated").withStart(startRedis),
@@ -133,6 +140,27 @@ var programs = []program{
 		row:     row{client: "PyMySQL", script: "sums.py pymysql shop", start: startInstalled(`. "$TESTDATA/mariadb.sh"`)},
 		verdict: cannotWork, says: "challenge",
 		why: "The login answers a random challenge of the first server.",
+	},
+	{
+		name: "dictd", port: 2628,
+		row:     row{client: "a script with dict's commands", script: "words.py", start: startInstalled(`. "$TESTDATA/dictd.sh"`)},
+		verdict: needsMasks, isHarmless: true, says: "220 ",
+		why: "The greeting has the host name and an id.",
+	},
+	{
+		name: "spamd", port: 783,
+		row: row{
+			client: "a script with spamc's request", script: "spam.py", hasOneRequest: true, start: startInstalled(`. "$TESTDATA/spamd.sh"`),
+		},
+		earlierUse: `printf 'PING SPAMC/1.5\r\n\r\n' | socat -t 60 - TCP:127.0.0.1:783`, // it listens long before it responds
+		verdict:    needsMasks, isHarmless: true, says: "masked>",
+		why: "The header that spamd adds to a mail has the host name.",
+	},
+	{
+		name: "rsyslog", port: 514,
+		row:     row{client: "Python's logging", script: "messages.py", start: startInstalled(`. "$TESTDATA/rsyslog.sh"`)},
+		verdict: works, says: "without responses",
+		why: "The servers never respond. Both store each message.",
 	},
 	{
 		name: "OpenLDAP", port: 389,
@@ -205,6 +233,11 @@ func startInstalled(script string) func(*trial, *lab.Host) {
 	return func(t *trial, h *lab.Host) {
 		t.startScript(h, t.port(), `. "$TESTDATA/unpacked.sh"; use_own_files; `+script)
 	}
+}
+
+// startUnpacked returns a row's start for a script in testdata that calls use_unpacked.
+func startUnpacked(script string) func(*trial, *lab.Host) {
+	return func(t *trial, h *lab.Host) { t.startScript(h, t.port(), `. "$TESTDATA"/`+script) }
 }
 
 func compileFIX(t *trial) {

@@ -45,10 +45,11 @@ type row struct {
 
 	shared sharing // each stateful row with two legs has it
 
-	script     string   // the client in testdata, and its arguments; see testdata/trial.py
-	inMakeTest bool     // the trials are quick, and TEST_PACKAGES of e2e/tests.mk has their programs
-	replicated bool     // s2 begins as a replica, which does not pass its health check
-	hosts      []string // further standard hosts, such as that of a shared database
+	script        string   // the client in testdata, and its arguments; see testdata/trial.py
+	inMakeTest    bool     // the trials are quick, and TEST_PACKAGES of e2e/tests.mk has their programs
+	hasOneRequest bool     // the server closes the connection in the client's last step
+	replicated    bool     // s2 begins as a replica, which does not pass its health check
+	hosts         []string // further standard hosts, such as that of a shared database
 
 	// browse does a step of a client that is a browser, and replaces script. The steps count from 1.
 	browse func(t *trial, b *rig.Browser, step int) error

@@ -44,13 +44,16 @@ func (s sharing) text() string {
 	return s.use + " For such clients, add `" + strings.Join(s.keys, "` and `") + "` to the service."
 }
 
-// TestSerializedCounts looks for rare mistakes in the order, also while one server gets its requests late or twice.
+// TestSerializedCounts looks for rare mistakes in the order, also while one server gets its requests late or twice. The
+// gateway has no framing for MQTT, and these clients have no last wills and never send ahead.
 func TestSerializedCounts(t *testing.T) {
 	if !labtest.Full() {
 		t.Skip("needs STTCP_FULL=1")
 	}
+	broker := rowNamed("MQTT")
+	broker.config, broker.shared = "../../e2e/applications/testdata/serialized.yaml", sharing{script: "shared.py mqtt"}
 	try := func(test *testing.T, path lab.Path, count int) {
-		t := newTrial(test, rowNamed("MQTT"), sharedData)
+		t := newTrial(test, broker, sharedData)
 		t.Must(t.s2.SetPath(path))
 		begin := time.Now()
 		makeRequests(t, count)

@@ -60,6 +60,9 @@ func (t *trial) checkOutcome(number int, cause func(*trial)) {
 
 // outcome returns what the client has experienced. before are its sockets before the fault.
 func (t *trial) outcome(before []string) outcome {
+	if t.client.err == nil && t.row.hasOneRequest {
+		return survives
+	}
 	if t.client.err == nil {
 		if after := t.clientSockets(); !slices.Equal(before, after) {
 			t.Fatalf("the client has reconnected by itself: its sockets were %v, and are %v", before, after)

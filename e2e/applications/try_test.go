@@ -21,21 +21,20 @@ import (
 type verdict string
 
 const (
-	works          verdict = "two legs work"
-	worksWithMasks verdict = "two legs work with masks"
-	unsure         verdict = "unsure"
-	cannotWork     verdict = "two legs cannot work"
-	mustTerminate  verdict = "the gateway must terminate"
+	works         verdict = "two legs work"
+	needsMasks    verdict = "masks would make the responses equal"
+	unsure        verdict = "unsure"
+	cannotWork    verdict = "two legs cannot work"
+	mustTerminate verdict = "the gateway must terminate"
 )
 
-func (v verdict) promisesFailover() bool { return v == works || v == worksWithMasks }
-
 // report matches the end of the output of `sttcp try`. It captures the verdict, its reasons, and the service.
-var report = regexp.MustCompile(`(?ms)^Verdict: (` + string(worksWithMasks+"|"+works+"|"+unsure+"|"+cannotWork+"|"+mustTerminate) +
+var report = regexp.MustCompile(`(?ms)^Verdict: (` + string(needsMasks+"|"+works+"|"+unsure+"|"+cannotWork+"|"+mustTerminate) +
 	`)(.*?)^(      - name: .*)`)
 
-// caution matches what an operator deletes from the service of the verdict "unsure" to get two legs, and captures an indentation.
-var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|, backup: true|^( +)# `)
+// caution matches what an operator deletes from the service to get two legs after a verdict that leaves the decision open. It captures
+// what remains of a line.
+var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|, backup: true|^( +# (?:# )?One .*)|^( +)# `)
 
 // virtualIP is what precedes a service in a configuration.
 const virtualIP = `virtual_ips:
@@ -44,8 +43,8 @@ const virtualIP = `virtual_ips:
     services:
 `
 
-// TestTry runs `sttcp try` once for each program, with two users. If the verdict is that two legs work, a third user must survive
-// the loss of the primary behind a gateway that has the printed service.
+// TestTry runs `sttcp try` once for each program, with two users. If two legs work, or if the row says that the doubts are
+// harmless, a third user must survive the loss of the primary behind a gateway that has the printed service.
 func TestTry(test *testing.T) {
 	for _, p := range programs {
 		if !p.inMakeTest && !allRowsRun() {
@@ -59,12 +58,12 @@ func TestTry(test *testing.T) {
 			if got != p.verdict || !strings.Contains(unwrapped, p.says) {
 				t.Errorf("the verdict is %q, but the row says %q with the words %q", got, p.verdict, p.says)
 			}
-			if p.doubtsAreHarmless {
-				service = caution.ReplaceAllString(service, "$1")
+			if p.isHarmless {
+				service = caution.ReplaceAllString(service, "$1$2")
 			}
 			config := virtualIP + service
 			t.service = parseService(test, "the printed service", "node: {name: g1}\n"+config)
-			if got.promisesFailover() || p.doubtsAreHarmless {
+			if got == works || p.isHarmless {
 				t.Must(t.Start(t.Ctx, rig.Config{Extra: withKeys(config, rig.PatientKeys(service))}))
 				t.checkOutcome(3, killServer)
 			}
@@ -108,7 +107,7 @@ func (t *trial) tryWithTwoUsers() (v verdict, reasons, service string) {
 		t.Fatalf("sttcp try has printed no verdict with a service (error: %v)", exit)
 	}
 	v = verdict(parts[1])
-	if hasSucceeded := exit == nil; hasSucceeded != v.promisesFailover() {
+	if hasSucceeded := exit == nil; hasSucceeded != (v == works) {
 		t.Errorf("the verdict is %q, but the command's error is %v", v, exit)
 	}
 	return v, parts[2], parts[3]

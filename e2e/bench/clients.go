@@ -17,8 +17,9 @@ import (
 // wrkTime is the length of one run of wrk for a figure.
 const wrkTime = 2 * time.Second
 
-// The paths of the small file.
+// The paths of the files that wrk requests.
 const (
+	bulkPath    = "/bulk"
 	smallPath   = "/small"
 	unsizedPath = "/unsized" // the response has no length, and ends with the connection
 )

@@ -55,9 +55,11 @@ func childrenTime() time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
+// tick is the unit of /proc/stat.
+const tick = 10 * time.Millisecond
+
 // machineTime returns the time for which all processors together have worked, see proc_stat(5).
 func machineTime() (time.Duration, error) {
-	const tick = 10 * time.Millisecond
 	stat, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return 0, err

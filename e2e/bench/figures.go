@@ -37,11 +37,11 @@ func (f figure) measureOn(ctx context.Context, w way, client *lab.Host) ([]float
 	return values, nil
 }
 
-// measurement runs once, and returns the figure's value, followed by the CPU times that details names, if it measures them.
+// measurement runs once, and returns the figure's value, followed by the values of its further rows, if it measures them.
 type measurement func(context.Context, target) ([]float64, error)
 
-// details are the names of the further rows of a figure: the processor time for each request or MB, see cost.
-var details = []string{"us of the proxy's processes", "us of all programs", "us of the machine"}
+// rateDetails are the names of the further rows of a rate: the processor time for each request or MB, see cost.
+var rateDetails = []string{"us of the proxy's processes", "us of all programs", "us of the machine"}
 
 var shortConnections = []string{"-c16", "-H", "Connection: close"}
 
@@ -82,7 +82,7 @@ func (got results) add(w way, f figure, values []float64) {
 
 // compare measures all figures, and prints the medians with their ratios to HAProxy's. Without HAProxy, the first way takes
 // its place. The distant figures come last, because they change the hosts' congestion control.
-func compare(ctx context.Context, l *lab.Lab, runs int) error {
+func compare(ctx context.Context, l *lab.Lab, runs int, details []string) error {
 	got := results{}
 	if err := got.measureNear(ctx, l, runs); err != nil {
 		return err

@@ -57,5 +57,7 @@ func startClusters(ctx context.Context, l *lab.Lab, former string) error {
 
 func (w way) startCluster(ctx context.Context, l *lab.Lab, program string) error {
 	scene := rig.Scene{Lab: l}
-	return scene.Start(ctx, rig.Config{VIP: w.addr, Voters: []string{w.host, w.peer}, Services: w.services(), Program: program})
+	return scene.Start(ctx, rig.Config{
+		VIP: w.addr, Voters: []string{w.host, w.peer}, Services: w.services(), Program: program, Extra: noConnectionLog,
+	})
 }

@@ -68,7 +68,7 @@ func compareRedis(ctx context.Context, runs int, other string) (err error) {
 	if err := startFormer(ctx, l, other); err != nil {
 		return err
 	}
-	if err := compare(ctx, l, runs); err != nil {
+	if err := compare(ctx, l, runs, rateDetails); err != nil {
 		return err
 	}
 	st, err := scene.Gateway.Admin.Status(ctx)

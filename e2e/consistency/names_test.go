@@ -81,18 +81,13 @@ func (s *sameNames) use(db database, client int, unique string) error {
 	s.mu.Lock()
 	s.journal = append(s.journal, unique)
 	s.mu.Unlock()
-	if err := f.rename(name("from"), name("to")); err != nil && !hasLostRace(err) {
+	if err := f.rename(name("from"), name("to")); err != nil && !isMissingFile(err) {
 		return err
 	}
-	if _, err := f.command("DELE " + name("delete")); err != nil && !hasLostRace(err) {
+	if _, err := f.command("DELE " + name("delete")); err != nil && !isMissingFile(err) {
 		return err
 	}
 	return s.folder.use(db, client, unique)
-}
-
-// hasLostRace reports whether another client has removed the file, or is still uploading it because a server has fallen silent.
-func hasLostRace(err error) bool {
-	return isMissingFile(err) || strings.Contains(err.Error(), " 450 Another command is using ")
 }
 
 func (s *sameNames) check(o *operator) error {

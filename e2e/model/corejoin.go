@@ -47,7 +47,7 @@ func tapOf(c *coreConn, s *step, payload []byte) (tap conn.Tap, isUrgent, exists
 
 // entryOf returns a connection's entry in the table. The ID and the port of a server are the number of its leg.
 func entryOf(c *coreConn) *conn.RawEntry {
-	e := conn.RawEntry{Conn: *(*conn.RawConn)(unsafe.Pointer(c)), Server: [2]uint16{leg0, leg1}}
+	e := conn.RawEntry{Conn: *rawConn(c), Server: [2]uint16{leg0, leg1}}
 	e.End[leg1].To.Dport = conn.BigEndian(leg1)
 	return &e
 }

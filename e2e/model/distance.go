@@ -69,7 +69,12 @@ func (t *tcp) isAwaited(sent block) bool {
 func (t *tcp) checkRoundTrip(p *packet) {
 	w := t.world
 	check := func(source string, sample int64) {
-		if sample < w.roundTrip()-clockError {
+		echoesSYNACK := t.node != clientEnd && p.tsecr == t.synACKs.left
+		switch {
+		case sample >= w.roundTrip()-clockError:
+		case echoesSYNACK && w.facts.rebootedInHandshake[t.node]:
+			w.facts.hadShortSample = true
+		default:
 			w.violated("P6: end %d measures %d ms by %s, on a path of %d ms", t.node, sample, source, w.roundTrip())
 		}
 	}

@@ -48,26 +48,24 @@ func TestFINOfOneServerAfterResponse(t *testing.T) {
 	}
 }
 
-// The backup closes while its port stays open, as when the process of one session dies. The primary owes the client nothing,
-// so it must stay. See backup_owes_fin(), has_said_goodbye() and must_leave().
+// The backup closes while its port stays open, as when the process of one session dies. The client's side is open, so the
+// primary must stay. See primary_owes_fin(), has_said_goodbye() and must_leave().
 func TestFINOfBackupSparesPrimary(t *testing.T) {
 	for name, tc := range map[string]struct {
 		isStateful, isDrained bool
-		clientFlags           uint8
 		response, goodbye     uint32 // lengths
 	}{
 		"with a goodbye":                         {response: 5, goodbye: 12},
 		"with a goodbye, stateful":               {response: 5, goodbye: 12, isStateful: true},
 		"with a goodbye, drained":                {response: 5, goodbye: 12, isDrained: true},
 		"after a message that needs no response": {},
-		"after the client's FIN":                 {clientFlags: flagFIN},
 		"stateful":                               {isStateful: true},
 		"the primary is drained":                 {isDrained: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDrill(t, tc.isStateful)
 			d.wait(1000)
-			d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, length: 5, flags: flagACK | tc.clientFlags, window: openWindow})
+			d.receive(clientEnd, segment{seq: drillFirst + d.asked, ack: drillFirst, length: 5, flags: flagACK, window: openWindow})
 			d.asked = uint32(d.conn.client.snd_nxt) - drillFirst
 			d.answer(leg0, 0, tc.response, 0)
 			d.answer(leg1, 0, tc.response, 0)

@@ -85,7 +85,7 @@ func (t *tcp) negotiate(p *packet) {
 	t.peerMSS = min(t.peerMSS, t.mss)
 	if t.timestamps {
 		t.peerMSS -= 12
-		t.tsRecent = p.tsval
+		t.recordTimestamp(p)
 	}
 	t.window, t.windowSeq, t.maxWindow = uint32(p.window), p.seq, uint32(p.window)
 }
@@ -168,7 +168,7 @@ func (t *tcp) renews(p *packet) bool {
 // acceptable checks timestamps, sequence numbers, RST and SYN (RFC 9293, 3.10.7.4; RFC 5961). It also handles a RST.
 func (t *tcp) acceptable(p *packet) bool {
 	stamped := t.timestamps && p.options&optTimestamps != 0
-	if stamped && p.flags&flagRST == 0 && int32(t.tsRecent-p.tsval) > 1 && !t.disordered(p) {
+	if stamped && t.trustsTimestamp() && p.flags&flagRST == 0 && int32(t.tsRecent-p.tsval) > 1 && !t.disordered(p) {
 		t.notAccepted(p)
 		return false
 	}
@@ -195,10 +195,19 @@ func (t *tcp) acceptable(p *packet) bool {
 		}
 		return false
 	}
-	if stamped && !conn.Before(t.wup, p.seq) && !conn.Before(p.tsval, t.tsRecent) {
-		t.tsRecent = p.tsval
+	if stamped && !conn.Before(t.wup, p.seq) && (!conn.Before(p.tsval, t.tsRecent) || !t.trustsTimestamp()) {
+		t.recordTimestamp(p)
 	}
 	return p.flags&flagACK != 0
+}
+
+func (t *tcp) recordTimestamp(p *packet) {
+	t.tsRecent, t.tsRecentAt = p.tsval, t.world.age.time+t.world.now
+}
+
+// trustsTimestamp reports whether the peer's last timestamp is recent enough for PAWS.
+func (t *tcp) trustsTimestamp() bool {
+	return t.world.age.time+t.world.now-t.tsRecentAt < t.world.timestampLife()
 }
 
 // disordered reports whether a packet is a reordered pure ACK, which Linux accepts in spite of PAWS.

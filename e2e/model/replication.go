@@ -37,6 +37,9 @@ type replication struct {
 	mayLackMask  bool  // and the first gateway's daemon may have outlived the pledge
 
 	requested *conn.Command // the confirmation that the gate waits for
+
+	held      []packet // the bytes that the standby keeps for a paused client
+	restoring timer
 }
 
 func (r *replication) start(w *world) {
@@ -88,6 +91,14 @@ func (r *replication) noteStep() {
 	}
 	if r.record != was && r.sending.due == 0 {
 		r.world.set(&r.sending, replicationTakes-1)
+	}
+}
+
+// flush sends a scheduled record at once, so that it lacks the later steps of the same millisecond.
+func (r *replication) flush() {
+	if r.sending.due != 0 {
+		r.sending.stop()
+		r.sendRecord()
 	}
 }
 
@@ -174,6 +185,41 @@ func (r *replication) takeOver() {
 	r.isDistrusted = !w.trustsBlindly && (!wasWatching || knownAt >= r.trustsUntil)
 	r.mayLackMask = w.masked && !hasDaemonEnded
 	r.applyDistrust()
+	r.keepHeld()
+}
+
+// keepHeld gives the standby the bytes that the store has for a client which has paused for a while, like addHeld in
+// proxy/plane/datapath.
+func (r *replication) keepHeld() {
+	w, first := r.world, r.world.plane
+	c := &first.conn
+	if !w.pause.has(w.now) || rawConn(c).HasRoom() {
+		return
+	}
+	for l := range uint8(2) {
+		from, to := uint32(c.sent.end), uint32(c.proof.stream[l].cursor)
+		if !conn.Before(from, to) {
+			continue
+		}
+		if data := first.Stored(&conn.View{Epoch: uint8(c.proof.epoch)}, int(l), from, to); data != nil {
+			header := segment{seq: from - uint32(c.leg[l].from_server.after), length: to - from, flags: flagACK}
+			r.held = append(r.held, packet{segment: header, data: data, from: l})
+		}
+	}
+	r.restoring.run = r.restoreHeld
+	w.set(&r.restoring, recheckEvery)
+}
+
+// restoreHeld passes the held bytes to the second gateway's data plane when that knows the connection's numbers.
+func (r *replication) restoreHeld() {
+	w, second := r.world, r.world.second
+	if !phaseOf(&second.conn).IsOpen() || conn.TakeoverState(second.conn.takeover) == conn.TakeoverEstimated {
+		w.set(&r.restoring, recheckEvery)
+		return
+	}
+	for i := range r.held {
+		second.decide(&r.held[i], originRestored)
+	}
 }
 
 func (r *replication) applyDistrust() {

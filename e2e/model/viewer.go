@@ -25,7 +25,8 @@ func newViewerSchedule(seed uint64, r *rand.Rand) schedule {
 	return s
 }
 
-// newPauseSchedule returns a schedule whose client stops reading for longer than any failover takes.
+// newPauseSchedule returns a schedule whose client stops reading for longer than any failover takes. If no server fails,
+// the gateway may die near the end of the pause.
 func newPauseSchedule(seed uint64) schedule {
 	r := rand.New(rand.NewPCG(seed, 6))
 	s := newViewerSchedule(seed, r)
@@ -42,6 +43,8 @@ func newPauseSchedule(seed uint64) schedule {
 	}
 	if backupIsLate := r.IntN(2) == 0; backupIsLate {
 		s.delay[s.primary^1] = 700
+	} else if s.plan == nil && s.faults[leg0].kind == healthy && s.faults[leg1].kind == healthy {
+		s.takeover = crashAt(s.pause.to - 2000)
 	}
 	return s
 }
@@ -73,7 +76,7 @@ func (w *world) watchPause() {
 		if w.client.una != w.client.end() {
 			w.violated("pause: the client's next request is not acknowledged")
 		}
-		if c := &w.plane.conn; hasLeg(c, leg0) && hasLeg(c, leg1) && !isProtected(c) {
+		if c := &w.serving().conn; hasLeg(c, leg0) && hasLeg(c, leg1) && !isProtected(c) {
 			w.violated("pause: the client is not protected")
 		}
 		wanted := w.client.rcv() + uint32(w.capacity[clientEnd]/2)

@@ -37,6 +37,9 @@ type world struct {
 	firewalls      [3]firewall.Conn
 	free           []*packet
 	facts          facts
+	wait           wait
+	gateWait       gateWait
+	age            age
 	sent           uint32 // see result
 	outcome        string // see nameOutcome
 	failure        error  // first violation
@@ -57,6 +60,9 @@ func newWorld(s schedule, way int) *world {
 	}
 	w.client = newClient(w)
 	w.servers = [2]*server{newServer(w, leg0), newServer(w, leg1)}
+	if s.aging != nil {
+		w.after(agingFrom, w.growOlder)
+	}
 	if way == viaPlane {
 		w.plane = newPlane(w)
 		w.keeper.start(w)
@@ -85,8 +91,14 @@ func newWorld(s schedule, way int) *world {
 	return w
 }
 
-// clock returns the timestamp clock of an endpoint or the data plane.
-func (w *world) clock(node uint8) uint32 { return w.clocks[node] + uint32(w.now) }
+// clock returns the timestamp clock of an endpoint.
+func (w *world) clock(node uint8) uint32 { return w.clocks[node] + w.age.ticks[node] + uint32(w.now) }
+
+// planeClock returns the data plane's clock at a time of the run. That clock often passes 2^32.
+func (w *world) planeClock(at int64) s64 { return s64(int64(w.clocks[clientEnd]) + w.age.time + at) }
+
+// timeOf is the reverse of planeClock.
+func (w *world) timeOf(at s64) int64 { return int64(at - w.planeClock(0)) }
 
 func (w *world) logf(format string, args ...any) {
 	if w.trace != nil {
@@ -133,6 +145,7 @@ func (w *world) run() {
 
 // handle advances the time to an event, and carries it out.
 func (w *world) handle(e event) {
+	w.noteWait(e.at)
 	if w.now = e.at; e.timer != nil {
 		w.expire(e.timer, e.at)
 	} else {
@@ -186,7 +199,7 @@ func (w *world) send(from uint8, s *segment, data []byte) {
 // travel sends a packet over the link between an end and the gateway.
 func (w *world) travel(p *packet, end uint8, direction int) {
 	if w.unreachable(end) || w.loss > 0 && w.lossy&(1<<end) != 0 && w.random.IntN(1000) < w.loss {
-		w.noteLoss(end)
+		w.noteLoss(p, end)
 		if w.trace != nil {
 			w.logf("%7d lost: %s", w.now, w.describe(p))
 		}
@@ -225,8 +238,11 @@ func (w *world) noteSent(p *packet) {
 
 // noteLoss records that the network has lost a packet. A packet that is lost because of its own server's fault does not
 // count.
-func (w *world) noteLoss(end uint8) {
-	w.facts.lostPacket = w.facts.lostPacket || w.away[end].has(w.now) || !w.unreachable(end)
+func (w *world) noteLoss(p *packet, end uint8) {
+	if w.away[end].has(w.now) || !w.unreachable(end) {
+		w.facts.lostPacket = true
+		w.noteLostPacket(p)
+	}
 }
 
 func (w *world) arrive(p *packet) {
@@ -236,7 +252,7 @@ func (w *world) arrive(p *packet) {
 	}
 	switch {
 	case w.unreachable(link):
-		w.noteLoss(link)
+		w.noteLoss(p, link)
 	case p.to == clientEnd:
 		w.client.receive(p)
 	case p.to != gatewayEnd:
@@ -244,6 +260,8 @@ func (w *world) arrive(p *packet) {
 	case w.plane != nil:
 		if g := w.gateway(p.from); g != nil {
 			g.packet(p)
+		} else if w.firewalled&(1<<p.from) != 0 { // the firewall has seen a RST, and lets no probe fetch it again
+			w.noteLostPacket(p)
 		}
 	default:
 		w.forward(p)

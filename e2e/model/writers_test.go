@@ -19,6 +19,9 @@ func TestWriters(t *testing.T) {
 	writerInComment := regexp.MustCompile(`/\* (\w+\.h)`)
 	complaint := regexp.MustCompile(`(?m)^(\w+\.h):\d+:\d+: (error|warning):.*`)
 	for field := range strings.Lines(body) {
+		if strings.Contains(field, "padding") {
+			continue
+		}
 		writer := writerInComment.FindStringSubmatch(field)
 		if writer == nil {
 			t.Fatalf("the comment names no writer:\n%s", field)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/lab/vm"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
@@ -53,9 +54,11 @@ func TestCards(t *testing.T) {
 	if len(kernels) == 0 {
 		t.Skip("the test needs virtual machines: `make test-cards`")
 	}
+	program, err := rig.Program()
+	labtest.Must(t, err)
 	for _, kernel := range kernels {
 		t.Run(kernel, func(t *testing.T) {
-			s := boot(t, kernel)
+			s := boot(t, kernel, program, uplinks...)
 			for _, u := range uplinks {
 				s.run(u.name, func(s *scene) { s.testUplink(u) })
 			}

@@ -26,8 +26,8 @@ type scene struct {
 	site    rig.Site
 }
 
-// boot starts the servers, and a machine with the cards of all uplinks.
-func boot(t *testing.T, kernel string) *scene {
+// boot starts the servers, and a machine with the cards of some uplinks. program is the path of the gateway for that machine.
+func boot(t *testing.T, kernel, program string, uplinks ...uplink) *scene {
 	s := &scene{World: *world.New(t, lab.Options{}, "g2")}
 	s.T = labtest.Limit(t, 10*world.Patience)
 	s.site = s.NewSite("site")
@@ -38,20 +38,19 @@ func boot(t *testing.T, kernel string) *scene {
 	s.Serve(startServers)
 
 	g1 := s.Lab.Host("g1")
-	program, err := rig.Program()
-	s.Must(err)
 	s.Must(exec.Command("cp", program, g1.File("sttcp")).Run()) // the path may be in /proc, which the machine does not see
 	var cards []vm.Card
 	for _, u := range uplinks {
 		cards = append(cards, u.cards...)
 	}
-	s.machine, err = vm.Boot(s.Ctx, g1, "../on-kernel", kernel, cards...)
+	machine, err := vm.Boot(s.Ctx, g1, "../on-kernel", kernel, cards...)
 	s.Must(err)
+	s.machine = machine
 	s.Must(s.machine.Forward(g1.File("admin.sock"), g1.File("run/admin.sock")))
 	for _, setting := range smallBuffers {
 		s.shell("busybox sysctl -w %q", setting)
 	}
-	s.shell("dmesg --clear")
+	s.shell("busybox dmesg -c")
 	return s
 }
 
@@ -89,7 +88,7 @@ func (s *scene) checkNoStrangers(wire *labtest.Captured) {
 
 // checkKernelLog checks what the machine's kernel has logged since the last call.
 func (s *scene) checkKernelLog() {
-	if warnings := s.shell("dmesg --read-clear --level=emerg,alert,crit,err,warn"); warnings != "" {
+	if warnings := s.shell("busybox dmesg -rc | grep '^<[0-4]>' || true"); warnings != "" {
 		s.Errorf("the kernel has logged:\n%s", warnings)
 	}
 }

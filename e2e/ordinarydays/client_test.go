@@ -23,8 +23,11 @@ import (
 	"sttcp/proxy/support/wait"
 )
 
-// patience is the time without progress after which a connection hangs. It exceeds each pause that the oracle allows.
-const patience = 25 * time.Second
+// usualPatience is the time without progress after which a connection hangs, unless the oracle allows a pause that is nearly as long.
+const usualPatience = 25 * time.Second
+
+// longestMove is the multiple of its patience after which a client also gives up a transfer that crawls. That counts as a hang.
+const longestMove = 2
 
 // A client misbehaves by giving its socket a mark, to which these rules of its host apply.
 const (
@@ -37,15 +40,17 @@ const (
 // client is the client's side of one connection.
 type client struct {
 	*dialogue
-	inHost func(func() error) error // see lab.Host.Do
-	to     netip.AddrPort
-	site   *rig.Site // nil: no TLS
-	clock  clock
+	inHost   func(func() error) error // see lab.Host.Do
+	to       netip.AddrPort
+	site     *rig.Site // nil: no TLS
+	clock    clock
+	patience time.Duration
 
 	conn                *rig.Conn
 	requests, responses io.Reader
 	saw                 view
 	longestWait         time.Duration // in the present move
+	deadline            time.Time     // of the present move
 }
 
 // run makes the moves until one of them meets the end of the connection.
@@ -53,7 +58,7 @@ func (c client) run(ctx context.Context) view {
 	c.requests, c.responses = c.streams()
 	for _, m := range c.moves {
 		began := c.clock()
-		c.longestWait = 0
+		c.longestWait, c.deadline = 0, time.Now().Add(longestMove*c.patience)
 		c.saw.end = endOf(c.make(ctx, m))
 		c.saw.timings = append(c.saw.timings, timing{span{began, c.clock()}, c.longestWait})
 		if c.saw.end != stillOpen {
@@ -61,7 +66,7 @@ func (c client) run(ctx context.Context) view {
 		}
 	}
 	if c.saw.end == byFIN {
-		_ = c.conn.Close()
+		_ = c.close()
 	} else if c.conn != nil {
 		_ = c.abort() // fails if the script has closed the socket
 	}
@@ -95,11 +100,11 @@ func (c *client) make(ctx context.Context, m move) error {
 	if c.site != nil && m.unread == 0 {
 		_ = c.timed(c.conn.CloseWrite) // close_notify; the server may have closed first
 	}
-	return c.conn.Close()
+	return c.close()
 }
 
 func (c *client) connect(ctx context.Context) error {
-	dialer := net.Dialer{Timeout: patience, KeepAlive: -1}
+	dialer := net.Dialer{Timeout: c.patience, KeepAlive: -1}
 	if size := c.first(buffer).n; size > 0 {
 		dialer.Control = func(_, _ string, socket syscall.RawConn) error { return setOption(socket, unix.SO_RCVBUF, size) }
 	}
@@ -155,12 +160,23 @@ func (c *client) read(n, atOnce int) (err error) {
 // timed measures how long one call of the socket keeps the client waiting.
 func (c *client) timed(call func() error) error {
 	began := c.clock()
-	err := errors.Join(c.conn.SetDeadline(time.Now().Add(patience)), call())
+	err := errors.Join(c.conn.SetDeadline(time.Now().Add(min(c.patience, time.Until(c.deadline)))), call())
 	c.longestWait = max(c.longestWait, c.clock()-began)
 	return err
 }
 
-func (c *client) abort() error { return errors.Join(c.conn.SetLinger(0), c.conn.Close()) }
+func (c *client) abort() error { return errors.Join(c.conn.SetLinger(0), c.close()) }
+
+// close notes whether bytes are unacknowledged, which the kernel knows even after a RST, and closes the socket.
+func (c *client) close() error {
+	if socket, err := c.conn.SyscallConn(); err == nil {
+		_ = socket.Control(func(fd uintptr) { // fails if the script has closed the socket
+			left, _ := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
+			c.saw.hasUnacknowledged = left > 0
+		})
+	}
+	return c.conn.Close()
+}
 
 func (c *client) mark(mark int) error {
 	socket, err := c.conn.SyscallConn()
@@ -180,7 +196,10 @@ func pester(text string) error {
 		return err
 	}
 	here := func(call func() error) error { return call() }
-	stranger := client{dialogue: newDialogue(s, inHTTP), inHost: here, to: netip.AddrPortFrom(lab.VIP4, neighbourPort), clock: newClock()}
+	stranger := client{
+		dialogue: newDialogue(s, inHTTP), inHost: here, to: netip.AddrPortFrom(lab.VIP4, neighbourPort),
+		clock: newClock(), patience: usualPatience,
+	}
 	var connections sync.WaitGroup
 	for opened := 0; opened < strangerConnections && wait.Sleep(ctx, interval); opened += atOnce {
 		for range atOnce {

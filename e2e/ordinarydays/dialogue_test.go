@@ -27,6 +27,7 @@ type dialogue struct {
 	dialect   dialect
 	greeting  []byte
 	exchanges []exchange
+	refusedAt int    // the bytes of the last request's body after which the server stops reading; 0: it reads all
 	moves     []move // from connect to the ending
 }
 
@@ -42,7 +43,7 @@ type move struct {
 	unread      int  // bytes of the greeting and of the responses to complete requests that the client has not read
 	isWriting   bool // a request is partly sent, or the client lacks a part of the response to an unsafe request
 	hasSentAll  bool // the last request is complete
-	mayBeClosed bool // the server has got the request after which it closes
+	mayBeClosed bool // the server has got the request after which it closes, or enough of that request to refuse it
 }
 
 func newDialogue(s script, in dialect) *dialogue {
@@ -53,8 +54,32 @@ func newDialogue(s script, in dialect) *dialogue {
 	for number, each := range s.all(asks...) {
 		d.exchanges = append(d.exchanges, d.newExchange(number, each))
 	}
+	d.planRefusal()
+	if last := len(d.exchanges) - 1; d.refuses(last) { // its response now announces the close
+		d.exchanges[last] = d.newExchange(last, s.all(asks...)[last])
+	}
 	d.planMoves()
 	return d
+}
+
+// planRefusal ignores server-refuses if nothing is left to refuse, or if the responses may not fit into the server's send buffer.
+// Client and server would then both wait in a write, also on a direct connection.
+func (d *dialogue) planRefusal() {
+	if !d.has(serverRefuses) || len(d.exchanges) == 0 || d.responseBytes() > page {
+		return
+	}
+	if at := max(d.first(serverRefuses).n, 1); at < len(d.exchanges[len(d.exchanges)-1].body) {
+		d.refusedAt = at
+	}
+}
+
+// responseBytes returns the length of all that the server can send.
+func (d *dialogue) responseBytes() int {
+	total := len(d.greeting)
+	for _, e := range d.exchanges {
+		total += len(e.response)
+	}
+	return total
 }
 
 func (d *dialogue) planMoves() {
@@ -80,7 +105,7 @@ func (d *dialogue) planMoves() {
 		}
 	}
 	ending := cmp.Or(d.first(endings...).verb, hangUp)
-	if ending == await && !d.last().mayBeClosed {
+	if willBeClosed := d.last().mayBeClosed && d.last().hasSentAll; ending == await && !willBeClosed {
 		ending = halfClose
 	}
 	add(step{verb: ending})
@@ -92,6 +117,7 @@ func (d *dialogue) moveTo(s step, sent, got int) move {
 	for number, e := range d.exchanges {
 		if sent < len(e.request) {
 			m.isWriting = m.isWriting || sent > 0
+			m.mayBeClosed = d.refuses(number) && sent >= d.refusedAt
 			break
 		}
 		sent -= len(e.request)
@@ -105,8 +131,14 @@ func (d *dialogue) moveTo(s step, sent, got int) move {
 func (d *dialogue) last() move { return d.moves[len(d.moves)-1] }
 
 func (d *dialogue) closesAfter(number int) bool {
-	return d.has(serverCloses) && number == len(d.all(asks...))-1
+	return d.has(serverCloses) && number == len(d.all(asks...))-1 || d.refuses(number)
 }
+
+func (d *dialogue) refuses(number int) bool { return d.refusedAt > 0 && number == len(d.exchanges)-1 }
+
+// mayBeRefused reports whether the server may have closed with unread bytes by the end of a move. Its kernel then sends a RST,
+// perhaps after a FIN, and the client can lose any part of the responses.
+func (d *dialogue) mayBeRefused(m move) bool { return d.refusedAt > 0 && m.mayBeClosed }
 
 // isAborted reports whether the client's kernel may send a RST. TCP then guarantees nothing about the bytes in flight.
 func (d *dialogue) isAborted() bool {
@@ -138,6 +170,9 @@ func (d *dialogue) leavesInDoubt() bool {
 			return true
 		}
 	}
+	if lacksResponse := func(e exchange) bool { return len(e.response) == 0 }; slices.ContainsFunc(d.exchanges, lacksResponse) {
+		return true
+	}
 	const leastSurplus = 1 << 10
 	e := d.exchanges[len(d.exchanges)-1]
 	return !last.hasSentAll || len(e.response)-last.unread <= len(e.request)+leastSurplus
@@ -164,7 +199,7 @@ func (d *dialogue) payload(seed, size int) []byte {
 
 func (d *dialogue) newExchange(number int, s step) exchange {
 	if d.dialect == inBytes {
-		s.n, s.m = max(s.n, 1), max(s.m, 1)
+		s.n = max(s.n, 1)
 	}
 	up, down := d.payload(2*number+1, s.n), d.payload(2*number+2, s.m)
 	switch d.dialect {

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"sttcp/configs"
@@ -11,7 +12,12 @@ import (
 
 const (
 	scriptsPerTrial = 120
-	longestPauses   = 12 * time.Second // of one script together
+	longestPauses   = 12 * time.Second // of one script together, apart from a long pause
+
+	// Each trial whose seed is a multiple of this number has pauses of up to a minute, in which TCP's timers back off far. The
+	// number shares no factor with the number of services, and the few seeds of the short form are lower.
+	longTrialInterval = 8
+	longPause         = 60_000 // ms
 
 	// Sizes at which TCP or the gateway change their behaviour.
 	segment = 1448
@@ -40,20 +46,41 @@ func invent(seed uint64) trial {
 	if sharesStore := t.service.hasTwoLegs(); d.oneIn(6) || sharesStore && d.oneIn(4) {
 		t.neighbour = d.badScript()
 	}
-	if d.oneIn(2) {
-		t.event = d.event()
+	t.hasThirdServer = t.service.mode != configs.ModeStateful && d.oneIn(3)
+	isLong := seed%longTrialInterval == 0
+	if isLong || t.hasThirdServer || d.oneIn(2) {
+		t.event = d.event(t.servers(), isLong)
 	}
 	// A trial has only one disguise, and lacks some traits altogether, so that a frequent fault does not hide the others.
 	disguise := pick(d, slices.Sorted(maps.Keys(disguises))...)
-	omitted := slices.DeleteFunc([]verb{disguise, serverQuits, serverCloses, serverWaits, serverPaces}, func(verb) bool { return !d.oneIn(3) })
+	optional := []verb{disguise, serverQuits, serverCloses, serverRefuses, serverWaits, serverPaces}
+	omitted := slices.DeleteFunc(optional, func(verb) bool { return !d.oneIn(3) })
+	// A few clients that await a response reveal a hang, to the benefit of all others. So some trials have no such client.
+	allOnlySend := t.service.dialect == inBytes && (d.oneIn(10) || t.event.name == hang && t.service.hasTwoLegs() && !d.oneIn(3))
+	if allOnlySend {
+		omitted = append(omitted, serverGreets)
+	}
 	isOmitted := func(s step) bool { return s.verb.isAmong(omitted...) }
 	for range scriptsPerTrial {
-		t.scripts = append(t.scripts, slices.DeleteFunc(d.script(disguise), isOmitted))
+		s := slices.DeleteFunc(d.script(disguise, allOnlySend || d.oneIn(8), t.largestForTinyBuffer()), isOmitted)
+		if isLong {
+			s = d.withLongPause(s)
+		}
+		t.scripts = append(t.scripts, s)
 	}
 	if t.service.mode == configs.ModeStateful && !d.oneIn(8) {
 		t.removeDoubts()
 	}
 	return t
+}
+
+// largestForTinyBuffer returns the size of responses to a client with a tiny buffer. Only a long response shows a crawl. But on an
+// uneven wire, such a window can collapse between any two Linux sockets, and with TLS the sender is the worker's socket.
+func (t trial) largestForTinyBuffer() int {
+	if t.isUneven() || t.hasTLS {
+		return page
+	}
+	return window
 }
 
 // removeDoubts lets the servers finish those requests that could rightly cost a stateful service its backup, and so hide all faults.
@@ -77,12 +104,39 @@ func (d dice) wire() (wire []flaw) {
 	return wire
 }
 
-func (d dice) event() event {
-	e := event{pick(d, kill, cut, drain, reload, takeover), pick(d, "s1", "s2"), 500 + d.IntN(5000)}
-	if e.name == reload || e.name == takeover {
+func (d dice) event(servers []string, isLong bool) event {
+	const usualPrimary = "s1"
+	e := event{pick(d, kill, cut, hang, hang, drain, reload, switchover, takeover), pick(d, servers...), 500 + d.IntN(5000)}
+	if e.name == hang && d.oneIn(2) {
+		e.victim = usualPrimary
+	}
+	if len(servers) > 2 && d.oneIn(2) {
+		// Two servers fail while new clients still arrive.
+		victims := without(servers, d.IntN(len(servers)))
+		return event{pick(d, kill, cut, hang), strings.Join(victims, "+"), 500 + d.IntN(2000)}
+	}
+	if isLong {
+		// A new daemon knows the least about a connection that has been silent for long.
+		e.name, e.at = pick(d, e.name, e.name, switchover), longPause/2+d.IntN(longPause/3)
+	}
+	if e.name == reload || e.movesAddress() {
 		e.victim = "gateway"
 	}
 	return e
+}
+
+// withLongPause inserts a long pause before one of a script's actions, or before its ending.
+func (d dice) withLongPause(s script) script {
+	var places []int
+	for i, each := range s {
+		if each.verb.isAmong(send, read) || each.verb.isAmong(endings...) && !s.has(vanish) {
+			places = append(places, i)
+		}
+	}
+	if places == nil {
+		return s
+	}
+	return slices.Insert(s, pick(d, places...), step{verb: pause, n: longPause - d.IntN(longPause/2)})
 }
 
 // size returns a number of bytes at or around one of the sizes that matter, up to about largest.
@@ -99,7 +153,8 @@ func (d dice) pause() step {
 	return step{verb: pause, n: pick(d, 1, 10, 200, 400, 3000, 6000, 8000, 11000) + d.IntN(40)}
 }
 
-func (d dice) script(disguise verb) script {
+// script returns a random script. A client that only sends, as to a printer, gets no response and awaits the server's FIN.
+func (d dice) script(disguise verb, onlySends bool, largestForTinyBuffer int) script {
 	s, largest := script{{verb: start, n: d.IntN(3000)}}, film
 	sometimes := func(oneIn int, steps ...step) bool {
 		happens := d.oneIn(oneIn) && s.pauses()+script(steps).pauses() <= longestPauses
@@ -119,13 +174,24 @@ func (d dice) script(disguise verb) script {
 	if pieces := (step{serverWrites, d.size(window), d.size(window)}); sometimes(3, pieces) {
 		largest = min(largest, 50*pieces.n, 50*pieces.m)
 	}
-	if sometimes(8, step{verb: buffer, n: pick(d, 2048, 4096, page)}) {
-		largest = min(largest, page)
+	if sometimes(8, step{verb: buffer, n: pick(d, 1, segment, 2048, 4096, page)}) {
+		largest = min(largest, largestForTinyBuffer)
+	}
+	isRefused := sometimes(6, step{verb: serverRefuses, n: d.size(page)})
+	if isRefused {
+		largest = min(largest, segment) // see planRefusal
 	}
 
 	for range 1 + d.IntN(4) {
 		sometimes(5, d.pause())
-		s = append(s, step{pick(d, ask, ask, ask, ask, askChunked, askHead), pick(d, 0, 0, d.size(lead)), d.size(largest)})
+		request := step{pick(d, ask, ask, ask, ask, askChunked, askHead), pick(d, 0, 0, d.size(lead)), d.size(largest)}
+		if isRefused {
+			request.n = pick(d, 0, 2*window) + d.size(lead)
+		}
+		if onlySends {
+			request.n, request.m = d.size(page), 0
+		}
+		s = append(s, request)
 		sometimes(8, step{verb: send, n: d.size(window)}, d.pause())
 		s = append(s, step{verb: send})
 		if isPipelined := d.oneIn(6); isPipelined {
@@ -142,12 +208,15 @@ func (d dice) script(disguise verb) script {
 	if sometimes(10, step{verb: vanish, n: pick(d, 500, 6000)}, step{verb: reset}) {
 		return s
 	}
+	if onlySends {
+		return append(s, step{verb: pick(d, halfClose, await)})
+	}
 	return append(s, step{verb: pick(d, endings...)})
 }
 
 // badScript returns the script of a client that asks for something, and does not take it.
 func (d dice) badScript() script {
-	const forGood = 60_000
+	const forGood = 10 * longPause
 	request := step{verb: ask, m: pick(d, segment, page-segment, page, 2*page)}
 	s := script{pick(d, step{serverWaits, 100, 0}, step{serverWaits, 0, 100}), request, {verb: send}, {verb: pause, n: d.IntN(40)}}
 	if d.oneIn(4) {

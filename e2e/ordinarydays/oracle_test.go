@@ -5,8 +5,12 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/support/logsum"
 )
 
 // kind is a way to break a rule. It begins with the rule's number in the package's comment.
@@ -19,10 +23,13 @@ const (
 	clientDiffers kind = "1 the client saw another end"
 	serverDiffers kind = "1 a server saw another end"
 	late          kind = "2 late"
+	hung          kind = "2 a hang"
+	gateTimeout   kind = "2 reset as a last resort"
 	slowIfUneven  kind = "2 slow on an uneven wire"
 	stateChanged  kind = "3 a server changed its state"
 	legDropped    kind = "3 a leg was dropped"
 	warned        kind = "3 a warning"
+	unverified    kind = "3 unverified without a cause"
 	eventFailed   kind = "3 the event has failed"
 	brokenPromise kind = "4 protected, but lost"
 	unprotected   kind = "4 quiet, but unprotected"
@@ -30,6 +37,8 @@ const (
 	untrueStall   kind = "5 untrue stall"
 	leftOver      kind = "6 not empty afterwards"
 )
+
+func (k kind) isWait() bool { return k == late || k == hung }
 
 // fault is a broken rule.
 type fault struct {
@@ -42,28 +51,40 @@ func faultf(k kind, format string, args ...any) *fault {
 	return &fault{kind: k, text: fmt.Sprintf(format, args...)}
 }
 
-// faults returns the faults of a trial, including those that a limit excuses. Each connection has at most one fault, because its
-// first fault causes others.
+// faults returns the faults of a trial, including those that a limit excuses.
 func (r *record) faults() (faults []*fault) {
-	faults = []*fault{r.checkStates(), r.checkWarnings(), r.checkEvent(), r.checkRate()}
+	faults = append(r.checkGateTimeouts(), r.checkStates(), r.checkWarnings(), r.checkVerified(), r.checkEvent(), r.checkRate())
 	for _, p := range r.pairs {
-		for _, check := range []func(*pair) *fault{
-			r.checkControl, r.checkBytes, r.checkClient, r.checkLegs, r.checkServers, r.checkProtection, r.checkTimes,
-			r.checkLoggedEnd, r.checkLoggedStall,
-		} {
-			if f := check(p); f != nil {
-				f.pair = p
-				faults = append(faults, f)
-				break
-			}
+		// A connection's first fault causes others, so only that fault counts. But an error must not hide the wait before it.
+		first := firstFault(p, r.checkControl, r.checkBytes, r.checkClient, r.checkLegs, r.checkServers, r.checkProtection,
+			r.checkLoggedEnd, r.checkLoggedStall)
+		if p.gateway.end != hanging && r.checkControl(p) == nil {
+			faults = append(faults, firstFault(p, r.checkTimes))
 		}
+		faults = append(faults, first)
 	}
 	return slices.DeleteFunc(append(faults, r.checkLeftovers()), func(f *fault) bool { return f == nil })
 }
 
+func firstFault(p *pair, checks ...func(*pair) *fault) *fault {
+	for _, check := range checks {
+		if f := check(p); f != nil {
+			f.pair = p
+			return f
+		}
+	}
+	return nil
+}
+
+// endsByRefusal reports whether a client has learnt of the server's refusal, in one of the ways that TCP permits.
+func (p *pair) endsByRefusal(v view) bool {
+	return p.mayBeRefused(p.lastMove(v)) && (v.end == byFIN || v.end == byRST)
+}
+
 // checkControl finds a mistake of the test itself: each script must run to its end on a direct connection.
 func (r *record) checkControl(p *pair) *fault {
-	if len(p.direct.timings) < len(p.moves) || p.direct.end != stillOpen && p.direct.end != byFIN {
+	isComplete := len(p.direct.timings) == len(p.moves) && (p.direct.end == stillOpen || p.direct.end == byFIN)
+	if !isComplete && !p.endsByRefusal(p.direct) {
 		return faultf(brokenControl, "the client got %v", p.direct)
 	}
 	return nil
@@ -95,11 +116,17 @@ func (r *record) checkClient(p *pair) *fault {
 	if hasSameBytes && p.gateway.end == p.direct.end && len(p.gateway.timings) == len(p.moves) {
 		return nil
 	}
+	if leavesBeforeRefusal := p.gateway.end == stillOpen && p.endsByRefusal(p.direct); leavesBeforeRefusal || p.endsByRefusal(p.gateway) {
+		return nil
+	}
 	k := clientDiffers
+	if p.gateway.end == hanging {
+		k = hung
+	}
 	if r.wasPromised(p) {
 		k = brokenPromise
 	}
-	opened, last := p.gateway.timings[0].to, p.moves[len(p.gateway.timings)-1]
+	opened, last := p.gateway.timings[0].to, p.lastMove(p.gateway)
 	return faultf(k, "connected at %.2fs; in %q, the client got %v; directly %v", opened.Seconds(), last.step, p.gateway, p.direct)
 }
 
@@ -131,13 +158,10 @@ func (r *record) checkServers(p *pair) *fault {
 
 // serversLeft returns the number of servers that must see a whole connection.
 func (r *record) serversLeft() int {
-	switch {
-	case r.event.exists():
+	if r.event.exists() {
 		return 0
-	case r.service.hasTwoLegs():
-		return 2
 	}
-	return 1
+	return r.service.legs()
 }
 
 // Rule 2: about the same time.
@@ -153,16 +177,43 @@ func (r *record) slack() time.Duration {
 	return 1500*time.Millisecond + 4*r.hiccup
 }
 
-// disturbance returns the time in which the event may keep clients waiting.
-func (r *record) disturbance() span {
-	if !r.event.exists() {
-		return span{math.MaxInt64, math.MaxInt64}
+// lagLimit returns the service's lag.limit.
+func (r *record) lagLimit() time.Duration {
+	switch {
+	case r.service.mode == configs.ModeStateful:
+		return 10 * time.Second
+	case r.hasPatientTimers:
+		return 5 * time.Second
+	case r.service.mode == configs.ModeResume:
+		return 30 * time.Second
 	}
+	return 2 * time.Second
+}
+
+// promisedPause returns for how long the event may keep a client waiting.
+func (r *record) promisedPause() time.Duration {
 	pause := promisedPauses[r.event.name]
-	if awaitsTimeout := r.event.name == cut || r.event.name == takeover; awaitsTimeout && r.hasPatientTimers {
+	awaitsChecks := r.event.name == hang && r.service.mode == configs.ModeResume // lag.limit begins when the server is down
+	awaitsTimeout := r.event.name == cut || r.event.name == takeover || awaitsChecks
+	if awaitsTimeout && r.hasPatientTimers {
 		pause *= 3
 	}
-	return span{r.struck.from, r.struck.to + pause}
+	if r.event.name == hang {
+		pause += r.lagLimit()
+	}
+	return pause
+}
+
+// disturbance returns the time in which the event may keep clients waiting. A program that hangs can pass its health checks, so
+// each connection may have to find the hang for itself, when it next needs the server.
+func (r *record) disturbance() span {
+	switch {
+	case !r.event.exists():
+		return span{math.MaxInt64, math.MaxInt64}
+	case r.event.name == hang:
+		return span{r.struck.from, math.MaxInt64}
+	}
+	return span{r.struck.from, r.struck.to + r.promisedPause()}
 }
 
 // life returns the time in which a connection can be open. The servers may still be at work when the client has left.
@@ -172,18 +223,29 @@ func (r *record) life(p *pair) span {
 
 // allowance returns by how much a connection may be later than its direct twin during a span.
 func (r *record) allowance(p *pair, during span) time.Duration {
-	allowed := r.slack()
+	allowed := r.slack() + r.backoff(p)
 	if during.overlaps(r.disturbance()) {
-		allowed += r.disturbance().length()
+		allowed += r.struck.length() + r.promisedPause()
 	}
+	return allowed
+}
+
+// patience returns the time without progress after which a client gives up.
+func (r *record) patience(p *pair) time.Duration {
+	const margin = 10 * time.Second // more than the slack
+	return max(usualPatience, margin+r.backoff(p)+r.promisedPause())
+}
+
+// backoff returns how long the server's own timers can keep a client waiting, by chance and also on a direct connection.
+func (r *record) backoff(p *pair) (allowed time.Duration) {
 	// If a window update is lost, or a tiny buffer drops a segment, the server's timeout has doubled throughout the client's pause.
 	if r.hasFlaw(lossy) || p.has(buffer) {
 		allowed += p.pauses()
 	}
 	// Each window of a tiny buffer may wait for the sender's persist timer, and a client of TLS sees no progress within a record.
 	if size := p.first(buffer).n; size > 0 && r.hasTLS {
-		const recordSize, persistTimer = 16 << 10, 200 * time.Millisecond
-		allowed += time.Duration(2*recordSize/size) * persistTimer
+		const recordSize, leastBuffer, persistTimer = 16 << 10, 1152, 200 * time.Millisecond
+		allowed += time.Duration(2*recordSize/max(size, leastBuffer)) * persistTimer
 	}
 	return allowed
 }
@@ -192,14 +254,16 @@ func (r *record) allowance(p *pair, during span) time.Duration {
 // one move to another.
 func (r *record) checkTimes(p *pair) *fault {
 	var direct time.Duration
-	for i, m := range p.moves {
+	for i, got := range p.gateway.timings {
+		m := p.moves[i]
 		if m.verb.isAmong(pause, vanish) {
 			continue
 		}
-		direct += p.direct.timings[i].length()
-		got := p.gateway.timings[i]
+		if i < len(p.direct.timings) { // a refusal can end the direct connection earlier
+			direct += p.direct.timings[i].length()
+		}
 		took := got.length()
-		if r.isUneven() || p.has(buffer) {
+		if r.isUneven() {
 			took = got.longestWait // one early loss changes a transfer's rate severalfold, so checkRate compares only the sum
 		}
 		if took > slowdown*direct+p.serverTime()+r.allowance(p, got.span) {
@@ -209,12 +273,25 @@ func (r *record) checkTimes(p *pair) *fault {
 	return nil
 }
 
+// checkGateTimeouts finds each use of the daemon's last resort, which ends a deadlock that the data plane should not have had.
+func (r *record) checkGateTimeouts() (faults []*fault) {
+	for _, line := range r.log {
+		if line.field("end") == "gate_timeout" {
+			faults = append(faults, &fault{gateTimeout, string(line), r.pairOf(line)})
+		}
+	}
+	return faults
+}
+
 func (r *record) checkRate() *fault {
 	if !r.isStrict || !r.isUneven() {
 		return nil
 	}
 	var direct, gateway time.Duration
 	for _, p := range r.pairs {
+		if p.gateway.end == hanging {
+			continue // checkClient judges that wait, which is no rate
+		}
 		for i := range min(len(p.direct.timings), len(p.gateway.timings)) {
 			isLarge := p.moves[i].verb == read && p.moves[i].n > 2*window
 			if isLarge && !p.has(serverPaces) && !p.gateway.timings[i].overlaps(r.disturbance()) {
@@ -233,16 +310,14 @@ func (r *record) checkRate() *fault {
 
 // isAffected reports whether the event is a reason to stop using a server.
 func (r *record) isAffected(server string) bool {
-	return server == r.event.victim || r.event.name == takeover
+	return r.event.strikes(server) || r.event.name == takeover
 }
 
 // firstWarnedOf returns the first connection that a warning names, or nil. That connection is the likely cause.
 func (r *record) firstWarnedOf() *pair {
 	for _, line := range r.log {
-		for _, p := range r.pairs {
-			if slices.Contains(p.lines, line) && line.field("level") == "WARN" {
-				return p
-			}
+		if p := r.pairOf(line); p != nil && line.field("level") == "WARN" {
+			return p
 		}
 	}
 	return nil
@@ -267,14 +342,47 @@ func (r *record) checkEvent() *fault {
 }
 
 func (r *record) checkLegs(p *pair) *fault {
-	if lost := cmp.Or(p.endLine().field("lost"), "-"); lost != "-" && !r.event.exists() {
-		return faultf(legDropped, "lost=%s", lost)
+	if mustKeepLegs := !r.event.exists() || r.event.name == reload || r.event.name == switchover; !mustKeepLegs {
+		return nil
+	}
+	for lost := range strings.SplitSeq(cmp.Or(p.endLine().field("lost"), "-"), ",") {
+		_, reason, _ := strings.Cut(lost, ":")
+		// Only a daemon can tell a server that stops at the client's FIN from a server that has crashed.
+		hasQuit := reason == "ended" && p.stopsServers() && r.changesDaemonOf(p)
+		hasRefused := reason == "reset" && r.losesLegByRefusal(p)
+		if lost != "-" && !hasQuit && !hasRefused {
+			return faultf(legDropped, "lost=%s", lost)
+		}
 	}
 	return nil
 }
 
+// losesLegByRefusal reports whether one stateless server has reset its own leg, by closing with unread input before the other server.
+// A crash sends the same RST, so the connection rightly goes on with the other server.
+func (r *record) losesLegByRefusal(p *pair) bool {
+	isStateless := r.service.does().WritesTo == configs.TwoServers
+	return isStateless && p.mayBeRefused(p.lastMove(p.gateway)) && strings.Contains(p.endLine().field("lost"), ":reset")
+}
+
+// failoversByRefusal returns the number of connections whose primary has refused their input first.
+func (r *record) failoversByRefusal() (count int) {
+	for _, p := range r.pairs {
+		if r.losesLegByRefusal(p) && p.endLine().field("changes") != "0" {
+			count++
+		}
+	}
+	return count
+}
+
 func (r *record) checkWarnings() *fault {
+	failoversLeft := r.failoversByRefusal()
 	for _, line := range r.log {
+		if line.field("msg") == logsum.Failovers.Message && line.field("service") == ownService {
+			count, _ := strconv.Atoi(line.field("connections"))
+			if failoversLeft -= max(count, 1); failoversLeft >= 0 {
+				continue
+			}
+		}
 		isWarning := line.field("level") == "WARN" || line.field("level") == "ERROR"
 		mayConcernStranger := r.neighbour != nil && line.field("service") != ownService
 		if isWarning && !mayConcernStranger && !r.event.exists() {
@@ -282,6 +390,34 @@ func (r *record) checkWarnings() *fault {
 		}
 	}
 	return nil
+}
+
+// leavesUnacknowledged reports whether a client's connection has ended with bytes that the client never saw acknowledged. Two
+// servers can have got different parts of these bytes. With TLS, the servers' client is the worker, whose socket the test cannot ask.
+func (r *record) leavesUnacknowledged(p *pair) bool {
+	endsByReset := p.isAborted() || p.mayBeRefused(p.lastMove(p.gateway))
+	return endsByReset && (p.gateway.hasUnacknowledged || r.hasTLS)
+}
+
+// isRightlyUnverified reports whether the status blames a partial write, and a client can have caused one until some time.
+func (r *record) isRightlyUnverified(reason string, until time.Duration) bool {
+	blamesPartialWrite := strings.Contains(reason, "only one server may have the last bytes of a connection")
+	return r.service.mode == configs.ModeStateful && blamesPartialWrite && slices.ContainsFunc(r.pairs, func(p *pair) bool {
+		return r.leavesUnacknowledged(p) && p.gateway.life().from <= until
+	})
+}
+
+// checkVerified asks for the cause if a stateful service is unverified at the end.
+func (r *record) checkVerified() *fault {
+	if r.service.mode != configs.ModeStateful || r.unverified == "" || r.event.exists() {
+		return nil
+	}
+	hasResponded := slices.ContainsFunc(r.pairs, func(p *pair) bool { return p.gateway.bytes > 0 })
+	lacksResponses := r.unverified == "no response has been compared yet" && !hasResponded
+	if lacksResponses || r.isRightlyUnverified(r.unverified, math.MaxInt64) {
+		return nil
+	}
+	return faultf(unverified, "%s", r.unverified)
 }
 
 // Rule 4: protection.
@@ -303,8 +439,8 @@ func (r *record) quietPart(p *pair, i int) span {
 func (r *record) wasPromised(p *pair) bool {
 	last, _ := p.lastSample(span{0, r.struck.from})
 	for i := range p.gateway.timings {
-		if r.quietPart(p, i).contains(span{last.from, r.disturbance().to}) {
-			return last.Protected && r.event.losesServer()
+		if r.quietPart(p, i).contains(span{last.from, r.struck.to + r.promisedPause()}) {
+			return last.Protected && r.event.losesServer() && len(r.event.victims()) == 1
 		}
 	}
 	return false
@@ -314,7 +450,8 @@ func (r *record) checkProtection(p *pair) *fault {
 	for i, m := range p.moves {
 		canResume := r.service.does().RetriesReads && !m.isWriting
 		last, exists := p.lastSample(r.quietPart(p, i))
-		if exists && !last.Protected && (r.service.hasTwoLegs() || canResume) {
+		isProtected := last.Protected || last.Unverified && r.isRightlyUnverified(last.Unprotected, last.to)
+		if exists && !isProtected && (r.service.hasTwoLegs() || canResume) {
 			return faultf(unprotected, "in %q at %.2fs: %s", m.step, last.from.Seconds(), last.Unprotected)
 		}
 	}
@@ -329,11 +466,15 @@ func (r *record) trueEnds(p *pair) (ends []string) {
 	if last.mayBeClosed {
 		ends = append(ends, "server_closed")
 	}
+	if p.mayBeRefused(last) {
+		ends = append(ends, "server_reset")
+	}
 	if last.verb.isAmong(hangUp, halfClose) {
 		ends = append(ends, "client_closed")
 	}
-	// With TLS, a session ticket or a close_notify can arrive at the closed socket.
-	if p.isAborted() || r.hasTLS && last.verb == hangUp {
+	// The response to a refused request can arrive at the closed socket, and with TLS a session ticket or a close_notify.
+	mayGetMore := p.mayBeRefused(last) || r.hasTLS
+	if p.isAborted() || mayGetMore && last.verb == hangUp {
 		ends = append(ends, "client_reset")
 	}
 	return ends
@@ -373,7 +514,7 @@ func (r *record) checkLeftovers() *fault {
 	}
 	f := faultf(leftOver, "%v", r.leftovers)
 	for _, p := range r.pairs {
-		if last, isListed := p.lastSample(span{p.gateway.life().to + patience, math.MaxInt64}); isListed {
+		if last, isListed := p.lastSample(span{p.gateway.life().to + usualPatience, math.MaxInt64}); isListed {
 			f = faultf(leftOver, "%v; the status has %+v", r.leftovers, last)
 			f.pair = p
 		}

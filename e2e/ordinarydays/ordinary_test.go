@@ -1,18 +1,22 @@
 // Package ordinarydays tests ordinary days, on which clients pause, leave and misbehave. A seed invents a trial: a hundred scripts for
 // clients and servers, a mode, a wire, perhaps a bad neighbour, and at most one event. Each script runs twice at the same time:
 //
-//	rc -- router --+-- s3                  directly
-//	               +-- g1 --+-- s1, s2     through the gateway
-//	stranger ------+        +-- s4, s5     the neighbour's service
+//	rc -- router --+-- s6                          directly
+//	               +-- g1 --+-- s1, s2, maybe s3   through the gateway
+//	stranger ------+        +-- s4, s5             the neighbour's service
 //
 // The direct connection is the oracle, and these are its rules:
 //
 //  1. The same bytes arrive in both directions, and the connection ends in the same way, as far as TCP guarantees that.
-//  2. No step takes much longer than directly. An event adds only the pause that docs/FAILURES.md promises.
-//  3. Without an event, no server changes its state, no leg is dropped, and no warning is logged.
+//  2. No step takes much longer than directly. An event adds only the pause that docs/FAILURES.md promises. The gateway
+//     never needs its last resort against a deadlock, the reset with `end=gate_timeout`.
+//  3. Without an event, no server changes its state, no leg is dropped, and no warning is logged. A stateful service
+//     becomes unverified only if a client has sent bytes that it never saw acknowledged.
 //  4. A connection that was called protected survives the event, and a quiet connection becomes protected.
 //  5. The log's `end` and `stall` agree with what the client saw.
 //  6. Afterwards the store, the table and the daemon's sessions are empty.
+//
+// A documented limit may excuse a prompt error. It excuses a wait only if a direct connection would wait too, or if no daemon runs.
 //
 // Read the files in this order: script, dialogue, trial and invent say what happens; client, server and stage make it happen;
 // record, oracle and excuses judge it; shrink simplifies a failure. CONTRIBUTING.md has the commands.

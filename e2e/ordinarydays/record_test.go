@@ -14,12 +14,13 @@ import (
 // record is all that was observed in a trial. The oracle needs nothing else.
 type record struct {
 	trial
-	pairs     []*pair
-	struck    span          // from the event's beginning until its command has returned
-	refusal   error         // of that command
-	log       []logLine     // of the gateways, since they were ready
-	leftovers error         // what the gateway has kept after the last client
-	hiccup    time.Duration // the longest time for which the machine did not run the test
+	pairs      []*pair
+	struck     span          // from the event's beginning until its command has returned
+	refusal    error         // of that command
+	log        []logLine     // of the gateways, since they were ready
+	unverified string        // why the service is unverified at the end, if it is
+	leftovers  error         // what the gateway has kept after the last client
+	hiccup     time.Duration // the longest time for which the machine did not run the test
 
 	isStrict         bool // times are judged closely
 	hasPatientTimers bool
@@ -40,6 +41,8 @@ type view struct {
 	end      end      // stillOpen if the client has left without seeing an end
 	timings  []timing // of each move that the client has begun
 	receipts []receipt
+
+	hasUnacknowledged bool // the client has left with bytes that it has not seen acknowledged
 }
 
 // end is how a stream has ended for its reader.
@@ -49,6 +52,7 @@ const (
 	stillOpen end = ""
 	byFIN     end = "FIN"
 	byRST     end = "RST"
+	byRefusal end = "its own refusal" // of a server, to read on
 	hanging   end = "a hang"
 	wrongByte end = "a wrong byte"
 )
@@ -86,6 +90,16 @@ type sample struct {
 	status.Connection
 }
 
+// pairOf returns the connection that a line of the log concerns, or nil.
+func (r *record) pairOf(line logLine) *pair {
+	for _, p := range r.pairs {
+		if slices.Contains(p.lines, line) {
+			return p
+		}
+	}
+	return nil
+}
+
 // lastSample returns the last sample within a span.
 func (p *pair) lastSample(within span) (last sample, exists bool) {
 	for _, s := range p.samples {
@@ -109,6 +123,9 @@ func (p *pair) endLine() logLine {
 func (p *pair) hasLogged(words string) bool {
 	return slices.ContainsFunc(p.lines, func(line logLine) bool { return strings.Contains(string(line), words) })
 }
+
+// lastMove returns the last move that the client of a view has begun.
+func (p *pair) lastMove(v view) move { return p.moves[len(v.timings)-1] }
 
 func (v view) life() span { return span{v.timings[0].from, v.timings[len(v.timings)-1].to} }
 

@@ -25,7 +25,7 @@ type verb string
 // The client's actions, which happen in their order.
 const (
 	connect    verb = "connect"     // is implied at the beginning
-	ask        verb = "ask"         // prepares a request with a body of n bytes, for a response with a body of m bytes
+	ask        verb = "ask"         // prepares a request with a body of n bytes, for a response with a body of m bytes, if any
 	askChunked verb = "ask-chunked" // the same; in HTTP both bodies have chunks
 	askHead    verb = "ask-head"    // the same; in HTTP it is a HEAD, so both bodies are absent
 	send       verb = "send"        // sends n of the prepared bytes; without n, all of them
@@ -44,17 +44,18 @@ const (
 	await     verb = "await" // reads until the end; if the server would never close, it is a halfClose
 )
 
-// Traits hold for the whole connection, wherever they are in the script.
+// Traits hold for the whole connection, wherever they are in the script. A third server behaves like s2.
 const (
-	start        verb = "start"         // the client connects after n ms
-	buffer       verb = "buffer"        // the client's receive buffer has n bytes
-	serverGreets verb = "server-greets" // the server speaks first, n bytes; only without a protocol
-	serverWaits  verb = "server-waits"  // before each response, s1 waits n ms and s2 waits m ms
-	serverNaps   verb = "server-naps"   // the same before the server reads a request
-	serverWrites verb = "server-writes" // s1 writes pieces of n bytes, and s2 of m bytes
-	serverPaces  verb = "server-paces"  // the server waits n ms after each piece
-	serverCloses verb = "server-closes" // the server closes after the script's last response, when it has been idle for n ms
-	serverQuits  verb = "server-quits"  // the server stops writing at the client's FIN
+	start         verb = "start"          // the client connects after n ms
+	buffer        verb = "buffer"         // the client's receive buffer has n bytes, or Linux's minimum
+	serverGreets  verb = "server-greets"  // the server speaks first, n bytes; only without a protocol
+	serverWaits   verb = "server-waits"   // before each response, s1 waits n ms and s2 waits m ms
+	serverNaps    verb = "server-naps"    // the same before the server reads a request
+	serverWrites  verb = "server-writes"  // s1 writes pieces of n bytes, and s2 of m bytes
+	serverPaces   verb = "server-paces"   // the server waits n ms after each piece
+	serverCloses  verb = "server-closes"  // the server closes after the script's last response, when it has been idle for n ms
+	serverQuits   verb = "server-quits"   // the server stops writing at the client's FIN
+	serverRefuses verb = "server-refuses" // the server reads only n bytes of the last request's body, responds, and closes
 )
 
 // disguises are further traits: each body begins like a message of another protocol.
@@ -71,7 +72,9 @@ var (
 	asks    = []verb{ask, askChunked, askHead}
 	actions = []verb{send, read, sip, pause, choke, vanish}
 	endings = []verb{hangUp, halfClose, reset, await}
-	traits  = []verb{start, buffer, serverGreets, serverWaits, serverNaps, serverWrites, serverPaces, serverCloses, serverQuits}
+	traits  = []verb{
+		start, buffer, serverGreets, serverWaits, serverNaps, serverWrites, serverPaces, serverCloses, serverQuits, serverRefuses,
+	}
 )
 
 func (v verb) isAmong(verbs ...verb) bool { return slices.Contains(verbs, v) }

@@ -96,7 +96,7 @@ func (s *server) own(v verb) int {
 	switch s.receipt.Host {
 	case "s1":
 		return s.first(v).n
-	case "s2":
+	case "s2", "s3":
 		return s.first(v).m
 	}
 	return s.slower(v)
@@ -139,42 +139,62 @@ func (s *server) readAll(requests chan<- int) {
 		number, body, err := s.readRequest(in, next)
 		var want []byte
 		if number < len(s.exchanges) {
-			want = s.exchanges[number].body
+			want = s.bodyToRead(number)
 		}
 		isBrokenOff := s.receipt.End != stillOpen && bytes.HasPrefix(want, body)
 		if err == nil && bytes.Equal(want, body) {
 			s.receipt.Request = number
 			requests <- number
+			if s.refuses(number) {
+				s.receipt.End = byRefusal
+			}
 		} else if !isBrokenOff {
 			s.receipt.End = wrongByte
 		}
 		_ = out.Encode(s.receipt) // the oracle notices a missing receipt
 	}
-	if s.has(serverQuits) {
+	if s.has(serverQuits) && s.receipt.End != byRefusal {
 		_ = s.conn.Close()
 	}
 }
 
+// bodyToRead returns the part of a request's body that the server reads.
+func (s *server) bodyToRead(number int) []byte {
+	if s.refuses(number) {
+		return s.exchanges[number].body[:s.refusedAt]
+	}
+	return s.exchanges[number].body
+}
+
 // readRequest returns as much of a request's body as has arrived. A request without a number has the number next.
 func (s *server) readRequest(in *bufio.Reader, next int) (number int, body []byte, err error) {
+	var rest io.Reader = in
+	number = next
 	switch s.dialect {
 	case inHTTP:
 		request, err := http.ReadRequest(in)
 		if err != nil {
 			return next, nil, err
 		}
-		_, noNumber := fmt.Sscanf(request.URL.Path, "/%d", &number)
-		body, err = io.ReadAll(request.Body)
-		return number, body, errors.Join(err, noNumber)
+		if _, err := fmt.Sscanf(request.URL.Path, "/%d", &number); err != nil {
+			return next, nil, err
+		}
+		rest = request.Body
 	case inLines:
-		body, err = in.ReadBytes('\n')
-		_, noNumber := fmt.Fscan(bytes.NewReader(body), &number)
-		return number, body, errors.Join(err, noNumber)
+		label, err := in.ReadBytes(' ')
+		if _, noNumber := fmt.Fscan(bytes.NewReader(label), &number); err != nil || noNumber != nil {
+			return number, label, errors.Join(err, noNumber)
+		}
+		rest = io.MultiReader(bytes.NewReader(label), in)
+	}
+	if s.dialect == inHTTP && !s.refuses(number) {
+		body, err = io.ReadAll(rest) // also reads the end of the chunks
+		return number, body, err
 	}
 	body = make([]byte, 1)
-	if next < len(s.exchanges) {
-		body = make([]byte, len(s.exchanges[next].body))
+	if number < len(s.exchanges) {
+		body = make([]byte, len(s.bodyToRead(number)))
 	}
-	n, err := io.ReadFull(in, body)
-	return next, body[:n], err
+	n, err := io.ReadFull(rest, body)
+	return number, body[:n], err
 }

@@ -91,6 +91,7 @@ func (s *shrinker) withPlainerSetting() (candidates []trial) {
 	add(func(t *trial) { t.neighbour = nil })
 	add(func(t *trial) { t.event = event{} })
 	add(func(t *trial) { t.hasTLS = false })
+	add(func(t *trial) { t.hasThirdServer = t.event.strikes("s3") || len(t.event.victims()) > 1 })
 	for i := range s.best.wire {
 		add(func(t *trial) { t.wire = without(t.wire, i) })
 	}

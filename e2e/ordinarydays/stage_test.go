@@ -26,7 +26,7 @@ import (
 
 const (
 	ownService, neighbourService = "ordinary", "neighbour"
-	directHost, strangerHost     = "s3", "client"
+	directHost, strangerHost     = "s6", "client"
 
 	// serverVariable makes the test's program a server. Its value is the server's part, a blank, and the file of the trial.
 	serverVariable = "STTCP_ORDINARY_SERVER"
@@ -63,17 +63,21 @@ func play(t *testing.T, tr trial) *record {
 	s.runClients()
 	stopStranger()
 
-	ctx, cancel := context.WithTimeout(s.Ctx, 2*patience)
+	ctx, cancel := context.WithTimeout(s.Ctx, 2*usualPatience)
 	defer cancel()
 	s.leftovers = lab.Until(ctx, "an empty gateway", s.checkEmpty)
 	s.collectReports(oldLines)
+	s.noteUnverified()
 	return &s.record
 }
 
 func (s *stage) build(t *testing.T) {
 	config := rig.Config{NodeKeys: fmt.Sprint("max_connections: ", tableSize)}
 	hosts := []string{directHost}
-	if s.event.name == takeover {
+	if s.hasThirdServer {
+		hosts = append(hosts, "s3")
+	}
+	if s.event.movesAddress() {
 		hosts, config.Voters = append(hosts, "g2", "w1"), []string{"g1", "g2", "w1"}
 	}
 	if s.neighbour != nil {
@@ -83,7 +87,9 @@ func (s *stage) build(t *testing.T) {
 	s.T = labtest.Limit(t, 3*world.Patience)
 	s.layCable(world.ClientHost, "client")
 	s.layCable("s1", "s1")
-	s.layCable("s2", "s2")
+	for _, host := range s.servers()[1:] {
+		s.layCable(host, "s2")
+	}
 	s.layCable(directHost, "s1", "s2")
 
 	config.Services = []rig.Service{s.buildService()}
@@ -128,11 +134,13 @@ func (s *stage) buildService() rig.Service {
 	for _, each := range scripts {
 		s.pairs = append(s.pairs, &pair{dialogue: newDialogue(each, s.service.dialect)})
 	}
-	for _, host := range []string{"s1", "s2", directHost} {
+	for _, host := range append(s.servers(), directHost) {
 		s.ServeOn(host, scriptedServer(host, s.with(scripts...)))
 	}
 	s.allowMisbehaviour(world.ClientHost)
-	service := rig.Service{Name: ownService, Ports: fmt.Sprintf("%d-%d", healthPort, healthPort+len(scripts)), Extra: s.service.keys}
+	service := rig.Service{
+		Name: ownService, Ports: fmt.Sprintf("%d-%d", healthPort, healthPort+len(scripts)), Servers: s.servers(), Extra: s.service.keys,
+	}
 	if s.hasTLS {
 		site, err := rig.NewSite(s.Lab, "site")
 		s.Must(err)
@@ -180,8 +188,10 @@ func (s *stage) runClients() {
 	for i, p := range s.pairs {
 		visit := func(to netip.Addr, site *rig.Site) view {
 			time.Sleep(millis(p.first(start).n + i/len(s.scripts)*repeatInterval))
-			address := netip.AddrPortFrom(to, uint16(firstPort+i))
-			return client{dialogue: p.dialogue, inHost: s.Lab.Host(world.ClientHost).Do, to: address, site: site, clock: s.clock}.run(s.Ctx)
+			return client{
+				dialogue: p.dialogue, inHost: s.Lab.Host(world.ClientHost).Do, to: netip.AddrPortFrom(to, uint16(firstPort+i)),
+				site: site, clock: s.clock, patience: s.patience(p),
+			}.run(s.Ctx)
 		}
 		clients.Go(func() { p.direct = visit(s.Lab.Host(directHost).Addr4(), nil) })
 		clients.Go(func() { p.gateway = visit(lab.VIP4, s.site) })
@@ -208,23 +218,53 @@ func (s *stage) runClients() {
 
 // strike causes the event. Its repair lets the remaining connections end.
 func (s *stage) strike() (rig.Repair, error) {
-	switch victim := s.Lab.Host(s.event.victim); s.event.name {
+	switch s.event.name {
+	case reload:
+		return rig.Reloaded.Begin(s.Ctx, &s.Scene, s.Gateway.Host)
+	case switchover:
+		if _, err := s.Gateway.Command(s.Ctx, "switchover", "front4", "--yes"); err != nil { // it may end TLS connections
+			return rig.NoRepair, err
+		}
+		return s.followTakeover, nil
+	case takeover:
+		_, err := s.Gateway.Host.PowerOff()
+		return s.followTakeover, err
+	}
+	victims := s.event.victims()
+	repairs, errs := make([]rig.Repair, len(victims)), make([]error, len(victims))
+	var together sync.WaitGroup
+	for i, name := range victims {
+		together.Go(func() { repairs[i], errs[i] = s.strikeServer(s.Lab.Host(name)) })
+	}
+	together.Wait()
+	return func() (err error) {
+		for _, repair := range repairs {
+			err = errors.Join(err, repair())
+		}
+		return err
+	}, errors.Join(errs...)
+}
+
+func (s *stage) strikeServer(victim *lab.Host) (rig.Repair, error) {
+	switch s.event.name {
 	case kill:
 		return rig.NoRepair, victim.KillAll()
 	case cut:
 		return victim.Isolate()
-	case drain:
-		_, err := s.Gateway.Command(s.Ctx, "server", "drain", victim.Name, "--yes", "--timeout", "1s")
-		const stillDraining = 3
-		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == stillDraining {
-			err = nil
-		}
-		return rig.NoRepair, err
-	case reload:
-		return rig.Reloaded.Begin(s.Ctx, &s.Scene, s.Gateway.Host)
+	case hang:
+		return victim.Pause()
 	}
-	_, err := s.Gateway.Host.PowerOff()
-	return func() error { s.FollowTakeover(); return nil }, err
+	_, err := s.Gateway.Command(s.Ctx, "server", "drain", victim.Name, "--yes", "--timeout", "1s")
+	const stillDraining = 3
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == stillDraining {
+		err = nil
+	}
+	return rig.NoRepair, err
+}
+
+func (s *stage) followTakeover() error {
+	s.FollowTakeover()
+	return nil
 }
 
 // runStranger runs the stranger as a program of its own, because its goroutines would delay the clients and the cables' relays.
@@ -288,6 +328,16 @@ func (s *stage) checkEmpty() error {
 	return nil
 }
 
+func (s *stage) noteUnverified() {
+	st, err := s.Gateway.Admin.Status(s.Ctx)
+	s.Must(err)
+	for _, service := range st.Services {
+		if service.Name == ownService && service.Unverified {
+			s.unverified = service.Unprotected
+		}
+	}
+}
+
 // collectReports reads the logs of gateways and servers, which can be later than the clients. The oracle judges what is still
 // missing after the wait.
 func (s *stage) collectReports(oldLines []logLine) {
@@ -297,7 +347,7 @@ func (s *stage) collectReports(oldLines []logLine) {
 	for isComplete := false; !isComplete && wait.Sleep(ctx, 500*time.Millisecond); {
 		s.log = slices.DeleteFunc(s.logLines(), func(line logLine) bool { return slices.Contains(oldLines, line) })
 		own := slices.DeleteFunc(slices.Clone(s.log), func(line logLine) bool { return line.field("service") != ownService })
-		direct, gateway := s.receipts(directHost), s.receipts("s1", "s2")
+		direct, gateway := s.receipts(directHost), s.receipts(s.servers()...)
 		for i, p := range s.pairs {
 			p.direct.receipts, p.gateway.receipts = direct[i], gateway[i]
 			p.lines = linesOf(own, p.gateway.address, firstPort+i)

@@ -13,12 +13,13 @@ import (
 
 // trial is all that happens in one lab. The files in testdata show its text form.
 type trial struct {
-	service   service
-	hasTLS    bool // the gateway terminates TLS
-	wire      []flaw
-	neighbour script // a stranger runs it on thousands of connections to another service; nil: no stranger
-	event     event
-	scripts   []script
+	service        service
+	hasTLS         bool // the gateway terminates TLS
+	hasThirdServer bool
+	wire           []flaw
+	neighbour      script // a stranger runs it on thousands of connections to another service; nil: no stranger
+	event          event
+	scripts        []script
 }
 
 // service is a mode of the gateway, with a dialect that the mode understands.
@@ -53,7 +54,23 @@ func serviceNamed(name string) (service, error) {
 func (s service) does() configs.Behaviour { return configs.Modes[s.mode] }
 func (s service) hasTwoLegs() bool        { return s.does().WritesTo != configs.OneServer }
 
-// flaw is a property of a host's cable or of its TCP. By default, cables are clean and hosts use CUBIC.
+// legs returns the number of servers that have a connection.
+func (s service) legs() int {
+	if s.hasTwoLegs() {
+		return 2
+	}
+	return 1
+}
+
+// servers returns the hosts behind the gateway.
+func (t trial) servers() []string {
+	if t.hasThirdServer {
+		return []string{"s1", "s2", "s3"}
+	}
+	return []string{"s1", "s2"}
+}
+
+// flaw is a property of a host's cable or of its TCP. By default, cables are clean and hosts use CUBIC. s3 has the flaws of s2.
 type flaw struct{ host, name string }
 
 const (
@@ -81,29 +98,37 @@ func (t trial) isUneven() bool { return t.hasFlaw(batched, reordering, lossy) }
 // event happens once in a trial. Each script is at another step then. The zero value is no event.
 type event struct {
 	name   string
-	victim string // s1, s2 or gateway
+	victim string // "gateway", a server, or servers that fail together, such as "s1+s3"
 	at     int    // ms
 }
 
 const (
-	kill     = "kill"
-	cut      = "cut"
-	drain    = "drain"
-	reload   = "reload"
-	takeover = "takeover" // the active gateway loses its power
+	kill       = "kill"
+	cut        = "cut"
+	hang       = "hang" // the server's program stops, while its kernel goes on accepting and acknowledging
+	drain      = "drain"
+	reload     = "reload"
+	switchover = "switchover"
+	takeover   = "takeover" // the active gateway loses its power
 )
 
 // promisedPauses has the longest pause that docs/FAILURES.md names for each event.
 var promisedPauses = map[string]time.Duration{
-	kill:     300 * time.Millisecond,
-	cut:      4 * time.Second,
-	drain:    300 * time.Millisecond,
-	reload:   500 * time.Millisecond,
-	takeover: 4 * time.Second, // 2 s, and as long again until TCP retransmits
+	kill:       300 * time.Millisecond,
+	cut:        4 * time.Second,
+	hang:       2 * time.Second, // on top of lag.limit
+	drain:      300 * time.Millisecond,
+	reload:     500 * time.Millisecond,
+	switchover: 300 * time.Millisecond,
+	takeover:   4 * time.Second, // 2 s, and as long again until TCP retransmits
 }
 
-func (e event) exists() bool      { return e.name != "" }
-func (e event) losesServer() bool { return e.name == kill || e.name == cut }
+func (e event) exists() bool             { return e.name != "" }
+func (e event) losesServer() bool        { return e.name == kill || e.silencesServer() }
+func (e event) silencesServer() bool     { return e.name == cut || e.name == hang }
+func (e event) movesAddress() bool       { return e.name == switchover || e.name == takeover }
+func (e event) victims() []string        { return strings.Split(e.victim, "+") }
+func (e event) strikes(host string) bool { return slices.Contains(e.victims(), host) }
 
 func (t trial) with(scripts ...script) trial {
 	t.scripts = scripts
@@ -114,6 +139,9 @@ func (t trial) String() string {
 	lines := []string{"service " + t.service.name}
 	if t.hasTLS {
 		lines = append(lines, "tls")
+	}
+	if t.hasThirdServer {
+		lines = append(lines, "third-server")
 	}
 	for _, f := range t.wire {
 		lines = append(lines, "wire "+f.host+" "+f.name)
@@ -147,6 +175,9 @@ func parseTrial(text string) (t trial, err error) {
 	if t.service.name == "" || t.scripts == nil {
 		return t, errors.New("a trial needs a service and a script")
 	}
+	if t.event.strikes("s3") && !t.hasThirdServer {
+		return t, errors.New("the event needs a third server")
+	}
 	return t, nil
 }
 
@@ -157,6 +188,8 @@ func (t *trial) parseLine(line string) (err error) {
 		t.service, err = serviceNamed(rest)
 	case "tls":
 		t.hasTLS = true
+	case "third-server":
+		t.hasThirdServer = true
 	case "wire":
 		host, name, _ := strings.Cut(rest, " ")
 		if !slices.Contains(flawedHosts, host) || !slices.Contains(flawNames, name) {

@@ -35,6 +35,14 @@ func TestSeedAndTextRepeatTrial(t *testing.T) {
 	})
 }
 
+// A long trial would add a minute to `make test`.
+func TestShortFormHasNoLongTrial(t *testing.T) {
+	const firstSeed = 1
+	if lastSeed := firstSeed + (labsAtOnce-1)*len(services)/labsAtOnce; lastSeed >= longTrialInterval {
+		t.Errorf("the short form has seeds up to %d", lastSeed)
+	}
+}
+
 func TestMistakesInTextAreRefused(t *testing.T) {
 	for _, line := range []string{"script jump", "script read x", "wire s9 lossy", "event flood s1 5", "service none", "colour red"} {
 		if _, err := parseTrial("service mirror\nscript close\n" + line); err == nil {
@@ -59,9 +67,13 @@ func TestClientWaitsOnlyForWhatIsOwed(t *testing.T) {
 	for text, want := range map[string]string{
 		"ask 5 9; send; read 4; read 99":             "connect; send 5; read 4; read 5; close",
 		"ask 5 9; send 4; read; reset":               "connect; send 4; read; reset",
-		"server-greets 3; ask 1 2; ask; send; read":  "connect; send 2; read 6; close",
+		"server-greets 3; ask 1 2; ask; send; read":  "connect; send 2; read 5; close",
 		"server-closes; ask 5 9; send; await":        "connect; send 5; await",
 		"server-closes; ask 5 9; send; ask 1; await": "connect; send 5; half-close",
+		"server-refuses 2; ask 5; send; read; await": "connect; send 5; read; await",
+		"server-refuses 2; ask 5; send 3; await":     "connect; send 3; half-close",
+		"server-refuses 5; ask 5; send; await":       "connect; send 5; half-close",
+		"server-refuses; ask 5 99999; send; await":   "connect; send 5; half-close",
 	} {
 		s, err := parseScript(text)
 		labtest.Must(t, err)
@@ -95,8 +107,10 @@ func flawless(t *testing.T) (*record, *pair) {
 	}
 	p := &pair{
 		dialogue: newDialogue(tr.scripts[0], inBytes), direct: seenWith(directHost), gateway: seenWith("s1", "s2"),
-		samples: []sample{{span{4 * time.Second, 4 * time.Second}, status.Connection{Protected: true, Primary: "s1"}}},
-		lines:   []logLine{`msg="connection ended" end=client_closed stall=0s`},
+		samples: []sample{{span{4 * time.Second, 4 * time.Second}, status.Connection{
+			Protected: true, Primary: "s1", Legs: []status.Leg{{Server: "s1", Up: true}},
+		}}},
+		lines: []logLine{`msg="connection ended" end=client_closed stall=0s`},
 	}
 	return &record{trial: tr, pairs: []*pair{p}, isStrict: true}, p
 }
@@ -114,6 +128,18 @@ func TestOracle(t *testing.T) {
 	}
 	isReset := func(_ *record, p *pair) { p.gateway.end = byRST }
 	isSlow := func(_ *record, p *pair) { p.gateway.timings[3].to += 4 * time.Second }
+	hangs := func(_ *record, p *pair) { p.gateway.end = hanging }
+	isUnverified := func(r *record, p *pair) {
+		r.service, r.unverified = services[7], "only one server may have the last bytes of a connection that was reset"
+		p.samples[0].Protected, p.samples[0].Unverified, p.samples[0].Unprotected = false, true, r.unverified
+	}
+	resets := func(_ *record, p *pair) { p.moves[4].verb, p.lines[0] = reset, "end=client_reset "+p.lines[0] }
+	lacksAck := func(_ *record, p *pair) { p.gateway.hasUnacknowledged = true }
+	connectsLater := func(r *record, _ *pair) { r.struck = span{-time.Millisecond, -time.Millisecond} }
+	hasTwoVictims := func(_ *record, p *pair) {
+		p.samples[0].Legs = append(p.samples[0].Legs, status.Leg{Server: "s2", Up: true})
+		p.lines[0] += " sources=s1/a,s2/b"
+	}
 	isUnprotected := func(_ *record, p *pair) { p.samples[0].Protected = false }
 	hasOneLeg := func(r *record, p *pair) { r.service, p.gateway.receipts = services[0], p.gateway.receipts[:2] }
 
@@ -121,28 +147,40 @@ func TestOracle(t *testing.T) {
 		want    kind
 		changes []change
 	}{
-		"flawless":                  {},
-		"direct client hangs":       {brokenControl, []change{func(_ *record, p *pair) { p.direct.end = hanging }}},
-		"a byte is missing":         {clientDiffers, []change{func(_ *record, p *pair) { p.gateway.bytes-- }}},
-		"RST for FIN":               {clientDiffers, []change{isReset}},
-		"RST for FIN at the backup": {serverDiffers, []change{func(_ *record, p *pair) { p.gateway.receipts[3].End = byRST }}},
-		"wrong byte at the backup":  {wrongBytes, []change{func(_ *record, p *pair) { p.gateway.receipts[3].End = wrongByte }}},
-		"one server executes twice": {repeatedWrite, []change{func(_ *record, p *pair) { p.gateway.receipts[2].Host = "s1" }}},
-		"slow":                      {late, []change{isSlow}},
-		"slow long after a kill":    {late, []change{isSlow, strikes(kill, "s1")}},
-		"slow just after a cut":     {"", []change{isSlow, strikes(cut, "s1")}},
-		"slow on a busy machine":    {"", []change{isSlow, func(r *record, _ *pair) { r.hiccup = 2 * time.Second }}},
-		"slow with reordering":      {slowIfUneven, []change{isSlow, func(r *record, _ *pair) { r.wire = []flaw{{"s1", reordering}} }}},
-		"diverged":                  {stateChanged, []change{logs(`msg="server state changed" service=ordinary server=s2 to=diverged`)}},
-		"warning":                   {warned, []change{logs("level=WARN")}},
-		"lost leg":                  {legDropped, []change{endsWith("lost=s2:lags")}},
-		"unprotected":               {unprotected, []change{isUnprotected}},
-		"protected, but reset":      {brokenPromise, []change{isReset, strikes(kill, "s1")}},
-		"only server is killed":     {"", []change{hasOneLeg, isUnprotected, isReset, strikes(kill, "s1")}},
-		"other server is killed":    {clientDiffers, []change{hasOneLeg, isUnprotected, isReset, strikes(kill, "s2")}},
-		"log blames the server":     {untrueEnd, []change{endsWith("end=server_reset")}},
-		"stall counts the pause":    {untrueStall, []change{endsWith("stall=9s")}},
-		"store keeps a page":        {leftOver, []change{func(r *record, _ *pair) { r.leftovers = errors.New("a page") }}},
+		"flawless":                     {},
+		"direct client hangs":          {brokenControl, []change{func(_ *record, p *pair) { p.direct.end = hanging }}},
+		"a byte is missing":            {clientDiffers, []change{func(_ *record, p *pair) { p.gateway.bytes-- }}},
+		"RST for FIN":                  {clientDiffers, []change{isReset}},
+		"RST for FIN at the backup":    {serverDiffers, []change{func(_ *record, p *pair) { p.gateway.receipts[3].End = byRST }}},
+		"wrong byte at the backup":     {wrongBytes, []change{func(_ *record, p *pair) { p.gateway.receipts[3].End = wrongByte }}},
+		"one server executes twice":    {repeatedWrite, []change{func(_ *record, p *pair) { p.gateway.receipts[2].Host = "s1" }}},
+		"slow":                         {late, []change{isSlow}},
+		"slow long after a kill":       {late, []change{isSlow, strikes(kill, "s1")}},
+		"slow just after a cut":        {"", []change{isSlow, strikes(cut, "s1")}},
+		"slow on a busy machine":       {"", []change{isSlow, func(r *record, _ *pair) { r.hiccup = 2 * time.Second }}},
+		"slow with reordering":         {slowIfUneven, []change{isSlow, func(r *record, _ *pair) { r.wire = []flaw{{"s1", reordering}} }}},
+		"diverged":                     {stateChanged, []change{logs(`msg="server state changed" service=ordinary server=s2 to=diverged`)}},
+		"warning":                      {warned, []change{logs("level=WARN")}},
+		"lost leg":                     {legDropped, []change{endsWith("lost=s2:lags")}},
+		"reset without a refusal":      {legDropped, []change{endsWith("lost=s2:reset")}},
+		"failover without a refusal":   {warned, []change{logs(`level=WARN msg="connections failed over" service=ordinary connections=1`)}},
+		"unprotected":                  {unprotected, []change{isUnprotected}},
+		"protected, but reset":         {brokenPromise, []change{isReset, strikes(kill, "s1")}},
+		"only server is killed":        {"", []change{hasOneLeg, isUnprotected, isReset, strikes(kill, "s1")}},
+		"other server is killed":       {clientDiffers, []change{hasOneLeg, isUnprotected, isReset, strikes(kill, "s2")}},
+		"hang after a kill":            {hung, []change{hasOneLeg, isUnprotected, hangs, strikes(kill, "s1")}},
+		"late error after a kill":      {late, []change{hasOneLeg, isUnprotected, isSlow, isReset, strikes(kill, "s1")}},
+		"hang after a cut":             {"", []change{hasOneLeg, isUnprotected, hangs, strikes(cut, "s1")}},
+		"hang beside a backup":         {hung, []change{isUnprotected, hangs, strikes(hang, "s1")}},
+		"both servers are killed":      {"", []change{hasTwoVictims, isReset, strikes(kill, "s1+s2")}},
+		"new client is refused":        {clientDiffers, []change{hasTwoVictims, isReset, strikes(kill, "s1+s2"), connectsLater}},
+		"lost leg in a switchover":     {legDropped, []change{endsWith("lost=s2:lags"), strikes(switchover, "gateway")}},
+		"last resort":                  {gateTimeout, []change{logs("end=gate_timeout"), strikes(cut, "s1")}},
+		"unverified, all acknowledged": {unverified + unprotected, []change{isUnverified, resets}},
+		"unverified with its cause":    {"", []change{isUnverified, resets, lacksAck}},
+		"log blames the server":        {untrueEnd, []change{endsWith("end=server_reset")}},
+		"stall counts the pause":       {untrueStall, []change{endsWith("stall=9s")}},
+		"store keeps a page":           {leftOver, []change{func(r *record, _ *pair) { r.leftovers = errors.New("a page") }}},
 	} {
 		r, p := flawless(t)
 		for _, apply := range row.changes {
@@ -161,11 +199,18 @@ func TestOracle(t *testing.T) {
 }
 
 func TestExcusesAreDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../docs/FAILURES.md")
-	labtest.Must(t, err)
+	var words []string
+	for _, file := range []string{"FAILURES.md", "design/limits.md"} {
+		page, err := os.ReadFile("../../docs/" + file)
+		labtest.Must(t, err)
+		words = append(words, strings.Fields(string(page))...)
+	}
 	for _, e := range excuses {
-		if !strings.Contains(strings.Join(strings.Fields(string(page)), " "), e.limit) {
-			t.Errorf("FAILURES.md does not say %q", e.limit)
+		if !strings.Contains(strings.Join(words, " "), e.limit) {
+			t.Errorf("no page of limits says %q", e.limit)
+		}
+		if slices.ContainsFunc(e.kinds, kind.isWait) {
+			t.Errorf("%q excuses a wait without a reason to wait", e.limit)
 		}
 	}
 }

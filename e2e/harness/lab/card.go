@@ -73,6 +73,11 @@ func (h *Host) PinFrames(processor int) error {
 	return h.Lab.net.configure(fmt.Sprintf("echo %x | tee /sys/class/net/%s/queues/rx-*/rps_cpus", 1<<processor, h.port(0)))
 }
 
+// PinArrivals makes one processor handle all frames that arrive on the host's first cable, as a card's interrupt would.
+func (h *Host) PinArrivals(processor int) error {
+	return h.configure(fmt.Sprintf("echo %x | tee /sys/class/net/eth0/queues/rx-*/rps_cpus", 1<<processor))
+}
+
 // configure runs a shell script that sees the host's interfaces in /sys.
 func (h *Host) configure(script string) error {
 	_, err := h.Run(context.Background(), "ip", "netns", "exec", h.Namespace, "sh", "-ec", script)

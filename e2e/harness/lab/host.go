@@ -64,6 +64,7 @@ var standard = []Spec{
 	{"s3", 13, []int{LAN}, false},
 	{"s4", 14, []int{LAN}, false},
 	{"s5", 15, []int{LAN}, false},
+	{"s6", 16, []int{LAN}, false},
 }
 
 // Standard returns the standard hosts with these names.

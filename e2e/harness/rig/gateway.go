@@ -160,12 +160,15 @@ func (g *Gateway) WaitHealth(ctx context.Context, server string, healthy bool) e
 }
 
 // Table opens the gateway's pinned connection table. The caller must close it.
-func (g *Gateway) Table(ctx context.Context) (*ebpf.Map, error) {
+func (g *Gateway) Table(ctx context.Context) (*ebpf.Map, error) { return g.openMap(ctx, "map_entries") }
+
+// openMap opens one of the gateway's pinned maps.
+func (g *Gateway) openMap(ctx context.Context, name string) (*ebpf.Map, error) {
 	status, err := g.Admin.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return ebpf.LoadPinnedMap(fmt.Sprintf("/proc/%d/root%s", status.PID, g.Host.File("bpf/map_entries")), nil)
+	return ebpf.LoadPinnedMap(fmt.Sprintf("/proc/%d/root%s", status.PID, g.Host.File("bpf/"+name)), nil)
 }
 
 // WaitReplicated waits until a standby has a client's connection to a service. The status of a standby lists no

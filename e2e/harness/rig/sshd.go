@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 
 	"golang.org/x/crypto/ssh"
 
@@ -138,6 +139,13 @@ LANG=C.UTF-8 exec /usr/sbin/sshd -De -f "$0.conf"`
 	if err != nil {
 		return nil, err
 	}
+	if sshdHasPenalties() { // as docs/TERMINATION.md asks of operators
+		exemption, err := login.ExemptionLines(nil, login.SSHDConfig{})
+		if err != nil {
+			return nil, err
+		}
+		lines += exemption
+	}
 	for suffix, text := range map[string]string{
 		".conf":   fmt.Sprintf(config, keys.Host.File, base+".extra", lines),
 		".extra":  extra + "\n",
@@ -163,3 +171,9 @@ func createHome(home string, key ssh.PublicKey) error {
 		os.WriteFile(file, ssh.MarshalAuthorizedKey(key), 0o644),
 		os.Chown(home, SSHUserID, SSHUserID))
 }
+
+// sshdHasPenalties reports whether the installed sshd has PerSourcePenalties. It is false for versions that do not know -G either.
+var sshdHasPenalties = sync.OnceValue(func() bool {
+	settings, _ := exec.Command("/usr/sbin/sshd", "-G", "-f", "/dev/null").Output()
+	return strings.Contains(string(settings), "persourcepenalties")
+})

@@ -16,7 +16,7 @@ import (
 // the sizes of the structs, and renumber enums.
 var otherLayout = []struct{ file, old, new string }{
 	{"tc/table.h", "struct entry {", "struct entry { __u8 added[64];"},
-	{"tc/table.h", "sizeof(struct entry) <= 1088", "sizeof(struct entry) > 1088"},
+	{"tc/table.h", "sizeof(struct entry) <= 1280", "sizeof(struct entry) > 1280"},
 	{"core/conn.h", "struct conn {", "struct conn { __u64 added;"},
 	{"core/conn.h", "struct leg {", "struct leg { __u32 added;"},
 	{"core/conn.h", "struct client client;", ""},
@@ -99,4 +99,24 @@ func BuildOtherLayout(t *testing.T) string {
 	labtest.Must(t, os.WriteFile(dir+"/overlay.json", overlay, 0o600))
 	run(".", "go", "build", "-trimpath", "-overlay", dir+"/overlay.json", "-o", dir+"/sttcp", "sttcp/cmd/sttcp")
 	return dir + "/sttcp"
+}
+
+// Upgrade points the symbolic link from which the gateway runs to a build with another layout, and reloads the gateway.
+func (w *World) Upgrade(link, build string) {
+	w.Helper()
+	size := w.entrySize()
+	w.Must(os.Remove(link), os.Symlink(build, link))
+	w.Operate("reload")
+	if w.entrySize() == size {
+		w.Fatalf("an entry still has %d bytes after the upgrade to %s", size, build)
+	}
+}
+
+// entrySize returns the size of an entry in the gateway's pinned connection table, in bytes.
+func (w *World) entrySize() uint32 {
+	w.Helper()
+	table, err := w.Gateway.Table(w.Ctx)
+	w.Must(err)
+	defer table.Close()
+	return table.ValueSize()
 }

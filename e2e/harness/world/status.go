@@ -120,10 +120,12 @@ func (w *World) Connection(c *rig.Conn) (status.Connection, error) {
 	if err != nil {
 		return status.Connection{}, err
 	}
-	if len(list.Connections) != 1 {
-		return status.Connection{}, fmt.Errorf("the gateway has %d connections of %v", len(list.Connections), c.LocalAddr())
+	// Linux gives two connections the same source port if their destinations differ.
+	found := slices.DeleteFunc(list.Connections, func(listed status.Connection) bool { return listed.Address != c.RemoteAddr().String() })
+	if len(found) != 1 {
+		return status.Connection{}, fmt.Errorf("the gateway has %d connections from %v to %v", len(found), c.LocalAddr(), c.RemoteAddr())
 	}
-	return list.Connections[0], nil
+	return found[0], nil
 }
 
 // LiveLegs returns the sorted names of a connection's servers.

@@ -125,13 +125,13 @@ var passivePorts = resource{
 	},
 }
 
-// An upload that never ends keeps the locks of its name. That is no shortage, so the status has no finding.
+// An upload that never ends keeps no other client from using its name. That is no shortage, so the status has no finding.
 var orderOfFTP = resource{
 	name: "order of FTP", service: serviceWithFTP,
 	exhaust: func(s *scene) {
 		s.logInStranger().beginUpload("endless")
 		neighbour := s.logInNeighbour()
-		neighbour.want("DELE endless", 450)
+		neighbour.want("DELE endless", 250)
 		began := time.Now()
 		neighbour.upload("file")
 		neighbour.want("DELE file", 250)

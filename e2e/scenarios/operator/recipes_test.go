@@ -56,6 +56,7 @@ func TestRecipes(t *testing.T) {
 	grow, witness, entrance := at("Grow to two gateways"), at("Add a witness"), at("Add HTTP/2 and routing")
 	otherTasks, leftBehind := at("Protect mailboxes"), at("A dead gateway has left things behind")
 	spread, addGateway := at("Spread one address over several gateways"), at("Add a gateway to a shared address")
+	newVersion := at("Try a new version on live traffic")
 	troubles := slices.IndexFunc(all, func(s snippet.Step) bool { return strings.Contains(s.Place, "TROUBLESHOOTING.md") })
 
 	t.Run("a legacy TCP service", func(t *testing.T) {
@@ -79,8 +80,13 @@ func TestRecipes(t *testing.T) {
 	t.Run("a web entrance", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1", "g2")
-		o.follow(slices.Concat(all[:inUse], all[grow:witness], all[entrance:otherTasks]))
+		o.follow(slices.Concat(all[:inUse], all[grow:witness], all[entrance:newVersion]))
 		o.checkEntrance()
+	})
+	t.Run("a new version", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1")
+		o.follow(slices.Concat(all[:inUse], all[newVersion:otherTasks]))
 	})
 	t.Run("one address on several gateways", func(t *testing.T) {
 		t.Parallel()

@@ -127,3 +127,21 @@ func TestSlowServerIsNamed(t *testing.T) {
 		}
 	}
 }
+
+// TestUnawaitedBackupIsNamed has a backup that is always later than lag.hold, but never reaches lag.limit.
+func TestUnawaitedBackupIsNamed(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	serveSlowly(w)
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "late", Ports: "80", Extra: "protocol: tcp\nlag: {hold: 50ms, limit: 1m}"}}})
+	c := w.Dial(lab.VIP4, 80)
+	w.Until("the finding", func() error {
+		_, err := c.Get("/s2/s2/s2/s2")
+		w.Must(err)
+		time.Sleep(3 * slowBy) // the client's pace
+		if slow := slowServers(w); slow["late"] != "s2" {
+			return fmt.Errorf("the slow servers are %v", slow)
+		}
+		return nil
+	})
+}

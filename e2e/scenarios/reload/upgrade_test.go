@@ -78,12 +78,7 @@ func reloadBetween(t *testing.T, builds [2]string) {
 
 	for n := 1; n <= upgrades; n++ {
 		goOn()
-		size := entrySize(w)
-		w.Must(errors.Join(os.Remove(installed), os.Symlink(builds[n%2], installed)))
-		w.Operate("reload")
-		if entrySize(w) == size {
-			t.Fatalf("an entry still has %d bytes after upgrade %d", size, n)
-		}
+		w.Upgrade(installed, builds[n%2])
 	}
 	goOn()
 	for _, talk := range busy {
@@ -203,15 +198,6 @@ func cutOffUntilTakeover(w *world.World) {
 	repair := w.Cause(rig.CutOff, w.Gateway.Host)
 	w.FollowTakeover()
 	repair()
-}
-
-// entrySize returns the size of an entry in the gateway's pinned connection table, in bytes.
-func entrySize(w *world.World) uint32 {
-	w.Helper()
-	table, err := w.Gateway.Table(w.Ctx)
-	w.Must(err)
-	defer table.Close()
-	return table.ValueSize()
 }
 
 // checkProtected checks that the gateway lists a connection as protected.

@@ -123,6 +123,7 @@ func TestSpreadEdits(t *testing.T) {
 	t.Parallel()
 	spread := rig.Spread{Gateways: 2, Shards: 2, IPv6: true}
 	w := world.WithHosts(t, lab.Options{Hosts: spread.Hosts()})
+	w.T = labtest.Limit(t, 2*world.Patience) // the gateways may wait twice for 30 s before they even out their shards
 	w.Serve(world.TestServer(shardedPort))
 	small := spread.Config(shardedLines)
 	w.Must(w.Start(w.Ctx, small), w.RouteShared(w.Gateways...))

@@ -2,6 +2,7 @@ package stateful
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"testing"
 
@@ -202,15 +203,17 @@ func TestIdleTimeouts(t *testing.T) {
 	}
 }
 
-// A client that has reset its connection repeats nothing. The status must show at once that the backup lacks the last write.
-func TestResetLeavesBackupBehind(t *testing.T) {
+// A client that has reset its connection repeats nothing. The gate does not wait for a diverged backup, so this client has seen a write
+// confirmed that the backup lacks.
+func TestResetLeavesDivergedBackupBehind(t *testing.T) {
 	t.Parallel()
 	w := newStore(t)
 	c := w.DialRedis()
+	w.RedisCLI("s2", "SET", "stray", "1")
+	w.Must(w.DialRedis().Ask("EXISTS stray", ":0"))
+	w.WaitStates("s1 up, s2 diverged")
 	_, err := w.Lab.Host("s2").DropArriving("meta length > 500")
-	w.Must(err, c.Send("SET late %0600d", 1))
-	operator := w.Dial(w.Lab.Host("s1").Addr4(), world.RedisPort)
-	w.Until("the write at the primary", func() error { return operator.Ask("EXISTS late", ":1") })
+	w.Must(err, c.Ask(fmt.Sprintf("SET late %0600d", 1), "+OK"))
 	w.Must(c.SetLinger(0), c.Close())
 	w.WaitStates("s1 up, s2 stale")
 }

@@ -49,6 +49,31 @@ func TestSwitchoverEndsTerminatedConnections(t *testing.T) {
 	w.Must(w.DialTLS(site, lab.VIP4, world.EchoPort).Ask("say four", "four"))
 }
 
+// TestGatewaysWithOtherCertificates renews a certificate on one gateway after the other.
+func TestGatewaysWithOtherCertificates(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{}, "g2")
+	w.Serve(world.TestServer(world.EchoPort))
+	w.MustStart(rig.Config{Voters: []string{"g1", "g2"}, Services: encryptedEcho(w.NewSite("www"))})
+	active, standby := w.Roles()
+	w.NewSite("www")
+	_, err := standby.Command(w.Ctx, "reload")
+	w.Must(err)
+	text := "node " + standby.Host.Name + " uses other certificates"
+	w.WaitFinding(status.CertificatesDiffer, text)
+	out, _ := active.Command(w.Ctx, "doctor") // its other checks may fail in a lab
+	w.WantOutput(out, text)
+
+	w.Operate("reload")
+	w.Must(active.Until(w.Ctx, "equal certificates", func(st admin.Status) error {
+		differs := slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.CertificatesDiffer })
+		if differs || len(st.Nodes) < 2 {
+			return fmt.Errorf("the findings are %v", st.Findings)
+		}
+		return nil
+	}))
+}
+
 // TestRenewal begins with a certificate that expires soon. A reload with half of the new files must change nothing.
 func TestRenewal(t *testing.T) {
 	t.Parallel()

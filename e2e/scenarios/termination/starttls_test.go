@@ -25,24 +25,7 @@ type imapDialog struct{ site rig.Site }
 func (imapDialog) Serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	const script = `mount -t tmpfs tmpfs /run
 install -d -o nobody /run/home
-cat >/run/dovecot.conf <<END
-protocols = imap
-listen = *
-state_dir = /run/state
-log_path = /dev/stderr
-ssl = required
-ssl_cert = <$0.pem
-ssl_key = <$0.key
-mail_location = maildir:/run/home/mail
-passdb {
-  driver = static
-  args = password=$1
-}
-userdb {
-  driver = static
-  args = uid=nobody gid=nogroup home=/run/home
-}
-END
+../../dovecot-config /run/home/mail "$1" "$0" >/run/dovecot.conf
 exec dovecot -F -c /run/dovecot.conf`
 	p, err := h.Start("dovecot", exec.Command("unshare", "--mount", "sh", "-ec", script, h.File("own"), imapPassword))
 	if err != nil {

@@ -1,0 +1,105 @@
+//go:build cgo
+
+package model
+
+import (
+	"slices"
+
+	"sttcp/proxy/types/conn"
+)
+
+// A limit may excuse a prompt error. It excuses a wait only while a direct connection would wait too, or while no daemon runs.
+
+// wait is the time since the client's connection has last made progress.
+type wait struct {
+	position     [4]uint32 // of the client when the wait began
+	since        int64
+	excusedUntil int64
+	hasLostReset bool // the network has lost a RST, which nobody retransmits
+}
+
+// gateWait is the time for which the daemon has seen the gate hold one byte. The client's own data do not end that wait.
+type gateWait struct {
+	round    int
+	position uint32
+	duration int64
+}
+
+// noteWait runs before the time advances to the next event.
+func (w *world) noteWait(next int64) {
+	c := w.client
+	if w.plane == nil || c.ended != 0 || next == w.now {
+		return
+	}
+	position := [4]uint32{uint32(c.round), c.rcv(), c.una, c.end()}
+	if position != w.wait.position || !c.isWaiting() {
+		w.wait = wait{position: position, since: w.now, hasLostReset: w.wait.hasLostReset && position[0] == w.wait.position[0]}
+	}
+	hasNoGateway := w.stopped() && !w.second.knows() // the only daemon that knew the client has died
+	if w.isDaemonAway() || hasNoGateway || w.wouldWaitDirectly() {
+		w.excuseWait(next)
+	}
+	w.checkGateTimeout(next - w.now)
+}
+
+// isWaiting reports whether the client waits for the handshake, a response or the FIN.
+func (c *client) isWaiting() bool {
+	awaitsResponse, awaitsFIN := c.message <= c.asked, c.message > len(c.world.exchanges)
+	isInUse := c.state == open && !c.orphan
+	return c.state == synSent || isInUse && (awaitsResponse || awaitsFIN)
+}
+
+// excuseWait excuses the wait up to a time, and until the next retransmission after that time.
+func (w *world) excuseWait(until int64) {
+	w.wait.excusedUntil = until + min(until-w.wait.since, rtoMax)
+}
+
+// wouldWaitDirectly reports whether the client would wait now on a direct connection to its present server.
+func (w *world) wouldWaitDirectly() bool {
+	v := w.servers[w.awaitedServer()]
+	isThinking := slices.ContainsFunc(v.handlers, func(h *handler) bool { return h.tcp == v.tcp && h.work.due != 0 })
+	hasVanished := v.wasRebooted || v.timedOut // it has sent neither a FIN nor a RST
+	isServerSilent := v.hung || isThinking || hasVanished || w.unreachable(v.node)
+	isClientAway := w.unreachable(clientEnd) || w.client.unread() > 0
+	return isServerSilent || isClientAway || w.wait.hasLostReset || w.frozen.has(w.now)
+}
+
+// awaitedServer returns the client's present server. That is the backup if only the backup could still serve the client.
+func (w *world) awaitedServer() uint8 {
+	c := &w.serving().conn
+	primary := uint8(c.primary)
+	if hasLeg(c, primary^1) && (!hasLeg(c, primary) || w.keeper.awaitsSuccessor(primary)) {
+		return primary ^ 1
+	}
+	return primary
+}
+
+// noteLostPacket excuses the wait for a packet's retransmission.
+func (w *world) noteLostPacket(p *packet) {
+	w.excuseWait(w.now)
+	w.wait.hasLostReset = w.wait.hasLostReset || p.flags&flagRST != 0
+}
+
+// checkPrompt checks that a client which a limit has failed has not waited without an excuse.
+func (w *world) checkPrompt() {
+	if waited := w.now - max(w.wait.since, w.wait.excusedUntil); waited > grace {
+		w.violated("wait: %q excuses no wait of %d ms", w.outcome, waited)
+	}
+}
+
+// checkGateTimeout checks that the daemon never needs its last resort, like deadlocks in proxy/plane/datapath.
+func (w *world) checkGateTimeout(elapsed int64) {
+	c := &w.serving().conn
+	isDown := func(l uint8) bool { return hasLeg(c, l) && w.keeper.modes[l] == conn.ServerDown }
+	isWatched := !w.isDaemonAway() && !isDown(leg0) && !isDown(leg1)
+	isWaiting := isWatched && rawConn(c).WaitsAtGate()
+	if !isWaiting || w.gateWait.round != w.client.round || w.gateWait.position != uint32(c.client.acked) {
+		w.gateWait = gateWait{round: w.client.round, position: uint32(c.client.acked)}
+	}
+	if !isWaiting {
+		return
+	}
+	if w.gateWait.duration += elapsed; w.gateWait.duration >= conn.GateTimeout.Milliseconds() {
+		w.violated("deadlock: the gate has held the client's next byte for %v", conn.GateTimeout)
+	}
+}

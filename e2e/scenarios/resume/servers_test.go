@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,13 +39,16 @@ type webServer struct {
 	name   string
 	script string      // starts the program in the foreground
 	stop   unix.Signal // what `systemctl stop` sends
+	// sampleSize is the number of each client's responses that checkShares counts. One response shows a client's server, unless
+	// the program closes each connection, so that each request is balanced anew.
+	sampleSize int
 }
 
 var webServers = []webServer{
-	{"nginx", "mount -t tmpfs tmpfs /etc/nginx/sites-enabled; cp shop.nginx /etc/nginx/sites-enabled; exec nginx -g 'daemon off;'", unix.SIGQUIT},
-	{"Apache", "mount --bind . /var/www/html; . /etc/apache2/envvars; exec apache2 -DFOREGROUND", unix.SIGWINCH},
-	{"gunicorn", "exec gunicorn --bind :80 shop", unix.SIGTERM},
-	{"Node", "exec node shop.js", unix.SIGTERM},
+	{"nginx", "mount -t tmpfs tmpfs /etc/nginx/sites-enabled; cp shop.nginx /etc/nginx/sites-enabled; exec nginx -g 'daemon off;'", unix.SIGQUIT, 1},
+	{"Apache", "mount --bind . /var/www/html; . /etc/apache2/envvars; exec apache2 -DFOREGROUND", unix.SIGWINCH, 1},
+	{"gunicorn", "exec gunicorn --bind :80 shop", unix.SIGTERM, 8},
+	{"Node", "exec node shop.js", unix.SIGTERM, 1},
 }
 
 // start is a world.StartServer. The program gets directories of its own, so that it can use the machine's configuration.
@@ -121,8 +123,8 @@ type entrance struct {
 	site *rig.Site // nil: the clients do not encrypt
 
 	gateway, haproxy ledger
-	fromS1, fromS2   atomic.Int64 // responses that the gateway's clients have got
-	shares           []int64      // of s1 after each return, in percent
+	sample           sample
+	shares           []int // of s1 after each return, in percent
 }
 
 func newFarm(t *testing.T, server webServer) *farm {
@@ -221,17 +223,14 @@ func (f *farm) kill(host string) {
 // checkShares checks that each server has 40 to 60 % of the gateway's requests, from settlingTime after a return.
 func (f *farm) checkShares(after string) {
 	f.Helper()
-	const sample = 6 * poolSize // responses
-	time.Sleep(settlingTime)    // this time is the promise
+	time.Sleep(settlingTime) // this time is the promise
 	for _, e := range f.entrances {
-		e.fromS1.Store(0)
-		e.fromS2.Store(0)
+		e.sample.begin(f.server.sampleSize)
 	}
 	for _, e := range f.entrances {
-		var fromS1, all int64
+		var fromS1, all int
 		f.Until("a sample of responses", func() error {
-			fromS1 = e.fromS1.Load()
-			if all = fromS1 + e.fromS2.Load(); all < sample {
+			if fromS1, all = e.sample.counts(); all < poolSize*f.server.sampleSize {
 				return fmt.Errorf("the clients have got %d", all)
 			}
 			return nil
@@ -241,6 +240,41 @@ func (f *farm) checkShares(after string) {
 			f.Errorf("%s: after %s, s1 has answered %d of %d requests at %s", e.name, after, fromS1, all, time.Now().Format(time.TimeOnly))
 		}
 	}
+}
+
+// sample counts the same number of responses for each client. A count of all responses would also measure the servers' speed,
+// and a restarted Apache can need more than settlingTime to start a worker for each of its clients.
+type sample struct {
+	mu          sync.Mutex
+	size        int // responses of each client
+	byClient    map[*shopper]int
+	fromS1, all int
+}
+
+func (s *sample) begin(size int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.size, s.byClient = size, map[*shopper]int{}
+	s.fromS1, s.all = 0, 0
+}
+
+func (s *sample) add(client *shopper, server string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byClient[client] == s.size {
+		return
+	}
+	s.byClient[client]++
+	s.all++
+	if server == "s1" {
+		s.fromS1++
+	}
+}
+
+func (s *sample) counts() (fromS1, all int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.fromS1, s.all
 }
 
 // checkFailures logs and checks what the clients have seen since its last call.
@@ -345,11 +379,7 @@ func (c pooledShopper) request() (hasBegun bool, err error) {
 }
 
 func (c pooledShopper) noteServer(response *http.Response) {
-	switch {
-	case c.proxy != lab.VIP4:
-	case response.Header.Get("X-Server") == "s1":
-		c.entrance.fromS1.Add(1)
-	default:
-		c.entrance.fromS2.Add(1)
+	if c.proxy == lab.VIP4 {
+		c.entrance.sample.add(c.shopper, response.Header.Get("X-Server"))
 	}
 }

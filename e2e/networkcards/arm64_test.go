@@ -53,6 +53,9 @@ func TestARM64(t *testing.T) {
 		})
 	}
 	finishing.Wait()
+	if t.Failed() {
+		return // the log will never show that failover
+	}
 	for name := range downloads {
 		s.Until("a failover of "+name, func() error { return s.Logged("connections failed over", "service="+name+" ") })
 	}

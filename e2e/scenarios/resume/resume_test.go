@@ -356,6 +356,22 @@ func TestDaemonEndsDuringResume(t *testing.T) {
 	v.checkResult(r, serversFIN)
 }
 
+// TestResumeAwaitsStalledDaemon kills a server while the daemon gets no processor, as on an overloaded machine. A daemon that has
+// died looks the same at first (TestDaemonEndsDuringResume).
+func TestResumeAwaitsStalledDaemon(t *testing.T) {
+	t.Parallel()
+	const stall = 1200 * time.Millisecond // before the kill and after it; a heartbeat is normally valid for 1 s
+	v := newVisitor(t, "")
+	r := &fileRequest{query: "stall=1048576"}
+	server := v.download(r)
+	resume := v.Cause(rig.Paused, v.Gateway.Host)
+	time.Sleep(stall)
+	v.kill(server)
+	time.Sleep(stall)
+	resume()
+	v.checkResult(r, theFile)
+}
+
 // TestResumePipelines kills the server of several requests. Another server repeats them only if all open ones are safe (R1).
 func TestResumePipelines(t *testing.T) {
 	t.Parallel()

@@ -66,6 +66,14 @@ static __always_inline void silence_service(struct work *w, const struct entry *
 
 static __always_inline bool is_late(const struct globals *set, __u32 server) { return set->is_late[masked(server, SERVERS)]; }
 
+/* awaits_late_daemon reports whether an HTTP connection counts on a daemon whose heartbeats are overdue. A daemon on an overloaded
+ * machine looks like a dead one. Without the daemon, a server's FIN within a body could only truncate the response, so the client
+ * loses nothing if that FIN waits. */
+static __always_inline bool awaits_late_daemon(const struct conn *c, const struct globals *set, __s64 now)
+{
+	return has_sole_leg(c) && c->taps.is_skipping[RESPONSES] && now - set->alive_at < BODY_HEARTBEAT;
+}
+
 /* read_policy fills in what the daemon has decided about a connection's service and servers. */
 __noinline int read_policy(struct work *w, const struct entry *e, const struct globals *set, struct counts *counts)
 {
@@ -94,7 +102,7 @@ __noinline int read_policy(struct work *w, const struct entry *e, const struct g
 	policy->late = is_late(set, e->server[LEG0]) | is_late(set, e->server[LEG1]) << 1;
 	policy->copies_requests = comparison->copies_requests;
 	policy->has_masks = comparison->has_masks;
-	policy->daemon_runs = daemon_runs(set, w->now);
+	policy->daemon_runs = daemon_runs(set, w->now) || (sessions->resume && awaits_late_daemon(&e->conn, set, w->now));
 	policy->daemon_is_late = set->has_left || w->now > set->alive_at + HEARTBEAT / 2;
 	policy->has_budget = has_budget(counts, w->now);
 	policy->has_session = sessions->are_followed;

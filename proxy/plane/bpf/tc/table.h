@@ -11,6 +11,7 @@
 #define PARTS (SHARDS * SERVICES) /* see part_in() */
 #define ANY_SHARE (SERVICES - 1)  /* stands for the slots of all shards that this gateway serves */
 #define HEARTBEAT 1000            /* ms for which a heartbeat of the daemon is valid */
+#define BODY_HEARTBEAT 5000       /* the same within the body of a response that the daemon could resume */
 #define SERVICE_SERVERS 256       /* maximum number of servers of one service */
 #define LONG_WAIT 20              /* ms; a shorter wait for a server may be only a tick of the clock (stall.h) */
 

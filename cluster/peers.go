@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/cluster/insync"
 	"sttcp/cluster/link"
 	"sttcp/cluster/membership"
-	"sttcp/cluster/pledge"
 	"sttcp/cluster/role"
 	"sttcp/configs"
 	"sttcp/takeover/clock"
@@ -128,7 +128,7 @@ func (h handler) ReceiverOpened(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.receivers[node] = &receiver{}
-	h.watchAll(func(w *pledge.Watch) { w.NoteStreamOpened(node) })
+	h.watchAll(func(w *insync.Watch) { w.NoteStreamOpened(node) })
 	h.sendStates() // for state.Unconnected
 }
 
@@ -136,7 +136,7 @@ func (h handler) ReceiverClosed(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.receivers, node)
-	h.watchAll(func(w *pledge.Watch) { w.NoteStreamClosed(now(), node) })
+	h.watchAll(func(w *insync.Watch) { w.NoteStreamClosed(now(), node) })
 	if known := h.peers[node]; known != nil {
 		known.unconnectedSince = time.Now()
 	}
@@ -203,7 +203,7 @@ func (h handler) applyConnections(node string, encoded []byte) error {
 			h.log.Error("this gateway cannot keep all connections", "node", node, "error", err, "remedy", "raise node.max_connections")
 		}
 		r.lacksRoom = true
-		h.watchAll(func(w *pledge.Watch) { w.NoteNoRoom(node) })
+		h.watchAll(func(w *insync.Watch) { w.NoteNoRoom(node) })
 	})
 	return nil
 }

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cluster/election"
+	"sttcp/cluster/insync"
 	"sttcp/cluster/lease"
-	"sttcp/cluster/pledge"
 	"sttcp/cluster/role"
 	"sttcp/configs"
 )
@@ -40,7 +40,7 @@ type Election struct {
 	mu        monitor // see update and query
 	machine   *role.Machine
 	published role.Report // the report after the last update
-	pledge    *pledge.Watch
+	pledge    *insync.Watch
 
 	switching    sync.Mutex // held during a switchover
 	isPreempting atomic.Bool
@@ -253,7 +253,7 @@ func (e *Election) carryOut(effect role.Effect) {
 		e.m.requestSnapshots()
 	case role.StandBy:
 		e.gateway.StandBy()
-		e.watch((*pledge.Watch).Reset) // the predecessor's last pledge may have arrived during Activate
+		e.watch((*insync.Watch).Reset) // the predecessor's last pledge may have arrived during Activate
 		e.log.Warn("virtual IP relinquished", "reason", cmp.Or(effect.Reason, "election"))
 		e.tick() // the reason for a handover, such as a missing route, may apply only to an active gateway
 	case role.Announce:

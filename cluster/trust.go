@@ -5,27 +5,27 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/cluster/insync"
 	"sttcp/cluster/link"
-	"sttcp/cluster/pledge"
 	"sttcp/cluster/role"
 	"sttcp/takeover/replica"
 )
 
-// This file is the standby's side of pledges: it asks for them, and tells each shard's pledge.Watch what happens.
+// This file is the standby's side of pledges: it asks for them, and tells each shard's insync.Watch what happens.
 
 // LogDistrust is logged when a takeover has less than replica.TrustAll.
 const LogDistrust = "open connections may lose their backups in this takeover"
 
-func (m *Member) newWatch() *pledge.Watch {
+func (m *Member) newWatch() *insync.Watch {
 	// The result of a check arrives one timeout after its SYN, and the next result one timeout later.
-	return pledge.New(pledge.Config{Length: m.pledgeLength(), MaxGap: m.pledgeLength() + 2*m.checkTimeout()})
+	return insync.New(insync.Config{Length: m.pledgeLength(), MaxGap: m.pledgeLength() + 2*m.checkTimeout()})
 }
 
 // watch calls f with the election's lock held.
-func (e *Election) watch(f func(*pledge.Watch)) { e.mu.change(func() { f(e.pledge) }) }
+func (e *Election) watch(f func(*insync.Watch)) { e.mu.change(func() { f(e.pledge) }) }
 
 // watchAll passes an event to the watches of all shards.
-func (m *Member) watchAll(event func(*pledge.Watch)) {
+func (m *Member) watchAll(event func(*insync.Watch)) {
 	for _, e := range m.elections {
 		e.watch(event)
 	}
@@ -78,7 +78,7 @@ func (m *Member) acceptPledge(node string, answer *link.Pledge) {
 	}
 	for _, e := range m.elections {
 		isOnlyServer := received.states[e.cfg.Name].Serving && !m.isServedBesides(node, e.cfg.Name)
-		e.watch(func(w *pledge.Watch) {
+		e.watch(func(w *insync.Watch) {
 			if isOnlyServer && !e.machine.IsServing() {
 				w.Accept(node, askedAt, time.Duration(answer.Length))
 			} else {
@@ -135,7 +135,7 @@ func (e *Election) noteHeard() {
 		return
 	}
 	heardAt := e.m.gossip.HeardAt(giver)
-	e.watch(func(w *pledge.Watch) {
+	e.watch(func(w *insync.Watch) {
 		if !heardAt.IsZero() && w.Giver() == giver {
 			w.NoteHeard(now().Add(-time.Since(heardAt)))
 		}
@@ -145,8 +145,8 @@ func (e *Election) noteHeard() {
 // takeTrust returns how far this gateway may trust its records in a takeover that begins now, and forgets the pledge.
 func (e *Election) takeTrust(term uint64) (trust replica.Trust) {
 	e.noteHeard()
-	var reason pledge.Reason
-	e.watch(func(w *pledge.Watch) {
+	var reason insync.Reason
+	e.watch(func(w *insync.Watch) {
 		trust, reason = w.Trust(now())
 		w.Reset()
 	})

@@ -15,7 +15,7 @@ import (
 
 	"sttcp/cluster/lease"
 	"sttcp/configs"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 func votesPath(node configs.Node) string { return filepath.Join(node.StateDir, "votes") }
@@ -26,7 +26,7 @@ func RemoveVotes(node configs.Node) error { return os.RemoveAll(votesPath(node))
 
 // readVotes returns the record on a node's disk, and changes nothing.
 func readVotes(node configs.Node) (record lease.Record, err error) {
-	content, err := store.Read(votesPath(node), store.DefaultSize)
+	content, err := statefile.Read(votesPath(node), statefile.DefaultSize)
 	if len(content) > 0 {
 		err = json.Unmarshal(content, &record)
 	}
@@ -45,8 +45,8 @@ type votes struct {
 	cfg   *configs.Config
 	log   *slog.Logger
 	reply func(node string, a lease.Reply)
-	voted chan struct{} // wakes run
-	file  *store.Store  // nil until open; a cluster without leases needs no file
+	voted chan struct{}    // wakes run
+	file  *statefile.Store // nil until open; a cluster without leases needs no file
 
 	mu    sync.Mutex
 	voter *lease.Voter // guarded by mu
@@ -136,7 +136,7 @@ func (v *votes) write(record lease.Record) error {
 // open opens or creates the file, unless it is open.
 func (v *votes) open() (err error) {
 	if v.file == nil {
-		v.file, err = store.Open(votesPath(v.cfg.Node))
+		v.file, err = statefile.Open(votesPath(v.cfg.Node))
 	}
 	return err
 }

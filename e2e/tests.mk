@@ -28,15 +28,15 @@ lab: machine testrun
 SCENARIOS   := sttcp/e2e/scenarios/...
 EXPERIMENTS := $(addprefix sttcp/e2e/,parity grayfailures consistency configedits applications)
 # These packages have no goroutines, so they gain nothing from the race detector.
-SEQUENTIAL := $(addprefix sttcp/,e2e/repository takeover/store $(addprefix cluster/,election lease pledge role) \
-                $(addprefix cmd/sttcp/internal/,doctor explain node/record node/reload) \
-                $(addprefix proxy/,types/conn plane/ipsec plane/route servers servers/balance servers/queue protocol \
+SEQUENTIAL := $(addprefix sttcp/,e2e/repository takeover/statefile $(addprefix cluster/,election lease insync role) \
+                $(addprefix cmd/sttcp/internal/,doctor explain node/runstate node/reload) \
+                $(addprefix proxy/,types/conn dataplane/ipsec dataplane/route servers servers/balance servers/queue protocol \
                   $(addprefix protocol/,codec session starttls) \
                   $(addprefix streams/,compare order join/follow join/meter join/pool join/resume) \
-                  $(addprefix front/,keys sshfront/rsync sshfront/sftp sshfront/tee ftpfront/mirror ftpfront/wire)))
+                  $(addprefix termination/,keys sshproxy/rsync sshproxy/sftp sshproxy/tee ftpproxy/mirror ftpproxy/wire)))
 TOOLS      := sttcp/e2e/harness/...
 PACKAGES    = $(shell $(GO) list ./...)
-CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/plane/datapath $(SEQUENTIAL),$(PACKAGES))
+CONCURRENT  = $(filter-out sttcp/e2e/% sttcp/proxy/dataplane/datapath $(SEQUENTIAL),$(PACKAGES))
 
 # A target may set SELECT to `-only FILE`.
 TEST = STTCP_BIN=$(CURDIR)/$(BIN) bin/testrun $(SELECT) $(GO) test -vet=off -count=1
@@ -57,7 +57,7 @@ test-side-by-side: lab
 # The race detector would double the time of datapath's own tests, which get it in test-full-race. In test-race it sees
 # that package in the tests of proxy.
 test-units: lab
-	@$(TEST) -p=2 -parallel=4 -timeout=20m sttcp/proxy/plane/datapath $(SEQUENTIAL) $(TOOLS)
+	@$(TEST) -p=2 -parallel=4 -timeout=20m sttcp/proxy/dataplane/datapath $(SEQUENTIAL) $(TOOLS)
 
 test-race: lab
 	@$(TEST_RACE) -p=2 -parallel=4 -timeout=20m $(CONCURRENT)
@@ -92,12 +92,12 @@ test-experiments: lab ftp-servers
 
 # This is the only unit test that needs clang.
 test-layout: lab
-	@STTCP_FULL=1 $(TEST) -run='^TestUpgradeLayout$$' sttcp/proxy/plane/datapath
+	@STTCP_FULL=1 $(TEST) -run='^TestUpgradeLayout$$' sttcp/proxy/dataplane/datapath
 
 test-timing: private SELECT = -only e2e/timing.txt
 test-timing: lab
 	$(INSTALL) $(TEST_PACKAGES)
-	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/parity sttcp/e2e/grayfailures sttcp/e2e/ordinarydays sttcp/proxy/plane/datapath
+	@STTCP_TIMING=1 $(TEST) -p=1 -parallel=1 -timeout=1h -v $(SCENARIOS) sttcp/e2e/parity sttcp/e2e/grayfailures sttcp/e2e/ordinarydays sttcp/proxy/dataplane/datapath
 
 # PATTERN selects tests. With FULL=all, the search runs the parts of test-full in their exhaustive form.
 DURATION ?= 10m
@@ -144,11 +144,11 @@ LARGE_SCENARIOS := '^Test(Maxima|Largest.*|MillionInCluster|IdleCrowd|CrowdJoins
 test-full-large: lab
 	$(INSTALL) $(TEST_PACKAGES)
 	$(TEST_FULL) -p=1 -parallel=1 -run=$(LARGE_UNITS)\|$(LARGE_SCENARIOS) \
-	  sttcp/cmd/sttcp/internal/try sttcp/proxy/streams/checkpoint sttcp/proxy/plane/datapath $(SCENARIOS)
+	  sttcp/cmd/sttcp/internal/try sttcp/proxy/streams/checkpoint sttcp/proxy/dataplane/datapath $(SCENARIOS)
 
 test-full-race: lab
 	$(INSTALL) $(FULL_PACKAGES)
-	@STTCP_FULL=$(FULL) $(TEST_RACE) $(FULL_FLAGS) -p=2 -parallel=4 -skip=$(LARGE_UNITS) sttcp/proxy/plane/datapath $(CONCURRENT)
+	@STTCP_FULL=$(FULL) $(TEST_RACE) $(FULL_FLAGS) -p=2 -parallel=4 -skip=$(LARGE_UNITS) sttcp/proxy/dataplane/datapath $(CONCURRENT)
 
 # Only the tests in scenarios/stacks link the two libraries, into programs of their own.
 test-full-scenarios: lab
@@ -208,7 +208,7 @@ applications: lab ftp-servers
 KERNELS ?= 6.1 6.12
 test-kernels: build
 	$(INSTALL) $(VM_PACKAGES)
-	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/plane/datapath
+	CGO_ENABLED=0 $(GO) test -c -o bin/datapath.test ./proxy/dataplane/datapath
 	CGO_ENABLED=0 $(GO) test -c -o bin/proof.test ./e2e/scenarios/proof
 	CGO_ENABLED=0 $(GO) test -c -o bin/takeover.test ./e2e/scenarios/takeover
 	@$(MAKE) --no-print-directory --keep-going --jobs=2 --output-sync $(addprefix on-kernel-,$(KERNELS))
@@ -231,12 +231,12 @@ on-kernel-%:
 # Fails if the generated files in the repository do not match their sources. It compares bytes, so it needs the version
 # of clang that has compiled the committed data plane: that of Debian 12. With another version, it says that it is skipped.
 CLANG_VERSION := 14.0.6
-made = proxy/types/conn/generated.go proxy/plane/datapath/plane_bpfel.go proxy/plane/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
+made = proxy/types/conn/generated.go proxy/dataplane/datapath/plane_bpfel.go proxy/dataplane/datapath/plane_bpfel.o $(shell git ls-files '*.pb.go')
 test-generated:
 	$(INSTALL) $(BPF_PACKAGES)
 	@have=$$(clang -dumpversion); [ "$$have" = $(CLANG_VERSION) ] || { \
 	  echo "SKIPPED test-generated: clang is version $$have, but $(CLANG_VERSION) has compiled the committed data plane, and other versions emit other bytes."; \
-	  echo "After a change in proxy/plane/bpf, run make generate on Debian 12, for example in the container golang:1.26-bookworm."; \
+	  echo "After a change in proxy/dataplane/bpf, run make generate on Debian 12, for example in the container golang:1.26-bookworm."; \
 	  echo "To move the project to $$have: change CLANG_VERSION in e2e/tests.mk, and run make generate test-kernels."; exit 0; }; \
 	was=$$(sha256sum $(made)); $(COMPILE) generate ./... || exit 1; \
 	[ "$$was" = "$$(sha256sum $(made))" ] || { echo "go generate changes what is committed"; exit 1; }

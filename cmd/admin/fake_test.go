@@ -17,9 +17,9 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/servers"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/dataplane/trace"
 )
 
 // PlanTrace returns what the caller needs to trace the connections that match f. The records do not pass the daemon.

@@ -21,7 +21,7 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// The C types to generate. An enum must also be in struct enums (proxy/plane/bpf/tc/plane.c).
+// The C types to generate. An enum must also be in struct enums (proxy/dataplane/bpf/tc/plane.c).
 var (
 	enums = strings.Fields(`command_kind drop_reason end_reason event_kind gate_status termination join_state leg_close leg_lag
 		leg_state lost_reason option origin phase proof_state server_state takeover_state tap_kind trace_kind turn_state wait_cause`)

@@ -7,9 +7,9 @@ import (
 	"os"
 
 	"sttcp/cmd/sttcp/internal/cli"
-	"sttcp/proxy/front/control"
-	"sttcp/proxy/front/worker"
-	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/termination/worker"
 	"sttcp/takeover/guard"
 )
 

@@ -5,7 +5,7 @@ set -eu
 doc=$1
 
 install -m 644 -D LICENSE "$doc/copyright"
-install -m 644 -D -t "$doc/licenses/plane" proxy/plane/bpf/LICENSE.*
+install -m 644 -D -t "$doc/licenses/plane" proxy/dataplane/bpf/LICENSE.*
 format='{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}'
 modules=$(CGO_ENABLED=0 "${GO:-go}" list -deps -f "$format" ./cmd/sttcp)
 printf %s "$modules" | sort -u | while read -r module folder; do

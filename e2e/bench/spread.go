@@ -14,7 +14,7 @@ import (
 
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
-	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/dataplane/datapath/attach"
 )
 
 // This file measures how gateways that share an address divide the work. All gateways run on this machine, so adding gateways

@@ -18,8 +18,8 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 )
 
 // picture describes what the nodes of a lab have and do, with one fact in each line. It leaves out what depends on their
@@ -132,7 +132,7 @@ func (w *world) newClient(ctx context.Context, t target, to netip.AddrPort) (c *
 	var list admin.Connections
 	err = lab.Until(ctx, "the daemon's first look at a new client", func() (err error) {
 		list, err = gateway.Admin.Connections(ctx, admin.ConnFilter{Service: t.Name, Client: c.socket.LocalAddr().String()})
-		if err == nil && len(list.Connections) == 1 && list.Connections[0].Risk == survey.NotFollowed {
+		if err == nil && len(list.Connections) == 1 && list.Connections[0].Risk == inventory.NotFollowed {
 			return errors.New("it does not follow the stream")
 		}
 		return err

@@ -190,7 +190,7 @@ func (w *world) timestampLife() int64 {
 	return 24 * day
 }
 
-// probeIdleLeg probes a leg, like idleProbe in proxy/plane/datapath.
+// probeIdleLeg probes a leg, like idleProbe in proxy/dataplane/datapath.
 func (p *plane) probeIdleLeg(l uint8) {
 	if phaseOf(&p.conn) == conn.PhaseServing && hasLeg(&p.conn, l) && !hasClosed(&p.conn, l) {
 		p.command(commandProbeLeg, l)

@@ -1,4 +1,4 @@
-// Package model tests the data plane's core (proxy/plane/bpf/core) in a deterministic simulation of a client, two servers and a
+// Package model tests the data plane's core (proxy/dataplane/bpf/core) in a deterministic simulation of a client, two servers and a
 // network. The real packages servers and compare play the daemon. A schedule, generated from a seed, describes one run: its
 // requests, TCP options and faults.
 //
@@ -7,7 +7,7 @@
 // and documented case, such as the loss of both servers (limits.go).
 //
 // In join schedules (plan.go), a simulated operator stops and restarts the servers in turn, and the real packages join and
-// session add them to the open connection again. The model then also checks J1 to J5 (proxy/plane/bpf/core/join.h), and that each
+// session add them to the open connection again. The model then also checks J1 to J5 (proxy/dataplane/bpf/core/join.h), and that each
 // join succeeds in time unless a limit prevents it (joinlimits.go). Resume schedules do the same for HTTP, and check R1 to R5
 // (resume.go) and H1 to H5 (http.go).
 //

@@ -7,7 +7,7 @@ import (
 	"reflect"
 	"strings"
 
-	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/dataplane/trace"
 	"sttcp/proxy/types/conn"
 )
 

@@ -12,7 +12,7 @@ import (
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/rig"
 	scenario "sttcp/e2e/harness/world"
-	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/dataplane/trace"
 )
 
 // TestMain lets this program be the lab's test server.

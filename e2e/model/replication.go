@@ -189,7 +189,7 @@ func (r *replication) takeOver() {
 }
 
 // keepHeld gives the standby the bytes that the store has for a client which has paused for a while, like addHeld in
-// proxy/plane/datapath.
+// proxy/dataplane/datapath.
 func (r *replication) keepHeld() {
 	w, first := r.world, r.world.plane
 	c := &first.conn

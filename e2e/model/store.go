@@ -36,7 +36,7 @@ func newPressure(seed uint64) pressure {
 	return p
 }
 
-// share sets the policy, like share_store in proxy/plane/bpf/tc/store.h.
+// share sets the policy, like share_store in proxy/dataplane/bpf/tc/store.h.
 func (p *pressure) share(to *policy, now int64) {
 	to.gate_window, to.store_room = u32(cmp.Or(p.window, compare.GateWindow)), maxFlight
 	if p.crowded.has(now) {
@@ -44,7 +44,7 @@ func (p *pressure) share(to *policy, now int64) {
 	}
 }
 
-// store has a connection's pages in the store (proxy/plane/bpf/tc/store.h). Unlike the data plane's store, it knows which bytes were
+// store has a connection's pages in the store (proxy/dataplane/bpf/tc/store.h). Unlike the data plane's store, it knows which bytes were
 // written, and so detects a core that relies on other bytes.
 type store struct {
 	legs    [2]storedLeg
@@ -77,7 +77,7 @@ func (st *store) read(c *coreConn, l int, r seqRange) []byte {
 	return make([]byte, length)
 }
 
-// examine sets the results of a step's intake, like examine_intake in proxy/plane/bpf/tc/digest.h.
+// examine sets the results of a step's intake, like examine_intake in proxy/dataplane/bpf/tc/digest.h.
 func (st *store) examine(c *coreConn, s *step, payload []byte) {
 	in, own := &s.intake, int(s.from)
 	var sums [2]uint64
@@ -100,7 +100,7 @@ func (st *store) examine(c *coreConn, s *step, payload []byte) {
 	}
 }
 
-// sumOfPayload is like digest_fresh in proxy/plane/bpf/tc/digest.h.
+// sumOfPayload is like digest_fresh in proxy/dataplane/bpf/tc/digest.h.
 func sumOfPayload(s *step, payload []byte, known *coreStream, fresh seqRange) uint64 {
 	if fresh.from == fresh.to {
 		return 0
@@ -112,7 +112,7 @@ func sumOfPayload(s *step, payload []byte, known *coreStream, fresh seqRange) ui
 	return key.Sum(uint32(fresh.from), data)
 }
 
-// update frees and stores bytes after a step, like update_store in proxy/plane/bpf/tc/store.h.
+// update frees and stores bytes after a step, like update_store in proxy/dataplane/bpf/tc/store.h.
 func (st *store) update(c *coreConn, s *step, payload []byte) {
 	st.isLost = false
 	st.context = slices.Clone(st.read(c, int(^s.from&1), s.effects.context))

@@ -87,7 +87,7 @@ func (w *world) checkPrompt() {
 	}
 }
 
-// checkGateTimeout checks that the daemon never needs its last resort, like deadlocks in proxy/plane/datapath.
+// checkGateTimeout checks that the daemon never needs its last resort, like deadlocks in proxy/dataplane/datapath.
 func (w *world) checkGateTimeout(elapsed int64) {
 	c := &w.serving().conn
 	isDown := func(l uint8) bool { return hasLeg(c, l) && w.keeper.modes[l] == conn.ServerDown }

@@ -88,7 +88,7 @@ func TestRetiredWords(t *testing.T) {
 			}
 		}
 	}
-	sources, _ := filepath.Glob("proxy/plane/bpf/*/*.[ch]") // the pattern is correct
+	sources, _ := filepath.Glob("proxy/dataplane/bpf/*/*.[ch]") // the pattern is correct
 	for _, path := range sources {
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -131,7 +131,7 @@ func TestRetiredWords(t *testing.T) {
 // floors has the folders of ARCHITECTURE.md from the top down. A folder may import only those on lower floors.
 var floors = [][]string{
 	{"e2e"}, {"cmd"},
-	{"proxy/controller"}, {"proxy/operator"}, {"proxy/front"}, {"proxy/plane"}, {"proxy/streams"},
+	{"proxy/controller"}, {"proxy/operator"}, {"proxy/termination"}, {"proxy/dataplane"}, {"proxy/streams"},
 	{"proxy/servers"}, {"proxy/types"}, {"proxy/protocol"}, {"proxy/support", "cluster"},
 	{"takeover"}, {"configs"},
 }
@@ -183,8 +183,8 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 	t.Chdir(top)
 	allowed := []string{
 		"e2e/harness/lab/lab.go",
-		"proxy/plane/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
-		"e2e/repository/code_test.go",       // has the pattern
+		"proxy/dataplane/datapath/supported.go", // no test: `sttcp doctor` loads the plane where it cannot disturb the host
+		"e2e/repository/code_test.go",           // has the pattern
 	}
 	parse(t, parser.PackageClauseOnly, func(path string, _ *ast.File) {
 		source, err := os.ReadFile(path)
@@ -201,8 +201,8 @@ func TestOnlyTheLabMakesNamespaces(t *testing.T) {
 func TestVocabularyComesFirst(t *testing.T) {
 	t.Chdir(top)
 	forbidden := map[string]*regexp.Regexp{
-		"proxy/types/conn":     regexp.MustCompile(`^"sttcp/`),
-		"proxy/plane/datapath": regexp.MustCompile(`^"sttcp/proxy/streams/(join|compare)["/]`),
+		"proxy/types/conn":         regexp.MustCompile(`^"sttcp/`),
+		"proxy/dataplane/datapath": regexp.MustCompile(`^"sttcp/proxy/streams/(join|compare)["/]`),
 	}
 	parse(t, parser.ImportsOnly, func(path string, f *ast.File) {
 		pattern := forbidden[filepath.Dir(path)]
@@ -238,7 +238,7 @@ func readC(t *testing.T, path string) string {
 // coreFiles returns the paths of the core's files in the order that decide.h states.
 func coreFiles(t *testing.T) (paths []string) {
 	t.Helper()
-	text, err := os.ReadFile("proxy/plane/bpf/core/decide.h")
+	text, err := os.ReadFile("proxy/dataplane/bpf/core/decide.h")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -247,20 +247,20 @@ func coreFiles(t *testing.T) (paths []string) {
 		t.Fatal("decide.h does not state the order of the core's files")
 	}
 	for _, name := range identifier.FindAllString(string(order[1]), -1) {
-		paths = append(paths, "proxy/plane/bpf/core/"+name+".h")
+		paths = append(paths, "proxy/dataplane/bpf/core/"+name+".h")
 	}
-	existing, _ := filepath.Glob("proxy/plane/bpf/core/*") // the pattern is correct
+	existing, _ := filepath.Glob("proxy/dataplane/bpf/core/*") // the pattern is correct
 	if !slices.Equal(slices.Sorted(slices.Values(paths)), existing) {
 		t.Fatalf("decide.h lists %v, but the core has %v", paths, existing)
 	}
 	return paths
 }
 
-// TestCoreCallsEarlierFiles checks that no file of the core calls a function of a later file, or of proxy/plane/bpf/tc.
+// TestCoreCallsEarlierFiles checks that no file of the core calls a function of a later file, or of proxy/dataplane/bpf/tc.
 func TestCoreCallsEarlierFiles(t *testing.T) {
 	t.Chdir(top)
 	core := coreFiles(t)
-	tc, _ := filepath.Glob("proxy/plane/bpf/tc/*.[ch]") // the pattern is correct
+	tc, _ := filepath.Glob("proxy/dataplane/bpf/tc/*.[ch]") // the pattern is correct
 	all := slices.Concat(core, tc)
 	definedIn := map[string]int{} // for each function: index of the first file in all that defines it
 	for i, path := range slices.Backward(all) {

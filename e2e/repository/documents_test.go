@@ -101,7 +101,7 @@ func namesInCode(t *testing.T) map[string]bool {
 			known[name] = true
 		}
 	}
-	sources, _ := filepath.Glob("proxy/plane/bpf/*/*.[ch]") // the pattern is correct
+	sources, _ := filepath.Glob("proxy/dataplane/bpf/*/*.[ch]") // the pattern is correct
 	for _, path := range sources {
 		add(readC(t, path))
 	}

@@ -32,7 +32,7 @@ func orderedPackages(t *testing.T) map[string][]string {
 			orders[filepath.Dir(path)] = identifier.FindAllString(string(list[1]), -1)
 		}
 	})
-	for _, folder := range []string{"proxy/controller", "proxy/plane/datapath", "proxy/servers", "proxy/streams/join"} {
+	for _, folder := range []string{"proxy/controller", "proxy/dataplane/datapath", "proxy/servers", "proxy/streams/join"} {
 		if orders[folder] == nil {
 			t.Errorf("%s/doc.go does not state the order of the files", folder)
 		}

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )

@@ -6,14 +6,14 @@ import (
 	"slices"
 
 	"sttcp/configs"
-	"sttcp/proxy/front/control"
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/intercept"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/streams/join"
+	"sttcp/proxy/termination/control"
 	"sttcp/proxy/types/catalog"
 	"sttcp/takeover/replica"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 // This file checks whether this program can continue with what another daemon has left. Its functions change nothing, and the
@@ -21,7 +21,7 @@ import (
 
 // CheckDecisions returns an error if New could not read the stored decisions about servers.
 func CheckDecisions(node configs.Node) error {
-	content, err := store.Read(decisionsPath(node), decisionsSize)
+	content, err := statefile.Read(decisionsPath(node), decisionsSize)
 	if err != nil {
 		return withRemedy(err)
 	}

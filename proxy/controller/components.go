@@ -1,6 +1,6 @@
 package controller
 
-import "sttcp/proxy/plane/datapath"
+import "sttcp/proxy/dataplane/datapath"
 
 // components joins the data plane's components into a kernel, for which tests have a single fake.
 type components struct {

@@ -11,12 +11,12 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/support/logsum"
-	"sttcp/proxy/support/origin"
 	"sttcp/proxy/support/requestlog"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/conn"
@@ -42,7 +42,7 @@ type Controller struct {
 
 	// These parts need the IDs of services and servers. No part is replaced after New.
 	joins       *joins
-	source      survey.Source
+	source      inventory.Source
 	inspector   *inspector
 	replication *Replication
 	observer    *observe.Observer
@@ -61,7 +61,7 @@ type logs struct {
 	sums      *logsum.Log // for what happens to many connections at once
 	ends      *status.EndLog
 	requests  *requestlog.Log // nil without log.requests
-	shortages *origin.Shortages
+	shortages *clientnet.Shortages
 }
 
 // ending is the way in which a Controller has ended.

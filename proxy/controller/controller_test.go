@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"sttcp/e2e/harness/fakeclock"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"

@@ -13,12 +13,12 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/catalog"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 // decisionsFile is the file with the decisions about all servers. The archive writes it.
 type decisionsFile struct {
-	store   *store.Store
+	store   *statefile.Store
 	unsaved chan struct{} // signals the archive that there are decisions to write
 
 	// These do not change after read.
@@ -31,7 +31,7 @@ const decisionsSize = 1 << 20
 
 // openDecisions opens the file of the decisions.
 func openDecisions(node configs.Node) (*decisionsFile, error) {
-	file, err := store.OpenSized(decisionsPath(node), decisionsSize)
+	file, err := statefile.OpenSized(decisionsPath(node), decisionsSize)
 	if err != nil {
 		return nil, withRemedy(err)
 	}
@@ -47,7 +47,7 @@ const unreadableRemedy = "check which servers have the same data, and remove the
 
 // withRemedy adds the remedy to an error of the decisions' store, if the file is damaged.
 func withRemedy(err error) error {
-	if errors.Is(err, store.ErrDamaged) {
+	if errors.Is(err, statefile.ErrDamaged) {
 		return fmt.Errorf("%w: %s", err, unreadableRemedy)
 	}
 	return err

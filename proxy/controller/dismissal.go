@@ -9,8 +9,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/front/control"
 	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination/control"
 	"sttcp/proxy/types/conn"
 )
 
@@ -41,7 +41,7 @@ type dismissal struct {
 
 // seenExchange is an exchange in flight.
 type seenExchange struct {
-	number uint64    // see front.Exchange
+	number uint64    // see termination.Exchange
 	since  time.Time // when the dismissal has first seen the exchange
 }
 

@@ -1,6 +1,6 @@
 // Package controller is the control plane of a gateway.
 //
-// The data plane in the kernel (proxy/plane/datapath) forwards packets by itself. The Controller decides which servers it uses. If
+// The data plane in the kernel (proxy/dataplane/datapath) forwards packets by itself. The Controller decides which servers it uses. If
 // the daemon crashes or reloads, the data plane keeps forwarding, and the next daemon takes over the open connections.
 //
 // A single goroutine, called the loop, makes all decisions about servers. Other goroutines send it events, and read the state that

@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/front/control"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/datapath/netdev"
+	"sttcp/proxy/dataplane/route"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/datapath/netdev"
-	"sttcp/proxy/plane/route"
+	"sttcp/proxy/termination/control"
 	"sttcp/proxy/types/conn"
 )
 

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
@@ -22,7 +22,7 @@ type group struct {
 	events    *events
 	loop      *loop
 	plane     kernel
-	source    survey.Source
+	source    inventory.Source
 	log       *slog.Logger
 
 	ledger       *ledger
@@ -37,11 +37,11 @@ type group struct {
 	primaries    *primaryLog // shared with all groups
 
 	// The loop owns these fields.
-	machine      *servers.Group          // see machine.go
-	firstEffects []servers.Effect        // effects of servers.New, which Intercept carries out
-	expiry       time.Time               // see republishAt
-	lastReturn   <-chan survey.Remainder // see startReturn; nil if no server has returned
-	seenAt       time.Time               // see servers.Start; zero: a gateway has been active all along
+	machine      *servers.Group             // see machine.go
+	firstEffects []servers.Effect           // effects of servers.New, which Intercept carries out
+	expiry       time.Time                  // see republishAt
+	lastReturn   <-chan inventory.Remainder // see startReturn; nil if no server has returned
+	seenAt       time.Time                  // see servers.Start; zero: a gateway has been active all along
 }
 
 // step passes an event to the group, unless another gateway decides about it, and carries out the effects.
@@ -205,8 +205,8 @@ func (g *group) startProbe(probe servers.Probe) {
 }
 
 // startReturn starts the sweep for a stale server's return, and returns the value of ops.Result.Returned. It runs in the loop.
-func (g *group) startReturn(server int) <-chan survey.Remainder {
-	returned := make(chan survey.Remainder, 1)
+func (g *group) startReturn(server int) <-chan inventory.Remainder {
+	returned := make(chan inventory.Remainder, 1)
 	requester := g.machine
 	goesOn := func() (holds bool) {
 		_ = g.loop.call(func() error { // after Close it does not hold

@@ -6,10 +6,10 @@ import (
 	"sync"
 
 	"sttcp/configs"
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/intercept"
-	"sttcp/proxy/plane/ipsec"
-	"sttcp/proxy/plane/route"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/dataplane/ipsec"
+	"sttcp/proxy/dataplane/route"
 )
 
 // host keeps the host's interfaces, routing rules and firewall ready for the data plane, and follows the routes to the servers.

@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"sttcp/proxy/controller/observe"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/intercept"
 	"sttcp/proxy/servers"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 const (
@@ -25,7 +25,7 @@ const (
 type inspector struct {
 	services serviceList
 	plane    kernel
-	source   survey.Source
+	source   inventory.Source
 	observer *observe.Observer
 	log      *slog.Logger
 
@@ -45,7 +45,7 @@ func (in *inspector) counters() (datapath.Counters, error) {
 }
 
 // startCounting reads the data plane's counters, so that only later drops count as problems.
-func (in *inspector) startCounting(shortages *origin.Shortages) error {
+func (in *inspector) startCounting(shortages *clientnet.Shortages) error {
 	counters, err := in.counters()
 	if err != nil {
 		return err

@@ -12,12 +12,12 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/datapath/netdev"
-	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/datapath/netdev"
+	"sttcp/proxy/dataplane/trace"
 	"sttcp/proxy/streams/checkpoint"
 	"sttcp/proxy/streams/join"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/types/conn"
 )
 
@@ -77,7 +77,7 @@ type kernel interface {
 	Remove() error
 }
 
-func openPlane(cfg *configs.Config, shortages *origin.Shortages, log *slog.Logger) (plane *datapath.Datapath, err error) {
+func openPlane(cfg *configs.Config, shortages *clientnet.Shortages, log *slog.Logger) (plane *datapath.Datapath, err error) {
 	config := datapath.Config{Dir: cfg.Node.BPFDir, Connections: cfg.TableSize(), NeedsNoStore: !cfg.ComparesInKernel()}
 	config.Shortages = shortages
 	config.TracesAll = os.Getenv(trace.AllVariable) == "1"

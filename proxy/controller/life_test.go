@@ -23,7 +23,7 @@ import (
 	"sttcp/configs"
 	netlab "sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/lab/labtest"
-	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/dataplane/intercept"
 	"sttcp/proxy/support/wait"
 )
 

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
-	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/health"
 	"sttcp/proxy/servers/state"
@@ -26,7 +26,7 @@ func (g *group) State() []*state.Service {
 	return g.services.latest()
 }
 
-func (g *group) Loads(connections *survey.Survey) [][]servers.Load {
+func (g *group) Loads(connections *inventory.Survey) [][]servers.Load {
 	return g.counter.loads(connections.Census, &tally{})
 }
 

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/wait"
 )
@@ -137,7 +137,7 @@ func (g *gateway) untilFollowed(t *testing.T, n int) {
 
 // lists reports whether an operation lists a client's connection.
 func lists(r reply, c net.Conn) bool {
-	return slices.ContainsFunc(r.Remaining, func(row survey.Remaining) bool { return slices.Contains(row.Clients, c.LocalAddr().String()) })
+	return slices.ContainsFunc(r.Remaining, func(row inventory.Remaining) bool { return slices.Contains(row.Clients, c.LocalAddr().String()) })
 }
 
 // lineServer answers "who" with its name, "role" with its role, and other lines with themselves.
@@ -352,7 +352,7 @@ func TestDrainLeavesIdleConnections(t *testing.T) {
 	g := l.gatewayWith(t, "lag: {limit: 20s, hold: 20s}", "health: {timeout: 20s}")
 	c := l.dial(t)
 	echo(t, c, "before")
-	g.until(t, "until the connection is idle", func(r reply) bool { return r.Connections[0].IdleMS > 2*survey.RestFor.Milliseconds() })
+	g.until(t, "until the connection is idle", func(r reply) bool { return r.Connections[0].IdleMS > 2*inventory.RestFor.Milliseconds() })
 	g.must(t, servers.DrainServer, "s1")
 	g.until(t, "until the connection has left s1", func(r reply) bool { return r.Servers[0].Legs == 0 })
 	echo(t, c, "after")

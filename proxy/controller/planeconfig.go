@@ -8,8 +8,8 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/route"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/route"
 	"sttcp/proxy/servers/health"
 	"sttcp/proxy/servers/queue"
 	"sttcp/proxy/streams/order"

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/health"
 	"sttcp/proxy/types/catalog"
@@ -31,7 +31,7 @@ func (p legProbe) awaitAnswer(ctx context.Context, probe servers.Probe, monitor 
 		if answer == servers.KeptConnection || heardAt.After(probe.Since) {
 			return servers.KeptConnection
 		}
-		if !isPending && !isOpen || !survey.Pause(ctx, began) {
+		if !isPending && !isOpen || !inventory.Pause(ctx, began) {
 			return answer
 		}
 	}

@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 
 	"sttcp/configs"
-	"sttcp/proxy/front/control"
-	"sttcp/proxy/front/supervisor"
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/intercept"
-	"sttcp/proxy/plane/ipsec"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/dataplane/ipsec"
 	"sttcp/proxy/support/logsum"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/termination/supervisor"
 	"sttcp/proxy/types/conn"
 )
 

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/streams/checkpoint"
 	"sttcp/takeover/replica"
 )

@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 
 	"sttcp/configs"
-	"sttcp/proxy/front/keys"
 	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers/health"
 	"sttcp/proxy/servers/state"
+	"sttcp/proxy/termination/keys"
 	"sttcp/proxy/types/catalog"
 )
 

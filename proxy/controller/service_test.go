@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/types/conn"
 )
 

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/announce"

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"sttcp/e2e/harness/lab/labtest"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/replica"

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/types/conn"
 )
 
@@ -156,7 +156,7 @@ func (c *confirmations) round(await func()) {
 	c.knownUntil = began
 }
 
-// waitingGates are the connections whose responses wait at the gate for the standbys (proxy/plane/bpf/core/gate.h). They have rounds of
+// waitingGates are the connections whose responses wait at the gate for the standbys (proxy/dataplane/bpf/core/gate.h). They have rounds of
 // their own, because a client must not wait as long for a hung standby as a join does.
 type waitingGates struct {
 	wanted chan struct{} // signals confirmGates that commands is not empty

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/dataplane/trace"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/trace"
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/streams/compare"
 	"sttcp/proxy/types/catalog"

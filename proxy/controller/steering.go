@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"sttcp/proxy/controller/observe"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"
 )

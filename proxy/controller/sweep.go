@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/types/conn"
 )
@@ -23,13 +23,13 @@ type sweep struct {
 	services serviceList // of the group
 	loop     *loop
 	plane    kernel
-	source   survey.Source
+	source   inventory.Source
 	log      *slog.Logger
 	name     string // of the server
 	server   int
 	began    time.Time
 
-	closed    survey.Remainder
+	closed    inventory.Remainder
 	wasClosed map[conn.ID]bool
 }
 
@@ -37,12 +37,12 @@ type sweep struct {
 func (w *sweep) afterPromotion(ctx context.Context) {
 	defer w.logResult()
 	isStateful := func(s *state.Service) bool { return s.Config.Stateful }
-	sparesNone := func(survey.Connection) bool { return false }
+	sparesNone := func(inventory.Connection) bool { return false }
 	for {
 		walkedAt := time.Now()
 		left, err := w.walk(isStateful, sparesNone)
 		isDone := left == 0 && err == nil
-		if isDone || time.Since(w.began) > 2*closeFor || !survey.Pause(ctx, walkedAt) {
+		if isDone || time.Since(w.began) > 2*closeFor || !inventory.Pause(ctx, walkedAt) {
 			return
 		}
 	}
@@ -58,13 +58,13 @@ func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
 	for goesOn() {
 		walkedAt := time.Now()
 		joining := 0
-		_, err := w.walk(awaitsReturn, func(c survey.Connection) bool {
+		_, err := w.walk(awaitsReturn, func(c inventory.Connection) bool {
 			if !awaitsReturn(w.services[c.Service.Index].published.Load()) { // the freeze has ended during the walk
 				return true
 			}
 			// If the server has closed its new leg, it may have died. A health check then cancels the return.
 			hasClosedLeg := slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.Up && l.Server == c.Service.Task.Server })
-			mayJoin := survey.WhyJoiningInFreeze(c) != "" || c.MayBeFollowedSoon() || hasClosedLeg
+			mayJoin := inventory.WhyJoiningInFreeze(c) != "" || c.MayBeFollowedSoon() || hasClosedLeg
 			if mayJoin && walkedAt.Sub(progressAt) < joinFor {
 				joining++
 				return true
@@ -75,7 +75,7 @@ func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
 			progressAt = time.Now()
 			fewest = joining
 		}
-		if err != nil || !survey.Pause(ctx, walkedAt) {
+		if err != nil || !inventory.Pause(ctx, walkedAt) {
 			return
 		}
 	}
@@ -84,7 +84,7 @@ func (w *sweep) duringReturn(ctx context.Context, goesOn func() bool) {
 func awaitsReturn(s *state.Service) bool { return s.Task.Kind == state.SwitchOn }
 
 // walk closes the connections that are due and not spared. It returns how many lacked the server, and logs its error.
-func (w *sweep) walk(covers func(*state.Service) bool, spares func(survey.Connection) bool) (lacking int, err error) {
+func (w *sweep) walk(covers func(*state.Service) bool, spares func(inventory.Connection) bool) (lacking int, err error) {
 	w.loop.catchUp()
 	var covered []*state.Service
 	for _, s := range w.services.latest() {
@@ -92,7 +92,7 @@ func (w *sweep) walk(covers func(*state.Service) bool, spares func(survey.Connec
 			covered = append(covered, s)
 		}
 	}
-	err = w.source.Full(covered).Each(func(each survey.Connection) {
+	err = w.source.Full(covered).Each(func(each inventory.Connection) {
 		server := each.Service.Servers[w.server].ID
 		if each.HasOpenLeg(server) {
 			return
@@ -110,7 +110,7 @@ func (w *sweep) walk(covers func(*state.Service) bool, spares func(survey.Connec
 }
 
 // close resets a connection, unless the server with an ID has joined it since the walk has read its legs.
-func (w *sweep) close(c survey.Connection, server uint16) {
+func (w *sweep) close(c inventory.Connection, server uint16) {
 	if now, exists := w.plane.Lookup(c.ID); exists && now.HasOpenLeg(server) {
 		return
 	}

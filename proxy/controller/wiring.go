@@ -9,17 +9,17 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
-	"sttcp/proxy/front/control"
-	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/dataplane/route"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
-	"sttcp/proxy/plane/intercept"
-	"sttcp/proxy/plane/route"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/streams/join"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/support/logsum"
-	"sttcp/proxy/support/origin"
 	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/termination/supervisor"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -61,7 +61,7 @@ func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log)
 
 func newLogs(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) logs {
 	ends := status.NewEndLog(cfg.Log.Connections, ended)
-	ends.Shortages = origin.NewShortages(log)
+	ends.Shortages = clientnet.NewShortages(log)
 	return logs{sums: logsum.New(log), ends: ends, requests: requests, shortages: ends.Shortages}
 }
 
@@ -167,7 +167,7 @@ func (c *Controller) addFollowers() {
 	}
 	c.joins = newJoins(config, c.services, c.plane, c.logs.sums, c.log)
 	joiner, checkpoints := c.joins.joiner, c.joins.checkpoints
-	c.source = survey.Source{Table: c.plane, Workers: c.workers.Supervisor, Joins: joinStatus{joiner, checkpoints, c.services}}
+	c.source = inventory.Source{Table: c.plane, Workers: c.workers.Supervisor, Joins: joinStatus{joiner, checkpoints, c.services}}
 	c.replication = &Replication{plane: c.plane, table: c.plane.Replication(), checkpoints: checkpoints, confirmer: c.confirmer}
 	var observed []*observe.Service
 	for _, s := range c.services {

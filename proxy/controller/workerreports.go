@@ -5,12 +5,12 @@ import (
 	"net/netip"
 	"time"
 
-	"sttcp/proxy/front/control"
-	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/termination/supervisor"
 	"sttcp/proxy/types/conn"
 )
 

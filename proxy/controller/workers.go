@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/proxy/front/control"
-	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/servers/balance"
 	"sttcp/proxy/servers/state"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/termination/supervisor"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )

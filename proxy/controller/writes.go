@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"sttcp/proxy/front/control"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/termination/control"
 	"sttcp/proxy/types/catalog"
 )
 

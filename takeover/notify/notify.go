@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 // Role is this gateway's role for a virtual IP. The command gets it as its last argument.
@@ -61,7 +61,7 @@ type Notifier struct {
 	vip       string
 	variables []string
 	log       *slog.Logger
-	last      *store.Store // the fingerprint of the last command, if that has succeeded; only the current task uses it
+	last      *statefile.Store // the fingerprint of the last command, if that has succeeded; only the current task uses it
 
 	mu       sync.Mutex // guards the following fields
 	status   Status
@@ -75,7 +75,7 @@ func Open(node configs.Node, v *configs.VirtualIP, log *slog.Logger) (*Notifier,
 	if v.Notify == nil {
 		return nil, nil
 	}
-	last, err := store.OpenSized(pathOf(node, v), slotSize)
+	last, err := statefile.OpenSized(pathOf(node, v), slotSize)
 	if err != nil {
 		return nil, unusableFile(v, err)
 	}
@@ -92,7 +92,7 @@ func CheckState(node configs.Node, v *configs.VirtualIP) error {
 	if v.Notify == nil {
 		return nil
 	}
-	if _, err := store.Read(pathOf(node, v), slotSize); err != nil {
+	if _, err := statefile.Read(pathOf(node, v), slotSize); err != nil {
 		return unusableFile(v, err)
 	}
 	return nil

@@ -1,6 +1,6 @@
 package replica
 
-// Trust says how far a gateway that takes over may rely on its replicated records. Package cluster/pledge determines it.
+// Trust says how far a gateway that takes over may rely on its replicated records. Package cluster/insync determines it.
 type Trust uint8
 
 const (

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 const (
@@ -29,7 +29,7 @@ type content struct {
 // Call it once, before the first call of Since. stop saves the remaining events, closes the file, and returns the error of
 // that last write.
 func (b *Buffer) Keep(path string) (stop func() error, err error) {
-	file, err := store.OpenSized(path, fileSlot)
+	file, err := statefile.OpenSized(path, fileSlot)
 	if err != nil {
 		return nil, err
 	}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sttcp/e2e/harness/fakeclock"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 // daemon is the buffer of a daemon that has logged "start", and then begun to keep its events.
@@ -64,7 +64,7 @@ func TestEventsOutliveDaemons(t *testing.T) {
 func TestFileOfLaterBuild(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "events")
 	start(t, path).mustStop(t)
-	file, err := store.OpenSized(path, fileSlot)
+	file, err := statefile.OpenSized(path, fileSlot)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/cilium/ebpf/btf"
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/plane/datapath/bpfmap"
-	"sttcp/proxy/plane/datapath/shape"
+	"sttcp/proxy/dataplane/datapath/bpfmap"
+	"sttcp/proxy/dataplane/datapath/ctypes"
 )
 
 // Day is the unit of a connection's age.
@@ -61,8 +61,8 @@ func (s *Scene) Age(ctx context.Context, by time.Duration) error {
 // timedTable is the memory of a timedMap.
 type timedTable struct {
 	memory []byte
-	value  *shape.Shape
-	times  []shape.Field
+	value  *ctypes.Shape
+	times  []ctypes.Field
 }
 
 func (m timedMap) open(ctx context.Context, g *Gateway) (*timedTable, error) {
@@ -75,7 +75,7 @@ func (m timedMap) open(ctx context.Context, g *Gateway) (*timedTable, error) {
 	if err != nil {
 		return nil, err
 	}
-	times := slices.DeleteFunc(value.Flatten(), func(f shape.Field) bool { return !m.times.MatchString(f.Part) })
+	times := slices.DeleteFunc(value.Flatten(), func(f ctypes.Field) bool { return !m.times.MatchString(f.Part) })
 	if len(times) == 0 {
 		return nil, errors.New("no field has the name of a time")
 	}
@@ -84,7 +84,7 @@ func (m timedMap) open(ctx context.Context, g *Gateway) (*timedTable, error) {
 }
 
 // shapeIn returns the shape of a struct in a map's BTF.
-func shapeIn(m *ebpf.Map, name string) (*shape.Shape, error) {
+func shapeIn(m *ebpf.Map, name string) (*ctypes.Shape, error) {
 	handle, err := m.Handle()
 	if err != nil {
 		return nil, err
@@ -98,7 +98,7 @@ func shapeIn(m *ebpf.Map, name string) (*shape.Shape, error) {
 	if err := spec.TypeByName(name, &found); err != nil {
 		return nil, err
 	}
-	return shape.Types{Spec: spec}.Shape(found), nil
+	return ctypes.Types{Spec: spec}.Shape(found), nil
 }
 
 func (t *timedTable) close() { _ = unix.Munmap(t.memory) } // cannot fail

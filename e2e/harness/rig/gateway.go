@@ -18,7 +18,7 @@ import (
 
 	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/lab"
-	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/dataplane/trace"
 )
 
 // Gateway is a daemon in a host. It may have ended.

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/e2e/harness/lab"
-	"sttcp/proxy/front/sshfront/login"
+	"sttcp/proxy/termination/sshproxy/login"
 )
 
 // The account that StartSSHD creates.

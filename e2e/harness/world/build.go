@@ -35,10 +35,10 @@ var otherLayout = []struct{ file, old, new string }{
 var furtherFields = []struct{ file, old, new string }{
 	{"proxy/servers/decisions.go", "type Decisions struct {", "type Decisions struct { Added int;"},
 	{"proxy/servers/memory.go", "type Memory struct {", "type Memory struct { Added int;"},
-	{"proxy/plane/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
+	{"proxy/dataplane/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
 	{"proxy/protocol/codec/codec.go", "return c.data", "return append(c.data, 7)"},
 	{"cluster/lease/voter.go", "type Record struct {", "type Record struct { Added int;"},
-	{"proxy/plane/datapath/layout.go", "type layout struct {", "type layout struct { Added int;"},
+	{"proxy/dataplane/datapath/layout.go", "type layout struct {", "type layout struct { Added int;"},
 	{"configs/load.go", "type File struct {", "type File struct { Added int;"},
 }
 
@@ -67,14 +67,14 @@ func BuildOtherLayout(t *testing.T) string {
 		labtest.Must(t, os.WriteFile(to, []byte(strings.Replace(string(source), old, new, 1)), 0o600))
 	}
 	dir := t.TempDir()
-	labtest.Must(t, os.CopyFS(dir, os.DirFS(root+"/proxy/plane/bpf")))
+	labtest.Must(t, os.CopyFS(dir, os.DirFS(root+"/proxy/dataplane/bpf")))
 	for _, change := range otherLayout {
 		path := filepath.Join(dir, change.file)
 		edit(path, path, change.old, change.new)
 	}
 
 	// Run the package's own go:generate lines, with the changed source and another place for their output.
-	datapath, err := filepath.Abs(root + "/proxy/plane/datapath")
+	datapath, err := filepath.Abs(root + "/proxy/dataplane/datapath")
 	labtest.Must(t, err)
 	gen, err := os.ReadFile(filepath.Join(datapath, "gen.go"))
 	labtest.Must(t, err)

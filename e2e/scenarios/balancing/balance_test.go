@@ -33,7 +33,7 @@ func waitPrimaries(w *world.World, service string, want map[string]int) {
 	}))
 }
 
-// TestBalanceKeys gives each key of the file to a service of its own. The tests of proxy/plane/datapath have the details.
+// TestBalanceKeys gives each key of the file to a service of its own. The tests of proxy/dataplane/datapath have the details.
 func TestBalanceKeys(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})

@@ -33,7 +33,7 @@ func waitQueued(w *world.World, service string, want int) {
 	}))
 }
 
-// TestQueues lets clients of each kind wait through a reload, which makes room for one more. The tests of proxy/plane/datapath
+// TestQueues lets clients of each kind wait through a reload, which makes room for one more. The tests of proxy/dataplane/datapath
 // have the details.
 func TestQueues(t *testing.T) {
 	t.Parallel()

@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 const passiveRange = 8
@@ -79,7 +79,7 @@ func (f ftpSession) upload(name string) {
 
 // A session connects to the backup only for its first write, and to both servers for each upload.
 var tableForFTP = resource{
-	name: "table for FTP", nodeKeys: smallTable, service: serviceWithFTP, finding: status.Full, words: origin.Table.Problem,
+	name: "table for FTP", nodeKeys: smallTable, service: serviceWithFTP, finding: status.Full, words: clientnet.Table.Problem,
 	exhaust: func(s *scene) {
 		neighbour, reader, writer := s.logInNeighbour(), s.logInStranger(), s.logInStranger()
 		writer.upload("before")
@@ -106,7 +106,7 @@ func (s *scene) takePassivePorts() (holders []ftpSession) {
 
 // The stranger asks for listings, but opens no data connection.
 var awaitedPorts = resource{
-	name: "awaited passive ports", service: serviceWithFTP, finding: status.Full, words: origin.PassivePorts.Problem,
+	name: "awaited passive ports", service: serviceWithFTP, finding: status.Full, words: clientnet.PassivePorts.Problem,
 	exhaust: func(s *scene) {
 		for _, holder := range s.takePassivePorts() {
 			s.Must(holder.conn.Send("LIST"))
@@ -116,7 +116,7 @@ var awaitedPorts = resource{
 }
 
 var passivePorts = resource{
-	name: "passive ports", service: serviceWithFTP, finding: status.Full, words: origin.PassivePorts.Problem,
+	name: "passive ports", service: serviceWithFTP, finding: status.Full, words: clientnet.PassivePorts.Problem,
 	exhaust: func(s *scene) {
 		holders := s.takePassivePorts()
 		s.logInNeighbour().upload("file")

@@ -5,11 +5,11 @@ import (
 
 	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 var connectionLog = resource{
-	name: "connection log", service: serviceWith(""), finding: status.Full, words: origin.ConnectionLog.Problem,
+	name: "connection log", service: serviceWith(""), finding: status.Full, words: clientnet.ConnectionLog.Problem,
 	exhaust: func(s *scene) {
 		var all []*rig.Conn
 		for range 2500 {
@@ -26,7 +26,7 @@ var connectionLog = resource{
 // The daemon is suspended, because it would read the events as fast as a test can cause them.
 var ringBuffer = resource{
 	name: "ring buffer", service: serviceWith("protocol: redis\nlegs: 1\nhealth: {send: \"name\\n\", expect: served}"),
-	finding: status.Full, words: origin.Events.Problem,
+	finding: status.Full, words: clientnet.Events.Problem,
 	exhaust: func(s *scene) {
 		s.Must(s.Gateway.Signal(syscall.SIGSTOP))
 		upload := make([]byte, 1<<20)

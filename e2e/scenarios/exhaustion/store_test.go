@@ -15,7 +15,7 @@ import (
 	"sttcp/e2e/harness/rig/content"
 	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 var storeByPrimary, storeByBackup = storeWithSlower("s2"), storeWithSlower("s1")
@@ -23,11 +23,11 @@ var storeByPrimary, storeByBackup = storeWithSlower("s2"), storeWithSlower("s1")
 func storeWithSlower(server string) resource {
 	return resource{
 		name: "store with a slower " + server, nodeKeys: "max_connections: 4000", service: serviceWith(world.Stateful),
-		finding: status.Full, words: origin.Store.Problem,
+		finding: status.Full, words: clientnet.Store.Problem,
 		exhaust: func(s *scene) {
 			s.deafenStranger()
 			s.stallResponses(1500, server)
-			s.WaitFinding(status.Full, origin.Store.Problem)
+			s.WaitFinding(status.Full, clientnet.Store.Problem)
 			file := content.Content{Seed: 1, Size: 8 << 20}
 			c, progress := s.Dial(lab.VIP4, statefulPort), rig.NewProgress()
 			s.Must(c.Send("send %d 0s %d", file.Size, file.Seed), world.ReadChecked(c.Reader, progress, file))
@@ -67,7 +67,7 @@ func TestEvictedBytesAreRepeated(t *testing.T) {
 	s := newScene(t, storeByPrimary)
 	repair := s.deafenStranger()
 	stalled := s.stallResponses(600, "s2")
-	s.WaitFinding(status.Full, origin.Store.Problem)
+	s.WaitFinding(status.Full, clientnet.Store.Problem)
 	s.Must(s.Gateway.Until(s.Ctx, "an eviction", func(st admin.Status) error {
 		if 5*st.Plane.StoreUsed > 2*st.Plane.StoreSize {
 			return fmt.Errorf("%d of %d bytes are in use", st.Plane.StoreUsed, st.Plane.StoreSize)

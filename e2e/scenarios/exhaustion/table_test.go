@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 const (
@@ -22,7 +22,7 @@ const (
 )
 
 var table = resource{
-	name: "table", nodeKeys: smallTable, service: serviceWith(world.Stateful), finding: status.Full, words: origin.Table.Problem,
+	name: "table", nodeKeys: smallTable, service: serviceWith(world.Stateful), finding: status.Full, words: clientnet.Table.Problem,
 	exhaust: func(s *scene) { s.fillTable(strangerPort) },
 }
 
@@ -58,7 +58,7 @@ func (s *scene) fillTable(port uint16) (last *rig.Conn) {
 
 // The stranger has room for one of the two legs of a login. With only that leg, its next upload would make a server stale.
 var tableForSSH = resource{
-	name: "table for SSH", nodeKeys: smallTable, finding: status.Full, words: origin.Table.Problem,
+	name: "table for SSH", nodeKeys: smallTable, finding: status.Full, words: clientnet.Table.Problem,
 	service: func(s *scene) rig.Service {
 		var err error
 		s.keys, err = rig.NewSSHKeys(s.Lab.Dir)
@@ -84,7 +84,7 @@ var tableForSSH = resource{
 // The ports cannot be made fewer. So that 30,720 connections need no file descriptors, the server never accepts them, and the
 // stranger closes its own side.
 var ports = resource{
-	name: "ports", nodeKeys: "max_connections: 40000", finding: status.Full, words: origin.Ports.Problem,
+	name: "ports", nodeKeys: "max_connections: 40000", finding: status.Full, words: clientnet.Ports.Problem,
 	service: func(s *scene) rig.Service {
 		server := s.Lab.Host("s1")
 		s.Must(server.Sysctl("net.core.somaxconn=65535"), server.Do(func() error {
@@ -110,7 +110,7 @@ var ports = resource{
 
 // The gateway records each unfinished request, to repeat it on another server.
 var sessions = resource{
-	name: "sessions", nodeKeys: "session_memory: 262144", finding: status.Full, words: origin.Sessions.Problem,
+	name: "sessions", nodeKeys: "session_memory: 262144", finding: status.Full, words: clientnet.Sessions.Problem,
 	service: func(*scene) rig.Service {
 		return rig.Service{Name: "stranger", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http"}
 	},
@@ -120,7 +120,7 @@ var sessions = resource{
 		for range 100 {
 			s.Must(s.mustDialAsStranger(8080).Send("GET / HTTP/1.1\r\nHost: web\r\nCookie: %s\r", strings.Repeat("x", 7000)))
 		}
-		s.WaitFinding(status.Full, origin.Sessions.Problem)
+		s.WaitFinding(status.Full, clientnet.Sessions.Problem)
 		s.AwaitStatusOf(neighbour, "the neighbour's protection", func(c status.Connection) bool { return c.Protected })
 	},
 }

@@ -5,7 +5,7 @@ import (
 
 	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 func serviceWithTLS(s *scene) rig.Service { return serviceWith(s.site.Termination())(s) }
@@ -24,15 +24,15 @@ func (s *scene) connectWithTLS() error {
 
 var worker = resource{
 	name: "worker", nodeKeys: "worker: {max_connections: 100, max_handshakes: 20}", service: serviceWithTLS,
-	finding: status.Full, words: origin.Worker.Problem,
+	finding: status.Full, words: clientnet.Worker.Problem,
 	exhaust: func(s *scene) { s.takeAll(100, s.connectWithTLS) },
 }
 
 var workerMemory = resource{
 	name: "worker's memory", nodeKeys: "worker: {max_memory: 16777216}", service: serviceWithTLS,
-	finding: status.Full, words: origin.WorkerMemory.Problem,
+	finding: status.Full, words: clientnet.WorkerMemory.Problem,
 	exhaust: func(s *scene) {
-		for s.Logged(origin.WorkerMemory.Problem) != nil {
+		for s.Logged(clientnet.WorkerMemory.Problem) != nil {
 			s.Must(s.Ctx.Err())
 			_ = s.connectWithTLS() // the worker may reset this very connection
 		}
@@ -41,7 +41,7 @@ var workerMemory = resource{
 
 var handshakes = resource{
 	name: "handshakes", nodeKeys: "worker: {max_handshakes: 300, handshake_timeout: 1h}", service: serviceWithTLS,
-	finding: status.Full, words: origin.Handshakes.Problem,
+	finding: status.Full, words: clientnet.Handshakes.Problem,
 	exhaust: func(s *scene) {
 		for range 1000 {
 			s.Must(s.mustDialAsStranger(strangerPort).Send("\x16\x03\x01\x01"))

@@ -11,8 +11,8 @@ import (
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/rig/content"
 	"sttcp/e2e/harness/world"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 )
 
 // differing returns a connection on which the primary s1 and the backup s2 have got different requests. The
@@ -82,7 +82,7 @@ func TestDivergedBackupLeaves(t *testing.T) {
 	}
 	w.Must(c.Ask("say more", "more"))
 	w.WaitLegs(c, "s1")
-	w.AwaitStatusOf(c, "the reason", func(s status.Connection) bool { return s.Risk == survey.Differs })
+	w.AwaitStatusOf(c, "the reason", func(s status.Connection) bool { return s.Risk == inventory.Differs })
 	w.WaitStates("s1 up, s2 up")
 }
 

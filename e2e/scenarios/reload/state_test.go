@@ -12,7 +12,7 @@ import (
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
 	"sttcp/takeover/notify"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 // TestUnreadableStateRefusesReload spoils one file after the other. The check must refuse, and the same daemon must go on.
@@ -99,7 +99,7 @@ func plainFile(content string) func(path string) error {
 // storeFile returns a function that writes an intact state file, as another version would.
 func storeFile(content string) func(path string) error {
 	return func(path string) error {
-		file, err := store.Open(path)
+		file, err := statefile.Open(path)
 		if err != nil {
 			return err
 		}

@@ -7,8 +7,8 @@ import (
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 )
 
 // A connection moves to a server that has fewer TCP options and a smaller MTU, and that has never had a client.
@@ -56,9 +56,9 @@ func TestDrainWaitsForConnectionThatSuitsNoOtherServer(t *testing.T) {
 	labtest.WaitFor(t, func() bool { return s.Service("svc").Joins.Sessions == 1 })
 
 	s.Must(other.IP("link set eth0 mtu 1400"))
-	s.AwaitStatusOf(c, "the risk", func(c status.Connection) bool { return c.Risk == survey.MoveFailed })
+	s.AwaitStatusOf(c, "the risk", func(c status.Connection) bool { return c.Risk == inventory.MoveFailed })
 	s.Must(other.IP("link set eth0 mtu 1500"))
-	s.AwaitStatusOf(c, "the end of the risk", func(c status.Connection) bool { return c.Risk == survey.NoRisk })
+	s.AwaitStatusOf(c, "the end of the risk", func(c status.Connection) bool { return c.Risk == inventory.NoRisk })
 
 	s.Must(other.IP("link set eth0 mtu 1400"))
 	s.WaitFinding(status.OptionsDiffer, other.Name)

@@ -13,8 +13,8 @@ import (
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 )
 
 // TestStatusWithResume asks what each kind of connection with one leg risks, kills their server, and compares.
@@ -43,10 +43,10 @@ func TestStatusWithResume(t *testing.T) {
 	})
 	_, err = io.WriteString(order, "POST /slow HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n")
 	w.Must(err)
-	w.AwaitStatusOf(order, "an unsafe request", func(c status.Connection) bool { return c.Risk == survey.UnsafeRequest })
+	w.AwaitStatusOf(order, "an unsafe request", func(c status.Connection) bool { return c.Risk == inventory.UnsafeRequest })
 	_, err = events.Get("/events")
 	w.Must(err)
-	w.AwaitStatusOf(events, "an event stream", func(c status.Connection) bool { return c.Risk == survey.NeedsTwoLegs })
+	w.AwaitStatusOf(events, "an event stream", func(c status.Connection) bool { return c.Risk == inventory.NeedsTwoLegs })
 	w.WaitFinding(status.StreamsWithOneLeg, "both servers then execute every write")
 	w.Must(events.Close())
 	w.Until("two of three protected connections", func() error {
@@ -58,7 +58,7 @@ func TestStatusWithResume(t *testing.T) {
 	w.Refused("3 are closed, because maint moves none", "server", "maint", first.Primary)
 
 	w.Must(w.Servers[first.Primary].Kill())
-	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == survey.NoOtherServer }
+	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == inventory.NoOtherServer }
 	w.AwaitStatusOf(idle, "the end of its leg", hasMoved)
 	// The dead program's kernel still has bytes for the client, and sends its FIN only after these. So the client must read on.
 	var beginning bytes.Buffer

@@ -17,7 +17,7 @@ import (
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/types/catalog"
 	"sttcp/takeover/replica"
 )

@@ -15,8 +15,8 @@ import (
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 )
 
 // TestNoMixtureAfterTakeover cuts off the active gateway and the primary when the client has the first part of a response. The
@@ -169,7 +169,7 @@ func TestBackupBehindOpenGate(t *testing.T) {
 		w.Echoes(c) // only an open gate lets the response pass
 		out := w.Command("connections --json", true)
 		w.WantOutput(out, `"protected": false`)
-		w.WantOutput(out, `"risk"`, string(survey.Uncompared))
+		w.WantOutput(out, `"risk"`, string(inventory.Uncompared))
 		w.Must(w.HasLegs(c, "s1", "s2"), survives())
 	}
 

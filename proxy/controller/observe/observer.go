@@ -9,16 +9,16 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/health"
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/streams/compare"
 	"sttcp/proxy/streams/join"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/support/logsum"
-	"sttcp/proxy/support/origin"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -55,7 +55,7 @@ type Service struct {
 
 // Observer is the datapath.Handler of a gateway. Only TrustBackup, Samples and RemoveEnded may be called while Run runs.
 type Observer struct {
-	Shortages *origin.Shortages // may be nil; set it before Run
+	Shortages *clientnet.Shortages // may be nil; set it before Run
 
 	kernel   Kernel
 	log      *slog.Logger

@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/streams/compare"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/support/panics"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
@@ -21,7 +21,7 @@ const logEvery = time.Minute
 type proof struct {
 	*compare.Conn  // nil after the connection has ended
 	id             conn.ID
-	origin         origin.ID // see originOf
+	origin         clientnet.ID // see originOf
 	service        *Service
 	joins          uint8 // see conn.View; a new leg has a new proof
 	isDue          bool

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sttcp/proxy/streams/compare"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 const maxSamples = 32 // of each service
@@ -19,19 +19,19 @@ type samples struct {
 
 type keptSample struct {
 	compare.Sample
-	origin origin.ID
+	origin clientnet.ID
 }
 
 // add keeps a sample. If there is no room, the origin with the most samples loses its oldest sample, so that a busy client does
 // not displace the samples of an operator who tries something.
-func (s *samples) add(sample compare.Sample, from origin.ID) {
+func (s *samples) add(sample compare.Sample, from clientnet.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.kept = append(s.kept, keptSample{sample, from})
 	if len(s.kept) <= maxSamples {
 		return
 	}
-	counts, most := map[origin.ID]int{}, 0
+	counts, most := map[clientnet.ID]int{}, 0
 	for _, each := range s.kept {
 		counts[each.origin]++
 		most = max(most, counts[each.origin])

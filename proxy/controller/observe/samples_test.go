@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	"sttcp/proxy/streams/compare"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 func TestBusyClientDisplacesOnlyItsOwnSamples(t *testing.T) {
 	var s samples
-	s.add(compare.Sample{Place: "quiet"}, origin.Of(netip.MustParseAddr("10.8.0.1")))
+	s.add(compare.Sample{Place: "quiet"}, clientnet.Of(netip.MustParseAddr("10.8.0.1")))
 	for i := range 1000 {
-		s.add(compare.Sample{Place: strconv.Itoa(i)}, origin.Of(netip.MustParseAddr("10.8.0.2")))
+		s.add(compare.Sample{Place: strconv.Itoa(i)}, clientnet.Of(netip.MustParseAddr("10.8.0.2")))
 	}
 	if all := s.list(); len(all) != maxSamples || all[0].Place != "quiet" || all[maxSamples-1].Place != "999" {
 		t.Errorf("the samples are %q", all)

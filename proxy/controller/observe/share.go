@@ -3,7 +3,7 @@ package observe
 import (
 	"time"
 
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 const (
@@ -17,12 +17,12 @@ const (
 )
 
 // originOf returns the origin of a proof's client, or the zero value if another connection has reused the slot.
-func (o *Observer) originOf(p *proof) origin.ID {
+func (o *Observer) originOf(p *proof) clientnet.ID {
 	if p.origin.IsValid() {
 		return p.origin
 	}
 	if c, exists := o.kernel.Lookup(p.id); exists {
-		p.origin = origin.Of(c.Client.Addr())
+		p.origin = clientnet.Of(c.Client.Addr())
 	}
 	return p.origin
 }
@@ -38,9 +38,9 @@ func (o *Observer) makeRoomForCopies() {
 			holders = append(holders, p)
 		}
 	}
-	for i, each := range origin.HeaviestFirst(holders, o.originOf, (*proof).Size) {
+	for i, each := range clientnet.HeaviestFirst(holders, o.originOf, (*proof).Size) {
 		if i == 0 {
-			o.Shortages.Note(origin.Copies, each.Item.origin)
+			o.Shortages.Note(clientnet.Copies, each.Item.origin)
 		}
 		if o.budget.Free >= freeAfterEviction {
 			return
@@ -52,7 +52,7 @@ func (o *Observer) makeRoomForCopies() {
 // decideFairly calls decide for the open proofs that their origin has time for, and returns the other open proofs.
 func (o *Observer) decideFairly(due []*proof, decide func(*proof)) (postponed []*proof) {
 	began := time.Now()
-	extra := map[origin.ID]time.Duration{}
+	extra := map[clientnet.ID]time.Duration{}
 	for _, p := range due {
 		switch elapsed := time.Since(began); {
 		case p.Conn == nil:

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
 )
@@ -43,7 +43,7 @@ func awaitBy(ctx context.Context, deadline time.Time, what string, done func() b
 
 // awaitNone waits until no connection of some services is pending, at most until the operation's deadline, and reports the
 // progress. It returns the pending connections.
-func (e *execution) awaitNone(ctx context.Context, what string, pending step, of ...*catalog.Service) (survey.Remainder, error) {
+func (e *execution) awaitNone(ctx context.Context, what string, pending step, of ...*catalog.Service) (inventory.Remainder, error) {
 	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, ErrTimeout)
 	defer cancel()
 	var reportedAt time.Time
@@ -62,7 +62,7 @@ func (e *execution) awaitNone(ctx context.Context, what string, pending step, of
 			reportedAt = time.Now()
 			e.report(Progress{Waiting: fmt.Sprintf("%s: %d to go", what, reported)})
 		}
-		if !survey.Pause(ctx, began) {
+		if !inventory.Pause(ctx, began) {
 			return rest, fmt.Errorf("wait %s: %w", what, context.Cause(ctx))
 		}
 	}

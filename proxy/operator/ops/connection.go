@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
@@ -53,8 +53,8 @@ func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
 // FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The data plane
 // drops the leg only at a moment at which the proof is complete, and the backup keeps up and has answered a probe.
 func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
-	var c survey.Connection
-	err := r.source.Full(r.states()).Walk(func(each survey.Connection) bool {
+	var c inventory.Connection
+	err := r.source.Full(r.states()).Walk(func(each inventory.Connection) bool {
 		if status.ConnectionID(each.ID) == id && each.HasPrimary() {
 			c = each
 		}
@@ -107,7 +107,7 @@ func checkOffersFailover(s *catalog.Service, primary string) error {
 
 // awaitProtection waits for a moment at which a connection risks nothing. It tolerates a comparison that is under
 // way, because the data plane waits for the result.
-func (r *Runner) awaitProtection(ctx context.Context, c survey.Connection) error {
+func (r *Runner) awaitProtection(ctx context.Context, c inventory.Connection) error {
 	ctx, cancel := context.WithTimeout(ctx, protectionWait)
 	defer cancel()
 	for {
@@ -116,7 +116,7 @@ func (r *Runner) awaitProtection(ctx context.Context, c survey.Connection) error
 			return ErrEnded
 		}
 		c.Conn = now
-		risk := c.Risk(survey.AnyServer, survey.Disputed, survey.Pending)
+		risk := c.Risk(inventory.AnyServer, inventory.Disputed, inventory.Pending)
 		if !risk.Exists() {
 			return nil
 		}
@@ -128,7 +128,7 @@ func (r *Runner) awaitProtection(ctx context.Context, c survey.Connection) error
 
 // dropPrimary sends the command FailOver until the data plane has carried it out. It returns the IDs of the former primary's
 // server and of the new one.
-func (r *Runner) dropPrimary(ctx context.Context, c survey.Connection) (from, to uint16, err error) {
+func (r *Runner) dropPrimary(ctx context.Context, c inventory.Connection) (from, to uint16, err error) {
 	s, id := c.Service, c.ID
 	before, _ := r.plane.Progress(id) // the loop notices if the connection has ended
 	leg := before.Primary
@@ -159,7 +159,7 @@ func (r *Runner) dropPrimary(ctx context.Context, c survey.Connection) (from, to
 }
 
 // newBackup returns the last three fields of Failover for a connection that has failed over.
-func (r *Runner) newBackup(c survey.Connection) (backup, awaitsJoin, cannotJoin string) {
+func (r *Runner) newBackup(c inventory.Connection) (backup, awaitsJoin, cannotJoin string) {
 	joins := r.source.Report(c.Service, c.ID)
 	now, exists := r.plane.Progress(c.ID) // after the report, so that it has a join that ends in between
 	switch leg := now.Legs[1-now.Primary]; {

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/catalog"
 )
@@ -135,7 +135,7 @@ func (e *execution) everywhere(ctx context.Context, what step, services ...*cata
 }
 
 // remainder is gather for a step that selects connections.
-func (e *execution) remainder(ctx context.Context, what step, services ...*catalog.Service) (survey.Remainder, error) {
+func (e *execution) remainder(ctx context.Context, what step, services ...*catalog.Service) (inventory.Remainder, error) {
 	sum, err := e.gather(ctx, what, services...)
 	return sum.Rest, err
 }

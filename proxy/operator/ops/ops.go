@@ -17,7 +17,7 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/health"
 	"sttcp/proxy/servers/state"
@@ -46,7 +46,7 @@ type Group interface {
 	// Health returns the health checks of the service with an index.
 	Health(service int) *health.Monitor
 	// Loads counts the surveyed connections, by the indexes of service and server.
-	Loads(connections *survey.Survey) [][]servers.Load
+	Loads(connections *inventory.Survey) [][]servers.Load
 	// Do submits a command to the group. If the command needs the operator's confirmation and lacks it, the result contains
 	// only the cost. loads covers all services of the group. closesSome means that the command may close connections, and
 	// therefore always needs confirmation.
@@ -66,7 +66,7 @@ type Result struct {
 	FreezeID string   // of the freeze that the command has begun
 	// Returned is nil unless the command has started to bring a stale server back. When that has finished or is cancelled,
 	// the channel delivers the connections that were closed because the server could not join them.
-	Returned <-chan survey.Remainder
+	Returned <-chan inventory.Remainder
 }
 
 // Plane is the part of the data plane that operations use.
@@ -82,14 +82,14 @@ type Plane interface {
 // Runner runs the operations of a gateway. Its methods may be called concurrently.
 type Runner struct {
 	groups []Group
-	source survey.Source
+	source inventory.Source
 	plane  Plane
 
 	settled sync.Map // by the ID of a service: the time.Time at which its last freeze was complete
 }
 
 // NewRunner returns the runner for all groups of a gateway.
-func NewRunner(groups []Group, source survey.Source, plane Plane) *Runner {
+func NewRunner(groups []Group, source inventory.Source, plane Plane) *Runner {
 	return &Runner{groups: groups, source: source, plane: plane}
 }
 
@@ -264,7 +264,7 @@ func (e *execution) now(s *catalog.Service) *state.Service { return e.group.Stat
 func (e *execution) isStandby() bool { return e.group.State()[0].IsStandby }
 
 // survey returns a new survey of some of the group's services.
-func (e *execution) survey(services ...*catalog.Service) *survey.Survey {
+func (e *execution) survey(services ...*catalog.Service) *inventory.Survey {
 	all := e.group.State()
 	var chosen []*state.Service
 	for _, s := range services {
@@ -331,7 +331,7 @@ func (e *execution) unfinished(err error) error {
 }
 
 // conclude adds a sentence to the summary of the outcome, and the connections that it mentions.
-func (e *execution) conclude(rest survey.Remainder, format string, args ...any) {
+func (e *execution) conclude(rest inventory.Remainder, format string, args ...any) {
 	e.outcome.Remaining = append(e.outcome.Remaining, rest.List()...)
 	e.outcome.Summary = strings.TrimSpace(e.outcome.Summary + " " + fmt.Sprintf(format, args...))
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/streams/join"
@@ -106,7 +106,7 @@ func (e *execution) probeOthers(ctx context.Context, services []*catalog.Service
 	fewest, ofWorkers := math.MaxInt, 0
 	answeredAt, walkedAt := time.Now(), time.Now()
 	for fewest > 0 && time.Since(answeredAt) < probeFor {
-		if !survey.Pause(ctx, walkedAt) {
+		if !inventory.Pause(ctx, walkedAt) {
 			return context.Cause(ctx)
 		}
 		walkedAt = time.Now()
@@ -228,11 +228,11 @@ func (e *execution) readyOnMachine() (names []string) {
 // the server's shutdown message when it stops. Busy connections leave the server at their next request.
 func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) error {
 	services = only(services, func(s *catalog.Service) bool { return s.Config.DrainDropsIdleLegs() })
-	if len(services) > 0 && !wait.Sleep(ctx, survey.RestFor) { // a connection that has just got its last response is idle then
+	if len(services) > 0 && !wait.Sleep(ctx, inventory.RestFor) { // a connection that has just got its last response is idle then
 		return context.Cause(ctx)
 	}
 	var sendErr error
-	err := e.survey(services...).Each(func(c survey.Connection) {
+	err := e.survey(services...).Each(func(c inventory.Connection) {
 		if !c.HasTwoLegs() || !c.IsAtRest() || e.whyNeedsServer(c) != "" {
 			return
 		}
@@ -249,18 +249,18 @@ func (e *execution) leaveIdle(ctx context.Context, services []*catalog.Service) 
 // riskOf returns what a connection risks if the server stops now. It ignores three risks. ServiceUnverified is either accepted
 // by the configuration, or resolved by the group before a server leaves. Closing does not matter, because a closing
 // connection fails over like an open one. Pending occurs with each response of a busy connection, and a failover waits for its end.
-func (e *execution) riskOf(c survey.Connection) survey.Risk {
+func (e *execution) riskOf(c inventory.Connection) inventory.Risk {
 	return c.Risk(c.Service.Servers[e.target].ID, toleratedAtStop...)
 }
 
-var toleratedAtStop = []survey.RiskKind{survey.ServiceUnverified, survey.Closing, survey.Pending}
+var toleratedAtStop = []inventory.RiskKind{inventory.ServiceUnverified, inventory.Closing, inventory.Pending}
 
 // whyNeedsServer selects the connections that would be lost with the server.
-func (e *execution) whyNeedsServer(c survey.Connection) string { return c.Explain(e.riskOf(c)) }
+func (e *execution) whyNeedsServer(c inventory.Connection) string { return c.Explain(e.riskOf(c)) }
 
 // whyNeedsProgram is like whyNeedsServer, but covers all services. A service that the operation does not name may use the
 // same address and port, and would suffer too when the server's process stops.
-func (e *execution) whyNeedsProgram(c survey.Connection) string {
+func (e *execution) whyNeedsProgram(c inventory.Connection) string {
 	concerned := e.concerned()
 	if slices.Contains(concerned, c.Service.Service) {
 		return e.whyNeedsServer(c)
@@ -282,7 +282,7 @@ func (e *execution) whyNeedsProgram(c survey.Connection) string {
 }
 
 // whyNeedsMachine selects the connections that would be lost with another server at this server's address.
-func (e *execution) whyNeedsMachine(c survey.Connection) string {
+func (e *execution) whyNeedsMachine(c inventory.Connection) string {
 	isOnMachine := func(leg conn.Leg) bool {
 		i := c.Service.Find(leg.Server)
 		return i >= 0 && e.isOnMachine(c.Service.Servers[i])
@@ -308,7 +308,7 @@ func (e *execution) withdrawsServer() bool {
 }
 
 // countLosses returns the losses of each surveyed service by its name, if the operation withdraws the server.
-func (e *execution) countLosses(connections *survey.Survey) map[string]losses {
+func (e *execution) countLosses(connections *inventory.Survey) map[string]losses {
 	if !e.withdrawsServer() {
 		return nil
 	}
@@ -323,7 +323,7 @@ func (e *execution) countLosses(connections *survey.Survey) map[string]losses {
 		}
 		sum := counts[s.Name]
 		sum.All += n
-		if risk := e.riskOf(survey.Connection{Conn: c, Service: s}); risk.Kind.IsUnverified() { // no session can avert the loss
+		if risk := e.riskOf(inventory.Connection{Conn: c, Service: s}); risk.Kind.IsUnverified() { // no session can avert the loss
 			sum.Unverified += n
 		} else if risk.Exists() {
 			sum.Closed += n
@@ -408,7 +408,7 @@ func (e *execution) checkCopy() error {
 			continue
 		}
 		settledFor := time.Since(e.settledAt(s))
-		rest, _ := e.survey(s).Select(func(c survey.Connection) string { // the refusal stands without the list
+		rest, _ := e.survey(s).Select(func(c inventory.Connection) string { // the refusal stands without the list
 			if c.HasAsked && c.Quiet < settledFor {
 				return "it has got a response during the freeze"
 			}
@@ -535,15 +535,15 @@ func (e *execution) bringBack(ctx context.Context) error {
 }
 
 // whyNotReplayed selects the connections whose logins have not been replayed to the returning server yet.
-func whyNotReplayed(c survey.Connection) string {
+func whyNotReplayed(c inventory.Connection) string {
 	if c.Joins.Stage == join.Replayed || !c.Service.IsFrozen {
 		return ""
 	}
-	return survey.WhyJoiningInFreeze(c)
+	return inventory.WhyJoiningInFreeze(c)
 }
 
 // awaitReturn waits for the end of the server's return, and lists the connections that it has closed.
-func (e *execution) awaitReturn(ctx context.Context, returned <-chan survey.Remainder) error {
+func (e *execution) awaitReturn(ctx context.Context, returned <-chan inventory.Remainder) error {
 	hasEnded := func() bool { return len(returned) > 0 }
 	if err := awaitStep(ctx, "until "+e.Name+" is in sync", hasEnded); err != nil {
 		return e.unfinished(err)
@@ -580,7 +580,7 @@ func (e *execution) awaitBackups(ctx context.Context) error {
 		return err
 	}
 	if checked.Failing != "" {
-		e.conclude(survey.Remainder{}, "Server %s fails the health checks of service %s, and gets connections when it passes them. "+
+		e.conclude(inventory.Remainder{}, "Server %s fails the health checks of service %s, and gets connections when it passes them. "+
 			"To wait for that, repeat the command with --timeout.", e.Name, checked.Failing)
 		return nil
 	}
@@ -632,7 +632,7 @@ func (e *execution) findFailing(ctx context.Context, services []*catalog.Service
 }
 
 // whyJoining selects the connections whose join is still in progress.
-func whyJoining(c survey.Connection) string {
+func whyJoining(c inventory.Connection) string {
 	if c.Joins.IsUnderWay() {
 		return c.Joins.WhyNotJoined()
 	}
@@ -640,7 +640,7 @@ func whyJoining(c survey.Connection) string {
 		return "its worker has not learnt yet that the server is up"
 	}
 	hasNewBackup := c.Joins.Joins > 0
-	if hasNewBackup && c.Risk(survey.AnyServer).Kind == survey.Unconfirmed {
+	if hasNewBackup && c.Risk(inventory.AnyServer).Kind == inventory.Unconfirmed {
 		return "its new backup is catching up"
 	}
 	return ""
@@ -648,7 +648,7 @@ func whyJoining(c survey.Connection) string {
 
 // awaitsSettings reports whether an FTP session lacks a backup although two servers are up. Between its writes, a session can use
 // every server that its worker knows to be up.
-func awaitsSettings(c survey.Connection) bool {
+func awaitsSettings(c inventory.Connection) bool {
 	config := c.Service.Config
 	if !config.IsFTP() || c.Unanswered || len(c.Legs) >= config.Legs {
 		return false
@@ -663,9 +663,9 @@ func awaitsSettings(c survey.Connection) bool {
 }
 
 // whyUnprotected selects the open connections that should have a backup, but would not survive the loss of a server.
-func whyUnprotected(c survey.Connection) string {
+func whyUnprotected(c inventory.Connection) string {
 	if c.State != conn.StateOpen || c.Service.Config.Legs == 1 {
 		return ""
 	}
-	return c.Explain(c.Risk(survey.AnyServer, survey.ServiceUnverified, survey.Disputed, survey.Pending))
+	return c.Explain(c.Risk(inventory.AnyServer, inventory.ServiceUnverified, inventory.Disputed, inventory.Pending))
 }

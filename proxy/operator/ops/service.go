@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/streams/join"
@@ -116,9 +116,9 @@ func (e *execution) resetBlockers(ctx context.Context, which step, s *catalog.Se
 }
 
 // resetSelected resets the selected connections of a service on this gateway, and returns them.
-func (e *execution) resetSelected(ctx context.Context, s *catalog.Service, selector survey.Selector) (survey.Remainder, error) {
+func (e *execution) resetSelected(ctx context.Context, s *catalog.Service, selector inventory.Selector) (inventory.Remainder, error) {
 	var ids []uint64
-	selected, err := e.survey(s).Select(func(c survey.Connection) string {
+	selected, err := e.survey(s).Select(func(c inventory.Connection) string {
 		why := selector(c)
 		if why != "" {
 			ids = append(ids, status.ConnectionID(c.ID))
@@ -161,7 +161,7 @@ func (e *execution) endTasksEverywhere(ctx context.Context, s *catalog.Service) 
 }
 
 // whyUnanswered selects the connections whose last request may still be running.
-func whyUnanswered(c survey.Connection) string {
+func whyUnanswered(c inventory.Connection) string {
 	if c.Service.Config.IsFTP() && c.Unanswered {
 		return "it is in the middle of an upload or another write"
 	}
@@ -179,7 +179,7 @@ func (r *Runner) settledAt(s *catalog.Service) time.Time {
 }
 
 // isQuiet returns a function that reports whether the servers of a frozen service have neither received nor sent data for
-// survey.RestFor. The function must be called repeatedly. With FTP only writes count, because downloads go on.
+// inventory.RestFor. The function must be called repeatedly. With FTP only writes count, because downloads go on.
 func (e *execution) isQuiet(s *catalog.Service) func() bool {
 	if s.Config.IsFTP() {
 		return func() bool {
@@ -191,7 +191,7 @@ func (e *execution) isQuiet(s *catalog.Service) func() bool {
 	since := time.Now()
 	return func() bool {
 		sum := uint64(1)
-		err := e.survey(s).Each(func(c survey.Connection) {
+		err := e.survey(s).Each(func(c inventory.Connection) {
 			if s.Config.SSH != nil { // its legs have no sequence numbers
 				sum += c.ToClient
 			}
@@ -203,12 +203,12 @@ func (e *execution) isQuiet(s *catalog.Service) func() bool {
 			last = sum
 			since = time.Now()
 		}
-		return time.Since(since) >= survey.RestFor
+		return time.Since(since) >= inventory.RestFor
 	}
 }
 
 // whyUnsettled selects the connections for which a freeze must wait.
-func whyUnsettled(c survey.Connection) string {
+func whyUnsettled(c inventory.Connection) string {
 	if c.State == conn.StateOpening || c.Joins.IsSettled || !c.Joins.IsFollowed && !c.MayBeFollowedSoon() {
 		return ""
 	}
@@ -216,7 +216,7 @@ func whyUnsettled(c survey.Connection) string {
 }
 
 // whyStuck selects the connections of a frozen service that cannot get a new leg.
-func whyStuck(c survey.Connection) string {
+func whyStuck(c inventory.Connection) string {
 	switch {
 	case c.State != conn.StateOpen || c.MayBeFollowedSoon():
 		return ""
@@ -279,7 +279,7 @@ func (e *execution) confirmHealth(ctx context.Context, s *catalog.Service) error
 }
 
 // whyNotMoved selects the connections with one leg that should be at another server.
-func whyNotMoved(c survey.Connection) string {
+func whyNotMoved(c inventory.Connection) string {
 	if c.State != conn.StateOpen || c.Joins.NeedsNoLeg {
 		return ""
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/types/catalog"
@@ -50,7 +50,7 @@ func (s step) coversAllServices() bool { return s == selectNeedsProgram || s == 
 
 // found is what one gateway, or all of them, have found in a step.
 type found struct {
-	Rest    survey.Remainder        `json:"rest"`
+	Rest    inventory.Remainder     `json:"rest"`
 	Losses  map[string]losses       `json:"losses,omitempty"`  // by the name of the service
 	Loads   map[string]servers.Load `json:"loads,omitempty"`   // by SERVICE/SERVER
 	Failing string                  `json:"failing,omitempty"` // a service for which the server is down
@@ -114,9 +114,9 @@ func (e *execution) here(ctx context.Context, what step, services []*catalog.Ser
 }
 
 // selectors contains the steps that select connections without regard to the operation.
-var selectors = map[step]survey.Selector{
+var selectors = map[step]inventory.Selector{
 	selectJoining:         whyJoining,
-	selectJoiningInFreeze: survey.WhyJoiningInFreeze,
+	selectJoiningInFreeze: inventory.WhyJoiningInFreeze,
 	selectNotReplayed:     whyNotReplayed,
 	selectNotMoved:        whyNotMoved,
 	selectUnprotected:     whyUnprotected,

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/streams/join"
 	"sttcp/proxy/types/conn"
 )
@@ -33,10 +33,10 @@ type BlockedPath struct {
 
 // unhindered is the optimistic report that is assumed for all connections of a census. A census aggregates connections
 // without their IDs, so their sessions cannot be looked up. subtractSessions corrects the counts afterwards.
-var unhindered = survey.JoinReport{HasSession: true, IsFollowed: true}
+var unhindered = inventory.JoinReport{HasSession: true, IsFollowed: true}
 
 // add counts n connections like c.
-func (sum *counts) add(c survey.Connection, n int) {
+func (sum *counts) add(c inventory.Connection, n int) {
 	if c.State == conn.StateOpening {
 		sum.HalfOpen += n
 		return
@@ -44,7 +44,7 @@ func (sum *counts) add(c survey.Connection, n int) {
 	sum.Established += n
 	withoutSession := c
 	c.Joins = unhindered
-	risk := c.Risk(survey.AnyServer, toleratedByStatus...)
+	risk := c.Risk(inventory.AnyServer, toleratedByStatus...)
 	if c.HasTwoLegs() {
 		sum.TwoLegs += n
 	}
@@ -60,7 +60,7 @@ func (sum *counts) add(c survey.Connection, n int) {
 		sum.ProtectedTwoLegs += n
 	case !risk.Exists():
 		sum.Protected += n
-	case risk.Kind != survey.Closing || withoutSession.Risk(c.Legs[c.Primary].Server, toleratedWhileClosing...).Exists():
+	case risk.Kind != inventory.Closing || withoutSession.Risk(c.Legs[c.Primary].Server, toleratedWhileClosing...).Exists():
 		sum.Unprotected += n
 	}
 }
@@ -71,10 +71,10 @@ func (sum *counts) add(c survey.Connection, n int) {
 func (sum *counts) subtractSessions(sessions join.Counters) {
 	hindered := max(0, sum.Established-sessions.Sessions)
 	for standing, n := range sessions.Standings {
-		if survey.HindersResume(standing) {
+		if inventory.HindersResume(standing) {
 			hindered += n
 		}
-		if survey.IsStream(standing.Obstacle) {
+		if inventory.IsStream(standing.Obstacle) {
 			sum.Streams += n
 		}
 	}
@@ -87,19 +87,19 @@ func (sum *counts) subtractSessions(sessions join.Counters) {
 // toleratedByStatus lists the risks that do not make a connection count as unprotected. Disputed and Pending occur
 // briefly for masked or late responses, so a service's verdict and its alert would flap with them; after lag.limit they become
 // OtherServerLags. NotMovedYet is the normal state of a resumable connection, which moves only when its server fails.
-var toleratedByStatus = []survey.RiskKind{survey.Disputed, survey.Pending, survey.NotMovedYet}
+var toleratedByStatus = []inventory.RiskKind{inventory.Disputed, inventory.Pending, inventory.NotMovedYet}
 
 // toleratedWhileClosing are the risks with which a closing connection counts neither as protected nor as unprotected. Others
 // still matter, because a client may send its FIN right after its request, long before the end of the response.
-var toleratedWhileClosing = slices.Concat(toleratedByStatus, []survey.RiskKind{survey.Closing, survey.OtherServerClosed})
+var toleratedWhileClosing = slices.Concat(toleratedByStatus, []inventory.RiskKind{inventory.Closing, inventory.OtherServerClosed})
 
 // count counts the connections by the ID of their service.
-func count(connections *survey.Survey, joins survey.Joins) map[uint16]counts {
+func count(connections *inventory.Survey, joins inventory.Joins) map[uint16]counts {
 	all := map[uint16]counts{}
 	connections.Census(func(c conn.Conn, n int) {
 		if s := connections.Service(c.Service); s != nil {
 			sum := all[c.Service]
-			sum.add(survey.Connection{Conn: c, Service: s}, n)
+			sum.add(inventory.Connection{Conn: c, Service: s}, n)
 			all[c.Service] = sum
 		}
 	})
@@ -115,7 +115,7 @@ func count(connections *survey.Survey, joins survey.Joins) map[uint16]counts {
 }
 
 // countJoins returns the numbers of a service, or nil if it has no session. Failed has all reasons.
-func countJoins(joins survey.Joins, service uint16) *JoinCounts {
+func countJoins(joins inventory.Joins, service uint16) *JoinCounts {
 	counters, hasSession := joins.Counters(service)
 	if !hasSession {
 		return nil

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/plane/intercept"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/support/clientnet"
 )
 
 // Drop describes a counter of the data plane that grows when new connections fail.
@@ -91,7 +91,7 @@ func (d *Drops) Update(dropped map[string]uint64) {
 			continue
 		}
 		remedy, now := w.Remedy(), time.Now()
-		if now.Sub(w.loggedAt) >= origin.LoggedEvery {
+		if now.Sub(w.loggedAt) >= clientnet.LoggedEvery {
 			w.loggedAt = now
 			d.log.Warn(w.Message, "since_start", w.count, "remedy", remedy)
 		}
@@ -107,7 +107,7 @@ func (d *Drops) Findings() (out []Finding) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i := range d.watched {
-		if w := &d.watched[i]; time.Since(w.grewAt) < origin.ShownFor {
+		if w := &d.watched[i]; time.Since(w.grewAt) < clientnet.ShownFor {
 			out = append(out, w.finding)
 		}
 	}

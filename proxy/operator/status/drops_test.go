@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sttcp/e2e/harness/fakeclock"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 func TestDrops(t *testing.T) {
@@ -27,11 +27,11 @@ func TestDrops(t *testing.T) {
 		expect("drops of the former daemon", 0, 0)
 		dropped["queue_full"]++
 		expect("a new drop", 1, 1)
-		time.Sleep(origin.ShownFor)
+		time.Sleep(clientnet.ShownFor)
 		expect("some seconds later", 0, 1)
 		dropped["queue_full"]++
 		expect("another drop in the same minute", 1, 1)
-		time.Sleep(origin.LoggedEvery)
+		time.Sleep(clientnet.LoggedEvery)
 		dropped["queue_full"]++
 		dropped["port_taken"]++
 		expect("two kinds in the next minute", 2, 3)

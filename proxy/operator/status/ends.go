@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -30,7 +30,7 @@ var failedEnds = []conn.EndReason{
 
 // EndLog counts and logs closed connections. Its methods may be called concurrently.
 type EndLog struct {
-	Shortages *origin.Shortages // may be nil; set it before the first call
+	Shortages *clientnet.Shortages // may be nil; set it before the first call
 
 	log  *slog.Logger
 	mode configs.LogConnections
@@ -38,14 +38,14 @@ type EndLog struct {
 	mu     sync.Mutex // guards the fields below
 	counts map[uint16]map[string]uint64
 	failed map[uint16]uint64 // connections that have failed, by the ID of the server that is to blame
-	lines  origin.Quota      // the log lines of the current second
+	lines  clientnet.Quota   // the log lines of the current second
 	left   int               // number of closed connections that were not logged in the current second
 }
 
 // NewEndLog returns an EndLog that writes the connections that mode selects to log.
 func NewEndLog(mode configs.LogConnections, log *slog.Logger) *EndLog {
 	return &EndLog{
-		log: log, lines: origin.Quota{Size: 2 * linesPerSecond},
+		log: log, lines: clientnet.Quota{Size: 2 * linesPerSecond},
 		mode: mode, counts: map[uint16]map[string]uint64{}, failed: map[uint16]uint64{},
 	}
 }
@@ -117,11 +117,11 @@ func (ends *EndLog) takeLine(client netip.AddrPort) bool {
 	if ends.lines.IsUnused() {
 		time.AfterFunc(time.Second, ends.endSecond)
 	}
-	if ends.lines.Take(origin.Of(client.Addr())) {
+	if ends.lines.Take(clientnet.Of(client.Addr())) {
 		return true
 	}
 	if ends.left == 0 {
-		ends.Shortages.Note(origin.ConnectionLog, ends.lines.Heaviest())
+		ends.Shortages.Note(clientnet.ConnectionLog, ends.lines.Heaviest())
 	}
 	ends.left++
 	return false

@@ -3,7 +3,7 @@ package status
 import (
 	"fmt"
 
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 // Finding is something that an operator should know about a running node. Programs decide by Kind and Service.
@@ -77,7 +77,7 @@ func Findingf(kind Kind, format string, args ...any) Finding {
 }
 
 // FullFindings returns a finding for each shortage.
-func FullFindings(shortages []origin.Shortage) (out []Finding) {
+func FullFindings(shortages []clientnet.Shortage) (out []Finding) {
 	for _, s := range shortages {
 		out = append(out, Finding{Kind: Full, Resource: s.Name, Client: s.Heaviest.String(), Text: s.Problem + ": " + s.Remedy})
 	}

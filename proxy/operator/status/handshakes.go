@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/operator/survey"
-	"sttcp/proxy/plane/route"
+	"sttcp/proxy/dataplane/route"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -21,7 +21,7 @@ const (
 )
 
 // Handshakes returns the reasons why clients wait for a SYN-ACK. It may ask the kernel for routes.
-func Handshakes(connections *survey.Survey) (out []Finding) {
+func Handshakes(connections *inventory.Survey) (out []Finding) {
 	unanswered, sources := map[uint16]int{}, map[uint16]netip.Addr{} // by the ID of the service
 	var answered []netip.Addr                                        // clients that have not replied to a server's SYN-ACK
 	connections.Census(func(c conn.Conn, n int) {

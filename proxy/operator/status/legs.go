@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers/state"
 )
 
@@ -34,7 +34,7 @@ func streamsWithOneLeg(s *state.Service, n counts) (f Finding, ok bool) {
 		return Finding{}, false
 	}
 	text := fmt.Sprintf("service %s: %d WebSockets or event streams would end with their server. To keep them, %s. "+
-		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.Streams, survey.TwoLegsRemedy, configs.NoteNeedsTwoLegs)
+		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.Streams, inventory.TwoLegsRemedy, configs.NoteNeedsTwoLegs)
 	return Finding{Kind: StreamsWithOneLeg, Service: s.Name, Text: text}, true
 }
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/types/catalog"
 )
 

@@ -10,19 +10,19 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/operator/survey"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/streams/join"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
 
 // Gateway contains what a Reporter reads. Its functions must not wait for the controller's loop.
 type Gateway struct {
-	survey.Source
+	inventory.Source
 	// States returns a copy of the latest state of each service, in the order of the configuration.
 	States func() []*state.Service
 	// BlockedPaths returns the blocked paths of this gateway's shards, by the ID of the service.
@@ -40,7 +40,7 @@ type Gateway struct {
 	Drops         *Drops
 	Waits         *Waits
 	Misses        *Misses
-	Shortages     *origin.Shortages
+	Shortages     *clientnet.Shortages
 	Log           *slog.Logger
 }
 
@@ -54,7 +54,7 @@ type Reporter struct {
 func NewReporter(gateway Gateway) *Reporter { return &Reporter{gateway: gateway} }
 
 // survey surveys all services. Those with termination are out of service while no worker accepts clients.
-func (r *Reporter) survey() *survey.Survey {
+func (r *Reporter) survey() *inventory.Survey {
 	connections := r.gateway.Brief(r.gateway.States())
 	for _, s := range connections.Services {
 		if s.Config.HasTermination() && !connections.Workers.Accepts() {
@@ -66,7 +66,7 @@ func (r *Reporter) survey() *survey.Survey {
 }
 
 // count returns the counts of the services, by their IDs.
-func (r *Reporter) count(connections *survey.Survey) map[uint16]counts {
+func (r *Reporter) count(connections *inventory.Survey) map[uint16]counts {
 	all := count(connections, r.gateway.Joins)
 	for id, paths := range r.gateway.BlockedPaths() {
 		n := all[id]
@@ -219,17 +219,17 @@ func findingsOf(s *state.Service, p Protection, n counts, writes uint64, joins *
 // Connections yields the connections whose handshake is complete, in no order. A caller that stops early does not pay for
 // the others.
 func (r *Reporter) Connections(yield func(Connection) bool) {
-	err := r.survey().WithRemoved().Walk(func(c survey.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
+	err := r.survey().WithRemoved().Walk(func(c inventory.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
 	if err != nil {
 		r.gateway.Log.Error("cannot list connections", "error", err)
 	}
 }
 
 // describe describes a connection for operators.
-func describe(c survey.Connection) Connection {
+func describe(c inventory.Connection) Connection {
 	s := c.Service
 	joins := c.Joins
-	risk := c.Risk(survey.AnyServer, survey.NotMovedYet)
+	risk := c.Risk(inventory.AnyServer, inventory.NotMovedYet)
 	out := Connection{
 		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(), Shard: int(c.Shard),
 		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(), Unanswered: c.AwaitsResponse(),

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"sttcp/configs"
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/state"
@@ -62,12 +62,12 @@ func (r *resuming) Connections(yield func(conn.Conn) bool) error {
 
 func (r *resuming) SendCommand(conn.ID, conn.Command) error { return nil }
 
-func (r *resuming) survey() *survey.Survey {
-	return survey.Source{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
+func (r *resuming) survey() *inventory.Survey {
+	return inventory.Source{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
 }
 
-func (r *resuming) surveyed() (only survey.Connection) {
-	_ = r.survey().Each(func(c survey.Connection) { only = c }) // Connections has no error
+func (r *resuming) surveyed() (only inventory.Connection) {
+	_ = r.survey().Each(func(c inventory.Connection) { only = c }) // Connections has no error
 	return only
 }
 
@@ -82,26 +82,26 @@ func TestRiskWithResume(t *testing.T) {
 	safeRequest := join.Report{Position: session.AwaitsResponse, Resumable: true}
 	for _, tc := range []struct {
 		change  func(*resuming)
-		risk    survey.RiskKind
+		risk    inventory.RiskKind
 		resumes string
 	}{
-		{func(*resuming) {}, survey.NoRisk, "between requests"},
-		{func(r *resuming) { r.report = safeRequest }, survey.NoRisk, "safe request"},
+		{func(*resuming) {}, inventory.NoRisk, "between requests"},
+		{func(r *resuming) { r.report = safeRequest }, inventory.NoRisk, "safe request"},
 		{func(r *resuming) { // it has moved before
 			r.connection.Legs = append(r.connection.Legs, conn.Leg{Server: 2})
-		}, survey.NoRisk, "between requests"},
-		{func(r *resuming) { r.report.Obstacle = session.UnsafeRequest }, survey.UnsafeRequest, ""},
-		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, survey.NeedsTwoLegs, ""},
-		{func(r *resuming) { r.report.Obstacle = session.EventStream }, survey.NeedsTwoLegs, ""},
-		{func(r *resuming) { r.report.Obstacle = "it has carried urgent data" }, survey.Obstacle, ""},
-		{func(r *resuming) { r.report.Position = session.NeedsClient }, survey.NotRepeatable, ""},
-		{func(r *resuming) { r.report.Failure = join.OptionsDiffer }, survey.MoveFailed, ""},
-		{func(r *resuming) { r.report.Failure = join.Interrupted }, survey.NoRisk, "between requests"},
-		{func(r *resuming) { r.isFollowed = false }, survey.NotFollowed, ""},
-		{func(r *resuming) { r.service.Session, r.service.Config.Session = nil, configs.Session{} }, survey.OneLeg, ""},
-		{func(r *resuming) { r.service.States[1].State = servers.Drained }, survey.NoOtherServer, ""},
-		{func(r *resuming) { r.service.Servers[1].Weight = 0 }, survey.NoOtherServer, ""},
-		{func(r *resuming) { r.connection.State = conn.StateClosing }, survey.Closing, ""},
+		}, inventory.NoRisk, "between requests"},
+		{func(r *resuming) { r.report.Obstacle = session.UnsafeRequest }, inventory.UnsafeRequest, ""},
+		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, inventory.NeedsTwoLegs, ""},
+		{func(r *resuming) { r.report.Obstacle = session.EventStream }, inventory.NeedsTwoLegs, ""},
+		{func(r *resuming) { r.report.Obstacle = "it has carried urgent data" }, inventory.Obstacle, ""},
+		{func(r *resuming) { r.report.Position = session.NeedsClient }, inventory.NotRepeatable, ""},
+		{func(r *resuming) { r.report.Failure = join.OptionsDiffer }, inventory.MoveFailed, ""},
+		{func(r *resuming) { r.report.Failure = join.Interrupted }, inventory.NoRisk, "between requests"},
+		{func(r *resuming) { r.isFollowed = false }, inventory.NotFollowed, ""},
+		{func(r *resuming) { r.service.Session, r.service.Config.Session = nil, configs.Session{} }, inventory.OneLeg, ""},
+		{func(r *resuming) { r.service.States[1].State = servers.Drained }, inventory.NoOtherServer, ""},
+		{func(r *resuming) { r.service.Servers[1].Weight = 0 }, inventory.NoOtherServer, ""},
+		{func(r *resuming) { r.connection.State = conn.StateClosing }, inventory.Closing, ""},
 	} {
 		r := newResuming()
 		tc.change(r)
@@ -112,10 +112,10 @@ func TestRiskWithResume(t *testing.T) {
 		if n := count(r.survey(), r)[0]; (n.Protected == 1) != listed.Protected || n.Protected+n.Unprotected != 1 {
 			t.Errorf("risk %q: the service counts %+v", tc.risk, n)
 		}
-		if r.hasFindingAboutStreams() != (tc.risk == survey.NeedsTwoLegs) {
+		if r.hasFindingAboutStreams() != (tc.risk == inventory.NeedsTwoLegs) {
 			t.Errorf("risk %q: the finding about streams is wrong", tc.risk)
 		}
-		if !r.surveyed().Risk(1, survey.Closing).Exists() {
+		if !r.surveyed().Risk(1, inventory.Closing).Exists() {
 			t.Errorf("risk %q: its server may stop, although it still has its leg", tc.risk)
 		}
 	}
@@ -137,8 +137,8 @@ func TestOlderConnectionHasTwoLegs(t *testing.T) {
 		t.Errorf("the protection hides it: %s", reason)
 	}
 	r.connection.Differs = true
-	if listed := describe(r.surveyed()); listed.Risk != survey.Differs {
-		t.Errorf("%+v, want the risk %q", listed, survey.Differs)
+	if listed := describe(r.surveyed()); listed.Risk != inventory.Differs {
+		t.Errorf("%+v, want the risk %q", listed, inventory.Differs)
 	}
 }
 
@@ -149,8 +149,8 @@ func TestAcknowledgedStreams(t *testing.T) {
 	if r.hasFindingAboutStreams() {
 		t.Error("the finding is still there")
 	}
-	if listed := describe(r.surveyed()); listed.Risk != survey.NeedsTwoLegs {
-		t.Errorf("%+v, want the risk %q", listed, survey.NeedsTwoLegs)
+	if listed := describe(r.surveyed()); listed.Risk != inventory.NeedsTwoLegs {
+		t.Errorf("%+v, want the risk %q", listed, inventory.NeedsTwoLegs)
 	}
 }
 

@@ -7,7 +7,7 @@ package status
 import (
 	"time"
 
-	"sttcp/proxy/operator/survey"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/streams/join"
 	"sttcp/proxy/streams/order"
@@ -148,10 +148,10 @@ type Connection struct {
 
 	// Protected is true if the connection would survive the loss of a server now. Otherwise Risk is the reason, and
 	// Unprotected is its sentence.
-	Protected   bool            `json:"protected"`
-	Risk        survey.RiskKind `json:"risk,omitempty"`
-	Unprotected string          `json:"unprotected,omitempty"`
-	Unverified  bool            `json:"unverified,omitempty"` // no problem is known, but evidence is missing; see Unprotected
+	Protected   bool               `json:"protected"`
+	Risk        inventory.RiskKind `json:"risk,omitempty"`
+	Unprotected string             `json:"unprotected,omitempty"`
+	Unverified  bool               `json:"unverified,omitempty"` // no problem is known, but evidence is missing; see Unprotected
 	// Resumes is why a connection with one leg is protected: "between requests" or "safe request". A begun response adds its condition.
 	Resumes string `json:"resumes,omitempty"`
 

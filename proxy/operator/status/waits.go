@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/types/catalog"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 )
 
 // playSeconds gives a server the waits of each second, and returns after which seconds the server was slow.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/termination/supervisor"
 )
 
 // Workers returns the status of the workers, or nil if there are none and none has failed.

@@ -1,9 +1,9 @@
 // Package balance implements load balancing in Go: it ranks the servers for a new leg (a connection from the gateway to one
-// server). The data plane usually makes this choice itself, in proxy/plane/bpf/tc/balance.h. This package makes it for SSH, and for
+// server). The data plane usually makes this choice itself, in proxy/dataplane/bpf/tc/balance.h. This package makes it for SSH, and for
 // servers that join an open connection.
 //
 // Both implementations use exactly the same arithmetic, so a client gets the same server from either. TestRankAgrees in
-// proxy/plane/datapath checks that. The only difference is that the data plane also counts half-open legs.
+// proxy/dataplane/datapath checks that. The only difference is that the data plane also counts half-open legs.
 package balance
 
 import (

@@ -14,7 +14,7 @@ import (
 // Buckets is the number of buckets.
 const Buckets = 4096
 
-// Bucket returns the bucket of a client, like bucket_of in proxy/plane/bpf/tc/shard.h.
+// Bucket returns the bucket of a client, like bucket_of in proxy/dataplane/bpf/tc/shard.h.
 func Bucket(client netip.AddrPort) int {
 	return int(mix(hashAddress(client.Addr())+uint32(client.Port())) % Buckets)
 }

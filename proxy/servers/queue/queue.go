@@ -1,6 +1,6 @@
 // Package queue implements the queue of clients that wait because of maxconn. It does no I/O, and reads no clock.
 //
-// At a limit, the data plane drops a client's packet and gives the daemon a copy (proxy/plane/bpf/tc/queue.h). When there is room,
+// At a limit, the data plane drops a client's packet and gives the daemon a copy (proxy/dataplane/bpf/tc/queue.h). When there is room,
 // the Queue makes an offer: it returns the first waiting packet to the data plane. Only the data plane enforces the limits,
 // so a surplus offer is harmless: the packet comes back, and the client keeps its position.
 package queue

@@ -42,7 +42,7 @@ const (
 	repeatEvery = time.Second
 )
 
-// Store has the bytes that the data plane keeps (proxy/plane/bpf/core/store.h).
+// Store has the bytes that the data plane keeps (proxy/dataplane/bpf/core/store.h).
 type Store interface {
 	// Stored returns a leg's bytes in a range that ends at or before the leg's cursor in the view, or nil if it lacks them.
 	Stored(v *conn.View, leg int, from, to uint32) []byte

@@ -1,7 +1,7 @@
 // Package compare is the daemon's part of the proof: the check that two servers have sent the same bytes. The gateway fails a
 // connection over only if this check has passed.
 //
-// The data plane compares both streams (proxy/plane/bpf/core/proof.h). It needs the daemon in three cases:
+// The data plane compares both streams (proxy/dataplane/bpf/core/proof.h). It needs the daemon in three cases:
 //
 //   - The bytes differ. A Conn compares copies of the bytes, and ignores text that matches the service's masks, such as
 //     dates.

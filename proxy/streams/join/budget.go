@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sttcp/proxy/protocol/session"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/types/conn"
 )
 
@@ -41,7 +41,7 @@ const tooCostly session.Obstacle = "its client has sent more than 5 million line
 // parsing counts the parts (see session.Session.Parts) that each client of a service has sent in the current period.
 type parsing struct {
 	since time.Duration // conn.Tap.Time of the period's first tap. The daemon's own clock would count a backlog as a burst
-	parts map[origin.ID]int
+	parts map[clientnet.ID]int
 }
 
 // add counts the parts that a tap has had, and reports whether its client is within the limit.
@@ -50,9 +50,9 @@ func (p *parsing) add(from netip.Addr, t *conn.Tap, parts int) (fits bool) {
 		return true
 	}
 	if p.parts == nil || t.Time-p.since >= parsingPeriod {
-		*p = parsing{since: t.Time, parts: map[origin.ID]int{}}
+		*p = parsing{since: t.Time, parts: map[clientnet.ID]int{}}
 	}
-	client := origin.Of(from)
+	client := clientnet.Of(from)
 	p.parts[client] += parts
 	return p.parts[client] <= maxParts
 }

@@ -6,7 +6,7 @@ import (
 
 	"sttcp/proxy/streams/join/follow"
 	"sttcp/proxy/streams/join/pool"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/support/requestlog"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
@@ -42,7 +42,7 @@ type Config struct {
 	// Budget limits the memory of the sessions. If it runs short, the largest clients' connections cannot join. nil: there is no limit.
 	Budget *Budget
 	// Shortages learns when the Budget is exceeded. It may be nil.
-	Shortages *origin.Shortages
+	Shortages *clientnet.Shortages
 	// Requests gets a line for each HTTP request, unless it is nil.
 	Requests *requestlog.Log
 	// TracksChanges enables Changed, which the caller must then call regularly.

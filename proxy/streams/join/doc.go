@@ -2,7 +2,7 @@
 //
 // A Joiner follows the requests and responses of each connection whose service has the key `session`. When a connection needs
 // a server, the Joiner has the data plane connect to one, replays the client's login there, and then has the data plane start
-// using the new server (proxy/plane/bpf/core/join.h). With HTTP, the new server can also continue a response (package resume).
+// using the new server (proxy/dataplane/bpf/core/join.h). With HTTP, the new server can also continue a response (package resume).
 //
 // The Joiner is a reconciliation loop. Whatever wakes a connection, advance reads the data plane's state, compares it with
 // what the connection needs, and sends the missing commands. So a lost command or event only causes a delay. The package does
@@ -29,5 +29,5 @@
 //   - A parked connection passes no new data in either direction, and hides the server's close from the client.
 //   - A detached connection is an idle HTTP connection without a server.
 //
-// Labels such as J5, R3 and H1 name the rules in proxy/plane/bpf/core/join.h and docs/design/resume.md.
+// Labels such as J5, R3 and H1 name the rules in proxy/dataplane/bpf/core/join.h and docs/design/resume.md.
 package join

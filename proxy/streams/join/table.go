@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/streams/join/meter"
 	"sttcp/proxy/streams/join/pool"
 	"sttcp/proxy/streams/join/resume"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/types/conn"
 )
 
@@ -120,13 +120,13 @@ func (t *table) keepWithinBudget(c *tracked) {
 		ofOtherGateways -= r.counters.JournalBytes
 	}
 	if ofOtherGateways >= goal { // other gateways' checkpoints fill the budget, so no scan could reach the goal
-		t.config.Shortages.Note(origin.Sessions, origin.ID{})
+		t.config.Shortages.Note(clientnet.Sessions, clientnet.ID{})
 		c.shrink()
 		return
 	}
 	ranked := t.largestFirst()
 	if len(ranked) > 0 {
-		t.config.Shortages.Note(origin.Sessions, origin.Of(ranked[0].Item.client))
+		t.config.Shortages.Note(clientnet.Sessions, clientnet.Of(ranked[0].Item.client))
 	}
 	for _, each := range ranked {
 		if budget.Used() <= goal {
@@ -138,14 +138,14 @@ func (t *table) keepWithinBudget(c *tracked) {
 
 // largestFirst returns the connections that use memory, those of the heaviest client first. A client's usage is summed per
 // service, because the client may be a proxy in front of all services.
-func (t *table) largestFirst() []origin.Ranked[*tracked] {
+func (t *table) largestFirst() []clientnet.Ranked[*tracked] {
 	type client struct {
 		service *pool.Service
-		from    origin.ID
+		from    clientnet.ID
 	}
-	clientOf := func(c *tracked) client { return client{c.service, origin.Of(c.client)} }
+	clientOf := func(c *tracked) client { return client{c.service, clientnet.Of(c.client)} }
 	all := slices.DeleteFunc(slices.Collect(maps.Values(t.conns)), func(c *tracked) bool { return c.charged == 0 })
-	return origin.HeaviestFirst(all, clientOf, func(c *tracked) int { return c.charged })
+	return clientnet.HeaviestFirst(all, clientOf, func(c *tracked) int { return c.charged })
 }
 
 // noteChange marks the connection's checkpoint as outdated. Changed returns a new checkpoint once the connection is idle.

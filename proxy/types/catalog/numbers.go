@@ -11,7 +11,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/types/conn"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 // numbers contains the numbers of services and servers in the data plane's tables. They are stored on disk, so that
@@ -41,7 +41,7 @@ const numbersSize = 256 << 10
 
 // readNumbers returns the stored numbers, or none if there is no file.
 func readNumbers(path string) (n numbers, err error) {
-	content, err := store.Read(path, numbersSize)
+	content, err := statefile.Read(path, numbersSize)
 	if content == nil {
 		return n, err
 	}
@@ -63,7 +63,7 @@ func (n numbers) write(path string) error {
 	if err != nil {
 		return fmt.Errorf("encode numbers of services and servers: %w", err)
 	}
-	file, err := store.OpenSized(path, numbersSize)
+	file, err := statefile.OpenSized(path, numbersSize)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ type Table interface {
 // because a full disk is no reason to refuse clients.
 func Number(services []*Service, table Table, path string, log *slog.Logger) (*Numbering, error) {
 	was, err := readNumbers(path)
-	if errors.Is(err, store.ErrDamaged) { // otherwise the new numbers could not be stored
+	if errors.Is(err, statefile.ErrDamaged) { // otherwise the new numbers could not be stored
 		err = errors.Join(err, os.Remove(path))
 	}
 	if err != nil {

@@ -11,12 +11,12 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/types/conn"
-	"sttcp/takeover/store"
+	"sttcp/takeover/statefile"
 )
 
 func TestNumbersOfLaterBuild(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "numbers")
-	file, err := store.OpenSized(path, numbersSize)
+	file, err := statefile.OpenSized(path, numbersSize)
 	if err != nil {
 		t.Fatal(err)
 	}

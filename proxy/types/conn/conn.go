@@ -54,7 +54,7 @@ type Conn struct {
 	RequestEnd  uint32         // sequence number after the last byte that the client has sent
 	ResponseEnd uint32         // sequence number after the last byte that the data plane has sent to the client
 	Changes     int            // how often the primary has changed
-	Stall       time.Duration  // the client's longest pause, see proxy/plane/bpf/tc/stall.h
+	Stall       time.Duration  // the client's longest pause, see proxy/dataplane/bpf/tc/stall.h
 	StallServer OptionalServer // the server that has caused most of that pause
 }
 

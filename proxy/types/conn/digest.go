@@ -14,7 +14,7 @@ type Key struct {
 	Seed uint64
 }
 
-// Sum returns the digest of data whose first byte has the sequence number seq, as proxy/plane/bpf/tc/digest.h does.
+// Sum returns the digest of data whose first byte has the sequence number seq, as proxy/dataplane/bpf/tc/digest.h does.
 //
 // The stream is cut into blocks of 256 bytes at multiples of this size. The digest is the sum of all 32-bit words,
 // each multiplied by the key of its place in the block and by a factor of the block's number. It is linear: the
@@ -43,7 +43,7 @@ func (k *Key) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
 }
 
 // Digest is the data plane's running digest of the bytes sent to the client, up to the sequence number At
-// (proxy/plane/bpf/core/passed.h). A single Sum means nothing; the difference of two is the digest of the bytes between them.
+// (proxy/dataplane/bpf/core/passed.h). A single Sum means nothing; the difference of two is the digest of the bytes between them.
 type Digest struct {
 	At  uint32
 	Sum uint64

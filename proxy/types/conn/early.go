@@ -1,7 +1,7 @@
 package conn
 
 // Early is a client's segment that must wait, because the service has `serialize: true` and it is another connection's turn
-// (proxy/plane/bpf/tc/order.h).
+// (proxy/dataplane/bpf/tc/order.h).
 type Early struct {
 	ID ID
 	Segment

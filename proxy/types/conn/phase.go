@@ -1,6 +1,6 @@
 package conn
 
-// The predicates in this file mirror the sets of phases in proxy/plane/bpf/core/phase.h.
+// The predicates in this file mirror the sets of phases in proxy/dataplane/bpf/core/phase.h.
 
 // IsOpen reports whether a connection is established, and its servers' numbers are known.
 func (p Phase) IsOpen() bool { return p == PhaseServing || p == PhaseSplicing || p.IsHeld() }

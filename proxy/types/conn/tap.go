@@ -5,7 +5,7 @@ import "time"
 const tcpFIN, tcpURG = 0x01, 0x20 // RFC 9293, 3.1
 
 // Tap is a copy of stream data that the data plane sends to the daemon, which tracks the connection's session with it (struct
-// tap in proxy/plane/bpf/core/tap.h). Arrays are indexed by session.Direction.
+// tap in proxy/dataplane/bpf/core/tap.h). Arrays are indexed by session.Direction.
 type Tap struct {
 	ID
 	Service uint16

@@ -1,7 +1,7 @@
 package conn
 
 // View is the data plane's report on the comparison of both servers' responses, with the payload of the packet that caused it
-// (struct view in proxy/plane/bpf/core/view.h). Sequence numbers are those that the client sees. Arrays are indexed by leg. A
+// (struct view in proxy/dataplane/bpf/core/view.h). Sequence numbers are those that the client sees. Arrays are indexed by leg. A
 // connection's views arrive in order, but some can be missing.
 type View struct {
 	ID

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"sttcp/configs"
-	"sttcp/proxy/front/keys"
+	"sttcp/proxy/termination/keys"
 )
 
 const defaultConfig = "/etc/sttcp/sttcp.yaml"

@@ -12,10 +12,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"sttcp/cmd/sttcp/internal/doctor"
-	"sttcp/cmd/sttcp/internal/names"
+	"sttcp/cmd/sttcp/internal/hostnames"
 	"sttcp/configs"
-	"sttcp/proxy/front/keys"
-	"sttcp/proxy/front/sshfront/login"
+	"sttcp/proxy/termination/keys"
+	"sttcp/proxy/termination/sshproxy/login"
 )
 
 // sshdFlags are the flags of sshd-config.
@@ -68,7 +68,7 @@ Without --from, the lines assume a path, and "sttcp doctor" warns of that.`,
 		if err != nil {
 			return err
 		}
-		names.Resolve(cmd.Context(), cfg)
+		hostnames.Resolve(cmd.Context(), cfg)
 		vip, service, err := findSSHService(cfg, args)
 		if err != nil {
 			return fmt.Errorf("%s: %w", source.file, err)

@@ -15,9 +15,9 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/cmd/admin/events"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
-	"sttcp/proxy/plane/datapath"
 )
 
 // table prints rows in aligned columns. It prints nothing if there are no rows.
@@ -84,7 +84,7 @@ func formatJoin(c status.Connection) string {
 		return "; waits for a join: " + c.AwaitsJoin
 	case c.CannotJoin == "" && c.JoinFailure != "":
 		return "; its last join has failed: " + c.JoinFailure
-	case c.CannotJoin == "", c.CannotJoin == survey.NoSession && c.Protected:
+	case c.CannotJoin == "", c.CannotJoin == inventory.NoSession && c.Protected:
 		return ""
 	}
 	return "; cannot join: " + c.CannotJoin

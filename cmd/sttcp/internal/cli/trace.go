@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sttcp/cmd/admin"
-	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/dataplane/trace"
 	"sttcp/proxy/support/wait"
 )
 

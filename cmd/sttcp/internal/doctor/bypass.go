@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/proxy/plane/ipsec"
-	"sttcp/proxy/plane/route"
+	"sttcp/proxy/dataplane/ipsec"
+	"sttcp/proxy/dataplane/route"
 )
 
 // The data plane's packets bypass the host's network stack. This file finds settings of that stack, such as NAT and IPsec,

@@ -14,7 +14,7 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
 
-	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/dataplane/intercept"
 )
 
 // firewall is what the checks know about the host's nftables and iptables.

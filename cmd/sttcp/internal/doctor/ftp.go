@@ -3,7 +3,7 @@ package doctor
 import (
 	"strings"
 
-	"sttcp/proxy/plane/intercept"
+	"sttcp/proxy/dataplane/intercept"
 	"sttcp/proxy/servers/health"
 )
 

@@ -7,8 +7,8 @@ import (
 	"net"
 
 	"sttcp/configs"
-	"sttcp/proxy/front/keys"
 	"sttcp/proxy/servers/health"
+	"sttcp/proxy/termination/keys"
 )
 
 // healthChecks runs the configured health checks. It skips plain TCP checks of the service's port, which serverAnswers

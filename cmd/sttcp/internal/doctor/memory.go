@@ -10,7 +10,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 )
 
 // packagedUnit is the cgroup of the package's systemd unit.

@@ -3,8 +3,8 @@ package doctor
 import (
 	"fmt"
 
-	"sttcp/proxy/plane/datapath/attach"
-	"sttcp/proxy/plane/datapath/netdev"
+	"sttcp/proxy/dataplane/datapath/attach"
+	"sttcp/proxy/dataplane/datapath/netdev"
 
 	"github.com/vishvananda/netlink"
 )

@@ -4,7 +4,7 @@ import (
 	"os/exec"
 	"testing"
 
-	"sttcp/proxy/plane/datapath/netdev"
+	"sttcp/proxy/dataplane/datapath/netdev"
 )
 
 func TestOffloads(t *testing.T) {

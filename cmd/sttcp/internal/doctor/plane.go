@@ -10,8 +10,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"sttcp/proxy/plane/datapath"
-	"sttcp/proxy/plane/datapath/attach"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/datapath/attach"
 )
 
 // capable reports whether the calling thread has one of these capabilities.

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/takeover/vip"
 )
 

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"sttcp/proxy/front/keys"
-	"sttcp/proxy/front/sshfront/login"
-	"sttcp/proxy/front/supervisor"
 	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers/health"
+	"sttcp/proxy/termination/keys"
+	"sttcp/proxy/termination/sshproxy/login"
+	"sttcp/proxy/termination/supervisor"
 )
 
 // This file has the checks for services with termination. Loading the configuration has shown that their keys can be used.

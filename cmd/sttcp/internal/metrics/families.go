@@ -5,8 +5,8 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/takeover/notify"
 )
 

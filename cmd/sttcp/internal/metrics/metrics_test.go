@@ -20,11 +20,11 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/proxy/front/keys"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/streams/order"
+	"sttcp/proxy/termination/keys"
 	"sttcp/takeover/notify"
 )
 

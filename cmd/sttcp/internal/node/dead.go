@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"sttcp/cluster"
-	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
 	"sttcp/proxy/controller"
 	"sttcp/takeover/notify"
@@ -61,7 +61,7 @@ func removeAllAddresses() (removed []string, err error) {
 func removeRunFiles(runDir string) (removed []string, err error) {
 	files, _ := os.ReadDir(runDir) // it may not exist; otherwise CleanUp has opened it
 	for _, file := range files {
-		if file.Name() != record.FileName && !strings.HasPrefix(file.Name(), notify.FilePrefix) {
+		if file.Name() != runstate.FileName && !strings.HasPrefix(file.Name(), notify.FilePrefix) {
 			continue
 		}
 		path := filepath.Join(runDir, file.Name())

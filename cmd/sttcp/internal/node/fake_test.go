@@ -24,8 +24,8 @@ import (
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/configs"
 	"sttcp/proxy/controller"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 	"sttcp/proxy/support/requestlog"
 	"sttcp/takeover/vip"
 )

@@ -5,11 +5,11 @@ import (
 	"errors"
 
 	"sttcp/cluster"
-	"sttcp/cmd/sttcp/internal/names"
+	"sttcp/cmd/sttcp/internal/hostnames"
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/member"
-	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/cmd/sttcp/internal/node/reload"
+	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/takeover/vip"
 )
 
@@ -18,12 +18,12 @@ type gateway struct {
 	*node
 	system system
 
-	former          record.Record // of the former daemon
-	isSuccessor     bool          // the former daemon has left its gateway running
+	former          runstate.Record // of the former daemon
+	isSuccessor     bool            // the former daemon has left its gateway running
 	hasStartedProxy bool
 
-	record    *record.File
-	names     *names.Follower
+	record    *runstate.File
+	names     *hostnames.Follower
 	addresses *host.Addresses
 	notifiers host.Notifiers
 	proxy     proxyController
@@ -45,7 +45,7 @@ func (g *gateway) start() error {
 		}
 	}
 	g.record.Begin(g.cfg, g.names.Watcher())
-	g.done.addStop(g.names.Start(names.Servers{Status: g.proxy.Servers, Move: g.moveServers}))
+	g.done.addStop(g.names.Start(hostnames.Servers{Status: g.proxy.Servers, Move: g.moveServers}))
 	// These waits come last, so that the node already serves its clients and answers the other nodes meanwhile.
 	g.proxy.AwaitChecks(g.life.running)
 	g.proxy.AwaitWorker(g.life.running)
@@ -66,12 +66,12 @@ func (g *gateway) atShutdown(what string, do func(drain context.Context) error) 
 // inherit reads the state that the former daemon has left, and reuses the addresses to which it had resolved the host names.
 func (g *gateway) inherit() {
 	var err error
-	if g.former, g.isSuccessor, err = record.Read(g.cfg.Node); err != nil {
+	if g.former, g.isSuccessor, err = runstate.Read(g.cfg.Node); err != nil {
 		g.Log.Warn("this daemon looks up host names and counts health checks anew", "error", err)
 	}
-	g.record = record.NewFile(g.cfg.Node, g.former, g.Log)
+	g.record = runstate.NewFile(g.cfg.Node, g.former, g.Log)
 	g.atShutdown("remove the record", func(context.Context) error { return g.record.Remove() })
-	g.names = names.NewFollower(g.life.running, g.cfg, g.former.Names, g.Log)
+	g.names = hostnames.NewFollower(g.life.running, g.cfg, g.former.Names, g.Log)
 	g.done.addStop(g.names.Close)
 }
 
@@ -206,7 +206,7 @@ func (g *gateway) startProxy() error {
 }
 
 // moveServers passes the addresses of the host names to all parts that use them.
-func (g *gateway) moveServers(hostNames names.Watcher) error {
+func (g *gateway) moveServers(hostNames hostnames.Watcher) error {
 	err := g.proxy.SetAddresses(hostNames.Addresses)
 	if g.cluster != nil {
 		g.cluster.Member.SetAddresses(hostNames.Addresses)

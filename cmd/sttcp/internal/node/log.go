@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 // NewLogger returns a logger that writes to w, with the level and format of a checked configuration.
@@ -39,7 +39,7 @@ const (
 // LogWriter writes a log in the background, so that a slow reader of the log does not delay the
 // gateway. It drops lines when its queue is full.
 type LogWriter struct {
-	Shortages *origin.Shortages // has origin.Log after a line was dropped
+	Shortages *clientnet.Shortages // has clientnet.Log after a line was dropped
 
 	waiting      chan func() // each function writes lines, or signals that Flush is done
 	waitingBytes atomic.Int64
@@ -47,14 +47,14 @@ type LogWriter struct {
 	lost         atomic.Uint64
 
 	mu    sync.Mutex // guards quota
-	quota origin.Quota
+	quota clientnet.Quota
 }
 
 // NewLogWriter returns a LogWriter that writes to w until the daemon ends.
 func NewLogWriter(w io.Writer) *LogWriter {
 	l := &LogWriter{
-		Shortages: origin.NewShortages(slog.New(slog.DiscardHandler)),
-		waiting:   make(chan func(), maxWaiting), to: w, quota: origin.Quota{Size: linesWhileBehind},
+		Shortages: clientnet.NewShortages(slog.New(slog.DiscardHandler)),
+		waiting:   make(chan func(), maxWaiting), to: w, quota: clientnet.Quota{Size: linesWhileBehind},
 	}
 	go func() {
 		for write := range l.waiting {
@@ -79,7 +79,7 @@ func (l *LogWriter) Write(lines []byte) (int, error) {
 		}
 	}
 	l.endWrite(lines, 0)
-	l.Shortages.Note(origin.Log, origin.ID{})
+	l.Shortages.Note(clientnet.Log, clientnet.ID{})
 	return len(lines), nil
 }
 
@@ -97,12 +97,12 @@ func (l *LogWriter) Admits(client string) bool {
 		return true
 	}
 	address, _ := netip.ParseAddrPort(client) // unknown clients count as one origin
-	from := origin.Of(address.Addr())
+	from := clientnet.Of(address.Addr())
 	if l.quota.Take(from) {
 		return true
 	}
 	l.lost.Add(1)
-	l.Shortages.Note(origin.Log, l.quota.Heaviest())
+	l.Shortages.Note(clientnet.Log, l.quota.Heaviest())
 	return false
 }
 

@@ -8,8 +8,8 @@ import (
 	"os/signal"
 	"syscall"
 
-	"sttcp/cmd/sttcp/internal/node/record"
 	"sttcp/cmd/sttcp/internal/node/reload"
+	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
 	"sttcp/takeover/listen"
 )
@@ -43,7 +43,7 @@ func Run(ctx context.Context, cfg *configs.Config, o Options) error {
 
 // HasPredecessor reports whether a daemon has left its gateway running, by a reload, a restart or a crash.
 func HasPredecessor(node configs.Node) bool {
-	_, exists, _ := record.Read(node) // the start logs the error
+	_, exists, _ := runstate.Read(node) // the start logs the error
 	return exists
 }
 

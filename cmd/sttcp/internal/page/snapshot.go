@@ -11,7 +11,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/configs"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/support/origin"
+	"sttcp/proxy/support/clientnet"
 )
 
 // The page examines at most maxExamined connections, however many are open, and lists maxListed of them.
@@ -90,7 +90,7 @@ var outages = []status.Kind{
 }
 
 func isOutage(f status.Finding) bool {
-	return slices.Contains(outages, f.Kind) || origin.RefusesClients(f.Resource)
+	return slices.Contains(outages, f.Kind) || clientnet.RefusesClients(f.Resource)
 }
 
 // withoutClients returns a copy of findings without the addresses of clients, because anybody may read the page.

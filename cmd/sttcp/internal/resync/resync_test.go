@@ -19,9 +19,9 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/fakeclock"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/operator/survey"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/wait"
 )
@@ -94,7 +94,7 @@ func (w *world) Operate(ctx context.Context, r admin.OperationRequest, _ func(op
 		name += "+reset"
 	}
 	if err := w.perform(ctx, name); err != nil {
-		result.Remaining = []survey.Remaining{{}}
+		result.Remaining = []inventory.Remaining{{}}
 		return result, err
 	}
 	w.with(func() {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"sttcp/e2e/harness/lab"
-	"sttcp/proxy/plane/trace"
+	"sttcp/proxy/dataplane/trace"
 )
 
 // keptLabs has the directories of the labs whose evidence was kept.

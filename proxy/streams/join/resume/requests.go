@@ -29,7 +29,7 @@ const (
 	maxDoublings = 4
 )
 
-// longDownload is LONG_DOWNLOAD in proxy/plane/bpf/core/limits.h.
+// longDownload is LONG_DOWNLOAD in proxy/dataplane/bpf/core/limits.h.
 const longDownload = 1 << 20
 
 // Requests adds to a connection's session.Flight what a resume depends on: digests, failures and grace periods. It serves

@@ -13,9 +13,9 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/configs"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/plane/datapath"
 )
 
 var errBroken = errors.New("broken for the test")

@@ -10,8 +10,8 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/lists"
 	"sttcp/configs"
-	"sttcp/proxy/front/keys"
 	"sttcp/proxy/operator/status"
+	"sttcp/proxy/termination/keys"
 	"sttcp/takeover/notify"
 )
 

@@ -14,12 +14,12 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/sttcp/internal/node/host"
-	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
 	"sttcp/proxy/controller"
-	"sttcp/proxy/front/keys"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination/keys"
 	"sttcp/takeover/guard"
 	"sttcp/takeover/notify"
 	"sttcp/takeover/vip"
@@ -45,7 +45,7 @@ type Options struct {
 	Proxy     *controller.Controller
 	Addresses *host.Addresses
 	Notifiers host.Notifiers
-	Former    record.Record
+	Former    runstate.Record
 	Version   string
 	Log       *slog.Logger
 }
@@ -65,7 +65,7 @@ func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 // InheritRoles tells the data plane for which shards this gateway is a standby. Call it before the data plane gets the new
 // services and shards, or the data plane would reset clients that other gateways serve. onHost has the host's virtual IPs
 // from before the start.
-func InheritRoles(cfg *configs.Config, p *controller.Controller, former record.Record, onHost []netip.Addr) (err error) {
+func InheritRoles(cfg *configs.Config, p *controller.Controller, former runstate.Record, onHost []netip.Addr) (err error) {
 	for _, s := range cfg.Shards() {
 		wasActive := former.WasActive(&s.VirtualIP, onHost)
 		err = errors.Join(err, p.Shard(s.Name).SetStandby(!wasActive))

@@ -10,7 +10,7 @@ import (
 
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/configs"
-	"sttcp/proxy/plane/datapath"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/support/wait"
 	"sttcp/takeover/vip"
 )

@@ -9,11 +9,11 @@ import (
 
 	"sttcp/cluster/link"
 	"sttcp/cmd/admin"
-	"sttcp/cmd/sttcp/internal/names"
+	"sttcp/cmd/sttcp/internal/hostnames"
 	"sttcp/cmd/sttcp/internal/node/host"
-	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
-	"sttcp/proxy/front/supervisor"
+	"sttcp/proxy/termination/supervisor"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
 )
@@ -29,7 +29,7 @@ func Check(cfg *configs.Config, fixed []string, facts Facts) error {
 	if err := CheckState(cfg); err != nil {
 		return err
 	}
-	running, isGateway, err := record.Read(cfg.Node)
+	running, isGateway, err := runstate.Read(cfg.Node)
 	if !isGateway {
 		return err
 	}
@@ -37,7 +37,7 @@ func Check(cfg *configs.Config, fixed []string, facts Facts) error {
 		checkPlacements(cfg, running, facts),
 		checkAddedAddresses(cfg, running, facts.NodesDiffer),
 		checkMetrics(cfg, running),
-		names.CheckNew(cfg, &running.Names),
+		hostnames.CheckNew(cfg, &running.Names),
 	)
 }
 
@@ -81,7 +81,7 @@ func checkFiles(cfg *configs.Config) error {
 }
 
 // checkPlacements returns an error if a reload would end connections, because they would belong to other shards.
-func checkPlacements(cfg *configs.Config, running record.Record, facts Facts) error {
+func checkPlacements(cfg *configs.Config, running runstate.Record, facts Facts) error {
 	for name, former := range running.Placements {
 		if !facts.mayUseVirtualIP(name) {
 			continue
@@ -99,7 +99,7 @@ func checkPlacements(cfg *configs.Config, running record.Record, facts Facts) er
 
 // checkAddedAddresses returns an error if a newly configured address is already in use. It skips the search for other hosts
 // if the nodes' configurations differ, because a gateway that was reloaded earlier may rightly have the address.
-func checkAddedAddresses(cfg *configs.Config, running record.Record, doNodesDiffer bool) error {
+func checkAddedAddresses(cfg *configs.Config, running runstate.Record, doNodesDiffer bool) error {
 	if cfg.Cluster != nil {
 		if err := host.CheckNotForeign(cfg); err != nil || doNodesDiffer {
 			return err
@@ -110,7 +110,7 @@ func checkAddedAddresses(cfg *configs.Config, running record.Record, doNodesDiff
 }
 
 // checkMetrics returns an error if the next daemon could not listen at a new port of admin.metrics.
-func checkMetrics(cfg *configs.Config, running record.Record) error {
+func checkMetrics(cfg *configs.Config, running runstate.Record) error {
 	_, former, _ := net.SplitHostPort(running.Metrics) // without metrics, the port is ""
 	_, port, _ := net.SplitHostPort(cfg.Admin.Metrics)
 	if port == "" || port == former {

@@ -5,15 +5,15 @@ import (
 	"testing"
 
 	"sttcp/cluster"
-	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
 )
 
 // A daemon that passes no facts may have connections, so the check must not take it for an idle daemon.
 func TestPlacementsNeedFacts(t *testing.T) {
 	address := netip.MustParseAddr("192.0.2.1")
-	spread := record.Placement{Addresses: []netip.Addr{address}, Shards: [][]netip.Addr{{address.Next()}}}
-	running := record.Record{Placements: map[string]record.Placement{"front": spread}}
+	spread := runstate.Placement{Addresses: []netip.Addr{address}, Shards: [][]netip.Addr{{address.Next()}}}
+	running := runstate.Record{Placements: map[string]runstate.Placement{"front": spread}}
 	withoutSpread := &configs.Config{VirtualIPs: []configs.VirtualIP{{Name: "front", Addresses: []configs.VIPAddress{{Address: address}}}}}
 	if err := checkPlacements(withoutSpread, running, ClusterFacts(nil, nil)); err != nil {
 		t.Errorf("without connections: %v", err)

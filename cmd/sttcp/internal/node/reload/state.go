@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"sttcp/cluster"
-	"sttcp/cmd/sttcp/internal/node/record"
+	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
 	"sttcp/proxy/controller"
 	"sttcp/takeover/notify"
@@ -29,7 +29,7 @@ func CheckState(cfg *configs.Config) error {
 }
 
 func checkConnections(node configs.Node) error {
-	former, exists, err := record.Read(node)
+	former, exists, err := runstate.Read(node)
 	if err != nil {
 		return err
 	}

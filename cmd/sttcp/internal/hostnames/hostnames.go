@@ -1,0 +1,180 @@
+// Package hostnames finds the addresses of the servers that the configuration gives by host name.
+//
+// A Resolver asks the host's resolver in the background. A Watcher decides from its answers which address each server has.
+package hostnames
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/takeover/clock"
+)
+
+// Answers maps host names to their addresses. An empty list means that the name server knows no address. A missing entry
+// means that the lookup has failed.
+type Answers map[string][]netip.Addr
+
+// isOfOtherName reports whether any host name other than name resolves to address.
+func (a Answers) isOfOtherName(address netip.Addr, name string) bool {
+	for other, addresses := range a {
+		if other != name && slices.Contains(addresses, address) {
+			return true
+		}
+	}
+	return false
+}
+
+// nameOf returns the host name in a key of configs.Addresses.
+func nameOf(key string) string {
+	name, _ := configs.SplitAddressKey(key)
+	return name
+}
+
+// addressesOf returns the addresses that the servers with a host name have, sorted.
+func addressesOf(name string, all configs.Addresses) (found []netip.Addr) {
+	for key, address := range all {
+		if nameOf(key) == name {
+			found = append(found, address)
+		}
+	}
+	slices.SortFunc(found, netip.Addr.Compare)
+	return found
+}
+
+// offer sets chosen[key] to the first usable candidate, unless the key has an address already.
+func offer(cfg *configs.Config, chosen configs.Addresses, key string, candidates ...netip.Addr) {
+	for _, address := range candidates {
+		if !chosen[key].IsValid() && cfg.CanUse(key, address, chosen) {
+			chosen[key] = address
+		}
+	}
+}
+
+// Choose assigns addresses to the servers that have host names. A server keeps its current address while its name still
+// resolves to that address. It also keeps the address if its name has no usable answer, unless another name has taken the
+// address over.
+func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) configs.Addresses {
+	current = withInherited(cfg, current)
+	chosen := configs.Addresses{}
+	all := cfg.AddressKeys()
+	for _, key := range all {
+		if slices.Contains(answers[nameOf(key)], current[key]) {
+			offer(cfg, chosen, key, current[key])
+		}
+	}
+	for _, key := range all {
+		offer(cfg, chosen, key, answers[nameOf(key)]...)
+	}
+	confirmed := maps.Clone(chosen)
+	for _, key := range all {
+		if chosen[key].IsValid() || len(addressesOf(nameOf(key), confirmed)) > 0 { // a name may have fewer addresses than replicas
+			continue
+		}
+		_, isDenied := answers[nameOf(key)]
+		// If the lookup has merely failed, another name that already had this address may be an alias, and has not taken it
+		// away.
+		hasTakenIt := func(other string) bool {
+			return confirmed[other] == current[key] && (isDenied || current[other] != current[key])
+		}
+		if !slices.ContainsFunc(all, hasTakenIt) {
+			offer(cfg, chosen, key, current[key])
+		}
+	}
+	return chosen
+}
+
+// withInherited returns a copy of current, in which each server without an address gets an address that is already known for
+// its host name. So a reload that renames or adds replicas keeps using the same machines, even if the name server is down.
+func withInherited(cfg *configs.Config, current configs.Addresses) configs.Addresses {
+	all := configs.Addresses{}
+	maps.Copy(all, current)
+	for _, key := range cfg.AddressKeys() {
+		if !all[key].IsValid() {
+			offer(cfg, all, key, addressesOf(nameOf(key), current)...)
+		}
+	}
+	return all
+}
+
+// Some name servers return one of several addresses in turn, which would change a server's address at every lookup. A name
+// counts as rotating once an earlier address has reappeared minReturns times, each time within rotationTime.
+const (
+	rotationTime = 30 * time.Second
+	minReturns   = 2
+)
+
+// Watcher decides which addresses the servers of a running node have. It has no I/O and no clock. The zero value knows nothing. It
+// can be encoded as JSON, so that the next daemon continues with it.
+type Watcher struct {
+	Addresses configs.Addresses  // the result of the last Step
+	Histories map[string]history // by name
+}
+
+// history is what the recent answers for a name have been.
+type history struct {
+	Last       []netip.Addr
+	SeenAt     map[netip.Addr]clock.Time
+	Returns    int // how often an address has disappeared and come back
+	ReturnedAt clock.Time
+}
+
+// with returns the history after a further answer.
+func (h history) with(now time.Time, answer []netip.Addr) history {
+	next := history{Last: answer, SeenAt: map[netip.Addr]clock.Time{}}
+	if now.Sub(h.ReturnedAt.Time) < rotationTime {
+		next.Returns = h.Returns
+		next.ReturnedAt = h.ReturnedAt
+	}
+	for address, at := range h.SeenAt {
+		if now.Sub(at.Time) < rotationTime {
+			next.SeenAt[address] = at
+		}
+	}
+	hasReturned := func(address netip.Addr) bool {
+		return !next.SeenAt[address].IsZero() && !slices.Contains(h.Last, address)
+	}
+	if slices.ContainsFunc(answer, hasReturned) {
+		next.Returns = min(next.Returns+1, minReturns)
+		next.ReturnedAt = clock.Of(now)
+	}
+	for _, address := range answer {
+		next.SeenAt[address] = clock.Of(now)
+	}
+	return next
+}
+
+// rotatesOver reports whether the name is rotating, and has resolved to address within rotationTime.
+func (h history) rotatesOver(address netip.Addr) bool {
+	return h.Returns >= minReturns && !h.SeenAt[address].IsZero()
+}
+
+// Step replaces w.Addresses by a new map, based on the latest answers. isFailing has the addresses that fail their health
+// checks. A changed answer normally takes effect at once. But a healthy server with a rotating name keeps its address, unless
+// another name now resolves to that address.
+func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFailing map[netip.Addr]bool) {
+	histories := map[string]history{}
+	withHeld := maps.Clone(answers)
+	for _, name := range cfg.HostNames() {
+		histories[name] = w.Histories[name]
+		if len(answers[name]) == 0 {
+			continue
+		}
+		histories[name] = histories[name].with(now, answers[name])
+		for _, current := range addressesOf(name, w.Addresses) {
+			if histories[name].rotatesOver(current) && !isFailing[current] && !answers.isOfOtherName(current, name) {
+				withHeld[name] = append(slices.Clone(withHeld[name]), current)
+			}
+		}
+	}
+	w.Histories = histories
+	w.Addresses = Choose(cfg, w.Addresses, withHeld)
+}
+
+// IsNew reports whether name was not in the configuration at the last Step.
+func (w *Watcher) IsNew(name string) bool {
+	_, isKnown := w.Histories[name]
+	return !isKnown
+}

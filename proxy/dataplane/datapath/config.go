@@ -1,0 +1,51 @@
+package datapath
+
+import (
+	"math"
+
+	"sttcp/configs"
+	"sttcp/proxy/support/clientnet"
+)
+
+// MaxConnections is the maximum size of the connection table. A higher slot number would not fit into a cell of the flow table.
+const MaxConnections = 1 << int(planeConstantC_FLOW_BITS-planeConstantC_FLOW_END_BITS)
+
+// BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the daemon together.
+const BytesPerConnection = 1416
+
+// BytesPerProcessor is the most memory that the data plane's maps take for each possible processor, even if it is offline.
+const BytesPerProcessor = 256 << 10
+
+const (
+	// The source ports of packets to servers end before those that Linux chooses for the host's own connections.
+	firstPort  = 2048
+	lastPort   = firstPort + configs.PortsPerAddress - 1
+	defaultMSS = 1460
+	privileged = uint16(planeConstantC_PRIVILEGED) // only root can use lower ports, see open.h
+)
+
+// LegPorts are the gateway's source ports towards servers with SourceVIP.
+var LegPorts = configs.PortRange{First: firstPort, Last: lastPort}
+
+// Config describes the data plane's connection table.
+type Config struct {
+	Dir          string // directory for the pinned maps, on a bpffs
+	Connections  int    // size of the connection table, at most MaxConnections; an existing table is resized, see Slots
+	NeedsNoStore bool   // no service has two legs, see StoreSize
+	Replicates   bool   // other gateways get the connections, see Changes
+	TracesAll    bool   // the flight recorder is always on, see trace.AllVariable
+
+	Shortages *clientnet.Shortages // learns of a full store; may be nil
+	KeySeed   *[32]byte            // secret from which all gateways derive the same key of digests; nil: a random key
+
+	fewerPorts   uint32 // for tests: the ports of each source address; 0: all
+	hasNoReserve bool   // for tests: one address may take all slots and ports
+}
+
+// reserveRatio returns the constant for has_room in slots.h.
+func (c *Config) reserveRatio() uint32 {
+	if c.hasNoReserve {
+		return math.MaxUint32
+	}
+	return clientnet.ReserveRatio
+}

@@ -1,0 +1,71 @@
+// Package ctypes lets builds with different C structs read each other's data, by the names of fields and enum constants.
+//
+// A Shape describes a C type, and a Field is an integer in that type. Field.Translate has the one rule for taking over another
+// build's integer. An upgrade applies the rule through a Converter, which copies unchanged parts of a value as a whole. The
+// replication applies the rule to each integer of a record.
+package ctypes
+
+import (
+	"github.com/cilium/ebpf/btf"
+)
+
+// Shape describes a C type: a struct, an array, or else an unsigned integer.
+type Shape struct {
+	Offset, Size int
+	Fields       map[string]*Shape `json:",omitempty"`
+	Element      *Shape            `json:",omitempty"`
+	Enum         map[string]uint64 `json:",omitempty"`
+}
+
+// Types has the C types of a build.
+type Types struct {
+	Spec   *btf.Spec
+	EnumOf map[string]string // by "struct.field": the enum of a field that C declares as a plain integer
+}
+
+// Shape returns the shape of a type, which may be nil.
+func (types Types) Shape(t btf.Type) *Shape { return types.shapeOf(t, "") }
+
+func (types Types) shapeOf(t btf.Type, enum string) *Shape {
+	s := &Shape{}
+	if t == nil {
+		return s
+	}
+	s.Size, _ = btf.Sizeof(t) // only void has no size
+	var e *btf.Enum
+	switch t := btf.UnderlyingType(t).(type) {
+	case *btf.Struct:
+		s.Fields = map[string]*Shape{}
+		for _, m := range t.Members {
+			if m.Name != "padding" {
+				s.Fields[m.Name] = types.shapeOf(m.Type, types.EnumOf[t.Name+"."+m.Name])
+				s.Fields[m.Name].Offset = int(m.Offset.Bytes())
+			}
+		}
+	case *btf.Array:
+		s.Element = types.shapeOf(t.Type, enum)
+	default:
+		if enum != "" && types.Spec.TypeByName(enum, &e) == nil {
+			s.Enum = map[string]uint64{}
+			for _, v := range e.Values {
+				s.Enum[v.Name] = v.Value
+			}
+		}
+	}
+	return s
+}
+
+func (s *Shape) isInteger() bool { return s.Fields == nil && s.Element == nil && s.Size <= 8 }
+
+// Extends reports whether s differs from a former shape at most by new fields, which lie in the former padding.
+func (s *Shape) Extends(former *Shape) bool {
+	if s == nil || former == nil {
+		return s == former
+	}
+	for name, field := range former.Fields {
+		if !s.Fields[name].Extends(field) {
+			return false
+		}
+	}
+	return s.Offset == former.Offset && s.Size == former.Size && s.Element.Extends(former.Element)
+}

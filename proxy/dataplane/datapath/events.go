@@ -1,0 +1,335 @@
+package datapath
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/ringbuf"
+
+	"sttcp/proxy/dataplane/datapath/bpfmap"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// pollEvery is the interval at which the daemon reads events. The data plane wakes it only if a connection waits for it.
+	pollEvery = 20 * time.Millisecond
+	// sleepAfter is the time without events after which the daemon stops polling. Each event then wakes it.
+	sleepAfter = time.Second
+	// maxSleep limits a sleep, because an event that arrives just as the sleep begins may not wake the daemon.
+	maxSleep = time.Second
+	// maxBatch is the number of events after which Handler.Flush is called although more are waiting.
+	maxBatch = 1024
+	// closeGrace is how long the daemon waits for the second server's FIN before it checks whether the first server still
+	// listens. One server always closes first, so without this delay short connections would cause constant checks.
+	closeGrace = 10 * time.Millisecond
+)
+
+// Handler gets the data plane's events, one after the other.
+type Handler interface {
+	// A view, a tap and their data are valid until the call returns.
+	View(*conn.View)
+	Tap(*conn.Tap)
+	CheckPort(conn.PortCheck)
+	Lost(conn.Lost)
+	FailedOver(conn.Failover)
+	Ended(conn.Ended)
+	// LegEnded reports a leg that Ended will not: a joining leg takes its place, or its connection is direct.
+	LegEnded(conn.Conn, conn.Leg)
+	// Activity returns what the servers are doing for a connection, given the client's bytes up to the sequence number
+	// requestEnd.
+	Activity(id conn.ID, requestEnd uint32) session.Activity
+	Flush() // follows a batch of events, and comes every 20 ms for a second after it
+}
+
+// EventReader passes the events of the ring buffer to a handler.
+type EventReader struct {
+	table    *table
+	services *ServiceBook
+	buffer   *ebpf.Map                     // the ring buffer
+	wakes    atomic.Pointer[chan struct{}] // see Asleep; only Events writes it
+
+	mu        sync.Mutex   // guards the fields below, and the calls of the handler
+	ring      *bpfmap.Ring // nil unless Events runs
+	handler   Handler
+	queues    *queues
+	tokens    *tokens
+	record    ringbuf.Record
+	inherited [][]byte        // the taps in the ring buffer that an upgrade has replaced
+	checks    []conn.RawEvent // requests for port checks that wait for passChecks
+
+	// These are used again for each event, so that the most frequent ones need no allocation.
+	view conn.View
+	tap  conn.Tap
+}
+
+// Events passes the data plane's events to h, and runs the queues for maxconn and serialize. When ctx ends, it passes on the
+// remaining events and returns. It returns an error if it cannot read the ring buffer, inherit the previous daemon's queues,
+// or save the queues for the next daemon. Only one call may run at a time.
+func (r *EventReader) Events(ctx context.Context, h Handler) (err error) {
+	events, err := bpfmap.OpenRing(r.buffer)
+	if err != nil {
+		return fmt.Errorf("open ring buffer of events: %w", err)
+	}
+	defer events.Close()
+	lostQueues := r.begin(events, h) // no reason to stop, because their clients retransmit
+	defer func() { err = errors.Join(err, lostQueues, r.end()) }()
+	defer context.AfterFunc(ctx, events.Interrupt)()
+	r.setSleeping(false) // a former daemon may have been killed in its sleep
+	defer r.setSleeping(false)
+	atomic.StoreUint32(&r.table.globals.HasLeft, 0)
+	defer r.announceLeaving()
+	lastEvent := time.Now()
+	for last := false; !last; {
+		last = ctx.Err() != nil // after the end of ctx, read the remaining events
+		timeout := pollEvery
+		if time.Since(lastEvent) > sleepAfter {
+			r.setSleeping(true)
+			timeout = maxSleep
+		}
+		if r.holdsChecks() {
+			timeout = closeGrace
+		}
+		if r.hasQueues() {
+			timeout = min(timeout, queueEvery)
+		}
+		if wait := r.untilNextTurn(); wait > 0 {
+			timeout = min(timeout, wait)
+		}
+		if err := events.Wait(timeout); err != nil {
+			return fmt.Errorf("wait for events: %w", err)
+		}
+		if events.HasEvents() {
+			lastEvent = time.Now()
+			r.setSleeping(false)
+		}
+		if err := r.FlushEvents(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// announceLeaving tells the data plane that nobody reads its events until the next daemon has started.
+func (r *EventReader) announceLeaving() {
+	atomic.StoreInt64(&r.table.globals.LeftAt, monotonic())
+	atomic.StoreUint32(&r.table.globals.HasLeft, 1)
+}
+
+// FlushEvents synchronously passes all pending events to the handler that was given to Events. Calls of the handler never
+// overlap. FlushEvents does nothing unless Events is running.
+func (r *EventReader) FlushEvents() error { return r.AfterEvents(func() {}) }
+
+// AfterEvents passes all pending events to the handler, and then calls do, which may use the handler's state. It does nothing
+// unless Events is running.
+func (r *EventReader) AfterEvents(do func()) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ring == nil {
+		return nil
+	}
+	if err := r.read(); err != nil {
+		return err
+	}
+	do()
+	return nil
+}
+
+// Asleep lets the caller of Changes stop polling while the data plane is idle. Call it before each call of Changes. If it
+// returns a channel, there are no further changes until that channel is closed. If it returns nil, keep polling.
+func (r *EventReader) Asleep() <-chan struct{} {
+	if wakes := r.wakes.Load(); wakes != nil {
+		return *wakes
+	}
+	return nil
+}
+
+// QueuedSince returns when the first new client in a service's queue began to wait, or the zero time if no client waits.
+func (r *EventReader) QueuedSince(service uint16) time.Time {
+	if since := r.queues.oldest[service&maxID].Load(); since != nil {
+		return *since
+	}
+	return time.Time{}
+}
+
+func (r *EventReader) holdsChecks() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.checks) > 0
+}
+
+func (r *EventReader) hasQueues() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.queues.byService) > 0
+}
+
+func (r *EventReader) untilNextTurn() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.tokens.wait
+}
+
+// passChecks passes pending requests for port checks to the handler, and drops those that are obsolete. A request stays
+// pending while its FIN is younger than grace, unless the responses differ.
+func (r *EventReader) passChecks(now int64, grace time.Duration) {
+	r.checks = slices.DeleteFunc(r.checks, func(event conn.RawEvent) (isDone bool) {
+		e, leg := r.table.entries[event.Slot].read(), int(event.Leg)
+		if e.Generation != event.Generation || !e.doubtsFIN(leg) {
+			return true
+		}
+		if !e.Differs() && conn.Elapsed(now, e.Conn.Leg[leg].ClosedAt) < grace {
+			return false
+		}
+		r.handler.CheckPort(r.portCheck(&event, &e))
+		return true
+	})
+}
+
+// begin processes what the previous daemon has left: the taps from a replaced ring buffer, and the queues. These come first,
+// because they are older than all events in the current ring buffer.
+func (r *EventReader) begin(events *bpfmap.Ring, h Handler) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.ring = events
+	r.handler = h
+	for _, sample := range r.inherited {
+		r.handle(sample)
+	}
+	r.inherited = nil
+	return errors.Join(r.queues.inherit(), r.tokens.inherit())
+}
+
+func (r *EventReader) end() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.passChecks(planeClock(), 0) // the next daemon will not get them
+	r.ring = nil
+	return errors.Join(r.queues.leave(), r.tokens.leave())
+}
+
+// read passes on all events that wait now, and then serves the queues. With only a part of the events, an old response could end
+// the turn of a client that has sent its next request. The caller holds mu.
+func (r *EventReader) read() error {
+	r.tokens.beginBatch()
+	// A record takes a few bytes more than its sample, so some later events may be read too.
+	waiting := r.ring.Reader.AvailableBytes()
+	for count := 1; waiting > 0 && r.ring.HasEvents(); count++ {
+		if err := r.ring.Reader.ReadInto(&r.record); err != nil {
+			return fmt.Errorf("read events: %w", err)
+		}
+		waiting -= len(r.record.RawSample)
+		r.handle(r.record.RawSample)
+		if count%maxBatch == 0 {
+			r.handler.Flush()
+		}
+	}
+	if len(r.checks) > 0 { // the clock costs a system call
+		r.passChecks(planeClock(), closeGrace)
+	}
+	r.queues.serve()
+	r.tokens.serve(r.handler.Activity)
+	r.handler.Flush()
+	return nil
+}
+
+// setSleeping sets whether the data plane wakes the daemon for each event.
+// It writes only a change, because all CPUs read this memory.
+func (r *EventReader) setSleeping(isSleeping bool) {
+	if value := uint32(conn.Flag(isSleeping)); atomic.LoadUint32(&r.table.globals.IsSleeping) != value {
+		atomic.StoreUint32(&r.table.globals.IsSleeping, value)
+	}
+	switch wakes := r.wakes.Load(); {
+	case isSleeping && wakes == nil:
+		next := make(chan struct{})
+		r.wakes.Store(&next)
+	case !isSleeping && wakes != nil:
+		r.wakes.Store(nil)
+		close(*wakes)
+	}
+}
+
+func (r *EventReader) handle(sample []byte) {
+	h := r.handler
+	event, rest := bpfmap.Cut[conn.RawEvent](sample)
+	if event == nil || int(event.Slot) >= len(r.table.entries) {
+		return
+	}
+	switch event.Kind {
+	case conn.EventView:
+		if v, payload := bpfmap.Cut[conn.RawView](rest); v != nil {
+			r.view = event.View(v, payload)
+			h.View(&r.view)
+		}
+	case conn.EventTap:
+		if t, payload := bpfmap.Cut[conn.RawTap](rest); t != nil {
+			r.tap = event.Tap(t, payload)
+			h.Tap(&r.tap)
+		}
+	case conn.EventEnd, conn.EventLegEnd:
+		if e, _ := bpfmap.Cut[planeEntry](rest); e != nil {
+			r.handleEnd(event, e)
+		}
+	case conn.EventFailover:
+		if servers, _ := bpfmap.Cut[[2]uint16](rest); servers != nil {
+			h.FailedOver(conn.Failover{Service: event.Service, From: servers[0], To: servers[1]})
+		}
+	case conn.EventWaiter:
+		if w, packet := bpfmap.Cut[conn.RawWaiter](rest); w != nil {
+			r.queues.add(w, event.Payload(packet))
+		}
+	case conn.EventEarly:
+		if s, payload := bpfmap.Cut[conn.RawSegment](rest); s != nil {
+			r.tokens.add(event.Service, event.Early(s, payload))
+		}
+	case conn.EventSettled:
+		if tuple, _ := bpfmap.Cut[conn.RawTuple](rest); tuple != nil {
+			r.queues.settle(event.Service, *tuple)
+		}
+	case conn.EventCheck:
+		r.checks = append(r.checks, *event)
+	case conn.EventLost:
+		if e := r.table.entries[event.Slot].read(); e.Generation == event.Generation {
+			h.Lost(event.Lost(&e.RawEntry))
+		}
+	}
+}
+
+// handleEnd handles the end of a connection or of a leg. e is the event's copy of the entry.
+func (r *EventReader) handleEnd(event *conn.RawEvent, e *planeEntry) {
+	c := e.Decode(event.Slot, e.SeenAt)
+	if event.Kind == conn.EventLegEnd {
+		r.handler.LegEnded(c, e.DecodeLeg(int(event.Leg&1), e.SeenAt))
+		return
+	}
+	end := conn.EndReason(event.Why)
+	if end == conn.EndClientReset && e.isOrphan() { // this host has sent the RST
+		end = conn.EndVirtualIPMoved
+	}
+	r.handler.Ended(conn.Ended{
+		Conn: c, End: end, At: timeOf(e.SeenAt), ServerClosedFirst: conn.EndReason(e.Closed) == conn.EndServerClosed,
+	})
+}
+
+// doubtsFIN reports whether the data plane has yet to decide if a leg's FIN is a normal close or a server failure.
+func (e *planeEntry) doubtsFIN(leg int) bool {
+	return e.Conn.Sent.Closed == 0 && e.IsLive() && e.HasLeg(leg)
+}
+
+func (r *EventReader) portCheck(event *conn.RawEvent, e *planeEntry) conn.PortCheck {
+	leg := int(event.Leg)
+	check := conn.PortCheck{
+		ID: event.ID(), Service: event.Service, Leg: leg, Server: e.Server[leg], Addr: r.services.serverAddr(e, leg),
+	}
+	if backup := 1 - leg; leg == int(e.Conn.Primary) && e.HasLeg(backup) {
+		check.Withheld = conn.Elapsed(e.SeenAt, e.Conn.Leg[leg].ClosedAt)
+		check.Backup = r.services.serverAddr(e, backup)
+	}
+	return check
+}

@@ -1,0 +1,139 @@
+package datapath
+
+import (
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/dataplane/datapath/relay"
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// relieveEvery is how often Maintain may walk the table because the store is full.
+	relieveEvery = time.Second
+	// evictAfter is how long a client must have held its servers up before its pages may be evicted.
+	evictAfter = time.Second
+)
+
+// pageHolder is a connection that has pages in the store.
+type pageHolder struct {
+	id     conn.ID
+	origin clientnet.ID
+	pages  int
+}
+
+// evictor takes pages of the store away from connections. Only Maintain uses it.
+type evictor struct {
+	store      *Store
+	relay      *relay.Relay
+	shortages  *clientnet.Shortages // may be nil
+	relievedAt time.Time
+}
+
+// relieveStore evicts pages from a full store, those of the heaviest origin first, until no origin finds the store crowded. The data
+// plane only stops an origin from taking more. Without eviction, a few origins could each keep half of what the others have left.
+func (v *evictor) relieveStore(now time.Time) error {
+	s := v.store
+	if now.Sub(v.relievedAt) < relieveEvery || !s.isFull() {
+		return nil
+	}
+	v.relievedAt = now
+	ranked := clientnet.HeaviestFirst(s.holders(), func(h pageHolder) clientnet.ID { return h.origin }, func(h pageHolder) int { return h.pages })
+	if len(ranked) > 0 {
+		v.shortages.Note(clientnet.Store, ranked[0].Item.origin)
+	}
+	for _, each := range ranked {
+		hasRoom := s.eighthsFor(each.Left) >= int(planeConstantC_CROWDED_EIGHTHS)
+		isBystander := each.Left < ranked[0].Left/2 // it must not pay for heavier origins whose pages cannot be evicted
+		if hasRoom || isBystander {
+			break
+		}
+		if !s.disown(each.Item.id) {
+			continue
+		}
+		if err := v.relay.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// eighthsFor returns the room of an origin that holds so many pages, like room_for in store.h, in eighths of the store.
+func (s *Store) eighthsFor(held int) int {
+	size := int(s.pages.MaxEntries())
+	free := size - int(planeConstantC_SPARE_PAGES) - int(atomic.LoadInt64(&s.usage.Pages))
+	return 8 * (free - held) / size
+}
+
+// isFull reports whether the heaviest origin has so little room that its servers get the smallest window.
+func (s *Store) isFull() bool {
+	if used, size := s.fill(); used <= size/4 {
+		return false
+	}
+	var most int32
+	for i := range s.usage.OfOrigin {
+		most = max(most, atomic.LoadInt32(&s.usage.OfOrigin[i]))
+	}
+	return s.eighthsFor(int(most)) < int(planeConstantC_FULL_EIGHTHS)
+}
+
+func (s *Store) holders() (all []pageHolder) {
+	for i, word := range s.table.marks.establishedSlots() {
+		for slot := range slotsIn(i, word) {
+			if !s.table.entries[slot].holdsPages() {
+				continue
+			}
+			e := s.table.entries[slot].read()
+			client, _ := e.CallerAddrs()
+			all = append(all, pageHolder{conn.ID{Slot: slot, Generation: e.Generation}, clientnet.Of(client.Addr()), e.heldPages()})
+		}
+	}
+	return all
+}
+
+// heldPages returns the number of a connection's pages, including those that a gap in a stream leaves out.
+func (e *planeEntry) heldPages() (pages int) {
+	for _, held := range e.Held {
+		if held.From != held.To {
+			pages += int((held.From%pageSize + held.To - held.From + pageSize - 1) / pageSize)
+		}
+	}
+	return pages
+}
+
+// disown makes a connection's next step free its pages (drop_stored in core/proof.h), and reports whether it has done so. It
+// spares a connection that would lose bytes or its proof.
+func (s *Store) disown(id conn.ID) bool {
+	e := &s.table.entries[id.Slot]
+	seen := e.read()
+	if seen.Generation != id.Generation || !seen.canRepeatStored() || !seen.isHeldUpByClient(planeClock()) {
+		return false
+	}
+	next, keepsProof := s.withDigests(id.Slot, seen)
+	seen.Lock = daemonLock
+	e.lock()
+	defer e.unlock()
+	if !keepsProof || *e != seen {
+		return false
+	}
+	e.Conn.Proof = next.Conn.Proof
+	e.StoreId = 0
+	return true
+}
+
+// canRepeatStored reports whether both servers can retransmit their stored bytes, and no verdict depends on these bytes.
+func (e *planeEntry) canRepeatStored() bool {
+	canRepeat := func(l int) bool { return e.HasLeg(l) && e.Conn.Leg[l].Close != conn.CloseReset }
+	return e.Conn.Phase == conn.PhaseServing && e.Conn.Proof.State == conn.ProofEqual && canRepeat(0) && canRepeat(1)
+}
+
+// isHeldUpByClient reports whether the servers have stopped because the client acknowledges nothing, or has closed its window.
+// Other connections free their pages by themselves, and an eviction would make them wait for a server's retransmission timeout.
+func (e *planeEntry) isHeldUpByClient(now int64) bool {
+	c := &e.Conn
+	hasStopped := func(l int) bool { return conn.Elapsed(now, c.Leg[l].DataAt) >= evictAfter }
+	owesAck := conn.Before(c.Client.Acked, c.Sent.End)
+	lacksWindow := conn.Before(c.Client.Edge, c.Sent.End+uint32(c.Client.Mss))
+	return hasStopped(0) && hasStopped(1) && (owesAck || lacksWindow)
+}

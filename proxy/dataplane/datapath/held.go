@@ -1,0 +1,108 @@
+package datapath
+
+import (
+	"fmt"
+	"sync"
+
+	"sttcp/proxy/dataplane/datapath/relay"
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/types/conn"
+	"sttcp/takeover/replica"
+)
+
+// When a client pauses, one server has usually sent a few bytes beyond the client's window. These bytes wait in the store, and the
+// server's retransmission timeout doubles throughout the pause, up to two minutes. A successor that lacked the bytes would make the
+// client wait for that timeout. So the bytes travel with the connection's record, and the successor puts them into its own store.
+
+const (
+	// maxHeldSegments is more than the two segments by which a server can exceed the window. A client that takes its window back
+	// can leave more, and only harms itself.
+	maxHeldSegments = 4
+	// maxHeld bounds the bytes that a standby keeps for all connections. As in the store, no origin gets more than half.
+	maxHeld = 64 << 20
+)
+
+// heldBytes keeps the held bytes of other gateways' connections, until this gateway serves these connections.
+type heldBytes struct {
+	table    *table
+	commands *Commands
+
+	mu     sync.Mutex
+	byConn map[uint32]heldOfConn // by slot
+	size   int                   // of all data
+	sizeOf map[clientnet.ID]int
+}
+
+type heldOfConn struct {
+	generation uint32
+	origin     clientnet.ID
+	parts      []*replica.HeldBytes
+}
+
+// replace keeps those bytes of a batch that belong to the record which was just written to a slot.
+func (h *heldBytes) replace(slot uint32, batch *replica.Batch) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.drop(slot)
+	for _, part := range batch.GetHeld() {
+		if part.Slot == slot {
+			e := h.table.entries[slot].read()
+			client, _ := e.CallerAddrs()
+			h.add(e.Generation, clientnet.Of(client.Addr()), part)
+		}
+	}
+}
+
+// add keeps bytes of a connection, if its origin has room. The caller holds mu.
+func (h *heldBytes) add(generation uint32, from clientnet.ID, part *replica.HeldBytes) {
+	if room := maxHeld - h.size - h.sizeOf[from]; len(part.Data) > room {
+		return
+	}
+	h.byConn[part.Slot] = heldOfConn{generation, from, append(h.byConn[part.Slot].parts, part)}
+	h.size += len(part.Data)
+	h.sizeOf[from] += len(part.Data)
+}
+
+// drop removes the bytes of a slot. The caller holds mu.
+func (h *heldBytes) drop(slot uint32) {
+	held := h.byConn[slot]
+	for _, part := range held.parts {
+		h.size -= len(part.Data)
+		h.sizeOf[held.origin] -= len(part.Data)
+	}
+	if h.sizeOf[held.origin] == 0 {
+		delete(h.sizeOf, held.origin)
+	}
+	delete(h.byConn, slot)
+}
+
+// restore passes the data plane the bytes of each connection that it now serves, and whose numbers it knows.
+func (h *heldBytes) restore() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for slot, held := range h.byConn {
+		e := h.table.entries[slot].read()
+		hasEnded := e.Generation != held.generation || !e.IsLive()
+		knowsNumbers := h.table.isCurrent(&e) && e.Conn.Phase.IsOpen() && e.Conn.Takeover != conn.TakeoverEstimated
+		switch {
+		case hasEnded:
+			h.drop(slot)
+		case knowsNumbers && h.table.mayAnswer(&e):
+			h.drop(slot)
+			if err := h.inject(conn.ID{Slot: slot, Generation: held.generation}, held.parts); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (h *heldBytes) inject(id conn.ID, parts []*replica.HeldBytes) error {
+	for _, part := range parts {
+		segment := relay.Segment{Segment: conn.Segment{Seq: part.Seq, Data: part.Data}}
+		if err := h.commands.inject(id, conn.OriginRestored, int(part.Leg), segment); err != nil {
+			return fmt.Errorf("restore held bytes of connection %v: %w", id, err)
+		}
+	}
+	return nil
+}

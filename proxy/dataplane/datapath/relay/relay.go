@@ -1,0 +1,106 @@
+// Package relay creates the data plane's own interfaces, and builds and sends the frames by which the daemon talks to the data plane.
+package relay
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/dataplane/datapath/netdev"
+)
+
+// The ends of the data plane's own veth pair.
+const (
+	OutName = "sttcp-out"
+	InName  = "sttcp-in"
+)
+
+// Relay is the data plane's own veth pair. The daemon sends commands through it. The data plane sends packets through it
+// that it has made from a command, and its ICMP errors.
+type Relay struct {
+	Out, In  int // interface indexes: a frame that is sent to Out arrives at In
+	Splitter int // interface index, see splitter.go
+	Socket   int // packet socket that sends frames to Out
+
+	commandType uint16
+}
+
+// Open opens the data plane's own interfaces, and creates them if necessary.
+// commandType is the Ethernet type by which the data plane recognizes a command.
+func Open(h *netlink.Handle, commandType uint16) (*Relay, error) {
+	if _, err := h.LinkByName(OutName); errors.As(err, new(netlink.LinkNotFoundError)) {
+		if err := makeRelay(h); err != nil {
+			return nil, err
+		}
+	}
+	out, outErr := h.LinkByName(OutName)
+	in, inErr := h.LinkByName(InName)
+	err := errors.Join(outErr, inErr)
+	if err != nil {
+		return nil, fmt.Errorf("find interfaces %s, %s: %w", OutName, InName, err)
+	}
+	r := &Relay{Out: out.Attrs().Index, In: in.Attrs().Index, commandType: commandType}
+	// Protocol 0: the socket receives nothing.
+	if r.Socket, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil {
+		return nil, fmt.Errorf("open packet socket: %w", err)
+	}
+	if err := unix.SetsockoptInt(r.Socket, unix.SOL_PACKET, unix.PACKET_VNET_HDR, 1); err != nil {
+		return nil, errors.Join(fmt.Errorf("enable offloads on packet socket: %w", err), r.Close())
+	}
+	if err := r.openSplitter(h); err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	return r, nil
+}
+
+// makeRelay creates the veth pair with forwarding enabled, which bpf_fib_lookup() requires. For IPv6 it enables forwarding
+// by default while it creates the pair. Enabling it on the finished interface would delete the host's default routes.
+func makeRelay(h *netlink.Handle) error {
+	restore, err := netdev.SetSysctl("net/ipv6/conf/default/forwarding", "1")
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(makePair(h, OutName, InName), restore()); err != nil {
+		return err
+	}
+	_, err = netdev.SetSysctl("net/ipv4/conf/"+InName+"/forwarding", "1")
+	return err
+}
+
+// makePair creates a veth pair without addresses, and sets it up.
+func makePair(h *netlink.Handle, outName, inName string) error {
+	attrs := netlink.NewLinkAttrs()
+	attrs.Name = outName
+	attrs.MTU = 65535
+	attrs.TxQLen = 0
+	if err := h.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: inName, PeerMTU: 65535}); err != nil {
+		return fmt.Errorf("make veth pair %s, %s: %w", outName, inName, err)
+	}
+	return errors.Join(netdev.SetUpWithoutAddress(h, outName), netdev.SetUpWithoutAddress(h, inName))
+}
+
+// offload is the work that the kernel must do for a frame (struct virtio_net_hdr, see packet(7)). Offsets count from
+// the frame's first byte.
+type offload struct {
+	flags, gsoType                uint8
+	headerLength, gsoSize         uint16
+	checksumStart, checksumOffset uint16
+}
+
+// send sends a frame, which consists of these parts, through the veth pair to the data plane.
+func (r *Relay) send(o offload, parts ...[]byte) error {
+	header := []byte{o.flags, o.gsoType}
+	for _, field := range []uint16{o.headerLength, o.gsoSize, o.checksumStart, o.checksumOffset} {
+		header = binary.NativeEndian.AppendUint16(header, field)
+	}
+	etherType := binary.NativeEndian.Uint16(parts[0][12:])
+	to := &unix.SockaddrLinklayer{Ifindex: r.Out, Protocol: etherType}
+	_, err := unix.SendmsgBuffers(r.Socket, append([][]byte{header}, parts...), nil, to, 0)
+	return err
+}
+
+// Close closes the socket. The interfaces stay.
+func (r *Relay) Close() error { return unix.Close(r.Socket) }

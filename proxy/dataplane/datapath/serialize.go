@@ -1,0 +1,191 @@
+package datapath
+
+import (
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/dataplane/datapath/bpffs"
+	"sttcp/proxy/dataplane/datapath/relay"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/streams/order"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// earlyMap is the stash in which a daemon leaves the packets that wait for their turns.
+	earlyMap = "early"
+	// turnSlotBits is the size of the lowest field of a turn.
+	turnSlotBits = int(planeConstantC_TURN_SLOT_BITS)
+)
+
+// turn is the word in a token that names the holder, see make_turn in order.h.
+type turn uint64
+
+func grantedTurn(slot, requestEnd uint32) turn {
+	return turn(requestEnd)<<32 | turn(conn.TurnGranted)<<turnSlotBits | turn(slot)
+}
+
+func (t turn) slot() uint32          { return uint32(t) & (1<<turnSlotBits - 1) }
+func (t turn) state() conn.TurnState { return conn.TurnState(uint32(t) >> turnSlotBits) }
+func (t turn) requestEnd() uint32    { return uint32(t >> 32) }
+
+// activityOf is Handler.Activity.
+type activityOf func(id conn.ID, requestEnd uint32) session.Activity
+
+// tokens connects the queues of services with `serialize: true` to the data plane (order.h). Callers hold the lock of the
+// EventReader.
+type tokens struct {
+	table    *table
+	services *ServiceBook
+	pins     bpffs.Dir
+	commands *Commands
+
+	byService map[uint16]*order.Queue
+	now       time.Duration // see beginBatch
+	wait      time.Duration // from the last call of serve until the next call is due; 0: no packet waits
+}
+
+func (all *tokens) of(service uint16) *order.Queue {
+	if all.byService[service] == nil {
+		all.byService[service] = &order.Queue{}
+		all.beginBatch()
+	}
+	return all.byService[service]
+}
+
+// add handles EventEarly.
+func (all *tokens) add(service uint16, early conn.Early) {
+	client, _ := all.table.entries[early.ID.Slot].CallerAddrs()
+	q := all.of(service)
+	q.Add(order.Packet{Early: early, Client: client.Addr(), Since: all.now})
+}
+
+// beginBatch reads the clock for the next call of serve. Call it before reading the events. Timeouts are judged by this time,
+// so a delay in the daemon cannot time out a turn whose progress is still unread in the ring buffer.
+func (all *tokens) beginBatch() {
+	if len(all.byService) > 0 { // the clock costs a system call
+		all.now = exactClock()
+	}
+}
+
+// serve moves each token whose turn is over.
+func (all *tokens) serve(activity activityOf) {
+	all.wait = 0
+	for service, q := range all.byService {
+		if wait := all.serveQueue(service, q, activity); all.wait == 0 || wait > 0 && wait < all.wait {
+			all.wait = wait
+		}
+	}
+}
+
+// serveQueue carries out a queue's decisions until it must wait. It returns that waiting time, or 0 if the queue is empty.
+func (all *tokens) serveQueue(service uint16, q *order.Queue, activity activityOf) time.Duration {
+	token, timeouts := all.table.token(service), all.services.get(service).Serialize
+	for !q.IsEmpty() {
+		atomic.StoreUint32(&token.HasQueue, 1) // first, so that each later change of the turn wakes the daemon
+		current := turn(atomic.LoadUint64(&token.Turn))
+		holder := all.holder(token, current, activity)
+		switch d := q.Step(all.now, holder, timeouts); d.Action {
+		case order.Wait:
+			return d.Until - all.now
+		case order.Probe:
+			all.probe(holder.ID)
+		default:
+			all.grant(token, current, q, d)
+		}
+	}
+	atomic.StoreUint32(&token.HasQueue, 0)
+	return 0
+}
+
+// holder describes the connection that has a turn.
+func (all *tokens) holder(token *planeToken, current turn, activity activityOf) order.Holder {
+	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
+		return order.Holder{} // a reload has switched serialize off, or has shrunk the table
+	}
+	e := &all.table.entries[current.slot()]
+	if !e.IsLive() {
+		return order.Holder{}
+	}
+	holder := order.Holder{
+		ID: conn.ID{Slot: current.slot(), Generation: e.Generation}, State: current.state(),
+		ActiveAt: time.Duration(atomic.LoadUint64(&token.ActiveAt)),
+	}
+	if e.Conn.Client.Closed == 0 { // no framer knows what a server does at a FIN
+		holder.Activity = activity(holder.ID, current.requestEnd())
+	}
+	return holder
+}
+
+// grant passes the token on, and reinjects the new holder's queued packets. It gives up if the data plane has changed the
+// turn since the decision.
+func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d order.Decision) {
+	now := exactClock()
+	atomic.StoreUint64(&token.ActiveAt, uint64(now))
+	if !atomic.CompareAndSwapUint64(&token.Turn, uint64(current), uint64(grantedTurn(d.To.Slot, q.RequestEnd(d.To)))) {
+		return
+	}
+	if d.Action == order.Preempt {
+		atomic.AddUint64(&token.Timeouts, 1)
+	}
+	packets := q.Take(d)
+	atomic.AddUint64(&token.Waits, 1)
+	atomic.AddUint64(&token.Waited, uint64(now-packets[0].Since))
+	for _, p := range packets {
+		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, Header: p.Header}) // like a lost packet
+	}
+}
+
+// probe makes a connection's servers send their delayed ACKs now. Its keep-alive contains one old byte (RFC 1122, 4.2.3.6),
+// because Linux answers only two empty keep-alives a second.
+func (all *tokens) probe(id conn.ID) {
+	e := all.table.entries[id.Slot].read()
+	if e.Progress().IsUnsure {
+		return // the takeover sends probes of its own
+	}
+	keepAlive := conn.Segment{Seq: e.Conn.Sent.Ack - 1, Data: []byte{0}}
+	_ = all.commands.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: keepAlive}) // the acknowledgements come later anyway
+}
+
+// leave empties the queues, and stashes their packets for the next daemon.
+func (all *tokens) leave() error {
+	packets := map[uint16][]order.Packet{}
+	for service, q := range all.byService {
+		if !q.IsEmpty() {
+			packets[service] = q.Packets()
+		}
+	}
+	clear(all.byService)
+	return bpffs.StashQueues(all.pins, earlyMap, packets)
+}
+
+// inherit takes over the packets that the previous daemon has stashed. After a crash there are no packets, but HasQueue may
+// still be set. Such a service gets an empty queue, so that serve clears the flag.
+func (all *tokens) inherit() error {
+	for service := range maxID + 1 {
+		if atomic.LoadUint32(&all.table.token(service).HasQueue) != 0 {
+			all.of(service)
+		}
+	}
+	return bpffs.UnstashQueues(all.pins, earlyMap, func(service uint16, p order.Packet) {
+		if int(p.ID.Slot) < len(all.table.entries) {
+			all.of(service).Add(p)
+		}
+	})
+}
+
+// turnCounts returns the counters of a service's token.
+func (token *planeToken) turnCounts() order.Counts {
+	return order.Counts{
+		Waits:       atomic.LoadUint64(&token.Waits),
+		WaitSeconds: time.Duration(atomic.LoadUint64(&token.Waited)).Seconds(),
+		Timeouts:    atomic.LoadUint64(&token.Timeouts),
+	}
+}
+
+// resetTurnCounts sets the counters of a service's token to 0.
+func (token *planeToken) resetTurnCounts() {
+	for _, counter := range []*uint64{&token.Waits, &token.Waited, &token.Timeouts} {
+		atomic.StoreUint64(counter, 0)
+	}
+}

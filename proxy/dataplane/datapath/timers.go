@@ -1,0 +1,104 @@
+package datapath
+
+import (
+	"container/heap"
+	"os"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/dataplane/datapath/bpfmap"
+	"sttcp/proxy/types/conn"
+)
+
+// timers has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
+type timers struct {
+	heap  []timer
+	place []int32 // by slot: 1 + the timer's index in heap; 0: the slot has none
+}
+
+type timer struct {
+	due  int64 // ms of the data plane's clock
+	slot uint32
+	kind conn.CommandKind // what the data plane is told then
+	of   uint32           // generation of the connection
+}
+
+func (t *timers) init(slots int) {
+	t.heap = outsideHeap[timer](slots)[:0]
+	t.place = outsideHeap[int32](slots)
+}
+
+// set starts or replaces the timer of a slot.
+func (t *timers) set(next timer) {
+	if at := int(t.place[next.slot]) - 1; at >= 0 {
+		t.heap[at] = next
+		heap.Fix(t, at)
+		return
+	}
+	heap.Push(t, next)
+}
+
+// stop removes the timer of a slot, if it has one.
+func (t *timers) stop(slot uint32) {
+	if at := int(t.place[slot]) - 1; at >= 0 {
+		heap.Remove(t, at)
+	}
+}
+
+// popDue removes and returns the earliest timer, if it has expired.
+func (t *timers) popDue(now int64) (due timer, ok bool) {
+	if len(t.heap) == 0 || t.heap[0].due > now {
+		return due, false
+	}
+	return heap.Pop(t).(timer), true
+}
+
+func (t *timers) Len() int           { return len(t.heap) }
+func (t *timers) Less(i, j int) bool { return t.heap[i].due < t.heap[j].due }
+
+func (t *timers) Swap(i, j int) {
+	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]
+	t.place[t.heap[i].slot] = int32(i + 1)
+	t.place[t.heap[j].slot] = int32(j + 1)
+}
+
+func (t *timers) Push(x any) {
+	t.heap = append(t.heap, x.(timer))
+	t.place[x.(timer).slot] = int32(len(t.heap))
+}
+
+func (t *timers) Pop() any {
+	last := t.heap[len(t.heap)-1]
+	t.heap = t.heap[:len(t.heap)-1]
+	t.place[last.slot] = 0
+	return last
+}
+
+// outsideHeap allocates n values outside the Go heap, and never frees them. T must contain no pointer. The garbage
+// collector's threshold grows with the live heap, so a large array there would let several times its size in garbage pile up.
+func outsideHeap[T any](n int) []T {
+	size := n * int(unsafe.Sizeof(*new(T)))
+	if size < os.Getpagesize() {
+		return make([]T, n)
+	}
+	b, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return make([]T, n) // it works as well, or ends the daemon as any lack of memory does
+	}
+	return bpfmap.ValuesIn[T](b)
+}
+
+// planned is a command that is due after a wait. The zero value is none.
+type planned struct {
+	kind conn.CommandKind
+	wait time.Duration
+}
+
+func sooner(a, b planned) planned {
+	if a.kind == conn.CommandNone || b.kind != conn.CommandNone && b.wait < a.wait {
+		return b
+	}
+	return a
+}

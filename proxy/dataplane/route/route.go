@@ -1,0 +1,197 @@
+// Package route reads the host's network: the interfaces, the routes to servers and clients, and what follows from
+// them, namely the data plane's source addresses and its MSS. It changes nothing.
+package route
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+
+	"sttcp/configs"
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/takeover/announce"
+)
+
+// ownInterfaces is the prefix of the names of the data plane's own interfaces.
+const ownInterfaces = "sttcp-"
+
+// Table is what the gateway knows about the host's network at one moment. It does not change, so all goroutines may read it.
+type Table struct {
+	// Interfaces contains the indexes of the interfaces that need the data plane: all except members of a bridge or bond.
+	Interfaces []int
+	// ForPlane contains the host's addresses, and the routes with an MTU of their own.
+	ForPlane map[netip.Prefix]datapath.Route
+
+	routes           map[netip.Addr]route      // by the server's address
+	networks         map[string][]netip.Prefix // by the name of a virtual IP: the subnets that the gateway shares with its servers
+	clustered        bool
+	hasTooManyRoutes bool // the main routing table has had more than maxRoutes, so it is not read again
+}
+
+// route describes how the gateway reaches a server.
+type route struct {
+	index   int          // index of the interface
+	device  string       // its name
+	mtu     int          // bytes; 0: the server is on this host
+	network netip.Prefix // subnet that the server and the gateway share; invalid if there is a router between them
+	address netip.Addr   // the gateway's address in this subnet, or the one that the kernel chooses behind a router
+}
+
+// Read looks up the interfaces and the routes to all servers. A server that has no route now keeps the one in the
+// former table, and its health checks fail. The first call gets the zero Table.
+func Read(cfg *configs.Config, former *Table) (*Table, error) {
+	all, err := links()
+	if err != nil {
+		return nil, err
+	}
+	t := &Table{
+		routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{},
+		clustered: cfg.Cluster != nil, hasTooManyRoutes: former.hasTooManyRoutes,
+	}
+	for _, link := range all {
+		if attrs := link.Attrs(); attrs.MasterIndex == 0 && !strings.HasPrefix(attrs.Name, ownInterfaces) {
+			t.Interfaces = append(t.Interfaces, attrs.Index)
+		}
+	}
+	for vip, s := range cfg.Services() {
+		for _, server := range s.Servers {
+			t.add(vip, server.Address, former)
+		}
+	}
+	if err := t.readForPlane(); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+// add looks up the route to a server of a virtual IP, if it has an address.
+func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, former *Table) {
+	if !server.IsValid() {
+		return
+	}
+	if _, isKnown := t.routes[server]; !isKnown {
+		found, err := routeTo(server)
+		if err != nil {
+			found = former.routes[server]
+		}
+		t.routes[server] = found
+	}
+	if network := t.routes[server].network; !slices.Contains(t.networks[vip.Name], network) {
+		t.networks[vip.Name] = append(t.networks[vip.Name], network)
+	}
+}
+
+// HasSameRoutes reports whether two tables give the same interfaces to servers, source addresses and MSS.
+func (t *Table) HasSameRoutes(other *Table) bool {
+	return maps.Equal(t.routes, other.routes)
+}
+
+// InterfaceTo returns the index of the interface that leads to a server, or 0 if none is known.
+func (t *Table) InterfaceTo(server netip.Addr) int { return t.routes[server].index }
+
+// links returns the host's interfaces. If they change while the kernel lists them, it tries again.
+func links() ([]netlink.Link, error) {
+	all, err := netlink.LinkList()
+	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries <= 10; tries++ {
+		all, err = netlink.LinkList()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list interfaces: %w", err)
+	}
+	return all, nil
+}
+
+// routeTo asks the kernel for the route to a server.
+func routeTo(server netip.Addr) (r route, err error) {
+	routes, err := netlink.RouteGet(server.AsSlice())
+	if err != nil {
+		return r, err
+	}
+	if len(routes) == 0 {
+		return r, errors.New("no route")
+	}
+	r.index = routes[0].LinkIndex
+	link, err := netlink.LinkByIndex(r.index)
+	if err != nil {
+		return r, err
+	}
+	r.device = link.Attrs().Name
+	if link.Attrs().Flags&net.FlagLoopback == 0 {
+		r.mtu = lowerLimit(link.Attrs().MTU, ownMTU(routes[0], server))
+	}
+	if hasRouter := len(routes[0].Gw) > 0 || routes[0].Via != nil; hasRouter {
+		own, _ := netip.AddrFromSlice(routes[0].Src)
+		r.address = own.Unmap()
+		return r, nil
+	}
+	addrs, err := netlink.AddrList(link, netlink.FAMILY_ALL)
+	for _, a := range addrs {
+		if network := prefixOf(a.IPNet); network.Contains(server) {
+			r.network, r.address = network, network.Addr()
+			break
+		}
+	}
+	return r, err
+}
+
+// Source returns the source address of packets from the data plane to a server, for `source: vip`. It is the first of these
+// that exists in the server's IP version, or invalid:
+//
+//  1. a virtual IP in the server's subnet;
+//  2. for a server behind a router, a virtual IP on the interface that leads there;
+//  3. without a cluster, the gateway's own address, because the server may have no route to a virtual IP;
+//  4. any virtual IP, because it moves with a takeover;
+//  5. the gateway's own address.
+//
+// With spread, it is the address of the first shard.
+func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
+	if vip.Spread {
+		return cmp.Or(vip.SourcesLike(server)...)
+	}
+	toServer := t.routes[server]
+	var onTheWay, anyVirtual netip.Addr
+	for _, virtual := range vip.Addresses {
+		switch {
+		case virtual.Address.Is4() != server.Is4():
+			continue
+		case toServer.network.Contains(virtual.Address):
+			return virtual.Address
+		case !toServer.network.IsValid() && virtual.Interface == toServer.device:
+			onTheWay = cmp.Or(onTheWay, virtual.Address)
+		}
+		anyVirtual = cmp.Or(anyVirtual, virtual.Address)
+	}
+	if t.clustered {
+		return cmp.Or(onTheWay, anyVirtual, toServer.address)
+	}
+	return cmp.Or(onTheWay, toServer.address, anyVirtual)
+}
+
+// MSS returns the largest segment, in bytes, that fits the route to a server. It returns 0 if the server is on this host, or
+// has no route.
+func (t *Table) MSS(server netip.Addr) uint16 {
+	return uint16(max(0, min(t.routes[server].mtu, math.MaxUint16)-headersFor(server)))
+}
+
+// WhyUnreachable returns why this host cannot send to a client that waits for a reply, with the remedy. It returns ""
+// if it knows no reason. A silent client in the host's own network is no problem of the gateway.
+func WhyUnreachable(client netip.Addr) string {
+	hop := announce.NextHop(client, "")
+	if hop.IP == nil {
+		return fmt.Sprintf("this host has no route to the client %s, which waits for a reply: ip route add default via ROUTER", client)
+	}
+	isRouter := !hop.IP.Equal(client.AsSlice())
+	if isRouter && hop.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0 {
+		return fmt.Sprintf("router %s does not reply, so the client %s waits for a reply: start the router, or correct the route",
+			hop.IP, client)
+	}
+	return ""
+}

@@ -1,0 +1,85 @@
+package inventory
+
+import (
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/streams/join"
+	"sttcp/proxy/types/conn"
+)
+
+// Joins is the part of join.Joiner that surveys and the status read.
+type Joins interface {
+	Report(conn.ID) (join.Report, bool)
+	Counters(service uint16) (join.Counters, bool)
+}
+
+// JoinReport is what is known about the joins of a connection.
+type JoinReport struct {
+	join.Report
+	HasSession bool // its service has one
+	IsFollowed bool // otherwise Report is empty
+}
+
+// Report returns what is known about the joins of a service's connection.
+func (source Source) Report(s *state.Service, id conn.ID) JoinReport {
+	r := JoinReport{HasSession: s.Config.HasSession()}
+	if r.HasSession {
+		r.Report, r.IsFollowed = source.Joins.Report(id)
+	}
+	return r
+}
+
+// NoSession is the reason why a connection of a service without a session cannot join.
+const NoSession = "its service has no session settings, so the client must reconnect to get another server"
+
+// WhyCannotJoin returns why no server can join the connection now, or "" if nothing is known against that.
+func (r JoinReport) WhyCannotJoin() string {
+	switch {
+	case !r.HasSession:
+		return NoSession
+	case !r.IsFollowed:
+		return "the gateway does not follow its stream"
+	case r.Obstacle != "":
+		return string(r.Obstacle)
+	case r.Stage == join.CannotJoin && r.Failure != "":
+		return join.Reasons[r.Failure]
+	case r.Stage == join.CannotJoin:
+		return "no server is left that may get its session"
+	}
+	return ""
+}
+
+// WhyNotJoined returns why a connection that lacks a leg has not got it yet.
+func (r JoinReport) WhyNotJoined() string {
+	switch why := r.WhyCannotJoin(); {
+	case why != "":
+		return why
+	case r.Stage == join.NoServer:
+		return "no other server is up"
+	case r.Stage == join.NeedsNothing:
+		return "no server is available to join it"
+	case r.Position != session.AtBoundary:
+		return r.WhyUnsettled()
+	case r.Failure != "":
+		return join.Reasons[r.Failure]
+	}
+	return "its join is not complete"
+}
+
+// WhyUnsettled returns why a connection does not rest at a boundary.
+func (r JoinReport) WhyUnsettled() string {
+	switch {
+	case !r.IsFollowed:
+		return "it is busy, and the gateway does not follow its stream"
+	case r.Position == session.NeedsClient:
+		return "it is within a request, a login or a transaction"
+	case r.Position == session.AwaitsResponse:
+		return "it waits for a response"
+	}
+	return "it has not come to rest"
+}
+
+// IsUnderWay reports whether the connection needs a leg, and may get it without an operator.
+func (r JoinReport) IsUnderWay() bool {
+	return r.Stage == join.Waiting || r.Stage == join.Connecting || r.Stage == join.InReplay || r.Stage == join.Replayed
+}

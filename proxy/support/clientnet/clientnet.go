@@ -1,0 +1,57 @@
+// Package clientnet decides which clients to evict when a shared resource runs out, so that a flood from one address hurts only
+// that address. It also records which resources are full.
+package clientnet
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+)
+
+// ID is what limits regard as one client: an IPv4 address, or an IPv6 /64, because one host can use all of its addresses.
+type ID struct{ netip.Prefix }
+
+// Of returns the origin of a client's address.
+func Of(address netip.Addr) ID {
+	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
+	return ID{prefix}
+}
+
+// String returns an IPv4 address or an IPv6 prefix. It is empty for the zero value.
+func (id ID) String() string {
+	switch {
+	case !id.IsValid():
+		return ""
+	case id.IsSingleIP():
+		return id.Addr().String()
+	}
+	return id.Prefix.String()
+}
+
+// ReserveRatio is the number of units that an origin may hold for each unit that it leaves free.
+const ReserveRatio = 32
+
+// MayTake reports whether an origin that holds some units of a resource may take another one of the free units. The more an
+// origin holds, the more it must leave to others (dynamic thresholds; Choudhury and Hahne, 1998). So the heaviest origin is
+// refused first, nothing has to be taken back, and a proxy from which all clients come can still use 97 %.
+func MayTake(held, free int) bool { return free > held/ReserveRatio }
+
+// Ranked is an item in the result of HeaviestFirst.
+type Ranked[Item any] struct {
+	Item Item
+	Left int // the weight of this item and of its owner's later items
+}
+
+// HeaviestFirst sorts items into the order of eviction. The next item is always the heaviest item of the owner with the
+// largest remaining total. So a flood displaces only its own items.
+func HeaviestFirst[Item any, Owner comparable](items []Item, ownerOf func(Item) Owner, weightOf func(Item) int) []Ranked[Item] {
+	ranked := make([]Ranked[Item], 0, len(items))
+	sums := map[Owner]int{}
+	for _, item := range slices.SortedFunc(slices.Values(items), func(a, b Item) int { return cmp.Compare(weightOf(a), weightOf(b)) }) {
+		owner := ownerOf(item)
+		sums[owner] += weightOf(item)
+		ranked = append(ranked, Ranked[Item]{item, sums[owner]})
+	}
+	slices.SortFunc(ranked, func(a, b Ranked[Item]) int { return cmp.Compare(b.Left, a.Left) })
+	return ranked
+}

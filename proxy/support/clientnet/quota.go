@@ -1,0 +1,36 @@
+package clientnet
+
+// Quota shares something that cannot be taken back, such as the lines of a log. An origin gets another unit only while it has
+// fewer units than are left. So one origin can take at most half, and the heaviest origin is the first to be refused.
+type Quota struct {
+	Size int // units for all origins together
+
+	total    int
+	heaviest ID
+	taken    map[ID]int
+}
+
+// Take gives an origin one unit, and reports whether that was possible.
+func (q *Quota) Take(id ID) bool {
+	if q.taken[id] >= q.Size-q.total {
+		return false
+	}
+	if q.taken == nil {
+		q.taken = map[ID]int{}
+	}
+	q.taken[id]++
+	q.total++
+	if q.taken[id] > q.taken[q.heaviest] {
+		q.heaviest = id
+	}
+	return true
+}
+
+// Heaviest returns the origin that has taken most.
+func (q *Quota) Heaviest() ID { return q.heaviest }
+
+// IsUnused reports whether no unit was taken since the last Reset.
+func (q *Quota) IsUnused() bool { return q.total == 0 }
+
+// Reset makes all units available again.
+func (q *Quota) Reset() { *q = Quota{Size: q.Size} }

@@ -1,0 +1,159 @@
+package clientnet
+
+import (
+	"cmp"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// ShownFor is how long the status shows a shortage after its last occurrence.
+	ShownFor = 10 * time.Second
+	// LoggedEvery is the minimum time between two warnings about the same shortage.
+	LoggedEvery = time.Minute
+)
+
+// Resource is something that all clients share. docs/SECURITY.md has each resource's bound, and says who gives way.
+type Resource struct {
+	Name    string // for programs
+	Problem string // what happens while the resource is full; a constant phrase for the log
+	Remedy  string // names the key to raise, if there is such a key
+}
+
+// The resources without which the gateway cannot accept a client.
+var (
+	Table = Resource{
+		"table", "the connection table is full, so the addresses that hold most get no new connections",
+		"raise node.max_connections, or set idle_timeout",
+	}
+	Ports = Resource{
+		"ports", "the ports towards the servers are used up, so the addresses that hold most get no new connections",
+		"add source_addresses to the virtual IP, each for 30,720 connections, or set idle_timeout",
+	}
+	Worker = Resource{
+		"worker", "the worker is full, so the addresses that hold most get no new connections",
+		"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)",
+	}
+)
+
+// The resources whose shortage costs the heaviest origin speed, protection or lines in the log.
+var (
+	Store = Resource{
+		"store", "the store of responses is full, so the heaviest client's responses slow down",
+		"raise node.max_connections, or set maxconn_per_client",
+	}
+	Events = Resource{
+		"events", "the ring buffer of events is full, so the heaviest client loses protection and log lines",
+		"give the daemon more processor time, or set maxconn_per_client",
+	}
+	Copies = Resource{
+		"copies", "the memory for comparing responses is full, so the heaviest client may lose protection",
+		"set maxconn_per_client",
+	}
+	ConnectionLog = Resource{
+		"connection_log", "too many connections end in a second, so the log omits some of the heaviest client",
+		"set log.connections to abnormal or off",
+	}
+	Log = Resource{
+		"log", "the log's reader is too slow, so the log omits lines, first those of the heaviest client",
+		"check the reader, or log less with log.requests and log.connections",
+	}
+)
+
+// The further resources of the worker.
+var (
+	Handshakes = Resource{
+		"handshakes", "the worker has too many unfinished handshakes and logins, and resets those of the address that has most",
+		"raise node.worker.max_handshakes, unless it is an attack",
+	}
+	WorkerMemory = Resource{
+		"worker_memory", "the worker lacks memory, and resets clients", "raise node.worker.max_memory, unless it is an attack",
+	}
+	PassivePorts = Resource{
+		"passive_ports", "an FTP client has found no free passive port",
+		"widen the servers' range of passive ports, and give each FTP service its own range",
+	}
+)
+
+// OfWorker lists the resources of which a worker may report a shortage.
+var OfWorker = []Resource{Worker, Handshakes, WorkerMemory, PassivePorts}
+
+// Sessions is the memory for what the gateway replays on another server.
+var Sessions = Resource{
+	"sessions", "the memory for sessions is full, so connections of the address that holds most cannot move to another server",
+	"raise node.session_memory",
+}
+
+// RefusesClients reports whether some clients are not served while the resource with a name is full.
+func RefusesClients(resource string) bool {
+	return slices.Contains([]string{Table.Name, Ports.Name, Worker.Name}, resource)
+}
+
+// Shortage says that a resource is full, or was full recently.
+type Shortage struct {
+	Resource
+	Heaviest ID // the origin that holds most of the resource; the zero value if that is unknown
+}
+
+// Shortages collects shortages for the status, and warns of them in the log. Its methods may be called concurrently.
+type Shortages struct {
+	log *slog.Logger
+
+	mu     sync.Mutex
+	byName map[string]notedShortage
+}
+
+type notedShortage struct {
+	Shortage
+	notedAt, loggedAt time.Time
+}
+
+func (n notedShortage) isRecent() bool { return time.Since(n.notedAt) < ShownFor }
+
+// NewShortages returns an empty collection.
+func NewShortages(log *slog.Logger) *Shortages {
+	return &Shortages{log: log, byName: map[string]notedShortage{}}
+}
+
+// Note records that a resource is full now. A caller that does not know the heaviest origin passes the zero value. A nil
+// collection records nothing.
+func (s *Shortages) Note(resource Resource, heaviest ID) {
+	if s != nil && s.record(Shortage{resource, heaviest}) {
+		s.log.Warn(resource.Problem, "resource", resource.Name, "client", cmp.Or(heaviest.String(), "-"), "remedy", resource.Remedy)
+	}
+}
+
+func (s *Shortages) record(shortage Shortage) (isWarningDue bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	noted := s.byName[shortage.Name]
+	if noted.isRecent() {
+		shortage.Heaviest = cmp.Or(shortage.Heaviest, noted.Heaviest)
+	}
+	noted.Shortage = shortage
+	noted.notedAt = time.Now()
+	isWarningDue = time.Since(noted.loggedAt) >= LoggedEvery
+	if isWarningDue {
+		noted.loggedAt = noted.notedAt
+	}
+	s.byName[shortage.Name] = noted
+	return isWarningDue
+}
+
+// Recent returns the shortages of the last ShownFor, sorted by name.
+func (s *Shortages) Recent() (recent []Shortage) {
+	if s == nil {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, noted := range s.byName {
+		if noted.isRecent() {
+			recent = append(recent, noted.Shortage)
+		}
+	}
+	slices.SortFunc(recent, func(a, b Shortage) int { return cmp.Compare(a.Name, b.Name) })
+	return recent
+}

@@ -1,0 +1,132 @@
+package ftpproxy
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// dataTimeout limits the wait for a client's data connection and its handshake.
+	dataTimeout = time.Minute
+	// stallTimeout ends a transfer in which the client makes no progress. It is just below the common servers' own limit of five
+	// minutes, at which they would end the whole session.
+	stallTimeout = 290 * time.Second
+	// orphanTimeout replaces it when the control connection has ended, because the client's next attempt may wait for vsftpd's lock.
+	orphanTimeout = 10 * time.Second
+
+	bufferSize = 256 << 10
+)
+
+var buffers = sync.Pool{New: func() any { return new([bufferSize]byte) }}
+
+// dataConn is a data connection to a client or a server. It ends by a RST unless finish is called, so that nobody takes a part of a
+// file for the whole.
+type dataConn struct {
+	io.ReadWriter // the plaintext
+	socket        *net.TCPConn
+	tls           *tls.Conn // nil: not encrypted
+	sawFIN        bool      // with tls: the peer has ended its stream without close_notify
+	isOrphan      atomic.Bool
+	detach        func() bool
+}
+
+// newDataConn returns a connection that the end of ctx resets.
+func newDataConn(ctx context.Context, socket *net.TCPConn) *dataConn {
+	_ = socket.SetLinger(0) // it fails only if the socket is closed
+	d := &dataConn{ReadWriter: socket, socket: socket}
+	d.detach = context.AfterFunc(ctx, d.interrupt)
+	return d
+}
+
+// encrypt begins TLS with the first read or write. side is tls.Client or tls.Server.
+func (d *dataConn) encrypt(side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) {
+	d.tls = side(transport{d.socket, &d.sawFIN}, config)
+	d.ReadWriter = d.tls
+}
+
+// transport is the socket under crypto/tls.
+type transport struct {
+	net.Conn
+	sawFIN *bool
+}
+
+func (t transport) Read(buffer []byte) (int, error) {
+	n, err := t.Conn.Read(buffer)
+	*t.sawFIN = errors.Is(err, io.EOF)
+	return n, err
+}
+
+// SetWriteDeadline does nothing, because crypto/tls would give a slow reader only five seconds to make room for close_notify.
+func (transport) SetWriteDeadline(time.Time) error { return nil }
+
+// hasResumed reports whether the connection, which may be nil, has resumed the TLS session of its control connection.
+func (d *dataConn) hasResumed() bool {
+	return d != nil && d.tls != nil && d.tls.ConnectionState().DidResume
+}
+
+// allowStall begins the stallTimeout or the orphanTimeout anew.
+func (d *dataConn) allowStall() {
+	_ = d.socket.SetDeadline(time.Now().Add(stallTimeout)) // it fails only if the socket is closed
+	if d.isOrphan.Load() {
+		d.noteOrphaned()
+	}
+}
+
+// noteOrphaned notes that the client's control connection has ended. Any goroutine may call it.
+func (d *dataConn) noteOrphaned() {
+	d.isOrphan.Store(true)
+	_ = d.socket.SetDeadline(time.Now().Add(orphanTimeout))
+}
+
+// interrupt resets the connection. Any goroutine may call it.
+func (d *dataConn) interrupt() { _ = d.socket.Close() }
+
+// reset resets the connection, which may be nil, unless it is finished.
+func (d *dataConn) reset() {
+	if d != nil {
+		d.detach()
+		d.interrupt()
+	}
+}
+
+// closeWrite ends the gateway's stream in order.
+func (d *dataConn) closeWrite(withCloseNotify bool) (err error) {
+	if d.tls != nil {
+		err = d.tls.Handshake() // an empty file has not caused it
+		if err == nil && withCloseNotify {
+			err = d.tls.CloseWrite()
+		}
+	}
+	if err == nil {
+		_ = d.socket.CloseWrite() // the peer may have closed after close_notify
+	}
+	return err
+}
+
+// finish closes the connection in order. The kernel delivers what remains.
+func (d *dataConn) finish() {
+	_ = d.closeWrite(true) // the peer may have closed already
+	_ = d.socket.SetLinger(-1)
+	d.reset()
+}
+
+// hasUnacknowledged reports whether the connection is open, and the peer has yet to acknowledge some bytes.
+func (d *dataConn) hasUnacknowledged() (has bool) {
+	raw, err := d.socket.SyscallConn()
+	if err != nil {
+		return false
+	}
+	_ = raw.Control(func(fd uintptr) { // it fails only if the socket is closed
+		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+		has = err == nil && info.State != unix.BPF_TCP_CLOSE && info.Unacked+info.Notsent_bytes > 0
+	})
+	return has
+}

@@ -1,0 +1,83 @@
+package ftpproxy
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/termination/ftpproxy/wire"
+	"sttcp/proxy/types/conn"
+)
+
+// This file finds a server that hangs. Its kernel still passes the default health check, and its silence alone proves nothing: it
+// may list a huge directory, or wait for a file's lock. So after half of lag.limit in silence, the gateway opens a new connection.
+// The server hangs if it sends no greeting within the other half, although another server does.
+
+// probe is one attempt to get a server's greeting. All sessions share it.
+type probe struct {
+	began time.Time
+	done  chan struct{} // closed when the fields below are set
+
+	hasGreeted bool
+	isSilent   bool // the server's kernel has accepted the connection, but nothing has followed
+}
+
+// await notes that the session waits for the server until the returned function is called.
+func (l *leg) await() (end func()) {
+	l.waits.Add(1)
+	l.silence.Reset(l.service.LagLimit() / 2)
+	return func() {
+		l.waits.Add(1)
+		l.silence.Stop()
+	}
+}
+
+// examineSilence gives the leg up if its server hangs. Otherwise it lets the wait go on.
+func (l *leg) examineSilence() {
+	defer panics.Contain(l.drop)
+	wait := l.waits.Load()
+	if hasEnded := wait%2 == 0; hasEnded {
+		return
+	}
+	others := withFirst(l.server.ID, l.serversUp())[1:]
+	greets := func(server uint16) bool { return l.probe(l.caller, server).hasGreeted }
+	hangs := len(others) > 0 && l.probe(l.caller, l.server.ID).isSilent && slices.ContainsFunc(others, greets)
+	switch {
+	case l.waits.Load() != wait:
+	case hangs:
+		l.warn("an FTP server hangs, and a session goes on without it")
+		l.giveUp()
+	default:
+		l.silence.Reset(l.service.LagLimit() / 2)
+	}
+}
+
+// probe returns a recent probe of a server when that is done.
+func (h *Handler) probe(caller conn.Caller, server uint16) *probe {
+	h.probesMu.Lock()
+	p := h.probes[server]
+	if p != nil && time.Since(p.began) < h.service.LagLimit() {
+		h.probesMu.Unlock()
+		<-p.done
+		return p
+	}
+	p = &probe{began: time.Now(), done: make(chan struct{})}
+	h.probes[server] = p
+	h.probesMu.Unlock()
+
+	defer close(p.done)
+	ctx, cancel := context.WithTimeout(context.Background(), h.service.LagLimit()/2)
+	defer cancel()
+	l := h.newLeg(ctx, caller, server)
+	greeting := l.connect()
+	if greeting == gatewayFull { // another caller may find room
+		h.probesMu.Lock()
+		defer h.probesMu.Unlock()
+		delete(h.probes, server)
+		return p
+	}
+	p.hasGreeted = greeting != wire.Lost
+	p.isSilent = !p.hasGreeted && l.control != nil && ctx.Err() != nil
+	return p
+}

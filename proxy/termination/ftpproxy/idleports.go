@@ -1,0 +1,82 @@
+package ftpproxy
+
+import (
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"sttcp/proxy/support/clientnet"
+)
+
+// idlePorts has the passive ports of the sessions that wait for their next command or data connection. The servers usually see only
+// the gateway's address, so they cannot keep one client from holding all ports. Its methods may be called concurrently.
+type idlePorts struct {
+	mu  sync.Mutex
+	all map[*idlePort]bool
+}
+
+// idlePort is a passive port that no transfer uses yet.
+type idlePort struct {
+	holder   clientnet.ID
+	since    time.Time
+	listener net.Listener
+	legs     []*leg // a server keeps its port until the leg ends
+}
+
+// offer lets reclaim take a port, until withdraw is called.
+func (p *idlePorts) offer(port *idlePort) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.all == nil {
+		p.all = map[*idlePort]bool{}
+	}
+	p.all[port] = true
+}
+
+// withdraw ends an offer, and reports whether the session still has its port.
+func (p *idlePorts) withdraw(port *idlePort) (isKept bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	isKept = p.all[port]
+	delete(p.all, port)
+	return isKept
+}
+
+// reclaim frees the oldest ports of the origin that holds most, until that origin and the needy origin could hold equally many.
+// A single port would not do, because vsftpd tries only a few random ports.
+func (p *idlePorts) reclaim(needy clientnet.ID) (heaviest clientnet.ID, hasFreed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	held := map[clientnet.ID][]*idlePort{}
+	for _, port := range slices.SortedFunc(maps.Keys(p.all), func(a, b *idlePort) int { return a.since.Compare(b.since) }) {
+		held[port.holder] = append(held[port.holder], port)
+		if len(held[port.holder]) > len(held[heaviest]) {
+			heaviest = port.holder
+		}
+	}
+	surplus := (len(held[heaviest]) - len(held[needy])) / 2
+	for _, port := range held[heaviest][:surplus] {
+		delete(p.all, port)
+		_ = port.listener.Close()
+		for _, l := range port.legs {
+			l.drop() // the session's next command opens a new leg
+		}
+	}
+	return heaviest, surplus > 0
+}
+
+// offerIdlePort lets other clients take the session's passive port, if it has one, until the returned function is called.
+func (s *session) offerIdlePort() (withdraw func()) {
+	if s.listener == nil {
+		return func() {}
+	}
+	port := &idlePort{clientnet.Of(s.caller.From.Addr()), time.Now(), s.listener, slices.Collect(maps.Values(s.legs))}
+	s.idlePorts.offer(port)
+	return func() {
+		if !s.idlePorts.withdraw(port) {
+			s.closeDataPort()
+		}
+	}
+}

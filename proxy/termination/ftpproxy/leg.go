@@ -1,0 +1,256 @@
+package ftpproxy
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/ftpproxy/wire"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// errGivenUp is the cause of a leg's end if its server is down or hangs, so that a new leg would be of no use.
+var errGivenUp = errors.New("the gateway has given the server up")
+
+// gatewayFull stands for the greeting of a server to which the gateway cannot connect, see termination.ErrNoRoom.
+const gatewayFull wire.Reply = "421 The gateway has too many connections."
+
+// leg is a session's control connection to one server. One goroutine at a time may use it, but any goroutine may drop it.
+type leg struct {
+	*Handler
+	caller conn.Caller
+	server catalog.Server
+	ctx    context.Context // its end closes the leg's sockets
+	cancel context.CancelCauseFunc
+
+	control      *control[wire.Reply] // nil until the leg is connected
+	tls          *tls.Config          // nil: plaintext
+	repliedAt    time.Time
+	closingReply wire.Reply // why the server has ended or refused the session
+	owesReply    bool       // the last reply was preliminary
+
+	applied    journal
+	directory  string
+	hasRestart bool           // the server may apply a REST to the next transfer
+	passive    netip.AddrPort // where the server waits for a data connection
+	data       *dataConn      // for the next or the current transfer, or nil
+
+	silence *time.Timer   // runs while the session waits for the server
+	waits   atomic.Uint64 // counts the beginnings and ends of these waits
+}
+
+func (h *Handler) newLeg(ctx context.Context, caller conn.Caller, server uint16) *leg {
+	l := &leg{Handler: h, caller: caller, server: catalog.Server{ID: server}}
+	l.ctx, l.cancel = context.WithCancelCause(ctx)
+	l.silence = time.NewTimer(time.Hour)
+	l.silence.Stop()
+	servers, _ := h.service.Servers()
+	if i := slices.IndexFunc(servers, func(each catalog.Server) bool { return each.ID == server }); i >= 0 {
+		l.server = servers[i]
+	}
+	return l
+}
+
+// isOpen reports whether the leg, which may be nil, is connected.
+func (l *leg) isOpen() bool { return l != nil && l.control != nil && l.ctx.Err() == nil }
+
+// drop closes the leg, which may be nil.
+func (l *leg) drop() {
+	if l != nil {
+		l.cancel(nil)
+	}
+}
+
+func (l *leg) giveUp() { l.cancel(errGivenUp) }
+
+func (l *leg) isGivenUp() bool { return errors.Is(context.Cause(l.ctx), errGivenUp) }
+
+// wasClosedByServer reports whether a new leg may work where this leg has ended, as after an idle timeout or a restart.
+func (l *leg) wasClosedByServer() bool { return l.ctx.Err() != nil && !l.isGivenUp() }
+
+// watch gives the leg up when its server has failed, which ends all waiting for that server.
+func (l *leg) watch() {
+	for l.ctx.Err() == nil {
+		_, changed := l.service.Servers()
+		state := l.service.StateOf(l.server.ID)
+		if state == conn.ServerOut || state == conn.ServerDown && len(l.serversUp()) > 0 {
+			l.giveUp()
+		}
+		select {
+		case <-changed:
+		case <-l.silence.C:
+			go l.examineSilence()
+		case <-l.ctx.Done():
+		}
+	}
+}
+
+// connect returns the server's greeting. Unless that is positive, it drops the leg.
+func (l *leg) connect() wire.Reply {
+	socket, err := l.service.DialPort(l.ctx, l.caller, l.server.ID, 0)
+	if err != nil {
+		l.drop()
+		if errors.Is(err, termination.ErrNoRoom) {
+			l.closingReply = gatewayFull
+			return gatewayFull
+		}
+		if hasQueued := l.server.MaxConn > 0 && l.isGivenUp(); hasQueued && l.service.StateOf(l.server.ID) == conn.ServerUp {
+			return "421 The server has too many connections."
+		}
+		return wire.Lost
+	}
+	context.AfterFunc(l.ctx, func() { _ = socket.Close() })
+	l.control = newControl(socket, (*wire.Reader).Reply)
+	if isImplicit := l.isImplicit && l.encryptsForServers() && l.server.Port != explicitPort; isImplicit && !l.startTLS() {
+		return wire.Lost
+	}
+	greeting := l.finalReply()
+	if !greeting.IsPositive() {
+		l.drop()
+	}
+	if greeting == wire.Lost {
+		return l.closingReply
+	}
+	return greeting
+}
+
+// catchUp connects if necessary, and sends the commands of the session's journal that the server lacks. It returns a positive
+// reply, or else drops the leg and returns what has gone wrong.
+func (l *leg) catchUp(wanted journal) wire.Reply {
+	if l.control == nil {
+		if greeting := l.connect(); !greeting.IsPositive() {
+			return greeting
+		}
+	}
+	for _, c := range wanted {
+		if slices.Contains(l.applied, c) {
+			continue
+		}
+		if reply := l.apply(c); !reply.IsPositive() {
+			return l.noteRefusal(c, reply)
+		}
+	}
+	if l.hasRestart {
+		if !l.askFinal("REST 0").IsPositive() {
+			l.drop()
+			return wire.Lost
+		}
+		l.hasRestart = false
+	}
+	return accepted
+}
+
+// noteRefusal drops a leg whose server has not accepted a command of the journal.
+func (l *leg) noteRefusal(c wire.Command, reply wire.Reply) wire.Reply {
+	l.drop()
+	if reply != wire.Lost {
+		l.warn("an FTP server refuses a session that another server has accepted", "command", c.Verb, "code", string(reply[:3]))
+	} else if c.Kind() == wire.Login {
+		return l.closingReply // a limit on a user's sessions
+	}
+	return reply
+}
+
+// apply sends a command of the journal, and begins TLS after AUTH.
+func (l *leg) apply(c wire.Command) wire.Reply {
+	reply := l.askFinal(c.String())
+	if !reply.IsPositive() {
+		return reply
+	}
+	if c == authTLS && !l.startTLS() {
+		return wire.Lost
+	}
+	l.applied.keep(c)
+	return reply
+}
+
+// enter changes to the session's working directory, unless the leg is there.
+func (l *leg) enter(directory string) wire.Reply {
+	if l.directory == directory {
+		return accepted
+	}
+	reply := l.askFinal("CWD " + directory)
+	if reply.IsPositive() {
+		l.directory = directory
+	}
+	return reply
+}
+
+// locate sets l.directory to the argument of CWD that leads to the server's working directory, or to "" if there is none. Of
+// several spellings, the right spelling is the one after which PWD gives the same path again.
+func (l *leg) locate() {
+	l.directory = ""
+	spellings := l.askFinal("PWD").Directories()
+	leadsBack := func(spelling string) bool {
+		fits := len("CWD "+spelling+"\r\n") <= wire.LongestCommand
+		return fits && l.askFinal("CWD "+spelling).IsPositive() && slices.Equal(l.askFinal("PWD").Directories(), spellings)
+	}
+	for _, spelling := range spellings {
+		if len(spellings) == 1 || leadsBack(spelling) {
+			l.directory = spelling
+			return
+		}
+	}
+}
+
+// send sends a command, unless the leg has ended.
+func (l *leg) send(line string) {
+	if l.isOpen() {
+		l.hasRestart = l.hasRestart || strings.HasPrefix(line, "REST ")
+		l.control.send(line)
+	}
+}
+
+// ask sends a command, and returns its first reply.
+func (l *leg) ask(line string) wire.Reply {
+	l.send(line)
+	return l.reply()
+}
+
+// askFinal sends a command, and returns its final reply.
+func (l *leg) askFinal(line string) wire.Reply {
+	l.send(line)
+	return l.finalReply()
+}
+
+func (l *leg) finalReply() wire.Reply {
+	for {
+		if reply := l.reply(); reply.Class() != wire.Preliminary {
+			return reply
+		}
+	}
+}
+
+// reply returns the next reply. A server that announces its close counts as lost.
+func (l *leg) reply() wire.Reply {
+	if !l.isOpen() {
+		return wire.Lost
+	}
+	defer l.await()()
+	reply, err := l.control.receive()
+	if err != nil || reply.AnnouncesClose() {
+		l.closingReply = reply
+		l.drop()
+		return wire.Lost
+	}
+	l.repliedAt = time.Now()
+	l.owesReply = reply.Class() == wire.Preliminary
+	return reply
+}
+
+// warnEvery is the minimum time between two warnings of a service, because clients can repeat their causes at will.
+const warnEvery = 10 * time.Second
+
+func (l *leg) warn(message string, attributes ...any) {
+	now := time.Now()
+	if last := l.warnedAt.Load(); (last == nil || now.Sub(*last) > warnEvery) && l.warnedAt.CompareAndSwap(last, &now) {
+		l.service.Log().With("server", l.server.Name, "client", l.caller.From).Warn(message, attributes...)
+	}
+}

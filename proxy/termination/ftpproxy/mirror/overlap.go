@@ -1,0 +1,131 @@
+package mirror
+
+import (
+	"slices"
+
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+// This file checks afterwards what the locks have not ensured: that overlapping writes of one name, or a broken upload, have left
+// the same files at all servers.
+
+const unreadable = "a write may have left different files, and its user may not read them"
+
+// renameStamp names the stamp that changes when a file of some base name is renamed during an upload. No name contains a slash.
+func renameStamp(base string) string { return "renamed/" + base }
+
+// announceRename tells the uploads in flight that a rename may have taken their file away.
+func (e *execution) announceRename() {
+	if e.is("RNTO") && e.meetsUpload() {
+		_, source := wire.Elements(e.Directory, e.Prefix.Argument)
+		e.do(Step{Action: Touch, Text: renameStamp(source)})
+	}
+}
+
+// watch remembers some stamps for wasTouched.
+func (e *execution) watch(stamps ...string) {
+	e.stamps = map[string]uint64{}
+	for _, name := range stamps {
+		e.stamps[name] = e.do(Step{Action: Stamp, Text: name}).Stamp
+	}
+}
+
+func (e *execution) wasTouched(stamp string) bool {
+	return e.do(Step{Action: Stamp, Text: stamp}).Stamp != e.stamps[stamp]
+}
+
+// overlaps returns the base names that another write may have changed at the same time. Call it when the servers have replied.
+// Only the last of several overlapping writes sees the final files, so a write that has contested a name tells the others.
+func (e *execution) overlaps() (bases []string) {
+	for _, name := range e.contested {
+		e.do(Step{Action: Touch, Text: name})
+	}
+	for _, name := range e.bases {
+		if slices.Contains(e.contested, name) || e.wasTouched(name) {
+			bases = append(bases, name)
+		}
+	}
+	return bases
+}
+
+// compareChange compares the files that a write other than an upload has changed, if they have one of some base names.
+func (e *execution) compareChange(bases []string) {
+	if keepsContents := e.isOfEmptyFolder() || e.setsTime() || e.setsMode(); keepsContents {
+		return
+	}
+	paths := e.paths()
+	if e.mayStopHalfway() { // it may have changed a whole folder, and SIZE cannot tell a folder from a missing file
+		if hasOverlapped := len(bases)+len(e.contested) > 0; hasOverlapped && !e.compareFile(paths[len(paths)-1], true).IsPositive() {
+			e.doubt("a copy or a recursive command has overlapped with another write")
+		}
+		return
+	}
+	for _, file := range union(nil, paths...) {
+		if _, base := wire.Elements(e.Directory, file); !slices.Contains(bases, base) {
+			continue
+		}
+		if size := e.compareFile(file, true); !size.IsPositive() && !size.IsNoSuchFile() {
+			e.doubt(unreadable)
+		}
+	}
+}
+
+// compareUpload compares the file of an upload that has failed, has overlapped, or may have been renamed. sent is the outcome of
+// its Transfer.
+func (e *execution) compareUpload(sent Outcome, reply wire.Reply) {
+	mayHaveOverlapped := len(e.overlaps()) > 0
+	mayHaveMoved := func() bool { return mayHaveOverlapped || e.wasTouched(renameStamp(e.bases[0])) }
+	if isCertain := reply.IsPositive() && !mayHaveMoved(); isCertain || reply == wire.Lost || len(e.servers) == 1 {
+		return
+	}
+	// The client may be repeating the upload in another session, and a file that is growing has another length at each server.
+	if lacksPath := sent.HasFailed; lacksPath && !e.regainPath() {
+		e.doubt("an upload was killed while another session was writing its file")
+		return
+	}
+	size := e.compareFile(e.Command.Argument, mayHaveOverlapped || e.overwrites && reply.IsNegative())
+	switch {
+	case size.IsPositive():
+	case size.IsNoSuchFile():
+		// Some servers delete an incomplete file. And a client whose link has dropped repeats its upload, which then compares the
+		// file, and renames it.
+		wasAbandoned := sent.WasSilent && reply.IsNegative()
+		if mayHaveMoved() && !wasAbandoned {
+			e.doubt("a file was moved before its upload could be compared")
+		}
+	case reply.IsPositive() && size != wire.Lost:
+		e.doubt(unreadable)
+	default:
+		e.servers = e.servers[:1]
+	}
+}
+
+// compareFile keeps the servers that have the same file as the primary, or lack it too. It returns the primary's reply to SIZE.
+// needsDigest means that files of equal length may still differ.
+func (e *execution) compareFile(file string, needsDigest bool) (size wire.Reply) {
+	size = e.compare(Size, file)
+	if size.IsPositive() && needsDigest && !e.compare(Digest, file).IsPositive() {
+		e.doubt(unreadable)
+	}
+	return size
+}
+
+// compare keeps the servers that tell the same about a file as the primary does, and returns the primary's reply. A single server
+// is not asked.
+func (e *execution) compare(property Action, file string) wire.Reply {
+	if len(e.servers) == 1 {
+		return wire.Lost
+	}
+	all := e.atServers(property, file)
+	if leading := all.Leading(); leading.IsPositive() {
+		return e.retain(all.where(func(r wire.Reply) bool { return r == leading }))
+	}
+	return e.followPrimary(all)
+}
+
+// doubt makes the service unverified, if the write has more than one server left.
+func (e *execution) doubt(reason string) {
+	if len(e.servers) > 1 {
+		e.do(Step{Action: Doubt, Servers: e.servers[1:], Text: reason})
+	}
+}

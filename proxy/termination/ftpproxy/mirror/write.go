@@ -1,0 +1,241 @@
+package mirror
+
+import (
+	"path"
+	"time"
+
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+// The replies that the gateway gives by itself.
+const (
+	Aborted     wire.Reply = "426 The transfer was aborted."
+	Unavailable wire.Reply = "450 A server is not ready for this command; try again later."
+	TooDeep     wire.Reply = "550 The path has too many elements."
+	Dismissed   wire.Reply = "421 The server has ended the session."
+	Unconfirmed wire.Reply = "451 The server was lost; the command may or may not have been executed."
+)
+
+const (
+	// longestTurn is how long a write waits for a namesake, which may be another file, and how long silent servers prolong a turn.
+	longestTurn = time.Second
+	// noWait is the Timeout of a lock that is taken only if it is free.
+	noWait = time.Nanosecond
+	// longestSilence is how long an upload without data keeps its file from the user's other sessions. The link of its client may
+	// have dropped. But the client may as well have paused, so the upload is not ended.
+	longestSilence = 3 * time.Second
+	// Fresh is how long a server that has replied counts as ready. Afterwards its idle timeout may have ended the session.
+	Fresh = time.Second
+	// The pauses between the attempts to prepare the servers.
+	shortestPause, longestPause = 10 * time.Millisecond, 500 * time.Millisecond
+)
+
+// Write describes a command that may change files.
+type Write struct {
+	Command    wire.Command
+	Prefix     wire.Command // REST or RNFR, or the zero value
+	User       string
+	Directory  string // the absolute working directory, or "" for the directory of the login
+	IsMirrored bool   // false: the service has one leg, so there is nothing to order or compare
+	LagLimit   time.Duration
+}
+
+// execution is a Write on its way through the servers.
+type execution struct {
+	Write
+	do      func(Step) Outcome
+	servers []uint16 // those that have agreed so far, the primary first
+	// bases and folders are the result of Write.names.
+	bases, folders []string
+	// contested has the names for which the write goes on although another write of that name is in flight.
+	contested []string
+	// stamps has the stamps that the write watches, as they were before the servers got the command.
+	stamps map[string]uint64
+	// overwrites means that an upload begins inside its file, so the length does not show how far it has come.
+	overwrites bool
+}
+
+// Run executes the write by calling do for each step. It returns the client's final reply, which is wire.Lost if no server is left.
+func (w Write) Run(do func(Step) Outcome) wire.Reply {
+	e := &execution{Write: w, do: do}
+	e.bases, e.folders = w.names()
+	if w.IsMirrored && e.isTooDeep() {
+		return TooDeep
+	}
+	// An upload in flight may wait for its path, so a write that holds a path must never wait for the end of a freeze.
+	if do(Step{Action: Begin}).HasFailed || !e.lockPath() {
+		return Aborted
+	}
+	if w.isUpload() && !e.joinUploads() {
+		return Aborted
+	}
+	if reply := e.awaitTurn(); !reply.IsPositive() {
+		return reply
+	}
+	if reply := e.sendPreliminaries(); !reply.IsPositive() {
+		return reply
+	}
+	if w.isUpload() {
+		return e.upload()
+	}
+	return e.change()
+}
+
+func (e *execution) atServers(action Action, text string) Responses {
+	return e.do(Step{Action: action, Servers: e.servers, Text: text}).Responses
+}
+
+func (e *execution) ask(c wire.Command) Outcome {
+	return e.do(Step{Action: Ask, Servers: e.servers, Text: c.String(), Timeout: longestTurn})
+}
+
+// awaitTurn prepares the servers, and takes the last locks. A server gets several attempts, because a quick restart or a
+// passing lack of ports must not make it stale.
+func (e *execution) awaitTurn() wire.Reply {
+	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.IsOverload() }
+	prepared := e.do(Step{Action: Prepare})
+	for waited := prepared.Took; prepared.Responses.any(mayPass) && waited < e.LagLimit; {
+		pause := min(shortestPause+waited, longestPause)
+		if e.do(Step{Action: Pause, Timeout: pause}).HasFailed {
+			return Aborted
+		}
+		prepared = e.do(Step{Action: Prepare})
+		waited += pause + prepared.Took
+	}
+	reply := e.retainReady(prepared.Responses)
+	if !reply.IsPositive() {
+		return reply
+	}
+	waited := e.lockContents() // only now, because namesakes would otherwise wait for a slow login at the backup
+	switch locked := e.lockOrder(); {
+	case locked.HasFailed:
+		return Aborted
+	case prepared.Took+waited+locked.Took > Fresh:
+		return e.retainReady(e.atServers(Prepare, ""))
+	}
+	return reply
+}
+
+// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server is
+// overloaded, because a stranger could otherwise make that server stale by filling it with connections.
+func (e *execution) retainReady(all Responses) wire.Reply {
+	if all.Leading().IsNegative() || all.any(wire.Reply.IsOverload) {
+		return Unavailable
+	}
+	return e.retain(all.where(wire.Reply.IsPositive))
+}
+
+// retain keeps the servers that have given some responses, and returns the first reply.
+func (e *execution) retain(chosen Responses) wire.Reply {
+	e.servers = chosen.servers()
+	return chosen.Leading()
+}
+
+// followPrimary keeps the servers whose replies mean the same as the primary's reply, and returns that reply.
+func (e *execution) followPrimary(all Responses) wire.Reply {
+	leading := all.Leading()
+	switch {
+	case leading == wire.Lost:
+		return wire.Lost
+	case leading.IsNegative():
+		return e.retain(all.where(wire.Reply.IsNegative))
+	}
+	return e.retain(all.where(func(r wire.Reply) bool { return r.Class() == leading.Class() }))
+}
+
+// sendPreliminaries sends the commands that come before the write and change nothing, up to the first error. CWD is among
+// them, because another client may have replaced the directory between the moments at which the servers have entered it.
+func (e *execution) sendPreliminaries() wire.Reply {
+	reply := wire.Reply("200 Nothing to send.")
+	if e.Directory != "" && e.hasRelativePath() {
+		reply = e.followPrimary(e.atServers(Enter, ""))
+	}
+	if continuesFile := e.Command.Verb == "APPE" || e.Prefix.Verb == "REST"; continuesFile && reply.IsPositive() {
+		size := e.compare(Size, e.Command.Argument)
+		e.overwrites = e.Prefix.Verb == "REST" && size != wire.Reply("213 "+e.Prefix.Argument)
+	}
+	if e.Prefix.Verb != "" && reply.IsPositive() {
+		reply = e.followPrimary(e.ask(e.Prefix).Responses)
+	}
+	if reply == wire.Lost {
+		return Unavailable
+	}
+	return reply
+}
+
+func (w Write) hasRelativePath() bool {
+	return !path.IsAbs(w.Command.Argument) || w.Prefix.Verb == "RNFR" && !path.IsAbs(w.Prefix.Argument)
+}
+
+func (w Write) mayStopHalfway() bool { return w.isCopy() || w.is("SITE RMDIR", "SITE MKDIR", "RMDA") }
+
+// change executes a write that is no upload.
+func (e *execution) change() wire.Reply {
+	e.watch(e.bases...)
+	if e.isCopy() && e.meetsUpload() { // each server may have stored another part of the source
+		e.contested = union(e.contested, e.bases...)
+	}
+	return e.conclude(e.ask(e.Command))
+}
+
+// conclude decides about the replies to a command. The primary's refusal wins. If no server has accepted the command, no server
+// becomes stale, so a client without the permission to write cannot take a server out.
+func (e *execution) conclude(asked Outcome) wire.Reply {
+	// Any user can let the servers' timeouts expire during a command. 421 is a refusal, but it may interrupt the server's work.
+	if asked.IsDismissed && len(e.servers) > 1 && !e.mayStopHalfway() {
+		e.doubt("all servers have ended a session during a write")
+		return Dismissed
+	}
+	reply := e.followPrimary(asked.Responses)
+	hasChangedFiles := func(r wire.Reply) bool {
+		tellsTime := e.is("MDTM") && r.IsFileTime()
+		return r.IsPositive() && !r.OnlyInforms() && !tellsTime
+	}
+	if reply != wire.Lost && !asked.Responses.any(hasChangedFiles) {
+		return reply
+	}
+	if reply.IsPositive() {
+		e.announceRename()
+		e.compareChange(e.overlaps())
+	}
+	return e.confirm(reply)
+}
+
+// upload begins the transfer in its turn, and then lets other writes go on. A server that stores the whole file
+// wins, also against the primary.
+func (e *execution) upload() wire.Reply {
+	e.watch(e.bases[0], renameStamp(e.bases[0]))
+	// vsftpd does not reply before the downloads of the same file have ended.
+	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: longestTurn})
+	if opened.Responses.Leading().Class() != wire.Preliminary {
+		return e.conclude(opened)
+	}
+	if hasLeftOrder := opened.HasFailed; hasLeftOrder {
+		e.contested = union(e.contested, e.bases...)
+	}
+	invitation := e.followPrimary(opened.Responses)
+	e.unlock(locksOf("name", e.bases))
+	sent := e.do(Step{Action: Transfer, Servers: e.servers, Text: string(invitation), Exclusive: e.pathLocks(), Timeout: longestSilence})
+	e.lockEnd()
+	ends := e.atServers(Finish, "")
+	if stored := ends.where(wire.Reply.IsPositive); len(stored) > 0 {
+		ends = stored
+	}
+	reply := e.followPrimary(ends)
+	e.compareUpload(sent, reply)
+	return e.confirm(reply)
+}
+
+// confirm returns the client's reply when all servers that have left the write are stale. If all servers were lost, each may
+// have come to another point, so only one server is kept: a server that works, if there is any.
+func (e *execution) confirm(reply wire.Reply) wire.Reply {
+	if reply == wire.Lost {
+		working := e.do(Step{Action: Prepare}).Responses.where(wire.Reply.IsPositive)
+		e.servers = append(working.servers(), e.servers...)[:1]
+		reply = Unconfirmed
+	}
+	if e.IsMirrored && e.do(Step{Action: Keep, Servers: e.servers}).HasFailed {
+		return Unconfirmed
+	}
+	return reply
+}

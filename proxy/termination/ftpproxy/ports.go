@@ -1,0 +1,253 @@
+package ftpproxy
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/netip"
+	"strings"
+	"time"
+
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/ftpproxy/mirror"
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+// This file opens the data connections, first those of the client, and then those to the servers.
+
+// portAttempts is how often the gateway asks a server for a passive port. Another session may hold the port that a server names.
+const portAttempts = 8
+
+// freeingTime lets a server notice the end of a leg, and close its passive port.
+const freeingTime = 100 * time.Millisecond
+
+const (
+	cannotOpen  wire.Reply = "425 Cannot open the data connection."
+	unreachable wire.Reply = "425 The gateway cannot connect to the server's passive port."
+)
+
+func (s *session) closeDataPort() {
+	if s.listener != nil {
+		_ = s.listener.Close()
+	}
+	s.listener = nil
+	s.active = netip.AddrPort{}
+}
+
+// enterPassiveMode executes PASV or EPSV. If no port is free, the address that holds most idle ports gives way.
+func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
+	if c.Verb == "EPSV" && strings.EqualFold(c.Argument, "ALL") {
+		s.isOnlyEPSV = true
+		return accepted
+	}
+	s.closeDataPort()
+	if c.Verb == "PASV" && !s.caller.To.Addr().Is4() {
+		return "425 PASV works only with IPv4; use EPSV."
+	}
+	reply := s.listenForData(c)
+	for attempt := 0; attempt < portAttempts && reply.Has("425"); attempt++ {
+		heaviest, hasFreed := s.idlePorts.reclaim(clientnet.Of(s.caller.From.Addr()))
+		s.service.ReportLackOfPorts(heaviest)
+		if !hasFreed || !wait.Sleep(s.ctx, freeingTime) {
+			break
+		}
+		reply = s.listenForData(c)
+	}
+	return reply
+}
+
+// listenForData listens at the port that the primary names, so the servers' range of passive ports stays in force.
+func (s *session) listenForData(c wire.Command) wire.Reply {
+	return s.atPrimary(func(l *leg) wire.Reply {
+		for range portAttempts {
+			if reply := s.askForPorts(l); !reply.IsPositive() {
+				return reply
+			}
+			if listener, err := s.service.ListenForData(s.caller, l.passive.Port()); err == nil {
+				s.listener = listener
+				return wire.PassiveReply(c, netip.AddrPortFrom(l.publicAddress(), l.passive.Port()))
+			}
+		}
+		l.closeData()
+		return cannotOpen
+	})
+}
+
+// askForPorts is askForPort for the primary. One upload is usually followed by another, so it then asks the backups at the same time.
+func (s *session) askForPorts(primary *leg) wire.Reply {
+	legs := []*leg{primary}
+	expectsUpload := s.isMirrored() && time.Since(s.uploadedAt) < mirror.Fresh
+	for _, l := range s.legs {
+		if expectsUpload && l != primary && l.isOpen() {
+			legs = append(legs, l)
+		}
+	}
+	for _, l := range legs {
+		l.requestPort()
+	}
+	return atAll(legs, s.service.LagLimit(), (*leg).receivePort)[0].Reply
+}
+
+// publicAddress returns the address for the client's data connection. A server names another address than its own only if it is
+// configured for NAT.
+func (l *leg) publicAddress() netip.Addr {
+	if named := l.passive.Addr(); named.IsGlobalUnicast() && named != l.server.Address {
+		return named
+	}
+	return l.caller.To.Addr()
+}
+
+// connectEarly connects to the servers' passive ports right after PASV. Later, a server might have given its port to another
+// session, and it cannot tell the gateway's sessions apart by their addresses.
+func (s *session) connectEarly() {
+	for _, l := range s.legs {
+		if l.isOpen() && l.passive.Port() != 0 {
+			_ = l.dialPassive() // the transfer tries again
+		}
+	}
+}
+
+// enterActiveMode accepts only the client's own address, so that the gateway cannot be used as a relay (RFC 2577, 3).
+func (s *session) enterActiveMode(c wire.Command) wire.Reply {
+	s.closeDataPort()
+	client := s.caller.From.Addr()
+	named, ok := c.Address()
+	if !ok || named.Addr() != client.WithZone("") {
+		return "500 Illegal PORT command."
+	}
+	s.active = netip.AddrPortFrom(client, named.Port())
+	return "200 PORT command successful."
+}
+
+// openData returns the client's data connection, or nil. The end of the transfer resets it.
+func (s *session) openData(r *request) *dataConn {
+	defer s.closeDataPort()
+	opening, cancel := context.WithTimeout(r.waiting, dataTimeout)
+	defer cancel()
+	socket, err := s.connectData(opening)
+	if err != nil {
+		return nil
+	}
+	for _, l := range s.legs {
+		if l.isOpen() {
+			s.service.ReportTransfer(socket, l.control)
+		}
+	}
+	data := newDataConn(r.ctx, socket)
+	context.AfterFunc(r.waiting, data.noteOrphaned)
+	if s.isPrivate {
+		data.encrypt(tls.Server, s.forData())
+		if data.tls.HandshakeContext(opening) != nil {
+			data.reset()
+			return nil
+		}
+	}
+	return data
+}
+
+// connectData dials the client, or accepts a connection from the client's address (RFC 2577, 8).
+func (s *session) connectData(ctx context.Context) (*net.TCPConn, error) {
+	listener := s.listener
+	if listener == nil {
+		return s.service.DialClient(ctx, s.caller, s.active)
+	}
+	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
+	port := &idlePort{holder: clientnet.Of(s.caller.From.Addr()), since: time.Now(), listener: listener}
+	s.idlePorts.offer(port)
+	defer s.idlePorts.withdraw(port)
+	for {
+		socket, err := listener.AcceptTCP()
+		if err != nil || termination.CallerOf(socket).From.Addr() == s.caller.From.Addr() {
+			return socket, err
+		}
+		termination.Reset(socket)
+	}
+}
+
+// askForPort makes the server wait for a data connection. After a positive reply, l.passive is set.
+func (l *leg) askForPort() wire.Reply {
+	l.requestPort()
+	return l.receivePort()
+}
+
+func (l *leg) requestPort() {
+	l.closeData()
+	verb := "EPSV"
+	if l.server.Address.Is4() {
+		verb = "PASV" // old servers know no other, and only its reply has the public address
+	}
+	l.send(verb)
+}
+
+func (l *leg) receivePort() wire.Reply {
+	reply := l.finalReply()
+	if reply.Has("500") { // without a free port, vsftpd ends the session with this code
+		l.drop()
+		return cannotOpen
+	}
+	if !reply.IsPositive() {
+		return reply
+	}
+	named, ok := reply.Address()
+	if !ok {
+		return cannotOpen
+	}
+	l.passive = named
+	return reply
+}
+
+// dialPassive connects to l.passive. If that works, l.data is set.
+func (l *leg) dialPassive() error {
+	ctx, cancel := context.WithTimeout(l.ctx, l.service.LagLimit())
+	defer cancel()
+	port := l.passive.Port()
+	l.passive = netip.AddrPort{}
+	socket, err := l.service.DialPort(ctx, l.caller, l.server.ID, port)
+	if err == nil {
+		l.data = newDataConn(l.ctx, socket)
+	}
+	return err
+}
+
+// openData connects to the server for the next transfer, unless that has happened. After a positive reply, l.data is set.
+func (l *leg) openData() wire.Reply {
+	var err error
+	for attempt := 0; l.data == nil; attempt++ {
+		if reply := l.askForPort(); !reply.IsPositive() {
+			return reply
+		}
+		if attempt == portAttempts || errors.Is(err, context.DeadlineExceeded) {
+			l.closeData()
+			l.warn("cannot connect to an FTP server's passive port", "error", err)
+			return unreachable
+		}
+		err = l.dialPassive()
+		if errors.Is(err, termination.ErrNoRoom) {
+			return cannotOpen
+		}
+	}
+	return accepted
+}
+
+// closeData resets the leg's data connection, if it has one.
+func (l *leg) closeData() {
+	l.data.reset()
+	l.data = nil
+	l.passive = netip.AddrPort{}
+}
+
+// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client has
+// done so, which leaves it to the server whether that is required.
+func (s *session) encryptData(l *leg, resumes bool) {
+	if !s.isPrivate || l.tls == nil {
+		return
+	}
+	config := l.tls.Clone()
+	if !resumes {
+		config.ClientSessionCache = nil
+	}
+	l.data.encrypt(tls.Client, config)
+}

@@ -1,0 +1,150 @@
+package ftpproxy
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"strconv"
+	"sync"
+
+	"sttcp/e2e/harness/rig/cert"
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+var certificate = cert.New("files")
+
+// server is a small FTP server that can fail at an exact moment. The tests in e2e have the real servers.
+type server struct {
+	listener *net.TCPListener
+	tls      *tls.Config
+	files    sync.Map // name -> string
+	// faults has, for a verb or "" for the greeting, what the server does instead: a reply, a function of the
+	// argument that returns the reply, "hang", "close", or "die". A func() only delays the command.
+	faults sync.Map
+	seen   sync.Map // each command line -> whether it was encrypted
+}
+
+func listen() *net.TCPListener {
+	l, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		panic(err)
+	}
+	return l
+}
+
+func (s *server) file(name string) string {
+	content, _ := s.files.Load(name)
+	text, _ := content.(string)
+	return text
+}
+
+func (s *server) hasSeen(line string) bool {
+	_, has := s.seen.Load(line)
+	return has
+}
+
+func (s *server) run() {
+	for c, err := s.listener.Accept(); err == nil; c, err = s.listener.Accept() {
+		go (&visit{server: s, Conn: c, in: wire.NewReader(c), passive: listen()}).run()
+	}
+}
+
+// visit is one control connection to a server.
+type visit struct {
+	*server
+	net.Conn
+	in        *wire.Reader
+	passive   *net.TCPListener
+	offset    int
+	isPrivate bool
+}
+
+func (v *visit) run() {
+	defer func() { v.Close(); v.passive.Close() }()
+	for c, err := (wire.Command{}), error(nil); err == nil; c, err = v.in.Command() {
+		_, isEncrypted := v.Conn.(*tls.Conn)
+		v.seen.Store(c.String(), isEncrypted)
+		fault, _ := v.faults.Load(c.Verb)
+		if reply, isFunction := fault.(func(string) string); isFunction {
+			fault = reply(c.Argument)
+		}
+		if delay, isDelay := fault.(func()); isDelay {
+			delay()
+			fault = nil
+		}
+		switch fault {
+		case "close":
+			return
+		case nil:
+			v.send(v.execute(c))
+		case "hang":
+			io.Copy(io.Discard, v.Conn)
+		case "die":
+			v.listener.Close()
+			v.execute(c)
+			return
+		default:
+			v.send(fault)
+		}
+		if c.Verb == "AUTH" {
+			v.Conn = tls.Server(v.Conn, v.tls)
+			v.in = wire.NewReader(v.Conn)
+		}
+	}
+}
+
+func (v *visit) send(reply any) { fmt.Fprint(v.Conn, reply, "\r\n") }
+
+func (v *visit) execute(c wire.Command) any {
+	switch c.Verb {
+	case "PASV":
+		v.passive.Close()
+		v.passive = listen()
+		return wire.PassiveReply(c, v.passive.Addr().(*net.TCPAddr).AddrPort())
+	case "REST":
+		v.offset, _ = strconv.Atoi(c.Argument)
+	case "PROT":
+		v.isPrivate = c.Argument == "P"
+	case "SIZE":
+		return fmt.Sprint("213 ", len(v.file(c.Argument)))
+	case "RETR", "STOR":
+		return v.transfer(c)
+	}
+	if reply, has := map[string]string{"": "220", "USER": "331", "PASS": "230", "AUTH": "234", "REST": "350", "PWD": `257 "/d"`}[c.Verb]; has {
+		return reply
+	}
+	return "200 OK"
+}
+
+func (v *visit) transfer(c wire.Command) string {
+	data, err := v.passive.Accept()
+	if err != nil {
+		return "425"
+	}
+	v.send("150")
+	if v.isPrivate {
+		encrypted := tls.Server(data, v.tls)
+		if data = encrypted; encrypted.Handshake() != nil || !encrypted.ConnectionState().DidResume {
+			data.Close()
+			v.send("522")
+			v.Close() // like vsftpd
+			return ""
+		}
+	}
+	defer data.Close()
+	before, after := v.file(c.Argument)[:v.offset], v.file(c.Argument)[v.offset:]
+	v.offset = 0
+	if c.Verb == "RETR" {
+		io.WriteString(data, after)
+		return "226"
+	}
+	for buffer := make([]byte, 99); err == nil; {
+		var n int
+		if n, err = data.Read(buffer); n > 0 {
+			before += string(buffer[:n])
+			v.files.Store(c.Argument, before)
+		}
+	}
+	return "226" // also after a reset, like some real servers
+}

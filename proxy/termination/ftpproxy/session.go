@@ -1,0 +1,247 @@
+package ftpproxy
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/ftpproxy/wire"
+	"sttcp/proxy/types/conn"
+)
+
+// windDownTime is how long a write may go on at the servers after the worker has aborted its client. A write that was cut off
+// at once would leave the servers with different files, and so cost the backup.
+const windDownTime = 2 * time.Second
+
+// session is one client's control connection. Its goroutine owns all fields but shown.
+type session struct {
+	*Handler
+	ctx      context.Context // ends when the worker aborts the client
+	legsCtx  context.Context // its end closes all connections to servers
+	dropLegs context.CancelFunc
+	owner    termination.Client
+	caller   conn.Caller
+
+	client    *control[wire.Command]
+	queued    []wire.Command // commands that have arrived during a transfer
+	clientErr error          // how the client's commands have ended, or nil
+	tls       *tls.Config    // nil while the control connection is not encrypted
+	dismissal chan time.Duration
+	quiet     time.Duration // after a dismissal: the silence that ends the session
+
+	order        []uint16 // the servers in the order of this session's preference; the first is the primary
+	legs         map[uint16]*leg
+	closingReply wire.Reply // why a server has last ended or refused the session
+
+	journal    journal
+	user       string
+	isLoggedIn bool
+	wasRefused bool             // a server has refused a login
+	directory  string           // see mirror.Write.Directory
+	isOnlyEPSV bool             // after EPSV ALL (RFC 2428, 4)
+	isPrivate  bool             // data connections are encrypted
+	restart    wire.Command     // REST, until the next transfer of a file
+	source     wire.Command     // RNFR, until the next write
+	listener   *net.TCPListener // after PASV
+	active     netip.AddrPort   // after PORT
+	uploadedAt time.Time        // when the last upload ended
+
+	shown shown
+}
+
+func newSession(ctx context.Context, h *Handler, client termination.Client) *session {
+	s := &session{
+		Handler: h, ctx: ctx, owner: client, caller: client.Caller(), legs: map[uint16]*leg{},
+		client: newControl(client.Conn(), (*wire.Reader).Command), dismissal: make(chan time.Duration, 1),
+	}
+	s.legsCtx, s.dropLegs = context.WithCancel(context.WithoutCancel(ctx))
+	context.AfterFunc(ctx, func() {
+		if s.shown.isWriting.Load() {
+			time.AfterFunc(windDownTime, s.dropLegs)
+		} else {
+			s.dropLegs()
+		}
+	})
+	if raw, err := client.Conn().SyscallConn(); err == nil { // clients send a byte of ABOR as urgent data
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_OOBINLINE, 1) })
+	}
+	s.shown.count(0, 0)
+	client.ShowExchange(s.shown.latestExchange)
+	client.OnDismissal(func(quiet time.Duration) {
+		select {
+		case s.dismissal <- quiet:
+		default:
+		}
+	})
+	return s
+}
+
+func (s *session) close() {
+	s.dropLegs()
+	s.closeDataPort()
+	if s.tls != nil && s.ctx.Err() == nil {
+		_ = s.client.Close() // it sends close_notify
+	}
+}
+
+// run serves the client until the session ends.
+func (s *session) run() termination.End {
+	if s.isImplicit {
+		if err := s.startImplicitTLS(); err != nil {
+			return failedHandshake(err)
+		}
+	}
+	s.owner.EndHandshake()
+	greeting := s.greet()
+	s.reply(greeting)
+	if !greeting.IsPositive() {
+		return termination.End{Reason: conn.EndRefused}
+	}
+	for {
+		command, end := s.awaitCommand()
+		if end == nil {
+			end = s.serve(command)
+		}
+		if end != nil {
+			return *end
+		}
+	}
+}
+
+func failedHandshake(err error) termination.End {
+	return termination.End{Reason: conn.EndHandshakeFailed, Detail: fmt.Sprintf("%.200s", err)}
+}
+
+// serve executes a command, and replies. It returns nil unless that has ended the session.
+func (s *session) serve(command wire.Command) *termination.End {
+	s.shown.count(len(command.String()+"\r\n"), 0)
+	s.shown.isBusy.Store(true)
+	defer s.shown.isBusy.Store(false)
+	s.closingReply = wire.Lost
+	reply := s.execute(command)
+	s.reply(reply)
+	switch {
+	case reply == wire.Lost:
+		return &termination.End{Reason: conn.EndServerLost}
+	case command.Verb == "QUIT", reply.AnnouncesClose():
+		return &termination.End{Reason: conn.EndClosed}
+	case command.Verb == "AUTH" && reply.IsPositive():
+		if err := s.startTLS(); err != nil {
+			return new(failedHandshake(err))
+		}
+	case command.Kind() == wire.Passive:
+		s.connectEarly()
+	}
+	return nil
+}
+
+// reply sends a reply to the client, unless the worker has aborted the client.
+func (s *session) reply(r wire.Reply) {
+	if s.ctx.Err() != nil {
+		return
+	}
+	r = s.orClosingReply(r)
+	s.shown.count(0, len(r)+len("\r\n"))
+	s.client.send(string(r))
+}
+
+// orClosingReply replaces wire.Lost by the reply with which the session then ends.
+func (s *session) orClosingReply(r wire.Reply) wire.Reply {
+	return cmp.Or(r, s.closingReply, "421 No server is available.")
+}
+
+// awaitCommand returns the client's next command, or else how the session has ended.
+func (s *session) awaitCommand() (wire.Command, *termination.End) {
+	withdraw := s.offerIdlePort()
+	defer withdraw()
+	for len(s.queued) == 0 || s.ctx.Err() != nil {
+		if errors.Is(s.clientErr, io.EOF) {
+			return wire.Command{}, &termination.End{Reason: conn.EndClosed}
+		}
+		if s.clientErr != nil || s.ctx.Err() != nil {
+			return wire.Command{}, &termination.End{Reason: conn.EndClientReset}
+		}
+		if s.awaitBriefly() {
+			continue
+		}
+		if end := s.idle(); end != nil {
+			return wire.Command{}, end
+		}
+	}
+	command := s.queued[0]
+	s.queued = s.queued[1:]
+	return command, nil
+}
+
+// awaitBriefly reports whether the client has sent something within a moment. A busy session thus saves the goroutine with which
+// idle watches the primary.
+func (s *session) awaitBriefly() bool {
+	const moment = 20 * time.Millisecond
+	select {
+	case command := <-s.client.next():
+		s.enqueue(command)
+		s.leaveUnusable()
+		return true
+	case <-time.After(moment):
+		return false
+	}
+}
+
+// idle handles one event between two commands. It returns nil unless that has ended the session.
+func (s *session) idle() *termination.End {
+	_, serversChanged := s.service.Servers()
+	s.leaveUnusable()
+	var unasked <-chan received[wire.Reply]
+	primary := s.legs[s.order[0]]
+	if primary.isOpen() {
+		unasked = primary.control.next()
+	}
+	var dismissed <-chan time.Time
+	if s.quiet > 0 {
+		dismissed = time.After(s.quiet - s.shown.idleTime())
+	}
+	select {
+	case command := <-s.client.next():
+		s.enqueue(command)
+	case last := <-unasked:
+		primary.drop()
+		return s.noteServerClose(last.message)
+	case <-serversChanged:
+	case <-s.ctx.Done():
+	case s.quiet = <-s.dismissal:
+	case <-dismissed:
+		s.reply("421 The gateway is going down; please connect again.")
+		return &termination.End{Reason: conn.EndClosed}
+	}
+	return nil
+}
+
+func (s *session) enqueue(r received[wire.Command]) {
+	var command wire.Command
+	if command, s.clientErr = s.client.take(r); s.clientErr == nil {
+		s.queued = append(s.queued, command)
+	}
+}
+
+// noteServerClose handles a primary that has ended an idle session. The server's idle timeout and its limit on failed logins end
+// the client's session too. After any other close, the next command finds a new leg.
+func (s *session) noteServerClose(last wire.Reply) *termination.End {
+	if !last.IsTimeout() && !s.hasFailedToLogIn() {
+		return nil
+	}
+	if last != wire.Lost {
+		s.reply(last)
+	}
+	return &termination.End{Reason: conn.EndClosed}
+}
+
+func (s *session) hasFailedToLogIn() bool { return !s.isLoggedIn && s.wasRefused }

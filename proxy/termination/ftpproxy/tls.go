@@ -1,0 +1,142 @@
+package ftpproxy
+
+import (
+	"crypto/rand"
+	"crypto/tls"
+	"slices"
+	"strings"
+
+	"sttcp/proxy/termination/ftpproxy/wire"
+	"sttcp/proxy/termination/tlsproxy"
+)
+
+// explicitPort is the port at which a server begins in the clear, even if the clients use implicit FTPS.
+const explicitPort = 21
+
+var authTLS = wire.Command{Verb: "AUTH", Argument: "TLS"}
+
+// secure executes AUTH, PBSZ and PROT (RFC 4217).
+func (s *session) secure(c wire.Command) wire.Reply {
+	c.Argument = strings.ToUpper(c.Argument)
+	switch {
+	case s.keys == nil:
+		return "502 The gateway has no certificate."
+	case c.Verb == "AUTH":
+		return s.agreeToTLS(c.Argument)
+	case s.tls == nil:
+		return badSequence
+	case c.Verb == "PROT" && c.Argument != "C" && c.Argument != "P":
+		return "536 Only PROT C and PROT P are supported."
+	}
+	reply := accepted
+	if s.encryptsForServers() {
+		reply = s.set(c)
+	}
+	if c.Verb == "PROT" && reply.IsPositive() {
+		s.isPrivate = c.Argument == "P"
+	}
+	return reply
+}
+
+// evadesCertificate reports whether a command would let a client work in the clear, although tls.clients requires a certificate.
+func (s *session) evadesCertificate(c wire.Command) bool {
+	isRequired := s.keys != nil && s.keys.ClientAuth == tls.RequireAndVerifyClientCert
+	return isRequired && s.tls == nil && !slices.Contains([]string{"FEAT", "HOST", "NOOP", "QUIT"}, c.Verb)
+}
+
+// agreeToTLS executes AUTH. Nothing that has arrived in the clear may count as encrypted: neither a command that follows AUTH
+// (CVE-2011-0411), nor an earlier USER (RFC 2228, 3).
+func (s *session) agreeToTLS(mechanism string) wire.Reply {
+	protectsData := mechanism == "SSL" || mechanism == "TLS-P" // older than RFC 4217
+	switch {
+	case s.tls != nil, s.isLoggedIn:
+		return badSequence
+	case !protectsData && !slices.Contains([]string{"TLS", "TLS-C"}, mechanism):
+		return "504 Use AUTH TLS."
+	case s.client.reader.HasMore():
+		return "421 Plaintext has followed AUTH."
+	}
+	if s.user != "" {
+		s.user = ""
+		s.wasRefused = false
+		s.journal.removeLogin()
+		s.legs[s.order[0]].drop()
+	}
+	reply := wire.Reply("234 Begin the TLS handshake.")
+	if s.encryptsForServers() {
+		reply = s.set(authTLS)
+	}
+	s.isPrivate = protectsData && reply.IsPositive()
+	return reply
+}
+
+// startTLS shakes hands with the client. The session has its own key for tickets, so a data connection can resume no other
+// client's TLS session.
+func (s *session) startTLS() error {
+	var key [32]byte
+	_, _ = rand.Read(key[:]) // it never fails
+	config := s.forClients.Clone()
+	config.SetSessionTicketKeys([][32]byte{key})
+	encrypted, err := tlsproxy.Accept(s.ctx, s.owner, config)
+	if err != nil {
+		return err
+	}
+	s.tls = config
+	s.client = newControl(encrypted, (*wire.Reader).Command)
+	return nil
+}
+
+// forData returns the TLS configuration for the client's data connections. Only a connection that has resumed the session gets a
+// valid ticket. Otherwise a thief whom the server has refused could resume at the next attempt, and would pass for the client.
+func (s *session) forData() *tls.Config {
+	config := s.tls.Clone()
+	config.WrapSession = func(state tls.ConnectionState, ticket *tls.SessionState) ([]byte, error) {
+		if !state.DidResume {
+			return []byte("void"), nil // crypto/tls cannot omit the ticket at this point
+		}
+		return s.tls.EncryptTicket(state, ticket)
+	}
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		withALPN, err := s.tls.GetConfigForClient(hello)
+		if withALPN != nil {
+			withALPN = withALPN.Clone()
+			withALPN.WrapSession = config.WrapSession
+		}
+		return withALPN, err
+	}
+	return config
+}
+
+func (s *session) startImplicitTLS() error {
+	s.isPrivate = true
+	if s.encryptsForServers() {
+		s.journal.keep(authTLS)
+	}
+	return s.startTLS()
+}
+
+// protectByDefault tells the servers if the client encrypts its data connections without having sent PROT.
+func (s *session) protectByDefault() {
+	if s.isPrivate && s.encryptsForServers() {
+		s.journal.keepDefault(wire.Command{Verb: "PBSZ", Argument: "0"})
+		s.journal.keepDefault(wire.Command{Verb: "PROT", Argument: "P"})
+	}
+}
+
+// startTLS shakes hands with the server, or drops the leg. The cache lets the data connections resume the leg's TLS session.
+func (l *leg) startTLS() (ok bool) {
+	defer l.await()()
+	l.tls = l.keys.ForServers("")
+	l.tls.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	encrypted := tls.Client(l.control.Conn, l.tls)
+	if err := encrypted.HandshakeContext(l.ctx); err != nil {
+		if l.ctx.Err() == nil {
+			l.warn("no TLS with an FTP server", "error", err)
+		}
+		l.drop()
+		return false
+	}
+	l.control = newControl(encrypted, (*wire.Reader).Reply)
+	l.applied.keep(authTLS)
+	return true
+}

@@ -1,0 +1,173 @@
+package ftpproxy
+
+import (
+	"errors"
+	"io"
+	"time"
+
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination/ftpproxy/mirror"
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+// settleTime lets a server read the last bytes of a broken upload from its socket.
+const settleTime = 100 * time.Millisecond
+
+// transfer carries out mirror.Transfer.
+func (w *write) transfer(legs []*leg, step mirror.Step) mirror.Outcome {
+	s := w.session
+	quiet := &silence{write: w, step: step}
+	quiet.begin()
+	s.reply(wire.Reply(step.Text))
+	w.client = s.openData(w.request)
+	for _, l := range legs {
+		s.encryptData(l, w.client.hasResumed())
+	}
+	if isWhole := w.client != nil && s.tee(w.request, w.client, legs, quiet); !isWhole {
+		w.client.reset()
+		w.client = nil
+	}
+	quiet.end()
+	return mirror.Outcome{HasFailed: quiet.lacksLocks, WasSilent: quiet.wasLong}
+}
+
+// silence releases the locks of a mirror.Transfer while the upload waits for its client for long.
+type silence struct {
+	write *write
+	step  mirror.Step
+
+	timer      *time.Timer   // nil between two waits
+	released   chan struct{} // closed when the timer has released the locks
+	wasLong    bool          // the latest wait has exceeded the step's Timeout
+	lacksLocks bool
+}
+
+// begin begins a wait for the client. Until its end, the caller must not use the write's locks.
+func (q *silence) begin() {
+	q.released = make(chan struct{})
+	q.timer = time.AfterFunc(q.step.Timeout, func() {
+		defer close(q.released)
+		for _, name := range q.step.Exclusive {
+			q.write.unlock(name)
+		}
+	})
+}
+
+// end ends the wait, if there is one.
+func (q *silence) end() {
+	if q.timer == nil {
+		return
+	}
+	if q.wasLong = !q.timer.Stop(); q.wasLong {
+		<-q.released
+		q.lacksLocks = true
+	}
+	q.timer = nil
+}
+
+// interrupt ends the wait because the client has sent data, and takes the locks again. It cannot wait for them without a limit,
+// because vsftpd lets their holder wait for this upload.
+func (q *silence) interrupt() {
+	if q.end(); q.wasLong {
+		q.wasLong = false
+		q.lacksLocks = q.write.lock(q.step) != nil
+	}
+}
+
+// finish carries out mirror.Finish.
+func (w *write) finish(legs []*leg) mirror.Responses {
+	s, r, client := w.session, w.request, w.client
+	defer func() { s.uploadedAt = time.Now() }()
+	isWhole := client != nil
+	lagLimit := patience * s.service.LagLimit()
+	atAll(legs, lagLimit, func(l *leg) wire.Reply {
+		if !isWhole || !l.endFile(client) {
+			l.breakOff()
+		}
+		if !l.isOpen() || isWhole && l.data == nil {
+			return wire.Lost
+		}
+		return accepted
+	})
+	if isWhole {
+		client.finish()
+	}
+	return atAll(legs, lagLimit, func(l *leg) wire.Reply {
+		defer l.closeData()
+		reply := l.endOfTransfer(l.data != nil)
+		if r.lastLeg == nil && reply != wire.Lost {
+			r.lastLeg = l
+		}
+		return reply
+	})
+}
+
+// tee gives each server the client's bytes. It reports whether the client has ended them in order.
+func (s *session) tee(r *request, client *dataConn, legs []*leg, quiet *silence) (isWhole bool) {
+	buffer := buffers.Get().(*[bufferSize]byte)
+	defer buffers.Put(buffer)
+	for {
+		client.allowStall()
+		n, err := client.Read(buffer[:])
+		s.shown.count(n, 0)
+		r.countData(n)
+		if n > 0 {
+			quiet.interrupt()
+			if !s.sendToAll(legs, buffer[:n]) {
+				return false
+			}
+			quiet.begin()
+		}
+		if err != nil {
+			return errors.Is(err, io.EOF)
+		}
+	}
+}
+
+// sendToAll reports whether any server has taken the data.
+func (s *session) sendToAll(legs []*leg, data []byte) bool {
+	var writers []uint16
+	for _, taken := range atAll(legs, patience*s.service.LagLimit(), func(l *leg) wire.Reply { return l.sendData(data) }) {
+		if taken.Reply != wire.Lost {
+			writers = append(writers, taken.Server)
+		}
+	}
+	if len(writers) == 0 {
+		return false
+	}
+	s.shown.writers.Store(&writers)
+	return true
+}
+
+// sendData returns wire.Lost if the leg's data connection has failed. The server then gets no later bytes either.
+func (l *leg) sendData(data []byte) wire.Reply {
+	if l.data == nil {
+		return wire.Lost
+	}
+	defer l.await()()
+	if _, err := l.data.Write(data); err != nil {
+		l.closeData()
+		return wire.Lost
+	}
+	return accepted
+}
+
+// endFile ends the data as the client has done. So the server decides whether a missing close_notify means a truncated file.
+func (l *leg) endFile(client *dataConn) (ok bool) {
+	defer l.await()()
+	return l.data != nil && l.data.closeWrite(!client.sawFIN) == nil
+}
+
+// breakOff resets the data connection of an incomplete upload. The server first gets the time to store what it was sent, so that
+// all servers keep the same part of the file. ABOR would stop each server at another byte.
+func (l *leg) breakOff() {
+	if l.data == nil {
+		return
+	}
+	defer l.await()()
+	for l.data.hasUnacknowledged() {
+		time.Sleep(settleTime / 10)
+	}
+	wait.Sleep(l.ctx, settleTime)
+	l.closeData()
+}

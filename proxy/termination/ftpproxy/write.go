@@ -1,0 +1,391 @@
+package ftpproxy
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination/ftpproxy/mirror"
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+// patience times lag.limit is how far a backup may lag in a transfer, where it may wait for its disk or for a file's lock.
+const patience = 16
+
+// write carries out the steps of a mirror.Write.
+type write struct {
+	*request
+	session   *session
+	holdings  []holding // the oldest first
+	endTurn   func()    // releases the locks of mirror.Order
+	end       func()    // of Bookkeeper.BeginWrite
+	hasBegun  bool      // the servers have got the write's command
+	client    *dataConn // of an upload whose client has ended the data in order, or nil
+	isSettled bool      // the rules have run to their end, which only a panic prevents
+}
+
+// holding is a set of locks that a write has taken together.
+type holding struct {
+	names  []string
+	unlock func() // it may be called repeatedly and concurrently
+}
+
+// write executes a command that may change files.
+func (s *session) write(r *request) wire.Reply {
+	for {
+		if reply := s.writeInDirectory(r); reply != moved {
+			return reply
+		}
+	}
+}
+
+// moved means that another client has renamed the working directory, so that the write needs other locks. No client gets it.
+const moved wire.Reply = "450 The working directory has a new name."
+
+func (s *session) writeInDirectory(r *request) wire.Reply {
+	nothing := func() {}
+	w := &write{request: r, session: s, endTurn: nothing, end: nothing}
+	defer w.cleanUp()
+	reply := mirror.Write{
+		Command: r.command, Prefix: r.prefix, User: s.user, Directory: s.directory,
+		IsMirrored: s.isMirrored(), LagLimit: s.service.LagLimit(),
+	}.Run(w.do)
+	w.isSettled = true
+	return reply
+}
+
+func (w *write) cleanUp() {
+	if writers := w.session.shown.writers.Load(); writers != nil && !w.isSettled && w.session.isMirrored() {
+		_ = w.session.service.KeepOnly(w.session.legsCtx, (*writers)[:1]) // the client gets no reply anyway
+	}
+	for _, l := range w.session.legs {
+		l.closeData()
+		if l.owesReply { // the server has begun the upload alone
+			l.drop()
+		}
+	}
+	w.client.reset()
+	for _, h := range slices.Backward(w.holdings) { // the next upload of this path must not take this upload for a namesake
+		h.unlock()
+	}
+	w.end()
+	w.session.shown.isWriting.Store(false)
+	w.session.shown.writers.Store(nil)
+}
+
+func (w *write) do(step mirror.Step) (outcome mirror.Outcome) {
+	s, began := w.session, time.Now()
+	switch step.Action {
+	case mirror.Lock, mirror.Order:
+		outcome.HasFailed = w.lock(step) != nil
+	case mirror.Unlock:
+		w.unlock(step.Text)
+	case mirror.Probe:
+		outcome.HasFailed = !w.areFree(step.Exclusive)
+	case mirror.Stamp:
+		outcome.Stamp = s.service.Locks().Stamp(step.Text)
+	case mirror.Touch:
+		s.service.Locks().Touch(step.Text)
+	case mirror.Begin:
+		outcome.HasFailed = w.begin() != nil
+	case mirror.Pause:
+		outcome.HasFailed = !wait.Sleep(w.waiting, step.Timeout)
+	case mirror.Prepare:
+		outcome.Responses = w.prepare(step.Servers, true)
+	case mirror.Doubt:
+		for _, server := range step.Servers {
+			s.service.ReportDrift(server, step.Text, true)
+		}
+	case mirror.Keep:
+		s.promote(step.Servers[0])
+		outcome.HasFailed = s.service.KeepOnly(s.legsCtx, step.Servers) != nil
+	default:
+		outcome = w.doAtServers(step)
+	}
+	outcome.Took = time.Since(began)
+	return outcome
+}
+
+func (w *write) doAtServers(step mirror.Step) (outcome mirror.Outcome) {
+	s := w.session
+	var legs []*leg
+	for _, server := range step.Servers {
+		legs = append(legs, s.legs[server])
+	}
+	s.shown.writers.Store(&step.Servers)
+	switch lagLimit := s.service.LagLimit(); step.Action {
+	case mirror.Open:
+		w.hasBegun = true
+		defer w.endTurn()
+		turn := time.AfterFunc(step.Timeout, w.endTurn)
+		outcome.Responses = w.open(legs)
+		outcome.HasFailed = !turn.Stop()
+	case mirror.Transfer:
+		outcome = w.transfer(legs, step)
+	case mirror.Finish:
+		outcome.Responses = w.finish(legs)
+	case mirror.Enter:
+		outcome.Responses = s.enterTogether(legs)
+	case mirror.Size:
+		outcome.Responses = w.inspect(legs, lagLimit, func(l *leg) wire.Reply { return l.askFinal("SIZE " + step.Text) })
+	case mirror.Digest:
+		w.endTurn()
+		outcome.Responses = w.inspect(legs, patience*lagLimit, func(l *leg) wire.Reply { return s.digest(l, step.Text) })
+	default:
+		outcome.Responses = w.ask(legs, step)
+	}
+	outcome.IsDismissed = !slices.ContainsFunc(legs, func(l *leg) bool { return !l.closingReply.AnnouncesClose() })
+	return outcome
+}
+
+// open carries out mirror.Open. vsftpd does not reply before the file's downloads have ended, and only the primary has those. A
+// backup that got the command at once would empty its file, and would then wait for the data until its timeout.
+func (w *write) open(legs []*leg) mirror.Responses {
+	s, began := w.session, time.Now()
+	first := legs[0].ask(w.command.String())
+	hasWaited := time.Since(began) > mirror.Fresh
+	if hasWaited {
+		s.replaceEnded(legs[1:])
+	}
+	return atAll(legs, patience*s.service.LagLimit(), func(l *leg) wire.Reply {
+		switch {
+		case l == legs[0]:
+			return first
+		case hasWaited && !w.prepareAgain(l):
+			return wire.Lost
+		}
+		return l.ask(w.command.String())
+	})
+}
+
+// replaceEnded replaces each leg whose server has ended the session.
+func (s *session) replaceEnded(legs []*leg) {
+	for i, l := range legs {
+		inTime := time.AfterFunc(patience*s.service.LagLimit(), l.giveUp).Stop
+		l.askFinal("NOOP")
+		if inTime() && l.wasClosedByServer() {
+			legs[i] = s.legAt(l.server.ID)
+		}
+	}
+}
+
+// prepareAgain repeats the steps before an upload's command, because the server's timeouts may have undone them.
+func (w *write) prepareAgain(l *leg) (ok bool) {
+	l.closeData()
+	if !w.prepareLeg(l).IsPositive() || !l.enter(w.session.directory).IsPositive() && usesDirectory(w.command) {
+		return false
+	}
+	return w.prefix.Verb == "" || l.askFinal(w.prefix.String()).IsPositive()
+}
+
+// ask carries out mirror.Ask.
+func (w *write) ask(legs []*leg, step mirror.Step) mirror.Responses {
+	w.hasBegun = true
+	for _, l := range legs {
+		l.send(step.Text)
+	}
+	if areAllSilent(legs, step.Timeout) {
+		w.endTurn()
+	}
+	return atAll(legs, w.session.service.LagLimit(), (*leg).finalReply)
+}
+
+// areAllSilent waits for the primary's reply, but does not consume it. It reports whether no server has replied in time.
+func areAllSilent(legs []*leg, timeout time.Duration) bool {
+	deadline := time.Now().Add(timeout)
+	for _, l := range legs {
+		if !l.isOpen() {
+			return false
+		}
+		l.control.next() // a backup's reply must be read while the primary is silent
+	}
+	return !slices.ContainsFunc(legs, func(l *leg) bool { return l.control.hasMessageBy(deadline) })
+}
+
+// enterTogether carries out mirror.Enter. It asks the primary, because another client may have renamed the directory.
+func (s *session) enterTogether(legs []*leg) mirror.Responses {
+	if primary := legs[0]; primary.directory == s.directory {
+		if len(legs) == 1 {
+			return mirror.Responses{{Server: primary.server.ID, Reply: accepted}}
+		}
+		primary.locate()
+		if primary.directory != "" && primary.directory != s.directory {
+			s.directory = primary.directory
+			return mirror.Responses{{Server: primary.server.ID, Reply: moved}}
+		}
+	}
+	return askAll(legs, s.service.LagLimit(), "CWD "+s.directory, func(l *leg) wire.Reply {
+		reply := l.finalReply()
+		if reply.IsPositive() {
+			l.directory = s.directory
+		}
+		return reply
+	})
+}
+
+// lock carries out mirror.Lock and mirror.Order.
+func (w *write) lock(step mirror.Step) error {
+	ctx := w.waiting
+	if w.hasBegun { // the servers' files must be put in order even if the client has gone
+		ctx = w.session.legsCtx
+	}
+	if step.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, step.Timeout)
+		defer cancel()
+	}
+	unlock, err := w.lockAtMachines(ctx, step.Exclusive, step.Shared)
+	if err != nil {
+		return err
+	}
+	unlock = sync.OnceFunc(unlock)
+	w.holdings = append(w.holdings, holding{slices.Concat(step.Exclusive, step.Shared), unlock})
+	if step.Action == mirror.Order {
+		w.endTurn = unlock
+	}
+	return nil
+}
+
+// lockAtMachines takes the locks for each machine of the service, so that they also hold for other services with the same files.
+func (w *write) lockAtMachines(ctx context.Context, exclusive, shared []string) (unlock func(), err error) {
+	servers, _ := w.session.service.Servers()
+	atMachines := func(names []string) (all []string) {
+		for _, server := range servers {
+			for _, name := range names {
+				all = append(all, server.Address.String()+" "+name)
+			}
+		}
+		return all
+	}
+	return w.session.service.Locks().LockAll(ctx, atMachines(exclusive), atMachines(shared))
+}
+
+// areFree carries out mirror.Probe.
+func (w *write) areFree(names []string) bool {
+	ended, cancel := context.WithCancel(w.ctx)
+	cancel()
+	unlock, err := w.lockAtMachines(ended, names, nil)
+	if err == nil {
+		unlock()
+	}
+	return err == nil
+}
+
+// unlock carries out mirror.Unlock.
+func (w *write) unlock(name string) {
+	if i := slices.IndexFunc(w.holdings, func(h holding) bool { return slices.Contains(h.names, name) }); i >= 0 {
+		w.holdings[i].unlock()
+		w.holdings = slices.Delete(w.holdings, i, i+1)
+	}
+}
+
+func (w *write) begin() error {
+	end, err := w.session.service.BeginWrite(w.waiting)
+	if err == nil {
+		w.end = end
+		w.session.shown.isWriting.Store(true)
+	}
+	return err
+}
+
+// prepare carries out mirror.Prepare. With one leg, it prepares only the first server that works. With mayRepeat, it replaces
+// the legs that turn out to have ended.
+func (w *write) prepare(servers []uint16, mayRepeat bool) mirror.Responses {
+	s := w.session
+	if !s.isMirrored() {
+		reply := s.atPrimary(w.prepareLeg)
+		return mirror.Responses{{Server: s.order[0], Reply: reply}}
+	}
+	if servers == nil {
+		servers = s.usable()
+	}
+	var legs, old []*leg
+	for _, server := range servers {
+		l := s.legAt(server)
+		legs = append(legs, l)
+		if l.isOpen() {
+			old = append(old, l)
+		}
+	}
+	responses := atAll(legs, s.service.LagLimit(), w.prepareLeg)
+	if mayRepeat && slices.ContainsFunc(old, (*leg).wasClosedByServer) {
+		return w.prepare(servers, false)
+	}
+	return responses
+}
+
+func (w *write) prepareLeg(l *leg) wire.Reply {
+	if reply := l.catchUp(w.session.journal); !reply.IsPositive() {
+		return reply
+	}
+	if time.Since(l.repliedAt) > mirror.Fresh {
+		l.closeData()
+		if l.askFinal("NOOP") == wire.Lost {
+			return wire.Lost
+		}
+	}
+	if w.command.Kind() != wire.Upload {
+		l.closeData() // an unknown command might use it
+		return accepted
+	}
+	reply := l.openData()
+	if reply == unreachable && w.session.isMirrored() { // the other server can take the upload
+		l.giveUp()
+		return wire.Lost
+	}
+	return reply
+}
+
+// inspect is atAll for a question about a file of the write. It uses the type Image, because some servers refuse SIZE in ASCII.
+func (w *write) inspect(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
+	s := w.session
+	image := wire.Command{Verb: "TYPE", Argument: "I"}
+	hasType := s.journal.indexOf(image) >= 0
+	if !hasType && !w.hasBegun { // the upload needs the server's default type, which only a new leg would restore
+		return atAll(legs, lagLimit, ask)
+	}
+	if w.hasBegun { // vsftpd ends the session after some errors, and after an upload that has waited for long
+		s.replaceEnded(legs)
+	}
+	// All servers open the file at once, because another user may delete it while the primary sends it.
+	return atOnce(legs, lagLimit, func(l *leg) wire.Reply {
+		if !l.catchUp(s.journal).IsPositive() || !l.enter(s.directory).IsPositive() && usesDirectory(w.command) {
+			return wire.Lost
+		}
+		if !slices.Contains(l.applied, image) {
+			l.apply(image)
+		}
+		reply := ask(l)
+		if hasType {
+			l.catchUp(s.journal)
+		} else {
+			l.drop()
+		}
+		return reply
+	})
+}
+
+// digest carries out mirror.Digest at one server.
+func (s *session) digest(l *leg, file string) wire.Reply {
+	defer l.closeData()
+	if reply := l.openData(); !reply.IsPositive() {
+		return reply
+	}
+	if reply := l.ask("RETR " + file); reply.Class() != wire.Preliminary {
+		return reply
+	}
+	s.encryptData(l, true)
+	sum := sha256.New()
+	reply := l.receiveFile(func(data []byte) bool {
+		sum.Write(data)
+		return true
+	})
+	if !reply.IsPositive() {
+		return reply
+	}
+	return wire.Reply(fmt.Sprintf("213 %x", sum.Sum(nil)))
+}

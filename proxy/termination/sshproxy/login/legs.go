@@ -1,0 +1,185 @@
+package login
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination/sshproxy/relay"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// replyTimeout bounds the wait for the first reply to a step. It is sshd's default for LoginGraceTime.
+	replyTimeout = 2 * time.Minute
+	// refusalDelay is the time for which a server may hold back the refusal of a secret. pam_faildelay usually waits for
+	// 3 s, and varies that by half.
+	refusalDelay = 5 * time.Second
+	// busyTimeout bounds the wait for a server that turns logins away.
+	busyTimeout = 10 * time.Second
+)
+
+// legs contains the server connections of one login. They go through the login in lockstep.
+type legs struct {
+	acceptor   *Acceptor
+	caller     conn.Caller
+	list       []*leg // the primary first
+	replies    chan legReply
+	lastLost   reply // of the last leg that was lost
+	hasMetBusy bool  // a server has turned the gateway away for busyTimeout
+}
+
+func newLegs(a *Acceptor, caller conn.Caller) *legs {
+	return &legs{acceptor: a, caller: caller, replies: make(chan legReply)}
+}
+
+// reply returns the primary's last reply. Its outcome is lost if no leg is left.
+func (s *legs) reply() reply {
+	if len(s.list) == 0 {
+		return s.lastLost
+	}
+	return s.list[0].reply
+}
+
+// connect starts the login at as many servers as the service has legs. If a server fails or is silent for lag.limit, connect
+// tries the next server.
+//
+// isBusy is true if a leg is missing because its server had too many unfinished logins for all of busyTimeout. The login must
+// then fail. Otherwise an attacker could keep a healthy server busy, so that it misses an upload and is taken out as stale.
+func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
+	service := s.acceptor.service
+	wanted := service.Legs()
+	hasEnough := func() bool { return s.replied() >= wanted }
+	for candidates := service.Choose(s.caller); len(candidates) > 0 && !hasEnough(); {
+		count := min(wanted-s.replied(), len(candidates))
+		for _, server := range candidates[:count] {
+			s.start(ctx, server, user)
+		}
+		candidates = candidates[count:]
+		if len(candidates) > 0 {
+			s.await(ctx, service.LagLimit(), hasEnough)
+		}
+	}
+	s.await(ctx, replyTimeout, s.hasReply)
+	s.await(ctx, service.LagLimit(), hasEnough)
+	s.await(ctx, replyTimeout, func() bool { return hasEnough() || !slices.ContainsFunc(s.list, (*leg).isRetrying) })
+	isBusy = !hasEnough() && s.hasMetBusy
+	s.dropSilent(ctx)
+	s.dropDissenters()
+	return isBusy
+}
+
+func (l *leg) isRetrying() bool { return l.reply.outcome == pending && l.wasTurnedAway.Load() }
+
+func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
+	l := &leg{server: server, steps: make(chan step, 1), replies: s.replies, reply: reply{outcome: pending}}
+	l.ctx, l.drop = context.WithCancel(ctx)
+	s.list = append(s.list, l)
+	go l.run(s.acceptor, s.caller, user)
+}
+
+// exchange sends a login step to all servers, and waits for their replies. It drops a server that replies much later than the
+// fastest server.
+func (s *legs) exchange(ctx context.Context, next step) {
+	for _, l := range s.list {
+		l.reply = reply{outcome: pending}
+		l.steps <- next
+	}
+	s.await(ctx, replyTimeout, s.hasReply)
+	patience := s.acceptor.service.LagLimit()
+	// Servers delay the refusal of a wrong password. Wait longer, or a quick success at the backup would drop the primary as
+	// slow, and overrule its refusal.
+	if primary := s.reply().outcome; next.isSecret && (primary == pending || primary == refused) {
+		patience += refusalDelay
+	}
+	s.await(ctx, patience, func() bool { return false })
+	s.dropSilent(ctx)
+}
+
+// await receives replies until all legs have replied, isEnough is true, or a time has passed.
+func (s *legs) await(ctx context.Context, limit time.Duration, isEnough func() bool) {
+	ctx, cancel := wait.WithRunningTimeout(ctx, limit)
+	defer cancel()
+	for s.replied() < len(s.list) && !isEnough() {
+		select {
+		case r := <-s.replies:
+			s.receive(r)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (s *legs) receive(r legReply) {
+	if r.leg.ctx.Err() != nil { // it has been dropped
+		return
+	}
+	r.leg.reply = r.reply
+	if r.outcome != lost {
+		return
+	}
+	s.lastLost = r.reply
+	s.hasMetBusy = s.hasMetBusy || errors.Is(r.err, errBusy)
+	s.dropIf(func(l *leg) bool { return l == r.leg })
+	if log := s.acceptor.service.Log(); isUnknownHostKey(r.err) {
+		s.acceptor.warnings.log(log, "server has an unknown host key", r.leg.server.Name,
+			"error", r.err, "remedy", "add its key to ssh.known_hosts")
+	} else {
+		log.Debug("server lost during a login", "server", r.leg.server.Name, "client", s.caller.From, "error", r.err)
+	}
+}
+
+// replied returns the number of legs that have replied to the last step.
+func (s *legs) replied() (count int) {
+	for _, l := range s.list {
+		if l.reply.outcome != pending {
+			count++
+		}
+	}
+	return count
+}
+
+func (s *legs) hasReply() bool { return s.replied() > 0 }
+
+// dropSilent drops the legs that have not replied, and all if the client has gone.
+func (s *legs) dropSilent(ctx context.Context) {
+	s.dropIf(func(l *leg) bool { return l.reply.outcome == pending || ctx.Err() != nil })
+}
+
+// dropDissenters drops a backup whose reply differs from the primary's.
+func (s *legs) dropDissenters() {
+	primary := s.reply()
+	s.dropIf(func(l *leg) bool {
+		if l.reply.agreesWith(primary) {
+			return false
+		}
+		s.acceptor.warnings.log(s.acceptor.service.Log(), "backup disagrees about a login, so the client has no backup",
+			l.server.Name, "client", s.caller.From)
+		return true
+	})
+}
+
+func (s *legs) dropAll() { s.dropIf(func(*leg) bool { return true }) }
+
+func (s *legs) dropIf(condition func(*leg) bool) {
+	s.list = slices.DeleteFunc(s.list, func(l *leg) bool {
+		drops := condition(l)
+		if drops {
+			l.drop()
+		}
+		return drops
+	})
+}
+
+// handOver passes the server connections of a successful login to the caller. The login's context no longer closes them.
+func (s *legs) handOver() (handed []relay.Leg) {
+	for _, l := range s.list {
+		l.detach()
+		handed = append(handed, relay.Leg{Peer: l.reply.peer, Server: l.server.ID})
+	}
+	s.list = nil
+	return handed
+}

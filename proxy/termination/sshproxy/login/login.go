@@ -1,0 +1,382 @@
+// Package login lets the servers decide whether an SSH client may log in.
+//
+// The gateway opens an SSH connection (a leg) to each of the client's servers, and sends every login attempt to all legs. The
+// client gets the primary's reply, and a backup that disagrees is dropped. Passwords and keyboard-interactive responses are
+// forwarded. A signature is valid only for the client's own connection. So the gateway asks the servers whether they accept
+// the client's key, verifies the signature itself, and logs in with a certificate that names this key.
+package login
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/keys"
+	"sttcp/proxy/termination/sshproxy/relay"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// maxRefusals bounds the refused attempts of a connection. The servers' MaxAuthTries, 6 by default, ends it earlier.
+	maxRefusals = 20
+	// maxPrompts bounds the rounds of one keyboard-interactive attempt.
+	maxPrompts = 32
+)
+
+// The methods that the gateway can pass on (RFC 4252, RFC 4256).
+const (
+	methodPassword    = "password"
+	methodPublicKey   = "publickey"
+	methodInteractive = "keyboard-interactive"
+)
+
+var errRefused = errors.New("refused")
+
+// Acceptor accepts the logins of one service. Its methods may be called concurrently.
+type Acceptor struct {
+	service  termination.Service
+	keys     *keys.SSH
+	hostKeys []ssh.Signer
+	methods  []string // those that the gateway can pass on
+	guesses  guesses
+	idlers   idlers
+	warnings warnings
+
+	busyTimeout time.Duration
+}
+
+// NewAcceptor returns the Acceptor of a service.
+func NewAcceptor(service termination.Service, keys *keys.SSH) *Acceptor {
+	a := &Acceptor{
+		service:  service,
+		keys:     keys,
+		methods:  []string{methodPassword, methodInteractive},
+		guesses:  guesses{now: time.Now, paidAt: map[clientnet.ID]time.Time{}},
+		idlers:   idlers{after: idleAfter, waiting: map[clientnet.ID][]*idler{}},
+		warnings: warnings{loggedAt: map[[2]string]time.Time{}},
+
+		busyTimeout: busyTimeout,
+	}
+	if keys.LoginKey != nil {
+		a.methods = append(a.methods, methodPublicKey)
+	}
+	for _, key := range keys.HostKeys {
+		a.hostKeys = append(a.hostKeys, withSafeAlgorithms(key))
+	}
+	return a
+}
+
+// Accept does the key exchange and the login with a client. It returns the client's connection and one or two legs,
+// the primary first, which the caller must close. If the client has not logged in, Accept has closed them all, and
+// returns the reason instead.
+func (a *Acceptor) Accept(ctx context.Context, client termination.Client) (relay.Peer, []relay.Leg, *termination.End) {
+	loginCtx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(ctx, func() { termination.Reset(client.Conn()) })()
+
+	caller := client.Caller()
+	l := &login{
+		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: clientnet.Of(caller.From.Addr()),
+		legs: newLegs(a, caller), resume: func() {},
+	}
+	socket := &strangerConn{Conn: client.Conn(), client: client}
+	peer, channels, requests, err := ssh.NewServerConn(watchedConn{socket, cancel}, l.config(socket))
+	socket.isFree.Store(true)
+	l.resume()
+	switch {
+	case err == nil && l.legs.reply().outcome == admitted:
+		return relay.Peer{Conn: peer, Channels: channels, Requests: requests}, l.legs.handOver(), nil
+	case ctx.Err() != nil:
+		termination.Reset(client.Conn())
+		return relay.Peer{}, nil, &termination.End{Reason: conn.EndKilled}
+	default:
+		_ = client.Conn().Close()
+		return relay.Peer{}, nil, l.failure()
+	}
+}
+
+// login is the state of one client's login. Only the goroutine of Accept uses it, except that idlers may close the legs
+// between pause and resume.
+type login struct {
+	*Acceptor
+	ctx    context.Context // ends when the client has gone, and closes the legs then
+	client termination.Client
+	caller conn.Caller
+	origin clientnet.ID
+	legs   *legs
+
+	preAuth  ssh.ServerPreAuthConn // nil during the key exchange
+	user     *string               // nil before the first attempt
+	banner   string                // the last one that the client has got
+	usedKeys []string              // keys that have been a step of this login
+	refusals int
+	end      *termination.End // why the gateway has ended the login
+	resume   func()           // must be called between pause and the next use of legs
+}
+
+func (l *login) config(socket *strangerConn) *ssh.ServerConfig {
+	offer := l.offer(l.methods)
+	config := &ssh.ServerConfig{
+		Config:                      safeConfig(),
+		ServerVersion:               version,
+		PublicKeyAuthAlgorithms:     ssh.SupportedAlgorithms().PublicKeyAuths,
+		MaxAuthTries:                maxRefusals,
+		NoClientAuth:                true,
+		NoClientAuthCallback:        l.tryNone,
+		PasswordCallback:            offer.PasswordCallback,
+		KeyboardInteractiveCallback: offer.KeyboardInteractiveCallback,
+		PublicKeyCallback:           offer.PublicKeyCallback,
+		VerifiedPublicKeyCallback:   l.tryProvenKey,
+		PreAuthConnCallback: func(conn ssh.ServerPreAuthConn) {
+			l.preAuth = conn
+			l.client.EndHandshake()
+			socket.hasKeys.Store(true)
+		},
+	}
+	config.Rand = limitedRandom{socket}
+	for _, key := range l.hostKeys {
+		config.AddHostKey(socket.limit(key))
+	}
+	return config
+}
+
+// passable returns those of a server's methods that the gateway can pass on.
+func (a *Acceptor) passable(methods []string) []string {
+	return slices.DeleteFunc(slices.Clone(a.methods), func(method string) bool { return !slices.Contains(methods, method) })
+}
+
+// offer returns the callbacks that offer a server's methods to the client.
+func (l *login) offer(methods []string) (callbacks ssh.ServerAuthCallbacks) {
+	for _, method := range l.passable(methods) {
+		switch method {
+		case methodPassword:
+			callbacks.PasswordCallback = l.tryPassword
+		case methodInteractive:
+			callbacks.KeyboardInteractiveCallback = l.tryInteractive
+		case methodPublicKey:
+			callbacks.PublicKeyCallback = l.askAboutKey
+		}
+	}
+	return callbacks
+}
+
+// tryNone handles the request with which a client asks for the methods.
+func (l *login) tryNone(meta ssh.ConnMetadata) (*ssh.Permissions, error) {
+	defer l.pause()
+	if !l.begin(meta) {
+		return nil, errRefused
+	}
+	last := l.legs.reply()
+	switch {
+	case last.outcome == admitted:
+		return nil, nil
+	case len(l.passable(last.methods)) == len(l.methods):
+		return nil, ssh.ErrNoAuth
+	default: // the library changes its list of methods only with a partial success
+		return nil, l.demandMore(last.methods)
+	}
+}
+
+func (l *login) tryPassword(meta ssh.ConnMetadata, password []byte) (*ssh.Permissions, error) {
+	if !l.guesses.take(l.ctx, l.origin) {
+		return nil, errRefused
+	}
+	return nil, l.try(meta, methodPassword, func() outcome {
+		result := l.exchange(step{method: func(*leg) ssh.AuthMethod { return ssh.Password(string(password)) }, isSecret: true})
+		l.settleGuess(result)
+		return result
+	})
+}
+
+// tryInteractive shows each prompt of the primary to the client. The responses go to the legs with the same questions.
+func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiveChallenge) (*ssh.Permissions, error) {
+	return nil, l.try(meta, methodInteractive, func() outcome {
+		result := l.exchange(step{method: func(leg *leg) ssh.AuthMethod { return ssh.KeyboardInteractive(leg.relayPrompt) }})
+		for round := 0; result == prompts; round++ {
+			p := l.legs.reply().prompt
+			l.pause()
+			responses, err := ask(p.name, p.instruction, p.questions, p.echoes)
+			mayAnswer := round > 0 || l.guesses.take(l.ctx, l.origin)
+			l.resume()
+			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or idlers has closed the legs
+				l.legs.dropAll()
+				return refused
+			}
+			result = l.exchange(step{responses: responses, abandons: err != nil || round == maxPrompts, isSecret: true})
+			l.settleGuess(result)
+		}
+		return result
+	})
+}
+
+// settleGuess refunds the attempt to the client's rate limit if the secret was correct.
+func (l *login) settleGuess(result outcome) {
+	if result == admitted || result == partial {
+		l.guesses.refund(l.origin)
+	}
+}
+
+// askAboutKey reports whether the primary would accept a key. The client has proved nothing yet, and a nil error does
+// not let it in: the library now checks its signature, and calls tryProvenKey.
+func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Permissions, error) {
+	if _, isCertificate := key.(*ssh.Certificate); isCertificate {
+		return nil, errRefused
+	}
+	// Refuse a key that this login has used already. The servers get a new certificate each time, so they could not notice
+	// that one key serves as both factors of `publickey,publickey`.
+	if slices.Contains(l.usedKeys, string(key.Marshal())) {
+		return nil, errRefused
+	}
+	return nil, l.try(meta, methodPublicKey, func() outcome {
+		// A backup that disagrees stays, because the client may go on with another key.
+		l.legs.exchange(l.ctx, query(key, signatureAlgorithms(key)))
+		return l.conclude()
+	})
+}
+
+// tryProvenKey logs in for a client that has signed with a key.
+func (l *login) tryProvenKey(
+	meta ssh.ConnMetadata, key ssh.PublicKey, _ *ssh.Permissions, algorithm string,
+) (*ssh.Permissions, error) {
+	certificate, err := vouch(l.keys.LoginKey, key, l.caller.From, time.Now())
+	if err != nil {
+		l.warnings.log(l.service.Log(), "cannot sign with the login key", "", "error", err)
+		return nil, errRefused
+	}
+	return nil, l.try(meta, methodPublicKey, func() outcome {
+		// Only a server that accepts the key itself, now and with the client's algorithm, may get the certificate.
+		if result := l.exchange(query(key, []string{algorithm})); result != knowsKey {
+			return result
+		}
+		l.legs.exchange(l.ctx, step{method: func(*leg) ssh.AuthMethod { return ssh.PublicKeys(certificate) }})
+		for _, leg := range l.legs.list {
+			if leg.reply.outcome == refused {
+				l.warnings.log(l.service.Log(), "server accepts a client's key, but not the gateway's certificate for it",
+					leg.server.Name, "remedy", "unless its rules refuse this login, add the lines of `sttcp sshd-config`")
+			}
+		}
+		l.legs.dropDissenters()
+		result := l.conclude()
+		if result == partial {
+			l.usedKeys = append(l.usedKeys, string(key.Marshal()))
+		}
+		return result
+	})
+}
+
+// try makes an attempt if the primary offers its method. It returns the error that makes the library send the outcome
+// to the client.
+func (l *login) try(meta ssh.ConnMetadata, method string, attempt func() outcome) error {
+	defer l.pause()
+	if !l.begin(meta) {
+		return errRefused
+	}
+	result := refused
+	if last := l.legs.reply(); last.outcome == admitted { // the account needs no secret
+		result = admitted
+	} else if slices.Contains(last.methods, method) {
+		result = attempt()
+	}
+	switch result {
+	case admitted, knowsKey:
+		return nil
+	case partial:
+		return l.demandMore(l.legs.reply().methods)
+	default:
+		l.refusals++
+		return errRefused
+	}
+}
+
+// begin connects to the servers unless the login has legs. It reports whether an attempt can be made.
+func (l *login) begin(meta ssh.ConnMetadata) bool {
+	l.resume()
+	user := meta.User()
+	if l.user == nil {
+		l.user = &user
+	}
+	if *l.user != user { // sshd does not allow it either
+		l.abort(conn.EndLoginRefused, "the client has changed the user")
+	}
+	if l.end == nil && len(l.legs.list) == 0 {
+		l.usedKeys = nil // new legs begin with the first step
+		if isBusy := l.legs.connect(l.ctx, user); isBusy {
+			l.abort(conn.EndRefused, "a server has too many unfinished logins or has penalised the gateway, or the gateway is full")
+		}
+		if len(l.legs.list) == 0 && l.ctx.Err() == nil {
+			l.abort(conn.EndRefused, "no server is available")
+		}
+		l.conclude()
+	}
+	return l.end == nil
+}
+
+// pause marks the login as waiting for its client. If too many logins of the same origin wait for long, this login's server
+// connections are closed, and its next attempt reconnects. Connections that have already logged in are never closed.
+func (l *login) pause() {
+	if last := l.legs.reply().outcome; last != lost && last != admitted {
+		l.resume = l.idlers.watch(l.origin, l.legs.dropAll)
+	}
+}
+
+// exchange sends a step to the legs, keeps those that agree with the primary, and returns their outcome.
+func (l *login) exchange(s step) outcome {
+	l.legs.exchange(l.ctx, s)
+	l.legs.dropDissenters()
+	return l.conclude()
+}
+
+// conclude passes the primary's banner on, and returns its outcome. It ends the login if no leg is left.
+func (l *login) conclude() outcome {
+	last := l.legs.reply()
+	if last.banner != "" && last.banner != l.banner {
+		l.banner = last.banner
+		_ = l.preAuth.SendAuthBanner(last.banner) // the library notices a broken connection itself
+	}
+	switch {
+	case last.outcome != lost:
+	case l.ctx.Err() != nil:
+		l.abort(conn.EndLoginRefused, "the client has gone during an attempt")
+	default: // sshd also closes the connection to refuse: after MaxAuthTries, and for an expired account
+		l.abort(conn.EndLoginRefused, "the server has ended the login")
+	}
+	return last.outcome
+}
+
+// demandMore returns the error that asks the client for one of a server's methods.
+func (l *login) demandMore(methods []string) error {
+	if len(l.passable(methods)) == 0 {
+		l.abort(conn.EndLoginRefused, fmt.Sprintf("the gateway can pass on none of the server's methods %.100q", methods))
+		return errRefused
+	}
+	return &ssh.PartialSuccessError{Next: l.offer(methods)}
+}
+
+// abort ends the login. The library cannot send a reason with its disconnect, so the client gets it as a banner.
+func (l *login) abort(reason conn.EndReason, detail string) {
+	if l.end != nil {
+		return
+	}
+	l.end = &termination.End{Reason: reason, Detail: detail}
+	l.legs.dropAll()
+	_ = l.preAuth.SendAuthBanner("sttcp: " + detail + "\r\n")
+	_ = l.client.Conn().Close()
+}
+
+// failure returns why the client has not logged in. It omits the library's error, which quotes the client's bytes.
+func (l *login) failure() *termination.End {
+	switch {
+	case l.end != nil:
+		return l.end
+	case l.preAuth == nil:
+		return &termination.End{Reason: conn.EndHandshakeFailed, Detail: "no key exchange"}
+	default:
+		return &termination.End{Reason: conn.EndLoginRefused, Detail: fmt.Sprintf("%d refusals", l.refusals)}
+	}
+}

@@ -1,0 +1,220 @@
+package login
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination/keys"
+)
+
+// probeUser is the name of a user that does not exist.
+const probeUser = "sttcp-doctor"
+
+// Verdict is what Probe has found out about logins at a server.
+type Verdict uint8
+
+// The verdicts.
+const (
+	// Unknown: Probe has failed.
+	Unknown Verdict = iota
+	// UnknownHostKey: the server presents none of the known host keys, so no client gets a leg there.
+	UnknownHostKey
+	// NoPublicKeys: the server offers no logins by public key, unless a Match block allows them for some users.
+	NoPublicKeys
+	// LinesMissing: the lines of SSHDLines are not in force for this login key and the probe's source address. The
+	// server refuses the login key, unless it has other lines with the same effect.
+	LinesMissing
+	// PathAssumed: the lines of SSHDLines are in force, but were generated without reading the server's sshd_config, so they
+	// may name the wrong AuthorizedKeysFile.
+	PathAssumed
+	// Ready: the host key is known. If the service has a login key, the lines of SSHDLines are in force, and were made from an
+	// sshd_config.
+	Ready
+)
+
+// Report is what Probe has found out about a server.
+type Report struct {
+	Verdict Verdict
+	// MissingHostKeys has the types of the server's host keys and host certificates that the gateway lacks, such as ssh-rsa.
+	MissingHostKeys []string
+	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer,
+	// and Probe has not found the lines of ExemptionLines.
+	MayPenalise bool
+}
+
+// The defaults of sshd's PerSourcePenalties. It refuses an address whose penalties add up to more than 15 s, and they run out
+// in real time.
+const (
+	noLoginPenalty     = time.Second
+	unknownUserPenalty = 5 * time.Second
+	// maxPenalty is the most penalty time that Probe accumulates before it pauses.
+	maxPenalty = 2 * unknownUserPenalty
+)
+
+// probeTimeout bounds each connection of Probe.
+const probeTimeout = 10 * time.Second
+
+// Probe examines the server at an address without logging in. dial must connect to it from one of the sources of
+// SSHDLines. Probe connects up to five times, and asks for the methods of users that do not exist. If the server may penalise
+// that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown and UnknownHostKey,
+// and is nil with the others.
+func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (Report, error) {
+	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server, ""), sleep: wait.Sleep}
+	return p.run(ctx)
+}
+
+// prober is one run of Probe.
+type prober struct {
+	dial       func(context.Context) (net.Conn, error)
+	keys       *keys.SSH
+	serverKeys []ssh.PublicKey
+	sleep      func(context.Context, time.Duration) bool
+
+	version  string // the server's; empty before the first reply
+	isExempt bool
+	penalty  time.Duration // that of the connections since the last wait
+}
+
+func (p *prober) run(ctx context.Context) (Report, error) {
+	defer p.awaitPenalty(ctx)
+	hasPublicKeys, err := p.offersPublicKeys(ctx, probeUser)
+	if isUnknownHostKey(err) {
+		return Report{Verdict: UnknownHostKey}, err
+	}
+	if err != nil {
+		return Report{}, err
+	}
+	if hasPublicKeys && hasPenalties(p.version) {
+		if p.isExempt, err = p.hasMarker(ctx, exemptMarker); err != nil {
+			return Report{}, err
+		}
+	}
+	verdict, err := p.checkLines(ctx, hasPublicKeys)
+	if err != nil {
+		return Report{}, err
+	}
+	algorithms, err := p.listHostKeyAlgorithms(ctx)
+	if err != nil {
+		return Report{}, err
+	}
+	return Report{Verdict: verdict, MissingHostKeys: missingTypes(algorithms, p.keys.HostKeys), MayPenalise: p.mayPenalise()}, nil
+}
+
+func (p *prober) checkLines(ctx context.Context, hasPublicKeys bool) (Verdict, error) {
+	if p.keys.LoginKey == nil {
+		return Ready, nil
+	}
+	if !hasPublicKeys {
+		return NoPublicKeys, nil
+	}
+	// Test for the assumed path first. If the server has both versions of the lines, that version may take precedence.
+	isAssumed, err := p.hasMarker(ctx, assumedMarker(p.keys.LoginKey.PublicKey()))
+	if err != nil || isAssumed {
+		return PathAssumed, err
+	}
+	isRead, err := p.hasMarker(ctx, readMarker(p.keys.LoginKey.PublicKey()))
+	if err != nil || isRead {
+		return Ready, err
+	}
+	return LinesMissing, nil
+}
+
+// hasMarker reports whether the server's configuration has the markerLines for marker. It works only if the server offers
+// public keys to other users.
+func (p *prober) hasMarker(ctx context.Context, marker string) (bool, error) {
+	isOffered, err := p.offersPublicKeys(ctx, marker)
+	return err == nil && !isOffered, err
+}
+
+func (p *prober) offersPublicKeys(ctx context.Context, user string) (bool, error) {
+	var methods []string
+	errListed := errors.New("methods are listed")
+	config := clientConfig(user, p.serverKeys)
+	config.AuthCallback = func(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
+		methods = state.AllowedMethods
+		p.version = string(state.Metadata.ServerVersion())
+		return nil, errListed
+	}
+	if err := p.connect(ctx, config, unknownUserPenalty); err != nil && !errors.Is(err, errListed) {
+		return false, fmt.Errorf("ask for the methods of a login: %w", err)
+	}
+	return slices.Contains(methods, methodPublicKey), nil
+}
+
+// listHostKeyAlgorithms returns the server's host key algorithms. It offers only an algorithm that no server has, and reads
+// the server's list from the negotiation error.
+func (p *prober) listHostKeyAlgorithms(ctx context.Context) ([]string, error) {
+	config := clientConfig(probeUser, nil)
+	config.HostKeyAlgorithms = []string{ssh.CertAlgoSKED25519v01}
+	err := p.connect(ctx, config, noLoginPenalty)
+	negotiation, ok := errors.AsType[*ssh.AlgorithmNegotiationError](err)
+	if !ok || !isUnknownHostKey(err) {
+		return nil, fmt.Errorf("ask for the types of host keys: %w", err)
+	}
+	return negotiation.RequestedAlgorithms, nil
+}
+
+// connect makes one handshake, for which the server may impose a penalty.
+func (p *prober) connect(ctx context.Context, config *ssh.ClientConfig, penalty time.Duration) error {
+	if p.penalty+penalty > maxPenalty {
+		p.awaitPenalty(ctx)
+	}
+	p.penalty += penalty
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	socket, err := p.dial(ctx)
+	if err != nil {
+		return fmt.Errorf("connect: %w", err)
+	}
+	defer socket.Close()
+	defer context.AfterFunc(ctx, func() { _ = socket.Close() })()
+	_, err = handshake(socket, config)
+	return err
+}
+
+func (p *prober) mayPenalise() bool { return hasPenalties(p.version) && !p.isExempt }
+
+func (p *prober) awaitPenalty(ctx context.Context) {
+	if p.mayPenalise() {
+		p.sleep(ctx, p.penalty)
+	}
+	p.penalty = 0
+}
+
+var openSSHVersion = regexp.MustCompile(`^SSH-2\.0-OpenSSH_(\d{1,4})\.(\d{1,4})`)
+
+// hasPenalties reports whether a server with this version has PerSourcePenalties.
+func hasPenalties(serverVersion string) bool {
+	parts := openSSHVersion.FindStringSubmatch(serverVersion)
+	if parts == nil {
+		return false
+	}
+	major, _ := strconv.Atoi(parts[1]) // both are a few digits
+	minor, _ := strconv.Atoi(parts[2])
+	return slices.Compare([]int{major, minor}, []int{9, 8}) >= 0
+}
+
+// missingTypes returns the types of key that a server's host key algorithms need, and that none of own has.
+func missingTypes(algorithms []string, own []ssh.Signer) (missing []string) {
+	toType := strings.NewReplacer(ssh.KeyAlgoRSASHA256, ssh.KeyAlgoRSA, ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSA)
+	for _, algorithm := range algorithms {
+		keyType := toType.Replace(algorithm)
+		canServe := slices.Contains(ssh.SupportedAlgorithms().HostKeys, algorithm)
+		isServed := slices.ContainsFunc(own, func(key ssh.Signer) bool { return key.PublicKey().Type() == keyType })
+		if canServe && !isServed && !slices.Contains(missing, keyType) {
+			missing = append(missing, keyType)
+		}
+	}
+	return missing
+}

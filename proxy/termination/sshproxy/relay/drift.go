@@ -1,0 +1,138 @@
+package relay
+
+import (
+	"slices"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/termination/sshproxy/tee"
+)
+
+// This file handles drift: a channel has had different results on the two servers, so their data may differ.
+
+// report records whether a missed upload or drift has been reported to the daemon, and at which stage of the channel.
+type report uint8
+
+const (
+	unreported report = iota
+	reportedEarly
+	reportedAtEnd // again, because an operator may have declared the server ready meanwhile
+)
+
+func (ch *channel) dueReport() report {
+	if ch.tee.Done() {
+		return reportedAtEnd
+	}
+	return reportedEarly
+}
+
+// driftReasons complete "the server may differ from the others, because".
+var driftReasons = [...]string{
+	tee.Absent:      "it has missed an SSH command",
+	tee.Interrupted: "an SSH command was interrupted there",
+	tee.Late:        "an SSH command was still running there when its client went on",
+	tee.OtherEnd:    "an SSH command had another exit status there",
+	tee.OtherOutput: "an SSH command with input had another output there",
+}
+
+// checkDrift reports the servers that may have other data because of this channel.
+func (ch *channel) checkDrift() {
+	if mayChangeData := ch.hasProgram || ch.tee.HasData(); !ch.isForBoth || !mayChangeData {
+		return
+	}
+	due := ch.dueReport()
+	for i, done := range ch.drifts {
+		if drift := ch.tee.Drift(i); done < due && drift != tee.NoDrift {
+			ch.drifts[i] = due
+			for _, server := range ch.conn.serversOf(i) {
+				ch.conn.service.ReportDrift(server, driftReasons[drift], done == unreported)
+			}
+		}
+	}
+}
+
+// serversOf returns the ID of the server of leg i. If the connection should have a second leg but never got it, serversOf
+// returns all other servers, because all of them have missed the channel.
+func (c *connection) serversOf(i int) (ids []uint16) {
+	if i < len(c.legs) {
+		return []uint16{c.legs[i].Server}
+	}
+	if c.service.Legs() < tee.Legs {
+		return nil
+	}
+	servers, _ := c.service.Servers()
+	for _, s := range servers {
+		if s.ID != c.legs[0].Server {
+			ids = append(ids, s.ID)
+		}
+	}
+	return ids
+}
+
+// program is a channel's program at a server that is about to lose its connection.
+type program struct {
+	channel ssh.Channel
+	ended   <-chan struct{}
+	// readsStream is true if the program could mistake the loss of the connection for the regular end of its input, even if
+	// no input has come yet. It is false for a terminal, which gets a hangup, and for SFTP, whose requests have lengths.
+	readsStream bool
+	isCutShort  bool // it has got data, but not their end
+}
+
+func (ch *channel) programAt(i int) program {
+	s := &ch.sides[i]
+	hasData, hasGotEnd := ch.tee.HasData(), ch.tee.HasGotEnd(i)
+	readsStream := (hasData || !hasGotEnd) && !ch.wantsPTY && !ch.isSFTP
+	return program{channel: s.channel, ended: s.settled, readsStream: readsStream, isCutShort: readsStream && hasData && !hasGotEnd}
+}
+
+// terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH obeys since version 7.9,
+// except for forced commands.
+func (p program) terminate() {
+	_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
+}
+
+// disconnect ends the connection at one server.
+func (c *connection) disconnect(i int) {
+	l := c.legs[i]
+	programs := l.interrupted
+	l.interrupted = nil
+	for ch := range c.channels {
+		if ch.hasProgram && ch.tee.Live(i) && ch.sides[i].channel != nil {
+			programs = append(programs, ch.programAt(i))
+		}
+	}
+	programs = slices.DeleteFunc(programs, func(p program) bool { return !p.readsStream })
+	c.parting.Go(func() {
+		defer panics.Contain(c.abortAfterPanic)
+		defer l.Conn.Close()
+		l.endPrograms(programs, tee.Patience*c.service.LagLimit())
+	})
+}
+
+// endPrograms waits until the programs have ended. A program with truncated input gets SIGTERM at once, and the other
+// programs after patience. The connection must stay open meanwhile: sshd discards its buffered input when the connection
+// ends, and a stalled server may not have handled the signal yet.
+func (l *leg) endPrograms(programs []program, patience time.Duration) {
+	isLate := time.After(patience)
+	giveUp := time.AfterFunc(2*patience, func() { _ = l.Conn.Close() }) // that ends all programs for the gateway
+	defer giveUp.Stop()
+	for _, p := range programs {
+		if p.isCutShort {
+			p.terminate()
+		}
+	}
+	for _, p := range programs {
+		select {
+		case <-p.ended:
+		case <-isLate:
+			for _, each := range programs {
+				each.terminate()
+			}
+			l.answers()
+			return
+		}
+	}
+}

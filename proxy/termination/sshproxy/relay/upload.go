@@ -1,0 +1,106 @@
+package relay
+
+import (
+	"io"
+	"path"
+	"slices"
+	"strings"
+
+	"sttcp/proxy/termination/sshproxy/rsync"
+	"sttcp/proxy/termination/sshproxy/sftp"
+	"sttcp/proxy/termination/sshproxy/tee"
+)
+
+// maxPreamble is more than scp and rsync send before the first byte of a file.
+const maxPreamble = 8 << 10
+
+// upload is what is known about the files that a channel sends to the servers.
+type upload struct {
+	isCommand bool                  // the program is scp or rsync, and receives files
+	writes    [tee.Legs]sftp.Writes // of SFTP
+	reports   [tee.Legs]report
+
+	isRsync   bool
+	firstByte byte                      // of the client's data; with rsync, the version of its protocol
+	requests  [tee.Legs]*rsync.Requests // nil until a leg's whole output has been understood as that of rsync
+}
+
+// receivesFiles reports whether a command is the receiving end of scp or rsync.
+func receivesFiles(command string) bool {
+	words := strings.Fields(command)
+	if len(words) == 0 {
+		return false
+	}
+	switch path.Base(words[0]) {
+	case "scp":
+		return slices.ContainsFunc(words, func(w string) bool { return w[0] == '-' && strings.Trim(w, "-dprvq") == "t" })
+	case "rsync":
+		return slices.Contains(words, "--server") && !slices.Contains(words, "--sender")
+	}
+	return false
+}
+
+// isRsync reports whether a command that receives files is rsync.
+func isRsync(command string) bool { return path.Base(strings.Fields(command)[0]) == "rsync" }
+
+// readRequests offers the output of a receiving rsync, until it ends or cannot be understood.
+func (ch *channel) readRequests(i int) {
+	requests, ok := rsync.Read(io.TeeReader(ch.sides[i].channel, offerer{ch, i}), func() (version byte) {
+		ch.conn.locked(func() { version = ch.upload.firstByte })
+		return version
+	})
+	if ok {
+		ch.conn.locked(func() { ch.upload.requests[i] = &requests })
+	}
+}
+
+// offerer is an io.Writer that passes its bytes to the tee, as one server's standard output.
+type offerer struct {
+	ch  *channel
+	leg int
+}
+
+func (o offerer) Write(data []byte) (int, error) {
+	o.ch.offer(o.leg, tee.Stdout, tee.Piece{Data: data})
+	return len(data), nil
+}
+
+// lacksRequestedFile reports whether leg i is a backup whose rsync has requested a file that the client never sent. That
+// counts only if the primary has succeeded, because an interrupted primary may simply not have reached the file.
+func (ch *channel) lacksRequestedFile(i int) bool {
+	own, other := ch.upload.requests[i], ch.upload.requests[1-i]
+	if own == nil || other == nil || i == ch.tee.Primary() {
+		return false
+	}
+	return ch.tee.EndOf(1-i) == tee.Succeeded && own.LacksFile(*other)
+}
+
+// checkUpload reports the servers that lack part of an upload.
+func (ch *channel) checkUpload() {
+	due := ch.dueReport()
+	for i, done := range ch.upload.reports {
+		if done < due && ch.hasMissed(i) {
+			ch.upload.reports[i] = due
+			for _, server := range ch.conn.serversOf(i) {
+				ch.conn.service.ReportMissedUpload(server)
+			}
+		}
+	}
+}
+
+// hasMissed reports whether server i has permanently missed uploaded data that the other server has stored.
+func (ch *channel) hasMissed(i int) bool {
+	isOver := !ch.tee.Live(i)
+	if ch.isSFTP {
+		own, other := &ch.upload.writes[i], &ch.upload.writes[1-i]
+		return own.Stored < other.Stored && (isOver || own.Answered >= other.Answered)
+	}
+	if ch.lacksRequestedFile(i) {
+		return true
+	}
+	if !ch.upload.isCommand || !isOver || ch.tee.EndOf(i) == tee.Succeeded {
+		return false
+	}
+	otherHasMore := ch.tee.Fed(1-i) > ch.tee.Fed(i)+maxPreamble
+	return ch.tee.EndOf(1-i) == tee.Succeeded || otherHasMore && ch.tee.EndOf(i) != tee.Failed
+}

@@ -1,0 +1,32 @@
+// Package sshproxy terminates the SSH connections of a service's clients. Package login authenticates a client at the
+// servers, and package relay then forwards its channels.
+package sshproxy
+
+import (
+	"context"
+
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/keys"
+	"sttcp/proxy/termination/sshproxy/login"
+	"sttcp/proxy/termination/sshproxy/relay"
+)
+
+// Handler is the termination.Handler of a service with `ssh`.
+type Handler struct {
+	service termination.Service
+	logins  *login.Acceptor
+}
+
+// New returns the handler of a service.
+func New(service termination.Service, keys *keys.SSH) *Handler {
+	return &Handler{service: service, logins: login.NewAcceptor(service, keys)}
+}
+
+// Serve implements termination.Handler.
+func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.End {
+	peer, legs, failure := h.logins.Accept(ctx, client)
+	if failure != nil {
+		return *failure
+	}
+	return relay.Serve(ctx, h.service, client, peer, legs)
+}

@@ -1,0 +1,159 @@
+// Package termination defines the interfaces between the worker, which terminates TLS, SSH and FTP, and its protocol handlers.
+//
+// Two servers never produce the same ciphertext, so their responses can be compared only as plaintext. For a service with
+// `tls` or `ssh`, the worker, a child process without privileges, therefore accepts the clients and decrypts. It also accepts
+// the clients of a service with `accept_proxy`, because the PROXY header must be read before the data plane chooses a server.
+// The packages in this folder are:
+//
+//	supervisor  starts and watches the workers; it runs in the daemon
+//	control     the messages between the supervisor and a worker
+//	keys        reads and checks certificates and keys
+//	worker      accepts clients, enforces limits, and passes each client to a Handler
+//	ticket      lets the worker connect through the data plane on behalf of a client
+//	loads       each server's number of connections, for load balancing
+//	locks       orders the writes of all workers
+//	tlsproxy    the Handlers for TLS and for plain TCP
+//	sshproxy    the Handler for SSH
+//	ftpproxy    the Handler for FTP
+//
+// docs/design/termination.md describes how they work together.
+package termination
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"time"
+
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// Handler serves the clients of one service.
+type Handler interface {
+	// Serve returns when the client's connection has ended and nothing is left to do for it. When ctx ends, it must
+	// reset all its sockets and return at once, with conn.EndKilled.
+	Serve(ctx context.Context, client Client) End
+}
+
+// Client is a connection that the worker has accepted, as a Handler sees it.
+type Client interface {
+	// Conn returns the socket, from which the worker has already read any PROXY header. The worker closes the socket after
+	// Serve, or earlier if the handshake times out or the worker has too many clients.
+	Conn() *net.TCPConn
+	// Caller returns the real client. Behind a balancer, that is not the socket's peer.
+	Caller() conn.Caller
+	// TakeProcessor waits for a permit to spend CPU time on the handshake, so that a flood of handshakes cannot starve the
+	// open connections. The Handler calls it when input has arrived, and calls ReleaseProcessor before it waits for the
+	// client again. Both methods are idempotent, and do nothing outside a handshake. An error means that the worker has
+	// aborted the client.
+	TakeProcessor() error
+	ReleaseProcessor()
+	// EndHandshake reports that the key exchange is complete. The login timeout now replaces the handshake timeout, and
+	// covers the SSH login or the wait for a server.
+	EndHandshake()
+	// BeginLateHandshake reports that a key exchange begins after EndHandshake or Admit, as after STARTTLS. Until the Handler
+	// calls end, the limits and the timeout of a handshake apply again. A login timeout keeps running meanwhile. A client has
+	// only one handshake at a time.
+	BeginLateHandshake() (end func())
+	// Admit reports that the handshake and the login are complete, so their timeouts and limits no longer apply. The worker
+	// calls describe to list the connection. Pass nil if the data plane's connection table lists it already.
+	Admit(describe Describe)
+	// OnDismissal registers a callback for a planned handover or stop. After the call, the Handler must close the connection
+	// gracefully as soon as no request is in flight. If the protocol does not reveal that moment, the Handler waits for a
+	// silence of length quiet. The callback may run at once or repeatedly, and must not block.
+	OnDismissal(dismiss func(quiet time.Duration))
+	// ShowExchange registers a callback that returns the connection's latest Exchange. The callback must not block. quiet has
+	// the same meaning as for OnDismissal.
+	ShowExchange(latest func(quiet time.Duration) Exchange)
+}
+
+// Exchange is the traffic between two idle moments of a connection, such as a request and its response.
+type Exchange struct {
+	Number uint64 // increases when a client of HTTP/1 begins its next exchange
+	IsOver bool   // nothing is in flight, so the connection could be closed at once
+}
+
+// Hello contains the SNI name and the ALPN protocol of a TLS client, if the gateway has accepted them. Any field may be
+// empty.
+type Hello struct {
+	ServerName string // RFC 6066, 3
+	Protocol   string // RFC 7301
+	// Arrival is the gateway's address at which the connection has arrived (Caller.To). It is set only if a balancer has
+	// announced another destination, because the data plane then tells a stand-in only the announced destination.
+	Arrival netip.AddrPort
+	// AcceptedAttempt says which of the client's STARTTLS commands has led to TLS, counted from 1. It is 0 if none has.
+	AcceptedAttempt uint64
+}
+
+// CallerOf returns the addresses of an accepted TCP connection.
+func CallerOf(c net.Conn) conn.Caller {
+	unmap := func(a net.Addr) netip.AddrPort {
+		at := a.(*net.TCPAddr).AddrPort()
+		return netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+	}
+	return conn.Caller{From: unmap(c.RemoteAddr()), To: unmap(c.LocalAddr())}
+}
+
+// Reset closes a connection by a RST.
+func Reset(conn *net.TCPConn) {
+	_ = conn.SetLinger(0) // both fail only if it is closed already
+	_ = conn.Close()
+}
+
+// Service is what a Handler knows about its service. All methods may be called concurrently.
+type Service interface {
+	// Dial connects through the data plane on behalf of a client. The data plane chooses the servers, and compares their
+	// responses.
+	Dial(ctx context.Context, caller conn.Caller) (*net.TCPConn, error)
+	// DialServer connects to one given server on behalf of a client. The data plane applies the service's source address and
+	// PROXY header.
+	DialServer(ctx context.Context, caller conn.Caller, server uint16) (*net.TCPConn, error)
+	// AskForHello fetches the Hello of a client whose connection is in another worker, as happens after a reload.
+	AskForHello(ctx context.Context, caller conn.Caller) (Hello, error)
+	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
+	// modify the slice.
+	Servers() (servers []catalog.Server, changed <-chan struct{})
+	// StateOf returns the state of a server. A server that a reload has removed counts as up, so that it keeps its
+	// connections.
+	StateOf(server uint16) conn.ServerState
+	// Choose returns the servers for a new connection, in the order in which to try them. The connection uses the first
+	// Legs() servers that answer, and the first of those is its primary.
+	Choose(caller conn.Caller) []catalog.Server
+	// Legs returns the number of servers for a new connection.
+	Legs() int
+	// LagLimit returns lag.limit.
+	LagLimit() time.Duration
+	// ReportMissedUpload reports that a server lacks part of an upload that another server has.
+	ReportMissedUpload(server uint16)
+	// ReportDrift reports that an SSH channel may have left a server with different data than the other servers. reason must
+	// not contain text from a client. isNew is false if the same channel has been reported before.
+	ReportDrift(server uint16, reason string, isNew bool)
+	// ReportFailover reports that a connection continues with another primary. from and to are names of servers.
+	ReportFailover(from, to string)
+	// Log returns the service's log. Secrets and payload must not reach it.
+	Log() *slog.Logger
+}
+
+// ServerName returns the name of the server with an ID, or "removed" if it is no longer in the configuration.
+func ServerName(service Service, id uint16) string {
+	servers, _ := service.Servers()
+	return (&catalog.Service{Servers: servers}).ServerName(id)
+}
+
+// Describe returns the state of a connection that only the worker knows, such as an SSH connection: its servers, byte counts,
+// idle time and failovers, and whether the backup's output differs or lags. channels is the number of its SSH channels, from
+// which the worker estimates its memory. Describe may be called concurrently.
+type Describe func() (state conn.Conn, channels int)
+
+// End is the way in which a connection has ended.
+type End struct {
+	Reason conn.EndReason
+	Detail string // for the log; without secrets or payload
+}
+
+// ErrNoRoom means that the gateway has no slot or source port for a connection to a server. A Handler must not go on without
+// that server, because any client that fills the table could then make the server stale.
+var ErrNoRoom = errors.New("the gateway has no room for another connection")

@@ -1,0 +1,58 @@
+package tlsproxy
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+
+	"sttcp/proxy/termination"
+)
+
+// Accept shakes hands with a client, for a Handler that speaks the client's protocol itself. The worker's limits and timeout
+// for handshakes apply, also after EndHandshake or Admit; Accept calls neither of them. The result is an ordinary blocking
+// connection with deadlines.
+func Accept(ctx context.Context, client termination.Client, config *tls.Config) (*tls.Conn, error) {
+	end := client.BeginLateHandshake()
+	defer end()
+	transport := &limitedConn{Conn: client.Conn(), client: client}
+	conn := tls.Server(transport, config)
+	if err := onOwnStack(func() error { return conn.HandshakeContext(ctx) }); err != nil {
+		return nil, err
+	}
+	transport.client = nil
+	return conn, nil
+}
+
+// limitedConn makes a handshake hold a processor while it computes, but not while it waits for its client.
+type limitedConn struct {
+	net.Conn
+	client termination.Client // nil after the handshake
+}
+
+func (c *limitedConn) Read(p []byte) (int, error) {
+	if c.client == nil {
+		return c.Conn.Read(p)
+	}
+	return c.withoutProcessor(c.Conn.Read, p)
+}
+
+func (c *limitedConn) Write(p []byte) (int, error) {
+	if c.client == nil {
+		return c.Conn.Write(p)
+	}
+	return c.withoutProcessor(c.Conn.Write, p)
+}
+
+// withoutProcessor reads or writes, and then waits for a processor. That is necessary after a write too, because crypto/tls
+// may have the client's next message in its buffer already.
+func (c *limitedConn) withoutProcessor(move func([]byte) (int, error), p []byte) (int, error) {
+	c.client.ReleaseProcessor()
+	n, err := move(p)
+	if err != nil {
+		return n, err
+	}
+	if err := c.client.TakeProcessor(); err != nil {
+		return 0, err
+	}
+	return n, nil
+}

@@ -1,0 +1,116 @@
+package tlsproxy
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/termination"
+)
+
+var errBroken = errors.New("the connection has broken")
+
+// stream is one side of a relay. One goroutine reads it, and another one writes it.
+type stream interface {
+	// read returns the next bytes, or io.EOF at the stream's orderly end. The caller owns the chunk.
+	read() (*chunk, error)
+	// write sends a chunk and frees it.
+	write(*chunk) error
+	closeWrite() error
+	transport() *socket
+}
+
+// failure is why a relay has reset its streams.
+type failure struct {
+	at  stream // the one that has failed first; nil if the context has ended
+	err error
+}
+
+// relay copies between two streams, and supports half-close. If one stream fails, the other stream gets the data that were
+// already read, and then a RST.
+type relay struct {
+	sides    [2]stream
+	finished atomic.Int32 // directions that have ended in order
+	ended    sync.Once
+	failure  *failure
+}
+
+// runRelay returns when it has closed both streams. It returns nil if both directions have ended in order.
+func runRelay(ctx context.Context, a, b stream) *failure {
+	r := &relay{sides: [2]stream{a, b}}
+	a.transport().source, b.transport().source = b.transport(), a.transport()
+	for _, side := range r.sides {
+		resetOnClose(side.transport().tcp)
+	}
+	defer context.AfterFunc(ctx, func() { r.end(&failure{err: ctx.Err()}) })()
+	var back sync.WaitGroup
+	back.Go(func() { r.forward(b, a) })
+	r.forward(a, b)
+	back.Wait()
+	r.end(&failure{a, errBroken}) // if both sockets broke, each direction has left this call to the other
+	return r.failure
+}
+
+// forward serves one direction.
+func (r *relay) forward(from, to stream) {
+	defer panics.Contain(func() { r.end(&failure{from, panics.ErrContained}) })
+	readErr, writeErr := copyStream(from, to)
+	switch {
+	case readErr == errDismissed:
+		to.transport().awaitDelivery() // a close with unread data is a reset
+		r.end(nil, from, to)
+	case errors.Is(readErr, errRefused):
+		to.transport().awaitDelivery()
+		r.end(&failure{to, readErr}, to) // after a FIN, a server could execute the beginning of the refused request
+	case writeErr != nil && to.transport().isBroken():
+		// The other direction ends the relay, when it has passed on what this peer has sent before.
+	case writeErr != nil:
+		r.end(&failure{from, writeErr})
+	case readErr != nil:
+		to.transport().awaitDelivery()
+		r.end(&failure{from, readErr})
+	case r.finished.Add(1) == int32(len(r.sides)):
+		r.end(nil, from, to)
+	default:
+		from.transport().awaitBreak()
+		if to.transport().awaitDelivery() {
+			r.end(&failure{from, errBroken})
+		} else {
+			r.end(&failure{from, errBroken}, to) // its stream is complete, so the kernel may go on trying
+		}
+	}
+}
+
+// copyStream copies one direction with its end.
+func copyStream(from, to stream) (readErr, writeErr error) {
+	for {
+		c, err := from.read()
+		if err == io.EOF {
+			return nil, to.closeWrite()
+		}
+		if err != nil {
+			return err, nil
+		}
+		if err := to.write(c); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// end closes both sockets, which ends all waiting. It resets those that are not spared. Only its first call counts.
+func (r *relay) end(f *failure, spared ...stream) {
+	r.ended.Do(func() {
+		r.failure = f
+		for _, side := range r.sides {
+			if slices.Contains(spared, side) {
+				closeInOrder(side.transport().tcp)
+			} else {
+				termination.Reset(side.transport().tcp)
+			}
+		}
+	})
+}

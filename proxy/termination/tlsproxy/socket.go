@@ -1,0 +1,231 @@
+package tlsproxy
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// chunkSize is the maximum number of bytes of one read.
+const chunkSize = 128 << 10
+
+// chunk holds bytes on their way from one socket to another. An idle connection has none.
+type chunk struct{ data []byte }
+
+var chunks = sync.Pool{New: func() any {
+	const recordOverhead = chunkSize / 32 // of TLS, if the records are as short as a TCP segment
+	return &chunk{make([]byte, 0, chunkSize+recordOverhead)}
+}}
+
+func newChunk() *chunk { return chunks.Get().(*chunk) }
+
+func (c *chunk) free() {
+	if cap(c.data) > 2*chunkSize { // headers were added to thousands of tiny requests
+		return
+	}
+	c.data = c.data[:0]
+	chunks.Put(c)
+}
+
+// discard removes the first n bytes.
+func (c *chunk) discard(n int) { c.data = c.data[:copy(c.data, c.data[n:])] }
+
+// errStalled means that a peer takes no more of the data of a connection that has been reset.
+var errStalled = errors.New("the peer has stopped reading")
+
+// socket is an unencrypted stream over a TCP connection. It reliably distinguishes a FIN from a RST.
+type socket struct {
+	tcp *net.TCPConn
+	raw syscall.RawConn
+	// patience is how long to wait for a peer that does not read, once the source socket has broken.
+	patience   time.Duration
+	source     *socket // where the data for this socket come from; nil during a handshake
+	hasSentFIN atomic.Bool
+
+	receiving, sending attempt
+}
+
+func newSocket(tcp *net.TCPConn, patience time.Duration) *socket {
+	raw, _ := tcp.SyscallConn() // fails only for a connection that the package net has not made
+	s := &socket{tcp: tcp, raw: raw, patience: patience}
+	s.receiving.try = s.tryReceive
+	s.sending.try = s.trySend
+	return s
+}
+
+// attempt has the arguments and results of a direction's system calls. A closure would allocate them for each call.
+type attempt struct {
+	try   func(fd uintptr) (isDone bool) // for syscall.RawConn
+	chunk *chunk                         // what has been received
+	data  []byte                         // what is yet to be sent
+	errno syscall.Errno
+}
+
+// transfer runs recvfrom or sendto, which never wait, without telling Go's scheduler. The kernel carries a packet through
+// the data plane to both servers within the call. That takes so long that the scheduler would pass the processor to another
+// thread each time, and its monitor thread would never rest.
+func transfer(trap, fd uintptr, data []byte) (int, syscall.Errno) {
+	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
+	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(unsafe.SliceData(data))), uintptr(len(data)), flags, 0, 0)
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(n), 0
+}
+
+func (s *socket) tryReceive(fd uintptr) (isDone bool) {
+	c := newChunk()
+	n, errno := transfer(unix.SYS_RECVFROM, fd, c.data[:chunkSize])
+	if n > 0 {
+		c.data, s.receiving.chunk = c.data[:n], c
+	} else {
+		c.free()
+	}
+	s.receiving.errno = errno
+	return errno != unix.EAGAIN
+}
+
+func (s *socket) trySend(fd uintptr) (isDone bool) {
+	n, errno := transfer(unix.SYS_SENDTO, fd, s.sending.data)
+	s.sending.data = s.sending.data[n:]
+	s.sending.errno = errno
+	return true
+}
+
+// read waits for data, and only then takes a chunk. It returns io.EOF only after a FIN.
+func (s *socket) read() (*chunk, error) {
+	waitErr := s.raw.Read(s.receiving.try)
+	c := s.receiving.chunk
+	s.receiving.chunk = nil
+	switch {
+	case waitErr != nil:
+		return nil, waitErr
+	case s.receiving.errno != 0:
+		return nil, s.receiving.errno
+	case c != nil:
+		return c, nil
+	case s.isBroken(): // Linux reports a RST once. If a write has got the error, a read returns 0 as after a FIN.
+		return nil, unix.ECONNRESET
+	}
+	return nil, io.EOF
+}
+
+func (s *socket) write(c *chunk) error {
+	defer c.free()
+	return s.send(c.data)
+}
+
+// send sends data. Usually the kernel takes them at once, so that no timer is needed.
+func (s *socket) send(data []byte) error {
+	s.sending.data = data
+	err := s.raw.Write(s.sending.try)
+	rest, errno := s.sending.data, s.sending.errno
+	s.sending.data = nil
+	switch {
+	case err != nil:
+		return err
+	case errno != 0 && errno != unix.EAGAIN:
+		return os.NewSyscallError("write", errno)
+	case len(rest) > 0:
+		return s.sendPatiently(rest)
+	}
+	return nil
+}
+
+// sendPatiently waits for the peer without a limit, unless the source has broken.
+func (s *socket) sendPatiently(data []byte) error {
+	defer func() { _ = s.tcp.SetWriteDeadline(time.Time{}) }() // or a later send would fail
+	for {
+		_ = s.tcp.SetWriteDeadline(time.Now().Add(s.patience)) // if the socket is closed, Write says so
+		n, err := s.tcp.Write(data)
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return err
+		}
+		if n == 0 && s.source != nil && s.source.isBroken() {
+			return errStalled
+		}
+		data = data[n:]
+	}
+}
+
+func (s *socket) closeWrite() error {
+	s.hasSentFIN.Store(true)
+	return s.tcp.CloseWrite()
+}
+
+func (s *socket) dismiss() error { return s.closeWrite() }
+
+func (s *socket) transport() *socket { return s }
+
+// isBroken reports whether the connection was reset, has timed out, or was closed here.
+func (s *socket) isBroken() bool {
+	broken := true
+	_ = s.raw.Control(func(fd uintptr) { broken = s.showsBreak(fd) }) // fails if the socket is closed
+	return broken
+}
+
+// showsBreak asks the kernel without taking the socket's error. POLLHUP means that both directions have ended.
+func (s *socket) showsBreak(fd uintptr) bool {
+	state := []unix.PollFd{{Fd: int32(fd)}}
+	_, err := unix.Poll(state, 0)
+	for err == unix.EINTR {
+		_, err = unix.Poll(state, 0)
+	}
+	hasError := err != nil || state[0].Revents&unix.POLLERR != 0
+	return hasError || state[0].Revents&unix.POLLHUP != 0 && !s.hasSentFIN.Load()
+}
+
+// awaitBreak returns when isBroken holds. It is for a peer that has sent its FIN. If that peer has closed its socket, its
+// kernel soon forgets the connection, and answers a keep-alive by a RST. Otherwise a client that never closes could keep
+// its place in the worker, although its server has long ended the connection.
+func (s *socket) awaitBreak() {
+	_ = s.tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: s.patience, Interval: -1, Count: -1})
+	_ = s.raw.Read(s.showsBreak) // both fail only if the socket is closed
+}
+
+// awaitDelivery waits until the peer has acknowledged all data, because a following RST would discard the rest. It returns
+// false if the peer stalls or the connection breaks. It polls, because the kernel has no event for an empty send queue.
+func (s *socket) awaitDelivery() bool {
+	const longestPause = 100 * time.Millisecond
+	var acked uint64
+	progressAt := time.Now()
+	for pause := time.Millisecond; !s.isBroken() && time.Since(progressAt) < s.patience; pause = min(2*pause, longestPause) {
+		info := s.info()
+		if info == nil {
+			return false
+		}
+		if info.Unacked == 0 && info.Notsent_bytes == 0 {
+			return true
+		}
+		if info.Bytes_acked != acked {
+			acked = info.Bytes_acked
+			progressAt = time.Now()
+		}
+		time.Sleep(pause)
+	}
+	return false
+}
+
+// info returns nil if the socket is closed.
+func (s *socket) info() (info *unix.TCPInfo) {
+	_ = s.raw.Control(func(fd uintptr) { info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
+	return info
+}
+
+// resetOnClose makes the kernel send a RST when the socket is closed, even by a crash of the worker. A FIN would make a
+// truncated stream look complete.
+func resetOnClose(tcp *net.TCPConn) { _ = tcp.SetLinger(0) }
+
+// closeInOrder closes a connection, and lets the kernel deliver the rest.
+func closeInOrder(tcp *net.TCPConn) {
+	_ = tcp.SetLinger(-1)
+	_ = tcp.Close()
+}

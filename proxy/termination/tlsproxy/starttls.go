@@ -1,0 +1,328 @@
+package tlsproxy
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sttcp/proxy/protocol/starttls"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/types/conn"
+)
+
+// This file has the streams of a service with tls.starttls. The command STARTTLS and its answer pass through the data plane
+// like any others. Then the worker shakes hands with the client, and each stand-in with its server. A server must get a byte
+// within TLS if, and only if, the client has sent it within TLS.
+
+var (
+	errPipelined        = errors.New("plaintext follows STARTTLS") // an attacker may have inserted it (CVE-2011-0411)
+	errNeedsCertificate = errors.New("tls.clients requires a certificate, but the client goes on without STARTTLS")
+	errNotStarted       = errors.New("STARTTLS was not completed")
+	errOtherAnswer      = errors.New("the client has got another answer to STARTTLS than that of this server")
+)
+
+// starter has what the streams to a client and to a server share. The goroutine that reads the stream does the handshake.
+type starter struct {
+	*socket
+	secure atomic.Pointer[encrypted] // nil until the handshake is complete
+	// settled tells the writer that a STARTTLS is over. It has room for one signal, and is closed when the reader ends.
+	settled chan struct{}
+	writing sync.Mutex // keeps the handshake from using the socket before the last write of plaintext has returned
+
+	mu         sync.Mutex // guards the recogniser
+	recogniser *starttls.Recogniser
+}
+
+func (h *Handler) newStarter(plain *socket) *starter {
+	return &starter{socket: plain, settled: make(chan struct{}, 1), recogniser: starttls.New(h.options.Protocol)}
+}
+
+// current returns the stream that carries the connection now.
+func (s *starter) current() clientStream {
+	if secure := s.secure.Load(); secure != nil {
+		return secure
+	}
+	return s.socket
+}
+
+// readWith reads from TLS if that has begun, and otherwise calls readPlain, which may return no chunk.
+func (s *starter) readWith(readPlain func() (*chunk, error)) (*chunk, error) {
+	for s.secure.Load() == nil {
+		c, err := readPlain()
+		if err != nil {
+			close(s.settled)
+			return nil, err
+		}
+		if c != nil {
+			return c, nil
+		}
+	}
+	return s.current().read()
+}
+
+// follow passes data to a method of the recogniser. It returns the number of consumed bytes, and the phases around them.
+func (s *starter) follow(read func([]byte) int, data []byte) (n int, before, after starttls.Phase) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before = s.recogniser.Phase()
+	n = read(data)
+	return n, before, s.recogniser.Phase()
+}
+
+// progress returns the recogniser's Attempts and HasBegunWork.
+func (s *starter) progress() (attempts int, hasBegunWork bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.recogniser.Attempts(), s.recogniser.HasBegunWork()
+}
+
+// awaitSettled lets the writer wait for the reader. The timeout covers a reader that the relay no longer calls.
+func (s *starter) awaitSettled() error {
+	select {
+	case _, isSettled := <-s.settled:
+		if isSettled {
+			return nil
+		}
+	case <-time.After(s.patience):
+	}
+	return errNotStarted
+}
+
+func (s *starter) closeWrite() error { return s.current().closeWrite() }
+
+func (s *starter) dismiss() error { return s.current().dismiss() }
+
+// serveStartTLS serves a client that begins in the clear.
+func (h *Handler) serveStartTLS(ctx context.Context, client termination.Client) termination.End {
+	client.EndHandshake()
+	c := &call{caller: client.Caller(), endings: newEndings()}
+	if err := h.addCall(c); err != nil {
+		termination.Reset(client.Conn())
+		return endOf(ctx, conn.EndHandshakeFailed, err)
+	}
+	defer h.calls.CompareAndDelete(c.key(), c)
+	outer := &clientStarter{
+		starter: h.newStarter(newSocket(client.Conn(), h.patience)), ctx: ctx, client: client, call: c, config: h.forClients,
+	}
+	return converse(ctx, h.service, client, outer, manners{isFramed: h.options.IsFramed})
+}
+
+// clientStarter is the stream to a client that may ask for TLS.
+type clientStarter struct {
+	*starter
+	ctx    context.Context
+	client termination.Client
+	call   *call
+	config *tls.Config
+
+	unfinished   []byte // the beginning of a line that the reader holds back
+	endHandshake func() // nil until STARTTLS is accepted; the writer sets it while it holds writing
+}
+
+func (s *clientStarter) read() (*chunk, error) { return s.readWith(s.readPlain) }
+
+func (s *clientStarter) readPlain() (*chunk, error) {
+	c, err := s.socket.read()
+	if err != nil {
+		return nil, err
+	}
+	switch n, _, phase := s.follow(s.recogniser.ReadRequests, c.data); {
+	case phase == starttls.Accepted:
+		return nil, s.shakeHands(c)
+	case n < len(c.data):
+		return nil, errPipelined
+	case s.config.ClientAuth == tls.RequireAndVerifyClientCert:
+		return s.onlyIntroductions(c)
+	}
+	return c, nil
+}
+
+// onlyIntroductions keeps a client from evading tls.clients by never asking for TLS. It holds an unfinished line back, because
+// a server may execute that line when the connection ends.
+func (s *clientStarter) onlyIntroductions(c *chunk) (*chunk, error) {
+	if _, hasBegunWork := s.progress(); hasBegunWork {
+		return nil, errNeedsCertificate
+	}
+	s.unfinished = append(s.unfinished, c.data...)
+	end := bytes.LastIndexByte(s.unfinished, '\n') + 1
+	c.data = append(c.data[:0], s.unfinished[:end]...)
+	s.unfinished = bytes.Clone(s.unfinished[end:])
+	if end == 0 {
+		c.free()
+		return nil, nil
+	}
+	return c, nil
+}
+
+// shakeHands begins TLS. first has the first bytes of the client's handshake.
+func (s *clientStarter) shakeHands(first *chunk) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	defer s.endHandshake()
+	w := &wire{Conn: s.tcp, socket: s.socket, client: s.client, input: first, unread: first.data}
+	secure, err := w.handshake(s.ctx, tls.Server, s.config)
+	if err != nil {
+		return err
+	}
+	secure.onEnd = s.call.endings.noteClient
+	secure.endAfter = s.call.endings.forClient
+	attempts, _ := s.progress()
+	s.call.acceptedAttempt.Store(uint64(attempts))
+	s.secure.Store(secure)
+	s.settled <- struct{}{}
+	return nil
+}
+
+// write sends the servers' bytes. A server has sent those after its consent within TLS, so they wait for the client's handshake.
+func (s *clientStarter) write(c *chunk) error {
+	if s.endHandshake == nil {
+		if err := s.writePlain(c); err != nil || len(c.data) == 0 {
+			c.free()
+			return err
+		}
+	}
+	if s.secure.Load() == nil {
+		if err := s.awaitSettled(); err != nil {
+			return err
+		}
+	}
+	return s.secure.Load().write(c)
+}
+
+// writePlain sends the bytes up to the end of the consent to STARTTLS, and removes them from the chunk.
+func (s *clientStarter) writePlain(c *chunk) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	n, _, phase := s.follow(s.recogniser.ReadReplies, c.data)
+	if phase == starttls.Accepted {
+		s.endHandshake = s.client.BeginLateHandshake() // now, so that the timeout also covers a silent client
+	}
+	defer c.discard(n)
+	return s.send(c.data[:n])
+}
+
+// serverStarter is a stand-in's stream to a server whose client may ask for TLS.
+type serverStarter struct {
+	*starter
+	ctx     context.Context
+	handler *Handler
+	call    *call
+	server  uint16
+
+	hasAsked bool // the writer's latest bytes were STARTTLS
+}
+
+func (s *serverStarter) read() (*chunk, error) { return s.readWith(s.readPlain) }
+
+// readPlain returns the end of a consent only after the handshake, so that a server with a false certificate never gives one.
+func (s *serverStarter) readPlain() (*chunk, error) {
+	c, err := s.socket.read()
+	if err != nil {
+		return nil, err
+	}
+	n, before, after := s.follow(s.recogniser.ReadReplies, c.data)
+	if n < len(c.data) {
+		return nil, errPipelined
+	}
+	if after == starttls.Accepted {
+		if err := s.shakeHands(); err != nil {
+			return nil, err
+		}
+	}
+	if before == starttls.Asked && after != starttls.Asked {
+		s.settled <- struct{}{}
+	}
+	return c, nil
+}
+
+// shakeHands begins TLS. The client's handshake comes later, so the server gets neither its SNI name nor its ALPN protocol.
+func (s *serverStarter) shakeHands() error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	ctx, cancel := context.WithTimeout(s.ctx, connectTimeout)
+	defer cancel()
+	secure, err := handshake(ctx, s.socket, nil, tls.Client, s.handler.configFor(s.server, termination.Hello{}))
+	if err != nil {
+		s.handler.warnOfCertificate(s.server, err)
+		return err
+	}
+	s.call.endings.watchServer(secure)
+	s.secure.Store(secure)
+	return nil
+}
+
+// warnOfCertificate logs once for each server that its certificate was refused. The health checks stay in the clear, so they
+// cannot report that.
+func (h *Handler) warnOfCertificate(server uint16, err error) {
+	if _, isOfCertificate := errors.AsType[*tls.CertificateVerificationError](err); !isOfCertificate {
+		return
+	}
+	if _, hasWarned := h.distrusted.LoadOrStore(server, true); !hasWarned {
+		h.service.Log().Warn("a server's certificate is refused after STARTTLS; run sttcp doctor",
+			"server", termination.ServerName(h.service, server), "err", fmt.Sprintf("%.200s", err))
+	}
+}
+
+// write sends the client's bytes. Those after STARTTLS can arrive before the server's answer if the server is a slow backup.
+func (s *serverStarter) write(c *chunk) error {
+	for len(c.data) > 0 {
+		if s.hasAsked {
+			if err := s.awaitSameAnswer(); err != nil {
+				return err
+			}
+			s.hasAsked = false
+		}
+		if secure := s.secure.Load(); secure != nil {
+			return secure.write(c)
+		}
+		if err := s.writePlain(c); err != nil {
+			return err
+		}
+	}
+	c.free()
+	return nil
+}
+
+// writePlain sends the bytes up to the end of STARTTLS, and removes them from the chunk.
+func (s *serverStarter) writePlain(c *chunk) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	n, _, phase := s.follow(s.recogniser.ReadRequests, c.data)
+	s.hasAsked = phase == starttls.Asked
+	defer c.discard(n)
+	return s.send(c.data[:n])
+}
+
+// awaitSameAnswer waits for the server's answer to STARTTLS, and fails unless the client has got the same answer. The data
+// plane keeps feeding a backup whose responses differ. Without this check, a backup that has refused would get the client's
+// password in the clear, and a backup that has accepted alone would take the client's plaintext for encrypted.
+func (s *serverStarter) awaitSameAnswer() error {
+	if err := s.awaitSettled(); err != nil {
+		return err
+	}
+	acceptedAttempt := 0
+	if s.secure.Load() != nil {
+		acceptedAttempt, _ = s.progress()
+	}
+	ofClient, err := s.clientsAttempt()
+	if err == nil && ofClient != uint64(acceptedAttempt) {
+		return errOtherAnswer
+	}
+	return err
+}
+
+// clientsAttempt returns the present value of the client's termination.Hello.AcceptedAttempt.
+func (s *serverStarter) clientsAttempt() (uint64, error) {
+	if !s.call.isElsewhere {
+		return s.call.acceptedAttempt.Load(), nil
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, connectTimeout)
+	defer cancel()
+	hello, err := s.handler.service.AskForHello(ctx, s.call.key())
+	return hello.AcceptedAttempt, err
+}

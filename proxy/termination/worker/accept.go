@@ -1,0 +1,144 @@
+package worker
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/dataplane/ticket"
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/types/conn"
+)
+
+// acceptPause is the time after an error of accept(2), such as a lack of file descriptors.
+const acceptPause = 100 * time.Millisecond
+
+// accept accepts connections until the listener is closed.
+func (w *worker) accept(l *net.TCPListener) {
+	hasFailed := false
+	for {
+		socket, err := l.AcceptTCP()
+		switch {
+		case errors.Is(err, net.ErrClosed):
+			return
+		case err == nil:
+			w.dispatch(socket)
+		case !hasFailed:
+			w.log.Error("the worker cannot accept clients", "error", err)
+			fallthrough
+		default:
+			time.Sleep(acceptPause)
+		}
+		hasFailed = err != nil
+	}
+}
+
+// dispatch starts to serve a connection. It does not wait.
+func (w *worker) dispatch(socket *net.TCPConn) {
+	caller := termination.CallerOf(socket)
+	if server, isStandIn := ticket.ServerOf(caller.To.Addr()); isStandIn {
+		w.running.Go(func() { w.serveStandIn(socket, server) })
+		return
+	}
+	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(caller.To) })
+	if i < 0 { // a reload has removed the service, or a local program has connected to the listener's own address
+		termination.Reset(socket)
+		return
+	}
+	c := w.newClient(socket, caller, w.services[i])
+	w.running.Go(c.serve)
+}
+
+func (s *service) listensAt(to netip.AddrPort) bool {
+	hasPort := slices.ContainsFunc(s.Ports, func(r configs.PortRange) bool { return r.Contains(to.Port()) })
+	return hasPort && slices.Contains(s.Destinations, to.Addr().WithZone(""))
+}
+
+// serveStandIn encrypts a connection from the data plane to a server. The worker neither limits nor aborts such a connection,
+// because it ends with its client's connection, which may be in another worker.
+func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
+	i := slices.IndexFunc(w.services, func(s *service) bool { return s.hasServer(server) })
+	if i < 0 {
+		termination.Reset(socket)
+		return
+	}
+	s := w.services[i]
+	handler, ok := s.handler.(standInHandler)
+	if !ok {
+		termination.Reset(socket)
+		return
+	}
+	defer socket.Close()
+	defer panics.Contain(func() { termination.Reset(socket) })
+	handler.ServeStandIn(context.Background(), socket, server)
+}
+
+// newClient registers a client that is about to begin its handshake.
+func (w *worker) newClient(socket *net.TCPConn, caller conn.Caller, s *service) *client {
+	c := &client{worker: w, service: s, conn: socket, caller: caller, began: time.Now()}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for w.lastSerial++; w.clients[w.lastSerial] != nil; { // after 2^32 clients, an old one may still have the number
+		w.lastSerial++
+	}
+	c.serial = w.lastSerial
+	c.shard = s.settings().ShardOf(caller.From, caller.To.Addr())
+	w.clients[c.serial] = c
+	w.count(c, 1)
+	w.pending.add(c)
+	c.limit(w.limits.HandshakeTimeout, conn.EndHandshakeTimeout)
+	if w.phase >= control.Phase_STOPPING {
+		w.abort(c, conn.EndKilled)
+	} else {
+		w.makeRoomFor(c)
+	}
+	return c
+}
+
+func (c *client) from() clientnet.ID { return clientnet.Of(c.caller.From.Addr()) }
+
+// count adds 1 or -1 to the numbers of clients. The caller holds mu.
+func (w *worker) count(c *client, change int) {
+	w.occupied += change
+	w.held[c.from()] += change
+	if w.held[c.from()] == 0 {
+		delete(w.held, c.from())
+	}
+}
+
+// makeRoomFor evicts a client of the crowd if the pending client c has exceeded a limit. That may be c itself. The caller
+// holds mu.
+func (w *worker) makeRoomFor(c *client) {
+	heldBefore, freeBefore := w.held[c.from()]-1, w.limits.MaxConnections-w.occupied+1
+	switch {
+	case freeBefore <= 0:
+		w.outbox.addShortage(clientnet.Worker, clientnet.ID{})
+		w.abort(w.pending.worst(), conn.EndWorkerFull)
+	case !clientnet.MayTake(heldBefore, freeBefore):
+		var heaviest clientnet.ID
+		if 2*heldBefore > w.occupied {
+			heaviest = c.from()
+		}
+		w.outbox.addShortage(clientnet.Worker, heaviest)
+		w.abort(c.origin.oldest(), conn.EndWorkerFull)
+	default:
+		w.limitHandshakes()
+	}
+}
+
+// limitHandshakes evicts a client if the crowd exceeds max_handshakes. The caller holds mu.
+func (w *worker) limitHandshakes() {
+	if w.pending.size > w.limits.MaxHandshakes {
+		worst := w.pending.worst()
+		w.outbox.addShortage(clientnet.Handshakes, worst.from())
+		w.abort(worst, conn.EndCrowdedOut)
+	}
+}

@@ -1,0 +1,93 @@
+package worker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/support/requestlog"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/types/conn"
+)
+
+// ListenForData implements ftpproxy.Sockets.
+func (s *service) ListenForData(caller conn.Caller, port uint16) (*net.TCPListener, error) {
+	if s.isTaken(port) {
+		return nil, fmt.Errorf("listen at port %d, which belongs to a service or to the gateway: %w", port, unix.EADDRINUSE)
+	}
+	var config net.ListenConfig
+	config.SetMultipathTCP(false) // further paths could come from other addresses than the client's
+	listener, err := config.Listen(context.Background(), "tcp", netip.AddrPortFrom(caller.To.Addr(), port).String())
+	if err != nil {
+		return nil, err
+	}
+	return listener.(*net.TCPListener), nil
+}
+
+// isTaken reports whether a port belongs to a service or to the gateway. The kernel would let the worker bind it: services
+// have no sockets at their ports, and the daemon has none while it restarts.
+func (s *service) isTaken(port uint16) bool {
+	return slices.ContainsFunc(s.settings().GetTakenPorts(), func(r *control.PortRange) bool {
+		return r.First <= uint32(port) && uint32(port) <= r.Last
+	})
+}
+
+// DialClient implements ftpproxy.Sockets. It connects from the port below the control port (RFC 959, 3.2) if it can, and
+// otherwise from any port. The worker may bind port 20 only if net.ipv4.ip_unprivileged_port_start permits that.
+func (s *service) DialClient(ctx context.Context, caller conn.Caller, to netip.AddrPort) (*net.TCPConn, error) {
+	own := caller.To.Addr()
+	if usual := caller.To.Port() - 1; !s.isTaken(usual) {
+		sharing := net.Dialer{Control: sharePort}
+		socket, err := sharing.DialTCP(ctx, "tcp", netip.AddrPortFrom(own, usual), to)
+		isUnavailable := errors.Is(err, unix.EACCES) || errors.Is(err, unix.EADDRINUSE) || errors.Is(err, unix.EADDRNOTAVAIL)
+		if !isUnavailable {
+			return socket, err
+		}
+	}
+	return new(net.Dialer).DialTCP(ctx, "tcp", netip.AddrPortFrom(own, 0), to)
+}
+
+// sharePort lets several connections have the same source port.
+func sharePort(_, _ string, raw syscall.RawConn) (err error) {
+	failed := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) })
+	return errors.Join(failed, err)
+}
+
+// ReportTransfer implements ftpproxy.Sockets.
+func (s *service) ReportTransfer(data, leg net.Conn) {
+	if !s.settings().GetHasStandbys() {
+		return
+	}
+	ends := termination.CallerOf(data)
+	transfer := &control.Transfer{
+		Leg: leg.LocalAddr().String(), ClientPort: uint32(ends.From.Port()), GatewayPort: uint32(ends.To.Port()),
+	}
+	s.outbox.add(&control.Event{Kind: &control.Event_Transfer{Transfer: transfer}})
+}
+
+// ReportLackOfPorts implements ftpproxy.Sockets.
+func (s *service) ReportLackOfPorts(heaviest clientnet.ID) {
+	s.outbox.addShortage(clientnet.PassivePorts, heaviest)
+}
+
+// LogsRequests implements ftpproxy.Service.
+func (s *service) LogsRequests() bool { return s.settings().GetLogsRequests() }
+
+// LogRequest implements ftpproxy.Service. It leaves half of the outbox to more important events.
+func (s *service) LogRequest(line requestlog.Line) {
+	request := &control.Request{
+		Service: s.Key, Client: line.Client, Server: line.Server, Method: line.Method, Path: clean(line.Path),
+		Status: uint32(line.Status), Bytes: line.Bytes, FirstByteNanos: int64(line.FirstByte), LastByteNanos: int64(line.LastByte),
+		Outcome: string(line.Outcome), IsUpload: line.IsUpload, WasRetried: line.WasRetried, WasResumed: line.WasResumed,
+		Refusal: clean(line.Refusal),
+	}
+	s.outbox.addWithin(outboxSize/2, &control.Event{Kind: &control.Event_Request{Request: request}})
+}

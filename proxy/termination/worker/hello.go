@@ -1,0 +1,95 @@
+package worker
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/types/conn"
+)
+
+// After a reload, the new worker opens all new TLS connections to the servers, even for clients of the former worker. It
+// needs those clients' SNI names and ALPN protocols (their hellos), and asks for them through the supervisor.
+
+var errUnknownCaller = errors.New("no worker has its client")
+
+// question is a stand-in that waits for a hello.
+type question struct {
+	caller conn.Caller
+	answer chan *control.Hello // has room for one
+}
+
+// AskForHello implements termination.Service.
+func (s *service) AskForHello(ctx context.Context, caller conn.Caller) (termination.Hello, error) {
+	q := &question{caller: caller, answer: make(chan *control.Hello, 1)}
+	s.questionsMu.Lock()
+	s.questions = append(s.questions, q)
+	s.questionsMu.Unlock()
+	defer s.takeQuestions(func(other *question) bool { return other == q })
+	asked := &control.Hello{Service: s.Key, Client: caller.From.String(), Destination: caller.To.String()}
+	s.outbox.add(&control.Event{Kind: &control.Event_Question{Question: asked}})
+	select {
+	case <-ctx.Done():
+		return termination.Hello{}, ctx.Err()
+	case answer := <-q.answer:
+		if !answer.IsKnown {
+			return termination.Hello{}, errUnknownCaller
+		}
+		arrival, _ := netip.ParseAddrPort(answer.Arrival) // zero if it is empty
+		return termination.Hello{
+			ServerName: answer.ServerName, Protocol: answer.Protocol, Arrival: arrival, AcceptedAttempt: answer.AcceptedAttempt,
+		}, nil
+	}
+}
+
+// takeQuestions removes some questions, and returns them.
+func (s *service) takeQuestions(isChosen func(*question) bool) (taken []*question) {
+	s.questionsMu.Lock()
+	defer s.questionsMu.Unlock()
+	s.questions = slices.DeleteFunc(s.questions, func(q *question) bool {
+		isTaken := isChosen(q)
+		if isTaken {
+			taken = append(taken, q)
+		}
+		return isTaken
+	})
+	return taken
+}
+
+// Answer implements control.WorkerServer.
+func (s *controlServer) Answer(_ context.Context, answer *control.Hello) (*control.Nothing, error) {
+	caller := callerOf(answer)
+	for _, service := range s.services {
+		for _, q := range service.takeQuestions(func(q *question) bool { return q.caller == caller }) {
+			q.answer <- answer
+		}
+	}
+	return &control.Nothing{}, nil
+}
+
+// Complete implements control.WorkerServer.
+func (s *controlServer) Complete(_ context.Context, asked *control.Hello) (*control.Hello, error) {
+	out := &control.Hello{Service: asked.Service, Client: asked.Client, Destination: asked.Destination}
+	for _, service := range s.services {
+		if handler, ok := service.handler.(standInHandler); ok && service.Key == asked.Service {
+			hello, exists := handler.HelloOf(callerOf(asked))
+			out.IsKnown = exists
+			out.ServerName = hello.ServerName
+			out.Protocol = hello.Protocol
+			out.AcceptedAttempt = hello.AcceptedAttempt
+			if hello.Arrival.IsValid() {
+				out.Arrival = hello.Arrival.String()
+			}
+		}
+	}
+	return out, nil
+}
+
+func callerOf(hello *control.Hello) conn.Caller {
+	from, _ := netip.ParseAddrPort(hello.Client) // an invalid address matches no client
+	to, _ := netip.ParseAddrPort(hello.Destination)
+	return conn.Caller{From: from, To: to}
+}

@@ -1,0 +1,99 @@
+package worker
+
+import (
+	"runtime"
+	"runtime/metrics"
+	"time"
+
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	memoryCheckEvery = 200 * time.Millisecond
+	// freeingTime lets aborted connections free their memory before the next check.
+	freeingTime = time.Second
+	// channelWeight is the weight of an SSH channel; a connection has 1. The library gives each channel a window of 2 MiB,
+	// and does not tell how much of it is in use. A stalled TLS connection holds about 128 KiB.
+	channelWeight = 16
+)
+
+// boundMemory sheds clients whenever the worker needs more than max_memory. It returns when the worker has drained.
+func (w *worker) boundMemory() {
+	for pause := memoryCheckEvery; ; {
+		select {
+		case <-w.drained:
+			return
+		case <-time.After(pause):
+		}
+		pause = memoryCheckEvery
+		if lacksMemory(w.limits.MaxMemory) {
+			w.shed()
+			pause = freeingTime
+		}
+	}
+}
+
+// lacksMemory reports whether the process uses more than limit bytes, and still more than three quarters of limit after a
+// garbage collection.
+func lacksMemory(limit int) bool {
+	if usedMemory() <= limit {
+		return false
+	}
+	runtime.GC()
+	return usedMemory() > limit/4*3
+}
+
+// usedMemory returns the bytes of all stacks and objects, including garbage.
+func usedMemory() int {
+	samples := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
+	metrics.Read(samples)
+	return int(samples[0].Value.Uint64() + samples[1].Value.Uint64())
+}
+
+// load is a client with a measure of the memory that it can hold.
+type load struct {
+	client   *client
+	origin   clientnet.ID
+	describe termination.Describe // may be nil
+	weight   int
+}
+
+// shed frees memory. It finds the origin with the highest estimated memory use, and resets that origin's largest clients
+// until the estimate has halved.
+func (w *worker) shed() {
+	ranked := clientnet.HeaviestFirst(w.weigh(), func(l load) clientnet.ID { return l.origin }, func(l load) int { return l.weight })
+	if len(ranked) == 0 {
+		return
+	}
+	heaviest, weight := ranked[0].Item.origin, ranked[0].Left
+	w.outbox.addShortage(clientnet.WorkerMemory, heaviest)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, each := range ranked {
+		if each.Item.origin == heaviest && each.Left > weight/2 {
+			w.abort(each.Item.client, conn.EndWorkerFull)
+		}
+	}
+}
+
+// weigh returns the clients that are not aborted.
+func (w *worker) weigh() (loads []load) {
+	w.mu.Lock()
+	for _, c := range w.clients {
+		if c.stage < aborted {
+			loads = append(loads, load{client: c, origin: c.from(), describe: c.describe, weight: 1})
+		}
+	}
+	w.mu.Unlock()
+	for i, l := range loads {
+		if l.describe != nil {
+			l.client.contain(func() {
+				_, channels := l.describe()
+				loads[i].weight += channelWeight * channels
+			})
+		}
+	}
+	return loads
+}

@@ -1,0 +1,169 @@
+package worker
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sttcp/configs"
+	"sttcp/proxy/dataplane/ticket"
+	"sttcp/proxy/servers/balance"
+	"sttcp/proxy/support/logsum"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/termination/locks"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// service is a termination.Service.
+type service struct {
+	control.ServiceSetup
+	books
+	handler termination.Handler
+	plane   dataPlane
+	locks   *locks.Table
+	outbox  *outbox
+	log     *slog.Logger
+	sums    *logsum.Log
+
+	now    atomic.Pointer[view]                            // written by apply
+	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
+	drifts atomic.Uint64
+
+	scheduleMu sync.Mutex
+	schedule   balance.Schedule
+
+	questionsMu sync.Mutex
+	questions   []*question
+}
+
+// view contains a service's settings. It never changes.
+type view struct {
+	settings *control.Service // nil: the configuration no longer has the service
+	servers  []catalog.Server
+	states   []conn.ServerState // in the order of servers
+	changed  chan struct{}      // closed when a later view has other servers or states
+}
+
+var errRemoved = errors.New("a reload has removed the service")
+
+func newService(setup control.ServiceSetup, plane dataPlane, out *outbox, log *slog.Logger) *service {
+	s := &service{ServiceSetup: setup, plane: plane, outbox: out, log: log.With("service", setup.Name)}
+	s.beatNow = out.beatNow
+	s.sums = logsum.New(s.log)
+	s.now.Store(&view{changed: make(chan struct{})})
+	return s
+}
+
+// apply replaces the settings. With nil, the open connections keep their servers. Only one call may run at a time.
+func (s *service) apply(settings *control.Service) {
+	former := s.now.Load()
+	next := &view{settings: settings, servers: former.servers, states: former.states, changed: former.changed}
+	if settings != nil {
+		next.servers, next.states = decodeServers(settings.Servers)
+	}
+	if !slices.Equal(next.servers, former.servers) || !slices.Equal(next.states, former.states) {
+		next.changed = make(chan struct{})
+		defer close(former.changed)
+	}
+	s.now.Store(next)
+	s.follow(settings) // last, so that a write that has waited for a thaw sees the server that has returned
+}
+
+// decodeServers returns the servers of a message, and their states. Each server has its port.
+func decodeServers(sent []*control.Server) (servers []catalog.Server, states []conn.ServerState) {
+	for _, server := range sent {
+		address, _ := netip.ParseAddrPort(server.Address) // the supervisor has formatted it
+		servers = append(servers, catalog.Server{ID: uint16(server.Id), Server: configs.Server{
+			Name: server.Name, Host: server.HostName, Address: address.Addr(), Port: address.Port(),
+			Weight: int(server.Weight), Backup: server.IsBackup, MaxConn: int(server.MaxLegs),
+		}})
+		states = append(states, conn.ServerStateNamed(server.State))
+	}
+	return servers, states
+}
+
+// settings returns the latest settings, or nil.
+func (s *service) settings() *control.Service { return s.now.Load().settings }
+
+func (s *service) hasServer(id uint16) bool {
+	return slices.ContainsFunc(s.settings().GetServers(), func(server *control.Server) bool { return server.Id == uint32(id) })
+}
+
+// Dial implements termination.Service.
+func (s *service) Dial(ctx context.Context, caller conn.Caller) (*net.TCPConn, error) {
+	settings := s.settings()
+	if settings == nil {
+		return nil, errRemoved
+	}
+	return s.plane.Dial(ctx, ticket.Ticket{Caller: caller, Service: uint16(settings.Id), Server: ticket.AnyServer})
+}
+
+// DialServer implements termination.Service.
+func (s *service) DialServer(ctx context.Context, caller conn.Caller, server uint16) (*net.TCPConn, error) {
+	return s.DialPort(ctx, caller, server, 0)
+}
+
+// DialPort implements ftpproxy.Sockets.
+func (s *service) DialPort(ctx context.Context, caller conn.Caller, server, port uint16) (*net.TCPConn, error) {
+	settings := s.settings()
+	if settings == nil {
+		return nil, errRemoved
+	}
+	return s.plane.Dial(ctx, ticket.Ticket{Caller: caller, Service: uint16(settings.DirectId), Server: server, DataPort: port})
+}
+
+// Servers implements termination.Service.
+func (s *service) Servers() ([]catalog.Server, <-chan struct{}) {
+	now := s.now.Load()
+	return now.servers, now.changed
+}
+
+// StateOf implements termination.Service.
+func (s *service) StateOf(server uint16) conn.ServerState {
+	now := s.now.Load()
+	if i := slices.IndexFunc(now.servers, func(each catalog.Server) bool { return each.ID == server }); i >= 0 {
+		return now.states[i]
+	}
+	return conn.ServerUp // it has left the configuration, and keeps its connections
+}
+
+// Legs implements termination.Service.
+func (s *service) Legs() int { return max(1, int(s.settings().GetLegs())) }
+
+// LagLimit implements termination.Service.
+func (s *service) LagLimit() time.Duration { return s.ServiceSetup.LagLimit }
+
+// ReportMissedUpload implements termination.Service.
+func (s *service) ReportMissedUpload(server uint16) {
+	missed := &control.MissedUpload{Service: s.Key, Server: uint32(server)}
+	s.outbox.addVital(&control.Event{Kind: &control.Event_MissedUpload{MissedUpload: missed}})
+}
+
+// ReportDrift implements termination.Service.
+func (s *service) ReportDrift(server uint16, reason string, isNew bool) {
+	drift := &control.Drift{Service: s.Key, Server: uint32(server), Reason: reason}
+	s.outbox.addVital(&control.Event{Kind: &control.Event_Drift{Drift: drift}})
+	if isNew {
+		s.drifts.Add(1)
+		s.sums.Add(logsum.Drifts, "server", termination.ServerName(s, server), "reason", reason)
+	}
+}
+
+// ReportFailover implements termination.Service.
+func (s *service) ReportFailover(from, to string) {
+	s.sums.Add(logsum.Failovers, "from", from, "to", to)
+}
+
+// Locks implements ftpproxy.Service.
+func (s *service) Locks() *locks.Table { return s.locks }
+
+// Log implements termination.Service.
+func (s *service) Log() *slog.Logger { return s.log }

@@ -1,0 +1,212 @@
+// Package worker is the process that terminates TLS and SSH, and reads the PROXY headers of balancers. It accepts clients,
+// enforces limits and timeouts, and passes each client to the termination.Handler of its service.
+//
+// The worker parses untrusted input, so it first drops its privileges, see confine. If the daemon ends, the worker continues
+// with its last settings until the next daemon connects. See package control.
+package worker
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/signal"
+	"sync"
+	"syscall"
+
+	"sttcp/configs"
+	"sttcp/proxy/dataplane/ticket"
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/support/panics"
+	"sttcp/proxy/termination"
+	"sttcp/proxy/termination/control"
+	"sttcp/proxy/termination/loads"
+	"sttcp/proxy/termination/locks"
+	"sttcp/proxy/types/conn"
+)
+
+// NewHandler returns the Handler of a service.
+type NewHandler func(termination.Service, control.ServiceSetup) (termination.Handler, error)
+
+// standInHandler is a Handler that encrypts for the servers.
+type standInHandler interface {
+	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
+	// HelloOf returns the hello of one of the Handler's clients.
+	HelloOf(caller conn.Caller) (hello termination.Hello, exists bool)
+}
+
+// politeHandler is a Handler whose protocol can tell a client why its connection ends.
+type politeHandler interface {
+	// ClosingReply returns the last bytes for a client that has not begun TLS, or "" for a reset.
+	ClosingReply(why conn.EndReason) string
+}
+
+// dataPlane is what the worker uses of the data plane: Dial of ticket.Book, and Legs of loads.Table.
+type dataPlane interface {
+	Dial(context.Context, ticket.Ticket) (*net.TCPConn, error)
+	Legs(server uint16) int
+}
+
+// sharedMemory is the real dataPlane.
+type sharedMemory struct {
+	*ticket.Book
+	*loads.Table
+}
+
+// Dial returns termination.ErrNoRoom if the data plane has lacked room for the ticket's server meanwhile. That may have concerned
+// another connection. The client then gets a needless error, but no server is blamed.
+func (m sharedMemory) Dial(ctx context.Context, t ticket.Ticket) (*net.TCPConn, error) {
+	before := m.NoRoom(t.Server)
+	socket, err := m.Book.Dial(ctx, t)
+	if errors.Is(err, syscall.ECONNREFUSED) && t.Server != ticket.AnyServer && m.NoRoom(t.Server) != before {
+		return nil, termination.ErrNoRoom
+	}
+	return socket, err
+}
+
+// worker is the state of the process.
+type worker struct {
+	// These fields do not change after newWorker.
+	limits    configs.Worker
+	listeners []*net.TCPListener
+	services  []*service
+	outbox    *outbox
+	log       *slog.Logger
+	running   sync.WaitGroup // the loops that accept, and all connections
+	drained   chan struct{}  // closed when nothing runs any more, and the last event is in the outbox
+
+	mu         sync.Mutex // guards the fields below, service.counts, and the stages of clients
+	phase      control.Phase
+	clients    map[uint32]*client   // by serial number
+	occupied   int                  // number of clients that are not aborted
+	held       map[clientnet.ID]int // the same for each origin that has any
+	pending    crowd                // those of them that are not admitted
+	processors processors
+	lastSerial uint32
+}
+
+// Run is the whole life of a worker that the supervisor has started. It returns nil after a drain.
+func Run(newHandler NewHandler) error {
+	// Only the supervisor ends a worker, although `killall -HUP sttcp` or a service manager signals all processes.
+	signal.Ignore(syscall.SIGHUP, syscall.SIGUSR2, syscall.SIGINT, syscall.SIGTERM)
+	var setup control.Setup
+	if err := json.NewDecoder(os.Stdin).Decode(&setup); err != nil {
+		return fmt.Errorf("read the worker's setup: %w", err)
+	}
+	socket, err := inheritListener(control.SocketFD)
+	if err != nil {
+		return err
+	}
+	var listeners []*net.TCPListener
+	for i := range setup.Listeners {
+		l, err := inheritListener(control.FirstListenerFD + i)
+		if err != nil {
+			return err
+		}
+		listeners = append(listeners, l.(*net.TCPListener))
+	}
+	tickets := os.NewFile(control.TicketsFD, "tickets")
+	book, err := ticket.Open(tickets)
+	if err = errors.Join(err, tickets.Close()); err != nil {
+		return err
+	}
+	counts := os.NewFile(control.LoadsFD, "loads")
+	table, err := loads.Open(counts)
+	if err = errors.Join(err, counts.Close()); err != nil {
+		return err
+	}
+	syscall.CloseOnExec(control.LocksFD) // confine closes the other inherited files
+	sharedLocks := locks.New(os.NewFile(control.LocksFD, "locks"))
+	if err := confine(setup.User); err != nil {
+		return err
+	}
+	w, err := newWorker(setup, listeners, sharedMemory{book, table}, newHandler)
+	if err != nil {
+		return err
+	}
+	for _, s := range w.services {
+		s.locks = sharedLocks
+	}
+	panics.LogTo(w.log)
+	go w.boundMemory()
+	go w.processors.addThreadsInFloods()
+	return w.serveControl(socket)
+}
+
+func inheritListener(fd int) (net.Listener, error) {
+	file := os.NewFile(uintptr(fd), "listener")
+	defer file.Close()
+	l, err := net.FileListener(file)
+	if err != nil {
+		return nil, fmt.Errorf("use inherited socket %d: %w", fd, err)
+	}
+	return l, nil
+}
+
+func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlane, newHandler NewHandler) (*worker, error) {
+	w := &worker{
+		limits: setup.Limits, listeners: listeners, outbox: newOutbox(), drained: make(chan struct{}), clients: map[uint32]*client{},
+		processors: newProcessors(), held: map[clientnet.ID]int{},
+	}
+	w.log = slog.New(&logHandler{outbox: w.outbox, level: setup.LogLevel})
+	for _, each := range setup.Services {
+		s := newService(each, plane, w.outbox, w.log)
+		var err error
+		if s.handler, err = newHandler(s, each); err != nil {
+			return nil, fmt.Errorf("service %s: %w", each.Name, err)
+		}
+		w.services = append(w.services, s)
+	}
+	return w, nil
+}
+
+// apply puts settings into effect.
+func (w *worker) apply(settings *control.Settings) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	concernsClients := settings.Phase >= control.Phase_STOPPING
+	for _, s := range w.services {
+		hasOtherBuckets := !bytes.Equal(s.settings().GetBuckets(), settings.Services[s.Key].GetBuckets())
+		s.apply(settings.Services[s.Key])
+		lacksShards := s.settings().GetStandbyShards() != 0 || s.settings().GetLeavingShards() != 0
+		concernsClients = concernsClients || lacksShards || hasOtherBuckets
+	}
+	w.enter(settings.Phase)
+	if !concernsClients {
+		return
+	}
+	for _, c := range w.clients {
+		if c.service.settings().HasLost(c.shard, c.caller.From, c.caller.To.Addr()) {
+			w.abort(c, conn.EndVirtualIPMoved)
+		} else if w.phase == control.Phase_ABORTING || w.phase == control.Phase_STOPPING && c.isPending() {
+			w.abort(c, conn.EndKilled)
+		}
+		w.dismissIfDue(c)
+	}
+}
+
+// enter begins a later phase. The caller holds mu.
+func (w *worker) enter(phase control.Phase) {
+	former := w.phase
+	w.phase = max(former, phase)
+	switch {
+	case w.phase == former || former >= control.Phase_DRAINING:
+	case w.phase == control.Phase_ACCEPTING:
+		for _, l := range w.listeners {
+			w.running.Go(func() { w.accept(l) })
+		}
+	default:
+		for _, l := range w.listeners {
+			_ = l.Close() // other processes keep the socket and its queue
+		}
+		go func() {
+			w.running.Wait()
+			w.outbox.addVital(&control.Event{Kind: &control.Event_Last{Last: w.listing()}})
+			close(w.drained)
+		}()
+	}
+}

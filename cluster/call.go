@@ -11,18 +11,18 @@ import (
 // AcceptCalls lets other nodes send this node requests for operators' commands (see Call). Call it before Start.
 func (m *Member) AcceptCalls(accept func(node string) link.Responder) { m.accept = accept }
 
-func (h handler) Accept(node string) (link.Responder, error) {
+func (h linkHandler) Accept(node string) (link.Responder, error) {
 	if h.accept == nil {
 		return nil, errors.New("it has no virtual IP with spread")
 	}
 	return h.accept(node), nil
 }
 
-// Ask sends a request within a call, and returns the response. See link.Call.Ask.
-type Ask func(request []byte, progress func([]byte)) ([]byte, error)
+// RequestFunc sends a request within a call, and returns the response. See link.Call.Ask.
+type RequestFunc func(request []byte, progress func([]byte)) ([]byte, error)
 
 // Call opens a stream for requests to another node. The stream lasts until ctx ends.
-func (m *Member) Call(ctx context.Context, node string) (Ask, error) {
+func (m *Member) Call(ctx context.Context, node string) (RequestFunc, error) {
 	m.mu.Lock()
 	known := m.peers[node]
 	m.mu.Unlock()
@@ -40,7 +40,7 @@ func (m *Member) Call(ctx context.Context, node string) (Ask, error) {
 // without interruption since. A count of connections made in between is complete only for these shards.
 func (m *Member) WatchShards() (kept func() []string) {
 	since := now()
-	hasServed := func(machine *role.Machine) bool { return machine.HasServedSince(since) }
+	hasServed := func(machine *role.StateMachine) bool { return machine.HasServedSince(since) }
 	served := m.electionsWhere(hasServed)
 	return func() (names []string) {
 		for _, e := range served {

@@ -27,7 +27,7 @@ func TestChecksShareServers(t *testing.T) {
 			Node:    configs.Node{Name: "g1", RunDir: t.TempDir(), StateDir: t.TempDir()},
 			Cluster: &configs.Cluster{Voters: []string{"g1", "g2"}, Timing: configs.Timing{Heartbeat: time.Second, Lease: 5 * time.Second}},
 		}
-		gateways := map[string]Gateway{}
+		gateways := map[string]LocalShard{}
 		want := map[netip.Addr]int{dead: 1, first: 1}
 		for i := range vips {
 			address := netip.AddrFrom4([4]byte{10, 1, 0, byte(i)})

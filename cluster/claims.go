@@ -13,11 +13,11 @@ import (
 
 // publishClaims passes this gateway's claims to gossip.
 func (m *Member) publishClaims() {
-	var claims []membership.Claim
+	var claims []membership.ActiveClaim
 	for _, e := range m.elections {
-		r := query(e, func(machine *role.Machine) role.Report { return machine.Report(now()) })
+		r := query(e, func(machine *role.StateMachine) role.ShardReport { return machine.Report(now()) })
 		if r.Serving && r.Active || r.HasJustServed {
-			claims = append(claims, membership.Claim{Shard: e.cfg.Name, Term: r.Term, IsActive: r.Serving})
+			claims = append(claims, membership.ActiveClaim{Shard: e.cfg.Name, Term: r.Term, IsActive: r.Serving})
 		}
 	}
 	m.gossip.SetClaims(claims)
@@ -37,10 +37,10 @@ func (m *Member) applyClaims() {
 		}
 		for _, e := range m.elections {
 			if c, exists := m.gossip.ClaimOf(name, e.cfg.Name); exists {
-				state := election.State{Term: c.Term, Active: c.IsActive, Eligibility: election.Ineligible}
-				e.setPeerReport(name, role.Report{State: state, Serving: c.IsActive, HasJustServed: !c.IsActive})
+				state := election.Advertisement{Term: c.Term, Active: c.IsActive, Eligibility: election.Ineligible}
+				e.setPeerReport(name, role.ShardReport{Advertisement: state, Serving: c.IsActive, HasJustServed: !c.IsActive})
 			} else {
-				e.notify(func(machine *role.Machine) { machine.RemovePeer(now(), name) })
+				e.notify(func(machine *role.StateMachine) { machine.RemovePeer(now(), name) })
 			}
 		}
 	}

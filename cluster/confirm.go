@@ -63,9 +63,9 @@ func (m *Member) confirm(node string, barrier *link.Barrier) {
 	m.sendTo(node, &link.Update{Kind: &link.Update_Confirmation{Confirmation: barrier}})
 }
 
-// noteConfirmation records that a node has confirmed a barrier. Confirmations meant for an earlier daemon of this node are
+// recordConfirmation records that a node has confirmed a barrier. Confirmations meant for an earlier daemon of this node are
 // ignored.
-func (m *Member) noteConfirmation(node string, barrier *link.Barrier) {
+func (m *Member) recordConfirmation(node string, barrier *link.Barrier) {
 	m.mu.change(func() {
 		for _, s := range m.senders {
 			if s.Node == node && barrier.Number <= s.barrier {

@@ -8,17 +8,17 @@ import (
 )
 
 func (e *Election) requestHandover(r role.RequestHandover) {
-	e.awaitPledge()
+	e.awaitSyncPromise()
 	request := &link.HandoverRequest{VirtualIp: e.cfg.Name, Term: r.Term}
 	e.m.sendTo(r.From, &link.Update{Kind: &link.Update_HandoverRequest{HandoverRequest: request}})
 }
 
 // addHandoverPart handles a part of the predecessor's reply. A part with connections shows that the predecessor has paused them.
 func (e *Election) addHandoverPart(node string, part *link.HandoverPart) {
-	e.notify(func(machine *role.Machine) {
+	e.notify(func(machine *role.StateMachine) {
 		machine.AddHandoverPart(part.Term, part.Batch)
 		if len(part.Batch) > 0 {
-			e.pledge.NotePause(now(), node, machine.PausedUntil(part.Term))
+			e.syncPromise.RecordPause(now(), node, machine.PausedUntil(part.Term))
 		}
 	})
 }
@@ -31,8 +31,8 @@ func (e *Election) replyToSuccessor(node string, term uint64) {
 		e.m.sendTo(node, &link.Update{Kind: &link.Update_HandoverPart{HandoverPart: part}})
 		return true
 	}
-	if query(e, (*role.Machine).IsServing) {
-		e.gateway.HandOver(e.endOfPause(), send)
+	if query(e, (*role.StateMachine).IsServing) {
+		e.localShard.HandOver(e.endOfPause(), send)
 	}
 	send(nil)
 }
@@ -42,18 +42,18 @@ func (e *Election) replyToSuccessor(node string, term uint64) {
 // packets, the new gateway's state would become outdated, and the standby would take a server whose route has already moved
 // for dead.
 func (e *Election) followRoute() {
-	awaits := e.gateway.AwaitsRoute()
+	awaits := e.localShard.AwaitsRoute()
 	var mustPause bool
-	e.update(func(machine *role.Machine) {
+	e.update(func(machine *role.StateMachine) {
 		machine.SetAwaitsRoute(awaits)
 		mustPause = !machine.IsServing() && machine.PeerAwaitsRoute(now())
 	})
 	if mustPause {
-		e.gateway.Pause(e.endOfPause())
+		e.localShard.Pause(e.endOfPause())
 	}
 }
 
-// Wake makes the election read Gateway.AwaitsRoute now, instead of at its next tick.
+// Wake makes the election read LocalShard.AwaitsRoute now, instead of at its next tick.
 func (e *Election) Wake() { signal(e.news) }
 
 // endOfPause returns the end of a pause that begins now, in nanoseconds of CLOCK_BOOTTIME.

@@ -28,19 +28,19 @@ type peer struct {
 	unconnectedSince time.Time // when gossip found the node, or its last stream to this node ended
 }
 
-// receiver is the state of the current incoming stream of updates from one node.
-type receiver struct {
-	states    map[string]state // the node's latest states, by the name of the virtual IP
-	sentAll   bool             // the node has sent all its connections
-	lacksRoom bool             // this gateway's table is too small for the node's connections
-	askedAt   time.Time        // the time of the unanswered request for a pledge, or zero
-	batches   replica.Reader   // only the stream's handler uses it, without a lock
+// incomingStream is the state of the current incoming stream of updates from one node.
+type incomingStream struct {
+	states    map[string]shardState // the node's latest states, by the name of the virtual IP
+	sentAll   bool                  // the node has sent all its connections
+	lacksRoom bool                  // this gateway's table is too small for the node's connections
+	askedAt   time.Time             // the time of the unanswered request for a sync promise, or zero
+	batches   replica.Reader        // only the stream's handler uses it, without a lock
 }
 
 // nodeUp connects to a node that gossip has found. If the same daemon was silent only for a short time, its streams
 // are kept.
 func (m *Member) nodeUp(node membership.Node) {
-	m.mu.change(func() { m.addPeer(node) }) // AwaitPledged may be waiting for a witness
+	m.mu.change(func() { m.addPeer(node) }) // AwaitPromised may be waiting for a witness
 }
 
 // addPeer does the work of nodeUp. The caller holds mu.
@@ -55,7 +55,7 @@ func (m *Member) addPeer(node membership.Node) {
 		m.link.Disconnect(node.Name)
 	}
 	m.peers[node.Name] = &peer{Node: node, unconnectedSince: time.Now()}
-	m.notifyAll(func(machine *role.Machine) { machine.SetWitness(node.Name, node.Role == configs.RoleWitness) })
+	m.notifyAll(func(machine *role.StateMachine) { machine.SetWitness(node.Name, node.Role == configs.RoleWitness) })
 	m.log.Info(LogNodeUp, "node", node.Name)
 	m.link.Connect(node.Name, node.Link)
 }
@@ -79,7 +79,7 @@ func (m *Member) nodeDown(node string) {
 
 // removeFromElections removes a node from the elections of all shards.
 func (m *Member) removeFromElections(node string) {
-	m.notifyAll(func(machine *role.Machine) { machine.RemovePeer(now(), node) })
+	m.notifyAll(func(machine *role.StateMachine) { machine.RemovePeer(now(), node) })
 }
 
 // applyReceived passes a node's latest states to the elections. It is idempotent. The caller holds mu.
@@ -90,53 +90,53 @@ func (m *Member) applyReceived(node string) {
 	}
 	for _, e := range m.elections {
 		if s, ok := received.states[e.cfg.Name]; ok {
-			e.setPeerReport(node, s.Report)
+			e.setPeerReport(node, s.ShardReport)
 		}
 		if received.lacksRoom {
-			e.notify(func(machine *role.Machine) { machine.SetLacksConnections(now(), node) })
+			e.notify(func(machine *role.StateMachine) { machine.SetLacksConnections(now(), node) })
 		} else if received.sentAll {
-			e.notify(func(machine *role.Machine) { machine.SetPeerSentAll(now(), node) })
+			e.notify(func(machine *role.StateMachine) { machine.SetPeerSentAll(now(), node) })
 		}
 	}
 }
 
-// handler handles the link's events. See link.Handler for its methods.
-type handler struct{ *Member }
+// linkHandler handles the link's events. See link.Handler for its methods.
+type linkHandler struct{ *Member }
 
-func (h handler) Admit(node string) error {
+func (h linkHandler) Admit(node string) error {
 	if !slices.Contains(h.cfg.Cluster.Voters, node) {
 		return fmt.Errorf("node %s is not in cluster.voters of %s", node, h.cfg.Node.Name)
 	}
 	return nil
 }
 
-func (h handler) SenderOpened(stream *link.Sender[link.Update]) {
+func (h linkHandler) SenderOpened(stream *link.Sender[link.Update]) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.senders[stream] = &sender{Sender: stream, isGateway: h.peers[stream.Node].Role == configs.RoleGateway, needsSnapshot: true}
+	h.senders[stream] = &outgoingStream{Sender: stream, isGateway: h.peers[stream.Node].Role == configs.RoleGateway, needsSnapshot: true}
 	if received := h.receivers[stream.Node]; received != nil {
 		received.askedAt = time.Time{} // the request may have been lost with the former stream
 	}
 	signal(h.unsent)
 }
 
-func (h handler) SenderClosed(stream *link.Sender[link.Update]) {
+func (h linkHandler) SenderClosed(stream *link.Sender[link.Update]) {
 	h.mu.change(func() { delete(h.senders, stream) })
 }
 
-func (h handler) ReceiverOpened(node string) {
+func (h linkHandler) ReceiverOpened(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.receivers[node] = &receiver{}
-	h.watchAll(func(w *insync.Watch) { w.NoteStreamOpened(node) })
-	h.sendStates() // for state.Unconnected
+	h.receivers[node] = &incomingStream{}
+	h.watchAll(func(w *insync.PromiseTracker) { w.RecordStreamOpened(node) })
+	h.sendStates() // for shardState.Unconnected
 }
 
-func (h handler) ReceiverClosed(node string) {
+func (h linkHandler) ReceiverClosed(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.receivers, node)
-	h.watchAll(func(w *insync.Watch) { w.NoteStreamClosed(now(), node) })
+	h.watchAll(func(w *insync.PromiseTracker) { w.RecordStreamClosed(now(), node) })
 	if known := h.peers[node]; known != nil {
 		known.unconnectedSince = time.Now()
 	}
@@ -145,7 +145,7 @@ func (h handler) ReceiverClosed(node string) {
 }
 
 // HandleUpdate ignores an update of an unknown kind, because a later version may have sent it.
-func (h handler) HandleUpdate(node string, update *link.Update) error {
+func (h linkHandler) HandleUpdate(node string, update *link.Update) error {
 	switch kind := update.Kind.(type) {
 	case *link.Update_States:
 		clock.Learn(clock.Reading{Boot: kind.States.GetBoot(), SinceBoot: time.Duration(kind.States.GetSinceBoot())})
@@ -153,15 +153,15 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 		if err != nil {
 			return err
 		}
-		h.update(node, func(r *receiver) { r.states = states })
-		h.askForPledges() // at once, because the node may have just taken over
+		h.update(node, func(r *incomingStream) { r.states = states })
+		h.askForSyncPromises() // at once, because the node may have just taken over
 	case *link.Update_Connections:
 		if h.replication != nil {
 			return h.applyConnections(node, kind.Connections)
 		}
 	case *link.Update_SnapshotEnd:
-		h.update(node, func(r *receiver) { r.sentAll = true })
-		h.askForPledges() // at once, because this gateway now counts as in sync
+		h.update(node, func(r *incomingStream) { r.sentAll = true })
+		h.askForSyncPromises() // at once, because this gateway now counts as in sync
 	case *link.Update_HandoverRequest:
 		if e := h.Election(kind.HandoverRequest.VirtualIp); e != nil {
 			e.replyToSuccessor(node, kind.HandoverRequest.Term)
@@ -173,20 +173,20 @@ func (h handler) HandleUpdate(node string, update *link.Update) error {
 	case *link.Update_Barrier:
 		h.confirm(node, kind.Barrier)
 	case *link.Update_Confirmation:
-		h.noteConfirmation(node, kind.Confirmation)
-	case *link.Update_PledgeRequest:
+		h.recordConfirmation(node, kind.Confirmation)
+	case *link.Update_SyncPromiseRequest:
 		if h.replication != nil {
-			h.givePledge(node, kind.PledgeRequest)
+			h.giveSyncPromise(node, kind.SyncPromiseRequest)
 		}
-	case *link.Update_Pledge:
-		h.acceptPledge(node, kind.Pledge)
+	case *link.Update_SyncPromise:
+		h.acceptSyncPromise(node, kind.SyncPromise)
 	}
 	return nil
 }
 
 // applyConnections writes a batch of replicated connections into the table. If the table is full, the stream stays open, but
 // this gateway no longer counts as in sync.
-func (h handler) applyConnections(node string, encoded []byte) error {
+func (h linkHandler) applyConnections(node string, encoded []byte) error {
 	h.mu.Lock()
 	received := h.receivers[node]
 	h.mu.Unlock()
@@ -198,18 +198,18 @@ func (h handler) applyConnections(node string, encoded []byte) error {
 	if !errors.Is(err, replica.ErrNoRoom) {
 		return err
 	}
-	h.update(node, func(r *receiver) {
+	h.update(node, func(r *incomingStream) {
 		if !r.lacksRoom {
 			h.log.Error("this gateway cannot keep all connections", "node", node, "error", err, "remedy", "raise node.max_connections")
 		}
 		r.lacksRoom = true
-		h.watchAll(func(w *insync.Watch) { w.NoteNoRoom(node) })
+		h.watchAll(func(w *insync.PromiseTracker) { w.RecordNoRoom(node) })
 	})
 	return nil
 }
 
 // update applies change to a node's receiver, and passes the result to the elections.
-func (h handler) update(node string, change func(*receiver)) {
+func (h linkHandler) update(node string, change func(*incomingStream)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	change(h.receivers[node])

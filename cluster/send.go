@@ -19,8 +19,8 @@ const (
 	sleepEvery   = time.Second
 )
 
-// sender is the stream of updates from this node to another one.
-type sender struct {
+// outgoingStream is the stream of updates from this node to another one.
+type outgoingStream struct {
 	*link.Sender[link.Update]
 	isGateway     bool   // the node gets this gateway's connections
 	needsSnapshot bool   // the node must get all states and, if it is a gateway, all connections
@@ -28,38 +28,38 @@ type sender struct {
 	confirmed     uint64 // the last barrier that the node has confirmed
 }
 
-// audience is a list of streams that get the same updates.
-type audience []*sender
+// recipients is a list of streams that get the same updates.
+type recipients []*outgoingStream
 
-func (a audience) send(update *link.Update) {
-	for _, s := range a {
+func (r recipients) send(update *link.Update) {
+	for _, s := range r {
 		s.Send(update)
 	}
 }
 
-func (a audience) sendConnections(batch []byte) {
-	if len(a) > 0 {
-		a.send(&link.Update{Kind: &link.Update_Connections{Connections: bytes.Clone(batch)}})
+func (r recipients) sendConnections(batch []byte) {
+	if len(r) > 0 {
+		r.send(&link.Update{Kind: &link.Update_Connections{Connections: bytes.Clone(batch)}})
 	}
 }
 
-// answer is an update for one stream.
-type answer struct {
-	to     *sender
+// unicastUpdate is an update for one stream.
+type unicastUpdate struct {
+	to     *outgoingStream
 	update *link.Update
 }
 
-// round lists which streams get which updates in one iteration of sendUpdates.
-type round struct {
-	changesTo  audience
-	statesTo   audience
-	snapshotTo audience
-	barrierTo  audience
-	pledges    []answer
-	states     *link.Update
-	barrier    uint64
-	interval   time.Duration // until the next round, if this one finds changes
-	isServing  bool          // this gateway serves a virtual IP
+// sendRound lists which streams get which updates in one iteration of sendUpdates.
+type sendRound struct {
+	changesTo    recipients
+	statesTo     recipients
+	snapshotTo   recipients
+	barrierTo    recipients
+	syncPromises []unicastUpdate
+	states       *link.Update
+	barrier      uint64
+	interval     time.Duration // until the next round, if this one finds changes
+	isServing    bool          // this gateway serves a virtual IP
 }
 
 // sendUpdates sends changes to the other nodes until the member is closed. It sends changed connections before a
@@ -80,7 +80,7 @@ func (m *Member) sendUpdates() {
 		}
 		r := m.nextRound(underWay)
 		interval := sleepEvery
-		woken = m.replication.Asleep()
+		woken = m.replication.NextChange()
 		if r.isServing && woken == nil {
 			interval = idleEvery
 		}
@@ -92,26 +92,26 @@ func (m *Member) sendUpdates() {
 		r.statesTo.send(r.states)
 		underWay.begin(r.snapshotTo, m.replication)
 		if len(underWay) > 0 {
-			interval = changesEvery // also after the last batch, because a barrier or a pledge may wait for it
+			interval = changesEvery // also after the last batch, because a barrier or a sync promise may wait for it
 		}
 		underWay.advance(m.replication)
 		pause.Reset(interval)
 		if len(r.barrierTo) > 0 {
 			r.barrierTo.send(&link.Update{Kind: &link.Update_Barrier{Barrier: &link.Barrier{Number: r.barrier}}})
 		}
-		for _, p := range r.pledges {
+		for _, p := range r.syncPromises {
 			p.to.Send(p.update)
 		}
 	}
 }
 
-// nextRound returns what to send now, and marks it as sent. A stream gets a barrier or a pledge only after its snapshot is
+// nextRound returns what to send now, and marks it as sent. A stream gets a barrier or a sync promise only after its snapshot is
 // complete, or the standby would confirm or trust connections that it does not have yet.
-func (m *Member) nextRound(underWay snapshots) (r round) {
+func (m *Member) nextRound(underWay snapshots) (r sendRound) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	hasNewState := m.hasNewStates.Swap(false)
-	r.isServing = slices.ContainsFunc(m.elections, func(e *Election) bool { return query(e, (*role.Machine).IsServing) })
+	r.isServing = slices.ContainsFunc(m.elections, func(e *Election) bool { return query(e, (*role.StateMachine).IsServing) })
 	for _, s := range m.senders {
 		if hasNewState || s.needsSnapshot {
 			r.statesTo = append(r.statesTo, s)
@@ -133,8 +133,8 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 			r.barrierTo = append(r.barrierTo, s)
 			s.barrier = m.barrier
 		}
-		if update := m.takePledge(s.Node); update != nil {
-			r.pledges = append(r.pledges, answer{s, update})
+		if update := m.takeSyncPromise(s.Node); update != nil {
+			r.syncPromises = append(r.syncPromises, unicastUpdate{s, update})
 		}
 	}
 	r.barrier = m.barrier
@@ -145,11 +145,11 @@ func (m *Member) nextRound(underWay snapshots) (r round) {
 	return r
 }
 
-// state is what a gateway sends to other nodes about a shard.
-type state struct {
-	role.Report
+// shardState is what a gateway sends to other nodes about a shard.
+type shardState struct {
+	role.ShardReport
 	Unconnected []string // only with a lease: the voters that have no stream to the gateway
-	Marks       []byte   // see Gateway.Marks
+	Marks       []byte   // see LocalShard.Marks
 }
 
 // states returns the update with this gateway's state for each shard.
@@ -157,8 +157,8 @@ func (m *Member) states(unconnected []string) *link.Update {
 	reading := clock.ReadingAt(time.Now())
 	states := &link.States{Boot: reading.Boot, SinceBoot: int64(reading.SinceBoot)}
 	for _, e := range m.elections {
-		s := state{Report: query(e, func(machine *role.Machine) role.Report { return machine.Report(now()) })}
-		s.Marks = e.gateway.Marks()
+		s := shardState{ShardReport: query(e, func(machine *role.StateMachine) role.ShardReport { return machine.Report(now()) })}
+		s.Marks = e.localShard.Marks()
 		if e.needsLease() {
 			s.Unconnected = unconnected
 		}

@@ -29,64 +29,64 @@ const (
 // ticksPerHeartbeat is how often in a heartbeat a gateway reads its eligibility and its decisions.
 const ticksPerHeartbeat = 2
 
-// Election runs the role.Machine of one shard: it passes events to the machine, and carries out the machine's effects.
+// Election runs the role.StateMachine of one shard: it passes events to the machine, and carries out the machine's effects.
 type Election struct {
-	m       *Member
-	gateway Gateway // nil for a witness
-	cfg     *configs.Shard
-	log     *slog.Logger
-	news    chan struct{} // wakes run: the machine may have an effect
+	m          *Member
+	localShard LocalShard // nil for a witness
+	cfg        *configs.Shard
+	log        *slog.Logger
+	news       chan struct{} // wakes run: the machine may have an effect
 
-	mu        monitor // see update and query
-	machine   *role.Machine
-	published role.Report // the report after the last update
-	pledge    *insync.Watch
+	mu          condMutex // see update and query
+	machine     *role.StateMachine
+	published   role.ShardReport // the report after the last update
+	syncPromise *insync.PromiseTracker
 
 	switching    sync.Mutex // held during a switchover
 	isPreempting atomic.Bool
-	outage       outage
+	outage       outageTimer
 	voters       []string // the lease's voters as last logged; only run uses them
 	standbys     []string // those in sync as last logged; only run uses them
 
 	// As exchangeMarks has last seen them.
-	ownMarks          []byte
-	heardMarks        map[string][]byte
-	isServedElsewhere bool
+	ownMarks           []byte
+	receivedStaleMarks map[string][]byte
+	isServedElsewhere  bool
 
 	// Only the checks of the address use these fields, see checkAll.
 	isEntryConfirmed bool      // the previous check got a reply with the host's neighbour entry
 	isolatedAt       time.Time // time of the last check without any reply
 }
 
-func newElection(m *Member, cfg *configs.Shard, gateway Gateway, merge lease.Merge) *Election {
-	e := &Election{m: m, gateway: gateway, cfg: cfg, log: m.log.With("virtual_ip", cfg.Name), news: make(chan struct{}, 1)}
-	e.pledge = m.newWatch()
+func newElection(m *Member, cfg *configs.Shard, localShard LocalShard, merge lease.MergeFunc) *Election {
+	e := &Election{m: m, localShard: localShard, cfg: cfg, log: m.log.With("virtual_ip", cfg.Name), news: make(chan struct{}, 1)}
+	e.syncPromise = m.newWatch()
 	self, voters := m.cfg.Node.Name, m.cfg.Cluster.Voters
 	e.machine = role.New(role.Config{
 		Config: election.Config{
 			Self: self, Gateways: candidates(cfg.Prefer, voters), Preempt: cfg.Preempt, NeedsLease: e.needsLease(),
 			Heartbeat: m.timing().Heartbeat, Timeout: m.timing().Lease, CheckTime: checkTime(cfg),
 		},
-		Lease: lease.Config{Node: self, Daemon: lease.Daemon(rand.Uint32()), Shard: cfg.Name, Scope: scopeOf(cfg), Voters: voters, Merge: merge},
+		Lease: lease.Config{Node: self, Daemon: lease.DaemonID(rand.Uint32()), Shard: cfg.Name, Scope: scopeOf(cfg), Voters: voters, Merge: merge},
 	}, e.inherit(), now())
-	if gateway == nil {
+	if localShard == nil {
 		e.machine.Resign(now())
 	}
 	return e
 }
 
-func (e *Election) needsLease() bool { return e.gateway != nil && e.cfg.NeedsLease() }
+func (e *Election) needsLease() bool { return e.localShard != nil && e.cfg.NeedsLease() }
 
 // inherit returns the address and the term that the former daemon has left on the host. If the term is unreadable, it is 0,
 // so this gateway yields to any other active gateway.
-func (e *Election) inherit() (left role.Inheritance) {
+func (e *Election) inherit() (left role.InheritedState) {
 	var err error
 	if left.Term, err = readTerm(e.m.cfg.Node, e.cfg.Name); err != nil {
 		e.log.Error("cannot read the term of the previous daemon", "error", err)
 	}
-	left.HasAddress = e.gateway != nil && e.gateway.HasAddress()
+	left.HasAddress = e.localShard != nil && e.localShard.HasAddress()
 	if left.HasAddress {
-		left.Lifetime = e.gateway.Lifetime()
+		left.Lifetime = e.localShard.Lifetime()
 	}
 	return left
 }
@@ -119,19 +119,19 @@ func now() time.Time {
 }
 
 // query calls question on the election's machine with the lock held, and returns the result.
-func query[T any](e *Election, question func(*role.Machine) T) T {
+func query[T any](e *Election, question func(*role.StateMachine) T) T {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return question(e.machine)
 }
 
 // await waits until a condition holds for the machine, or returns ctx's error.
-func (e *Election) await(ctx context.Context, holds func(*role.Machine) bool) error {
+func (e *Election) await(ctx context.Context, holds func(*role.StateMachine) bool) error {
 	return e.mu.await(ctx, func() bool { return holds(e.machine) })
 }
 
 // update changes the machine. If its report changes too, the other nodes get the new report.
-func (e *Election) update(change func(*role.Machine)) {
+func (e *Election) update(change func(*role.StateMachine)) {
 	e.mu.change(func() {
 		change(e.machine)
 		if r := e.machine.Report(now()); !reflect.DeepEqual(r, e.published) {
@@ -142,19 +142,19 @@ func (e *Election) update(change func(*role.Machine)) {
 }
 
 // notify passes an event to the machine, and wakes run to carry out the effects.
-func (e *Election) notify(event func(*role.Machine)) {
+func (e *Election) notify(event func(*role.StateMachine)) {
 	e.update(event)
 	signal(e.news)
 }
 
 // setPeerReport passes another gateway's report to the machine.
-func (e *Election) setPeerReport(node string, r role.Report) {
-	e.notify(func(machine *role.Machine) {
-		e.pledge.NoteReport(now(), node, r.Serving)
+func (e *Election) setPeerReport(node string, r role.ShardReport) {
+	e.notify(func(machine *role.StateMachine) {
+		e.syncPromise.RecordReport(now(), node, r.Serving)
 		before := machine.Active()
 		machine.SetPeerReport(now(), node, r)
 		if machine.Active() == node {
-			e.outage.noteActive(node)
+			e.outage.recordActive(node)
 		}
 		if active := machine.Active(); active != before {
 			e.log.Info(LogActiveChanged, "from", before, "to", active, "term", machine.State().Term)
@@ -179,7 +179,7 @@ func (e *Election) run() {
 		case <-e.news:
 		}
 		var effect role.Effect
-		e.update(func(machine *role.Machine) { effect = machine.Step(now()) })
+		e.update(func(machine *role.StateMachine) { effect = machine.Step(now()) })
 		if effect != nil {
 			e.carryOut(effect)
 			signal(e.news)
@@ -190,8 +190,8 @@ func (e *Election) run() {
 
 // tick passes the time and this gateway's eligibility to the machine.
 func (e *Election) tick() {
-	eligibility, unreached := e.gateway.Eligibility()
-	e.update(func(machine *role.Machine) {
+	eligibility, unreached := e.localShard.Eligibility()
+	e.update(func(machine *role.StateMachine) {
 		before := machine.State()
 		if before.Eligibility != eligibility {
 			e.log.Warn("virtual IP eligibility changed", "from", before.Eligibility, "to", eligibility)
@@ -208,7 +208,7 @@ func (e *Election) tick() {
 // link is cut, or while its table is too small.
 func (e *Election) logStandbys() {
 	var isActive bool
-	standbys := query(e, func(machine *role.Machine) []string {
+	standbys := query(e, func(machine *role.StateMachine) []string {
 		isActive = machine.State().Active
 		return slices.DeleteFunc(machine.Synced(), func(name string) bool { return name == e.m.cfg.Node.Name })
 	})
@@ -232,9 +232,9 @@ func (e *Election) logStandbys() {
 // readDecisions reads this gateway's decisions about servers for the other gateways, if it serves the shard. It reads them
 // with the lock held, so that older decisions never replace newer decisions.
 func (e *Election) readDecisions() {
-	e.update(func(machine *role.Machine) {
+	e.update(func(machine *role.StateMachine) {
 		if machine.IsServing() {
-			machine.SetDecisions(e.gateway.Decisions())
+			machine.SetDecisions(e.localShard.Decisions())
 		}
 	})
 }
@@ -244,29 +244,29 @@ func (e *Election) carryOut(effect role.Effect) {
 	case role.Activate:
 		began := time.Now()
 		e.exchangeMarks()
-		outage := e.outage.end(e.m.gossip.HeardAt)
+		outage := e.outage.end(e.m.gossip.LastSeenAt)
 		if effect.Handover != nil {
 			outage = 0
 		}
-		e.gateway.Activate(effect.Handover, outage, e.takeTrust(effect.Term))
+		e.localShard.Activate(effect.Handover, outage, e.takeTrust(effect.Term))
 		e.log.Warn(LogTaken, "to", e.m.cfg.Node.Name, "term", effect.Term, "took", time.Since(began))
 		e.m.requestSnapshots()
 	case role.StandBy:
-		e.gateway.StandBy()
-		e.watch((*insync.Watch).Reset) // the predecessor's last pledge may have arrived during Activate
+		e.localShard.StandBy()
+		e.watch((*insync.PromiseTracker).Reset) // the predecessor's last sync promise may have arrived during Activate
 		e.log.Warn("virtual IP relinquished", "reason", cmp.Or(effect.Reason, "election"))
 		e.tick() // the reason for a handover, such as a missing route, may apply only to an active gateway
 	case role.Announce:
 		e.m.requestSnapshots() // the other gateway ignored snapshots while active, and may have overwritten the standbys' state
-		go e.gateway.Announce(effect.WasPlanned)
+		go e.localShard.Announce(effect.WasPlanned)
 	case role.SetLifetime:
-		e.gateway.SetLifetime(effect.Lifetime)
+		e.localShard.SetLifetime(effect.Lifetime)
 	case role.SaveTerm:
 		if err := writeTerm(e.m.cfg.Node, e.cfg.Name, effect.Term); err != nil {
 			e.log.Error("cannot save the term for the next daemon", "error", err)
 		}
 	case role.ApplyDecisions:
-		if err := e.gateway.ApplyDecisions(effect.Decisions); err != nil {
+		if err := e.localShard.ApplyDecisions(effect.Decisions); err != nil {
 			e.log.Error("cannot apply the active gateway's decisions about servers", "error", err)
 		}
 	case role.RequestHandover:

@@ -13,7 +13,7 @@ const snapshotBacklog = 16
 // snapshots holds the full copies of the connection table that are being sent, by stream. Their batches are interleaved with
 // the ongoing changes. Each batch is read just before it is queued, so it never overwrites a newer change at the receiver.
 // Only sendUpdates uses this type.
-type snapshots map[*sender]snapshot
+type snapshots map[*outgoingStream]snapshot
 
 type snapshot struct {
 	next func() (batch []byte, ok bool)
@@ -22,25 +22,25 @@ type snapshot struct {
 
 // begin starts or restarts a snapshot on each stream. It sends the first batch at once, because that batch describes the
 // record layout, without which the receiver cannot decode any changes.
-func (all snapshots) begin(to audience, from Replication) {
+func (all snapshots) begin(to recipients, from Replication) {
 	for _, s := range to {
-		if former, has := all[s]; has {
-			former.stop()
+		if prev, has := all[s]; has {
+			prev.stop()
 		}
 		next, stop := iter.Pull(from.Snapshot)
 		all[s] = snapshot{next, stop}
-		all[s].sendSome(audience{s}, 1)
+		all[s].sendSome(recipients{s}, 1)
 	}
 }
 
 // advance sends the next batches of each snapshot. After the last batch it sends the sessions, and then SnapshotEnd.
 func (all snapshots) advance(from Replication) {
-	var completed audience
+	var completed recipients
 	for s, each := range all {
 		if s.HasEnded() {
 			each.stop()
 			delete(all, s)
-		} else if each.sendSome(audience{s}, snapshotBacklog-s.Backlog()) {
+		} else if each.sendSome(recipients{s}, snapshotBacklog-s.Backlog()) {
 			completed = append(completed, s)
 			delete(all, s)
 		}
@@ -55,7 +55,7 @@ func (all snapshots) advance(from Replication) {
 }
 
 // sendSome sends up to the given number of batches, and reports whether the snapshot is complete.
-func (s snapshot) sendSome(to audience, batches int) (isComplete bool) {
+func (s snapshot) sendSome(to recipients, batches int) (isComplete bool) {
 	for range batches {
 		batch, ok := s.next()
 		if !ok {

@@ -28,7 +28,7 @@ type crowded struct {
 	hasChange    atomic.Bool
 }
 
-func (*crowded) Asleep() <-chan struct{}          { return nil }
+func (*crowded) NextChange() <-chan struct{}      { return nil }
 func (*crowded) Sessions(yield func([]byte) bool) { yield([]byte("sessions")) }
 
 func (g *crowded) Changes(yield func([]byte) bool) {
@@ -45,7 +45,7 @@ func (g *crowded) Snapshot(yield func([]byte) bool) {
 
 // slowNode handles an update only when the test takes it.
 type slowNode struct {
-	handler
+	linkHandler
 	updates chan *link.Update
 }
 
@@ -81,7 +81,7 @@ func openLink(t *testing.T, m *Member, name string, events link.Handler) string 
 // A snapshot waits for a slow node. Changes pass it, and a barrier does not.
 func TestSnapshotWaitsForSlowNode(t *testing.T) {
 	t.Parallel()
-	active, gateway, slow := newHandler(t), &crowded{}, slowNode{newHandler(t), make(chan *link.Update)}
+	active, gateway, slow := newLinkHandler(t), &crowded{}, slowNode{newLinkHandler(t), make(chan *link.Update)}
 	active.replication = gateway
 	active.barrier++
 	openLink(t, active.Member, "g1", active)
@@ -127,10 +127,10 @@ func TestSnapshotWaitsForSlowNode(t *testing.T) {
 // The first batch of a snapshot has the layout. So it must precede all changes, even if the stream has no room for more.
 func TestSnapshotBeginsAtOnce(t *testing.T) {
 	t.Parallel()
-	active, slow := newHandler(t), slowNode{newHandler(t), make(chan *link.Update)}
+	active, slow := newLinkHandler(t), slowNode{newLinkHandler(t), make(chan *link.Update)}
 	openLink(t, active.Member, "g1", active)
 	active.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: openLink(t, slow.Member, "g2", slow)})
-	var to audience
+	var to recipients
 	for len(to) == 0 {
 		<-active.unsent // the opening of the stream signals it
 		to = active.nextRound(nil).snapshotTo
@@ -151,14 +151,14 @@ func (small) Apply(*replica.Batch) error { return replica.ErrNoRoom }
 
 // A standby that has left out a connection keeps its stream, but is no longer in sync.
 func TestSmallTableIsNotInSync(t *testing.T) {
-	h := newHandler(t)
+	h := newLinkHandler(t)
 	h.replication = small{}
 	end := &link.Update{Kind: &link.Update_SnapshotEnd{}}
 	for i, step := range []struct {
 		update   *link.Update
 		isSynced bool
 	}{
-		{statesUpdate(role.Report{State: election.State{Active: true, Term: 3, Eligibility: election.Eligible}}), false},
+		{statesUpdate(role.ShardReport{Advertisement: election.Advertisement{Active: true, Term: 3, Eligibility: election.Eligible}}), false},
 		{end, true},
 		{&link.Update{Kind: &link.Update_Connections{Connections: replica.Append(nil, &replica.Batch{})}}, false},
 		{end, false},

@@ -87,13 +87,13 @@ func (v VirtualIP) Standby(nodes []Node) (out []string) {
 // VirtualIPs returns the status of all virtual IPs, in the order of the configuration.
 func (m *Member) VirtualIPs() (out []VirtualIP) {
 	for _, e := range m.elections {
-		status := query(e, func(machine *role.Machine) VirtualIP {
+		status := query(e, func(machine *role.StateMachine) VirtualIP {
 			return VirtualIP{
 				Name: e.cfg.Name, Active: machine.Holder(), Term: machine.State().Term, Synced: machine.Synced(),
 				LessEligible: machine.LessEligible(), Obstacle: machine.Obstacle(now()),
 			}
 		})
-		if e.lacksPledgeOf(status.Active) {
+		if e.lacksSyncPromiseOf(status.Active) {
 			status.Synced = slices.DeleteFunc(status.Synced, func(name string) bool { return name == m.cfg.Node.Name })
 		}
 		status.WithoutMajority = m.gatewaysWithoutMajority(e.cfg.Name)
@@ -122,12 +122,12 @@ func (m *Member) gatewaysWithoutMajority(shard string) (names []string) {
 }
 
 // Active returns the name of the active gateway, or "" if none is known.
-func (e *Election) Active() string { return query(e, (*role.Machine).Holder) }
+func (e *Election) Active() string { return query(e, (*role.StateMachine).Holder) }
 
 // IsCutOff reports whether this gateway's own network is the likely reason why it reaches no server.
-func (e *Election) IsCutOff() bool { return query(e, (*role.Machine).IsCutOff) }
+func (e *Election) IsCutOff() bool { return query(e, (*role.StateMachine).IsCutOff) }
 
-// IsReachedElsewhere reports whether another gateway that can take over reaches the server, see election.Machine.
+// IsReachedElsewhere reports whether another gateway that can take over reaches the server, see election.StateMachine.
 func (e *Election) IsReachedElsewhere(server string) bool {
-	return query(e, func(machine *role.Machine) bool { return machine.ReachedElsewhere(server) })
+	return query(e, func(machine *role.StateMachine) bool { return machine.ReachedElsewhere(server) })
 }

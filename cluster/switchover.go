@@ -28,13 +28,13 @@ func (e *Election) switchOver(to string) error {
 	if _, err := e.chooseSuccessor(to); err != nil { // first, so that a refusal disturbs no client
 		return err
 	}
-	defer e.gateway.DismissClients(m.ctx, func() {})()
+	defer e.localShard.DisconnectClients(m.ctx, func() {})()
 	e.readDecisions() // the successor must not miss a command that has just been given
 	successor, err := e.chooseSuccessor(to)
 	if err != nil {
 		return err
 	}
-	e.notify(func(machine *role.Machine) { machine.RequestSwitchover(now(), successor) })
+	e.notify(func(machine *role.StateMachine) { machine.RequestSwitchover(now(), successor) })
 	ctx, cancel := context.WithTimeout(m.ctx, m.timing().Lease)
 	defer cancel()
 	if !e.waitForStandby(ctx) {
@@ -42,7 +42,7 @@ func (e *Election) switchOver(to string) error {
 	}
 	ctx, cancel = context.WithTimeout(m.ctx, serveWithin)
 	defer cancel()
-	if e.await(ctx, (*role.Machine).IsServedElsewhere) != nil {
+	if e.await(ctx, (*role.StateMachine).IsServedElsewhere) != nil {
 		return fmt.Errorf("this gateway has relinquished virtual IP %s, but %s does not serve it yet; see sttcp status there",
 			shard, successor)
 	}
@@ -61,7 +61,7 @@ func (e *Election) awaitSuccessor(to string) {
 	ctx, cancel := context.WithTimeout(e.m.ctx, syncWithin)
 	defer cancel()
 	isWanted := func(name string) bool { return to == "" || name == to }
-	_ = e.await(ctx, func(machine *role.Machine) bool { // chooseSuccessor explains a failure
+	_ = e.await(ctx, func(machine *role.StateMachine) bool { // chooseSuccessor explains a failure
 		return !machine.IsServing() || slices.ContainsFunc(machine.Successors(), isWanted)
 	})
 }
@@ -94,8 +94,8 @@ func (e *Election) chooseSuccessor(to string) (string, error) {
 
 // preempt begins the switchover to a preferred gateway that has returned, unless such a switchover runs.
 func (e *Election) preempt() {
-	to := query(e, func(machine *role.Machine) string { return machine.Preemptor(now()) })
-	if to == "" || !query(e, (*role.Machine).IsServing) {
+	to := query(e, func(machine *role.StateMachine) string { return machine.Preemptor(now()) })
+	if to == "" || !query(e, (*role.StateMachine).IsServing) {
 		return
 	}
 	if e.isPreempting.Swap(true) {
@@ -117,18 +117,18 @@ const preemptPause = 10 * time.Second
 
 // waitForStandby waits until this gateway has stopped serving the virtual IP, and returns false if ctx ends first.
 func (e *Election) waitForStandby(ctx context.Context) bool {
-	return e.await(ctx, func(machine *role.Machine) bool { return !machine.IsServing() }) == nil
+	return e.await(ctx, func(machine *role.StateMachine) bool { return !machine.IsServing() }) == nil
 }
 
 // HandOver hands all virtual IPs over to other gateways, and returns the names of those that have moved. It waits at most
 // limit for a successor, which may first have to receive all connections. Cancelling ctx only cuts short the wait for clients
-// (see Gateway.DismissClients).
+// (see LocalShard.DisconnectClients).
 func (m *Member) HandOver(ctx context.Context, limit time.Duration) (moved []string) {
-	defer m.dismissClients(ctx)()
+	defer m.disconnectClients(ctx)()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	moving := m.electionsWhere(canHandOver)
-	m.notifyAll(func(machine *role.Machine) { machine.Resign(now()) })
+	m.notifyAll(func(machine *role.StateMachine) { machine.Resign(now()) })
 	for _, e := range moving {
 		if e.waitForStandby(ctx) {
 			moved = append(moved, e.cfg.Name)
@@ -138,22 +138,24 @@ func (m *Member) HandOver(ctx context.Context, limit time.Duration) (moved []str
 }
 
 // canHandOver reports whether this gateway serves a shard, and another gateway could.
-func canHandOver(machine *role.Machine) bool { return machine.IsServing() && machine.HasEligiblePeer() }
+func canHandOver(machine *role.StateMachine) bool {
+	return machine.IsServing() && machine.HasEligiblePeer()
+}
 
-// dismissClients calls Gateway.DismissClients for all virtual IPs that can move, at the same time.
-func (m *Member) dismissClients(ctx context.Context) (end func()) {
+// disconnectClients calls LocalShard.DisconnectClients for all virtual IPs that can move, at the same time.
+func (m *Member) disconnectClients(ctx context.Context) (end func()) {
 	moving := m.electionsWhere(canHandOver)
-	// The virtual IPs move together, so none dismisses its clients until all are ready. Otherwise the clients of one virtual
+	// The virtual IPs move together, so none disconnects its clients until all are ready. Otherwise the clients of one virtual
 	// IP would be locked out while a download finishes at another.
-	var lulls, dismissing sync.WaitGroup
-	lulls.Add(len(moving))
-	awaitOtherLulls := func() {
-		lulls.Done()
-		lulls.Wait()
+	var quietShards, dismissing sync.WaitGroup
+	quietShards.Add(len(moving))
+	awaitOthersQuiet := func() {
+		quietShards.Done()
+		quietShards.Wait()
 	}
 	ends := make(chan func(), len(moving))
 	for _, e := range moving {
-		dismissing.Go(func() { ends <- e.gateway.DismissClients(ctx, awaitOtherLulls) })
+		dismissing.Go(func() { ends <- e.localShard.DisconnectClients(ctx, awaitOthersQuiet) })
 	}
 	dismissing.Wait()
 	close(ends)

@@ -11,60 +11,60 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// This file is the standby's side of pledges: it asks for them, and tells each shard's insync.Watch what happens.
+// This file is the standby's side of sync promises: it asks for them, and tells each shard's insync.PromiseTracker what happens.
 
 // LogDistrust is logged when a takeover has less than replica.TrustAll.
 const LogDistrust = "open connections may lose their backups in this takeover"
 
-func (m *Member) newWatch() *insync.Watch {
+func (m *Member) newWatch() *insync.PromiseTracker {
 	// The result of a check arrives one timeout after its SYN, and the next result one timeout later.
-	return insync.New(insync.Config{Length: m.pledgeLength(), MaxGap: m.pledgeLength() + 2*m.checkTimeout()})
+	return insync.New(insync.Config{Length: m.syncPromiseLength(), MaxGap: m.syncPromiseLength() + 2*m.checkTimeout()})
 }
 
 // watch calls f with the election's lock held.
-func (e *Election) watch(f func(*insync.Watch)) { e.mu.change(func() { f(e.pledge) }) }
+func (e *Election) watch(f func(*insync.PromiseTracker)) { e.mu.change(func() { f(e.syncPromise) }) }
 
 // watchAll passes an event to the watches of all shards.
-func (m *Member) watchAll(event func(*insync.Watch)) {
+func (m *Member) watchAll(event func(*insync.PromiseTracker)) {
 	for _, e := range m.elections {
 		e.watch(event)
 	}
 }
 
-// renewPledges asks for pledges until the member is closed. It is not part of checkLoop, where the check of one dead gateway
+// renewSyncPromises asks for sync promises until the member is closed. It is not part of checkLoop, where the check of one dead gateway
 // would delay the requests to the others.
-func (m *Member) renewPledges() { m.onEachTick(m.askForPledges) }
+func (m *Member) renewSyncPromises() { m.onEachTick(m.askForSyncPromises) }
 
-// askForPledges sends a request to each gateway whose pledge this gateway needs, unless the last request is unanswered. So a
+// askForSyncPromises sends a request to each gateway whose sync promise this gateway needs, unless the last request is unanswered. So a
 // standby that falls behind in the stream does not keep the active gateway waiting.
-func (m *Member) askForPledges() {
+func (m *Member) askForSyncPromises() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.senders {
-		if received := m.receivers[s.Node]; m.needsPledge(s.Node) && received.askedAt.IsZero() {
+		if received := m.receivers[s.Node]; m.needsSyncPromise(s.Node) && received.askedAt.IsZero() {
 			received.askedAt = now()
-			s.Send(&link.Update{Kind: &link.Update_PledgeRequest{PledgeRequest: &link.PledgeRequest{AskedAt: received.askedAt.UnixNano()}}})
+			s.Send(&link.Update{Kind: &link.Update_SyncPromiseRequest{SyncPromiseRequest: &link.SyncPromiseRequest{AskedAt: received.askedAt.UnixNano()}}})
 		}
 	}
 }
 
-// needsPledge reports whether this gateway has all connections of a node, and may have to take a shard over from it. The caller
+// needsSyncPromise reports whether this gateway has all connections of a node, and may have to take a shard over from it. The caller
 // holds mu.
-func (m *Member) needsPledge(node string) bool {
+func (m *Member) needsSyncPromise(node string) bool {
 	received := m.receivers[node]
 	if m.replication == nil || received == nil || !received.sentAll || received.lacksRoom {
 		return false
 	}
 	return slices.ContainsFunc(m.elections, func(e *Election) bool {
-		return query(e, func(machine *role.Machine) bool {
-			return !machine.IsServing() && (received.states[e.cfg.Name].Serving || e.pledge.IsRelinquishedBy(now(), node))
+		return query(e, func(machine *role.StateMachine) bool {
+			return !machine.IsServing() && (received.states[e.cfg.Name].Serving || e.syncPromise.IsRelinquishedBy(now(), node))
 		})
 	})
 }
 
-// acceptPledge handles the answer to a request. The pledge covers the shards that the node serves according to its last states,
+// acceptSyncPromise handles the answer to a request. The sync promise covers the shards that the node serves according to its last states,
 // because the node replicates all connections of a shard before it answers again.
-func (m *Member) acceptPledge(node string, answer *link.Pledge) {
+func (m *Member) acceptSyncPromise(node string, answer *link.SyncPromise) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	received := m.receivers[node]
@@ -78,11 +78,11 @@ func (m *Member) acceptPledge(node string, answer *link.Pledge) {
 	}
 	for _, e := range m.elections {
 		isOnlyServer := received.states[e.cfg.Name].Serving && !m.isServedBesides(node, e.cfg.Name)
-		e.watch(func(w *insync.Watch) {
+		e.watch(func(w *insync.PromiseTracker) {
 			if isOnlyServer && !e.machine.IsServing() {
 				w.Accept(node, askedAt, time.Duration(answer.Length))
 			} else {
-				w.NoteAnswer(node, askedAt)
+				w.RecordAnswer(node, askedAt)
 			}
 		})
 	}
@@ -102,55 +102,55 @@ func (m *Member) isServedBesides(node, shard string) bool {
 	return false
 }
 
-// awaitPledge waits, for at most a heartbeat, until this gateway has a fresh pledge. A gateway can be named as a successor as
-// soon as it has all connections, which is before its first pledge.
-func (e *Election) awaitPledge() {
+// awaitSyncPromise waits, for at most a heartbeat, until this gateway has a fresh sync promise. A gateway can be named as a successor as
+// soon as it has all connections, which is before its first sync promise.
+func (e *Election) awaitSyncPromise() {
 	ctx, cancel := context.WithTimeout(e.m.ctx, e.m.timing().Heartbeat)
 	defer cancel()
-	e.m.askForPledges()
-	_ = e.mu.await(ctx, func() bool { return !e.pledge.IsOverdue(now()) }) // without a pledge, the takeover distrusts the records
+	e.m.askForSyncPromises()
+	_ = e.mu.await(ctx, func() bool { return !e.syncPromise.IsOverdue(now()) }) // without a sync promise, the takeover distrusts the records
 }
 
-// lacksPledgeOf reports whether this gateway is a standby that waits for a pledge of the active gateway. It would then distrust
+// lacksSyncPromiseOf reports whether this gateway is a standby that waits for a sync promise of the active gateway. It would then distrust
 // its records in a takeover, so its status must not say that it is in sync.
-func (e *Election) lacksPledgeOf(active string) bool {
+func (e *Election) lacksSyncPromiseOf(active string) bool {
 	m := e.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.peers[active] == nil || !m.needsPledge(active) {
+	if m.peers[active] == nil || !m.needsSyncPromise(active) {
 		return false
 	}
-	return query(e, func(*role.Machine) bool { return !e.pledge.IsInForce(now()) })
+	return query(e, func(*role.StateMachine) bool { return !e.syncPromise.IsInForce(now()) })
 }
 
 // mustWatchAddress reports whether the shard's watch needs a check of the virtual IP.
 func (e *Election) mustWatchAddress() bool {
-	return query(e, func(machine *role.Machine) bool { return !machine.IsServing() && e.pledge.MustCheck(now()) })
+	return query(e, func(machine *role.StateMachine) bool { return !machine.IsServing() && e.syncPromise.MustCheck(now()) })
 }
 
-// noteHeard tells the watch when the gateway that has given the pledge last replied to gossip.
-func (e *Election) noteHeard() {
-	giver := query(e, func(*role.Machine) string { return e.pledge.Giver() })
+// recordContact tells the watch when the gateway that has given the sync promise last replied to gossip.
+func (e *Election) recordContact() {
+	giver := query(e, func(*role.StateMachine) string { return e.syncPromise.Giver() })
 	if giver == "" {
 		return
 	}
-	heardAt := e.m.gossip.HeardAt(giver)
-	e.watch(func(w *insync.Watch) {
-		if !heardAt.IsZero() && w.Giver() == giver {
-			w.NoteHeard(now().Add(-time.Since(heardAt)))
+	lastSeenAt := e.m.gossip.LastSeenAt(giver)
+	e.watch(func(w *insync.PromiseTracker) {
+		if !lastSeenAt.IsZero() && w.Giver() == giver {
+			w.RecordContact(now().Add(-time.Since(lastSeenAt)))
 		}
 	})
 }
 
-// takeTrust returns how far this gateway may trust its records in a takeover that begins now, and forgets the pledge.
+// takeTrust returns how far this gateway may trust its records in a takeover that begins now, and forgets the sync promise.
 func (e *Election) takeTrust(term uint64) (trust replica.Trust) {
-	e.noteHeard()
-	var reason insync.Reason
-	e.watch(func(w *insync.Watch) {
+	e.recordContact()
+	var reason insync.DistrustReason
+	e.watch(func(w *insync.PromiseTracker) {
 		trust, reason = w.Trust(now())
 		w.Reset()
 	})
-	hasPredecessor := term > 1 && !e.gateway.HasAddress()
+	hasPredecessor := term > 1 && !e.localShard.HasAddress()
 	if trust != replica.TrustAll && hasPredecessor {
 		e.log.Warn(LogDistrust, "reason", reason, "trusted_records", trust)
 	}

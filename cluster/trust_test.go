@@ -24,29 +24,29 @@ import (
 
 var frontAddress = netip.MustParseAddr("10.1.0.1")
 
-// pledger is a member with a fake data plane, which records what the member tells it.
-type pledger struct {
-	handler
+// fixture is a member with a fake data plane, which records what the member tells it.
+type fixture struct {
+	linkHandler
 	plane *fakePlane
 
 	addressReplies atomic.Bool
 	checks         atomic.Int64 // connections to the virtual IP
 	isDeaf         atomic.Bool  // the member drops all updates
 	losesRequest   atomic.Bool  // the next request closes its stream
-	requests       atomic.Int64 // for pledges, including those that were dropped
+	requests       atomic.Int64 // for sync promises, including those that were dropped
 }
 
-func (p *pledger) HandleUpdate(node string, update *link.Update) error {
-	if update.GetPledgeRequest() != nil {
-		p.requests.Add(1)
-		if p.losesRequest.Swap(false) {
+func (f *fixture) HandleUpdate(node string, update *link.Update) error {
+	if update.GetSyncPromiseRequest() != nil {
+		f.requests.Add(1)
+		if f.losesRequest.Swap(false) {
 			return io.ErrUnexpectedEOF
 		}
 	}
-	if p.isDeaf.Load() {
+	if f.isDeaf.Load() {
 		return nil
 	}
-	return p.handler.HandleUpdate(node, update)
+	return f.linkHandler.HandleUpdate(node, update)
 }
 
 type fakePlane struct {
@@ -54,7 +54,7 @@ type fakePlane struct {
 	hasAddress, hasChange, lacksRoom atomic.Bool
 	applied                          atomic.Int64 // batches
 	pledgedAt, pledgedUntil          atomic.Pointer[time.Time]
-	changesAtPledge                  atomic.Bool // a gate opens at the last moment after the first call of Pledge
+	changesAtSyncPromise             atomic.Bool // a gate opens at the last moment after the first call of SyncPromise
 	handoverTime                     time.Duration
 	activated                        chan replica.Trust
 
@@ -68,7 +68,7 @@ func (*fakePlane) Decisions() []byte                             { return nil }
 func (*fakePlane) AwaitsRoute() bool                             { return false }
 func (*fakePlane) StandBy()                                      {}
 func (*fakePlane) Announce(bool)                                 {}
-func (*fakePlane) Asleep() <-chan struct{}                       { return make(chan struct{}) }
+func (*fakePlane) NextChange() <-chan struct{}                   { return make(chan struct{}) }
 func (*fakePlane) Snapshot(func([]byte) bool)                    {}
 func (*fakePlane) Sessions(func([]byte) bool)                    {}
 func (*fakePlane) Eligibility() (election.Eligibility, []string) { return election.Eligible, nil }
@@ -83,7 +83,7 @@ func (f *fakePlane) HandOver(_ uint64, yield func([]byte) bool) {
 func (f *fakePlane) Changes(yield func([]byte) bool) {
 	pledgedAt := f.pledgedAt.Load()
 	hasSettled := pledgedAt != nil && time.Since(*pledgedAt) >= settleTime
-	if f.hasChange.Swap(false) || hasSettled && f.changesAtPledge.Swap(false) {
+	if f.hasChange.Swap(false) || hasSettled && f.changesAtSyncPromise.Swap(false) {
 		yield(replica.Append(nil, &replica.Batch{}))
 	}
 }
@@ -96,7 +96,7 @@ func (f *fakePlane) Apply(*replica.Batch) error {
 	return nil
 }
 
-func (f *fakePlane) Pledge(until time.Time) {
+func (f *fakePlane) SyncPromise(until time.Time) {
 	calledAt := time.Now()
 	f.pledgedAt.CompareAndSwap(nil, &calledAt)
 	f.pledgedUntil.Store(&until)
@@ -116,8 +116,8 @@ func (f *fakePlane) countLogged(text string) int {
 	return strings.Count(f.log.String(), text)
 }
 
-// newPledger returns a member that is not connected yet. Its timers are patient, because the machine may be busy.
-func newPledger(t *testing.T, name string, isActive bool) *pledger {
+// newFixture returns a member that is not connected yet. Its timers are patient, because the machine may be busy.
+func newFixture(t *testing.T, name string, isActive bool) *fixture {
 	cfg := newConfig(t)
 	cfg.Node.Name = name
 	cfg.Cluster.Timing = configs.Timing{Heartbeat: 500 * time.Millisecond, Lease: 5 * time.Second}
@@ -131,11 +131,11 @@ func newPledger(t *testing.T, name string, isActive bool) *pledger {
 		t.Fatal(err)
 	}
 	log := slog.New(slog.NewTextHandler(plane, nil))
-	m, err := New(cfg, Options{Gateways: map[string]Gateway{"front": plane}, Replication: plane, Log: log})
+	m, err := New(cfg, Options{Gateways: map[string]LocalShard{"front": plane}, Replication: plane, Log: log})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &pledger{handler: handler{m}, plane: plane}
+	p := &fixture{linkHandler: linkHandler{m}, plane: plane}
 	p.addressReplies.Store(true)
 	m.gossip = &membership.Gossip{}
 	m.ask = func(ctx context.Context, addr netip.AddrPort) bool {
@@ -153,28 +153,28 @@ func newPledger(t *testing.T, name string, isActive bool) *pledger {
 }
 
 // stop ends the daemon. It may be called twice.
-func (p *pledger) stop() {
-	p.cancel()
-	if p.link != nil {
-		p.link.Close()
+func (f *fixture) stop() {
+	f.cancel()
+	if f.link != nil {
+		f.link.Close()
 	}
-	p.running.Wait()
+	f.running.Wait()
 }
 
-// connectPledgers starts the active gateway g1 and the standby g2. prepare runs before they meet.
-func connectPledgers(t *testing.T, prepare func(g1, g2 *pledger)) (g1, g2 *pledger) {
+// connectPair starts the active gateway g1 and the standby g2. prepare runs before they meet.
+func connectPair(t *testing.T, prepare func(g1, g2 *fixture)) (g1, g2 *fixture) {
 	t.Parallel()
-	g1, g2 = newPledger(t, "g1", true), newPledger(t, "g2", false)
+	g1, g2 = newFixture(t, "g1", true), newFixture(t, "g2", false)
 	if prepare != nil {
 		prepare(g1, g2)
 	}
 	link1, link2 := openLink(t, g1.Member, "g1", g1), openLink(t, g2.Member, "g2", g2)
 	g1.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: link2})
 	g2.nodeUp(membership.Node{Name: "g1", Role: configs.RoleGateway, Link: link1})
-	for _, p := range []*pledger{g1, g2} {
+	for _, p := range []*fixture{g1, g2} {
 		p.mu.change(func() { p.peers["w1"] = &peer{Node: membership.Node{Name: "w1", Role: configs.RoleWitness}} })
 		p.running.Go(p.sendUpdates)
-		p.running.Go(p.renewPledges)
+		p.running.Go(p.renewSyncPromises)
 		p.running.Go(p.elections[0].run)
 		p.running.Go(func() {
 			for tick := time.Tick(p.timing().Heartbeat / ticksPerHeartbeat); p.ctx.Err() == nil; <-tick {
@@ -194,15 +194,15 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	}
 }
 
-func (p *pledger) holdsPledge() bool {
-	return query(p.elections[0], func(*role.Machine) bool { return p.elections[0].pledge.IsInForce(now()) })
+func (f *fixture) holdsSyncPromise() bool {
+	return query(f.elections[0], func(*role.StateMachine) bool { return f.elections[0].syncPromise.IsInForce(now()) })
 }
 
-func (p *pledger) wantTakeover(t *testing.T, want replica.Trust) {
+func (f *fixture) wantTakeover(t *testing.T, want replica.Trust) {
 	t.Helper()
 	select {
-	case got := <-p.plane.activated:
-		if hasWarned := p.plane.hasWarned(); got != want || hasWarned != (want != replica.TrustAll) {
+	case got := <-f.plane.activated:
+		if hasWarned := f.plane.hasWarned(); got != want || hasWarned != (want != replica.TrustAll) {
 			t.Errorf("trusts %v, want %v; has warned: %t", got, want, hasWarned)
 		}
 	case <-time.After(20 * time.Second):
@@ -210,10 +210,10 @@ func (p *pledger) wantTakeover(t *testing.T, want replica.Trust) {
 	}
 }
 
-// The first pledge comes after the gates that have opened meanwhile, and after packets on other processors have settled.
-func TestPledgeFollowsChanges(t *testing.T) {
-	g1, g2 := connectPledgers(t, func(g1, _ *pledger) { g1.plane.changesAtPledge.Store(true) })
-	eventually(t, "a pledge", g2.holdsPledge)
+// The first sync promise comes after the gates that have opened meanwhile, and after packets on other processors have settled.
+func TestSyncPromiseFollowsChanges(t *testing.T) {
+	g1, g2 := connectPair(t, func(g1, _ *fixture) { g1.plane.changesAtSyncPromise.Store(true) })
+	eventually(t, "a pledge", g2.holdsSyncPromise)
 	if took := time.Since(*g1.plane.pledgedAt.Load()); took < settleTime {
 		t.Errorf("the first pledge has arrived after %s", took)
 	}
@@ -225,63 +225,63 @@ func TestPledgeFollowsChanges(t *testing.T) {
 	}
 }
 
-func TestPledgeWaitsForSnapshot(t *testing.T) {
-	h := newHandler(t)
+func TestSyncPromiseWaitsForSnapshot(t *testing.T) {
+	h := newLinkHandler(t)
 	h.peers["g2"] = &peer{Node: membership.Node{Name: "g2", Role: configs.RoleGateway}}
 	stream := &link.Sender[link.Update]{Node: "g2"}
 	h.SenderOpened(stream)
-	h.givePledge("g2", &link.PledgeRequest{AskedAt: 1})
+	h.giveSyncPromise("g2", &link.SyncPromiseRequest{AskedAt: 1})
 	time.Sleep(settleTime)
 	for i, round := range []struct {
-		underWay snapshots
-		pledges  int
+		underWay     snapshots
+		syncPromises int
 	}{{nil, 0}, {snapshots{h.senders[stream]: {}}, 0}, {nil, 1}, {nil, 0}} {
-		if got := len(h.nextRound(round.underWay).pledges); got != round.pledges {
+		if got := len(h.nextRound(round.underWay).syncPromises); got != round.syncPromises {
 			t.Errorf("round %d has %d pledges", i, got)
 		}
 	}
 }
 
-// A confirmation ends the wait. Without one, the wait lasts as long as the pledge, whatever gossip and the link say.
-func TestAwaitPledged(t *testing.T) {
-	g1, g2 := connectPledgers(t, nil)
-	eventually(t, "a pledge", g2.holdsPledge)
+// A confirmation ends the wait. Without one, the wait lasts as long as the sync promise, whatever gossip and the link say.
+func TestAwaitPromised(t *testing.T) {
+	g1, g2 := connectPair(t, nil)
+	eventually(t, "a pledge", g2.holdsSyncPromise)
 	g1.plane.hasChange.Store(true)
 	until := *g1.plane.pledgedUntil.Load()
-	g1.AwaitPledged(t.Context())
+	g1.AwaitPromised(t.Context())
 	if g2.plane.applied.Load() == 0 || !time.Now().Before(until) {
 		t.Error("the wait has not ended with the confirmation")
 	}
 	eventually(t, "renewals", func() bool { return g1.requests.Load() > 4 })
 	g2.stop()
-	time.Sleep(g1.pledgeLength() / 4) // for the last request
+	time.Sleep(g1.syncPromiseLength() / 4) // for the last request
 	g1.nodeDown("g2")
-	g1.AwaitPledged(t.Context())
+	g1.AwaitPromised(t.Context())
 	if left := time.Until(*g1.plane.pledgedUntil.Load()); left > 0 {
 		t.Errorf("the wait has ended %s before the pledge", left)
 	}
 	before := g1.requestBarrier()
-	if g1.AwaitPledged(t.Context()); g1.requestBarrier() != before+1 {
+	if g1.AwaitPromised(t.Context()); g1.requestBarrier() != before+1 {
 		t.Error("the gateway sends a barrier although nobody holds a pledge")
 	}
 }
 
-func TestPledgesOfFormerDaemon(t *testing.T) {
+func TestSyncPromisesOfPrevDaemon(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
-	g1 := newPledger(t, "g1", true)
-	if g1.AwaitPledged(t.Context()); time.Since(began) < g1.pledgeLength() {
+	g1 := newFixture(t, "g1", true)
+	if g1.AwaitPromised(t.Context()); time.Since(began) < g1.syncPromiseLength() {
 		t.Error("a new daemon does not wait for a gateway that it has not met yet")
 	}
 }
 
-// The takeover begins when the last pledge has long expired, as with a lease.
+// The takeover begins when the last sync promise has long expired, as with a lease.
 func TestTrustAfterCrash(t *testing.T) {
-	g1, g2 := connectPledgers(t, nil)
+	g1, g2 := connectPair(t, nil)
 	eventually(t, "renewals", func() bool { return g1.requests.Load() > 2 })
 	g1.isDeaf.Store(true)
 	g2.addressReplies.Store(false)
-	time.Sleep(3 * g2.pledgeLength())
+	time.Sleep(3 * g2.syncPromiseLength())
 	if len(g2.plane.activated) > 0 {
 		t.Fatal("the watch's checks have caused a takeover")
 	}
@@ -290,22 +290,22 @@ func TestTrustAfterCrash(t *testing.T) {
 }
 
 func TestTrustAfterDaemonEnds(t *testing.T) {
-	g1, g2 := connectPledgers(t, nil)
-	eventually(t, "a pledge", g2.holdsPledge)
+	g1, g2 := connectPair(t, nil)
+	eventually(t, "a pledge", g2.holdsSyncPromise)
 	g1.stop()
-	time.Sleep(3 * g2.pledgeLength())
+	time.Sleep(3 * g2.syncPromiseLength())
 	g2.addressReplies.Store(false)
 	g2.wantTakeover(t, replica.TrustVerdicts)
 }
 
-// The data plane outlives the pledge of its hung daemon. The standby then stops asking and checking.
+// The data plane outlives the sync promise of its hung daemon. The standby then stops asking and checking.
 func TestTrustAfterDaemonHangs(t *testing.T) {
-	g1, g2 := connectPledgers(t, nil)
-	eventually(t, "a pledge", g2.holdsPledge)
+	g1, g2 := connectPair(t, nil)
+	eventually(t, "a pledge", g2.holdsSyncPromise)
 	g1.isDeaf.Store(true)
-	time.Sleep(2 * g2.pledgeLength())
+	time.Sleep(2 * g2.syncPromiseLength())
 	requests, checks := g1.requests.Load(), g2.checks.Load()
-	time.Sleep(g2.pledgeLength())
+	time.Sleep(g2.syncPromiseLength())
 	if g1.requests.Load() > requests || g2.checks.Load() > checks {
 		t.Error("the standby goes on asking or checking")
 	}
@@ -314,54 +314,54 @@ func TestTrustAfterDaemonHangs(t *testing.T) {
 	g2.wantTakeover(t, replica.TrustNone)
 }
 
-// The handover begins as soon as the standby is in sync, and takes longer than a pledge.
+// The handover begins as soon as the standby is in sync, and takes longer than a sync promise.
 func TestTrustAfterHandover(t *testing.T) {
-	g1, g2 := connectPledgers(t, func(g1, _ *pledger) {
-		g1.plane.handoverTime = g1.pledgeLength() * 3 / 2
-		g1.notifyAll(func(machine *role.Machine) { machine.Resign(now()) })
+	g1, g2 := connectPair(t, func(g1, _ *fixture) {
+		g1.plane.handoverTime = g1.syncPromiseLength() * 3 / 2
+		g1.notifyAll(func(machine *role.StateMachine) { machine.Resign(now()) })
 	})
 	g2.wantTakeover(t, replica.TrustAll)
-	eventually(t, "a pledge of the successor", g1.holdsPledge)
+	eventually(t, "a pledge of the successor", g1.holdsSyncPromise)
 }
 
-func TestSmallTableLosesPledge(t *testing.T) {
-	g1, g2 := connectPledgers(t, nil)
-	eventually(t, "a pledge", g2.holdsPledge)
+func TestSmallTableLosesSyncPromise(t *testing.T) {
+	g1, g2 := connectPair(t, nil)
+	eventually(t, "a pledge", g2.holdsSyncPromise)
 	g2.plane.lacksRoom.Store(true)
 	g1.plane.hasChange.Store(true)
-	if g1.AwaitPledged(t.Context()); g2.holdsPledge() {
+	if g1.AwaitPromised(t.Context()); g2.holdsSyncPromise() {
 		t.Error("the standby has confirmed a record that it lacks, and keeps its pledge")
 	}
-	if time.Sleep(g2.pledgeLength() / 2); g2.holdsPledge() {
+	if time.Sleep(g2.syncPromiseLength() / 2); g2.holdsSyncPromise() {
 		t.Error("the standby has got a new pledge")
 	}
 }
 
 // A request that was lost is repeated when the standby's stream is reopened.
-func TestPledgeAfterNewStream(t *testing.T) {
-	_, g2 := connectPledgers(t, func(g1, _ *pledger) { g1.losesRequest.Store(true) })
-	eventually(t, "a pledge", g2.holdsPledge)
+func TestSyncPromiseAfterNewStream(t *testing.T) {
+	_, g2 := connectPair(t, func(g1, _ *fixture) { g1.losesRequest.Store(true) })
+	eventually(t, "a pledge", g2.holdsSyncPromise)
 }
 
-// While two gateways serve a shard, their records overwrite each other, so the pledge of neither counts.
-func TestNoPledgeDuringOverlap(t *testing.T) {
-	_, g2 := connectPledgers(t, nil)
-	eventually(t, "a pledge", g2.holdsPledge)
+// While two gateways serve a shard, their records overwrite each other, so the sync promise of neither counts.
+func TestNoSyncPromiseDuringOverlap(t *testing.T) {
+	_, g2 := connectPair(t, nil)
+	eventually(t, "a pledge", g2.holdsSyncPromise)
 	g2.mu.change(func() { g2.peers["g3"] = &peer{Node: membership.Node{Name: "g3", Role: configs.RoleGateway}} })
 	g2.ReceiverOpened("g3")
-	if err := g2.HandleUpdate("g3", statesUpdate(role.Report{State: election.State{Active: true, Term: 2}, Serving: true})); err != nil {
+	if err := g2.HandleUpdate("g3", statesUpdate(role.ShardReport{Advertisement: election.Advertisement{Active: true, Term: 2}, Serving: true})); err != nil {
 		t.Fatal(err)
 	}
-	if time.Sleep(g2.pledgeLength() / 2); g2.holdsPledge() {
+	if time.Sleep(g2.syncPromiseLength() / 2); g2.holdsSyncPromise() {
 		t.Error("the pledge counts while g3 serves too")
 	}
 	g2.nodeDown("g3")
-	eventually(t, "a pledge after the overlap", g2.holdsPledge)
+	eventually(t, "a pledge after the overlap", g2.holdsSyncPromise)
 }
 
 func TestActiveGatewayLogsItsStandby(t *testing.T) {
 	const inSync, lost = `"standby in sync" virtual_ip=front node=g2`, `"standby lost" virtual_ip=front node=g2 standbys_left=0`
-	g1, g2 := connectPledgers(t, nil)
+	g1, g2 := connectPair(t, nil)
 	eventually(t, "the standby's arrival", func() bool { return g1.plane.countLogged(inSync) == 1 })
 	g1.nodeDown("g2")
 	eventually(t, "its loss", func() bool { return g1.plane.countLogged(lost) == 1 })

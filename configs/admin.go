@@ -17,13 +17,13 @@ var (
 
 // FindAdmin returns the address and the token file of a node's admin interface from a file that Parse refuses. A daemon keeps
 // running while its file has an error, and the operator must still be able to reach it. ok is false if the file is no
-// configuration, or if the error makes node.run_dir, admin.listen or admin.token_file unreadable.
+// configuration, or if the error makes yamlValue.run_dir, admin.listen or admin.token_file unreadable.
 func (f *File) FindAdmin() (address, tokenFile string, ok bool) {
 	root := f.parseLeniently()
 	if root == nil {
 		return "", "", false
 	}
-	r := newReport()
+	r := newErrorCollector()
 	for _, o := range f.Overrides {
 		r.override(root, o)
 	}
@@ -42,24 +42,24 @@ func (f *File) FindAdmin() (address, tokenFile string, ok bool) {
 }
 
 // parseLeniently returns the map at the top of the file, or nil. After a syntax error, it tries the sections node and admin alone.
-func (f *File) parseLeniently() *node {
+func (f *File) parseLeniently() *yamlValue {
 	if !topSection.Match(f.Text) {
 		return nil
 	}
-	if root := new(report).parseYAML(f.Text); root != nil {
+	if root := new(errorCollector).parseYAML(f.Text); root != nil {
 		return root
 	}
 	sections := adminSection.FindAll(f.Text, -1)
 	if sections == nil {
-		return &node{kind: yaml.MappingNode}
+		return &yamlValue{kind: yaml.MappingNode}
 	}
-	return new(report).parseYAML(bytes.Join(sections, []byte("\n")))
+	return new(errorCollector).parseYAML(bytes.Join(sections, []byte("\n")))
 }
 
 // keepKeys removes all other keys from a map. n may be nil. Misspelt forms of the keys stay and cause an error, because the
 // default value could lead to another node.
-func (n *node) keepKeys(keys ...string) {
-	if n != nil {
-		maps.DeleteFunc(n.keys, func(key string, _ *node) bool { return intendedKey(key, keys) == "" })
+func (v *yamlValue) keepKeys(keys ...string) {
+	if v != nil {
+		maps.DeleteFunc(v.keys, func(key string, _ *yamlValue) bool { return intendedKey(key, keys) == "" })
 	}
 }

@@ -37,7 +37,7 @@ func TestBalanceKeysWithoutEffect(t *testing.T) {
 		"maxconn":            svcWith("ssh: {host_keys: [/key]}", "legs: 1", "maxconn: 5"),
 		"maxconn_per_client": svcWith("ssh: {host_keys: [/key]}", "legs: 1", "maxconn_per_client: 5"),
 	} {
-		if _, err := Parse("f.yaml", []byte(file), Host{}); err == nil || !strings.Contains(err.Error(), key+": ") {
+		if _, err := Parse("f.yaml", []byte(file), HostChecks{}); err == nil || !strings.Contains(err.Error(), key+": ") {
 			t.Errorf("%s: got %v, want an error about it", key, err)
 		}
 	}

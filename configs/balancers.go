@@ -46,17 +46,17 @@ func parsePeerPrefix(s string) (any, error) {
 }
 
 // balancers checks that the keys of a service fit accept_proxy.
-func (k *checker) balancers(s located) {
+func (r *ruleChecker) balancers(s serviceInFile) {
 	if !s.AcceptsProxy() {
 		return
 	}
 	if s.IsFTP() {
-		k.at(s.path+".accept_proxy", "is not possible with FTP, whose transfers need further connections; "+
+		r.at(s.path+".accept_proxy", "is not possible with FTP, whose transfers need further connections; "+
 			"let the clients connect to the gateway itself, or use SFTP with ssh; if this is not FTP, set protocol: tcp")
 	}
 	trustsAll := slices.ContainsFunc(s.AcceptProxy, func(p netip.Prefix) bool { return p.Bits() == 0 })
 	if trustsAll && s.Source == SourceClient {
-		k.at(s.path+".accept_proxy", "lets any peer choose the source address of the gateway's packets, because the service has "+
+		r.at(s.path+".accept_proxy", "lets any peer choose the source address of the gateway's packets, because the service has "+
 			"source: client; list the balancers, such as accept_proxy: [10.9.0.8/30], or use proxy_protocol instead of source")
 	}
 }

@@ -108,7 +108,7 @@ func TestExamplesStateTheirLegs(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, v := range new(report).parseYAML(text).keys["virtual_ips"].items {
+			for _, v := range new(errorCollector).parseYAML(text).keys["virtual_ips"].items {
 				for _, s := range v.keys["services"].items {
 					if s.keys["legs"] == nil {
 						t.Errorf("%s:%d: the service lacks the key legs", file, s.line)

@@ -10,7 +10,7 @@ import (
 // `go test ./configs -run TestErrors -rewrite` and read the difference.
 func TestErrors(t *testing.T) {
 	datadriven.RunTest(t, "testdata/errors", func(t *testing.T, d *datadriven.TestData) string {
-		c, err := Parse("f.yaml", []byte(d.Input), Host{})
+		c, err := Parse("f.yaml", []byte(d.Input), HostChecks{})
 		if err == nil || c != nil {
 			return "no error"
 		}

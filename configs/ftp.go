@@ -73,34 +73,34 @@ func (r PortRange) mayBePassive() bool {
 }
 
 // ftpTermination refuses what an FTP service cannot do.
-func (k *checker) ftpTermination(s located) {
+func (r *ruleChecker) ftpTermination(s serviceInFile) {
 	const unlessMistaken = "; if this is not FTP, set protocol: tcp"
 	if len(s.Ports) > 1 || s.Ports[0].First != s.Ports[0].Last {
-		k.at(s.path+".ports", "an FTP service has one control port, and needs no ports for data; "+
+		r.at(s.path+".ports", "an FTP service has one control port, and needs no ports for data; "+
 			"make a service for each port at which clients begin a connection"+unlessMistaken)
 	}
 	if s.Listen.IsValid() {
-		k.at(s.path+".listen", "is not possible with FTP, whose data connections need an address that the gateway has; "+
+		r.at(s.path+".listen", "is not possible with FTP, whose data connections need an address that the gateway has; "+
 			"remove it, and let the clients connect to the virtual IP"+unlessMistaken)
 	}
 	if s.vip.Spread {
-		k.at(s.path+".protocol", "FTP is not possible with spread: true, because a data connection could reach another gateway "+
+		r.at(s.path+".protocol", "FTP is not possible with spread: true, because a data connection could reach another gateway "+
 			"than its session; move the service to a virtual IP without spread"+unlessMistaken)
 	}
 	if s.Stateful {
-		k.at(s.path+".stateful", "true is not needed with FTP, because the gateway itself takes out a server that misses a write; remove it")
+		r.at(s.path+".stateful", "true is not needed with FTP, because the gateway itself takes out a server that misses a write; remove it")
 	}
 	if s.Serialize {
-		k.at(s.path+".serialize", "true is not needed with FTP, because the gateway itself gives all writes one order; remove it")
+		r.at(s.path+".serialize", "true is not needed with FTP, because the gateway itself gives all writes one order; remove it")
 	}
 	if s.TLS != nil && len(s.TLS.KeepForwarded) > 0 {
-		k.at(s.path+".tls.keep_forwarded", "has no effect with FTP, whose requests have no headers; remove it")
+		r.at(s.path+".tls.keep_forwarded", "has no effect with FTP, whose requests have no headers; remove it")
 	}
 }
 
 // warnOfFTP warns of ports that may not do what the operator expects, and of writes that have no order with those of an
 // earlier service.
-func (s located) warnOfFTP(c *Config, earlier []located, warn func(format string, args ...any)) {
+func (s serviceInFile) warnOfFTP(c *Config, earlier []serviceInFile, warn func(format string, args ...any)) {
 	if len(s.PassivePorts) > 0 {
 		warn(listsPassivePorts, s.Name, s.Ports[0].First, s.listedPassivePorts())
 	}

@@ -29,7 +29,7 @@ func TestFTPRules(t *testing.T) {
 		atPorts("21, 6379"):                     "has one control port",
 		atPorts("2121-2122", "protocol: ftp"):   "has one control port",
 	} {
-		if _, err := Parse("f.yaml", []byte(text), Host{}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Parse("f.yaml", []byte(text), HostChecks{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", text, err, want)
 		}
 	}
@@ -44,7 +44,7 @@ func TestFTPWarnings(t *testing.T) {
 	for text, want := range map[string]string{
 		atPorts("21", "source: client"):             "",
 		atPorts("21", "source: client", withTLS):    fmt.Sprintf(plainToClient+"\n"+stealableFTPS, "web", "web"),
-		atPorts("990", withStandIns):                "",
+		atPorts("990", withReencryptors):            "",
 		atPorts("2121, 21"):                         fmt.Sprintf(listsPassivePorts, "web", 21, "2121"),
 		atPorts("21", "proxy_protocol: v2"):         fmt.Sprintf(dataWithoutHeader, "web"),
 		atPorts("1-1000"):                           fmt.Sprintf(hidesFTP, "web"),
@@ -60,8 +60,8 @@ func TestFTPWarnings(t *testing.T) {
 func TestFTPDefaults(t *testing.T) {
 	const implicit = "tls: {cert: /c, key: /k, starttls: false, servers: {ca: /a, name: www}}"
 	for text, want := range map[string]struct{ startTLS, checksByTLS bool }{
-		atPorts("21", withStandIns):                {true, false},
-		atPorts("990", withStandIns):               {false, true},
+		atPorts("21", withReencryptors):            {true, false},
+		atPorts("990", withReencryptors):           {false, true},
 		atPorts("990", withTLS):                    {false, false},
 		atPorts("21", implicit):                    {false, false},
 		atPorts("2121", "protocol: ftp", implicit): {false, true},
@@ -84,7 +84,7 @@ func TestFTPPorts(t *testing.T) {
 
 // The output lacks the keys that FTP refuses.
 func TestWriteFTPService(t *testing.T) {
-	c := parse(t, atPorts("21", "protocol: ftp", withStandIns))
+	c := parse(t, atPorts("21", "protocol: ftp", withReencryptors))
 	var out strings.Builder
 	if err := c.WriteServices(&out); err != nil {
 		t.Fatal(err)

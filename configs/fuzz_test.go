@@ -26,7 +26,7 @@ func FuzzLoad(f *testing.F) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		c, err := Parse("fuzz.yaml", data, Host{})
+		c, err := Parse("fuzz.yaml", data, HostChecks{})
 		if err == nil {
 			for _, s := range c.Services() {
 				if len(s.Ports) == 0 || s.Legs > len(s.Servers) || s.Stateful && len(s.Servers) != s.Legs || s.Lag.Limit <= 0 {

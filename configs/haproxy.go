@@ -16,14 +16,14 @@ const (
 var checkKeys = []string{"health.port", "health.interval", "health.rise", "health.fall", "health.send", "health.expect", "health.http", "health.tls"}
 
 // differencesFromHAProxy returns a sentence for each of HAProxy's words that the file uses, and that has another default or meaning here.
-func (r *report) differencesFromHAProxy(services []located) (all []string) {
+func (e *errorCollector) differencesFromHAProxy(services []serviceInFile) (all []string) {
 	add := func(format string, args ...any) {
 		if sentence := fmt.Sprintf(format, args...); !slices.Contains(all, sentence) {
 			all = append(all, sentence)
 		}
 	}
 	for _, s := range services {
-		has := func(key string) bool { return r.has(s, key) }
+		has := func(key string) bool { return e.has(s, key) }
 		describesCheck := slices.ContainsFunc(checkKeys, has)
 		if describesCheck && !has("health.interval") {
 			add("health.interval is %v by default, but HAProxy's inter is %v", s.Health.Interval, haproxyInterval)

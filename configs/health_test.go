@@ -65,10 +65,10 @@ func TestHTTPCheck(t *testing.T) {
 		Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 250 * time.Millisecond, Rise: 2, Fall: 2, Watch: true,
 		HTTP: &HTTPCheck{Method: "OPTIONS", Path: "/", Status: "200-399"},
 	})
-	statuses := service(t, "health: {http: {status: '200-204, 401'}}").Health.HTTP.Status
+	statusCodes := service(t, "health: {http: {status: '200-204, 401'}}").Health.HTTP.Status
 	for code, want := range map[int]bool{199: false, 200: true, 204: true, 205: false, 401: true, 503: false} {
-		if statuses.Contains(code) != want {
-			t.Errorf("%s contains %d: want %v", statuses, code, want)
+		if statusCodes.Contains(code) != want {
+			t.Errorf("%s contains %d: want %v", statusCodes, code, want)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestErrorsOfChecks(t *testing.T) {
 		`health: {http: {host: "a\r\nb"}}`:                  "health.http.host: expected a host",
 		"stateful: true; on_marked_down: shutdown-sessions": "on_marked_down: shutdown_sessions needs stateful: false",
 	} {
-		_, err := Parse("f.yaml", []byte(svcWith(strings.Split(keys, "; ")...)), Host{})
+		_, err := Parse("f.yaml", []byte(svcWith(strings.Split(keys, "; ")...)), HostChecks{})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %s", keys, err, want)
 		}

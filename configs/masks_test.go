@@ -15,7 +15,7 @@ func masksOf(t *testing.T, protocol string) []*regexp.Regexp {
 virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100/24, interface: eth0}]
-    services: [{name: a, ports: [1], legs: 1, servers: [{name: s1, address: 10.9.0.11}], protocol: `+protocol+`}]`), configs.Host{})
+    services: [{name: a, ports: [1], legs: 1, servers: [{name: s1, address: 10.9.0.11}], protocol: `+protocol+`}]`), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)
 	}

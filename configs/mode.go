@@ -23,20 +23,20 @@ const (
 	ModeMirrorSSH                // the worker runs each command on two SSH servers
 )
 
-// Writers says which servers execute a client's write.
-type Writers string
+// WriteTargets says which servers execute a client's write.
+type WriteTargets string
 
-// The values of Writers.
+// The values of WriteTargets.
 const (
-	OneServer  Writers = "one server"
-	TwoServers Writers = "two servers" // or only one, while no second server is usable
-	AllServers Writers = "all servers" // a stateful service has one or two
+	OneServer  WriteTargets = "one server"
+	TwoServers WriteTargets = "two servers" // or only one, while no second server is usable
+	AllServers WriteTargets = "all servers" // a stateful service has one or two
 )
 
-// Behaviour is what the gateway does with the connections of a service in one mode.
-type Behaviour struct {
+// ModeTraits is what the gateway does with the connections of a service in one mode.
+type ModeTraits struct {
 	Name     string // the mode's name in messages and documents
-	WritesTo Writers
+	WritesTo WriteTargets
 
 	MovesOnDrain   bool // the daemon replaces a connection's only leg when an operator drains its server
 	MovesOnFailure bool // the daemon also replaces that leg when its server fails
@@ -46,7 +46,7 @@ type Behaviour struct {
 }
 
 // Modes has the behaviour of each Mode. It never changes.
-var Modes = [...]Behaviour{
+var Modes = [...]ModeTraits{
 	ModeForward:      {Name: "forward", WritesTo: OneServer},
 	ModeMoveOnDrain:  {Name: "move-on-drain", WritesTo: OneServer, MovesOnDrain: true},
 	ModeMove:         {Name: "move", WritesTo: OneServer, MovesOnDrain: true, MovesOnFailure: true},
@@ -64,7 +64,7 @@ var Modes = [...]Behaviour{
 func (m Mode) String() string { return Modes[m].Name }
 
 // Does returns the behaviour of the service's mode.
-func (s *Service) Does() Behaviour { return Modes[s.Mode()] }
+func (s *Service) Does() ModeTraits { return Modes[s.Mode()] }
 
 // Mode derives the service's mode from its keys, including those of its profile.
 func (s *Service) Mode() Mode {

@@ -49,7 +49,7 @@ func TestUnusedKeys(t *testing.T) {
 		"stateful: true; allbackups: true":        "allbackups: has no effect in mode stateful",
 		"stateful: true; on_marked_up: none":      "on_marked_up: has no effect in mode stateful",
 	} {
-		_, err := Parse("f.yaml", []byte(svcWith(strings.Split(keys, "; ")...)), Host{})
+		_, err := Parse("f.yaml", []byte(svcWith(strings.Split(keys, "; ")...)), HostChecks{})
 		got := fmt.Sprint(err)
 		if !strings.Contains(got, want) || !strings.Contains(got, "; remove it") || strings.Contains(got, "\n") {
 			t.Errorf("%s: got %s, want only %s", keys, got, want)

@@ -20,7 +20,7 @@ func TestNotifyCommand(t *testing.T) {
 		"[/bin/sh -c x]":   "correct the path",
 		"[/etc/passwd]":    "make the file executable",
 	} {
-		c, err := Parse("f.yaml", fmt.Appendf(nil, file, command), Host{Files: true})
+		c, err := Parse("f.yaml", fmt.Appendf(nil, file, command), HostChecks{Files: true})
 		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: %v, want %q", command, err, want)
 		}

@@ -24,7 +24,7 @@ func loadWithFlags(t *testing.T, path string, args ...string) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Parse(path, file.Text, Host{}, file.Overrides...)
+	return Parse(path, file.Text, HostChecks{}, file.Overrides...)
 }
 
 // invocation is the circumstances of a command that reads the example of a cluster.
@@ -101,7 +101,7 @@ cluster: {gossip: "10.0.0.1:1", link: "[fd00::1]:2", join: ["a:1", "[fd00::2]:1"
 admin: {listen: "h:1", token_file: /t, metrics: ""}
 drain: 1m
 log: {level: debug, format: json, connections: "off"}
-`+clusterExample[strings.Index(clusterExample, "virtual_ips"):]), Host{})
+`+clusterExample[strings.Index(clusterExample, "virtual_ips"):]), HostChecks{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -188,7 +188,7 @@ func FuzzOverride(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, file string, index uint, value string) {
 		o := Override{overridableKeys[index%uint(len(overridableKeys))], value, "--set"}
-		if c, err := Parse("fuzz.yaml", []byte(file), Host{}, o); (c == nil) == (err == nil) {
+		if c, err := Parse("fuzz.yaml", []byte(file), HostChecks{}, o); (c == nil) == (err == nil) {
 			t.Errorf("configuration %v with error %v", c, err)
 		}
 	})

@@ -20,7 +20,7 @@ type drawn struct {
 func TestOverlaps(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		services := rapid.SliceOfN(rapid.Custom(drawService), 1, 6).Draw(t, "services")
-		_, err := Parse("f.yaml", []byte(render(services)), Host{})
+		_, err := Parse("f.yaml", []byte(render(services)), HostChecks{})
 		want := collides(services)
 		if got := err != nil; got != want {
 			t.Fatalf("collision %v, want %v: %v\n%s", got, want, err, render(services))

@@ -40,7 +40,7 @@ func TestSessionErrors(t *testing.T) {
 		if !strings.Contains(keys, "ports") {
 			keys += ", ports: [7000]"
 		}
-		_, err := Parse("f.yaml", []byte(base+"      - {name: b, "+keys+", "+two+"}\n"), Host{})
+		_, err := Parse("f.yaml", []byte(base+"      - {name: b, "+keys+", "+two+"}\n"), HostChecks{})
 		if err == nil || !strings.Contains(err.Error(), "services[1].session."+want) {
 			t.Errorf("%s: got %v, want %s", keys, err, want)
 		}

@@ -44,7 +44,7 @@ func TestErrorsOfSpread(t *testing.T) {
 		"17 shards":                     spreadWith("10.6.1.0/28, 10.6.2.0"),
 		"4 IPv4 and 2 IPv6 addresses":   spreadWith("10.6.1.0/30, fd06::/127"),
 	} {
-		if _, err := Parse("f.yaml", []byte(file), Host{}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Parse("f.yaml", []byte(file), HostChecks{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}

@@ -92,32 +92,32 @@ func (c *Config) MayBeSource(a netip.Addr) bool {
 }
 
 // sourceAddresses checks the source_addresses of the virtual IP at path. seen maps the addresses so far to their keys.
-func (k *checker) sourceAddresses(path string, v *VirtualIP, seen map[string]string) {
+func (r *ruleChecker) sourceAddresses(path string, v *VirtualIP, seen map[string]string) {
 	if len(v.Sources()) > MaxSourceAddresses {
-		k.at(path+".source_addresses", "more than %d addresses; the gateway takes each address of a prefix, so give longer prefixes",
+		r.at(path+".source_addresses", "more than %d addresses; the gateway takes each address of a prefix, so give longer prefixes",
 			MaxSourceAddresses)
 		return
 	}
 	for i, p := range v.SourceAddresses {
 		path := fmt.Sprintf("%s.source_addresses[%d]", path, i)
 		if !v.Spread && !v.AddressLike(p.Addr()).IsValid() {
-			k.at(path, "virtual IP %s has no address of this IP version; add one, or remove %s", v.Name, p)
+			r.at(path, "virtual IP %s has no address of this IP version; add one, or remove %s", v.Name, p)
 		}
 		for _, a := range addressesIn(p) {
 			if _, isDuplicate := seen[a.String()]; isDuplicate {
-				k.checkDuplicate(seen, path, a.String())
+				r.checkDuplicate(seen, path, a.String())
 				break
 			}
 			seen[a.String()] = path
 		}
-		if k.host.Interfaces {
-			k.checkHostAddresses(path, p)
+		if r.host.Interfaces {
+			r.checkHostAddresses(path, p)
 		}
 	}
 }
 
 // checkHostAddresses reports a prefix that contains the network or broadcast address of one of this host's IPv4 networks.
-func (k *checker) checkHostAddresses(path string, p netip.Prefix) {
+func (r *ruleChecker) checkHostAddresses(path string, p netip.Prefix) {
 	own, _ := net.InterfaceAddrs() // without them there is nothing to report
 	for _, each := range own {
 		network, err := netip.ParsePrefix(each.String())
@@ -126,7 +126,7 @@ func (k *checker) checkHostAddresses(path string, p netip.Prefix) {
 		}
 		for _, a := range addressesIn(p) {
 			if network.Contains(a) && isNetworkOrBroadcast(netip.PrefixFrom(a, network.Bits())) {
-				k.at(path, "%s is the network or broadcast address of %s; give a prefix without it", a, network.Masked())
+				r.at(path, "%s is the network or broadcast address of %s; give a prefix without it", a, network.Masked())
 				return
 			}
 		}

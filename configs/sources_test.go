@@ -21,7 +21,7 @@ func TestSourceAddresses(t *testing.T) {
 		"10.9.0.104/30, 10.9.0.105": "source_addresses[1]: 10.9.0.105 is given already",
 		"10.9.0.8/30":               "10.9.0.11 belongs to virtual IP front",
 	} {
-		if _, err := Parse("f.yaml", []byte(withSources(list)), Host{}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Parse("f.yaml", []byte(withSources(list)), HostChecks{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", list, err, want)
 		}
 	}

@@ -36,10 +36,10 @@ func unusedKeys(mode Mode) map[string]string {
 }
 
 // unused refuses the keys that the file gives to a service in vain.
-func (k *checker) unused(s located) {
+func (r *ruleChecker) unused(s serviceInFile) {
 	for key, why := range unusedKeys(s.Mode()) {
-		if k.has(s, key) {
-			k.at(s.path+"."+key, "has no effect %s", why)
+		if r.has(s, key) {
+			r.at(s.path+"."+key, "has no effect %s", why)
 		}
 	}
 }

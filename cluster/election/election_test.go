@@ -23,7 +23,7 @@ const (
 
 // gateway is a simulated host.
 type gateway struct {
-	*Machine
+	*StateMachine
 	name     string
 	daemon   bool   // its daemon runs
 	host     bool   // the host runs and replies at its addresses
@@ -57,7 +57,7 @@ func (s *simulation) start(name string) {
 	g := s.all[name]
 	g.daemon, g.lastSeen = true, map[string]time.Time{}
 	c := Config{Self: name, Gateways: s.names, Preempt: s.preempt, Heartbeat: heartbeat, Timeout: timeout, CheckTime: checkTime}
-	g.Machine = New(c, g.address, g.term, s.now)
+	g.StateMachine = New(c, g.address, g.term, s.now)
 }
 
 // reach reports whether two hosts can exchange packets.
@@ -74,7 +74,7 @@ func (s *simulation) pass(d time.Duration) {
 	}
 }
 
-// run gives a gateway's Machine its input, as a cluster.Member does, and applies its decision.
+// run gives a gateway's StateMachine its input, as a cluster.Member does, and applies its decision.
 func (s *simulation) run(g *gateway) {
 	for _, name := range s.names {
 		p := s.all[name]
@@ -83,7 +83,7 @@ func (s *simulation) run(g *gateway) {
 		case p.daemon && reach(p, g) && g.closed:
 			g.RemovePeer(s.now, name)
 			if p.address && p.State().Active { // its claim
-				g.SetPeerState(s.now, name, State{Term: p.State().Term, Active: true})
+				g.SetPeerState(s.now, name, Advertisement{Term: p.State().Term, Active: true})
 			}
 			g.lastSeen[name] = s.now
 		case p.daemon && reach(p, g):
@@ -482,21 +482,21 @@ func TestRandomRestarts(t *testing.T) {
 		}
 		for range 10 {
 			s.pass(stableTimeouts*timeout + settled) // with preempt, the preferred gateway gets the virtual IP by a handover
-			former := s.all[s.active()[0]]
+			prev := s.all[s.active()[0]]
 			moves := len(s.log)
 			s.restartSome(r)
 			if s.pass(settled); len(s.log) != moves {
 				t.Fatalf("a restart has moved the virtual IP:\n%s", strings.Join(s.log, "\n"))
 			}
-			former.cut, former.daemon = true, r.IntN(2) == 0
+			prev.cut, prev.daemon = true, r.IntN(2) == 0
 			s.restartSome(r)
 			s.pass(settled)
-			successor := slices.DeleteFunc(s.active(), func(name string) bool { return name == former.name })[0]
+			successor := slices.DeleteFunc(s.active(), func(name string) bool { return name == prev.name })[0]
 			term := s.all[successor].term
 			s.restartSome(r)
-			former.cut = false
-			if !former.daemon {
-				s.start(former.name)
+			prev.cut = false
+			if !prev.daemon {
+				s.start(prev.name)
 			}
 			s.restartSome(r)
 			s.pass(settled)
@@ -598,7 +598,7 @@ func TestPreemptionSkipsSecondBest(t *testing.T) {
 	now := time.Now()
 	c := Config{Self: "g3", Gateways: []string{"g1", "g2", "g3"}, Preempt: true, Heartbeat: heartbeat, Timeout: timeout}
 	m := New(c, true, 1, now)
-	standby := State{Term: 1, Eligibility: Eligible, Synced: true}
+	standby := Advertisement{Term: 1, Eligibility: Eligible, Synced: true}
 	m.SetPeerState(now, "g2", standby)
 	m.SetPeerState(now.Add(timeout), "g1", standby)
 	for timeouts, want := range map[time.Duration]string{stableTimeouts: "", stableTimeouts + 1: "g1"} {
@@ -630,7 +630,7 @@ func TestLeavingGatewayIsNoSuccessor(t *testing.T) {
 	now := time.Now()
 	m := New(Config{Self: "g1", Gateways: []string{"g1", "g2"}, Preempt: true, Heartbeat: heartbeat, Timeout: timeout}, true, 1, now)
 	m.Resign(now)
-	m.SetPeerState(now, "g2", State{Term: 2, Active: true, Eligibility: Eligible, Synced: true})
+	m.SetPeerState(now, "g2", Advertisement{Term: 2, Active: true, Eligibility: Eligible, Synced: true})
 	m.SetPeerSentAll(now, "g2")
 	if s := m.State(); s.Active || s.Synced {
 		t.Errorf("its state is %+v", s)
@@ -643,7 +643,7 @@ func TestBetterCandidateGoesFirst(t *testing.T) {
 	const check = heartbeat / 2
 	now := time.Now()
 	m := New(Config{Self: "g1", Gateways: []string{"g1", "g2", "g3"}, Heartbeat: heartbeat, Timeout: timeout}, false, 1, now)
-	m.SetPeerState(now, "g2", State{Term: 1, Eligibility: Eligible, Synced: true})
+	m.SetPeerState(now, "g2", Advertisement{Term: 1, Eligibility: Eligible, Synced: true})
 	for checks := 1; checks <= maxUnanswered+2; checks++ {
 		now = now.Add(check)
 		m.SetAddressReply(now, false)
@@ -664,9 +664,9 @@ func TestTakeoverVoidsEarlierChecks(t *testing.T) {
 		}
 		now = now.Add(heartbeat)
 	}
-	m.SetPeerState(now, "g1", State{Eligibility: Eligible})
+	m.SetPeerState(now, "g1", Advertisement{Eligibility: Eligible})
 	findAbandoned()
-	m.SetPeerState(now, "g1", State{Term: 1, Eligibility: Eligible, Synced: true})
+	m.SetPeerState(now, "g1", Advertisement{Term: 1, Eligibility: Eligible, Synced: true})
 	if m.State().Active {
 		t.Fatal("g2 has deposed a gateway that is taking over")
 	}

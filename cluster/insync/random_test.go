@@ -20,7 +20,7 @@ const (
 func TestRandom(t *testing.T) {
 	outcomes := map[replica.Trust]int{}
 	for _, seed := range labtest.Seeds(t, 20000) {
-		w := &world{Rand: rand.New(rand.NewPCG(seed, 0)), isCalm: seed%10 == 0, watch: New(lan), hasDaemon: true, hasStream: true}
+		w := &world{Rand: rand.New(rand.NewPCG(seed, 0)), isCalm: seed%10 == 0, promiseTracker: New(lan), hasDaemon: true, hasStream: true}
 		crashAt := 500 + w.IntN(4000)
 		w.hangsAt = crashAt - w.IntN(600)
 		trust := replica.TrustNone
@@ -32,7 +32,7 @@ func TestRandom(t *testing.T) {
 			if w.unanswered < 2 || w.now < w.hungUntil {
 				continue
 			}
-			trust, _ = w.watch.Trust(at(w.now))
+			trust, _ = w.promiseTracker.Trust(at(w.now))
 			missesVerdict, missesOpening := w.applied < w.passedVerdict, w.applied < w.passedOpening
 			if trust >= replica.TrustVerdicts && missesVerdict || trust == replica.TrustAll && missesOpening {
 				t.Fatalf("seed %d: at %d ms the standby trusts %v, but has only change %d; verdict %d and opening %d have passed",
@@ -53,7 +53,7 @@ func TestRandom(t *testing.T) {
 type message struct {
 	arrivesAt int
 	changes   int // the number of the last change that it carries
-	askedAt   int // not 0 in a pledge
+	askedAt   int // not 0 in a sync promise
 	isEnd     bool
 	isStart   bool
 }
@@ -62,7 +62,7 @@ type message struct {
 type change struct {
 	number    int
 	isVerdict bool
-	deadline  int // the end of the pledge at the time of the change
+	deadline  int // the end of the sync promise at the time of the change
 }
 
 // check is a check of the virtual IP that is under way.
@@ -76,18 +76,18 @@ type world struct {
 	*rand.Rand
 	now     int
 	isCalm  bool
-	hangsAt int // steers some schedules, in which the standby's pledge expires at about the time of the crash
+	hangsAt int // steers some schedules, in which the standby's sync promise expires at about the time of the crash
 
-	hasCrashed, hasDaemon        bool
-	daemonHungUntil, pledgeUntil int
-	changes                      int
-	waiting                      []change
-	passedOpening, passedVerdict int // the last changes whose bytes have reached a client
+	hasCrashed, hasDaemon             bool
+	daemonHungUntil, syncPromiseUntil int
+	changes                           int
+	waiting                           []change
+	passedOpening, passedVerdict      int // the last changes whose bytes have reached a client
 
 	stream                []message
 	request               int // the time of the request that is on its way, or 0
 	slowUntil, cutUntil   int
-	watch                 *Watch
+	promiseTracker        *PromiseTracker
 	hasStream             bool
 	hungUntil, isolatedAt int
 	applied, confirmed    int
@@ -113,7 +113,7 @@ func (w *world) disturb() {
 	case 3:
 		w.daemonHungUntil = until
 	case 4: // the standby restarts
-		w.watch, w.askedAt, w.request, w.check, w.unanswered, w.stream = New(lan), 0, 0, nil, 0, nil
+		w.promiseTracker, w.askedAt, w.request, w.check, w.unanswered, w.stream = New(lan), 0, 0, nil, 0, nil
 		w.hasStream = w.hasDaemon && !w.hasCrashed
 	case 5:
 		if w.hasDaemon && !w.hasCrashed {
@@ -133,7 +133,7 @@ func (w *world) restartDaemon() {
 	if w.hasDaemon || w.hasCrashed || absence > 0 && !isLong {
 		return
 	}
-	w.hasDaemon, w.request, w.pledgeUntil = true, 0, w.now+length
+	w.hasDaemon, w.request, w.syncPromiseUntil = true, 0, w.now+length
 	w.send(message{isStart: true})
 }
 
@@ -152,13 +152,13 @@ func (w *world) runActive() {
 	daemonRuns := w.hasDaemon && w.now >= w.daemonHungUntil
 	if w.IntN(10) == 0 {
 		w.changes++
-		w.waiting = append(w.waiting, change{number: w.changes, isVerdict: daemonRuns && w.IntN(2) == 0, deadline: w.pledgeUntil})
+		w.waiting = append(w.waiting, change{number: w.changes, isVerdict: daemonRuns && w.IntN(2) == 0, deadline: w.syncPromiseUntil})
 	}
 	if daemonRuns && len(w.waiting) > 0 {
 		w.send(message{changes: w.changes})
 	}
 	if daemonRuns && w.request != 0 && w.now >= w.cutUntil {
-		w.pledgeUntil = w.now + length
+		w.syncPromiseUntil = w.now + length
 		w.send(message{changes: w.changes, askedAt: w.request})
 		w.request = 0
 	}
@@ -168,7 +168,7 @@ func (w *world) runActive() {
 		switch {
 		case c.isVerdict && isAwaited:
 			w.passedVerdict = max(w.passedVerdict, c.number)
-		case !c.isVerdict && (isAwaited || w.now >= w.pledgeUntil):
+		case !c.isVerdict && (isAwaited || w.now >= w.syncPromiseUntil):
 			w.passedOpening = max(w.passedOpening, c.number)
 		default:
 			still = append(still, c)
@@ -197,7 +197,7 @@ func (w *world) runStandby() {
 		w.askedAt, w.request = w.now, w.now
 	}
 	electionAsks := w.hasCrashed && w.now%(3*tick) == 0
-	if w.check == nil && (electionAsks || w.watch.MustCheck(at(w.now))) {
+	if w.check == nil && (electionAsks || w.promiseTracker.MustCheck(at(w.now))) {
 		w.check = &check{began: w.now}
 	}
 }
@@ -208,12 +208,12 @@ func (w *world) receive(m message) {
 	switch {
 	case m.isEnd:
 		w.hasStream = false
-		w.watch.NoteStreamClosed(at(w.now), "g1")
+		w.promiseTracker.RecordStreamClosed(at(w.now), "g1")
 	case m.isStart:
 		w.hasStream, w.askedAt = true, 0
-		w.watch.NoteStreamOpened("g1")
+		w.promiseTracker.RecordStreamOpened("g1")
 	case m.askedAt != 0 && m.askedAt == w.askedAt:
-		w.watch.Accept("g1", at(m.askedAt), lan.Length)
+		w.promiseTracker.Accept("g1", at(m.askedAt), lan.Length)
 		w.askedAt = 0
 	}
 }
@@ -234,11 +234,11 @@ func (w *world) continueCheck(isCutOff bool) {
 	switch {
 	case c.replies:
 		w.unanswered = 0
-		w.watch.NoteReply(at(c.began))
+		w.promiseTracker.RecordReply(at(c.began))
 	case c.isCutOff:
 		w.isolatedAt = w.now
 	case w.isolatedAt == 0 || w.now-w.isolatedAt >= arpInterval:
 		w.unanswered++
-		w.watch.NoteSilence(at(w.now - checkTimeout + step))
+		w.promiseTracker.RecordSilence(at(w.now - checkTimeout + step))
 	}
 }

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Record is what a voter keeps on disk. Each address is in at most one promise and one value. The slices are copied on write,
-// so a copy of a Record never changes. Addresses are never removed, because a voter cannot tell an address that has left the
+// VoterState is what a voter keeps on disk. Each address is in at most one promise and one value. The slices are copied on write,
+// so a copy of a VoterState never changes. Addresses are never removed, because a voter cannot tell an address that has left the
 // configuration from an address whose gateways are down.
-type Record struct {
+type VoterState struct {
 	Promises []promise `json:"promises"`
 	Values   []Value   `json:"values"`
 }
@@ -35,12 +35,12 @@ func (p promise) isHeldAgainst(now int64, node string) bool {
 func (p promise) outbids(node string, b Ballot) bool { return b <= p.Ballot && !p.isFor(node, b) }
 
 // find returns the index of the promise of a ballot to a node, or -1.
-func (r Record) find(node string, b Ballot) int {
-	return slices.IndexFunc(r.Promises, func(p promise) bool { return p.isFor(node, b) })
+func (s VoterState) find(node string, b Ballot) int {
+	return slices.IndexFunc(s.Promises, func(p promise) bool { return p.isFor(node, b) })
 }
 
 // valuesOf returns the values that concern a scope, the newest first.
-func (r Record) valuesOf(scope Scope) []Value { return scope.valuesIn(r.Values) }
+func (s VoterState) valuesOf(scope Scope) []Value { return scope.valuesIn(s.Values) }
 
 // valuesIn returns the values in all that overlap the scope, the newest first.
 func (s Scope) valuesIn(all []Value) (values []Value) {
@@ -57,17 +57,17 @@ func (s Scope) valuesIn(all []Value) (values []Value) {
 // replies meanwhile report only what the disk already has. So a slow disk delays new ballots and decisions, but no renewal.
 type Voter struct {
 	configured []string // cluster.voters, sorted
-	state      Record
-	stored     Record  // what the disk certainly has
-	writing    *Record // the write in progress, or nil
-	isDirty    bool    // state needs a further write
+	state      VoterState
+	stored     VoterState  // what the disk certainly has
+	writing    *VoterState // the write in progress, or nil
+	isDirty    bool        // state needs a further write
 }
 
 // NewVoter returns a voter with the record that its node has read from disk. It treats each promise as just renewed, or a
 // restart could grant a second lease while the first is still valid. It also writes the record again before its first grant:
 // after a failed write, the record may have come from the page cache, and not be on disk.
-func NewVoter(configured []string, read Record, now int64) *Voter {
-	v := &Voter{configured: sorted(configured), state: Record{Values: read.Values}, isDirty: len(read.Promises) > 0}
+func NewVoter(configured []string, read VoterState, now int64) *Voter {
+	v := &Voter{configured: sorted(configured), state: VoterState{Values: read.Values}, isDirty: len(read.Promises) > 0}
 	for _, p := range read.Promises {
 		p.until = now + int64(p.Length)
 		p.unanswered = nil
@@ -167,10 +167,10 @@ func (v *Voter) renew(now int64, p *promise, length time.Duration) {
 // accept stores value for the addresses of its scope, in place of their former values.
 func (v *Voter) accept(value Value) {
 	var others []Value
-	for _, former := range v.state.Values {
-		former.Scope = former.Scope.without(value.Scope)
-		if len(former.Scope) > 0 {
-			others = append(others, former)
+	for _, prev := range v.state.Values {
+		prev.Scope = prev.Scope.without(value.Scope)
+		if len(prev.Scope) > 0 {
+			others = append(others, prev)
 		}
 	}
 	v.state.Values = append(others, value)
@@ -208,9 +208,9 @@ func (v *Voter) reply(r Request, granted time.Duration) Reply {
 
 // BeginWrite returns the record to write to disk, unless the disk is up to date or busy. The caller reports the result by
 // EndWrite or FailWrite.
-func (v *Voter) BeginWrite() (next Record, isNeeded bool) {
+func (v *Voter) BeginWrite() (next VoterState, isNeeded bool) {
 	if !v.isDirty || v.writing != nil {
-		return Record{}, false
+		return VoterState{}, false
 	}
 	v.isDirty = false
 	v.writing = new(v.state)

@@ -34,7 +34,7 @@ type Call struct {
 // Call opens a call to a node, which lasts until ctx ends. address is as for Connect. Call returns only when the node has
 // accepted the call. Otherwise a request could wait in the socket of a suspended daemon, and be executed much later.
 func (l *Link) Call(ctx context.Context, node, address string) (*Call, error) {
-	to := &callee{opt: l.opt, node: node, address: address}
+	to := &remoteNode{opt: l.opt, node: node, address: address}
 	conn, err := to.dial()
 	if err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func (l *Link) Call(ctx context.Context, node, address string) (*Call, error) {
 	c.ctx, c.fail = context.WithCancelCause(metadata.AppendToOutgoingContext(ctx, nodeHeader, l.opt.Self))
 	context.AfterFunc(c.ctx, func() { _ = conn.Close() })
 	defer c.limitSilence().Stop()
-	c.stream, err = stream[CallRequest, CallReply]{open: LinkClient.Call}.openAndAwaitHeader(c.ctx, conn)
+	c.stream, err = clientStream[CallRequest, CallReply]{open: LinkClient.Call}.openAndAwaitHeader(c.ctx, conn)
 	if err != nil {
 		return nil, c.end(err)
 	}
@@ -88,7 +88,7 @@ func (c *Call) end(err error) error {
 }
 
 // Call answers the requests of another node until its call ends.
-func (s service) Call(call Link_CallServer) error {
+func (s streamServer) Call(call Link_CallServer) error {
 	node, err := s.admit(call.Context())
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func (s service) Call(call Link_CallServer) error {
 }
 
 // respond answers the next request of a call.
-func (s service) respond(call Link_CallServer, responder Responder) error {
+func (s streamServer) respond(call Link_CallServer, responder Responder) error {
 	request, err := call.Recv()
 	if err != nil {
 		return err

@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// sleeper answers a request after the duration that it names, and reports the end of its call as a line of the log.
-type sleeper struct{ *node }
+// slowResponder answers a request after the duration that it names, and reports the end of its call as a line of the log.
+type slowResponder struct{ *node }
 
-func (n *node) Accept(string) (Responder, error) { return sleeper{n}, nil }
+func (n *node) Accept(string) (Responder, error) { return slowResponder{n}, nil }
 
-func (s sleeper) Close() { pass(s.node, s.lines, "closed") }
+func (s slowResponder) Close() { pass(s.node, s.lines, "closed") }
 
-func (sleeper) Respond(ctx context.Context, request []byte, progress func([]byte)) ([]byte, error) {
+func (slowResponder) Respond(ctx context.Context, request []byte, progress func([]byte)) ([]byte, error) {
 	takes, err := time.ParseDuration(string(request))
 	progress([]byte("begun"))
 	select {
@@ -65,11 +65,11 @@ func TestCallToSilentNode(t *testing.T) {
 }
 
 func TestCallOfStranger(t *testing.T) {
-	callee := start(t, "g2", secret, patience)
-	if _, err := start(t, "g1", otherSecret, patience).Call(t.Context(), "g2", callee.address); err == nil {
+	callee := start(t, "g2", secret, timeout)
+	if _, err := start(t, "g1", otherSecret, timeout).Call(t.Context(), "g2", callee.address); err == nil {
 		t.Error("a node with another secret can call")
 	}
-	_, err := start(t, "outsider", secret, patience).Call(t.Context(), "g2", callee.address)
+	_, err := start(t, "outsider", secret, timeout).Call(t.Context(), "g2", callee.address)
 	if err == nil || !strings.Contains(err.Error(), "not admitted") {
 		t.Errorf("a node that is no voter gets %v", err)
 	}

@@ -54,17 +54,17 @@ func (s *Sender[Message]) Backlog() int { return len(s.queue) }
 // HasEnded reports whether the stream has ended.
 func (s *Sender[Message]) HasEnded() bool { return s.ctx.Err() != nil }
 
-// callee is a node to which this one opens streams.
-type callee struct {
+// remoteNode is a node to which this one opens streams.
+type remoteNode struct {
 	opt           Options
 	node, address string
 	reported      atomic.Bool // the current outage has been logged; shared by both streams, to log it once
 }
 
 // dial returns a new connection to the node. It connects when a stream is opened.
-func (c *callee) dial() (*grpc.ClientConn, error) {
-	config := c.opt.Credentials.config(c.node)
-	return grpc.NewClient("passthrough:///"+c.address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
+func (n *remoteNode) dial() (*grpc.ClientConn, error) {
+	config := n.opt.Credentials.config(n.node)
+	return grpc.NewClient("passthrough:///"+n.address, grpc.WithTransportCredentials(credentials.NewTLS(config)),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithIdleTimeout(0), grpc.WithNoProxy(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessage)), grpc.WithContextDialer(dialWithKeepAlives))
 }
@@ -77,8 +77,8 @@ func dialWithKeepAlives(ctx context.Context, address string) (net.Conn, error) {
 	return dialer.DialContext(ctx, "tcp", address)
 }
 
-// stream describes the caller's side of a stream, on which it sends messages of type Out and receives those of type In.
-type stream[Out, In any] struct {
+// clientStream describes the caller's side of a stream, on which it sends messages of type Out and receives those of type In.
+type clientStream[Out, In any] struct {
 	open           func(LinkClient, context.Context, ...grpc.CallOption) (grpc.BidiStreamingClient[Out, In], error)
 	opened, closed func(*Sender[Out])
 	received       func(*In)
@@ -86,7 +86,7 @@ type stream[Out, In any] struct {
 
 // keepOpen runs the stream, and reconnects with backoff until ctx ends. It logs an outage that lasts longer than
 // Options.Timeout.
-func (s stream[Out, In]) keepOpen(ctx context.Context, to *callee) {
+func (s clientStream[Out, In]) keepOpen(ctx context.Context, to *remoteNode) {
 	pause, failingSince := firstPause, time.Now()
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -109,7 +109,7 @@ func (s stream[Out, In]) keepOpen(ctx context.Context, to *callee) {
 }
 
 // run opens the stream on a new connection, and carries its messages. It returns why the stream has ended.
-func (s stream[Out, In]) run(ctx context.Context, to *callee) error {
+func (s clientStream[Out, In]) run(ctx context.Context, to *remoteNode) error {
 	conn, err := to.dial()
 	if err != nil {
 		return err
@@ -144,7 +144,7 @@ func (s stream[Out, In]) run(ctx context.Context, to *callee) error {
 }
 
 // openAndAwaitHeader opens the stream, and returns when the node has accepted or refused it.
-func (s stream[Out, In]) openAndAwaitHeader(ctx context.Context, conn *grpc.ClientConn) (grpc.BidiStreamingClient[Out, In], error) {
+func (s clientStream[Out, In]) openAndAwaitHeader(ctx context.Context, conn *grpc.ClientConn) (grpc.BidiStreamingClient[Out, In], error) {
 	call, err := s.open(NewLinkClient(conn), ctx)
 	if err != nil {
 		return nil, err
@@ -157,7 +157,7 @@ func (s stream[Out, In]) openAndAwaitHeader(ctx context.Context, conn *grpc.Clie
 }
 
 // receive passes on the node's messages, and returns why the stream has ended.
-func (s stream[Out, In]) receive(call grpc.BidiStreamingClient[Out, In]) error {
+func (s clientStream[Out, In]) receive(call grpc.BidiStreamingClient[Out, In]) error {
 	for {
 		message, err := call.Recv()
 		if err != nil {

@@ -110,13 +110,13 @@ func (l *Link) Connect(node, address string) {
 	}
 	ctx, cancel := context.WithCancel(l.ctx)
 	l.peers[node] = cancel
-	to := &callee{opt: l.opt, node: node, address: address}
+	to := &remoteNode{opt: l.opt, node: node, address: address}
 	l.running.Go(func() { l.updates().keepOpen(ctx, to) })
 	l.running.Go(func() { l.leases(node).keepOpen(ctx, to) })
 }
 
-func (l *Link) updates() stream[Update, Nothing] {
-	return stream[Update, Nothing]{
+func (l *Link) updates() clientStream[Update, Nothing] {
+	return clientStream[Update, Nothing]{
 		open:     LinkClient.Updates,
 		opened:   l.opt.Handler.SenderOpened,
 		closed:   l.opt.Handler.SenderClosed,
@@ -124,8 +124,8 @@ func (l *Link) updates() stream[Update, Nothing] {
 	}
 }
 
-func (l *Link) leases(node string) stream[LeaseRequest, LeaseReply] {
-	return stream[LeaseRequest, LeaseReply]{
+func (l *Link) leases(node string) clientStream[LeaseRequest, LeaseReply] {
+	return clientStream[LeaseRequest, LeaseReply]{
 		open: LinkClient.Leases,
 		opened: func(voter *Sender[LeaseRequest]) {
 			l.mu.Lock()

@@ -19,7 +19,7 @@ import (
 const (
 	secret      = "0nly.for.these.Tests.of.the.cluster"
 	otherSecret = "An0ther.secret.just.as.long"
-	patience    = 30 * time.Second // a test fails if something has not happened after this time
+	timeout     = 30 * time.Second // a test fails if something has not happened after this time
 )
 
 func config(t *testing.T, name, secret string) *configs.Config {
@@ -75,7 +75,7 @@ func next[T any](t *testing.T, from <-chan T) (event T) {
 	t.Helper()
 	select {
 	case event = <-from:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatalf("no %T has arrived", event)
 	}
 	return event
@@ -101,7 +101,7 @@ func (n *node) Vote(from string, r *LeaseRequest) {
 
 // connect returns two nodes, and the stream of updates from the first one to the second.
 func connect(t *testing.T) (gateway, voter *node, updates *Sender[Update]) {
-	gateway, voter = start(t, "g1", secret, patience), start(t, "g2", secret, patience)
+	gateway, voter = start(t, "g1", secret, timeout), start(t, "g2", secret, timeout)
 	gateway.Connect("g2", voter.address)
 	return gateway, voter, next(t, gateway.senders)
 }
@@ -109,7 +109,7 @@ func connect(t *testing.T) (gateway, voter *node, updates *Sender[Update]) {
 // requestUntilReceived repeats a request, as a candidate does, because the stream of leases may not be open yet.
 func requestUntilReceived(t *testing.T, gateway, voter *node, ballot uint64) {
 	t.Helper()
-	for limit := time.After(patience); ; {
+	for limit := time.After(timeout); ; {
 		gateway.RequestLease(&LeaseRequest{Ballot: ballot})
 		select {
 		case <-voter.requests:
@@ -181,17 +181,17 @@ func TestSlowNode(t *testing.T) {
 
 // TestStrangers checks that both streams are only for admitted nodes that have the secret and use their own name.
 func TestStrangers(t *testing.T) {
-	server := start(t, "w1", secret, patience)
+	server := start(t, "w1", secret, timeout)
 	for _, c := range []struct{ name, claims, secret, callee, want string }{
 		{"w2", "w2", otherSecret, "w1", "not of this cluster"},
 		{"w2", "w2", secret, "w3", "the peer is not w3"},
 		{"w2", "w3", secret, "w1", "is not for the node name"},
 		{"outsider", "outsider", secret, "w1", "not admitted"},
 	} {
-		caller := start(t, c.name, c.secret, patience)
-		to := &callee{opt: caller.opt, node: c.callee, address: server.address}
+		caller := start(t, c.name, c.secret, timeout)
+		to := &remoteNode{opt: caller.opt, node: c.callee, address: server.address}
 		to.opt.Self = c.claims
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		for _, err := range []error{caller.leases(c.callee).run(ctx, to), caller.Link.updates().run(ctx, to)} {
 			if !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%s calls %s: %v, want %q", c.name, c.callee, err, c.want)
@@ -211,7 +211,7 @@ func TestStreamOutlastsFlood(t *testing.T) {
 		}
 		defer stranger.Close()
 	}
-	if err := Reach(config(t, "w1", secret), voter.address, patience); err != nil { // the node has accepted all strangers then
+	if err := Reach(config(t, "w1", secret), voter.address, timeout); err != nil { // the node has accepted all strangers then
 		t.Fatal(err)
 	}
 	updates.Send(&Update{})
@@ -220,9 +220,9 @@ func TestStreamOutlastsFlood(t *testing.T) {
 
 // TestReach checks that Reach recognises a node with another secret.
 func TestReach(t *testing.T) {
-	server := start(t, "w1", secret, patience)
+	server := start(t, "w1", secret, timeout)
 	for text, want := range map[string]error{secret: nil, otherSecret: ErrForeign} {
-		if err := Reach(config(t, "w2", text), server.address, patience); !errors.Is(err, want) {
+		if err := Reach(config(t, "w2", text), server.address, timeout); !errors.Is(err, want) {
 			t.Errorf("%v, want %v", err, want)
 		}
 	}

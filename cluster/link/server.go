@@ -24,8 +24,8 @@ const (
 // nearly every small message, which wakes both nodes twice more.
 const window = 1 << 20
 
-// service accepts the streams of other nodes.
-type service struct {
+// streamServer accepts the streams of other nodes.
+type streamServer struct {
 	UnimplementedLinkServer
 	link *Link
 }
@@ -33,7 +33,7 @@ type service struct {
 func newServer(l *Link) *grpc.Server {
 	config := l.opt.Credentials.config("")
 	server := grpc.NewServer(
-		grpc.Creds(trustingTLS{credentials.NewTLS(config), l}),
+		grpc.Creds(authReportingTLS{credentials.NewTLS(config), l}),
 		grpc.ConnectionTimeout(l.opt.Timeout),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: l.opt.Timeout, Timeout: l.opt.Timeout}),
 		grpc.StaticStreamWindowSize(window),
@@ -43,17 +43,17 @@ func newServer(l *Link) *grpc.Server {
 		grpc.MaxConcurrentStreams(1), // each stream has a connection of its own
 		grpc.WaitForHandlers(true),
 	)
-	RegisterLinkServer(server, service{link: l})
+	RegisterLinkServer(server, streamServer{link: l})
 	return server
 }
 
-// trustingTLS tells the link's listener which callers have shown a certificate of the cluster.
-type trustingTLS struct {
+// authReportingTLS tells the link's listener which callers have shown a certificate of the cluster.
+type authReportingTLS struct {
 	credentials.TransportCredentials
 	link *Link
 }
 
-func (t trustingTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (t authReportingTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, caller, err := t.TransportCredentials.ServerHandshake(raw)
 	if err == nil {
 		t.link.listener.Trust(raw)
@@ -62,7 +62,7 @@ func (t trustingTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 // Leases answers the requests of another node until its stream ends.
-func (s service) Leases(call Link_LeasesServer) error {
+func (s streamServer) Leases(call Link_LeasesServer) error {
 	node, err := s.admit(call.Context())
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (l *Link) routeReplies(node string, to chan *LeaseReply) {
 }
 
 // Updates handles the updates of another node until its stream ends.
-func (s service) Updates(call Link_UpdatesServer) error {
+func (s streamServer) Updates(call Link_UpdatesServer) error {
 	ctx, cancel := context.WithCancel(call.Context())
 	defer cancel()
 	node, err := s.admit(ctx)
@@ -154,7 +154,7 @@ func receive[Message any](ctx context.Context, ended func(), recv func() (*Messa
 }
 
 // admit returns the name of the node that has opened a stream, or the status with which to refuse it.
-func (s service) admit(ctx context.Context) (node string, err error) {
+func (s streamServer) admit(ctx context.Context) (node string, err error) {
 	node, err = callerName(ctx)
 	if err == nil {
 		err = s.link.opt.Handler.Admit(node)
@@ -181,8 +181,8 @@ func callerName(ctx context.Context) (string, error) {
 func (l *Link) addReceiver(node string, cancel context.CancelFunc) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if cancelFormer := l.receivers[node]; cancelFormer != nil {
-		cancelFormer()
+	if cancelPrev := l.receivers[node]; cancelPrev != nil {
+		cancelPrev()
 		return status.Errorf(codes.AlreadyExists, "node %s is already connected", node)
 	}
 	l.receivers[node] = cancel

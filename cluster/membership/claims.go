@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Claim says that a gateway is active for a shard and has its address, or that the gateway has just given the address up.
-type Claim struct {
+// ActiveClaim says that a gateway is active for a shard and has its address, or that the gateway has just given the address up.
+type ActiveClaim struct {
 	Shard    string
 	Term     uint64
 	IsActive bool
@@ -26,7 +26,7 @@ func checksum(shard string) uint32 { return crc32.ChecksumIEEE([]byte(shard)) }
 
 // SetClaims publishes this node's claims, or as many of the first ones as fit into its metadata. It calls no Up or Down, but waits
 // for such a call in progress.
-func (g *Gossip) SetClaims(claims []Claim) {
+func (g *Gossip) SetClaims(claims []ActiveClaim) {
 	var numbers []uint64
 	for _, c := range claims {
 		number := c.Term<<termShift | uint64(checksum(c.Shard))
@@ -36,11 +36,11 @@ func (g *Gossip) SetClaims(claims []Claim) {
 		numbers = append(numbers, number)
 	}
 	g.mu.Lock()
-	former := g.meta.Claims
+	prev := g.meta.Claims
 	for g.meta.Claims = numbers; len(g.meta.Claims) > 0 && proto.Size(g.meta) > memberlist.MetaMaxSize; {
 		g.meta.Claims = g.meta.Claims[:len(g.meta.Claims)-1]
 	}
-	hasChanged := !slices.Equal(former, g.meta.Claims)
+	hasChanged := !slices.Equal(prev, g.meta.Claims)
 	g.mu.Unlock()
 	if hasChanged {
 		_ = g.list.UpdateNode(time.Nanosecond) // the timeout ends only the wait, not the broadcast
@@ -48,14 +48,14 @@ func (g *Gossip) SetClaims(claims []Claim) {
 }
 
 // ClaimOf returns what a node has last published about a shard. The node may have failed since.
-func (g *Gossip) ClaimOf(node, shard string) (c Claim, exists bool) {
+func (g *Gossip) ClaimOf(node, shard string) (c ActiveClaim, exists bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	wanted := checksum(shard)
 	for _, number := range g.claims[node] {
 		if uint32(number) == wanted {
-			return Claim{Shard: shard, Term: number >> termShift, IsActive: number&activeBit != 0}, true
+			return ActiveClaim{Shard: shard, Term: number >> termShift, IsActive: number&activeBit != 0}, true
 		}
 	}
-	return Claim{}, false
+	return ActiveClaim{}, false
 }

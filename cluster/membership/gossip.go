@@ -68,16 +68,16 @@ type Gossip struct {
 	stopJoining context.CancelFunc
 	joining     sync.WaitGroup
 
-	mu       sync.Mutex
-	nodes    map[string]Node      // guarded by mu; all nodes that were ever alive, including this one
-	meta     *Meta                // guarded by mu; what this node publishes
-	claims   map[string][]uint64  // guarded by mu; Meta.claims of each node
-	heardAt  map[string]time.Time // guarded by mu; see HeardAt
-	conflict conflict             // guarded by mu; the last one
+	mu         sync.Mutex
+	nodes      map[string]Node      // guarded by mu; all nodes that were ever alive, including this one
+	meta       *Meta                // guarded by mu; what this node publishes
+	claims     map[string][]uint64  // guarded by mu; Meta.claims of each node
+	lastSeenAt map[string]time.Time // guarded by mu; see LastSeenAt
+	conflict   nameConflict         // guarded by mu; the last one
 }
 
-// conflict is a second node that has claimed a name.
-type conflict struct {
+// nameConflict is a second node that has claimed a name.
+type nameConflict struct {
 	name, address string
 	seenAt        time.Time
 }
@@ -97,7 +97,7 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 		opt.Link = netip.AddrPortFrom(own, opt.Link.Port())
 	}
 	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}, claims: map[string][]uint64{}}
-	g.heardAt = map[string]time.Time{}
+	g.lastSeenAt = map[string]time.Time{}
 	g.meta = &Meta{
 		Daemon: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
 		CertificatesHash: opt.Certificates[:min(len(opt.Certificates), hashLength)],
@@ -221,11 +221,11 @@ func (g *Gossip) Nodes() []Node {
 	return nodes
 }
 
-// HeardAt returns when a node last announced itself or replied to a probe, or the zero time.
-func (g *Gossip) HeardAt(node string) time.Time {
+// LastSeenAt returns when a node last announced itself or replied to a probe, or the zero time.
+func (g *Gossip) LastSeenAt(node string) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.heardAt[node]
+	return g.lastSeenAt[node]
 }
 
 // decodeNode returns the live node with a name and encoded metadata, and its claims.
@@ -259,7 +259,7 @@ func (d delegate) NotifyUpdate(member *memberlist.Node) {
 	node, claims, err := decodeNode(member.Name, member.Meta, d.configHash)
 	d.mu.Lock()
 	d.claims[node.Name] = claims
-	d.heardAt[node.Name] = time.Now()
+	d.lastSeenAt[node.Name] = time.Now()
 	d.nodes[node.Name] = node
 	d.mu.Unlock()
 	switch {
@@ -285,7 +285,7 @@ func (d delegate) NotifyLeave(member *memberlist.Node) {
 // NotifyConflict records that two nodes have the same name (memberlist.ConflictDelegate).
 func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 	d.mu.Lock()
-	d.conflict = conflict{name: existing.Name, address: other.Address(), seenAt: time.Now()}
+	d.conflict = nameConflict{name: existing.Name, address: other.Address(), seenAt: time.Now()}
 	d.mu.Unlock()
 	d.opt.Log.Error("two nodes have the same name: change node.name of one of them",
 		"node", existing.Name, "first", existing.Address(), "second", other.Address())
@@ -295,7 +295,7 @@ func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
 func (d delegate) NotifyPingComplete(member *memberlist.Node, _ time.Duration, _ []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.heardAt[member.Name] = time.Now()
+	d.lastSeenAt[member.Name] = time.Now()
 }
 
 // NodeMeta returns this node's metadata (memberlist.Delegate).

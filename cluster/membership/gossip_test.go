@@ -188,9 +188,9 @@ func TestClaims(t *testing.T) {
 	second := start(t, "w2", secret, first.Address())
 	defer second.leave(t)
 	first.expect(t, "up w2")
-	var claims []Claim
+	var claims []ActiveClaim
 	for i := range configs.MaxVirtualIPs {
-		claims = append(claims, Claim{Shard: fmt.Sprint("front", i), Term: uint64(i), IsActive: i%2 == 0})
+		claims = append(claims, ActiveClaim{Shard: fmt.Sprint("front", i), Term: uint64(i), IsActive: i%2 == 0})
 	}
 	second.SetClaims(claims)
 	first.expect(t, "up w2")

@@ -74,7 +74,7 @@ func (t *transport) acceptStream(ctx context.Context) error {
 		return err
 	}
 	select {
-	case t.streams <- &stream{Conn: c}:
+	case t.streams <- &limitedConn{Conn: c}:
 		return nil
 	case <-ctx.Done():
 		return c.Close()
@@ -116,7 +116,7 @@ func (t *transport) DialTimeout(address string, timeout time.Duration) (net.Conn
 	if err != nil {
 		return nil, err
 	}
-	return &stream{Conn: c}, nil
+	return &limitedConn{Conn: c}, nil
 }
 
 func (t *transport) Shutdown() error {
@@ -125,21 +125,21 @@ func (t *transport) Shutdown() error {
 	return errors.Join(t.tcp.Close(), t.udp.Close())
 }
 
-// stream is a connection whose input ends after maxStream bytes, or at a wrong version of the encryption.
-type stream struct {
+// limitedConn is a connection whose input ends after maxStream bytes, or at a wrong version of the encryption.
+type limitedConn struct {
 	net.Conn
 	offset int // of the next byte
 }
 
-func (s *stream) Read(b []byte) (int, error) {
-	if s.offset >= maxStream {
+func (c *limitedConn) Read(b []byte) (int, error) {
+	if c.offset >= maxStream {
 		return 0, io.EOF
 	}
-	n, err := s.Conn.Read(b)
-	if i := versionInStream - s.offset; 0 <= i && i < n && b[i] != encryptionVersion {
-		s.offset = maxStream
+	n, err := c.Conn.Read(b)
+	if i := versionInStream - c.offset; 0 <= i && i < n && b[i] != encryptionVersion {
+		c.offset = maxStream
 		return 0, io.EOF
 	}
-	s.offset += n
+	c.offset += n
 	return n, err
 }

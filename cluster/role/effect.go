@@ -6,7 +6,7 @@ import (
 	"sttcp/cluster/lease"
 )
 
-// Effect is an action that the caller of Machine.Step must carry out. Many effects map to the method of cluster.Gateway with
+// Effect is an action that the caller of StateMachine.Step must carry out. Many effects map to the method of cluster.LocalShard with
 // the same name, which has the details.
 type Effect interface{ isEffect() }
 
@@ -17,7 +17,7 @@ type (
 		Handover [][]byte // the predecessor's connections, or nil if their state may be outdated
 	}
 	// StandBy undoes Activate, Lead and SetLease.
-	StandBy struct{ Reason Reason }
+	StandBy struct{ Reason StandbyReason }
 	// Announce announces the address and replicates all connections again, after a time in which two gateways had the
 	// address.
 	Announce struct{ WasPlanned bool }
@@ -28,7 +28,7 @@ type (
 	// ApplyDecisions gives a standby the active gateway's decisions about servers.
 	ApplyDecisions struct{ Decisions []byte }
 
-	// RequestHandover asks the predecessor for its connections. The reply goes to Machine.AddHandoverPart.
+	// RequestHandover asks the predecessor for its connections. The reply goes to StateMachine.AddHandoverPart.
 	RequestHandover struct {
 		From string
 		Term uint64
@@ -36,7 +36,7 @@ type (
 	// ReportLateHandover tells the operator that the predecessor's reply is incomplete.
 	ReportLateHandover struct{ From string }
 
-	// RequestLease sends a request to all voters, including this node's own. The replies go to Machine.HandleReply.
+	// RequestLease sends a request to all voters, including this node's own. The replies go to StateMachine.HandleReply.
 	RequestLease struct{ lease.Request }
 	// Lead puts this gateway in charge of the stateful servers, starting from the decisions that the voters have stored.
 	Lead struct {
@@ -65,10 +65,10 @@ func (RequestLease) isEffect()       {}
 func (Lead) isEffect()               {}
 func (SetLease) isEffect()           {}
 
-// Reason tells the operator why the lease makes a gateway stand by. It is "" if the election has decided that.
-type Reason string
+// StandbyReason tells the operator why the lease makes a gateway stand by. It is "" if the election has decided that.
+type StandbyReason string
 
 const (
-	superseded Reason = "another gateway has got the lease"
-	noMajority Reason = "no majority of the voters has granted the lease"
+	superseded StandbyReason = "another gateway has got the lease"
+	noMajority StandbyReason = "no majority of the voters has granted the lease"
 )

@@ -9,8 +9,8 @@ import "time"
 // maxHandoverBatches limits the memory for a handover. A regular handover, including its sessions, needs fewer batches.
 const maxHandoverBatches = 3072
 
-// handover is what a successor has got from its predecessor.
-type handover struct {
+// handoverState is what a successor has got from its predecessor.
+type handoverState struct {
 	term        uint64
 	requestedAt time.Time
 	batches     [][]byte
@@ -18,7 +18,7 @@ type handover struct {
 }
 
 // awaitsHandover reports whether this gateway must get the connections before it acts as the active gateway.
-func (m *Machine) awaitsHandover() bool {
+func (m *StateMachine) awaitsHandover() bool {
 	if !m.isActive() || m.isServing || m.Predecessor() == "" {
 		return false
 	}
@@ -26,12 +26,12 @@ func (m *Machine) awaitsHandover() bool {
 }
 
 // requestHandover asks the predecessor for its connections, and waits for them for at most half a lease.
-func (m *Machine) requestHandover(now time.Time) Effect {
+func (m *StateMachine) requestHandover(now time.Time) Effect {
 	if !m.awaitsHandover() {
 		return nil
 	}
 	if term := m.State().Term; term != m.handover.term {
-		m.handover = handover{term: term, requestedAt: now}
+		m.handover = handoverState{term: term, requestedAt: now}
 		return RequestHandover{From: m.Predecessor(), Term: term}
 	}
 	if now.Sub(m.handover.requestedAt) < m.c.Timeout/2 {
@@ -42,7 +42,7 @@ func (m *Machine) requestHandover(now time.Time) Effect {
 }
 
 // AddHandoverPart keeps a batch of the predecessor's reply. An empty batch ends the reply.
-func (m *Machine) AddHandoverPart(term uint64, batch []byte) {
+func (m *StateMachine) AddHandoverPart(term uint64, batch []byte) {
 	switch h := &m.handover; {
 	case h.term != term || h.hasEnded: // the reply is late
 	case len(batch) == 0:
@@ -54,7 +54,7 @@ func (m *Machine) AddHandoverPart(term uint64, batch []byte) {
 
 // PausedUntil returns until when the predecessor surely pauses the connections, if it has replied to the request of a term. It
 // returns the zero time if that is not the last request.
-func (m *Machine) PausedUntil(term uint64) time.Time {
+func (m *StateMachine) PausedUntil(term uint64) time.Time {
 	if term != m.handover.term {
 		return time.Time{}
 	}
@@ -63,7 +63,7 @@ func (m *Machine) PausedUntil(term uint64) time.Time {
 
 // takeHandover returns the received connections, or nil if the predecessor's pause is nearly over. The predecessor could then
 // forward packets again before the address has moved, which would make this state wrong.
-func (m *Machine) takeHandover(now time.Time) [][]byte {
+func (m *StateMachine) takeHandover(now time.Time) [][]byte {
 	h := m.handover
 	m.handover.batches = nil
 	if h.term != m.State().Term || now.After(m.PausedUntil(h.term)) {

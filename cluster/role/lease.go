@@ -22,90 +22,90 @@ const (
 	retriesPerHeartbeat = 8
 )
 
-// tenure is the state of one period as the active gateway of a shard that needs a lease. A tenure continues across a lapse of
+// leasePeriod is the state of one period as the active gateway of a shard that needs a lease. A lease period continues across a lapse of
 // the lease, unless another gateway has held the lease meanwhile. So a lapse does not lose the decisions that are still being
 // written to the voters.
-type tenure struct {
+type leasePeriod struct {
 	leads    bool          // Step has returned Lead
 	until    time.Time     // end of the lease, as last given to the data plane
 	waited   time.Duration // time without the lease, not counting stalls of this daemon
-	write    *Write        // the last call of Store
-	whyEnded Reason
+	proposal *Proposal     // the last call of Store
+	whyEnded StandbyReason
 }
 
-// Write is the progress of Machine.Store.
-type Write struct {
+// Proposal is the progress of StateMachine.Propose.
+type Proposal struct {
 	decisions []byte
 	beganAt   time.Time
-	Result    WriteResult
+	Result    ProposalResult
 }
 
-// WriteResult says what has become of a Write.
-type WriteResult uint8
+// ProposalResult says what has become of a Proposal.
+type ProposalResult uint8
 
 const (
-	Pending   WriteResult = iota
-	Stored                // a majority of the voters has the decisions on disk
-	Abandoned             // the gateway has become standby, or newer decisions have replaced these
+	Pending   ProposalResult = iota
+	Stored                   // a majority of the voters has the decisions on disk
+	Abandoned                // the gateway has become standby, or newer decisions have replaced these
 )
 
-func (w *Write) isPending() bool { return w != nil && w.Result == Pending }
+func (p *Proposal) isPending() bool { return p != nil && p.Result == Pending }
 
 // end sets the result of a pending write.
-func (w *Write) end(result WriteResult) {
-	if w.isPending() {
-		w.Result = result
+func (p *Proposal) end(result ProposalResult) {
+	if p.isPending() {
+		p.Result = result
 	}
 }
 
-func (m *Machine) endTenure() {
-	m.tenure.write.end(Abandoned)
-	m.tenure = tenure{}
+func (m *StateMachine) endLeasePeriod() {
+	m.leasePeriod.proposal.end(Abandoned)
+	m.leasePeriod = leasePeriod{}
 }
 
-// Store begins to store decisions about servers with the lease. A later Step sets the result.
-func (m *Machine) Store(now time.Time, decisions []byte) *Write {
-	if !m.tenure.leads {
-		return &Write{Result: Abandoned}
+// Propose begins to store decisions about servers with the lease. A later Step sets the result.
+func (m *StateMachine) Propose(now time.Time, decisions []byte) *Proposal {
+	if !m.leasePeriod.leads {
+		return &Proposal{Result: Abandoned}
 	}
-	if last := m.tenure.write; last == nil || !bytes.Equal(last.decisions, decisions) {
+	if last := m.leasePeriod.proposal; last == nil || !bytes.Equal(last.decisions, decisions) {
 		last.end(Abandoned)
-		m.tenure.write = &Write{decisions: decisions, beganAt: now}
+		m.leasePeriod.proposal = &Proposal{decisions: decisions, beganAt: now}
 		m.requestedAt = time.Time{}
 	}
-	return m.tenure.write
+	return m.leasePeriod.proposal
 }
 
 // HandleReply handles a voter's reply to RequestLease.
-func (m *Machine) HandleReply(now time.Time, node string, a lease.Reply) {
+func (m *StateMachine) HandleReply(now time.Time, node string, a lease.Reply) {
 	if m.candidate == nil {
 		return
 	}
 	hasAdvanced := m.candidate.HandleReply(now.UnixNano(), node, a)
 	if hasAdvanced && m.candidate.Phase() == lease.Elected {
 		m.requestedAt = time.Time{}
-		m.tenure.waited = 0 // a majority is reachable, so allow it the full time to write the value
+		m.leasePeriod.waited = 0 // a majority is reachable, so allow it the full time to write the value
 	}
 }
 
 // PrepareRestart makes the gateway ask for leases that outlast a restart of its daemon.
-func (m *Machine) PrepareRestart() {
+func (m *StateMachine) PrepareRestart() {
 	m.leaseLength = restartLeases * m.c.Timeout
 	m.requestedAt = time.Time{}
 }
 
 // IsReadyForRestart reports whether the extended lease of PrepareRestart has been applied to the data plane and to the
 // address's lifetime. It is also true if this gateway needs no lease.
-func (m *Machine) IsReadyForRestart(now time.Time) bool {
+func (m *StateMachine) IsReadyForRestart(now time.Time) bool {
 	if m.candidate == nil || !m.isServing {
 		return true
 	}
-	isLong := m.tenure.until.Sub(now) > m.leaseLength/2
+	isLong := m.leasePeriod.until.Sub(now) > m.leaseLength/2
 	return isLong && m.inProgress == nil
 }
 
 // Obstacle tells the operator what this gateway's lease waits for, see lease.Candidate.Obstacle.
-func (m *Machine) Obstacle(now time.Time) string {
+func (m *StateMachine) Obstacle(now time.Time) string {
 	if !m.wantsLease() {
 		return ""
 	}
@@ -113,23 +113,23 @@ func (m *Machine) Obstacle(now time.Time) string {
 	if m.pause(now) > 0 {
 		return "stateful services pause: " + cmp.Or(obstacle, "the voters or their disks are late")
 	}
-	if w := m.tenure.write; w.isPending() && now.Sub(w.beganAt) > m.c.Timeout {
+	if w := m.leasePeriod.proposal; w.isPending() && now.Sub(w.beganAt) > m.c.Timeout {
 		return "a decision about servers waits for the disks of " + strings.Join(m.candidate.LateVoters(), ", ")
 	}
 	return obstacle
 }
 
 // pause returns the time since the data plane's lease has lapsed, or 0.
-func (m *Machine) pause(now time.Time) time.Duration {
-	if m.tenure.until.IsZero() {
+func (m *StateMachine) pause(now time.Time) time.Duration {
+	if m.leasePeriod.until.IsZero() {
 		return 0
 	}
-	return max(0, now.Sub(m.tenure.until))
+	return max(0, now.Sub(m.leasePeriod.until))
 }
 
-func (m *Machine) holdsLease(now time.Time) bool { return m.candidate.Holds(now.UnixNano()) }
+func (m *StateMachine) holdsLease(now time.Time) bool { return m.candidate.Holds(now.UnixNano()) }
 
-func (m *Machine) wantsLease() bool {
+func (m *StateMachine) wantsLease() bool {
 	if m.candidate == nil || m.awaitsHandover() {
 		return false
 	}
@@ -137,7 +137,7 @@ func (m *Machine) wantsLease() bool {
 }
 
 // followLease tells the election when the lease is won or lost.
-func (m *Machine) followLease(now time.Time) {
+func (m *StateMachine) followLease(now time.Time) {
 	if m.candidate == nil {
 		return
 	}
@@ -148,25 +148,25 @@ func (m *Machine) followLease(now time.Time) {
 		return
 	}
 	if m.holdsLease(now) {
-		m.tenure.waited = 0
+		m.leasePeriod.waited = 0
 		m.continueWrite()
 	} else {
-		m.tenure.waited += min(now.Sub(m.steppedAt), m.c.Heartbeat)
+		m.leasePeriod.waited += min(now.Sub(m.steppedAt), m.c.Heartbeat)
 	}
-	m.tenure.whyEnded = m.whyStepDown()
-	if m.tenure.whyEnded != "" {
-		m.StepDown(now, m.tenure.whyEnded == superseded)
+	m.leasePeriod.whyEnded = m.whyStepDown()
+	if m.leasePeriod.whyEnded != "" {
+		m.StepDown(now, m.leasePeriod.whyEnded == superseded)
 	}
 }
 
 // whyStepDown returns why an active gateway must become standby, or "". A short lapse of the lease is no reason, because
 // standing by would reset the TLS, SSH and FTP clients.
-func (m *Machine) whyStepDown() Reason {
+func (m *StateMachine) whyStepDown() StandbyReason {
 	// Another gateway has held the lease meanwhile, so this gateway's decisions and sequence numbers may be outdated.
 	if m.hasBegunToServe() && m.candidate.IsSuperseded() {
 		return superseded
 	}
-	if m.tenure.waited >= pauseLeases*m.c.Timeout {
+	if m.leasePeriod.waited >= pauseLeases*m.c.Timeout {
 		return noMajority
 	}
 	return ""
@@ -174,8 +174,8 @@ func (m *Machine) whyStepDown() Reason {
 
 // continueWrite hands the pending decisions to the candidate, and completes the write when a majority has them. It repeats
 // this at every step, because a lapse may have started a new ballot since Store was called.
-func (m *Machine) continueWrite() {
-	w := m.tenure.write
+func (m *StateMachine) continueWrite() {
+	w := m.leasePeriod.proposal
 	if !w.isPending() {
 		return
 	}
@@ -185,30 +185,30 @@ func (m *Machine) continueWrite() {
 	}
 }
 
-func (m *Machine) lead(now time.Time) Effect {
-	if m.candidate == nil || m.tenure.leads || !m.mayServe(now) {
+func (m *StateMachine) lead(now time.Time) Effect {
+	if m.candidate == nil || m.leasePeriod.leads || !m.mayServe(now) {
 		return nil
 	}
-	m.tenure.leads = true
+	m.leasePeriod.leads = true
 	return Lead{Ballot: m.candidate.Ballot(), Voters: m.candidate.Voters(), Decisions: m.candidate.Value(), InSync: m.WasSynced()}
 }
 
-func (m *Machine) applyLease(now time.Time) Effect {
-	if !m.tenure.leads || !m.holdsLease(now) {
+func (m *StateMachine) applyLease(now time.Time) Effect {
+	if !m.leasePeriod.leads || !m.holdsLease(now) {
 		return nil
 	}
 	next := SetLease{Until: time.Unix(0, m.candidate.Until()), Pause: m.pause(now)}
-	if !next.Until.After(m.tenure.until) {
+	if !next.Until.After(m.leasePeriod.until) {
 		return nil
 	}
 	if m.candidate.IsWritten() {
 		next.Voters = m.candidate.Voters()
 	}
-	m.tenure.until = next.Until
+	m.leasePeriod.until = next.Until
 	return next
 }
 
-func (m *Machine) requestLease(now time.Time) Effect {
+func (m *StateMachine) requestLease(now time.Time) Effect {
 	if !m.wantsLease() {
 		return nil
 	}
@@ -223,7 +223,7 @@ func (m *Machine) requestLease(now time.Time) Effect {
 	return RequestLease{m.candidate.NextRequest(now.UnixNano(), m.leaseLength)}
 }
 
-func (m *Machine) relinquishLease(time.Time) Effect {
+func (m *StateMachine) relinquishLease(time.Time) Effect {
 	if m.candidate == nil || m.wantsLease() || m.candidate.Phase() == lease.Requesting {
 		return nil
 	}

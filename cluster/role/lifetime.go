@@ -16,17 +16,17 @@ const (
 // before the address disappears.
 func Lifetime(lease time.Duration) time.Duration { return lease + time.Second }
 
-func (m *Machine) hasLifetime() bool { return !m.expiresAt.IsZero() }
+func (m *StateMachine) hasLifetime() bool { return !m.expiresAt.IsZero() }
 
 // mustAwaitLease reports whether the address has expired while this gateway has no lease. Another gateway may have taken
 // over, and renewing the lifetime would then put the address on two hosts.
-func (m *Machine) mustAwaitLease(now time.Time) bool {
+func (m *StateMachine) mustAwaitLease(now time.Time) bool {
 	hasExpired := m.hasLifetime() && !now.Before(m.expiresAt)
 	return hasExpired && m.c.NeedsLease && !m.holdsLease(now)
 }
 
 // applyLifetime limits, renews or lifts the lifetime of the address.
-func (m *Machine) applyLifetime(now time.Time) Effect {
+func (m *StateMachine) applyLifetime(now time.Time) Effect {
 	if !m.isServing || m.mustAwaitLease(now) {
 		return nil
 	}
@@ -41,8 +41,8 @@ func (m *Machine) applyLifetime(now time.Time) Effect {
 }
 
 // renewLifetime extends the address's lifetime, at most once per heartbeat. The address always outlasts the lease.
-func (m *Machine) renewLifetime(now time.Time) Effect {
-	wanted := Lifetime(max(m.c.Timeout, m.tenure.until.Sub(now)))
+func (m *StateMachine) renewLifetime(now time.Time) Effect {
+	wanted := Lifetime(max(m.c.Timeout, m.leasePeriod.until.Sub(now)))
 	expiresAt := now.Add(wanted)
 	if expiresAt.Sub(m.expiresAt) < m.c.Heartbeat {
 		return nil

@@ -7,9 +7,9 @@ import (
 	"sttcp/cluster/election"
 )
 
-// Report is what a gateway tells the other nodes about a shard.
-type Report struct {
-	election.State
+// ShardReport is what a gateway tells the other nodes about a shard.
+type ShardReport struct {
+	election.Advertisement
 	Serving   bool   // the gateway's host has the address
 	Decisions []byte // only if Serving
 	// HasJustServed is true for relinquishLeases after the gateway has given up the address. When a partition heals, the
@@ -18,15 +18,15 @@ type Report struct {
 	HasJustServed bool
 }
 
-// relinquishLeases is how many lease periods Report.HasJustServed stays set. That is long enough for two gateways to open
+// relinquishLeases is how many lease periods ShardReport.HasJustServed stays set. That is long enough for two gateways to open
 // their streams after a partition.
 const relinquishLeases = 5
 
 // Report returns what this gateway tells the other nodes. If the shard needs no lease, the gateway claims to be active only
 // once it has the address. With a lease it must claim that earlier, or a handover would deadlock: the predecessor
 // relinquishes the lease only when it sees an active successor.
-func (m *Machine) Report(now time.Time) Report {
-	r := Report{State: m.State(), Serving: m.isServing}
+func (m *StateMachine) Report(now time.Time) ShardReport {
+	r := ShardReport{Advertisement: m.State(), Serving: m.isServing}
 	if m.isServing {
 		r.Decisions = m.decisions
 		return r
@@ -37,16 +37,16 @@ func (m *Machine) Report(now time.Time) Report {
 }
 
 // SetDecisions sets the decisions about servers that this gateway reports. Call it only while the gateway serves.
-func (m *Machine) SetDecisions(decisions []byte) { m.decisions = decisions }
+func (m *StateMachine) SetDecisions(decisions []byte) { m.decisions = decisions }
 
 // SetPeerReport applies another gateway's report, and keeps that gateway's decisions if it is active.
-func (m *Machine) SetPeerReport(now time.Time, node string, r Report) {
-	m.SetPeerState(now, node, r.State)
-	former := m.peers[node]
-	m.peers[node] = former.next(r, m.c.Self)
+func (m *StateMachine) SetPeerReport(now time.Time, node string, r ShardReport) {
+	m.SetPeerState(now, node, r.Advertisement)
+	prev := m.peers[node]
+	m.peers[node] = prev.next(r, m.c.Self)
 	if m.isServing {
-		if former.relinquishesIn(m.peers[node]) {
-			m.noteOverlap(former == peerHandsOver && m.Predecessor() == node)
+		if prev.relinquishesIn(m.peers[node]) {
+			m.recordOverlap(prev == peerHandsOver && m.Predecessor() == node)
 		}
 		return
 	}
@@ -58,17 +58,17 @@ func (m *Machine) SetPeerReport(now time.Time, node string, r Report) {
 }
 
 // IsServedElsewhere reports whether another gateway is active, and has the address.
-func (m *Machine) IsServedElsewhere() bool { return m.peers[m.Active()].hasAddress() }
+func (m *StateMachine) IsServedElsewhere() bool { return m.peers[m.Active()].hasAddress() }
 
-// noteOverlap schedules an Announce, because another gateway has had the address at the same time. If several overlaps are
+// recordOverlap schedules an Announce, because another gateway has had the address at the same time. If several overlaps are
 // pending, the Announce counts as planned only if all were.
-func (m *Machine) noteOverlap(wasPlanned bool) {
+func (m *StateMachine) recordOverlap(wasPlanned bool) {
 	if m.announcement == nil || !wasPlanned {
 		m.announcement = &Announce{WasPlanned: wasPlanned}
 	}
 }
 
-func (m *Machine) announce(time.Time) Effect {
+func (m *StateMachine) announce(time.Time) Effect {
 	due := m.announcement
 	m.announcement = nil
 	if due == nil || !m.isServing {
@@ -77,7 +77,7 @@ func (m *Machine) announce(time.Time) Effect {
 	return *due
 }
 
-func (m *Machine) applyDecisions(time.Time) Effect {
+func (m *StateMachine) applyDecisions(time.Time) Effect {
 	isDue := m.hasNewDecisions && !m.isServing
 	m.hasNewDecisions = false
 	if !isDue {
@@ -93,13 +93,13 @@ const (
 	peerStandsBy        peerPhase = iota
 	peerServes                    // its host has the address
 	peerHandsOver                 // its host has the address, and it has named this gateway as its successor
-	peerHasRelinquished           // see Report.HasJustServed
+	peerHasRelinquished           // see ShardReport.HasJustServed
 )
 
 func (p peerPhase) hasAddress() bool { return p == peerServes || p == peerHandsOver }
 
 // next returns the phase after a further report. self is the name of this gateway.
-func (p peerPhase) next(r Report, self string) peerPhase {
+func (p peerPhase) next(r ShardReport, self string) peerPhase {
 	switch {
 	case r.Serving && (r.Successor == self || p == peerHandsOver):
 		return peerHandsOver

@@ -12,11 +12,11 @@ import (
 var began = time.Unix(1000, 0)
 
 // newStateless returns the machine of g1 for a shard without a lease.
-func newStateless(left Inheritance) *Machine {
+func newStateless(left InheritedState) *StateMachine {
 	return New(Config{Config: election.Config{Self: "g1", Gateways: []string{"g1", "g2"}, Heartbeat: heartbeat, Timeout: leaseTime}}, left, began)
 }
 
-func wantEffects(t *testing.T, m *Machine, now time.Time, want ...Effect) {
+func wantEffects(t *testing.T, m *StateMachine, now time.Time, want ...Effect) {
 	t.Helper()
 	var got []Effect
 	for effect := m.Step(now); effect != nil; effect = m.Step(now) {
@@ -29,8 +29,8 @@ func wantEffects(t *testing.T, m *Machine, now time.Time, want ...Effect) {
 
 // At the end of a split, the other gateway's first report can be from after it has relinquished the address.
 func TestRelinquishBeforeFirstReport(t *testing.T) {
-	m := newStateless(Inheritance{HasAddress: true})
-	m.SetPeerReport(began, "g2", Report{HasJustServed: true})
+	m := newStateless(InheritedState{HasAddress: true})
+	m.SetPeerReport(began, "g2", ShardReport{HasJustServed: true})
 	wantEffects(t, m, began, Announce{WasPlanned: false})
 }
 
@@ -38,9 +38,9 @@ func TestRelinquishBeforeFirstReport(t *testing.T) {
 // the predecessor certainly still pauses.
 func TestHandover(t *testing.T) {
 	drained, batch := []byte("drained"), []byte("connections")
-	begin := func() *Machine {
-		m := newStateless(Inheritance{})
-		m.SetPeerReport(began, "g2", Report{State: election.State{Active: true, Term: 3, Successor: "g1"}, Serving: true, Decisions: drained})
+	begin := func() *StateMachine {
+		m := newStateless(InheritedState{})
+		m.SetPeerReport(began, "g2", ShardReport{Advertisement: election.Advertisement{Active: true, Term: 3, Successor: "g1"}, Serving: true, Decisions: drained})
 		wantEffects(t, m, began, SaveTerm{4}, ApplyDecisions{drained}, RequestHandover{"g2", 4})
 		m.AddHandoverPart(4, batch)
 		return m
@@ -53,24 +53,24 @@ func TestHandover(t *testing.T) {
 
 // After an isolated daemon, the address keeps its lifetime until the other gateway reports that it has not taken over.
 func TestInheritedIsolation(t *testing.T) {
-	m := newStateless(Inheritance{HasAddress: true, Lifetime: time.Second})
+	m := newStateless(InheritedState{HasAddress: true, Lifetime: time.Second})
 	wantEffects(t, m, began, SetLifetime{Lifetime(leaseTime)})
-	m.SetPeerReport(began, "g2", Report{})
+	m.SetPeerReport(began, "g2", ShardReport{})
 	wantEffects(t, m, began, SetLifetime{Unlimited})
 }
 
 // A predecessor withdraws its successor's name before it relinquishes the address. The overlap still counts as planned, once.
 func TestPeerPhases(t *testing.T) {
-	serves, hasRelinquished := Report{Serving: true}, Report{HasJustServed: true}
-	handsOver := Report{State: election.State{Successor: "g1"}, Serving: true}
+	serves, hasRelinquished := ShardReport{Serving: true}, ShardReport{HasJustServed: true}
+	handsOver := ShardReport{Advertisement: election.Advertisement{Successor: "g1"}, Serving: true}
 	for name, c := range map[string]struct {
-		states []Report
+		states []ShardReport
 		phases []peerPhase // the phase before each relinquishment
 	}{
-		"standby":  {[]Report{{}, {}}, nil},
-		"handover": {[]Report{serves, handsOver, serves, hasRelinquished, hasRelinquished, {}}, []peerPhase{peerHandsOver}},
-		"split":    {[]Report{handsOver, hasRelinquished, serves, hasRelinquished}, []peerPhase{peerHandsOver, peerServes}},
-		"restart":  {[]Report{serves, {}, {}}, []peerPhase{peerServes}},
+		"standby":  {[]ShardReport{{}, {}}, nil},
+		"handover": {[]ShardReport{serves, handsOver, serves, hasRelinquished, hasRelinquished, {}}, []peerPhase{peerHandsOver}},
+		"split":    {[]ShardReport{handsOver, hasRelinquished, serves, hasRelinquished}, []peerPhase{peerHandsOver, peerServes}},
+		"restart":  {[]ShardReport{serves, {}, {}}, []peerPhase{peerServes}},
 	} {
 		var phase peerPhase
 		var phases []peerPhase

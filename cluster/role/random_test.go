@@ -70,7 +70,7 @@ func (w *world) isInOrder() bool {
 		if h == nil || !w.serves(h, c.services[0]) {
 			return false
 		}
-		if s := h.shard(c.name); s.decided == nil || s.write != nil || len(s.candidate.LateVoters()) > 0 {
+		if s := h.shard(c.name); s.decided == nil || s.proposal != nil || len(s.candidate.LateVoters()) > 0 {
 			return false
 		}
 	}
@@ -99,19 +99,19 @@ func (w *world) anyHost() *host {
 }
 
 func (w *world) setDisks(fsync time.Duration) {
-	w.note("all disks take %v", fsync)
+	w.record("all disks take %v", fsync)
 	for _, h := range w.hosts {
 		h.fsync = fsync
 	}
 }
 
 func (w *world) pause(h *host, d time.Duration) {
-	w.note("%s pauses for %v", h.name, d)
+	w.record("%s pauses for %v", h.name, d)
 	h.pausedUntil = w.now + d
 }
 
 func (w *world) split(h *host, d time.Duration) {
-	w.note("%s is split off for %v", h.name, d)
+	w.record("%s is split off for %v", h.name, d)
 	for _, other := range w.hosts {
 		w.splitUntil[h.index][other.index] = w.now + d
 		w.splitUntil[other.index][h.index] = w.now + d
@@ -175,7 +175,7 @@ func (w *world) delaySomething() (mayPause bool) {
 // raiseFalseAlarm makes one gateway miss another gateway's messages. Then the address is silent for less than a lease.
 func (w *world) raiseFalseAlarm(h *host) {
 	suspicious := w.hosts[(h.index+1)%2]
-	w.note("%s suspects %s", suspicious.name, h.name)
+	w.record("%s suspects %s", suspicious.name, h.name)
 	w.splitUntil[h.index][suspicious.index] = w.now + leaseTime*3/2
 	w.pass(leaseTime / 2)
 	h.cutUntil = w.now + heartbeat
@@ -196,7 +196,7 @@ func (w *world) fail() {
 		w.decide()
 		w.pass(w.upTo(leaseTime))
 	}
-	w.note("all is repaired")
+	w.record("all is repaired")
 	w.isLossy = false
 	clear(w.splitUntil[:])
 	for _, h := range w.hosts {
@@ -212,21 +212,21 @@ func (w *world) fail() {
 func (w *world) disturb(h *host, d time.Duration) {
 	switch w.IntN(9) {
 	case 0:
-		w.note("%s is cut off for %v", h.name, d)
+		w.record("%s is cut off for %v", h.name, d)
 		h.cutUntil = w.now + d
 	case 1:
 		w.split(h, d)
 	case 2:
 		to := w.anyHost()
-		w.note("%s does not reach %s for %v", h.name, to.name, d)
+		w.record("%s does not reach %s for %v", h.name, to.name, d)
 		w.splitUntil[h.index][to.index] = w.now + d
 	case 3:
 		w.pause(h, d)
 	case 4:
-		w.note("%s crashes", h.name)
+		w.record("%s crashes", h.name)
 		w.kill(h, d)
 	case 5:
-		w.note("%s loses power", h.name)
+		w.record("%s loses power", h.name)
 		w.kill(h, d)
 		h.isOff = true
 		h.kernel = kernel{}
@@ -245,7 +245,7 @@ func (w *world) switchOver(h *host) {
 	}
 	for _, s := range h.shards {
 		if successors := s.Successors(); s.IsServing() && len(successors) > 0 {
-			w.note("%s hands %s over to %s", h.name, s.name, successors[0])
+			w.record("%s hands %s over to %s", h.name, s.name, successors[0])
 			s.RequestSwitchover(w.clock(h), successors[0])
 		}
 	}
@@ -273,14 +273,14 @@ func TestMutations(t *testing.T) {
 		{"a renewal waits for the disk", voter, "if i < 0 {", "if i < 0 || v.isDirty || v.writing != nil {"},
 		{"a voter reports decisions from its memory", voter, "v.stored.valuesOf", "v.state.valuesOf"},
 
-		{"a short lapse ends the tenure", "lease.go", "pauseLeases = 5", "pauseLeases = 1"},
+		{"a short lapse ends the lease period", "lease.go", "pauseLeases = 5", "pauseLeases = 1"},
 		{"the daemon's own pause counts", "lease.go", "min(now.Sub(m.steppedAt), m.c.Heartbeat)", "now.Sub(m.steppedAt)"},
 		{"another holder is ignored", "lease.go", "m.candidate.IsSuperseded()", "false"},
 		{"the pause has no end", "lease.go", "return noMajority", ""},
 		{"an expired address is renewed", "lifetime.go", "m.mustAwaitLease(now)", "false"},
 
 		{"a reload has the usual lease", "lease.go", "restartLeases = 5", "restartLeases = 1"},
-		{"a reload has the usual lifetime", "lifetime.go", "max(m.c.Timeout, m.tenure.until.Sub(now))", "m.c.Timeout"},
+		{"a reload has the usual lifetime", "lifetime.go", "max(m.c.Timeout, m.leasePeriod.until.Sub(now))", "m.c.Timeout"},
 		{"a voter forgets the long lease", voter, "now + int64(p.Length)", "now + int64(time.Second)"},
 
 		{"a gateway takes over before it has the lease", election, "if !m.c.NeedsLease {", "if true {"},

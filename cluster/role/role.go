@@ -1,8 +1,8 @@
-// Package role decides when a gateway serves a shard, which is usually a whole virtual IP. Its Machine combines the election
+// Package role decides when a gateway serves a shard, which is usually a whole virtual IP. Its StateMachine combines the election
 // (package election) with the lease that stateful services need (package lease). It also controls planned handovers, and the
 // lifetime of the address.
 //
-// The caller reports events through the Machine's methods, and then calls Step until it returns nil. A Machine does no I/O
+// The caller reports events through the StateMachine's methods, and then calls Step until it returns nil. A StateMachine does no I/O
 // and reads no clock. Its times count from the host's boot, so Time.UnixNano is CLOCK_BOOTTIME, which the data plane reads
 // too.
 //
@@ -23,17 +23,17 @@ type Config struct {
 	Lease lease.Config // only used with NeedsLease
 }
 
-// Inheritance is what the former daemon has left on the host.
-type Inheritance struct {
+// InheritedState is what the former daemon has left on the host.
+type InheritedState struct {
 	HasAddress bool
 	Lifetime   time.Duration // what is left of the address's lifetime, or Unlimited
 	Term       uint64        // of the last SaveTerm
 }
 
-// Machine decides whether one gateway serves one shard. Events that concern only the election go directly to the embedded
-// election.Machine.
-type Machine struct {
-	*election.Machine
+// StateMachine decides whether one gateway serves one shard. Events that concern only the election go directly to the embedded
+// election.StateMachine.
+type StateMachine struct {
+	*election.StateMachine
 	c Config
 
 	steppedAt      time.Time
@@ -51,15 +51,15 @@ type Machine struct {
 	candidate   *lease.Candidate // nil if the shard needs no lease
 	leaseLength time.Duration    // what the candidate asks for
 	requestedAt time.Time        // time of the last request; zero if the next request is urgent
-	tenure      tenure
+	leasePeriod leasePeriod
 
-	handover handover
+	handover handoverState
 }
 
 // New returns the machine of a daemon that starts.
-func New(c Config, left Inheritance, now time.Time) *Machine {
-	m := &Machine{
-		Machine: election.New(c.Config, left.HasAddress, left.Term, now), c: c,
+func New(c Config, left InheritedState, now time.Time) *StateMachine {
+	m := &StateMachine{
+		StateMachine: election.New(c.Config, left.HasAddress, left.Term, now), c: c,
 		isServing: left.HasAddress, savedTerm: left.Term, peers: map[string]peerPhase{}, leaseLength: c.Timeout,
 	}
 	if left.HasAddress && left.Lifetime != Unlimited {
@@ -74,23 +74,23 @@ func New(c Config, left Inheritance, now time.Time) *Machine {
 }
 
 // rules are tried in order, and the first rule that returns an effect wins. The order matters:
-var rules = []func(*Machine, time.Time) Effect{
-	(*Machine).standBy,
-	(*Machine).relinquishLease, // after standBy, or the next holder could serve while this data plane still does
-	(*Machine).saveTerm,        // between standBy and activate, or a restart could find the address with another gateway's term
-	(*Machine).applyDecisions,
-	(*Machine).requestHandover,
-	(*Machine).lead,
-	(*Machine).applyLease, // after lead, or the data plane could use a server that the voters know to be stale
-	(*Machine).activate,
-	(*Machine).announce,
-	(*Machine).requestLease,
-	(*Machine).applyLifetime,
+var rules = []func(*StateMachine, time.Time) Effect{
+	(*StateMachine).standBy,
+	(*StateMachine).relinquishLease, // after standBy, or the next holder could serve while this data plane still does
+	(*StateMachine).saveTerm,        // between standBy and activate, or a restart could find the address with another gateway's term
+	(*StateMachine).applyDecisions,
+	(*StateMachine).requestHandover,
+	(*StateMachine).lead,
+	(*StateMachine).applyLease, // after lead, or the data plane could use a server that the voters know to be stale
+	(*StateMachine).activate,
+	(*StateMachine).announce,
+	(*StateMachine).requestLease,
+	(*StateMachine).applyLifetime,
 }
 
 // Step returns the next effect to carry out, or nil. The caller must have finished the previous effect. Effects are computed
 // one at a time instead of queued, so a daemon that has stalled does not work through outdated effects.
-func (m *Machine) Step(now time.Time) Effect {
+func (m *StateMachine) Step(now time.Time) Effect {
 	m.finishEffect(now)
 	m.followLease(now)
 	m.steppedAt = now
@@ -104,7 +104,7 @@ func (m *Machine) Step(now time.Time) Effect {
 
 // finishEffect records that the previous effect is done. isServing changes only now, so that other gateways do not learn of a
 // new role before the address has really been added or removed.
-func (m *Machine) finishEffect(now time.Time) {
+func (m *StateMachine) finishEffect(now time.Time) {
 	switch m.inProgress.(type) {
 	case Activate:
 		m.isServing = true
@@ -115,24 +115,24 @@ func (m *Machine) finishEffect(now time.Time) {
 	}
 }
 
-func (m *Machine) isActive() bool { return m.State().Active }
+func (m *StateMachine) isActive() bool { return m.State().Active }
 
 // hasBegunToServe reports whether there is anything for StandBy to undo.
-func (m *Machine) hasBegunToServe() bool { return m.isServing || m.tenure.leads }
+func (m *StateMachine) hasBegunToServe() bool { return m.isServing || m.leasePeriod.leads }
 
-func (m *Machine) standBy(time.Time) Effect {
-	if m.isActive() && m.tenure.whyEnded == "" {
+func (m *StateMachine) standBy(time.Time) Effect {
+	if m.isActive() && m.leasePeriod.whyEnded == "" {
 		return nil
 	}
 	var effect Effect
 	if m.hasBegunToServe() {
-		effect = StandBy{Reason: m.tenure.whyEnded}
+		effect = StandBy{Reason: m.leasePeriod.whyEnded}
 	}
-	m.endTenure()
+	m.endLeasePeriod()
 	return effect
 }
 
-func (m *Machine) saveTerm(time.Time) Effect {
+func (m *StateMachine) saveTerm(time.Time) Effect {
 	if m.savedTerm == m.State().Term {
 		return nil
 	}
@@ -140,7 +140,7 @@ func (m *Machine) saveTerm(time.Time) Effect {
 	return SaveTerm{Term: m.savedTerm}
 }
 
-func (m *Machine) activate(now time.Time) Effect {
+func (m *StateMachine) activate(now time.Time) Effect {
 	if m.isServing || !m.mayServe(now) {
 		return nil
 	}
@@ -148,7 +148,7 @@ func (m *Machine) activate(now time.Time) Effect {
 }
 
 // mayServe reports whether the election, the handover and the lease all permit this gateway to serve now.
-func (m *Machine) mayServe(now time.Time) bool {
+func (m *StateMachine) mayServe(now time.Time) bool {
 	if !m.isActive() || m.awaitsHandover() {
 		return false
 	}
@@ -156,16 +156,16 @@ func (m *Machine) mayServe(now time.Time) bool {
 }
 
 // IsServing reports whether this gateway's host has the address.
-func (m *Machine) IsServing() bool { return m.isServing }
+func (m *StateMachine) IsServing() bool { return m.isServing }
 
 // HasServedSince reports whether this gateway serves, has not stood by since a time, and has not begun to give the shard up.
-func (m *Machine) HasServedSince(since time.Time) bool {
+func (m *StateMachine) HasServedSince(since time.Time) bool {
 	isLeaving := !m.isActive() || m.State().Successor != ""
 	return m.isServing && !isLeaving && m.relinquishedAt.Before(since)
 }
 
 // Holder returns the name of the active gateway, or "" if none is known or this gateway does not serve yet.
-func (m *Machine) Holder() string {
+func (m *StateMachine) Holder() string {
 	if m.isActive() && !m.isServing {
 		return ""
 	}

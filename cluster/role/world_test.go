@@ -13,7 +13,7 @@ import (
 	"sttcp/cluster/lease"
 )
 
-// The simulation runs the real Machine and lease.Voter on three to five hosts, with clocks that drift, and disks and a network
+// The simulation runs the real StateMachine and lease.Voter on three to five hosts, with clocks that drift, and disks and a network
 // that can be slow. What a host's kernel has outlasts the daemon: the address with its lifetime, and the data plane's lease.
 //
 // There are two stateful services. The decisions about a service are a number that increases with each decision.
@@ -51,7 +51,7 @@ func (c shardConfig) scope() lease.Scope {
 	return scope
 }
 
-// merge is a lease.Merge for decisions that have one byte for each service.
+// merge is a lease.MergeFunc for decisions that have one byte for each service.
 func merge(values iter.Seq2[[]string, []byte]) []byte {
 	merged := make([]byte, services)
 	var isKnown [services]bool
@@ -79,7 +79,7 @@ type host struct {
 	pausedUntil time.Duration // its daemon gets no processor
 	startsAt    time.Duration // if it has no daemon
 	fsync       time.Duration
-	disk        lease.Record
+	disk        lease.VoterState
 
 	kernel
 	*daemon
@@ -94,23 +94,23 @@ type kernel struct {
 }
 
 type daemon struct {
-	shards    []*shard
-	voter     *lease.Voter
-	writing   *lease.Record
-	writtenAt time.Duration
-	inbox     []message
-	heardAt   map[*host]time.Duration
-	reload    *reload
+	shards     []*shard
+	voter      *lease.Voter
+	writing    *lease.VoterState
+	writtenAt  time.Duration
+	inbox      []message
+	lastSeenAt map[*host]time.Duration
+	reload     *reload
 }
 
 // reload is a reload that waits for its long leases.
 type reload struct{ deadline, takes time.Duration }
 
 type shard struct {
-	*Machine
+	*StateMachine
 	shardConfig
-	decided []byte // nil unless the gateway leads
-	write   *Write
+	decided  []byte // nil unless the gateway leads
+	proposal *Proposal
 }
 
 // message is delivered by a call in the receiver's daemon.
@@ -148,7 +148,7 @@ func newWorld(seed uint64) *world {
 	return w
 }
 
-func (w *world) note(format string, args ...any) {
+func (w *world) record(format string, args ...any) {
 	w.log = append(w.log, fmt.Sprint(w.now, " ")+fmt.Sprintf(format, args...))
 }
 
@@ -190,27 +190,27 @@ func (d *daemon) shard(name string) *shard {
 
 // start starts a daemon. It keeps only those addresses and leases of its predecessor for which it is active.
 func (w *world) start(h *host) {
-	w.note("%s starts with %v", h.name, h.file)
+	w.record("%s starts with %v", h.name, h.file)
 	now := w.clock(h)
 	h.isOff = false
-	h.daemon = &daemon{voter: lease.NewVoter(w.names, h.disk, now.UnixNano()), heardAt: map[*host]time.Duration{}}
+	h.daemon = &daemon{voter: lease.NewVoter(w.names, h.disk, now.UnixNano()), lastSeenAt: map[*host]time.Duration{}}
 	if h.isWitness {
 		return
 	}
 	kept := kernel{terms: map[string]uint64{}}
 	for _, c := range h.file {
-		left := Inheritance{HasAddress: w.hasAddress(h, c.address), Lifetime: h.addressUntil[c.address].Sub(now), Term: h.terms[c.name]}
+		left := InheritedState{HasAddress: w.hasAddress(h, c.address), Lifetime: h.addressUntil[c.address].Sub(now), Term: h.terms[c.name]}
 		if left.Lifetime > forever/2 {
 			left.Lifetime = Unlimited
 		}
 		m := New(Config{
 			Config: election.Config{Self: h.name, Gateways: w.names, NeedsLease: true, Heartbeat: heartbeat, Timeout: leaseTime},
-			Lease:  lease.Config{Node: h.name, Daemon: lease.Daemon(w.Uint32()), Shard: c.name, Scope: c.scope(), Voters: w.names, Merge: merge},
+			Lease:  lease.Config{Node: h.name, Daemon: lease.DaemonID(w.Uint32()), Shard: c.name, Scope: c.scope(), Voters: w.names, Merge: merge},
 		}, left, now)
 		for _, other := range w.hosts {
 			m.SetWitness(other.name, other.isWitness)
 		}
-		h.shards = append(h.shards, &shard{Machine: m, shardConfig: c})
+		h.shards = append(h.shards, &shard{StateMachine: m, shardConfig: c})
 		kept.terms[c.name] = left.Term
 		if left.HasAddress {
 			kept.addressUntil[c.address] = h.addressUntil[c.address]
@@ -303,7 +303,7 @@ func (w *world) run(h *host) {
 	}
 	for _, s := range h.shards {
 		w.carryOutAll(h, s)
-		w.noteStored(s)
+		w.recordStored(s)
 	}
 	w.continueReload(h)
 }
@@ -333,16 +333,16 @@ func (w *world) receiveReports(h *host) {
 		if other == h || other.isWitness || h.isWitness {
 			continue
 		}
-		isHeard := w.isRunning(other) && w.reaches(other, h)
-		if isHeard {
-			h.heardAt[other] = w.now
+		hasResponded := w.isRunning(other) && w.reaches(other, h)
+		if hasResponded {
+			h.lastSeenAt[other] = w.now
 		}
-		isClosed := w.reaches(other, h) && (other.daemon == nil || isHeard)
+		isClosed := w.reaches(other, h) && (other.daemon == nil || hasResponded)
 		for _, s := range h.shards {
-			if isHeard && other.shard(s.name) != nil {
+			if hasResponded && other.shard(s.name) != nil {
 				s.SetPeerReport(now, other.name, other.shard(s.name).Report(w.clock(other)))
 				s.SetPeerSentAll(now, other.name)
-			} else if isClosed || w.now-h.heardAt[other] >= leaseTime/2 {
+			} else if isClosed || w.now-h.lastSeenAt[other] >= leaseTime/2 {
 				s.RemovePeer(now, other.name)
 			}
 		}
@@ -382,11 +382,11 @@ func (w *world) carryOutAll(h *host, s *shard) {
 func (w *world) carryOut(h *host, s *shard, effect Effect) {
 	switch effect := effect.(type) {
 	case Activate:
-		w.note("%s takes %s in term %d", h.name, s.name, effect.Term)
+		w.record("%s takes %s in term %d", h.name, s.name, effect.Term)
 		w.moves++
 		h.addressUntil[s.address] = w.clock(h).Add(forever)
 	case StandBy:
-		w.note("%s relinquishes %s: %s", h.name, s.name, effect.Reason)
+		w.record("%s relinquishes %s: %s", h.name, s.name, effect.Reason)
 		h.addressUntil[s.address] = time.Time{}
 		s.decided = nil
 		for _, service := range s.services {
@@ -409,7 +409,7 @@ func (w *world) carryOut(h *host, s *shard, effect Effect) {
 			})
 		}
 	case Lead:
-		w.note("%s leads %s with ballot %d and decisions %v", h.name, s.name, effect.Ballot>>32, effect.Decisions)
+		w.record("%s leads %s with ballot %d and decisions %v", h.name, s.name, effect.Ballot>>32, effect.Decisions)
 		s.decided = make([]byte, services)
 		copy(s.decided, effect.Decisions)
 	case SetLease:
@@ -444,23 +444,23 @@ func (w *world) decide() {
 				w.decisions++
 				s.decided = bytes.Clone(s.decided)
 				s.decided[s.services[w.IntN(len(s.services))]] = w.decisions
-				s.write = s.Store(w.clock(h), s.decided)
+				s.proposal = s.Propose(w.clock(h), s.decided)
 			}
 		}
 	}
 }
 
-func (w *world) noteStored(s *shard) {
-	if s.write == nil || s.write.Result == Pending {
+func (w *world) recordStored(s *shard) {
+	if s.proposal == nil || s.proposal.Result == Pending {
 		return
 	}
-	if s.write.Result == Stored {
-		w.note("decisions %v about %s are stored", s.write.decisions, s.name)
+	if s.proposal.Result == Stored {
+		w.record("decisions %v about %s are stored", s.proposal.decisions, s.name)
 		for _, service := range s.services {
-			w.stored[service] = max(w.stored[service], s.write.decisions[service])
+			w.stored[service] = max(w.stored[service], s.proposal.decisions[service])
 		}
 	}
-	s.write = nil
+	s.proposal = nil
 }
 
 // beginReload makes a daemon ask for long leases. The next daemon takes some time to start.
@@ -468,7 +468,7 @@ func (w *world) beginReload(h *host, takes time.Duration) {
 	if h.daemon == nil {
 		return
 	}
-	w.note("%s reloads in %v", h.name, takes)
+	w.record("%s reloads in %v", h.name, takes)
 	h.reload = &reload{deadline: w.now + 3*leaseTime, takes: takes}
 	for _, s := range h.shards {
 		s.PrepareRestart()

@@ -109,8 +109,8 @@ func (c *Client) Connections(ctx context.Context, f ConnFilter) (Connections, er
 	return call[Connections](ctx, c, "connections", f)
 }
 
-// Events returns the events since m, the Mark of the previous page.
-func (c *Client) Events(ctx context.Context, m events.Mark) (events.Page, error) {
+// Events returns the events since m, the Cursor of the previous page.
+func (c *Client) Events(ctx context.Context, m events.Cursor) (events.Page, error) {
 	return call[events.Page](ctx, c, "events", m)
 }
 

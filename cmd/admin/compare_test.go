@@ -8,7 +8,9 @@ import (
 	"sttcp/proxy/operator/ops"
 )
 
-func (*fake) Compare(context.Context, string) (Comparison, error) { return Comparison{}, nil }
+func (*fake) Compare(context.Context, string) (ResponseComparison, error) {
+	return ResponseComparison{}, nil
+}
 
 func TestCompareRefusesTCP(t *testing.T) {
 	s := serve(t, newFake(), Options{Network: "tcp", Address: "127.0.0.1:0", Token: "word"})

@@ -76,8 +76,8 @@ func (f ConnFilter) matchesServer(c status.Connection) bool {
 	})
 }
 
-// Table contains the connections that an operator can list and end.
-type Table interface {
+// ConnectionTable contains the connections that an operator can list and end.
+type ConnectionTable interface {
 	// List returns the first maxConnections that match, by service and age.
 	List(context.Context, ConnFilter) (Connections, error)
 	// ResetAll resets all that match, and returns their number.
@@ -87,13 +87,13 @@ type Table interface {
 	DropPrimary(context.Context, status.Connection) (ops.Failover, error)
 }
 
-// TableOf returns a Table with only the connections of b's own gateway.
-func TableOf(b Backend) Table { return ownTable{b} }
+// TableOf returns a ConnectionTable with only the connections of b's own gateway.
+func TableOf(b Backend) ConnectionTable { return localTable{b} }
 
-type ownTable struct{ backend Backend }
+type localTable struct{ backend Backend }
 
 // List trims its result while it scans, so that it never holds more than twice maxConnections entries in memory.
-func (t ownTable) List(_ context.Context, f ConnFilter) (out Connections, err error) {
+func (t localTable) List(_ context.Context, f ConnFilter) (out Connections, err error) {
 	err = f.find(t.backend, func(c status.Connection) {
 		out.Connections = append(out.Connections, c)
 		if len(out.Connections) == 2*maxConnections {
@@ -104,7 +104,7 @@ func (t ownTable) List(_ context.Context, f ConnFilter) (out Connections, err er
 	return out, err
 }
 
-func (t ownTable) ResetAll(ctx context.Context, f ConnFilter) (int, error) {
+func (t localTable) ResetAll(ctx context.Context, f ConnFilter) (int, error) {
 	var ids []uint64
 	err := f.find(t.backend, func(c status.Connection) { ids = append(ids, c.ID) })
 	if err != nil || len(ids) == 0 {
@@ -116,11 +116,11 @@ func (t ownTable) ResetAll(ctx context.Context, f ConnFilter) (int, error) {
 	return len(ids), nil
 }
 
-func (t ownTable) Reset(ctx context.Context, c status.Connection) error {
+func (t localTable) Reset(ctx context.Context, c status.Connection) error {
 	return t.backend.Kill(ctx, []uint64{c.ID})
 }
 
-func (t ownTable) DropPrimary(ctx context.Context, c status.Connection) (ops.Failover, error) {
+func (t localTable) DropPrimary(ctx context.Context, c status.Connection) (ops.Failover, error) {
 	return t.backend.FailOver(ctx, c.ID)
 }
 
@@ -193,7 +193,7 @@ func (s *Server) resetOnly(ctx context.Context, f ConnFilter) (int, error) {
 
 // errNoMatch returns the error of an operation whose filter matches no connection.
 func (s *Server) errNoMatch() error {
-	return errors.New(strings.Join(append([]string{"no open connection matches"}, s.backend.Status().Referrals()...), "; "))
+	return errors.New(strings.Join(append([]string{"no open connection matches"}, s.backend.Status().StandbyHints()...), "; "))
 }
 
 // failOver drops the primary leg of the only connection that matches.

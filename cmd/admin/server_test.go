@@ -153,12 +153,12 @@ func TestEvents(t *testing.T) {
 	log := slog.New(s.o.Events.Handler())
 	c, ctx := dial(t, s.Addr().String(), ""), context.Background()
 	log.Warn("one", "of", 3)
-	p, err := c.Events(ctx, events.Mark{})
+	p, err := c.Events(ctx, events.Cursor{})
 	if err != nil || len(p.Events) != 1 || p.Events[0].Attrs["of"] != "3" {
 		t.Errorf("events %+v, %v", p, err)
 	}
 	log.Info("two")
-	p, err = c.Events(ctx, p.Mark)
+	p, err = c.Events(ctx, p.Cursor)
 	if err != nil || len(p.Events) != 1 || p.Events[0].Seq != 2 {
 		t.Errorf("events %+v, %v", p, err)
 	}

@@ -8,17 +8,17 @@ import (
 )
 
 // PlanTrace returns what the caller needs to trace the connections that match f. The records do not pass the daemon.
-func (c *Client) PlanTrace(ctx context.Context, f ConnFilter) (trace.Plan, error) {
-	return call[trace.Plan](ctx, c, "trace", f)
+func (c *Client) PlanTrace(ctx context.Context, f ConnFilter) (trace.ReaderConfig, error) {
+	return call[trace.ReaderConfig](ctx, c, "trace", f)
 }
 
-func (s *Server) planTrace(_ context.Context, f ConnFilter) (trace.Plan, error) {
+func (s *Server) planTrace(_ context.Context, f ConnFilter) (trace.ReaderConfig, error) {
 	if s.o.PlanTrace == nil {
-		return trace.Plan{}, errors.New("this node forwards no packets; use a gateway")
+		return trace.ReaderConfig{}, errors.New("this node forwards no packets; use a gateway")
 	}
-	plan, err := s.o.PlanTrace(f.Service, f.Server)
+	readerConfig, err := s.o.PlanTrace(f.Service, f.Server)
 	if err == nil && f.Client != "" {
-		plan.Selection.Clients, plan.Selection.Port, err = parseClients(f.Client)
+		readerConfig.Selection.Clients, readerConfig.Selection.Port, err = parseClients(f.Client)
 	}
-	return plan, err
+	return readerConfig, err
 }

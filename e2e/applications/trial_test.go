@@ -139,7 +139,7 @@ func loadService(t *testing.T, r row) *configs.Service {
 // parseService validates a configuration, and returns its first service.
 func parseService(t *testing.T, name, text string) *configs.Service {
 	t.Helper()
-	c, err := configs.Parse(name, []byte(text), configs.Host{})
+	c, err := configs.Parse(name, []byte(text), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -40,7 +40,7 @@ func countSeconds(ctx context.Context, to target, length time.Duration) (counts 
 		ended <- err
 	}()
 	time.Sleep(margin / 2)
-	former, err := openedBy(to.client)
+	prev, err := openedBy(to.client)
 	begin := time.Now()
 	for since := begin; err == nil && since.Sub(begin) < length; {
 		select {
@@ -50,8 +50,8 @@ func countSeconds(ctx context.Context, to target, length time.Duration) (counts 
 		}
 		var total int
 		total, err = openedBy(to.client)
-		counts = append(counts, float64(total-former)/time.Since(since).Seconds())
-		former = total
+		counts = append(counts, float64(total-prev)/time.Since(since).Seconds())
+		prev = total
 		since = time.Now()
 		fmt.Printf("%s, second %d: %.0f\n", to.name, len(counts), counts[len(counts)-1])
 	}

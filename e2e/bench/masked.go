@@ -17,8 +17,8 @@ const maskedPort = 81
 
 // The hosts of this build's cluster, and of the former build's.
 var (
-	pair       = [2]lab.Spec{gatewayHost("pair1", 23), gatewayHost("pair2", 24)}
-	formerPair = [2]lab.Spec{gatewayHost("former1", 25), gatewayHost("former2", 26)}
+	pair     = [2]lab.Spec{gatewayHost("pair1", 23), gatewayHost("pair2", 24)}
+	prevPair = [2]lab.Spec{gatewayHost("former1", 25), gatewayHost("former2", 26)}
 )
 
 func gatewayHost(name string, number int) lab.Spec {
@@ -40,19 +40,19 @@ func maskedServer(root string) string {
 
 // startClusters starts the cluster of maskedWay, if that way is measured. If former names another build, it also adds a
 // matching way through a cluster of that build.
-func startClusters(ctx context.Context, l *lab.Lab, former string) error {
+func startClusters(ctx context.Context, l *lab.Lab, prev string) error {
 	i := slices.IndexFunc(ways, way.isMasked)
 	if i < 0 {
 		return nil
 	}
-	if err := ways[i].startCluster(ctx, l, ""); err != nil || former == "" {
+	if err := ways[i].startCluster(ctx, l, ""); err != nil || prev == "" {
 		return err
 	}
 	before := ways[i]
 	before.name += " before"
-	before.host, before.peer, before.addr = formerPair[0].Name, formerPair[1].Name, lab.IPv4(lab.LAN, 104)
+	before.host, before.peer, before.addr = prevPair[0].Name, prevPair[1].Name, lab.IPv4(lab.LAN, 104)
 	ways = slices.Insert(ways, i+1, before)
-	return before.startCluster(ctx, l, former)
+	return before.startCluster(ctx, l, prev)
 }
 
 func (w way) startCluster(ctx context.Context, l *lab.Lab, program string) error {

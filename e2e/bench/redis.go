@@ -65,7 +65,7 @@ func compareRedis(ctx context.Context, runs int, other string) (err error) {
 	if err := scene.Start(ctx, gatewayConfig()); err != nil {
 		return err
 	}
-	if err := startFormer(ctx, l, other); err != nil {
+	if err := startPrev(ctx, l, other); err != nil {
 		return err
 	}
 	if err := compare(ctx, l, runs, rateDetails); err != nil {

@@ -1,7 +1,7 @@
 // Package configedits edits each key of the configuration under traffic, on one gateway and on a cluster in either order of its nodes.
 // After each edit, one of these must hold:
 //
-//   - The nodes have the picture (picture_test.go) of nodes in another lab that have started with the new file, and have got
+//   - The nodes have the picture (snapshot_test.go) of nodes in another lab that have started with the new file, and have got
 //     the same decisions from an operator. Connections that the edit does not concern have continued.
 //   - docs/reference/lifecycle.md says that a reload cannot change the key. The refusal names the key and the documented remedy, and
 //     nothing has changed. If the remedy is a restart, the test carries it out, and then the first rule applies.
@@ -156,7 +156,7 @@ func (e *editor) checkLikeFresh() {
 			}
 		}
 		got, err := e.picture()
-		if err = cmp.Or(err, e.withoutEnded(got).compare(e.withoutEnded(want.(picture)))); err == nil {
+		if err = cmp.Or(err, e.withoutEnded(got).compare(e.withoutEnded(want.(stateSnapshot)))); err == nil {
 			freshPictures.LoadOrStore(key, want)
 		}
 		return err
@@ -172,7 +172,7 @@ func (e *editor) checkLikeFresh() {
 }
 
 // withoutEnded leaves out the counts of failed connections if the row's edits may end some. A fresh start has had none to end.
-func (e *editor) withoutEnded(p picture) picture {
+func (e *editor) withoutEnded(p stateSnapshot) stateSnapshot {
 	return slices.DeleteFunc(slices.Clone(p), func(line string) bool {
 		return len(e.row.Ends) > 0 && strings.Contains(line, ".failed_connections = ")
 	})

@@ -72,7 +72,7 @@ func (f file) expand(host, own, files string) []byte {
 
 // parse returns a host's configuration without a lab.
 func (f file) parse(host string) (*configs.Config, error) {
-	return configs.Parse("sttcp.yaml", f.expand(host, "/own", "/files"), configs.Host{})
+	return configs.Parse("sttcp.yaml", f.expand(host, "/own", "/files"), configs.HostChecks{})
 }
 
 func (w *world) text(f file, host string) []byte {
@@ -80,7 +80,7 @@ func (w *world) text(f file, host string) []byte {
 }
 
 func (w *world) config(f file, host string) *configs.Config {
-	cfg, err := configs.Parse("sttcp.yaml", w.text(f, host), configs.Host{})
+	cfg, err := configs.Parse("sttcp.yaml", w.text(f, host), configs.HostChecks{})
 	w.Must(err)
 	return cfg
 }
@@ -284,7 +284,7 @@ func (w *world) primary(t target) (string, error) {
 }
 
 // pictureAfter brings about the decisions of another world with an operator's commands, and returns the picture.
-func (w *world) pictureAfter(want decisions) (picture, error) {
+func (w *world) pictureAfter(want decisions) (stateSnapshot, error) {
 	w.Helper()
 	for _, t := range w.targets() {
 		if g := w.Node(want.gateways[t.vip.Name]); g != w.active(t.vip.Name) {

@@ -98,7 +98,7 @@ func (o *operator) hiccup(fault rig.Fault) {
 	if o.away[h] != nil {
 		return
 	}
-	o.note("%s, for %v", h.Name, lasts)
+	o.record("%s, for %v", h.Name, lasts)
 	o.Must(fault.For(o.Ctx, &o.Scene, h, lasts))
 }
 
@@ -125,7 +125,7 @@ func (o *operator) relyOnStatus() {
 		return
 	}
 	if service := o.status().Services[0]; !service.Protected {
-		o.note("not protected: %s", service.Unprotected)
+		o.record("not protected: %s", service.Unprotected)
 		o.counts["not protected"]++
 		return
 	}
@@ -189,7 +189,7 @@ func (o *operator) hasBothUp() bool {
 func (o *operator) takeAway(h *lab.Host) {
 	fault := pick(o.random, []rig.Fault{rig.PoweredOff, rig.Killed})
 	o.lostDisk[h] = o.random.IntN(2) == 0 && o.isStateful
-	o.note("%s is %s; its data are lost: %t", h.Name, fault.Name, o.lostDisk[h])
+	o.record("%s is %s; its data are lost: %t", h.Name, fault.Name, o.lostDisk[h])
 	repair, err := fault.Begin(o.Ctx, &o.Scene, h)
 	o.Must(err)
 	o.away[h] = repair
@@ -215,7 +215,7 @@ func (o *operator) startAgain(h *lab.Host, isEmpty bool) error {
 // returnServers starts the servers that are away, and waits until they pass their checks.
 func (o *operator) returnServers() {
 	for h, comeBack := range o.away {
-		o.note("%s returns", h.Name)
+		o.record("%s returns", h.Name)
 		o.Must(comeBack())
 		delete(o.away, h)
 		o.Until("the return of "+h.Name, func() error {
@@ -284,15 +284,15 @@ func (o *operator) replaceAddress() {
 	if i < 0 {
 		return
 	}
-	former := o.hosts[i]
+	prev := o.hosts[i]
 	all := []*lab.Host{o.Lab.Host("s1"), o.Lab.Host("s2"), o.Lab.Host("s3")}
 	spare := all[slices.IndexFunc(all, func(h *lab.Host) bool { return !slices.Contains(o.hosts, h) })]
 	o.Must(o.startAgain(spare, true))
 	o.edit(func() {
 		o.hosts[i] = spare
-		o.names[spare.Name] = o.names[former.Name]
+		o.names[spare.Name] = o.names[prev.Name]
 	})
-	o.Must(former.KillAll())
+	o.Must(prev.KillAll())
 }
 
 // ---- gateways ----

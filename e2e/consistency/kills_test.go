@@ -106,7 +106,7 @@ func (k *killer) returnAndCrash(message string) {
 		}
 		return nil
 	})
-	k.note("%s crashes after %q", k.Gateway.Host.Name, message)
+	k.record("%s crashes after %q", k.Gateway.Host.Name, message)
 	k.crashes.Add(1)
 	k.crashGateway()
 	k.takeovers.Add(1)
@@ -184,7 +184,8 @@ func (s *sharer) tryRound() (err error) {
 }
 
 // counterAndQueue lets all clients of Redis increment a counter, and pass jobs through a queue. They move on to new keys together,
-// regularly and after each error. A failed request may take effect at any later time, so the check of a long history after it would take minutes.
+// regularly and after each error. A failed request may take effect at any later time, so the check of a long history after it would
+// take minutes.
 type counterAndQueue struct {
 	history *history
 	jobs    atomic.Int64

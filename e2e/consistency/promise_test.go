@@ -94,12 +94,12 @@ type operator struct {
 	labtest.T
 	rig.Scene
 	subject
-	random  *rand.Rand
-	voters  []string
-	spread  *rig.Spread // nil: an ordinary virtual IP
-	ledger  *ledger
-	writers []*writer
-	slow    sync.WaitGroup // the slow writes
+	random        *rand.Rand
+	voters        []string
+	spread        *rig.Spread // nil: an ordinary virtual IP
+	clientResults *clientResults
+	writers       []*writer
+	slow          sync.WaitGroup // the slow writes
 
 	// What the file says.
 	service string
@@ -122,7 +122,7 @@ type operator struct {
 func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *operator {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("g1", "g2", "g3", witnessHost, clientHost, "router", "s1", "s2", "s3")})
 	o := &operator{
-		T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, subject: s, random: labtest.Rand(t), voters: voters, ledger: newLedger(),
+		T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, subject: s, random: labtest.Rand(t), voters: voters, clientResults: newClientResults(),
 		service: "app", hosts: []*lab.Host{l.Host("s1"), l.Host("s2")}, names: map[string]string{"s1": "a", "s2": "b", "s3": "c"},
 		programs: map[*lab.Host]*lab.Process{}, away: map[*lab.Host]rig.Repair{}, writable: l.Host("s1"), counts: map[string]int{},
 		spread: spread, lostDisk: map[*lab.Host]bool{}, resyncs: map[*rig.Gateway]*lab.Process{},
@@ -149,13 +149,13 @@ func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *
 	t.Cleanup(running.Wait)
 	t.Cleanup(o.slow.Wait)
 	for _, name := range []string{"w", "x", "y"} {
-		w := &writer{T: o.T, store: s.store, from: l.Host(clientHost), to: address, ledger: o.ledger, name: name, sharesCounter: s.sharesCounter}
+		w := &writer{T: o.T, store: s.store, from: l.Host(clientHost), to: address, clientResults: o.clientResults, name: name, sharesCounter: s.sharesCounter}
 		o.writers = append(o.writers, w)
 		w.start()
 	}
 	o.repair()
 	gateways := slices.Clone(o.Gateways)
-	o.watch.logf = o.note
+	o.watch.logf = o.record
 	running.Go(func() { o.watch.run(o.Ctx, gateways, s) })
 	return o
 }
@@ -205,7 +205,7 @@ func (o *operator) playRound() {
 		if !a.renewsPromises {
 			o.collect()
 		}
-		o.note("%s", a.name)
+		o.record("%s", a.name)
 		o.counts["actions"]++
 		a.do(o)
 		if a.dropsSessions && o.hasNoData {
@@ -224,14 +224,14 @@ func (o *operator) playRound() {
 	o.audit()
 }
 
-func (o *operator) note(format string, args ...any) {
+func (o *operator) record(format string, args ...any) {
 	o.Logf("%s %s", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
 // chooseClients lets each client write, and then makes it busy or idle, or closes its connection.
 func (o *operator) chooseClients() {
 	moods := pick(o.random, [][]string{{"idle"}, {"idle"}, {"absent"}, {"idle", "busy"}, {"idle", "busy", "absent"}})
-	o.note("the clients are %v", moods)
+	o.record("the clients are %v", moods)
 	for _, w := range o.writers {
 		o.Until("a write", func() error { return w.write(0) })
 		mood := pick(o.random, moods)
@@ -281,7 +281,7 @@ func (o *operator) command(format string, args ...any) (output string, ok bool) 
 		o.counts["refusals"]++
 		output = err.Error()
 	}
-	o.note("$ sttcp %s\n%s", line, strings.TrimSpace(output))
+	o.record("$ sttcp %s\n%s", line, strings.TrimSpace(output))
 	return output, err == nil
 }
 
@@ -306,9 +306,9 @@ func (o *operator) collect() {
 		return
 	}
 	o.writeAll()
-	o.ledger.with(func() {
+	o.clientResults.with(func() {
 		for _, client := range o.promised {
-			if err := o.ledger.ended[client]; err != nil {
+			if err := o.clientResults.ended[client]; err != nil {
 				o.Errorf("broken promise: the connection of %s has ended: %v", client, err)
 			}
 		}
@@ -349,11 +349,11 @@ func (o *operator) checkHasWrites(h *lab.Host) error {
 		return err
 	}
 	defer db.Close()
-	return o.ledger.checkHas(db)
+	return o.clientResults.checkHas(db)
 }
 
 func (o *operator) logCounts() {
-	o.ledger.with(func() { o.counts["confirmed writes"] = o.ledger.writes })
+	o.clientResults.with(func() { o.counts["confirmed writes"] = o.clientResults.writes })
 	if o.newCopier != nil {
 		o.counts["resyncs"] = o.countResyncs("server is back")
 		o.counts["resyncs given up"] = o.countResyncs("giving up")

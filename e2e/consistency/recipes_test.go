@@ -63,7 +63,7 @@ func (o *operator) promote() {
 
 // bringBack gives a stale or diverged server a copy of the other one's data. A client may begin a slow write just before.
 func (o *operator) bringBack(h *lab.Host) {
-	o.note("bringing back %s: %s", h.Name, o.server(h).Reason)
+	o.record("bringing back %s: %s", h.Name, o.server(h).Reason)
 	if !o.isStateful { // a session that the server cannot join would make it stale again
 		o.killUnjoinable()
 	}

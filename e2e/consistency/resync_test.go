@@ -66,8 +66,8 @@ func (o *operator) restartResync(signal unix.Signal, gateways ...*rig.Gateway) {
 		return
 	}
 	for _, g := range gateways {
-		if former := o.resyncs[g]; former != nil && former.Running() {
-			o.Must(former.Signal(signal))
+		if prev := o.resyncs[g]; prev != nil && prev.Running() {
+			o.Must(prev.Signal(signal))
 		}
 		var err error
 		o.resyncs[g], err = g.StartResync(o.service, o.copier.command)

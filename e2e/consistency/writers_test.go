@@ -24,8 +24,8 @@ const (
 	keysOfWriter  = 8
 )
 
-// ledger contains what the clients of the promise test have experienced. Its methods may run concurrently.
-type ledger struct {
+// clientResults contains what the clients of the promise test have experienced. Its methods may run concurrently.
+type clientResults struct {
 	mu        sync.Mutex
 	confirmed map[string]string // the last value of each key, unless a write of it is under way or has failed
 	writes    int
@@ -33,28 +33,28 @@ type ledger struct {
 	ended     map[string]error // by the client's address: the connections that have failed
 }
 
-func newLedger() *ledger {
-	return &ledger{confirmed: map[string]string{}, sums: map[string]bool{}, ended: map[string]error{}}
+func newClientResults() *clientResults {
+	return &clientResults{confirmed: map[string]string{}, sums: map[string]bool{}, ended: map[string]error{}}
 }
 
-func (l *ledger) with(do func()) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (r *clientResults) with(do func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	do()
 }
 
 // checkHas returns an error if a server lacks a write that was confirmed before its dump, and has not been replaced since.
-func (l *ledger) checkHas(db database) error {
+func (r *clientResults) checkHas(db database) error {
 	var before map[string]string
-	l.with(func() { before = maps.Clone(l.confirmed) })
+	r.with(func() { before = maps.Clone(r.confirmed) })
 	dump, err := db.dump()
 	if err != nil {
 		return err
 	}
 	stored := valuesOf(dump)
-	l.with(func() {
+	r.with(func() {
 		for key, value := range before {
-			if stored[key] != value && l.confirmed[key] == value {
+			if stored[key] != value && r.confirmed[key] == value {
 				err = fmt.Errorf("%s is %q, but %q was confirmed", key, stored[key], value)
 			}
 		}
@@ -74,12 +74,12 @@ func valuesOf(dump string) map[string]string {
 // writer is a client with one connection and some keys of its own.
 type writer struct {
 	labtest.T
-	store  store
-	from   *lab.Host
-	to     netip.Addr
-	ledger *ledger
-	name   string
-	isBusy atomic.Bool // it writes without being asked
+	store         store
+	from          *lab.Host
+	to            netip.Addr
+	clientResults *clientResults
+	name          string
+	isBusy        atomic.Bool // it writes without being asked
 
 	sharesCounter bool // see subject
 
@@ -109,7 +109,7 @@ func (w *writer) write(takes time.Duration) (err error) {
 		if w.db, err = w.store.connect(w.from, w.to, patientTimeout); err != nil {
 			return err
 		}
-		w.ledger.with(func() { delete(w.ledger.ended, w.db.LocalAddr().String()) }) // the port may have been used before
+		w.clientResults.with(func() { delete(w.clientResults.ended, w.db.LocalAddr().String()) }) // the port may have been used before
 	}
 	err = w.db.SetDeadline(time.Now().Add(clientTimeout))
 	if err == nil {
@@ -122,7 +122,7 @@ func (w *writer) write(takes time.Duration) (err error) {
 		err = w.writeNext(takes)
 	}
 	if err != nil && !errors.Is(err, errRefused) {
-		w.ledger.with(func() { w.ledger.ended[w.db.LocalAddr().String()] = err })
+		w.clientResults.with(func() { w.clientResults.ended[w.db.LocalAddr().String()] = err })
 	}
 	if err != nil {
 		w.close()
@@ -133,7 +133,7 @@ func (w *writer) write(takes time.Duration) (err error) {
 func (w *writer) readLast() error {
 	key := w.keys[w.n%keysOfWriter]
 	var want string
-	w.ledger.with(func() { want = w.ledger.confirmed[key] })
+	w.clientResults.with(func() { want = w.clientResults.confirmed[key] })
 	if want == "" {
 		return nil
 	}
@@ -149,11 +149,11 @@ func (w *writer) increment() error {
 	if err != nil {
 		return err
 	}
-	w.ledger.with(func() {
-		if w.ledger.sums[sum] {
+	w.clientResults.with(func() {
+		if w.clientResults.sums[sum] {
 			w.Errorf("lost write: the shared counter has reached %s twice", sum)
 		}
-		w.ledger.sums[sum] = true
+		w.clientResults.sums[sum] = true
 	})
 	return nil
 }
@@ -165,14 +165,14 @@ func (w *writer) writeNext(takes time.Duration) error {
 		*key = fmt.Sprintf("%s-%d", w.name, w.n)
 	}
 	value := fmt.Sprintf("value%d", w.n)
-	w.ledger.with(func() { delete(w.ledger.confirmed, *key) })
+	w.clientResults.with(func() { delete(w.clientResults.confirmed, *key) })
 	if _, err := w.db.execute(request{verb: write, key: *key, value: value, takes: takes}); err != nil {
 		*key = "" // a server may execute the write at any later time
 		return err
 	}
-	w.ledger.with(func() {
-		w.ledger.confirmed[*key] = value
-		w.ledger.writes++
+	w.clientResults.with(func() {
+		w.clientResults.confirmed[*key] = value
+		w.clientResults.writes++
 	})
 	return nil
 }

@@ -68,13 +68,13 @@ func outcomeOf(err error) outcome {
 	return wrongBytes
 }
 
-// crowd is the clients of a service on a side. A client survives each error but wrong bytes, which fail the test.
-type crowd struct {
+// clientGroup is the clients of a service on a side. A client survives each error but wrong bytes, which fail the test.
+type clientGroup struct {
 	side     *side
 	service  service
 	regulars []*rig.Client
-	browsers []*browser   // of the regular clients that keep their connections
-	lastID   atomic.Int64 // each request has a number of its own
+	browsers []*keepAliveClient // of the regular clients that keep their connections
+	lastID   atomic.Int64       // each request has a number of its own
 
 	mu       sync.Mutex
 	outcomes map[outcome]int
@@ -86,12 +86,12 @@ var keptMethods = []string{"GET", "GET", "GET", "GET", "POST", "POST"}
 
 // connectClients opens the connections that the regular clients keep.
 func (s *side) connectClients() error {
-	s.crowds = map[service]*crowd{}
+	s.crowds = map[service]*clientGroup{}
 	for _, svc := range services {
-		c := &crowd{side: s, service: svc, outcomes: map[outcome]int{}}
+		c := &clientGroup{side: s, service: svc, outcomes: map[outcome]int{}}
 		s.crowds[svc] = c
 		for _, method := range keptMethods {
-			b := &browser{crowd: c, patience: patience}
+			b := &keepAliveClient{clientGroup: c, patience: patience}
 			if err := b.request(method, ""); err != nil {
 				return fmt.Errorf("first request to %s at %v: %w", svc.name, s.address, err)
 			}
@@ -103,8 +103,8 @@ func (s *side) connectClients() error {
 
 // startClients starts the clients that keep their connections, and a client that connects for each request. It returns when
 // all have got responses.
-func (s *side) startClients(times *timetable) error {
-	return s.eachCrowd(func(c *crowd) error {
+func (s *side) startClients(times *sendSchedule) error {
+	return s.eachCrowd(func(c *clientGroup) error {
 		c.regulars = []*rig.Client{times.follow(s.ctx, func() error { return c.visit("GET", "", patience) })}
 		for i, b := range c.browsers {
 			c.regulars = append(c.regulars, times.follow(s.ctx, func() error { return c.count(b.request(keptMethods[i], "")) }))
@@ -115,7 +115,7 @@ func (s *side) startClients(times *timetable) error {
 
 // waitForClients waits until the regular clients have reached the end of their timetable.
 func (s *side) waitForClients() error {
-	return s.eachCrowd(func(c *crowd) error {
+	return s.eachCrowd(func(c *clientGroup) error {
 		if err := concurrently(c.regulars, func(client *rig.Client) error { return client.End(s.ctx) }); err != nil {
 			return err
 		}
@@ -126,31 +126,31 @@ func (s *side) waitForClients() error {
 	})
 }
 
-func (s *side) eachCrowd(f func(*crowd) error) error {
+func (s *side) eachCrowd(f func(*clientGroup) error) error {
 	return concurrently(services, func(svc service) error { return f(s.crowds[svc]) })
 }
 
-// timetable says when the regular clients of both sides send. A client catches up after a short pause. So both sides get
+// sendSchedule says when the regular clients of both sides send. A client catches up after a short pause. So both sides get
 // exactly as many responses, also on a busy machine, unless requests fail or a pause is longer than maxDelay.
-type timetable struct {
+type sendSchedule struct {
 	begin time.Time
 	end   atomic.Pointer[time.Time] // nil while the disturbance lasts
 }
 
-func (t *timetable) endAfter(d time.Duration) {
+func (s *sendSchedule) endAfter(d time.Duration) {
 	end := time.Now().Add(d)
-	t.end.Store(&end)
+	s.end.Store(&end)
 }
 
-func (t *timetable) includes(due time.Time) bool {
-	end := t.end.Load()
+func (s *sendSchedule) includes(due time.Time) bool {
+	end := s.end.Load()
 	return end == nil || due.Before(*end)
 }
 
 // follow starts a client that follows the timetable.
-func (t *timetable) follow(ctx context.Context, request func() error) *rig.Client {
+func (s *sendSchedule) follow(ctx context.Context, request func() error) *rig.Client {
 	return rig.StartClient(func(p *rig.Progress) error {
-		for due := t.begin; t.includes(due); due = due.Add(pace) {
+		for due := s.begin; s.includes(due); due = due.Add(pace) {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
@@ -168,14 +168,14 @@ func (t *timetable) follow(ctx context.Context, request func() error) *rig.Clien
 }
 
 // visit sends a request on a connection of its own, and counts the outcome.
-func (c *crowd) visit(method, query string, patience time.Duration) error {
-	b := &browser{crowd: c, patience: patience}
+func (c *clientGroup) visit(method, query string, patience time.Duration) error {
+	b := &keepAliveClient{clientGroup: c, patience: patience}
 	defer b.close()
 	return c.count(b.request(method, query))
 }
 
 // arrive lets visitors arrive at an interval, without regard to the responses. It returns when the last visitor has left.
-func (c *crowd) arrive(visitors int, interval time.Duration, method, query string) error {
+func (c *clientGroup) arrive(visitors int, interval time.Duration, method, query string) error {
 	var delays []time.Duration
 	for i := range visitors {
 		delays = append(delays, time.Duration(i)*interval)
@@ -187,7 +187,7 @@ func (c *crowd) arrive(visitors int, interval time.Duration, method, query strin
 }
 
 // count counts the result of a request. It returns an error only for wrong bytes.
-func (c *crowd) count(result error) error {
+func (c *clientGroup) count(result error) error {
 	kind := outcomeOf(result)
 	if kind == wrongBytes {
 		return fmt.Errorf("%s at %v: %w", c.service.name, c.side.address, result)
@@ -198,31 +198,31 @@ func (c *crowd) count(result error) error {
 	return nil
 }
 
-// browser keeps a connection until a request fails, and then connects again. It never retries a request.
-type browser struct {
-	*crowd
+// keepAliveClient keeps a connection until a request fails, and then connects again. It never retries a request.
+type keepAliveClient struct {
+	*clientGroup
 	patience time.Duration
 	conn     *rig.Conn // nil without a connection
 }
 
 // request sends a request to a webapp.Pool, and checks the response.
-func (b *browser) request(method, query string) (err error) {
+func (c *keepAliveClient) request(method, query string) (err error) {
 	defer func() {
 		if err != nil {
-			b.close()
+			c.close()
 		}
 	}()
-	if err := b.connect(time.Now().Add(b.patience)); err != nil {
+	if err := c.connect(time.Now().Add(c.patience)); err != nil {
 		return err
 	}
-	if b.side.hasMask && b.service.legs == 2 {
+	if c.side.hasMask && c.service.legs == 2 {
 		query += "&tag=random"
 	}
-	id := b.lastID.Add(1)
-	if err := b.conn.Send("%s /?id=%d&%s HTTP/1.1\r\nHost: web\r\n\r", method, id, query); err != nil {
+	id := c.lastID.Add(1)
+	if err := c.conn.Send("%s /?id=%d&%s HTTP/1.1\r\nHost: web\r\n\r", method, id, query); err != nil {
 		return err
 	}
-	response, err := http.ReadResponse(b.conn.Reader, nil)
+	response, err := http.ReadResponse(c.conn.Reader, nil)
 	if err != nil {
 		return err
 	}
@@ -250,28 +250,28 @@ func check(response *http.Response, want content.Content) error {
 }
 
 // connect makes sure that the browser has a connection, and sets the connection's deadline.
-func (b *browser) connect(deadline time.Time) (err error) {
-	if b.conn != nil {
-		return b.conn.SetDeadline(deadline)
+func (c *keepAliveClient) connect(deadline time.Time) (err error) {
+	if c.conn != nil {
+		return c.conn.SetDeadline(deadline)
 	}
-	ctx, cancel := context.WithDeadline(b.side.ctx, deadline)
+	ctx, cancel := context.WithDeadline(c.side.ctx, deadline)
 	defer cancel()
-	b.conn, err = rig.Dial(ctx, b.side.scene.Lab.Host("client"), netip.AddrPortFrom(b.side.address, uint16(b.service.port)))
+	c.conn, err = rig.Dial(ctx, c.side.scene.Lab.Host("client"), netip.AddrPortFrom(c.side.address, uint16(c.service.port)))
 	if err != nil {
 		return err
 	}
-	if err := b.conn.SetDeadline(deadline); err != nil {
+	if err := c.conn.SetDeadline(deadline); err != nil {
 		return err
 	}
-	if b.service == withTLS {
-		return b.conn.Encrypt(b.side.site)
+	if c.service == withTLS {
+		return c.conn.Encrypt(c.side.site)
 	}
 	return nil
 }
 
-func (b *browser) close() {
-	if b.conn != nil {
-		_ = b.conn.Close() // the outcome is known already
-		b.conn = nil
+func (c *keepAliveClient) close() {
+	if c.conn != nil {
+		_ = c.conn.Close() // the outcome is known already
+		c.conn = nil
 	}
 }

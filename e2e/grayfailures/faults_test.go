@@ -100,7 +100,7 @@ func kill(lasts time.Duration, which ...service) disturbance {
 func stopGracefully(who victims) disturbance {
 	return func(s *side) error {
 		posts := rig.StartClient(func(*rig.Progress) error {
-			return s.eachCrowd(func(c *crowd) error { return c.arrive(3, 0, "POST", "work=1500ms&framing=close") })
+			return s.eachCrowd(func(c *clientGroup) error { return c.arrive(3, 0, "POST", "work=1500ms&framing=close") })
 		})
 		for _, p := range s.programs[s.servers[0]] {
 			if err := waitLogged(s.ctx, p.Process, "framing=close"); err != nil {
@@ -131,7 +131,7 @@ func waitLogged(ctx context.Context, p *lab.Process, text string) error {
 // overload sends twice the requests that the servers can execute, for five seconds.
 func overload(s *side) error {
 	const lasts, work = 5 * time.Second, 400 * time.Millisecond
-	return s.eachCrowd(func(c *crowd) error {
+	return s.eachCrowd(func(c *clientGroup) error {
 		interval := work / time.Duration(2*s.workers(c.service))
 		return c.arrive(int(lasts/interval), interval, "GET", "work="+work.String())
 	})
@@ -140,7 +140,7 @@ func overload(s *side) error {
 // outnumberWorkers keeps two requests in flight for each worker, for five seconds. Unlike in overload, the queue stays short.
 func outnumberWorkers(s *side) error {
 	const rounds = 5 // each takes twice the time of a request
-	return s.eachCrowd(func(c *crowd) error {
+	return s.eachCrowd(func(c *clientGroup) error {
 		for range rounds {
 			if err := c.arrive(2*s.workers(c.service), 0, "GET", "work=500ms"); err != nil {
 				return err
@@ -220,11 +220,11 @@ var reloaded = rig.Fault{Name: "reloaded", Begin: func(ctx context.Context, s *r
 	if s.Node(victim.Name) != nil {
 		return rig.Reloaded.Begin(ctx, s, victim)
 	}
-	former, err := onlyProcess(victim)
+	prev, err := onlyProcess(victim)
 	if err != nil {
 		return nil, err
 	}
-	_, err = victim.Start("haproxy", exec.Command("haproxy", "-db", "-f", victim.File("haproxy.cfg"), "-sf", fmt.Sprint(former)))
+	_, err = victim.Start("haproxy", exec.Command("haproxy", "-db", "-f", victim.File("haproxy.cfg"), "-sf", fmt.Sprint(prev)))
 	return rig.NoRepair, err
 }}
 

@@ -72,7 +72,7 @@ func (r row) run(test *testing.T) {
 	both := []*side{gateway, control}
 	t.Must(concurrently(both, (*side).connectClients))
 	holders := gateway.holders(t)
-	times := &timetable{begin: time.Now()}
+	times := &sendSchedule{begin: time.Now()}
 	t.Must(concurrently(both, func(s *side) error { return s.startClients(times) }))
 	t.Must(concurrently(both, r.disturb))
 	times.endAfter(max(aftermath, minRun-time.Since(times.begin)))

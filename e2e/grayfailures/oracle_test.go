@@ -37,7 +37,7 @@ func applyRules(r row, svc service, gateway, control *side) verdict {
 }
 
 // checkErrors is rule 1: the gateway's clients have no kind of error that HAProxy's lack.
-func checkErrors(ours, theirs *crowd) (err error) {
+func checkErrors(ours, theirs *clientGroup) (err error) {
 	for kind, count := range ours.outcomes {
 		if kind != success && theirs.outcomes[kind] == 0 {
 			err = errors.Join(err, fmt.Errorf("%d times %q", count, kind))
@@ -75,7 +75,7 @@ func checkRepeats(s *side, svc service) error {
 
 // checkSuccesses is rule 3: the clients get at least 0.9 of HAProxy's successful responses. A stateful service may pause
 // instead, but rule 1 limits the pause to the clients' patience.
-func checkSuccesses(ours, theirs *crowd) error {
+func checkSuccesses(ours, theirs *clientGroup) error {
 	if ours.service == stateful {
 		return nil
 	}
@@ -89,7 +89,7 @@ func checkSuccesses(ours, theirs *crowd) error {
 const recoveryTime = 15 * time.Second
 
 // checkRestored is rule 4: without an operator, each server is up again, and a new connection is protected.
-func checkRestored(r row, c *crowd) error {
+func checkRestored(r row, c *clientGroup) error {
 	ctx, giveUp := context.WithTimeout(c.side.ctx, recoveryTime)
 	defer giveUp()
 	scene := c.side.scene
@@ -98,7 +98,7 @@ func checkRestored(r row, c *crowd) error {
 			return err
 		}
 	}
-	b := &browser{crowd: c, patience: patience}
+	b := &keepAliveClient{clientGroup: c, patience: patience}
 	defer b.close()
 	if c.service == stateful && r.losesWrites {
 		return b.request("GET", "") // a server must stay out until its data are restored, but the service goes on

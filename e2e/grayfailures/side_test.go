@@ -40,7 +40,7 @@ type side struct {
 	servers []*lab.Host // the first server is the primary of the services with two legs
 	hasMask bool        // see row
 	disk    disk
-	crowds  map[service]*crowd
+	crowds  map[service]*clientGroup
 
 	programs map[*lab.Host]map[service]*program
 }

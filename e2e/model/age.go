@@ -124,7 +124,7 @@ func (s *schedule) planGigabytes(r *rand.Rand) {
 		s.aging.responses = length(next.response)
 	}
 	s.capacity, s.shift = [3]int{maxFlight, maxFlight, maxFlight}, [3]uint8{7, 7, 7} // so that few segments carry the gigabytes
-	s.attacks, s.firewalled, s.pressure = 0, 0, pressure{}
+	s.attacks, s.firewalled, s.pressure = 0, 0, storePressure{}
 }
 
 // growOlder takes the next step of the aging when the connection rests.
@@ -262,9 +262,9 @@ func (p *plane) receiveWithoutPayload(t *tcp, length uint32) {
 		w.violated("gigabytes: the data plane refuses a segment of end %d, or drops a leg %v", t.node, s.effects.lost)
 	}
 	s.effects.copy, p.store.context = seqRange{}, nil
-	p.daemon.noteEffects(&in)
+	p.daemon.recordEffects(&in)
 	if p == w.plane {
-		w.replication.noteStep()
+		w.replication.recordStep()
 		w.replication.flush()
 	}
 }
@@ -297,9 +297,9 @@ func (p *plane) checkAge() {
 	if e.IsHalfOpen() {
 		w.violated("gigabytes: the connection counts as half-open")
 	}
-	progress := e.Progress()
-	forgetsLeg := progress.IsLegUnused && p.holds(uint8(p.conn.primary)) // see assume_nothing_received()
-	if !progress.IsUnsure && (!progress.HasAsked || forgetsLeg) {
+	streamState := e.Progress()
+	forgetsLeg := streamState.IsLegUnused && p.holds(uint8(p.conn.primary)) // see assume_nothing_received()
+	if !streamState.IsUnsure && (!streamState.HasAsked || forgetsLeg) {
 		w.violated("gigabytes: the client seems to have sent nothing")
 	}
 }

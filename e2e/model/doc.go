@@ -12,7 +12,7 @@
 // (resume.go) and H1 to H5 (http.go).
 //
 // Each run may make only the transitions of phase.h, and reach only the phases of its mode (phase.go). Phase schedules let each
-// kind of fault strike in each phase of each mode (strike.go).
+// kind of fault strike in each phase of each mode (steered.go).
 //
 // The package needs cgo: CGO_ENABLED=1 go test ./e2e/model. Without cgo it is empty.
 package model

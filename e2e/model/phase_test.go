@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// TestPhases is TestPlane for phase schedules. Together with a few drills, they must reach each cell, each transition, each flag and
+// TestPhases is TestPlane for phase schedules. Together with a few packet tests, they must reach each cell, each transition, each flag and
 // enum value of struct conn, and each flag of struct policy.
 func TestPhases(t *testing.T) {
 	seen := newCoverage()
@@ -19,7 +19,7 @@ func TestPhases(t *testing.T) {
 	if !judgesSample() || os.Getenv("STTCP_TRACE") == "1" {
 		return
 	}
-	for name, run := range rareDrills {
+	for name, run := range rarePacketTests {
 		t.Run(name, func(t *testing.T) { run(t, seen) })
 	}
 	for _, c := range cells {
@@ -50,7 +50,7 @@ func TestPhases(t *testing.T) {
 var unreachable = map[string]string{
 	"sent.had_overlap":                       "the daemon sets it when two gateways were active at once",
 	"gate.is_open_elsewhere":                 "the daemon sets it at a handover",
-	"policy.unheard":                         "tc derives it from the daemon's suspicion that a server has restarted",
+	"policy.suspect":                         "tc derives it from the daemon's suspicion that a server has restarted",
 	"policy.awaits_promotion":                "the daemon sets it while a replica is promoted, and the model has no replicas",
 	"conn.phase = PHASE_NEW":                 "a connection's first step leaves this phase",
 	"conn.recorded_phase = PHASE_OPENING":    "an opening connection has no record",
@@ -60,7 +60,7 @@ var unreachable = map[string]string{
 	"conn.recorded_phase = PHASE_RECOVERING": "a recovering connection passes its own record on",
 }
 
-// coverage records what schedules and drills have reached.
+// coverage records what schedules and packet tests have reached.
 type coverage struct {
 	struck       map[cell]bool
 	made         transitionSet
@@ -108,16 +108,16 @@ func (seen *coverage) play(s schedule) result {
 		return play(s, nil)
 	}
 	w := newWorld(s, viaPlane)
-	w.watch = func(p *plane) { seen.noteStep(&p.conn, &p.step) }
+	w.watch = func(p *plane) { seen.recordStep(&p.conn, &p.step) }
 	r := w.play()
 	seen.made.add(w.made)
 	if w.facts.hasStruck {
-		seen.struck[s.strike.cell] = true
+		seen.struck[s.steeredFault.cell] = true
 	}
 	return r
 }
 
-func (seen *coverage) noteStep(c *coreConn, s *step) {
+func (seen *coverage) recordStep(c *coreConn, s *step) {
 	for _, f := range seen.conn {
 		f.hasHad[bytesOf(c)[f.offset]] = true
 	}

@@ -23,7 +23,7 @@ func replayTrace(saved *trace.Reader, logf func(string, ...any)) (steps int, err
 			return nil
 		}
 		steps++
-		client, _ := r.Caller.AddrPorts()
+		client, _ := r.RealClient.AddrPorts()
 		logf("step %d, %s, client %v\n%s", steps, r.At.Format("15:04:05.000"), client, describe(r))
 		if isReproducible(r) {
 			return nil

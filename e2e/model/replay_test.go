@@ -41,7 +41,7 @@ func TestReplay(t *testing.T) {
 	labtest.Must(t, err)
 	t.Logf("%d steps are the same", steps)
 
-	chosen := slices.DeleteFunc(slices.Clone(mistakes), func(m mistake) bool {
+	chosen := slices.DeleteFunc(slices.Clone(mistakes), func(m mutation) bool {
 		return m.name != "FIN of one server" && m.name != "all bytes are equal"
 	})
 	if len(chosen) != 2 {

@@ -7,8 +7,8 @@ import "sttcp/proxy/types/conn"
 // Times of the link between the gateways, in milliseconds, as in package cluster with `timing: lan`.
 const (
 	replicationTakes = 2
-	pledgeEvery      = 50  // how often the standby asks for a pledge
-	pledgeLasts      = 400 // how long no gate opens without a confirmation
+	syncPromiseEvery = 50  // how often the standby asks for a sync promise
+	syncPromiseLasts = 400 // how long no gate opens without a confirmation
 	evidenceTakes    = 150 // from the active gateway's death to the standby's check of the virtual IP
 )
 
@@ -18,7 +18,7 @@ type standby struct {
 	absent span  // it hangs, or has not started yet, and misses all updates
 }
 
-// replication simulates the ordered stream from the first gateway to the second one, with the confirmations and pledges of
+// replication simulates the ordered stream from the first gateway to the second one, with the confirmations and sync promises of
 // docs/design/cluster.md. An update that is on its way is lost if the first gateway dies.
 type replication struct {
 	world *world
@@ -30,11 +30,11 @@ type replication struct {
 	recordAt  int64    // when it applies the last record
 	hasMissed bool     // the standby has missed an update, so it needs a snapshot
 
-	asking       timer // the standby's next request for a pledge
+	asking       timer // the standby's next request for a sync promise
 	pledgedUntil int64 // until then the first gateway waits for confirmations
 	trustsUntil  int64 // until then the standby relies on its record
 	isDistrusted bool  // the standby has taken over after that time
-	mayLackMask  bool  // and the first gateway's daemon may have outlived the pledge
+	mayLackMask  bool  // and the first gateway's daemon may have outlived the sync promise
 
 	requested *conn.Command // the confirmation that the gate waits for
 
@@ -44,9 +44,9 @@ type replication struct {
 
 func (r *replication) start(w *world) {
 	r.world = w
-	r.sending.run, r.asking.run = r.sendRecord, r.askForPledge
+	r.sending.run, r.asking.run = r.sendRecord, r.askForSyncPromise
 	if w.standby.absent.from > 0 || w.standby.absent.to == 0 { // the cluster has been running
-		r.pledgedUntil, r.trustsUntil = pledgeLasts, pledgeLasts-pledgeEvery-w.standby.delay
+		r.pledgedUntil, r.trustsUntil = syncPromiseLasts, syncPromiseLasts-syncPromiseEvery-w.standby.delay
 	}
 	w.set(&r.asking, 1)
 	w.after(w.takeover.at-w.now, r.takeOver)
@@ -75,15 +75,15 @@ func (r *replication) send(apply func()) {
 	})
 }
 
-// noteStep schedules a record if the first gateway's last step has changed the replicated state.
-func (r *replication) noteStep() {
+// recordStep schedules a record if the first gateway's last step has changed the replicated state.
+func (r *replication) recordStep() {
 	if r.world == nil || phaseOf(&r.world.plane.conn) == conn.PhaseOpening {
 		return
 	}
 	was := r.record
 	r.world.checkTransitions(copyReplicated(&r.record, &r.world.plane.conn))
 	// Like hash_replicated(), ignore the numbers that move with each packet.
-	was.proof.same, was.sent.ack = r.record.proof.same, r.record.sent.ack
+	was.proof.equal_to, was.sent.ack = r.record.proof.equal_to, r.record.sent.ack
 	for l := range uint8(2) {
 		if freeProgress(&was, l) == freeProgress(&r.record, l) {
 			was.leg[l].acked = r.record.leg[l].acked
@@ -127,18 +127,18 @@ func (r *replication) sendRecord() {
 	r.recordAt = r.appliedAt
 }
 
-// askForPledge is the standby's request, and the first gateway's answer after its changes.
-func (r *replication) askForPledge() {
+// askForSyncPromise is the standby's request, and the first gateway's answer after its changes.
+func (r *replication) askForSyncPromise() {
 	w, askedAt := r.world, r.world.now
 	if r.isReplaced() {
 		return
 	}
-	w.set(&r.asking, pledgeEvery+w.standby.delay)
+	w.set(&r.asking, syncPromiseEvery+w.standby.delay)
 	if w.standby.absent.has(w.now) || w.isDaemonAway() {
 		return
 	}
-	r.pledgedUntil = w.now + pledgeLasts
-	r.afterChanges(func() { r.trustsUntil = askedAt + pledgeLasts })
+	r.pledgedUntil = w.now + syncPromiseLasts
+	r.afterChanges(func() { r.trustsUntil = askedAt + syncPromiseLasts })
 }
 
 // afterChanges calls then when the standby has applied all changes so far, unless it misses one of them.
@@ -154,7 +154,7 @@ func (r *replication) afterChanges(then func()) {
 	})
 }
 
-// confirm sends the first gateway's data plane a command when the standby has the record, or its pledge has expired.
+// confirm sends the first gateway's data plane a command when the standby has the record, or its sync promise has expired.
 func (r *replication) confirm(command conn.Command) {
 	w := r.world
 	if r.isReplaced() || r.requested != nil && *r.requested == command {
@@ -197,11 +197,11 @@ func (r *replication) keepHeld() {
 		return
 	}
 	for l := range uint8(2) {
-		from, to := uint32(c.sent.end), uint32(c.proof.stream[l].cursor)
+		from, to := uint32(c.sent.end), uint32(c.proof.stream[l].contiguous_end)
 		if !conn.Before(from, to) {
 			continue
 		}
-		if data := first.Stored(&conn.View{Epoch: uint8(c.proof.epoch)}, int(l), from, to); data != nil {
+		if data := first.Stored(&conn.CompareEvent{Epoch: uint8(c.proof.epoch)}, int(l), from, to); data != nil {
 			header := segment{seq: from - uint32(c.leg[l].from_server.after), length: to - from, flags: flagACK}
 			r.held = append(r.held, packet{segment: header, data: data, from: l})
 		}
@@ -232,7 +232,7 @@ func (r *replication) applyDistrust() {
 	e.Distrust(r.mayLackMask)
 	var record coreConn
 	copy(bytesOf(&record), bytesOf(&e.Conn))
-	r.world.checkTransitions(copyReplicated(c, &record)) // like begin_tenure in replicate.h
+	r.world.checkTransitions(copyReplicated(c, &record)) // like begin_takeover_epoch in replicate.h
 }
 
 // isApplied reports whether the last record has had the time to reach the standby.

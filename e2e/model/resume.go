@@ -14,8 +14,8 @@ import (
 // Resume schedules test HTTP connections whose requests are retried on another server. They check the rules R1 to R5 of
 // docs/design/resume.md. The simulated operator checks R6, by its deadline for a drain.
 
-// poison is a request that crashes every server that executes it.
-type poison struct {
+// crashingRequest is a request that crashes every server that executes it.
+type crashingRequest struct {
 	index   int   // of the request
 	sends   int   // bytes of the response before the exit
 	restart int64 // time until the program runs again, in ms
@@ -104,7 +104,7 @@ func (s *schedule) planRequests(r *rand.Rand) {
 // planPoison replaces the outages by a request that ends each server's program.
 func (s *schedule) planPoison(r *rand.Rand) {
 	p := s.plan
-	p.poison = &poison{index: r.IntN(len(s.exchanges)), sends: oneOf(r, 0, 10), restart: oneOf[int64](r, 1, 100, 1000)}
+	p.crashingRequest = &crashingRequest{index: r.IntN(len(s.exchanges)), sends: oneOf(r, 0, 10), restart: oneOf[int64](r, 1, 100, 1000)}
 	p.outages = nil
 	s.daemonAway, s.takeover = span{}, takeover{}
 }
@@ -152,21 +152,21 @@ func (s *handler) execute(index int) (hasExited bool) {
 		w.facts.executions = map[int]int{}
 	}
 	w.facts.executions[index]++
-	count, poison := w.facts.executions[index], w.plan.poison
+	count, crashingRequest := w.facts.executions[index], w.plan.crashingRequest
 	if count > 1 && w.exchanges[index].verb == writes && w.plan.hasOneLeg {
 		w.violated("R2: request %d is a write, and s%d executes it once more", index, v.node)
 	}
-	if poison == nil || poison.index != index {
+	if crashingRequest == nil || crashingRequest.index != index {
 		return false
 	}
 	delivered := dataDelivered(&w.serving().conn)
 	w.facts.poisonedAt = append(w.facts.poisonedAt, delivered)
-	mayHaveLostBytes := poison.sends > 0 && w.facts.lostPacket // which the second server has then given the client
-	if count > 2 && int(delivered-w.facts.poisonedAt[count-3]) <= poison.sends && !mayHaveLostBytes {
+	mayHaveLostBytes := crashingRequest.sends > 0 && w.facts.lostPacket // which the second server has then given the client
+	if count > 2 && int(delivered-w.facts.poisonedAt[count-3]) <= crashingRequest.sends && !mayHaveLostBytes {
 		w.violated("R4: request %d ends a third program, although the client gets nothing new", index)
 	}
-	s.tcp.write(s.script.messages[v.node][index+1][:poison.sends])
-	v.fault = fault{dies, w.now, poison.restart}
+	s.tcp.write(s.script.messages[v.node][index+1][:crashingRequest.sends])
+	v.fault = fault{dies, w.now, crashingRequest.restart}
 	w.faults[v.node] = v.fault
 	v.fail()
 	return true
@@ -179,7 +179,7 @@ func (p *plane) checkRepeated(got *packet) {
 	}
 	if bytes.Contains(got.data, []byte("GET /")) {
 		p.checkRepeatIsNeeded()
-		p.world.noteRepeated()
+		p.world.recordRepeated()
 	}
 	if bytes.Contains(got.data, []byte("POST /")) {
 		p.world.violated("R1: the joining s%d gets a write", p.conn.join.leg)
@@ -188,10 +188,10 @@ func (p *plane) checkRepeated(got *packet) {
 
 // checkProven checks R3 when a new server replaces the only server: the new server's response must match all bytes that the
 // client may have received.
-func (p *plane) checkProven(former, successor *server) {
+func (p *plane) checkProven(prev, successor *server) {
 	w, c := p.world, &p.conn
 	if c.join.first_response != c.sent.end {
-		w.violated("R3: s%d replaces s%d, and %d bytes are not proven", successor.node, former.node, c.sent.end-c.join.first_response)
+		w.violated("R3: s%d replaces s%d, and %d bytes are not proven", successor.node, prev.node, c.sent.end-c.join.first_response)
 	}
 	got := w.client.in.inOrder()
 	begun := got[bytes.LastIndexByte(got, terminator)+1:]
@@ -200,7 +200,7 @@ func (p *plane) checkProven(former, successor *server) {
 	}
 	continued := w.script(1).messages[successor.node][w.client.message]
 	if !bytes.HasPrefix(masks[0].ReplaceAll(continued, nil), masks[0].ReplaceAll(trimOpenMask(begun), nil)) {
-		w.violated("R3: s%d replaces s%d within message %d, which it sends differently", successor.node, former.node, w.client.message)
+		w.violated("R3: s%d replaces s%d within message %d, which it sends differently", successor.node, prev.node, w.client.message)
 	}
 }
 
@@ -253,13 +253,13 @@ func (w *world) hadDifferenceUnderWay() bool {
 // hasFailedTwice reports whether a poisonous request has run, or two servers have failed with the same request without any
 // progress for the client.
 func (w *world) hasFailedTwice() bool {
-	isPoisoned := w.plan.poison != nil && w.facts.executions[w.plan.poison.index] > 0
+	isPoisoned := w.plan.crashingRequest != nil && w.facts.executions[w.plan.crashingRequest.index] > 0
 	return isPoisoned || w.facts.crashed && w.facts.casualties > 1 && w.facts.repeatedAt == dataDelivered(&w.serving().conn)
 }
 
-// noteRepeated records that the requests in flight are retried on a server, and starts to count the servers that fail with
+// recordRepeated records that the requests in flight are retried on a server, and starts to count the servers that fail with
 // them.
-func (w *world) noteRepeated() {
+func (w *world) recordRepeated() {
 	f, end := &w.facts, dataDelivered(&w.serving().conn)
 	if f.repeatedAt != end {
 		f.repeatedAt = end

@@ -69,12 +69,12 @@ func TestDaemonCrashesAtDetach(t *testing.T) {
 // The data plane does not rely on the daemon for J3.
 func TestResumeWaitsForClient(t *testing.T) {
 	for _, clientHasAll := range []bool{false, true} {
-		d := newSoleDrill(t)
+		d := newSolePacketTest(t)
 		d.allowResume()
 		command := d.replay()
-		d.answer(leg0, drillResponse, drillResponse+10, 0)
+		d.answer(leg0, packetTestResponse, packetTestResponse+10, 0)
 		if clientHasAll {
-			d.acknowledge(drillResponse+10, openWindow)
+			d.acknowledge(packetTestResponse+10, openWindow)
 		}
 		command.Ends[1] += 10
 		command.Resumes, command.Replaces = true, true
@@ -88,13 +88,13 @@ func TestResumeWaitsForClient(t *testing.T) {
 // the connection counts as unconfirmed for as long as the client pauses. See must_catch_up().
 func TestResumedBackupGetsRoomForProof(t *testing.T) {
 	const rest = 16
-	d := newSoleDrill(t)
+	d := newSolePacketTest(t)
 	d.allowResume()
 	command := d.replay()
 	command.Resumes = true
 	command.Digest = entryOf(&d.conn).Progress().Digest.Sum
-	d.answer(leg0, drillResponse, drillResponse+rest, 0)
-	d.acknowledge(drillResponse+rest, 0)
+	d.answer(leg0, packetTestResponse, packetTestResponse+rest, 0)
+	d.acknowledge(packetTestResponse+rest, 0)
 	if d.order(command); d.phase() != conn.JoinSwitchedOn {
 		t.Fatalf("the join is in phase %d", d.phase())
 	}
@@ -115,15 +115,15 @@ var daemonMistakes = map[string]mutate.Mutation{
 		File: "../../proxy/streams/join/resume/policy.go", Old: "p.conn.CanJoinNow() && p.conn.HasHeldRequest()", New: "p.conn.CanJoinNow()",
 	},
 	"H3: a failed check counts as a hang": {
-		File: "../../proxy/streams/join/resume/doubt.go", Old: "now.Sub(d.stalledSince) >= lagLimit", New: "true",
+		File: "../../proxy/streams/join/resume/probe.go", Old: "now.Sub(d.stalledSince) >= lagLimit", New: "true",
 	},
 	"R4: casualties do not count": {
-		File: "../../proxy/streams/join/resume/casualties.go", Old: "failures >= maxCasualties", New: "failures < 0",
+		File: "../../proxy/streams/join/resume/failedservers.go", Old: "failures >= maxFailedServers", New: "failures < 0",
 	},
 }
 
-// TestMistakesOfDaemon is TestMistakes for the Go packages. It compiles the model once for each mistake, so without
-// STTCP_FULL=1 it only checks that the mistakes still apply.
+// TestMistakesOfDaemon is TestMistakes for the Go packages. It compiles the model once for each mutation, so without
+// STTCP_FULL=1 it only checks that the mutations still apply.
 func TestMistakesOfDaemon(t *testing.T) {
 	for name, m := range daemonMistakes {
 		t.Run(name, func(t *testing.T) {

@@ -13,18 +13,18 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// pressure describes what other connections and the daemon do to the gateways' stores.
-type pressure struct {
+// storePressure describes what other connections and the daemon do to the gateways' stores.
+type storePressure struct {
 	window  uint32 // policy.gate_window while the store is not crowded; 0: that of the data plane
 	crowded span
 	room    uint32 // policy.store_room while it is crowded
 	lostAt  int64  // time at which the first gateway's store loses the connection's bytes; 0: never
 }
 
-// newPressure draws the pressure of a schedule. The windows are mostly smaller than the data plane's, as are the responses.
-func newPressure(seed uint64) pressure {
+// newStorePressure draws the pressure of a schedule. The windows are mostly smaller than the data plane's, as are the responses.
+func newStorePressure(seed uint64) storePressure {
 	r := rand.New(rand.NewPCG(seed, 3))
-	p := pressure{window: oneOf[uint32](r, 0, 64<<10, 2*headLength)}
+	p := storePressure{window: oneOf[uint32](r, 0, 64<<10, 2*headLength)}
 	if r.IntN(4) == 0 {
 		p.crowded.from = upTo(r, 5000)
 		p.crowded.to = p.crowded.from + upTo(r, 5000)
@@ -37,7 +37,7 @@ func newPressure(seed uint64) pressure {
 }
 
 // share sets the policy, like share_store in proxy/dataplane/bpf/tc/store.h.
-func (p *pressure) share(to *policy, now int64) {
+func (p *storePressure) share(to *policy, now int64) {
 	to.gate_window, to.store_room = u32(cmp.Or(p.window, compare.GateWindow)), maxFlight
 	if p.crowded.has(now) {
 		to.gate_window, to.store_room, to.store_is_crowded = headLength/2, u32(p.room), 1
@@ -77,9 +77,9 @@ func (st *store) read(c *coreConn, l int, r seqRange) []byte {
 	return make([]byte, length)
 }
 
-// examine sets the results of a step's intake, like examine_intake in proxy/dataplane/bpf/tc/digest.h.
+// examine sets the results of a step's rx_plan, like examine_rx_plan in proxy/dataplane/bpf/tc/digest.h.
 func (st *store) examine(c *coreConn, s *step, payload []byte) {
-	in, own := &s.intake, int(s.from)
+	in, own := &s.rx_plan, int(s.from)
 	var sums [2]uint64
 	sums[own] = sumOfPayload(s, payload, &c.proof.stream[own], in.fresh)
 	for l := range sums {
@@ -139,11 +139,11 @@ func (st *store) update(c *coreConn, s *step, payload []byte) {
 func (p *plane) checkRoom(got *packet, was *coreConn) {
 	s, c := &p.step, &p.conn
 	end := s.in.seq + u32(got.length)
-	wasRefused := s.policy.store_room < maxFlight && s.intake.placement != 0 && s.intake.end != end
+	wasRefused := s.policy.store_room < maxFlight && s.rx_plan.placement != 0 && s.rx_plan.end != end
 	wasLost := s.policy.store_is_lost != 0 && was.proof.epoch != c.proof.epoch
 	p.world.facts.storeFailed = p.world.facts.storeFailed || wasRefused || wasLost
-	limit := conn.Later(uint32(was.sent.end+s.policy.store_room), uint32(c.proof.stream[^s.from&1].cursor))
-	if r := s.effects.store; r.from != r.to && conn.Before(conn.Later(limit, uint32(c.proof.mark)), uint32(r.to)) {
+	limit := conn.Later(uint32(was.sent.end+s.policy.store_room), uint32(c.proof.stream[^s.from&1].contiguous_end))
+	if r := s.effects.store; r.from != r.to && conn.Before(conn.Later(limit, uint32(c.proof.digested_to)), uint32(r.to)) {
 		p.world.violated("store: it gets %d bytes, and has room for %d", r.to-r.from, s.policy.store_room)
 	}
 }
@@ -154,7 +154,7 @@ func resized[T any](values []T, length int) []T {
 }
 
 // Stored implements compare.Store, like the method of datapath.Store.
-func (p *plane) Stored(v *conn.View, leg int, from, to uint32) []byte {
+func (p *plane) Stored(v *conn.CompareEvent, leg int, from, to uint32) []byte {
 	kept := storedRange(&p.conn, leg)
 	if p.store.isLost || uint8(p.conn.proof.epoch) != v.Epoch || kept.from == kept.to || conn.Before(from, uint32(kept.from)) {
 		return nil

@@ -25,8 +25,8 @@ type gateWait struct {
 	duration int64
 }
 
-// noteWait runs before the time advances to the next event.
-func (w *world) noteWait(next int64) {
+// recordWait runs before the time advances to the next event.
+func (w *world) recordWait(next int64) {
 	c := w.client
 	if w.plane == nil || c.ended != 0 || next == w.now {
 		return
@@ -74,8 +74,8 @@ func (w *world) awaitedServer() uint8 {
 	return primary
 }
 
-// noteLostPacket excuses the wait for a packet's retransmission.
-func (w *world) noteLostPacket(p *packet) {
+// recordLostPacket excuses the wait for a packet's retransmission.
+func (w *world) recordLostPacket(p *packet) {
 	w.excuseWait(w.now)
 	w.wait.hasLostReset = w.wait.hasLostReset || p.flags&flagRST != 0
 }

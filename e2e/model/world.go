@@ -15,7 +15,7 @@ import (
 type world struct {
 	schedule
 	mode           configs.Mode
-	does           configs.Behaviour
+	does           configs.ModeTraits
 	now            int64
 	queue          queue
 	random         *rand.Rand
@@ -24,7 +24,7 @@ type world struct {
 	second         *plane // gateway that takes over
 	looking        timer  // makes the second gateway request the servers' numbers
 	replication    replication
-	keeper         keeper
+	keeper         controller
 	attacker       attacker
 	manualFailover timer     // repeats the command of a manual failover
 	operator       *operator // nil without a plan
@@ -55,8 +55,8 @@ func newWorld(s schedule, way int) *world {
 	w := &world{schedule: s, now: 1, way: way, scripts: map[int]*script{}, random: rand.New(rand.NewPCG(s.seed, uint64(way+10)))}
 	w.mode = s.config().Mode()
 	w.does = configs.Modes[w.mode]
-	if s.strike != nil && way == viaPlane {
-		w.after(s.strike.at-w.now, w.carryOutStrike) // before all other events of that millisecond
+	if s.steeredFault != nil && way == viaPlane {
+		w.after(s.steeredFault.at-w.now, w.carryOutStrike) // before all other events of that millisecond
 	}
 	w.client = newClient(w)
 	w.servers = [2]*server{newServer(w, leg0), newServer(w, leg1)}
@@ -145,7 +145,7 @@ func (w *world) run() {
 
 // handle advances the time to an event, and carries it out.
 func (w *world) handle(e event) {
-	w.noteWait(e.at)
+	w.recordWait(e.at)
 	if w.now = e.at; e.timer != nil {
 		w.expire(e.timer, e.at)
 	} else {
@@ -199,7 +199,7 @@ func (w *world) send(from uint8, s *segment, data []byte) {
 // travel sends a packet over the link between an end and the gateway.
 func (w *world) travel(p *packet, end uint8, direction int) {
 	if w.unreachable(end) || w.loss > 0 && w.lossy&(1<<end) != 0 && w.random.IntN(1000) < w.loss {
-		w.noteLoss(p, end)
+		w.recordLoss(p, end)
 		if w.trace != nil {
 			w.logf("%7d lost: %s", w.now, w.describe(p))
 		}
@@ -227,8 +227,8 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 	w.queue.add(event{at: at, packet: p})
 }
 
-// noteSent adds a segment of a gateway to the checksum of the run (FNV-1a over its numbers).
-func (w *world) noteSent(p *packet) {
+// recordSent adds a segment of a gateway to the checksum of the run (FNV-1a over its numbers).
+func (w *world) recordSent(p *packet) {
 	for _, number := range [...]uint32{
 		uint32(w.now), uint32(p.to), p.seq, p.ack, p.length, p.tsval, p.tsecr, uint32(p.window), uint32(p.flags), uint32(p.sacks),
 	} {
@@ -236,12 +236,12 @@ func (w *world) noteSent(p *packet) {
 	}
 }
 
-// noteLoss records that the network has lost a packet. A packet that is lost because of its own server's fault does not
+// recordLoss records that the network has lost a packet. A packet that is lost because of its own server's fault does not
 // count.
-func (w *world) noteLoss(p *packet, end uint8) {
+func (w *world) recordLoss(p *packet, end uint8) {
 	if w.away[end].has(w.now) || !w.unreachable(end) {
 		w.facts.lostPacket = true
-		w.noteLostPacket(p)
+		w.recordLostPacket(p)
 	}
 }
 
@@ -252,7 +252,7 @@ func (w *world) arrive(p *packet) {
 	}
 	switch {
 	case w.unreachable(link):
-		w.noteLoss(p, link)
+		w.recordLoss(p, link)
 	case p.to == clientEnd:
 		w.client.receive(p)
 	case p.to != gatewayEnd:
@@ -261,7 +261,7 @@ func (w *world) arrive(p *packet) {
 		if g := w.gateway(p.from); g != nil {
 			g.packet(p)
 		} else if w.firewalled&(1<<p.from) != 0 { // the firewall has seen a RST, and lets no probe fetch it again
-			w.noteLostPacket(p)
+			w.recordLostPacket(p)
 		}
 	default:
 		w.forward(p)

@@ -62,34 +62,34 @@ func TestARM64(t *testing.T) {
 }
 
 // serveSSHAndFTP starts sshd and vsftpd on both servers. Each has the payload.
-func (s *scene) serveSSHAndFTP() *rig.SSHKeys {
-	keys, err := rig.NewSSHKeys(s.Lab.Dir)
-	s.Must(err)
-	for _, h := range []*lab.Host{s.Lab.Host("s1"), s.Lab.Host("s2")} {
-		_, sshErr := rig.StartSSHD(s.Ctx, h, keys, "")
-		_, ftpErr := world.FTPDialog{World: &s.World}.Serve(s.Ctx, h)
-		s.Must(sshErr, ftpErr, payload.WriteFile(rig.SSHHome(h)+"/payload"), payload.WriteFile(h.File("ftp/pub/deep/payload")))
+func (fi *fixture) serveSSHAndFTP() *rig.SSHKeys {
+	keys, err := rig.NewSSHKeys(fi.Lab.Dir)
+	fi.Must(err)
+	for _, h := range []*lab.Host{fi.Lab.Host("s1"), fi.Lab.Host("s2")} {
+		_, sshErr := rig.StartSSHD(fi.Ctx, h, keys, "")
+		_, ftpErr := world.FTPDialog{World: &fi.World}.Serve(fi.Ctx, h)
+		fi.Must(sshErr, ftpErr, payload.WriteFile(rig.SSHHome(h)+"/payload"), payload.WriteFile(h.File("ftp/pub/deep/payload")))
 	}
 	return keys
 }
 
-func (s *scene) downloadBySSH(keys *rig.SSHKeys) *transfer {
-	login, channels, requests, err := ssh.NewClientConn(s.Dial(lab.VIP4, 22).TCPConn, "gateway", keys.ClientConfig())
-	s.Must(err)
+func (fi *fixture) downloadBySSH(keys *rig.SSHKeys) *transfer {
+	login, channels, requests, err := ssh.NewClientConn(fi.Dial(lab.VIP4, 22).TCPConn, "gateway", keys.ClientConfig())
+	fi.Must(err)
 	session, err := ssh.NewClient(login, channels, requests).NewSession()
-	s.Must(err)
+	fi.Must(err)
 	output, err := session.StdoutPipe()
-	s.Must(errors.Join(err, session.Start("cat payload")))
+	fi.Must(errors.Join(err, session.Start("cat payload")))
 	return &transfer{to: payload.Checker(), from: output, confirm: session.Wait}
 }
 
-func (s *scene) downloadByFTP() *transfer {
-	ftp, c := world.FTPDialog{World: &s.World}, s.Dial(lab.VIP4, 21)
-	s.Must(ftp.Login(c))
+func (fi *fixture) downloadByFTP() *transfer {
+	ftp, c := world.FTPDialog{World: &fi.World}, fi.Dial(lab.VIP4, 21)
+	fi.Must(ftp.Login(c))
 	data, err := ftp.DialData(c)
-	s.Must(err)
+	fi.Must(err)
 	_, err = ftp.Command(c, "RETR payload", 150)
-	s.Must(err)
+	fi.Must(err)
 	confirm := func() error {
 		hangUpErr := data.HangUp()
 		_, err := ftp.Reply(c, 226)

@@ -60,111 +60,111 @@ func TestCards(t *testing.T) {
 		t.Run(kernel, func(t *testing.T) {
 			s := boot(t, kernel, program, uplinks...)
 			for _, u := range uplinks {
-				s.run(u.name, func(s *scene) { s.testUplink(u) })
+				s.run(u.name, func(s *fixture) { s.testUplink(u) })
 			}
 		})
 	}
 }
 
-func (s *scene) testUplink(u uplink) {
-	s.connect(u)
-	s.Must(s.hasLRO(u, "on"))
-	s.run("alone", func(s *scene) {
+func (fi *fixture) testUplink(u uplink) {
+	fi.connect(u)
+	fi.Must(fi.hasLRO(u, "on"))
+	fi.run("alone", func(s *fixture) {
 		s.startGateway(u, s.config(services))
 		s.Must(s.WaitUp(s.Ctx))
 		for _, v := range services {
-			s.runWatched(v.name, func(s *scene) {
+			s.runWatched(v.name, func(s *fixture) {
 				s.testTransfers(v)
 				s.testKilledServer(v)
 			})
 		}
 		if u.withLRO != nil {
-			s.runWatched("LRO", func(s *scene) { s.testLROStaysOff(u) })
+			s.runWatched("LRO", func(s *fixture) { s.testLROStaysOff(u) })
 		}
 	})
 	if u.hasTakeover {
-		s.runWatched("takeover", func(s *scene) { s.testTakeover(u) })
+		fi.runWatched("takeover", func(s *fixture) { s.testTakeover(u) })
 	}
 }
 
 // testTransfers checks a download and an upload on a new connection.
-func (s *scene) testTransfers(v service) {
-	c := s.dial(v)
+func (fi *fixture) testTransfers(v service) {
+	c := fi.dial(v)
 	for _, begin := range []beginTransfer{v.server.download, v.server.upload} {
-		s.Must(begin(s, c).finish())
+		fi.Must(begin(fi, c).finish())
 	}
-	s.Must(c.HangUp())
+	fi.Must(c.HangUp())
 }
 
 // testKilledServer kills the primary in the middle of each transfer that must survive the kill. If the service has no such
 // transfer, a new connection must work.
-func (s *scene) testKilledServer(v service) {
+func (fi *fixture) testKilledServer(v service) {
 	if v.survivors == nil {
-		s.whileKilled("s1", func() { s.testTransfers(v) })
+		fi.whileKilled("s1", func() { fi.testTransfers(v) })
 	}
 	for _, begin := range v.survivors {
-		c := s.dial(v)
-		t := begin(s, c)
-		s.Must(t.advance())
-		victim := s.primary(c)
-		s.whileKilled(victim, func() {
-			s.Must(t.finish())
-			if got, want := s.primary(c), rig.OtherServer(victim); got != want {
-				s.Errorf("the transfer has ended at server %q, want %s", got, want)
+		c := fi.dial(v)
+		t := begin(fi, c)
+		fi.Must(t.advance())
+		victim := fi.primary(c)
+		fi.whileKilled(victim, func() {
+			fi.Must(t.finish())
+			if got, want := fi.primary(c), rig.OtherServer(victim); got != want {
+				fi.Errorf("the transfer has ended at server %q, want %s", got, want)
 			}
-			s.Must(c.HangUp())
+			fi.Must(c.HangUp())
 		})
 	}
 }
 
 // testLROStaysOff switches large receive offload on, as an operator or a network manager might.
-func (s *scene) testLROStaysOff(u uplink) {
-	s.Must(s.hasLRO(u, "off"))
-	s.signalDaemon("STOP") // or the daemon might be faster than the check that the offload is on
+func (fi *fixture) testLROStaysOff(u uplink) {
+	fi.Must(fi.hasLRO(u, "off"))
+	fi.signalDaemon("STOP") // or the daemon might be faster than the check that the offload is on
 	for _, name := range u.withLRO {
-		s.shell("ethtool -K %s lro on", name)
+		fi.shell("ethtool -K %s lro on", name)
 	}
-	s.Must(s.hasLRO(u, "on"))
-	s.signalDaemon("CONT")
-	s.Until("the gateway to switch LRO off", func() error { return s.hasLRO(u, "off") })
-	s.testTransfers(services[0])
+	fi.Must(fi.hasLRO(u, "on"))
+	fi.signalDaemon("CONT")
+	fi.Until("the gateway to switch LRO off", func() error { return fi.hasLRO(u, "off") })
+	fi.testTransfers(services[0])
 }
 
 // testTakeover cuts the machine off during transfers, and later its successor g2. So the machine both loses and takes connections.
-func (s *scene) testTakeover(u uplink) {
+func (fi *fixture) testTakeover(u uplink) {
 	// TLS ends with its gateway, and the virtual IP of IPv6 could be active on the other gateway.
 	movable := slices.DeleteFunc(slices.Clone(services), func(v service) bool { return v.hasTLS || v.isIPv6 })
-	config := s.config(movable)
+	config := fi.config(movable)
 	config.Voters, config.Timing = []string{"g1", "g2"}, "{heartbeat: 1s, lease: 6s}"
-	s.startGateway(u, config)
-	s.Must(s.Launch(config, "g2"))
-	s.Cleanup(func() { s.Must(s.Lab.Host("g2").KillAll()) })
-	s.FindActive()
-	if s.Gateway.Host != s.machine.Host { // WaitReplicated cannot read the machine's table
-		s.Cause(rig.Switchover, s.Gateway.Host)
-		s.FollowTakeover()
-		s.FindActive()
+	fi.startGateway(u, config)
+	fi.Must(fi.Launch(config, "g2"))
+	fi.Cleanup(func() { fi.Must(fi.Lab.Host("g2").KillAll()) })
+	fi.FindActive()
+	if fi.Gateway.Host != fi.machine.Host { // WaitReplicated cannot read the machine's table
+		fi.Cause(rig.Switchover, fi.Gateway.Host)
+		fi.FollowTakeover()
+		fi.FindActive()
 	}
 	var transfers []*transfer
 	for _, v := range movable {
 		for _, begin := range []beginTransfer{v.server.download, v.server.upload} {
-			c := s.dial(v)
-			t := begin(s, c)
-			s.Must(t.advance())
-			s.WaitReplicated(c)
+			c := fi.dial(v)
+			t := begin(fi, c)
+			fi.Must(t.advance())
+			fi.WaitReplicated(c)
 			transfers = append(transfers, t)
 		}
 	}
-	for range s.Gateways {
-		repair := s.Cause(rig.CutOff, s.Gateway.Host)
-		s.FollowTakeover()
+	for range fi.Gateways {
+		repair := fi.Cause(rig.CutOff, fi.Gateway.Host)
+		fi.FollowTakeover()
 		for _, t := range transfers {
-			s.Must(t.advance())
+			fi.Must(t.advance())
 		}
 		repair()
-		s.FindActive()
+		fi.FindActive()
 	}
 	for _, t := range transfers {
-		s.Must(t.finish())
+		fi.Must(t.finish())
 	}
 }

@@ -60,11 +60,11 @@ func startServers(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 	return web.Serve(ctx, h)
 }
 
-func (s *scene) config(list []service) (c rig.Config) {
+func (fi *fixture) config(list []service) (c rig.Config) {
 	for _, v := range list {
 		keys := v.keys + "\n" + health
 		if v.hasTLS {
-			keys += "\n" + s.site.Termination()
+			keys += "\n" + fi.site.Termination()
 		}
 		servers := []string{fmt.Sprint("s1:", v.server.port), fmt.Sprint("s2:", v.server.port)}
 		c.Services = append(c.Services, rig.Service{Name: v.name, Ports: fmt.Sprint(v.port), Servers: servers, IPv6: v.isIPv6, Extra: keys})
@@ -72,12 +72,12 @@ func (s *scene) config(list []service) (c rig.Config) {
 	return c
 }
 
-func (s *scene) dial(v service) *rig.Conn {
-	s.Helper()
+func (fi *fixture) dial(v service) *rig.Conn {
+	fi.Helper()
 	if v.hasTLS {
-		return s.DialTLS(s.site, world.VIP(v.isIPv6), v.port)
+		return fi.DialTLS(fi.site, world.VIP(v.isIPv6), v.port)
 	}
-	return s.Dial(world.VIP(v.isIPv6), v.port)
+	return fi.Dial(world.VIP(v.isIPv6), v.port)
 }
 
 // payload is the content of every transfer.
@@ -96,7 +96,7 @@ type transfer struct {
 }
 
 // beginTransfer sends the request of a transfer.
-type beginTransfer func(*scene, *rig.Conn) *transfer
+type beginTransfer func(*fixture, *rig.Conn) *transfer
 
 // advance moves a quarter of the payload.
 func (t *transfer) advance() error { return t.move(payload.Size / 4) }
@@ -118,23 +118,23 @@ func (t *transfer) move(size int64) error {
 	return nil
 }
 
-func download(s *scene, c *rig.Conn) *transfer {
+func download(s *fixture, c *rig.Conn) *transfer {
 	s.Must(c.Send("send %d 0s %d", payload.Size, payload.Seed))
 	return &transfer{to: payload.Checker(), from: c.Reader}
 }
 
-func upload(s *scene, c *rig.Conn) *transfer {
+func upload(s *fixture, c *rig.Conn) *transfer {
 	s.Must(c.Send("recv %d", payload.Size))
 	return &transfer{to: c, from: payload.Reader(), confirm: func() error { return world.WantLine(c, payload.SHA256()) }}
 }
 
-func get(s *scene, c *rig.Conn) *transfer {
+func get(s *fixture, c *rig.Conn) *transfer {
 	response, err := c.Get("/payload")
 	s.Must(err)
 	return &transfer{to: payload.Checker(), from: response.Body}
 }
 
-func put(s *scene, c *rig.Conn) *transfer {
+func put(s *fixture, c *rig.Conn) *transfer {
 	const path = "/up/payload"
 	s.Must(c.Send("PUT %s HTTP/1.1\r\nHost: web\r\nContent-Length: %d\r\n\r", path, payload.Size))
 	confirm := func() error {

@@ -156,7 +156,8 @@ func (d *dialogue) stopsServers() bool {
 }
 
 // leavesInDoubt reports whether the client's FIN can stop the servers so early that nobody knows which requests they have
-// executed. There is no doubt about HTTP's reads, and about a lone request of another protocol whose response has turned out to be a download.
+// executed. There is no doubt about HTTP's reads, and about a lone request of another protocol whose response has turned out to be a
+// download.
 func (d *dialogue) leavesInDoubt() bool {
 	last := d.last()
 	if !d.stopsServers() || !last.isWriting {

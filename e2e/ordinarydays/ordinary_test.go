@@ -200,7 +200,7 @@ func shrinkAndPrint(t *testing.T, v verdict) {
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
 	k := v.failures[0].kind
-	s := shrinker{v.trial, newDice(0), func(tr trial) ([]script, bool) { return verdictOf(t, tr).suspects(k) }}
+	s := shrinker{v.trial, newRandomSource(0), func(tr trial) ([]script, bool) { return verdictOf(t, tr).suspects(k) }}
 	suspects, _ := v.suspects(k)
 	t.Logf("the simplest trial that has failed; save it in testdata:\n# rule %s\n%v", k, s.shrink(ctx, suspects))
 }

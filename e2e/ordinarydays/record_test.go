@@ -40,7 +40,7 @@ type view struct {
 	bytes    int      // correct bytes that the client has read
 	end      end      // stillOpen if the client has left without seeing an end
 	timings  []timing // of each move that the client has begun
-	receipts []receipt
+	receipts []serverRead
 
 	hasUnacknowledged bool // the client has left with bytes that it has not seen acknowledged
 }
@@ -57,8 +57,8 @@ const (
 	wrongByte end = "a wrong byte"
 )
 
-// receipt says that a server has read a complete request, or else the end of a connection.
-type receipt struct {
+// serverRead says that a server has read a complete request, or else the end of a connection.
+type serverRead struct {
 	Host    string
 	Script  int
 	Request int
@@ -147,8 +147,8 @@ func (v view) executions(request int) (hosts []string) {
 }
 
 // serverEnds returns the last receipt of each server's connection.
-func (v view) serverEnds() []receipt {
-	return slices.DeleteFunc(slices.Clone(v.receipts), func(r receipt) bool { return r.End == stillOpen })
+func (v view) serverEnds() []serverRead {
+	return slices.DeleteFunc(slices.Clone(v.receipts), func(r serverRead) bool { return r.End == stillOpen })
 }
 
 func (v view) String() string {

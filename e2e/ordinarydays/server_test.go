@@ -34,7 +34,7 @@ func serve(host, file string) error {
 	for i, s := range t.scripts {
 		prepared := sync.OnceValue(func() *dialogue { return newDialogue(s, t.service.dialect) })
 		err = errors.Join(err, listen(firstPort+i, func(c net.Conn) {
-			(&server{dialogue: prepared(), conn: c, receipt: receipt{Host: host, Script: i}}).run()
+			(&server{dialogue: prepared(), conn: c, serverRead: serverRead{Host: host, Script: i}}).run()
 		}))
 	}
 	if err := errors.Join(err, listen(healthPort, answerCheck)); err != nil {
@@ -72,8 +72,8 @@ func answerCheck(c net.Conn) {
 // server is the server's side of one connection. It reads while it writes, so that no pipeline can block both sides.
 type server struct {
 	*dialogue
-	conn    net.Conn
-	receipt receipt
+	conn       net.Conn
+	serverRead serverRead
 }
 
 func (s *server) run() {
@@ -93,7 +93,7 @@ func (s *server) run() {
 
 // own returns this server's number of a trait. The direct server is as slow as the slower of the other two.
 func (s *server) own(v verb) int {
-	switch s.receipt.Host {
+	switch s.serverRead.Host {
 	case "s1":
 		return s.first(v).n
 	case "s2", "s3":
@@ -117,8 +117,8 @@ func (s *server) Read(p []byte) (int, error) {
 	if errors.Is(err, io.EOF) && s.isReset() {
 		err = unix.ECONNRESET
 	}
-	s.receipt.Bytes += n
-	s.receipt.End = cmp.Or(s.receipt.End, endOf(err))
+	s.serverRead.Bytes += n
+	s.serverRead.End = cmp.Or(s.serverRead.End, endOf(err))
 	return n, err
 }
 
@@ -134,26 +134,26 @@ func (s *server) isReset() bool {
 func (s *server) readAll(requests chan<- int) {
 	defer close(requests)
 	in, out := bufio.NewReader(s), json.NewEncoder(os.Stdout)
-	for next := 0; s.receipt.End == stillOpen; next++ {
+	for next := 0; s.serverRead.End == stillOpen; next++ {
 		time.Sleep(millis(s.own(serverNaps)))
 		number, body, err := s.readRequest(in, next)
 		var want []byte
 		if number < len(s.exchanges) {
 			want = s.bodyToRead(number)
 		}
-		isBrokenOff := s.receipt.End != stillOpen && bytes.HasPrefix(want, body)
+		isBrokenOff := s.serverRead.End != stillOpen && bytes.HasPrefix(want, body)
 		if err == nil && bytes.Equal(want, body) {
-			s.receipt.Request = number
+			s.serverRead.Request = number
 			requests <- number
 			if s.refuses(number) {
-				s.receipt.End = byRefusal
+				s.serverRead.End = byRefusal
 			}
 		} else if !isBrokenOff {
-			s.receipt.End = wrongByte
+			s.serverRead.End = wrongByte
 		}
-		_ = out.Encode(s.receipt) // the oracle notices a missing receipt
+		_ = out.Encode(s.serverRead) // the oracle notices a missing receipt
 	}
-	if s.has(serverQuits) && s.receipt.End != byRefusal {
+	if s.has(serverQuits) && s.serverRead.End != byRefusal {
 		_ = s.conn.Close()
 	}
 }

@@ -13,8 +13,8 @@ const labsAtOnce = 3
 // shrinker looks for a simpler trial with the same kind of fault. An attempt takes many seconds, which rules out a shrinker that
 // tries one change at a time, such as that of package rapid. But one attempt has room for a hundred variants of a script.
 type shrinker struct {
-	best trial
-	dice dice
+	best         trial
+	randomSource randomSource
 	// attempt plays a trial, and reports whether the fault has occurred. The suspects are the scripts that had the fault.
 	attempt func(trial) (suspects []script, fails bool)
 }
@@ -106,7 +106,7 @@ func (s *shrinker) withFailingVariant(ctx context.Context) []trial {
 	original := s.best.scripts[0]
 	variants := make([]script, scriptsPerTrial)
 	for i := range variants {
-		variants[i] = s.dice.simplify(original)
+		variants[i] = s.randomSource.simplify(original)
 	}
 	suspects, _ := s.attempt(s.best.with(variants...))
 	return s.alone(slices.DeleteFunc(suspects, func(each script) bool { return each.weight() >= original.weight() }))
@@ -117,7 +117,7 @@ func (s *shrinker) withFewerSteps() (candidates []trial) {
 	if len(s.best.scripts) > 1 {
 		return nil
 	}
-	for _, i := range s.dice.Perm(len(s.best.scripts[0])) {
+	for _, i := range s.randomSource.Perm(len(s.best.scripts[0])) {
 		candidates = append(candidates, s.best.with(without(s.best.scripts[0], i)))
 	}
 	return candidates
@@ -125,13 +125,13 @@ func (s *shrinker) withFewerSteps() (candidates []trial) {
 
 // simplify removes some steps, and halves some numbers. It keeps the sizes of a server's pieces and of a buffer, because
 // smaller ones are not simpler.
-func (d dice) simplify(s script) (simpler script) {
-	rarity := pick(d, 2, 3, 6)
+func (r randomSource) simplify(s script) (simpler script) {
+	rarity := pick(r, 2, 3, 6)
 	for _, each := range s {
-		if d.oneIn(2*rarity) && !each.verb.isAmong(serverWrites, buffer) {
-			each.n, each.m = each.n/2, each.m/pick(d, 1, 2)
+		if r.oneIn(2*rarity) && !each.verb.isAmong(serverWrites, buffer) {
+			each.n, each.m = each.n/2, each.m/pick(r, 1, 2)
 		}
-		if !d.oneIn(rarity) {
+		if !r.oneIn(rarity) {
 			simpler = append(simpler, each)
 		}
 	}

@@ -16,7 +16,7 @@ type trial struct {
 	service        service
 	hasTLS         bool // the gateway terminates TLS
 	hasThirdServer bool
-	wire           []flaw
+	wire           []impairment
 	neighbour      script // a stranger runs it on thousands of connections to another service; nil: no stranger
 	event          event
 	scripts        []script
@@ -51,8 +51,8 @@ func serviceNamed(name string) (service, error) {
 	return service{}, fmt.Errorf("%q is no service", name)
 }
 
-func (s service) does() configs.Behaviour { return configs.Modes[s.mode] }
-func (s service) hasTwoLegs() bool        { return s.does().WritesTo != configs.OneServer }
+func (s service) does() configs.ModeTraits { return configs.Modes[s.mode] }
+func (s service) hasTwoLegs() bool         { return s.does().WritesTo != configs.OneServer }
 
 // legs returns the number of servers that have a connection.
 func (s service) legs() int {
@@ -70,8 +70,8 @@ func (t trial) servers() []string {
 	return []string{"s1", "s2"}
 }
 
-// flaw is a property of a host's cable or of its TCP. By default, cables are clean and hosts use CUBIC. s3 has the flaws of s2.
-type flaw struct{ host, name string }
+// impairment is a property of a host's cable or of its TCP. By default, cables are clean and hosts use CUBIC. s3 has the flaws of s2.
+type impairment struct{ host, name string }
 
 const (
 	batched      = "batched"
@@ -90,7 +90,7 @@ var (
 )
 
 func (t trial) hasFlaw(names ...string) bool {
-	return slices.ContainsFunc(t.wire, func(f flaw) bool { return slices.Contains(names, f.name) })
+	return slices.ContainsFunc(t.wire, func(f impairment) bool { return slices.Contains(names, f.name) })
 }
 
 func (t trial) isUneven() bool { return t.hasFlaw(batched, reordering, lossy) }
@@ -195,7 +195,7 @@ func (t *trial) parseLine(line string) (err error) {
 		if !slices.Contains(flawedHosts, host) || !slices.Contains(flawNames, name) {
 			return errors.New("unknown host or flaw")
 		}
-		t.wire = append(t.wire, flaw{host, name})
+		t.wire = append(t.wire, impairment{host, name})
 	case "neighbour":
 		t.neighbour, err = parseScript(rest)
 	case "event":

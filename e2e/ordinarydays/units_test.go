@@ -101,7 +101,7 @@ func flawless(t *testing.T) (*record, *pair) {
 		goesOn := timing{span: span{9 * time.Second, 9 * time.Second}}
 		v := view{bytes: 200000, end: byFIN, timings: []timing{{}, {}, {span: span{0, goesOn.from}}, goesOn, goesOn}}
 		for _, host := range hosts {
-			v.receipts = append(v.receipts, receipt{Host: host, Bytes: 5}, receipt{Host: host, Bytes: 5, End: byFIN})
+			v.receipts = append(v.receipts, serverRead{Host: host, Bytes: 5}, serverRead{Host: host, Bytes: 5, End: byFIN})
 		}
 		return v
 	}
@@ -158,7 +158,7 @@ func TestOracle(t *testing.T) {
 		"slow long after a kill":       {late, []change{isSlow, strikes(kill, "s1")}},
 		"slow just after a cut":        {"", []change{isSlow, strikes(cut, "s1")}},
 		"slow on a busy machine":       {"", []change{isSlow, func(r *record, _ *pair) { r.hiccup = 2 * time.Second }}},
-		"slow with reordering":         {slowIfUneven, []change{isSlow, func(r *record, _ *pair) { r.wire = []flaw{{"s1", reordering}} }}},
+		"slow with reordering":         {slowIfUneven, []change{isSlow, func(r *record, _ *pair) { r.wire = []impairment{{"s1", reordering}} }}},
 		"diverged":                     {stateChanged, []change{logs(`msg="server state changed" service=ordinary server=s2 to=diverged`)}},
 		"warning":                      {warned, []change{logs("level=WARN")}},
 		"lost leg":                     {legDropped, []change{endsWith("lost=s2:lags")}},
@@ -228,7 +228,7 @@ func TestShrinkKeepsOnlyTheCause(t *testing.T) {
 			return nil, len(suspects) > 0
 		}
 		suspects, _ := attempt(whole)
-		got := (&shrinker{whole, newDice(0), attempt}).shrink(t.Context(), suspects)
+		got := (&shrinker{whole, newRandomSource(0), attempt}).shrink(t.Context(), suspects)
 		if want := "service mirror\nwire s1 lossy\nscript choke; reset"; got.String() != want {
 			t.Errorf("got\n%v\nwant\n%s", got, want)
 		}

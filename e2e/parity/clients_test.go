@@ -26,7 +26,7 @@ type kind struct {
 // user is one client. After a failure it connects again, as users do.
 type user struct {
 	*rig.Progress
-	place  *place
+	place  *fixture
 	way    way
 	victim string // the server to which a direct client connects
 	second string // the server to which a direct client moves after a failure, if any

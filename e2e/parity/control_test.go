@@ -8,7 +8,7 @@
 //	          +--- g1 -------- s1, s2
 //
 // A scenario is a network, the setup of the hosts of HAProxy and the gateway
-// (places_test.go) and an event (events_test.go), for all kinds of clients
+// (networks_test.go) and an event (events_test.go), for all kinds of clients
 // (script_test.go). The lists are easy to extend. The gateway fails where its
 // clients see more failures than those of the better alternative, or a stall
 // that is more than two seconds longer, or a wrong byte. Clients whose servers
@@ -60,12 +60,12 @@ func TestControl(t *testing.T) {
 // worse than others.
 func (s scenario) compare(t *testing.T) (errs []error) {
 	services, clients := scripted()
-	p := &place{network: s.network, machine: s.machine, services: services, servers: []string{"s1", "s2"}}
+	p := &fixture{network: s.network, machine: s.machine, services: services, servers: []string{"s1", "s2"}}
 	p.start(t)
 	if err := p.shortenQueues(); err != nil {
 		t.Fatal(err)
 	}
-	seen := p.run(t, s.event, crowd{kinds: clients, ways: s.event.ways(), each: 2, lead: time.Second + s.network.connectTime})
+	seen := p.run(t, s.event, clientGroup{kinds: clients, ways: s.event.ways(), each: 2, lead: time.Second + s.network.connectTime})
 	for _, k := range clients {
 		if _, ok := seen[k.name][direct]; ok && k.name == "differing" {
 			delete(seen[k.name], viaHAProxy) // all direct clients use the lost server, but only some of these: compare with the direct ones
@@ -165,7 +165,7 @@ func TestManyServers(t *testing.T) {
 		}
 		t.Run(fmt.Sprint(servers), func(t *testing.T) {
 			t.Parallel()
-			p := &place{services: services}
+			p := &fixture{services: services}
 			for i := range servers {
 				p.servers = append(p.servers, fmt.Sprintf("s%d", i+1))
 			}
@@ -174,7 +174,7 @@ func TestManyServers(t *testing.T) {
 				t.Fatal(err)
 			}
 			e := event{what: "killed-but-one", victim: "s1", lasts: time.Duration(servers-1) * 3 * time.Second, happen: killAllButOne}
-			seen := p.run(t, e, crowd{kinds: clients, ways: []way{viaHAProxy, viaGateway}, each: 4, lead: 2 * time.Second})
+			seen := p.run(t, e, clientGroup{kinds: clients, ways: []way{viaHAProxy, viaGateway}, each: 4, lead: 2 * time.Second})
 			for _, k := range clients {
 				if k.name == "differing" {
 					continue // a connection ends with its server, and it is chance how many clients use the killed ones
@@ -219,8 +219,8 @@ func compare(t *testing.T, e event, kind string, seen map[way]outcome) error {
 	return nil
 }
 
-// crowd describes the clients of a scenario.
-type crowd struct {
+// clientGroup describes the clients of a scenario.
+type clientGroup struct {
 	kinds []kind
 	ways  []way
 	each  int           // clients of each kind on each way
@@ -232,26 +232,26 @@ const grace = 3 * time.Second
 
 // run makes the event happen while the crowd is served, and returns what each
 // kind of client has seen on each way.
-func (p *place) run(t *testing.T, e event, c crowd) map[string]map[way]outcome {
+func (fi *fixture) run(t *testing.T, e event, c clientGroup) map[string]map[way]outcome {
 	t.Helper()
 	end := time.Now().Add(c.lead + e.lasts + e.rest())
 	ctx, cancel := context.WithDeadline(context.Background(), end.Add(grace))
 	defer cancel()
-	users := c.users(p, e, end, labtest.Seed(t))
+	users := c.users(fi, e, end, labtest.Seed(t))
 	var all sync.WaitGroup
 	for _, u := range users {
 		all.Go(func() { u.work(ctx) })
 	}
-	err := errors.Join(pause(ctx, c.lead), e.happen(t.Context(), p, e))
+	err := errors.Join(pause(ctx, c.lead), e.happen(t.Context(), fi, e))
 	all.Wait()
 	if err != nil {
 		t.Fatalf("%v: %v", e, err)
 	}
-	return summarise(users, p.executedTwice())
+	return summarise(users, fi.executedTwice())
 }
 
 // users creates the clients. They start one after another, in the first half of the lead.
-func (c crowd) users(p *place, e event, end time.Time, seed uint64) (list []*user) {
+func (c clientGroup) users(p *fixture, e event, end time.Time, seed uint64) (list []*user) {
 	for _, k := range c.kinds {
 		for _, w := range c.ways {
 			for i := range c.each {

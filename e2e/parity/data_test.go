@@ -57,8 +57,8 @@ func TestData(t *testing.T) {
 				if _, err := exec.LookPath(s.programs); err != nil {
 					t.Skipf("find %s: %v", s.programs, err)
 				}
-				p := newPlace(t, []service{s.service})
-				c := crowd{kinds: []kind{s.client}, ways: []way{viaGateway}, each: 10, lead: time.Second}
+				p := newFixture(t, []service{s.service})
+				c := clientGroup{kinds: []kind{s.client}, ways: []way{viaGateway}, each: 10, lead: time.Second}
 				if labtest.Exhaustive() {
 					c.each, c.lead = 50, 15*time.Second
 				}
@@ -97,7 +97,7 @@ func initdb(t *testing.T) string {
 	return dir
 }
 
-func startRedis(ctx context.Context, p *place, host string) error {
+func startRedis(ctx context.Context, p *fixture, host string) error {
 	_, err := rig.StartRedis(ctx, p.Lab.Host(host))
 	return err
 }

@@ -16,7 +16,7 @@ type event struct {
 	victim string        // the affected server, or the first one
 	second string        // the server that is affected after the victim has recovered, if any
 	lasts  time.Duration // approximate duration of happen
-	happen plot
+	happen faultSequence
 
 	sample     bool // part of every `go test`
 	real       bool // part of TestRealServers
@@ -85,12 +85,12 @@ func (e event) ways() []way {
 	return ways
 }
 
-// plot causes the faults of an event in their order, and repairs them.
-type plot func(ctx context.Context, p *place, e event) error
+// faultSequence causes the faults of an event in their order, and repairs them.
+type faultSequence func(ctx context.Context, p *fixture, e event) error
 
 // suffer returns the plot in which some hosts have a fault while the event lasts. The default is the event's victim.
-func suffer(f rig.Fault, hosts ...string) plot {
-	return func(ctx context.Context, p *place, e event) (err error) {
+func suffer(f rig.Fault, hosts ...string) faultSequence {
+	return func(ctx context.Context, p *fixture, e event) (err error) {
 		if hosts == nil {
 			return f.For(ctx, &p.Scene, p.Lab.Host(e.victim), e.lasts)
 		}
@@ -120,18 +120,18 @@ var (
 	unplugProxies = suffer(rig.Unplugged, "haproxy", "g1")
 )
 
-func nothing(context.Context, *place, event) error { return nil }
+func nothing(context.Context, *fixture, event) error { return nil }
 
 // kill kills a server's programs for good.
-func kill(_ context.Context, p *place, e event) error { return p.Lab.Host(e.victim).KillAll() }
+func kill(_ context.Context, p *fixture, e event) error { return p.Lab.Host(e.victim).KillAll() }
 
 // restart kills a server's programs and restarts them at once.
-func restart(ctx context.Context, p *place, e event) error {
+func restart(ctx context.Context, p *fixture, e event) error {
 	return rig.Killed.For(ctx, &p.Scene, p.Lab.Host(e.victim), 0)
 }
 
 // killAllButOne kills the servers one after another.
-func killAllButOne(ctx context.Context, p *place, e event) error {
+func killAllButOne(ctx context.Context, p *fixture, e event) error {
 	rest := p.servers[:len(p.servers)-1]
 	for _, host := range rest {
 		if err := errors.Join(p.Lab.Host(host).KillAll(), pause(ctx, e.lasts/time.Duration(len(rest)))); err != nil {
@@ -154,12 +154,12 @@ func refuseConnections(ctx context.Context, _ *rig.Scene, server *lab.Host) (rig
 
 // restartInTurn restarts the programs of one server, and a little later those of the
 // other one, as an operator does to upgrade them.
-func restartInTurn(ctx context.Context, p *place, e event) error {
+func restartInTurn(ctx context.Context, p *fixture, e event) error {
 	return errors.Join(restart(ctx, p, e), pause(ctx, e.lasts), restart(ctx, p, event{victim: e.second}))
 }
 
 // unplugAll unplugs the cables of both servers.
-func unplugAll(ctx context.Context, p *place, e event) error {
+func unplugAll(ctx context.Context, p *fixture, e event) error {
 	p.away.Store(true)
 	defer p.away.Store(false)
 	return suffer(rig.Unplugged, "s1", "s2")(ctx, p, e)
@@ -167,19 +167,19 @@ func unplugAll(ctx context.Context, p *place, e event) error {
 
 // replaceCard gives a server's interface another MAC address, which the kernel announces, as at a card's
 // failover.
-func replaceCard(_ context.Context, p *place, e event) error {
+func replaceCard(_ context.Context, p *fixture, e event) error {
 	h := p.Lab.Host(e.victim)
 	return errors.Join(h.Sysctl("net.ipv4.conf.eth0.arp_notify=1"), h.IP("link set eth0 address 02:00:00:00:99:01"))
 }
 
 // reloadFirewalls reloads the rulesets on the hosts of HAProxy and the gateway.
-func reloadFirewalls(ctx context.Context, p *place, _ event) error {
+func reloadFirewalls(ctx context.Context, p *fixture, _ event) error {
 	return errors.Join(p.machine.loadFirewall(ctx, p.Lab.Host("haproxy")), p.machine.loadFirewall(ctx, p.Lab.Host("g1")))
 }
 
 // tidyAway removes the gateway's addresses, rules and routes from its host, as a restarted network manager
 // may do.
-func tidyAway(ctx context.Context, p *place, _ event) error {
+func tidyAway(ctx context.Context, p *fixture, _ event) error {
 	remove, err := p.additions(ctx)
 	if err != nil {
 		return err
@@ -196,14 +196,14 @@ func tidyAway(ctx context.Context, p *place, _ event) error {
 }
 
 // changeSettings changes sysctls, as a new file in /etc/sysctl.d may do.
-func changeSettings(_ context.Context, p *place, _ event) error {
+func changeSettings(_ context.Context, p *fixture, _ event) error {
 	hardened := []string{"net.ipv4.conf.all.rp_filter=1", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.accept_redirects=0", "net.ipv4.conf.all.accept_local=0"}
 	return errors.Join(p.Lab.Host("haproxy").Sysctl(hardened...), p.Lab.Host("g1").Sysctl(hardened...))
 }
 
 // killProxies kills HAProxy and the daemon, kills a server while they are
 // away, and starts them again.
-func killProxies(ctx context.Context, p *place, e event) error {
+func killProxies(ctx context.Context, p *fixture, e event) error {
 	if err := errors.Join(p.Lab.Host("haproxy").KillAll(), p.Gateway.Crash()); err != nil {
 		return err
 	}

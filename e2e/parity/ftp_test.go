@@ -41,9 +41,9 @@ func TestFTP(t *testing.T) {
 				if out, err := exec.Command("sh", "-c", s.check).CombinedOutput(); err != nil {
 					t.Skipf("find programs: %v: %s (packages %s)", err, out, s.packages)
 				}
-				p := newPlace(t, []service{{name: s.name, port: 21, start: startScript(s.script)}})
+				p := newFixture(t, []service{{name: s.name, port: 21, start: startScript(s.script)}})
 				checkActiveMode(t, p)
-				seen := p.run(t, e, crowd{kinds: []kind{{name: "files", session: transferFile}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
+				seen := p.run(t, e, clientGroup{kinds: []kind{{name: "files", session: transferFile}}, ways: []way{viaGateway}, each: 8, lead: 2 * time.Second})
 				o := seen["files"][viaGateway]
 				t.Log(o)
 				if o.failures > 0 || o.served == 0 {
@@ -55,7 +55,7 @@ func TestFTP(t *testing.T) {
 }
 
 // checkActiveMode downloads a file in active mode.
-func checkActiveMode(t *testing.T, p *place) {
+func checkActiveMode(t *testing.T, p *fixture) {
 	t.Helper()
 	const commands = `curl -sSm 25 --ftp-port - "ftp://$0/file" | cmp - "$1/file"`
 	if out, err := p.Lab.Host("client").Run(t.Context(), "sh", "-c", commands, p.host(viaGateway, "").String(), p.Lab.Dir); err != nil {
@@ -64,12 +64,12 @@ func checkActiveMode(t *testing.T, p *place) {
 }
 
 // killServerAndGateway kills a server, and then the daemon.
-func killServerAndGateway(ctx context.Context, p *place, e event) error {
+func killServerAndGateway(ctx context.Context, p *fixture, e event) error {
 	return errors.Join(p.Lab.Host(e.victim).KillAll(), pause(ctx, time.Second/2), p.Gateway.Crash(), p.Gateway.Restart())
 }
 
 // bringBack makes a server ready that has missed uploads. The clients never read their uploads, so they need not be copied.
-func bringBack(ctx context.Context, p *place, host string) error {
+func bringBack(ctx context.Context, p *fixture, host string) error {
 	st, err := p.Gateway.Admin.Status(ctx)
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func bringBack(ctx context.Context, p *place, host string) error {
 
 // killInTurn kills one server, the daemon and the other server, each when all
 // connections would survive that.
-func killInTurn(ctx context.Context, p *place, _ event) error {
+func killInTurn(ctx context.Context, p *fixture, _ event) error {
 	restart := func(host string) error {
 		return errors.Join(rig.Killed.For(ctx, &p.Scene, p.Lab.Host(host), time.Second),
 			bringBack(ctx, p, host), pause(ctx, time.Second), p.waitProtected(ctx))
@@ -95,11 +95,11 @@ func killInTurn(ctx context.Context, p *place, _ event) error {
 }
 
 // waitProtected waits until all connections have legs at both servers.
-func (p *place) waitProtected(ctx context.Context) error {
-	if err := p.Gateway.WaitUp(ctx); err != nil {
+func (fi *fixture) waitProtected(ctx context.Context) error {
+	if err := fi.Gateway.WaitUp(ctx); err != nil {
 		return err
 	}
-	return p.Gateway.Until(ctx, "both servers to have all connections", func(st admin.Status) error {
+	return fi.Gateway.Until(ctx, "both servers to have all connections", func(st admin.Status) error {
 		for _, s := range st.Services {
 			if !s.Protected || s.ProtectedConnections < s.Connections {
 				return fmt.Errorf("%d of %d connections of %s have both: %s", s.ProtectedConnections, s.Connections, s.Name, s.Unprotected)

@@ -21,9 +21,9 @@ func TestProxyHeader(t *testing.T) {
 			t.Skipf("find %s: %v (packages nginx-light, haproxy)", program, err)
 		}
 	}
-	started := func(context.Context, *place, string) error { return nil }
+	started := func(context.Context, *fixture, string) error { return nil }
 	const check = `health: {send: "GET / HTTP/1.0\r\n\r\n", expect: " 200 ", timeout: 5s}` // a busy server is not down
-	p := newPlace(t, []service{
+	p := newFixture(t, []service{
 		{name: "nginx-v1", port: 8001, start: startScript("proxy.sh"), keys: "proxy_protocol: v1\n" + check},
 		{name: "nginx-v2", port: 8002, start: started, keys: "proxy_protocol: v2\n" + check},
 		{name: "haproxy-v1", port: 8003, start: started, keys: "proxy_protocol: v1\n" + check},

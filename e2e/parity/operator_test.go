@@ -15,7 +15,7 @@ import (
 func TestOperator(t *testing.T) {
 	t.Parallel()
 	services, _ := scripted()
-	p := newPlace(t, services[:1])
+	p := newFixture(t, services[:1])
 	ctx := t.Context()
 	c, err := p.dial(ctx, lab.VIP4, 7001)
 	if err != nil {

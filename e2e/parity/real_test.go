@@ -63,8 +63,8 @@ func TestRealServers(t *testing.T) {
 
 // suffer makes an event happen to the server with 50 clients on each way. It returns their rows of the table.
 func (s realServer) suffer(t *testing.T, e event) (rows string) {
-	p := newPlace(t, []service{s.service})
-	seen := p.run(t, e, crowd{kinds: s.clients, ways: []way{viaHAProxy, viaGateway}, each: 50 / len(s.clients), lead: 10 * time.Second})
+	p := newFixture(t, []service{s.service})
+	seen := p.run(t, e, clientGroup{kinds: s.clients, ways: []way{viaHAProxy, viaGateway}, each: 50 / len(s.clients), lead: 10 * time.Second})
 	for _, k := range s.clients {
 		o := seen[k.name]
 		rows += fmt.Sprintf("| %v | %s, %s | %s | %s |\n", e, s.service.name, k.name, cell(o[viaHAProxy]), cell(o[viaGateway]))
@@ -90,7 +90,7 @@ var (
 )
 
 // startNginx serves the same files, with the same times, on both servers.
-func startNginx(ctx context.Context, p *place, host string) (err error) {
+func startNginx(ctx context.Context, p *fixture, host string) (err error) {
 	site := p.Lab.Dir + "/site"
 	if _, missing := os.Stat(site); missing != nil {
 		if err := errors.Join(page.WriteFile(site+"/page"), file.WriteFile(site+"/file")); err != nil {
@@ -112,8 +112,8 @@ mount --bind /dev/null /etc/resolv.conf
 
 // startScript returns a function that starts a server with a script of testdata, in mount and UTS
 // namespaces of its own. $D is a directory for both servers, $H the host's name.
-func startScript(name string) func(context.Context, *place, string) error {
-	return func(ctx context.Context, p *place, host string) error {
+func startScript(name string) func(context.Context, *fixture, string) error {
+	return func(ctx context.Context, p *fixture, host string) error {
 		cmd := exec.Command("unshare", "-mu", "sh", "-ec", prelude, name)
 		cmd.Env = append(os.Environ(), "D="+p.Lab.Dir, "H="+host)
 		_, err := p.Lab.Host(host).Start(name, cmd)
@@ -122,13 +122,13 @@ func startScript(name string) func(context.Context, *place, string) error {
 }
 
 // ssh returns the command of a client. The server runs cat for it.
-func ssh(p *place, addr string) []string {
+func ssh(p *fixture, addr string) []string {
 	return []string{"ssh", "-F", "none", "-i", p.Lab.Dir + "/key", "-o", "UserKnownHostsFile=" + p.Lab.Dir + "/known",
 		"-o", "HostKeyAlias=server", "-o", "BatchMode=yes", "-o", "KexAlgorithms=curve25519-sha256", "root@" + addr, "cat"}
 }
 
 // telnet returns the command of a client. The server runs cat for it.
-func telnet(_ *place, addr string) []string { return []string{"telnet", "-E", addr} }
+func telnet(_ *fixture, addr string) []string { return []string{"telnet", "-E", addr} }
 
 // browse gets a page every second on one connection.
 func (u *user) browse(c *rig.Conn) error {
@@ -185,7 +185,7 @@ func (u *user) mail(c *rig.Conn) error {
 }
 
 // overProgram returns a session with a client program. Its server sends every line back.
-func overProgram(command func(p *place, addr string) []string) func(context.Context, *user) error {
+func overProgram(command func(p *fixture, addr string) []string) func(context.Context, *user) error {
 	return func(ctx context.Context, u *user) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()

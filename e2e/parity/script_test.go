@@ -51,14 +51,14 @@ func scripted() (services []service, clients []kind) {
 		}
 		port := 7001 + i
 		ports = append(ports, port)
-		services = append(services, service{name: k.name, port: port, start: func(context.Context, *place, string) error { return nil }})
+		services = append(services, service{name: k.name, port: port, start: func(context.Context, *fixture, string) error { return nil }})
 		session := overTCP(port, k.use)
 		if k.name == "privileged" {
 			session = privileged(port)
 		}
 		clients = append(clients, kind{name: k.name, session: session, differs: k.chance})
 	}
-	services[0].start = func(ctx context.Context, p *place, host string) error { // one test server listens on all ports
+	services[0].start = func(ctx context.Context, p *fixture, host string) error { // one test server listens on all ports
 		s, err := rig.StartTestServer(ctx, p.Lab.Host(host), ports...)
 		p.scripted = append(p.scripted, s)
 		return err
@@ -67,8 +67,8 @@ func scripted() (services []service, clients []kind) {
 }
 
 // executedTwice returns the requests that a server has received more than once.
-func (p *place) executedTwice() (twice []string) {
-	for _, s := range p.scripted {
+func (fi *fixture) executedTwice() (twice []string) {
+	for _, s := range fi.scripted {
 		lines := strings.Split(s.Log(), "\n")
 		slices.Sort(lines)
 		for i, line := range lines[1:] {

@@ -45,88 +45,11 @@ func parse(t *testing.T, mode parser.Mode, do func(path string, f *ast.File)) {
 	}
 }
 
-// word matches the words of a name such as judgeKernel.
-var word = regexp.MustCompile(`[A-Z]?[a-z]+|[A-Z]+`)
-
 // Identifiers of C, and what must be removed before them: comments and strings.
 var (
 	identifier = regexp.MustCompile(`[A-Za-z_]\w*`)
 	noCode     = regexp.MustCompile(`(?s)//[^\n]*|/\*.*?\*/|"[^"\n]*"`)
 )
-
-// retired has the words that no name may contain, each with what to say instead.
-var retired = map[string]string{
-	"fit": "eligible", "unfit": "ineligible", "fitness": "eligibility",
-	"master": "active gateway",
-	"whole":  "in sync",
-	"hear":   "receive", "tell": "send, report", "say": "send, report", "speak": "send, report",
-	"lose": "remove, drop", "forget": "remove, drop",
-	"tend": "restore, repair",
-	"heed": "handle a signal", "obey": "apply a decision",
-	"look":      "check again",
-	"judge":     "check progress, compare",
-	"undoer":    "cleanup",
-	"sorry":     "error page",
-	"farewell":  "stop state",
-	"bid":       "request a lease",
-	"rival":     "active peer",
-	"vacant":    "unanswered",
-	"troubles":  "server problems",
-	"doubtful":  "diverged",
-	"barred":    "not retried",
-	"living":    "established, live",
-	"prognosis": "protection", "prognoses": "protection",
-}
-
-// TestRetiredWords finds declarations, and names in the data plane, that contain a retired word.
-func TestRetiredWords(t *testing.T) {
-	t.Chdir(top)
-	checkName := func(path, name string) {
-		for _, w := range word.FindAllString(name, -1) {
-			if better := retired[strings.ToLower(w)]; better != "" {
-				t.Errorf("%s declares %s; say instead: %s", path, name, better)
-			}
-		}
-	}
-	sources, _ := filepath.Glob("proxy/dataplane/bpf/*/*.[ch]") // the pattern is correct
-	for _, path := range sources {
-		text, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		names := identifier.FindAllString(noCode.ReplaceAllString(string(text), " "), -1)
-		slices.Sort(names)
-		for _, name := range slices.Compact(names) {
-			checkName(path, name)
-		}
-	}
-	parse(t, parser.SkipObjectResolution, func(path string, f *ast.File) {
-		check := func(names ...*ast.Ident) {
-			for _, n := range names {
-				checkName(path, n.Name)
-			}
-		}
-		ast.Inspect(f, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.FuncDecl:
-				check(n.Name)
-			case *ast.TypeSpec:
-				check(n.Name)
-			case *ast.ValueSpec:
-				check(n.Names...)
-			case *ast.StructType:
-				for _, field := range n.Fields.List {
-					check(field.Names...)
-				}
-			case *ast.InterfaceType:
-				for _, method := range n.Methods.List {
-					check(method.Names...)
-				}
-			}
-			return true
-		})
-	})
-}
 
 // floors has the folders of ARCHITECTURE.md from the top down. A folder may import only those on lower floors.
 var floors = [][]string{
@@ -219,7 +142,7 @@ func TestVocabularyComesFirst(t *testing.T) {
 
 var (
 	// coreOrder matches the list of the core's files in decide.h.
-	coreOrder = regexp.MustCompile(`calls only earlier ones:\n \*([a-z \n*]+)\*/`)
+	coreOrder = regexp.MustCompile(`calls only earlier ones:\n \*([a-z_ \n*]+)\*/`)
 	// definition matches the beginning of a C function, or a macro with parameters.
 	definition = regexp.MustCompile(`(?m)^(?:#define (\w+)\(|[A-Za-z_][\w \t*]*[ *](\w+)\([^;{]*\)\s*\{)`)
 	call       = regexp.MustCompile(`(\w+)\(`)

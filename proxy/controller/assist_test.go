@@ -30,7 +30,7 @@ type otherGateway struct {
 	left     int
 }
 
-func (g *otherGateway) call([]*catalog.Service) ops.Gateways { return g }
+func (g *otherGateway) call([]*catalog.Service) ops.PeerGateways { return g }
 
 func (g *otherGateway) Ask(ops.Request) []ops.Response {
 	g.left--
@@ -66,7 +66,7 @@ func TestAssistantFindsReplicaByAddress(t *testing.T) {
 	p, _ := newFakeWith(t, strings.Replace(example, web, "servers: [{name: r1, address: a}, {name: r2, address: a}]", 1), t.TempDir())
 	t.Cleanup(func() { p.finish(t) })
 	addresses := configs.Addresses{"a#r1": netip.MustParseAddr("10.9.0.21"), "a#r2": netip.MustParseAddr("10.9.0.22")}
-	moveErr := p.loop.call(func() error { return p.mover.move(addresses) })
+	moveErr := p.loop.call(func() error { return p.addressUpdater.move(addresses) })
 	p.services[0].Latest().Spreads = true
 	_, runErr := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "web/r2", Confirmed: true})
 	if err := errors.Join(moveErr, runErr); err != nil {
@@ -85,27 +85,27 @@ func TestAssistantFindsReplicaByAddress(t *testing.T) {
 
 func TestAssistant(t *testing.T) {
 	p := newSpreading(t)
-	assistant := p.Operations().Assist()
+	remoteExecutor := p.Operations().Assist()
 	ended, cancel := context.WithCancel(t.Context()) // so that no step waits
 	cancel()
 	drain := ops.Operation{Action: servers.DrainServer, Name: "web/s1"}
 	request := ops.Request{Operation: drain, Step: "await_decision", Services: []string{"web"}, Host: "10.9.0.11"}
-	if _, err := assistant.Do(ended, request); err == nil {
+	if _, err := remoteExecutor.Do(ended, request); err == nil {
 		t.Error("it answers before it has the decision")
 	}
 	_, runErr := p.Operations().Run(t.Context(), drain)
-	if _, err := assistant.Do(ended, request); err != nil || runErr != nil {
+	if _, err := remoteExecutor.Do(ended, request); err != nil || runErr != nil {
 		t.Errorf("with the decision: %v, %v", err, runErr)
 	}
 	request.Host = "10.9.0.12"
-	if _, err := assistant.Do(ended, request); err == nil {
+	if _, err := remoteExecutor.Do(ended, request); err == nil {
 		t.Error("it answers about another server with the same name")
 	}
 
 	freeze := ops.Operation{Action: servers.FreezeService, Name: "web"}
-	_, err := assistant.Do(ended, ops.Request{Operation: freeze, Step: "settle", Services: []string{"web"}})
+	_, err := remoteExecutor.Do(ended, ops.Request{Operation: freeze, Step: "settle", Services: []string{"web"}})
 	during := p.groups[0].State()[0].Task.Kind
-	assistant.Close()
+	remoteExecutor.Close()
 	if after := p.groups[0].State()[0].Task.Kind; during != state.Settle || after != state.NoTask {
 		t.Errorf("the task is %d during the call and %d after it; %v", during, after, err)
 	}

@@ -31,10 +31,10 @@ func CheckDecisions(node configs.Node) error {
 
 // CheckConnections returns an error if New could not take over the open connections. former has the other daemon's formats.
 // A format that only one of the two versions names is not compared.
-func CheckConnections(node configs.Node, former Formats) error {
+func CheckConnections(node configs.Node, prev Formats) error {
 	own := OwnFormats()
 	for _, name := range slices.Sorted(maps.Keys(own)) {
-		if was, isNamed := former[name]; isNamed && was != own[name] {
+		if was, isNamed := prev[name]; isNamed && was != own[name] {
 			return fmt.Errorf("the gateway's %s have format %d, but this program needs format %d", name, was, own[name])
 		}
 	}

@@ -6,24 +6,24 @@ import "sttcp/proxy/dataplane/datapath"
 type components struct {
 	*datapath.Datapath
 	*datapath.Network
-	*datapath.ServiceBook
-	*datapath.Switches
-	*datapath.Servers
+	*datapath.ServiceTable
+	*datapath.RuntimeSettings
+	*datapath.ServerTable
 	*datapath.RecheckQueue
-	*datapath.Queries
-	*datapath.Commands
+	*datapath.ConnReader
+	*datapath.CommandSender
 	*datapath.EventReader
 	*datapath.Store
-	*datapath.Meters
-	*datapath.Upkeep
-	*datapath.Pulse
-	*datapath.Roles
+	*datapath.CounterReader
+	*datapath.Housekeeping
+	*datapath.Heartbeater
+	*datapath.ShardRoles
 }
 
 func componentsOf(d *datapath.Datapath) *components {
 	return &components{
-		d, d.Network, d.Services, d.Switches, d.Servers, d.Rechecks, d.Queries, d.Commands, d.EventReader, d.Store, d.Meters, d.Upkeep,
-		d.Pulse, d.Roles,
+		d, d.Network, d.Services, d.RuntimeSettings, d.Servers, d.Rechecks, d.Queries, d.Commands, d.EventReader, d.Store, d.CounterReader, d.Housekeeping,
+		d.Heartbeater, d.Roles,
 	}
 }
 

@@ -31,7 +31,7 @@ func TestUnprotected(t *testing.T) {
 	k.connections[0].Differs = true
 	check("the servers' responses differ")
 	k.connections[0].Differs = false
-	p.services[0].events.report(servers.Health{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
+	p.services[0].events.report(servers.HealthChanged{Service: p.services[0].Index, Server: 1, Reason: "health check failed"})
 	check("s2 is down: health check failed")
 	leg := &k.connections[0].Legs[1]
 	leg.Up, leg.Lost = false, conn.LostSilent

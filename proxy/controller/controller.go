@@ -25,52 +25,52 @@ import (
 // Controller controls a gateway's data plane. Its methods may be called concurrently, except for those that start and stop it:
 // Intercept, Start, Detach or Stop, and Close, which one goroutine calls in this order.
 type Controller struct {
-	// These parts exist even if New fails to restore the former state.
+	// These components exist even if New fails to restore the former state.
 	cfg       *configs.Config
 	log       *slog.Logger
-	logs      logs
+	logs      accessLogs
 	plane     kernel
 	decisions *decisionsFile
-	config    *planeConfig
-	loop      *loop  // it runs from New to Close
-	tasks     *tasks // health checks, the observer and periodic work; they run from Start to Detach or Stop
-	roles     []*role
+	config    *dataplaneConfig
+	loop      *loop           // it runs from New to Close
+	tasks     *goroutineGroup // health checks, the observer and periodic work; they run from Start to Detach or Stop
+	roles     []*shardRole
 	services  serviceList // in the order of the configuration
-	confirmer *confirmer
-	workers   *workers
+	barrier   *replicationBarrier
+	workers   *workerManager
 	primaries *primaryLog
 
-	// These parts need the IDs of services and servers. No part is replaced after New.
-	joins       *joins
-	source      inventory.Source
-	inspector   *inspector
-	replication *Replication
-	observer    *observe.Observer
-	groups      []*group
-	shards      shardList
-	archive     *archive
-	mover       *mover
-	host        *host
+	// These components need the IDs of services and servers. No component is replaced after New.
+	joins          *joinRunner
+	source         inventory.Sources
+	inspector      *inspector
+	replication    *Replication
+	observer       *observe.Observer
+	groups         []*group
+	shards         shardList
+	stateWriter    *stateWriter
+	addressUpdater *addressUpdater
+	host           *hostNetwork
 
 	hasStarted atomic.Bool // Start has started the health checks, and takes over the sessions of the former daemon
-	ending     ending      // owned by the goroutine that starts and stops the Controller
+	ending     exitMode    // owned by the goroutine that starts and stops the Controller
 }
 
-// logs are the logs about connections and requests.
-type logs struct {
-	sums      *logsum.Log // for what happens to many connections at once
-	ends      *status.EndLog
+// accessLogs are the logs about connections and requests.
+type accessLogs struct {
+	sums      *logsum.Aggregator // for what happens to many connections at once
+	ends      *status.ConnectionLog
 	requests  *requestlog.Log // nil without log.requests
 	shortages *clientnet.Shortages
 }
 
-// ending is the way in which a Controller has ended.
-type ending uint8
+// exitMode is the way in which a Controller has ended.
+type exitMode uint8
 
 const (
-	notEnded ending = iota
-	detached        // Detach has left the connections to the next daemon
-	stopped         // Stop has ended all connections
+	notEnded exitMode = iota
+	detached          // Detach has left the connections to the next daemon
+	stopped           // Stop has ended all connections
 )
 
 // Intercept makes the data plane forward the services' connections.
@@ -93,7 +93,7 @@ func (c *Controller) configurePlane() error {
 	c.decisions.writeSoon() // from now on, a server that this configuration lacks misses writes, even if the start fails
 	var err error
 	for _, g := range c.groups {
-		err = errors.Join(err, g.steering.excludeAdded(), g.steering.endOutdatedLeases(g.authority))
+		err = errors.Join(err, g.writer.excludeAdded(), g.writer.endOutdatedLeases(g.leadership))
 	}
 	err = errors.Join(err, c.config.setServices())
 	for _, s := range c.services {
@@ -112,7 +112,7 @@ func (c *Controller) configurePlane() error {
 func (c *Controller) PrepareHost() (missing []string, err error) { return c.host.prepare() }
 
 // ContinueChecks makes the health checks continue where those of the former daemon have stopped. Call it before Start.
-func (c *Controller) ContinueChecks(checks Checks) {
+func (c *Controller) ContinueChecks(checks HealthProgress) {
 	_ = c.loop.call(func() error { // it fails only after Close
 		for _, g := range c.groups {
 			for _, p := range g.publishers {
@@ -154,14 +154,14 @@ func (c *Controller) Start() error {
 	c.tasks.start(c.observer.Run)
 	c.tasks.start(func(ctx context.Context) {
 		publish := func(s *service) { groupOf(c.groups, s).publishService(s.Index) }
-		c.confirmer.confirmChanges(ctx, func() { c.workers.reports.postToFTP(publish) })
+		c.barrier.confirmChanges(ctx, func() { c.workers.reports.postToFTP(publish) })
 	})
-	c.tasks.start(c.confirmer.confirmGates)
+	c.tasks.start(c.barrier.confirmGates)
 	c.tasks.start(c.joins.run)
-	left := leftovers{services: c.services, hasCluster: c.cfg.Cluster != nil, plane: c.plane, log: c.log}
+	left := preReloadConns{services: c.services, hasCluster: c.cfg.Cluster != nil, plane: c.plane, log: c.log}
 	c.tasks.start(left.dropSecondLegs)
-	c.tasks.start(left.endStranded)
-	c.tasks.start(c.archive.run)
+	c.tasks.start(left.resetUnmanaged)
+	c.tasks.start(c.stateWriter.run)
 	c.tasks.start(c.inspector.sendHeartbeats)
 	c.tasks.start(func(ctx context.Context) { c.inspector.inspectHost(ctx, c.host) })
 	c.tasks.start(func(ctx context.Context) {
@@ -203,14 +203,14 @@ func (c *Controller) AwaitWorker(ctx context.Context) {
 // SetAddresses applies new DNS results to the servers that have host names. Open connections stay at the old addresses. Call
 // it only after Start and before the Controller ends, and not concurrently. After an error, the caller should retry.
 func (c *Controller) SetAddresses(addresses configs.Addresses) error {
-	if err := c.mover.numbering.Release(c.plane); err != nil {
+	if err := c.addressUpdater.ids.Release(c.plane); err != nil {
 		return err
 	}
-	defer c.mover.numbering.Store()
+	defer c.addressUpdater.ids.Store()
 	if c.cfg.Cluster != nil {
 		defer c.replication.table.IdentifyServers()
 	}
-	return c.host.reroute(c.cfg.WithAddresses(addresses), func() error { return c.mover.move(addresses) })
+	return c.host.reroute(c.cfg.WithAddresses(addresses), func() error { return c.addressUpdater.move(addresses) })
 }
 
 // ResetFrom resets the connections whose legs have one of these source addresses, which the host no longer has.
@@ -241,7 +241,7 @@ func (c *Controller) Replication() *Replication { return c.replication }
 
 // Stored returns the decisions that the former daemon has stored, in the form of Shard.Decisions, or nil. Call it
 // before Start.
-func (c *Controller) Stored() []byte { return c.decisions.store.Content() }
+func (c *Controller) Stored() []byte { return c.decisions.file.Content() }
 
 // Detach stops the work that Start has begun, but leaves the connections open in the data plane for the next daemon. It
 // returns the number of these connections.
@@ -253,16 +253,16 @@ func (c *Controller) Detach() (left int) {
 	if !c.hasStarted.Load() { // the former configuration returns
 		unaffected = c.decisions.inherited.GroupsWithoutData()
 	}
-	c.archive.writeLast(unaffected...)
+	c.stateWriter.writeLast(unaffected...)
 	return countConnections(c.plane)
 }
 
 // Checks returns how far the health checks have come, for ContinueChecks in the next daemon. Call it after Detach.
-func (c *Controller) Checks() Checks {
-	checks := Checks{}
+func (c *Controller) Checks() HealthProgress {
+	checks := HealthProgress{}
 	for _, s := range c.services {
 		for i, server := range s.published.Load().States {
-			checks[s.serverID(i)] = serverChecks{s.health.Progress(i), since{server.State, server.Since}}
+			checks[s.serverID(i)] = serverChecks{s.health.Progress(i), timedState{server.State, server.Since}}
 		}
 	}
 	return checks
@@ -294,7 +294,7 @@ func (c *Controller) Stop(ctx context.Context) (cut int) {
 	_ = wait.Poll(soon, haveEnded)
 	c.tasks.end()
 	c.ending = stopped
-	if err := c.noteStop(); err != nil {
+	if err := c.recordStop(); err != nil {
 		c.log.Error("the next start will trust the primary alone", "error", err)
 	}
 	return cut
@@ -306,30 +306,30 @@ func isUnfinished(c conn.Conn) bool { return !c.IsDetached || c.State != conn.St
 
 // hasUnfinished reports whether a stop must wait for any connection in the data plane.
 func hasUnfinished(plane kernel) (found bool) {
-	plane.Census(func(each conn.Conn, _ int) { found = found || isUnfinished(each) })
+	plane.CountByClass(func(each conn.Conn, _ int) { found = found || isUnfinished(each) })
 	return found
 }
 
 // countConnections returns the number of connections that this gateway serves in the data plane, without a walk.
 func countConnections(plane kernel) (all int) {
-	plane.Census(func(_ conn.Conn, n int) { all += n })
+	plane.CountByClass(func(_ conn.Conn, n int) { all += n })
 	return all
 }
 
-// noteStop writes to disk that the gateway has stopped cleanly, and which stateful servers lack data of the
+// recordStop writes to disk that the gateway has stopped cleanly, and which stateful servers lack data of the
 // closed connections.
-func (c *Controller) noteStop() error {
+func (c *Controller) recordStop() error {
 	c.loop.catchUp()
 	for _, g := range c.groups {
-		loads := g.counter.loads(c.plane.Census, &tally{})
+		loads := g.counter.loads(c.plane.CountByClass, &countTarget{})
 		for _, ofService := range loads {
 			for i := range ofService {
 				ofService[i].Missed += ofService[i].Lacking // the connections are closed, so the server will not get these data
 			}
 		}
-		g.events.report(servers.Stop{Loads: loads})
+		g.events.report(servers.GatewayStopped{Loads: loads})
 	}
-	return c.archive.write()
+	return c.stateWriter.write()
 }
 
 // Close ends the loop, and closes all files and sockets. It also removes the data plane from the kernel, unless connections
@@ -344,7 +344,7 @@ func (c *Controller) Close() error {
 	}
 	c.tasks.end()
 	if isFailedStart := c.ending == notEnded && c.host != nil; isFailedStart && leaves {
-		c.archive.writeLast()
+		c.stateWriter.writeLast()
 	}
 	c.loop.end()
 	c.primaries.flush()
@@ -356,7 +356,7 @@ func (c *Controller) Close() error {
 	if c.host != nil {
 		errs = append(errs, c.host.interceptor.Close())
 	}
-	errs = append(errs, c.decisions.store.Close())
+	errs = append(errs, c.decisions.file.Close())
 	if leaves {
 		if c.hasStarted.Load() { // otherwise the sessions of the former daemon are still there
 			errs = append(errs, c.plane.Stash(c.joins.checkpoints.All()))

@@ -96,7 +96,7 @@ func TestOperations(t *testing.T) {
 	if got, want := summary(after), "web/s1 in maintenance 1/1, web/s2 up 1/0, mail/s1 up 0/0, mail/m2 drained 0/0, db/d1 up 0/0, db/d2 up 0/0"; got != want {
 		t.Errorf("servers of the next daemon: %s, want %s", got, want)
 	}
-	isKept := func(now, was catalog.Server) bool { return now.ID == was.ID && now.Origin == catalog.Kept }
+	isKept := func(now, was catalog.Server) bool { return now.ID == was.ID && now.Provenance == catalog.Kept }
 	if k.active[web.ID] != web.Servers[1].ID || !slices.EqualFunc(after.services[0].Servers, web.Servers, isKept) {
 		t.Errorf("the kernel's active server is %d", k.active[web.ID])
 	}
@@ -108,7 +108,7 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 	dir := t.TempDir()
 	fresh, k := newFake(t, dir)
 	web := fresh.services[0]
-	web.events.report(servers.Health{Service: web.Index, Server: 0, Reason: "no response"})
+	web.events.report(servers.HealthChanged{Service: web.Index, Server: 0, Reason: "no response"})
 	fresh.loop.catchUp()
 	decisions := fresh.Shard("front").Decisions()
 	apply := func(standby *Controller, want servers.State) {
@@ -121,7 +121,7 @@ func TestDecisionsOfAnotherGateway(t *testing.T) {
 		}
 	}
 	apply(fresh, servers.Down)
-	web.events.report(servers.Health{Service: web.Index, Server: 0, Up: true})
+	web.events.report(servers.HealthChanged{Service: web.Index, Server: 0, Up: true})
 	fresh.finish(t)
 	informed := next(t, dir, k)
 	defer informed.finish(t)
@@ -150,7 +150,7 @@ func TestStateful(t *testing.T) {
 	db := p.services[2]
 	answer := func() { // sends successful health checks
 		for i := range db.Servers {
-			db.events.report(servers.Checked{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
+			db.events.report(servers.CheckDone{Service: db.Index, Server: i, Began: time.Now(), Result: servers.Answered})
 		}
 	}
 	settle := func(what string, done func() bool) {
@@ -201,7 +201,7 @@ func TestStateful(t *testing.T) {
 
 	// The servers differ while the operation still runs.
 	differ := func(ops.Progress) {
-		db.events.report(servers.Compared{Service: db.Index, Place: "at byte 0", Delivered: true})
+		db.events.report(servers.ResponsesCompared{Service: db.Index, Place: "at byte 0", Delivered: true})
 		p.loop.catchUp()
 	}
 	out, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.ReadyServer, Name: "d1", Progress: differ})
@@ -220,16 +220,16 @@ func TestStateful(t *testing.T) {
 // answer passes a view with each server's first response to the daemon, as the data plane does.
 func answer(p *Controller, service int, state conn.ProofState, a, b string) {
 	const first = 100
-	v := conn.View{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstResponse: first, Same: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v := conn.CompareEvent{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstResponse: first, EqualTo: first, Seq: first, ContiguousEnd: [2]uint32{first, first}, Proving: true}
 	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
-	p.observer.View(&v)
+	p.observer.OnCompare(&v)
 	v.Delivered, v.Releasable = first+uint32(len(a)), first+uint32(len(a))
 	for leg, text := range []string{a, b} {
-		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
+		v.From, v.Data, v.ContiguousEnd[leg] = leg, []byte(text), first+uint32(len(text))
 		if leg == 1 {
 			v.State, v.Proving = state, state != conn.ProofDiverged
 		}
-		p.observer.View(&v)
+		p.observer.OnCompare(&v)
 	}
 	p.observer.Flush()
 }
@@ -282,7 +282,7 @@ func TestNamesOfOneMachine(t *testing.T) {
 	if groupOf(p.groups, web) != groupOf(p.groups, db) {
 		t.Fatal("the services do not share their servers")
 	}
-	if err := p.archive.write(); err != nil {
+	if err := p.stateWriter.write(); err != nil {
 		t.Fatal(err)
 	}
 	defer runArchive(p)()
@@ -320,11 +320,11 @@ func TestLeaseEndsDuringWrite(t *testing.T) {
 	if err := p.Shard("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.archive.write(); err == nil {
+	if err := p.stateWriter.write(); err == nil {
 		t.Error("a write without a majority has succeeded")
 	}
 	ends = true
-	if err := p.archive.write(); err != nil {
+	if err := p.stateWriter.write(); err != nil {
 		t.Error(err)
 	}
 }
@@ -338,8 +338,8 @@ func TestPrimaryChangesMakeOneLine(t *testing.T) {
 		p.loop.post(func() { p.primaries.log = slog.New(slog.NewTextHandler(&log, nil)) })
 		web := p.services[0]
 		for _, server := range []int{0, 1, 0} {
-			web.events.report(servers.Health{Service: web.Index, Server: server, Reason: "no response"})
-			web.events.report(servers.Health{Service: web.Index, Server: server, Up: true})
+			web.events.report(servers.HealthChanged{Service: web.Index, Server: server, Reason: "no response"})
+			web.events.report(servers.HealthChanged{Service: web.Index, Server: server, Up: true})
 		}
 		time.Sleep(2 * primarySettles)
 		p.loop.catchUp()
@@ -352,8 +352,8 @@ func TestPrimaryChangesMakeOneLine(t *testing.T) {
 
 // TestFTPDoesNotFailOverAlone checks that an operator's failover cannot make a server miss uploads.
 func TestFTPDoesNotFailOverAlone(t *testing.T) {
-	former, k := newFake(t, t.TempDir())
-	former.finish(t)
+	prev, k := newFake(t, t.TempDir())
+	prev.finish(t)
 	p := start(t, strings.Replace(example, "ports: [80]", "ports: [21]", 1), t.TempDir(), k)
 	defer p.finish(t)
 	k.connections[0].Service = p.services[0].ID

@@ -8,34 +8,34 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// counter counts how the connections of a group depend on each server.
-type counter struct {
+// connCounter counts how the connections of a group depend on each server.
+type connCounter struct {
 	catalog catalog.Group
 	plane   kernel
-	latest  *tally // of the machine's latest count, or nil; owned by the loop
+	latest  *countTarget // of the machine's latest count, or nil; owned by the loop
 }
 
-// tally fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number
+// countTarget fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number
 // that any server had acknowledged at the first count. Later counts check whether each server has caught up with that number.
 // A tally needs no lock, because a group requests the next count only after the previous result.
-type tally struct {
+type countTarget struct {
 	id    uint64
 	acked map[conn.ID]uint32
 }
 
 // tallyFor returns the tally for the counts with an ID. It runs in the loop.
-func (co *counter) tallyFor(id uint64) *tally {
+func (co *connCounter) tallyFor(id uint64) *countTarget {
 	if co.latest == nil || co.latest.id != id {
-		co.latest = &tally{id: id}
+		co.latest = &countTarget{id: id}
 	}
 	return co.latest
 }
 
-// loads counts the group's connections in a census. The result is indexed by service and server.
-func (co *counter) loads(census func(yield func(conn.Conn, int)), counting *tally) [][]servers.Load {
-	loads := make([][]servers.Load, len(co.catalog))
+// loads counts the group's connections in CountByClass. The result is indexed by service and server.
+func (co *connCounter) loads(census func(yield func(conn.Conn, int)), counting *countTarget) [][]servers.ConnCounts {
+	loads := make([][]servers.ConnCounts, len(co.catalog))
 	for _, s := range co.catalog {
-		loads[s.Index] = make([]servers.Load, len(s.Servers))
+		loads[s.Index] = make([]servers.ConnCounts, len(s.Servers))
 	}
 	services := co.catalog.Latest()
 	census(func(c conn.Conn, n int) {
@@ -59,7 +59,7 @@ func (co *counter) loads(census func(yield func(conn.Conn, int)), counting *tall
 }
 
 // add counts n connections like c in the loads of their service's servers.
-func (t *tally) add(loads []servers.Load, s *catalog.Service, c conn.Conn, n int) {
+func (t *countTarget) add(loads []servers.ConnCounts, s *catalog.Service, c conn.Conn, n int) {
 	if len(c.Legs) == 0 {
 		return // the data plane closes such a connection, but another gateway's record can describe one
 	}
@@ -87,7 +87,7 @@ func (t *tally) add(loads []servers.Load, s *catalog.Service, c conn.Conn, n int
 
 // addHalfOpen counts n half-open connections like c for each server at which they have no leg. A stale server must not return
 // while such a connection can still complete its handshake, because the server would miss its writes.
-func addHalfOpen(loads []servers.Load, s *catalog.Service, c conn.Conn, n int) {
+func addHalfOpen(loads []servers.ConnCounts, s *catalog.Service, c conn.Conn, n int) {
 	for i, server := range s.Servers {
 		if !c.HasOpenLeg(server.ID) {
 			loads[i].Without += n
@@ -99,7 +99,7 @@ func addHalfOpen(loads []servers.Load, s *catalog.Service, c conn.Conn, n int) {
 const noLeg = -1
 
 // ackedAtBeginning returns the highest acknowledgement of a connection's servers when the tally first saw it.
-func (t *tally) ackedAtBeginning(c conn.Conn) uint32 {
+func (t *countTarget) ackedAtBeginning(c conn.Conn) uint32 {
 	if acked, ok := t.acked[c.ID]; ok {
 		return acked
 	}

@@ -6,25 +6,25 @@
 // A single goroutine, called the loop, makes all decisions about servers. Other goroutines send it events, and read the state that
 // it publishes.
 //
-// The Controller makes the parts (wiring.go), and starts and stops them (controller.go). A part gets what it needs when it is made,
-// and has no pointer to its owner. A part that has news for a group sends an event, or calls a function that it was given.
+// The Controller makes the components (wiring.go), and starts and stops them (controller.go). A component gets what it needs when it is made,
+// and has no pointer to its owner. A component that has news for a group sends an event, or calls a function that it was given.
 // There are six layers:
-//  1. The base. planeConfig describes the services to the data plane. A ledger has a group's decisions. A role says whether
+//  1. The base. dataplaneConfig describes the services to the data plane. A groupState has a group's decisions. A role says whether
 //     this gateway serves a shard, and has the shard's lease.
 //  2. A service has its health checks and its published state.
-//  3. The parts that deal with single connections: the confirmer and the Replication talk to the standbys, joins runs the joiner,
+//  3. The components that deal with single connections: the replicationBarrier and the Replication talk to the standbys, joins runs the joiner,
 //     and workers runs the worker processes. Package observe reads the data plane's events.
-//  4. A group steps the state machine of package servers. Its steering writes the effects to the data plane, its publishers publish
-//     the new state, and the archive stores the decisions.
+//  4. A group steps the state machine of package servers. Its dataplaneWriter writes the effects to the data plane, its publishers publish
+//     the new state, and the state writer stores the decisions.
 //  5. A Shard carries out what the election decides, and watches its route and its paths to the servers.
 //  6. The host, the inspector and the Controller look after the whole gateway.
 //
 // Start reading at group.go. Each line below is a layer, and each file uses only earlier files:
 //
-//	kernel components loop planeconfig decisions arrival role
+//	kernel components loop dataplaneconfig decisions convergence role
 //	probe writes service health
-//	standbys replication joins workerreports workers
-//	steering former publish logs marks keptbreaks count sweep group machine operations names archive
-//	paths routewatch dismissal shard
+//	barrier replication joins workerreports workers
+//	dataplanewriter removedservers publish logs staleregistry disconnects count conncloser group machine operations addressupdater statewriter
+//	paths routewatch handoverdrain shard
 //	host inspect reload remove check controller status wiring
 package controller

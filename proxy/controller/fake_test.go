@@ -45,14 +45,14 @@ func (k *fakeKernel) SetServer(id uint16, s conn.ServerState) error {
 	k.servers[id] = s
 	return nil
 }
-func (k *fakeKernel) ServerState(id uint16) conn.ServerState        { return k.servers[id] }
-func (k *fakeKernel) Stored(*conn.View, int, uint32, uint32) []byte { return nil }
-func (k *fakeKernel) Doubt(...uint16)                               {}
-func (k *fakeKernel) Serves(uint16) bool                            { return true }
-func (k *fakeKernel) ShardOf(conn.ID) uint8                         { return 0 }
-func (k *fakeKernel) Conflicts() map[uint16]int                     { return nil }
-func (k *fakeKernel) ServicesInUse() map[uint16]bool                { return nil }
-func (k *fakeKernel) Settle(uint16)                                 {}
+func (k *fakeKernel) ServerState(id uint16) conn.ServerState                { return k.servers[id] }
+func (k *fakeKernel) Stored(*conn.CompareEvent, int, uint32, uint32) []byte { return nil }
+func (k *fakeKernel) Doubt(...uint16)                                       {}
+func (k *fakeKernel) Serves(uint16) bool                                    { return true }
+func (k *fakeKernel) ShardOf(conn.ID) uint8                                 { return 0 }
+func (k *fakeKernel) Conflicts() map[uint16]int                             { return nil }
+func (k *fakeKernel) ServicesInUse() map[uint16]bool                        { return nil }
+func (k *fakeKernel) Settle(uint16)                                         {}
 func (k *fakeKernel) IsSettled(service uint16) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -94,19 +94,19 @@ func (k *fakeKernel) SetGate(service uint16, open bool) (wasOpen bool) {
 	wasOpen, k.gateOpen[service] = k.gateOpen[service], open
 	return wasOpen
 }
-func (k *fakeKernel) Release(conn.ID, conn.Release) error             { return nil }
-func (k *fakeKernel) Progress(conn.ID) (conn.Progress, bool)          { return conn.Progress{}, false }
+func (k *fakeKernel) Release(conn.ID, conn.ReleasedData) error        { return nil }
+func (k *fakeKernel) Progress(conn.ID) (conn.StreamState, bool)       { return conn.StreamState{}, false }
 func (k *fakeKernel) Replay(conn.ID, uint8, uint32, []byte) error     { return nil }
 func (k *fakeKernel) Return(conn.ID, conn.Segment) error              { return nil }
 func (k *fakeKernel) SetSettling(uint16, bool)                        {}
-func (k *fakeKernel) Key() *conn.Key                                  { return &conn.Key{} }
-func (k *fakeKernel) NoteOutage(time.Duration)                        {}
-func (k *fakeKernel) SetStandby(conn.Part, bool) error                { return nil }
-func (k *fakeKernel) Asleep() <-chan struct{}                         { return nil }
+func (k *fakeKernel) Key() *conn.DigestKey                            { return &conn.DigestKey{} }
+func (k *fakeKernel) RecordOutage(time.Duration)                      {}
+func (k *fakeKernel) SetStandby(conn.ServiceShard, bool) error        { return nil }
+func (k *fakeKernel) NextChange() <-chan struct{}                     { return nil }
 func (k *fakeKernel) Replication() *datapath.Replication              { return nil }
-func (k *fakeKernel) DeferClients(conn.Part, uint64)                  {}
-func (k *fakeKernel) Pause(conn.Part, uint64)                         {}
-func (k *fakeKernel) IsPaused(conn.Part) bool                         { return false }
+func (k *fakeKernel) DeferClients(conn.ServiceShard, uint64)          {}
+func (k *fakeKernel) Pause(conn.ServiceShard, uint64)                 {}
+func (k *fakeKernel) IsPaused(conn.ServiceShard) bool                 { return false }
 func (k *fakeKernel) DisableOffloads() []netdev.Offload               { return nil }
 func (k *fakeKernel) Attach([]int) ([]string, error)                  { return nil, nil }
 func (k *fakeKernel) SetRoutes(map[netip.Prefix]datapath.Route) error { return nil }
@@ -129,7 +129,7 @@ func (k *fakeKernel) Counters() (datapath.Counters, error) {
 func (k *fakeKernel) Close() error  { return nil }
 func (k *fakeKernel) Remove() error { return nil }
 
-func (k *fakeKernel) Events(ctx context.Context, _ datapath.Handler) error {
+func (k *fakeKernel) Events(ctx context.Context, _ datapath.EventHandler) error {
 	<-ctx.Done()
 	return nil
 }
@@ -156,7 +156,7 @@ func (k *fakeKernel) Maintain(context.Context, datapath.Sessions, func(error)) {
 
 func (k *fakeKernel) IsSilent(netip.AddrPort, uint16) bool { return false }
 
-func (k *fakeKernel) Census(yield func(conn.Conn, int)) {
+func (k *fakeKernel) CountByClass(yield func(conn.Conn, int)) {
 	for _, c := range k.connections {
 		if !c.IsDirect {
 			yield(c, 1)
@@ -221,12 +221,12 @@ func next(t *testing.T, runDir string, k *fakeKernel) *Controller {
 // start returns a Controller with a configuration in which RUN stands for the directory of its files.
 func start(t *testing.T, config, runDir string, k kernel) *Controller {
 	t.Helper()
-	cfg, err := configs.Parse("example", []byte(strings.ReplaceAll(config, "RUN", runDir)), configs.Host{})
+	cfg, err := configs.Parse("example", []byte(strings.ReplaceAll(config, "RUN", runDir)), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	log := slog.New(slog.DiscardHandler)
-	p := &Controller{cfg: cfg, log: log, logs: newLogs(cfg, log, log, nil), plane: k}
+	p := &Controller{cfg: cfg, log: log, logs: newAccessLogs(cfg, log, log, nil), plane: k}
 	if p.decisions, err = openDecisions(cfg.Node); err != nil {
 		t.Fatal(err)
 	}
@@ -256,9 +256,9 @@ func (c *Controller) addCluster() {
 // finish writes the decisions about servers to disk, ends the loop, and closes the file.
 func (c *Controller) finish(t *testing.T) {
 	t.Helper()
-	err := c.archive.write()
+	err := c.stateWriter.write()
 	c.loop.end()
-	if err := errors.Join(err, c.decisions.store.Close()); err != nil {
+	if err := errors.Join(err, c.decisions.file.Close()); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -277,7 +277,7 @@ func reporterOf(p *Controller) *status.Reporter {
 }
 
 // findingOf returns the first finding of a kind, or the zero Finding.
-func findingOf(p *Controller, kind status.Kind) status.Finding {
+func findingOf(p *Controller, kind status.FindingKind) status.Finding {
 	for _, found := range reporterOf(p).Findings() {
 		if found.Kind == kind {
 			return found
@@ -316,11 +316,13 @@ func kinds(events []told) (out []conn.CommandKind) {
 	return slices.Clip(out)
 }
 
-func (k *fakeKernel) Find(uint32, [2]uint32) (conn.ID, conn.Part, bool) { return conn.ID{}, 0, false }
-func (k *fakeKernel) Stash([][]byte) error                              { return nil }
-func (k *fakeKernel) Unstash(func([]byte) error) error                  { return nil }
-func (k *fakeKernel) AfterEvents(func()) error                          { return nil }
-func (k *fakeKernel) FlushEvents() error                                { return nil }
+func (k *fakeKernel) Find(uint32, [2]uint32) (conn.ID, conn.ServiceShard, bool) {
+	return conn.ID{}, 0, false
+}
+func (k *fakeKernel) Stash([][]byte) error             { return nil }
+func (k *fakeKernel) Unstash(func([]byte) error) error { return nil }
+func (k *fakeKernel) AfterEvents(func()) error         { return nil }
+func (k *fakeKernel) FlushEvents() error               { return nil }
 
 func (*fakeKernel) ResetFrom(netip.Addr) (int, error) { return 0, nil }
 
@@ -328,7 +330,7 @@ func (*fakeKernel) ResetFrom(netip.Addr) (int, error) { return 0, nil }
 func runArchive(p *Controller) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { p.archive.run(ctx) })
+	running.Go(func() { p.stateWriter.run(ctx) })
 	return func() {
 		cancel()
 		running.Wait()

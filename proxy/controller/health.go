@@ -19,12 +19,12 @@ func (l serviceList) reachesServer() bool {
 	return false
 }
 
-// addedServers lists the newly configured servers as untested, for servers.Start.Health. It omits stateful services, whose
+// addedServers lists the newly configured servers as untested, for servers.StartupState.Health. It omits stateful services, whose
 // new servers start as stale instead.
-func (l serviceList) addedServers() (added []servers.Health) {
+func (l serviceList) addedServers() (added []servers.HealthChanged) {
 	for _, s := range l {
 		for i, server := range s.Servers {
-			if server.Origin == catalog.Added && !s.Config.Stateful {
+			if server.Provenance == catalog.Added && !s.Config.Stateful {
 				added = append(added, servers.Untested(s.Index, i))
 			}
 		}
@@ -41,8 +41,8 @@ func (l serviceList) passOnHealth(machine *servers.Group) {
 	}
 }
 
-// noteHealthElsewhere tells the health checks what the decisions of another gateway say. It runs in the loop.
-func (l serviceList) noteHealthElsewhere(machine *servers.Group) {
+// recordHealthElsewhere tells the health checks what the decisions of another gateway say. It runs in the loop.
+func (l serviceList) recordHealthElsewhere(machine *servers.Group) {
 	for _, s := range l {
 		for server := range s.Servers {
 			s.health.SetUpElsewhere(server, !machine.IsDown(s.Index, server))
@@ -53,12 +53,12 @@ func (l serviceList) noteHealthElsewhere(machine *servers.Group) {
 // keepOwnFindings makes this gateway's own health results override those in another gateway's decisions, while it serves
 // shards of a shared address. The other gateway reaches the servers by a different path. Its failures must not apply here
 // even briefly, or local connections would lose legs. It runs in the loop.
-func (l serviceList) keepOwnFindings(machine *servers.Group, start *servers.Start) {
+func (l serviceList) keepOwnFindings(machine *servers.Group, start *servers.StartupState) {
 	for _, s := range l {
 		if !s.Spreads || s.reachedShard() == nil || !s.health.KnowsAll() {
 			continue
 		}
-		start.Former = machine
+		start.Prev = machine
 		for server := range s.Servers {
 			own, _ := s.health.Diagnosis(server)
 			start.Health = append(start.Health, own)

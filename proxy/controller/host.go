@@ -12,11 +12,11 @@ import (
 	"sttcp/proxy/dataplane/route"
 )
 
-// host keeps the host's interfaces, routing rules and firewall ready for the data plane, and follows the routes to the servers.
-type host struct {
+// hostNetwork keeps the host's interfaces, routing rules and firewall ready for the data plane, and follows the routes to the servers.
+type hostNetwork struct {
 	plane       kernel
 	interceptor *intercept.Interceptor
-	config      *planeConfig
+	config      *dataplaneConfig
 	loop        *loop
 	log         *slog.Logger
 
@@ -27,11 +27,11 @@ type host struct {
 // prepare attaches the data plane to all interfaces, except members of a bridge or bond, and switches harmful offloads off.
 // It adds routing rules for service addresses that the host does not have and for IPsec policies, and looks up the routes to
 // servers. It returns what was missing, as text for the log.
-func (h *host) prepare() (missing []string, err error) {
+func (h *hostNetwork) prepare() (missing []string, err error) {
 	h.readingRoutes.Lock()
 	defer h.readingRoutes.Unlock()
-	former := h.config.routes.Load()
-	routes, err := route.Read(h.resolved, former)
+	prev := h.config.routes.Load()
+	routes, err := route.Read(h.resolved, prev)
 	if err != nil {
 		return nil, err
 	}
@@ -53,14 +53,14 @@ func (h *host) prepare() (missing []string, err error) {
 	}
 	h.config.routes.Store(routes)
 	err = errors.Join(err, h.plane.SetRoutes(routes.ForPlane))
-	if !routes.HasSameRoutes(former) {
+	if !routes.HasSameRoutes(prev) {
 		err = errors.Join(err, h.loop.call(h.config.setServices))
 	}
 	return missing, err
 }
 
 // reroute looks up the routes to the servers' new addresses, and then has the loop call move.
-func (h *host) reroute(resolved *configs.Config, move func() error) error {
+func (h *hostNetwork) reroute(resolved *configs.Config, move func() error) error {
 	h.readingRoutes.Lock()
 	defer h.readingRoutes.Unlock()
 	routes, err := route.Read(resolved, h.config.routes.Load())
@@ -76,7 +76,7 @@ func (h *host) reroute(resolved *configs.Config, move func() error) error {
 
 // restoreTable restores the TPROXY rules. Every reload of the host's firewall removes them, which is harmless. That is why
 // this is separate from prepare, whose caller warns about each repair, and backs off after several.
-func (h *host) restoreTable() error {
+func (h *hostNetwork) restoreTable() error {
 	restored, err := h.interceptor.RestoreTable()
 	if restored {
 		h.log.Info("restored the nftables table", "table", "inet sttcp")

@@ -66,14 +66,14 @@ func TestOutageNotes(t *testing.T) {
 	p, _ := newFake(t, t.TempDir())
 	defer p.finish(t)
 	web := p.services[0]
-	expect := func(want status.Kind) {
+	expect := func(want status.FindingKind) {
 		t.Helper()
 		if findingOf(p, want).Service != "web" {
 			t.Errorf("findings: %+v; want %s", reporterOf(p).Findings(), want)
 		}
 	}
 	for i := range web.Servers {
-		web.events.report(servers.Health{Service: web.Index, Server: i, Reason: "health check failed"})
+		web.events.report(servers.HealthChanged{Service: web.Index, Server: i, Reason: "health check failed"})
 	}
 	expect(status.NoHealthyServer)
 	for _, name := range []string{"web/s1", "web/s2"} {

@@ -25,14 +25,14 @@ const (
 type inspector struct {
 	services serviceList
 	plane    kernel
-	source   inventory.Source
+	source   inventory.Sources
 	observer *observe.Observer
 	log      *slog.Logger
 
-	drops     *status.Drops
-	overflows *status.Overflows
-	waits     status.Waits
-	misses    status.Misses
+	drops     *status.DropMonitor
+	overflows *status.OverflowMonitor
+	waits     status.SlowServerMonitor
+	misses    status.MissedRequestMonitor
 }
 
 // counters returns the data plane's counters, together with that of nftables.
@@ -50,30 +50,30 @@ func (in *inspector) startCounting(shortages *clientnet.Shortages) error {
 	if err != nil {
 		return err
 	}
-	in.drops = status.NewDrops(in.log, counters.Dropped, status.Refusals, status.Translations,
+	in.drops = status.NewDropMonitor(in.log, counters.Dropped, status.Refusals, status.Translations,
 		status.TakenPort, status.FullServers, status.FullService, status.FullClient, status.FullQueue, status.QueueTimeout)
-	in.overflows = status.NewOverflows(shortages, counters)
+	in.overflows = status.NewOverflowMonitor(shortages, counters)
 	return nil
 }
 
 // sendHeartbeats shows the data plane that the daemon runs, until ctx ends.
 //
-// The last heartbeat also tells the next daemon until when the stateful programs were watched (servers.Start.SeenAt). It is sent at
+// The last heartbeat also tells the next daemon until when the stateful programs were watched (servers.StartupState.SeenAt). It is sent at
 // the very end, because a watch that has begun after it would prove nothing.
 func (in *inspector) sendHeartbeats(ctx context.Context) {
-	heartbeat := chore{what: "send heartbeat", do: func() error { return in.plane.Heartbeat(!in.services.reachesServer()) }}
+	heartbeat := periodicTask{what: "send heartbeat", do: func() error { return in.plane.Heartbeat(!in.services.reachesServer()) }}
 	repeat(ctx, in.log, heartbeatEvery, heartbeat)
 	_ = heartbeat.do() // without it, the next daemon only trusts less
 }
 
 // inspectHost keeps the interception intact, and finds out why new connections fail, until ctx ends.
-func (in *inspector) inspectHost(ctx context.Context, h *host) {
+func (in *inspector) inspectHost(ctx context.Context, h *hostNetwork) {
 	repeat(ctx, in.log, inspectEvery,
-		chore{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},
-		chore{what: "restore the nftables table", do: h.restoreTable},
-		chore{what: "find out why clients wait or are refused", do: in.watchCounters},
-		chore{what: "look for missed data", do: in.reportMissed},
-		chore{what: "find out why connections get no reply", do: in.handshakeLogger()},
+		periodicTask{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},
+		periodicTask{what: "restore the nftables table", do: h.restoreTable},
+		periodicTask{what: "find out why clients wait or are refused", do: in.watchCounters},
+		periodicTask{what: "look for missed data", do: in.reportMissed},
+		periodicTask{what: "find out why connections get no reply", do: in.handshakeLogger()},
 	)
 }
 
@@ -100,14 +100,14 @@ func (in *inspector) reportMissed() error {
 		}
 		for i, server := range s.Servers {
 			if missed, _ := in.plane.Missed(server.ID); missed > 0 {
-				s.events.report(servers.Report{Service: s.Index, Server: i, Problem: servers.HasPartialWrite})
+				s.events.report(servers.ProblemReported{Service: s.Index, Server: i, Problem: servers.HasPartialWrite})
 			}
 		}
 	}
 	return nil
 }
 
-// handshakeLogger returns a chore that logs why clients wait for a SYN-ACK.
+// handshakeLogger returns a task that logs why clients wait for a SYN-ACK.
 func (in *inspector) handshakeLogger() func() error {
 	var next time.Time
 	return func() error {

@@ -13,21 +13,21 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// joins runs the joiner, and carries its sessions from one daemon to the next. For other gateways, see replication.go.
-type joins struct {
+// joinRunner runs the joiner, and carries its sessions from one daemon to the next. For other gateways, see replication.go.
+type joinRunner struct {
 	services serviceList
 	plane    kernel
 	log      *slog.Logger
-	sums     *logsum.Log
+	sums     *logsum.Aggregator
 
 	joiner      *join.Joiner
-	checkpoints *checkpoint.Keeper
+	checkpoints *checkpoint.Cache
 	ports       health.PortChecks
 }
 
-// newJoins completes config, and makes the joiner for the services that have a session. They must have their IDs.
-func newJoins(config join.Config, services serviceList, plane kernel, sums *logsum.Log, log *slog.Logger) *joins {
-	j := &joins{services: services, plane: plane, log: log, sums: sums}
+// newJoinRunner completes config, and makes the joiner for the services that have a session. They must have their IDs.
+func newJoinRunner(config join.Config, services serviceList, plane kernel, sums *logsum.Aggregator, log *slog.Logger) *joinRunner {
+	j := &joinRunner{services: services, plane: plane, log: log, sums: sums}
 	config.Plane = plane
 	config.Services = services.where(func(s *service) bool { return s.Session != nil }).catalog()
 	config.CheckPort = j.checkPort
@@ -37,17 +37,17 @@ func newJoins(config join.Config, services serviceList, plane kernel, sums *logs
 		return services.withID(id).proxyHeader(client, destination)
 	}
 	j.joiner = join.New(config)
-	j.checkpoints = checkpoint.NewKeeper(j.joiner, plane, config.Budget)
+	j.checkpoints = checkpoint.NewCache(j.joiner, plane, config.Budget)
 	return j
 }
 
 // checkPort is join.Config.CheckPort.
-func (j *joins) checkPort(id uint16, addr netip.AddrPort, answer func(conn.PortState)) {
+func (j *joinRunner) checkPort(id uint16, addr netip.AddrPort, answer func(conn.PortState)) {
 	j.ports.Request(j.services.withID(id).health.Path(addr), answer)
 }
 
 // logResult is join.Config.OnResult.
-func (j *joins) logResult(r join.Result) {
+func (j *joinRunner) logResult(r join.Result) {
 	s := j.services.withID(r.Service)
 	server := s.Latest().ServerName(r.Server)
 	if r.Failure == "" {
@@ -58,20 +58,20 @@ func (j *joins) logResult(r join.Result) {
 	}
 	attrs := []any{"service", s.Name, "server", server, "reason", r.Failure, "explanation", join.Reasons[r.Failure]}
 	if r.Difference != "" {
-		attrs = append(attrs, "difference", logsum.Example(r.Difference))
+		attrs = append(attrs, "difference", logsum.SampleValue(r.Difference))
 	}
 	j.sums.Add(logsum.FailedJoins, attrs...)
 }
 
 // run runs the joiner until ctx ends.
-func (j *joins) run(ctx context.Context) {
+func (j *joinRunner) run(ctx context.Context) {
 	j.joiner.Run(ctx)
 	j.ports.Close()
 }
 
 // unstash loads the sessions that the previous daemon has stashed. Call it before the observer starts, which feeds
 // them the traffic that has accumulated in the ring buffer since.
-func (j *joins) unstash() {
+func (j *joinRunner) unstash() {
 	var stash replica.Reader
 	err := j.plane.Unstash(func(encoded []byte) error {
 		batch, err := stash.Decode(encoded)
@@ -86,26 +86,26 @@ func (j *joins) unstash() {
 }
 
 // continueSessions makes the joiner follow a shard's connections from their checkpoints.
-func (j *joins) continueSessions(shard *role, services serviceList) {
+func (j *joinRunner) continueSessions(shard *shardRole, services serviceList) {
 	for _, s := range services {
-		if err := j.checkpoints.Serve(shard.part(s.ID)); err != nil {
+		if err := j.checkpoints.Serve(shard.serviceShard(s.ID)); err != nil {
 			j.log.Warn("open connections cannot get new legs", "service", s.Config.Name, "error", err)
 		}
 	}
 }
 
-// setStandby sets whether another gateway follows the sessions of a part.
-func (j *joins) setStandby(part conn.Part, standby bool) {
+// setStandby sets whether another gateway follows the sessions of a service shard.
+func (j *joinRunner) setStandby(serviceShard conn.ServiceShard, standby bool) {
 	if standby {
-		j.checkpoints.StandBy(part, func() { j.joiner.SetStandby(part, true) })
+		j.checkpoints.StandBy(serviceShard, func() { j.joiner.SetStandby(serviceShard, true) })
 	} else {
-		j.joiner.SetStandby(part, false)
+		j.joiner.SetStandby(serviceShard, false)
 	}
 }
 
 // findIdleConnections makes the data plane report its idle HTTP connections after a crash has lost all sessions. Their
 // sessions can be rebuilt without a checkpoint.
-func (j *joins) findIdleConnections() {
+func (j *joinRunner) findIdleConnections() {
 	for _, s := range j.services {
 		counters, _ := j.joiner.Counters(s.ID)
 		if !s.Config.Does().RetriesReads || counters.Sessions > 0 {
@@ -120,7 +120,7 @@ func (j *joins) findIdleConnections() {
 // joinStatus is the joiner's status, in which a standby's checkpoints count as its sessions.
 type joinStatus struct {
 	*join.Joiner
-	checkpoints *checkpoint.Keeper
+	checkpoints *checkpoint.Cache
 	services    serviceList
 }
 

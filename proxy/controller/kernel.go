@@ -51,24 +51,24 @@ type kernel interface {
 	Connections(yield func(conn.Conn) bool) error
 	ServicesInUse() map[uint16]bool
 	Conflicts() map[uint16]int
-	Census(yield func(c conn.Conn, n int))
+	CountByClass(yield func(c conn.Conn, n int))
 	IsSilent(client netip.AddrPort, server uint16) bool
 	Recheck(service uint16) error
 	ResetFrom(source netip.Addr) (int, error)
 	Maintain(ctx context.Context, sessions datapath.Sessions, report func(error))
 	observe.Kernel
-	join.Plane
+	join.DataPlane
 	checkpoint.Table
 	Stash(batches [][]byte) error
 	Unstash(apply func(batch []byte) error) error
 	ShardOf(conn.ID) uint8
-	SetStandby(part conn.Part, standby bool) error
-	NoteOutage(time.Duration)
+	SetStandby(serviceShard conn.ServiceShard, standby bool) error
+	RecordOutage(time.Duration)
 	SetLease(service uint16, until uint64) error
-	Pause(part conn.Part, until uint64)
-	DeferClients(part conn.Part, until uint64)
-	IsPaused(part conn.Part) bool
-	Asleep() <-chan struct{}
+	Pause(serviceShard conn.ServiceShard, until uint64)
+	DeferClients(serviceShard conn.ServiceShard, until uint64)
+	IsPaused(serviceShard conn.ServiceShard) bool
+	NextChange() <-chan struct{}
 	FlushEvents() error
 	Replication() *datapath.Replication
 	Counters() (datapath.Counters, error)

@@ -56,7 +56,7 @@ func runGateway(file string) error {
 	if err != nil {
 		return err
 	}
-	cfg, err := configs.Parse(file, text, configs.Host{Interfaces: true, Files: true})
+	cfg, err := configs.Parse(file, text, configs.HostChecks{Interfaces: true, Files: true})
 	if err != nil {
 		return err
 	}

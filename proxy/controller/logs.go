@@ -22,8 +22,8 @@ type stateLog struct {
 // serverIndex names a server of a service within a group.
 type serverIndex struct{ service, server int }
 
-// note logs the state of a server, unless the log already has that state.
-func (l *stateLog) note(s *catalog.Service, server int, to servers.State, reason string) {
+// record logs the state of a server, unless the log already has that state.
+func (l *stateLog) record(s *catalog.Service, server int, to servers.State, reason string) {
 	from := cmp.Or(l.logged[serverIndex{s.Index, server}], servers.Up)
 	if from == to {
 		return
@@ -37,12 +37,12 @@ func (l *stateLog) note(s *catalog.Service, server int, to servers.State, reason
 		"service", s.Name, "server", s.Servers[server].Name, "from", from, "to", to, "reason", reason)
 }
 
-// noteAll logs the changes that a new state machine has brought.
-func (l *stateLog) noteAll(machine *servers.Group) {
+// logAll logs the changes that a new state machine has brought.
+func (l *stateLog) logAll(machine *servers.Group) {
 	for _, s := range l.services {
 		for server := range s.Servers {
 			now := machine.Status(s.Index, server)
-			l.note(s, server, now.State, now.Reason)
+			l.record(s, server, now.State, now.Reason)
 		}
 	}
 }
@@ -51,7 +51,7 @@ func (l *stateLog) noteAll(machine *servers.Group) {
 func (l *stateLog) inherit(machine *servers.Group) {
 	for _, s := range l.services {
 		for i, server := range s.Servers {
-			if server.Origin == catalog.Kept && machine.Status(s.Index, i).State == servers.Down {
+			if server.Provenance == catalog.Kept && machine.Status(s.Index, i).State == servers.Down {
 				l.logged[serverIndex{s.Index, i}] = servers.Down
 			}
 		}
@@ -71,8 +71,8 @@ type primaryLog struct {
 	unlogged map[*catalog.Service][]servers.PrimaryChanged // by the group's first service
 }
 
-// note has a change logged soon.
-func (l *primaryLog) note(g catalog.Group, change servers.PrimaryChanged) {
+// record has a change logged soon.
+func (l *primaryLog) record(g catalog.Group, change servers.PrimaryChanged) {
 	if len(l.groups) == 0 {
 		l.unlogged = map[*catalog.Service][]servers.PrimaryChanged{}
 		time.AfterFunc(primarySettles, func() { l.loop.post(l.flush) })

@@ -19,13 +19,13 @@ import (
 // connections and other nodes are the work of other goroutines, which post their results. So any goroutine may wait
 // for the loop, whatever locks it holds.
 type loop struct {
-	*tasks                // the loop itself, and the work that it has started
-	stopped chan struct{} // closed when run has returned
-	inbox   chan func()   // what it must do, in this order
+	*goroutineGroup               // the loop itself, and the work that it has started
+	stopped         chan struct{} // closed when run has returned
+	inbox           chan func()   // what it must do, in this order
 }
 
 func newLoop() *loop {
-	return &loop{tasks: newTasks(), stopped: make(chan struct{}), inbox: make(chan func(), inboxSize)}
+	return &loop{goroutineGroup: newGoroutineGroup(), stopped: make(chan struct{}), inbox: make(chan func(), inboxSize)}
 }
 
 // inboxSize is the number of messages that can wait for the loop. When the inbox is full, senders wait.
@@ -70,34 +70,34 @@ func (l *loop) call(f func() error) error {
 // catchUp waits until the loop has handled everything that was posted before.
 func (l *loop) catchUp() { _ = l.call(func() error { return nil }) }
 
-// events is the way into a group's state machine. The parts that find something out about servers get this instead of the group.
-type events struct {
+// eventSender is the way into a group's state machine. The components that find something out about servers get this instead of the group.
+type eventSender struct {
 	loop *loop
 	step func(servers.Event) // passes an event to the group, and carries out the effects; only for callers in the loop
 }
 
 // report sends an event to the group. It does not wait for the effects.
-func (e *events) report(event servers.Event) { e.loop.post(func() { e.step(event) }) }
+func (e *eventSender) report(event servers.Event) { e.loop.post(func() { e.step(event) }) }
 
-// tasks are goroutines that end together.
-type tasks struct {
+// goroutineGroup are goroutines that end together.
+type goroutineGroup struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
-func newTasks() *tasks {
+func newGoroutineGroup() *goroutineGroup {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &tasks{ctx: ctx, cancel: cancel}
+	return &goroutineGroup{ctx: ctx, cancel: cancel}
 }
 
 // start runs f in a new goroutine. f must return when its context ends.
-func (t *tasks) start(f func(context.Context)) { t.running.Go(func() { f(t.ctx) }) }
+func (g *goroutineGroup) start(f func(context.Context)) { g.running.Go(func() { f(g.ctx) }) }
 
 // end ends all tasks and waits for them.
-func (t *tasks) end() {
-	t.cancel()
-	t.running.Wait()
+func (g *goroutineGroup) end() {
+	g.cancel()
+	g.running.Wait()
 }
 
 // wake wakes the goroutine that waits for a channel with a capacity of 1. It never blocks.
@@ -108,17 +108,17 @@ func wake(wanted chan<- struct{}) {
 	}
 }
 
-// chore is periodic work.
-type chore struct {
+// periodicTask is periodic work.
+type periodicTask struct {
 	what string // completes the log message "failed to"
 	do   func() error
 }
 
-// repeat does chores at an interval until ctx ends. It logs an error only if it differs from the chore's last one.
-func repeat(ctx context.Context, log *slog.Logger, interval time.Duration, chores ...chore) {
-	lastErrors := make([]string, len(chores))
+// repeat does tasks at an interval until ctx ends. It logs an error only if it differs from the task's last one.
+func repeat(ctx context.Context, log *slog.Logger, interval time.Duration, tasks ...periodicTask) {
+	lastErrors := make([]string, len(tasks))
 	for wait.Sleep(ctx, interval) {
-		for i, each := range chores {
+		for i, each := range tasks {
 			text := ""
 			if err := each.do(); err != nil {
 				text = err.Error()

@@ -65,7 +65,7 @@ func TestDifferencesExpire(t *testing.T) {
 		defer p.finish(t)
 		for _, isProtected := range []bool{false, false, true} {
 			if !isProtected {
-				p.services[0].events.report(servers.Compared{Place: "byte 7"})
+				p.services[0].events.report(servers.ResponsesCompared{Place: "byte 7"})
 			}
 			time.Sleep(6 * time.Minute)
 			if got := reporterOf(p).Services()[0]; got.Protected != isProtected {
@@ -99,7 +99,7 @@ func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) 
 	if err := p.Shard("front").Lead(1, nil, true); err != nil {
 		t.Fatal(err)
 	}
-	go func() { written <- p.archive.write() }()
+	go func() { written <- p.stateWriter.write() }()
 	synctest.Wait()
 	return p, k, func() {
 		close(voters)
@@ -115,7 +115,7 @@ func TestLoopDoesNotWaitForVoters(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		defer finishWrite()
-		p.services[0].events.report(servers.Health{Server: 1, Reason: "no response"})
+		p.services[0].events.report(servers.HealthChanged{Server: 1, Reason: "no response"})
 		if got := reporterOf(p).Servers()[1].State; got != servers.Down {
 			t.Errorf("the server is %s", got)
 		}
@@ -163,7 +163,7 @@ func TestCommandAwaitsEarlierDecision(t *testing.T) {
 
 // The decisions of a new lease can have the same number as those of the former one. They must not count as stored
 // when the write of the former ones ends.
-func TestWriteOfFormerLeaseDoesNotCount(t *testing.T) {
+func TestWriteOfPrevLeaseDoesNotCount(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
@@ -204,7 +204,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 		}})
 		written := make(chan error, 1)
 		p.groups[2].plane = pausedKernel{k, func() {
-			go func() { written <- p.archive.storeAtVoters(p.services[2].firstShard) }()
+			go func() { written <- p.stateWriter.storeAtVoters(p.services[2].firstShard) }()
 			synctest.Wait()
 		}}
 		if err := errors.Join(p.Shard("front").Lead(1, nil, true), <-written); err != nil {
@@ -218,15 +218,15 @@ func TestDetachWritesLastDecisions(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		p, k := newFake(t, dir)
-		p.tasks.start(p.archive.run)
+		p.tasks.start(p.stateWriter.run)
 		p.tasks.start(func(ctx context.Context) {
 			<-ctx.Done()
-			p.services[2].events.report(servers.Compared{Place: "byte 7", Delivered: true})
+			p.services[2].events.report(servers.ResponsesCompared{Place: "byte 7", Delivered: true})
 		})
 		synctest.Wait()
 		p.Detach()
 		p.loop.end()
-		if err := p.decisions.store.Close(); err != nil {
+		if err := p.decisions.file.Close(); err != nil {
 			t.Fatal(err)
 		}
 		after := next(t, dir, k)

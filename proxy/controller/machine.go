@@ -15,10 +15,10 @@ import (
 // newMachine replaces the group's state machine, and returns its first effects.
 //
 // A new machine reports each server that is not up as a change. These effects are left out, and the caller logs the states.
-func (g *group) newMachine(decisions servers.Decisions, start servers.Start) (effects []servers.Effect) {
-	g.surroundings.introduce(&start)
+func (g *group) newMachine(decisions servers.Decisions, start servers.StartupState) (effects []servers.Effect) {
+	g.externalState.addTo(&start)
 	g.machine, effects = servers.New(g.catalog.Latest(), decisions, start, time.Now())
-	g.ledger.newest = g.machine.Decisions()
+	g.groupState.newest = g.machine.Decisions()
 	g.counter.latest = nil
 	return slices.DeleteFunc(effects, func(e servers.Effect) bool {
 		_, isChange := e.(servers.StateChanged)
@@ -27,8 +27,8 @@ func (g *group) newMachine(decisions servers.Decisions, start servers.Start) (ef
 }
 
 // start returns what servers.New must know about the running data plane.
-func (g *group) start() servers.Start {
-	st := servers.Start{Plane: g.plane.Table(), Active: servers.None, SeenAt: cmp.Or(g.seenAt, time.Now())}
+func (g *group) start() servers.StartupState {
+	st := servers.StartupState{Plane: g.plane.Table(), Active: servers.None, SeenAt: cmp.Or(g.seenAt, time.Now())}
 	for _, s := range g.catalog.Stateful() {
 		if i := s.Find(g.plane.Active(s.ID)); i >= 0 {
 			st.Active = i
@@ -42,8 +42,8 @@ func (g *group) restore() {
 	g.seenAt = cmp.Or(g.plane.LastHeartbeat(), servers.LongAgo)
 	start := g.start()
 	start.Health = g.services.addedServers()
-	g.firstEffects = g.newMachine(g.ledger.recall(g.ledger.file.inherited), start)
-	g.surroundings.noteMarks(g.machine)
+	g.firstEffects = g.newMachine(g.groupState.restore(g.groupState.file.inherited), start)
+	g.externalState.recordMarks(g.machine)
 	g.services.passOnHealth(g.machine)
 	for _, s := range g.services { // the joiner and the workers get the state later, after the data plane
 		s.published.Store(g.publishers[s.Index].current(g.machine))
@@ -55,41 +55,41 @@ func (g *group) restore() {
 
 // begin carries out the first effects. Call it when the data plane has the services.
 func (g *group) begin() {
-	g.steering.doubtStateful()
-	if g.authority.isPassive() {
+	g.writer.doubtStateful()
+	if g.leadership.isPassive() {
 		g.publish()
 	} else {
 		g.carryOut(g.firstEffects)
-		g.states.noteAll(g.machine)
+		g.states.logAll(g.machine)
 	}
 	g.firstEffects = nil
-	g.surroundings.update()
+	g.externalState.update()
 }
 
 // follow makes a standby's group continue from the decisions of the active gateway.
-func (g *group) follow(memory servers.Memory) {
-	decisions := g.ledger.recall(memory)
-	g.continueFrom(decisions, servers.Start{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
-	g.breaks.dropSettled(g.machine)
+func (g *group) follow(persistentState servers.PersistentState) {
+	decisions := g.groupState.restore(persistentState)
+	g.continueFrom(decisions, servers.StartupState{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
+	g.disconnects.dropSettled(g.machine)
 	g.seenAt = time.Time{}
 }
 
 // lead makes a stateful group decide under a new lease. See Shard.Lead.
-func (g *group) lead(ballot uint64, memory servers.Memory, inSync bool) {
-	if g.ledger.recall(memory).Predate(g.ledger.newest) {
-		memory = servers.Memory{}
+func (g *group) lead(ballot uint64, persistentState servers.PersistentState, inSync bool) {
+	if g.groupState.restore(persistentState).Predate(g.groupState.newest) {
+		persistentState = servers.PersistentState{}
 	}
-	decisions, start := g.ledger.recall(memory), g.start()
+	decisions, start := g.groupState.restore(persistentState), g.start()
 	start.Ballot = ballot
-	if atVoters := memory.Recall(g.catalog, time.Now()); inSync && atVoters.Plane != "" {
+	if atVoters := persistentState.Restore(g.catalog, time.Now()); inSync && atVoters.Plane != "" {
 		start.Plane = decisions.Plane
 		decisions.Ballot = ballot // the voters that have granted the lease have stored these decisions
 	}
-	if start.Active == servers.None || g.authority.firstShard.isStandby.Load() {
+	if start.Active == servers.None || g.leadership.firstShard.isStandby.Load() {
 		start.Active = decisions.Primary
 	}
 	g.continueFrom(decisions, start)
-	g.breaks.report(g.machine)
+	g.disconnects.report(g.machine)
 	for _, s := range g.services {
 		s.writers.report()
 	}
@@ -97,31 +97,31 @@ func (g *group) lead(ballot uint64, memory servers.Memory, inSync bool) {
 }
 
 // continueFrom makes the group continue from the decisions of another gateway.
-func (g *group) continueFrom(decisions servers.Decisions, start servers.Start) {
+func (g *group) continueFrom(decisions servers.Decisions, start servers.StartupState) {
 	g.services.keepOwnFindings(g.machine, &start)
-	decisions.Unite(g.ledger.memory().Marks(), time.Now())
+	decisions.Unite(g.groupState.memory().Marks(), time.Now())
 	effects := g.newMachine(decisions, start)
-	g.services.noteHealthElsewhere(g.machine)
-	g.bulletin.publish()
-	if g.authority.isPassive() {
+	g.services.recordHealthElsewhere(g.machine)
+	g.decisionPublisher.publish()
+	if g.leadership.isPassive() {
 		g.publish()
-		g.surroundings.shareMarks(g.machine)
+		g.externalState.shareMarks(g.machine)
 		return
 	}
 	g.carryOut(effects)
 	g.services.applyOwnHealth()
-	g.states.noteAll(g.machine)
+	g.states.logAll(g.machine)
 }
 
 // continueAfterMove makes a group continue from its decisions as after a reload. A group with host names is stateless. was
 // describes it before the move.
-func (g *group) continueAfterMove(was catalog.Group, start servers.Start) {
-	effects := g.newMachine(g.ledger.recall(g.ledger.memory()), start)
-	g.ledger.unstored = version{} // no operation waits for the decisions of a stateless group
-	g.bulletin.publish()
-	g.ledger.file.writeSoon()
+func (g *group) continueAfterMove(was catalog.Group, start servers.StartupState) {
+	effects := g.newMachine(g.groupState.restore(g.groupState.memory()), start)
+	g.groupState.unstored = decisionsVersion{} // no operation waits for the decisions of a stateless group
+	g.decisionPublisher.publish()
+	g.groupState.file.writeSoon()
 	g.carryOut(effects)
-	g.states.noteAll(g.machine)
+	g.states.logAll(g.machine)
 	for _, s := range g.services {
 		for i, server := range s.Latest().Servers {
 			if server.Address != was[s.Index].Servers[i].Address {

@@ -19,18 +19,18 @@ func (g *group) Catalog() catalog.Group { return g.catalog.Latest() }
 
 func (g *group) Health(service int) *health.Monitor { return g.services[service].health }
 
-func (g *group) WhereActive() string { return g.authority.firstShard.whereActive() }
+func (g *group) WhereActive() string { return g.leadership.firstShard.whereActive() }
 
 func (g *group) State() []*state.Service {
 	g.loop.catchUp()
 	return g.services.latest()
 }
 
-func (g *group) Loads(connections *inventory.Survey) [][]servers.Load {
-	return g.counter.loads(connections.Census, &tally{})
+func (g *group) Loads(connections *inventory.Inventory) [][]servers.ConnCounts {
+	return g.counter.loads(connections.CountByClass, &countTarget{})
 }
 
-func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (result ops.Result, err error) {
+func (g *group) Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (result ops.Result, err error) {
 	err = g.loop.call(func() (err error) {
 		result.Cost, err = g.machine.Cost(operation, loads)
 		if err != nil {
@@ -39,15 +39,15 @@ func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSo
 		if closesSome && !operation.Confirmed {
 			return fmt.Errorf("%s %s: %w", operation.Action, operation.Name, servers.ErrUnconfirmed)
 		}
-		formerReturn := g.lastReturn
+		prevReturn := g.lastReturn
 		effects, err := g.machine.Do(time.Now(), operation)
 		g.carryOut(effects)
-		g.ledger.unstored = version{g.machine, g.ledger.newest.Number}
-		g.ledger.file.writeSoon()
+		g.groupState.unstored = decisionsVersion{g.machine, g.groupState.newest.Number}
+		g.groupState.file.writeSoon()
 		if operation.Action == servers.FreezeService {
 			result.FreezeID = g.machine.FreezeID(operation.Target)
 		}
-		if g.lastReturn != formerReturn {
+		if g.lastReturn != prevReturn {
 			result.Returned = g.lastReturn
 		}
 		return err
@@ -57,8 +57,8 @@ func (g *group) Do(operation servers.Operation, loads [][]servers.Load, closesSo
 
 func (g *group) IsStored() (isStored bool, err error) {
 	err = g.loop.call(func() error {
-		isStored = g.ledger.unstored == version{}
-		if !isStored && (g.ledger.unstored.machine != g.machine || g.authority.isPassive()) {
+		isStored = g.groupState.unstored == decisionsVersion{}
+		if !isStored && (g.groupState.unstored.machine != g.machine || g.leadership.isPassive()) {
 			return ops.ErrReplaced
 		}
 		return nil
@@ -70,9 +70,9 @@ var errBusy = errors.New("another command about it is running; wait for it, or i
 
 func (g *group) Assign(service int, task state.Task) (end func(), err error) {
 	p := g.publishers[service]
-	replace := func(former, next state.Task) error {
+	replace := func(prev, next state.Task) error {
 		return g.loop.call(func() error {
-			if p.task != former {
+			if p.task != prev {
 				return fmt.Errorf("service %s: %w", p.service.Name, errBusy)
 			}
 			p.task = next

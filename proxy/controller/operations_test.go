@@ -137,7 +137,7 @@ func (g *gateway) untilFollowed(t *testing.T, n int) {
 
 // lists reports whether an operation lists a client's connection.
 func lists(r reply, c net.Conn) bool {
-	return slices.ContainsFunc(r.Remaining, func(row inventory.Remaining) bool { return slices.Contains(row.Clients, c.LocalAddr().String()) })
+	return slices.ContainsFunc(r.Remaining, func(row inventory.ConnGroup) bool { return slices.Contains(row.Clients, c.LocalAddr().String()) })
 }
 
 // lineServer answers "who" with its name, "role" with its role, and other lines with themselves.

@@ -28,9 +28,9 @@ type legPath struct {
 
 // pathWatch probes the paths from a shard to the servers.
 type pathWatch struct {
-	role     *role
+	role     *shardRole
 	services serviceList // those that the shard carries
-	config   *planeConfig
+	config   *dataplaneConfig
 	log      *slog.Logger
 	blocked  atomic.Pointer[[]legPath] // written by run
 }

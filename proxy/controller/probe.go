@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// probeTimeout limits the effect servers.Probe. It covers three probes of a leg, and two keep-alives of the watch.
+// probeTimeout limits the effect servers.ProbeLegs. It covers three probes of a leg, and two keep-alives of the watch.
 const probeTimeout = 2500 * time.Millisecond
 
 // legProbe finds out what the legs of a service's connections show about its servers.
@@ -23,12 +23,12 @@ type legProbe struct {
 
 // awaitAnswer finds out whether a server still has its older connections, which would rule out a restart. It waits until the
 // server answers on one of them, or none is left to answer.
-func (p legProbe) awaitAnswer(ctx context.Context, probe servers.Probe, monitor *health.Monitor) servers.Answer {
+func (p legProbe) awaitAnswer(ctx context.Context, probe servers.ProbeLegs, monitor *health.Monitor) servers.ProbeResult {
 	for {
 		began := time.Now()
 		answer, isPending := p.answerOfLegs(probe)
-		heardAt, isOpen := monitor.Watch(probe.Server).LastHeard(probe.OpenedBy)
-		if answer == servers.KeptConnection || heardAt.After(probe.Since) {
+		lastSeenAt, isOpen := monitor.Watch(probe.Server).LastSeen(probe.OpenedBy)
+		if answer == servers.KeptConnection || lastSeenAt.After(probe.Since) {
 			return servers.KeptConnection
 		}
 		if !isPending && !isOpen || !inventory.Pause(ctx, began) {
@@ -38,7 +38,7 @@ func (p legProbe) awaitAnswer(ctx context.Context, probe servers.Probe, monitor 
 }
 
 // answerOfLegs returns what the old legs at a server show so far, and whether one has yet to answer.
-func (p legProbe) answerOfLegs(probe servers.Probe) (answer servers.Answer, isPending bool) {
+func (p legProbe) answerOfLegs(probe servers.ProbeLegs) (answer servers.ProbeResult, isPending bool) {
 	minAge := time.Since(probe.OpenedBy)
 	err := p.plane.Connections(func(c conn.Conn) bool {
 		if c.Service != p.service.ID || c.State == conn.StateOpening || c.Age < minAge {
@@ -50,7 +50,7 @@ func (p legProbe) answerOfLegs(probe servers.Probe) (answer servers.Answer, isPe
 			case leg.Ended && c.HasTwoLegs() && c.Legs[1-i].IsOpen():
 				answer = servers.LostConnections
 			case leg.Ended:
-			case leg.Unheard:
+			case leg.IsSuspect:
 				isPending = true
 			default:
 				answer = servers.KeptConnection
@@ -61,24 +61,24 @@ func (p legProbe) answerOfLegs(probe servers.Probe) (answer servers.Answer, isPe
 	return answer, isPending || err != nil
 }
 
-// hasHeardLeg implements health.Gateway.HasHeardLeg.
-func (p legProbe) hasHeardLeg(server int, since time.Time) (isHeard bool) {
+// hasSeenPacket implements health.MonitorFuncs.HasSeenPacket.
+func (p legProbe) hasSeenPacket(server int, since time.Time) (hasResponded bool) {
 	period := time.Since(since)
 	isRecent := func(leg conn.Leg) bool {
-		return leg.Server == p.service.Servers[server].ID && leg.IsOpen() && !leg.Unheard && leg.Silence < period
+		return leg.Server == p.service.Servers[server].ID && leg.IsOpen() && !leg.IsSuspect && leg.Silence < period
 	}
 	_ = p.plane.Connections(func(c conn.Conn) bool { // after an error, the health check counts
 		if c.Service == p.service.ID && c.State == conn.StateOpen && c.Age > period {
-			isHeard = slices.ContainsFunc(c.Legs, isRecent)
+			hasResponded = slices.ContainsFunc(c.Legs, isRecent)
 		}
-		return !isHeard
+		return !hasResponded
 	})
-	return isHeard
+	return hasResponded
 }
 
-// hasOpenLeg implements health.Gateway.HasOpenLeg.
+// hasOpenLeg implements health.MonitorFuncs.HasOpenLeg.
 func (p legProbe) hasOpenLeg(server int) (isOpen bool) {
-	p.plane.Census(func(c conn.Conn, _ int) {
+	p.plane.CountByClass(func(c conn.Conn, _ int) {
 		isOpen = isOpen || c.Service == p.service.ID && c.HasOpenLeg(p.service.Servers[server].ID)
 	})
 	return isOpen

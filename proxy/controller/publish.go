@@ -11,42 +11,42 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// publisher publishes the state of a service, and passes it to the joiner and the workers. The methods run in the loop.
-type publisher struct {
+// statePublisher publishes the state of a service, and passes it to the joiner and the workers. The methods run in the loop.
+type statePublisher struct {
 	service *service
-	former  *formerServers
+	prev    *removedServers
 	plane   kernel
 	joiner  *join.Joiner
-	workers *workers
+	workers *workerManager
 
-	since []since    // by server
-	task  state.Task // of the operation that is running
+	since []timedState // by server
+	task  state.Task   // of the operation that is running
 }
 
-// since is a server's state, and when that began. It outlasts the group's state machine.
-type since struct {
+// timedState is a server's state, and when that began. It outlasts the group's state machine.
+type timedState struct {
 	State servers.State
 	Time  time.Time
 }
 
 // current returns the state to publish.
-func (p *publisher) current(machine *servers.Group) *state.Service {
+func (p *statePublisher) current(machine *servers.Group) *state.Service {
 	now := state.Of(p.service.Latest(), machine, p.task, time.Now())
 	for i := range now.States {
 		if p.since[i].State != now.States[i].State {
-			p.since[i] = since{now.States[i].State, time.Now()}
+			p.since[i] = timedState{now.States[i].State, time.Now()}
 		}
 		now.States[i].Since = p.since[i].Time
 		now.States[i].TCPOptions = p.service.health.TCPOptions(i)
 	}
-	now.FormerUses = map[uint16]conn.ServerState{}
-	for id, former := range p.former.byID {
-		now.FormerUses[id] = former.use
+	now.PrevUses = map[uint16]conn.ServerState{}
+	for id, prev := range p.prev.byID {
+		now.PrevUses[id] = prev.use
 	}
 	return now
 }
 
-func (p *publisher) publish(machine *servers.Group) *state.Service {
+func (p *statePublisher) publish(machine *servers.Group) *state.Service {
 	now := p.current(machine)
 	if common := now.CommonOptions(); common.IsKnown() { // until then, the limit of the former daemon holds
 		p.plane.LimitOptions(p.service.ID, common)
@@ -57,20 +57,20 @@ func (p *publisher) publish(machine *servers.Group) *state.Service {
 	return now
 }
 
-// Checks contains the progress of the health checks of each server, by its ID.
-type Checks map[uint16]serverChecks
+// HealthProgress contains the progress of the health checks of each server, by its ID.
+type HealthProgress map[uint16]serverChecks
 
 type serverChecks struct {
 	health.Progress
-	Since since
+	Since timedState
 }
 
 // continueChecks takes over the progress of the former daemon's health checks, and the age of each state.
-func (p *publisher) continueChecks(checks Checks) {
+func (p *statePublisher) continueChecks(checks HealthProgress) {
 	for i, server := range p.service.Servers {
-		if former, exists := checks[server.ID]; exists && server.Origin == catalog.Kept {
-			p.service.health.Continue(i, former.Progress)
-			p.since[i] = former.Since
+		if prev, exists := checks[server.ID]; exists && server.Provenance == catalog.Kept {
+			p.service.health.Continue(i, prev.Progress)
+			p.since[i] = prev.Since
 		}
 	}
 }

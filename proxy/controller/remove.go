@@ -32,8 +32,8 @@ func workersDir(node configs.Node) string { return filepath.Join(node.RunDir, "f
 
 // AbortWorkers ends the workers of former daemons, which reset their clients. No Controller may run.
 func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err error) {
-	pids, err := supervisor.AbortFormer(supervisor.Config{
-		Dir: workersDir(node), Log: log, Ended: func(string, conn.Ended) {},
+	pids, err := supervisor.AbortPrev(supervisor.Config{
+		Dir: workersDir(node), Log: log, Ended: func(string, conn.FinalState) {},
 		MissedUpload: func(service string, _ uint16) {
 			log.Warn("a server lacks part of an upload: compare the files of the servers", "service", service)
 		},

@@ -14,12 +14,12 @@ import (
 type Replication struct {
 	plane       kernel
 	table       *datapath.Replication
-	checkpoints *checkpoint.Keeper
-	confirmer   *confirmer
+	checkpoints *checkpoint.Cache
+	barrier     *replicationBarrier
 }
 
 // SetStandbys connects the Replication to a cluster. Call it before Controller.Start.
-func (r *Replication) SetStandbys(standbys Standbys) { r.confirmer.standbys = standbys }
+func (r *Replication) SetStandbys(standbys Standbys) { r.barrier.standbys = standbys }
 
 // Changes yields the connections whose replicated state has changed since the last call, in batches for Apply on other
 // gateways, and then changed sessions.
@@ -28,8 +28,8 @@ func (r *Replication) Changes(yield func(batch []byte) bool) {
 	r.checkpoints.Changes(time.Now(), yield)
 }
 
-// Asleep returns a channel that is closed at the next change, or nil if the caller of Changes must poll.
-func (r *Replication) Asleep() <-chan struct{} { return r.plane.Asleep() }
+// NextChange returns a channel that is closed at the next change, or nil if the caller of Changes must poll.
+func (r *Replication) NextChange() <-chan struct{} { return r.plane.NextChange() }
 
 // Snapshot yields all connections that this gateway serves, in batches for Apply. A stream begins with a snapshot.
 func (r *Replication) Snapshot(yield func(batch []byte) bool) { r.table.Snapshot(yield) }
@@ -45,8 +45,8 @@ func (r *Replication) Apply(batch *replica.Batch) error {
 	return err
 }
 
-// Pledge is datapath.Replication.Pledge.
-func (r *Replication) Pledge(until time.Time) { r.table.Pledge(until) }
+// SyncPromise is datapath.Replication.SyncPromise.
+func (r *Replication) SyncPromise(until time.Time) { r.table.SyncPromise(until) }
 
 // applyHandover stores the exact state of connections, and keeps their sessions. It returns the first error, and goes on
 // after it, because the other batches are still of use.

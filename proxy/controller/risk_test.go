@@ -17,7 +17,7 @@ import (
 func TestCommandsAgreeAboutRisk(t *testing.T) {
 	type change func(*Controller, *conn.Conn)
 	backupFails := func(p *Controller, _ *conn.Conn) {
-		p.services[0].events.report(servers.Health{Server: 1, Reason: "health check failed"})
+		p.services[0].events.report(servers.HealthChanged{Server: 1, Reason: "health check failed"})
 	}
 	for _, tc := range []struct {
 		name      string
@@ -38,7 +38,7 @@ func TestCommandsAgreeAboutRisk(t *testing.T) {
 		{"dispute at the gate", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed = true, true }, "to match", "status drain maint failover"},
 		{"backup is behind", func(_ *Controller, c *conn.Conn) { c.IsExposed = true }, "to match", "status drain maint failover"},
 		{"silent backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].IsSilent = true }, "s2 does not answer its probes", ""},
-		{"unheard backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].Unheard = true }, "s2 has not answered a probe", ""},
+		{"unheard backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].IsSuspect = true }, "s2 has not answered a probe", ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel() // a refused failover waits for protectionWait
@@ -105,7 +105,7 @@ func newFakeWeb(t *testing.T, keys ...string) (*Controller, *fakeKernel) {
 func TestOneLegIsHealthy(t *testing.T) {
 	p, k := newFakeWeb(t, "legs: 1")
 	k.connections[0].Legs = k.connections[0].Legs[:1]
-	check := func(want status.Survival) {
+	check := func(want status.ProtectionLevel) {
 		t.Helper()
 		web := reporterOf(p).Services()[0]
 		hasFinding := slices.ContainsFunc(reporterOf(p).Findings(), func(f status.Finding) bool { return f.Service == "web" })
@@ -114,16 +114,16 @@ func TestOneLegIsHealthy(t *testing.T) {
 		}
 	}
 	check(status.SurvivalOneLeg)
-	p.services[0].events.report(servers.Health{Server: 1, Reason: "health check failed"})
+	p.services[0].events.report(servers.HealthChanged{Server: 1, Reason: "health check failed"})
 	check(status.SurvivalNo)
-	p.services[0].events.report(servers.Health{Server: 1, Reason: "it is a replica", Declines: true})
+	p.services[0].events.report(servers.HealthChanged{Server: 1, Reason: "it is a replica", Declines: true})
 	check(status.SurvivalOneLeg)
 }
 
 // TestWebServerIsNoReplica checks that a web server whose check gets a 502 is a finding, also without resume.
 func TestWebServerIsNoReplica(t *testing.T) {
 	p, _ := newFakeWeb(t, "protocol: http", "session: {on_failure: close}")
-	p.services[0].events.report(servers.Health{Server: 1, Reason: "status 502", Declines: true})
+	p.services[0].events.report(servers.HealthChanged{Server: 1, Reason: "status 502", Declines: true})
 	if got := reporterOf(p).Services()[0].Protection; got.Survives != status.SurvivalNo {
 		t.Errorf("the protection is %+v", got)
 	}

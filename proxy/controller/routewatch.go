@@ -21,9 +21,9 @@ const (
 	stragglersShare = 4
 )
 
-// routeWatch finds out whether the route to a shard leads to this gateway. arrival.go says why.
+// routeWatch finds out whether the route to a shard leads to this gateway. convergence.go says why.
 type routeWatch struct {
-	role     *role
+	role     *shardRole
 	services serviceList // those that the shard carries
 	legPaths func() []legPath
 	plane    kernel
@@ -36,9 +36,9 @@ type routeWatch struct {
 // inheritWait resumes a wait for the route that a restart has interrupted. The sign of such a wait is a paused data
 // plane on an active gateway.
 func (w *routeWatch) inheritWait() {
-	if w.role.arrival.isPaused() && !w.role.isStandby.Load() {
-		w.role.arrival.changeRole(true, w.role.cfg.RouteTimeout)
-		w.role.arrival.startAsking()
+	if w.role.convergence.isPaused() && !w.role.isStandby.Load() {
+		w.role.convergence.changeRole(true, w.role.cfg.RouteTimeout)
+		w.role.convergence.startAsking()
 	}
 }
 
@@ -48,9 +48,9 @@ func (w *routeWatch) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-w.role.arrival.due:
+		case <-w.role.convergence.due:
 		}
-		if wait, _ := w.role.arrival.current(); wait != nil {
+		if wait, _ := w.role.convergence.current(); wait != nil {
 			w.awaitRoute(ctx, wait)
 		}
 	}
@@ -74,7 +74,7 @@ func (w *routeWatch) awaitRoute(ctx context.Context, current *routeWait) {
 			isOverdue = now.After(stragglersEnd)
 		}
 		isOver := found.isComplete() || isOverdue && !found.isMissing()
-		if ctx.Err() != nil || !w.role.arrival.noteRound(current, found, isOver) {
+		if ctx.Err() != nil || !w.role.convergence.recordRound(current, found, isOver) {
 			return
 		}
 		isLate := len(found.late) > 0
@@ -102,8 +102,8 @@ func (w *routeWatch) awaitRoute(ctx context.Context, current *routeWait) {
 }
 
 // askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
-func (w *routeWatch) askServers(ctx context.Context) round {
-	found := round{late: map[uint16]string{}}
+func (w *routeWatch) askServers(ctx context.Context) probeRound {
+	found := probeRound{late: map[uint16]string{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
 	ask := func(p legPath) {
@@ -129,7 +129,7 @@ func (w *routeWatch) askServers(ctx context.Context) round {
 // lacksRoute reports whether the servers can reach this active gateway at the host's own address, but none can at the virtual
 // IP. Either the route has not moved within route_timeout, or it was withdrawn later.
 func (w *routeWatch) lacksRoute() bool {
-	if wait, last := w.role.arrival.current(); wait != nil {
+	if wait, last := w.role.convergence.current(); wait != nil {
 		return last.isMissing() && time.Now().After(wait.deadline)
 	}
 	isMisrouted := false
@@ -180,7 +180,7 @@ func (w *routeWatch) recheck() {
 
 // findings returns a finding if the clients wait for the route.
 func (w *routeWatch) findings() []status.Finding {
-	_, last := w.role.arrival.current()
+	_, last := w.role.convergence.current()
 	if len(last.late) == 0 {
 		return nil
 	}

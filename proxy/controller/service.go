@@ -16,28 +16,28 @@ import (
 
 // service is a configured service with its health checks and its published state. Any goroutine may use it.
 type service struct {
-	*catalog.Service         // as at the start; the addresses and IDs of stateless servers are those of Latest
-	firstShard       *role   // the gateway that serves it decides about the servers
-	shards           []*role // of its virtual IP
-	events           *events // to its group
+	*catalog.Service              // as at the start; the addresses and IDs of stateless servers are those of Latest
+	firstShard       *shardRole   // the gateway that serves it decides about the servers
+	shards           []*shardRole // of its virtual IP
+	events           *eventSender // to its group
 	health           *health.Monitor
-	writers          *writers // owned by the loop; empty unless the service is FTP
+	writers          *writeReporter // owned by the loop; empty unless the service is FTP
 
 	published atomic.Pointer[state.Service] // written by the loop
 }
 
-func newService(described *catalog.Service, shards []*role, to *events, decider authority, config *planeConfig) *service {
+func newService(described *catalog.Service, shards []*shardRole, to *eventSender, decider leadership, config *dataplaneConfig) *service {
 	s := &service{Service: described, firstShard: shards[0], shards: shards, events: to}
-	s.writers = &writers{service: described, plane: config.plane, events: to, authority: decider, byPID: map[int]writer{}}
+	s.writers = &writeReporter{service: described, plane: config.plane, events: to, leadership: decider, byPID: map[int]workerWrites{}}
 	legs := legProbe{described, config.plane}
-	s.health = health.NewMonitor(described, health.Gateway{
-		Report:      to.report,
-		TLS:         tlsOfChecks(described.Config),
-		Source:      func(server netip.Addr) netip.Addr { return s.sourceOfChecks(config, server) },
-		IsStandby:   func() bool { return s.reachedShard() == nil },
-		HasHeardLeg: legs.hasHeardLeg,
-		HasOpenLeg:  legs.hasOpenLeg,
-		HasCluster:  config.hasCluster,
+	s.health = health.NewMonitor(described, health.MonitorFuncs{
+		Report:        to.report,
+		TLS:           tlsOfChecks(described.Config),
+		Source:        func(server netip.Addr) netip.Addr { return s.sourceOfChecks(config, server) },
+		IsStandby:     func() bool { return s.reachedShard() == nil },
+		HasSeenPacket: legs.hasSeenPacket,
+		HasOpenLeg:    legs.hasOpenLeg,
+		HasCluster:    config.hasCluster,
 		IsReachedElsewhere: func(server int) bool {
 			return s.firstShard.election != nil && s.firstShard.election.IsReachedElsewhere(s.ClusterName(server))
 		},
@@ -56,7 +56,7 @@ func tlsOfChecks(config *configs.Service) *tls.Config {
 
 // sourceOfChecks returns the data plane's source address for a server, so that health checks use it too: a server's
 // firewall may refuse others. It returns the invalid address if the kernel must choose one.
-func (s *service) sourceOfChecks(config *planeConfig, server netip.Addr) netip.Addr {
+func (s *service) sourceOfChecks(config *dataplaneConfig, server netip.Addr) netip.Addr {
 	if shard := s.reachedShard(); shard != nil {
 		return config.sourceOfLegs(s.Service, shard.cfg, server)
 	}
@@ -64,7 +64,7 @@ func (s *service) sourceOfChecks(config *planeConfig, server netip.Addr) netip.A
 }
 
 // reachedShard returns a shard of the service that this gateway serves and whose route works, or nil.
-func (s *service) reachedShard() *role {
+func (s *service) reachedShard() *shardRole {
 	for _, shard := range s.shards {
 		if shard.carries(s.Service) && shard.isReached() {
 			return shard
@@ -83,10 +83,10 @@ func (s *service) challengeAll() {
 	}
 }
 
-// proxyHeader returns the PROXY header of a new leg, or nil. A stand-in needs one too, to learn the client's address.
+// proxyHeader returns the PROXY header of a new leg, or nil. A re-encryptor needs one too, to learn the client's address.
 func (s *service) proxyHeader(client, destination netip.AddrPort) []byte {
 	version := s.Config.ProxyProtocol
-	if s.Config.HasStandIns() {
+	if s.Config.HasReencryptors() {
 		version = configs.ProxyV2
 	}
 	return protocol.ClientHeader(version, client, destination)

@@ -17,9 +17,9 @@ type standbyKernel struct {
 }
 
 func (k *standbyKernel) SetServices(all []datapath.Service) error { k.services = all; return nil }
-func (k *standbyKernel) SetStandby(part conn.Part, isStandby bool) error {
+func (k *standbyKernel) SetStandby(serviceShard conn.ServiceShard, isStandby bool) error {
 	if isStandby {
-		k.standby = append(k.standby, part.Service())
+		k.standby = append(k.standby, serviceShard.Service())
 	}
 	return nil
 }

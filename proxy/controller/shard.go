@@ -20,27 +20,27 @@ import (
 // cluster, the election calls its methods to make this gateway active or standby. Only Lead and ApplyDecisions wait for the
 // loop, so a busy loop delays neither the election nor the renewal of a lease.
 type Shard struct {
-	role     *role
+	role     *shardRole
 	services serviceList // all of its virtual IP
 	carried  serviceList // those whose connections can be in this shard
 	groups   []*group    // only in a first shard: those whose first service belongs to its virtual IP
 	route    *routeWatch
 	paths    *pathWatch
 
-	// All shards share these parts.
+	// All shards share these components.
 	loop        *loop
 	plane       kernel
 	replication *Replication
-	joins       *joins
-	workers     *workers
+	joins       *joinRunner
+	workers     *workerManager
 	decisions   *decisionsFile
-	ends        *status.EndLog
+	ends        *status.ConnectionLog
 	log         *slog.Logger
 }
 
-func (shard *Shard) parts() (all []conn.Part) {
+func (shard *Shard) serviceShards() (all []conn.ServiceShard) {
 	for _, s := range shard.services {
-		all = append(all, shard.role.part(s.ID))
+		all = append(all, shard.role.serviceShard(s.ID))
 	}
 	return all
 }
@@ -51,15 +51,15 @@ func (shard *Shard) SetElection(election Election) { shard.role.election = elect
 // SetStandby sets whether another gateway is active for the shard. The error joins those of its services.
 func (shard *Shard) SetStandby(standby bool) (err error) {
 	if shard.role.isStandby.Load() != standby { // first, so that no health check comes from the virtual IP too early
-		shard.role.arrival.changeRole(!standby, shard.role.cfg.RouteTimeout)
+		shard.role.convergence.changeRole(!standby, shard.role.cfg.RouteTimeout)
 	}
 	if shard.role.isStandby.Load() && !standby { // before a heartbeat can end the intent of a write that standing by has aborted
-		shard.endFormerWrites()
+		shard.endPrevWrites()
 	}
 	wasStandby := shard.role.isStandby.Swap(standby)
 	for _, s := range shard.services {
 		err = errors.Join(err, shard.setServiceStandby(s, standby))
-		shard.joins.setStandby(shard.role.part(s.ID), standby)
+		shard.joins.setStandby(shard.role.serviceShard(s.ID), standby)
 	}
 	if wasStandby && !standby {
 		shard.carried.takeOverHealth()
@@ -71,33 +71,33 @@ func (shard *Shard) SetStandby(standby bool) (err error) {
 func (shard *Shard) setServiceStandby(s *service, standby bool) (err error) {
 	shard.workers.setStandby(s.Service, shard.role.number(), standby)
 	for _, id := range s.IDs() {
-		err = errors.Join(err, shard.plane.SetStandby(shard.role.part(id), standby))
+		err = errors.Join(err, shard.plane.SetStandby(shard.role.serviceShard(id), standby))
 	}
 	return err
 }
 
-// endFormerWrites reports that no write from before a takeover goes on.
-func (shard *Shard) endFormerWrites() {
+// endPrevWrites reports that no write from before a takeover goes on.
+func (shard *Shard) endPrevWrites() {
 	for _, s := range shard.services {
 		if s.Config.IsFTP() && shard.role == s.firstShard {
-			s.events.report(servers.Writers{Service: s.Index})
+			s.events.report(servers.WorkersListed{Service: s.Index})
 		}
 	}
 }
 
-// DismissClients gracefully closes FTP sessions and the connections that the worker relays, such as TLS, because they cannot
+// DisconnectClients gracefully closes FTP sessions and the connections that the worker relays, such as TLS, because they cannot
 // survive a planned handover.
 //
 // First it waits for a moment without slow requests in flight, and calls atLull. Until atLull returns, all clients
 // are served normally. After that, new clients must wait, and the workers close each connection as soon as it is idle. Call
 // end after the handover, whether or not it has succeeded.
-func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func()) {
-	d := &dismissal{
+func (shard *Shard) DisconnectClients(ctx context.Context, whenQuiet func()) (end func()) {
+	d := &handoverDrain{
 		shard: shard.role, plane: shard.plane, workers: shard.workers, log: shard.log,
-		services: shard.carried.where(func(s *service) bool { return s.Config.DismissesClients() }),
+		services: shard.carried.where(func(s *service) bool { return s.Config.DisconnectsClients() }),
 	}
-	d.awaitLull(ctx)
-	atLull()
+	d.awaitQuiet(ctx)
+	whenQuiet()
 	d.setLeaving(datapath.BootTime() + uint64(exchangeTime+longestHandover))
 	d.awaitEnds(ctx)
 	d.awaitNoIntents(ctx)
@@ -106,18 +106,18 @@ func (shard *Shard) DismissClients(ctx context.Context, atLull func()) (end func
 
 // Pause makes the data plane drop the shard's packets until a deadline, in nanoseconds of CLOCK_BOOTTIME, or until this
 // gateway takes the shard over. This keeps the connections from advancing beyond the state that the next active gateway has.
-func (shard *Shard) Pause(until uint64) { shard.role.arrival.yield(until) }
+func (shard *Shard) Pause(until uint64) { shard.role.convergence.yield(until) }
 
 // HandOver pauses the connections until a time, in nanoseconds of CLOCK_BOOTTIME, and yields their exact state and their
 // sessions in batches for the successor's TakeOver.
 func (shard *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
-	parts := shard.parts()
+	serviceShards := shard.serviceShards()
 	shard.Pause(until)
-	shard.replication.table.HandOver(parts, until, yield)
+	shard.replication.table.HandOver(serviceShards, until, yield)
 	if err := shard.plane.FlushEvents(); err != nil { // the sessions need the last taps before the pause
 		shard.log.Warn("busy connections cannot get new legs after the handover", "virtual_ip", shard.role.cfg.Name, "error", err)
 	}
-	shard.joins.checkpoints.Export(parts, yield)
+	shard.joins.checkpoints.Export(serviceShards, yield)
 }
 
 // TakeOver makes this gateway serve the shard's connections and their sessions. Call it before the address is added to this
@@ -127,8 +127,8 @@ func (shard *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
 // The data plane is paused during the call, because packets to a shared address are already arriving. Without the pause, it
 // would recover their connections as after a crash, and the sessions would miss those bytes.
 func (shard *Shard) TakeOver(handover [][]byte, outage time.Duration, trust replica.Trust) error {
-	shard.replication.table.Distrust(shard.parts(), trust)
-	shard.plane.NoteOutage(outage)
+	shard.replication.table.Distrust(shard.serviceShards(), trust)
+	shard.plane.RecordOutage(outage)
 	shard.Pause(datapath.BootTime() + uint64(pauseFor))
 	defer shard.Pause(0)
 	err := shard.SetStandby(false)
@@ -139,18 +139,18 @@ func (shard *Shard) TakeOver(handover [][]byte, outage time.Duration, trust repl
 	return err
 }
 
-// NoteOverlap tells the data plane that another gateway has served the connections too, so that their numbers may be out of date.
-func (shard *Shard) NoteOverlap() { shard.replication.table.NoteOverlap(shard.parts()) }
+// RecordOverlap tells the data plane that another gateway has served the connections too, so that their numbers may be out of date.
+func (shard *Shard) RecordOverlap() { shard.replication.table.RecordOverlap(shard.serviceShards()) }
 
 // Resume restarts the connections after a takeover, and begins to probe whether the route has moved to this gateway. Call it
 // once the address has been announced.
 func (shard *Shard) Resume() {
-	shard.role.arrival.startAsking()
+	shard.role.convergence.startAsking()
 	shard.route.recheck()
 }
 
 // AwaitsRoute reports whether this gateway has taken the shard over, but does not know yet that the servers' packets arrive.
-func (shard *Shard) AwaitsRoute() bool { return shard.role.arrival.isAwaited() }
+func (shard *Shard) AwaitsRoute() bool { return shard.role.convergence.isAwaited() }
 
 // TakePeers returns whom to notify of a takeover. peers has the addresses of the servers, followed by those of known clients.
 // lost has the connections that died with the previous gateway's worker; each is returned and logged only once.
@@ -160,11 +160,11 @@ func (shard *Shard) TakePeers() (peers []netip.Addr, lost []announce.Connection)
 		for _, server := range s.Latest().Servers {
 			peers = append(peers, server.Address)
 		}
-		callers := table.TakeCallers(shard.role.part(s.ID))
-		go shard.ends.AddLost(s.Latest(), callers) // a slow log must not delay the takeover
-		for _, caller := range callers {
+		realClients := table.TakeRealClients(shard.role.serviceShard(s.ID))
+		go shard.ends.AddLost(s.Latest(), realClients) // a slow log must not delay the takeover
+		for _, realClient := range realClients {
 			if !s.Config.AcceptsProxy() { // otherwise the caller is connected to a balancer in front
-				client, service := caller.AddrPorts()
+				client, service := realClient.AddrPorts()
 				lost = append(lost, announce.Connection{Client: client, Service: service})
 			}
 		}
@@ -172,7 +172,7 @@ func (shard *Shard) TakePeers() (peers []netip.Addr, lost []announce.Connection)
 	for _, each := range lost {
 		peers = append(peers, each.Client.Addr())
 	}
-	return append(peers, table.SomeClients(shard.parts())...), lost
+	return append(peers, table.SomeClients(shard.serviceShards())...), lost
 }
 
 // Unreached returns the names of the servers that fail the health checks from this host's own address. A missing route to the
@@ -196,16 +196,16 @@ func (shard *Shard) Unreached() (names []string, others bool) {
 
 // Decisions returns the newest decisions about the servers, as JSON. Another gateway passes them to
 // ApplyDecisions or Lead. The caller must not change them.
-func (shard *Shard) Decisions() []byte { return shard.role.bulletin.encoded.Load().all() }
+func (shard *Shard) Decisions() []byte { return shard.role.decisionPublisher.encoded.Load().all() }
 
 // Marks returns the stale marks of FTP and SSH, for Meet on the other gateways. The caller must not change them.
-func (shard *Shard) Marks() []byte { return shard.role.bulletin.encoded.Load().marks() }
+func (shard *Shard) Marks() []byte { return shard.role.decisionPublisher.encoded.Load().marks() }
 
 // Meet unites this gateway's stale marks with those of all nodes that it hears now, which are listed by name. A witness has none.
 // isServedElsewhere means that one of them is the active gateway.
 func (shard *Shard) Meet(marks map[string][]byte, isServedElsewhere bool) {
 	shard.loop.post(func() {
-		shard.role.heard.noteServing(isServedElsewhere)
+		shard.role.heard.recordServing(isServedElsewhere)
 		shard.role.heard.nodes = map[string]bool{}
 		for node, encoded := range marks {
 			decoded, err := servers.DecodeMarks(encoded)
@@ -221,8 +221,8 @@ func (shard *Shard) Meet(marks map[string][]byte, isServedElsewhere bool) {
 			}
 		}
 		for _, g := range shard.groups {
-			g.surroundings.update()
-			g.breaks.dropSettled(g.machine)
+			g.externalState.update()
+			g.disconnects.dropSettled(g.machine)
 		}
 	})
 }
@@ -230,14 +230,14 @@ func (shard *Shard) Meet(marks map[string][]byte, isServedElsewhere bool) {
 // ApplyDecisions replaces a standby's decisions about the servers by those of the active gateway, but keeps its stale marks. If
 // they cannot be decoded, it returns an error and changes nothing.
 func (shard *Shard) ApplyDecisions(encoded []byte) error {
-	memory, err := servers.Decode(encoded)
+	persistentState, err := servers.Decode(encoded)
 	if err != nil {
 		return err
 	}
 	return shard.loop.call(func() error {
 		for _, g := range shard.groups {
-			if shard.role.isStandby.Load() && !g.authority.leads() {
-				g.follow(memory)
+			if shard.role.isStandby.Load() && !g.leadership.leads() {
+				g.follow(persistentState)
 			}
 		}
 		shard.decisions.writeSoon() // this gateway may run without the cluster later
@@ -250,7 +250,7 @@ func (shard *Shard) ApplyDecisions(encoded []byte) error {
 // only the primary counts as in sync. The data plane answers clients only after SetLease. If the decisions cannot be decoded,
 // Lead returns an error and changes nothing.
 func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
-	memory, err := servers.Decode(encoded)
+	persistentState, err := servers.Decode(encoded)
 	if err != nil {
 		return err
 	}
@@ -258,7 +258,7 @@ func (shard *Shard) Lead(ballot uint64, encoded []byte, inSync bool) error {
 		shard.role.hasLease.Store(true)
 		for _, g := range shard.groups {
 			if g.catalog.IsStateful() {
-				g.lead(ballot, memory, inSync)
+				g.lead(ballot, persistentState, inSync)
 			}
 		}
 		return nil

@@ -56,7 +56,7 @@ func startShards(t *testing.T) (*Controller, *shardKernel) {
 // The first shard's gateway has lost its path to a server. The connections of other gateways must not notice that.
 func TestShardKeepsOwnHealth(t *testing.T) {
 	first, _ := startShards(t)
-	first.groups[0].events.report(servers.Health{Reason: "no response", DropsLegs: true})
+	first.groups[0].events.report(servers.HealthChanged{Reason: "no response", DropsLegs: true})
 	first.loop.catchUp()
 	second, k := startShards(t)
 	labtest.Must(t, second.Shard("front").SetStandby(true), second.Shard("front").ApplyDecisions(first.Shard("front").Decisions()))
@@ -75,7 +75,7 @@ func TestShardRemembersMissingRoute(t *testing.T) {
 			t.Errorf("%s: unreached: %q", when, names)
 		}
 	}
-	first.role.arrival.wait = &routeWait{last: round{late: map[uint16]string{p.services[0].ID: "web/s1"}}}
+	first.role.convergence.wait = &routeWait{last: probeRound{late: map[uint16]string{p.services[0].ID: "web/s1"}}}
 	check(first, "after route_timeout", 1)
 	labtest.Must(t, first.SetStandby(true), second.SetStandby(true))
 	check(second, "after the handover", 1)
@@ -89,9 +89,9 @@ type pausingKernel struct {
 	isPaused, hasServedAtOnce atomic.Bool
 }
 
-func (k *pausingKernel) Pause(_ conn.Part, until uint64) { k.isPaused.Store(until > 0) }
+func (k *pausingKernel) Pause(_ conn.ServiceShard, until uint64) { k.isPaused.Store(until > 0) }
 
-func (k *pausingKernel) SetStandby(_ conn.Part, isStandby bool) error {
+func (k *pausingKernel) SetStandby(_ conn.ServiceShard, isStandby bool) error {
 	k.hasServedAtOnce.Store(!isStandby && !k.isPaused.Load())
 	return nil
 }

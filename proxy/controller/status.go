@@ -17,9 +17,9 @@ import (
 
 // Reporter returns the reporter of the gateway's status. It never waits for the loop.
 func (c *Controller) Reporter() *status.Reporter {
-	return status.NewReporter(status.Gateway{
-		Source: c.source,
-		States: c.services.latest,
+	return status.NewReporter(status.ReporterInputs{
+		Sources: c.source,
+		States:  c.services.latest,
 		IsHealthy: func(s *catalog.Service, server int) bool {
 			return !c.services.withID(s.ID).health.IsDown(server)
 		},
@@ -56,7 +56,7 @@ func conflictFindings(services serviceList, conflicts map[uint16]int) (all []sta
 	return all
 }
 
-// blockedPaths implements status.Gateway.BlockedPaths.
+// blockedPaths implements status.ReporterInputs.BlockedPaths.
 func (l shardList) blockedPaths() map[uint16][]status.BlockedPath {
 	all := map[uint16][]status.BlockedPath{}
 	for _, shard := range l {
@@ -83,7 +83,7 @@ func (c *Controller) InUse() (used []*catalog.Service) {
 
 // Samples returns the latest differences between the responses of a service's servers, the oldest first. If there are none and
 // the service has nothing to compare, the error explains why, and what to do instead.
-func (c *Controller) Samples(name string) ([]compare.Sample, error) {
+func (c *Controller) Samples(name string) ([]compare.DifferenceSample, error) {
 	i := slices.IndexFunc(c.services, func(s *service) bool { return s.Name == name })
 	if i < 0 {
 		return nil, fmt.Errorf("service %q: %w", name, ops.ErrUnknown)
@@ -126,7 +126,7 @@ func checkComparable(s *state.Service) error {
 
 // PlanTrace translates the names of a service and a server (NAME or SERVICE/NAME) for the flight recorder. An empty name
 // selects all.
-func (c *Controller) PlanTrace(service, server string) (trace.Plan, error) {
+func (c *Controller) PlanTrace(service, server string) (trace.ReaderConfig, error) {
 	names := trace.Names{Services: map[uint16]string{}, Servers: map[uint16]string{}}
 	var selection trace.Selection
 	for _, s := range c.services {
@@ -140,7 +140,7 @@ func (c *Controller) PlanTrace(service, server string) (trace.Plan, error) {
 			selection.Services = s.IDs()
 		}
 		latest := s.Latest()
-		for _, each := range slices.Concat(latest.Former, latest.Servers) {
+		for _, each := range slices.Concat(latest.Prev, latest.Servers) {
 			names.Servers[each.ID] = each.Name
 			if server != "" && (server == each.Name || server == s.Name+"/"+each.Name) {
 				selection.Servers = append(selection.Servers, each.ID)
@@ -148,10 +148,10 @@ func (c *Controller) PlanTrace(service, server string) (trace.Plan, error) {
 		}
 	}
 	if service != "" && selection.Services == nil {
-		return trace.Plan{}, fmt.Errorf("unknown service %q; sttcp status lists the services", service)
+		return trace.ReaderConfig{}, fmt.Errorf("unknown service %q; sttcp status lists the services", service)
 	}
 	if server != "" && selection.Servers == nil {
-		return trace.Plan{}, fmt.Errorf("unknown server %q; sttcp servers lists the servers", server)
+		return trace.ReaderConfig{}, fmt.Errorf("unknown server %q; sttcp servers lists the servers", server)
 	}
-	return trace.Plan{Host: trace.HostID(), Dir: c.cfg.Node.BPFDir, Names: names, Selection: selection}, nil
+	return trace.ReaderConfig{Host: trace.HostID(), Dir: c.cfg.Node.BPFDir, Names: names, Selection: selection}, nil
 }

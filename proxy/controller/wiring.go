@@ -24,7 +24,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file makes the parts, and gives each part what it needs.
+// This file makes the components, and gives each component what it needs.
 
 // New loads the data plane, and takes over the state of a previous daemon. The data plane keeps that daemon's services until
 // Intercept is called. `ended` is the logger for closed connections, and requests may be nil. The caller must call Close.
@@ -41,10 +41,10 @@ func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log)
 	if err != nil {
 		return nil, err
 	}
-	logs := newLogs(cfg, log, ended, requests)
+	logs := newAccessLogs(cfg, log, ended, requests)
 	plane, err := openPlane(cfg, logs.shortages, log)
 	if err != nil {
-		return nil, errors.Join(err, decisions.store.Close())
+		return nil, errors.Join(err, decisions.file.Close())
 	}
 	c := &Controller{cfg: cfg, log: log, logs: logs, plane: componentsOf(plane), decisions: decisions}
 	grouped := c.addServices(routes, setup)
@@ -55,32 +55,32 @@ func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log)
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	c.host = &host{plane: c.plane, interceptor: interceptor, config: c.config, loop: c.loop, log: log, resolved: cfg}
+	c.host = &hostNetwork{plane: c.plane, interceptor: interceptor, config: c.config, loop: c.loop, log: log, resolved: cfg}
 	return c, nil
 }
 
-func newLogs(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) logs {
-	ends := status.NewEndLog(cfg.Log.Connections, ended)
+func newAccessLogs(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) accessLogs {
+	ends := status.NewConnectionLog(cfg.Log.Connections, ended)
 	ends.Shortages = clientnet.NewShortages(log)
-	return logs{sums: logsum.New(log), ends: ends, requests: requests, shortages: ends.Shortages}
+	return accessLogs{sums: logsum.New(log), ends: ends, requests: requests, shortages: ends.Shortages}
 }
 
-// addServices makes the services, and the other parts that follow from the configuration alone. Close needs no more than these. It
+// addServices makes the services, and the other components that follow from the configuration alone. Close needs no more than these. It
 // returns the services of each group.
 func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grouped []serviceList) {
 	all, groups := catalog.New(c.cfg)
 	hasCluster := c.cfg.Cluster != nil
 	c.loop = newLoop()
-	c.tasks = newTasks()
+	c.tasks = newGoroutineGroup()
 	c.primaries = &primaryLog{loop: c.loop, log: c.log}
-	c.confirmer = newConfirmer(c.plane, c.log)
-	c.config = &planeConfig{plane: c.plane, services: all, hasCluster: hasCluster}
+	c.barrier = newReplicationBarrier(c.plane, c.log)
+	c.config = &dataplaneConfig{plane: c.plane, services: all, hasCluster: hasCluster}
 	c.config.routes.Store(routes)
 
-	rolesOf := map[string][]*role{} // by virtual IP
+	rolesOf := map[string][]*shardRole{} // by virtual IP
 	for _, shard := range c.cfg.Shards() {
 		isElsewhere := func(s *catalog.Service) bool { return s.VIP.Name != shard.Of.Name }
-		r := newRole(shard, hasCluster, slices.DeleteFunc(slices.Concat(groups...), isElsewhere), c.plane, c.log)
+		r := newShardRole(shard, hasCluster, slices.DeleteFunc(slices.Concat(groups...), isElsewhere), c.plane, c.log)
 		c.roles = append(c.roles, r)
 		rolesOf[shard.Of.Name] = append(rolesOf[shard.Of.Name], r)
 	}
@@ -88,8 +88,8 @@ func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grou
 	c.services = make(serviceList, len(all))
 	grouped = make([]serviceList, len(groups))
 	for i, members := range groups {
-		toGroup := &events{loop: c.loop} // newGroup connects it
-		decider := authority{firstShard: rolesOf[members[0].VIP.Name][0], isStateful: members.IsStateful()}
+		toGroup := &eventSender{loop: c.loop} // newGroup connects it
+		decider := leadership{firstShard: rolesOf[members[0].VIP.Name][0], isStateful: members.IsStateful()}
 		for _, member := range members {
 			s := newService(member, rolesOf[member.VIP.Name], toGroup, decider, c.config)
 			c.services[slices.Index(all, member)] = s
@@ -100,7 +100,7 @@ func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grou
 	return grouped
 }
 
-func (c *Controller) newWorkers(setup control.Setup) *workers {
+func (c *Controller) newWorkers(setup control.Setup) *workerManager {
 	terminated := c.services.where(func(s *service) bool { return s.Config.HasTermination() })
 	reports := &workerReports{
 		services: terminated, loop: c.loop, table: c.plane.Replication(), log: c.log, ends: c.logs.ends, requests: c.logs.requests,
@@ -110,16 +110,16 @@ func (c *Controller) newWorkers(setup control.Setup) *workers {
 	config.Setup = setup
 	config.Log = c.log
 	config.Shortages = c.logs.shortages
-	return &workers{
+	return &workerManager{
 		Supervisor: supervisor.New(config), services: terminated, setups: setup.Services,
-		cfg: c.cfg, plane: c.plane, confirmer: c.confirmer, reports: reports,
+		cfg: c.cfg, plane: c.plane, barrier: c.barrier, reports: reports,
 	}
 }
 
 // restore continues with the IDs of services and servers, and with the decisions about servers, that the former daemon has stored.
-// It makes the parts that need these, and starts the loop.
+// It makes the components that need these, and starts the loop.
 func (c *Controller) restore(grouped []serviceList) error {
-	numbering, err := catalog.Number(c.services.catalog(), c.plane, numbersPath(c.cfg.Node), c.log)
+	ids, err := catalog.Number(c.services.catalog(), c.plane, numbersPath(c.cfg.Node), c.log)
 	if err != nil {
 		return err
 	}
@@ -137,42 +137,42 @@ func (c *Controller) restore(grouped []serviceList) error {
 	if err := c.inspector.startCounting(c.logs.shortages); err != nil {
 		return err
 	}
-	board := &markBoard{}
+	registry := &staleRegistry{}
 	for _, services := range grouped {
-		g := c.newGroup(services, board)
+		g := c.newGroup(services, registry)
 		g.restore()
 		c.groups = append(c.groups, g)
 	}
 	for _, r := range c.roles {
 		c.shards = append(c.shards, c.newShard(r))
-		r.bulletin.publish()
+		r.decisionPublisher.publish()
 	}
-	c.mover = &mover{groups: c.groups, numbering: numbering, plane: c.plane, config: c.config}
-	c.archive = &archive{file: c.decisions, groups: c.groups, shards: c.roles, loop: c.loop, log: c.log}
-	if err := c.archive.reserve(votersOf(c.cfg)); err != nil {
+	c.addressUpdater = &addressUpdater{groups: c.groups, ids: ids, plane: c.plane, config: c.config}
+	c.stateWriter = &stateWriter{file: c.decisions, groups: c.groups, shards: c.roles, loop: c.loop, log: c.log}
+	if err := c.stateWriter.reserve(votersOf(c.cfg)); err != nil {
 		c.log.Warn("decisions about servers may not fit into their file", "error", err, "remedy", "free some space in node.state_dir")
 	}
 	c.loop.start(c.loop.run)
 	return nil
 }
 
-// addFollowers makes the parts that follow single connections: the joiner, the replication and the observer.
+// addFollowers makes the components that follow single connections: the joiner, the replication and the observer.
 func (c *Controller) addFollowers() {
-	config := join.Config{Budget: &join.Budget{Limit: c.cfg.Node.SessionMemory}, Shortages: c.logs.shortages, Requests: c.logs.requests}
+	config := join.Config{Budget: &join.MemoryBudget{Limit: c.cfg.Node.SessionMemory}, Shortages: c.logs.shortages, Requests: c.logs.requests}
 	config.OnFailover = func(f conn.Failover) { c.observer.FailedOver(f) } // the observer needs the joiner, so it is made later
 	if c.cfg.Cluster != nil {
 		config.TracksChanges = true
 		config.ShardOf = c.plane.ShardOf
-		config.StandbysKnow = func(_ time.Time, id conn.ID) bool { return c.confirmer.isConfirmed(id) }
+		config.StandbysKnow = func(_ time.Time, id conn.ID) bool { return c.barrier.isConfirmed(id) }
 	}
-	c.joins = newJoins(config, c.services, c.plane, c.logs.sums, c.log)
+	c.joins = newJoinRunner(config, c.services, c.plane, c.logs.sums, c.log)
 	joiner, checkpoints := c.joins.joiner, c.joins.checkpoints
-	c.source = inventory.Source{Table: c.plane, Workers: c.workers.Supervisor, Joins: joinStatus{joiner, checkpoints, c.services}}
-	c.replication = &Replication{plane: c.plane, table: c.plane.Replication(), checkpoints: checkpoints, confirmer: c.confirmer}
+	c.source = inventory.Sources{Table: c.plane, Workers: c.workers.Supervisor, Joins: joinStatus{joiner, checkpoints, c.services}}
+	c.replication = &Replication{plane: c.plane, table: c.plane.Replication(), checkpoints: checkpoints, barrier: c.barrier}
 	var observed []*observe.Service
 	for _, s := range c.services {
 		observed = append(observed, &observe.Service{
-			Service: s.Service, Health: s.health, Report: s.events.report, State: s.published.Load, AfterStandbys: c.confirmer.gates.add,
+			Service: s.Service, Health: s.health, Report: s.events.report, State: s.published.Load, AfterStandbys: c.barrier.gates.add,
 		})
 	}
 	c.observer = observe.New(c.plane, observed, joiner, c.logs.ends, c.logs.sums, c.log)
@@ -180,45 +180,45 @@ func (c *Controller) addFollowers() {
 }
 
 // newGroup returns a group that has no state machine yet.
-func (c *Controller) newGroup(services serviceList, board *markBoard) *group {
+func (c *Controller) newGroup(services serviceList, registry *staleRegistry) *group {
 	members := catalog.Group(services.catalog())
 	shard, toGroup := services[0].firstShard, services[0].events
 	g := &group{
-		catalog: members, services: services, authority: authority{firstShard: shard, isStateful: members.IsStateful()},
-		events: toGroup, loop: c.loop, plane: c.plane, source: c.source, log: c.log, bulletin: &shard.bulletin, primaries: c.primaries,
+		catalog: members, services: services, leadership: leadership{firstShard: shard, isStateful: members.IsStateful()},
+		events: toGroup, loop: c.loop, plane: c.plane, source: c.source, log: c.log, decisionPublisher: &shard.decisionPublisher, primaries: c.primaries,
 
-		ledger:   &ledger{catalog: members, file: c.decisions},
-		steering: &steering{services: services, plane: c.plane, observer: c.observer},
-		breaks:   &keptBreaks{services: services.where(isStateful), events: toGroup, heard: &shard.heard},
-		counter:  &counter{catalog: members, plane: c.plane},
-		states:   &stateLog{log: c.log, services: members, logged: map[serverIndex]servers.State{}},
-		surroundings: &surroundings{
-			services: services, events: toGroup, board: board, node: c.cfg.Node.Name, voters: votersOf(c.cfg), heard: &shard.heard,
+		groupState:  &groupState{catalog: members, file: c.decisions},
+		writer:      &dataplaneWriter{services: services, plane: c.plane, observer: c.observer},
+		disconnects: &pendingDisconnects{services: services.where(isStateful), events: toGroup, heard: &shard.heard},
+		counter:     &connCounter{catalog: members, plane: c.plane},
+		states:      &stateLog{log: c.log, services: members, logged: map[serverIndex]servers.State{}},
+		externalState: &externalState{
+			services: services, events: toGroup, staleRegistry: registry, node: c.cfg.Node.Name, voters: votersOf(c.cfg), heard: &shard.heard,
 		},
 	}
 	toGroup.step = g.step
-	board.groups = append(board.groups, g.surroundings)
-	shard.bulletin.ledgers = append(shard.bulletin.ledgers, g.ledger)
+	registry.groups = append(registry.groups, g.externalState)
+	shard.decisionPublisher.groupStates = append(shard.decisionPublisher.groupStates, g.groupState)
 	for _, s := range services {
-		former := &formerServers{
+		prev := &removedServers{
 			service: s, plane: c.plane, log: c.log, loop: c.loop, checks: c.tasks, mayCheck: c.hasStarted.Load,
-			byID: map[uint16]*formerServer{},
+			byID: map[uint16]*removedServer{},
 			onChange: func() {
-				g.steering.recheckLater(s.ID)
+				g.writer.recheckLater(s.ID)
 				g.carryOut(nil)
 			},
 		}
-		former.follow()
-		g.former = append(g.former, former)
-		g.publishers = append(g.publishers, &publisher{
-			service: s, former: former, plane: c.plane, joiner: c.joins.joiner, workers: c.workers, since: make([]since, len(s.Servers)),
+		prev.follow()
+		g.prev = append(g.prev, prev)
+		g.publishers = append(g.publishers, &statePublisher{
+			service: s, prev: prev, plane: c.plane, joiner: c.joins.joiner, workers: c.workers, since: make([]timedState, len(s.Servers)),
 		})
 	}
 	return g
 }
 
 // newShard returns the Shard that changes a role. c.shards must have the shards with lower numbers.
-func (c *Controller) newShard(r *role) *Shard {
+func (c *Controller) newShard(r *shardRole) *Shard {
 	shard := &Shard{
 		role: r, loop: c.loop, plane: c.plane, replication: c.replication, joins: c.joins, workers: c.workers,
 		decisions: c.decisions, ends: c.logs.ends, log: c.log,
@@ -226,7 +226,7 @@ func (c *Controller) newShard(r *role) *Shard {
 	isOfVirtualIP := func(s *service) bool { return s.VIP.Name == r.cfg.Of.Name }
 	for _, g := range c.groups {
 		shard.services = append(shard.services, g.services.where(isOfVirtualIP)...)
-		if g.authority.firstShard == r {
+		if g.leadership.firstShard == r {
 			shard.groups = append(shard.groups, g)
 		}
 	}

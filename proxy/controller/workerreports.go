@@ -20,18 +20,18 @@ type workerReports struct {
 	loop     *loop
 	table    *datapath.Replication
 	log      *slog.Logger
-	ends     *status.EndLog
+	ends     *status.ConnectionLog
 	requests *requestlog.Log // nil without log.requests
 }
 
 // callbacks returns a supervisor's configuration with only the functions that get reports.
 func (w *workerReports) callbacks() supervisor.Config {
 	return supervisor.Config{
-		Ended: w.logEnd, MissedUpload: w.reportMissedUpload, Drift: w.reportDrift, Transfer: w.noteTransfer, Request: w.logRequest,
-		Watched: func(pid int) { w.postToFTP(func(s *service) { s.writers.noteWatched(pid) }) },
-		Exited:  func(pid int) { w.postToFTP(func(s *service) { s.writers.noteExited(pid) }) },
+		Ended: w.logEnd, MissedUpload: w.reportMissedUpload, Drift: w.reportDrift, Transfer: w.recordTransfer, Request: w.logRequest,
+		Watched: func(pid int) { w.postToFTP(func(s *service) { s.writers.recordWatched(pid) }) },
+		Exited:  func(pid int) { w.postToFTP(func(s *service) { s.writers.recordExited(pid) }) },
 		Writes: func(pid int, byService map[string]*control.Writes) {
-			w.postToFTP(func(s *service) { s.writers.noteWrites(pid, byService[s.Key]) })
+			w.postToFTP(func(s *service) { s.writers.recordWrites(pid, byService[s.Key]) })
 		},
 	}
 }
@@ -45,8 +45,8 @@ func (w *workerReports) postToFTP(f func(*service)) {
 	}
 }
 
-func (w *workerReports) noteTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) {
-	if err := w.table.NoteTransfer(leg, clientPort, gatewayPort); err != nil {
+func (w *workerReports) recordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) {
+	if err := w.table.RecordTransfer(leg, clientPort, gatewayPort); err != nil {
 		w.log.Warn("the standbys do not know an FTP data connection", "error", err)
 	}
 }
@@ -70,12 +70,12 @@ func (w *workerReports) logRequest(r *control.Request) {
 	})
 }
 
-func (w *workerReports) logEnd(service string, ended conn.Ended) {
+func (w *workerReports) logEnd(service string, finalState conn.FinalState) {
 	if s := w.services.withKey(service); s != nil {
-		ended.Service = s.ID
-		w.ends.Add(s.Latest(), ended)
-		if ended.HasAgreed {
-			s.events.report(servers.Compared{Service: s.Index, Equal: true})
+		finalState.Service = s.ID
+		w.ends.Add(s.Latest(), finalState)
+		if finalState.HasAgreed {
+			s.events.report(servers.ResponsesCompared{Service: s.Index, Equal: true})
 		}
 	}
 }

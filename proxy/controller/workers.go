@@ -21,21 +21,21 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// workers starts the worker processes, which terminate TLS, SSH and FTP, and gives them their settings. A relayed connection, as
-// with TLS, also appears in the data plane's table. A session of SSH or FTP does not, so surveys must ask the workers. Decisions
+// workerManager starts the worker processes, which terminate TLS, SSH and FTP, and gives them their settings. A relayed connection, as
+// with TLS, also appears in the data plane's table. A session of SSH or FTP does not, so inventories must ask the workers. Decisions
 // about servers never ask them.
-type workers struct {
+type workerManager struct {
 	*supervisor.Supervisor
-	services  serviceList            // those with termination
-	setups    []control.ServiceSetup // of these, in the same order
-	cfg       *configs.Config
-	plane     kernel
-	confirmer *confirmer
-	reports   *workerReports
+	services serviceList            // those with termination
+	setups   []control.ServiceSetup // of these, in the same order
+	cfg      *configs.Config
+	plane    kernel
+	barrier  *replicationBarrier
+	reports  *workerReports
 }
 
 // setKeys completes the supervisor's setup when the services have their keys.
-func (w *workers) setKeys() {
+func (w *workerManager) setKeys() {
 	for i := range w.setups {
 		s := w.services[i]
 		w.setups[i].Key = s.Key
@@ -51,7 +51,7 @@ func (w *workers) setKeys() {
 
 // setUpTransfers adds what the workers need for the data connections of an FTP service. It is no part of the setup, because
 // the workers of former daemons must follow a reload too.
-func (w *workers) setUpTransfers(s *service, to *control.Service) {
+func (w *workerManager) setUpTransfers(s *service, to *control.Service) {
 	to.HasStandbys = w.cfg.Cluster != nil
 	to.LogsRequests = w.reports.requests != nil
 	to.TakenPorts = nil
@@ -61,7 +61,7 @@ func (w *workers) setUpTransfers(s *service, to *control.Service) {
 }
 
 // start adopts the workers of former daemons, and starts one if a service needs it.
-func (w *workers) start(listeners []int) error {
+func (w *workerManager) start(listeners []int) error {
 	if len(w.services) == 0 {
 		w.Start(nil)
 		return nil
@@ -83,12 +83,12 @@ func (w *workers) start(listeners []int) error {
 		inherited = append(inherited, os.NewFile(uintptr(fd), "listener"))
 	}
 	w.Start(inherited)
-	w.reports.postToFTP(func(s *service) { s.writers.noteAdopted() })
+	w.reports.postToFTP(func(s *service) { s.writers.recordAdopted() })
 	return nil
 }
 
 // follow passes the state of a service to the workers. It does not wait for them.
-func (w *workers) follow(s *state.Service) {
+func (w *workerManager) follow(s *state.Service) {
 	if !s.Config.HasTermination() {
 		return
 	}
@@ -114,25 +114,25 @@ func (w *workers) follow(s *state.Service) {
 }
 
 // answerWrites adds to the settings of an FTP service what its writes wait for.
-func (w *workers) answerWrites(s *state.Service, to *control.Service) {
+func (w *workerManager) answerWrites(s *state.Service, to *control.Service) {
 	to.FreezeId = s.FreezeID
 	to.StoredIntents = nil
-	if len(s.Intents) > 0 && w.confirmer.isDurable(s.IntentsStoredAt) {
+	if len(s.Intents) > 0 && w.barrier.isDurable(s.IntentsStoredAt) {
 		to.StoredIntents = slices.Sorted(maps.Values(s.Intents))
 	}
 	for i, server := range to.Servers {
-		server.IsStale = w.confirmer.isDurable(s.States[i].MissStoredAt)
+		server.IsStale = w.barrier.isDurable(s.States[i].MissStoredAt)
 	}
 }
 
 // mayLeaveIntent reports whether a gateway that took over now could find an intent, and would then make a server stale.
-func (w *workers) mayLeaveIntent(s *service) bool {
+func (w *workerManager) mayLeaveIntent(s *service) bool {
 	now := s.published.Load()
-	return s.Config.IsFTP() && (len(now.Intents) > 0 || !w.confirmer.isDurable(now.IntentsStoredAt))
+	return s.Config.IsFTP() && (len(now.Intents) > 0 || !w.barrier.isDurable(now.IntentsStoredAt))
 }
 
 // setStandby tells the workers whether another gateway serves a service in a shard.
-func (w *workers) setStandby(s *catalog.Service, shard uint8, isStandby bool) {
+func (w *workerManager) setStandby(s *catalog.Service, shard uint8, isStandby bool) {
 	if s.Config.HasTermination() {
 		w.Update(s.Key, func(to *control.Service) { control.Mark(&to.StandbyShards, shard, isStandby) })
 	}
@@ -140,7 +140,7 @@ func (w *workers) setStandby(s *catalog.Service, shard uint8, isStandby bool) {
 
 // hasUnsentData reports whether the kernel still has undelivered data on a worker's socket to a client, even if the worker
 // has closed it. Removing the virtual IP now would lose these data.
-func (w *workers) hasUnsentData() bool {
+func (w *workerManager) hasUnsentData() bool {
 	const fin = 1
 	for _, socket := range clientSockets(w.services) {
 		if socket.WQueue > fin {
@@ -173,10 +173,10 @@ func clientSockets(services []*service) iter.Seq2[*service, *netlink.Socket] {
 }
 
 // endsOf returns the peer of a socket, and the address to which the peer has connected.
-func endsOf(socket *netlink.Socket) conn.Caller {
+func endsOf(socket *netlink.Socket) conn.RealClient {
 	local, _ := netip.AddrFromSlice(socket.ID.Source)
 	remote, _ := netip.AddrFromSlice(socket.ID.Destination)
-	return conn.Caller{
+	return conn.RealClient{
 		From: netip.AddrPortFrom(remote.Unmap(), socket.ID.DestinationPort),
 		To:   netip.AddrPortFrom(local.Unmap(), socket.ID.SourcePort),
 	}

@@ -7,10 +7,11 @@ import (
 	"slices"
 )
 
-// maxForwardedLine limits the bytes of a line, which a Forwarder holds until the line is complete. Servers allow 8 to 16 KiB by default.
+// maxForwardedLine limits the bytes of a line, which a ForwardedRewriter holds until the line is complete. Servers allow 8 to 16 KiB
+// by default.
 const maxForwardedLine = 64 << 10
 
-// The reasons why a Forwarder refuses a request. They quote nothing, because a request may contain a password.
+// The reasons why a ForwardedRewriter refuses a request. They quote nothing, because a request may contain a password.
 var (
 	errUnframed = errors.New("the request is malformed, has an ambiguous length, or is a CONNECT")
 	errLongLine = errors.New("the request has a line of more than 64 KiB")
@@ -19,13 +20,13 @@ var (
 // reservedFields are the headers and trailers that an application believes to come from its proxy.
 var reservedFields = []string{"x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "forwarded", "x-real-ip"}
 
-// carriersOfHTTP are the protocols in the header Upgrade that would carry further requests, which no Forwarder sees.
+// carriersOfHTTP are the protocols in the header Upgrade that would carry further requests, which no ForwardedRewriter sees.
 var carriersOfHTTP = []string{"h2c", "h2", "http", "tls"}
 
-// Forwarder adds X-Forwarded-For and X-Forwarded-Proto to each request of one HTTPS connection, and removes such headers that
-// the client has sent. It refuses any data that Requests cannot parse, because a lenient server might find a smuggled request
+// ForwardedRewriter adds X-Forwarded-For and X-Forwarded-Proto to each request of one HTTPS connection, and removes such headers that
+// the client has sent. It refuses any data that RequestParser cannot parse, because a lenient server might find a smuggled request
 // with forged headers in them.
-type Forwarder struct {
+type ForwardedRewriter struct {
 	client  netip.Addr
 	held    []byte // the beginning of the current line; nil between lines
 	passed  int    // number of requests that have passed completely
@@ -33,20 +34,20 @@ type Forwarder struct {
 	err     error
 }
 
-// NewForwarder returns a Forwarder for the beginning of a client's connection.
-func NewForwarder(client netip.Addr) *Forwarder {
-	return &Forwarder{client: client.Unmap().WithZone(""), upgrade: -1}
+// NewForwardedRewriter returns a ForwardedRewriter for the beginning of a client's connection.
+func NewForwardedRewriter(client netip.Addr) *ForwardedRewriter {
+	return &ForwardedRewriter{client: client.Unmap().WithZone(""), upgrade: -1}
 }
 
-// Err returns why the Forwarder has refused a request, or nil. Nothing passes after a refusal.
-func (f *Forwarder) Err() error { return f.err }
+// Err returns why the ForwardedRewriter has refused a request, or nil. Nothing passes after a refusal.
+func (f *ForwardedRewriter) Err() error { return f.err }
 
 // Passed returns the number of requests that have passed completely.
-func (f *Forwarder) Passed() int { return f.passed }
+func (f *ForwardedRewriter) Passed() int { return f.passed }
 
 // Rewrite parses the client's next bytes with q, and appends their rewritten form to out. Call it instead of q.Write. r is
 // the parser of the same connection's responses.
-func (f *Forwarder) Rewrite(out, data []byte, q *Requests, r *Responses) []byte {
+func (f *ForwardedRewriter) Rewrite(out, data []byte, q *RequestParser, r *ResponseParser) []byte {
 	if f.err != nil {
 		return out
 	}
@@ -82,7 +83,7 @@ func (f *Forwarder) Rewrite(out, data []byte, q *Requests, r *Responses) []byte 
 }
 
 // nextPart returns data up to the end of the current body, chunk or line.
-func nextPart(q *Requests, data []byte) []byte {
+func nextPart(q *RequestParser, data []byte) []byte {
 	if n := q.Opaque(); n > 0 {
 		return data[:min(n, len(data))]
 	}
@@ -93,7 +94,7 @@ func nextPart(q *Requests, data []byte) []byte {
 }
 
 // collectLine takes a part of a line, and appends the rewritten line when it is complete.
-func (f *Forwarder) collectLine(out, part []byte, place state) []byte {
+func (f *ForwardedRewriter) collectLine(out, part []byte, place parserState) []byte {
 	if len(f.held)+len(part) > maxForwardedLine {
 		f.err = errLongLine
 		return out
@@ -118,14 +119,14 @@ func (f *Forwarder) collectLine(out, part []byte, place state) []byte {
 	return append(out, line...)
 }
 
-func (f *Forwarder) appendOwnHeaders(out []byte) []byte {
+func (f *ForwardedRewriter) appendOwnHeaders(out []byte) []byte {
 	out = append(out, "X-Forwarded-For: "...)
 	out = f.client.AppendTo(out)
 	return append(out, "\r\nX-Forwarded-Proto: https\r\n"...)
 }
 
 // appendField appends what the servers may see of a header or a trailer.
-func (f *Forwarder) appendField(out, line []byte, place state) []byte {
+func (f *ForwardedRewriter) appendField(out, line []byte, place parserState) []byte {
 	name, value, _ := bytes.Cut(line, []byte(":"))
 	switch {
 	case isReserved(name):

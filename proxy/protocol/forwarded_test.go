@@ -35,15 +35,15 @@ var rewrites = map[string]string{
 	"Upgrade: HTTP/2.0\r\n\r\n":                    "\r\n",
 }
 
-// forwarding is a Forwarder with its framers.
+// forwarding is a ForwardedRewriter with its framers.
 type forwarding struct {
-	*Forwarder
-	requests  Requests
-	responses Responses
+	*ForwardedRewriter
+	requests  RequestParser
+	responses ResponseParser
 }
 
 func newForwarding() *forwarding {
-	return &forwarding{Forwarder: NewForwarder(netip.MustParseAddr("fe80::1%eth0"))}
+	return &forwarding{ForwardedRewriter: NewForwardedRewriter(netip.MustParseAddr("fe80::1%eth0"))}
 }
 
 // send returns what the servers get of a text that arrives in parts of a size.

@@ -60,8 +60,8 @@ var conversations = []struct {
 }
 
 // frame returns the ends of the responses if both streams arrive in segments of a size.
-func frame(requests, responses []byte, size int) (ends []int, r Responses) {
-	var q Requests
+func frame(requests, responses []byte, size int) (ends []int, r ResponseParser) {
+	var q RequestParser
 	for segment := range slices.Chunk(requests, size) {
 		q.Write(segment)
 	}
@@ -111,8 +111,8 @@ func TestSkipResponses(t *testing.T) {
 		{ok + chunked + "5\r\n", 5, 5, false, false},
 		{ok + chunked + "5\r\n", 6, 6, false, true},
 	} {
-		var q Requests
-		var r Responses
+		var q RequestParser
+		var r ResponseParser
 		q.Write([]byte(get))
 		r.Read(&q, []byte(c.seen))
 		if n, ended := r.Skip(&q, c.unseen); n != c.n || ended != c.ended || r.Lost() != c.lost || ended != (r.Count() == 1) {
@@ -123,7 +123,7 @@ func TestSkipResponses(t *testing.T) {
 
 func TestSkipRequests(t *testing.T) {
 	for unseen, want := range map[int]int{5: 2, 6: 1} {
-		var q Requests
+		var q RequestParser
 		q.Write([]byte(post + "Content-Length: 5\r\n\r\n"))
 		q.Skip(unseen)
 		if q.Write([]byte(get)); q.count != want {
@@ -133,10 +133,10 @@ func TestSkipRequests(t *testing.T) {
 }
 
 func TestRemovedRequests(t *testing.T) {
-	var q Requests
+	var q RequestParser
 	q.Write([]byte(headOnly + get))
 	q.Remove(1)
-	var r Responses
+	var r ResponseParser
 	if r.Read(&q, []byte(hello)); !r.Lost() {
 		t.Error("a response to a forgotten request was framed")
 	}
@@ -147,8 +147,8 @@ func TestRemovedRequests(t *testing.T) {
 }
 
 func exchange() func() {
-	var q Requests
-	var r Responses
+	var q RequestParser
+	var r ResponseParser
 	request := []byte("GET /index.html HTTP/1.1\r\nHost: example.org\r\nUser-Agent: curl/8.0\r\nAccept: */*\r\n\r\n")
 	response := []byte(ok + "Server: nginx\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Type: text/html\r\nContent-Length: 5\r\n\r\nhello")
 	return func() {

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// checks requests health checks, and keeps their results.
-type checks struct {
-	step   *step
-	ledger *ledger
+// checkScheduler requests health checks, and keeps their results.
+type checkScheduler struct {
+	step      *step
+	hardState *hardState
 
 	programs [][]checkResults
 }
@@ -22,34 +22,34 @@ type checkResults struct {
 	reacted   time.Time // beginning of the last check to which the program has reacted in any way
 	hasRun    bool      // it has passed a check, or a former daemon has served its service
 	identity  string    // hash of the text that the last check has captured, see identityOf
-	whyDown   string    // Health.Reason of the last event; "" if this group has had none
+	whyDown   string    // HealthChanged.Reason of the last event; "" if this group has had none
 	elsewhere bool      // another gateway reaches the server and can take over
-	isFailing bool      // see Failing
+	isFailing bool      // see SingleCheckFailed
 }
 
 func (p checkResults) hasFailedLast() bool { return p.failed.After(p.answered) }
 func (p checkResults) hasPassedLast() bool { return p.answered.After(p.failed) }
 
-func (c *checks) of(v, i int) checkResults { return c.programs[v][i] }
+func (c *checkScheduler) of(svc, srv int) checkResults { return c.programs[svc][srv] }
 
-// request requests immediate health checks of all stateful services on server i.
-func (c *checks) request(i int) {
-	for _, v := range c.ledger.stateful {
-		c.step.emitOnce(Check{Service: v, Server: i})
+// request requests immediate health checks of all stateful services on server srv.
+func (c *checkScheduler) request(srv int) {
+	for _, svc := range c.hardState.stateful {
+		c.step.emitOnce(CheckServer{Service: svc, Server: srv})
 	}
 }
 
-func (c *checks) requestAll() {
-	for i := range c.ledger.servers {
-		c.request(i)
+func (c *checkScheduler) requestAll() {
+	for srv := range c.hardState.servers {
+		c.request(srv)
 	}
 }
 
-func (c *checks) noteFormerRun(v, i int)      { c.programs[v][i].hasRun = true }
-func (c *checks) noteFailing(v, i int)        { c.programs[v][i].isFailing = true }
-func (c *checks) noteReachedNowhere(v, i int) { c.programs[v][i].elsewhere = false }
+func (c *checkScheduler) recordPrevRun(svc, srv int)       { c.programs[svc][srv].hasRun = true }
+func (c *checkScheduler) onSingleCheckFailed(svc, srv int) { c.programs[svc][srv].isFailing = true }
+func (c *checkScheduler) onReachedNowhere(svc, srv int)    { c.programs[svc][srv].elsewhere = false }
 
-func (c *checks) noteResult(e Checked) {
+func (c *checkScheduler) recordResult(e CheckDone) {
 	p := &c.programs[e.Service][e.Server]
 	if e.Result == Reacted || e.Result == Answered {
 		p.reacted = later(p.reacted, e.Began)
@@ -75,16 +75,16 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// noteHealth records that a server is up or down, and reports whether the server has just failed.
-func (c *checks) noteHealth(e Health) (wentDown bool) {
+// onHealthChanged records that a server is up or down, and reports whether the server has just failed.
+func (c *checkScheduler) onHealthChanged(e HealthChanged) (wentDown bool) {
 	p := &c.programs[e.Service][e.Server]
-	wentDown = !e.Up && !c.ledger.isDown(e.Service, e.Server) && e.Failure != NotChecked
+	wentDown = !e.Up && !c.hardState.isDown(e.Service, e.Server) && e.Failure != NotChecked
 	p.whyDown = e.Reason
 	p.isFailing = false
 	if e.Up && c.areAllDown(e.Service) {
 		c.excuseOutage(e.Service, e.Server)
 	}
-	c.ledger.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) {
+	c.hardState.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) {
 		p.IsExcused = e.IsExcused && (wentDown || p.IsExcused)
 		p.Down = cmp.Or(e.Failure, CheckFailed)
 		if e.Up {
@@ -97,39 +97,39 @@ func (c *checks) noteHealth(e Health) (wentDown bool) {
 	return wentDown
 }
 
-func (c *checks) areAllDown(v int) bool {
-	return !slices.ContainsFunc(c.ledger.servers, func(i int) bool { return !c.ledger.isDown(v, i) })
+func (c *checkScheduler) areAllDown(svc int) bool {
+	return !slices.ContainsFunc(c.hardState.servers, func(srv int) bool { return !c.hardState.isDown(svc, srv) })
 }
 
-// excuseOutage excuses the other servers when the first server of service v returns from an outage of all. The gateway itself may
+// excuseOutage excuses the other servers when the first server of service svc returns from an outage of all. The gateway itself may
 // have been cut off. Without the excuse, the server whose check happens to pass first would cost the others their legs.
-func (c *checks) excuseOutage(v, first int) {
-	for i := range c.ledger.servers {
-		if i != first {
-			c.ledger.changeProgram(v, i, func(p *ProgramDecisions) { p.IsExcused = true })
-			c.step.emit(Check{Service: v, Server: i})
+func (c *checkScheduler) excuseOutage(svc, first int) {
+	for srv := range c.hardState.servers {
+		if srv != first {
+			c.hardState.changeProgram(svc, srv, func(p *ProgramDecisions) { p.IsExcused = true })
+			c.step.emit(CheckServer{Service: svc, Server: srv})
 		}
 	}
 }
 
 // worksSince reports whether all stateful programs of a server have passed a check that began at `since` or
 // later, and have not failed one after that.
-func (c *checks) worksSince(i int, since time.Time) bool {
-	for _, v := range c.ledger.stateful {
-		if p := c.of(v, i); p.answered.Before(since) || !p.hasPassedLast() {
+func (c *checkScheduler) worksSince(srv int, since time.Time) bool {
+	for _, svc := range c.hardState.stateful {
+		if p := c.of(svc, srv); p.answered.Before(since) || !p.hasPassedLast() {
 			return false
 		}
 	}
 	return true
 }
 
-func (c *checks) isWorking(i int) bool { return c.worksSince(i, time.Time{}) }
+func (c *checkScheduler) isWorking(srv int) bool { return c.worksSince(srv, time.Time{}) }
 
 // status returns the state of a server as far as its health determines that state.
-func (c *checks) status(v, i int) Status {
-	switch p := c.ledger.program(v, i); {
+func (c *checkScheduler) status(svc, srv int) Status {
+	switch p := c.hardState.program(svc, srv); {
 	case p.Down != "":
-		return Status{State: Down, Reason: cmp.Or(c.of(v, i).whyDown, p.Down.Text())}
+		return Status{State: Down, Reason: cmp.Or(c.of(svc, srv).whyDown, p.Down.Text())}
 	case p.Waits:
 		return Status{State: Down, Reason: "it was down, and rejoin is manual"}
 	}

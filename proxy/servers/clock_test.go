@@ -11,22 +11,22 @@ import (
 )
 
 // succeed returns the group of the next daemon, and its first effects. Meanwhile the wall clock steps by some years.
-func succeed(t *testing.T, former *Group, years int, reboots bool) (*Group, []Effect) {
+func succeed(t *testing.T, prev *Group, years int, reboots bool) (*Group, []Effect) {
 	t.Helper()
-	encoded, err := Memory{Groups: []Decisions{former.Decisions()}}.Encode()
+	encoded, err := PersistentState{Groups: []Decisions{prev.Decisions()}}.Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
-	start := Start{Plane: "p1", SeenAt: time.Now()}
+	start := StartupState{Plane: "p1", SeenAt: time.Now()}
 	if reboots {
 		encoded = fakeclock.Reboot(encoded)
-		start = Start{Plane: "p2", Active: None}
+		start = StartupState{Plane: "p2", Active: None}
 	}
 	m, err := Decode(fakeclock.StepWallClock(encoded, years))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return New(former.catalog, m.Recall(former.catalog, time.Now()), start, time.Now())
+	return New(prev.catalog, m.Restore(prev.catalog, time.Now()), start, time.Now())
 }
 
 // groupWith returns a group with one service, whose decisions change has prepared.
@@ -36,12 +36,12 @@ func groupWith(isStateful bool, change func(d *Decisions)) *Group {
 	d.Plane = "p1"
 	d.Services[0].IsNew = false
 	change(&d)
-	g, _ := New(services, d, Start{Plane: "p1", SeenAt: time.Now()}, time.Now())
+	g, _ := New(services, d, StartupState{Plane: "p1", SeenAt: time.Now()}, time.Now())
 	return g
 }
 
 func frozenGroup(t *testing.T, at time.Time, limit time.Duration) *Group {
-	g := groupWith(true, func(d *Decisions) { d.Servers[1].Stale = newNote("lag", at) })
+	g := groupWith(true, func(d *Decisions) { d.Servers[1].Stale = newTimedReason("lag", at) })
 	if _, err := g.Do(at, Operation{Action: FreezeService, Name: "db", Limit: limit}); err != nil {
 		t.Fatal(err)
 	}
@@ -50,13 +50,13 @@ func frozenGroup(t *testing.T, at time.Time, limit time.Duration) *Group {
 
 func TestStepOfClockKeepsFreeze(t *testing.T) {
 	for _, years := range fakeclock.Steps {
-		former := frozenGroup(t, time.Now().Add(-time.Minute), time.Hour)
-		g, effects := succeed(t, former, years, false)
+		prev := frozenGroup(t, time.Now().Add(-time.Minute), time.Hour)
+		g, effects := succeed(t, prev, years, false)
 		wakesInTime := slices.ContainsFunc(effects, func(e Effect) bool {
-			wake, isWake := e.(Wake)
-			return isWake && wake.At.Equal(former.ThawAt(0))
+			setTimer, isWake := e.(SetTimer)
+			return isWake && setTimer.At.Equal(prev.ThawAt(0))
 		})
-		if !wakesInTime || g.FreezeID(0) != former.FreezeID(0) {
+		if !wakesInTime || g.FreezeID(0) != prev.FreezeID(0) {
 			t.Errorf("%d years: the freeze %s ends at %v", years, g.FreezeID(0), g.ThawAt(0))
 		}
 	}
@@ -78,8 +78,8 @@ func TestStepOfClockKeepsLossInFreeze(t *testing.T) {
 	for _, reboots := range []bool{false, true} {
 		for _, years := range fakeclock.Steps {
 			before, _ := succeed(t, frozenGroup(t, time.Now(), 0), years, reboots)
-			before.Step(time.Now(), Woken{})
-			before.replicas.noteLoss(0, 0, "restart")
+			before.Step(time.Now(), TimerFired{})
+			before.replicas.recordLoss(0, 0, "restart")
 			after, _ := succeed(t, before, years, reboots)
 			if !before.sources.hasLossInFreeze(0, 0) || !after.sources.hasLossInFreeze(0, 0) {
 				t.Errorf("%d years, reboot %t: the loss counts as older than the freeze", years, reboots)
@@ -92,11 +92,11 @@ func TestStepOfClockKeepsLossInFreeze(t *testing.T) {
 func TestStepOfClockKeepsDemandForProof(t *testing.T) {
 	awaySince := time.Now().Add(-time.Minute)
 	for _, years := range fakeclock.Steps {
-		former := groupWith(true, func(d *Decisions) { d.Servers[1].Programs[0].AwaySince = clock.Of(awaySince) })
-		g, _ := succeed(t, former, years, false)
+		prev := groupWith(true, func(d *Decisions) { d.Servers[1].Programs[0].AwaySince = clock.Of(awaySince) })
+		g, _ := succeed(t, prev, years, false)
 		var openedBy time.Time
-		for _, e := range g.Step(time.Now(), Checked{Server: 1, Began: time.Now(), Result: Answered}) {
-			if probe, isProbe := e.(Probe); isProbe {
+		for _, e := range g.Step(time.Now(), CheckDone{Server: 1, Began: time.Now(), Result: Answered}) {
+			if probe, isProbe := e.(ProbeLegs); isProbe {
 				openedBy = probe.OpenedBy
 			}
 		}
@@ -109,13 +109,13 @@ func TestStepOfClockKeepsDemandForProof(t *testing.T) {
 // The last server returns when it has passed a check since its loss of data.
 func TestStepOfClockKeepsNoLastServerOut(t *testing.T) {
 	for _, reboots := range []bool{false, true} {
-		former := groupWith(true, func(d *Decisions) {
-			d.Servers[0].Missed = newNote("restart", time.Now())
-			d.Servers[1].Stale = newNote("lag", time.Now())
+		prev := groupWith(true, func(d *Decisions) {
+			d.Servers[0].Missed = newTimedReason("restart", time.Now())
+			d.Servers[1].Stale = newTimedReason("lag", time.Now())
 		})
-		g, _ := succeed(t, former, -8, reboots)
-		g.Step(time.Now(), Stored{g.Decisions().Number})
-		g.Step(time.Now(), Checked{Began: time.Now(), Result: Answered})
+		g, _ := succeed(t, prev, -8, reboots)
+		g.Step(time.Now(), DecisionsStored{g.Decisions().Number})
+		g.Step(time.Now(), CheckDone{Began: time.Now(), Result: Answered})
 		if missed := g.Decisions().Servers[0].Missed; missed != nil {
 			t.Errorf("reboot %t: the server waits for a check after %v", reboots, missed.Since)
 		}
@@ -124,10 +124,10 @@ func TestStepOfClockKeepsNoLastServerOut(t *testing.T) {
 
 func TestStepOfClockKeepsDifference(t *testing.T) {
 	for _, years := range fakeclock.Steps {
-		former := groupWith(false, func(*Decisions) {})
+		prev := groupWith(false, func(*Decisions) {})
 		differedAt := time.Now()
-		former.Step(differedAt, Compared{Place: "body"})
-		g, _ := succeed(t, former, years, false)
+		prev.Step(differedAt, ResponsesCompared{Place: "body"})
+		g, _ := succeed(t, prev, years, false)
 		if until := g.differences.redundancy(0, time.Now()).Until; !until.Equal(differedAt.Add(differenceLimit)) {
 			t.Errorf("%d years: the difference counts until %v", years, until)
 		}

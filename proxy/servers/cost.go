@@ -9,14 +9,14 @@ import (
 )
 
 // cost returns the consequences of a command's plan, in sentences.
-func (pl *planner) cost(c command, loads [][]Load) ([]string, error) {
+func (pl *planner) cost(c command, loads [][]ConnCounts) ([]string, error) {
 	p, err := pl.plan(c)
 	if err != nil {
 		return nil, err
 	}
 	switch p {
 	case planThaw:
-		isCopyDue := slices.ContainsFunc(pl.ledger.servers, func(i int) bool { return pl.ledger.needsCopy(c.Target, i) })
+		isCopyDue := slices.ContainsFunc(pl.hardState.servers, func(srv int) bool { return pl.hardState.needsCopy(c.Target, srv) })
 		if !pl.catalog[c.Target].Config.Stateful && !isCopyDue {
 			return nil, nil
 		}
@@ -41,7 +41,7 @@ func (pl *planner) cost(c command, loads [][]Load) ([]string, error) {
 		return cost, nil
 	}
 	name := c.Name
-	data := totalLoad(loads, pl.ledger.stateful, c.Target)
+	data := totalLoad(loads, pl.hardState.stateful, c.Target)
 	switch p {
 	case planLeave:
 		return append([]string{
@@ -58,7 +58,7 @@ func (pl *planner) cost(c command, loads [][]Load) ([]string, error) {
 	case planTrust:
 		return []string{
 			fmt.Sprintf("Server %s may become primary, although its responses differed (%s).",
-				name, pl.ledger.server(c.Target).Diverged.Reason),
+				name, pl.hardState.server(c.Target).Diverged.Reason),
 			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
 	case planAdminState:
@@ -70,11 +70,11 @@ func (pl *planner) cost(c command, loads [][]Load) ([]string, error) {
 }
 
 // returnCost returns the consequences of a stale server's return.
-func (pl *planner) returnCost(c command, loads [][]Load) []string {
+func (pl *planner) returnCost(c command, loads [][]ConnCounts) []string {
 	var cost []string
-	for _, v := range pl.ledger.stateful {
-		s := pl.catalog[v]
-		without := loads[v][c.Target].Without
+	for _, svc := range pl.hardState.stateful {
+		s := pl.catalog[svc]
+		without := loads[svc][c.Target].Without
 		if s.Config.HasSession() {
 			cost = append(cost, fmt.Sprintf("Service %s: %d connections do not include %s. It joins them; those that it cannot join "+
 				"are closed.", s.Name, without, c.Name))
@@ -89,12 +89,12 @@ func (pl *planner) returnCost(c command, loads [][]Load) []string {
 // copyCost returns the consequences of acceptCopies.
 func (pl *planner) copyCost(c command) (cost []string) {
 	for _, s := range c.services {
-		switch v := s.Index; {
-		case !pl.freezes.coversCopy(c, v), pl.ledger.decided.whyStale(v, c.Target) == nil:
-		case !pl.freezes.isFrozen(v):
+		switch svc := s.Index; {
+		case !pl.freezes.coversCopy(c, svc), pl.hardState.decided.whyStale(svc, c.Target) == nil:
+		case !pl.freezes.isFrozen(svc):
 			cost = append(cost, fmt.Sprintf("Service %s is not frozen: if a client has written since the copy began, %s may lack that write.",
 				s.Name, c.Name))
-		case !pl.returns.willThaw(v):
+		case !pl.readmission.willThaw(svc):
 			cost = append(cost, fmt.Sprintf("The freeze of service %s ends.", s.Name))
 		}
 	}
@@ -103,7 +103,7 @@ func (pl *planner) copyCost(c command) (cost []string) {
 
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections
 // survive a maint is not known here.
-func (pl *planner) statelessCost(c command, loads [][]Load) (cost []string) {
+func (pl *planner) statelessCost(c command, loads [][]ConnCounts) (cost []string) {
 	for _, s := range c.stateless {
 		l := loads[s.Index][c.Target]
 		switch does := s.Config.Does(); {
@@ -114,16 +114,16 @@ func (pl *planner) statelessCost(c command, loads [][]Load) (cost []string) {
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
 				s.Name, s.Servers[c.Target].Name, l.Legs))
 		}
-		if !slices.ContainsFunc(pl.ledger.servers, func(o int) bool { return o != c.Target && pl.stateless.serves(s.Index, o) }) {
+		if !slices.ContainsFunc(pl.hardState.servers, func(o int) bool { return o != c.Target && pl.stateless.serves(s.Index, o) }) {
 			cost = append(cost, fmt.Sprintf("Service %s has no other server that is up: new clients are refused.", s.Name))
 		}
 	}
 	return cost
 }
 
-// whyLacksData returns the reason why server i may lack data.
-func (pl *planner) whyLacksData(i int) string {
-	if lost := cmp.Or(pl.ledger.server(i).Stale, pl.ledger.server(i).Missed, pl.sources.loss(pl.ledger.stateful[0], i)); lost != nil {
+// whyLacksData returns the reason why server srv may lack data.
+func (pl *planner) whyLacksData(srv int) string {
+	if lost := cmp.Or(pl.hardState.server(srv).Stale, pl.hardState.server(srv).Missed, pl.sources.loss(pl.hardState.stateful[0], srv)); lost != nil {
 		return lost.Reason
 	}
 	return "it may not have everything that the primary has"

@@ -7,39 +7,39 @@ const (
 	catchUpTimeout = 3 * time.Second       // time after which a new primary may be active although its responses are shorter
 )
 
-// counter requests counts, that is, scans of the data plane's connections. They show whether a new primary has all data, and
+// connCounter requests counts, that is, scans of the data plane's connections. They show whether a new primary has all data, and
 // whether a stale server can return.
-type counter struct {
-	step     *step
-	ledger   *ledger
-	replicas *replicas
-	reports  *reports
-	returns  *returns
-	failover *failover
+type connCounter struct {
+	step        *step
+	hardState   *hardState
+	replicas    *replicaTracker
+	reports     *pendingReports
+	readmission *readmission
+	failover    *primarySelector
 
-	counting    need // reasons for the count that is in progress
+	counting    countReasons // reasons for the count that is in progress
 	countID     uint64
 	countedFrom time.Time     // time when the count with this ID was first requested
 	pause       time.Duration // time to wait before the next count with the same ID; 0: a count is in progress
 }
 
-// need contains the reasons why connections must be counted.
-type need struct {
+// countReasons contains the reasons why connections must be counted.
+type countReasons struct {
 	catchUp int // server that must get missing data before it becomes active, or None
 	joining int // stale server that is returning, or None
 }
 
 // nothing is the value of need if no count is necessary.
-var nothing = need{catchUp: None, joining: None}
+var nothing = countReasons{catchUp: None, joining: None}
 
 // needs returns the reasons why connections must be counted now.
-func (c *counter) needs() need {
+func (c *connCounter) needs() countReasons {
 	n := nothing
-	if c.ledger.isStoring() {
+	if c.hardState.isStoring() {
 		return n
 	}
 	n.joining = c.replicas.joining
-	if c.ledger.isStateful() && c.failover.nextActive() != c.failover.lastActive {
+	if c.hardState.isStateful() && c.failover.nextActive() != c.failover.lastActive {
 		n.catchUp = c.failover.nextActive()
 	}
 	return n
@@ -47,7 +47,7 @@ func (c *counter) needs() need {
 
 // request requests a count of the connections if there is a reason. If the reasons have changed, the count
 // gets a new ID, and results of older counts are ignored.
-func (c *counter) request() {
+func (c *connCounter) request() {
 	n := c.needs()
 	if n != c.counting {
 		c.counting = n
@@ -57,12 +57,12 @@ func (c *counter) request() {
 		return // a count for the same reasons is in progress
 	}
 	if n != nothing {
-		c.step.emit(Count{c.countID, c.pause})
+		c.step.emit(CountConnections{c.countID, c.pause})
 	}
 	c.pause = 0
 }
 
-func (c *counter) noteCounted(e Counted) {
+func (c *connCounter) onConnectionsCounted(e ConnectionsCounted) {
 	if e.ID != c.countID {
 		return
 	}
@@ -72,32 +72,32 @@ func (c *counter) noteCounted(e Counted) {
 		c.failover.setLastActive(s)
 	}
 	if s := c.counting.joining; s != None && s == c.replicas.joining {
-		c.returns.finish(totalLoad(e.Loads, c.ledger.stateful, s))
+		c.readmission.finish(totalLoad(e.Loads, c.hardState.stateful, s))
 	}
 }
 
-// hasCaughtUp reports whether server i has executed all requests whose responses clients already have. It must have received
+// hasCaughtUp reports whether server srv has executed all requests whose responses clients already have. It must have received
 // all of them, and normally have sent as many bytes as the clients have got. The second condition ends after catchUpTimeout,
 // or a server with a shorter response would block the failover for ever.
-func (c *counter) hasCaughtUp(i int, loads [][]Load) bool {
-	l := totalLoad(loads, c.ledger.stateful, i)
-	hasAllRequests := c.ledger.server(i).Missed == nil && l.Lacking == 0
+func (c *connCounter) hasCaughtUp(srv int, loads [][]ConnCounts) bool {
+	l := totalLoad(loads, c.hardState.stateful, srv)
+	hasAllRequests := c.hardState.server(srv).Missed == nil && l.Lacking == 0
 	isOverdue := c.step.now.Sub(c.countedFrom) >= catchUpTimeout
 	return hasAllRequests && (l.Behind == 0 || isOverdue)
 }
 
-// totalLoad returns the load of server i for some services together.
-func totalLoad(loads [][]Load, services []int, i int) (all Load) {
-	for _, v := range services {
-		all.add(loads[v][i])
+// totalLoad returns the load of server srv for some services together.
+func totalLoad(loads [][]ConnCounts, services []int, srv int) (all ConnCounts) {
+	for _, svc := range services {
+		all.add(loads[svc][srv])
 	}
 	return all
 }
 
-func (l *Load) add(o Load) {
-	l.Legs += o.Legs
-	l.Without += o.Without
-	l.Lacking += o.Lacking
-	l.Behind += o.Behind
-	l.Unsettled = l.Unsettled || o.Unsettled
+func (c *ConnCounts) add(o ConnCounts) {
+	c.Legs += o.Legs
+	c.Without += o.Without
+	c.Lacking += o.Lacking
+	c.Behind += o.Behind
+	c.Unsettled = c.Unsettled || o.Unsettled
 }

@@ -18,11 +18,11 @@ func TestEncoding(t *testing.T) {
 	d := newDecisions(groupOf(serverNames, configs.Service{Name: "db", Stateful: true}))
 	d.Ballot, d.Number, d.Plane, d.Primary = 3, 9, "p1", 1
 	d.Services[0].Frozen = clock.Of(at)
-	d.Servers[0].AdminState, d.Servers[0].Stale = Drain, newNote("it does not answer", at)
-	d.Servers[1].Diverged, d.Servers[1].Missed = newNote(`line "7"`, at), newNote("restart", at)
+	d.Servers[0].AdminState, d.Servers[0].Stale = Drain, newTimedReason("it does not answer", at)
+	d.Servers[1].Diverged, d.Servers[1].Missed = newTimedReason(`line "7"`, at), newTimedReason("restart", at)
 	d.Servers[1].Programs[0] = ProgramDecisions{Down: CheckSilent, Waits: true, Identity: "aa", AwaySince: clock.Of(at)}
-	named := catalog.Location{Addresses: []netip.Addr{netip.MustParseAddr("fd00::7")}, HostName: "db.example", Ports: []configs.PortRange{{First: 20, Last: 21}}}
-	m := Memory{Groups: []Decisions{d}, Stale: []StaleProgram{{Location: named, Note: Note{"lag", clock.Of(at)}}}}
+	named := catalog.Endpoints{Addresses: []netip.Addr{netip.MustParseAddr("fd00::7")}, HostName: "db.example", Ports: []configs.PortRange{{First: 20, Last: 21}}}
+	m := PersistentState{Groups: []Decisions{d}, Stale: []StaleProgram{{Location: named, TimedReason: TimedReason{"lag", clock.Of(at)}}}}
 	b, err := m.Encode()
 	if err != nil {
 		t.Fatal(err)
@@ -84,8 +84,8 @@ func TestRecall(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			first := newDecisions(groupOf(serverNames, db))
-			first.Servers[1].Stale = newNote("lag", now)
-			m := Memory{Groups: []Decisions{first}}
+			first.Servers[1].Stale = newTimedReason("lag", now)
+			m := PersistentState{Groups: []Decisions{first}}
 			var names []string
 			for _, e := range c.edits {
 				if names = strings.Fields(e.servers); len(names) == 0 {
@@ -96,7 +96,7 @@ func TestRecall(t *testing.T) {
 				for i := range names {
 					services[0].Servers[i].Port = 1000
 				}
-				m = Memory{Groups: []Decisions{m.Recall(services, now)}}.With(m.Outside(services))
+				m = PersistentState{Groups: []Decisions{m.Restore(services, now)}}.With(m.Outside(services))
 			}
 			d := m.Groups[0]
 			for i := range names {
@@ -118,11 +118,11 @@ func TestAdminStateFollowsHostName(t *testing.T) {
 		}
 		return services
 	}
-	former := newDecisions(named("a1", "b2"))
-	former.Servers[0].AdminState = Maint
-	former.Servers[0].Programs[0] = ProgramDecisions{AdminState: Drain, Waits: true}
+	prev := newDecisions(named("a1", "b2"))
+	prev.Servers[0].AdminState = Maint
+	prev.Servers[0].Programs[0] = ProgramDecisions{AdminState: Drain, Waits: true}
 	for _, servers := range [][]string{{"a2", "b1"}, {"a3", "b1"}, {"a2", "b3"}, {"c1", "b2"}} {
-		if d := recall(former, named(servers...), time.Unix(1e9, 0)); !reflect.DeepEqual(d.Servers, former.Servers) {
+		if d := restore(prev, named(servers...), time.Unix(1e9, 0)); !reflect.DeepEqual(d.Servers, prev.Servers) {
 			t.Errorf("%v: %+v", servers, d.Servers)
 		}
 	}
@@ -138,10 +138,10 @@ func TestAdminStateOfReplicaFollowsMachine(t *testing.T) {
 		}
 		return services
 	}
-	former := newDecisions(replicas("a1", "b2"))
-	former.Servers[0].AdminState = Maint
+	prev := newDecisions(replicas("a1", "b2"))
+	prev.Servers[0].AdminState = Maint
 	for servers, want := range map[[2]string]int{{"a2", "b1"}: 1, {"a3", "b1"}: 1, {"a3", "b2"}: 0} {
-		d := recall(former, replicas(servers[:]...), time.Unix(1e9, 0))
+		d := restore(prev, replicas(servers[:]...), time.Unix(1e9, 0))
 		if d.Servers[want].AdminState != Maint || d.Servers[1-want].AdminState == Maint {
 			t.Errorf("%v: %+v, want only server %d in maintenance", servers, d.Servers, want)
 		}
@@ -152,14 +152,14 @@ func TestAdminStateOfReplicaFollowsMachine(t *testing.T) {
 func TestRecallPrefersStatefulService(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	db := configs.Service{Name: "db", Stateful: true}
-	former := newDecisions(groupOf(serverNames, configs.Service{Name: "direct"}, db))
-	former.Services[0].Programs = former.Services[1].Programs
-	former.Primary, former.Servers[0].Stale = 1, newNote("lag", now)
+	prev := newDecisions(groupOf(serverNames, configs.Service{Name: "direct"}, db))
+	prev.Services[0].Programs = prev.Services[1].Programs
+	prev.Primary, prev.Servers[0].Stale = 1, newTimedReason("lag", now)
 	moved := groupOf(serverNames, db)
 	for i := range moved[0].Servers {
-		moved[0].Servers[i].Port = former.Services[1].Location.Ports[0].First
+		moved[0].Servers[i].Port = prev.Services[1].Location.Ports[0].First
 	}
-	if d := recall(former, moved, now); d.Primary != 1 || d.Servers[0].Stale == nil || d.Servers[1].Stale != nil {
+	if d := restore(prev, moved, now); d.Primary != 1 || d.Servers[0].Stale == nil || d.Servers[1].Stale != nil {
 		t.Errorf("%+v", d)
 	}
 }
@@ -177,16 +177,16 @@ func TestRecallOfDoubts(t *testing.T) {
 		stale    []bool
 	}{
 		"a backup replaces the primary":  {db, db, func(*Decisions) {}, "s2 s3", []bool{false, true}},
-		"a diverged one does not":        {db, db, func(d *Decisions) { d.Servers[1].Diverged = &Note{} }, "s2 s3", []bool{true, true}},
+		"a diverged one does not":        {db, db, func(d *Decisions) { d.Servers[1].Diverged = &TimedReason{} }, "s2 s3", []bool{true, true}},
 		"nor one that is away":           {db, db, func(d *Decisions) { d.Servers[1].Programs[0].AwaySince = clock.Of(now) }, "s2 s3", []bool{true, true}},
 		"a new server without uploads":   {ftp, ftp, func(*Decisions) {}, "s1 s3", []bool{false, false}},
 		"a new server lacks the uploads": {ftp, ftp, upload, "s1 s3", []bool{false, true}},
 		"one leg mirrors nothing":        {oneLeg, oneLeg, upload, "s1 s3", []bool{false, false}},
 		"a second leg after uploads":     {oneLeg, ftp, upload, "s1 s2", []bool{false, true}},
 	} {
-		former := newDecisions(groupOf(serverNames, c.from))
-		c.change(&former)
-		d := recall(former, groupOf(strings.Fields(c.servers), c.to), now)
+		prev := newDecisions(groupOf(serverNames, c.from))
+		c.change(&prev)
+		d := restore(prev, groupOf(strings.Fields(c.servers), c.to), now)
 		if got := []bool{d.whyStale(0, 0) != nil, d.whyStale(0, 1) != nil}; !reflect.DeepEqual(got, c.stale) {
 			t.Errorf("%s: stale %v, want %v", name, got, c.stale)
 		}
@@ -196,7 +196,7 @@ func TestRecallOfDoubts(t *testing.T) {
 // A standby gets a new Group with each version of the decisions. Its data plane may still have the freeze of the former one.
 func TestNewGroupEndsFreeze(t *testing.T) {
 	services := groupOf(serverNames, configs.Service{Name: "web"})
-	if _, effects := New(services, newDecisions(services), Start{}, time.Now()); !slices.Contains(effects, Effect(Freeze{On: false})) {
+	if _, effects := New(services, newDecisions(services), StartupState{}, time.Now()); !slices.Contains(effects, Effect(SetFreeze{On: false})) {
 		t.Errorf("effects %+v", effects)
 	}
 }

@@ -23,50 +23,52 @@ const (
 	refusesTLS = "a client has begun a TLS or SSH handshake, which only one server can complete"
 )
 
-// differences keeps track of whether the servers of each service give equal responses.
-type differences struct {
-	catalog  catalog.Group
-	step     *step
-	ledger   *ledger
-	checks   *checks
-	proofs   *proofs
-	replicas *replicas
+// differenceTracker keeps track of whether the servers of each service give equal responses.
+type differenceTracker struct {
+	catalog       catalog.Group
+	step          *step
+	hardState     *hardState
+	checks        *checkScheduler
+	restartChecks *restartChecks
+	replicas      *replicaTracker
 
-	services []comparison
+	services []comparisonState
 }
 
-// comparison is what the group knows about a service's responses in addition to its Agreement.
-type comparison struct {
-	differs       *Note     // a difference between stateful servers that waits for their health checks; nil: none
-	hasEndedEarly bool      // a server has responded differently and closed, and no responses have been equal since
-	encryptedAt   time.Time // time of the last event Encrypted
+// comparisonState is what the group knows about a service's responses in addition to its ResponseAgreement.
+type comparisonState struct {
+	differs       *TimedReason // a difference between stateful servers that waits for their health checks; nil: none
+	hasEndedEarly bool         // a server has responded differently and closed, and no responses have been equal since
+	encryptedAt   time.Time    // time of the last event EncryptionDetected
 }
 
-func (ds *differences) noteEncrypted(v int)      { ds.services[v].encryptedAt = ds.step.now }
-func (ds *differences) noteEarlyEnd(v int)       { ds.services[v].hasEndedEarly = true }
-func (ds *differences) hasEndedEarly(v int) bool { return ds.services[v].hasEndedEarly }
-func (ds *differences) reset(v int)              { ds.services[v] = comparison{} }
+func (ds *differenceTracker) onEncryptionDetected(svc int) {
+	ds.services[svc].encryptedAt = ds.step.now
+}
+func (ds *differenceTracker) recordEarlyEnd(svc int)     { ds.services[svc].hasEndedEarly = true }
+func (ds *differenceTracker) hasEndedEarly(svc int) bool { return ds.services[svc].hasEndedEarly }
+func (ds *differenceTracker) reset(svc int)              { ds.services[svc] = comparisonState{} }
 
 // explain returns the reason to show operators when a service's servers disagree: the TLS or SSH handshake, if one has just been
 // reported, and otherwise symptom.
-func (ds *differences) explain(v int, symptom string) string {
-	if ds.step.now.Sub(ds.services[v].encryptedAt) < reportTimeout {
+func (ds *differenceTracker) explain(svc int, symptom string) string {
+	if ds.step.now.Sub(ds.services[svc].encryptedAt) < reportTimeout {
 		return refusesTLS
 	}
 	return symptom
 }
 
-func (ds *differences) noteCompared(e Compared) {
+func (ds *differenceTracker) onResponsesCompared(e ResponsesCompared) {
 	s := &ds.services[e.Service]
 	if e.Equal {
 		s.hasEndedEarly = false
-		ds.noteAgreement(e.Service)
+		ds.recordAgreement(e.Service)
 		return
 	}
-	difference := newNote(ds.explain(e.Service, e.Place), ds.step.now)
+	difference := newTimedReason(ds.explain(e.Service, e.Place), ds.step.now)
 	switch {
 	case !ds.catalog[e.Service].Config.Stateful:
-		ds.noteStatelessDifference(e.Service, difference)
+		ds.recordStatelessDifference(e.Service, difference)
 	case e.Delivered:
 		ds.replicas.distrustBackups(e.Service, difference)
 	case s.differs == nil:
@@ -75,23 +77,23 @@ func (ds *differences) noteCompared(e Compared) {
 	}
 }
 
-// noteAgreement records equal responses. They do not outweigh a recent difference, which another request may have shown.
-func (ds *differences) noteAgreement(v int) {
-	if known := ds.ledger.service(v); !known.HasAgreed && !ds.step.now.Before(known.unprotectedUntil()) {
-		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].HasAgreed = true })
+// recordAgreement records equal responses. They do not outweigh a recent difference, which another request may have shown.
+func (ds *differenceTracker) recordAgreement(svc int) {
+	if known := ds.hardState.service(svc); !known.HasAgreed && !ds.step.now.Before(known.unprotectedUntil()) {
+		ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].HasAgreed = true })
 	}
 }
 
-func (ds *differences) noteStatelessDifference(v int, difference *Note) {
-	if ds.step.now.Sub(ds.ledger.service(v).UnprotectedSince.Time) >= differenceEvery {
-		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].Agreement = agreementAfter(difference) })
+func (ds *differenceTracker) recordStatelessDifference(svc int, difference *TimedReason) {
+	if ds.step.now.Sub(ds.hardState.service(svc).UnprotectedSince.Time) >= differenceEvery {
+		ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].ResponseAgreement = agreementAfter(difference) })
 	}
 }
 
-// notePartialWrite records that the data of a stateful service may differ, in a write that no client has seen confirmed.
-func (ds *differences) notePartialWrite(v int) {
-	if ds.step.now.Sub(ds.ledger.service(v).PartialWriteAt.Time) >= differenceEvery {
-		ds.ledger.changeNow(func(d *Decisions) { d.Services[v].PartialWriteAt = clock.Of(ds.step.now) })
+// recordPartialWrite records that the data of a stateful service may differ, in a write that no client has seen confirmed.
+func (ds *differenceTracker) recordPartialWrite(svc int) {
+	if ds.step.now.Sub(ds.hardState.service(svc).PartialWriteAt.Time) >= differenceEvery {
+		ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].PartialWriteAt = clock.Of(ds.step.now) })
 	}
 }
 
@@ -99,8 +101,8 @@ func (ds *differences) notePartialWrite(v int) {
 //
 // A failover is safe all the while, because the gate makes the backup diverge before any client sees an effect that the backup lacks.
 // But that may be about to happen. The warning expires like that of a difference, or each aborted upload would need an operator.
-func (ds *differences) partialWrite(v int, now time.Time) (p Redundancy, ok bool) {
-	at := ds.ledger.service(v).PartialWriteAt.Time
+func (ds *differenceTracker) partialWrite(svc int, now time.Time) (p Redundancy, ok bool) {
+	at := ds.hardState.service(svc).PartialWriteAt.Time
 	until := at.Add(differenceLimit)
 	if !now.Before(until) {
 		return p, false
@@ -117,44 +119,44 @@ func (ds *differences) partialWrite(v int, now time.Time) (p Redundancy, ok bool
 // have passed a new check. The difference may be the last output of a dying primary, and marking the healthy backup would
 // then block the failover. Waiting is safe, because the data plane withholds the differing bytes from the client.
 // A server that is known to lack data explains a difference too.
-func (ds *differences) settle() {
-	for _, v := range ds.ledger.stateful {
-		differs := ds.services[v].differs
+func (ds *differenceTracker) settle() {
+	for _, svc := range ds.hardState.stateful {
+		differs := ds.services[svc].differs
 		if differs == nil {
 			continue
 		}
 		answered := 0
-		for i := range ds.ledger.servers {
-			p := ds.checks.of(v, i)
-			if !p.failed.Before(differs.Since.Time) || ds.ledger.lacksData(i) {
-				ds.services[v].differs = nil
-			} else if !p.answered.Before(differs.Since.Time) && !ds.proofs.isInDoubt(i) {
+		for srv := range ds.hardState.servers {
+			p := ds.checks.of(svc, srv)
+			if !p.failed.Before(differs.Since.Time) || ds.hardState.lacksData(srv) {
+				ds.services[svc].differs = nil
+			} else if !p.answered.Before(differs.Since.Time) && !ds.restartChecks.isInDoubt(srv) {
 				answered++
 			}
 		}
-		if ds.services[v].differs != nil && answered == len(ds.ledger.servers) {
-			ds.services[v].differs = nil
-			ds.replicas.demoteBackups(v, differs)
+		if ds.services[svc].differs != nil && answered == len(ds.hardState.servers) {
+			ds.services[svc].differs = nil
+			ds.replicas.demoteBackups(svc, differs)
 		}
 	}
 }
 
 // inherit takes over each difference of a former group that is newer than the difference in the decisions.
-func (ds *differences) inherit(former Decisions) {
-	for v, s := range former.Services {
-		if s.UnprotectedSince.After(ds.ledger.service(v).UnprotectedSince.Time) {
-			ds.ledger.changeNow(func(d *Decisions) { d.Services[v].Agreement = s.Agreement })
+func (ds *differenceTracker) inherit(prev Decisions) {
+	for svc, s := range prev.Services {
+		if s.UnprotectedSince.After(ds.hardState.service(svc).UnprotectedSince.Time) {
+			ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].ResponseAgreement = s.ResponseAgreement })
 		}
 	}
 }
 
 // redundancy returns the Redundancy that follows from the comparison of the responses.
-func (ds *differences) redundancy(v int, now time.Time) Redundancy {
-	known := ds.ledger.service(v).Agreement
-	if unsettled := ds.services[v].differs; unsettled != nil {
+func (ds *differenceTracker) redundancy(svc int, now time.Time) Redundancy {
+	known := ds.hardState.service(svc).ResponseAgreement
+	if unsettled := ds.services[svc].differs; unsettled != nil {
 		known = agreementAfter(unsettled)
 	}
-	lacksComparison := !known.HasAgreed && !ds.catalog[v].Config.IsFTP()
+	lacksComparison := !known.HasAgreed && !ds.catalog[svc].Config.IsFTP()
 	last := known.LastDifference
 	if last == nil {
 		return Redundancy{Protected: true, LacksComparison: lacksComparison}
@@ -163,7 +165,7 @@ func (ds *differences) redundancy(v int, now time.Time) Redundancy {
 	if !now.Before(known.unprotectedUntil()) {
 		return Redundancy{Protected: true, LacksComparison: lacksComparison, LastDifference: reason}
 	}
-	help := fmt.Sprintf("sttcp compare %s shows what differs", ds.catalog[v].Name)
+	help := fmt.Sprintf("sttcp compare %s shows what differs", ds.catalog[svc].Name)
 	if last.Reason == refusesTLS {
 		help = agree
 	}

@@ -2,50 +2,50 @@ package servers
 
 // executor carries out the plan for an operator's command.
 type executor struct {
-	ledger      *ledger
-	replicas    *replicas
-	differences *differences
-	marks       *marks
-	freezes     *freezes
-	returns     *returns
-	failover    *failover
+	hardState   *hardState
+	replicas    *replicaTracker
+	differences *differenceTracker
+	staleness   *staleness
+	freezes     *freezeManager
+	readmission *readmission
+	failover    *primarySelector
 }
 
-func (x *executor) carryOut(p plan, c command) {
-	i := c.Target
+func (x *executor) carryOut(p commandPlan, c command) {
+	srv := c.Target
 	switch p {
 	case planAdminState:
-		if i == x.replicas.joining {
+		if srv == x.replicas.joining {
 			x.replicas.endJoin()
 		}
 		if c.concernsStateful() {
-			x.ledger.changeNow(func(d *Decisions) { d.Servers[i].AdminState = AdminState(c.Action) })
+			x.hardState.changeNow(func(d *Decisions) { d.Servers[srv].AdminState = AdminState(c.Action) })
 			return
 		}
 		for _, s := range c.services {
-			x.ledger.changeProgram(s.Index, i, func(p *ProgramDecisions) { p.AdminState = AdminState(c.Action) })
+			x.hardState.changeProgram(s.Index, srv, func(p *ProgramDecisions) { p.AdminState = AdminState(c.Action) })
 		}
 	case planLeave:
-		x.failover.beginLeaving(i, AdminState(c.Action))
+		x.failover.beginLeaving(srv, AdminState(c.Action))
 	case planClear:
 		x.clearAdminState(c)
 		x.confirm(c)
 	case planTrust:
 		x.confirm(c)
-		x.ledger.changeNow(func(d *Decisions) {
-			d.Servers[i].Diverged = nil
+		x.hardState.changeNow(func(d *Decisions) {
+			d.Servers[srv].Diverged = nil
 			d.thawStateful()
 		})
 	case planReturn:
-		x.returns.begin(c)
+		x.readmission.begin(c)
 	case planDropLegs:
-		x.replicas.setMissed(i, "it has responded differently ("+x.ledger.server(i).Diverged.Reason+")")
+		x.replicas.setMissed(srv, "it has responded differently ("+x.hardState.server(srv).Diverged.Reason+")")
 	case planPromote:
-		x.failover.promote(i)
+		x.failover.promote(srv)
 	case planFreeze:
-		x.freezes.begin(i, c.Limit)
+		x.freezes.begin(srv, c.Limit)
 	case planThaw:
-		x.ledger.changeNow(func(d *Decisions) { d.thaw(i) })
+		x.hardState.changeNow(func(d *Decisions) { d.thaw(srv) })
 	}
 }
 
@@ -54,17 +54,17 @@ func (x *executor) confirm(c command) {
 	if !c.Confirmed {
 		return
 	}
-	x.marks.vouch()
+	x.staleness.confirmByOperator()
 	for _, s := range c.stateful {
-		x.ledger.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) { p.Loss = nil })
+		x.hardState.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) { p.Loss = nil })
 	}
 }
 
 func (x *executor) clearAdminState(c command) {
-	x.returns.acceptCopies(c)
-	x.ledger.changeNow(func(d *Decisions) { d.Servers[c.Target].AdminState = Ready })
+	x.readmission.acceptCopies(c)
+	x.hardState.changeNow(func(d *Decisions) { d.Servers[c.Target].AdminState = Ready })
 	for _, s := range c.services {
-		x.ledger.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) {
+		x.hardState.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) {
 			p.Waits = false
 			p.AdminState = Ready
 		})

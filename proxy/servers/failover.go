@@ -5,18 +5,18 @@ import (
 	"time"
 )
 
-// failover decides which server of the stateful services is primary and active, and when a server becomes stale.
-type failover struct {
-	step        *step
-	ledger      *ledger
-	checks      *checks
-	proofs      *proofs
-	replicas    *replicas
-	restarts    *restarts
-	differences *differences
-	reports     *reports
-	returns     *returns
-	startup     *startup
+// primarySelector decides which server of the stateful services is primary and active, and when a server becomes stale.
+type primarySelector struct {
+	step          *step
+	hardState     *hardState
+	checks        *checkScheduler
+	restartChecks *restartChecks
+	replicas      *replicaTracker
+	restarts      *restartDetector
+	differences   *differenceTracker
+	reports       *pendingReports
+	readmission   *readmission
+	startup       *startup
 
 	lastActive int          // server that is active, or was active last
 	successor  int          // backup that will replace the primary, or None
@@ -25,52 +25,52 @@ type failover struct {
 
 // decide makes the next decision for a stateful group, such as making a backup stale or failing over. It decides nothing
 // while an earlier decision is still being written to disk.
-func (f *failover) decide() {
-	f.proofs.advance()
-	f.reports.settle()
-	f.successor = None
-	p := f.ledger.primary()
-	if f.ledger.isStoring() {
+func (ps *primarySelector) decide() {
+	ps.restartChecks.advance()
+	ps.reports.settle()
+	ps.successor = None
+	p := ps.hardState.primary()
+	if ps.hardState.isStoring() {
 		return
 	}
-	f.startup.advance()
-	f.returns.advance()
-	f.restarts.settleUnproven()
-	f.cancelLeaving()
-	if f.ledger.isStale(p) {
+	ps.startup.advance()
+	ps.readmission.advance()
+	ps.restarts.settleUnproven()
+	ps.cancelLeaving()
+	if ps.hardState.isStale(p) {
 		return
 	}
-	if f.ledger.isLastInSync(p) {
-		f.lastActive = p // no other server can have more data
+	if ps.hardState.isLastInSync(p) {
+		ps.lastActive = p // no other server can have more data
 	}
-	f.differences.settle()
-	for i := range f.ledger.servers {
-		if i != p && !f.ledger.isStale(i) && f.mustBecomeStale(i) {
-			f.makeStale(i, p)
+	ps.differences.settle()
+	for srv := range ps.hardState.servers {
+		if srv != p && !ps.hardState.isStale(srv) && ps.mustBecomeStale(srv) {
+			ps.makeStale(srv, p)
 			return
 		}
 	}
 	switch {
-	case f.reports.whyUnreliable(p) == nil && f.leaving[p] == Ready:
-	case f.ledger.isLastInSync(p):
-		f.replicas.keepLastServer(p)
+	case ps.reports.whyUnreliable(p) == nil && ps.leaving[p] == Ready:
+	case ps.hardState.isLastInSync(p):
+		ps.replicas.keepLastServer(p)
 	default:
-		if f.findSuccessor(); f.successor != None && f.successor == f.lastActive { // the successor has all data
-			f.makeStale(p, f.successor)
+		if ps.findSuccessor(); ps.successor != None && ps.successor == ps.lastActive { // the successor has all data
+			ps.makeStale(p, ps.successor)
 		}
 	}
 }
 
 // activeServer returns the server whose responses the clients of stateful services may get now, or None if they must wait.
 // The last server in sync stays active even if it has lost data, because all other servers are stale.
-func (f *failover) activeServer() int {
-	p := f.ledger.primary()
+func (ps *primarySelector) activeServer() int {
+	p := ps.hardState.primary()
 	switch {
-	case !f.startup.isComplete(), f.ledger.mayChangePrimary(), f.ledger.isStale(p):
+	case !ps.startup.isComplete(), ps.hardState.mayChangePrimary(), ps.hardState.isStale(p):
 		return None
-	case f.ledger.isLastInSync(p):
+	case ps.hardState.isLastInSync(p):
 		return p
-	case f.nextActive() != f.lastActive, f.ledger.server(p).Missed != nil, f.proofs.leastTrust(p) <= suspended:
+	case ps.nextActive() != ps.lastActive, ps.hardState.server(p).Missed != nil, ps.restartChecks.leastTrust(p) <= suspended:
 		return None
 	}
 	return p
@@ -78,131 +78,131 @@ func (f *failover) activeServer() int {
 
 // needsOperator reports whether the primary has lost data, and only a diverged server could replace it. No server then becomes
 // active by itself, so clients get an error instead of waiting.
-func (f *failover) needsOperator() bool {
-	p := f.ledger.primary()
-	if f.ledger.server(p).Missed == nil || f.ledger.isLastInSync(p) {
+func (ps *primarySelector) needsOperator() bool {
+	p := ps.hardState.primary()
+	if ps.hardState.server(p).Missed == nil || ps.hardState.isLastInSync(p) {
 		return false
 	}
-	isUndecided := func(i int) bool { // it may still replace the primary, or become stale so that the primary goes on
-		s := f.ledger.server(i)
-		return i != p && s.Stale == nil && (s.Diverged == nil || s.Missed != nil)
+	isUndecided := func(srv int) bool { // it may still replace the primary, or become stale so that the primary goes on
+		s := ps.hardState.server(srv)
+		return srv != p && s.Stale == nil && (s.Diverged == nil || s.Missed != nil)
 	}
-	return !slices.ContainsFunc(f.ledger.servers, isUndecided)
+	return !slices.ContainsFunc(ps.hardState.servers, isUndecided)
 }
 
 // nextActive returns the server that is to be active: the successor if there is one, otherwise the primary.
-func (f *failover) nextActive() int {
-	if f.successor != None {
-		return f.successor
+func (ps *primarySelector) nextActive() int {
+	if ps.successor != None {
+		return ps.successor
 	}
-	return f.ledger.primary()
+	return ps.hardState.primary()
 }
 
 // setLastActive records which server has executed all that clients have seen. If that is the successor, decide makes it primary.
-func (f *failover) setLastActive(i int) { f.lastActive = i }
+func (ps *primarySelector) setLastActive(srv int) { ps.lastActive = srv }
 
-// beginLeaving begins a drain or maint of server i.
-func (f *failover) beginLeaving(i int, state AdminState) {
-	f.leaving[i] = state
-	f.proofs.suspectOthers(i)
+// beginLeaving begins a drain or maint of server srv.
+func (ps *primarySelector) beginLeaving(srv int, state AdminState) {
+	ps.leaving[srv] = state
+	ps.restartChecks.suspectOthers(srv)
 }
 
 // cancelLeaving cancels a pending drain or maint of a server that no other server can replace any more.
-func (f *failover) cancelLeaving() {
-	for i := range f.ledger.servers {
-		if !f.isReplaceable(i) {
-			f.leaving[i] = Ready
+func (ps *primarySelector) cancelLeaving() {
+	for srv := range ps.hardState.servers {
+		if !ps.isReplaceable(srv) {
+			ps.leaving[srv] = Ready
 		}
 	}
 }
 
-// isReplaceable reports whether another server could replace server i, as far as the group knows.
-func (f *failover) isReplaceable(i int) bool {
-	p := f.ledger.primary()
-	if i != p {
-		return f.ledger.server(p).Missed == nil && f.checks.isWorking(p)
+// isReplaceable reports whether another server could replace server srv, as far as the group knows.
+func (ps *primarySelector) isReplaceable(srv int) bool {
+	p := ps.hardState.primary()
+	if srv != p {
+		return ps.hardState.server(p).Missed == nil && ps.checks.isWorking(p)
 	}
-	return slices.ContainsFunc(f.ledger.servers, func(o int) bool { return o != i && f.isEligible(o, time.Time{}) })
+	return slices.ContainsFunc(ps.hardState.servers, func(o int) bool { return o != srv && ps.isEligible(o, time.Time{}) })
 }
 
 // mustBecomeStale reports whether backup i must become stale, because it is unreliable or an operator is taking it out. The
 // primary must have passed a check since the problem began, so that the group never gives up its only working server. If both
 // servers have missed data, the backup becomes stale.
-func (f *failover) mustBecomeStale(i int) bool {
-	p := f.ledger.primary()
-	lost := f.reports.whyUnreliable(i)
-	primaryMissed := f.ledger.server(p).Missed
+func (ps *primarySelector) mustBecomeStale(srv int) bool {
+	p := ps.hardState.primary()
+	lost := ps.reports.whyUnreliable(srv)
+	primaryMissed := ps.hardState.server(p).Missed
 	switch {
-	case f.proofs.isInDoubt(p), primaryMissed != nil && f.ledger.server(i).Missed == nil:
+	case ps.restartChecks.isInDoubt(p), primaryMissed != nil && ps.hardState.server(srv).Missed == nil:
 		return false
 	case lost == nil:
-		return f.leaving[i] != Ready && f.checks.isWorking(p)
+		return ps.leaving[srv] != Ready && ps.checks.isWorking(p)
 	case primaryMissed != nil:
-		return f.checks.worksSince(p, later(lost.Since.Time, primaryMissed.Since.Time))
+		return ps.checks.worksSince(p, later(lost.Since.Time, primaryMissed.Since.Time))
 	}
-	return f.checks.worksSince(p, lost.Since.Time)
+	return ps.checks.worksSince(p, lost.Since.Time)
 }
 
-// makeStale makes server i stale, and `primary` the primary server. Both take effect when the decision is on disk.
-func (f *failover) makeStale(i, primary int) {
-	adminState := f.leaving[i]
-	f.leaving[i] = Ready
+// makeStale makes server srv stale, and `primary` the primary server. Both take effect when the decision is on disk.
+func (ps *primarySelector) makeStale(srv, primary int) {
+	adminState := ps.leaving[srv]
+	ps.leaving[srv] = Ready
 	why := string(adminState) + " by the operator"
-	if lost := f.reports.whyUnreliable(i); lost != nil {
+	if lost := ps.reports.whyUnreliable(srv); lost != nil {
 		why = lost.Reason
 	}
-	f.ledger.changeWhenStored(func(d *Decisions) {
+	ps.hardState.changeWhenStored(func(d *Decisions) {
 		d.Primary = primary
-		s := &d.Servers[i]
-		s.setStale(newNote(why, f.step.now))
+		s := &d.Servers[srv]
+		s.setStale(newTimedReason(why, ps.step.now))
 		s.AdminState = adminState
 	})
 }
 
 // findSuccessor chooses a backup to replace the primary.
-func (f *failover) findSuccessor() {
+func (ps *primarySelector) findSuccessor() {
 	var since time.Time
-	p := f.ledger.primary()
-	if lost := f.reports.whyUnreliable(p); lost != nil {
+	p := ps.hardState.primary()
+	if lost := ps.reports.whyUnreliable(p); lost != nil {
 		since = lost.Since.Time
 	}
-	for i := range f.ledger.servers {
-		if i != p && f.canSucceed(i, since) {
-			f.successor = i
-			f.leaving[i] = Ready
+	for srv := range ps.hardState.servers {
+		if srv != p && ps.canSucceed(srv, since) {
+			ps.successor = srv
+			ps.leaving[srv] = Ready
 			return
 		}
 	}
 }
 
 // canSucceed reports whether a server can become primary now.
-func (f *failover) canSucceed(i int, since time.Time) bool {
-	return f.isEligible(i, since) && !f.proofs.isInDoubt(i)
+func (ps *primarySelector) canSucceed(srv int, since time.Time) bool {
+	return ps.isEligible(srv, since) && !ps.restartChecks.isInDoubt(srv)
 }
 
 // isEligible reports whether a server is in sync and not diverged, there is no unsolved problem with it, and it has passed its checks
 // since the given time.
-func (f *failover) isEligible(i int, since time.Time) bool {
-	r := f.ledger.server(i)
-	return r.Stale == nil && r.Diverged == nil && f.reports.whyUnreliable(i) == nil && f.checks.worksSince(i, since)
+func (ps *primarySelector) isEligible(srv int, since time.Time) bool {
+	r := ps.hardState.server(srv)
+	return r.Stale == nil && r.Diverged == nil && ps.reports.whyUnreliable(srv) == nil && ps.checks.worksSince(srv, since)
 }
 
-// promote makes server i primary with the data that it has. All other servers become stale.
-func (f *failover) promote(i int) {
-	f.lastActive = i
-	f.proofs.waiveAll(i)
-	f.step.emit(Close{i})
-	f.ledger.changeWhenStored(func(d *Decisions) {
-		d.Primary = i
+// promote makes server srv primary with the data that it has. All other servers become stale.
+func (ps *primarySelector) promote(srv int) {
+	ps.lastActive = srv
+	ps.restartChecks.waiveAll(srv)
+	ps.step.emit(CloseConnections{srv})
+	ps.hardState.changeWhenStored(func(d *Decisions) {
+		d.Primary = srv
 		d.BeforeEdit = nil
 		for o := range d.Servers {
 			if d.Servers[o].Stale == nil {
-				d.Servers[o].setStale(newNote("another server was promoted by the operator and has other data", f.step.now))
+				d.Servers[o].setStale(newTimedReason("another server was promoted by the operator and has other data", ps.step.now))
 			}
 		}
-		d.Servers[i] = f.replicas.inSync(i)
-		for _, v := range f.ledger.stateful {
-			d.clearLoss(v)
+		d.Servers[srv] = ps.replicas.inSync(srv)
+		for _, svc := range ps.hardState.stateful {
+			d.clearLoss(svc)
 		}
 	})
 }

@@ -1,21 +1,21 @@
 package servers
 
-// Failure is a short code for why a server is down. Decisions stores the code instead of the error text, to keep its size
+// FailureCode is a short code for why a server is down. Decisions stores the code instead of the error text, to keep its size
 // bounded.
-type Failure string
+type FailureCode string
 
-// The values of Failure. A server that is up has the empty string.
+// The values of FailureCode. A server that is up has the empty string.
 const (
-	CheckFailed      Failure = "failed" // any failure without a more specific code
-	CheckRefused     Failure = "refused"
-	CheckUnreachable Failure = "unreachable" // the TCP handshake has got no reply
-	CheckSilent      Failure = "silent"
-	CheckDeclined    Failure = "declined"
-	Hanging          Failure = "hangs"
-	NotChecked       Failure = "untested"
+	CheckFailed      FailureCode = "failed" // any failure without a more specific code
+	CheckRefused     FailureCode = "refused"
+	CheckUnreachable FailureCode = "unreachable" // the TCP handshake has got no reply
+	CheckSilent      FailureCode = "silent"
+	CheckDeclined    FailureCode = "declined"
+	Hanging          FailureCode = "hangs"
+	NotChecked       FailureCode = "untested"
 )
 
-var failureText = map[Failure]string{
+var failureText = map[FailureCode]string{
 	CheckFailed:      "health check failed",
 	CheckRefused:     "health check failed: connection refused",
 	CheckUnreachable: "health check failed: no reply to the TCP handshake",
@@ -26,11 +26,11 @@ var failureText = map[Failure]string{
 }
 
 // Text describes the failure for operators. The status shows it until a check by this daemon provides details.
-func (f Failure) Text() string { return failureText[f] }
+func (f FailureCode) Text() string { return failureText[f] }
 
 // UnmarshalText reads any unknown value as CheckFailed, so that each failure has a text.
-func (f *Failure) UnmarshalText(text []byte) error {
-	*f = Failure(text)
+func (f *FailureCode) UnmarshalText(text []byte) error {
+	*f = FailureCode(text)
 	if *f != "" && f.Text() == "" {
 		*f = CheckFailed
 	}

@@ -11,76 +11,76 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// freezes begins the freezes of services, watches their time limits, and refuses commands that would break them.
-type freezes struct {
-	catalog catalog.Group
-	step    *step
-	ledger  *ledger
+// freezeManager begins the freezes of services, watches their time limits, and refuses commands that would break them.
+type freezeManager struct {
+	catalog   catalog.Group
+	step      *step
+	hardState *hardState
 }
 
-func (f *freezes) isFrozen(v int) bool { return !f.ledger.service(v).Frozen.IsZero() }
+func (f *freezeManager) isFrozen(svc int) bool { return !f.hardState.service(svc).Frozen.IsZero() }
 
 // id returns the ID of a service's freeze, or "" if the service is not frozen.
-func (f *freezes) id(v int) string { return f.ledger.service(v).FreezeID }
+func (f *freezeManager) id(svc int) string { return f.hardState.service(svc).FreezeID }
 
-// begin begins a freeze of service v, replacing any current freeze. The new freeze has a new ID, so that a copy made during
+// begin begins a freeze of service svc, replacing any current freeze. The new freeze has a new ID, so that a copy made during
 // the former freeze, which may be outdated, is not accepted for it.
-func (f *freezes) begin(v int, limit time.Duration) {
-	f.ledger.changeNow(func(d *Decisions) {
-		d.thaw(v)
-		d.Services[v].Frozen = clock.Of(f.step.now)
-		d.Services[v].FreezeID = strconv.FormatInt(f.step.now.UnixNano(), 36)
-		d.Services[v].FreezeLimit = limit
+func (f *freezeManager) begin(svc int, limit time.Duration) {
+	f.hardState.changeNow(func(d *Decisions) {
+		d.thaw(svc)
+		d.Services[svc].Frozen = clock.Of(f.step.now)
+		d.Services[svc].FreezeID = strconv.FormatInt(f.step.now.UnixNano(), 36)
+		d.Services[svc].FreezeLimit = limit
 	})
 	if limit > 0 {
-		f.step.emit(Wake{f.ledger.service(v).thawAt()})
+		f.step.emit(SetTimer{f.hardState.service(svc).thawAt()})
 	}
 }
 
 // resume restarts the timers of freezes that a former daemon has begun, possibly on another gateway. After a reboot, only the
 // wall clock says when a freeze began. If that clock has stepped forward, the freeze ends early, which is safe because the copy
 // is then refused. If it has stepped back, the whole limit may begin again.
-func (f *freezes) resume() {
-	for _, s := range f.ledger.decided.Services {
+func (f *freezeManager) resume() {
+	for _, s := range f.hardState.decided.Services {
 		if s.FreezeLimit > 0 {
-			f.ledger.changeNow(func(*Decisions) {}) // stores Frozen by this boot's clock, so that no reload extends the freeze
-			f.step.emit(Wake{s.thawAt()})
+			f.hardState.changeNow(func(*Decisions) {}) // stores Frozen by this boot's clock, so that no reload extends the freeze
+			f.step.emit(SetTimer{s.thawAt()})
 		}
 	}
 }
 
 // expire ends the freezes whose limits have expired. Like a thaw, that cancels the return of a server.
-func (f *freezes) expire() {
-	for v, s := range f.ledger.decided.Services {
+func (f *freezeManager) expire() {
+	for svc, s := range f.hardState.decided.Services {
 		if s.FreezeLimit == 0 || f.step.now.Before(s.thawAt()) {
 			continue
 		}
-		f.step.emit(FreezeExpired{v})
-		f.ledger.changeNow(func(d *Decisions) {
-			d.thaw(v)
-			d.Services[v].HasFreezeExpired = true
+		f.step.emit(FreezeExpired{svc})
+		f.hardState.changeNow(func(d *Decisions) {
+			d.thaw(svc)
+			d.Services[svc].HasFreezeExpired = true
 		})
 	}
 }
 
 // missingCommands returns the command lines that would freeze the stateful services which are not frozen yet, or "". It leaves out
 // the service with the index except, which may be None.
-func (f *freezes) missingCommands(except int) string {
+func (f *freezeManager) missingCommands(except int) string {
 	var all []string
-	for _, v := range f.ledger.stateful {
-		if v != except && !f.isFrozen(v) {
-			all = append(all, "sttcp service freeze "+f.catalog[v].Name)
+	for _, svc := range f.hardState.stateful {
+		if svc != except && !f.isFrozen(svc) {
+			all = append(all, "sttcp service freeze "+f.catalog[svc].Name)
 		}
 	}
 	return strings.Join(all, "; ")
 }
 
 // checkLimit refuses a time limit that would shorten the freeze in force, because somebody else may rely on that freeze.
-func (f *freezes) checkLimit(c command) error {
+func (f *freezeManager) checkLimit(c command) error {
 	if c.Action != FreezeService || c.Limit == 0 || !f.isFrozen(c.Target) {
 		return nil
 	}
-	if end := f.ledger.service(c.Target).thawAt(); end.IsZero() || end.After(f.step.now.Add(c.Limit)) {
+	if end := f.hardState.service(c.Target).thawAt(); end.IsZero() || end.After(f.step.now.Add(c.Limit)) {
 		return fmt.Errorf("freeze %s: %w: it is already frozen for longer; first run sttcp service thaw %[1]s", c.Name, ErrNotReady)
 	}
 	return nil
@@ -88,7 +88,7 @@ func (f *freezes) checkLimit(c command) error {
 
 // checkThaw refuses a thaw that names freeze IDs if the current freeze is not among them. So a script cannot end somebody
 // else's freeze.
-func (f *freezes) checkThaw(c command) error {
+func (f *freezeManager) checkThaw(c command) error {
 	if len(c.FreezeIDs) == 0 || !f.isFrozen(c.Target) {
 		return nil
 	}
@@ -101,7 +101,7 @@ func (f *freezes) checkThaw(c command) error {
 // checkCopy refuses `ready --copied` if the freeze in which the copy was made has ended, because clients may have
 // written since. If the command names freeze IDs, it must name every freeze that it would end, because somebody else may
 // still be copying under another freeze.
-func (f *freezes) checkCopy(c command) error {
+func (f *freezeManager) checkCopy(c command) error {
 	const remedy = "so the copy may be out of date. Repeat the freeze and the copy"
 	for _, id := range c.FreezeIDs {
 		hasID := func(s *catalog.Service) bool { return f.isFrozen(s.Index) && f.id(s.Index) == id }
@@ -110,11 +110,11 @@ func (f *freezes) checkCopy(c command) error {
 		}
 	}
 	for _, s := range c.services {
-		if f.ledger.service(s.Index).HasFreezeExpired && f.ledger.needsCopy(s.Index, c.Target) {
+		if f.hardState.service(s.Index).HasFreezeExpired && f.hardState.needsCopy(s.Index, c.Target) {
 			return fmt.Errorf("ready %s: %w: the freeze of service %s has reached its time limit, %s", c.Name, ErrNotReady, s.Name, remedy)
 		}
 		isOtherFreeze := len(c.FreezeIDs) > 0 && f.isFrozen(s.Index) && !slices.Contains(c.FreezeIDs, f.id(s.Index))
-		if isOtherFreeze && f.ledger.needsCopy(s.Index, c.Target) {
+		if isOtherFreeze && f.hardState.needsCopy(s.Index, c.Target) {
 			return fmt.Errorf("ready %s: %w: service %s needs a copy too. If it has got one, also name its freeze with --freeze",
 				c.Name, ErrNotReady, s.Name)
 		}
@@ -124,7 +124,7 @@ func (f *freezes) checkCopy(c command) error {
 
 // ofFiles returns the IDs of the freezes of FTP and SSH that a command covers. They must last until the return is complete:
 // the whole machine is out until then, so it would miss the first write.
-func (f *freezes) ofFiles(c command) (ids []string) {
+func (f *freezeManager) ofFiles(c command) (ids []string) {
 	for _, s := range c.services {
 		id := f.id(s.Index)
 		isCovered := len(c.FreezeIDs) == 0 || slices.Contains(c.FreezeIDs, id)
@@ -135,8 +135,8 @@ func (f *freezes) ofFiles(c command) (ids []string) {
 	return ids
 }
 
-// coversCopy reports whether a command's --copied applies to the stateless service v. If the command also covers stateful
+// coversCopy reports whether a command's --copied applies to the stateless service svc. If the command also covers stateful
 // services, the operator may have copied only their data, so v counts only if it is frozen too.
-func (f *freezes) coversCopy(c command, v int) bool {
-	return c.Copied && (f.isFrozen(v) || !c.concernsStateful())
+func (f *freezeManager) coversCopy(c command, svc int) bool {
+	return c.Copied && (f.isFrozen(svc) || !c.concernsStateful())
 }

@@ -25,7 +25,7 @@ func loadedDivergence(r *Decisions) divergenceProgress {
 	return divergenceProgress{state: noDivergence}
 }
 
-func (d *divergenceProgress) noteWrite(r *Decisions) {
+func (d *divergenceProgress) recordWrite(r *Decisions) {
 	switch {
 	case !r.hasDivergence():
 		d.state = noDivergence
@@ -35,7 +35,7 @@ func (d *divergenceProgress) noteWrite(r *Decisions) {
 	}
 }
 
-func (d *divergenceProgress) noteStored(number uint64) {
+func (d *divergenceProgress) onDecisionsStored(number uint64) {
 	if d.state == divergenceWritten && number >= d.number {
 		d.state = divergenceOnDisk
 	}

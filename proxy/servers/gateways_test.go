@@ -56,11 +56,11 @@ func (s *site) step(g int, e Event) { s.carryOut(g, s.gateways[g].group.Step(s.n
 func (s *site) carryOut(g int, effects []Effect) {
 	for _, e := range effects {
 		switch e := e.(type) {
-		case Write:
+		case WriteDecisions:
 			s.gateways[g].disk = e.Decisions
-			s.step(g, Stored{e.Decisions.Number})
-		case Count:
-			s.step(g, Counted{e.ID, [][]Load{make([]Load, 2), make([]Load, 2)}})
+			s.step(g, DecisionsStored{e.Decisions.Number})
+		case CountConnections:
+			s.step(g, ConnectionsCounted{e.ID, [][]ConnCounts{make([]ConnCounts, 2), make([]ConnCounts, 2)}})
 		}
 	}
 }
@@ -68,19 +68,19 @@ func (s *site) carryOut(g int, effects []Effect) {
 // continueFrom gives a gateway a new Group, as at a start or with the decisions of the active gateway.
 func (s *site) continueFrom(g int, decided Decisions) {
 	own := &s.gateways[g]
-	decided = recall(decided, s.services, s.now)
-	decided.Unite(Memory{Groups: []Decisions{own.disk}}.Marks(), s.now)
+	decided = restore(decided, s.services, s.now)
+	decided.Unite(PersistentState{Groups: []Decisions{own.disk}}.Marks(), s.now)
 	var effects []Effect
-	own.group, effects = New(s.services, decided, Start{Gateway: fmt.Sprint("g", g+1), Surroundings: s.surroundings(g)}, s.now)
+	own.group, effects = New(s.services, decided, StartupState{Gateway: fmt.Sprint("g", g+1), ExternalState: s.surroundings(g)}, s.now)
 	own.disk = own.group.Decisions()
 	s.carryOut(g, effects)
 }
 
-func (s *site) surroundings(g int) Surroundings {
+func (s *site) surroundings(g int) ExternalState {
 	if s.gateways[g].hasMetSinceTakeover {
-		return Surroundings{}
+		return ExternalState{}
 	}
-	return Surroundings{Unheard: []string{fmt.Sprint("g", 2-g)}, MayHaveBeenAway: !s.gateways[g].hasMet}
+	return ExternalState{Unheard: []string{fmt.Sprint("g", 2-g)}, MayHaveBeenAway: !s.gateways[g].hasMet}
 }
 
 func (s *site) startOrStop(g int) {
@@ -105,8 +105,8 @@ func (s *site) wipeDisk(g int) {
 		return
 	}
 	s.logf("g%d loses its disk", g+1)
-	other := recall(s.gateways[1-g].disk, s.services, s.now)
-	if other.Unite(Memory{Groups: []Decisions{s.gateways[g].disk}}.Marks(), s.now) {
+	other := restore(s.gateways[1-g].disk, s.services, s.now)
+	if other.Unite(PersistentState{Groups: []Decisions{s.gateways[g].disk}}.Marks(), s.now) {
 		s.seen["the only disk with a mark is lost"]++
 		for v, files := range s.files {
 			s.confirmed[v] &= files[0] & files[1]
@@ -132,7 +132,7 @@ func (s *site) areInContact() bool {
 func (s *site) meet(g int) {
 	if s.areInContact() {
 		s.logf("g%d hears the marks of g%d", g+1, 2-g)
-		marks, _ := DecodeMarks(Memory{Groups: []Decisions{s.gateways[1-g].disk}}.Marks().Encode())
+		marks, _ := DecodeMarks(PersistentState{Groups: []Decisions{s.gateways[1-g].disk}}.Marks().Encode())
 		s.gateways[g].hasMet, s.gateways[g].hasMetSinceTakeover = true, true
 		s.step(g, marks)
 		s.step(g, s.surroundings(g))
@@ -149,7 +149,7 @@ func (s *site) follow() {
 
 func (s *site) check(v, i int) {
 	if s.active != None {
-		s.step(s.active, Health{Service: v, Server: i, Up: s.isUp[i]})
+		s.step(s.active, HealthChanged{Service: v, Server: i, Up: s.isUp[i]})
 	}
 }
 
@@ -173,7 +173,7 @@ func (s *site) upload(v int) {
 			s.files[v][i] |= file
 			continue
 		}
-		s.step(s.active, Executed{Service: v, Servers: []int{1 - i}})
+		s.step(s.active, PartialWrite{Service: v, Servers: []int{1 - i}})
 		isConfirmed = isConfirmed && !group.MissStoredAt(v, i).IsZero()
 	}
 	s.logf("upload %x of service %d reaches %v; confirmed: %t", file, v, got, isConfirmed)
@@ -273,9 +273,9 @@ func TestMarkOutlastsRemoval(t *testing.T) {
 	s := newSite(0, map[string]int{})
 	s.startOrStop(0)
 	s.step(0, MissedUpload{Server: 1})
-	m := Memory{Groups: []Decisions{s.gateways[0].disk}}
+	m := PersistentState{Groups: []Decisions{s.gateways[0].disk}}
 	for _, services := range []catalog.Group{groupOf(serverNames[:1], *s.services[0].Config), s.services} {
-		m = Memory{Groups: []Decisions{m.Recall(services, s.now)}}.With(m.Outside(services))
+		m = PersistentState{Groups: []Decisions{m.Restore(services, s.now)}}.With(m.Outside(services))
 	}
 	if other := newDecisions(s.services); !other.Unite(m.Marks(), s.now) || other.whyStale(0, 1) == nil {
 		t.Errorf("the marks are %s", m.Marks().Encode())

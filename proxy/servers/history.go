@@ -14,9 +14,9 @@ import (
 // The voters order the decisions about stateful services. FTP and SSH need no majority, so two gateways can each have marks that
 // the other gateway lacks. The gateways therefore exchange their marks, and unite them (Decisions.Unite).
 
-// History tells a mark that another gateway has not learnt yet from a mark that a copy has ended since. It is a version vector
-// (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A History never changes.
-type History struct {
+// MissHistory tells a mark that another gateway has not learnt yet from a mark that a copy has ended since. It is a version vector
+// (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A MissHistory never changes.
+type MissHistory struct {
 	ByGateway map[string]Miss `json:"by_gateway"`
 }
 
@@ -31,7 +31,7 @@ func (m Miss) isNewerThan(other Miss) bool {
 }
 
 // misses returns the entries of h, which may be nil.
-func (h *History) misses() map[string]Miss {
+func (h *MissHistory) misses() map[string]Miss {
 	if h == nil {
 		return nil
 	}
@@ -39,7 +39,7 @@ func (h *History) misses() map[string]Miss {
 }
 
 // with returns the union of h and some entries. That is h itself if the entries add nothing.
-func (h *History) with(entries map[string]Miss) *History {
+func (h *MissHistory) with(entries map[string]Miss) *MissHistory {
 	union := map[string]Miss{}
 	maps.Copy(union, h.misses())
 	for gateway, miss := range entries {
@@ -50,11 +50,11 @@ func (h *History) with(entries map[string]Miss) *History {
 	if maps.Equal(union, h.misses()) {
 		return h
 	}
-	return &History{union}
+	return &MissHistory{union}
 }
 
 // copied returns h after a copy, which makes up for all misses that this gateway knows.
-func (h *History) copied() *History {
+func (h *MissHistory) copied() *MissHistory {
 	covered := map[string]Miss{}
 	for gateway, miss := range h.misses() {
 		covered[gateway] = Miss{Version: miss.Version, IsCopied: true}
@@ -63,27 +63,27 @@ func (h *History) copied() *History {
 }
 
 // lacksCopy reports whether the program has missed a write for which no copy has made up.
-func (h *History) lacksCopy() bool {
+func (h *MissHistory) lacksCopy() bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(h.misses())), func(m Miss) bool { return !m.IsCopied })
 }
 
-// Marks is what gateways exchange about the programs of FTP and SSH that have ever missed a write.
-type Marks []Mark
+// StaleMarks is what gateways exchange about the programs of FTP and SSH that have ever missed a write.
+type StaleMarks []StaleMark
 
-// Mark is the History of the program at a location.
-type Mark struct {
-	Location catalog.Location `json:"at"`
-	History
+// StaleMark is the MissHistory of the program at a location.
+type StaleMark struct {
+	Location catalog.Endpoints `json:"at"`
+	MissHistory
 }
 
 // Encode returns the marks as JSON.
-func (m Marks) Encode() []byte {
+func (m StaleMarks) Encode() []byte {
 	encoded, _ := json.Marshal(m) // it cannot fail for these types
 	return encoded
 }
 
 // DecodeMarks reads what Encode has written. Empty input, as from a witness, gives no marks.
-func DecodeMarks(encoded []byte) (m Marks, err error) {
+func DecodeMarks(encoded []byte) (m StaleMarks, err error) {
 	if len(encoded) == 0 {
 		return nil, nil
 	}

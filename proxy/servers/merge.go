@@ -10,7 +10,7 @@ import (
 // yields them newest first, each with the server addresses that its lease has covered. If a memory is invalid, Merge returns
 // that memory unchanged, so that the error surfaces in Decode.
 func Merge(memories iter.Seq2[[]string, []byte]) []byte {
-	var merged Memory
+	var merged PersistentState
 	for covered, encoded := range memories {
 		m, err := Decode(encoded)
 		if err != nil {
@@ -26,8 +26,8 @@ func Merge(memories iter.Seq2[[]string, []byte]) []byte {
 // hasServerIn reports whether a stateful service of the group has a server at any of the given IP addresses.
 func (d Decisions) hasServerIn(addresses []string) bool {
 	isListed := func(a netip.Addr) bool { return slices.Contains(addresses, a.String()) }
-	for _, v := range d.servicesThatAre(true) {
-		for _, at := range d.Services[v].Programs {
+	for _, svc := range d.servicesThatAre(true) {
+		for _, at := range d.Services[svc].Programs {
 			if slices.ContainsFunc(at.Addresses, isListed) {
 				return true
 			}
@@ -37,9 +37,9 @@ func (d Decisions) hasServerIn(addresses []string) bool {
 }
 
 // describes reports whether m already has decisions for any stateful service of d.
-func (m Memory) describes(d Decisions) bool {
-	return slices.ContainsFunc(d.servicesThatAre(true), func(v int) bool {
-		known, _ := m.find(d.Services[v])
+func (ps PersistentState) describes(d Decisions) bool {
+	return slices.ContainsFunc(d.servicesThatAre(true), func(svc int) bool {
+		known, _ := ps.find(d.Services[svc])
 		return known.Stateful
 	})
 }

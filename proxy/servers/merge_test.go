@@ -21,7 +21,7 @@ func TestMerge(t *testing.T) {
 		for _, at := range covered.Services[0].Programs {
 			addresses = append(addresses, at.Addresses[0].String())
 		}
-		encoded, _ = Memory{Groups: append(further, covered)}.Encode()
+		encoded, _ = PersistentState{Groups: append(further, covered)}.Encode()
 		return addresses, encoded
 	}
 	merged, err := Decode(Merge(func(yield func([]string, []byte) bool) {

@@ -14,7 +14,7 @@ var (
 	ErrLastServer = errors.New("no other server is up and in sync")
 	// ErrNotReady: the operator must do something else first, which the error describes.
 	ErrNotReady = errors.New("not ready")
-	// ErrStoring: the command must wait for the event Stored.
+	// ErrStoring: the command must wait for the event DecisionsStored.
 	ErrStoring = fmt.Errorf("%w: another decision is being written to disk; try again", ErrNotReady)
 	// ErrUnconfirmed: the command has consequences that the operator must confirm.
 	ErrUnconfirmed = errors.New("needs a confirmation")

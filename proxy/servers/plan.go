@@ -8,37 +8,37 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// plan is what a command does in the current state of the group.
-type plan uint8
+// commandPlan is what a command does in the current state of the group.
+type commandPlan uint8
 
 const (
-	planAdminState plan = iota // drain or maint: no stateful service uses the server, or it is already stale
-	planLeave                  // drain or maint: the server becomes stale
-	planClear                  // ready: cancels drain or maint; with --yes, it also confirms an unverified server
-	planTrust                  // ready: a diverged server, whose data the operator has compared, may become primary; a freeze ends
-	planDropLegs               // discard, or ready after a copy: a diverged server becomes stale, so that it can return with new legs
-	planReturn                 // ready: a stale server, to which the data were copied, returns
-	planPromote                // promote: a server that lacks data becomes primary, because no other one can
+	planAdminState commandPlan = iota // drain or maint: no stateful service uses the server, or it is already stale
+	planLeave                         // drain or maint: the server becomes stale
+	planClear                         // ready: cancels drain or maint; with --yes, it also confirms an unverified server
+	planTrust                         // ready: a diverged server, whose data the operator has compared, may become primary; a freeze ends
+	planDropLegs                      // discard, or ready after a copy: a diverged server becomes stale, so that it can return with new legs
+	planReturn                        // ready: a stale server, to which the data were copied, returns
+	planPromote                       // promote: a server that lacks data becomes primary, because no other one can
 	planFreeze
 	planThaw
 )
 
 // planner finds out what an operator's command would do, and what that would cost (cost.go). It changes nothing.
 type planner struct {
-	catalog   catalog.Group
-	ledger    *ledger
-	checks    *checks
-	reports   *reports
-	marks     *marks
-	freezes   *freezes
-	returns   *returns
-	failover  *failover
-	stateless *statelessPolicy
-	sources   *sources
+	catalog     catalog.Group
+	hardState   *hardState
+	checks      *checkScheduler
+	reports     *pendingReports
+	staleness   *staleness
+	freezes     *freezeManager
+	readmission *readmission
+	failover    *primarySelector
+	stateless   *statelessPolicy
+	sources     *copySources
 }
 
 // plan returns what a command does in the current state, or an error if it is not possible.
-func (pl *planner) plan(c command) (plan, error) {
+func (pl *planner) plan(c command) (commandPlan, error) {
 	switch c.Action {
 	case FreezeService:
 		return planFreeze, nil
@@ -46,7 +46,7 @@ func (pl *planner) plan(c command) (plan, error) {
 		return planThaw, pl.freezes.checkThaw(c)
 	}
 	switch {
-	case pl.ledger.isStateful() && pl.ledger.isStoring():
+	case pl.hardState.isStateful() && pl.hardState.isStoring():
 		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrStoring)
 	case c.Action == ReadyServer:
 		return pl.planReady(c)
@@ -54,7 +54,7 @@ func (pl *planner) plan(c command) (plan, error) {
 		return pl.planPromote(c)
 	case c.Action == DiscardServer:
 		return pl.planDiscard(c)
-	case !c.concernsStateful() || pl.ledger.isStale(c.Target):
+	case !c.concernsStateful() || pl.hardState.isStale(c.Target):
 		return planAdminState, nil
 	case !pl.failover.isReplaceable(c.Target):
 		return 0, fmt.Errorf("%s %s: %w", c.Action, c.Name, ErrLastServer)
@@ -62,16 +62,16 @@ func (pl *planner) plan(c command) (plan, error) {
 	return planLeave, nil
 }
 
-func (pl *planner) planReady(c command) (plan, error) {
+func (pl *planner) planReady(c command) (commandPlan, error) {
 	if c.Copied {
 		if err := cmp.Or(pl.freezes.checkCopy(c), pl.sources.checkCopy(c)); err != nil {
 			return 0, err
 		}
 	}
-	r := pl.ledger.server(c.Target)
+	r := pl.hardState.server(c.Target)
 	for _, s := range c.stateless {
-		if pl.marks.isStaleFor(s.Index, c.Target) && !pl.freezes.coversCopy(c, s.Index) {
-			why := pl.ledger.decided.whyStale(s.Index, c.Target)
+		if pl.staleness.isStaleFor(s.Index, c.Target) && !pl.freezes.coversCopy(c, s.Index) {
+			why := pl.hardState.decided.whyStale(s.Index, c.Target)
 			return 0, fmt.Errorf("ready %s: %w: it is stale for service %s (%s). Run sttcp service freeze %[3]s, copy the data to it, "+
 				"and repeat this command with --copied", c.Name, ErrNotReady, s.Name, why.Reason)
 		}
@@ -89,7 +89,7 @@ func (pl *planner) planReady(c command) (plan, error) {
 	case !pl.checks.isWorking(c.Target):
 		return 0, fmt.Errorf("ready %s: %w", c.Name, errCheckFails)
 	}
-	if p, hasLoss := pl.sources.lossProblem(pl.ledger.stateful[0]); hasLoss && !c.Copied {
+	if p, hasLoss := pl.sources.lossProblem(pl.hardState.stateful[0]); hasLoss && !c.Copied {
 		return 0, fmt.Errorf("ready %s: %w: %s. To fix it: %s", c.Name, ErrNotReady, p.Reason, p.Help)
 	}
 	if freeze := pl.freezes.missingCommands(None); freeze != "" {
@@ -112,23 +112,23 @@ func (pl *planner) planReady(c command) (plan, error) {
 }
 
 // planDiscard gives up a diverged server only while the source of its copy can replace it.
-func (pl *planner) planDiscard(c command) (plan, error) {
+func (pl *planner) planDiscard(c command) (commandPlan, error) {
 	switch {
-	case !pl.ledger.isStateful(), pl.ledger.server(c.Target).Diverged == nil:
+	case !pl.hardState.isStateful(), pl.hardState.server(c.Target).Diverged == nil:
 		return 0, fmt.Errorf("discard %s: %w: it is not diverged", c.Name, ErrNotReady)
-	case pl.sources.find(pl.ledger.stateful[0], c.Target) == None:
+	case pl.sources.find(pl.hardState.stateful[0], c.Target) == None:
 		return 0, fmt.Errorf("discard %s: %w", c.Name, ErrLastServer)
 	}
 	return planDropLegs, nil
 }
 
 // planPromote permits a promotion only if the primary does not work, or may have lost data.
-func (pl *planner) planPromote(c command) (plan, error) {
-	hasLoss := slices.ContainsFunc(pl.ledger.stateful, func(v int) bool { return pl.sources.serverWithLoss(v) != None })
-	p := pl.ledger.primary()
+func (pl *planner) planPromote(c command) (commandPlan, error) {
+	hasLoss := slices.ContainsFunc(pl.hardState.stateful, func(svc int) bool { return pl.sources.serverWithLoss(svc) != None })
+	p := pl.hardState.primary()
 	primaryWorks := pl.failover.activeServer() != None && pl.reports.whyUnreliable(p) == nil && pl.checks.isWorking(p)
 	switch {
-	case !pl.ledger.isStateful(), primaryWorks && !hasLoss:
+	case !pl.hardState.isStateful(), primaryWorks && !hasLoss:
 		return 0, fmt.Errorf("promote %s: %w: the primary works; use sttcp server ready", c.Name, ErrNotReady)
 	case !pl.checks.isWorking(c.Target):
 		return 0, fmt.Errorf("promote %s: %w", c.Name, errCheckFails)

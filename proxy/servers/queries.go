@@ -10,19 +10,21 @@ import (
 // This file contains the questions that a caller can ask between two steps.
 
 // Decisions returns the decisions that are in force.
-func (g *Group) Decisions() Decisions { return g.ledger.decided.clone() }
+func (g *Group) Decisions() Decisions { return g.hardState.decided.clone() }
 
 // Deciding reports whether a decision is pending: a drain or maint waits for health checks, or a change is being written to
 // disk.
 func (g *Group) Deciding() bool {
-	return g.ledger.isStoring() || slices.ContainsFunc(g.failover.leaving, func(s AdminState) bool { return s != Ready })
+	return g.hardState.isStoring() || slices.ContainsFunc(g.failover.leaving, func(s AdminState) bool { return s != Ready })
 }
 
 // Status returns the state of a server for one service.
-func (g *Group) Status(service, server int) Status { return g.announcer.statusOf(service, server) }
+func (g *Group) Status(service, server int) Status { return g.effectEmitter.statusOf(service, server) }
 
-// Use returns the data plane's state of a server for one service, as last set by the effect Use.
-func (g *Group) Use(service, server int) conn.ServerState { return g.announcer.uses[service][server] }
+// Use returns the data plane's state of a server for one service, as last set by the effect SetServerState.
+func (g *Group) Use(service, server int) conn.ServerState {
+	return g.effectEmitter.uses[service][server]
+}
 
 // Redundancy returns whether a service would survive the loss of a server, and if not, the first reason found.
 func (g *Group) Redundancy(service int, now time.Time) Redundancy {
@@ -31,17 +33,17 @@ func (g *Group) Redundancy(service int, now time.Time) Redundancy {
 
 // Cost returns the consequences that a command would have now, in sentences. It changes nothing, and returns
 // the same errors as Do, except ErrUnconfirmed.
-func (g *Group) Cost(c Operation, loads [][]Load) ([]string, error) {
+func (g *Group) Cost(c Operation, loads [][]ConnCounts) ([]string, error) {
 	return g.planner.cost(newCommand(c, g.catalog), loads)
 }
 
-// AdminState returns the admin state of server i for service v.
-func (g *Group) AdminState(v, i int) AdminState { return g.ledger.adminState(v, i) }
+// AdminState returns the admin state of server srv for service svc.
+func (g *Group) AdminState(svc, srv int) AdminState { return g.hardState.adminState(svc, srv) }
 
 // Health returns what the decisions say about the health of a server for a service.
-func (g *Group) Health(service, server int) Health {
-	p := g.ledger.program(service, server)
-	return Health{
+func (g *Group) Health(service, server int) HealthChanged {
+	p := g.hardState.program(service, server)
+	return HealthChanged{
 		Service: service, Server: server, Up: p.Down == "", Failure: p.Down, Hangs: p.Hangs, Declines: p.Declines,
 		DropsLegs: p.DropsLegs, IsExcused: p.IsExcused,
 	}
@@ -49,7 +51,7 @@ func (g *Group) Health(service, server int) Health {
 
 // IsDown reports whether a server fails its health checks for a service, even if its State is stale, drained or in
 // maintenance.
-func (g *Group) IsDown(service, server int) bool { return g.ledger.isDown(service, server) }
+func (g *Group) IsDown(service, server int) bool { return g.hardState.isDown(service, server) }
 
 // IsWorking reports whether a server has passed its last check for all stateful services.
 func (g *Group) IsWorking(server int) bool { return g.checks.isWorking(server) }
@@ -65,63 +67,63 @@ func (g *Group) IsTried(service, server int) bool {
 func (g *Group) DisplacesBackups(service int) bool { return g.stateless.displacesBackups(service) }
 
 // Frozen reports whether an operator has frozen a service.
-func (g *Group) Frozen(v int) bool { return g.freezes.isFrozen(v) }
+func (g *Group) Frozen(svc int) bool { return g.freezes.isFrozen(svc) }
 
 // FreezeID returns the ID of a service's freeze, or "" if the service is not frozen.
-func (g *Group) FreezeID(v int) string { return g.freezes.id(v) }
+func (g *Group) FreezeID(svc int) string { return g.freezes.id(svc) }
 
 // ThawAt returns when the time limit of a service's freeze expires, or the zero time if there is no limit.
-func (g *Group) ThawAt(v int) time.Time { return g.ledger.service(v).thawAt() }
+func (g *Group) ThawAt(svc int) time.Time { return g.hardState.service(svc).thawAt() }
 
-// Mark returns why the machine of server i is stale for a service of this group, or nil.
-func (g *Group) Mark(i int) *Note { return g.ledger.decided.markOf(i) }
+// Mark returns why the machine of server srv is stale for a service of this group, or nil.
+func (g *Group) Mark(srv int) *TimedReason { return g.hardState.decided.markOf(srv) }
 
-// MayLackData reports whether server i is stale, has missed data or is unverified for service v.
-func (g *Group) MayLackData(v, i int) bool {
-	return g.ledger.lacksData(i) || g.ledger.program(v, i).Loss != nil
+// MayLackData reports whether server srv is stale, has missed data or is unverified for service svc.
+func (g *Group) MayLackData(svc, srv int) bool {
+	return g.hardState.lacksData(srv) || g.hardState.program(svc, srv).Loss != nil
 }
 
-// Loss returns why server i, although in use, may have lost data of service v, or nil. It reports a loss only while another
+// Loss returns why server srv, although in use, may have lost data of service svc, or nil. It reports a loss only while another
 // server needs a copy. For example, servers that were all restarted while the gateway was stopped count as in sync; but if
 // they differ later, either may have the newer data.
-func (g *Group) Loss(v, i int) *Note { return g.sources.loss(v, i) }
+func (g *Group) Loss(svc, srv int) *TimedReason { return g.sources.loss(svc, srv) }
 
-// CopySource returns the server from which server i should get the data of service v. It returns None if server i needs no copy,
+// CopySource returns the server from which server srv should get the data of service svc. It returns None if server srv needs no copy,
 // or if no source is known to be safe.
-func (g *Group) CopySource(v, i int) int { return g.sources.find(v, i) }
+func (g *Group) CopySource(svc, srv int) int { return g.sources.find(svc, srv) }
 
-// MayReturn reports whether server i is stale for service v, and could be added to the open connections now, given passing
+// MayReturn reports whether server srv is stale for service svc, and could be added to the open connections now, given passing
 // checks and the operator's `ready --copied`. In particular, the necessary services must be frozen.
-func (g *Group) MayReturn(v, i int) bool {
-	if g.ledger.isStoring() || !g.marks.isStaleFor(v, i) {
+func (g *Group) MayReturn(svc, srv int) bool {
+	if g.hardState.isStoring() || !g.staleness.isStaleFor(svc, srv) {
 		return false
 	}
-	return g.catalog[v].Config.Stateful && g.freezes.missingCommands(None) == ""
+	return g.catalog[svc].Config.Stateful && g.freezes.missingCommands(None) == ""
 }
 
 // Returning returns the stale server that is returning and may join connections, or None. The data plane already opens legs at
 // it. A freeze can expire while the decision that ends the return is being written, and no server may join after that.
-func (g *Group) Returning() int { return g.returns.server() }
+func (g *Group) Returning() int { return g.readmission.server() }
 
-// ReturnsTo reports whether a server is returning to service v.
-func (g *Group) ReturnsTo(v int) bool { return g.returns.includes(v) }
+// ReturnsTo reports whether a server is returning to service svc.
+func (g *Group) ReturnsTo(svc int) bool { return g.readmission.includes(svc) }
 
-// Intents returns the intents of service v. The caller must not change them.
-func (g *Group) Intents(v int) Intents { return g.ledger.service(v).Intents }
+// Intents returns the intents of service svc. The caller must not change them.
+func (g *Group) Intents(svc int) Intents { return g.hardState.service(svc).Intents }
 
-// IntentsStoredAt returns since when the disk has the Intents of service v, or the zero time if it does not have them yet.
-func (g *Group) IntentsStoredAt(v int) time.Time {
-	if !g.writes.intents[v].exists() { // they are those of a former daemon
+// IntentsStoredAt returns since when the disk has the Intents of service svc, or the zero time if it does not have them yet.
+func (g *Group) IntentsStoredAt(svc int) time.Time {
+	if !g.writes.intents[svc].exists() { // they are those of a former daemon
 		return g.writes.began
 	}
-	return g.writes.intents[v].storedAt
+	return g.writes.intents[svc].storedAt
 }
 
-// MissStoredAt returns since when the disk has the record that server i misses the writes of the stateless service v. Until then
+// MissStoredAt returns since when the disk has the record that server srv misses the writes of the stateless service svc. Until then
 // it returns the zero time, and no client may get the confirmation of a write that the server lacks.
-func (g *Group) MissStoredAt(v, i int) time.Time {
-	if !g.marks.isStaleFor(v, i) {
+func (g *Group) MissStoredAt(svc, srv int) time.Time {
+	if !g.staleness.isStaleFor(svc, srv) {
 		return time.Time{}
 	}
-	return g.writes.misses[v][i].storedAt
+	return g.writes.misses[svc][srv].storedAt
 }

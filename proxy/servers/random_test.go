@@ -74,7 +74,7 @@ func (w *world) recover() {
 			return
 		}
 	}
-	r := w.group.ledger.decided
+	r := w.group.hardState.decided
 	for v, s := range r.Services {
 		if s.FreezeLimit > 0 {
 			w.fail("the freeze of service %d has outlasted its limit", v)

@@ -11,25 +11,25 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// advisor tells operators whether a service would survive the loss of a server, and what they can do if not. It changes nothing.
-type advisor struct {
-	catalog     catalog.Group
-	ledger      *ledger
-	checks      *checks
-	proofs      *proofs
-	restarts    *restarts
-	differences *differences
-	reports     *reports
-	marks       *marks
-	freezes     *freezes
-	failover    *failover
-	stateless   *statelessPolicy
-	sources     *sources
-	announcer   *announcer
+// redundancyAdvisor tells operators whether a service would survive the loss of a server, and what they can do if not. It changes nothing.
+type redundancyAdvisor struct {
+	catalog       catalog.Group
+	hardState     *hardState
+	checks        *checkScheduler
+	restartChecks *restartChecks
+	restarts      *restartDetector
+	differences   *differenceTracker
+	reports       *pendingReports
+	staleness     *staleness
+	freezes       *freezeManager
+	failover      *primarySelector
+	stateless     *statelessPolicy
+	sources       *copySources
+	effectEmitter *effectEmitter
 }
 
 // redundancy looks for the problems of a service, the most urgent first.
-func (a *advisor) redundancy(service int, now time.Time) Redundancy {
+func (a *redundancyAdvisor) redundancy(service int, now time.Time) Redundancy {
 	s := a.catalog[service].Config
 	if s.Stateful {
 		if p, ok := a.primaryProblem(a.catalog[service].ServerNames()); ok {
@@ -45,12 +45,12 @@ func (a *advisor) redundancy(service int, now time.Time) Redundancy {
 	if p, ok := a.weightProblem(service); ok {
 		return p
 	}
-	if len(a.ledger.servers) == 1 {
+	if len(a.hardState.servers) == 1 {
 		return Redundancy{Reason: "it has one server", Help: "add a second one to servers"}
 	}
 	if p, ok := a.backupProblem(service); ok {
-		declines := func(i int) bool { return a.ledger.program(service, i).Declines }
-		p.MayHaveReplica = s.Legs == 1 && slices.ContainsFunc(a.ledger.servers, declines)
+		declines := func(srv int) bool { return a.hardState.program(service, srv).Declines }
+		p.MayHaveReplica = s.Legs == 1 && slices.ContainsFunc(a.hardState.servers, declines)
 		return p
 	}
 	if s.Legs == 1 {
@@ -79,12 +79,12 @@ func (a *advisor) redundancy(service int, now time.Time) Redundancy {
 }
 
 // whyUncertain returns why a server that is up may not be able to replace another server, or "". Its next checks decide that.
-func (a *advisor) whyUncertain(v int) string {
-	for i, name := range a.catalog[v].ServerNames() {
+func (a *redundancyAdvisor) whyUncertain(svc int) string {
+	for srv, name := range a.catalog[svc].ServerNames() {
 		switch {
-		case a.catalog[v].Config.Stateful && a.proofs.isInDoubt(i):
+		case a.catalog[svc].Config.Stateful && a.restartChecks.isInDoubt(srv):
 			return "it is not known yet whether " + name + " was restarted"
-		case a.checks.of(v, i).isFailing && a.stateless.serves(v, i):
+		case a.checks.of(svc, srv).isFailing && a.stateless.serves(svc, srv):
 			return name + " has failed its last health check"
 		}
 	}
@@ -92,15 +92,15 @@ func (a *advisor) whyUncertain(v int) string {
 }
 
 // outage describes a service none of whose servers is up. ok is false if a server is up.
-func (a *advisor) outage(v int) (p Redundancy, ok bool) {
+func (a *redundancyAdvisor) outage(svc int) (p Redundancy, ok bool) {
 	var all []string
-	for i, name := range a.catalog[v].ServerNames() {
-		st := a.announcer.statusOf(v, i)
+	for srv, name := range a.catalog[svc].ServerNames() {
+		st := a.effectEmitter.statusOf(svc, srv)
 		if st.State == Up || st.State == Diverged {
 			return p, false
 		}
 		all = append(all, fmt.Sprintf("%s is %s (%s)", name, st.State, st.Reason))
-		p.Help = cmp.Or(p.Help, a.remedy(v, i, st.State))
+		p.Help = cmp.Or(p.Help, a.remedy(svc, srv, st.State))
 	}
 	p.Out = true
 	p.Reason = "no server is up: " + strings.Join(all, ", ")
@@ -109,11 +109,11 @@ func (a *advisor) outage(v int) (p Redundancy, ok bool) {
 
 // weightProblem describes a service that has fewer than two usable servers because a healthy server has weight 0. ok is false
 // otherwise.
-func (a *advisor) weightProblem(v int) (p Redundancy, ok bool) {
+func (a *redundancyAdvisor) weightProblem(svc int) (p Redundancy, ok bool) {
 	usable, unused := 0, ""
-	for i, server := range a.catalog[v].Servers {
+	for srv, server := range a.catalog[svc].Servers {
 		switch {
-		case a.announcer.statusOf(v, i).State != Up:
+		case a.effectEmitter.statusOf(svc, srv).State != Up:
 		case server.Weight == 0:
 			unused = server.Name
 		default:
@@ -132,12 +132,12 @@ func (a *advisor) weightProblem(v int) (p Redundancy, ok bool) {
 
 // displacementProblem describes a service whose connections get no second server, because on_marked_up keeps the backup
 // servers unused. ok is false otherwise.
-func (a *advisor) displacementProblem(v int) (p Redundancy, ok bool) {
+func (a *redundancyAdvisor) displacementProblem(svc int) (p Redundancy, ok bool) {
 	usable, displaced := 0, ""
-	for i, server := range a.catalog[v].Servers {
+	for srv, server := range a.catalog[svc].Servers {
 		switch {
-		case !a.stateless.serves(v, i) || server.Weight == 0:
-		case a.stateless.isDisplaced(v, i):
+		case !a.stateless.serves(svc, srv) || server.Weight == 0:
+		case a.stateless.isDisplaced(svc, srv):
 			displaced = server.Name
 		default:
 			usable++
@@ -153,14 +153,14 @@ func (a *advisor) displacementProblem(v int) (p Redundancy, ok bool) {
 }
 
 // primaryProblem returns why the clients of a stateful service wait for the primary. It returns false if they do not.
-func (a *advisor) primaryProblem(names []string) (Redundancy, bool) {
-	i := a.ledger.primary()
-	lost := a.reports.whyUnreliable(i)
-	if a.ledger.isStale(i) {
-		lost = a.ledger.server(i).Stale
+func (a *redundancyAdvisor) primaryProblem(names []string) (Redundancy, bool) {
+	srv := a.hardState.primary()
+	lost := a.reports.whyUnreliable(srv)
+	if a.hardState.isStale(srv) {
+		lost = a.hardState.server(srv).Stale
 	}
-	if lost == nil && a.proofs.leastTrust(i) <= suspended && a.proofs.awaitsOtherServer(i) && !a.ledger.isLastInSync(i) {
-		lost = &Note{Reason: noProof}
+	if lost == nil && a.restartChecks.leastTrust(srv) <= suspended && a.restartChecks.awaitsOtherServer(srv) && !a.hardState.isLastInSync(srv) {
+		lost = &TimedReason{Reason: noEvidence}
 	}
 	switch {
 	case lost == nil:
@@ -168,7 +168,7 @@ func (a *advisor) primaryProblem(names []string) (Redundancy, bool) {
 	case a.failover.successor != None:
 		return Redundancy{
 			Out:    true,
-			Reason: fmt.Sprintf("%s is taking over from %s (%s)", names[a.failover.successor], names[i], lost.Reason),
+			Reason: fmt.Sprintf("%s is taking over from %s (%s)", names[a.failover.successor], names[srv], lost.Reason),
 			Help:   "wait",
 		}, true
 	}
@@ -176,8 +176,8 @@ func (a *advisor) primaryProblem(names []string) (Redundancy, bool) {
 	if a.failover.needsOperator() {
 		effect = "clients are refused"
 	}
-	why := fmt.Sprintf("%s: primary %s cannot answer (%s)", effect, names[i], lost.Reason)
-	for o, r := range a.ledger.decided.Servers {
+	why := fmt.Sprintf("%s: primary %s cannot answer (%s)", effect, names[srv], lost.Reason)
+	for o, r := range a.hardState.decided.Servers {
 		if r.Diverged != nil {
 			return Redundancy{
 				Out:    true,
@@ -190,8 +190,8 @@ func (a *advisor) primaryProblem(names []string) (Redundancy, bool) {
 }
 
 // advice returns what an operator can do if no server can become primary.
-func (a *advisor) advice(names []string) string {
-	works := slices.IndexFunc(a.ledger.servers, a.checks.isWorking)
+func (a *redundancyAdvisor) advice(names []string) string {
+	works := slices.IndexFunc(a.hardState.servers, a.checks.isWorking)
 	if works < 0 {
 		return "repair the servers"
 	}
@@ -199,15 +199,15 @@ func (a *advisor) advice(names []string) string {
 }
 
 // backupProblem returns why no backup could replace the primary. It returns false if one could.
-func (a *advisor) backupProblem(v int) (Redundancy, bool) {
-	needsAll := a.catalog[v].Config.Does().WritesTo == configs.AllServers
+func (a *redundancyAdvisor) backupProblem(svc int) (Redundancy, bool) {
+	needsAll := a.catalog[svc].Config.Does().WritesTo == configs.AllServers
 	var first Redundancy
-	for i, name := range a.catalog[v].ServerNames() {
-		st := a.announcer.statusOf(v, i)
-		if lost := a.reports.whyUnreliable(i); lost != nil && st.State == Up && needsAll {
+	for srv, name := range a.catalog[svc].ServerNames() {
+		st := a.effectEmitter.statusOf(svc, srv)
+		if lost := a.reports.whyUnreliable(srv); lost != nil && st.State == Up && needsAll {
 			return Redundancy{Reason: fmt.Sprintf("%s is about to become stale: %s", name, lost.Reason), Help: "wait"}, true
 		}
-		if !needsAll && i == a.stateless.active(v) {
+		if !needsAll && srv == a.stateless.active(svc) {
 			continue
 		}
 		if st.State == Up && !needsAll {
@@ -215,68 +215,68 @@ func (a *advisor) backupProblem(v int) (Redundancy, bool) {
 		}
 		if st.State != Up && first.Reason == "" {
 			first.Reason = fmt.Sprintf("%s is %s: %s", name, st.State, st.Reason)
-			first.Help = a.remedy(v, i, st.State) + a.orderAdvice(v, st)
+			first.Help = a.remedy(svc, srv, st.State) + a.orderAdvice(svc, st)
 		}
 	}
 	return first, first.Reason != ""
 }
 
-func (a *advisor) remedy(v, i int, st State) string {
-	server := a.catalog[v].Servers[i].Name
-	reason := a.announcer.statusOf(v, i).Reason
-	ready := "sttcp server ready " + a.catalog[v].Name + "/" + server
-	if p, hasLoss := a.sources.lossProblem(v); hasLoss && st == Stale {
+func (a *redundancyAdvisor) remedy(svc, srv int, st State) string {
+	server := a.catalog[svc].Servers[srv].Name
+	reason := a.effectEmitter.statusOf(svc, srv).Reason
+	ready := "sttcp server ready " + a.catalog[svc].Name + "/" + server
+	if p, hasLoss := a.sources.lossProblem(svc); hasLoss && st == Stale {
 		return p.Help
 	}
-	if a.announcer.statusOf(v, i).IsOfOtherService {
+	if a.effectEmitter.statusOf(svc, srv).IsOfOtherService {
 		return "bring " + server + " back for the service whose data it lacks"
 	}
-	if st == Stale && a.marks.mayBeIncomplete(v) {
-		reason, help := a.describeUnheard(v)
+	if st == Stale && a.staleness.mayBeIncomplete(svc) {
+		reason, help := a.describeUnheard(svc)
 		return "do not overwrite " + server + " yet: " + reason + ". First " + help
 	}
 	copyStep := "copy the data to " + server
-	if source := a.sources.find(v, i); source != None {
-		copyStep += " from " + a.catalog[v].Servers[source].Name
+	if source := a.sources.find(svc, srv); source != None {
+		copyStep += " from " + a.catalog[svc].Servers[source].Name
 	}
 	copyData := fmt.Sprintf("%s; sttcp server ready %s --copied", copyStep, server)
 	if freeze := a.freezes.missingCommands(None); freeze != "" {
 		copyData = freeze + "; " + copyData
 	}
 	switch {
-	case st == Stale && !a.catalog[v].Config.Stateful:
-		return fmt.Sprintf("sttcp service freeze %s; %s; %s --copied", a.catalog[v].Name, copyStep, ready)
+	case st == Stale && !a.catalog[svc].Config.Stateful:
+		return fmt.Sprintf("sttcp service freeze %s; %s; %s --copied", a.catalog[svc].Name, copyStep, ready)
 	case reason == refusesTLS:
 		return agree + "; then " + copyData
 	case st == Stale:
 		return copyData
-	case a.ledger.isDown(v, i):
+	case a.hardState.isDown(svc, srv):
 		return "repair " + server
 	case st == Diverged:
 		return fmt.Sprintf("compare the data of %s with the primary's. If they differ: %s. If they are the same: "+
-			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, a.catalog[v].Name)
+			"sttcp server ready %[1]s --yes. To see what differs: sttcp compare %[3]s", server, copyData, a.catalog[svc].Name)
 	}
 	return ready
 }
 
 // orderAdvice returns a sentence that recommends `serialize` if the backup may have diverged or lagged because the servers
 // executed requests in different orders. Otherwise it returns "".
-func (a *advisor) orderAdvice(v int, st Status) string {
+func (a *redundancyAdvisor) orderAdvice(svc int, st Status) string {
 	mayBeOrder := st.State == Diverged || st.Reason == problemText[Lags]
-	if !mayBeOrder || !a.catalog[v].Config.IsUnordered() {
+	if !mayBeOrder || !a.catalog[svc].Config.IsUnordered() {
 		return ""
 	}
 	return ". " + configs.SerializeAdvice
 }
 
 // drift describes an SSH or FTP service as unverified if one of its servers may have different data. ok is false otherwise.
-func (a *advisor) drift(v int) (p Redundancy, ok bool) {
-	for i, name := range a.catalog[v].ServerNames() {
-		if drift := a.ledger.program(v, i).Drift; drift != nil {
+func (a *redundancyAdvisor) drift(svc int) (p Redundancy, ok bool) {
+	for srv, name := range a.catalog[svc].ServerNames() {
+		if drift := a.hardState.program(svc, srv).Drift; drift != nil {
 			return Redundancy{
 				Unverified: true,
 				Reason:     fmt.Sprintf("%s may differ from the other servers since %s: %s", name, drift.Since.Format(time.DateTime), drift.Reason),
-				Help:       fmt.Sprintf("compare their files, and copy what differs; sttcp server ready %s --copied", a.catalog[v].FullName(i)),
+				Help:       fmt.Sprintf("compare their files, and copy what differs; sttcp server ready %s --copied", a.catalog[svc].FullName(srv)),
 			}, true
 		}
 	}
@@ -284,18 +284,18 @@ func (a *advisor) drift(v int) (p Redundancy, ok bool) {
 }
 
 // unverified describes a service with two servers in use, of which one may lack data. ok is false if both are known to have all.
-func (a *advisor) unverified(v int) (p Redundancy, ok bool) {
-	s := a.catalog[v]
+func (a *redundancyAdvisor) unverified(svc int) (p Redundancy, ok bool) {
+	s := a.catalog[svc]
 	var names, commands []string
-	var loss *Note
-	for i, name := range s.ServerNames() {
-		if why := a.ledger.program(v, i).Loss; why != nil {
+	var loss *TimedReason
+	for srv, name := range s.ServerNames() {
+		if why := a.hardState.program(svc, srv).Loss; why != nil {
 			loss = why
 			names = append(names, name)
-			commands = append(commands, a.confirmation(v, i))
+			commands = append(commands, a.confirmation(svc, srv))
 		}
 	}
-	unwatched := slices.IndexFunc(a.ledger.servers, func(i int) bool { return a.restarts.mayRestartUnnoticed(v, i) })
+	unwatched := slices.IndexFunc(a.hardState.servers, func(srv int) bool { return a.restarts.mayRestartUnnoticed(svc, srv) })
 	switch {
 	case loss != nil:
 		p.Reason = fmt.Sprintf("%s may have lost data before %s (%s)", strings.Join(names, " and "), loss.Since.Format(time.DateTime), loss.Reason)
@@ -306,21 +306,21 @@ func (a *advisor) unverified(v int) (p Redundancy, ok bool) {
 	case unwatched != None:
 		p.Reason = "with health.watch: false, a quick restart of a server would go unnoticed"
 		p.Help = "let health.expect capture a text that changes at each start"
-	case a.marks.mayBeIncomplete(v) && a.marks.surroundings.MayHaveBeenAway:
-		p.Reason, p.Help = a.describeUnheard(v)
+	case a.staleness.mayBeIncomplete(svc) && a.staleness.externalState.MayHaveBeenAway:
+		p.Reason, p.Help = a.describeUnheard(svc)
 	}
 	p.Unverified = p.Reason != ""
 	return p, p.Unverified
 }
 
 // describeUnheard says why this gateway may lack marks, and what an operator can do.
-func (a *advisor) describeUnheard(v int) (reason, help string) {
-	names := strings.Join(a.marks.surroundings.Unheard, " and ")
+func (a *redundancyAdvisor) describeUnheard(svc int) (reason, help string) {
+	names := strings.Join(a.staleness.externalState.Unheard, " and ")
 	return fmt.Sprintf("%s has not been heard, and may know that a server has missed an upload", names),
-		fmt.Sprintf("start %s, or look at the files and confirm that they are complete: %s", names, a.confirmation(v, a.stateless.active(v)))
+		fmt.Sprintf("start %s, or look at the files and confirm that they are complete: %s", names, a.confirmation(svc, a.stateless.active(svc)))
 }
 
-// confirmation returns the command with which an operator confirms that server i has all data of service v.
-func (a *advisor) confirmation(v, i int) string {
-	return "sttcp server ready " + a.catalog[v].FullName(i) + " --yes"
+// confirmation returns the command with which an operator confirms that server srv has all data of service svc.
+func (a *redundancyAdvisor) confirmation(svc, srv int) string {
+	return "sttcp server ready " + a.catalog[svc].FullName(srv) + " --yes"
 }

@@ -6,108 +6,108 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// replicas records which servers have the data of the stateful services. The parts that find a loss of data report it here.
-type replicas struct {
-	step   *step
-	ledger *ledger
-	checks *checks
-	proofs *proofs
+// replicaTracker records which servers have the data of the stateful services. The parts that find a loss of data report it here.
+type replicaTracker struct {
+	step          *step
+	hardState     *hardState
+	checks        *checkScheduler
+	restartChecks *restartChecks
 
 	joining int // server that is still stale, but has a copy of the data and is returning, or None
 }
 
 // isOut reports whether a server gets no packets. A returning server is still stale, but must get packets.
-func (rs *replicas) isOut(i int) bool { return rs.ledger.isStale(i) && i != rs.joining }
+func (rs *replicaTracker) isOut(srv int) bool { return rs.hardState.isStale(srv) && srv != rs.joining }
 
-// setMissed records that a server lacks data. failover.decide then decides whether it becomes stale.
-func (rs *replicas) setMissed(i int, why string) {
-	if rs.isOut(i) || rs.ledger.server(i).Missed != nil {
+// setMissed records that a server lacks data. primarySelector.decide then decides whether it becomes stale.
+func (rs *replicaTracker) setMissed(srv int, why string) {
+	if rs.isOut(srv) || rs.hardState.server(srv).Missed != nil {
 		return
 	}
-	rs.ledger.revoke(i)
-	rs.ledger.changeNow(func(d *Decisions) { d.Servers[i].Missed = newNote(why, rs.step.now) })
-	rs.proofs.waiveAll(i)
+	rs.hardState.revoke(srv)
+	rs.hardState.changeNow(func(d *Decisions) { d.Servers[srv].Missed = newTimedReason(why, rs.step.now) })
+	rs.restartChecks.waiveAll(srv)
 	rs.checks.requestAll()
 }
 
-func (rs *replicas) setBackupsMissed(why string) {
-	for i := range rs.ledger.servers {
-		if i != rs.ledger.primary() {
-			rs.setMissed(i, why)
+func (rs *replicaTracker) setBackupsMissed(why string) {
+	for srv := range rs.hardState.servers {
+		if srv != rs.hardState.primary() {
+			rs.setMissed(srv, why)
 		}
 	}
 }
 
 // distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response
 // that they have not given. It also cancels a pending failover or return.
-func (rs *replicas) distrustBackups(v int, why *Note) {
-	for i, s := range rs.ledger.decided.Servers {
+func (rs *replicaTracker) distrustBackups(svc int, why *TimedReason) {
+	for srv, s := range rs.hardState.decided.Servers {
 		switch {
-		case i == rs.joining:
-			rs.setMissed(i, "it responded differently after the data was copied: "+why.Reason)
-		case i != rs.ledger.primary() && s.Stale == nil && s.Diverged == nil:
-			rs.ledger.revoke(i)
-			rs.demoteBackups(v, why)
+		case srv == rs.joining:
+			rs.setMissed(srv, "it responded differently after the data was copied: "+why.Reason)
+		case srv != rs.hardState.primary() && s.Stale == nil && s.Diverged == nil:
+			rs.hardState.revoke(srv)
+			rs.demoteBackups(svc, why)
 		}
 	}
 }
 
-// demoteBackups marks the backups as diverged because of a difference in service v.
-func (rs *replicas) demoteBackups(v int, why *Note) {
-	rs.ledger.changeNow(func(d *Decisions) {
-		d.Services[v].LastDifference = why
-		for i := range d.Servers {
-			if s := &d.Servers[i]; i != d.Primary && s.Stale == nil && s.Diverged == nil {
+// demoteBackups marks the backups as diverged because of a difference in service svc.
+func (rs *replicaTracker) demoteBackups(svc int, why *TimedReason) {
+	rs.hardState.changeNow(func(d *Decisions) {
+		d.Services[svc].LastDifference = why
+		for srv := range d.Servers {
+			if s := &d.Servers[srv]; srv != d.Primary && s.Stale == nil && s.Diverged == nil {
 				s.Diverged = why
 			}
 		}
 	})
 }
 
-// noteLoss records that server i stays in use although it may have lost data of service v. That cancels the return of another
+// recordLoss records that server srv stays in use although it may have lost data of service svc. That cancels the return of another
 // server, whose copy may be from before or after the loss.
-func (rs *replicas) noteLoss(v, i int, why string) {
+func (rs *replicaTracker) recordLoss(svc, srv int, why string) {
 	rs.endJoin()
-	note := newNote(why, rs.step.now)
-	rs.ledger.changeProgram(v, i, func(p *ProgramDecisions) { p.Loss = note })
+	timedReason := newTimedReason(why, rs.step.now)
+	rs.hardState.changeProgram(svc, srv, func(p *ProgramDecisions) { p.Loss = timedReason })
 }
 
 // keepLastServer puts the last server in sync back into use after it has lost data, as soon as it passes a check. All other
 // servers are stale, so none could replace it.
-func (rs *replicas) keepLastServer(i int) {
-	if missed := rs.ledger.server(i).Missed; missed != nil && rs.checks.worksSince(i, missed.Since.Time) {
-		rs.acceptLoss(i)
+func (rs *replicaTracker) keepLastServer(srv int) {
+	if missed := rs.hardState.server(srv).Missed; missed != nil && rs.checks.worksSince(srv, missed.Since.Time) {
+		rs.acceptLoss(srv)
 	}
 }
 
-func (rs *replicas) acceptLoss(i int) {
-	why := rs.ledger.server(i).Missed.Reason
-	rs.step.emit(LossAccepted{i, why})
-	rs.ledger.changeNow(func(d *Decisions) { d.Servers[i] = rs.inSync(i) })
-	for _, v := range rs.ledger.stateful {
-		rs.noteLoss(v, i, why)
+func (rs *replicaTracker) acceptLoss(srv int) {
+	why := rs.hardState.server(srv).Missed.Reason
+	rs.step.emit(LossAccepted{srv, why})
+	rs.hardState.changeNow(func(d *Decisions) { d.Servers[srv] = rs.inSync(srv) })
+	for _, svc := range rs.hardState.stateful {
+		rs.recordLoss(svc, srv, why)
 	}
 }
 
-// inSync returns fresh decisions for server i that declare its current data and process to be in sync.
-func (rs *replicas) inSync(i int) ServerDecisions {
-	r := ServerDecisions{Programs: slices.Clone(rs.ledger.server(i).Programs)}
-	for v := range r.Programs {
-		r.Programs[v].Identity = rs.checks.of(v, i).identity
-		r.Programs[v].AwaySince = clock.Time{}
-		r.Programs[v].IsPrecaution = false
+// inSync returns fresh decisions for server srv that declare its current data and process to be in sync.
+func (rs *replicaTracker) inSync(srv int) ServerDecisions {
+	r := ServerDecisions{Programs: slices.Clone(rs.hardState.server(srv).Programs)}
+	for svc := range r.Programs {
+		r.Programs[svc].Identity = rs.checks.of(svc, srv).identity
+		r.Programs[svc].AwaySince = clock.Time{}
+		r.Programs[svc].IsPrecaution = false
 	}
 	return r
 }
 
-// beginJoin records that the stale server i has got a copy. From now on, a failure of the server spoils that copy.
-func (rs *replicas) beginJoin(i int) {
-	rs.joining = i
-	rs.proofs.waiveAll(i)
-	rs.ledger.changeNow(func(d *Decisions) {
-		d.Servers[i].Missed = nil
-		d.Servers[i].Programs = rs.inSync(i).Programs
+// beginJoin records that the stale server srv has got a copy. From now on, a failure of the server spoils that copy.
+func (rs *replicaTracker) beginJoin(srv int) {
+	rs.joining = srv
+	rs.restartChecks.waiveAll(srv)
+	rs.hardState.changeNow(func(d *Decisions) {
+		d.Servers[srv].Missed = nil
+		d.Servers[srv].Programs = rs.inSync(srv).Programs
 	})
 }
 
-func (rs *replicas) endJoin() { rs.joining = None }
+func (rs *replicaTracker) endJoin() { rs.joining = None }

@@ -16,22 +16,22 @@ const (
 	ExitDelay = 20 * time.Millisecond
 )
 
-// reports keeps the data plane's reports about stateful servers until the health checks confirm or refute them.
-type reports struct {
-	catalog     catalog.Group
-	step        *step
-	ledger      *ledger
-	checks      *checks
-	proofs      *proofs
-	replicas    *replicas
-	differences *differences
+// pendingReports keeps the data plane's reports about stateful servers until the health checks confirm or refute them.
+type pendingReports struct {
+	catalog       catalog.Group
+	step          *step
+	hardState     *hardState
+	checks        *checkScheduler
+	restartChecks *restartChecks
+	replicas      *replicaTracker
+	differences   *differenceTracker
 
-	pending [][][]report // by service and server
+	pending [][][]pendingReport // by service and server
 }
 
-// report is a problem that the data plane has reported, and about which the group has not decided yet.
-type report struct {
-	Report
+// pendingReport is a problem that the data plane has reported, and about which the group has not decided yet.
+type pendingReport struct {
+	ProblemReported
 	at   time.Time // time when the data plane reported the problem first
 	last time.Time // time when the data plane reported the problem last
 }
@@ -40,11 +40,11 @@ type report struct {
 // the same kind add nothing. Dropping a report is safe, because the data plane repeats it while the client waits.
 const maxReports = 64
 
-func (rs *reports) add(e Report) {
+func (rs *pendingReports) add(e ProblemReported) {
 	if e.Problem == HasEndedEarly {
-		rs.differences.noteEarlyEnd(e.Service)
+		rs.differences.recordEarlyEnd(e.Service)
 	}
-	if !rs.catalog[e.Service].Config.Stateful || rs.ledger.isStale(e.Server) {
+	if !rs.catalog[e.Service].Config.Stateful || rs.hardState.isStale(e.Server) {
 		return
 	}
 	if e.Problem == HasPartialWrite {
@@ -52,30 +52,30 @@ func (rs *reports) add(e Report) {
 		return
 	}
 	pending := rs.pending[e.Service][e.Server]
-	if i := slices.IndexFunc(pending, func(r report) bool { return r.Report == e }); i >= 0 {
-		pending[i].last = rs.step.now
+	if srv := slices.IndexFunc(pending, func(r pendingReport) bool { return r.ProblemReported == e }); srv >= 0 {
+		pending[srv].last = rs.step.now
 		return
 	}
-	isKnownProblem := slices.ContainsFunc(pending, func(r report) bool { return r.Problem == e.Problem })
+	isKnownProblem := slices.ContainsFunc(pending, func(r pendingReport) bool { return r.Problem == e.Problem })
 	if len(pending) >= maxReports && isKnownProblem && e.Problem != HasMissed {
 		return
 	}
-	rs.pending[e.Service][e.Server] = append(pending, report{e, rs.step.now, rs.step.now})
+	rs.pending[e.Service][e.Server] = append(pending, pendingReport{e, rs.step.now, rs.step.now})
 	rs.checks.requestAll()
 	if wait := e.timeToExit(); wait > 0 {
-		rs.step.emit(Check{e.Service, e.Server, wait})
+		rs.step.emit(CheckServer{e.Service, e.Server, wait})
 	}
 	if rs.mayBeFaultOfPrimary(e) {
 		rs.step.emitOnce(CheckProgram{e.Service, e.Server})
-		rs.step.emitOnce(CheckProgram{e.Service, rs.ledger.primary()})
+		rs.step.emitOnce(CheckProgram{e.Service, rs.hardState.primary()})
 	}
 }
 
 // mayBeFaultOfPrimary reports whether a backup that has reset a connection alone may be the only server that works. A hung
 // primary refuses no input and closes no idle connection, while its kernel still takes the client's data.
-func (rs *reports) mayBeFaultOfPrimary(e Report) bool {
-	isBackup := e.Server != rs.ledger.primary()
-	return e.Problem == HasMissed && e.Conn != conn.ID{} && isBackup && !rs.ledger.decided.hasDivergence()
+func (rs *pendingReports) mayBeFaultOfPrimary(e ProblemReported) bool {
+	isBackup := e.Server != rs.hardState.primary()
+	return e.Problem == HasMissed && e.Conn != conn.ID{} && isBackup && !rs.hardState.decided.hasDivergence()
 }
 
 // addPartialWrite handles the report that only one server has acknowledged the last bytes of a closed connection. The client has got
@@ -83,47 +83,47 @@ func (rs *reports) mayBeFaultOfPrimary(e Report) bool {
 // happened, and either server's data are right. Any stranger can cause this, so it must not cost the backup.
 //
 // But the gate does not wait for a diverged backup. The primary may then have confirmed a write that the backup lacks.
-func (rs *reports) addPartialWrite(v, i int) {
-	if rs.ledger.decided.hasDivergence() {
-		rs.add(Report{Service: v, Server: i, Problem: HasMissed})
+func (rs *pendingReports) addPartialWrite(svc, srv int) {
+	if rs.hardState.decided.hasDivergence() {
+		rs.add(ProblemReported{Service: svc, Server: srv, Problem: HasMissed})
 		return
 	}
-	rs.differences.notePartialWrite(v)
-	rs.step.emit(ClearMissed{v, i})
+	rs.differences.recordPartialWrite(svc)
+	rs.step.emit(ClearMissed{svc, srv})
 }
 
 // timeToExit returns how long a successful check proves nothing, because the program that has closed a connection may be exiting. If
 // the program has several processes, its port stays open until the last process has exited. But servers whose responses differ close
 // most connections at different bytes, and each of those clients would wait that long.
-func (e Report) timeToExit() time.Duration {
+func (r ProblemReported) timeToExit() time.Duration {
 	switch {
-	case e.Problem == HasEnded, e.Problem == HasMissed && e.Conn != conn.ID{}:
+	case r.Problem == HasEnded, r.Problem == HasMissed && r.Conn != conn.ID{}:
 		return exitTime
-	case e.Problem == HasEndedEarly:
+	case r.Problem == HasEndedEarly:
 		return ExitDelay
 	}
 	return 0
 }
 
 // addMissed records which servers lack data of closed connections.
-func (rs *reports) addMissed(loads [][]Load) {
-	for v, i := range rs.ledger.statefulPrograms() {
-		if loads[v][i].Missed > 0 {
-			rs.add(Report{Service: v, Server: i, Problem: HasPartialWrite})
+func (rs *pendingReports) addMissed(loads [][]ConnCounts) {
+	for svc, srv := range rs.hardState.statefulPrograms() {
+		if loads[svc][srv].Missed > 0 {
+			rs.add(ProblemReported{Service: svc, Server: srv, Problem: HasPartialWrite})
 		}
 	}
 	rs.settle()
 }
 
 // whyUnreliable returns the reason why a server must not be used for clients, or nil if there is none.
-func (rs *reports) whyUnreliable(i int) *Note {
-	if missed := rs.ledger.server(i).Missed; missed != nil {
+func (rs *pendingReports) whyUnreliable(srv int) *TimedReason {
+	if missed := rs.hardState.server(srv).Missed; missed != nil {
 		return missed
 	}
-	for _, v := range rs.ledger.stateful {
-		for _, r := range rs.pending[v][i] {
+	for _, svc := range rs.hardState.stateful {
+		for _, r := range rs.pending[svc][srv] {
 			if rs.confirms(r) {
-				return newNote(rs.describe(r), r.at)
+				return newTimedReason(rs.describe(r), r.at)
 			}
 		}
 	}
@@ -131,8 +131,8 @@ func (rs *reports) whyUnreliable(i int) *Note {
 }
 
 // describe returns a problem as text. A backup that cannot complete a handshake looks as if it were slow.
-func (rs *reports) describe(r report) string {
-	if r.Problem == Lags && r.Server != rs.ledger.primary() {
+func (rs *pendingReports) describe(r pendingReport) string {
+	if r.Problem == Lags && r.Server != rs.hardState.primary() {
 		return rs.differences.explain(r.Service, problemText[Lags])
 	}
 	return problemText[r.Problem]
@@ -146,12 +146,12 @@ var problemText = [...]string{
 // confirms reports whether a problem that the data plane has reported justifies giving the server up. In general a health
 // check must have failed too. A slow backup is given up without that, so that it does not delay clients. A slow primary stays
 // if it answers its checks, and clients wait as they would without a gateway.
-func (rs *reports) confirms(r report) bool {
+func (rs *pendingReports) confirms(r pendingReport) bool {
 	p := rs.checks.of(r.Service, r.Server)
-	if rs.ledger.program(r.Service, r.Server).IsExcused {
+	if rs.hardState.program(r.Service, r.Server).IsExcused {
 		return false
 	}
-	failed := rs.ledger.isDown(r.Service, r.Server) || !p.failed.Before(r.at)
+	failed := rs.hardState.isDown(r.Service, r.Server) || !p.failed.Before(r.at)
 	// For a silent or slow server, a check that failed just before the report is enough. Waiting for another check to time
 	// out would double the clients' pause.
 	isFailing := failed || p.hasFailedLast()
@@ -161,32 +161,32 @@ func (rs *reports) confirms(r report) bool {
 	case IsSilent:
 		return isFailing && (!p.elsewhere || rs.step.now.Sub(r.at) > handOverTime)
 	case Lags:
-		return isFailing || r.Server != rs.ledger.primary() || !p.answered.Before(r.at)
+		return isFailing || r.Server != rs.hardState.primary() || !p.answered.Before(r.at)
 	}
 	return failed
 }
 
 // settle drops reports that no longer matter, because the server works or the data plane has stopped
 // repeating the report.
-func (rs *reports) settle() {
-	for _, v := range rs.ledger.stateful {
-		for i := range rs.ledger.servers {
-			rs.pending[v][i] = slices.DeleteFunc(rs.pending[v][i], rs.resolve)
+func (rs *pendingReports) settle() {
+	for _, svc := range rs.hardState.stateful {
+		for srv := range rs.hardState.servers {
+			rs.pending[svc][srv] = slices.DeleteFunc(rs.pending[svc][srv], rs.resolve)
 		}
 	}
 }
 
 // resolve acts on a report if the health checks have settled it. For example, if a server that closed a connection turns out
 // to be healthy, it confirms the close. It returns true if the report can be removed.
-func (rs *reports) resolve(r report) (done bool) {
-	p, i := rs.checks.of(r.Service, r.Server), r.Server
-	primary := rs.ledger.server(rs.ledger.primary())
+func (rs *pendingReports) resolve(r pendingReport) (done bool) {
+	p, srv := rs.checks.of(r.Service, r.Server), r.Server
+	primary := rs.hardState.server(rs.hardState.primary())
 	since := r.at.Add(r.timeToExit())
-	works := !p.answered.Before(since) && !rs.proofs.isInDoubt(i) && rs.ledger.server(i).Missed == nil
+	works := !p.answered.Before(since) && !rs.restartChecks.isInDoubt(srv) && rs.hardState.server(srv).Missed == nil
 	switch {
-	case rs.ledger.isStale(i):
+	case rs.hardState.isStale(srv):
 		return true
-	case rs.mayBeFaultOfPrimary(r.Report):
+	case rs.mayBeFaultOfPrimary(r.ProblemReported):
 		return rs.resolveLoneReset(r)
 	case r.Problem == HasMissed:
 		return rs.resolveMissed(r, works)
@@ -194,17 +194,17 @@ func (rs *reports) resolve(r report) (done bool) {
 		return true
 	case r.Problem == Lags:
 		// A slow backup may stay if the primary lacks data.
-		return i == rs.ledger.primary() && !p.replied.Before(r.at) || i != rs.ledger.primary() && primary.Missed != nil
+		return srv == rs.hardState.primary() && !p.replied.Before(r.at) || srv != rs.hardState.primary() && primary.Missed != nil
 	case works && r.Problem != IsSilent:
-		rs.step.emit(ConfirmClose{r.Service, i, r.Conn})
+		rs.step.emit(ConfirmClose{r.Service, srv, r.Conn})
 	}
 	return works
 }
 
 // resolveLoneReset decides which server is to blame when only the backup has reset a connection. That is the backup, unless only its
 // program reacts to a new connection. It returns true if the report can be removed.
-func (rs *reports) resolveLoneReset(r report) (done bool) {
-	primary := rs.ledger.primary()
+func (rs *pendingReports) resolveLoneReset(r pendingReport) (done bool) {
+	primary := rs.hardState.primary()
 	primaryReacts := !rs.checks.of(r.Service, primary).reacted.Before(r.at)
 	backupReacts := !rs.checks.of(r.Service, r.Server).reacted.Before(r.at)
 	waited, unrepeated := rs.step.now.Sub(r.at), rs.step.now.Sub(r.last)
@@ -214,7 +214,7 @@ func (rs *reports) resolveLoneReset(r report) (done bool) {
 	case primaryReacts, !backupReacts && waited >= exitTime:
 		return rs.resolveMissed(r, false)
 	case waited >= rs.catalog[r.Service].Config.Lag.Limit && backupReacts:
-		rs.add(Report{Service: r.Service, Server: primary, Problem: Lags})
+		rs.add(ProblemReported{Service: r.Service, Server: primary, Problem: Lags})
 		return true
 	}
 	return false
@@ -226,18 +226,18 @@ func (rs *reports) resolveLoneReset(r report) (done bool) {
 //
 // works means that the server has passed a check since the report, and is not suspected of lacking other data. resolveMissed
 // returns true if the report can be removed.
-func (rs *reports) resolveMissed(r report, works bool) (done bool) {
+func (rs *pendingReports) resolveMissed(r pendingReport, works bool) (done bool) {
 	why := "it lacks data of a closed connection"
-	if haveDiffered := rs.differences.hasEndedEarly(r.Service) || rs.ledger.server(r.Server).Diverged != nil; haveDiffered {
+	if haveDiffered := rs.differences.hasEndedEarly(r.Service) || rs.hardState.server(r.Server).Diverged != nil; haveDiffered {
 		why = "one server closed a connection after the responses had differed"
 	}
 	why = rs.differences.explain(r.Service, why)
-	if r.Server != rs.ledger.primary() {
+	if r.Server != rs.hardState.primary() {
 		rs.replicas.setMissed(r.Server, why)
 		return true
 	}
 	if works {
 		rs.replicas.setBackupsMissed(why)
 	}
-	return works || rs.ledger.server(r.Server).Missed != nil
+	return works || rs.hardState.server(r.Server).Missed != nil
 }

@@ -16,17 +16,17 @@ import (
 func TestDecisionsHaveNoTextOfServers(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	services := groupOf(serverNames, configs.Service{Name: "db", Stateful: true})
-	g, _ := New(services, newDecisions(services), Start{Active: None}, now)
-	g.Step(now, Checked{Began: now, Result: Answered, Identity: "secret"})
-	g.Step(now, Health{Server: 1, Failure: CheckRefused, Reason: "in detail"})
-	encoded, err := Memory{Groups: []Decisions{g.Decisions()}}.Encode()
+	g, _ := New(services, newDecisions(services), StartupState{Active: None}, now)
+	g.Step(now, CheckDone{Began: now, Result: Answered, Identity: "secret"})
+	g.Step(now, HealthChanged{Server: 1, Failure: CheckRefused, Reason: "in detail"})
+	encoded, err := PersistentState{Groups: []Decisions{g.Decisions()}}.Encode()
 	if err != nil || strings.Contains(string(encoded), "secret") || strings.Contains(string(encoded), "detail") {
 		t.Errorf("%s: %v", encoded, err)
 	}
 	if got := g.Status(0, 1).Reason; got != "in detail" {
 		t.Errorf("the reason is %q", got)
 	}
-	next, _ := New(services, g.Decisions(), Start{Active: None}, now)
+	next, _ := New(services, g.Decisions(), StartupState{Active: None}, now)
 	if got := next.Status(0, 1).Reason; got != "health check failed: connection refused" {
 		t.Errorf("the next daemon's reason is %q", got)
 	}
@@ -46,7 +46,7 @@ func TestUnknownFailureIsFailedCheck(t *testing.T) {
 
 func TestNoteIsCutOff(t *testing.T) {
 	for _, unit := range []string{"x", "<", "€"} {
-		reason := newNote(strings.Repeat(unit, 1000), time.Time{}).Reason
+		reason := newTimedReason(strings.Repeat(unit, 1000), time.Time{}).Reason
 		if n := encodedLength(reason); n > maxReason || n < maxReason/2 || strings.Trim(reason, unit) != "" {
 			t.Errorf("%d bytes: %q", n, reason)
 		}
@@ -75,15 +75,15 @@ func largestGroups() (groups []Decisions) {
 
 // The decisions about the largest configuration, with all that a gateway remembers beside it, fit into a message of the link.
 func TestLargestDecisions(t *testing.T) {
-	former := Memory{Groups: largestGroups(), Former: largestGroups()}
-	former.Stale = former.stalePrograms()
-	m := former.Outside(nil)
-	if len(m.Former) != configs.MaxServices || len(m.Stale) != configs.MaxServers {
-		t.Errorf("the memory has %d groups and %d stale programs", len(m.Former), len(m.Stale))
+	prev := PersistentState{Groups: largestGroups(), Prev: largestGroups()}
+	prev.Stale = prev.stalePrograms()
+	m := prev.Outside(nil)
+	if len(m.Prev) != configs.MaxServices || len(m.Stale) != configs.MaxServers {
+		t.Errorf("the memory has %d groups and %d stale programs", len(m.Prev), len(m.Stale))
 	}
 	m.Groups = largestGroups()
 	for i := range m.Groups {
-		m.Groups[i].BeforeEdit = &m.Former[i]
+		m.Groups[i].BeforeEdit = &m.Prev[i]
 	}
 	encoded, err := m.Encode()
 	const restOfMessage = 1 << 20

@@ -8,15 +8,15 @@ import (
 
 // statefulPolicy is the policy of the stateful services: all use the same active server, and every server that is not stale.
 type statefulPolicy struct {
-	ledger   *ledger
-	checks   *checks
-	replicas *replicas
-	restarts *restarts
-	failover *failover
+	hardState *hardState
+	checks    *checkScheduler
+	replicas  *replicaTracker
+	restarts  *restartDetector
+	failover  *primarySelector
 }
 
-func (sp *statefulPolicy) noteHealth(e Health) {
-	wentDown := sp.checks.noteHealth(e)
+func (sp *statefulPolicy) onHealthChanged(e HealthChanged) {
+	wentDown := sp.checks.onHealthChanged(e)
 	if p := sp.checks.of(e.Service, e.Server); wentDown && p.hasFailedLast() {
 		sp.restarts.suspend(e.Service, e.Server, p.answered)
 	}
@@ -26,28 +26,28 @@ func (sp *statefulPolicy) active(int) int            { return sp.failover.active
 func (sp *statefulPolicy) refusesClients() bool      { return sp.failover.needsOperator() }
 func (sp *statefulPolicy) triesDownServers(int) bool { return false }
 
-func (sp *statefulPolicy) uses(v int) []conn.ServerState {
-	states := make([]conn.ServerState, len(sp.ledger.servers))
-	for i := range states {
+func (sp *statefulPolicy) uses(svc int) []conn.ServerState {
+	states := make([]conn.ServerState, len(sp.hardState.servers))
+	for srv := range states {
 		switch {
-		case sp.replicas.isOut(i):
-			states[i] = conn.ServerOut
-		case sp.ledger.isDown(v, i) && !sp.ledger.program(v, i).IsExcused:
-			states[i] = conn.ServerDown
+		case sp.replicas.isOut(srv):
+			states[srv] = conn.ServerOut
+		case sp.hardState.isDown(svc, srv) && !sp.hardState.program(svc, srv).IsExcused:
+			states[srv] = conn.ServerDown
 		default:
-			states[i] = conn.ServerUp
+			states[srv] = conn.ServerUp
 		}
 	}
 	return states
 }
 
-func (sp *statefulPolicy) status(v, i int) Status {
-	s := sp.ledger.server(i)
+func (sp *statefulPolicy) status(svc, srv int) Status {
+	s := sp.hardState.server(srv)
 	if why := cmp.Or(s.Stale, s.Missed); why != nil {
 		return Status{State: Stale, Reason: why.Reason}
 	}
-	if s.Diverged != nil && !sp.ledger.isDown(v, i) {
+	if s.Diverged != nil && !sp.hardState.isDown(svc, srv) {
 		return Status{State: Diverged, Reason: s.Diverged.Reason}
 	}
-	return sp.checks.status(v, i)
+	return sp.checks.status(svc, srv)
 }

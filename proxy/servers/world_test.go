@@ -34,7 +34,7 @@ type world struct {
 	log     []string
 	seen    map[string]int // number of effects of each type, to show what the schedules test
 
-	reported map[Report]time.Time
+	reported map[ProblemReported]time.Time
 
 	hosts     [2]host
 	clients   [3]client
@@ -57,10 +57,10 @@ type world struct {
 	group   *Group    // nil: no daemon runs
 	seenAt  time.Time // when the last daemon has ended
 	inbox   []Event
-	checks  []Check
-	counts  []Count
-	probes  []Probe
-	wakes   []Wake
+	checks  []CheckServer
+	counts  []CountConnections
+	probes  []ProbeLegs
+	wakes   []SetTimer
 	writes  []Decisions
 	closing int  // connections without this server are being closed, or None
 	mayJoin bool // the server joins them instead if it can
@@ -119,7 +119,7 @@ func (l *leg) pending(write uint64) uint64 {
 }
 
 func newWorld(seed uint64, verbose bool) *world {
-	w := &world{verbose: verbose, rng: rand.New(rand.NewPCG(seed, 17)), now: time.Unix(1e9, 0), closing: None, seen: map[string]int{}, reported: map[Report]time.Time{}}
+	w := &world{verbose: verbose, rng: rand.New(rand.NewPCG(seed, 17)), now: time.Unix(1e9, 0), closing: None, seen: map[string]int{}, reported: map[ProblemReported]time.Time{}}
 	w.smart, w.calm, w.kinds = w.rng.IntN(2) == 0, 5+w.rng.IntN(40), uint(w.rng.Uint32()|w.rng.Uint32())
 	w.limits = rand.New(rand.NewPCG(seed, 18))
 	w.busy, w.hasUnit = w.rng.IntN(9), w.rng.IntN(2) == 0
@@ -343,7 +343,7 @@ func (w *world) end(c int) {
 }
 
 func (w *world) report(v, s, c int, t Problem) {
-	r := Report{v, s, t, conn.ID{Slot: uint32(c)}}
+	r := ProblemReported{v, s, t, conn.ID{Slot: uint32(c)}}
 	if w.group != nil && w.now.Sub(w.reported[r]) > 50*time.Millisecond {
 		w.reported[r] = w.now
 		w.inbox = append(w.inbox, r)
@@ -416,7 +416,7 @@ func (w *world) suspend(s int) {
 func (w *world) excuse() {
 	versions := append([]Decisions{w.disk}, w.writes...)
 	if w.group != nil {
-		versions = append(versions, w.group.ledger.decided)
+		versions = append(versions, w.group.hardState.decided)
 	}
 	for _, r := range versions {
 		p := r.Primary
@@ -438,8 +438,8 @@ func (w *world) excuse() {
 // disconnect breaks the watch of a server, if the daemon can notice that now.
 func (w *world) disconnect(s int) {
 	if h := &w.hosts[s]; w.group != nil && !h.watch.opened.IsZero() && !h.cut {
-		heardAt := cmp.Or(h.watch.endedAt, w.now).Add(-time.Microsecond)
-		w.inbox = append(w.inbox, Disconnected{0, s, heardAt}, Disconnected{1, s, heardAt})
+		lastSeenAt := cmp.Or(h.watch.endedAt, w.now).Add(-time.Microsecond)
+		w.inbox = append(w.inbox, WatchBroken{0, s, lastSeenAt}, WatchBroken{1, s, lastSeenAt})
 		h.watch = watch{}
 	}
 }
@@ -454,7 +454,7 @@ func (w *world) openWatch(s int) bool {
 		h.watch = watch{opened: w.now, life: h.life}
 	}
 	if w.reaches(s) || !w.group.restarts.isUnwatched[0][s] && len(w.inbox) == 0 {
-		w.inbox = append(w.inbox, Watched{0, s, w.reaches(s)}, Watched{1, s, w.reaches(s)})
+		w.inbox = append(w.inbox, WatchChanged{0, s, w.reaches(s)}, WatchChanged{1, s, w.reaches(s)})
 	}
 	return true
 }
@@ -497,7 +497,7 @@ func (w *world) differ() bool {
 	if w.group == nil || w.rng.IntN(3) > 0 {
 		return false
 	}
-	w.inbox = append(w.inbox, Compared{Service: w.rng.IntN(2), Place: "line 7", Delivered: w.rng.IntN(2) == 0})
+	w.inbox = append(w.inbox, ResponsesCompared{Service: w.rng.IntN(2), Place: "line 7", Delivered: w.rng.IntN(2) == 0})
 	return true
 }
 
@@ -522,7 +522,7 @@ func (w *world) startDaemon(active int) {
 	w.inbox, w.checks, w.counts, w.probes, w.closing = nil, nil, nil, nil, None
 	w.wakes = nil
 	clear(w.reported)
-	w.group, effects = New(w.services, recall(w.disk, w.services, w.now), Start{Plane: fmt.Sprint("p", w.planes), Active: active, SeenAt: w.seenAt}, w.now)
+	w.group, effects = New(w.services, restore(w.disk, w.services, w.now), StartupState{Plane: fmt.Sprint("p", w.planes), Active: active, SeenAt: w.seenAt}, w.now)
 	if !w.diskUsed {
 		w.disk = w.group.Decisions() // the checks of this test need its servers
 		w.diskUsed = true
@@ -597,7 +597,7 @@ func (w *world) stop() bool {
 			w.end(c)
 		}
 	}
-	w.carryOut(w.group.Step(w.now, Stop{w.loads()}))
+	w.carryOut(w.group.Step(w.now, GatewayStopped{w.loads()}))
 	for len(w.writes) > 0 {
 		w.write()
 	}
@@ -613,15 +613,15 @@ func (w *world) daemon() bool {
 	ev := w.inbox[0]
 	w.inbox = w.inbox[1:]
 	switch e := ev.(type) {
-	case Checked:
+	case CheckDone:
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || e.Result == Refused
-	case Disconnected: // the daemon notices the exit, even if the program already runs again
+	case WatchBroken: // the daemon notices the exit, even if the program already runs again
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
-	backup := w.group.ledger.decided.Servers[1-w.group.ledger.primary()]
+	backup := w.group.hardState.decided.Servers[1-w.group.hardState.primary()]
 	wasTrusted := backup.Diverged == nil && backup.Stale == nil // otherwise only an operator can have promoted it
 	effects := w.group.Step(w.now, ev)
-	if e, ok := ev.(Compared); ok && e.Delivered && wasTrusted {
+	if e, ok := ev.(ResponsesCompared); ok && e.Delivered && wasTrusted {
 		w.checkDistrusted()
 	}
 	if w.verbose && len(effects) > 0 {
@@ -634,8 +634,8 @@ func (w *world) daemon() bool {
 // checkDistrusted fails if the backup could still become primary by itself.
 func (w *world) checkDistrusted() {
 	g := w.group
-	backup := 1 - g.ledger.primary()
-	isPromoted := g.ledger.next != nil && g.ledger.next.Primary == backup
+	backup := 1 - g.hardState.primary()
+	isPromoted := g.hardState.next != nil && g.hardState.next.Primary == backup
 	if isPromoted || g.failover.successor != None || g.failover.canSucceed(backup, time.Time{}) {
 		w.fail("s%d can take over after a difference that a client has got", backup+1)
 	}
@@ -644,8 +644,8 @@ func (w *world) checkDistrusted() {
 // describe returns an event or an effect as one line of text.
 func describe(x any) string {
 	text := fmt.Sprintf("%T%+v", x, x)
-	if e, ok := x.(Write); ok {
-		b, err := Memory{Groups: []Decisions{e.Decisions}}.Encode()
+	if e, ok := x.(WriteDecisions); ok {
+		b, err := PersistentState{Groups: []Decisions{e.Decisions}}.Encode()
 		text = fmt.Sprintf("Write %s %v", b, err)
 	}
 	return strings.TrimPrefix(text, "servers.")
@@ -657,7 +657,7 @@ func (w *world) carryOut(effects []Effect) {
 		if w.calm > 0 && w.rng.IntN(500) == 0 && w.killDaemon() {
 			return
 		}
-		if _, ok := e.(Check); !ok && w.verbose {
+		if _, ok := e.(CheckServer); !ok && w.verbose {
 			w.logf("   %s", describe(e))
 		}
 		w.seen[fmt.Sprintf("%T", e)]++
@@ -670,28 +670,28 @@ func (w *world) carryOut(effects []Effect) {
 
 func (w *world) do(e Effect) {
 	switch e := e.(type) {
-	case Use:
+	case SetServerState:
 		w.use(e)
-	case Activate:
+	case SetActiveServer:
 		w.active[e.Service] = e.Server
-	case Freeze:
+	case SetFreeze:
 		w.frozen[e.Service] = e.On
 		for s := range w.hosts {
 			w.hosts[s].copied = false
 		}
-	case Gate:
+	case SetGate:
 		w.open[e.Service] = e.Open
-	case Write:
+	case WriteDecisions:
 		w.writes = append(w.writes, e.Decisions)
-	case Check:
+	case CheckServer:
 		w.checks = append(w.checks, e)
-	case Count:
+	case CountConnections:
 		w.counts = append(w.counts, e)
-	case Wake:
+	case SetTimer:
 		w.wakes = append(w.wakes, e)
-	case Doubt:
+	case SuspectRestart:
 		w.doubt(e.Server)
-	case Probe:
+	case ProbeLegs:
 		w.probes = append(w.probes, e)
 	case ConfirmClose:
 		if c := int(e.Conn.Slot); w.clients[c].open && !w.clients[c].legs[e.Server].on {
@@ -704,14 +704,14 @@ func (w *world) do(e Effect) {
 		if w.group.CopySource(0, 1-e.Server) != None {
 			w.fail("s%d has lost data, and is the source for a copy", e.Server+1)
 		}
-	case Close:
+	case CloseConnections:
 		w.closing, w.mayJoin = e.Server, false
-	case Join:
+	case JoinServer:
 		w.closing, w.mayJoin = e.Server, true
 	}
 }
 
-func (w *world) use(e Use) {
+func (w *world) use(e SetServerState) {
 	if e.Service != 0 {
 		return // the simulated servers have one mode for both services
 	}
@@ -776,12 +776,12 @@ func (w *world) write() bool {
 		w.forced = false
 	}
 	w.writes = w.writes[1:]
-	if b, err := (Memory{Groups: []Decisions{w.disk}}).Encode(); err != nil {
+	if b, err := (PersistentState{Groups: []Decisions{w.disk}}).Encode(); err != nil {
 		w.fail("%v", err)
 	} else if _, err := Decode(b); err != nil {
 		w.fail("%v", err)
 	}
-	w.inbox = append(w.inbox, Stored{w.disk.Number})
+	w.inbox = append(w.inbox, DecisionsStored{w.disk.Number})
 	return true
 }
 
@@ -790,12 +790,12 @@ func (w *world) check() bool {
 	if w.group == nil || w.calm > 0 && w.rng.IntN(10) < w.busy {
 		return false
 	}
-	c := Check{Service: w.rng.IntN(2), Server: w.rng.IntN(2)}
+	c := CheckServer{Service: w.rng.IntN(2), Server: w.rng.IntN(2)}
 	if n := len(w.checks); n > 0 {
 		c, w.checks = w.checks[0], w.checks[1:]
 	}
 	h := &w.hosts[c.Server]
-	e := Checked{Service: c.Service, Server: c.Server, Began: w.now, Result: Answered}
+	e := CheckDone{Service: c.Service, Server: c.Server, Began: w.now, Result: Answered}
 	switch {
 	case h.cut:
 		e.Result = Silent
@@ -808,16 +808,16 @@ func (w *world) check() bool {
 		e.Identity = fmt.Sprintf("life %d of s%d", h.life, c.Server+1)
 	}
 	ok := e.Result >= Accepted
-	w.inbox = append(w.inbox, e, Health{Service: c.Service, Server: c.Server, Up: ok, Reason: "a check failed"})
+	w.inbox = append(w.inbox, e, HealthChanged{Service: c.Service, Server: c.Server, Up: ok, Reason: "a check failed"})
 	return true
 }
 
 // wake reports the timers that are due.
 func (w *world) wake() {
 	all := len(w.wakes)
-	w.wakes = slices.DeleteFunc(w.wakes, func(e Wake) bool { return !w.now.Before(e.At) })
+	w.wakes = slices.DeleteFunc(w.wakes, func(e SetTimer) bool { return !w.now.Before(e.At) })
 	if len(w.wakes) < all && w.group != nil {
-		w.inbox = append(w.inbox, Woken{})
+		w.inbox = append(w.inbox, TimerFired{})
 	}
 }
 
@@ -835,11 +835,11 @@ func (w *world) probe() bool {
 	}
 	p := w.probes[0]
 	w.probes = w.probes[1:]
-	w.inbox = append(w.inbox, Probed{p, w.answerTo(p)})
+	w.inbox = append(w.inbox, ProbeDone{p, w.answerTo(p)})
 	return true
 }
 
-func (w *world) answerTo(p Probe) Answer {
+func (w *world) answerTo(p ProbeLegs) ProbeResult {
 	h := &w.hosts[p.Server]
 	if h.cut {
 		return NoAnswer
@@ -866,12 +866,12 @@ func (w *world) countConnections() bool {
 	}
 	id := w.counts[0].ID
 	w.counts = w.counts[1:]
-	w.inbox = append(w.inbox, Counted{id, w.loads()})
+	w.inbox = append(w.inbox, ConnectionsCounted{id, w.loads()})
 	return true
 }
 
-func (w *world) loads() [][]Load {
-	all := [][]Load{make([]Load, 2), make([]Load, 2)}
+func (w *world) loads() [][]ConnCounts {
+	all := [][]ConnCounts{make([]ConnCounts, 2), make([]ConnCounts, 2)}
 	for s := range w.hosts {
 		if w.missed[s] {
 			all[0][s].Missed++
@@ -946,7 +946,7 @@ func (w *world) operate() bool {
 	actions := []Action{DrainServer, MaintServer, FreezeService, ThawService, ReadyServer, PromoteServer, DiscardServer}
 	c := Operation{Action: actions[w.rng.IntN(len(actions))], Target: w.rng.IntN(2), Confirmed: true}
 	c.Copied = w.hosts[c.Target].copied
-	isDiverged := w.group.ledger.decided.Servers[c.Target].Diverged != nil
+	isDiverged := w.group.hardState.decided.Servers[c.Target].Diverged != nil
 	if c.Action == ReadyServer && !c.Copied && isDiverged && w.frozen[0] && w.frozen[1] {
 		return false // an operator does this only after copying the data
 	}
@@ -983,7 +983,7 @@ func (w *world) operation(c Operation) bool {
 	p, _ := w.group.planner.plan(newCommand(c, w.services))
 	effects, err := w.group.Do(w.now, c)
 	if p == planTrust && err == nil {
-		w.trusted = w.group.ledger.decided.Number
+		w.trusted = w.group.hardState.decided.Number
 	}
 	if p == planPromote && err == nil {
 		w.forced = true

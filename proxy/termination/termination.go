@@ -35,7 +35,7 @@ import (
 type Handler interface {
 	// Serve returns when the client's connection has ended and nothing is left to do for it. When ctx ends, it must
 	// reset all its sockets and return at once, with conn.EndKilled.
-	Serve(ctx context.Context, client Client) End
+	Serve(ctx context.Context, client Client) CloseReason
 }
 
 // Client is a connection that the worker has accepted, as a Handler sees it.
@@ -43,8 +43,8 @@ type Client interface {
 	// Conn returns the socket, from which the worker has already read any PROXY header. The worker closes the socket after
 	// Serve, or earlier if the handshake times out or the worker has too many clients.
 	Conn() *net.TCPConn
-	// Caller returns the real client. Behind a balancer, that is not the socket's peer.
-	Caller() conn.Caller
+	// RealClient returns the real client. Behind a balancer, that is not the socket's peer.
+	RealClient() conn.RealClient
 	// TakeProcessor waits for a permit to spend CPU time on the handshake, so that a flood of handshakes cannot starve the
 	// open connections. The Handler calls it when input has arrived, and calls ReleaseProcessor before it waits for the
 	// client again. Both methods are idempotent, and do nothing outside a handshake. An error means that the worker has
@@ -60,13 +60,13 @@ type Client interface {
 	BeginLateHandshake() (end func())
 	// Admit reports that the handshake and the login are complete, so their timeouts and limits no longer apply. The worker
 	// calls describe to list the connection. Pass nil if the data plane's connection table lists it already.
-	Admit(describe Describe)
-	// OnDismissal registers a callback for a planned handover or stop. After the call, the Handler must close the connection
+	Admit(describe DescribeFunc)
+	// OnDrain registers a callback for a planned handover or stop. After the call, the Handler must close the connection
 	// gracefully as soon as no request is in flight. If the protocol does not reveal that moment, the Handler waits for a
 	// silence of length quiet. The callback may run at once or repeatedly, and must not block.
-	OnDismissal(dismiss func(quiet time.Duration))
+	OnDrain(dismiss func(quiet time.Duration))
 	// ShowExchange registers a callback that returns the connection's latest Exchange. The callback must not block. quiet has
-	// the same meaning as for OnDismissal.
+	// the same meaning as for OnDrain.
 	ShowExchange(latest func(quiet time.Duration) Exchange)
 }
 
@@ -76,25 +76,25 @@ type Exchange struct {
 	IsOver bool   // nothing is in flight, so the connection could be closed at once
 }
 
-// Hello contains the SNI name and the ALPN protocol of a TLS client, if the gateway has accepted them. Any field may be
+// ClientHello contains the SNI name and the ALPN protocol of a TLS client, if the gateway has accepted them. Any field may be
 // empty.
-type Hello struct {
+type ClientHello struct {
 	ServerName string // RFC 6066, 3
 	Protocol   string // RFC 7301
 	// Arrival is the gateway's address at which the connection has arrived (Caller.To). It is set only if a balancer has
-	// announced another destination, because the data plane then tells a stand-in only the announced destination.
+	// announced another destination, because the data plane then tells a re-encryptor only the announced destination.
 	Arrival netip.AddrPort
 	// AcceptedAttempt says which of the client's STARTTLS commands has led to TLS, counted from 1. It is 0 if none has.
 	AcceptedAttempt uint64
 }
 
-// CallerOf returns the addresses of an accepted TCP connection.
-func CallerOf(c net.Conn) conn.Caller {
+// RealClientOf returns the addresses of an accepted TCP connection.
+func RealClientOf(c net.Conn) conn.RealClient {
 	unmap := func(a net.Addr) netip.AddrPort {
 		at := a.(*net.TCPAddr).AddrPort()
 		return netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	}
-	return conn.Caller{From: unmap(c.RemoteAddr()), To: unmap(c.LocalAddr())}
+	return conn.RealClient{From: unmap(c.RemoteAddr()), To: unmap(c.LocalAddr())}
 }
 
 // Reset closes a connection by a RST.
@@ -107,12 +107,12 @@ func Reset(conn *net.TCPConn) {
 type Service interface {
 	// Dial connects through the data plane on behalf of a client. The data plane chooses the servers, and compares their
 	// responses.
-	Dial(ctx context.Context, caller conn.Caller) (*net.TCPConn, error)
+	Dial(ctx context.Context, realClient conn.RealClient) (*net.TCPConn, error)
 	// DialServer connects to one given server on behalf of a client. The data plane applies the service's source address and
 	// PROXY header.
-	DialServer(ctx context.Context, caller conn.Caller, server uint16) (*net.TCPConn, error)
-	// AskForHello fetches the Hello of a client whose connection is in another worker, as happens after a reload.
-	AskForHello(ctx context.Context, caller conn.Caller) (Hello, error)
+	DialServer(ctx context.Context, realClient conn.RealClient, server uint16) (*net.TCPConn, error)
+	// AskForHello fetches the ClientHello of a client whose connection is in another worker, as happens after a reload.
+	AskForHello(ctx context.Context, realClient conn.RealClient) (ClientHello, error)
 	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
 	// modify the slice.
 	Servers() (servers []catalog.Server, changed <-chan struct{})
@@ -121,7 +121,7 @@ type Service interface {
 	StateOf(server uint16) conn.ServerState
 	// Choose returns the servers for a new connection, in the order in which to try them. The connection uses the first
 	// Legs() servers that answer, and the first of those is its primary.
-	Choose(caller conn.Caller) []catalog.Server
+	Choose(realClient conn.RealClient) []catalog.Server
 	// Legs returns the number of servers for a new connection.
 	Legs() int
 	// LagLimit returns lag.limit.
@@ -143,13 +143,13 @@ func ServerName(service Service, id uint16) string {
 	return (&catalog.Service{Servers: servers}).ServerName(id)
 }
 
-// Describe returns the state of a connection that only the worker knows, such as an SSH connection: its servers, byte counts,
+// DescribeFunc returns the state of a connection that only the worker knows, such as an SSH connection: its servers, byte counts,
 // idle time and failovers, and whether the backup's output differs or lags. channels is the number of its SSH channels, from
 // which the worker estimates its memory. Describe may be called concurrently.
-type Describe func() (state conn.Conn, channels int)
+type DescribeFunc func() (state conn.Conn, channels int)
 
-// End is the way in which a connection has ended.
-type End struct {
+// CloseReason is the way in which a connection has ended.
+type CloseReason struct {
 	Reason conn.EndReason
 	Detail string // for the log; without secrets or payload
 }

@@ -22,36 +22,36 @@ import (
 type Announcer struct {
 	log   *slog.Logger
 	pause func(n int) time.Duration // returns the time between rounds n and n+1; tests replace it
-	wire  *wire
+	wire  *frameSender
 	links *vip.Watcher
 	done  chan struct{} // closed by Close
 
 	mu      sync.Mutex
 	closed  bool
-	current map[location]*announcement
+	current map[interfaceAddr]*announcement
 	devices map[string]device // state of the interfaces at their last change
 	running sync.WaitGroup    // counts the goroutines that repeat announcements
 }
 
-// location is an address on an interface.
-type location struct {
+// interfaceAddr is an address on an interface.
+type interfaceAddr struct {
 	ip    netip.Addr
 	iface string
 }
 
-func (s location) String() string { return s.ip.String() + " of " + s.iface }
+func (a interfaceAddr) String() string { return a.ip.String() + " of " + a.iface }
 
-func locations(addrs []vip.Addr) []location {
-	out := make([]location, 0, len(addrs))
+func locations(addrs []vip.Addr) []interfaceAddr {
+	out := make([]interfaceAddr, 0, len(addrs))
 	for _, a := range addrs {
-		out = append(out, location{a.IP(), a.Interface})
+		out = append(out, interfaceAddr{a.IP(), a.Interface})
 	}
 	return out
 }
 
 // announcement is the repeated announcement of one address.
 type announcement struct {
-	location
+	interfaceAddr
 	stop   chan struct{}
 	failed bool // the last round failed; used by one goroutine at a time
 }
@@ -59,7 +59,7 @@ type announcement struct {
 // New returns an Announcer for the network namespace of the calling thread. It opens the sockets in advance, so that a
 // takeover need not wait for them. The interfaces of addrs may still be missing. It needs CAP_NET_RAW.
 func New(addrs []vip.Addr, log *slog.Logger) (*Announcer, error) {
-	a := &Announcer{log: log, pause: pause, current: map[location]*announcement{}, devices: map[string]device{}}
+	a := &Announcer{log: log, pause: pause, current: map[interfaceAddr]*announcement{}, devices: map[string]device{}}
 	a.done = make(chan struct{})
 	var err error
 	if a.wire, err = openWire(0); err != nil {
@@ -87,9 +87,9 @@ func (a *Announcer) Announce(addrs []vip.Addr) {
 // Repeat starts the rounds of Announce again, for those of the addresses that are being announced.
 func (a *Announcer) Repeat(addrs []vip.Addr) { a.again(locations(addrs)) }
 
-func (a *Announcer) again(list []location) {
+func (a *Announcer) again(list []interfaceAddr) {
 	a.mu.Lock()
-	list = slices.DeleteFunc(list, func(s location) bool { return a.current[s] == nil })
+	list = slices.DeleteFunc(list, func(s interfaceAddr) bool { return a.current[s] == nil })
 	fresh := a.replace(list) // under the same lock, or this could undo a Stop
 	a.mu.Unlock()
 	a.start(fresh)
@@ -105,7 +105,7 @@ func (a *Announcer) Stop(addrs []vip.Addr) {
 }
 
 // stop stops one announcement. The caller holds mu.
-func (a *Announcer) stop(s location) {
+func (a *Announcer) stop(s interfaceAddr) {
 	if an := a.current[s]; an != nil {
 		close(an.stop)
 		delete(a.current, s)
@@ -150,13 +150,13 @@ func (a *Announcer) start(fresh []*announcement) {
 }
 
 // replace registers new announcements in place of running ones. The caller holds mu, and must pass the result to start.
-func (a *Announcer) replace(list []location) (fresh []*announcement) {
+func (a *Announcer) replace(list []interfaceAddr) (fresh []*announcement) {
 	if a.closed {
 		return nil
 	}
 	for _, s := range list {
 		a.stop(s)
-		an := &announcement{location: s, stop: make(chan struct{})}
+		an := &announcement{interfaceAddr: s, stop: make(chan struct{})}
 		a.current[s] = an
 		a.running.Add(1)
 		fresh = append(fresh, an)
@@ -196,7 +196,7 @@ func (a *Announcer) send(an *announcement) {
 		}
 	}
 	if err != nil && !an.failed {
-		a.log.Warn("virtual IP cannot be announced; trying again", "address", an.location, "error", err)
+		a.log.Warn("virtual IP cannot be announced; trying again", "address", an.interfaceAddr, "error", err)
 	}
 	an.failed = err != nil
 }
@@ -204,7 +204,7 @@ func (a *Announcer) send(an *announcement) {
 // linksChanged repeats the announcements on interfaces that have returned or have a new MAC address.
 func (a *Announcer) linksChanged() {
 	a.mu.Lock()
-	var back []location
+	var back []interfaceAddr
 	for name, was := range a.devices { // zero if the interface is missing
 		is, _ := a.wire.device(name) // zero if it has gone
 		a.devices[name] = is

@@ -121,20 +121,20 @@ type reply struct {
 // maxReplies limits the different replies that ask keeps.
 const maxReplies = 1 << 14
 
-func (w *wire) askFor(addrs ...vip.Addr) {
+func (s *frameSender) askFor(addrs ...vip.Addr) {
 	for _, a := range addrs {
-		if d, err := w.device(a.Interface); err == nil && d.mac != (mac{}) {
-			_ = w.send(d, question(a.IP(), d.mac)) // no host can answer on an interface that is down
+		if d, err := s.device(a.Interface); err == nil && d.mac != (mac{}) {
+			_ = s.send(d, question(a.IP(), d.mac)) // no host can answer on an interface that is down
 		}
 	}
 }
 
 // nextReply receives a frame. It returns false if the time is over.
-func (w *wire) nextReply(ctx context.Context, deadline time.Time) (reply, bool) {
+func (s *frameSender) nextReply(ctx context.Context, deadline time.Time) (reply, bool) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	frame := make([]byte, 128)
-	n, _, err := w.out.Recvfrom(ctx, frame, 0)
+	n, _, err := s.out.Recvfrom(ctx, frame, 0)
 	if err != nil {
 		return reply{}, false
 	}

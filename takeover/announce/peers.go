@@ -29,7 +29,7 @@ func (a *Announcer) ContactPeers(addrs []vip.Addr, peers []netip.Addr, lost []Co
 	}
 }
 
-func (a *Announcer) contactPeers(own []location, peers []netip.Addr, lost []Connection) {
+func (a *Announcer) contactPeers(own []interfaceAddr, peers []netip.Addr, lost []Connection) {
 	neighbours := hopsTo(slices.Concat([]netip.Addr{anywhere4, anywhere6}, peers))
 	for _, pause := range peerPauses {
 		select {
@@ -47,14 +47,14 @@ func (a *Announcer) contactPeers(own []location, peers []netip.Addr, lost []Conn
 	}
 }
 
-func (a *Announcer) isAnnounced(s location) bool {
+func (a *Announcer) isAnnounced(s interfaceAddr) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.current[s] != nil
 }
 
 // hopsTo returns the next hops towards the first maxLookups different peers.
-func hopsTo(peers []netip.Addr) (hops []hop) {
+func hopsTo(peers []netip.Addr) (hops []neighbourAddr) {
 	seen := map[netip.Addr]bool{}
 	for _, peer := range peers {
 		if len(seen) == maxLookups {
@@ -72,7 +72,7 @@ func hopsTo(peers []netip.Addr) (hops []hop) {
 }
 
 // ask sends each neighbour a request from each of the own addresses on its link. The announcements log the errors of interfaces.
-func (a *Announcer) ask(neighbours []hop, own []location) {
+func (a *Announcer) ask(neighbours []neighbourAddr, own []interfaceAddr) {
 	devices := make([]device, len(own))
 	for i, from := range own {
 		devices[i], _ = a.wire.device(from.iface)

@@ -34,13 +34,13 @@ const discardPort = 9
 // SilentRouters returns the default routers behind the interfaces of these addresses that do not reply to ARP or
 // neighbour discovery within three seconds. It makes the kernel ask them again, so call it every second.
 func SilentRouters(addrs []vip.Addr) (silent []string) {
-	isAsked := map[location]bool{}
+	isAsked := map[interfaceAddr]bool{}
 	for _, a := range addrs {
 		anywhere := AnywhereLike(a.IP())
-		if isAsked[location{anywhere, a.Interface}] {
+		if isAsked[interfaceAddr{anywhere, a.Interface}] {
 			continue
 		}
-		isAsked[location{anywhere, a.Interface}] = true
+		isAsked[interfaceAddr{anywhere, a.Interface}] = true
 		router := NextHop(anywhere, a.Interface)
 		switch {
 		case router.IP == nil || router.IP.Equal(anywhere.AsSlice()): // there is none
@@ -90,22 +90,22 @@ func NextHop(to netip.Addr, link string) netlink.Neigh {
 	return netlink.Neigh{IP: next.ip.AsSlice()}
 }
 
-// hop is a neighbour's address, with the index of the interface that leads to it.
-type hop struct {
+// neighbourAddr is a neighbour's address, with the index of the interface that leads to it.
+type neighbourAddr struct {
 	ip   netip.Addr
 	link int
 }
 
 // hopTo returns the router towards an address, or the address itself if it needs none. link is that of NextHop.
-func hopTo(to netip.Addr, link string) (next hop, exists bool) {
+func hopTo(to netip.Addr, link string) (next neighbourAddr, exists bool) {
 	routes, err := netlink.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{Oif: link})
 	if err != nil || len(routes) == 0 {
-		return hop{}, false
+		return neighbourAddr{}, false
 	}
 	if router, hasRouter := netip.AddrFromSlice(routes[0].Gw); hasRouter {
 		to = router.Unmap()
 	}
-	return hop{to, routes[0].LinkIndex}, true
+	return neighbourAddr{to, routes[0].LinkIndex}, true
 }
 
 // neighbour asks the kernel for one entry. Package netlink can only list them all, which takes long in a large network.

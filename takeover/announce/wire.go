@@ -10,21 +10,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// wire sends frames on the interfaces of a network namespace. Its socket is not bound to an interface, so it
+// frameSender sends frames on the interfaces of a network namespace. Its socket is not bound to an interface, so it
 // also works with recreated ones. Its methods may be called concurrently.
-type wire struct{ out *socket.Conn }
+type frameSender struct{ out *socket.Conn }
 
 // openWire returns a wire that also receives the frames of an Ethernet protocol, or none if protocol is 0.
-func openWire(protocol uint16) (*wire, error) {
+func openWire(protocol uint16) (*frameSender, error) {
 	protocol = binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, protocol))
 	out, err := socket.Socket(unix.AF_PACKET, unix.SOCK_RAW, int(protocol), "announcer", nil)
 	if err != nil {
 		return nil, fmt.Errorf("open packet socket: %w", err)
 	}
-	return &wire{out}, nil
+	return &frameSender{out}, nil
 }
 
-func (w *wire) close() error { return w.out.Close() }
+func (s *frameSender) close() error { return s.out.Close() }
 
 // device is the current state of an interface.
 type device struct {
@@ -34,12 +34,12 @@ type device struct {
 }
 
 // device looks up an interface. It uses ioctl, because netlink requests wait for the kernel's RTNL lock.
-func (w *wire) device(name string) (d device, err error) {
+func (s *frameSender) device(name string) (d device, err error) {
 	req, err := unix.NewIfreq(name)
 	if err != nil {
 		return d, fmt.Errorf("look up interface %q: %w", name, err)
 	}
-	err = w.control(func(fd int) error {
+	err = s.control(func(fd int) error {
 		if err := unix.IoctlIfreq(fd, unix.SIOCGIFINDEX, req); err != nil {
 			return err
 		}
@@ -62,9 +62,9 @@ func (w *wire) device(name string) (d device, err error) {
 }
 
 // send queues a frame without waiting.
-func (w *wire) send(d device, frame []byte) error {
+func (s *frameSender) send(d device, frame []byte) error {
 	to := &unix.SockaddrLinklayer{Ifindex: d.index, Protocol: binary.NativeEndian.Uint16(frame[12:])}
-	err := w.control(func(fd int) error { return unix.Sendto(fd, frame, unix.MSG_DONTWAIT, to) })
+	err := s.control(func(fd int) error { return unix.Sendto(fd, frame, unix.MSG_DONTWAIT, to) })
 	if errors.Is(err, unix.ENOBUFS) {
 		return fmt.Errorf("queue of the interface is full: %w", err)
 	}
@@ -72,8 +72,8 @@ func (w *wire) send(d device, frame []byte) error {
 }
 
 // control calls f with the socket's file descriptor.
-func (w *wire) control(f func(fd int) error) error {
-	raw, err := w.out.SyscallConn()
+func (s *frameSender) control(f func(fd int) error) error {
+	raw, err := s.out.SyscallConn()
 	if err != nil {
 		return err
 	}

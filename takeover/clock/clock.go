@@ -30,8 +30,8 @@ type Reading struct {
 	SinceBoot time.Duration
 }
 
-// origin is one moment by Go's monotonic clock and by the kernel's. Both advance at the same rate.
-var origin, originReading = readBoth()
+// start is one moment by Go's monotonic clock and by the kernel's. Both advance at the same rate.
+var start, startReading = readBoth()
 
 func readBoth() (time.Time, Reading) {
 	boot := bootID()
@@ -52,12 +52,12 @@ func bootID() uint64 {
 
 // ReadingAt returns the reading of this host's clock at t, which must stem from time.Now.
 func ReadingAt(t time.Time) Reading {
-	return Reading{originReading.Boot, originReading.SinceBoot + t.Sub(origin)}
+	return Reading{startReading.Boot, startReading.SinceBoot + t.Sub(start)}
 }
 
 // At is the inverse of ReadingAt.
 func At(sinceBoot time.Duration) time.Time {
-	now := time.Now() // unlike origin, it shows the wall clock after the latest step
+	now := time.Now() // unlike start, it shows the wall clock after the latest step
 	return now.Add(sinceBoot - ReadingAt(now).SinceBoot)
 }
 
@@ -96,12 +96,12 @@ func Parse(text string) (time.Time, error) {
 
 // convert implements the table in the package's comment.
 func convert(wall time.Time, r Reading) time.Time {
-	switch offset, isHeard := offsets.Load(r.Boot); {
+	switch offset, hasResponded := offsets.Load(r.Boot); {
 	case r.Boot == 0: // a constant, such as the zero time
 		return wall
-	case r.Boot == originReading.Boot:
+	case r.Boot == startReading.Boot:
 		return At(r.SinceBoot)
-	case isHeard:
+	case hasResponded:
 		return At(r.SinceBoot + offset.(time.Duration))
 	}
 	now := time.Now()

@@ -35,9 +35,9 @@ const (
 // VirtualIP is what the guard knows about a virtual IP.
 type VirtualIP struct {
 	Addrs []vip.Addr `json:"addresses"` // the guard removes all of them together
-	// Patience is how long a conflict must last before the guard removes the address. The other host may itself have just
+	// Timeout is how long a conflict must last before the guard removes the address. The other host may itself have just
 	// returned from an outage, and be about to give the address up.
-	Patience time.Duration `json:"patience"`
+	Timeout time.Duration `json:"patience"`
 }
 
 // Suspend stops the guard until the caller closes the result or dies. Afterwards the guard watches vips, which may be
@@ -60,7 +60,7 @@ func Suspend(runDir string, vips []VirtualIP) (io.Closer, error) {
 // Run is the guard. It never returns. It has no log, and repeats in the next round whatever has failed.
 func Run(runDir string) {
 	path := filepath.Join(runDir, fileName)
-	watches := map[netip.Addr]*watch{} // the key is the first address of the virtual IP
+	watches := map[netip.Addr]*addressHistory{} // the key is the first address of the virtual IP
 	for {
 		vips, err := readList(path)
 		if errors.Is(err, unix.EWOULDBLOCK) {
@@ -75,7 +75,7 @@ func Run(runDir string) {
 			}
 			key := v.Addrs[0].Address
 			if watches[key] == nil {
-				watches[key] = &watch{}
+				watches[key] = &addressHistory{}
 			}
 			w := watches[key]
 			round.Go(func() { w.check(path, v) })
@@ -114,21 +114,21 @@ func unlessSuspended(path string, do func(file io.Reader) error) error {
 	return do(file)
 }
 
-// watch is what the guard has seen of one virtual IP since the daemon has died.
-type watch struct {
+// addressHistory is what the guard has seen of one virtual IP since the daemon has died.
+type addressHistory struct {
 	wasAlone      bool      // once no other host has answered
 	conflictSince time.Time // since when another host answers; zero if none does
 }
 
 // check asks once whether another host has the virtual IP, and removes it from this host if it must yield.
-func (w *watch) check(path string, v VirtualIP) {
+func (h *addressHistory) check(path string, v VirtualIP) {
 	own, _ := vip.Own() // the next check tries again
 	if !slices.ContainsFunc(v.Addrs, func(a vip.Addr) bool { return slices.Contains(own, a.IP()) }) {
 		return
 	}
 	var conflict announce.Conflict
 	hasConflict := errors.As(announce.FindConflict(context.Background(), v.Addrs), &conflict)
-	if w.mustYield(time.Now(), hasConflict, hasConflict && conflict.MayBeRouter(), v.Patience) {
+	if h.mustYield(time.Now(), hasConflict, hasConflict && conflict.MayBeRouter(), v.Timeout) {
 		_ = unlessSuspended(path, func(io.Reader) error {
 			_, err := vip.Remove(v.Addrs)
 			return err
@@ -139,15 +139,15 @@ func (w *watch) check(path string, v VirtualIP) {
 // mustYield records the result of one conflict check, and reports whether this host must remove the address. A router that
 // has answered every check is using proxy ARP, and is ignored. Any other host counts even if it has answered from the start,
 // because it may have taken over before the first check.
-func (w *watch) mustYield(now time.Time, hasConflict, isRouter bool, patience time.Duration) bool {
+func (h *addressHistory) mustYield(now time.Time, hasConflict, isRouter bool, timeout time.Duration) bool {
 	if !hasConflict {
-		w.wasAlone = true
-		w.conflictSince = time.Time{}
+		h.wasAlone = true
+		h.conflictSince = time.Time{}
 		return false
 	}
-	if w.conflictSince.IsZero() {
-		w.conflictSince = now
+	if h.conflictSince.IsZero() {
+		h.conflictSince = now
 	}
-	mayBeSuccessor := w.wasAlone || !isRouter
-	return mayBeSuccessor && now.Sub(w.conflictSince) >= patience
+	mayBeSuccessor := h.wasAlone || !isRouter
+	return mayBeSuccessor && now.Sub(h.conflictSince) >= timeout
 }

@@ -20,7 +20,7 @@ func TestMustYield(t *testing.T) {
 		"..xxxx": true,
 		".xx.xx": false,
 	} {
-		var w watch
+		var w addressHistory
 		got := false
 		for second, reply := range replies {
 			got = w.mustYield(time.Unix(int64(second), 0), reply != '.', reply == 'r', 3*time.Second)
@@ -57,7 +57,7 @@ func TestListOfLaterBuild(t *testing.T) {
 	if err := os.WriteFile(path, []byte(`[{"added":1,"patience":7}]`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if vips, err := readList(path); err != nil || len(vips) != 1 || vips[0].Patience != 7 {
+	if vips, err := readList(path); err != nil || len(vips) != 1 || vips[0].Timeout != 7 {
 		t.Errorf("%+v, %v", vips, err)
 	}
 }

@@ -23,31 +23,31 @@ import (
 const maxStrangers = 128
 
 // Listener is a TCP listener that limits the connections of strangers. At the limit, a new connection displaces the oldest
-// connection of the origin that has the most. So a flood displaces only its own connections, and nobody waits behind it.
+// connection of the client network that has the most. So a flood displaces only its own connections, and nobody waits behind it.
 type Listener struct {
 	*net.TCPListener
-	name    name
-	refused []netip.Addr
+	socketKey socketKey
+	refused   []netip.Addr
 
 	mu        sync.Mutex
-	strangers []stranger // guarded by mu; the oldest first
+	strangers []unauthenticatedConn // guarded by mu; the oldest first
 }
 
-type stranger struct {
+type unauthenticatedConn struct {
 	conn   *net.TCPConn
 	origin netip.Prefix // an IPv4 address, or an IPv6 /64, because one host can use all of its addresses
 }
 
 // TCP listens at address, HOST:PORT. virtual has the addresses of the virtual IPs.
 func TCP(address string, virtual []netip.Addr) (*Listener, error) {
-	n := name{"tcp", address}
+	n := socketKey{"tcp", address}
 	var config net.ListenConfig
 	config.SetMultipathTCP(false) // stopListening needs a plain TCP socket
 	l, err := open(n, resumeListening, func() (net.Listener, error) { return config.Listen(context.Background(), "tcp", address) })
 	if err != nil {
 		return nil, err
 	}
-	return &Listener{TCPListener: l.(*net.TCPListener), name: n, refused: refusedAt(l.Addr(), virtual)}, nil
+	return &Listener{TCPListener: l.(*net.TCPListener), socketKey: n, refused: refusedAt(l.Addr(), virtual)}, nil
 }
 
 // Accept returns the next connection, which counts as a stranger's until Trust. It closes connections to a virtual IP unread.
@@ -71,7 +71,7 @@ func (l *Listener) addStranger(conn *net.TCPConn) {
 	origin, _ := from.Prefix(min(from.BitLen(), 64)) // the length suits the address
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.strangers = append(slices.DeleteFunc(l.strangers, stranger.hasLeft), stranger{conn, origin})
+	l.strangers = append(slices.DeleteFunc(l.strangers, unauthenticatedConn.hasLeft), unauthenticatedConn{conn, origin})
 	if len(l.strangers) <= maxStrangers {
 		return
 	}
@@ -80,13 +80,13 @@ func (l *Listener) addStranger(conn *net.TCPConn) {
 		counts[s.origin]++
 		most = max(most, counts[s.origin])
 	}
-	oldest := slices.IndexFunc(l.strangers, func(s stranger) bool { return counts[s.origin] == most })
+	oldest := slices.IndexFunc(l.strangers, func(s unauthenticatedConn) bool { return counts[s.origin] == most })
 	_ = l.strangers[oldest].conn.Close()
 }
 
 // hasLeft reports whether this process has closed the connection.
-func (s stranger) hasLeft() bool {
-	raw, err := s.conn.SyscallConn()
+func (c unauthenticatedConn) hasLeft() bool {
+	raw, err := c.conn.SyscallConn()
 	return err != nil || raw.Control(func(uintptr) {}) != nil
 }
 
@@ -94,12 +94,12 @@ func (s stranger) hasLeft() bool {
 func (l *Listener) Trust(conn net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.strangers = slices.DeleteFunc(l.strangers, func(s stranger) bool { return s.conn == conn })
+	l.strangers = slices.DeleteFunc(l.strangers, func(s unauthenticatedConn) bool { return s.conn == conn })
 }
 
 // Close closes the listener. After Keep, the port stays bound.
 func (l *Listener) Close() error {
-	defer stopListening(l.name)
+	defer stopListening(l.socketKey)
 	return l.TCPListener.Close()
 }
 
@@ -112,7 +112,7 @@ type Socket struct {
 // UDP is like TCP, for datagrams.
 func UDP(address string, virtual []netip.Addr) (*Socket, error) {
 	config := net.ListenConfig{Control: reportDestinations}
-	c, err := open(name{"udp", address}, net.FilePacketConn, func() (net.PacketConn, error) {
+	c, err := open(socketKey{"udp", address}, net.FilePacketConn, func() (net.PacketConn, error) {
 		return config.ListenPacket(context.Background(), "udp", address)
 	})
 	if err != nil {

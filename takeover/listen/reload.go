@@ -17,13 +17,13 @@ import (
 // descriptor, a network and an address.
 const variable = "_STTCP_SOCKETS"
 
-// name identifies a socket by its network and its configured address.
-type name struct{ network, address string }
+// socketKey identifies a socket by its network and its configured address.
+type socketKey struct{ network, address string }
 
 // hasPortOf reports whether two sockets would compete for a port.
-func (n name) hasPortOf(other name) bool {
-	_, port, _ := net.SplitHostPort(n.address) // the configuration is valid
-	return n.network == other.network && strings.HasSuffix(other.address, ":"+port)
+func (k socketKey) hasPortOf(other socketKey) bool {
+	_, port, _ := net.SplitHostPort(k.address) // the configuration is valid
+	return k.network == other.network && strings.HasSuffix(other.address, ":"+port)
 }
 
 type socket interface{ File() (*os.File, error) }
@@ -31,17 +31,17 @@ type socket interface{ File() (*os.File, error) }
 // sockets belongs to the process, as its file descriptors do.
 var sockets = struct {
 	sync.Mutex
-	opened map[name]socket
-	kept   map[name]*os.File // from Keep, or from the former daemon until Release
-}{opened: map[name]socket{}, kept: inherit()}
+	opened map[socketKey]socket
+	kept   map[socketKey]*os.File // from Keep, or from the former daemon until Release
+}{opened: map[socketKey]socket{}, kept: inherit()}
 
 // inherit returns the sockets that the former daemon has passed on. No child of this process gets them.
-func inherit() map[name]*os.File {
+func inherit() map[socketKey]*os.File {
 	defer os.Unsetenv(variable)
-	files := map[name]*os.File{}
+	files := map[socketKey]*os.File{}
 	for line := range strings.Lines(os.Getenv(variable)) {
 		var fd int
-		var n name
+		var n socketKey
 		if _, err := fmt.Sscan(line, &fd, &n.network, &n.address); err == nil {
 			unix.CloseOnExec(fd)
 			files[n] = os.NewFile(uintptr(fd), n.address)
@@ -51,13 +51,13 @@ func inherit() map[name]*os.File {
 }
 
 // open resumes the former daemon's socket, or creates a socket if there is none.
-func open[Socket any](n name, resume func(*os.File) (Socket, error), create func() (Socket, error)) (s Socket, err error) {
+func open[Socket any](n socketKey, resume func(*os.File) (Socket, error), create func() (Socket, error)) (s Socket, err error) {
 	sockets.Lock()
 	defer sockets.Unlock()
-	for former, file := range sockets.kept {
-		if hasMoved := former != n && former.hasPortOf(n); hasMoved {
+	for prev, file := range sockets.kept {
+		if hasMoved := prev != n && prev.hasPortOf(n); hasMoved {
 			_ = file.Close()
-			delete(sockets.kept, former)
+			delete(sockets.kept, prev)
 		}
 	}
 	if file := sockets.kept[n]; file != nil {
@@ -79,14 +79,14 @@ const connections = "connection"
 func PassOnConnection(label string, conn *net.TCPConn) {
 	sockets.Lock()
 	defer sockets.Unlock()
-	sockets.opened[name{connections, label + "#" + conn.LocalAddr().String()}] = conn
+	sockets.opened[socketKey{connections, label + "#" + conn.LocalAddr().String()}] = conn
 }
 
 // CloseConnection closes a connection of PassOnConnection. After Keep, the connection stays open for the next daemon.
 func CloseConnection(conn *net.TCPConn) error {
 	sockets.Lock()
 	defer sockets.Unlock()
-	maps.DeleteFunc(sockets.opened, func(_ name, s socket) bool { return s == socket(conn) })
+	maps.DeleteFunc(sockets.opened, func(_ socketKey, s socket) bool { return s == socket(conn) })
 	return conn.Close()
 }
 
@@ -94,7 +94,7 @@ func CloseConnection(conn *net.TCPConn) error {
 func InheritConnections(prefix string) (label string, conns []*net.TCPConn) {
 	sockets.Lock()
 	defer sockets.Unlock()
-	byAddress := func(a, b name) int { return strings.Compare(a.address, b.address) }
+	byAddress := func(a, b socketKey) int { return strings.Compare(a.address, b.address) }
 	for _, n := range slices.SortedFunc(maps.Keys(sockets.kept), byAddress) {
 		own, _, _ := strings.Cut(n.address, "#")
 		if n.network != connections || !strings.HasPrefix(own, prefix) || label != "" && own != label {
@@ -143,7 +143,7 @@ func Release() {
 
 // stopListening makes a kept socket refuse connections. If they queued instead, a full queue would make the virtual IP look
 // dead to the standbys. Without SO_REUSEADDR, the socket still keeps other programs from binding its port.
-func stopListening(n name) {
+func stopListening(n socketKey) {
 	sockets.Lock()
 	defer sockets.Unlock()
 	if file := sockets.kept[n]; file != nil {

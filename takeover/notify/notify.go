@@ -61,7 +61,7 @@ type Notifier struct {
 	vip       string
 	variables []string
 	log       *slog.Logger
-	last      *statefile.Store // the fingerprint of the last command, if that has succeeded; only the current task uses it
+	last      *statefile.File // the fingerprint of the last command, if that has succeeded; only the current task uses it
 
 	mu       sync.Mutex // guards the following fields
 	status   Status
@@ -186,7 +186,7 @@ func (n *Notifier) replaceTask(role Role, task func(context.Context)) <-chan str
 	}
 	n.cancel()
 	ctx, cancel := context.WithCancel(context.Background())
-	formerEnded, ended := n.ended, make(chan struct{})
+	prevEnded, ended := n.ended, make(chan struct{})
 	n.cancel = cancel
 	n.ended = ended
 	n.status.Role = role
@@ -194,7 +194,7 @@ func (n *Notifier) replaceTask(role Role, task func(context.Context)) <-chan str
 	n.status.Error = ""
 	go func() {
 		defer close(ended)
-		<-formerEnded
+		<-prevEnded
 		task(ctx)
 	}()
 	return ended

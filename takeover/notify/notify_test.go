@@ -18,17 +18,17 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// bed has a virtual IP whose command is a shell script. The script runs in dir, and appends to the file "calls".
-type bed struct {
+// fixture has a virtual IP whose command is a shell script. The script runs in dir, and appends to the file "calls".
+type fixture struct {
 	labtest.T
 	dir string
 	vip configs.VirtualIP
 }
 
-func newBed(t *testing.T, script string) *bed {
+func newFixture(t *testing.T, script string) *fixture {
 	t.Parallel()
 	dir := t.TempDir()
-	b := &bed{T: labtest.Limit(t, time.Minute), dir: dir, vip: configs.VirtualIP{
+	b := &fixture{T: labtest.Limit(t, time.Minute), dir: dir, vip: configs.VirtualIP{
 		Name:      "front",
 		Addresses: []configs.VIPAddress{{Address: lab.VIP4, Interface: "eth0"}, {Address: lab.VIP6, Interface: "eth1"}},
 		Notify:    &configs.Notify{Command: []string{"/bin/sh", "-c", `cd "$0"; ` + script, dir}, Timeout: time.Minute},
@@ -37,29 +37,29 @@ func newBed(t *testing.T, script string) *bed {
 	return b
 }
 
-func (b *bed) open() *Notifier {
-	b.Helper()
-	n, err := Open(configs.Node{Name: "g1", RunDir: b.dir}, &b.vip, slog.New(slog.NewTextHandler(b.Output(), nil)))
-	b.Must(err)
+func (f *fixture) open() *Notifier {
+	f.Helper()
+	n, err := Open(configs.Node{Name: "g1", RunDir: f.dir}, &f.vip, slog.New(slog.NewTextHandler(f.Output(), nil)))
+	f.Must(err)
 	return n
 }
 
-func (b *bed) read(file string) string {
-	content, _ := os.ReadFile(filepath.Join(b.dir, file)) // a missing file is empty
+func (f *fixture) read(file string) string {
+	content, _ := os.ReadFile(filepath.Join(f.dir, file)) // a missing file is empty
 	return strings.Join(strings.Fields(string(content)), " ")
 }
 
 // expectSuccess waits until the command has succeeded, and checks all calls up to then.
-func (b *bed) expectSuccess(n *Notifier, calls string) {
-	b.Helper()
-	labtest.WaitFor(b, func() bool { return n.Status().Succeeded })
-	if got := b.read("calls"); got != calls {
-		b.Fatalf("calls: %q, want %q", got, calls)
+func (f *fixture) expectSuccess(n *Notifier, calls string) {
+	f.Helper()
+	labtest.WaitFor(f, func() bool { return n.Status().Succeeded })
+	if got := f.read("calls"); got != calls {
+		f.Fatalf("calls: %q, want %q", got, calls)
 	}
 }
 
 func TestArgumentsAndVariables(t *testing.T) {
-	b := newBed(t, `echo "$@, $VIP_NODE, $VIP_ADDRESSES, $VIP_INTERFACES, $VIP_SOURCE_ADDRESSES" >>calls`)
+	b := newFixture(t, `echo "$@, $VIP_NODE, $VIP_ADDRESSES, $VIP_INTERFACES, $VIP_SOURCE_ADDRESSES" >>calls`)
 	b.vip.SourceAddresses = []netip.Prefix{netip.MustParsePrefix("10.9.0.128/28")}
 	n := b.open()
 	defer n.Close()
@@ -69,7 +69,7 @@ func TestArgumentsAndVariables(t *testing.T) {
 
 // The next daemon repeats the command only if the role or the addresses have changed.
 func TestNextDaemon(t *testing.T) {
-	b := newBed(t, `echo $2 >>calls`)
+	b := newFixture(t, `echo $2 >>calls`)
 	daemon := func(role Role, calls string) {
 		t.Helper()
 		n := b.open()
@@ -94,7 +94,7 @@ func TestNextDaemon(t *testing.T) {
 // A new role ends the former command with its children, even if they ignore SIGTERM.
 // The command runs although the role is the same as at its last success.
 func TestLatestRoleWins(t *testing.T) {
-	b := newBed(t, `trap "" TERM; exec 9>lock; flock -w 30 9 || echo overlap >>calls; echo $2 >>calls; [ $2 = active ] || sleep 100`)
+	b := newFixture(t, `trap "" TERM; exec 9>lock; flock -w 30 9 || echo overlap >>calls; echo $2 >>calls; [ $2 = active ] || sleep 100`)
 	n := b.open()
 	defer n.Close()
 	n.Begin(Active)
@@ -110,7 +110,7 @@ func TestLatestRoleWins(t *testing.T) {
 
 // A command that a reload has interrupted runs again, also if an earlier one for this role has succeeded.
 func TestInterruptedCommand(t *testing.T) {
-	b := newBed(t, `echo $2 >>calls; [ $(wc -l <calls) != 2 ] || sleep 100`)
+	b := newFixture(t, `echo $2 >>calls; [ $(wc -l <calls) != 2 ] || sleep 100`)
 	n := b.open()
 	n.Begin(Active)
 	b.expectSuccess(n, "active")
@@ -124,7 +124,7 @@ func TestInterruptedCommand(t *testing.T) {
 }
 
 func TestFailureIsRepeated(t *testing.T) {
-	b := newBed(t, `[ -e repaired ] && echo $2 >>calls`)
+	b := newFixture(t, `[ -e repaired ] && echo $2 >>calls`)
 	n := b.open()
 	defer n.Close()
 	n.Begin(Active)
@@ -137,7 +137,7 @@ func TestFailureIsRepeated(t *testing.T) {
 }
 
 func TestTimeout(t *testing.T) {
-	b := newBed(t, `sleep 100`)
+	b := newFixture(t, `sleep 100`)
 	b.vip.Notify.Timeout = 10 * time.Millisecond
 	n := b.open()
 	defer n.Close()

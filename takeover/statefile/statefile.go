@@ -36,8 +36,8 @@ var (
 	castagnoli = crc32.MakeTable(crc32.Castagnoli)
 )
 
-// Store is an open file. Only one goroutine and one process may use it at a time.
-type Store struct {
+// File is an open file. Only one goroutine and one process may use it at a time.
+type File struct {
 	path       string
 	file       device
 	slotSize   int64 // bytes
@@ -57,10 +57,10 @@ type device interface {
 
 // Open opens a file with slots of DefaultSize. It creates the file and its directories if they are missing, which
 // needs free space. If the content is damaged, the error wraps ErrDamaged, and the file stays as it is.
-func Open(path string) (*Store, error) { return OpenSized(path, DefaultSize) }
+func Open(path string) (*File, error) { return OpenSized(path, DefaultSize) }
 
 // OpenSized is Open with slots of slotSize bytes, a multiple of 4096. A file that has grown keeps its larger slots.
-func OpenSized(path string, slotSize int64) (*Store, error) {
+func OpenSized(path string, slotSize int64) (*File, error) {
 	if err := makeDirectory(filepath.Dir(path)); err != nil {
 		return nil, fmt.Errorf("open store %s: %w", path, err)
 	}
@@ -68,7 +68,7 @@ func OpenSized(path string, slotSize int64) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	s := &Store{path: path, file: f, slotSize: slotSize}
+	s := &File{path: path, file: f, slotSize: slotSize}
 	if err := s.load(f); err != nil {
 		return nil, errors.Join(fmt.Errorf("open store %s: %w", path, err), f.Close())
 	}
@@ -87,7 +87,7 @@ func Read(path string, slotSize int64) ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read store: %w", err)
 		}
-		s := Store{slotSize: max(slotSize, int64(len(all))/2)}
+		s := File{slotSize: max(slotSize, int64(len(all))/2)}
 		if isBlank(all) || s.read(all) == nil {
 			return s.content, nil
 		}
@@ -124,54 +124,54 @@ func syncDirectory(path string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-func (s *Store) load(f *os.File) error {
+func (fi *File) load(f *os.File) error {
 	all, err := io.ReadAll(f)
 	if err != nil {
 		return err
 	}
-	s.slotSize = max(s.slotSize, int64(len(all))/2)
+	fi.slotSize = max(fi.slotSize, int64(len(all))/2)
 	if isBlank(all) {
-		return s.create(f)
+		return fi.create(f)
 	}
-	if err := s.read(all); err != nil {
+	if err := fi.read(all); err != nil {
 		return err
 	}
-	s.isRenamed = true  // the previous daemon may have ended between grow and Write
-	s.isUnsynced = true // or before its last write was on disk
+	fi.isRenamed = true  // the previous daemon may have ended between grow and Write
+	fi.isUnsynced = true // or before its last write was on disk
 	return nil
 }
 
 // Sync returns when Content is on disk. Opening an existing file does not wait for that, because a reload must be quick
 // even if the disk is slow.
-func (s *Store) Sync() error {
-	if !s.isUnsynced {
+func (fi *File) Sync() error {
+	if !fi.isUnsynced {
 		return nil
 	}
-	if err := s.file.Sync(); err != nil {
+	if err := fi.file.Sync(); err != nil {
 		return fmt.Errorf("sync store: %w", err)
 	}
-	s.isUnsynced = false
+	fi.isUnsynced = false
 	return nil
 }
 
 // create fills a new file with zeros, so that later writes need no free space on the disk.
-func (s *Store) create(f *os.File) error {
-	if _, err := f.WriteAt(make([]byte, 2*s.slotSize), 0); err != nil {
+func (fi *File) create(f *os.File) error {
+	if _, err := f.WriteAt(make([]byte, 2*fi.slotSize), 0); err != nil {
 		return err
 	}
 	return errors.Join(f.Sync(), syncDirectory(filepath.Dir(f.Name())))
 }
 
 // read reads the content from the valid slot with the highest sequence number.
-func (s *Store) read(file []byte) error {
+func (fi *File) read(file []byte) error {
 	found := false
 	for i := range int64(2) {
-		b := file[min(i*s.slotSize, int64(len(file))):min((i+1)*s.slotSize, int64(len(file)))]
+		b := file[min(i*fi.slotSize, int64(len(file))):min((i+1)*fi.slotSize, int64(len(file)))]
 		content, seq, ok := decode(b)
-		if ok && (!found || seq > s.seq) {
-			s.content = content
-			s.seq = seq
-			s.next = 1 - i
+		if ok && (!found || seq > fi.seq) {
+			fi.content = content
+			fi.seq = seq
+			fi.next = 1 - i
 			found = true
 		}
 	}
@@ -207,79 +207,79 @@ func decode(b []byte) (content []byte, seq uint64, ok bool) {
 }
 
 // Content returns the content that was read or written last, or nil if there is none.
-func (s *Store) Content() []byte { return s.content }
+func (fi *File) Content() []byte { return fi.content }
 
 // Write replaces the content and returns when it is on disk. After an error, the file contains the old content
 // or the new one.
-func (s *Store) Write(content []byte) error {
-	if err := s.Sync(); err != nil { // otherwise this write could destroy the only slot that the disk has
+func (fi *File) Write(content []byte) error {
+	if err := fi.Sync(); err != nil { // otherwise this write could destroy the only slot that the disk has
 		return err
 	}
-	if err := s.Reserve(len(content)); err != nil {
+	if err := fi.Reserve(len(content)); err != nil {
 		return err
 	}
-	b := encode(content, s.seq+1)
-	_, err := s.file.WriteAt(b, s.next*s.slotSize)
+	b := encode(content, fi.seq+1)
+	_, err := fi.file.WriteAt(b, fi.next*fi.slotSize)
 	if err == nil {
-		err = s.file.Sync()
+		err = fi.file.Sync()
 	}
-	if err == nil && s.isRenamed {
-		err = syncDirectory(filepath.Dir(s.path))
-		s.isRenamed = err != nil
+	if err == nil && fi.isRenamed {
+		err = syncDirectory(filepath.Dir(fi.path))
+		fi.isRenamed = err != nil
 	}
 	if err != nil {
 		return fmt.Errorf("write store: %w", err)
 	}
-	s.advance(content)
-	_, _ = s.file.WriteAt(b, s.next*s.slotSize) // second copy, in case a block of the first one becomes damaged
+	fi.advance(content)
+	_, _ = fi.file.WriteAt(b, fi.next*fi.slotSize) // second copy, in case a block of the first one becomes damaged
 	return nil
 }
 
 // WriteUnsynced replaces the content for the next daemon, and does not wait for the disk. A power loss may bring back the
 // content of the last Write. After two such writes in a row, a power loss may damage the file.
-func (s *Store) WriteUnsynced(content []byte) error {
-	if err := s.Reserve(len(content)); err != nil {
+func (fi *File) WriteUnsynced(content []byte) error {
+	if err := fi.Reserve(len(content)); err != nil {
 		return err
 	}
-	if _, err := s.file.WriteAt(encode(content, s.seq+1), s.next*s.slotSize); err != nil {
+	if _, err := fi.file.WriteAt(encode(content, fi.seq+1), fi.next*fi.slotSize); err != nil {
 		return fmt.Errorf("write store: %w", err)
 	}
-	s.advance(content)
-	s.isUnsynced = true
+	fi.advance(content)
+	fi.isUnsynced = true
 	return nil
 }
 
 // advance records that the next slot has got a content.
-func (s *Store) advance(content []byte) {
-	s.content = content
-	s.seq++
-	s.next = 1 - s.next
+func (fi *File) advance(content []byte) {
+	fi.content = content
+	fi.seq++
+	fi.next = 1 - fi.next
 }
 
 // Reserve makes room for a content of some bytes. After an error or a power loss, the file has its former content.
-func (s *Store) Reserve(length int) error {
-	slotSize := s.slotSize
+func (fi *File) Reserve(length int) error {
+	slotSize := fi.slotSize
 	for slotSize < int64(headerSize+length) {
 		slotSize *= 2
 	}
-	if slotSize == s.slotSize {
+	if slotSize == fi.slotSize {
 		return nil
 	}
-	if err := s.grow(slotSize); err != nil {
-		return fmt.Errorf("make room for %d bytes in store %s: %w", length, s.path, err)
+	if err := fi.grow(slotSize); err != nil {
+		return fmt.Errorf("make room for %d bytes in store %s: %w", length, fi.path, err)
 	}
 	return nil
 }
 
 // grow replaces the file by one with larger slots and the same content.
-func (s *Store) grow(slotSize int64) error {
+func (fi *File) grow(slotSize int64) error {
 	all := make([]byte, 2*slotSize)
-	if s.seq > 0 {
-		slot := encode(s.content, s.seq)
+	if fi.seq > 0 {
+		slot := encode(fi.content, fi.seq)
 		copy(all, slot)
 		copy(all[slotSize:], slot)
 	}
-	larger, err := os.OpenFile(s.path+".new", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	larger, err := os.OpenFile(fi.path+".new", os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -288,17 +288,17 @@ func (s *Store) grow(slotSize int64) error {
 		err = larger.Sync()
 	}
 	if err == nil {
-		err = os.Rename(larger.Name(), s.path)
+		err = os.Rename(larger.Name(), fi.path)
 	}
 	if err != nil {
 		return errors.Join(err, larger.Close(), os.Remove(larger.Name()))
 	}
-	_ = s.file.Close() // it has no name any more
-	s.file = larger
-	s.slotSize = slotSize
-	s.isRenamed = true
+	_ = fi.file.Close() // it has no name any more
+	fi.file = larger
+	fi.slotSize = slotSize
+	fi.isRenamed = true
 	return nil
 }
 
 // Close closes the file.
-func (s *Store) Close() error { return s.file.Close() }
+func (fi *File) Close() error { return fi.file.Close() }

@@ -20,7 +20,7 @@ const (
 	slotSize  = DefaultSize
 )
 
-func open(t *testing.T, path string) *Store {
+func open(t *testing.T, path string) *File {
 	t.Helper()
 	s, err := Open(path)
 	if err != nil {
@@ -55,9 +55,9 @@ func TestStore(t *testing.T) {
 // A file that has grown has its content in both slots, also for a daemon that opens it with the first size.
 func TestGrowth(t *testing.T) {
 	large := strings.Repeat("x", 3*slotSize)
-	for want, grow := range map[string]func(*Store) error{
-		"first": func(s *Store) error { return s.Reserve(len(large)) },
-		large:   func(s *Store) error { return s.Write([]byte(large)) },
+	for want, grow := range map[string]func(*File) error{
+		"first": func(s *File) error { return s.Reserve(len(large)) },
+		large:   func(s *File) error { return s.Write([]byte(large)) },
 	} {
 		for damaged := range 2 {
 			path := filepath.Join(t.TempDir(), "file")
@@ -136,7 +136,7 @@ func TestPowerLoss(t *testing.T) {
 	for _, seed := range labtest.Seeds(t, 500) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		d := &disk{synced: make([]byte, 2*slotSize), left: r.IntN(60)}
-		s := &Store{file: d, slotSize: slotSize}
+		s := &File{file: d, slotSize: slotSize}
 		confirmed, writing := "", ""
 		var err error
 		for i := 0; err == nil; i++ {
@@ -145,7 +145,7 @@ func TestPowerLoss(t *testing.T) {
 				confirmed = writing
 			}
 		}
-		after := Store{slotSize: slotSize}
+		after := File{slotSize: slotSize}
 		if e := after.read(d.afterPowerLoss(r)); e != nil && confirmed != "" || string(after.content) != confirmed && string(after.content) != writing {
 			t.Fatalf("seed %d: got %.10q, %v; confirmed %.10q, writing %.10q", seed, after.content, e, confirmed, writing)
 		}

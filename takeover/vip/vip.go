@@ -74,7 +74,7 @@ func Ensure(addrs []Addr) (added []Addr, err error) {
 // Remove removes the addresses that Ensure has added, in this daemon or an earlier one, and returns them. It
 // continues after an error.
 func Remove(addrs []Addr) (removed []netip.Addr, err error) {
-	return removeIf(func(f found) bool { return slices.ContainsFunc(addrs, func(a Addr) bool { return a.IP() == f.ip }) })
+	return removeIf(func(f hostAddr) bool { return slices.ContainsFunc(addrs, func(a Addr) bool { return a.IP() == f.ip }) })
 }
 
 // Forever is the lifetime of an address that the kernel never removes (INFINITY_LIFE_TIME).
@@ -124,7 +124,7 @@ func Has(addrs []Addr) (bool, error) {
 		if errors.Is(err, ErrNoInterface) {
 			return false, nil
 		}
-		var f *found
+		var f *hostAddr
 		if err == nil {
 			f, err = find(links[0], a)
 		}
@@ -153,7 +153,7 @@ func Foreign(addrs []Addr) (out []Addr, err error) {
 		return nil, err
 	}
 	for _, a := range addrs {
-		if slices.ContainsFunc(all, func(f found) bool { return f.ip == a.IP() && f.protocol != Protocol }) {
+		if slices.ContainsFunc(all, func(f hostAddr) bool { return f.ip == a.IP() && f.protocol != Protocol }) {
 			out = append(out, a)
 		}
 	}
@@ -163,17 +163,17 @@ func Foreign(addrs []Addr) (out []Addr, err error) {
 // RemoveOthers removes all addresses that Ensure has added, in this daemon or an earlier one, except for
 // addrs. It returns those that it has removed, and continues after an error.
 func RemoveOthers(addrs []Addr) (removed []netip.Addr, err error) {
-	keep := map[found]bool{}
+	keep := map[hostAddr]bool{}
 	for _, a := range addrs {
 		links, _ := a.places() // an error means that the interface is missing, and with it the address
 		for _, link := range links {
-			keep[found{link.Attrs().Index, a.IP(), Protocol}] = true
+			keep[hostAddr{link.Attrs().Index, a.IP(), Protocol}] = true
 		}
 	}
-	return removeIf(func(f found) bool { return !keep[f] })
+	return removeIf(func(f hostAddr) bool { return !keep[f] })
 }
 
-func removeIf(match func(found) bool) (removed []netip.Addr, err error) {
+func removeIf(match func(hostAddr) bool) (removed []netip.Addr, err error) {
 	var errs []error
 	for _, family := range []int{unix.AF_INET, unix.AF_INET6} {
 		all, err := list(family)
@@ -196,10 +196,10 @@ func removeIf(match func(found) bool) (removed []netip.Addr, err error) {
 }
 
 // ensure adds one address if it is missing, and reports whether it was.
-func ensure(a Addr, known interfaces, present []found) (added bool, err error) {
+func ensure(a Addr, known interfaces, present []hostAddr) (added bool, err error) {
 	links, err := known.placesOf(a)
 	for _, link := range links {
-		if slices.ContainsFunc(present, func(f found) bool { return f.index == link.Attrs().Index && f.ip == a.IP() }) {
+		if slices.ContainsFunc(present, func(f hostAddr) bool { return f.index == link.Attrs().Index && f.ip == a.IP() }) {
 			continue
 		}
 		switch err := add(link, a, math.MaxUint32, unix.NLM_F_EXCL); {
@@ -299,17 +299,17 @@ func request(kind, flags int, data []nl.NetlinkRequestData) error {
 	return err
 }
 
-// found is an address on an interface of the host.
-type found struct {
+// hostAddr is an address on an interface of the host.
+type hostAddr struct {
 	index    int // index of the interface
 	ip       netip.Addr
 	protocol byte // 0: the address has none
 }
 
 // find returns an address on an interface with any prefix length, or nil.
-func find(link netlink.Link, a Addr) (*found, error) {
+func find(link netlink.Link, a Addr) (*hostAddr, error) {
 	all, err := list(a.family())
-	i := slices.IndexFunc(all, func(f found) bool { return f.index == link.Attrs().Index && f.ip == a.IP() })
+	i := slices.IndexFunc(all, func(f hostAddr) bool { return f.index == link.Attrs().Index && f.ip == a.IP() })
 	if i < 0 {
 		return nil, err
 	}
@@ -317,7 +317,7 @@ func find(link netlink.Link, a Addr) (*found, error) {
 }
 
 // list returns this host's addresses of one family, or all with AF_UNSPEC.
-func list(family int) (all []found, err error) {
+func list(family int) (all []hostAddr, err error) {
 	req := nl.NewNetlinkRequest(unix.RTM_GETADDR, unix.NLM_F_DUMP)
 	req.AddData(nl.NewIfAddrmsg(family))
 	msgs, err := req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWADDR)
@@ -341,7 +341,7 @@ func list(family int) (all []found, err error) {
 }
 
 // parse decodes an RTM_NEWADDR message.
-func parse(m []byte) (f found, err error) {
+func parse(m []byte) (f hostAddr, err error) {
 	head := nl.DeserializeIfAddrmsg(m)
 	attrs, err := nl.ParseRouteAttr(m[head.Len():])
 	if err != nil {

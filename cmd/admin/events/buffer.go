@@ -1,7 +1,7 @@
 // Package events stores the last events of a node: log lines of level info and higher.
 //
 // Events are numbered, so that a client that polls gets each one once. The next daemon reads them from a file, and
-// continues their numbers. A killed daemon cannot write its last events, so their numbers are used again. A Mark
+// continues their numbers. A killed daemon cannot write its last events, so their numbers are used again. A Cursor
 // therefore contains an ID of the daemon.
 package events
 
@@ -29,16 +29,16 @@ type Event struct {
 	Attrs   map[string]string `json:"attrs"`
 }
 
-// Mark is the position up to which a client has read. The zero Mark is the beginning.
-type Mark struct {
+// Cursor is the position up to which a client has read. The zero Cursor is the beginning.
+type Cursor struct {
 	Log string `json:"log"`  // ID of the daemon's buffer
 	Seq uint64 `json:"last"` // number of the last event read
 }
 
-// Page contains the events since a Mark, oldest first.
+// Page contains the events since a Cursor, oldest first.
 type Page struct {
-	Mark           // for the next request
-	Missed uint64  `json:"missed"` // events since that Mark that are no longer stored; 0 for the zero Mark
+	Cursor         // for the next request
+	Missed uint64  `json:"missed"` // events since that Cursor that are no longer stored; 0 for the zero Cursor
 	Events []Event `json:"events"`
 }
 
@@ -48,9 +48,9 @@ type Buffer struct {
 	unsaved chan struct{} // signals that there are events to write to the file
 
 	mu     sync.Mutex
-	events []Event // oldest first
-	last   uint64  // number of the last event
-	former []Mark  // the last event that the file has of each former daemon, oldest first
+	events []Event  // oldest first
+	last   uint64   // number of the last event
+	prev   []Cursor // the last event that the file has of each former daemon, oldest first
 }
 
 // NewBuffer returns an empty buffer. Its random ID tells readers that the events of another daemon have begun.
@@ -105,20 +105,20 @@ func (b *Buffer) add(e Event) {
 func lastOf[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
 
 // Since returns the events after m.
-func (b *Buffer) Since(m Mark) Page {
+func (b *Buffer) Since(m Cursor) Page {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	unread := b.last - b.lastRead(m)
 	stored := min(unread, uint64(len(b.events)))
-	p := Page{Mark: Mark{b.id, b.last}, Events: append([]Event{}, lastOf(b.events, int(stored))...)}
+	p := Page{Cursor: Cursor{b.id, b.last}, Events: append([]Event{}, lastOf(b.events, int(stored))...)}
 	if m.Log != "" {
 		p.Missed = unread - stored
 	}
 	return p
 }
 
-// lastRead returns the number of the last event that a client with a Mark has read. The caller holds mu.
-func (b *Buffer) lastRead(m Mark) uint64 {
+// lastRead returns the number of the last event that a client with a Cursor has read. The caller holds mu.
+func (b *Buffer) lastRead(m Cursor) uint64 {
 	for _, end := range b.ends() {
 		if end.Log == m.Log {
 			return min(m.Seq, end.Seq)
@@ -128,4 +128,4 @@ func (b *Buffer) lastRead(m Mark) uint64 {
 }
 
 // ends returns the last event of each known daemon, including this one. The caller holds mu.
-func (b *Buffer) ends() []Mark { return append(slices.Clip(b.former), Mark{b.id, b.last}) }
+func (b *Buffer) ends() []Cursor { return append(slices.Clip(b.prev), Cursor{b.id, b.last}) }

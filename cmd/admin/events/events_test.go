@@ -17,7 +17,7 @@ func TestHandler(t *testing.T) {
 	log.Debug("d")
 	log.Info("i")
 	log.Error("e", "error", errors.New("broken"), "took", 2*time.Second, "n", 3)
-	p := b.Since(Mark{})
+	p := b.Since(Cursor{})
 	if got := fmt.Sprint(messages(p)); got != "[1i 2e]" {
 		t.Fatalf("kept %s", got)
 	}
@@ -44,21 +44,21 @@ func TestSince(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
 		there       int
-		from        Mark // Log "me" stands for the buffer's ID
+		from        Cursor // Log "me" stands for the buffer's ID
 		missed      uint64
 		first, last string // first and last event of the page
 	}{
-		{"nothing there", 0, Mark{}, 0, "", ""},
-		{"from the beginning", 3, Mark{}, 0, "1m1", "3m3"},
-		{"the rest", 3, Mark{"me", 2}, 0, "3m3", "3m3"},
-		{"nothing new", 3, Mark{"me", 3}, 0, "", ""},
-		{"of the future", 3, Mark{"me", 9}, 0, "", ""},
-		{"full", maxEvents, Mark{}, 0, "1m1", "1000m1000"},
-		{"who begins has missed none", maxEvents + 5, Mark{}, 0, "6m6", "1005m1005"},
-		{"just in time", maxEvents + 5, Mark{"me", 5}, 0, "6m6", "1005m1005"},
-		{"too late", maxEvents + 5, Mark{"me", 2}, 3, "6m6", "1005m1005"},
-		{"after a restart all is new", 3, Mark{"other", 2}, 0, "1m1", "3m3"},
-		{"late after a restart", maxEvents + 5, Mark{"other", 2000}, 5, "6m6", "1005m1005"},
+		{"nothing there", 0, Cursor{}, 0, "", ""},
+		{"from the beginning", 3, Cursor{}, 0, "1m1", "3m3"},
+		{"the rest", 3, Cursor{"me", 2}, 0, "3m3", "3m3"},
+		{"nothing new", 3, Cursor{"me", 3}, 0, "", ""},
+		{"of the future", 3, Cursor{"me", 9}, 0, "", ""},
+		{"full", maxEvents, Cursor{}, 0, "1m1", "1000m1000"},
+		{"who begins has missed none", maxEvents + 5, Cursor{}, 0, "6m6", "1005m1005"},
+		{"just in time", maxEvents + 5, Cursor{"me", 5}, 0, "6m6", "1005m1005"},
+		{"too late", maxEvents + 5, Cursor{"me", 2}, 3, "6m6", "1005m1005"},
+		{"after a restart all is new", 3, Cursor{"other", 2}, 0, "1m1", "3m3"},
+		{"late after a restart", maxEvents + 5, Cursor{"other", 2000}, 5, "6m6", "1005m1005"},
 	} {
 		b := NewBuffer()
 		fill(b, tc.there)
@@ -68,8 +68,8 @@ func TestSince(t *testing.T) {
 		p := b.Since(tc.from)
 		got := append(messages(p), "")
 		first, last := got[0], got[max(len(got)-2, 0)]
-		if p.Missed != tc.missed || first != tc.first || last != tc.last || p.Mark != (Mark{b.id, uint64(tc.there)}) {
-			t.Errorf("%s: %d missed, %q to %q, mark %+v", tc.name, p.Missed, first, last, p.Mark)
+		if p.Missed != tc.missed || first != tc.first || last != tc.last || p.Cursor != (Cursor{b.id, uint64(tc.there)}) {
+			t.Errorf("%s: %d missed, %q to %q, mark %+v", tc.name, p.Missed, first, last, p.Cursor)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestNoneLostOrDoubled(t *testing.T) {
 			}
 		})
 	}
-	var m Mark
+	var m Cursor
 	seen := uint64(0)
 	for seen < writers*each {
 		p := b.Since(m)
@@ -96,7 +96,7 @@ func TestNoneLostOrDoubled(t *testing.T) {
 				t.Fatalf("event %d comes as number %d", e.Seq, seen)
 			}
 		}
-		m = p.Mark
+		m = p.Cursor
 	}
 	wg.Wait()
 }
@@ -105,7 +105,7 @@ func TestLongTextIsShortened(t *testing.T) {
 	b := NewBuffer()
 	long := strings.Repeat("ä", maxText)
 	slog.New(b.Handler()).Info(long, "a", long)
-	e := b.Since(Mark{}).Events[0]
+	e := b.Since(Cursor{}).Events[0]
 	for _, s := range []string{e.Message, e.Attrs["a"]} {
 		if len(s) > maxText+len("…") || !strings.HasSuffix(s, "ä…") || !utf8.ValidString(s) {
 			t.Errorf("%d bytes: %q", len(s), s)

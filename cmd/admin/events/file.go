@@ -13,16 +13,16 @@ import (
 const (
 	fileSlot   = 512 << 10     // bytes; the file has two slots
 	maxContent = fileSlot - 64 // bytes; if the events need more, the file lacks the oldest ones
-	maxDaemons = 100           // number of former daemons whose Marks stay valid
+	maxDaemons = 100           // number of former daemons whose Cursors stay valid
 	// saveAfter delays the write after an event, which batches the writes. It also keeps the disk free during a failover,
 	// when clients are waiting for a decision about servers to be stored.
 	saveAfter = time.Second
 )
 
-// content is the content of the file, as JSON.
-type content struct {
-	Ends   []Mark  `json:"ends"`   // the last event of each daemon, oldest first
-	Events []Event `json:"events"` // without gaps, up to the last of Ends
+// fileContent is the content of the file, as JSON.
+type fileContent struct {
+	Ends   []Cursor `json:"ends"`   // the last event of each daemon, oldest first
+	Events []Event  `json:"events"` // without gaps, up to the last of Ends
 }
 
 // Keep makes the buffer persistent. It loads the events of former daemons from path, and from then on saves new events there.
@@ -34,16 +34,16 @@ func (b *Buffer) Keep(path string) (stop func() error, err error) {
 		return nil, err
 	}
 	if saved := file.Content(); saved != nil {
-		var former content
-		if err := json.Unmarshal(saved, &former); err != nil {
+		var prev fileContent
+		if err := json.Unmarshal(saved, &prev); err != nil {
 			return nil, errors.Join(fmt.Errorf("read events from %s: %w", path, err), file.Close())
 		}
-		b.continueAfter(former)
+		b.continueAfter(prev)
 	}
 	stopped := make(chan struct{})
 	var writer sync.WaitGroup
 	writer.Go(func() {
-		for isDue := true; isDue; isDue = b.awaitUnsaved(stopped) { // the first write makes this daemon's Marks valid
+		for isDue := true; isDue; isDue = b.awaitUnsaved(stopped) { // the first write makes this daemon's Cursors valid
 			_ = b.save(file.Write) // logging the error would trigger another write; the next event retries
 		}
 	})
@@ -55,14 +55,14 @@ func (b *Buffer) Keep(path string) (stop func() error, err error) {
 }
 
 // continueAfter puts the events of former daemons before those of this one.
-func (b *Buffer) continueAfter(former content) {
+func (b *Buffer) continueAfter(prev fileContent) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	own := b.events
-	b.events = lastOf(former.Events, maxEvents)
-	b.former = lastOf(former.Ends, maxDaemons)
+	b.events = lastOf(prev.Events, maxEvents)
+	b.prev = lastOf(prev.Ends, maxDaemons)
 	b.last = 0
-	for _, end := range b.former {
+	for _, end := range b.prev {
 		b.last = max(b.last, end.Seq)
 	}
 	for _, e := range own {
@@ -88,7 +88,7 @@ func (b *Buffer) awaitUnsaved(stopped <-chan struct{}) bool {
 // save writes as many of the last events as fit into the file.
 func (b *Buffer) save(write func([]byte) error) error {
 	b.mu.Lock()
-	c := content{Ends: b.ends(), Events: b.events} // add does not change stored events
+	c := fileContent{Ends: b.ends(), Events: b.events} // add does not change stored events
 	b.mu.Unlock()
 	for {
 		encoded, err := json.Marshal(c)

@@ -41,7 +41,7 @@ func (p daemon) mustStop(t *testing.T) {
 	}
 }
 
-func (p daemon) expect(t *testing.T, since Mark, want string) {
+func (p daemon) expect(t *testing.T, since Cursor, want string) {
 	t.Helper()
 	if page := p.Since(since); fmt.Sprint(messages(page)) != want || page.Missed != 0 {
 		t.Errorf("since %+v: got %v and %d missed, want %s", since, messages(page), page.Missed, want)
@@ -51,13 +51,13 @@ func (p daemon) expect(t *testing.T, since Mark, want string) {
 func TestEventsOutliveDaemons(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "events")
 	first := start(t, path)
-	read := first.Since(Mark{}).Mark
+	read := first.Since(Cursor{}).Cursor
 	first.Info("stop")
 	first.mustStop(t)
 	start(t, path).mustStop(t)
 	third := start(t, path)
 	defer third.mustStop(t)
-	third.expect(t, Mark{}, "[1start 2stop 3start 4start]")
+	third.expect(t, Cursor{}, "[1start 2stop 3start 4start]")
 	third.expect(t, read, "[2stop 3start 4start]")
 }
 
@@ -74,7 +74,7 @@ func TestFileOfLaterBuild(t *testing.T) {
 	}
 	second := start(t, path)
 	defer second.mustStop(t)
-	second.expect(t, Mark{}, "[1start 2start]")
+	second.expect(t, Cursor{}, "[1start 2start]")
 }
 
 // TestKilledDaemon checks that a client gets all events of the next daemon, although it has read others with their numbers.
@@ -91,15 +91,15 @@ func TestKilledDaemon(t *testing.T) {
 		}
 		second := start(t, filepath.Join(atKill, "events"))
 		defer second.mustStop(t)
-		second.expect(t, Mark{}, "[1start 2written 3start]")
-		second.expect(t, first.Since(Mark{}).Mark, "[3start]")
+		second.expect(t, Cursor{}, "[1start 2written 3start]")
+		second.expect(t, first.Since(Cursor{}).Cursor, "[3start]")
 	})
 }
 
 func TestFullFileKeepsTheNewest(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "events")
 	first := start(t, path)
-	read := first.Since(Mark{}).Mark
+	read := first.Since(Cursor{}).Cursor
 	for range maxEvents {
 		first.Info(strings.Repeat("x", maxText))
 	}

@@ -15,7 +15,7 @@ import (
 func Test(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	t.Setenv("GOMAXPROCS", "1") // panics in a parallel test
-	former := runtime.GOMAXPROCS(1)
-	defer runtime.GOMAXPROCS(former)
+	prev := runtime.GOMAXPROCS(1)
+	defer runtime.GOMAXPROCS(prev)
 	synctest.Test(t, test)
 }

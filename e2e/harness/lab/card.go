@@ -53,8 +53,8 @@ func (h *Host) emulateCard(card, port string) error {
 	return errors.Join(h.Lab.net.configure(atSwitch), h.configure(atHost))
 }
 
-// removeCards lets the gateways' cables carry large packets again. A card would reorder the segments of each large packet from a relay, because
-// only the last segment still belongs to the relay's socket, and GRO takes that segment for another flow.
+// removeCards lets the gateways' cables carry large packets again. A card would reorder the segments of each large packet from a
+// relay, because only the last segment still belongs to the relay's socket, and GRO takes that segment for another flow.
 func (l *Lab) removeCards() (err error) {
 	for _, h := range l.Hosts {
 		for i := range h.Networks {

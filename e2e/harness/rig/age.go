@@ -61,7 +61,7 @@ func (s *Scene) Age(ctx context.Context, by time.Duration) error {
 // timedTable is the memory of a timedMap.
 type timedTable struct {
 	memory []byte
-	value  *ctypes.Shape
+	value  *ctypes.Type
 	times  []ctypes.Field
 }
 
@@ -84,7 +84,7 @@ func (m timedMap) open(ctx context.Context, g *Gateway) (*timedTable, error) {
 }
 
 // shapeIn returns the shape of a struct in a map's BTF.
-func shapeIn(m *ebpf.Map, name string) (*ctypes.Shape, error) {
+func shapeIn(m *ebpf.Map, name string) (*ctypes.Type, error) {
 	handle, err := m.Handle()
 	if err != nil {
 		return nil, err

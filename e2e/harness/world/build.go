@@ -34,7 +34,7 @@ var otherLayout = []struct{ file, old, new string }{
 // configuration that a reload passes on.
 var furtherFields = []struct{ file, old, new string }{
 	{"proxy/servers/decisions.go", "type Decisions struct {", "type Decisions struct { Added int;"},
-	{"proxy/servers/memory.go", "type Memory struct {", "type Memory struct { Added int;"},
+	{"proxy/servers/persistent.go", "type Memory struct {", "type Memory struct { Added int;"},
 	{"proxy/dataplane/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
 	{"proxy/protocol/codec/codec.go", "return c.data", "return append(c.data, 7)"},
 	{"cluster/lease/voter.go", "type Record struct {", "type Record struct { Added int;"},

@@ -67,7 +67,7 @@ func (w *World) StopGateway() {
 // Events returns the gateway's events of a kind.
 func (w *World) Events(kind nodeevents.Kind) []nodeevents.Event {
 	w.Helper()
-	page, err := w.Gateway.Admin.Events(w.Ctx, nodeevents.Mark{})
+	page, err := w.Gateway.Admin.Events(w.Ctx, nodeevents.Cursor{})
 	w.Must(err)
 	return slices.DeleteFunc(page.Events, func(e nodeevents.Event) bool { return e.Kind != kind })
 }

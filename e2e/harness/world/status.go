@@ -70,7 +70,7 @@ func (w *World) PrimaryHost() *lab.Host {
 }
 
 // WaitFinding waits for a finding that contains a text.
-func (w *World) WaitFinding(kind status.Kind, text string) {
+func (w *World) WaitFinding(kind status.FindingKind, text string) {
 	w.Helper()
 	w.Must(w.Gateway.Until(w.Ctx, "the finding "+text, func(st admin.Status) error {
 		if slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == kind && strings.Contains(f.Text, text) }) {

@@ -229,14 +229,14 @@ func (s *savedSocket) restore(fd int, local, remote netip.AddrPort) error {
 	socket.set(unix.TCP_QUEUE_SEQ, s.nextReceived)
 	socket.set(unix.TCP_REPAIR_QUEUE, sendQueue)
 	socket.set(unix.TCP_QUEUE_SEQ, s.nextSent)
-	socket.note(unix.Bind(fd, socketAddress(local)))
-	socket.note(unix.Connect(fd, socketAddress(remote)))
-	socket.note(unix.SetsockoptTCPRepairOpt(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR_OPTIONS, []unix.TCPRepairOpt{
+	socket.record(unix.Bind(fd, socketAddress(local)))
+	socket.record(unix.Connect(fd, socketAddress(remote)))
+	socket.record(unix.SetsockoptTCPRepairOpt(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR_OPTIONS, []unix.TCPRepairOpt{
 		{Code: unix.TCPOPT_WINDOW, Val: uint32(s.scales&0xf) | uint32(s.scales>>4)<<16},
 		{Code: unix.TCPOPT_SACK_PERMITTED},
 		{Code: unix.TCPOPT_TIMESTAMP},
 	}))
-	socket.note(unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, string(s.windows)))
+	socket.record(unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, string(s.windows)))
 	socket.setClock(s.clock)
 	socket.set(unix.TCP_REPAIR, unix.TCP_REPAIR_OFF_NO_WP)
 	return socket.err
@@ -252,10 +252,10 @@ type tcpOptions struct {
 	err error
 }
 
-func (o *tcpOptions) note(err error) { o.err = errors.Join(o.err, err) }
+func (o *tcpOptions) record(err error) { o.err = errors.Join(o.err, err) }
 
 func (o *tcpOptions) set(option, value int) {
-	o.note(unix.SetsockoptInt(o.fd, unix.IPPROTO_TCP, option, value))
+	o.record(unix.SetsockoptInt(o.fd, unix.IPPROTO_TCP, option, value))
 }
 
 // setClock sets the socket's timestamp clock to at least this value. An odd value would switch the clock to microseconds.
@@ -270,7 +270,7 @@ func (o *tcpOptions) getBytes(option int, size uint32) []byte {
 	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(o.fd), unix.IPPROTO_TCP, uintptr(option),
 		uintptr(unsafe.Pointer(&value[0])), uintptr(unsafe.Pointer(&size)), 0)
 	if errno != 0 {
-		o.note(errno)
+		o.record(errno)
 	}
 	return value
 }

@@ -153,9 +153,9 @@ func TestHostNames(t *testing.T) {
 	w.Echoes(w.Dial(lab.VIP4, 7))
 }
 
-// TestFormerAddressDies moves the name of a service's only server. A connection stays at the former address, until that machine
+// TestPrevAddressDies moves the name of a service's only server. A connection stays at the former address, until that machine
 // loses its power. The gateway must notice that, and move the connection to the new address.
-func TestFormerAddressDies(t *testing.T) {
+func TestPrevAddressDies(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})
 	for _, host := range []string{"s1", "s2"} {

@@ -18,12 +18,12 @@ type resource struct {
 	name     string
 	nodeKeys string // make the resource small
 	// service returns the service that the stranger uses. It starts the servers, unless the test server at strangerPort will do.
-	service func(*scene) rig.Service
+	service func(*fixture) rig.Service
 	// exhaust uses the resource up from the stranger's address. It returns when it has evidence of that. What it has opened or
 	// started goes on until the test ends.
-	exhaust func(*scene)
+	exhaust func(*fixture)
 	// The status must then have a finding of this kind, which contains these words. The kind may be empty.
-	finding status.Kind
+	finding status.FindingKind
 	words   string
 }
 
@@ -38,7 +38,7 @@ var resources = []resource{
 func TestExhaustion(t *testing.T) {
 	for _, r := range resources {
 		t.Run(r.name, func(t *testing.T) {
-			s := newScene(t, r)
+			s := newFixture(t, r)
 			s.addBystanders()
 			changesAtStart := len(s.Events(events.ServerState))
 
@@ -70,8 +70,8 @@ const (
 	tlsPort
 )
 
-// scene is a gateway with a service for the stranger, and with four services for bystanders, who have another address.
-type scene struct {
+// fixture is a gateway with a service for the stranger, and with four services for bystanders, who have another address.
+type fixture struct {
 	*world.World
 	site rig.Site
 	keys *rig.SSHKeys // nil unless the stranger uses SSH
@@ -79,8 +79,8 @@ type scene struct {
 	bystanders []*rig.Client
 }
 
-func newScene(t *testing.T, r resource) *scene {
-	s := &scene{World: world.New(t, lab.Options{}, strangerHost)}
+func newFixture(t *testing.T, r resource) *fixture {
+	s := &fixture{World: world.New(t, lab.Options{}, strangerHost)}
 	s.site = s.NewSite("site")
 	s.Serve((&world.WebDialog{IsNameless: true}).Serve)
 	for _, host := range []string{"s1", "s2"} {
@@ -98,42 +98,42 @@ func newScene(t *testing.T, r resource) *scene {
 }
 
 // serviceWith returns a resource's service for the test server at strangerPort.
-func serviceWith(keys string) func(*scene) rig.Service {
-	return func(*scene) rig.Service { return rig.Service{Name: "stranger", Ports: "9000", Extra: keys} }
+func serviceWith(keys string) func(*fixture) rig.Service {
+	return func(*fixture) rig.Service { return rig.Service{Name: "stranger", Ports: "9000", Extra: keys} }
 }
 
 // addBystanders opens a connection to each of the bystanders' services, and keeps sending requests on them.
-func (s *scene) addBystanders() {
-	web := s.Dial(lab.VIP4, 80)
-	s.bystanders = append(s.bystanders, s.Converse(web, &world.WebDialog{Address: lab.VIP4}, world.UsualPause))
-	for _, c := range []*rig.Conn{s.Dial(lab.VIP4, plainPort), s.Dial(lab.VIP4, statefulPort), s.DialTLS(s.site, lab.VIP4, tlsPort)} {
+func (fi *fixture) addBystanders() {
+	web := fi.Dial(lab.VIP4, 80)
+	fi.bystanders = append(fi.bystanders, fi.Converse(web, &world.WebDialog{Address: lab.VIP4}, world.UsualPause))
+	for _, c := range []*rig.Conn{fi.Dial(lab.VIP4, plainPort), fi.Dial(lab.VIP4, statefulPort), fi.DialTLS(fi.site, lab.VIP4, tlsPort)} {
 		client := rig.Repeat(world.UsualPause, (&world.EchoConn{Conn: c}).Echo)
 		client.Conn = c
-		s.GoesOn(client)
-		s.bystanders = append(s.bystanders, client)
+		fi.GoesOn(client)
+		fi.bystanders = append(fi.bystanders, client)
 	}
 }
 
 // awaitRequests waits until each bystander has completed further requests, which take more than a second.
-func (s *scene) awaitRequests() {
-	clients := s.bystanders
+func (fi *fixture) awaitRequests() {
+	clients := fi.bystanders
 	const requests = int64(time.Second/world.UsualPause) + 1
-	s.ForAll(len(clients), func(i int) error { return clients[i].Reach(s.Ctx, clients[i].Value()+requests) })
+	fi.ForAll(len(clients), func(i int) error { return clients[i].Reach(fi.Ctx, clients[i].Value()+requests) })
 }
 
 // dialAsStranger connects the stranger to a port of the virtual IP. The connection is closed when the test ends.
-func (s *scene) dialAsStranger(port uint16) (*rig.Conn, error) {
-	c, err := rig.Dial(s.Ctx, s.Lab.Host(strangerHost), netip.AddrPortFrom(lab.VIP4, port))
+func (fi *fixture) dialAsStranger(port uint16) (*rig.Conn, error) {
+	c, err := rig.Dial(fi.Ctx, fi.Lab.Host(strangerHost), netip.AddrPortFrom(lab.VIP4, port))
 	if err != nil {
 		return nil, err
 	}
-	s.Cleanup(func() { _ = c.Close() })
+	fi.Cleanup(func() { _ = c.Close() })
 	return c, c.SetDeadline(time.Now().Add(world.Patience))
 }
 
-func (s *scene) mustDialAsStranger(port uint16) *rig.Conn {
-	s.Helper()
-	c, err := s.dialAsStranger(port)
-	s.Must(err)
+func (fi *fixture) mustDialAsStranger(port uint16) *rig.Conn {
+	fi.Helper()
+	c, err := fi.dialAsStranger(port)
+	fi.Must(err)
 	return c
 }

@@ -19,7 +19,7 @@ import (
 const passiveRange = 8
 
 // serviceWithFTP starts servers with few passive ports, at which anybody may write.
-func serviceWithFTP(s *scene) rig.Service {
+func serviceWithFTP(s *fixture) rig.Service {
 	const config = "write_enable=YES\nanon_upload_enable=YES\nanon_mkdir_write_enable=YES\nanon_other_write_enable=YES\n" +
 		"pasv_min_port=61001\npasv_max_port=%d\n"
 	for _, name := range []string{"s1", "s2"} {
@@ -39,14 +39,18 @@ type ftpSession struct {
 	host *lab.Host
 }
 
-func (s *scene) logIn(c *rig.Conn, host string) ftpSession {
-	f := ftpSession{world.FTPDialog{World: s.World}, c, s.Lab.Host(host)}
-	s.Must(f.Login(c))
+func (fi *fixture) logIn(c *rig.Conn, host string) ftpSession {
+	f := ftpSession{world.FTPDialog{World: fi.World}, c, fi.Lab.Host(host)}
+	fi.Must(f.Login(c))
 	return f
 }
 
-func (s *scene) logInStranger() ftpSession  { return s.logIn(s.mustDialAsStranger(21), strangerHost) }
-func (s *scene) logInNeighbour() ftpSession { return s.logIn(s.Dial(lab.VIP4, 21), world.ClientHost) }
+func (fi *fixture) logInStranger() ftpSession {
+	return fi.logIn(fi.mustDialAsStranger(21), strangerHost)
+}
+func (fi *fixture) logInNeighbour() ftpSession {
+	return fi.logIn(fi.Dial(lab.VIP4, 21), world.ClientHost)
+}
 
 func (f ftpSession) want(command string, code int) {
 	f.World.Helper()
@@ -80,7 +84,7 @@ func (f ftpSession) upload(name string) {
 // A session connects to the backup only for its first write, and to both servers for each upload.
 var tableForFTP = resource{
 	name: "table for FTP", nodeKeys: smallTable, service: serviceWithFTP, finding: status.Full, words: clientnet.Table.Problem,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		neighbour, reader, writer := s.logInNeighbour(), s.logInStranger(), s.logInStranger()
 		writer.upload("before")
 		s.fillTable(plainPort)
@@ -91,14 +95,14 @@ var tableForFTP = resource{
 }
 
 // takePassivePorts returns sessions of the stranger that hold all passive ports.
-func (s *scene) takePassivePorts() (holders []ftpSession) {
+func (fi *fixture) takePassivePorts() (holders []ftpSession) {
 	for len(holders) < passiveRange { // vsftpd tries random ports, so it may refuse while some are free
-		f := s.logInStranger()
+		f := fi.logInStranger()
 		_, err := f.EnterPassive(f.conn)
 		if refusal, ok := errors.AsType[*textproto.Error](err); ok && refusal.Code == 425 {
 			continue
 		}
-		s.Must(err)
+		fi.Must(err)
 		holders = append(holders, f)
 	}
 	return holders
@@ -107,7 +111,7 @@ func (s *scene) takePassivePorts() (holders []ftpSession) {
 // The stranger asks for listings, but opens no data connection.
 var awaitedPorts = resource{
 	name: "awaited passive ports", service: serviceWithFTP, finding: status.Full, words: clientnet.PassivePorts.Problem,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		for _, holder := range s.takePassivePorts() {
 			s.Must(holder.conn.Send("LIST"))
 		}
@@ -117,7 +121,7 @@ var awaitedPorts = resource{
 
 var passivePorts = resource{
 	name: "passive ports", service: serviceWithFTP, finding: status.Full, words: clientnet.PassivePorts.Problem,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		holders := s.takePassivePorts()
 		s.logInNeighbour().upload("file")
 		holders[0].want("STOR file", 425)
@@ -128,7 +132,7 @@ var passivePorts = resource{
 // An upload that never ends keeps no other client from using its name. That is no shortage, so the status has no finding.
 var orderOfFTP = resource{
 	name: "order of FTP", service: serviceWithFTP,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		s.logInStranger().beginUpload("endless")
 		neighbour := s.logInNeighbour()
 		neighbour.want("DELE endless", 250)

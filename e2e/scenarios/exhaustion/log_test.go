@@ -10,7 +10,7 @@ import (
 
 var connectionLog = resource{
 	name: "connection log", service: serviceWith(""), finding: status.Full, words: clientnet.ConnectionLog.Problem,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		var all []*rig.Conn
 		for range 2500 {
 			c := s.mustDialAsStranger(strangerPort)
@@ -27,7 +27,7 @@ var connectionLog = resource{
 var ringBuffer = resource{
 	name: "ring buffer", service: serviceWith("protocol: redis\nlegs: 1\nhealth: {send: \"name\\n\", expect: served}"),
 	finding: status.Full, words: clientnet.Events.Problem,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		s.Must(s.Gateway.Signal(syscall.SIGSTOP))
 		upload := make([]byte, 1<<20)
 		for range 32 {

@@ -24,7 +24,7 @@ func storeWithSlower(server string) resource {
 	return resource{
 		name: "store with a slower " + server, nodeKeys: "max_connections: 4000", service: serviceWith(world.Stateful),
 		finding: status.Full, words: clientnet.Store.Problem,
-		exhaust: func(s *scene) {
+		exhaust: func(s *fixture) {
 			s.deafenStranger()
 			s.stallResponses(1500, server)
 			s.WaitFinding(status.Full, clientnet.Store.Problem)
@@ -37,9 +37,9 @@ func storeWithSlower(server string) resource {
 }
 
 // deafenStranger drops all long segments to the stranger, who thus never acknowledges them.
-func (s *scene) deafenStranger() (repair func() error) {
-	repair, err := s.Lab.Host(strangerHost).DropArriving("meta length > 200")
-	s.Must(err)
+func (fi *fixture) deafenStranger() (repair func() error) {
+	repair, err := fi.Lab.Host(strangerHost).DropArriving("meta length > 200")
+	fi.Must(err)
 	return repair
 }
 
@@ -48,10 +48,10 @@ const firstPart, secondPart = 1000, 12000
 
 // stallResponses opens connections of the deaf stranger on which only one server sends the second part of a response. By the time
 // that the slower server has that part, it waits for an acknowledgement of the first part.
-func (s *scene) stallResponses(connections int, slower string) (all []*rig.Conn) {
+func (fi *fixture) stallResponses(connections int, slower string) (all []*rig.Conn) {
 	for range connections {
-		c := s.mustDialAsStranger(strangerPort)
-		s.Must(c.Send("send %d 0s 1\n@%s wait 1s\nsend %d 0s 1", firstPart, slower, secondPart))
+		c := fi.mustDialAsStranger(strangerPort)
+		fi.Must(c.Send("send %d 0s 1\n@%s wait 1s\nsend %d 0s 1", firstPart, slower, secondPart))
 		all = append(all, c)
 	}
 	return all
@@ -64,7 +64,7 @@ func readContent(c *rig.Conn, size int64) error {
 
 // The daemon frees the pages of stalled connections. If their client goes on after all, it gets each byte from both servers.
 func TestEvictedBytesAreRepeated(t *testing.T) {
-	s := newScene(t, storeByPrimary)
+	s := newFixture(t, storeByPrimary)
 	repair := s.deafenStranger()
 	stalled := s.stallResponses(600, "s2")
 	s.WaitFinding(status.Full, clientnet.Store.Problem)
@@ -84,7 +84,7 @@ func TestEvictedBytesAreRepeated(t *testing.T) {
 // A backup that waits for the stranger is not late, so the connections of other clients must still begin with a closed gate.
 func TestStrangerOpensOnlyItsOwnGate(t *testing.T) {
 	const hold = 2 * time.Second
-	s := newScene(t, resource{service: serviceWith(fmt.Sprintf("lag: {hold: %v}", hold))})
+	s := newFixture(t, resource{service: serviceWith(fmt.Sprintf("lag: {hold: %v}", hold))})
 	const closeWindow = "add table ip t; add chain ip t c { type filter hook output priority 0; }; " +
 		"add rule ip t c tcp flags & syn == 0 ip length < 60 tcp window set 0"
 	_, err := s.Lab.Host(strangerHost).Run(s.Ctx, "nft", closeWindow)

@@ -23,13 +23,13 @@ const (
 
 var table = resource{
 	name: "table", nodeKeys: smallTable, service: serviceWith(world.Stateful), finding: status.Full, words: clientnet.Table.Problem,
-	exhaust: func(s *scene) { s.fillTable(strangerPort) },
+	exhaust: func(s *fixture) { s.fillTable(strangerPort) },
 }
 
 // takeAll calls take until the gateway refuses the stranger. The stranger could be a proxy for all clients, so it must get
 // nearly all of size units.
-func (s *scene) takeAll(size int, take func() error) {
-	s.Helper()
+func (fi *fixture) takeAll(size int, take func() error) {
+	fi.Helper()
 	for taken := 0; taken <= size; taken++ {
 		err := take()
 		isRefused := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
@@ -37,18 +37,18 @@ func (s *scene) takeAll(size int, take func() error) {
 			return
 		}
 		if err != nil {
-			s.Fatalf("after %d of %d: %v", taken, size, err)
+			fi.Fatalf("after %d of %d: %v", taken, size, err)
 		}
 	}
-	s.Fatalf("the stranger has got more than %d", size)
+	fi.Fatalf("the stranger has got more than %d", size)
 }
 
 // fillTable fills a smallTable with the stranger's connections to a port of the test server, and returns the last connection.
-func (s *scene) fillTable(port uint16) (last *rig.Conn) {
-	s.takeAll(smallSize, func() error {
-		c, err := s.dialAsStranger(port)
+func (fi *fixture) fillTable(port uint16) (last *rig.Conn) {
+	fi.takeAll(smallSize, func() error {
+		c, err := fi.dialAsStranger(port)
 		if err == nil {
-			s.Echoes(c)
+			fi.Echoes(c)
 			last = c
 		}
 		return err
@@ -59,7 +59,7 @@ func (s *scene) fillTable(port uint16) (last *rig.Conn) {
 // The stranger has room for one of the two legs of a login. With only that leg, its next upload would make a server stale.
 var tableForSSH = resource{
 	name: "table for SSH", nodeKeys: smallTable, finding: status.Full, words: clientnet.Table.Problem,
-	service: func(s *scene) rig.Service {
+	service: func(s *fixture) rig.Service {
 		var err error
 		s.keys, err = rig.NewSSHKeys(s.Lab.Dir)
 		s.Must(err)
@@ -69,7 +69,7 @@ var tableForSSH = resource{
 		}
 		return rig.Service{Name: "stranger", Ports: "22", Extra: s.keys.Termination(2)}
 	},
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		s.Must(s.fillTable(plainPort).HangUp())
 		c := s.mustDialAsStranger(22)
 		if _, _, _, err := ssh.NewClientConn(c, "gateway", s.keys.ClientConfig()); err == nil {
@@ -85,7 +85,7 @@ var tableForSSH = resource{
 // stranger closes its own side.
 var ports = resource{
 	name: "ports", nodeKeys: "max_connections: 40000", finding: status.Full, words: clientnet.Ports.Problem,
-	service: func(s *scene) rig.Service {
+	service: func(s *fixture) rig.Service {
 		server := s.Lab.Host("s1")
 		s.Must(server.Sysctl("net.core.somaxconn=65535"), server.Do(func() error {
 			listener, err := net.Listen("tcp4", ":7")
@@ -96,7 +96,7 @@ var ports = resource{
 		}))
 		return rig.Service{Name: "stranger", Ports: "7", Servers: []string{"s1"}, Extra: "legs: 1"}
 	},
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		s.Must(s.Lab.Host(strangerHost).Sysctl("net.ipv4.ip_local_port_range=1024 65535"))
 		s.takeAll(30_720, func() error {
 			c, err := s.Lab.Host(strangerHost).Dial(s.Ctx, "tcp", fmt.Sprint(lab.VIP4, ":7"))
@@ -111,10 +111,10 @@ var ports = resource{
 // The gateway records each unfinished request, to repeat it on another server.
 var sessions = resource{
 	name: "sessions", nodeKeys: "session_memory: 262144", finding: status.Full, words: clientnet.Sessions.Problem,
-	service: func(*scene) rig.Service {
+	service: func(*fixture) rig.Service {
 		return rig.Service{Name: "stranger", Ports: "8080", Servers: []string{"s1:80", "s2:80"}, Extra: "protocol: http"}
 	},
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		neighbour := s.Dial(lab.VIP4, 8080)
 		s.Must((&world.WebDialog{Address: lab.VIP4}).Ask(neighbour, 1))
 		for range 100 {
@@ -127,7 +127,7 @@ var sessions = resource{
 
 var queue = resource{
 	name: "queue", service: serviceWith("maxconn: 1\nmaxqueue: 4"), finding: status.MaxConn, words: "maxqueue",
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		s.Echoes(s.mustDialAsStranger(strangerPort))
 		results := make(chan error, 5)
 		for range cap(results) {

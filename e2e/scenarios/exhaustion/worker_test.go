@@ -8,15 +8,15 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-func serviceWithTLS(s *scene) rig.Service { return serviceWith(s.site.Termination())(s) }
+func serviceWithTLS(s *fixture) rig.Service { return serviceWith(s.site.Termination())(s) }
 
 // connectWithTLS gives the stranger another connection to the worker, and checks a response.
-func (s *scene) connectWithTLS() error {
-	c, err := s.dialAsStranger(strangerPort)
+func (fi *fixture) connectWithTLS() error {
+	c, err := fi.dialAsStranger(strangerPort)
 	if err != nil {
 		return err
 	}
-	if err := c.Encrypt(s.site); err != nil {
+	if err := c.Encrypt(fi.site); err != nil {
 		return err
 	}
 	return c.Ask("say hello", "hello")
@@ -25,13 +25,13 @@ func (s *scene) connectWithTLS() error {
 var worker = resource{
 	name: "worker", nodeKeys: "worker: {max_connections: 100, max_handshakes: 20}", service: serviceWithTLS,
 	finding: status.Full, words: clientnet.Worker.Problem,
-	exhaust: func(s *scene) { s.takeAll(100, s.connectWithTLS) },
+	exhaust: func(s *fixture) { s.takeAll(100, s.connectWithTLS) },
 }
 
 var workerMemory = resource{
 	name: "worker's memory", nodeKeys: "worker: {max_memory: 16777216}", service: serviceWithTLS,
 	finding: status.Full, words: clientnet.WorkerMemory.Problem,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		for s.Logged(clientnet.WorkerMemory.Problem) != nil {
 			s.Must(s.Ctx.Err())
 			_ = s.connectWithTLS() // the worker may reset this very connection
@@ -42,7 +42,7 @@ var workerMemory = resource{
 var handshakes = resource{
 	name: "handshakes", nodeKeys: "worker: {max_handshakes: 300, handshake_timeout: 1h}", service: serviceWithTLS,
 	finding: status.Full, words: clientnet.Handshakes.Problem,
-	exhaust: func(s *scene) {
+	exhaust: func(s *fixture) {
 		for range 1000 {
 			s.Must(s.mustDialAsStranger(strangerPort).Send("\x16\x03\x01\x01"))
 		}

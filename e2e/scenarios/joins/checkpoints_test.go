@@ -107,11 +107,11 @@ func TestParkedSessionSurvivesPlannedChanges(t *testing.T) {
 	t.Parallel()
 	d := newLoginDuo(t, world.LongLease, rig.Service{Servers: []string{"s1", "s2"}, Extra: world.LoginKeys + "\nlegs: 1"})
 	c := d.LogIn()
-	former := d.AwaitStatusOf(c, "a session", func(s status.Connection) bool { return s.CannotJoin == "" }).Primary
+	prev := d.AwaitStatusOf(c, "a session", func(s status.Connection) bool { return s.CannotJoin == "" }).Primary
 	d.Operate("service", "freeze", "login")
 	response := make(chan error, 1)
 	go func() { response <- askName(c) }()
-	d.Must(d.Servers[former].Kill())
+	d.Must(d.Servers[prev].Kill())
 	for _, change := range []rig.Fault{rig.Reloaded, rig.Switchover} {
 		d.Cause(change, d.Gateway.Host)
 		d.Must(d.WaitActive(d.Ctx))

@@ -110,13 +110,13 @@ func TestReloadIsNoFailure(t *testing.T) {
 		return entries
 	}
 	for reloaded, watching := range map[*rig.Gateway]*rig.Gateway{standby: active, active: standby} {
-		former := len(timelineOf(watching))
+		prev := len(timelineOf(watching))
 		_, err := reloaded.Command(w.Ctx, "reload")
 		w.Must(err)
 		w.Roles()
 		w.Until("a time line without a failure", func() error {
 			entries := timelineOf(watching)
-			news := strings.Join(slices.Concat(entries[:len(entries)-former], timelineOf(reloaded)), "\n")
+			news := strings.Join(slices.Concat(entries[:len(entries)-prev], timelineOf(reloaded)), "\n")
 			if !strings.Contains(news, "was away") || strings.Contains(news, "bad:") || strings.Contains(news, "warning:") {
 				return errors.New(news)
 			}

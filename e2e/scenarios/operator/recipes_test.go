@@ -26,7 +26,7 @@ import (
 )
 
 // TestRecipes carries out every block of the tutorial, the recipes and TROUBLESHOOTING.md as it is written, on machines with files
-// of their own. Each command must succeed, and print what the page shows. Only four programs are stand-ins, in
+// of their own. Each command must succeed, and print what the page shows. Only four programs are re-encryptors, in
 // testdata/recipes/bin: apt, systemctl, journalctl, and ssh between the machines.
 func TestRecipes(t *testing.T) {
 	t.Parallel()
@@ -160,7 +160,7 @@ func newOperator(t *testing.T, more ...string) *operator {
 	return o
 }
 
-// machineEnv is the environment of all programs on the machines. The stand-ins are in /usr/local/bin.
+// machineEnv is the environment of all programs on the machines. The re-encryptors are in /usr/local/bin.
 var machineEnv = []string{"PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 
 // follow carries out steps, and ends the test at the first one that fails.
@@ -240,9 +240,9 @@ func (o *operator) runCommands(machine string, step snippet.Step) error {
 func (o *operator) editFile(machine string, step snippet.Step) error {
 	path := fmt.Sprintf("/proc/%d/root%s", o.machines[machine].PID, step.File)
 	text := []byte(step.Text)
-	if former, err := os.ReadFile(path); err == nil && !step.Replaces {
+	if prev, err := os.ReadFile(path); err == nil && !step.Replaces {
 		var file, addition any
-		if err := errors.Join(yaml.Unmarshal(former, &file), yaml.Unmarshal(text, &addition)); err != nil {
+		if err := errors.Join(yaml.Unmarshal(prev, &file), yaml.Unmarshal(text, &addition)); err != nil {
 			return err
 		}
 		if text, err = yaml.Marshal(addYAML(file, addition)); err != nil {
@@ -254,17 +254,17 @@ func (o *operator) editFile(machine string, step snippet.Step) error {
 
 // addYAML adds YAML values to others, as a reader would: maps by their keys, and lists by the names of their items. Anything
 // else replaces the former value.
-func addYAML(former, addition any) any {
+func addYAML(prev, addition any) any {
 	switch addition := addition.(type) {
 	case map[string]any:
-		if keys, ok := former.(map[string]any); ok {
+		if keys, ok := prev.(map[string]any); ok {
 			for key, value := range addition {
 				keys[key] = addYAML(keys[key], value)
 			}
 			return keys
 		}
 	case []any:
-		if items, _ := former.([]any); len(items) > 0 && nameOf(items[0]) != nil {
+		if items, _ := prev.([]any); len(items) > 0 && nameOf(items[0]) != nil {
 			for _, item := range addition {
 				if i := slices.IndexFunc(items, func(old any) bool { return nameOf(old) == nameOf(item) }); i >= 0 {
 					items[i] = addYAML(items[i], item)

@@ -221,8 +221,8 @@ func TestOneLegNeedsNoStore(t *testing.T) {
 	w.Serve(world.TestServer(9000))
 	config := rig.Config{Services: []rig.Service{{Name: "svc", Ports: "9000", Extra: "legs: 1"}}}
 	w.MustStart(config)
-	former := w.Dial(lab.VIP4, 9000)
-	w.Echoes(former)
+	prev := w.Dial(lab.VIP4, 9000)
+	w.Echoes(prev)
 	w.Must(w.Gateway.Until(w.Ctx, "no store", func(st admin.Status) error {
 		if st.Plane.StoreSize != 0 {
 			return fmt.Errorf("the store has %d bytes", st.Plane.StoreSize)
@@ -231,7 +231,7 @@ func TestOneLegNeedsNoStore(t *testing.T) {
 	}))
 	config.Services[0].Extra = "legs: 2"
 	w.Reload(config)
-	w.Echoes(former)
+	w.Echoes(prev)
 	w.Echoes(w.Dial(lab.VIP4, 9000))
 	waitStoreEmpty(w)
 }

@@ -84,7 +84,7 @@ func addAddress(w *world.World, g *rig.Gateway, a netip.Addr) {
 }
 
 // waitNoFinding waits until the gateway is ready, and has no finding of a kind.
-func waitNoFinding(w *world.World, kind status.Kind) {
+func waitNoFinding(w *world.World, kind status.FindingKind) {
 	w.Helper()
 	w.Must(w.Gateway.Until(w.Ctx, "the end of the finding "+string(kind), func(st admin.Status) error {
 		if slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == kind }) || st.Starting {

@@ -68,7 +68,7 @@ func TestWebApplication(t *testing.T) {
 		seed := random.Uint64()
 		t.Run(map[bool]string{false: "plain", true: "TLS"}[isEncrypted], func(t *testing.T) {
 			t.Parallel()
-			var gateway, haproxy ledger
+			var gateway, haproxy clientResults
 			t.Cleanup(func() { t.Logf("%d faults:\n%s", scenes*faults, compareLedgers(&gateway, &haproxy)) })
 			for scene := range scenes {
 				t.Run(fmt.Sprint(scene), func(t *testing.T) {
@@ -91,7 +91,7 @@ type shop struct {
 	*world.World
 	site    *rig.Site // nil: the clients do not encrypt
 	haproxy *lab.Process
-	clients []*shopper
+	clients []*shopClient
 	close   func() // waits until each client has ended its request
 }
 
@@ -119,17 +119,17 @@ func newShop(t *testing.T, isEncrypted bool) *shop {
 }
 
 // open starts the clients.
-func (s *shop) open(seed uint64, gateway, haproxy *ledger) {
+func (s *shop) open(seed uint64, gateway, haproxy *clientResults) {
 	ctx, stop := context.WithCancel(s.Ctx)
 	var running sync.WaitGroup
 	for i := range 2 * shoppers {
-		c := &shopper{
-			shop: s, proxy: lab.VIP4, port: shopPort, site: s.site, ledger: gateway,
+		c := &shopClient{
+			shop: s, proxy: lab.VIP4, port: shopPort, site: s.site, clientResults: gateway,
 			random: rand.New(rand.NewPCG(seed, uint64(i))), lastOrder: i * 1e6,
 		}
 		if i >= shoppers {
 			c.proxy = s.Lab.Host("haproxy").Addr4()
-			c.ledger = haproxy
+			c.clientResults = haproxy
 		}
 		s.clients = append(s.clients, c)
 		running.Go(func() { c.run(ctx) })
@@ -223,14 +223,14 @@ func (k requestKind) isEqualRead() bool { return k == readOrder || k == readPage
 
 func anyKind(requestKind) bool { return true }
 
-// shopper is a client that sends one request after the other. After an error it connects again, and sends the next one.
-type shopper struct {
-	shop   *shop
-	proxy  netip.Addr
-	port   uint16
-	site   *rig.Site // nil: the client does not encrypt
-	ledger *ledger
-	random *rand.Rand
+// shopClient is a client that sends one request after the other. After an error it connects again, and sends the next one.
+type shopClient struct {
+	shop          *shop
+	proxy         netip.Addr
+	port          uint16
+	site          *rig.Site // nil: the client does not encrypt
+	clientResults *clientResults
+	random        *rand.Rand
 
 	conn      *rig.Conn // nil: the next request connects
 	lastOrder int
@@ -241,21 +241,21 @@ type shopper struct {
 	since time.Time
 }
 
-func (c *shopper) current() (requestKind, time.Time) {
+func (c *shopClient) current() (requestKind, time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.kind, c.since
 }
 
 // begin chooses the next request among some kinds.
-func (c *shopper) begin(kinds []requestKind) {
+func (c *shopClient) begin(kinds []requestKind) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.kind = kinds[c.random.IntN(len(kinds))]
 	c.since = time.Now()
 }
 
-func (c *shopper) run(ctx context.Context) {
+func (c *shopClient) run(ctx context.Context) {
 	defer c.disconnect()
 	for ctx.Err() == nil {
 		kinds := requestKinds
@@ -264,7 +264,7 @@ func (c *shopper) run(ctx context.Context) {
 		}
 		c.begin(kinds)
 		hasBegun, err := c.request()
-		c.ledger.add(c.kind, hasBegun, time.Since(c.since), err)
+		c.clientResults.add(c.kind, hasBegun, time.Since(c.since), err)
 		if err != nil && c.proxy == lab.VIP4 {
 			c.checkFailure(hasBegun, err)
 		}
@@ -276,7 +276,7 @@ func (c *shopper) run(ctx context.Context) {
 }
 
 // checkFailure fails the test unless the gateway may let the current request fail in this way.
-func (c *shopper) checkFailure(hasBegun bool, err error) {
+func (c *shopClient) checkFailure(hasBegun bool, err error) {
 	mayFail := c.kind == writeOrder || c.kind == readNews && hasBegun
 	if !mayFail || !isPlainError(err) {
 		c.shop.Errorf("%s at %s (response has begun: %t): %v", c.kind, c.since.Format("15:04:05.000"), hasBegun, err)
@@ -288,7 +288,7 @@ func isPlainError(err error) bool {
 	return !errors.Is(err, content.ErrWrong) && !errors.Is(err, errStatus) && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-func (c *shopper) connect() (err error) {
+func (c *shopClient) connect() (err error) {
 	if c.conn != nil {
 		return nil
 	}
@@ -299,7 +299,7 @@ func (c *shopper) connect() (err error) {
 	return errors.Join(c.conn.SetDeadline(time.Now().Add(world.Patience/3)), c.conn.Encrypt(*c.site))
 }
 
-func (c *shopper) disconnect() {
+func (c *shopClient) disconnect() {
 	if c.conn != nil {
 		_ = c.conn.Close() // fails after a reset
 	}
@@ -310,7 +310,7 @@ func (c *shopper) disconnect() {
 var errStatus = errors.New("unexpected status")
 
 // request sends the current request and checks its response. hasBegun tells whether the client has got a server's byte.
-func (c *shopper) request() (hasBegun bool, err error) {
+func (c *shopClient) request() (hasBegun bool, err error) {
 	line, number := c.requestLine()
 	response, hasBegun, err := c.ask(line + " HTTP/1.1\r\nHost: web\r\n\r")
 	if err != nil {
@@ -326,7 +326,7 @@ func (c *shopper) request() (hasBegun bool, err error) {
 }
 
 // ask sends a request, which lacks its last line feed, and reads the head of a response with the status 200.
-func (c *shopper) ask(request string) (response *http.Response, hasBegun bool, err error) {
+func (c *shopClient) ask(request string) (response *http.Response, hasBegun bool, err error) {
 	if err := c.connect(); err != nil {
 		return nil, false, fmt.Errorf("connect: %w", err)
 	}
@@ -348,7 +348,7 @@ func (c *shopper) ask(request string) (response *http.Response, hasBegun bool, e
 }
 
 // requestLine returns the method and target of the current request, and the number of its order or page.
-func (c *shopper) requestLine() (line string, number int) {
+func (c *shopClient) requestLine() (line string, number int) {
 	switch c.kind {
 	case writeOrder:
 		c.lastOrder++
@@ -365,7 +365,7 @@ func (c *shopper) requestLine() (line string, number int) {
 }
 
 // checkBody reads the body of the current request's response, and compares it with what one server would have sent.
-func (c *shopper) checkBody(response *http.Response, number int) error {
+func (c *shopClient) checkBody(response *http.Response, number int) error {
 	want := fmt.Appendln(nil, number, 1)
 	switch c.kind {
 	case readPage:
@@ -382,8 +382,8 @@ func (c *shopper) checkBody(response *http.Response, number int) error {
 	return err
 }
 
-// ledger counts the requests of one proxy's clients. Its methods may be called concurrently.
-type ledger struct {
+// clientResults counts the requests of one proxy's clients. Its methods may be called concurrently.
+type clientResults struct {
 	mu    sync.Mutex
 	kinds map[requestKind]requestCounts
 }
@@ -393,13 +393,13 @@ type requestCounts struct {
 	longest                         time.Duration
 }
 
-func (l *ledger) add(kind requestKind, hasBegun bool, took time.Duration, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.kinds == nil {
-		l.kinds = map[requestKind]requestCounts{}
+func (r *clientResults) add(kind requestKind, hasBegun bool, took time.Duration, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.kinds == nil {
+		r.kinds = map[requestKind]requestCounts{}
 	}
-	counts := l.kinds[kind]
+	counts := r.kinds[kind]
 	counts.all++
 	counts.longest = max(counts.longest, took)
 	switch {
@@ -408,27 +408,27 @@ func (l *ledger) add(kind requestKind, hasBegun bool, took time.Duration, err er
 	case err != nil:
 		counts.failedBefore++
 	}
-	l.kinds[kind] = counts
+	r.kinds[kind] = counts
 }
 
 // take moves all counts to a new ledger.
-func (l *ledger) take() *ledger {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	taken := &ledger{kinds: l.kinds}
-	l.kinds = nil
+func (r *clientResults) take() *clientResults {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	taken := &clientResults{kinds: r.kinds}
+	r.kinds = nil
 	return taken
 }
 
 // failed returns the number of failed requests of a kind.
-func (l *ledger) failed(kind requestKind) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.kinds[kind].failedBefore + l.kinds[kind].failedWithin
+func (r *clientResults) failed(kind requestKind) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.kinds[kind].failedBefore + r.kinds[kind].failedWithin
 }
 
 // compareLedgers returns a table of two ledgers whose clients have ended.
-func compareLedgers(gateway, haproxy *ledger) string {
+func compareLedgers(gateway, haproxy *clientResults) string {
 	var text strings.Builder
 	table := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "gateway / HAProxy\trequests\tfailed before the response\tfailed within it\tlongest")

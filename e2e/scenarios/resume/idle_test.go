@@ -117,14 +117,14 @@ func TestIdleConnectionNeedsNoLeg(t *testing.T) {
 			t.Parallel()
 			s := newStore(t, rig.Service{})
 			c := s.Dial(lab.VIP4, 80)
-			former := s.order(c)
-			lose(s, former)
+			prev := s.order(c)
+			lose(s, prev)
 			s.waitDetached(c)
 			if joined := s.Service("svc").Joins.Joined; joined != 0 {
 				t.Errorf("the idle connection has got %d legs", joined)
 			}
-			if s.order(c) == former {
-				t.Errorf("the next request has gone to %s again", former)
+			if s.order(c) == prev {
+				t.Errorf("the next request has gone to %s again", prev)
 			}
 		})
 	}
@@ -232,7 +232,8 @@ func TestKeptAliveClientsAtMaxConn(t *testing.T) {
 	s.End(busy...)
 }
 
-// If the next request could not be served, or another client needs the place, a detached client gets its FIN long before its five minutes end.
+// If the next request could not be served, or another client needs the place, a detached client gets its FIN long before its five
+// minutes end.
 func TestDetachedClientLearnsEarly(t *testing.T) {
 	t.Parallel()
 	for name, event := range map[string]func(s *store, other string){
@@ -244,9 +245,9 @@ func TestDetachedClientLearnsEarly(t *testing.T) {
 			t.Parallel()
 			s := newStore(t, rig.Service{Extra: "maxconn: 1"})
 			c := s.Dial(lab.VIP4, 80)
-			former := s.order(c)
-			s.Operate("server", "drain", former)
-			event(s, rig.OtherServer(former))
+			prev := s.order(c)
+			s.Operate("server", "drain", prev)
+			event(s, rig.OtherServer(prev))
 			s.wantFIN(c)
 		})
 	}

@@ -11,10 +11,10 @@ import (
 // TestLineOfLostRequest checks the log's line for a POST that dies with its server. A server's ordinary close is no failure.
 func TestLineOfLostRequest(t *testing.T) {
 	t.Parallel()
-	for name, fault := range map[string]func(*visitor, string){"killed": (*visitor).kill, "cut off": (*visitor).cutOff} {
+	for name, fault := range map[string]func(*fixture, string){"killed": (*fixture).kill, "cut off": (*fixture).cutOff} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			v := newVisitor(t, impatient)
+			v := newFixture(t, impatient)
 			answered := &fileRequest{size: 600, query: "framing=close"}
 			v.send(answered)
 			v.checkResult(answered, theFile)
@@ -41,7 +41,7 @@ func TestLineOfLostRequest(t *testing.T) {
 // TestLineOfResume checks the log's line for a download that outlives two servers, which is more than the table's entry holds.
 func TestLineOfResume(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, "", "s3")
+	v := newFixture(t, "", "s3")
 	r := &fileRequest{query: "stall=1048576"}
 	first := v.download(r)
 	firstSource := v.SourceAt(first)

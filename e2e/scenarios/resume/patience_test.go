@@ -50,7 +50,7 @@ func TestGracefulStopFinishesRequests(t *testing.T) {
 // A server that seems to hang keeps its request while the other server has not responded either.
 func TestFirstResponderWins(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, impatient)
+	v := newFixture(t, impatient)
 	r := &fileRequest{size: 600, query: "stall=head&lag=head"}
 	v.send(r)
 	slow := v.waitExecutor(r)
@@ -65,7 +65,7 @@ func TestFirstResponderWins(t *testing.T) {
 func TestRequestAtServerThatIsCutOff(t *testing.T) {
 	t.Parallel()
 	t.Run("GET", func(t *testing.T) {
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		r := &fileRequest{size: 600, query: "stall=head"}
 		v.send(r)
 		v.cutOff(v.waitExecutor(r))
@@ -74,7 +74,7 @@ func TestRequestAtServerThatIsCutOff(t *testing.T) {
 		labtest.Within(t, "the client's pause", time.Since(began), 2*time.Second)
 	})
 	t.Run("POST", func(t *testing.T) {
-		v := newVisitor(t, impatient)
+		v := newFixture(t, impatient)
 		r := &fileRequest{method: "POST", query: "stall=head"}
 		v.send(r)
 		v.cutOff(v.waitExecutor(r))
@@ -110,7 +110,8 @@ func TestRefusalIsNoFailover(t *testing.T) {
 	}
 }
 
-// With tls.servers, only a probe of the stand-in's own connection tells a server that accepts no new connections from a server that is cut off.
+// With tls.servers, only a probe of the re-encryptor's own connection tells a server that accepts no new connections from a server
+// that is cut off.
 func TestProbesReachEncryptedServer(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})

@@ -49,12 +49,12 @@ func TestRequestLog(t *testing.T) {
 	}
 }
 
-func newLoggedVisitor(t *testing.T) *visitor {
+func newLoggedVisitor(t *testing.T) *fixture {
 	t.Helper()
 	w := world.New(t, lab.Options{})
 	w.Serve(rig.StartWebApp)
 	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "80", Extra: world.WebProtocol}}, Extra: world.RequestLog})
-	return &visitor{World: w, conn: w.Dial(lab.VIP4, 80)}
+	return &fixture{World: w, conn: w.Dial(lab.VIP4, 80)}
 }
 
 // TestRequestLogOfShortConnections checks the client and the size, although the daemon sees neither in a tap.

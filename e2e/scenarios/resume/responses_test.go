@@ -61,7 +61,7 @@ func TestResponsesAreCounted(t *testing.T) {
 // TestResumedResponseCountsOnce checks that a response counts for the server that has sent its head, and not for its successor.
 func TestResumedResponseCountsOnce(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, "")
+	v := newFixture(t, "")
 	r := &fileRequest{}
 	first := v.download(r)
 	v.Must(v.Servers[first].Kill())
@@ -78,7 +78,7 @@ func TestResumedResponseCountsOnce(t *testing.T) {
 // awaitResponses waits until a server has exactly these responses by class.
 func awaitResponses(w *world.World, service, server string, want map[string]uint64) {
 	w.Helper()
-	var got *status.Responses
+	var got *status.ResponseCounts
 	w.Until(fmt.Sprintf("the responses %v of %s/%s", want, service, server), func() error {
 		servers, err := w.Gateway.Admin.Servers(w.Ctx)
 		w.Must(err)

@@ -34,15 +34,15 @@ const (
 	impatient = "lag: {limit: 1s}"
 )
 
-// visitor is a client's connection to the web application, behind a service with `protocol: http`. Its requests have a
+// fixture is a client's connection to the web application, behind a service with `protocol: http`. Its requests have a
 // cookie, which the gateway's log must not show.
-type visitor struct {
+type fixture struct {
 	*world.World
 	conn *rig.Conn
 }
 
-// newVisitor starts the web application on s1, s2 and further hosts, and a gateway with further keys. It connects a client.
-func newVisitor(t *testing.T, keys string, more ...string) *visitor {
+// newFixture starts the web application on s1, s2 and further hosts, and a gateway with further keys. It connects a client.
+func newFixture(t *testing.T, keys string, more ...string) *fixture {
 	t.Helper()
 	w := world.New(t, lab.Options{}, more...)
 	hosts := append([]string{"s1", "s2"}, more...)
@@ -58,7 +58,7 @@ func newVisitor(t *testing.T, keys string, more ...string) *visitor {
 		checkHasNoCookie(w, "the log", w.Gateway.Log())
 		w.CheckNoErrors()
 	})
-	return &visitor{World: w, conn: w.Dial(lab.VIP4, 80)}
+	return &fixture{World: w, conn: w.Dial(lab.VIP4, 80)}
 }
 
 func checkHasNoCookie(w *world.World, what, text string) {
@@ -89,8 +89,8 @@ func (r *fileRequest) String() string {
 }
 
 // send sends requests in one segment.
-func (v *visitor) send(requests ...*fileRequest) {
-	v.Helper()
+func (f *fixture) send(requests ...*fileRequest) {
+	f.Helper()
 	var text strings.Builder
 	for _, r := range requests {
 		fmt.Fprintf(&text, "%v HTTP/1.1\r\nHost: web\r\nCookie: session=%s\r\n", r, webapp.Secret)
@@ -103,16 +103,16 @@ func (v *visitor) send(requests ...*fileRequest) {
 			text.WriteString("\r\n")
 		}
 	}
-	_, err := io.WriteString(v.conn, text.String())
-	v.Must(err)
+	_, err := io.WriteString(f.conn, text.String())
+	f.Must(err)
 }
 
 // readHead reads the head of a response, unless the client has it.
-func (v *visitor) readHead(r *fileRequest) error {
+func (f *fixture) readHead(r *fileRequest) error {
 	if r.body != nil {
 		return nil
 	}
-	response, err := http.ReadResponse(v.conn.Reader, &http.Request{Method: r.method})
+	response, err := http.ReadResponse(f.conn.Reader, &http.Request{Method: r.method})
 	if err != nil {
 		return fmt.Errorf("read the head: %w", err)
 	}
@@ -125,18 +125,18 @@ func (v *visitor) readHead(r *fileRequest) error {
 }
 
 // readPart reads the next firstPart bytes of a response, and checks them.
-func (v *visitor) readPart(r *fileRequest) {
-	v.Helper()
-	v.Must(v.readHead(r))
+func (f *fixture) readPart(r *fileRequest) {
+	f.Helper()
+	f.Must(f.readHead(r))
 	_, err := io.CopyN(r.got, r.body, firstPart)
-	v.Must(err)
+	f.Must(err)
 }
 
 var errEarlyEnd = errors.New("the response has ended early without an error")
 
 // readRest reads the rest of a response. It returns nil if the client has the file of the first execution.
-func (v *visitor) readRest(r *fileRequest) error {
-	if err := v.readHead(r); err != nil {
+func (f *fixture) readRest(r *fileRequest) error {
+	if err := f.readHead(r); err != nil {
 		return err
 	}
 	if _, err := io.Copy(r.got, r.body); err != nil {
@@ -149,30 +149,30 @@ func (v *visitor) readRest(r *fileRequest) error {
 }
 
 // executors returns a host's name for each execution of a request that has begun there.
-func (v *visitor) executors(r *fileRequest) (hosts []string) {
-	for host, server := range v.Servers {
+func (f *fixture) executors(r *fileRequest) (hosts []string) {
+	for host, server := range f.Servers {
 		hosts = append(hosts, slices.Repeat([]string{host}, strings.Count(server.Log(), r.String()+"\n"))...)
 	}
 	return hosts
 }
 
 // waitExecutor waits until a server has begun a request, and returns its host.
-func (v *visitor) waitExecutor(r *fileRequest) string {
-	v.Helper()
-	v.Until("an execution of "+r.String(), func() error {
-		if len(v.executors(r)) == 0 {
+func (f *fixture) waitExecutor(r *fileRequest) string {
+	f.Helper()
+	f.Until("an execution of "+r.String(), func() error {
+		if len(f.executors(r)) == 0 {
 			return errors.New("no server has logged it")
 		}
 		return nil
 	})
-	return v.executors(r)[0]
+	return f.executors(r)[0]
 }
 
 // waitRepeated waits until a second execution of a request has begun.
-func (v *visitor) waitRepeated(r *fileRequest) {
-	v.Helper()
-	v.Until("a repetition of "+r.String(), func() error {
-		if hosts := v.executors(r); len(hosts) < 2 {
+func (f *fixture) waitRepeated(r *fileRequest) {
+	f.Helper()
+	f.Until("a repetition of "+r.String(), func() error {
+		if hosts := f.executors(r); len(hosts) < 2 {
 			return fmt.Errorf("only %v has executed it", hosts)
 		}
 		return nil
@@ -180,11 +180,11 @@ func (v *visitor) waitRepeated(r *fileRequest) {
 }
 
 // waitFailedRepetition waits until the gateway has given up on the server that repeats a request.
-func (v *visitor) waitFailedRepetition(r *fileRequest) {
-	v.Helper()
-	v.waitRepeated(r)
-	v.Until("the new leg to fail", func() error {
-		conn, err := v.Connection(v.conn)
+func (f *fixture) waitFailedRepetition(r *fileRequest) {
+	f.Helper()
+	f.waitRepeated(r)
+	f.Until("the new leg to fail", func() error {
+		conn, err := f.Connection(f.conn)
 		if err == nil && conn.JoinFailure == "" {
 			err = fmt.Errorf("the connection is %+v", conn)
 		}
@@ -193,10 +193,10 @@ func (v *visitor) waitFailedRepetition(r *fileRequest) {
 }
 
 // waitUnprotected waits until the status no longer promises that the connection survives its server.
-func (v *visitor) waitUnprotected() {
-	v.Helper()
-	v.Until("the connection to need its server", func() error {
-		conn, err := v.Connection(v.conn)
+func (f *fixture) waitUnprotected() {
+	f.Helper()
+	f.Until("the connection to need its server", func() error {
+		conn, err := f.Connection(f.conn)
 		if err == nil && conn.Protected {
 			err = fmt.Errorf("the connection is %+v", conn)
 		}
@@ -204,43 +204,43 @@ func (v *visitor) waitUnprotected() {
 	})
 }
 
-func (v *visitor) checkExecutions(r *fileRequest, want int) {
-	v.Helper()
-	if hosts := v.executors(r); len(hosts) != want {
-		v.Errorf("%v was executed at %v, want %d executions", r, hosts, want)
+func (f *fixture) checkExecutions(r *fileRequest, want int) {
+	f.Helper()
+	if hosts := f.executors(r); len(hosts) != want {
+		f.Errorf("%v was executed at %v, want %d executions", r, hosts, want)
 	}
 }
 
 // download begins a download, reads its first part, and returns its server.
-func (v *visitor) download(r *fileRequest) (server string) {
-	v.Helper()
-	v.send(r)
-	v.readPart(r)
-	return v.waitExecutor(r)
+func (f *fixture) download(r *fileRequest) (server string) {
+	f.Helper()
+	f.send(r)
+	f.readPart(r)
+	return f.waitExecutor(r)
 }
 
-func (v *visitor) kill(host string) {
-	v.Helper()
-	v.Must(v.Servers[host].Kill())
+func (f *fixture) kill(host string) {
+	f.Helper()
+	f.Must(f.Servers[host].Kill())
 }
 
-func (v *visitor) cutOff(host string) {
-	v.Helper()
-	v.Cause(rig.CutOff, v.Lab.Host(host))
+func (f *fixture) cutOff(host string) {
+	f.Helper()
+	f.Cause(rig.CutOff, f.Lab.Host(host))
 }
 
-func (v *visitor) hang(host string) {
-	v.Helper()
-	v.Must(v.Servers[host].Stop())
+func (f *fixture) hang(host string) {
+	f.Helper()
+	f.Must(f.Servers[host].Stop())
 }
 
 // killAndRestart kills a server, and starts it again when the gateway has noticed that.
-func (v *visitor) killAndRestart(host string) {
-	v.Helper()
-	v.kill(host)
-	v.WaitUnhealthy(host)
-	v.ServeOn(host, rig.StartWebApp)
-	v.Until(host+" healthy", func() error { return v.Healthy(host) })
+func (f *fixture) killAndRestart(host string) {
+	f.Helper()
+	f.kill(host)
+	f.WaitUnhealthy(host)
+	f.ServeOn(host, rig.StartWebApp)
+	f.Until(host+" healthy", func() error { return f.Healthy(host) })
 }
 
 // result is how a response ends for its client.
@@ -255,14 +255,14 @@ const (
 )
 
 // checkResult reads the rest of a response. A wrong byte or a timeout is never a result.
-func (v *visitor) checkResult(r *fileRequest, want result) {
-	v.Helper()
-	err := v.readRest(r)
+func (f *fixture) checkResult(r *fileRequest, want result) {
+	f.Helper()
+	err := f.readRest(r)
 	isFIN := errors.Is(err, io.ErrUnexpectedEOF)
 	isReset := errors.Is(err, unix.ECONNRESET)
 	isWanted := map[result]bool{theFile: err == nil, serversFIN: isFIN, earlyEnd: errors.Is(err, errEarlyEnd), reset: isReset, anyError: isFIN || isReset}
 	if !isWanted[want] {
-		v.Errorf("%v: the client's error is %v, want %s", r, err, want)
+		f.Errorf("%v: the client's error is %v, want %s", r, err, want)
 	}
 }
 
@@ -274,7 +274,7 @@ func TestResume(t *testing.T) {
 		beforeHead = "stall=head"
 		atPart     = "stall=1048576" // the server has sent exactly firstPart; without this key it waits for the paused client
 	)
-	reloadAndKill := func(v *visitor, host string) {
+	reloadAndKill := func(v *fixture, host string) {
 		v.Operate("reload")
 		v.WaitStates("s1 up, s2 up")
 		v.kill(host)
@@ -283,11 +283,11 @@ func TestResume(t *testing.T) {
 		name       string
 		keys       string
 		request    fileRequest
-		fault      func(*visitor, string) // default: kill
+		fault      func(*fixture, string) // default: kill
 		want       result
 		executions int
-		failure    join.Reason // that the status must count
-		isLong     bool        // only with STTCP_FULL
+		failure    join.FailureReason // that the status must count
+		isLong     bool               // only with STTCP_FULL
 	}{
 		{name: "GET", request: fileRequest{query: beforeHead}, want: theFile, executions: 2},
 		{name: "HEAD", request: fileRequest{method: "HEAD", query: beforeHead}, want: theFile, executions: 2},
@@ -300,10 +300,10 @@ func TestResume(t *testing.T) {
 			want: serversFIN, executions: 1},
 
 		{name: "download", request: fileRequest{query: atPart + "&recount"}, want: theFile, executions: 2},
-		{name: "cut off", request: fileRequest{query: atPart}, fault: (*visitor).cutOff, want: theFile, executions: 2, isLong: true},
-		{name: "hung", keys: impatient, request: fileRequest{query: atPart}, fault: (*visitor).hang, want: theFile, executions: 2, isLong: true},
+		{name: "cut off", request: fileRequest{query: atPart}, fault: (*fixture).cutOff, want: theFile, executions: 2, isLong: true},
+		{name: "hung", keys: impatient, request: fileRequest{query: atPart}, fault: (*fixture).hang, want: theFile, executions: 2, isLong: true},
 		{name: "after a reload", request: fileRequest{query: atPart}, fault: reloadAndKill, want: theFile, executions: 2},
-		{name: "paused client", fault: (*visitor).killAndRestart, want: theFile, executions: 2},
+		{name: "paused client", fault: (*fixture).killAndRestart, want: theFile, executions: 2},
 		{name: "Connection close", request: fileRequest{query: atPart, header: "Connection: close"}, want: theFile, executions: 2},
 		{name: "chunks", request: fileRequest{query: atPart + "&framing=chunks"}, want: theFile, executions: 2},
 		{name: "no length", request: fileRequest{query: atPart + "&framing=close"}, want: theFile, executions: 2},
@@ -325,7 +325,7 @@ func TestResume(t *testing.T) {
 		}
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			v := newVisitor(t, c.keys)
+			v := newFixture(t, c.keys)
 			r := &c.request
 			v.send(r)
 			if !strings.Contains(r.query, beforeHead) {
@@ -333,7 +333,7 @@ func TestResume(t *testing.T) {
 			}
 			fault := c.fault
 			if fault == nil {
-				fault = (*visitor).kill
+				fault = (*fixture).kill
 			}
 			fault(v, v.waitExecutor(r))
 			v.checkResult(r, c.want)
@@ -348,7 +348,7 @@ func TestResume(t *testing.T) {
 // TestDaemonEndsDuringResume: the client gets its server's FIN, as on a direct connection, and does not hang (R5).
 func TestDaemonEndsDuringResume(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, "")
+	v := newFixture(t, "")
 	r := &fileRequest{query: "stall=1048576&lag=0"}
 	v.kill(v.download(r))
 	v.waitRepeated(r)
@@ -361,7 +361,7 @@ func TestDaemonEndsDuringResume(t *testing.T) {
 func TestResumeAwaitsStalledDaemon(t *testing.T) {
 	t.Parallel()
 	const stall = 1200 * time.Millisecond // before the kill and after it; a heartbeat is normally valid for 1 s
-	v := newVisitor(t, "")
+	v := newFixture(t, "")
 	r := &fileRequest{query: "stall=1048576"}
 	server := v.download(r)
 	resume := v.Cause(rig.Paused, v.Gateway.Host)
@@ -377,7 +377,7 @@ func TestResumePipelines(t *testing.T) {
 	t.Parallel()
 	t.Run("GETs", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		pipeline := []*fileRequest{{size: 600}, {query: "stall=1048576"}, {size: 601}, {method: "HEAD"}, {}}
 		v.send(pipeline...)
 		v.checkResult(pipeline[0], theFile)
@@ -389,7 +389,7 @@ func TestResumePipelines(t *testing.T) {
 	})
 	t.Run("GET behind a complete POST", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		post := &fileRequest{method: "POST", size: 600}
 		get := &fileRequest{query: "stall=1048576"}
 		v.send(post, get)
@@ -401,7 +401,7 @@ func TestResumePipelines(t *testing.T) {
 	})
 	t.Run("POST behind an open GET", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		get := &fileRequest{query: "stall=head"}
 		post := &fileRequest{method: "POST", size: 600}
 		v.send(get, post)
@@ -419,7 +419,7 @@ func TestResumeKeepsNewRequestsFromTwoServers(t *testing.T) {
 	for name, hasDaemon := range map[string]bool{"with the daemon": true, "without the daemon": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			v := newVisitor(t, "lag: {limit: 60s}") // the gateway waits for the new server
+			v := newFixture(t, "lag: {limit: 60s}") // the gateway waits for the new server
 			get := &fileRequest{query: "lag=4096"}
 			post := &fileRequest{method: "POST", size: 600}
 			old := v.download(get)
@@ -459,7 +459,7 @@ func TestResumeKeepsTheOldLeg(t *testing.T) {
 	differing := fileRequest{query: "invert=9000"}
 	t.Run("drained", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		r := differing
 		checkDrainWaits(v.World, v.download(&r))
 		v.waitFailedRepetition(&r)
@@ -467,7 +467,7 @@ func TestResumeKeepsTheOldLeg(t *testing.T) {
 	})
 	t.Run("down for a while", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, impatient)
+		v := newFixture(t, impatient)
 		r := differing
 		old := v.download(&r)
 		v.hang(old)
@@ -482,7 +482,7 @@ func TestResumeNeedsProgress(t *testing.T) {
 	t.Parallel()
 	t.Run("a poisonous GET", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "", "s3")
+		v := newFixture(t, "", "s3")
 		r := &fileRequest{query: "poison"}
 		v.send(r)
 		v.checkResult(r, anyError)
@@ -490,7 +490,7 @@ func TestResumeNeedsProgress(t *testing.T) {
 	})
 	t.Run("the status knows that a second failure is the last", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		r := &fileRequest{query: "stall=head&lag=head"}
 		v.send(r)
 		v.killAndRestart(v.waitExecutor(r))
@@ -499,7 +499,7 @@ func TestResumeNeedsProgress(t *testing.T) {
 	})
 	t.Run("a long download", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		r := &fileRequest{size: 4 * longFile}
 		server := v.download(r)
 		for range 3 {
@@ -519,7 +519,7 @@ func TestResumeEndsADrain(t *testing.T) {
 	t.Parallel()
 	t.Run("both servers under a paused download", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		r := &fileRequest{}
 		first := v.download(r)
 		for _, host := range []string{first, rig.OtherServer(first)} {
@@ -533,7 +533,7 @@ func TestResumeEndsADrain(t *testing.T) {
 	})
 	t.Run("a POST", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		r := &fileRequest{method: "POST"}
 		old := v.download(r)
 		checkDrainWaits(v.World, old)
@@ -543,7 +543,7 @@ func TestResumeEndsADrain(t *testing.T) {
 	})
 	t.Run("a GET without a response", func(t *testing.T) {
 		t.Parallel()
-		v := newVisitor(t, "")
+		v := newFixture(t, "")
 		r := &fileRequest{query: "stall=head"}
 		v.send(r)
 		checkDrainWaits(v.World, v.waitExecutor(r))
@@ -562,20 +562,20 @@ func TestResumeAfterLostFlight(t *testing.T) {
 		size   int64
 		lost   string // the frames that the client drops
 		sent   uint64 // bytes that pass the gateway before the fault, at least
-		fault  func(*visitor, string)
+		fault  func(*fixture, string)
 		isLong bool // only with STTCP_FULL
 	}{
-		{"a whole response", 600, payload, 600, (*visitor).kill, false},
-		{"a whole response, cut off", 600, payload, 600, (*visitor).cutOff, true},
-		{"the head", 300 << 10, payload, 10 << 10, (*visitor).cutOff, true},
-		{"more than the new server's window", 300 << 10, payload + " quota over 30 kbytes", 100 << 10, (*visitor).cutOff, false},
+		{"a whole response", 600, payload, 600, (*fixture).kill, false},
+		{"a whole response, cut off", 600, payload, 600, (*fixture).cutOff, true},
+		{"the head", 300 << 10, payload, 10 << 10, (*fixture).cutOff, true},
+		{"more than the new server's window", 300 << 10, payload + " quota over 30 kbytes", 100 << 10, (*fixture).cutOff, false},
 	} {
 		if c.isLong && !labtest.Full() {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			v := newVisitor(t, "balance: roundrobin")
+			v := newFixture(t, "balance: roundrobin")
 			v.Must(v.conn.Close())
 			old := v.widenFirstFlight()
 			repair, err := v.Lab.Host(world.ClientHost).DropArriving(c.lost)
@@ -598,13 +598,13 @@ func TestResumeAfterLostFlight(t *testing.T) {
 
 // widenFirstFlight connects the client anew, to a server that sends 150 segments before it needs an acknowledgement. The
 // other server sends the usual 10. widenFirstFlight returns the first one.
-func (v *visitor) widenFirstFlight() (server string) {
-	v.Helper()
-	v.Must(v.Lab.Host("s1").IP("route replace 10.9.0.0/24 dev eth0 initcwnd 150\nlink set eth0 gso_max_segs 1"))
-	v.Must(v.Lab.Host(world.ClientHost).IP("route replace default via %v initrwnd 150", lab.IPv4(lab.Outside, 254)))
-	v.Until("a connection at s1", func() error {
-		v.conn = v.Dial(lab.VIP4, 80)
-		return v.HasLegs(v.conn, "s1")
+func (f *fixture) widenFirstFlight() (server string) {
+	f.Helper()
+	f.Must(f.Lab.Host("s1").IP("route replace 10.9.0.0/24 dev eth0 initcwnd 150\nlink set eth0 gso_max_segs 1"))
+	f.Must(f.Lab.Host(world.ClientHost).IP("route replace default via %v initrwnd 150", lab.IPv4(lab.Outside, 254)))
+	f.Until("a connection at s1", func() error {
+		f.conn = f.Dial(lab.VIP4, 80)
+		return f.HasLegs(f.conn, "s1")
 	})
 	return "s1"
 }
@@ -612,7 +612,7 @@ func (v *visitor) widenFirstFlight() (server string) {
 // TestResumeAfterLostSYNACK kills a server whose SYN-ACK has passed the gateway, but has not reached the client.
 func TestResumeAfterLostSYNACK(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, "")
+	v := newFixture(t, "")
 	v.Must(v.conn.Close())
 	v.WaitNoConnections()
 	repair, err := v.Lab.Host(world.ClientHost).DropArriving("tcp flags & syn == syn")
@@ -645,7 +645,7 @@ func TestResumeAfterLostSYNACK(t *testing.T) {
 // TestSecondLegJoinsADownload restarts both servers of a paused download with two legs in turn.
 func TestSecondLegJoinsADownload(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, "legs: 2")
+	v := newFixture(t, "legs: 2")
 	r := &fileRequest{size: 4 * longFile}
 	v.download(r)
 	for _, host := range []string{"s1", "s2"} {
@@ -667,7 +667,7 @@ func TestResumeBeyondOneGiB(t *testing.T) {
 	}
 	for _, sent := range []int64{1200 << 20, 4200 << 20} { // the second one is beyond a lap of the sequence numbers
 		t.Run(fmt.Sprint(sent>>20, " MiB"), func(t *testing.T) {
-			v := newVisitor(t, "")
+			v := newFixture(t, "")
 			r := &fileRequest{size: sent + 4*longFile}
 			server := v.download(r)
 			for r.got.Bytes < sent {
@@ -685,7 +685,7 @@ func TestResumeBeyondOneGiB(t *testing.T) {
 // that two heads differ in a cookie.
 func TestResumeShowsNoCookie(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, "")
+	v := newFixture(t, "")
 	checkAll := func() {
 		for _, command := range []string{"status", "connections", "servers", "events"} {
 			for _, args := range [][]string{{command}, {command, "--json"}} {

@@ -83,18 +83,20 @@ func TestCommonWebServers(t *testing.T) {
 	for _, server := range webServers {
 		t.Run(server.name, func(t *testing.T) {
 			t.Parallel()
-			f := newFarm(t, server)
+			f := newWebServerFixture(t, server)
 			for range world.Rounds() {
 				f.restart("s1")
 				f.restart("s2")
 				f.checkShares("a rolling restart")
 			}
-			f.checkFailures("rolling restarts", func(gateway, _ *ledger) bool { return gateway.failed(readPage)+gateway.failed(writeOrder) == 0 })
+			f.checkFailures("rolling restarts", func(gateway, _ *clientResults) bool { return gateway.failed(readPage)+gateway.failed(writeOrder) == 0 })
 			for round := range world.Rounds() {
 				f.kill([]string{"s1", "s2"}[round%2])
 				f.checkShares("a kill")
 			}
-			f.checkFailures("kills", func(gateway, haproxy *ledger) bool { return gateway.failed(readPage) <= haproxy.failed(readPage) })
+			f.checkFailures("kills", func(gateway, haproxy *clientResults) bool {
+				return gateway.failed(readPage) <= haproxy.failed(readPage)
+			})
 			f.close()
 			f.checkWrites()
 		})
@@ -109,32 +111,32 @@ global
   stats socket %s level admin
 `
 
-// farm is a shop with real web servers. Both proxies serve it with and without TLS.
-type farm struct {
+// webServerFixture is a shop with real web servers. Both proxies serve it with and without TLS.
+type webServerFixture struct {
 	*shop
 	server    webServer
-	entrances []*entrance
+	entrances []*frontend
 }
 
-// entrance is a port of both proxies, and what their clients have seen there.
-type entrance struct {
+// frontend is a port of both proxies, and what their clients have seen there.
+type frontend struct {
 	name string
 	port uint16
 	site *rig.Site // nil: the clients do not encrypt
 
-	gateway, haproxy ledger
+	gateway, haproxy clientResults
 	sample           sample
 	shares           []int // of s1 after each return, in percent
 }
 
-func newFarm(t *testing.T, server webServer) *farm {
+func newWebServerFixture(t *testing.T, server webServer) *webServerFixture {
 	t.Helper()
-	f := &farm{shop: &shop{World: world.New(t, lab.Options{}, "haproxy")}, server: server}
+	f := &webServerFixture{shop: &shop{World: world.New(t, lab.Options{}, "haproxy")}, server: server}
 	if !labtest.Full() {
 		f.T = labtest.Limit(t, 2*world.Patience) // Apache needs many seconds to stop, and to start its workers
 	}
 	site := f.NewSite("shop")
-	f.entrances = []*entrance{{name: "plain", port: shopPort}, {name: "TLS", port: tlsPort, site: &site}}
+	f.entrances = []*frontend{{name: "plain", port: shopPort}, {name: "TLS", port: tlsPort, site: &site}}
 	f.Serve(server.start)
 	f.MustStart(rig.Config{Services: []rig.Service{
 		{Name: "plain", Ports: fmt.Sprint(shopPort), Servers: world.PlainServers, Extra: world.WebProtocol},
@@ -150,16 +152,16 @@ func newFarm(t *testing.T, server webServer) *farm {
 }
 
 // openPools starts the clients.
-func (f *farm) openPools(seed uint64) {
+func (f *webServerFixture) openPools(seed uint64) {
 	ctx, stop := context.WithCancel(f.Ctx)
 	var running sync.WaitGroup
-	add := func(e *entrance, proxy netip.Addr, l *ledger) {
+	add := func(e *frontend, proxy netip.Addr, l *clientResults) {
 		i := len(f.clients)
-		c := &shopper{
-			shop: f.shop, proxy: proxy, port: e.port, site: e.site, ledger: l, random: rand.New(rand.NewPCG(seed, uint64(i))), lastOrder: i * 1e6,
+		c := &shopClient{
+			shop: f.shop, proxy: proxy, port: e.port, site: e.site, clientResults: l, random: rand.New(rand.NewPCG(seed, uint64(i))), lastOrder: i * 1e6,
 		}
 		f.clients = append(f.clients, c)
-		running.Go(func() { pooledShopper{c, e}.run(ctx) })
+		running.Go(func() { pooledClient{c, e}.run(ctx) })
 	}
 	for _, e := range f.entrances {
 		for range poolSize {
@@ -176,10 +178,10 @@ func (f *farm) openPools(seed uint64) {
 	f.waitClients("the first responses", anyKind)
 }
 
-func (f *farm) haproxySocket() string { return f.Lab.Host("haproxy").File("socket") }
+func (f *webServerFixture) haproxySocket() string { return f.Lab.Host("haproxy").File("socket") }
 
 // setAtHAProxy sets a server's state. With maint, HAProxy lets the requests in flight finish.
-func (f *farm) setAtHAProxy(host, state string) {
+func (f *webServerFixture) setAtHAProxy(host, state string) {
 	f.Helper()
 	c, err := net.Dial("unix", f.haproxySocket())
 	f.Must(err)
@@ -194,7 +196,7 @@ func (f *farm) setAtHAProxy(host, state string) {
 }
 
 // restart drains a server at both proxies, restarts it, and makes it ready. The server stops as soon as the gateway calls that safe.
-func (f *farm) restart(host string) {
+func (f *webServerFixture) restart(host string) {
 	f.Helper()
 	f.setAtHAProxy(host, "maint")
 	f.waitClients("the requests in flight at HAProxy", anyKind)
@@ -209,7 +211,7 @@ func (f *farm) restart(host string) {
 }
 
 // kill kills a server, and starts it again when both proxies have noticed.
-func (f *farm) kill(host string) {
+func (f *webServerFixture) kill(host string) {
 	f.Helper()
 	f.waitHAProxy(rig.OtherServer(host), "UP")
 	repair := f.Cause(rig.Killed, f.Lab.Host(host))
@@ -221,7 +223,7 @@ func (f *farm) kill(host string) {
 }
 
 // checkShares checks that each server has 40 to 60 % of the gateway's requests, from settlingTime after a return.
-func (f *farm) checkShares(after string) {
+func (f *webServerFixture) checkShares(after string) {
 	f.Helper()
 	time.Sleep(settlingTime) // this time is the promise
 	for _, e := range f.entrances {
@@ -247,18 +249,18 @@ func (f *farm) checkShares(after string) {
 type sample struct {
 	mu          sync.Mutex
 	size        int // responses of each client
-	byClient    map[*shopper]int
+	byClient    map[*shopClient]int
 	fromS1, all int
 }
 
 func (s *sample) begin(size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.size, s.byClient = size, map[*shopper]int{}
+	s.size, s.byClient = size, map[*shopClient]int{}
 	s.fromS1, s.all = 0, 0
 }
 
-func (s *sample) add(client *shopper, server string) {
+func (s *sample) add(client *shopClient, server string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byClient[client] == s.size {
@@ -278,7 +280,7 @@ func (s *sample) counts() (fromS1, all int) {
 }
 
 // checkFailures logs and checks what the clients have seen since its last call.
-func (f *farm) checkFailures(events string, isAcceptable func(gateway, haproxy *ledger) bool) {
+func (f *webServerFixture) checkFailures(events string, isAcceptable func(gateway, haproxy *clientResults) bool) {
 	f.Helper()
 	f.waitClients("the requests in flight", anyKind)
 	for _, e := range f.entrances {
@@ -293,7 +295,7 @@ func (f *farm) checkFailures(events string, isAcceptable func(gateway, haproxy *
 }
 
 // checkWrites checks that no order was executed twice. A confirmed order may be missing, because nginx logs it after the response.
-func (f *farm) checkWrites() {
+func (f *webServerFixture) checkWrites() {
 	f.Helper()
 	orders, err := os.ReadFile(ordersFile(f.Lab))
 	f.Must(err)
@@ -309,19 +311,19 @@ func (f *farm) checkWrites() {
 	}
 }
 
-// pooledShopper is a shopper that keeps its connection as long as it can, like a connection pool.
-type pooledShopper struct {
-	*shopper
-	entrance *entrance
+// pooledClient is a shopper that keeps its connection as long as it can, like a connection pool.
+type pooledClient struct {
+	*shopClient
+	frontend *frontend
 }
 
-func (c pooledShopper) run(ctx context.Context) {
+func (c pooledClient) run(ctx context.Context) {
 	defer c.disconnect()
 	c.idle(time.Duration(c.random.Int64N(int64(poolPause))))
 	for ctx.Err() == nil {
 		c.begin([]requestKind{readPage, writeOrder})
 		hasBegun, err := c.request()
-		c.ledger.add(c.kind, hasBegun, time.Since(c.since), err)
+		c.clientResults.add(c.kind, hasBegun, time.Since(c.since), err)
 		if err != nil {
 			c.reportFailure(err)
 			c.disconnect()
@@ -331,7 +333,7 @@ func (c pooledShopper) run(ctx context.Context) {
 }
 
 // idle waits before the next request. It drops a connection that the proxy closes meanwhile.
-func (c pooledShopper) idle(pause time.Duration) {
+func (c pooledClient) idle(pause time.Duration) {
 	until := time.Now().Add(pause)
 	if c.conn != nil {
 		_ = c.conn.SetDeadline(until) // if this fails, so does Peek
@@ -343,18 +345,18 @@ func (c pooledShopper) idle(pause time.Duration) {
 }
 
 // reportFailure logs a failed request of the gateway. A hang or a wrong response also fails the test.
-func (c pooledShopper) reportFailure(err error) {
+func (c pooledClient) reportFailure(err error) {
 	if c.proxy != lab.VIP4 {
 		return
 	}
-	c.shop.Logf("%s: %s at %s: %v", c.entrance.name, c.kind, c.since.Format("15:04:05.000"), err)
+	c.shop.Logf("%s: %s at %s: %v", c.frontend.name, c.kind, c.since.Format("15:04:05.000"), err)
 	if !isPlainError(err) {
 		c.shop.Fail()
 	}
 }
 
-// request is shopper.request for the application of a webServer.
-func (c pooledShopper) request() (hasBegun bool, err error) {
+// request is shopClient.request for the application of a webServer.
+func (c pooledClient) request() (hasBegun bool, err error) {
 	c.lastOrder++
 	text := "GET /?%d HTTP/1.1\r\nHost: web\r\n\r"
 	if c.kind == writeOrder {
@@ -371,15 +373,15 @@ func (c pooledShopper) request() (hasBegun bool, err error) {
 	if string(body) != fmt.Sprint(c.lastOrder) {
 		return true, fmt.Errorf("%w body: %q instead of %d", content.ErrWrong, body, c.lastOrder)
 	}
-	c.noteServer(response)
+	c.recordServer(response)
 	if response.Close {
 		c.disconnect()
 	}
 	return true, nil
 }
 
-func (c pooledShopper) noteServer(response *http.Response) {
+func (c pooledClient) recordServer(response *http.Response) {
 	if c.proxy == lab.VIP4 {
-		c.entrance.sample.add(c.shopper, response.Header.Get("X-Server"))
+		c.frontend.sample.add(c.shopClient, response.Header.Get("X-Server"))
 	}
 }

@@ -71,12 +71,12 @@ func TestStatusWithResume(t *testing.T) {
 	w.Submit(idle, "POST", "order")
 	_, _ = io.Copy(io.Discard, order) // it ends with the server's FIN or RST
 	w.Must(order.Close())
-	want := status.Outcomes{SavedRequests: 1, FailedConnections: 1}
+	want := status.FailureCounts{SavedRequests: 1, FailedConnections: 1}
 	w.Until("the outcomes", func() error {
 		st, err := w.Gateway.Admin.Status(w.Ctx)
 		w.Must(err)
 		for _, server := range st.Servers {
-			if server.Name == first.Primary && server.Outcomes == want && st.Services[0].Outcomes == want {
+			if server.Name == first.Primary && server.FailureCounts == want && st.Services[0].FailureCounts == want {
 				return nil
 			}
 		}
@@ -87,7 +87,7 @@ func TestStatusWithResume(t *testing.T) {
 // TestMaintWithResume checks that maint does to a download what it has announced: it resets it, and repeats nothing.
 func TestMaintWithResume(t *testing.T) {
 	t.Parallel()
-	v := newVisitor(t, "")
+	v := newFixture(t, "")
 	r := &fileRequest{}
 	server := v.download(r)
 	out, err := v.Gateway.Command(v.Ctx, "server", "maint", server)

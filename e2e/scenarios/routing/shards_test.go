@@ -69,7 +69,7 @@ func TestShardsMove(t *testing.T) {
 	w.Must(w.Start(w.Ctx, config, "g3"), w.RouteShared(w.Gateways...))
 	text, err := os.ReadFile(w.Gateway.File)
 	w.Must(err)
-	file, err := configs.Parse(w.Gateway.File, text, configs.Host{})
+	file, err := configs.Parse(w.Gateway.File, text, configs.HostChecks{})
 	w.Must(err)
 	shards := file.Shards()
 	buckets := balance.Deal(shards)
@@ -182,7 +182,7 @@ func TestCutOffGatewayWithdraws(t *testing.T) {
 }
 
 // awaitVerdicts waits until each gateway says this about the first service, and has exactly these kinds of findings about it.
-func awaitVerdicts(w *world.World, server, gateway status.Survival, findings ...status.Kind) {
+func awaitVerdicts(w *world.World, server, gateway status.ProtectionLevel, findings ...status.FindingKind) {
 	w.Helper()
 	for _, g := range w.Gateways {
 		w.Until(fmt.Sprintf("%s, %s and %v on %s", server, gateway, findings, g.Host.Name), func() error {
@@ -191,7 +191,7 @@ func awaitVerdicts(w *world.World, server, gateway status.Survival, findings ...
 				return err
 			}
 			p := st.Protection[0]
-			var kinds []status.Kind
+			var kinds []status.FindingKind
 			for _, f := range st.Findings {
 				if f.Service == p.Service && !slices.Contains(kinds, f.Kind) {
 					kinds = append(kinds, f.Kind)

@@ -150,11 +150,11 @@ func (e *ecmp) waitAllServe() {
 // rehash changes the router's hash, and checks that flows of both IP versions take other next hops.
 func (e *ecmp) rehash() {
 	e.Helper()
-	former4 := e.nextHops(rig.Shared4)
-	former6 := e.nextHops(rig.Shared6)
+	prev4 := e.nextHops(rig.Shared4)
+	prev6 := e.nextHops(rig.Shared6)
 	e.Must(e.Rehash())
-	if slices.Equal(former4, e.nextHops(rig.Shared4)) || slices.Equal(former6, e.nextHops(rig.Shared6)) {
-		e.Fatalf("the re-hash has moved no flow of an IP version: %q, %q", former4, former6)
+	if slices.Equal(prev4, e.nextHops(rig.Shared4)) || slices.Equal(prev6, e.nextHops(rig.Shared6)) {
+		e.Fatalf("the re-hash has moved no flow of an IP version: %q, %q", prev4, prev6)
 	}
 }
 

@@ -23,8 +23,8 @@ import (
 	"sttcp/e2e/harness/world"
 )
 
-// entrance is a world with HTTPS in front of servers that note the path of each request.
-type entrance struct {
+// httpsFixture is a world with HTTPS in front of servers that note the path of each request.
+type httpsFixture struct {
 	*world.World
 	site     rig.Site
 	config   rig.Config
@@ -32,15 +32,15 @@ type entrance struct {
 	repeated atomic.Int64 // of these, those that have met the end of a connection
 }
 
-func newEntrance(t *testing.T, voters ...string) *entrance {
+func newHttpsFixture(t *testing.T, voters ...string) *httpsFixture {
 	e := prepareEntrance(t, voters...)
 	e.MustStart(e.config)
 	return e
 }
 
-// prepareEntrance is newEntrance without the start of the gateways.
-func prepareEntrance(t *testing.T, voters ...string) *entrance {
-	e := &entrance{World: world.New(t, lab.Options{}, "g2")}
+// prepareEntrance is newHttpsFixture without the start of the gateways.
+func prepareEntrance(t *testing.T, voters ...string) *httpsFixture {
+	e := &httpsFixture{World: world.New(t, lab.Options{}, "g2")}
 	e.site = e.NewSite("site")
 	e.Serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) {
 		const site = `access_log %s; default_type text/html; location / { return 200 "hello"; } location /download {}`
@@ -53,7 +53,7 @@ func prepareEntrance(t *testing.T, voters ...string) *entrance {
 }
 
 // post sends one request, and reads its response. metEnd is true if the connection has ended in order before the first byte of that.
-func (e *entrance) post(c *rig.Conn, path string) (metEnd bool, err error) {
+func (f *httpsFixture) post(c *rig.Conn, path string) (metEnd bool, err error) {
 	_, _ = fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: web\r\nContent-Length: 2\r\n\r\nhi", path) // the read reports the end
 	if _, err := c.Reader.Peek(1); err != nil {
 		return err == io.EOF, err
@@ -69,22 +69,22 @@ func (e *entrance) post(c *rig.Conn, path string) (metEnd bool, err error) {
 }
 
 // keepPosting sends requests until ctx ends. As a browser does, it repeats one that has met the end of a kept-alive connection.
-func (e *entrance) keepPosting(ctx context.Context, id int) error {
+func (f *httpsFixture) keepPosting(ctx context.Context, id int) error {
 	for n := 0; ctx.Err() == nil; {
-		c, err := rig.Dial(e.Ctx, e.Lab.Host(world.ClientHost), netip.AddrPortFrom(lab.VIP4, 443))
+		c, err := rig.Dial(f.Ctx, f.Lab.Host(world.ClientHost), netip.AddrPortFrom(lab.VIP4, 443))
 		if err != nil {
 			return err
 		}
-		deadline, _ := e.Ctx.Deadline()
-		err = errors.Join(c.SetDeadline(deadline), c.Encrypt(e.site))
+		deadline, _ := f.Ctx.Deadline()
+		err = errors.Join(c.SetDeadline(deadline), c.Encrypt(f.site))
 		for first := n; err == nil && ctx.Err() == nil; n++ {
 			var metEnd bool
-			if metEnd, err = e.post(c, fmt.Sprintf("/%d-%d", id, n)); metEnd && n > first {
-				e.repeated.Add(1)
+			if metEnd, err = f.post(c, fmt.Sprintf("/%d-%d", id, n)); metEnd && n > first {
+				f.repeated.Add(1)
 				err = nil
 				break
 			}
-			e.done.Add(1)
+			f.done.Add(1)
 			time.Sleep(time.Duration(id%5) * world.UsualPause / 4)
 		}
 		if err = errors.Join(err, c.Close()); err != nil {
@@ -95,46 +95,46 @@ func (e *entrance) keepPosting(ctx context.Context, id int) error {
 }
 
 // keepBusy starts clients. finish ends them, and checks that no request has failed or has been executed twice.
-func (e *entrance) keepBusy(clients int) (finish func()) {
-	ctx, cancel := context.WithCancel(e.Ctx)
+func (f *httpsFixture) keepBusy(clients int) (finish func()) {
+	ctx, cancel := context.WithCancel(f.Ctx)
 	var running sync.WaitGroup
 	for id := range clients {
 		running.Go(func() {
-			if err := e.keepPosting(ctx, id); err != nil {
-				e.Error(err)
+			if err := f.keepPosting(ctx, id); err != nil {
+				f.Error(err)
 			}
 		})
 	}
 	finish = sync.OnceFunc(func() {
 		cancel()
 		running.Wait()
-		e.checkExecutedOnce()
+		f.checkExecutedOnce()
 	})
-	e.Cleanup(finish)
+	f.Cleanup(finish)
 	return finish
 }
 
-func (e *entrance) checkExecutedOnce() {
+func (f *httpsFixture) checkExecutedOnce() {
 	seen := map[string]bool{}
 	for _, host := range []string{"s1", "s2"} {
-		log, _ := os.ReadFile(e.Lab.Host(host).File("requests")) // a server may have got nothing
+		log, _ := os.ReadFile(f.Lab.Host(host).File("requests")) // a server may have got nothing
 		for line := range strings.Lines(string(log)) {
 			_, request, isPost := strings.Cut(line, "POST ")
 			path, _, _ := strings.Cut(request, " ")
 			if isPost && seen[path] {
-				e.Errorf("%s was executed twice", path)
+				f.Errorf("%s was executed twice", path)
 			}
 			seen[path] = true
 		}
 	}
-	e.Logf("%d requests were executed; the clients have repeated %d", len(seen), e.repeated.Load())
+	f.Logf("%d requests were executed; the clients have repeated %d", len(seen), f.repeated.Load())
 }
 
 // awaitClients waits until a number of clients are connected and at work.
-func (e *entrance) awaitClients(clients int) {
-	goal := e.done.Load() + int64(10*clients)
-	e.Until("busy clients", func() error {
-		if got := e.Service("svc").Connections; got < clients || e.done.Load() < goal && !e.Failed() {
+func (f *httpsFixture) awaitClients(clients int) {
+	goal := f.done.Load() + int64(10*clients)
+	f.Until("busy clients", func() error {
+		if got := f.Service("svc").Connections; got < clients || f.done.Load() < goal && !f.Failed() {
 			return fmt.Errorf("%d are connected", got)
 		}
 		return nil
@@ -142,31 +142,31 @@ func (e *entrance) awaitClients(clients int) {
 }
 
 // browse makes Chromium send requests. finish ends that, and checks that none has failed.
-func (e *entrance) browse() (finish func()) {
+func (f *httpsFixture) browse() (finish func()) {
 	const script = `window.failures = []; window.count = 0; window.running = Promise.all([0, 1, 2].map(async id => {
 		for (let n = 0; !window.isOver; n++, count++) {
 			await fetch("/browser" + id + "-" + n, {method: "POST", body: "hi"}).then(r => r.text()).catch(e => failures.push(String(e)))
 			await new Promise(wake => setTimeout(wake, 20 * id))
 		}
 	})); "started"`
-	b, err := rig.StartBrowser(e.Ctx, e.Lab.Host(world.ClientHost))
-	e.Must(err)
-	e.Cleanup(b.Close)
-	e.Must(b.Call("Security.setIgnoreCertificateErrors", rig.Params{"ignore": true}, nil))
-	e.Must(b.Call("Page.navigate", rig.Params{"url": "https://" + lab.VIP4.String()}, nil))
-	e.Until("the page", func() error {
+	b, err := rig.StartBrowser(f.Ctx, f.Lab.Host(world.ClientHost))
+	f.Must(err)
+	f.Cleanup(b.Close)
+	f.Must(b.Call("Security.setIgnoreCertificateErrors", rig.Params{"ignore": true}, nil))
+	f.Must(b.Call("Page.navigate", rig.Params{"url": "https://" + lab.VIP4.String()}, nil))
+	f.Until("the page", func() error {
 		if text, err := b.Evaluate("document.body.innerText"); text != "hello" {
 			return fmt.Errorf("%q, %v", text, err)
 		}
 		return nil
 	})
 	_, err = b.Evaluate(script)
-	e.Must(err)
+	f.Must(err)
 	return func() {
 		result, err := b.Evaluate(`window.isOver = true; running.then(() => failures.length + " of " + count + " have failed " + failures)`)
-		e.Must(err)
-		if e.Log("Chromium:", result); !strings.HasPrefix(result, "0 of") {
-			e.Fail()
+		f.Must(err)
+		if f.Log("Chromium:", result); !strings.HasPrefix(result, "0 of") {
+			f.Fail()
 		}
 	}
 }
@@ -175,7 +175,7 @@ func (e *entrance) browse() (finish func()) {
 func TestPlannedHandoverFailsNoRequest(t *testing.T) {
 	world.ParallelUnlessExhaustive(t)
 	clients := labtest.Size(10, 10, 50)
-	e := newEntrance(t, "g1", "g2")
+	e := newHttpsFixture(t, "g1", "g2")
 	finishBrowser := func() {}
 	if labtest.Full() {
 		finishBrowser = e.browse()
@@ -199,10 +199,10 @@ func TestPlannedHandoverFailsNoRequest(t *testing.T) {
 }
 
 // beginDownload requests a file that exceeds the client's receive buffer, so the download is in flight until finish reads the body.
-func (e *entrance) beginDownload(from netip.Addr, size int64) (finish func() error) {
-	e.Must(os.WriteFile(filepath.Join(e.Lab.Dir, "download"), make([]byte, size), 0o644))
-	response, err := e.DialTLS(e.site, from, 443).Get("/download")
-	e.Must(err)
+func (f *httpsFixture) beginDownload(from netip.Addr, size int64) (finish func() error) {
+	f.Must(os.WriteFile(filepath.Join(f.Lab.Dir, "download"), make([]byte, size), 0o644))
+	response, err := f.DialTLS(f.site, from, 443).Get("/download")
+	f.Must(err)
 	return func() error {
 		defer response.Body.Close()
 		_, err := io.CopyN(io.Discard, response.Body, size)
@@ -211,28 +211,28 @@ func (e *entrance) beginDownload(from netip.Addr, size int64) (finish func() err
 }
 
 // beginHandover runs a handover in the background, and returns when the gateway has begun it.
-func (e *entrance) beginHandover(handOver func(*entrance) error) (await func()) {
+func (f *httpsFixture) beginHandover(handOver func(*httpsFixture) error) (await func()) {
 	result := make(chan error, 1)
-	go func() { result <- handOver(e) }()
-	e.Until("the start of the handover", func() error {
-		if e.repeated.Load() > 0 {
+	go func() { result <- handOver(f) }()
+	f.Until("the start of the handover", func() error {
+		if f.repeated.Load() > 0 {
 			return nil
 		}
-		return e.Logged("the handover waits for requests in flight")
+		return f.Logged("the handover waits for requests in flight")
 	})
-	return func() { e.Must(<-result) }
+	return func() { f.Must(<-result) }
 }
 
-func (e *entrance) switchOver() error {
-	_, err := e.Gateway.Command(e.Ctx, "switchover", "front4", "--yes")
+func (f *httpsFixture) switchOver() error {
+	_, err := f.Gateway.Command(f.Ctx, "switchover", "front4", "--yes")
 	return err
 }
 
-func (e *entrance) stop() error {
-	if err := e.Gateway.Signal(unix.SIGTERM); err != nil {
+func (f *httpsFixture) stop() error {
+	if err := f.Gateway.Signal(unix.SIGTERM); err != nil {
 		return err
 	}
-	return e.Gateway.Wait(e.Ctx)
+	return f.Gateway.Wait(f.Ctx)
 }
 
 // TestHandoverServesClientsDuringDownload reads a download only after new and kept-alive clients have been served. The download would not
@@ -240,13 +240,13 @@ func (e *entrance) stop() error {
 func TestHandoverServesClientsDuringDownload(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		handOver func(*entrance) error
+		handOver func(*httpsFixture) error
 		from     netip.Addr
 		size     int64
 	}{
-		"switchover":                 {(*entrance).switchOver, lab.VIP4, 16 << 20},
-		"rest in the send buffer":    {(*entrance).switchOver, lab.VIP4, 200 << 10},
-		"stop with other virtual IP": {(*entrance).stop, lab.VIP6, 16 << 20},
+		"switchover":                 {(*httpsFixture).switchOver, lab.VIP4, 16 << 20},
+		"rest in the send buffer":    {(*httpsFixture).switchOver, lab.VIP4, 200 << 10},
+		"stop with other virtual IP": {(*httpsFixture).stop, lab.VIP6, 16 << 20},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const clients = 3
@@ -282,17 +282,17 @@ func TestHandoverServesClientsDuringDownload(t *testing.T) {
 }
 
 // TestHandoverCutsOnlyOverdueDownload never reads its download. A slow POST that begins while the handover waits must outlast the
-// dismissal, and the dismissed clients must not wait for the download again.
+// handover drain, and the dismissed clients must not wait for the download again.
 func TestHandoverCutsOnlyOverdueDownload(t *testing.T) {
 	t.Parallel()
 	const clients, limit = 3, 5 * time.Second
-	e := newEntrance(t, "g1", "g2")
+	e := newHttpsFixture(t, "g1", "g2")
 	e.Roles()
 	finish := e.keepBusy(clients)
 	e.awaitClients(clients)
 	e.beginDownload(lab.VIP4, 16<<20)
 	began := time.Now()
-	awaitHandover := e.beginHandover((*entrance).switchOver)
+	awaitHandover := e.beginHandover((*httpsFixture).switchOver)
 
 	time.Sleep(limit / 2) // the POST's own limit then ends well after that of the download
 	if e.repeated.Load() > 0 {
@@ -324,7 +324,7 @@ func TestHandoverCutsOnlyOverdueDownload(t *testing.T) {
 func TestPreemptionFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	const clients = 5
-	e := newEntrance(t, "g1", "g2")
+	e := newHttpsFixture(t, "g1", "g2")
 	active, standby := e.Roles()
 	finish := e.keepBusy(clients)
 	e.awaitClients(clients)
@@ -340,7 +340,7 @@ func TestPreemptionFailsNoRequest(t *testing.T) {
 // TestStopClosesRestingConnections stops the only gateway, which would wait an hour for its connections.
 func TestStopClosesRestingConnections(t *testing.T) {
 	t.Parallel()
-	e := newEntrance(t)
+	e := newHttpsFixture(t)
 	e.config.Extra = "drain: 1h"
 	c := e.DialTLS(e.site, lab.VIP4, 443)
 	e.Reload(e.config)
@@ -356,7 +356,7 @@ func TestStopClosesRestingConnections(t *testing.T) {
 // TestStopEndsBeforeDockerKills stops both gateways in turn with the default drain, while their clients never finish.
 func TestStopEndsBeforeDockerKills(t *testing.T) {
 	t.Parallel()
-	e := newEntrance(t, "g1", "g2")
+	e := newHttpsFixture(t, "g1", "g2")
 	e.Must(world.Bulk.WriteFile(filepath.Join(e.Lab.Dir, "download")))
 	for _, g := range []*rig.Gateway{e.Gateway, e.Standby()} {
 		e.Gateway = g

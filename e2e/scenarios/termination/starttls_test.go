@@ -57,7 +57,7 @@ func (d imapDialog) Ask(c *rig.Conn, _ int) error { return d.command(c, "NAMESPA
 func (d imapDialog) Logout(c *rig.Conn) error { return d.command(c, "LOGOUT", "OK") }
 
 // TestStartTLSRollingRestart kills two servers with self-signed certificates in turn. A session must outlive both, and its
-// password must never be on their network. After the reload, the client and the new stand-in are in different workers.
+// password must never be on their network. After the reload, the client and the new re-encryptor are in different workers.
 func TestStartTLSRollingRestart(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})

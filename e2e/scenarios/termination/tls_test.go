@@ -194,7 +194,7 @@ func TestTLSIdleMemory(t *testing.T) {
 	}
 }
 
-// TestNameOutlivesReload moves a connection to another server after a reload. Its stand-in then runs in another worker than its client.
+// TestNameOutlivesReload moves a connection to another server after a reload. Its re-encryptor then runs in another worker than its client.
 func TestNameOutlivesReload(t *testing.T) {
 	t.Parallel()
 	w := world.New(t, lab.Options{})

@@ -11,8 +11,8 @@ func (o *Observer) remove(id conn.ID) {
 	if p := o.proofs[id.Slot]; p != nil && p.id == id {
 		o.endProof(id.Slot)
 	}
-	if o.former[id.Slot].id == id {
-		delete(o.former, id.Slot)
+	if o.prev[id.Slot].id == id {
+		delete(o.prev, id.Slot)
 	}
 	o.joiner.Ended(id)
 }
@@ -48,8 +48,8 @@ func (o *Observer) knownConnections() []conn.ID {
 	for _, p := range o.proofs {
 		known = append(known, p.id)
 	}
-	for _, former := range o.former {
-		known = append(known, former.id)
+	for _, prev := range o.prev {
+		known = append(known, prev.id)
 	}
 	return known
 }

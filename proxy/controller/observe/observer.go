@@ -26,13 +26,13 @@ import (
 // Kernel is what this package uses of the components of a datapath.Datapath.
 type Kernel interface {
 	SendCommand(conn.ID, conn.Command) error
-	Events(context.Context, datapath.Handler) error
+	Events(context.Context, datapath.EventHandler) error
 	AfterEvents(do func()) error
-	Progress(conn.ID) (conn.Progress, bool)
+	Progress(conn.ID) (conn.StreamState, bool)
 	Lookup(conn.ID) (conn.Conn, bool)
 	compare.Store
-	Key() *conn.Key
-	Release(conn.ID, conn.Release) error
+	Key() *conn.DigestKey
+	Release(conn.ID, conn.ReleasedData) error
 }
 
 // Service is a service whose connections an Observer handles.
@@ -45,15 +45,15 @@ type Service struct {
 	AfterStandbys func(conn.ID, conn.Command)
 
 	// The Observer sets the other fields.
-	rules   compare.Rules
-	samples samples
+	rules   compare.Config
+	samples differenceSamples
 
 	differenceLogged time.Time     // time of the last log line about a difference
 	equalReported    time.Time     // time of the last report of equal responses
 	trusts           atomic.Uint64 // how often the backup has ceased to count as diverged
 }
 
-// Observer is the datapath.Handler of a gateway. Only TrustBackup, Samples and RemoveEnded may be called while Run runs.
+// Observer is the datapath.EventHandler of a gateway. Only TrustBackup, Samples and RemoveEnded may be called while Run runs.
 type Observer struct {
 	Shortages *clientnet.Shortages // may be nil; set it before Run
 
@@ -61,31 +61,31 @@ type Observer struct {
 	log      *slog.Logger
 	services map[uint16]*Service // by ID; events about other services, which were removed, are ignored
 	byDirect map[uint16]*Service // by DirectID
-	ends     *status.EndLog
-	sums     *logsum.Log
+	ends     *status.ConnectionLog
+	sums     *logsum.Aggregator
 	ports    health.PortChecks
 	joiner   *join.Joiner
-	former   map[uint32]formerLegs // by slot
+	prev     map[uint32]replacedLegs // by slot
 
-	budget    compare.Budget
-	proofs    map[uint32]*proof // by slot
-	due       []*proof          // proofs for which Flush must call Decide
-	lastError string            // the last error that Flush has logged
+	budget    compare.MemoryBudget
+	proofs    map[uint32]*connProof // by slot
+	due       []*connProof          // proofs for which Flush must call Decide
+	lastError string                // the last error that Flush has logged
 
 	endsLost *uint64 // the argument of the last RemoveEnded that has searched, or nil
 }
 
 // New returns an Observer that adds closed connections to ends, and failovers to sums. The services must have their IDs.
-func New(kernel Kernel, services []*Service, joiner *join.Joiner, ends *status.EndLog, sums *logsum.Log, log *slog.Logger) *Observer {
+func New(kernel Kernel, services []*Service, joiner *join.Joiner, ends *status.ConnectionLog, sums *logsum.Aggregator, log *slog.Logger) *Observer {
 	o := &Observer{
 		kernel: kernel, joiner: joiner, log: log, services: map[uint16]*Service{}, ends: ends, sums: sums,
-		budget: compare.Budget{Free: copyMemory}, proofs: map[uint32]*proof{}, former: map[uint32]formerLegs{},
+		budget: compare.MemoryBudget{Free: copyMemory}, proofs: map[uint32]*connProof{}, prev: map[uint32]replacedLegs{},
 		byDirect: map[uint16]*Service{},
 	}
 	for _, s := range services {
 		s.rules = Rules(s.Service)
 		o.services[s.ID] = s
-		if s.Config.HasOwnLegs() || s.Config.HasStandIns() {
+		if s.Config.HasOwnLegs() || s.Config.HasReencryptors() {
 			o.byDirect[s.DirectID] = s
 		}
 	}
@@ -148,7 +148,7 @@ func (o *Observer) Activity(id conn.ID, requestEnd uint32) session.Activity {
 
 // Lost handles a leg that is lost. For a stateless service it only records whether the server hangs. For a stateful
 // one it reports the problem to the service's group.
-func (o *Observer) Lost(lost conn.Lost) {
+func (o *Observer) Lost(lost conn.LegLost) {
 	s := o.services[lost.Service]
 	if s == nil || s.Latest().Find(lost.Server) < 0 {
 		return // the service or server was removed
@@ -156,7 +156,7 @@ func (o *Observer) Lost(lost conn.Lost) {
 	if lost.HasAgreed {
 		s.reportAgreement()
 	}
-	s.Health.NoteLost(lost)
+	s.Health.RecordLost(lost)
 	if !s.Config.Stateful {
 		o.joiner.Lost(time.Now(), lost.ID, lost.Server, lost.Why)
 		return
@@ -164,7 +164,7 @@ func (o *Observer) Lost(lost conn.Lost) {
 	if p := o.proofs[lost.Slot]; p != nil && p.id == lost.ID && lost.Differs {
 		p.explain()
 	}
-	s.Report(servers.Report{Service: s.Index, Server: s.Find(lost.Server), Problem: servers.ProblemOf(lost), Conn: lost.ID})
+	s.Report(servers.ProblemReported{Service: s.Index, Server: s.Find(lost.Server), Problem: servers.ProblemOf(lost), Conn: lost.ID})
 }
 
 // FailedOver logs a failover.
@@ -175,18 +175,18 @@ func (o *Observer) FailedOver(f conn.Failover) {
 }
 
 // Ended counts and logs a closed connection, and notes what it shows about its servers.
-func (o *Observer) Ended(ended conn.Ended) {
-	o.joiner.EndRequests(&ended)
-	if o.joiner.HasLostRequest(ended) {
-		ended.End = conn.EndRequestLost
+func (o *Observer) Ended(finalState conn.FinalState) {
+	o.joiner.EndRequests(&finalState)
+	if o.joiner.HasLostRequest(finalState) {
+		finalState.End = conn.EndRequestLost
 	}
-	ended.FormerLegs = o.takeFormerLegs(ended.ID)
-	o.remove(ended.ID)
-	s := o.services[ended.Service]
+	finalState.PrevLegs = o.takePrevLegs(finalState.ID)
+	o.remove(finalState.ID)
+	s := o.services[finalState.Service]
 	if s == nil {
 		return
 	}
-	s.Health.NoteEnded(ended.Conn)
-	s.reportEqual(ended.Conn)
-	o.ends.Add(s.Latest(), ended)
+	s.Health.RecordEnded(finalState.Conn)
+	s.reportEqual(finalState.Conn)
+	o.ends.Add(s.Latest(), finalState)
 }

@@ -17,13 +17,13 @@ import (
 // logEvery is the minimum time between two log lines about differences of a service.
 const logEvery = time.Minute
 
-// proof is the daemon's part of a connection's proof.
-type proof struct {
+// connProof is the daemon's part of a connection's proof.
+type connProof struct {
 	*compare.Conn  // nil after the connection has ended
 	id             conn.ID
-	origin         clientnet.ID // see originOf
+	origin         clientnet.ID // see clientNetOf
 	service        *Service
-	joins          uint8 // see conn.View; a new leg has a new proof
+	joins          uint8 // see conn.CompareEvent; a new leg has a new proof
 	isDue          bool
 	seemsEncrypted bool // a response has looked like a handshake of TLS or SSH
 	differed       bool
@@ -31,29 +31,29 @@ type proof struct {
 }
 
 // Rules returns the rules for comparing a service's responses.
-func Rules(s *catalog.Service) compare.Rules {
-	return compare.Rules{
+func Rules(s *catalog.Service) compare.Config {
+	return compare.Config{
 		Strict:   s.Config.Stateful,
 		Masks:    compare.NewMasks(s.Config.Compare.Mask...),
 		Boundary: s.Config.Boundary,
 	}
 }
 
-// View passes the state of a connection's proof, and a copy of payload, to package compare.
-func (o *Observer) View(view *conn.View) {
-	p := o.proofs[view.Slot]
-	if p == nil || p.id != view.ID || p.joins != view.Joins {
-		p = o.beginProof(view)
+// OnCompare passes the state of a connection's proof, and a copy of payload, to package compare.
+func (o *Observer) OnCompare(compareEvent *conn.CompareEvent) {
+	p := o.proofs[compareEvent.Slot]
+	if p == nil || p.id != compareEvent.ID || p.joins != compareEvent.Joins {
+		p = o.beginProof(compareEvent)
 		if p == nil {
 			return
 		}
 	}
 	defer panics.Contain(func() { o.giveUpAfterPanic(p) })
-	if view.From != conn.Client && protocol.IsHandshake(view.Data, view.Offset(view.Seq)) {
+	if compareEvent.From != conn.Client && protocol.IsHandshake(compareEvent.Data, compareEvent.Offset(compareEvent.Seq)) {
 		p.seemsEncrypted = true
 	}
 	o.makeRoomForCopies()
-	p.Observe(view)
+	p.Observe(compareEvent)
 	if !p.isDue {
 		p.isDue = true
 		o.due = append(o.due, p)
@@ -61,14 +61,14 @@ func (o *Observer) View(view *conn.View) {
 }
 
 // beginProof returns the proof of a new connection, or nil if its service was removed.
-func (o *Observer) beginProof(view *conn.View) *proof {
-	o.endProof(view.Slot)
-	s := o.services[view.Service]
+func (o *Observer) beginProof(compareEvent *conn.CompareEvent) *connProof {
+	o.endProof(compareEvent.Slot)
+	s := o.services[compareEvent.Service]
 	if s == nil {
 		return nil
 	}
-	p := &proof{Conn: compare.NewConn(&s.rules, o.kernel.Key(), o.kernel, &o.budget, view), id: view.ID, service: s, joins: view.Joins}
-	o.proofs[view.Slot] = p
+	p := &connProof{Conn: compare.NewConn(&s.rules, o.kernel.Key(), o.kernel, &o.budget, compareEvent), id: compareEvent.ID, service: s, joins: compareEvent.Joins}
+	o.proofs[compareEvent.Slot] = p
 	return p
 }
 
@@ -85,7 +85,7 @@ func (o *Observer) endProof(slot uint32) {
 	o.removeProof(p)
 }
 
-func (o *Observer) removeProof(p *proof) {
+func (o *Observer) removeProof(p *connProof) {
 	p.Close()
 	p.Conn = nil
 	delete(o.proofs, p.id.Slot)
@@ -93,22 +93,22 @@ func (o *Observer) removeProof(p *proof) {
 
 // giveUpAfterPanic ends the comparison of a connection's responses. Unknown is not equal, so the connection loses its backup,
 // and the backup of a stateful service counts as diverged at once, because the client may have the response already.
-func (o *Observer) giveUpAfterPanic(p *proof) {
+func (o *Observer) giveUpAfterPanic(p *connProof) {
 	o.removeProof(p)
 	result := compare.Result{Verdict: &conn.Command{Kind: conn.CommandDiverged, Uncompared: true}}
 	if p.service.rules.Strict {
 		result.Difference = &compare.Difference{Place: "they could not be compared: " + panics.ErrContained.Error(), Delivered: true}
 	}
-	_ = o.carryOut(p, result) // without the verdict, the next view begins a new proof
+	_ = o.carryOut(p, result) // without the verdict, the next compare event begins a new proof
 }
 
-// Flush evaluates the views that have arrived since the last call, and sends the resulting verdicts and released bytes to the
+// Flush evaluates the compare events that have arrived since the last call, and sends the resulting verdicts and released bytes to the
 // data plane.
 func (o *Observer) Flush() {
 	now, due := time.Now(), o.due
 	o.due = o.due[:0]
 	var errs []error
-	postponed := o.decideFairly(due, func(p *proof) {
+	postponed := o.decideFairly(due, func(p *connProof) {
 		p.isDue = false
 		errs = append(errs, o.decide(now, p))
 	})
@@ -119,7 +119,7 @@ func (o *Observer) Flush() {
 	}
 }
 
-func (o *Observer) decide(now time.Time, p *proof) error {
+func (o *Observer) decide(now time.Time, p *connProof) error {
 	defer panics.Contain(func() { o.giveUpAfterPanic(p) })
 	o.makeRoomForCopies()
 	result := p.Decide(now)
@@ -130,7 +130,7 @@ func (o *Observer) decide(now time.Time, p *proof) error {
 	return o.carryOut(p, result)
 }
 
-func (o *Observer) carryOut(p *proof, result compare.Result) (err error) {
+func (o *Observer) carryOut(p *connProof, result compare.Result) (err error) {
 	if result.Difference != nil && p.isTrustedAgain() {
 		return o.kernel.SendCommand(p.id, conn.Command{Kind: conn.CommandKill})
 	}
@@ -154,7 +154,7 @@ func (o *Observer) carryOut(p *proof, result compare.Result) (err error) {
 }
 
 // recheckHeld makes the data plane decide again about the bytes that wait at the gate. A stateless gate then opens if they would
-// wait for a verdict, and the next daemon finds a view of the others. Call it after the last event.
+// wait for a verdict, and the next daemon finds a compare event of the others. Call it after the last event.
 func (o *Observer) recheckHeld() {
 	for _, p := range o.proofs {
 		if p.HoldsBytes() {
@@ -168,22 +168,22 @@ func (o *Observer) TrustBackup(service uint16) { o.services[service].trusts.Add(
 
 // isTrustedAgain reports whether an operator has declared the backup in sync since this connection's responses differed.
 // The connection can never pass the gate again, so it ends; otherwise it would mark the backup as diverged once more.
-func (p *proof) isTrustedAgain() bool { return p.differed && p.trusts != p.service.trusts.Load() }
+func (p *connProof) isTrustedAgain() bool { return p.differed && p.trusts != p.service.trusts.Load() }
 
 // reportDifference passes a difference to the service's group, and keeps a sample. It logs at most one difference a minute.
-func (o *Observer) reportDifference(p *proof, difference *compare.Difference) {
+func (o *Observer) reportDifference(p *connProof, difference *compare.Difference) {
 	s := p.service
 	if !p.differed {
 		p.differed = true
 		p.trusts = s.trusts.Load()
 	}
 	p.explain()
-	s.Report(servers.Compared{Service: s.Index, Place: difference.Place, Delivered: difference.Delivered})
+	s.Report(servers.ResponsesCompared{Service: s.Index, Place: difference.Place, Delivered: difference.Delivered})
 	if difference.Repeated {
 		return
 	}
 	sample := o.sampleOf(p, difference)
-	s.samples.add(sample, o.originOf(p))
+	s.samples.add(sample, o.clientNetOf(p))
 	if time.Since(s.differenceLogged) < logEvery {
 		return
 	}
@@ -203,13 +203,13 @@ func (s *Service) reportEqual(c conn.Conn) {
 func (s *Service) reportAgreement() {
 	if time.Since(s.equalReported) > time.Second {
 		s.equalReported = time.Now()
-		s.Report(servers.Compared{Service: s.Index, Equal: true})
+		s.Report(servers.ResponsesCompared{Service: s.Index, Equal: true})
 	}
 }
 
 // explain precedes the report of a problem with the connection. It names encryption as the likely cause, if there is a sign of it.
-func (p *proof) explain() {
+func (p *connProof) explain() {
 	if p.seemsEncrypted {
-		p.service.Report(servers.Encrypted{Service: p.service.Index})
+		p.service.Report(servers.EncryptionDetected{Service: p.service.Index})
 	}
 }

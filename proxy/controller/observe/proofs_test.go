@@ -18,17 +18,17 @@ import (
 // fakeKernel accepts what an Observer sends to the data plane.
 type fakeKernel struct {
 	Kernel
-	key      *conn.Key
+	key      *conn.DigestKey
 	commands []conn.Command
 }
 
-func (k *fakeKernel) Key() *conn.Key { return k.key }
+func (k *fakeKernel) Key() *conn.DigestKey { return k.key }
 
 func (*fakeKernel) Lookup(conn.ID) (conn.Conn, bool) { return conn.Conn{}, false }
 
-func (*fakeKernel) Stored(*conn.View, int, uint32, uint32) []byte { return nil }
+func (*fakeKernel) Stored(*conn.CompareEvent, int, uint32, uint32) []byte { return nil }
 
-func (*fakeKernel) Release(conn.ID, conn.Release) error { return nil }
+func (*fakeKernel) Release(conn.ID, conn.ReleasedData) error { return nil }
 
 func (k *fakeKernel) SendCommand(_ conn.ID, command conn.Command) error {
 	k.commands = append(k.commands, command)
@@ -46,38 +46,38 @@ virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100/24, interface: eth0}]
     services: [{name: web, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}], ports: [80]}]
-`), configs.Host{})
+`), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	services, _ := catalog.New(cfg)
 	log := slog.New(slog.DiscardHandler)
-	web := &Service{Service: services[0], Health: health.NewMonitor(services[0], health.Gateway{})}
+	web := &Service{Service: services[0], Health: health.NewMonitor(services[0], health.MonitorFuncs{})}
 	web.Report = func(servers.Event) {}
-	o := New(kernel, []*Service{web}, join.New(join.Config{}), status.NewEndLog(configs.LogConnectionsOff, log), nil, log)
+	o := New(kernel, []*Service{web}, join.New(join.Config{}), status.NewConnectionLog(configs.LogConnectionsOff, log), nil, log)
 
 	const first = 100
-	v := conn.View{ID: connection, FirstResponse: first, Same: first, Mark: first, Seq: first, Cursor: [2]uint32{first, first}, Proving: true}
+	v := conn.CompareEvent{ID: connection, FirstResponse: first, EqualTo: first, DigestedTo: first, Seq: first, ContiguousEnd: [2]uint32{first, first}, Proving: true}
 	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
-	o.View(&v)
+	o.OnCompare(&v)
 	v.Delivered, v.Releasable = first+uint32(len(responses[0])), first+uint32(len(responses[0]))
 	for leg, text := range responses {
-		v.From, v.Data, v.Cursor[leg] = leg, []byte(text), first+uint32(len(text))
+		v.From, v.Data, v.ContiguousEnd[leg] = leg, []byte(text), first+uint32(len(text))
 		if leg == 1 {
 			v.State = conn.ProofDisputed
 		}
-		o.View(&v)
+		o.OnCompare(&v)
 	}
 	o.Flush()
 	return o
 }
 
 func TestProofEndsWithItsConnection(t *testing.T) {
-	o := observeResponses(t, &fakeKernel{key: &conn.Key{}}, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
+	o := observeResponses(t, &fakeKernel{key: &conn.DigestKey{}}, "HTTP/1.1 200 OK\r\nDate: Mon", "HTTP/1.1 200 OK\r\nDate: Tue")
 	if len(o.proofs) != 1 || o.budget.Free == copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of an open connection", len(o.proofs), copyMemory-o.budget.Free)
 	}
-	o.Ended(conn.Ended{Conn: conn.Conn{ID: connection}})
+	o.Ended(conn.FinalState{Conn: conn.Conn{ID: connection}})
 	if len(o.proofs) != 0 || o.budget.Free != copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of connections that have ended", len(o.proofs), copyMemory-o.budget.Free)
 	}
@@ -98,12 +98,12 @@ func TestPanicEndsOneProof(t *testing.T) {
 // Without the gate, the client may have the response, so the backup must not become primary while health checks run.
 func TestPanicDistrustsStatefulBackupAtOnce(t *testing.T) {
 	labtest.ContainPanics(t, 1)
-	o := observeResponses(t, &fakeKernel{key: &conn.Key{}}, "HTTP/1.1 200 OK\r\nDate: Mon")
+	o := observeResponses(t, &fakeKernel{key: &conn.DigestKey{}}, "HTTP/1.1 200 OK\r\nDate: Mon")
 	p := o.proofs[connection.Slot]
-	var reported servers.Compared
-	p.service.Report = func(e servers.Event) { reported, _ = e.(servers.Compared) }
+	var reported servers.ResponsesCompared
+	p.service.Report = func(e servers.Event) { reported, _ = e.(servers.ResponsesCompared) }
 	p.service.rules.Strict = true
-	o.View(&conn.View{ID: connection, From: -1, Data: []byte("of no leg")})
+	o.OnCompare(&conn.CompareEvent{ID: connection, From: -1, Data: []byte("of no leg")})
 	if !reported.Delivered {
 		t.Errorf("the group gets %+v", reported)
 	}

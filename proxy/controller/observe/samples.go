@@ -11,23 +11,23 @@ import (
 
 const maxSamples = 32 // of each service
 
-// samples has the latest differences of a service. Its methods may be called concurrently.
-type samples struct {
+// differenceSamples has the latest differences of a service. Its methods may be called concurrently.
+type differenceSamples struct {
 	mu   sync.Mutex
-	kept []keptSample // the oldest first
+	kept []storedSample // the oldest first
 }
 
-type keptSample struct {
-	compare.Sample
+type storedSample struct {
+	compare.DifferenceSample
 	origin clientnet.ID
 }
 
-// add keeps a sample. If there is no room, the origin with the most samples loses its oldest sample, so that a busy client does
+// add keeps a sample. If there is no room, the client network with the most samples loses its oldest sample, so that a busy client does
 // not displace the samples of an operator who tries something.
-func (s *samples) add(sample compare.Sample, from clientnet.ID) {
+func (s *differenceSamples) add(sample compare.DifferenceSample, from clientnet.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.kept = append(s.kept, keptSample{sample, from})
+	s.kept = append(s.kept, storedSample{sample, from})
 	if len(s.kept) <= maxSamples {
 		return
 	}
@@ -36,27 +36,27 @@ func (s *samples) add(sample compare.Sample, from clientnet.ID) {
 		counts[each.origin]++
 		most = max(most, counts[each.origin])
 	}
-	oldest := slices.IndexFunc(s.kept, func(each keptSample) bool { return counts[each.origin] == most })
+	oldest := slices.IndexFunc(s.kept, func(each storedSample) bool { return counts[each.origin] == most })
 	s.kept = slices.Delete(s.kept, oldest, oldest+1)
 }
 
-func (s *samples) list() (all []compare.Sample) {
+func (s *differenceSamples) list() (all []compare.DifferenceSample) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, each := range s.kept {
-		all = append(all, each.Sample)
+		all = append(all, each.DifferenceSample)
 	}
 	return all
 }
 
 // Samples returns the latest differences of the service with an ID, the oldest first.
-func (o *Observer) Samples(service uint16) []compare.Sample {
+func (o *Observer) Samples(service uint16) []compare.DifferenceSample {
 	return o.services[service].samples.list()
 }
 
 // sampleOf describes a difference. The client and the servers are unknown if another connection has reused the slot.
-func (o *Observer) sampleOf(p *proof, difference *compare.Difference) compare.Sample {
-	sample := compare.Sample{At: time.Now(), Client: "-", Place: difference.Place, Servers: [2]string{"-", "-"}, Text: difference.Text}
+func (o *Observer) sampleOf(p *connProof, difference *compare.Difference) compare.DifferenceSample {
+	sample := compare.DifferenceSample{At: time.Now(), Client: "-", Place: difference.Place, Servers: [2]string{"-", "-"}, Text: difference.Text}
 	if c, exists := o.kernel.Lookup(p.id); exists {
 		sample.Client = c.Client.String()
 		for l, leg := range c.Legs {

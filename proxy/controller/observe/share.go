@@ -11,13 +11,13 @@ const (
 	// When less than leastFreeCopies is left, copies are evicted until freeAfterEviction is, because ranking them takes long.
 	leastFreeCopies, freeAfterEviction = copyMemory / 16, copyMemory / 4
 
-	// When a Flush has taken flushTime, each origin gets only extraTime more. Its other connections wait for the next Flush, so that
+	// When a Flush has taken flushTime, each client network gets only extraTime more. Its other connections wait for the next Flush, so that
 	// responses with costly masks do not delay the events of other clients.
 	flushTime, extraTime = 20 * time.Millisecond, 2 * time.Millisecond
 )
 
-// originOf returns the origin of a proof's client, or the zero value if another connection has reused the slot.
-func (o *Observer) originOf(p *proof) clientnet.ID {
+// clientNetOf returns the client network of a proof's client, or the zero value if another connection has reused the slot.
+func (o *Observer) clientNetOf(p *connProof) clientnet.ID {
 	if p.origin.IsValid() {
 		return p.origin
 	}
@@ -27,20 +27,20 @@ func (o *Observer) originOf(p *proof) clientnet.ID {
 	return p.origin
 }
 
-// makeRoomForCopies evicts the copies of the heaviest origins if little of copyMemory is left.
+// makeRoomForCopies evicts the copies of the heaviest client networks if little of copyMemory is left.
 func (o *Observer) makeRoomForCopies() {
 	if o.budget.Free >= leastFreeCopies {
 		return
 	}
-	var holders []*proof
+	var holders []*connProof
 	for _, p := range o.proofs {
 		if p.Size() > 0 {
 			holders = append(holders, p)
 		}
 	}
-	for i, each := range clientnet.HeaviestFirst(holders, o.originOf, (*proof).Size) {
+	for i, each := range clientnet.HeaviestFirst(holders, o.clientNetOf, (*connProof).Size) {
 		if i == 0 {
-			o.Shortages.Note(clientnet.Copies, each.Item.origin)
+			o.Shortages.Record(clientnet.Copies, each.Item.origin)
 		}
 		if o.budget.Free >= freeAfterEviction {
 			return
@@ -49,8 +49,8 @@ func (o *Observer) makeRoomForCopies() {
 	}
 }
 
-// decideFairly calls decide for the open proofs that their origin has time for, and returns the other open proofs.
-func (o *Observer) decideFairly(due []*proof, decide func(*proof)) (postponed []*proof) {
+// decideFairly calls decide for the open proofs that their client network has time for, and returns the other open proofs.
+func (o *Observer) decideFairly(due []*connProof, decide func(*connProof)) (postponed []*connProof) {
 	began := time.Now()
 	extra := map[clientnet.ID]time.Duration{}
 	for _, p := range due {
@@ -58,7 +58,7 @@ func (o *Observer) decideFairly(due []*proof, decide func(*proof)) (postponed []
 		case p.Conn == nil:
 		case elapsed < flushTime:
 			decide(p)
-		case extra[o.originOf(p)] < extraTime:
+		case extra[o.clientNetOf(p)] < extraTime:
 			decide(p)
 			extra[p.origin] += time.Since(began) - elapsed
 		default:

@@ -28,7 +28,7 @@ func TestFloodOfCopiesDisplacesItself(t *testing.T) {
 	o := observeResponses(t, &floodedKernel{}, "")
 	data := make([]byte, compare.GateWindow)
 	respond := func(slot uint32) {
-		o.View(&conn.View{ID: conn.ID{Slot: slot}, Data: data, Cursor: [2]uint32{compare.GateWindow}, Proving: true, GateClosed: true})
+		o.OnCompare(&conn.CompareEvent{ID: conn.ID{Slot: slot}, Data: data, ContiguousEnd: [2]uint32{compare.GateWindow}, Proving: true, GateClosed: true})
 	}
 	const earlier, later = 1, 2
 	respond(earlier)
@@ -44,13 +44,13 @@ func TestFloodOfCopiesDisplacesItself(t *testing.T) {
 func TestCostlyComparisonsDelayOnlyTheirOrigin(t *testing.T) {
 	o := observeResponses(t, &floodedKernel{}, "")
 	for i := range uint32(1000) {
-		o.View(&conn.View{ID: conn.ID{Slot: firstOfFlood + i}})
+		o.OnCompare(&conn.CompareEvent{ID: conn.ID{Slot: firstOfFlood + i}})
 	}
-	o.View(&conn.View{ID: conn.ID{Slot: 1}})
+	o.OnCompare(&conn.CompareEvent{ID: conn.ID{Slot: 1}})
 	fakeclock.Test(t, func(t *testing.T) {
 		began := time.Now()
-		var decided []*proof
-		postponed := o.decideFairly(o.due, func(p *proof) {
+		var decided []*connProof
+		postponed := o.decideFairly(o.due, func(p *connProof) {
 			decided = append(decided, p)
 			time.Sleep(extraTime)
 		})

@@ -24,18 +24,18 @@ func (r *Replication) Apply(batch *replica.Batch) error {
 	if batch.Inventory != nil {
 		r.applyInventory(batch.Inventory)
 	}
-	r.distrust.mu.RLock()
-	defer r.distrust.mu.RUnlock()
+	r.outdatedShards.mu.RLock()
+	defer r.outdatedShards.mu.RUnlock()
 	var noRoom error
-	err = r.replicated.decode(batch, now, func(slot uint32, e *planeEntry) error {
+	err = r.replicated.decode(batch, now, func(slot uint32, e *tableEntry) error {
 		e.SeenAt = now
-		e.Tenure = otherTenure
+		e.TakeoverEpoch = otherEpoch
 		wasTerminated := e.HasTermination()
 		fits := int(slot) < len(r.table.entries)
 		if fits && r.localize(e) { // otherwise the gateways' configurations differ
-			bypassesWorker := !wasTerminated && e.hasCallerHere() // see adoptFTP
-			r.callers.note(slot, e, bypassesWorker || slices.Contains(batch.CallerSlots, slot))
-			r.distrust.weaken(e) // the record may have been on its way since before a takeover
+			bypassesWorker := !wasTerminated && e.hasRealClientHere() // see adoptFTP
+			r.remoteClients.record(slot, e, bypassesWorker || slices.Contains(batch.CallerSlots, slot))
+			r.outdatedShards.weaken(e) // the record may have been on its way since before a takeover
 			noRoom = cmp.Or(noRoom, r.write(slot, e, batch))
 		}
 		if !fits && e.IsLive() {
@@ -47,7 +47,7 @@ func (r *Replication) Apply(batch *replica.Batch) error {
 }
 
 // checkReplicated returns an error for a connection that no other gateway can continue.
-func checkReplicated(_ uint32, e *planeEntry) error {
+func checkReplicated(_ uint32, e *tableEntry) error {
 	if e.IsLive() && !e.isReplicated() {
 		return errors.New("it is no connection that another gateway can continue")
 	}
@@ -56,33 +56,33 @@ func checkReplicated(_ uint32, e *planeEntry) error {
 
 func (r *Replication) applyInventory(inventory *replica.Inventory) {
 	slots := inventory.Slots
-	parts := map[conn.Part]bool{}
+	serviceShards := map[conn.ServiceShard]bool{}
 	r.services.mu.Lock()
 	for _, at := range inventory.Services {
-		if part, ok := r.services.partAt(at.AddrPort()); ok && !r.table.serves(part) {
-			parts[part] = true
-			r.conflicts.dropPart(part) // the snapshot brings those that still exist
-			r.callers.take(part)
+		if serviceShard, ok := r.services.serviceShardAt(at.AddrPort()); ok && !r.table.serves(serviceShard) {
+			serviceShards[serviceShard] = true
+			r.conflicts.dropServiceShard(serviceShard) // the snapshot brings those that still exist
+			r.remoteClients.take(serviceShard)
 		}
 	}
 	r.services.mu.Unlock()
 	for slot := range r.index.liveSlots().all() {
-		if e := &r.table.entries[slot]; !slotSet(slots).has(slot) && parts[e.Part()] {
+		if e := &r.table.entries[slot]; !slotSet(slots).has(slot) && serviceShards[e.Part()] {
 			e.lock()
 			r.ports.free(slot, e)
 			e.Conn.SetPhase(conn.PhaseClosed)
-			r.store.noteEnded(e)
+			r.store.recordEnded(e)
 			clear(e.Held[:]) // or the slot's next connection would free the pages on its own account
 			e.unlock()
-			r.table.noteWritten(slot)
+			r.table.recordWritten(slot)
 		}
 	}
 }
 
 // localize sets the fields of a connection that depend on this gateway's configuration. It returns false if
 // the service is not configured.
-func (r *Replication) localize(e *planeEntry) bool {
-	_, to := e.CallerAddrs()
+func (r *Replication) localize(e *tableEntry) bool {
+	_, to := e.RealClientAddrs()
 	r.services.mu.Lock()
 	defer r.services.mu.Unlock()
 	s, ok := r.services.at(to)
@@ -114,14 +114,14 @@ func (r *Replication) localize(e *planeEntry) bool {
 // adoptFTP prepares another gateway's FTP connection for becoming an orphan. This gateway must reset it after a takeover, or
 // the server would keep a file locked that the client wants to resume. The record may also come from a gateway whose
 // configuration still has plain TCP at this port. That connection must end too, because nothing would keep track of its writes.
-func (s *Service) adoptFTP(e *planeEntry) {
-	e.Caller = e.CallerTuple()
+func (s *Service) adoptFTP(e *tableEntry) {
+	e.RealClient = e.RealClientTuple()
 	e.Termination = conn.TerminationDirect
 	e.Source = uint8(s.Source) // sourceMode cannot tell, because these legs never have the client's port
 }
 
 // identifyServer sets the server of leg l of another gateway's connection.
-func (s *Service) identifyServer(e *planeEntry, l int) {
+func (s *Service) identifyServer(e *tableEntry, l int) {
 	_, at := e.End[l].To.AddrPorts()
 	i := slices.IndexFunc(s.Servers, func(x Server) bool {
 		fitsPort := x.Port == 0 || x.Port == at.Port() || e.IsFtpData != 0
@@ -154,14 +154,14 @@ func (r *Replication) IdentifyServers() {
 			}
 		}
 		e.unlock()
-		r.table.noteWritten(slot)
+		r.table.recordWritten(slot)
 	}
 }
 
 // write stores a connection from another gateway's batch in the table, unless this gateway has forwarded packets of the
 // connection in that slot.
-func (r *Replication) write(slot uint32, next *planeEntry, batch *replica.Batch) error {
-	if err := r.ports.addBanksOf(next); err != nil {
+func (r *Replication) write(slot uint32, next *tableEntry, batch *replica.Batch) error {
+	if err := r.ports.addPortRangesOf(next); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrNoRoom, err)
 	}
 	if next.IsLive() && r.hasLostPort(slot, next) {
@@ -173,9 +173,9 @@ func (r *Replication) write(slot uint32, next *planeEntry, batch *replica.Batch)
 		next.orphan(slot)
 	}
 	old := *e
-	same := old.Generation > 0 && old.CallerTuple() == next.CallerTuple() && old.Conn.Client.Iss == next.Conn.Client.Iss
+	same := old.Generation > 0 && old.RealClientTuple() == next.RealClientTuple() && old.Conn.Client.Iss == next.Conn.Client.Iss
 	isOwn := r.table.isForwardedHere(&old) && (same || old.IsLive())
-	r.conflicts.note(slot, next.Part(), isOwn && !same && next.IsLive())
+	r.conflicts.record(slot, next.Part(), isOwn && !same && next.IsLive())
 	if isOwn || isLateEnd(next, &old) {
 		e.unlock()
 		return nil
@@ -195,10 +195,10 @@ func (r *Replication) write(slot uint32, next *planeEntry, batch *replica.Batch)
 }
 
 // followWrite updates the bitmaps, counters, allocators and flow table after a replicated record has replaced a slot's entry.
-func (r *Replication) followWrite(slot uint32, old, next *planeEntry) {
+func (r *Replication) followWrite(slot uint32, old, next *tableEntry) {
 	same := old.Generation == next.Generation
-	r.table.noteWritten(slot)
-	r.store.noteEnded(old)
+	r.table.recordWritten(slot)
+	r.store.recordEnded(old)
 	share, needsLoads := r.services.accountingOf(next.Part())
 	if needsLoads {
 		_ = recount(r.index.recounter, int(slot/wordSlots), bitOf(slot)) // the next refresh of the index tries again
@@ -222,14 +222,14 @@ func (r *Replication) followWrite(slot uint32, old, next *planeEntry) {
 // isLateEnd reports whether a record closes a connection whose slot another shard has reused since. Such a record must not
 // overwrite the new connection. Two gateways send records for the same slot if the list of shards changed while the old
 // connection was open.
-func isLateEnd(record, inSlot *planeEntry) bool {
+func isLateEnd(record, inSlot *tableEntry) bool {
 	isEnd := record.isReplicated() && !record.IsLive()
 	return isEnd && inSlot.IsLive() && inSlot.Shard != record.Shard
 }
 
 // hasLostPort reports whether a replicated connection has arrived so late that this gateway has already given one of its
 // ports to a local connection.
-func (r *Replication) hasLostPort(slot uint32, e *planeEntry) bool {
+func (r *Replication) hasLostPort(slot uint32, e *tableEntry) bool {
 	return slices.ContainsFunc(r.ports.portsOf(e), func(p legPort) bool {
 		other := r.ports.otherUser(p, slot)
 		return other != nil && r.table.isForwardedHere(other)

@@ -18,20 +18,20 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// farm is a lab with one data plane, whose first service has any number of servers. One host has all their addresses.
-type farm struct {
+// balanceFixture is a lab with one data plane, whose first service has any number of servers. One host has all their addresses.
+type balanceFixture struct {
 	*lab
 	plane   *Datapath
 	service Service
 }
 
-func newFarm(t *testing.T) *farm {
+func newBalanceFixture(t *testing.T) *balanceFixture {
 	l := newLab(t, true)
 	l.server[0].run(t, "ip route add local 10.74.0.0/16 dev lo")
 	l.gateway.run(t, "ip route add 10.74.0.0/16 via 10.2.0.11")
 	l.client.run(t, "ip route add local 10.75.0.0/16 dev lo")
 	l.gateway.run(t, "ip route add 10.75.0.0/16 via 10.1.0.2")
-	f := &farm{lab: l, plane: l.load(t, Config{Dir: pinDir(t), Connections: 2048})}
+	f := &balanceFixture{lab: l, plane: l.load(t, Config{Dir: pinDir(t), Connections: 2048})}
 	l.serve(t, f.plane, nil)
 	l.admit(t, f.plane)
 	l.echo(t)
@@ -49,7 +49,7 @@ func weighted(weight int) configs.Server { return configs.Server{Weight: weight}
 func limitedTo(legs int) configs.Server  { return configs.Server{Weight: 1, MaxConn: legs} }
 
 // set replaces the service. The servers get the last IDs, so that these differ from their indexes.
-func (f *farm) set(t *testing.T, s Service, servers ...configs.Server) {
+func (f *balanceFixture) set(t *testing.T, s Service, servers ...configs.Server) {
 	t.Helper()
 	s.Destinations = f.service.Destinations
 	s.Ports = f.service.Ports
@@ -66,7 +66,7 @@ func (f *farm) set(t *testing.T, s Service, servers ...configs.Server) {
 
 func farmID(index int) uint16 { return maxServerID - 1 - uint16(index) }
 
-func (f *farm) setState(t *testing.T, server int, state conn.ServerState) {
+func (f *balanceFixture) setState(t *testing.T, server int, state conn.ServerState) {
 	t.Helper()
 	if err := f.plane.Servers.SetServer(farmID(server), state); err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func (f *farm) setState(t *testing.T, server int, state conn.ServerState) {
 }
 
 // begin connects from the client address with a number. The result arrives when the servers have answered a line.
-func (f *farm) begin(t *testing.T, client int) <-chan net.Conn {
+func (f *balanceFixture) begin(t *testing.T, client int) <-chan net.Conn {
 	from := &net.TCPAddr{IP: net.IPv4(10, 75, byte(client>>8), byte(client))}
 	served := make(chan net.Conn, 1)
 	go func() {
@@ -106,7 +106,7 @@ func served(t *testing.T, pending <-chan net.Conn) (c net.Conn) {
 	t.Helper()
 	select {
 	case c = <-pending:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 	}
 	if c == nil {
 		t.Fatal("a connection is not served")
@@ -115,7 +115,7 @@ func served(t *testing.T, pending <-chan net.Conn) (c net.Conn) {
 }
 
 // open opens n connections, one after the other, from as many addresses.
-func (f *farm) open(t *testing.T, n int) (all []net.Conn) {
+func (f *balanceFixture) open(t *testing.T, n int) (all []net.Conn) {
 	t.Helper()
 	for client := range n {
 		all = append(all, served(t, f.begin(t, client+1)))
@@ -124,7 +124,7 @@ func (f *farm) open(t *testing.T, n int) (all []net.Conn) {
 }
 
 // end resets connections, and waits until the data plane has seen that.
-func (f *farm) end(t *testing.T, all ...net.Conn) {
+func (f *balanceFixture) end(t *testing.T, all ...net.Conn) {
 	t.Helper()
 	left := f.established() - len(all)
 	for _, c := range all {
@@ -133,12 +133,12 @@ func (f *farm) end(t *testing.T, all ...net.Conn) {
 	labtest.WaitFor(t, func() bool { return f.established() <= left })
 }
 
-func (f *farm) established() int {
+func (f *balanceFixture) established() int {
 	return int(atomic.LoadUint32(&f.plane.table.loads.Service[0].Established))
 }
 
 // spread returns how many of some connections have their primary at each server, and how many their second leg.
-func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
+func (f *balanceFixture) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
 	t.Helper()
 	isWanted := map[netip.AddrPort]bool{}
 	for _, c := range all {
@@ -165,7 +165,7 @@ func (f *farm) spread(t *testing.T, all []net.Conn) (primaries, seconds []int) {
 }
 
 // wantSpread opens as many connections as `primaries` says, and checks their servers. nil: any second legs will do.
-func (f *farm) wantSpread(t *testing.T, primaries, seconds []int) []net.Conn {
+func (f *balanceFixture) wantSpread(t *testing.T, primaries, seconds []int) []net.Conn {
 	t.Helper()
 	n := 0
 	for _, each := range primaries {
@@ -180,7 +180,7 @@ func (f *farm) wantSpread(t *testing.T, primaries, seconds []int) []net.Conn {
 }
 
 // waits begins a connection, and returns when the data plane has dropped one of its packets for a reason.
-func (f *farm) waits(t *testing.T, client int, reason string) <-chan net.Conn {
+func (f *balanceFixture) waits(t *testing.T, client int, reason string) <-chan net.Conn {
 	t.Helper()
 	before, pending := drops(t, f.plane, reason), f.begin(t, client)
 	labtest.WaitFor(t, func() bool { return drops(t, f.plane, reason) > before })
@@ -189,7 +189,7 @@ func (f *farm) waits(t *testing.T, client int, reason string) <-chan net.Conn {
 
 func TestChoiceOfServers(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t)
+	f := newBalanceFixture(t)
 	oneLeg, twoLegs := Service{Legs: 1, Balance: configs.BalanceRoundRobin}, Service{Legs: 2, Balance: configs.BalanceRoundRobin}
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
@@ -262,7 +262,7 @@ func TestChoiceOfServers(t *testing.T) {
 // At each limit a client waits, and is served when there is room.
 func TestLimits(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t)
+	f := newBalanceFixture(t)
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
 		labtest.WaitFor(t, func() bool { return f.established() == 0 })
@@ -327,9 +327,9 @@ func TestLimits(t *testing.T) {
 }
 
 // beginTogether lets n connections open before any of them has its SYN-ACK. They arrive in the order in which they are served.
-func (f *farm) beginTogether(t *testing.T, n int) <-chan net.Conn {
+func (f *balanceFixture) beginTogether(t *testing.T, n int) <-chan net.Conn {
 	opened := func() uint64 {
-		counters, _ := f.plane.Meters.Counters()
+		counters, _ := f.plane.CounterReader.Counters()
 		return counters.Connections
 	}
 	f.client.run(t, `nft 'table inet late { chain in { type filter hook input priority 0; ip daddr 10.75.0.1 drop; }; }'`)
@@ -345,7 +345,7 @@ func (f *farm) beginTogether(t *testing.T, n int) <-chan net.Conn {
 }
 
 // compete lets five clients open for three places.
-func (f *farm) compete(t *testing.T, reason string) {
+func (f *balanceFixture) compete(t *testing.T, reason string) {
 	droppedBefore := drops(t, f.plane, reason)
 	results := f.beginTogether(t, 5)
 	winners := []net.Conn{served(t, results), served(t, results), served(t, results)}
@@ -416,12 +416,12 @@ func TestCountsStayExact(t *testing.T) {
 	wantCounts(t, d, 2, 2, 0)
 }
 
-// A worker reads the counts. A leg to a stand-in and the stand-in's own connection count once.
+// A worker reads the counts. A leg to a re-encryptor and the re-encryptor's own connection count once.
 func TestLoadsOfWorkers(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Servers[0].MaxConn, s.Servers[1].MaxConn = 1, 1 })
-	w := newWorker(t, l.gateway, d, conn.TerminationStandIns)
+	w := newWorker(t, l.gateway, d, conn.TerminationReencryptors)
 	l.echo(t)
 	file, err := d.Loads()
 	if err != nil {
@@ -432,7 +432,7 @@ func TestLoadsOfWorkers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := w.dial(t, serviceTicket(callerAt(service4, 40000)))
+	c := w.dial(t, serviceTicket(realClientAt(service4, 40000)))
 	echo(t, c, "hello")
 	labtest.WaitFor(t, func() bool { return table.Legs(0) == 1 && table.Legs(1) == 1 && table.Legs(2) == 0 })
 	hangUp(t, c)

@@ -12,7 +12,7 @@ func TestCheck(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, func(*Service) {})
 	l.echo(t)
-	crowd := (&pair{lab: l}).gather(t, 2)
+	clientGroup := (&pair{lab: l}).gather(t, 2)
 	states := func(l layout) map[string]uint64 {
 		return l.Maps[planeMapEntries].Value.Fields["conn"].Fields["phase"].Enum
 	}
@@ -33,7 +33,7 @@ func TestCheck(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		other := description{Layout: layoutOf(spec)}
+		other := layoutDescription{Layout: layoutOf(spec)}
 		c.change(other.Layout)
 		if err := errors.Join(d.pins.Prepare(pinned(&d.objs.planeMaps), pinned(&d.objs.planeMaps), other), d.pins.Finish(pinnedNames)); err != nil {
 			t.Fatal(err)
@@ -43,5 +43,5 @@ func TestCheck(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", c.build, err, c.refusal)
 		}
 	}
-	crowd.end(t)
+	clientGroup.end(t)
 }

@@ -13,18 +13,18 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Commands sends the data plane commands and segments for single connections.
-type Commands struct {
+// CommandSender sends the data plane commands and segments for single connections.
+type CommandSender struct {
 	table    *table
-	services *ServiceBook
-	ports    *portBook
-	relay    *relay.Relay
+	services *ServiceTable
+	ports    *portAllocator
+	vethPair *relay.VethPair
 }
 
 // SendCommand sends the data plane a command about a connection. The data plane silently ignores an outdated command, or one
 // for a closed connection, so nil does not confirm any effect. An error means that sending has failed, or that the connection
 // cannot reach the server of a CommandJoin.
-func (c *Commands) SendCommand(id conn.ID, command conn.Command) error {
+func (c *CommandSender) SendCommand(id conn.ID, command conn.Command) error {
 	f := &conn.RawCommandFrame{Slot: id.Slot, Generation: id.Generation, Command: command.Encode()}
 	if command.Kind == conn.CommandJoin {
 		f.Command.Random = rand.Uint32()
@@ -32,11 +32,11 @@ func (c *Commands) SendCommand(id conn.ID, command conn.Command) error {
 			return fmt.Errorf("address a new leg of connection %v: %w", id, err)
 		}
 	}
-	return c.relay.SendFrame(f)
+	return c.vethPair.SendFrame(f)
 }
 
 // addressLeg writes the addresses, ports and interface of a joining leg into a command's frame.
-func (c *Commands) addressLeg(id conn.ID, command conn.Command, f *conn.RawCommandFrame) error {
+func (c *CommandSender) addressLeg(id conn.ID, command conn.Command, f *conn.RawCommandFrame) error {
 	e := c.table.entries[id.Slot].read()
 	replacesParked := command.Leg == int(e.Conn.Primary&1) && e.Conn.Phase == conn.PhaseParked
 	if e.Generation != id.Generation || e.HasLeg(command.Leg) && !replacesParked {
@@ -76,8 +76,8 @@ func (c *Commands) addressLeg(id conn.ID, command conn.Command, f *conn.RawComma
 
 // choosePort reuses one of the connection's source addresses and ports for a joining leg, if the address is in the new
 // server's pool. Otherwise it tells the data plane to allocate from that pool.
-func (e *planeEntry) choosePort(pool []netip.Addr, f *conn.RawCommandFrame) {
-	for _, source := range e.bankedSources() {
+func (e *tableEntry) choosePort(pool []netip.Addr, f *conn.RawCommandFrame) {
+	for _, source := range e.sourcesWithPorts() {
 		if slices.Contains(pool, source.Addr()) {
 			f.End.To.Src.Word = conn.WordsOf(source.Addr())
 			f.End.To.Sport = conn.BigEndian(source.Port())
@@ -88,8 +88,8 @@ func (e *planeEntry) choosePort(pool []netip.Addr, f *conn.RawCommandFrame) {
 }
 
 // sourceTowards returns the source address of a connection's packets to a server.
-func (e *planeEntry) sourceTowards(s *Service, server Server) (netip.Addr, error) {
-	clientAddr, _ := e.CallerAddrs()
+func (e *tableEntry) sourceTowards(s *Service, server Server) (netip.Addr, error) {
+	clientAddr, _ := e.RealClientAddrs()
 	source := server.Source
 	if SourceMode(e.Source) == SourceClient {
 		source = clientAddr.Addr()
@@ -105,8 +105,8 @@ func (e *planeEntry) sourceTowards(s *Service, server Server) (netip.Addr, error
 
 // Release returns response bytes that the daemon has held to the data plane. The data plane forwards them if they are the
 // next bytes that the client expects, or a retransmission.
-func (c *Commands) Release(id conn.ID, r conn.Release) error {
-	segment := relay.Segment{Segment: conn.Segment{Seq: r.Seq, Data: r.Data}, Header: conn.Header{Urgent: r.Urgent}}
+func (c *CommandSender) Release(id conn.ID, r conn.ReleasedData) error {
+	segment := relay.Segment{Segment: conn.Segment{Seq: r.Seq, Data: r.Data}, TCPHeader: conn.TCPHeader{Urgent: r.Urgent}}
 	if err := c.inject(id, conn.OriginReleased, r.Leg, segment); err != nil {
 		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
 	}
@@ -115,8 +115,8 @@ func (c *Commands) Release(id conn.ID, r conn.Release) error {
 
 // Replay sends recorded requests to a server that is joining a connection. data has at most conn.MaxRelease bytes, and starts
 // at the given offset in the stream to that server.
-func (c *Commands) Replay(id conn.ID, attempt uint8, offset uint32, data []byte) error {
-	segment := relay.Segment{Segment: conn.Segment{Seq: offset, Data: data}, Header: conn.Header{Ack: uint32(attempt)}}
+func (c *CommandSender) Replay(id conn.ID, attempt uint8, offset uint32, data []byte) error {
+	segment := relay.Segment{Segment: conn.Segment{Seq: offset, Data: data}, TCPHeader: conn.TCPHeader{Ack: uint32(attempt)}}
 	if err := c.inject(id, conn.OriginReplayed, conn.Client, segment); err != nil {
 		return fmt.Errorf("replay the journal of connection %v: %w", id, err)
 	}
@@ -124,7 +124,7 @@ func (c *Commands) Replay(id conn.ID, attempt uint8, offset uint32, data []byte)
 }
 
 // Return reinjects a client's segment that was held back, so that the data plane forwards it now.
-func (c *Commands) Return(id conn.ID, s conn.Segment) error {
+func (c *CommandSender) Return(id conn.ID, s conn.Segment) error {
 	if err := c.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: s}); err != nil {
 		return fmt.Errorf("return held bytes of connection %v: %w", id, err)
 	}
@@ -132,17 +132,17 @@ func (c *Commands) Return(id conn.ID, s conn.Segment) error {
 }
 
 // inject passes a segment to the data plane as if the given end of the connection had sent it.
-func (c *Commands) inject(id conn.ID, origin conn.Origin, end int, segment relay.Segment) error {
+func (c *CommandSender) inject(id conn.ID, origin conn.Origin, end int, segment relay.Segment) error {
 	e := c.table.entries[id.Slot].read()
 	if e.Generation != id.Generation {
 		return nil
 	}
 	gateway, sender := e.End[end].To.AddrPorts()
-	return c.relay.SendSegment(origin, sender, gateway, segment, e.smallestMSS())
+	return c.vethPair.SendSegment(origin, sender, gateway, segment, e.smallestMSS())
 }
 
 // smallestMSS returns the MSS that fits all ends of a connection.
-func (e *planeEntry) smallestMSS() int {
+func (e *tableEntry) smallestMSS() int {
 	const smallest = 88 // TCP_MIN_MSS of Linux
 	size := min(e.Mss, e.Conn.Client.Mss)
 	for _, mss := range []uint16{e.Conn.Leg[0].Mss, e.Conn.Leg[1].Mss} {
@@ -153,8 +153,8 @@ func (e *planeEntry) smallestMSS() int {
 
 // ResetFrom resets the connections that use a source address which the host no longer has, because the servers' replies
 // cannot arrive. It returns their number, and skips connections that other gateways serve.
-func (c *Commands) ResetFrom(source netip.Addr) (int, error) {
-	b := c.ports.bankOf(source)
+func (c *CommandSender) ResetFrom(source netip.Addr) (int, error) {
+	b := c.ports.portRangeOf(source)
 	if b == nil {
 		return 0, nil
 	}
@@ -166,7 +166,7 @@ func (c *Commands) ResetFrom(source netip.Addr) (int, error) {
 			kills = append(kills, relay.Command{ID: id, Kind: conn.CommandKill})
 		}
 	}
-	return len(kills), c.relay.Send(kills...)
+	return len(kills), c.vethPair.Send(kills...)
 }
 
 const noSlot = 1<<32 - 1

@@ -21,9 +21,9 @@ import (
 
 // SetServices replaces the services. Connections of removed services continue until they end. If a service is invalid,
 // nothing changes. After an error of the kernel, only some services may have been replaced.
-func (book *ServiceBook) SetServices(services []Service) error {
-	book.mu.Lock()
-	defer book.mu.Unlock()
+func (table *ServiceTable) SetServices(services []Service) error {
+	table.mu.Lock()
+	defer table.mu.Unlock()
 	next := map[uint16]Service{}
 	at := map[netip.Addr][]uint16{}
 	want := map[planePrefix]uint32{}
@@ -33,8 +33,8 @@ func (book *ServiceBook) SetServices(services []Service) error {
 		if err := checkService(&s); err != nil {
 			return fmt.Errorf("set services: service %d: %w", s.ID, err)
 		}
-		if s.Termination == conn.TerminationStandIns {
-			s.useStandIns()
+		if s.Termination == conn.TerminationReencryptors {
+			s.useReencryptors()
 		}
 		next[s.ID] = s
 		for _, a := range s.Destinations {
@@ -50,7 +50,7 @@ func (book *ServiceBook) SetServices(services []Service) error {
 			}
 		}
 	}
-	pools, err := book.ports.addPools(next)
+	pools, err := table.ports.addPools(next)
 	if err != nil {
 		return fmt.Errorf("set services: %w", err)
 	}
@@ -59,65 +59,65 @@ func (book *ServiceBook) SetServices(services []Service) error {
 			own[address{Word: a.Word}] = 1
 		}
 	}
-	book.byID = next
-	book.idsAt = at
-	book.indexShards()
-	book.shareSlots()
-	book.schedule.setLimits(services)
+	table.byID = next
+	table.idsAt = at
+	table.indexShards()
+	table.shareSlots()
+	table.schedule.setLimits(services)
 	for id, s := range next { // before Destinations, which leads the data plane to these services
-		book.switches.requireLease(id, s.Leased)
-		if err := errors.Join(book.prepare(id), book.put(id)); err != nil {
+		table.runtimeSettings.requireLease(id, s.Leased)
+		if err := errors.Join(table.prepare(id), table.put(id)); err != nil {
 			return fmt.Errorf("set services: %w", err)
 		}
 	}
-	err = errors.Join(book.putShards(), bpfmap.Replace(book.maps.destinations, want), bpfmap.Replace(book.maps.addresses, own))
+	err = errors.Join(table.putShards(), bpfmap.Replace(table.maps.destinations, want), bpfmap.Replace(table.maps.addresses, own))
 	if err != nil {
 		return fmt.Errorf("set services: %w", err)
 	}
-	return errors.Join(book.dropRemoved(), book.ports.keepOnlyPools(pools))
+	return errors.Join(table.dropRemoved(), table.ports.keepOnlyPools(pools))
 }
 
 // SetActive sets the active server of a service. Clients of a stateful service get only its responses, on all
 // connections; with NoServer they get none. For a stateless service it is the preferred primary of new connections.
-func (book *ServiceBook) SetActive(service, server uint16) error {
+func (table *ServiceTable) SetActive(service, server uint16) error {
 	if service > maxID {
 		return fmt.Errorf("set service %d: the number must be at most %d", service, maxID)
 	}
-	book.mu.Lock()
-	defer book.mu.Unlock()
-	book.switches.activate(service, server)
-	book.primary[service] = server
-	if _, ok := book.byID[service]; !ok {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	table.runtimeSettings.activate(service, server)
+	table.primary[service] = server
+	if _, ok := table.byID[service]; !ok {
 		return nil // SetServices will write it to the data plane
 	}
-	return book.put(service)
+	return table.put(service)
 }
 
 // prepare initializes the global state of a service that is new to the data plane, including its active server. A removed
 // service with the same ID may have left values there for its last connections. For an existing service, prepare applies a
 // change of `stateful` to the open connections.
-func (book *ServiceBook) prepare(id uint16) error {
-	var former planeService
-	err := book.maps.services.Lookup(uint32(id), &former)
-	if isStateful := book.byID[id].Stateful; err == nil && former.Stateful != conn.Flag(isStateful) {
-		book.table.setStateful(id, isStateful)
+func (table *ServiceTable) prepare(id uint16) error {
+	var prev planeService
+	err := table.maps.services.Lookup(uint32(id), &prev)
+	if isStateful := table.byID[id].Stateful; err == nil && prev.Stateful != conn.Flag(isStateful) {
+		table.table.setStateful(id, isStateful)
 	}
 	if !errors.Is(err, ebpf.ErrKeyNotExist) {
 		return err
 	}
-	active, ok := book.primary[id]
+	active, ok := table.primary[id]
 	if !ok {
 		active = NoServer
 	}
-	book.switches.activate(id, active)
-	book.table.globals.Comparison[id].GateOpen = 0
-	book.switches.LimitOptions(id, conn.TCPOptions{Flags: conn.BindingOptions})
+	table.runtimeSettings.activate(id, active)
+	table.table.globals.Comparison[id].GateOpen = 0
+	table.runtimeSettings.LimitOptions(id, conn.TCPOptions{Flags: conn.BindingOptions})
 	return nil
 }
 
 // put writes the service to the data plane's map.
-func (book *ServiceBook) put(id uint16) error {
-	s := book.byID[id]
+func (table *ServiceTable) put(id uint16) error {
+	s := table.byID[id]
 	v := planeService{
 		LagLimit:    uint32(cmp.Or(s.LagLimit, defaultLagLimit).Milliseconds()),
 		Servers:     uint16(len(s.Servers)),
@@ -132,27 +132,27 @@ func (book *ServiceBook) put(id uint16) error {
 		Proxy:       uint8(s.ProxyHeader),
 		IsFtp:       uint16(conn.Flag(s.IsFTP && s.Termination == conn.TerminationDirect)),
 		Mss:         s.largestMSS(),
-		Primary:     uint8(max(0, slices.IndexFunc(s.Servers, func(x Server) bool { return x.ID == book.primary[id] }))),
+		Primary:     uint8(max(0, slices.IndexFunc(s.Servers, func(x Server) bool { return x.ID == table.primary[id] }))),
 	}
 	if s.Termination == conn.TerminationDirect {
 		v.Parent = s.ParentID
-		book.table.globals.Frozen[id] = 0 // a removed service may have had this number
+		table.table.globals.Frozen[id] = 0 // a removed service may have had this number
 	}
-	c := &book.table.globals.Comparison[id]
+	c := &table.table.globals.Comparison[id]
 	c.HoldLimit = uint32(s.HoldLimit.Milliseconds())
 	c.CopiesRequests = conn.Flag(s.CopiesRequests)
 	c.HasMasks = conn.Flag(s.HasMasks)
 	c.GateOpen &= conn.Flag(s.Stateful)
-	token := book.table.token(id)
+	token := table.table.token(id)
 	token.Timeout = uint32(s.Serialize.Silence.Milliseconds())
 	if s.HasSession { // without the daemon, the data plane cannot tell a slow response from a request that blocks
 		token.Timeout = uint32(s.Serialize.Response.Milliseconds())
 	}
-	sessions := &book.table.globals.Sessions[id]
+	sessions := &table.table.globals.Sessions[id]
 	sessions.AreFollowed, sessions.MoveOnFailure = conn.Flag(s.HasSession), conn.Flag(s.MovesOnFailure)
 	sessions.Resume = conn.Flag(s.Resumes)
 	sessions.AwaitsPromotion = conn.Flag(s.AwaitsPromotion)
-	book.setMaxConns(&s)
+	table.setMaxConns(&s)
 	for i, x := range s.Servers {
 		to := &v.Server[i]
 		to.Address.Word = conn.WordsOf(x.Address)
@@ -165,7 +165,7 @@ func (book *ServiceBook) put(id uint16) error {
 		to.Tier = uint8(x.tier())
 		to.Hash = balance.ServerHash(x.ClusterName())
 	}
-	if err := book.maps.services.Put(uint32(id), &v); err != nil {
+	if err := table.maps.services.Put(uint32(id), &v); err != nil {
 		return fmt.Errorf("write service %d: %w", id, err)
 	}
 	return nil
@@ -178,7 +178,7 @@ var planeBalances = map[configs.Balance]planeBalance{
 }
 
 // setMaxConns gives the data plane the limits of a service and its servers (load.h). The caller holds mu.
-func (book *ServiceBook) setMaxConns(s *Service) {
+func (table *ServiceTable) setMaxConns(s *Service) {
 	limit := s.MaxConn
 	for _, server := range s.Servers {
 		if s.Stateful && server.MaxConn > 0 { // each connection needs a leg there, so this limits the service
@@ -186,34 +186,34 @@ func (book *ServiceBook) setMaxConns(s *Service) {
 			server.MaxConn = 0
 		}
 		if !s.isExempt {
-			atomic.StoreUint32(&book.table.globals.MaxLegs[server.ID], uint32(server.MaxConn))
+			atomic.StoreUint32(&table.table.globals.MaxLegs[server.ID], uint32(server.MaxConn))
 		}
 	}
-	was, now := &book.table.globals.Limits[s.ID], planeLimits{Connections: uint32(limit), PerClient: uint32(s.MaxConnPerClient)}
+	was, now := &table.table.globals.Limits[s.ID], planeLimits{Connections: uint32(limit), PerClient: uint32(s.MaxConnPerClient)}
 	now.IsExempt = uint32(conn.Flag(s.isExempt))
 	countsOthers := (was.PerClient == 0) != (now.PerClient == 0) || was.IsExempt != now.IsExempt
 	*was = now
 	if countsOthers {
-		book.table.marks.touchEstablished()
+		table.table.bitmaps.touchEstablished()
 	}
 }
 
 // dropRemoved removes services from the data plane's map that are no longer configured.
-func (book *ServiceBook) dropRemoved() error {
+func (table *ServiceTable) dropRemoved() error {
 	var id uint32
 	var v planeService
 	var old []uint32
-	all := book.maps.services.Iterate()
+	all := table.maps.services.Iterate()
 	for all.Next(&id, &v) {
-		if _, ok := book.byID[uint16(id)]; !ok {
+		if _, ok := table.byID[uint16(id)]; !ok {
 			old = append(old, id)
 		}
 	}
 	err := all.Err()
 	for _, id := range old {
-		err = errors.Join(err, book.maps.services.Delete(id))
-		delete(book.primary, uint16(id))
-		book.table.globals.Frozen[id] = 0
+		err = errors.Join(err, table.maps.services.Delete(id))
+		delete(table.primary, uint16(id))
+		table.table.globals.Frozen[id] = 0
 	}
 	if err != nil {
 		return fmt.Errorf("set services: remove old ones: %w", err)

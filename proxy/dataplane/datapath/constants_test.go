@@ -20,11 +20,11 @@ func TestConstantsMatchPlane(t *testing.T) {
 		"compare.MaskContext":       {compare.MaskContext, int(planeConstantC_MASK_CONTEXT)},
 		"conn.FINFollows":           {int(conn.FINFollows.Milliseconds()), int(planeConstantC_FIN_FOLLOWS)},
 		"conn.BlockSize":            {conn.BlockSize, int(planeConstantC_BLOCK)},
-		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_BANK_PORTS)},
+		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_RANGE_PORTS)},
 		"the size of a pool":        {configs.MaxSourceAddresses + 1, int(planeConstantC_POOL_ADDRESSES)},
 		"configs.MaxServices":       {configs.MaxServices, int(planeConstantC_SERVICES)},
 		"configs.MaxShards":         {configs.MaxShards, int(planeConstantC_SHARDS)},
-		"the parts of a shard":      {int(conn.PartIn(0, 1)), int(planeConstantC_SERVICES)},
+		"the parts of a shard":      {int(conn.ServiceShardIn(0, 1)), int(planeConstantC_SERVICES)},
 		"loads.Servers":             {loads.Servers, int(planeConstantC_SERVERS)},
 		"configs.MaxServers":        {configs.MaxServers, int(planeConstantC_SERVERS) / 2},
 		"configs.MaxServiceServers": {configs.MaxServiceServers, int(planeConstantC_SERVICE_SERVERS)},
@@ -49,7 +49,7 @@ func TestEnumFieldsAreKnown(t *testing.T) {
 	}
 	structs := regexp.MustCompile(`(?ms)^struct (\w+) \{$(.*?)^\}`)
 	enumFields := regexp.MustCompile(`(\w+)(?:\[\w+\])?;\s*/\* (?:\w+\.h: )?enum (\w+)`)
-	for _, file := range []string{"core/conn.h", "core/view.h", "tc/table.h"} {
+	for _, file := range []string{"core/conn.h", "core/compare_event.h", "tc/table.h"} {
 		source, err := os.ReadFile(filepath.Join("../bpf", file))
 		if err != nil {
 			t.Fatal(err)

@@ -12,22 +12,22 @@ import (
 
 // Counters contains the data plane's counters. They start when the data plane is first loaded.
 type Counters struct {
-	Packets       uint64             `json:"packets"`        // number of packets that the data plane has handled for connections
-	Connections   uint64             `json:"connections"`    // number of connections that were opened
-	Switches      uint64             `json:"switches"`       // how often the primary of a connection has changed
-	CopiesLost    uint64             `json:"copies_lost"`    // number of copied parts of responses that did not reach the daemon
-	EndsLost      uint64             `json:"ends_lost"`      // number of closed connections that the data plane could not report
-	EventsRefused uint64             `json:"events_refused"` // number of events that exceeded their client's quota in the ring buffer
-	Passed        uint64             `json:"passed"`         // number of packets that were passed on to the gateway of their shard
-	StoreUsed     uint64             `json:"store_used"`     // bytes of the store that are in use now
-	StoreSize     uint64             `json:"store_size"`     // bytes; 0 if no service has two legs
-	Dropped       map[string]uint64  `json:"dropped"`        // number of dropped packets by reason
-	Services      map[uint16]Traffic `json:"-"`
-	Waits         map[uint16]Waits   `json:"-"` // by the ID of each server of a service with two legs
+	Packets       uint64                  `json:"packets"`        // number of packets that the data plane has handled for connections
+	Connections   uint64                  `json:"connections"`    // number of connections that were opened
+	Switches      uint64                  `json:"switches"`       // how often the primary of a connection has changed
+	CopiesLost    uint64                  `json:"copies_lost"`    // number of copied parts of responses that did not reach the daemon
+	EndsLost      uint64                  `json:"ends_lost"`      // number of closed connections that the data plane could not report
+	EventsRefused uint64                  `json:"events_refused"` // number of events that exceeded their client's quota in the ring buffer
+	Passed        uint64                  `json:"passed"`         // number of packets that were passed on to the gateway of their shard
+	StoreUsed     uint64                  `json:"store_used"`     // bytes of the store that are in use now
+	StoreSize     uint64                  `json:"store_size"`     // bytes; 0 if no service has two legs
+	Dropped       map[string]uint64       `json:"dropped"`        // number of dropped packets by reason
+	Services      map[uint16]Traffic      `json:"-"`
+	Waits         map[uint16]WaitCounters `json:"-"` // by the ID of each server of a service with two legs
 }
 
-// Waits is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
-type Waits struct {
+// WaitCounters is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
+type WaitCounters struct {
 	Responses     uint64        // responses that this server and another server have both begun
 	Behind, Ahead uint64        // how often this server was much later than the other server, and much earlier
 	Time          time.Duration // sum of all waits for this server
@@ -42,24 +42,24 @@ type Traffic struct {
 	Turns                             order.Counts
 }
 
-// Meters sums up the counters that the data plane keeps for each CPU.
-type Meters struct {
+// CounterReader sums up the counters that the data plane keeps for each CPU.
+type CounterReader struct {
 	totals, traffic, waits *ebpf.Map // for the gateway, by service and by server
 
 	table    *table
-	services *ServiceBook
+	services *ServiceTable
 	store    *Store
-	queues   *queues
+	queues   *maxconnQueues
 }
 
 // Counters returns the data plane's counters.
-func (m *Meters) Counters() (Counters, error) {
+func (r *CounterReader) Counters() (Counters, error) {
 	var each []planeCounts
-	if err := m.totals.Lookup(uint32(0), &each); err != nil {
+	if err := r.totals.Lookup(uint32(0), &each); err != nil {
 		return Counters{}, fmt.Errorf("read counters: %w", err)
 	}
 	sum := Counters{Dropped: map[string]uint64{}}
-	sum.StoreUsed, sum.StoreSize = m.store.fill()
+	sum.StoreUsed, sum.StoreSize = r.store.fill()
 	for _, c := range each {
 		sum.Packets += c.Packets
 		sum.Connections += c.Connections
@@ -72,30 +72,30 @@ func (m *Meters) Counters() (Counters, error) {
 			sum.Dropped[conn.DropReasonNames[reason]] += c.Drops[reason]
 		}
 	}
-	return sum, m.countServices(&sum)
+	return sum, r.countServices(&sum)
 }
 
 // ResetTraffic sets the counters of the service with an ID to 0.
-func (m *Meters) ResetTraffic(service uint16) error {
-	m.table.token(service).resetTurnCounts()
-	if err := m.traffic.Put(uint32(service), make([]planeTraffic, ebpf.MustPossibleCPU())); err != nil {
+func (r *CounterReader) ResetTraffic(service uint16) error {
+	r.table.token(service).resetTokenCounts()
+	if err := r.traffic.Put(uint32(service), make([]planeTraffic, ebpf.MustPossibleCPU())); err != nil {
 		return fmt.Errorf("reset counters of service %d: %w", service, err)
 	}
 	return nil
 }
 
 // countServices adds the traffic of each existing service, and the waits for its servers.
-func (m *Meters) countServices(sum *Counters) error {
-	m.services.mu.Lock()
-	defer m.services.mu.Unlock()
+func (r *CounterReader) countServices(sum *Counters) error {
+	r.services.mu.Lock()
+	defer r.services.mu.Unlock()
 	sum.Services = map[uint16]Traffic{}
-	sum.Waits = map[uint16]Waits{}
-	for id, service := range m.services.byID {
+	sum.Waits = map[uint16]WaitCounters{}
+	for id, service := range r.services.byID {
 		var each []planeTraffic
-		if err := m.traffic.Lookup(uint32(id), &each); err != nil {
+		if err := r.traffic.Lookup(uint32(id), &each); err != nil {
 			return fmt.Errorf("read counters of service %d: %w", id, err)
 		}
-		t := Traffic{Queued: int(m.queues.lengths[id].Load()), Turns: m.table.token(id).turnCounts()}
+		t := Traffic{Queued: int(r.queues.lengths[id].Load()), Turns: r.table.token(id).tokenCounts()}
 		for _, c := range each {
 			t.Connections += c.Connections
 			t.FromClient += c.FromClient
@@ -107,23 +107,23 @@ func (m *Meters) countServices(sum *Counters) error {
 		t.FromClient = uint64(max(0, int64(t.FromClient)))
 		t.ToClient = uint64(max(0, int64(t.ToClient)))
 		sum.Services[id] = t
-		if err := m.countWaits(sum, service); err != nil {
+		if err := r.countWaits(sum, service); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (m *Meters) countWaits(sum *Counters, service Service) error {
+func (r *CounterReader) countWaits(sum *Counters, service Service) error {
 	if service.Legs == 1 {
 		return nil
 	}
 	for _, server := range service.Servers {
 		var each []planeWaits
-		if err := m.waits.Lookup(uint32(server.ID), &each); err != nil {
+		if err := r.waits.Lookup(uint32(server.ID), &each); err != nil {
 			return fmt.Errorf("read counters of server %d: %w", server.ID, err)
 		}
-		var w Waits
+		var w WaitCounters
 		for _, c := range each {
 			w.Responses += c.Responses
 			w.Behind += c.Behind

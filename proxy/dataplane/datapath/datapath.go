@@ -24,29 +24,29 @@ import (
 // Datapath is the daemon's handle on the data plane in the kernel. It creates the components, and owns the kernel objects
 // that they use. All may be used concurrently. The lock order is services, index, ports.
 type Datapath struct {
-	Network     *Network
-	Services    *ServiceBook
-	Switches    *Switches
-	Servers     *Servers
-	Rechecks    *RecheckQueue
-	Queries     *Queries
-	Commands    *Commands
-	EventReader *EventReader
-	Store       *Store
-	Meters      *Meters
-	Upkeep      *Upkeep
-	Pulse       *Pulse
-	Roles       *Roles
-	Replication *Replication
+	Network         *Network
+	Services        *ServiceTable
+	RuntimeSettings *RuntimeSettings
+	Servers         *ServerTable
+	Rechecks        *RecheckQueue
+	Queries         *ConnReader
+	Commands        *CommandSender
+	EventReader     *EventReader
+	Store           *Store
+	CounterReader   *CounterReader
+	Housekeeping    *Housekeeping
+	Heartbeater     *Heartbeater
+	Roles           *ShardRoles
+	Replication     *Replication
 
-	cfg     Config
-	objs    planeObjects
-	pins    bpffs.Dir
-	net     *netlink.Handle // for the network namespace in which Open was called
-	relay   *relay.Relay
-	table   *table
-	name    string // see Table
-	closing sync.Once
+	cfg      Config
+	objs     planeObjects
+	pins     bpffs.Dir
+	net      *netlink.Handle // for the network namespace in which Open was called
+	vethPair *relay.VethPair
+	table    *table
+	name     string // see Table
+	closing  sync.Once
 }
 
 // Open loads the programs, reuses the maps that are pinned in the directory, and creates the data plane's own
@@ -69,20 +69,20 @@ func (d *Datapath) open() (err error) {
 	if d.net, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 		return fmt.Errorf("open netlink: %w", err)
 	}
-	if d.relay, err = relay.Open(d.net, uint16(planeConstantC_ETH_P_COMMAND)); err != nil {
+	if d.vethPair, err = relay.Open(d.net, uint16(planeConstantC_ETH_P_COMMAND)); err != nil {
 		return err
 	}
 	spec, err := loadPlane()
 	if err != nil {
 		return fmt.Errorf("read programs: %w", err)
 	}
-	l := &loader{cfg: d.cfg, pins: d.pins, net: d.net, relay: d.relay}
+	l := &loader{cfg: d.cfg, pins: d.pins, net: d.net, vethPair: d.vethPair}
 	err = l.load(spec)
 	d.objs = l.objs // also after an error, so that they are closed
 	if err != nil {
 		return err
 	}
-	if err := l.ports.unpinOtherBanks(); err != nil {
+	if err := l.ports.unpinOtherPortRanges(); err != nil {
 		return err
 	}
 	table, err := mapTable(&d.objs.planeMaps, l.flowKey, d.cfg.Connections)
@@ -95,7 +95,7 @@ func (d *Datapath) open() (err error) {
 	d.name = l.name
 	d.Network = &Network{
 		interfaces: d.objs.Interfaces, routes: d.objs.HostRoutes, listeners: d.objs.Listeners, workerListeners: d.objs.WorkerListeners,
-		steer: d.objs.Steer, admit: d.objs.Admit, net: d.net, hooks: l.hooks, relay: d.relay, pins: d.pins,
+		steer: d.objs.Steer, admit: d.objs.Admit, net: d.net, hooks: l.hooks, vethPair: d.vethPair, pins: d.pins,
 	}
 	d.assemble(table, l.ports, layoutOf(spec))
 	d.EventReader.inherited = l.inherited
@@ -103,59 +103,59 @@ func (d *Datapath) open() (err error) {
 	if err := table.readKey(d.cfg.KeySeed); err != nil {
 		return err
 	}
-	return errors.Join(l.hooks.AttachCut(), l.hooks.Attach(d.relay.In))
+	return errors.Join(l.hooks.AttachCut(), l.hooks.Attach(d.vethPair.In))
 }
 
 // assemble repairs the table after a possible crash, and creates the components that use the table. Each component gets only
 // earlier components.
-func (d *Datapath) assemble(t *table, ports *portBook, l layout) {
+func (d *Datapath) assemble(t *table, ports *portAllocator, l layout) {
 	t.repair()
 	ports.entries = t.entries
 	d.table = t
 	objs := &d.objs
-	schedule := newSchedule(t, d.cfg.Replicates)
-	index := newIndex(t, schedule, objs.Recount)
-	d.Pulse = &Pulse{globals: t.globals, replicates: d.cfg.Replicates}
-	d.Switches = &Switches{globals: t.globals}
-	d.Services = &ServiceBook{
-		table: t, switches: d.Switches, ports: ports, schedule: schedule, primary: map[uint16]uint16{},
+	schedule := newCommandSchedule(t, d.cfg.Replicates)
+	index := newConnIndex(t, schedule, objs.Recount)
+	d.Heartbeater = &Heartbeater{globals: t.globals, replicates: d.cfg.Replicates}
+	d.RuntimeSettings = &RuntimeSettings{globals: t.globals}
+	d.Services = &ServiceTable{
+		table: t, runtimeSettings: d.RuntimeSettings, ports: ports, schedule: schedule, primary: map[uint16]uint16{},
 		maps: serviceMaps{objs.Services, objs.Destinations, objs.Addresses, objs.ShardAddresses, objs.Spreads},
 	}
-	conflicts := &conflicts{bySlot: map[uint32]conn.Part{}}
-	d.Queries = &Queries{table: t, index: index, services: d.Services, conflicts: conflicts}
-	d.Commands = &Commands{table: t, services: d.Services, ports: ports, relay: d.relay}
+	conflicts := &slotConflicts{bySlot: map[uint32]conn.ServiceShard{}}
+	d.Queries = &ConnReader{table: t, index: index, services: d.Services, conflicts: conflicts}
+	d.Commands = &CommandSender{table: t, services: d.Services, ports: ports, vethPair: d.vethPair}
 
 	d.Rechecks = &RecheckQueue{
-		table: t, index: index, services: d.Services, relay: d.relay, until: map[uint16]int{}, wake: make(chan struct{}, 1),
+		table: t, index: index, services: d.Services, vethPair: d.vethPair, until: map[uint16]int{}, wake: make(chan struct{}, 1),
 	}
 	doubts := make(chan struct{}, 1)
-	d.Servers = &Servers{table: t, index: index, rechecks: d.Rechecks, doubts: doubts}
-	held := &heldBytes{table: t, commands: d.Commands, byConn: map[uint32]heldOfConn{}, sizeOf: map[clientnet.ID]int{}}
-	d.Upkeep = &Upkeep{
+	d.Servers = &ServerTable{table: t, index: index, rechecks: d.Rechecks, doubts: doubts}
+	held := &heldBytes{table: t, commands: d.Commands, byConn: map[uint32]heldSegments{}, sizeOf: map[clientnet.ID]int{}}
+	d.Housekeeping = &Housekeeping{
 		table: t, index: index, schedule: schedule, services: d.Services, ports: ports, store: d.Store, rechecks: d.Rechecks,
-		relay: d.relay, doubts: doubts, evictor: evictor{store: d.Store, relay: d.relay, shortages: d.cfg.Shortages},
-		held: held, deadlocks: deadlocks{table: t},
+		vethPair: d.vethPair, doubts: doubts, evictor: evictor{store: d.Store, vethPair: d.vethPair, shortages: d.cfg.Shortages},
+		held: held, deadlocks: deadlockDetector{table: t},
 	}
 
-	queues := &queues{table: t, services: d.Services, relay: d.relay, pins: d.pins, byService: map[uint16]*queue.Queue{}}
-	tokens := &tokens{table: t, services: d.Services, pins: d.pins, commands: d.Commands, byService: map[uint16]*order.Queue{}}
-	d.EventReader = &EventReader{table: t, services: d.Services, buffer: objs.Events, queues: queues, tokens: tokens}
-	d.Meters = &Meters{
+	queues := &maxconnQueues{table: t, services: d.Services, vethPair: d.vethPair, pins: d.pins, byService: map[uint16]*queue.Queue{}}
+	serializer := &serializer{table: t, services: d.Services, pins: d.pins, commands: d.Commands, byService: map[uint16]*order.Queue{}}
+	d.EventReader = &EventReader{table: t, services: d.Services, buffer: objs.Events, queues: queues, serializer: serializer}
+	d.CounterReader = &CounterReader{
 		totals: objs.Counters, traffic: objs.ServiceTraffic, waits: objs.ServerWaits,
 		table: t, services: d.Services, store: d.Store, queues: queues,
 	}
 
-	distrust := &distrust{globals: t.globals, byPart: map[conn.Part]replica.Trust{}}
-	d.Roles = &Roles{table: t, services: d.Services, distrust: distrust}
+	outdatedShards := &outdatedShards{globals: t.globals, byServiceShard: map[conn.ServiceShard]replica.Trust{}}
+	d.Roles = &ShardRoles{table: t, services: d.Services, outdatedShards: outdatedShards}
 	d.Replication = &Replication{
 		table: t, index: index, services: d.Services, ports: ports, store: d.Store, commands: d.Commands, roles: d.Roles,
-		replicated: newCodec(l, replicatedParts), exact: newCodec(l, exactParts), distrust: distrust,
-		conflicts: conflicts, callers: callers{bySlot: map[uint32]caller{}}, held: held,
+		replicated: newRecordCodec(l, replicatedFields), exact: newRecordCodec(l, exactFields), outdatedShards: outdatedShards,
+		conflicts: conflicts, remoteClients: remoteClients{bySlot: map[uint32]remoteClient{}}, held: held,
 	}
 }
 
 // Key returns the secret key with which the data plane digests responses. The caller must not change it.
-func (d *Datapath) Key() *conn.Key { return &d.table.key }
+func (d *Datapath) Key() *conn.DigestKey { return &d.table.key }
 
 // stashMap is the stash in which a daemon leaves its sessions.
 const stashMap = "stash"
@@ -203,8 +203,8 @@ func (d *Datapath) closeObjects() error {
 	if d.objs.Entries != nil {
 		err = errors.Join(err, d.objs.planeMaps.Close())
 	}
-	if d.relay != nil {
-		err = errors.Join(err, d.relay.Close())
+	if d.vethPair != nil {
+		err = errors.Join(err, d.vethPair.Close())
 	}
 	if d.net != nil {
 		d.net.Close()

@@ -6,13 +6,13 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// deadlocks finds the connections whose gate holds the same bytes for conn.GateTimeout. No known wait lasts so long, so this is
+// deadlockDetector finds the connections whose gate holds the same bytes for conn.GateTimeout. No known wait lasts so long, so this is
 // only the last resort against a deadlock that nobody has foreseen.
 //
 // A wait for a server that is down is no deadlock: a direct connection would wait too. Nor does the time without a daemon count.
-type deadlocks struct {
-	table         *table
-	former, waits map[conn.ID]gateWait // of the former round of Maintain, and of this round
+type deadlockDetector struct {
+	table       *table
+	prev, waits map[conn.ID]gateWait // of the former round of Maintain, and of this round
 }
 
 // gateWait is a client's wait for the byte with a sequence number.
@@ -22,15 +22,15 @@ type gateWait struct {
 }
 
 // beginRound forgets the waits that the last round has not seen.
-func (d *deadlocks) beginRound() { d.former, d.waits = d.waits, map[conn.ID]gateWait{} }
+func (d *deadlockDetector) beginRound() { d.prev, d.waits = d.waits, map[conn.ID]gateWait{} }
 
 // isDeadlocked records the wait of a connection in this round, and reports whether that wait has lasted too long.
-func (d *deadlocks) isDeadlocked(id conn.ID, e *planeEntry, now int64) bool {
+func (d *deadlockDetector) isDeadlocked(id conn.ID, e *tableEntry, now int64) bool {
 	isDown := func(l int) bool { return e.HasLeg(l) && d.table.serverState(e.Server[l]) == conn.ServerDown }
 	if !e.Conn.WaitsAtGate() || isDown(0) || isDown(1) {
 		return false
 	}
-	wait, isKnown := d.former[id]
+	wait, isKnown := d.prev[id]
 	if !isKnown || wait.next != e.Conn.Client.Acked {
 		wait = gateWait{e.Conn.Client.Acked, now}
 	}

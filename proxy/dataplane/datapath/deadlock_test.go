@@ -26,11 +26,11 @@ func TestDeadlockEndsInReset(t *testing.T) {
 
 	// passTime runs a round of Maintain, lets a time pass, and runs the next round.
 	passTime := func(by time.Duration) {
-		labtest.Must(t, d.relay.Send(d.Upkeep.overdueCommands(false)...))
-		for id, wait := range d.Upkeep.deadlocks.waits {
-			d.Upkeep.deadlocks.waits[id] = gateWait{wait.next, wait.since - by.Milliseconds()}
+		labtest.Must(t, d.vethPair.Send(d.Housekeeping.overdueCommands(false)...))
+		for id, wait := range d.Housekeeping.deadlocks.waits {
+			d.Housekeeping.deadlocks.waits[id] = gateWait{wait.next, wait.since - by.Milliseconds()}
 		}
-		labtest.Must(t, d.relay.Send(d.Upkeep.overdueCommands(false)...))
+		labtest.Must(t, d.vethPair.Send(d.Housekeeping.overdueCommands(false)...))
 	}
 	passTime(conn.GateTimeout / 2)
 	labtest.Must(t, d.Servers.SetServer(1, conn.ServerDown))
@@ -41,7 +41,7 @@ func TestDeadlockEndsInReset(t *testing.T) {
 
 	passTime(conn.GateTimeout / 2)
 	wantEnd(t, r, c, conn.EndGateTimeout)
-	labtest.Must(t, c.SetReadDeadline(time.Now().Add(patience)))
+	labtest.Must(t, c.SetReadDeadline(time.Now().Add(timeout)))
 	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client reads %v, want a reset", err)
 	}
@@ -59,7 +59,7 @@ func TestWaitForClientIsNoDeadlock(t *testing.T) {
 	} {
 		var c conn.RawConn
 		c.SetPhase(conn.PhaseServing)
-		c.Gate.Holds, c.Sent.End, c.Passed.Stream.Cursor = 1, 1000, 1000
+		c.Gate.Holds, c.Sent.End, c.Delivered.Stream.ContiguousEnd = 1, 1000, 1000
 		c.Client.Acked, c.Client.Edge = tc.acked, tc.edge
 		if got := c.WaitsAtGate(); got != tc.want {
 			t.Errorf("%s: it waits at the gate: %v", name, got)

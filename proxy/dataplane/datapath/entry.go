@@ -17,31 +17,31 @@ const halfOpenFor = time.Minute
 // settle is how long after the end of a connection the servers' last acknowledgements can arrive.
 const settle = time.Second
 
-// otherTenure is the tenure of connections that another gateway serves (replicate.h).
-const otherTenure = 1<<32 - 1
+// otherEpoch is the takeover epoch of connections that another gateway serves (replicate.h).
+const otherEpoch = 1<<32 - 1
 
 // hopExpired is subtracted from the current time to mark a cached next hop as expired, in ms. The margin is needed because
 // the data plane's coarse clock lags behind the daemon's.
 const hopExpired = 1000
 
-// planeEntry is an entry of the connection table. It adds the methods that only this package needs.
-type planeEntry struct{ conn.RawEntry }
+// tableEntry is an entry of the connection table. It adds the methods that only this package needs.
+type tableEntry struct{ conn.RawEntry }
 
 // wasInSync reports whether the server of leg l was meant to get all data, like was_in_sync in conn.h.
-func (e *planeEntry) wasInSync(l int) bool {
+func (e *tableEntry) wasInSync(l int) bool {
 	return e.Conn.Leg[l].State != conn.LegNone && e.Conn.Leg[l].State != conn.LegEvicted
 }
 
 // isEstablished reports whether a connection is live and its handshake is complete, like is_established_entry in slots.h.
-func (e *planeEntry) isEstablished() bool { return e.IsLive() && !e.IsHalfOpen() }
+func (e *tableEntry) isEstablished() bool { return e.IsLive() && !e.IsHalfOpen() }
 
 // isInUse reports whether a connection is established, or may still complete its handshake.
-func (e *planeEntry) isInUse() bool {
+func (e *tableEntry) isInUse() bool {
 	return e.isEstablished() || e.IsHalfOpen() && conn.Elapsed(planeClock(), e.SeenAt) <= halfOpenFor
 }
 
 // hasFlow reports whether packets of an end need an entry in the data plane's map `flows`, like has_flow in open.h.
-func (e *planeEntry) hasFlow(end int) bool {
+func (e *tableEntry) hasFlow(end int) bool {
 	if end == conn.Client {
 		return true
 	}
@@ -53,7 +53,7 @@ func (e *planeEntry) hasFlow(end int) bool {
 const daemonLock = 2
 
 // lock locks an entry against the data plane, which holds the lock only while it handles one packet.
-func (e *planeEntry) lock() {
+func (e *tableEntry) lock() {
 	for !atomic.CompareAndSwapUint32(&e.Lock, 0, daemonLock) {
 		runtime.Gosched()
 	}
@@ -61,7 +61,7 @@ func (e *planeEntry) lock() {
 
 // read returns a consistent copy of an entry. It retries until two reads are equal and the entry was unlocked between them.
 // It does not take the lock, because the connection would stall if the daemon were suspended or killed while holding it.
-func (e *planeEntry) read() planeEntry {
+func (e *tableEntry) read() tableEntry {
 	var barrier atomic.Uint32
 	for {
 		first := *e
@@ -73,29 +73,29 @@ func (e *planeEntry) read() planeEntry {
 	}
 }
 
-func (e *planeEntry) unlock() { atomic.StoreUint32(&e.Lock, 0) }
+func (e *tableEntry) unlock() { atomic.StoreUint32(&e.Lock, 0) }
 
 // mayHaveMissed reports whether a server lacks data of a closed connection, or may still be working on them.
-func (e *planeEntry) mayHaveMissed(leg int, now int64) bool {
+func (e *tableEntry) mayHaveMissed(leg int, now int64) bool {
 	return e.lacksData(leg) || e.wasInSync(leg) && e.owesResponse(leg) && conn.Elapsed(now, e.SeenAt) < settle
 }
 
 // lacksData reports whether a server lacks data of the client that the other one has, like lacking_legs in conn.h.
-func (e *planeEntry) lacksData(leg int) bool {
+func (e *tableEntry) lacksData(leg int) bool {
 	c := &e.Conn
 	has := c.Leg[leg].RcvNxt
 	return e.wasInSync(0) && e.wasInSync(1) && conn.Before(has, c.Leg[1-leg].RcvNxt) && conn.Before(has, e.EndOfRequests())
 }
 
 // owesResponse reports whether a leg's server has sent less of the response than the client has.
-func (e *planeEntry) owesResponse(leg int) bool {
+func (e *tableEntry) owesResponse(leg int) bool {
 	wasRefused := e.Conn.Sent.Iss == 0
 	return !wasRefused && conn.Before(e.Conn.Leg[leg].SndNxt, e.Conn.Sent.End)
 }
 
-// isReplicated reports whether another gateway could recover the connection. That excludes legs to stand-ins, which are on
+// isReplicated reports whether another gateway could recover the connection. That excludes legs to re-encryptors, which are on
 // this host's loopback interface, and the worker's direct connections, which have no second server to compare.
-func (e *planeEntry) isReplicated() bool {
+func (e *tableEntry) isReplicated() bool {
 	return !e.HasTermination() || e.Termination == conn.TerminationClients
 }
 
@@ -106,17 +106,17 @@ var orphans = netip.MustParsePrefix("127.79.0.0/16")
 
 // orphan changes a connection's client address to one that no socket uses. The original loopback address could collide with a
 // socket of this gateway's worker.
-func (e *planeEntry) orphan(slot uint32) {
+func (e *tableEntry) orphan(slot uint32) {
 	address := orphans.Addr().As4()
 	address[2] = byte(slot >> 8)
 	address[3] = byte(slot)
 	end := &e.End[conn.Client]
-	// the door's port is privileged
+	// the rendezvous address's port is privileged
 	end.To.Dst.Word = conn.WordsOf(netip.AddrFrom4(address))
 	end.To.Dport = end.To.Sport
 	end.Hop.Ifindex = uint32(loopbackIndex)
 }
 
-func (e *planeEntry) isOrphan() bool {
+func (e *tableEntry) isOrphan() bool {
 	return e.HasTermination() && orphans.Contains(conn.AddrOf(e.End[conn.Client].To.Dst.Word))
 }

@@ -24,22 +24,22 @@ const (
 	sleepAfter = time.Second
 	// maxSleep limits a sleep, because an event that arrives just as the sleep begins may not wake the daemon.
 	maxSleep = time.Second
-	// maxBatch is the number of events after which Handler.Flush is called although more are waiting.
+	// maxBatch is the number of events after which EventHandler.Flush is called although more are waiting.
 	maxBatch = 1024
 	// closeGrace is how long the daemon waits for the second server's FIN before it checks whether the first server still
 	// listens. One server always closes first, so without this delay short connections would cause constant checks.
 	closeGrace = 10 * time.Millisecond
 )
 
-// Handler gets the data plane's events, one after the other.
-type Handler interface {
-	// A view, a tap and their data are valid until the call returns.
-	View(*conn.View)
+// EventHandler gets the data plane's events, one after the other.
+type EventHandler interface {
+	// A compare event, a tap and their data are valid until the call returns.
+	OnCompare(*conn.CompareEvent)
 	Tap(*conn.Tap)
 	CheckPort(conn.PortCheck)
-	Lost(conn.Lost)
+	Lost(conn.LegLost)
 	FailedOver(conn.Failover)
-	Ended(conn.Ended)
+	Ended(conn.FinalState)
 	// LegEnded reports a leg that Ended will not: a joining leg takes its place, or its connection is direct.
 	LegEnded(conn.Conn, conn.Leg)
 	// Activity returns what the servers are doing for a connection, given the client's bytes up to the sequence number
@@ -51,28 +51,28 @@ type Handler interface {
 // EventReader passes the events of the ring buffer to a handler.
 type EventReader struct {
 	table    *table
-	services *ServiceBook
+	services *ServiceTable
 	buffer   *ebpf.Map                     // the ring buffer
 	wakes    atomic.Pointer[chan struct{}] // see Asleep; only Events writes it
 
-	mu        sync.Mutex   // guards the fields below, and the calls of the handler
-	ring      *bpfmap.Ring // nil unless Events runs
-	handler   Handler
-	queues    *queues
-	tokens    *tokens
-	record    ringbuf.Record
-	inherited [][]byte        // the taps in the ring buffer that an upgrade has replaced
-	checks    []conn.RawEvent // requests for port checks that wait for passChecks
+	mu         sync.Mutex   // guards the fields below, and the calls of the handler
+	ring       *bpfmap.Ring // nil unless Events runs
+	handler    EventHandler
+	queues     *maxconnQueues
+	serializer *serializer
+	record     ringbuf.Record
+	inherited  [][]byte        // the taps in the ring buffer that an upgrade has replaced
+	checks     []conn.RawEvent // requests for port checks that wait for passChecks
 
 	// These are used again for each event, so that the most frequent ones need no allocation.
-	view conn.View
-	tap  conn.Tap
+	compareEvent conn.CompareEvent
+	tap          conn.Tap
 }
 
 // Events passes the data plane's events to h, and runs the queues for maxconn and serialize. When ctx ends, it passes on the
 // remaining events and returns. It returns an error if it cannot read the ring buffer, inherit the previous daemon's queues,
 // or save the queues for the next daemon. Only one call may run at a time.
-func (r *EventReader) Events(ctx context.Context, h Handler) (err error) {
+func (r *EventReader) Events(ctx context.Context, h EventHandler) (err error) {
 	events, err := bpfmap.OpenRing(r.buffer)
 	if err != nil {
 		return fmt.Errorf("open ring buffer of events: %w", err)
@@ -99,7 +99,7 @@ func (r *EventReader) Events(ctx context.Context, h Handler) (err error) {
 		if r.hasQueues() {
 			timeout = min(timeout, queueEvery)
 		}
-		if wait := r.untilNextTurn(); wait > 0 {
+		if wait := r.untilNextGrant(); wait > 0 {
 			timeout = min(timeout, wait)
 		}
 		if err := events.Wait(timeout); err != nil {
@@ -141,9 +141,9 @@ func (r *EventReader) AfterEvents(do func()) error {
 	return nil
 }
 
-// Asleep lets the caller of Changes stop polling while the data plane is idle. Call it before each call of Changes. If it
+// NextChange lets the caller of Changes stop polling while the data plane is idle. Call it before each call of Changes. If it
 // returns a channel, there are no further changes until that channel is closed. If it returns nil, keep polling.
-func (r *EventReader) Asleep() <-chan struct{} {
+func (r *EventReader) NextChange() <-chan struct{} {
 	if wakes := r.wakes.Load(); wakes != nil {
 		return *wakes
 	}
@@ -170,10 +170,10 @@ func (r *EventReader) hasQueues() bool {
 	return len(r.queues.byService) > 0
 }
 
-func (r *EventReader) untilNextTurn() time.Duration {
+func (r *EventReader) untilNextGrant() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.tokens.wait
+	return r.serializer.wait
 }
 
 // passChecks passes pending requests for port checks to the handler, and drops those that are obsolete. A request stays
@@ -194,7 +194,7 @@ func (r *EventReader) passChecks(now int64, grace time.Duration) {
 
 // begin processes what the previous daemon has left: the taps from a replaced ring buffer, and the queues. These come first,
 // because they are older than all events in the current ring buffer.
-func (r *EventReader) begin(events *bpfmap.Ring, h Handler) error {
+func (r *EventReader) begin(events *bpfmap.Ring, h EventHandler) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.ring = events
@@ -203,7 +203,7 @@ func (r *EventReader) begin(events *bpfmap.Ring, h Handler) error {
 		r.handle(sample)
 	}
 	r.inherited = nil
-	return errors.Join(r.queues.inherit(), r.tokens.inherit())
+	return errors.Join(r.queues.inherit(), r.serializer.inherit())
 }
 
 func (r *EventReader) end() error {
@@ -211,13 +211,13 @@ func (r *EventReader) end() error {
 	defer r.mu.Unlock()
 	r.passChecks(planeClock(), 0) // the next daemon will not get them
 	r.ring = nil
-	return errors.Join(r.queues.leave(), r.tokens.leave())
+	return errors.Join(r.queues.leave(), r.serializer.leave())
 }
 
 // read passes on all events that wait now, and then serves the queues. With only a part of the events, an old response could end
 // the turn of a client that has sent its next request. The caller holds mu.
 func (r *EventReader) read() error {
-	r.tokens.beginBatch()
+	r.serializer.beginBatch()
 	// A record takes a few bytes more than its sample, so some later events may be read too.
 	waiting := r.ring.Reader.AvailableBytes()
 	for count := 1; waiting > 0 && r.ring.HasEvents(); count++ {
@@ -234,7 +234,7 @@ func (r *EventReader) read() error {
 		r.passChecks(planeClock(), closeGrace)
 	}
 	r.queues.serve()
-	r.tokens.serve(r.handler.Activity)
+	r.serializer.serve(r.handler.Activity)
 	r.handler.Flush()
 	return nil
 }
@@ -262,10 +262,10 @@ func (r *EventReader) handle(sample []byte) {
 		return
 	}
 	switch event.Kind {
-	case conn.EventView:
-		if v, payload := bpfmap.Cut[conn.RawView](rest); v != nil {
-			r.view = event.View(v, payload)
-			h.View(&r.view)
+	case conn.EventCompare:
+		if v, payload := bpfmap.Cut[conn.RawCompareEvent](rest); v != nil {
+			r.compareEvent = event.View(v, payload)
+			h.OnCompare(&r.compareEvent)
 		}
 	case conn.EventTap:
 		if t, payload := bpfmap.Cut[conn.RawTap](rest); t != nil {
@@ -273,7 +273,7 @@ func (r *EventReader) handle(sample []byte) {
 			h.Tap(&r.tap)
 		}
 	case conn.EventEnd, conn.EventLegEnd:
-		if e, _ := bpfmap.Cut[planeEntry](rest); e != nil {
+		if e, _ := bpfmap.Cut[tableEntry](rest); e != nil {
 			r.handleEnd(event, e)
 		}
 	case conn.EventFailover:
@@ -286,7 +286,7 @@ func (r *EventReader) handle(sample []byte) {
 		}
 	case conn.EventEarly:
 		if s, payload := bpfmap.Cut[conn.RawSegment](rest); s != nil {
-			r.tokens.add(event.Service, event.Early(s, payload))
+			r.serializer.add(event.Service, event.Early(s, payload))
 		}
 	case conn.EventSettled:
 		if tuple, _ := bpfmap.Cut[conn.RawTuple](rest); tuple != nil {
@@ -302,7 +302,7 @@ func (r *EventReader) handle(sample []byte) {
 }
 
 // handleEnd handles the end of a connection or of a leg. e is the event's copy of the entry.
-func (r *EventReader) handleEnd(event *conn.RawEvent, e *planeEntry) {
+func (r *EventReader) handleEnd(event *conn.RawEvent, e *tableEntry) {
 	c := e.Decode(event.Slot, e.SeenAt)
 	if event.Kind == conn.EventLegEnd {
 		r.handler.LegEnded(c, e.DecodeLeg(int(event.Leg&1), e.SeenAt))
@@ -312,17 +312,17 @@ func (r *EventReader) handleEnd(event *conn.RawEvent, e *planeEntry) {
 	if end == conn.EndClientReset && e.isOrphan() { // this host has sent the RST
 		end = conn.EndVirtualIPMoved
 	}
-	r.handler.Ended(conn.Ended{
+	r.handler.Ended(conn.FinalState{
 		Conn: c, End: end, At: timeOf(e.SeenAt), ServerClosedFirst: conn.EndReason(e.Closed) == conn.EndServerClosed,
 	})
 }
 
 // doubtsFIN reports whether the data plane has yet to decide if a leg's FIN is a normal close or a server failure.
-func (e *planeEntry) doubtsFIN(leg int) bool {
+func (e *tableEntry) doubtsFIN(leg int) bool {
 	return e.Conn.Sent.Closed == 0 && e.IsLive() && e.HasLeg(leg)
 }
 
-func (r *EventReader) portCheck(event *conn.RawEvent, e *planeEntry) conn.PortCheck {
+func (r *EventReader) portCheck(event *conn.RawEvent, e *tableEntry) conn.PortCheck {
 	leg := int(event.Leg)
 	check := conn.PortCheck{
 		ID: event.ID(), Service: event.Service, Leg: leg, Server: e.Server[leg], Addr: r.services.serverAddr(e, leg),

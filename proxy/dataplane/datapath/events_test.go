@@ -97,11 +97,11 @@ func TestChangeWakesSleepingDaemon(t *testing.T) {
 	l.echo(t)
 	l.events(t, d)
 	var woken <-chan struct{}
-	labtest.WaitFor(t, func() bool { woken = d.EventReader.Asleep(); return woken != nil })
+	labtest.WaitFor(t, func() bool { woken = d.EventReader.NextChange(); return woken != nil })
 	l.client.dial(t, service4)
 	select {
 	case <-woken:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Error("the change has not woken the daemon")
 	}
 }
@@ -116,7 +116,7 @@ func TestFloodDuringReloadPausesNoBystander(t *testing.T) {
 		c := l.client.dial(t, netip.AddrPortFrom(vip6, port))
 		labtest.Must(t, errors.Join(c.SetLinger(0), c.Close()))
 	}
-	counters, err := d.Meters.Counters()
+	counters, err := d.CounterReader.Counters()
 	labtest.Must(t, err)
 	if counters.EndsLost == 0 {
 		t.Fatal("the flood has not used up its quota")
@@ -145,7 +145,7 @@ func TestPauseInReloadIsStall(t *testing.T) {
 		_, _ = io.ReadFull(c, message) // times out when the ring buffer is full
 	}
 	r := l.events(t, d)
-	labtest.Must(t, c.SetReadDeadline(time.Now().Add(patience)))
+	labtest.Must(t, c.SetReadDeadline(time.Now().Add(timeout)))
 	labtest.Must(t, c.CloseWrite())
 	_, err := io.Copy(io.Discard, c)
 	labtest.Must(t, err)
@@ -157,16 +157,16 @@ func TestPauseInReloadIsStall(t *testing.T) {
 func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 	const closedAt, grace = 1000, int64(closeGrace / time.Millisecond)
 	for name, c := range map[string]struct {
-		meanwhile  func(*planeEntry)
+		meanwhile  func(*tableEntry)
 		early, all int // numbers of checks within the grace, and in all
 	}{
-		"one server closes":    {func(*planeEntry) {}, 0, 1},
-		"both servers close":   {func(e *planeEntry) { e.Conn.Sent.Closed = 1 }, 0, 0},
-		"the slot is reused":   {func(e *planeEntry) { e.Generation++ }, 0, 0},
-		"the responses differ": {func(e *planeEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
+		"one server closes":    {func(*tableEntry) {}, 0, 1},
+		"both servers close":   {func(e *tableEntry) { e.Conn.Sent.Closed = 1 }, 0, 0},
+		"the slot is reused":   {func(e *tableEntry) { e.Generation++ }, 0, 0},
+		"the responses differ": {func(e *tableEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
 	} {
 		got := &recorder{checks: make(chan conn.PortCheck, 3)}
-		r := &EventReader{table: &table{entries: make([]planeEntry, 1)}, handler: got}
+		r := &EventReader{table: &table{entries: make([]tableEntry, 1)}, handler: got}
 		e := &r.table.entries[0]
 		e.Conn.Phase, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.PhaseServing, conn.LegSynSent, closedAt
 		r.checks = []conn.RawEvent{{}}

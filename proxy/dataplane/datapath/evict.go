@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// relieveEvery is how often Maintain may walk the table because the store is full.
-	relieveEvery = time.Second
+	// evictEvery is how often Maintain may walk the table because the store is full.
+	evictEvery = time.Second
 	// evictAfter is how long a client must have held its servers up before its pages may be evicted.
 	evictAfter = time.Second
 )
@@ -25,67 +25,68 @@ type pageHolder struct {
 
 // evictor takes pages of the store away from connections. Only Maintain uses it.
 type evictor struct {
-	store      *Store
-	relay      *relay.Relay
-	shortages  *clientnet.Shortages // may be nil
-	relievedAt time.Time
+	store     *Store
+	vethPair  *relay.VethPair
+	shortages *clientnet.Shortages // may be nil
+	evictedAt time.Time
 }
 
-// relieveStore evicts pages from a full store, those of the heaviest origin first, until no origin finds the store crowded. The data
-// plane only stops an origin from taking more. Without eviction, a few origins could each keep half of what the others have left.
-func (v *evictor) relieveStore(now time.Time) error {
+// evictPages evicts pages from a full store, those of the heaviest client network first, until no client network finds the store
+// crowded. The data plane only stops a client network from taking more. Without eviction, a few client networks could each keep half
+// of what the others have left.
+func (v *evictor) evictPages(now time.Time) error {
 	s := v.store
-	if now.Sub(v.relievedAt) < relieveEvery || !s.isFull() {
+	if now.Sub(v.evictedAt) < evictEvery || !s.isFull() {
 		return nil
 	}
-	v.relievedAt = now
+	v.evictedAt = now
 	ranked := clientnet.HeaviestFirst(s.holders(), func(h pageHolder) clientnet.ID { return h.origin }, func(h pageHolder) int { return h.pages })
 	if len(ranked) > 0 {
-		v.shortages.Note(clientnet.Store, ranked[0].Item.origin)
+		v.shortages.Record(clientnet.Store, ranked[0].Item.origin)
 	}
 	for _, each := range ranked {
 		hasRoom := s.eighthsFor(each.Left) >= int(planeConstantC_CROWDED_EIGHTHS)
-		isBystander := each.Left < ranked[0].Left/2 // it must not pay for heavier origins whose pages cannot be evicted
+		isBystander := each.Left < ranked[0].Left/2 // it must not pay for heavier client networks whose pages cannot be evicted
 		if hasRoom || isBystander {
 			break
 		}
-		if !s.disown(each.Item.id) {
+		if !s.releasePages(each.Item.id) {
 			continue
 		}
-		if err := v.relay.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
+		if err := v.vethPair.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// eighthsFor returns the room of an origin that holds so many pages, like room_for in store.h, in eighths of the store.
+// eighthsFor returns the room of a client network that holds so many pages, like room_for in store.h, in eighths of the store.
 func (s *Store) eighthsFor(held int) int {
 	size := int(s.pages.MaxEntries())
 	free := size - int(planeConstantC_SPARE_PAGES) - int(atomic.LoadInt64(&s.usage.Pages))
 	return 8 * (free - held) / size
 }
 
-// isFull reports whether the heaviest origin has so little room that its servers get the smallest window.
+// isFull reports whether the heaviest client network has so little room that its servers get the smallest window.
 func (s *Store) isFull() bool {
 	if used, size := s.fill(); used <= size/4 {
 		return false
 	}
 	var most int32
-	for i := range s.usage.OfOrigin {
-		most = max(most, atomic.LoadInt32(&s.usage.OfOrigin[i]))
+	for i := range s.usage.OfClientNet {
+		most = max(most, atomic.LoadInt32(&s.usage.OfClientNet[i]))
 	}
 	return s.eighthsFor(int(most)) < int(planeConstantC_FULL_EIGHTHS)
 }
 
 func (s *Store) holders() (all []pageHolder) {
-	for i, word := range s.table.marks.establishedSlots() {
+	for i, word := range s.table.bitmaps.establishedSlots() {
 		for slot := range slotsIn(i, word) {
 			if !s.table.entries[slot].holdsPages() {
 				continue
 			}
 			e := s.table.entries[slot].read()
-			client, _ := e.CallerAddrs()
+			client, _ := e.RealClientAddrs()
 			all = append(all, pageHolder{conn.ID{Slot: slot, Generation: e.Generation}, clientnet.Of(client.Addr()), e.heldPages()})
 		}
 	}
@@ -93,7 +94,7 @@ func (s *Store) holders() (all []pageHolder) {
 }
 
 // heldPages returns the number of a connection's pages, including those that a gap in a stream leaves out.
-func (e *planeEntry) heldPages() (pages int) {
+func (e *tableEntry) heldPages() (pages int) {
 	for _, held := range e.Held {
 		if held.From != held.To {
 			pages += int((held.From%pageSize + held.To - held.From + pageSize - 1) / pageSize)
@@ -102,9 +103,9 @@ func (e *planeEntry) heldPages() (pages int) {
 	return pages
 }
 
-// disown makes a connection's next step free its pages (drop_stored in core/proof.h), and reports whether it has done so. It
+// releasePages makes a connection's next step free its pages (drop_stored in core/proof.h), and reports whether it has done so. It
 // spares a connection that would lose bytes or its proof.
-func (s *Store) disown(id conn.ID) bool {
+func (s *Store) releasePages(id conn.ID) bool {
 	e := &s.table.entries[id.Slot]
 	seen := e.read()
 	if seen.Generation != id.Generation || !seen.canRepeatStored() || !seen.isHeldUpByClient(planeClock()) {
@@ -123,14 +124,14 @@ func (s *Store) disown(id conn.ID) bool {
 }
 
 // canRepeatStored reports whether both servers can retransmit their stored bytes, and no verdict depends on these bytes.
-func (e *planeEntry) canRepeatStored() bool {
+func (e *tableEntry) canRepeatStored() bool {
 	canRepeat := func(l int) bool { return e.HasLeg(l) && e.Conn.Leg[l].Close != conn.CloseReset }
 	return e.Conn.Phase == conn.PhaseServing && e.Conn.Proof.State == conn.ProofEqual && canRepeat(0) && canRepeat(1)
 }
 
 // isHeldUpByClient reports whether the servers have stopped because the client acknowledges nothing, or has closed its window.
 // Other connections free their pages by themselves, and an eviction would make them wait for a server's retransmission timeout.
-func (e *planeEntry) isHeldUpByClient(now int64) bool {
+func (e *tableEntry) isHeldUpByClient(now int64) bool {
 	c := &e.Conn
 	hasStopped := func(l int) bool { return conn.Elapsed(now, c.Leg[l].DataAt) >= evictAfter }
 	owesAck := conn.Before(c.Client.Acked, c.Sent.End)

@@ -39,14 +39,14 @@ func (f flow) cell(hash uint64) uint32 {
 
 // flowBucketsFor returns the number of buckets for a table: twice the room that all ends of all connections need.
 func flowBucketsFor(slots uint32) uint32 {
-	return 2*uint32(len(planeEntry{}.End))*slots/uint32(bucketCells) + 1
+	return 2*uint32(len(tableEntry{}.End))*slots/uint32(bucketCells) + 1
 }
 
 // flowTable maps a packet's addresses and ports to its connection. The data plane uses the same memory concurrently.
 type flowTable struct {
 	buckets []planeFlowBucket
 	key     flowKey
-	entries []planeEntry
+	entries []tableEntry
 }
 
 // hash is hash_tuple in flows.h.
@@ -93,7 +93,7 @@ func (t *flowTable) swap(tuple conn.RawTuple, from, to flow) bool {
 }
 
 // add adds the flows of the connection in a slot. They replace those of other connections with the same tuples.
-func (t *flowTable) add(slot uint32, e *planeEntry) {
+func (t *flowTable) add(slot uint32, e *tableEntry) {
 	for end := range e.End {
 		if tuple := e.End[end].To.Reverse(); e.hasFlow(end) && !t.swap(tuple, t.find(tuple), flowOf(slot, end)) {
 			t.swap(tuple, noFlow, flowOf(slot, end))
@@ -102,7 +102,7 @@ func (t *flowTable) add(slot uint32, e *planeEntry) {
 }
 
 // remove removes the flows of a connection that is or was in a slot.
-func (t *flowTable) remove(slot uint32, e *planeEntry) {
+func (t *flowTable) remove(slot uint32, e *tableEntry) {
 	for end := range e.End {
 		if e.Generation > 0 && e.hasFlow(end) {
 			t.swap(e.End[end].To.Reverse(), flowOf(slot, end), noFlow)
@@ -113,7 +113,7 @@ func (t *flowTable) remove(slot uint32, e *planeEntry) {
 // fillFlows adds the flows of all entries to a new map. It adds live connections last, so that they replace closed
 // connections with the same tuple.
 func fillFlows(flows, entries *ebpf.Map, key flowKey) error {
-	return bpfmap.WithValues(entries, func(entries []planeEntry) error {
+	return bpfmap.WithValues(entries, func(entries []tableEntry) error {
 		return bpfmap.WithValues(flows, func(buckets []planeFlowBucket) error {
 			t := flowTable{buckets, key, entries}
 			for _, wantsLive := range []bool{false, true} {

@@ -26,13 +26,13 @@ func TestFTPTickets(t *testing.T) {
 		c.Close()
 	})
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
-		caller := callerAt(vip, 40000)
-		tk := directTicket(caller, d.Services.byID[serviceTicket(caller).Service].Servers[0].ID)
+		realClient := realClientAt(vip, 40000)
+		tk := directTicket(realClient, d.Services.byID[serviceTicket(realClient).Service].Servers[0].ID)
 		for dataPort, firstWord := range map[uint16]string{0: "PROXY", port: "payload"} {
 			tk.DataPort = dataPort
 			c := w.dial(t, tk)
 			fmt.Fprintln(c, "payload")
-			expectLine(t, c, fmt.Sprint(caller.From.Addr(), " ", firstWord))
+			expectLine(t, c, fmt.Sprint(realClient.From.Addr(), " ", firstWord))
 		}
 		server := d.Services.byID[tk.Service].Servers[0]
 		l.server[0].listen(t, netip.AddrPortFrom(server.Address, 22), nil)
@@ -59,7 +59,7 @@ func TestFTPWithoutWorkerBecomesOrphan(t *testing.T) {
 	echo(t, c, "without the worker")
 	labtest.WaitFor(t, func() bool { return len(p.known(t, 1)) == 1 })
 	want := []conn.RawTuple{conn.TupleBetween(unmapped(c.LocalAddr()), vip)}
-	if got := next.Replication.TakeCallers(0); !slices.Equal(got, want) {
+	if got := next.Replication.TakeRealClients(0); !slices.Equal(got, want) {
 		t.Errorf("the successor would reset %v, want %v", got, want)
 	}
 	if next.table.flows.find(want[0]) != noFlow {

@@ -18,33 +18,34 @@ const maxExact = 1 << 16
 
 // handedOver returns the slots whose exact state a handover may transfer. With more than maxExact idle connections, it
 // returns only the busy slots. The successor recovers the idle connections as after a crash.
-func (r *Replication) handedOver(parts []conn.Part) slotSet {
+func (r *Replication) handedOver(serviceShards []conn.ServiceShard) slotSet {
 	r.index.mu.Lock()
 	defer r.index.mu.Unlock()
 	r.index.refreshLocked(nil)
 	slots := slices.Clone(r.index.busy)
-	if r.index.resting(parts) <= maxExact {
-		for i, word := range r.table.marks.establishedSlots() {
+	if r.index.resting(serviceShards) <= maxExact {
+		for i, word := range r.table.bitmaps.establishedSlots() {
 			slots[i] |= word
 		}
 	}
 	return slots
 }
 
-// HandOver begins a planned move of some parts to another gateway. It pauses the parts until a deadline (see Pause), and then
-// yields the complete state of their connections. The batches form a separate stream, for the successor's ApplyHandover.
-func (r *Replication) HandOver(parts []conn.Part, until uint64, yield func(batch []byte) bool) {
-	for _, part := range parts {
-		r.roles.Pause(part, until)
+// HandOver begins a planned move of some service shards to another gateway. It pauses the service shards until a deadline (see
+// Pause), and then yields the complete state of their connections. The batches form a separate stream, for the successor's
+// ApplyHandover.
+func (r *Replication) HandOver(serviceShards []conn.ServiceShard, until uint64, yield func(batch []byte) bool) {
+	for _, serviceShard := range serviceShards {
+		r.roles.Pause(serviceShard, until)
 	}
 	var b batch
 	layout := r.exact.layout()
 	layout.Tag = r.exactTag()
 	b.add(&replica.Batch{Layout: layout})
-	for slot := range r.handedOver(parts).all() {
+	for slot := range r.handedOver(serviceShards).all() {
 		e := r.table.entries[slot].read() // waits for a packet that came before the pause
-		isExact := e.Tenure == r.table.globals.Tenure[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
-		isWanted := e.isReplicated() && slices.Contains(parts, e.Part())
+		isExact := e.TakeoverEpoch == r.table.globals.TakeoverEpoch[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
+		isWanted := e.isReplicated() && slices.Contains(serviceShards, e.Part())
 		if !e.IsLive() || !isExact || !isWanted {
 			continue
 		}
@@ -67,7 +68,7 @@ func (r *Replication) ApplyHandover(batch *replica.Batch) error {
 		return errors.New("apply handover of another gateway: it has another key of digests, or another version")
 	}
 	now := planeClock()
-	err := r.exact.decode(batch, now, func(slot uint32, e *planeEntry) error {
+	err := r.exact.decode(batch, now, func(slot uint32, e *tableEntry) error {
 		if !e.IsLive() || !e.isReplicated() {
 			return errors.New("it is no open connection that another gateway can continue")
 		}
@@ -79,13 +80,13 @@ func (r *Replication) ApplyHandover(batch *replica.Batch) error {
 	return nil
 }
 
-// continueExactly writes a connection of a handover to the table, under this gateway's tenure.
-func (r *Replication) continueExactly(slot uint32, e *planeEntry, batch *replica.Batch, now int64) error {
+// continueExactly writes a connection of a handover to the table, under this gateway's takeover epoch.
+func (r *Replication) continueExactly(slot uint32, e *tableEntry, batch *replica.Batch, now int64) error {
 	if int(slot) >= len(r.table.entries) || !r.localize(e) {
 		return nil // the gateways' configurations differ
 	}
-	e.Tenure = atomic.LoadUint32(&r.table.globals.Tenure[e.Part()])
-	if own := r.table.entries[slot].read(); own.IsLive() && own.Tenure == e.Tenure-1 {
+	e.TakeoverEpoch = atomic.LoadUint32(&r.table.globals.TakeoverEpoch[e.Part()])
+	if own := r.table.entries[slot].read(); own.IsLive() && own.TakeoverEpoch == e.TakeoverEpoch-1 {
 		return nil // this gateway has forwarded its packets as a standby, so the other one's state is out of date
 	}
 	if c := &e.Conn; c.Phase.IsOpen() { // after its pause, the other gateway forwards packets that still reach it

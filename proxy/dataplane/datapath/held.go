@@ -18,25 +18,25 @@ const (
 	// maxHeldSegments is more than the two segments by which a server can exceed the window. A client that takes its window back
 	// can leave more, and only harms itself.
 	maxHeldSegments = 4
-	// maxHeld bounds the bytes that a standby keeps for all connections. As in the store, no origin gets more than half.
+	// maxHeld bounds the bytes that a standby keeps for all connections. As in the store, no client network gets more than half.
 	maxHeld = 64 << 20
 )
 
 // heldBytes keeps the held bytes of other gateways' connections, until this gateway serves these connections.
 type heldBytes struct {
 	table    *table
-	commands *Commands
+	commands *CommandSender
 
 	mu     sync.Mutex
-	byConn map[uint32]heldOfConn // by slot
-	size   int                   // of all data
+	byConn map[uint32]heldSegments // by slot
+	size   int                     // of all data
 	sizeOf map[clientnet.ID]int
 }
 
-type heldOfConn struct {
+type heldSegments struct {
 	generation uint32
-	origin     clientnet.ID
-	parts      []*replica.HeldBytes
+	clientNet  clientnet.ID
+	pieces     []*replica.HeldBytes
 }
 
 // replace keeps those bytes of a batch that belong to the record which was just written to a slot.
@@ -44,34 +44,34 @@ func (h *heldBytes) replace(slot uint32, batch *replica.Batch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.drop(slot)
-	for _, part := range batch.GetHeld() {
-		if part.Slot == slot {
+	for _, piece := range batch.GetHeld() {
+		if piece.Slot == slot {
 			e := h.table.entries[slot].read()
-			client, _ := e.CallerAddrs()
-			h.add(e.Generation, clientnet.Of(client.Addr()), part)
+			client, _ := e.RealClientAddrs()
+			h.add(e.Generation, clientnet.Of(client.Addr()), piece)
 		}
 	}
 }
 
-// add keeps bytes of a connection, if its origin has room. The caller holds mu.
-func (h *heldBytes) add(generation uint32, from clientnet.ID, part *replica.HeldBytes) {
-	if room := maxHeld - h.size - h.sizeOf[from]; len(part.Data) > room {
+// add keeps bytes of a connection, if its client network has room. The caller holds mu.
+func (h *heldBytes) add(generation uint32, from clientnet.ID, piece *replica.HeldBytes) {
+	if room := maxHeld - h.size - h.sizeOf[from]; len(piece.Data) > room {
 		return
 	}
-	h.byConn[part.Slot] = heldOfConn{generation, from, append(h.byConn[part.Slot].parts, part)}
-	h.size += len(part.Data)
-	h.sizeOf[from] += len(part.Data)
+	h.byConn[piece.Slot] = heldSegments{generation, from, append(h.byConn[piece.Slot].pieces, piece)}
+	h.size += len(piece.Data)
+	h.sizeOf[from] += len(piece.Data)
 }
 
 // drop removes the bytes of a slot. The caller holds mu.
 func (h *heldBytes) drop(slot uint32) {
 	held := h.byConn[slot]
-	for _, part := range held.parts {
-		h.size -= len(part.Data)
-		h.sizeOf[held.origin] -= len(part.Data)
+	for _, piece := range held.pieces {
+		h.size -= len(piece.Data)
+		h.sizeOf[held.clientNet] -= len(piece.Data)
 	}
-	if h.sizeOf[held.origin] == 0 {
-		delete(h.sizeOf, held.origin)
+	if h.sizeOf[held.clientNet] == 0 {
+		delete(h.sizeOf, held.clientNet)
 	}
 	delete(h.byConn, slot)
 }
@@ -89,7 +89,7 @@ func (h *heldBytes) restore() error {
 			h.drop(slot)
 		case knowsNumbers && h.table.mayAnswer(&e):
 			h.drop(slot)
-			if err := h.inject(conn.ID{Slot: slot, Generation: held.generation}, held.parts); err != nil {
+			if err := h.inject(conn.ID{Slot: slot, Generation: held.generation}, held.pieces); err != nil {
 				return err
 			}
 		}
@@ -97,10 +97,10 @@ func (h *heldBytes) restore() error {
 	return nil
 }
 
-func (h *heldBytes) inject(id conn.ID, parts []*replica.HeldBytes) error {
-	for _, part := range parts {
-		segment := relay.Segment{Segment: conn.Segment{Seq: part.Seq, Data: part.Data}}
-		if err := h.commands.inject(id, conn.OriginRestored, int(part.Leg), segment); err != nil {
+func (h *heldBytes) inject(id conn.ID, pieces []*replica.HeldBytes) error {
+	for _, piece := range pieces {
+		segment := relay.Segment{Segment: conn.Segment{Seq: piece.Seq, Data: piece.Data}}
+		if err := h.commands.inject(id, conn.OriginRestored, int(piece.Leg), segment); err != nil {
 			return fmt.Errorf("restore held bytes of connection %v: %w", id, err)
 		}
 	}

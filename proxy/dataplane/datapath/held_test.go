@@ -17,7 +17,7 @@ import (
 func TestSuccessorGetsHeldBytes(t *testing.T) {
 	t.Parallel()
 	handOverSlowly := func(p *pair, t *testing.T, to int) {
-		p.planes[to].Roles.Pause(conn.PartIn(0, 0), BootTime()+uint64(3*maintainEvery)) // as until the route has moved
+		p.planes[to].Roles.Pause(conn.ServiceShardIn(0, 0), BootTime()+uint64(3*maintainEvery)) // as until the route has moved
 		p.handOver(t, to)
 	}
 	moves := map[string]func(*pair, *testing.T, int){"takeover": (*pair).move, "handover": (*pair).handOver, "slow handover": handOverSlowly}
@@ -43,7 +43,7 @@ func TestSuccessorGetsHeldBytes(t *testing.T) {
 			move(p, t, 1)
 			labtest.WaitFor(t, func() bool {
 				e := successor.table.entries[slot].read()
-				hasBytes := conn.Before(e.Conn.Sent.End, e.Conn.Proof.Stream[leg].Cursor)
+				hasBytes := conn.Before(e.Conn.Sent.End, e.Conn.Proof.Stream[leg].ContiguousEnd)
 				return successor.table.isCurrent(&e) && e.holdsPages() && hasBytes
 			})
 		})
@@ -52,7 +52,7 @@ func TestSuccessorGetsHeldBytes(t *testing.T) {
 
 // One client cannot take the room of another client's held bytes.
 func TestHeldBytesAreShared(t *testing.T) {
-	h := heldBytes{byConn: map[uint32]heldOfConn{}, sizeOf: map[clientnet.ID]int{}}
+	h := heldBytes{byConn: map[uint32]heldSegments{}, sizeOf: map[clientnet.ID]int{}}
 	greedy, bystander := clientnet.Of(netip.MustParseAddr("192.0.2.1")), clientnet.Of(netip.MustParseAddr("192.0.2.2"))
 	data := make([]byte, 4096)
 	const last = maxHeld / 4096
@@ -60,7 +60,7 @@ func TestHeldBytesAreShared(t *testing.T) {
 		h.add(1, greedy, &replica.HeldBytes{Slot: slot, Data: data})
 	}
 	h.add(1, bystander, &replica.HeldBytes{Slot: last, Data: data})
-	if len(h.byConn[last].parts) != 1 {
+	if len(h.byConn[last].pieces) != 1 {
 		t.Errorf("the bystander has no room beside %d bytes", h.size)
 	}
 	for slot := range h.byConn {
@@ -88,7 +88,7 @@ func awaitHeld(t *testing.T, h *heldBytes) (slot, leg uint32) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		for _, held := range h.byConn {
-			slot, leg = held.parts[0].Slot, held.parts[0].Leg
+			slot, leg = held.pieces[0].Slot, held.pieces[0].Leg
 			return true
 		}
 		return false

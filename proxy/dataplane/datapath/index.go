@@ -12,30 +12,30 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// index summarizes the connection table, so that queries need not scan it. The data plane marks each slot that it touches,
+// connIndex summarizes the connection table, so that queries need not scan it. The data plane marks each slot that it touches,
 // and refresh reads only the marked slots and the busy slots. Each slot is in one of three conditions:
 //
 //   - busy: a timeout may expire, because an endpoint waits or lags. Each query reads the entry.
 //   - resting: the connection is established and idle. The index counts such connections by class, and does not read their
 //     entries. The worker's direct connections are not counted.
 //   - free: neither of these.
-type index struct {
+type connIndex struct {
 	table     *table
-	schedule  *schedule
+	schedule  *commandSchedule
 	recounter *ebpf.Program // see recount
 
 	mu        *sync.Mutex // that of the schedule
 	busy      slotSet
 	busyWords slotSet // the words of busy that are not 0
-	groups    map[class]*group
-	numbered  map[uint32]*group // the same groups by their numbers
-	lastGroup uint32            // the number of the newest group
-	groupOf   []uint32          // by slot: the number of its group; 0 unless it is resting
+	groups    map[connClass]*classCount
+	numbered  map[uint32]*classCount // the same groups by their numbers
+	lastGroup uint32                 // the number of the newest group
+	groupOf   []uint32               // by slot: the number of its group; 0 unless it is resting
 }
 
-// class is what all resting connections of a group have in common.
-type class struct {
-	part                             conn.Part
+// connClass is what all resting connections of a group have in common.
+type connClass struct {
+	serviceShard                     conn.ServiceShard
 	primary                          uint8
 	isClosing, isDetached            bool
 	differs, uncompared, unconfirmed bool
@@ -50,56 +50,56 @@ type legClass struct {
 	close     conn.LegClose
 	lost      conn.LostReason
 	isBehind  bool // the server has sent less than the client has
-	isUnheard bool
+	isSuspect bool
 	isSilent  bool
 }
 
-// group counts the resting connections of a class.
-type group struct {
-	class  class
+// classCount counts the resting connections of a class.
+type classCount struct {
+	class  connClass
 	count  int
 	number uint32
 }
 
-func newIndex(t *table, s *schedule, recounter *ebpf.Program) *index {
-	words := len(t.marks.bits)
-	return &index{
+func newConnIndex(t *table, s *commandSchedule, recounter *ebpf.Program) *connIndex {
+	words := len(t.bitmaps.bits)
+	return &connIndex{
 		table: t, schedule: s, recounter: recounter, mu: s.mu, busy: make(slotSet, words), busyWords: make(slotSet, wordsFor(uint32(words))),
-		groups: map[class]*group{}, numbered: map[uint32]*group{}, groupOf: outsideHeap[uint32](len(t.entries)),
+		groups: map[connClass]*classCount{}, numbered: map[uint32]*classCount{}, groupOf: outsideHeap[uint32](len(t.entries)),
 	}
 }
 
 // join adds a slot to the count of a class.
-func (x *index) join(slot uint32, c class) {
-	g := x.groups[c]
+func (ci *connIndex) join(slot uint32, c connClass) {
+	g := ci.groups[c]
 	if g == nil {
-		for x.lastGroup == 0 || x.numbered[x.lastGroup] != nil {
-			x.lastGroup++
+		for ci.lastGroup == 0 || ci.numbered[ci.lastGroup] != nil {
+			ci.lastGroup++
 		}
-		g = &group{class: c, number: x.lastGroup}
-		x.groups[c], x.numbered[g.number] = g, g
+		g = &classCount{class: c, number: ci.lastGroup}
+		ci.groups[c], ci.numbered[g.number] = g, g
 	}
 	g.count++
-	x.groupOf[slot] = g.number
+	ci.groupOf[slot] = g.number
 }
 
 // leave removes a slot from the count of its class, if it has one.
-func (x *index) leave(slot uint32) {
-	g := x.numbered[x.groupOf[slot]]
+func (ci *connIndex) leave(slot uint32) {
+	g := ci.numbered[ci.groupOf[slot]]
 	if g == nil {
 		return
 	}
-	x.groupOf[slot] = 0
+	ci.groupOf[slot] = 0
 	if g.count--; g.count == 0 {
-		delete(x.groups, g.class)
-		delete(x.numbered, g.number)
+		delete(ci.groups, g.class)
+		delete(ci.numbered, g.number)
 	}
 }
 
-// resting returns the number of resting connections of some parts.
-func (x *index) resting(parts []conn.Part) (n int) {
-	for _, g := range x.groups {
-		if slices.Contains(parts, g.class.part) {
+// resting returns the number of resting connections of some service shards.
+func (ci *connIndex) resting(serviceShards []conn.ServiceShard) (n int) {
+	for _, g := range ci.groups {
+		if slices.Contains(serviceShards, g.class.serviceShard) {
 			n += g.count
 		}
 	}
@@ -108,68 +108,68 @@ func (x *index) resting(parts []conn.Part) (n int) {
 
 // refresh brings the index up to date, and calls visit with a copy of each busy entry. visit may be nil. It runs with the
 // index locked, and must not keep the copy.
-func (x *index) refresh(visit func(slot uint32, e *planeEntry, now int64)) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.refreshLocked(visit)
+func (ci *connIndex) refresh(visit func(slot uint32, e *tableEntry, now int64)) {
+	ci.mu.Lock()
+	defer ci.mu.Unlock()
+	ci.refreshLocked(visit)
 }
 
-func (x *index) refreshLocked(visit func(slot uint32, e *planeEntry, now int64)) {
+func (ci *connIndex) refreshLocked(visit func(slot uint32, e *tableEntry, now int64)) {
 	now := planeClock()
-	var e planeEntry
-	var standInsHaveChanged bool
-	for i := range x.table.marks.markedWords(func(s *planeSummary) *uint64 { return &s.Touched }, x.busyWords) {
-		word := x.busy[i]
-		if touched := &x.table.marks.bits[i].Touched; atomic.LoadUint64(touched) != 0 {
+	var e tableEntry
+	var reencryptorsHaveChanged bool
+	for i := range ci.table.bitmaps.markedWords(func(s *planeSummary) *uint64 { return &s.Touched }, ci.busyWords) {
+		word := ci.busy[i]
+		if touched := &ci.table.bitmaps.bits[i].Touched; atomic.LoadUint64(touched) != 0 {
 			slots := atomic.SwapUint64(touched, 0) // first, so that a packet after the next read sets the bit again
-			if recount(x.recounter, i, slots) != nil {
-				x.table.marks.touchInWord(uint32(i*wordSlots), slots) // the next refresh tries again
+			if recount(ci.recounter, i, slots) != nil {
+				ci.table.bitmaps.touchInWord(uint32(i*wordSlots), slots) // the next refresh tries again
 			}
 			word |= slots
 		}
 		for slot := range slotsIn(i, word) {
-			e = x.table.entries[slot].read()
-			x.classify(slot, &e, now)
-			if x.table.silentDirect.update(slot, &e) {
-				standInsHaveChanged = true
+			e = ci.table.entries[slot].read()
+			ci.classify(slot, &e, now)
+			if ci.table.silentDirect.update(slot, &e) {
+				reencryptorsHaveChanged = true
 			}
-			if visit != nil && x.busy.has(slot) {
+			if visit != nil && ci.busy.has(slot) {
 				visit(slot, &e, now)
 			}
 		}
-		x.busyWords.remove(uint32(i))
-		if x.busy[i] != 0 {
-			x.busyWords.add(uint32(i))
+		ci.busyWords.remove(uint32(i))
+		if ci.busy[i] != 0 {
+			ci.busyWords.add(uint32(i))
 		}
 	}
-	if standInsHaveChanged { // see isSilent
-		x.table.marks.touchEstablished()
+	if reencryptorsHaveChanged { // see isSilent
+		ci.table.bitmaps.touchEstablished()
 	}
 }
 
 // classify records the condition of a slot. The caller has locked the index.
-func (x *index) classify(slot uint32, e *planeEntry, now int64) {
-	x.leave(slot)
-	x.busy.remove(slot)
-	x.table.marks.setEstablished(slot, e.isEstablished())
-	x.schedule.setTimer(slot, e, now)
+func (ci *connIndex) classify(slot uint32, e *tableEntry, now int64) {
+	ci.leave(slot)
+	ci.busy.remove(slot)
+	ci.table.bitmaps.setEstablished(slot, e.isEstablished())
+	ci.schedule.setTimer(slot, e, now)
 	switch {
-	case x.isBusy(e, now):
-		x.busy.add(slot)
+	case ci.isBusy(e, now):
+		ci.busy.add(slot)
 	case e.isEstablished() && !e.IsDirect():
-		x.join(slot, x.table.classOf(e))
+		ci.join(slot, ci.table.classOf(e))
 	}
 }
 
 // isBusy reports whether a connection is opening, is waiting for something, or has closed while a stateful server may lack
 // data (see Missed).
-func (x *index) isBusy(e *planeEntry, now int64) bool {
+func (ci *connIndex) isBusy(e *tableEntry, now int64) bool {
 	switch {
 	case e.IsHalfOpen():
 		return conn.Elapsed(now, e.SeenAt) <= halfOpenFor
 	case e.Conn.Phase == conn.PhaseRecovering:
 		return e.Conn.Waits != 0
-	case !x.table.isCurrent(e):
+	case !ci.table.isCurrent(e):
 		return false
 	case e.isEstablished():
 		return e.hasWait() || e.AwaitsVerdict()
@@ -181,7 +181,7 @@ func (x *index) isBusy(e *planeEntry, now int64) bool {
 
 // hasWait reports whether anything is outstanding on an established connection: a server's acknowledgement, a lagging
 // server's bytes for the comparison, or a response that the data plane holds back.
-func (e *planeEntry) hasWait() bool {
+func (e *tableEntry) hasWait() bool {
 	c := &e.Conn
 	for l := range c.Leg {
 		leg := &c.Leg[l]
@@ -194,10 +194,10 @@ func (e *planeEntry) hasWait() bool {
 	return c.Waits != 0 || holdsResponse || canProve && e.IsExposed()
 }
 
-func (t *table) classOf(e *planeEntry) class {
+func (t *table) classOf(e *tableEntry) connClass {
 	c := &e.Conn
-	out := class{
-		part: e.Part(), primary: c.Primary, isClosing: e.IsClosing(), isDetached: c.IsDetached(),
+	out := connClass{
+		serviceShard: e.Part(), primary: c.Primary, isClosing: e.IsClosing(), isDetached: c.IsDetached(),
 		differs: e.Differs(), uncompared: e.IsUncompared(), unconfirmed: c.Proof.IsDoubted != 0,
 		isExposed: e.IsExposed(), hasAgreed: e.HasAgreed(),
 	}
@@ -207,7 +207,7 @@ func (t *table) classOf(e *planeEntry) class {
 		}
 		out.legs[l] = legClass{
 			server: e.Server[l], address: e.End[l].To.Dst.Word, state: e.Conn.Leg[l].State, close: c.Leg[l].Close,
-			isBehind: conn.Before(c.Leg[l].SndNxt, c.Sent.End), isUnheard: t.isUnheard(e, l), isSilent: t.isSilent(e, l),
+			isBehind: conn.Before(c.Leg[l].SndNxt, c.Sent.End), isSuspect: t.isSuspect(e, l), isSilent: t.isSilent(e, l),
 		}
 		if !e.HasLeg(l) {
 			out.legs[l].lost = e.Reported[l]
@@ -216,11 +216,11 @@ func (t *table) classOf(e *planeEntry) class {
 	return out
 }
 
-// describe returns the connection that stands for a class in Census.
-func (c class) describe() conn.Conn {
+// describe returns the connection that stands for a class in CountByClass.
+func (c connClass) describe() conn.Conn {
 	const responseEnd = 1
 	out := conn.Conn{
-		Service: c.part.Service(), Shard: c.part.Shard(), IsDetached: c.isDetached,
+		Service: c.serviceShard.Service(), Shard: c.serviceShard.Shard(), IsDetached: c.isDetached,
 		State: conn.StateOpen, Differs: c.differs, Unconfirmed: c.unconfirmed && !c.differs, ResponseEnd: responseEnd,
 		Uncompared: c.uncompared, IsExposed: c.isExposed, HasAgreed: c.hasAgreed,
 	}
@@ -236,7 +236,7 @@ func (c class) describe() conn.Conn {
 		}
 		leg := conn.Leg{
 			Server: of.server, Addr: netip.AddrPortFrom(conn.AddrOf(of.address), 0), Up: of.state >= conn.LegSynSent, Lost: of.lost,
-			Ended: of.close != conn.CloseNone, Closed: of.close == conn.CloseFin, Sent: responseEnd, Unheard: of.isUnheard,
+			Ended: of.close != conn.CloseNone, Closed: of.close == conn.CloseFin, Sent: responseEnd, IsSuspect: of.isSuspect,
 			IsSilent: of.isSilent,
 		}
 		if of.isBehind {
@@ -249,20 +249,20 @@ func (c class) describe() conn.Conn {
 
 // refreshedEstablishedSlots is like establishedSlots, but first corrects bits that are wrong because an earlier refresh raced
 // with the data plane, see setEstablished.
-func (x *index) refreshedEstablishedSlots() slotSet {
-	x.refresh(nil)
-	return x.table.marks.establishedSlots()
+func (ci *connIndex) refreshedEstablishedSlots() slotSet {
+	ci.refresh(nil)
+	return ci.table.bitmaps.establishedSlots()
 }
 
 // liveSlots returns the slots whose connections are established or opening.
-func (x *index) liveSlots() slotSet {
+func (ci *connIndex) liveSlots() slotSet {
 	var opening []uint32
-	x.refresh(func(slot uint32, e *planeEntry, _ int64) {
+	ci.refresh(func(slot uint32, e *tableEntry, _ int64) {
 		if e.IsLive() {
 			opening = append(opening, slot)
 		}
 	})
-	live := x.table.marks.establishedSlots()
+	live := ci.table.bitmaps.establishedSlots()
 	for _, slot := range opening {
 		live.add(slot)
 	}

@@ -26,14 +26,14 @@ import (
 // joinHandler passes the data plane's taps to a real joiner.
 type joinHandler struct{ *join.Joiner }
 
-func (joinHandler) View(*conn.View)              {}
+func (joinHandler) OnCompare(*conn.CompareEvent) {}
 func (joinHandler) LegEnded(conn.Conn, conn.Leg) {}
 
-func (joinHandler) FailedOver(conn.Failover) {}
-func (joinHandler) Flush()                   {}
-func (joinHandler) CheckPort(conn.PortCheck) {}
-func (h joinHandler) Ended(e conn.Ended)     { h.Joiner.Ended(e.ID) }
-func (h joinHandler) Lost(l conn.Lost)       { h.Joiner.Lost(time.Now(), l.ID, l.Server, l.Why) }
+func (joinHandler) FailedOver(conn.Failover)  {}
+func (joinHandler) Flush()                    {}
+func (joinHandler) CheckPort(conn.PortCheck)  {}
+func (h joinHandler) Ended(e conn.FinalState) { h.Joiner.Ended(e.ID) }
+func (h joinHandler) Lost(l conn.LegLost)     { h.Joiner.Lost(time.Now(), l.ID, l.Server, l.Why) }
 
 // The sessions of the lab's services: lines, of which the first is a login, and HTTP with resume.
 var (
@@ -43,24 +43,24 @@ var (
 
 // startJoiner runs a joiner for the lab's services. setServer changes a server in the data plane and in the joiner.
 func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Session) (setServer func(uint16, conn.ServerState), _ <-chan join.Result) {
-	var hasStandIns [2]bool
+	var hasReencryptors [2]bool
 	results := make(chan join.Result, 1000)
-	rules := session.NewRules(&configs.Service{Session: keys})
+	rules := session.NewConfig(&configs.Service{Session: keys})
 	plane := struct {
 		*Datapath
-		*Queries
-		*Commands
-		*Servers
-		*Switches
+		*ConnReader
+		*CommandSender
+		*ServerTable
+		*RuntimeSettings
 		*EventReader
-	}{d, d.Queries, d.Commands, d.Servers, d.Switches, d.EventReader}
+	}{d, d.Queries, d.Commands, d.Servers, d.RuntimeSettings, d.EventReader}
 	config := join.Config{Plane: plane, OnResult: func(r join.Result) {
 		if r.Failure != join.Interrupted { // by a late heartbeat; the joiner then begins again
 			results <- r
 		}
 	}}
 	config.Header = func(service uint16, from, to netip.AddrPort) []byte {
-		if !hasStandIns[service] {
+		if !hasReencryptors[service] {
 			return nil
 		}
 		return protocol.ClientHeader(configs.ProxyV2, from, to)
@@ -69,7 +69,7 @@ func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Sess
 	described.Compare.Mask = []*regexp.Regexp{regexp.MustCompile(`X-Repeated: (?P<masked>\w+)\r`)}
 	server := configs.Server{Weight: 1}
 	for id := range uint16(2) {
-		hasStandIns[id] = d.Services.byID[id].Termination == conn.TerminationStandIns
+		hasReencryptors[id] = d.Services.byID[id].Termination == conn.TerminationReencryptors
 		config.Services = append(config.Services, &catalog.Service{
 			ID: id, Config: described, Session: rules, Servers: []catalog.Server{{Server: server, ID: 0}, {Server: server, ID: 1}},
 		})
@@ -145,7 +145,7 @@ func TestJoin(t *testing.T) {
 
 func expectJoin(t *testing.T, results <-chan join.Result, server uint16) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	select {
 	case r := <-results:

@@ -24,8 +24,8 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// patience is how long a test waits for an expected event before it fails.
-const patience = 20 * time.Second
+// timeout is how long a test waits for an expected event before it fails.
+const timeout = 20 * time.Second
 
 // host is a machine of the lab, with methods that end the test after an error.
 type host struct {
@@ -241,7 +241,7 @@ func sendHeartbeats(t *testing.T, d *Datapath) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		beat := time.Tick(100 * time.Millisecond)
-		for t.Context().Err() == nil && d.Pulse.Heartbeat(false) == nil {
+		for t.Context().Err() == nil && d.Heartbeater.Heartbeat(false) == nil {
 			<-beat
 		}
 	})
@@ -284,7 +284,7 @@ func (h *host) dial(t *testing.T, to netip.AddrPort) *net.TCPConn {
 }
 
 func (h *host) connect(to netip.AddrPort) (*net.TCPConn, error) {
-	d := net.Dialer{Timeout: patience, KeepAlive: -1}
+	d := net.Dialer{Timeout: timeout, KeepAlive: -1}
 	var c net.Conn
 	err := h.Do(func() (err error) {
 		c, err = d.Dial("tcp", to.String())

@@ -35,7 +35,7 @@ func pinned(m *planeMaps) map[string]*ebpf.Map {
 		planeMapListeners:       m.Listeners,
 		planeMapWorkerListeners: m.WorkerListeners,
 		planeMapTickets:         m.Tickets,
-		planeMapBanks:           m.Banks,
+		planeMapPortRanges:      m.PortRanges,
 		planeMapPools:           m.Pools,
 		planeMapSpreads:         m.Spreads,
 		planeMapShardAddresses:  m.ShardAddresses,
@@ -72,7 +72,7 @@ func sizesFor(slots uint32) map[string]uint32 {
 type layout struct {
 	ConnVersion int
 	Maps        map[string]ctypes.Map
-	Events      []*ctypes.Shape // of struct event, struct view and struct tap
+	Events      []*ctypes.Type // of struct event, struct compare_event and struct tap
 }
 
 // Indexes in layout.Events.
@@ -84,7 +84,7 @@ var enumOf = map[string]string{
 	"leg.state": "leg_state", "leg.close": "leg_close", "leg.lag": "leg_lag", "entry.closed": "end_reason",
 	"entry.reported": "lost_reason", "globals.server": "server_state", "event.kind": "event_kind", "entry.wait_cause": "wait_cause",
 	"entry.source": "source_mode", "service.source": "source_mode", "service.balance": "balance",
-	"view.from": "sender", "view.state": "proof_state", "conn.recorded_phase": "phase", "join.state": "join_state", "tap.kind": "tap_kind",
+	"compare_event.from": "sender", "compare_event.state": "proof_state", "conn.recorded_phase": "phase", "join.state": "join_state", "tap.kind": "tap_kind",
 	"taps.announced_end": "announced_end",
 	"server.tier":        "tier", "entry.termination": "termination", "service.termination": "termination", "offer.refusal": "drop_reason",
 }
@@ -104,7 +104,7 @@ func layoutOf(spec *ebpf.CollectionSpec) layout {
 		}
 		l.Maps[name] = ctypes.Map{Type: m.Type, Flags: m.Flags, Entries: entries, Key: types.Shape(m.Key), Value: types.Shape(value)}
 	}
-	for _, name := range []string{"event", "view", "tap"} {
+	for _, name := range []string{"event", "compare_event", "tap"} {
 		var s *btf.Struct
 		if spec.Types.TypeByName(name, &s) == nil {
 			l.Events = append(l.Events, types.Shape(s))
@@ -120,9 +120,9 @@ func (l layout) isReusable(name string, now layout) bool {
 	if name == planeMapEntries || name == planeMapEvents {
 		return reflect.DeepEqual(l, now)
 	}
-	if former, exists := l.Maps[name]; exists && name == planeMapTickets {
+	if prev, exists := l.Maps[name]; exists && name == planeMapTickets {
 		// The former workers keep their tickets, so a new map would refuse the clients that they are still accepting.
-		return now.Maps[name].Value.Extends(former.Value)
+		return now.Maps[name].Value.Extends(prev.Value)
 	}
 	return reflect.DeepEqual(l.Maps[name], now.Maps[name])
 }
@@ -133,23 +133,23 @@ func isCache(name string) bool {
 	return slices.Contains([]string{planeMapTraceControl, planeMapTraceRing, planeMapPages, planeMapUsedPages}, name)
 }
 
-// description is the content of the pinned map `description`.
-type description struct {
+// layoutDescription is the content of the pinned map `description`.
+type layoutDescription struct {
 	Table  string // see Datapath.Table; an upgrade keeps it, because the new table has all connections
 	Layout layout
 
-	Connections int // Config.Connections of the last daemon
-	FlowKey     flowKey
-	StoreID     uint8     `json:",omitempty"` // see store_id in store.h
-	OriginKey   [3]uint64 // see origin_key in table.h
+	Connections  int // Config.Connections of the last daemon
+	FlowKey      flowKey
+	StoreID      uint8     `json:",omitempty"` // see store_id in store.h
+	ClientNetKey [3]uint64 // see client_net_key in table.h
 }
 
 // readDescription returns the description of the pinned maps, or nil if there is no connection table.
-func readDescription(pins bpffs.Dir) (*description, error) {
+func readDescription(pins bpffs.Dir) (*layoutDescription, error) {
 	if _, err := os.Stat(pins.Pin(planeMapEntries)); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	var was description
+	var was layoutDescription
 	b, err := pins.Description()
 	if err == nil {
 		was, err = decodeDescription(b)
@@ -162,7 +162,7 @@ func readDescription(pins bpffs.Dir) (*description, error) {
 }
 
 // decodeDescription returns an error unless the description has what an upgrade needs to stop the former program.
-func decodeDescription(encoded []byte) (d description, err error) {
+func decodeDescription(encoded []byte) (d layoutDescription, err error) {
 	if err := json.Unmarshal(encoded, &d); err != nil {
 		return d, err
 	}

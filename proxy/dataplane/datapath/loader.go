@@ -24,20 +24,20 @@ import (
 
 // loader loads the programs once, and takes over the maps that a former daemon has pinned.
 type loader struct {
-	cfg   Config
-	pins  bpffs.Dir
-	net   *netlink.Handle
-	relay *relay.Relay
+	cfg      Config
+	pins     bpffs.Dir
+	net      *netlink.Handle
+	vethPair *relay.VethPair
 
 	// The results of load:
-	objs      planeObjects
-	hooks     attach.Hooks
-	name      string // see Datapath.Table
-	flowKey   flowKey
-	storeID   uint8
-	originKey [3]uint64
-	ports     *portBook
-	inherited [][]byte // the taps in the ring buffer that an upgrade has replaced
+	objs         planeObjects
+	hooks        attach.Hooks
+	name         string // see Datapath.Table
+	flowKey      flowKey
+	storeID      uint8
+	clientNetKey [3]uint64
+	ports        *portAllocator
+	inherited    [][]byte // the taps in the ring buffer that an upgrade has replaced
 }
 
 // load loads the data plane's programs. It reuses the pinned maps if their layout and size fit, and otherwise converts them.
@@ -50,17 +50,17 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 		return err
 	}
 	now, size := layoutOf(spec), uint32(l.cfg.Connections)
-	former, reused := map[string]*ebpf.Map{}, map[string]*ebpf.Map{}
+	prev, reused := map[string]*ebpf.Map{}, map[string]*ebpf.Map{}
 	if was != nil { // otherwise any pinned maps have outlived their table
-		if former, err = l.pins.OpenMaps(pinnedNames); err != nil {
+		if prev, err = l.pins.OpenMaps(pinnedNames); err != nil {
 			return err
 		}
-		defer bpffs.CloseMaps(former)
+		defer bpffs.CloseMaps(prev)
 		l.name = was.Table
 		l.flowKey = was.FlowKey
 		l.storeID = was.StoreID
-		l.originKey = was.OriginKey
-		if size, err = nextSize(former[planeMapEntries], size, was, now); err != nil {
+		l.clientNetKey = was.ClientNetKey
+		if size, err = nextSize(prev[planeMapEntries], size, was, now); err != nil {
 			return err
 		}
 	}
@@ -68,21 +68,21 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	for name, values := range sizes {
 		spec.Maps[name].MaxEntries = values
 	}
-	for name, m := range former {
-		isResized := sizes[name] != 0 && size != former[planeMapEntries].MaxEntries()
+	for name, m := range prev {
+		isResized := sizes[name] != 0 && size != prev[planeMapEntries].MaxEntries()
 		if was.Layout.isReusable(name, now) && !isResized {
 			reused[name] = m
 		}
 	}
-	keepCountsTogether(former, reused)
-	l.sizeStore(spec, former, reused)
+	keepCountsTogether(prev, reused)
+	l.sizeStore(spec, prev, reused)
 	if reused[planeMapFlows] == nil {
 		if err := binary.Read(rand.Reader, binary.NativeEndian, &l.flowKey); err != nil {
 			return fmt.Errorf("make key of flows: %w", err)
 		}
 	}
-	if l.originKey == [3]uint64{} {
-		_ = binary.Read(rand.Reader, binary.NativeEndian, &l.originKey) // this reader never fails
+	if l.clientNetKey == [3]uint64{} {
+		_ = binary.Read(rand.Reader, binary.NativeEndian, &l.clientNetKey) // this reader never fails
 	}
 	if err := l.setConstants(spec); err != nil {
 		return err
@@ -90,7 +90,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	if err := spec.LoadAndAssign(&l.objs, &ebpf.CollectionOptions{MapReplacements: reused}); err != nil {
 		return fmt.Errorf("load programs: %s: %w", causeOfRefusal(spec, size, err), err)
 	}
-	if l.hooks, err = attach.NewHooks(l.net, l.pins, l.relay, l.objs.Plane, l.objs.Cut); err != nil {
+	if l.hooks, err = attach.NewHooks(l.net, l.pins, l.vethPair, l.objs.Plane, l.objs.Cut); err != nil {
 		return err
 	}
 	if l.ports, err = openPorts(&l.cfg, &l.objs.planeMaps, spec); err != nil {
@@ -101,7 +101,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 			return err
 		}
 	} else if reused[planeMapEntries] == nil {
-		return l.upgrade(former, reused, was.Layout, now)
+		return l.upgrade(prev, reused, was.Layout, now)
 	}
 	if err := l.preparePins(reused, now); err != nil {
 		return err
@@ -110,8 +110,8 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 }
 
 // sizeStore sets the size of the store. If the pinned store does not fit, a new and empty one replaces it.
-func (l *loader) sizeStore(spec *ebpf.CollectionSpec, former, reused map[string]*ebpf.Map) {
-	size := l.cfg.storePages(former[planeMapPages])
+func (l *loader) sizeStore(spec *ebpf.CollectionSpec, prev, reused map[string]*ebpf.Map) {
+	size := l.cfg.storePages(prev[planeMapPages])
 	spec.Maps[planeMapPages].MaxEntries = size
 	if pages := reused[planeMapPages]; pages != nil && pages.MaxEntries() == size && reused[planeMapUsedPages] != nil {
 		return
@@ -123,7 +123,7 @@ func (l *loader) sizeStore(spec *ebpf.CollectionSpec, former, reused map[string]
 
 // preparePins prepares the pins of the maps that are not reused.
 func (l *loader) preparePins(reused map[string]*ebpf.Map, now layout) error {
-	return l.pins.Prepare(pinned(&l.objs.planeMaps), reused, description{l.name, now, l.cfg.Connections, l.flowKey, l.storeID, l.originKey})
+	return l.pins.Prepare(pinned(&l.objs.planeMaps), reused, layoutDescription{l.name, now, l.cfg.Connections, l.flowKey, l.storeID, l.clientNetKey})
 }
 
 func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
@@ -140,10 +140,10 @@ func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
 		spec.Variables[planeVarTracesAll].Set(uint32(conn.Flag(l.cfg.TracesAll))),
 		spec.Variables[planeVarStorePages].Set(spec.Maps[planeMapPages].MaxEntries),
 		spec.Variables[planeVarStoreId].Set(l.storeID),
-		spec.Variables[planeVarOriginKey].Set(l.originKey),
-		spec.Variables[planeVarSplitter].Set(uint32(l.relay.Splitter)),
-		spec.Variables[planeVarRelayIn].Set(uint32(l.relay.In)),
-		spec.Variables[planeVarRelayOut].Set(uint32(l.relay.Out)),
+		spec.Variables[planeVarClientNetKey].Set(l.clientNetKey),
+		spec.Variables[planeVarSplitter].Set(uint32(l.vethPair.Splitter)),
+		spec.Variables[planeVarRelayIn].Set(uint32(l.vethPair.In)),
+		spec.Variables[planeVarRelayOut].Set(uint32(l.vethPair.Out)),
 		spec.Variables[planeVarWallClock].Set(uint32(time.Now().UnixMilli()-now)),
 	)
 }
@@ -168,8 +168,8 @@ func nameTable(entries *ebpf.Map) (string, error) {
 // nextSize returns the table's size after this Open. The table grows at once. It shrinks in two steps, because a connection
 // cannot change its slot: first the data plane stops opening connections in the excess slots, and a later Open frees these
 // slots if they are unused.
-func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (size uint32, err error) {
-	size = former.MaxEntries()
+func nextSize(prev *ebpf.Map, wanted uint32, was *layoutDescription, now layout) (size uint32, err error) {
+	size = prev.MaxEntries()
 	if wanted >= size {
 		return wanted, nil
 	}
@@ -177,8 +177,8 @@ func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (si
 	if opensBeyond || !reflect.DeepEqual(was.Layout, now) {
 		return size, nil
 	}
-	err = bpfmap.WithValues(former, func(entries []planeEntry) error {
-		if !slices.ContainsFunc(entries[wanted:], func(e planeEntry) bool { return e.isNeeded() }) {
+	err = bpfmap.WithValues(prev, func(entries []tableEntry) error {
+		if !slices.ContainsFunc(entries[wanted:], func(e tableEntry) bool { return e.isNeeded() }) {
 			size = wanted
 		}
 		return nil
@@ -187,19 +187,19 @@ func nextSize(former *ebpf.Map, wanted uint32, was *description, now layout) (si
 }
 
 // isNeeded reports whether an entry is in use, or shows that a stateful server has missed data.
-func (e *planeEntry) isNeeded() bool {
+func (e *tableEntry) isNeeded() bool {
 	return e.isInUse() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
 }
 
 // keepCountsTogether ensures that the three maps of load.h are reused either all or not at all. They refer to each other and
 // to the table's size, so an upgrade cannot convert them one by one. It discards them, and recounts the connections.
-func keepCountsTogether(former, reused map[string]*ebpf.Map) {
+func keepCountsTogether(prev, reused map[string]*ebpf.Map) {
 	names := []string{planeMapLoads, planeMapCharges, planeMapClients}
 	if !slices.ContainsFunc(names, func(name string) bool { return reused[name] == nil }) {
 		return
 	}
 	for _, name := range names {
-		delete(former, name)
+		delete(prev, name)
 		delete(reused, name)
 	}
 }

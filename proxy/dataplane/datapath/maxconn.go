@@ -21,11 +21,11 @@ const (
 	waitersMap = "waiters"
 )
 
-// queues connects the maxconn queues of all services to the data plane (queue.h). Callers hold the lock of the EventReader.
-type queues struct {
+// maxconnQueues connects the maxconn queues of all services to the data plane (queue.h). Callers hold the lock of the EventReader.
+type maxconnQueues struct {
 	table    *table
-	services *ServiceBook
-	relay    *relay.Relay
+	services *ServiceTable
+	vethPair *relay.VethPair
 	pins     bpffs.Dir
 
 	byService map[uint16]*queue.Queue              // only those that are needed
@@ -33,7 +33,7 @@ type queues struct {
 	oldest    [maxID + 1]atomic.Pointer[time.Time] // the same; see EventReader.QueuedSince
 }
 
-func (all *queues) of(service uint16) *queue.Queue {
+func (all *maxconnQueues) of(service uint16) *queue.Queue {
 	if all.byService[service] == nil {
 		all.byService[service] = &queue.Queue{}
 	}
@@ -46,7 +46,7 @@ func clientOf(tuple conn.RawTuple) queue.Client {
 }
 
 // add handles EventWaiter. The data plane has checked the lengths in the packet's headers.
-func (all *queues) add(raw *conn.RawWaiter, packet []byte) {
+func (all *maxconnQueues) add(raw *conn.RawWaiter, packet []byte) {
 	packet, payload := relay.Repair(packet, raw.IsCut != 0)
 	w := queue.Waiter{
 		Client: clientOf(raw.Tuple), Since: clock.Of(timeOf(raw.Since)), Servers: raw.Server, IsHalfOpen: raw.IsHalfOpen != 0,
@@ -60,14 +60,14 @@ func (all *queues) add(raw *conn.RawWaiter, packet []byte) {
 }
 
 // settle handles EventSettled.
-func (all *queues) settle(service uint16, tuple conn.RawTuple) {
+func (all *maxconnQueues) settle(service uint16, tuple conn.RawTuple) {
 	if q := all.byService[service]; q != nil {
 		q.Settle(clientOf(tuple))
 	}
 }
 
 // serve carries out the queues' pending decisions, and tells the data plane which services have a queue.
-func (all *queues) serve() {
+func (all *maxconnQueues) serve() {
 	for id, q := range all.byService {
 		s := all.services.get(id)
 		if s.Queue.Length == 0 || !all.table.servesAny(&s) { // its clients retransmit to whoever has the address now
@@ -88,7 +88,7 @@ func (all *queues) serve() {
 	}
 }
 
-func (all *queues) discard(service uint16) {
+func (all *maxconnQueues) discard(service uint16) {
 	atomic.StoreInt64(&all.table.globals.QueuedAt[service&maxID], 0)
 	all.lengths[service&maxID].Store(0)
 	all.oldest[service&maxID].Store(nil)
@@ -96,7 +96,7 @@ func (all *queues) discard(service uint16) {
 }
 
 // leave empties the queues, and stashes the waiting clients for the next daemon.
-func (all *queues) leave() error {
+func (all *maxconnQueues) leave() error {
 	waiters := map[uint16][]queue.Waiter{}
 	for id, q := range all.byService {
 		waiters[id] = q.Waiters()
@@ -106,7 +106,7 @@ func (all *queues) leave() error {
 }
 
 // inherit takes over the waiters that the former daemon has left.
-func (all *queues) inherit() error {
+func (all *maxconnQueues) inherit() error {
 	return bpffs.UnstashQueues(all.pins, waitersMap, func(service uint16, w queue.Waiter) { all.of(service).Add(w) })
 }
 
@@ -118,14 +118,14 @@ var refusals = map[queue.Verdict]conn.DropReason{
 }
 
 // offer returns a waiter's packet to the data plane, with the verdict.
-func (all *queues) offer(service uint16, d queue.Decision) error {
+func (all *maxconnQueues) offer(service uint16, d queue.Decision) error {
 	header, err := binary.Append(nil, binary.NativeEndian, planeOffer{
 		Mark: uint8(planeConstantC_OFFER_MARK), Refusal: uint8(refusals[d.Verdict]), Service: service, Ifindex: d.Interface, Clamp: d.Clamp,
 	})
 	if err != nil {
 		return err
 	}
-	return all.relay.SendPacket(header, d.Packet)
+	return all.vethPair.SendPacket(header, d.Packet)
 }
 
 // roomOf returns the argument of queue.Queue.Step for a service. It reads the counts for each set of servers only once.
@@ -153,7 +153,7 @@ func (t *table) roomAt(s *Service, servers queue.Servers) int {
 			})
 		}
 		room = balance.Room(balance.Request{AllBackups: s.AllBackups}, candidates, s.Legs)
-		if s.AwaitsPromotion && len(balance.Rank(balance.Request{}, candidates, &balance.Schedule{})) == 0 {
+		if s.AwaitsPromotion && len(balance.Rank(balance.Request{}, candidates, &balance.RoundRobin{})) == 0 {
 			return 0
 		}
 	}

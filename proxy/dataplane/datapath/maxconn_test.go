@@ -17,15 +17,15 @@ var longQueue = queue.Limits{Length: 1000, Timeout: time.Hour}
 // quietHandler ignores the events that a long test has too many of.
 type quietHandler struct{ *recorder }
 
-func (quietHandler) View(*conn.View)          {}
-func (quietHandler) CheckPort(conn.PortCheck) {}
-func (quietHandler) Lost(conn.Lost)           {}
-func (quietHandler) Ended(conn.Ended)         {}
+func (quietHandler) OnCompare(*conn.CompareEvent) {}
+func (quietHandler) CheckPort(conn.PortCheck)     {}
+func (quietHandler) Lost(conn.LegLost)            {}
+func (quietHandler) Ended(conn.FinalState)        {}
 
-func (f *farm) queued() int { return int(f.plane.EventReader.queues.lengths[0].Load()) }
+func (f *balanceFixture) queued() int { return int(f.plane.EventReader.queues.lengths[0].Load()) }
 
 // lineUp begins a connection for each client, when the one before it is in the queue.
-func (f *farm) lineUp(t *testing.T, clients ...int) (pending []<-chan net.Conn) {
+func (f *balanceFixture) lineUp(t *testing.T, clients ...int) (pending []<-chan net.Conn) {
 	t.Helper()
 	for _, client := range clients {
 		before := f.queued()
@@ -36,27 +36,27 @@ func (f *farm) lineUp(t *testing.T, clients ...int) (pending []<-chan net.Conn) 
 }
 
 // silence drops the clients' packets that match, until the test ends. So no retransmission can help a waiter.
-func (f *farm) silence(t *testing.T, match string) {
+func (f *balanceFixture) silence(t *testing.T, match string) {
 	repair, err := f.client.DropLeaving(match)
 	labtest.Must(t, err)
 	t.Cleanup(func() { labtest.Must(t, repair()) })
 }
 
-func (f *farm) wantRefused(t *testing.T, pending <-chan net.Conn, reason string) {
+func (f *balanceFixture) wantRefused(t *testing.T, pending <-chan net.Conn, reason string) {
 	t.Helper()
 	select {
 	case c := <-pending:
 		if count := drops(t, f.plane, reason); c != nil || count == 0 {
 			t.Errorf("the client has got the connection %v, and %s is %d", c, reason, count)
 		}
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Errorf("the client is not refused for %s", reason)
 	}
 }
 
 func TestQueue(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t)
+	f := newBalanceFixture(t)
 	f.handle(t, f.plane, quietHandler{newRecorder()})
 	run := func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
@@ -169,7 +169,7 @@ func TestQueue(t *testing.T) {
 }
 
 // queuedBytes returns the payload of all waiters.
-func (f *farm) queuedBytes() (sum int) {
+func (f *balanceFixture) queuedBytes() (sum int) {
 	f.plane.EventReader.mu.Lock()
 	defer f.plane.EventReader.mu.Unlock()
 	for _, q := range f.plane.EventReader.queues.byService {

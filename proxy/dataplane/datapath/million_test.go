@@ -26,9 +26,9 @@ import (
 
 const ethernetHeader = 14
 
-// synthetic is a gateway whose clients and servers are made-up packets (BPF_PROG_TEST_RUN). Its service has SourceClient,
+// packetFixture is a gateway whose clients and servers are made-up packets (BPF_PROG_TEST_RUN). Its service has SourceClient,
 // with which a connection has the most flows.
-type synthetic struct {
+type packetFixture struct {
 	*Datapath
 	t         *testing.T
 	host      *host
@@ -47,10 +47,10 @@ const (
 	admittedMark              = 0x57a70000 // WAITING in open.h
 )
 
-func newSynthetic(t *testing.T, connections int) *synthetic {
+func newPacketFixture(t *testing.T, connections int) *packetFixture {
 	t.Helper()
 	labtest.NeedRoot(t)
-	s := &synthetic{t: t, random: labtest.Rand(t), host: newHost(t)}
+	s := &packetFixture{t: t, random: labtest.Rand(t), host: newHost(t)}
 	s.host.run(t, `ip link add sink up type veth peer name void && ip link set void up && ip addr add 10.0.0.1/24 dev sink`)
 	s.host.run(t, `ip neigh add 10.0.0.2 lladdr 02:00:00:00:00:02 dev sink && ip route add default via 10.0.0.2`)
 	s.load(Config{Dir: pinDir(t), Connections: connections, Replicates: true, hasNoReserve: true})
@@ -58,14 +58,14 @@ func newSynthetic(t *testing.T, connections int) *synthetic {
 }
 
 // load opens the data plane as a new daemon would.
-func (s *synthetic) load(cfg Config) {
-	s.t.Helper()
-	s.host.do(s.t, func() (err error) {
-		s.Datapath, err = Open(cfg)
+func (p *packetFixture) load(cfg Config) {
+	p.t.Helper()
+	p.host.do(p.t, func() (err error) {
+		p.Datapath, err = Open(cfg)
 		return err
 	})
-	d := s.Datapath
-	s.t.Cleanup(func() { d.Close() })
+	d := p.Datapath
+	p.t.Cleanup(func() { d.Close() })
 	service := Service{
 		Destinations: []netip.Addr{vip4}, Ports: []configs.PortRange{{First: port, Last: port}}, Legs: 2, Source: SourceClient,
 		KeepAlive: time.Hour,
@@ -76,7 +76,7 @@ func (s *synthetic) load(cfg Config) {
 		service.Servers = append(service.Servers, server)
 	}
 	if err := d.Services.SetServices([]Service{service}); err != nil {
-		s.t.Fatal(err)
+		p.t.Fatal(err)
 	}
 }
 
@@ -85,8 +85,8 @@ func syntheticClient(n int) netip.AddrPort {
 }
 
 // send passes a segment with 0 or 1 bytes of payload to the data plane. The data plane does not read its TCP checksum.
-func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, payload int) error {
-	frame := s.frame[:ethernetHeader+40+payload]
+func (p *packetFixture) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, payload int) error {
+	frame := p.frame[:ethernetHeader+40+payload]
 	ip, tcp := frame[ethernetHeader:], frame[ethernetHeader+20:]
 	binary.BigEndian.PutUint16(frame[12:], unix.ETH_P_IP)
 	ip[0], ip[3], ip[8], ip[9] = 0x45, byte(len(ip)), 64, unix.IPPROTO_TCP
@@ -97,18 +97,18 @@ func (s *synthetic) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, 
 	binary.BigEndian.PutUint64(tcp[4:], uint64(seq)<<32|uint64(ack))
 	tcp[12], tcp[13], tcp[14] = 5<<4, flags, 0xff
 	if flags == flagSYN {
-		_, err := s.objs.Plane.Run(&ebpf.RunOptions{Data: frame, Context: [3]uint32{2: admittedMark}}) // struct __sk_buff up to its mark
+		_, err := p.objs.Plane.Run(&ebpf.RunOptions{Data: frame, Context: [3]uint32{2: admittedMark}}) // struct __sk_buff up to its mark
 		return err
 	}
-	_, took, err := s.objs.Plane.Benchmark(frame, 1, nil)
-	s.inPlane += took
+	_, took, err := p.objs.Plane.Benchmark(frame, 1, nil)
+	p.inPlane += took
 	return err
 }
 
 // entryOf returns the entry of a client, or nil.
-func (s *synthetic) entryOf(n int) *planeEntry {
-	if f := s.table.flows.find(conn.TupleBetween(syntheticClient(n), service4)); f != noFlow {
-		return &s.table.entries[f.slot()]
+func (p *packetFixture) entryOf(n int) *tableEntry {
+	if f := p.table.flows.find(conn.TupleBetween(syntheticClient(n), service4)); f != noFlow {
+		return &p.table.entries[f.slot()]
 	}
 	return nil
 }
@@ -116,60 +116,60 @@ func (s *synthetic) entryOf(n int) *planeEntry {
 var errRefused = errors.New("the data plane has opened no connection")
 
 // connect opens the connection of the next client. Call it, as all methods that send, in the host's namespace.
-func (s *synthetic) connect() error {
-	n := len(s.sent)
+func (p *packetFixture) connect() error {
+	n := len(p.sent)
 	from := syntheticClient(n)
 	syn := struct {
 		Tuple conn.RawTuple
 		Seq   uint32
 	}{conn.TupleBetween(from, service4), syntheticISS}
-	err := errors.Join(s.objs.Admitted.Put(&syn, make([]byte, s.objs.Admitted.ValueSize())), s.send(from, service4, flagSYN, syntheticISS, 0, 0))
-	e := s.entryOf(n)
+	err := errors.Join(p.objs.Admitted.Put(&syn, make([]byte, p.objs.Admitted.ValueSize())), p.send(from, service4, flagSYN, syntheticISS, 0, 0))
+	e := p.entryOf(n)
 	if e == nil {
 		return errors.Join(err, errRefused)
 	}
-	err = errors.Join(err, s.answer(e, flagSYN|flagACK, syntheticISS, syntheticISS+1))
-	s.sent, s.responses = append(s.sent, 0), append(s.responses, e.Conn.Sent.Iss+1)
-	return errors.Join(err, s.send(from, service4, flagACK, syntheticISS+1, s.responses[n], 0))
+	err = errors.Join(err, p.answer(e, flagSYN|flagACK, syntheticISS, syntheticISS+1))
+	p.sent, p.responses = append(p.sent, 0), append(p.responses, e.Conn.Sent.Iss+1)
+	return errors.Join(err, p.send(from, service4, flagACK, syntheticISS+1, p.responses[n], 0))
 }
 
 // answer sends a segment of both servers. ack is in the client's numbers.
-func (s *synthetic) answer(e *planeEntry, flags uint8, seq, ack uint32) (err error) {
+func (p *packetFixture) answer(e *tableEntry, flags uint8, seq, ack uint32) (err error) {
 	for l := range e.Server {
 		source, server := e.End[l].To.AddrPorts()
-		err = errors.Join(err, s.send(server, source, flags, seq, ack+e.Conn.Leg[l].ToServer.After, 0))
+		err = errors.Join(err, p.send(server, source, flags, seq, ack+e.Conn.Leg[l].ToServer.After, 0))
 	}
 	return err
 }
 
 // connectMore opens some connections.
-func (s *synthetic) connectMore(n int) {
-	s.t.Helper()
-	s.host.do(s.t, func() (err error) {
+func (p *packetFixture) connectMore(n int) {
+	p.t.Helper()
+	p.host.do(p.t, func() (err error) {
 		for i := 0; i < n && err == nil; i++ {
-			err = s.connect()
+			err = p.connect()
 		}
 		return err
 	})
 }
 
 // request sends a byte of a client, and the acknowledgements of both servers.
-func (s *synthetic) request(n int) error {
-	from, seq := syntheticClient(n), syntheticISS+1+s.sent[n]
-	s.sent[n]++
-	err := s.send(from, service4, flagACK, seq, s.responses[n], 1)
-	if e := s.entryOf(n); e != nil {
-		err = errors.Join(err, s.answer(e, flagACK, syntheticISS+1, seq+1))
+func (p *packetFixture) request(n int) error {
+	from, seq := syntheticClient(n), syntheticISS+1+p.sent[n]
+	p.sent[n]++
+	err := p.send(from, service4, flagACK, seq, p.responses[n], 1)
+	if e := p.entryOf(n); e != nil {
+		err = errors.Join(err, p.answer(e, flagACK, syntheticISS+1, seq+1))
 	}
 	return err
 }
 
 // wantServed checks that the data plane passes a request of each of these clients, and acknowledges it.
-func (s *synthetic) wantServed(first, end int) {
-	s.t.Helper()
-	s.host.do(s.t, func() error {
+func (p *packetFixture) wantServed(first, end int) {
+	p.t.Helper()
+	p.host.do(p.t, func() error {
 		for n := first; n < end; n++ {
-			if err, e := s.request(n), s.entryOf(n); err != nil || e == nil || e.Conn.Sent.Ack != syntheticISS+1+s.sent[n] {
+			if err, e := p.request(n), p.entryOf(n); err != nil || e == nil || e.Conn.Sent.Ack != syntheticISS+1+p.sent[n] {
 				return errors.Join(err, fmt.Errorf("client %d is not served", n))
 			}
 		}
@@ -178,25 +178,25 @@ func (s *synthetic) wantServed(first, end int) {
 }
 
 // reset ends the connections of some clients.
-func (s *synthetic) reset(first, end int) {
-	s.t.Helper()
-	s.host.do(s.t, func() (err error) {
+func (p *packetFixture) reset(first, end int) {
+	p.t.Helper()
+	p.host.do(p.t, func() (err error) {
 		for n := first; n < end; n++ {
-			err = errors.Join(err, s.send(syntheticClient(n), service4, flagRST, syntheticISS+1+s.sent[n], 0, 0))
+			err = errors.Join(err, p.send(syntheticClient(n), service4, flagRST, syntheticISS+1+p.sent[n], 0, 0))
 		}
 		return err
 	})
 }
 
-func (s *synthetic) wantFull() {
-	s.t.Helper()
-	if err := s.host.Do(s.connect); !errors.Is(err, errRefused) {
-		s.t.Fatalf("one more connection: %v, want a refusal", err)
+func (p *packetFixture) wantFull() {
+	p.t.Helper()
+	if err := p.host.Do(p.connect); !errors.Is(err, errRefused) {
+		p.t.Fatalf("one more connection: %v, want a refusal", err)
 	}
 }
 
-func (s *synthetic) count() (all int) {
-	s.Queries.Census(func(_ conn.Conn, n int) { all += n })
+func (p *packetFixture) count() (all int) {
+	p.Queries.CountByClass(func(_ conn.Conn, n int) { all += n })
 	return all
 }
 
@@ -213,11 +213,11 @@ func numberIn(t *testing.T, file, key string) int {
 }
 
 // kernelMemory returns the bytes of all pinned maps, without the payload in the store, which `sttcp doctor` counts separately.
-func (s *synthetic) kernelMemory() (bytes int) {
-	for _, m := range pinned(&s.objs.planeMaps) {
-		bytes += numberIn(s.t, fmt.Sprint("/proc/self/fdinfo/", m.FD()), "memlock")
+func (p *packetFixture) kernelMemory() (bytes int) {
+	for _, m := range pinned(&p.objs.planeMaps) {
+		bytes += numberIn(p.t, fmt.Sprint("/proc/self/fdinfo/", m.FD()), "memlock")
 	}
-	return bytes - StoreSize(s.cfg.Connections)
+	return bytes - StoreSize(p.cfg.Connections)
 }
 
 // processMemory returns the bytes of this process without garbage, and without the data plane's maps.
@@ -227,9 +227,9 @@ func processMemory(t *testing.T) int {
 }
 
 // cost returns the processor time of a call in the host's namespace, with that of the data plane.
-func (s *synthetic) cost(f func() error) (took time.Duration) {
-	s.t.Helper()
-	s.host.do(s.t, func() error {
+func (p *packetFixture) cost(f func() error) (took time.Duration) {
+	p.t.Helper()
+	p.host.do(p.t, func() error {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		var before, after unix.Timespec
@@ -243,13 +243,13 @@ func (s *synthetic) cost(f func() error) (took time.Duration) {
 func median(all []time.Duration) time.Duration { return slices.Sorted(slices.Values(all))[len(all)/2] }
 
 // packetCost returns the data plane's time for a packet, in the median request of random ones of the first clients.
-func (s *synthetic) packetCost(clients int) time.Duration {
+func (p *packetFixture) packetCost(clients int) time.Duration {
 	var all []time.Duration
-	s.host.do(s.t, func() (err error) {
+	p.host.do(p.t, func() (err error) {
 		for range 2000 {
-			before := s.inPlane
-			err = errors.Join(err, s.request(s.random.IntN(clients)))
-			all = append(all, (s.inPlane-before)/3)
+			before := p.inPlane
+			err = errors.Join(err, p.request(p.random.IntN(clients)))
+			all = append(all, (p.inPlane-before)/3)
 		}
 		return err
 	})
@@ -257,17 +257,17 @@ func (s *synthetic) packetCost(clients int) time.Duration {
 }
 
 // failover does what the controller does when a server goes down, while ten clients are active.
-func (s *synthetic) failover() (err error) {
+func (p *packetFixture) failover() (err error) {
 	for n := range 10 {
-		err = errors.Join(err, s.request(n))
+		err = errors.Join(err, p.request(n))
 	}
-	s.count()
-	return errors.Join(err, s.Servers.SetServer(2, conn.ServerDown), s.Rechecks.Recheck(0)) // no connection has this server, so the next round is the same
+	p.count()
+	return errors.Join(err, p.Servers.SetServer(2, conn.ServerDown), p.Rechecks.Recheck(0)) // no connection has this server, so the next round is the same
 }
 
 // takeover does what the controller does when the gateway becomes active, and passes the first packet.
-func (s *synthetic) takeover() error {
-	return errors.Join(s.Roles.SetStandby(0, true), s.Roles.SetStandby(0, false), s.Rechecks.Recheck(0), s.request(0))
+func (p *packetFixture) takeover() error {
+	return errors.Join(p.Roles.SetStandby(0, true), p.Roles.SetStandby(0, false), p.Rechecks.Recheck(0), p.request(0))
 }
 
 // TestMillion compares a full table with one of a thousand connections. Only with STTCP_FULL=1 does it have a million, and
@@ -278,11 +278,11 @@ func TestMillion(t *testing.T) {
 	if isFull {
 		many, rounds = 1_000_000, 15
 	}
-	small := newSynthetic(t, few)
+	small := newPacketFixture(t, few)
 	small.connectMore(few)
 	small.count()
 	before := processMemory(t)
-	large := newSynthetic(t, many)
+	large := newPacketFixture(t, many)
 	large.connectMore(many)
 	t.Logf("the index reads all entries in %v", large.cost(func() error { large.count(); return nil }))
 	if n := large.count(); n != many {
@@ -304,10 +304,10 @@ func TestMillion(t *testing.T) {
 	}
 	large.wantFull()
 
-	compare := func(what string, costOf func(*synthetic) time.Duration) (growth float64) {
+	compare := func(what string, costOf func(*packetFixture) time.Duration) (growth float64) {
 		var costs [2][]time.Duration
 		for range rounds {
-			for i, s := range []*synthetic{small, large} {
+			for i, s := range []*packetFixture{small, large} {
 				s.count() // as Maintain would
 				costs[i] = append(costs[i], costOf(s))
 			}
@@ -317,11 +317,11 @@ func TestMillion(t *testing.T) {
 		return growth
 	}
 	worst := max(
-		compare("a refusal", func(s *synthetic) time.Duration { return s.cost(func() error { _ = s.connect(); return nil }) }),
-		compare("a packet of 1,000 clients", func(s *synthetic) time.Duration { return s.packetCost(few) }),
-		compare("a packet of all clients", func(s *synthetic) time.Duration { return s.packetCost(len(s.sent)) }),
-		compare("a failover", func(s *synthetic) time.Duration { return s.cost(s.failover) }),
-		compare("a takeover", func(s *synthetic) time.Duration { return s.cost(s.takeover) }),
+		compare("a refusal", func(s *packetFixture) time.Duration { return s.cost(func() error { _ = s.connect(); return nil }) }),
+		compare("a packet of 1,000 clients", func(s *packetFixture) time.Duration { return s.packetCost(few) }),
+		compare("a packet of all clients", func(s *packetFixture) time.Duration { return s.packetCost(len(s.sent)) }),
+		compare("a failover", func(s *packetFixture) time.Duration { return s.cost(s.failover) }),
+		compare("a takeover", func(s *packetFixture) time.Duration { return s.cost(s.takeover) }),
 	)
 	if isFull && worst >= 2 {
 		t.Errorf("a cost has grown by the factor %.2f", worst)
@@ -331,7 +331,7 @@ func TestMillion(t *testing.T) {
 // A table grows at once, and shrinks when the connections in its last slots have ended. All connections go on.
 func TestResize(t *testing.T) {
 	t.Parallel()
-	s := newSynthetic(t, 70)
+	s := newPacketFixture(t, 70)
 	table := s.Table()
 	resize := func(connections, wantSlots int) {
 		t.Helper()

@@ -29,10 +29,10 @@ type Network struct {
 	interfaces, routes, listeners, workerListeners *ebpf.Map
 	steer, admit                                   *ebpf.Program
 
-	net   *netlink.Handle // for the network namespace in which Open was called
-	hooks attach.Hooks
-	relay *relay.Relay
-	pins  bpffs.Dir
+	net      *netlink.Handle // for the network namespace in which Open was called
+	hooks    attach.Hooks
+	vethPair *relay.VethPair
+	pins     bpffs.Dir
 }
 
 // Attach attaches the data plane to exactly these interfaces, and ignores those that no longer exist. It returns the names of
@@ -43,7 +43,7 @@ func (n *Network) Attach(ifindexes []int) (missing []string, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("attach data plane: %w", err)
 	}
-	headers, hadPlane := map[uint32]uint8{}, map[int]bool{n.relay.In: true}
+	headers, hadPlane := map[uint32]uint8{}, map[int]bool{n.vethPair.In: true}
 	for _, l := range links {
 		if i := l.Attrs().Index; slices.Contains(ifindexes, i) {
 			headers[uint32(i)] = linkHeaderOf(l)
@@ -70,7 +70,7 @@ func linkHeaderOf(l netlink.Link) uint8 {
 
 // DisableOffloads calls netdev.DisableOffloads for the gateway's network namespace.
 func (n *Network) DisableOffloads() []netdev.Offload {
-	return netdev.DisableOffloads(n.net, n.relay.Socket)
+	return netdev.DisableOffloads(n.net, n.vethPair.Socket)
 }
 
 // Route contains the facts about a destination that the data plane's own route lookup does not return.

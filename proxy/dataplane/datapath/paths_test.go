@@ -203,7 +203,7 @@ func (l *pathLab) expireHops() {
 func echoBulk(c net.Conn) error {
 	sent, got := make([]byte, 32<<10), make([]byte, 32<<10)
 	rand.Read(sent)
-	err := c.SetDeadline(time.Now().Add(patience))
+	err := c.SetDeadline(time.Now().Add(timeout))
 	if err == nil {
 		_, err = c.Write(sent) // it fits into the buffers
 	}

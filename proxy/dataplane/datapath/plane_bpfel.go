@@ -22,55 +22,39 @@ const (
 	planeBalanceBALANCE_LEAST_CONN  planeBalance = 3
 )
 
-type planeBank struct {
-	_                structs.HostLayout
-	Next             uint32
-	EstablishedCount uint32
-	Established      [480]uint64
-	Port             [30720]struct {
-		_     structs.HostLayout
-		Owner uint32
-		Last  struct {
-			_   structs.HostLayout
-			Seq uint32
-			Ts  uint32
-		}
-	}
-}
-
 type planeConstant uint32
 
 const (
-	planeConstantC_SERVERS         planeConstant = 4096
-	planeConstantC_SERVICES        planeConstant = 1024
-	planeConstantC_SHARDS          planeConstant = 16
-	planeConstantC_ANY_SHARE       planeConstant = 1023
-	planeConstantC_SERVICE_SERVERS planeConstant = 256
-	planeConstantC_BANK_PORTS      planeConstant = 30720
-	planeConstantC_POOL_ADDRESSES  planeConstant = 128
-	planeConstantC_CLIENT_CELLS    planeConstant = 16
-	planeConstantC_PRIVILEGED      planeConstant = 1024
-	planeConstantC_ETH_P_COMMAND   planeConstant = 34997
-	planeConstantC_ETHERNET_HEADER planeConstant = 1
-	planeConstantC_NO_LINK_HEADER  planeConstant = 2
-	planeConstantC_GATE_WINDOW     planeConstant = 524288
-	planeConstantC_FLOW_KEY_WORDS  planeConstant = 9
-	planeConstantC_FLOW_END_BITS   planeConstant = 2
-	planeConstantC_FLOW_BITS       planeConstant = 24
-	planeConstantC_BLOCK           planeConstant = 256
-	planeConstantC_PAGE            planeConstant = 4096
-	planeConstantC_SPARE_PAGES     planeConstant = 256
-	planeConstantC_CROWDED_EIGHTHS planeConstant = 3
-	planeConstantC_FULL_EIGHTHS    planeConstant = 1
-	planeConstantC_CUT_MSS         planeConstant = 15000
-	planeConstantC_MASK_CONTEXT    planeConstant = 2048
-	planeConstantC_FIN_FOLLOWS     planeConstant = 20
-	planeConstantC_KEEP_ALIVES     planeConstant = 8
-	planeConstantC_IDLE_PROBES     planeConstant = 3
-	planeConstantC_LOOPBACK        planeConstant = 1
-	planeConstantC_ERROR_MARK      planeConstant = 1470496768
-	planeConstantC_OFFER_MARK      planeConstant = 254
-	planeConstantC_TURN_SLOT_BITS  planeConstant = 24
+	planeConstantC_SERVERS          planeConstant = 4096
+	planeConstantC_SERVICES         planeConstant = 1024
+	planeConstantC_SHARDS           planeConstant = 16
+	planeConstantC_ANY_SHARE        planeConstant = 1023
+	planeConstantC_SERVICE_SERVERS  planeConstant = 256
+	planeConstantC_RANGE_PORTS      planeConstant = 30720
+	planeConstantC_POOL_ADDRESSES   planeConstant = 128
+	planeConstantC_CLIENT_CELLS     planeConstant = 16
+	planeConstantC_PRIVILEGED       planeConstant = 1024
+	planeConstantC_ETH_P_COMMAND    planeConstant = 34997
+	planeConstantC_ETHERNET_HEADER  planeConstant = 1
+	planeConstantC_NO_LINK_HEADER   planeConstant = 2
+	planeConstantC_GATE_WINDOW      planeConstant = 524288
+	planeConstantC_FLOW_KEY_WORDS   planeConstant = 9
+	planeConstantC_FLOW_END_BITS    planeConstant = 2
+	planeConstantC_FLOW_BITS        planeConstant = 24
+	planeConstantC_BLOCK            planeConstant = 256
+	planeConstantC_PAGE             planeConstant = 4096
+	planeConstantC_SPARE_PAGES      planeConstant = 256
+	planeConstantC_CROWDED_EIGHTHS  planeConstant = 3
+	planeConstantC_FULL_EIGHTHS     planeConstant = 1
+	planeConstantC_CUT_MSS          planeConstant = 15000
+	planeConstantC_MASK_CONTEXT     planeConstant = 2048
+	planeConstantC_FIN_FOLLOWS      planeConstant = 20
+	planeConstantC_KEEP_ALIVES      planeConstant = 8
+	planeConstantC_IDLE_PROBES      planeConstant = 3
+	planeConstantC_LOOPBACK         planeConstant = 1
+	planeConstantC_ERROR_MARK       planeConstant = 1470496768
+	planeConstantC_OFFER_MARK       planeConstant = 254
+	planeConstantC_HOLDER_SLOT_BITS planeConstant = 24
 )
 
 type planeCounts struct {
@@ -144,23 +128,23 @@ type planeGlobals struct {
 		Slot    uint32
 		Padding uint32
 	}
-	Unsettled    [1024]uint8
-	IsLate       [4096]uint8
-	Missed       [4096]uint32
-	Lease        [1024]uint64
-	Foreign      [1024]uint64
-	PledgedUntil uint64
-	FirstShare   uint64
-	MovedAt      int64
-	OutageSince  int64
-	Outage       int64
-	Shares       uint32
-	NextSlots    [1024]uint32
-	Standby      [16384]uint8
-	Tenure       [16384]uint32
-	_            [4]byte
-	Paused       [16384]uint64
-	Leaving      [16384]uint64
+	Unsettled     [1024]uint8
+	IsLate        [4096]uint8
+	Missed        [4096]uint32
+	Lease         [1024]uint64
+	Foreign       [1024]uint64
+	PromisedUntil uint64
+	FirstShare    uint64
+	MovedAt       int64
+	OutageSince   int64
+	Outage        int64
+	Shares        uint32
+	NextSlots     [1024]uint32
+	Standby       [16384]uint8
+	TakeoverEpoch [16384]uint32
+	_             [4]byte
+	Paused        [16384]uint64
+	Leaving       [16384]uint64
 }
 
 type planeHostRoute struct {
@@ -195,8 +179,8 @@ type planeLoadTable struct {
 		Due         [2]uint32
 		NoRoom      uint32
 	}
-	Share  [128]uint32
-	Origin [65536]uint32
+	Share     [128]uint32
+	ClientNet [65536]uint32
 }
 
 type planeOffer struct {
@@ -210,9 +194,9 @@ type planeOffer struct {
 }
 
 type planePage struct {
-	_      structs.HostLayout
-	Byte   [4224]uint8
-	Origin uint64
+	_         structs.HostLayout
+	Byte      [4224]uint8
+	ClientNet uint64
 }
 
 type planePageKey struct {
@@ -227,6 +211,22 @@ type planePool struct {
 	Address [128]struct {
 		_    structs.HostLayout
 		Word [4]uint32
+	}
+}
+
+type planePortRange struct {
+	_                structs.HostLayout
+	Next             uint32
+	EstablishedCount uint32
+	Established      [480]uint64
+	Port             [30720]struct {
+		_     structs.HostLayout
+		Owner uint32
+		Last  struct {
+			_   structs.HostLayout
+			Seq uint32
+			Ts  uint32
+		}
 	}
 }
 
@@ -335,13 +335,13 @@ type planeSummary struct {
 	Changed uint64
 }
 
-type planeTicketBook struct {
+type planeTicketRegistry struct {
 	_      structs.HostLayout
 	Serial uint64
 	Ticket [4096]struct {
-		_      structs.HostLayout
-		Owner  uint64
-		Caller struct {
+		_          structs.HostLayout
+		Owner      uint64
+		RealClient struct {
 			_   structs.HostLayout
 			Src struct {
 				_    structs.HostLayout
@@ -381,7 +381,7 @@ const (
 
 type planeToken struct {
 	_         structs.HostLayout
-	Turn      uint64
+	Holder    uint64
 	ActiveAt  uint64
 	Waits     uint64
 	Waited    uint64
@@ -402,9 +402,9 @@ type planeTraffic struct {
 }
 
 type planeUsage struct {
-	_        structs.HostLayout
-	Pages    int64
-	OfOrigin [65536]int32
+	_           structs.HostLayout
+	Pages       int64
+	OfClientNet [65536]int32
 }
 
 type planeWaits struct {
@@ -420,71 +420,71 @@ type planeWaits struct {
 //
 // Used for safe lookups in a Collection or CollectionSpec.
 const (
-	planeMapAddresses       = "addresses"
-	planeMapAdmitted        = "admitted"
-	planeMapBacklogs        = "backlogs"
-	planeMapBanks           = "banks"
-	planeMapBitmaps         = "bitmaps"
-	planeMapCharges         = "charges"
-	planeMapClients         = "clients"
-	planeMapCopies          = "copies"
-	planeMapCounters        = "counters"
-	planeMapCutScratch      = "cut_scratch"
-	planeMapDatagrams       = "datagrams"
-	planeMapDestinations    = "destinations"
-	planeMapEntries         = "entries"
-	planeMapErrors          = "errors"
-	planeMapEvents          = "events"
-	planeMapFlows           = "flows"
-	planeMapGlobal          = "global"
-	planeMapHeads           = "heads"
-	planeMapHostRoutes      = "host_routes"
-	planeMapInterfaces      = "interfaces"
-	planeMapListeners       = "listeners"
-	planeMapLoads           = "loads"
-	planeMapNoDatagram      = "no_datagram"
-	planeMapNotedDrop       = "noted_drop"
-	planeMapPageBuffers     = "page_buffers"
-	planeMapPages           = "pages"
-	planeMapPieces          = "pieces"
-	planeMapPools           = "pools"
-	planeMapScratch         = "scratch"
-	planeMapServerWaits     = "server_waits"
-	planeMapServiceTraffic  = "service_traffic"
-	planeMapServices        = "services"
-	planeMapShardAddresses  = "shard_addresses"
-	planeMapSpreads         = "spreads"
-	planeMapSummaries       = "summaries"
-	planeMapTickets         = "tickets"
-	planeMapTraceControl    = "trace_control"
-	planeMapTraceRing       = "trace_ring"
-	planeMapTriedServers    = "tried_servers"
-	planeMapUsedPages       = "used_pages"
-	planeMapWorkerListeners = "worker_listeners"
-	planeProgAdmit          = "admit"
-	planeProgCut            = "cut"
-	planeProgPlane          = "plane"
-	planeProgRecount        = "recount"
-	planeProgSteer          = "steer"
-	planeVarClientBuckets   = "client_buckets"
-	planeVarCopyBudget      = "copy_budget"
-	planeVarExportedBank    = "exported_bank"
-	planeVarExportedEnums   = "exported_enums"
-	planeVarFirstPort       = "first_port"
-	planeVarFlowBuckets     = "flow_buckets"
-	planeVarFlowKey         = "flow_key"
-	planeVarOriginKey       = "origin_key"
-	planeVarPorts           = "ports"
-	planeVarRelayIn         = "relay_in"
-	planeVarRelayOut        = "relay_out"
-	planeVarReplicates      = "replicates"
-	planeVarReserveRatio    = "reserve_ratio"
-	planeVarSlots           = "slots"
-	planeVarSplitter        = "splitter"
-	planeVarStoreId         = "store_id"
-	planeVarStorePages      = "store_pages"
-	planeVarTracesAll       = "traces_all"
-	planeVarWallClock       = "wall_clock"
+	planeMapAddresses         = "addresses"
+	planeMapAdmitted          = "admitted"
+	planeMapBacklogs          = "backlogs"
+	planeMapBitmaps           = "bitmaps"
+	planeMapCharges           = "charges"
+	planeMapClients           = "clients"
+	planeMapCopies            = "copies"
+	planeMapCounters          = "counters"
+	planeMapCutScratch        = "cut_scratch"
+	planeMapDatagrams         = "datagrams"
+	planeMapDestinations      = "destinations"
+	planeMapEntries           = "entries"
+	planeMapErrors            = "errors"
+	planeMapEvents            = "events"
+	planeMapFlows             = "flows"
+	planeMapGlobal            = "global"
+	planeMapHeads             = "heads"
+	planeMapHostRoutes        = "host_routes"
+	planeMapInterfaces        = "interfaces"
+	planeMapListeners         = "listeners"
+	planeMapLoads             = "loads"
+	planeMapNoDatagram        = "no_datagram"
+	planeMapNotedDrop         = "noted_drop"
+	planeMapPageBuffers       = "page_buffers"
+	planeMapPages             = "pages"
+	planeMapPieces            = "pieces"
+	planeMapPools             = "pools"
+	planeMapPortRanges        = "port_ranges"
+	planeMapScratch           = "scratch"
+	planeMapServerWaits       = "server_waits"
+	planeMapServiceTraffic    = "service_traffic"
+	planeMapServices          = "services"
+	planeMapShardAddresses    = "shard_addresses"
+	planeMapSpreads           = "spreads"
+	planeMapSummaries         = "summaries"
+	planeMapTickets           = "tickets"
+	planeMapTraceControl      = "trace_control"
+	planeMapTraceRing         = "trace_ring"
+	planeMapTriedServers      = "tried_servers"
+	planeMapUsedPages         = "used_pages"
+	planeMapWorkerListeners   = "worker_listeners"
+	planeProgAdmit            = "admit"
+	planeProgCut              = "cut"
+	planeProgPlane            = "plane"
+	planeProgRecount          = "recount"
+	planeProgSteer            = "steer"
+	planeVarClientBuckets     = "client_buckets"
+	planeVarClientNetKey      = "client_net_key"
+	planeVarCopyBudget        = "copy_budget"
+	planeVarExportedEnums     = "exported_enums"
+	planeVarExportedPortRange = "exported_port_range"
+	planeVarFirstPort         = "first_port"
+	planeVarFlowBuckets       = "flow_buckets"
+	planeVarFlowKey           = "flow_key"
+	planeVarPorts             = "ports"
+	planeVarRelayIn           = "relay_in"
+	planeVarRelayOut          = "relay_out"
+	planeVarReplicates        = "replicates"
+	planeVarReserveRatio      = "reserve_ratio"
+	planeVarSlots             = "slots"
+	planeVarSplitter          = "splitter"
+	planeVarStoreId           = "store_id"
+	planeVarStorePages        = "store_pages"
+	planeVarTracesAll         = "traces_all"
+	planeVarWallClock         = "wall_clock"
 )
 
 // loadPlane returns the embedded CollectionSpec for plane.
@@ -543,7 +543,6 @@ type planeMapSpecs struct {
 	Addresses       *ebpf.MapSpec `ebpf:"addresses"`
 	Admitted        *ebpf.MapSpec `ebpf:"admitted"`
 	Backlogs        *ebpf.MapSpec `ebpf:"backlogs"`
-	Banks           *ebpf.MapSpec `ebpf:"banks"`
 	Bitmaps         *ebpf.MapSpec `ebpf:"bitmaps"`
 	Charges         *ebpf.MapSpec `ebpf:"charges"`
 	Clients         *ebpf.MapSpec `ebpf:"clients"`
@@ -568,6 +567,7 @@ type planeMapSpecs struct {
 	Pages           *ebpf.MapSpec `ebpf:"pages"`
 	Pieces          *ebpf.MapSpec `ebpf:"pieces"`
 	Pools           *ebpf.MapSpec `ebpf:"pools"`
+	PortRanges      *ebpf.MapSpec `ebpf:"port_ranges"`
 	Scratch         *ebpf.MapSpec `ebpf:"scratch"`
 	ServerWaits     *ebpf.MapSpec `ebpf:"server_waits"`
 	ServiceTraffic  *ebpf.MapSpec `ebpf:"service_traffic"`
@@ -587,25 +587,25 @@ type planeMapSpecs struct {
 //
 // It can be passed ebpf.CollectionSpec.Assign.
 type planeVariableSpecs struct {
-	ClientBuckets *ebpf.VariableSpec `ebpf:"client_buckets"`
-	CopyBudget    *ebpf.VariableSpec `ebpf:"copy_budget"`
-	ExportedBank  *ebpf.VariableSpec `ebpf:"exported_bank"`
-	ExportedEnums *ebpf.VariableSpec `ebpf:"exported_enums"`
-	FirstPort     *ebpf.VariableSpec `ebpf:"first_port"`
-	FlowBuckets   *ebpf.VariableSpec `ebpf:"flow_buckets"`
-	FlowKey       *ebpf.VariableSpec `ebpf:"flow_key"`
-	OriginKey     *ebpf.VariableSpec `ebpf:"origin_key"`
-	Ports         *ebpf.VariableSpec `ebpf:"ports"`
-	RelayIn       *ebpf.VariableSpec `ebpf:"relay_in"`
-	RelayOut      *ebpf.VariableSpec `ebpf:"relay_out"`
-	Replicates    *ebpf.VariableSpec `ebpf:"replicates"`
-	ReserveRatio  *ebpf.VariableSpec `ebpf:"reserve_ratio"`
-	Slots         *ebpf.VariableSpec `ebpf:"slots"`
-	Splitter      *ebpf.VariableSpec `ebpf:"splitter"`
-	StoreId       *ebpf.VariableSpec `ebpf:"store_id"`
-	StorePages    *ebpf.VariableSpec `ebpf:"store_pages"`
-	TracesAll     *ebpf.VariableSpec `ebpf:"traces_all"`
-	WallClock     *ebpf.VariableSpec `ebpf:"wall_clock"`
+	ClientBuckets     *ebpf.VariableSpec `ebpf:"client_buckets"`
+	ClientNetKey      *ebpf.VariableSpec `ebpf:"client_net_key"`
+	CopyBudget        *ebpf.VariableSpec `ebpf:"copy_budget"`
+	ExportedEnums     *ebpf.VariableSpec `ebpf:"exported_enums"`
+	ExportedPortRange *ebpf.VariableSpec `ebpf:"exported_port_range"`
+	FirstPort         *ebpf.VariableSpec `ebpf:"first_port"`
+	FlowBuckets       *ebpf.VariableSpec `ebpf:"flow_buckets"`
+	FlowKey           *ebpf.VariableSpec `ebpf:"flow_key"`
+	Ports             *ebpf.VariableSpec `ebpf:"ports"`
+	RelayIn           *ebpf.VariableSpec `ebpf:"relay_in"`
+	RelayOut          *ebpf.VariableSpec `ebpf:"relay_out"`
+	Replicates        *ebpf.VariableSpec `ebpf:"replicates"`
+	ReserveRatio      *ebpf.VariableSpec `ebpf:"reserve_ratio"`
+	Slots             *ebpf.VariableSpec `ebpf:"slots"`
+	Splitter          *ebpf.VariableSpec `ebpf:"splitter"`
+	StoreId           *ebpf.VariableSpec `ebpf:"store_id"`
+	StorePages        *ebpf.VariableSpec `ebpf:"store_pages"`
+	TracesAll         *ebpf.VariableSpec `ebpf:"traces_all"`
+	WallClock         *ebpf.VariableSpec `ebpf:"wall_clock"`
 }
 
 // planeObjects contains all objects after they have been loaded into the kernel.
@@ -631,7 +631,6 @@ type planeMaps struct {
 	Addresses       *ebpf.Map `ebpf:"addresses"`
 	Admitted        *ebpf.Map `ebpf:"admitted"`
 	Backlogs        *ebpf.Map `ebpf:"backlogs"`
-	Banks           *ebpf.Map `ebpf:"banks"`
 	Bitmaps         *ebpf.Map `ebpf:"bitmaps"`
 	Charges         *ebpf.Map `ebpf:"charges"`
 	Clients         *ebpf.Map `ebpf:"clients"`
@@ -656,6 +655,7 @@ type planeMaps struct {
 	Pages           *ebpf.Map `ebpf:"pages"`
 	Pieces          *ebpf.Map `ebpf:"pieces"`
 	Pools           *ebpf.Map `ebpf:"pools"`
+	PortRanges      *ebpf.Map `ebpf:"port_ranges"`
 	Scratch         *ebpf.Map `ebpf:"scratch"`
 	ServerWaits     *ebpf.Map `ebpf:"server_waits"`
 	ServiceTraffic  *ebpf.Map `ebpf:"service_traffic"`
@@ -676,7 +676,6 @@ func (m *planeMaps) Close() error {
 		m.Addresses,
 		m.Admitted,
 		m.Backlogs,
-		m.Banks,
 		m.Bitmaps,
 		m.Charges,
 		m.Clients,
@@ -701,6 +700,7 @@ func (m *planeMaps) Close() error {
 		m.Pages,
 		m.Pieces,
 		m.Pools,
+		m.PortRanges,
 		m.Scratch,
 		m.ServerWaits,
 		m.ServiceTraffic,
@@ -721,25 +721,25 @@ func (m *planeMaps) Close() error {
 //
 // It can be passed to loadPlaneObjects or ebpf.CollectionSpec.LoadAndAssign.
 type planeVariables struct {
-	ClientBuckets *ebpf.Variable `ebpf:"client_buckets"`
-	CopyBudget    *ebpf.Variable `ebpf:"copy_budget"`
-	ExportedBank  *ebpf.Variable `ebpf:"exported_bank"`
-	ExportedEnums *ebpf.Variable `ebpf:"exported_enums"`
-	FirstPort     *ebpf.Variable `ebpf:"first_port"`
-	FlowBuckets   *ebpf.Variable `ebpf:"flow_buckets"`
-	FlowKey       *ebpf.Variable `ebpf:"flow_key"`
-	OriginKey     *ebpf.Variable `ebpf:"origin_key"`
-	Ports         *ebpf.Variable `ebpf:"ports"`
-	RelayIn       *ebpf.Variable `ebpf:"relay_in"`
-	RelayOut      *ebpf.Variable `ebpf:"relay_out"`
-	Replicates    *ebpf.Variable `ebpf:"replicates"`
-	ReserveRatio  *ebpf.Variable `ebpf:"reserve_ratio"`
-	Slots         *ebpf.Variable `ebpf:"slots"`
-	Splitter      *ebpf.Variable `ebpf:"splitter"`
-	StoreId       *ebpf.Variable `ebpf:"store_id"`
-	StorePages    *ebpf.Variable `ebpf:"store_pages"`
-	TracesAll     *ebpf.Variable `ebpf:"traces_all"`
-	WallClock     *ebpf.Variable `ebpf:"wall_clock"`
+	ClientBuckets     *ebpf.Variable `ebpf:"client_buckets"`
+	ClientNetKey      *ebpf.Variable `ebpf:"client_net_key"`
+	CopyBudget        *ebpf.Variable `ebpf:"copy_budget"`
+	ExportedEnums     *ebpf.Variable `ebpf:"exported_enums"`
+	ExportedPortRange *ebpf.Variable `ebpf:"exported_port_range"`
+	FirstPort         *ebpf.Variable `ebpf:"first_port"`
+	FlowBuckets       *ebpf.Variable `ebpf:"flow_buckets"`
+	FlowKey           *ebpf.Variable `ebpf:"flow_key"`
+	Ports             *ebpf.Variable `ebpf:"ports"`
+	RelayIn           *ebpf.Variable `ebpf:"relay_in"`
+	RelayOut          *ebpf.Variable `ebpf:"relay_out"`
+	Replicates        *ebpf.Variable `ebpf:"replicates"`
+	ReserveRatio      *ebpf.Variable `ebpf:"reserve_ratio"`
+	Slots             *ebpf.Variable `ebpf:"slots"`
+	Splitter          *ebpf.Variable `ebpf:"splitter"`
+	StoreId           *ebpf.Variable `ebpf:"store_id"`
+	StorePages        *ebpf.Variable `ebpf:"store_pages"`
+	TracesAll         *ebpf.Variable `ebpf:"traces_all"`
+	WallClock         *ebpf.Variable `ebpf:"wall_clock"`
 }
 
 // planePrograms contains all programs after they have been loaded into the kernel.

@@ -59,7 +59,7 @@ func (l *lab) startServers(t *testing.T, handle func(net.Conn)) {
 // echo sends a line to an echo server and checks the response.
 func echo(t *testing.T, c net.Conn, line string) {
 	t.Helper()
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := fmt.Fprintln(c, line); err != nil {
@@ -71,7 +71,7 @@ func echo(t *testing.T, c net.Conn, line string) {
 // expectLine checks that the next data from the server are this line.
 func expectLine(t *testing.T, c net.Conn, line string) {
 	t.Helper()
-	if err := c.SetReadDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		t.Fatal(err)
 	}
 	b := make([]byte, len(line)+1)
@@ -116,20 +116,20 @@ func TestServerLost(t *testing.T) {
 	})
 }
 
-// recorder is a Handler that stores the data plane's events for a test.
+// recorder is a EventHandler that stores the data plane's events for a test.
 type recorder struct {
-	views  chan conn.View
+	views  chan conn.CompareEvent
 	checks chan conn.PortCheck
-	lost   chan conn.Lost
-	ended  chan conn.Ended
+	lost   chan conn.LegLost
+	ended  chan conn.FinalState
 }
 
-func (r *recorder) View(v *conn.View) {
+func (r *recorder) OnCompare(v *conn.CompareEvent) {
 	kept := *v
 	kept.Data = bytes.Clone(v.Data)
 	select {
 	case r.views <- kept:
-	default: // most tests read no views, and these must not hold up the other events
+	default: // most tests read no compare events, and these must not hold up the other events
 	}
 }
 
@@ -139,8 +139,8 @@ func (r *recorder) LegEnded(conn.Conn, conn.Leg) {}
 func (r *recorder) FailedOver(conn.Failover)   {}
 func (r *recorder) Flush()                     {}
 func (r *recorder) CheckPort(c conn.PortCheck) { r.checks <- c }
-func (r *recorder) Lost(l conn.Lost)           { r.lost <- l }
-func (r *recorder) Ended(e conn.Ended)         { r.ended <- e }
+func (r *recorder) Lost(l conn.LegLost)        { r.lost <- l }
+func (r *recorder) Ended(e conn.FinalState)    { r.ended <- e }
 
 func (l *lab) events(t *testing.T, d *Datapath) *recorder {
 	t.Helper()
@@ -150,11 +150,11 @@ func (l *lab) events(t *testing.T, d *Datapath) *recorder {
 }
 
 func newRecorder() *recorder {
-	return &recorder{make(chan conn.View, 1000), make(chan conn.PortCheck, 1000), make(chan conn.Lost, 1000), make(chan conn.Ended, 1000)}
+	return &recorder{make(chan conn.CompareEvent, 1000), make(chan conn.PortCheck, 1000), make(chan conn.LegLost, 1000), make(chan conn.FinalState, 1000)}
 }
 
 // handle passes the data plane's events to h until the test ends.
-func (l *lab) handle(t *testing.T, d *Datapath, h Handler) {
+func (l *lab) handle(t *testing.T, d *Datapath, h EventHandler) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
@@ -174,7 +174,7 @@ func TestResponsesAreCopied(t *testing.T) {
 	d := l.open(t, nil)
 	l.echo(t)
 	r := l.events(t, d)
-	if err := d.Pulse.Heartbeat(false); err != nil {
+	if err := d.Heartbeater.Heartbeat(false); err != nil {
 		t.Fatal(err)
 	}
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "hello")
@@ -239,7 +239,7 @@ func transfer(t *testing.T, c *net.TCPConn, size int) {
 		_, err := io.CopyN(io.MultiWriter(c, sent), r, int64(size))
 		done <- errors.Join(err, c.CloseWrite())
 	}()
-	if err := c.SetDeadline(time.Now().Add(5 * patience)); err != nil { // tests also run on emulated machines, which are slow
+	if err := c.SetDeadline(time.Now().Add(5 * timeout)); err != nil { // tests also run on emulated machines, which are slow
 		t.Fatal(err)
 	}
 	n, err := io.Copy(got, c)
@@ -260,7 +260,7 @@ func TestTransfer(t *testing.T) {
 				t.Errorf("%d bytes from the client and %d to it were counted, want %d", e.FromClient, e.ToClient, size)
 			}
 		})
-		n, err := d.Meters.Counters()
+		n, err := d.CounterReader.Counters()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -440,7 +440,7 @@ func TestPortsAreUsedAgain(t *testing.T) {
 			c.Close()
 		}
 	})
-	n, err := d.Meters.Counters()
+	n, err := d.CounterReader.Counters()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -629,7 +629,7 @@ func (l *lab) legsOf(t *testing.T, d *Datapath, clients []netip.Addr) map[netip.
 	out := map[netip.Addr][]uint16{}
 	for _, from := range clients {
 		l.client.do(t, func() error {
-			dialer := net.Dialer{Timeout: patience, LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
+			dialer := net.Dialer{Timeout: timeout, LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
 			c, err := dialer.Dial("tcp", netip.AddrPortFrom(vip4, port).String())
 			if err != nil {
 				return err
@@ -670,9 +670,9 @@ func TestForgotten(t *testing.T) {
 	}
 	l.client.dial(t, netip.AddrPortFrom(vip4, port))
 	both := []net.Conn{<-accepted, <-accepted}
-	d.table.entries[0] = planeEntry{}
+	d.table.entries[0] = tableEntry{}
 	for _, c := range both {
-		if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+		if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := fmt.Fprintln(c, "hello"); err != nil {

@@ -50,45 +50,45 @@ func (l *lab) dialMany(t *testing.T, n int, to netip.AddrPort) (all []*net.TCPCo
 }
 
 // entryOfClient returns the entry of a client's connection.
-func entryOfClient(t *testing.T, d *Datapath, c net.Conn) planeEntry {
+func entryOfClient(t *testing.T, d *Datapath, c net.Conn) tableEntry {
 	t.Helper()
 	for slot := range d.table.entries {
 		e := d.table.entries[slot].read()
-		if from, _ := e.CallerAddrs(); e.IsLive() && from == addrPort(c.LocalAddr()) {
+		if from, _ := e.RealClientAddrs(); e.IsLive() && from == addrPort(c.LocalAddr()) {
 			return e
 		}
 	}
 	t.Fatalf("the table lacks %v", c.LocalAddr())
-	return planeEntry{}
+	return tableEntry{}
 }
 
 func establishedPorts(d *Datapath, source netip.Addr) uint32 {
-	return d.Services.ports.banks[source].EstablishedCount
+	return d.Services.ports.portRanges[source].EstablishedCount
 }
 
-// The time for which a bank stays does not begin anew with each daemon, or frequent reloads would keep all banks for ever.
-func TestBanksAgeThroughReloads(t *testing.T) {
+// The time for which a port range stays does not begin anew with each daemon, or frequent reloads would keep all port ranges for ever.
+func TestPortRangesAgeThroughReloads(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, withSecondSource)
-	lastNeed := time.Now().Add(-bankKeptFor / 2)
-	labtest.Must(t, d.Services.ports.dropUnusedBanks(lastNeed))
+	lastNeed := time.Now().Add(-portRangeKeptFor / 2)
+	labtest.Must(t, d.Services.ports.dropUnusedPortRanges(lastNeed))
 	pin, err := os.Stat(d.Services.ports.pin(secondSource))
 	labtest.Must(t, err)
-	if pin.ModTime().Sub(lastNeed).Abs() < bankKeptFor {
+	if pin.ModTime().Sub(lastNeed).Abs() < portRangeKeptFor {
 		t.Error("the pin has the wall clock's time, so a step of that clock would change the bank's age")
 	}
 
 	d = l.load(t, d.cfg)
 	l.serve(t, d, nil)
-	hasBankAfter := func(age time.Duration) bool {
-		labtest.Must(t, d.Services.ports.dropUnusedBanks(lastNeed.Add(age)))
-		return d.Services.ports.bankOf(secondSource) != nil
+	hasPortRangeAfter := func(age time.Duration) bool {
+		labtest.Must(t, d.Services.ports.dropUnusedPortRanges(lastNeed.Add(age)))
+		return d.Services.ports.portRangeOf(secondSource) != nil
 	}
-	if !hasBankAfter(bankKeptFor - time.Second) {
+	if !hasPortRangeAfter(portRangeKeptFor - time.Second) {
 		t.Error("the bank of the former source address has gone early")
 	}
-	if hasBankAfter(bankKeptFor + time.Second) {
+	if hasPortRangeAfter(portRangeKeptFor + time.Second) {
 		t.Error("the bank of the former source address stays")
 	}
 }
@@ -121,9 +121,9 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 		all[leaving] = l.dialMany(t, 1, service4)[0]
 	}
 
-	l.serve(t, d, nil) // the bank stays for its connections
-	later := time.Now().Add(2 * bankKeptFor)
-	if err := d.Services.ports.dropUnusedBanks(later); err != nil {
+	l.serve(t, d, nil) // the port range stays for its connections
+	later := time.Now().Add(2 * portRangeKeptFor)
+	if err := d.Services.ports.dropUnusedPortRanges(later); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range added {
@@ -137,7 +137,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 			t.Fatalf("a client of the removed address reads %v, want a reset", err)
 		}
 	}
-	err = d.Services.ports.dropUnusedBanks(later.Add(2 * bankKeptFor))
+	err = d.Services.ports.dropUnusedPortRanges(later.Add(2 * portRangeKeptFor))
 	if pins, _ := filepath.Glob(d.Services.ports.pinPrefix + "*"); err != nil || len(pins) != 2 {
 		t.Errorf("the banks %v remain (%v), want one for each IP version", pins, err)
 	}
@@ -218,8 +218,8 @@ func TestLegsWithDifferentSources(t *testing.T) {
 	}
 	mixed := l.client.dial(t, netip.AddrPortFrom(vip6, port))
 	ask(mixed)
-	if e := entryOfClient(t, d, mixed); !e.HasLeg(0) || !e.HasLeg(1) || len(e.bankedSources()) != 2 {
-		t.Fatalf("the legs have the sources %v", e.bankedSources())
+	if e := entryOfClient(t, d, mixed); !e.HasLeg(0) || !e.HasLeg(1) || len(e.sourcesWithPorts()) != 2 {
+		t.Fatalf("the legs have the sources %v", e.sourcesWithPorts())
 	}
 	hangUp(t, mixed)
 
@@ -242,7 +242,7 @@ func TestLegsWithDifferentSources(t *testing.T) {
 func TestRecordWaitsForLockedEntry(t *testing.T) {
 	d := tableOf(labtest.Rand(t), wordSlots)
 	record := d.table.entries[0]
-	record.Tenure, record.Conn.Phase = otherTenure, conn.PhaseRecovering
+	record.TakeoverEpoch, record.Conn.Phase = otherEpoch, conn.PhaseRecovering
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
 	e := &d.table.entries[0]
@@ -258,13 +258,13 @@ func TestRecordWaitsForLockedEntry(t *testing.T) {
 // from a connection of this gateway.
 func TestRecordsClaimPorts(t *testing.T) {
 	d := tableOf(labtest.Rand(t), wordSlots)
-	template, b := d.table.entries[0], d.Services.ports.banks[vip4]
+	template, b := d.table.entries[0], d.Services.ports.portRanges[vip4]
 	clear(d.table.entries)
 	d.table.globals.Standby[0] = 1
 	const place, isEstablished, hasEnded = 7, conn.PhaseRecovering, conn.PhaseClosed
 	write := func(slot, place uint32, state conn.Phase) {
 		e := template
-		e.Tenure, e.Conn.Phase, e.Conn.Client.Iss = otherTenure, state, slot<<16|place
+		e.TakeoverEpoch, e.Conn.Phase, e.Conn.Client.Iss = otherEpoch, state, slot<<16|place
 		e.End[0].To.Sport, e.End[1].To.Sport = conn.BigEndian(firstPort+uint16(place)), conn.BigEndian(firstPort+uint16(place))
 		d.Replication.write(slot, &e, nil)
 	}
@@ -276,7 +276,7 @@ func TestRecordsClaimPorts(t *testing.T) {
 	}
 	write(9, place, isEstablished)
 	want("a new connection", 9, 1)
-	if b.Next != place+bankPorts/2 {
+	if b.Next != place+portRangePorts/2 {
 		t.Errorf("the search begins at port %d, near the other gateway's %d", b.Next, place)
 	}
 	write(3, place, isEstablished)
@@ -285,20 +285,20 @@ func TestRecordsClaimPorts(t *testing.T) {
 	write(3, place+1, isEstablished)
 	want("the slot is used again", 3, 1)
 	write(4, place, isEstablished)
-	d.table.globals.Standby[0], d.table.entries[4].Tenure = 0, d.table.globals.Tenure[0]
+	d.table.globals.Standby[0], d.table.entries[4].TakeoverEpoch = 0, d.table.globals.TakeoverEpoch[0]
 	write(5, place, isEstablished)
 	want("a late record", 4, 2)
 }
 
-// A standby whose configuration has another `source` makes no bank for each client's address.
+// A standby whose configuration has another `source` makes no port range for each client's address.
 func TestRecordKeepsItsSourceMode(t *testing.T) {
 	d := tableOf(labtest.Rand(t), 1)
 	e := d.table.entries[0]
 	e.End[0].To = conn.RawTuple{}
 	e.End[1].To.Src, e.End[1].To.Sport = e.End[conn.Client].To.Dst, conn.BigEndian(firstPort)
 	e.End[conn.Client].To.Dport, e.End[1].To.Dport = conn.BigEndian(firstPort), conn.BigEndian(port)
-	if !d.Replication.localize(&e) || len(e.bankedSources()) > 0 {
-		t.Errorf("the connection needs the banks of %v", e.bankedSources())
+	if !d.Replication.localize(&e) || len(e.sourcesWithPorts()) > 0 {
+		t.Errorf("the connection needs the banks of %v", e.sourcesWithPorts())
 	}
 }
 
@@ -308,14 +308,14 @@ func TestManySourceAddresses(t *testing.T) {
 	const addresses, few = 33, 1000
 	ports := uint32(100)
 	if labtest.Full() {
-		ports = bankPorts
+		ports = portRangePorts
 	}
 	many := addresses * int(ports)
-	s := newSynthetic(t, few)
+	s := newPacketFixture(t, few)
 	s.connectMore(few)
 	t.Logf("a packet with SourceClient: %v", s.packetCost(few))
 
-	s = newSynthetic(t, many+few)
+	s = newPacketFixture(t, many+few)
 	s.load(Config{Dir: s.cfg.Dir, Connections: s.cfg.Connections, fewerPorts: ports, hasNoReserve: true})
 	service, pool := s.Services.byID[0], []netip.Addr{secondSource}
 	for len(pool) < addresses {

@@ -23,21 +23,21 @@ const (
 )
 
 // idleProbe plans the next probe of leg l, whose server has been silent. interval is the service's time between two probes.
-func (e *planeEntry) idleProbe(l int, interval time.Duration, now int64) planned {
+func (e *tableEntry) idleProbe(l int, interval time.Duration, now int64) delayedCommand {
 	leg := &e.Conn.Leg[l]
 	switch {
 	case !e.HasLeg(l), !e.Conn.Phase.IsOpen(), e.Conn.Phase == conn.PhaseParked:
-		return planned{}
+		return delayedCommand{}
 	case leg.Close != conn.CloseNone:
-		return planned{} // the server may have discarded its socket, and a RST could cost the client its unread data
+		return delayedCommand{} // the server may have discarded its socket, and a RST could cost the client its unread data
 	case e.Conn.HasShrunkWindow():
-		return planned{}
+		return delayedCommand{}
 	case leg.IdleProbes == 0:
-		return planned{conn.CommandProbeLeg, interval - conn.Elapsed(now, leg.ReceivedAt)}
+		return delayedCommand{conn.CommandProbeLeg, interval - conn.Elapsed(now, leg.ReceivedAt)}
 	}
 	const doublings = 7 // they reach lastProbePause
 	pause := min(firstProbePause<<min(leg.IdleProbes-1, doublings), lastProbePause, interval)
-	return planned{conn.CommandProbeLeg, pause - conn.Elapsed(now, leg.ProbedAt)}
+	return delayedCommand{conn.CommandProbeLeg, pause - conn.Elapsed(now, leg.ProbedAt)}
 }
 
 // ignoresProbes reports whether the server of leg l is silent, like ignores_probes in conn.h.
@@ -45,9 +45,9 @@ func ignoresProbes(c *conn.RawConn, l int) bool {
 	return c.HasLeg(l) && c.Leg[l].IdleProbes >= idleProbes
 }
 
-// isSilent returns the value of conn.Leg.IsSilent. A stand-in always answers, so the worker's connection to the server counts.
-func (t *table) isSilent(e *planeEntry, l int) bool {
-	if e.Termination == conn.TerminationStandIns {
+// isSilent returns the value of conn.Leg.IsSilent. A re-encryptor always answers, so the worker's connection to the server counts.
+func (t *table) isSilent(e *tableEntry, l int) bool {
+	if e.Termination == conn.TerminationReencryptors {
 		return t.silentDirect.has(directLegOf(e, l))
 	}
 	return ignoresProbes(&e.Conn, l)
@@ -59,34 +59,34 @@ type directLeg struct {
 	server uint16
 }
 
-func directLegOf(e *planeEntry, l int) directLeg {
-	client, _ := e.CallerAddrs()
+func directLegOf(e *tableEntry, l int) directLeg {
+	client, _ := e.RealClientAddrs()
 	return directLeg{client, e.Server[l]}
 }
 
-// silentDirect is the set of the direct connections whose servers ignore probes. The zero value is empty.
-type silentDirect struct {
+// silentDirectLegs is the set of the direct connections whose servers ignore probes. The zero value is empty.
+type silentDirectLegs struct {
 	mu     sync.Mutex
 	bySlot map[uint32]directLeg
 	counts map[directLeg]int
 }
 
-func (s *silentDirect) has(leg directLeg) bool {
+func (s *silentDirectLegs) has(leg directLeg) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.counts[leg] > 0
 }
 
 // update records the entry of a slot, and reports whether the set has changed.
-func (s *silentDirect) update(slot uint32, e *planeEntry) (hasChanged bool) {
+func (s *silentDirectLegs) update(slot uint32, e *tableEntry) (hasChanged bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	former, wasSilent := s.bySlot[slot]
+	prev, wasSilent := s.bySlot[slot]
 	if wasSilent {
 		delete(s.bySlot, slot)
-		s.counts[former]--
-		if s.counts[former] == 0 {
-			delete(s.counts, former)
+		s.counts[prev]--
+		if s.counts[prev] == 0 {
+			delete(s.counts, prev)
 		}
 	}
 	primary := int(e.Conn.Primary & 1)
@@ -98,7 +98,7 @@ func (s *silentDirect) update(slot uint32, e *planeEntry) (hasChanged bool) {
 }
 
 // add enters a slot. The caller holds mu.
-func (s *silentDirect) add(slot uint32, leg directLeg) {
+func (s *silentDirectLegs) add(slot uint32, leg directLeg) {
 	if s.bySlot == nil {
 		s.bySlot = map[uint32]directLeg{}
 		s.counts = map[directLeg]int{}

@@ -9,8 +9,8 @@ import (
 )
 
 // idleEntry returns an open connection with two legs, whose last packets came at the time 0.
-func idleEntry() *planeEntry {
-	e := &planeEntry{}
+func idleEntry() *tableEntry {
+	e := &tableEntry{}
 	e.Conn.Phase = conn.PhaseServing
 	e.Conn.Client.Edge = 65535
 	e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegEstablished, conn.LegEstablished
@@ -35,12 +35,12 @@ func TestIdleLegIsProbed(t *testing.T) {
 		"a server that has left": {time.Minute, func(c *conn.RawConn) { c.Leg[1].Close = conn.CloseFin }, never},
 		"a dropped leg":          {time.Minute, func(c *conn.RawConn) { c.Leg[1].State = conn.LegDropped }, never},
 	} {
-		s := &schedule{table: &table{globals: &planeGlobals{}}, limits: map[uint16]idleLimits{0: {keepAlive: tc.keepAlive}}, crowded: true}
+		s := &commandSchedule{table: &table{globals: &planeGlobals{}}, limits: map[uint16]idleLimits{0: {keepAlive: tc.keepAlive}}, crowded: true}
 		e := idleEntry()
 		tc.change(&e.Conn)
-		want := planned{conn.CommandProbeLeg, tc.want}
+		want := delayedCommand{conn.CommandProbeLeg, tc.want}
 		if tc.want == never {
-			want = planned{}
+			want = delayedCommand{}
 		}
 		if got := s.nextProbe(e, 1, 0); got != want {
 			t.Errorf("%s: the plan is %+v, want %+v", name, got, want)
@@ -48,18 +48,18 @@ func TestIdleLegIsProbed(t *testing.T) {
 	}
 }
 
-// A stand-in answers each probe, so its leg is silent if the worker's connection to the server is.
-func TestStandInIsSilentWithItsServer(t *testing.T) {
-	standIn, direct := idleEntry(), idleEntry()
-	standIn.Termination, direct.Termination = conn.TerminationStandIns, conn.TerminationDirect
-	standIn.Caller = conn.TupleBetween(netip.MustParseAddrPort("10.0.0.1:4000"), netip.MustParseAddrPort("10.0.0.100:443"))
-	standIn.Server = [2]uint16{6, 7}
-	direct.Caller, direct.Server[0] = standIn.Caller, 7
+// A re-encryptor answers each probe, so its leg is silent if the worker's connection to the server is.
+func TestReencryptorIsSilentWithItsServer(t *testing.T) {
+	reencryptor, direct := idleEntry(), idleEntry()
+	reencryptor.Termination, direct.Termination = conn.TerminationReencryptors, conn.TerminationDirect
+	reencryptor.RealClient = conn.TupleBetween(netip.MustParseAddrPort("10.0.0.1:4000"), netip.MustParseAddrPort("10.0.0.100:443"))
+	reencryptor.Server = [2]uint16{6, 7}
+	direct.RealClient, direct.Server[0] = reencryptor.RealClient, 7
 	var x table
 	for _, probes := range []uint8{idleProbes - 1, idleProbes, 0} {
 		direct.Conn.Leg[0].IdleProbes = probes
 		x.silentDirect.update(3, direct)
-		if first, second := x.isSilent(standIn, 0), x.isSilent(standIn, 1); first || second != (probes == idleProbes) {
+		if first, second := x.isSilent(reencryptor, 0), x.isSilent(reencryptor, 1); first || second != (probes == idleProbes) {
 			t.Errorf("after %d unanswered probes of the second server, the legs are silent: %v and %v", probes, first, second)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 // TestRankAgrees gives balance.h and package balance the same servers, loads and clients.
 func TestRankAgrees(t *testing.T) {
 	t.Parallel()
-	f := newFarm(t)
+	f := newBalanceFixture(t)
 	for method := range planeBalances {
 		for _, seed := range labtest.Seeds(t, 8) {
 			t.Run(fmt.Sprint(method, seed), func(t *testing.T) {
@@ -38,7 +38,7 @@ func TestRankAgrees(t *testing.T) {
 }
 
 // setRandomServers gives a service servers with random keys and loads.
-func (f *farm) setRandomServers(t *testing.T, random *rand.Rand, s Service) (candidates []balance.Candidate) {
+func (f *balanceFixture) setRandomServers(t *testing.T, random *rand.Rand, s Service) (candidates []balance.Candidate) {
 	var servers []configs.Server
 	for i := range 3 + random.IntN(6) {
 		keys := configs.Server{
@@ -54,9 +54,9 @@ func (f *farm) setRandomServers(t *testing.T, random *rand.Rand, s Service) (can
 }
 
 // compareRanks opens connections until one must wait. The servers' states change in between, so each rank comes to the top.
-func (f *farm) compareRanks(t *testing.T, random *rand.Rand, request balance.Request, candidates []balance.Candidate) {
+func (f *balanceFixture) compareRanks(t *testing.T, random *rand.Rand, request balance.Request, candidates []balance.Candidate) {
 	states := []conn.ServerState{conn.ServerUp, conn.ServerUp, conn.ServerUp, conn.ServerDown, conn.ServerDrained}
-	var turns balance.Schedule
+	var turns balance.RoundRobin
 	for range 40 {
 		changed := &candidates[random.IntN(len(candidates))]
 		changed.State = states[random.IntN(len(states))]

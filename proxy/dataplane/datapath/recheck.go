@@ -11,9 +11,9 @@ import (
 // service is done when the cursor has made one full cycle since the service was queued.
 type RecheckQueue struct {
 	table    *table
-	index    *index
-	services *ServiceBook
-	relay    *relay.Relay
+	index    *connIndex
+	services *ServiceTable
+	vethPair *relay.VethPair
 
 	mu     sync.Mutex     // also held while their commands are sent
 	cursor int            // number of slots passed since Open
@@ -37,12 +37,12 @@ func (q *RecheckQueue) Recheck(service uint16) error {
 		return nil
 	}
 	var busy []relay.Command
-	q.index.refresh(func(slot uint32, e *planeEntry, _ int64) {
+	q.index.refresh(func(slot uint32, e *tableEntry, _ int64) {
 		if e.Service == service && e.IsLive() && q.table.serves(e.Part()) {
 			busy = append(busy, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
 		}
 	})
-	err := q.relay.Send(busy...)
+	err := q.vethPair.Send(busy...)
 	q.add(service)
 	return err
 }
@@ -63,11 +63,11 @@ func (q *RecheckQueue) send(commands, slots int) error {
 	defer q.mu.Unlock()
 	for end := min(q.end, q.cursor+slots); q.cursor < end && commands > 0; q.cursor++ {
 		slot := uint32(q.cursor % len(q.table.entries))
-		if e := &q.table.entries[slot]; !q.table.marks.isEstablished(slot) || q.cursor >= q.until[e.Service] || !q.table.serves(e.Part()) {
+		if e := &q.table.entries[slot]; !q.table.bitmaps.isEstablished(slot) || q.cursor >= q.until[e.Service] || !q.table.serves(e.Part()) {
 			continue
 		}
 		id := conn.ID{Slot: slot, Generation: q.table.entries[slot].read().Generation}
-		if err := q.relay.Send(relay.Command{ID: id, Kind: conn.CommandRecheck}); err != nil {
+		if err := q.vethPair.Send(relay.Command{ID: id, Kind: conn.CommandRecheck}); err != nil {
 			return err
 		}
 		commands--

@@ -15,19 +15,19 @@ import (
 // A record (package replica) carries integers of struct entry by name, so two builds need not have the same layout. The
 // reader skips fields that it lacks, and leaves 0 in those that the sender lacks. testdata/fields.txt lists the names.
 
-// replicatedParts lists the fields of struct entry that a standby needs to recover a connection: the addresses, and what
+// replicatedFields lists the fields of struct entry that a standby needs to recover a connection: the addresses, and what
 // copy_replicated in record.h reads. The name of a struct or an array includes everything in it.
-var replicatedParts = strings.Fields(`end.to termination caller opened_at last_seq last_ts proxy is_ftp_data transfer
+var replicatedFields = strings.Fields(`end.to termination real_client opened_at last_seq last_ts proxy is_ftp_data transfer
 	conn.phase conn.recorded_phase conn.primary conn.options conn.ts_shift conn.client.snd_nxt conn.sent.tsval
 	conn.client.iss conn.client.base conn.client.mss conn.client.max_window conn.client.wscale conn.client.closed conn.client.fin
 	conn.sent.iss conn.sent.base conn.sent.end conn.sent.ack conn.sent.wscale conn.sent.closed conn.sent.fin
 	conn.proof.state conn.gate.status conn.proof.has_floor conn.proof.floor conn.proof.uncompared
-	conn.proof.same conn.proof.is_doubted
+	conn.proof.equal_to conn.proof.is_doubted
 	conn.leg.state conn.leg.close conn.leg.fin conn.leg.from_server conn.leg.to_server conn.leg.ts_offset
 	conn.leg.acked conn.leg.window conn.leg.wscale conn.leg.mss conn.leg.options`)
 
-// exactParts lists the fields that a handover transfers, with which the successor continues a connection without recovery.
-var exactParts = slices.Concat(replicatedParts,
+// exactFields lists the fields that a handover transfers, with which the successor continues a connection without recovery.
+var exactFields = slices.Concat(replicatedFields,
 	strings.Fields("conn seen_at to_client from_client stall closed reported reported_at"))
 
 // allOptions has the bit of each TCP option. A gateway cannot continue a connection that uses an option unknown to it.
@@ -48,14 +48,14 @@ func isTime(name string) bool {
 	return strings.HasSuffix(name, "_at") || strings.HasSuffix(name, "since") || strings.HasSuffix(name, "until")
 }
 
-// field is an integer in struct entry.
-type field struct {
+// entryField is an integer in struct entry.
+type entryField struct {
 	ctypes.Field
 	isTime bool // it is sent as an age, because each host has its own clock
 }
 
 // flipTime turns a time into an age, or an age into a time. Other values stay. now is the time of the data plane's clock, in ms.
-func (f *field) flipTime(value uint64, now int64) uint64 {
+func (f *entryField) flipTime(value uint64, now int64) uint64 {
 	if f.isTime {
 		return uint64(now - int64(value))
 	}
@@ -63,22 +63,22 @@ func (f *field) flipTime(value uint64, now int64) uint64 {
 }
 
 // bytesOf returns the memory of an entry.
-func bytesOf(e *planeEntry) []byte {
+func bytesOf(e *tableEntry) []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(e)), unsafe.Sizeof(*e))
 }
 
-// codec converts between entries and records with some of their fields.
-type codec struct {
-	fields []field
-	byName map[string]*field
+// recordCodec converts between entries and records with some of their fields.
+type recordCodec struct {
+	fields []entryField
+	byName map[string]*entryField
 }
 
-// newCodec returns the codec for some parts of a build's struct entry.
-func newCodec(l layout, parts []string) *codec {
-	c := &codec{byName: map[string]*field{}}
+// newRecordCodec returns the codec for some parts of a build's struct entry.
+func newRecordCodec(l layout, paths []string) *recordCodec {
+	c := &recordCodec{byName: map[string]*entryField{}}
 	for _, integer := range l.Maps[planeMapEntries].Value.Flatten() {
-		if slices.ContainsFunc(parts, integer.IsIn) {
-			f := field{integer, isTime(integer.Part)}
+		if slices.ContainsFunc(paths, integer.IsIn) {
+			f := entryField{integer, isTime(integer.Part)}
 			f.Highest = cmp.Or(highestValues[f.Part], f.Highest)
 			c.fields = append(c.fields, f)
 			c.byName[f.Name] = &f
@@ -88,7 +88,7 @@ func newCodec(l layout, parts []string) *codec {
 }
 
 // layout describes the codec's records for other gateways.
-func (c *codec) layout() *replica.Layout {
+func (c *recordCodec) layout() *replica.Layout {
 	layout := &replica.Layout{}
 	for _, f := range c.fields {
 		constants := map[uint64]string{}
@@ -101,7 +101,7 @@ func (c *codec) layout() *replica.Layout {
 }
 
 // encode returns the record of a connection. now is the time of the data plane's clock, in ms.
-func (c *codec) encode(slot uint32, e *planeEntry, now int64) *replica.Record {
+func (c *recordCodec) encode(slot uint32, e *tableEntry, now int64) *replica.Record {
 	values := make([]uint64, len(c.fields))
 	for i := range c.fields {
 		f := &c.fields[i]
@@ -111,7 +111,7 @@ func (c *codec) encode(slot uint32, e *planeEntry, now int64) *replica.Record {
 }
 
 // find returns the field with a name, or nil. It first tries the sender's index, because both gateways mostly run the same build.
-func (c *codec) find(name string, index int) *field {
+func (c *recordCodec) find(name string, index int) *entryField {
 	if index < len(c.fields) && c.fields[index].Name == name {
 		return &c.fields[index]
 	}
@@ -120,15 +120,15 @@ func (c *codec) find(name string, index int) *field {
 
 // decode is the reverse of encode, for the records of a batch that a replica.Reader has returned. It calls visit with each
 // entry, which is valid until visit returns, and stops at the first error. Fields that the sender lacks are derived, or 0.
-func (c *codec) decode(batch *replica.Batch, now int64, visit func(slot uint32, e *planeEntry) error) error {
+func (c *recordCodec) decode(batch *replica.Batch, now int64, visit func(slot uint32, e *tableEntry) error) error {
 	sent := batch.Layout.GetFields()
-	own := make([]*field, len(sent)) // nil if this build lacks the field
+	own := make([]*entryField, len(sent)) // nil if this build lacks the field
 	for i, f := range sent {
 		own[i] = c.find(f.Name, i)
 	}
-	var e planeEntry
+	var e tableEntry
 	for _, record := range batch.Records {
-		e = planeEntry{}
+		e = tableEntry{}
 		for i, f := range own {
 			if f == nil {
 				continue

@@ -53,8 +53,8 @@ func receiveOn(stream *replica.Reader, batches iter.Seq[[]byte], apply func(*rep
 }
 
 // decodeOne returns the entry of one record.
-func decodeOne(c *codec, layout *replica.Layout, record *replica.Record, now int64) (decoded planeEntry, err error) {
-	err = c.decode(&replica.Batch{Layout: layout, Records: []*replica.Record{record}}, now, func(_ uint32, e *planeEntry) error {
+func decodeOne(c *recordCodec, layout *replica.Layout, record *replica.Record, now int64) (decoded tableEntry, err error) {
+	err = c.decode(&replica.Batch{Layout: layout, Records: []*replica.Record{record}}, now, func(_ uint32, e *tableEntry) error {
 		decoded = *e
 		return nil
 	})
@@ -66,9 +66,9 @@ func TestNamesOfFieldsStay(t *testing.T) {
 	const golden = "testdata/fields.txt"
 	lines := []string{fmt.Sprintf("options: OPT_TS=%d OPT_SACK_OK=%d OPT_WSCALE=%d OPT_MSS=%d",
 		conn.OptTs, conn.OptSackOk, conn.OptWscale, conn.OptMss)}
-	for _, f := range newCodec(ownLayout(), exactParts).fields {
+	for _, f := range newRecordCodec(ownLayout(), exactFields).fields {
 		receiver := "successor:"
-		if slices.ContainsFunc(replicatedParts, f.IsIn) {
+		if slices.ContainsFunc(replicatedFields, f.IsIn) {
 			receiver = "standby:"
 		}
 		lines = append(lines, strings.Join(append([]string{receiver, f.Part}, slices.Sorted(maps.Keys(f.Enum))...), " "))
@@ -93,11 +93,11 @@ func TestNamesOfFieldsStay(t *testing.T) {
 }
 
 // A misspelt name would select or limit nothing.
-func TestPartsExist(t *testing.T) {
-	fields := newCodec(ownLayout(), exactParts).fields
-	for _, part := range slices.Concat(exactParts, slices.Collect(maps.Keys(highestValues))) {
-		if !slices.ContainsFunc(fields, func(f field) bool { return f.IsIn(part) }) {
-			t.Errorf("struct entry has no %s", part)
+func TestServiceShardsExist(t *testing.T) {
+	fields := newRecordCodec(ownLayout(), exactFields).fields
+	for _, path := range slices.Concat(exactFields, slices.Collect(maps.Keys(highestValues))) {
+		if !slices.ContainsFunc(fields, func(f entryField) bool { return f.IsIn(path) }) {
+			t.Errorf("struct entry has no %s", path)
 		}
 	}
 }
@@ -114,23 +114,23 @@ func TestRecordIsComplete(t *testing.T) {
 	if len(read) < 20 {
 		t.Fatalf("copy_replicated() reads %d fields: is it still there?", len(read))
 	}
-	fields := newCodec(ownLayout(), replicatedParts).fields
+	fields := newRecordCodec(ownLayout(), replicatedFields).fields
 	for _, r := range read {
-		part := map[string]string{"from": "conn.", "leg": "conn.leg."}[r[1]] + r[2]
-		if !slices.ContainsFunc(fields, func(f field) bool { return f.IsIn(part) }) {
-			t.Errorf("replicatedParts lacks %s", part)
+		path := map[string]string{"from": "conn.", "leg": "conn.leg."}[r[1]] + r[2]
+		if !slices.ContainsFunc(fields, func(f entryField) bool { return f.IsIn(path) }) {
+			t.Errorf("replicatedParts lacks %s", path)
 		}
 	}
 }
 
 // The record of a handover must contain every field of struct conn.
 func TestHandoverIsComplete(t *testing.T) {
-	var sent planeEntry
+	var sent tableEntry
 	conn := unsafe.Slice((*byte)(unsafe.Pointer(&sent.Conn)), unsafe.Sizeof(sent.Conn))
 	for i := range conn {
 		conn[i] = 1 // a valid value of each enum and flag
 	}
-	c := newCodec(ownLayout(), exactParts)
+	c := newRecordCodec(ownLayout(), exactFields)
 	got, err := decodeOne(c, c.layout(), c.encode(0, &sent, 0), 0)
 	if err != nil {
 		t.Fatal(err)
@@ -157,7 +157,7 @@ func TestHandoverIsComplete(t *testing.T) {
 
 // A record that becomes an entry and a record again must be the same. Its numbers are random, so an overlap shows.
 func TestRecordRoundTrip(t *testing.T) {
-	c, want := newCodec(ownLayout(), exactParts), &replica.Record{Slot: 7}
+	c, want := newRecordCodec(ownLayout(), exactFields), &replica.Record{Slot: 7}
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, f := range c.fields {
 		value := min(random.Uint64()>>(64-8*f.Size), f.Highest)
@@ -219,9 +219,9 @@ func TestTimesHave64Bits(t *testing.T) {
 // A record's connection may be older than the machine that reads the record.
 func TestRecordOlderThanBoot(t *testing.T) {
 	const age, uptime = 500 * 24 * time.Hour, time.Minute
-	var sent planeEntry
+	var sent tableEntry
 	sent.OpenedAt = 7
-	c := newCodec(ownLayout(), replicatedParts)
+	c := newRecordCodec(ownLayout(), replicatedFields)
 	record := c.encode(0, &sent, sent.OpenedAt+age.Milliseconds())
 	got, err := decodeOne(c, c.layout(), record, uptime.Milliseconds())
 	if gotAge := conn.Elapsed(uptime.Milliseconds(), got.OpenedAt); err != nil || gotAge != age {
@@ -235,7 +235,7 @@ func TestRecordOfOtherBuild(t *testing.T) {
 		{Name: "conn.unknown"}, {Name: "conn.leg[1].probes"}, {Name: "conn.leg[1].data_at"},
 		{Name: "conn.leg[1].lag", Constants: map[uint64]string{40: "LAG_BEHIND"}},
 	}}
-	e, err := decodeOne(newCodec(ownLayout(), exactParts), layout, &replica.Record{Values: []uint64{9, 3, 200, 40}}, 1000)
+	e, err := decodeOne(newRecordCodec(ownLayout(), exactFields), layout, &replica.Record{Values: []uint64{9, 3, 200, 40}}, 1000)
 	if leg := e.Conn.Leg[1]; err != nil || leg.Probes != 3 || leg.DataAt != 800 || leg.Lag != conn.LagBehind {
 		t.Errorf("%+v, %v", leg, err)
 	}
@@ -287,14 +287,14 @@ func TestInvalidRecords(t *testing.T) {
 
 // handOver returns the batches of a handover of service 0.
 func handOver(d *Datapath, until uint64) [][]byte {
-	return slices.Collect(func(yield func([]byte) bool) { d.Replication.HandOver([]conn.Part{0}, until, yield) })
+	return slices.Collect(func(yield func([]byte) bool) { d.Replication.HandOver([]conn.ServiceShard{0}, until, yield) })
 }
 
 // No server can tell a successor where the responses of a detached connection end.
 func TestRecordOfDetached(t *testing.T) {
 	const responseEnd = 500
 	active, standby := tableOf(labtest.Rand(t), 1), tableOf(labtest.Rand(t), 1)
-	standby.table.globals.Standby[0], standby.table.entries[0].Tenure = 1, otherTenure
+	standby.table.globals.Standby[0], standby.table.entries[0].TakeoverEpoch = 1, otherEpoch
 	c := &active.table.entries[0].Conn
 	c.Phase, c.Sent.End, c.Leg[0].State = conn.PhaseDetached, responseEnd, conn.LegDropped
 	labtest.Must(t, receive(active.Replication.Snapshot, standby.Replication.Apply))

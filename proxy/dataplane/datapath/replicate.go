@@ -11,17 +11,17 @@ import (
 // concurrently, except as Changes says.
 type Replication struct {
 	table    *table
-	index    *index
-	services *ServiceBook
-	ports    *portBook
+	index    *connIndex
+	services *ServiceTable
+	ports    *portAllocator
 	store    *Store
-	commands *Commands
-	roles    *Roles
+	commands *CommandSender
+	roles    *ShardRoles
 
-	replicated, exact *codec // for standbys, and for the successor in a handover
-	conflicts         *conflicts
-	callers           callers
-	distrust          *distrust
+	replicated, exact *recordCodec // for standbys, and for the successor in a handover
+	conflicts         *slotConflicts
+	remoteClients     remoteClients
+	outdatedShards    *outdatedShards
 	held              *heldBytes
 }
 
@@ -29,10 +29,10 @@ type Replication struct {
 // gateways. Changes and Snapshot must not run at the same time, but Changes may run while Snapshot's yield waits.
 func (r *Replication) Changes(yield func(batch []byte) bool) {
 	var b batch
-	for i := range r.table.marks.markedWords(func(s *planeSummary) *uint64 { return &s.Changed }, nil) {
+	for i := range r.table.bitmaps.markedWords(func(s *planeSummary) *uint64 { return &s.Changed }, nil) {
 		// The data plane marks a connection after it has changed it. If it does so right now, the connection
 		// is read again at the next call.
-		r.addConnections(&b, i, atomic.SwapUint64(&r.table.marks.bits[i].Changed, 0))
+		r.addConnections(&b, i, atomic.SwapUint64(&r.table.bitmaps.bits[i].Changed, 0))
 		if len(b) >= batchSize && !b.flush(yield) {
 			return
 		}
@@ -41,7 +41,7 @@ func (r *Replication) Changes(yield func(batch []byte) bool) {
 }
 
 // Snapshot yields batches with all connections that this gateway serves. The receiver also closes, in its own table, any
-// connections of the same parts that the snapshot lacks. A replication stream must begin with the first batch, which
+// connections of the same service shards that the snapshot lacks. A replication stream must begin with the first batch, which
 // describes the records' layout.
 func (r *Replication) Snapshot(yield func(batch []byte) bool) {
 	inventory := r.inventory()
@@ -56,7 +56,7 @@ func (r *Replication) Snapshot(yield func(batch []byte) bool) {
 	b.flush(yield)
 }
 
-// inventory lists what a snapshot covers: the parts that this gateway serves, each identified by an address, and a bitmap of
+// inventory lists what a snapshot covers: the service shards that this gateway serves, each identified by an address, and a bitmap of
 // their connections' slots.
 func (r *Replication) inventory() *replica.Inventory {
 	inventory := &replica.Inventory{Slots: r.index.refreshedEstablishedSlots()}
@@ -66,9 +66,9 @@ func (r *Replication) inventory() *replica.Inventory {
 	r.services.mu.Lock()
 	defer r.services.mu.Unlock()
 	for _, s := range r.services.byID {
-		for _, part := range s.parts() {
-			if r.table.serves(part) && len(s.Destinations) > 0 {
-				inventory.Services = append(inventory.Services, replica.NewEndpoint(s.addressOf(part)))
+		for _, serviceShard := range s.serviceShards() {
+			if r.table.serves(serviceShard) && len(s.Destinations) > 0 {
+				inventory.Services = append(inventory.Services, replica.NewEndpoint(s.addressOf(serviceShard)))
 			}
 		}
 	}
@@ -91,7 +91,7 @@ func (r *Replication) addConnections(b *batch, word int, set uint64) {
 	for slot := range slotsIn(word, set) {
 		e := r.table.entries[slot].read()
 		r.addHeld(b, slot, &e)
-		if e.hasCallerHere() {
+		if e.hasRealClientHere() {
 			b.add(&replica.Batch{CallerSlots: []uint32{slot}})
 		}
 		if e.IsDirect() && r.services.get(e.Service).IsFTP {
@@ -109,19 +109,19 @@ func (r *Replication) addConnections(b *batch, word int, set uint64) {
 }
 
 // addHeld adds the bytes that the store has for a paused client to a batch: see held.go.
-func (r *Replication) addHeld(b *batch, slot uint32, e *planeEntry) {
+func (r *Replication) addHeld(b *batch, slot uint32, e *tableEntry) {
 	c := &e.Conn
 	if !e.IsLive() || !e.isReplicated() || c.HasRoom() {
 		return
 	}
-	view := conn.View{ID: conn.ID{Slot: slot, Generation: e.Generation}, Epoch: c.Proof.Epoch, Shift: c.Proof.Shift}
+	compareEvent := conn.CompareEvent{ID: conn.ID{Slot: slot, Generation: e.Generation}, Epoch: c.Proof.Epoch, Shift: c.Proof.Shift}
 	most := maxHeldSegments * (uint32(c.Client.Mss) + 1<<c.Client.Wscale) // full_segment in emit.h
 	for l := range c.Leg {
-		from, to := c.Sent.End, c.Proof.Stream[l].Cursor
+		from, to := c.Sent.End, c.Proof.Stream[l].ContiguousEnd
 		if !conn.Before(from, to) || to-from > most {
 			continue
 		}
-		if data := r.store.Stored(&view, l, from, to); data != nil {
+		if data := r.store.Stored(&compareEvent, l, from, to); data != nil {
 			held := &replica.HeldBytes{Slot: slot, Leg: uint32(l), Seq: from - c.Leg[l].FromServer.After, Data: data}
 			b.add(&replica.Batch{Held: []*replica.HeldBytes{held}})
 		}

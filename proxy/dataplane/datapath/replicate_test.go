@@ -103,7 +103,7 @@ func (p *pair) replicate(t *testing.T) {
 func (p *pair) move(t *testing.T, to int) {
 	t.Helper()
 	for id := range uint16(2) {
-		if err := errors.Join(p.planes[to].Roles.SetStandby(conn.PartIn(id, 0), false), p.planes[1-to].Roles.SetStandby(conn.PartIn(id, 0), true)); err != nil {
+		if err := errors.Join(p.planes[to].Roles.SetStandby(conn.ServiceShardIn(id, 0), false), p.planes[1-to].Roles.SetStandby(conn.ServiceShardIn(id, 0), true)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -113,12 +113,12 @@ func (p *pair) move(t *testing.T, to int) {
 // handOver is like move, but planned: the successor gets the exact state of the connections of service 0.
 func (p *pair) handOver(t *testing.T, to int) {
 	t.Helper()
-	former, next := p.planes[1-to], p.planes[to]
-	exact := handOver(former, BootTime()+uint64(patience))
-	labtest.Must(t, former.Roles.SetStandby(0, true), next.Roles.SetStandby(0, false))
+	prev, next := p.planes[1-to], p.planes[to]
+	exact := handOver(prev, BootTime()+uint64(timeout))
+	labtest.Must(t, prev.Roles.SetStandby(0, true), next.Roles.SetStandby(0, false))
 	labtest.Must(t, receive(slices.Values(exact), next.Replication.ApplyHandover))
 	p.move(t, to)
-	former.Roles.Pause(0, 0)
+	prev.Roles.Pause(0, 0)
 }
 
 // route leads the packets of the client and the servers to a gateway.
@@ -134,8 +134,8 @@ func (p *pair) route(t *testing.T, to int) {
 // crowdSize is the number of clients. It is small enough for emulated machines; tests in e2e use 1,000.
 const crowdSize = 100
 
-// crowd is a number of clients of an echo server. Half of them send data all the time.
-type crowd struct {
+// clientGroup is a number of clients of an echo server. Half of them send data all the time.
+type clientGroup struct {
 	clients sync.WaitGroup
 	stop    chan struct{}
 	failed  atomic.Int32
@@ -143,9 +143,9 @@ type crowd struct {
 }
 
 // gather creates a crowd, and returns when all its clients are connected.
-func (p *pair) gather(t *testing.T, size int) *crowd {
+func (p *pair) gather(t *testing.T, size int) *clientGroup {
 	t.Helper()
-	c := &crowd{stop: make(chan struct{})}
+	c := &clientGroup{stop: make(chan struct{})}
 	var connected sync.WaitGroup
 	for i := range size {
 		connected.Add(1)
@@ -160,7 +160,7 @@ func (p *pair) gather(t *testing.T, size int) *crowd {
 }
 
 // talk is one client of the crowd. Clients with an even seed send data only at the beginning and at the end.
-func (p *pair) talk(c *crowd, seed int64, connected func()) error {
+func (p *pair) talk(c *clientGroup, seed int64, connected func()) error {
 	vip := vip4
 	if seed%4 > 1 {
 		vip = vip6
@@ -198,7 +198,7 @@ func exchange(conn net.Conn, r *rand.Rand) error {
 	sent := make([]byte, 1+r.Intn(5000))
 	r.Read(sent)
 	got := make([]byte, len(sent))
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
 	if _, err := conn.Write(sent); err != nil {
@@ -214,7 +214,7 @@ func exchange(conn net.Conn, r *rand.Rand) error {
 }
 
 // end stops the crowd after each client has received a last response.
-func (c *crowd) end(t *testing.T) {
+func (c *clientGroup) end(t *testing.T) {
 	t.Helper()
 	close(c.stop)
 	c.clients.Wait()
@@ -403,7 +403,7 @@ func TestCountAfterTakeover(t *testing.T) {
 	}
 	slot := connectionOf(t, p.planes[1], c).ID.Slot
 	labtest.WaitFor(t, func() bool { return p.planes[1].table.entries[slot].read().Conn.Client.Closed != 0 })
-	counters, err := p.planes[1].Meters.Counters()
+	counters, err := p.planes[1].CounterReader.Counters()
 	own, total := connectionOf(t, p.planes[1], c).FromClient, counters.Services[0].FromClient
 	if most := uint64(len("two\n")); err != nil || own > most || total > most {
 		t.Errorf("the connection has counted %d bytes, and its service %d: %v", own, total, err)
@@ -427,11 +427,11 @@ func connectionOf(t *testing.T, d *Datapath, c net.Conn) (found conn.Conn) {
 
 // records returns batches with n connections, as another gateway would send them.
 func records(n int) (batches [][]byte) {
-	c := newCodec(ownLayout(), replicatedParts)
+	c := newRecordCodec(ownLayout(), replicatedFields)
 	var b batch
 	b.add(&replica.Batch{Layout: c.layout()})
 	for slot := range uint32(n) {
-		var e planeEntry
+		var e tableEntry
 		e.Conn.Phase, e.Conn.Client.Iss, e.Conn.Sent.Iss = conn.PhaseServing, slot, 1
 		e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegEstablished, conn.LegEstablished
 		e.End[conn.Client].To = conn.RawTuple{Sport: conn.BigEndian(port), Dport: conn.BigEndian(uint16(slot))}
@@ -465,7 +465,7 @@ func TestTakeoverOfMany(t *testing.T) {
 		labtest.WaitFor(t, func() bool { _, ok := p.known(t, 1)[addrPort(c.LocalAddr())]; return ok })
 		start = time.Now()
 		for id := range uint16(2) {
-			if err := p.planes[1].Roles.SetStandby(conn.PartIn(id, 0), false); err != nil {
+			if err := p.planes[1].Roles.SetStandby(conn.ServiceShardIn(id, 0), false); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -553,7 +553,7 @@ func TestStandbyIsSilent(t *testing.T) {
 		t.Fatalf("the client got a response: %v", err)
 	case <-time.After(500 * time.Millisecond):
 	}
-	if n, err := d.Meters.Counters(); err != nil || n.Dropped["not_admitted"] > 0 {
+	if n, err := d.CounterReader.Counters(); err != nil || n.Dropped["not_admitted"] > 0 {
 		t.Errorf("%v, %v", n.Dropped, err)
 	}
 	if err := d.Roles.SetStandby(0, false); err != nil {
@@ -574,7 +574,7 @@ func TestLease(t *testing.T) {
 		t.Helper()
 		var now unix.Timespec
 		err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now)
-		if err = errors.Join(err, d.Switches.SetLease(0, uint64(now.Nano()+int64(of)))); err != nil {
+		if err = errors.Join(err, d.RuntimeSettings.SetLease(0, uint64(now.Nano()+int64(of)))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -651,26 +651,26 @@ func TestHandoverRestartsWaits(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 64, func(s *Service) { s.Stateful = true })
 	p.echo(t)
-	former, next := p.planes[0], p.planes[1]
-	labtest.Must(t, former.Services.SetActive(0, 0), next.Services.SetActive(0, 0))
-	former.Switches.SetGate(0, true) // one server will respond alone
+	prev, next := p.planes[0], p.planes[1]
+	labtest.Must(t, prev.Services.SetActive(0, 0), next.Services.SetActive(0, 0))
+	prev.RuntimeSettings.SetGate(0, true) // one server will respond alone
 	c := p.client.dial(t, netip.AddrPortFrom(vip4, port))
 	echo(t, c, "both servers")
 	p.server[1].unplug(t)
 	echo(t, c, "one server")
-	slot := listed(t, former)[0].Slot
+	slot := listed(t, prev)[0].Slot
 	backup := func(d *Datapath) (lag conn.LegLag, since int64, probes uint8) {
 		e := d.table.entries[slot].read()
 		leg := e.Conn.Leg[slices.Index(e.Server[:], 1)]
 		return leg.Lag, leg.BehindAt, leg.Probes
 	}
 	labtest.WaitFor(t, func() bool {
-		lag, _, probes := backup(former)
+		lag, _, probes := backup(prev)
 		return lag == conn.LagRepeated && probes > 0
 	})
 
 	handedOverAt := planeClock()
-	exact := handOver(former, 0)
+	exact := handOver(prev, 0)
 	labtest.Must(t, next.Roles.SetStandby(0, false), receive(slices.Values(exact), next.Replication.ApplyHandover))
 	if lag, since, probes := backup(next); lag != conn.LagBehind || probes > 0 || since < handedOverAt {
 		t.Errorf("the backup has the lag %d since %d, and %d probes; the handover was at %d", lag, since, probes, handedOverAt)
@@ -689,6 +689,6 @@ func TestRecoveryAfterOverlap(t *testing.T) {
 	p.route(t, 1)
 	echo(t, c, "through the second")
 	p.move(t, 0)
-	p.planes[0].Replication.NoteOverlap([]conn.Part{0})
+	p.planes[0].Replication.RecordOverlap([]conn.ServiceShard{0})
 	echo(t, c, "through the first again")
 }

@@ -12,7 +12,7 @@ import (
 	"sttcp/e2e/harness/lab/labtest"
 )
 
-// Of 66 slots or ports, one origin may have 64.
+// Of 66 slots or ports, one client network may have 64.
 const reserveTestSize, mostOfOrigin = 66, 64
 
 // isLocal reports whether the host accepts packets for an address. Linux adds the local route of a new IPv6 address in the
@@ -37,7 +37,7 @@ func (l *lab) openWithReserve(t *testing.T, cfg Config) *Datapath {
 
 func establishedInTable(d *Datapath) uint32 { return atomic.LoadUint32(&d.table.loads.Share[0]) }
 
-// An origin gains nothing by beginning all its handshakes before it completes the first.
+// A client network gains nothing by beginning all its handshakes before it completes the first.
 func TestHandshakesAtOnceLeaveTheReserve(t *testing.T) {
 	t.Parallel()
 	for reason, cfg := range map[string]Config{
@@ -55,7 +55,7 @@ func TestHandshakesAtOnceLeaveTheReserve(t *testing.T) {
 			_, err = second.Write([]byte("hello"))
 			labtest.Must(t, err)
 			labtest.WaitFor(t, func() bool {
-				n, err := d.Meters.Counters()
+				n, err := d.CounterReader.Counters()
 				return err == nil && n.Dropped[reason] > 0
 			})
 			if got := establishedInTable(d); got != mostOfOrigin {
@@ -78,7 +78,7 @@ func TestOneNetworkLeavesTheReserve(t *testing.T) {
 	l.client.addr(t, "eth0", netip.AddrFrom16(sibling).String()+"/64")
 	labtest.WaitFor(t, func() bool { return l.client.isLocal(sibling[:]) })
 	err := l.client.Do(func() error {
-		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: sibling[:]}, Timeout: patience}
+		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: sibling[:]}, Timeout: timeout}
 		_, err := dialer.Dial("tcp", service6.String())
 		return err
 	})

@@ -45,12 +45,12 @@ func TestResume(t *testing.T) {
 	set, _ := l.startJoiner(t, d, 1, httpSession)
 	set(0, conn.ServerUp)
 	set(1, conn.ServerUp)
-	if err := d.Pulse.Heartbeat(false); err != nil {
+	if err := d.Heartbeater.Heartbeat(false); err != nil {
 		t.Fatal(err)
 	}
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
 		c := l.client.dial(t, vip)
-		_ = c.SetDeadline(time.Now().Add(patience))
+		_ = c.SetDeadline(time.Now().Add(timeout))
 		fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 		response, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil {
@@ -75,7 +75,7 @@ func (h *tapCounter) Tap(t *conn.Tap) {
 	}
 }
 
-func (h *tapCounter) Ended(conn.Ended) {
+func (h *tapCounter) Ended(conn.FinalState) {
 	h.ends <- h.copied
 	h.copied = 0
 }
@@ -111,11 +111,11 @@ func TestOutline(t *testing.T) {
 		{"HEAD in a pipeline", "HTTP/1.1 200 OK\r\nContent-Length: 40000\r\n\r\n", "HTTP/1.1 204 OK\r\n\r\n", false, false},
 	} {
 		t.Run(each.name, func(t *testing.T) {
-			if err := d.Pulse.Heartbeat(false); err != nil {
+			if err := d.Heartbeater.Heartbeat(false); err != nil {
 				t.Fatal(err)
 			}
 			c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
-			_ = c.SetDeadline(time.Now().Add(patience))
+			_ = c.SetDeadline(time.Now().Add(timeout))
 			responses <- each.head + each.rest
 			fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 			if _, err := io.ReadFull(c, make([]byte, len(each.head+each.rest))); err != nil {
@@ -165,7 +165,7 @@ func (h *tapsByPort) Tap(t *conn.Tap) {
 	}
 }
 
-func (h *tapsByPort) Ended(e conn.Ended) { h.ends <- [2]int{int(e.Client.Port()), h.copied[e.ID]} }
+func (h *tapsByPort) Ended(e conn.FinalState) { h.ends <- [2]int{int(e.Client.Port()), h.copied[e.ID]} }
 
 // While no daemon reads the ring buffer, one connection sends more than fits. A modest connection after it misses no tap (H11).
 func TestRingIsShared(t *testing.T) {
@@ -175,7 +175,7 @@ func TestRingIsShared(t *testing.T) {
 	l.startServers(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
 	upload := func(size int) (from int) {
 		c := l.client.dial(t, netip.AddrPortFrom(vip4, port))
-		_ = c.SetDeadline(time.Now().Add(patience))
+		_ = c.SetDeadline(time.Now().Add(timeout))
 		_, err := c.Write(make([]byte, size))
 		labtest.Must(t, err, c.CloseWrite())
 		_, err = io.Copy(io.Discard, c)
@@ -194,7 +194,8 @@ func TestRingIsShared(t *testing.T) {
 	}
 }
 
-// While the daemon is behind, one origin's connections end more often than the ring buffer can report. Another origin loses no event.
+// While the daemon is behind, one client network's connections end more often than the ring buffer can report. Another client network
+// loses no event.
 func TestFloodOfEndsLeavesRoomInRing(t *testing.T) {
 	l := newLab(t, true)
 	d := l.open(t, withResume)
@@ -202,13 +203,13 @@ func TestFloodOfEndsLeavesRoomInRing(t *testing.T) {
 	endsLostAfter := func(connections int, vip netip.Addr, size int) uint64 {
 		for range connections {
 			c := l.client.dial(t, netip.AddrPortFrom(vip, port))
-			_ = c.SetDeadline(time.Now().Add(patience))
+			_ = c.SetDeadline(time.Now().Add(timeout))
 			_, err := c.Write(make([]byte, size))
 			labtest.Must(t, err, c.CloseWrite())
 			_, err = io.Copy(io.Discard, c)
 			labtest.Must(t, err, c.Close())
 		}
-		counters, err := d.Meters.Counters()
+		counters, err := d.CounterReader.Counters()
 		labtest.Must(t, err)
 		return counters.EndsLost
 	}

@@ -153,8 +153,10 @@ func TestRouterCountsDrops(t *testing.T) {
 		"expired": func(t *testing.T, _ *lab, _ *Datapath, c net.Conn) {
 			labtest.Must(t, ipv6.NewConn(c).SetHopLimit(0))
 		},
-		"moving":   func(_ *testing.T, _ *lab, d *Datapath, _ net.Conn) { d.Roles.Pause(service, math.MaxInt64) },
-		"no_lease": func(t *testing.T, _ *lab, d *Datapath, _ net.Conn) { labtest.Must(t, d.Switches.SetLease(service, 1)) },
+		"moving": func(_ *testing.T, _ *lab, d *Datapath, _ net.Conn) { d.Roles.Pause(service, math.MaxInt64) },
+		"no_lease": func(t *testing.T, _ *lab, d *Datapath, _ net.Conn) {
+			labtest.Must(t, d.RuntimeSettings.SetLease(service, 1))
+		},
 		"unsent": func(t *testing.T, l *lab, _ *Datapath, _ net.Conn) {
 			l.gateway.run(t, "tc qdisc add dev eth1 root pfifo limit 0")
 		},

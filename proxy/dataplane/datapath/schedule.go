@@ -23,8 +23,8 @@ const (
 	// crowdedKeepAlive is the longest silence of a client before keep-alives begin, while the table is crowded.
 	crowdedKeepAlive = 30 * time.Second
 	// The table becomes crowded when the free fraction of its slots falls below crowdedBelow, and stays so until it exceeds
-	// roomyAbove.
-	crowdedBelow, roomyAbove = 0.1, 0.2
+	// uncrowdedAbove.
+	crowdedBelow, uncrowdedAbove = 0.1, 0.2
 )
 
 // idleLimits are a Service's KeepAlive and IdleTimeout. 0 disables each.
@@ -33,9 +33,9 @@ type idleLimits struct{ keepAlive, timeout time.Duration }
 // defaultLimits apply to connections whose service was removed. The time is that of RFC 1122, 4.2.3.6.
 var defaultLimits = idleLimits{keepAlive: 2 * time.Hour}
 
-// schedule has the next timed command of each established connection that this gateway serves. The index updates the schedule
+// commandSchedule has the next timed command of each established connection that this gateway serves. The index updates the schedule
 // whenever it reads an entry, so both have the same lock.
-type schedule struct {
+type commandSchedule struct {
 	table      *table
 	replicates bool // other gateways get the connections
 
@@ -46,42 +46,42 @@ type schedule struct {
 	crowded  bool                  // few slots are free, so keep-alives begin early
 }
 
-func newSchedule(t *table, replicates bool) *schedule {
-	s := &schedule{table: t, replicates: replicates, mu: new(sync.Mutex), limits: map[uint16]idleLimits{}, sparedAt: map[uint32]int64{}}
+func newCommandSchedule(t *table, replicates bool) *commandSchedule {
+	s := &commandSchedule{table: t, replicates: replicates, mu: new(sync.Mutex), limits: map[uint16]idleLimits{}, sparedAt: map[uint32]int64{}}
 	s.timers.init(len(t.entries))
 	return s
 }
 
 // setLimits stores the services' idle limits. If any limit has changed, the timers of all connections are recomputed.
-func (s *schedule) setLimits(services []Service) {
+func (s *commandSchedule) setLimits(services []Service) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	changed := false
 	for _, service := range services {
 		limits := idleLimits{service.KeepAlive, service.IdleTimeout}
-		former, known := s.limits[service.ID]
-		changed = changed || !known || former != limits
+		prev, known := s.limits[service.ID]
+		changed = changed || !known || prev != limits
 		s.limits[service.ID] = limits
 	}
 	if changed {
-		s.table.marks.touchEstablished()
+		s.table.bitmaps.touchEstablished()
 	}
 }
 
-// noteCrowding records whether slots or ports are running out. Keep-alives then start earlier, so a change reschedules all
+// recordCrowding records whether slots or ports are running out. Keep-alives then start earlier, so a change reschedules all
 // timers.
-func (s *schedule) noteCrowding(freePorts float64) {
+func (s *commandSchedule) recordCrowding(freePorts float64) {
 	free := min(s.table.freeShare(), freePorts)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if crowded := free < crowdedBelow || s.crowded && free <= roomyAbove; crowded != s.crowded {
+	if crowded := free < crowdedBelow || s.crowded && free <= uncrowdedAbove; crowded != s.crowded {
 		s.crowded = crowded
-		s.table.marks.touchEstablished()
+		s.table.bitmaps.touchEstablished()
 	}
 }
 
 // configuredLimits returns a service's own times.
-func (s *schedule) configuredLimits(service uint16) idleLimits {
+func (s *commandSchedule) configuredLimits(service uint16) idleLimits {
 	if limits, known := s.limits[service]; known {
 		return limits
 	}
@@ -89,7 +89,7 @@ func (s *schedule) configuredLimits(service uint16) idleLimits {
 }
 
 // limitsOf returns the times that apply to a service's clients now.
-func (s *schedule) limitsOf(service uint16) idleLimits {
+func (s *commandSchedule) limitsOf(service uint16) idleLimits {
 	limits := s.configuredLimits(service)
 	if s.crowded {
 		limits.keepAlive = min(limits.keepAlive, crowdedKeepAlive)
@@ -98,7 +98,7 @@ func (s *schedule) limitsOf(service uint16) idleLimits {
 }
 
 // setTimer schedules a connection's next timed command: a keep-alive, idle timeout, probe or replication. The caller holds mu.
-func (s *schedule) setTimer(slot uint32, e *planeEntry, now int64) {
+func (s *commandSchedule) setTimer(slot uint32, e *tableEntry, now int64) {
 	if !e.isEstablished() || !s.table.serves(e.Part()) {
 		s.timers.stop(slot)
 		delete(s.sparedAt, slot)
@@ -114,7 +114,7 @@ func (s *schedule) setTimer(slot uint32, e *planeEntry, now int64) {
 }
 
 // nextProbe plans the next probe of leg l.
-func (s *schedule) nextProbe(e *planeEntry, l int, now int64) planned {
+func (s *commandSchedule) nextProbe(e *tableEntry, l int, now int64) delayedCommand {
 	afterDoubt := s.table.doubtProbe(e, l, now)
 	if !s.table.isCurrent(e) {
 		return afterDoubt // the recovery probes the leg
@@ -124,7 +124,7 @@ func (s *schedule) nextProbe(e *planeEntry, l int, now int64) planned {
 }
 
 // dueProbes returns a command for each leg of a connection whose probe is due.
-func (s *schedule) dueProbes(id conn.ID, now int64) (probes []relay.Command) {
+func (s *commandSchedule) dueProbes(id conn.ID, now int64) (probes []relay.Command) {
 	e := s.table.entries[id.Slot].read()
 	for l := range e.Conn.Leg {
 		if probe := s.nextProbe(&e, l, now); probe.kind != conn.CommandNone && probe.wait <= 0 {
@@ -144,26 +144,26 @@ const outdatedAfter = 32 << 10
 
 // restingRecord schedules the replication of an idle connection's current state. If the connection then stays idle, a
 // takeover leaves none of its bytes uncompared, and probes the servers with current sequence numbers.
-func (s *schedule) restingRecord(e *planeEntry, now int64) planned {
+func (s *commandSchedule) restingRecord(e *tableEntry, now int64) delayedCommand {
 	hasStandby := s.replicates && e.isReplicated() && s.table.isCurrent(e)
 	if !hasStandby || e.HasRested != 0 {
-		return planned{}
+		return delayedCommand{}
 	}
 	hasProof := e.HasLeg(0) && e.HasLeg(1)
 	if !hasProof && max(e.ToClient, e.FromClient) < outdatedAfter {
-		return planned{}
+		return delayedCommand{}
 	}
-	return planned{conn.CommandReplicate, restsAfter - conn.Elapsed(now, e.SeenAt)}
+	return delayedCommand{conn.CommandReplicate, restsAfter - conn.Elapsed(now, e.SeenAt)}
 }
 
 // idleCommand plans a connection's next keep-alive or its idle timeout, whichever comes first.
-func (s *schedule) idleCommand(slot uint32, e *planeEntry, now int64) planned {
+func (s *commandSchedule) idleCommand(slot uint32, e *tableEntry, now int64) delayedCommand {
 	limits := s.limitsOf(e.Service)
 	if e.isOrphan() {
 		limits.keepAlive = orphanKeepAlive
 	}
 	if limits == (idleLimits{}) {
-		return planned{}
+		return delayedCommand{}
 	}
 	client := &e.Conn.Client
 	silent := conn.Elapsed(now, client.CheckedAt)
@@ -189,20 +189,20 @@ func (s *schedule) idleCommand(slot uint32, e *planeEntry, now int64) planned {
 		kind = conn.CommandIdleTimeout
 		wait = untilTimeout
 	}
-	return planned{kind, wait}
+	return delayedCommand{kind, wait}
 }
 
 // mayHaveMissedFIN reports whether a connection may have finished without this gateway's knowledge, because one FIN or both have
 // passed the former gateway just before its crash. The recovery's probes can then carry the last ACK. A later keep-alive, or the
 // client's reply to it, draws a RST. Without a known FIN, the doubt ends when the client is checked so long after the takeover.
-func (e *planeEntry) mayHaveMissedFIN(doubtLasts time.Duration) bool {
+func (e *tableEntry) mayHaveMissedFIN(doubtLasts time.Duration) bool {
 	c := &e.Conn
 	heardFor := conn.Elapsed(c.Client.CheckedAt, c.OpenedAt)
 	isSilentSinceRecovery := c.Takeover == conn.TakeoverRecent && heardFor < doubtLasts
 	return isSilentSinceRecovery || c.Takeover != conn.TakeoverNone && e.IsClosing()
 }
 
-func (s *schedule) restartIdleTimeout(slot uint32) {
+func (s *commandSchedule) restartIdleTimeout(slot uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sparedAt[slot] = planeClock()
@@ -210,7 +210,7 @@ func (s *schedule) restartIdleTimeout(slot uint32) {
 
 // expiredTimers removes the timers that are due, and returns their commands. The next refresh sets each slot's timer anew,
 // also if the data plane ignores the command.
-func (s *schedule) expiredTimers() (out []relay.Command) {
+func (s *commandSchedule) expiredTimers() (out []relay.Command) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for now := planeClock(); len(out) < maxExpired; {
@@ -218,7 +218,7 @@ func (s *schedule) expiredTimers() (out []relay.Command) {
 		if !ok {
 			break
 		}
-		s.table.marks.touch(due.slot)
+		s.table.bitmaps.touch(due.slot)
 		id := conn.ID{Slot: due.slot, Generation: due.of}
 		if due.kind == conn.CommandProbeLeg {
 			out = append(out, s.dueProbes(id, now)...)

@@ -12,40 +12,40 @@ import (
 )
 
 const (
-	// earlyMap is the stash in which a daemon leaves the packets that wait for their turns.
+	// earlyMap is the stash in which a daemon leaves the packets that wait for their time slices.
 	earlyMap = "early"
-	// turnSlotBits is the size of the lowest field of a turn.
-	turnSlotBits = int(planeConstantC_TURN_SLOT_BITS)
+	// holderSlotBits is the size of the lowest field of a tokenHolder.
+	holderSlotBits = int(planeConstantC_HOLDER_SLOT_BITS)
 )
 
-// turn is the word in a token that names the holder, see make_turn in order.h.
-type turn uint64
+// tokenHolder is the word in a token that names the holder, see make_holder in order.h.
+type tokenHolder uint64
 
-func grantedTurn(slot, requestEnd uint32) turn {
-	return turn(requestEnd)<<32 | turn(conn.TurnGranted)<<turnSlotBits | turn(slot)
+func grantedHolder(slot, requestEnd uint32) tokenHolder {
+	return tokenHolder(requestEnd)<<32 | tokenHolder(conn.TokenGranted)<<holderSlotBits | tokenHolder(slot)
 }
 
-func (t turn) slot() uint32          { return uint32(t) & (1<<turnSlotBits - 1) }
-func (t turn) state() conn.TurnState { return conn.TurnState(uint32(t) >> turnSlotBits) }
-func (t turn) requestEnd() uint32    { return uint32(t >> 32) }
+func (t tokenHolder) slot() uint32           { return uint32(t) & (1<<holderSlotBits - 1) }
+func (t tokenHolder) state() conn.TokenState { return conn.TokenState(uint32(t) >> holderSlotBits) }
+func (t tokenHolder) requestEnd() uint32     { return uint32(t >> 32) }
 
-// activityOf is Handler.Activity.
-type activityOf func(id conn.ID, requestEnd uint32) session.Activity
+// activityFunc is EventHandler.Activity.
+type activityFunc func(id conn.ID, requestEnd uint32) session.Activity
 
-// tokens connects the queues of services with `serialize: true` to the data plane (order.h). Callers hold the lock of the
+// serializer connects the queues of services with `serialize: true` to the data plane (order.h). Callers hold the lock of the
 // EventReader.
-type tokens struct {
+type serializer struct {
 	table    *table
-	services *ServiceBook
+	services *ServiceTable
 	pins     bpffs.Dir
-	commands *Commands
+	commands *CommandSender
 
 	byService map[uint16]*order.Queue
 	now       time.Duration // see beginBatch
 	wait      time.Duration // from the last call of serve until the next call is due; 0: no packet waits
 }
 
-func (all *tokens) of(service uint16) *order.Queue {
+func (all *serializer) of(service uint16) *order.Queue {
 	if all.byService[service] == nil {
 		all.byService[service] = &order.Queue{}
 		all.beginBatch()
@@ -54,22 +54,22 @@ func (all *tokens) of(service uint16) *order.Queue {
 }
 
 // add handles EventEarly.
-func (all *tokens) add(service uint16, early conn.Early) {
-	client, _ := all.table.entries[early.ID.Slot].CallerAddrs()
+func (all *serializer) add(service uint16, early conn.EarlySegment) {
+	client, _ := all.table.entries[early.ID.Slot].RealClientAddrs()
 	q := all.of(service)
-	q.Add(order.Packet{Early: early, Client: client.Addr(), Since: all.now})
+	q.Add(order.Packet{EarlySegment: early, Client: client.Addr(), Since: all.now})
 }
 
 // beginBatch reads the clock for the next call of serve. Call it before reading the events. Timeouts are judged by this time,
-// so a delay in the daemon cannot time out a turn whose progress is still unread in the ring buffer.
-func (all *tokens) beginBatch() {
+// so a delay in the daemon cannot time out a time slice whose progress is still unread in the ring buffer.
+func (all *serializer) beginBatch() {
 	if len(all.byService) > 0 { // the clock costs a system call
 		all.now = exactClock()
 	}
 }
 
-// serve moves each token whose turn is over.
-func (all *tokens) serve(activity activityOf) {
+// serve moves each token whose time slice is over.
+func (all *serializer) serve(activity activityFunc) {
 	all.wait = 0
 	for service, q := range all.byService {
 		if wait := all.serveQueue(service, q, activity); all.wait == 0 || wait > 0 && wait < all.wait {
@@ -79,11 +79,11 @@ func (all *tokens) serve(activity activityOf) {
 }
 
 // serveQueue carries out a queue's decisions until it must wait. It returns that waiting time, or 0 if the queue is empty.
-func (all *tokens) serveQueue(service uint16, q *order.Queue, activity activityOf) time.Duration {
+func (all *serializer) serveQueue(service uint16, q *order.Queue, activity activityFunc) time.Duration {
 	token, timeouts := all.table.token(service), all.services.get(service).Serialize
 	for !q.IsEmpty() {
-		atomic.StoreUint32(&token.HasQueue, 1) // first, so that each later change of the turn wakes the daemon
-		current := turn(atomic.LoadUint64(&token.Turn))
+		atomic.StoreUint32(&token.HasQueue, 1) // first, so that each later change of the time slice wakes the daemon
+		current := tokenHolder(atomic.LoadUint64(&token.Holder))
 		holder := all.holder(token, current, activity)
 		switch d := q.Step(all.now, holder, timeouts); d.Action {
 		case order.Wait:
@@ -98,16 +98,16 @@ func (all *tokens) serveQueue(service uint16, q *order.Queue, activity activityO
 	return 0
 }
 
-// holder describes the connection that has a turn.
-func (all *tokens) holder(token *planeToken, current turn, activity activityOf) order.Holder {
+// holder describes the connection that has a time slice.
+func (all *serializer) holder(token *planeToken, current tokenHolder, activity activityFunc) order.TokenHolder {
 	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
-		return order.Holder{} // a reload has switched serialize off, or has shrunk the table
+		return order.TokenHolder{} // a reload has switched serialize off, or has shrunk the table
 	}
 	e := &all.table.entries[current.slot()]
 	if !e.IsLive() {
-		return order.Holder{}
+		return order.TokenHolder{}
 	}
-	holder := order.Holder{
+	holder := order.TokenHolder{
 		ID: conn.ID{Slot: current.slot(), Generation: e.Generation}, State: current.state(),
 		ActiveAt: time.Duration(atomic.LoadUint64(&token.ActiveAt)),
 	}
@@ -118,11 +118,11 @@ func (all *tokens) holder(token *planeToken, current turn, activity activityOf) 
 }
 
 // grant passes the token on, and reinjects the new holder's queued packets. It gives up if the data plane has changed the
-// turn since the decision.
-func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d order.Decision) {
+// time slice since the decision.
+func (all *serializer) grant(token *planeToken, current tokenHolder, q *order.Queue, d order.Decision) {
 	now := exactClock()
 	atomic.StoreUint64(&token.ActiveAt, uint64(now))
-	if !atomic.CompareAndSwapUint64(&token.Turn, uint64(current), uint64(grantedTurn(d.To.Slot, q.RequestEnd(d.To)))) {
+	if !atomic.CompareAndSwapUint64(&token.Holder, uint64(current), uint64(grantedHolder(d.To.Slot, q.RequestEnd(d.To)))) {
 		return
 	}
 	if d.Action == order.Preempt {
@@ -132,13 +132,13 @@ func (all *tokens) grant(token *planeToken, current turn, q *order.Queue, d orde
 	atomic.AddUint64(&token.Waits, 1)
 	atomic.AddUint64(&token.Waited, uint64(now-packets[0].Since))
 	for _, p := range packets {
-		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, Header: p.Header}) // like a lost packet
+		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, TCPHeader: p.Header}) // like a lost packet
 	}
 }
 
 // probe makes a connection's servers send their delayed ACKs now. Its keep-alive contains one old byte (RFC 1122, 4.2.3.6),
 // because Linux answers only two empty keep-alives a second.
-func (all *tokens) probe(id conn.ID) {
+func (all *serializer) probe(id conn.ID) {
 	e := all.table.entries[id.Slot].read()
 	if e.Progress().IsUnsure {
 		return // the takeover sends probes of its own
@@ -148,7 +148,7 @@ func (all *tokens) probe(id conn.ID) {
 }
 
 // leave empties the queues, and stashes their packets for the next daemon.
-func (all *tokens) leave() error {
+func (all *serializer) leave() error {
 	packets := map[uint16][]order.Packet{}
 	for service, q := range all.byService {
 		if !q.IsEmpty() {
@@ -161,7 +161,7 @@ func (all *tokens) leave() error {
 
 // inherit takes over the packets that the previous daemon has stashed. After a crash there are no packets, but HasQueue may
 // still be set. Such a service gets an empty queue, so that serve clears the flag.
-func (all *tokens) inherit() error {
+func (all *serializer) inherit() error {
 	for service := range maxID + 1 {
 		if atomic.LoadUint32(&all.table.token(service).HasQueue) != 0 {
 			all.of(service)
@@ -174,8 +174,8 @@ func (all *tokens) inherit() error {
 	})
 }
 
-// turnCounts returns the counters of a service's token.
-func (token *planeToken) turnCounts() order.Counts {
+// tokenCounts returns the counters of a service's token.
+func (token *planeToken) tokenCounts() order.Counts {
 	return order.Counts{
 		Waits:       atomic.LoadUint64(&token.Waits),
 		WaitSeconds: time.Duration(atomic.LoadUint64(&token.Waited)).Seconds(),
@@ -183,8 +183,8 @@ func (token *planeToken) turnCounts() order.Counts {
 	}
 }
 
-// resetTurnCounts sets the counters of a service's token to 0.
-func (token *planeToken) resetTurnCounts() {
+// resetTokenCounts sets the counters of a service's token to 0.
+func (token *planeToken) resetTokenCounts() {
 	for _, counter := range []*uint64{&token.Waits, &token.Waited, &token.Timeouts} {
 		atomic.StoreUint64(counter, 0)
 	}

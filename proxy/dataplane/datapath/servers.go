@@ -7,17 +7,17 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Servers has what the data plane knows about each server: its state, its legs, and the data that it has missed.
-type Servers struct {
+// ServerTable has what the data plane knows about each server: its state, its legs, and the data that it has missed.
+type ServerTable struct {
 	table    *table
-	index    *index
+	index    *connIndex
 	rechecks *RecheckQueue
 	doubts   chan<- struct{} // signals Maintain that Doubt was called
 }
 
 // SetServer sets the state of a server. Before a server leaves ServerOut, SetServer completes all pending rechecks, so that
 // none of the server's old legs comes back into use. It fails if id is above maxServerID, or if a recheck fails.
-func (s *Servers) SetServer(id uint16, state conn.ServerState) error {
+func (s *ServerTable) SetServer(id uint16, state conn.ServerState) error {
 	if id > maxServerID {
 		return fmt.Errorf("set server %d: the number must be at most %d", id, maxServerID)
 	}
@@ -32,21 +32,21 @@ func (s *Servers) SetServer(id uint16, state conn.ServerState) error {
 }
 
 // ServerState returns the state that SetServer has set, also in a former daemon.
-func (s *Servers) ServerState(id uint16) conn.ServerState { return s.table.serverState(id) }
+func (s *ServerTable) ServerState(id uint16) conn.ServerState { return s.table.serverState(id) }
 
 // Legs returns the number of a server's live or joining legs, which its MaxConn limits. Connections of other gateways
 // count after the next round of Maintain.
-func (s *Servers) Legs(server uint16) int { return s.table.legs(server) }
+func (s *ServerTable) Legs(server uint16) int { return s.table.legs(server) }
 
-// Doubt records that some servers may have restarted and lost their connections. Their legs are marked conn.Leg.Unheard until
+// Doubt records that some servers may have restarted and lost their connections. Their legs are marked conn.Leg.IsSuspect until
 // they answer a probe. Until then, no connection switches from a drained server to such a leg. The mark survives a restart of
 // the daemon.
-func (s *Servers) Doubt(servers ...uint16) {
+func (s *ServerTable) Doubt(servers ...uint16) {
 	now := planeClock()
 	for _, id := range servers {
 		atomic.StoreInt64(&s.table.globals.DoubtedAt[id&maxServerID], now)
 	}
-	s.table.marks.touchEstablished()
+	s.table.bitmaps.touchEstablished()
 	select {
 	case s.doubts <- struct{}{}:
 	default:
@@ -54,7 +54,7 @@ func (s *Servers) Doubt(servers ...uint16) {
 }
 
 // doubtAllAfterAbsence calls Doubt for all servers if no daemon has run for unwatchedFor.
-func (s *Servers) doubtAllAfterAbsence() {
+func (s *ServerTable) doubtAllAfterAbsence() {
 	aliveAt := atomic.LoadInt64(&s.table.globals.AliveAt)
 	if aliveAt == 0 || conn.Elapsed(planeClock(), aliveAt) < unwatchedFor {
 		return
@@ -69,11 +69,11 @@ func (s *Servers) doubtAllAfterAbsence() {
 // Missed returns the number of closed connections on which a stateful server has missed client data: the other server has
 // acknowledged the data, and this server has not. settling counts the connections that closed less than a second ago, for
 // which the outcome is still open. The data plane also counts while no daemon runs.
-func (s *Servers) Missed(server uint16) (missed, settling int) {
+func (s *ServerTable) Missed(server uint16) (missed, settling int) {
 	if server > maxServerID {
 		return 0, 0
 	}
-	s.eachEnded(server, func(_ uint32, e *planeEntry, leg int, settled bool) {
+	s.eachEnded(server, func(_ uint32, e *tableEntry, leg int, settled bool) {
 		switch lacks := e.lacksData(leg); {
 		case settled && lacks:
 			missed++
@@ -85,11 +85,11 @@ func (s *Servers) Missed(server uint16) (missed, settling int) {
 }
 
 // ClearMissed resets the number of missed connections that Missed returns for a server.
-func (s *Servers) ClearMissed(server uint16) {
+func (s *ServerTable) ClearMissed(server uint16) {
 	if server > maxServerID {
 		return
 	}
-	s.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, settled bool) {
+	s.eachEnded(server, func(slot uint32, ended *tableEntry, leg int, settled bool) {
 		if settled && ended.lacksData(leg) {
 			s.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
 		}
@@ -99,15 +99,15 @@ func (s *Servers) ClearMissed(server uint16) {
 
 // dropEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
 // returns with a copy of the data, which contains what it has missed.
-func (s *Servers) dropEnded(server uint16) {
-	s.eachEnded(server, func(slot uint32, ended *planeEntry, leg int, _ bool) {
+func (s *ServerTable) dropEnded(server uint16) {
+	s.eachEnded(server, func(slot uint32, ended *tableEntry, leg int, _ bool) {
 		s.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
 	})
 	atomic.StoreUint32(&s.table.globals.Missed[server], 0)
 }
 
 // evictEnded marks a leg of a closed connection as evicted, so that Missed ignores it.
-func (s *Servers) evictEnded(id conn.ID, leg int) {
+func (s *ServerTable) evictEnded(id conn.ID, leg int) {
 	e := &s.table.entries[id.Slot]
 	e.lock()
 	defer e.unlock()
@@ -118,8 +118,8 @@ func (s *Servers) evictEnded(id conn.ID, leg int) {
 
 // eachEnded calls do for a server's leg in each closed connection on which some server may have missed data. Connections
 // whose slots were reused are counted in globals.Missed instead.
-func (s *Servers) eachEnded(server uint16, do func(slot uint32, e *planeEntry, leg int, settled bool)) {
-	s.index.refresh(func(slot uint32, e *planeEntry, now int64) {
+func (s *ServerTable) eachEnded(server uint16, do func(slot uint32, e *tableEntry, leg int, settled bool)) {
+	s.index.refresh(func(slot uint32, e *tableEntry, now int64) {
 		for l := range e.Conn.Leg {
 			if e.Stateful != 0 && !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
 				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= settle)

@@ -62,7 +62,7 @@ type Service struct {
 	MaxConn          int          // limit of established connections; further clients wait. 0: none
 	MaxConnPerClient int          // the same for each client address
 	Queue            queue.Limits // for clients that wait at the service's or a server's MaxConn, while Events runs; zero: no queue
-	isExempt         bool         // no limit applies, because the legs to the stand-ins count for these connections
+	isExempt         bool         // no limit applies, because the legs to the re-encryptors count for these connections
 
 	Shards     []*configs.Shard // by their numbers; none unless all gateways have Destinations
 	Spreads    bool             // all shards get new connections; otherwise only the first shard
@@ -72,14 +72,14 @@ type Service struct {
 	ParentID    uint16 // with TerminationDirect: ID of the service to which the callers connect
 
 	HoldLimit      time.Duration // how long a response of a stateless service waits for the backup; 0: not at all
-	CopiesRequests bool          // Handler.View also gets the heads of the clients' requests
+	CopiesRequests bool          // EventHandler.OnCompare also gets the heads of the clients' requests
 	HasMasks       bool          // only the daemon can tell whether responses with different bytes are equivalent
 
-	Serialize order.Timeouts // when a connection's turn to send ends; zero: requests are not serialized
+	Serialize order.Timeouts // when a connection's time slice to send ends; zero: requests are not serialized
 
 	AwaitsPromotion bool // a new client that no server accepts waits, instead of being refused
 
-	HasSession     bool // Handler.Tap gets the connections' streams
+	HasSession     bool // EventHandler.Tap gets the connections' streams
 	MovesOnFailure bool // with HasSession and one leg: after the server's FIN or RST, the connection waits for another server
 	Resumes        bool // with HasSession: responses are digested even with one leg, and taps omit HTTP bodies
 }
@@ -92,7 +92,7 @@ type Server struct {
 	// MoreSources are further source addresses of its legs, with SourceVIP; at most configs.MaxSourceAddresses.
 	MoreSources []netip.Addr
 
-	behind netip.Addr // if Address is a stand-in: the address of the real server
+	behind netip.Addr // if Address is a re-encryptor: the address of the real server
 }
 
 // NoServer is used instead of a server's ID if there is no server.
@@ -127,13 +127,13 @@ func (s *Service) Direct(id uint16) Service {
 		ID: id, ParentID: s.ID, Termination: conn.TerminationDirect, VirtualIP: s.VirtualIP, Servers: s.Servers, Legs: 1,
 		Source: s.Source, ProxyHeader: s.ProxyHeader, Shards: s.Shards, Spreads: s.Spreads,
 		IsFTP: s.IsFTP, MSS: s.MSS, LagLimit: s.LagLimit, KeepAlive: s.KeepAlive,
-		Queue: s.Queue, isExempt: s.Termination == conn.TerminationStandIns,
+		Queue: s.Queue, isExempt: s.Termination == conn.TerminationReencryptors,
 	}
 }
 
-// useStandIns redirects the service's legs to stand-ins: loopback addresses at which the worker accepts them, to encrypt them
+// useReencryptors redirects the service's legs to re-encryptors: loopback addresses at which the worker accepts them, to encrypt them
 // for the real servers.
-func (s *Service) useStandIns() {
+func (s *Service) useReencryptors() {
 	s.Source = SourceVIP
 	s.ProxyHeader = 2
 	s.Servers = slices.Clone(s.Servers)
@@ -141,7 +141,7 @@ func (s *Service) useStandIns() {
 		server := &s.Servers[i]
 		server.MoreSources = nil
 		server.behind = server.Address
-		server.Address = ticket.StandIn(server.ID)
+		server.Address = ticket.Reencryptor(server.ID)
 		server.Interface = loopbackIndex
 		server.Source = ticket.LegSource
 	}
@@ -168,10 +168,10 @@ func (s *Service) largestMSS() uint16 {
 	return cmp.Or(s.MSS, defaultMSS)
 }
 
-// parts returns the parts of a service, by the numbers of their shards.
-func (s *Service) parts() (all []conn.Part) {
+// serviceShards returns the service shards of a service, by the numbers of their shards.
+func (s *Service) serviceShards() (all []conn.ServiceShard) {
 	for shard := range max(1, len(s.Shards)) {
-		all = append(all, conn.PartIn(s.ID, uint8(shard)))
+		all = append(all, conn.ServiceShardIn(s.ID, uint8(shard)))
 	}
 	return all
 }
@@ -185,11 +185,11 @@ func (s *Service) shardName(number uint8) string {
 }
 
 // addressOf returns the address and port by which other gateways know a part of the service.
-func (s *Service) addressOf(part conn.Part) netip.AddrPort {
-	if part.Shard() == 0 {
+func (s *Service) addressOf(serviceShard conn.ServiceShard) netip.AddrPort {
+	if serviceShard.Shard() == 0 {
 		return s.address()
 	}
-	return netip.AddrPortFrom(s.Shards[part.Shard()].Addresses[0].Address, s.address().Port())
+	return netip.AddrPortFrom(s.Shards[serviceShard.Shard()].Addresses[0].Address, s.address().Port())
 }
 
 // unknownShard returns a placeholder number for shards that other gateways already have, because they were reloaded first.
@@ -201,7 +201,7 @@ func (s *Service) unknownShard() (number uint8, exists bool) {
 
 // inShard returns a copy of a server with the source address that a shard uses for it, like home_source in shard.h.
 func (s *Service) inShard(server Server, number uint8) Server {
-	if int(number) < len(s.Shards) && s.Termination != conn.TerminationStandIns {
+	if int(number) < len(s.Shards) && s.Termination != conn.TerminationReencryptors {
 		server.Source = s.Shards[number].AddressLike(server.Address)
 	}
 	return server

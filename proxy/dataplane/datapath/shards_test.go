@@ -48,8 +48,8 @@ func newSharingPair(t *testing.T, offloads bool, holders ...int) *sharingPair {
 func (p *sharingPair) place(t *testing.T, shard, holder int) {
 	t.Helper()
 	ip4, ip6 := netlab.IPv4(serverNet, shard), netlab.IPv6(serverNet, shard)
-	if former, has := p.holders[shard]; has {
-		labtest.Must(t, p.hosts[former].IP("addr del %v/32 dev lo\naddr del %v/128 dev lo", ip4, ip6))
+	if prev, has := p.holders[shard]; has {
+		labtest.Must(t, p.hosts[prev].IP("addr del %v/32 dev lo\naddr del %v/128 dev lo", ip4, ip6))
 	}
 	p.holders[shard] = holder
 	to := p.hosts[holder]
@@ -82,7 +82,7 @@ func (p *sharingPair) configureOne(t *testing.T, gateway int, order ...int) {
 	useSources(&s, p.shards[0].AddressLike(vip4), p.shards[0].AddressLike(vip6))
 	d := p.planes[gateway]
 	for number, shard := range order {
-		labtest.Must(t, d.Roles.SetStandby(conn.PartIn(0, uint8(number)), p.holders[shard] != gateway))
+		labtest.Must(t, d.Roles.SetStandby(conn.ServiceShardIn(0, uint8(number)), p.holders[shard] != gateway))
 	}
 	labtest.Must(t, d.Services.SetServices([]Service{s}))
 }
@@ -106,7 +106,7 @@ func (p *sharingPair) known(t *testing.T, gateway int) []conn.Conn {
 
 func (p *sharingPair) counters(t *testing.T, gateway int) Counters {
 	t.Helper()
-	counters, err := p.planes[gateway].Meters.Counters()
+	counters, err := p.planes[gateway].CounterReader.Counters()
 	labtest.Must(t, err)
 	return counters
 }

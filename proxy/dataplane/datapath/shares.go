@@ -32,9 +32,9 @@ func (t *table) setShares(shares []bool) {
 		for share := range shares { // shares overlap until all gateways are reloaded; a random start makes collisions unlikely
 			atomic.StoreUint32(&t.globals.NextSlots[share], rand.Uint32N(uint32(t.usable)))
 		}
-		t.marks.touchEstablished() // the data plane counts the connections of each share
+		t.bitmaps.touchEstablished() // the data plane counts the connections of each share
 	}
-	t.marks.clearFullMarks()
+	t.bitmaps.clearFullBits()
 }
 
 // avoidSlotsAfter moves the search for a free slot away from a slot that another gateway has just used. If that gateway
@@ -56,7 +56,7 @@ func (t *table) freeShare() float64 {
 	for i := range t.usable / wordSlots {
 		foreign := atomic.LoadUint64(&t.globals.Foreign[i%shares])
 		own += bits.OnesCount64(^foreign)
-		free += bits.OnesCount64(^(foreign | atomic.LoadUint64(&t.marks.bits[i].Established)))
+		free += bits.OnesCount64(^(foreign | atomic.LoadUint64(&t.bitmaps.bits[i].Established)))
 	}
 	if own == 0 {
 		return 1

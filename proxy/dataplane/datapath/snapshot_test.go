@@ -18,11 +18,11 @@ import (
 // tableOf returns a Datapath without a kernel. It serves n open connections with random sequence numbers.
 func tableOf(random *rand.Rand, n int) *Datapath {
 	sizes := sizesFor(uint32(n))
-	entries := make([]planeEntry, n)
+	entries := make([]tableEntry, n)
 	t := &table{
 		entries: entries, usable: n, globals: &planeGlobals{},
-		marks: slotMarks{make([]planeSlotBits, sizes[planeMapBitmaps]), make([]planeSummary, sizes[planeMapSummaries])},
-		flows: flowTable{buckets: make([]planeFlowBucket, sizes[planeMapFlows]), entries: entries},
+		bitmaps: slotBitmaps{make([]planeSlotBits, sizes[planeMapBitmaps]), make([]planeSummary, sizes[planeMapSummaries])},
+		flows:   flowTable{buckets: make([]planeFlowBucket, sizes[planeMapFlows]), entries: entries},
 	}
 	for slot := range entries {
 		e := &entries[slot]
@@ -45,8 +45,8 @@ func tableOf(random *rand.Rand, n int) *Datapath {
 		t.flows.key[i] = random.Uint64()
 	}
 	d := &Datapath{cfg: Config{Connections: n}}
-	ports := &portBook{ // it can make no other bank
-		spec: &ebpf.MapSpec{}, perBank: bankPorts, banks: map[netip.Addr]*bank{vip4: {planeBank: &planeBank{}}},
+	ports := &portAllocator{ // it can make no other port range
+		spec: &ebpf.MapSpec{}, perPortRange: portRangePorts, portRanges: map[netip.Addr]*portRange{vip4: {planePortRange: &planePortRange{}}},
 	}
 	d.assemble(t, ports, ownLayout())
 	d.Services.byID = map[uint16]Service{0: {Destinations: []netip.Addr{vip4}, Ports: []configs.PortRange{{First: port, Last: port}}}}
@@ -110,14 +110,14 @@ func TestHandoverIsBounded(t *testing.T) {
 	d := tableOf(labtest.Rand(t), maxExact+2)
 	busy := func(slot uint32) {
 		d.table.entries[slot].Conn.Waits = 1
-		d.table.marks.touch(slot)
+		d.table.bitmaps.touch(slot)
 	}
 	busy(7)
-	if got := slices.Collect(d.Replication.handedOver([]conn.Part{0}).all()); !slices.Equal(got, []uint32{7}) {
+	if got := slices.Collect(d.Replication.handedOver([]conn.ServiceShard{0}).all()); !slices.Equal(got, []uint32{7}) {
 		t.Errorf("%d connections, want only the busy one", len(got))
 	}
 	busy(8)
-	if got := slices.Collect(d.Replication.handedOver([]conn.Part{0}).all()); len(got) != len(d.table.entries) {
+	if got := slices.Collect(d.Replication.handedOver([]conn.ServiceShard{0}).all()); len(got) != len(d.table.entries) {
 		t.Errorf("%d connections, want all", len(got))
 	}
 }

@@ -39,7 +39,7 @@ func TestClientDoesNotRead(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, false)
 	d := l.open(t, func(s *Service) { s.Stateful, s.LagLimit = true, time.Second })
-	d.Switches.SetGate(0, true) // no daemon releases the bytes that the servers split differently
+	d.RuntimeSettings.SetGate(0, true) // no daemon releases the bytes that the servers split differently
 	r := l.events(t, d)
 	l.echo(t)
 	l.server[1].run(t, "sysctl -qw net.ipv4.tcp_rmem='4096 131072 131072'")
@@ -54,7 +54,7 @@ func TestClientDoesNotRead(t *testing.T) {
 		t.Errorf("%+v was reported, want nothing", lost)
 	default:
 	}
-	if err := errors.Join(c.CloseWrite(), c.SetReadDeadline(time.Now().Add(patience))); err != nil {
+	if err := errors.Join(c.CloseWrite(), c.SetReadDeadline(time.Now().Add(timeout))); err != nil {
 		t.Fatal(err)
 	}
 	if n, err := io.Copy(io.Discard, c); n != int64(sent) || err != nil {
@@ -69,7 +69,7 @@ func TestServerWithoutMemoryLearnsOfWindow(t *testing.T) {
 	const response, upload = 256 << 10, 32 << 10
 	l := newLab(t, false)
 	d := l.open(t, func(s *Service) { s.Stateful, s.LagLimit = true, time.Minute })
-	d.Switches.SetGate(0, true)
+	d.RuntimeSettings.SetGate(0, true)
 	labtest.Must(t, d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(0, 0))
 	labtest.Must(t, l.client.SetPath(netlab.Path{Delay: 10 * time.Millisecond}), l.client.Sysctl("net.ipv4.tcp_rmem=4096 65536 65536"))
 	backups := make(chan *net.TCPConn, 1)
@@ -91,7 +91,7 @@ func TestServerWithoutMemoryLearnsOfWindow(t *testing.T) {
 	labtest.Must(t, err)
 	labtest.WaitFor(t, func() bool { return tcpInfo(t, c).Total_retrans > 0 })
 
-	labtest.Must(t, c.SetReadDeadline(time.Now().Add(patience)))
+	labtest.Must(t, c.SetReadDeadline(time.Now().Add(timeout)))
 	if n, err := io.CopyN(io.Discard, c, response+upload); err != nil {
 		t.Errorf("the client got %d of %d bytes: %v", n, response+upload, err)
 	}

@@ -58,9 +58,9 @@ func TestStateful(t *testing.T) {
 		c := l.client.dial(t, vip)
 		echo(t, c, "both servers")
 
-		d.Switches.SetFrozen(id, true)
+		d.RuntimeSettings.SetFrozen(id, true)
 		waits(t, c, "frozen")
-		d.Switches.SetFrozen(id, false)
+		d.RuntimeSettings.SetFrozen(id, false)
 		recheckAll(t, d)
 		expectLine(t, c, "frozen")
 
@@ -106,7 +106,7 @@ func TestRemovedService(t *testing.T) {
 	if err := d.Services.SetServices(services); err != nil {
 		t.Fatal(err)
 	}
-	if active := d.Switches.Active(0); active != NoServer {
+	if active := d.RuntimeSettings.Active(0); active != NoServer {
 		t.Errorf("server %d is active for a new service", active)
 	}
 }
@@ -166,7 +166,7 @@ func statefulClient(t *testing.T) (*lab, *Datapath, *net.TCPConn) {
 	if err := errors.Join(d.Servers.SetServer(0, conn.ServerUp), d.Services.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
-	d.Switches.SetGate(0, true) // the tests let one server respond alone
+	d.RuntimeSettings.SetGate(0, true) // the tests let one server respond alone
 	return l, d, l.client.dial(t, netip.AddrPortFrom(vip4, port))
 }
 
@@ -194,7 +194,7 @@ func TestMissedBeforeTakeover(t *testing.T) {
 	e.Stateful, e.Server, e.Conn.Phase = 1, [2]uint16{0, 1}, conn.PhaseClosed
 	e.Conn.Client.SndNxt, e.Conn.Leg[0].RcvNxt, e.Conn.Leg[1].RcvNxt = 100, 100, 50
 	e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegDropped, conn.LegDropped
-	d.table.marks.touch(7)
+	d.table.bitmaps.touch(7)
 	if a, _ := d.Servers.Missed(0); a != 0 {
 		t.Fatalf("server 0 has missed %d connections, want 0", a)
 	}
@@ -219,7 +219,7 @@ func TestMissedBeforeReturn(t *testing.T) {
 	e.Stateful, e.Server, e.Conn.Phase, e.SeenAt = 1, [2]uint16{0, 1}, conn.PhaseClosed, now
 	e.Conn.Client.SndNxt, e.Conn.Leg[0].RcvNxt, e.Conn.Leg[1].RcvNxt = 100, 100, 50
 	e.Conn.Leg[0].State, e.Conn.Leg[1].State = conn.LegDropped, conn.LegDropped
-	d.table.marks.touch(7)
+	d.table.bitmaps.touch(7)
 	if missed, settling := d.Servers.Missed(1); missed+settling != 1 {
 		t.Fatalf("%d missed and %d settling connections, want one", missed, settling)
 	}
@@ -246,7 +246,7 @@ func TestMissedAtTheEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	seen := 0
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		missed, settling := d.Servers.Missed(1)
 		if missed > 0 {
 			break

@@ -30,12 +30,12 @@ func StoreSize(connections int) int {
 
 // storePages returns the number of pages that a new store gets. former is the pinned store, or nil. That store stays if no
 // service has two legs any more, because open connections may still have two.
-func (c *Config) storePages(former *ebpf.Map) uint32 {
+func (c *Config) storePages(prev *ebpf.Map) uint32 {
 	switch {
 	case !c.NeedsNoStore:
 		return uint32(StoreSize(c.Connections)) / pageSize
-	case former != nil:
-		return former.MaxEntries()
+	case prev != nil:
+		return prev.MaxEntries()
 	}
 	return 1 // a map cannot be empty
 }
@@ -78,20 +78,20 @@ func (s *Store) read(slot uint32, leg int, position, length uint32) []byte {
 		if s.pages.Lookup(unsafe.Pointer(&key), unsafe.Pointer(&page)) != nil {
 			return nil
 		}
-		part := page.Byte[position%pageSize : pageSize]
-		part = part[:min(len(part), int(length)-len(data))]
-		data = append(data, part...)
-		position += uint32(len(part))
+		piece := page.Byte[position%pageSize : pageSize]
+		piece = piece[:min(len(piece), int(length)-len(data))]
+		data = append(data, piece...)
+		position += uint32(len(piece))
 	}
 	return data
 }
 
 // withDigests returns a connection that needs no pages, for a handover or an eviction. If the backup still owes bytes that the
-// client has, their digests replace the stored bytes, as when the data plane moves the mark (plan_digests in core/store.h).
-func (s *Store) withDigests(slot uint32, e planeEntry) (next planeEntry, keepsProof bool) {
+// client has, their digests replace the stored bytes, as when the data plane moves `digested_to` (plan_digests in core/store.h).
+func (s *Store) withDigests(slot uint32, e tableEntry) (next tableEntry, keepsProof bool) {
 	next = e
 	proof, end := &next.Conn.Proof, e.Conn.Sent.End
-	if e.Conn.Gate.Status != conn.GateOpen || e.StoreId != s.id || !e.holdsPages() || !conn.Before(proof.Mark, end) {
+	if e.Conn.Gate.Status != conn.GateOpen || e.StoreId != s.id || !e.holdsPages() || !conn.Before(proof.DigestedTo, end) {
 		return e, true
 	}
 	if e.Conn.Sent.Closed != 0 && end == e.Conn.Sent.Fin {
@@ -99,13 +99,13 @@ func (s *Store) withDigests(slot uint32, e planeEntry) (next planeEntry, keepsPr
 	}
 	var sums [2]uint64
 	for l, stream := range proof.Stream {
-		parts := [][2]uint32{{proof.Mark, stream.Cursor}}
+		pieces := [][2]uint32{{proof.DigestedTo, stream.ContiguousEnd}}
 		for _, r := range append(stream.Between[:], stream.Ahead) {
-			parts = append(parts, [2]uint32{r.From, r.To})
+			pieces = append(pieces, [2]uint32{r.From, r.To})
 		}
-		for _, part := range parts {
-			from, to := conn.Later(part[0], proof.Mark), conn.Earlier(part[1], end)
-			if part[0] == part[1] || !conn.Before(from, to) {
+		for _, piece := range pieces {
+			from, to := conn.Later(piece[0], proof.DigestedTo), conn.Earlier(piece[1], end)
+			if piece[0] == piece[1] || !conn.Before(from, to) {
 				continue
 			}
 			data := s.read(slot, l, from-proof.Shift[l], to-from)
@@ -118,24 +118,24 @@ func (s *Store) withDigests(slot uint32, e planeEntry) (next planeEntry, keepsPr
 	if s.table.entries[slot].read() != e { // a packet has arrived
 		return e, false
 	}
-	proof.Mark = end
+	proof.DigestedTo = end
 	proof.Balance += sums[0] - sums[1]
 	return next, true
 }
 
-func (e *planeEntry) holdsPages() bool {
+func (e *tableEntry) holdsPages() bool {
 	return e.Held[0].From != e.Held[0].To || e.Held[1].From != e.Held[1].To
 }
 
-// noteEnded makes the next sweep free an entry's pages. Call it with the former entry after the daemon has closed or overwritten it.
-func (s *Store) noteEnded(former *planeEntry) {
-	if former.holdsPages() {
+// recordEnded makes the next sweep free an entry's pages. Call it with the former entry after the daemon has closed or overwritten it.
+func (s *Store) recordEnded(prev *tableEntry) {
+	if prev.holdsPages() {
 		s.mayHaveOrphans.Store(true)
 	}
 }
 
 // holdsPage reports whether a page has bytes of the entry's connection.
-func (s *Store) holdsPage(e *planeEntry, key planePageKey) bool {
+func (s *Store) holdsPage(e *tableEntry, key planePageKey) bool {
 	held, first := e.Held[key.First&1], key.First&^1
 	overlaps := held.From != held.To && conn.Before(held.From, first+pageSize) && conn.Before(first, held.To)
 	return overlaps && e.StoreId == s.id && e.Conn.Phase.IsOpen()
@@ -188,18 +188,18 @@ func (s *Store) freeOrphan(key planePageKey) {
 	}
 	if s.pages.Delete(unsafe.Pointer(&key)) == nil {
 		atomic.AddInt64(&s.usage.Pages, -1)
-		atomic.AddInt32(&s.usage.OfOrigin[page.Origin], -1)
+		atomic.AddInt32(&s.usage.OfClientNet[page.ClientNet], -1)
 	}
 }
 
-// Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's cursor in the view. It
-// returns nil if the store no longer has the first byte, or if the view's numbers are out of date.
-func (s *Store) Stored(v *conn.View, leg int, from, to uint32) []byte {
+// Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's contiguous end in the compare event. It
+// returns nil if the store no longer has the first byte, or if the compare event's numbers are out of date.
+func (s *Store) Stored(v *conn.CompareEvent, leg int, from, to uint32) []byte {
 	isStored := func() bool {
 		e := s.table.entries[v.Slot].read()
 		proof := &e.Conn.Proof
 		isCurrent := e.Generation == v.Generation && proof.Epoch == v.Epoch && proof.Shift == v.Shift
-		hasRange := !conn.Before(from, proof.Kept[leg]) && !conn.Before(proof.Stream[leg].Cursor, to)
+		hasRange := !conn.Before(from, proof.Kept[leg]) && !conn.Before(proof.Stream[leg].ContiguousEnd, to)
 		return isCurrent && hasRange && e.StoreId == s.id && e.holdsPages()
 	}
 	if !isStored() {

@@ -32,14 +32,14 @@ func TestSweepFreesOnlyOrphans(t *testing.T) {
 		}
 	}
 	e.Conn.Phase = conn.PhaseClosed
-	s.noteEnded(e)
+	s.recordEnded(e)
 	labtest.Must(t, s.sweep(time.Now().Add(2*sweepEvery)))
 	if used, _ := s.fill(); used != 0 {
 		t.Errorf("%d bytes are in use after the connection has ended", used)
 	}
 }
 
-// Pages are not cleared, so the daemon must never read for a view whose numbers have lost their meaning.
+// Pages are not cleared, so the daemon must never read for a compare event whose numbers have lost their meaning.
 func TestStoredNeedsCurrentView(t *testing.T) {
 	t.Parallel()
 	d := newLab(t, true).open(t, nil)
@@ -49,23 +49,23 @@ func TestStoredNeedsCurrentView(t *testing.T) {
 		copy(page.Byte[(1-i)*int(pageSize-2):], text)
 		labtest.Must(t, d.Store.pages.Put(planePageKey{Slot: 3, First: uint32(i)*pageSize + 1}, &page))
 	}
-	view := &conn.View{ID: conn.ID{Slot: 3, Generation: 5}, Epoch: 7, Shift: [2]uint32{0, shift}}
-	for name, change := range map[string]func(*planeEntry){
-		"":                   func(*planeEntry) {},
-		"another connection": func(e *planeEntry) { e.Generation++ },
-		"another epoch":      func(e *planeEntry) { e.Conn.Proof.Epoch++ },
-		"another store":      func(e *planeEntry) { e.StoreId++ },
-		"another shift":      func(e *planeEntry) { e.Conn.Proof.Shift[1]++ },
-		"unwritten bytes":    func(e *planeEntry) { e.Conn.Proof.Stream[1].Cursor-- },
-		"freed bytes":        func(e *planeEntry) { e.Conn.Proof.Kept[1]++ },
+	compareEvent := &conn.CompareEvent{ID: conn.ID{Slot: 3, Generation: 5}, Epoch: 7, Shift: [2]uint32{0, shift}}
+	for name, change := range map[string]func(*tableEntry){
+		"":                   func(*tableEntry) {},
+		"another connection": func(e *tableEntry) { e.Generation++ },
+		"another epoch":      func(e *tableEntry) { e.Conn.Proof.Epoch++ },
+		"another store":      func(e *tableEntry) { e.StoreId++ },
+		"another shift":      func(e *tableEntry) { e.Conn.Proof.Shift[1]++ },
+		"unwritten bytes":    func(e *tableEntry) { e.Conn.Proof.Stream[1].ContiguousEnd-- },
+		"freed bytes":        func(e *tableEntry) { e.Conn.Proof.Kept[1]++ },
 	} {
 		e := &d.table.entries[3]
-		*e = planeEntry{}
-		e.Generation, e.StoreId = view.Generation, d.Store.id
-		e.Conn.Proof.Epoch, e.Conn.Proof.Kept[1], e.Held[1].To = view.Epoch, from, 2*pageSize
-		e.Conn.Proof.Shift, e.Conn.Proof.Stream[1].Cursor = view.Shift, from+4
+		*e = tableEntry{}
+		e.Generation, e.StoreId = compareEvent.Generation, d.Store.id
+		e.Conn.Proof.Epoch, e.Conn.Proof.Kept[1], e.Held[1].To = compareEvent.Epoch, from, 2*pageSize
+		e.Conn.Proof.Shift, e.Conn.Proof.Stream[1].ContiguousEnd = compareEvent.Shift, from+4
 		change(e)
-		if got := string(d.Store.Stored(view, 1, from, from+4)); got != map[string]string{"": "abcd"}[name] {
+		if got := string(d.Store.Stored(compareEvent, 1, from, from+4)); got != map[string]string{"": "abcd"}[name] {
 			t.Errorf("%q: the daemon reads %q", name, got)
 		}
 	}

@@ -16,20 +16,20 @@ import (
 // table is the memory that the daemon shares with the data plane: the connections, the ways to find them, and the settings.
 // It has no common lock. Each entry has its own, and single words are read and written atomically.
 type table struct {
-	entries []planeEntry
+	entries []tableEntry
 	usable  int // number of slots in which the data plane opens connections; less than all until the table has shrunk
-	marks   slotMarks
+	bitmaps slotBitmaps
 	flows   flowTable
 	globals *planeGlobals
 	loads   *planeLoadTable
-	key     conn.Key // see readKey
+	key     conn.DigestKey // see readKey
 
-	silentDirect silentDirect // the index updates it
+	silentDirect silentDirectLegs // the index updates it
 }
 
 // mapTable maps the table into the daemon's memory.
 func mapTable(maps *planeMaps, key flowKey, usable int) (*table, error) {
-	entries, errEntries := bpfmap.View[planeEntry](maps.Entries)
+	entries, errEntries := bpfmap.View[tableEntry](maps.Entries)
 	bits, errBits := bpfmap.View[planeSlotBits](maps.Bitmaps)
 	summaries, errSummaries := bpfmap.View[planeSummary](maps.Summaries)
 	buckets, errBuckets := bpfmap.View[planeFlowBucket](maps.Flows)
@@ -39,7 +39,7 @@ func mapTable(maps *planeMaps, key flowKey, usable int) (*table, error) {
 		return nil, err
 	}
 	return &table{
-		entries: entries, usable: usable, marks: slotMarks{bits, summaries}, flows: flowTable{buckets, key, entries},
+		entries: entries, usable: usable, bitmaps: slotBitmaps{bits, summaries}, flows: flowTable{buckets, key, entries},
 		globals: &globals[0], loads: &loads[0],
 	}, nil
 }
@@ -47,9 +47,9 @@ func mapTable(maps *planeMaps, key flowKey, usable int) (*table, error) {
 // repair mends what a killed daemon may have left in the table, and makes the index read all connections.
 func (t *table) repair() {
 	t.unlockAll()
-	t.marks.clearBeyond(len(t.entries))
+	t.bitmaps.clearBeyond(len(t.entries))
 	t.touchAll()
-	t.marks.clearFullMarks()
+	t.bitmaps.clearFullBits()
 }
 
 // unlockAll unlocks the entries that a killed daemon has left locked.
@@ -63,38 +63,40 @@ func (t *table) unlockAll() {
 
 // touchAll makes the next refresh read all entries that were ever used, or that count as established.
 func (t *table) touchAll() {
-	established := t.marks.establishedSlots()
+	established := t.bitmaps.establishedSlots()
 	for slot := range uint32(len(t.entries)) {
 		if t.entries[slot].Generation != 0 || established.has(slot) {
-			t.noteWritten(slot)
+			t.recordWritten(slot)
 		}
 	}
 }
 
-// noteWritten updates a slot's bits after the daemon has changed its entry, as note_slot in slots.h does for the data plane.
-func (t *table) noteWritten(slot uint32) {
-	t.marks.setEstablished(slot, t.entries[slot].isEstablished())
-	t.marks.touch(slot)
+// recordWritten updates a slot's bits after the daemon has changed its entry, as record_slot in slots.h does for the data plane.
+func (t *table) recordWritten(slot uint32) {
+	t.bitmaps.setEstablished(slot, t.entries[slot].isEstablished())
+	t.bitmaps.touch(slot)
 }
 
-// serves reports whether this gateway is the active one for a part.
-func (t *table) serves(part conn.Part) bool { return t.globals.Standby[part] == 0 }
+// serves reports whether this gateway is the active one for a service shard.
+func (t *table) serves(serviceShard conn.ServiceShard) bool {
+	return t.globals.Standby[serviceShard] == 0
+}
 
 // isCurrent reports whether an entry's sequence numbers are up to date. They are not if another gateway has served the
 // connection since, or if this gateway is still recovering them from the servers.
-func (t *table) isCurrent(e *planeEntry) bool {
-	return e.Tenure == atomic.LoadUint32(&t.globals.Tenure[e.Part()]) && e.Conn.Phase != conn.PhaseRecovering
+func (t *table) isCurrent(e *tableEntry) bool {
+	return e.TakeoverEpoch == atomic.LoadUint32(&t.globals.TakeoverEpoch[e.Part()]) && e.Conn.Phase != conn.PhaseRecovering
 }
 
 // mayAnswer reports whether the data plane handles a connection's packets now, like may_answer in replicate.h.
-func (t *table) mayAnswer(e *planeEntry) bool {
+func (t *table) mayAnswer(e *tableEntry) bool {
 	now := BootTime()
 	return atomic.LoadUint64(&t.globals.Paused[e.Part()]) <= now && now < atomic.LoadUint64(&t.globals.Lease[e.Service])
 }
 
 // isForwardedHere reports whether this gateway serves a connection, and has handled a packet of it since the takeover.
-func (t *table) isForwardedHere(e *planeEntry) bool {
-	return t.serves(e.Part()) && e.Tenure == t.globals.Tenure[e.Part()]
+func (t *table) isForwardedHere(e *tableEntry) bool {
+	return t.serves(e.Part()) && e.TakeoverEpoch == t.globals.TakeoverEpoch[e.Part()]
 }
 
 func (t *table) servesConnections() bool {
@@ -127,12 +129,12 @@ func (t *table) readKey(seed *[32]byte) error {
 		}
 		k.Seed = t.key.Seed | 1
 	}
-	t.key = conn.Key{Word: k.Word, Seed: k.Seed}
+	t.key = conn.DigestKey{Word: k.Word, Seed: k.Seed}
 	return nil
 }
 
 // servesAny reports whether this gateway serves a service in any shard.
-func (t *table) servesAny(s *Service) bool { return slices.ContainsFunc(s.parts(), t.serves) }
+func (t *table) servesAny(s *Service) bool { return slices.ContainsFunc(s.serviceShards(), t.serves) }
 
 func (t *table) legs(server uint16) int {
 	return int(atomic.LoadUint32(&t.loads.Server[server&maxServerID].Established))

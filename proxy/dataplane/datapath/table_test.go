@@ -24,7 +24,7 @@ var service4 = netip.AddrPortFrom(vip4, port)
 func maintain(t *testing.T, d *Datapath) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { d.Upkeep.Maintain(ctx, nil, func(err error) { t.Error(err) }) })
+	running.Go(func() { d.Housekeeping.Maintain(ctx, nil, func(err error) { t.Error(err) }) })
 	t.Cleanup(func() { cancel(); running.Wait() })
 }
 
@@ -35,7 +35,7 @@ func (h *host) dialFrom(t *testing.T, from int, to netip.AddrPort) (c *net.TCPCo
 		control := raw.Control(func(fd uintptr) { err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1) })
 		return errors.Join(control, err)
 	}
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: from}, Timeout: patience, KeepAlive: -1, Control: reuse}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: from}, Timeout: timeout, KeepAlive: -1, Control: reuse}
 	err = h.Do(func() error {
 		conn, err := dialer.Dial("tcp", to.String())
 		if err != nil {
@@ -64,7 +64,7 @@ func wantRefusal(t *testing.T, d *Datapath, err error, reason string) {
 	if !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Fatalf("the new connection: %v, want a refusal", err)
 	}
-	if n, err := d.Meters.Counters(); err != nil || n.Dropped[reason] != 1 {
+	if n, err := d.CounterReader.Counters(); err != nil || n.Dropped[reason] != 1 {
 		t.Errorf("drops: %v (%v), want one %s", n.Dropped, err, reason)
 	}
 }
@@ -78,7 +78,7 @@ func age(t *testing.T, d *Datapath, slots int, by time.Duration) {
 		e.SeenAt -= by.Milliseconds()
 		e.Conn.Client.CheckedAt -= by.Milliseconds()
 		e.unlock()
-		d.table.marks.touch(slot)
+		d.table.bitmaps.touch(slot)
 	}
 }
 
@@ -208,7 +208,7 @@ func wantEnd(t *testing.T, r *recorder, c net.Conn, want conn.EndReason) {
 		if e.End != want || e.Client != addrPort(c.LocalAddr()) {
 			t.Fatalf("%v has ended with %d, want %v with %d", e.Client, e.End, c.LocalAddr(), want)
 		}
-	case <-time.After(3 * patience):
+	case <-time.After(3 * timeout):
 		t.Fatalf("%v has not ended", c.LocalAddr())
 	}
 }
@@ -244,7 +244,7 @@ func TestKillOutlastsLostReset(t *testing.T) {
 	labtest.Must(t, d.Queries.Connections(func(x conn.Conn) bool {
 		return d.Commands.SendCommand(x.ID, conn.Command{Kind: conn.CommandKill}) == nil
 	}))
-	labtest.Must(t, c.SetDeadline(time.Now().Add(patience)))
+	labtest.Must(t, c.SetDeadline(time.Now().Add(timeout)))
 	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client gets %v, want a reset", err)
 	}
@@ -260,9 +260,9 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 	round := func() {
 		t.Helper()
 		age(t, d, 1, time.Minute)
-		d.Upkeep.schedule.noteCrowding(d.Services.ports.freeShare())
+		d.Housekeeping.schedule.recordCrowding(d.Services.ports.freeShare())
 		d.Queries.index.refresh(nil)
-		if err := d.relay.Send(d.Upkeep.schedule.expiredTimers()...); err != nil {
+		if err := d.vethPair.Send(d.Housekeeping.schedule.expiredTimers()...); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -277,7 +277,7 @@ func TestCrowdedTableProbesEarly(t *testing.T) {
 	}
 	labtest.WaitFor(t, func() bool {
 		round()
-		return !d.table.marks.establishedSlots().has(0)
+		return !d.table.bitmaps.establishedSlots().has(0)
 	})
 	wantEnd(t, r, vanished, conn.EndClientVanished)
 	echo(t, l.client.dial(t, service4), "in the free slot")
@@ -293,7 +293,7 @@ func TestIdleTimeout(t *testing.T) {
 	l.echo(t)
 	busy, idle := l.client.dial(t, service4), l.client.dial(t, service4)
 	echo(t, idle, "hello")
-	for deadline := time.Now().Add(patience); len(r.ended) == 0 && time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); len(r.ended) == 0 && time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		echo(t, busy, "hello")
 	}
 	wantEnd(t, r, idle, conn.EndIdleTimeout)
@@ -312,7 +312,7 @@ func TestLateIdleTimeoutIsIgnored(t *testing.T) {
 	c := l.client.dial(t, service4)
 	echo(t, c, "hello")
 	id := conn.ID{Generation: d.table.entries[0].read().Generation}
-	labtest.Must(t, d.relay.Send(relay.Command{ID: id, Kind: conn.CommandIdleTimeout}))
+	labtest.Must(t, d.vethPair.Send(relay.Command{ID: id, Kind: conn.CommandIdleTimeout}))
 	echo(t, c, "still there")
 }
 
@@ -346,14 +346,14 @@ func TestIdleTimeRestartsWhenWindowReopens(t *testing.T) {
 	close(mayRead)
 	labtest.WaitFor(t, isWindowOpen)
 	id := conn.ID{Generation: d.table.entries[0].read().Generation}
-	labtest.Must(t, d.relay.Send(relay.Command{ID: id, Kind: conn.CommandIdleTimeout}))
+	labtest.Must(t, d.vethPair.Send(relay.Command{ID: id, Kind: conn.CommandIdleTimeout}))
 	labtest.Must(t, repair())
 	labtest.Must(t, <-uploaded)
 }
 
-// census returns how many connections Census yields one by one, how many in classes, and how many have a leg at server 0.
+// census returns how many connections CountByClass yields one by one, how many in classes, and how many have a leg at server 0.
 func census(d *Datapath) (busy, resting, legs int) {
-	d.Queries.Census(func(c conn.Conn, n int) {
+	d.Queries.CountByClass(func(c conn.Conn, n int) {
 		if c.Client.IsValid() {
 			busy += n
 		} else {
@@ -421,7 +421,7 @@ func TestSlotsFollowVirtualIPs(t *testing.T) {
 		if _, err := l.client.connect(service4); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Fatalf("one more connection: %v, want a refusal", err)
 		}
-		for slot := range d.table.marks.establishedSlots().all() {
+		for slot := range d.table.bitmaps.establishedSlots().all() {
 			if standby && slot%2 != 0 {
 				t.Errorf("slot %d is used, which belongs to the other virtual IP", slot)
 			}
@@ -442,12 +442,12 @@ func TestOtherGatewayKeepsHandshakes(t *testing.T) {
 		t.Fatal(err)
 	}
 	otherOpens := func(slot uint32) {
-		e := planeEntry{conn.RawEntry{Service: 1, Tenure: otherTenure}}
+		e := tableEntry{conn.RawEntry{Service: 1, TakeoverEpoch: otherEpoch}}
 		e.Conn.Phase = conn.PhaseRecovering
 		d.Replication.write(slot, &e, nil)
 	}
 	halfOpen := func() (n int) {
-		d.Queries.Census(func(c conn.Conn, _ int) {
+		d.Queries.CountByClass(func(c conn.Conn, _ int) {
 			if c.State == conn.StateOpening {
 				n++
 			}
@@ -482,7 +482,7 @@ func TestSearchAvoidsOtherGateway(t *testing.T) {
 // connection all the same, or the other gateways would close it.
 func TestSnapshotCorrectsEstablishedBit(t *testing.T) {
 	d := tableOf(labtest.Rand(t), wordSlots)
-	d.table.marks.setEstablished(7, false)
+	d.table.bitmaps.setEstablished(7, false)
 	if !slotSet(d.Replication.inventory().Slots).has(7) {
 		t.Error("the inventory lacks the connection")
 	}

@@ -14,66 +14,68 @@ import (
 
 // This file has what a gateway asks and tells the Replication around a takeover.
 //
-// A successor trusts a backup only if the connection's record says that the gate is closed. Pledge and Distrust are the
+// A successor trusts a backup only if the connection's record says that the gate is closed. SyncPromise and Distrust are the
 // two sides of the agreement that makes such a record reliable: see docs/design/cluster.md.
 
-// Pledge tells the data plane that a standby relies on its records until a time. Until then, a gate opens or lets masked text
+// SyncPromise tells the data plane that a standby relies on its records until a time. Until then, a gate opens or lets masked text
 // pass only after conn.CommandConfirm. An earlier time than that of a former call has no effect. The setting survives the daemon.
-func (r *Replication) Pledge(until time.Time) {
+func (r *Replication) SyncPromise(until time.Time) {
 	remaining := time.Until(until)
 	next := uint64(max(0, exactClock()+remaining))
-	pledged := &r.table.globals.PledgedUntil
+	promised := &r.table.globals.PromisedUntil
 	for {
-		former := atomic.LoadUint64(pledged)
-		if former >= next || atomic.CompareAndSwapUint64(pledged, former, next) {
+		prev := atomic.LoadUint64(promised)
+		if prev >= next || atomic.CompareAndSwapUint64(promised, prev, next) {
 			return
 		}
 	}
 }
 
-// Distrust prepares the takeover of parts whose records deserve only so much trust. It also affects records that arrive later.
-// Call it before SetStandby. It ignores parts that this gateway serves already.
-func (r *Replication) Distrust(parts []conn.Part, trust replica.Trust) {
+// Distrust prepares the takeover of service shards whose records deserve only so much trust. It also affects records that arrive later.
+// Call it before SetStandby. It ignores service shards that this gateway serves already.
+func (r *Replication) Distrust(serviceShards []conn.ServiceShard, trust replica.Trust) {
 	if trust == replica.TrustAll {
 		return
 	}
 	t := r.table
-	parts = slices.DeleteFunc(slices.Clone(parts), t.serves)
-	r.distrust.mu.Lock()
-	defer r.distrust.mu.Unlock()
-	for _, part := range parts {
-		r.distrust.byPart[part] = trust
+	serviceShards = slices.DeleteFunc(slices.Clone(serviceShards), t.serves)
+	r.outdatedShards.mu.Lock()
+	defer r.outdatedShards.mu.Unlock()
+	for _, serviceShard := range serviceShards {
+		r.outdatedShards.byServiceShard[serviceShard] = trust
 	}
 	for slot := range r.index.liveSlots().all() {
 		e := &t.entries[slot]
 		e.lock()
-		if slices.Contains(parts, e.Part()) {
-			r.distrust.weaken(e)
+		if slices.Contains(serviceShards, e.Part()) {
+			r.outdatedShards.weaken(e)
 		}
 		e.unlock()
 	}
 }
 
-// NoteOverlap records that another gateway has served some parts at the same time as this gateway, so that their entries may
+// RecordOverlap records that another gateway has served some service shards at the same time as this gateway, so that their entries may
 // be outdated (recover_if_outdated in replicate.h). It skips stateful and terminated connections: without the lease and the
 // worker's sockets, the other gateway cannot have advanced them.
-func (r *Replication) NoteOverlap(parts []conn.Part) {
-	for slot := range r.table.marks.establishedSlots().all() {
+func (r *Replication) RecordOverlap(serviceShards []conn.ServiceShard) {
+	for slot := range r.table.bitmaps.establishedSlots().all() {
 		e := &r.table.entries[slot]
-		if slices.Contains(parts, e.Part()) && e.Stateful == 0 && !e.HasTermination() {
+		if slices.Contains(serviceShards, e.Part()) && e.Stateful == 0 && !e.HasTermination() {
 			e.Conn.Sent.HadOverlap = 1 // without the lock, which would make a busy connection drop packets
 		}
 	}
 }
 
-// TakeCallers returns and forgets the clients of a part whose connections were terminated by the previous gateway's worker.
+// TakeRealClients returns and forgets the clients of a service shard whose connections were terminated by the previous gateway's worker.
 // Call it after a takeover.
-func (r *Replication) TakeCallers(part conn.Part) []conn.RawTuple { return r.callers.take(part) }
+func (r *Replication) TakeRealClients(serviceShard conn.ServiceShard) []conn.RawTuple {
+	return r.remoteClients.take(serviceShard)
+}
 
-// NoteTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeCallers returns it too. It
+// RecordTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeRealClients returns it too. It
 // stores them with the worker's direct connection from the address leg, and does nothing if that has ended.
-func (r *Replication) NoteTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
-	f := r.table.flows.find(conn.TupleBetween(leg, ticket.Door))
+func (r *Replication) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
+	f := r.table.flows.find(conn.TupleBetween(leg, ticket.Rendezvous))
 	if f == noFlow {
 		return nil
 	}
@@ -86,13 +88,13 @@ func (r *Replication) NoteTransfer(leg netip.AddrPort, clientPort, gatewayPort u
 // maxSampled limits the connections that SomeClients reads, so that a full table does not slow a takeover.
 const maxSampled = 16384
 
-// SomeClients returns the addresses of the clients in some parts, among the first maxSampled connections of the table.
-func (r *Replication) SomeClients(parts []conn.Part) []netip.Addr {
+// SomeClients returns the addresses of the clients in some service shards, among the first maxSampled connections of the table.
+func (r *Replication) SomeClients(serviceShards []conn.ServiceShard) []netip.Addr {
 	clients := map[netip.Addr]bool{}
 	sampled := 0
 	for slot := range r.index.liveSlots().all() {
-		if e := &r.table.entries[slot]; slices.Contains(parts, e.Part()) {
-			client, _ := e.CallerAddrs()
+		if e := &r.table.entries[slot]; slices.Contains(serviceShards, e.Part()) {
+			client, _ := e.RealClientAddrs()
 			clients[client.Addr()] = true
 		}
 		sampled++

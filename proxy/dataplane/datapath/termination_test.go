@@ -33,7 +33,7 @@ const directOf = 2
 type worker struct {
 	host      *host
 	plane     *Datapath
-	book      *ticket.Book
+	registry  *ticket.Registry
 	listeners []net.Listener
 	clients   chan net.Conn // accepted at a virtual IP
 }
@@ -47,7 +47,7 @@ func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Termination) *worke
 	}
 	defer file.Close()
 	w := &worker{host: h, plane: d, clients: make(chan net.Conn, 16)}
-	if w.book, err = ticket.Open(file); err != nil {
+	if w.registry, err = ticket.Open(file); err != nil {
 		t.Fatal(err)
 	}
 	var sockets []int
@@ -85,22 +85,22 @@ func (w *worker) accept(ln net.Listener) {
 		if err != nil {
 			return
 		}
-		if server, ok := ticket.ServerOf(termination.CallerOf(c).To.Addr()); ok {
-			go w.standIn(c.(*net.TCPConn), server)
+		if server, ok := ticket.ServerOf(termination.RealClientOf(c).To.Addr()); ok {
+			go w.reencryptor(c.(*net.TCPConn), server)
 		} else {
 			w.clients <- c
 		}
 	}
 }
 
-func (w *worker) standIn(leg *net.TCPConn, server uint16) {
+func (w *worker) reencryptor(leg *net.TCPConn, server uint16) {
 	defer leg.Close()
 	r := bufio.NewReader(leg)
 	header, err := proxyproto.Read(r)
 	if err != nil {
 		return
 	}
-	c, err := w.try(directTicket(conn.Caller{From: unmapped(header.SourceAddr), To: unmapped(header.DestinationAddr)}, server))
+	c, err := w.try(directTicket(conn.RealClient{From: unmapped(header.SourceAddr), To: unmapped(header.DestinationAddr)}, server))
 	if err != nil {
 		return
 	}
@@ -120,10 +120,10 @@ func (w *worker) echo() {
 }
 
 func (w *worker) try(tk ticket.Ticket) (c *net.TCPConn, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	err = w.host.Do(func() (err error) {
-		c, err = w.book.Dial(ctx, tk)
+		c, err = w.registry.Dial(ctx, tk)
 		return err
 	})
 	return c, err
@@ -139,28 +139,28 @@ func (w *worker) dial(t *testing.T, tk ticket.Ticket) *net.TCPConn {
 	return c
 }
 
-// callerAt returns a connection of the lab's client from a port to a virtual IP.
-func callerAt(vip netip.AddrPort, from uint16) conn.Caller {
+// realClientAt returns a connection of the lab's client from a port to a virtual IP.
+func realClientAt(vip netip.AddrPort, from uint16) conn.RealClient {
 	address := netip.MustParseAddr("10.1.0.2")
 	if vip.Addr().Is6() {
 		address = netip.MustParseAddr("fd01::2")
 	}
-	return conn.Caller{From: netip.AddrPortFrom(address, from), To: vip}
+	return conn.RealClient{From: netip.AddrPortFrom(address, from), To: vip}
 }
 
-func serviceTicket(caller conn.Caller) ticket.Ticket {
-	return ticket.Ticket{Caller: caller, Service: uint16(conn.Flag(caller.To.Addr().Is6())), Server: ticket.AnyServer}
+func serviceTicket(realClient conn.RealClient) ticket.Ticket {
+	return ticket.Ticket{RealClient: realClient, Service: uint16(conn.Flag(realClient.To.Addr().Is6())), Server: ticket.AnyServer}
 }
 
-func directTicket(caller conn.Caller, server uint16) ticket.Ticket {
-	return ticket.Ticket{Caller: caller, Service: serviceTicket(caller).Service + directOf, Server: server}
+func directTicket(realClient conn.RealClient, server uint16) ticket.Ticket {
+	return ticket.Ticket{RealClient: realClient, Service: serviceTicket(realClient).Service + directOf, Server: server}
 }
 
 // connectionsOf returns the connections of a caller.
-func connectionsOf(t *testing.T, d *Datapath, caller conn.Caller) (found []conn.Conn) {
+func connectionsOf(t *testing.T, d *Datapath, realClient conn.RealClient) (found []conn.Conn) {
 	t.Helper()
 	err := d.Queries.Connections(func(c conn.Conn) bool {
-		if c.Client == caller.From && c.Destination == caller.To {
+		if c.Client == realClient.From && c.Destination == realClient.To {
 			found = append(found, c)
 		}
 		return true
@@ -181,7 +181,7 @@ func wantRefused(t *testing.T, what string, err error) {
 // A connection of the worker has two legs and survives a server. Servers, the table and the log see the real client.
 func TestTicket(t *testing.T) {
 	t.Parallel()
-	for name, kind := range map[string]conn.Termination{"clients": conn.TerminationClients, "stand-ins": conn.TerminationStandIns} {
+	for name, kind := range map[string]conn.Termination{"clients": conn.TerminationClients, "stand-ins": conn.TerminationReencryptors} {
 		t.Run(name, func(t *testing.T) {
 			l := newLab(t, kind == conn.TerminationClients)
 			d := l.open(t, func(s *Service) { s.ProxyHeader = 1 })
@@ -191,25 +191,25 @@ func TestTicket(t *testing.T) {
 				client := l.client.dial(t, vip)
 				accepted := <-w.clients
 				defer accepted.Close()
-				caller := termination.CallerOf(accepted)
-				if want := (conn.Caller{From: unmapped(client.LocalAddr()), To: vip}); caller != want {
-					t.Fatalf("the worker has accepted %v, want %v", caller, want)
+				realClient := termination.RealClientOf(accepted)
+				if want := (conn.RealClient{From: unmapped(client.LocalAddr()), To: vip}); realClient != want {
+					t.Fatalf("the worker has accepted %v, want %v", realClient, want)
 				}
-				c := w.dial(t, serviceTicket(caller))
-				expectLine(t, c, fmt.Sprintf("v1 %v %v", caller.From, vip))
+				c := w.dial(t, serviceTicket(realClient))
+				expectLine(t, c, fmt.Sprintf("v1 %v %v", realClient.From, vip))
 				transfer(t, c, 1<<20)
-				if ended := <-r.ended; ended.Client != caller.From || ended.Destination != vip || len(ended.Legs) != 2 {
-					t.Errorf("the end of %v is reported as %+v", caller, ended)
+				if finalState := <-r.ended; finalState.Client != realClient.From || finalState.Destination != vip || len(finalState.Legs) != 2 {
+					t.Errorf("the end of %v is reported as %+v", realClient, finalState)
 				}
 
-				c = w.dial(t, serviceTicket(caller))
-				expectLine(t, c, fmt.Sprintf("v1 %v %v", caller.From, vip))
+				c = w.dial(t, serviceTicket(realClient))
+				expectLine(t, c, fmt.Sprintf("v1 %v %v", realClient.From, vip))
 				l.server[0].unplug(t)
 				health := d.Servers.SetServer(0, conn.ServerDown)
 				echo(t, c, "the second server alone")
 				hangUp(t, c)
-				if ended := <-r.ended; ended.Changes != 1 {
-					t.Errorf("the end after a failover is reported as %+v", ended)
+				if finalState := <-r.ended; finalState.Changes != 1 {
+					t.Errorf("the end after a failover is reported as %+v", finalState)
 				}
 				l.server[0].replug(t)
 				if err := errors.Join(health, d.Servers.SetServer(0, conn.ServerUp)); err != nil {
@@ -237,25 +237,25 @@ func TestDirect(t *testing.T) {
 		t.Fatal(err)
 	}
 	versions(t, func(t *testing.T, vip netip.AddrPort) {
-		caller := callerAt(vip, 40000)
-		for _, server := range d.Services.byID[serviceTicket(caller).Service].Servers {
-			c := w.dial(t, directTicket(caller, server.ID))
-			expectLine(t, c, fmt.Sprint(caller.From, server.Address))
+		realClient := realClientAt(vip, 40000)
+		for _, server := range d.Services.byID[serviceTicket(realClient).Service].Servers {
+			c := w.dial(t, directTicket(realClient, server.ID))
+			expectLine(t, c, fmt.Sprint(realClient.From, server.Address))
 			echo(t, c, "direct")
 		}
-		found := connectionsOf(t, d, caller)
+		found := connectionsOf(t, d, realClient)
 		if len(found) != 2 || slices.ContainsFunc(found, func(c conn.Conn) bool { return !c.IsDirect || len(c.Legs) != 1 }) {
 			t.Errorf("the table has %+v, want two direct connections", found)
 		}
-		d.Queries.Census(func(c conn.Conn, _ int) { t.Errorf("the census has %+v", c) })
+		d.Queries.CountByClass(func(c conn.Conn, _ int) { t.Errorf("the census has %+v", c) })
 	})
-	if counters, err := d.Meters.Counters(); err != nil || counters.Connections != 0 {
+	if counters, err := d.CounterReader.Counters(); err != nil || counters.Connections != 0 {
 		t.Errorf("%d connections are counted: %v", counters.Connections, err)
 	}
 }
 
 // The caller determines the server and the kind of the source port, as a client without TLS or SSH termination does.
-func TestCallerChooses(t *testing.T) {
+func TestWorkerChooses(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.Legs, s.Balance = 1, configs.BalanceSource })
@@ -265,11 +265,11 @@ func TestCallerChooses(t *testing.T) {
 	for i := range 8 {
 		address, servers := netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}), map[uint16]bool{}
 		for _, from := range []uint16{900, 40000, 40001} {
-			caller := conn.Caller{From: netip.AddrPortFrom(address, from), To: netip.AddrPortFrom(vip4, port)}
-			w.dial(t, serviceTicket(caller))
-			leg := connectionsOf(t, d, caller)[0].Legs[0]
+			realClient := conn.RealClient{From: netip.AddrPortFrom(address, from), To: netip.AddrPortFrom(vip4, port)}
+			w.dial(t, serviceTicket(realClient))
+			leg := connectionsOf(t, d, realClient)[0].Legs[0]
 			if servers[leg.Server] = true; (leg.Source.Port() < privileged) != (from < privileged) {
-				t.Errorf("the caller %v has the source %v", caller.From, leg.Source)
+				t.Errorf("the caller %v has the source %v", realClient.From, leg.Source)
 			}
 		}
 		if maps.Copy(used, servers); len(servers) != 1 {
@@ -287,28 +287,28 @@ func TestTicketRefused(t *testing.T) {
 	d := l.open(t, nil)
 	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.echo(t)
-	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
-	otherPort := callerAt(netip.AddrPortFrom(vip4, 22), 40000)
+	realClient := realClientAt(netip.AddrPortFrom(vip4, port), 40000)
+	otherPort := realClientAt(netip.AddrPortFrom(vip4, 22), 40000)
 	l.server[0].listen(t, netip.MustParseAddrPort("0.0.0.0:22"), nil)
 	if err := errors.Join(d.Servers.SetServer(1, conn.ServerOut), d.Roles.SetStandby(1, true)); err != nil {
 		t.Fatal(err)
 	}
 	for what, tk := range map[string]ticket.Ticket{
-		"an unknown service":          {Caller: caller, Service: 9, Server: ticket.AnyServer},
-		"a server for the service":    {Caller: caller, Server: 0},
-		"a direct one without server": directTicket(caller, ticket.AnyServer),
-		"an unknown server":           directTicket(caller, 9),
-		"a server that is out":        directTicket(caller, 1),
+		"an unknown service":          {RealClient: realClient, Service: 9, Server: ticket.AnyServer},
+		"a server for the service":    {RealClient: realClient, Server: 0},
+		"a direct one without server": directTicket(realClient, ticket.AnyServer),
+		"an unknown server":           directTicket(realClient, 9),
+		"a server that is out":        directTicket(realClient, 1),
 		"a port of no service":        directTicket(otherPort, 0),
-		"a standby":                   serviceTicket(callerAt(netip.AddrPortFrom(vip6, port), 40000)),
+		"a standby":                   serviceTicket(realClientAt(netip.AddrPortFrom(vip6, port), 40000)),
 	} {
 		_, err := w.try(tk)
 		wantRefused(t, what, err)
 	}
-	_, err := l.gateway.connect(ticket.Door)
+	_, err := l.gateway.connect(ticket.Rendezvous)
 	wantRefused(t, "no ticket", err)
 	w.setTermination(t, conn.TerminationNone)
-	_, err = w.try(serviceTicket(caller))
+	_, err = w.try(serviceTicket(realClient))
 	wantRefused(t, "a service without TLS or SSH termination", err)
 }
 
@@ -334,25 +334,25 @@ func (h *host) sendSyn(t *testing.T, from, to netip.AddrPort) (fd int) {
 // drops returns how many packets the data plane has dropped for a reason.
 func drops(t *testing.T, d *Datapath, reason string) uint64 {
 	t.Helper()
-	counters, err := d.Meters.Counters()
+	counters, err := d.CounterReader.Counters()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return counters.Dropped[reason]
 }
 
-// Other users of the gateway's host reach no stand-in, and no program that listens at its port gets plaintext.
-func TestStandInIsClosed(t *testing.T) {
+// Other users of the gateway's host reach no re-encryptor, and no program that listens at its port gets plaintext.
+func TestReencryptorIsClosed(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, nil)
-	w := newWorker(t, l.gateway, d, conn.TerminationStandIns)
+	w := newWorker(t, l.gateway, d, conn.TerminationReencryptors)
 	l.echo(t)
-	standIn, vip := netip.AddrPortFrom(ticket.StandIn(0), port), netip.AddrPortFrom(vip4, port)
-	_, err := l.gateway.connect(standIn)
+	reencryptor, vip := netip.AddrPortFrom(ticket.Reencryptor(0), port), netip.AddrPortFrom(vip4, port)
+	_, err := l.gateway.connect(reencryptor)
 	wantRefused(t, "a user's connection to a stand-in", err)
 
-	l.gateway.sendSyn(t, netip.AddrPortFrom(ticket.LegSource, firstPort+9), standIn)
+	l.gateway.sendSyn(t, netip.AddrPortFrom(ticket.LegSource, firstPort+9), reencryptor)
 	labtest.WaitFor(t, func() bool { return drops(t, d, "unknown") > 0 }) // the reply has not reached the user
 	l.gateway.run(t, "test -z \"$(ss -Hnt state syn-recv)\"")
 
@@ -364,7 +364,7 @@ func TestStandInIsClosed(t *testing.T) {
 		labtest.Must(t, raw.Control(func(fd uintptr) { err = unix.Shutdown(int(fd), unix.SHUT_RD) }))
 		labtest.Must(t, err)
 	}
-	_, err = w.try(serviceTicket(callerAt(vip, 40000)))
+	_, err = w.try(serviceTicket(realClientAt(vip, 40000)))
 	wantRefused(t, "stand-ins with a socket that no longer listens", err)
 	_, err = l.client.connect(vip)
 	wantRefused(t, "termination with a socket that no longer listens", err)
@@ -372,7 +372,7 @@ func TestStandInIsClosed(t *testing.T) {
 	for _, ln := range w.listeners {
 		labtest.Must(t, ln.Close())
 	}
-	_, err = w.try(serviceTicket(callerAt(vip, 40001)))
+	_, err = w.try(serviceTicket(realClientAt(vip, 40001)))
 	wantRefused(t, "stand-ins without a listener", err)
 	_, err = l.client.connect(vip)
 	wantRefused(t, "termination without a listener", err)
@@ -388,7 +388,7 @@ func TestLoopbackAddressFromNetwork(t *testing.T) {
 		ip route del table local 127.0.0.0/8
 		ip route add 127.77.0.1 via 10.1.0.1`)
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "the client knows the gateway's MAC address")
-	l.client.sendSyn(t, netip.MustParseAddrPort("10.1.0.2:0"), ticket.Door)
+	l.client.sendSyn(t, netip.MustParseAddrPort("10.1.0.2:0"), ticket.Rendezvous)
 	echo(t, l.client.dial(t, netip.AddrPortFrom(vip4, port)), "the SYN has arrived")
 	if n := drops(t, d, "unknown"); n > 0 {
 		t.Errorf("the data plane has handled %d packets to the door", n)
@@ -412,14 +412,14 @@ func TestTerminationChanges(t *testing.T) {
 	if err := errors.Join(closed.SetLinger(0), closed.Close()); err != nil {
 		t.Fatal(err)
 	}
-	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, d, callerAt(vip, 40000))) == 0 })
+	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, d, realClientAt(vip, 40000))) == 0 })
 
 	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	terminated, err := l.client.dialFrom(t, 40000, vip)
 	if err != nil {
 		t.Fatal(err)
 	}
-	inner := w.dial(t, serviceTicket(callerAt(vip, 40000)))
+	inner := w.dial(t, serviceTicket(realClientAt(vip, 40000)))
 	go w.echo()
 	all := []*net.TCPConn{plain, terminated, inner}
 	for _, c := range all {
@@ -451,18 +451,18 @@ func TestTerminationChanges(t *testing.T) {
 	}
 }
 
-// A stand-in that joins gets the caller, and port checks go to the real server.
-func TestJoinStandIn(t *testing.T) {
+// A re-encryptor that joins gets the caller, and port checks go to the real server.
+func TestJoinReencryptor(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, true)
 	d := l.open(t, func(s *Service) { s.HasSession = true })
-	w := newWorker(t, l.gateway, d, conn.TerminationStandIns)
+	w := newWorker(t, l.gateway, d, conn.TerminationReencryptors)
 	l.startServers(t, answerWithLogin)
 	set, results := l.startJoiner(t, d, 2, loginSession)
 	set(0, conn.ServerUp)
 	set(1, conn.ServerUp)
-	caller := callerAt(netip.AddrPortFrom(vip6, port), 40000)
-	c := w.dial(t, serviceTicket(caller))
+	realClient := realClientAt(netip.AddrPortFrom(vip6, port), 40000)
+	c := w.dial(t, serviceTicket(realClient))
 	ask := func() {
 		t.Helper()
 		fmt.Fprintln(c, "login")
@@ -476,7 +476,7 @@ func TestJoinStandIn(t *testing.T) {
 		expectJoin(t, results, server)
 		ask()
 	}
-	found := slices.DeleteFunc(connectionsOf(t, d, caller), func(c conn.Conn) bool { return c.IsDirect })
+	found := slices.DeleteFunc(connectionsOf(t, d, realClient), func(c conn.Conn) bool { return c.IsDirect })
 	state, _ := d.Queries.Progress(found[0].ID)
 	if got, want := state.Legs[0].Addr, netip.AddrPortFrom(netip.MustParseAddr("fd02::11"), port); got != want {
 		t.Errorf("a port check goes to %v, want %v", got, want)
@@ -496,12 +496,12 @@ func TestOrphans(t *testing.T) {
 				_, err := io.Copy(c, struct{ io.Reader }{c})
 				ends <- err
 			})
-			caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
-			echo(t, w.dial(t, directTicket(caller, 0)), "not replicated")
-			echo(t, w.dial(t, serviceTicket(caller)), "replicated")
-			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
+			realClient := realClientAt(netip.AddrPortFrom(vip4, port), 40000)
+			echo(t, w.dial(t, directTicket(realClient, 0)), "not replicated")
+			echo(t, w.dial(t, serviceTicket(realClient)), "replicated")
+			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, realClient)) > 0 })
 			apply(t, next, slices.Collect(p.planes[0].Replication.Snapshot))
-			if found := connectionsOf(t, next, caller); len(found) != 1 || len(found[0].Legs) != 2 {
+			if found := connectionsOf(t, next, realClient); len(found) != 1 || len(found[0].Legs) != 2 {
 				t.Fatalf("the standby has %+v, want one connection with two legs", found)
 			}
 			var exact [][]byte
@@ -517,7 +517,7 @@ func TestOrphans(t *testing.T) {
 			if err := next.Rechecks.Recheck(0); err != nil {
 				t.Fatal(err)
 			}
-			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) == 0 && len(ends) == 2 })
+			labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, realClient)) == 0 && len(ends) == 2 })
 			if err := errors.Join(<-ends, <-ends); !errors.Is(err, unix.ECONNRESET) {
 				t.Errorf("the servers read %v, want a reset", err)
 			}
@@ -535,11 +535,11 @@ func TestOrphanHasMissed(t *testing.T) {
 	if err := errors.Join(p.planes[0].Services.SetActive(0, 0), next.Services.SetActive(0, 0)); err != nil {
 		t.Fatal(err)
 	}
-	p.planes[0].Switches.SetGate(0, true) // one server will respond alone
-	caller := callerAt(netip.AddrPortFrom(vip4, port), 40000)
-	c := w.dial(t, serviceTicket(caller))
+	p.planes[0].RuntimeSettings.SetGate(0, true) // one server will respond alone
+	realClient := realClientAt(netip.AddrPortFrom(vip4, port), 40000)
+	c := w.dial(t, serviceTicket(realClient))
 	echo(t, c, "both servers")
-	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, caller)) > 0 })
+	labtest.WaitFor(t, func() bool { return len(connectionsOf(t, next, realClient)) > 0 })
 	p.server[1].run(t, "nft 'table inet loss { chain in { type filter hook input priority 0; tcp flags & psh != 0 drop; }; }'")
 	echo(t, c, "only the first server")
 	p.move(t, 1)
@@ -560,15 +560,15 @@ func TestTicketWaitsForLease(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.Leased = true })
 	w := newWorker(t, l.gateway, d, conn.TerminationClients)
 	l.echo(t)
-	books, err := bpfmap.View[planeTicketBook](d.objs.Tickets)
+	books, err := bpfmap.View[planeTicketRegistry](d.objs.Tickets)
 	if err != nil {
 		t.Fatal(err)
 	}
-	book, caller := &books[0], callerAt(netip.AddrPortFrom(vip6, port), 40000)
-	page := &book.Ticket[(atomic.LoadUint64(&book.Serial)+1)%uint64(len(book.Ticket))]
+	table, realClient := &books[0], realClientAt(netip.AddrPortFrom(vip6, port), 40000)
+	page := &table.Ticket[(atomic.LoadUint64(&table.Serial)+1)%uint64(len(table.Ticket))]
 	done := make(chan error, 1)
 	go func() {
-		c, err := w.try(serviceTicket(caller))
+		c, err := w.try(serviceTicket(realClient))
 		if err == nil {
 			err = c.Close()
 		}
@@ -577,12 +577,12 @@ func TestTicketWaitsForLease(t *testing.T) {
 	labtest.WaitFor(t, func() bool { return atomic.LoadUint64(&page.Owner) > 1 })
 	owner := atomic.LoadUint64(&page.Owner)
 	address := netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(owner>>16))))
-	l.gateway.sendSyn(t, netip.AddrPortFrom(address, 0), ticket.Door)
+	l.gateway.sendSyn(t, netip.AddrPortFrom(address, 0), ticket.Rendezvous)
 	labtest.WaitFor(t, func() bool { return drops(t, d, "unknown") > 0 })
-	if found := connectionsOf(t, d, caller); len(found) > 0 {
+	if found := connectionsOf(t, d, realClient); len(found) > 0 {
 		t.Fatalf("without a lease the table has %+v", found)
 	}
-	if err := errors.Join(d.Switches.SetLease(1, 1<<63), <-done); err != nil { // the worker repeats its SYN
+	if err := errors.Join(d.RuntimeSettings.SetLease(1, 1<<63), <-done); err != nil { // the worker repeats its SYN
 		t.Fatal(err)
 	}
 }
@@ -611,5 +611,5 @@ func TestWorkerLearnsMTU(t *testing.T) {
 
 	l.server[0] = far
 	l.echo(t)
-	transfer(t, w.dial(t, serviceTicket(callerAt(routed, 40000))), 1<<20)
+	transfer(t, w.dial(t, serviceTicket(realClientAt(routed, 40000))), 1<<20)
 }

@@ -90,13 +90,13 @@ func outsideHeap[T any](n int) []T {
 	return bpfmap.ValuesIn[T](b)
 }
 
-// planned is a command that is due after a wait. The zero value is none.
-type planned struct {
+// delayedCommand is a command that is due after a wait. The zero value is none.
+type delayedCommand struct {
 	kind conn.CommandKind
 	wait time.Duration
 }
 
-func sooner(a, b planned) planned {
+func sooner(a, b delayedCommand) delayedCommand {
 	if a.kind == conn.CommandNone || b.kind != conn.CommandNone && b.wait < a.wait {
 		return b
 	}

@@ -23,8 +23,8 @@ import (
 
 // upgrade moves the state from maps of another layout or size to the new ones, and replaces the program. First it locks all
 // former entries for good. The former program then drops their packets and opens no connection, so the copy is exact.
-func (l *loader) upgrade(former, reused map[string]*ebpf.Map, was, now layout) error {
-	from, err := bpfmap.Memory(former[planeMapEntries])
+func (l *loader) upgrade(prev, reused map[string]*ebpf.Map, was, now layout) error {
+	from, err := bpfmap.Memory(prev[planeMapEntries])
 	if err != nil {
 		return err
 	}
@@ -45,11 +45,11 @@ func (l *loader) upgrade(former, reused map[string]*ebpf.Map, was, now layout) e
 		case err != nil || reused[name] != nil || name == planeMapEntries || isCache(name):
 		case name == planeMapFlows:
 			err = fillFlows(m, l.objs.Entries, l.flowKey)
-		case former[name] != nil:
-			err = ctypes.ConvertMap(m, former[name], now.Maps[name], was.Maps[name])
+		case prev[name] != nil:
+			err = ctypes.ConvertMap(m, prev[name], now.Maps[name], was.Maps[name])
 		}
 	}
-	if err == nil && reused[planeMapBanks] == nil {
+	if err == nil && reused[planeMapPortRanges] == nil {
 		err = l.ports.refill(l.objs.Entries)
 	}
 	if err == nil && reused[planeMapLoads] == nil {
@@ -66,36 +66,36 @@ func (l *loader) upgrade(former, reused map[string]*ebpf.Map, was, now layout) e
 	}
 	err = errors.Join(l.pins.Finish(pinnedNames), l.hooks.AttachCut(), l.hooks.ReplaceAll())
 	if reused[planeMapEvents] == nil {
-		l.inherited = remainingTaps(former[planeMapEvents], was, now)
+		l.inherited = remainingTaps(prev[planeMapEvents], was, now)
 	}
 	return err
 }
 
 // remainingTaps returns the unread taps (copies of stream data) from the old ring buffer, converted to this build's layout.
 // Only taps are rescued, because no later event makes up for them. If they cannot be read, the sessions detect the gaps.
-func remainingTaps(former *ebpf.Map, was, now layout) (samples [][]byte) {
-	if former == nil || len(was.Events) <= tapShape {
+func remainingTaps(prev *ebpf.Map, was, now layout) (samples [][]byte) {
+	if prev == nil || len(was.Events) <= tapShape {
 		return nil
 	}
-	events, err := bpfmap.OpenRing(former)
+	events, err := bpfmap.OpenRing(prev)
 	if err != nil {
 		return nil
 	}
 	defer events.Close()
 	convertEvent := ctypes.NewConverter(now.Events[eventShape], was.Events[eventShape])
 	convertTap := ctypes.NewConverter(now.Events[tapShape], was.Events[tapShape])
-	formerTap, ownTap := was.Events[eventShape].Size, now.Events[eventShape].Size // offsets
-	formerPayload, ownPayload := formerTap+was.Events[tapShape].Size, ownTap+now.Events[tapShape].Size
+	prevTap, ownTap := was.Events[eventShape].Size, now.Events[eventShape].Size // offsets
+	prevPayload, ownPayload := prevTap+was.Events[tapShape].Size, ownTap+now.Events[tapShape].Size
 	var record ringbuf.Record
 	for events.HasEvents() && events.Reader.ReadInto(&record) == nil {
 		from := record.RawSample
-		if len(from) < formerPayload {
+		if len(from) < prevPayload {
 			continue
 		}
-		to := append(make([]byte, ownPayload), from[formerPayload:]...)
+		to := append(make([]byte, ownPayload), from[prevPayload:]...)
 		event, _ := bpfmap.Cut[conn.RawEvent](to)
 		isTap := convertEvent(to, from) && event.Kind == conn.EventTap
-		if isTap && convertTap(to[ownTap:], from[formerTap:]) {
+		if isTap && convertTap(to[ownTap:], from[prevTap:]) {
 			samples = append(samples, to)
 		}
 	}
@@ -108,16 +108,16 @@ func (l *loader) convertEntries(from []byte, was, now layout) error {
 		return err
 	}
 	defer unix.Munmap(to) //nolint:errcheck // cannot fail
-	former, own := was.Maps[planeMapEntries].Value, now.Maps[planeMapEntries].Value
-	convert := ctypes.NewConverter(own, former)
-	for slot := range min(len(to)/own.Size, len(from)/former.Size) {
+	prev, own := was.Maps[planeMapEntries].Value, now.Maps[planeMapEntries].Value
+	convert := ctypes.NewConverter(own, prev)
+	for slot := range min(len(to)/own.Size, len(from)/prev.Size) {
 		entry := to[slot*own.Size:]
-		if !convert(entry, from[slot*former.Size:]) {
+		if !convert(entry, from[slot*prev.Size:]) {
 			return fmt.Errorf("the connection in slot %d does not fit this version", slot)
 		}
 		binary.NativeEndian.PutUint32(entry[own.Fields["lock"].Offset:], 0)
 		if was.ConnVersion != connVersion {
-			binary.NativeEndian.PutUint32(entry[own.Fields["tenure"].Offset:], otherTenure)
+			binary.NativeEndian.PutUint32(entry[own.Fields["takeover_epoch"].Offset:], otherEpoch)
 		}
 	}
 	return nil
@@ -148,12 +148,12 @@ func Check(dir string) error {
 		return fmt.Errorf("read programs: %w", err)
 	}
 	now := layoutOf(spec)
-	former, err := pins.OpenMaps(pinnedNames)
+	prev, err := pins.OpenMaps(pinnedNames)
 	if err != nil {
 		return err
 	}
-	defer bpffs.CloseMaps(former)
-	for name, m := range former {
+	defer bpffs.CloseMaps(prev)
+	for name, m := range prev {
 		switch {
 		case was.Layout.isReusable(name, now), isCache(name):
 		case name == planeMapFlows: // an upgrade fills the map anew
@@ -170,12 +170,12 @@ func Check(dir string) error {
 }
 
 // checkEntries returns an error if an entry of the connection table does not fit this version's shape.
-func checkEntries(entries *ebpf.Map, own, former *ctypes.Shape) error {
-	convert := ctypes.NewConverter(own, former)
+func checkEntries(entries *ebpf.Map, own, prev *ctypes.Type) error {
+	convert := ctypes.NewConverter(own, prev)
 	discarded := make([]byte, own.Size)
 	return bpfmap.WithValues(entries, func(table []byte) error {
 		var previous []byte
-		for entry := range slices.Chunk(table, former.Size) {
+		for entry := range slices.Chunk(table, prev.Size) {
 			if bytes.Equal(entry, previous) { // most slots of a large table were never used
 				continue
 			}

@@ -27,7 +27,7 @@ func otherBuild(t *testing.T) *ebpf.CollectionSpec {
 		{"core/conn.h", "struct client client;", ""},
 		{"core/conn.h", "struct sent sent;", "struct sent sent; struct client client;"},
 		{"core/conn.h", "\tPHASE_OPENING,", "\tPHASE_OPENING = 2,"},
-		{"tc/ports.h", "__uint(max_entries, 4096);", "__uint(max_entries, 4097);"}, // so the banks are new
+		{"tc/ports.h", "__uint(max_entries, 4096);", "__uint(max_entries, 4097);"}, // so the port ranges are new
 		{"tc/table.h", "struct globals {", "struct globals { __u64 added;"},
 		{"tc/table.h", "struct service {", "struct service { __u32 added;"},
 	} {
@@ -74,9 +74,9 @@ func TestUpgradeLayout(t *testing.T) {
 		t.Fatal(err)
 	}
 	spec, p := otherBuild(t), &pair{lab: l}
-	crowd, table, key := p.gather(t, 20), d.Table(), *d.Key()
+	clientGroup, table, key := p.gather(t, 20), d.Table(), *d.Key()
 	tickets := mapID(t, d.objs.Tickets)
-	other := &loader{cfg: d.cfg, pins: d.pins, relay: d.relay}
+	other := &loader{cfg: d.cfg, pins: d.pins, vethPair: d.vethPair}
 	l.gateway.do(t, func() (err error) {
 		if other.net, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
 			return err
@@ -90,13 +90,13 @@ func TestUpgradeLayout(t *testing.T) {
 	}
 	p.gather(t, 20).end(t) // the other program opens connections
 	d = l.load(t, d.cfg)
-	if d.Table() != table || *d.Key() != key || d.Switches.Active(0) != 1 {
-		t.Errorf("table %s, was %s; same key: %v; active server %d", d.Table(), table, *d.Key() == key, d.Switches.Active(0))
+	if d.Table() != table || *d.Key() != key || d.RuntimeSettings.Active(0) != 1 {
+		t.Errorf("table %s, was %s; same key: %v; active server %d", d.Table(), table, *d.Key() == key, d.RuntimeSettings.Active(0))
 	}
 	if mapID(t, d.objs.Tickets) != tickets {
 		t.Error("the tickets of running workers are no longer the data plane's")
 	}
-	crowd.end(t)
+	clientGroup.end(t)
 	for slot := range d.table.entries {
 		if e := d.table.entries[slot].read(); e.Differs() || e.IsLive() && e.Conn.Gate.Status != conn.GateClosed {
 			t.Errorf("slot %d has lost its proof: %+v", slot, e.Conn.Proof)

@@ -68,7 +68,7 @@ func TestDuplicateWrites(t *testing.T) {
 		if _, err := io.ReadFull(c, make([]byte, len(x.response))); err != nil {
 			t.Fatal(err)
 		}
-		counters, err := d.Meters.Counters()
+		counters, err := d.CounterReader.Counters()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -20,8 +20,8 @@ import (
 	"sttcp/configs"
 )
 
-// End selects the addresses and ports at one end of TCP connections.
-type End struct {
+// Selector selects the addresses and ports at one end of TCP connections.
+type Selector struct {
 	Addresses netip.Prefix
 	Ports     configs.PortRange
 }
@@ -29,35 +29,35 @@ type End struct {
 // AllPorts selects every port.
 var AllPorts = configs.PortRange{First: 0, Last: 65535}
 
-// Host returns the End for some ports of one address.
-func Host(a netip.Addr, ports configs.PortRange) End {
-	return End{netip.PrefixFrom(a, a.BitLen()), ports}
+// Host returns the Selector for some ports of one address.
+func Host(a netip.Addr, ports configs.PortRange) Selector {
+	return Selector{netip.PrefixFrom(a, a.BitLen()), ports}
 }
 
-// Anywhere returns the End for all addresses of the IP version of a.
-func Anywhere(a netip.Addr) End { return End{netip.PrefixFrom(a, 0).Masked(), AllPorts} }
+// Anywhere returns the Selector for all addresses of the IP version of a.
+func Anywhere(a netip.Addr) Selector { return Selector{netip.PrefixFrom(a, 0).Masked(), AllPorts} }
 
-func (e End) overlaps(other End) bool {
-	return e.Addresses.Overlaps(other.Addresses) && e.Ports.Overlaps(other.Ports)
+func (s Selector) overlaps(other Selector) bool {
+	return s.Addresses.Overlaps(other.Addresses) && s.Ports.Overlaps(other.Ports)
 }
 
-func (e End) contains(other End) bool {
-	hasAddresses := e.Addresses.Overlaps(other.Addresses) && e.Addresses.Bits() <= other.Addresses.Bits()
-	return hasAddresses && e.Ports.Contains(other.Ports.First) && e.Ports.Contains(other.Ports.Last)
+func (s Selector) contains(other Selector) bool {
+	hasAddresses := s.Addresses.Overlaps(other.Addresses) && s.Addresses.Bits() <= other.Addresses.Bits()
+	return hasAddresses && s.Ports.Contains(other.Ports.First) && s.Ports.Contains(other.Ports.Last)
 }
 
 // intersect returns what two overlapping Ends have in common.
-func (e End) intersect(other End) End {
-	if other.Addresses.Bits() > e.Addresses.Bits() {
-		e.Addresses = other.Addresses
+func (s Selector) intersect(other Selector) Selector {
+	if other.Addresses.Bits() > s.Addresses.Bits() {
+		s.Addresses = other.Addresses
 	}
-	e.Ports = configs.PortRange{First: max(e.Ports.First, other.Ports.First), Last: min(e.Ports.Last, other.Ports.Last)}
-	return e
+	s.Ports = configs.PortRange{First: max(s.Ports.First, other.Ports.First), Last: min(s.Ports.Last, other.Ports.Last)}
+	return s
 }
 
 // Policy is an entry of the kernel's security policy database (RFC 4301, 4.4.1) that concerns TCP.
 type Policy struct {
-	Local, Remote    End
+	Local, Remote    Selector
 	IsOutgoing       bool
 	ForbidsPlaintext bool // it demands IPsec, or discards the packets; otherwise it is an exception from later policies
 
@@ -76,7 +76,7 @@ func (p Policy) String() string {
 type Policies []Policy
 
 // Forbidding returns the first policy that forbids plaintext for some connections between two ends, in either direction.
-func (all Policies) Forbidding(local, remote End) (Policy, bool) {
+func (all Policies) Forbidding(local, remote Selector) (Policy, bool) {
 	for i, p := range all {
 		if !p.ForbidsPlaintext || !p.Local.overlaps(local) || !p.Remote.overlaps(remote) {
 			continue
@@ -126,8 +126,8 @@ func parse(message []byte) (p Policy, applies bool, err error) {
 	}
 	selector, direction := &info.Sel, netlink.Dir(info.Dir)
 	p = Policy{
-		Local:            End{prefix(selector.Daddr, selector.PrefixlenD, selector.Family), ports(selector.Dport, selector.DportMask)},
-		Remote:           End{prefix(selector.Saddr, selector.PrefixlenS, selector.Family), ports(selector.Sport, selector.SportMask)},
+		Local:            Selector{prefix(selector.Daddr, selector.PrefixlenD, selector.Family), ports(selector.Dport, selector.DportMask)},
+		Remote:           Selector{prefix(selector.Saddr, selector.PrefixlenS, selector.Family), ports(selector.Sport, selector.SportMask)},
 		IsOutgoing:       direction == netlink.XFRM_DIR_OUT,
 		ForbidsPlaintext: netlink.PolicyAction(info.Action) == netlink.XFRM_POLICY_BLOCK,
 		priority:         info.Priority,

@@ -47,14 +47,14 @@ type route struct {
 
 // Read looks up the interfaces and the routes to all servers. A server that has no route now keeps the one in the
 // former table, and its health checks fail. The first call gets the zero Table.
-func Read(cfg *configs.Config, former *Table) (*Table, error) {
+func Read(cfg *configs.Config, prev *Table) (*Table, error) {
 	all, err := links()
 	if err != nil {
 		return nil, err
 	}
 	t := &Table{
 		routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{},
-		clustered: cfg.Cluster != nil, hasTooManyRoutes: former.hasTooManyRoutes,
+		clustered: cfg.Cluster != nil, hasTooManyRoutes: prev.hasTooManyRoutes,
 	}
 	for _, link := range all {
 		if attrs := link.Attrs(); attrs.MasterIndex == 0 && !strings.HasPrefix(attrs.Name, ownInterfaces) {
@@ -63,7 +63,7 @@ func Read(cfg *configs.Config, former *Table) (*Table, error) {
 	}
 	for vip, s := range cfg.Services() {
 		for _, server := range s.Servers {
-			t.add(vip, server.Address, former)
+			t.add(vip, server.Address, prev)
 		}
 	}
 	if err := t.readForPlane(); err != nil {
@@ -73,14 +73,14 @@ func Read(cfg *configs.Config, former *Table) (*Table, error) {
 }
 
 // add looks up the route to a server of a virtual IP, if it has an address.
-func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, former *Table) {
+func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, prev *Table) {
 	if !server.IsValid() {
 		return
 	}
 	if _, isKnown := t.routes[server]; !isKnown {
 		found, err := routeTo(server)
 		if err != nil {
-			found = former.routes[server]
+			found = prev.routes[server]
 		}
 		t.routes[server] = found
 	}

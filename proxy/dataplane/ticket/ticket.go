@@ -2,7 +2,7 @@
 // client.
 //
 // The worker has no privileges, so it cannot connect from the client's address. Instead it writes a ticket to memory that it
-// shares with the data plane, and connects to the loopback address Door. The ticket names the worker's socket, the real
+// shares with the data plane, and connects to the loopback address Rendezvous. The ticket names the worker's socket, the real
 // client and the service. The data plane opens one connection for each ticket (proxy/dataplane/bpf/tc/termination.h), and refuses a SYN
 // without a ticket.
 package ticket
@@ -30,24 +30,24 @@ const AnyServer uint16 = 1<<16 - 1
 
 // Ticket describes a connection that the data plane must open.
 type Ticket struct {
-	Caller  conn.Caller
-	Service uint16 // catalog.Service.ID with AnyServer, otherwise catalog.Service.DirectID
-	Server  uint16 // ID of the only server, or AnyServer
+	RealClient conn.RealClient
+	Service    uint16 // catalog.Service.ID with AnyServer, otherwise catalog.Service.DirectID
+	Server     uint16 // ID of the only server, or AnyServer
 	// DataPort replaces the server's port for an FTP data connection.
 	DataPort uint16
 }
 
 // The addresses of the data plane on the loopback interface.
 var (
-	// Door is the address to which the worker connects.
-	Door = netip.MustParseAddrPort("127.77.0.1:4")
-	// LegSource is the address from which the data plane connects to stand-ins.
+	// Rendezvous is the address to which the worker connects.
+	Rendezvous = netip.MustParseAddrPort("127.77.0.1:4")
+	// LegSource is the address from which the data plane connects to re-encryptors.
 	LegSource = netip.MustParseAddr("127.77.0.2")
 )
 
-// StandIn returns the loopback address of a server's stand-in. With tls.servers, the data plane sends plaintext to this
+// Reencryptor returns the loopback address of a server's re-encryptor. With tls.servers, the data plane sends plaintext to this
 // address, where the worker encrypts it for the real server.
-func StandIn(server uint16) netip.Addr {
+func Reencryptor(server uint16) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 78, byte(server >> 8), byte(server)})
 }
 
@@ -55,7 +55,7 @@ func StandIn(server uint16) netip.Addr {
 func ServerOf(address netip.Addr) (server uint16, ok bool) {
 	bytes := address.As16()
 	server = binary.BigEndian.Uint16(bytes[14:])
-	return server, address.Unmap() == StandIn(server)
+	return server, address.Unmap() == Reencryptor(server)
 }
 
 const (
@@ -69,18 +69,18 @@ const (
 	firstPort = 61004
 	ports     = 1<<16 - firstPort
 
-	patience = 16 // attempts before issue overwrites an unused ticket, such as a crashed worker's
-	attempts = 64
+	maxAttempts = 16 // attempts before issue overwrites an unused ticket, such as a crashed worker's
+	attempts    = 64
 )
 
-// The values of page.owner that name no socket.
+// The values of ticketPage.owner that name no socket.
 const (
 	free    = 0
 	writing = 1
 )
 
-// page holds one ticket. It mirrors the C struct ticket.
-type page struct {
+// ticketPage holds one ticket. It mirrors the C struct ticket.
+type ticketPage struct {
 	owner            atomic.Uint64 // the socket's address << 16 | its port
 	from, to         [16]byte
 	fromPort, toPort [2]byte
@@ -92,39 +92,39 @@ type page struct {
 	dataPort         [2]byte
 }
 
-// memory mirrors the C struct ticket_book.
-type memory struct {
+// sharedTable mirrors the C struct ticket_registry.
+type sharedTable struct {
 	serial atomic.Uint64
-	pages  [pages]page
+	pages  [pages]ticketPage
 }
 
-// Book contains the tickets. All workers share it. Its methods may be called concurrently.
-type Book struct {
-	memory *memory
-	port   atomic.Uint32 // offset from firstPort
+// Registry contains the tickets. All workers share it. Its methods may be called concurrently.
+type Registry struct {
+	sharedTable *sharedTable
+	port        atomic.Uint32 // offset from firstPort
 }
 
 // Open maps the file from Datapath.Tickets into the process, for the rest of its life. The caller may close the file.
-func Open(file *os.File) (*Book, error) {
-	shared, err := unix.Mmap(int(file.Fd()), 0, int(unsafe.Sizeof(memory{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+func Open(file *os.File) (*Registry, error) {
+	shared, err := unix.Mmap(int(file.Fd()), 0, int(unsafe.Sizeof(sharedTable{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, fmt.Errorf("map the tickets: %w", err)
 	}
-	book := &Book{memory: (*memory)(unsafe.Pointer(unsafe.SliceData(shared)))}
-	book.memory.serial.CompareAndSwap(0, rand.Uint64N(sources)) // sockets of a former book may still exist
-	return book, nil
+	registry := &Registry{sharedTable: (*sharedTable)(unsafe.Pointer(unsafe.SliceData(shared)))}
+	registry.sharedTable.serial.CompareAndSwap(0, rand.Uint64N(sources)) // sockets of a former book may still exist
+	return registry, nil
 }
 
 // Dial opens a connection to the data plane. It returns when a server has accepted it. The error wraps ECONNREFUSED if all
 // servers refuse it, or if the data plane does not serve the service. Silent servers keep it waiting until ctx ends.
-func (b *Book) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
-	var issued *page
+func (r *Registry) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
+	var issued *ticketPage
 	var owner uint64
 	dialer := net.Dialer{KeepAlive: -1, Control: func(_, _ string, raw syscall.RawConn) (err error) {
-		failed := raw.Control(func(fd uintptr) { issued, owner, err = b.issue(int(fd), t) })
+		failed := raw.Control(func(fd uintptr) { issued, owner, err = r.issue(int(fd), t) })
 		return errors.Join(failed, err)
 	}}
-	conn, err := dialer.DialContext(ctx, "tcp4", Door.String())
+	conn, err := dialer.DialContext(ctx, "tcp4", Rendezvous.String())
 	if issued != nil {
 		issued.owner.CompareAndSwap(owner, free) // unless the data plane has done that
 	}
@@ -136,12 +136,12 @@ func (b *Book) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
 
 // issue binds a socket, and then writes a ticket for its address and port. No other socket can have these, so no other
 // user of the host can use the ticket.
-func (b *Book) issue(fd int, t Ticket) (issued *page, owner uint64, err error) {
+func (r *Registry) issue(fd int, t Ticket) (issued *ticketPage, owner uint64, err error) {
 	for attempt := range attempts {
-		serial := b.memory.serial.Add(1)
-		address, port := sourceNet|uint32(serial%sources), firstPort+b.port.Load()
-		p := &b.memory.pages[serial%pages]
-		if address == broadcast || !p.claim(attempt >= patience) {
+		serial := r.sharedTable.serial.Add(1)
+		address, port := sourceNet|uint32(serial%sources), firstPort+r.port.Load()
+		p := &r.sharedTable.pages[serial%pages]
+		if address == broadcast || !p.claim(attempt >= maxAttempts) {
 			continue
 		}
 		at := &unix.SockaddrInet4{Port: int(port)}
@@ -155,29 +155,29 @@ func (b *Book) issue(fd int, t Ticket) (issued *page, owner uint64, err error) {
 		if !errors.Is(err, unix.EADDRINUSE) {
 			return nil, 0, fmt.Errorf("bind a socket for a ticket: %w", err)
 		}
-		b.port.Store(rand.Uint32N(ports)) // another program may listen at this port
+		r.port.Store(rand.Uint32N(ports)) // another program may listen at this port
 	}
 	return nil, 0, errors.New("no ticket is free")
 }
 
 // claim makes the caller the only writer of a page.
-func (p *page) claim(replaces bool) bool {
+func (p *ticketPage) claim(replaces bool) bool {
 	was := p.owner.Load()
 	isAvailable := was == free || replaces && was != writing
 	return isAvailable && p.owner.CompareAndSwap(was, writing)
 }
 
 // write fills a claimed page. The owner comes last, because it makes the ticket valid.
-func (p *page) write(t Ticket, owner uint64) {
-	p.from = t.Caller.From.Addr().As16()
-	p.to = t.Caller.To.Addr().As16()
-	binary.BigEndian.PutUint16(p.fromPort[:], t.Caller.From.Port())
-	binary.BigEndian.PutUint16(p.toPort[:], t.Caller.To.Port())
+func (p *ticketPage) write(t Ticket, owner uint64) {
+	p.from = t.RealClient.From.Addr().As16()
+	p.to = t.RealClient.To.Addr().As16()
+	binary.BigEndian.PutUint16(p.fromPort[:], t.RealClient.From.Port())
+	binary.BigEndian.PutUint16(p.toPort[:], t.RealClient.To.Port())
 	p.service = t.Service
 	p.server = t.Server
-	p.announced = t.Caller.Announced.Addr().As16()
-	binary.BigEndian.PutUint16(p.announcedPort[:], t.Caller.Announced.Port())
-	p.isCheck = t.Caller.IsCheck
+	p.announced = t.RealClient.Announced.Addr().As16()
+	binary.BigEndian.PutUint16(p.announcedPort[:], t.RealClient.Announced.Port())
+	p.isCheck = t.RealClient.IsCheck
 	binary.BigEndian.PutUint16(p.dataPort[:], t.DataPort)
 	p.owner.Store(owner)
 }

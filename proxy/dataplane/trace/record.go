@@ -28,8 +28,8 @@ func (r *Record) isCommand() bool { return r.From > conn.Client }
 // Digests returns all digests in a connection and a step.
 func Digests(c *conn.RawConn, s *conn.RawStep) []*uint64 {
 	return []*uint64{
-		&c.Proof.Balance, &c.Passed.Sum, &c.Passed.AheadSum,
-		&s.Command.Balance, &s.Command.Digest, &s.Intake.Balance, &s.Digest.Sum, &s.Effects.Tap.Digest,
+		&c.Proof.Balance, &c.Delivered.Sum, &c.Delivered.AheadSum,
+		&s.Command.Balance, &s.Command.Digest, &s.RxPlan.Balance, &s.Digest.Sum, &s.Effects.Tap.Digest,
 	}
 }
 

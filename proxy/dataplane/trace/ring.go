@@ -37,8 +37,8 @@ type Selection struct {
 	Servers  []uint16     `json:"servers"`
 }
 
-// Plan is what a reader needs to know from the daemon.
-type Plan struct {
+// ReaderConfig is what a reader needs to know from the daemon.
+type ReaderConfig struct {
 	Host      string    `json:"host"` // the gateway's HostID
 	Dir       string    `json:"dir"`  // of the pinned maps
 	Names     Names     `json:"names"`

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	shortWait   = 100 * time.Millisecond // a shorter wait only counts for the totals; a delayed ACK takes 40 ms
-	longWait    = time.Second            // a longer wait is announced before it ends
-	repeatEvery = 5 * time.Second        // an event that repeats is printed at most this often
-	maxStories  = 4096                   // when more connections are seen, the oldest story is summed up and removed
+	shortWait    = 100 * time.Millisecond // a shorter wait only counts for the totals; a delayed ACK takes 40 ms
+	longWait     = time.Second            // a longer wait is announced before it ends
+	repeatEvery  = 5 * time.Second        // an event that repeats is printed at most this often
+	maxHistories = 4096                   // when more connections are seen, the oldest history is summed up and removed
 )
 
 // Timeline prints what records mean, in an operator's words. The caller checks its writer for errors.
@@ -23,29 +23,29 @@ type Timeline struct {
 	out         io.Writer
 	names       Names
 	showsSteps  bool
-	stories     map[storyKey]*story
-	order       []storyKey // oldest first
+	histories   map[historyKey]*connHistory
+	order       []historyKey // oldest first
 	now         time.Time
 	connections int
 	records     uint64
 	missed      uint64
 }
 
-type storyKey struct {
-	caller conn.RawTuple
-	id     conn.ID // zero for packets without a connection
+type historyKey struct {
+	realClient conn.RawTuple
+	id         conn.ID // zero for packets without a connection
 }
 
-// story is what the timeline remembers about a connection. The maps' keys are the texts that are printed.
-type story struct {
+// connHistory is what the timeline remembers about a connection. The maps' keys are the texts that are printed.
+type connHistory struct {
 	number  int
 	servers string
-	events  map[string]repeats
+	events  map[string]repeatCounter
 	waits   map[string]wait
 	waited  map[string]time.Duration
 }
 
-type repeats struct {
+type repeatCounter struct {
 	count     int
 	printedAt time.Time
 }
@@ -58,10 +58,10 @@ type wait struct {
 
 // NewTimeline returns a Timeline. With showsSteps, it also prints each packet and command.
 func NewTimeline(out io.Writer, names Names, showsSteps bool) *Timeline {
-	return &Timeline{out: out, names: names, showsSteps: showsSteps, stories: map[storyKey]*story{}}
+	return &Timeline{out: out, names: names, showsSteps: showsSteps, histories: map[historyKey]*connHistory{}}
 }
 
-func (t *Timeline) printf(s *story, format string, args ...any) {
+func (t *Timeline) printf(s *connHistory, format string, args ...any) {
 	fmt.Fprintf(t.out, "%s #%d %s\n", t.now.Format("15:04:05.000"), s.number, fmt.Sprintf(format, args...))
 }
 
@@ -73,7 +73,7 @@ func (t *Timeline) Add(r *Record) {
 	}
 	t.records++
 	t.now = r.At
-	s := t.storyOf(r)
+	s := t.historyOf(r)
 	if t.showsSteps {
 		for _, line := range t.names.Describe(r) {
 			t.printf(s, "    %s", line)
@@ -101,35 +101,35 @@ func (t *Timeline) Add(r *Record) {
 func (t *Timeline) addGap(missed uint64) {
 	t.missed += missed
 	fmt.Fprintf(t.out, "gap: %d records were overwritten before they were read\n", missed)
-	for _, s := range t.stories {
+	for _, s := range t.histories {
 		clear(s.waits)
 	}
 }
 
-// storyOf returns the story of a record's connection, and introduces a new connection.
-func (t *Timeline) storyOf(r *Record) *story {
-	key := storyKey{caller: r.Caller}
+// historyOf returns the history of a record's connection, and introduces a new connection.
+func (t *Timeline) historyOf(r *Record) *connHistory {
+	key := historyKey{realClient: r.RealClient}
 	if r.HasEntry != 0 {
 		key.id = conn.ID{Slot: r.Slot, Generation: r.Generation}
 	}
-	if s := t.stories[key]; s != nil {
+	if s := t.histories[key]; s != nil {
 		return s
 	}
-	if len(t.order) == maxStories {
-		t.sumUp(t.stories[t.order[0]])
-		delete(t.stories, t.order[0])
+	if len(t.order) == maxHistories {
+		t.sumUp(t.histories[t.order[0]])
+		delete(t.histories, t.order[0])
 		t.order = t.order[1:]
 	}
 	t.connections++
-	s := &story{number: t.connections, events: map[string]repeats{}, waits: map[string]wait{}, waited: map[string]time.Duration{}}
-	t.stories[key] = s
+	s := &connHistory{number: t.connections, events: map[string]repeatCounter{}, waits: map[string]wait{}, waited: map[string]time.Duration{}}
+	t.histories[key] = s
 	t.order = append(t.order, key)
-	from, to := r.Caller.AddrPorts()
+	from, to := r.RealClient.AddrPorts()
 	t.printf(s, "is %v to %s", from, cmp.Or(t.names.Services[r.Service], to.String()))
 	return s
 }
 
-func (t *Timeline) addEvent(s *story, event string) {
+func (t *Timeline) addEvent(s *connHistory, event string) {
 	seen := s.events[event]
 	seen.count++
 	switch {
@@ -144,7 +144,7 @@ func (t *Timeline) addEvent(s *story, event string) {
 }
 
 // updateWaits ends the waits that are over or have made progress, and begins the new waits.
-func (t *Timeline) updateWaits(s *story, current map[string]uint32) {
+func (t *Timeline) updateWaits(s *connHistory, current map[string]uint32) {
 	for _, what := range slices.Sorted(maps.Keys(s.waits)) {
 		w := s.waits[what]
 		if position, lasts := current[what]; lasts && position == w.position {
@@ -168,7 +168,7 @@ func (t *Timeline) updateWaits(s *story, current map[string]uint32) {
 func (t *Timeline) Advance(now time.Time) {
 	t.now = now
 	for _, key := range t.order {
-		s := t.stories[key]
+		s := t.histories[key]
 		for what, w := range s.waits {
 			if !w.isAnnounced && now.Sub(w.since) >= longWait {
 				w.isAnnounced = true
@@ -179,12 +179,12 @@ func (t *Timeline) Advance(now time.Time) {
 	}
 }
 
-func (t *Timeline) printWaiting(s *story, what string) {
+func (t *Timeline) printWaiting(s *connHistory, what string) {
 	t.printf(s, "still waiting, since %s, for %s", s.waits[what].since.Format("15:04:05.000"), what)
 }
 
 // sumUp prints a connection's totals, and resets them.
-func (t *Timeline) sumUp(s *story) {
+func (t *Timeline) sumUp(s *connHistory) {
 	for _, what := range slices.Sorted(maps.Keys(s.waits)) {
 		t.printWaiting(s, what)
 	}
@@ -206,7 +206,7 @@ func (t *Timeline) sumUp(s *story) {
 // Finish prints the totals of the connections that are still open, and of the trace.
 func (t *Timeline) Finish() {
 	for _, key := range t.order {
-		t.sumUp(t.stories[key])
+		t.sumUp(t.histories[key])
 	}
 	fmt.Fprintf(t.out, "records: %d, missed: %d\n", t.records, t.missed)
 }

@@ -75,10 +75,10 @@ func TestWaitsEndAtGaps(t *testing.T) {
 func TestTimelineIsBounded(t *testing.T) {
 	timeline := NewTimeline(io.Discard, Names{}, false)
 	var r Record
-	for r.Caller.Sport = range uint16(maxStories + 10) {
+	for r.RealClient.Sport = range uint16(maxHistories + 10) {
 		timeline.Add(&r)
 	}
-	if len(timeline.stories) != maxStories {
-		t.Errorf("the timeline remembers %d connections, want %d", len(timeline.stories), maxStories)
+	if len(timeline.histories) != maxHistories {
+		t.Errorf("the timeline remembers %d connections, want %d", len(timeline.histories), maxHistories)
 	}
 }

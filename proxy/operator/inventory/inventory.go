@@ -1,7 +1,7 @@
 // Package inventory lists a gateway's connections for the status and for operators' commands, and determines whether each
 // connection would survive the loss of a server.
 //
-// Most connections are in the data plane's table; SSH and FTP sessions are in the workers. A Survey presents both kinds in the
+// Most connections are in the data plane's table; SSH and FTP sessions are in the workers. A Inventory presents both kinds in the
 // same form, together with the state of the service and the joiner's report.
 package inventory
 
@@ -21,82 +21,82 @@ import (
 // Table is the part of the data plane that this package uses.
 type Table interface {
 	Connections(yield func(conn.Conn) bool) error
-	Census(yield func(c conn.Conn, n int))
+	CountByClass(yield func(c conn.Conn, n int))
 	IsSilent(client netip.AddrPort, server uint16) bool
 	SendCommand(conn.ID, conn.Command) error
 }
 
-// Source contains the parts of a gateway that know about connections.
-type Source struct {
+// Sources contains the parts of a gateway that know about connections.
+type Sources struct {
 	Table   Table
 	Workers *supervisor.Supervisor
 	Joins   Joins
 }
 
-// Survey is a view of the connections of some services. The services' states and the workers' connections are a snapshot from
+// Inventory is a view of the connections of some services. The services' states and the workers' connections are a snapshot from
 // its creation. The data plane's connections and the joiner's reports are read live during each iteration.
-type Survey struct {
+type Inventory struct {
 	Services []*state.Service
-	Workers  supervisor.Survey
+	Workers  supervisor.WorkersStatus
 
-	source Source
+	source Sources
 	byID   map[uint16]*state.Service
 	hasAll bool // see WithRemoved
 }
 
-// Brief returns a survey for the status. It waits for the workers for at most a second.
-func (source Source) Brief(services []*state.Service) *Survey {
+// Brief returns an inventory for the status. It waits for the workers for at most a second.
+func (source Sources) Brief(services []*state.Service) *Inventory {
 	return source.newSurvey(services, source.Workers.Survey())
 }
 
-// Full returns a survey for an operator's command. It asks the workers only if a service has SSH or FTP, and then waits even for a
+// Full returns an inventory for an operator's command. It asks the workers only if a service has SSH or FTP, and then waits even for a
 // busy worker.
-func (source Source) Full(services []*state.Service) *Survey {
+func (source Sources) Full(services []*state.Service) *Inventory {
 	if !slices.ContainsFunc(services, hasOwnLegs) {
 		return source.InTable(services)
 	}
 	return source.newSurvey(services, source.Workers.FullSurvey())
 }
 
-// InTable returns a survey that asks no worker, and so lacks the connections of SSH and FTP.
-func (source Source) InTable(services []*state.Service) *Survey {
-	return source.newSurvey(services, supervisor.Survey{})
+// InTable returns an inventory that asks no worker, and so lacks the connections of SSH and FTP.
+func (source Sources) InTable(services []*state.Service) *Inventory {
+	return source.newSurvey(services, supervisor.WorkersStatus{})
 }
 
 func hasOwnLegs(s *state.Service) bool { return s.Config.HasOwnLegs() }
 
-func (source Source) newSurvey(services []*state.Service, workers supervisor.Survey) *Survey {
+func (source Sources) newSurvey(services []*state.Service, workers supervisor.WorkersStatus) *Inventory {
 	byID := make(map[uint16]*state.Service, len(services))
 	for _, s := range services {
 		byID[s.ID] = s
 	}
-	return &Survey{Services: services, Workers: workers, source: source, byID: byID}
+	return &Inventory{Services: services, Workers: workers, source: source, byID: byID}
 }
 
-// WithRemoved makes Walk also yield the connections of all other services, as those of state.Removed. The survey must have
+// WithRemoved makes Walk also yield the connections of all other services, as those of state.Removed. The inventory must have
 // all configured services.
-func (v *Survey) WithRemoved() *Survey {
-	v.hasAll = true
-	return v
+func (in *Inventory) WithRemoved() *Inventory {
+	in.hasAll = true
+	return in
 }
 
 // Service returns the surveyed service with an ID, or nil.
-func (v *Survey) Service(id uint16) *state.Service { return v.byID[id] }
+func (in *Inventory) Service(id uint16) *state.Service { return in.byID[id] }
 
 // unknownService is the ID of a worker's service that is not surveyed.
 const unknownService = 1<<16 - 1
 
 // inWorkers returns the connections of SSH and FTP.
-func (v *Survey) inWorkers() (all []conn.Conn) {
-	for _, c := range v.Workers.Connections {
-		i := slices.IndexFunc(v.Services, func(s *state.Service) bool { return s.Key == c.ServiceKey && hasOwnLegs(s) })
+func (in *Inventory) inWorkers() (all []conn.Conn) {
+	for _, c := range in.Workers.Connections {
+		i := slices.IndexFunc(in.Services, func(s *state.Service) bool { return s.Key == c.ServiceKey && hasOwnLegs(s) })
 		c.Service = unknownService
 		if i >= 0 {
-			c.Service = v.Services[i].ID
+			c.Service = in.Services[i].ID
 		}
 		c.Legs = slices.Clone(c.Legs)
 		for l, leg := range c.Legs {
-			c.Legs[l].IsSilent = v.source.Table.IsSilent(c.Client, leg.Server)
+			c.Legs[l].IsSilent = in.source.Table.IsSilent(c.Client, leg.Server)
 		}
 		all = append(all, c.Conn)
 	}
@@ -105,48 +105,48 @@ func (v *Survey) inWorkers() (all []conn.Conn) {
 
 // inTable yields the data plane's connections, also those of services that are not surveyed. It leaves out those that
 // another gateway serves, and direct connections, which belong to a worker.
-func (v *Survey) inTable(yield func(conn.Conn) bool) error {
-	return v.source.Table.Connections(func(c conn.Conn) bool {
+func (in *Inventory) inTable(yield func(conn.Conn) bool) error {
+	return in.source.Table.Connections(func(c conn.Conn) bool {
 		return c.IsForeign || c.IsDirect || yield(c)
 	})
 }
 
-// Census yields all connections without scanning the table: each c represents n similar connections. It includes services
-// that are not surveyed. See datapath.Queries.Census.
-func (v *Survey) Census(yield func(c conn.Conn, n int)) {
-	v.source.Table.Census(yield)
-	for _, c := range v.inWorkers() {
+// CountByClass yields all connections without scanning the table: each c represents n similar connections. It includes services
+// that are not surveyed. See datapath.ConnReader.CountByClass.
+func (in *Inventory) CountByClass(yield func(c conn.Conn, n int)) {
+	in.source.Table.CountByClass(yield)
+	for _, c := range in.inWorkers() {
 		yield(c, 1)
 	}
 }
 
 // Walk yields each connection of the surveyed services, until yield returns false. If a worker fails to answer, Walk still
 // yields all other connections, and then returns the error.
-func (v *Survey) Walk(yield func(Connection) bool) error {
+func (in *Inventory) Walk(yield func(Connection) bool) error {
 	wantsMore := func(c conn.Conn) bool {
-		s := v.byID[c.Service]
-		if s == nil && v.hasAll {
+		s := in.byID[c.Service]
+		if s == nil && in.hasAll {
 			s = state.Removed
 		}
 		if s == nil {
 			return true
 		}
-		return yield(Connection{Conn: c, Service: s, Joins: v.source.Report(s, c.ID)})
+		return yield(Connection{Conn: c, Service: s, Joins: in.source.Report(s, c.ID)})
 	}
-	for _, c := range v.inWorkers() {
+	for _, c := range in.inWorkers() {
 		if !wantsMore(c) {
 			return nil
 		}
 	}
-	return errors.Join(v.inTable(wantsMore), v.Workers.Err())
+	return errors.Join(in.inTable(wantsMore), in.Workers.Err())
 }
 
 // Each calls do for every connection that Walk would yield, except those without legs, which the data plane closes by itself.
-func (v *Survey) Each(do func(Connection)) error {
-	if len(v.Services) == 0 {
+func (in *Inventory) Each(do func(Connection)) error {
+	if len(in.Services) == 0 {
 		return nil
 	}
-	return v.Walk(func(c Connection) bool {
+	return in.Walk(func(c Connection) bool {
 		if len(c.Legs) > 0 {
 			do(c)
 		}
@@ -158,8 +158,8 @@ func (v *Survey) Each(do func(Connection)) error {
 type Selector func(Connection) (why string)
 
 // Select returns the selected connections of the surveyed services.
-func (v *Survey) Select(why Selector) (selected Remainder, err error) {
-	err = v.Each(func(c Connection) {
+func (in *Inventory) Select(why Selector) (selected ConnSummary, err error) {
+	err = in.Each(func(c Connection) {
 		if reason := why(c); reason != "" {
 			selected.Add(c, reason)
 		}
@@ -169,14 +169,14 @@ func (v *Survey) Select(why Selector) (selected Remainder, err error) {
 
 // KillInTable resets the chosen ones of the data plane's connections, and returns their number. It sends no command after
 // an error.
-func (v *Survey) KillInTable(isChosen func(conn.Conn) bool) (chosen int, err error) {
-	walkErr := v.inTable(func(c conn.Conn) bool {
+func (in *Inventory) KillInTable(isChosen func(conn.Conn) bool) (chosen int, err error) {
+	walkErr := in.inTable(func(c conn.Conn) bool {
 		if !isChosen(c) {
 			return true
 		}
 		chosen++
 		if err == nil {
-			err = v.source.Table.SendCommand(c.ID, conn.Command{Kind: conn.CommandKill})
+			err = in.source.Table.SendCommand(c.ID, conn.Command{Kind: conn.CommandKill})
 		}
 		return true
 	})
@@ -184,14 +184,14 @@ func (v *Survey) KillInTable(isChosen func(conn.Conn) bool) (chosen int, err err
 }
 
 // KillInWorkers resets the chosen ones of the workers' connections, and returns their number.
-func (v *Survey) KillInWorkers(isChosen func(conn.ID) bool) (chosen int, err error) {
+func (in *Inventory) KillInWorkers(isChosen func(conn.ID) bool) (chosen int, err error) {
 	var ids []conn.ID
-	for _, c := range v.Workers.Connections {
+	for _, c := range in.Workers.Connections {
 		if isChosen(c.ID) {
 			ids = append(ids, c.ID)
 		}
 	}
-	return len(ids), errors.Join(v.Workers.Err(), v.source.Workers.Kill(ids))
+	return len(ids), errors.Join(in.Workers.Err(), in.source.Workers.Kill(ids))
 }
 
 // Pause sleeps between two scans of the connections, for at least twice as long as the last scan took. So polling a large

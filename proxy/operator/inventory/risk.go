@@ -89,10 +89,10 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 
 // Risk is a reason why a connection may not survive the loss of a server. The zero value means that no risk is known.
 type Risk struct {
-	Kind     RiskKind
-	service  *state.Service
-	other    conn.Leg // the leg that would have to continue the connection, if there is one
-	standing join.Standing
+	Kind       RiskKind
+	service    *state.Service
+	other      conn.Leg // the leg that would have to continue the connection, if there is one
+	riskReason join.RiskReason
 }
 
 // AnyServer stands for the loss of either server of a connection.
@@ -108,7 +108,7 @@ func (c Connection) Risk(without uint16, tolerated ...RiskKind) Risk {
 		return Risk{Kind: NoBackup, service: c.Service}
 	}
 	for _, lost := range c.legsAt(without) {
-		risk := Risk{service: c.Service, standing: c.Joins.Standing()}
+		risk := Risk{service: c.Service, riskReason: c.Joins.Standing()}
 		if len(c.Legs) == 2 {
 			risk.other = c.Legs[1-lost]
 		}
@@ -131,14 +131,14 @@ func (c Connection) legsAt(server uint16) []int {
 	})
 }
 
-// condition says whether a connection runs a kind of risk.
-type condition struct {
+// riskCondition says whether a connection runs a kind of risk.
+type riskCondition struct {
 	kind  RiskKind
 	holds bool
 }
 
 // firstOf returns the kind of the first condition that holds and is not tolerated.
-func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
+func firstOf(conditions []riskCondition, tolerated []RiskKind) RiskKind {
 	for _, each := range conditions {
 		if each.holds && !slices.Contains(tolerated, each.kind) {
 			return each.kind
@@ -148,7 +148,7 @@ func firstOf(conditions []condition, tolerated []RiskKind) RiskKind {
 }
 
 // conditions lists the risks to check if the connection loses the leg with the index `lost`, the most informative first.
-func (c Connection) conditions(lost int, other conn.Leg) []condition {
+func (c Connection) conditions(lost int, other conn.Leg) []riskCondition {
 	if c.Service.Config.Legs == 1 && !c.HasTwoLegs() { // after a reload to legs: 1, it may still have two
 		return c.oneLegConditions()
 	}
@@ -156,38 +156,38 @@ func (c Connection) conditions(lost int, other conn.Leg) []condition {
 }
 
 // oneLegConditions lists the risks that can keep a connection with one leg from moving to another server.
-func (c Connection) oneLegConditions() []condition {
-	ofConnection := []condition{
+func (c Connection) oneLegConditions() []riskCondition {
+	ofConnection := []riskCondition{
 		{Closing, c.State != conn.StateOpen},
 		{NeedsTwoLegs, IsStream(c.Joins.Obstacle)},
 		{OneLeg, !c.Service.Resumes()},
 		{NoOtherServer, !c.hasSpareServer()},
 		{NotFollowed, !c.Joins.IsFollowed},
 	}
-	return slices.Concat(ofConnection, sessionConditions(c.Joins.Standing()), []condition{{NotMovedYet, true}})
+	return slices.Concat(ofConnection, sessionConditions(c.Joins.Standing()), []riskCondition{{NotMovedYet, true}})
 }
 
 // sessionConditions returns the conditions of a session that prevent a resume on another server.
-func sessionConditions(standing join.Standing) []condition {
-	concernsOneResponse := slices.Contains([]join.Reason{join.Interrupted, join.NoBoundary, join.ResponseDiffers, join.TooSlow}, standing.Failure)
-	return []condition{
-		{UnsafeRequest, standing.Obstacle == session.UnsafeRequest},
-		{Obstacle, standing.Obstacle != ""},
-		{NotRepeatable, standing.IsBound},
-		{MoveFailed, standing.Failure != "" && !concernsOneResponse},
+func sessionConditions(riskReason join.RiskReason) []riskCondition {
+	concernsOneResponse := slices.Contains([]join.FailureReason{join.Interrupted, join.NoBoundary, join.ResponseDiffers, join.TooSlow}, riskReason.Failure)
+	return []riskCondition{
+		{UnsafeRequest, riskReason.Obstacle == session.UnsafeRequest},
+		{Obstacle, riskReason.Obstacle != ""},
+		{NotRepeatable, riskReason.IsBound},
+		{MoveFailed, riskReason.Failure != "" && !concernsOneResponse},
 	}
 }
 
 // HindersResume reports whether a session's state prevents a resume on another server.
-func HindersResume(standing join.Standing) bool {
-	return firstOf(sessionConditions(standing), nil) != NoRisk
+func HindersResume(riskReason join.RiskReason) bool {
+	return firstOf(sessionConditions(riskReason), nil) != NoRisk
 }
 
 // TwoLegsRemedy is the remedy for NeedsTwoLegs.
 const TwoLegsRemedy = "use a service with legs: 2; both servers then execute every write"
 
 // IsStream reports whether an obstacle is a WebSocket or an event stream.
-func IsStream(obstacle session.Obstacle) bool {
+func IsStream(obstacle session.JoinObstacle) bool {
 	return obstacle == session.Upgraded || obstacle == session.EventStream
 }
 
@@ -207,13 +207,13 @@ func (c Connection) hasSpareServer() bool {
 }
 
 // backupConditions lists the risks that can keep the remaining leg from continuing a connection.
-func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condition {
+func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []riskCondition {
 	s := c.Service
 	lag := other.Lag
 	if losesPrimary {
 		lag = max(lag, c.Unproven)
 	}
-	return []condition{
+	return []riskCondition{
 		{Closing, c.State != conn.StateOpen},
 		{Uncompared, losesPrimary && c.Uncompared},
 		{Differs, losesPrimary && c.Differs && !c.Disputed},
@@ -225,7 +225,7 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []condit
 		{OtherServerSilent, other.IsSilent},
 		{Unconfirmed, losesPrimary && c.Unconfirmed},
 		{OtherServerLags, lag > s.Config.Lag.Limit},
-		{Unheard, other.Unheard},
+		{Unheard, other.IsSuspect},
 		{ServiceUnverified, s.Redundancy.Unverified},
 		{Disputed, losesPrimary && c.Differs && c.IsGateOpen},
 		{Pending, losesPrimary && (c.IsExposed || c.Differs)},
@@ -273,9 +273,9 @@ func (r Risk) expand(variable string) string {
 		other := s.Server(r.other.Server)
 		return string(other.State) + ": " + other.Reason
 	case "obstacle":
-		return string(r.standing.Obstacle)
+		return string(r.riskReason.Obstacle)
 	case "failure":
-		return join.Reasons[r.standing.Failure]
+		return join.Reasons[r.riskReason.Failure]
 	case "lost":
 		if r.other.Lost != 0 {
 			return " (" + r.other.Lost.String() + ")"

@@ -24,12 +24,12 @@ func awaitStep(ctx context.Context, what string, done func() bool) error {
 }
 
 // await waits until done returns true, at most until the operation's deadline. It tells the operator if it has to wait.
-func (e *execution) await(ctx context.Context, what string, done func() bool) error {
+func (o *runningOperation) await(ctx context.Context, what string, done func() bool) error {
 	if done() {
 		return nil
 	}
-	e.report(Progress{Waiting: what})
-	return awaitBy(ctx, e.deadline, what, done)
+	o.report(Progress{Waiting: what})
+	return awaitBy(ctx, o.deadline, what, done)
 }
 
 func awaitBy(ctx context.Context, deadline time.Time, what string, done func() bool) error {
@@ -43,24 +43,24 @@ func awaitBy(ctx context.Context, deadline time.Time, what string, done func() b
 
 // awaitNone waits until no connection of some services is pending, at most until the operation's deadline, and reports the
 // progress. It returns the pending connections.
-func (e *execution) awaitNone(ctx context.Context, what string, pending step, of ...*catalog.Service) (inventory.Remainder, error) {
-	ctx, cancel := context.WithDeadlineCause(ctx, e.deadline, ErrTimeout)
+func (o *runningOperation) awaitNone(ctx context.Context, what string, pending step, of ...*catalog.Service) (inventory.ConnSummary, error) {
+	ctx, cancel := context.WithDeadlineCause(ctx, o.deadline, ErrTimeout)
 	defer cancel()
 	var reportedAt time.Time
 	for reported := 0; ; {
 		began := time.Now()
-		rest, err := e.remainder(ctx, pending, of...)
+		rest, err := o.remainder(ctx, pending, of...)
 		switch {
 		case err != nil:
 			return rest, fmt.Errorf("wait %s: %w", what, err)
-		case e.isStandby(): // its connections are no longer listed here
-			return rest, fmt.Errorf("wait %s: this gateway has become a standby: %s", what, e.group.WhereActive())
+		case o.isStandby(): // its connections are no longer listed here
+			return rest, fmt.Errorf("wait %s: this gateway has become a standby: %s", what, o.group.WhereActive())
 		case rest.Count() == 0:
 			return rest, nil
 		case rest.Count() != reported && time.Since(reportedAt) >= progressEvery:
 			reported = rest.Count()
 			reportedAt = time.Now()
-			e.report(Progress{Waiting: fmt.Sprintf("%s: %d to go", what, reported)})
+			o.report(Progress{Waiting: fmt.Sprintf("%s: %d to go", what, reported)})
 		}
 		if !inventory.Pause(ctx, began) {
 			return rest, fmt.Errorf("wait %s: %w", what, context.Cause(ctx))

@@ -46,11 +46,11 @@ type Group interface {
 	// Health returns the health checks of the service with an index.
 	Health(service int) *health.Monitor
 	// Loads counts the surveyed connections, by the indexes of service and server.
-	Loads(connections *inventory.Survey) [][]servers.Load
+	Loads(connections *inventory.Inventory) [][]servers.ConnCounts
 	// Do submits a command to the group. If the command needs the operator's confirmation and lacks it, the result contains
 	// only the cost. loads covers all services of the group. closesSome means that the command may close connections, and
 	// therefore always needs confirmation.
-	Do(operation servers.Operation, loads [][]servers.Load, closesSome bool) (Result, error)
+	Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (Result, error)
 	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
 	Assign(service int, task state.Task) (end func(), err error)
 	// IsStored reports whether the last command is durable, so that it would survive a takeover or a restart. It returns
@@ -66,13 +66,13 @@ type Result struct {
 	FreezeID string   // of the freeze that the command has begun
 	// Returned is nil unless the command has started to bring a stale server back. When that has finished or is cancelled,
 	// the channel delivers the connections that were closed because the server could not join them.
-	Returned <-chan inventory.Remainder
+	Returned <-chan inventory.ConnSummary
 }
 
-// Plane is the part of the data plane that operations use.
-type Plane interface {
+// DataPlane is the part of the data plane that operations use.
+type DataPlane interface {
 	Lookup(conn.ID) (conn.Conn, bool)
-	Progress(conn.ID) (conn.Progress, bool)
+	Progress(conn.ID) (conn.StreamState, bool)
 	SendCommand(conn.ID, conn.Command) error
 	Doubt(servers ...uint16)
 	Settle(service uint16)
@@ -82,14 +82,14 @@ type Plane interface {
 // Runner runs the operations of a gateway. Its methods may be called concurrently.
 type Runner struct {
 	groups []Group
-	source inventory.Source
-	plane  Plane
+	source inventory.Sources
+	plane  DataPlane
 
 	settled sync.Map // by the ID of a service: the time.Time at which its last freeze was complete
 }
 
 // NewRunner returns the runner for all groups of a gateway.
-func NewRunner(groups []Group, source inventory.Source, plane Plane) *Runner {
+func NewRunner(groups []Group, source inventory.Sources, plane DataPlane) *Runner {
 	return &Runner{groups: groups, source: source, plane: plane}
 }
 
@@ -109,7 +109,7 @@ type Operation struct {
 	Timeout  time.Duration  `json:"timeout,omitempty"`
 	Progress func(Progress) `json:"-"` // is called by the goroutine that calls Runner.Run; may be nil
 	// Call returns the other gateways of some services that spread. It is nil without a cluster.
-	Call func([]*catalog.Service) Gateways `json:"-"`
+	Call func([]*catalog.Service) PeerGateways `json:"-"`
 }
 
 // Names reports whether the operation names a service, or one of its servers.
@@ -140,16 +140,16 @@ func isAboutService(action servers.Action) bool {
 	return action == servers.FreezeService || action == servers.ThawService
 }
 
-// execution is an operation that is running.
-type execution struct {
+// runningOperation is an operation that is running.
+type runningOperation struct {
 	Operation
 	*Runner
 	group    Group
 	target   int       // index of the server or the service in the group
 	deadline time.Time // of the waits that depend on clients or servers
 	outcome  Outcome
-	gateways Gateways // nil in an Assistant
-	tasks    []func() // each ends a task of the joiner, see assign
+	gateways PeerGateways // nil in an RemoteExecutor
+	tasks    []func()     // each ends a task of the joiner, see assign
 }
 
 // Run carries out an operation, and waits until it has taken full effect. If it needs a confirmation that is missing, Run
@@ -199,22 +199,22 @@ func hasMoved(was *catalog.Service, server int) bool {
 
 // awaitStored waits until the command is durable. In a cluster, a takeover would lose a command that the voters have not
 // stored.
-func (e *execution) awaitStored(ctx context.Context) error {
+func (o *runningOperation) awaitStored(ctx context.Context) error {
 	var err error
 	isDecided := func() (isStored bool) {
-		isStored, err = e.group.IsStored()
+		isStored, err = o.group.IsStored()
 		return isStored || err != nil
 	}
 	if timeout := awaitStep(ctx, "until the command is stored", isDecided); timeout != nil {
-		return e.unfinished(timeout)
+		return o.unfinished(timeout)
 	}
 	if err != nil {
-		return fmt.Errorf("%s %s: %w", e.Action, e.Name, err)
+		return fmt.Errorf("%s %s: %w", o.Action, o.Name, err)
 	}
 	return nil
 }
 
-func (r *Runner) newExecution(o Operation) (*execution, error) {
+func (r *Runner) newExecution(o Operation) (*runningOperation, error) {
 	find := r.findServer
 	if isAboutService(o.Action) {
 		find = r.findService
@@ -223,7 +223,7 @@ func (r *Runner) newExecution(o Operation) (*execution, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := &execution{Operation: o, Runner: r, group: group, target: target}
+	e := &runningOperation{Operation: o, Runner: r, group: group, target: target}
 	e.restartTimeout()
 	return e, nil
 }
@@ -259,43 +259,43 @@ func (r *Runner) findServer(name string) (found Group, server int, err error) {
 }
 
 // now returns the current state of one of the group's services.
-func (e *execution) now(s *catalog.Service) *state.Service { return e.group.State()[s.Index] }
+func (o *runningOperation) now(s *catalog.Service) *state.Service { return o.group.State()[s.Index] }
 
-func (e *execution) isStandby() bool { return e.group.State()[0].IsStandby }
+func (o *runningOperation) isStandby() bool { return o.group.State()[0].IsStandby }
 
-// survey returns a new survey of some of the group's services.
-func (e *execution) survey(services ...*catalog.Service) *inventory.Survey {
-	all := e.group.State()
+// inventory returns a new inventory of some of the group's services.
+func (o *runningOperation) inventory(services ...*catalog.Service) *inventory.Inventory {
+	all := o.group.State()
 	var chosen []*state.Service
 	for _, s := range services {
 		chosen = append(chosen, all[s.Index])
 	}
-	return e.source.Full(chosen)
+	return o.source.Full(chosen)
 }
 
 // command returns the operation as the group gets it.
-func (e *execution) command() servers.Operation {
+func (o *runningOperation) command() servers.Operation {
 	return servers.Operation{
-		Action: e.Action, Target: e.target, Name: e.Name, Confirmed: e.Confirmed,
-		Copied: e.Copied, Source: e.Source, FreezeIDs: e.FreezeIDs, Limit: e.Limit,
+		Action: o.Action, Target: o.target, Name: o.Name, Confirmed: o.Confirmed,
+		Copied: o.Copied, Source: o.Source, FreezeIDs: o.FreezeIDs, Limit: o.Limit,
 	}
 }
 
 // enforce passes the command to the group, reports its cost, and waits until the other gateways have applied it.
-func (e *execution) enforce(ctx context.Context) (Result, error) {
-	counted, err := e.gather(ctx, stepCount, e.group.Catalog()...)
-	if err != nil && !e.Confirmed {
-		return Result{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to go on", e.Action, e.Name, err)
+func (o *runningOperation) enforce(ctx context.Context) (Result, error) {
+	counted, err := o.gather(ctx, stepCount, o.group.Catalog()...)
+	if err != nil && !o.Confirmed {
+		return Result{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to go on", o.Action, o.Name, err)
 	}
-	gap := e.gateways.Gap()
-	if gap != nil && e.mayHarmUnseen() && !e.Confirmed {
+	gap := o.gateways.Gap()
+	if gap != nil && o.mayHarmUnseen() && !o.Confirmed {
 		return Result{}, fmt.Errorf("%s %s: nothing has changed, because the cost is unknown: %w. Use --yes to go on",
-			e.Action, e.Name, gap)
+			o.Action, o.Name, gap)
 	}
-	costForClients, closesSome := e.costForClients(counted.Losses)
+	costForClients, closesSome := o.costForClients(counted.Losses)
 	var result Result
 	_ = awaitStep(ctx, "for an earlier decision", func() bool { // after a timeout, err has the reason
-		result, err = e.group.Do(e.command(), counted.loadsOf(e.group.Catalog()), closesSome)
+		result, err = o.group.Do(o.command(), counted.loadsOf(o.group.Catalog()), closesSome)
 		return !errors.Is(err, servers.ErrStoring)
 	})
 	cost := slices.Concat(result.Cost, costForClients)
@@ -308,32 +308,32 @@ func (e *execution) enforce(ctx context.Context) (Result, error) {
 	if gap != nil && len(cost) > 0 {
 		cost = append(cost, fmt.Sprintf("These numbers may be too low: %v.", gap))
 	}
-	e.outcome.Cost = cost
-	e.outcome.FreezeID = result.FreezeID
-	e.report(Progress{Cost: cost})
-	e.askOthers(stepAwaitDecision, e.subjects())
+	o.outcome.Cost = cost
+	o.outcome.FreezeID = result.FreezeID
+	o.report(Progress{Cost: cost})
+	o.askOthers(stepAwaitDecision, o.subjects())
 	return result, nil
 }
 
-func (e *execution) report(p Progress) {
-	if e.Progress != nil {
-		e.Progress(p)
+func (o *runningOperation) report(p Progress) {
+	if o.Progress != nil {
+		o.Progress(p)
 	}
 }
 
 // unfinished marks the operation as unfinished if err is not nil, and returns err with this fact.
-func (e *execution) unfinished(err error) error {
+func (o *runningOperation) unfinished(err error) error {
 	if err == nil {
 		return nil
 	}
-	e.outcome.Unfinished = true
+	o.outcome.Unfinished = true
 	return fmt.Errorf("the command is in force; %w", err)
 }
 
 // conclude adds a sentence to the summary of the outcome, and the connections that it mentions.
-func (e *execution) conclude(rest inventory.Remainder, format string, args ...any) {
-	e.outcome.Remaining = append(e.outcome.Remaining, rest.List()...)
-	e.outcome.Summary = strings.TrimSpace(e.outcome.Summary + " " + fmt.Sprintf(format, args...))
+func (o *runningOperation) conclude(rest inventory.ConnSummary, format string, args ...any) {
+	o.outcome.Remaining = append(o.outcome.Remaining, rest.List()...)
+	o.outcome.Summary = strings.TrimSpace(o.outcome.Summary + " " + fmt.Sprintf(format, args...))
 }
 
 // only returns those services for which a condition holds.
@@ -343,13 +343,15 @@ func only(services []*catalog.Service, holds func(*catalog.Service) bool) []*cat
 
 // restartTimeout resets the operation's deadline, so that the next phase gets the full timeout. An operation calls it at most
 // twice.
-func (e *execution) restartTimeout() {
-	timeout := cmp.Or(e.Timeout, DefaultTimeout(e.Action))
-	if e.Limit > 0 { // clients already wait while a freeze is prepared
-		timeout = min(timeout, e.Limit)
+func (o *runningOperation) restartTimeout() {
+	timeout := cmp.Or(o.Timeout, DefaultTimeout(o.Action))
+	if o.Limit > 0 { // clients already wait while a freeze is prepared
+		timeout = min(timeout, o.Limit)
 	}
-	e.deadline = time.Now().Add(timeout)
+	o.deadline = time.Now().Add(timeout)
 }
 
 // overrides reports whether the operator wants to go on although a wait has failed.
-func (e *execution) overrides(err error) bool { return e.Confirmed && errors.Is(err, ErrTimeout) }
+func (o *runningOperation) overrides(err error) bool {
+	return o.Confirmed && errors.Is(err, ErrTimeout)
+}

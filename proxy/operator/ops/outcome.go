@@ -13,7 +13,7 @@ type Progress struct {
 // Outcome is the result of an operation. One that fails can have one too.
 type Outcome struct {
 	Cost      []string              `json:"cost,omitempty"`      // what clients or servers lose by the operation, in sentences
-	Remaining []inventory.Remaining `json:"remaining,omitempty"` // the connections for which the operation has not reached its aim
+	Remaining []inventory.ConnGroup `json:"remaining,omitempty"` // the connections for which the operation has not reached its aim
 	Summary   string                `json:"summary,omitempty"`   // what Remaining lists, and whether it is safe to go on, in sentences
 	FreezeID  string                `json:"freeze_id,omitempty"` // of the freeze that the operation has begun
 	// Unfinished is true if the operation has failed, but is in force: what it waited for has not happened.

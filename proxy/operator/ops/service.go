@@ -19,145 +19,145 @@ import (
 // This file contains the operations about a service.
 
 // freeze freezes a service. If it has a session, its connections first stop at their next boundaries.
-func (e *execution) freeze(ctx context.Context) error {
-	s := e.group.Catalog()[e.target]
-	wasFrozen := e.now(s).IsFrozen
+func (o *runningOperation) freeze(ctx context.Context) error {
+	s := o.group.Catalog()[o.target]
+	wasFrozen := o.now(s).IsFrozen
 	mustReset := false
 	if s.Config.HasSession() && !wasFrozen {
-		defer e.endTasksEverywhere(ctx, s)
-		if err := e.everywhere(ctx, stepSettle, s); err != nil {
+		defer o.endTasksEverywhere(ctx, s)
+		if err := o.everywhere(ctx, stepSettle, s); err != nil {
 			return err
 		}
-		rest, err := e.awaitNone(ctx, "until all connections are at a boundary", selectUnsettled, s)
-		mustReset = e.resetsAfter(err)
-		if err != nil && !e.overrides(err) && !mustReset {
-			e.conclude(rest, "Service %s is not frozen, and its clients continue. These connections have not reached a boundary. "+
+		rest, err := o.awaitNone(ctx, "until all connections are at a boundary", selectUnsettled, s)
+		mustReset = o.resetsAfter(err)
+		if err != nil && !o.overrides(err) && !mustReset {
+			o.conclude(rest, "Service %s is not frozen, and its clients continue. These connections have not reached a boundary. "+
 				"With --yes, the freeze stops them where they are.", s.Name)
 			return fmt.Errorf("freeze %s: %w", s.Name, err)
 		}
 	}
-	if _, err := e.enforce(ctx); err != nil {
+	if _, err := o.enforce(ctx); err != nil {
 		return err
 	}
-	e.endTasks() // the freeze holds the clients now, and its time limit must release them
+	o.endTasks() // the freeze holds the clients now, and its time limit must release them
 	if mustReset {
-		if err := e.resetBlockers(ctx, stepResetUnsettled, s); err != nil {
+		if err := o.resetBlockers(ctx, stepResetUnsettled, s); err != nil {
 			return err
 		}
 	}
-	if err := e.awaitResponses(ctx, s, wasFrozen); err != nil {
+	if err := o.awaitResponses(ctx, s, wasFrozen); err != nil {
 		return err
 	}
-	if e.now(s).FreezeID != e.outcome.FreezeID {
+	if o.now(s).FreezeID != o.outcome.FreezeID {
 		return fmt.Errorf("freeze %s: its time limit or another command has ended the freeze before it was complete; see sttcp status", s.Name)
 	}
 	if !s.Config.HasSession() {
 		return nil
 	}
-	rest, err := e.remainder(ctx, selectStuck, s)
+	rest, err := o.remainder(ctx, selectStuck, s)
 	if rest.Count() > 0 {
-		e.conclude(rest, "No other server can join these connections during the freeze.")
+		o.conclude(rest, "No other server can join these connections during the freeze.")
 	}
-	return e.unfinished(err)
+	return o.unfinished(err)
 }
 
 // awaitResponses waits until the servers have answered all requests, which completes a freeze. Silence is not enough, because
 // a server may still be working. If a request stays unanswered, it undoes the freeze that this command has begun, unless the
 // operator has passed --yes.
-func (e *execution) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
-	if err := e.awaitWorkersFrozen(ctx, s); err != nil {
-		return e.unfinished(err)
+func (o *runningOperation) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
+	if err := o.awaitWorkersFrozen(ctx, s); err != nil {
+		return o.unfinished(err)
 	}
-	rest, err := e.awaitNone(ctx, "until all requests are answered", selectUnanswered, s)
+	rest, err := o.awaitNone(ctx, "until all requests are answered", selectUnanswered, s)
 	switch {
-	case e.resetsAfter(err):
-		if err := e.resetBlockers(ctx, stepResetUnanswered, s); err != nil {
+	case o.resetsAfter(err):
+		if err := o.resetBlockers(ctx, stepResetUnanswered, s); err != nil {
 			return err
 		}
-	case e.overrides(err) && s.Config.IsFTP():
-		e.conclude(rest, "The writes of these connections go on, so no copy is accepted yet. Repeat this command when they have ended.")
+	case o.overrides(err) && s.Config.IsFTP():
+		o.conclude(rest, "The writes of these connections go on, so no copy is accepted yet. Repeat this command when they have ended.")
 		return nil
-	case e.overrides(err):
-		e.conclude(rest, "The servers may still be working on requests of these connections. A copy of the data may lack them.")
+	case o.overrides(err):
+		o.conclude(rest, "The servers may still be working on requests of these connections. A copy of the data may lack them.")
 	case errors.Is(err, ErrTimeout) && !wasFrozen:
-		e.conclude(rest, "Service %s is not frozen, and its clients continue. If these connections expect no response, "+
+		o.conclude(rest, "Service %s is not frozen, and its clients continue. If these connections expect no response, "+
 			"end them with sttcp connections kill, or add --yes.", s.Name)
-		return errors.Join(fmt.Errorf("freeze %s: %w", s.Name, err), e.endFreeze(s, e.outcome.FreezeID))
+		return errors.Join(fmt.Errorf("freeze %s: %w", s.Name, err), o.endFreeze(s, o.outcome.FreezeID))
 	case err != nil:
-		e.conclude(rest, "The freeze of service %s is not complete.", s.Name)
-		return e.unfinished(err)
+		o.conclude(rest, "The freeze of service %s is not complete.", s.Name)
+		return o.unfinished(err)
 	}
-	return e.unfinished(e.everywhere(ctx, stepAwaitQuiet, s))
+	return o.unfinished(o.everywhere(ctx, stepAwaitQuiet, s))
 }
 
 // awaitWorkersFrozen waits until no worker begins another write to an FTP service. The data plane freezes all other services.
-func (e *execution) awaitWorkersFrozen(ctx context.Context, s *catalog.Service) error {
+func (o *runningOperation) awaitWorkersFrozen(ctx context.Context, s *catalog.Service) error {
 	if !s.Config.IsFTP() {
 		return nil
 	}
 	return awaitStep(ctx, "until the workers hold new writes", func() bool {
-		return e.survey(s).Workers.KnowsFreeze(s.Key, e.now(s).FreezeID)
+		return o.inventory(s).Workers.KnowsFreeze(s.Key, o.now(s).FreezeID)
 	})
 }
 
 // resetsAfter reports whether the freeze resets the connections for which a wait has ended with err.
-func (e *execution) resetsAfter(err error) bool {
-	return e.ResetsBlockers && errors.Is(err, ErrTimeout)
+func (o *runningOperation) resetsAfter(err error) bool {
+	return o.ResetsBlockers && errors.Is(err, ErrTimeout)
 }
 
 // resetBlockers resets the connections that keep a freeze from becoming complete. The freeze must be in force already, so that
 // a client that reconnects at once is held, and cannot block it again.
-func (e *execution) resetBlockers(ctx context.Context, which step, s *catalog.Service) error {
-	reset, err := e.remainder(ctx, which, s)
+func (o *runningOperation) resetBlockers(ctx context.Context, which step, s *catalog.Service) error {
+	reset, err := o.remainder(ctx, which, s)
 	if reset.Count() > 0 {
-		e.conclude(reset, "%d connections have blocked the freeze, so they were reset.", reset.Count())
+		o.conclude(reset, "%d connections have blocked the freeze, so they were reset.", reset.Count())
 	}
-	return e.unfinished(err)
+	return o.unfinished(err)
 }
 
 // resetSelected resets the selected connections of a service on this gateway, and returns them.
-func (e *execution) resetSelected(ctx context.Context, s *catalog.Service, selector inventory.Selector) (inventory.Remainder, error) {
+func (o *runningOperation) resetSelected(ctx context.Context, s *catalog.Service, selector inventory.Selector) (inventory.ConnSummary, error) {
 	var ids []uint64
-	selected, err := e.survey(s).Select(func(c inventory.Connection) string {
+	selected, err := o.inventory(s).Select(func(c inventory.Connection) string {
 		why := selector(c)
 		if why != "" {
 			ids = append(ids, status.ConnectionID(c.ID))
 		}
 		return why
 	})
-	return selected, errors.Join(err, e.Kill(ctx, ids))
+	return selected, errors.Join(err, o.Kill(ctx, ids))
 }
 
 // awaitQuiet completes the freeze on this gateway when the servers have stopped sending.
-func (e *execution) awaitQuiet(ctx context.Context, s *catalog.Service) error {
-	isQuiet := e.isQuiet(s)
-	freezeID := e.now(s).FreezeID
-	hasEnded := func() bool { return freezeID == "" || e.now(s).FreezeID != freezeID }
+func (o *runningOperation) awaitQuiet(ctx context.Context, s *catalog.Service) error {
+	isQuiet := o.isQuiet(s)
+	freezeID := o.now(s).FreezeID
+	hasEnded := func() bool { return freezeID == "" || o.now(s).FreezeID != freezeID }
 	err := awaitStep(ctx, "until the servers have finished their responses", func() bool { return hasEnded() || isQuiet() })
 	if err != nil || hasEnded() {
 		return err
 	}
-	e.plane.Settle(s.FrozenID())
-	e.settled.Store(s.ID, time.Now())
+	o.plane.Settle(s.FrozenID())
+	o.settled.Store(s.ID, time.Now())
 	return nil
 }
 
 // endFreeze ends the freeze with an ID, because it has not become complete.
-func (e *execution) endFreeze(s *catalog.Service, id string) error {
+func (o *runningOperation) endFreeze(s *catalog.Service, id string) error {
 	thaw := servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name, FreezeIDs: []string{id}}
-	if _, err := e.group.Do(thaw, e.group.Loads(e.survey(s)), false); err != nil {
+	if _, err := o.group.Do(thaw, o.group.Loads(o.inventory(s)), false); err != nil {
 		return err
 	}
 	if s.Spreads {
 		decided := Operation{Action: thaw.Action, Name: s.Name}
-		e.gateways.Ask(Request{Operation: decided, Step: stepAwaitDecision, Services: []string{s.Name}})
+		o.gateways.Ask(Request{Operation: decided, Step: stepAwaitDecision, Services: []string{s.Name}})
 	}
 	return nil
 }
 
 // endTasksEverywhere ends the operation's tasks before it returns, so that the next command can assign its own.
-func (e *execution) endTasksEverywhere(ctx context.Context, s *catalog.Service) {
-	_ = e.everywhere(ctx, stepEndTask, s) // this step cannot fail
+func (o *runningOperation) endTasksEverywhere(ctx context.Context, s *catalog.Service) {
+	_ = o.everywhere(ctx, stepEndTask, s) // this step cannot fail
 }
 
 // whyUnanswered selects the connections whose last request may still be running.
@@ -180,18 +180,18 @@ func (r *Runner) settledAt(s *catalog.Service) time.Time {
 
 // isQuiet returns a function that reports whether the servers of a frozen service have neither received nor sent data for
 // inventory.RestFor. The function must be called repeatedly. With FTP only writes count, because downloads go on.
-func (e *execution) isQuiet(s *catalog.Service) func() bool {
+func (o *runningOperation) isQuiet(s *catalog.Service) func() bool {
 	if s.Config.IsFTP() {
 		return func() bool {
-			workers := e.survey(s).Workers
-			return workers.KnowsFreeze(s.Key, e.now(s).FreezeID) && !workers.MayWrite(s.Key)
+			workers := o.inventory(s).Workers
+			return workers.KnowsFreeze(s.Key, o.now(s).FreezeID) && !workers.MayWrite(s.Key)
 		}
 	}
 	var last uint64
 	since := time.Now()
 	return func() bool {
 		sum := uint64(1)
-		err := e.survey(s).Each(func(c inventory.Connection) {
+		err := o.inventory(s).Each(func(c inventory.Connection) {
 			if s.Config.SSH != nil { // its legs have no sequence numbers
 				sum += c.ToClient
 			}
@@ -227,34 +227,34 @@ func whyStuck(c inventory.Connection) string {
 }
 
 // thaw ends a freeze. If the service has a session and one leg, its connections first move to servers that are up.
-func (e *execution) thaw(ctx context.Context) error {
-	s := e.group.Catalog()[e.target]
-	namesOtherFreeze := len(e.FreezeIDs) > 0 && !slices.Contains(e.FreezeIDs, e.now(s).FreezeID)
+func (o *runningOperation) thaw(ctx context.Context) error {
+	s := o.group.Catalog()[o.target]
+	namesOtherFreeze := len(o.FreezeIDs) > 0 && !slices.Contains(o.FreezeIDs, o.now(s).FreezeID)
 	if !movesAtThaw(s) || namesOtherFreeze {
-		_, err := e.enforce(ctx)
+		_, err := o.enforce(ctx)
 		return err
 	}
-	if err := e.everywhere(ctx, stepConfirmHealth, s); err != nil && !e.overrides(err) {
+	if err := o.everywhere(ctx, stepConfirmHealth, s); err != nil && !o.overrides(err) {
 		return fmt.Errorf("thaw %s: %w; a freeze stays in force: repeat the command, or add --yes", s.Name, err)
 	}
-	defer e.endTasksEverywhere(ctx, s)
-	if err := e.everywhere(ctx, stepMove, s); err != nil {
+	defer o.endTasksEverywhere(ctx, s)
+	if err := o.everywhere(ctx, stepMove, s); err != nil {
 		return err
 	}
-	e.restartTimeout()
-	_, err := e.awaitNone(ctx, "until the connections have moved", selectJoiningInFreeze, s)
+	o.restartTimeout()
+	_, err := o.awaitNone(ctx, "until the connections have moved", selectJoiningInFreeze, s)
 	if err != nil && !errors.Is(err, ErrTimeout) {
 		return fmt.Errorf("thaw %s: %w; a freeze stays in force", s.Name, err)
 	}
-	rest, surveyErr := e.remainder(ctx, selectNotMoved, s)
-	if _, err := e.enforce(ctx); err != nil {
+	rest, surveyErr := o.remainder(ctx, selectNotMoved, s)
+	if _, err := o.enforce(ctx); err != nil {
 		return err
 	}
 	if rest.Count() > 0 {
-		e.conclude(rest, "Service %s continues, but these connections stay at a server that is not up, or that has closed them.", s.Name)
-		return e.unfinished(fmt.Errorf("%d connections %w", rest.Count(), errNotMoved))
+		o.conclude(rest, "Service %s continues, but these connections stay at a server that is not up, or that has closed them.", s.Name)
+		return o.unfinished(fmt.Errorf("%d connections %w", rest.Count(), errNotMoved))
 	}
-	return e.unfinished(surveyErr)
+	return o.unfinished(surveyErr)
 }
 
 func movesAtThaw(s *catalog.Service) bool { return s.Config.Does().MovesOnDrain }
@@ -263,15 +263,15 @@ var errNotMoved = errors.New("have not moved")
 
 // confirmHealth has a service's servers checked, and waits until a new check has confirmed the state of each one. The
 // operator may just have changed their roles.
-func (e *execution) confirmHealth(ctx context.Context, s *catalog.Service) error {
-	checks := e.group.Health(s.Index)
+func (o *runningOperation) confirmHealth(ctx context.Context, s *catalog.Service) error {
+	checks := o.group.Health(s.Index)
 	since := time.Now()
 	for server := range s.Servers {
 		checks.CheckNow(server)
 	}
 	for server := range s.Servers {
 		isConfirmed := func() bool { return checks.IsConfirmed(server, since) }
-		if err := e.await(ctx, "until the health checks of "+s.Servers[server].Name+" agree", isConfirmed); err != nil {
+		if err := o.await(ctx, "until the health checks of "+s.Servers[server].Name+" agree", isConfirmed); err != nil {
 			return err
 		}
 	}

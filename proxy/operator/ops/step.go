@@ -48,67 +48,67 @@ const (
 // coversAllServices reports whether a step examines all services of a gateway, and so names none.
 func (s step) coversAllServices() bool { return s == selectNeedsProgram || s == selectNeedsMachine }
 
-// found is what one gateway, or all of them, have found in a step.
-type found struct {
-	Rest    inventory.Remainder     `json:"rest"`
-	Losses  map[string]losses       `json:"losses,omitempty"`  // by the name of the service
-	Loads   map[string]servers.Load `json:"loads,omitempty"`   // by SERVICE/SERVER
-	Failing string                  `json:"failing,omitempty"` // a service for which the server is down
+// stepResult is what one gateway, or all of them, have found in a step.
+type stepResult struct {
+	Rest    inventory.ConnSummary         `json:"rest"`
+	Losses  map[string]affectedConns      `json:"losses,omitempty"`  // by the name of the service
+	Loads   map[string]servers.ConnCounts `json:"loads,omitempty"`   // by SERVICE/SERVER
+	Failing string                        `json:"failing,omitempty"` // a service for which the server is down
 }
 
 // add adds what another gateway has found about the same services. Only stateful services need the other fields of a load,
 // and they do not spread.
-func (f *found) add(other found) {
-	f.Rest.Merge(other.Rest)
-	f.Failing = cmp.Or(f.Failing, other.Failing)
-	for name, sum := range f.Losses {
+func (r *stepResult) add(other stepResult) {
+	r.Rest.Merge(other.Rest)
+	r.Failing = cmp.Or(r.Failing, other.Failing)
+	for name, sum := range r.Losses {
 		sum.All += other.Losses[name].All
 		sum.Closed += other.Losses[name].Closed
 		sum.Unverified += other.Losses[name].Unverified
-		f.Losses[name] = sum
+		r.Losses[name] = sum
 	}
-	for name, sum := range f.Loads {
+	for name, sum := range r.Loads {
 		sum.Legs += other.Loads[name].Legs
 		sum.Without += other.Loads[name].Without
-		f.Loads[name] = sum
+		r.Loads[name] = sum
 	}
 }
 
 // here carries out a step for some of the group's services on this gateway. The steps of freeze and thaw have one service.
-func (e *execution) here(ctx context.Context, what step, services []*catalog.Service) (f found, err error) {
+func (o *runningOperation) here(ctx context.Context, what step, services []*catalog.Service) (f stepResult, err error) {
 	switch what {
 	case stepProbe:
-		err = e.probeOthers(ctx, services)
+		err = o.probeOthers(ctx, services)
 	case stepCount:
-		f, err = e.count(services)
+		f, err = o.count(services)
 	case stepLeaveIdle:
-		err = e.leaveIdle(ctx, services)
+		err = o.leaveIdle(ctx, services)
 	case stepSettle:
-		err = e.assign(services[0], state.Settle)
+		err = o.assign(services[0], state.Settle)
 	case stepMove:
-		err = e.assign(services[0], state.Move)
+		err = o.assign(services[0], state.Move)
 	case stepEndTask:
-		e.endTasks()
+		o.endTasks()
 	case stepAwaitQuiet:
-		err = e.awaitQuiet(ctx, services[0])
+		err = o.awaitQuiet(ctx, services[0])
 	case stepResetUnsettled:
-		f.Rest, err = e.resetSelected(ctx, services[0], whyUnsettled)
+		f.Rest, err = o.resetSelected(ctx, services[0], whyUnsettled)
 	case stepResetUnanswered:
-		f.Rest, err = e.resetSelected(ctx, services[0], whyUnanswered)
+		f.Rest, err = o.resetSelected(ctx, services[0], whyUnanswered)
 	case stepConfirmHealth:
-		err = e.confirmHealth(ctx, services[0])
+		err = o.confirmHealth(ctx, services[0])
 	case stepAwaitUp:
-		err = e.awaitUp(ctx, services)
+		err = o.awaitUp(ctx, services)
 	case stepFindFailing:
-		f.Failing, err = e.findFailing(ctx, services)
+		f.Failing, err = o.findFailing(ctx, services)
 	case selectNeedsServer:
-		f.Rest, err = e.survey(services...).Select(e.whyNeedsServer)
+		f.Rest, err = o.inventory(services...).Select(o.whyNeedsServer)
 	case selectNeedsProgram:
-		f.Rest, err = e.source.Full(e.states()).WithRemoved().Select(e.whyNeedsProgram)
+		f.Rest, err = o.source.Full(o.states()).WithRemoved().Select(o.whyNeedsProgram)
 	case selectNeedsMachine:
-		f.Rest, err = e.source.Full(e.states()).Select(e.whyNeedsMachine)
+		f.Rest, err = o.source.Full(o.states()).Select(o.whyNeedsMachine)
 	default:
-		f.Rest, err = e.survey(services...).Select(selectors[what])
+		f.Rest, err = o.inventory(services...).Select(selectors[what])
 	}
 	return f, err
 }
@@ -142,10 +142,10 @@ func (s step) check(action servers.Action, services int) error {
 }
 
 // count counts what the cost of the operation depends on. After an error, the numbers lack the connections of a worker.
-func (e *execution) count(services []*catalog.Service) (found, error) {
-	connections := e.survey(services...)
-	f := found{Losses: e.countLosses(connections), Loads: map[string]servers.Load{}}
-	loads := e.group.Loads(connections)
+func (o *runningOperation) count(services []*catalog.Service) (stepResult, error) {
+	connections := o.inventory(services...)
+	f := stepResult{Losses: o.countLosses(connections), Loads: map[string]servers.ConnCounts{}}
+	loads := o.group.Loads(connections)
 	for _, s := range services {
 		for server, load := range loads[s.Index] {
 			f.Loads[s.FullName(server)] = load
@@ -155,28 +155,28 @@ func (e *execution) count(services []*catalog.Service) (found, error) {
 }
 
 // loadsOf returns the loads by the indexes of service and server.
-func (f *found) loadsOf(group catalog.Group) [][]servers.Load {
-	loads := make([][]servers.Load, len(group))
+func (r *stepResult) loadsOf(group catalog.Group) [][]servers.ConnCounts {
+	loads := make([][]servers.ConnCounts, len(group))
 	for _, s := range group {
 		for server := range s.Servers {
-			loads[s.Index] = append(loads[s.Index], f.Loads[s.FullName(server)])
+			loads[s.Index] = append(loads[s.Index], r.Loads[s.FullName(server)])
 		}
 	}
 	return loads
 }
 
 // assign gives the joiner a task until endTasks.
-func (e *execution) assign(s *catalog.Service, kind state.TaskKind) error {
-	end, err := e.group.Assign(s.Index, state.Task{Kind: kind})
+func (o *runningOperation) assign(s *catalog.Service, kind state.TaskKind) error {
+	end, err := o.group.Assign(s.Index, state.Task{Kind: kind})
 	if err == nil {
-		e.tasks = append(e.tasks, end)
+		o.tasks = append(o.tasks, end)
 	}
 	return err
 }
 
-func (e *execution) endTasks() {
-	for _, end := range e.tasks {
+func (o *runningOperation) endTasks() {
+	for _, end := range o.tasks {
 		end()
 	}
-	e.tasks = nil
+	o.tasks = nil
 }

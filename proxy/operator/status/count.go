@@ -9,8 +9,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// counts contains the numbers of a service's connections, and the paths on which it can have no legs.
-type counts struct {
+// connCounts contains the numbers of a service's connections, and the paths on which it can have no legs.
+type connCounts struct {
 	HalfOpen    int `json:"half_open"`
 	Established int `json:"established"` // open or closing
 	Protected   int `json:"protected"`
@@ -31,12 +31,12 @@ type BlockedPath struct {
 	Shard  netip.Addr `json:"shard"`
 }
 
-// unhindered is the optimistic report that is assumed for all connections of a census. A census aggregates connections
+// unhindered is the optimistic report that is assumed for all connections of CountByClass. CountByClass aggregates connections
 // without their IDs, so their sessions cannot be looked up. subtractSessions corrects the counts afterwards.
 var unhindered = inventory.JoinReport{HasSession: true, IsFollowed: true}
 
 // add counts n connections like c.
-func (sum *counts) add(c inventory.Connection, n int) {
+func (sum *connCounts) add(c inventory.Connection, n int) {
 	if c.State == conn.StateOpening {
 		sum.HalfOpen += n
 		return
@@ -68,13 +68,13 @@ func (sum *counts) add(c inventory.Connection, n int) {
 // subtractSessions corrects the counts of a service with one leg: a connection is unprotected if its session cannot resume,
 // or is not tracked. Only the number of such sessions is known. So it assumes the worst case, in which all of them have one
 // leg and were counted as protected.
-func (sum *counts) subtractSessions(sessions join.Counters) {
+func (sum *connCounts) subtractSessions(sessions join.Counters) {
 	hindered := max(0, sum.Established-sessions.Sessions)
-	for standing, n := range sessions.Standings {
-		if inventory.HindersResume(standing) {
+	for riskReason, n := range sessions.Standings {
+		if inventory.HindersResume(riskReason) {
 			hindered += n
 		}
-		if inventory.IsStream(standing.Obstacle) {
+		if inventory.IsStream(riskReason.Obstacle) {
 			sum.Streams += n
 		}
 	}
@@ -94,9 +94,9 @@ var toleratedByStatus = []inventory.RiskKind{inventory.Disputed, inventory.Pendi
 var toleratedWhileClosing = slices.Concat(toleratedByStatus, []inventory.RiskKind{inventory.Closing, inventory.OtherServerClosed})
 
 // count counts the connections by the ID of their service.
-func count(connections *inventory.Survey, joins inventory.Joins) map[uint16]counts {
-	all := map[uint16]counts{}
-	connections.Census(func(c conn.Conn, n int) {
+func count(connections *inventory.Inventory, joins inventory.Joins) map[uint16]connCounts {
+	all := map[uint16]connCounts{}
+	connections.CountByClass(func(c conn.Conn, n int) {
 		if s := connections.Service(c.Service); s != nil {
 			sum := all[c.Service]
 			sum.add(inventory.Connection{Conn: c, Service: s}, n)

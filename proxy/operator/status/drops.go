@@ -9,19 +9,19 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// Drop describes a counter of the data plane that grows when new connections fail.
-type Drop struct {
+// DropCounter describes a counter of the data plane that grows when new connections fail.
+type DropCounter struct {
 	Counter string // key in datapath.Counters.Dropped
-	Kind    Kind
+	Kind    FindingKind
 	Message string        // for the log, and the beginning of the finding's text
 	Remedy  func() string // called after the counter has grown; may be slow
 }
 
 // Refusals counts the new connections that this host has not let through to the listening sockets.
-var Refusals = Drop{Counter: "not_admitted", Kind: Refused, Message: "this host refuses new connections", Remedy: intercept.ExplainRefusals}
+var Refusals = DropCounter{Counter: "not_admitted", Kind: Refused, Message: "this host refuses new connections", Remedy: intercept.ExplainRefusals}
 
 // Translations counts the clients whom only DNAT leads to a service. intercept.CountTranslated returns its counter.
-var Translations = Drop{
+var Translations = DropCounter{
 	Counter: "translated", Kind: Refused,
 	Message: "this host translates the destination of new connections to a service (DNAT), and the data plane cannot serve these",
 	Remedy: func() string {
@@ -30,7 +30,7 @@ var Translations = Drop{
 }
 
 // TakenPort counts the SYNs for which the data plane has found no source port that their server would accept.
-var TakenPort = Drop{
+var TakenPort = DropCounter{
 	Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
 	Remedy: func() string {
 		return "let clients use ports above 1023; with `source: client`, give each port of the service its own port on the servers"
@@ -51,12 +51,12 @@ var (
 		"add a server, or raise maxconn or queue_timeout; sttcp status shows each service's queue")
 )
 
-func limitDrop(counter, message, remedy string) Drop {
-	return Drop{Counter: counter, Kind: MaxConn, Message: message, Remedy: func() string { return remedy }}
+func limitDrop(counter, message, remedy string) DropCounter {
+	return DropCounter{Counter: counter, Kind: MaxConn, Message: message, Remedy: func() string { return remedy }}
 }
 
-// Drops turns the growth of counters into findings and warnings. One goroutine calls Update; all may call Findings.
-type Drops struct {
+// DropMonitor turns the growth of counters into findings and warnings. One goroutine calls Update; all may call Findings.
+type DropMonitor struct {
 	log     *slog.Logger
 	watched []watchedDrop
 
@@ -64,7 +64,7 @@ type Drops struct {
 }
 
 type watchedDrop struct {
-	Drop
+	DropCounter
 	count    uint64
 	loggedAt time.Time
 
@@ -72,17 +72,17 @@ type watchedDrop struct {
 	grewAt  time.Time
 }
 
-// NewDrops watches counters. dropped contains their current values, which a former daemon has reported.
-func NewDrops(log *slog.Logger, dropped map[string]uint64, drops ...Drop) *Drops {
-	d := &Drops{log: log}
+// NewDropMonitor watches counters. dropped contains their current values, which a former daemon has reported.
+func NewDropMonitor(log *slog.Logger, dropped map[string]uint64, drops ...DropCounter) *DropMonitor {
+	d := &DropMonitor{log: log}
 	for _, drop := range drops {
-		d.watched = append(d.watched, watchedDrop{Drop: drop, count: dropped[drop.Counter]})
+		d.watched = append(d.watched, watchedDrop{DropCounter: drop, count: dropped[drop.Counter]})
 	}
 	return d
 }
 
 // Update compares the counters with those of the last call.
-func (d *Drops) Update(dropped map[string]uint64) {
+func (d *DropMonitor) Update(dropped map[string]uint64) {
 	for i := range d.watched {
 		w := &d.watched[i]
 		hasGrown := dropped[w.Counter] > w.count
@@ -103,7 +103,7 @@ func (d *Drops) Update(dropped map[string]uint64) {
 }
 
 // Findings returns a finding for each counter that has grown recently.
-func (d *Drops) Findings() (out []Finding) {
+func (d *DropMonitor) Findings() (out []Finding) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i := range d.watched {

@@ -16,7 +16,7 @@ func TestDrops(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		dropped := map[string]uint64{"queue_full": 5}
-		drops := NewDrops(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullQueue, TakenPort)
+		drops := NewDropMonitor(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullQueue, TakenPort)
 		expect := func(when string, findings, lines int) {
 			t.Helper()
 			drops.Update(dropped)

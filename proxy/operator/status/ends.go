@@ -18,8 +18,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// linesPerSecond is the maximum number of closed connections of one origin that are logged in one second. All
-// origins together get twice as many.
+// linesPerSecond is the maximum number of closed connections of one client network that are logged in one second. All
+// client networks together get twice as many.
 const linesPerSecond = 1000
 
 // failedEnds are the ends that a client suffers because of its servers.
@@ -28,8 +28,8 @@ var failedEnds = []conn.EndReason{
 	conn.EndGateTimeout,
 }
 
-// EndLog counts and logs closed connections. Its methods may be called concurrently.
-type EndLog struct {
+// ConnectionLog counts and logs closed connections. Its methods may be called concurrently.
+type ConnectionLog struct {
 	Shortages *clientnet.Shortages // may be nil; set it before the first call
 
 	log  *slog.Logger
@@ -42,16 +42,16 @@ type EndLog struct {
 	left   int               // number of closed connections that were not logged in the current second
 }
 
-// NewEndLog returns an EndLog that writes the connections that mode selects to log.
-func NewEndLog(mode configs.LogConnections, log *slog.Logger) *EndLog {
-	return &EndLog{
+// NewConnectionLog returns an ConnectionLog that writes the connections that mode selects to log.
+func NewConnectionLog(mode configs.LogConnections, log *slog.Logger) *ConnectionLog {
+	return &ConnectionLog{
 		log: log, lines: clientnet.Quota{Size: 2 * linesPerSecond},
 		mode: mode, counts: map[uint16]map[string]uint64{}, failed: map[uint16]uint64{},
 	}
 }
 
 // Add counts a closed connection of a service, and logs it unless linesPerSecond is reached.
-func (ends *EndLog) Add(s *catalog.Service, e conn.Ended) {
+func (ends *ConnectionLog) Add(s *catalog.Service, e conn.FinalState) {
 	if slices.Contains(failedEnds, e.End) {
 		ends.countFailure(e)
 	}
@@ -68,7 +68,7 @@ func (ends *EndLog) Add(s *catalog.Service, e conn.Ended) {
 }
 
 // AddDirect logs the end of a connection that the worker has opened to a server for a client, if all connections are logged.
-func (ends *EndLog) AddDirect(s *catalog.Service, c conn.Conn, leg conn.Leg) {
+func (ends *ConnectionLog) AddDirect(s *catalog.Service, c conn.Conn, leg conn.Leg) {
 	if ends.mode != configs.LogConnectionsAll || c.IsCheck {
 		return
 	}
@@ -78,12 +78,12 @@ func (ends *EndLog) AddDirect(s *catalog.Service, c conn.Conn, leg conn.Leg) {
 }
 
 // AddLost logs the clients whose connections have ended with the previous gateway's worker. Only their addresses are known here.
-func (ends *EndLog) AddLost(s *catalog.Service, callers []conn.RawTuple) {
+func (ends *ConnectionLog) AddLost(s *catalog.Service, realClients []conn.RawTuple) {
 	if ends.mode == configs.LogConnectionsOff {
 		return
 	}
-	for _, caller := range callers {
-		client, address := caller.AddrPorts()
+	for _, realClient := range realClients {
+		client, address := realClient.AddrPorts()
 		isTransfer := s.Config.IsFTP() && !s.Config.HasPort(address.Port()) // it may have been complete long ago
 		if !isTransfer && ends.takeLine(client) {
 			ends.log.Info("connection lost in a takeover", "service", s.Name, "client", client, "address", address)
@@ -92,14 +92,14 @@ func (ends *EndLog) AddLost(s *catalog.Service, callers []conn.RawTuple) {
 }
 
 // AddFailedUpload logs an FTP upload that has failed. The line of its session does not show that, because the session goes on.
-func (ends *EndLog) AddFailedUpload(service string, client netip.AddrPort, file, reply string) {
+func (ends *ConnectionLog) AddFailedUpload(service string, client netip.AddrPort, file, reply string) {
 	if ends.mode != configs.LogConnectionsOff && ends.takeLine(client) {
 		ends.log.Info("upload failed", "service", service, "client", client, "file", file, "reply", fmt.Sprintf("%.200s", reply))
 	}
 }
 
 // count counts a closed connection, and reports whether the configuration asks to log it.
-func (ends *EndLog) count(e conn.Ended) bool {
+func (ends *ConnectionLog) count(e conn.FinalState) bool {
 	ends.mu.Lock()
 	defer ends.mu.Unlock()
 	if ends.counts[e.Service] == nil {
@@ -111,7 +111,7 @@ func (ends *EndLog) count(e conn.Ended) bool {
 }
 
 // takeLine reports whether linesPerSecond permits another line about a client, and counts that line.
-func (ends *EndLog) takeLine(client netip.AddrPort) bool {
+func (ends *ConnectionLog) takeLine(client netip.AddrPort) bool {
 	ends.mu.Lock()
 	defer ends.mu.Unlock()
 	if ends.lines.IsUnused() {
@@ -121,14 +121,14 @@ func (ends *EndLog) takeLine(client netip.AddrPort) bool {
 		return true
 	}
 	if ends.left == 0 {
-		ends.Shortages.Note(clientnet.ConnectionLog, ends.lines.Heaviest())
+		ends.Shortages.Record(clientnet.ConnectionLog, ends.lines.Heaviest())
 	}
 	ends.left++
 	return false
 }
 
 // countFailure counts a failed connection for the server that its client has lost.
-func (ends *EndLog) countFailure(e conn.Ended) {
+func (ends *ConnectionLog) countFailure(e conn.FinalState) {
 	if !e.HasPrimary() || e.End == conn.EndGateTimeout { // no server is known to be the cause
 		return
 	}
@@ -143,7 +143,7 @@ func (ends *EndLog) countFailure(e conn.Ended) {
 }
 
 // failedAt returns the number of connections that have failed because of a server.
-func (ends *EndLog) failedAt(server uint16) uint64 {
+func (ends *ConnectionLog) failedAt(server uint16) uint64 {
 	ends.mu.Lock()
 	defer ends.mu.Unlock()
 	return ends.failed[server]
@@ -151,21 +151,21 @@ func (ends *EndLog) failedAt(server uint16) uint64 {
 
 // isNormal reports whether a connection was closed by a FIN, and had all its legs, the same primary and the same gateway
 // until then.
-func isNormal(e conn.Ended) bool {
+func isNormal(e conn.FinalState) bool {
 	isLost := func(l conn.Leg) bool { return l.Lost != 0 }
-	hasLostLeg := slices.ContainsFunc(e.Legs, isLost) || slices.ContainsFunc(e.FormerLegs, isLost)
+	hasLostLeg := slices.ContainsFunc(e.Legs, isLost) || slices.ContainsFunc(e.PrevLegs, isLost)
 	isClosed := e.End == conn.EndClosed || e.End == conn.EndClientClosed || e.End == conn.EndServerClosed
 	return isClosed && e.Changes == 0 && !hasLostLeg && !e.IsTakenOver
 }
 
 // isUsualCheck reports whether a connection was the health check of a balancer in front, and no server has failed it. HAProxy ends its
 // checks by a RST.
-func isUsualCheck(e conn.Ended) bool {
+func isUsualCheck(e conn.FinalState) bool {
 	return e.IsCheck && (isNormal(e) || e.End == conn.EndClientReset)
 }
 
 // endSecond ends the second that has begun with a log line. It logs how many connections were left out in it.
-func (ends *EndLog) endSecond() {
+func (ends *ConnectionLog) endSecond() {
 	ends.mu.Lock()
 	left := ends.left
 	ends.lines.Reset()
@@ -177,7 +177,7 @@ func (ends *EndLog) endSecond() {
 }
 
 // countsOf returns the number of closed connections of a service by reason.
-func (ends *EndLog) countsOf(service uint16) map[string]uint64 {
+func (ends *ConnectionLog) countsOf(service uint16) map[string]uint64 {
 	ends.mu.Lock()
 	defer ends.mu.Unlock()
 	out := maps.Clone(ends.counts[service])
@@ -188,7 +188,7 @@ func (ends *EndLog) countsOf(service uint16) map[string]uint64 {
 }
 
 // endAttrs returns the attributes of the log line for a closed connection.
-func endAttrs(s *catalog.Service, e conn.Ended) []any {
+func endAttrs(s *catalog.Service, e conn.FinalState) []any {
 	server, backup := "-", "-"
 	for i, l := range e.Legs {
 		switch {
@@ -208,22 +208,22 @@ func endAttrs(s *catalog.Service, e conn.Ended) []any {
 	if id, exists := e.StallServer.ID(); exists {
 		out = append(out, "waited_for", cmp.Or(s.NameOf(id), "-"))
 	}
-	legs := slices.Concat(e.FormerLegs, e.Legs)
+	legs := slices.Concat(e.PrevLegs, e.Legs)
 	if lost := lostServers(s, legs); lost != "" {
 		out = append(out, "lost", lost)
 	}
 	if e.IsTakenOver {
 		out = append(out, "takeover", true)
 	}
-	// With stand-ins, the legs end on this host. AddDirect logs what the servers have seen.
-	if seen := sources(s, legs); seen != "" && !s.Config.HasStandIns() {
+	// With re-encryptors, the legs end on this host. AddDirect logs what the servers have seen.
+	if seen := sources(s, legs); seen != "" && !s.Config.HasReencryptors() {
 		out = append(out, "sources", seen)
 	}
 	return out
 }
 
 // wasBackup reports whether a leg other than the primary took part until the connection's end. A reset drops all legs at once.
-func wasBackup(s *catalog.Service, e conn.Ended, l conn.Leg) bool {
+func wasBackup(s *catalog.Service, e conn.FinalState, l conn.Leg) bool {
 	wasReset := !e.HasPrimary() || !e.Legs[e.Primary].Up && !e.IsDetached
 	mayHaveStayed := wasReset && l.Lost == 0 && s.Config.Legs > 1
 	return l.Up || mayHaveStayed

@@ -15,24 +15,24 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// logEnds passes closed connections to an EndLog, and returns the lines that it logs about them.
-func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.Ended) string {
+// logEnds passes closed connections to an ConnectionLog, and returns the lines that it logs about them.
+func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.FinalState) string {
 	t.Helper()
 	var log bytes.Buffer
 	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Server: configs.Server{Name: "s1"}}, {Server: configs.Server{Name: "s2"}, ID: 1}}}
 	web.Config = &configs.Service{Legs: 2}
-	endLog := NewEndLog(mode, slog.New(slog.NewTextHandler(&log, nil)))
+	connectionLog := NewConnectionLog(mode, slog.New(slog.NewTextHandler(&log, nil)))
 	fakeclock.Test(t, func(*testing.T) {
 		for _, e := range ends {
 			for i := range e.Legs {
 				e.Legs[i].Server = web.Servers[i].ID
 			}
-			endLog.Add(web, e)
+			connectionLog.Add(web, e)
 		}
 		time.Sleep(2 * time.Second)
 	})
 	total := uint64(0)
-	for _, n := range endLog.countsOf(web.ID) {
+	for _, n := range connectionLog.countsOf(web.ID) {
 		total += n
 	}
 	if total != uint64(len(ends)) {
@@ -41,8 +41,8 @@ func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.Ended) stri
 	return log.String()
 }
 
-func ended(end conn.EndReason, legs ...conn.Leg) conn.Ended {
-	return conn.Ended{End: end, Conn: conn.Conn{
+func ended(end conn.EndReason, legs ...conn.Leg) conn.FinalState {
+	return conn.FinalState{End: end, Conn: conn.Conn{
 		Client: netip.MustParseAddrPort("10.9.0.10:4000"), Destination: netip.MustParseAddrPort("10.9.0.100:80"), Legs: legs,
 		FromClient: 10, ToClient: 2000, Age: 1500 * time.Millisecond,
 	}}
@@ -76,7 +76,7 @@ func TestEndsAreLogged(t *testing.T) {
 // TestEndsAreLimited checks the limit of log lines in a second, and the line that says how many connections it
 // has left out.
 func TestEndsAreLimited(t *testing.T) {
-	many := make([]conn.Ended, linesPerSecond+5)
+	many := make([]conn.FinalState, linesPerSecond+5)
 	for i := range many {
 		many[i] = ended(conn.EndClientClosed)
 	}
@@ -87,7 +87,7 @@ func TestEndsAreLimited(t *testing.T) {
 }
 
 func TestFloodOfEndsLeavesLinesForOthers(t *testing.T) {
-	flood := slices.Repeat([]conn.Ended{ended(conn.EndClientClosed)}, 3*linesPerSecond)
+	flood := slices.Repeat([]conn.FinalState{ended(conn.EndClientClosed)}, 3*linesPerSecond)
 	other := ended(conn.EndClientClosed)
 	other.Client = netip.MustParseAddrPort("192.0.2.99:1000")
 	if out := logEnds(t, configs.LogConnectionsAll, append(flood, other)...); !strings.Contains(out, other.Client.String()) {
@@ -115,7 +115,7 @@ func TestFailedConnections(t *testing.T) {
 	} {
 		e := ended(tc.end, conn.Leg{Server: 1}, conn.Leg{Server: 2})
 		e.Changes = tc.changes
-		ends := NewEndLog(configs.LogConnectionsOff, slog.New(slog.DiscardHandler))
+		ends := NewConnectionLog(configs.LogConnectionsOff, slog.New(slog.DiscardHandler))
 		ends.Add(&catalog.Service{}, e)
 		if total := ends.failedAt(1) + ends.failedAt(2); total != ends.failedAt(tc.blamed) || total != uint64(min(1, tc.blamed)) {
 			t.Errorf("%+v: the failures are %v", tc, ends.failed)
@@ -127,7 +127,7 @@ func TestFailedConnections(t *testing.T) {
 func TestEarlierFaultsAreLogged(t *testing.T) {
 	source := netip.MustParseAddrPort("10.9.0.100:2000")
 	healed := ended(conn.EndClientClosed, conn.Leg{Up: true, Source: source})
-	healed.FormerLegs = []conn.Leg{{Server: 1, Source: source, Lost: conn.LostLags}}
+	healed.PrevLegs = []conn.Leg{{Server: 1, Source: source, Lost: conn.LostLags}}
 	moved := ended(conn.EndClientClosed)
 	moved.IsTakenOver = true
 	out := logEnds(t, configs.LogConnectionsAbnormal, healed, moved, ended(conn.EndRequestLost))
@@ -141,13 +141,13 @@ func TestEarlierFaultsAreLogged(t *testing.T) {
 // The log must not claim a pause that nobody has measured, or the loss of a transfer that may have been complete.
 func TestLinesOfFTP(t *testing.T) {
 	files := &catalog.Service{Config: &configs.Service{Protocol: configs.ProtocolFTP, Ports: []configs.PortRange{{First: 21, Last: 21}}}}
-	callerTo := func(address string) conn.RawTuple {
+	realClientTo := func(address string) conn.RawTuple {
 		return conn.TupleBetween(netip.MustParseAddrPort("10.9.0.10:4000"), netip.MustParseAddrPort(address))
 	}
 	var log bytes.Buffer
-	endLog := NewEndLog(configs.LogConnectionsAll, slog.New(slog.NewTextHandler(&log, nil)))
-	endLog.Add(files, ended(conn.EndClosed))
-	endLog.AddLost(files, []conn.RawTuple{callerTo("10.9.0.100:21"), callerTo("10.9.0.100:30000")})
+	connectionLog := NewConnectionLog(configs.LogConnectionsAll, slog.New(slog.NewTextHandler(&log, nil)))
+	connectionLog.Add(files, ended(conn.EndClosed))
+	connectionLog.AddLost(files, []conn.RawTuple{realClientTo("10.9.0.100:21"), realClientTo("10.9.0.100:30000")})
 	for part, want := range map[string]bool{"end=closed": true, "stall=": false, "10.9.0.100:21": true, "10.9.0.100:30000": false} {
 		if strings.Contains(log.String(), part) != want {
 			t.Errorf("the log has %q: %v, want %v:\n%s", part, !want, want, &log)

@@ -21,10 +21,10 @@ const (
 )
 
 // Handshakes returns the reasons why clients wait for a SYN-ACK. It may ask the kernel for routes.
-func Handshakes(connections *inventory.Survey) (out []Finding) {
+func Handshakes(connections *inventory.Inventory) (out []Finding) {
 	unanswered, sources := map[uint16]int{}, map[uint16]netip.Addr{} // by the ID of the service
 	var answered []netip.Addr                                        // clients that have not replied to a server's SYN-ACK
-	connections.Census(func(c conn.Conn, n int) {
+	connections.CountByClass(func(c conn.Conn, n int) {
 		switch {
 		case c.State != conn.StateOpening || c.Age <= unansweredAfter || len(c.Legs) == 0:
 		case !slices.ContainsFunc(c.Legs, func(leg conn.Leg) bool { return leg.Sent != 0 }):

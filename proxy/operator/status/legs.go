@@ -13,7 +13,7 @@ import (
 
 // duplicateWrites returns the finding that both servers have executed unsafe HTTP requests; writes is their number. ok is
 // false if there were none, if no more can occur, or if the operator has acknowledged the problem.
-func duplicateWrites(s *state.Service, n counts, writes uint64) (f Finding, ok bool) {
+func duplicateWrites(s *state.Service, n connCounts, writes uint64) (f Finding, ok bool) {
 	hasEnded := s.Config.Legs == 1 && n.TwoLegs == 0
 	if writes == 0 || hasEnded || s.Config.AcceptsDuplicateWrites() {
 		return Finding{}, false
@@ -29,7 +29,7 @@ func duplicateWrites(s *state.Service, n counts, writes uint64) (f Finding, ok b
 
 // streamsWithOneLeg returns the finding that WebSockets or event streams would end with their server. ok is false if there
 // are none, or if the operator accepts that.
-func streamsWithOneLeg(s *state.Service, n counts) (f Finding, ok bool) {
+func streamsWithOneLeg(s *state.Service, n connCounts) (f Finding, ok bool) {
 	if n.Streams == 0 || s.Config.Acknowledges(configs.NoteNeedsTwoLegs) {
 		return Finding{}, false
 	}

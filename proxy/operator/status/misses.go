@@ -14,26 +14,26 @@ import (
 // missPause is how long a server must miss no request, before the log names that server again.
 const missPause = time.Minute
 
-// Misses finds the servers that have missed requests, because a service with two legs has gone on without them. The zero value is
-// ready, and its methods may be called concurrently.
-type Misses struct {
+// MissedRequestMonitor finds the servers that have missed requests, because a service with two legs has gone on without them. The
+// zero value is ready, and its methods may be called concurrently.
+type MissedRequestMonitor struct {
 	mu     sync.Mutex
-	alone  map[uint16]uint64 // Waits.Alone at the last Update, by the ID of the server
-	missed map[uint16]period // by the ID of the server
+	alone  map[uint16]uint64     // SlowServerMonitor.Alone at the last Update, by the ID of the server
+	missed map[uint16]missPeriod // by the ID of the server
 }
 
-// period is the time from a server's first missed request to its last.
-type period struct{ first, last time.Time }
+// missPeriod is the time from a server's first missed request to its last.
+type missPeriod struct{ first, last time.Time }
 
 // Update takes the counters of a service's servers, and logs each server that begins to miss requests.
-func (m *Misses) Update(s *catalog.Service, counters map[uint16]datapath.Waits, now time.Time, log *slog.Logger) {
+func (m *MissedRequestMonitor) Update(s *catalog.Service, counters map[uint16]datapath.WaitCounters, now time.Time, log *slog.Logger) {
 	if !s.Config.WarnsOfMissedRequests() {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.alone == nil {
-		m.alone, m.missed = map[uint16]uint64{}, map[uint16]period{}
+		m.alone, m.missed = map[uint16]uint64{}, map[uint16]missPeriod{}
 	}
 	for _, sole := range s.Servers {
 		if counters[sole.ID].Alone == m.alone[sole.ID] {
@@ -49,17 +49,17 @@ func (m *Misses) Update(s *catalog.Service, counters map[uint16]datapath.Waits, 
 }
 
 // extend records that a server has missed a request, and reports whether that is news.
-func (m *Misses) extend(server uint16, now time.Time) (isNews bool) {
+func (m *MissedRequestMonitor) extend(server uint16, now time.Time) (isNews bool) {
 	p, isKnown := m.missed[server]
 	if !isKnown {
 		p.first = now
 	}
-	m.missed[server] = period{p.first, now}
+	m.missed[server] = missPeriod{p.first, now}
 	return now.Sub(p.last) >= missPause
 }
 
 // findings returns a finding for each server of a service that has missed requests.
-func (m *Misses) findings(s *catalog.Service) (out []Finding) {
+func (m *MissedRequestMonitor) findings(s *catalog.Service) (out []Finding) {
 	const text = "service %s: server %s has missed requests since %s, the last at %s. To fix it: %s"
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -15,7 +15,7 @@ func differingOptions(s *state.Service) (f Finding, ok bool) {
 	}
 	var clauses []string
 	for i, server := range s.Servers {
-		if lacks := shortcomings(s, i); len(lacks) > 0 {
+		if lacks := missingOptions(s, i); len(lacks) > 0 {
 			clauses = append(clauses, fmt.Sprintf("server %s has %s", server.Name, strings.Join(lacks, " and ")))
 		}
 	}
@@ -27,8 +27,8 @@ func differingOptions(s *state.Service) (f Finding, ok bool) {
 	return Finding{Kind: OptionsDiffer, Service: s.Name, Text: text}, true
 }
 
-// shortcomings describes what the server with an index lacks, although another server has it.
-func shortcomings(s *state.Service, server int) (lacks []string) {
+// missingOptions describes what the server with an index lacks, although another server has it.
+func missingOptions(s *state.Service, server int) (lacks []string) {
 	own := s.States[server].TCPOptions
 	if !own.IsKnown() {
 		return nil

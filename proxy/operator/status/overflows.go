@@ -5,8 +5,8 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// Overflows notes a shortage whenever the data plane has found a resource full. Only one goroutine may use it.
-type Overflows struct {
+// OverflowMonitor notes a shortage whenever the data plane has found a resource full. Only one goroutine may use it.
+type OverflowMonitor struct {
 	shortages *clientnet.Shortages
 	counts    map[clientnet.Resource]uint64
 }
@@ -20,16 +20,16 @@ func overflowsOf(counters datapath.Counters) map[clientnet.Resource]uint64 {
 	}
 }
 
-// NewOverflows begins with the current counters, which a former daemon has reported.
-func NewOverflows(shortages *clientnet.Shortages, counters datapath.Counters) *Overflows {
-	return &Overflows{shortages, overflowsOf(counters)}
+// NewOverflowMonitor begins with the current counters, which a former daemon has reported.
+func NewOverflowMonitor(shortages *clientnet.Shortages, counters datapath.Counters) *OverflowMonitor {
+	return &OverflowMonitor{shortages, overflowsOf(counters)}
 }
 
 // Update compares the counters with those of the last call.
-func (o *Overflows) Update(counters datapath.Counters) {
+func (o *OverflowMonitor) Update(counters datapath.Counters) {
 	for resource, count := range overflowsOf(counters) {
 		if count > o.counts[resource] {
-			o.shortages.Note(resource, clientnet.ID{})
+			o.shortages.Record(resource, clientnet.ID{})
 		}
 		o.counts[resource] = count
 	}

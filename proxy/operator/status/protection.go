@@ -20,33 +20,33 @@ type ServiceProtection struct {
 
 // Protection says whether a service's connections would survive one kind of loss.
 type Protection struct {
-	Survives Survival `json:"survives"`
-	Reason   string   `json:"reason,omitempty"` // for people; never empty unless Survives is SurvivalYes
-	Help     string   `json:"help,omitempty"`   // a command or a change that helps, if there is one
+	Survives ProtectionLevel `json:"survives"`
+	Reason   string          `json:"reason,omitempty"` // for people; never empty unless Survives is SurvivalYes
+	Help     string          `json:"help,omitempty"`   // a command or a change that helps, if there is one
 }
 
-// Survival is the short form of a Protection.
-type Survival string
+// ProtectionLevel is the short form of a Protection.
+type ProtectionLevel string
 
-// The values of Survival.
+// The values of ProtectionLevel.
 const (
-	SurvivalYes          Survival = "yes"
-	SurvivalSafeRequests Survival = "safe_requests" // one leg with resume: idle connections and safe requests would survive
-	SurvivalOneLeg       Survival = "one_leg"       // a connection ends with its server, as the configuration intends
-	SurvivalPartly       Survival = "partly"        // new connections would survive, but some open ones would not
-	SurvivalNo           Survival = "no"
-	SurvivalUnverified   Survival = "unverified" // no problem is known, but the gateway lacks evidence
-	SurvivalUnknown      Survival = "unknown"    // this node cannot know it
+	SurvivalYes          ProtectionLevel = "yes"
+	SurvivalSafeRequests ProtectionLevel = "safe_requests" // one leg with resume: idle connections and safe requests would survive
+	SurvivalOneLeg       ProtectionLevel = "one_leg"       // a connection ends with its server, as the configuration intends
+	SurvivalPartly       ProtectionLevel = "partly"        // new connections would survive, but some open ones would not
+	SurvivalNo           ProtectionLevel = "no"
+	SurvivalUnverified   ProtectionLevel = "unverified" // no problem is known, but the gateway lacks evidence
+	SurvivalUnknown      ProtectionLevel = "unknown"    // this node cannot know it
 )
 
 // IsAsConfigured reports whether a service has all the protection that its configuration can give.
-func (s Survival) IsAsConfigured() bool {
-	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalOneLeg
+func (l ProtectionLevel) IsAsConfigured() bool {
+	return l == SurvivalYes || l == SurvivalSafeRequests || l == SurvivalOneLeg
 }
 
 // isProtected reports whether new connections would survive.
-func (s Survival) isProtected() bool {
-	return s == SurvivalYes || s == SurvivalSafeRequests || s == SurvivalPartly
+func (l ProtectionLevel) isProtected() bool {
+	return l == SurvivalYes || l == SurvivalSafeRequests || l == SurvivalPartly
 }
 
 // setProtection sets a service's protection, and the fields that repeat it.
@@ -63,7 +63,7 @@ func (s *Service) setProtection(p Protection) {
 }
 
 // protectionOf returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
-func protectionOf(s *state.Service, n counts) Protection {
+func protectionOf(s *state.Service, n connCounts) Protection {
 	p := s.Redundancy
 	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a web server that says "no" is broken
 	switch {
@@ -108,7 +108,7 @@ func describeBlocked(paths []BlockedPath) string {
 }
 
 // describeResume returns what becomes of the clients of a service that resumes when their server fails.
-func describeResume(n counts) string {
+func describeResume(n connCounts) string {
 	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; " +
 		"a begun response survives if the other server sends the same bytes; a write under way fails"
 	if n.Unprotected > 0 {
@@ -118,7 +118,7 @@ func describeResume(n counts) string {
 }
 
 // describeOlder returns a clause about the connections that have kept two legs through a reload to one leg, or "".
-func describeOlder(n counts) string {
+func describeOlder(n connCounts) string {
 	if n.TwoLegs == 0 {
 		return ""
 	}
@@ -141,7 +141,7 @@ func triesServersThatAreDown(s *state.Service) bool {
 }
 
 // findingOf returns a service's protection as a finding. ok is false if an operator need not do anything.
-func findingOf(s *state.Service, p Protection, n counts) (f Finding, ok bool) {
+func findingOf(s *state.Service, p Protection, n connCounts) (f Finding, ok bool) {
 	isServedElsewhere := s.IsStandby && !s.Spreads
 	kind, problem := Unprotected, "would not survive the loss of a server"
 	switch {

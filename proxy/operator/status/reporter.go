@@ -20,14 +20,14 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Gateway contains what a Reporter reads. Its functions must not wait for the controller's loop.
-type Gateway struct {
-	inventory.Source
+// ReporterInputs contains what a Reporter reads. Its functions must not wait for the controller's loop.
+type ReporterInputs struct {
+	inventory.Sources
 	// States returns a copy of the latest state of each service, in the order of the configuration.
 	States func() []*state.Service
 	// BlockedPaths returns the blocked paths of this gateway's shards, by the ID of the service.
 	BlockedPaths func() map[uint16][]BlockedPath
-	// SlotConflicts returns the values of Basis.SlotConflicts, by the ID of the service.
+	// SlotConflicts returns the values of ProtectionInputs.SlotConflicts, by the ID of the service.
 	SlotConflicts func() map[uint16]int
 	// IsHealthy reports whether this gateway's own health checks do not find a service's server down.
 	IsHealthy func(s *catalog.Service, server int) bool
@@ -36,26 +36,28 @@ type Gateway struct {
 	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
 	ShardFindings func() []Finding
 	Counters      func() (datapath.Counters, error)
-	Ends          *EndLog
-	Drops         *Drops
-	Waits         *Waits
-	Misses        *Misses
+	Ends          *ConnectionLog
+	Drops         *DropMonitor
+	Waits         *SlowServerMonitor
+	Misses        *MissedRequestMonitor
 	Shortages     *clientnet.Shortages
 	Log           *slog.Logger
 }
 
 // Reporter makes the status of a gateway. Its methods may be called concurrently.
 type Reporter struct {
-	gateway Gateway
-	resyncs resyncReports
+	reporterInputs ReporterInputs
+	resyncs        resyncReports
 }
 
 // NewReporter returns the reporter of a gateway.
-func NewReporter(gateway Gateway) *Reporter { return &Reporter{gateway: gateway} }
+func NewReporter(reporterInputs ReporterInputs) *Reporter {
+	return &Reporter{reporterInputs: reporterInputs}
+}
 
-// survey surveys all services. Those with termination are out of service while no worker accepts clients.
-func (r *Reporter) survey() *inventory.Survey {
-	connections := r.gateway.Brief(r.gateway.States())
+// inventory inventories all services. Those with termination are out of service while no worker accepts clients.
+func (r *Reporter) inventory() *inventory.Inventory {
+	connections := r.reporterInputs.Brief(r.reporterInputs.States())
 	for _, s := range connections.Services {
 		if s.Config.HasTermination() && !connections.Workers.Accepts() {
 			s.Redundancy = servers.Redundancy{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
@@ -66,9 +68,9 @@ func (r *Reporter) survey() *inventory.Survey {
 }
 
 // count returns the counts of the services, by their IDs.
-func (r *Reporter) count(connections *inventory.Survey) map[uint16]counts {
-	all := count(connections, r.gateway.Joins)
-	for id, paths := range r.gateway.BlockedPaths() {
+func (r *Reporter) count(connections *inventory.Inventory) map[uint16]connCounts {
+	all := count(connections, r.reporterInputs.Joins)
+	for id, paths := range r.reporterInputs.BlockedPaths() {
 		n := all[id]
 		n.BlockedPaths = paths
 		all[id] = n
@@ -77,14 +79,14 @@ func (r *Reporter) count(connections *inventory.Survey) map[uint16]counts {
 }
 
 // Counters returns the data plane's counters. They start when it is first loaded.
-func (r *Reporter) Counters() (datapath.Counters, error) { return r.gateway.Counters() }
+func (r *Reporter) Counters() (datapath.Counters, error) { return r.reporterInputs.Counters() }
 
 // readCounters is like Counters, but logs the error.
 func (r *Reporter) readCounters() datapath.Counters {
 	counters, err := r.Counters()
 	isClosed := errors.Is(err, unix.EBADF) // a reload does not wait for a long status
 	if err != nil && !isClosed {
-		r.gateway.Log.Error("cannot read the counters of services", "error", err)
+		r.reporterInputs.Log.Error("cannot read the counters of services", "error", err)
 	}
 	return counters
 }
@@ -99,10 +101,10 @@ func queuedOf(s *state.Service, traffic map[uint16]datapath.Traffic) (clients in
 
 // Services returns the status of all services, in the order of the configuration.
 func (r *Reporter) Services() []Service {
-	connections := r.survey()
+	connections := r.inventory()
 	counted := r.count(connections)
 	traffic := r.readCounters().Services
-	conflicts := r.gateway.SlotConflicts()
+	conflicts := r.reporterInputs.SlotConflicts()
 	out := make([]Service, 0, len(connections.Services))
 	for _, s := range connections.Services {
 		n := counted[s.ID]
@@ -112,19 +114,19 @@ func (r *Reporter) Services() []Service {
 			Name: s.Name, VirtualIP: s.VIP.Name, Addresses: addressesOf(s), Legs: s.Config.Legs, Check: s.Config.Health.Describe(),
 			Frozen: s.IsFrozen, FreezeID: s.FreezeID, ThawAt: s.ThawAt, Spreads: s.Spreads,
 			Connections: n.Established, ProtectedConnections: n.Protected, UnprotectedConnections: n.Unprotected,
-			HalfOpen: n.HalfOpen + connections.Workers.Pending[s.Key],
-			Queued:   queuedOf(s, traffic),
-			Accepted: inTable.Connections + inWorkers.Connections,
-			BytesIn:  inTable.FromClient + inWorkers.FromClient,
-			BytesOut: inTable.ToClient + inWorkers.ToClient,
-			Ended:    r.gateway.Ends.countsOf(s.ID),
-			Basis:    Basis{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s), SlotConflicts: conflicts[s.ID]},
-			Joins:    countJoins(r.gateway.Joins, s.ID), Termination: string(s.Config.Front()), DuplicateWrites: inTable.DuplicateWrites,
+			HalfOpen:         n.HalfOpen + connections.Workers.Pending[s.Key],
+			Queued:           queuedOf(s, traffic),
+			Accepted:         inTable.Connections + inWorkers.Connections,
+			BytesIn:          inTable.FromClient + inWorkers.FromClient,
+			BytesOut:         inTable.ToClient + inWorkers.ToClient,
+			Ended:            r.reporterInputs.Ends.countsOf(s.ID),
+			ProtectionInputs: ProtectionInputs{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s), SlotConflicts: conflicts[s.ID]},
+			Joins:            countJoins(r.reporterInputs.Joins, s.ID), Termination: string(s.Config.Front()), DuplicateWrites: inTable.DuplicateWrites,
 			Turns: inTable.Turns, Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
 			Resync: r.resyncs.of(s.Name),
 		}
 		for _, each := range r.outcomes(s) {
-			service.Outcomes.add(each)
+			service.FailureCounts.add(each)
 		}
 		service.setProtection(protectionOf(s, n))
 		out = append(out, service)
@@ -134,10 +136,10 @@ func (r *Reporter) Services() []Service {
 
 // Servers returns the status of all servers, in the order of the configuration.
 func (r *Reporter) Servers() (out []Server) {
-	connections := r.survey()
+	connections := r.inventory()
 	waits := r.readCounters().Waits
 	legs, primaries := map[uint16]int{}, map[uint16]int{}
-	connections.Census(func(c conn.Conn, n int) {
+	connections.CountByClass(func(c conn.Conn, n int) {
 		if c.IsDetached {
 			return
 		}
@@ -157,11 +159,11 @@ func (r *Reporter) Servers() (out []Server) {
 			now := s.States[i]
 			address, _ := server.Address.MarshalText() // it never fails
 			// This comes before IsHealthy, so that a check that fails in between cannot confirm the former result.
-			awaitsCheck := now.CopyFrom != "" && !r.gateway.IsConfirmed(s.Service, i, now.Since)
+			awaitsCheck := now.CopyFrom != "" && !r.reporterInputs.IsConfirmed(s.Service, i, now.Since)
 			out = append(out, Server{
 				Service: s.Name, Name: server.Name, Address: string(address), HostName: server.HostName(),
-				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.gateway.IsHealthy(s.Service, i),
-				Legs: legs[server.ID], Primaries: primaries[server.ID], Outcomes: outcomes[i], Responses: responses[i],
+				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.reporterInputs.IsHealthy(s.Service, i),
+				Legs: legs[server.ID], Primaries: primaries[server.ID], FailureCounts: outcomes[i], Responses: responses[i],
 				AdminState: now.AdminState, CopyFrom: now.CopyFrom, AwaitsCheck: awaitsCheck, DataLoss: now.DataLoss,
 				WaitSeconds: waits[server.ID].Time.Seconds(),
 			})
@@ -171,10 +173,10 @@ func (r *Reporter) Servers() (out []Server) {
 }
 
 // outcomes returns the outcomes of a service's servers.
-func (r *Reporter) outcomes(s *state.Service) (all []Outcomes) {
-	sessions, _ := r.gateway.Joins.Counters(s.ID) // without a session nothing is saved
+func (r *Reporter) outcomes(s *state.Service) (all []FailureCounts) {
+	sessions, _ := r.reporterInputs.Joins.Counters(s.ID) // without a session nothing is saved
 	for _, server := range s.Servers {
-		all = append(all, Outcomes{SavedRequests: sessions.Saved[server.ID], FailedConnections: r.gateway.Ends.failedAt(server.ID)})
+		all = append(all, FailureCounts{SavedRequests: sessions.Saved[server.ID], FailedConnections: r.reporterInputs.Ends.failedAt(server.ID)})
 	}
 	return all
 }
@@ -182,16 +184,16 @@ func (r *Reporter) outcomes(s *state.Service) (all []Outcomes) {
 // Findings returns why new connections fail now, and the services that cannot serve clients, have less protection than
 // their configuration gives, have a slow server, or have the wrong number of legs for their clients.
 func (r *Reporter) Findings() []Finding {
-	connections := r.survey()
-	out := slices.Concat(Handshakes(connections), r.gateway.Drops.Findings(), r.gateway.ShardFindings(), workerFindings(connections.Workers))
-	out = append(out, FullFindings(r.gateway.Shortages.Recent())...)
+	connections := r.inventory()
+	out := slices.Concat(Handshakes(connections), r.reporterInputs.Drops.Findings(), r.reporterInputs.ShardFindings(), workerFindings(connections.Workers))
+	out = append(out, FullFindings(r.reporterInputs.Shortages.Recent())...)
 	counted := r.count(connections)
 	traffic := r.readCounters().Services
 	for _, s := range connections.Services {
 		n := counted[s.ID]
-		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.gateway.Joins, s.ID))...)
-		out = append(out, r.gateway.Waits.findings(s.Service)...)
-		out = append(out, r.gateway.Misses.findings(s.Service)...)
+		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.reporterInputs.Joins, s.ID))...)
+		out = append(out, r.reporterInputs.Waits.findings(s.Service)...)
+		out = append(out, r.reporterInputs.Misses.findings(s.Service)...)
 		if finding, ok := differingOptions(s); ok {
 			out = append(out, finding)
 		}
@@ -199,8 +201,8 @@ func (r *Reporter) Findings() []Finding {
 	return out
 }
 
-// findingsOf returns the findings that follow from a service's protection and numbers. Kind.IsSummed lists their kinds.
-func findingsOf(s *state.Service, p Protection, n counts, writes uint64, joins *JoinCounts) (out []Finding) {
+// findingsOf returns the findings that follow from a service's protection and numbers. FindingKind.IsSummed lists their kinds.
+func findingsOf(s *state.Service, p Protection, n connCounts, writes uint64, joins *JoinCounts) (out []Finding) {
 	if finding, ok := duplicateWrites(s, n, writes); ok {
 		out = append(out, finding)
 	}
@@ -219,9 +221,9 @@ func findingsOf(s *state.Service, p Protection, n counts, writes uint64, joins *
 // Connections yields the connections whose handshake is complete, in no order. A caller that stops early does not pay for
 // the others.
 func (r *Reporter) Connections(yield func(Connection) bool) {
-	err := r.survey().WithRemoved().Walk(func(c inventory.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
+	err := r.inventory().WithRemoved().Walk(func(c inventory.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
 	if err != nil {
-		r.gateway.Log.Error("cannot list connections", "error", err)
+		r.reporterInputs.Log.Error("cannot list connections", "error", err)
 	}
 }
 

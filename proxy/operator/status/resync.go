@@ -62,9 +62,9 @@ func (r *resyncReports) of(service string) Resync {
 	return report.Resync
 }
 
-// NoteResync stores a report of `sttcp resync`.
-func (r *Reporter) NoteResync(report ResyncReport) error {
-	if !slices.ContainsFunc(r.gateway.States(), func(s *state.Service) bool { return s.Name == report.Service }) {
+// RecordResync stores a report of `sttcp resync`.
+func (r *Reporter) RecordResync(report ResyncReport) error {
+	if !slices.ContainsFunc(r.reporterInputs.States(), func(s *state.Service) bool { return s.Name == report.Service }) {
 		return fmt.Errorf("service %q is not configured", report.Service)
 	}
 	r.resyncs.byService.Store(report.Service, receivedReport{report.Resync, time.Now()})

@@ -32,7 +32,7 @@ func newResuming() *resuming {
 	return &resuming{
 		service: state.Service{
 			Service: &catalog.Service{
-				Config: config, Session: session.NewRules(config), VIP: &configs.VirtualIP{},
+				Config: config, Session: session.NewConfig(config), VIP: &configs.VirtualIP{},
 				Servers: []catalog.Server{{Server: server, ID: 1}, {Server: server, ID: 2}},
 			},
 			Redundancy: servers.Redundancy{Protected: true}, States: []state.Server{up, up},
@@ -48,12 +48,12 @@ func (r *resuming) Counters(uint16) (join.Counters, bool) {
 	if !r.isFollowed {
 		return join.Counters{}, true
 	}
-	return join.Counters{Sessions: 1, Standings: map[join.Standing]int{r.report.Standing(): 1}}, true
+	return join.Counters{Sessions: 1, Standings: map[join.RiskReason]int{r.report.Standing(): 1}}, true
 }
 
 func (r *resuming) IsSilent(netip.AddrPort, uint16) bool { return false }
 
-func (r *resuming) Census(yield func(conn.Conn, int)) { yield(r.connection, 1) }
+func (r *resuming) CountByClass(yield func(conn.Conn, int)) { yield(r.connection, 1) }
 
 func (r *resuming) Connections(yield func(conn.Conn) bool) error {
 	yield(r.connection)
@@ -62,17 +62,17 @@ func (r *resuming) Connections(yield func(conn.Conn) bool) error {
 
 func (r *resuming) SendCommand(conn.ID, conn.Command) error { return nil }
 
-func (r *resuming) survey() *inventory.Survey {
-	return inventory.Source{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
+func (r *resuming) inventory() *inventory.Inventory {
+	return inventory.Sources{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
 }
 
 func (r *resuming) surveyed() (only inventory.Connection) {
-	_ = r.survey().Each(func(c inventory.Connection) { only = c }) // Connections has no error
+	_ = r.inventory().Each(func(c inventory.Connection) { only = c }) // Connections has no error
 	return only
 }
 
 func (r *resuming) hasFindingAboutStreams() bool {
-	_, has := streamsWithOneLeg(&r.service, count(r.survey(), r)[0])
+	_, has := streamsWithOneLeg(&r.service, count(r.inventory(), r)[0])
 	return has
 }
 
@@ -109,7 +109,7 @@ func TestRiskWithResume(t *testing.T) {
 		if listed.Risk != tc.risk || listed.Resumes != tc.resumes || listed.Protected != (listed.Unprotected == "") {
 			t.Errorf("%+v, want the risk %q and %q", listed, tc.risk, tc.resumes)
 		}
-		if n := count(r.survey(), r)[0]; (n.Protected == 1) != listed.Protected || n.Protected+n.Unprotected != 1 {
+		if n := count(r.inventory(), r)[0]; (n.Protected == 1) != listed.Protected || n.Protected+n.Unprotected != 1 {
 			t.Errorf("risk %q: the service counts %+v", tc.risk, n)
 		}
 		if r.hasFindingAboutStreams() != (tc.risk == inventory.NeedsTwoLegs) {
@@ -129,7 +129,7 @@ func TestOlderConnectionHasTwoLegs(t *testing.T) {
 	if listed := describe(r.surveyed()); !listed.Protected || listed.Resumes != "" {
 		t.Errorf("%+v, want that its backup protects it", listed)
 	}
-	n := count(r.survey(), r)[0]
+	n := count(r.inventory(), r)[0]
 	if n.Protected != 1 || r.hasFindingAboutStreams() {
 		t.Errorf("the service counts %+v", n)
 	}
@@ -145,7 +145,7 @@ func TestOlderConnectionHasTwoLegs(t *testing.T) {
 func TestAcknowledgedStreams(t *testing.T) {
 	r := newResuming()
 	r.report.Obstacle = session.Upgraded
-	r.service.Config.Acknowledge = []configs.Note{configs.NoteNeedsTwoLegs}
+	r.service.Config.Acknowledge = []configs.WarningName{configs.NoteNeedsTwoLegs}
 	if r.hasFindingAboutStreams() {
 		t.Error("the finding is still there")
 	}

@@ -1,5 +1,5 @@
 // Package status contains what a gateway tells operators: the status of services, servers and connections, findings,
-// and the log of closed connections. It reads the published state and surveys of the connections, and decides nothing.
+// and the log of closed connections. It reads the published state and inventories of the connections, and decides nothing.
 //
 // Scripts depend on the JSON keys: keep them and their meaning.
 package status
@@ -53,12 +53,12 @@ type Service struct {
 	// Drifts is the number of SSH channels and FTP uploads after which a server may differ from the others, since the daemon started.
 	Drifts uint64 `json:"drifts,omitempty"`
 	// Ended is the number of closed connections since the daemon started, by reason.
-	Ended    map[string]uint64 `json:"ended"`
-	Outcomes                   // the sum of its servers'
+	Ended         map[string]uint64 `json:"ended"`
+	FailureCounts                   // the sum of its servers'
 	// Responses is the sum of its servers' too.
-	Responses *Responses `json:"responses,omitempty"`
+	Responses *ResponseCounts `json:"responses,omitempty"`
 
-	Basis Basis `json:"-"`
+	ProtectionInputs ProtectionInputs `json:"-"`
 	// Protection is what the loss of a server would mean now. The next four fields repeat it; admin.Status.Protection shows it.
 	Protection Protection `json:"-"`
 	// Protected is true if the service would survive the loss of a server now. Otherwise Unprotected is the
@@ -80,7 +80,7 @@ type JoinCounts struct {
 	Sessions     int               `json:"sessions"`      // connections whose streams the gateway follows now; on a standby: its checkpoints
 	JournalBytes int               `json:"journal_bytes"` // memory of their journals and buffers
 
-	Differences join.Differences `json:"differences,omitzero"`
+	Differences join.ResumeMismatches `json:"differences,omitzero"`
 }
 
 // Workers is the status of the processes that terminate TLS, SSH and FTP.
@@ -121,12 +121,12 @@ type Server struct {
 	WaitSeconds float64 `json:"wait_seconds,omitempty"`
 	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.
 	Incomplete bool `json:"incomplete,omitempty"`
-	Outcomes
-	Responses *Responses `json:"responses,omitempty"` // nil unless the gateway frames the service's HTTP
+	FailureCounts
+	Responses *ResponseCounts `json:"responses,omitempty"` // nil unless the gateway frames the service's HTTP
 }
 
-// Outcomes counts how a server's failures and drains have affected clients since the daemon started.
-type Outcomes struct {
+// FailureCounts counts how a server's failures and drains have affected clients since the daemon started.
+type FailureCounts struct {
 	SavedRequests     uint64 `json:"saved_requests"`     // another server has answered or continued them
 	FailedConnections uint64 `json:"failed_connections"` // they have ended with an error, or without a complete response
 }

@@ -12,9 +12,9 @@ import (
 
 // This file adds up what the gateways of a virtual IP with spread say about a service.
 
-// Basis contains one gateway's inputs for computing a service's protection and findings. Other nodes get it as JSON.
-type Basis struct {
-	Counts     counts             `json:"counts"`
+// ProtectionInputs contains one gateway's inputs for computing a service's protection and findings. Other nodes get it as JSON.
+type ProtectionInputs struct {
+	Counts     connCounts         `json:"counts"`
 	Redundancy servers.Redundancy `json:"redundancy"`
 	IsTrying   bool               `json:"trying,omitempty"` // see triesServersThatAreDown
 	// SlotConflicts counts the connections of other gateways that this gateway could not take over.
@@ -22,12 +22,12 @@ type Basis struct {
 }
 
 // stateOf returns as much of a service's state as protectionOf and findingsOf read.
-func (b Basis) stateOf(s *catalog.Service) *state.Service {
-	return &state.Service{Service: s, Redundancy: b.Redundancy, States: []state.Server{{IsTried: b.IsTrying}}}
+func (i ProtectionInputs) stateOf(s *catalog.Service) *state.Service {
+	return &state.Service{Service: s, Redundancy: i.Redundancy, States: []state.Server{{IsTried: i.IsTrying}}}
 }
 
-// View is the status of a service on one gateway, or on all.
-type View struct {
+// ServiceView is the status of a service on one gateway, or on all.
+type ServiceView struct {
 	Gateway    string // "" in a sum
 	Service    Service
 	Servers    []Server
@@ -36,8 +36,8 @@ type View struct {
 }
 
 // IsSummed reports whether Sum makes the findings of this kind.
-func (k Kind) IsSummed() bool {
-	summed := []Kind{
+func (k FindingKind) IsSummed() bool {
+	summed := []FindingKind{
 		Outage, NoHealthyServer, ShardBlocked, Unprotected, Unverified, UnprotectedConnections,
 		DuplicateWrites, StreamsWithOneLeg, ResumesDiffer,
 	}
@@ -46,9 +46,9 @@ func (k Kind) IsSummed() bool {
 
 // Sum combines the views that several gateways have of a service. views must not be empty, and may be modified. The result
 // has the protection of the weakest gateway. A non-nil gap says why the views may be incomplete, and makes the protection
-// unknown. slotConflicts is the total of Basis.SlotConflicts, including the service's standbys.
-func Sum(s *catalog.Service, views []View, slotConflicts int, gap error) View {
-	sum := View{Service: views[0].Service, Protection: ServiceProtection{Service: s.Name, VirtualIP: s.VIP.Name}}
+// unknown. slotConflicts is the total of ProtectionInputs.SlotConflicts, including the service's standbys.
+func Sum(s *catalog.Service, views []ServiceView, slotConflicts int, gap error) ServiceView {
+	sum := ServiceView{Service: views[0].Service, Protection: ServiceProtection{Service: s.Name, VirtualIP: s.VIP.Name}}
 	for _, view := range views[1:] {
 		sum.Service.add(view.Service)
 	}
@@ -56,20 +56,20 @@ func Sum(s *catalog.Service, views []View, slotConflicts int, gap error) View {
 		server.Incomplete = gap != nil
 		sum.Servers = append(sum.Servers, sumOfServer(server, views))
 	}
-	n := sum.Service.Basis.Counts
-	hasCompared := slices.ContainsFunc(views, View.hasCompared)
-	withoutServer := func(v View) Protection {
+	n := sum.Service.ProtectionInputs.Counts
+	hasCompared := slices.ContainsFunc(views, ServiceView.hasCompared)
+	withoutServer := func(v ServiceView) Protection {
 		if isStarting := v.Protection.Server.Survives == SurvivalUnknown; isStarting {
 			return v.Protection.Server
 		}
-		v.Service.Basis.Redundancy.LacksComparison = v.Service.Basis.Redundancy.LacksComparison && !hasCompared
-		return protectionOf(v.Service.Basis.stateOf(s), n)
+		v.Service.ProtectionInputs.Redundancy.LacksComparison = v.Service.ProtectionInputs.Redundancy.LacksComparison && !hasCompared
+		return protectionOf(v.Service.ProtectionInputs.stateOf(s), n)
 	}
-	var weakest View
+	var weakest ServiceView
 	sum.Protection.Server, weakest = weakestOf(views, withoutServer)
 	sum.Protection.Gateway = withoutGateway(views, slotConflicts)
 	if sum.Protection.Server.Survives != SurvivalUnknown {
-		sum.Findings = findingsOf(weakest.Service.Basis.stateOf(s), sum.Protection.Server, n, sum.Service.DuplicateWrites, sum.Service.Joins)
+		sum.Findings = findingsOf(weakest.Service.ProtectionInputs.stateOf(s), sum.Protection.Server, n, sum.Service.DuplicateWrites, sum.Service.Joins)
 	}
 	if gap != nil {
 		const help = "if this lasts, see sttcp events on the gateways"
@@ -81,8 +81,8 @@ func Sum(s *catalog.Service, views []View, slotConflicts int, gap error) View {
 }
 
 // withoutGateway returns whether a service would survive the loss of any of its gateways.
-func withoutGateway(views []View, slotConflicts int) Protection {
-	weakest, _ := weakestOf(views, func(v View) Protection { return v.Protection.Gateway })
+func withoutGateway(views []ServiceView, slotConflicts int) Protection {
+	weakest, _ := weakestOf(views, func(v ServiceView) Protection { return v.Protection.Gateway })
 	if weakest.Survives == SurvivalYes && slotConflicts > 0 {
 		return Protection{Survives: SurvivalPartly, Reason: "another gateway lacks some connections", Help: "see the findings of sttcp status"}
 	}
@@ -90,13 +90,13 @@ func withoutGateway(views []View, slotConflicts int) Protection {
 }
 
 // hasCompared reports whether a closed connection has shown the gateway that the servers give equal responses.
-func (v View) hasCompared() bool {
-	redundancy := v.Service.Basis.Redundancy
+func (v ServiceView) hasCompared() bool {
+	redundancy := v.Service.ProtectionInputs.Redundancy
 	return redundancy.Protected && !redundancy.LacksComparison
 }
 
-// byStrength lists the values of Survival from the one that promises least.
-var byStrength = []Survival{
+// byStrength lists the values of ProtectionLevel from the one that promises least.
+var byStrength = []ProtectionLevel{
 	SurvivalNo, SurvivalUnknown, SurvivalUnverified, SurvivalPartly, SurvivalOneLeg, SurvivalSafeRequests, SurvivalYes,
 }
 
@@ -106,15 +106,15 @@ func CompareStrength(a, b Protection) int {
 }
 
 // weakestOf returns the weakest protection of some gateways, and the first one that has it.
-func weakestOf(views []View, protection func(View) Protection) (Protection, View) {
-	weakest := slices.MinFunc(views, func(a, b View) int { return CompareStrength(protection(a), protection(b)) })
+func weakestOf(views []ServiceView, protection func(ServiceView) Protection) (Protection, ServiceView) {
+	weakest := slices.MinFunc(views, func(a, b ServiceView) int { return CompareStrength(protection(a), protection(b)) })
 	p := protection(weakest)
-	p.Reason = where(views, func(v View) bool { return protection(v).Survives == p.Survives }) + p.Reason
+	p.Reason = where(views, func(v ServiceView) bool { return protection(v).Survives == p.Survives }) + p.Reason
 	return p, weakest
 }
 
 // where returns a prefix for a reason, such as "on g1, g2: ", or "" if a condition holds on all gateways.
-func where(views []View, holds func(View) bool) string {
+func where(views []ServiceView, holds func(ServiceView) bool) string {
 	var names []string
 	for _, v := range views {
 		if holds(v) {
@@ -128,14 +128,14 @@ func where(views []View, holds func(View) bool) string {
 }
 
 // sumOfServer adds up the views of a server, which is one of the first view. It is up only if it is up for all gateways.
-func sumOfServer(sum Server, views []View) Server {
+func sumOfServer(sum Server, views []ServiceView) Server {
 	isSame := func(s Server) bool { return s.Name == sum.Name }
 	for _, v := range views[1:] {
 		if i := slices.IndexFunc(v.Servers, isSame); i >= 0 {
 			sum.add(v.Servers[i])
 		}
 	}
-	agrees := func(v View) bool {
+	agrees := func(v ServiceView) bool {
 		return slices.ContainsFunc(v.Servers, func(s Server) bool { return isSame(s) && s.State == sum.State })
 	}
 	if sum.State != servers.Up {
@@ -148,7 +148,7 @@ func (s *Server) add(other Server) {
 	s.Legs += other.Legs
 	s.Primaries += other.Primaries
 	s.WaitSeconds += other.WaitSeconds
-	s.Outcomes.add(other.Outcomes)
+	s.FailureCounts.add(other.FailureCounts)
 	s.Responses = sumOfResponses(s.Responses, other.Responses)
 	s.Healthy = s.Healthy && other.Healthy
 	if s.State == servers.Up && other.State != servers.Up {
@@ -174,17 +174,17 @@ func (s *Service) add(other Service) {
 	s.Turns.Timeouts += other.Turns.Timeouts
 	s.Drifts += other.Drifts
 	s.Ended = sumByKey(s.Ended, other.Ended)
-	s.Outcomes.add(other.Outcomes)
+	s.FailureCounts.add(other.FailureCounts)
 	s.Responses = sumOfResponses(s.Responses, other.Responses)
-	s.Basis.Counts.merge(other.Basis.Counts)
+	s.ProtectionInputs.Counts.merge(other.ProtectionInputs.Counts)
 	if s.Joins != nil && other.Joins != nil {
 		s.Joins.add(*other.Joins)
 	}
 }
 
-func (o *Outcomes) add(other Outcomes) {
-	o.SavedRequests += other.SavedRequests
-	o.FailedConnections += other.FailedConnections
+func (c *FailureCounts) add(other FailureCounts) {
+	c.SavedRequests += other.SavedRequests
+	c.FailedConnections += other.FailedConnections
 }
 
 func (j *JoinCounts) add(other JoinCounts) {
@@ -199,7 +199,7 @@ func (j *JoinCounts) add(other JoinCounts) {
 	j.Differences.Count = count
 }
 
-func (sum *counts) merge(other counts) {
+func (sum *connCounts) merge(other connCounts) {
 	sum.HalfOpen += other.HalfOpen
 	sum.Established += other.Established
 	sum.Protected += other.Protected

@@ -9,14 +9,14 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// Waits finds the servers that keep clients waiting. The zero value is ready, and its methods may be called concurrently.
-type Waits struct {
+// SlowServerMonitor finds the servers that keep clients waiting. The zero value is ready, and its methods may be called concurrently.
+type SlowServerMonitor struct {
 	mu      sync.Mutex
 	servers map[uint16]waitHistory // by the ID of the server
 }
 
 // waitHistory has a server's counters at each of the last seconds, the oldest first.
-type waitHistory []datapath.Waits
+type waitHistory []datapath.WaitCounters
 
 // Equal servers on busy machines make clients wait too, but rarely or in turn. These limits tell a slow server from them.
 const (
@@ -29,25 +29,25 @@ const (
 )
 
 // Update takes the counters of all servers. It must be called once a second.
-func (w *Waits) Update(counters map[uint16]datapath.Waits) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (m *SlowServerMonitor) Update(counters map[uint16]datapath.WaitCounters) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	next := make(map[uint16]waitHistory, len(counters))
 	for id, now := range counters {
-		history := w.servers[id]
+		history := m.servers[id]
 		next[id] = append(history[max(0, len(history)-waitSeconds):], now)
 	}
-	w.servers = next
+	m.servers = next
 }
 
 // findings returns a finding for each slow server of a service.
-func (w *Waits) findings(s *catalog.Service) (out []Finding) {
+func (m *SlowServerMonitor) findings(s *catalog.Service) (out []Finding) {
 	const text = "service %s: server %s is slow: in the last minute, it was late %d times with data that the other server " +
 		"had already sent, and clients have waited %v in all. Look at this server's load and network"
-	w.mu.Lock()
-	defer w.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for _, server := range s.Servers {
-		if history := w.servers[server.ID]; history.isSlow() {
+		if history := m.servers[server.ID]; history.isSlow() {
 			sum := history.sum()
 			problem := fmt.Sprintf(text, s.Name, server.Name, sum.Behind, sum.Time.Round(100*time.Millisecond))
 			out = append(out, Finding{Kind: SlowServer, Service: s.Name, Text: problem})
@@ -57,9 +57,9 @@ func (w *Waits) findings(s *catalog.Service) (out []Finding) {
 }
 
 // sum returns by how much the counters have grown during the history, which must not be empty.
-func (h waitHistory) sum() datapath.Waits {
+func (h waitHistory) sum() datapath.WaitCounters {
 	first, last := h[0], h[len(h)-1]
-	return datapath.Waits{
+	return datapath.WaitCounters{
 		Responses: last.Responses - first.Responses, Time: last.Time - first.Time,
 		Behind: last.Behind - first.Behind, Ahead: last.Ahead - first.Ahead,
 	}

@@ -9,7 +9,7 @@ import (
 
 // Workers returns the status of the workers, or nil if there are none and none has failed.
 func (r *Reporter) Workers() *Workers {
-	found := r.gateway.Workers.Survey()
+	found := r.reporterInputs.Workers.Survey()
 	if len(found.Workers) == 0 && found.Restarts == 0 {
 		return nil
 	}
@@ -25,8 +25,8 @@ func (r *Reporter) Workers() *Workers {
 }
 
 // workerFindings returns what an operator should know about the workers.
-func workerFindings(found supervisor.Survey) (out []Finding) {
-	add := func(kind Kind, format string, args ...any) {
+func workerFindings(found supervisor.WorkersStatus) (out []Finding) {
+	add := func(kind FindingKind, format string, args ...any) {
 		out = append(out, Finding{Kind: kind, Text: fmt.Sprintf(format, args...)})
 	}
 	if found.Failure != nil {

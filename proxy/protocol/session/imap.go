@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	imapIdle           Obstacle = "it is waiting in IDLE"
-	imapMailboxChanged Obstacle = "its mailbox has changed since it was selected"
-	imapMailboxUnknown Obstacle = "the response to its SELECT does not identify the mailbox's content"
-	imapLiteral        Obstacle = "it has a literal in a command that would have to be replayed"
-	imapOutOfOrder     Obstacle = "its server has completed commands in another order"
-	imapCompressed     Obstacle = "it has switched on compression"
+	imapIdle           JoinObstacle = "it is waiting in IDLE"
+	imapMailboxChanged JoinObstacle = "its mailbox has changed since it was selected"
+	imapMailboxUnknown JoinObstacle = "the response to its SELECT does not identify the mailbox's content"
+	imapLiteral        JoinObstacle = "it has a literal in a command that would have to be replayed"
+	imapOutOfOrder     JoinObstacle = "its server has completed commands in another order"
+	imapCompressed     JoinObstacle = "it has switched on compression"
 
 	keyMailbox   = "mailbox"
 	imapLineHead = 128 // bytes of a server's line that the framer needs
@@ -68,7 +68,7 @@ type imapFramer struct {
 	hasModSeqs bool // ENABLE has switched on CONDSTORE
 }
 
-func newIMAP(*Rules) framer { return &imapFramer{} }
+func newIMAP(*Config) framer { return &imapFramer{} }
 
 func (f *imapFramer) read(s *Session, d Direction, data []byte) int {
 	switch {
@@ -373,7 +373,7 @@ func (f *imapFramer) position() Position {
 	return AtBoundary
 }
 
-func (f *imapFramer) obstacle() Obstacle {
+func (f *imapFramer) obstacle() JoinObstacle {
 	_, verb, _ := cutCommand(f.commands.oldest())
 	switch {
 	case f.selected && f.changed:

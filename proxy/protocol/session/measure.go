@@ -48,8 +48,8 @@ func (s *Session) Measure(now time.Duration, counts, slowBackup *ResponseCounts)
 	s.times = cmp.Or(slowBackup, counts)
 }
 
-// arrival is the time at which the head of a request was complete.
-type arrival struct {
+// requestArrival is the time at which the head of a request was complete.
+type requestArrival struct {
 	request int // its number in the connection, from 0
 	at      time.Duration
 }
@@ -57,9 +57,9 @@ type arrival struct {
 // arrivalSize is the size of the struct arrival in bytes.
 const arrivalSize = 16
 
-// noteRequestHead records the arrival of the newest request, unless the pipeline is too long.
-func (f *httpFramer) noteRequestHead(s *Session) {
-	newest := arrival{request: f.requests.Count() - 1, at: s.now}
+// recordRequestHead records the arrival of the newest request, unless the pipeline is too long.
+func (f *httpFramer) recordRequestHead(s *Session) {
+	newest := requestArrival{request: f.requests.Count() - 1, at: s.now}
 	if s.now != 0 && len(f.arrivals) < maxOpen {
 		f.arrivals = append(f.arrivals, newest)
 	}
@@ -68,8 +68,8 @@ func (f *httpFramer) noteRequestHead(s *Session) {
 	}
 }
 
-// noteResponseHead counts the final response to the request with a number.
-func (f *httpFramer) noteResponseHead(s *Session, request int) {
+// recordResponseHead counts the final response to the request with a number.
+func (f *httpFramer) recordResponseHead(s *Session, request int) {
 	requestedAt, isKnown := f.takeArrival(request)
 	if s.counts == nil {
 		return

@@ -15,7 +15,7 @@ const (
 )
 
 func newMeasuredSession() *Session {
-	return New(NewRules(&configs.Service{Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP}}))
+	return New(NewConfig(&configs.Service{Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP}}))
 }
 
 func TestMeasure(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	hl7TwoResponses Obstacle = "it has requested two acknowledgements for one HL7 message"
+	hl7TwoResponses JoinObstacle = "it has requested two acknowledgements for one HL7 message"
 
 	messageHead = 256 // bytes of each message that response_end and the length field see
 	hl7Head     = 1024
@@ -41,7 +41,7 @@ type pendingLogin struct {
 	request, response []byte
 }
 
-func newMessages(r *Rules, format messageFormat) framer {
+func newMessages(r *Config, format messageFormat) framer {
 	f := &messageFramer{format: format}
 	if r.config.Greeting {
 		f.requested = 1
@@ -51,7 +51,7 @@ func newMessages(r *Rules, format messageFormat) framer {
 }
 
 // newOwn returns the framer for a protocol that the operator has described.
-func newOwn(r *Rules) framer {
+func newOwn(r *Config) framer {
 	format := messageFormat{delimiter: r.config.Delimiter, field: r.config.Length}
 	if r.config.Framing == configs.FramingLines {
 		format.delimiter = "\n"
@@ -66,7 +66,7 @@ func newOwn(r *Rules) framer {
 }
 
 // newHL7 returns the framer for HL7 version 2 over MLLP, release 1.
-func newHL7(r *Rules) framer {
+func newHL7(r *Config) framer {
 	return newMessages(r, messageFormat{delimiter: "\x1c\r", head: hl7Head, inspect: inspectHL7})
 }
 
@@ -99,7 +99,7 @@ var modbusFunctions = []byte{1, 2, 3, 4, 5, 6, 7, 8, 11, 12, 15, 16, 17, 20, 21,
 // A Modbus TCP message begins with a transaction (2 bytes), the protocol (2), the length (2), a unit and a function.
 const modbusHead = 8
 
-func newModbus(r *Rules) framer {
+func newModbus(r *Config) framer {
 	return newMessages(r, messageFormat{field: &modbusLength, head: modbusHead, inspect: inspectModbus})
 }
 
@@ -134,7 +134,7 @@ func (f *messageFramer) read(s *Session, d Direction, data []byte) (n int) {
 }
 
 // needed returns how many bytes at the beginning of the current message the framer must see.
-func (f *messageFramer) needed(r *Rules, d Direction) int {
+func (f *messageFramer) needed(r *Config, d Direction) int {
 	mayBeLogin := len(r.config.Keep) > 0 || f.requestNumber(r) < r.config.First
 	if d == Requests && mayBeLogin {
 		return longestText
@@ -143,7 +143,7 @@ func (f *messageFramer) needed(r *Rules, d Direction) int {
 }
 
 // requestNumber returns the number of the current request, from 0.
-func (f *messageFramer) requestNumber(r *Rules) int {
+func (f *messageFramer) requestNumber(r *Config) int {
 	if r.config.Greeting {
 		return f.requested - 1
 	}
@@ -270,7 +270,7 @@ func (f *messageFramer) position() Position {
 	return AtBoundary
 }
 
-func (f *messageFramer) obstacle() Obstacle { return "" }
+func (f *messageFramer) obstacle() JoinObstacle { return "" }
 
 func (f *messageFramer) size() int {
 	return framerOverhead + cap(f.messages[Requests].text) + cap(f.messages[Responses].text) + f.loginsSize()

@@ -24,7 +24,7 @@ type RequestTracker struct {
 // openRequest is a request whose response has not ended.
 type openRequest struct {
 	requestlog.Line
-	arrival // its time is 0 if the tracker has missed the request
+	requestArrival // its time is 0 if the tracker has missed the request
 }
 
 // openRequestSize is the size of the struct openRequest in bytes.
@@ -36,8 +36,8 @@ func (s *Session) TrackRequests(t *RequestTracker) { s.tracker = t }
 // HasOpen reports whether Done has yet to get a request.
 func (t *RequestTracker) HasOpen() bool { return len(t.open) > 0 }
 
-// NoteRetry records that the gateway has sent the open requests again.
-func (t *RequestTracker) NoteRetry() {
+// RecordRetry records that the gateway has sent the open requests again.
+func (t *RequestTracker) RecordRetry() {
 	for i := range t.open {
 		t.open[i].WasRetried = true
 	}
@@ -68,7 +68,7 @@ func (f *httpFramer) trackRequest(s *Session, data []byte) {
 }
 
 // addRequest records a request whose head is complete, unless the pipeline is too long.
-func (t *RequestTracker) addRequest(a arrival) {
+func (t *RequestTracker) addRequest(a requestArrival) {
 	if len(t.open) >= maxOpen {
 		return
 	}
@@ -97,7 +97,7 @@ func (f *httpFramer) trackResponse(s *Session, request, n int) {
 		return
 	}
 	if len(t.open) == 0 || t.open[0].request != request {
-		t.open = slices.Insert(t.open, 0, openRequest{arrival: arrival{request: request}})
+		t.open = slices.Insert(t.open, 0, openRequest{requestArrival: requestArrival{request: request}})
 	}
 	r := &t.open[0]
 	if r.Bytes > 0 && r.Server != t.Server {

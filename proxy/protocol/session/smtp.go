@@ -23,7 +23,7 @@ const (
 
 // smtpFramer follows SMTP (RFC 5321). Its journal has EHLO, and a login with PLAIN or LOGIN.
 type smtpFramer struct {
-	dialogue
+	smtpDialogue
 	input smtpInput
 	// response is the client's latest line within AUTH, or its current line of a mail. AUTH or DATA stays in the queue
 	// until its last reply.
@@ -32,7 +32,7 @@ type smtpFramer struct {
 	inTransaction bool
 }
 
-func newSMTP(*Rules) framer { return &smtpFramer{} }
+func newSMTP(*Config) framer { return &smtpFramer{} }
 
 func (f *smtpFramer) read(s *Session, d Direction, data []byte) (n int) {
 	isClientsTurn := f.input == smtpResponse || f.input == smtpMail
@@ -214,15 +214,15 @@ func (f *smtpFramer) position() Position {
 	return f.positionIf(f.inTransaction)
 }
 
-func (f *smtpFramer) size() int { return f.dialogue.size() + cap(f.response.text) }
+func (f *smtpFramer) size() int { return f.smtpDialogue.size() + cap(f.response.text) }
 
 func (f *smtpFramer) wipe() {
-	f.dialogue.wipe()
+	f.smtpDialogue.wipe()
 	f.response.reset()
 }
 
 func (f *smtpFramer) transcode(c *codec.Codec) {
-	f.dialogue.transcode(c)
+	f.smtpDialogue.transcode(c)
 	codec.Number(c, &f.input, smtpMail)
 	f.response.transcode(c)
 	c.Int(&f.chunk)

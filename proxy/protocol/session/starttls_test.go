@@ -10,7 +10,7 @@ func TestTerminatedStartTLS(t *testing.T) {
 	const hello, start, login = "EHLO c\r\n", "STARTTLS\r\n", "AUTH PLAIN x\r\n"
 	const ready, ok = "220 x\r\n", "250 x\r\n"
 	plain := loginRules(configs.FramingSMTP)
-	rules := NewRules(&configs.Service{Session: plain.config, TLS: &configs.ServiceTLS{StartTLS: true}})
+	rules := NewConfig(&configs.Service{Session: plain.config, TLS: &configs.ServiceTLS{StartTLS: true}})
 	turns := []string{"", ready, hello, ok, start, ready, hello, ok, login, "235 x\r\n"}
 	checkCases(t, rules, []conversation{{"accepted", turns, AtBoundary, "", []string{"", hello, start, hello, login}}})
 	if _, err := Unmarshal(plain, play(rules, turns, atOnce).Marshal()); err == nil {

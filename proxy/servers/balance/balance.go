@@ -20,20 +20,20 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Role is what a new leg will be for its connection.
-type Role uint8
+// LegRole is what a new leg will be for its connection.
+type LegRole uint8
 
-// The values of Role.
+// The values of LegRole.
 const (
-	Primary Role = iota // it waits for room at a regular server, as in HAProxy
-	Second              // it passes over servers that are full
+	Primary LegRole = iota // it waits for room at a regular server, as in HAProxy
+	Second                 // it passes over servers that are full
 )
 
 // Request describes the leg that needs a server.
 type Request struct {
 	Method configs.Balance
 	Client netip.Addr
-	Role   Role
+	Role   LegRole
 	// Primary is the index of the service's primary or, for a second leg, of the connection's. Ties go to the servers after it.
 	Primary int
 	// AllBackups means that backup servers share the legs by Method. Otherwise they count in the order of their indexes.
@@ -61,14 +61,14 @@ func (c Candidate) IsFull() bool { return c.MaxConn > 0 && c.Legs >= c.MaxConn }
 
 // Rank returns the eligible servers for a leg, best first. If the best server is full, the leg must wait. Servers that are
 // down are returned only if no server is up, in case the health checks are wrong. Rank does not modify its arguments.
-func Rank(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
+func Rank(r Request, candidates []Candidate, roundRobin *RoundRobin) []Candidate {
 	ranked := r.usable(candidates, conn.ServerUp)
 	if len(ranked) == 0 {
 		ranked = r.usable(candidates, conn.ServerDown)
 	}
 	ranks := make(map[int]uint64, len(ranked))
 	for _, c := range ranked {
-		ranks[c.Index] = r.rank(c, schedule.wait(r.Role, c))
+		ranks[c.Index] = r.rank(c, roundRobin.wait(r.Role, c))
 	}
 	slices.SortFunc(ranked, func(a, b Candidate) int { return cmp.Compare(ranks[a.Index], ranks[b.Index]) })
 	return ranked
@@ -77,8 +77,8 @@ func Rank(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 // Pick chooses the servers for a new connection and advances the schedule, like pick_legs in balance.h. The result begins
 // with the primary and the server for the second leg; the rest are fallbacks. If the best server is full, Pick returns only
 // that server. r.Role must be Primary.
-func Pick(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
-	ranked := Rank(r, candidates, schedule)
+func Pick(r Request, candidates []Candidate, roundRobin *RoundRobin) []Candidate {
+	ranked := Rank(r, candidates, roundRobin)
 	if len(ranked) == 0 {
 		return nil
 	}
@@ -86,13 +86,13 @@ func Pick(r Request, candidates []Candidate, schedule *Schedule) []Candidate {
 	if first.IsFull() {
 		return []Candidate{first}
 	}
-	schedule.Advance(r.Role, first)
+	roundRobin.Advance(r.Role, first)
 
 	r.Role = Second
 	r.Primary = first.Index
-	others := Rank(r, ranked[1:], schedule)
+	others := Rank(r, ranked[1:], roundRobin)
 	if len(others) > 0 {
-		schedule.Advance(r.Role, others[0])
+		roundRobin.Advance(r.Role, others[0])
 	}
 	return append([]Candidate{first}, others...)
 }
@@ -112,7 +112,7 @@ func RoomBelow(limit, count int) int {
 // only if the next connection must wait. Without a usable server it is Unlimited, because connections are then refused
 // instead of queued. r.Role must be Primary.
 func Room(r Request, candidates []Candidate, legs int) int {
-	ranked := Rank(r, candidates, &Schedule{})
+	ranked := Rank(r, candidates, &RoundRobin{})
 	if len(ranked) == 0 {
 		return Unlimited
 	}
@@ -212,16 +212,16 @@ const (
 	waitBits = 20
 )
 
-// Schedule is the state of a service's weighted round robin (stride scheduling; Waldspurger and Weihl, 1995), separately for
-// each Role. The zero value is ready for use. Advance must not run concurrently with any other use.
-type Schedule [2]struct {
+// RoundRobin is the state of a service's weighted round robin (stride scheduling; Waldspurger and Weihl, 1995), separately for
+// each LegRole. The zero value is ready for use. Advance must not run concurrently with any other use.
+type RoundRobin [2]struct {
 	present uint32
 	next    [configs.MaxServiceServers]uint32 // by Candidate.Index
 }
 
 // wait returns the virtual time until a server's next pick. An overdue server gets 0, and does not catch up on missed picks.
-func (t *Schedule) wait(role Role, c Candidate) uint32 {
-	wait := t[role].next[c.Index] - t[role].present
+func (r *RoundRobin) wait(role LegRole, c Candidate) uint32 {
+	wait := r[role].next[c.Index] - r[role].present
 	if hasMissedPicks := wait>>waitBits != 0; hasMissedPicks {
 		return 0
 	}
@@ -229,7 +229,7 @@ func (t *Schedule) wait(role Role, c Candidate) uint32 {
 }
 
 // Advance records that a server from Rank has got a leg.
-func (t *Schedule) Advance(role Role, c Candidate) {
-	t[role].present += t.wait(role, c)
-	t[role].next[c.Index] = t[role].present + stride/uint32(c.Weight)
+func (r *RoundRobin) Advance(role LegRole, c Candidate) {
+	r[role].present += r.wait(role, c)
+	r[role].next[c.Index] = r[role].present + stride/uint32(c.Weight)
 }

@@ -48,7 +48,7 @@ func configOf(s *configs.Service, encryption *tls.Config) Config {
 		Interval: keys.Interval, Timeout: keys.Timeout, ConnectTimeout: keys.ConnectTimeout, Rise: keys.Rise, Fall: keys.Fall,
 		Send: keys.Send, Expect: keys.Expect, HTTP: keys.HTTP, TLS: encryption, RequestInterval: keys.RequestInterval,
 	}
-	cfg.KeepsShakingHands = s.Stateful && !cfg.ConnectsOnly()
+	cfg.ContinuesHandshakes = s.Stateful && !cfg.ConnectsOnly()
 	reachesProgram := keys.Port == 0
 	if reachesProgram && !protocol.BeginsWithHeader(keys.Send) {
 		cfg.Header = s.ProxyProtocol
@@ -90,12 +90,12 @@ func check(ctx context.Context, cfg Config, addr netip.AddrPort) (captured strin
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	stream, err := introduce(conn, cfg)
+	stream, err := sendPreamble(conn, cfg)
 	if err != nil {
 		return "", err
 	}
 	defer stream.Close() // with close_notify, which keeps errors out of the server's log
-	return converse(stream, cfg)
+	return sendAndExpect(stream, cfg)
 }
 
 // errHandshake is wrapped by the error of a TLS handshake.
@@ -107,8 +107,8 @@ type handshakeError struct{ cause error }
 func (e handshakeError) Error() string { return protocol.Printable(fmt.Sprintf("%.300s", e.cause)) }
 func (e handshakeError) Unwrap() error { return e.cause }
 
-// introduce sends the PROXY header and begins TLS, if these are configured. It returns the stream for requests.
-func introduce(conn net.Conn, cfg Config) (net.Conn, error) {
+// sendPreamble sends the PROXY header and begins TLS, if these are configured. It returns the stream for requests.
+func sendPreamble(conn net.Conn, cfg Config) (net.Conn, error) {
 	if _, err := conn.Write(protocol.OwnHeader(cfg.Header, conn)); err != nil {
 		return nil, fmt.Errorf("send: %w", err)
 	}

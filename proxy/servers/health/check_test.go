@@ -162,7 +162,7 @@ func TestErrorHasNoResponse(t *testing.T) {
 				io.Reader
 				io.Writer
 			}{strings.NewReader(response), io.Discard}
-			_, err := converse(conn, Config{HTTP: request, Expect: regexp.MustCompile("welcome")})
+			_, err := sendAndExpect(conn, Config{HTTP: request, Expect: regexp.MustCompile("welcome")})
 			if !errors.Is(err, errWrongResponse) || strings.Contains(err.Error(), "secret") {
 				t.Errorf("%.60q: %v", response, err)
 			}

@@ -33,18 +33,18 @@ import (
 
 // Config describes how servers are checked.
 type Config struct {
-	Interval, Timeout time.Duration         // time between the beginnings of two checks; time limit for a whole check
-	ConnectTimeout    time.Duration         // the part of Timeout that the TCP handshake may take; 0: all of it
-	RequestInterval   time.Duration         // see configs.Health
-	KeepsShakingHands bool                  // TCP handshakes go on while a request waits, as they do with RequestInterval
-	Rise, Fall        int                   // number of consecutive successful or failed checks after which a server is up or down
-	Send              string                // text to send after connecting; "": nothing
-	Expect            *regexp.Regexp        // must match within the first 16 KiB of the response; nil: any response will do
-	HTTP              *configs.HTTPCheck    // replaces Send, and Expect sees the body; nil: the check is no HTTP request
-	IsPaused          func() bool           // no check runs while it returns true; may be nil
-	Header            configs.ProxyProtocol // version of the PROXY header, which precedes all else
-	TLS               *tls.Config           // nil: plaintext
-	Dialer            net.Dialer            // opens the connections; its Control can set the source address
+	Interval, Timeout   time.Duration         // time between the beginnings of two checks; time limit for a whole check
+	ConnectTimeout      time.Duration         // the part of Timeout that the TCP handshake may take; 0: all of it
+	RequestInterval     time.Duration         // see configs.Health
+	ContinuesHandshakes bool                  // TCP handshakes go on while a request waits, as they do with RequestInterval
+	Rise, Fall          int                   // number of consecutive successful or failed checks after which a server is up or down
+	Send                string                // text to send after connecting; "": nothing
+	Expect              *regexp.Regexp        // must match within the first 16 KiB of the response; nil: any response will do
+	HTTP                *configs.HTTPCheck    // replaces Send, and Expect sees the body; nil: the check is no HTTP request
+	IsPaused            func() bool           // no check runs while it returns true; may be nil
+	Header              configs.ProxyProtocol // version of the PROXY header, which precedes all else
+	TLS                 *tls.Config           // nil: plaintext
+	Dialer              net.Dialer            // opens the connections; its Control can set the source address
 
 	onConnect func(*net.TCPConn) // gets the connection after the TCP handshake; may be nil
 }

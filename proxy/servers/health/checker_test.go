@@ -106,7 +106,7 @@ func TestOwnFaults(t *testing.T) {
 
 func TestCounter(t *testing.T) {
 	for _, tc := range []struct {
-		from         state
+		from         upDownState
 		rise, fall   int
 		checks, want string // + and -: regular checks; p and f: requested checks that pass or fail
 	}{
@@ -115,7 +115,7 @@ func TestCounter(t *testing.T) {
 		{guessedUp, 2, 2, "+-", "U."}, {guessedUp, 2, 2, "f++", "D.U"},
 		{guessedDown, 2, 2, "-p", "DU"}, {guessedDown, 2, 2, "--++", "DD.U"},
 	} {
-		c := counter{state: tc.from}
+		c := riseFallCounter{state: tc.from}
 		got := ""
 		for _, check := range tc.checks {
 			ok := strings.ContainsRune("+p", check)

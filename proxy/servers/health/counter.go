@@ -1,26 +1,26 @@
 package health
 
-// state is whether a server counts as up or down.
-type state uint8
+// upDownState is whether a server counts as up or down.
+type upDownState uint8
 
 const (
-	guessedUp   state = iota // nothing is known, so the first check decides
-	up                       // Fall failed checks in a row make it down
-	guessedDown              // one passed check makes it up, and Fall failed ones down
-	down                     // Rise passed checks in a row make it up
+	guessedUp   upDownState = iota // nothing is known, so the first check decides
+	up                             // Fall failed checks in a row make it down
+	guessedDown                    // one passed check makes it up, and Fall failed ones down
+	down                           // Rise passed checks in a row make it up
 )
 
-func (s state) isDown() bool { return s == guessedDown || s == down }
+func (s upDownState) isDown() bool { return s == guessedDown || s == down }
 
-// counter turns the results of a server's checks into its state.
-type counter struct {
-	state     state
+// riseFallCounter turns the results of a server's checks into its state.
+type riseFallCounter struct {
+	state     upDownState
 	good, bad int // consecutive regular checks that have passed or failed
 }
 
 // add counts a check. It returns true if the server's state (up or down) agrees with the result. A check that
 // CheckNow has requested does not count towards Rise or Fall, but interrupts the other count.
-func (c *counter) add(cfg Config, ok, regular bool) bool {
+func (c *riseFallCounter) add(cfg Config, ok, regular bool) bool {
 	n := 0
 	if regular {
 		n = 1

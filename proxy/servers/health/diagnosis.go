@@ -17,12 +17,12 @@ import (
 
 // serverState is what a Monitor knows about one server.
 type serverState struct {
-	hang hang
+	hang hangDetector
 
-	mu        sync.Mutex     // guards the following fields
-	health    counter        // of the checks that take the legs' path
-	reach     counter        // of the checks from the host's own address; only in a cluster
-	diagnosis servers.Health // the last one that was reported or inherited
+	mu        sync.Mutex            // guards the following fields
+	health    riseFallCounter       // of the checks that take the legs' path
+	reach     riseFallCounter       // of the checks from the host's own address; only in a cluster
+	diagnosis servers.HealthChanged // the last one that was reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed       time.Time
 	countsFrom      time.Time // checks that began earlier had another source or destination, and do not count
@@ -34,7 +34,7 @@ type serverState struct {
 	misroutedSince  time.Time // beginning of the first of the consecutive checks that only the legs' source address has lost, or zero
 }
 
-// with calls do with the locked state of a server. do must not call the Gateway's Report.
+// with calls do with the locked state of a server. do must not call the MonitorFuncs's Report.
 func (m *Monitor) with(server int, do func(*serverState)) {
 	s := &m.states[server]
 	s.mu.Lock()
@@ -43,15 +43,15 @@ func (m *Monitor) with(server int, do func(*serverState)) {
 }
 
 // Inherit sets a server's initial health from the stored decisions. Call it before Run.
-func (m *Monitor) Inherit(former servers.Health) {
-	isKept := m.service.Servers[former.Server].Origin == catalog.Kept
-	m.with(former.Server, func(s *serverState) {
-		s.diagnosis = former
+func (m *Monitor) Inherit(prev servers.HealthChanged) {
+	isKept := m.service.Servers[prev.Server].Provenance == catalog.Kept
+	m.with(prev.Server, func(s *serverState) {
+		s.diagnosis = prev
 		s.isKnown = isKept
 		switch {
-		case !former.Up && isKept:
+		case !prev.Up && isKept:
 			s.health.state = down
-		case !former.Up:
+		case !prev.Up:
 			s.health.state = guessedDown
 		case isKept || m.service.Config.Stateful: // one lost check must not make a server stale
 			s.health.state = up
@@ -61,17 +61,17 @@ func (m *Monitor) Inherit(former servers.Health) {
 
 // Move restarts a server's checks after its address has changed. now is its initial health at the new address. A single
 // successful check marks it up.
-func (m *Monitor) Move(now servers.Health) {
+func (m *Monitor) Move(now servers.HealthChanged) {
 	addr := checkedAddr(m.service.Config, m.service.Latest().ServerAddr(now.Server))
 	m.checker.setAddr(now.Server, addr)
-	m.reacher.setAddr(now.Server, addr)
+	m.hostChecker.setAddr(now.Server, addr)
 	m.with(now.Server, func(s *serverState) {
 		s.diagnosis = now
-		s.health = counter{state: guessedUp}
+		s.health = riseFallCounter{state: guessedUp}
 		if !now.Up {
 			s.health.state = guessedDown
 		}
-		s.reach = counter{state: up}
+		s.reach = riseFallCounter{state: up}
 		s.countsFrom = time.Now()
 		s.hang.reset()
 	})
@@ -89,7 +89,7 @@ func (m *Monitor) TakeOver() {
 	for server := range m.states {
 		m.with(server, func(s *serverState) {
 			if s.isUpElsewhere && s.health.state.isDown() {
-				s.health = counter{state: guessedDown}
+				s.health = riseFallCounter{state: guessedDown}
 				s.countsFrom = time.Now()
 				m.CheckNow(server)
 			}
@@ -99,7 +99,7 @@ func (m *Monitor) TakeOver() {
 
 // Diagnosis returns a server's health according to this gateway's checks. isSure is false if there is no result yet, or if
 // the server still counts as up but has failed its last check.
-func (m *Monitor) Diagnosis(server int) (diagnosis servers.Health, isSure bool) {
+func (m *Monitor) Diagnosis(server int) (diagnosis servers.HealthChanged, isSure bool) {
 	m.with(server, func(s *serverState) {
 		diagnosis = s.diagnosis
 		isSure = s.health.state.isDown() || s.health.state == up && s.health.bad == 0
@@ -153,22 +153,22 @@ func (m *Monitor) report(r Result) {
 		result := classify(r)
 		if result == servers.Refused && !m.service.Config.Health.Watch { // it may take one connection at a time, and merely be busy
 			result = servers.Silent
-			if m.gateway.HasOpenLeg(r.Server) {
+			if m.monitorFuncs.HasOpenLeg(r.Server) {
 				result, r.Err = servers.Accepted, nil
 			}
 		}
-		m.gateway.Report(servers.Checked{
+		m.monitorFuncs.Report(servers.CheckDone{
 			Service: m.service.Index, Server: r.Server, Began: r.Began, Result: result, Identity: r.Captured,
-			Elsewhere: r.Err != nil && m.gateway.IsReachedElsewhere(r.Server),
+			Elsewhere: r.Err != nil && m.monitorFuncs.IsReachedElsewhere(r.Server),
 		})
 	}
-	if m.gateway.IsStandby() { // the check came from the host's own address
+	if m.monitorFuncs.IsStandby() { // the check came from the host's own address
 		m.countReach(r)
 	}
 	var agrees, hasReappeared bool
-	var now state
+	var now upDownState
 	m.with(r.Server, func(s *serverState) {
-		s.notePath(r)
+		s.recordPath(r)
 		agrees = !r.Began.Before(s.countsFrom) && s.health.add(m.checker.cfg, r.Err == nil, r.IsRegular)
 		now = s.health.state
 		wasSilent := s.isSilent
@@ -176,16 +176,16 @@ func (m *Monitor) report(r Result) {
 		hasReappeared = wasSilent && !s.isSilent
 	})
 	if hasReappeared && !m.service.Config.Stateful {
-		m.gateway.Report(servers.Reappeared{Service: m.service.Index, Server: r.Server})
+		m.monitorFuncs.Report(servers.Reappeared{Service: m.service.Index, Server: r.Server})
 	}
 	if r.Err != nil && now == up && !m.service.Config.Stateful {
-		m.gateway.Report(servers.Failing{Service: m.service.Index, Server: r.Server})
+		m.monitorFuncs.Report(servers.SingleCheckFailed{Service: m.service.Index, Server: r.Server})
 	}
 	if agrees {
 		diagnosis := m.diagnose(r)
 		diagnosis.DropsLegs = now == down && m.dropsLegs(r.Server)
 		m.with(r.Server, func(s *serverState) { s.diagnosis = diagnosis })
-		m.gateway.Report(diagnosis)
+		m.monitorFuncs.Report(diagnosis)
 		m.with(r.Server, func(s *serverState) { s.confirmed = r.Began })
 	}
 	m.with(r.Server, func(s *serverState) { s.isKnown = true })
@@ -209,8 +209,8 @@ func (m *Monitor) excuseHandshake(r Result) bool {
 		return false
 	}
 	after := r.Began.Add(slack) // the last packets of a dead machine can arrive after the check has begun
-	heardAt, _ := m.Watch(r.Server).LastHeard(r.Began)
-	return heardAt.After(after) || m.gateway.HasHeardLeg(r.Server, after)
+	lastSeenAt, _ := m.Watch(r.Server).LastSeen(r.Began)
+	return lastSeenAt.After(after) || m.monitorFuncs.HasSeenPacket(r.Server, after)
 }
 
 // isUnaccepted reports whether a check's TCP handshake has got no reply.
@@ -232,15 +232,15 @@ func (m *Monitor) mayBeOwnNetwork(r Result) bool {
 		m.with(server, func(s *serverState) { networkWorks = networkWorks || !s.isTroubled() && s.troubledAt.Before(since) })
 	}
 	m.with(r.Server, func(s *serverState) {
-		mayReplyElsewhere = m.gateway.HasCluster && time.Since(s.misroutedSince) < m.service.Config.Lag.Limit
+		mayReplyElsewhere = m.monitorFuncs.HasCluster && time.Since(s.misroutedSince) < m.service.Config.Lag.Limit
 	})
 	return classify(r) == servers.Silent && (!networkWorks || mayReplyElsewhere)
 }
 
 func (s *serverState) isTroubled() bool { return s.isSilent || s.health.state.isDown() }
 
-// notePath records the times that mayBeOwnNetwork needs. Call it before the check is counted.
-func (s *serverState) notePath(r Result) {
+// recordPath records the times that mayBeOwnNetwork needs. Call it before the check is counted.
+func (s *serverState) recordPath(r Result) {
 	if s.isTroubled() {
 		s.troubledAt = time.Now()
 	}
@@ -254,12 +254,12 @@ func (s *serverState) notePath(r Result) {
 
 // countReach counts a check from the host's own address.
 func (m *Monitor) countReach(r Result) {
-	m.with(r.Server, func(s *serverState) { s.reach.add(m.reacher.cfg, r.Err == nil, r.IsRegular) })
+	m.with(r.Server, func(s *serverState) { s.reach.add(m.hostChecker.cfg, r.Err == nil, r.IsRegular) })
 }
 
 // diagnose returns a server's health after a check that agrees with its state.
-func (m *Monitor) diagnose(r Result) servers.Health {
-	diagnosis := servers.Health{Service: m.service.Index, Server: r.Server}
+func (m *Monitor) diagnose(r Result) servers.HealthChanged {
+	diagnosis := servers.HealthChanged{Service: m.service.Index, Server: r.Server}
 	// Between two requests, a check is only a handshake if the program has answered the last request.
 	hasAnswered := r.Answered || m.checker.cfg.RequestInterval > 0
 	switch {
@@ -279,7 +279,7 @@ func (m *Monitor) diagnose(r Result) servers.Health {
 }
 
 // failureOf returns the code for a check that has failed.
-func failureOf(r Result) servers.Failure {
+func failureOf(r Result) servers.FailureCode {
 	switch {
 	case errors.Is(r.Err, errWrongResponse):
 		return servers.CheckDeclined
@@ -307,8 +307,8 @@ func (m *Monitor) saysNo(err error) bool {
 // false if the fault may lie with this gateway, because the connections could still continue: on another gateway, or once the
 // route to the virtual IP is back.
 func (m *Monitor) dropsLegs(server int) bool {
-	if m.service.Config.OnMarkedDown != configs.MarkedDownShutdown || m.gateway.IsStandby() {
+	if m.service.Config.OnMarkedDown != configs.MarkedDownShutdown || m.monitorFuncs.IsStandby() {
 		return false
 	}
-	return !m.gateway.HasCluster || m.IsUnreached(server) && !m.gateway.IsReachedElsewhere(server)
+	return !m.monitorFuncs.HasCluster || m.IsUnreached(server) && !m.monitorFuncs.IsReachedElsewhere(server)
 }

@@ -16,40 +16,40 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// bench is a Monitor of one server, with Rise and Fall 2, that gets the results of checks from a script.
-type bench struct {
+// fixture is a Monitor of one server, with Rise and Fall 2, that gets the results of checks from a script.
+type fixture struct {
 	*Monitor
 	isStandby, isReachedElsewhere bool
 	reported                      []string
 }
 
-func newBench(cfg configs.Service, origin catalog.Origin, hasCluster bool) *bench {
-	b := &bench{}
+func newFixture(cfg configs.Service, provenance catalog.Provenance, hasCluster bool) *fixture {
+	b := &fixture{}
 	cfg.Ports, cfg.Health.Rise, cfg.Health.Fall = []configs.PortRange{{First: 80, Last: 80}}, 2, 2
-	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Origin: origin}}}, Gateway{
-		Report: b.note, HasCluster: hasCluster,
+	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Provenance: provenance}}}, MonitorFuncs{
+		Report: b.record, HasCluster: hasCluster,
 		IsStandby: func() bool { return b.isStandby }, IsReachedElsewhere: func(int) bool { return b.isReachedElsewhere },
 	})
 	return b
 }
 
-func (b *bench) note(event servers.Event) {
-	switch h, isHealth := event.(servers.Health); {
+func (f *fixture) record(event servers.Event) {
+	switch h, isHealth := event.(servers.HealthChanged); {
 	case !isHealth:
 	case h.Up:
-		b.reported = append(b.reported, "UP")
+		f.reported = append(f.reported, "UP")
 	case h.DropsLegs:
-		b.reported = append(b.reported, "SHUTDOWN")
+		f.reported = append(f.reported, "SHUTDOWN")
 	case h.Declines:
-		b.reported = append(b.reported, "NO")
+		f.reported = append(f.reported, "NO")
 	default:
-		b.reported = append(b.reported, "DOWN")
+		f.reported = append(f.reported, "DOWN")
 	}
 }
 
 // play carries out the words of a script, and returns them with what the Monitor has reported after each. A result with
 // "own-" is that of a check from the host's own address.
-func (b *bench) play(script string) string {
+func (f *fixture) play(script string) string {
 	results := map[string]error{
 		"pass": nil, "silent": os.ErrDeadlineExceeded, "refused": unix.ECONNREFUSED, "wrong": fmt.Errorf("%w: 503", errWrongResponse),
 	}
@@ -57,29 +57,29 @@ func (b *bench) play(script string) string {
 		if word == strings.ToUpper(word) {
 			continue
 		}
-		b.reported = append(b.reported, word)
+		f.reported = append(f.reported, word)
 		switch result, isOwn := strings.CutPrefix(word, "own-"); {
 		case word == "was-up", word == "was-down":
-			b.Inherit(servers.Health{Up: word == "was-up"})
+			f.Inherit(servers.HealthChanged{Up: word == "was-up"})
 		case word == "standby":
-			b.isStandby = true
+			f.isStandby = true
 		case word == "up-elsewhere":
-			b.SetUpElsewhere(0, true)
+			f.SetUpElsewhere(0, true)
 		case word == "takeover":
-			b.isStandby = false
-			b.TakeOver()
+			f.isStandby = false
+			f.TakeOver()
 		case word == "reached-elsewhere", word == "reached-nowhere":
-			b.isReachedElsewhere = word == "reached-elsewhere"
+			f.isReachedElsewhere = word == "reached-elsewhere"
 		case word == "ask":
-			_, isSure := b.Diagnosis(0)
-			b.reported = append(b.reported, strings.ToUpper(fmt.Sprintf("sure=%t,unreached=%t", isSure, b.IsUnreached(0))))
+			_, isSure := f.Diagnosis(0)
+			f.reported = append(f.reported, strings.ToUpper(fmt.Sprintf("sure=%t,unreached=%t", isSure, f.IsUnreached(0))))
 		case isOwn:
-			b.countReach(Result{Err: results[result], IsRegular: true})
+			f.countReach(Result{Err: results[result], IsRegular: true})
 		default:
-			b.report(Result{Err: results[result], IsRegular: true, Began: time.Now()})
+			f.report(Result{Err: results[result], IsRegular: true, Began: time.Now()})
 		}
 	}
-	return strings.Join(b.reported, " ")
+	return strings.Join(f.reported, " ")
 }
 
 // TestFindings plays scripts whose words in upper case are what the Monitor must report.
@@ -92,7 +92,7 @@ func TestDiagnosis(t *testing.T) {
 	for _, tt := range []struct {
 		name       string
 		cfg        configs.Service
-		origin     catalog.Origin
+		provenance catalog.Provenance
 		hasCluster bool
 		script     string
 	}{
@@ -116,7 +116,7 @@ func TestDiagnosis(t *testing.T) {
 		{"no shutdown for this gateway's fault", shutdown, catalog.Fresh, true,
 			"silent DOWN own-silent own-silent reached-elsewhere silent DOWN reached-nowhere silent SHUTDOWN"},
 	} {
-		if got := newBench(tt.cfg, tt.origin, tt.hasCluster).play(tt.script); got != tt.script {
+		if got := newFixture(tt.cfg, tt.provenance, tt.hasCluster).play(tt.script); got != tt.script {
 			t.Errorf("%s:\n got %s\nwant %s", tt.name, got, tt.script)
 		}
 	}
@@ -124,7 +124,7 @@ func TestDiagnosis(t *testing.T) {
 
 // TestConfirmed checks that only a new check that agrees with a server's state confirms it.
 func TestConfirmed(t *testing.T) {
-	b := newBench(configs.Service{}, catalog.Fresh, false)
+	b := newFixture(configs.Service{}, catalog.Fresh, false)
 	since := time.Now()
 	for _, r := range []Result{{Began: since.Add(-time.Second)}, {Began: since, Err: unix.ECONNREFUSED}} {
 		if b.report(r); b.IsConfirmed(0, since) {
@@ -139,11 +139,11 @@ func TestConfirmed(t *testing.T) {
 // A stateful server that accepts no check has lag.limit if it answers on its legs.
 func TestUnacceptedChecks(t *testing.T) {
 	const timeout = 1200 * ms
-	for isHeard, want := range map[bool]time.Duration{false: 2 * timeout, true: 10 * timeout} {
+	for hasResponded, want := range map[bool]time.Duration{false: 2 * timeout, true: 10 * timeout} {
 		fakeclock.Test(t, func(t *testing.T) {
-			b := newBench(configs.Service{Stateful: true, Lag: configs.Lag{Limit: 10 * time.Second}}, catalog.Kept, false)
-			b.gateway.HasHeardLeg = func(int, time.Time) bool { return isHeard }
-			b.Inherit(servers.Health{Up: true})
+			b := newFixture(configs.Service{Stateful: true, Lag: configs.Lag{Limit: 10 * time.Second}}, catalog.Kept, false)
+			b.monitorFuncs.HasSeenPacket = func(int, time.Time) bool { return hasResponded }
+			b.Inherit(servers.HealthChanged{Up: true})
 			start := time.Now()
 			for !b.IsDown(0) && time.Since(start) < time.Minute {
 				r := Result{Began: time.Now(), IsRegular: true, Err: &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}}
@@ -151,7 +151,7 @@ func TestUnacceptedChecks(t *testing.T) {
 				b.report(r)
 			}
 			if got := time.Since(start); got != want {
-				t.Errorf("heard %t: down after %v, want %v", isHeard, got, want)
+				t.Errorf("heard %t: down after %v, want %v", hasResponded, got, want)
 			}
 		})
 	}
@@ -181,7 +181,7 @@ func TestExcuses(t *testing.T) {
 			cfg := &configs.Service{
 				Ports: []configs.PortRange{{First: 80, Last: 80}}, Health: configs.Health{Rise: 2, Fall: 2}, Lag: configs.Lag{Limit: 3 * time.Second},
 			}
-			m := NewMonitor(&catalog.Service{Config: cfg, Servers: make([]catalog.Server, 2)}, Gateway{
+			m := NewMonitor(&catalog.Service{Config: cfg, Servers: make([]catalog.Server, 2)}, MonitorFuncs{
 				Report: func(servers.Event) {}, IsStandby: func() bool { return false }, HasCluster: tt.hasCluster,
 			})
 			for word := range strings.FieldsSeq("a:pass b:pass " + tt.script) {

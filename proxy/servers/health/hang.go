@@ -19,34 +19,34 @@ const (
 	hungFor   = 10 * time.Second
 )
 
-// hang records whether connections find that a server hangs.
-type hang struct {
+// hangDetector records whether connections find that a server hangs.
+type hangDetector struct {
 	lags atomic.Int32              // number of connections that have dropped the server since it last answered one
 	at   atomic.Pointer[time.Time] // time when that number last reached or exceeded hungAfter
 }
 
 // isRecent reports whether connections have found the server hung within hungFor.
-func (h *hang) isRecent() bool {
+func (h *hangDetector) isRecent() bool {
 	at := h.at.Load()
 	return at != nil && time.Since(*at) < hungFor
 }
 
-func (h *hang) reset() {
+func (h *hangDetector) reset() {
 	h.lags.Store(0)
 	h.at.Store(nil)
 }
 
-// NoteLost handles a lost leg. For a stateless service, a server that has not answered for lag.limit moves closer to counting
-// as hung. For a stateful service, the group decides; NoteLost only tells it if no other gateway reaches a silent server
+// RecordLost handles a lost leg. For a stateless service, a server that has not answered for lag.limit moves closer to counting
+// as hung. For a stateful service, the group decides; RecordLost only tells it if no other gateway reaches a silent server
 // either.
-func (m *Monitor) NoteLost(lost conn.Lost) {
+func (m *Monitor) RecordLost(lost conn.LegLost) {
 	server := m.service.Latest().Find(lost.Server)
 	if server < 0 {
 		return
 	}
 	if m.service.Config.Stateful {
-		if lost.Why == conn.LostSilent && !m.gateway.IsReachedElsewhere(server) {
-			m.gateway.Report(servers.ReachedNowhere{Service: m.service.Index, Server: server})
+		if lost.Why == conn.LostSilent && !m.monitorFuncs.IsReachedElsewhere(server) {
+			m.monitorFuncs.Report(servers.ReachedNowhere{Service: m.service.Index, Server: server})
 		}
 		return
 	}
@@ -70,7 +70,7 @@ func (m *Monitor) NoteLost(lost conn.Lost) {
 
 // awaitRecovery detects that a hung server's process has resumed, so that the server need not stay down for all of hungFor.
 // Only a delayed reaction counts. A prompt reaction means that the process was not paused, and that some other part of it hangs.
-func (h *hang) awaitRecovery(ctx context.Context, path Path, prompt time.Duration) {
+func (h *hangDetector) awaitRecovery(ctx context.Context, path Path, prompt time.Duration) {
 	began := time.Now()
 	err := awaitReaction(ctx, path, hungFor)
 	if err == nil && time.Since(began) > prompt {
@@ -104,13 +104,13 @@ func (m *Monitor) CheckProgram(server int) {
 	began := time.Now()
 	m.programs.RequestReaction(m.Path(m.service.Latest().ServerAddr(server)), m.service.Config.Lag.Limit, func(program conn.PortState) {
 		if program == conn.PortOpen {
-			m.gateway.Report(servers.Checked{Service: m.service.Index, Server: server, Began: began, Result: servers.Reacted})
+			m.monitorFuncs.Report(servers.CheckDone{Service: m.service.Index, Server: server, Began: began, Result: servers.Reacted})
 		}
 	})
 }
 
-// NoteEnded resets the hang counter of each server that has sent its whole response on a closed connection.
-func (m *Monitor) NoteEnded(c conn.Conn) {
+// RecordEnded resets the hang counter of each server that has sent its whole response on a closed connection.
+func (m *Monitor) RecordEnded(c conn.Conn) {
 	for _, leg := range c.Legs {
 		hasAnswered := leg.Lost == 0 && c.ToClient > 0 && !conn.Before(leg.Sent, c.ResponseEnd-1)
 		if server := m.service.Latest().Find(leg.Server); server >= 0 && hasAnswered {

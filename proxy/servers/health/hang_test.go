@@ -19,27 +19,27 @@ func TestHungServer(t *testing.T) { fakeclock.Test(t, testHungServer) }
 
 func testHungServer(t *testing.T) {
 	cfg := &configs.Service{Lag: configs.Lag{Limit: time.Second}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
-	m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{{ID: 7}, {ID: 8}}}, Gateway{})
+	m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{{ID: 7}, {ID: 8}}}, MonitorFuncs{})
 	down := func() bool { return !m.diagnose(Result{Server: 1}).Up }
-	lost := conn.Lost{Server: 8, Why: conn.LostLags, Age: cfg.Lag.Limit}
+	lost := conn.LegLost{Server: 8, Why: conn.LostLags, Age: cfg.Lag.Limit}
 	other := lost
 	other.Age = 0
 	for range hungAfter {
-		m.NoteLost(other) // the server has responded, but differently
+		m.RecordLost(other) // the server has responded, but differently
 	}
-	m.NoteLost(lost)
-	m.NoteLost(lost)
+	m.RecordLost(lost)
+	m.RecordLost(lost)
 	if down() {
 		t.Error("a server that has given other responses is down")
 	}
-	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
-	m.NoteLost(lost)
+	m.RecordEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
+	m.RecordLost(lost)
 	if down() {
 		t.Error("a server that has answered in between is down")
 	}
-	m.NoteEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8, Sent: ^uint32(99)}}}) // it lacks 100 bytes
-	m.NoteLost(lost)
-	m.NoteLost(lost)
+	m.RecordEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8, Sent: ^uint32(99)}}}) // it lacks 100 bytes
+	m.RecordLost(lost)
+	m.RecordLost(lost)
 	if !down() || !m.diagnose(Result{}).Up {
 		t.Errorf("down: s2 %v, s1 %q", down(), m.diagnose(Result{}).Reason)
 	}
@@ -59,9 +59,9 @@ func TestRecoveryFromHang(t *testing.T) {
 		})
 		cfg := &configs.Service{Ports: []configs.PortRange{{First: 80, Last: 80}}}
 		server := catalog.Server{Server: configs.Server{Address: addr.Addr(), Port: addr.Port()}}
-		m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{server}}, Gateway{})
+		m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{server}}, MonitorFuncs{})
 		for range hungAfter {
-			m.NoteLost(conn.Lost{Why: conn.LostLags})
+			m.RecordLost(conn.LegLost{Why: conn.LostLags})
 		}
 		m.states[<-m.hung].hang.awaitRecovery(t.Context(), Path{To: addr}, prompt)
 		if isUp := m.diagnose(Result{}).Up; isUp != wantsUp {

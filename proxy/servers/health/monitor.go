@@ -15,16 +15,16 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// Gateway is what a Monitor needs from the rest of the gateway. The Monitor calls these functions concurrently.
-type Gateway struct {
+// MonitorFuncs is what a Monitor needs from the rest of the gateway. The Monitor calls these functions concurrently.
+type MonitorFuncs struct {
 	// Report passes an event to the service's group.
 	Report func(servers.Event)
 	// Source returns the source address for connections to a server. If it is invalid, the kernel chooses.
 	Source func(server netip.Addr) netip.Addr
 	// IsReachedElsewhere reports whether another gateway reaches the server with an index, and can take over.
 	IsReachedElsewhere func(server int) bool
-	// HasHeardLeg reports whether the server with an index has sent a packet after a time, on a leg that was open before.
-	HasHeardLeg func(server int, since time.Time) bool
+	// HasSeenPacket reports whether the server with an index has sent a packet after a time, on a leg that was open before.
+	HasSeenPacket func(server int, since time.Time) bool
 	// HasOpenLeg reports whether the server with an index has a leg that it has not closed.
 	HasOpenLeg func(server int) bool
 	// IsStandby reports whether another gateway is active, or may still get the packets for the virtual IP. Source then
@@ -39,38 +39,38 @@ type Gateway struct {
 // Monitor finds out which servers of one service work, and reports that as events. It identifies a server by its index
 // in the service. Its methods may be called concurrently, and only Run blocks.
 type Monitor struct {
-	service *catalog.Service
-	gateway Gateway
-	checker *Checker // its checks take the legs' path
-	reacher *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
+	service      *catalog.Service
+	monitorFuncs MonitorFuncs
+	checker      *Checker // its checks take the legs' path
+	hostChecker  *Checker // its checks come from the host's own address; it runs only on the active gateway of a cluster
 
 	programs PortChecks // for CheckProgram
 
-	watches []*Watch
+	watches []*RestartWatch
 	states  []serverState
 	hung    chan int // servers that have just been found to hang, for Run
 }
 
 // NewMonitor returns the monitor of a service. All servers count as up until Inherit or Run say otherwise.
-func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
-	m := &Monitor{service: s, gateway: gateway, states: make([]serverState, len(s.Servers)), hung: make(chan int, len(s.Servers))}
-	cfg := configOf(s.Config, gateway.TLS)
-	cfg.Dialer = Dialer(gateway.Source)
+func NewMonitor(s *catalog.Service, monitorFuncs MonitorFuncs) *Monitor {
+	m := &Monitor{service: s, monitorFuncs: monitorFuncs, states: make([]serverState, len(s.Servers)), hung: make(chan int, len(s.Servers))}
+	cfg := configOf(s.Config, monitorFuncs.TLS)
+	cfg.Dialer = Dialer(monitorFuncs.Source)
 	var addrs []netip.AddrPort
 	for i := range s.Servers {
 		addrs = append(addrs, checkedAddr(s.Config, s.ServerAddr(i)))
 	}
 	m.checker = New(cfg, addrs, m.report)
 	cfg.Dialer = net.Dialer{}
-	cfg.IsPaused = gateway.IsStandby
+	cfg.IsPaused = monitorFuncs.IsStandby
 	if s.Config.Stateful { // a failover waits until the standby misses the server too
 		cfg.Fall = 1
 	}
-	m.reacher = New(cfg, addrs, m.countReach)
+	m.hostChecker = New(cfg, addrs, m.countReach)
 	for i := range m.states {
-		m.states[i].diagnosis = servers.Health{Service: s.Index, Server: i, Up: true}
+		m.states[i].diagnosis = servers.HealthChanged{Service: s.Index, Server: i, Up: true}
 		m.states[i].reach.state = up
-		m.watches = append(m.watches, newWatch(s, i, gateway, m.checker.cfg))
+		m.watches = append(m.watches, newRestartWatch(s, i, monitorFuncs, m.checker.cfg))
 	}
 	return m
 }
@@ -78,8 +78,8 @@ func NewMonitor(s *catalog.Service, gateway Gateway) *Monitor {
 // Run checks the servers until ctx ends. Call it once.
 func (m *Monitor) Run(ctx context.Context) {
 	m.checker.Run()
-	if m.gateway.HasCluster {
-		m.reacher.Run()
+	if m.monitorFuncs.HasCluster {
+		m.hostChecker.Run()
 	}
 	var watches sync.WaitGroup
 	if m.service.Config.Watches() {
@@ -96,7 +96,7 @@ func (m *Monitor) Run(ctx context.Context) {
 		}
 	}
 	m.checker.Close()
-	m.reacher.Close()
+	m.hostChecker.Close()
 	watches.Wait()
 }
 
@@ -104,16 +104,16 @@ func (m *Monitor) Run(ctx context.Context) {
 func (m *Monitor) CheckNow(server int) { m.checker.CheckNow(server) }
 
 // Path returns the way on which the checks reach a port of a server.
-func (m *Monitor) Path(to netip.AddrPort) Path { return m.gateway.pathTo(to) }
+func (m *Monitor) Path(to netip.AddrPort) Path { return m.monitorFuncs.pathTo(to) }
 
-func (g Gateway) pathTo(to netip.AddrPort) Path { return Path{From: g.Source(to.Addr()), To: to} }
+func (f MonitorFuncs) pathTo(to netip.AddrPort) Path { return Path{From: f.Source(to.Addr()), To: to} }
 
 // Watch returns the watch of a server. It has a chain only if the service is watched, see configs.Service.Watches.
-func (m *Monitor) Watch(server int) *Watch { return m.watches[server] }
+func (m *Monitor) Watch(server int) *RestartWatch { return m.watches[server] }
 
 // classify returns what a check shows about a server. A server's kernel accepts connections even if the program
 // hangs, so only a response shows that the program works.
-func classify(r Result) servers.Result {
+func classify(r Result) servers.CheckResult {
 	var failed *net.OpError
 	switch {
 	case r.Answered:
@@ -134,7 +134,7 @@ func (m *Monitor) CheckPort(ctx context.Context, addr netip.AddrPort, isNeeded f
 	keys := m.checker.cfg
 	cfg := Config{Interval: keys.Interval, Timeout: keys.ConnectTimeout, Rise: keys.Rise, Fall: keys.Fall, Dialer: keys.Dialer}
 	cfg.IsPaused = func() bool { return !isNeeded() }
-	results := counter{state: up}
+	results := riseFallCounter{state: up}
 	checker := New(cfg, []netip.AddrPort{addr}, func(r Result) {
 		if results.add(cfg, r.Err == nil, r.IsRegular) {
 			report(r.Err == nil)

@@ -82,7 +82,7 @@ func (p *PortChecks) serve(check portCheck) {
 	for answers := p.take(check); len(answers) > 0; answers = p.take(check) {
 		state := check.run()
 		if check.reactionTime > 0 && state == conn.PortSilent {
-			answers = append(answers, p.takeLatecomers(check)...)
+			answers = append(answers, p.takeLateRequests(check)...)
 		}
 		p.answer(answers, state)
 	}
@@ -99,9 +99,9 @@ func (p *PortChecks) answer(answers []func(conn.PortState), state conn.PortState
 	}
 }
 
-// takeLatecomers returns the requests that have come during a check. A program that has been silent throughout was silent at their
+// takeLateRequests returns the requests that have come during a check. A program that has been silent throughout was silent at their
 // time too.
-func (p *PortChecks) takeLatecomers(check portCheck) []func(conn.PortState) {
+func (p *PortChecks) takeLateRequests(check portCheck) []func(conn.PortState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	requests := p.waiting[check]

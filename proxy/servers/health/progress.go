@@ -40,7 +40,7 @@ var errInterrupted = fmt.Errorf("no response between reloads: %w", &net.OpError{
 func (m *Monitor) Progress(server int) (p Progress) {
 	m.with(server, func(s *serverState) {
 		p.Health = Streak{s.health.state.isDown(), s.health.good, s.health.bad, m.checker.targets[server].Schedule}
-		p.Reach = Streak{s.reach.state.isDown(), s.reach.good, s.reach.bad, m.reacher.targets[server].Schedule}
+		p.Reach = Streak{s.reach.state.isDown(), s.reach.good, s.reach.bad, m.hostChecker.targets[server].Schedule}
 		p.Lags = s.hang.lags.Load()
 		if at := s.hang.at.Load(); at != nil {
 			p.HungAt = clock.Of(*at)
@@ -58,11 +58,11 @@ func (m *Monitor) Continue(server int, p Progress) {
 			s.health.good, s.health.bad = p.Health.Good, p.Health.Bad
 			m.checker.targets[server].Schedule = p.Health.Schedule
 		}
-		s.reach = counter{state: up, good: p.Reach.Good, bad: p.Reach.Bad}
+		s.reach = riseFallCounter{state: up, good: p.Reach.Good, bad: p.Reach.Bad}
 		if p.Reach.IsDown {
 			s.reach.state = down
 		}
-		m.reacher.targets[server].Schedule = p.Reach.Schedule
+		m.hostChecker.targets[server].Schedule = p.Reach.Schedule
 		s.hang.lags.Store(p.Lags)
 		s.hang.at.Store(&p.HungAt.Time)
 	})

@@ -12,7 +12,7 @@ import (
 
 // checkOnce runs a server's next check.
 func (c *Checker) checkOnce(server int, isRegular bool) (r Result) {
-	if c.cfg.RequestInterval == 0 && !c.cfg.KeepsShakingHands {
+	if c.cfg.RequestInterval == 0 && !c.cfg.ContinuesHandshakes {
 		return c.ask(c.ctx, server, isRegular)
 	}
 	t := c.targets[server]

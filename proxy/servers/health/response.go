@@ -20,8 +20,8 @@ const maxResponse = 16 << 10
 // errWrongResponse is wrapped by the error of a check that the server's program has answered, but not as expected.
 var errWrongResponse = errors.New("wrong response")
 
-// converse sends the configured request, and reads the response. It returns the text that the groups of Expect have matched.
-func converse(conn io.ReadWriter, cfg Config) (captured string, err error) {
+// sendAndExpect sends the configured request, and reads the response. It returns the text that the groups of Expect have matched.
+func sendAndExpect(conn io.ReadWriter, cfg Config) (captured string, err error) {
 	request, read := cfg.Send, readExpected
 	if cfg.HTTP != nil {
 		request = httpRequest(cfg.HTTP)

@@ -14,7 +14,7 @@ import (
 // exchange runs converse with a server whose response arrives byte by byte.
 func exchange(cfg Config, response string) (request, captured string, err error) {
 	var sent strings.Builder
-	captured, err = converse(struct {
+	captured, err = sendAndExpect(struct {
 		io.Reader
 		io.Writer
 	}{iotest.OneByteReader(strings.NewReader(response)), &sent}, cfg)

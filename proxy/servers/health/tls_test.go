@@ -23,7 +23,7 @@ func TestTLS(t *testing.T) {
 		presented cert.Cert
 		send      string
 		expect    *regexp.Regexp
-		want      servers.Result
+		want      servers.CheckResult
 	}{
 		"handshake":                  {trusted, "", nil, servers.Accepted},
 		"request":                    {trusted, "ping", regexp.MustCompile("^ping"), servers.Answered},
@@ -61,10 +61,10 @@ func TestPanicEndsWatchedConnection(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := newBench(configs.Service{Stateful: true}, 0, false).Watch(0)
-	w.gateway.TLS = trusted.Client()
-	w.gateway.TLS.VerifyConnection = func(tls.ConnectionState) error { panic("a defect") }
-	ends := make(chan ending, 1)
+	w := newFixture(configs.Service{Stateful: true}, 0, false).Watch(0)
+	w.monitorFuncs.TLS = trusted.Client()
+	w.monitorFuncs.TLS.VerifyConnection = func(tls.ConnectionState) error { panic("a defect") }
+	ends := make(chan connEnd, 1)
 	w.awaitEnd(t.Context(), c, ends)
 	if end := <-ends; end.conn != c {
 		t.Errorf("the watch gets %+v", end)

@@ -54,8 +54,8 @@ const firstGap, quietGap, lastGap = 600 * time.Millisecond, 1200 * time.Millisec
 
 var keepAlives = net.KeepAliveConfig{Enable: true, Idle: keepAliveEvery, Interval: keepAliveEvery, Count: 100}
 
-// chain contains the open connections that are known to lead to one process, the oldest first. The zero value is no chain.
-type chain struct {
+// connChain contains the open connections that are known to lead to one process, the oldest first. The zero value is no chain.
+type connChain struct {
 	since time.Time
 	conns []*net.TCPConn
 	// isUnresponsive means that the program has not responded to a FIN, although it has done so before.
@@ -63,7 +63,7 @@ type chain struct {
 }
 
 // gap returns the difference between the ages of the connections.
-func (c chain) gap() time.Duration {
+func (c connChain) gap() time.Duration {
 	return gapBetween(infoOf(c.conns[0]).Last_data_sent, infoOf(c.conns[len(c.conns)-1]).Last_data_sent)
 }
 
@@ -74,24 +74,24 @@ func gapBetween(older, newer uint32) time.Duration {
 }
 
 // wasRenewed reports whether the program has closed a connection of the chain. Some programs never read, and so never see a FIN.
-func (c chain) wasRenewed() bool { return c.gap() > firstGap/2 }
+func (c connChain) wasRenewed() bool { return c.gap() > firstGap/2 }
 
-// Watch keeps a chain to one stateful server. Its exported methods may be called concurrently.
-type Watch struct {
-	service    *catalog.Service
-	server     int
-	gateway    Gateway
-	isQuiet    bool          // the health checks reach the program rarely or never
-	challenges chan struct{} // see Challenge
+// RestartWatch keeps a chain to one stateful server. Its exported methods may be called concurrently.
+type RestartWatch struct {
+	service      *catalog.Service
+	server       int
+	monitorFuncs MonitorFuncs
+	isQuiet      bool          // the health checks reach the program rarely or never
+	challenges   chan struct{} // see Challenge
 
 	mu      sync.Mutex
-	current chain // only run writes it
+	current connChain // only run writes it
 }
 
-// newWatch returns the watch of a server that has these health checks.
-func newWatch(s *catalog.Service, server int, gateway Gateway, checks Config) *Watch {
+// newRestartWatch returns the watch of a server that has these health checks.
+func newRestartWatch(s *catalog.Service, server int, monitorFuncs MonitorFuncs, checks Config) *RestartWatch {
 	const rarely = 10 * time.Second
-	w := &Watch{service: s, server: server, gateway: gateway, challenges: make(chan struct{}, 1)}
+	w := &RestartWatch{service: s, server: server, monitorFuncs: monitorFuncs, challenges: make(chan struct{}, 1)}
 	w.isQuiet = checks.ConnectsOnly() || s.Config.Health.Port != 0 || checks.Interval >= rarely
 	if s.Config.Watches() {
 		w.current = w.inheritChain()
@@ -100,15 +100,15 @@ func newWatch(s *catalog.Service, server int, gateway Gateway, checks Config) *W
 }
 
 // run keeps a chain until ctx ends, and reports when a chain begins and breaks.
-func (w *Watch) run(ctx context.Context) {
+func (w *RestartWatch) run(ctx context.Context) {
 	for pause := time.Duration(0); wait.Sleep(ctx, pause) && w.begin(ctx); {
 		since := w.chain().since
-		heardAt := w.extend(ctx)
-		w.replace(chain{})
+		lastSeenAt := w.extend(ctx)
+		w.replace(connChain{})
 		if ctx.Err() != nil {
 			return
 		}
-		w.gateway.Report(servers.Disconnected{Service: w.service.Index, Server: w.server, HeardAt: heardAt})
+		w.monitorFuncs.Report(servers.WatchBroken{Service: w.service.Index, Server: w.server, LastSeenAt: lastSeenAt})
 		pause = min(max(2*pause, redialAfter), maxWatchPause)
 		if time.Since(since) >= shortChain {
 			pause = 0
@@ -116,36 +116,36 @@ func (w *Watch) run(ctx context.Context) {
 	}
 }
 
-func (w *Watch) chain() chain {
+func (w *RestartWatch) chain() connChain {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.current
 }
 
-func (w *Watch) setChain(c chain) {
+func (w *RestartWatch) setChain(c connChain) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.current = c
 }
 
 // replace sets the chain, and closes the connections that have left it. The next daemon inherits the chain at a reload.
-func (w *Watch) replace(next chain) {
-	former := w.chain()
+func (w *RestartWatch) replace(next connChain) {
+	prev := w.chain()
 	w.setChain(next)
 	for _, conn := range next.conns {
 		listen.PassOnConnection(w.label()+clock.Format(next.since), conn)
 	}
-	for _, conn := range former.conns {
+	for _, conn := range prev.conns {
 		if !slices.Contains(next.conns, conn) {
 			_ = listen.CloseConnection(conn) // nothing was written that could be lost
 		}
 	}
 }
 
-func (w *Watch) label() string { return w.service.ServerAddr(w.server).String() + "/" }
+func (w *RestartWatch) label() string { return w.service.ServerAddr(w.server).String() + "/" }
 
 // inheritChain returns the chain that the daemon before a reload has left, if there is one.
-func (w *Watch) inheritChain() (c chain) {
+func (w *RestartWatch) inheritChain() (c connChain) {
 	label, conns := listen.InheritConnections(w.label())
 	since, err := clock.Parse(strings.TrimPrefix(label, w.label()))
 	if err != nil { // the chain then proves nothing about the time before this daemon
@@ -153,7 +153,7 @@ func (w *Watch) inheritChain() (c chain) {
 	}
 	for _, conn := range conns {
 		_ = conn.SetKeepAliveConfig(keepAlives) // it fails only if the connection has ended, which extend notices
-		c = chain{since: since, conns: append(c.conns, conn)}
+		c = connChain{since: since, conns: append(c.conns, conn)}
 	}
 	slices.SortFunc(c.conns, func(a, b *net.TCPConn) int { return cmp.Compare(ageOf(b), ageOf(a)) })
 	if len(c.conns) == 2 && wasAskedToClose(c.conns[0]) { // a chain's first two connections have about the same age
@@ -163,31 +163,31 @@ func (w *Watch) inheritChain() (c chain) {
 }
 
 // begin returns true when there is a chain, or false when ctx has ended.
-func (w *Watch) begin(ctx context.Context) bool {
+func (w *RestartWatch) begin(ctx context.Context) bool {
 	c := w.chain()
 	for isFirst := true; len(c.conns) == 0; isFirst = false {
 		if conn := w.dial(ctx); conn != nil {
-			c = chain{since: time.Now(), conns: []*net.TCPConn{conn}}
+			c = connChain{since: time.Now(), conns: []*net.TCPConn{conn}}
 			break
 		}
 		if isFirst {
-			w.gateway.Report(servers.Watched{Service: w.service.Index, Server: w.server})
+			w.monitorFuncs.Report(servers.WatchChanged{Service: w.service.Index, Server: w.server})
 		}
 		if !wait.Sleep(ctx, redialAfter) {
 			return false
 		}
 	}
 	w.replace(c)
-	w.gateway.Report(servers.Watched{Service: w.service.Index, Server: w.server, IsOpen: true})
+	w.monitorFuncs.Report(servers.WatchChanged{Service: w.service.Index, Server: w.server, IsOpen: true})
 	return true
 }
 
 // dial returns a new connection, or nil. In a cluster it prefers the host's own address, because a connection from the virtual IP
 // would end when that address moves.
-func (w *Watch) dial(ctx context.Context) *net.TCPConn {
-	path := w.gateway.pathTo(w.service.ServerAddr(w.server))
+func (w *RestartWatch) dial(ctx context.Context) *net.TCPConn {
+	path := w.monitorFuncs.pathTo(w.service.ServerAddr(w.server))
 	paths := []Path{path}
-	if w.gateway.HasCluster && path.From.IsValid() {
+	if w.monitorFuncs.HasCluster && path.From.IsValid() {
 		paths = []Path{{To: path.To}, path}
 	}
 	for _, path := range paths {
@@ -201,16 +201,16 @@ func (w *Watch) dial(ctx context.Context) *net.TCPConn {
 	return nil
 }
 
-// ending is the end of a connection.
-type ending struct {
+// connEnd is the end of a connection.
+type connEnd struct {
 	conn *net.TCPConn
 	err  error
 }
 
-// renewal is the state of extend.
-type renewal struct {
-	*Watch
-	ends      chan ending
+// chainRenewal is the state of extend.
+type chainRenewal struct {
+	*RestartWatch
+	ends      chan connEnd
 	lifetime  time.Duration // of the last connection that the server has closed by itself, or 0
 	askedAt   time.Time     // when the newer connection has sent its FIN, or zero
 	overlap   time.Duration // how long the remaining connection must outlive the candidate's handshake
@@ -220,10 +220,10 @@ type renewal struct {
 
 // extend keeps the chain whole. It returns when the chain breaks, with the last time at which the process is known to have run,
 // or when ctx ends.
-func (w *Watch) extend(ctx context.Context) (heardAt time.Time) {
+func (w *RestartWatch) extend(ctx context.Context) (lastSeenAt time.Time) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := renewal{Watch: w, ends: make(chan ending), overlap: overlap}
+	r := chainRenewal{RestartWatch: w, ends: make(chan connEnd), overlap: overlap}
 	defer func() { _ = closeIfAny(r.candidate) }()
 	for _, conn := range w.chain().conns {
 		go w.awaitEnd(ctx, conn, r.ends)
@@ -253,7 +253,7 @@ func (w *Watch) extend(ctx context.Context) (heardAt time.Time) {
 }
 
 // remove takes a connection that has ended out of the chain, and plans its replacement.
-func (r *renewal) remove(ended *net.TCPConn) {
+func (r *chainRenewal) remove(ended *net.TCPConn) {
 	c := r.chain()
 	r.overlap = overlap
 	r.due = time.After(0)
@@ -274,7 +274,7 @@ func (r *renewal) remove(ended *net.TCPConn) {
 }
 
 // advance takes the next step towards a new connection of the chain.
-func (r *renewal) advance(ctx context.Context) {
+func (r *chainRenewal) advance(ctx context.Context) {
 	switch c := r.chain(); {
 	case !r.askedAt.IsZero():
 		r.setUnresponsive(c.wasRenewed())
@@ -292,7 +292,7 @@ func (r *renewal) advance(ctx context.Context) {
 }
 
 // askToClose sends a FIN on the newer connection, unless the server has just closed the older connection.
-func (r *renewal) askToClose() {
+func (r *chainRenewal) askToClose() {
 	conns := r.chain().conns
 	if !isOpenAtServer(conns[0]) {
 		return // that end is about to arrive
@@ -302,7 +302,7 @@ func (r *renewal) askToClose() {
 	r.due = time.After(finTimeout)
 }
 
-func (r *renewal) openCandidate(ctx context.Context) {
+func (r *chainRenewal) openCandidate(ctx context.Context) {
 	if r.candidate = r.dial(ctx); r.candidate == nil {
 		r.due = time.After(redialAfter)
 		return
@@ -311,18 +311,18 @@ func (r *renewal) openCandidate(ctx context.Context) {
 	r.due = time.After(r.overlap)
 }
 
-// setUnresponsive reports a change of chain.isUnresponsive. The program may only be busy, so it keeps its clients. But the status
+// setUnresponsive reports a change of connChain.isUnresponsive. The program may only be busy, so it keeps its clients. But the status
 // promises nothing meanwhile, and the program is no source for a copy.
-func (w *Watch) setUnresponsive(is bool) {
+func (w *RestartWatch) setUnresponsive(is bool) {
 	if c := w.chain(); c.isUnresponsive != is {
 		c.isUnresponsive = is
 		w.setChain(c)
-		w.gateway.Report(servers.Watched{Service: w.service.Index, Server: w.server, IsOpen: !is})
+		w.monitorFuncs.Report(servers.WatchChanged{Service: w.service.Index, Server: w.server, IsOpen: !is})
 	}
 }
 
 // untilRenewal returns the time until the chain needs a new connection.
-func (r *renewal) untilRenewal() time.Duration {
+func (r *chainRenewal) untilRenewal() time.Duration {
 	const never = 1 << 62
 	c := r.chain()
 	var wantedGap time.Duration
@@ -345,8 +345,8 @@ func (r *renewal) untilRenewal() time.Duration {
 }
 
 // Challenge asks a server's program for a sign of life, because something suggests a restart that the watch has not seen. It does
-// not wait. If the program gives no sign, the watch reports servers.Watched.
-func (w *Watch) Challenge() {
+// not wait. If the program gives no sign, the watch reports servers.WatchChanged.
+func (w *RestartWatch) Challenge() {
 	select {
 	case w.challenges <- struct{}{}:
 	default:
@@ -354,26 +354,26 @@ func (w *Watch) Challenge() {
 }
 
 // awaitEnd discards what the server sends, and reports the end of the connection. It first introduces a new connection.
-func (w *Watch) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- ending) {
+func (w *RestartWatch) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- connEnd) {
 	if infoOf(conn).Bytes_sent == 0 {
-		w.introduce(conn)
+		w.sendPreamble(conn)
 	}
 	_, err := io.Copy(io.Discard, conn)
 	select {
-	case ends <- ending{conn, err}:
+	case ends <- connEnd{conn, err}:
 	case <-ctx.Done():
 	}
 }
 
-// introduce sends the PROXY header, and completes the TLS handshake. After a failure, the server ends the connection.
-func (w *Watch) introduce(conn *net.TCPConn) {
+// sendPreamble sends the PROXY header, and completes the TLS handshake. After a failure, the server ends the connection.
+func (w *RestartWatch) sendPreamble(conn *net.TCPConn) {
 	defer panics.Contain(func() { _ = conn.Close() })
-	_, _ = introduce(conn, Config{Header: w.service.Config.ProxyProtocol, TLS: w.gateway.TLS})
+	_, _ = sendPreamble(conn, Config{Header: w.service.Config.ProxyProtocol, TLS: w.monitorFuncs.TLS})
 }
 
 // showsReboot reports whether the server's kernel has answered a keep-alive by a RST, because it has lost the connection. A RST at
 // any other time comes from a program that has aborted the connection.
-func (e ending) showsReboot() bool {
+func (e connEnd) showsReboot() bool {
 	return errors.Is(e.err, unix.ECONNRESET) && infoOf(e.conn).Probes > 0
 }
 
@@ -385,24 +385,24 @@ func closeIfAny(conn *net.TCPConn) error {
 }
 
 // IsOpen reports whether the watch has a chain, and would notice a restart.
-func (w *Watch) IsOpen() bool {
+func (w *RestartWatch) IsOpen() bool {
 	c := w.chain()
 	return len(c.conns) > 0 && !c.isUnresponsive
 }
 
-// LastHeard returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if
+// LastSeen returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if
 // their chain has begun before openedBy, and its break has not been reported.
-func (w *Watch) LastHeard(openedBy time.Time) (heardAt time.Time, isOpen bool) {
+func (w *RestartWatch) LastSeen(openedBy time.Time) (lastSeenAt time.Time, isOpen bool) {
 	c := w.chain()
 	if len(c.conns) == 0 || !c.since.Before(openedBy) {
 		return time.Time{}, false
 	}
 	for _, conn := range c.conns {
-		if at := lastAck(conn); at.After(heardAt) && isOpenAtServer(conn) {
-			heardAt = at
+		if at := lastAck(conn); at.After(lastSeenAt) && isOpenAtServer(conn) {
+			lastSeenAt = at
 		}
 	}
-	return heardAt, true
+	return lastSeenAt, true
 }
 
 func isOpenAtServer(conn *net.TCPConn) bool {

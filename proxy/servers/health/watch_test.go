@@ -94,14 +94,14 @@ func (p *program) restart() {
 }
 
 // watchProgram runs the watch until the test ends, and returns a channel with the breaks of its chain.
-func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.Disconnected) {
-	breaks := make(chan servers.Disconnected, 100)
+func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.WatchBroken) {
+	breaks := make(chan servers.WatchBroken, 100)
 	cfg := configs.Service{Stateful: true, Ports: []configs.PortRange{{First: p.addr.Port(), Last: p.addr.Port()}}}
 	cfg.Health.Watch = true
-	m := NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Server: configs.Server{Address: p.addr.Addr()}}}}, Gateway{
+	m := NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Server: configs.Server{Address: p.addr.Addr()}}}}, MonitorFuncs{
 		Source: func(netip.Addr) netip.Addr { return netip.Addr{} },
 		Report: func(e servers.Event) {
-			if broken, isBreak := e.(servers.Disconnected); isBreak {
+			if broken, isBreak := e.(servers.WatchBroken); isBreak {
 				breaks <- broken
 			}
 		},
@@ -113,7 +113,7 @@ func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.Disconnect
 }
 
 // awaitConnections waits until the program has accepted n more connections, while the chain stays whole.
-func (p *program) awaitConnections(t *testing.T, n int, breaks <-chan servers.Disconnected) {
+func (p *program) awaitConnections(t *testing.T, n int, breaks <-chan servers.WatchBroken) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -138,7 +138,7 @@ func TestChainOutlastsIdleTimeouts(t *testing.T) {
 			p.awaitConnections(t, 2, breaks)
 			secondAt := time.Now()
 			p.awaitConnections(t, 3, breaks)
-			if _, isOpen := m.Watch(0).LastHeard(secondAt); !isOpen {
+			if _, isOpen := m.Watch(0).LastSeen(secondAt); !isOpen {
 				t.Error("the chain is no proof for the time of its first connections")
 			}
 		})
@@ -159,7 +159,7 @@ func TestQuickRestartBreaksChain(t *testing.T) {
 			t.Fatalf("a restart after %d connections goes unnoticed", connections)
 		}
 		p.awaitConnections(t, 1, breaks)
-		if _, isOpen := m.Watch(0).LastHeard(restartedAt); isOpen {
+		if _, isOpen := m.Watch(0).LastSeen(restartedAt); isOpen {
 			t.Errorf("after %d connections, the chain to the new process is a proof for the former process", connections)
 		}
 	}
@@ -173,12 +173,12 @@ func TestBreakDatesBackToLastConnection(t *testing.T) {
 	p.awaitConnections(t, 3, breaks)
 	diedAt := time.Now()
 	labtest.WaitFor(t, func() bool {
-		heardAt, _ := m.Watch(0).LastHeard(diedAt)
-		return heardAt.After(diedAt.Add(keepAliveEvery / 2))
+		lastSeenAt, _ := m.Watch(0).LastSeen(diedAt)
+		return lastSeenAt.After(diedAt.Add(keepAliveEvery / 2))
 	})
 	p.restart()
-	if broken := <-breaks; broken.HeardAt.After(diedAt) {
-		t.Errorf("the program counts as having run for %s after its last connection", broken.HeardAt.Sub(diedAt))
+	if broken := <-breaks; broken.LastSeenAt.After(diedAt) {
+		t.Errorf("the program counts as having run for %s after its last connection", broken.LastSeenAt.Sub(diedAt))
 	}
 }
 
@@ -205,8 +205,8 @@ func TestChainDoesNotContinueAtNextProcess(t *testing.T) {
 	exit := p.restartBehindChild()
 	restartedAt := time.Now()
 	labtest.WaitFor(t, func() bool {
-		heardAt, _ := m.Watch(0).LastHeard(restartedAt)
-		return heardAt.After(restartedAt.Add(quietGap + 2*overlap))
+		lastSeenAt, _ := m.Watch(0).LastSeen(restartedAt)
+		return lastSeenAt.After(restartedAt.Add(quietGap + 2*overlap))
 	})
 	exit()
 	select {
@@ -284,10 +284,10 @@ func TestStepOfClockKeepsAgeOfChain(t *testing.T) {
 			leaveChain(t, p, years)
 			after := time.Now()
 			m, _ := watchProgram(t, p)
-			if _, isProof := m.Watch(0).LastHeard(before); isProof {
+			if _, isProof := m.Watch(0).LastSeen(before); isProof {
 				t.Error("the chain is a proof for the time before its beginning")
 			}
-			if _, isProof := m.Watch(0).LastHeard(after); !isProof {
+			if _, isProof := m.Watch(0).LastSeen(after); !isProof {
 				t.Error("the chain is no proof for the time of the reload")
 			}
 		})

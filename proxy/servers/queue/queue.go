@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// patience is how long an offered place stays reserved for a client that does not complete its handshake. The SYN may be
+	// offerTimeout is how long an offered place stays reserved for a client that does not complete its handshake. The SYN may be
 	// forged.
-	patience = 200 * time.Millisecond
+	offerTimeout = 200 * time.Millisecond
 	// creditPerSilence is the number of extra offers that each unanswered offer allows. In a flood of forged SYNs, the offers
 	// thus grow exponentially until they reach a real client.
 	creditPerSilence = 2
@@ -71,8 +71,8 @@ type Decision struct {
 
 // Queue is the queue of one service. The zero value is empty.
 type Queue struct {
-	line     []*place // in the order of service
-	byClient map[Client]*place
+	line     []*entry // in the order of service
+	byClient map[Client]*entry
 
 	credit      int // offers that may exceed the room
 	pausedUntil time.Time
@@ -80,23 +80,23 @@ type Queue struct {
 	isNeeded    bool // see IsNeeded
 }
 
-// place is a waiter in the line.
-type place struct {
+// entry is a waiter in the line.
+type entry struct {
 	Waiter
 	offeredAt time.Time // zero: it has no offer
 	hasLeft   bool
 }
 
-func (p *place) hasOffer() bool { return !p.offeredAt.IsZero() }
+func (e *entry) hasOffer() bool { return !e.offeredAt.IsZero() }
 
 // Add puts a waiter at the end of the queue. A client that is in the queue keeps its place.
 func (q *Queue) Add(w Waiter) {
 	p := q.byClient[w.Client]
 	if p == nil {
 		if q.byClient == nil {
-			q.byClient = map[Client]*place{}
+			q.byClient = map[Client]*entry{}
 		}
-		p = &place{Waiter: w}
+		p = &entry{Waiter: w}
 		q.byClient[w.Client] = p
 		q.line = append(q.line, p)
 		return
@@ -126,7 +126,7 @@ func (q *Queue) Settle(client Client) {
 	}
 }
 
-func (q *Queue) remove(p *place) {
+func (q *Queue) remove(p *entry) {
 	p.hasLeft = true
 	delete(q.byClient, p.Client)
 }
@@ -171,7 +171,7 @@ func (q *Queue) Step(now time.Time, limits Limits, room func(Servers) int) (deci
 // either finds room, or is queued again.
 func (q *Queue) removeSilent(now time.Time) {
 	for _, p := range q.line {
-		if !p.hasLeft && p.hasOffer() && now.Sub(p.offeredAt) >= patience {
+		if !p.hasLeft && p.hasOffer() && now.Sub(p.offeredAt) >= offerTimeout {
 			q.remove(p)
 			q.credit += creditPerSilence
 		}
@@ -180,8 +180,8 @@ func (q *Queue) removeSilent(now time.Time) {
 
 // tidy closes the gaps in the line, and moves the half-open waiters to its front.
 func (q *Queue) tidy() {
-	q.line = slices.DeleteFunc(q.line, func(p *place) bool { return p.hasLeft })
-	halfOpenFirst := func(a, b *place) int {
+	q.line = slices.DeleteFunc(q.line, func(p *entry) bool { return p.hasLeft })
+	halfOpenFirst := func(a, b *entry) int {
 		switch {
 		case a.IsHalfOpen == b.IsHalfOpen:
 			return 0

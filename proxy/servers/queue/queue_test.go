@@ -12,8 +12,8 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// scene is a queue with a clock. Its clients have numbers.
-type scene struct {
+// fixture is a queue with a clock. Its clients have numbers.
+type fixture struct {
 	*testing.T
 	Queue
 	now    time.Time
@@ -21,42 +21,42 @@ type scene struct {
 	room   map[Servers]int
 }
 
-func newScene(t *testing.T) *scene {
-	return &scene{T: t, now: time.Unix(1e9, 0), limits: Limits{Length: 1000, Timeout: time.Minute}, room: map[Servers]int{}}
+func newFixture(t *testing.T) *fixture {
+	return &fixture{T: t, now: time.Unix(1e9, 0), limits: Limits{Length: 1000, Timeout: time.Minute}, room: map[Servers]int{}}
 }
 
 func client(n int) Client { return Client{From: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(n))} }
 
-func (s *scene) syn(clients ...int) {
+func (f *fixture) syn(clients ...int) {
 	for _, n := range clients {
-		s.Add(Waiter{Client: client(n), Since: clock.Of(s.now)})
+		f.Add(Waiter{Client: client(n), Since: clock.Of(f.now)})
 	}
 }
 
-func (s *scene) ack(n int, at Servers, payload int) {
-	s.Add(Waiter{Client: client(n), Since: clock.Of(s.now), Servers: at, IsHalfOpen: true, Payload: payload})
+func (f *fixture) ack(n int, at Servers, payload int) {
+	f.Add(Waiter{Client: client(n), Since: clock.Of(f.now), Servers: at, IsHalfOpen: true, Payload: payload})
 }
 
 // step lets some time pass, and returns the decisions with some room at any server.
-func (s *scene) step(after time.Duration, room int) []Decision {
-	s.now = s.now.Add(after)
-	s.room[AnyServer] = room
-	return s.Step(s.now, s.limits, func(at Servers) int { return s.room[at] })
+func (f *fixture) step(after time.Duration, room int) []Decision {
+	f.now = f.now.Add(after)
+	f.room[AnyServer] = room
+	return f.Step(f.now, f.limits, func(at Servers) int { return f.room[at] })
 }
 
-func (s *scene) want(after time.Duration, room int, want string) {
-	s.Helper()
+func (f *fixture) want(after time.Duration, room int, want string) {
+	f.Helper()
 	var got []string
-	for _, d := range s.step(after, room) {
+	for _, d := range f.step(after, room) {
 		got = append(got, fmt.Sprint(d.Client.From.Port(), map[Verdict]string{RefuseFull: ":full", RefuseTimeout: ":timeout"}[d.Verdict]))
 	}
 	if strings.Join(got, " ") != want {
-		s.Fatalf("decisions %v, want [%s]", got, want)
+		f.Fatalf("decisions %v, want [%s]", got, want)
 	}
 }
 
 func TestOrder(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.syn(1, 2, 3, 4, 2, 1)
 	s.want(0, 0, "")
 	s.want(0, 2, "1 2")
@@ -75,7 +75,7 @@ func TestOrder(t *testing.T) {
 }
 
 func TestBoundAndTimeout(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.limits = Limits{Length: 2, Timeout: 3 * time.Second}
 	s.syn(1)
 	s.want(time.Second, 0, "")
@@ -89,7 +89,7 @@ func TestBoundAndTimeout(t *testing.T) {
 }
 
 func TestLongestQueue(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.limits.Length = 16384 // the largest maxqueue
 	for n := range s.limits.Length + 1 {
 		s.syn(n + 1)
@@ -99,7 +99,7 @@ func TestLongestQueue(t *testing.T) {
 }
 
 func TestReturnedOfferKeepsItsPlace(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.syn(1, 2)
 	s.want(0, 1, "1")
 	s.Return(Waiter{Client: client(1)}, s.now)
@@ -111,7 +111,7 @@ func TestReturnedOfferKeepsItsPlace(t *testing.T) {
 }
 
 func TestHalfOpenWaiters(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	a, b := Servers{1}, Servers{0, 2}
 	s.syn(1, 2)
 	s.ack(3, a, 10)
@@ -132,18 +132,18 @@ func TestHalfOpenWaiters(t *testing.T) {
 }
 
 func TestWaiterWithTwoLegsIsNotStarved(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	s.ack(1, Servers{1, 2}, 0)
 	s.syn(2)
 	s.want(0, 1, "")
 }
 
 func TestForgedSYNs(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	for n := range s.limits.Length {
 		s.syn(n)
 	}
-	for rounds := 0; len(s.step(patience, 1)) > 0 && s.Len() > 0; rounds++ {
+	for rounds := 0; len(s.step(offerTimeout, 1)) > 0 && s.Len() > 0; rounds++ {
 		if rounds > 10 {
 			t.Fatalf("%d SYNs still wait", s.Len())
 		}
@@ -156,7 +156,7 @@ func TestForgedSYNs(t *testing.T) {
 // A reload passes the waiters on as JSON.
 func TestStepOfClockKeepsTimeout(t *testing.T) {
 	for _, years := range fakeclock.Steps {
-		s := newScene(t)
+		s := newFixture(t)
 		s.now = time.Now()
 		encoded, _ := json.Marshal(Waiter{Client: client(1), Since: clock.Of(s.now)})
 		var inherited Waiter

@@ -22,7 +22,7 @@ func (s Server) IsServing() bool { return s.Use == conn.ServerUp && !s.IsDown }
 type Service struct {
 	*catalog.Service
 	States     []Server                    // in the order of Servers
-	FormerUses map[uint16]conn.ServerState // the data plane's state of each server in Former, by ID
+	PrevUses   map[uint16]conn.ServerState // the data plane's state of each server in Former, by ID
 	Redundancy servers.Redundancy
 	Task       Task
 	IsFrozen   bool      // the data plane forwards no new data of clients
@@ -130,7 +130,7 @@ func (s *Service) Server(id uint16) Server {
 	if i := s.Find(id); i >= 0 {
 		return s.States[i]
 	}
-	if use, isFormer := s.FormerUses[id]; isFormer && use != conn.ServerUp {
+	if use, isPrev := s.PrevUses[id]; isPrev && use != conn.ServerUp {
 		return Server{Status: servers.Status{State: servers.Down, Reason: "it has left the configuration"}, Use: use, IsDown: true}
 	}
 	return Server{Status: servers.Status{State: servers.Up}, Use: conn.ServerUp}

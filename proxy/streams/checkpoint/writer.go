@@ -12,15 +12,15 @@ const (
 	partHeader = 40
 )
 
-// writer cuts checkpoints into parts, and collects these in batches.
-type writer struct {
+// batchWriter cuts checkpoints into parts, and collects these in batches.
+type batchWriter struct {
 	yield     func(batch []byte) bool // it may keep the batch
 	parts     []*replica.SessionPart
 	size      int  // bytes of parts
 	isStopped bool // yield has returned false
 }
 
-func (w *writer) add(checkpoint join.Checkpoint) {
+func (w *batchWriter) add(checkpoint join.Checkpoint) {
 	size := len(checkpoint.State)
 	for offset := 0; offset == 0 || offset < size; offset += batchSize {
 		data := checkpoint.State[offset:min(offset+batchSize, size)]
@@ -36,7 +36,7 @@ func (w *writer) add(checkpoint join.Checkpoint) {
 }
 
 // flush yields the collected parts, if there are any.
-func (w *writer) flush() {
+func (w *batchWriter) flush() {
 	if len(w.parts) > 0 && !w.isStopped {
 		w.isStopped = !w.yield(replica.Append(nil, &replica.Batch{Sessions: w.parts}))
 	}

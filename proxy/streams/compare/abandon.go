@@ -18,8 +18,8 @@ const (
 	minDownload = 1 << 10
 )
 
-// input is what a client has sent since it last had all responses.
-type input struct {
+// unansweredInput is what a client has sent since it last had all responses.
+type unansweredInput struct {
 	beginning   []byte // at most maxInput bytes; empty if the daemon has missed them
 	first       uint32 // number of the first byte
 	ack         uint32 // the acknowledgement number with which that byte was sent
@@ -30,25 +30,25 @@ type input struct {
 }
 
 // end returns the number after the bytes that are kept.
-func (in *input) end() uint32 { return in.first + uint32(len(in.beginning)) }
+func (in *unansweredInput) end() uint32 { return in.first + uint32(len(in.beginning)) }
 
 // hasOnlyReads reports whether the input is known up to a number, and consists of safe HTTP requests.
-func (in *input) hasOnlyReads(upTo uint32) bool {
-	var http protocol.Requests
+func (in *unansweredInput) hasOnlyReads(upTo uint32) bool {
+	var http protocol.RequestParser
 	http.Write(in.beginning)
 	return in.end() == upTo && !http.Lost() && http.Count() > 0 && !http.HasWritten()
 }
 
-// noteRequest records a segment of the client.
-func (in *input) noteRequest(rules *Rules, v *conn.View) {
+// recordRequest records a segment of the client.
+func (in *unansweredInput) recordRequest(rules *Config, v *conn.CompareEvent) {
 	if !rules.Strict || !v.Turn {
 		return
 	}
 	if v.Seq == v.FirstRequest {
-		*in = input{first: v.Seq, ack: v.Ack}
+		*in = unansweredInput{first: v.Seq, ack: v.Ack}
 	} else if v.BeginsExchange {
 		mayFollowWrite := in.mayFollowWrite || !in.hasOnlyReads(v.Seq)
-		*in = input{beginning: in.beginning[:0], first: v.Seq, ack: v.Ack, mayFollowWrite: mayFollowWrite}
+		*in = unansweredInput{beginning: in.beginning[:0], first: v.Seq, ack: v.Ack, mayFollowWrite: mayFollowWrite}
 	}
 	in.isPipelined = in.isPipelined || v.Ack != in.ack
 	if v.Seq == in.end() {
@@ -58,19 +58,19 @@ func (in *input) noteRequest(rules *Rules, v *conn.View) {
 
 // afterEarlyStop returns the verdict for a connection that seems abandoned.
 func (c *Conn) afterEarlyStop() *conn.Command {
-	v := &c.view
+	v := &c.compareEvent
 	if onlyReads := c.onlyReads(); onlyReads || c.isSingleDownload() {
 		isCertain := c.bounds.hasFramedRequests(v.Requested) || !c.input.mayFollowWrite
 		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}, OnlyReads: onlyReads && isCertain}
 	}
 	c.place = fmt.Sprintf("the client has left, and one server has closed after byte %d of the connection, perhaps before a request "+
-		"that the other server has executed", v.Offset(v.Same))
+		"that the other server has executed", v.Offset(v.EqualTo))
 	return c.verdict(conn.CommandDiverged)
 }
 
 // onlyReads reports whether all open requests are known to change no data.
 func (c *Conn) onlyReads() bool {
-	v, b := &c.view, &c.bounds
+	v, b := &c.compareEvent, &c.bounds
 	if v.Requested == v.FirstRequest {
 		return true
 	}
@@ -83,7 +83,7 @@ func (c *Conn) onlyReads() bool {
 // isSingleDownload reports whether both servers have begun a long response, and nothing shows a second request. The headers of an
 // HTTP request count as several commands, so HTTP's writes never qualify.
 func (c *Conn) isSingleDownload() bool {
-	v, in := &c.view, &c.input
+	v, in := &c.compareEvent, &c.input
 	if in.isPipelined || protocol.HasSeveralCommands(in.beginning) {
 		return false
 	}
@@ -91,6 +91,6 @@ func (c *Conn) isSingleDownload() bool {
 	if len(in.beginning) > 0 {
 		least += v.Requested - in.first
 	}
-	bothHaveBegun := conn.Before(v.LastTurn, v.Same)
-	return bothHaveBegun && conn.Before(v.LastTurn+least, conn.Later(v.Cursor[0], v.Cursor[1]))
+	bothHaveBegun := conn.Before(v.LastTurn, v.EqualTo)
+	return bothHaveBegun && conn.Before(v.LastTurn+least, conn.Later(v.ContiguousEnd[0], v.ContiguousEnd[1]))
 }

@@ -45,12 +45,12 @@ func TestEarlyStop(t *testing.T) {
 		"binary input with short responses": {request: "\x00\x01\x00\x02", common: "\x01"},
 		"binary input during a download":    {request: "\x00", common: download, interjection: "\x01"},
 	} {
-		rules := Rules{Strict: true}
+		rules := Config{Strict: true}
 		if tc.isHTTP {
 			rules.Boundary = configs.BoundaryHTTP
 		}
-		v := conn.View{Proving: true, GateClosed: true}
-		c := NewConn(&rules, nil, nil, &Budget{Free: 1 << 20}, &v)
+		v := conn.CompareEvent{Proving: true, GateClosed: true}
+		c := NewConn(&rules, nil, nil, &MemoryBudget{Free: 1 << 20}, &v)
 		for ack, request := range []string{tc.request, tc.interjection} {
 			if request != "" {
 				v.From, v.Turn, v.Seq, v.Data = conn.Client, true, v.Requested, []byte(request)
@@ -61,8 +61,8 @@ func TestEarlyStop(t *testing.T) {
 			}
 		}
 		v.From, v.Seq, v.Data = 0, 0, []byte(tc.common)
-		v.Same = uint32(len(tc.common))
-		v.Mark, v.Cursor, v.SeemsAbandoned = v.Same, [2]uint32{v.Same + 1, v.Same}, true
+		v.EqualTo = uint32(len(tc.common))
+		v.DigestedTo, v.ContiguousEnd, v.SeemsAbandoned = v.EqualTo, [2]uint32{v.EqualTo + 1, v.EqualTo}, true
 		c.Observe(&v)
 		want := conn.CommandDiverged
 		if tc.staysInSync {

@@ -20,31 +20,31 @@ const (
 // withinHead matches the beginning of a response up to a place in its head.
 var withinHead = regexp.MustCompile(`\AHTTP/1\.[01] \d{3}(?:[^\r\n]*\r\n[^\r\n])*[^\r\n]*(?:\r\n?)?\z`)
 
-// boundaries finds the stream positions at which both servers have completed a response. It never infers such a position from
+// boundaryFinder finds the stream positions at which both servers have completed a response. It never infers such a position from
 // a pause in the traffic.
-type boundaries struct {
+type boundaryFinder struct {
 	kind configs.Boundary
 
-	// If Rules.FramesHTTP:
+	// If Config.FramesHTTP:
 	isFraming   bool // the framers know their position in both streams
-	requests    protocol.Requests
-	nextRequest uint32             // number of the client's next byte
-	responses   protocol.Responses // has read the proven bytes
-	atEnd       bool               // these end with a response
-	shiftedIn   int                // number of the last response in which a mask has moved the twin; 0: none
-	asked       []uint32           // the places at which a response can begin, see followsRequest
+	requests    protocol.RequestParser
+	nextRequest uint32                  // number of the client's next byte
+	responses   protocol.ResponseParser // has read the proven bytes
+	atEnd       bool                    // these end with a response
+	shiftedIn   int                     // number of the last response in which a mask has moved the twin; 0: none
+	asked       []uint32                // the places at which a response can begin, see followsRequest
 
 	// BoundaryTurn:
 	turn   *conn.Command // the last turn of the client at which both legs were level
 	uneven int
 }
 
-func (b *boundaries) begin(rules *Rules, first *conn.View) {
+func (b *boundaryFinder) begin(rules *Config, first *conn.CompareEvent) {
 	b.kind = rules.Boundary
 	b.nextRequest = first.FirstRequest
 	b.isFraming = rules.FramesHTTP()
 	if b.isFraming && !first.Resumed {
-		b.asked = []uint32{first.Same} // the request may have passed before the first view
+		b.asked = []uint32{first.EqualTo} // the request may have passed before the first compare event
 	}
 	if first.Joins != 0 {
 		b.nextRequest = first.JoinedRequest
@@ -56,27 +56,27 @@ func (b *boundaries) begin(rules *Rules, first *conn.View) {
 
 // dropFramer stops the HTTP parsing, because the daemon has lost its position in the stream. BoundaryTurn needs no parser,
 // and keeps working.
-func (b *boundaries) dropFramer() {
+func (b *boundaryFinder) dropFramer() {
 	b.isFraming = false
 	b.atEnd = false
 }
 
 // mayCome reports whether a boundary can end a difference that begins after the proven bytes. None can in the response to an
 // unsafe request: each server may have created something under another id, which the client will use in its next request.
-func (b *boundaries) mayCome() bool {
+func (b *boundaryFinder) mayCome() bool {
 	if b.kind == configs.BoundaryHTTP {
 		return b.isFraming && !b.responses.AnswersWrite(&b.requests)
 	}
 	return b.kind == configs.BoundaryTurn
 }
 
-// noteRequest records a segment of the client.
-func (b *boundaries) noteRequest(rules *Rules, v *conn.View) {
-	if rules.FramesHTTP() && v.Turn && v.Ack == v.Cursor[v.Reference] {
-		b.noteAsked(v)
+// recordRequest records a segment of the client.
+func (b *boundaryFinder) recordRequest(rules *Config, v *conn.CompareEvent) {
+	if rules.FramesHTTP() && v.Turn && v.Ack == v.ContiguousEnd[v.Reference] {
+		b.recordAsked(v)
 	}
 	if b.kind == configs.BoundaryTurn && v.Turn && v.State != conn.ProofEqual {
-		b.noteTurn(v)
+		b.recordTurn(v)
 	}
 	if b.isFraming && conn.Before(b.nextRequest, v.FirstRequest) { // a long upload, of which the daemon gets only the beginning
 		b.requests.Skip(int(v.FirstRequest - b.nextRequest))
@@ -90,9 +90,9 @@ func (b *boundaries) noteRequest(rules *Rules, v *conn.View) {
 	}
 }
 
-// noteAsked records where the response to a request begins, and forgets places that no mask can reach any more.
-func (b *boundaries) noteAsked(v *conn.View) {
-	b.asked = slices.DeleteFunc(b.asked, func(at uint32) bool { return at == v.Ack || conn.Before(at, v.Same-maskReachBefore) })
+// recordAsked records where the response to a request begins, and forgets places that no mask can reach any more.
+func (b *boundaryFinder) recordAsked(v *conn.CompareEvent) {
+	b.asked = slices.DeleteFunc(b.asked, func(at uint32) bool { return at == v.Ack || conn.Before(at, v.EqualTo-maskReachBefore) })
 	if len(b.asked) < maxAsked {
 		b.asked = append(b.asked, v.Ack)
 	}
@@ -101,28 +101,28 @@ func (b *boundaries) noteAsked(v *conn.View) {
 // followsRequest is the fallback for isInHead when the HTTP parser has lost its position. It reports whether text, which
 // starts at the sequence number begin, ends within the head of a response. A status line counts only at the start of the
 // Conn, or right after a request that the client sent when it had all earlier bytes.
-func (b *boundaries) followsRequest(text []byte, begin uint32) bool {
+func (b *boundaryFinder) followsRequest(text []byte, begin uint32) bool {
 	return slices.ContainsFunc(b.asked, func(at uint32) bool {
 		return at-begin < uint32(len(text)) && withinHead.Match(text[at-begin:])
 	})
 }
 
-// noteTurn records a boundary when the client sends again, provided that it has acknowledged the reference's whole response,
+// recordTurn records a boundary when the client sends again, provided that it has acknowledged the reference's whole response,
 // and the twin has sent equally many bytes.
-func (b *boundaries) noteTurn(v *conn.View) {
-	if v.Ack != v.Cursor[v.Reference] {
+func (b *boundaryFinder) recordTurn(v *conn.CompareEvent) {
+	if v.Ack != v.ContiguousEnd[v.Reference] {
 		return
 	}
-	if v.Ack == v.Cursor[1-v.Reference] && !v.LacksBytes {
-		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.Cursor, From: v.Ack, Floor: v.Ack, Leg: v.Reference, Epoch: v.Epoch}
+	if v.Ack == v.ContiguousEnd[1-v.Reference] && !v.LacksBytes {
+		b.turn = &conn.Command{Kind: conn.CommandSame, At: v.ContiguousEnd, From: v.Ack, Floor: v.Ack, Leg: v.Reference, Epoch: v.Epoch}
 		b.uneven = 0
 	} else if b.uneven++; b.uneven == maxUnevenTurns {
 		b.kind = configs.BoundaryNone
 	}
 }
 
-// noteProven passes proven bytes to the framer: data, or the number of bytes that the daemon has not seen.
-func (b *boundaries) noteProven(data []byte, unseen int) {
+// recordProven passes proven bytes to the framer: data, or the number of bytes that the daemon has not seen.
+func (b *boundaryFinder) recordProven(data []byte, unseen int) {
 	if !b.isFraming {
 		return
 	}
@@ -138,7 +138,7 @@ func (b *boundaries) noteProven(data []byte, unseen int) {
 	}
 }
 
-func (b *boundaries) frame(r *protocol.Responses, data []byte, unseen int) (n int, ended bool) {
+func (b *boundaryFinder) frame(r *protocol.ResponseParser, data []byte, unseen int) (n int, ended bool) {
 	if unseen > 0 {
 		return r.Skip(&b.requests, unseen)
 	}
@@ -147,7 +147,7 @@ func (b *boundaries) frame(r *protocol.Responses, data []byte, unseen int) (n in
 
 // isInHead reports whether the byte after the proven bytes and these further ones belongs to the head of a response.
 // known is false if the framer could not follow the proven bytes.
-func (b *boundaries) isInHead(further []byte) (inHead, known bool) {
+func (b *boundaryFinder) isInHead(further []byte) (inHead, known bool) {
 	if !b.isFraming {
 		return false, false
 	}
@@ -159,17 +159,17 @@ func (b *boundaries) isInHead(further []byte) (inHead, known bool) {
 	return framer.InHead(), true
 }
 
-// noteShift records that masked text of a different length has shifted the twin's sequence numbers. If that happened within a
+// recordShift records that masked text of a different length has shifted the twin's sequence numbers. If that happened within a
 // response, the lengths parsed from the reference may not apply to the twin.
-func (b *boundaries) noteShift() {
+func (b *boundaryFinder) recordShift() {
 	if !b.atEnd {
 		b.shiftedIn = b.responses.Count() + 1
 	}
 }
 
 // dropOldTurn drops the last turn if the proof has passed it, or its numbers are out of date.
-func (b *boundaries) dropOldTurn(v *conn.View) {
-	if b.turn != nil && (!conn.Before(v.Same, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
+func (b *boundaryFinder) dropOldTurn(v *conn.CompareEvent) {
+	if b.turn != nil && (!conn.Before(v.EqualTo, b.turn.At[0]) || v.Epoch != b.turn.Epoch) {
 		b.turn = nil
 	}
 }
@@ -177,7 +177,7 @@ func (b *boundaries) dropOldTurn(v *conn.View) {
 // nextBoundary returns the verdict for the latest boundary after Same, or nil if none is known yet.
 func (c *Conn) nextBoundary() *conn.Command {
 	b := &c.bounds
-	v := &c.view
+	v := &c.compareEvent
 	if b.kind == configs.BoundaryTurn || !b.isFraming {
 		return c.usable(b.turn)
 	}
@@ -207,7 +207,7 @@ func (c *Conn) nextBoundary() *conn.Command {
 // a later response to an unsafe request, because no boundary may skip that response.
 func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 	framer := c.bounds.responses
-	for from, to := c.view.Same, c.view.Cursor[leg]; conn.Before(from, to) && !framer.Lost(); {
+	for from, to := c.compareEvent.EqualTo, c.compareEvent.ContiguousEnd[leg]; conn.Before(from, to) && !framer.Lost(); {
 		part, unseen := c.copies[leg].next(from, to)
 		n, ended := c.bounds.frame(&framer, part.data, unseen)
 		from += uint32(n)
@@ -218,26 +218,26 @@ func (c *Conn) responseEnds(leg int) (ends []uint32, lost bool) {
 			break
 		}
 	}
-	tooLong := c.view.Cursor[leg]-c.view.Same > 1<<30 // the numbers will soon wrap around
+	tooLong := c.compareEvent.ContiguousEnd[leg]-c.compareEvent.EqualTo > 1<<30 // the numbers will soon wrap around
 	return ends, framer.Lost() || tooLong
 }
 
 // usable completes the verdict for a boundary, and returns it if the data plane can go on from there. Otherwise it returns nil.
-// Before the mark, that takes copies of all bytes up to the boundary, and responses of the same length.
+// Before `digested_to`, that takes copies of all bytes up to the boundary, and responses of the same length.
 func (c *Conn) usable(boundary *conn.Command) *conn.Command {
 	if boundary == nil {
 		return nil
 	}
-	v, verdict := &c.view, *boundary
+	v, verdict := &c.compareEvent, *boundary
 	at := verdict.At[v.Reference]
 	verdict.From = at
-	if !conn.Before(at, v.Mark) {
+	if !conn.Before(at, v.DigestedTo) {
 		return &verdict
 	}
 	var text [2][]byte
 	for l := range text {
-		text[l] = c.copies[l].appendTo(nil, v.Same, at)
-		if verdict.At[l] != at || len(text[l]) != int(at-v.Same) {
+		text[l] = c.copies[l].appendTo(nil, v.EqualTo, at)
+		if verdict.At[l] != at || len(text[l]) != int(at-v.EqualTo) {
 			return nil
 		}
 	}
@@ -246,7 +246,7 @@ func (c *Conn) usable(boundary *conn.Command) *conn.Command {
 }
 
 // hasFramedRequests reports whether the client's bytes before a number are HTTP requests whose heads the framer has all read.
-func (b *boundaries) hasFramedRequests(end uint32) bool {
+func (b *boundaryFinder) hasFramedRequests(end uint32) bool {
 	isHTTP := b.isFraming && !b.requests.Lost() && b.requests.Count() > 0
 	return isHTTP && int(end-b.nextRequest) <= b.requests.Opaque()
 }

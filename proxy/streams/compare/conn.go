@@ -10,57 +10,57 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Rules are what a service's configuration says about its responses.
-type Rules struct {
+// Config are what a service's configuration says about its responses.
+type Config struct {
 	Masks    Masks
 	Boundary configs.Boundary
 	Strict   bool // a difference marks the backup as diverged, and the gate stays closed until then
 }
 
 // FramesHTTP reports whether the comparison parses the streams as HTTP/1, to find boundaries or to apply a mask for heads.
-func (r Rules) FramesHTTP() bool {
-	return r.Boundary == configs.BoundaryHTTP || r.Masks.hasOneForHeads()
+func (c Config) FramesHTTP() bool {
+	return c.Boundary == configs.BoundaryHTTP || c.Masks.hasOneForHeads()
 }
 
 // NeedsRequests reports whether the comparison needs copies of the clients' requests.
-func (r Rules) NeedsRequests() bool { return r.FramesHTTP() || r.Strict }
+func (c Config) NeedsRequests() bool { return c.FramesHTTP() || c.Strict }
 
 const (
-	// maskPatience is how long a difference waits for more bytes that may let a mask match.
-	maskPatience = 50 * time.Millisecond
-	// strictPatience replaces maskPatience if a difference would mark the backup as diverged. It is long enough for a
+	// maskTimeout is how long a difference waits for more bytes that may let a mask match.
+	maskTimeout = 50 * time.Millisecond
+	// strictTimeout replaces maskTimeout if a difference would mark the backup as diverged. It is long enough for a
 	// retransmission.
-	strictPatience = 300 * time.Millisecond
-	// segmentPatience limits how long the matching part of a short segment is held until the rest matches too. The wait must
+	strictTimeout = 300 * time.Millisecond
+	// segmentTimeout limits how long the matching part of a short segment is held until the rest matches too. The wait must
 	// end, because the twin may not send the rest before it gets an acknowledgement (Nagle's algorithm, RFC 9293, 3.7.4).
-	segmentPatience = 40 * time.Millisecond
+	segmentTimeout = 40 * time.Millisecond
 	// shortSegment is the length up to which a client may expect one read to return a whole segment.
 	shortSegment = 4 << 10
-	// verdictPatience is how long the data plane may take to show that it has accepted a verdict.
-	verdictPatience = 200 * time.Millisecond
+	// verdictTimeout is how long the data plane may take to show that it has accepted a verdict.
+	verdictTimeout = 200 * time.Millisecond
 	// repeatEvery is how often a difference is reported again while the client waits at the gate.
 	repeatEvery = time.Second
 )
 
 // Store has the bytes that the data plane keeps (proxy/dataplane/bpf/core/store.h).
 type Store interface {
-	// Stored returns a leg's bytes in a range that ends at or before the leg's cursor in the view, or nil if it lacks them.
-	Stored(v *conn.View, leg int, from, to uint32) []byte
+	// Stored returns a leg's bytes in a range that ends at or before the leg's contiguous end in the compare event, or nil if it lacks them.
+	Stored(v *conn.CompareEvent, leg int, from, to uint32) []byte
 }
 
-// Conn compares the two servers' responses on one connection. Pass each of the connection's views to Observe, in order, and
-// call Decide after one or more views.
+// Conn compares the two servers' responses on one connection. Pass each of the connection's compare events to Observe, in order, and
+// call Decide after one or more compare events.
 type Conn struct {
-	rules  *Rules
-	key    *conn.Key
+	rules  *Config
+	key    *conn.DigestKey
 	store  Store
-	budget *Budget
+	budget *MemoryBudget
 
-	view    conn.View // the last view, without its data
-	copies  [2]copies // each server's bytes that are not proven or not delivered
-	context []byte    // the last proven bytes, which a mask may need
-	bounds  boundaries
-	input   input // if the rules are strict
+	compareEvent conn.CompareEvent // the last compare event, without its data
+	copies       [2]streamCopy     // each server's bytes that are not proven or not delivered
+	context      []byte            // the last proven bytes, which a mask may need
+	bounds       boundaryFinder
+	input        unansweredInput // if the rules are strict
 
 	released  uint32       // the reference's bytes up to here were returned to the data plane
 	doubtedAt time.Time    // since when the bytes after view.Same do not match; zero: they do
@@ -68,31 +68,31 @@ type Conn struct {
 	place     string       // of the last difference
 	offered   conn.Command // the last verdict of the kind CommandSame
 	offeredAt time.Time
-	wasJudged bool      // a view has shown what the data plane has made of it
+	wasJudged bool      // a compare event has shown what the data plane has made of it
 	closed    bool      // no more bytes will come
 	reported  time.Time // time of its last report; zero: it has none
 
-	finding     finding // about the bytes after view.Same
-	watchedFrom uint32  // with isBehind: the end of the bytes that the servers had sent before the first view
-	isBehind    bool    // the Conn has begun within the connection, and nothing after watchedFrom is proven yet
+	finding     stallReason // about the bytes after view.Same
+	watchedFrom uint32      // with isBehind: the end of the bytes that the servers had sent before the first compare event
+	isBehind    bool        // the Conn has begun within the connection, and nothing after watchedFrom is proven yet
 }
 
-// finding is the reason why the comparison cannot advance, even with masks.
-type finding uint8
+// stallReason is the reason why the comparison cannot advance, even with masks.
+type stallReason uint8
 
 const (
-	noFinding       finding = iota
-	foundDifference         // the servers have responded differently
-	foundGap                // the gateway has missed bytes that it needs to tell
+	noFinding       stallReason = iota
+	foundDifference             // the servers have responded differently
+	foundGap                    // the gateway has missed bytes that it needs to tell
 )
 
 // Result is what the caller of Decide must do, in the order of the fields.
 type Result struct {
 	Difference   *Difference
 	Verdict      *conn.Command
-	Releases     []conn.Release
+	Releases     []conn.ReleasedData
 	Confirmation *conn.Command // send it when the standby gateways have the connection's current record
-	Again        bool          // call Decide again soon, even without a new view
+	Again        bool          // call Decide again soon, even without a new compare event
 }
 
 // HasDiverged reports whether the verdict ends the comparison for good, because the responses are known to differ.
@@ -100,30 +100,30 @@ func (r Result) HasDiverged() bool {
 	return r.Verdict != nil && r.Verdict.Kind == conn.CommandDiverged && !r.Verdict.Uncompared
 }
 
-// NewConn returns a Conn that begins with a view. The caller passes this view to Observe too.
-func NewConn(rules *Rules, key *conn.Key, store Store, budget *Budget, first *conn.View) *Conn {
+// NewConn returns a Conn that begins with a compare event. The caller passes this compare event to Observe too.
+func NewConn(rules *Config, key *conn.DigestKey, store Store, budget *MemoryBudget, first *conn.CompareEvent) *Conn {
 	c := &Conn{rules: rules, key: key, store: store, budget: budget}
 	c.begin(first)
 	return c
 }
 
 // begin drops all knowledge, and expects the streams from the beginning of the connection, or of its newest leg.
-func (c *Conn) begin(first *conn.View) {
+func (c *Conn) begin(first *conn.CompareEvent) {
 	c.Close()
-	*c = Conn{rules: c.rules, key: c.key, store: c.store, budget: c.budget, released: first.Passed}
-	c.view = conn.View{Same: first.FirstResponse, Epoch: first.Epoch, Shift: first.Shift, Primary: first.Primary, Joins: first.Joins}
+	*c = Conn{rules: c.rules, key: c.key, store: c.store, budget: c.budget, released: first.Contiguous}
+	c.compareEvent = conn.CompareEvent{EqualTo: first.FirstResponse, Epoch: first.Epoch, Shift: first.Shift, Primary: first.Primary, Joins: first.Joins}
 	if first.Joins != 0 {
-		c.view.Same = first.JoinedResponse
+		c.compareEvent.EqualTo = first.JoinedResponse
 	}
 	c.watchedFrom = sentBefore(first)
-	c.isBehind = c.watchedFrom != c.view.Same || first.TakenOver && first.Joins == 0
+	c.isBehind = c.watchedFrom != c.compareEvent.EqualTo || first.TakenOver && first.Joins == 0
 	c.bounds.begin(c.rules, first)
 }
 
-// sentBefore returns the end of the bytes that either server had sent before a view.
-func sentBefore(v *conn.View) uint32 {
-	latest := v.Same
-	for l, end := range v.Cursor {
+// sentBefore returns the end of the bytes that either server had sent before a compare event.
+func sentBefore(v *conn.CompareEvent) uint32 {
+	latest := v.EqualTo
+	for l, end := range v.ContiguousEnd {
 		if l == v.From && len(v.Data) > 0 {
 			end = conn.Earlier(end, v.Seq)
 		}
@@ -135,7 +135,7 @@ func sentBefore(v *conn.View) uint32 {
 // Finish notes that no more bytes will come. It returns a difference that Decide has not reported yet, or nil.
 func (c *Conn) Finish() *Difference {
 	var r Result
-	if c.awaitsMasks() && c.view.Proving {
+	if c.awaitsMasks() && c.compareEvent.Proving {
 		c.closed = true
 		c.examine(time.Unix(0, 0), &r)
 	}
@@ -156,66 +156,66 @@ func (c *Conn) Size() int { return c.copies[0].size + c.copies[1].size }
 // blamed for a difference that a mask would have covered. Strict rules excuse no missed bytes, so there such a difference counts.
 func (c *Conn) Evict() {
 	c.Close()
-	c.watchedFrom = sentBefore(&c.view)
+	c.watchedFrom = sentBefore(&c.compareEvent)
 	c.isBehind = true
 }
 
-// Observe records a view. It does not keep v.Data.
-func (c *Conn) Observe(v *conn.View) {
-	if v.Joins != c.view.Joins {
+// Observe records a compare event. It does not keep v.Data.
+func (c *Conn) Observe(v *conn.CompareEvent) {
+	if v.Joins != c.compareEvent.Joins {
 		c.begin(v)
 	}
 	for l := range c.copies {
-		if by := v.Shift[l] - c.view.Shift[l]; by != 0 {
+		if by := v.Shift[l] - c.compareEvent.Shift[l]; by != 0 {
 			c.copies[l].shift(by)
 		}
 	}
 	if v.From == conn.Client {
-		c.bounds.noteRequest(c.rules, v)
-		c.input.noteRequest(c.rules, v)
+		c.bounds.recordRequest(c.rules, v)
+		c.input.recordRequest(c.rules, v)
 	} else if len(v.Data) > 0 {
 		c.copies[v.From].add(c.budget, chunk{v.Seq, v.Data, v.Urgent})
 	}
-	if v.Same != c.view.Same || v.Epoch != c.view.Epoch {
+	if v.EqualTo != c.compareEvent.EqualTo || v.Epoch != c.compareEvent.Epoch {
 		c.advance(v)
 	}
 	isRetransmitted := v.From == v.Primary && v.IsDue // a release was refused, or a packet was lost
-	if v.Primary != c.view.Primary || !conn.Before(v.Passed, c.released) || isRetransmitted {
-		c.released = v.Passed
+	if v.Primary != c.compareEvent.Primary || !conn.Before(v.Contiguous, c.released) || isRetransmitted {
+		c.released = v.Contiguous
 	}
 	c.wasJudged = c.wasJudged || v.AfterSame
-	c.view = *v
-	c.view.Data = nil
+	c.compareEvent = *v
+	c.compareEvent.Data = nil
 	c.bounds.dropOldTurn(v)
 	c.dropUnneeded()
 }
 
 // advance passes the newly proven bytes to the context and to the framer.
-func (c *Conn) advance(v *conn.View) {
-	from := c.view.Same
-	shifted := v.Shift != c.view.Shift
-	beganAnew := v.TakenOver && v.Epoch != c.view.Epoch && !shifted // an eviction changes the epoch too, but skips no bytes
+func (c *Conn) advance(v *conn.CompareEvent) {
+	from := c.compareEvent.EqualTo
+	shifted := v.Shift != c.compareEvent.Shift
+	beganAnew := v.TakenOver && v.Epoch != c.compareEvent.Epoch && !shifted // an eviction changes the epoch too, but skips no bytes
 	c.doubtedAt, c.reported, c.finding = time.Time{}, time.Time{}, noFinding
-	c.isBehind = c.isBehind && !conn.Before(c.watchedFrom, v.Same)
-	if beganAnew || conn.Before(v.Same, from) {
+	c.isBehind = c.isBehind && !conn.Before(c.watchedFrom, v.EqualTo)
+	if beganAnew || conn.Before(v.EqualTo, from) {
 		c.context = nil
 		c.bounds.turn = nil
 		c.bounds.dropFramer()
 		return
 	}
 	// Without a verdict, both servers have sent the same bytes, so either one's copy will do.
-	twinIsEqual := c.view.State == conn.ProofEqual && !shifted
-	for conn.Before(from, v.Same) {
-		part, unseen := c.copies[v.Reference].next(from, v.Same)
+	twinIsEqual := c.compareEvent.State == conn.ProofEqual && !shifted
+	for conn.Before(from, v.EqualTo) {
+		part, unseen := c.copies[v.Reference].next(from, v.EqualTo)
 		if unseen > 0 && twinIsEqual {
 			part, unseen = c.copies[1-v.Reference].next(from, from+uint32(unseen))
 		}
-		c.bounds.noteProven(part.data, unseen)
+		c.bounds.recordProven(part.data, unseen)
 		c.extendContext(part.data, unseen)
 		from += uint32(len(part.data) + unseen)
 	}
 	if shifted {
-		c.bounds.noteShift()
+		c.bounds.recordShift()
 	}
 }
 
@@ -235,20 +235,20 @@ func (c *Conn) extendContext(data []byte, unseen int) {
 // of the twin too, because that leg may become the primary.
 func (c *Conn) dropUnneeded() {
 	needed := c.released
-	if c.view.Proving {
-		needed = conn.Earlier(needed, c.view.Same)
+	if c.compareEvent.Proving {
+		needed = conn.Earlier(needed, c.compareEvent.EqualTo)
 	}
 	for l := range c.copies {
 		c.copies[l].dropBefore(c.budget, needed)
 	}
-	if !c.view.Proving && !c.view.GateClosed {
-		c.copies[1-c.view.Primary].dropAll(c.budget)
+	if !c.compareEvent.Proving && !c.compareEvent.GateClosed {
+		c.copies[1-c.compareEvent.Primary].dropAll(c.budget)
 	}
 }
 
-// Decide evaluates the views observed so far, and returns what the caller must do.
+// Decide evaluates the compare events observed so far, and returns what the caller must do.
 func (c *Conn) Decide(now time.Time) (r Result) {
-	v := &c.view
+	v := &c.compareEvent
 	switch {
 	case v.Abandoned:
 	case v.State == conn.ProofDiverged:
@@ -264,14 +264,14 @@ func (c *Conn) Decide(now time.Time) (r Result) {
 	c.limitOffers(now, &r)
 	c.release(now, &r)
 	if v.AwaitsConfirmation {
-		r.Confirmation = &conn.Command{Kind: conn.CommandConfirm, Attempt: v.Ticket}
+		r.Confirmation = &conn.Command{Kind: conn.CommandConfirm, Attempt: v.ConfirmSeq}
 	}
 	return r
 }
 
 // awaitsMasks reports whether the streams differ, and no daemon has examined that yet.
 func (c *Conn) awaitsMasks() bool {
-	v := &c.view
+	v := &c.compareEvent
 	return v.State == conn.ProofDisputed || v.State == conn.ProofDiffers && v.Uncompared && c.finding == noFinding
 }
 
@@ -285,13 +285,13 @@ func (c *Conn) limitOffers(now time.Time, r *Result) {
 		c.offered = *r.Verdict
 		c.offeredAt = now
 		c.wasJudged = false
-	case now.Sub(c.offeredAt) < verdictPatience:
+	case now.Sub(c.offeredAt) < verdictTimeout:
 		r.Verdict, r.Again = nil, true
-	case !c.wasJudged: // the verdict was lost, or its view has not been read yet
+	case !c.wasJudged: // the verdict was lost, or its compare event has not been read yet
 		c.offeredAt = now
-	case c.view.GateClosed: // the store has all held bytes, so the refusal does not last
+	case c.compareEvent.GateClosed: // the store has all held bytes, so the refusal does not last
 		c.offeredAt = now
-	case c.view.State == conn.ProofDisputed:
+	case c.compareEvent.State == conn.ProofDisputed:
 		r.Verdict = c.verdict(conn.CommandDiffers)
 	case c.awaitsMasks():
 		c.finding = foundGap
@@ -303,19 +303,19 @@ func (c *Conn) limitOffers(now time.Time, r *Result) {
 
 // mustCompareEarly reports whether the daemon must compare bytes that both servers have sent, before the data plane does so.
 // The data plane compares stored bytes only when a server sends, so some may be left after a verdict. It compares digests only at
-// the mark, which a shorter response of the twin never reaches.
+// `digested_to`, which a shorter response of the twin never reaches.
 func (c *Conn) mustCompareEarly() bool {
-	v := &c.view
-	bothHaveMore := conn.Before(v.Same, v.Cursor[0]) && conn.Before(v.Same, v.Cursor[1])
-	return bothHaveMore && (v.Same == v.Mark || c.copiesDiffer())
+	v := &c.compareEvent
+	bothHaveMore := conn.Before(v.EqualTo, v.ContiguousEnd[0]) && conn.Before(v.EqualTo, v.ContiguousEnd[1])
+	return bothHaveMore && (v.EqualTo == v.DigestedTo || c.copiesDiffer())
 }
 
 // copyStored completes the copies of the unproven bytes from the store.
 func (c *Conn) copyStored() {
-	v := &c.view
+	v := &c.compareEvent
 	for l := range c.copies {
-		to := conn.Earlier(v.Cursor[l], v.Same+GateWindow)
-		for from := v.Mark; conn.Before(from, to); {
+		to := conn.Earlier(v.ContiguousEnd[l], v.EqualTo+GateWindow)
+		for from := v.DigestedTo; conn.Before(from, to); {
 			part, unseen := c.copies[l].next(from, to)
 			if unseen > 0 {
 				c.copies[l].add(c.budget, chunk{seq: from, data: c.store.Stored(v, l, from, from+uint32(unseen))})
@@ -328,8 +328,8 @@ func (c *Conn) copyStored() {
 // copiesDiffer reports whether the copies differ between Same and the first byte that one of them lacks. It copies
 // nothing, because a leg that leads can be many responses ahead.
 func (c *Conn) copiesDiffer() bool {
-	v := &c.view
-	for from, to := v.Same, conn.Earlier(v.Cursor[0], v.Cursor[1]); conn.Before(from, to); {
+	v := &c.compareEvent
+	for from, to := v.EqualTo, conn.Earlier(v.ContiguousEnd[0], v.ContiguousEnd[1]); conn.Before(from, to); {
 		a, _ := c.copies[0].next(from, to)
 		b, _ := c.copies[1].next(from, to)
 		n := min(len(a.data), len(b.data))
@@ -346,7 +346,7 @@ func (c *Conn) copiesDiffer() bool {
 
 // examine compares the bytes that are not yet known to be equal, ignoring masked text, and puts the outcome into r.
 func (c *Conn) examine(now time.Time, r *Result) {
-	v := &c.view
+	v := &c.compareEvent
 	c.copyStored()
 	text, from := c.unproven(), [2]int{len(c.context), len(c.context)}
 	uncut := text
@@ -362,7 +362,7 @@ func (c *Conn) examine(now time.Time, r *Result) {
 		return
 	}
 	if !match.Differs && match.Equal != from {
-		if needsVerdict := v.State != conn.ProofEqual || v.Same == v.Mark || match.Masked != from; needsVerdict {
+		if needsVerdict := v.State != conn.ProofEqual || v.EqualTo == v.DigestedTo || match.Masked != from; needsVerdict {
 			r.Verdict = c.sameAt(text, from, match)
 		}
 		return
@@ -370,7 +370,7 @@ func (c *Conn) examine(now time.Time, r *Result) {
 	if !match.Differs && c.awaitsCopies(text) {
 		return
 	}
-	at := v.Same + uint32(match.Equal[v.Reference]-len(c.context))
+	at := v.EqualTo + uint32(match.Equal[v.Reference]-len(c.context))
 	if c.isGap(text, match, at) {
 		c.finding = foundGap
 		r.Verdict = c.afterDifference()
@@ -398,7 +398,7 @@ func (c *Conn) isGap(text [2][]byte, match Match, at uint32) bool {
 	case c.rules.Strict || len(c.rules.Masks.all) == 0:
 		return false
 	case !match.Differs:
-		return c.view.Uncompared || c.isBehind && conn.Before(at, c.watchedFrom)
+		return c.compareEvent.Uncompared || c.isBehind && conn.Before(at, c.watchedFrom)
 	}
 	from := [2]int{len(c.context), len(c.context)}
 	return c.isBehind && UnderMasks(c.rules.Masks.all, text, from, true).Equal != match.Equal
@@ -411,7 +411,7 @@ func (c *Conn) masksAt(text *[2][]byte, from [2]int) []*regexp.Regexp {
 	if !c.rules.Masks.hasOneForHeads() {
 		return anywhere
 	}
-	reference := c.view.Reference
+	reference := c.compareEvent.Reference
 	next := UnderMasks(anywhere, *text, from, false)
 	if !next.Differs {
 		return anywhere
@@ -421,7 +421,7 @@ func (c *Conn) masksAt(text *[2][]byte, from [2]int) []*regexp.Regexp {
 		return all // otherwise a reload of the gateway would mark the backup as diverged
 	}
 	if !known {
-		inHead = c.bounds.followsRequest(text[reference][:next.Equal[reference]], c.view.Same-uint32(len(c.context)))
+		inHead = c.bounds.followsRequest(text[reference][:next.Equal[reference]], c.compareEvent.EqualTo-uint32(len(c.context)))
 	}
 	if !inHead {
 		return anywhere
@@ -438,14 +438,14 @@ func (c *Conn) masksAt(text *[2][]byte, from [2]int) []*regexp.Regexp {
 // unproven returns, for each server, c.context followed by the bytes after Same. After a failover, the former primary's text
 // ends with the last byte that was sent to the client.
 func (c *Conn) unproven() (text [2][]byte) {
-	v := &c.view
+	v := &c.compareEvent
 	for l := range text {
-		to := v.Cursor[l]
+		to := v.ContiguousEnd[l]
 		if l == v.Reference && l != v.Primary {
 			to = conn.Earlier(to, v.Delivered)
 		}
 		room := len(c.context) + c.copies[l].size
-		text[l] = c.copies[l].appendTo(append(make([]byte, 0, room), c.context...), v.Same, to)
+		text[l] = c.copies[l].appendTo(append(make([]byte, 0, room), c.context...), v.EqualTo, to)
 	}
 	return text
 }
@@ -456,55 +456,55 @@ func (c *Conn) isComplete(now time.Time, text [2][]byte, match Match) bool {
 	if c.doubtedAt.IsZero() {
 		c.doubtedAt = now
 	}
-	patience := maskPatience
+	timeout := maskTimeout
 	if c.rules.Strict {
-		patience = strictPatience
+		timeout = strictTimeout
 	}
 	inReach := min(len(text[0])-match.Equal[0], len(text[1])-match.Equal[1]) < maskReachAfter
 	if c.closed || len(c.rules.Masks.all) == 0 || !inReach {
 		return true
 	}
-	return now.Sub(c.doubtedAt) >= patience || c.nextBoundary() != nil
+	return now.Sub(c.doubtedAt) >= timeout || c.nextBoundary() != nil
 }
 
 // awaitsCopies reports whether the missing bytes can still reach the daemon. They can if a server has not sent them yet, or
 // if the gate holds them, which makes the server retransmit.
 func (c *Conn) awaitsCopies(text [2][]byte) bool {
-	v := &c.view
+	v := &c.compareEvent
 	for l := range text {
-		if len(text[l]) == len(c.context) && !conn.Before(v.Same, v.Cursor[l]) {
+		if len(text[l]) == len(c.context) && !conn.Before(v.EqualTo, v.ContiguousEnd[l]) {
 			return true
 		}
 	}
-	return v.State == conn.ProofEqual || v.GateClosed && !conn.Before(v.Same, v.Passed)
+	return v.State == conn.ProofEqual || v.GateClosed && !conn.Before(v.EqualTo, v.Contiguous)
 }
 
 // sameAt returns the verdict for texts that are equal under the masks.
 func (c *Conn) sameAt(text [2][]byte, from [2]int, match Match) *conn.Command {
-	v := &c.view
+	v := &c.compareEvent
 	verdict := c.verdict(conn.CommandSame)
 	for l := range text {
 		text[l] = text[l][from[l]:match.Equal[l]]
-		verdict.At[l] = v.Same + uint32(len(text[l]))
+		verdict.At[l] = v.EqualTo + uint32(len(text[l]))
 	}
 	verdict.From = verdict.At[v.Reference]
-	if !v.GateClosed || v.Same != v.Mark { // the mark can move only behind an open gate
+	if !v.GateClosed || v.EqualTo != v.DigestedTo { // `digested_to` can move only behind an open gate
 		c.setBalance(verdict, text)
 	}
-	verdict.Floor = v.Same + uint32(match.Masked[v.Reference]-from[v.Reference])
+	verdict.Floor = v.EqualTo + uint32(match.Masked[v.Reference]-from[v.Reference])
 	return verdict
 }
 
 // setBalance sets a verdict's balance from both servers' bytes between Same and At.
 func (c *Conn) setBalance(verdict *conn.Command, text [2][]byte) {
-	verdict.From = c.view.Same
+	verdict.From = c.compareEvent.EqualTo
 	verdict.Balance = c.key.Sum(verdict.From, text[0]) - c.key.Sum(verdict.From, text[1])
 }
 
 func (c *Conn) verdict(kind conn.CommandKind) *conn.Command {
-	v := &c.view
+	v := &c.compareEvent
 	uncompared := kind != conn.CommandSame && (c.finding == foundGap || c.finding == noFinding && v.Uncompared)
-	return &conn.Command{Kind: kind, At: [2]uint32{v.Same, v.Same}, Leg: v.Reference, Epoch: v.Epoch, Uncompared: uncompared}
+	return &conn.Command{Kind: kind, At: [2]uint32{v.EqualTo, v.EqualTo}, Leg: v.Reference, Epoch: v.Epoch, Uncompared: uncompared}
 }
 
 // afterDifference returns the verdict for responses that differ, or nil if the data plane already has it.
@@ -520,7 +520,7 @@ func (c *Conn) afterDifference() *conn.Command {
 		return boundary
 	}
 	verdict := c.verdict(conn.CommandDiffers)
-	if c.view.State == conn.ProofDiffers && c.view.Uncompared == verdict.Uncompared {
+	if c.compareEvent.State == conn.ProofDiffers && c.compareEvent.Uncompared == verdict.Uncompared {
 		return nil
 	}
 	return verdict
@@ -528,14 +528,14 @@ func (c *Conn) afterDifference() *conn.Command {
 
 // repeatDifference reports a difference for which the client still waits.
 func (c *Conn) repeatDifference(now time.Time, r *Result) {
-	waits := c.rules.Strict && c.view.GateClosed && now.Sub(c.reported) >= repeatEvery
+	waits := c.rules.Strict && c.compareEvent.GateClosed && now.Sub(c.reported) >= repeatEvery
 	if !waits {
 		return
 	}
 	if c.place == "" {
-		c.place = fmt.Sprintf("they differ, or cannot be compared, after byte %d of the connection", c.view.Offset(c.view.Same))
+		c.place = fmt.Sprintf("they differ, or cannot be compared, after byte %d of the connection", c.compareEvent.Offset(c.compareEvent.EqualTo))
 	}
-	r.Difference = &Difference{Place: c.place, Delivered: conn.Before(c.view.Same, c.view.Delivered), Repeated: !c.reported.IsZero()}
+	r.Difference = &Difference{Place: c.place, Delivered: conn.Before(c.compareEvent.EqualTo, c.compareEvent.Delivered), Repeated: !c.reported.IsZero()}
 	c.reported = now
 }
 
@@ -543,7 +543,7 @@ func (c *Conn) repeatDifference(now time.Time, r *Result) {
 // expect a short response in a single read. It does not delay within a long response: a twin that recovers from packet loss
 // needs the client's acknowledgements, and would stall.
 func (c *Conn) release(now time.Time, r *Result) {
-	v := &c.view
+	v := &c.compareEvent
 	for conn.Before(c.released, v.Releasable) {
 		part, unseen := c.copies[v.Reference].next(c.released, c.released+conn.MaxRelease)
 		if unseen > 0 {
@@ -553,7 +553,7 @@ func (c *Conn) release(now time.Time, r *Result) {
 			break
 		}
 		if conn.Before(v.Releasable, part.end()) {
-			endsResponse := conn.Before(v.Cursor[v.Reference], part.seq+shortSegment)
+			endsResponse := conn.Before(v.ContiguousEnd[v.Reference], part.seq+shortSegment)
 			if endsResponse && len(part.data) < shortSegment && c.awaitsRest(now) {
 				r.Again = true
 				break
@@ -570,40 +570,40 @@ func (c *Conn) release(now time.Time, r *Result) {
 
 // storedChunk returns the reference's bytes in a range from the store, as far as it has them.
 func (c *Conn) storedChunk(from, to uint32) chunk {
-	v := &c.view
-	if to = conn.Earlier(to, v.Cursor[v.Reference]); !conn.Before(from, to) {
+	v := &c.compareEvent
+	if to = conn.Earlier(to, v.ContiguousEnd[v.Reference]); !conn.Before(from, to) {
 		return chunk{}
 	}
 	return chunk{seq: from, data: c.store.Stored(v, v.Reference, from, to)}
 }
 
-// HoldsBytes reports whether the last view has shown bytes that wait at the gate.
+// HoldsBytes reports whether the last compare event has shown bytes that wait at the gate.
 func (c *Conn) HoldsBytes() bool {
-	return c.view.GateClosed && conn.Before(c.released, c.view.Cursor[c.view.Primary])
+	return c.compareEvent.GateClosed && conn.Before(c.released, c.compareEvent.ContiguousEnd[c.compareEvent.Primary])
 }
 
 func (c *Conn) awaitsRest(now time.Time) bool {
 	if c.splitAt.IsZero() {
 		c.splitAt = now
 	}
-	return now.Sub(c.splitAt) < segmentPatience
+	return now.Sub(c.splitAt) < segmentTimeout
 }
 
 // appendRelease adds a chunk to the last release if there is room, or as a new one.
-func appendRelease(all []conn.Release, leg int, part chunk) []conn.Release {
+func appendRelease(all []conn.ReleasedData, leg int, part chunk) []conn.ReleasedData {
 	n := len(all) - 1
 	follows := n >= 0 && all[n].Seq+uint32(len(all[n].Data)) == part.seq
 	if follows && part.urgent == 0 && len(all[n].Data)+len(part.data) <= conn.MaxRelease {
 		all[n].Data = append(all[n].Data, part.data...)
 		return all
 	}
-	return append(all, conn.Release{Leg: leg, Seq: part.seq, Data: append([]byte(nil), part.data...), Urgent: part.urgent})
+	return append(all, conn.ReleasedData{Leg: leg, Seq: part.seq, Data: append([]byte(nil), part.data...), Urgent: part.urgent})
 }
 
 // Difference reports that two responses differ, and that no mask covers it.
 type Difference struct {
 	Place     string    // where they differ, as text for operators; it contains no payload
-	Text      [2][]byte // of each leg, see Sample
+	Text      [2][]byte // of each leg, see DifferenceSample
 	Delivered bool      // the client has got the bytes that differ
 	Repeated  bool      // the difference was reported before, and the client still waits at the gate
 }

@@ -19,32 +19,32 @@ const (
 	fullBudget           = 1 << 20
 )
 
-// script passes a Conn the views that the data plane would send. Leg 0 is the primary. e2e/model tests Conn with the real
+// script passes a Conn the compare events that the data plane would send. Leg 0 is the primary. e2e/model tests Conn with the real
 // core; a script shows what Conn concludes in one case.
 type script struct {
-	t        *testing.T
-	conn     *Conn
-	key      conn.Key
-	view     conn.View
-	streams  [2][]byte // what each server has sent
-	hasStore bool      // the data plane's store keeps the bytes; otherwise only their digests are left
-	request  uint32    // number of the client's next byte
-	now      time.Time
+	t            *testing.T
+	conn         *Conn
+	key          conn.DigestKey
+	compareEvent conn.CompareEvent
+	streams      [2][]byte // what each server has sent
+	hasStore     bool      // the data plane's store keeps the bytes; otherwise only their digests are left
+	request      uint32    // number of the client's next byte
+	now          time.Time
 }
 
 // newScript begins a connection. At the end of the test, it checks that the Conn returns all its memory.
-func newScript(t *testing.T, rules Rules) *script {
+func newScript(t *testing.T, rules Config) *script {
 	s := &script{t: t, request: firstRequest, now: time.Unix(1, 0)}
 	for i := range s.key.Word {
 		s.key.Word[i] = uint64(2*i+1) * 0x9e3779b97f4a7c15
 	}
-	s.view = conn.View{
-		Cursor: [2]uint32{firstResponse, firstResponse}, Same: firstResponse, Mark: firstResponse, Delivered: firstResponse, Passed: firstResponse,
+	s.compareEvent = conn.CompareEvent{
+		ContiguousEnd: [2]uint32{firstResponse, firstResponse}, EqualTo: firstResponse, DigestedTo: firstResponse, Delivered: firstResponse, Contiguous: firstResponse,
 		Releasable:    firstResponse,
 		FirstResponse: firstResponse, FirstRequest: firstRequest, Proving: true,
 	}
-	budget := &Budget{Free: fullBudget}
-	s.conn = NewConn(&rules, &s.key, s, budget, &s.view)
+	budget := &MemoryBudget{Free: fullBudget}
+	s.conn = NewConn(&rules, &s.key, s, budget, &s.compareEvent)
 	t.Cleanup(func() {
 		if s.conn.Close(); budget.Free != fullBudget {
 			t.Errorf("the closed connection keeps %d bytes of the budget", fullBudget-budget.Free)
@@ -55,7 +55,7 @@ func newScript(t *testing.T, rules Rules) *script {
 
 // ask sends a request of a client that has all delivered bytes.
 func (s *script) ask(text string) {
-	v := s.view
+	v := s.compareEvent
 	v.From, v.Turn, v.Ack, v.Seq, v.Data = conn.Client, true, v.Delivered, s.request, []byte(text)
 	s.request += uint32(len(text))
 	s.conn.Observe(&v)
@@ -65,14 +65,14 @@ func (s *script) ask(text string) {
 func (s *script) answer(leg int, text string) { s.answerInPart(leg, text, len(text)) }
 
 // answerInPart sends a segment of which the daemon gets only the first bytes. Like the data plane, it compares the streams
-// where the segment reaches the other leg's cursor.
+// where the segment reaches the other leg's contiguous end.
 func (s *script) answerInPart(leg int, text string, copied int) {
-	v, other := &s.view, len(s.streams[1-leg])
-	seq, wasBehind := v.Cursor[leg], len(s.streams[leg]) < other
+	v, other := &s.compareEvent, len(s.streams[1-leg])
+	seq, wasBehind := v.ContiguousEnd[leg], len(s.streams[leg]) < other
 	s.streams[leg] = append(s.streams[leg], text...)
-	v.Cursor[leg] = seq + uint32(len(text))
+	v.ContiguousEnd[leg] = seq + uint32(len(text))
 	if leg == 0 && !v.GateClosed && !s.hasStore {
-		v.Mark = v.Cursor[0]
+		v.DigestedTo = v.ContiguousEnd[0]
 	}
 	if v.State == conn.ProofEqual && wasBehind && len(s.streams[leg]) >= other {
 		if bytes.HasPrefix(s.streams[leg], s.streams[1-leg]) {
@@ -82,7 +82,7 @@ func (s *script) answerInPart(leg int, text string, copied int) {
 		}
 	}
 	if !v.GateClosed {
-		v.Delivered, v.Passed, v.Releasable = v.Cursor[0], v.Cursor[0], v.Cursor[0]
+		v.Delivered, v.Contiguous, v.Releasable = v.ContiguousEnd[0], v.ContiguousEnd[0], v.ContiguousEnd[0]
 	}
 	withData := *v
 	withData.From, withData.Seq, withData.Data = leg, seq, []byte(text[:copied])
@@ -90,7 +90,7 @@ func (s *script) answerInPart(leg int, text string, copied int) {
 }
 
 // Stored implements Store.
-func (s *script) Stored(_ *conn.View, leg int, from, to uint32) []byte {
+func (s *script) Stored(_ *conn.CompareEvent, leg int, from, to uint32) []byte {
 	if !s.hasStore {
 		return nil
 	}
@@ -99,10 +99,10 @@ func (s *script) Stored(_ *conn.View, leg int, from, to uint32) []byte {
 
 // prove records that the first bytes of both streams are equal.
 func (s *script) prove(length int) {
-	s.view.Same = firstResponse + uint32(length)
-	s.view.Mark = conn.Later(s.view.Mark, s.view.Same)
-	if s.view.GateClosed {
-		s.view.Releasable = s.view.Same
+	s.compareEvent.EqualTo = firstResponse + uint32(length)
+	s.compareEvent.DigestedTo = conn.Later(s.compareEvent.DigestedTo, s.compareEvent.EqualTo)
+	if s.compareEvent.GateClosed {
+		s.compareEvent.Releasable = s.compareEvent.EqualTo
 	}
 }
 
@@ -120,7 +120,7 @@ func (s *script) wantEqualAt(have *conn.Command, lengths [2]int, floor int) {
 		want.At[l] = firstResponse + uint32(n)
 	}
 	want.From = want.At[0]
-	if same := s.view.Same; have != nil && have.From == same || conn.Before(want.At[0], s.view.Mark) {
+	if same := s.compareEvent.EqualTo; have != nil && have.From == same || conn.Before(want.At[0], s.compareEvent.DigestedTo) {
 		sum := func(l int) uint64 { return s.key.Sum(same, s.streams[l][same-firstResponse:lengths[l]]) }
 		want.From, want.Balance = same, sum(0)-sum(1)
 	}
@@ -139,8 +139,8 @@ func (s *script) wantDifference(r Result, state conn.ProofState) {
 	if r.Difference == nil || r.Verdict == nil || r.Verdict.Kind != kind {
 		s.t.Fatalf("the difference is %+v and the verdict %+v, want a difference and state %d", r.Difference, r.Verdict, state)
 	}
-	s.view.State = state
-	s.conn.Observe(&s.view)
+	s.compareEvent.State = state
+	s.conn.Observe(&s.compareEvent)
 }
 
 func (s *script) wantNoVerdict() {
@@ -158,7 +158,7 @@ func TestMaskCoversTextsOfDifferentLengths(t *testing.T) {
 		"shorter twin": {"hello id=1234 bye", "hello id=7 bye"}, // the data plane never compares these
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScript(t, Rules{Masks: idMask, Boundary: configs.BoundaryNone})
+			s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
 			s.answer(0, responses[0])
 			s.answer(1, responses[1])
 			r := s.decide(0)
@@ -171,7 +171,7 @@ func TestMaskCoversTextsOfDifferentLengths(t *testing.T) {
 }
 
 func TestTwinThatLagsCostsNoMemoryUntilItDiffers(t *testing.T) {
-	s := newScript(t, Rules{Masks: idMask, Boundary: configs.BoundaryNone})
+	s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
 	s.answer(0, "hello wor")
 	s.answer(0, "ld id=1234 bye")
 	s.answer(1, "hel")
@@ -187,13 +187,13 @@ func TestTwinThatLagsCostsNoMemoryUntilItDiffers(t *testing.T) {
 func TestUnseenBytesAreNotEqual(t *testing.T) {
 	const seen = "hello id=1 and "
 	t.Run("no copy", func(t *testing.T) {
-		s := newScript(t, Rules{Masks: idMask, Boundary: configs.BoundaryNone})
+		s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
 		s.answer(0, "hello id=1 bye")
 		s.answerInPart(1, "hello id=2 bye", 0)
 		s.wantDifference(s.decide(0), conn.ProofDiverged)
 	})
 	t.Run("copy of the head", func(t *testing.T) {
-		s := newScript(t, Rules{Masks: idMask, Boundary: configs.BoundaryNone})
+		s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
 		s.answerInPart(0, "hello id=1 and yes", len(seen))
 		s.answerInPart(1, "hello id=2 and no!", len(seen))
 		s.wantEqualAt(s.decide(0).Verdict, [2]int{len(seen), len(seen)}, len("hello id=1"))
@@ -208,7 +208,7 @@ const (
 
 func TestEndOfResponseIsBoundary(t *testing.T) {
 	const primary, twin = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\none", "HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\nanother"
-	s := newScript(t, Rules{Boundary: configs.BoundaryHTTP})
+	s := newScript(t, Config{Boundary: configs.BoundaryHTTP})
 	s.ask(get)
 	s.answer(0, primary)
 	s.answer(1, twin[:len(twin)-1])
@@ -226,7 +226,7 @@ func TestNoBoundarySkipsResponseToWrite(t *testing.T) {
 		s.answer(1, twin)
 		return s
 	}
-	rules := Rules{Boundary: configs.BoundaryHTTP}
+	rules := Config{Boundary: configs.BoundaryHTTP}
 
 	s := exchange(newScript(t, rules), post+get, one+one, two+one)
 	s.wantDifference(s.decide(0), conn.ProofDiverged)
@@ -242,7 +242,7 @@ func TestNoBoundarySkipsResponseToWrite(t *testing.T) {
 func TestResponseToHeadEndsWithItsHeader(t *testing.T) {
 	const primary, twin = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 70\r\n\r\n"
 	play := func(request string) *script {
-		s := newScript(t, Rules{Boundary: configs.BoundaryHTTP})
+		s := newScript(t, Config{Boundary: configs.BoundaryHTTP})
 		s.ask(request)
 		s.answer(0, primary)
 		s.answer(1, twin)
@@ -261,7 +261,7 @@ func TestMaskForHeadsSparesBodies(t *testing.T) {
 		return fmt.Sprintf("HTTP/1.1 200 OK\r\nDate: %s\r\nContent-Length: %d\r\n\r\n%s", date, len(body), body)
 	}
 	play := func(hasFramer bool, primary, twin string) Result {
-		s := newScript(t, Rules{Boundary: configs.BoundaryNone, Masks: NewMasks(date)})
+		s := newScript(t, Config{Boundary: configs.BoundaryNone, Masks: NewMasks(date)})
 		for i := range 2 {
 			if i == 1 && !hasFramer {
 				s.restart()
@@ -276,7 +276,7 @@ func TestMaskForHeadsSparesBodies(t *testing.T) {
 		if r := s.decide(0); r.Verdict != nil {
 			return r
 		}
-		return s.decide(maskPatience)
+		return s.decide(maskTimeout)
 	}
 	for _, hasFramer := range []bool{true, false} {
 		thu, fri := response("Thu", "text"), response("Fri", "text")
@@ -292,23 +292,23 @@ func TestMaskForHeadsSparesBodies(t *testing.T) {
 // restart replaces the Conn by that of a new daemon.
 func (s *script) restart() {
 	s.conn.Close()
-	s.conn = NewConn(s.conn.rules, &s.key, s, s.conn.budget, &s.view)
-	s.conn.Observe(&s.view)
+	s.conn = NewConn(s.conn.rules, &s.key, s, s.conn.budget, &s.compareEvent)
+	s.conn.Observe(&s.compareEvent)
 }
 
 func TestMissedResponseIsNoDifference(t *testing.T) {
-	play := func(rules Rules) Result {
+	play := func(rules Config) Result {
 		s := newScript(t, rules)
 		s.answer(0, "hello id=1 bye")
 		s.restart()
 		s.answer(1, "hello id=2 bye")
 		return s.decide(0)
 	}
-	r := play(Rules{Masks: idMask, Boundary: configs.BoundaryNone})
+	r := play(Config{Masks: idMask, Boundary: configs.BoundaryNone})
 	if r.Difference != nil || r.Verdict == nil || r.Verdict.Kind != conn.CommandDiverged || !r.Verdict.Uncompared {
 		t.Errorf("the difference is %+v and the verdict %+v, want only the end of the proof", r.Difference, r.Verdict)
 	}
-	for name, rules := range map[string]Rules{"no masks": {}, "a strict service": {Masks: idMask, Strict: true}} {
+	for name, rules := range map[string]Config{"no masks": {}, "a strict service": {Masks: idMask, Strict: true}} {
 		if r := play(rules); r.Difference == nil || r.Verdict.Uncompared {
 			t.Errorf("%s: the difference is %+v and the verdict %+v, want a difference", name, r.Difference, r.Verdict)
 		}
@@ -317,36 +317,36 @@ func TestMissedResponseIsNoDifference(t *testing.T) {
 
 // Without a daemon, the data plane ends a dispute by itself. The next daemon finds the copies.
 func TestDifferenceWithoutDaemonIsReported(t *testing.T) {
-	s := newScript(t, Rules{Masks: idMask, Boundary: configs.BoundaryNone})
+	s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
 	s.answer(0, "yes")
-	s.view.State, s.view.Uncompared = conn.ProofDiffers, true
+	s.compareEvent.State, s.compareEvent.Uncompared = conn.ProofDiffers, true
 	s.answer(1, "no!")
 	s.decide(0)
-	if r := s.decide(maskPatience); r.Difference == nil || r.Verdict.Uncompared {
+	if r := s.decide(maskTimeout); r.Difference == nil || r.Verdict.Uncompared {
 		t.Errorf("the difference is %+v and the verdict %+v, want a difference", r.Difference, r.Verdict)
 	}
 }
 
-// A daemon that is behind with its views must not take the time since a verdict for the data plane's refusal.
+// A daemon that is behind with its compare events must not take the time since a verdict for the data plane's refusal.
 func TestOnlyAViewShowsARefusal(t *testing.T) {
-	s := newScript(t, Rules{Masks: idMask, Boundary: configs.BoundaryNone})
+	s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
 	const length, floor = len("id=1 bye"), len("id=1")
 	s.answer(0, "id=1 bye")
 	s.answer(1, "id=2 bye")
 	s.wantEqualAt(s.decide(0).Verdict, [2]int{length, length}, floor)
 	s.wantEqualAt(s.decide(time.Hour).Verdict, [2]int{length, length}, floor)
 
-	unchanged := s.view
+	unchanged := s.compareEvent
 	unchanged.AfterSame = true
 	s.conn.Observe(&unchanged)
-	if verdict := s.decide(verdictPatience).Verdict; verdict == nil || verdict.Kind != conn.CommandDiffers {
+	if verdict := s.decide(verdictTimeout).Verdict; verdict == nil || verdict.Kind != conn.CommandDiffers {
 		t.Errorf("after a refusal the verdict is %+v, want a difference", verdict)
 	}
 }
 
 func TestTurnIsBoundary(t *testing.T) {
 	play := func(t *testing.T, twin string) *script {
-		s := newScript(t, Rules{Boundary: configs.BoundaryTurn})
+		s := newScript(t, Config{Boundary: configs.BoundaryTurn})
 		s.ask("time\n")
 		s.answer(0, "12:00:00\n")
 		s.answer(1, twin)
@@ -361,12 +361,12 @@ func TestTurnIsBoundary(t *testing.T) {
 	})
 	t.Run("but not after others", func(t *testing.T) { play(t, "12:00:01.5\n").wantNoVerdict() })
 	t.Run("nor if the data plane lacks the rest of a response", func(t *testing.T) {
-		s := newScript(t, Rules{Boundary: configs.BoundaryTurn})
+		s := newScript(t, Config{Boundary: configs.BoundaryTurn})
 		s.ask("time\n")
 		s.answer(0, "12:00:00\n")
 		s.answer(1, "12:00:01.")
 		s.wantDifference(s.decide(0), conn.ProofDiffers)
-		s.view.LacksBytes = true
+		s.compareEvent.LacksBytes = true
 		s.ask("next\n")
 		s.wantNoVerdict()
 	})
@@ -380,8 +380,8 @@ func TestShortSegmentIsNotSplit(t *testing.T) {
 		}
 	}
 	provenInPart := func(t *testing.T) *script {
-		s := newScript(t, Rules{Boundary: configs.BoundaryNone})
-		s.view.GateClosed = true
+		s := newScript(t, Config{Boundary: configs.BoundaryNone})
+		s.compareEvent.GateClosed = true
 		s.answer(1, "hello ")
 		s.answer(0, "hello world")
 		if r := s.decide(0); len(r.Releases) > 0 || !r.Again {
@@ -394,7 +394,7 @@ func TestShortSegmentIsNotSplit(t *testing.T) {
 		s.answer(1, "world")
 		wantRelease(t, s.decide(0), "hello world")
 	})
-	t.Run("unless the twin waits", func(t *testing.T) { wantRelease(t, provenInPart(t).decide(segmentPatience), "hello ") })
+	t.Run("unless the twin waits", func(t *testing.T) { wantRelease(t, provenInPart(t).decide(segmentTimeout), "hello ") })
 	t.Run("unless it is part of a long response", func(t *testing.T) {
 		s := provenInPart(t)
 		s.answer(0, strings.Repeat("!", shortSegment))
@@ -407,9 +407,9 @@ func FuzzCopies(f *testing.F) {
 	f.Add(firstResponse, uint16(60000), []byte{0, 10, 5, 0, 20, 5, 0, 0, 40, 2, 12, 0, 3, 200, 0, 1, 5, 50})
 	f.Add(uint32(0), uint16(2*chunkCost+20), []byte{0, 10, 5, 0, 0, 40, 2, 10, 0, 0, 30, 9})
 	f.Fuzz(func(t *testing.T, first uint32, limit uint16, operations []byte) {
-		var s copies
+		var s streamCopy
 		var want [512]byte // 0: unseen
-		budget := Budget{Free: int(limit)}
+		budget := MemoryBudget{Free: int(limit)}
 		for i := 0; i+2 < len(operations); i += 3 {
 			at, length, was := int(operations[i+1]), int(operations[i+2]), want
 			switch operations[i] % 4 {
@@ -454,7 +454,7 @@ func FuzzCopies(f *testing.F) {
 }
 
 // contentOf returns the bytes of the copies from a number on, with zeros for unseen ones.
-func contentOf(t *testing.T, s *copies, first uint32) (content [512]byte) {
+func contentOf(t *testing.T, s *streamCopy, first uint32) (content [512]byte) {
 	for n := 0; n < len(content); {
 		part, unseen := s.next(first+uint32(n), first+uint32(len(content)))
 		if len(part.data)+unseen == 0 {
@@ -467,13 +467,13 @@ func contentOf(t *testing.T, s *copies, first uint32) (content [512]byte) {
 
 func TestStoreCompletesCopies(t *testing.T) {
 	const primary, twin = "hello id=1 bye", "hello id=22 bye"
-	s := newScript(t, Rules{Masks: idMask})
-	s.view.GateClosed, s.hasStore = true, true
+	s := newScript(t, Config{Masks: idMask})
+	s.compareEvent.GateClosed, s.hasStore = true, true
 	s.answerInPart(0, primary, 3)
 	s.answerInPart(1, twin, 0)
 	s.wantEqualAt(s.decide(0).Verdict, [2]int{len(primary), len(twin)}, len("hello id=1"))
 
-	s.view.State = conn.ProofEqual
+	s.compareEvent.State = conn.ProofEqual
 	s.prove(len(primary))
 	s.restart()
 	if r := s.decide(0); len(r.Releases) != 1 || string(r.Releases[0].Data) != primary {
@@ -485,7 +485,7 @@ func TestStoreCompletesCopies(t *testing.T) {
 func TestBoundaryBeforeMark(t *testing.T) {
 	const response = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n"
 	play := func(copied int) *script {
-		s := newScript(t, Rules{Boundary: configs.BoundaryHTTP})
+		s := newScript(t, Config{Boundary: configs.BoundaryHTTP})
 		s.ask(get)
 		s.answer(0, response+"one")
 		s.answerInPart(1, response+"two", copied)

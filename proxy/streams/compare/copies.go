@@ -7,9 +7,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Budget limits the memory for copied responses, across all connections. Bytes that do not fit are treated as if the daemon
+// MemoryBudget limits the memory for copied responses, across all connections. Bytes that do not fit are treated as if the daemon
 // had never seen them.
-type Budget struct {
+type MemoryBudget struct {
 	Free int
 
 	// Most copies are proven and freed within milliseconds. Their buffers are used again, because allocating and collecting
@@ -19,7 +19,7 @@ type Budget struct {
 }
 
 // clone returns a copy of data, and charges it to the budget.
-func (b *Budget) clone(data []byte) []byte {
+func (b *MemoryBudget) clone(data []byte) []byte {
 	b.Free -= costOf(data)
 	room := roomFor(len(data))
 	spare := b.spare[room]
@@ -34,7 +34,7 @@ func (b *Budget) clone(data []byte) []byte {
 }
 
 // free takes back a result of clone. Nobody may read it afterwards.
-func (b *Budget) free(data []byte) {
+func (b *MemoryBudget) free(data []byte) {
 	b.Free += costOf(data)
 	if b.spare == nil || b.spareSize+cap(data) > maxSpare {
 		// sizes that are no longer in use must not keep their place
@@ -75,15 +75,15 @@ type chunk struct {
 
 func (c *chunk) end() uint32 { return c.seq + uint32(len(c.data)) }
 
-// copies contains the parts of a server's stream that the daemon has seen, in order and without overlaps.
-type copies struct {
+// streamCopy contains the parts of a server's stream that the daemon has seen, in order and without overlaps.
+type streamCopy struct {
 	chunks []chunk
 	size   int
 }
 
 // add keeps the bytes of a segment that are new. A retransmission does not replace earlier bytes, because the data plane
 // has compared those.
-func (s *copies) add(budget *Budget, c chunk) {
+func (s *streamCopy) add(budget *MemoryBudget, c chunk) {
 	for len(c.data) > 0 {
 		i := s.find(c.seq)
 		if i < len(s.chunks) && !conn.Before(c.seq, s.chunks[i].seq) {
@@ -115,7 +115,7 @@ func (c chunk) from(seq uint32) chunk {
 }
 
 // find returns the index of the first chunk that ends after a number.
-func (s *copies) find(seq uint32) int {
+func (s *streamCopy) find(seq uint32) int {
 	i, _ := slices.BinarySearchFunc(s.chunks, seq, func(c chunk, seq uint32) int {
 		if conn.Before(seq, c.end()) {
 			return 1
@@ -127,7 +127,7 @@ func (s *copies) find(seq uint32) int {
 
 // next returns the stored bytes from the sequence number `from`, up to `to` or the end of their chunk. If there is a gap at
 // `from`, it returns the gap's length instead. The bytes are valid until the next drop.
-func (s *copies) next(from, to uint32) (c chunk, unseen int) {
+func (s *streamCopy) next(from, to uint32) (c chunk, unseen int) {
 	i := s.find(from)
 	switch {
 	case i == len(s.chunks):
@@ -141,7 +141,7 @@ func (s *copies) next(from, to uint32) (c chunk, unseen int) {
 }
 
 // appendTo appends the bytes from a number up to `to` or the first gap.
-func (s *copies) appendTo(b []byte, from, to uint32) []byte {
+func (s *streamCopy) appendTo(b []byte, from, to uint32) []byte {
 	for conn.Before(from, to) {
 		c, unseen := s.next(from, to)
 		if unseen > 0 {
@@ -154,11 +154,11 @@ func (s *copies) appendTo(b []byte, from, to uint32) []byte {
 }
 
 // dropBefore frees the chunks that end at a number or earlier.
-func (s *copies) dropBefore(budget *Budget, seq uint32) { s.drop(budget, s.find(seq)) }
+func (s *streamCopy) dropBefore(budget *MemoryBudget, seq uint32) { s.drop(budget, s.find(seq)) }
 
-func (s *copies) dropAll(budget *Budget) { s.drop(budget, len(s.chunks)) }
+func (s *streamCopy) dropAll(budget *MemoryBudget) { s.drop(budget, len(s.chunks)) }
 
-func (s *copies) drop(budget *Budget, n int) {
+func (s *streamCopy) drop(budget *MemoryBudget, n int) {
 	for _, c := range s.chunks[:n] {
 		s.size -= costOf(c.data)
 		budget.free(c.data)
@@ -167,7 +167,7 @@ func (s *copies) drop(budget *Budget, n int) {
 }
 
 // shift moves all chunks, as the data plane has moved their stream.
-func (s *copies) shift(by uint32) {
+func (s *streamCopy) shift(by uint32) {
 	for i := range s.chunks {
 		s.chunks[i].seq += by
 	}

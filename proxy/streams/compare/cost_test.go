@@ -12,27 +12,27 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// equalExchanges returns a function that passes a Conn the views of a request and of two equal responses from nginx. The
-// data plane sends no view of the second response.
+// equalExchanges returns a function that passes a Conn the compare events of a request and of two equal responses from nginx. The
+// data plane sends no compare event of the second response.
 func equalExchanges() (c *Conn, next func()) {
 	request := []byte("GET /small HTTP/1.1\r\nHost: web\r\n\r\n")
 	response := [][]byte{[]byte("HTTP/1.1 200 OK\r\nServer: nginx/1.22.1\r\nDate: Sat, 26 Dec 2026 09:00:00 GMT\r\n" +
 		"Content-Type: application/octet-stream\r\nContent-Length: 1024\r\nLast-Modified: Sat, 26 Dec 2026 08:00:00 GMT\r\n" +
 		"Connection: keep-alive\r\nETag: \"6b2f7a10-400\"\r\nAccept-Ranges: bytes\r\n\r\n"), []byte(strings.Repeat("x", 1024))}
-	v, nextRequest := &conn.View{Proving: true}, uint32(0)
-	c = NewConn(&Rules{Boundary: configs.BoundaryHTTP, Masks: idMask}, new(conn.Key), nil, &Budget{Free: fullBudget}, v)
+	v, nextRequest := &conn.CompareEvent{Proving: true}, uint32(0)
+	c = NewConn(&Config{Boundary: configs.BoundaryHTTP, Masks: idMask}, new(conn.DigestKey), nil, &MemoryBudget{Free: fullBudget}, v)
 	return c, func() {
 		v.From, v.Seq, v.Data = conn.Client, nextRequest, request
 		nextRequest += uint32(len(request))
 		c.Observe(v)
 		for _, segment := range response {
-			v.From, v.Seq, v.Data = 0, v.Cursor[0], segment
-			v.Cursor[0] += uint32(len(segment))
-			v.Delivered, v.Passed, v.Releasable = v.Cursor[0], v.Cursor[0], v.Cursor[0]
+			v.From, v.Seq, v.Data = 0, v.ContiguousEnd[0], segment
+			v.ContiguousEnd[0] += uint32(len(segment))
+			v.Delivered, v.Contiguous, v.Releasable = v.ContiguousEnd[0], v.ContiguousEnd[0], v.ContiguousEnd[0]
 			c.Observe(v)
 		}
 		c.Decide(time.Time{})
-		v.Cursor[1], v.Same, v.Mark = v.Cursor[0], v.Cursor[0], v.Cursor[0]
+		v.ContiguousEnd[1], v.EqualTo, v.DigestedTo = v.ContiguousEnd[0], v.ContiguousEnd[0], v.ContiguousEnd[0]
 	}
 }
 
@@ -73,7 +73,7 @@ func BenchmarkBacklog(b *testing.B) {
 // A copy that another one overwrites could make different responses seem equal.
 func TestBuffersAreNotShared(t *testing.T) {
 	const copies = 200
-	random, budget := rand.New(rand.NewPCG(1, 2)), &Budget{}
+	random, budget := rand.New(rand.NewPCG(1, 2)), &MemoryBudget{}
 	var kept [copies][]byte
 	for range 20 * copies {
 		i := random.IntN(copies)

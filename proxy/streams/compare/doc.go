@@ -13,6 +13,6 @@
 // The store frees bytes early, so the copies have gaps. Bytes that a Conn has not seen never count as
 // equal. The package does no I/O and reads no clock.
 //
-// The reference is the leg whose bytes the client has got, and the twin is the other leg. A view is the data plane's report
+// The reference is the leg whose bytes the client has got, and the twin is the other leg. A compare event is the data plane's report
 // of the comparison's state, and a verdict is the daemon's answer. See docs/design/proof.md.
 package compare

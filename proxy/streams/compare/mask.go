@@ -118,11 +118,11 @@ type difference struct {
 	at       [2]int
 	floor    [2]int // end of the previous masked text; the next one cannot begin before it
 	complete bool
-	searches [2][]search // in each text, the last one for each mask
+	searches [2][]maskMatches // in each text, the last one for each mask
 }
 
-// search contains the matches of a mask in a part of a text, with positions that count from its beginning.
-type search struct {
+// maskMatches contains the matches of a mask in a part of a text, with positions that count from its beginning.
+type maskMatches struct {
 	begin, end int
 	matches    [][]int
 }
@@ -133,7 +133,7 @@ type maskedText struct{ group, begin, end int }
 // cover returns the corresponding positions before and after the masked text that covers the difference.
 func (d *difference) cover(masks []*regexp.Regexp) (begin, end [2]int, covered bool) {
 	if d.searches[0] == nil {
-		d.searches = [2][]search{make([]search, len(masks)), make([]search, len(masks))}
+		d.searches = [2][]maskMatches{make([]maskMatches, len(masks)), make([]maskMatches, len(masks))}
 	}
 	for i, mask := range masks {
 		first := d.candidates(mask, 0, &d.searches[0][i])
@@ -173,7 +173,7 @@ func (d *difference) coverWith(a, b maskedText) (end [2]int, covered bool) {
 }
 
 // candidates returns the masked parts of one text that begin between the floor and the difference.
-func (d *difference) candidates(mask *regexp.Regexp, side int, last *search) (out []maskedText) {
+func (d *difference) candidates(mask *regexp.Regexp, side int, last *maskMatches) (out []maskedText) {
 	text, at := d.text[side], d.at[side]
 	begin, end := max(at-maskReachBefore, 0), min(at+maskReachAfter, len(text))
 	// Where the window is cut out of the stream, ^ and $ match although no line begins or ends.
@@ -210,15 +210,15 @@ func (d *difference) acceptsLastMatch(mask *regexp.Regexp, text []byte) bool {
 // reach ensures that the cached matches cover text[begin:end]. begin must not decrease between calls. With many short
 // responses, successive windows overlap; each new search then doubles in length, up to maxSearch, to avoid scanning the same
 // bytes often.
-func (s *search) reach(mask *regexp.Regexp, text []byte, begin, end int) {
-	if end <= s.end {
+func (m *maskMatches) reach(mask *regexp.Regexp, text []byte, begin, end int) {
+	if end <= m.end {
 		return
 	}
-	if begin < s.end {
-		longer := min(2*(s.end-s.begin), maxSearch)
+	if begin < m.end {
+		longer := min(2*(m.end-m.begin), maxSearch)
 		end = min(max(end, begin+longer), len(text))
 	}
-	*s = search{begin, end, findAll(mask, text[begin:end])}
+	*m = maskMatches{begin, end, findAll(mask, text[begin:end])}
 }
 
 // findAll returns the matches of a mask with their groups. Package regexp reads UTF-8, in which a pattern can neither
@@ -253,9 +253,9 @@ func isASCII[T string | []byte](text T) bool {
 	return true
 }
 
-// program is a compiled mask. Package regexp does not tell whether more bytes could change a match, so this file runs the
+// compiledMask is a compiled mask. Package regexp does not tell whether more bytes could change a match, so this file runs the
 // same instructions to find that out.
-type program struct {
+type compiledMask struct {
 	*syntax.Prog
 	readsUTF8         bool
 	endsWithFixedText bool      // the last part of the mask is a literal, or a single character of a class
@@ -267,7 +267,7 @@ type program struct {
 var programs sync.Map
 
 // programOf returns the program of a mask. It compiles each mask only once.
-func programOf(mask *regexp.Regexp) *program {
+func programOf(mask *regexp.Regexp) *compiledMask {
 	key := weak.Make(mask)
 	p, isKnown := programs.Load(key)
 	if !isKnown {
@@ -275,10 +275,10 @@ func programOf(mask *regexp.Regexp) *program {
 		programs.Store(key, p)
 		runtime.AddCleanup(mask, programs.Delete, any(key))
 	}
-	return p.(*program)
+	return p.(*compiledMask)
 }
 
-func compile(mask *regexp.Regexp) *program {
+func compile(mask *regexp.Regexp) *compiledMask {
 	// Neither step can fail, because regexp.Compile has taken the same steps.
 	tree, _ := syntax.Parse(mask.String(), syntax.Perl)
 	tree = tree.Simplify()
@@ -288,7 +288,7 @@ func compile(mask *regexp.Regexp) *program {
 	for last.Op == syntax.OpConcat || last.Op == syntax.OpCapture {
 		last = last.Sub[len(last.Sub)-1]
 	}
-	p := &program{
+	p := &compiledMask{
 		Prog:              instructions,
 		readsUTF8:         !isASCII(mask.String()),
 		endsWithFixedText: last.Op == syntax.OpLiteral || last.Op == syntax.OpCharClass,
@@ -310,15 +310,15 @@ func compile(mask *regexp.Regexp) *program {
 // endsWithFinalMatch reports whether a match reaches the end of a text, and findAll would return the same matches up to there
 // whatever bytes follow. It examines the whole text, because an attempt that began earlier can still displace the last match:
 // `<.*>|id=\d;` matches the end of "<id=1;" only until a ">" arrives.
-func (p *program) endsWithFinalMatch(text []byte) bool {
-	m := p.newMachine()
+func (c *compiledMask) endsWithFinalMatch(text []byte) bool {
+	m := c.newMachine()
 	for at := 0; at < len(text); {
 		end, isFinal := m.find(text, at)
 		if !isFinal || end == len(text) {
 			return isFinal
 		}
 		if end == at { // after an empty match, package regexp skips a character
-			_, width := p.decode(text[at:])
+			_, width := c.decode(text[at:])
 			end += width
 		}
 		at = end
@@ -327,22 +327,22 @@ func (p *program) endsWithFinalMatch(text []byte) bool {
 }
 
 // nextBeginning returns the first position from at on where a match may begin, or the end of the text.
-func (p *program) nextBeginning(text []byte, at int) int {
-	skipped := bytes.Index(text[at:], p.prefix)
+func (c *compiledMask) nextBeginning(text []byte, at int) int {
+	skipped := bytes.Index(text[at:], c.prefix)
 	if skipped < 0 {
 		return len(text)
 	}
 	at += skipped
-	for at < len(text) && !p.mayBeginWith[text[at]] {
+	for at < len(text) && !c.mayBeginWith[text[at]] {
 		at++
 	}
 	return at
 }
 
 // decode returns the first character of a text as findAll reads it. The width is 0 if that character is not complete.
-func (p *program) decode(text []byte) (char rune, width int) {
+func (c *compiledMask) decode(text []byte) (char rune, width int) {
 	switch {
-	case len(text) > 0 && !p.readsUTF8:
+	case len(text) > 0 && !c.readsUTF8:
 		return rune(text[0]), 1
 	case utf8.FullRune(text):
 		return utf8.DecodeRune(text)
@@ -356,54 +356,54 @@ const (
 	allAssertions = lookahead | syntax.EmptyBeginLine | syntax.EmptyBeginText
 )
 
-// machine runs all threads of a program in step, as package regexp does. A thread is one way in which the mask may match. The
+// nfa runs all threads of a program in step, as package regexp does. A thread is one way in which the mask may match. The
 // lists are in the order of preference: an earlier beginning, the left alternative and the greedy choice come first.
-type machine struct {
-	*program
+type nfa struct {
+	*compiledMask
 	threads   []uint32       // the next instruction of each thread
 	stops     []*syntax.Inst // where advance has left the threads
 	step      int            // counts the calls of advance
 	visitedAt []int          // for each instruction, the last step in which a thread has reached it
 }
 
-func (p *program) newMachine() *machine {
+func (c *compiledMask) newMachine() *nfa {
 	const usualThreads = 8
-	return &machine{
-		program: p, visitedAt: make([]int, len(p.Inst)),
+	return &nfa{
+		compiledMask: c, visitedAt: make([]int, len(c.Inst)),
 		threads: make([]uint32, 0, usualThreads), stops: make([]*syntax.Inst, 0, usualThreads),
 	}
 }
 
 // find returns the end of the first match from a position on. isFinal is false if there is no match, or if a preferred thread
 // still waits for more bytes.
-func (m *machine) find(text []byte, at int) (end int, isFinal bool) {
+func (n *nfa) find(text []byte, at int) (end int, isFinal bool) {
 	hasMatched := false
-	m.threads = m.threads[:0]
-	for !hasMatched || len(m.threads) > 0 {
-		if len(m.threads) == 0 {
-			at = m.nextBeginning(text, at)
+	n.threads = n.threads[:0]
+	for !hasMatched || len(n.threads) > 0 {
+		if len(n.threads) == 0 {
+			at = n.nextBeginning(text, at)
 		}
 		if !hasMatched {
-			m.threads = append(m.threads, uint32(m.Start))
+			n.threads = append(n.threads, uint32(n.Start))
 		}
 		previous := rune(-1)
 		if at > 0 {
 			previous = rune(text[at-1]) // assertions treat all characters beyond ASCII alike
 		}
-		char, width := m.decode(text[at:])
+		char, width := n.decode(text[at:])
 		holding := syntax.EmptyOpContext(previous, char)
 		if at == len(text) {
-			m.advance(holding, lookahead)
-			if len(m.stops) == 0 {
+			n.advance(holding, lookahead)
+			if len(n.stops) == 0 {
 				return end, hasMatched
 			}
-			return at, m.stops[0].Op == syntax.InstMatch
+			return at, n.stops[0].Op == syntax.InstMatch
 		}
 		if width == 0 {
 			return at, false
 		}
-		m.advance(holding, 0)
-		if m.read(char) {
+		n.advance(holding, 0)
+		if n.read(char) {
 			end, hasMatched = at, true
 		}
 		at += width
@@ -413,48 +413,48 @@ func (m *machine) find(text []byte, at int) (end int, isFinal bool) {
 
 // advance moves each thread on until it needs a character, has matched, or meets an undecided assertion. A thread ends at any
 // other assertion that is not holding.
-func (m *machine) advance(holding, undecided syntax.EmptyOp) {
-	m.step++
-	m.stops = m.stops[:0]
-	for _, pc := range m.threads {
-		m.follow(pc, holding, undecided)
+func (n *nfa) advance(holding, undecided syntax.EmptyOp) {
+	n.step++
+	n.stops = n.stops[:0]
+	for _, pc := range n.threads {
+		n.follow(pc, holding, undecided)
 	}
 }
 
 // follow is advance for the thread at instruction pc.
-func (m *machine) follow(pc uint32, holding, undecided syntax.EmptyOp) {
-	if m.visitedAt[pc] == m.step {
+func (n *nfa) follow(pc uint32, holding, undecided syntax.EmptyOp) {
+	if n.visitedAt[pc] == n.step {
 		return // a preferred thread has the same future
 	}
-	m.visitedAt[pc] = m.step
-	switch inst := &m.Inst[pc]; inst.Op {
+	n.visitedAt[pc] = n.step
+	switch inst := &n.Inst[pc]; inst.Op {
 	case syntax.InstFail:
 	case syntax.InstAlt, syntax.InstAltMatch:
-		m.follow(inst.Out, holding, undecided)
-		m.follow(inst.Arg, holding, undecided)
+		n.follow(inst.Out, holding, undecided)
+		n.follow(inst.Arg, holding, undecided)
 	case syntax.InstCapture, syntax.InstNop:
-		m.follow(inst.Out, holding, undecided)
+		n.follow(inst.Out, holding, undecided)
 	case syntax.InstEmptyWidth:
 		if needed := syntax.EmptyOp(inst.Arg); needed&undecided != 0 {
-			m.stops = append(m.stops, inst)
+			n.stops = append(n.stops, inst)
 		} else if needed&holding == needed {
-			m.follow(inst.Out, holding, undecided)
+			n.follow(inst.Out, holding, undecided)
 		}
 	default:
-		m.stops = append(m.stops, inst)
+		n.stops = append(n.stops, inst)
 	}
 }
 
 // read keeps the threads that accept a character. It reports whether a thread has matched before that character, which ends
 // all less preferred threads.
-func (m *machine) read(char rune) (hasMatched bool) {
-	m.threads = m.threads[:0]
-	for _, inst := range m.stops {
+func (n *nfa) read(char rune) (hasMatched bool) {
+	n.threads = n.threads[:0]
+	for _, inst := range n.stops {
 		if inst.Op == syntax.InstMatch {
 			return true
 		}
 		if inst.MatchRune(char) {
-			m.threads = append(m.threads, inst.Out)
+			n.threads = append(n.threads, inst.Out)
 		}
 	}
 	return false

@@ -8,8 +8,8 @@ import (
 // A sample has at most this many bytes of each response before and after the first byte that differs.
 const sampleBefore, sampleAfter = 1 << 10, 2 << 10
 
-// Sample is a difference that no mask has covered. It contains the clients' data, so it must not reach a log or a file.
-type Sample struct {
+// DifferenceSample is a difference that no mask has covered. It contains the clients' data, so it must not reach a log or a file.
+type DifferenceSample struct {
 	At      time.Time `json:"at"`
 	Client  string    `json:"client"`  // address and port, or "-" if unknown
 	Place   string    `json:"place"`   // see Difference
@@ -19,7 +19,7 @@ type Sample struct {
 	Text [2][]byte `json:"text"`
 }
 
-// excerpts returns Sample.Text for the difference at which a match has stopped.
+// excerpts returns DifferenceSample.Text for the difference at which a match has stopped.
 func excerpts(text [2][]byte, match Match) (parts [2][]byte) {
 	if !match.Differs {
 		return parts

@@ -15,16 +15,16 @@ const recheckFull = time.Second
 
 // advance reconciles one connection. From the data plane's state, it works out whether the connection needs a new leg, and
 // starts, continues or cancels the join and the hold accordingly. It is safe to call at any time.
-func (c *tracked) advance(now time.Time, st *conn.Progress) {
-	c.noteEnd(now, st)
-	c.noteLostBackup(st)
-	c.noteReset(now, st)
-	c.requests.NoteState(st)
-	c.requests.NoteMilestone(now)
-	c.noteFailure(now, st)
-	c.hold.noteParking(now, st)
-	c.choice.NoteDrain(st)
-	c.noteSuitability(st)
+func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
+	c.recordEnd(now, st)
+	c.recordLostBackup(st)
+	c.recordReset(now, st)
+	c.requests.RecordState(st)
+	c.requests.RecordProgress(now)
+	c.recordFailure(now, st)
+	c.hold.recordParking(now, st)
+	c.choice.RecordDrain(st)
+	c.recordSuitability(st)
 	n := c.need(st)
 	if st.IsUnsure && (n.IsWanted || n.Detaches || c.service.StopsClients()) {
 		c.conn.Probe(now)
@@ -50,15 +50,15 @@ func (c *tracked) advance(now time.Time, st *conn.Progress) {
 	c.hold.settle(now, st, n, c.attempt, c.failure)
 }
 
-// noteLostBackup tells the session if a working server has left before its responses were found equal. Unknown is not equal.
-func (c *tracked) noteLostBackup(st *conn.Progress) {
+// recordLostBackup tells the session if a working server has left before its responses were found equal. Unknown is not equal.
+func (c *trackedConn) recordLostBackup(st *conn.StreamState) {
 	if lost := st.BackupLeg().Lost; c.mirror() != nil && (lost == conn.LostLags || lost == conn.LostDiffers) {
-		c.conn.Session.NoteDivergence()
+		c.conn.Session.RecordDivergence()
 	}
 }
 
-// noteReset delays the join of a new backup when a server has just reset its leg. The event of that loss can arrive too late for that.
-func (c *tracked) noteReset(now time.Time, st *conn.Progress) {
+// recordReset delays the join of a new backup when a server has just reset its leg. The event of that loss can arrive too late for that.
+func (c *trackedConn) recordReset(now time.Time, st *conn.StreamState) {
 	mirror := c.mirror()
 	if mirror == nil {
 		return
@@ -70,9 +70,9 @@ func (c *tracked) noteReset(now time.Time, st *conn.Progress) {
 	}
 }
 
-// noteFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client
+// recordFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client
 // now waits for the next join.
-func (c *tracked) noteFailure(now time.Time, st *conn.Progress) {
+func (c *trackedConn) recordFailure(now time.Time, st *conn.StreamState) {
 	hadFailed := c.conn.HasFailed
 	c.conn.HasFailed = c.policy.WatchServer(now, st)
 	if c.conn.HasFailed && !hadFailed {
@@ -80,8 +80,8 @@ func (c *tracked) noteFailure(now time.Time, st *conn.Progress) {
 	}
 }
 
-// noteEnd finishes the running attempt if the data plane reports that the join has succeeded or failed.
-func (c *tracked) noteEnd(now time.Time, st *conn.Progress) {
+// recordEnd finishes the running attempt if the data plane reports that the join has succeeded or failed.
+func (c *trackedConn) recordEnd(now time.Time, st *conn.StreamState) {
 	a := c.attempt
 	if a == nil || st.Attempt != a.number {
 		return
@@ -90,15 +90,15 @@ func (c *tracked) noteEnd(now time.Time, st *conn.Progress) {
 	case conn.JoinSwitchedOn:
 		c.conn.Joins++
 		if mirror := c.mirror(); mirror != nil {
-			mirror.noteNewLeg(a.server.ID)
+			mirror.recordNewLeg(a.server.ID)
 		}
 		a.server.IsGone = false
 		c.isTrial = a.replay.logins > 0 && !a.replaces
 		c.failure = ""
 		c.count(a.server.ID, "")
-		c.http.NoteMoved(a.former, a.server.ID, a.replay.received > 0)
-		c.requests.NoteResumed()
-		c.conn.Parking = follow.Parking{}
+		c.http.RecordMoved(a.prev, a.server.ID, a.replay.received > 0)
+		c.requests.RecordResumed()
+		c.conn.Parking = follow.ParkState{}
 		c.conn.HasFailed = false
 		c.dropAttempt()
 	case conn.JoinRefused:
@@ -106,7 +106,7 @@ func (c *tracked) noteEnd(now time.Time, st *conn.Progress) {
 	case conn.JoinUnsuitable:
 		c.fail(now, OptionsDiffer)
 	case conn.JoinEnded:
-		c.requests.NoteCasualty(st)
+		c.requests.RecordFailedServer(st)
 		c.fail(now, ServerEnded)
 	case conn.JoinNone, conn.JoinCancelled:
 		c.fail(now, Interrupted)
@@ -114,7 +114,7 @@ func (c *tracked) noteEnd(now time.Time, st *conn.Progress) {
 }
 
 // cancelUnwanted cancels a join that the connection no longer needs or permits, or that another daemon has begun.
-func (c *tracked) cancelUnwanted(now time.Time, st *conn.Progress, n pool.Need) {
+func (c *trackedConn) cancelUnwanted(now time.Time, st *conn.StreamState, n pool.LegChange) {
 	a := c.attempt
 	switch {
 	case a == nil && st.Join.IsRunning():
@@ -125,7 +125,7 @@ func (c *tracked) cancelUnwanted(now time.Time, st *conn.Progress, n pool.Need) 
 	case n.IsWanted && c.http.IsResumingAtBusyServer(a.server.ID, now.Sub(a.replay.changedAt)):
 	case !n.IsWanted, !slices.Contains(n.Servers, a.server):
 		if c.service.StateOf(a.server.ID).IsFailing() {
-			c.requests.NoteCasualty(st)
+			c.requests.RecordFailedServer(st)
 		}
 		c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: a.number})
 		c.dropAttempt()
@@ -133,13 +133,13 @@ func (c *tracked) cancelUnwanted(now time.Time, st *conn.Progress, n pool.Need) 
 }
 
 // mayJoin reports whether the session permits a join, now or at its next boundary.
-func (c *tracked) mayJoin(st *conn.Progress) bool {
+func (c *trackedConn) mayJoin(st *conn.StreamState) bool {
 	return c.conn.Session.Obstacle() == "" || c.requests.MayResume(st)
 }
 
 // begin starts a join if possible. Otherwise it prepares for the join: it drops the leg to be replaced, queues the
 // connection, or schedules a retry.
-func (c *tracked) begin(now time.Time, st *conn.Progress, n pool.Need) {
+func (c *trackedConn) begin(now time.Time, st *conn.StreamState, n pool.LegChange) {
 	if !c.mayJoin(st) {
 		c.awaitsBoundary = true
 		c.requests.AwaitRepair(now, st)
@@ -184,11 +184,11 @@ func (c *tracked) begin(now time.Time, st *conn.Progress, n pool.Need) {
 	}
 }
 
-func (c *tracked) newAttempt(now time.Time, st *conn.Progress, target *pool.Server, replaces bool) *attempt {
+func (c *trackedConn) newAttempt(now time.Time, st *conn.StreamState, target *pool.Server, replaces bool) *attempt {
 	a := &attempt{
 		conn: c.conn, service: c.service, requests: c.requests, http: c.http, log: c.meter.Log,
 		number: st.Attempt%255 + 1, server: target, leg: 1 - st.Primary, replaces: replaces, stage: Connecting,
-		former: st.PrimaryLeg().Server, began: now, timeout: firstTimeout, retransmitAt: now,
+		prev: st.PrimaryLeg().Server, began: now, timeout: firstTimeout, retransmitAt: now,
 	}
 	if target.ID == st.PrimaryLeg().Server {
 		a.leg = st.Primary
@@ -202,11 +202,11 @@ func (c *tracked) newAttempt(now time.Time, st *conn.Progress, target *pool.Serv
 }
 
 // fail cancels the running join, counts the failure, and sets the backoff.
-func (c *tracked) fail(now time.Time, reason Reason) {
+func (c *trackedConn) fail(now time.Time, reason FailureReason) {
 	a := c.attempt
 	c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: a.number})
 	if r := c.requests.CatchUp(); r != nil && r.Difference() != "" {
-		c.counters.Differences = Differences{Count: c.counters.Differences.Count + 1, Last: r.Difference(), LastAt: now}
+		c.counters.Differences = ResumeMismatches{Count: c.counters.Differences.Count + 1, Last: r.Difference(), LastAt: now}
 	}
 	c.count(a.server.ID, reason)
 	c.failure = reason
@@ -216,7 +216,7 @@ func (c *tracked) fail(now time.Time, reason Reason) {
 		c.choice.Retry.StopRetrying(a.server.ID)
 	}
 	if isServersFault := a.replayedAt.IsZero() && reason != Interrupted && reason != NoBoundary; isServersFault {
-		a.server.NoteFailure(now)
+		a.server.RecordFailure(now)
 	}
 	if reason == ServerRefuses {
 		c.choice.Retry.ResetFailures() // the server is gone, and the server's own backoff limits the retries
@@ -228,7 +228,7 @@ func (c *tracked) fail(now time.Time, reason Reason) {
 }
 
 // count counts and reports the end of a join.
-func (c *tracked) count(server uint16, failure Reason) {
+func (c *trackedConn) count(server uint16, failure FailureReason) {
 	if failure == "" {
 		c.counters.Joined++
 	} else {
@@ -243,18 +243,18 @@ func (c *tracked) count(server uint16, failure Reason) {
 	}
 }
 
-func (c *tracked) dropAttempt() {
+func (c *trackedConn) dropAttempt() {
 	if c.attempt.replayedAt.IsZero() {
 		c.attempt.server.CancelLogin()
 	}
 	c.requests.EndCatchUp()
 	clear(c.attempt.replay.unacked)
 	c.attempt = nil
-	c.agenda.Ring() // a queued connection may begin
+	c.scheduler.Ring() // a queued connection may begin
 }
 
 // stopJoining drops the connection's running join and its places in the queues, so that other connections can proceed.
-func (c *tracked) stopJoining() {
+func (c *trackedConn) stopJoining() {
 	if c.attempt != nil {
 		c.dropAttempt()
 	}

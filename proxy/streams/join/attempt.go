@@ -28,7 +28,7 @@ const (
 type attempt struct {
 	conn     *follow.Conn
 	service  *pool.Service
-	requests *resume.Requests
+	requests *resume.OpenRequests
 	http     *resume.Policy
 	log      *meter.RequestLogger
 
@@ -38,7 +38,7 @@ type attempt struct {
 	replaces bool
 	stage    Stage // Connecting, InReplay or Replayed
 	replay   replay
-	former   uint16 // ID of the primary's server
+	prev     uint16 // ID of the primary's server
 
 	began        time.Time
 	replayedAt   time.Time // when the replay first completed; zero before that
@@ -46,23 +46,23 @@ type attempt struct {
 	timeout      time.Duration
 	retransmitAt time.Time
 
-	isHeard      bool         // the server may have sent something since the last CommandAcknowledge
+	hasResponded bool         // the server may have sent something since the last CommandAcknowledge
 	acknowledged conn.Command // the last CommandAcknowledge
 
 	boundary    [2]uint32 // the ends of both streams at which awaitsFIN waits
 	finDeadline time.Time // the end of that wait
 }
 
-// noteTap records what the server has sent.
-func (a *attempt) noteTap(t *conn.Tap) {
-	a.isHeard = a.isHeard || t.HasChanged
+// recordTap records what the server has sent.
+func (a *attempt) recordTap(t *conn.Tap) {
+	a.hasResponded = a.hasResponded || t.HasChanged
 	if t.Kind == conn.TapJoining {
 		a.replay.receive(t.Segment)
 	}
 }
 
 // step takes the next step of a running join. isHeldTooLong is whether the join has delayed a request beyond holdTimeout.
-func (a *attempt) step(now time.Time, st *conn.Progress, isHeldTooLong bool) Reason {
+func (a *attempt) step(now time.Time, st *conn.StreamState, isHeldTooLong bool) FailureReason {
 	if st.Attempt != a.number || st.Join == conn.JoinSynSent {
 		return a.connect(now)
 	}
@@ -76,7 +76,7 @@ func (a *attempt) step(now time.Time, st *conn.Progress, isHeldTooLong bool) Rea
 		return Interrupted
 	}
 	if st.ReplayAcked != a.replay.acked() {
-		a.replay.noteAcked(st.ReplayAcked)
+		a.replay.recordAcked(st.ReplayAcked)
 		a.timeout = firstTimeout
 		a.retransmitAt = now.Add(firstTimeout)
 	}
@@ -99,7 +99,7 @@ func (a *attempt) step(now time.Time, st *conn.Progress, isHeldTooLong bool) Rea
 	}
 	if isComplete && a.replayedAt.IsZero() {
 		a.replayedAt = now
-		a.server.NoteLogin()
+		a.server.RecordLogin()
 	}
 	switch {
 	case !isComplete:
@@ -124,15 +124,15 @@ func (a *attempt) replayRoom() uint32 {
 func (a *attempt) acknowledge(taken, room uint32) {
 	command := conn.Command{Kind: conn.CommandAcknowledge, Attempt: a.number, Received: taken, Room: room, SACK: a.replay.ahead.FirstRange()}
 	hasNothingToSay := taken == 0 && room == 0
-	if !hasNothingToSay && (a.isHeard || command != a.acknowledged) {
+	if !hasNothingToSay && (a.hasResponded || command != a.acknowledged) {
 		a.conn.Send(command)
 		a.acknowledged = command
-		a.isHeard = false
+		a.hasResponded = false
 	}
 }
 
 // connect sends the SYN to the joining server, and retransmits it with backoff until connectTimeout.
-func (a *attempt) connect(now time.Time) Reason {
+func (a *attempt) connect(now time.Time) FailureReason {
 	if now.Sub(a.began) >= connectTimeout {
 		return TimedOut
 	}
@@ -149,7 +149,7 @@ func (a *attempt) connect(now time.Time) Reason {
 
 // transmit sends as much of the replay as fits the server's window. After a timeout it retransmits from the first
 // unacknowledged byte, which also probes a closed window.
-func (a *attempt) transmit(now time.Time, st *conn.Progress) {
+func (a *attempt) transmit(now time.Time, st *conn.StreamState) {
 	acked, edge := a.replay.acked(), st.ReplayEdge
 	if len(a.replay.unacked) == 0 {
 		return
@@ -186,8 +186,8 @@ func (a *attempt) wantsHold() bool {
 
 // awaitsFIN reports whether the drained server that the new leg replaces may still end its last response with a FIN, which the
 // new server would never send. A client that has sent its next request expects no FIN, and HTTP announces one in a header.
-func (a *attempt) awaitsFIN(now time.Time, st *conn.Progress) bool {
-	mayClose := st.PrimaryLeg().IsOpen() && a.service.StateOf(a.former) == conn.ServerDrained
+func (a *attempt) awaitsFIN(now time.Time, st *conn.StreamState) bool {
+	mayClose := st.PrimaryLeg().IsOpen() && a.service.StateOf(a.prev) == conn.ServerDrained
 	mayExpectFIN := !a.service.Resumes() && !a.conn.HasHeldRequest()
 	if !a.replaces || !mayClose || !mayExpectFIN {
 		return false
@@ -203,7 +203,7 @@ func (a *attempt) awaitsFIN(now time.Time, st *conn.Progress) bool {
 }
 
 // switchOn asks the data plane to switch the leg on if the session is at a boundary, and ends a join that has waited too long.
-func (a *attempt) switchOn(now time.Time, st *conn.Progress, isHeldTooLong bool) Reason {
+func (a *attempt) switchOn(now time.Time, st *conn.StreamState, isHeldTooLong bool) FailureReason {
 	if a.conn.CanJoinNow() && !a.awaitsFIN(now, st) {
 		a.conn.Send(conn.Command{
 			Kind: conn.CommandSwitchOn, Attempt: a.number, Ends: a.conn.Ends(), Replayed: a.replay.written, Received: a.replay.received,
@@ -224,7 +224,7 @@ func (a *attempt) switchOn(now time.Time, st *conn.Progress, isHeldTooLong bool)
 
 // forbidsRetry reports whether the connection must not try this server again after a failure: the server may have rejected
 // the login, or cannot carry the connection.
-func (a *attempt) forbidsRetry(reason Reason) bool {
+func (a *attempt) forbidsRetry(reason FailureReason) bool {
 	wasLoggingIn := a.replay.logins > 0 && a.replayedAt.IsZero()
 	mayBeRefusedLogin := wasLoggingIn && (reason == ResponseDiffers || reason == ServerEnded)
 	isUnsuitable := reason == OptionsDiffer || reason == NoPath

@@ -10,20 +10,20 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// overBudget is the reason why a connection cannot move after its session was dropped to stay within the Budget.
-const overBudget session.Obstacle = "the gateway's sessions have exceeded node.session_memory"
+// overBudget is the reason why a connection cannot move after its session was dropped to stay within the MemoryBudget.
+const overBudget session.JoinObstacle = "the gateway's sessions have exceeded node.session_memory"
 
-// Budget limits the memory of a gateway's journals, buffers and checkpoints. Its methods may be called concurrently.
-type Budget struct {
+// MemoryBudget limits the memory of a gateway's journals, buffers and checkpoints. Its methods may be called concurrently.
+type MemoryBudget struct {
 	Limit int // bytes; constant
 	used  atomic.Int64
 }
 
 // Add adds n bytes to the memory in use; n may be negative. It reports whether the total is within the limit.
-func (b *Budget) Add(n int) (fits bool) { return b.used.Add(int64(n)) <= int64(b.Limit) }
+func (b *MemoryBudget) Add(n int) (fits bool) { return b.used.Add(int64(n)) <= int64(b.Limit) }
 
 // Used returns the bytes in use.
-func (b *Budget) Used() int { return int(b.used.Load()) }
+func (b *MemoryBudget) Used() int { return int(b.used.Load()) }
 
 // One goroutine parses the taps of all connections. A client that sends millions of empty lines could keep that goroutine busy
 // until the ring buffer overflows, and other connections would then lose taps. So each client may have maxParts parts parsed in
@@ -36,21 +36,21 @@ const (
 )
 
 // tooCostly is the reason why a connection cannot move after it has exceeded maxParts.
-const tooCostly session.Obstacle = "its client has sent more than 5 million lines or messages a second"
+const tooCostly session.JoinObstacle = "its client has sent more than 5 million lines or messages a second"
 
-// parsing counts the parts (see session.Session.Parts) that each client of a service has sent in the current period.
-type parsing struct {
+// parseQuota counts the parts (see session.Session.Parts) that each client of a service has sent in the current period.
+type parseQuota struct {
 	since time.Duration // conn.Tap.Time of the period's first tap. The daemon's own clock would count a backlog as a burst
 	parts map[clientnet.ID]int
 }
 
 // add counts the parts that a tap has had, and reports whether its client is within the limit.
-func (p *parsing) add(from netip.Addr, t *conn.Tap, parts int) (fits bool) {
+func (p *parseQuota) add(from netip.Addr, t *conn.Tap, parts int) (fits bool) {
 	if t.Kind != conn.TapRequest || parts <= ordinaryParts {
 		return true
 	}
 	if p.parts == nil || t.Time-p.since >= parsingPeriod {
-		*p = parsing{since: t.Time, parts: map[clientnet.ID]int{}}
+		*p = parseQuota{since: t.Time, parts: map[clientnet.ID]int{}}
 	}
 	client := clientnet.Of(from)
 	p.parts[client] += parts

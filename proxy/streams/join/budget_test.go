@@ -14,10 +14,10 @@ import (
 )
 
 // clientsPlane is a data plane in which the generation of a connection is the last byte of its client's address.
-type clientsPlane struct{ Plane }
+type clientsPlane struct{ DataPlane }
 
-func (clientsPlane) Progress(id conn.ID) (conn.Progress, bool) {
-	return conn.Progress{Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(id.Generation)}), 1)}, true
+func (clientsPlane) Progress(id conn.ID) (conn.StreamState, bool) {
+	return conn.StreamState{Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(id.Generation)}), 1)}, true
 }
 
 // One client fills the budget with many small requests. Another client's larger request comes later, and keeps its protection (H11).
@@ -26,8 +26,8 @@ func TestLargestClientLosesProtectionFirst(t *testing.T) {
 	config := &configs.Service{
 		Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove, Limit: 1 << 20},
 	}
-	budget := &Budget{Limit: 100_000}
-	j := New(Config{Plane: clientsPlane{}, Budget: budget, Services: []*catalog.Service{{Config: config, Session: session.NewRules(config)}}})
+	budget := &MemoryBudget{Limit: 100_000}
+	j := New(Config{Plane: clientsPlane{}, Budget: budget, Services: []*catalog.Service{{Config: config, Session: session.NewConfig(config)}}})
 	request := func(id conn.ID, size int) {
 		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET / HTTP/1.1\r\nA: " + strings.Repeat("a", size))}})
 	}
@@ -52,7 +52,7 @@ func TestFloodOfShortLinesCostsOnlyItsSessions(t *testing.T) {
 	} {
 		j := newHTTPJoiner(&recordingPlane{})
 		now := time.Second
-		send := func(slot uint32, data []byte) *tracked {
+		send := func(slot uint32, data []byte) *trackedConn {
 			tap := conn.Tap{ID: conn.ID{Slot: slot}, Kind: conn.TapRequest, Time: now, Segment: conn.Segment{Data: data}}
 			if c := j.table.find(tap.ID); c != nil {
 				tap.Seq = c.conn.Streams[session.Requests].Next
@@ -61,7 +61,7 @@ func TestFloodOfShortLinesCostsOnlyItsSessions(t *testing.T) {
 			return j.table.find(tap.ID)
 		}
 		// sendFlood sends 4 MB in segments of 16 kB.
-		sendFlood := func(slot uint32, pause time.Duration) *tracked {
+		sendFlood := func(slot uint32, pause time.Duration) *trackedConn {
 			c := send(slot, []byte(flood.first))
 			for range 250 {
 				now += pause

@@ -22,44 +22,44 @@ type Checkpoint struct {
 const CheckpointVersion = 2
 
 // unreadable is the reason why a connection cannot move if Import could not decode its checkpoint.
-const unreadable session.Obstacle = "the session keys or the gateway's version have changed since it began"
+const unreadable session.JoinObstacle = "the session keys or the gateway's version have changed since it began"
 
-// exported is the content of Checkpoint.State. It lacks a running join, which the importer cancels.
-type exported struct {
+// checkpointState is the content of Checkpoint.State. It lacks a running join, which the importer cancels.
+type checkpointState struct {
 	session []byte
 	streams [2]follow.Stream
-	held    follow.Queue
+	held    follow.SegmentQueue
 	noRetry []string // locations of servers, because each gateway has its own IDs
-	reason  Reason
+	reason  FailureReason
 	isTrial bool
 	joins   int
 
-	casualties resume.Casualties
-	balancedOn uint32 // the service's PoolHash when the connection was last balanced; 0: a server has returned since
+	failedServers resume.FailedServers
+	balancedOn    uint32 // the service's PoolHash when the connection was last balanced; 0: a server has returned since
 }
 
-func (e *exported) transcode(c *codec.Codec) {
+func (s *checkpointState) transcode(c *codec.Codec) {
 	version := CheckpointVersion
 	c.Int(&version)
 	c.Require(version == CheckpointVersion)
-	c.Bytes(&e.session)
-	for d := range e.streams {
-		codec.Number(c, &e.streams[d].Next, math.MaxUint32)
-		e.streams[d].Ahead.Transcode(c)
+	c.Bytes(&s.session)
+	for d := range s.streams {
+		codec.Number(c, &s.streams[d].Next, math.MaxUint32)
+		s.streams[d].Ahead.Transcode(c)
 	}
-	e.held.Transcode(c)
-	codec.List(c, &e.noRetry, func(name *string) { codec.String(c, name) })
-	codec.String(c, &e.reason)
-	c.Bool(&e.isTrial)
-	c.Int(&e.joins, &e.casualties.Count)
-	codec.Number(c, &e.casualties.At, math.MaxUint32)
-	codec.Number(c, &e.balancedOn, math.MaxUint32)
+	s.held.Transcode(c)
+	codec.List(c, &s.noRetry, func(name *string) { codec.String(c, name) })
+	codec.String(c, &s.reason)
+	c.Bool(&s.isTrial)
+	c.Int(&s.joins, &s.failedServers.Count)
+	codec.Number(c, &s.failedServers.At, math.MaxUint32)
+	codec.Number(c, &s.balancedOn, math.MaxUint32)
 }
 
-func (c *tracked) checkpoint() Checkpoint {
-	e := exported{
+func (c *trackedConn) checkpoint() Checkpoint {
+	e := checkpointState{
 		session: c.conn.Session.Marshal(), streams: c.conn.Streams, held: c.conn.Held, reason: c.failure,
-		isTrial: c.isTrial, joins: c.conn.Joins, casualties: c.requests.Casualties,
+		isTrial: c.isTrial, joins: c.conn.Joins, failedServers: c.requests.FailedServers,
 	}
 	if !c.choice.MustRebalance {
 		e.balancedOn = c.service.PoolHash()
@@ -75,8 +75,8 @@ func (c *tracked) checkpoint() Checkpoint {
 	return Checkpoint{Slot: c.conn.ID.Slot, First: c.conn.First, State: codec.Encode(e.transcode)}
 }
 
-func (c *tracked) restore(state []byte) error {
-	var e exported
+func (c *trackedConn) restore(state []byte) error {
+	var e checkpointState
 	if err := codec.Decode(state, e.transcode); err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (c *tracked) restore(state []byte) error {
 	c.conn.Held = e.held
 	c.isTrial = e.isTrial
 	c.conn.Joins = e.joins
-	c.requests.Casualties = e.casualties
+	c.requests.FailedServers = e.failedServers
 	c.choice.MustRebalance = e.balancedOn != c.service.PoolHash()
 	if _, isKnown := Reasons[e.reason]; isKnown {
 		c.failure = e.reason

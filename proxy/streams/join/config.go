@@ -12,17 +12,17 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Plane is what a Joiner needs from the data plane. The Joiner holds its lock during these calls.
-type Plane interface {
-	follow.Plane
-	pool.Plane
+// DataPlane is what a Joiner needs from the data plane. The Joiner holds its lock during these calls.
+type DataPlane interface {
+	follow.DataPlane
+	pool.DataPlane
 	// SetSettling sets whether the data plane holds the new data of all connections of a service.
 	SetSettling(service uint16, on bool)
 }
 
 // Config connects a Joiner to the rest of the gateway. The Joiner holds its lock while it calls the functions.
 type Config struct {
-	Plane    Plane
+	Plane    DataPlane
 	Services []*catalog.Service // the services that have the key `session`
 	// Header returns the PROXY header to send first on a new leg, or nil. The field may be nil if no service sends such
 	// headers.
@@ -40,8 +40,8 @@ type Config struct {
 	// ShardOf returns the number of a connection's shard. nil: there is only one.
 	ShardOf func(conn.ID) uint8
 	// Budget limits the memory of the sessions. If it runs short, the largest clients' connections cannot join. nil: there is no limit.
-	Budget *Budget
-	// Shortages learns when the Budget is exceeded. It may be nil.
+	Budget *MemoryBudget
+	// Shortages learns when the MemoryBudget is exceeded. It may be nil.
 	Shortages *clientnet.Shortages
 	// Requests gets a line for each HTTP request, unless it is nil.
 	Requests *requestlog.Log

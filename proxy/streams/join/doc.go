@@ -17,7 +17,7 @@
 // Start reading at advance.go. The files up to checkpoint.go deal with one connection, and the later files with all
 // connections. With few exceptions, each file uses only earlier files:
 //
-//	result budget config replay policy attempt repeat hold tracked advance report checkpoint roster table joiner events export
+//	result budget config replay policy attempt repeat hold tracked advance report checkpoint connset table joiner events export
 //
 // The package uses these terms:
 //   - A leg is the connection between the gateway and one server. The switch-on puts a new leg into use.

@@ -16,7 +16,7 @@ func (j *Joiner) Tap(t *conn.Tap) {
 	defer j.mu.Unlock()
 	c := j.table.find(t.ID)
 	if c == nil {
-		r := j.table.rosters[t.Service]
+		r := j.table.connSets[t.Service]
 		if r == nil {
 			j.releaseUnknown(t)
 			return
@@ -25,15 +25,15 @@ func (j *Joiner) Tap(t *conn.Tap) {
 			return
 		}
 		c = j.table.add(t.ID, r, t.First)
-		j.noteNew(c, t)
+		j.recordNew(c, t)
 	}
 	defer panics.Contain(func() { j.table.giveUpAfterPanic(c) })
-	c.noteTap(t)
+	c.recordTap(t)
 	j.table.keepWithinBudget(c)
-	c.noteStanding()
-	j.table.noteChange(c)
+	c.recordStanding()
+	j.table.recordChange(c)
 	if c.service.Resumes() {
-		c.http.NoteTap(t)
+		c.http.RecordTap(t)
 	}
 	isWatched := c.attempt != nil || !c.conn.Held.IsEmpty() || c.service.StopsClients()
 	if t.HasChanged || isWatched || c.awaitsBoundary && c.conn.CanJoinNow() {
@@ -51,12 +51,12 @@ func (j *Joiner) releaseUnknown(t *conn.Tap) {
 	}
 }
 
-// noteNew begins to follow a connection at its first tap. It schedules advance only if the connection already needs another leg,
+// recordNew begins to follow a connection at its first tap. It schedules advance only if the connection already needs another leg,
 // or the gateway is stopping. So a healthy new connection causes no further work.
-func (j *Joiner) noteNew(c *tracked, first *conn.Tap) {
+func (j *Joiner) recordNew(c *trackedConn, first *conn.Tap) {
 	st, exists := j.config.Plane.Progress(c.conn.ID)
 	c.conn.BeginAt(first, &st)
-	c.notePeers(&st)
+	c.recordPeers(&st)
 	if exists && c.need(&st).IsWanted || c.service.ClosesIdle {
 		c.conn.MarkDue()
 	}
@@ -111,9 +111,9 @@ func (j *Joiner) Diverged(id conn.ID) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if c := j.table.find(id); c != nil && !c.service.Config.Stateful {
-		c.conn.Session.NoteDivergence()
-		c.noteStanding()
-		j.table.noteChange(c)
+		c.conn.Session.RecordDivergence()
+		c.recordStanding()
+		j.table.recordChange(c)
 	}
 }
 
@@ -134,40 +134,40 @@ func (j *Joiner) PortChecked(id conn.ID, serverID uint16, refuses bool) {
 	if mirror.hasOutlived(serverID) {
 		c.conn.MarkDue()
 	}
-	r := j.table.rosters[c.service.ID]
+	r := j.table.connSets[c.service.ID]
 	if found := c.service.Member(serverID); found != nil && r.setGone(found, refuses) {
 		r.markAllDue()
 	}
 }
 
 // EndRequests logs the remaining requests of a connection that has ended. Call it before Ended.
-func (j *Joiner) EndRequests(ended *conn.Ended) {
+func (j *Joiner) EndRequests(finalState *conn.FinalState) {
 	if j.config.Requests == nil {
 		return
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if c := j.table.find(ended.ID); c != nil {
-		c.meter.Log.EndRequests(c.conn, ended)
+	if c := j.table.find(finalState.ID); c != nil {
+		c.meter.Log.EndRequests(c.conn, finalState)
 	}
 }
 
 // HasLostRequest reports whether a connection's server is known to have closed it, or died, while it owed a response. Call it
 // before Ended.
-func (j *Joiner) HasLostRequest(ended conn.Ended) bool {
+func (j *Joiner) HasLostRequest(finalState conn.FinalState) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	c := j.table.find(ended.ID)
+	c := j.table.find(finalState.ID)
 	switch {
 	case c == nil, !c.isClientWaiting():
 		return false
-	case ended.End == conn.EndKilled:
+	case finalState.End == conn.EndKilled:
 		return c.http.IsGivenUp()
-	case !ended.HasAsked && !c.conn.HasHeldRequest(): // the server has owed only its greeting
+	case !finalState.HasAsked && !c.conn.HasHeldRequest(): // the server has owed only its greeting
 		return false
 	}
-	hasMissedResponse := c.conn.Lacks(session.Responses, ended.ResponseEnd-1) // the FIN has the last number
-	return ended.ServerClosedFirst && !hasMissedResponse
+	hasMissedResponse := c.conn.Lacks(session.Responses, finalState.ResponseEnd-1) // the FIN has the last number
+	return finalState.ServerClosedFirst && !hasMissedResponse
 }
 
 // Ended removes a connection that has ended.

@@ -11,8 +11,8 @@ import (
 
 // Export calls yield with a current checkpoint of each connection of one service and shard. It holds no lock during these
 // calls.
-func (j *Joiner) Export(part conn.Part, yield func(Checkpoint)) {
-	for _, c := range j.connsOf(part) {
+func (j *Joiner) Export(serviceShard conn.ServiceShard, yield func(Checkpoint)) {
+	for _, c := range j.connsOf(serviceShard) {
 		var checkpoint Checkpoint
 		j.mu.Lock()
 		if !c.conn.IsRemoved() {
@@ -25,12 +25,12 @@ func (j *Joiner) Export(part conn.Part, yield func(Checkpoint)) {
 	}
 }
 
-func (j *Joiner) connsOf(part conn.Part) (all []*tracked) {
+func (j *Joiner) connsOf(serviceShard conn.ServiceShard) (all []*trackedConn) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if r := j.table.rosters[part.Service()]; r != nil {
+	if r := j.table.connSets[serviceShard.Service()]; r != nil {
 		for c := range r.conns {
-			if c.shard == part.Shard() {
+			if c.shard == serviceShard.Shard() {
 				all = append(all, c)
 			}
 		}
@@ -43,7 +43,7 @@ func (j *Joiner) connsOf(part conn.Part) (all []*tracked) {
 func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	r := j.table.rosters[serviceID]
+	r := j.table.connSets[serviceID]
 	if r == nil {
 		return nil
 	}
@@ -56,13 +56,13 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 		return fmt.Errorf("continue the session in slot %d: %w", id.Slot, err)
 	}
 	st, _ := j.config.Plane.Progress(id)
-	c.notePeers(&st)
+	c.recordPeers(&st)
 	if st.IsUnsure {
-		c.conn.Held = follow.Queue{} // the data plane must learn the client's numbers from the client's own segments
+		c.conn.Held = follow.SegmentQueue{} // the data plane must learn the client's numbers from the client's own segments
 		c.requests.DropDigests()
 	}
 	j.table.keepWithinBudget(c)
-	c.noteStanding()
+	c.recordStanding()
 	return nil
 }
 
@@ -73,12 +73,12 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.table.changed = slices.DeleteFunc(j.table.changed, func(c *tracked) (isDone bool) {
+	j.table.changed = slices.DeleteFunc(j.table.changed, func(c *trackedConn) (isDone bool) {
 		switch {
 		case c.conn.IsRemoved() && c.isExported:
 			checkpoints = append(checkpoints, Checkpoint{Slot: c.conn.ID.Slot, First: c.conn.First})
 		case c.conn.IsRemoved():
-		case c.change == stirred || maxCount <= 0 || maxBytes <= 0:
+		case c.change == modified || maxCount <= 0 || maxBytes <= 0:
 			c.change = resting
 			return false
 		default:

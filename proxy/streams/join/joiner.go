@@ -23,20 +23,20 @@ import (
 type Joiner struct {
 	config *Config
 
-	mu     sync.Mutex // guards all that the fields below point to
-	table  *table
-	agenda *follow.Agenda
-	http   *resume.Shared
+	mu        sync.Mutex // guards all that the fields below point to
+	table     *table
+	scheduler *follow.Scheduler
+	http      *resume.SharedState
 }
 
 // New returns a Joiner. All servers count as down until Follow says otherwise.
 func New(config Config) *Joiner {
 	if config.Budget == nil {
-		config.Budget = &Budget{Limit: math.MaxInt}
+		config.Budget = &MemoryBudget{Limit: math.MaxInt}
 	}
-	j := &Joiner{config: &config, agenda: follow.NewAgenda()}
-	j.http = &resume.Shared{Agenda: j.agenda, StandbysKnow: config.StandbysKnow, OnFailover: j.countFailover}
-	j.table = newTable(j.config, j.agenda, j.http)
+	j := &Joiner{config: &config, scheduler: follow.NewScheduler()}
+	j.http = &resume.SharedState{Scheduler: j.scheduler, StandbysKnow: config.StandbysKnow, OnFailover: j.countFailover}
+	j.table = newTable(j.config, j.scheduler, j.http)
 
 	// The answer of a port check comes from another goroutine, and changes a connection. So it must take the lock.
 	checkPort := config.CheckPort
@@ -60,7 +60,7 @@ func (j *Joiner) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
-		case <-j.agenda.Alarm():
+		case <-j.scheduler.Alarm():
 		}
 		if wait.HasOverslept(time.Now(), next) && j.config.FlushTaps != nil {
 			j.config.FlushTaps() // the daemon has stalled, so a connection that seems idle may have an unread request
@@ -78,34 +78,34 @@ const maxBatch = 128
 func (j *Joiner) Tick(now time.Time) (next time.Time) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.agenda.ExpireTimers(now)
+	j.scheduler.ExpireTimers(now)
 	next = j.http.Review(now)
-	for n := 0; n < maxBatch && j.agenda.HasDue(); n++ {
-		if id, isFollowed := j.agenda.PopDue(); isFollowed {
-			j.advanceAndNote(now, j.table.find(id))
+	for n := 0; n < maxBatch && j.scheduler.HasDue(); n++ {
+		if id, isFollowed := j.scheduler.PopDue(); isFollowed {
+			j.advanceAndAccount(now, j.table.find(id))
 		}
 	}
-	for _, r := range j.table.rosters {
+	for _, r := range j.table.connSets {
 		again, hasWorsened := r.service.Line.WatchCrowding(now, len(r.conns))
 		if hasWorsened {
 			r.markAllDue()
 		}
 		next = follow.Earliest(next, again)
 		for _, server := range r.service.Members {
-			next = follow.Earliest(next, server.Admit(now, j.agenda))
+			next = follow.Earliest(next, server.Admit(now, j.scheduler))
 		}
 	}
-	if j.agenda.HasDue() {
+	if j.scheduler.HasDue() {
 		return now
 	}
-	return follow.Earliest(next, j.agenda.NextTimer())
+	return follow.Earliest(next, j.scheduler.NextTimer())
 }
 
-// advanceAndNote calls advance, and then updates the budget, the counters and the checkpoint.
-func (j *Joiner) advanceAndNote(now time.Time, c *tracked) {
+// advanceAndAccount calls advance, and then updates the budget, the counters and the checkpoint.
+func (j *Joiner) advanceAndAccount(now time.Time, c *trackedConn) {
 	defer panics.Contain(func() { j.table.giveUpAfterPanic(c) })
 	c.awaitsBoundary = false
-	formerObstacle := c.conn.Session.Obstacle()
+	prevObstacle := c.conn.Session.Obstacle()
 	if st, exists := j.config.Plane.Progress(c.conn.ID); exists {
 		c.advance(now, &st)
 	} else {
@@ -115,25 +115,25 @@ func (j *Joiner) advanceAndNote(now time.Time, c *tracked) {
 		return
 	}
 	j.table.keepWithinBudget(c)
-	c.noteStanding()
-	if len(c.choice.Retry.NoRetry) != c.exportedNoRetry || c.conn.Session.Obstacle() != formerObstacle {
-		j.table.noteChange(c)
+	c.recordStanding()
+	if len(c.choice.Retry.NoRetry) != c.exportedNoRetry || c.conn.Session.Obstacle() != prevObstacle {
+		j.table.recordChange(c)
 	}
 }
 
-// countFailover is resume.Shared.OnFailover.
+// countFailover is resume.SharedState.OnFailover.
 func (j *Joiner) countFailover(f conn.Failover, requests int) {
-	j.table.rosters[f.Service].counters.Saved[f.From] += uint64(requests)
+	j.table.connSets[f.Service].counters.Saved[f.From] += uint64(requests)
 	if f.From != f.To && j.config.OnFailover != nil {
 		j.config.OnFailover(f)
 	}
 }
 
 // change calls do on a service under the lock. If do returns true, all connections of the service are checked again.
-func (j *Joiner) change(id uint16, do func(*roster) (hasChanged bool)) {
+func (j *Joiner) change(id uint16, do func(*connSet) (hasChanged bool)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if r := j.table.rosters[id]; r != nil && do(r) {
+	if r := j.table.connSets[id]; r != nil && do(r) {
 		r.markAllDue()
 	}
 }
@@ -141,11 +141,11 @@ func (j *Joiner) change(id uint16, do func(*roster) (hasChanged bool)) {
 // Follow gives the Joiner a new state of a service. It ignores a service without a session. Call it from a single goroutine,
 // after the data plane has got the state. Skip no state, or the Joiner could miss that a server went down and came back.
 func (j *Joiner) Follow(now *state.Service) {
-	r := j.table.rosters[now.ID]
+	r := j.table.connSets[now.ID]
 	if r == nil || !hasNews(r.service.Service, now) { // checked without the lock, because most states change nothing relevant
 		return
 	}
-	j.change(now.ID, func(r *roster) bool {
+	j.change(now.ID, func(r *connSet) bool {
 		was := r.service.Service
 		r.follow(now)
 		if now.StopsClients() != was.StopsClients() {
@@ -157,11 +157,11 @@ func (j *Joiner) Follow(now *state.Service) {
 
 // SetStandby sets whether another gateway serves one shard of a service. If so, the Joiner forgets that shard's connections,
 // and ignores their taps.
-func (j *Joiner) SetStandby(part conn.Part, isStandby bool) {
-	j.change(part.Service(), func(r *roster) bool {
-		r.isStandby[part.Shard()] = isStandby
+func (j *Joiner) SetStandby(serviceShard conn.ServiceShard, isStandby bool) {
+	j.change(serviceShard.Service(), func(r *connSet) bool {
+		r.isStandby[serviceShard.Shard()] = isStandby
 		for c := range r.conns {
-			if isStandby && c.shard == part.Shard() {
+			if isStandby && c.shard == serviceShard.Shard() {
 				c.isExported = false // the connection has not ended, so other gateways keep their checkpoints
 				j.table.remove(c)
 			}
@@ -172,8 +172,8 @@ func (j *Joiner) SetStandby(part conn.Part, isStandby bool) {
 
 // CloseIdle begins a graceful stop: from now on, each HTTP connection is closed as soon as it is between two requests.
 func (j *Joiner) CloseIdle() {
-	for id := range j.table.rosters {
-		j.change(id, func(r *roster) bool {
+	for id := range j.table.connSets {
+		j.change(id, func(r *connSet) bool {
 			r.service.ClosesIdle = r.service.Config.Does().RetriesReads
 			return r.service.ClosesIdle
 		})
@@ -185,7 +185,7 @@ func (j *Joiner) CloseIdle() {
 func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	r := j.table.rosters[serviceID]
+	r := j.table.connSets[serviceID]
 	if r == nil {
 		return Counters{}, false
 	}

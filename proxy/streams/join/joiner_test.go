@@ -14,16 +14,16 @@ import (
 )
 
 // emptyPlane is a data plane in which all connections have ended.
-type emptyPlane struct{ Plane }
+type emptyPlane struct{ DataPlane }
 
-func (emptyPlane) Progress(conn.ID) (conn.Progress, bool) { return conn.Progress{}, false }
-func (emptyPlane) QueuedSince(uint16) time.Time           { return time.Time{} }
+func (emptyPlane) Progress(conn.ID) (conn.StreamState, bool) { return conn.StreamState{}, false }
+func (emptyPlane) QueuedSince(uint16) time.Time              { return time.Time{} }
 
-func newHTTPJoiner(plane Plane) *Joiner {
+func newHTTPJoiner(plane DataPlane) *Joiner {
 	config := &configs.Service{
 		Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove, Limit: 1 << 20},
 	}
-	return New(Config{Plane: plane, Services: []*catalog.Service{{Config: config, Session: session.NewRules(config)}}})
+	return New(Config{Plane: plane, Services: []*catalog.Service{{Config: config, Session: session.NewConfig(config)}}})
 }
 
 // The joiner can find a connection ended before the observer has read the event of that end.
@@ -44,7 +44,7 @@ func TestEndedConnectionLeavesLoginQueue(t *testing.T) {
 	id := conn.ID{Slot: 1}
 	j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET / HTTP/1.1\r\n\r\n")}})
 	c := j.table.find(id)
-	c.choice.QueueAt(pool.Need{}, &pool.Server{})
+	c.choice.QueueAt(pool.LegChange{}, &pool.Server{})
 	c.conn.MarkDue()
 	j.Tick(time.Now())
 	if c.choice.IsQueued() {
@@ -53,39 +53,39 @@ func TestEndedConnectionLeavesLoginQueue(t *testing.T) {
 }
 
 // closedByServer returns the end of a connection whose server has sent some bytes, and then the first FIN.
-func closedByServer(id conn.ID, bytes int) conn.Ended {
-	return conn.Ended{Conn: conn.Conn{ID: id, HasAsked: true, ResponseEnd: uint32(bytes) + 1}, End: conn.EndServerClosed, ServerClosedFirst: true}
+func closedByServer(id conn.ID, bytes int) conn.FinalState {
+	return conn.FinalState{Conn: conn.Conn{ID: id, HasAsked: true, ResponseEnd: uint32(bytes) + 1}, End: conn.EndServerClosed, ServerClosedFirst: true}
 }
 
 // keyedPlane is a recordingPlane with which the joiner can follow responses.
 type keyedPlane struct{ recordingPlane }
 
-func (*keyedPlane) Key() *conn.Key { return &conn.Key{} }
+func (*keyedPlane) Key() *conn.DigestKey { return &conn.DigestKey{} }
 
 func TestLostRequests(t *testing.T) {
 	const head = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
 	for name, tc := range map[string]struct {
 		response string
-		change   func(*conn.Ended)
+		change   func(*conn.FinalState)
 		isLost   bool
 	}{
 		"no response":           {isLost: true},
 		"half a response":       {response: head + "o", isLost: true},
-		"a reset after the FIN": {change: func(e *conn.Ended) { e.End = conn.EndClientReset }, isLost: true},
+		"a reset after the FIN": {change: func(e *conn.FinalState) { e.End = conn.EndClientReset }, isLost: true},
 		"a whole response":      {response: head + "ok"},
 		"the FIN ends the body": {response: "HTTP/1.1 200 OK\r\n\r\nok"},
-		"a dropped tap":         {change: func(e *conn.Ended) { e.ResponseEnd += 40 }},
-		"the client has left":   {change: func(e *conn.Ended) { e.ServerClosedFirst = false }},
-		"an operator's kill":    {change: func(e *conn.Ended) { e.End = conn.EndKilled }},
+		"a dropped tap":         {change: func(e *conn.FinalState) { e.ResponseEnd += 40 }},
+		"the client has left":   {change: func(e *conn.FinalState) { e.ServerClosedFirst = false }},
+		"an operator's kill":    {change: func(e *conn.FinalState) { e.End = conn.EndKilled }},
 	} {
 		j := newHTTPJoiner(&keyedPlane{})
 		j.Tap(&conn.Tap{Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
 		j.Tap(&conn.Tap{Kind: conn.TapResponse, Segment: conn.Segment{Data: []byte(tc.response)}})
-		ended := closedByServer(conn.ID{}, len(tc.response))
+		finalState := closedByServer(conn.ID{}, len(tc.response))
 		if tc.change != nil {
-			tc.change(&ended)
+			tc.change(&finalState)
 		}
-		if got := j.HasLostRequest(ended); got != tc.isLost {
+		if got := j.HasLostRequest(finalState); got != tc.isLost {
 			t.Errorf("%s: the request counts as lost: %v", name, got)
 		}
 	}
@@ -108,9 +108,9 @@ type defectivePlane struct {
 	hasDefectiveProgress bool
 }
 
-func (*defectivePlane) Key() *conn.Key { panic("a defect") }
+func (*defectivePlane) Key() *conn.DigestKey { panic("a defect") }
 
-func (p *defectivePlane) Progress(id conn.ID) (conn.Progress, bool) {
+func (p *defectivePlane) Progress(id conn.ID) (conn.StreamState, bool) {
 	if p.hasDefectiveProgress {
 		panic("a defect")
 	}
@@ -145,10 +145,10 @@ func TestPanicCostsOneSession(t *testing.T) {
 func TestPanicInImportCostsOneSession(t *testing.T) {
 	labtest.ContainPanics(t, 1)
 	id := conn.ID{Slot: 1}
-	former := newHTTPJoiner(emptyPlane{})
-	former.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET")}})
+	prev := newHTTPJoiner(emptyPlane{})
+	prev.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET")}})
 	j := newHTTPJoiner(&defectivePlane{hasDefectiveProgress: true})
-	if err := j.Import(id, 0, former.table.find(id).checkpoint()); err != nil || j.table.find(id).conn.Session.Obstacle() != metDefect {
+	if err := j.Import(id, 0, prev.table.find(id).checkpoint()); err != nil || j.table.find(id).conn.Session.Obstacle() != metDefect {
 		t.Errorf("error %v, obstacle %q", err, j.table.find(id).conn.Session.Obstacle())
 	}
 }

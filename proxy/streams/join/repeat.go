@@ -15,25 +15,25 @@ import (
 const repeatTimeout = 5 * time.Minute
 
 // beginResume sends the joining server the open requests.
-func (a *attempt) beginResume(now time.Time, st *conn.Progress) Reason {
+func (a *attempt) beginResume(now time.Time, st *conn.StreamState) FailureReason {
 	for _, open := range a.conn.Session.Flight().Open {
 		a.replay.write(open.Request)
 	}
 	a.replay.changedAt = now
 	a.stage = InReplay
 	a.requests.BeginCatchUp(now, st, a.replaces)
-	a.log.NoteRetry()
+	a.log.RecordRetry()
 	return a.continueResume(now, st)
 }
 
 // continueResume takes the next step of a resume.
-func (a *attempt) continueResume(now time.Time, st *conn.Progress) Reason {
+func (a *attempt) continueResume(now time.Time, st *conn.StreamState) FailureReason {
 	r := a.requests.CatchUp()
 	if r.IsOvertaken(st) {
-		a.requests.NoteOvertaken()
+		a.requests.RecordOvertaken()
 		return Interrupted
 	}
-	a.replay.noteNews(now)
+	a.replay.recordNews(now)
 	a.transmit(now, st)
 	rest := r.Compare(st, a.replay.unmatched, a.replay.masks)
 	a.replay.unmatched = append(a.replay.unmatched[:0], rest...)
@@ -50,7 +50,7 @@ func (a *attempt) continueResume(now time.Time, st *conn.Progress) Reason {
 
 // checkResume returns why the running resume has failed, or "". It also records a differing response or a failed server,
 // which limits further attempts for the same requests.
-func (a *attempt) checkResume(now time.Time, st *conn.Progress) Reason {
+func (a *attempt) checkResume(now time.Time, st *conn.StreamState) FailureReason {
 	replay, r := &a.replay, a.requests.CatchUp()
 	silence := now.Sub(replay.changedAt)
 
@@ -62,16 +62,16 @@ func (a *attempt) checkResume(now time.Time, st *conn.Progress) Reason {
 	case st.IsDigestVoid:
 		return Interrupted
 	case r.Difference() != "":
-		a.requests.NoteUnrepeatable()
+		a.requests.RecordUnrepeatable()
 		return ResponseDiffers
 	case r.SeemsLiveFeed(now):
-		a.requests.NoteUnrepeatable()
+		a.requests.RecordUnrepeatable()
 		return TooSlow
 	case hasSentAll && isIncomplete:
-		a.requests.NoteCasualty(st)
+		a.requests.RecordFailedServer(st)
 		return ServerEnded
 	case owesBytes && silence >= repeatTimeout:
-		a.requests.NoteCasualty(st)
+		a.requests.RecordFailedServer(st)
 		return TimedOut
 	case r.HasReachedGoal() && (r.IsRepairAbandoned(now) || gapStays):
 		return Interrupted
@@ -99,7 +99,7 @@ func (a *attempt) resumeRoom() uint32 {
 }
 
 // endRound switches the leg on if the server has caught up, and the client has acknowledged all compared bytes.
-func (a *attempt) endRound(now time.Time, st *conn.Progress) {
+func (a *attempt) endRound(now time.Time, st *conn.StreamState) {
 	r := a.requests.CatchUp()
 	if hasCaughtUp := r.EndRound(now, st, a.number); !hasCaughtUp {
 		a.replay.changedAt = now

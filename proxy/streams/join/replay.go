@@ -31,22 +31,22 @@ type replay struct {
 	done    uint64 // ID of the last exchange whose response has matched; 0: none
 	asked   uint64 // ID of the last exchange whose request is in the stream
 
-	current   session.Exchange // the exchange `asked`
-	unmatched []byte           // the server's bytes after the response to exchange `done`
-	received  uint32           // length of the server's stream
-	changedAt time.Time        // when the server last got a request, or sent bytes
-	ahead     follow.Queue     // the server's out-of-order segments
-	hasEnded  bool             // the server's FIN and all earlier bytes have arrived
-	hasNews   bool             // the server has sent bytes since the last call of advance
-	logins    int              // number of replayed requests
+	current   session.Exchange    // the exchange `asked`
+	unmatched []byte              // the server's bytes after the response to exchange `done`
+	received  uint32              // length of the server's stream
+	changedAt time.Time           // when the server last got a request, or sent bytes
+	ahead     follow.SegmentQueue // the server's out-of-order segments
+	hasEnded  bool                // the server's FIN and all earlier bytes have arrived
+	hasNews   bool                // the server has sent bytes since the last call of advance
+	logins    int                 // number of replayed requests
 }
 
-// match is the result of comparing the joining server's bytes with the original response.
-type match uint8
+// replayMatch is the result of comparing the joining server's bytes with the original response.
+type replayMatch uint8
 
 const (
-	incomplete match = iota
-	differing        // no match so far; further bytes may change that
+	incomplete replayMatch = iota
+	differing              // no match so far; further bytes may change that
 	equal
 )
 
@@ -59,7 +59,7 @@ func (r *replay) write(data []byte) {
 // acked returns the number of bytes that the server has acknowledged.
 func (r *replay) acked() uint32 { return r.written - uint32(len(r.unacked)) }
 
-func (r *replay) noteAcked(offset uint32) {
+func (r *replay) recordAcked(offset uint32) {
 	if n := int(offset - r.acked()); n > 0 && n <= len(r.unacked) {
 		r.unacked = r.unacked[n:]
 	}
@@ -88,8 +88,8 @@ func (r *replay) extend(segment conn.Segment) {
 	r.hasEnded = r.hasEnded || segment.FIN && segment.End() == r.received
 }
 
-// noteNews records the time if the server has sent bytes since the last call.
-func (r *replay) noteNews(now time.Time) {
+// recordNews records the time if the server has sent bytes since the last call.
+func (r *replay) recordNews(now time.Time) {
 	if r.hasNews {
 		r.changedAt = now
 		r.hasNews = false
@@ -98,8 +98,8 @@ func (r *replay) noteNews(now time.Time) {
 
 // advance checks the server's responses, and writes the journal's next request whenever a response has matched. isComplete
 // means that the server has answered the whole journal, and has sent nothing else. Otherwise `again` is the next timeout.
-func (r *replay) advance(now time.Time, journal []session.Exchange) (isComplete bool, again time.Time, failure Reason) {
-	r.noteNews(now)
+func (r *replay) advance(now time.Time, journal []session.Exchange) (isComplete bool, again time.Time, failure FailureReason) {
+	r.recordNews(now)
 	if len(r.unmatched) > maxUnmatched {
 		return false, time.Time{}, ResponseDiffers
 	}
@@ -125,7 +125,7 @@ func (r *replay) advance(now time.Time, journal []session.Exchange) (isComplete 
 
 // wait returns the results of advance for a response that has not matched yet: the next deadline, or failure after the
 // timeout.
-func (r *replay) wait(now time.Time, timeout time.Duration, failure Reason) (bool, time.Time, Reason) {
+func (r *replay) wait(now time.Time, timeout time.Duration, failure FailureReason) (bool, time.Time, FailureReason) {
 	if deadline := r.changedAt.Add(timeout); now.Before(deadline) {
 		return false, deadline, ""
 	}
@@ -156,7 +156,7 @@ func firstAfter(journal []session.Exchange, id uint64) int {
 }
 
 // match compares the server's bytes with the current response. If they match, `length` of them belong to it.
-func (r *replay) match() (result match, length int) {
+func (r *replay) match() (result replayMatch, length int) {
 	if r.current.Pattern != "" {
 		return r.matchPattern()
 	}
@@ -170,7 +170,7 @@ func (r *replay) match() (result match, length int) {
 	return equal, m.Equal[1]
 }
 
-func (r *replay) matchPattern() (result match, length int) {
+func (r *replay) matchPattern() (result replayMatch, length int) {
 	pattern, err := regexp.Compile(`\A(?:` + r.current.Pattern + `)\z`)
 	beginning, hasEnd := bytes.CutSuffix(r.unmatched, r.current.Response)
 	switch {

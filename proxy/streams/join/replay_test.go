@@ -9,22 +9,22 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// rehearsal plays a server against a replay.
-type rehearsal struct {
+// fixture plays a server against a replay.
+type fixture struct {
 	*testing.T
 	replay
 	journal []session.Exchange
 	now     time.Time
 
 	isComplete bool
-	failure    Reason
+	failure    FailureReason
 }
 
-func rehearse(t *testing.T, journal ...session.Exchange) *rehearsal {
+func rehearse(t *testing.T, journal ...session.Exchange) *fixture {
 	for i := range journal {
 		journal[i].ID = uint64(2*i + 1)
 	}
-	r := &rehearsal{T: t, journal: journal, now: time.Unix(1, 0)}
+	r := &fixture{T: t, journal: journal, now: time.Unix(1, 0)}
 	r.replay = replay{masks: []*regexp.Regexp{regexp.MustCompile(`host=(?P<masked>\w+)\n`)}}
 	r.pass(0)
 	return r
@@ -34,26 +34,26 @@ func exchange(request, response string) session.Exchange {
 	return session.Exchange{Request: []byte(request), Response: []byte(response)}
 }
 
-func (r *rehearsal) pass(d time.Duration) {
-	r.now = r.now.Add(d)
-	r.isComplete, _, r.failure = r.advance(r.now, r.journal)
+func (f *fixture) pass(d time.Duration) {
+	f.now = f.now.Add(d)
+	f.isComplete, _, f.failure = f.advance(f.now, f.journal)
 }
 
 // serve checks what the server has got since its last response, and answers.
-func (r *rehearsal) serve(want, response string) {
-	r.Helper()
-	if got := string(r.unacked); got != want {
-		r.Fatalf("the server gets %q, want %q", got, want)
+func (f *fixture) serve(want, response string) {
+	f.Helper()
+	if got := string(f.unacked); got != want {
+		f.Fatalf("the server gets %q, want %q", got, want)
 	}
-	r.noteAcked(r.written)
-	r.receive(conn.Segment{Seq: r.received, Data: []byte(response)})
-	r.pass(0)
+	f.recordAcked(f.written)
+	f.receive(conn.Segment{Seq: f.received, Data: []byte(response)})
+	f.pass(0)
 }
 
-func (r *rehearsal) want(isComplete bool, failure Reason) {
-	r.Helper()
-	if r.isComplete != isComplete || r.failure != failure {
-		r.Fatalf("complete: %v, failure %q; want %v, %q", r.isComplete, r.failure, isComplete, failure)
+func (f *fixture) want(isComplete bool, failure FailureReason) {
+	f.Helper()
+	if f.isComplete != isComplete || f.failure != failure {
+		f.Fatalf("complete: %v, failure %q; want %v, %q", f.isComplete, f.failure, isComplete, failure)
 	}
 }
 

@@ -11,12 +11,12 @@ type Report struct {
 	conn.ID
 	Stage    Stage
 	Position session.Position
-	Obstacle session.Obstacle // why no other server could continue the session; if empty, only Position matters
+	Obstacle session.JoinObstacle // why no other server could continue the session; if empty, only Position matters
 	// Resumable means that the connection has open requests, and that another server may repeat them.
 	Resumable bool
 	// HasBegunResponse means that the client has part of a response, which another server would have to reproduce exactly.
 	HasBegunResponse bool
-	Failure          Reason // of the last join, if that has failed
+	Failure          FailureReason // of the last join, if that has failed
 	// SuitsNoOther means that other servers are up, but none is known to have the TCP options that the connection uses.
 	SuitsNoOther bool
 	// IsSettled means that a freeze need not wait for this connection: all its requests are answered, and it is parked if it
@@ -29,19 +29,19 @@ type Report struct {
 }
 
 // Standing returns why the connection could not move to another server now.
-func (r Report) Standing() Standing {
-	standing := Standing{Obstacle: r.Obstacle, IsBound: r.Position != session.AtBoundary && !r.Resumable, Failure: r.Failure}
+func (r Report) Standing() RiskReason {
+	riskReason := RiskReason{Obstacle: r.Obstacle, IsBound: r.Position != session.AtBoundary && !r.Resumable, Failure: r.Failure}
 	if r.SuitsNoOther {
-		standing.Failure = OptionsDiffer
+		riskReason.Failure = OptionsDiffer
 	}
-	return standing
+	return riskReason
 }
 
-func (c *tracked) report() (Report, bool) {
+func (c *trackedConn) report() (Report, bool) {
 	st, exists := c.conn.Plane.Progress(c.conn.ID)
 	if exists {
-		c.requests.NoteState(&st)
-		c.noteSuitability(&st)
+		c.requests.RecordState(&st)
+		c.recordSuitability(&st)
 	}
 	r := c.describe(st.Ends[session.Responses], resume.HasGap(&st))
 	r.Stage = c.stage(&st)
@@ -56,7 +56,7 @@ func (c *tracked) report() (Report, bool) {
 
 // describe returns the part of a Report that says whether a new leg could continue the connection if its server failed now.
 // end is the sequence number after the forwarded responses; for hasGap, see resume.HasGap.
-func (c *tracked) describe(end uint32, hasGap bool) Report {
+func (c *trackedConn) describe(end uint32, hasGap bool) Report {
 	r := Report{
 		ID: c.conn.ID, Position: c.conn.Session.Position(), Obstacle: c.conn.Session.Obstacle(),
 		Failure: c.failure, Joins: c.conn.Joins, SuitsNoOther: c.suitsNoOther,
@@ -73,7 +73,7 @@ func (c *tracked) describe(end uint32, hasGap bool) Report {
 	return r
 }
 
-func (c *tracked) stage(st *conn.Progress) Stage {
+func (c *trackedConn) stage(st *conn.StreamState) Stage {
 	switch n := c.need(st); {
 	case !n.IsWanted:
 		return NeedsNothing
@@ -87,9 +87,9 @@ func (c *tracked) stage(st *conn.Progress) Stage {
 	return Waiting
 }
 
-// noteStanding updates Counters.Standings for a connection of a service with one leg. It runs after every tap, so it avoids
+// recordStanding updates Counters.Standings for a connection of a service with one leg. It runs after every tap, so it avoids
 // reading the data plane's state. That state would add obstacles only after a server has failed.
-func (c *tracked) noteStanding() {
+func (c *trackedConn) recordStanding() {
 	if !c.service.Config.Does().MovesOnDrain {
 		return
 	}
@@ -97,11 +97,11 @@ func (c *tracked) noteStanding() {
 	c.setStanding(c.describe(c.conn.Ends()[session.Responses], hasGap).Standing())
 }
 
-func (c *tracked) setStanding(standing Standing) {
-	if standing == c.standing {
+func (c *trackedConn) setStanding(riskReason RiskReason) {
+	if riskReason == c.riskReason {
 		return
 	}
-	c.counters.countStanding(c.standing, -1)
-	c.counters.countStanding(standing, 1)
-	c.standing = standing
+	c.counters.countStanding(c.riskReason, -1)
+	c.counters.countStanding(riskReason, 1)
+	c.riskReason = riskReason
 }

@@ -7,25 +7,25 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Reason is why a join has failed. Its value is the label in the metrics.
-type Reason string
+// FailureReason is why a join has failed. Its value is the label in the metrics.
+type FailureReason string
 
 // The reasons why a join fails.
 const (
-	ServerRefuses        Reason = "refused"
-	TimedOut             Reason = "timeout"
-	OptionsDiffer        Reason = "tcp_options"
-	NoPath               Reason = "no_path"
-	ServerEnded          Reason = "server_closed"
-	ResponseDiffers      Reason = "response_differs"
-	TooSlow              Reason = "too_slow"
-	NoBoundary           Reason = "no_boundary"
-	Interrupted          Reason = "interrupted"
-	FirstResponseDiffers Reason = "first_response_differs"
+	ServerRefuses        FailureReason = "refused"
+	TimedOut             FailureReason = "timeout"
+	OptionsDiffer        FailureReason = "tcp_options"
+	NoPath               FailureReason = "no_path"
+	ServerEnded          FailureReason = "server_closed"
+	ResponseDiffers      FailureReason = "response_differs"
+	TooSlow              FailureReason = "too_slow"
+	NoBoundary           FailureReason = "no_boundary"
+	Interrupted          FailureReason = "interrupted"
+	FirstResponseDiffers FailureReason = "first_response_differs"
 )
 
-// Reasons explains each Reason to an operator.
-var Reasons = map[Reason]string{
+// Reasons explains each FailureReason to an operator.
+var Reasons = map[FailureReason]string{
 	ServerRefuses:        "the server refuses connections",
 	TimedOut:             "the server has not answered in time",
 	OptionsDiffer:        "the server lacks TCP timestamps or SACK, or has a smaller MSS",
@@ -42,9 +42,9 @@ var Reasons = map[Reason]string{
 type Result struct {
 	conn.ID
 	Service, Server uint16
-	Failure         Reason // empty if the join has succeeded
-	Difference      string // if a resume has failed with ResponseDiffers: "body", "status", or "header" and a name
-	IsBalancing     bool   // the leg was for the next request of an HTTP connection, and nothing has failed
+	Failure         FailureReason // empty if the join has succeeded
+	Difference      string        // if a resume has failed with ResponseDiffers: "body", "status", or "header" and a name
+	IsBalancing     bool          // the leg was for the next request of an HTTP connection, and nothing has failed
 }
 
 // Stage is the progress of a connection towards the new leg that it needs.
@@ -61,41 +61,41 @@ const (
 	Replayed // waiting for a boundary, or for an operator's command to reach the switch-on
 )
 
-// Standing is the reason why a session could not move to another server now. The zero value means that it could. There are
+// RiskReason is the reason why a session could not move to another server now. The zero value means that it could. There are
 // few distinct values, so each service keeps a count per value, and the status need not visit every session.
-type Standing struct {
-	Obstacle session.Obstacle
-	IsBound  bool   // a request is under way that another server could not repeat
-	Failure  Reason // of the last join, if that has failed, or of the next join, if that is expected to fail
+type RiskReason struct {
+	Obstacle session.JoinObstacle
+	IsBound  bool          // a request is under way that another server could not repeat
+	Failure  FailureReason // of the last join, if that has failed, or of the next join, if that is expected to fail
 }
 
 // Counters are a service's join statistics since the daemon started.
 type Counters struct {
 	Joined       uint64
-	Failed       map[Reason]uint64
+	Failed       map[FailureReason]uint64
 	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the former server's ID
-	Differences  Differences
-	Sessions     int              // connections that are followed now
-	JournalBytes int              // memory that these sessions use
-	Standings    map[Standing]int // with one leg: number of sessions that could not move now, by reason
+	Differences  ResumeMismatches
+	Sessions     int                // connections that are followed now
+	JournalBytes int                // memory that these sessions use
+	Standings    map[RiskReason]int // with one leg: number of sessions that could not move now, by reason
 
 	Responses []session.ResponseCounts // only with HTTP: for each server, in the order of the service
 }
 
-// Differences describes the resumes that have failed because another server has responded differently.
-type Differences struct {
+// ResumeMismatches describes the resumes that have failed because another server has responded differently.
+type ResumeMismatches struct {
 	Count  uint64    `json:"count"`
 	Last   string    `json:"last"` // see Result.Difference
 	LastAt time.Time `json:"last_at"`
 }
 
 // countStanding adds change to the number of sessions with this standing. Sessions that can move are not counted.
-func (c *Counters) countStanding(standing Standing, change int) {
-	if standing == (Standing{}) {
+func (c *Counters) countStanding(riskReason RiskReason, change int) {
+	if riskReason == (RiskReason{}) {
 		return
 	}
-	c.Standings[standing] += change
-	if c.Standings[standing] == 0 {
-		delete(c.Standings, standing)
+	c.Standings[riskReason] += change
+	if c.Standings[riskReason] == 0 {
+		delete(c.Standings, riskReason)
 	}
 }

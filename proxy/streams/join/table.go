@@ -15,24 +15,24 @@ import (
 // table has all connections that the Joiner follows. It adds and removes them, keeps their memory within the budget, and
 // knows which checkpoints are out of date.
 type table struct {
-	config  *Config
-	agenda  *follow.Agenda
-	http    *resume.Shared
-	rosters map[uint16]*roster  // by the service's ID; the map itself is constant
-	conns   map[uint32]*tracked // by slot
-	changed []*tracked          // connections whose last checkpoint is out of date
+	config    *Config
+	scheduler *follow.Scheduler
+	http      *resume.SharedState
+	connSets  map[uint16]*connSet     // by the service's ID; the map itself is constant
+	conns     map[uint32]*trackedConn // by slot
+	changed   []*trackedConn          // connections whose last checkpoint is out of date
 }
 
-func newTable(config *Config, agenda *follow.Agenda, http *resume.Shared) *table {
-	t := &table{config: config, agenda: agenda, http: http, rosters: map[uint16]*roster{}, conns: map[uint32]*tracked{}}
+func newTable(config *Config, scheduler *follow.Scheduler, http *resume.SharedState) *table {
+	t := &table{config: config, scheduler: scheduler, http: http, connSets: map[uint16]*connSet{}, conns: map[uint32]*trackedConn{}}
 	for _, s := range config.Services {
-		t.rosters[s.ID] = newRoster(s, config.Plane)
+		t.connSets[s.ID] = newConnSet(s, config.Plane)
 	}
 	return t
 }
 
 // find returns the connection with an ID, or nil.
-func (t *table) find(id conn.ID) *tracked {
+func (t *table) find(id conn.ID) *trackedConn {
 	if c := t.conns[id.Slot]; c != nil && c.conn.ID == id {
 		return c
 	}
@@ -40,18 +40,18 @@ func (t *table) find(id conn.ID) *tracked {
 }
 
 // add starts tracking a connection, and removes any earlier connection in the same slot.
-func (t *table) add(id conn.ID, r *roster, first [2]uint32) *tracked {
-	if former := t.conns[id.Slot]; former != nil {
-		t.remove(former)
+func (t *table) add(id conn.ID, r *connSet, first [2]uint32) *trackedConn {
+	if prev := t.conns[id.Slot]; prev != nil {
+		t.remove(prev)
 	}
 	s := r.service
-	c := &tracked{config: t.config, agenda: t.agenda, service: s, counters: &r.counters, parsing: &r.parsing, shard: t.shardOf(id)}
-	c.conn = follow.New(id, first, s.Session, t.config.Plane, t.agenda)
-	c.choice = pool.NewChoice(c.conn, s)
-	c.requests = resume.NewRequests(c.conn, t.http)
+	c := &trackedConn{config: t.config, scheduler: t.scheduler, service: s, counters: &r.counters, parseQuota: &r.parseQuota, shard: t.shardOf(id)}
+	c.conn = follow.New(id, first, s.Session, t.config.Plane, t.scheduler)
+	c.choice = pool.NewServerChoice(c.conn, s)
+	c.requests = resume.NewOpenRequests(c.conn, t.http)
 	c.http = resume.NewPolicy(c.requests, s, c.choice)
 	c.policy = c.newPolicy()
-	c.hold = hold{config: t.config, conn: c.conn, service: s, choice: c.choice, requests: c.requests, http: c.http}
+	c.hold = connPauser{config: t.config, conn: c.conn, service: s, choice: c.choice, requests: c.requests, http: c.http}
 	c.meter = meter.New(s.Service.Service, r.counters.Responses, t.config.Requests)
 	c.meter.Log.Follow(c.conn.Session)
 	t.conns[id.Slot] = c
@@ -66,24 +66,24 @@ func (t *table) shardOf(id conn.ID) uint8 {
 	return t.config.ShardOf(id)
 }
 
-func (t *table) remove(c *tracked) {
+func (t *table) remove(c *trackedConn) {
 	c.stopJoining()
 	c.conn.Session.Abandon(hasEnded) // this erases the passwords
 	c.meter.Log.Flush()
-	t.agenda.Remove(c.conn)
+	t.scheduler.Remove(c.conn)
 	t.config.Budget.Add(-c.charged)
 	c.counters.JournalBytes -= c.charged
-	c.setStanding(Standing{})
+	c.setStanding(RiskReason{})
 	if c.isExported {
-		t.noteChange(c)
+		t.recordChange(c)
 	}
 	delete(t.conns, c.conn.ID.Slot)
-	delete(t.rosters[c.service.ID].conns, c)
+	delete(t.connSets[c.service.ID].conns, c)
 }
 
 // awaitEndEvent handles a connection that has ended in the data plane before Ended was called. A connection with an unanswered
 // request stays until that call, because its failure would not be counted otherwise.
-func (t *table) awaitEndEvent(c *tracked) {
+func (t *table) awaitEndEvent(c *trackedConn) {
 	if c.isClientWaiting() || c.meter.Log.NeedsEndEvent() {
 		c.stopJoining()
 	} else {
@@ -93,7 +93,7 @@ func (t *table) awaitEndEvent(c *tracked) {
 
 // giveUpAfterPanic drops a connection's session, so that the connection continues with its present servers. If even that
 // panics, nothing could release a held request, so the client gets a reset.
-func (t *table) giveUpAfterPanic(c *tracked) {
+func (t *table) giveUpAfterPanic(c *trackedConn) {
 	switch {
 	case c.conn.IsRemoved():
 	case c.hasPanicked:
@@ -109,24 +109,24 @@ func (t *table) giveUpAfterPanic(c *tracked) {
 // keepWithinBudget frees memory if a connection's growth has exceeded the budget. It drops the sessions of the client that
 // uses most, so that one greedy client cannot take failover away from all others (H11). Finding that client means scanning
 // all connections, so a sixteenth of the budget is freed at once.
-func (t *table) keepWithinBudget(c *tracked) {
+func (t *table) keepWithinBudget(c *trackedConn) {
 	if c.charge() {
 		return
 	}
 	budget := t.config.Budget
 	goal := budget.Limit - budget.Limit/16
 	ofOtherGateways := budget.Used()
-	for _, r := range t.rosters {
+	for _, r := range t.connSets {
 		ofOtherGateways -= r.counters.JournalBytes
 	}
 	if ofOtherGateways >= goal { // other gateways' checkpoints fill the budget, so no scan could reach the goal
-		t.config.Shortages.Note(clientnet.Sessions, clientnet.ID{})
+		t.config.Shortages.Record(clientnet.Sessions, clientnet.ID{})
 		c.shrink()
 		return
 	}
 	ranked := t.largestFirst()
 	if len(ranked) > 0 {
-		t.config.Shortages.Note(clientnet.Sessions, clientnet.Of(ranked[0].Item.client))
+		t.config.Shortages.Record(clientnet.Sessions, clientnet.Of(ranked[0].Item.client))
 	}
 	for _, each := range ranked {
 		if budget.Used() <= goal {
@@ -138,23 +138,23 @@ func (t *table) keepWithinBudget(c *tracked) {
 
 // largestFirst returns the connections that use memory, those of the heaviest client first. A client's usage is summed per
 // service, because the client may be a proxy in front of all services.
-func (t *table) largestFirst() []clientnet.Ranked[*tracked] {
+func (t *table) largestFirst() []clientnet.Ranked[*trackedConn] {
 	type client struct {
 		service *pool.Service
 		from    clientnet.ID
 	}
-	clientOf := func(c *tracked) client { return client{c.service, clientnet.Of(c.client)} }
-	all := slices.DeleteFunc(slices.Collect(maps.Values(t.conns)), func(c *tracked) bool { return c.charged == 0 })
-	return clientnet.HeaviestFirst(all, clientOf, func(c *tracked) int { return c.charged })
+	clientOf := func(c *trackedConn) client { return client{c.service, clientnet.Of(c.client)} }
+	all := slices.DeleteFunc(slices.Collect(maps.Values(t.conns)), func(c *trackedConn) bool { return c.charged == 0 })
+	return clientnet.HeaviestFirst(all, clientOf, func(c *trackedConn) int { return c.charged })
 }
 
-// noteChange marks the connection's checkpoint as outdated. Changed returns a new checkpoint once the connection is idle.
-func (t *table) noteChange(c *tracked) {
+// recordChange marks the connection's checkpoint as outdated. Changed returns a new checkpoint once the connection is idle.
+func (t *table) recordChange(c *trackedConn) {
 	if !t.config.TracksChanges {
 		return
 	}
 	if c.change == unchanged {
 		t.changed = append(t.changed, c)
 	}
-	c.change = stirred
+	c.change = modified
 }

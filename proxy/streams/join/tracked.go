@@ -14,54 +14,54 @@ import (
 
 // Reasons why no server can join a connection, in addition to those of package session.
 const (
-	hasEnded  session.Obstacle = "it is closing"
-	metDefect session.Obstacle = "it has met a defect of the gateway; see the log"
+	hasEnded  session.JoinObstacle = "it is closing"
+	metDefect session.JoinObstacle = "it has met a defect of the gateway; see the log"
 )
 
-// tracked is the Joiner's state of one connection.
-type tracked struct {
-	config   *Config
-	agenda   *follow.Agenda
-	service  *pool.Service
-	counters *Counters // shared by the service's connections
-	parsing  *parsing  // shared by the service's connections
-	client   netip.Addr
-	shard    uint8
+// trackedConn is the Joiner's state of one connection.
+type trackedConn struct {
+	config     *Config
+	scheduler  *follow.Scheduler
+	service    *pool.Service
+	counters   *Counters   // shared by the service's connections
+	parseQuota *parseQuota // shared by the service's connections
+	client     netip.Addr
+	shard      uint8
 
 	conn     *follow.Conn
-	choice   *pool.Choice
-	requests *resume.Requests
+	choice   *pool.ServerChoice
+	requests *resume.OpenRequests
 	policy   policy
 	http     *resume.Policy // exists in every mode, because a reload or a stop can leave any service with detached connections
-	hold     hold
+	hold     connPauser
 	meter    meter.Meter
 
-	attempt        *attempt // the running join, or nil
-	failure        Reason   // why the last join has failed, or ""
-	isTrial        bool     // the newest leg has replayed a login, but none of its live responses has matched yet
-	awaitsBoundary bool     // advance the connection as soon as it reaches a boundary
+	attempt        *attempt      // the running join, or nil
+	failure        FailureReason // why the last join has failed, or ""
+	isTrial        bool          // the newest leg has replayed a login, but none of its live responses has matched yet
+	awaitsBoundary bool          // advance the connection as soon as it reaches a boundary
 
-	charged         int      // bytes charged to the Budget
-	standing        Standing // the key under which Counters.Standings counts it
-	suitsNoOther    bool     // see Report.SuitsNoOther
-	change          change
+	charged         int        // bytes charged to the MemoryBudget
+	riskReason      RiskReason // the key under which Counters.Standings counts it
+	suitsNoOther    bool       // see Report.SuitsNoOther
+	change          checkpointStatus
 	isExported      bool // another gateway may have a checkpoint
 	exportedNoRetry int  // number of servers that are not retried in the last checkpoint
 
 	hasPanicked bool
 }
 
-// change records whether a connection needs a new checkpoint, and whether it has been idle long enough to take one.
-type change uint8
+// checkpointStatus records whether a connection needs a new checkpoint, and whether it has been idle long enough to take one.
+type checkpointStatus uint8
 
 const (
-	unchanged change = iota // it is not in table.changed
-	stirred                 // it has changed since the last call of Changed
-	resting                 // it changed before the last call of Changed, and has been idle since
+	unchanged checkpointStatus = iota // it is not in table.changed
+	modified                          // it has changed since the last call of Changed
+	resting                           // it changed before the last call of Changed, and has been idle since
 )
 
 // newPolicy returns the policy for the mode of the connection's service.
-func (c *tracked) newPolicy() policy {
+func (c *trackedConn) newPolicy() policy {
 	switch c.service.Config.Mode() {
 	case configs.ModeStateful:
 		return &statefulPolicy{service: c.service, choice: c.choice}
@@ -75,52 +75,52 @@ func (c *tracked) newPolicy() policy {
 }
 
 // need returns how the connection's legs should change, whether or not its session permits a join.
-func (c *tracked) need(st *conn.Progress) pool.Need {
+func (c *trackedConn) need(st *conn.StreamState) pool.LegChange {
 	switch {
 	case st.IsClosing:
-		return pool.Need{}
+		return pool.LegChange{}
 	case st.Phase == conn.PhaseDetached && !c.service.Config.Stateful: // a reload may have given the service two legs
 		return c.http.Need(st)
 	}
 	return c.policy.Need(st)
 }
 
-// notePeers records a new connection's client address, and whether another server supports its TCP options.
-func (c *tracked) notePeers(st *conn.Progress) {
+// recordPeers records a new connection's client address, and whether another server supports its TCP options.
+func (c *trackedConn) recordPeers(st *conn.StreamState) {
 	c.client = st.Client.Addr()
-	c.noteSuitability(st)
+	c.recordSuitability(st)
 	c.meter.Log.SetClient(st.Client)
 }
 
-// noteSuitability records whether TCP options keep the connection from moving. That happens if the connection has opened before
+// recordSuitability records whether TCP options keep the connection from moving. That happens if the connection has opened before
 // the gateway knew the present options of the other servers.
-func (c *tracked) noteSuitability(st *conn.Progress) {
+func (c *trackedConn) recordSuitability(st *conn.StreamState) {
 	c.suitsNoOther = !c.choice.HasSuitableCandidate(st) && len(c.choice.Candidates(st)) > 0
 }
 
-// noteTap passes a tap to the session, to the queue of held segments, and to the running join.
-func (c *tracked) noteTap(t *conn.Tap) {
+// recordTap passes a tap to the session, to the queue of held segments, and to the running join.
+func (c *trackedConn) recordTap(t *conn.Tap) {
 	if s := c.conn.Session; s.Position() != session.Unknown {
 		c.meter.Measure(s, c.service.Service.Service, t)
 		partsBefore := s.Parts()
 		c.conn.Read(t)
-		if fits := c.parsing.add(c.client, t, s.Parts()-partsBefore); !fits {
+		if fits := c.parseQuota.add(c.client, t, s.Parts()-partsBefore); !fits {
 			c.abandon(tooCostly)
 		}
-		c.requests.NoteAcked(t.Acked[session.Responses])
-		c.requests.NoteDigests(t)
+		c.requests.RecordAcked(t.Acked[session.Responses])
+		c.requests.RecordDigests(t)
 	}
 	c.conn.LimitTaps()
 	if t.Kind == conn.TapHeld {
 		c.conn.Held.Add(t.Segment)
 	}
 	if a := c.attempt; a != nil && a.number == t.Attempt {
-		a.noteTap(t)
+		a.recordTap(t)
 	}
 }
 
 // abandon stops following a connection, and frees its buffers.
-func (c *tracked) abandon(why session.Obstacle) {
+func (c *trackedConn) abandon(why session.JoinObstacle) {
 	c.conn.Session.Abandon(why)
 	c.meter.Log.Flush()
 	c.conn.DropOutOfOrder()
@@ -128,14 +128,14 @@ func (c *tracked) abandon(why session.Obstacle) {
 }
 
 // isClientWaiting reports whether the client waits for a response, from a server or while its HTTP request is held.
-func (c *tracked) isClientWaiting() bool {
+func (c *trackedConn) isClientWaiting() bool {
 	awaitsServer := c.service.Resumes() && c.conn.CanJoinNow() && c.conn.HasHeldRequest()
 	return c.conn.Session.OwesResponse() || awaitsServer || c.http.IsGivenUp()
 }
 
 // charge updates the budget with a connection's current size. It returns false if the connection has grown and the budget is
 // exceeded.
-func (c *tracked) charge() (fits bool) {
+func (c *trackedConn) charge() (fits bool) {
 	size := c.conn.Size() + c.meter.Log.Size()
 	if c.attempt != nil {
 		size += c.attempt.size()
@@ -151,10 +151,10 @@ func (c *tracked) charge() (fits bool) {
 
 // shrink frees a connection's memory by dropping its session, after which the connection cannot move. If the client must wait
 // anyway and has held segments, only these are dropped, because the client retransmits them.
-func (c *tracked) shrink() {
+func (c *trackedConn) shrink() {
 	mustWait := c.service.IsFrozen || c.http.IsDetaching()
 	if mustWait && !c.conn.Held.IsEmpty() {
-		c.conn.Held = follow.Queue{}
+		c.conn.Held = follow.SegmentQueue{}
 	} else {
 		c.abandon(overBudget)
 	}

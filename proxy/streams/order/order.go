@@ -1,8 +1,8 @@
 // Package order schedules the clients of a service with `serialize: true`, so that both servers execute all requests in the
 // same order. It does no I/O, and reads no clock. docs/design/order.md explains the rules.
 //
-// Only the connection that holds the service's token may send; this period is its turn. The packets of other connections wait
-// in a Queue. Queue.Step decides when the turn is over, from two inputs: the servers' progress, as the data plane sees it,
+// Only the connection that holds the service's token may send; this period is its time slice. The packets of other connections wait
+// in a Queue. Queue.Step decides when the time slice is over, from two inputs: the servers' progress, as the data plane sees it,
 // and the state of the protocol, as the holder's session has parsed it. All times come from one monotonic clock.
 package order
 
@@ -17,7 +17,7 @@ const (
 	// probeAfter is the time after which a keep-alive prompts the servers to acknowledge. Their delayed ACKs would take 40
 	// ms.
 	probeAfter = 2 * time.Millisecond
-	// linger is how long the servers must be silent before a turn ends, if the data were not parsed and may have been several
+	// linger is how long the servers must be silent before a time slice ends, if the data were not parsed and may have been several
 	// requests.
 	linger = 2 * time.Millisecond
 	// grantTimeout is the wait for the data plane to handle returned packets. Packets that come later are queued again.
@@ -26,11 +26,11 @@ const (
 	ackTimeout = 250 * time.Millisecond
 	// stepEvery is the longest time between two steps. A longer time shows that the daemon was late.
 	stepEvery = 20 * time.Millisecond
-	// minTurn is the least time for which new data keep a turn going, if the timeouts are shorter.
-	minTurn = 100 * time.Millisecond
+	// minHoldTime is the least time for which new data keep a time slice going, if the timeouts are shorter.
+	minHoldTime = 100 * time.Millisecond
 )
 
-// Timeouts limit how long a turn lasts while nothing happens. The zero value means that the service is not serialized.
+// Timeouts limit how long a time slice lasts while nothing happens. The zero value means that the service is not serialized.
 type Timeouts struct {
 	Response time.Duration // for a response that is due
 	Silence  time.Duration // for a request that may never get a response
@@ -39,15 +39,15 @@ type Timeouts struct {
 
 // Counts are the counters of a serialized service.
 type Counts struct {
-	Waits       uint64  `json:"waits"`        // how often a connection has waited for its turn
+	Waits       uint64  `json:"waits"`        // how often a connection has waited for its time slice
 	WaitSeconds float64 `json:"wait_seconds"` // the sum of these waits
-	Timeouts    uint64  `json:"timeouts"`     // turns that have ended before the servers were known to be done
+	Timeouts    uint64  `json:"timeouts"`     // time slices that have ended before the servers were known to be done
 }
 
-// Holder is the connection that holds the token.
-type Holder struct {
+// TokenHolder is the connection that holds the token.
+type TokenHolder struct {
 	ID       conn.ID
-	State    conn.TurnState
+	State    conn.TokenState
 	Activity session.Activity
 	ActiveAt time.Duration // when data have last passed, or State has last changed
 }
@@ -60,7 +60,7 @@ const (
 	Wait    Action = iota // call Step again after news, and at Decision.Until
 	Probe                 // make the holder's servers acknowledge what they have
 	Grant                 // move the token to Decision.To, and return that connection's packets
-	Preempt               // the same, but the former turn has timed out, so the order is not certain
+	Preempt               // the same, but the former time slice has timed out, so the order is not certain
 )
 
 // Decision is the result of Queue.Step.
@@ -70,80 +70,80 @@ type Decision struct {
 	Until  time.Duration // with Wait
 }
 
-// turn is what a Queue remembers of the current holder while other connections wait.
-type turn struct {
+// holderState is what a Queue remembers of the current holder while other connections wait.
+type holderState struct {
 	holder   conn.ID
-	began    time.Duration // when the first other connection had to wait for this holder; 0: there is no turn
-	excused  time.Duration // for how long the turn has waited for a server or for the daemon
+	began    time.Duration // when the first other connection had to wait for this holder; 0: there is no time slice
+	excused  time.Duration // for how long the time slice has waited for a server or for the daemon
 	seenAt   time.Duration // time of the last step
-	wasLate  bool          // at the last step, the turn waited for a server
-	probedAt time.Duration // Holder.ActiveAt at the last probe
+	wasLate  bool          // at the last step, the time slice waited for a server
+	probedAt time.Duration // TokenHolder.ActiveAt at the last probe
 }
 
 // Step decides what to do next. The queue must not be empty. After Grant or Preempt, the caller tries to update the
 // token atomically, and calls Take on success. On failure, the holder's state has changed meanwhile, and the caller calls
 // Step again.
-func (q *Queue) Step(now time.Duration, h Holder, timeouts Timeouts) Decision {
-	q.turn.observe(now, h)
-	// The holder's own activity keeps the turn going only up to a limit. Otherwise one client could stop all others.
-	limit := q.turn.began + max(timeouts.Response, minTurn) + min(q.turn.excused, timeouts.Lag)
-	patience, then := h.patience(timeouts)
-	end := min(h.ActiveAt, limit) + patience
-	if patience == 0 || now >= end {
+func (q *Queue) Step(now time.Duration, h TokenHolder, timeouts Timeouts) Decision {
+	q.holderState.observe(now, h)
+	// The holder's own activity keeps the time slice going only up to a limit. Otherwise one client could stop all others.
+	limit := q.holderState.began + max(timeouts.Response, minHoldTime) + min(q.holderState.excused, timeouts.Lag)
+	timeout, then := h.patience(timeouts)
+	end := min(h.ActiveAt, limit) + timeout
+	if timeout == 0 || now >= end {
 		return Decision{Action: then, To: q.line.next(now)}
 	}
-	if h.State != conn.TurnUnacknowledged || q.turn.probedAt == h.ActiveAt {
+	if h.State != conn.TokenUnacknowledged || q.holderState.probedAt == h.ActiveAt {
 		return Decision{Action: Wait, Until: min(end, now+stepEvery)}
 	}
 	if due := h.ActiveAt + probeAfter; now < due {
 		return Decision{Action: Wait, Until: min(due, end)}
 	}
-	q.turn.probedAt = h.ActiveAt
+	q.holderState.probedAt = h.ActiveAt
 	return Decision{Action: Probe}
 }
 
-// observe starts a new turn if the holder has changed. It also adds up the delays caused by a slow server or daemon, which do
+// observe starts a new time slice if the holder has changed. It also adds up the delays caused by a slow server or daemon, which do
 // not count against the holder.
-func (t *turn) observe(now time.Duration, h Holder) {
-	if t.began == 0 || t.holder != h.ID {
-		*t = turn{holder: h.ID, began: now, seenAt: now}
+func (s *holderState) observe(now time.Duration, h TokenHolder) {
+	if s.began == 0 || s.holder != h.ID {
+		*s = holderState{holder: h.ID, began: now, seenAt: now}
 	}
-	if t.wasLate {
-		t.excused += now - t.seenAt
+	if s.wasLate {
+		s.excused += now - s.seenAt
 	} else {
-		t.excused += max(0, now-t.seenAt-stepEvery)
+		s.excused += max(0, now-s.seenAt-stepEvery)
 	}
-	t.seenAt = now
-	t.wasLate = h.awaitsServer()
+	s.seenAt = now
+	s.wasLate = h.awaitsServer()
 }
 
-func (h Holder) awaitsServer() bool {
-	return h.State == conn.TurnUnacknowledged || h.State == conn.TurnServerLags
+func (h TokenHolder) awaitsServer() bool {
+	return h.State == conn.TokenUnacknowledged || h.State == conn.TokenServerLags
 }
 
-// patience returns how long the holder may be inactive before its turn ends. The action is Preempt if that end counts as a
+// patience returns how long the holder may be inactive before its time slice ends. The action is Preempt if that end counts as a
 // timeout.
-func (h Holder) patience(timeouts Timeouts) (time.Duration, Action) {
+func (h TokenHolder) patience(timeouts Timeouts) (time.Duration, Action) {
 	switch {
-	case h.State == conn.TurnFree:
+	case h.State == conn.TokenFree:
 		return 0, Grant
-	case h.Activity == session.Idle && h.State != conn.TurnGranted:
+	case h.Activity == session.Idle && h.State != conn.TokenGranted:
 		return 0, Grant // the session has seen the responses, and the gate passes only what both servers have sent
 	case h.awaitsServer():
 		return timeouts.Lag, Preempt
-	case h.State == conn.TurnGranted:
+	case h.State == conn.TokenGranted:
 		return grantTimeout, Grant
-	case h.State == conn.TurnUnused:
+	case h.State == conn.TokenUnused:
 		return 0, Grant
-	case h.State == conn.TurnWindowFull:
+	case h.State == conn.TokenWindowFull:
 		return timeouts.Silence, Preempt
-	case h.State == conn.TurnClientLags:
+	case h.State == conn.TokenClientLags:
 		return max(timeouts.Silence, ackTimeout), Preempt
 	case h.Activity == session.Executing:
 		return timeouts.Response, Preempt
-	case h.Activity == session.Blocking, h.State == conn.TurnSilent:
+	case h.Activity == session.Blocking, h.State == conn.TokenSilent:
 		return timeouts.Silence, Preempt
-	case h.State == conn.TurnResponding:
+	case h.State == conn.TokenResponding:
 		return linger, Grant
 	}
 	return 0, Grant

@@ -16,38 +16,38 @@ const start = time.Hour
 
 // packet returns a packet of a connection. The tens of its slot are its client's address.
 func packet(slot, seq uint32, size int) Packet {
-	early := conn.Early{ID: conn.ID{Slot: slot}, Segment: conn.Segment{Seq: seq, Data: make([]byte, size)}}
-	return Packet{Early: early, Client: netip.AddrFrom4([4]byte{10, 0, 0, byte(slot / 10)})}
+	early := conn.EarlySegment{ID: conn.ID{Slot: slot}, Segment: conn.Segment{Seq: seq, Data: make([]byte, size)}}
+	return Packet{EarlySegment: early, Client: netip.AddrFrom4([4]byte{10, 0, 0, byte(slot / 10)})}
 }
 
 // TestEndOfTurn lets a connection wait for a holder with which nothing happens any more.
 func TestEndOfTurn(t *testing.T) {
 	for _, c := range []struct {
 		name     string
-		state    conn.TurnState
+		state    conn.TokenState
 		activity session.Activity
 		after    time.Duration
 		action   Action
 		probes   int
 	}{
-		{"closed within a request", conn.TurnFree, session.Executing, 0, Grant, 0},
-		{"answered", conn.TurnAnswered, session.Idle, 0, Grant, 0},
-		{"half a request", conn.TurnUnacknowledged, session.Idle, 0, Grant, 0},
-		{"half of a pipeline is answered", conn.TurnAnswered, session.Executing, usual.Response, Preempt, 0},
-		{"BRPOP", conn.TurnSilent, session.Blocking, usual.Silence, Preempt, 0},
-		{"a server has lost the BRPOP", conn.TurnUnacknowledged, session.Blocking, usual.Lag, Preempt, 1},
-		{"one server is slow", conn.TurnServerLags, session.Executing, usual.Lag, Preempt, 0},
-		{"the client does not read", conn.TurnWindowFull, session.Executing, usual.Silence, Preempt, 0},
-		{"the client has vanished", conn.TurnClientLags, session.Unframed, ackTimeout, Preempt, 0},
-		{"returned packets are lost", conn.TurnGranted, session.Idle, grantTimeout, Grant, 0},
-		{"a freeze holds the request", conn.TurnUnused, session.Executing, 0, Grant, 0},
-		{"unframed, answered", conn.TurnAnswered, session.Unframed, 0, Grant, 0},
-		{"unframed, several segments", conn.TurnResponding, session.Unframed, linger, Grant, 0},
-		{"unframed, no response", conn.TurnSilent, session.Unframed, usual.Silence, Preempt, 0},
+		{"closed within a request", conn.TokenFree, session.Executing, 0, Grant, 0},
+		{"answered", conn.TokenAnswered, session.Idle, 0, Grant, 0},
+		{"half a request", conn.TokenUnacknowledged, session.Idle, 0, Grant, 0},
+		{"half of a pipeline is answered", conn.TokenAnswered, session.Executing, usual.Response, Preempt, 0},
+		{"BRPOP", conn.TokenSilent, session.Blocking, usual.Silence, Preempt, 0},
+		{"a server has lost the BRPOP", conn.TokenUnacknowledged, session.Blocking, usual.Lag, Preempt, 1},
+		{"one server is slow", conn.TokenServerLags, session.Executing, usual.Lag, Preempt, 0},
+		{"the client does not read", conn.TokenWindowFull, session.Executing, usual.Silence, Preempt, 0},
+		{"the client has vanished", conn.TokenClientLags, session.Unframed, ackTimeout, Preempt, 0},
+		{"returned packets are lost", conn.TokenGranted, session.Idle, grantTimeout, Grant, 0},
+		{"a freeze holds the request", conn.TokenUnused, session.Executing, 0, Grant, 0},
+		{"unframed, answered", conn.TokenAnswered, session.Unframed, 0, Grant, 0},
+		{"unframed, several segments", conn.TokenResponding, session.Unframed, linger, Grant, 0},
+		{"unframed, no response", conn.TokenSilent, session.Unframed, usual.Silence, Preempt, 0},
 	} {
 		var q Queue
 		q.Add(packet(1, 0, 1))
-		holder, now, probes := Holder{State: c.state, Activity: c.activity, ActiveAt: start}, start, 0
+		holder, now, probes := TokenHolder{State: c.state, Activity: c.activity, ActiveAt: start}, start, 0
 		d := q.Step(now, holder, usual)
 		for ; d.Action == Wait || d.Action == Probe; d = q.Step(now, holder, usual) {
 			now = max(now, d.Until)
@@ -59,10 +59,10 @@ func TestEndOfTurn(t *testing.T) {
 	}
 }
 
-// turnsOf empties a queue, and returns the slots in the order of their turns, which each take some time.
+// turnsOf empties a queue, and returns the slots in the order of their time slices, which each take some time.
 func turnsOf(q *Queue, each time.Duration) (slots []uint32) {
 	for now := start; !q.IsEmpty(); now += each {
-		slots = append(slots, q.Take(q.Step(now, Holder{}, usual))[0].ID.Slot)
+		slots = append(slots, q.Take(q.Step(now, TokenHolder{}, usual))[0].ID.Slot)
 	}
 	return slots
 }

@@ -17,19 +17,19 @@ const (
 	packetOverhead = 256
 )
 
-// Packet is a client's segment that has come before its connection's turn.
+// Packet is a client's segment that has come before its connection's time slice.
 type Packet struct {
-	conn.Early
+	conn.EarlySegment
 	Client netip.Addr
 	Since  time.Duration // when it began to wait
 }
 
 // Queue has the packets that wait for the token of a service. The zero value is an empty queue.
 type Queue struct {
-	line    line
-	waiters map[conn.ID]*waiter
-	size    int // bytes
-	turn    turn
+	line        waitQueue
+	waiters     map[conn.ID]*waiter
+	size        int // bytes
+	holderState holderState
 }
 
 // waiter is a connection whose packets wait.
@@ -79,11 +79,11 @@ func (q *Queue) Take(d Decision) []Packet {
 	delete(q.waiters, d.To)
 	q.size -= w.size
 	q.line.leave(w.packets[0].Client, d.To)
-	q.turn = turn{}
+	q.holderState = holderState{}
 	return w.packets
 }
 
-// Packets returns all waiting packets. Adding them to an empty queue gives the same order of turns.
+// Packets returns all waiting packets. Adding them to an empty queue gives the same order of time slices.
 func (q *Queue) Packets() (all []Packet) {
 	for _, client := range q.line.clients {
 		for _, id := range q.line.connections[client] {

@@ -58,12 +58,12 @@ type simulation struct {
 	*rand.Rand
 	now      time.Duration
 	queue    Queue
-	holder   Holder
+	holder   TokenHolder
 	clients  []*client
 	counters [2]int
-	wakes    [3]time.Duration // when each server and the daemon go on
-	stalled  time.Duration    // sum of the delays that no client has caused
-	distort  func(*Holder)    // changes what the queue learns
+	wakes    [3]time.Duration   // when each server and the daemon go on
+	stalled  time.Duration      // sum of the delays that no client has caused
+	distort  func(*TokenHolder) // changes what the queue learns
 }
 
 // stall returns when something happens that is late once in so many times.
@@ -88,7 +88,7 @@ func (s *simulation) forward(id conn.ID) {
 	}
 	c.waits = 0
 	c.arrives = [2]time.Duration{s.stall(300, longestStop), s.stall(300, longestStop)}
-	s.holder = Holder{ID: id, State: conn.TurnUnacknowledged, ActiveAt: s.now}
+	s.holder = TokenHolder{ID: id, State: conn.TokenUnacknowledged, ActiveAt: s.now}
 }
 
 // execute lets a server execute one request.
@@ -106,15 +106,15 @@ func (s *simulation) execute(server int) {
 }
 
 // showHolder does the part of the data plane and of the session.
-func (s *simulation) showHolder() Holder {
-	c, state := s.clients[s.holder.ID.Slot], conn.TurnAnswered
+func (s *simulation) showHolder() TokenHolder {
+	c, state := s.clients[s.holder.ID.Slot], conn.TokenAnswered
 	switch {
 	case len(c.replies[0]) != len(c.replies[1]):
-		state = conn.TurnServerLags
+		state = conn.TokenServerLags
 	case s.now < max(c.arrives[0], c.arrives[1]):
-		state = conn.TurnUnacknowledged
+		state = conn.TokenUnacknowledged
 	case c.habit != pipelined && c.answered() < c.passed:
-		state = conn.TurnSilent
+		state = conn.TokenSilent
 	}
 	if state != s.holder.State {
 		s.holder.State = state
@@ -164,7 +164,7 @@ func (s *simulation) check() error {
 	return nil
 }
 
-func simulate(seed uint64, distort func(*Holder)) error {
+func simulate(seed uint64, distort func(*TokenHolder)) error {
 	s := &simulation{Rand: rand.New(rand.NewPCG(seed, 0)), now: start, distort: distort}
 	for range 2 + s.IntN(6) {
 		s.clients = append(s.clients, &client{habit: habit(s.IntN(int(habits)))})
@@ -177,7 +177,7 @@ func simulate(seed uint64, distort func(*Holder)) error {
 
 func TestRandomSchedules(t *testing.T) {
 	for _, seed := range labtest.Seeds(t, 1000) {
-		if err := simulate(seed, func(*Holder) {}); err != nil {
+		if err := simulate(seed, func(*TokenHolder) {}); err != nil {
 			t.Errorf("STTCP_SEED=%d: %v", seed, err)
 		}
 	}
@@ -185,10 +185,10 @@ func TestRandomSchedules(t *testing.T) {
 
 // TestSchedulesFindMistakes hides a fact from the queue, and expects that some schedule fails.
 func TestSchedulesFindMistakes(t *testing.T) {
-	for name, distort := range map[string]func(*Holder){
-		"a lost request": func(h *Holder) { replace(&h.State, conn.TurnUnacknowledged, conn.TurnSilent) },
-		"a slow server":  func(h *Holder) { replace(&h.State, conn.TurnServerLags, conn.TurnSilent) },
-		"a pipeline":     func(h *Holder) { replace(&h.Activity, session.Executing, session.Unframed) },
+	for name, distort := range map[string]func(*TokenHolder){
+		"a lost request": func(h *TokenHolder) { replace(&h.State, conn.TokenUnacknowledged, conn.TokenSilent) },
+		"a slow server":  func(h *TokenHolder) { replace(&h.State, conn.TokenServerLags, conn.TokenSilent) },
+		"a pipeline":     func(h *TokenHolder) { replace(&h.Activity, session.Executing, session.Unframed) },
 	} {
 		if !slices.ContainsFunc(labtest.Seeds(t, 1000), func(seed uint64) bool { return simulate(seed, distort) != nil }) {
 			t.Errorf("no schedule fails if the queue overlooks %s", name)

@@ -11,7 +11,7 @@ import (
 // ID is what limits regard as one client: an IPv4 address, or an IPv6 /64, because one host can use all of its addresses.
 type ID struct{ netip.Prefix }
 
-// Of returns the origin of a client's address.
+// Of returns the client network of a client's address.
 func Of(address netip.Addr) ID {
 	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
 	return ID{prefix}
@@ -28,11 +28,11 @@ func (id ID) String() string {
 	return id.Prefix.String()
 }
 
-// ReserveRatio is the number of units that an origin may hold for each unit that it leaves free.
+// ReserveRatio is the number of units that a client network may hold for each unit that it leaves free.
 const ReserveRatio = 32
 
-// MayTake reports whether an origin that holds some units of a resource may take another one of the free units. The more an
-// origin holds, the more it must leave to others (dynamic thresholds; Choudhury and Hahne, 1998). So the heaviest origin is
+// MayTake reports whether a client network that holds some units of a resource may take another one of the free units. The more an
+// client network holds, the more it must leave to others (dynamic thresholds; Choudhury and Hahne, 1998). So the heaviest client network is
 // refused first, nothing has to be taken back, and a proxy from which all clients come can still use 97 %.
 func MayTake(held, free int) bool { return free > held/ReserveRatio }
 

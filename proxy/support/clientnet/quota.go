@@ -1,16 +1,16 @@
 package clientnet
 
-// Quota shares something that cannot be taken back, such as the lines of a log. An origin gets another unit only while it has
-// fewer units than are left. So one origin can take at most half, and the heaviest origin is the first to be refused.
+// Quota shares something that cannot be taken back, such as the lines of a log. A client network gets another unit only while it has
+// fewer units than are left. So one client network can take at most half, and the heaviest client network is the first to be refused.
 type Quota struct {
-	Size int // units for all origins together
+	Size int // units for all client networks together
 
 	total    int
 	heaviest ID
 	taken    map[ID]int
 }
 
-// Take gives an origin one unit, and reports whether that was possible.
+// Take gives a client network one unit, and reports whether that was possible.
 func (q *Quota) Take(id ID) bool {
 	if q.taken[id] >= q.Size-q.total {
 		return false
@@ -26,7 +26,7 @@ func (q *Quota) Take(id ID) bool {
 	return true
 }
 
-// Heaviest returns the origin that has taken most.
+// Heaviest returns the client network that has taken most.
 func (q *Quota) Heaviest() ID { return q.heaviest }
 
 // IsUnused reports whether no unit was taken since the last Reset.

@@ -38,7 +38,7 @@ var (
 	}
 )
 
-// The resources whose shortage costs the heaviest origin speed, protection or lines in the log.
+// The resources whose shortage costs the heaviest client network speed, protection or lines in the log.
 var (
 	Store = Resource{
 		"store", "the store of responses is full, so the heaviest client's responses slow down",
@@ -94,7 +94,7 @@ func RefusesClients(resource string) bool {
 // Shortage says that a resource is full, or was full recently.
 type Shortage struct {
 	Resource
-	Heaviest ID // the origin that holds most of the resource; the zero value if that is unknown
+	Heaviest ID // the client network that holds most of the resource; the zero value if that is unknown
 }
 
 // Shortages collects shortages for the status, and warns of them in the log. Its methods may be called concurrently.
@@ -102,24 +102,24 @@ type Shortages struct {
 	log *slog.Logger
 
 	mu     sync.Mutex
-	byName map[string]notedShortage
+	byName map[string]recordedShortage
 }
 
-type notedShortage struct {
+type recordedShortage struct {
 	Shortage
-	notedAt, loggedAt time.Time
+	recordedAt, loggedAt time.Time
 }
 
-func (n notedShortage) isRecent() bool { return time.Since(n.notedAt) < ShownFor }
+func (s recordedShortage) isRecent() bool { return time.Since(s.recordedAt) < ShownFor }
 
 // NewShortages returns an empty collection.
 func NewShortages(log *slog.Logger) *Shortages {
-	return &Shortages{log: log, byName: map[string]notedShortage{}}
+	return &Shortages{log: log, byName: map[string]recordedShortage{}}
 }
 
-// Note records that a resource is full now. A caller that does not know the heaviest origin passes the zero value. A nil
+// Record records that a resource is full now. A caller that does not know the heaviest client network passes the zero value. A nil
 // collection records nothing.
-func (s *Shortages) Note(resource Resource, heaviest ID) {
+func (s *Shortages) Record(resource Resource, heaviest ID) {
 	if s != nil && s.record(Shortage{resource, heaviest}) {
 		s.log.Warn(resource.Problem, "resource", resource.Name, "client", cmp.Or(heaviest.String(), "-"), "remedy", resource.Remedy)
 	}
@@ -133,10 +133,10 @@ func (s *Shortages) record(shortage Shortage) (isWarningDue bool) {
 		shortage.Heaviest = cmp.Or(shortage.Heaviest, noted.Heaviest)
 	}
 	noted.Shortage = shortage
-	noted.notedAt = time.Now()
+	noted.recordedAt = time.Now()
 	isWarningDue = time.Since(noted.loggedAt) >= LoggedEvery
 	if isWarningDue {
-		noted.loggedAt = noted.notedAt
+		noted.loggedAt = noted.recordedAt
 	}
 	s.byName[shortage.Name] = noted
 	return isWarningDue

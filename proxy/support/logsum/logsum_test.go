@@ -49,7 +49,7 @@ func TestSums(t *testing.T) {
 		expect("after a rest", "[to=s1 connections=1]")
 
 		for i := range 3 {
-			l.Add(Failovers, "to", "s3", "header", Example(fmt.Sprint("X-", i)))
+			l.Add(Failovers, "to", "s3", "header", SampleValue(fmt.Sprint("X-", i)))
 		}
 		time.Sleep(time.Second / 2)
 		expect("values of connections", "[to=s3 header=X-0 connections=3]")

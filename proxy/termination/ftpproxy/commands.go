@@ -24,7 +24,7 @@ func (s *session) execute(c wire.Command) wire.Reply {
 		return unsupported
 	case kind == wire.Security:
 		return s.secure(c)
-	case s.evadesCertificate(c):
+	case s.bypassesCertificate(c):
 		return "534 The gateway requires TLS with a client certificate."
 	case kind == wire.Login:
 		return s.logIn(c)
@@ -77,7 +77,7 @@ func (s *session) executeForUser(c wire.Command) wire.Reply {
 		} else if source.Verb == "" { // a server might still remember the source of a failed attempt
 			return badSequence
 		}
-		return s.write(&request{ctx: s.ctx, waiting: s.ctx, command: c, prefix: source})
+		return s.write(&transferRequest{ctx: s.ctx, waiting: s.ctx, command: c, prefix: source})
 	}
 }
 

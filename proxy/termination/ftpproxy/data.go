@@ -48,24 +48,24 @@ func newDataConn(ctx context.Context, socket *net.TCPConn) *dataConn {
 
 // encrypt begins TLS with the first read or write. side is tls.Client or tls.Server.
 func (d *dataConn) encrypt(side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) {
-	d.tls = side(transport{d.socket, &d.sawFIN}, config)
+	d.tls = side(tlsTransport{d.socket, &d.sawFIN}, config)
 	d.ReadWriter = d.tls
 }
 
-// transport is the socket under crypto/tls.
-type transport struct {
+// tlsTransport is the socket under crypto/tls.
+type tlsTransport struct {
 	net.Conn
 	sawFIN *bool
 }
 
-func (t transport) Read(buffer []byte) (int, error) {
+func (t tlsTransport) Read(buffer []byte) (int, error) {
 	n, err := t.Conn.Read(buffer)
 	*t.sawFIN = errors.Is(err, io.EOF)
 	return n, err
 }
 
 // SetWriteDeadline does nothing, because crypto/tls would give a slow reader only five seconds to make room for close_notify.
-func (transport) SetWriteDeadline(time.Time) error { return nil }
+func (tlsTransport) SetWriteDeadline(time.Time) error { return nil }
 
 // hasResumed reports whether the connection, which may be nil, has resumed the TLS session of its control connection.
 func (d *dataConn) hasResumed() bool {
@@ -76,12 +76,12 @@ func (d *dataConn) hasResumed() bool {
 func (d *dataConn) allowStall() {
 	_ = d.socket.SetDeadline(time.Now().Add(stallTimeout)) // it fails only if the socket is closed
 	if d.isOrphan.Load() {
-		d.noteOrphaned()
+		d.recordOrphaned()
 	}
 }
 
-// noteOrphaned notes that the client's control connection has ended. Any goroutine may call it.
-func (d *dataConn) noteOrphaned() {
+// recordOrphaned notes that the client's control connection has ended. Any goroutine may call it.
+func (d *dataConn) recordOrphaned() {
 	d.isOrphan.Store(true)
 	_ = d.socket.SetDeadline(time.Now().Add(orphanTimeout))
 }

@@ -16,7 +16,7 @@ const differs wire.Reply = "451 The server was lost, and the other server has di
 
 // download is a read with a data connection.
 type download struct {
-	*request
+	*transferRequest
 	session  *session
 	progress mirror.Download
 	client   *dataConn  // nil until a server has accepted the command
@@ -27,8 +27,8 @@ type download struct {
 
 // download executes RETR or a listing. The client's data end in order only after a server's confirmation, because a server that
 // crashes ends its data by a FIN too.
-func (s *session) download(r *request) wire.Reply {
-	d := &download{request: r, session: s}
+func (s *session) download(r *transferRequest) wire.Reply {
+	d := &download{transferRequest: r, session: s}
 	if isListing(r.command) {
 		d.progress.Hold = longestHeldListing
 	}
@@ -57,7 +57,7 @@ func (d *download) fetch(l *leg) wire.Reply {
 	}
 	if d.client == nil {
 		d.session.reply(reply)
-		if d.client = d.session.openData(d.request); d.client == nil {
+		if d.client = d.session.openData(d.transferRequest); d.client == nil {
 			l.closeData()
 			l.endOfTransfer(false)
 			return cannotOpen
@@ -101,7 +101,7 @@ func (d *download) deliver(data []byte, isSameFile bool) bool {
 		d.failure = differs
 		return false
 	}
-	s.shown.count(0, len(data))
+	s.sessionStatus.count(0, len(data))
 	if len(data) == 0 {
 		return true
 	}

@@ -34,12 +34,12 @@ type Handler struct {
 	idlePorts idlePorts
 
 	probesMu sync.Mutex
-	probes   map[uint16]*probe // the latest probe of each server
+	probes   map[uint16]*greetingProbe // the latest probe of each server
 }
 
 // New returns the handler of a service. keys is nil if the service has no tls.
 func New(service Service, keys *keys.TLS, options configs.TLSOptions) *Handler {
-	h := &Handler{service: service, keys: keys, probes: map[uint16]*probe{}}
+	h := &Handler{service: service, keys: keys, probes: map[uint16]*greetingProbe{}}
 	if keys != nil {
 		h.forClients = tlsproxy.ForClients(keys, options)
 		h.isImplicit = !options.StartTLS
@@ -48,12 +48,12 @@ func New(service Service, keys *keys.TLS, options configs.TLSOptions) *Handler {
 }
 
 // Serve implements termination.Handler.
-func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.End {
+func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.CloseReason {
 	s := newSession(ctx, h, client)
 	defer s.close()
 	end := s.run()
 	if ctx.Err() != nil {
-		return termination.End{Reason: conn.EndKilled}
+		return termination.CloseReason{Reason: conn.EndKilled}
 	}
 	return end
 }

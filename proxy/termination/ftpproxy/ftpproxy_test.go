@@ -16,7 +16,7 @@ import (
 func TestDownloadFailsOver(t *testing.T) {
 	for backup, want := range map[string][2]string{"abcdef": {"226", "abcdef"}, "axcdef": {"451", "reset"}, "ab": {"451", "reset"}} {
 		t.Run(backup, func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			b.servers[0].files.Store("f", "abc")
 			b.servers[0].faults.Store("RETR", "die")
 			b.servers[1].files.Store("f", backup)
@@ -35,7 +35,7 @@ func TestDownloadFailsOver(t *testing.T) {
 }
 
 func TestUploadFailsOver(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	u := b.logIn()
 	u.store("old")
 	b.check("old", 0, 1)
@@ -53,7 +53,7 @@ func (u *user) beginUpload(content string) net.Conn {
 }
 
 func TestCancelAndResume(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.beginUpload("abc")
 	u.talk("NOOP\r\n\xff\xf4\xff\xf2ABOR", "426", "", "200", "", "226", "REST 3", "350")
 	u.store("def")
@@ -64,7 +64,7 @@ func TestCancelAndResume(t *testing.T) {
 }
 
 func TestRefusedRestartIsForgotten(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.store("abc")
 	u.servers[0].faults.Store("RETR", "550")
 	u.talk("PASV", "227", "REST 2", "350", "RETR f", "550")
@@ -73,7 +73,7 @@ func TestRefusedRestartIsForgotten(t *testing.T) {
 }
 
 func TestKilledUploadCostsNoServer(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.beginUpload("abc")
 	u.kill()
 	<-u.ended
@@ -81,7 +81,7 @@ func TestKilledUploadCostsNoServer(t *testing.T) {
 }
 
 func TestOverlappingUploadsAreCompared(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	alice, bob := b.logIn(), b.logInAs("bob")
 	data := alice.beginUpload("abc")
 	bob.store("xyz")
@@ -92,7 +92,7 @@ func TestOverlappingUploadsAreCompared(t *testing.T) {
 }
 
 func TestHungPrimary(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.lagLimit = time.Second
 	u := b.logIn()
 	b.servers[0].faults.Store("", "hang")
@@ -102,7 +102,7 @@ func TestHungPrimary(t *testing.T) {
 }
 
 func TestOnlyAnIdleTimeoutEndsTheSession(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.servers[0].faults.Store("SYST", "421 Shutting down.")
 	u.servers[1].faults.Store("NOOP", "200\r\n421 Timeout.")
 	u.talk("SYST", "200", "NOOP", "200", "", "421 Timeout.")
@@ -110,7 +110,7 @@ func TestOnlyAnIdleTimeoutEndsTheSession(t *testing.T) {
 }
 
 func TestStrangerReachesNoBackup(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.servers[0].faults.Store("PASS", "530")
 	b.connect().talk("", "220", "USER a", "331", "PASS b", "530", "DELE f", "530", "PASV", "530", "CCC", "502",
 		strings.Repeat("x", 1<<16), "500", "NOOP \rDELE f", "500", "NOOP", "200")
@@ -122,7 +122,7 @@ func TestStrangerReachesNoBackup(t *testing.T) {
 }
 
 func TestDataConnectionsBelongToTheClient(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.talk("PORT 127,0,0,3,200,0", "500", "PORT 127,0,0,1,0,25", "500", "STOR f", "425")
 	at := u.passive()
 	thief, data := u.dial(3, at), u.dial(1, at)
@@ -142,7 +142,7 @@ func TestDataConnectionsBelongToTheClient(t *testing.T) {
 }
 
 func TestServersSeeTheClientsTLS(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.connect().talk("", "220", "PROT P", "503", "AUTH TLS\r\nUSER mallory", "421")
 	u := b.connect()
 	u.talk("", "220", "USER mallory", "331", "AUTH TLS", "234")
@@ -164,7 +164,7 @@ func TestServersSeeTheClientsTLS(t *testing.T) {
 }
 
 func TestImplicitTLS(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.handler.isImplicit = true
 	u := b.connect()
 	u.startTLS()
@@ -177,13 +177,13 @@ func TestImplicitTLS(t *testing.T) {
 }
 
 func TestCertificateCannotBeEvaded(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.handler.keys.ClientAuth = tls.RequireAndVerifyClientCert
 	b.connect().talk("", "220", "FEAT", "211", "USER alice", "534", "AUTH TLS", "234")
 }
 
 func TestWritesFollowRenamedDirectory(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.talk("CWD d", "200")
 	u.servers[0].faults.Store("PWD", `257 "/e"`)
 	u.talk("DELE f", "200")
@@ -197,7 +197,7 @@ func TestRefusedDataConnectionCannotResume(t *testing.T) {
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		for _, alpn := range [][]string{nil, {"ftp"}} {
 			t.Run(fmt.Sprint(tls.VersionName(version), alpn), func(t *testing.T) {
-				b := newBed(t)
+				b := newFixture(t)
 				b.handler = New(b, b.handler.keys, configs.TLSOptions{StartTLS: true, ALPN: alpn})
 				u := b.connect()
 				u.talk("", "220", "AUTH TLS", "234")

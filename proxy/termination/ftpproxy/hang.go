@@ -14,8 +14,8 @@ import (
 // may list a huge directory, or wait for a file's lock. So after half of lag.limit in silence, the gateway opens a new connection.
 // The server hangs if it sends no greeting within the other half, although another server does.
 
-// probe is one attempt to get a server's greeting. All sessions share it.
-type probe struct {
+// greetingProbe is one attempt to get a server's greeting. All sessions share it.
+type greetingProbe struct {
 	began time.Time
 	done  chan struct{} // closed when the fields below are set
 
@@ -41,8 +41,8 @@ func (l *leg) examineSilence() {
 		return
 	}
 	others := withFirst(l.server.ID, l.serversUp())[1:]
-	greets := func(server uint16) bool { return l.probe(l.caller, server).hasGreeted }
-	hangs := len(others) > 0 && l.probe(l.caller, l.server.ID).isSilent && slices.ContainsFunc(others, greets)
+	greets := func(server uint16) bool { return l.probe(l.realClient, server).hasGreeted }
+	hangs := len(others) > 0 && l.probe(l.realClient, l.server.ID).isSilent && slices.ContainsFunc(others, greets)
 	switch {
 	case l.waits.Load() != wait:
 	case hangs:
@@ -54,7 +54,7 @@ func (l *leg) examineSilence() {
 }
 
 // probe returns a recent probe of a server when that is done.
-func (h *Handler) probe(caller conn.Caller, server uint16) *probe {
+func (h *Handler) probe(realClient conn.RealClient, server uint16) *greetingProbe {
 	h.probesMu.Lock()
 	p := h.probes[server]
 	if p != nil && time.Since(p.began) < h.service.LagLimit() {
@@ -62,14 +62,14 @@ func (h *Handler) probe(caller conn.Caller, server uint16) *probe {
 		<-p.done
 		return p
 	}
-	p = &probe{began: time.Now(), done: make(chan struct{})}
+	p = &greetingProbe{began: time.Now(), done: make(chan struct{})}
 	h.probes[server] = p
 	h.probesMu.Unlock()
 
 	defer close(p.done)
 	ctx, cancel := context.WithTimeout(context.Background(), h.service.LagLimit()/2)
 	defer cancel()
-	l := h.newLeg(ctx, caller, server)
+	l := h.newLeg(ctx, realClient, server)
 	greeting := l.connect()
 	if greeting == gatewayFull { // another caller may find room
 		h.probesMu.Lock()

@@ -44,8 +44,8 @@ func (p *idlePorts) withdraw(port *idlePort) (isKept bool) {
 	return isKept
 }
 
-// reclaim frees the oldest ports of the origin that holds most, until that origin and the needy origin could hold equally many.
-// A single port would not do, because vsftpd tries only a few random ports.
+// reclaim frees the oldest ports of the client network that holds most, until that client network and the needy client network could
+// hold equally many. A single port would not do, because vsftpd tries only a few random ports.
 func (p *idlePorts) reclaim(needy clientnet.ID) (heaviest clientnet.ID, hasFreed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,7 +72,7 @@ func (s *session) offerIdlePort() (withdraw func()) {
 	if s.listener == nil {
 		return func() {}
 	}
-	port := &idlePort{clientnet.Of(s.caller.From.Addr()), time.Now(), s.listener, slices.Collect(maps.Values(s.legs))}
+	port := &idlePort{clientnet.Of(s.realClient.From.Addr()), time.Now(), s.listener, slices.Collect(maps.Values(s.legs))}
 	s.idlePorts.offer(port)
 	return func() {
 		if !s.idlePorts.withdraw(port) {

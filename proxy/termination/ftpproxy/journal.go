@@ -10,22 +10,24 @@ import (
 // mostSettings bounds a journal.
 const mostSettings = 32
 
-// journal contains the commands that a server must have got before it can serve a session, in their order: AUTH, the login, and
+// commandJournal contains the commands that a server must have got before it can serve a session, in their order: AUTH, the login, and
 // the latest value of each setting.
-type journal []wire.Command
+type commandJournal []wire.Command
 
 // indexOf returns the index of the command that c would replace, or -1.
-func (j *journal) indexOf(c wire.Command) int {
+func (j *commandJournal) indexOf(c wire.Command) int {
 	hasSubcommand := c.Verb == "OPTS" || c.Verb == "SITE"
 	return slices.IndexFunc(*j, func(old wire.Command) bool {
 		return old.Verb == c.Verb && (!hasSubcommand || old.Subcommand() == c.Subcommand())
 	})
 }
 
-func (j *journal) hasRoomFor(c wire.Command) bool { return len(*j) < mostSettings || j.indexOf(c) >= 0 }
+func (j *commandJournal) hasRoomFor(c wire.Command) bool {
+	return len(*j) < mostSettings || j.indexOf(c) >= 0
+}
 
 // keep adds a command, or replaces the former value of its setting. SITE UMASK without a value only asks for the value.
-func (j *journal) keep(c wire.Command) {
+func (j *commandJournal) keep(c wire.Command) {
 	isQuestion := c.Verb == "SITE" && len(strings.Fields(c.Argument)) == 1
 	switch i := j.indexOf(c); {
 	case isQuestion:
@@ -37,12 +39,12 @@ func (j *journal) keep(c wire.Command) {
 }
 
 // keepDefault adds a command, unless the client has chosen a value for its setting.
-func (j *journal) keepDefault(c wire.Command) {
+func (j *commandJournal) keepDefault(c wire.Command) {
 	if j.indexOf(c) < 0 {
 		j.keep(c)
 	}
 }
 
-func (j *journal) removeLogin() {
+func (j *commandJournal) removeLogin() {
 	*j = slices.DeleteFunc(*j, func(c wire.Command) bool { return c.Kind() == wire.Login })
 }

@@ -25,18 +25,18 @@ const gatewayFull wire.Reply = "421 The gateway has too many connections."
 // leg is a session's control connection to one server. One goroutine at a time may use it, but any goroutine may drop it.
 type leg struct {
 	*Handler
-	caller conn.Caller
-	server catalog.Server
-	ctx    context.Context // its end closes the leg's sockets
-	cancel context.CancelCauseFunc
+	realClient conn.RealClient
+	server     catalog.Server
+	ctx        context.Context // its end closes the leg's sockets
+	cancel     context.CancelCauseFunc
 
-	control      *control[wire.Reply] // nil until the leg is connected
-	tls          *tls.Config          // nil: plaintext
+	control      *controlConn[wire.Reply] // nil until the leg is connected
+	tls          *tls.Config              // nil: plaintext
 	repliedAt    time.Time
 	closingReply wire.Reply // why the server has ended or refused the session
 	owesReply    bool       // the last reply was preliminary
 
-	applied    journal
+	applied    commandJournal
 	directory  string
 	hasRestart bool           // the server may apply a REST to the next transfer
 	passive    netip.AddrPort // where the server waits for a data connection
@@ -46,8 +46,8 @@ type leg struct {
 	waits   atomic.Uint64 // counts the beginnings and ends of these waits
 }
 
-func (h *Handler) newLeg(ctx context.Context, caller conn.Caller, server uint16) *leg {
-	l := &leg{Handler: h, caller: caller, server: catalog.Server{ID: server}}
+func (h *Handler) newLeg(ctx context.Context, realClient conn.RealClient, server uint16) *leg {
+	l := &leg{Handler: h, realClient: realClient, server: catalog.Server{ID: server}}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
 	l.silence = time.NewTimer(time.Hour)
 	l.silence.Stop()
@@ -94,7 +94,7 @@ func (l *leg) watch() {
 
 // connect returns the server's greeting. Unless that is positive, it drops the leg.
 func (l *leg) connect() wire.Reply {
-	socket, err := l.service.DialPort(l.ctx, l.caller, l.server.ID, 0)
+	socket, err := l.service.DialPort(l.ctx, l.realClient, l.server.ID, 0)
 	if err != nil {
 		l.drop()
 		if errors.Is(err, termination.ErrNoRoom) {
@@ -107,7 +107,7 @@ func (l *leg) connect() wire.Reply {
 		return wire.Lost
 	}
 	context.AfterFunc(l.ctx, func() { _ = socket.Close() })
-	l.control = newControl(socket, (*wire.Reader).Reply)
+	l.control = newControlConn(socket, (*wire.Reader).Reply)
 	if isImplicit := l.isImplicit && l.encryptsForServers() && l.server.Port != explicitPort; isImplicit && !l.startTLS() {
 		return wire.Lost
 	}
@@ -123,7 +123,7 @@ func (l *leg) connect() wire.Reply {
 
 // catchUp connects if necessary, and sends the commands of the session's journal that the server lacks. It returns a positive
 // reply, or else drops the leg and returns what has gone wrong.
-func (l *leg) catchUp(wanted journal) wire.Reply {
+func (l *leg) catchUp(wanted commandJournal) wire.Reply {
 	if l.control == nil {
 		if greeting := l.connect(); !greeting.IsPositive() {
 			return greeting
@@ -134,7 +134,7 @@ func (l *leg) catchUp(wanted journal) wire.Reply {
 			continue
 		}
 		if reply := l.apply(c); !reply.IsPositive() {
-			return l.noteRefusal(c, reply)
+			return l.recordRefusal(c, reply)
 		}
 	}
 	if l.hasRestart {
@@ -147,8 +147,8 @@ func (l *leg) catchUp(wanted journal) wire.Reply {
 	return accepted
 }
 
-// noteRefusal drops a leg whose server has not accepted a command of the journal.
-func (l *leg) noteRefusal(c wire.Command, reply wire.Reply) wire.Reply {
+// recordRefusal drops a leg whose server has not accepted a command of the journal.
+func (l *leg) recordRefusal(c wire.Command, reply wire.Reply) wire.Reply {
 	l.drop()
 	if reply != wire.Lost {
 		l.warn("an FTP server refuses a session that another server has accepted", "command", c.Verb, "code", string(reply[:3]))
@@ -251,6 +251,6 @@ const warnEvery = 10 * time.Second
 func (l *leg) warn(message string, attributes ...any) {
 	now := time.Now()
 	if last := l.warnedAt.Load(); (last == nil || now.Sub(*last) > warnEvery) && l.warnedAt.CompareAndSwap(last, &now) {
-		l.service.Log().With("server", l.server.Name, "client", l.caller.From).Warn(message, attributes...)
+		l.service.Log().With("server", l.server.Name, "client", l.realClient.From).Warn(message, attributes...)
 	}
 }

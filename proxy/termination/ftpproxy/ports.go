@@ -44,12 +44,12 @@ func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 		return accepted
 	}
 	s.closeDataPort()
-	if c.Verb == "PASV" && !s.caller.To.Addr().Is4() {
+	if c.Verb == "PASV" && !s.realClient.To.Addr().Is4() {
 		return "425 PASV works only with IPv4; use EPSV."
 	}
 	reply := s.listenForData(c)
 	for attempt := 0; attempt < portAttempts && reply.Has("425"); attempt++ {
-		heaviest, hasFreed := s.idlePorts.reclaim(clientnet.Of(s.caller.From.Addr()))
+		heaviest, hasFreed := s.idlePorts.reclaim(clientnet.Of(s.realClient.From.Addr()))
 		s.service.ReportLackOfPorts(heaviest)
 		if !hasFreed || !wait.Sleep(s.ctx, freeingTime) {
 			break
@@ -66,7 +66,7 @@ func (s *session) listenForData(c wire.Command) wire.Reply {
 			if reply := s.askForPorts(l); !reply.IsPositive() {
 				return reply
 			}
-			if listener, err := s.service.ListenForData(s.caller, l.passive.Port()); err == nil {
+			if listener, err := s.service.ListenForData(s.realClient, l.passive.Port()); err == nil {
 				s.listener = listener
 				return wire.PassiveReply(c, netip.AddrPortFrom(l.publicAddress(), l.passive.Port()))
 			}
@@ -97,7 +97,7 @@ func (l *leg) publicAddress() netip.Addr {
 	if named := l.passive.Addr(); named.IsGlobalUnicast() && named != l.server.Address {
 		return named
 	}
-	return l.caller.To.Addr()
+	return l.realClient.To.Addr()
 }
 
 // connectEarly connects to the servers' passive ports right after PASV. Later, a server might have given its port to another
@@ -113,7 +113,7 @@ func (s *session) connectEarly() {
 // enterActiveMode accepts only the client's own address, so that the gateway cannot be used as a relay (RFC 2577, 3).
 func (s *session) enterActiveMode(c wire.Command) wire.Reply {
 	s.closeDataPort()
-	client := s.caller.From.Addr()
+	client := s.realClient.From.Addr()
 	named, ok := c.Address()
 	if !ok || named.Addr() != client.WithZone("") {
 		return "500 Illegal PORT command."
@@ -123,7 +123,7 @@ func (s *session) enterActiveMode(c wire.Command) wire.Reply {
 }
 
 // openData returns the client's data connection, or nil. The end of the transfer resets it.
-func (s *session) openData(r *request) *dataConn {
+func (s *session) openData(r *transferRequest) *dataConn {
 	defer s.closeDataPort()
 	opening, cancel := context.WithTimeout(r.waiting, dataTimeout)
 	defer cancel()
@@ -137,7 +137,7 @@ func (s *session) openData(r *request) *dataConn {
 		}
 	}
 	data := newDataConn(r.ctx, socket)
-	context.AfterFunc(r.waiting, data.noteOrphaned)
+	context.AfterFunc(r.waiting, data.recordOrphaned)
 	if s.isPrivate {
 		data.encrypt(tls.Server, s.forData())
 		if data.tls.HandshakeContext(opening) != nil {
@@ -152,15 +152,15 @@ func (s *session) openData(r *request) *dataConn {
 func (s *session) connectData(ctx context.Context) (*net.TCPConn, error) {
 	listener := s.listener
 	if listener == nil {
-		return s.service.DialClient(ctx, s.caller, s.active)
+		return s.service.DialClient(ctx, s.realClient, s.active)
 	}
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
-	port := &idlePort{holder: clientnet.Of(s.caller.From.Addr()), since: time.Now(), listener: listener}
+	port := &idlePort{holder: clientnet.Of(s.realClient.From.Addr()), since: time.Now(), listener: listener}
 	s.idlePorts.offer(port)
 	defer s.idlePorts.withdraw(port)
 	for {
 		socket, err := listener.AcceptTCP()
-		if err != nil || termination.CallerOf(socket).From.Addr() == s.caller.From.Addr() {
+		if err != nil || termination.RealClientOf(socket).From.Addr() == s.realClient.From.Addr() {
 			return socket, err
 		}
 		termination.Reset(socket)
@@ -205,7 +205,7 @@ func (l *leg) dialPassive() error {
 	defer cancel()
 	port := l.passive.Port()
 	l.passive = netip.AddrPort{}
-	socket, err := l.service.DialPort(ctx, l.caller, l.server.ID, port)
+	socket, err := l.service.DialPort(ctx, l.realClient, l.server.ID, port)
 	if err == nil {
 		l.data = newDataConn(l.ctx, socket)
 	}

@@ -62,22 +62,22 @@ func (s *session) leaveUnusable() {
 
 // promote makes a server the session's primary.
 func (s *session) promote(server uint16) {
-	s.shown.primary.Store(uint32(server))
-	former := s.order[0]
-	if server == former {
+	s.sessionStatus.primary.Store(uint32(server))
+	prev := s.order[0]
+	if server == prev {
 		return
 	}
 	s.order = withFirst(server, s.order)
 	if s.isLoggedIn {
-		s.shown.failovers.Add(1)
-		s.service.ReportFailover(termination.ServerName(s.service, former), termination.ServerName(s.service, server))
+		s.sessionStatus.failovers.Add(1)
+		s.service.ReportFailover(termination.ServerName(s.service, prev), termination.ServerName(s.service, server))
 	}
 }
 
 // legAt returns the session's leg at a server. A new leg is not connected yet.
 func (s *session) legAt(server uint16) *leg {
 	if l := s.legs[server]; l == nil || l.ctx.Err() != nil {
-		s.legs[server] = s.newLeg(s.legsCtx, s.caller, server)
+		s.legs[server] = s.newLeg(s.legsCtx, s.realClient, server)
 		go s.legs[server].watch()
 	}
 	return s.legs[server]
@@ -86,7 +86,7 @@ func (s *session) legAt(server uint16) *leg {
 // greet returns the greeting of the first server that sends one. With two legs, a full primary refuses the client, because the
 // other servers need their room for the sessions that write.
 func (s *session) greet() (greeting wire.Reply) {
-	for _, server := range s.service.Choose(s.caller) {
+	for _, server := range s.service.Choose(s.realClient) {
 		s.order = append(s.order, server.ID)
 	}
 	for _, server := range s.order {

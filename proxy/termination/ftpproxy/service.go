@@ -15,8 +15,8 @@ import (
 // Service is what a Handler knows about its service. A stale server has the state conn.ServerOut.
 type Service interface {
 	termination.Service
-	Sockets
-	Bookkeeper
+	SocketFactory
+	IntentLog
 	// Locks returns the locks that all services and workers of this gateway share.
 	Locks() *locks.Table
 	// LogsRequests returns log.requests.
@@ -25,16 +25,16 @@ type Service interface {
 	LogRequest(requestlog.Line)
 }
 
-// Sockets opens the connections of a session, apart from the client's control connection.
-type Sockets interface {
+// SocketFactory opens the connections of a session, apart from the client's control connection.
+type SocketFactory interface {
 	// DialPort connects to a server on behalf of a client, however many connections that client has already. port is the
 	// server's passive port for a data connection, or 0 for a control connection.
-	DialPort(ctx context.Context, caller conn.Caller, server, port uint16) (*net.TCPConn, error)
+	DialPort(ctx context.Context, realClient conn.RealClient, server, port uint16) (*net.TCPConn, error)
 	// ListenForData listens for a client's data connection, at a port of the address to which the client has connected. It
 	// fails if that port is in use.
-	ListenForData(caller conn.Caller, port uint16) (*net.TCPListener, error)
+	ListenForData(realClient conn.RealClient, port uint16) (*net.TCPListener, error)
 	// DialClient opens a data connection in active mode.
-	DialClient(ctx context.Context, caller conn.Caller, to netip.AddrPort) (*net.TCPConn, error)
+	DialClient(ctx context.Context, realClient conn.RealClient, to netip.AddrPort) (*net.TCPConn, error)
 	// ReportTransfer tells the standbys about a client's data connection, which they reset if this gateway dies. They remember
 	// it as long as leg is open, which is one of the session's control connections from DialPort.
 	ReportTransfer(data, leg net.Conn)
@@ -42,8 +42,8 @@ type Sockets interface {
 	ReportLackOfPorts(heaviest clientnet.ID)
 }
 
-// Bookkeeper records which servers have the clients' writes.
-type Bookkeeper interface {
+// IntentLog records which servers have the clients' writes.
+type IntentLog interface {
 	// BeginWrite waits until a write may begin, which it may not during a freeze. The write is in flight until end is called.
 	// It fails if ctx ends, or if a reload has removed the service.
 	BeginWrite(ctx context.Context) (end func(), err error)

@@ -18,31 +18,31 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// windDownTime is how long a write may go on at the servers after the worker has aborted its client. A write that was cut off
+// abortGraceTime is how long a write may go on at the servers after the worker has aborted its client. A write that was cut off
 // at once would leave the servers with different files, and so cost the backup.
-const windDownTime = 2 * time.Second
+const abortGraceTime = 2 * time.Second
 
 // session is one client's control connection. Its goroutine owns all fields but shown.
 type session struct {
 	*Handler
-	ctx      context.Context // ends when the worker aborts the client
-	legsCtx  context.Context // its end closes all connections to servers
-	dropLegs context.CancelFunc
-	owner    termination.Client
-	caller   conn.Caller
+	ctx        context.Context // ends when the worker aborts the client
+	legsCtx    context.Context // its end closes all connections to servers
+	dropLegs   context.CancelFunc
+	owner      termination.Client
+	realClient conn.RealClient
 
-	client    *control[wire.Command]
+	client    *controlConn[wire.Command]
 	queued    []wire.Command // commands that have arrived during a transfer
 	clientErr error          // how the client's commands have ended, or nil
 	tls       *tls.Config    // nil while the control connection is not encrypted
 	dismissal chan time.Duration
-	quiet     time.Duration // after a dismissal: the silence that ends the session
+	quiet     time.Duration // after a handover drain: the silence that ends the session
 
 	order        []uint16 // the servers in the order of this session's preference; the first is the primary
 	legs         map[uint16]*leg
 	closingReply wire.Reply // why a server has last ended or refused the session
 
-	journal    journal
+	journal    commandJournal
 	user       string
 	isLoggedIn bool
 	wasRefused bool             // a server has refused a login
@@ -55,18 +55,18 @@ type session struct {
 	active     netip.AddrPort   // after PORT
 	uploadedAt time.Time        // when the last upload ended
 
-	shown shown
+	sessionStatus sessionStatus
 }
 
 func newSession(ctx context.Context, h *Handler, client termination.Client) *session {
 	s := &session{
-		Handler: h, ctx: ctx, owner: client, caller: client.Caller(), legs: map[uint16]*leg{},
-		client: newControl(client.Conn(), (*wire.Reader).Command), dismissal: make(chan time.Duration, 1),
+		Handler: h, ctx: ctx, owner: client, realClient: client.RealClient(), legs: map[uint16]*leg{},
+		client: newControlConn(client.Conn(), (*wire.Reader).Command), dismissal: make(chan time.Duration, 1),
 	}
 	s.legsCtx, s.dropLegs = context.WithCancel(context.WithoutCancel(ctx))
 	context.AfterFunc(ctx, func() {
-		if s.shown.isWriting.Load() {
-			time.AfterFunc(windDownTime, s.dropLegs)
+		if s.sessionStatus.isWriting.Load() {
+			time.AfterFunc(abortGraceTime, s.dropLegs)
 		} else {
 			s.dropLegs()
 		}
@@ -74,9 +74,9 @@ func newSession(ctx context.Context, h *Handler, client termination.Client) *ses
 	if raw, err := client.Conn().SyscallConn(); err == nil { // clients send a byte of ABOR as urgent data
 		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_OOBINLINE, 1) })
 	}
-	s.shown.count(0, 0)
-	client.ShowExchange(s.shown.latestExchange)
-	client.OnDismissal(func(quiet time.Duration) {
+	s.sessionStatus.count(0, 0)
+	client.ShowExchange(s.sessionStatus.latestExchange)
+	client.OnDrain(func(quiet time.Duration) {
 		select {
 		case s.dismissal <- quiet:
 		default:
@@ -94,7 +94,7 @@ func (s *session) close() {
 }
 
 // run serves the client until the session ends.
-func (s *session) run() termination.End {
+func (s *session) run() termination.CloseReason {
 	if s.isImplicit {
 		if err := s.startImplicitTLS(); err != nil {
 			return failedHandshake(err)
@@ -104,7 +104,7 @@ func (s *session) run() termination.End {
 	greeting := s.greet()
 	s.reply(greeting)
 	if !greeting.IsPositive() {
-		return termination.End{Reason: conn.EndRefused}
+		return termination.CloseReason{Reason: conn.EndRefused}
 	}
 	for {
 		command, end := s.awaitCommand()
@@ -117,23 +117,23 @@ func (s *session) run() termination.End {
 	}
 }
 
-func failedHandshake(err error) termination.End {
-	return termination.End{Reason: conn.EndHandshakeFailed, Detail: fmt.Sprintf("%.200s", err)}
+func failedHandshake(err error) termination.CloseReason {
+	return termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: fmt.Sprintf("%.200s", err)}
 }
 
 // serve executes a command, and replies. It returns nil unless that has ended the session.
-func (s *session) serve(command wire.Command) *termination.End {
-	s.shown.count(len(command.String()+"\r\n"), 0)
-	s.shown.isBusy.Store(true)
-	defer s.shown.isBusy.Store(false)
+func (s *session) serve(command wire.Command) *termination.CloseReason {
+	s.sessionStatus.count(len(command.String()+"\r\n"), 0)
+	s.sessionStatus.isBusy.Store(true)
+	defer s.sessionStatus.isBusy.Store(false)
 	s.closingReply = wire.Lost
 	reply := s.execute(command)
 	s.reply(reply)
 	switch {
 	case reply == wire.Lost:
-		return &termination.End{Reason: conn.EndServerLost}
+		return &termination.CloseReason{Reason: conn.EndServerLost}
 	case command.Verb == "QUIT", reply.AnnouncesClose():
-		return &termination.End{Reason: conn.EndClosed}
+		return &termination.CloseReason{Reason: conn.EndClosed}
 	case command.Verb == "AUTH" && reply.IsPositive():
 		if err := s.startTLS(); err != nil {
 			return new(failedHandshake(err))
@@ -150,7 +150,7 @@ func (s *session) reply(r wire.Reply) {
 		return
 	}
 	r = s.orClosingReply(r)
-	s.shown.count(0, len(r)+len("\r\n"))
+	s.sessionStatus.count(0, len(r)+len("\r\n"))
 	s.client.send(string(r))
 }
 
@@ -160,15 +160,15 @@ func (s *session) orClosingReply(r wire.Reply) wire.Reply {
 }
 
 // awaitCommand returns the client's next command, or else how the session has ended.
-func (s *session) awaitCommand() (wire.Command, *termination.End) {
+func (s *session) awaitCommand() (wire.Command, *termination.CloseReason) {
 	withdraw := s.offerIdlePort()
 	defer withdraw()
 	for len(s.queued) == 0 || s.ctx.Err() != nil {
 		if errors.Is(s.clientErr, io.EOF) {
-			return wire.Command{}, &termination.End{Reason: conn.EndClosed}
+			return wire.Command{}, &termination.CloseReason{Reason: conn.EndClosed}
 		}
 		if s.clientErr != nil || s.ctx.Err() != nil {
-			return wire.Command{}, &termination.End{Reason: conn.EndClientReset}
+			return wire.Command{}, &termination.CloseReason{Reason: conn.EndClientReset}
 		}
 		if s.awaitBriefly() {
 			continue
@@ -197,51 +197,51 @@ func (s *session) awaitBriefly() bool {
 }
 
 // idle handles one event between two commands. It returns nil unless that has ended the session.
-func (s *session) idle() *termination.End {
+func (s *session) idle() *termination.CloseReason {
 	_, serversChanged := s.service.Servers()
 	s.leaveUnusable()
-	var unasked <-chan received[wire.Reply]
+	var unasked <-chan readResult[wire.Reply]
 	primary := s.legs[s.order[0]]
 	if primary.isOpen() {
 		unasked = primary.control.next()
 	}
 	var dismissed <-chan time.Time
 	if s.quiet > 0 {
-		dismissed = time.After(s.quiet - s.shown.idleTime())
+		dismissed = time.After(s.quiet - s.sessionStatus.idleTime())
 	}
 	select {
 	case command := <-s.client.next():
 		s.enqueue(command)
 	case last := <-unasked:
 		primary.drop()
-		return s.noteServerClose(last.message)
+		return s.recordServerClose(last.message)
 	case <-serversChanged:
 	case <-s.ctx.Done():
 	case s.quiet = <-s.dismissal:
 	case <-dismissed:
 		s.reply("421 The gateway is going down; please connect again.")
-		return &termination.End{Reason: conn.EndClosed}
+		return &termination.CloseReason{Reason: conn.EndClosed}
 	}
 	return nil
 }
 
-func (s *session) enqueue(r received[wire.Command]) {
+func (s *session) enqueue(r readResult[wire.Command]) {
 	var command wire.Command
 	if command, s.clientErr = s.client.take(r); s.clientErr == nil {
 		s.queued = append(s.queued, command)
 	}
 }
 
-// noteServerClose handles a primary that has ended an idle session. The server's idle timeout and its limit on failed logins end
+// recordServerClose handles a primary that has ended an idle session. The server's idle timeout and its limit on failed logins end
 // the client's session too. After any other close, the next command finds a new leg.
-func (s *session) noteServerClose(last wire.Reply) *termination.End {
+func (s *session) recordServerClose(last wire.Reply) *termination.CloseReason {
 	if !last.IsTimeout() && !s.hasFailedToLogIn() {
 		return nil
 	}
 	if last != wire.Lost {
 		s.reply(last)
 	}
-	return &termination.End{Reason: conn.EndClosed}
+	return &termination.CloseReason{Reason: conn.EndClosed}
 }
 
 func (s *session) hasFailedToLogIn() bool { return !s.isLoggedIn && s.wasRefused }

@@ -38,8 +38,8 @@ func (s *session) secure(c wire.Command) wire.Reply {
 	return reply
 }
 
-// evadesCertificate reports whether a command would let a client work in the clear, although tls.clients requires a certificate.
-func (s *session) evadesCertificate(c wire.Command) bool {
+// bypassesCertificate reports whether a command would let a client work in the clear, although tls.clients requires a certificate.
+func (s *session) bypassesCertificate(c wire.Command) bool {
 	isRequired := s.keys != nil && s.keys.ClientAuth == tls.RequireAndVerifyClientCert
 	return isRequired && s.tls == nil && !slices.Contains([]string{"FEAT", "HOST", "NOOP", "QUIT"}, c.Verb)
 }
@@ -82,7 +82,7 @@ func (s *session) startTLS() error {
 		return err
 	}
 	s.tls = config
-	s.client = newControl(encrypted, (*wire.Reader).Command)
+	s.client = newControlConn(encrypted, (*wire.Reader).Command)
 	return nil
 }
 
@@ -136,7 +136,7 @@ func (l *leg) startTLS() (ok bool) {
 		l.drop()
 		return false
 	}
-	l.control = newControl(encrypted, (*wire.Reader).Reply)
+	l.control = newControlConn(encrypted, (*wire.Reader).Reply)
 	l.applied.keep(authTLS)
 	return true
 }

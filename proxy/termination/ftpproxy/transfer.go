@@ -15,12 +15,12 @@ import (
 const (
 	// mostQueued bounds the commands that wait for the end of a transfer. Further commands wait in the socket.
 	mostQueued = 64
-	// partingTime is how long a transfer may still begin after the client has closed the control connection.
-	partingTime = time.Second
+	// lingerTime is how long a transfer may still begin after the client has closed the control connection.
+	lingerTime = time.Second
 )
 
-// request is a download or a write in flight.
-type request struct {
+// transferRequest is a download or a write in flight.
+type transferRequest struct {
 	command, prefix wire.Command
 	ctx             context.Context // ends at ABOR
 	waiting         context.Context // also ends when the client has gone; it limits the waits before any data flow
@@ -32,7 +32,7 @@ type request struct {
 }
 
 // countData counts bytes of the client's data connection.
-func (r *request) countData(n int) {
+func (r *transferRequest) countData(n int) {
 	if n > 0 && r.line.Bytes == 0 {
 		r.line.FirstByte = time.Since(r.began)
 	}
@@ -41,7 +41,7 @@ func (r *request) countData(n int) {
 
 // transfer executes a download or an upload.
 func (s *session) transfer(c wire.Command) wire.Reply {
-	r := &request{command: c, began: time.Now(), line: requestlog.Line{FirstByte: requestlog.Unknown}}
+	r := &transferRequest{command: c, began: time.Now(), line: requestlog.Line{FirstByte: requestlog.Unknown}}
 	reply := s.runTransfer(r)
 	if c.Kind() == wire.Upload && !reply.IsPositive() {
 		r.line.Refusal = string(s.orClosingReply(reply))
@@ -52,9 +52,9 @@ func (s *session) transfer(c wire.Command) wire.Reply {
 	return reply
 }
 
-func (s *session) logTransfer(r *request, reply wire.Reply) {
+func (s *session) logTransfer(r *transferRequest, reply wire.Reply) {
 	line := r.line
-	line.Client = s.caller.From.String()
+	line.Client = s.realClient.From.String()
 	if r.lastLeg != nil {
 		line.Server = termination.ServerName(s.service, r.lastLeg.server.ID)
 	}
@@ -74,7 +74,7 @@ func (s *session) logTransfer(r *request, reply wire.Reply) {
 	s.service.LogRequest(line)
 }
 
-func (s *session) runTransfer(r *request) wire.Reply {
+func (s *session) runTransfer(r *transferRequest) wire.Reply {
 	c := r.command
 	if c.Verb == "STOU" && s.isMirrored() { // each server would choose another name
 		return unsupported
@@ -95,7 +95,7 @@ func (s *session) runTransfer(r *request) wire.Reply {
 func isListing(c wire.Command) bool { return c.Kind() == wire.Download && c.Verb != "RETR" }
 
 // listenDuring sets the contexts of a request, and queues the client's commands until stop is called.
-func (s *session) listenDuring(r *request) (stop func()) {
+func (s *session) listenDuring(r *transferRequest) (stop func()) {
 	var abort, stopWaiting context.CancelFunc
 	r.ctx, abort = context.WithCancel(s.ctx)
 	r.waiting, stopWaiting = context.WithCancel(r.ctx)
@@ -113,7 +113,7 @@ func (s *session) listenDuring(r *request) (stop func()) {
 			}
 		}
 		if s.clientErr != nil {
-			time.AfterFunc(partingTime, stopWaiting)
+			time.AfterFunc(lingerTime, stopWaiting)
 		}
 	})
 	return func() {

@@ -14,26 +14,26 @@ import (
 const settleTime = 100 * time.Millisecond
 
 // transfer carries out mirror.Transfer.
-func (w *write) transfer(legs []*leg, step mirror.Step) mirror.Outcome {
+func (w *writeExecutor) transfer(legs []*leg, step mirror.Step) mirror.StepResult {
 	s := w.session
-	quiet := &silence{write: w, step: step}
+	quiet := &idleLockReleaser{write: w, step: step}
 	quiet.begin()
 	s.reply(wire.Reply(step.Text))
-	w.client = s.openData(w.request)
+	w.client = s.openData(w.transferRequest)
 	for _, l := range legs {
 		s.encryptData(l, w.client.hasResumed())
 	}
-	if isWhole := w.client != nil && s.tee(w.request, w.client, legs, quiet); !isWhole {
+	if isWhole := w.client != nil && s.tee(w.transferRequest, w.client, legs, quiet); !isWhole {
 		w.client.reset()
 		w.client = nil
 	}
 	quiet.end()
-	return mirror.Outcome{HasFailed: quiet.lacksLocks, WasSilent: quiet.wasLong}
+	return mirror.StepResult{HasFailed: quiet.lacksLocks, WasSilent: quiet.wasLong}
 }
 
-// silence releases the locks of a mirror.Transfer while the upload waits for its client for long.
-type silence struct {
-	write *write
+// idleLockReleaser releases the locks of a mirror.Transfer while the upload waits for its client for long.
+type idleLockReleaser struct {
+	write *writeExecutor
 	step  mirror.Step
 
 	timer      *time.Timer   // nil between two waits
@@ -43,46 +43,46 @@ type silence struct {
 }
 
 // begin begins a wait for the client. Until its end, the caller must not use the write's locks.
-func (q *silence) begin() {
-	q.released = make(chan struct{})
-	q.timer = time.AfterFunc(q.step.Timeout, func() {
-		defer close(q.released)
-		for _, name := range q.step.Exclusive {
-			q.write.unlock(name)
+func (r *idleLockReleaser) begin() {
+	r.released = make(chan struct{})
+	r.timer = time.AfterFunc(r.step.Timeout, func() {
+		defer close(r.released)
+		for _, name := range r.step.Exclusive {
+			r.write.unlock(name)
 		}
 	})
 }
 
 // end ends the wait, if there is one.
-func (q *silence) end() {
-	if q.timer == nil {
+func (r *idleLockReleaser) end() {
+	if r.timer == nil {
 		return
 	}
-	if q.wasLong = !q.timer.Stop(); q.wasLong {
-		<-q.released
-		q.lacksLocks = true
+	if r.wasLong = !r.timer.Stop(); r.wasLong {
+		<-r.released
+		r.lacksLocks = true
 	}
-	q.timer = nil
+	r.timer = nil
 }
 
 // interrupt ends the wait because the client has sent data, and takes the locks again. It cannot wait for them without a limit,
 // because vsftpd lets their holder wait for this upload.
-func (q *silence) interrupt() {
-	if q.end(); q.wasLong {
-		q.wasLong = false
-		q.lacksLocks = q.write.lock(q.step) != nil
+func (r *idleLockReleaser) interrupt() {
+	if r.end(); r.wasLong {
+		r.wasLong = false
+		r.lacksLocks = r.write.lock(r.step) != nil
 	}
 }
 
 // finish carries out mirror.Finish.
-func (w *write) finish(legs []*leg) mirror.Responses {
-	s, r, client := w.session, w.request, w.client
+func (w *writeExecutor) finish(legs []*leg) mirror.Responses {
+	s, r, client := w.session, w.transferRequest, w.client
 	defer func() { s.uploadedAt = time.Now() }()
 	isWhole := client != nil
-	lagLimit := patience * s.service.LagLimit()
+	lagLimit := transferLagFactor * s.service.LagLimit()
 	atAll(legs, lagLimit, func(l *leg) wire.Reply {
 		if !isWhole || !l.endFile(client) {
-			l.breakOff()
+			l.abortUpload()
 		}
 		if !l.isOpen() || isWhole && l.data == nil {
 			return wire.Lost
@@ -103,13 +103,13 @@ func (w *write) finish(legs []*leg) mirror.Responses {
 }
 
 // tee gives each server the client's bytes. It reports whether the client has ended them in order.
-func (s *session) tee(r *request, client *dataConn, legs []*leg, quiet *silence) (isWhole bool) {
+func (s *session) tee(r *transferRequest, client *dataConn, legs []*leg, quiet *idleLockReleaser) (isWhole bool) {
 	buffer := buffers.Get().(*[bufferSize]byte)
 	defer buffers.Put(buffer)
 	for {
 		client.allowStall()
 		n, err := client.Read(buffer[:])
-		s.shown.count(n, 0)
+		s.sessionStatus.count(n, 0)
 		r.countData(n)
 		if n > 0 {
 			quiet.interrupt()
@@ -127,7 +127,7 @@ func (s *session) tee(r *request, client *dataConn, legs []*leg, quiet *silence)
 // sendToAll reports whether any server has taken the data.
 func (s *session) sendToAll(legs []*leg, data []byte) bool {
 	var writers []uint16
-	for _, taken := range atAll(legs, patience*s.service.LagLimit(), func(l *leg) wire.Reply { return l.sendData(data) }) {
+	for _, taken := range atAll(legs, transferLagFactor*s.service.LagLimit(), func(l *leg) wire.Reply { return l.sendData(data) }) {
 		if taken.Reply != wire.Lost {
 			writers = append(writers, taken.Server)
 		}
@@ -135,7 +135,7 @@ func (s *session) sendToAll(legs []*leg, data []byte) bool {
 	if len(writers) == 0 {
 		return false
 	}
-	s.shown.writers.Store(&writers)
+	s.sessionStatus.writers.Store(&writers)
 	return true
 }
 
@@ -158,9 +158,9 @@ func (l *leg) endFile(client *dataConn) (ok bool) {
 	return l.data != nil && l.data.closeWrite(!client.sawFIN) == nil
 }
 
-// breakOff resets the data connection of an incomplete upload. The server first gets the time to store what it was sent, so that
+// abortUpload resets the data connection of an incomplete upload. The server first gets the time to store what it was sent, so that
 // all servers keep the same part of the file. ABOR would stop each server at another byte.
-func (l *leg) breakOff() {
+func (l *leg) abortUpload() {
 	if l.data == nil {
 		return
 	}

@@ -13,29 +13,29 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// patience times lag.limit is how far a backup may lag in a transfer, where it may wait for its disk or for a file's lock.
-const patience = 16
+// transferLagFactor times lag.limit is how far a backup may lag in a transfer, where it may wait for its disk or for a file's lock.
+const transferLagFactor = 16
 
-// write carries out the steps of a mirror.Write.
-type write struct {
-	*request
-	session   *session
-	holdings  []holding // the oldest first
-	endTurn   func()    // releases the locks of mirror.Order
-	end       func()    // of Bookkeeper.BeginWrite
-	hasBegun  bool      // the servers have got the write's command
-	client    *dataConn // of an upload whose client has ended the data in order, or nil
-	isSettled bool      // the rules have run to their end, which only a panic prevents
+// writeExecutor carries out the steps of a mirror.Write.
+type writeExecutor struct {
+	*transferRequest
+	session     *session
+	lockSets    []lockSet // the oldest first
+	unlockOrder func()    // releases the locks of mirror.Order
+	end         func()    // of IntentLog.BeginWrite
+	hasBegun    bool      // the servers have got the write's command
+	client      *dataConn // of an upload whose client has ended the data in order, or nil
+	isSettled   bool      // the rules have run to their end, which only a panic prevents
 }
 
-// holding is a set of locks that a write has taken together.
-type holding struct {
+// lockSet is a set of locks that a write has taken together.
+type lockSet struct {
 	names  []string
 	unlock func() // it may be called repeatedly and concurrently
 }
 
 // write executes a command that may change files.
-func (s *session) write(r *request) wire.Reply {
+func (s *session) write(r *transferRequest) wire.Reply {
 	for {
 		if reply := s.writeInDirectory(r); reply != moved {
 			return reply
@@ -46,9 +46,9 @@ func (s *session) write(r *request) wire.Reply {
 // moved means that another client has renamed the working directory, so that the write needs other locks. No client gets it.
 const moved wire.Reply = "450 The working directory has a new name."
 
-func (s *session) writeInDirectory(r *request) wire.Reply {
+func (s *session) writeInDirectory(r *transferRequest) wire.Reply {
 	nothing := func() {}
-	w := &write{request: r, session: s, endTurn: nothing, end: nothing}
+	w := &writeExecutor{transferRequest: r, session: s, unlockOrder: nothing, end: nothing}
 	defer w.cleanUp()
 	reply := mirror.Write{
 		Command: r.command, Prefix: r.prefix, User: s.user, Directory: s.directory,
@@ -58,8 +58,8 @@ func (s *session) writeInDirectory(r *request) wire.Reply {
 	return reply
 }
 
-func (w *write) cleanUp() {
-	if writers := w.session.shown.writers.Load(); writers != nil && !w.isSettled && w.session.isMirrored() {
+func (w *writeExecutor) cleanUp() {
+	if writers := w.session.sessionStatus.writers.Load(); writers != nil && !w.isSettled && w.session.isMirrored() {
 		_ = w.session.service.KeepOnly(w.session.legsCtx, (*writers)[:1]) // the client gets no reply anyway
 	}
 	for _, l := range w.session.legs {
@@ -69,89 +69,89 @@ func (w *write) cleanUp() {
 		}
 	}
 	w.client.reset()
-	for _, h := range slices.Backward(w.holdings) { // the next upload of this path must not take this upload for a namesake
+	for _, h := range slices.Backward(w.lockSets) { // the next upload of this path must not take this upload for a namesake
 		h.unlock()
 	}
 	w.end()
-	w.session.shown.isWriting.Store(false)
-	w.session.shown.writers.Store(nil)
+	w.session.sessionStatus.isWriting.Store(false)
+	w.session.sessionStatus.writers.Store(nil)
 }
 
-func (w *write) do(step mirror.Step) (outcome mirror.Outcome) {
+func (w *writeExecutor) do(step mirror.Step) (stepResult mirror.StepResult) {
 	s, began := w.session, time.Now()
 	switch step.Action {
 	case mirror.Lock, mirror.Order:
-		outcome.HasFailed = w.lock(step) != nil
+		stepResult.HasFailed = w.lock(step) != nil
 	case mirror.Unlock:
 		w.unlock(step.Text)
 	case mirror.Probe:
-		outcome.HasFailed = !w.areFree(step.Exclusive)
+		stepResult.HasFailed = !w.areFree(step.Exclusive)
 	case mirror.Stamp:
-		outcome.Stamp = s.service.Locks().Stamp(step.Text)
+		stepResult.Stamp = s.service.Locks().Stamp(step.Text)
 	case mirror.Touch:
 		s.service.Locks().Touch(step.Text)
 	case mirror.Begin:
-		outcome.HasFailed = w.begin() != nil
+		stepResult.HasFailed = w.begin() != nil
 	case mirror.Pause:
-		outcome.HasFailed = !wait.Sleep(w.waiting, step.Timeout)
+		stepResult.HasFailed = !wait.Sleep(w.waiting, step.Timeout)
 	case mirror.Prepare:
-		outcome.Responses = w.prepare(step.Servers, true)
+		stepResult.Responses = w.prepare(step.Servers, true)
 	case mirror.Doubt:
 		for _, server := range step.Servers {
 			s.service.ReportDrift(server, step.Text, true)
 		}
 	case mirror.Keep:
 		s.promote(step.Servers[0])
-		outcome.HasFailed = s.service.KeepOnly(s.legsCtx, step.Servers) != nil
+		stepResult.HasFailed = s.service.KeepOnly(s.legsCtx, step.Servers) != nil
 	default:
-		outcome = w.doAtServers(step)
+		stepResult = w.doAtServers(step)
 	}
-	outcome.Took = time.Since(began)
-	return outcome
+	stepResult.Took = time.Since(began)
+	return stepResult
 }
 
-func (w *write) doAtServers(step mirror.Step) (outcome mirror.Outcome) {
+func (w *writeExecutor) doAtServers(step mirror.Step) (stepResult mirror.StepResult) {
 	s := w.session
 	var legs []*leg
 	for _, server := range step.Servers {
 		legs = append(legs, s.legs[server])
 	}
-	s.shown.writers.Store(&step.Servers)
+	s.sessionStatus.writers.Store(&step.Servers)
 	switch lagLimit := s.service.LagLimit(); step.Action {
 	case mirror.Open:
 		w.hasBegun = true
-		defer w.endTurn()
-		turn := time.AfterFunc(step.Timeout, w.endTurn)
-		outcome.Responses = w.open(legs)
-		outcome.HasFailed = !turn.Stop()
+		defer w.unlockOrder()
+		turn := time.AfterFunc(step.Timeout, w.unlockOrder)
+		stepResult.Responses = w.open(legs)
+		stepResult.HasFailed = !turn.Stop()
 	case mirror.Transfer:
-		outcome = w.transfer(legs, step)
+		stepResult = w.transfer(legs, step)
 	case mirror.Finish:
-		outcome.Responses = w.finish(legs)
+		stepResult.Responses = w.finish(legs)
 	case mirror.Enter:
-		outcome.Responses = s.enterTogether(legs)
+		stepResult.Responses = s.enterTogether(legs)
 	case mirror.Size:
-		outcome.Responses = w.inspect(legs, lagLimit, func(l *leg) wire.Reply { return l.askFinal("SIZE " + step.Text) })
+		stepResult.Responses = w.inspect(legs, lagLimit, func(l *leg) wire.Reply { return l.askFinal("SIZE " + step.Text) })
 	case mirror.Digest:
-		w.endTurn()
-		outcome.Responses = w.inspect(legs, patience*lagLimit, func(l *leg) wire.Reply { return s.digest(l, step.Text) })
+		w.unlockOrder()
+		stepResult.Responses = w.inspect(legs, transferLagFactor*lagLimit, func(l *leg) wire.Reply { return s.digest(l, step.Text) })
 	default:
-		outcome.Responses = w.ask(legs, step)
+		stepResult.Responses = w.ask(legs, step)
 	}
-	outcome.IsDismissed = !slices.ContainsFunc(legs, func(l *leg) bool { return !l.closingReply.AnnouncesClose() })
-	return outcome
+	stepResult.IsDismissed = !slices.ContainsFunc(legs, func(l *leg) bool { return !l.closingReply.AnnouncesClose() })
+	return stepResult
 }
 
 // open carries out mirror.Open. vsftpd does not reply before the file's downloads have ended, and only the primary has those. A
 // backup that got the command at once would empty its file, and would then wait for the data until its timeout.
-func (w *write) open(legs []*leg) mirror.Responses {
+func (w *writeExecutor) open(legs []*leg) mirror.Responses {
 	s, began := w.session, time.Now()
 	first := legs[0].ask(w.command.String())
 	hasWaited := time.Since(began) > mirror.Fresh
 	if hasWaited {
 		s.replaceEnded(legs[1:])
 	}
-	return atAll(legs, patience*s.service.LagLimit(), func(l *leg) wire.Reply {
+	return atAll(legs, transferLagFactor*s.service.LagLimit(), func(l *leg) wire.Reply {
 		switch {
 		case l == legs[0]:
 			return first
@@ -165,7 +165,7 @@ func (w *write) open(legs []*leg) mirror.Responses {
 // replaceEnded replaces each leg whose server has ended the session.
 func (s *session) replaceEnded(legs []*leg) {
 	for i, l := range legs {
-		inTime := time.AfterFunc(patience*s.service.LagLimit(), l.giveUp).Stop
+		inTime := time.AfterFunc(transferLagFactor*s.service.LagLimit(), l.giveUp).Stop
 		l.askFinal("NOOP")
 		if inTime() && l.wasClosedByServer() {
 			legs[i] = s.legAt(l.server.ID)
@@ -174,7 +174,7 @@ func (s *session) replaceEnded(legs []*leg) {
 }
 
 // prepareAgain repeats the steps before an upload's command, because the server's timeouts may have undone them.
-func (w *write) prepareAgain(l *leg) (ok bool) {
+func (w *writeExecutor) prepareAgain(l *leg) (ok bool) {
 	l.closeData()
 	if !w.prepareLeg(l).IsPositive() || !l.enter(w.session.directory).IsPositive() && usesDirectory(w.command) {
 		return false
@@ -183,13 +183,13 @@ func (w *write) prepareAgain(l *leg) (ok bool) {
 }
 
 // ask carries out mirror.Ask.
-func (w *write) ask(legs []*leg, step mirror.Step) mirror.Responses {
+func (w *writeExecutor) ask(legs []*leg, step mirror.Step) mirror.Responses {
 	w.hasBegun = true
 	for _, l := range legs {
 		l.send(step.Text)
 	}
 	if areAllSilent(legs, step.Timeout) {
-		w.endTurn()
+		w.unlockOrder()
 	}
 	return atAll(legs, w.session.service.LagLimit(), (*leg).finalReply)
 }
@@ -228,7 +228,7 @@ func (s *session) enterTogether(legs []*leg) mirror.Responses {
 }
 
 // lock carries out mirror.Lock and mirror.Order.
-func (w *write) lock(step mirror.Step) error {
+func (w *writeExecutor) lock(step mirror.Step) error {
 	ctx := w.waiting
 	if w.hasBegun { // the servers' files must be put in order even if the client has gone
 		ctx = w.session.legsCtx
@@ -243,15 +243,15 @@ func (w *write) lock(step mirror.Step) error {
 		return err
 	}
 	unlock = sync.OnceFunc(unlock)
-	w.holdings = append(w.holdings, holding{slices.Concat(step.Exclusive, step.Shared), unlock})
+	w.lockSets = append(w.lockSets, lockSet{slices.Concat(step.Exclusive, step.Shared), unlock})
 	if step.Action == mirror.Order {
-		w.endTurn = unlock
+		w.unlockOrder = unlock
 	}
 	return nil
 }
 
 // lockAtMachines takes the locks for each machine of the service, so that they also hold for other services with the same files.
-func (w *write) lockAtMachines(ctx context.Context, exclusive, shared []string) (unlock func(), err error) {
+func (w *writeExecutor) lockAtMachines(ctx context.Context, exclusive, shared []string) (unlock func(), err error) {
 	servers, _ := w.session.service.Servers()
 	atMachines := func(names []string) (all []string) {
 		for _, server := range servers {
@@ -265,7 +265,7 @@ func (w *write) lockAtMachines(ctx context.Context, exclusive, shared []string) 
 }
 
 // areFree carries out mirror.Probe.
-func (w *write) areFree(names []string) bool {
+func (w *writeExecutor) areFree(names []string) bool {
 	ended, cancel := context.WithCancel(w.ctx)
 	cancel()
 	unlock, err := w.lockAtMachines(ended, names, nil)
@@ -276,25 +276,25 @@ func (w *write) areFree(names []string) bool {
 }
 
 // unlock carries out mirror.Unlock.
-func (w *write) unlock(name string) {
-	if i := slices.IndexFunc(w.holdings, func(h holding) bool { return slices.Contains(h.names, name) }); i >= 0 {
-		w.holdings[i].unlock()
-		w.holdings = slices.Delete(w.holdings, i, i+1)
+func (w *writeExecutor) unlock(name string) {
+	if i := slices.IndexFunc(w.lockSets, func(h lockSet) bool { return slices.Contains(h.names, name) }); i >= 0 {
+		w.lockSets[i].unlock()
+		w.lockSets = slices.Delete(w.lockSets, i, i+1)
 	}
 }
 
-func (w *write) begin() error {
+func (w *writeExecutor) begin() error {
 	end, err := w.session.service.BeginWrite(w.waiting)
 	if err == nil {
 		w.end = end
-		w.session.shown.isWriting.Store(true)
+		w.session.sessionStatus.isWriting.Store(true)
 	}
 	return err
 }
 
 // prepare carries out mirror.Prepare. With one leg, it prepares only the first server that works. With mayRepeat, it replaces
 // the legs that turn out to have ended.
-func (w *write) prepare(servers []uint16, mayRepeat bool) mirror.Responses {
+func (w *writeExecutor) prepare(servers []uint16, mayRepeat bool) mirror.Responses {
 	s := w.session
 	if !s.isMirrored() {
 		reply := s.atPrimary(w.prepareLeg)
@@ -318,7 +318,7 @@ func (w *write) prepare(servers []uint16, mayRepeat bool) mirror.Responses {
 	return responses
 }
 
-func (w *write) prepareLeg(l *leg) wire.Reply {
+func (w *writeExecutor) prepareLeg(l *leg) wire.Reply {
 	if reply := l.catchUp(w.session.journal); !reply.IsPositive() {
 		return reply
 	}
@@ -341,7 +341,7 @@ func (w *write) prepareLeg(l *leg) wire.Reply {
 }
 
 // inspect is atAll for a question about a file of the write. It uses the type Image, because some servers refuse SIZE in ASCII.
-func (w *write) inspect(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
+func (w *writeExecutor) inspect(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
 	s := w.session
 	image := wire.Command{Verb: "TYPE", Argument: "I"}
 	hasType := s.journal.indexOf(image) >= 0

@@ -26,7 +26,7 @@ func TestCommandsThatMeetAnUpload(t *testing.T) {
 		{"DELE g", "200", "MKD /d", "200", "RNFR /d", "350", "RNTO /e", "200"},
 	} {
 		t.Run(strings.Join(dialogue, " "), func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			alice := b.logIn()
 			alice.talk("CWD d", "200")
 			data := alice.beginUpload("abc")
@@ -38,16 +38,16 @@ func TestCommandsThatMeetAnUpload(t *testing.T) {
 }
 
 // checkVerified checks that both servers are up and have the file "f" with some content, and that the gateway has no doubt of it.
-func (b *bed) checkVerified(content string) {
-	b.t.Helper()
-	b.check(content, 0, 1)
-	if b.hasDrifted.Load() {
-		b.t.Error("the service is unverified")
+func (f *fixture) checkVerified(content string) {
+	f.t.Helper()
+	f.check(content, 0, 1)
+	if f.hasDrifted.Load() {
+		f.t.Error("the service is unverified")
 	}
 }
 
 func TestRenameTakesAnUploadAway(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	alice := b.logIn()
 	data := alice.beginUpload("abc")
 	b.logInAs("bob").talk("RNFR f", "350", "RNTO g", "200")
@@ -60,7 +60,7 @@ func TestRenameTakesAnUploadAway(t *testing.T) {
 }
 
 func TestWritesOvertakeSlowNamesake(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.atBoth("DELE", "hang")
 	b.logInAs("bob").beginCommand("DELE f")
 	alice := b.logIn()
@@ -75,7 +75,7 @@ func TestWritesOvertakeSlowNamesake(t *testing.T) {
 
 // The gateway compares the file of a cancelled upload. A deletion in between would look like a difference.
 func TestDeletionWaitsForItsOwnFile(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	var hasEnded atomic.Bool
 	b.servers[1].faults.Store("SIZE", func() {
 		time.Sleep(1500 * time.Millisecond) // longer than a turn
@@ -91,7 +91,7 @@ func TestDeletionWaitsForItsOwnFile(t *testing.T) {
 }
 
 func TestServersAreReadBackAtOnce(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.logInAs("bob").beginUpload("abc")
 	backupIsAsked, noteAsked := context.WithCancel(t.Context())
 	b.servers[0].faults.Store("RETR", func() { <-backupIsAsked.Done() })
@@ -111,7 +111,7 @@ func TestWritesAfterLostLink(t *testing.T) {
 		"renamed":  {func(u *user) { u.talk("RNFR f", "350", "RNTO g", "200") }, "abc"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			lost := b.logIn()
 			lost.beginUpload("abc")
 			c.write(b.logIn())
@@ -124,7 +124,7 @@ func TestWritesAfterLostLink(t *testing.T) {
 }
 
 func TestLinkIsLostBeforeTheDataConnection(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	lost := b.logIn()
 	lost.talk("PASV", "227", "STOR f", "150")
 	b.logIn().store("abc")
@@ -134,7 +134,7 @@ func TestLinkIsLostBeforeTheDataConnection(t *testing.T) {
 
 // A client that pauses looks like a client whose link has dropped.
 func TestPausedUploadGoesOn(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	paused := b.logIn()
 	data := paused.beginUpload("abc")
 	b.logIn().store("xyz")
@@ -146,7 +146,7 @@ func TestPausedUploadGoesOn(t *testing.T) {
 func TestSlowUploadKeepsItsFile(t *testing.T) {
 	for _, hasPaused := range []bool{false, true} {
 		t.Run(fmt.Sprint("after a pause: ", hasPaused), func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			slow, second := b.logIn(), b.logIn()
 			data := slow.beginUpload("abc")
 			if hasPaused {
@@ -177,7 +177,7 @@ func (u *user) beginCommand(line string) {
 }
 
 func TestSlowCommandsStallNoOtherFolder(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.servers[1].faults.Store("RMD", "hang")
 	b.atBoth("MKD", "hang")
 	b.logInAs("bob").beginCommand("RMD /slow/x")
@@ -191,7 +191,7 @@ func TestSlowCommandsStallNoOtherFolder(t *testing.T) {
 func TestWriteWaitsForItsFolder(t *testing.T) {
 	for slow := range 2 {
 		t.Run(fmt.Sprint("slow server ", slow), func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			u := b.logIn()
 			u.talk("CWD d", "200")
 			b.servers[0].faults.Store("PWD", `257 "/renamed"`)
@@ -218,7 +218,7 @@ func TestReaderMakesNoServerStale(t *testing.T) {
 		{"MKD d", "421 Timeout.", "421 Timeout.", "421"},
 	} {
 		t.Run(c.command, func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			verb := strings.Fields(c.command)[0]
 			b.servers[0].faults.Store(verb, c.primary)
 			b.servers[1].faults.Store(verb, c.backup)
@@ -240,7 +240,7 @@ func TestDirectoriesWithAnyBytes(t *testing.T) {
 		"CR":        {"/a\rb\r/", "/a\rb\r"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			for _, s := range b.servers {
 				var isThere atomic.Bool // all other spellings lead to another directory
 				s.faults.Store("CWD", func(to string) string { isThere.Store(to == c.inCommand); return "250" })
@@ -256,7 +256,7 @@ func TestDirectoriesWithAnyBytes(t *testing.T) {
 }
 
 func TestServerThatEndsLinesAtCR(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.servers[0].faults.Store("", "200\r\n200") // a malformed line has no verb
 	u.talk("DELE a\rb", "500")
 	u.servers[0].faults.Delete("")
@@ -265,7 +265,7 @@ func TestServerThatEndsLinesAtCR(t *testing.T) {
 
 // vsftpd sends no 150 while somebody downloads the file.
 func TestUploadWaitsAtThePrimary(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	u := b.logIn()
 	u.talk("CWD d", "200")
 	u.store("abc")
@@ -289,7 +289,7 @@ func TestUploadWaitsAtThePrimary(t *testing.T) {
 }
 
 func TestSlowLoginHoldsNoName(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	alice := b.logIn()
 	alice.talk("MKD d", "200")
 	b.servers[1].faults.Store("USER", "hang")
@@ -299,7 +299,7 @@ func TestSlowLoginHoldsNoName(t *testing.T) {
 }
 
 func TestDeepPaths(t *testing.T) {
-	u := newBed(t).logIn()
+	u := newFixture(t).logIn()
 	u.talk("DELE "+strings.Repeat("a/", 127)+"f", "200")
 	u.talk("DELE "+strings.Repeat("a/", 128)+"f", "550")
 	u.talk("DELE "+strings.Repeat(`a\..\/`, 128)+"f", "550")

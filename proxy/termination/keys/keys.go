@@ -15,9 +15,9 @@ import (
 
 // Files contains the files that a service names. It can be encoded as JSON. It holds private keys, so it must not be logged.
 type Files struct {
-	Certificates  []Pair // tls.cert first, then those of tls.sni
+	Certificates  []KeyPair // tls.cert first, then those of tls.sni
 	ClientCAs     *File
-	ClientsVerify configs.Verify
+	ClientsVerify configs.VerifyMode
 	ServerCAs     *File
 	ServerName    string
 
@@ -34,8 +34,8 @@ type File struct {
 	Data []byte
 }
 
-// Pair is a certificate with its private key.
-type Pair struct{ Cert, Key File }
+// KeyPair is a certificate with its private key.
+type KeyPair struct{ Cert, Key File }
 
 // Read reads the files of a service, and checks that they can be parsed and belong together. The result is empty
 // for a service without TLS or SSH termination.
@@ -54,7 +54,7 @@ func Read(service *configs.Service) (*Files, error) {
 	return files, nil
 }
 
-// Check verifies that Read and ForHealthChecks succeed; it serves as configs.Host.Keys. A world-readable TLS key is only a
+// Check verifies that Read and ForHealthChecks succeed; it serves as configs.HostChecks.Keys. A world-readable TLS key is only a
 // warning, because nginx and HAProxy accept such a file.
 func Check(service *configs.Service) (warnings []string, err error) {
 	files, err := Read(service)
@@ -76,10 +76,10 @@ func (f *File) publicError() error {
 	return f.errorf("can be read by all users; chmod 600 %s, and replace the key if others have accounts here", f.Path)
 }
 
-// reader reads files and keeps the first error.
-type reader struct{ err error }
+// fileReader reads files and keeps the first error.
+type fileReader struct{ err error }
 
-func (r *reader) read(key, path string) *File {
+func (r *fileReader) read(key, path string) *File {
 	file := &File{Key: key, Path: path}
 	if r.err != nil {
 		return file

@@ -132,7 +132,7 @@ func TestTLS(t *testing.T) {
 		t.Errorf("without clients and servers: %v, %v", got.ClientAuth, got.ServerCAs)
 	}
 	config.Servers = &configs.ServerTLS{CA: authority, Name: "inner"}
-	for verify, want := range map[configs.Verify]tls.ClientAuthType{
+	for verify, want := range map[configs.VerifyMode]tls.ClientAuthType{
 		configs.VerifyRequired: tls.RequireAndVerifyClientCert, configs.VerifyOptional: tls.VerifyClientCertIfGiven,
 	} {
 		config.Clients = &configs.ClientTLS{CA: authority, Verify: verify}

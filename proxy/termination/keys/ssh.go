@@ -45,7 +45,7 @@ func LoadSSH(service *configs.Service) (*SSH, error) {
 }
 
 func (f *Files) readSSH(service *configs.Service) error {
-	var r reader
+	var r fileReader
 	readPrivate := func(key, path string) *File {
 		file := r.read(key, path)
 		if r.err == nil && configs.IsPublic(path) { // sshd refuses such a key too

@@ -45,7 +45,7 @@ func forCheckTLS(keys *configs.CheckTLS) (*tls.Config, error) {
 	if keys.Verify == configs.VerifyNone {
 		return config, nil
 	}
-	var r reader
+	var r fileReader
 	file := r.read("health.tls.ca", keys.CA)
 	if r.err != nil {
 		return nil, r.err
@@ -147,9 +147,9 @@ func LoadTLS(service *configs.Service) (*TLS, error) {
 }
 
 func (f *Files) readTLS(config *configs.ServiceTLS) error {
-	var r reader
+	var r fileReader
 	addPair := func(prefix, cert, key string) {
-		f.Certificates = append(f.Certificates, Pair{*r.read(prefix+".cert", cert), *r.read(prefix+".key", key)})
+		f.Certificates = append(f.Certificates, KeyPair{*r.read(prefix+".cert", cert), *r.read(prefix+".key", key)})
 	}
 	addPair("tls", config.Cert, config.Key)
 	for i, further := range config.SNI {
@@ -201,7 +201,7 @@ func (f *Files) TLS() (*TLS, error) {
 // encryptedPEM matches the label of an encrypted key (RFC 7468, 11), or its header in the older format (RFC 1421, 4.6.1.1).
 var encryptedPEM = regexp.MustCompile(`BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED`)
 
-func (p *Pair) parse() (tls.Certificate, error) {
+func (p *KeyPair) parse() (tls.Certificate, error) {
 	if _, err := p.Cert.certificates(); err != nil {
 		return tls.Certificate{}, err
 	}

@@ -14,24 +14,24 @@ import (
 // Servers is the number of server IDs: SERVERS in table.h.
 const Servers = 4096
 
-// load mirrors the data plane's C struct load.
-type load struct {
+// legCount mirrors the data plane's C struct load.
+type legCount struct {
 	established atomic.Uint32
 	_           [4]uint32
 	noRoom      atomic.Uint32
 }
 
 // Table contains the counts. Its methods may be called concurrently.
-type Table struct{ servers *[Servers]load }
+type Table struct{ servers *[Servers]legCount }
 
 // Open maps the file from Datapath.Loads into the process, for the rest of its life. Once the caller has closed the
 // file, it cannot write the counts: the kernel does not make a read-only mapping of an eBPF map writable.
 func Open(file *os.File) (*Table, error) {
-	shared, err := unix.Mmap(int(file.Fd()), 0, int(unsafe.Sizeof([Servers]load{})), unix.PROT_READ, unix.MAP_SHARED)
+	shared, err := unix.Mmap(int(file.Fd()), 0, int(unsafe.Sizeof([Servers]legCount{})), unix.PROT_READ, unix.MAP_SHARED)
 	if err != nil {
 		return nil, fmt.Errorf("map the loads: %w", err)
 	}
-	return &Table{(*[Servers]load)(unsafe.Pointer(unsafe.SliceData(shared)))}, nil
+	return &Table{(*[Servers]legCount)(unsafe.Pointer(unsafe.SliceData(shared)))}, nil
 }
 
 // Legs returns the number of live legs of the server with an ID.

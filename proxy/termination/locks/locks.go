@@ -37,22 +37,22 @@ type Table struct {
 	fd   uintptr
 
 	mu     sync.Mutex
-	queues map[int64]*queue // by offset
+	queues map[int64]*waitQueue // by offset
 }
 
-// queue has the requests of this worker that hold or want one lock.
-type queue struct {
-	requests []*request // the oldest first
-	holders  int        // how many of them have the kernel's lock, which belongs to the whole worker
+// waitQueue has the requests of this worker that hold or want one lock.
+type waitQueue struct {
+	requests []*lockRequest // the oldest first
+	holders  int            // how many of them have the kernel's lock, which belongs to the whole worker
 }
 
-// request is a call of LockAll.
-type request struct {
-	isExclusive map[int64]bool // by the offsets of its locks
-	began       time.Time
-	hasTurn     bool    // no request of this worker is in its way any more
-	held        []int64 // the locks that the kernel has granted
-	ended       chan struct{}
+// lockRequest is a call of LockAll.
+type lockRequest struct {
+	isExclusive     map[int64]bool // by the offsets of its locks
+	began           time.Time
+	isFirstInQueues bool    // no request of this worker is in its way any more
+	held            []int64 // the locks that the kernel has granted
+	ended           chan struct{}
 }
 
 // The contents of the file are the stamps.
@@ -76,13 +76,13 @@ func OpenFile(path string) (*os.File, error) {
 
 // New returns the locks in a file from OpenFile.
 func New(file *os.File) *Table {
-	return &Table{file: file, fd: file.Fd(), queues: map[int64]*queue{}}
+	return &Table{file: file, fd: file.Fd(), queues: map[int64]*waitQueue{}}
 }
 
 // LockAll takes several locks, or none if ctx ends first. A lock has either one exclusive holder, or any number that share it.
 // If ctx has ended already, LockAll succeeds only if it need not wait.
 func (t *Table) LockAll(ctx context.Context, exclusive, shared []string) (unlockAll func(), err error) {
-	r := &request{isExclusive: map[int64]bool{}, began: time.Now(), ended: make(chan struct{})}
+	r := &lockRequest{isExclusive: map[int64]bool{}, began: time.Now(), ended: make(chan struct{})}
 	for _, name := range shared {
 		r.isExclusive[offsetOf(name)] = false
 	}
@@ -97,8 +97,8 @@ func (t *Table) LockAll(ctx context.Context, exclusive, shared []string) (unlock
 	return func() { t.leave(r) }, nil
 }
 
-func (t *Table) lock(ctx context.Context, r *request) error {
-	for rival := t.takeTurn(r); rival != nil; rival = t.takeTurn(r) {
+func (t *Table) lock(ctx context.Context, r *lockRequest) error {
+	for rival := t.tryPromote(r); rival != nil; rival = t.tryPromote(r) {
 		select {
 		case <-rival.ended:
 		case <-time.After(precedence / 4):
@@ -107,15 +107,15 @@ func (t *Table) lock(ctx context.Context, r *request) error {
 		}
 	}
 	for _, offset := range slices.Sorted(maps.Keys(r.isExclusive)) { // one order prevents deadlocks between workers
-		if err := t.acquireInTurn(ctx, r, offset); err != nil {
+		if err := t.acquireInOrder(ctx, r, offset); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// takeTurn gives a request its turn at all its locks, or else returns a request that is in its way.
-func (t *Table) takeTurn(r *request) (rival *request) {
+// tryPromote puts a request first at all its locks, or else returns a request that is in its way.
+func (t *Table) tryPromote(r *lockRequest) (rival *lockRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for offset, isExclusive := range r.isExclusive {
@@ -125,12 +125,12 @@ func (t *Table) takeTurn(r *request) (rival *request) {
 			}
 		}
 	}
-	r.hasTurn = true
+	r.isFirstInQueues = true
 	return nil
 }
 
-func (r *request) goesBefore(other *request) bool {
-	return r.hasTurn || r.began.Before(other.began) && time.Since(r.began) < precedence
+func (r *lockRequest) goesBefore(other *lockRequest) bool {
+	return r.isFirstInQueues || r.began.Before(other.began) && time.Since(r.began) < precedence
 }
 
 // Stamp returns a number that changes whenever any worker calls Touch with the name. Rarely, two names share a stamp.
@@ -155,18 +155,18 @@ func offsetOf(name string) int64 {
 	return int64(binary.BigEndian.Uint64(sum[:])>>2) &^ 1
 }
 
-func (t *Table) join(r *request) {
+func (t *Table) join(r *lockRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for offset := range r.isExclusive {
 		if t.queues[offset] == nil {
-			t.queues[offset] = &queue{}
+			t.queues[offset] = &waitQueue{}
 		}
 		t.queues[offset].requests = append(t.queues[offset].requests, r)
 	}
 }
 
-func (t *Table) leave(r *request) {
+func (t *Table) leave(r *lockRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, offset := range r.held {
@@ -177,7 +177,7 @@ func (t *Table) leave(r *request) {
 	}
 	for offset := range r.isExclusive {
 		q := t.queues[offset]
-		q.requests = slices.DeleteFunc(q.requests, func(each *request) bool { return each == r })
+		q.requests = slices.DeleteFunc(q.requests, func(each *lockRequest) bool { return each == r })
 		if len(q.requests) == 0 {
 			delete(t.queues, offset)
 		}
@@ -185,8 +185,8 @@ func (t *Table) leave(r *request) {
 	close(r.ended)
 }
 
-// acquireInTurn holds the next byte, the turnstile, while it waits. So a busy worker cannot take the lock again and again.
-func (t *Table) acquireInTurn(ctx context.Context, r *request, offset int64) error {
+// acquireInOrder holds the next byte, the turnstile, while it waits. So a busy worker cannot take the lock again and again.
+func (t *Table) acquireInOrder(ctx context.Context, r *lockRequest, offset int64) error {
 	turnstile := offset + 1
 	if err := t.poll(ctx, func() error { return t.set(turnstile, unix.F_WRLCK) }); err != nil {
 		return err
@@ -195,7 +195,7 @@ func (t *Table) acquireInTurn(ctx context.Context, r *request, offset int64) err
 	return t.poll(ctx, func() error { return t.acquire(r, offset) })
 }
 
-func (t *Table) acquire(r *request, offset int64) error {
+func (t *Table) acquire(r *lockRequest, offset int64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	kind := int16(unix.F_RDLCK)

@@ -23,7 +23,7 @@ func New(service termination.Service, keys *keys.SSH) *Handler {
 }
 
 // Serve implements termination.Handler.
-func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.End {
+func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.CloseReason {
 	peer, legs, failure := h.logins.Accept(ctx, client)
 	if failure != nil {
 		return *failure

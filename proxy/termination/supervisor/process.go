@@ -70,7 +70,7 @@ func (s *Supervisor) follow(handle *os.Process, isAdopted bool) *process {
 	conn, err := grpc.NewClient("unix://"+s.path(p.Pid, socketFile), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithNoProxy(), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxListing)))
 	if err != nil {
-		p.end = s.bury(p, err)
+		p.end = s.reap(p, err)
 		return p
 	}
 	p.client = control.NewWorkerClient(conn)
@@ -99,7 +99,7 @@ func (s *Supervisor) countMissed(ctx context.Context, p *process) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			if int(p.missed.Add(1)) > cmp.Or(s.cfg.patience, defaultPatience) {
+			if int(p.missed.Add(1)) > cmp.Or(s.cfg.timeout, defaultTimeout) {
 				p.interrupt(errSilent)
 			}
 		}
@@ -165,7 +165,7 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 	case *control.Event_Request:
 		s.cfg.Request(e.Request)
 	case *control.Event_Shortage:
-		s.noteShortage(e.Shortage)
+		s.recordShortage(e.Shortage)
 	case *control.Event_Question:
 		s.answer(p, e.Question)
 	case *control.Event_Last:
@@ -173,11 +173,11 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 	}
 }
 
-func (s *Supervisor) noteShortage(shortage *control.Shortage) {
-	heaviest, _ := netip.ParseAddr(shortage.GetHeaviest()) // the zero value stands for an unknown origin
+func (s *Supervisor) recordShortage(shortage *control.Shortage) {
+	heaviest, _ := netip.ParseAddr(shortage.GetHeaviest()) // the zero value stands for an unknown client network
 	for _, resource := range clientnet.OfWorker {
 		if resource.Name == shortage.GetResource() {
-			s.cfg.Shortages.Note(resource, clientnet.Of(heaviest))
+			s.cfg.Shortages.Record(resource, clientnet.Of(heaviest))
 		}
 	}
 }
@@ -225,7 +225,7 @@ func (s *Supervisor) retire(p *process, cause error) {
 	s.mu.Unlock()
 	if isLeft {
 		_ = p.handle.Release()
-	} else if cause = s.bury(p, cause); hasDrained {
+	} else if cause = s.reap(p, cause); hasDrained {
 		s.cfg.Log.Info("a worker has ended after its last connection", "pid", p.Pid)
 	} else if !isRestarted {
 		s.cfg.Log.Error("a draining worker has failed; its connections are lost", "error", cause)

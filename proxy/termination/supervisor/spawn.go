@@ -28,8 +28,8 @@ const (
 // locksFile is the name of the file in Config.Dir that all workers share, see package locks.
 const locksFile = "locks"
 
-// unborn replaces the process ID in the names of files whose worker has not started yet.
-const unborn = 0
+// pendingPID replaces the process ID in the names of files whose worker has not started yet.
+const pendingPID = 0
 
 func (s *Supervisor) path(pid int, ending string) string {
 	return filepath.Join(s.cfg.Dir, strconv.Itoa(pid)+ending)
@@ -62,7 +62,7 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	if err := os.MkdirAll(s.cfg.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	s.removeFiles(unborn)
+	s.removeFiles(pendingPID)
 	child, input, err := s.execute(inherited)
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	// If a rename fails, the next daemon could not find this worker. The worker then gets an empty setup, which makes it
 	// exit.
 	for _, ending := range []string{outputFile, socketFile} {
-		err = errors.Join(err, os.Rename(s.path(unborn, ending), s.path(child.Pid, ending)))
+		err = errors.Join(err, os.Rename(s.path(pendingPID, ending), s.path(child.Pid, ending)))
 	}
 	if err != nil {
 		encoded = nil
@@ -99,7 +99,7 @@ func lowerPriority(pid int) error {
 
 // execute starts this program as a worker, with the files of unborn. It returns the worker's standard input.
 func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error) {
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: s.path(unborn, socketFile), Net: "unix"})
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: s.path(pendingPID, socketFile), Net: "unix"})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -110,7 +110,7 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 		return nil, nil, err
 	}
 	defer socket.Close()
-	output, err := os.OpenFile(s.path(unborn, outputFile), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	output, err := os.OpenFile(s.path(pendingPID, outputFile), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -155,7 +155,7 @@ func (s *Supervisor) adopt() {
 		if !isSocket || err != nil || isWatched {
 			continue
 		}
-		if pid <= unborn {
+		if pid <= pendingPID {
 			s.removeFiles(pid)
 			continue
 		}
@@ -184,9 +184,9 @@ func (s *Supervisor) output(pid int) string {
 	return strings.TrimSpace(string(text[:min(len(text), 2<<10)]))
 }
 
-// bury kills a worker if it still runs, and removes its files. It returns an error with the cause or the exit status, and the
+// reap kills a worker if it still runs, and removes its files. It returns an error with the cause or the exit status, and the
 // worker's stderr.
-func (s *Supervisor) bury(p *process, cause error) error {
+func (s *Supervisor) reap(p *process, cause error) error {
 	if err := p.handle.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("process %d: %w; it cannot be killed (that needs CAP_KILL): %w", p.Pid, cause, err)
 	}

@@ -27,8 +27,8 @@ import (
 const (
 	firstPause   = 50 * time.Millisecond // before a worker is started again; it doubles while workers end early
 	longestPause = 5 * time.Second
-	// defaultPatience is the number of heartbeats that a worker may miss. A flood of handshakes can delay some.
-	defaultPatience = 10
+	// defaultTimeout is the number of heartbeats that a worker may miss. A flood of handshakes can delay some.
+	defaultTimeout = 10
 )
 
 // Config describes the workers.
@@ -40,7 +40,7 @@ type Config struct {
 	Shortages *clientnet.Shortages
 
 	// The supervisor calls these functions concurrently, from Start until Detach or Abort returns.
-	Ended        func(service string, ended conn.Ended) // also of a client that was never admitted; without the ID of the service
+	Ended        func(service string, finalState conn.FinalState) // also of a client that was never admitted; without the ID of the service
 	MissedUpload func(service string, server uint16)
 	Drift        func(service string, server uint16, reason string)
 	Transfer     func(leg netip.AddrPort, clientPort, gatewayPort uint16) // see control.Transfer
@@ -50,7 +50,7 @@ type Config struct {
 	Writes  func(pid int, byService map[string]*control.Writes)
 	Exited  func(pid int)
 
-	patience int // 0: defaultPatience
+	timeout int // 0: defaultTimeout
 }
 
 // Supervisor controls the workers of a gateway. Its methods may be called concurrently, except that one goroutine calls
@@ -203,9 +203,9 @@ func (s *Supervisor) await(ctx context.Context, holds func() bool) bool {
 // new worker fails, or ctx ends.
 func (s *Supervisor) AwaitReady(ctx context.Context) {
 	s.await(ctx, func() bool {
-		formerAccepts := slices.ContainsFunc(s.workers, func(p *process) bool { return p.isAdopted && p.phase < control.Phase_DRAINING })
+		prevAccepts := slices.ContainsFunc(s.workers, func(p *process) bool { return p.isAdopted && p.phase < control.Phase_DRAINING })
 		ownAccepts := slices.ContainsFunc(s.workers, func(p *process) bool { return !p.isAdopted && p.phase == control.Phase_ACCEPTING })
-		return s.failure != nil || !formerAccepts && ownAccepts == s.needsWorker()
+		return s.failure != nil || !prevAccepts && ownAccepts == s.needsWorker()
 	})
 }
 
@@ -237,8 +237,8 @@ func (s *Supervisor) Abort() {
 	s.removeDir()
 }
 
-// AbortFormer is Abort for a daemon that starts no worker. It returns the process IDs of the workers that have ended.
-func AbortFormer(cfg Config) (pids []int, err error) {
+// AbortPrev is Abort for a daemon that starts no worker. It returns the process IDs of the workers that have ended.
+func AbortPrev(cfg Config) (pids []int, err error) {
 	s := New(cfg)
 	s.adopt()
 	workers := s.processes()

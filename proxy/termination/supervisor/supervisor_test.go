@@ -31,7 +31,7 @@ import (
 // The tests run real workers, with their confinement, on the loopback interface.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 2 && os.Args[1] == control.Command {
-		if err := worker.Run(newObedient); err != nil {
+		if err := worker.Run(newEchoHandler); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -40,14 +40,14 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// obedient is a Handler that answers each line.
-type obedient struct{ termination.Service }
+// echoHandler is a Handler that answers each line.
+type echoHandler struct{ termination.Service }
 
-func newObedient(service termination.Service, setup control.ServiceSetup) (termination.Handler, error) {
+func newEchoHandler(service termination.Service, setup control.ServiceSetup) (termination.Handler, error) {
 	if setup.IsSSH {
 		return nil, errors.New("no such handler")
 	}
-	return obedient{service}, nil
+	return echoHandler{service}, nil
 }
 
 // attempts contains what an attacker in a worker might try.
@@ -62,7 +62,7 @@ var attempts = map[string]func() error{
 	"udp":    func() error { _, err := net.Dial("udp4", "127.0.0.1:9"); return err },
 }
 
-func (o obedient) Serve(_ context.Context, client termination.Client) termination.End {
+func (h echoHandler) Serve(_ context.Context, client termination.Client) termination.CloseReason {
 	client.Admit(func() (conn.Conn, int) {
 		return conn.Conn{Legs: []conn.Leg{{Server: 3, Up: true}}, Primary: 9, ToClient: 5}, 0
 	})
@@ -70,10 +70,10 @@ func (o obedient) Serve(_ context.Context, client termination.Client) terminatio
 		var response any = os.Getpid()
 		switch line := lines.Text(); {
 		case line == "legs":
-			response = o.Legs()
+			response = h.Legs()
 		case line == "report":
-			o.Log().Warn("a line", "key", "\xff")
-			o.ReportMissedUpload(3)
+			h.Log().Warn("a line", "key", "\xff")
+			h.ReportMissedUpload(3)
 		case line == "crash":
 			go panic("a defect")
 			continue
@@ -82,11 +82,11 @@ func (o obedient) Serve(_ context.Context, client termination.Client) terminatio
 		}
 		fmt.Fprintln(client.Conn(), response)
 	}
-	return termination.End{Reason: conn.EndClosed}
+	return termination.CloseReason{Reason: conn.EndClosed}
 }
 
-// bed is a host on which one supervisor follows the other.
-type bed struct {
+// fixture is a host on which one supervisor follows the other.
+type fixture struct {
 	labtest.T
 	cfg      Config
 	listener *net.TCPListener
@@ -95,16 +95,16 @@ type bed struct {
 	seen strings.Builder // the log, the ends and the missed uploads
 }
 
-func (b *bed) Write(line []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.seen.Write(line)
+func (f *fixture) Write(line []byte) (int, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.seen.Write(line)
 }
 
-func newBed(t *testing.T) *bed {
+func newFixture(t *testing.T) *fixture {
 	labtest.NeedRoot(t)
 	t.Parallel()
-	b := &bed{T: labtest.Limit(t, time.Minute)}
+	b := &fixture{T: labtest.Limit(t, time.Minute)}
 	t.Cleanup(func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -116,7 +116,7 @@ func newBed(t *testing.T) *bed {
 	at := b.listener.Addr().(*net.TCPAddr).AddrPort()
 	b.cfg = Config{
 		Dir: t.TempDir() + "/front", Log: slog.New(slog.NewTextHandler(b, nil)),
-		Ended:   func(service string, e conn.Ended) { fmt.Fprintln(b, "ended", service, e.End) },
+		Ended:   func(service string, e conn.FinalState) { fmt.Fprintln(b, "ended", service, e.End) },
 		Watched: func(int) {}, Writes: func(int, map[string]*control.Writes) {}, Exited: func(int) {},
 		MissedUpload: func(service string, server uint16) { fmt.Fprintln(b, "missed", service, server) },
 		Setup: control.Setup{
@@ -138,38 +138,38 @@ func newBed(t *testing.T) *bed {
 }
 
 // start starts the supervisor of a new daemon, whose service has a number of legs.
-func (b *bed) start(legs uint32) *Supervisor {
-	b.Helper()
-	tickets, err := os.Create(b.TempDir() + "/tickets")
-	b.Must(err)
-	b.Must(tickets.Truncate(1 << 20))
+func (f *fixture) start(legs uint32) *Supervisor {
+	f.Helper()
+	tickets, err := os.Create(f.TempDir() + "/tickets")
+	f.Must(err)
+	f.Must(tickets.Truncate(1 << 20))
 	loads, err := os.Open(tickets.Name())
-	b.Must(err)
-	raw, err := b.listener.SyscallConn()
-	b.Must(err)
+	f.Must(err)
+	raw, err := f.listener.SyscallConn()
+	f.Must(err)
 	var fd int
-	b.Must(raw.Control(func(listener uintptr) { fd, err = unix.FcntlInt(listener, unix.F_DUPFD_CLOEXEC, 0) }))
-	b.Must(err)
-	s := New(b.cfg)
+	f.Must(raw.Control(func(listener uintptr) { fd, err = unix.FcntlInt(listener, unix.F_DUPFD_CLOEXEC, 0) }))
+	f.Must(err)
+	s := New(f.cfg)
 	s.Update("one", func(to *control.Service) { to.Legs = legs })
 	s.Start([]*os.File{tickets, loads, os.NewFile(uintptr(fd), "listener")})
-	b.Cleanup(s.Detach)
-	s.AwaitReady(b.Ctx)
-	b.Must(b.Ctx.Err())
+	f.Cleanup(s.Detach)
+	s.AwaitReady(f.Ctx)
+	f.Must(f.Ctx.Err())
 	return s
 }
 
-func (b *bed) connect() net.Conn {
-	b.Helper()
-	conn, err := net.Dial("tcp4", b.listener.Addr().String())
-	b.Must(err)
-	b.Cleanup(func() { _ = conn.Close() })
-	deadline, _ := b.Ctx.Deadline()
-	b.Must(conn.SetDeadline(deadline))
+func (f *fixture) connect() net.Conn {
+	f.Helper()
+	conn, err := net.Dial("tcp4", f.listener.Addr().String())
+	f.Must(err)
+	f.Cleanup(func() { _ = conn.Close() })
+	deadline, _ := f.Ctx.Deadline()
+	f.Must(conn.SetDeadline(deadline))
 	return conn
 }
 
-func ask[T any](b *bed, conn net.Conn, line string) (response T) {
+func ask[T any](b *fixture, conn net.Conn, line string) (response T) {
 	b.Helper()
 	fmt.Fprintln(conn, line)
 	_, err := fmt.Fscanln(conn, &response)
@@ -177,25 +177,25 @@ func ask[T any](b *bed, conn net.Conn, line string) (response T) {
 	return response
 }
 
-func (b *bed) see(texts ...string) {
-	b.Helper()
+func (f *fixture) see(texts ...string) {
+	f.Helper()
 	for _, text := range texts {
-		labtest.WaitFor(b, func() bool {
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			return strings.Contains(b.seen.String(), text)
+		labtest.WaitFor(f, func() bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			return strings.Contains(f.seen.String(), text)
 		})
 	}
 }
 
 // awaitGone waits until a process has neither life nor a zombie.
-func (b *bed) awaitGone(pid int) {
-	b.Helper()
-	labtest.WaitFor(b, func() bool { return unix.Kill(pid, 0) != nil })
+func (f *fixture) awaitGone(pid int) {
+	f.Helper()
+	labtest.WaitFor(f, func() bool { return unix.Kill(pid, 0) != nil })
 }
 
 func TestSuccession(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	first := b.start(1)
 	old, short := b.connect(), b.connect()
 	oldPID := ask[int](b, old, "pid")
@@ -211,11 +211,11 @@ func TestSuccession(t *testing.T) {
 	if ask[int](b, b.connect(), "pid") == oldPID || ask[int](b, old, "legs") != 2 {
 		t.Error("the old worker accepts clients, or does not get the new settings")
 	}
-	survey := second.Survey()
-	if len(survey.Connections) != 3 || survey.Traffic["one"] != (Traffic{Traffic: datapath.Traffic{Connections: 4, ToClient: 20}}) {
-		t.Fatalf("survey: %+v", survey)
+	workersStatus := second.Survey()
+	if len(workersStatus.Connections) != 3 || workersStatus.Traffic["one"] != (Traffic{Traffic: datapath.Traffic{Connections: 4, ToClient: 20}}) {
+		t.Fatalf("survey: %+v", workersStatus)
 	}
-	for _, c := range survey.Connections {
+	for _, c := range workersStatus.Connections {
 		if c.Primary != 0 {
 			t.Error("a worker can name a primary that is no leg")
 		}
@@ -228,14 +228,14 @@ func TestSuccession(t *testing.T) {
 	b.Must(old.Close())
 	b.awaitGone(oldPID)
 	b.see("a worker has ended after its last connection")
-	if got := second.Survey(); got.Traffic["one"] != survey.Traffic["one"] || got.Restarts != 0 {
+	if got := second.Survey(); got.Traffic["one"] != workersStatus.Traffic["one"] || got.Restarts != 0 {
 		t.Errorf("after the old worker's end: %+v", got)
 	}
 }
 
 // After an upgrade, a worker gets its settings from a later build.
 func TestSettingsOfLaterBuild(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.start(1).Update("one", func(to *control.Service) {
 		to.Legs = 2
 		to.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
@@ -245,7 +245,7 @@ func TestSettingsOfLaterBuild(t *testing.T) {
 }
 
 func TestLastTerminationIsRemoved(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	s := b.start(1)
 	conn := b.connect()
 	pid := ask[int](b, conn, "pid")
@@ -259,7 +259,7 @@ func TestLastTerminationIsRemoved(t *testing.T) {
 }
 
 func TestCrashedWorker(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	s := b.start(1)
 	conn := b.connect()
 	pid := ask[int](b, conn, "pid")
@@ -271,8 +271,8 @@ func TestCrashedWorker(t *testing.T) {
 }
 
 func TestHungWorker(t *testing.T) {
-	b := newBed(t)
-	b.cfg.patience = 4
+	b := newFixture(t)
+	b.cfg.timeout = 4
 	s := b.start(1)
 	pid := ask[int](b, b.connect(), "pid")
 	b.Must(unix.Kill(pid, unix.SIGSTOP))
@@ -290,8 +290,8 @@ func TestHungWorker(t *testing.T) {
 	b.awaitGone(pid)
 }
 
-func TestFormerWorkerServesWhileNewOneFails(t *testing.T) {
-	b := newBed(t)
+func TestPrevWorkerServesWhileNewOneFails(t *testing.T) {
+	b := newFixture(t)
 	s := b.start(1)
 	pid := ask[int](b, b.connect(), "pid")
 	s.Detach()
@@ -305,7 +305,7 @@ func TestFormerWorkerServesWhileNewOneFails(t *testing.T) {
 
 // TestDeadWorkerIsNotAdopted has a socket whose process ID belongs to another process by now.
 func TestDeadWorkerIsNotAdopted(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	other := exec.Command("cat")
 	input, err := other.StdinPipe()
 	b.Must(errors.Join(err, other.Start(), os.Mkdir(b.cfg.Dir, 0o700)))
@@ -315,7 +315,7 @@ func TestDeadWorkerIsNotAdopted(t *testing.T) {
 }
 
 func TestAbort(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	s := b.start(1)
 	hung := ask[int](b, b.connect(), "pid")
 	s.Detach()
@@ -333,7 +333,7 @@ func TestAbort(t *testing.T) {
 }
 
 func TestConfinement(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	stray, err := unix.Open("/etc/passwd", unix.O_RDONLY, 0)
 	b.Must(err)
 	high, err := unix.FcntlInt(uintptr(stray), unix.F_DUPFD, 100) // without FD_CLOEXEC, and not replaced by the worker's files
@@ -392,7 +392,7 @@ func TestUser(t *testing.T) {
 }
 
 func TestWorkerHasNormalPriority(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	lab.Renice(os.Getpid(), -10)
 	defer lab.Renice(os.Getpid(), 0)
 	b.start(1)

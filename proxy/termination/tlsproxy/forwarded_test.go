@@ -19,13 +19,13 @@ func stampedFor(client string) string {
 }
 
 // request sends bytes from the client, and expects other bytes at the servers.
-func (b *bed) request(c *served, sent, want string) {
-	b.Helper()
+func (f *fixture) request(c *served, sent, want string) {
+	f.Helper()
 	_, err := io.WriteString(c.client, sent)
-	b.Must(err)
+	f.Must(err)
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(c.plane, got); err != nil || string(got) != want {
-		b.Fatalf("the servers have got %q and %v, want %q", got, err, want)
+		f.Fatalf("the servers have got %q and %v, want %q", got, err, want)
 	}
 }
 
@@ -36,8 +36,8 @@ func TestWhoseHeadersAreKept(t *testing.T) {
 		{"10.0.0.2:5", "http/1.1", stampedFor("10.0.0.2") + "\r\n"},
 		{"10.0.0.2:5", configs.HTTP2, sent},
 	} {
-		b := newBed(t, nil)
-		b.announced = conn.Caller{From: netip.MustParseAddrPort(tt.announced)}
+		b := newFixture(t, nil)
+		b.announced = conn.RealClient{From: netip.MustParseAddrPort(tt.announced)}
 		config := www.Client()
 		config.NextProtos = []string{tt.alpn}
 		b.handler = New(b.handler.service, b.handler.keys, configs.TLSOptions{
@@ -67,7 +67,7 @@ func TestRefusal(t *testing.T) {
 		"after an unrequested 101": {head: "\r\n", before: "HTTP/1.1 101 x\r\n\r\n", wantErr: unix.ECONNRESET},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t, nil)
+			b := newFixture(t, nil)
 			b.handler.options.SetsForwarded = true
 			c := b.begin(www.Client())
 			if tt.after != "" { // the LF comes with the request, so the gateway has it before the response

@@ -13,7 +13,7 @@ import (
 
 func TestExactNameBeforeWildcard(t *testing.T) {
 	wildcard, api := cert.New("*.example.org"), cert.New("api.example.org")
-	b := newBed(t, func(k *keys.TLS) { k.Certificates = []tls.Certificate{wildcard.Certificate, api.Certificate} })
+	b := newFixture(t, func(k *keys.TLS) { k.Certificates = []tls.Certificate{wildcard.Certificate, api.Certificate} })
 	b.connect(api.Client())
 	b.connect(&tls.Config{RootCAs: wildcard.Pool(), ServerName: "shop.example.org"})
 }
@@ -28,7 +28,7 @@ func TestWeakClientsAreRefused(t *testing.T) {
 		"CBC":     {"1.2", tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA, false},
 		"too old": {configs.TLS13, tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, false},
 	} {
-		b := newBed(t, nil)
+		b := newFixture(t, nil)
 		b.handler = New(b.handler.service, b.handler.keys, configs.TLSOptions{MinVersion: tt.least})
 		config := www.Client()
 		config.MaxVersion = tls.VersionTLS12
@@ -56,7 +56,7 @@ func TestServersGetTheHello(t *testing.T) {
 		"no HTTP/2":               {"www", "h2", www, nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t, func(k *keys.TLS) {
+			b := newFixture(t, func(k *keys.TLS) {
 				k.Certificates = append(k.Certificates, shop.Certificate)
 				k.ServerCAs.AddCert(shop.Leaf)
 				k.ServerCAs.AddCert(other.Leaf)
@@ -66,7 +66,7 @@ func TestServersGetTheHello(t *testing.T) {
 			if tt.protocol != "" {
 				config.NextProtos = []string{tt.protocol}
 			}
-			leg, server := b.standIn(b.connect(config).caller, tt.presented)
+			leg, server := b.reencryptor(b.connect(config).realClient, tt.presented)
 			server = newPeer(server.tcp, tls.Server, &tls.Config{Certificates: []tls.Certificate{tt.presented.Certificate}, NextProtos: tt.speaks})
 			_, _ = leg.Write([]byte("?")) // a leg that was reset shows below
 			_, err := server.Read(make([]byte, 1))
@@ -80,7 +80,7 @@ func TestServersGetTheHello(t *testing.T) {
 
 // TestEachSignatureHasAProcessor includes a client whose first key share the gateway refuses (RFC 8446, 4.1.4).
 func TestEachSignatureHasAProcessor(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	accepted := make(chan *client, 1)
 	b.handler.forClients.CurvePreferences = []tls.CurveID{tls.CurveP256}
 	b.handler.forClients.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {

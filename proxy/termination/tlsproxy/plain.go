@@ -6,20 +6,20 @@ import (
 	"sttcp/proxy/termination"
 )
 
-// Plain serves the clients of a service without encryption, which the worker accepts only to read their PROXY headers. Its methods may
+// PlainHandler serves the clients of a service without encryption, which the worker accepts only to read their PROXY headers. Its methods may
 // be called concurrently.
-type Plain struct {
+type PlainHandler struct {
 	service  termination.Service
 	isFramed bool
 }
 
-// NewPlain returns the handler of a service. For isFramed, see configs.Service.IsFramed.
-func NewPlain(service termination.Service, isFramed bool) *Plain {
-	return &Plain{service: service, isFramed: isFramed}
+// NewPlainHandler returns the handler of a service. For isFramed, see configs.Service.IsFramed.
+func NewPlainHandler(service termination.Service, isFramed bool) *PlainHandler {
+	return &PlainHandler{service: service, isFramed: isFramed}
 }
 
 // Serve implements termination.Handler.
-func (p *Plain) Serve(ctx context.Context, client termination.Client) termination.End {
+func (p *PlainHandler) Serve(ctx context.Context, client termination.Client) termination.CloseReason {
 	client.EndHandshake()
-	return converse(ctx, p.service, client, newSocket(client.Conn(), patience), manners{isFramed: p.isFramed})
+	return relayClient(ctx, p.service, client, newSocket(client.Conn(), flushTimeout), protocolTraits{isFramed: p.isFramed})
 }

@@ -24,8 +24,8 @@ type stream interface {
 	transport() *socket
 }
 
-// failure is why a relay has reset its streams.
-type failure struct {
+// resetReason is why a relay has reset its streams.
+type resetReason struct {
 	at  stream // the one that has failed first; nil if the context has ended
 	err error
 }
@@ -36,28 +36,28 @@ type relay struct {
 	sides    [2]stream
 	finished atomic.Int32 // directions that have ended in order
 	ended    sync.Once
-	failure  *failure
+	failure  *resetReason
 }
 
 // runRelay returns when it has closed both streams. It returns nil if both directions have ended in order.
-func runRelay(ctx context.Context, a, b stream) *failure {
+func runRelay(ctx context.Context, a, b stream) *resetReason {
 	r := &relay{sides: [2]stream{a, b}}
 	a.transport().source, b.transport().source = b.transport(), a.transport()
 	for _, side := range r.sides {
 		resetOnClose(side.transport().tcp)
 	}
-	defer context.AfterFunc(ctx, func() { r.end(&failure{err: ctx.Err()}) })()
+	defer context.AfterFunc(ctx, func() { r.end(&resetReason{err: ctx.Err()}) })()
 	var back sync.WaitGroup
 	back.Go(func() { r.forward(b, a) })
 	r.forward(a, b)
 	back.Wait()
-	r.end(&failure{a, errBroken}) // if both sockets broke, each direction has left this call to the other
+	r.end(&resetReason{a, errBroken}) // if both sockets broke, each direction has left this call to the other
 	return r.failure
 }
 
 // forward serves one direction.
 func (r *relay) forward(from, to stream) {
-	defer panics.Contain(func() { r.end(&failure{from, panics.ErrContained}) })
+	defer panics.Contain(func() { r.end(&resetReason{from, panics.ErrContained}) })
 	readErr, writeErr := copyStream(from, to)
 	switch {
 	case readErr == errDismissed:
@@ -65,22 +65,22 @@ func (r *relay) forward(from, to stream) {
 		r.end(nil, from, to)
 	case errors.Is(readErr, errRefused):
 		to.transport().awaitDelivery()
-		r.end(&failure{to, readErr}, to) // after a FIN, a server could execute the beginning of the refused request
+		r.end(&resetReason{to, readErr}, to) // after a FIN, a server could execute the beginning of the refused request
 	case writeErr != nil && to.transport().isBroken():
 		// The other direction ends the relay, when it has passed on what this peer has sent before.
 	case writeErr != nil:
-		r.end(&failure{from, writeErr})
+		r.end(&resetReason{from, writeErr})
 	case readErr != nil:
 		to.transport().awaitDelivery()
-		r.end(&failure{from, readErr})
+		r.end(&resetReason{from, readErr})
 	case r.finished.Add(1) == int32(len(r.sides)):
 		r.end(nil, from, to)
 	default:
-		from.transport().awaitBreak()
+		from.transport().awaitHangUp()
 		if to.transport().awaitDelivery() {
-			r.end(&failure{from, errBroken})
+			r.end(&resetReason{from, errBroken})
 		} else {
-			r.end(&failure{from, errBroken}, to) // its stream is complete, so the kernel may go on trying
+			r.end(&resetReason{from, errBroken}, to) // its stream is complete, so the kernel may go on trying
 		}
 	}
 }
@@ -102,7 +102,7 @@ func copyStream(from, to stream) (readErr, writeErr error) {
 }
 
 // end closes both sockets, which ends all waiting. It resets those that are not spared. Only its first call counts.
-func (r *relay) end(f *failure, spared ...stream) {
+func (r *relay) end(f *resetReason, spared ...stream) {
 	r.ended.Do(func() {
 		r.failure = f
 		for _, side := range r.sides {

@@ -45,24 +45,24 @@ var errStalled = errors.New("the peer has stopped reading")
 type socket struct {
 	tcp *net.TCPConn
 	raw syscall.RawConn
-	// patience is how long to wait for a peer that does not read, once the source socket has broken.
-	patience   time.Duration
+	// timeout is how long to wait for a peer that does not read, once the source socket has broken.
+	timeout    time.Duration
 	source     *socket // where the data for this socket come from; nil during a handshake
 	hasSentFIN atomic.Bool
 
-	receiving, sending attempt
+	receiving, sending syscallState
 }
 
-func newSocket(tcp *net.TCPConn, patience time.Duration) *socket {
+func newSocket(tcp *net.TCPConn, timeout time.Duration) *socket {
 	raw, _ := tcp.SyscallConn() // fails only for a connection that the package net has not made
-	s := &socket{tcp: tcp, raw: raw, patience: patience}
+	s := &socket{tcp: tcp, raw: raw, timeout: timeout}
 	s.receiving.try = s.tryReceive
 	s.sending.try = s.trySend
 	return s
 }
 
-// attempt has the arguments and results of a direction's system calls. A closure would allocate them for each call.
-type attempt struct {
+// syscallState has the arguments and results of a direction's system calls. A closure would allocate them for each call.
+type syscallState struct {
 	try   func(fd uintptr) (isDone bool) // for syscall.RawConn
 	chunk *chunk                         // what has been received
 	data  []byte                         // what is yet to be sent
@@ -144,7 +144,7 @@ func (s *socket) send(data []byte) error {
 func (s *socket) sendPatiently(data []byte) error {
 	defer func() { _ = s.tcp.SetWriteDeadline(time.Time{}) }() // or a later send would fail
 	for {
-		_ = s.tcp.SetWriteDeadline(time.Now().Add(s.patience)) // if the socket is closed, Write says so
+		_ = s.tcp.SetWriteDeadline(time.Now().Add(s.timeout)) // if the socket is closed, Write says so
 		n, err := s.tcp.Write(data)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
@@ -168,12 +168,12 @@ func (s *socket) transport() *socket { return s }
 // isBroken reports whether the connection was reset, has timed out, or was closed here.
 func (s *socket) isBroken() bool {
 	broken := true
-	_ = s.raw.Control(func(fd uintptr) { broken = s.showsBreak(fd) }) // fails if the socket is closed
+	_ = s.raw.Control(func(fd uintptr) { broken = s.isHungUp(fd) }) // fails if the socket is closed
 	return broken
 }
 
-// showsBreak asks the kernel without taking the socket's error. POLLHUP means that both directions have ended.
-func (s *socket) showsBreak(fd uintptr) bool {
+// isHungUp asks the kernel without taking the socket's error. POLLHUP means that both directions have ended.
+func (s *socket) isHungUp(fd uintptr) bool {
 	state := []unix.PollFd{{Fd: int32(fd)}}
 	_, err := unix.Poll(state, 0)
 	for err == unix.EINTR {
@@ -183,12 +183,12 @@ func (s *socket) showsBreak(fd uintptr) bool {
 	return hasError || state[0].Revents&unix.POLLHUP != 0 && !s.hasSentFIN.Load()
 }
 
-// awaitBreak returns when isBroken holds. It is for a peer that has sent its FIN. If that peer has closed its socket, its
+// awaitHangUp returns when isBroken holds. It is for a peer that has sent its FIN. If that peer has closed its socket, its
 // kernel soon forgets the connection, and answers a keep-alive by a RST. Otherwise a client that never closes could keep
 // its place in the worker, although its server has long ended the connection.
-func (s *socket) awaitBreak() {
-	_ = s.tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: s.patience, Interval: -1, Count: -1})
-	_ = s.raw.Read(s.showsBreak) // both fail only if the socket is closed
+func (s *socket) awaitHangUp() {
+	_ = s.tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: s.timeout, Interval: -1, Count: -1})
+	_ = s.raw.Read(s.isHungUp) // both fail only if the socket is closed
 }
 
 // awaitDelivery waits until the peer has acknowledged all data, because a following RST would discard the rest. It returns
@@ -197,7 +197,7 @@ func (s *socket) awaitDelivery() bool {
 	const longestPause = 100 * time.Millisecond
 	var acked uint64
 	progressAt := time.Now()
-	for pause := time.Millisecond; !s.isBroken() && time.Since(progressAt) < s.patience; pause = min(2*pause, longestPause) {
+	for pause := time.Millisecond; !s.isBroken() && time.Since(progressAt) < s.timeout; pause = min(2*pause, longestPause) {
 		info := s.info()
 		if info == nil {
 			return false

@@ -16,7 +16,7 @@ import (
 )
 
 // This file has the streams of a service with tls.starttls. The command STARTTLS and its answer pass through the data plane
-// like any others. Then the worker shakes hands with the client, and each stand-in with its server. A server must get a byte
+// like any others. Then the worker shakes hands with the client, and each re-encryptor with its server. A server must get a byte
 // within TLS if, and only if, the client has sent it within TLS.
 
 var (
@@ -26,10 +26,10 @@ var (
 	errOtherAnswer      = errors.New("the client has got another answer to STARTTLS than that of this server")
 )
 
-// starter has what the streams to a client and to a server share. The goroutine that reads the stream does the handshake.
-type starter struct {
+// startTLSStream has what the streams to a client and to a server share. The goroutine that reads the stream does the handshake.
+type startTLSStream struct {
 	*socket
-	secure atomic.Pointer[encrypted] // nil until the handshake is complete
+	secure atomic.Pointer[tlsStream] // nil until the handshake is complete
 	// settled tells the writer that a STARTTLS is over. It has room for one signal, and is closed when the reader ends.
 	settled chan struct{}
 	writing sync.Mutex // keeps the handshake from using the socket before the last write of plaintext has returned
@@ -38,12 +38,12 @@ type starter struct {
 	recogniser *starttls.Recogniser
 }
 
-func (h *Handler) newStarter(plain *socket) *starter {
-	return &starter{socket: plain, settled: make(chan struct{}, 1), recogniser: starttls.New(h.options.Protocol)}
+func (h *Handler) newStarter(plain *socket) *startTLSStream {
+	return &startTLSStream{socket: plain, settled: make(chan struct{}, 1), recogniser: starttls.New(h.options.Protocol)}
 }
 
 // current returns the stream that carries the connection now.
-func (s *starter) current() clientStream {
+func (s *startTLSStream) current() clientStream {
 	if secure := s.secure.Load(); secure != nil {
 		return secure
 	}
@@ -51,7 +51,7 @@ func (s *starter) current() clientStream {
 }
 
 // readWith reads from TLS if that has begun, and otherwise calls readPlain, which may return no chunk.
-func (s *starter) readWith(readPlain func() (*chunk, error)) (*chunk, error) {
+func (s *startTLSStream) readWith(readPlain func() (*chunk, error)) (*chunk, error) {
 	for s.secure.Load() == nil {
 		c, err := readPlain()
 		if err != nil {
@@ -66,7 +66,7 @@ func (s *starter) readWith(readPlain func() (*chunk, error)) (*chunk, error) {
 }
 
 // follow passes data to a method of the recogniser. It returns the number of consumed bytes, and the phases around them.
-func (s *starter) follow(read func([]byte) int, data []byte) (n int, before, after starttls.Phase) {
+func (s *startTLSStream) follow(read func([]byte) int, data []byte) (n int, before, after starttls.Phase) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before = s.recogniser.Phase()
@@ -75,58 +75,58 @@ func (s *starter) follow(read func([]byte) int, data []byte) (n int, before, aft
 }
 
 // progress returns the recogniser's Attempts and HasBegunWork.
-func (s *starter) progress() (attempts int, hasBegunWork bool) {
+func (s *startTLSStream) progress() (attempts int, hasBegunWork bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.recogniser.Attempts(), s.recogniser.HasBegunWork()
 }
 
 // awaitSettled lets the writer wait for the reader. The timeout covers a reader that the relay no longer calls.
-func (s *starter) awaitSettled() error {
+func (s *startTLSStream) awaitSettled() error {
 	select {
 	case _, isSettled := <-s.settled:
 		if isSettled {
 			return nil
 		}
-	case <-time.After(s.patience):
+	case <-time.After(s.timeout):
 	}
 	return errNotStarted
 }
 
-func (s *starter) closeWrite() error { return s.current().closeWrite() }
+func (s *startTLSStream) closeWrite() error { return s.current().closeWrite() }
 
-func (s *starter) dismiss() error { return s.current().dismiss() }
+func (s *startTLSStream) dismiss() error { return s.current().dismiss() }
 
 // serveStartTLS serves a client that begins in the clear.
-func (h *Handler) serveStartTLS(ctx context.Context, client termination.Client) termination.End {
+func (h *Handler) serveStartTLS(ctx context.Context, client termination.Client) termination.CloseReason {
 	client.EndHandshake()
-	c := &call{caller: client.Caller(), endings: newEndings()}
+	c := &clientInfo{realClient: client.RealClient(), closeTracker: newCloseTracker()}
 	if err := h.addCall(c); err != nil {
 		termination.Reset(client.Conn())
 		return endOf(ctx, conn.EndHandshakeFailed, err)
 	}
 	defer h.calls.CompareAndDelete(c.key(), c)
-	outer := &clientStarter{
-		starter: h.newStarter(newSocket(client.Conn(), h.patience)), ctx: ctx, client: client, call: c, config: h.forClients,
+	outer := &clientStartTLS{
+		startTLSStream: h.newStarter(newSocket(client.Conn(), h.timeout)), ctx: ctx, client: client, clientInfo: c, config: h.forClients,
 	}
-	return converse(ctx, h.service, client, outer, manners{isFramed: h.options.IsFramed})
+	return relayClient(ctx, h.service, client, outer, protocolTraits{isFramed: h.options.IsFramed})
 }
 
-// clientStarter is the stream to a client that may ask for TLS.
-type clientStarter struct {
-	*starter
-	ctx    context.Context
-	client termination.Client
-	call   *call
-	config *tls.Config
+// clientStartTLS is the stream to a client that may ask for TLS.
+type clientStartTLS struct {
+	*startTLSStream
+	ctx        context.Context
+	client     termination.Client
+	clientInfo *clientInfo
+	config     *tls.Config
 
 	unfinished   []byte // the beginning of a line that the reader holds back
 	endHandshake func() // nil until STARTTLS is accepted; the writer sets it while it holds writing
 }
 
-func (s *clientStarter) read() (*chunk, error) { return s.readWith(s.readPlain) }
+func (s *clientStartTLS) read() (*chunk, error) { return s.readWith(s.readPlain) }
 
-func (s *clientStarter) readPlain() (*chunk, error) {
+func (s *clientStartTLS) readPlain() (*chunk, error) {
 	c, err := s.socket.read()
 	if err != nil {
 		return nil, err
@@ -144,7 +144,7 @@ func (s *clientStarter) readPlain() (*chunk, error) {
 
 // onlyIntroductions keeps a client from evading tls.clients by never asking for TLS. It holds an unfinished line back, because
 // a server may execute that line when the connection ends.
-func (s *clientStarter) onlyIntroductions(c *chunk) (*chunk, error) {
+func (s *clientStartTLS) onlyIntroductions(c *chunk) (*chunk, error) {
 	if _, hasBegunWork := s.progress(); hasBegunWork {
 		return nil, errNeedsCertificate
 	}
@@ -160,26 +160,26 @@ func (s *clientStarter) onlyIntroductions(c *chunk) (*chunk, error) {
 }
 
 // shakeHands begins TLS. first has the first bytes of the client's handshake.
-func (s *clientStarter) shakeHands(first *chunk) error {
+func (s *clientStartTLS) shakeHands(first *chunk) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	defer s.endHandshake()
-	w := &wire{Conn: s.tcp, socket: s.socket, client: s.client, input: first, unread: first.data}
+	w := &tlsTransport{Conn: s.tcp, socket: s.socket, client: s.client, input: first, unread: first.data}
 	secure, err := w.handshake(s.ctx, tls.Server, s.config)
 	if err != nil {
 		return err
 	}
-	secure.onEnd = s.call.endings.noteClient
-	secure.endAfter = s.call.endings.forClient
+	secure.onEnd = s.clientInfo.closeTracker.recordClient
+	secure.endAfter = s.clientInfo.closeTracker.forClient
 	attempts, _ := s.progress()
-	s.call.acceptedAttempt.Store(uint64(attempts))
+	s.clientInfo.acceptedAttempt.Store(uint64(attempts))
 	s.secure.Store(secure)
 	s.settled <- struct{}{}
 	return nil
 }
 
 // write sends the servers' bytes. A server has sent those after its consent within TLS, so they wait for the client's handshake.
-func (s *clientStarter) write(c *chunk) error {
+func (s *clientStartTLS) write(c *chunk) error {
 	if s.endHandshake == nil {
 		if err := s.writePlain(c); err != nil || len(c.data) == 0 {
 			c.free()
@@ -195,7 +195,7 @@ func (s *clientStarter) write(c *chunk) error {
 }
 
 // writePlain sends the bytes up to the end of the consent to STARTTLS, and removes them from the chunk.
-func (s *clientStarter) writePlain(c *chunk) error {
+func (s *clientStartTLS) writePlain(c *chunk) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	n, _, phase := s.follow(s.recogniser.ReadReplies, c.data)
@@ -206,21 +206,21 @@ func (s *clientStarter) writePlain(c *chunk) error {
 	return s.send(c.data[:n])
 }
 
-// serverStarter is a stand-in's stream to a server whose client may ask for TLS.
-type serverStarter struct {
-	*starter
-	ctx     context.Context
-	handler *Handler
-	call    *call
-	server  uint16
+// serverStartTLS is a re-encryptor's stream to a server whose client may ask for TLS.
+type serverStartTLS struct {
+	*startTLSStream
+	ctx        context.Context
+	handler    *Handler
+	clientInfo *clientInfo
+	server     uint16
 
 	hasAsked bool // the writer's latest bytes were STARTTLS
 }
 
-func (s *serverStarter) read() (*chunk, error) { return s.readWith(s.readPlain) }
+func (s *serverStartTLS) read() (*chunk, error) { return s.readWith(s.readPlain) }
 
 // readPlain returns the end of a consent only after the handshake, so that a server with a false certificate never gives one.
-func (s *serverStarter) readPlain() (*chunk, error) {
+func (s *serverStartTLS) readPlain() (*chunk, error) {
 	c, err := s.socket.read()
 	if err != nil {
 		return nil, err
@@ -241,17 +241,17 @@ func (s *serverStarter) readPlain() (*chunk, error) {
 }
 
 // shakeHands begins TLS. The client's handshake comes later, so the server gets neither its SNI name nor its ALPN protocol.
-func (s *serverStarter) shakeHands() error {
+func (s *serverStartTLS) shakeHands() error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	ctx, cancel := context.WithTimeout(s.ctx, connectTimeout)
 	defer cancel()
-	secure, err := handshake(ctx, s.socket, nil, tls.Client, s.handler.configFor(s.server, termination.Hello{}))
+	secure, err := handshake(ctx, s.socket, nil, tls.Client, s.handler.configFor(s.server, termination.ClientHello{}))
 	if err != nil {
 		s.handler.warnOfCertificate(s.server, err)
 		return err
 	}
-	s.call.endings.watchServer(secure)
+	s.clientInfo.closeTracker.watchServer(secure)
 	s.secure.Store(secure)
 	return nil
 }
@@ -269,7 +269,7 @@ func (h *Handler) warnOfCertificate(server uint16, err error) {
 }
 
 // write sends the client's bytes. Those after STARTTLS can arrive before the server's answer if the server is a slow backup.
-func (s *serverStarter) write(c *chunk) error {
+func (s *serverStartTLS) write(c *chunk) error {
 	for len(c.data) > 0 {
 		if s.hasAsked {
 			if err := s.awaitSameAnswer(); err != nil {
@@ -289,7 +289,7 @@ func (s *serverStarter) write(c *chunk) error {
 }
 
 // writePlain sends the bytes up to the end of STARTTLS, and removes them from the chunk.
-func (s *serverStarter) writePlain(c *chunk) error {
+func (s *serverStartTLS) writePlain(c *chunk) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
 	n, _, phase := s.follow(s.recogniser.ReadRequests, c.data)
@@ -301,7 +301,7 @@ func (s *serverStarter) writePlain(c *chunk) error {
 // awaitSameAnswer waits for the server's answer to STARTTLS, and fails unless the client has got the same answer. The data
 // plane keeps feeding a backup whose responses differ. Without this check, a backup that has refused would get the client's
 // password in the clear, and a backup that has accepted alone would take the client's plaintext for encrypted.
-func (s *serverStarter) awaitSameAnswer() error {
+func (s *serverStartTLS) awaitSameAnswer() error {
 	if err := s.awaitSettled(); err != nil {
 		return err
 	}
@@ -316,13 +316,13 @@ func (s *serverStarter) awaitSameAnswer() error {
 	return err
 }
 
-// clientsAttempt returns the present value of the client's termination.Hello.AcceptedAttempt.
-func (s *serverStarter) clientsAttempt() (uint64, error) {
-	if !s.call.isElsewhere {
-		return s.call.acceptedAttempt.Load(), nil
+// clientsAttempt returns the present value of the client's termination.ClientHello.AcceptedAttempt.
+func (s *serverStartTLS) clientsAttempt() (uint64, error) {
+	if !s.clientInfo.isElsewhere {
+		return s.clientInfo.acceptedAttempt.Load(), nil
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, connectTimeout)
 	defer cancel()
-	hello, err := s.handler.service.AskForHello(ctx, s.call.key())
+	hello, err := s.handler.service.AskForHello(ctx, s.clientInfo.key())
 	return hello.AcceptedAttempt, err
 }

@@ -16,8 +16,8 @@ import (
 const greeting, request, consent, refusal, password = "220 hi\r\n", "STARTTLS\r\n", "220-go\r\n220 on\r\n", "454 no\r\n", "AUTH PLAIN x\r\n"
 
 // greeted returns a client of SMTP with tls.starttls that has got its greeting.
-func greeted(t *testing.T, change func(*keys.TLS)) (*bed, *served) {
-	b := newBed(t, change)
+func greeted(t *testing.T, change func(*keys.TLS)) (*fixture, *served) {
+	b := newFixture(t, change)
 	b.handler.options = configs.TLSOptions{StartTLS: true, Protocol: configs.ProtocolSMTP}
 	c := b.begin(www.Client())
 	b.pass(c.plane, c.client.tcp, []byte(greeting))
@@ -25,24 +25,24 @@ func greeted(t *testing.T, change func(*keys.TLS)) (*bed, *served) {
 }
 
 // ask passes STARTTLS and its answer.
-func (b *bed) ask(client, server io.ReadWriter, answer string) {
-	b.Helper()
-	b.pass(client, server, []byte(request))
-	b.pass(server, client, []byte(answer))
+func (f *fixture) ask(client, server io.ReadWriter, answer string) {
+	f.Helper()
+	f.pass(client, server, []byte(request))
+	f.pass(server, client, []byte(answer))
 }
 
-func (b *bed) send(w io.Writer, text string) {
-	b.Helper()
+func (f *fixture) send(w io.Writer, text string) {
+	f.Helper()
 	_, err := io.WriteString(w, text)
-	b.Must(err)
+	f.Must(err)
 }
 
 // wantOnlyReset expects a reset without any bytes before it.
-func (b *bed) wantOnlyReset(r io.Reader) {
-	b.Helper()
+func (f *fixture) wantOnlyReset(r io.Reader) {
+	f.Helper()
 	got := make([]byte, 100)
 	if n, err := r.Read(got); !errors.Is(err, syscall.ECONNRESET) {
-		b.Fatalf("got %q and %v, want a reset", got[:n], err)
+		f.Fatalf("got %q and %v, want a reset", got[:n], err)
 	}
 }
 
@@ -54,7 +54,7 @@ func (p *peer) after(answer string) io.ReadWriter {
 	return p.tcp
 }
 
-// TestStartTLSNeedsTheSameAnswer plays a slow backup, whose stand-in has the password before the server has answered.
+// TestStartTLSNeedsTheSameAnswer plays a slow backup, whose re-encryptor has the password before the server has answered.
 func TestStartTLSNeedsTheSameAnswer(t *testing.T) {
 	for _, toClient := range []string{consent, refusal} {
 		for _, ofServer := range []string{consent, refusal} {
@@ -63,7 +63,7 @@ func TestStartTLSNeedsTheSameAnswer(t *testing.T) {
 				b.ask(c.client.tcp, c.plane, toClient)
 				b.pass(c.client.after(toClient), c.plane, []byte(password))
 
-				leg, server := b.standIn(c.caller, www)
+				leg, server := b.reencryptor(c.realClient, www)
 				b.pass(server.tcp, leg, []byte(greeting))
 				b.send(leg, request+password)
 				b.pass(io.Discard, server.tcp, []byte(request))
@@ -94,7 +94,7 @@ func TestStartTLSInjectedCommand(t *testing.T) {
 func TestStartTLSFalseServer(t *testing.T) {
 	for answer, presented := range map[string]cert.Cert{consent + "250 injected\r\n": www, consent: cert.New("www")} {
 		b, c := greeted(t, nil)
-		leg, server := b.standIn(c.caller, presented)
+		leg, server := b.reencryptor(c.realClient, presented)
 		b.pass(server.tcp, leg, []byte(greeting))
 		b.pass(leg, server.tcp, []byte(request))
 		b.send(server.tcp, answer)
@@ -134,7 +134,7 @@ func TestStartTLSWithRequiredCertificate(t *testing.T) {
 }
 
 func TestAcceptComputesWithAProcessor(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	ours, theirs := b.pair()
 	accepted, peer := &client{conn: theirs}, tls.Client(ours, www.Client())
 	config, hadProcessor := www.Server(), false

@@ -1,11 +1,11 @@
 // Package tlsproxy terminates the TLS of a service's clients, and passes the plaintext to the data plane, which compares
 // responses and fails over as for any other connection.
 //
-// If the servers use TLS too, the data plane's connection to each server (a leg) leads back to the worker. There a stand-in
+// If the servers use TLS too, the data plane's connection to each server (a leg) leads back to the worker. There a re-encryptor
 // encrypts the leg for the real server:
 //
-//	client ==TLS== Serve --- plane -+- ServeStandIn ==TLS== server 1
-//	                                +- ServeStandIn ==TLS== server 2
+//	client ==TLS== Serve --- plane -+- ServeReencryptor ==TLS== server 1
+//	                                +- ServeReencryptor ==TLS== server 2
 //
 // Plain is the same relay for a service without encryption.
 package tlsproxy
@@ -28,8 +28,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// patience is how long the relay waits for a peer that does not read the remaining data after the other side has failed.
-const patience = 30 * time.Second
+// flushTimeout is how long the relay waits for a peer that does not read the remaining data after the other side has failed.
+const flushTimeout = 30 * time.Second
 
 // cipherSuites are those for TLS 1.2: with forward secrecy, and without CBC (RFC 9325, 4.2).
 var cipherSuites = []uint16{
@@ -37,38 +37,38 @@ var cipherSuites = []uint16{
 	tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
 }
 
-// Handler serves the clients and the stand-ins of one service. Its methods may be called concurrently.
+// Handler serves the clients and the re-encryptors of one service. Its methods may be called concurrently.
 type Handler struct {
 	service    termination.Service
 	keys       *keys.TLS
 	options    configs.TLSOptions
 	forClients *tls.Config
 	sessions   sync.Map // server's ID -> tls.ClientSessionCache
-	calls      sync.Map // call.key -> *call, for each open connection
-	patience   time.Duration
+	calls      sync.Map // clientInfo.key -> *call, for each open connection
+	timeout    time.Duration
 
 	warnOfHTTP2 sync.Once
 	distrusted  sync.Map // has the ID of each server whose false certificate is in the log
 }
 
-// call contains what the TLS connections to the servers (stand-ins) need to know about their client.
-type call struct {
-	caller  conn.Caller
-	hello   termination.Hello
-	endings *endings
+// clientInfo contains what the TLS connections to the servers (re-encryptors) need to know about their client.
+type clientInfo struct {
+	realClient   conn.RealClient
+	hello        termination.ClientHello
+	closeTracker *closeTracker
 
 	isElsewhere     bool          // another worker serves the client
-	acceptedAttempt atomic.Uint64 // see termination.Hello.AcceptedAttempt
+	acceptedAttempt atomic.Uint64 // see termination.ClientHello.AcceptedAttempt
 }
 
 // key returns the addresses in the PROXY header of the call's legs.
-func (c *call) key() conn.Caller {
-	return conn.Caller{From: c.caller.From, To: c.caller.Destination()}
+func (c *clientInfo) key() conn.RealClient {
+	return conn.RealClient{From: c.realClient.From, To: c.realClient.Destination()}
 }
 
 // New returns the handler of a service. Clients can resume their sessions as long as this handler serves them.
 func New(service termination.Service, keys *keys.TLS, options configs.TLSOptions) *Handler {
-	return &Handler{service: service, keys: keys, options: options, forClients: ForClients(keys, options), patience: patience}
+	return &Handler{service: service, keys: keys, options: options, forClients: ForClients(keys, options), timeout: flushTimeout}
 }
 
 // ForClients returns the configuration for the handshakes of a service's clients.
@@ -93,86 +93,86 @@ func ForClients(keys *keys.TLS, options configs.TLSOptions) *tls.Config {
 }
 
 // Serve implements termination.Handler. Without tls.starttls, no server hears of a client before its handshake is complete.
-func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.End {
+func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.CloseReason {
 	if h.options.StartTLS {
 		return h.serveStartTLS(ctx, client)
 	}
-	outer, err := handshake(ctx, newSocket(client.Conn(), h.patience), client, tls.Server, h.forClients)
+	outer, err := handshake(ctx, newSocket(client.Conn(), h.timeout), client, tls.Server, h.forClients)
 	if err != nil {
 		return endOf(ctx, conn.EndHandshakeFailed, err)
 	}
 	client.EndHandshake()
 
-	c := &call{caller: client.Caller(), hello: h.helloOf(outer.conn.ConnectionState()), endings: newEndings()}
+	c := &clientInfo{realClient: client.RealClient(), hello: h.helloOf(outer.conn.ConnectionState()), closeTracker: newCloseTracker()}
 	if err := h.addCall(c); err != nil {
 		termination.Reset(client.Conn())
 		return endOf(ctx, conn.EndHandshakeFailed, err)
 	}
 	defer h.calls.CompareAndDelete(c.key(), c)
-	outer.onEnd = c.endings.noteClient
-	outer.endAfter = c.endings.forClient
+	outer.onEnd = c.closeTracker.recordClient
+	outer.endAfter = c.closeTracker.forClient
 	if h.keys.ServerCAs == nil { // a FIN is all that a server without TLS can say
-		outer.endAfter = func(int64) ending { return byCloseNotify }
+		outer.endAfter = func(int64) closeKind { return byCloseNotify }
 	}
 	isHTTP2 := c.hello.Protocol == configs.HTTP2
-	how := manners{isFramed: h.options.IsFramed || isHTTP2, isHTTP2: isHTTP2}
+	how := protocolTraits{isFramed: h.options.IsFramed || isHTTP2, isHTTP2: isHTTP2}
 	if !isHTTP2 {
-		how.forwarder = h.forwarderFor(c.caller.From.Addr())
+		how.forwardedRewriter = h.forwarderFor(c.realClient.From.Addr())
 	}
-	return converse(ctx, h.service, client, outer, how)
+	return relayClient(ctx, h.service, client, outer, how)
 }
 
-var errSameCaller = errors.New("the PROXY header of an open connection has the same addresses and ports")
+var errSameRealClient = errors.New("the PROXY header of an open connection has the same addresses and ports")
 
-// addCall registers a client under its addresses, by which the stand-ins find it. It refuses duplicate addresses, which only
-// a balancer's PROXY header can cause. Otherwise a stand-in could send its server the SNI name of the wrong client.
-func (h *Handler) addCall(c *call) error {
-	hasStandIns := h.keys.ServerCAs != nil
-	if !hasStandIns || !c.caller.Announced.IsValid() {
+// addCall registers a client under its addresses, by which the re-encryptors find it. It refuses duplicate addresses, which only
+// a balancer's PROXY header can cause. Otherwise a re-encryptor could send its server the SNI name of the wrong client.
+func (h *Handler) addCall(c *clientInfo) error {
+	hasReencryptors := h.keys.ServerCAs != nil
+	if !hasReencryptors || !c.realClient.Announced.IsValid() {
 		h.calls.Store(c.key(), c)
 		return nil
 	}
 	if _, isTaken := h.calls.LoadOrStore(c.key(), c); isTaken {
-		return errSameCaller
+		return errSameRealClient
 	}
 	return nil
 }
 
-// manners describes how to recognise that a connection is idle, and whether its requests are rewritten.
-type manners struct {
-	isFramed  bool // see configs.Service.IsFramed
-	isHTTP2   bool
-	forwarder *protocol.Forwarder // nil: requests pass unchanged
+// protocolTraits describes how to recognise that a connection is idle, and whether its requests are rewritten.
+type protocolTraits struct {
+	isFramed          bool // see configs.Service.IsFramed
+	isHTTP2           bool
+	forwardedRewriter *protocol.ForwardedRewriter // nil: requests pass unchanged
 }
 
-// stretch returns how long this connection must be silent to count as idle. quiet is the usual time.
-func (m manners) stretch(quiet time.Duration) time.Duration {
-	if m.isHTTP2 {
+// idleTime returns how long this connection must be silent to count as idle. quiet is the usual time.
+func (t protocolTraits) idleTime(quiet time.Duration) time.Duration {
+	if t.isHTTP2 {
 		return 4 * quiet // a server also sends frames while it works on a request, so silence after its last frame shows little
 	}
 	return quiet
 }
 
-// converse connects a client's stream to the data plane, and returns when it has closed both.
-func converse(ctx context.Context, service termination.Service, client termination.Client, outer clientStream, how manners) termination.End {
+// relayClient connects a client's stream to the data plane, and returns when it has closed both.
+func relayClient(ctx context.Context, service termination.Service, client termination.Client, outer clientStream, how protocolTraits) termination.CloseReason {
 	resetOnClose(client.Conn())
 	// Dial comes before Admit, because it can wait at maxconn_per_client. The worker can evict a client that is not admitted
 	// yet, so waiting clients cannot crowd out other clients.
-	plane, err := service.Dial(ctx, client.Caller())
+	plane, err := service.Dial(ctx, client.RealClient())
 	if err != nil {
 		termination.Reset(client.Conn())
 		return endOf(ctx, conn.EndRefused, err)
 	}
 	client.Admit(nil)
 
-	talk := newDialogue(outer, newSocket(plane, outer.transport().patience), how.isFramed)
-	talk.forwarder = how.forwarder
+	talk := newIdleTracker(outer, newSocket(plane, outer.transport().timeout), how.isFramed)
+	talk.forwardedRewriter = how.forwardedRewriter
 	defer talk.stop()
-	client.OnDismissal(func(quiet time.Duration) { talk.dismiss(how.stretch(quiet)) })
-	client.ShowExchange(func(quiet time.Duration) termination.Exchange { return talk.latestExchange(how.stretch(quiet)) })
+	client.OnDrain(func(quiet time.Duration) { talk.dismiss(how.idleTime(quiet)) })
+	client.ShowExchange(func(quiet time.Duration) termination.Exchange { return talk.latestExchange(how.idleTime(quiet)) })
 	switch failed := runRelay(ctx, talk.client, talk.plane); {
 	case failed == nil:
-		return termination.End{Reason: conn.EndClosed}
+		return termination.CloseReason{Reason: conn.EndClosed}
 	case errors.Is(failed.err, errRefused), errors.Is(failed.err, errCutOff):
 		return endOf(ctx, conn.EndBadRequest, failed.err)
 	case failed.at == talk.client:
@@ -184,8 +184,8 @@ func converse(ctx context.Context, service termination.Service, client terminati
 
 // helloOf returns the ALPN protocol and the SNI name to send to the servers. It omits a name that none of the gateway's
 // certificates covers, because that name could select a virtual host that the service must not expose.
-func (h *Handler) helloOf(state tls.ConnectionState) termination.Hello {
-	hello := termination.Hello{Protocol: state.NegotiatedProtocol}
+func (h *Handler) helloOf(state tls.ConnectionState) termination.ClientHello {
+	hello := termination.ClientHello{Protocol: state.NegotiatedProtocol}
 	if h.keys.ServerCAs != nil && h.keys.Covers(state.ServerName) {
 		hello.ServerName = strings.ToLower(strings.ToValidUTF8(state.ServerName, "?"))
 	}
@@ -193,24 +193,24 @@ func (h *Handler) helloOf(state tls.ConnectionState) termination.Hello {
 }
 
 // HelloOf returns the hello of one of this handler's clients.
-func (h *Handler) HelloOf(caller conn.Caller) (hello termination.Hello, exists bool) {
-	found, exists := h.calls.Load(caller)
+func (h *Handler) HelloOf(realClient conn.RealClient) (hello termination.ClientHello, exists bool) {
+	found, exists := h.calls.Load(realClient)
 	if !exists {
 		return hello, false
 	}
-	c := found.(*call)
+	c := found.(*clientInfo)
 	hello = c.hello
 	hello.AcceptedAttempt = c.acceptedAttempt.Load()
-	if c.caller.Announced.IsValid() {
-		hello.Arrival = c.caller.To
+	if c.realClient.Announced.IsValid() {
+		hello.Arrival = c.realClient.To
 	}
 	return hello, true
 }
 
 // endOf describes an end by an error. An error of a handshake can quote a client's long lists.
-func endOf(ctx context.Context, reason conn.EndReason, err error) termination.End {
+func endOf(ctx context.Context, reason conn.EndReason, err error) termination.CloseReason {
 	if ctx.Err() != nil {
-		return termination.End{Reason: conn.EndKilled}
+		return termination.CloseReason{Reason: conn.EndKilled}
 	}
-	return termination.End{Reason: reason, Detail: fmt.Sprintf("%.200s", err)}
+	return termination.CloseReason{Reason: reason, Detail: fmt.Sprintf("%.200s", err)}
 }

@@ -27,10 +27,10 @@ func noise(size int) []byte {
 	return data
 }
 
-func (b *bed) wantReset(err error) {
-	b.Helper()
+func (f *fixture) wantReset(err error) {
+	f.Helper()
 	if !errors.Is(err, unix.ECONNRESET) {
-		b.Fatalf("got %v, want a reset", err)
+		f.Fatalf("got %v, want a reset", err)
 	}
 }
 
@@ -39,8 +39,8 @@ func withPlainServers(k *keys.TLS) { k.ServerCAs = nil }
 func TestDataAndHalfClose(t *testing.T) {
 	random := labtest.Rand(t)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		for _, how := range []ending{byCloseNotify, byFIN} {
-			b, config := newBed(t, withPlainServers), www.Client()
+		for _, how := range []closeKind{byCloseNotify, byFIN} {
+			b, config := newFixture(t, withPlainServers), www.Client()
 			config.MaxVersion = version
 			c := b.connect(config)
 			for range 10 {
@@ -62,7 +62,7 @@ func TestDataAndHalfClose(t *testing.T) {
 
 // TestLastDataPrecedeReset resets the data plane's connection while the client's window is closed.
 func TestLastDataPrecedeReset(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	c := b.connect(www.Client())
 	b.Must(c.inner[0].SetWriteBuffer(1 << 20))
 	data := noise(256 << 10)
@@ -88,11 +88,11 @@ func TestLastDataPrecedeReset(t *testing.T) {
 
 // TestResetIsNoEnd lets a write take the error of a RST.
 func TestResetIsNoEnd(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	ours, theirs := b.pair()
 	s := newSocket(theirs, hang)
 	termination.Reset(ours)
-	s.awaitBreak()
+	s.awaitHangUp()
 	b.wantReset(s.send([]byte("x")))
 	_, err := s.read()
 	b.wantReset(err)
@@ -105,7 +105,7 @@ func TestClientFails(t *testing.T) {
 		"forged record": func(c *served) { c.client.tcp.Write(append([]byte{23, 3, 3, 0, 40}, noise(40)...)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t, nil)
+			b := newFixture(t, nil)
 			c := b.connect(www.Client())
 			fail(c)
 			_, err := io.ReadAll(c.plane)
@@ -116,7 +116,7 @@ func TestClientFails(t *testing.T) {
 }
 
 func TestClientVanishesAfterItsEnd(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	c := b.connect(www.Client())
 	b.Must(c.client.CloseWrite())
 	_, err := io.ReadAll(c.plane)
@@ -128,8 +128,8 @@ func TestClientVanishesAfterItsEnd(t *testing.T) {
 // TestServerHasLongGone has a client that neither reads nor closes. The handler must let go, and lose none of the response.
 func TestServerHasLongGone(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, withPlainServers)
-	b.handler.patience = 5 * time.Millisecond // the first keep-alive takes a second
+	b := newFixture(t, withPlainServers)
+	b.handler.timeout = 5 * time.Millisecond // the first keep-alive takes a second
 	c := b.connect(www.Client())
 	b.Must(c.inner[0].SetWriteBuffer(1 << 20))
 	newSocket(c.plane, 0).raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_LINGER2, 1) })
@@ -156,8 +156,8 @@ func fill(conn *net.TCPConn) (total int) {
 
 // TestStalledClient checks that a client may stop reading for any time, unless its connection has been reset.
 func TestStalledClient(t *testing.T) {
-	b := newBed(t, nil)
-	b.handler.patience = 5 * time.Millisecond
+	b := newFixture(t, nil)
+	b.handler.timeout = 5 * time.Millisecond
 	c := b.connect(www.Client())
 	_, err := io.CopyN(io.Discard, c.client, int64(fill(c.plane)))
 	b.Must(err)
@@ -167,7 +167,7 @@ func TestStalledClient(t *testing.T) {
 }
 
 func TestAbort(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	open, unfinished := b.connect(www.Client()), b.begin(www.Client())
 	b.abort()
 	b.wantEnd(open, conn.EndKilled)
@@ -181,7 +181,7 @@ func TestAbort(t *testing.T) {
 // TestCrashResets closes the sockets as the kernel does when the worker dies.
 func TestCrashResets(t *testing.T) {
 	for side := range 2 {
-		b := newBed(t, nil)
+		b := newFixture(t, nil)
 		c := b.connect(www.Client())
 		b.Must(c.inner[side].Close())
 		_, err := io.ReadAll([]io.Reader{c.client, c.plane}[side])
@@ -190,7 +190,7 @@ func TestCrashResets(t *testing.T) {
 }
 
 func TestALPN(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	for want, offers := range map[string][][]string{
 		"http/1.1": {{"h2", "http/1.1"}}, "postgresql": {{"postgresql"}}, "": {nil, {"imap"}, {"h2"}},
 	} {
@@ -205,7 +205,7 @@ func TestALPN(t *testing.T) {
 }
 
 func TestResumption(t *testing.T) {
-	b, config := newBed(t, nil), www.Client()
+	b, config := newFixture(t, nil), www.Client()
 	config.ClientSessionCache, config.NextProtos = tls.NewLRUClientSessionCache(1), []string{"http/1.1"}
 	for _, want := range []bool{false, true} {
 		c := b.connect(config)
@@ -217,7 +217,7 @@ func TestResumption(t *testing.T) {
 
 func TestSNI(t *testing.T) {
 	mail := cert.New("mail")
-	b := newBed(t, func(k *keys.TLS) { k.Certificates = append(k.Certificates, mail.Certificate) })
+	b := newFixture(t, func(k *keys.TLS) { k.Certificates = append(k.Certificates, mail.Certificate) })
 	b.connect(mail.Client())
 	b.connect(www.Client())
 	unknown := b.connect(&tls.Config{ServerName: "other", InsecureSkipVerify: true})
@@ -240,7 +240,7 @@ func TestClientCertificates(t *testing.T) {
 		{tls.VerifyClientCertIfGiven, tls.Certificate{}, true},
 	} {
 		for _, offer := range [][]string{nil, {"http/1.1"}} { // these get different configurations
-			b, config := newBed(t, func(k *keys.TLS) { k.ClientAuth, k.ClientCAs = tt.auth, alice.Pool() }), www.Client()
+			b, config := newFixture(t, func(k *keys.TLS) { k.ClientAuth, k.ClientCAs = tt.auth, alice.Pool() }), www.Client()
 			config.NextProtos = offer
 			config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tt.presented, nil }
 			if tt.isServed {
@@ -256,7 +256,7 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-var stranger = conn.Caller{From: netip.MustParseAddrPort("[fd08::1]:40000"), To: netip.MustParseAddrPort("[fd09::100]:443")}
+var stranger = conn.RealClient{From: netip.MustParseAddrPort("[fd08::1]:40000"), To: netip.MustParseAddrPort("[fd09::100]:443")}
 
 func TestFalseServer(t *testing.T) {
 	mail := cert.New("mail")
@@ -264,8 +264,8 @@ func TestFalseServer(t *testing.T) {
 		"authority": {www, cert.New("www")},
 		"name":      {mail, mail},
 	} {
-		b := newBed(t, func(k *keys.TLS) { k.ServerCAs = tt.trusted.Pool() })
-		leg, server := b.standIn(stranger, tt.presented)
+		b := newFixture(t, func(k *keys.TLS) { k.ServerCAs = tt.trusted.Pool() })
+		leg, server := b.reencryptor(stranger, tt.presented)
 		_, err := leg.Write([]byte("secret"))
 		b.Must(err)
 		if n, err := server.Read(make([]byte, 9)); n > 0 || err == nil {
@@ -278,10 +278,10 @@ func TestFalseServer(t *testing.T) {
 
 // TestEndingsPassThePlane checks that the client and the server each see the other's way to end.
 func TestEndingsPassThePlane(t *testing.T) {
-	for _, how := range []ending{byCloseNotify, byFIN} {
-		b := newBed(t, nil)
+	for _, how := range []closeKind{byCloseNotify, byFIN} {
+		b := newFixture(t, nil)
 		c := b.connect(www.Client())
-		leg, server := b.standIn(c.caller, www)
+		leg, server := b.reencryptor(c.realClient, www)
 		b.pass(leg, server, []byte("?"))
 		for _, way := range []struct {
 			from    *peer
@@ -301,15 +301,15 @@ func TestEndingsPassThePlane(t *testing.T) {
 
 // TestDroppedLegDoesNotVouch lets a server leave in order. Its successor's leg is in another worker.
 func TestDroppedLegDoesNotVouch(t *testing.T) {
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	c := b.connect(www.Client())
-	leg, server := b.standIn(c.caller, www)
+	leg, server := b.reencryptor(c.realClient, www)
 	b.pass(server, leg, []byte("!"))
 	b.Must(server.end(byCloseNotify))
 	_, err := io.ReadAll(leg)
 	b.Must(err)
 	termination.Reset(leg)
-	b.standIns.Wait()
+	b.reencryptors.Wait()
 	b.Must(c.plane.CloseWrite())
 	if _, how, err := c.client.rest(); how != byFIN || err != nil {
 		t.Errorf("ending %d, error %v", how, err)
@@ -317,20 +317,20 @@ func TestDroppedLegDoesNotVouch(t *testing.T) {
 }
 
 func TestEndingOfTwoServers(t *testing.T) {
-	e := newEndings()
-	e.noteServer(&socket{}, byFIN, 400) // it has crashed
-	e.noteServer(&socket{}, byCloseNotify, 1000)
-	for length, want := range map[int64]ending{400: byFIN, 1000: byCloseNotify, 997: byCloseNotify} {
+	e := newCloseTracker()
+	e.recordServer(&socket{}, byFIN, 400) // it has crashed
+	e.recordServer(&socket{}, byCloseNotify, 1000)
+	for length, want := range map[int64]closeKind{400: byFIN, 1000: byCloseNotify, 997: byCloseNotify} {
 		if got := e.forClient(length); got != want {
 			t.Errorf("after %d bytes: ending %d, want %d", length, got, want)
 		}
 	}
 }
 
-// The stand-ins could not tell two such clients apart.
+// The re-encryptors could not tell two such clients apart.
 func TestSecondClientWithTheSameHeaderIsRefused(t *testing.T) {
-	b := newBed(t, nil)
-	b.announced = conn.Caller{From: stranger.From, To: stranger.To, Announced: stranger.To}
+	b := newFixture(t, nil)
+	b.announced = conn.RealClient{From: stranger.From, To: stranger.To, Announced: stranger.To}
 	first := b.connect(www.Client())
 	second := b.begin(www.Client())
 	_ = second.client.Handshake() // the reset may come before its end
@@ -338,12 +338,12 @@ func TestSecondClientWithTheSameHeaderIsRefused(t *testing.T) {
 	b.pass(first.client, first.plane, []byte("?"))
 }
 
-func FuzzReadCaller(f *testing.F) {
+func FuzzReadRealClient(f *testing.F) {
 	f.Add(protocol.ClientHeader(configs.ProxyV2, stranger.From, stranger.To))
 	f.Add([]byte("\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00")) // LOCAL
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if caller, err := readCaller(bytes.NewReader(data)); err == nil && !caller.From.IsValid() {
-			t.Errorf("got %v", caller)
+		if realClient, err := readRealClient(bytes.NewReader(data)); err == nil && !realClient.From.IsValid() {
+			t.Errorf("got %v", realClient)
 		}
 	})
 }
@@ -358,7 +358,7 @@ func FuzzRecordCutter(f *testing.F) {
 			stream = append(append(stream, 23, 3, 3, 0, length), make([]byte, length)...)
 			ends[len(stream)] = true
 		}
-		var r recordCutter
+		var r recordSplitter
 		for at := 0; at < len(stream); delete(ends, at) {
 			n := len(r.cut(stream[at:min(at+1+int(piece), len(stream))]))
 			if at += n; n == 0 {
@@ -373,11 +373,11 @@ func FuzzRecordCutter(f *testing.F) {
 
 // A send that has had to wait must not leave its deadline to the next one.
 func TestSendAfterWait(t *testing.T) {
-	b := newBed(t, withPlainServers)
+	b := newFixture(t, withPlainServers)
 	ours, theirs := b.pair()
 	s, data := newSocket(ours, time.Millisecond), []byte("data")
 	b.Must(s.sendPatiently(data))
-	<-time.After(10 * s.patience) // a longer time only makes the test sharper
+	<-time.After(10 * s.timeout) // a longer time only makes the test sharper
 	b.Must(s.send(data))
 	_, err := io.ReadFull(theirs, make([]byte, 2*len(data)))
 	b.Must(err)

@@ -42,17 +42,17 @@ func (w *worker) accept(l *net.TCPListener) {
 
 // dispatch starts to serve a connection. It does not wait.
 func (w *worker) dispatch(socket *net.TCPConn) {
-	caller := termination.CallerOf(socket)
-	if server, isStandIn := ticket.ServerOf(caller.To.Addr()); isStandIn {
-		w.running.Go(func() { w.serveStandIn(socket, server) })
+	realClient := termination.RealClientOf(socket)
+	if server, isReencryptor := ticket.ServerOf(realClient.To.Addr()); isReencryptor {
+		w.running.Go(func() { w.serveReencryptor(socket, server) })
 		return
 	}
-	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(caller.To) })
+	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(realClient.To) })
 	if i < 0 { // a reload has removed the service, or a local program has connected to the listener's own address
 		termination.Reset(socket)
 		return
 	}
-	c := w.newClient(socket, caller, w.services[i])
+	c := w.newClient(socket, realClient, w.services[i])
 	w.running.Go(c.serve)
 }
 
@@ -61,28 +61,28 @@ func (s *service) listensAt(to netip.AddrPort) bool {
 	return hasPort && slices.Contains(s.Destinations, to.Addr().WithZone(""))
 }
 
-// serveStandIn encrypts a connection from the data plane to a server. The worker neither limits nor aborts such a connection,
+// serveReencryptor encrypts a connection from the data plane to a server. The worker neither limits nor aborts such a connection,
 // because it ends with its client's connection, which may be in another worker.
-func (w *worker) serveStandIn(socket *net.TCPConn, server uint16) {
+func (w *worker) serveReencryptor(socket *net.TCPConn, server uint16) {
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.hasServer(server) })
 	if i < 0 {
 		termination.Reset(socket)
 		return
 	}
 	s := w.services[i]
-	handler, ok := s.handler.(standInHandler)
+	handler, ok := s.handler.(reencryptorHandler)
 	if !ok {
 		termination.Reset(socket)
 		return
 	}
 	defer socket.Close()
 	defer panics.Contain(func() { termination.Reset(socket) })
-	handler.ServeStandIn(context.Background(), socket, server)
+	handler.ServeReencryptor(context.Background(), socket, server)
 }
 
 // newClient registers a client that is about to begin its handshake.
-func (w *worker) newClient(socket *net.TCPConn, caller conn.Caller, s *service) *client {
-	c := &client{worker: w, service: s, conn: socket, caller: caller, began: time.Now()}
+func (w *worker) newClient(socket *net.TCPConn, realClient conn.RealClient, s *service) *client {
+	c := &client{worker: w, service: s, conn: socket, realClient: realClient, began: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -90,7 +90,7 @@ func (w *worker) newClient(socket *net.TCPConn, caller conn.Caller, s *service) 
 		w.lastSerial++
 	}
 	c.serial = w.lastSerial
-	c.shard = s.settings().ShardOf(caller.From, caller.To.Addr())
+	c.shard = s.settings().ShardOf(realClient.From, realClient.To.Addr())
 	w.clients[c.serial] = c
 	w.count(c, 1)
 	w.pending.add(c)
@@ -103,7 +103,7 @@ func (w *worker) newClient(socket *net.TCPConn, caller conn.Caller, s *service) 
 	return c
 }
 
-func (c *client) from() clientnet.ID { return clientnet.Of(c.caller.From.Addr()) }
+func (c *client) from() clientnet.ID { return clientnet.Of(c.realClient.From.Addr()) }
 
 // count adds 1 or -1 to the numbers of clients. The caller holds mu.
 func (w *worker) count(c *client, change int) {
@@ -114,7 +114,7 @@ func (w *worker) count(c *client, change int) {
 	}
 }
 
-// makeRoomFor evicts a client of the crowd if the pending client c has exceeded a limit. That may be c itself. The caller
+// makeRoomFor evicts a client of the limiter if the pending client c has exceeded a limit. That may be c itself. The caller
 // holds mu.
 func (w *worker) makeRoomFor(c *client) {
 	heldBefore, freeBefore := w.held[c.from()]-1, w.limits.MaxConnections-w.occupied+1
@@ -128,13 +128,13 @@ func (w *worker) makeRoomFor(c *client) {
 			heaviest = c.from()
 		}
 		w.outbox.addShortage(clientnet.Worker, heaviest)
-		w.abort(c.origin.oldest(), conn.EndWorkerFull)
+		w.abort(c.clientNet.oldest(), conn.EndWorkerFull)
 	default:
 		w.limitHandshakes()
 	}
 }
 
-// limitHandshakes evicts a client if the crowd exceeds max_handshakes. The caller holds mu.
+// limitHandshakes evicts a client if the limiter exceeds max_handshakes. The caller holds mu.
 func (w *worker) limitHandshakes() {
 	if w.pending.size > w.limits.MaxHandshakes {
 		worst := w.pending.worst()

@@ -18,28 +18,28 @@ var errUntrusted = errors.New("accept_proxy does not list this address")
 
 // meetBalancer reads the PROXY header, and replaces c.caller by the real client. The handshake timeout limits the read.
 func (c *client) meetBalancer() error {
-	if !c.service.Balancers.Contains(c.caller.From.Addr()) {
+	if !c.service.Balancers.Contains(c.realClient.From.Addr()) {
 		return errUntrusted
 	}
 	from, to, err := protocol.ReadHeader(c.conn)
 	if errors.Is(err, protocol.ErrNoBytes) {
-		c.setCaller(announced(c.caller, netip.AddrPort{}, netip.AddrPort{}))
+		c.setRealClient(announced(c.realClient, netip.AddrPort{}, netip.AddrPort{}))
 		return io.EOF
 	}
 	if err != nil {
 		return fmt.Errorf("read the PROXY header: %w", err)
 	}
-	caller := announced(c.caller, from, to)
-	if c.service.SendsAsClient && !caller.From.Addr().IsGlobalUnicast() {
-		return fmt.Errorf("the PROXY header names the client %s, which source: client cannot use", caller.From.Addr())
+	realClient := announced(c.realClient, from, to)
+	if c.service.SendsAsClient && !realClient.From.Addr().IsGlobalUnicast() {
+		return fmt.Errorf("the PROXY header names the client %s, which source: client cannot use", realClient.From.Addr())
 	}
-	c.setCaller(caller)
+	c.setRealClient(realClient)
 	return nil
 }
 
 // announced returns the real client behind a balancer's connection. from and to are the addresses in the PROXY header, and
 // may be zero.
-func announced(balancer conn.Caller, from, to netip.AddrPort) conn.Caller {
+func announced(balancer conn.RealClient, from, to netip.AddrPort) conn.RealClient {
 	if !from.IsValid() || from == balancer.From { // version 1 has no LOCAL, so a health check names its own connection
 		balancer.IsCheck = true
 		return balancer
@@ -47,32 +47,32 @@ func announced(balancer conn.Caller, from, to netip.AddrPort) conn.Caller {
 	if from.Port() == 0 { // it would count as privileged, and could not tell the client's connections apart
 		from = netip.AddrPortFrom(from.Addr(), balancer.From.Port())
 	}
-	caller := conn.Caller{From: from, To: balancer.To}
+	realClient := conn.RealClient{From: from, To: balancer.To}
 	if to.Port() != 0 {
-		caller.Announced = to
+		realClient.Announced = to
 	}
-	return caller
+	return realClient
 }
 
-// setCaller replaces the client's addresses. A pending client then counts towards the limits of its real address, and not the
+// setRealClient replaces the client's addresses. A pending client then counts towards the limits of its real address, and not the
 // balancer's.
-func (c *client) setCaller(caller conn.Caller) {
+func (c *client) setRealClient(realClient conn.RealClient) {
 	w := c.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !c.isPending() { // the worker has aborted the client, and no longer counts it
-		c.caller = caller
+		c.realClient = realClient
 		return
 	}
 	w.pending.remove(c)
 	w.count(c, -1)
-	c.caller = caller
+	c.realClient = realClient
 	w.count(c, 1)
 	w.pending.add(c)
 	w.makeRoomFor(c)
 }
 
 // isEndOfCheck reports whether a balancer's health check has ended before it has reached a server. That is not worth a report.
-func (c *client) isEndOfCheck(end termination.End) bool {
-	return c.caller.IsCheck && slices.Contains([]conn.EndReason{conn.EndHandshakeFailed, conn.EndRefused}, end.Reason)
+func (c *client) isEndOfCheck(end termination.CloseReason) bool {
+	return c.realClient.IsCheck && slices.Contains([]conn.EndReason{conn.EndHandshakeFailed, conn.EndRefused}, end.Reason)
 }

@@ -8,12 +8,12 @@ import (
 )
 
 // Choose implements termination.Service. It leaves out servers that are full, unless the primary must wait for one.
-func (s *service) Choose(caller conn.Caller) (order []catalog.Server) {
+func (s *service) Choose(realClient conn.RealClient) (order []catalog.Server) {
 	now := s.now.Load()
 	if now.settings == nil {
 		return nil
 	}
-	request := balance.Request{Method: configs.Balance(now.settings.Balance), AllBackups: now.settings.AllBackups, Client: caller.From.Addr()}
+	request := balance.Request{Method: configs.Balance(now.settings.Balance), AllBackups: now.settings.AllBackups, Client: realClient.From.Addr()}
 	var candidates []balance.Candidate
 	for i, server := range now.servers {
 		legs := s.plane.Legs(server.ID)
@@ -24,7 +24,7 @@ func (s *service) Choose(caller conn.Caller) (order []catalog.Server) {
 	}
 	s.scheduleMu.Lock()
 	defer s.scheduleMu.Unlock()
-	for _, picked := range balance.Pick(request, candidates, &s.schedule) {
+	for _, picked := range balance.Pick(request, candidates, &s.roundRobin) {
 		order = append(order, picked.Server)
 	}
 	return order

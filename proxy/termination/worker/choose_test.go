@@ -17,7 +17,7 @@ func chooser(plane *recorder) func(client int, settings *control.Service) string
 	return func(client int, settings *control.Service) (names string) {
 		s.apply(settings)
 		from := netip.AddrFrom4([4]byte{10, 0, byte(client >> 8), byte(client)})
-		for _, server := range s.Choose(conn.Caller{From: netip.AddrPortFrom(from, 1)}) {
+		for _, server := range s.Choose(conn.RealClient{From: netip.AddrPortFrom(from, 1)}) {
 			names += server.Name
 		}
 		return names

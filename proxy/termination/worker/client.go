@@ -13,12 +13,12 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// stage says how far a client's connection has come. It only increases.
-type stage uint8
+// clientStage says how far a client's connection has come. It only increases.
+type clientStage uint8
 
 const (
-	inHandshake stage = iota
-	inLogin           // with TLS: it waits for a server
+	inHandshake clientStage = iota
+	inLogin                 // with TLS: it waits for a server
 	admitted
 	aborted // the worker resets the connection
 	ended   // its goroutine has nothing left to do
@@ -37,13 +37,13 @@ type client struct {
 	cancel  context.CancelFunc
 
 	// worker.mu guards the other fields.
-	caller      conn.Caller // only the client's goroutine writes it, before the Handler runs
-	stage       stage
-	origin      *cohort                   // in the crowd, while it is pending or in a late handshake
-	place       *list.Element             // in its origin
+	realClient  conn.RealClient // only the client's goroutine writes it, before the Handler runs
+	stage       clientStage
+	clientNet   *clientGroup              // in the limiter, while it is pending or in a late handshake
+	place       *list.Element             // in its client network
 	dismiss     func(quiet time.Duration) // may be nil
 	timer       *time.Timer               // limits the stage
-	describe    termination.Describe      // nil unless the worker lists the connection
+	describe    termination.DescribeFunc  // nil unless the worker lists the connection
 	isInPlane   bool                      // the data plane's table shows the connection, and the data plane reports its end
 	isEncrypted bool                      // a late handshake has begun
 	abortedBy   conn.EndReason            // in stage aborted
@@ -54,13 +54,13 @@ type client struct {
 
 func (c *client) isPending() bool { return c.stage < admitted }
 
-func (c *client) shakesHands() bool { return c.stage == inHandshake || c.lateHandshake != nil }
+func (c *client) isInHandshake() bool { return c.stage == inHandshake || c.lateHandshake != nil }
 
 // Conn implements termination.Client.
 func (c *client) Conn() *net.TCPConn { return c.conn }
 
-// Caller implements termination.Client.
-func (c *client) Caller() conn.Caller { return c.caller }
+// RealClient implements termination.Client.
+func (c *client) RealClient() conn.RealClient { return c.realClient }
 
 // EndHandshake implements termination.Client.
 func (c *client) EndHandshake() {
@@ -73,13 +73,13 @@ func (c *client) EndHandshake() {
 	}
 }
 
-// BeginLateHandshake implements termination.Client. An admitted client returns to the crowd meanwhile, so that it counts for
-// max_handshakes, and takes turns with the other clients of its origin.
+// BeginLateHandshake implements termination.Client. An admitted client returns to the limiter meanwhile, so that it counts for
+// max_handshakes, and takes turns with the other clients of its client network.
 func (c *client) BeginLateHandshake() (end func()) {
 	w := c.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if c.shakesHands() || c.stage >= aborted {
+	if c.isInHandshake() || c.stage >= aborted {
 		return c.ReleaseProcessor
 	}
 	c.isEncrypted = true
@@ -110,14 +110,14 @@ func (w *worker) endLateHandshake(c *client) {
 	}
 	c.lateHandshake.Stop()
 	c.lateHandshake = nil
-	w.processors.leave(c)
+	w.handshakeLimiter.leave(c)
 	if !c.isPending() {
 		w.pending.remove(c)
 	}
 }
 
 // Admit implements termination.Client.
-func (c *client) Admit(describe termination.Describe) {
+func (c *client) Admit(describe termination.DescribeFunc) {
 	w := c.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -136,12 +136,12 @@ func (c *client) Admit(describe termination.Describe) {
 	}
 }
 
-// OnDismissal implements termination.Client.
-func (c *client) OnDismissal(dismiss func(quiet time.Duration)) {
+// OnDrain implements termination.Client.
+func (c *client) OnDrain(dismiss func(quiet time.Duration)) {
 	c.worker.mu.Lock()
 	defer c.worker.mu.Unlock()
 	c.dismiss = dismiss
-	c.worker.dismissIfDue(c)
+	c.worker.drainIfDue(c)
 }
 
 // ShowExchange implements termination.Client.
@@ -158,9 +158,9 @@ const (
 	quietAtStop     = 10 * time.Second
 )
 
-// dismissIfDue asks the Handler to close the connection between requests, if a planned handover or a stop is near. The caller
+// drainIfDue asks the Handler to close the connection between requests, if a planned handover or a stop is near. The caller
 // holds mu.
-func (w *worker) dismissIfDue(c *client) {
+func (w *worker) drainIfDue(c *client) {
 	switch {
 	case c.dismiss == nil:
 	case c.service.settings().IsLeaving(c.shard):
@@ -171,10 +171,10 @@ func (w *worker) dismissIfDue(c *client) {
 }
 
 // advance is the only writer of a client's stage. It stops the former stage's timeout. The caller holds mu.
-func (w *worker) advance(c *client, next stage) {
+func (w *worker) advance(c *client, next clientStage) {
 	w.endLateHandshake(c)
 	if c.stage == inHandshake {
-		w.processors.leave(c)
+		w.handshakeLimiter.leave(c)
 	}
 	if c.isPending() && next >= admitted {
 		w.pending.remove(c)
@@ -202,7 +202,7 @@ func (w *worker) abort(c *client, why conn.EndReason) {
 
 // sendClosingReply reports whether it has told the client why its connection ends. It does not wait. The caller holds mu.
 func (c *client) sendClosingReply(why conn.EndReason) (isSent bool) {
-	handler, isPolite := c.service.handler.(politeHandler)
+	handler, isPolite := c.service.handler.(gracefulCloser)
 	if !isPolite || c.isEncrypted || handler.ClosingReply(why) == "" {
 		return false
 	}
@@ -252,7 +252,7 @@ func (c *client) serve() {
 	idle := min(c.service.KeepAlive, longestSilence)
 	// It fails only if the socket is closed, which the Handler will notice.
 	_ = c.conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: idle, Interval: min(idle, probeEvery), Count: probes})
-	var end termination.End
+	var end termination.CloseReason
 	if c.ctx.Err() == nil {
 		c.contain(func() { end = c.handle() })
 	}
@@ -261,11 +261,11 @@ func (c *client) serve() {
 }
 
 // handle passes the client to the Handler, unless it lacks a PROXY header that the service needs.
-func (c *client) handle() termination.End {
+func (c *client) handle() termination.CloseReason {
 	if len(c.service.Balancers) > 0 {
 		if err := c.meetBalancer(); err != nil {
 			termination.Reset(c.conn)
-			return termination.End{Reason: conn.EndHandshakeFailed, Detail: err.Error()}
+			return termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: err.Error()}
 		}
 	}
 	return c.service.handler.Serve(c.ctx, c)
@@ -282,7 +282,7 @@ func (c *client) contain(f func()) {
 }
 
 // finish removes the client, and reports its end unless the data plane does.
-func (c *client) finish(end termination.End) {
+func (c *client) finish(end termination.CloseReason) {
 	w := c.worker
 	w.mu.Lock()
 	describe, isInPlane := c.describe, c.isInPlane
@@ -292,7 +292,7 @@ func (c *client) finish(end termination.End) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if c.stage == aborted {
-		end = termination.End{Reason: c.abortedBy}
+		end = termination.CloseReason{Reason: c.abortedBy}
 	}
 	report := &control.Ended{Connection: last, UnixNanos: time.Now().UnixNano(), End: end.Reason.String(), Detail: clean(end.Detail)}
 	w.advance(c, ended)
@@ -306,13 +306,13 @@ func (c *client) finish(end termination.End) {
 
 // connection returns the state of the client's connection. describe may be nil. It is the Handler's code, so the caller
 // must not hold mu.
-func (c *client) connection(describe termination.Describe) *control.Connection {
+func (c *client) connection(describe termination.DescribeFunc) *control.Connection {
 	var state conn.Conn
 	if describe != nil {
 		c.contain(func() { state, _ = describe() })
 	}
 	out := &control.Connection{
-		Serial: c.serial, Service: c.service.Key, Client: c.caller.From.String(), Destination: c.caller.Destination().String(),
+		Serial: c.serial, Service: c.service.Key, Client: c.realClient.From.String(), Destination: c.realClient.Destination().String(),
 		Primary: uint32(state.Primary), Differs: state.Differs, IsWriting: state.Unanswered, Failovers: uint32(state.Changes),
 		LagNanos: int64(state.Unproven), AgeNanos: int64(time.Since(c.began)), IdleNanos: int64(state.Idle),
 		FromClient: state.FromClient, ToClient: state.ToClient,

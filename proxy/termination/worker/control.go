@@ -124,7 +124,7 @@ func (s *controlServer) ListExchanges(_ context.Context, shard *control.Shard) (
 	s.mu.Unlock()
 	out := &control.Exchanges{}
 	for c, exchange := range latest {
-		socket := termination.CallerOf(c.conn)
+		socket := termination.RealClientOf(c.conn)
 		out.Exchanges = append(out.Exchanges, &control.Exchange{
 			Peer: socket.From.String(), Local: socket.To.String(), Number: exchange.Number, IsOver: exchange.IsOver,
 		})
@@ -146,7 +146,7 @@ func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.
 
 func (w *worker) listing() *control.Listing {
 	out := &control.Listing{Services: map[string]*control.Counts{}, Freezes: map[string]*control.Freeze{}}
-	listed := map[*client]termination.Describe{}
+	listed := map[*client]termination.DescribeFunc{}
 	w.mu.Lock()
 	out.Clients = uint32(w.occupied)
 	for _, s := range w.services {

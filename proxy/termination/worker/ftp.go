@@ -18,14 +18,14 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// ListenForData implements ftpproxy.Sockets.
-func (s *service) ListenForData(caller conn.Caller, port uint16) (*net.TCPListener, error) {
+// ListenForData implements ftpproxy.SocketFactory.
+func (s *service) ListenForData(realClient conn.RealClient, port uint16) (*net.TCPListener, error) {
 	if s.isTaken(port) {
 		return nil, fmt.Errorf("listen at port %d, which belongs to a service or to the gateway: %w", port, unix.EADDRINUSE)
 	}
 	var config net.ListenConfig
 	config.SetMultipathTCP(false) // further paths could come from other addresses than the client's
-	listener, err := config.Listen(context.Background(), "tcp", netip.AddrPortFrom(caller.To.Addr(), port).String())
+	listener, err := config.Listen(context.Background(), "tcp", netip.AddrPortFrom(realClient.To.Addr(), port).String())
 	if err != nil {
 		return nil, err
 	}
@@ -40,11 +40,11 @@ func (s *service) isTaken(port uint16) bool {
 	})
 }
 
-// DialClient implements ftpproxy.Sockets. It connects from the port below the control port (RFC 959, 3.2) if it can, and
+// DialClient implements ftpproxy.SocketFactory. It connects from the port below the control port (RFC 959, 3.2) if it can, and
 // otherwise from any port. The worker may bind port 20 only if net.ipv4.ip_unprivileged_port_start permits that.
-func (s *service) DialClient(ctx context.Context, caller conn.Caller, to netip.AddrPort) (*net.TCPConn, error) {
-	own := caller.To.Addr()
-	if usual := caller.To.Port() - 1; !s.isTaken(usual) {
+func (s *service) DialClient(ctx context.Context, realClient conn.RealClient, to netip.AddrPort) (*net.TCPConn, error) {
+	own := realClient.To.Addr()
+	if usual := realClient.To.Port() - 1; !s.isTaken(usual) {
 		sharing := net.Dialer{Control: sharePort}
 		socket, err := sharing.DialTCP(ctx, "tcp", netip.AddrPortFrom(own, usual), to)
 		isUnavailable := errors.Is(err, unix.EACCES) || errors.Is(err, unix.EADDRINUSE) || errors.Is(err, unix.EADDRNOTAVAIL)
@@ -61,19 +61,19 @@ func sharePort(_, _ string, raw syscall.RawConn) (err error) {
 	return errors.Join(failed, err)
 }
 
-// ReportTransfer implements ftpproxy.Sockets.
+// ReportTransfer implements ftpproxy.SocketFactory.
 func (s *service) ReportTransfer(data, leg net.Conn) {
 	if !s.settings().GetHasStandbys() {
 		return
 	}
-	ends := termination.CallerOf(data)
+	ends := termination.RealClientOf(data)
 	transfer := &control.Transfer{
 		Leg: leg.LocalAddr().String(), ClientPort: uint32(ends.From.Port()), GatewayPort: uint32(ends.To.Port()),
 	}
 	s.outbox.add(&control.Event{Kind: &control.Event_Transfer{Transfer: transfer}})
 }
 
-// ReportLackOfPorts implements ftpproxy.Sockets.
+// ReportLackOfPorts implements ftpproxy.SocketFactory.
 func (s *service) ReportLackOfPorts(heaviest clientnet.ID) {
 	s.outbox.addShortage(clientnet.PassivePorts, heaviest)
 }

@@ -8,10 +8,10 @@ import (
 	"sttcp/proxy/termination/tlsproxy"
 )
 
-// Handlers is the NewHandler for TLS, SSH, FTP and plain TCP.
+// Handlers is the HandlerFactory for TLS, SSH, FTP and plain TCP.
 func Handlers(service termination.Service, setup control.ServiceSetup) (termination.Handler, error) {
 	if setup.IsPlain {
-		return tlsproxy.NewPlain(service, setup.IsFramed), nil
+		return tlsproxy.NewPlainHandler(service, setup.IsFramed), nil
 	}
 	if setup.IsSSH {
 		keys, err := setup.Keys.SSH()

@@ -14,42 +14,42 @@ import (
 // After a reload, the new worker opens all new TLS connections to the servers, even for clients of the former worker. It
 // needs those clients' SNI names and ALPN protocols (their hellos), and asks for them through the supervisor.
 
-var errUnknownCaller = errors.New("no worker has its client")
+var errUnknownRealClient = errors.New("no worker has its client")
 
-// question is a stand-in that waits for a hello.
-type question struct {
-	caller conn.Caller
-	answer chan *control.Hello // has room for one
+// helloRequest is a re-encryptor that waits for a hello.
+type helloRequest struct {
+	realClient conn.RealClient
+	answer     chan *control.Hello // has room for one
 }
 
 // AskForHello implements termination.Service.
-func (s *service) AskForHello(ctx context.Context, caller conn.Caller) (termination.Hello, error) {
-	q := &question{caller: caller, answer: make(chan *control.Hello, 1)}
+func (s *service) AskForHello(ctx context.Context, realClient conn.RealClient) (termination.ClientHello, error) {
+	q := &helloRequest{realClient: realClient, answer: make(chan *control.Hello, 1)}
 	s.questionsMu.Lock()
 	s.questions = append(s.questions, q)
 	s.questionsMu.Unlock()
-	defer s.takeQuestions(func(other *question) bool { return other == q })
-	asked := &control.Hello{Service: s.Key, Client: caller.From.String(), Destination: caller.To.String()}
+	defer s.takeQuestions(func(other *helloRequest) bool { return other == q })
+	asked := &control.Hello{Service: s.Key, Client: realClient.From.String(), Destination: realClient.To.String()}
 	s.outbox.add(&control.Event{Kind: &control.Event_Question{Question: asked}})
 	select {
 	case <-ctx.Done():
-		return termination.Hello{}, ctx.Err()
+		return termination.ClientHello{}, ctx.Err()
 	case answer := <-q.answer:
 		if !answer.IsKnown {
-			return termination.Hello{}, errUnknownCaller
+			return termination.ClientHello{}, errUnknownRealClient
 		}
 		arrival, _ := netip.ParseAddrPort(answer.Arrival) // zero if it is empty
-		return termination.Hello{
+		return termination.ClientHello{
 			ServerName: answer.ServerName, Protocol: answer.Protocol, Arrival: arrival, AcceptedAttempt: answer.AcceptedAttempt,
 		}, nil
 	}
 }
 
 // takeQuestions removes some questions, and returns them.
-func (s *service) takeQuestions(isChosen func(*question) bool) (taken []*question) {
+func (s *service) takeQuestions(isChosen func(*helloRequest) bool) (taken []*helloRequest) {
 	s.questionsMu.Lock()
 	defer s.questionsMu.Unlock()
-	s.questions = slices.DeleteFunc(s.questions, func(q *question) bool {
+	s.questions = slices.DeleteFunc(s.questions, func(q *helloRequest) bool {
 		isTaken := isChosen(q)
 		if isTaken {
 			taken = append(taken, q)
@@ -61,9 +61,9 @@ func (s *service) takeQuestions(isChosen func(*question) bool) (taken []*questio
 
 // Answer implements control.WorkerServer.
 func (s *controlServer) Answer(_ context.Context, answer *control.Hello) (*control.Nothing, error) {
-	caller := callerOf(answer)
+	realClient := realClientOf(answer)
 	for _, service := range s.services {
-		for _, q := range service.takeQuestions(func(q *question) bool { return q.caller == caller }) {
+		for _, q := range service.takeQuestions(func(q *helloRequest) bool { return q.realClient == realClient }) {
 			q.answer <- answer
 		}
 	}
@@ -74,8 +74,8 @@ func (s *controlServer) Answer(_ context.Context, answer *control.Hello) (*contr
 func (s *controlServer) Complete(_ context.Context, asked *control.Hello) (*control.Hello, error) {
 	out := &control.Hello{Service: asked.Service, Client: asked.Client, Destination: asked.Destination}
 	for _, service := range s.services {
-		if handler, ok := service.handler.(standInHandler); ok && service.Key == asked.Service {
-			hello, exists := handler.HelloOf(callerOf(asked))
+		if handler, ok := service.handler.(reencryptorHandler); ok && service.Key == asked.Service {
+			hello, exists := handler.HelloOf(realClientOf(asked))
 			out.IsKnown = exists
 			out.ServerName = hello.ServerName
 			out.Protocol = hello.Protocol
@@ -88,8 +88,8 @@ func (s *controlServer) Complete(_ context.Context, asked *control.Hello) (*cont
 	return out, nil
 }
 
-func callerOf(hello *control.Hello) conn.Caller {
+func realClientOf(hello *control.Hello) conn.RealClient {
 	from, _ := netip.ParseAddrPort(hello.Client) // an invalid address matches no client
 	to, _ := netip.ParseAddrPort(hello.Destination)
-	return conn.Caller{From: from, To: to}
+	return conn.RealClient{From: from, To: to}
 }

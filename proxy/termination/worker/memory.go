@@ -52,38 +52,38 @@ func usedMemory() int {
 	return int(samples[0].Value.Uint64() + samples[1].Value.Uint64())
 }
 
-// load is a client with a measure of the memory that it can hold.
-type load struct {
-	client   *client
-	origin   clientnet.ID
-	describe termination.Describe // may be nil
-	weight   int
+// memoryUse is a client with a measure of the memory that it can hold.
+type memoryUse struct {
+	client    *client
+	clientNet clientnet.ID
+	describe  termination.DescribeFunc // may be nil
+	weight    int
 }
 
-// shed frees memory. It finds the origin with the highest estimated memory use, and resets that origin's largest clients
+// shed frees memory. It finds the client network with the highest estimated memory use, and resets that client network's largest clients
 // until the estimate has halved.
 func (w *worker) shed() {
-	ranked := clientnet.HeaviestFirst(w.weigh(), func(l load) clientnet.ID { return l.origin }, func(l load) int { return l.weight })
+	ranked := clientnet.HeaviestFirst(w.weigh(), func(l memoryUse) clientnet.ID { return l.clientNet }, func(l memoryUse) int { return l.weight })
 	if len(ranked) == 0 {
 		return
 	}
-	heaviest, weight := ranked[0].Item.origin, ranked[0].Left
+	heaviest, weight := ranked[0].Item.clientNet, ranked[0].Left
 	w.outbox.addShortage(clientnet.WorkerMemory, heaviest)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, each := range ranked {
-		if each.Item.origin == heaviest && each.Left > weight/2 {
+		if each.Item.clientNet == heaviest && each.Left > weight/2 {
 			w.abort(each.Item.client, conn.EndWorkerFull)
 		}
 	}
 }
 
 // weigh returns the clients that are not aborted.
-func (w *worker) weigh() (loads []load) {
+func (w *worker) weigh() (loads []memoryUse) {
 	w.mu.Lock()
 	for _, c := range w.clients {
 		if c.stage < aborted {
-			loads = append(loads, load{client: c, origin: c.from(), describe: c.describe, weight: 1})
+			loads = append(loads, memoryUse{client: c, clientNet: c.from(), describe: c.describe, weight: 1})
 		}
 	}
 	w.mu.Unlock()

@@ -50,9 +50,9 @@ func (o *outbox) addWithin(limit int, event *control.Event) {
 	wake(o.filled)
 }
 
-// addVital adds an event that must not be lost, even if the outbox is full. It skips duplicates. Use it only for events with
+// addCritical adds an event that must not be lost, even if the outbox is full. It skips duplicates. Use it only for events with
 // few possible values, or the outbox could grow without limit.
-func (o *outbox) addVital(event *control.Event) {
+func (o *outbox) addCritical(event *control.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !slices.ContainsFunc(o.events, func(other *control.Event) bool { return proto.Equal(event, other) }) {

@@ -25,27 +25,27 @@ import (
 // service is a termination.Service.
 type service struct {
 	control.ServiceSetup
-	books
+	intentLog
 	handler termination.Handler
 	plane   dataPlane
 	locks   *locks.Table
 	outbox  *outbox
 	log     *slog.Logger
-	sums    *logsum.Log
+	sums    *logsum.Aggregator
 
-	now    atomic.Pointer[view]                            // written by apply
+	now    atomic.Pointer[serviceSettings]                 // written by apply
 	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
 	drifts atomic.Uint64
 
 	scheduleMu sync.Mutex
-	schedule   balance.Schedule
+	roundRobin balance.RoundRobin
 
 	questionsMu sync.Mutex
-	questions   []*question
+	questions   []*helloRequest
 }
 
-// view contains a service's settings. It never changes.
-type view struct {
+// serviceSettings contains a service's settings. It never changes.
+type serviceSettings struct {
 	settings *control.Service // nil: the configuration no longer has the service
 	servers  []catalog.Server
 	states   []conn.ServerState // in the order of servers
@@ -58,20 +58,20 @@ func newService(setup control.ServiceSetup, plane dataPlane, out *outbox, log *s
 	s := &service{ServiceSetup: setup, plane: plane, outbox: out, log: log.With("service", setup.Name)}
 	s.beatNow = out.beatNow
 	s.sums = logsum.New(s.log)
-	s.now.Store(&view{changed: make(chan struct{})})
+	s.now.Store(&serviceSettings{changed: make(chan struct{})})
 	return s
 }
 
 // apply replaces the settings. With nil, the open connections keep their servers. Only one call may run at a time.
 func (s *service) apply(settings *control.Service) {
-	former := s.now.Load()
-	next := &view{settings: settings, servers: former.servers, states: former.states, changed: former.changed}
+	prev := s.now.Load()
+	next := &serviceSettings{settings: settings, servers: prev.servers, states: prev.states, changed: prev.changed}
 	if settings != nil {
 		next.servers, next.states = decodeServers(settings.Servers)
 	}
-	if !slices.Equal(next.servers, former.servers) || !slices.Equal(next.states, former.states) {
+	if !slices.Equal(next.servers, prev.servers) || !slices.Equal(next.states, prev.states) {
 		next.changed = make(chan struct{})
-		defer close(former.changed)
+		defer close(prev.changed)
 	}
 	s.now.Store(next)
 	s.follow(settings) // last, so that a write that has waited for a thaw sees the server that has returned
@@ -98,26 +98,26 @@ func (s *service) hasServer(id uint16) bool {
 }
 
 // Dial implements termination.Service.
-func (s *service) Dial(ctx context.Context, caller conn.Caller) (*net.TCPConn, error) {
+func (s *service) Dial(ctx context.Context, realClient conn.RealClient) (*net.TCPConn, error) {
 	settings := s.settings()
 	if settings == nil {
 		return nil, errRemoved
 	}
-	return s.plane.Dial(ctx, ticket.Ticket{Caller: caller, Service: uint16(settings.Id), Server: ticket.AnyServer})
+	return s.plane.Dial(ctx, ticket.Ticket{RealClient: realClient, Service: uint16(settings.Id), Server: ticket.AnyServer})
 }
 
 // DialServer implements termination.Service.
-func (s *service) DialServer(ctx context.Context, caller conn.Caller, server uint16) (*net.TCPConn, error) {
-	return s.DialPort(ctx, caller, server, 0)
+func (s *service) DialServer(ctx context.Context, realClient conn.RealClient, server uint16) (*net.TCPConn, error) {
+	return s.DialPort(ctx, realClient, server, 0)
 }
 
-// DialPort implements ftpproxy.Sockets.
-func (s *service) DialPort(ctx context.Context, caller conn.Caller, server, port uint16) (*net.TCPConn, error) {
+// DialPort implements ftpproxy.SocketFactory.
+func (s *service) DialPort(ctx context.Context, realClient conn.RealClient, server, port uint16) (*net.TCPConn, error) {
 	settings := s.settings()
 	if settings == nil {
 		return nil, errRemoved
 	}
-	return s.plane.Dial(ctx, ticket.Ticket{Caller: caller, Service: uint16(settings.DirectId), Server: server, DataPort: port})
+	return s.plane.Dial(ctx, ticket.Ticket{RealClient: realClient, Service: uint16(settings.DirectId), Server: server, DataPort: port})
 }
 
 // Servers implements termination.Service.
@@ -144,13 +144,13 @@ func (s *service) LagLimit() time.Duration { return s.ServiceSetup.LagLimit }
 // ReportMissedUpload implements termination.Service.
 func (s *service) ReportMissedUpload(server uint16) {
 	missed := &control.MissedUpload{Service: s.Key, Server: uint32(server)}
-	s.outbox.addVital(&control.Event{Kind: &control.Event_MissedUpload{MissedUpload: missed}})
+	s.outbox.addCritical(&control.Event{Kind: &control.Event_MissedUpload{MissedUpload: missed}})
 }
 
 // ReportDrift implements termination.Service.
 func (s *service) ReportDrift(server uint16, reason string, isNew bool) {
 	drift := &control.Drift{Service: s.Key, Server: uint32(server), Reason: reason}
-	s.outbox.addVital(&control.Event{Kind: &control.Event_Drift{Drift: drift}})
+	s.outbox.addCritical(&control.Event{Kind: &control.Event_Drift{Drift: drift}})
 	if isNew {
 		s.drifts.Add(1)
 		s.sums.Add(logsum.Drifts, "server", termination.ServerName(s, server), "reason", reason)

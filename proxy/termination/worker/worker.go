@@ -29,23 +29,23 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// NewHandler returns the Handler of a service.
-type NewHandler func(termination.Service, control.ServiceSetup) (termination.Handler, error)
+// HandlerFactory returns the Handler of a service.
+type HandlerFactory func(termination.Service, control.ServiceSetup) (termination.Handler, error)
 
-// standInHandler is a Handler that encrypts for the servers.
-type standInHandler interface {
-	ServeStandIn(ctx context.Context, conn *net.TCPConn, server uint16)
+// reencryptorHandler is a Handler that encrypts for the servers.
+type reencryptorHandler interface {
+	ServeReencryptor(ctx context.Context, conn *net.TCPConn, server uint16)
 	// HelloOf returns the hello of one of the Handler's clients.
-	HelloOf(caller conn.Caller) (hello termination.Hello, exists bool)
+	HelloOf(realClient conn.RealClient) (hello termination.ClientHello, exists bool)
 }
 
-// politeHandler is a Handler whose protocol can tell a client why its connection ends.
-type politeHandler interface {
+// gracefulCloser is a Handler whose protocol can tell a client why its connection ends.
+type gracefulCloser interface {
 	// ClosingReply returns the last bytes for a client that has not begun TLS, or "" for a reset.
 	ClosingReply(why conn.EndReason) string
 }
 
-// dataPlane is what the worker uses of the data plane: Dial of ticket.Book, and Legs of loads.Table.
+// dataPlane is what the worker uses of the data plane: Dial of ticket.Registry, and Legs of loads.Table.
 type dataPlane interface {
 	Dial(context.Context, ticket.Ticket) (*net.TCPConn, error)
 	Legs(server uint16) int
@@ -53,7 +53,7 @@ type dataPlane interface {
 
 // sharedMemory is the real dataPlane.
 type sharedMemory struct {
-	*ticket.Book
+	*ticket.Registry
 	*loads.Table
 }
 
@@ -61,7 +61,7 @@ type sharedMemory struct {
 // another connection. The client then gets a needless error, but no server is blamed.
 func (m sharedMemory) Dial(ctx context.Context, t ticket.Ticket) (*net.TCPConn, error) {
 	before := m.NoRoom(t.Server)
-	socket, err := m.Book.Dial(ctx, t)
+	socket, err := m.Registry.Dial(ctx, t)
 	if errors.Is(err, syscall.ECONNREFUSED) && t.Server != ticket.AnyServer && m.NoRoom(t.Server) != before {
 		return nil, termination.ErrNoRoom
 	}
@@ -79,18 +79,18 @@ type worker struct {
 	running   sync.WaitGroup // the loops that accept, and all connections
 	drained   chan struct{}  // closed when nothing runs any more, and the last event is in the outbox
 
-	mu         sync.Mutex // guards the fields below, service.counts, and the stages of clients
-	phase      control.Phase
-	clients    map[uint32]*client   // by serial number
-	occupied   int                  // number of clients that are not aborted
-	held       map[clientnet.ID]int // the same for each origin that has any
-	pending    crowd                // those of them that are not admitted
-	processors processors
-	lastSerial uint32
+	mu               sync.Mutex // guards the fields below, service.counts, and the stages of clients
+	phase            control.Phase
+	clients          map[uint32]*client   // by serial number
+	occupied         int                  // number of clients that are not aborted
+	held             map[clientnet.ID]int // the same for each client network that has any
+	pending          fairLimiter          // those of them that are not admitted
+	handshakeLimiter handshakeLimiter
+	lastSerial       uint32
 }
 
 // Run is the whole life of a worker that the supervisor has started. It returns nil after a drain.
-func Run(newHandler NewHandler) error {
+func Run(handlerFactory HandlerFactory) error {
 	// Only the supervisor ends a worker, although `killall -HUP sttcp` or a service manager signals all processes.
 	signal.Ignore(syscall.SIGHUP, syscall.SIGUSR2, syscall.SIGINT, syscall.SIGTERM)
 	var setup control.Setup
@@ -110,7 +110,7 @@ func Run(newHandler NewHandler) error {
 		listeners = append(listeners, l.(*net.TCPListener))
 	}
 	tickets := os.NewFile(control.TicketsFD, "tickets")
-	book, err := ticket.Open(tickets)
+	registry, err := ticket.Open(tickets)
 	if err = errors.Join(err, tickets.Close()); err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func Run(newHandler NewHandler) error {
 	if err := confine(setup.User); err != nil {
 		return err
 	}
-	w, err := newWorker(setup, listeners, sharedMemory{book, table}, newHandler)
+	w, err := newWorker(setup, listeners, sharedMemory{registry, table}, handlerFactory)
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func Run(newHandler NewHandler) error {
 	}
 	panics.LogTo(w.log)
 	go w.boundMemory()
-	go w.processors.addThreadsInFloods()
+	go w.handshakeLimiter.addThreadsInFloods()
 	return w.serveControl(socket)
 }
 
@@ -147,16 +147,16 @@ func inheritListener(fd int) (net.Listener, error) {
 	return l, nil
 }
 
-func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlane, newHandler NewHandler) (*worker, error) {
+func newWorker(setup control.Setup, listeners []*net.TCPListener, plane dataPlane, handlerFactory HandlerFactory) (*worker, error) {
 	w := &worker{
 		limits: setup.Limits, listeners: listeners, outbox: newOutbox(), drained: make(chan struct{}), clients: map[uint32]*client{},
-		processors: newProcessors(), held: map[clientnet.ID]int{},
+		handshakeLimiter: newHandshakeLimiter(), held: map[clientnet.ID]int{},
 	}
 	w.log = slog.New(&logHandler{outbox: w.outbox, level: setup.LogLevel})
 	for _, each := range setup.Services {
 		s := newService(each, plane, w.outbox, w.log)
 		var err error
-		if s.handler, err = newHandler(s, each); err != nil {
+		if s.handler, err = handlerFactory(s, each); err != nil {
 			return nil, fmt.Errorf("service %s: %w", each.Name, err)
 		}
 		w.services = append(w.services, s)
@@ -180,21 +180,21 @@ func (w *worker) apply(settings *control.Settings) {
 		return
 	}
 	for _, c := range w.clients {
-		if c.service.settings().HasLost(c.shard, c.caller.From, c.caller.To.Addr()) {
+		if c.service.settings().HasLost(c.shard, c.realClient.From, c.realClient.To.Addr()) {
 			w.abort(c, conn.EndVirtualIPMoved)
 		} else if w.phase == control.Phase_ABORTING || w.phase == control.Phase_STOPPING && c.isPending() {
 			w.abort(c, conn.EndKilled)
 		}
-		w.dismissIfDue(c)
+		w.drainIfDue(c)
 	}
 }
 
 // enter begins a later phase. The caller holds mu.
 func (w *worker) enter(phase control.Phase) {
-	former := w.phase
-	w.phase = max(former, phase)
+	prev := w.phase
+	w.phase = max(prev, phase)
 	switch {
-	case w.phase == former || former >= control.Phase_DRAINING:
+	case w.phase == prev || prev >= control.Phase_DRAINING:
 	case w.phase == control.Phase_ACCEPTING:
 		for _, l := range w.listeners {
 			w.running.Go(func() { w.accept(l) })
@@ -205,7 +205,7 @@ func (w *worker) enter(phase control.Phase) {
 		}
 		go func() {
 			w.running.Wait()
-			w.outbox.addVital(&control.Event{Kind: &control.Event_Last{Last: w.listing()}})
+			w.outbox.addCritical(&control.Event{Kind: &control.Event_Last{Last: w.listing()}})
 			close(w.drained)
 		}()
 	}

@@ -28,13 +28,13 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// patience only ends tests that hang.
-const patience = time.Minute
+// timeout only ends tests that hang.
+const timeout = time.Minute
 
-// obedient is a Handler that does what each line says, and then repeats the line.
-type obedient struct{}
+// echoHandler is a Handler that does what each line says, and then repeats the line.
+type echoHandler struct{}
 
-func (obedient) Serve(_ context.Context, client termination.Client) termination.End {
+func (echoHandler) Serve(_ context.Context, client termination.Client) termination.CloseReason {
 	socket, began := client.Conn(), time.Now()
 	var endHandshake func()
 	for lines := bufio.NewScanner(socket); lines.Scan(); {
@@ -51,7 +51,7 @@ func (obedient) Serve(_ context.Context, client termination.Client) termination.
 			client.Admit(func() (conn.Conn, int) { return conn.Conn{}, 2 })
 		case "take":
 			if client.TakeProcessor() != nil {
-				return termination.End{}
+				return termination.CloseReason{}
 			}
 		case "starttls":
 			endHandshake = client.BeginLateHandshake()
@@ -64,7 +64,7 @@ func (obedient) Serve(_ context.Context, client termination.Client) termination.
 		}
 		fmt.Fprintln(socket, lines.Text())
 	}
-	return termination.End{Reason: conn.EndClosed, Detail: "not UTF-8: \xff"}
+	return termination.CloseReason{Reason: conn.EndClosed, Detail: "not UTF-8: \xff"}
 }
 
 // recorder is a dataPlane that only keeps the ticket.
@@ -80,21 +80,21 @@ func (r *recorder) Dial(_ context.Context, t ticket.Ticket) (*net.TCPConn, error
 	return nil, nil
 }
 
-// bed is a worker with the service "one" on the loopback interface.
-type bed struct {
+// fixture is a worker with the service "one" on the loopback interface.
+type fixture struct {
 	*testing.T
 	*worker
 	address netip.AddrPort
 	events  []*control.Event
 }
 
-func newBed(t *testing.T, change func(*control.Setup)) *bed {
+func newFixture(t *testing.T, change func(*control.Setup)) *fixture {
 	t.Parallel()
 	l, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &bed{T: t, address: l.Addr().(*net.TCPAddr).AddrPort()}
+	b := &fixture{T: t, address: l.Addr().(*net.TCPAddr).AddrPort()}
 	setup := control.Setup{
 		Limits: configs.Worker{MaxConnections: 100, MaxHandshakes: 100, HandshakeTimeout: time.Hour, LoginTimeout: time.Hour},
 		Services: []control.ServiceSetup{{
@@ -103,7 +103,9 @@ func newBed(t *testing.T, change func(*control.Setup)) *bed {
 		}},
 	}
 	change(&setup)
-	newHandler := func(termination.Service, control.ServiceSetup) (termination.Handler, error) { return obedient{}, nil }
+	newHandler := func(termination.Service, control.ServiceSetup) (termination.Handler, error) {
+		return echoHandler{}, nil
+	}
 	if b.worker, err = newWorker(setup, []*net.TCPListener{l}, &recorder{}, newHandler); err != nil {
 		t.Fatal(err)
 	}
@@ -111,81 +113,81 @@ func newBed(t *testing.T, change func(*control.Setup)) *bed {
 	t.Cleanup(func() {
 		b.set(control.Phase_ABORTING, nil)
 		<-b.drained
-		if b.occupied+len(b.held)+b.pending.size+len(b.clients)+len(b.pending.origins) != 0 {
+		if b.occupied+len(b.held)+b.pending.size+len(b.clients)+len(b.pending.clientNets) != 0 {
 			t.Errorf("the worker still counts %d clients, %d pending", b.occupied, b.pending.size)
 		}
 	})
 	return b
 }
 
-func (b *bed) set(phase control.Phase, s *control.Service) {
-	b.apply(&control.Settings{Phase: phase, Services: map[string]*control.Service{"one": s}})
+func (f *fixture) set(phase control.Phase, s *control.Service) {
+	f.apply(&control.Settings{Phase: phase, Services: map[string]*control.Service{"one": s}})
 }
 
 // connect connects from 127.0.0.HOST, and sends some lines.
-func (b *bed) connect(host byte, lines ...string) net.Conn {
-	b.Helper()
+func (f *fixture) connect(host byte, lines ...string) net.Conn {
+	f.Helper()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}
-	socket, err := dialer.Dial("tcp4", b.address.String())
+	socket, err := dialer.Dial("tcp4", f.address.String())
 	if errors.Is(err, syscall.ECONNRESET) && len(lines) == 0 {
 		return nil
 	} else if err != nil {
-		b.Fatal(err)
+		f.Fatal(err)
 	}
-	b.Cleanup(func() { _ = socket.Close() })
-	_ = socket.SetDeadline(time.Now().Add(patience))
-	b.send(socket, lines...)
+	f.Cleanup(func() { _ = socket.Close() })
+	_ = socket.SetDeadline(time.Now().Add(timeout))
+	f.send(socket, lines...)
 	return socket
 }
 
-func (b *bed) send(socket net.Conn, lines ...string) {
-	b.Helper()
+func (f *fixture) send(socket net.Conn, lines ...string) {
+	f.Helper()
 	for _, line := range lines {
 		fmt.Fprintln(socket, line)
 		if _, err := io.ReadFull(socket, make([]byte, len(line)+1)); err != nil {
-			b.Fatalf("no response to %q: %v", line, err)
+			f.Fatalf("no response to %q: %v", line, err)
 		}
 	}
 }
 
 // checkReset waits for a RST. socket is nil if that has come at once.
-func (b *bed) checkReset(socket net.Conn) {
-	b.Helper()
+func (f *fixture) checkReset(socket net.Conn) {
+	f.Helper()
 	if socket == nil {
 		return
 	}
 	if _, err := socket.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-		b.Fatalf("the client got %v, want a reset", err)
+		f.Fatalf("the client got %v, want a reset", err)
 	}
 }
 
 // next waits for the next event.
-func (b *bed) next() (event *control.Event) {
-	b.Helper()
-	for len(b.events) == 0 {
+func (f *fixture) next() (event *control.Event) {
+	f.Helper()
+	for len(f.events) == 0 {
 		select {
-		case <-b.outbox.filled:
-		case <-time.After(patience):
-			b.Fatal("no event")
+		case <-f.outbox.filled:
+		case <-time.After(timeout):
+			f.Fatal("no event")
 		}
-		_ = b.outbox.flush(func(e *control.Event) error { b.events = append(b.events, e); return nil })
-		b.events = slices.DeleteFunc(b.events, func(e *control.Event) bool { return e.GetShortage() != nil }) // see TestExhaustion
+		_ = f.outbox.flush(func(e *control.Event) error { f.events = append(f.events, e); return nil })
+		f.events = slices.DeleteFunc(f.events, func(e *control.Event) bool { return e.GetShortage() != nil }) // see TestExhaustion
 	}
-	event, b.events = b.events[0], b.events[1:]
+	event, f.events = f.events[0], f.events[1:]
 	return event
 }
 
 // checkAborted waits for a RST, and for the report about it.
-func (b *bed) checkAborted(socket net.Conn, want conn.EndReason) {
-	b.Helper()
-	b.checkReset(socket)
-	if got := b.next(); got.GetEnded() == nil || got.GetEnded().End != want.String() {
-		b.Fatalf("got the event %v, want the end %v", got, want)
+func (f *fixture) checkAborted(socket net.Conn, want conn.EndReason) {
+	f.Helper()
+	f.checkReset(socket)
+	if got := f.next(); got.GetEnded() == nil || got.GetEnded().End != want.String() {
+		f.Fatalf("got the event %v, want the end %v", got, want)
 	}
 }
 
 func TestFloodDisplacesItself(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 3 })
+	b := newFixture(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 3 })
 	admitted, other := b.connect(2, "plane"), b.connect(1, "hello")
 	flood := []net.Conn{b.connect(2, "login"), b.connect(2, "hello")}
 	for i := range 10 {
@@ -197,12 +199,12 @@ func TestFloodDisplacesItself(t *testing.T) {
 }
 
 func TestLateHandshakesHaveTheLimits(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 1 })
+	b := newFixture(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 1 })
 	wantHolders := func(want int) {
 		t.Helper()
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		if got := len(b.processors.holders); got != want {
+		if got := len(b.handshakeLimiter.holders); got != want {
 			t.Errorf("%d clients have a processor, want %d", got, want)
 		}
 	}
@@ -231,16 +233,16 @@ func behindBalancer(s *control.Setup) {
 }
 
 // connectFor connects as the balancer of a client, and sends some lines.
-func (b *bed) connectFor(client string, lines ...string) net.Conn {
-	b.Helper()
-	socket := b.connect(1)
+func (f *fixture) connectFor(client string, lines ...string) net.Conn {
+	f.Helper()
+	socket := f.connect(1)
 	fmt.Fprintf(socket, "PROXY TCP4 %s 192.0.2.100 40000 443\r\n", client)
-	b.send(socket, lines...)
+	f.send(socket, lines...)
 	return socket
 }
 
 func TestFloodBehindABalancerDisplacesItself(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) {
+	b := newFixture(t, func(s *control.Setup) {
 		behindBalancer(s)
 		s.Limits.MaxHandshakes = 3
 	})
@@ -254,7 +256,7 @@ func TestFloodBehindABalancerDisplacesItself(t *testing.T) {
 }
 
 func TestClientBehindABalancerLeavesRoom(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) {
+	b := newFixture(t, func(s *control.Setup) {
 		behindBalancer(s)
 		s.Limits.MaxConnections = clientnet.ReserveRatio + 1
 	})
@@ -266,7 +268,7 @@ func TestClientBehindABalancerLeavesRoom(t *testing.T) {
 }
 
 func TestOnlyBalancersWithAHeaderAreServed(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) {
+	b := newFixture(t, func(s *control.Setup) {
 		behindBalancer(s)
 		s.Services[0].SendsAsClient = true
 	})
@@ -286,7 +288,7 @@ func TestOnlyBalancersWithAHeaderAreServed(t *testing.T) {
 }
 
 func TestHeaderHasTheTimeOfAHandshake(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) {
+	b := newFixture(t, func(s *control.Setup) {
 		behindBalancer(s)
 		s.Limits.HandshakeTimeout = time.Millisecond
 	})
@@ -295,15 +297,15 @@ func TestHeaderHasTheTimeOfAHandshake(t *testing.T) {
 
 // TestProcessorsPreferQuietOrigins lets a flood hold all processors, and ask for more before and after another client.
 func TestProcessorsPreferQuietOrigins(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes, s.Limits.MaxConnections = 1000, 1000 })
+	b := newFixture(t, func(s *control.Setup) { s.Limits.MaxHandshakes, s.Limits.MaxConnections = 1000, 1000 })
 	var holders []net.Conn
-	for range b.processors.count {
+	for range b.handshakeLimiter.count {
 		holders = append(holders, b.connect(2, "take", "take"))
 	}
 	waiting := func() int {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		return len(b.processors.waiters)
+		return len(b.handshakeLimiter.waiters)
 	}
 	var waiters []net.Conn
 	for i, host := range []byte{2, 1, 2} {
@@ -328,10 +330,10 @@ func TestProcessorsPreferQuietOrigins(t *testing.T) {
 
 // TestSmallFloodStarvesNoBrowser has a flood that always has fewer pending clients than a browser, and always one that waits.
 func TestSmallFloodStarvesNoBrowser(t *testing.T) {
-	var pending crowd
-	p := processors{count: 1}
+	var pending fairLimiter
+	p := handshakeLimiter{count: 1}
 	arrive := func(host byte) *client {
-		c := &client{caller: conn.Caller{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}}
+		c := &client{realClient: conn.RealClient{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}}
 		pending.add(c)
 		p.ask(c)
 		return c
@@ -345,7 +347,7 @@ func TestSmallFloodStarvesNoBrowser(t *testing.T) {
 	for range 4 * connections {
 		arrive(2)
 		done := p.holders[0]
-		if done.caller.From.Addr().As4()[3] == 1 {
+		if done.realClient.From.Addr().As4()[3] == 1 {
 			served++
 			p.release(done) // it stays pending
 			continue
@@ -364,7 +366,7 @@ func TestSmallFloodStarvesNoBrowser(t *testing.T) {
 }
 
 func TestFullWorker(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) { s.Limits.MaxConnections = 2 })
+	b := newFixture(t, func(s *control.Setup) { s.Limits.MaxConnections = 2 })
 	first, pending := b.connect(1, "list"), b.connect(1, "hello")
 	second := b.connect(1, "plane")
 	b.checkAborted(pending, conn.EndWorkerFull)
@@ -378,7 +380,7 @@ func TestFullWorker(t *testing.T) {
 }
 
 func TestLackOfMemoryHitsHeaviestOrigin(t *testing.T) {
-	b := newBed(t, func(*control.Setup) {})
+	b := newFixture(t, func(*control.Setup) {})
 	heavy := b.connect(2, "channels")
 	spared := []net.Conn{b.connect(2, "list"), b.connect(1, "channels"), b.connect(3, "plane"), b.connect(3, "plane"), b.connect(3, "list")}
 	b.shed()
@@ -392,7 +394,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if lacksMemory(1 << 40) {
 		t.Error("a terabyte is not enough")
 	}
-	b := newBed(t, func(s *control.Setup) { s.Limits.MaxMemory = 1 })
+	b := newFixture(t, func(s *control.Setup) { s.Limits.MaxMemory = 1 })
 	socket := b.connect(1, "channels")
 	go b.boundMemory()
 	b.checkReset(socket)
@@ -400,7 +402,7 @@ func TestMemoryIsBounded(t *testing.T) {
 
 // TestTimeouts changes the limits while the worker runs, so that no client depends on being fast.
 func TestTimeouts(t *testing.T) {
-	b := newBed(t, func(*control.Setup) {})
+	b := newFixture(t, func(*control.Setup) {})
 	change := func(f func()) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -417,7 +419,7 @@ func TestTimeouts(t *testing.T) {
 }
 
 func TestAdmissionEndsTimeout(t *testing.T) {
-	b := newBed(t, func(*control.Setup) {})
+	b := newFixture(t, func(*control.Setup) {})
 	b.connect(1, "login", "plane")
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -427,7 +429,7 @@ func TestAdmissionEndsTimeout(t *testing.T) {
 }
 
 func TestIdleTimeout(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) { s.Services[0].IdleTimeout = 20 * time.Millisecond })
+	b := newFixture(t, func(s *control.Setup) { s.Services[0].IdleTimeout = 20 * time.Millisecond })
 	busy, inPlane, idle := b.connect(1, "busy"), b.connect(1, "plane"), b.connect(1)
 	fmt.Fprintln(idle, "list")
 	if got := b.next().GetEnded(); got.GetEnd() != conn.EndIdleTimeout.String() || got.Connection.Client != idle.LocalAddr().String() {
@@ -438,7 +440,7 @@ func TestIdleTimeout(t *testing.T) {
 }
 
 func TestPanicEndsOneConnection(t *testing.T) {
-	b := newBed(t, func(*control.Setup) {})
+	b := newFixture(t, func(*control.Setup) {})
 	panics.LogTo(b.log) // the log belongs to the process, so no other test of this package may set it
 	defer panics.LogTo(nil)
 	other, socket := b.connect(1, "list"), b.connect(1, "list")
@@ -451,7 +453,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 }
 
 func TestPhases(t *testing.T) {
-	b := newBed(t, func(*control.Setup) {})
+	b := newFixture(t, func(*control.Setup) {})
 	pending, listed, inPlane := b.connect(1, "hello"), b.connect(1, "list"), b.connect(1, "plane")
 	all := b.listing()
 	if n := all.Services["one"]; len(all.Connections) != 1 || all.Clients != 3 || n.Pending != 1 || n.ToClient != 5 {
@@ -476,7 +478,7 @@ func TestPhases(t *testing.T) {
 }
 
 func TestStandby(t *testing.T) {
-	b := newBed(t, func(*control.Setup) {})
+	b := newFixture(t, func(*control.Setup) {})
 	socket := b.connect(1, "list")
 	b.set(control.Phase_ACCEPTING, &control.Service{StandbyShards: 1})
 	b.checkAborted(socket, conn.EndVirtualIPMoved)
@@ -484,7 +486,7 @@ func TestStandby(t *testing.T) {
 }
 
 func TestOtherAddressIsReset(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) { s.Services[0].Destinations = []netip.Addr{netip.MustParseAddr("10.9.0.100")} })
+	b := newFixture(t, func(s *control.Setup) { s.Services[0].Destinations = []netip.Addr{netip.MustParseAddr("10.9.0.100")} })
 	b.checkReset(b.connect(1))
 }
 
@@ -493,9 +495,9 @@ func TestCrowd(t *testing.T) {
 	addresses := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::2", "fd00:0:0:1::1", "fe80::1%eth0"}
 	sameOrigin := map[string]string{"fd00::2": "fd00::1"}
 	rapid.Check(t, func(t *rapid.T) {
-		var cr crowd
+		var cr fairLimiter
 		var all []*client // oldest first
-		origins := map[*client]string{}
+		clientNets := map[*client]string{}
 		for step := range 60 {
 			if i := rapid.IntRange(-2*len(all)-1, len(all)-1).Draw(t, "removed"); i >= 0 {
 				cr.remove(all[i])
@@ -503,15 +505,15 @@ func TestCrowd(t *testing.T) {
 			} else {
 				address := rapid.SampledFrom(addresses).Draw(t, "added")
 				from := netip.AddrPortFrom(netip.MustParseAddr(address), 1)
-				c := &client{caller: conn.Caller{From: from}, began: time.Unix(int64(step), 0)}
-				all, origins[c] = append(all, c), cmp.Or(sameOrigin[address], address)
+				c := &client{realClient: conn.RealClient{From: from}, began: time.Unix(int64(step), 0)}
+				all, clientNets[c] = append(all, c), cmp.Or(sameOrigin[address], address)
 				cr.add(c)
 			}
 			counts := map[string]int{}
 			for _, c := range all {
-				counts[origins[c]]++
+				counts[clientNets[c]]++
 			}
-			byCount := func(a, b *client) int { return counts[origins[a]] - counts[origins[b]] }
+			byCount := func(a, b *client) int { return counts[clientNets[a]] - counts[clientNets[b]] }
 			if cr.size != len(all) || len(all) > 0 && cr.worst() != slices.MaxFunc(all, byCount) {
 				t.Fatalf("the crowd has %d clients of %d, or a wrong first one", cr.size, len(all))
 			}
@@ -559,17 +561,17 @@ func TestSettings(t *testing.T) {
 	if changes(settingsWith(configs.BalanceSource, conn.ServerDrained)) || s.StateOf(1) != conn.ServerUp {
 		t.Error("another method changes the servers, or a removed server loses its connections")
 	}
-	if _, _ = s.Dial(t.Context(), conn.Caller{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {
+	if _, _ = s.Dial(t.Context(), conn.RealClient{}); plane.last != (ticket.Ticket{Service: 7, Server: ticket.AnyServer}) {
 		t.Errorf("Dial has the ticket %v", plane.last)
 	}
-	if _, _ = s.DialServer(t.Context(), conn.Caller{}, 1); plane.last != (ticket.Ticket{Service: 8, Server: 1}) {
+	if _, _ = s.DialServer(t.Context(), conn.RealClient{}, 1); plane.last != (ticket.Ticket{Service: 8, Server: 1}) {
 		t.Errorf("DialServer has the ticket %v", plane.last)
 	}
 	if changes(nil) {
 		t.Error("the connections of a removed service lose their servers")
 	}
-	_, err := s.Dial(t.Context(), conn.Caller{})
-	if _, directErr := s.DialServer(t.Context(), conn.Caller{}, 1); err != errRemoved || directErr != errRemoved {
+	_, err := s.Dial(t.Context(), conn.RealClient{})
+	if _, directErr := s.DialServer(t.Context(), conn.RealClient{}, 1); err != errRemoved || directErr != errRemoved {
 		t.Error("a removed service uses its ID, which another one may have")
 	}
 }
@@ -591,14 +593,14 @@ func TestFullOutboxKeepsMissedUploads(t *testing.T) {
 	}
 }
 
-type polite struct{ obedient }
+type gracefulHandler struct{ echoHandler }
 
-func (polite) ClosingReply(why conn.EndReason) string { return why.String() }
+func (gracefulHandler) ClosingReply(why conn.EndReason) string { return why.String() }
 
 func TestFloodGetsClosingReply(t *testing.T) {
-	b := newBed(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 1 })
+	b := newFixture(t, func(s *control.Setup) { s.Limits.MaxHandshakes = 1 })
 	b.mu.Lock()
-	b.services[0].handler = polite{}
+	b.services[0].handler = gracefulHandler{}
 	b.mu.Unlock()
 	first := b.connect(1, "hello")
 	b.connect(1, "hello")

@@ -20,17 +20,17 @@ type Service struct {
 	Name          string
 	Config        *configs.Service
 	VIP           *configs.VirtualIP
-	Destinations  []netip.Addr   // addresses to which clients connect
-	Spreads       bool           // all shards of its virtual IP get connections
-	Session       *session.Rules // nil: no server joins its connections
-	Servers       []Server       // in the same order as in all services of the group
-	Former        []Server       // servers that were removed from the configuration, but may still have connections
-	Key           string         // by which the workers know the service; no other service ever gets it
-	Index         int            // index in the group, by which package servers knows the service
-	ID            uint16         // number in the data plane's tables
-	DirectID      uint16         // with Config.EncryptsForServers: number for the worker's direct connections to single servers
-	IsNew         bool           // the previous daemon did not have this service, and may have used its ID for another
-	HasLostServer bool           // the former daemon had a server for it that this configuration lacks
+	Destinations  []netip.Addr    // addresses to which clients connect
+	Spreads       bool            // all shards of its virtual IP get connections
+	Session       *session.Config // nil: no server joins its connections
+	Servers       []Server        // in the same order as in all services of the group
+	Prev          []Server        // servers that were removed from the configuration, but may still have connections
+	Key           string          // by which the workers know the service; no other service ever gets it
+	Index         int             // index in the group, by which package servers knows the service
+	ID            uint16          // number in the data plane's tables
+	DirectID      uint16          // with Config.EncryptsForServers: number for the worker's direct connections to single servers
+	IsNew         bool            // the previous daemon did not have this service, and may have used its ID for another
+	HasLostServer bool            // the former daemon had a server for it that this configuration lacks
 
 	latest *atomic.Pointer[Service] // shared with its copies
 }
@@ -39,16 +39,16 @@ type Service struct {
 // fail independently.
 type Server struct {
 	configs.Server
-	ID     uint16 // number in the data plane's tables
-	Origin Origin
+	ID         uint16 // number in the data plane's tables
+	Provenance Provenance
 }
 
-// Origin says whether the daemon before a reload or a crash had a server too. Number sets it, and so does Move.
-type Origin uint8
+// Provenance says whether the daemon before a reload or a crash had a server too. Number sets it, and so does Move.
+type Provenance uint8
 
-// The values of Origin.
+// The values of Provenance.
 const (
-	Fresh Origin = iota // that daemon had none of the service's servers, or there was no such daemon
+	Fresh Provenance = iota // that daemon had none of the service's servers, or there was no such daemon
 	Kept
 	Added // that daemon had only other servers of the service
 )
@@ -60,7 +60,7 @@ func New(cfg *configs.Config) (services []*Service, groups []Group) {
 	for vip, config := range cfg.Services() {
 		s := &Service{Name: config.Name, Config: config, VIP: vip, Destinations: config.Destinations(vip)}
 		s.Spreads = vip.Spreads(config)
-		s.Session = session.NewRules(config)
+		s.Session = session.NewConfig(config)
 		for _, server := range config.Servers {
 			s.Servers = append(s.Servers, Server{Server: server})
 		}
@@ -118,8 +118,8 @@ func (s *Service) FrozenID() uint16 {
 // Termination returns what the worker does for the connections with the service's ID.
 func (s *Service) Termination() conn.Termination {
 	switch {
-	case s.Config.HasStandIns():
-		return conn.TerminationStandIns
+	case s.Config.HasReencryptors():
+		return conn.TerminationReencryptors
 	case s.Config.HasTermination():
 		return conn.TerminationClients
 	}
@@ -160,8 +160,8 @@ func (s *Service) NameOf(id uint16) string {
 	if i := s.Find(id); i >= 0 {
 		return s.Servers[i].Name
 	}
-	if i := slices.IndexFunc(s.Former, func(former Server) bool { return former.ID == id }); i >= 0 {
-		return s.Former[i].Name
+	if i := slices.IndexFunc(s.Prev, func(prev Server) bool { return prev.ID == id }); i >= 0 {
+		return s.Prev[i].Name
 	}
 	return ""
 }

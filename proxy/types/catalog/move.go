@@ -8,11 +8,11 @@ import (
 )
 
 // This file handles servers whose host names resolve to new addresses. A server's ID is tied to its address, so the server
-// gets a new ID. Open connections stay at the old address, which is listed in Service.Former. The effect is the same as
+// gets a new ID. Open connections stay at the old address, which is listed in Service.Prev. The effect is the same as
 // editing the address and reloading.
 
 // Latest returns the current version of the service. It differs from s only after a host name has resolved to a new address
-// (see Numbering.Move), and then only in Servers and Former.
+// (see IDAllocator.Move), and then only in Servers and Former.
 func (s *Service) Latest() *Service {
 	if s.latest == nil { // it has no IDs
 		return s
@@ -40,26 +40,26 @@ func (s *Service) Moves(addresses configs.Addresses) bool {
 }
 
 // Release frees the IDs of removed servers that no longer have connections. The next Move drops these servers from
-// Service.Former.
-func (n *Numbering) Release(table Table) error {
-	n.servers.used = map[uint16]bool{}
-	return table.Connections(n.noteUse)
+// Service.Prev.
+func (l *IDAllocator) Release(table Table) error {
+	l.servers.used = map[uint16]bool{}
+	return table.Connections(l.recordUse)
 }
 
 var errNoID = errors.New("connections still have legs at too many former addresses; end them with sttcp connections kill")
 
 // Move updates a service's servers to the current addresses of their host names, and publishes the result as s.Latest. A
-// server's Origin becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
-func (n *Numbering) Move(s *Service, addresses configs.Addresses) (*Service, error) {
+// server's Provenance becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
+func (l *IDAllocator) Move(s *Service, addresses configs.Addresses) (*Service, error) {
 	was := s.Latest()
 	next := *was
 	next.Servers = slices.Clone(was.Servers)
-	n.takeServerIDs()
-	isUnused := func(server Server) bool { return !n.servers.isUsed(server.ID) }
-	known := slices.Concat(was.Servers, slices.DeleteFunc(slices.Clone(was.Former), isUnused))
+	l.takeServerIDs()
+	isUnused := func(server Server) bool { return !l.servers.isUsed(server.ID) }
+	known := slices.Concat(was.Servers, slices.DeleteFunc(slices.Clone(was.Prev), isUnused))
 	for i := range next.Servers {
 		server := &next.Servers[i]
-		server.Origin = Kept
+		server.Provenance = Kept
 		if server.Address == addresses.Of(server.Server) {
 			continue
 		}
@@ -69,24 +69,24 @@ func (n *Numbering) Move(s *Service, addresses configs.Addresses) (*Service, err
 		}
 		if k := slices.IndexFunc(known, isThere); k >= 0 {
 			server.ID = known[k].ID
-		} else if server.ID = n.servers.complete(noID); server.ID == noID {
+		} else if server.ID = l.servers.complete(noID); server.ID == noID {
 			return nil, errNoID
 		}
 		if was.Find(server.ID) < 0 {
-			server.Origin = Added
+			server.Provenance = Added
 		}
 	}
-	next.Former = slices.DeleteFunc(known, func(server Server) bool { return next.Find(server.ID) >= 0 || !server.Address.IsValid() })
+	next.Prev = slices.DeleteFunc(known, func(server Server) bool { return next.Find(server.ID) >= 0 || !server.Address.IsValid() })
 	s.latest.Store(&next)
 	return &next, nil
 }
 
 // takeServerIDs marks the IDs of all current and former servers as taken, and no others.
-func (n *Numbering) takeServerIDs() {
-	n.servers.taken = map[uint16]bool{}
-	for _, s := range n.all.Latest() {
-		for _, server := range slices.Concat(s.Servers, s.Former) {
-			n.servers.taken[server.ID] = true
+func (l *IDAllocator) takeServerIDs() {
+	l.servers.taken = map[uint16]bool{}
+	for _, s := range l.all.Latest() {
+		for _, server := range slices.Concat(s.Servers, s.Prev) {
+			l.servers.taken[server.ID] = true
 		}
 	}
 }

@@ -15,13 +15,13 @@ package conn
 //	SkipRequests, SkipResponses, MarkIdle, Detach   Ends
 type Command struct {
 	Kind CommandKind
-	Leg  int // in a verdict: View.Reference
+	Leg  int // in a verdict: CompareEvent.Reference
 
-	Epoch uint8     // View.Epoch
+	Epoch uint8     // CompareEvent.Epoch
 	At    [2]uint32 // where the legs' streams correspond, or begin to differ
 	Floor uint32    // end of the last bytes that differ, in the numbers of Leg
 	// Balance is the digest of leg 0's bytes between From and At, minus that of leg 1's. The data plane needs it if At is before
-	// View.Mark, and From must then be View.Same.
+	// CompareEvent.DigestedTo, and From must then be CompareEvent.EqualTo.
 	From    uint32
 	Balance uint64
 	// Uncompared is true if the responses count as different only because the gateway has missed a comparison. That says
@@ -29,7 +29,7 @@ type Command struct {
 	Uncompared bool
 	OnlyReads  bool // with CommandAbandoned: the open requests change no data
 
-	Attempt            uint8 // number of the join, or View.Ticket
+	Attempt            uint8 // number of the join, or CompareEvent.ConfirmSeq
 	Server             uint16
 	Ends               [2]uint32 // of the requests and of the responses
 	Replayed, Received uint32    // bytes that the joining server has got, and those of its own that the daemon has taken

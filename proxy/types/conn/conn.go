@@ -85,16 +85,16 @@ type Leg struct {
 	Sent   uint32         // sequence number after the last byte that the server has sent
 	Ended  bool           // the server has closed or reset the connection
 	Closed bool           // the server has ended the connection by a FIN, and has not reset it
-	// Unheard means that the server has sent nothing on this leg since it may have been restarted, or since a takeover.
-	Unheard bool
+	// IsSuspect means that the server has sent nothing on this leg since it may have been restarted, or since a takeover.
+	IsSuspect bool
 	// IsSilent means that the server does not answer the probes of this idle leg. A firewall may have forgotten the leg.
 	IsSilent bool
 	Lag      time.Duration // how long the server has kept the client waiting while the other one went on
 	Lost     LostReason    // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
 
-	IdleToFIN time.Duration // with Ended: from the server's last data to its FIN
-	HeardAt   int64         // time of the server's last packet on the data plane's clock, in ms
-	Silence   time.Duration // time since that packet
+	IdleToFIN  time.Duration // with Ended: from the server's last data to its FIN
+	LastSeenAt int64         // time of the server's last packet on the data plane's clock, in ms
+	Silence    time.Duration // time since that packet
 }
 
 // FINFollows is how soon after a response a FIN counts as that response's end, for which the client may be waiting.
@@ -114,7 +114,7 @@ func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 		RequestEnd: e.Conn.Client.SndNxt, ResponseEnd: e.Conn.Sent.End,
 		Changes: int(e.Conn.Changes), Stall: time.Duration(e.Stall) * time.Millisecond, StallServer: OptionalServer(e.StallServer),
 	}
-	c.Client, c.Destination = e.CallerAddrs()
+	c.Client, c.Destination = e.RealClientAddrs()
 	c.IsTakenOver = e.Conn.Takeover != TakeoverNone
 	if c.IsTakenOver && c.Age > 0 {
 		c.Stall = min(c.Stall, c.Age) // the estimated beginning of the outage can lie before the connection's
@@ -133,10 +133,10 @@ func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 	c.Quiet = Elapsed(now, e.Conn.Leg[e.Conn.Primary&1].DataAt)
 	c.IsExposed = e.IsExposed()
 	c.IsGateOpen = e.Conn.Gate.Status == GateOpen
-	catchesUp := proof.IsResumed != 0 && c.IsExposed && proof.Same == e.Conn.Join.FirstResponse
+	catchesUp := proof.IsResumed != 0 && c.IsExposed && proof.EqualTo == e.Conn.Join.FirstResponse
 	c.Unconfirmed = !c.Differs && (proof.IsDoubted != 0 || catchesUp)
 	if c.IsExposed && c.IsGateOpen {
-		c.Unproven = Elapsed(now, proof.SameAt)
+		c.Unproven = Elapsed(now, proof.EqualAt)
 	}
 	switch {
 	case e.IsHalfOpen():
@@ -162,7 +162,7 @@ func (e *RawEntry) DecodeLeg(l int, now int64) Leg {
 	raw := &e.Conn.Leg[l]
 	leg := Leg{
 		Server: e.Server[l], Up: e.HasLeg(l), Acked: raw.RcvNxt, Sent: raw.SndNxt,
-		Ended: raw.Close != CloseNone, Closed: raw.Close == CloseFin, HeardAt: raw.ReceivedAt, Silence: Elapsed(now, raw.ReceivedAt),
+		Ended: raw.Close != CloseNone, Closed: raw.Close == CloseFin, LastSeenAt: raw.ReceivedAt, Silence: Elapsed(now, raw.ReceivedAt),
 	}
 	leg.Source, leg.Addr = e.End[l].To.AddrPorts()
 	if leg.Ended {

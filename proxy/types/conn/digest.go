@@ -8,8 +8,8 @@ const (
 	BlockSize = 4 * keyWords
 )
 
-// Key is the secret key of the digests. Its words must be random and odd.
-type Key struct {
+// DigestKey is the secret key of the digests. Its words must be random and odd.
+type DigestKey struct {
 	Word [keyWords]uint64
 	Seed uint64
 }
@@ -20,7 +20,7 @@ type Key struct {
 // each multiplied by the key of its place in the block and by a factor of the block's number. It is linear: the
 // digests of two parts add up to that of the whole, wherever the stream is cut. Different streams have the same digest
 // with a probability of about 2^-30. Words of 64 bits would be faster, but would miss changes of their top bits.
-func (k *Key) Sum(seq uint32, data []byte) (sum uint64) {
+func (k *DigestKey) Sum(seq uint32, data []byte) (sum uint64) {
 	for len(data) > 0 {
 		skip := int(seq % BlockSize)
 		n := min(len(data), BlockSize-skip)
@@ -33,7 +33,7 @@ func (k *Key) Sum(seq uint32, data []byte) (sum uint64) {
 	return sum
 }
 
-func (k *Key) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
+func (k *DigestKey) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
 	for i, key := range &k.Word {
 		sum += uint64(binary.NativeEndian.Uint32(block[4*i:])) * key
 	}
@@ -43,14 +43,14 @@ func (k *Key) sumBlock(block *[BlockSize]byte, seq uint32) (sum uint64) {
 }
 
 // Digest is the data plane's running digest of the bytes sent to the client, up to the sequence number At
-// (proxy/dataplane/bpf/core/passed.h). A single Sum means nothing; the difference of two is the digest of the bytes between them.
+// (proxy/dataplane/bpf/core/delivered.h). A single Sum means nothing; the difference of two is the digest of the bytes between them.
 type Digest struct {
 	At  uint32
 	Sum uint64
 }
 
 // Add moves the digest over the bytes that follow it.
-func (d *Digest) Add(key *Key, data []byte) {
+func (d *Digest) Add(key *DigestKey, data []byte) {
 	d.Sum += key.Sum(d.At, data)
 	d.At += uint32(len(data))
 }

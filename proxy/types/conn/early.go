@@ -1,16 +1,16 @@
 package conn
 
-// Early is a client's segment that must wait, because the service has `serialize: true` and it is another connection's turn
+// EarlySegment is a client's segment that must wait, because the service has `serialize: true` and it is another connection's time slice
 // (proxy/dataplane/bpf/tc/order.h).
-type Early struct {
+type EarlySegment struct {
 	ID ID
 	Segment
 	Origin Origin // with which the segment returns to the data plane
-	Header Header
+	Header TCPHeader
 }
 
-// Header has the fields of a TCP header that a Segment lacks.
-type Header struct {
+// TCPHeader has the fields of a TCP header that a Segment lacks.
+type TCPHeader struct {
 	Ack           uint32
 	Window        uint16 // before scaling
 	Urgent        uint16 // urgent pointer; 0: none
@@ -19,16 +19,16 @@ type Header struct {
 }
 
 // Next returns the sequence number after the segment's last byte or FIN.
-func (e Early) Next() uint32 { return e.End() + uint32(Flag(e.FIN)) }
+func (e EarlySegment) Next() uint32 { return e.End() + uint32(Flag(e.FIN)) }
 
 // Early decodes an event of the kind EventEarly from the parts that follow it. The result refers to payload.
-func (event *RawEvent) Early(s *RawSegment, payload []byte) Early {
+func (event *RawEvent) Early(s *RawSegment, payload []byte) EarlySegment {
 	isLastPart := event.Offset+event.Len == s.Len
-	e := Early{
+	e := EarlySegment{
 		ID:      event.ID(),
 		Segment: Segment{Seq: s.Seq + event.Offset, Data: event.Payload(payload), FIN: isLastPart && s.Flags&tcpFIN != 0},
 		Origin:  Origin(event.Why),
-		Header: Header{
+		Header: TCPHeader{
 			Ack: s.Ack, Window: s.Window, Urgent: uint16(max(0, int(event.Urgent)-int(event.Offset))),
 			HasTimestamps: Option(s.Options)&OptTs != 0, TSval: s.Tsval, TSecr: s.Tsecr,
 		},

@@ -12,7 +12,7 @@ const (
 	EndWorkerFull // the worker had too many clients, or lacked memory
 	EndVirtualIPMoved
 	EndInternalError // a defect in the worker
-	EndBadRequest    // the worker has refused an HTTP request, see protocol.Forwarder
+	EndBadRequest    // the worker has refused an HTTP request, see protocol.ForwardedRewriter
 )
 
 // EndRequestLost replaces the data plane's reason if the daemon knows that the server has left a request without its complete

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Client is the index of the client in RawEntry.End, and its value in View.From and Packet.From. The legs are 0 and 1.
+// Client is the index of the client in RawEntry.End, and its value in CompareEvent.From and Packet.From. The legs are 0 and 1.
 const Client = 2
 
 // HasLeg reports whether the server of leg l gets packets, like is_live in conn.h.
@@ -29,7 +29,7 @@ const GateTimeout = 2 * time.Minute
 
 // WaitsAtGate reports whether the gate holds the client's next byte, although the client has all earlier bytes, and room for more.
 func (c *RawConn) WaitsAtGate() bool {
-	passed := Earlier(c.Passed.Stream.Cursor, c.Sent.End)
+	passed := Earlier(c.Delivered.Stream.ContiguousEnd, c.Sent.End)
 	return c.Phase.IsOpen() && c.Gate.Holds != 0 && !Before(c.Client.Acked, passed) && c.HasRoom()
 }
 
@@ -60,8 +60,8 @@ func (e *RawEntry) HasAgreed() bool {
 		beginning = c.Join.FirstResponse
 	}
 	hadTwoLegs := c.Leg[0].State != LegNone && c.Leg[1].State != LegNone
-	hasAdvanced := !e.IsHalfOpen() && c.Proof.Same != beginning
-	awaitsDigests := c.Proof.Balance != 0 // keep_same_near() may then have advanced Same without a comparison
+	hasAdvanced := !e.IsHalfOpen() && c.Proof.EqualTo != beginning
+	awaitsDigests := c.Proof.Balance != 0 // keep_equal_to_near() may then have advanced Same without a comparison
 	return hadTwoLegs && hasAdvanced && !awaitsDigests && !e.Differs()
 }
 
@@ -109,21 +109,21 @@ func (e *RawEntry) HasTermination() bool { return e.Termination != TerminationNo
 // IsDirect reports whether the worker has chosen the connection's only server.
 func (e *RawEntry) IsDirect() bool { return e.Termination == TerminationDirect }
 
-// CallerTuple returns the addresses and ports of the real client's packets, like caller_of in table.h.
-func (e *RawEntry) CallerTuple() RawTuple {
+// RealClientTuple returns the addresses and ports of the real client's packets, like real_client_of in table.h.
+func (e *RawEntry) RealClientTuple() RawTuple {
 	if e.HasTermination() {
-		return e.Caller
+		return e.RealClient
 	}
 	return e.End[Client].To.Reverse()
 }
 
-// CallerAddrs returns the real client, and what it has connected to.
-func (e *RawEntry) CallerAddrs() (from, to netip.AddrPort) {
-	tuple := e.CallerTuple()
+// RealClientAddrs returns the real client, and what it has connected to.
+func (e *RawEntry) RealClientAddrs() (from, to netip.AddrPort) {
+	tuple := e.RealClientTuple()
 	return tuple.AddrPorts()
 }
 
-// HasAnnouncedDestination reports whether Caller has the destination from an upstream balancer's PROXY header, instead of the
+// HasAnnouncedDestination reports whether RealClient has the destination from an upstream balancer's PROXY header, instead of the
 // service's address.
 func (e *RawEntry) HasAnnouncedDestination() bool { return e.HasTermination() && e.ServicePort != 0 }
 
@@ -132,7 +132,7 @@ func (e *RawEntry) ArrivalPort() uint16 {
 	if e.HasAnnouncedDestination() {
 		return BigEndian(e.ServicePort)
 	}
-	_, to := e.CallerAddrs()
+	_, to := e.RealClientAddrs()
 	return to.Port()
 }
 

@@ -24,10 +24,10 @@ type PortCheck struct {
 	Backup   netip.AddrPort
 }
 
-// Lost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the
+// LegLost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the
 // daemon sets that server to ServerOut or sends CommandPortOpen, or until the server recovers. Meanwhile the data plane
 // repeats the report.
-type Lost struct {
+type LegLost struct {
 	ID
 	Service   uint16
 	Leg       int
@@ -39,8 +39,8 @@ type Lost struct {
 }
 
 // Lost decodes an event of the kind EventLost. e is the entry of its connection.
-func (event *RawEvent) Lost(e *RawEntry) Lost {
-	return Lost{
+func (event *RawEvent) Lost(e *RawEntry) LegLost {
+	return LegLost{
 		ID:        event.ID(),
 		Service:   event.Service,
 		Leg:       int(event.Leg),
@@ -58,14 +58,14 @@ type Failover struct {
 	From, To uint16 // IDs of servers
 }
 
-// Ended is the final state of a closed connection.
-type Ended struct {
+// FinalState is the final state of a closed connection.
+type FinalState struct {
 	Conn
 	End    EndReason
 	At     time.Time
 	Detail string // from a worker, for the log; without secrets or payload
 
-	FormerLegs        []Leg // earlier legs that are no longer in Legs, oldest first
+	PrevLegs          []Leg // earlier legs that are no longer in Legs, oldest first
 	ServerClosedFirst bool  // the client got a FIN before it had sent its own, even if a reset has followed
 }
 

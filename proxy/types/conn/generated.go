@@ -43,7 +43,7 @@ const (
 	CommandMarkIdle      CommandKind = 31 // the HTTP connection is between two requests, and any server could answer the next request
 	CommandDetach        CommandKind = 32 // as COMMAND_MARK_IDLE, and disconnect from the server
 	CommandClose         CommandKind = 33 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
-	CommandConfirm       CommandKind = 34 // the standby gateways have the record as it was when gate.ticket became `attempt`
+	CommandConfirm       CommandKind = 34 // the standby gateways have the record as it was when gate.confirm_seq became `attempt`
 	CommandGateTimeout   CommandKind = 35 // as COMMAND_KILL, because the gate has held the client's next bytes for too long
 	CommandHangs         CommandKind = 36 // the program of the leg's server has not reacted to a new connection within lag_limit
 )
@@ -187,7 +187,7 @@ type EventKind uint8
 // The values of EventKind.
 const (
 	EventNone     EventKind = 0
-	EventView     EventKind = 1 // a struct view and payload follow
+	EventCompare  EventKind = 1 // a struct compare_event and payload follow
 	EventCheck    EventKind = 2 // the daemon must check the port of a leg's server
 	EventLost     EventKind = 3
 	EventEnd      EventKind = 4  // the connection's entry follows
@@ -215,10 +215,10 @@ type Termination uint8
 
 // The values of Termination.
 const (
-	TerminationNone     Termination = 0
-	TerminationClients  Termination = 1 // the worker terminates the client's side, and is the data plane's client
-	TerminationStandIns Termination = 2 // the same, and the legs lead back to the worker, which encrypts them
-	TerminationDirect   Termination = 3 // the worker connects to a single server of its own choice
+	TerminationNone         Termination = 0
+	TerminationClients      Termination = 1 // the worker terminates the client's side, and is the data plane's client
+	TerminationReencryptors Termination = 2 // the same, and the legs lead back to the worker, which encrypts them
+	TerminationDirect       Termination = 3 // the worker connects to a single server of its own choice
 )
 
 // JoinState is enum join_state.
@@ -347,8 +347,8 @@ type ProofState uint8
 // The values of ProofState.
 const (
 	ProofEqual    ProofState = 0 // no difference is known
-	ProofDisputed ProofState = 1 // the bytes differ after `same`; the daemon examines whether masks cover that
-	ProofDiffers  ProofState = 2 // the responses differ after `same`, until the daemon names a boundary
+	ProofDisputed ProofState = 1 // the bytes differ after `equal_to`; the daemon examines whether masks cover that
+	ProofDiffers  ProofState = 2 // the responses differ after `equal_to`, until the daemon names a boundary
 	ProofDiverged ProofState = 3 // the streams differ, or cannot be compared, for the rest of the connection
 )
 
@@ -399,21 +399,21 @@ const (
 	TraceEarly   TraceKind = 3 // the client's data must wait for their turn (order.h)
 )
 
-// TurnState is enum turn_state. How far the servers have come with the data of the token's holder.
-type TurnState uint8
+// TokenState is enum token_state. How far the servers have come with the data of the token's holder.
+type TokenState uint8
 
-// The values of TurnState.
+// The values of TokenState.
 const (
-	TurnFree           TurnState = 0 // the token has no holder, or the holder's data need no order any more
-	TurnGranted        TurnState = 1 // the daemon is returning the holder's packets
-	TurnUnused         TurnState = 2 // these packets had nothing for the servers: they were duplicates, or a freeze holds them
-	TurnUnacknowledged TurnState = 3 // a server may lack some of the data
-	TurnServerLags     TurnState = 4 // one server has responded less than the other, and nothing hinders it
-	TurnClientLags     TurnState = 5 // the same, but that server may be waiting for the client's acknowledgement
-	TurnWindowFull     TurnState = 6 // the client does not read, so the servers cannot respond
-	TurnSilent         TurnState = 7 // both servers have the data, and neither has responded
-	TurnResponding     TurnState = 8 // both have responded equally far, but the data may have been several requests
-	TurnAnswered       TurnState = 9 // both have responded equally far to one short segment
+	TokenFree           TokenState = 0 // the token has no holder, or the holder's data need no order any more
+	TokenGranted        TokenState = 1 // the daemon is returning the holder's packets
+	TokenUnused         TokenState = 2 // these packets had nothing for the servers: they were duplicates, or a freeze holds them
+	TokenUnacknowledged TokenState = 3 // a server may lack some of the data
+	TokenServerLags     TokenState = 4 // one server has responded less than the other, and nothing hinders it
+	TokenClientLags     TokenState = 5 // the same, but that server may be waiting for the client's acknowledgement
+	TokenWindowFull     TokenState = 6 // the client does not read, so the servers cannot respond
+	TokenSilent         TokenState = 7 // both servers have the data, and neither has responded
+	TokenResponding     TokenState = 8 // both have responded equally far, but the data may have been several requests
+	TokenAnswered       TokenState = 9 // both have responded equally far to one short segment
 )
 
 // WaitCause is enum wait_cause. Why a client may be waiting although its sequence numbers do not show that (stall.h).
@@ -579,7 +579,7 @@ type RawConn struct {
 		Since           int64
 		End             uint32
 		Status          GateStatus
-		Ticket          uint8
+		ConfirmSeq      uint8
 		Holds           uint8
 		IsOpenElsewhere uint8
 	}
@@ -597,7 +597,7 @@ type RawConn struct {
 	Padding       [4]uint8
 	Proof         struct {
 		_          structs.HostLayout
-		SameAt     int64
+		EqualAt    int64
 		SampleAt   int64
 		ProgressAt int64
 		Balance    uint64
@@ -613,12 +613,12 @@ type RawConn struct {
 				From uint32
 				To   uint32
 			}
-			Cursor uint32
+			ContiguousEnd uint32
 		}
 		Kept        [2]uint32
 		Shift       [2]uint32
-		Same        uint32
-		Mark        uint32
+		EqualTo     uint32
+		DigestedTo  uint32
 		Floor       uint32
 		Sample      uint32
 		State       ProofState
@@ -633,7 +633,7 @@ type RawConn struct {
 		HadOpenGate uint8
 		Padding     [6]uint8
 	}
-	Passed struct {
+	Delivered struct {
 		_      structs.HostLayout
 		Stream struct {
 			_       structs.HostLayout
@@ -647,7 +647,7 @@ type RawConn struct {
 				From uint32
 				To   uint32
 			}
-			Cursor uint32
+			ContiguousEnd uint32
 		}
 		Unsummed uint32
 		Sum      uint64
@@ -718,13 +718,13 @@ type RawEntry struct {
 	Closed            uint8
 	Reported          [2]LostReason
 	IsCheck           uint8
-	Tenure            uint32
+	TakeoverEpoch     uint32
 	Replicated        uint32
 	Transfer          RawTransfer
 	Termination       Termination
 	StoreId           uint8
 	ServicePort       uint16
-	Caller            RawTuple
+	RealClient        RawTuple
 	Shard             uint8
 	HasDuplicateWrite uint8
 	StallServer       uint16
@@ -807,7 +807,7 @@ type RawStep struct {
 		MovesOnFailure    uint8
 		HasMasks          uint8
 		Resumes           uint8
-		Unheard           uint8
+		Suspect           uint8
 		DaemonIsLate      uint8
 		AwaitsPromotion   uint8
 		NeedsConfirmation uint8
@@ -824,7 +824,7 @@ type RawStep struct {
 		Spare            uint8
 		HasFurtherServer uint8
 	}
-	Outline struct {
+	HttpLengths struct {
 		_            structs.HostLayout
 		Head         uint32
 		Body         uint32
@@ -836,7 +836,7 @@ type RawStep struct {
 	From    uint8
 	Origin  Origin
 	Padding [6]uint8
-	Intake  struct {
+	RxPlan  struct {
 		_       structs.HostLayout
 		Balance uint64
 		Fresh   struct {
@@ -854,11 +854,11 @@ type RawStep struct {
 			From uint32
 			To   uint32
 		}
-		End       uint32
-		Mark      uint32
-		Placement uint8
-		IsEqual   uint8
-		Padding   [6]uint8
+		End        uint32
+		DigestedTo uint32
+		Placement  uint8
+		IsEqual    uint8
+		Padding    [6]uint8
 	}
 	Digest struct {
 		_     structs.HostLayout
@@ -880,7 +880,7 @@ type RawStep struct {
 				From uint32
 				To   uint32
 			}
-			Cursor uint32
+			ContiguousEnd uint32
 		}
 		Padding uint32
 	}
@@ -958,7 +958,7 @@ type RawStep struct {
 		Acknowledges     uint8
 		IsDuplicateAck   uint8
 		EndsPause        uint8
-		WantsOutline     uint8
+		WantsHttpLengths uint8
 		SpliceFailed     uint8
 		MovedBase        uint8
 		Padding          [4]uint8
@@ -995,7 +995,7 @@ type RawTraceRecord struct {
 	_          structs.HostLayout
 	Number     uint64
 	Time       uint64
-	Caller     RawTuple
+	RealClient RawTuple
 	Leg        [2]RawTuple
 	In         RawSegment
 	Service    uint16
@@ -1063,16 +1063,16 @@ type RawTuple struct {
 	Dport uint16
 }
 
-// RawView is struct view.
-type RawView struct {
+// RawCompareEvent is struct compare_event.
+type RawCompareEvent struct {
 	_                  structs.HostLayout
 	ResponseBase       int64
-	Cursor             [2]uint32
+	ContiguousEnd      [2]uint32
 	Shift              [2]uint32
-	Same               uint32
-	Mark               uint32
+	EqualTo            uint32
+	DigestedTo         uint32
 	Delivered          uint32
-	Passed             uint32
+	Contiguous         uint32
 	Releasable         uint32
 	FirstResponse      uint32
 	FirstRequest       uint32
@@ -1091,7 +1091,7 @@ type RawView struct {
 	IsProving          uint8
 	IsGateClosed       uint8
 	AwaitsConfirmation uint8
-	Ticket             uint8
+	ConfirmSeq         uint8
 	WasTakenOver       uint8
 	IsTurn             uint8
 	Joins              uint8

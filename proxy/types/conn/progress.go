@@ -2,9 +2,9 @@ package conn
 
 import "net/netip"
 
-// Progress describes a connection for code that sends commands about it: the positions of its streams, whether its data are
+// StreamState describes a connection for code that sends commands about it: the positions of its streams, whether its data are
 // held back, and the state of its last join. Unlike Conn, it always has two legs, at the indexes that commands use.
-type Progress struct {
+type StreamState struct {
 	Client, Destination netip.AddrPort
 	Legs                [2]Leg
 	Primary             int
@@ -32,7 +32,7 @@ type Progress struct {
 }
 
 // Progress returns the connection's progress as of its last packet.
-func (e *RawEntry) Progress() Progress {
+func (e *RawEntry) Progress() StreamState {
 	c := &e.Conn
 	primary := &c.Leg[c.Primary&1]
 	isTakenOver := c.Phase == PhaseRecovering || c.Takeover == TakeoverEstimated
@@ -40,7 +40,7 @@ func (e *RawEntry) Progress() Progress {
 	if c.Join.Count != 0 {
 		firstRequest, firstResponse = c.Join.FirstRequest, c.Join.FirstResponse
 	}
-	p := Progress{
+	p := StreamState{
 		Legs:         [2]Leg{e.DecodeLeg(0, e.SeenAt), e.DecodeLeg(1, e.SeenAt)},
 		Primary:      int(c.Primary & 1),
 		IsClosing:    e.IsClosing(),
@@ -49,11 +49,11 @@ func (e *RawEntry) Progress() Progress {
 		HasAsked:     e.HasAsked(),
 		IsLegUnused:  primary.RcvNxt == firstRequest,
 		HasResponse:  primary.DataEnd != firstResponse && !isTakenOver && c.Takeover != TakeoverRecent,
-		HasProof:     c.Join.Count == 0 || c.Proof.Same != c.Join.FirstResponse,
+		HasProof:     c.Join.Count == 0 || c.Proof.EqualTo != c.Join.FirstResponse,
 		Ends:         [2]uint32{c.Client.SndNxt, c.Sent.End},
 		ClientAcked:  c.Client.Acked,
-		Digest:       Digest{At: c.Passed.Stream.Cursor - c.Passed.Unsummed, Sum: c.Passed.Sum},
-		IsDigestVoid: c.Passed.IsVoid != 0,
+		Digest:       Digest{At: c.Delivered.Stream.ContiguousEnd - c.Delivered.Unsummed, Sum: c.Delivered.Sum},
+		IsDigestVoid: c.Delivered.IsVoid != 0,
 		Uses:         TCPOptions{MSS: min(c.Client.Mss, primary.Mss), Flags: Option(c.Options) & BindingOptions},
 		Phase:        c.Phase,
 		Join:         c.Join.State,
@@ -64,24 +64,24 @@ func (e *RawEntry) Progress() Progress {
 	if c.IsDetached() { // the recovery needs no server, and ends with the next command
 		p.Phase = PhaseDetached
 	}
-	p.Client, p.Destination = e.CallerAddrs()
+	p.Client, p.Destination = e.RealClientAddrs()
 	return p
 }
 
 // PrimaryLeg returns the leg whose responses the client gets.
-func (p *Progress) PrimaryLeg() *Leg { return &p.Legs[p.Primary] }
+func (s *StreamState) PrimaryLeg() *Leg { return &s.Legs[s.Primary] }
 
 // BackupLeg returns the other leg. It is not Up if the connection has only one.
-func (p *Progress) BackupLeg() *Leg { return &p.Legs[1-p.Primary] }
+func (s *StreamState) BackupLeg() *Leg { return &s.Legs[1-s.Primary] }
 
 // HasLegAt reports whether a server gets the connection's packets.
-func (p *Progress) HasLegAt(server uint16) bool {
-	return p.Legs[0].Up && p.Legs[0].Server == server || p.Legs[1].Up && p.Legs[1].Server == server
+func (s *StreamState) HasLegAt(server uint16) bool {
+	return s.Legs[0].Up && s.Legs[0].Server == server || s.Legs[1].Up && s.Legs[1].Server == server
 }
 
 // IsOwnServer reports whether the connection has a leg at a server, or is detached and has had its last leg there.
-func (p *Progress) IsOwnServer(server uint16) bool {
-	return p.HasLegAt(server) || p.Phase == PhaseDetached && p.PrimaryLeg().Server == server
+func (s *StreamState) IsOwnServer(server uint16) bool {
+	return s.HasLegAt(server) || s.Phase == PhaseDetached && s.PrimaryLeg().Server == server
 }
 
 // IsRunning reports whether a join has begun and not ended.

@@ -29,9 +29,9 @@ type Segment struct {
 // End returns the number after the last byte of Data.
 func (s Segment) End() uint32 { return s.Seq + uint32(len(s.Data)) }
 
-// Release is response data that the daemon hands to the data plane for delivery: data that were held until both servers had
+// ReleasedData is response data that the daemon hands to the data plane for delivery: data that were held until both servers had
 // sent them, or a retransmission.
-type Release struct {
+type ReleasedData struct {
 	Leg    int
 	Seq    uint32
 	Data   []byte // at most MaxRelease bytes

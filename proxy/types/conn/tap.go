@@ -17,7 +17,7 @@ type Tap struct {
 	Digest       Digest    // before the step; only if the service resumes
 	Urgent       bool      // the segment has an urgent pointer
 	HasChanged   bool      // the connection's hold or join has changed
-	IsDigestVoid bool      // see Progress
+	IsDigestVoid bool      // see StreamState
 	WasIdle      bool      // before the step, an HTTP connection was between two requests at Acked
 	HasAcked     bool      // a receiver has acknowledged data. After 4 GiB, Acked can equal First even so
 	Attempt      uint8     // number of the last join

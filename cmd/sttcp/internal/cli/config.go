@@ -31,7 +31,7 @@ func configFlags(cmd *cobra.Command) *configInput {
 }
 
 // read returns the configuration, or all its errors. Later calls check the same content again.
-func (s *configInput) read(host configs.Host) (*configs.Config, error) {
+func (s *configInput) read(host configs.HostChecks) (*configs.Config, error) {
 	if s.content == nil {
 		content, err := configs.ReadFile(s.file, s.flags)
 		if err != nil {
@@ -47,7 +47,7 @@ func (s *configInput) read(host configs.Host) (*configs.Config, error) {
 
 // load reads the configuration for a command other than check. Of several errors, it returns the
 // first one and the number of the others.
-func (s *configInput) load(host configs.Host) (*configs.Config, error) {
+func (s *configInput) load(host configs.HostChecks) (*configs.Config, error) {
 	cfg, err := s.read(host)
 	var all configs.Errors
 	if errors.As(err, &all) && len(all) > 1 {
@@ -59,7 +59,7 @@ func (s *configInput) load(host configs.Host) (*configs.Config, error) {
 // findAdmin returns the address and the token file of the node's admin interface. An error elsewhere in the configuration is only
 // a warning, because the node still runs with the configuration that it has loaded earlier.
 func (s *configInput) findAdmin(warnings io.Writer) (address, tokenFile string, err error) {
-	cfg, err := s.load(configs.Host{})
+	cfg, err := s.load(configs.HostChecks{})
 	if err == nil {
 		_, address = cfg.AdminAddr()
 		return address, cfg.Admin.TokenFile, nil

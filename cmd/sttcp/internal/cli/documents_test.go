@@ -77,7 +77,7 @@ func TestConfigurationsInDocumentsLoad(t *testing.T) {
 			continue
 		}
 		found++
-		if _, err := configs.Parse(s.Place, []byte(s.Text), configs.Host{}); err != nil {
+		if _, err := configs.Parse(s.Place, []byte(s.Text), configs.HostChecks{}); err != nil {
 			t.Error(err)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // ownHost selects all checks of the host on which a configuration will run.
-var ownHost = configs.Host{Interfaces: true, Files: true}
+var ownHost = configs.HostChecks{Interfaces: true, Files: true}
 
 func (a *app) runCmd() *cobra.Command {
 	cmd := &cobra.Command{
@@ -44,20 +44,20 @@ keeps the overrides.`,
 
 // runNode runs the daemon: at a start, after a reload, or as the fallback of a reload that has failed.
 func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
-	former, refusal := inheritFallback()
+	prev, refusal := inheritFallback()
 	if refusal != "" {
-		if source.content, err = former.resume(); err != nil {
+		if source.content, err = prev.resume(); err != nil {
 			return err
 		}
-		former = nil
+		prev = nil
 	}
 	lines := node.NewLogWriter(a.err)
 	a.err = lines
 	a.flush = lines.Flush
 	o := node.Options{Version: Version(), Events: events.NewBuffer(), LogLost: lines.Lost, LogShortages: lines.Shortages, Refusal: refusal}
-	if former != nil {
-		fallBack := func(cause error) error { return former.exec(cause, []string{"-c", source.file}, lines.Flush) }
-		o.Fallback = &reload.Fallback{Exec: fallBack, Release: former.close}
+	if prev != nil {
+		fallBack := func(cause error) error { return prev.exec(cause, []string{"-c", source.file}, lines.Flush) }
+		o.Fallback = &reload.Rollback{Exec: fallBack, Release: prev.close}
 	}
 	cfg, err := loadForRun(source)
 	switch {
@@ -80,7 +80,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 // loadForRun loads a daemon's configuration. If the gateway runs already, a missing interface is only a finding, because the
 // other virtual IPs need their daemon.
 func loadForRun(source *configInput) (*configs.Config, error) {
-	if cfg, err := source.load(configs.Host{Files: true}); err == nil && node.HasPredecessor(cfg.Node) {
+	if cfg, err := source.load(configs.HostChecks{Files: true}); err == nil && node.HasPredecessor(cfg.Node) {
 		return cfg, nil
 	}
 	return source.load(ownHost)

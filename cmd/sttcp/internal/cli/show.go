@@ -56,12 +56,12 @@ func filterFlags(cmd *cobra.Command, f *admin.ConnFilter) {
 
 // eventsCmd returns the command events. With --watch it prints each event once.
 func (a *app) eventsCmd() *cobra.Command {
-	var read events.Mark
+	var read events.Cursor
 	return showCmd(a, "events", "Show a node's last 1000 events; --watch follows new events",
 		func(c *admin.Client, ctx context.Context) (events.Page, error) {
 			p, err := c.Events(ctx, read)
 			if err == nil {
-				read = p.Mark
+				read = p.Cursor
 			}
 			return p, err
 		}, printEvents)

@@ -64,7 +64,7 @@ Without --from, the lines assume a path, and "sttcp doctor" warns of that.`,
 		if err != nil {
 			return usagef(cmd, "--authorized-keys %v", err)
 		}
-		cfg, err := source.load(configs.Host{})
+		cfg, err := source.load(configs.HostChecks{})
 		if err != nil {
 			return err
 		}

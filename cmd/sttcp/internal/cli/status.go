@@ -56,50 +56,50 @@ func (a *app) statusCmd() *cobra.Command {
 }
 
 // printStatus prints the status for people, with an empty line between its sections.
-func printStatus(out prose, st admin.Status, details bool) {
-	section := func(print func(prose)) {
+func printStatus(out textWrapper, st admin.Status, details bool) {
+	section := func(print func(textWrapper)) {
 		var text strings.Builder
-		print(prose{&text, out.width})
+		print(textWrapper{&text, out.width})
 		if text.Len() > 0 {
 			fmt.Fprintf(out, "\n%s", &text)
 		}
 	}
 	printVerdict(out, st)
-	section(func(w prose) { printServices(w, st) })
+	section(func(w textWrapper) { printServices(w, st) })
 	ordinary, shards := virtualIPRows(st)
 	if hasCluster := len(st.Nodes) > 0; hasCluster || details {
-		section(func(w prose) { table(w, "VIRTUAL IP|ACTIVE|STANDBY|NOT IN SYNC|TERM", ordinary) })
+		section(func(w textWrapper) { table(w, "VIRTUAL IP|ACTIVE|STANDBY|NOT IN SYNC|TERM", ordinary) })
 	}
-	section(func(w prose) { printShares(w, st.Shares) })
-	section(func(w prose) { table(w, "SHARD|GATEWAY|IN SYNC|NOT IN SYNC|TERM", shards) })
-	section(func(w prose) { printNodes(w, st.Nodes) })
-	section(func(w prose) { printWorkers(w, st.Workers) })
+	section(func(w textWrapper) { printShares(w, st.Shares) })
+	section(func(w textWrapper) { table(w, "SHARD|GATEWAY|IN SYNC|NOT IN SYNC|TERM", shards) })
+	section(func(w textWrapper) { printNodes(w, st.Nodes) })
+	section(func(w textWrapper) { printWorkers(w, st.Workers) })
 	if details {
-		section(func(w prose) { w.notes("", reasonsOf(st.Protection)) })
-		section(func(w prose) { printTraffic(w, st.Services) })
-		section(func(w prose) { printJoins(w, st.Services) })
-		section(func(w prose) { printServers(w, st.Servers) })
-		section(func(w prose) { printPlane(w, st.Plane) })
+		section(func(w textWrapper) { w.notes("", reasonsOf(st.Protection)) })
+		section(func(w textWrapper) { printTraffic(w, st.Services) })
+		section(func(w textWrapper) { printJoins(w, st.Services) })
+		section(func(w textWrapper) { printServers(w, st.Servers) })
+		section(func(w textWrapper) { printPlane(w, st.Plane) })
 	}
-	section(func(w prose) { w.notes("note: ", notesOf(st)) })
-	section(func(w prose) { printFooter(w, st, details) })
+	section(func(w textWrapper) { w.notes("note: ", notesOf(st)) })
+	section(func(w textWrapper) { printFooter(w, st, details) })
 }
 
 // printVerdict prints the same headline as the status page.
-func printVerdict(w prose, st admin.Status) {
+func printVerdict(w textWrapper, st admin.Status) {
 	title, detail := page.Headline(st)
 	isNote := slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Text == detail })
 	if isNote {
 		detail = "The notes below say why."
 	}
 	w.paragraph("", title+". "+detail)
-	for _, referral := range st.Referrals() {
+	for _, referral := range st.StandbyHints() {
 		w.paragraph("  ", referral)
 	}
 }
 
 // printServices prints a row for each service. The table fits into 80 columns if no name has more than 16 characters.
-func printServices(w prose, st admin.Status) {
+func printServices(w textWrapper, st admin.Status) {
 	var rows [][]any
 	for _, s := range st.Services {
 		p := lists.Find(st.Protection, func(p status.ServiceProtection) bool { return p.Service == s.Name })
@@ -145,7 +145,7 @@ func serversNotUp(all []status.Server) (names []string) {
 	return slices.Compact(names)
 }
 
-func formatSurvival(s status.Survival) string { return strings.ReplaceAll(string(s), "_", " ") }
+func formatSurvival(s status.ProtectionLevel) string { return strings.ReplaceAll(string(s), "_", " ") }
 
 // reasonsOf explains each answer in the table of services that is not "yes".
 func reasonsOf(protections []status.ServiceProtection) []string {
@@ -188,7 +188,7 @@ func withHelp(p status.Protection) string {
 }
 
 // printFooter says which node has answered, and where to find more.
-func printFooter(w prose, st admin.Status, details bool) {
+func printFooter(w textWrapper, st admin.Status, details bool) {
 	node := fmt.Sprintf("node %s (%s), %s, process %d since %s", st.Node, st.Role, st.Version, st.PID, formatTime(st.Started))
 	if st.Starting {
 		node += ", starting"

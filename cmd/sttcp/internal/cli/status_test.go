@@ -12,7 +12,7 @@ import (
 
 // sevenServices returns the status of a single gateway whose services all have the same long note.
 func sevenServices() admin.Status {
-	st := madeUp{"alone"}.Status()
+	st := fakeNode{"alone"}.Status()
 	st.Services, st.Servers, st.Protection, st.Findings = nil, nil, nil, nil
 	for _, name := range []string{"shop", "mirror", "api", "blog", "wiki", "mail", "sixteen-letters-"} {
 		st.Services = append(st.Services, status.Service{Name: name, Connections: 100_000, ProtectedConnections: 100_000})
@@ -27,7 +27,7 @@ func sevenServices() admin.Status {
 
 func statusText(st admin.Status, width int) string {
 	var text strings.Builder
-	printStatus(prose{&text, width}, st, false)
+	printStatus(textWrapper{&text, width}, st, false)
 	return text.String()
 }
 

@@ -81,37 +81,37 @@ func (a *app) printTrace(o traceOptions) error {
 func (a *app) traceLive(ctx context.Context, c *admin.Client, o traceOptions) error {
 	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer cancel()
-	plan, err := c.PlanTrace(ctx, o.filter)
+	readerConfig, err := c.PlanTrace(ctx, o.filter)
 	if err != nil {
 		return err
 	}
-	if err := a.record(ctx, plan, o); err != nil {
+	if err := a.record(ctx, readerConfig, o); err != nil {
 		return errors.New(err.Error()) // withRemedy must not take a missing file for a missing node
 	}
 	return nil
 }
 
 // record switches the recorder on, and prints and saves its records.
-func (a *app) record(ctx context.Context, plan trace.Plan, o traceOptions) error {
-	if plan.Host != trace.HostID() {
+func (a *app) record(ctx context.Context, readerConfig trace.ReaderConfig, o traceOptions) error {
+	if readerConfig.Host != trace.HostID() {
 		return errors.New("run this command on the gateway's host")
 	}
-	ring, err := trace.Open(plan.Dir)
+	ring, err := trace.Open(readerConfig.Dir)
 	if err != nil {
 		return err
 	}
 	defer ring.Close()
-	if err := ring.Start(plan.Selection); err != nil {
+	if err := ring.Start(readerConfig.Selection); err != nil {
 		return err
 	}
 	var saved *trace.Writer
 	if o.save != "" {
-		if saved, err = trace.Create(o.save, plan.Names); err != nil {
+		if saved, err = trace.Create(o.save, readerConfig.Names); err != nil {
 			return err
 		}
 	}
 	fmt.Fprintln(a.err, "tracing the packets that pass this gateway; Ctrl-C ends")
-	err = followRing(ctx, ring, a.out, saved, plan.Names, o)
+	err = followRing(ctx, ring, a.out, saved, readerConfig.Names, o)
 	if saved != nil {
 		err = errors.Join(err, saved.Close())
 	}

@@ -40,8 +40,8 @@ func (e verdictError) Error() string { return e.String() }
 
 var verdictStatus = map[explain.Verdict]int{explain.NeedsMasks: 4, explain.Unsure: 4, explain.CannotWork: 5, explain.NeedsTermination: 6}
 
-// trial is one run of the command try.
-type trial struct {
+// tryRun is one run of the command try.
+type tryRun struct {
 	service  explain.Service
 	header   configs.ProxyProtocol
 	listen   string
@@ -50,7 +50,7 @@ type trial struct {
 }
 
 func (a *app) tryCmd() *cobra.Command {
-	var t trial
+	var t tryRun
 	cmd := &cobra.Command{Use: "try SERVER SERVER [-- COMMAND]", Short: "Find out whether a service can have two legs", Long: aboutTry}
 	flags := cmd.Flags()
 	flags.StringVar(&t.listen, "listen", "", "accept clients at `ADDRESS:PORT` (default: 127.0.0.1, if possible at the first server's port)")
@@ -86,7 +86,7 @@ func (a *app) tryCmd() *cobra.Command {
 var notInName = regexp.MustCompile(`[^\w.-]`)
 
 // parseServers names each server after its address, so that a name means the same machine in the YAML of all trials.
-func (t *trial) parseServers(cmd *cobra.Command, args []string) error {
+func (t *tryRun) parseServers(cmd *cobra.Command, args []string) error {
 	t.service = explain.Service{Name: "app", Protocol: configs.ProtocolAuto}
 	for i, address := range args {
 		host, digits, _ := net.SplitHostPort(address)
@@ -105,8 +105,8 @@ func (t *trial) parseServers(cmd *cobra.Command, args []string) error {
 }
 
 // readService takes the first two servers of a service.
-func (t *trial) readService(input *configInput, name string) error {
-	cfg, err := input.load(configs.Host{})
+func (t *tryRun) readService(input *configInput, name string) error {
+	cfg, err := input.load(configs.HostChecks{})
 	if err != nil {
 		return err
 	}
@@ -128,7 +128,7 @@ func (t *trial) readService(input *configInput, name string) error {
 }
 
 // openListener listens at --listen. By default it takes the first server's port, or else that port plus 10000, or else any port.
-func (t *trial) openListener() (listener net.Listener, err error) {
+func (t *tryRun) openListener() (listener net.Listener, err error) {
 	if t.listen != "" {
 		return net.Listen("tcp", t.listen)
 	}
@@ -141,7 +141,7 @@ func (t *trial) openListener() (listener net.Listener, err error) {
 	return listener, err
 }
 
-func (a *app) try(ctx context.Context, t trial) error {
+func (a *app) try(ctx context.Context, t tryRun) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	proxy, err := try.New(ctx, t.service, t.header, a.out)

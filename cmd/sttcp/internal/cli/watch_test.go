@@ -35,7 +35,7 @@ func madeUpNode(t *testing.T, path string) *admin.Server {
 
 func eventNode(t *testing.T, path string, b *events.Buffer) *admin.Server {
 	t.Helper()
-	s, err := admin.Serve(madeUp{}, admin.Options{Network: "unix", Address: path, Log: slog.New(slog.DiscardHandler), Events: b})
+	s, err := admin.Serve(fakeNode{}, admin.Options{Network: "unix", Address: path, Log: slog.New(slog.DiscardHandler), Events: b})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,10 +22,10 @@ import (
 
 // legSource returns the address from which the data plane connects to a server, or the zero Addr with `source: client`. With
 // spread, it prefers a source address that this host has now.
-func (h *host) legSource(s server) netip.Addr {
-	if h.routes == nil {
-		routes, _ := route.Read(h.config(), &route.Table{}) // serverRoutes reports missing routes
-		h.routes = cmp.Or(routes, &route.Table{})
+func (ci *checkInput) legSource(s server) netip.Addr {
+	if ci.routes == nil {
+		routes, _ := route.Read(ci.config(), &route.Table{}) // serverRoutes reports missing routes
+		ci.routes = cmp.Or(routes, &route.Table{})
 	}
 	if s.service.Source == configs.SourceClient {
 		return netip.Addr{}
@@ -36,12 +36,12 @@ func (h *host) legSource(s server) netip.Addr {
 			return shards[i]
 		}
 	}
-	return h.routes.Source(s.vip, s.Address)
+	return ci.routes.Source(s.vip, s.Address)
 }
 
 // ipsecPolicies finds IPsec policies that match the data plane's packets, which cannot use IPsec. Clients of a service with
 // termination are not affected, because they connect to an ordinary socket.
-func ipsecPolicies(h *host) (out []finding) {
+func ipsecPolicies(h *checkInput) (out []finding) {
 	const fix = "end the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
 	policies, err := ipsec.Read()
 	if err != nil || len(policies) == 0 { // planePrograms reports missing capabilities
@@ -89,7 +89,7 @@ func policyForServer(policies ipsec.Policies, s server, source netip.Addr) (ipse
 
 // translatedServers finds NAT rules on this host for the traffic to the servers. They apply to health checks, but not to the
 // data plane's packets, so a server can look healthy although no client reaches it.
-func translatedServers(h *host) (out []finding) {
+func translatedServers(h *checkInput) (out []finding) {
 	if !h.firewall().hasNAT {
 		return nil
 	}
@@ -136,7 +136,7 @@ func translate(from netip.Addr, to netip.AddrPort) (newFrom netip.Addr, newTo ne
 
 // firewallRules finds rules that work only if the firewall sees all packets of a connection, which it does not: DNAT to a
 // service's address, and connection limits.
-func firewallRules(h *host) (out []finding) {
+func firewallRules(h *checkInput) (out []finding) {
 	for v, s := range h.config().Services() {
 		if s.HasTermination() {
 			continue
@@ -162,7 +162,7 @@ func firewallRules(h *host) (out []finding) {
 
 // redirects warns if this host would send ICMP redirects to servers, after which their replies would bypass the gateway.
 // Linux sends a redirect when it forwards a packet, such as a ping, through the interface on which the packet has arrived.
-func redirects(h *host) (out []finding) {
+func redirects(h *checkInput) (out []finding) {
 	const problem = "this host sends %s redirects on %s, after which the replies of %s pass the gateway by"
 	seen := map[string]bool{}
 	for _, s := range h.servers() {
@@ -189,7 +189,7 @@ func redirects(h *host) (out []finding) {
 }
 
 // leadsToClients reports whether the interface towards a server is also that of its virtual IP, or has a route to a router.
-func (h *host) leadsToClients(link string, s server) bool {
+func (ci *checkInput) leadsToClients(link string, s server) bool {
 	hasVirtualIP := slices.ContainsFunc(s.vip.Addresses, func(a configs.VIPAddress) bool { return a.Interface == link })
 	return hasVirtualIP || slices.ContainsFunc(routesBy(link, familyOf(s.Address)), func(r netlink.Route) bool { return r.Gw != nil })
 }

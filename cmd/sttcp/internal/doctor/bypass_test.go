@@ -102,7 +102,7 @@ func TestAdviceForRouters(t *testing.T) {
 			return err
 		}
 		advice := func() []finding {
-			h := newHost(cfg, "/proc/sys")
+			h := newCheckInput(cfg, "/proc/sys")
 			return append(redirects(h), forwarding(h)...)
 		}
 		expect(t, lines(advice()...), "warn", "ICMP redirects on eth0", "server s1")
@@ -152,7 +152,7 @@ func TestNoRedirectsBetweenNetworks(t *testing.T) {
 		service(cfg).Servers = service(cfg).Servers[:1]
 		service(cfg).Servers[0].Address = netip.MustParseAddr("10.8.0.11")
 		err := errors.Join(ip("addr add 10.8.0.1/24 dev peer"), write("net/ipv4/conf/all/send_redirects", "1"))
-		if found := redirects(newHost(cfg, "/proc/sys")); found != nil {
+		if found := redirects(newCheckInput(cfg, "/proc/sys")); found != nil {
 			t.Error(found)
 		}
 		return err
@@ -170,7 +170,7 @@ func FuzzParseLegacy(f *testing.F) {
 
 // A firewall that the doctor cannot read must not count as a firewall without rules.
 func TestUnreadFirewall(t *testing.T) {
-	h := &host{rules: &firewall{}}
+	h := &checkInput{rules: &firewallState{}}
 	h.rules.readSaved("missing-iptables")
 	if found := unreadFirewall(h); len(found) != 1 || !strings.Contains(found[0].what, "cannot read the rules of missing-iptables") {
 		t.Errorf("findings: %v", found)

@@ -33,7 +33,7 @@ func sysctls(t *testing.T, values map[string]string) string {
 func TestSysctlChecks(t *testing.T) {
 	type keys = map[string]string
 	for _, c := range []struct {
-		check check
+		check checkFunc
 		keys  keys
 		want  []string // a part of each expected line, in order
 	}{
@@ -51,7 +51,7 @@ func TestSysctlChecks(t *testing.T) {
 		{localPorts, keys{"net/ipv4/ip_local_port_range": "10000\t30000"}, []string{`ip_local_port_range="32768 60999"`}},
 		{forwarding, keys{}, nil}, // without a configuration, this host is not known to be a router
 	} {
-		h := &host{procSys: sysctls(t, c.keys), links: []string{"eth0", "eth1.5"}}
+		h := &checkInput{procSys: sysctls(t, c.keys), links: []string{"eth0", "eth1.5"}}
 		var lines []string
 		for _, f := range c.check(h) {
 			lines = append(lines, f.String())
@@ -71,7 +71,7 @@ func TestSysctlChecks(t *testing.T) {
 func TestForwardingIsOn(t *testing.T) {
 	cfg := example(t)
 	service(cfg).Source = configs.SourceClient
-	h := &host{cfg: cfg, procSys: sysctls(t, map[string]string{"net/ipv4/ip_forward": "1", "net/ipv6/conf/all/forwarding": "1"})}
+	h := &checkInput{cfg: cfg, procSys: sysctls(t, map[string]string{"net/ipv4/ip_forward": "1", "net/ipv6/conf/all/forwarding": "1"})}
 	if got := fmt.Sprint(forwarding(h)); !strings.Contains(got, "ok   IPv4 forwarding is on") {
 		t.Error(got)
 	}
@@ -87,10 +87,10 @@ func TestForwardingIsOn(t *testing.T) {
 // health checks from the servers.
 func TestOutageFails(t *testing.T) {
 	in(t, func() error {
-		h := &host{cfg: example(t)}
+		h := &checkInput{cfg: example(t)}
 		levels := func(want string) {
-			var got []level
-			for _, kind := range []status.Kind{status.Outage, status.NoHealthyServer, status.Unprotected} {
+			var got []severity
+			for _, kind := range []status.FindingKind{status.Outage, status.NoHealthyServer, status.Unprotected} {
 				got = append(got, h.levelOf(status.Finding{Kind: kind, Service: "web"}))
 			}
 			if fmt.Sprint(got) != want {

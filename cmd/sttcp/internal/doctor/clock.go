@@ -39,7 +39,7 @@ func checkClockOffsets(path string) error {
 }
 
 // clocks checks whether the daemon and the data plane read the same clocks.
-func clocks(*host) []finding {
+func clocks(*checkInput) []finding {
 	if err := TimeNamespace(); err != nil {
 		return []finding{fail("", "%v", err)}
 	}

@@ -15,12 +15,12 @@ import (
 )
 
 // config returns the configuration, or an empty one.
-func (h *host) config() *configs.Config { return cmp.Or(h.cfg, &configs.Config{}) }
+func (ci *checkInput) config() *configs.Config { return cmp.Or(ci.cfg, &configs.Config{}) }
 
 // addresses returns the addresses of all virtual IPs, with the interfaces on which their packets arrive.
-func (h *host) addresses() []vip.Addr {
-	all := slices.Clone(h.movingAddresses())
-	for _, v := range h.config().VirtualIPs {
+func (ci *checkInput) addresses() []vip.Addr {
+	all := slices.Clone(ci.movingAddresses())
+	for _, v := range ci.config().VirtualIPs {
 		for _, a := range v.Addresses {
 			if v.Spread {
 				all = append(all, vip.Addr(a))
@@ -32,11 +32,11 @@ func (h *host) addresses() []vip.Addr {
 
 // movingAddresses returns the addresses that only the active gateway has. Unlike the shared addresses of spread, they need
 // ARP.
-func (h *host) movingAddresses() []vip.Addr {
-	if h.moving == nil { // cached, because AddrsOf lists all addresses of the host
-		h.moving = vip.AddrsOf(h.config().Shards()...)
+func (ci *checkInput) movingAddresses() []vip.Addr {
+	if ci.moving == nil { // cached, because AddrsOf lists all addresses of the host
+		ci.moving = vip.AddrsOf(ci.config().Shards()...)
 	}
-	return h.moving
+	return ci.moving
 }
 
 type server struct {
@@ -48,12 +48,12 @@ type server struct {
 func (s server) String() string { return "server " + s.Name + " of service " + s.service.Name }
 
 // servers returns the servers that have an address.
-func (h *host) servers() []server {
-	return slices.DeleteFunc(h.allServers(), func(s server) bool { return !s.Address.IsValid() })
+func (ci *checkInput) servers() []server {
+	return slices.DeleteFunc(ci.allServers(), func(s server) bool { return !s.Address.IsValid() })
 }
 
-func (h *host) allServers() (out []server) {
-	for v, s := range h.config().Services() {
+func (ci *checkInput) allServers() (out []server) {
+	for v, s := range ci.config().Services() {
 		for _, x := range s.Servers {
 			out = append(out, server{x, s, v})
 		}
@@ -62,7 +62,7 @@ func (h *host) allServers() (out []server) {
 }
 
 // hostNames checks the servers that the configuration gives by name.
-func hostNames(h *host) (out []finding) {
+func hostNames(h *checkInput) (out []finding) {
 	for _, s := range h.allServers() {
 		usesSameName := func(other configs.Server) bool { return other.Host == s.Host && other.Address.IsValid() }
 		switch {
@@ -80,9 +80,9 @@ func hostNames(h *host) (out []finding) {
 
 // findLinks returns the interfaces of the virtual IPs and those towards the servers, without lo.
 // Without a configuration it returns all interfaces that are up.
-func (h *host) findLinks() []string {
+func (ci *checkInput) findLinks() []string {
 	var names []string
-	if h.cfg == nil {
+	if ci.cfg == nil {
 		links, _ := netlink.LinkList()
 		for _, l := range links {
 			if l.Attrs().Flags&net.FlagUp != 0 {
@@ -90,11 +90,11 @@ func (h *host) findLinks() []string {
 			}
 		}
 	}
-	for _, a := range h.addresses() {
+	for _, a := range ci.addresses() {
 		names = append(names, a.Interface)
 	}
 	isRouted := map[netip.Addr]bool{}
-	for _, s := range h.servers() {
+	for _, s := range ci.servers() {
 		if !isRouted[s.Address] {
 			isRouted[s.Address] = true
 			name, _ := outgoing(s.Address)
@@ -127,8 +127,8 @@ func outgoing(a netip.Addr) (string, error) {
 }
 
 // usesVIP reports whether a virtual IP has this address family. Without a configuration it returns true.
-func (h *host) usesVIP(family int) bool {
-	return h.cfg == nil || slices.ContainsFunc(h.addresses(), func(a vip.Addr) bool { return familyOf(a.Address) == family })
+func (ci *checkInput) usesVIP(family int) bool {
+	return ci.cfg == nil || slices.ContainsFunc(ci.addresses(), func(a vip.Addr) bool { return familyOf(a.Address) == family })
 }
 
 // familyOf returns the address family. IPv4-mapped IPv6 addresses count as IPv4.
@@ -141,8 +141,8 @@ func familyOf(a netip.Addr) int {
 
 // routedService describes a service whose clients or servers must use this host as their router, for use in a message. It
 // returns "" if there is no such service.
-func (h *host) routedService(family int) string {
-	for _, s := range h.servers() {
+func (ci *checkInput) routedService(family int) string {
+	for _, s := range ci.servers() {
 		switch {
 		case familyOf(s.Address) != family:
 		case s.service.Listen.IsValid():
@@ -155,8 +155,8 @@ func (h *host) routedService(family int) string {
 }
 
 // serviceAt returns the service at an address and port, or nil.
-func (h *host) serviceAt(at netip.AddrPort) *configs.Service {
-	for v, s := range h.config().Services() {
+func (ci *checkInput) serviceAt(at netip.AddrPort) *configs.Service {
+	for v, s := range ci.config().Services() {
 		if s.HasPort(at.Port()) && slices.Contains(s.Destinations(v), at.Addr()) {
 			return s
 		}

@@ -39,7 +39,7 @@ func TestLinks(t *testing.T) {
 
 func expectLinks(t *testing.T, cfg *configs.Config, want ...string) {
 	t.Helper()
-	if got := newHost(cfg, "/proc/sys").links; !slices.Equal(got, want) {
+	if got := newCheckInput(cfg, "/proc/sys").links; !slices.Equal(got, want) {
 		t.Errorf("links %v, want %v", got, want)
 	}
 }
@@ -48,7 +48,7 @@ func expectLinks(t *testing.T, cfg *configs.Config, want ...string) {
 func TestNoARPForIPv6(t *testing.T) {
 	cfg := example(t)
 	cfg.VirtualIPs[0].Addresses = cfg.VirtualIPs[0].Addresses[1:]
-	h := &host{cfg: cfg, links: []string{"eth0"}, procSys: sysctls(t, map[string]string{"net/ipv4/conf/all/arp_ignore": "1"})}
+	h := &checkInput{cfg: cfg, links: []string{"eth0"}, procSys: sysctls(t, map[string]string{"net/ipv4/conf/all/arp_ignore": "1"})}
 	if got := arpIgnore(h); got != nil {
 		t.Errorf("got %v", got)
 	}
@@ -56,7 +56,7 @@ func TestNoARPForIPv6(t *testing.T) {
 
 func TestRouterFor(t *testing.T) {
 	cfg := example(t)
-	h := &host{cfg: cfg}
+	h := &checkInput{cfg: cfg}
 	expect := func(name, want string) {
 		t.Helper()
 		for _, family := range []int{unix.AF_INET, unix.AF_INET6} {
@@ -78,7 +78,7 @@ func TestServiceAt(t *testing.T) {
 	routed := *service(cfg)
 	routed.Name, routed.Listen = "legacy", netip.MustParseAddr("10.7.0.5")
 	cfg.VirtualIPs[0].Services = append(cfg.VirtualIPs[0].Services, routed)
-	h := &host{cfg: cfg}
+	h := &checkInput{cfg: cfg}
 	for at, want := range map[string]string{
 		"10.9.0.100:80": "web", "10.9.0.100:8000": "web", "10.9.0.100:8010": "web", "[fd09::100]:8005": "web",
 		"10.9.0.100:81": "", "10.9.0.100:7999": "", "10.9.0.100:8011": "", "0.0.0.0:80": "", "[::]:80": "", "10.9.0.1:80": "",
@@ -117,7 +117,7 @@ func TestCheckDirectory(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for at, want := range map[string]level{
+	for at, want := range map[string]severity{
 		dir: levelOK, dir + "/a/b/c": levelOK, file: levelFail, file + "/x": levelFail, "/proc/self/x": levelFail,
 	} {
 		if got := checkDirectory("node.run_dir", at); got.level != want || !strings.Contains(got.what, "node.run_dir "+at) {
@@ -136,15 +136,15 @@ func TestCheckDirectory(t *testing.T) {
 func TestListenersThatAreNotTCP(t *testing.T) {
 	cfg := example(t)
 	cfg.Admin.Listen, cfg.Admin.Metrics = "/run/sttcp/a:b/admin.sock", ""
-	if got := tcpListeners(&host{cfg: cfg}); got != nil {
+	if got := tcpListeners(&checkInput{cfg: cfg}); got != nil {
 		t.Errorf("got %v", got)
 	}
 	cfg.Admin.Listen = "127.0.0.1:0"
-	if got := tcpListeners(&host{cfg: cfg}); len(got) != 1 || got[0].level != levelOK {
+	if got := tcpListeners(&checkInput{cfg: cfg}); len(got) != 1 || got[0].level != levelOK {
 		t.Errorf("got %v", got)
 	}
 	cfg.Admin.Listen = "192.0.2.1:9780" // no host has this address
-	if got := tcpListeners(&host{cfg: cfg}); len(got) != 1 || got[0].level != levelFail {
+	if got := tcpListeners(&checkInput{cfg: cfg}); len(got) != 1 || got[0].level != levelFail {
 		t.Errorf("got %v", got)
 	}
 }
@@ -152,8 +152,8 @@ func TestListenersThatAreNotTCP(t *testing.T) {
 // TestWithoutConfiguration checks that checks of configured objects return nothing without a
 // configuration, while checks of the host still run.
 func TestWithoutConfiguration(t *testing.T) {
-	h := &host{procSys: t.TempDir()}
-	for name, c := range map[string]check{
+	h := &checkInput{procSys: t.TempDir()}
+	for name, c := range map[string]checkFunc{
 		"interfaces": interfaces, "ipv6Enabled": ipv6Enabled, "serverRoutes": serverRoutes, "forwarding": forwarding,
 		"directories": directories, "tcpListeners": tcpListeners, "foreignListeners": foreignListeners,
 	} {
@@ -161,7 +161,7 @@ func TestWithoutConfiguration(t *testing.T) {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
-	for name, c := range map[string]check{"rpFilter": rpFilter, "arpIgnore": arpIgnore} {
+	for name, c := range map[string]checkFunc{"rpFilter": rpFilter, "arpIgnore": arpIgnore} {
 		if got := c(h); len(got) != 1 || got[0].level != levelOK {
 			t.Errorf("%s: %v", name, got)
 		}

@@ -236,7 +236,7 @@ func TestListeners(t *testing.T) {
 		defer func(was time.Duration) { responseTime = was }(responseTime)
 		responseTime = time.Second
 		go http.Serve(busy, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "# TYPE sttcp_up gauge") }))
-		expect(t, fmt.Sprintln(tcpListeners(&host{cfg: cfg})[0]), "ok", "admin.metrics "+cfg.Admin.Metrics, "a gateway is running")
+		expect(t, fmt.Sprintln(tcpListeners(&checkInput{cfg: cfg})[0]), "ok", "admin.metrics "+cfg.Admin.Metrics, "a gateway is running")
 		responseTime = 20 * time.Millisecond
 
 		if err := ip("addr add 10.9.0.100/32 dev lo"); err != nil {

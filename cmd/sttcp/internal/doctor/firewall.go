@@ -17,10 +17,10 @@ import (
 	"sttcp/proxy/dataplane/intercept"
 )
 
-// firewall is what the checks know about the host's nftables and iptables.
-type firewall struct {
+// firewallState is what the checks know about the host's nftables and iptables.
+type firewallState struct {
 	hasNAT bool
-	clamps clamps
+	clamps mssClampRules
 	rules  []firewallRule // those that new connections to this host may meet
 	unread []error        // why parts of the firewall are unknown
 }
@@ -35,32 +35,32 @@ type firewallRule struct {
 }
 
 // firewall reads the firewall at its first call.
-func (h *host) firewall() *firewall {
-	if h.rules == nil {
-		h.rules = &firewall{clamps: clamps{jumps: map[string][]string{}}}
-		h.rules.readNftables()
-		h.rules.readLegacy("iptables-legacy", "ip_tables_names")
-		h.rules.readLegacy("ip6tables-legacy", "ip6_tables_names")
+func (ci *checkInput) firewall() *firewallState {
+	if ci.rules == nil {
+		ci.rules = &firewallState{clamps: mssClampRules{jumps: map[string][]string{}}}
+		ci.rules.readNftables()
+		ci.rules.readLegacy("iptables-legacy", "ip_tables_names")
+		ci.rules.readLegacy("ip6tables-legacy", "ip6_tables_names")
 	}
-	return h.rules
+	return ci.rules
 }
 
-// noteUnread records that a part of the firewall is unknown, unless err is nil.
-func (f *firewall) noteUnread(part string, err error) {
+// recordUnread records that a part of the firewall is unknown, unless err is nil.
+func (f *firewallState) recordUnread(part string, err error) {
 	if err != nil {
 		f.unread = append(f.unread, fmt.Errorf("cannot read %s (%w)", part, err))
 	}
 }
 
 // unreadFirewall warns about the parts of the firewall that the other checks could not see.
-func unreadFirewall(h *host) (out []finding) {
+func unreadFirewall(h *checkInput) (out []finding) {
 	for _, err := range h.firewall().unread {
 		out = append(out, warn("look there yourself for NAT, connection limits, MSS clamps and reverse path filters", "%v", err))
 	}
 	return out
 }
 
-func (f *firewall) find(matches func(firewallRule) bool) (firewallRule, bool) {
+func (f *firewallState) find(matches func(firewallRule) bool) (firewallRule, bool) {
 	if i := slices.IndexFunc(f.rules, matches); i >= 0 {
 		return f.rules[i], true
 	}
@@ -68,20 +68,20 @@ func (f *firewall) find(matches func(firewallRule) bool) (firewallRule, bool) {
 }
 
 // readNftables also reads the rules of iptables-nft.
-func (f *firewall) readNftables() {
+func (f *firewallState) readNftables() {
 	conn, err := nftables.New(nftables.AsLasting())
 	if err != nil {
-		f.noteUnread("nftables", err)
+		f.recordUnread("nftables", err)
 		return
 	}
 	defer conn.CloseLasting() //nolint:errcheck // it has only read
 	chains, err := conn.ListChains()
-	f.noteUnread("the chains of nftables", err)
+	f.recordUnread("the chains of nftables", err)
 	for _, c := range chains {
 		f.hasNAT = f.hasNAT || c.Type == nftables.ChainTypeNAT
 		name, meetsClients := intercept.ChainForClients(c)
 		rules, err := conn.GetRules(c.Table, c)
-		f.noteUnread("chain "+c.Table.Name+" "+c.Name, err)
+		f.recordUnread("chain "+c.Table.Name+" "+c.Name, err)
 		f.clamps.readChain(c, name, meetsClients, rules)
 		if !meetsClients {
 			continue
@@ -144,7 +144,7 @@ func portOf(value []byte) uint16 {
 }
 
 // readLegacy reads the rules of iptables-legacy, if a file in /proc/net shows that it has tables.
-func (f *firewall) readLegacy(program, file string) {
+func (f *firewallState) readLegacy(program, file string) {
 	tables, _ := os.ReadFile("/proc/thread-self/net/" + file)
 	if len(tables) == 0 {
 		return
@@ -154,9 +154,9 @@ func (f *firewall) readLegacy(program, file string) {
 }
 
 // readSaved reads the rules that a program of iptables-legacy lists.
-func (f *firewall) readSaved(program string) {
+func (f *firewallState) readSaved(program string) {
 	saved, err := exec.Command(program + "-save").Output()
-	f.noteUnread("the rules of "+program, err)
+	f.recordUnread("the rules of "+program, err)
 	for line := range strings.Lines(string(saved)) {
 		f.clamps.readLegacy(line, program)
 		if rule, meetsClients := parseLegacy(line); meetsClients {

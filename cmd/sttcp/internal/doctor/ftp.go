@@ -9,7 +9,7 @@ import (
 
 // ftpPorts says what the firewall must accept for each FTP service. It cannot try the passive ports, because a server names them
 // only after a login. So it warns if the firewall refuses anything at all.
-func ftpPorts(h *host) (out []finding) {
+func ftpPorts(h *checkInput) (out []finding) {
 	if h.cfg == nil {
 		return nil
 	}

@@ -59,5 +59,5 @@ func TestFTP(t *testing.T) {
 	if got := examine("SIZE", trusted); got != "" {
 		t.Errorf("a server without TLS gets %s", got)
 	}
-	expect(t, lines(ftpPorts(&host{cfg: cfg})...), "", "port 21 and the servers' passive ports")
+	expect(t, lines(ftpPorts(&checkInput{cfg: cfg})...), "", "port 21 and the servers' passive ports")
 }

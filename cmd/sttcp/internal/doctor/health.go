@@ -13,7 +13,7 @@ import (
 
 // healthChecks runs the configured health checks. It skips plain TCP checks of the service's port, which serverAnswers
 // covers.
-func healthChecks(h *host) (out []finding) {
+func healthChecks(h *checkInput) (out []finding) {
 	for _, s := range h.config().Services() {
 		expectsResponse := s.Health.Expect != nil || s.Health.HTTP != nil || s.Health.TLS != nil
 		if expectsResponse || s.Health.Port != 0 {
@@ -25,17 +25,17 @@ func healthChecks(h *host) (out []finding) {
 
 // checkHealth runs a service's health check against each server. A failure is only a warning, because a database replica may
 // fail on purpose. It is an error if all servers fail.
-func (h *host) checkHealth(service *configs.Service) (out []finding) {
+func (ci *checkInput) checkHealth(service *configs.Service) (out []finding) {
 	encryption, err := keys.ForHealthChecks(service)
 	if err != nil {
 		return nil // the check of the configuration reports it
 	}
 	failures := 0
-	for _, s := range h.servers() {
+	for _, s := range ci.servers() {
 		if s.service != service {
 			continue
 		}
-		err := health.Service(context.Background(), service, h.pathTo(s), encryption, max(service.Health.Timeout, 3*responseTime))
+		err := health.Service(context.Background(), service, ci.pathTo(s), encryption, max(service.Health.Timeout, 3*responseTime))
 		var failed *net.OpError
 		hasNotConnected := errors.As(err, &failed) && failed.Op == "dial"
 		switch {

@@ -26,7 +26,7 @@ func TestHealthChecks(t *testing.T) {
 		defer server.Close()
 		ports = append(ports, netip.MustParseAddrPort(server.Listener.Addr().String()).Port())
 	}
-	for path, want := range map[string][]level{
+	for path, want := range map[string][]severity{
 		"/s1/s2": {levelOK, levelOK},
 		"/s1":    {levelOK, levelWarn},
 		"/":      {levelWarn, levelWarn, levelFail},
@@ -41,12 +41,12 @@ virtual_ips:
         ports: [80]
         servers: [{name: s1, address: 127.0.0.1, port: %d}, {name: s2, address: 127.0.0.1, port: %d}]
         health: {http: {path: %s}}
-`, ports[0], ports[1], path), configs.Host{})
+`, ports[0], ports[1], path), configs.HostChecks{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		found := healthChecks(&host{cfg: cfg})
-		var levels []level
+		found := healthChecks(&checkInput{cfg: cfg})
+		var levels []severity
 		for _, f := range found {
 			levels = append(levels, f.level)
 		}

@@ -22,7 +22,7 @@ var (
 )
 
 // tableMemory checks whether the connection table and the store fit into memory.
-func tableMemory(h *host) []finding {
+func tableMemory(h *checkInput) []finding {
 	if h.cfg == nil {
 		return nil
 	}

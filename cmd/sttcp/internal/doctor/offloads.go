@@ -10,7 +10,7 @@ import (
 )
 
 // offloads finds the harmful offloads that the gateway cannot switch off.
-func offloads(h *host) []finding {
+func offloads(h *checkInput) []finding {
 	if h.isWitness() {
 		return nil
 	}
@@ -44,7 +44,7 @@ func offloadFinding(o netdev.Offload, gatewayRuns bool) finding {
 }
 
 // bigTCP finds interfaces that merge received segments into longer packets than an IP header can describe.
-func bigTCP(h *host) (out []finding) {
+func bigTCP(h *checkInput) (out []finding) {
 	const usual = 64 << 10
 	if h.isWitness() {
 		return nil

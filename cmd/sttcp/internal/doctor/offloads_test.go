@@ -9,9 +9,9 @@ import (
 
 func TestOffloads(t *testing.T) {
 	in(t, func() error {
-		expect(t, offloads(&host{})[0].String(), "ok", "(LRO) is off")
+		expect(t, offloads(&checkInput{})[0].String(), "ok", "(LRO) is off")
 		err := exec.Command("ethtool", "-K", "eth0", "rx-gro-list", "on").Run()
-		expect(t, offloads(&host{})[0].String(), "ok", "will switch off", "rx-gro-list of eth0")
+		expect(t, offloads(&checkInput{})[0].String(), "ok", "will switch off", "rx-gro-list of eth0")
 		return err
 	})
 	lro := netdev.Offload{Interface: "eth0", Feature: "rx-lro"}

@@ -25,7 +25,7 @@ var responseTime = time.Second
 
 // serverAnswers connects to each server, and checks whether full-sized packets reach it. If possible, it connects from the
 // data plane's source address, which also tests the server's route back to that address.
-func serverAnswers(h *host) []finding {
+func serverAnswers(h *checkInput) []finding {
 	var out []finding
 	isProbed := map[netip.Addr]bool{} // Linux sends only six ICMP errors at once, and each probe of the size takes two
 	for _, s := range h.servers() {
@@ -53,9 +53,9 @@ func serverAnswers(h *host) []finding {
 
 // pathTo returns the addresses for a test connection to a server. It uses the data plane's source address if this host has
 // that address now.
-func (h *host) pathTo(s server) health.Path {
+func (ci *checkInput) pathTo(s server) health.Path {
 	path := health.Path{To: s.service.ServerAddr(s.Server)}
-	if source := h.legSource(s); source.IsValid() && isOwnAddress(source) {
+	if source := ci.legSource(s); source.IsValid() && isOwnAddress(source) {
 		path.From = source
 	}
 	return path
@@ -107,7 +107,7 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 
 // nodesReply finds firewalls between the nodes of a cluster, and nodes with another secret. It connects to the link of each node
 // in cluster.join, and of each node that the running daemon knows to be alive.
-func nodesReply(h *host) (out []finding) {
+func nodesReply(h *checkInput) (out []finding) {
 	c := h.config().Cluster
 	if c == nil {
 		return nil
@@ -165,8 +165,8 @@ func isNeighbour(a netip.Addr) bool {
 }
 
 // daemonStatus returns the status of the running daemon. It is empty if no daemon runs, or if the daemon wants a token.
-func (h *host) daemonStatus() admin.Status {
-	_, addr := h.config().AdminAddr()
+func (ci *checkInput) daemonStatus() admin.Status {
+	_, addr := ci.config().AdminAddr()
 	c := admin.Dial(addr, "")
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*responseTime)
@@ -176,7 +176,7 @@ func (h *host) daemonStatus() admin.Status {
 }
 
 // notes returns the problems that a running gateway has found in its traffic.
-func notes(h *host) []finding {
+func notes(h *checkInput) []finding {
 	if h.cfg == nil {
 		return nil
 	}
@@ -197,11 +197,11 @@ func notes(h *host) []finding {
 // levelOf rates a finding of the running gateway. A service without a working server, and a duplicate node name, are
 // failures. Failed health checks are only a warning if this host's firewall drops them, because clients' packets bypass that
 // firewall.
-func (h *host) levelOf(found status.Finding) level {
+func (ci *checkInput) levelOf(found status.Finding) severity {
 	cannotBeChecked := func(s server) bool {
 		return s.service.Name == found.Service && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)
 	}
-	failsAllChecks := found.Kind == status.NoHealthyServer && !slices.ContainsFunc(h.servers(), cannotBeChecked)
+	failsAllChecks := found.Kind == status.NoHealthyServer && !slices.ContainsFunc(ci.servers(), cannotBeChecked)
 	if found.Kind == status.Outage || found.Kind == status.SameName || failsAllChecks {
 		return levelFail
 	}

@@ -15,7 +15,7 @@ const systemBPF = "/sys/fs/bpf"
 const mountAdvice = "mountpoint -q " + systemBPF + " || mount -t bpf bpf " + systemBPF
 
 // pins checks whether the data plane can be pinned, so that it survives the daemon.
-func pins(h *host) []finding {
+func pins(h *checkInput) []finding {
 	if h.cfg == nil {
 		return []finding{checkPins(systemBPF, mountBPF, privateMounts())}
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // directories checks run_dir and state_dir, which `run` creates if necessary.
-func directories(h *host) []finding {
+func directories(h *checkInput) []finding {
 	if h.cfg == nil {
 		return nil
 	}

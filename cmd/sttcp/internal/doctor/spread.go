@@ -21,7 +21,7 @@ import (
 // passed packet keeps the client's source address, so a reverse-path filter may drop it. This file finds such filters.
 
 // spreadServices lists the services that are spread over several gateways, with the configuration's warnings about them.
-func spreadServices(h *host) (out []finding) {
+func spreadServices(h *checkInput) (out []finding) {
 	for v, s := range h.config().Services() {
 		if v.Spreads(s) {
 			out = append(out, ok("service %s spreads over %d shards", s.Name, len(v.Shards())))
@@ -40,8 +40,8 @@ type sharedAddress struct {
 }
 
 // sharedAddresses returns the addresses of all virtual IPs with spread.
-func (h *host) sharedAddresses() (out []sharedAddress) {
-	for _, v := range h.config().VirtualIPs {
+func (ci *checkInput) sharedAddresses() (out []sharedAddress) {
+	for _, v := range ci.config().VirtualIPs {
 		if !v.Spread {
 			continue
 		}
@@ -54,7 +54,7 @@ func (h *host) sharedAddresses() (out []sharedAddress) {
 }
 
 // passedAtHost checks whether this host accepts the packets that other gateways pass on to it.
-func passedAtHost(h *host) (out []finding) {
+func passedAtHost(h *checkInput) (out []finding) {
 	for _, shared := range h.sharedAddresses() {
 		for _, shard := range shared.shards {
 			out = appendNew(out, h.checkArrival(shared, shard.Interface))
@@ -71,16 +71,16 @@ func appendNew(all []finding, f finding) []finding {
 }
 
 // checkArrival checks whether a reverse-path filter on link would drop a client's SYN that another gateway has passed on.
-func (h *host) checkArrival(shared sharedAddress, link string) finding {
+func (ci *checkInput) checkArrival(shared sharedAddress, link string) finding {
 	arrive := fmt.Sprintf("passed packets for %s arrive on %s", shared.Address, link)
 	if link == shared.Interface {
 		return ok("%s, as the clients' own do", arrive)
 	}
-	if mode, key := h.highest(link, "rp_filter"); mode == 1 && shared.Address.Is4() {
+	if mode, key := ci.highest(link, "rp_filter"); mode == 1 && shared.Address.Is4() {
 		return fail(set(conf("ipv4", link, "rp_filter"), 2),
 			"%s with the clients' addresses, and strict reverse-path filtering drops them (%s)", arrive, key)
 	}
-	if r, found := h.firewall().find(func(r firewallRule) bool { return r.checksReversePath }); found {
+	if r, found := ci.firewall().find(func(r firewallRule) bool { return r.checksReversePath }); found {
 		return warn(fmt.Sprintf("accept packets to %s before that rule", shared.Address),
 			"%s with the clients' addresses, and the reverse-path filter of chain %s may drop them", arrive, r.chain)
 	}
@@ -88,7 +88,7 @@ func (h *host) checkArrival(shared sharedAddress, link string) finding {
 }
 
 // passedAtRouters checks whether the packets that this host passes on would reach the other gateways.
-func passedAtRouters(h *host) (out []finding) {
+func passedAtRouters(h *checkInput) (out []finding) {
 	for _, shared := range h.sharedAddresses() {
 		var routed []netip.Addr
 		for _, shard := range shared.shards {
@@ -113,16 +113,16 @@ const (
 )
 
 // checkRouters checks whether the routers towards the other gateways forward packets with a client's source address.
-func (h *host) checkRouters(shared netip.Addr, shards []netip.Addr) (out []finding) {
+func (ci *checkInput) checkRouters(shared netip.Addr, shards []netip.Addr) (out []finding) {
 	if len(shards) == 0 {
 		return []finding{warn(loosenRouters, routersUnknown, shared, "no other gateway has a shard now")}
 	}
-	far := slices.IndexFunc(shards, func(a netip.Addr) bool { return !h.repliesBehindOneRouter(a) }) // also resolves the routers
+	far := slices.IndexFunc(shards, func(a netip.Addr) bool { return !ci.repliesBehindOneRouter(a) }) // also resolves the routers
 	isProbed := map[string]bool{}
 	for _, shard := range shards {
 		if router := announce.NextHop(shard, ""); !isProbed[router.IP.String()] {
 			isProbed[router.IP.String()] = true
-			out = append(out, h.probeRouter(router, shared, shard))
+			out = append(out, ci.probeRouter(router, shared, shard))
 		}
 	}
 	if far >= 0 {
@@ -133,7 +133,7 @@ func (h *host) checkRouters(shared netip.Addr, shards []netip.Addr) (out []findi
 }
 
 // probeRouter checks whether the first router towards a shard forwards a packet of this host that has another host's source.
-func (h *host) probeRouter(router netlink.Neigh, shared, shard netip.Addr) finding {
+func (ci *checkInput) probeRouter(router netlink.Neigh, shared, shard netip.Addr) finding {
 	own, err := SourceTowards(shard)
 	if err != nil {
 		return fail("add a route to the source_addresses, or a default route", "no route to shard %s (%v)", shard, err)
@@ -143,7 +143,7 @@ func (h *host) probeRouter(router netlink.Neigh, shared, shard netip.Addr) findi
 		defer cancel()
 		return announce.SendsBack(ctx, router, source, own)
 	}
-	stranger, exists := h.strangerLike(shard)
+	stranger, exists := ci.strangerLike(shard)
 	switch {
 	case forwards(stranger):
 		return ok("router %s forwards packets of this host that have another source, as passed packets do", router.IP)
@@ -156,18 +156,18 @@ func (h *host) probeRouter(router netlink.Neigh, shared, shard netip.Addr) findi
 
 // strangerLike returns an address outside this host's subnets, with the IP version of like. It prefers a configured server or
 // node. Otherwise it returns an unused address, and exists is false.
-func (h *host) strangerLike(like netip.Addr) (stranger netip.Addr, exists bool) {
+func (ci *checkInput) strangerLike(like netip.Addr) (stranger netip.Addr, exists bool) {
 	var known []netip.Addr
-	for _, s := range h.servers() {
+	for _, s := range ci.servers() {
 		known = append(known, s.Address)
 	}
-	for _, node := range h.cfg.Cluster.Join {
+	for _, node := range ci.cfg.Cluster.Join {
 		if at, err := netip.ParseAddrPort(node); err == nil {
 			known = append(known, at.Addr())
 		}
 	}
 	for _, a := range known {
-		isOutside := len(h.subnetLinks(a)) == 0 && !isOwnAddress(a)
+		isOutside := len(ci.subnetLinks(a)) == 0 && !isOwnAddress(a)
 		if isOutside && a.Is4() == like.Is4() {
 			return a, true
 		}
@@ -177,7 +177,7 @@ func (h *host) strangerLike(like netip.Addr) (stranger netip.Addr, exists bool) 
 
 // repliesBehindOneRouter reports whether the gateway at a shard's address is at most one router away. It connects with a TTL
 // of 2, and counts a refusal as a reply.
-func (h *host) repliesBehindOneRouter(shard netip.Addr) bool {
+func (ci *checkInput) repliesBehindOneRouter(shard netip.Addr) bool {
 	const hops = 2
 	dialer := net.Dialer{Timeout: responseTime, Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { // each IP version has only one of these options
@@ -185,7 +185,7 @@ func (h *host) repliesBehindOneRouter(shard netip.Addr) bool {
 			_ = unix.SetsockoptInt(int(fd), unix.SOL_IPV6, unix.IPV6_UNICAST_HOPS, hops)
 		})
 	}}
-	c, err := dialer.Dial("tcp", netip.AddrPortFrom(shard, h.cfg.Cluster.Link.Port()).String())
+	c, err := dialer.Dial("tcp", netip.AddrPortFrom(shard, ci.cfg.Cluster.Link.Port()).String())
 	if err == nil {
 		_ = c.Close()
 	}

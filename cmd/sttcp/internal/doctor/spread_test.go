@@ -45,7 +45,7 @@ func TestSpreadReport(t *testing.T) {
 		expect(t, out, "FAIL", "interface eth7 is not there")
 		expect(t, out, "ok", "fd06::100 cross no router")
 		expect(t, out, "ok", "fd06::100 arrive on eth0, as the clients' own do")
-		h := newHost(cfg, "/proc/sys")
+		h := newCheckInput(cfg, "/proc/sys")
 		if from := h.pathTo(h.servers()[0]).From; from.String() != "10.9.0.103" {
 			t.Errorf("the checks come from %v, want this host's shard", from)
 		}
@@ -70,7 +70,7 @@ func TestPassedAtHost(t *testing.T) {
 			if err := shell("sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0; " + command); err != nil {
 				return err
 			}
-			expect(t, command+"\n"+lines(passedAtHost(newHost(cfg, "/proc/sys"))...), level, "10.6.0.100 arrive on eth0")
+			expect(t, command+"\n"+lines(passedAtHost(newCheckInput(cfg, "/proc/sys"))...), level, "10.6.0.100 arrive on eth0")
 			return nil
 		})
 	}
@@ -78,7 +78,7 @@ func TestPassedAtHost(t *testing.T) {
 
 // TestPassedAtRouters probes a real router between two gateways. A second one, g2, leads to the host "far".
 func TestPassedAtRouters(t *testing.T) {
-	defer func(former time.Duration) { responseTime = former }(responseTime)
+	defer func(prev time.Duration) { responseTime = prev }(responseTime)
 	responseTime = 300 * time.Millisecond
 	far := lab.Spec{Name: "far", Number: 7, Networks: []int{2}}
 	l := labtest.New(t, lab.Options{Hosts: append(rig.Spread{Gateways: 2, Routed: true}.Hosts(), far)})
@@ -89,7 +89,7 @@ func TestPassedAtRouters(t *testing.T) {
 	cfg := spreadExample(t, "10.6.1.0/32", "fd06::1:0/128")
 	reportAfter := func(atRouter string) (out string) {
 		labtest.Must(t, router.Do(func() error { return shell(atRouter) }), l.Host("g1").Do(func() error {
-			out = lines(passedAtRouters(newHost(cfg, "/proc/sys"))...)
+			out = lines(passedAtRouters(newCheckInput(cfg, "/proc/sys"))...)
 			return nil
 		}))
 		return out

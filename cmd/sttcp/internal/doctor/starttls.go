@@ -14,8 +14,8 @@ import (
 	"sttcp/proxy/servers/health"
 )
 
-// clearStep is a command before TLS has begun, with a pattern for the last line of its reply.
-type clearStep struct {
+// plaintextCommand is a command before TLS has begun, with a pattern for the last line of its reply.
+type plaintextCommand struct {
 	command string
 	last    *regexp.Regexp
 }
@@ -25,18 +25,18 @@ var (
 	lastOfIMAP   = regexp.MustCompile(`^a `)
 
 	// stepsToTLS are the steps towards TLS for each protocol. The first step only reads the greeting.
-	stepsToTLS = map[configs.Protocol]struct{ greeting, capabilities, start, quit clearStep }{
+	stepsToTLS = map[configs.Protocol]struct{ greeting, capabilities, start, quit plaintextCommand }{
 		configs.ProtocolSMTP: {
-			clearStep{"", lastNumbered}, clearStep{"EHLO sttcp.invalid\r\n", lastNumbered},
-			clearStep{"STARTTLS\r\n", lastNumbered}, clearStep{"QUIT\r\n", lastNumbered},
+			plaintextCommand{"", lastNumbered}, plaintextCommand{"EHLO sttcp.invalid\r\n", lastNumbered},
+			plaintextCommand{"STARTTLS\r\n", lastNumbered}, plaintextCommand{"QUIT\r\n", lastNumbered},
 		},
 		configs.ProtocolFTP: {
-			clearStep{"", lastNumbered}, clearStep{"FEAT\r\n", lastNumbered},
-			clearStep{"AUTH TLS\r\n", lastNumbered}, clearStep{"QUIT\r\n", lastNumbered},
+			plaintextCommand{"", lastNumbered}, plaintextCommand{"FEAT\r\n", lastNumbered},
+			plaintextCommand{"AUTH TLS\r\n", lastNumbered}, plaintextCommand{"QUIT\r\n", lastNumbered},
 		},
 		configs.ProtocolIMAP: {
-			clearStep{"", regexp.MustCompile(`^\* `)}, clearStep{"a CAPABILITY\r\n", lastOfIMAP},
-			clearStep{"a STARTTLS\r\n", lastOfIMAP}, clearStep{"a LOGOUT\r\n", lastOfIMAP},
+			plaintextCommand{"", regexp.MustCompile(`^\* `)}, plaintextCommand{"a CAPABILITY\r\n", lastOfIMAP},
+			plaintextCommand{"a STARTTLS\r\n", lastOfIMAP}, plaintextCommand{"a LOGOUT\r\n", lastOfIMAP},
 		},
 	}
 	startTLSOffer   = regexp.MustCompile(`(?im)^(250[ -]|\* CAPABILITY .*)STARTTLS\s|^ AUTH .*TLS`)
@@ -44,7 +44,7 @@ var (
 )
 
 // run sends the step's command, and returns the reply.
-func (step clearStep) run(conn net.Conn) (reply string, err error) {
+func (step plaintextCommand) run(conn net.Conn) (reply string, err error) {
 	const longestReply = 16 << 10
 	_, err = io.WriteString(conn, step.command)
 	lines := bufio.NewReader(io.LimitReader(conn, longestReply))
@@ -91,7 +91,7 @@ func tlsCommand(s *configs.Service) string {
 }
 
 // startTLS asks for TLS, and shakes hands.
-func startTLS(conn net.Conn, start clearStep, config *tls.Config) (net.Conn, error) {
+func startTLS(conn net.Conn, start plaintextCommand, config *tls.Config) (net.Conn, error) {
 	if reply, err := start.run(conn); err != nil {
 		return nil, err
 	} else if !startTLSConsent.MatchString(reply) {

@@ -18,8 +18,8 @@ import (
 )
 
 // sysctl reads a number in /proc/sys. there is false if the kernel does not have the key.
-func (h *host) sysctl(key string) (value int, there bool) {
-	b, err := os.ReadFile(filepath.Join(h.procSys, key))
+func (ci *checkInput) sysctl(key string) (value int, there bool) {
+	b, err := os.ReadFile(filepath.Join(ci.procSys, key))
 	if err != nil {
 		return 0, false
 	}
@@ -35,9 +35,9 @@ func conf(family, link, key string) string { return "net/" + family + "/conf/" +
 
 // highest returns the effective value of a key that exists for `all` and for each interface: the kernel uses
 // the higher one. It also returns the key that has this value.
-func (h *host) highest(link, key string) (value int, culprit string) {
+func (ci *checkInput) highest(link, key string) (value int, culprit string) {
 	for _, l := range []string{"all", link} {
-		if v, _ := h.sysctl(conf("ipv4", l, key)); v > value {
+		if v, _ := ci.sysctl(conf("ipv4", l, key)); v > value {
 			value = v
 			culprit = conf("ipv4", l, key)
 		}
@@ -47,7 +47,7 @@ func (h *host) highest(link, key string) (value int, culprit string) {
 
 // rpFilter warns about strict reverse path filtering, which drops packets if the route back uses another
 // interface.
-func rpFilter(h *host) []finding {
+func rpFilter(h *checkInput) []finding {
 	var out []finding
 	for _, l := range h.links {
 		if v, key := h.highest(l, "rp_filter"); v == 1 {
@@ -64,7 +64,7 @@ func rpFilter(h *host) []finding {
 // arpIgnore finds values with which the kernel does not answer ARP requests for a virtual IP: 8, and 2 if the
 // interface has no subnet that contains the virtual IP. The value 3 does no harm, because the address is also on lo.
 // The remedy is 1, because with 0 the host would also answer for addresses that it hides on lo.
-func arpIgnore(h *host) []finding {
+func arpIgnore(h *checkInput) []finding {
 	if !h.usesVIP(unix.AF_INET) {
 		return nil
 	}
@@ -83,7 +83,7 @@ func arpIgnore(h *host) []finding {
 // secondInterfaces warns if a second interface is in the subnet of a virtual IP, because Linux answers ARP requests for all
 // its addresses on every interface. It does not suggest arp_filter, which would let the routing table choose the answering
 // interface.
-func secondInterfaces(h *host) (out []finding) {
+func secondInterfaces(h *checkInput) (out []finding) {
 	var named []string
 	for _, a := range h.movingAddresses() {
 		if !a.Address.Is4() {
@@ -105,11 +105,11 @@ func secondInterfaces(h *host) (out []finding) {
 }
 
 // answersFor reports whether link answers ARP requests for a, which is on another interface in the same subnet.
-func (h *host) answersFor(a vip.Addr, link string) bool {
-	if ignore, _ := h.highest(link, "arp_ignore"); ignore == 1 || ignore == 2 || ignore == 8 {
+func (ci *checkInput) answersFor(a vip.Addr, link string) bool {
+	if ignore, _ := ci.highest(link, "arp_ignore"); ignore == 1 || ignore == 2 || ignore == 8 {
 		return false
 	}
-	filter, _ := h.highest(link, "arp_filter")
+	filter, _ := ci.highest(link, "arp_filter")
 	return filter == 0 || preferredLink(a.Address) == link
 }
 
@@ -132,7 +132,7 @@ const enoughPorts = 20_000
 
 // localPorts warns if the kernel can give programs on this host the ports from which the data plane connects to
 // servers. Such a program could end a client's connection.
-func localPorts(h *host) []finding {
+func localPorts(h *checkInput) []finding {
 	read := func(key string) string {
 		b, _ := os.ReadFile(filepath.Join(h.procSys, "net/ipv4", key)) // the kernel may not have the key
 		return strings.TrimSpace(string(b))
@@ -159,7 +159,7 @@ func localPorts(h *host) []finding {
 
 // forwarding checks IP forwarding if other hosts use this one as a router. Packets of services do not need
 // it, but all others do.
-func forwarding(h *host) []finding {
+func forwarding(h *checkInput) []finding {
 	var out []finding
 	for _, family := range []int{unix.AF_INET, unix.AF_INET6} {
 		why, name := h.routedService(family), map[int]string{unix.AF_INET: "IPv4", unix.AF_INET6: "IPv6"}[family]
@@ -179,15 +179,15 @@ func forwarding(h *host) []finding {
 
 // enableForwarding returns the commands that turn on IP forwarding safely. For IPv6 they may also set accept_ra to 2, because
 // a forwarding host would otherwise lose the routes from router advertisements.
-func (h *host) enableForwarding(family int, key string) string {
+func (ci *checkInput) enableForwarding(family int, key string) string {
 	commands, notes := []string{}, "let the firewall's forward chain pass only what must pass"
 	links, _ := netlink.LinkList()
 	for _, l := range links {
 		name := l.Attrs().Name
-		accepts, _ := h.sysctl(conf("ipv6", name, "accept_ra"))
+		accepts, _ := ci.sysctl(conf("ipv6", name, "accept_ra"))
 		switch {
 		case family != unix.AF_INET6:
-		case accepts == 1 && (slices.Contains(h.links, name) || hasLearntRoute(name)):
+		case accepts == 1 && (slices.Contains(ci.links, name) || hasLearntRoute(name)):
 			commands = append(commands, set(conf("ipv6", name, "accept_ra"), 2))
 		case accepts == 0 && hasLearntRoute(name):
 			notes += "; first make the network manager keep learning routes on " + name + ", as IPv6AcceptRA=yes does"

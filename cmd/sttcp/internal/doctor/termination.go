@@ -18,7 +18,7 @@ import (
 // This file has the checks for services with termination. Loading the configuration has shown that their keys can be used.
 
 // certificates checks the validity of the certificates in the files.
-func certificates(h *host) (out []finding) {
+func certificates(h *checkInput) (out []finding) {
 	now := time.Now()
 	for _, v := range keys.ReadValidities(h.config()) {
 		switch problem := v.Problem(now); {
@@ -124,7 +124,7 @@ func missingHostKey(s server, keyType string) finding {
 }
 
 // sshLogins returns the finding for the verdict and the error of a probe from source.
-func sshLogins(s server, source netip.Addr, verdict login.Verdict, err error) finding {
+func sshLogins(s server, source netip.Addr, verdict login.ProbeVerdict, err error) finding {
 	switch {
 	case verdict == login.UnknownHostKey:
 		return fail("give it one of ssh.host_keys, or add its own key to the file ssh.known_hosts",
@@ -161,8 +161,8 @@ func isOwnAddress(a netip.Addr) bool {
 	return link == "lo"
 }
 
-func (h *host) hasTermination() bool {
-	for _, s := range h.config().Services() {
+func (ci *checkInput) hasTermination() bool {
+	for _, s := range ci.config().Services() {
 		if s.HasTermination() {
 			return true
 		}
@@ -171,7 +171,7 @@ func (h *host) hasTermination() bool {
 }
 
 // workerStarts checks whether the worker's user exists, and whether this process could start a worker as that user.
-func workerStarts(h *host) []finding {
+func workerStarts(h *checkInput) []finding {
 	if !h.hasTermination() {
 		return nil
 	}
@@ -183,7 +183,7 @@ func workerStarts(h *host) []finding {
 
 // loopback checks whether this host lets connections through on lo, where the worker reaches the data plane. A failure is only a
 // warning, because a firewall can refuse this connection and still accept the worker's.
-func loopback(h *host) []finding {
+func loopback(h *checkInput) []finding {
 	if !h.hasTermination() {
 		return nil
 	}

@@ -40,7 +40,7 @@ func TestCertificates(t *testing.T) {
 	check := func(left time.Duration, level, text string) {
 		t.Helper()
 		cfg := withCertificate(t, cert.NewUntil("www", time.Now().Add(left)))
-		expect(t, lines(certificates(&host{cfg: cfg})...), level, "tls.cert", text)
+		expect(t, lines(certificates(&checkInput{cfg: cfg})...), level, "tls.cert", text)
 	}
 	check(1000*time.Hour, "ok", "is valid until")
 	check(24*time.Hour, "warn", "renew it, then run sttcp reload")
@@ -72,7 +72,7 @@ func TestServerCertificate(t *testing.T) {
 }
 
 func TestWorkerUser(t *testing.T) {
-	h := &host{cfg: withCertificate(t, cert.New("www"))}
+	h := &checkInput{cfg: withCertificate(t, cert.New("www"))}
 	expect(t, lines(workerStarts(h)...), "ok", "the worker")
 	h.cfg.Node.Worker.User = "no-such-user"
 	expect(t, lines(workerStarts(h)...), "FAIL", "node.worker.user", "useradd")
@@ -82,15 +82,15 @@ func TestLoopback(t *testing.T) {
 	cfg := withCertificate(t, cert.New("www"))
 	in(t, func() error {
 		errUp := ip("link set lo up")
-		expect(t, lines(loopback(&host{cfg: cfg})...), "ok", "loopback")
+		expect(t, lines(loopback(&checkInput{cfg: cfg})...), "ok", "loopback")
 		const onlyLocalhost = "add table ip f; add chain ip f in { type filter hook input priority 0; policy drop; }; " +
 			"add rule ip f in ip saddr 127.0.0.1 accept"
 		errRules := exec.Command("nft", onlyLocalhost).Run()
-		expect(t, lines(loopback(&host{cfg: cfg})...), "warn", "blocks connections on loopback", "iif lo accept")
+		expect(t, lines(loopback(&checkInput{cfg: cfg})...), "warn", "blocks connections on loopback", "iif lo accept")
 		if got := strings.Join(ProblemsAtStart(cfg), "\n"); !strings.Contains(got, "loopback") {
 			t.Errorf("the problems at a start are %q", got)
 		}
-		if got := loopback(&host{cfg: example(t)}); got != nil {
+		if got := loopback(&checkInput{cfg: example(t)}); got != nil {
 			t.Errorf("without TLS or SSH termination: %v", got)
 		}
 		return errors.Join(errUp, errRules)

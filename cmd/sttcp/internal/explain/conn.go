@@ -20,8 +20,8 @@ const (
 
 	// hold is how long a response waits for the backup. It is the longest lag.hold that the default lag.limit allows.
 	hold = 2 * time.Second
-	// patience is how long a difference waits for further bytes after which the streams may agree again.
-	patience = 300 * time.Millisecond
+	// timeout is how long a difference waits for further bytes after which the streams may agree again.
+	timeout = 300 * time.Millisecond
 	// unaskedAfter is the silence of all clients after which a further message of a server counts as unasked.
 	unaskedAfter = time.Second
 	// noticeableLag is a third of the default lag.hold.
@@ -34,11 +34,11 @@ const (
 // The sides are 0 for the primary and 1 for the backup.
 type Conn struct {
 	trial          *Trial
-	number         int     // from 1
-	sent, received []byte  // the transcripts of the client
-	writes         []write // in sent
-	lowerSent      []byte  // sent in lower case, once the report has needed that
-	isOpaque       bool    // nothing more is compared
+	number         int        // from 1
+	sent, received []byte     // the transcripts of the client
+	writes         []sendTime // in sent
+	lowerSent      []byte     // sent in lower case, once the report has needed that
+	isOpaque       bool       // nothing more is compared
 
 	current    *exchange // has the bytes that are lined up
 	pending    [2][]byte // the bytes after those
@@ -54,8 +54,8 @@ type Conn struct {
 	timed      []byte // such a message that the servers have sent at different times
 }
 
-// write is the moment at which a client has sent the bytes up to an offset.
-type write struct{ event, end int }
+// sendTime is the moment at which a client has sent the bytes up to an offset.
+type sendTime struct{ event, end int }
 
 // Open adds a connection.
 func (t *Trial) Open(now time.Time) *Conn {
@@ -72,12 +72,12 @@ func (t *Trial) Open(now time.Time) *Conn {
 // Request records bytes of the client. Call it before a server gets them. It does not keep data.
 func (c *Conn) Request(now time.Time, data []byte) {
 	t := c.trial
-	c.noteEvent(now)
+	c.recordEvent(now)
 	if c.timed != nil {
 		t.Doubt(fmt.Sprintf("Each server has sent %s unasked, at a time of its own. If a request comes between these two "+
 			"moments, the responses have different orders. Switch such heartbeats off.", quote(c.timed)))
 	}
-	if c.ended[0] != c.ended[1] && now.Sub(c.endedAt) >= patience && !c.isOpaque {
+	if c.ended[0] != c.ended[1] && now.Sub(c.endedAt) >= timeout && !c.isOpaque {
 		t.Doubt("Only one server has closed a connection on which the client went on sending.")
 	}
 	c.finishExchange()
@@ -95,7 +95,7 @@ func (c *Conn) Request(now time.Time, data []byte) {
 	c.sent = append(c.sent, kept...)
 	t.sentBytes += len(kept)
 	t.lacksRequests = t.lacksRequests || len(kept) < len(data) || c.number > maxConns
-	c.writes = append(head(c.writes, maxWrites), write{t.events, len(c.sent)})
+	c.writes = append(head(c.writes, maxWrites), sendTime{t.events, len(c.sent)})
 }
 
 // Leave records the client's FIN.
@@ -118,7 +118,7 @@ func (c *Conn) Accepts(side int) bool { return !c.ended[side] && len(c.pending[s
 // Response records bytes of a server, or with no data the end of its stream. It does not keep data. Call Release afterwards.
 func (c *Conn) Response(now time.Time, side int, data []byte) {
 	t := c.trial
-	c.noteEvent(now)
+	c.recordEvent(now)
 	switch {
 	case len(data) == 0:
 		c.ended[side] = true
@@ -131,7 +131,7 @@ func (c *Conn) Response(now time.Time, side int, data []byte) {
 			t.hasUnasked = true
 		}
 	case len(c.pending[side]) == 0:
-		c.noteLag(now.Sub(c.waitsSince))
+		c.recordLag(now.Sub(c.waitsSince))
 		c.waitsSince = now
 	}
 	c.pending[side] = append(c.pending[side], data...)
@@ -142,13 +142,13 @@ func (c *Conn) Response(now time.Time, side int, data []byte) {
 
 func (c *Conn) hasPending() bool { return len(c.pending[0])+len(c.pending[1]) > 0 }
 
-func (c *Conn) noteEvent(now time.Time) {
+func (c *Conn) recordEvent(now time.Time) {
 	c.trial.longestIdle = max(c.trial.longestIdle, now.Sub(c.lastEvent))
 	c.lastEvent = now
 }
 
-// noteLag records by how much one server has followed the other server.
-func (c *Conn) noteLag(lag time.Duration) {
+// recordLag records by how much one server has followed the other server.
+func (c *Conn) recordLag(lag time.Duration) {
 	c.trial.longestLag = max(c.trial.longestLag, lag)
 	if lag > noticeableLag && c.unasked != nil {
 		c.timed = c.unasked
@@ -210,7 +210,7 @@ func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
 	all := [2]int{len(c.pending[0]), len(c.pending[1])}
 	isBehind := func(side int) bool { return all[side] == 0 && !c.ended[side] }
 	oneIsBehind := isBehind(0) || isBehind(1)
-	again = c.waitsSince.Add(patience)
+	again = c.waitsSince.Add(timeout)
 	if oneIsBehind {
 		again = c.waitsSince.Add(hold)
 	}
@@ -230,7 +230,7 @@ func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
 
 // lineUp returns how many pending bytes of each server correspond: they are equal, or differ only in complete values.
 func (c *Conn) lineUp() [2]int {
-	p := pair{text: c.pending}
+	p := responsePair{text: c.pending}
 	if equal := advance([2]int{}, p.agreeing([2]int{})); p.hasEnded(equal) {
 		return equal
 	}
@@ -293,7 +293,7 @@ func (c *Conn) finishExchange() {
 	if !bytes.Equal(e.text[0], e.text[1]) {
 		t.keep(e)
 	}
-	c.current = &exchange{pair: pairAfter(e.text[0], [2][]byte{}), conn: c, request: slices.Clip(e.request), isGreeting: e.isGreeting}
+	c.current = &exchange{responsePair: pairAfter(e.text[0], [2][]byte{}), conn: c, request: slices.Clip(e.request), isGreeting: e.isGreeting}
 }
 
 // Excuse says that the caller has not read from the servers for a while, because the client was slow. No server was late meanwhile.
@@ -307,7 +307,7 @@ func (c *Conn) IsDelivered() bool { return c.ended[0] && c.early == len(c.pendin
 
 // Close ends the connection. Bytes whose counterpart may still be on its way count neither as equal nor as different.
 func (c *Conn) Close(now time.Time) {
-	c.noteEvent(now)
+	c.recordEvent(now)
 	all := [2]int{len(c.pending[0]), len(c.pending[1])}
 	if isFinal := min(all[0], all[1]) > 0 || now.Sub(c.waitsSince) >= hold; isFinal && !c.isOpaque {
 		c.take(now, all)

@@ -29,65 +29,65 @@ func (v Verdict) String() string {
 	}[v]
 }
 
-// judgement is a verdict with its reason, in whole sentences.
-type judgement struct {
+// reasonedVerdict is a verdict with its reason, in whole sentences.
+type reasonedVerdict struct {
 	verdict Verdict
 	reason  string
 }
 
 // The obstacles.
 var (
-	usesTLS = judgement{NeedsTermination, "The client uses TLS, for which each server chooses its own keys. Two legs need the key `tls`, " +
+	usesTLS = reasonedVerdict{NeedsTermination, "The client uses TLS, for which each server chooses its own keys. Two legs need the key `tls`, " +
 		"with which the gateway compares the plaintext (docs/TERMINATION.md). To try the plaintext, repeat this command without TLS."}
-	usesSSH = judgement{NeedsTermination, "The client uses SSH, for which each server chooses its own keys. Two legs need the key `ssh`, " +
+	usesSSH = reasonedVerdict{NeedsTermination, "The client uses SSH, for which each server chooses its own keys. Two legs need the key `ssh`, " +
 		"with which the gateway compares the channels (docs/TERMINATION.md)."}
-	usesFTP = judgement{NeedsTermination, "The client uses FTP, whose data connections this command cannot follow: a transfer fails, or reaches " +
+	usesFTP = reasonedVerdict{NeedsTermination, "The client uses FTP, whose data connections this command cannot follow: a transfer fails, or reaches " +
 		"only the first server. With `protocol: ftp`, the gateway serves FTP with two legs too (docs/FTP.md)."}
-	usesHTTP2 = judgement{CannotWork, "The client uses HTTP/2, in which each server chooses the order of its frames."}
+	usesHTTP2 = reasonedVerdict{CannotWork, "The client uses HTTP/2, in which each server chooses the order of its frames."}
 )
 
 // assess decides what a field means for two legs. It never calls a value harmless, because a clock looks like an id that a server
 // has made of a clock. CannotWork needs evidence; that this package has found no mask is none.
-func (t *Trial) assess(f *field) judgement {
+func (t *Trial) assess(f *differingField) reasonedVerdict {
 	if j, found := t.assessReturn(f); found {
 		return j
 	}
 	switch first := f.places[0]; {
 	case first.class == masked:
-		return judgement{Works, "A mask of the service or of its protocol covers this difference."}
-	case f.all(place.isReordered):
-		return judgement{CannotWork, "Both servers have sent the same messages, but in another order."}
-	case slices.ContainsFunc(f.places, func(p place) bool { return p.isOfOneServer }):
-		return judgement{CannotWork, "One server has closed the connection, while the other server has gone on responding. If that " +
+		return reasonedVerdict{Works, "A mask of the service or of its protocol covers this difference."}
+	case f.all(differenceLocation.isReordered):
+		return reasonedVerdict{CannotWork, "Both servers have sent the same messages, but in another order."}
+	case slices.ContainsFunc(f.places, func(p differenceLocation) bool { return p.isOfOneServer }):
+		return reasonedVerdict{CannotWork, "One server has closed the connection, while the other server has gone on responding. If that " +
 			"follows a login, the client has answered the first server's challenge."}
 	case first.class == oneSided:
-		return judgement{Unsure, "Only one server has sent this here. If the servers' data or settings differ, make them equal. " +
+		return reasonedVerdict{Unsure, "Only one server has sent this here. If the servers' data or settings differ, make them equal. " +
 			"If each server sends such messages at a time of its own, as with heartbeats, use one leg."}
 	case f.mask == nil:
-		return judgement{Unsure, "This command has found no narrow mask. If the servers' data, names or settings differ, make them " +
+		return reasonedVerdict{Unsure, "This command has found no narrow mask. If the servers' data, names or settings differ, make them " +
 			"equal. If the value is harmless, write a mask from the protocol's specification."}
 	case first.header() == "last-modified", first.header() == "etag":
-		return judgement{Unsure, "HTTP clients send the value of this header back. Copy the servers' files with their times."}
+		return reasonedVerdict{Unsure, "HTTP clients send the value of this header back. Copy the servers' files with their times."}
 	case len(f.places) > 1 && f.isConstant():
-		return judgement{NeedsMasks, "Each server has always sent the same value here. Equal servers are better than a mask."}
+		return reasonedVerdict{NeedsMasks, "Each server has always sent the same value here. Equal servers are better than a mask."}
 	}
-	return judgement{NeedsMasks, "No client of this trial has sent the value back."}
+	return reasonedVerdict{NeedsMasks, "No client of this trial has sent the value back."}
 }
 
 // isReordered reports whether the place's exchange differs only in the order of its bytes, and that in more than one value.
-func (p place) isReordered() bool {
+func (l differenceLocation) isReordered() bool {
 	var balance [256]int
-	for side, text := range p.text {
+	for side, text := range l.text {
 		for _, b := range text {
 			balance[b] += 1 - 2*side
 		}
 	}
-	isOnlyValue := p.class.isValue() && len(p.earlier) == 0 && advance(p.end, p.agreeing(p.end)) == p.ends()
+	isOnlyValue := l.class.isValue() && len(l.earlier) == 0 && advance(l.end, l.agreeing(l.end)) == l.ends()
 	return balance == [256]int{} && !isOnlyValue
 }
 
 // assessReturn looks for a value of the primary in the requests that have followed it.
-func (t *Trial) assessReturn(f *field) (j judgement, found bool) {
+func (t *Trial) assessReturn(f *differingField) (j reasonedVerdict, found bool) {
 	searched := map[string]bool{}
 	for _, p := range f.places {
 		value := p.core()[0]
@@ -104,21 +104,21 @@ func (t *Trial) assessReturn(f *field) (j judgement, found bool) {
 		}
 		evidence := fmt.Sprintf("Only the first server has sent %s, and a later request contains it: %s. ", quote(value), quote(request))
 		if len(value) < minUnique || p.hasNearValues() {
-			return judgement{Unsure, evidence + "That may be chance. If not, the backup does the wrong thing, and no mask is safe."}, true
+			return reasonedVerdict{Unsure, evidence + "That may be chance. If not, the backup does the wrong thing, and no mask is safe."}, true
 		}
-		return judgement{CannotWork, evidence + "The backup does not know this value."}, true
+		return reasonedVerdict{CannotWork, evidence + "The backup does not know this value."}, true
 	}
 	return j, false
 }
 
 // hasNearValues reports whether both values differ only in their last bytes. A third clock or counter, such as the client's, can then
 // have the same value by chance.
-func (p place) hasNearValues() bool {
-	return len(p.value(0))-compare.CommonPrefix(p.value(0), p.value(1)) < minUnique
+func (l differenceLocation) hasNearValues() bool {
+	return len(l.value(0))-compare.CommonPrefix(l.value(0), l.value(1)) < minUnique
 }
 
 // findReturn returns a part of a later request that contains a value, or nil.
-func (t *Trial) findReturn(p place, value []byte) []byte {
+func (t *Trial) findReturn(p differenceLocation, value []byte) []byte {
 	const shownBefore = 16
 	before, _ := p.conn.sentAround(p.event)
 	isUnique := len(value) >= minUnique

@@ -120,7 +120,7 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 	checkPrintable(t, report)
 	printed := report[strings.Index(report, "\n      - name: "):]
 	parse := func(text string) *configs.Service {
-		config, err := configs.Parse("test", []byte(theFile+text), configs.Host{})
+		config, err := configs.Parse("test", []byte(theFile+text), configs.HostChecks{})
 		if err != nil {
 			t.Fatalf("%v\n%s", err, text)
 		}
@@ -225,12 +225,12 @@ func FuzzTrial(f *testing.F) {
 		_, _, printed := play(t, unknownService, steps)
 		checkPromise(t, printed, steps)
 		a, b, _ := bytes.Cut(dialogue, []byte("|"))
-		checkPrintable(t, Sample(compare.Sample{Text: [2][]byte{a, b}}, configs.ProtocolSMTP.Masks()))
+		checkPrintable(t, Sample(compare.DifferenceSample{Text: [2][]byte{a, b}}, configs.ProtocolSMTP.Masks()))
 	})
 }
 
 func TestSample(t *testing.T) {
-	got := Sample(compare.Sample{
+	got := Sample(compare.DifferenceSample{
 		At: time.Date(2027, time.January, 1, 9, 0, 0, 0, time.Local), Client: "10.8.0.10:51234", Place: "they differ at byte 40",
 		Servers: [2]string{"s1", "s2"},
 		Text:    [2][]byte{[]byte("Node: alpha\r\nId: 1\r\nAge: 7\r\nthe rest is cut"), []byte("Node: beta\r\nId: 2\r\nAge: 12\r\nthe r")},

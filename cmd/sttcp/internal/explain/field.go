@@ -11,23 +11,23 @@ import (
 
 const minUnique = 6 // bytes from which a value does not occur by chance
 
-// place is a span in its exchange.
-type place struct {
-	span
+// differenceLocation is a span in its exchange.
+type differenceLocation struct {
+	diffRange
 	*exchange
-	earlier []span // of the exchange
+	earlier []diffRange // of the exchange
 }
 
-func (p place) value(side int) []byte { return p.text[side][p.begin[side]:p.end[side]] }
+func (l differenceLocation) value(side int) []byte { return l.text[side][l.begin[side]:l.end[side]] }
 
 // values returns both values, without the punctuation that may surround a name.
-func (p place) values() [2]string {
-	return [2]string{strings.Trim(string(p.value(0)), "./"), strings.Trim(string(p.value(1)), "./")}
+func (l differenceLocation) values() [2]string {
+	return [2]string{strings.Trim(string(l.value(0)), "./"), strings.Trim(string(l.value(1)), "./")}
 }
 
 // core returns the parts of both values that differ, as whole runs of letters and digits: 17 and 18 of /jobs/17 and /jobs/18.
-func (p place) core() [2][]byte {
-	a, b := p.value(0), p.value(1)
+func (l differenceLocation) core() [2][]byte {
+	a, b := l.value(0), l.value(1)
 	begin := compare.CommonPrefix(a, b)
 	for begin > 0 && isAlphanumeric(a[begin-1]) {
 		begin--
@@ -42,43 +42,47 @@ func (p place) core() [2][]byte {
 }
 
 // line returns the primary's line up to the value, as far as that line belongs to the exchange.
-func (p place) line() []byte { return lastLine(p.text[0][min(p.from, p.begin[0]):p.begin[0]]) }
+func (l differenceLocation) line() []byte {
+	return lastLine(l.text[0][min(l.from, l.begin[0]):l.begin[0]])
+}
 
 // header returns the lower-case name of the HTTP header in which the place lies, or "".
-func (p place) header() string { return strings.ToLower(compare.HeaderAt(p.text[0], p.begin[0])) }
+func (l differenceLocation) header() string {
+	return strings.ToLower(compare.HeaderAt(l.text[0], l.begin[0]))
+}
 
 // places returns the differences of an exchange. It stops after limit places.
-func (e *exchange) places(masks []*regexp.Regexp, limit int) (all []place) {
-	var earlier []span
+func (e *exchange) places(masks []*regexp.Regexp, limit int) (all []differenceLocation) {
+	var earlier []diffRange
 	for s := range e.spans(masks) {
 		if len(all) >= limit {
 			break
 		}
-		all = append(all, place{s, e, earlier})
+		all = append(all, differenceLocation{s, e, earlier})
 		earlier = append(earlier, s)
 	}
 	return all
 }
 
-// field is one kind of difference: a value that differs at the same place of several exchanges.
-type field struct {
-	places []place
+// differingField is one kind of difference: a value that differs at the same place of several exchanges.
+type differingField struct {
+	places []differenceLocation
 	mask   *regexp.Regexp // covers all places; nil if no narrow mask does, or if the service has one already
-	judgement
+	reasonedVerdict
 }
 
-func (f *field) all(holds func(place) bool) bool {
-	return !slices.ContainsFunc(f.places, func(p place) bool { return !holds(p) })
+func (f *differingField) all(holds func(differenceLocation) bool) bool {
+	return !slices.ContainsFunc(f.places, func(p differenceLocation) bool { return !holds(p) })
 }
 
 // isConstant reports whether each server has sent the same value at all places.
-func (f *field) isConstant() bool {
-	return f.all(func(p place) bool { return p.values() == f.places[0].values() })
+func (f *differingField) isConstant() bool {
+	return f.all(func(p differenceLocation) bool { return p.values() == f.places[0].values() })
 }
 
 // fields returns the judged fields of all exchanges, in the order of their first occurrence.
-func (t *Trial) fields() (fields []*field) {
-	var places []place
+func (t *Trial) fields() (fields []*differingField) {
+	var places []differenceLocation
 	masks := t.masks()
 	slices.SortStableFunc(t.exchanges, func(a, b *exchange) int { return a.event - b.event })
 	for _, e := range t.exchanges {
@@ -87,18 +91,18 @@ func (t *Trial) fields() (fields []*field) {
 			t.Doubt(tooManyDifferences)
 		}
 	}
-	byKey := map[string]*field{}
+	byKey := map[string]*differingField{}
 	for _, p := range places {
 		key := fmt.Sprint(p.class, p.label())
 		if byKey[key] == nil {
-			byKey[key] = &field{}
+			byKey[key] = &differingField{}
 			fields = append(fields, byKey[key])
 		}
 		byKey[key].places = append(byKey[key].places, p)
 	}
 	for _, f := range fields {
 		f.mask = f.findMask()
-		f.judgement = t.assess(f)
+		f.reasonedVerdict = t.assess(f)
 	}
 	return fields
 }

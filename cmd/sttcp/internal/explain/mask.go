@@ -15,8 +15,8 @@ const (
 	anyText     = `[^\r\n]+?`
 )
 
-// piece is a part of the text before a value.
-type piece struct {
+// prefixToken is a part of the text before a value.
+type prefixToken struct {
 	pattern string
 	isFixed bool // it is a word that every user gets
 }
@@ -28,18 +28,18 @@ var (
 
 // anchor returns the patterns of the text before the value, back to anchorWords fixed words or to the beginning of the line. They
 // contain nothing that may be different for the next user: no other value, no number or version, and no word that the client has sent.
-func (p place) anchor() (pieces []piece) {
-	text := p.text[0][:p.begin[0]]
-	at := len(text) - len(p.line())
+func (l differenceLocation) anchor() (pieces []prefixToken) {
+	text := l.text[0][:l.begin[0]]
+	at := len(text) - len(l.line())
 	if at == 0 || text[at-1] == '\n' {
-		pieces = append(pieces, piece{pattern: lineStart})
+		pieces = append(pieces, prefixToken{pattern: lineStart})
 	}
 	if code := replyCode.Find(text[at:]); code != nil {
-		pieces = append(pieces, piece{string(code), true})
+		pieces = append(pieces, prefixToken{string(code), true})
 		at += len(code)
 	}
 	for at < len(text) {
-		next, length := p.pieceAt(at)
+		next, length := l.pieceAt(at)
 		pieces = append(pieces, next)
 		at += length
 	}
@@ -59,27 +59,27 @@ func (p place) anchor() (pieces []piece) {
 	return pieces
 }
 
-func (p place) pieceAt(at int) (next piece, length int) {
-	for _, s := range slices.Backward(p.earlier) {
+func (l differenceLocation) pieceAt(at int) (next prefixToken, length int) {
+	for _, s := range slices.Backward(l.earlier) {
 		switch {
 		case at < s.begin[0] || s.end[0] <= at:
 		case s.class == wordValue:
-			return piece{pattern: wordPattern}, s.end[0] - at
+			return prefixToken{pattern: wordPattern}, s.end[0] - at
 		default:
-			return piece{pattern: anyText}, s.end[0] - at
+			return prefixToken{pattern: anyText}, s.end[0] - at
 		}
 	}
-	token := nextPiece.Find(p.text[0][at:p.begin[0]])
+	token := nextPiece.Find(l.text[0][at:l.begin[0]])
 	switch {
 	case len(token) == 0:
-		return piece{pattern: literal(p.text[0][at])}, 1
+		return prefixToken{pattern: literal(l.text[0][at])}, 1
 	case anyTime.Match(token):
-		return piece{pattern: anyText}, len(token)
+		return prefixToken{pattern: anyText}, len(token)
 	case bytes.HasSuffix(token, []byte("=")): // the name of a parameter, which both directions may use
-	case slices.ContainsFunc(token, isDigit), p.header() == "" && p.conn.hasSentWord(token):
-		return piece{pattern: wordPattern}, len(token)
+	case slices.ContainsFunc(token, isDigit), l.header() == "" && l.conn.hasSentWord(token):
+		return prefixToken{pattern: wordPattern}, len(token)
 	}
-	return piece{string(token), true}, len(token)
+	return prefixToken{string(token), true}, len(token)
 }
 
 // hasSentWord reports whether the client has sent a word, in any case.
@@ -110,21 +110,21 @@ func indexWord(data, text []byte) int {
 }
 
 // label returns a text that is equal for the places of one field: the anchor from its last fixed word on.
-func (p place) label() string {
-	switch p.class {
+func (l differenceLocation) label() string {
+	switch l.class {
 	case binaryValue:
-		return fmt.Sprint(tail(p.text[0][min(p.from, p.begin[0]):p.begin[0]], 2), len(p.value(0)))
+		return fmt.Sprint(tail(l.text[0][min(l.from, l.begin[0]):l.begin[0]], 2), len(l.value(0)))
 	case oneSided:
-		return fmt.Sprint(len(p.value(0)) > 0, p.end == p.ends())
+		return fmt.Sprint(len(l.value(0)) > 0, l.end == l.ends())
 	}
 	label := ""
-	for _, next := range p.anchor() {
+	for _, next := range l.anchor() {
 		if next.isFixed {
 			label = ""
 		}
 		label += next.pattern
 	}
-	return p.header() + label
+	return l.header() + label
 }
 
 // literal returns the pattern for one byte.
@@ -136,10 +136,10 @@ func literal(b byte) string {
 }
 
 // findMask returns the narrowest mask that covers the field at all its places, or nil.
-func (f *field) findMask() *regexp.Regexp {
+func (f *differingField) findMask() *regexp.Regexp {
 	for _, pattern := range f.candidates() {
 		mask, err := regexp.Compile(pattern)
-		if err == nil && f.all(func(p place) bool { return p.isCoveredBy(mask) }) {
+		if err == nil && f.all(func(p differenceLocation) bool { return p.isCoveredBy(mask) }) {
 			return mask
 		}
 	}
@@ -147,13 +147,13 @@ func (f *field) findMask() *regexp.Regexp {
 }
 
 // isCoveredBy reports whether the gateway's comparison gets past the place.
-func (p place) isCoveredBy(mask *regexp.Regexp) bool {
-	_, end, isCovered := compare.Cover([]*regexp.Regexp{mask}, p.text, [2]int{}, advance(p.begin, p.agreeing(p.begin)))
-	return isCovered && end[0]+p.agreeing(end) >= p.end[0]
+func (l differenceLocation) isCoveredBy(mask *regexp.Regexp) bool {
+	_, end, isCovered := compare.Cover([]*regexp.Regexp{mask}, l.text, [2]int{}, advance(l.begin, l.agreeing(l.begin)))
+	return isCovered && end[0]+l.agreeing(end) >= l.end[0]
 }
 
 // candidates returns the patterns that may cover the field, the narrowest first.
-func (f *field) candidates() []string {
+func (f *differingField) candidates() []string {
 	first := f.places[0]
 	switch {
 	case first.class == timeValue:
@@ -167,7 +167,7 @@ func (f *field) candidates() []string {
 }
 
 // nameCandidates returns patterns by which two constant words may stand for each other, such as the host names in a prompt.
-func (f *field) nameCandidates() []string {
+func (f *differingField) nameCandidates() []string {
 	names := f.places[0].values()
 	isName := func(text string) bool { return len(text) > 1 && isLetter(text[0]) }
 	if len(f.places) == 1 || !f.isConstant() || !isName(names[0]) || !isName(names[1]) {
@@ -180,7 +180,7 @@ func (f *field) nameCandidates() []string {
 func maskedGroup(pattern string) string { return "(?P<masked>" + pattern + ")" }
 
 // textCandidates puts each pattern between the text that all places have before the value, and the byte after the value.
-func (f *field) textCandidates(values ...string) (patterns []string) {
+func (f *differingField) textCandidates(values ...string) (patterns []string) {
 	shared := f.places[0].anchor()
 	for _, p := range f.places {
 		own := p.anchor()
@@ -192,7 +192,7 @@ func (f *field) textCandidates(values ...string) (patterns []string) {
 	for _, next := range shared {
 		before += next.pattern
 	}
-	isAnchored := slices.ContainsFunc(shared, func(p piece) bool { return p.isFixed })
+	isAnchored := slices.ContainsFunc(shared, func(p prefixToken) bool { return p.isFixed })
 	if !isAnchored && f.places[0].class != timeValue { // such a mask would hide every word or number
 		return nil
 	}

@@ -14,10 +14,10 @@ const width = 100 // of prose, in columns
 
 // Sample returns the text that shows a difference which the gateway has found, and the later differences of the same response that
 // the masks do not cover. The text is printable ASCII.
-func Sample(sample compare.Sample, masks []*regexp.Regexp) string {
+func Sample(sample compare.DifferenceSample, masks []*regexp.Regexp) string {
 	var out printer
 	out.line("%s, client %s: %s", sample.At.Local().Format(time.DateTime), escape([]byte(sample.Client)), escape([]byte(sample.Place)))
-	p := pair{text: sample.Text}
+	p := responsePair{text: sample.Text}
 	isFirst := true
 	for s := range p.spans(masks) {
 		mayBeCut := !isFirst && !s.class.isValue() && p.hasEnded(s.end) // a sample ends anywhere
@@ -36,7 +36,7 @@ func (out *printer) line(format string, args ...any) { fmt.Fprintf(out, format+"
 func (out *printer) item(text string)                { out.line("%s", Wrap("  - ", "    ", text, width)) }
 
 // difference prints the line of each server, and marks the span below them.
-func (out *printer) difference(servers [2]string, p pair, s span) {
+func (out *printer) difference(servers [2]string, p responsePair, s diffRange) {
 	const columnsBefore, columnsOfValue, columnsAfter = 36, 44, 16
 	var before, rest [2]string
 	marks := 1

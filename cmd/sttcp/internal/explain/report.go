@@ -22,29 +22,29 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	var out printer
 	fields := t.fields()
 	t.verify(fields)
-	slices.SortStableFunc(fields, func(a, b *field) int { return cmp.Compare(b.verdict, a.verdict) })
+	slices.SortStableFunc(fields, func(a, b *differingField) int { return cmp.Compare(b.verdict, a.verdict) })
 	shown := fields
 	if !showsAll {
 		shown = head(fields, maxShown)
 	}
-	var judgements []judgement
+	var judgements []reasonedVerdict
 	for i, f := range shown {
 		t.printField(&out, i+1, f, showsAll)
-		if isNew := !slices.ContainsFunc(shown[:i], func(earlier *field) bool { return earlier.reason == f.reason }); isNew {
-			judgements = append(judgements, judgement{f.verdict, fmt.Sprintf("Difference %d: %s", i+1, f.reason)})
+		if isNew := !slices.ContainsFunc(shown[:i], func(earlier *differingField) bool { return earlier.reason == f.reason }); isNew {
+			judgements = append(judgements, reasonedVerdict{f.verdict, fmt.Sprintf("Difference %d: %s", i+1, f.reason)})
 		}
 	}
 	if len(shown) < len(fields) {
 		out.line("--all shows %d more.\n", len(fields)-len(shown))
 	}
-	judgements = slices.Concat([]judgement{t.obstacle}, t.doubts, judgements)
-	verdict := slices.MaxFunc(judgements, func(a, b judgement) int { return cmp.Compare(a.verdict, b.verdict) }).verdict
+	judgements = slices.Concat([]reasonedVerdict{t.obstacle}, t.doubts, judgements)
+	verdict := slices.MaxFunc(judgements, func(a, b reasonedVerdict) int { return cmp.Compare(a.verdict, b.verdict) }).verdict
 
 	out.line("Compared %s with %s (%s), and found %s of difference.\n", count(t.connCount, "connection"), count(t.exchangeCount, "exchange"),
 		count(t.compared, "byte"), count(len(fields), "kind"))
 	out.line("Verdict: %s", verdict)
 	if verdict >= Unsure {
-		for _, j := range head(slices.DeleteFunc(judgements, func(j judgement) bool { return j.verdict != verdict }), maxReasons) {
+		for _, j := range head(slices.DeleteFunc(judgements, func(j reasonedVerdict) bool { return j.verdict != verdict }), maxReasons) {
 			out.item(j.reason)
 		}
 	}
@@ -55,7 +55,7 @@ func (t *Trial) Report(showsAll bool) (string, Verdict) {
 	return out.String(), verdict
 }
 
-func (t *Trial) printField(out *printer, number int, f *field, showsAll bool) {
+func (t *Trial) printField(out *printer, number int, f *differingField, showsAll bool) {
 	shown := f.places[:1]
 	if showsAll {
 		shown = f.places
@@ -67,7 +67,7 @@ func (t *Trial) printField(out *printer, number int, f *field, showsAll bool) {
 			cause = "after " + quote(p.request)
 		}
 		out.line("  connection %d, %s", p.conn.number, cause)
-		out.difference([2]string{t.service.Servers[0].Name, t.service.Servers[1].Name}, p.pair, p.span)
+		out.difference([2]string{t.service.Servers[0].Name, t.service.Servers[1].Name}, p.responsePair, p.diffRange)
 	}
 	out.line("%s\n", Wrap("  ", "  ", f.reason, width))
 }
@@ -78,7 +78,7 @@ var (
 )
 
 // verify doubts a trial that has seen too little, or whose exchanges the gateway would not accept with the new masks.
-func (t *Trial) verify(fields []*field) {
+func (t *Trial) verify(fields []*differingField) {
 	masks, isMaskMissing := t.masks(), false
 	for _, f := range fields {
 		isMaskMissing = isMaskMissing || f.mask == nil && f.verdict > Works
@@ -139,7 +139,7 @@ func (t *Trial) notes(verdict Verdict) (notes []string) {
 }
 
 // printService prints the keys of the service. If the operator must decide, the keys for two legs are comments.
-func (t *Trial) printService(out *printer, verdict Verdict, fields []*field) {
+func (t *Trial) printService(out *printer, verdict Verdict, fields []*differingField) {
 	const indent = "        "
 	s := t.service
 	if s.Protocol == configs.ProtocolAuto || t.obstacle == usesTLS || t.obstacle == usesHTTP2 {
@@ -183,12 +183,12 @@ func (t *Trial) printService(out *printer, verdict Verdict, fields []*field) {
 }
 
 // maskKeys returns the lines of the key compare, with the service's own masks and those of the fields with their values.
-func (t *Trial) maskKeys(fields []*field) (lines []string) {
+func (t *Trial) maskKeys(fields []*differingField) (lines []string) {
 	for _, mask := range t.service.Masks {
 		lines = append(lines, "    - "+yamlString(mask.String()))
 	}
 	for i, f := range fields {
-		isRepeated := slices.ContainsFunc(fields[:i], func(earlier *field) bool { return fmt.Sprint(earlier.mask) == fmt.Sprint(f.mask) })
+		isRepeated := slices.ContainsFunc(fields[:i], func(earlier *differingField) bool { return fmt.Sprint(earlier.mask) == fmt.Sprint(f.mask) })
 		if first := f.places[0]; f.mask != nil && !isRepeated {
 			lines = append(lines, fmt.Sprintf("    - %s # %s or %s", yamlString(f.mask.String()), quote(first.value(0)), quote(first.value(1))))
 		}

@@ -45,8 +45,8 @@ type Service struct {
 type Trial struct {
 	service Service
 	// obstacle applies to the whole service, whatever the responses are. A Conn compares nothing after it has met an obstacle.
-	obstacle judgement
-	doubts   []judgement
+	obstacle reasonedVerdict
+	doubts   []reasonedVerdict
 
 	conns         []*Conn
 	sentBytes     int
@@ -68,7 +68,7 @@ func NewTrial(service Service) *Trial { return &Trial{service: service} }
 
 // Doubt records a reason, as whole sentences, why the verdict can be at best Unsure.
 func (t *Trial) Doubt(reason string) {
-	if j := (judgement{Unsure, reason}); len(t.doubts) < maxReasons && !slices.Contains(t.doubts, j) {
+	if j := (reasonedVerdict{Unsure, reason}); len(t.doubts) < maxReasons && !slices.Contains(t.doubts, j) {
 		t.doubts = append(t.doubts, j)
 	}
 }
@@ -93,7 +93,7 @@ func (t *Trial) keep(e *exchange) {
 
 // exchange is a request with both responses, or with a piece of long responses.
 type exchange struct {
-	pair
+	responsePair
 	conn          *Conn
 	request       []byte // its beginning
 	isGreeting    bool   // the client has sent nothing yet, except for options of Telnet
@@ -103,7 +103,7 @@ type exchange struct {
 }
 
 // isEqualUnder reports whether the gateway would find the responses equal.
-func (p pair) isEqualUnder(masks []*regexp.Regexp) bool {
+func (p responsePair) isEqualUnder(masks []*regexp.Regexp) bool {
 	return compare.UnderMasks(masks, p.text, [2]int{p.from, p.from}, true).Equal == p.ends()
 }
 

@@ -1,6 +1,6 @@
 // Package hostnames finds the addresses of the servers that the configuration gives by host name.
 //
-// A Resolver asks the host's resolver in the background. A Watcher decides from its answers which address each server has.
+// A Resolver asks the host's resolver in the background. A AddressSelector decides from its answers which address each server has.
 package hostnames
 
 import (
@@ -13,13 +13,13 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// Answers maps host names to their addresses. An empty list means that the name server knows no address. A missing entry
+// DNSAnswers maps host names to their addresses. An empty list means that the name server knows no address. A missing entry
 // means that the lookup has failed.
-type Answers map[string][]netip.Addr
+type DNSAnswers map[string][]netip.Addr
 
 // isOfOtherName reports whether any host name other than name resolves to address.
-func (a Answers) isOfOtherName(address netip.Addr, name string) bool {
-	for other, addresses := range a {
+func (n DNSAnswers) isOfOtherName(address netip.Addr, name string) bool {
+	for other, addresses := range n {
 		if other != name && slices.Contains(addresses, address) {
 			return true
 		}
@@ -56,7 +56,7 @@ func offer(cfg *configs.Config, chosen configs.Addresses, key string, candidates
 // Choose assigns addresses to the servers that have host names. A server keeps its current address while its name still
 // resolves to that address. It also keeps the address if its name has no usable answer, unless another name has taken the
 // address over.
-func Choose(cfg *configs.Config, current configs.Addresses, answers Answers) configs.Addresses {
+func Choose(cfg *configs.Config, current configs.Addresses, answers DNSAnswers) configs.Addresses {
 	current = withInherited(cfg, current)
 	chosen := configs.Addresses{}
 	all := cfg.AddressKeys()
@@ -106,15 +106,15 @@ const (
 	minReturns   = 2
 )
 
-// Watcher decides which addresses the servers of a running node have. It has no I/O and no clock. The zero value knows nothing. It
+// AddressSelector decides which addresses the servers of a running node have. It has no I/O and no clock. The zero value knows nothing. It
 // can be encoded as JSON, so that the next daemon continues with it.
-type Watcher struct {
-	Addresses configs.Addresses  // the result of the last Step
-	Histories map[string]history // by name
+type AddressSelector struct {
+	Addresses configs.Addresses        // the result of the last Step
+	Histories map[string]answerHistory // by name
 }
 
-// history is what the recent answers for a name have been.
-type history struct {
+// answerHistory is what the recent answers for a name have been.
+type answerHistory struct {
 	Last       []netip.Addr
 	SeenAt     map[netip.Addr]clock.Time
 	Returns    int // how often an address has disappeared and come back
@@ -122,8 +122,8 @@ type history struct {
 }
 
 // with returns the history after a further answer.
-func (h history) with(now time.Time, answer []netip.Addr) history {
-	next := history{Last: answer, SeenAt: map[netip.Addr]clock.Time{}}
+func (h answerHistory) with(now time.Time, answer []netip.Addr) answerHistory {
+	next := answerHistory{Last: answer, SeenAt: map[netip.Addr]clock.Time{}}
 	if now.Sub(h.ReturnedAt.Time) < rotationTime {
 		next.Returns = h.Returns
 		next.ReturnedAt = h.ReturnedAt
@@ -147,34 +147,34 @@ func (h history) with(now time.Time, answer []netip.Addr) history {
 }
 
 // rotatesOver reports whether the name is rotating, and has resolved to address within rotationTime.
-func (h history) rotatesOver(address netip.Addr) bool {
+func (h answerHistory) rotatesOver(address netip.Addr) bool {
 	return h.Returns >= minReturns && !h.SeenAt[address].IsZero()
 }
 
 // Step replaces w.Addresses by a new map, based on the latest answers. isFailing has the addresses that fail their health
 // checks. A changed answer normally takes effect at once. But a healthy server with a rotating name keeps its address, unless
 // another name now resolves to that address.
-func (w *Watcher) Step(now time.Time, cfg *configs.Config, answers Answers, isFailing map[netip.Addr]bool) {
-	histories := map[string]history{}
+func (s *AddressSelector) Step(now time.Time, cfg *configs.Config, answers DNSAnswers, isFailing map[netip.Addr]bool) {
+	histories := map[string]answerHistory{}
 	withHeld := maps.Clone(answers)
 	for _, name := range cfg.HostNames() {
-		histories[name] = w.Histories[name]
+		histories[name] = s.Histories[name]
 		if len(answers[name]) == 0 {
 			continue
 		}
 		histories[name] = histories[name].with(now, answers[name])
-		for _, current := range addressesOf(name, w.Addresses) {
+		for _, current := range addressesOf(name, s.Addresses) {
 			if histories[name].rotatesOver(current) && !isFailing[current] && !answers.isOfOtherName(current, name) {
 				withHeld[name] = append(slices.Clone(withHeld[name]), current)
 			}
 		}
 	}
-	w.Histories = histories
-	w.Addresses = Choose(cfg, w.Addresses, withHeld)
+	s.Histories = histories
+	s.Addresses = Choose(cfg, s.Addresses, withHeld)
 }
 
 // IsNew reports whether name was not in the configuration at the last Step.
-func (w *Watcher) IsNew(name string) bool {
-	_, isKnown := w.Histories[name]
+func (s *AddressSelector) IsNew(name string) bool {
+	_, isKnown := s.Histories[name]
 	return !isKnown
 }

@@ -22,7 +22,7 @@ virtual_ips:
     services:
       - {name: web, ports: [80], servers: [{name: s1, address: A}, {name: s2, address: b}, {name: s3, address: 10.9.0.3}]}
       - {name: admin, ports: [81], legs: 1, servers: [{name: s4, address: c}]}
-`), configs.Host{})
+`), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,8 +30,8 @@ virtual_ips:
 }
 
 // answers parses "a=10.9.0.1,10.9.0.2 b=10.9.0.3 c=".
-func answers(text string) Answers {
-	all := Answers{}
+func answers(text string) DNSAnswers {
+	all := DNSAnswers{}
 	for _, field := range strings.Fields(text) {
 		name, list, _ := strings.Cut(field, "=")
 		all[name] = nil
@@ -78,7 +78,7 @@ virtual_ips:
     addresses: [{address: 10.9.0.100, interface: eth0}, {address: "fd09::100", interface: eth0}]
     services:
       - {name: web, ports: [80], servers: [{name: r1, address: a}, {name: r2, address: a}]}
-`), configs.Host{})
+`), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,21 +117,21 @@ func TestWatcher(t *testing.T) {
 		"rare returns are no rotation":     append(slices.Clip(rotation[:2]), step{rotationTime, "a=10.9.0.2", "a=10.9.0.2"}),
 	} {
 		now := time.Now()
-		var watcher Watcher
+		var addressSelector AddressSelector
 		for i, step := range append([]step{{0, "a=10.9.0.1", "a=10.9.0.1"}}, steps...) {
 			now = now.Add(step.after)
 			text, isFailing := strings.CutPrefix(step.answers, "!")
-			watcher.Step(now, threeNames(t), answers(text), map[netip.Addr]bool{watcher.Addresses["a"]: isFailing})
-			if !maps.Equal(watcher.Addresses, addresses(step.want)) {
-				t.Errorf("%s: step %d: got %v, want %q", name, i, watcher.Addresses, step.want)
+			addressSelector.Step(now, threeNames(t), answers(text), map[netip.Addr]bool{addressSelector.Addresses["a"]: isFailing})
+			if !maps.Equal(addressSelector.Addresses, addresses(step.want)) {
+				t.Errorf("%s: step %d: got %v, want %q", name, i, addressSelector.Addresses, step.want)
 			}
-			watcher = passedOn(t, watcher)
+			addressSelector = passedOn(t, addressSelector)
 		}
 	}
 }
 
 // passedOn returns a watcher as the next daemon gets it.
-func passedOn(t *testing.T, w Watcher) (next Watcher) {
+func passedOn(t *testing.T, w AddressSelector) (next AddressSelector) {
 	encoded, err := json.Marshal(w)
 	if err := errors.Join(err, json.Unmarshal(encoded, &next)); err != nil {
 		t.Fatal(err)

@@ -27,7 +27,7 @@ type Resolver struct {
 	running sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below
-	answers Answers
+	answers DNSAnswers
 	asked   map[string]bool // the names whose first lookup has ended
 	total   int             // number of names
 }
@@ -35,7 +35,7 @@ type Resolver struct {
 // NewResolver begins to look up names. The caller must call Close.
 func NewResolver(names []string) *Resolver {
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &Resolver{News: make(chan struct{}, 1), cancel: cancel, answers: Answers{}, asked: map[string]bool{}, total: len(names)}
+	r := &Resolver{News: make(chan struct{}, 1), cancel: cancel, answers: DNSAnswers{}, asked: map[string]bool{}, total: len(names)}
 	for _, name := range names {
 		r.running.Go(func() {
 			r.ask(ctx, name)
@@ -71,7 +71,7 @@ func (r *Resolver) ask(ctx context.Context, name string) {
 }
 
 // Answers returns the result of the last lookup of each name.
-func (r *Resolver) Answers() Answers {
+func (r *Resolver) Answers() DNSAnswers {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return maps.Clone(r.answers)

@@ -32,7 +32,7 @@ import (
 func example() admin.Status {
 	counts := session.ResponseCounts{Classes: [...]uint64{1, 50, 3, 4, 5}, Seconds: 99.5}
 	counts.Buckets[0], counts.Buckets[3], counts.Buckets[len(session.TimeBounds)] = 40, 20, 2
-	responses := status.NewResponses(counts)
+	responses := status.NewResponseCounts(counts)
 	return admin.Status{
 		Node: "g1", Role: "gateway", Version: "1.2", PID: 1, Started: time.Unix(1, 0), LogLost: 9, Panics: 8,
 		Findings: []status.Finding{
@@ -185,7 +185,7 @@ func TestComplete(t *testing.T) {
 	}
 	was := tell()
 	service, server := &st.Services[0], &st.Servers[0]
-	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.Outcomes, &service.Turns, &service.Resync, server, &server.Outcomes, server.Responses, st.Plane} {
+	for _, part := range []any{&st.VirtualIPs[0], &st.Nodes[0], service, service.Joins, &service.FailureCounts, &service.Turns, &service.Resync, server, &server.FailureCounts, server.Responses, st.Plane} {
 		v := reflect.ValueOf(part).Elem()
 		for i := range v.NumField() {
 			name := v.Type().Name() + "." + v.Type().Field(i).Name

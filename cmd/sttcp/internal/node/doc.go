@@ -1,6 +1,6 @@
 // Package node runs a node from its start to a clean stop: `sttcp run`.
 //
-// This package only starts, connects and stops the parts of a node. Each part owns its state:
+// This package only starts, connects and stops the components of a node. Each component owns its state:
 //
 //   - host: the addresses on this host, the notify commands, and problems with the host's settings
 //   - names: the addresses of the servers' host names
@@ -9,7 +9,7 @@
 //   - backend: the status, the admin interface and the metrics
 //   - record and reload: what the next daemon inherits, and whether it can start
 //
-// The start of each part adds a clean-up step, and a clean stop or a failed start runs these
+// The start of each component adds a clean-up step, and a clean stop or a failed start runs these
 // in reverse order. If the daemon is killed, the data plane and the virtual IPs remain on the host, so that
 // connections continue. The next start uses them.
 //

@@ -47,7 +47,7 @@ type world struct {
 
 	onStop  func(context.Context) // called in Stop
 	onLeave func()                // called in Detach
-	next    reload.Next
+	next    reload.NextProgram
 }
 
 func (w *world) did(step string) bool {
@@ -81,8 +81,8 @@ func (w *world) do(step string) error {
 	return nil
 }
 
-func (w *world) system() system {
-	network := host.Network{
+func (w *world) system() kernelFuncs {
+	addressFuncs := host.AddressFuncs{
 		Ensure: func(a []vip.Addr) ([]vip.Addr, error) {
 			if w.absent {
 				return nil, errors.Join(w.do("no eth0"), vip.ErrNoInterface)
@@ -107,9 +107,9 @@ func (w *world) system() system {
 		},
 		NewAnnouncer: func([]vip.Addr, *slog.Logger) (host.Announcer, error) { return fakeAnnouncer{w: w}, nil },
 	}
-	return system{
-		network: network,
-		check:   func(*configs.Config) error { return nil },
+	return kernelFuncs{
+		addressFuncs: addressFuncs,
+		check:        func(*configs.Config) error { return nil },
 		newProxy: func(_ *configs.Config, _, _ *slog.Logger, _ *requestlog.Log) (proxyController, error) {
 			return &fakeProxy{w: w}, w.do("new proxy")
 		},
@@ -167,9 +167,9 @@ func (p *fakeProxy) Counters() (datapath.Counters, error) {
 func (*fakeProxy) Workers() *status.Workers { return nil }
 func (*fakeProxy) ResetFrom([]netip.Addr)   {}
 
-func (*fakeProxy) SetAddresses(configs.Addresses) error { return nil }
-func (*fakeProxy) ContinueChecks(controller.Checks)     {}
-func (*fakeProxy) Checks() controller.Checks            { return nil }
+func (*fakeProxy) SetAddresses(configs.Addresses) error     { return nil }
+func (*fakeProxy) ContinueChecks(controller.HealthProgress) {}
+func (*fakeProxy) Checks() controller.HealthProgress        { return nil }
 
 func (*fakeProxy) AwaitWorker(context.Context) {}
 func (*fakeProxy) AwaitChecks(context.Context) {}

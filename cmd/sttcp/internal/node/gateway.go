@@ -16,14 +16,14 @@ import (
 // gateway starts the parts of a gateway, and wires them together.
 type gateway struct {
 	*node
-	system system
+	kernelFuncs kernelFuncs
 
-	former          runstate.Record // of the former daemon
-	isSuccessor     bool            // the former daemon has left its gateway running
+	prev            runstate.State // of the former daemon
+	isSuccessor     bool           // the former daemon has left its gateway running
 	hasStartedProxy bool
 
 	record    *runstate.File
-	names     *hostnames.Follower
+	names     *hostnames.AddressUpdater
 	addresses *host.Addresses
 	notifiers host.Notifiers
 	proxy     proxyController
@@ -66,12 +66,12 @@ func (g *gateway) atShutdown(what string, do func(drain context.Context) error) 
 // inherit reads the state that the former daemon has left, and reuses the addresses to which it had resolved the host names.
 func (g *gateway) inherit() {
 	var err error
-	if g.former, g.isSuccessor, err = runstate.Read(g.cfg.Node); err != nil {
+	if g.prev, g.isSuccessor, err = runstate.Read(g.cfg.Node); err != nil {
 		g.Log.Warn("this daemon looks up host names and counts health checks anew", "error", err)
 	}
-	g.record = runstate.NewFile(g.cfg.Node, g.former, g.Log)
+	g.record = runstate.NewFile(g.cfg.Node, g.prev, g.Log)
 	g.atShutdown("remove the record", func(context.Context) error { return g.record.Remove() })
-	g.names = hostnames.NewFollower(g.life.running, g.cfg, g.former.Names, g.Log)
+	g.names = hostnames.NewAddressUpdater(g.life.running, g.cfg, g.prev.Names, g.Log)
 	g.done.addStop(g.names.Close)
 }
 
@@ -82,7 +82,7 @@ func (g *gateway) openHost() error {
 		return err
 	}
 	g.done.addCloser("resume the guard", suspension)
-	if g.addresses, err = host.Open(g.cfg, g.system.network, g.former.Addresses, g.Log); err != nil {
+	if g.addresses, err = host.Open(g.cfg, g.kernelFuncs.addressFuncs, g.prev.Addresses, g.Log); err != nil {
 		return err
 	}
 	g.done.addCloser("stop watching the host's network", g.addresses)
@@ -91,7 +91,7 @@ func (g *gateway) openHost() error {
 
 // attachProxy attaches the data plane, which continues existing connections and opens new connections.
 func (g *gateway) attachProxy() (err error) {
-	if g.proxy, err = g.system.newProxy(g.cfg, g.Log, g.ConnLog, g.Requests); err != nil {
+	if g.proxy, err = g.kernelFuncs.newProxy(g.cfg, g.Log, g.ConnLog, g.Requests); err != nil {
 		return err
 	}
 	g.backend.Proxy = g.proxy
@@ -102,7 +102,7 @@ func (g *gateway) attachProxy() (err error) {
 		return g.proxy.Close()
 	})
 	if g.cfg.Cluster != nil {
-		if err := member.InheritRoles(g.cfg, g.proxy.(controlled).Controller, g.former, g.addresses.Inherited); err != nil {
+		if err := member.InheritRoles(g.cfg, g.proxy.(controllerAdapter).Controller, g.prev, g.addresses.Inherited); err != nil {
 			return err
 		}
 	}
@@ -150,8 +150,8 @@ func (g *gateway) serveAlone() (err error) {
 // serveInCluster serves the shards for which the cluster elects this gateway.
 func (g *gateway) serveInCluster() (err error) {
 	g.cluster, err = member.New(g.cfg, member.Options{
-		Proxy: g.proxy.(controlled).Controller, Addresses: g.addresses, Notifiers: g.notifiers,
-		Former: g.former, Version: g.Version, Log: g.Log,
+		Proxy: g.proxy.(controllerAdapter).Controller, Addresses: g.addresses, Notifiers: g.notifiers,
+		Prev: g.prev, Version: g.Version, Log: g.Log,
 	})
 	if err != nil {
 		return err
@@ -187,7 +187,7 @@ func (g *gateway) serveInCluster() (err error) {
 // startProxy starts the health checks and the worker, and continues the sessions of a former daemon. Its clean-up
 // waits for connections to end, or leaves them to the next daemon.
 func (g *gateway) startProxy() error {
-	g.proxy.ContinueChecks(g.former.Checks)
+	g.proxy.ContinueChecks(g.prev.Checks)
 	if err := g.proxy.Start(); err != nil {
 		return err
 	}
@@ -206,7 +206,7 @@ func (g *gateway) startProxy() error {
 }
 
 // moveServers passes the addresses of the host names to all parts that use them.
-func (g *gateway) moveServers(hostNames hostnames.Watcher) error {
+func (g *gateway) moveServers(hostNames hostnames.AddressSelector) error {
 	err := g.proxy.SetAddresses(hostNames.Addresses)
 	if g.cluster != nil {
 		g.cluster.Member.SetAddresses(hostNames.Addresses)
@@ -216,9 +216,9 @@ func (g *gateway) moveServers(hostNames hostnames.Watcher) error {
 }
 
 // facts returns what the check of a reload must know about this gateway.
-func (g *gateway) facts() reload.Facts {
+func (g *gateway) facts() reload.LiveState {
 	if g.cluster == nil {
-		return reload.Facts{}
+		return reload.LiveState{}
 	}
-	return reload.ClusterFacts(g.cluster.Member.Nodes(), g.proxy.(controlled).InUse())
+	return reload.ClusterFacts(g.cluster.Member.Nodes(), g.proxy.(controllerAdapter).InUse())
 }

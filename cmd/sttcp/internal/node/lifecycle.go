@@ -14,13 +14,13 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// ending says what becomes of the gateway when its daemon ends.
-type ending int
+// exitMode says what becomes of the gateway when its daemon ends.
+type exitMode int
 
 const (
-	shutDown ending = iota // the connections end or move, and the host is cleaned up
-	detach                 // the daemon exits, and leaves the connections to the next daemon
-	replace                // the same, but this process executes the next daemon
+	shutDown exitMode = iota // the connections end or move, and the host is cleaned up
+	detach                   // the daemon exits, and leaves the connections to the next daemon
+	replace                  // the same, but this process executes the next daemon
 )
 
 // lifecycle decides when and how the daemon ends. Signals and the admin interface drive it.
@@ -35,7 +35,7 @@ type lifecycle struct {
 
 	checkReload atomic.Pointer[func() error] // nil until the node has started
 	stopOnce    sync.Once
-	ending      ending // valid after stop
+	ending      exitMode // valid after stop
 }
 
 func newLifecycle(ctx context.Context, drain time.Duration, log *slog.Logger) *lifecycle {
@@ -79,7 +79,7 @@ func (l *lifecycle) Reload() error {
 }
 
 // stop makes the node stop. Only the first call has an effect.
-func (l *lifecycle) stop(e ending) {
+func (l *lifecycle) stop(e exitMode) {
 	l.stopOnce.Do(func() {
 		l.ending = e
 		l.endRunning()
@@ -88,7 +88,7 @@ func (l *lifecycle) stop(e ending) {
 
 // abort ends a failed start at once, and overrides the ending that a signal has requested. The caller must have stopped
 // handling signals.
-func (l *lifecycle) abort(e ending) {
+func (l *lifecycle) abort(e exitMode) {
 	l.ending = e
 	l.endRunning()
 	l.endDraining()

@@ -79,7 +79,7 @@ func (l *LogWriter) Write(lines []byte) (int, error) {
 		}
 	}
 	l.endWrite(lines, 0)
-	l.Shortages.Note(clientnet.Log, clientnet.ID{})
+	l.Shortages.Record(clientnet.Log, clientnet.ID{})
 	return len(lines), nil
 }
 
@@ -96,13 +96,13 @@ func (l *LogWriter) Admits(client string) bool {
 		l.quota.Reset()
 		return true
 	}
-	address, _ := netip.ParseAddrPort(client) // unknown clients count as one origin
+	address, _ := netip.ParseAddrPort(client) // unknown clients count as one client network
 	from := clientnet.Of(address.Addr())
 	if l.quota.Take(from) {
 		return true
 	}
 	l.lost.Add(1)
-	l.Shortages.Note(clientnet.Log, l.quota.Heaviest())
+	l.Shortages.Record(clientnet.Log, l.quota.Heaviest())
 	return false
 }
 

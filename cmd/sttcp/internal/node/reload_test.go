@@ -16,7 +16,7 @@ import (
 // reloading runs a node whose fake next daemon records the calls.
 func reloading(t *testing.T, cfg *configs.Config, w *world, l *logs) (sig chan os.Signal, wait func() error) {
 	t.Helper()
-	w.next = reload.Next{Check: func([]string, reload.Facts) error { return w.do("check") }, Exec: func() error { return w.do("exec") }}
+	w.next = reload.NextProgram{Check: func([]string, reload.LiveState) error { return w.do("check") }, Exec: func() error { return w.do("exec") }}
 	return start(t, cfg, w, l)
 }
 
@@ -92,14 +92,14 @@ func TestCanFollow(t *testing.T) {
 		cfg.Node.RunDir, cfg.Node.StateDir = value(was, "node.run_dir"), value(was, "node.state_dir")
 		was := append(slices.Clone(was), "of.another=version")
 		change(cfg)
-		if err := reload.Check(cfg, was, reload.Facts{}); (want == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), want) {
+		if err := reload.Check(cfg, was, reload.LiveState{}); (want == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
 	cfg := testConfig(t)
 	cfg.Admin, cfg.Node.Role = configs.Admin{Listen: "127.0.0.1:9", TokenFile: "/none"}, configs.RoleWitness
 	cfg.Cluster = &configs.Cluster{SecretFile: "/no/secret"}
-	if err := reload.Check(cfg, nil, reload.Facts{}); err == nil || !strings.Contains(err.Error(), "/none") || !strings.Contains(err.Error(), "/no/secret") {
+	if err := reload.Check(cfg, nil, reload.LiveState{}); err == nil || !strings.Contains(err.Error(), "/none") || !strings.Contains(err.Error(), "/no/secret") {
 		t.Errorf("without its files: %v", err)
 	}
 }

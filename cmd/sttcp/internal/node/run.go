@@ -48,7 +48,7 @@ func HasPredecessor(node configs.Node) bool {
 }
 
 // run is Run with a replaceable system and signals.
-func run(ctx context.Context, cfg *configs.Config, o Options, sys system, sig <-chan os.Signal) error {
+func run(ctx context.Context, cfg *configs.Config, o Options, sys kernelFuncs, sig <-chan os.Signal) error {
 	life := newLifecycle(ctx, cfg.Drain, o.Log)
 	defer life.endDraining()
 	endSignals := forEachSignal(sig, life.handleSignal)
@@ -62,7 +62,7 @@ func run(ctx context.Context, cfg *configs.Config, o Options, sys system, sig <-
 		o.Fallback.Release()
 	}
 	listen.Release()
-	removeFormerFiles(cfg, o.Log) // only now, because a failed start brings back the former configuration
+	removePrevFiles(cfg, o.Log) // only now, because a failed start brings back the former configuration
 
 	life.serve(func() error { return o.Next.Check(reload.FixedSettings(cfg), facts()) })
 	if life.ending == replace {
@@ -83,7 +83,7 @@ func run(ctx context.Context, cfg *configs.Config, o Options, sys system, sig <-
 }
 
 // startNode starts the parts that the node's role needs. facts returns what the check of a reload must know about them.
-func startNode(n *node, sys system) (facts func() reload.Facts, err error) {
+func startNode(n *node, sys kernelFuncs) (facts func() reload.LiveState, err error) {
 	n.logStart()
 	if err := n.lockDirectories(); err != nil {
 		return nil, err
@@ -93,9 +93,9 @@ func startNode(n *node, sys system) (facts func() reload.Facts, err error) {
 	}
 	n.keepEvents()
 	if n.cfg.Node.Role == configs.RoleWitness {
-		return func() reload.Facts { return reload.Facts{} }, n.startWitness()
+		return func() reload.LiveState { return reload.LiveState{} }, n.startWitness()
 	}
-	g := &gateway{node: n, system: sys}
+	g := &gateway{node: n, kernelFuncs: sys}
 	return g.facts, g.start()
 }
 

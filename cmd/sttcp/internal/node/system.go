@@ -17,15 +17,15 @@ import (
 	"sttcp/proxy/support/requestlog"
 )
 
-// system has the functions through which a node reaches the kernel. Tests replace them.
-type system struct {
-	network  host.Network
-	check    func(*configs.Config) error // returns an error if the node cannot start; changes nothing
-	newProxy func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (proxyController, error)
+// kernelFuncs has the functions through which a node reaches the kernel. Tests replace them.
+type kernelFuncs struct {
+	addressFuncs host.AddressFuncs
+	check        func(*configs.Config) error // returns an error if the node cannot start; changes nothing
+	newProxy     func(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (proxyController, error)
 }
 
-var production = system{
-	network: host.Kernel,
+var production = kernelFuncs{
+	addressFuncs: host.Kernel,
 	check: func(cfg *configs.Config) error {
 		if cfg.Node.Role != configs.RoleWitness {
 			if err := cmp.Or(doctor.Capabilities(), doctor.TimeNamespace()); err != nil {
@@ -39,20 +39,20 @@ var production = system{
 		if err != nil {
 			return nil, err
 		}
-		return controlled{c, c.Reporter(), c.Operations()}, nil
+		return controllerAdapter{c, c.Reporter(), c.Operations()}, nil
 	},
 }
 
 // proxyController is what a node uses of package controller.
 type proxyController interface {
 	backend.Proxy
-	host.Plane
+	host.DataPlane
 
 	Intercept() error
 	Start() error
 	SetAddresses(configs.Addresses) error
-	ContinueChecks(controller.Checks)
-	Checks() controller.Checks
+	ContinueChecks(controller.HealthProgress)
+	Checks() controller.HealthProgress
 	ResetFrom(sources []netip.Addr)
 	AwaitWorker(ctx context.Context)
 	AwaitChecks(ctx context.Context)
@@ -61,8 +61,8 @@ type proxyController interface {
 	Close() error
 }
 
-// controlled is the proxyController of a real gateway. A gateway in a cluster needs this type.
-type controlled struct {
+// controllerAdapter is the proxyController of a real gateway. A gateway in a cluster needs this type.
+type controllerAdapter struct {
 	*controller.Controller
 	*status.Reporter
 	*ops.Runner

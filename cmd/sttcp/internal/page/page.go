@@ -23,8 +23,8 @@ import (
 //go:embed static
 var static embed.FS
 
-// Source is the node that the page shows. admin.Backend has these methods.
-type Source interface {
+// StatusSource is the node that the page shows. admin.Backend has these methods.
+type StatusSource interface {
 	Status() admin.Status
 	Connections(yield func(status.Connection) bool)
 }
@@ -46,7 +46,7 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src
 
 // Page is the handler of the status page.
 type Page struct {
-	source   Source
+	source   StatusSource
 	routes   *http.ServeMux
 	requests chan struct{} // has an element for each request in progress
 
@@ -57,7 +57,7 @@ type Page struct {
 }
 
 // New returns the page of a node. It calls source only while somebody views the page.
-func New(source Source, log *events.Buffer) *Page {
+func New(source StatusSource, log *events.Buffer) *Page {
 	p := &Page{source: source, routes: http.NewServeMux(), requests: make(chan struct{}, maxRequests), timeline: timeline{log: log}}
 	files, _ := fs.Sub(static, "static") // it fails only for an invalid name
 	p.routes.Handle("GET /", http.FileServerFS(files))

@@ -21,7 +21,7 @@ import (
 	"sttcp/proxy/support/logsum"
 )
 
-// node is a Source with a million connections, of which every hundredth is unprotected.
+// node is a StatusSource with a million connections, of which every hundredth is unprotected.
 type node struct {
 	statuses, connections int // how many it has given out
 }
@@ -143,11 +143,11 @@ func TestTimeline(t *testing.T) {
 		log.Info(status.LogServerState, "service", "web", "server", "s1", "to", "up")
 		log.Info(cluster.LogActiveChanged, "virtual_ip", "front", "to", "")
 
-		var got []wording
+		var got []eventText
 		for _, e := range snapshotOf(t, p).Timeline {
-			got = append(got, e.wording)
+			got = append(got, e.eventText)
 		}
-		want := []wording{
+		want := []eventText{
 			{warning, "No active gateway is known", "virtual IP front"},
 			{good, "s1 is up", "web"},
 			{good, "1 connection failed over", "shop: from s1 to s2"},
@@ -171,7 +171,7 @@ func TestTimeline(t *testing.T) {
 }
 
 func TestSummary(t *testing.T) {
-	service := func(server, gateway status.Survival) status.ServiceProtection {
+	service := func(server, gateway status.ProtectionLevel) status.ServiceProtection {
 		return status.ServiceProtection{Server: status.Protection{Survives: server}, Gateway: status.Protection{Survives: gateway}}
 	}
 	const yes, no, unknown = status.SurvivalYes, status.SurvivalNo, status.SurvivalUnknown
@@ -179,7 +179,7 @@ func TestSummary(t *testing.T) {
 	const served = " Clients are being served If a server fails, "
 	for _, c := range []struct {
 		services []status.ServiceProtection
-		finding  status.Kind
+		finding  status.FindingKind
 		want     string
 	}{
 		{[]status.ServiceProtection{safe, safe}, "", "good" + served + "the services would survive. If the gateway fails, the services would survive."},
@@ -194,7 +194,7 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served + "the service would survive, but"},
 	} {
 		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding}}})
-		if got := fmt.Sprintln(s.Tone, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {
+		if got := fmt.Sprintln(s.Severity, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}

@@ -28,45 +28,45 @@ type snapshot struct {
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
 
-	Summary     summary                    `json:"summary"`
+	Summary     headline                   `json:"summary"`
 	Protection  []status.ServiceProtection `json:"protection,omitempty"`
 	Findings    []status.Finding           `json:"findings,omitempty"` // without those that the protection repeats
 	Gateways    []gateway                  `json:"gateways,omitempty"`
-	Shares      []admin.Share              `json:"shares,omitempty"`
+	Shares      []admin.ShardShare         `json:"shares,omitempty"`
 	Services    []status.Service           `json:"services,omitempty"`
 	Servers     []status.Server            `json:"servers,omitempty"`
 	Connections []status.Connection        `json:"connections,omitempty"`
-	Timeline    []entry                    `json:"timeline,omitempty"` // newest first
+	Timeline    []timelineEntry            `json:"timeline,omitempty"` // newest first
 }
 
-// tone selects the colour and the symbol of a statement.
-type tone string
+// severity selects the colour and the symbol of a statement.
+type severity string
 
 const (
-	good    tone = "good"
-	warning tone = "warning"
-	bad     tone = "bad"
-	neutral tone = "neutral"
+	good    severity = "good"
+	warning severity = "warning"
+	bad     severity = "bad"
+	neutral severity = "neutral"
 )
 
-// summary is the page's headline.
-type summary struct {
-	Tone   tone   `json:"tone"`
-	Title  string `json:"title"`
-	Detail string `json:"detail"`
+// headline is the page's headline.
+type headline struct {
+	Severity severity `json:"tone"`
+	Title    string   `json:"title"`
+	Detail   string   `json:"detail"`
 }
 
 // gateway is a node of the cluster.
 type gateway struct {
-	Name  string `json:"name"`
-	Tone  tone   `json:"tone"`
-	State string `json:"state"`
+	Name     string   `json:"name"`
+	Severity severity `json:"tone"`
+	State    string   `json:"state"`
 }
 
 // repeatedByProtection are the findings that only repeat a service's protection.
-var repeatedByProtection = []status.Kind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}
+var repeatedByProtection = []status.FindingKind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}
 
-func newSnapshot(source Source, timeline []entry) snapshot {
+func newSnapshot(source StatusSource, timeline []timelineEntry) snapshot {
 	st := source.Status()
 	isInProtection := func(f status.Finding) bool {
 		isAboutTermination := func(s status.Service) bool { return f.Text == configs.TerminationWarning(s.Name) }
@@ -85,7 +85,7 @@ func newSnapshot(source Source, timeline []entry) snapshot {
 }
 
 // outages are the findings that mean that clients are not served now. They matter more than any gap in the protection.
-var outages = []status.Kind{
+var outages = []status.FindingKind{
 	status.Outage, status.NoHealthyServer, status.Unanswered, status.Frozen, status.RouteLate, status.Refused,
 }
 
@@ -109,21 +109,21 @@ func Headline(st admin.Status) (title, detail string) {
 }
 
 // HasOutage reports whether the headline says that some clients are not served, or have no active gateway.
-func HasOutage(st admin.Status) bool { return summarize(st).Tone == bad }
+func HasOutage(st admin.Status) bool { return summarize(st).Severity == bad }
 
 // summarize says first whether clients are served, and then what would survive.
-func summarize(st admin.Status) summary {
+func summarize(st admin.Status) headline {
 	if i := slices.IndexFunc(st.Findings, isOutage); i >= 0 {
-		return summary{bad, "Some clients are not being served", st.Findings[i].Text}
+		return headline{bad, "Some clients are not being served", st.Findings[i].Text}
 	}
 	// A gateway that this node does not hear, or that has not joined the cluster yet, may be serving the clients.
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.NoActiveGateway }); i >= 0 {
-		return summary{bad, "This node knows of no active gateway for some clients", st.Findings[i].Text}
+		return headline{bad, "This node knows of no active gateway for some clients", st.Findings[i].Text}
 	}
 	if i := slices.IndexFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.Incomplete }); i >= 0 {
-		return summary{warning, "The state of some clients is unknown", st.Findings[i].Text}
+		return headline{warning, "The state of some clients is unknown", st.Findings[i].Text}
 	}
-	var ofServer, ofGateway []status.Survival
+	var ofServer, ofGateway []status.ProtectionLevel
 	for _, p := range st.Protection {
 		if isServedHere := p.Server.Survives != status.SurvivalUnknown; isServedHere {
 			ofServer = append(ofServer, p.Server.Survives)
@@ -131,14 +131,14 @@ func summarize(st admin.Status) summary {
 		}
 	}
 	if len(ofServer) == 0 {
-		return summary{neutral, st.Node + " serves no clients now", "Only the active gateway knows whether a service would survive."}
+		return headline{neutral, st.Node + " serves no clients now", "Only the active gateway knows whether a service would survive."}
 	}
-	out := summary{Tone: good, Title: "Clients are being served"}
+	out := headline{Severity: good, Title: "Clients are being served"}
 	if len(ofServer) < len(st.Protection) {
 		out.Title = "This gateway's clients are being served"
 	}
-	if slices.ContainsFunc(ofServer, func(s status.Survival) bool { return !s.IsAsConfigured() }) {
-		out.Tone = warning
+	if slices.ContainsFunc(ofServer, func(s status.ProtectionLevel) bool { return !s.IsAsConfigured() }) {
+		out.Severity = warning
 	}
 	which := "the"
 	if len(st.Shares) > 0 {
@@ -149,10 +149,10 @@ func summarize(st admin.Status) summary {
 	return out
 }
 
-// outcomes has the headline's wording for each status.Survival, in the order in which the headline lists them.
+// outcomes has the headline's wording for each status.ProtectionLevel, in the order in which the headline lists them.
 var outcomes = []struct {
-	survival  status.Survival
-	predicate string
+	protectionLevel status.ProtectionLevel
+	predicate       string
 }{
 	{status.SurvivalYes, "would survive"},
 	{status.SurvivalSafeRequests, "would survive, but retry only safe requests such as GET"},
@@ -164,14 +164,14 @@ var outcomes = []struct {
 }
 
 // describeOutcomes returns a clause that says what becomes of some services, such as "2 services would survive; 1 would not survive".
-func describeOutcomes(services []status.Survival) string {
-	counts := map[status.Survival]int{}
-	for _, survival := range services {
-		counts[survival]++
+func describeOutcomes(services []status.ProtectionLevel) string {
+	counts := map[status.ProtectionLevel]int{}
+	for _, protectionLevel := range services {
+		counts[protectionLevel]++
 	}
 	var clauses []string
 	for _, outcome := range outcomes {
-		switch n := counts[outcome.survival]; {
+		switch n := counts[outcome.protectionLevel]; {
 		case n == 0:
 		case len(services) == 1:
 			return "the service " + outcome.predicate
@@ -229,7 +229,7 @@ func describeNode(n cluster.Node, st admin.Status) gateway {
 
 // someConnections returns the connections for the page's list. Among the first maxExamined connections, it prefers
 // unprotected connections, and then the oldest.
-func someConnections(source Source) (list []status.Connection) {
+func someConnections(source StatusSource) (list []status.Connection) {
 	for c := range source.Connections {
 		list = append(list, c)
 		if len(list) == maxExamined {

@@ -20,22 +20,22 @@ const (
 	briefAbsence = 30 * time.Second
 )
 
-// entry is a line of the time line.
-type entry struct {
+// timelineEntry is a line of the time line.
+type timelineEntry struct {
 	ID   uint64    `json:"id"`   // the number of its first event
 	Time time.Time `json:"time"` // of its first event
-	wording
+	eventText
 }
 
-type wording struct {
-	Tone   tone   `json:"tone"`
-	Title  string `json:"title"`
-	Detail string `json:"detail,omitempty"`
+type eventText struct {
+	Severity severity `json:"tone"`
+	Title    string   `json:"title"`
+	Detail   string   `json:"detail,omitempty"`
 }
 
 // wordings has the events that the time line shows, by their kinds. $NAME stands for an attribute. Other events and other
 // attributes stay private, because they can contain what only root may read, such as the output of a notify command.
-var wordings = map[events.Kind]wording{
+var wordings = map[events.Kind]eventText{
 	events.Drift:       {warning, "$server may differ from the other servers", "$service: $reason"},
 	events.Failover:    {good, "$connections failed over", "$service: from $from to $to"},
 	events.Join:        {good, "$server joined $connections", "$service"},
@@ -45,8 +45,8 @@ var wordings = map[events.Kind]wording{
 	events.NodeSilent:  {bad, "$node is silent or stopped", ""},
 }
 
-// incident contains events that differ only in their service and their number of connections.
-type incident struct {
+// eventGroup contains events that differ only in their service and their number of connections.
+type eventGroup struct {
 	events.Event // the first one, without these attributes
 	services     []string
 	connections  int
@@ -56,21 +56,21 @@ type incident struct {
 // timeline follows the events of a node.
 type timeline struct {
 	log       *events.Buffer
-	read      events.Mark
-	incidents []incident // newest first
+	read      events.Cursor
+	incidents []eventGroup // newest first
 }
 
 // update reads the new events, and returns all entries, newest first.
-func (t *timeline) update() (entries []entry) {
+func (t *timeline) update() (entries []timelineEntry) {
 	unread := t.log.Since(t.read)
-	t.read = unread.Mark
+	t.read = unread.Cursor
 	for _, event := range unread.Events {
 		if _, isShown := wordings[event.Kind]; isShown {
 			t.add(event)
 		}
 	}
 	for _, each := range t.incidents {
-		entries = append(entries, entry{each.Seq, each.Time, each.describe()})
+		entries = append(entries, timelineEntry{each.Seq, each.Time, each.describe()})
 	}
 	return entries
 }
@@ -83,14 +83,14 @@ func (t *timeline) add(event events.Event) {
 	delete(event.Attrs, "connections")
 
 	absence := t.removeBriefAbsence(event)
-	i := slices.IndexFunc(t.incidents, func(each incident) bool {
+	i := slices.IndexFunc(t.incidents, func(each eventGroup) bool {
 		isSame := each.Kind == event.Kind && maps.Equal(each.Attrs, event.Attrs)
 		isRepeated := slices.Contains(each.services, service) // it has happened again, and that is news
 		return isSame && !isRepeated && event.Time.Sub(each.Time) < gatherFor
 	})
 	if i < 0 {
 		i = 0
-		t.incidents = slices.Insert(t.incidents[:min(len(t.incidents), maxEntries-1)], 0, incident{Event: event, absence: absence})
+		t.incidents = slices.Insert(t.incidents[:min(len(t.incidents), maxEntries-1)], 0, eventGroup{Event: event, absence: absence})
 	}
 	t.incidents[i].services = append(t.incidents[i].services, service)
 	t.incidents[i].connections += connections
@@ -98,7 +98,7 @@ func (t *timeline) add(event events.Event) {
 
 // removeBriefAbsence removes the incident of a silent node that has just returned. It returns how long that node was away, or 0.
 func (t *timeline) removeBriefAbsence(event events.Event) time.Duration {
-	i := slices.IndexFunc(t.incidents, func(each incident) bool {
+	i := slices.IndexFunc(t.incidents, func(each eventGroup) bool {
 		return each.Kind == events.NodeSilent && each.Attrs["node"] == event.Attrs["node"] && event.Time.Sub(each.Time) < briefAbsence
 	})
 	if event.Kind != events.NodeUp || i < 0 {
@@ -109,29 +109,29 @@ func (t *timeline) removeBriefAbsence(event events.Event) time.Duration {
 	return max(absence.Round(time.Second), time.Second)
 }
 
-func (i incident) describe() wording {
-	w := wordings[i.Kind]
-	switch to := i.Attrs["to"]; {
-	case i.Kind == events.Takeover && to == "":
-		w.Tone = warning
+func (g eventGroup) describe() eventText {
+	w := wordings[g.Kind]
+	switch to := g.Attrs["to"]; {
+	case g.Kind == events.Takeover && to == "":
+		w.Severity = warning
 		w.Title = "No active gateway is known"
-	case i.absence > 0:
-		w = wording{neutral, "$node was away for " + i.absence.String(), "that is normal only for a reload or an upgrade"}
-	case i.Kind == events.ServerState && to == string(servers.Up):
-		w.Tone = good
+	case g.absence > 0:
+		w = eventText{neutral, "$node was away for " + g.absence.String(), "that is normal only for a reload or an upgrade"}
+	case g.Kind == events.ServerState && to == string(servers.Up):
+		w.Severity = good
 		w.Detail = "$service"
 	}
-	return wording{w.Tone, os.Expand(w.Title, i.attribute), os.Expand(w.Detail, i.attribute)}
+	return eventText{w.Severity, os.Expand(w.Title, g.attribute), os.Expand(w.Detail, g.attribute)}
 }
 
-func (i incident) attribute(name string) string {
+func (g eventGroup) attribute(name string) string {
 	switch {
 	case name == "service":
-		return strings.Join(slices.Sorted(slices.Values(i.services)), ", ")
+		return strings.Join(slices.Sorted(slices.Values(g.services)), ", ")
 	case name != "connections":
-		return i.Attrs[name]
-	case i.connections == 1:
+		return g.Attrs[name]
+	case g.connections == 1:
 		return "1 connection"
 	}
-	return strconv.Itoa(i.connections) + " connections"
+	return strconv.Itoa(g.connections) + " connections"
 }

@@ -20,15 +20,15 @@ const (
 	abort   = "abort"   // detach the target, and give the claim up
 )
 
-// Step is one call of a copy command.
-type Step struct {
+// CopyStep is one call of a copy command.
+type CopyStep struct {
 	Name           string
 	Source, Target string // IP addresses
 	Token          string // a secret that all steps of an attempt share
 }
 
 // Copier carries out a step. It stops when the context ends.
-type Copier func(context.Context, Step) error
+type Copier func(context.Context, CopyStep) error
 
 // guardedScript runs a command beside a guard, which kills their process group when the pipe on descriptor 3 is closed. The kernel
 // closes the pipe even if this process is killed. A parent-death signal would not reach the command's children.
@@ -48,7 +48,7 @@ func (l outputLog) Write(output []byte) (int, error) {
 
 // Shell returns a Copier that runs a shell command, with the step's name, source and target as further arguments.
 func Shell(command string, log *slog.Logger) Copier {
-	return func(ctx context.Context, s Step) error {
+	return func(ctx context.Context, s CopyStep) error {
 		guardEnd, ownEnd, err := os.Pipe()
 		if err != nil {
 			return fmt.Errorf("start the copy command: %w", err)

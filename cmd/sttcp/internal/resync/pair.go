@@ -10,8 +10,8 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// pair names the two servers of a copy.
-type pair struct{ source, target server }
+// serverPair names the two servers of a copy.
+type serverPair struct{ source, target server }
 
 // server identifies a server. It has the address too, because a reload can give the name to another machine.
 type server struct{ name, address string }
@@ -22,21 +22,21 @@ var (
 	errSameAddress = errors.New("have the same address, so the copy command cannot tell them apart")
 )
 
-// view is what the active gateway says about a service.
-type view struct {
+// serviceStatus is what the active gateway says about a service.
+type serviceStatus struct {
 	service status.Service
 	servers []status.Server
 }
 
 // viewOf selects a service from a node's status. Only the active gateway knows which server has the data.
-func viewOf(st admin.Status, service string) (view, error) {
+func viewOf(st admin.Status, service string) (serviceStatus, error) {
 	i := slices.IndexFunc(st.Services, func(s status.Service) bool { return s.Name == service })
 	if i < 0 {
-		return view{}, fmt.Errorf("%s has no service %s", st.Node, service)
+		return serviceStatus{}, fmt.Errorf("%s has no service %s", st.Node, service)
 	}
-	v := view{service: st.Services[i]}
+	v := serviceStatus{service: st.Services[i]}
 	if len(st.ServedShards(v.service)) == 0 {
-		return view{}, fmt.Errorf("%s %w", st.Node, errStandby)
+		return serviceStatus{}, fmt.Errorf("%s %w", st.Node, errStandby)
 	}
 	for _, s := range st.Servers {
 		if s.Service == service {
@@ -47,8 +47,8 @@ func viewOf(st admin.Status, service string) (view, error) {
 }
 
 // server returns the server with a name. An unknown server has no address and is not healthy.
-func (v view) server(name string) status.Server {
-	for _, s := range v.servers {
+func (se serviceStatus) server(name string) status.Server {
+	for _, s := range se.servers {
 		if s.Name == name {
 			return s
 		}
@@ -57,15 +57,15 @@ func (v view) server(name string) status.Server {
 }
 
 // choose returns the first copy that may begin now, or the reason why there is none.
-func (v view) choose() (pair, error) {
+func (se serviceStatus) choose() (serverPair, error) {
 	err := errInSync
-	for _, target := range v.servers {
+	for _, target := range se.servers {
 		if !needsCopy(target) {
 			continue
 		}
-		source := v.server(target.CopyFrom)
-		p := pair{server{source.Name, source.Address}, server{target.Name, target.Address}}
-		if err = v.checkCopy(p, ""); err != nil {
+		source := se.server(target.CopyFrom)
+		p := serverPair{server{source.Name, source.Address}, server{target.Name, target.Address}}
+		if err = se.checkCopy(p, ""); err != nil {
 			continue
 		}
 		if !target.AwaitsCheck {
@@ -74,41 +74,41 @@ func (v view) choose() (pair, error) {
 		// A crash makes a server stale at once, but it counts as healthy until several checks have failed.
 		err = fmt.Errorf("%s is %s, and has not passed a health check since", target.Name, target.State)
 	}
-	return pair{}, err
+	return serverPair{}, err
 }
 
 func needsCopy(s status.Server) bool { return s.State == servers.Stale || s.State == servers.Diverged }
 
 // checkCopy returns the reason why the target must not be overwritten now, if there is one. ownFreeze is the ID of the
 // attempt's freeze, or "" before that freeze.
-func (v view) checkCopy(p pair, ownFreeze string) error {
-	if err := v.checkTarget(p.target); err != nil {
+func (se serviceStatus) checkCopy(p serverPair, ownFreeze string) error {
+	if err := se.checkTarget(p.target); err != nil {
 		return err
 	}
-	target := v.server(p.target.name)
-	source := v.server(target.CopyFrom)
+	target := se.server(p.target.name)
+	source := se.server(target.CopyFrom)
 	switch {
 	case !needsCopy(target):
 		return fmt.Errorf("%s is %s, and needs no copy", target.Name, target.State)
 	case target.CopyFrom == "":
-		return fmt.Errorf("no server is a safe source for %s: %s. To fix it: %s", target.Name, v.service.Unprotected, v.service.Help)
+		return fmt.Errorf("no server is a safe source for %s: %s. To fix it: %s", target.Name, se.service.Unprotected, se.service.Help)
 	case p.source != server{source.Name, source.Address}:
 		return fmt.Errorf("the source for %s is now %s at %s", target.Name, source.Name, source.Address)
 	case source.Address == target.Address:
 		return fmt.Errorf("%s and %s %w", source.Name, target.Name, errSameAddress)
 	case !source.Healthy:
 		return fmt.Errorf("the source %s fails its health checks", source.Name)
-	case v.service.FreezeID == ownFreeze:
+	case se.service.FreezeID == ownFreeze:
 		return nil
-	case v.service.Frozen:
+	case se.service.Frozen:
 		return errors.New("somebody else has frozen the service")
 	}
 	return errors.New("the freeze has ended")
 }
 
 // checkTarget returns the reason why a server must not return to service now, if there is one.
-func (v view) checkTarget(target server) error {
-	switch now := v.server(target.name); {
+func (se serviceStatus) checkTarget(target server) error {
+	switch now := se.server(target.name); {
 	case now.Address != target.address:
 		return fmt.Errorf("the configuration no longer has %s at %s", target.name, target.address)
 	case now.AdminState != servers.Ready:

@@ -94,7 +94,7 @@ func (w *world) Operate(ctx context.Context, r admin.OperationRequest, _ func(op
 		name += "+reset"
 	}
 	if err := w.perform(ctx, name); err != nil {
-		result.Remaining = []inventory.Remaining{{}}
+		result.Remaining = []inventory.ConnGroup{{}}
 		return result, err
 	}
 	w.with(func() {
@@ -109,7 +109,7 @@ func (w *world) Operate(ctx context.Context, r admin.OperationRequest, _ func(op
 	return result, nil
 }
 
-func (w *world) copy(ctx context.Context, s Step) error {
+func (w *world) copy(ctx context.Context, s CopyStep) error {
 	if s.Source != "10.0.0.2" || s.Target != "10.0.0.1" {
 		panic(fmt.Sprintf("wrong direction %+v", s))
 	}
@@ -227,7 +227,7 @@ func TestReports(t *testing.T) {
 func TestCopierEndsWithItsParent(t *testing.T) {
 	if os.Getenv("IS_PARENT") != "" {
 		copier := Shell(`f() { exec >/proc/$PPID/fd/1; sleep 100 & echo "$@" $RESYNC_TOKEN; wait; }; f`, slog.Default())
-		t.Fatal(copier(t.Context(), Step{Name: prepare, Source: "from", Target: "to", Token: "token"}))
+		t.Fatal(copier(t.Context(), CopyStep{Name: prepare, Source: "from", Target: "to", Token: "token"}))
 	}
 	parent := exec.Command("/proc/self/exe", "-test.run=^"+t.Name()+"$")
 	parent.Env = append(os.Environ(), "IS_PARENT=1")
@@ -247,7 +247,7 @@ func TestCopierEndsWithItsParent(t *testing.T) {
 func TestOutputCannotForgeLog(t *testing.T) {
 	var log strings.Builder
 	copier := Shell(`printf 'x\nlevel=INFO msg="server is back"\033[2J\n' >&2; true`, slog.New(slog.NewTextHandler(&log, nil)))
-	labtest.Must(t, copier(t.Context(), Step{}))
+	labtest.Must(t, copier(t.Context(), CopyStep{}))
 	if want := `text="level=INFO msg=\"server is back\"\x1b[2J"`; !strings.Contains(log.String(), want) {
 		t.Errorf("the log lacks %s:\n%s", want, &log)
 	}

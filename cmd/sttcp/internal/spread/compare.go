@@ -15,9 +15,9 @@ import (
 var errNoGateway = errors.New("compare shows the clients' data, so only a gateway may use it")
 
 // Compare returns the latest differences that the gateways of a service have found.
-func (b *Backend) Compare(ctx context.Context, service string) (admin.Comparison, error) {
+func (b *Backend) Compare(ctx context.Context, service string) (admin.ResponseComparison, error) {
 	if b.isWitness() {
-		return admin.Comparison{}, errNoGateway
+		return admin.ResponseComparison{}, errNoGateway
 	}
 	if !b.isShared(service) {
 		return b.own.Compare(ctx, service)
@@ -25,9 +25,9 @@ func (b *Backend) Compare(ctx context.Context, service string) (admin.Comparison
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
 	s := b.named(service)[0]
-	gateways := b.newParty(ctx, b.shardsOf(s))
+	gateways := b.newPeerSet(ctx, b.shardsOf(s))
 	own, whyNone := b.own.Compare(ctx, service)
-	all := admin.NewComparison(s.Config)
+	all := admin.NewResponseComparison(s.Config)
 	all.Samples = own.Samples
 	for _, r := range gateways.ask(request{Differences: service}) {
 		all.Samples = append(all.Samples, r.Samples...)
@@ -39,12 +39,12 @@ func (b *Backend) Compare(ctx context.Context, service string) (admin.Comparison
 	if len(all.Samples) == 0 {
 		return all, whyNone
 	}
-	slices.SortStableFunc(all.Samples, func(a, b compare.Sample) int { return a.At.Compare(b.At) })
+	slices.SortStableFunc(all.Samples, func(a, b compare.DifferenceSample) int { return a.At.Compare(b.At) })
 	return all, nil
 }
 
 // differences returns this gateway's samples of a service, if the caller may see them.
-func (r *responder) differences(ctx context.Context, service string) ([]compare.Sample, error) {
+func (r *responder) differences(ctx context.Context, service string) ([]compare.DifferenceSample, error) {
 	if r.b.node(r.caller).Role != string(configs.RoleGateway) {
 		return nil, errNoGateway
 	}

@@ -12,13 +12,13 @@ import (
 	"sttcp/proxy/servers/state"
 )
 
-// sharedNode is this gateway as other nodes see it. It hides the connections of virtual IPs without spread.
-type sharedNode struct {
+// nodeForPeers is this gateway as other nodes see it. It hides the connections of virtual IPs without spread.
+type nodeForPeers struct {
 	Node
 	b *Backend
 }
 
-func (n sharedNode) Connections(yield func(status.Connection) bool) {
+func (n nodeForPeers) Connections(yield func(status.Connection) bool) {
 	for c := range n.b.ownConnections {
 		isVisible := n.b.isShared(c.Service) || c.Service == state.Removed.Name
 		if isVisible && !yield(c) {
@@ -28,11 +28,11 @@ func (n sharedNode) Connections(yield func(status.Connection) bool) {
 }
 
 // localNode is a node with all its own connections.
-type localNode sharedNode
+type localNode nodeForPeers
 
 func (n localNode) Connections(yield func(status.Connection) bool) { n.b.ownConnections(yield) }
 
-func (b *Backend) ownTable() admin.Table { return admin.TableOf(localNode{b.own, b}) }
+func (b *Backend) ownTable() admin.ConnectionTable { return admin.TableOf(localNode{b.own, b}) }
 
 // ownConnections yields this node's connections, with Gateway set to this node's name.
 func (b *Backend) ownConnections(yield func(status.Connection) bool) {
@@ -60,7 +60,7 @@ func sample(all iter.Seq[status.Connection]) (some []status.Connection) {
 
 // Connections yields some connections of each other gateway, and then all of this one. Only the status page uses it.
 func (b *Backend) Connections(yield func(status.Connection) bool) {
-	gateways, hangUp := b.quickParty()
+	gateways, hangUp := b.quickPeerSet()
 	defer hangUp()
 	for _, r := range gateways.ask(request{Sample: true}) {
 		for _, c := range r.Connections.Connections {
@@ -80,19 +80,19 @@ func (b *Backend) FailOver(ctx context.Context, id uint64) (ops.Failover, error)
 	return b.own.FailOver(ctx, id)
 }
 
-// partyFor returns the gateways that can have connections which match a filter.
-func (b *Backend) partyFor(ctx context.Context, f admin.ConnFilter) *party {
+// peerSetFor returns the gateways that can have connections which match a filter.
+func (b *Backend) peerSetFor(ctx context.Context, f admin.ConnFilter) *peerSet {
 	if f.Service == state.Removed.Name {
-		return b.newParty(ctx, b.shardsOf(b.services...))
+		return b.newPeerSet(ctx, b.shardsOf(b.services...))
 	}
-	return b.newParty(ctx, b.shardsOf(b.named(f.Service)...))
+	return b.newPeerSet(ctx, b.shardsOf(b.named(f.Service)...))
 }
 
-// List implements admin.Table.
+// List implements admin.ConnectionTable.
 func (b *Backend) List(ctx context.Context, f admin.ConnFilter) (admin.Connections, error) {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
-	gateways := b.partyFor(ctx, f)
+	gateways := b.peerSetFor(ctx, f)
 	all, err := b.ownTable().List(ctx, f)
 	if err != nil {
 		return all, err
@@ -106,11 +106,11 @@ func (b *Backend) List(ctx context.Context, f admin.ConnFilter) (admin.Connectio
 	return all, nil
 }
 
-// ResetAll implements admin.Table.
+// ResetAll implements admin.ConnectionTable.
 func (b *Backend) ResetAll(ctx context.Context, f admin.ConnFilter) (int, error) {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
-	gateways := b.partyFor(ctx, f)
+	gateways := b.peerSetFor(ctx, f)
 	reset, err := b.ownTable().ResetAll(ctx, f)
 	if err != nil {
 		return reset, err
@@ -125,7 +125,7 @@ func (b *Backend) ResetAll(ctx context.Context, f admin.ConnFilter) (int, error)
 	return reset, nil
 }
 
-// Reset implements admin.Table.
+// Reset implements admin.ConnectionTable.
 func (b *Backend) Reset(ctx context.Context, c status.Connection) error {
 	if c.Gateway == b.self {
 		return b.ownTable().Reset(ctx, c)
@@ -134,7 +134,7 @@ func (b *Backend) Reset(ctx context.Context, c status.Connection) error {
 	return err
 }
 
-// DropPrimary implements admin.Table.
+// DropPrimary implements admin.ConnectionTable.
 func (b *Backend) DropPrimary(ctx context.Context, c status.Connection) (ops.Failover, error) {
 	if c.Gateway == b.self {
 		return b.ownTable().DropPrimary(ctx, c)

@@ -42,7 +42,7 @@ func (b *Backend) Run(ctx context.Context, o ops.Operation) (ops.Outcome, error)
 func (b *Backend) runHere(ctx context.Context, o ops.Operation) (ops.Outcome, error) {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
-	o.Call = func(services []*catalog.Service) ops.Gateways { return b.newParty(ctx, b.shardsOf(services...)) }
+	o.Call = func(services []*catalog.Service) ops.PeerGateways { return b.newPeerSet(ctx, b.shardsOf(services...)) }
 	return b.own.Run(ctx, o)
 }
 

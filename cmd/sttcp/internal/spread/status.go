@@ -23,11 +23,11 @@ var (
 	errSilent = errors.New("its daemon is silent or stopped")
 )
 
-// quickParty returns a party of all other gateways that serve a shard, with statusTimeout as its deadline. It does not call a
+// quickPeerSet returns a peerSet of all other gateways that serve a shard, with statusTimeout as its deadline. It does not call a
 // gateway that gossip has declared dead.
-func (b *Backend) quickParty() (gateways *party, hangUp func()) {
+func (b *Backend) quickPeerSet() (gateways *peerSet, hangUp func()) {
 	ctx, hangUp := context.WithTimeoutCause(context.Background(), statusTimeout, errSlow)
-	gateways = b.newParty(ctx, b.shardsOf(b.services...))
+	gateways = b.newPeerSet(ctx, b.shardsOf(b.services...))
 	for _, other := range gateways.peers {
 		if !b.node(other.name).Alive {
 			other.fail(errSilent)
@@ -38,9 +38,9 @@ func (b *Backend) quickParty() (gateways *party, hangUp func()) {
 
 // ownStatus returns this node's response to a request for its status.
 func (b *Backend) ownStatus() response {
-	r := response{gateway: b.self, Status: b.own.Status(), Bases: map[string]status.Basis{}}
+	r := response{gateway: b.self, Status: b.own.Status(), Bases: map[string]status.ProtectionInputs{}}
 	for _, s := range r.Status.Services {
-		r.Bases[s.Name] = s.Basis
+		r.Bases[s.Name] = s.ProtectionInputs
 	}
 	return r
 }
@@ -51,7 +51,7 @@ func (b *Backend) Servers() []status.Server { return b.Status().Servers }
 // Status returns this node's status. For a virtual IP with spread, it combines the services' counters and protection from all
 // gateways.
 func (b *Backend) Status() admin.Status {
-	gateways, hangUp := b.quickParty()
+	gateways, hangUp := b.quickPeerSet()
 	defer hangUp()
 	var others []response
 	var asking sync.WaitGroup
@@ -88,22 +88,22 @@ func (b *Backend) Status() admin.Status {
 }
 
 // viewOf returns what a gateway's status says about a service.
-func (r response) viewOf(s *catalog.Service) status.View {
-	view := status.View{
+func (r response) viewOf(s *catalog.Service) status.ServiceView {
+	view := status.ServiceView{
 		Gateway:    r.gateway,
 		Service:    lists.Find(r.Status.Services, func(each status.Service) bool { return each.Name == s.Name }),
 		Servers:    slices.DeleteFunc(slices.Clone(r.Status.Servers), func(each status.Server) bool { return each.Service != s.Name }),
 		Protection: lists.Find(r.Status.Protection, func(each status.ServiceProtection) bool { return each.Service == s.Name }),
 	}
-	view.Service.Basis = r.Bases[s.Name]
+	view.Service.ProtectionInputs = r.Bases[s.Name]
 	return view
 }
 
 // sum returns the cluster's view of a service.
-func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []response) status.View {
+func (b *Backend) sum(s *catalog.Service, gateways *peerSet, own response, all []response) status.ServiceView {
 	shards := b.shardsOf(s)
 	gap := gateways.gapIn(shards)
-	var views []status.View
+	var views []status.ServiceView
 	slotConflicts := 0
 	for _, r := range all {
 		slotConflicts += r.Bases[s.Name].SlotConflicts
@@ -123,7 +123,7 @@ func (b *Backend) sum(s *catalog.Service, gateways *party, own response, all []r
 }
 
 // ofClients lists the kinds of findings that affect clients. This node's status repeats such findings of other gateways.
-var ofClients = []status.Kind{
+var ofClients = []status.FindingKind{
 	status.Unanswered, status.ClientUnreachable, status.Refused, status.Full, status.PortTaken, status.MaxConn,
 	status.WorkerFailed, status.AddressMissing, status.RouteLate, status.NotifyFailed,
 	status.SlotConflict, status.SlowServer, status.MissedRequests,
@@ -145,24 +145,24 @@ func (b *Backend) findingsOf(own response, others []response) []status.Finding {
 }
 
 // shares returns the value of admin.Status.Shares.
-func (b *Backend) shares(gateways *party, all []response) (shares []admin.Share) {
+func (b *Backend) shares(gateways *peerSet, all []response) (shares []admin.ShardShare) {
 	for _, shard := range b.shards {
 		holder := gateways.holders[shard.Name]
 		if holder == "" {
 			continue
 		}
-		i := slices.IndexFunc(shares, func(s admin.Share) bool { return s.VirtualIP == shard.Of.Name && s.Gateway == holder })
+		i := slices.IndexFunc(shares, func(s admin.ShardShare) bool { return s.VirtualIP == shard.Of.Name && s.Gateway == holder })
 		if i < 0 {
 			i = len(shares)
 			r := lists.Find(all, func(r response) bool { return r.gateway == holder })
-			shares = append(shares, admin.Share{VirtualIP: shard.Of.Name, Gateway: holder, Connections: r.connectionsAt(shard.Of.Name)})
+			shares = append(shares, admin.ShardShare{VirtualIP: shard.Of.Name, Gateway: holder, Connections: r.connectionsAt(shard.Of.Name)})
 		}
 		shares[i].Shards++
 		if gap := gateways.gapIn([]string{shard.Name}); gap != nil {
 			shares[i].Unknown = gap.Error()
 		}
 	}
-	slices.SortFunc(shares, func(x, y admin.Share) int {
+	slices.SortFunc(shares, func(x, y admin.ShardShare) int {
 		return cmp.Or(cmp.Compare(x.VirtualIP, y.VirtualIP), cmp.Compare(x.Gateway, y.Gateway))
 	})
 	return shares

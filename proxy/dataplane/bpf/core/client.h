@@ -53,7 +53,7 @@ INLINE bool hides_gap(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool may_be_late = s->now - c->client.gap_at < REORDERING;
 
-	return may_be_late && is_proving(c) && is_twin(c, l) && seq_after(stream_at(c, l)->cursor, c->client.acked);
+	return may_be_late && is_proving(c) && is_twin(c, l) && seq_after(stream_at(c, l)->contiguous_end, c->client.acked);
 }
 
 /* needs_duplicate_ack reports whether leg l gets a duplicate ACK of the client. */
@@ -161,7 +161,7 @@ INLINE bool has_missed_failover(const struct conn *c, const struct step *s)
 	return may_lack_failover(c, s) && seq_after(s->in.ack, primary_leg(c)->snd_nxt + 1);
 }
 
-/* classify_window records what a wider window of the client means for the bytes that wait. It must run before note_client(). */
+/* classify_window records what a wider window of the client means for the bytes that wait. It must run before record_client(). */
 FUNCTION classify_window(const struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -186,7 +186,7 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 		return 0;
 	}
 	if (has_missed_failover(c, s)) {
-		note_unchecked_ack(c, in->ack); /* the number of the RST */
+		record_unchecked_ack(c, in->ack); /* the number of the RST */
 		return abort_all(c, s);
 	}
 	if (c->proof.is_abandoned && in->len && seq_after(in->seq + in->len, common_ack(c)))
@@ -207,14 +207,14 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	if ((is_first || has_unseen_bytes) && is_tapped(c, s))
 		s->effects.tap.has_changed = 1; /* the daemon learns whether its checkpoint of the session is current */
 	if (in->len && seq_after(end, c->client.snd_nxt))
-		note_turn(c, s);
+		record_turn(c, s);
 	classify_window(c, s);
-	note_gap_report(c, s);
-	note_pause(c, s);
-	note_client(c, s);
-	note_acked_as_passed(c, s);
+	record_gap_report(c, s);
+	record_pause(c, s);
+	record_client(c, s);
+	record_acked_as_delivered(c, s);
 	renew_digest(c, s);
-	note_client_ack(c, s, is_first);
+	record_client_ack(c, s, is_first);
 	forward(c, s, LEG0);
 	forward(c, s, LEG1);
 	if (has_content || is_probe) {

@@ -50,7 +50,7 @@ INLINE bool is_proof_late(const struct conn *c, const struct step *s)
 }
 
 /* is_announced_at reports whether the headers of an HTTP response have announced a FIN at this sequence number. body_end is
- * the end of the body as outline_end() computes it. */
+ * the end of the body as http_lengths_end() computes it. */
 INLINE bool is_announced_at(__u32 number, enum announced_end announced, __u32 body_end)
 {
 	if (announced == ENDS_BODY)
@@ -65,8 +65,8 @@ INLINE bool has_closed_as_announced(const struct conn *c, const struct step *s)
 
 	if (primary->close != CLOSE_FIN)
 		return false;
-	if (s->from < LEGS && s->outline.head)
-		return is_announced_at(data_sent(primary), s->outline.announced_end, outline_end(s));
+	if (s->from < LEGS && s->http_lengths.head)
+		return is_announced_at(data_sent(primary), s->http_lengths.announced_end, http_lengths_end(s));
 	return is_announced_at(data_sent(primary), c->taps.announced_end, c->taps.skip_to[RESPONSES]);
 }
 
@@ -164,7 +164,7 @@ INLINE void settle_primary_close(struct conn *c, struct step *s)
 }
 
 /* is_compared reports whether the other server has matched all bytes that a server has sent. */
-INLINE bool is_compared(const struct conn *c, const struct leg *leg) { return !seq_after(data_sent(leg), c->proof.same); }
+INLINE bool is_compared(const struct conn *c, const struct leg *leg) { return !seq_after(data_sent(leg), c->proof.equal_to); }
 
 /* may_be_masked reports whether a backup that has closed early may still have sent a complete response. Text that is allowed
  * to differ (masked) can be shorter at the backup, and the daemon has not checked that yet. */
@@ -252,13 +252,13 @@ INLINE bool has_stopped_early(const struct conn *c, const struct step *s, __u32 
 }
 
 /* awaits_backup_bytes reports whether a backup that has closed has sent bytes whose comparison is still to come. Its TCP must be
- * able to retransmit these bytes, and they must reach the mark at which the digests are compared. */
+ * able to retransmit these bytes, and they must reach `digested_to`, at which the digests are compared. */
 INLINE bool awaits_backup_bytes(const struct conn *c)
 {
 	const struct leg *backup = backup_leg(c);
-	bool reaches_mark = !seq_after(c->proof.mark, data_sent(backup));
+	bool reaches_stored_bytes = !seq_after(c->proof.digested_to, data_sent(backup));
 
-	return !is_compared(c, backup) && !has_reset(backup) && reaches_mark;
+	return !is_compared(c, backup) && !has_reset(backup) && reaches_stored_bytes;
 }
 
 /* seems_abandoned reports whether the client may be the reason why a stateful server has stopped early. Whether both servers have
@@ -329,7 +329,7 @@ INLINE bool is_primary_late(const struct conn *c, const struct step *s)
 
 	if (has_closed(primary) || !seems_equal(c) || has_sent_beyond(c, s, primary, data_sent(backup)))
 		return false;
-	return backup_goes_on(c, s) ? !is_overdue(s, backup->data_at) : s->now - primary->data_at < PATIENCE;
+	return backup_goes_on(c, s) ? !is_overdue(s, backup->data_at) : s->now - primary->data_at < ACK_TIMEOUT;
 }
 
 /* backup_blocks_client reports whether the client's data wait for the backup: it lacks bytes that the primary has (P1), or its window
@@ -438,14 +438,14 @@ INLINE void settle_finish(struct conn *c)
 
 /* ---- handlers ---- */
 
-/* note_fin records a server's FIN. If only one server of a stateless service has closed, or the responses have differed, it
+/* record_fin records a server's FIN. If only one server of a stateless service has closed, or the responses have differed, it
  * asks the daemon to check the server's port, which tells a crash from an intended close. */
-FUNCTION note_fin(struct conn *c, struct step *s)
+FUNCTION record_fin(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	__u32 fin = segment_end(&s->in);
 
-	note_server_fin(c, s, fin);
+	record_server_fin(c, s, fin);
 	discount_fin(c, fin);
 	bool needs_check = has_two_legs(c) ? !have_closed_alike(c) : has_difference(c);
 
@@ -454,14 +454,14 @@ FUNCTION note_fin(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* note_stateful_reset records the RST of a stateful service's server. */
-INLINE void note_stateful_reset(struct conn *c, __u32 l)
+/* record_stateful_reset records the RST of a stateful service's server. */
+INLINE void record_stateful_reset(struct conn *c, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
 
-	note_reset(c, l);
+	record_reset(c, l);
 	if (c->client.closed && leg->rcv_nxt == c->client.fin - 1)
-		note_received(c, l, c->client.fin); /* only the client's FIN was missing, so the server has all data */
+		record_received(c, l, c->client.fin); /* only the client's FIN was missing, so the server has all data */
 }
 
 /* is_server_reset reports whether a server's segment is a RST with the number that the client would expect. */
@@ -499,9 +499,9 @@ FUNCTION server_reset(struct conn *c, struct step *s)
 	} else if (is_server_reset(leg, &s->in)) {
 		s->found.accepted = 1;
 		if (s->policy.stateful)
-			note_stateful_reset(c, s->from);
+			record_stateful_reset(c, s->from);
 		else if (has_last_words(c, s))
-			note_reset(c, s->from);
+			record_reset(c, s->from);
 		else if (!is_primary(c, s->from) && has_closed(leg) && c->client.closed)
 			drop_leg(c, s, s->from, LEG_DROPPED); /* the leg has finished, and its kernel answers a late packet */
 		else
@@ -573,7 +573,7 @@ FUNCTION closed_segment(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	s->effects.drop = DROP_CLOSED;
 	if (s->from < LEGS && !seq_after(s->in.ack, c->client.snd_nxt))
-		note_received(c, s->from, s->in.ack); /* lacking_legs() needs the last acknowledgement */
+		record_received(c, s->from, s->in.ack); /* lacking_legs() needs the last acknowledgement */
 	reset_sender(c, s);
 	return 0;
 }

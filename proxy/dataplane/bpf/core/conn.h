@@ -81,7 +81,7 @@ struct leg {
 
 /* What the client has sent. */
 struct client {
-	__s64 request_at;   /* time of its last new data; but see await_leg() and note_reopening() */
+	__s64 request_at;   /* time of its last new data; but see await_leg() and record_reopening() */
 	__s64 checked_at;   /* time of its last segment, or of the last keep-alive to it */
 	__s64 gap_at;       /* time of the first such report */
 	__s64 base;         /* offset of first_request() in its stream */
@@ -133,14 +133,14 @@ struct range {
 /* Which bytes of a stream have been seen (stream.h). */
 struct stream {
 	struct range between[GAPS - 1]; /* the ranges between two gaps, in any order; the unused ones are empty */
-	struct range ahead;             /* the highest range after the cursor; empty if there is no gap */
-	__u32 cursor;                   /* the first gap, or the end of the data */
+	struct range ahead;             /* the highest range after the contiguous end; empty if there is no gap */
+	__u32 contiguous_end;           /* the first gap, or the end of the data */
 };
 
 /* The bytes that have passed to the client. */
-struct passed {
+struct delivered {
 	struct stream stream;
-	__u32 unsummed;  /* by how many bytes stream.cursor has advanced since the stream last had no gap */
+	__u32 unsummed;  /* by how many bytes stream.contiguous_end has advanced since the stream last had no gap */
 	__u64 sum;       /* the running digest at that time, see digest_end() */
 	__u64 ahead_sum; /* the digest of the bytes that have passed since */
 	__u32 surplus;   /* number of bytes that are digested, less those that the stream has */
@@ -152,22 +152,22 @@ struct passed {
  *     ^----------------------'                  */
 enum proof_state {
 	PROOF_EQUAL,    /* no difference is known */
-	PROOF_DISPUTED, /* the bytes differ after `same`; the daemon examines whether masks cover that */
-	PROOF_DIFFERS,  /* the responses differ after `same`, until the daemon names a boundary */
+	PROOF_DISPUTED, /* the bytes differ after `equal_to`; the daemon examines whether masks cover that */
+	PROOF_DIFFERS,  /* the responses differ after `equal_to`, until the daemon names a boundary */
 	PROOF_DIVERGED, /* the streams differ, or cannot be compared, for the rest of the connection */
 };
 
 /* How far both servers' streams are proven equal. */
 struct proof {
-	__s64 same_at;     /* unless is_protected: the oldest unproven byte was delivered at this time or later */
-	__s64 sample_at;   /* the time that same_at gets when the proof reaches `sample` */
+	__s64 equal_at;    /* unless is_protected: the oldest unproven byte was delivered at this time or later */
+	__s64 sample_at;   /* the time that equal_at gets when the proof reaches `sample` */
 	__s64 progress_at; /* time when the proof last made progress, or began to wait for a server */
-	__u64 balance;     /* of the bytes between `same` and `mark`: the digest of leg 0 minus that of leg 1 */
+	__u64 balance;     /* of the bytes between `equal_to` and `digested_to`: the digest of leg 0 minus that of leg 1 */
 	struct stream stream[LEGS];
 	__u32 kept[LEGS];   /* the store has each stream's bytes from here on */
 	__u32 shift[LEGS];  /* total by which the daemon has renumbered each stream; see shift_leg() */
-	__u32 same;         /* both streams are equal from the last boundary up to here, but see keep_same_near() */
-	__u32 mark;         /* unproven bytes are digested before this number, and stored from it on; usually it equals `same` */
+	__u32 equal_to;     /* both streams are equal from the last boundary up to here, but see keep_equal_to_near() */
+	__u32 digested_to;  /* unproven bytes are digested before this number, and stored from it on; usually it equals `equal_to` */
 	__u32 floor;        /* if has_floor: the client must not get the twin's bytes before this number */
 	__u32 sample;       /* the end of the bytes that were delivered by sample_at */
 	__u8 state;         /* enum proof_state */
@@ -204,9 +204,9 @@ enum gate_status {
 struct gate {
 	__s64 since; /* if holds: time since which the bytes before `end` are held */
 	__u32 end;
-	__u8 status; /* enum gate_status */
-	__u8 ticket; /* counts the requests for a confirmation, so that a late COMMAND_CONFIRM does not answer a newer request */
-	__u8 holds;  /* the primary has sent bytes that may not pass yet */
+	__u8 status;      /* enum gate_status */
+	__u8 confirm_seq; /* counts the requests for a confirmation, so that a late COMMAND_CONFIRM does not answer a newer request */
+	__u8 holds;       /* the primary has sent bytes that may not pass yet */
 	__u8 is_open_elsewhere; /* another gateway has handed the connection over with an open gate, and may still pass packets */
 };
 
@@ -297,10 +297,10 @@ struct conn {
 	__u8 spare;           /* handshake.h: bit l means that leg l replaces the other leg if that cannot connect */
 	__u8 waits;           /* progress.h: a timeout is running, so the daemon must send COMMAND_RECHECK */
 	__u8 padding[4];
-	struct proof proof;   /* proof.h */
-	struct passed passed; /* passed.h */
-	struct taps taps;     /* tap.h */
-	struct join join;     /* join.h */
+	struct proof proof;         /* proof.h */
+	struct delivered delivered; /* delivered.h */
+	struct taps taps;           /* tap.h */
+	struct join join;           /* join.h */
 };
 
 /* leg_index hides an index from the compiler, which would otherwise remove the mask that the verifier needs. */
@@ -347,7 +347,7 @@ INLINE bool ignores_probes(const struct leg *leg) { return leg->idle_probes >= I
 INLINE __u32 clock_of(const struct leg *leg) { return leg->tsval + leg->ts_offset; }
 
 /* is_overdue_reply reports whether a server's kernel should have replied by now. */
-INLINE bool is_overdue_reply(const struct leg *leg, __s64 now) { return leg->awaited && now - leg->awaited_at > PATIENCE; }
+INLINE bool is_overdue_reply(const struct leg *leg, __s64 now) { return leg->awaited && now - leg->awaited_at > ACK_TIMEOUT; }
 
 /* owes_probe_reply reports whether a server stays silent although it has been probed. */
 INLINE bool owes_probe_reply(const struct leg *leg, __s64 now) { return leg->probes && is_overdue_reply(leg, now); }

@@ -3,8 +3,8 @@
  * returns the segments to send. It reads no clock, map or packet memory, so the same source code runs in the kernel (../tc)
  * and in the simulation (e2e/model). Handling one packet or command is a step, which has these parts:
  *
- *   1. begin_step() translates a server's sequence numbers, and names the bytes to compare or to digest (step.intake).
- *   2. The caller does that, and may read the lengths of an HTTP message (step.outline).
+ *   1. begin_step() translates a server's sequence numbers, and names the bytes to compare or to digest (step.rx_plan).
+ *   2. The caller does that, and may read the lengths of an HTTP message (step.http_lengths).
  *   3. decide() calls the handler of the connection's phase, which records what has happened (handlers.h). Then a fixed series of
  *      functions, the stages, act on that. A join runs beside the phases, and its steps go to handle_join() instead.
  *   4. The caller updates the store, and digests the bytes that pass (step.digest). end_step() records that digest.
@@ -18,7 +18,7 @@
  *   store            keeps the bytes that only one server has sent (store.h)
  *   takeover         this gateway continues a connection that another gateway has served (takeover.h)
  *   join             adds a server to an open connection (join.h)
- *   view, tap        events with payload for the daemon, to compare responses (view.h) and to follow a session (tap.h)
+ *   compare_event, tap        events with payload for the daemon, to compare responses (compare_event.h) and to follow a session (tap.h)
  *
  * These rules always hold; e2e/model checks them after each step:
  *   P1  The data plane acknowledges a client's byte, by ACK or SACK, only when every live leg has it.
@@ -32,8 +32,8 @@
  *   P7  The client gets no bytes beyond its window, unless its server would send them on a direct connection too.
  *
  * Each file includes the one before it, and calls only earlier ones:
- *   limits seq conn phase step leg frontend stream passed proof gate store emit failover progress close handshake hold client
- *   server record takeover park detach join view tap handlers decide */
+ *   limits seq conn phase step leg frontend stream delivered proof gate store emit failover progress close handshake hold client
+ *   server record takeover park detach join compare_event tap handlers decide */
 #ifndef CORE_DECIDE_H
 #define CORE_DECIDE_H
 
@@ -44,14 +44,14 @@
 FUNCTION begin_step(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	__builtin_memset(&s->intake, 0, sizeof(s->intake));
+	__builtin_memset(&s->rx_plan, 0, sizeof(s->rx_plan));
 	__builtin_memset(&s->digest, 0, sizeof(s->digest));
 	__builtin_memset(&s->effects, 0, sizeof(s->effects));
 	__builtin_memset(&s->found, 0, sizeof(s->found));
-	__builtin_memset(&s->outline, 0, sizeof(s->outline));
+	__builtin_memset(&s->http_lengths, 0, sizeof(s->http_lengths));
 	if (s->policy.resumes) {
 		s->effects.tap.was_idle = c->client.is_idle;
-		s->effects.tap.digest = c->passed.sum;
+		s->effects.tap.digest = c->delivered.sum;
 		s->effects.tap.digest_end = digest_end(c);
 	}
 	if (s->policy.store_is_lost)
@@ -65,8 +65,8 @@ FUNCTION begin_step(struct conn *c, struct step *s)
 	if (is_of_server)
 		translate_from_server(c, s);
 	if (is_of_server && has_data && takes_payload(c, s))
-		plan_intake(c, s);
-	s->found.wants_outline = has_data && s->policy.resumes && is_tapped(c, s) && continues_stream(c, s);
+		plan_rx_plan(c, s);
+	s->found.wants_http_lengths = has_data && s->policy.resumes && is_tapped(c, s) && continues_stream(c, s);
 	return 0;
 }
 
@@ -119,11 +119,11 @@ FUNCTION send_results(struct conn *c, struct step *s)
 	acknowledge_twin(c, s);
 	settle_proof(c, s);
 	if (gate_holds(c))
-		note_held(c, s);
+		record_held(c, s);
 	plan_recheck(c, s);
 	if (s->from == CLIENT && !is_estimated(c))
 		keep_bases_near(c, s);
-	report_view(c, s);
+	report_comparison(c, s);
 	park_after_fin(c, s);
 	settle_finish(c);
 	return 0;
@@ -148,7 +148,7 @@ INLINE void run_stages(struct conn *c, struct step *s)
 FUNCTION decide(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	enum phase former = c->phase;
+	enum phase prev = c->phase;
 
 	if (is_for_join(c, s)) {
 		handle_join(c, s);
@@ -161,11 +161,11 @@ FUNCTION decide(struct conn *c, struct step *s)
 			run_stages(c, s);
 	}
 	if (c->phase == PHASE_CLOSED)
-		settle_reset(c, s, former);
+		settle_reset(c, s, prev);
 	settle_join(c, s);
 	if (s->from == DAEMON || c->phase == PHASE_PARKED)
 		settle_idle(c, s);
-	report_hold(c, s, former);
+	report_hold(c, s, prev);
 	if (s->policy.has_session)
 		report_tap(c, s);
 	if (uses_store(c) || s->found.is_taken)

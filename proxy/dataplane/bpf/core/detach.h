@@ -30,11 +30,11 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	__u32 command = command_of(s);
-	bool asks_for_mark = command == COMMAND_MARK_IDLE || command == COMMAND_DETACH;
+	bool asks_for_idle = command == COMMAND_MARK_IDLE || command == COMMAND_DETACH;
 
 	if (!s->policy.resumes || !is_in_use(c) || !has_sole_leg(c))
 		return 0;
-	if (asks_for_mark && rests_at(c, &s->command))
+	if (asks_for_idle && rests_at(c, &s->command))
 		mark_idle(c);
 	if (!c->client.is_idle || is_joining(c))
 		return 0;
@@ -48,7 +48,7 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
  * would be executed twice. */
 INLINE void recover_detached(struct conn *c, struct step *s)
 {
-	estimate_former_leg(c, s);
+	estimate_prev_leg(c, s);
 	recover_idle_client(c, s);
 	enter(c, PHASE_DETACHED);
 	close_detached(c, s);
@@ -88,7 +88,7 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 		hold_request(c, s);
 		return 0;
 	}
-	note_client(c, s);
+	record_client(c, s);
 	s->found.reply = in->flags & TCP_FIN || seq_after(c->sent.ack, in->seq);
 	if (in->flags & TCP_FIN && c->client.closed)
 		close_detached(c, s);

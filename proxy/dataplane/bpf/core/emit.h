@@ -47,7 +47,7 @@ INLINE __u32 leg_ack(const struct conn *c, const struct step *s, __u32 l)
 	return seq_min(ack, seq_min(proof_limit(c, l), leg->snd_nxt));
 }
 
-/* leg_timestamp returns the timestamp (TSval) for a server. A segment that has waited for its turn gets the client's latest
+/* leg_timestamp returns the timestamp (TSval) for a server. A segment that has waited for the token gets the client's latest
  * timestamp, because the servers drop older ones (PAWS). */
 INLINE __u32 leg_timestamp(const struct conn *c, const struct step *s)
 {
@@ -162,7 +162,7 @@ INLINE bool must_report_gap(const struct conn *c, const struct step *s, __u32 l)
 		return false;
 	if (!is_gate_closed(c, s))
 		return true;
-	if (seq_after(stream->cursor, c->client.acked) || lacks_delivered(c) || s->found.matches_ahead)
+	if (seq_after(stream->contiguous_end, c->client.acked) || lacks_delivered(c) || s->found.matches_ahead)
 		return false;
 	return seq_after(other_leg(c, l)->data_end, first_range(stream).from) && (leg_at(c, l)->has_loss || s->found.acknowledges);
 }
@@ -216,7 +216,7 @@ FUNCTION to_leg(struct conn *c, struct step *s, __u32 l, __u32 seq, __u32 flags)
 	out->tsval = leg_timestamp(c, s);
 	out->tsecr = leg_echo(c, s, l);
 	if (flags & TCP_ACK)
-		note_ack_to_leg(c, l, ack);
+		record_ack_to_leg(c, l, ack);
 	if (c->options & OPT_SACK_OK)
 		add_own_sacks(c, s, l);
 	s->effects.send |= 1 << (l & 1);
@@ -360,7 +360,7 @@ FUNCTION common_sacks(struct conn *c, struct step *s)
 INLINE void stamp(const struct conn *c, const struct step *s, struct segment *out)
 {
 	const struct leg *primary = primary_leg(c);
-	bool is_of_server = input_of(s) == INPUT_SERVER_SEGMENT && !(s->in.flags & TCP_RST); /* see note_server_clock() */
+	bool is_of_server = input_of(s) == INPUT_SERVER_SEGMENT && !(s->in.flags & TCP_RST); /* see record_server_clock() */
 	bool server_has_stamped = is_of_server && s->in.options & OPT_TS;
 
 	out->options = c->options & OPT_TS;
@@ -381,7 +381,7 @@ INLINE __u32 recent_number(__u32 recorded, __u32 seen) { return seen - recorded 
  * only a lower bound then, and so low that a firewall which tracks windows may drop a probe based on it. */
 INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 {
-	bool is_unanswered = s->now - c->opened_at > PATIENCE;
+	bool is_unanswered = s->now - c->opened_at > ACK_TIMEOUT;
 
 	/* After a retransmission timeout, a server resends the first unacknowledged byte, which is the number wanted. Its earlier
 	 * packets may be tail loss probes, so the replicated number is tried first. */
@@ -471,9 +471,9 @@ FUNCTION to_client(struct conn *c, struct step *s)
 	out->window = window_field(ack, edge, c->sent.wscale);
 	stamp(c, s, out);
 	if (found->pass)
-		note_passed(c, s);
-	note_reopening(c, s, out);
-	note_sent(c, out, sacked);
+		record_delivered(c, s);
+	record_reopening(c, s, out);
+	record_sent(c, out, sacked);
 	s->effects.send |= 1 << CLIENT;
 	return 0;
 }
@@ -494,7 +494,7 @@ FUNCTION send_syn_ack(struct conn *c, struct step *s)
 	stamp(c, s, out);
 	out->tsecr = c->client.tsval; /* echo the last SYN, so that a wait for a silent server does not count as round trip */
 	out->options = c->options;
-	note_syn_ack_sent(c, out);
+	record_syn_ack_sent(c, out);
 	return 0;
 }
 

@@ -106,7 +106,7 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 /* may_be_below_floor reports whether the client of a recovering connection has yet to show that it has passed the record's floor. */
 INLINE bool may_be_below_floor(const struct conn *c)
 {
-	return c->proof.has_floor && (is_client_unheard(c) || seq_after(c->proof.floor, c->client.acked));
+	return c->proof.has_floor && (is_client_silent(c) || seq_after(c->proof.floor, c->client.acked));
 }
 
 /* is_irreplaceable reports whether leg l is a stateless primary that the client must wait for, as on a direct connection:
@@ -126,7 +126,7 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
  * restarted since its last packet, or its bytes have not been compared since a takeover. */
 INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u32 l)
 {
-	return has_bit(s->policy.unheard, (l + 1) & 1) || (is_primary(c, l) && is_estimated(c));
+	return has_bit(s->policy.suspect, (l + 1) & 1) || (is_primary(c, l) && is_estimated(c));
 }
 
 /* has_closed_unasked reports whether a server has closed although the client was not waiting for it, as at an idle timeout. */
@@ -137,16 +137,16 @@ INLINE bool has_closed_unasked(const struct conn *c, const struct leg *leg)
 	return !follows_request && !leg->answers_fin;
 }
 
-/* has_said_goodbye reports whether leg l is a backup that has closed after a short message which answers no request, such as
+/* has_sent_closing_message reports whether leg l is a backup that has closed after a short message which answers no request, such as
  * "421 Timeout". The primary does not owe that message. If the message is in fact the late end of a response, the client waits
  * for the primary, as on a direct connection. */
-INLINE bool has_said_goodbye(const struct conn *c, const struct step *s, __u32 l)
+INLINE bool has_sent_closing_message(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 	bool is_short = !seq_after(data_sent(backup), primary->data_end + SHORT_HEAD);
 	__s64 level_at = max64(primary->data_at, c->proof.progress_at);
 	__s64 began_at = primary->lag == LAG_NONE ? backup->data_at : primary->behind_at;
-	bool follows_silence = began_at > level_at + min64(s->policy.lag_limit, GOODBYE_AFTER);
+	bool follows_silence = began_at > level_at + min64(s->policy.lag_limit, CLOSING_MESSAGE_AFTER);
 
 	if (is_primary(c, l) || !has_closed(backup))
 		return false;
@@ -161,7 +161,7 @@ INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
 	bool other_has_responded = other->close_confirmed && seq_after(data_sent(other), data_sent(leg));
-	bool other_has_left = has_closed(other) && (!other_has_responded || has_said_goodbye(c, s, l + 1));
+	bool other_has_left = has_closed(other) && (!other_has_responded || has_sent_closing_message(c, s, l + 1));
 	bool is_needed = is_drained(s, l) && (other_has_left || is_other_unverified(c, s, l));
 
 	return is_only_one_not_up(s, l) && !is_needed;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* All changes of the client's side of a connection: what the client has sent (struct client), what the data plane has sent to
- * it (struct sent), and how well these numbers are known after a takeover. These functions only keep the books; the later files
+ * it (struct sent), and how well these numbers are known after a takeover. These functions only record facts; the later files
  * decide. */
 #ifndef CORE_FRONTEND_H
 #define CORE_FRONTEND_H
@@ -9,8 +9,8 @@
 
 /* ---- the handshake ---- */
 
-/* note_syn records the client's first SYN. */
-INLINE void note_syn(struct conn *c, const struct step *s)
+/* record_syn records the client's first SYN. */
+INLINE void record_syn(struct conn *c, const struct step *s)
 {
 	const struct segment *in = &s->in;
 
@@ -24,8 +24,8 @@ INLINE void note_syn(struct conn *c, const struct step *s)
 	c->opened_at = s->now;
 }
 
-/* note_syn_timestamp records the timestamp of the client's latest SYN, which the SYN-ACK will echo. */
-INLINE void note_syn_timestamp(struct conn *c, const struct segment *in) { c->client.tsval = in->tsval; }
+/* record_syn_timestamp records the timestamp of the client's latest SYN, which the SYN-ACK will echo. */
+INLINE void record_syn_timestamp(struct conn *c, const struct segment *in) { c->client.tsval = in->tsval; }
 
 /* start_frontend begins the stream to the client with the numbers of the primary's SYN-ACK. */
 INLINE void start_frontend(struct conn *c, const struct step *s)
@@ -45,8 +45,8 @@ INLINE void start_frontend(struct conn *c, const struct step *s)
 		c->sent.wscale = c->client.wscale = 0;
 }
 
-/* note_syn_ack_sent records a SYN-ACK to the client, whose window is not scaled. */
-INLINE void note_syn_ack_sent(struct conn *c, const struct segment *out)
+/* record_syn_ack_sent records a SYN-ACK to the client, whose window is not scaled. */
+INLINE void record_syn_ack_sent(struct conn *c, const struct segment *out)
 {
 	c->sent.ack = seq_max(c->sent.ack, out->ack);
 	c->sent.edge = out->ack + out->window;
@@ -59,9 +59,9 @@ INLINE void note_syn_ack_sent(struct conn *c, const struct segment *out)
 /* has_all_responses reports whether the client's segment acknowledges all that the primary has sent. */
 INLINE bool has_all_responses(const struct conn *c, const struct step *s) { return s->in.ack == data_sent(primary_leg(c)); }
 
-/* note_turn records that the client has sent new data (a turn). The server's next response may begin at the acknowledgement
+/* record_turn records that the client has sent new data (a turn). The server's next response may begin at the acknowledgement
  * number of this segment. */
-INLINE void note_turn(struct conn *c, struct step *s)
+INLINE void record_turn(struct conn *c, struct step *s)
 {
 	struct client *client = &c->client;
 
@@ -80,7 +80,7 @@ INLINE void replace_estimates(struct conn *c, const struct segment *in)
 {
 	c->takeover = TAKEOVER_RECENT;
 	c->client.acked = c->client.turn = in->ack;
-	c->client.edge = c->client.max_edge = c->sent.end; /* initial values, which note_client() raises */
+	c->client.edge = c->client.max_edge = c->sent.end; /* initial values, which record_client() raises */
 	c->sent.end = in->ack;
 	if (in->options & OPT_TS && c->client.tsval - in->tsval > MSL) /* the estimate is a server's echo, which may be of any age */
 		c->client.tsval = in->tsval;
@@ -92,8 +92,8 @@ INLINE __u32 client_window(const struct conn *c, const struct segment *in)
 	return (__u32)in->window << (c->client.wscale & 15);
 }
 
-/* note_gap_report records since when the client reports its first gap. It must run before note_client(). */
-INLINE void note_gap_report(struct conn *c, struct step *s)
+/* record_gap_report records since when the client reports its first gap. It must run before record_client(). */
+INLINE void record_gap_report(struct conn *c, struct step *s)
 {
 	const struct segment *in = &s->in;
 	bool has_same_window = in->ack == c->client.acked && in->ack + client_window(c, in) == c->client.edge;
@@ -105,9 +105,9 @@ INLINE void note_gap_report(struct conn *c, struct step *s)
 	c->client.gap_at = s->now;
 }
 
-/* note_client_clock records the client's timestamp. After a long silence, the former timestamp may seem to be the later one
+/* record_client_clock records the client's timestamp. After a long silence, the former timestamp may seem to be the later one
  * (RFC 7323, 5.5). After a takeover, the client's echo may show a later timestamp than this gateway has estimated. */
-FUNCTION note_client_clock(struct conn *c, struct step *s)
+FUNCTION record_client_clock(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	struct client *client = &c->client;
@@ -130,15 +130,15 @@ INLINE void shift_client_clock(struct conn *c, const struct step *s)
 		c->ts_shift += s->in.tsecr - c->client.tsval;
 }
 
-/* note_client updates the client's state from a segment. */
-INLINE void note_client(struct conn *c, struct step *s)
+/* record_client updates the client's state from a segment. */
+INLINE void record_client(struct conn *c, struct step *s)
 {
 	const struct segment *in = &s->in;
 	struct client *client = &c->client;
 	__u32 end = segment_end(in), window = client_window(c, in);
 
 	if (in->options & OPT_TS)
-		note_client_clock(c, s);
+		record_client_clock(c, s);
 	client->checked_at = s->now;
 	client->keep_alives = 0;
 	if (seq_after(in->ack, client->acked))
@@ -178,9 +178,9 @@ INLINE bool advance_bases(struct conn *c)
 
 /* ---- segments to the client ---- */
 
-/* note_reopening counts a request as continued when its window reopens. Otherwise the idle timeout could reset a client that has
- * waited for a slow server, before its next bytes arrive. It must run before note_sent(). */
-INLINE void note_reopening(struct conn *c, const struct step *s, const struct segment *out)
+/* record_reopening counts a request as continued when its window reopens. Otherwise the idle timeout could reset a client that has
+ * waited for a slow server, before its next bytes arrive. It must run before record_sent(). */
+INLINE void record_reopening(struct conn *c, const struct step *s, const struct segment *out)
 {
 	bool was_blocked = c->client.unanswered && !seq_after(c->sent.edge, c->sent.ack);
 
@@ -188,8 +188,8 @@ INLINE void note_reopening(struct conn *c, const struct step *s, const struct se
 		c->client.request_at = s->now;
 }
 
-/* note_sent records a segment to the client. Its SACK blocks end `sacked` bytes after its acknowledgement number. */
-INLINE void note_sent(struct conn *c, const struct segment *out, __u32 sacked)
+/* record_sent records a segment to the client. Its SACK blocks end `sacked` bytes after its acknowledgement number. */
+INLINE void record_sent(struct conn *c, const struct segment *out, __u32 sacked)
 {
 	struct sent *sent = &c->sent;
 
@@ -230,8 +230,8 @@ INLINE void await_leg(struct conn *c, __s64 now)
 	c->client.request_at = now;
 }
 
-/* note_new_leg records that a server has joined. The daemon has then confirmed the positions of both streams. */
-INLINE void note_new_leg(struct conn *c)
+/* record_new_leg records that a server has joined. The daemon has then confirmed the positions of both streams. */
+INLINE void record_new_leg(struct conn *c)
 {
 	c->client.unanswered = c->client.awaits_leg = 0;
 	if (was_taken_over(c))
@@ -246,19 +246,19 @@ INLINE void begin_estimates(struct conn *c, const struct step *s)
 	c->takeover = TAKEOVER_ESTIMATED;
 	c->opened_at = s->now;
 	c->client.acked = first_response(c);
-	c->sent.end = c->proof.same;
+	c->sent.end = c->proof.equal_to;
 }
 
-/* is_client_unheard reports whether the client of a recovering connection has acknowledged no data since the takeover. */
-INLINE bool is_client_unheard(const struct conn *c) { return c->client.acked == first_response(c); }
+/* is_client_silent reports whether the client of a recovering connection has acknowledged no data since the takeover. */
+INLINE bool is_client_silent(const struct conn *c) { return c->client.acked == first_response(c); }
 
-INLINE void note_kill(struct conn *c) { c->sent.is_killed = 1; }
+INLINE void record_kill(struct conn *c) { c->sent.is_killed = 1; }
 
-/* note_unchecked_ack keeps the client's acknowledgement number for the probes to the servers. */
-INLINE void note_unchecked_ack(struct conn *c, __u32 ack) { c->client.acked = ack; }
+/* record_unchecked_ack keeps the client's acknowledgement number for the probes to the servers. */
+INLINE void record_unchecked_ack(struct conn *c, __u32 ack) { c->client.acked = ack; }
 
-/* note_unchecked_fin keeps the number after a FIN that a probe may carry to the servers. */
-INLINE void note_unchecked_fin(struct conn *c, const struct segment *in)
+/* record_unchecked_fin keeps the number after a FIN that a probe may carry to the servers. */
+INLINE void record_unchecked_fin(struct conn *c, const struct segment *in)
 {
 	if (in->flags & TCP_FIN && !c->client.closed)
 		c->client.fin = segment_end(in);
@@ -309,10 +309,10 @@ INLINE void recover_idle_client(struct conn *c, const struct step *s)
 /* assume_forwarded records that the former gateway may have forwarded the client's bytes before a number. */
 INLINE void assume_forwarded(struct conn *c, __u32 end) { c->client.snd_nxt = seq_max(c->client.snd_nxt, end); }
 
-/* note_bypassed_data handles a server that acknowledges more than this gateway has seen from the client. Shortly after a
+/* record_bypassed_data handles a server that acknowledges more than this gateway has seen from the client. Shortly after a
  * takeover the data may have passed through the other gateway, so client.snd_nxt is raised. Otherwise the segment would be
  * dropped as invalid. */
-INLINE void note_bypassed_data(struct conn *c, const struct step *s)
+INLINE void record_bypassed_data(struct conn *c, const struct step *s)
 {
 	bool routes_may_differ = was_just_taken_over(c) || (was_taken_over(c) && s->now - c->opened_at < ROUTES_SETTLE);
 

@@ -38,7 +38,7 @@ INLINE bool is_gate_closed(const struct conn *c, const struct step *s)
  * and later bytes have passed a closed gate. */
 INLINE __u32 gate_position(const struct conn *c)
 {
-	return is_gate_done(c) ? c->sent.end : seq_min(c->passed.stream.cursor, c->sent.end);
+	return is_gate_done(c) ? c->sent.end : seq_min(c->delivered.stream.contiguous_end, c->sent.end);
 }
 
 /* window_limit returns the number up to which the client accepts bytes. A server that has caught up with a paused client has sent
@@ -61,10 +61,10 @@ INLINE __u32 gate_limit(const struct conn *c, const struct step *s)
 	if (!is_active(c, s) || is_estimated(c) || is_unconfirmed(c))
 		return gate_position(c);
 	if (is_gate_closed(c, s) && has_difference(c) && has_gate_opened(c))
-		return gate_position(c); /* `same` may be so old that it has wrapped around */
+		return gate_position(c); /* `equal_to` may be so old that it has wrapped around */
 	if (is_splicing(c) || is_gate_closed(c, s))
-		return seq_max(c->proof.same, gate_position(c));
-	return is_proving(c) ? stream_at(c, c->primary)->cursor : primary_leg(c)->data_end;
+		return seq_max(c->proof.equal_to, gate_position(c));
+	return is_proving(c) ? stream_at(c, c->primary)->contiguous_end : primary_leg(c)->data_end;
 }
 
 /* releasable returns the sequence number up to which the reference's bytes may be sent to the client now. */
@@ -81,14 +81,14 @@ INLINE __u32 gated_end(const struct conn *c, const struct step *s)
 
 	if (is_estimated(c) || (overtakes_backlog && !s->policy.daemon_is_late))
 		return s->in.seq;
-	return s->found.matches_ahead && !is_unconfirmed(c) ? s->intake.match.to : releasable(c, s);
+	return s->found.matches_ahead && !is_unconfirmed(c) ? s->rx_plan.match.to : releasable(c, s);
 }
 
 /* twin_may_pass reports whether a closed gate may forward the backup's payload up to a number, in place of the primary's. Some
  * of the bytes must pass for the first time, or the client would get each lost segment twice. */
 INLINE bool twin_may_pass(const struct conn *c, const struct step *s, __u32 end)
 {
-	bool is_new = seq_after(end, run_end(&c->passed.stream, s->in.seq));
+	bool is_new = seq_after(end, run_end(&c->delivered.stream, s->in.seq));
 	bool is_below_floor = c->proof.has_floor && seq_after(c->proof.floor, s->in.seq);
 
 	return is_new && !is_below_floor;
@@ -115,14 +115,14 @@ FUNCTION deliverable_end(const struct conn *c, const struct step *s)
 	if (may_exceed_window(c))
 		end = seq_min(end, window_limit(c));
 	if (is_splicing(c) || twin_must_repair(c, s))
-		return is_twin(c, s->from) && !c->proof.has_floor ? seq_min(end, seq_min(c->proof.same, releasable(c, s))) : none;
+		return is_twin(c, s->from) && !c->proof.has_floor ? seq_min(end, seq_min(c->proof.equal_to, releasable(c, s))) : none;
 	if (is_gate_closed(c, s)) {
 		end = seq_min(end, gated_end(c, s));
 		return is_primary(c, s->from) || twin_may_pass(c, s, end) ? end : none;
 	}
-	if (!is_primary(c, s->from) || s->intake.placement == PLACED_NOWHERE)
+	if (!is_primary(c, s->from) || s->rx_plan.placement == PLACED_NOWHERE)
 		return none;
-	return s->intake.placement == UNTRACKED ? end : seq_min(end, s->intake.end);
+	return s->rx_plan.placement == UNTRACKED ? end : seq_min(end, s->rx_plan.end);
 }
 
 /* store_edge returns the right edge of a window that limits how many bytes of a server wait in the store. The window has room for
@@ -163,20 +163,20 @@ INLINE void distrust_gate(struct conn *c) { c->gate.status = GATE_OPEN; }
 INLINE void request_confirmation(struct conn *c, enum gate_status status)
 {
 	c->gate.status = status;
-	c->gate.ticket++;
+	c->gate.confirm_seq++;
 }
 
 /* is_confirmed reports whether no other gateway can rely on an outdated record any more. */
 INLINE bool is_confirmed(const struct conn *c, const struct step *s)
 {
-	return !s->policy.needs_confirmation || (command_of(s) == COMMAND_CONFIRM && s->command.attempt == c->gate.ticket);
+	return !s->policy.needs_confirmation || (command_of(s) == COMMAND_CONFIRM && s->command.attempt == c->gate.confirm_seq);
 }
 
 /* is_backup_timely reports whether the backup has just been found to match all that the primary has sent, and has sent
  * these bytes within hold_limit. */
 INLINE bool is_backup_timely(const struct conn *c, const struct step *s)
 {
-	bool is_level = s->found.proved && seems_equal(c) && !seq_after(primary_leg(c)->data_end, c->proof.same);
+	bool is_level = s->found.proved && seems_equal(c) && !seq_after(primary_leg(c)->data_end, c->proof.equal_to);
 	bool is_in_time = s->policy.hold_limit && primary_leg(c)->data_at + s->policy.hold_limit > backup_leg(c)->data_at;
 
 	return is_level && (s->policy.stateful || is_in_time);
@@ -222,15 +222,15 @@ FUNCTION is_wait_excused(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
 	bool shows_loss = s->found.is_waiting || (s->from == CLIENT && s->in.sacks);
-	bool lacks_passed = seq_after(seq_min(gate_position(c), data_delivered(c)), c->client.acked);
+	bool lacks_released = seq_after(seq_min(gate_position(c), data_delivered(c)), c->client.acked);
 
 	if (s->found.ends_pause)
 		return true;
-	return !s->policy.stateful && (is_unconfirmed(c) || lacks_proven_bytes(c) || (lacks_passed && shows_loss));
+	return !s->policy.stateful && (is_unconfirmed(c) || lacks_proven_bytes(c) || (lacks_released && shows_loss));
 }
 
-/* note_held records whether the primary has sent bytes that the client lacks, and since when the oldest of them waits. */
-INLINE void note_held(struct conn *c, const struct step *s)
+/* record_held records whether the primary has sent bytes that the client lacks, and since when the oldest of them waits. */
+INLINE void record_held(struct conn *c, const struct step *s)
 {
 	struct gate *gate = &c->gate;
 
@@ -261,9 +261,9 @@ FUNCTION settle_gate(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	struct gate *gate = &c->gate;
-	__u8 former = gate->status;
+	__u8 prev = gate->status;
 
-	note_held(c, s);
+	record_held(c, s);
 	if (!has_gate_opened(c) && must_open(c, s)) {
 		s->found.was_late = is_backup_late(c, s);
 		request_confirmation(c, GATE_UNCONFIRMED_OPEN);
@@ -273,11 +273,11 @@ FUNCTION settle_gate(struct conn *c, struct step *s)
 	s->found.realigned = 0;
 	if (is_unconfirmed(c) && is_confirmed(c, s))
 		gate->status = has_gate_opened(c) ? GATE_OPEN : GATE_CLOSED;
-	s->found.unblocks |= gate->status != former;
+	s->found.unblocks |= gate->status != prev;
 	if (gate->status == GATE_OPEN && may_close(c, s))
 		gate->status = GATE_CLOSED;
 	s->found.was_timely = !has_gate_opened(c) && is_backup_timely(c, s);
-	note_held(c, s);
+	record_held(c, s);
 	return 0;
 }
 

@@ -76,7 +76,7 @@ INLINE bool is_syn_repeated(const struct conn *c, const struct step *s)
 /* begin_opening starts a connection from the client's SYN. */
 INLINE void begin_opening(struct conn *c, const struct step *s)
 {
-	note_syn(c, s);
+	record_syn(c, s);
 	c->options = s->in.options | OPT_MSS;
 	set_primary(c, s->choice.primary);
 	c->spare = s->choice.spare & ~s->choice.legs;
@@ -101,7 +101,7 @@ INLINE void repeated_syn(struct conn *c, struct step *s)
 		s->found.reply = 1;
 		return;
 	}
-	note_syn_timestamp(c, &s->in);
+	record_syn_timestamp(c, &s->in);
 	if (is_estimated(c) || is_only_one_not_up(s, c->primary)) { /* a server that is down does not repeat its SYN-ACK */
 		send_syn_ack(c, s);
 		return;
@@ -125,7 +125,7 @@ FUNCTION opening_syn(struct conn *c, struct step *s)
 		s->effects.drop = DROP_OPENING;
 		return 0;
 	}
-	note_syn_timestamp(c, &s->in);
+	record_syn_timestamp(c, &s->in);
 	if (is_syn_repeated(c, s) && !has_answered(primary_leg(c)))
 		redispatch_silent(c, s);
 	forward_syn(c, s, LEG0);
@@ -193,7 +193,7 @@ FUNCTION opening_segment(struct conn *c, struct step *s)
 	} else if (s->found.wire_ack != leg->to_server.at + leg->to_server.before) {
 		reset_sender(c, s); /* the reply of an older connection: RFC 9293, 3.10.7.3 */
 	} else if (s->in.flags & TCP_SYN) {
-		note_syn_ack(c, s);
+		record_syn_ack(c, s);
 		if (s->policy.stateful || other->state != LEG_SYN_SENT)
 			return 0;
 		if (is_too_late(c, s, l + 1)) {
@@ -204,7 +204,7 @@ FUNCTION opening_segment(struct conn *c, struct step *s)
 		}
 	} else if (is_refusal(&s->in)) {
 		report_lost(s, l, LOST_REFUSED);
-		note_refusal(c, s);
+		record_refusal(c, s);
 		if (redispatch(c, l))
 			repeat_syn(c, s, l + 1);
 	}
@@ -270,7 +270,7 @@ FUNCTION repeated_syn_ack(struct conn *c, struct step *s)
 		s->effects.drop = DROP_OUT_OF_WINDOW;
 		return 0;
 	}
-	note_repeated_syn_ack(c, s);
+	record_repeated_syn_ack(c, s);
 	if (lacks_syn_ack(c) || is_estimated(c))
 		return send_syn_ack(c, s);
 	s->found.probe = s->found.reply = 1;

@@ -272,7 +272,7 @@ INLINE bool may_resume_at(const struct conn *c, const struct step *s)
 
 	if (!keeps_digest(c, s) || !has_no_new_request(c, command) || !client_has_prefix)
 		return false;
-	if (c->passed.surplus || c->passed.is_void)
+	if (c->delivered.surplus || c->delivered.is_void)
 		return false; /* renew_proof() needs the digest of exactly the bytes in passed.stream */
 	return !command->replaces || covers_client(c, command);
 }
@@ -291,16 +291,16 @@ INLINE bool may_switch_on(const struct conn *c, const struct step *s)
 	return s->command.resumes ? may_resume_at(c, s) : rests_at(c, &s->command);
 }
 
-/* drop_former_leg drops the leg that the new leg replaces. Between two HTTP requests this is ordinary load balancing, so the
+/* drop_prev_leg drops the leg that the new leg replaces. Between two HTTP requests this is ordinary load balancing, so the
  * roles are swapped first, and drop_leg() counts no failover. For a detached connection this repeats the RST, which
  * may have been lost. */
-INLINE void drop_former_leg(struct conn *c, struct step *s)
+INLINE void drop_prev_leg(struct conn *c, struct step *s)
 {
-	__u32 former = c->primary;
+	__u32 prev = c->primary;
 
 	if (s->policy.resumes && !s->command.resumes)
-		set_primary(c, !former);
-	drop_leg(c, s, former, LEG_DROPPED);
+		set_primary(c, !prev);
+	drop_leg(c, s, prev, LEG_DROPPED);
 }
 
 /* switch_on carries out COMMAND_SWITCH_ON: the joining server becomes a leg, and the comparison restarts at response_end. */
@@ -322,9 +322,9 @@ FUNCTION switch_on(struct conn *c, struct step *s)
 	begin_gate(c, s, !command->replaces && command->response_end == c->sent.end);
 	drop_spare(c);
 	cancel_recheck(c);
-	note_new_leg(c);
+	record_new_leg(c);
 	if (command->replaces && !is_primary(c, join->leg))
-		drop_former_leg(c, s);
+		drop_prev_leg(c, s);
 	acknowledge_leg(c, s, join->leg); /* tell the new server the client's window */
 	if (is_splicing(c)) {             /* the client's reply ends the splice, which would not survive a takeover */
 		s->found.probe = s->found.reply = 1;

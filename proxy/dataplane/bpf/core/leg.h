@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* All changes of a leg, the connection between the gateway and one server. These functions only keep the books; the later
+/* All changes of a leg, the connection between the gateway and one server. These functions only record facts; the later
  * files decide. A function without the parameter l changes the leg of the step's sender, unless its comment names another leg. */
 #ifndef CORE_LEG_H
 #define CORE_LEG_H
@@ -39,8 +39,8 @@ INLINE void retry_leg(struct conn *c, __u32 l)
 	leg->close = CLOSE_NONE;
 }
 
-/* note_offer records the numbers and options of a server's SYN-ACK. */
-INLINE void note_offer(struct leg *leg, const struct step *s)
+/* record_offer records the numbers and options of a server's SYN-ACK. */
+INLINE void record_offer(struct leg *leg, const struct step *s)
 {
 	const struct segment *in = &s->in;
 
@@ -52,8 +52,8 @@ INLINE void note_offer(struct leg *leg, const struct step *s)
 	leg->options = in->options;
 }
 
-/* note_syn_ack records a server's SYN-ACK. */
-INLINE void note_syn_ack(struct conn *c, const struct step *s)
+/* record_syn_ack records a server's SYN-ACK. */
+INLINE void record_syn_ack(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 	bool is_retransmission = s->now - leg->probed_at >= PROBE_EVERY - 100;
@@ -65,11 +65,11 @@ INLINE void note_syn_ack(struct conn *c, const struct step *s)
 	leg->state = LEG_ESTABLISHED;
 	leg->close = CLOSE_NONE;
 	leg->close_confirmed = 0;
-	note_offer(leg, s);
+	record_offer(leg, s);
 }
 
-/* note_refusal records that a server has refused the connection. A stateful leg stays live, because the daemon decides. */
-INLINE void note_refusal(struct conn *c, const struct step *s)
+/* record_refusal records that a server has refused the connection. A stateful leg stays live, because the daemon decides. */
+INLINE void record_refusal(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
@@ -98,8 +98,8 @@ INLINE void start_leg(struct conn *c, const struct step *s, __u32 l)
 /* remember_mss keeps the MSS that the client gets in the unused leg, because a joining server must support it. */
 INLINE void remember_mss(struct conn *c) { writable_leg(c, !c->primary)->mss = primary_leg(c)->mss; }
 
-/* note_repeated_syn_ack records a server's SYN-ACK on an open connection. */
-INLINE void note_repeated_syn_ack(struct conn *c, const struct step *s)
+/* record_repeated_syn_ack records a server's SYN-ACK on an open connection. */
+INLINE void record_repeated_syn_ack(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 	bool has_same_number = s->in.seq == c->sent.iss;
@@ -107,7 +107,7 @@ INLINE void note_repeated_syn_ack(struct conn *c, const struct step *s)
 	leg->received_at = s->now;
 	leg->lag = LAG_NONE;                                              /* the server is not slow: it lacks the client's ACK */
 	if (!has_same_number && lacks_syn_ack(c) && !was_taken_over(c)) { /* the server has forgotten its first SYN-ACK */
-		note_offer(leg, s);
+		record_offer(leg, s);
 		start_leg(c, s, s->from);
 	}
 	/* With an echo of the first SYN-ACK, the server would measure a round-trip time of a second, and
@@ -130,7 +130,7 @@ INLINE bool may_be_accepting(const struct conn *c, const struct leg *leg)
 /* set_clock offsets a server's timestamps, so that they continue CLOCK_MARGIN after a timestamp. */
 INLINE void set_clock(struct leg *leg, __u32 tsval) { leg->ts_offset = tsval + CLOCK_MARGIN - leg->tsval; }
 
-/* note_server_clock records a server's timestamp. After a long silence, the former timestamp may seem to be the later one
+/* record_server_clock records a server's timestamp. After a long silence, the former timestamp may seem to be the later one
  * (RFC 7323, 5.5).
  *
  * The client drops segments whose timestamps go backwards (PAWS). So a clock is set forward if it has fallen behind:
@@ -138,7 +138,7 @@ INLINE void set_clock(struct leg *leg, __u32 tsval) { leg->ts_offset = tsval + C
  *     with timestamps in microseconds.
  *   - The backup's clock runs more slowly than the primary's. If the primary dies with the gateway, the successor has only the
  *     backup's clock to go by. */
-FUNCTION note_server_clock(struct conn *c, const struct step *s)
+FUNCTION record_server_clock(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
 	struct leg *leg = writable_leg(c, s->from);
@@ -153,26 +153,26 @@ FUNCTION note_server_clock(struct conn *c, const struct step *s)
 	return 0;
 }
 
-/* note_arrival records that a server has sent an acceptable segment. */
-INLINE void note_arrival(struct conn *c, const struct step *s)
+/* record_arrival records that a server has sent an acceptable segment. */
+INLINE void record_arrival(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
 	if (s->in.options & c->options & OPT_TS)
-		note_server_clock(c, s);
+		record_server_clock(c, s);
 	leg->received_at = s->now;
 	leg->idle_probes = 0;
 }
 
-/* note_server updates a server's state from its segment. */
-INLINE void note_server(struct conn *c, const struct step *s)
+/* record_server updates a server's state from its segment. */
+INLINE void record_server(struct conn *c, const struct step *s)
 {
 	const struct segment *in = &s->in;
 	struct leg *leg = writable_leg(c, s->from);
 
 	if (seq_after(in->seq, leg->snd_nxt))
 		leg->has_loss = 1;
-	else if (stream_at(c, s->from)->cursor == leg->snd_nxt)
+	else if (stream_at(c, s->from)->contiguous_end == leg->snd_nxt)
 		leg->has_loss = 0;
 	if (in->len && seq_after(in->seq + in->len, leg->data_end)) {
 		leg->data_end = in->seq + in->len;
@@ -183,7 +183,7 @@ INLINE void note_server(struct conn *c, const struct step *s)
 	leg->snd_nxt = seq_max(leg->snd_nxt, segment_end(in));
 	leg->rcv_edge = window_update(in->ack, (__u32)in->window << (leg->wscale & 15), leg->rcv_nxt, leg->rcv_edge);
 	leg->rcv_nxt = seq_max(leg->rcv_nxt, in->ack);
-	note_arrival(c, s);
+	record_arrival(c, s);
 	leg->is_probing = !seq_after(in->seq, leg->acked);
 	leg->awaited = leg->probes = 0;
 	leg->sacks = in->sacks;
@@ -191,26 +191,26 @@ INLINE void note_server(struct conn *c, const struct step *s)
 		__builtin_memcpy(leg->sack, in->sack, sizeof(leg->sack));
 }
 
-/* note_parked_server is note_server() for a parked connection, which does not take the server's new data. */
-INLINE void note_parked_server(struct conn *c, const struct step *s)
+/* record_parked_server is record_server() for a parked connection, which does not take the server's new data. */
+INLINE void record_parked_server(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
-	note_arrival(c, s);
+	record_arrival(c, s);
 	leg->snd_nxt = seq_max(leg->snd_nxt, segment_end(&s->in));
 	leg->rcv_nxt = seq_max(leg->rcv_nxt, s->in.ack);
 }
 
-/* note_received records that a server has the client's stream up to a number. */
-INLINE void note_received(struct conn *c, __u32 l, __u32 end)
+/* record_received records that a server has the client's stream up to a number. */
+INLINE void record_received(struct conn *c, __u32 l, __u32 end)
 {
 	struct leg *leg = writable_leg(c, l);
 
 	leg->rcv_nxt = seq_max(leg->rcv_nxt, end);
 }
 
-/* note_ack_to_leg records an acknowledgement number that is sent to a server. */
-INLINE void note_ack_to_leg(struct conn *c, __u32 l, __u32 ack)
+/* record_ack_to_leg records an acknowledgement number that is sent to a server. */
+INLINE void record_ack_to_leg(struct conn *c, __u32 l, __u32 ack)
 {
 	struct leg *leg = writable_leg(c, l);
 
@@ -297,8 +297,8 @@ INLINE void restart_lag(struct conn *c, __u32 l, bool is_behind, __s64 now)
 
 /* ---- FINs and RSTs (close.h) ---- */
 
-/* note_server_fin records a server's FIN. `fin` is the number after the FIN. */
-INLINE void note_server_fin(struct conn *c, const struct step *s, __u32 fin)
+/* record_server_fin records a server's FIN. `fin` is the number after the FIN. */
+INLINE void record_server_fin(struct conn *c, const struct step *s, __u32 fin)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
@@ -311,8 +311,8 @@ INLINE void note_server_fin(struct conn *c, const struct step *s, __u32 fin)
 	leg->data_end = seq_min(leg->data_end, fin - 1); /* after a takeover, data_end may include the FIN */
 }
 
-/* note_reset records a server's RST on a leg that stays live for now. */
-INLINE void note_reset(struct conn *c, __u32 l)
+/* record_reset records a server's RST on a leg that stays live for now. */
+INLINE void record_reset(struct conn *c, __u32 l)
 {
 	struct leg *leg = writable_leg(c, l);
 
@@ -349,8 +349,8 @@ INLINE void begin_leg_recovery(struct conn *c, const struct step *s, __u32 l)
 	leg->probed_at = s->now - PROBE_EVERY;
 }
 
-/* note_sign_of_life records that a server has sent a packet, whose numbers cannot be checked yet. */
-INLINE void note_sign_of_life(struct conn *c, const struct step *s)
+/* record_sign_of_life records that a server has sent a packet, whose numbers cannot be checked yet. */
+INLINE void record_sign_of_life(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
@@ -375,8 +375,8 @@ INLINE void learn_bounds(struct conn *c, const struct step *s)
 	leg->rcv_edge = in->ack + window;
 }
 
-/* note_probe_reply records that a server has answered a probe, so that the bounds are its current numbers. */
-INLINE void note_probe_reply(struct conn *c, const struct step *s)
+/* record_probe_reply records that a server has answered a probe, so that the bounds are its current numbers. */
+INLINE void record_probe_reply(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
@@ -387,9 +387,9 @@ INLINE void note_probe_reply(struct conn *c, const struct step *s)
 	leg->awaited = 0;
 }
 
-/* note_restored records that a server has sent some bytes to the former gateway. Its reply to a probe does not show bytes beyond a
+/* record_restored records that a server has sent some bytes to the former gateway. Its reply to a probe does not show bytes beyond a
  * closed window (tcp_acceptable_seq in Linux). */
-INLINE void note_restored(struct conn *c, const struct step *s)
+INLINE void record_restored(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, s->from);
 
@@ -417,9 +417,9 @@ INLINE void assume_nothing_received(struct conn *c, __u32 l)
 	leg->fin = leg->snd_nxt + 1;
 }
 
-/* estimate_former_leg derives from a detached connection's record where its last leg has ended. The segments to the client
+/* estimate_prev_leg derives from a detached connection's record where its last leg has ended. The segments to the client
  * continue that leg's window and timestamps. */
-INLINE void estimate_former_leg(struct conn *c, const struct step *s)
+INLINE void estimate_prev_leg(struct conn *c, const struct step *s)
 {
 	struct leg *leg = writable_leg(c, c->primary);
 

@@ -22,24 +22,24 @@
 			return 0;                                                                                                            \
 	} while (0)
 
-#define REORDERING 15         /* for so long, a gap at the client may be a packet that is only late */
-#define FIN_FOLLOWS 20        /* a FIN that comes so soon after a response is the end of that response */
-#define PATIENCE 150          /* wait for a server's acknowledgement before the data plane probes the server */
-#define PROBE_EVERY 1000      /* between two probes if the first one was not answered */
-#define LONG_ROUND_TRIP 300   /* longer than the round trip to nearly any client */
-#define PROBE_AGAIN 500       /* between two probes if the first one was answered; Linux ignores earlier ones */
-#define SWS_OVERRIDE 1000     /* longest wait of a sender for a larger window: RFC 9293, 3.8.6.2.1 */
-#define LONG_PAUSE 1000       /* the shortest pause of a client after which a server may give it up */
-#define MIN_IDLE_TIMEOUT 1000 /* the lowest value of the key idle_timeout */
-#define GOODBYE_AFTER 3000    /* longest silence after which a backup's last bytes count as the rest of a response */
-#define CLOSE_DELAY 3000      /* longest wait of a primary's FIN for the comparison with a longer response */
-#define LONG_HANDSHAKE 4000   /* longer than a handshake waits for a silent second server (is_too_late) */
-#define FIN_REPEATS 7000      /* within this time, a nearby server retransmits a lost FIN five times */
-#define DAEMON_RESTART 10000  /* longest wait for a restarting daemon */
-#define ROUTES_SETTLE 120000  /* after a takeover, client data may still pass the former gateway (maximum RTO) */
-#define PRIMARY_OUTAGE 120000 /* how long a silent primary is awaited while another server is up */
-#define MSL 120000            /* maximum segment lifetime: no segment is delayed for longer (RFC 9293, 3.4.2) */
-#define OUTAGE 900000         /* how long silent servers are awaited while none is up; Linux retransmits as long (tcp_retries2) */
+#define REORDERING 15              /* for so long, a gap at the client may be a packet that is only late */
+#define FIN_FOLLOWS 20             /* a FIN that comes so soon after a response is the end of that response */
+#define ACK_TIMEOUT 150            /* wait for a server's acknowledgement before the data plane probes the server */
+#define PROBE_EVERY 1000           /* between two probes if the first one was not answered */
+#define LONG_ROUND_TRIP 300        /* longer than the round trip to nearly any client */
+#define PROBE_AGAIN 500            /* between two probes if the first one was answered; Linux ignores earlier ones */
+#define SWS_OVERRIDE 1000          /* longest wait of a sender for a larger window: RFC 9293, 3.8.6.2.1 */
+#define LONG_PAUSE 1000            /* the shortest pause of a client after which a server may give it up */
+#define MIN_IDLE_TIMEOUT 1000      /* the lowest value of the key idle_timeout */
+#define CLOSING_MESSAGE_AFTER 3000 /* longest silence after which a backup's last bytes count as the rest of a response */
+#define CLOSE_DELAY 3000           /* longest wait of a primary's FIN for the comparison with a longer response */
+#define LONG_HANDSHAKE 4000        /* longer than a handshake waits for a silent second server (is_too_late) */
+#define FIN_REPEATS 7000           /* within this time, a nearby server retransmits a lost FIN five times */
+#define DAEMON_RESTART 10000       /* longest wait for a restarting daemon */
+#define ROUTES_SETTLE 120000       /* after a takeover, client data may still pass the former gateway (maximum RTO) */
+#define PRIMARY_OUTAGE 120000      /* how long a silent primary is awaited while another server is up */
+#define MSL 120000                 /* maximum segment lifetime: no segment is delayed for longer (RFC 9293, 3.4.2) */
+#define OUTAGE 900000 /* how long silent servers are awaited while none is up; Linux retransmits as long (tcp_retries2) */
 
 #define GAPS 8           /* that a stream can have at a time; each costs a connection 24 bytes */
 #define KEEP_ALIVES 8    /* unanswered keep-alives after which a client has vanished */

@@ -107,14 +107,14 @@ FUNCTION parked_server_segment(struct conn *c, struct step *s)
 		pass_repeat(c, s);
 	if (s->origin != ORIGIN_WIRE || has_reset(leg))
 		return 0;
-	note_bypassed_data(c, s);
+	record_bypassed_data(c, s);
 	if (is_server_reset(leg, in)) {
 		if (!keeps_fin(leg, s))
 			mark_reset(c, s->from);
 	} else if (!(in->flags & (TCP_SYN | TCP_RST)) && is_acceptable_from_server(c, s)) {
-		note_parked_server(c, s);
+		record_parked_server(c, s);
 		if (in->flags & TCP_FIN && segment_end(in) == leg->snd_nxt)
-			note_fin(c, s);
+			record_fin(c, s);
 		else if (!in->len && seq_after(leg->snd_nxt, in->seq))
 			acknowledge_leg(c, s, s->from);
 		pass_repeat(c, s);
@@ -135,8 +135,8 @@ FUNCTION parked_client_segment(struct conn *c, struct step *s)
 	bool needs_repair = lacks_delivered(c);
 
 	hold_back(c, s);
-	note_client(c, s);
-	note_acked_as_passed(c, s);
+	record_client(c, s);
+	record_acked_as_delivered(c, s);
 	if (needs_repair && !s->in.len && !has_reset(primary_leg(c)))
 		forward(c, s, c->primary);
 	if (s->in.len && is_tapped(c, s)) /* a retransmission, which may complete a request that another server can get */

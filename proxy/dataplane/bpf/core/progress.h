@@ -181,7 +181,7 @@ INLINE bool lacks_reply(const struct conn *c, const struct step *s, __u32 l)
 	bool holds_gate = gate_holds(c) && must_wait_for_backup(c, s);
 	bool is_needed = is_primary(c, l) || has_closed(other) || holds_gate;
 
-	if (has_closed(leg) || waits_for_client || has_said_goodbye(c, s, l + 1))
+	if (has_closed(leg) || waits_for_client || has_sent_closing_message(c, s, l + 1))
 		return false;
 	if (is_primary(c, l) ? primary_owes_fin(c, s) : backup_owes_fin(c, s))
 		return true;
@@ -203,8 +203,8 @@ INLINE bool lacks_requests(const struct conn *c, __u32 l)
 	return acknowledged_less || seq_after(other->rcv_edge, leg->rcv_edge);
 }
 
-/* note_lag records since when a server is behind the other one. The time restarts when it makes progress. */
-FUNCTION note_lag(struct conn *c, struct step *s, __u32 l)
+/* record_lag records since when a server is behind the other one. The time restarts when it makes progress. */
+FUNCTION record_lag(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
 	const struct leg *leg = leg_at(c, l);
@@ -342,8 +342,8 @@ INLINE bool completes_evidence(const struct conn *c, const struct step *s)
 FUNCTION watch_legs(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	note_lag(c, s, LEG0);
-	note_lag(c, s, LEG1);
+	record_lag(c, s, LEG0);
+	record_lag(c, s, LEG1);
 	drop_diverged(c, s);
 	leave_down_server(c, s);
 	if (!s->found.is_waiting && !completes_evidence(c, s))

@@ -6,32 +6,35 @@
  * is called a splice (PHASE_SPLICING).
  *
  * The bytes of the server that leads wait in the store (store.h). When the other server sends them too, the data plane compares
- * them byte by byte, and advances `same`.
+ * them byte by byte, and advances `equal_to`.
  *
- * Behind an open gate, the primary's lead has no limit, but the store has. So the data plane moves the mark, and keeps only a
- * digest of the bytes before it. The twin's bytes are digested up to the mark too, and both digests must agree there. A leg that
+ * Behind an open gate, the primary's lead has no limit, but the store has. So the data plane moves `digested_to`, and keeps only a
+ * digest of the bytes before it. The twin's bytes are digested up to `digested_to` too, and both digests must agree there. A leg that
  * joins in the middle of a response catches up in the same way:
  *
- *             same                  mark       cursor
+ *           equal_to           digested_to contiguous_end
  *   leader  ----|····· digested ·····|= stored =|
  *   other   ----|·······|
- *                     cursor
+ *                contiguous_end
  *
  * If the streams differ, the daemon examines the bytes, and answers with a command,
- * the verdict. A verdict can move `same` past masked text (text that is allowed to differ), or to the next boundary (a place
+ * the verdict. A verdict can move `equal_to` past masked text (text that is allowed to differ), or to the next boundary (a place
  * where both servers have completed a response). */
 #ifndef CORE_PROOF_H
 #define CORE_PROOF_H
 
-#include "passed.h"
+#include "delivered.h"
 
 INLINE __u32 reference_of(const struct conn *c) { return (c->primary ^ is_splicing(c)) & 1; }
 INLINE bool is_twin(const struct conn *c, __u32 l) { return (l & 1) != reference_of(c); }
 /* balance_of returns what a digest of leg l's bytes adds to proof.balance. */
 INLINE __u64 balance_of(__u32 l, __u64 sum) { return l & 1 ? -sum : sum; }
 
-/* common_cursor returns the number up to which both servers have sent their bytes without a gap. */
-INLINE __u32 common_cursor(const struct conn *c) { return seq_min(c->proof.stream[LEG0].cursor, c->proof.stream[LEG1].cursor); }
+/* common_contiguous_end returns the number up to which both servers have sent their bytes without a gap. */
+INLINE __u32 common_contiguous_end(const struct conn *c)
+{
+	return seq_min(c->proof.stream[LEG0].contiguous_end, c->proof.stream[LEG1].contiguous_end);
+}
 
 /* seems_equal reports whether no difference between the servers' streams is known or suspected. */
 INLINE bool seems_equal(const struct conn *c) { return c->proof.state == PROOF_EQUAL; }
@@ -45,13 +48,13 @@ INLINE bool is_known_to_differ(const struct conn *c) { return has_difference(c) 
 INLINE bool is_proving(const struct conn *c) { return has_twin(c) && knows_numbers(c) && c->proof.state != PROOF_DIVERGED; }
 
 /* has_just_resumed reports whether the newest leg has joined within an exchange, and none of its bytes is proven yet. */
-INLINE bool has_just_resumed(const struct conn *c) { return c->proof.is_resumed && c->proof.same == c->join.first_response; }
+INLINE bool has_just_resumed(const struct conn *c) { return c->proof.is_resumed && c->proof.equal_to == c->join.first_response; }
 
 /* owes_proof reports whether the client has, or may have, bytes that the twin has not sent identically. Only an open gate lets
  * such bytes pass. */
 INLINE bool owes_proof(const struct conn *c)
 {
-	return has_gate_opened(c) && (!is_proving(c) || seq_after(data_delivered(c), c->proof.same));
+	return has_gate_opened(c) && (!is_proving(c) || seq_after(data_delivered(c), c->proof.equal_to));
 }
 
 /* is_protected reports whether the twin could continue the client's stream now: it has matched every byte that the client may
@@ -74,53 +77,53 @@ INLINE bool runs_free(const struct conn *c, __u32 l)
 INLINE __u32 proof_limit(const struct conn *c, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
-	__u32 cursor = stream_at(c, l)->cursor;
+	__u32 contiguous_end = stream_at(c, l)->contiguous_end;
 
 	if (!is_proving(c))
 		return leg->snd_nxt;
 	if (is_twin(c, l) && c->proof.state == PROOF_DISPUTED)
-		return c->proof.same;
-	return has_closed(leg) && cursor == leg->fin - 1 ? leg->fin : cursor;
+		return c->proof.equal_to;
+	return has_closed(leg) && contiguous_end == leg->fin - 1 ? leg->fin : contiguous_end;
 }
 
 /* ---- comparing ---- */
 
-INLINE void note_dispute(struct conn *c, struct step *s)
+INLINE void record_dispute(struct conn *c, struct step *s)
 {
 	c->proof.state = PROOF_DISPUTED;
 	s->found.disputed = 1;
 }
 
-/* compare_digests advances `same` to the mark if both streams have reached it, and their digests agree. */
+/* compare_digests advances `equal_to` to `digested_to` if both streams have reached it, and their digests agree. */
 INLINE void compare_digests(struct conn *c, struct step *s)
 {
 	struct proof *proof = &c->proof;
 
-	if (!seems_equal(c) || proof->same == proof->mark || seq_after(proof->mark, common_cursor(c)))
+	if (!seems_equal(c) || proof->equal_to == proof->digested_to || seq_after(proof->digested_to, common_contiguous_end(c)))
 		return;
 	if (proof->balance) {
-		note_dispute(c, s);
+		record_dispute(c, s);
 		return;
 	}
-	proof->same = proof->mark;
+	proof->equal_to = proof->digested_to;
 	s->found.proved = 1;
 }
 
-/* note_match records what the caller of begin_step() has found about the bytes in intake.match. A difference beyond a gap means
+/* record_match records what the caller of begin_step() has found about the bytes in rx_plan.match. A difference beyond a gap means
  * nothing yet, because masked text within the gap may shift the twin. */
-INLINE void note_match(struct conn *c, struct step *s)
+INLINE void record_match(struct conn *c, struct step *s)
 {
-	const struct intake *intake = &s->intake;
+	const struct rx_plan *rx_plan = &s->rx_plan;
 
-	if (!seems_equal(c) || is_empty(intake->match))
+	if (!seems_equal(c) || is_empty(rx_plan->match))
 		return;
-	if (intake->match.from != c->proof.same) {
-		s->found.matches_ahead = intake->is_equal;
-	} else if (intake->is_equal) {
-		c->proof.same = c->proof.mark = intake->match.to;
+	if (rx_plan->match.from != c->proof.equal_to) {
+		s->found.matches_ahead = rx_plan->is_equal;
+	} else if (rx_plan->is_equal) {
+		c->proof.equal_to = c->proof.digested_to = rx_plan->match.to;
 		s->found.proved = 1;
 	} else {
-		note_dispute(c, s);
+		record_dispute(c, s);
 	}
 }
 
@@ -128,21 +131,21 @@ INLINE void note_match(struct conn *c, struct step *s)
 FUNCTION take_payload(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	const struct intake *intake = &s->intake;
+	const struct rx_plan *rx_plan = &s->rx_plan;
 	struct stream *stream = &c->proof.stream[leg_index(s->from)];
 
-	if (intake->placement == UNTRACKED || intake->placement == PLACED_NOWHERE)
+	if (rx_plan->placement == UNTRACKED || rx_plan->placement == PLACED_NOWHERE)
 		return 0;
-	if (intake->placement == PLACED_IN_ORDER && seq_after(c->sent.end, stream->cursor))
+	if (rx_plan->placement == PLACED_IN_ORDER && seq_after(c->sent.end, stream->contiguous_end))
 		c->proof.progress_at = s->now;
-	s->found.is_taken = seq_after(intake->end, run_end(stream, s->in.seq));
-	extend_stream(stream, s->in.seq, intake->end);
+	s->found.is_taken = seq_after(rx_plan->end, run_end(stream, s->in.seq));
+	extend_stream(stream, s->in.seq, rx_plan->end);
 	if (!is_proving(c))
 		return 0;
-	c->proof.mark = intake->mark;
-	c->proof.balance += intake->balance;
+	c->proof.digested_to = rx_plan->digested_to;
+	c->proof.balance += rx_plan->balance;
 	compare_digests(c, s);
-	note_match(c, s);
+	record_match(c, s);
 	return 0;
 }
 
@@ -156,8 +159,8 @@ INLINE void restart_streams(struct conn *c, const struct step *s, __u32 at)
 		proof->kept[l] = at;
 	}
 	proof->balance = 0;
-	proof->same = proof->mark = proof->sample = at;
-	proof->same_at = proof->sample_at = proof->progress_at = s->now;
+	proof->equal_to = proof->digested_to = proof->sample = at;
+	proof->equal_at = proof->sample_at = proof->progress_at = s->now;
 	proof->epoch++;
 }
 
@@ -165,7 +168,7 @@ INLINE void restart_streams(struct conn *c, const struct step *s, __u32 at)
 INLINE void begin_proof(struct conn *c, const struct step *s, __u32 at)
 {
 	restart_streams(c, s, at);
-	restart_passed(c, at, 0);
+	restart_delivered(c, at, 0);
 }
 
 /* renew_proof restarts the comparison for the leg that COMMAND_SWITCH_ON adds. The client has all bytes before the command's
@@ -173,19 +176,20 @@ INLINE void begin_proof(struct conn *c, const struct step *s, __u32 at)
 INLINE void renew_proof(struct conn *c, const struct step *s)
 {
 	struct proof *proof = &c->proof;
-	const struct passed *passed = &c->passed;
+	const struct delivered *delivered = &c->delivered;
 	__u32 at = s->command.response_end;
 	__u64 sum = s->command.digest;
-	struct range held = range_of(proof->kept[leg_index(c->primary)], stream_at(c, c->primary)->cursor); /* see window_limit() */
+	struct range held =
+		range_of(proof->kept[leg_index(c->primary)], stream_at(c, c->primary)->contiguous_end); /* see window_limit() */
 
 	if (at == c->sent.end)
-		restart_passed(c, at, sum);
+		restart_delivered(c, at, sum);
 	restart_streams(c, s, at);
-	proof->stream[leg_index(c->primary)] = passed->stream;
-	proof->mark = proof->kept[leg_index(c->primary)] = stream_end(&passed->stream);
-	if (!s->command.replaces && held.from == passed->stream.cursor)
+	proof->stream[leg_index(c->primary)] = delivered->stream;
+	proof->digested_to = proof->kept[leg_index(c->primary)] = stream_end(&delivered->stream);
+	if (!s->command.replaces && held.from == delivered->stream.contiguous_end)
 		extend_stream(&proof->stream[leg_index(c->primary)], held.from, held.to);
-	proof->balance = balance_of(c->primary, passed->sum + passed->ahead_sum - sum);
+	proof->balance = balance_of(c->primary, delivered->sum + delivered->ahead_sum - sum);
 	proof->state = PROOF_EQUAL;
 	proof->has_floor = proof->is_doubted = proof->uncompared = proof->is_abandoned = 0;
 	proof->is_resumed = s->command.resumes;
@@ -230,7 +234,7 @@ INLINE bool is_current(const struct conn *c, const struct command *verdict)
  * because they were compared under the former numbers. */
 INLINE bool can_shift(const struct conn *c, __u32 at, __u32 twin_at)
 {
-	bool are_stored = !seq_after(c->proof.mark, at) && !seq_after(c->proof.kept[leg_index(!reference_of(c))], twin_at);
+	bool are_stored = !seq_after(c->proof.digested_to, at) && !seq_after(c->proof.kept[leg_index(!reference_of(c))], twin_at);
 
 	return are_stored && (c->gate.status == GATE_OPEN || !seq_after(data_delivered(c), at));
 }
@@ -254,29 +258,29 @@ FUNCTION apply_same(struct conn *c, struct step *s)
 	const struct command *verdict = &s->command;
 	__u32 reference = reference_of(c), twin = !reference;
 	__u32 at = verdict->at[leg_index(reference)], twin_at = verdict->at[leg_index(twin)];
-	bool is_news = has_difference(c) || seq_after(at, c->proof.same);
-	bool leaves_digested = seq_after(c->proof.mark, at);
+	bool is_news = has_difference(c) || seq_after(at, c->proof.equal_to);
+	bool leaves_digested = seq_after(c->proof.digested_to, at);
 
 	if (!is_current(c, verdict) || !is_news)
 		return 0;
 	if (!is_active(c, s) || has_reset(primary_leg(c)))
 		return 0; /* the twin may become the primary, and the client would then need its masked text */
-	if (leaves_digested && verdict->from != c->proof.same)
+	if (leaves_digested && verdict->from != c->proof.equal_to)
 		return 0; /* the verdict does not tell the balance of the remaining bytes */
 	if (at != twin_at) {
 		if (!can_shift(c, at, twin_at))
 			return 0;
 		shift_leg(c, twin, at - twin_at);
 	}
-	bool skips_difference = has_difference(c) || seq_after(verdict->floor, c->proof.same);
+	bool skips_difference = has_difference(c) || seq_after(verdict->floor, c->proof.equal_to);
 
 	if (skips_difference)
 		raise_floor(c, verdict->floor);
 	if (at != twin_at)
 		raise_floor(c, leg_at(c, twin)->acked); /* the shift may have moved what the twin cannot retransmit any more */
 	c->proof.balance = leaves_digested ? c->proof.balance - verdict->balance : 0;
-	c->proof.mark = seq_max(c->proof.mark, at);
-	c->proof.same = at;
+	c->proof.digested_to = seq_max(c->proof.digested_to, at);
+	c->proof.equal_to = at;
 	c->proof.state = PROOF_EQUAL;
 	s->found.realigned = skips_difference || at != twin_at;
 	s->found.proved = 1;
@@ -289,7 +293,7 @@ INLINE void apply_differs(struct conn *c, const struct step *s)
 {
 	const struct command *verdict = &s->command;
 
-	if (!is_current(c, verdict) || verdict->at[leg_index(verdict->leg)] != c->proof.same)
+	if (!is_current(c, verdict) || verdict->at[leg_index(verdict->leg)] != c->proof.equal_to)
 		return;
 	c->proof.state = PROOF_DIFFERS;
 	c->proof.uncompared = verdict->uncompared;
@@ -309,8 +313,8 @@ INLINE void abandon_proof(struct conn *c, const struct step *s)
 	c->proof.is_abandoned = 1;
 }
 
-/* note_pause records whether the client's segment ends a long pause within the current response. */
-INLINE void note_pause(struct conn *c, const struct step *s)
+/* record_pause records whether the client's segment ends a long pause within the current response. */
+INLINE void record_pause(struct conn *c, const struct step *s)
 {
 	bool resumes = s->found.ends_pause || s->found.acknowledges;
 
@@ -355,13 +359,13 @@ FUNCTION drop_stored(struct conn *c, struct step *s)
 
 	if (!uses_store(c))
 		return 0;
-	if (is_proving(c) && c->gate.status == GATE_OPEN && seq_after(data_delivered(c), proof->mark)) {
+	if (is_proving(c) && c->gate.status == GATE_OPEN && seq_after(data_delivered(c), proof->digested_to)) {
 		give_up(c, s, PROOF_DIFFERS);
-		proof->mark = seq_max(stream_end(&proof->stream[LEG0]), stream_end(&proof->stream[LEG1]));
+		proof->digested_to = seq_max(stream_end(&proof->stream[LEG0]), stream_end(&proof->stream[LEG1]));
 		proof->balance++; /* no verdict can bring it back to 0 */
 	}
 	for (int l = 0; l < LEGS; l++) {
-		truncate_stream(&proof->stream[l], proof->mark);
+		truncate_stream(&proof->stream[l], proof->digested_to);
 		proof->kept[l] = stream_end(&proof->stream[l]);
 	}
 	proof->epoch++;
@@ -402,11 +406,11 @@ INLINE bool awaits_boundary(const struct conn *c)
  * reference's retransmission lets the proof cover these bytes. */
 INLINE bool reference_has_gap(const struct conn *c)
 {
-	return seq_after(data_delivered(c), stream_at(c, reference_of(c))->cursor);
+	return seq_after(data_delivered(c), stream_at(c, reference_of(c))->contiguous_end);
 }
 
-/* is_hopeless reports whether the new primary can never prove that it continues the client's stream. */
-INLINE bool is_hopeless(const struct conn *c, const struct step *s)
+/* is_unprovable reports whether the new primary can never prove that it continues the client's stream. */
+INLINE bool is_unprovable(const struct conn *c, const struct step *s)
 {
 	const struct leg *primary = primary_leg(c);
 	bool ends_short = seems_equal(c) && has_closed(primary) && seq_after(data_delivered(c), data_sent(primary));
@@ -423,7 +427,7 @@ INLINE bool is_hopeless(const struct conn *c, const struct step *s)
  * that can come much later than lag_limit. */
 INLINE bool has_stalled(const struct conn *c, const struct step *s)
 {
-	bool owes_bytes = seq_after(seq_max(data_delivered(c), c->proof.mark), stream_at(c, c->primary)->cursor);
+	bool owes_bytes = seq_after(seq_max(data_delivered(c), c->proof.digested_to), stream_at(c, c->primary)->contiguous_end);
 	bool can_go_on = seems_equal(c) && !c->proof.has_floor && !lacks_delivered(c);
 
 	if (awaits_ack(c) && owes_bytes && can_go_on)
@@ -446,7 +450,7 @@ INLINE bool settle_splice(struct conn *c, struct step *s)
 	}
 	if (awaits_boundary(c) || s->found.acknowledges)
 		c->proof.progress_at = s->now;
-	return !is_hopeless(c, s) && !has_stalled(c, s);
+	return !is_unprovable(c, s) && !has_stalled(c, s);
 }
 
 /* ---- after each step ---- */
@@ -467,7 +471,7 @@ INLINE bool lacks_proven_bytes(const struct conn *c)
 {
 	if (!was_taken_over(c) || !is_proving(c) || !seems_equal(c) || c->proof.is_doubted)
 		return false;
-	return !has_gate_opened(c) && !c->gate.is_open_elsewhere && seq_after(data_acked(c), common_cursor(c));
+	return !has_gate_opened(c) && !c->gate.is_open_elsewhere && seq_after(data_acked(c), common_contiguous_end(c));
 }
 
 /* end_reneging skips the proven bytes that a server does not repeat. Another gateway may have acknowledged them. */
@@ -479,7 +483,7 @@ FUNCTION end_reneging(struct conn *c, const struct step *s)
 	return 0;
 }
 
-/* note_client_ack updates the proof from the client's acknowledgement. Around a takeover the client can have bytes that this
+/* record_client_ack updates the proof from the client's acknowledgement. Around a takeover the client can have bytes that this
  * gateway has not seen, so the comparison begins anew. If its gate was closed, the former gateway has proven these bytes, and
  * all bytes before a floor too. Other bytes that are not proven yet can no longer be compared.
  *
@@ -487,7 +491,7 @@ FUNCTION end_reneging(struct conn *c, const struct step *s)
  * and discard the held retransmissions, which costs a timeout. The data plane therefore reneges instead: its acknowledgement stops
  * before the SACKed bytes (proof_limit). The servers then forget the former gateway's SACK blocks, and repeat everything in order
  * (RFC 2018, 8). */
-INLINE void note_client_ack(struct conn *c, const struct step *s, bool is_first)
+INLINE void record_client_ack(struct conn *c, const struct step *s, bool is_first)
 {
 	struct proof *proof = &c->proof;
 	bool reneges = !is_first && s->in.sacks && lacks_proven_bytes(c);
@@ -498,7 +502,7 @@ INLINE void note_client_ack(struct conn *c, const struct step *s, bool is_first)
 		proof->progress_at = s->now;
 	if (reneges || !was_taken_over(c) || !is_proving(c))
 		return;
-	if (!is_first && !seq_after(data_acked(c), stream_at(c, reference_of(c))->cursor))
+	if (!is_first && !seq_after(data_acked(c), stream_at(c, reference_of(c))->contiguous_end))
 		return;
 	skip_to_client(c, s);
 	bool had_unproven = has_gate_opened(c) && !proof->is_protected; /* before this acknowledgement */
@@ -519,27 +523,27 @@ INLINE void doubt_alignment(struct conn *c)
 	c->proof.has_floor = 1;
 }
 
-/* is_far_behind reports whether `same` is so far behind that comparisons of sequence numbers would soon wrap around. */
-INLINE bool is_far_behind(const struct conn *c) { return seq_after(c->sent.end, c->proof.same + FAR); }
+/* is_far_behind reports whether `equal_to` is so far behind that comparisons of sequence numbers would soon wrap around. */
+INLINE bool is_far_behind(const struct conn *c) { return seq_after(c->sent.end, c->proof.equal_to + FAR); }
 
-/* keep_same_near moves `same` along with a twin that never reaches the mark, so that it does not fall far behind. That proves
- * nothing: the skipped bytes stay in the balance, and `same` stays so far before the mark that no verdict can bridge the distance. */
-INLINE void keep_same_near(struct conn *c)
+/* keep_equal_to_near moves `equal_to` along with a twin that never reaches `digested_to`, so that it does not fall far behind. That proves
+ * nothing: the skipped bytes stay in the balance, and `equal_to` stays so far before `digested_to` that no verdict can bridge the distance. */
+INLINE void keep_equal_to_near(struct conn *c)
 {
-	if (is_proving(c) && seems_equal(c) && seq_after(common_cursor(c), c->proof.same + FAR / 4))
-		c->proof.same = common_cursor(c) - FAR / 8;
+	if (is_proving(c) && seems_equal(c) && seq_after(common_contiguous_end(c), c->proof.equal_to + FAR / 4))
+		c->proof.equal_to = common_contiguous_end(c) - FAR / 8;
 }
 
-/* note_unproven_time updates same_at. A twin that is always behind never makes the connection protected, so the data plane samples
+/* record_unproven_time updates equal_at. A twin that is always behind never makes the connection protected, so the data plane samples
  * how far the client's stream has come, and notes when the proof gets there. */
-INLINE void note_unproven_time(struct conn *c, const struct step *s)
+INLINE void record_unproven_time(struct conn *c, const struct step *s)
 {
 	struct proof *proof = &c->proof;
-	bool has_reached_sample = s->found.proved && !seq_after(proof->sample, proof->same);
+	bool has_reached_sample = s->found.proved && !seq_after(proof->sample, proof->equal_to);
 
 	if (!proof->is_protected && !has_reached_sample)
 		return;
-	proof->same_at = proof->is_protected ? s->now : proof->sample_at;
+	proof->equal_at = proof->is_protected ? s->now : proof->sample_at;
 	proof->sample = data_delivered(c);
 	proof->sample_at = s->now;
 }
@@ -552,10 +556,10 @@ FUNCTION settle_proof(struct conn *c, struct step *s)
 
 	if (proof->state == PROOF_DISPUTED && !s->policy.daemon_runs && !s->policy.stateful)
 		give_up(c, s, PROOF_DIFFERS);
-	keep_same_near(c);
+	keep_equal_to_near(c);
 	if (is_proving(c) && is_far_behind(c))
 		diverge(c);
-	note_unproven_time(c, s);
+	record_unproven_time(c, s);
 	if (seems_equal(c) && !owes_proof(c))
 		proof->uncompared = 0; /* the daemon has caught up */
 	return 0;

@@ -48,7 +48,7 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	to->sent.wscale = from->sent.wscale;
 	to->sent.closed = from->sent.closed;
 	to->sent.fin = from->sent.fin;
-	to->proof.same = from->proof.same;
+	to->proof.equal_to = from->proof.equal_to;
 	to->proof.is_doubted = from->proof.is_doubted;
 	to->proof.has_floor = from->proof.has_floor;
 	to->proof.floor = from->proof.floor;

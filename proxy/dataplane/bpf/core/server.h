@@ -57,7 +57,7 @@ INLINE bool has_probe_number(const struct conn *c, const struct step *s)
 	return seq_after(is_estimated(c) ? leg->snd_nxt : leg->acked, s->in.seq);
 }
 
-/* classify records what kind of segment a server has sent. It must run before note_server(). */
+/* classify records what kind of segment a server has sent. It must run before record_server(). */
 INLINE void classify(const struct conn *c, struct step *s)
 {
 	const struct segment *in = &s->in;
@@ -67,7 +67,7 @@ INLINE void classify(const struct conn *c, struct step *s)
 	/* A server's kernel acknowledges requests even if its program hangs. So an acknowledgement is progress only if
 	 * the server was behind with acknowledgements or had closed its window. */
 	bool had_to_catch_up = seq_after(other->rcv_nxt, leg->rcv_nxt) || is_full(c, leg);
-	bool fills_gap = s->intake.placement == PLACED_IN_ORDER;
+	bool fills_gap = s->rx_plan.placement == PLACED_IN_ORDER;
 
 	found->accepted = found->from_server = 1;
 	found->is_new = seq_after(segment_end(in), leg->snd_nxt);
@@ -94,7 +94,7 @@ FUNCTION server_segment(struct conn *c, struct step *s)
 	const struct leg *leg = leg_at(c, s->from), *other = other_leg(c, s->from);
 	const struct segment *in = &s->in;
 
-	note_bypassed_data(c, s);
+	record_bypassed_data(c, s);
 	if (!is_acceptable_from_server(c, s)) {
 		s->effects.drop = DROP_OUT_OF_WINDOW;
 		return 0;
@@ -102,12 +102,12 @@ FUNCTION server_segment(struct conn *c, struct step *s)
 	if (ends_outage(leg, other, s->now))
 		clear_probes(c, s->from + 1);
 	classify(c, s);
-	note_server(c, s);
+	record_server(c, s);
 	shift_client_clock(c, s);
 	settle_header(c, s);
 	take_payload(c, s);
 	if (in->flags & TCP_FIN && segment_end(in) == leg->snd_nxt) /* not a late FIN of the port's previous connection */
-		note_fin(c, s);
+		record_fin(c, s);
 	bool has_client_numbers = is_primary(c, s->from) || seems_equal(c);
 	bool may_be_keep_alive = was_taken_over(c) && segment_end(in) == in->seq && has_client_numbers;
 
@@ -117,7 +117,7 @@ FUNCTION server_segment(struct conn *c, struct step *s)
 }
 
 /* released_segment handles response bytes that the daemon injects, because they have waited at the gate. If they may not pass
- * after all, a view tells the daemon so. */
+ * after all, a compare event tells the daemon so. */
 INLINE void released_segment(const struct conn *c, struct step *s)
 {
 	__u32 end = s->in.seq + s->in.len;
@@ -136,9 +136,9 @@ INLINE void released_segment(const struct conn *c, struct step *s)
  * would repeat them only after a timeout that has doubled throughout the pause. The segment is no sign of life. */
 INLINE void restored_segment(struct conn *c, struct step *s)
 {
-	if (s->intake.placement != PLACED_IN_ORDER)
+	if (s->rx_plan.placement != PLACED_IN_ORDER)
 		return;
-	note_restored(c, s);
+	record_restored(c, s);
 	take_payload(c, s);
 	s->found.accepted = 1;
 }
@@ -182,7 +182,7 @@ INLINE void pass_payload(const struct conn *c, struct step *s)
 /* shows_gap reports whether a server's payload follows a gap that the client cannot report. */
 INLINE bool shows_gap(const struct conn *c, const struct step *s)
 {
-	return s->intake.placement == PLACED_NOWHERE || (s->intake.placement == PLACED_AHEAD && must_report_gap(c, s, s->from));
+	return s->rx_plan.placement == PLACED_NOWHERE || (s->rx_plan.placement == PLACED_AHEAD && must_report_gap(c, s, s->from));
 }
 
 /* answer_server is the stage that passes a server's segment to the client, or acknowledges it on the client's behalf. */

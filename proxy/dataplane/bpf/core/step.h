@@ -22,7 +22,7 @@ struct segment {
 /* How a segment has reached the data plane. */
 enum origin {
 	ORIGIN_WIRE,
-	ORIGIN_DELAYED,  /* the daemon injects a client's segment that has waited for its turn (tc/order.h) */
+	ORIGIN_DELAYED,  /* the daemon injects a client's segment that has waited for the token (tc/order.h) */
 	ORIGIN_RELEASED, /* the daemon injects response bytes that the client lacks, in the client's numbers */
 	ORIGIN_RETURNED, /* the daemon injects client data that the data plane has held (hold.h) */
 	ORIGIN_REPLAYED, /* the daemon sends a joining server a part of the journal, or of the open requests (join.h) */
@@ -49,8 +49,8 @@ struct policy {
 	__u8 settling;           /* a freeze begins or lasts, so the daemon decides which new data of the client pass */
 	__u8 moves_on_failure;   /* a FIN or RST of the only server parks the connection (park.h) */
 	__u8 has_masks;          /* some text may differ, so the daemon must examine each difference */
-	__u8 resumes;            /* another server may resume a response, so the bytes that pass are digested (passed.h) */
-	__u8 unheard;            /* with `drained`, bit l: no packet on leg l since its server may have restarted */
+	__u8 resumes;            /* another server may resume a response, so the bytes that pass are digested (delivered.h) */
+	__u8 suspect;            /* with `drained`, bit l: no packet on leg l since its server may have restarted */
 	__u8 daemon_is_late;     /* the daemon restarts, or has missed two heartbeats and may have crashed */
 	__u8 awaits_promotion;   /* a client that no server accepts must wait for a replica's promotion, and gets no RST */
 	__u8 needs_confirmation; /* another gateway may rely on its record of the connection (gate.h) */
@@ -69,9 +69,9 @@ struct choice {
 	__u8 has_further_server; /* in a later step of the handshake: the caller has redirected the replaceable_leg() */
 };
 
-/* The lengths of an HTTP message that starts at the beginning of a segment (tc/outline.h). The data plane uses them to avoid
+/* The lengths of an HTTP message that starts at the beginning of a segment (tc/http_lengths.h). The data plane uses them to avoid
  * copying bodies to the daemon. They are only a hint: the daemon parses the message itself. */
-struct outline {
+struct http_lengths {
 	__u32 head;         /* bytes of the payload before the body; 0: the segment begins with no head */
 	__u32 body;         /* bytes of the body; 0: it has none, or its length is unknown. With ENDS_BODY: LONG_DOWNLOAD */
 	__u8 announced_end; /* enum announced_end */
@@ -113,7 +113,7 @@ enum command_kind {
 	COMMAND_MARK_IDLE,    /* the HTTP connection is between two requests, and any server could answer the next request */
 	COMMAND_DETACH,       /* as COMMAND_MARK_IDLE, and disconnect from the server */
 	COMMAND_CLOSE,        /* send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that */
-	COMMAND_CONFIRM,      /* the standby gateways have the record as it was when gate.ticket became `attempt` */
+	COMMAND_CONFIRM,      /* the standby gateways have the record as it was when gate.confirm_seq became `attempt` */
 	COMMAND_GATE_TIMEOUT, /* as COMMAND_KILL, because the gate has held the client's next bytes for too long */
 	COMMAND_HANGS,        /* the program of the leg's server has not reacted to a new connection within lag_limit */
 };
@@ -127,7 +127,7 @@ struct command {
 	__u8 kind;                       /* enum command_kind */
 	__u8 leg;                        /* the leg that the command concerns; in a verdict: the reference (proof.h) */
 	__u8 epoch;                      /* in a verdict: proof.epoch as the daemon has seen it */
-	__u8 attempt;                    /* in a command about a join: the ID of the attempt; COMMAND_CONFIRM: the ticket */
+	__u8 attempt;                    /* in a command about a join: the ID of the attempt; COMMAND_CONFIRM: gate.confirm_seq */
 	__u32 request_end, response_end; /* the ends of both streams, as far as the daemon has followed them */
 	__u32 replayed;                  /* COMMAND_SWITCH_ON: number of bytes that the joining server has got */
 	__u32 received;                  /* COMMAND_ACKNOWLEDGE, COMMAND_SWITCH_ON: bytes consumed from the joining server */
@@ -143,7 +143,7 @@ struct command {
 /* How some bytes fit into a stream. */
 enum placement {
 	UNTRACKED,     /* no stream takes them */
-	PLACED_BEFORE, /* they all lie before the cursor */
+	PLACED_BEFORE, /* they all lie before the contiguous end */
 	PLACED_IN_ORDER,
 	PLACED_AHEAD,   /* they lie after a gap */
 	PLACED_NOWHERE, /* they make too many gaps, or the store is full; the server must retransmit them */
@@ -151,19 +151,19 @@ enum placement {
 
 /* How a server's payload enters its stream. begin_step() plans that (store.h), its caller sets the two results, and decide()
  * uses them. */
-struct intake {
+struct rx_plan {
 	__u64 balance;       /* result: the digests of leg 0's bytes in `fresh` and `stored`, minus those of leg 1's */
 	struct range fresh;  /* payload to digest, without the bytes that the sender's stream has already */
 	struct range stored; /* of each leg, the bytes that its stream has here are digested from the store */
 	struct range match;  /* bytes to compare: the other leg's are stored; the sender's are in the payload, or stored */
 	__u32 end;           /* the stream takes the payload up to here */
-	__u32 mark;          /* the next value of proof.mark */
+	__u32 digested_to;   /* the next value of proof.digested_to */
 	__u8 placement;      /* enum placement */
 	__u8 is_equal;       /* result: both legs have the same bytes in `match` */
 	__u8 padding[6];
 };
 
-/* The payload that passes to the client for the first time. decide() names it (passed.h), and its caller computes the sum. */
+/* The payload that passes to the client for the first time. decide() names it (delivered.h), and its caller computes the sum. */
 struct digest {
 	__u64 sum;
 	struct range fresh;  /* payload to digest, without the bytes in `known` */
@@ -213,14 +213,14 @@ enum drop_reason {
 	DROP_MOVING,        /* the service is moving to another gateway */
 	DROP_NO_LEASE,      /* this gateway has no lease */
 	DROP_NO_DAEMON,     /* a SYN has found no listening socket that could admit it */
-	DROP_OUT_OF_TURN,   /* the client's data must wait for their turn, and the daemon cannot take them */
+	DROP_OUT_OF_TURN,   /* the client's data must wait for the token, and the daemon cannot take them */
 	DROP_UNSENT,        /* the kernel or an interface has refused the packet */
 	DROP_NOT_STORED,    /* a server's payload has no place in its stream (PLACED_NOWHERE) */
 	DROP_RELOADING,     /* the daemon restarts, and the ring buffer has no room for a copy of the payload */
 	DROPS,
 };
 
-/* Whether, and how urgently, the state of the comparison (struct view) is sent to the daemon. */
+/* Whether, and how urgently, the state of the comparison (struct compare_event) is sent to the daemon. */
 enum urgency {
 	REPORT_NOTHING,
 	REPORT_LATER, /* at the daemon's next poll */
@@ -252,7 +252,7 @@ struct tap_plan {
 /* What the caller of decide() must do besides sending step.out. */
 struct effects {
 	struct range store;    /* the payload's bytes that must be put into the store */
-	struct range copy;     /* those that the daemon gets with the view */
+	struct range copy;     /* those that the daemon gets with the compare event */
 	struct range context;  /* stored bytes of the other leg that the daemon gets before them */
 	__u32 probe_seq[LEGS]; /* see `twice` */
 	__u8 report;           /* enum urgency */
@@ -274,7 +274,7 @@ struct findings {
 	__u8 accepted;            /* the connection may have changed, so all stages run */
 	__u8 from_server;         /* step.in is an accepted segment of a live leg */
 	__u8 is_taken;            /* the sender's stream has taken new bytes from the payload */
-	__u8 matches_ahead;       /* the bytes in intake.match are equal, but lie beyond a gap */
+	__u8 matches_ahead;       /* the bytes in rx_plan.match are equal, but lie beyond a gap */
 	__u8 is_turn;             /* the client has sent new data */
 	__u8 is_waiting;          /* the sender retransmits or probes, so it waits for something */
 	__u8 is_probe;            /* a server's keep-alive or window probe */
@@ -299,7 +299,7 @@ struct findings {
 	__u8 acknowledges;        /* the client acknowledges new bytes */
 	__u8 is_duplicate_ack;    /* the client sends a duplicate ACK (RFC 5681, 2) */
 	__u8 ends_pause;          /* the client widens a window that was too small for the next bytes */
-	__u8 wants_outline;       /* the caller of begin_step() may set step.outline */
+	__u8 wants_http_lengths;  /* the caller of begin_step() may set step.http_lengths */
 	__u8 splice_failed;       /* the client is reset, because the new primary cannot continue its stream */
 	__u8 moved_base;          /* first_request() or first_response() has advanced */
 	__u8 padding[4];
@@ -310,15 +310,15 @@ struct step {
 	struct command command; /* if from is DAEMON */
 	struct segment in;
 	struct policy policy;
-	struct choice choice;   /* if `in` is the SYN of a new connection, or the connection is opening */
-	struct outline outline; /* after begin_step(), if found.wants_outline */
-	__s64 now;              /* ms */
-	__u8 from;              /* enum sender */
-	__u8 origin;            /* enum origin */
+	struct choice choice;             /* if `in` is the SYN of a new connection, or the connection is opening */
+	struct http_lengths http_lengths; /* after begin_step(), if found.wants_http_lengths */
+	__s64 now;                        /* ms */
+	__u8 from;                        /* enum sender */
+	__u8 origin;                      /* enum origin */
 	__u8 padding[6];
 
 	/* The core sets these: */
-	struct intake intake;
+	struct rx_plan rx_plan;
 	struct digest digest;
 	struct effects effects;
 	struct findings found;
@@ -333,8 +333,8 @@ INLINE __u32 command_of(const struct step *s) { return s->from == DAEMON ? s->co
 /* segment_end returns the sequence number after a segment's payload and FIN. */
 INLINE __u32 segment_end(const struct segment *in) { return in->seq + in->len + (in->flags & TCP_FIN ? 1 : 0); }
 
-/* outline_end returns the sequence number after the message whose outline the step has. */
-INLINE __u32 outline_end(const struct step *s) { return s->in.seq + s->outline.head + s->outline.body; }
+/* http_lengths_end returns the sequence number after the message whose lengths the step has. */
+INLINE __u32 http_lengths_end(const struct step *s) { return s->in.seq + s->http_lengths.head + s->http_lengths.body; }
 
 INLINE bool is_syn(const struct segment *in) { return (in->flags & (TCP_SYN | TCP_ACK)) == TCP_SYN; }
 

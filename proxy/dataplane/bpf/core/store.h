@@ -12,7 +12,7 @@
 /* first_needed returns the number from which bytes must stay in the store. */
 INLINE __u32 first_needed(const struct conn *c)
 {
-	return is_proving(c) ? seq_min(c->proof.mark, gate_position(c)) : gate_position(c);
+	return is_proving(c) ? seq_min(c->proof.digested_to, gate_position(c)) : gate_position(c);
 }
 
 /* needs_bytes_of reports whether stored bytes of leg l may still be compared or delivered. */
@@ -33,45 +33,46 @@ INLINE bool outruns_store(const struct conn *c, const struct step *s)
 	bool passes = is_primary(c, s->from) && is_active(c, s) && !is_gate_closed(c, s) && !is_splicing(c);
 	__u32 lead = s->policy.store_is_crowded ? 0 : s->policy.gate_window;
 
-	return passes && seq_after(s->in.seq + s->in.len, c->proof.mark + lead);
+	return passes && seq_after(s->in.seq + s->in.len, c->proof.digested_to + lead);
 }
 
-/* next_mark returns where the mark moves when the primary outruns the store.
+/* next_digested_to returns where `digested_to` moves when the primary outruns the store.
  *
  * The twin gets no acknowledgement beyond the client's. If the primary dies before it has repaired a loss of the client, the twin
- * can therefore reach only a mark that lies before that loss. So unacknowledged bytes stay in the store while there is room. */
-INLINE __u32 next_mark(const struct conn *c, const struct step *s)
+ * can therefore reach `digested_to` only if it lies before that loss. So unacknowledged bytes stay in the store while there is room. */
+INLINE __u32 next_digested_to(const struct conn *c, const struct step *s)
 {
 	__u32 end = s->in.seq + s->in.len;
 
 	if (s->policy.store_is_crowded)
 		return end;
-	return seq_max(c->proof.mark, seq_max(data_acked(c), end - MAX_FLIGHT / 2));
+	return seq_max(c->proof.digested_to, seq_max(data_acked(c), end - MAX_FLIGHT / 2));
 }
 
-/* intake_limit returns the number from which a server's payload is treated as lost, because the store has no room. Digested bytes
+/* rx_plan_limit returns the number from which a server's payload is treated as lost, because the store has no room. Digested bytes
  * need no room, nor do next bytes that the other server has already sent. */
-INLINE __u32 intake_limit(const struct conn *c, const struct step *s)
+INLINE __u32 rx_plan_limit(const struct conn *c, const struct step *s)
 {
 	__u32 limit = first_needed(c) + s->policy.store_room;
 
 	if (!is_proving(c))
 		return limit;
-	if (seems_equal(c) && !seq_after(s->in.seq, stream_at(c, s->from)->cursor))
-		limit = seq_max(limit, stream_at(c, s->from + 1)->cursor);
-	return seq_max(limit, s->intake.mark);
+	if (seems_equal(c) && !seq_after(s->in.seq, stream_at(c, s->from)->contiguous_end))
+		limit = seq_max(limit, stream_at(c, s->from + 1)->contiguous_end);
+	return seq_max(limit, s->rx_plan.digested_to);
 }
 
-/* plan_digests names the bytes before the new mark that are not digested yet. */
+/* plan_digests names the bytes before `digested_to` that are not digested yet. */
 INLINE void plan_digests(const struct conn *c, struct step *s)
 {
-	struct intake *intake = &s->intake;
+	struct rx_plan *rx_plan = &s->rx_plan;
 
-	intake->fresh = range_of(seq_max(s->in.seq, stream_at(c, s->from)->cursor), seq_min(intake->end, intake->mark));
-	intake->stored = range_of(c->proof.mark, intake->mark);
+	rx_plan->fresh =
+		range_of(seq_max(s->in.seq, stream_at(c, s->from)->contiguous_end), seq_min(rx_plan->end, rx_plan->digested_to));
+	rx_plan->stored = range_of(c->proof.digested_to, rx_plan->digested_to);
 }
 
-/* plan_match names the bytes to compare: those after the mark that both servers will have sent without a gap. If the payload lies
+/* plan_match names the bytes to compare: those after `digested_to` that both servers will have sent without a gap. If the payload lies
  * beyond a gap of either server, they are its first bytes instead, so that a loss does not hold back all later bytes.
  *
  * Masked text within the gap may shift the twin, which is impossible once later bytes have passed a closed gate (can_shift). A
@@ -79,39 +80,40 @@ INLINE void plan_digests(const struct conn *c, struct step *s)
 FUNCTION plan_match(const struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	struct intake *intake = &s->intake;
+	struct rx_plan *rx_plan = &s->rx_plan;
 	const struct stream *own = stream_at(c, s->from), *other = stream_at(c, s->from + 1);
-	__u32 cursor = intake->placement == PLACED_IN_ORDER ? seq_max(intake->end, run_end(own, intake->end)) : own->cursor;
-	__u32 common = seq_min(cursor, other->cursor);
+	__u32 contiguous_end =
+		rx_plan->placement == PLACED_IN_ORDER ? seq_max(rx_plan->end, run_end(own, rx_plan->end)) : own->contiguous_end;
+	__u32 common = seq_min(contiguous_end, other->contiguous_end);
 	bool awaits_gap = s->policy.stateful && s->policy.has_masks;
 
 	if (!seq_after(s->in.seq, common))
-		intake->match = range_of(intake->mark, common);
-	else if (is_gate_closed(c, s) && !awaits_gap && !seq_after(intake->mark, s->in.seq))
-		intake->match = range_of(s->in.seq, seq_min(intake->end, run_end(other, s->in.seq)));
+		rx_plan->match = range_of(rx_plan->digested_to, common);
+	else if (is_gate_closed(c, s) && !awaits_gap && !seq_after(rx_plan->digested_to, s->in.seq))
+		rx_plan->match = range_of(s->in.seq, seq_min(rx_plan->end, run_end(other, s->in.seq)));
 	return 0;
 }
 
-/* plan_intake plans how a server's payload enters its stream. It does not change the connection. */
-FUNCTION plan_intake(const struct conn *c, struct step *s)
+/* plan_rx_plan plans how a server's payload enters its stream. It does not change the connection. */
+FUNCTION plan_rx_plan(const struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	struct intake *intake = &s->intake;
+	struct rx_plan *rx_plan = &s->rx_plan;
 	const struct stream *stream = stream_at(c, s->from);
 	__u32 seq = s->in.seq, end = seq + s->in.len;
 
-	intake->end = end;
-	intake->mark = c->proof.mark;
-	intake->placement = placement_of(stream, seq, end);
-	if (intake->placement == PLACED_IN_ORDER || intake->placement == PLACED_AHEAD) {
+	rx_plan->end = end;
+	rx_plan->digested_to = c->proof.digested_to;
+	rx_plan->placement = placement_of(stream, seq, end);
+	if (rx_plan->placement == PLACED_IN_ORDER || rx_plan->placement == PLACED_AHEAD) {
 		if (outruns_store(c, s))
-			intake->mark = next_mark(c, s);
-		intake->end = seq_min(end, seq_max(intake_limit(c, s), run_end(stream, seq)));
-		intake->placement = seq_after(intake->end, seq) ? placement_of(stream, seq, intake->end) : PLACED_NOWHERE;
+			rx_plan->digested_to = next_digested_to(c, s);
+		rx_plan->end = seq_min(end, seq_max(rx_plan_limit(c, s), run_end(stream, seq)));
+		rx_plan->placement = seq_after(rx_plan->end, seq) ? placement_of(stream, seq, rx_plan->end) : PLACED_NOWHERE;
 	}
-	if (intake->placement == PLACED_NOWHERE || !is_proving(c))
+	if (rx_plan->placement == PLACED_NOWHERE || !is_proving(c))
 		return 0;
-	if (intake->mark != c->proof.mark || seq_after(intake->mark, seq))
+	if (rx_plan->digested_to != c->proof.digested_to || seq_after(rx_plan->digested_to, seq))
 		plan_digests(c, s);
 	return seems_equal(c) ? plan_match(c, s) : 0;
 }
@@ -125,7 +127,7 @@ FUNCTION settle_store(struct conn *c, struct step *s)
 	for (int l = 0; l < LEGS; l++)
 		release_stored(c, l, needs_bytes_of(c, l) ? first_needed(c) : stored_range(c, l).to);
 	if (s->found.is_taken)
-		s->effects.store = range_of(seq_max(s->in.seq, stored_range(c, s->from).from), s->intake.end);
+		s->effects.store = range_of(seq_max(s->in.seq, stored_range(c, s->from).from), s->rx_plan.end);
 	return 0;
 }
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Tracks which bytes of a stream have been seen: all bytes before a cursor, and the ranges after at most GAPS gaps.
+/* Tracks which bytes of a stream have been seen: all bytes before the first gap, and the ranges after at most GAPS gaps.
  *
- *            cursor    between    between     ahead
+ *    contiguous_end    between    between     ahead
  *   ===========|      |=======|  |=======|  |=======|   */
 #ifndef CORE_STREAM_H
 #define CORE_STREAM_H
@@ -27,15 +27,15 @@ INLINE bool touches(struct range r, __u32 from, __u32 to)
 INLINE bool has_gap(const struct stream *stream) { return !is_empty(stream->ahead); }
 
 /* stream_end returns the number after the highest byte that was seen. */
-INLINE __u32 stream_end(const struct stream *stream) { return has_gap(stream) ? stream->ahead.to : stream->cursor; }
+INLINE __u32 stream_end(const struct stream *stream) { return has_gap(stream) ? stream->ahead.to : stream->contiguous_end; }
 
-/* range_at returns one of the GAPS ranges after the cursor, in no particular order. The range may be empty. */
+/* range_at returns one of the GAPS ranges after the contiguous end, in no particular order. The range may be empty. */
 INLINE struct range range_at(const struct stream *stream, __u32 i) { return i < GAPS - 1 ? stream->between[i] : stream->ahead; }
 
-/* seen_part returns one of the GAPS + 1 parts of a range that a stream has. The part may be empty. */
-INLINE struct range seen_part(const struct stream *stream, struct range within, __u32 i)
+/* seen_range returns one of the GAPS + 1 parts of a range that a stream has. The part may be empty. */
+INLINE struct range seen_range(const struct stream *stream, struct range within, __u32 i)
 {
-	return overlap(i < GAPS ? range_at(stream, i) : range_of(within.from, stream->cursor), within);
+	return overlap(i < GAPS ? range_at(stream, i) : range_of(within.from, stream->contiguous_end), within);
 }
 
 /* first_range returns the range that follows the first gap. */
@@ -56,13 +56,13 @@ INLINE __u32 run_end(const struct stream *stream, __u32 from)
 	for (int i = 0; i < GAPS && has_gap(stream); i++)
 		if (touches(range_at(stream, i), from, from))
 			return range_at(stream, i).to;
-	return stream->cursor;
+	return stream->contiguous_end;
 }
 
 /* count_seen returns a count that grows by one with each byte that a stream has. */
 INLINE __u32 count_seen(const struct stream *stream)
 {
-	__u32 count = stream->cursor;
+	__u32 count = stream->contiguous_end;
 
 	for (int i = 0; i < GAPS; i++)
 		count += length_of(range_at(stream, i));
@@ -72,9 +72,9 @@ INLINE __u32 count_seen(const struct stream *stream)
 /* placement_of returns how some bytes fit into a stream (enum placement). */
 FUNCTION placement_of(const struct stream *stream, __u32 from, __u32 to)
 {
-	if (!stream || !seq_after(to, stream->cursor))
+	if (!stream || !seq_after(to, stream->contiguous_end))
 		return PLACED_BEFORE;
-	if (!seq_after(from, stream->cursor))
+	if (!seq_after(from, stream->contiguous_end))
 		return PLACED_IN_ORDER;
 	for (int i = 0; i < GAPS; i++)
 		if (is_empty(range_at(stream, i)) || touches(range_at(stream, i), from, to))
@@ -88,7 +88,7 @@ FUNCTION placement_of(const struct stream *stream, __u32 from, __u32 to)
 INLINE void restart_stream(struct stream *stream, __u32 at)
 {
 	__builtin_memset(stream, 0, sizeof(*stream));
-	stream->cursor = at;
+	stream->contiguous_end = at;
 }
 
 /* absorb moves a stream's range into `merged`, if the two touch. */
@@ -103,12 +103,12 @@ INLINE void absorb(struct range *merged, struct range *r)
 /* keep_highest swaps a range with stream.ahead if that range is the higher of the two. */
 INLINE void keep_highest(struct stream *stream, struct range *r)
 {
-	struct range former = stream->ahead;
+	struct range prev = stream->ahead;
 
 	if (is_empty(*r) || seq_after(stream_end(stream), r->from))
 		return;
 	stream->ahead = *r;
-	*r = former;
+	*r = prev;
 }
 
 /* extend_stream adds some bytes to a stream. If that makes too many gaps (PLACED_NOWHERE), the stream forgets a range other than
@@ -117,13 +117,13 @@ FUNCTION extend_stream(struct stream *stream, __u32 from, __u32 to)
 {
 	struct range added = {from, to};
 
-	if (!stream || !seq_after(to, stream->cursor))
+	if (!stream || !seq_after(to, stream->contiguous_end))
 		return 0;
 	for (int i = 0; i < GAPS - 1 && has_gap(stream); i++)
 		absorb(&added, &stream->between[i]);
 	absorb(&added, &stream->ahead);
-	if (!seq_after(from, stream->cursor)) {
-		stream->cursor = added.to;
+	if (!seq_after(from, stream->contiguous_end)) {
+		stream->contiguous_end = added.to;
 		return 0;
 	}
 	keep_highest(stream, &added);
@@ -140,8 +140,8 @@ FUNCTION truncate_stream(struct stream *stream, __u32 at)
 {
 	if (!stream)
 		return 0;
-	stream->cursor = seq_min(stream->cursor, at);
-	struct range rest = {stream->cursor, at};
+	stream->contiguous_end = seq_min(stream->contiguous_end, at);
+	struct range rest = {stream->contiguous_end, at};
 
 	stream->ahead = overlap(stream->ahead, rest);
 	for (int i = 0; i < GAPS - 1; i++) {
@@ -156,7 +156,7 @@ INLINE struct range shifted(struct range r, __u32 by) { return (struct range){r.
 /* shift_stream adds an offset to all numbers of a stream. */
 INLINE void shift_stream(struct stream *stream, __u32 by)
 {
-	stream->cursor += by;
+	stream->contiguous_end += by;
 	stream->ahead = shifted(stream->ahead, by);
 	for (int i = 0; i < GAPS - 1; i++)
 		stream->between[i] = shifted(stream->between[i], by);

@@ -52,7 +52,7 @@ INLINE __u32 probe_ack(const struct conn *c, const struct step *s, __u32 l)
 
 	if (runs_free(c, l))
 		return leg->snd_nxt;
-	if (is_client_unheard(c))
+	if (is_client_silent(c))
 		return leg->acked;
 	/* A closed gate has waited for each server. But a record that is doubted may lack a shift of the server's numbers. */
 	bool has_sent_all = !has_gate_opened(c) && s->policy.gated && !c->proof.is_doubted;
@@ -151,17 +151,17 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
  * client ignores. So each recheck sends a keep-alive, whose reply draws a RST with the right number (closed_segment). A client that
  * knows of the end replies with a RST. A server's RST that passes at once is as reliable as on a direct connection, unless the
  * client's numbers are estimated, or the client may lack bytes or a FIN before the RST. `former` is the phase before the step. */
-FUNCTION settle_reset(struct conn *c, struct step *s, __u32 former)
+FUNCTION settle_reset(struct conn *c, struct step *s, __u32 prev)
 {
 	GIVEN(c, s);
-	bool ends_failover = former == PHASE_SPLICING || s->found.splice_failed;
+	bool ends_failover = prev == PHASE_SPLICING || s->found.splice_failed;
 	bool is_server_rst = input_of(s) == INPUT_SERVER_SEGMENT && s->in.flags & TCP_RST;
 	bool passes_reset = is_server_rst && !ends_failover && !seq_after(c->sent.end, c->client.acked);
-	bool is_own_reset = is_among(former, OPEN_PHASES) && !passes_reset;
+	bool is_own_reset = is_among(prev, OPEN_PHASES) && !passes_reset;
 
 	if (input_of(s) == INPUT_CLIENT_RESET || has_vanished(c)) {
 		cancel_recheck(c);
-	} else if (former != PHASE_CLOSED) {
+	} else if (prev != PHASE_CLOSED) {
 		cancel_recheck(c);
 		if (is_estimated(c) || is_own_reset)
 			request_recheck(c, s->now - s->policy.lag_limit); /* due at once */
@@ -199,7 +199,7 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 		reset_sender(c, s);
 		return 0;
 	}
-	note_sign_of_life(c, s);
+	record_sign_of_life(c, s);
 	if (in->flags & TCP_RST) {
 		recover_reset(c, s);
 		return 0;
@@ -212,7 +212,7 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 
 	if (!has_answered(leg) && !answers_probe)
 		return 0;
-	note_probe_reply(c, s);
+	record_probe_reply(c, s);
 	estimate_requests(c, s);
 	return 0;
 }
@@ -264,7 +264,7 @@ FUNCTION finish_recovery(struct conn *c, struct step *s)
 		if (!is_live(leg) || !has_reset(leg))
 			continue;
 		assume_nothing_received(c, l);
-		note_stateful_reset(c, l);
+		record_stateful_reset(c, l);
 	}
 	const struct leg *clock = has_answered(primary_leg(c)) ? primary_leg(c) : backup_leg(c);
 
@@ -296,7 +296,7 @@ INLINE void begin_recovery(struct conn *c, const struct step *s)
  * got (lacking_legs). The RST needs the client's number, which a keep-alive fetches. */
 INLINE void kill_client_first(struct conn *c, struct step *s)
 {
-	note_kill(c);
+	record_kill(c);
 	if (s->from == DAEMON)
 		probe_client(c, s, c->sent.ack, c->sent.ack);
 	else if (input_of(s) == INPUT_CLIENT_SEGMENT)
@@ -323,8 +323,8 @@ FUNCTION recover(struct conn *c, struct step *s)
 		s->out[CLIENT].options = 0; /* the current timestamp is still unknown */
 	}
 	if (s->from == CLIENT && s->in.flags & TCP_ACK) {
-		note_unchecked_ack(c, s->in.ack);
-		note_unchecked_fin(c, &s->in);
+		record_unchecked_ack(c, s->in.ack);
+		record_unchecked_fin(c, &s->in);
 	}
 	if (s->from < LEGS) {
 		recover_leg(c, s);

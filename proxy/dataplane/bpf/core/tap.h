@@ -5,7 +5,7 @@
 #ifndef CORE_TAP_H
 #define CORE_TAP_H
 
-#include "view.h"
+#include "compare_event.h"
 
 /* The header of a tap. It describes the payload, and has the acknowledged positions, from which the daemon detects missed
  * bytes. */
@@ -22,7 +22,7 @@ struct tap {
 	__u8 has_changed;                    /* the connection's hold or join has changed */
 	__u8 attempt;                        /* ID of the last join attempt */
 	__u8 was_idle;                       /* before the step, the connection was idle at both acknowledged numbers (detach.h) */
-	__u8 is_digest_void;                 /* see struct passed */
+	__u8 is_digest_void;                 /* see struct delivered */
 	__u8 has_acked;                      /* a receiver has acknowledged data */
 	__u8 padding;
 	__u16 slow_backup; /* see slow_backup() in tc/events.h */
@@ -62,17 +62,17 @@ INLINE bool has_all_earlier(const struct conn *c, const struct step *s)
 	return s->in.seq == (s->from == CLIENT ? primary_leg(c)->rcv_nxt : c->client.acked);
 }
 
-/* note_outline stops copying the body of an HTTP message that begins in this step. A command of the daemon would come too
+/* record_http_lengths stops copying the body of an HTTP message that begins in this step. A command of the daemon would come too
  * late for that. A skip also suppresses all earlier bytes, so it starts only if these are acknowledged; otherwise the daemon
  * could miss a retransmission that it needs. */
-INLINE void note_outline(struct conn *c, const struct step *s, enum direction d)
+INLINE void record_http_lengths(struct conn *c, const struct step *s, enum direction d)
 {
-	if (!s->outline.head)
+	if (!s->http_lengths.head)
 		return;
-	c->taps.skip_to[d] = outline_end(s);
+	c->taps.skip_to[d] = http_lengths_end(s);
 	c->taps.is_skipping[d] = has_all_earlier(c, s);
 	if (d == RESPONSES)
-		c->taps.announced_end = s->outline.announced_end;
+		c->taps.announced_end = s->http_lengths.announced_end;
 }
 
 /* is_skipped_to reports whether the daemon needs none of a stream's next bytes before a number. */
@@ -87,8 +87,8 @@ INLINE void tap_stream(struct conn *c, struct step *s, enum direction d)
 {
 	struct taps *taps = &c->taps;
 
-	note_outline(c, s, d);
-	__u32 end = s->in.seq + s->in.len, head = s->outline.head < s->in.len ? s->outline.head : s->in.len;
+	record_http_lengths(c, s, d);
+	__u32 end = s->in.seq + s->in.len, head = s->http_lengths.head < s->in.len ? s->http_lengths.head : s->in.len;
 	bool is_skipped = is_skipped_to(taps, d, end) && !(s->in.flags & TCP_URG);
 
 	if (!seq_after(taps->skip_to[d], end))
@@ -112,12 +112,12 @@ INLINE bool is_carried_by_probes(const struct conn *c, const struct step *s)
 
 /* report_hold is the stage that tells the daemon when a hold, a parking or a detachment begins or ends. `former` is the phase before
  * the step. A restarted daemon asks by COMMAND_RECHECK, and also learns whether the connection is idle. */
-INLINE void report_hold(const struct conn *c, struct step *s, enum phase former)
+INLINE void report_hold(const struct conn *c, struct step *s, enum phase prev)
 {
 	bool holds = is_among(c->phase, HELD_PHASES);
 
-	if (c->phase != former)
-		s->effects.tap.has_changed |= holds || is_among(former, HELD_PHASES);
+	if (c->phase != prev)
+		s->effects.tap.has_changed |= holds || is_among(prev, HELD_PHASES);
 	if (command_of(s) == COMMAND_RECHECK)
 		s->effects.tap.has_changed |= holds || c->client.is_idle;
 }
@@ -188,7 +188,7 @@ INLINE void describe_tap(const struct conn *c, const struct step *s, struct tap 
 	tap->flags = s->effects.tap.flags;
 	tap->has_changed = s->effects.tap.has_changed;
 	tap->was_idle = s->effects.tap.was_idle;
-	tap->is_digest_void = c->passed.is_void;
+	tap->is_digest_void = c->delivered.is_void;
 	tap->attempt = c->join.attempt;
 }
 

@@ -82,14 +82,14 @@ static __always_inline __u64 measure_of(const struct ranking *ranking, const str
 }
 
 /* can_address reports whether a new connection has a source address of a server's IP version. */
-static __always_inline bool can_address(const struct work *w, const struct service *service, const struct server *server)
+static __always_inline bool can_address(const struct workspace *w, const struct service *service, const struct server *server)
 {
-	return service->source != SOURCE_CLIENT || is_ip4(&server->address) == is_ip4(&w->ticket.caller.src);
+	return service->source != SOURCE_CLIENT || is_ip4(&server->address) == is_ip4(&w->ticket.real_client.src);
 }
 
 /* state_for returns a server's state for the purpose of load balancing, or SERVER_OUT if the new connection cannot use the
  * server. Stateful services and the worker's direct connections treat each state except SERVER_OUT as SERVER_UP. */
-static __always_inline int state_for(const struct work *w, const struct service *service, const struct server *server,
+static __always_inline int state_for(const struct workspace *w, const struct service *service, const struct server *server,
                                      const struct globals *set)
 {
 	int state = server_state(set, server->id);
@@ -110,7 +110,7 @@ __noinline int has_tried(const struct tried *tried, __u32 server)
 }
 
 /* rank_server is the loop body of find_best(). It ranks server i, and remembers it in w->ranking if it is the best so far. */
-__noinline int rank_server(struct work *w, const struct service *service, const struct globals *set, __u32 i)
+__noinline int rank_server(struct workspace *w, const struct service *service, const struct globals *set, __u32 i)
 {
 	const struct load_table *all = all_loads();
 
@@ -149,7 +149,7 @@ __noinline int rank_server(struct work *w, const struct service *service, const 
 }
 
 struct server_search {
-	struct work *work;
+	struct workspace *work;
 	const struct service *service;
 	const struct globals *set;
 };
@@ -172,10 +172,10 @@ static __always_inline void find_best(struct server_search *search, const struct
 	bpf_loop(search->service->servers, rank_next, search, 0);
 }
 
-/* begin_ranking prepares the searches for the servers of the caller in w->ticket. */
-static __always_inline void begin_ranking(struct work *w, const struct service *service)
+/* begin_ranking prepares the searches for the servers of the real client in w->ticket. */
+static __always_inline void begin_ranking(struct workspace *w, const struct service *service)
 {
-	const struct address *from = &w->ticket.caller.src;
+	const struct address *from = &w->ticket.real_client.src;
 
 	w->ranking.client = from->word[0] ^ from->word[1] ^ from->word[2] ^ from->word[3];
 	/* Break ties in favour of the server after service->primary. The latter gets all clients until the daemon finds that the
@@ -203,7 +203,7 @@ static __always_inline void advance_schedule(const struct ranking *ranking, cons
 
 /* pick_legs chooses the servers of a new connection, and which one is the primary. Leg 0 gets the server that comes
  * first in service.server. It returns why the connection cannot open now, or DROP_NONE. */
-__noinline int pick_legs(struct work *w, const struct service *service, const struct globals *set)
+__noinline int pick_legs(struct workspace *w, const struct service *service, const struct globals *set)
 {
 	struct load_table *all = all_loads();
 
@@ -213,7 +213,7 @@ __noinline int pick_legs(struct work *w, const struct service *service, const st
 	struct ranking *ranking = &w->ranking;
 	struct choice *choice = &w->step.choice;
 	struct load *of_service = &all->service[masked(w->ticket.service, SERVICES)];
-	const struct address *from = &w->ticket.caller.src;
+	const struct address *from = &w->ticket.real_client.src;
 	int refusal = service_refusal(set, w->ticket.service, client_hash(set, w->ticket.service, from), 1);
 
 	if (refusal)

@@ -30,7 +30,7 @@ static __always_inline int trim_packet(struct __sk_buff *skb, struct packet *p, 
 }
 
 /* The working memory of cut(). The caller of send_to() still needs `scratch`. */
-struct cut_work {
+struct cut_workspace {
 	struct packet packet;
 	struct segment segment;
 };
@@ -39,7 +39,7 @@ struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct cut_work);
+	__type(value, struct cut_workspace);
 } cut_scratch SEC(".maps");
 
 /* cut removes a segment's bytes from the number on that hand_to_cut() has named, and sends the rest. */
@@ -47,7 +47,7 @@ SEC("tc")
 int cut(struct __sk_buff *skb)
 {
 	__u32 zero = 0, end = skb->cb[CB_END];
-	struct cut_work *work = bpf_map_lookup_elem(&cut_scratch, &zero);
+	struct cut_workspace *work = bpf_map_lookup_elem(&cut_scratch, &zero);
 
 	if (!work || !skb->mark)
 		return TC_ACT_SHOT; /* the host has sent this frame */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Computes the digest (a keyed checksum) of bytes in a packet or in the store. A digest stands for bytes that are no longer at hand
- * (core/proof.h, core/passed.h). proxy/types/conn/digest.go describes the formula, and implements it for the daemon. */
+ * (core/proof.h, core/delivered.h). proxy/types/conn/digest.go describes the formula, and implements it for the daemon. */
 #ifndef DIGEST_H
 #define DIGEST_H
 
@@ -139,7 +139,8 @@ static __always_inline struct piece *begin_pieces(__u32 offset, __u32 seq, __u32
 }
 
 /* digest_range adds the digest of w->walk to w->sum. source is IN_PACKET, or the leg whose stored bytes are meant. */
-__noinline int digest_range(struct __sk_buff *skb, struct work *w, const struct entry *e, const struct key *key, __u32 source)
+__noinline int digest_range(struct __sk_buff *skb, struct workspace *w, const struct entry *e, const struct key *key,
+                            __u32 source)
 {
 	if (!w || !e || !key || is_empty(w->walk))
 		return 0;
@@ -157,30 +158,30 @@ __noinline int digest_range(struct __sk_buff *skb, struct work *w, const struct 
 	return 0;
 }
 
-/* walk_part sets w->walk to seen_part(). It is a function of its own, so that the verifier checks it only once. */
-__noinline int walk_part(struct work *w, const struct stream *stream, const struct range *within, __u32 i)
+/* walk_range sets w->walk to seen_range(). It is a function of its own, so that the verifier checks it only once. */
+__noinline int walk_range(struct workspace *w, const struct stream *stream, const struct range *within, __u32 i)
 {
 	if (w && stream && within && i <= GAPS)
-		w->walk = seen_part(stream, *within, i);
+		w->walk = seen_range(stream, *within, i);
 	return 0;
 }
 
 /* digest_seen returns the digest of the bytes that a stream has within a range. */
-static __always_inline __u64 digest_seen(struct __sk_buff *skb, struct work *w, const struct entry *e, const struct key *key,
+static __always_inline __u64 digest_seen(struct __sk_buff *skb, struct workspace *w, const struct entry *e, const struct key *key,
                                          __u32 source, const struct stream *stream, const struct range *within)
 {
 	w->sum = 0;
 #pragma nounroll
 	for (__u32 i = 0; i <= GAPS; i++) {
-		walk_part(w, stream, within, i);
+		walk_range(w, stream, within, i);
 		digest_range(skb, w, e, key, source);
 	}
 	return w->sum;
 }
 
-/* digest_fresh returns the digest of the payload in a range after a stream's cursor, without the bytes that the stream has. */
-static __always_inline __u64 digest_fresh(struct __sk_buff *skb, struct work *w, const struct entry *e, const struct key *key,
-                                          const struct stream *stream, const struct range *fresh)
+/* digest_fresh returns the digest of the payload in a range after a stream's contiguous end, without the bytes that the stream has. */
+static __always_inline __u64 digest_fresh(struct __sk_buff *skb, struct workspace *w, const struct entry *e,
+                                          const struct key *key, const struct stream *stream, const struct range *fresh)
 {
 	w->sum = has_gap(stream) ? -digest_seen(skb, w, e, key, IN_PACKET, stream, fresh) : 0;
 	w->walk = *fresh;
@@ -188,8 +189,8 @@ static __always_inline __u64 digest_fresh(struct __sk_buff *skb, struct work *w,
 	return w->sum;
 }
 
-/* digest_passed digests the bytes that decide() has named, and completes the step. */
-__noinline int digest_passed(struct __sk_buff *skb, struct work *w, struct entry *e, const struct key *key)
+/* digest_delivered digests the bytes that decide() has named, and completes the step. */
+__noinline int digest_delivered(struct __sk_buff *skb, struct workspace *w, struct entry *e, const struct key *key)
 {
 	if (!w || !e || !key)
 		return 0;
@@ -199,18 +200,18 @@ __noinline int digest_passed(struct __sk_buff *skb, struct work *w, struct entry
 	return end_step(&e->conn, &w->step);
 }
 
-/* examine_intake digests and compares the bytes that begin_step() has named, and sets the results. */
-__noinline int examine_intake(struct __sk_buff *skb, struct work *w, struct entry *e, const struct key *key)
+/* examine_rx_plan digests and compares the bytes that begin_step() has named, and sets the results. */
+__noinline int examine_rx_plan(struct __sk_buff *skb, struct workspace *w, struct entry *e, const struct key *key)
 {
 	if (!w || !e || !key)
 		return 0;
-	struct intake *intake = &w->step.intake;
+	struct rx_plan *rx_plan = &w->step.rx_plan;
 
-	if (!is_empty(intake->fresh))
-		intake->balance = balance_of(w->from, digest_fresh(skb, w, e, key, stream_at(&e->conn, w->from), &intake->fresh));
-	for (int l = 0; l < LEGS && !is_empty(intake->stored); l++)
-		intake->balance += balance_of(l, digest_seen(skb, w, e, key, l, stream_at(&e->conn, l), &intake->stored));
-	if (!is_empty(intake->match))
+	if (!is_empty(rx_plan->fresh))
+		rx_plan->balance = balance_of(w->from, digest_fresh(skb, w, e, key, stream_at(&e->conn, w->from), &rx_plan->fresh));
+	for (int l = 0; l < LEGS && !is_empty(rx_plan->stored); l++)
+		rx_plan->balance += balance_of(l, digest_seen(skb, w, e, key, l, stream_at(&e->conn, l), &rx_plan->stored));
+	if (!is_empty(rx_plan->match))
 		compare_stored(skb, w, e);
 	return 0;
 }

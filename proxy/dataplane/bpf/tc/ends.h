@@ -28,7 +28,7 @@ struct ending {
 };
 
 /* send_end sends the daemon EVENT_END or EVENT_LEG_END with a copy of the entry. The caller holds the entry's lock. */
-__noinline int send_end(const struct work *w, struct entry *e, __u32 kind, __u32 leg, __u32 why)
+__noinline int send_end(const struct workspace *w, struct entry *e, __u32 kind, __u32 leg, __u32 why)
 {
 	if (!w || !e)
 		return 0;
@@ -54,7 +54,7 @@ __noinline int send_end(const struct work *w, struct entry *e, __u32 kind, __u32
 }
 
 /* why_ended returns why a connection has ended. `before` is its phase before the current packet. */
-static __always_inline __u8 why_ended(const struct work *w, const struct entry *e, __u8 before)
+static __always_inline __u8 why_ended(const struct workspace *w, const struct entry *e, __u8 before)
 {
 	const struct conn *c = &e->conn;
 	bool is_reset = w->step.in.flags & TCP_RST;
@@ -95,8 +95,8 @@ static __always_inline bool holds_fin(const struct step *s)
 	return s->effects.tap.kind == TAP_HELD && s->effects.tap.flags & TCP_FIN;
 }
 
-/* note_end records which end closes the connection first, and reports the end of the connection. */
-static __always_inline void note_end(const struct work *w, struct entry *e, __u8 before)
+/* record_end records which end closes the connection first, and reports the end of the connection. */
+static __always_inline void record_end(const struct workspace *w, struct entry *e, __u8 before)
 {
 	const struct conn *c = &e->conn;
 	bool has_client_closed = c->client.closed || holds_fin(&w->step);
@@ -113,13 +113,13 @@ static __always_inline void note_end(const struct work *w, struct entry *e, __u8
 }
 
 /* has_resumed reports whether this command has replaced the only leg in the middle of an HTTP exchange. */
-static __always_inline bool has_resumed(const struct work *w, const struct conn *c)
+static __always_inline bool has_resumed(const struct workspace *w, const struct conn *c)
 {
 	return w->before.joins != c->join.count && w->step.command.resumes && w->step.command.replaces;
 }
 
 /* has_given_up_request reports whether this command has reset a client that was waiting for a server which has fallen silent. */
-static __always_inline bool has_given_up_request(const struct work *w, const struct conn *c)
+static __always_inline bool has_given_up_request(const struct workspace *w, const struct conn *c)
 {
 	bool is_reset = is_among(w->before.phase, OPEN_PHASES) && c->phase == PHASE_CLOSED;
 	bool has_missed_probe = primary_leg(c)->probed_at > primary_leg(c)->received_at;
@@ -127,9 +127,9 @@ static __always_inline bool has_given_up_request(const struct work *w, const str
 	return is_reset && c->client.unanswered && has_missed_probe;
 }
 
-/* note_resume records, after a command, what a resume means for the log: the client's wait, and why it has lost its server. The
+/* record_resume records, after a command, what a resume means for the log: the client's wait, and why it has lost its server. The
  * wait also counts if no resume is possible. */
-__noinline int note_resume(const struct work *w, struct entry *e)
+__noinline int record_resume(const struct workspace *w, struct entry *e)
 {
 	if (!w || !e)
 		return 0;
@@ -137,14 +137,14 @@ __noinline int note_resume(const struct work *w, struct entry *e)
 		begin_resume_wait(w, e);
 	if (!has_resumed(w, &e->conn))
 		return 0;
-	const struct leg *former = backup_leg(&e->conn);
+	const struct leg *prev = backup_leg(&e->conn);
 	__u8 *why = &e->reported[leg_index(e->conn.primary + 1)];
 
 	begin_resume_wait(w, e);
 	if (w->before.reference == e->conn.primary)
 		return 0; /* the same server continues */
-	if (has_closed(former))
-		*why = has_reset(former) ? LOST_RESET : LOST_ENDED;
+	if (has_closed(prev))
+		*why = has_reset(prev) ? LOST_RESET : LOST_ENDED;
 	else
 		*why = logged_reason(&w->step, e->conn.primary + 1, LOST_SILENT);
 	return 0;

@@ -2,7 +2,7 @@
 /* Sends events to the daemon through a ring buffer. Waking the daemon costs more than all other work for a packet. So while
  * events keep coming, the daemon polls about 50 times a second, and the data plane wakes it only if a connection is waiting.
  *
- * Two frequent events carry payload. A view is a snapshot of the comparison of both servers' responses (core/view.h). A tap
+ * Two frequent events carry payload. A compare event is a snapshot of the comparison of both servers' responses (core/compare_event.h). A tap
  * is a copy of stream data, from which the daemon tracks the session (core/tap.h). */
 #ifndef EVENTS_H
 #define EVENTS_H
@@ -20,7 +20,7 @@ struct copy {
 	struct event event;
 	union {
 		struct {
-			struct view view;
+			struct compare_event comparison;
 			__u8 payload[CHUNK];
 		};
 		struct {
@@ -62,13 +62,13 @@ static __always_inline int has_budget(struct counts *counts, __s64 now)
 	return counts->copied < copy_budget;
 }
 
-static __always_inline struct event new_event(const struct work *w, const struct entry *e, enum event_kind kind)
+static __always_inline struct event new_event(const struct workspace *w, const struct entry *e, enum event_kind kind)
 {
 	return (struct event){.slot = w->slot, .generation = e->generation, .service = e->service, .kind = kind};
 }
 
 /* wake_daemon sends an event that has no content. */
-static __always_inline void wake_daemon(const struct work *w, const struct entry *e)
+static __always_inline void wake_daemon(const struct workspace *w, const struct entry *e)
 {
 	struct event event = new_event(w, e, EVENT_NONE);
 
@@ -128,13 +128,13 @@ static __always_inline bool backlog_exceeds(__u32 cell, __u64 limit) { return !e
 #define CONNECTION_SHARE 4              /* one connection's taps may take the free space divided by this number */
 #define BULK_RESERVE (EVENT_BYTES / 16) /* the free space that bulk taps may not take; one client's quotas leave more free */
 
-static __always_inline __u32 backlog_of_connection(const struct work *w) { return w->slot % BACKLOGS; }
+static __always_inline __u32 backlog_of_connection(const struct workspace *w) { return w->slot % BACKLOGS; }
 static __always_inline __u32 backlog_of_client(const struct entry *e)
 {
-	return BACKLOGS + (__u32)(origin_cell(e) + e->service) % BACKLOGS;
+	return BACKLOGS + (__u32)(client_net_cell(e) + e->service) % BACKLOGS;
 }
 
-/* has_room_for_event shares the ring buffer while the daemon is behind. Each origin of a service has a quota that shrinks with the
+/* has_room_for_event shares the ring buffer while the daemon is behind. Each client network of a service has a quota that shrinks with the
  * free space, as in room_for(). So the heaviest client loses events, and not a bystander. `bytes` follow the struct event. */
 __noinline int has_room_for_event(const struct entry *e, __u32 bytes, __u32 quota)
 {
@@ -153,7 +153,8 @@ __noinline int has_room_for_event(const struct entry *e, __u32 bytes, __u32 quot
 
 /* load_chunk copies the next part of the packet's first `total` payload bytes to `to`, which has room for CHUNK bytes. It
  * returns this part's length, or -1. */
-static __always_inline int load_chunk(struct __sk_buff *skb, const struct work *w, struct event *event, __u32 total, __u8 *to)
+static __always_inline int load_chunk(struct __sk_buff *skb, const struct workspace *w, struct event *event, __u32 total,
+                                      __u8 *to)
 {
 	__u32 left = total - event->offset, len = at_most(left, CHUNK);
 
@@ -170,8 +171,8 @@ static __always_inline bool is_last_chunk(const struct event *event, __u32 total
 
 _Static_assert(HEAD <= CHUNK && MASK_CONTEXT <= PAGE, "a view must fit into one event, and its context into two pages");
 
-/* output_view sends the daemon the prepared view, with the bytes of a range in copy->payload. */
-__noinline int output_view(const struct work *w, struct copy *copy, struct counts *counts, __u32 from, __u32 len)
+/* output_compare_event sends the daemon the prepared view, with the bytes of a range in copy->payload. */
+__noinline int output_compare_event(const struct workspace *w, struct copy *copy, struct counts *counts, __u32 from, __u32 len)
 {
 	if (!w || !copy || !counts || len > CHUNK)
 		return 0;
@@ -179,15 +180,15 @@ __noinline int output_view(const struct work *w, struct copy *copy, struct count
 
 	copy->event.offset = len ? from - w->step.in.seq : 0;
 	copy->event.len = len;
-	if (bpf_ringbuf_output(&events, copy, sizeof(copy->event) + sizeof(copy->view) + len, flags))
+	if (bpf_ringbuf_output(&events, copy, sizeof(copy->event) + sizeof(copy->comparison) + len, flags))
 		counts->copies_lost++;
 	counts->copied += len;
 	return 0;
 }
 
 /* load_context copies the bytes of effects.context from an offset on to copy->payload, as far as they lie in one page of the store. It
- * returns their number. Both legs have the same bytes there, so the view presents them as the sender's. */
-__noinline int load_context(const struct work *w, const struct entry *e, struct copy *copy, __u32 offset)
+ * returns their number. Both legs have the same bytes there, so the compare event presents them as the sender's. */
+__noinline int load_context(const struct workspace *w, const struct entry *e, struct copy *copy, __u32 offset)
 {
 	if (!w || !e || !copy)
 		return 0;
@@ -198,10 +199,10 @@ __noinline int load_context(const struct work *w, const struct entry *e, struct 
 	return !len || read_stored(key_of(w->slot, l, position), position, len, copy->payload + masked(offset, PAGE)) ? 0 : len;
 }
 
-/* send_view sends the daemon the state of the comparison, with the payload that the core has asked to copy. While no daemon
- * runs, views may fill only a quarter of the ring buffer, to leave room for taps and for reports of closed connections. The
- * caller holds the entry's lock, so that a connection's views arrive in order. */
-__noinline int send_view(struct __sk_buff *skb, const struct work *w, const struct entry *e, struct counts *counts)
+/* send_compare_event sends the daemon the state of the comparison, with the payload that the core has asked to copy. While no daemon
+ * runs, compare events may fill only a quarter of the ring buffer, to leave room for taps and for reports of closed connections. The
+ * caller holds the entry's lock, so that a connection's compare events arrive in order. */
+__noinline int send_compare_event(struct __sk_buff *skb, const struct workspace *w, const struct entry *e, struct counts *counts)
 {
 	__u32 zero = 0;
 	struct copy *copy = bpf_map_lookup_elem(&copies, &zero);
@@ -210,34 +211,34 @@ __noinline int send_view(struct __sk_buff *skb, const struct work *w, const stru
 		return 0;
 	if (!w->step.policy.daemon_runs && bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA) > EVENT_BYTES / 4)
 		return 0;
-	copy->event = new_event(w, e, EVENT_VIEW);
+	copy->event = new_event(w, e, EVENT_COMPARE);
 	if (w->step.in.flags & TCP_URG)
 		copy->event.urgent = bpf_ntohl(w->packet.tcp[4]);
-	describe_step(&e->conn, &w->step, &copy->view);
+	describe_step(&e->conn, &w->step, &copy->comparison);
 	struct range context = w->step.effects.context, part = w->step.effects.copy;
 	__u32 payload = (context.to - context.from) + (part.to - part.from);
 
-	if (!has_room_for_event(e, sizeof(copy->view) + payload, payload ? PAYLOAD_QUOTA : STATE_QUOTA)) {
+	if (!has_room_for_event(e, sizeof(copy->comparison) + payload, payload ? PAYLOAD_QUOTA : STATE_QUOTA)) {
 		counts->copies_lost++;
 		return 0;
 	}
 	__u32 loaded = is_empty(context) ? 0 : load_context(w, e, copy, 0);
 	bool has_context = loaded && loaded + load_context(w, e, copy, loaded) == context.to - context.from;
 
-	if (has_context) /* the daemon needs it with the first view that shows the new `same` */
-		output_view(w, copy, counts, context.from, context.to - context.from);
+	if (has_context) /* the daemon needs it with the first compare event that shows the new `equal_to` */
+		output_compare_event(w, copy, counts, context.from, context.to - context.from);
 	if (has_context && is_empty(part))
 		return 0;
 	copy->event.offset = part.from - w->step.in.seq;
 	int len = load_chunk(skb, w, &copy->event, part.to - w->step.in.seq, copy->payload);
 
 	if (len >= 0)
-		output_view(w, copy, counts, part.from, len);
+		output_compare_event(w, copy, counts, part.from, len);
 	return 0;
 }
 
 /* send_tap_chunk sends the daemon the prepared tap with the next part of the payload, and returns this part's length. */
-__noinline int send_tap_chunk(struct __sk_buff *skb, const struct work *w, struct copy *copy, __u64 flags)
+__noinline int send_tap_chunk(struct __sk_buff *skb, const struct workspace *w, struct copy *copy, __u64 flags)
 {
 	if (!w || !copy)
 		return 0;
@@ -255,7 +256,7 @@ __noinline int send_tap_chunk(struct __sk_buff *skb, const struct work *w, struc
 
 /* has_room_for_tap reports whether a tap may enter the ring buffer. A connection whose tap is dropped loses its protection, so
  * each connection has a quota within that of its client (H11 in docs/design/resume.md). */
-static __always_inline bool has_room_for_tap(const struct work *w, const struct entry *e, __u64 unread)
+static __always_inline bool has_room_for_tap(const struct workspace *w, const struct entry *e, __u64 unread)
 {
 	__u32 bytes = sizeof(struct tap) + w->step.effects.tap.len;
 	__u64 room = EVENT_BYTES - unread;
@@ -277,7 +278,7 @@ static __always_inline bool is_reloading(const struct globals *set, __s64 now)
 }
 
 /* arriving_end returns, before the step, the end of a packet's payload in the numbers that the client sees. */
-static __always_inline __u32 arriving_end(const struct work *w, const struct conn *c)
+static __always_inline __u32 arriving_end(const struct workspace *w, const struct conn *c)
 {
 	__u32 end = w->step.in.seq + w->step.in.len;
 
@@ -285,7 +286,7 @@ static __always_inline __u32 arriving_end(const struct work *w, const struct con
 }
 
 /* may_need_tap reports, before the step, whether a packet has payload that the daemon must see if it passes. */
-static __always_inline bool may_need_tap(const struct work *w, const struct conn *c)
+static __always_inline bool may_need_tap(const struct workspace *w, const struct conn *c)
 {
 	const struct step *s = &w->step;
 	__u32 end = arriving_end(w, c);
@@ -312,7 +313,7 @@ static __always_inline bool can_pause(const struct entry *e)
 /* must_await_daemon reports whether a packet is dropped during a reload, because its tap could be refused. The sender
  * retransmits the packet, whereas a lost tap would cost the connection its protection. The limits are those of
  * has_room_for_tap(), for a ring buffer that is smaller by RELOAD_RESERVE, so the tap of a packet that passes has room. */
-__noinline int must_await_daemon(const struct work *w, const struct entry *e)
+__noinline int must_await_daemon(const struct workspace *w, const struct entry *e)
 {
 	if (!w || !e || w->step.origin != ORIGIN_WIRE || !may_need_tap(w, &e->conn) || !can_pause(e))
 		return false;
@@ -340,7 +341,7 @@ static __always_inline __u16 slow_backup(const struct entry *e)
 
 /* send_tap sends the daemon a copy of the segment's data. During a bulk transfer it wakes the daemon early, so that the
  * daemon can tell the data plane which bytes to skip. The caller holds the entry's lock. */
-__noinline int send_tap(struct __sk_buff *skb, const struct work *w, const struct entry *e)
+__noinline int send_tap(struct __sk_buff *skb, const struct workspace *w, const struct entry *e)
 {
 	__u32 zero = 0;
 	struct copy *copy = bpf_map_lookup_elem(&copies, &zero);
@@ -367,15 +368,15 @@ __noinline int send_tap(struct __sk_buff *skb, const struct work *w, const struc
 }
 
 /* send_failover reports that the client gets the bytes of the other server from now on. The caller holds the entry's lock. */
-__noinline int send_failover(const struct work *w, const struct entry *e)
+__noinline int send_failover(const struct workspace *w, const struct entry *e)
 {
 	if (!w || !e)
 		return 0;
-	__u32 former = leg_index(w->before.reference);
+	__u32 prev = leg_index(w->before.reference);
 	struct {
 		struct event event;
 		__u16 from, to;
-	} failover = {new_event(w, e, EVENT_FAILOVER), e->server[former], e->server[leg_index(former + 1)]};
+	} failover = {new_event(w, e, EVENT_FAILOVER), e->server[prev], e->server[leg_index(prev + 1)]};
 
 	bpf_ringbuf_output(&events, &failover, sizeof(failover), wakeup_flags(false));
 	return 0;
@@ -390,7 +391,7 @@ static __always_inline __u8 logged_reason(const struct step *s, __u32 l, __u8 wh
 /* send_leg_events asks the daemon to check whether a server still listens, and reports lost legs. It repeats the report of
  * the same loss at most once in REPORT_EVERY. The caller holds the entry's lock. */
 #define REPORT_EVERY 1000 /* ms */
-__noinline int send_leg_events(const struct work *w, struct entry *e)
+__noinline int send_leg_events(const struct workspace *w, struct entry *e)
 {
 	if (!w || !e)
 		return 0;

@@ -51,7 +51,7 @@ static __always_inline bool is_request_line(const union request_line *line)
 	return false;
 }
 
-static __always_inline bool begins_unsafe_request(struct __sk_buff *skb, const struct work *w)
+static __always_inline bool begins_unsafe_request(struct __sk_buff *skb, const struct workspace *w)
 {
 	union request_line line;
 
@@ -60,7 +60,7 @@ static __always_inline bool begins_unsafe_request(struct __sk_buff *skb, const s
 	return !has_safe_method(&line) && is_request_line(&line);
 }
 
-static __always_inline bool begins_response(struct __sk_buff *skb, const struct work *w)
+static __always_inline bool begins_response(struct __sk_buff *skb, const struct workspace *w)
 {
 	__u32 word;
 
@@ -70,7 +70,7 @@ static __always_inline bool begins_response(struct __sk_buff *skb, const struct 
 }
 
 /* count_duplicate_write runs after decide(). It notes a write that both servers get, and counts it at its response. */
-__noinline int count_duplicate_write(struct __sk_buff *skb, const struct work *w, struct entry *e)
+__noinline int count_duplicate_write(struct __sk_buff *skb, const struct workspace *w, struct entry *e)
 {
 	if (!w || !e)
 		return 0;

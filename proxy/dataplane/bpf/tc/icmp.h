@@ -199,7 +199,7 @@ static __always_inline void compose_error6(struct error *error, const struct tup
 /* send_error overwrites the frame with the ICMP error in error_scratch(), and sends a copy to end i. seq is the sequence
  * number of the offending segment, as end i has sent it. The copy goes through the veth pair, where the kernel detects its IP
  * version anew. */
-__noinline int send_error(struct __sk_buff *skb, struct work *w, __u32 i, __u32 seq)
+__noinline int send_error(struct __sk_buff *skb, struct workspace *w, __u32 i, __u32 seq)
 {
 	struct error *error = error_scratch();
 
@@ -228,10 +228,10 @@ __noinline int send_error(struct __sk_buff *skb, struct work *w, __u32 i, __u32 
 	return 0;
 }
 
-/* report_too_big handles a packet that was too big for the path to w->from. It sends "packet too big" to the origin of the
+/* report_too_big handles a packet that was too big for the path to w->from. It sends "packet too big" to the sender of the
  * payload: the client, or all live servers. Each error quotes the sequence number that its receiver has used. It unlocks the
  * entry. */
-static __noinline void report_too_big(struct __sk_buff *skb, struct work *w, struct entry *e)
+static __noinline void report_too_big(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	struct error *error = error_scratch();
 	__u32 seq = error ? bpf_ntohl(error->tcp.seq) : 0, senders = 1 << CLIENT;
@@ -258,7 +258,7 @@ static __noinline void report_too_big(struct __sk_buff *skb, struct work *w, str
  * With checksum offload, a device may still write a TCP checksum into the packet, and no eBPF helper can cancel that. To keep
  * the error intact, the packet is shifted until the former TCP header lies on the zeros at the error's end. The checksum of
  * zeros is 0xffff, which does not change the error's own checksum (RFC 1071). */
-__noinline int report_narrow_route(struct __sk_buff *skb, struct work *w)
+__noinline int report_narrow_route(struct __sk_buff *skb, struct workspace *w)
 {
 	struct error *error = error_scratch();
 
@@ -284,7 +284,7 @@ __noinline int report_narrow_route(struct __sk_buff *skb, struct work *w)
 
 /* report_unreachable turns the frame of a command into "host unreachable" about the client's first
  * unacknowledged segment, and sends it. It unlocks the entry. */
-static __noinline int report_unreachable(struct __sk_buff *skb, struct work *w, struct entry *e)
+static __noinline int report_unreachable(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	struct error *error = error_scratch();
 	__u32 seq = e->conn.sent.ack;

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Counts the connections of each server, service and client address, and enforces their limits (maxconn). It also keeps
- * one origin (an IPv4 address or an IPv6 /64) from taking the last slots and ports.
+ * one client network (an IPv4 address or an IPv6 /64) from taking the last slots and ports.
  *
  * Each slot has a charge, which records the counters that include the slot's connection. Only set_charge() changes charges
  * and counters. It runs in the kernel under the entry's lock, so a killed daemon cannot leave a half-done update. When the
@@ -30,8 +30,8 @@ struct load {
 struct load_table {
 	struct load server[SERVERS]; /* first, because workers read it (proxy/termination/loads) */
 	struct load service[SERVICES];
-	__u32 share[SHARES];   /* established connections in each share of the slots */
-	__u32 origin[ORIGINS]; /* established connections of all services, by origin_of() */
+	__u32 share[SHARES];           /* established connections in each share of the slots */
+	__u32 client_net[CLIENT_NETS]; /* established connections of all services, by client_net_of() */
 };
 
 /* The counters that include a slot's connection. Servers, services, cells and shares are stored as their number + 1;
@@ -39,11 +39,11 @@ struct load_table {
 struct charge {
 	__u64 client; /* hash of the client's address and the service; 0: none */
 	__u16 server[LEGS];
-	__u16 service; /* none while the connection is half-open */
-	__u8 period;   /* while it is half-open: the low bits of the period in which it has opened */
-	__u8 cell;     /* of the client's bucket */
-	__u16 share;   /* none while the connection is half-open */
-	__u16 origin;  /* counts only together with a share */
+	__u16 service;    /* none while the connection is half-open */
+	__u8 period;      /* while it is half-open: the low bits of the period in which it has opened */
+	__u8 cell;        /* of the client's bucket */
+	__u16 share;      /* none while the connection is half-open */
+	__u16 client_net; /* counts only together with a share */
 };
 
 /* Connections per client are counted in a hash table. A cell holds the high bits of the client's hash, with a count in the
@@ -160,14 +160,14 @@ static __always_inline void leave_cell(const struct charge *charge)
 		__sync_fetch_and_sub(&bucket->cell[masked(charge->cell - 1, CLIENT_CELLS)], 1);
 }
 
-/* ---- origins ---- */
+/* ---- client networks ---- */
 
-/* origin_load returns the number of established connections of a client's origin. */
-__noinline int origin_load(const struct address *client)
+/* client_net_load returns the number of established connections of a client's network. */
+__noinline int client_net_load(const struct address *client)
 {
 	const struct load_table *all = all_loads();
 
-	return all && client ? all->origin[masked(origin_of(client), ORIGINS)] : 0;
+	return all && client ? all->client_net[masked(client_net_of(client), CLIENT_NETS)] : 0;
 }
 
 static __always_inline __u32 share_of(__u32 slot, const struct globals *set) { return slot % (set->shares ?: 1); }
@@ -177,7 +177,7 @@ __noinline int may_take_slot(const struct globals *set, __u32 share, __u32 held)
 {
 	const struct load_table *all = all_loads();
 
-	if (!set || !all || held < reserve_ratio) /* such an origin gets any slot that take_slot() finds */
+	if (!set || !all || held < reserve_ratio) /* such a client network gets any slot that take_slot() finds */
 		return true;
 	__u32 shares = set->shares ?: 1, own_shares = 0, used = 0;
 
@@ -193,13 +193,13 @@ __noinline int may_take_slot(const struct globals *set, __u32 share, __u32 held)
 	return has_room(held, used, slots * own_shares / shares);
 }
 
-/* origin_refusal repeats the checks of a SYN at the end of its handshake. Otherwise an origin could take all slots and ports
+/* client_net_refusal repeats the checks of a SYN at the end of its handshake. Otherwise a client network could take all slots and ports
  * by beginning many handshakes before it completes the first. It returns a drop reason, or DROP_NONE. */
-__noinline int origin_refusal(__u32 slot, const struct entry *e, const struct globals *set)
+__noinline int client_net_refusal(__u32 slot, const struct entry *e, const struct globals *set)
 {
 	if (!e || !set || e->termination == TERMINATION_DIRECT) /* the worker would take the wait for a silent server */
 		return DROP_NONE;
-	__u32 held = origin_load(client_address(e)), id = e->service;
+	__u32 held = client_net_load(client_address(e)), id = e->service;
 
 	if (held < reserve_ratio)
 		return DROP_NONE;
@@ -209,9 +209,9 @@ __noinline int origin_refusal(__u32 slot, const struct entry *e, const struct gl
 		return DROP_TABLE_FULL;
 	for (int l = 0; l < LEGS; l++) {
 		const struct tuple *to = &e->end[l].to;
-		const struct bank *bank = place_of(to->sport) < BANK_PORTS ? bank_of(&to->src) : 0;
+		const struct port_range *port_range = place_of(to->sport) < RANGE_PORTS ? port_range_of(&to->src) : 0;
 
-		if (bank && !has_room(held, bank->established_count, ports))
+		if (port_range && !has_room(held, port_range->established_count, ports))
 			return DROP_NO_PORT;
 	}
 	return DROP_NONE;
@@ -256,7 +256,7 @@ __noinline int find_charge(struct charge *charge, __u32 slot, const struct entry
 	*charge = (struct charge){};
 	if (is_established && slot < slots) {
 		charge->share = share_of(slot, set) + 1;
-		charge->origin = origin_of(client_address(e));
+		charge->client_net = client_net_of(client_address(e));
 	}
 	if (!is_counted(e, set))
 		return 0;
@@ -303,19 +303,19 @@ static __always_inline void count_service(const struct charge *charge, int chang
 		ordered(__sync_fetch_and_add(&all->service[masked(charge->service - 1, SERVICES)].established, change));
 }
 
-static __always_inline void count_origin(const struct charge *charge, int change)
+static __always_inline void count_client_net(const struct charge *charge, int change)
 {
 	struct load_table *all = all_loads();
 
 	if (!all || !charge->share)
 		return;
 	__sync_fetch_and_add(&all->share[masked(charge->share - 1, SHARES)], change);
-	__sync_fetch_and_add(&all->origin[masked(charge->origin, ORIGINS)], change);
+	__sync_fetch_and_add(&all->client_net[masked(charge->client_net, CLIENT_NETS)], change);
 }
 
 static __always_inline bool is_same_holder(const struct charge *a, const struct charge *b)
 {
-	return a->share == b->share && a->origin == b->origin;
+	return a->share == b->share && a->client_net == b->client_net;
 }
 
 static __always_inline bool is_same_stage(const struct charge *a, const struct charge *b)
@@ -341,8 +341,8 @@ __noinline int set_charge(__u32 slot, struct charge *next, __s64 now)
 		count_service(next, 1);
 	}
 	if (!is_same_holder(was, next)) {
-		count_origin(was, -1);
-		count_origin(next, 1);
+		count_client_net(was, -1);
+		count_client_net(next, 1);
 	}
 	next->cell = was->cell;
 	if (was->client != next->client) {
@@ -383,18 +383,18 @@ static __always_inline bool overloads_server(const struct globals *set, const st
 
 /* ---- around a step ---- */
 
-#define RESERVED 0xff /* no outline: reserve_room() has charged the slot in advance */
+#define RESERVED 0xff /* no HTTP lengths: reserve_room() has charged the slot in advance */
 
-/* outline_of summarizes the state on which an entry's charge depends, so that settle_charge() can detect a change cheaply.
+/* http_lengths_of summarizes the state on which an entry's charge depends, so that settle_charge() can detect a change cheaply.
  * The summary does not cover which server a leg leads to. */
-static __always_inline __u8 outline_of(const struct entry *e)
+static __always_inline __u8 http_lengths_of(const struct entry *e)
 {
 	__u8 places = occupies_server(&e->conn, LEG0) | occupies_server(&e->conn, LEG1) << 1 | occupies_service(&e->conn) << 2;
 
 	return is_reusable(e) | is_half_open(e) << 1 | places << 2;
 }
 
-static __always_inline bool may_complete_handshake(const struct work *w, const struct entry *e)
+static __always_inline bool may_complete_handshake(const struct workspace *w, const struct entry *e)
 {
 	bool is_ack = w->from == CLIENT && (w->step.in.flags & (TCP_SYN | TCP_RST | TCP_ACK)) == TCP_ACK;
 
@@ -402,7 +402,7 @@ static __always_inline bool may_complete_handshake(const struct work *w, const s
 }
 
 /* reserve_joining_leg is the part of reserve_room() for COMMAND_JOIN. Only the joining server's limit applies. */
-__noinline int reserve_joining_leg(const struct work *w, struct charge *charge, const struct globals *set)
+__noinline int reserve_joining_leg(const struct workspace *w, struct charge *charge, const struct globals *set)
 {
 	if (!w || !charge || !set)
 		return DROP_NONE;
@@ -416,21 +416,21 @@ __noinline int reserve_joining_leg(const struct work *w, struct charge *charge, 
 /* reserve_room reserves a place below maxconn before a step that may complete a handshake or begin a join. It increments the
  * counters first and checks them afterwards, so that two CPUs cannot both take the last place. It returns the drop reason of
  * the exceeded limit, or DROP_NONE. Either way the caller must then call settle_charge(). */
-__noinline int reserve_room(struct work *w, const struct entry *e, const struct globals *set)
+__noinline int reserve_room(struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)
 		return DROP_NONE;
 	struct charge charge = {};
 	bool joins = w->from == DAEMON && w->step.command.kind == COMMAND_JOIN;
 
-	w->outline = outline_of(e);
+	w->http_lengths = http_lengths_of(e);
 	if (!joins && !may_complete_handshake(w, e))
 		return DROP_NONE;
-	int refusal = joins ? DROP_NONE : origin_refusal(w->slot, e, set);
+	int refusal = joins ? DROP_NONE : client_net_refusal(w->slot, e, set);
 
 	if (refusal)
 		return refusal;
-	w->outline = RESERVED;
+	w->http_lengths = RESERVED;
 	find_charge(&charge, w->slot, e, set, true);
 	if (!charge.service)
 		return DROP_NONE;
@@ -444,15 +444,15 @@ __noinline int reserve_room(struct work *w, const struct entry *e, const struct 
 }
 
 /* settle_charge updates a slot's charge after a step. Most steps change nothing, and read no further memory here. */
-__noinline int settle_charge(struct work *w, const struct entry *e, const struct globals *set)
+__noinline int settle_charge(struct workspace *w, const struct entry *e, const struct globals *set)
 {
-	if (!w || !e || !set || w->outline == outline_of(e))
+	if (!w || !e || !set || w->http_lengths == http_lengths_of(e))
 		return 0;
 	struct charge charge = {};
 
 	find_charge(&charge, w->slot, e, set, is_established_entry(e));
 	set_charge(w->slot, &charge, w->now);
-	note_settled(w, e, set);
+	record_settled(w, e, set);
 	return 0;
 }
 

@@ -32,7 +32,7 @@ static __always_inline int has_flow(const struct entry *e, int end)
 }
 
 /* add_flow enters an end of the connection in w->slot into the flow table, if has_flow() requires that. It overwrites w->syn. */
-static __always_inline void add_flow(struct work *w, const struct entry *e, __u32 end)
+static __always_inline void add_flow(struct workspace *w, const struct entry *e, __u32 end)
 {
 	if (!has_flow(e, end))
 		return;
@@ -41,7 +41,7 @@ static __always_inline void add_flow(struct work *w, const struct entry *e, __u3
 }
 
 /* delete_flow is the reverse of add_flow(). Call it before the end's addresses change. */
-static __always_inline void delete_flow(struct work *w, const struct entry *e, __u32 end)
+static __always_inline void delete_flow(struct workspace *w, const struct entry *e, __u32 end)
 {
 	if (!e->generation || !has_flow(e, end))
 		return;
@@ -54,7 +54,7 @@ static __always_inline void delete_flow(struct work *w, const struct entry *e, _
  * takeover, whose final state only another gateway knows. */
 static __always_inline void count_missed(const struct entry *e, struct globals *set)
 {
-	int known = e->stateful && e->tenure == set->tenure[part_of(e)];
+	int known = e->stateful && e->takeover_epoch == set->takeover_epoch[service_shard_of(e)];
 	__u32 legs = known ? lacking_legs(&e->conn) : 0;
 
 	for (int l = 0; l < LEGS; l++)
@@ -63,10 +63,10 @@ static __always_inline void count_missed(const struct entry *e, struct globals *
 }
 
 /* set_leg_tuple sets the addresses and ports of a new connection's packets to leg l's server. */
-static __always_inline void set_leg_tuple(struct tuple *to, const struct work *w, __u32 l, const struct service *service)
+static __always_inline void set_leg_tuple(struct tuple *to, const struct workspace *w, __u32 l, const struct service *service)
 {
 	const struct server *server = server_at(service, w->server[l & 1]);
-	const struct tuple *client = &w->ticket.caller;
+	const struct tuple *client = &w->ticket.real_client;
 	const struct source *of_shard = home_source(w, service, server);
 
 	to->dst = server->address;
@@ -86,7 +86,7 @@ static __always_inline void set_leg_tuple(struct tuple *to, const struct work *w
 enum port_use { PORT_FREE, PORT_OPENING, PORT_ESTABLISHED };
 
 /* flow_use checks whether another connection already sends packets with these addresses and ports. It overwrites w->syn. */
-static __always_inline enum port_use flow_use(struct work *w, const struct tuple *to)
+static __always_inline enum port_use flow_use(struct workspace *w, const struct tuple *to)
 {
 	w->syn.tuple = tuple_reverse(to);
 	__u32 flow = find_flow(&w->syn.tuple), slot = flow_slot(flow);
@@ -100,7 +100,7 @@ static __always_inline enum port_use flow_use(struct work *w, const struct tuple
 }
 
 /* tuple_use is flow_use() for the addresses and ports that leg l of a new connection would get. */
-__noinline int tuple_use(struct work *w, __u32 l, const struct service *service)
+__noinline int tuple_use(struct workspace *w, __u32 l, const struct service *service)
 {
 	if (!w || !service || !has_bit(w->usable, l & 1))
 		return PORT_FREE;
@@ -109,7 +109,7 @@ __noinline int tuple_use(struct work *w, __u32 l, const struct service *service)
 }
 
 /* port_use checks whether w->leg_port is already in use towards either server of a new connection. */
-static __always_inline enum port_use port_use(struct work *w, const struct service *service)
+static __always_inline enum port_use port_use(struct workspace *w, const struct service *service)
 {
 	enum port_use first = tuple_use(w, LEG0, service), second = tuple_use(w, LEG1, service);
 
@@ -117,7 +117,7 @@ static __always_inline enum port_use port_use(struct work *w, const struct servi
 }
 
 struct leg_port_search {
-	struct work *work;
+	struct workspace *work;
 	const struct service *service;
 	struct globals *set;
 };
@@ -150,7 +150,7 @@ static long try_unprivileged_port(__u32 tries, struct leg_port_search *search)
 /* choose_leg_port sets w->leg_port, the source port of a new connection's legs. With SOURCE_CLIENT that is the client's port,
  * except for FTP. A client with a privileged port gets a privileged port. Otherwise it is 0, and take_leg_ports() allocates
  * the ports. It returns false if no port is free. */
-static __always_inline bool choose_leg_port(struct work *w, const struct service *service, struct globals *set)
+static __always_inline bool choose_leg_port(struct workspace *w, const struct service *service, struct globals *set)
 {
 	struct leg_port_search search = {w, service, set};
 
@@ -159,11 +159,11 @@ static __always_inline bool choose_leg_port(struct work *w, const struct service
 		return w->has_leg_port;
 	}
 	if (service->source == SOURCE_CLIENT) {
-		w->leg_port = w->ticket.caller.sport;
+		w->leg_port = w->ticket.real_client.sport;
 		return port_use(w, service) == PORT_FREE;
 	}
 	w->leg_port = 0;
-	if (bpf_ntohs(w->ticket.caller.sport) >= PRIVILEGED || service->termination == TERMINATION_STAND_INS)
+	if (bpf_ntohs(w->ticket.real_client.sport) >= PRIVILEGED || service->termination == TERMINATION_REENCRYPTORS)
 		return true;
 	bpf_loop(PRIVILEGED_LEGS + CANDIDATES, try_privileged_port, &search, 0);
 	return w->has_leg_port;
@@ -171,25 +171,25 @@ static __always_inline bool choose_leg_port(struct work *w, const struct service
 
 static __always_inline struct service *find_service(__u32 id) { return bpf_map_lookup_elem(&services, &id); }
 
-/* held_by_caller returns the number of connections that count against a new connection in has_room(). A client that the worker
- * already serves may use the reserve, because a server misses a write if only its own connection is refused. A stand-in may
+/* held_by_real_client returns the number of connections that count against a new connection in has_room(). A client that the worker
+ * already serves may use the reserve, because a server misses a write if only its own connection is refused. A re-encryptor may
  * use all of the reserve. FTP may use half, because its client decides when data connections open. */
-__noinline int held_by_caller(const struct work *w, const struct service *service)
+__noinline int held_by_real_client(const struct workspace *w, const struct service *service)
 {
 	if (!w || !service)
 		return 0;
 	const struct service *parent = service->termination == TERMINATION_DIRECT ? find_service(service->parent) : 0;
 
-	if (parent && parent->termination == TERMINATION_STAND_INS)
+	if (parent && parent->termination == TERMINATION_REENCRYPTORS)
 		return 0;
-	__u32 held = origin_load(&w->ticket.caller.src);
+	__u32 held = client_net_load(&w->ticket.real_client.src);
 
 	return is_for_ftp_data(&w->ticket, service) ? held / 2 : held;
 }
 
 /* take_leg_ports gives the legs of a new connection in w->slot their source addresses and ports, in w->to. Legs to servers
  * with the same pool share them. If it returns false, w->refusal is the reason. */
-static __always_inline bool take_leg_ports(struct work *w, const struct service *service)
+static __always_inline bool take_leg_ports(struct workspace *w, const struct service *service)
 {
 	__u32 searched = 0;
 
@@ -200,7 +200,7 @@ static __always_inline bool take_leg_ports(struct work *w, const struct service 
 
 		if (!has_bit(w->usable, l))
 			continue;
-		if (pool != searched && !take_port(w, pool, service->is_ftp, held_by_caller(w, service)))
+		if (pool != searched && !take_port(w, pool, service->is_ftp, held_by_real_client(w, service)))
 			return false;
 		searched = pool;
 		w->to[l].to.src = w->port_search.address;
@@ -210,7 +210,7 @@ static __always_inline bool take_leg_ports(struct work *w, const struct service 
 }
 
 /* address_leg sets the addresses, ports and next hop of packets to leg l's server. */
-static __always_inline void address_leg(struct work *w, struct entry *e, __u32 l, const struct service *service)
+static __always_inline void address_leg(struct workspace *w, struct entry *e, __u32 l, const struct service *service)
 {
 	const struct server *server = server_at(service, w->server[l & 1]);
 
@@ -223,7 +223,7 @@ static __always_inline void address_leg(struct work *w, struct entry *e, __u32 l
 }
 
 /* limit_mss lowers a new connection's MSS until its segments fit the route to end i. */
-__noinline int limit_mss(struct __sk_buff *skb, struct work *w, struct entry *e, __u32 i)
+__noinline int limit_mss(struct __sk_buff *skb, struct workspace *w, struct entry *e, __u32 i)
 {
 	if (!w || !e || i >= ENDS || !e->end[i].to.dport)
 		return 0;
@@ -249,7 +249,7 @@ static __always_inline void limit_options(struct entry *e, struct segment *syn, 
 
 /* start_conn initializes the connection. A server in TIME-WAIT remembers the sequence number and timestamp of the
  * last connection from this port. So the data plane shifts the client's numbers until the server accepts the SYN (RFC 6191). */
-static __always_inline void start_conn(struct work *w, struct entry *e, __u32 header_len)
+static __always_inline void start_conn(struct workspace *w, struct entry *e, __u32 header_len)
 {
 	const struct segment *in = &w->step.in;
 	const struct port_search *taken = &w->port_search;
@@ -270,12 +270,12 @@ static __always_inline void start_conn(struct work *w, struct entry *e, __u32 he
 
 /* open_connection creates the table entry of a new connection for a SYN, and returns it locked. If it returns null,
  * w->refusal is the reason. */
-static __always_inline struct entry *open_connection(struct __sk_buff *skb, struct work *w, const struct service *service,
+static __always_inline struct entry *open_connection(struct __sk_buff *skb, struct workspace *w, const struct service *service,
                                                      struct globals *set)
 {
 	find_home(w, set);
 	w->refusal = DROP_TABLE_FULL;
-	if (!may_take_slot(set, w->home.share, held_by_caller(w, service)))
+	if (!may_take_slot(set, w->home.share, held_by_real_client(w, service)))
 		return 0;
 	w->refusal = DROP_PORT_TAKEN;
 	if (!choose_leg_port(w, service, set))
@@ -298,7 +298,7 @@ static __always_inline struct entry *open_connection(struct __sk_buff *skb, stru
 	e->source = service->source;
 	e->termination = service->termination;
 	if (e->termination != TERMINATION_NONE)
-		set_caller(e, &w->ticket);
+		set_real_client(e, &w->ticket);
 	e->is_ftp_data = is_for_ftp_data(&w->ticket, service);
 	e->transfer = (struct transfer){};
 	e->lag_limit = service->lag_limit;
@@ -323,7 +323,7 @@ static __always_inline struct entry *open_connection(struct __sk_buff *skb, stru
 		limit_mss(skb, w, e, i);
 	}
 	e->proxy = e->is_ftp_data ? 0 : service->proxy;
-	w->syn.tuple = caller_of(e);
+	w->syn.tuple = real_client_of(e);
 	start_conn(w, e, write_header(&w->packet, &w->syn.tuple, e->proxy));
 	return e;
 }
@@ -332,7 +332,7 @@ static __always_inline struct entry *open_connection(struct __sk_buff *skb, stru
 
 /* reject builds the reply to a packet without a connection, as a host does (RFC 9293, 3.10.7.1).
  * plane() sends it later, because the eBPF stack has no room for another call here. */
-static __always_inline int reject(struct work *w, const struct globals *set)
+static __always_inline int reject(struct workspace *w, const struct globals *set)
 {
 	struct segment *in = &w->step.in, *out = &w->step.out[CLIENT];
 
@@ -383,7 +383,7 @@ __noinline int socket_state(struct __sk_buff *skb, const struct packet *p)
 
 /* is_stray reports whether a packet is addressed to the port of a leg that no longer exists. A packet for which the host has
  * a socket is not stray, because the host's own connections can use the same ports. Packets to LEG_SOURCE are always stray:
- * if a socket could receive them, any local user could pose as a leg and connect to the worker's stand-ins (termination.h). */
+ * if a socket could receive them, any local user could pose as a leg and connect to the worker's re-encryptors (termination.h). */
 static __always_inline bool is_stray(struct __sk_buff *skb, const struct packet *p, const struct segment *in)
 {
 	bool is_for_leg_port = bpf_ntohs(p->tuple.dport) - first_port < ports;
@@ -429,7 +429,7 @@ static __always_inline bool asks_to_connect(const struct segment *in)
 
 /* is_admitted reports whether the host's firewall has accepted a SYN. It deletes the entry in `admitted`, and notes
  * whether the firewall has lowered the MSS. */
-static __always_inline int is_admitted(struct work *w)
+static __always_inline int is_admitted(struct workspace *w)
 {
 	w->syn.tuple = w->packet.tuple;
 	w->syn.seq = w->step.in.seq;
@@ -463,7 +463,7 @@ static __always_inline bool is_waiting(const struct __sk_buff *skb) { return (sk
 static __always_inline __u32 waiting_shard(const struct __sk_buff *skb) { return (skb->mark >> 8) % SHARDS; }
 
 /* wait_for_admission queues a copy of the SYN, which the data plane handles after the original one. */
-static __always_inline void wait_for_admission(struct __sk_buff *skb, const struct work *w, __u32 round)
+static __always_inline void wait_for_admission(struct __sk_buff *skb, const struct workspace *w, __u32 round)
 {
 	__u32 mark = skb->mark;
 
@@ -476,7 +476,7 @@ static __always_inline void wait_for_admission(struct __sk_buff *skb, const stru
 
 /* admitted_service returns the service for which the packet, an admitted SYN, may open a connection, and fills in w->ticket.
  * For other packets it returns null, see new_connection(). */
-static __always_inline struct service *admitted_service(struct __sk_buff *skb, struct work *w, const struct globals *set,
+static __always_inline struct service *admitted_service(struct __sk_buff *skb, struct workspace *w, const struct globals *set,
                                                         int *action)
 {
 	__u32 id = service_at(&w->packet.tuple), round = skb->mark & 0xff;
@@ -490,8 +490,8 @@ static __always_inline struct service *admitted_service(struct __sk_buff *skb, s
 	service = find_service(id);
 	if (!service)
 		return 0;
-	if (set->standby[part_in(id, w->shard)]) { /* the host may forward the packet to the gateway that serves */
-		if (is_paused(set, part_in(id, w->shard)))
+	if (set->standby[service_shard_in(id, w->shard)]) { /* the host may forward the packet to the gateway that serves */
+		if (is_paused(set, service_shard_in(id, w->shard)))
 			*action = drop_packet(DROP_MOVING); /* until the route has moved, it would loop and cause "time exceeded" */
 		return 0;
 	}
@@ -499,14 +499,14 @@ static __always_inline struct service *admitted_service(struct __sk_buff *skb, s
 		if (!asks_to_connect(&w->step.in))
 			return 0;
 		put_flow(&w->packet.tuple, NO_FLOW); /* a closed connection from before the service had termination may have this tuple */
-		if (is_before(set->leaving[part_in(id, w->shard)]))
+		if (is_before(set->leaving[service_shard_in(id, w->shard)]))
 			*action = drop_packet(DROP_MOVING); /* the client repeats its SYN */
 		return 0;
 	}
 	if (!asks_to_connect(&w->step.in) && ends_at_host(skb, &w->packet))
 		return 0;
-	if (!may_answer(set, part_in(id, w->shard))) {
-		*action = drop_packet(why_silent(set, part_in(id, w->shard)));
+	if (!may_answer(set, service_shard_in(id, w->shard))) {
+		*action = drop_packet(why_silent(set, service_shard_in(id, w->shard)));
 		return 0;
 	}
 	if (!asks_to_connect(&w->step.in)) {
@@ -530,7 +530,7 @@ static __always_inline struct service *admitted_service(struct __sk_buff *skb, s
 	}
 	skb->mark = 0;
 	bpf_set_hash_invalid(skb);
-	w->ticket.caller = w->packet.tuple;
+	w->ticket.real_client = w->packet.tuple;
 	w->ticket.service = id;
 	w->ticket.server = ANY_SERVER;
 	return service;
@@ -544,32 +544,32 @@ static __always_inline bool is_valid_ticket(const struct ticket *ticket, const s
 
 	if (is_for_ftp_data(ticket, service) && bpf_ntohs(ticket->data_port) < PRIVILEGED)
 		return false;
-	return fits_termination && service_at(&ticket->caller) == service->parent;
+	return fits_termination && service_at(&ticket->real_client) == service->parent;
 }
 
-/* ticket_service is like admitted_service(), for a packet that the worker sends to the door (termination.h). Such a packet
+/* ticket_service is like admitted_service(), for a packet that the worker sends to the rendezvous address (termination.h). Such a packet
  * never goes up the host's network stack. */
-static __always_inline struct service *ticket_service(struct work *w, const struct globals *set, int *action)
+static __always_inline struct service *ticket_service(struct workspace *w, const struct globals *set, int *action)
 {
 	bool has_ticket = asks_to_connect(&w->step.in) && read_ticket(w);
 	struct service *service = has_ticket ? find_service(w->ticket.service) : 0;
 
 	if (service && service->spreads)
-		w->shard = choose_shard(&w->ticket.caller, w->ticket.service, set);
-	if (!service || !is_valid_ticket(&w->ticket, service) || set->standby[part_in(w->ticket.service, w->shard)]) {
+		w->shard = choose_shard(&w->ticket.real_client, w->ticket.service, set);
+	if (!service || !is_valid_ticket(&w->ticket, service) || set->standby[service_shard_in(w->ticket.service, w->shard)]) {
 		*action = reject(w, set);
 		return 0;
 	}
 	*action = TC_ACT_SHOT;
-	if (may_answer(set, part_in(w->ticket.service, w->shard)))
+	if (may_answer(set, service_shard_in(w->ticket.service, w->shard)))
 		return service;
-	drop_packet(why_silent(set, part_in(w->ticket.service, w->shard)));
+	drop_packet(why_silent(set, service_shard_in(w->ticket.service, w->shard)));
 	return 0;
 }
 
 /* offered_service is like admitted_service(), for a SYN that the daemon returns from the maxconn queue. The firewall has
  * already accepted this SYN. */
-static __always_inline struct service *offered_service(struct work *w)
+static __always_inline struct service *offered_service(struct workspace *w)
 {
 	__u32 id = service_at(&w->packet.tuple);
 	struct service *service = id == w->offer.service ? find_service(id) : 0;
@@ -577,7 +577,7 @@ static __always_inline struct service *offered_service(struct work *w)
 	if (!service || service->termination != TERMINATION_NONE || !asks_to_connect(&w->step.in))
 		return 0;
 	w->clamp = w->offer.clamp;
-	w->ticket.caller = w->packet.tuple;
+	w->ticket.real_client = w->packet.tuple;
 	w->ticket.service = id;
 	w->ticket.server = ANY_SERVER;
 	return service;
@@ -600,9 +600,9 @@ static __always_inline bool is_temporary(enum drop_reason refusal)
 	return is_queued(refusal) || refusal == DROP_CLIENT_FULL || refusal == DROP_LOCKED;
 }
 
-/* note_no_room tells the worker if the gateway itself has refused a connection to a server. The RST alone would look like
+/* record_no_room tells the worker if the gateway itself has refused a connection to a server. The RST alone would look like
  * that of a server which has failed (proxy/termination/loads). */
-__noinline int note_no_room(const struct work *w)
+__noinline int record_no_room(const struct workspace *w)
 {
 	struct load_table *all = all_loads();
 
@@ -616,14 +616,14 @@ __noinline int note_no_room(const struct work *w)
 /* new_connection creates a connection for a SYN that is admitted or has a ticket, and returns the locked entry. For other
  * packets it returns null. `action` then stays unchanged if the packet must go up the host's network stack: a SYN that waits
  * for admission, a packet for the worker, or one that is not for a service. */
-static __noinline struct entry *new_connection(struct __sk_buff *skb, struct work *w, struct globals *set, int *action)
+static __noinline struct entry *new_connection(struct __sk_buff *skb, struct workspace *w, struct globals *set, int *action)
 {
 	struct service *service;
 	struct entry *e;
 
 	w->from = CLIENT;
 	w->clamp = NO_CLAMP;
-	if (is_for_door(&w->packet.tuple))
+	if (is_for_rendezvous(&w->packet.tuple))
 		service = ticket_service(w, set, action);
 	else if (is_offer(w))
 		service = offered_service(w);
@@ -635,7 +635,7 @@ static __noinline struct entry *new_connection(struct __sk_buff *skb, struct wor
 	e = w->refusal ? 0 : open_connection(skb, w, service, set);
 	if (!e) {
 		drop_packet(w->refusal);
-		note_no_room(w);
+		record_no_room(w);
 		describe_syn(w);
 		w->waits = is_queued(w->refusal);
 		if (!is_temporary(w->refusal))
@@ -644,7 +644,7 @@ static __noinline struct entry *new_connection(struct __sk_buff *skb, struct wor
 	}
 	e->service = w->ticket.service;
 	e->shard = w->shard;
-	e->tenure = set->tenure[part_of(e)];
+	e->takeover_epoch = set->takeover_epoch[service_shard_of(e)];
 	if (e->termination != TERMINATION_NONE)
 		spend_ticket(w);
 	if (e->termination != TERMINATION_DIRECT)
@@ -748,7 +748,7 @@ static __always_inline bool is_for_worker(const struct tuple *tuple, __u32 id)
 
 	if (!set || !service || service->termination == TERMINATION_NONE)
 		return false;
-	bool is_served = service->spreads || !set->standby[part_in(id, 0)]; /* the packets of other shards do not get here */
+	bool is_served = service->spreads || !set->standby[service_shard_in(id, 0)]; /* the packets of other shards do not get here */
 
 	return is_served && !find_flow(tuple);
 }
@@ -763,10 +763,10 @@ static __always_inline bool is_for_leg(const struct tuple *tuple)
 }
 
 /* steer assigns packets that reach the host's network stack to the listening sockets, if they are
- * for a service, a leg or the door. Otherwise the host would answer with a RST. These packets are SYNs, or
+ * for a service, a leg or the rendezvous address. Otherwise the host would answer with a RST. These packets are SYNs, or
  * all packets if the data plane is not attached to an interface.
  *
- * Packets for the worker or a stand-in go to the worker's sockets. Without these they are refused (SK_DROP), because another
+ * Packets for the worker or a re-encryptor go to the worker's sockets. Without these they are refused (SK_DROP), because another
  * program of the host may listen at the same port. */
 SEC("sk_lookup")
 int steer(struct bpf_sk_lookup *ctx)
@@ -787,13 +787,13 @@ int steer(struct bpf_sk_lookup *ctx)
 		tuple.dst = to4;
 	}
 	if (is_address(&tuple.src, LEG_SOURCE))
-		return ifindex == LOOPBACK && is_leg_to_stand_in(&tuple) && assign(ctx, &worker_listeners) ? SK_PASS : SK_DROP;
+		return ifindex == LOOPBACK && is_leg_to_reencryptor(&tuple) && assign(ctx, &worker_listeners) ? SK_PASS : SK_DROP;
 	if (!bpf_map_lookup_elem(&interfaces, &ifindex))
 		return SK_PASS;
 	id = service_at(&tuple);
 	if (is_for_worker(&tuple, id))
 		return assign(ctx, &worker_listeners) ? SK_PASS : SK_DROP;
-	if (id < SERVICES || is_for_door(&tuple) || is_for_leg(&tuple))
+	if (id < SERVICES || is_for_rendezvous(&tuple) || is_for_leg(&tuple))
 		assign(ctx, &listeners);
 	return SK_PASS;
 }

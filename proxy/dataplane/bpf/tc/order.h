@@ -3,7 +3,7 @@
  *
  * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts
  * the packets of other connections to the daemon, and records in the token how far the servers have got with the holder's
- * request. The daemon decides when the holder's turn ends, passes the token on, and reinjects the next connection's packets
+ * request. The daemon decides when the holder's time slice ends, passes the token on, and reinjects the next connection's packets
  * (proxy/streams/order). The core sees these as ordinary delayed packets. */
 #ifndef ORDER_H
 #define ORDER_H
@@ -15,41 +15,41 @@
 #define BOTH_LEGS 3
 
 /* How far the servers have come with the data of the token's holder. */
-enum turn_state {
-	TURN_FREE,           /* the token has no holder, or the holder's data need no order any more */
-	TURN_GRANTED,        /* the daemon is returning the holder's packets */
-	TURN_UNUSED,         /* these packets had nothing for the servers: they were duplicates, or a freeze holds them */
-	TURN_UNACKNOWLEDGED, /* a server may lack some of the data */
-	TURN_SERVER_LAGS,    /* one server has responded less than the other, and nothing hinders it */
-	TURN_CLIENT_LAGS,    /* the same, but that server may be waiting for the client's acknowledgement */
-	TURN_WINDOW_FULL,    /* the client does not read, so the servers cannot respond */
-	TURN_SILENT,         /* both servers have the data, and neither has responded */
-	TURN_RESPONDING,     /* both have responded equally far, but the data may have been several requests */
-	TURN_ANSWERED,       /* both have responded equally far to one short segment */
+enum token_state {
+	TOKEN_FREE,           /* the token has no holder, or the holder's data need no order any more */
+	TOKEN_GRANTED,        /* the daemon is returning the holder's packets */
+	TOKEN_UNUSED,         /* these packets had nothing for the servers: they were duplicates, or a freeze holds them */
+	TOKEN_UNACKNOWLEDGED, /* a server may lack some of the data */
+	TOKEN_SERVER_LAGS,    /* one server has responded less than the other, and nothing hinders it */
+	TOKEN_CLIENT_LAGS,    /* the same, but that server may be waiting for the client's acknowledgement */
+	TOKEN_WINDOW_FULL,    /* the client does not read, so the servers cannot respond */
+	TOKEN_SILENT,         /* both servers have the data, and neither has responded */
+	TOKEN_RESPONDING,     /* both have responded equally far, but the data may have been several requests */
+	TOKEN_ANSWERED,       /* both have responded equally far to one short segment */
 };
 
-/* token.turn packs the holder's slot, the turn's state and the end of the request into one word. A single compare-and-swap
+/* token.holder packs the holder's slot, the time slice's state and the end of the request into one word. A single compare-and-swap
  * thus prevents the daemon from moving the token just while the data plane forwards a packet of the holder. */
-#define TURN_SLOT_BITS 24
+#define HOLDER_SLOT_BITS 24
 
-static __always_inline __u64 make_turn(__u32 slot, enum turn_state state, __u32 request_end)
+static __always_inline __u64 make_holder(__u32 slot, enum token_state state, __u32 request_end)
 {
-	return (__u64)request_end << 32 | state << TURN_SLOT_BITS | slot;
+	return (__u64)request_end << 32 | state << HOLDER_SLOT_BITS | slot;
 }
 
-static __always_inline __u32 turn_slot(__u64 turn) { return turn & ((1 << TURN_SLOT_BITS) - 1); }
-static __always_inline enum turn_state state_of_turn(__u64 turn) { return (__u32)turn >> TURN_SLOT_BITS; }
-static __always_inline __u32 turn_request_end(__u64 turn) { return turn >> 32; }
-static __always_inline __u64 current_turn(const struct token *t) { return *(volatile __u64 *)&t->turn; }
+static __always_inline __u32 holder_slot(__u64 holder) { return holder & ((1 << HOLDER_SLOT_BITS) - 1); }
+static __always_inline enum token_state holder_state(__u64 holder) { return (__u32)holder >> HOLDER_SLOT_BITS; }
+static __always_inline __u32 holder_request_end(__u64 holder) { return holder >> 32; }
+static __always_inline __u64 current_holder(const struct token *t) { return *(volatile __u64 *)&t->holder; }
 
-static __always_inline bool replace_turn(struct token *t, __u64 former, __u64 next)
+static __always_inline bool replace_holder(struct token *t, __u64 prev, __u64 next)
 {
-	return __sync_val_compare_and_swap(&t->turn, former, next) == former;
+	return __sync_val_compare_and_swap(&t->holder, prev, next) == prev;
 }
 
-static __always_inline bool holds_token(const struct work *w, __u64 turn)
+static __always_inline bool holds_token(const struct workspace *w, __u64 holder)
 {
-	return state_of_turn(turn) != TURN_FREE && turn_slot(turn) == w->slot;
+	return holder_state(holder) != TOKEN_FREE && holder_slot(holder) == w->slot;
 }
 
 /* is_ordered reports whether a connection's requests must be serialized, because two servers with the same data execute them. */
@@ -80,15 +80,15 @@ static __always_inline bool needs_token(const struct entry *e, const struct step
 	return s->origin == ORIGIN_RETURNED || is_acceptable_from_client(c, &s->in); /* a returned segment has no ACK number */
 }
 
-/* may_seize reports whether a connection may take the token without the daemon. While the daemon is absent, waiting clients
- * retransmit, and the first client that comes after the end of a turn gets the token. */
-static __always_inline bool may_seize(const struct token *t, enum turn_state state, const struct policy *policy)
+/* may_take_token reports whether a connection may take the token without the daemon. While the daemon is absent, waiting clients
+ * retransmit, and the first client that comes after the end of a time slice gets the token. */
+static __always_inline bool may_take_token(const struct token *t, enum token_state state, const struct policy *policy)
 {
 	if (!policy->daemon_is_late)
-		return state == TURN_FREE && !t->has_queue;
-	if (state == TURN_FREE || state == TURN_ANSWERED)
+		return state == TOKEN_FREE && !t->has_queue;
+	if (state == TOKEN_FREE || state == TOKEN_ANSWERED)
 		return true;
-	bool lags = state >= TURN_UNACKNOWLEDGED && state <= TURN_CLIENT_LAGS;
+	bool lags = state >= TOKEN_UNACKNOWLEDGED && state <= TOKEN_CLIENT_LAGS;
 
 	return bpf_ktime_get_ns() > t->active_at + (lags ? policy->lag_limit : t->timeout) * NS_PER_MS;
 }
@@ -100,23 +100,23 @@ static __always_inline bool may_extend(const struct token *t, const struct polic
 }
 
 /* take_token reports whether a client's segment may pass now. */
-__noinline int take_token(const struct work *w, const struct entry *e, struct token *t)
+__noinline int take_token(const struct workspace *w, const struct entry *e, struct token *t)
 {
 	if (!w || !e || !t || !needs_token(e, &w->step))
 		return true;
-	__u64 turn = current_turn(t);
-	enum turn_state state = state_of_turn(turn);
-	bool is_holder = holds_token(w, turn);
+	__u64 holder = current_holder(t);
+	enum token_state state = holder_state(holder);
+	bool is_holder = holds_token(w, holder);
 	__u32 end = segment_end(&w->step.in);
 
-	if (is_holder && !seq_after(end, turn_request_end(turn)))
-		end = turn_request_end(turn);
-	else if (is_holder ? !may_extend(t, &w->step.policy) : !may_seize(t, state, &w->step.policy))
+	if (is_holder && !seq_after(end, holder_request_end(holder)))
+		end = holder_request_end(holder);
+	else if (is_holder ? !may_extend(t, &w->step.policy) : !may_take_token(t, state, &w->step.policy))
 		return false;
-	t->active_at = bpf_ktime_get_ns(); /* first, so that the new turn never seems to have timed out */
-	if (!replace_turn(t, turn, make_turn(w->slot, TURN_UNACKNOWLEDGED, end)))
+	t->active_at = bpf_ktime_get_ns(); /* first, so that the new time slice never seems to have timed out */
+	if (!replace_holder(t, holder, make_holder(w->slot, TOKEN_UNACKNOWLEDGED, end)))
 		return false;
-	bool is_unanswered = is_holder && state >= TURN_UNACKNOWLEDGED && state <= TURN_SILENT;
+	bool is_unanswered = is_holder && state >= TOKEN_UNACKNOWLEDGED && state <= TOKEN_SILENT;
 
 	t->is_batch = is_unanswered || w->step.in.len > ONE_READ;
 	for (int l = 0; l < LEGS; l++)
@@ -126,7 +126,7 @@ __noinline int take_token(const struct work *w, const struct entry *e, struct to
 }
 
 /* may_lack_request reports whether the holder's data may still be on their way to a server. It returns false if both servers
- * have acknowledged up to the same gap: the client must then retransmit, which takes another turn. */
+ * have acknowledged up to the same gap: the client must then retransmit, which takes another time slice. */
 static __always_inline bool may_lack_request(const struct conn *c, __u32 request_end)
 {
 	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
@@ -145,65 +145,66 @@ static __always_inline bool have_responded_equally(const struct conn *c, const s
 	return data_sent(&c->leg[LEG0]) == data_sent(&c->leg[LEG1]);
 }
 
-/* next_turn_state returns the state of a turn after a step of its holder. */
-static __always_inline enum turn_state next_turn_state(const struct entry *e, const struct step *s, const struct token *t,
-                                                       __u64 turn)
+/* next_token_state returns the state of a time slice after a step of its holder. */
+static __always_inline enum token_state next_token_state(const struct entry *e, const struct step *s, const struct token *t,
+                                                         __u64 holder)
 {
 	const struct conn *c = &e->conn;
 	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
-	enum turn_state state = state_of_turn(turn);
+	enum token_state state = holder_state(holder);
 
 	if (!is_ordered(e, s) || (has_closed(a) && has_closed(b)))
-		return TURN_FREE;
-	if (state == TURN_GRANTED || state == TURN_UNUSED)
+		return TOKEN_FREE;
+	if (state == TOKEN_GRANTED || state == TOKEN_UNUSED)
 		return state;
 	if (c->phase == PHASE_RECOVERING)
-		return TURN_UNACKNOWLEDGED;
+		return TOKEN_UNACKNOWLEDGED;
 	if (is_window_small(c, a->snd_nxt) && is_window_small(c, b->snd_nxt))
-		return may_lack_request(c, turn_request_end(turn)) ? TURN_UNACKNOWLEDGED : TURN_WINDOW_FULL;
+		return may_lack_request(c, holder_request_end(holder)) ? TOKEN_UNACKNOWLEDGED : TOKEN_WINDOW_FULL;
 	if (!have_responded_equally(c, t))
-		return lacks_delivered(c) ? TURN_CLIENT_LAGS : TURN_SERVER_LAGS;
-	if (may_lack_request(c, turn_request_end(turn)))
-		return TURN_UNACKNOWLEDGED;
+		return lacks_delivered(c) ? TOKEN_CLIENT_LAGS : TOKEN_SERVER_LAGS;
+	if (may_lack_request(c, holder_request_end(holder)))
+		return TOKEN_UNACKNOWLEDGED;
 	if (t->responded != BOTH_LEGS)
-		return TURN_SILENT;
-	return t->is_batch ? TURN_RESPONDING : TURN_ANSWERED;
+		return TOKEN_SILENT;
+	return t->is_batch ? TOKEN_RESPONDING : TOKEN_ANSWERED;
 }
 
-/* note_turn_response records new data or the FIN of a server. Only a server that has the whole request responds to it. */
-static __always_inline void note_turn_response(const struct work *w, struct token *t, __u64 turn)
+/* record_holder_response records new data or the FIN of a server. Only a server that has the whole request responds to it. */
+static __always_inline void record_holder_response(const struct workspace *w, struct token *t, __u64 holder)
 {
-	if (!seq_after(turn_request_end(turn), w->step.in.ack))
+	if (!seq_after(holder_request_end(holder), w->step.in.ack))
 		t->responded |= 1 << leg_index(w->from);
 }
 
-/* settle_token updates the token after a step of its holder, and wakes the daemon if the turn may be over. Call it after
+/* settle_token updates the token after a step of its holder, and wakes the daemon if the time slice may be over. Call it after
  * send_tap(): the daemon consults the session's parser, which must have seen this step's data. */
-__noinline int settle_token(const struct work *w, const struct entry *e, struct token *t)
+__noinline int settle_token(const struct workspace *w, const struct entry *e, struct token *t)
 {
 	if (!w || !e || !t)
 		return 0;
 	const struct step *s = &w->step;
-	__u64 turn = current_turn(t);
+	__u64 holder = current_holder(t);
 
-	if (!holds_token(w, turn))
+	if (!holds_token(w, holder))
 		return 0;
 	if (s->found.is_new)
-		note_turn_response(w, t, turn);
-	enum turn_state state = next_turn_state(e, s, t, turn);
+		record_holder_response(w, t, holder);
+	enum token_state state = next_token_state(e, s, t, holder);
 
-	if (state == TURN_GRANTED && w->from == CLIENT && s->origin != ORIGIN_WIRE)
-		state = TURN_UNUSED;
-	if (state == state_of_turn(turn) && !s->found.is_new && !s->found.pass)
+	if (state == TOKEN_GRANTED && w->from == CLIENT && s->origin != ORIGIN_WIRE)
+		state = TOKEN_UNUSED;
+	if (state == holder_state(holder) && !s->found.is_new && !s->found.pass)
 		return 0;
 	t->active_at = bpf_ktime_get_ns();
-	if (replace_turn(t, turn, make_turn(w->slot, state, turn_request_end(turn))) && t->has_queue && state != TURN_SERVER_LAGS)
+	if (replace_holder(t, holder, make_holder(w->slot, state, holder_request_end(holder))) && t->has_queue &&
+	    state != TOKEN_SERVER_LAGS)
 		wake_daemon(w, e);
 	return 0;
 }
 
 /* send_early_chunk sends the daemon the prepared header with the next part of the payload, and returns this part's length. */
-__noinline int send_early_chunk(struct __sk_buff *skb, const struct work *w, struct copy *copy)
+__noinline int send_early_chunk(struct __sk_buff *skb, const struct workspace *w, struct copy *copy)
 {
 	if (!w || !copy)
 		return 0;
@@ -216,9 +217,9 @@ __noinline int send_early_chunk(struct __sk_buff *skb, const struct work *w, str
 	return len;
 }
 
-/* send_early sends the daemon a client's segment that has come before its turn. If the ring buffer is short of room, the client
+/* send_early sends the daemon a client's segment that has come before its time slice. If the ring buffer is short of room, the client
  * retransmits the segment. */
-__noinline int send_early(struct __sk_buff *skb, struct work *w, const struct entry *e, struct token *t)
+__noinline int send_early(struct __sk_buff *skb, struct workspace *w, const struct entry *e, struct token *t)
 {
 	__u32 zero = 0;
 	struct copy *copy = bpf_map_lookup_elem(&copies, &zero);

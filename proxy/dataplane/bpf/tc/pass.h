@@ -12,7 +12,7 @@
 #include "open.h"
 
 #define ANY_SHARD SHARDS
-#define NO_PART PARTS
+#define NO_SERVICE_SHARD SERVICE_SHARDS
 
 struct shard_address {
 	struct address shared; /* of the same IP version */
@@ -56,36 +56,36 @@ __noinline int set_destination(struct __sk_buff *skb, const struct packet *p, co
 	return bpf_skb_store_bytes(skb, p->link + __builtin_offsetof(struct iphdr, daddr), &to.word[3], 4, 0);
 }
 
-/* find_part returns the part (service and shard) of a client's packet, or NO_PART if the packet is for no service. `named` is
+/* find_service_shard returns the service shard of a client's packet, or NO_SERVICE_SHARD if the packet is for no service. `named` is
  * the shard that was already chosen for the packet, or ANY_SHARD.
  *
  * The shard of an existing connection takes precedence over the hash, because the list of shards may have changed since. So
  * does `named`, because the forwarding gateway may have a different list. Services with termination ignore `named`, because
  * the worker knows only the hash. */
-__noinline int find_part(const struct tuple *client, __u32 named, const struct globals *set)
+__noinline int find_service_shard(const struct tuple *client, __u32 named, const struct globals *set)
 {
 	if (!client)
-		return NO_PART;
+		return NO_SERVICE_SHARD;
 	__u32 flow = find_flow(client), slot = flow_slot(flow);
 	const struct entry *e = flow ? bpf_map_lookup_elem(&entries, &slot) : 0;
 
 	if (e && !is_reusable(e))
-		return part_of(e);
+		return service_shard_of(e);
 	__u32 id = service_at(client);
 	const struct service *service = find_service(id);
 
 	if (!service)
-		return NO_PART;
+		return NO_SERVICE_SHARD;
 	if (!service->spreads)
-		return part_in(id, 0);
+		return service_shard_in(id, 0);
 	if (named != ANY_SHARD && service->termination == TERMINATION_NONE)
-		return part_in(id, named);
-	return part_in(id, choose_shard(client, id, set));
+		return service_shard_in(id, named);
+	return service_shard_in(id, choose_shard(client, id, set));
 }
 
 /* route_to_shard fills in w->to[CLIENT] and w->fib with the way to w->shard for a client's packet. It returns false if the host has
  * no route to the shard's address, or has that address itself. */
-__noinline int route_to_shard(struct __sk_buff *skb, struct work *w, const struct tuple *client)
+__noinline int route_to_shard(struct __sk_buff *skb, struct workspace *w, const struct tuple *client)
 {
 	const struct spread *spread = client ? spread_at(&client->dst) : 0;
 
@@ -99,7 +99,7 @@ __noinline int route_to_shard(struct __sk_buff *skb, struct work *w, const struc
 }
 
 /* pass_on sends the packet on the way that route_to_shard() has found. */
-__noinline int pass_on(struct __sk_buff *skb, struct work *w)
+__noinline int pass_on(struct __sk_buff *skb, struct workspace *w)
 {
 	struct counts *counts = cpu_counts();
 
@@ -115,18 +115,19 @@ __noinline int pass_on(struct __sk_buff *skb, struct work *w)
 	return bpf_redirect_neigh(w->fib.ifindex, &next_hop, sizeof(next_hop), 0);
 }
 
-/* is_served_here reports whether this gateway serves a part. While no daemon runs, the host can lose the shard's address
+/* is_served_here reports whether this gateway serves a service shard. While no daemon runs, the host can lose the shard's address
  * without an update of `standby`: the address expires, or takeover/guard removes it because another host has it. So the
  * routing table is checked too. */
-static __always_inline bool is_served_here(struct __sk_buff *skb, struct work *w, const struct globals *set, __u32 part)
+static __always_inline bool is_served_here(struct __sk_buff *skb, struct workspace *w, const struct globals *set,
+                                           __u32 service_shard)
 {
-	if (set->standby[masked(part, PARTS)])
+	if (set->standby[masked(service_shard, SERVICE_SHARDS)])
 		return false;
 	return daemon_runs(set, w->now) || !route_to_shard(skb, w, &w->syn.tuple);
 }
 
 /* restore_destination gives a passed TCP packet its shared address again, also in the copies of its headers. */
-static __always_inline int restore_destination(struct __sk_buff *skb, struct work *w, const struct address *shared)
+static __always_inline int restore_destination(struct __sk_buff *skb, struct workspace *w, const struct address *shared)
 {
 	if (set_destination(skb, &w->packet, shared) || read_packet(skb, &w->packet, &w->step.in) != TCP)
 		return drop_packet(DROP_MALFORMED);
@@ -135,7 +136,7 @@ static __always_inline int restore_destination(struct __sk_buff *skb, struct wor
 
 /* reach_shard sets w->shard for a TCP packet, or for an ICMP error about one. It returns TC_ACT_UNSPEC if this gateway must
  * handle the packet, and otherwise what happens to it. It overwrites w->syn. */
-__noinline int reach_shard(struct __sk_buff *skb, struct work *w, const struct globals *set)
+__noinline int reach_shard(struct __sk_buff *skb, struct workspace *w, const struct globals *set)
 {
 	if (!w || !set)
 		return TC_ACT_UNSPEC;
@@ -156,12 +157,12 @@ __noinline int reach_shard(struct __sk_buff *skb, struct work *w, const struct g
 	} else if (!spread_at(&client->dst)) {
 		return TC_ACT_UNSPEC;
 	}
-	__u32 part = find_part(client, named, set);
+	__u32 service_shard = find_service_shard(client, named, set);
 
-	if (part >= NO_PART)
+	if (service_shard >= NO_SERVICE_SHARD)
 		return TC_ACT_UNSPEC;
-	w->shard = part / SERVICES;
-	if (is_served_here(skb, w, set, part))
+	w->shard = service_shard / SERVICES;
+	if (is_served_here(skb, w, set, service_shard))
 		return must_restore ? restore_destination(skb, w, &client->dst) : TC_ACT_UNSPEC;
 	bool may_pass = named == ANY_SHARD && !is_offer(w) && !is_same(&client->src, &client->dst);
 

@@ -26,7 +26,7 @@
 #include "icmp.h"
 #include "open.h"
 #include "order.h"
-#include "outline.h"
+#include "http_lengths.h"
 #include "pass.h"
 #include "redispatch.h"
 #include "replicate.h"
@@ -48,7 +48,7 @@ static __always_inline __u32 active_leg(const struct globals *set, const struct 
 /* silence_service keeps clients of a stateful service from reading lost data while no daemon runs. If only the active server
  * has closed a connection, its process may have died, and a restarted process may lack data. New connections then get no
  * responses until the other server has closed that connection too, or until a daemon has decided. */
-static __always_inline void silence_service(struct work *w, const struct entry *e, struct globals *set)
+static __always_inline void silence_service(struct workspace *w, const struct entry *e, struct globals *set)
 {
 	struct silence *by = &set->silence[e->service & (SERVICES - 1)];
 	const struct leg *a = &e->conn.leg[LEG0], *b = &e->conn.leg[LEG1];
@@ -75,7 +75,7 @@ static __always_inline bool awaits_late_daemon(const struct conn *c, const struc
 }
 
 /* read_policy fills in what the daemon has decided about a connection's service and servers. */
-__noinline int read_policy(struct work *w, const struct entry *e, const struct globals *set, struct counts *counts)
+__noinline int read_policy(struct workspace *w, const struct entry *e, const struct globals *set, struct counts *counts)
 {
 	if (!w || !e || !set || !counts)
 		return 0;
@@ -87,7 +87,7 @@ __noinline int read_policy(struct work *w, const struct entry *e, const struct g
 	policy->lag_limit = e->lag_limit;
 	policy->not_up = (state0 != SERVER_UP) | (state1 != SERVER_UP) << 1;
 	policy->drained = (state0 == SERVER_DRAINED) | (state1 == SERVER_DRAINED) << 1;
-	policy->unheard = policy->drained ? is_unheard(set, e, LEG0) | is_unheard(set, e, LEG1) << 1 : 0;
+	policy->suspect = policy->drained ? is_suspect(set, e, LEG0) | is_suspect(set, e, LEG1) << 1 : 0;
 	policy->out = (state0 == SERVER_OUT) | (state1 == SERVER_OUT) << 1;
 	if (set->refuses[e->service & (SERVICES - 1)])
 		policy->out = 1 << LEG0 | 1 << LEG1;
@@ -115,7 +115,7 @@ __noinline int read_policy(struct work *w, const struct entry *e, const struct g
 }
 
 /* readdress_leg directs a joining leg to the server that the daemon has chosen. */
-static __always_inline void readdress_leg(struct work *w, struct entry *e)
+static __always_inline void readdress_leg(struct workspace *w, struct entry *e)
 {
 	__u32 l = leg_index(e->conn.join.leg);
 
@@ -127,7 +127,7 @@ static __always_inline void readdress_leg(struct work *w, struct entry *e)
 /* address_outputs prepares the outgoing segments for send_all(), which may run without the entry's lock: it copies their
  * destinations out of the entry, and limits the MSS. It also records the highest sequence number and timestamp, for
  * start_conn(). */
-__noinline int address_outputs(struct work *w, struct entry *e)
+__noinline int address_outputs(struct workspace *w, struct entry *e)
 {
 	if (!w || !e)
 		return 0;
@@ -148,7 +148,7 @@ __noinline int address_outputs(struct work *w, struct entry *e)
 	}
 	w->first_leg = leading_leg(&e->conn);
 	if (w->step.effects.headers) {
-		w->syn.tuple = caller_of(e);
+		w->syn.tuple = real_client_of(e);
 		w->header_len = write_header(&w->packet, &w->syn.tuple, e->proxy);
 	}
 	return 0;
@@ -188,9 +188,9 @@ static __always_inline void count_bytes(struct entry *e, const struct before *wa
 	traffic->from_client += from_client;
 }
 
-/* note_lateness records whether the backup's server keeps gates waiting. New connections then begin with an open gate, so that a
+/* record_lateness records whether the backup's server keeps gates waiting. New connections then begin with an open gate, so that a
  * hung server does not pause each of them. A timely backup causes no write, because all CPUs read this memory. */
-static __always_inline void note_lateness(const struct work *w, const struct entry *e, struct globals *set)
+static __always_inline void record_lateness(const struct workspace *w, const struct entry *e, struct globals *set)
 {
 	const struct step *s = &w->step;
 
@@ -198,9 +198,9 @@ static __always_inline void note_lateness(const struct work *w, const struct ent
 		set->is_late[masked(e->server[leg_index(e->conn.primary + 1)], SERVERS)] = s->found.was_late;
 }
 
-/* note_response records that a client has got a response during a freeze, which means that the server may still have been
+/* record_response records that a client has got a response during a freeze, which means that the server may still have been
  * changing its data. A greeting does not count, because it answers no request. */
-static __always_inline void note_response(const struct work *w, const struct entry *e, struct globals *set)
+static __always_inline void record_response(const struct workspace *w, const struct entry *e, struct globals *set)
 {
 	bool has_asked = e->conn.client.snd_nxt != first_request(&e->conn);
 
@@ -210,7 +210,7 @@ static __always_inline void note_response(const struct work *w, const struct ent
 
 /* has_failed_over reports whether this step has switched the client to the other server. It excludes an HTTP connection whose
  * only leg was replaced: the daemon reports that failover itself, once the new server has responded. */
-static __always_inline bool has_failed_over(const struct work *w, const struct conn *c)
+static __always_inline bool has_failed_over(const struct workspace *w, const struct conn *c)
 {
 	bool is_switch_on = w->from == DAEMON && w->step.command.kind == COMMAND_SWITCH_ON;
 
@@ -224,7 +224,7 @@ static __always_inline bool has_failed_over(const struct work *w, const struct c
 }
 
 /* record_step updates counters, the entry's own fields and the service's state after decide(). */
-__noinline int record_step(struct work *w, struct entry *e, struct globals *set, struct counts *counts)
+__noinline int record_step(struct workspace *w, struct entry *e, struct globals *set, struct counts *counts)
 {
 	if (!w || !e || !set || !counts)
 		return 0;
@@ -233,37 +233,37 @@ __noinline int record_step(struct work *w, struct entry *e, struct globals *set,
 
 	if (is_among(was->phase, OPEN_PHASES))
 		count_bytes(e, was);
-	note_slot(w->slot, e);
+	record_slot(w->slot, e);
 	if (was->is_established != is_established_entry(e))
-		note_ports(w->slot, e, !was->is_established);
+		record_ports(w->slot, e, !was->is_established);
 	settle_charge(w, e, set);
 	if (replicates)
-		note_change(w, e, set);
+		record_change(w, e, set);
 	counts->packets++;
-	if (w->step.found.from_server && w->step.intake.placement == PLACED_NOWHERE)
+	if (w->step.found.from_server && w->step.rx_plan.placement == PLACED_NOWHERE)
 		counts->drops[DROP_NOT_STORED]++;
 	counts->switches += (__u8)(c->changes - was->changes);
 	if (w->from != DAEMON)
 		e->seen_at = w->now;
-	note_lateness(w, e, set);
+	record_lateness(w, e, set);
 	if (w->step.policy.frozen)
-		note_response(w, e, set);
-	note_stall(w, e, set);
+		record_response(w, e, set);
+	record_stall(w, e, set);
 	if (w->from == DAEMON)
-		note_resume(w, e);
+		record_resume(w, e);
 	if (has_failed_over(w, c))
 		send_failover(w, e);
 	if (w->step.effects.check || w->step.effects.lost[LEG0] || w->step.effects.lost[LEG1])
 		send_leg_events(w, e);
-	note_sole_server(w, e);
-	note_end(w, e, was->phase);
+	record_sole_server(w, e);
+	record_end(w, e, was->phase);
 	if (e->stateful)
 		silence_service(w, e, set);
 	return 0;
 }
 
 /* run_step runs one step of the core for a locked entry. It returns 0 if the packet is damaged. */
-__noinline int run_step(struct __sk_buff *skb, struct work *w, struct entry *e, const struct globals *set)
+__noinline int run_step(struct __sk_buff *skb, struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)
 		return 0;
@@ -284,13 +284,13 @@ __noinline int run_step(struct __sk_buff *skb, struct work *w, struct entry *e, 
 	if (w->is_traced)
 		trace_input(w, e);
 	begin_step(&e->conn, s);
-	if (s->intake.placement != UNTRACKED)
-		examine_intake(skb, w, e, &set->key);
-	if (s->found.wants_outline)
-		read_outline(skb, w);
+	if (s->rx_plan.placement != UNTRACKED)
+		examine_rx_plan(skb, w, e, &set->key);
+	if (s->found.wants_http_lengths)
+		read_http_lengths(skb, w);
 	decide(&e->conn, s);
 	if (!is_empty(s->digest.fresh))
-		digest_passed(skb, w, e, &set->key);
+		digest_delivered(skb, w, e, &set->key);
 	if (w->is_traced)
 		trace_output(w, e);
 	return 1;
@@ -298,7 +298,7 @@ __noinline int run_step(struct __sk_buff *skb, struct work *w, struct entry *e, 
 
 /* send_and_unlock sends a step's segments, and unlocks the entry as early as possible. Two servers' packets may arrive on two
  * processors, and take turns at the gate. So their payload leaves under the lock, or the next payload could overtake it. */
-static __always_inline int send_and_unlock(struct __sk_buff *skb, struct work *w, struct entry *e)
+static __always_inline int send_and_unlock(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	bool delivers_payload = has_bit(w->step.effects.send, CLIENT) && w->step.out[CLIENT].len;
 
@@ -316,20 +316,20 @@ static __always_inline int send_and_unlock(struct __sk_buff *skb, struct work *w
 }
 
 /* decide_and_send handles a packet or command for a locked entry, unlocks the entry, and sends the result. */
-static __always_inline int decide_and_send(struct __sk_buff *skb, struct work *w, struct entry *e, struct globals *set,
+static __always_inline int decide_and_send(struct __sk_buff *skb, struct workspace *w, struct entry *e, struct globals *set,
                                            struct counts *counts)
 {
 	const struct effects *effects = &w->step.effects;
 	struct token *token = &set->token[masked(e->service, SERVICES)];
 
-	if (!may_answer(set, part_of(e))) {
-		w->refusal = why_silent(set, part_of(e));
+	if (!may_answer(set, service_shard_of(e))) {
+		w->refusal = why_silent(set, service_shard_of(e));
 		if (w->is_traced)
 			trace_drop(w, e, TRACE_DROPPED, w->refusal);
 		entry_unlock(e);
 		return drop_packet(w->refusal);
 	}
-	begin_tenure(w, e, set);
+	begin_takeover_epoch(w, e, set);
 	if (e->conn.phase == PHASE_OPENING)
 		offer_further_server(w, e, set);
 	read_policy(w, e, set, counts);
@@ -343,7 +343,7 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct work *w
 	w->refusal = reserve_room(w, e, set);
 	if (!w->refusal && is_reloading(set, w->now) && must_await_daemon(w, e)) {
 		w->refusal = DROP_RELOADING;
-		note_refused_payload(w, e);
+		record_refused_payload(w, e);
 	}
 	if (w->refusal || !run_step(skb, w, e, set)) {
 		if (w->is_traced)
@@ -355,8 +355,8 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct work *w
 		return drop_packet(w->refusal ? w->refusal : DROP_MALFORMED);
 	}
 	if (effects->report)
-		send_view(skb, w, e, counts);
-	if (uses_store(&e->conn) || holds_pages(e)) /* after the view, which may need bytes that this frees */
+		send_compare_event(skb, w, e, counts);
+	if (uses_store(&e->conn) || holds_pages(e)) /* after the compare event, which may need bytes that this frees */
 		update_store(skb, w, e);
 	if (has_tap(&e->conn, &w->step))
 		send_tap(skb, w, e);
@@ -384,7 +384,7 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct work *w
 /* find_entry returns the entry of the packet's connection, and sets w->from to the sender. A server's packet is usually found
  * by its destination port (ports.h). Clients' packets are looked up in `flows`, and so are the packets of legs that use the
  * client's address or a privileged port (has_flow). */
-static __always_inline struct entry *find_entry(struct work *w)
+static __always_inline struct entry *find_entry(struct workspace *w)
 {
 	const struct tuple *tuple = &w->packet.tuple;
 	struct entry *e;
@@ -407,7 +407,7 @@ static __always_inline struct entry *find_entry(struct work *w)
 
 /* is_new reports whether a client's SYN reuses the addresses and ports of a closed connection. A repeated SYN does so only if
  * no server has accepted the first SYN. */
-static __always_inline int is_new(const struct work *w, const struct entry *e)
+static __always_inline int is_new(const struct workspace *w, const struct entry *e)
 {
 	const struct segment *in = &w->step.in;
 	bool is_repeated = e->conn.phase != PHASE_NEW && has_had_server(&e->conn) && in->seq == e->conn.client.iss;
@@ -417,7 +417,7 @@ static __always_inline int is_new(const struct work *w, const struct entry *e)
 
 /* find_connection returns the locked entry of the packet's connection, or null if there is none. If it cannot lock
  * the entry, it also returns null, and sets `action` to drop the packet. */
-static __always_inline struct entry *find_connection(struct work *w, int *action)
+static __always_inline struct entry *find_connection(struct workspace *w, int *action)
 {
 	struct entry *e = find_entry(w);
 
@@ -438,7 +438,7 @@ static __always_inline struct entry *find_connection(struct work *w, int *action
 
 /* read_returned reads a packet from the daemon, and returns the locked entry of its connection. The frame's first
  * byte is the packet's origin. */
-static __always_inline struct entry *read_returned(struct __sk_buff *skb, struct work *w)
+static __always_inline struct entry *read_returned(struct __sk_buff *skb, struct workspace *w)
 {
 	int action = TC_ACT_UNSPEC;
 
@@ -456,7 +456,7 @@ static __always_inline struct entry *read_returned(struct __sk_buff *skb, struct
 }
 
 /* take_joining_port allocates a source address and port for a joining leg. An open connection may use the reserve. */
-static __always_inline bool take_joining_port(struct work *w)
+static __always_inline bool take_joining_port(struct workspace *w)
 {
 	if (take_frame_port(w, w->frame.pool, 0))
 		return true;
@@ -466,7 +466,7 @@ static __always_inline bool take_joining_port(struct work *w)
 
 /* read_command reads a command of the daemon, and returns the locked entry of its connection. It returns null if the slot
  * has another connection now, or if another gateway serves it. send_to() makes packets from the command's frame. */
-static __always_inline struct entry *read_command(struct __sk_buff *skb, struct work *w, const struct globals *set)
+static __always_inline struct entry *read_command(struct __sk_buff *skb, struct workspace *w, const struct globals *set)
 {
 	struct command_frame *frame = &w->frame;
 	struct entry *e;
@@ -480,7 +480,7 @@ static __always_inline struct entry *read_command(struct __sk_buff *skb, struct 
 		drop_packet(e ? DROP_LOCKED : DROP_UNKNOWN);
 		return 0;
 	}
-	bool is_served = e->generation == frame->generation && !set->standby[part_of(e)];
+	bool is_served = e->generation == frame->generation && !set->standby[service_shard_of(e)];
 
 	if (!is_served || (frame->pool && !take_joining_port(w))) {
 		entry_unlock(e);
@@ -500,7 +500,7 @@ static __always_inline struct entry *read_command(struct __sk_buff *skb, struct 
 /* ---- the program ---- */
 
 /* stays_here reports whether this gateway handles a packet. Otherwise it sets `action`, see reach_shard(). */
-static __always_inline bool stays_here(struct __sk_buff *skb, struct work *w, const struct globals *set, int *action)
+static __always_inline bool stays_here(struct __sk_buff *skb, struct workspace *w, const struct globals *set, int *action)
 {
 	int elsewhere = set->has_spread ? reach_shard(skb, w, set) : TC_ACT_UNSPEC;
 
@@ -512,7 +512,8 @@ static __always_inline bool stays_here(struct __sk_buff *skb, struct work *w, co
 /* receive_error handles an ICMP error about a packet that the data plane has sent. If a SYN to a server
  * was refused, it returns the connection's entry, and the error counts as a RST. It marks an error about
  * a packet of the worker, whose source address need not be the host's. */
-static __always_inline struct entry *receive_error(struct __sk_buff *skb, struct work *w, const struct globals *set, int *action)
+static __always_inline struct entry *receive_error(struct __sk_buff *skb, struct workspace *w, const struct globals *set,
+                                                   int *action)
 {
 	int error = read_error(skb, &w->packet, &w->step.in);
 
@@ -537,7 +538,7 @@ static __always_inline struct entry *receive_error(struct __sk_buff *skb, struct
 
 /* read_offer reports whether a frame on the veth pair is an offer, which is a packet that the daemon returns from the maxconn
  * queue. If so, it sets w->offer. */
-__noinline int read_offer(struct __sk_buff *skb, struct work *w)
+__noinline int read_offer(struct __sk_buff *skb, struct workspace *w)
 {
 	if (!w)
 		return false;
@@ -552,13 +553,13 @@ __noinline int read_offer(struct __sk_buff *skb, struct work *w)
 /* check_offer reports whether a packet from the maxconn queue should be processed as if it had just arrived. If not, it
  * unlocks e, which may be null. The offer is ignored if the client's own retransmission has got through meanwhile, so that
  * the client is neither served twice nor reset. */
-__noinline int check_offer(struct work *w, struct entry *e, const struct globals *set)
+__noinline int check_offer(struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !set)
 		return false;
 	bool still_waits = asks_to_connect(&w->step.in) ? !e : e && is_half_open(e);
-	__u32 part = part_in(w->offer.service, w->shard);
-	bool is_due = still_waits && !set->standby[part] && may_answer(set, part);
+	__u32 service_shard = service_shard_in(w->offer.service, w->shard);
+	bool is_due = still_waits && !set->standby[service_shard] && may_answer(set, service_shard);
 
 	if (is_due && !w->offer.refusal)
 		return true;
@@ -573,7 +574,7 @@ __noinline int check_offer(struct work *w, struct entry *e, const struct globals
 
 /* receive returns the locked entry for a packet from one of the gateway's interfaces or for an offer, or null. If it returns null,
  * `action` determines what happens to the packet. */
-static __always_inline struct entry *receive(struct __sk_buff *skb, struct work *w, struct globals *set, int *action)
+static __always_inline struct entry *receive(struct __sk_buff *skb, struct workspace *w, struct globals *set, int *action)
 {
 	struct entry *e;
 	int kind;
@@ -605,7 +606,7 @@ SEC("tc")
 int plane(struct __sk_buff *skb)
 {
 	__u32 zero = 0;
-	struct work *w = bpf_map_lookup_elem(&scratch, &zero);
+	struct workspace *w = bpf_map_lookup_elem(&scratch, &zero);
 	struct globals *set = bpf_map_lookup_elem(&global, &zero);
 	struct counts *counts = cpu_counts();
 	struct entry *e;
@@ -651,7 +652,7 @@ enum constant {
 	C_SHARDS = SHARDS,
 	C_ANY_SHARE = ANY_SHARE,
 	C_SERVICE_SERVERS = SERVICE_SERVERS,
-	C_BANK_PORTS = BANK_PORTS,
+	C_RANGE_PORTS = RANGE_PORTS,
 	C_POOL_ADDRESSES = POOL_ADDRESSES,
 	C_CLIENT_CELLS = CLIENT_CELLS,
 	C_PRIVILEGED = PRIVILEGED,
@@ -675,7 +676,7 @@ enum constant {
 	C_LOOPBACK = LOOPBACK,
 	C_ERROR_MARK = ERROR_MARK,
 	C_OFFER_MARK = OFFER_MARK,
-	C_TURN_SLOT_BITS = TURN_SLOT_BITS,
+	C_HOLDER_SLOT_BITS = HOLDER_SLOT_BITS,
 };
 
 /* bpf2go and conngen generate Go constants only for enums that the program's type information contains. */
@@ -702,7 +703,7 @@ struct enums {
 	enum sender sender;
 	enum join_state join_state;
 	enum tap_kind tap_kind;
-	enum turn_state turn_state;
+	enum token_state token_state;
 	enum announced_end announced_end;
 	enum drop_reason drop_reason;
 	enum trace_kind trace_kind;

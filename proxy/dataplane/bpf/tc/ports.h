@@ -1,18 +1,18 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Allocates the source addresses and ports of legs.
  *
- * A bank is the array of ports of one source address. A pool lists the source addresses from which a server can be reached.
+ * A port range is the array of ports of one source address. A pool lists the source addresses from which a server can be reached.
  * Each port stores the slot that took it last, which is how a server's packet finds its connection. Ports are never released
  * explicitly: a port is free once that slot's connection has ended or uses other ports.
  *
- * The daemon creates the banks, and enters the connections of other gateways (proxy/dataplane/datapath/ports.go). Legs that use the
- * client's own port or a privileged port need no bank (open.h). */
+ * The daemon creates the port ranges, and enters the connections of other gateways (proxy/dataplane/datapath/ports.go). Legs that use the
+ * client's own port or a privileged port need no port range (open.h). */
 #ifndef PORTS_H
 #define PORTS_H
 
 #include "slots.h"
 
-#define BANK_PORTS 30720   /* ports of one source address */
+#define RANGE_PORTS 30720  /* ports of one source address */
 #define POOL_ADDRESSES 128 /* a power of two */
 #define HANDSHAKE 1000     /* ms for which a half-open connection keeps its tuples after its last packet */
 #define NO_SLOT 0xffffffff
@@ -27,12 +27,12 @@ struct port {
 	struct last_numbers last;
 };
 
-struct bank {
+struct port_range {
 	__u32 next;              /* where the search for a free port begins */
 	__u32 established_count; /* number of bits in `established` */
-	__u64 established[BANK_PORTS /
+	__u64 established[RANGE_PORTS /
 	                  WORD_SLOTS]; /* an established connection has the port; without the bit, its owner's entry decides */
-	struct port port[BANK_PORTS];  /* port[n] has the number first_port + n */
+	struct port port[RANGE_PORTS]; /* port[n] has the number first_port + n */
 };
 
 struct pool {
@@ -40,21 +40,21 @@ struct pool {
 	struct address address[POOL_ADDRESSES];
 };
 
-struct bank_map {
+struct port_range_map {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct bank);
+	__type(value, struct port_range);
 };
-const struct bank *exported_bank __attribute__((unused)); /* otherwise clang omits the type of an inner map's value */
+const struct port_range *exported_port_range __attribute__((unused)); /* otherwise clang omits the type of an inner map's value */
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH_OF_MAPS);
 	__uint(max_entries, 4096);
 	__type(key, struct address);
-	__array(values, struct bank_map);
-} banks SEC(".maps");
+	__array(values, struct port_range_map);
+} port_ranges SEC(".maps");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -64,16 +64,16 @@ struct {
 	__type(value, struct pool);
 } pools SEC(".maps"); /* the key is a hash of the addresses, so a key never changes its meaning */
 
-static __always_inline struct bank *bank_of(const struct address *address)
+static __always_inline struct port_range *port_range_of(const struct address *address)
 {
 	struct address key = *address; /* Linux 6.1 accepts no key in a global function's argument */
-	void *inner = bpf_map_lookup_elem(&banks, &key);
+	void *inner = bpf_map_lookup_elem(&port_ranges, &key);
 	__u32 zero = 0;
 
 	return inner ? bpf_map_lookup_elem(inner, &zero) : 0;
 }
 
-/* place_of returns the index of a port in a bank. It is BANK_PORTS or more for a port that no bank has. */
+/* place_of returns the index of a port in a port range. It is RANGE_PORTS or more for a port that no port range has. */
 static __always_inline __u64 place_of(__be16 port)
 {
 	__u64 place = (__u32)(bpf_ntohs(port) - first_port);
@@ -87,11 +87,11 @@ static __always_inline __u32 slot_at(const struct address *address, __be16 port)
 {
 	__u64 place = place_of(port);
 
-	if (place >= BANK_PORTS)
+	if (place >= RANGE_PORTS)
 		return NO_SLOT;
-	const struct bank *bank = bank_of(address);
+	const struct port_range *port_range = port_range_of(address);
 
-	return bank ? bank->port[place].owner - 1 : NO_SLOT;
+	return port_range ? port_range->port[place].owner - 1 : NO_SLOT;
 }
 
 static __always_inline bool has_source(const struct tuple *to, const struct address *address, __be16 port)
@@ -99,19 +99,19 @@ static __always_inline bool has_source(const struct tuple *to, const struct addr
 	return to->sport == port && is_same(&to->src, address);
 }
 
-static __always_inline void mark_port(struct bank *bank, __u64 place, bool is_established)
+static __always_inline void mark_port(struct port_range *port_range, __u64 place, bool is_established)
 {
-	__u64 *word = &bank->established[place / WORD_SLOTS], bit = bit_of(place);
+	__u64 *word = &port_range->established[place / WORD_SLOTS], bit = bit_of(place);
 
 	if (is_established && !(__sync_fetch_and_or(word, bit) & bit))
-		__sync_fetch_and_add(&bank->established_count, 1);
+		__sync_fetch_and_add(&port_range->established_count, 1);
 	if (!is_established && (*word & bit) && (__sync_fetch_and_and(word, ~bit) & bit))
-		__sync_fetch_and_add(&bank->established_count, -1);
+		__sync_fetch_and_add(&port_range->established_count, -1);
 }
 
-/* note_ports marks the ports of an entry's legs as established or not. It also saves the last sequence number and timestamp,
+/* record_ports marks the ports of an entry's legs as established or not. It also saves the last sequence number and timestamp,
  * which the port's next connection must exceed (start_conn). The caller holds the entry's lock. */
-__noinline int note_ports(__u32 slot, const struct entry *e, int is_established)
+__noinline int record_ports(__u32 slot, const struct entry *e, int is_established)
 {
 	if (!e)
 		return 0;
@@ -119,14 +119,14 @@ __noinline int note_ports(__u32 slot, const struct entry *e, int is_established)
 		const struct tuple *to = &e->end[l].to;
 		__u64 place = place_of(to->sport);
 
-		if (place >= BANK_PORTS || (l == LEG1 && has_source(&e->end[LEG0].to, &to->src, to->sport)))
+		if (place >= RANGE_PORTS || (l == LEG1 && has_source(&e->end[LEG0].to, &to->src, to->sport)))
 			continue;
-		struct bank *bank = bank_of(&to->src);
+		struct port_range *port_range = port_range_of(&to->src);
 
-		if (!bank || bank->port[place].owner != slot + 1)
+		if (!port_range || port_range->port[place].owner != slot + 1)
 			continue;
-		bank->port[place].last = (struct last_numbers){e->last_seq, e->last_ts};
-		mark_port(bank, place, is_established);
+		port_range->port[place].last = (struct last_numbers){e->last_seq, e->last_ts};
+		mark_port(port_range, place, is_established);
 	}
 	return 0;
 }
@@ -147,17 +147,17 @@ static __always_inline bool has_port(const struct entry *e, const struct address
 }
 
 /* try_port takes the port at search->next for w->slot, unless another connection needs it. */
-__noinline int try_port(struct work *w, struct bank *bank)
+__noinline int try_port(struct workspace *w, struct port_range *port_range)
 {
-	if (!w || !bank)
+	if (!w || !port_range)
 		return false;
 	struct port_search *search = &w->port_search;
 	__u64 place = search->next;
 
 	asm volatile("" : "+r"(place));
-	if (place >= BANK_PORTS)
+	if (place >= RANGE_PORTS)
 		return false;
-	struct port *port = &bank->port[place];
+	struct port *port = &port_range->port[place];
 	__u32 owner = port->owner, slot = owner - 1;
 	struct entry *e = slot == w->slot ? 0 : bpf_map_lookup_elem(&entries, &slot);
 
@@ -168,18 +168,18 @@ __noinline int try_port(struct work *w, struct bank *bank)
 	bool is_in_use = e && has_port(e, &search->address, search->port);
 
 	if (is_in_use && is_established_entry(e))
-		mark_port(bank, place, true);
+		mark_port(port_range, place, true);
 	if (!is_in_use || can_take(search, e, w->now))
 		search->is_found = __sync_val_compare_and_swap(&port->owner, owner, w->slot + 1) == owner;
 	if (search->is_found && is_in_use) { /* its client's next SYN opens a new connection */
 		init_conn(&e->conn, 0, 0, 0);
-		note_slot(slot, e);
+		record_slot(slot, e);
 	}
 	if (e)
 		entry_unlock(e);
 	if (!search->is_found)
 		return false;
-	bank->next = place + 1;
+	port_range->next = place + 1;
 	if (port->last.seq || port->last.ts) {
 		search->last_seq = search->has_last ? seq_max(search->last_seq, port->last.seq) : port->last.seq;
 		search->last_ts = search->has_last ? seq_max(search->last_ts, port->last.ts) : port->last.ts;
@@ -191,26 +191,26 @@ __noinline int try_port(struct work *w, struct bank *bank)
 /* lowest_bit returns the index of the lowest bit that is set. eBPF has no instruction for that. */
 static __always_inline __u32 lowest_bit(__u64 word) { return __builtin_popcountll((word & -word) - 1); }
 
-struct bank_visit {
-	struct work *work;
-	struct bank *bank;
+struct port_range_visit {
+	struct workspace *work;
+	struct port_range *port_range;
 };
 
-/* next_port is the loop body of next_bank(). It skips a run of established ports in the bitmap, or tries one port. */
-static long next_port(__u32 i, struct bank_visit *visit)
+/* next_port is the loop body of next_port_range(). It skips a run of established ports in the bitmap, or tries one port. */
+static long next_port(__u32 i, struct port_range_visit *visit)
 {
 	struct port_search *search = &visit->work->port_search;
 	__u64 word = search->next / WORD_SLOTS;
 	__u32 place = search->next % WORD_SLOTS, passed = 1;
 
 	asm volatile("" : "+r"(word));
-	if (word >= BANK_PORTS / WORD_SLOTS)
+	if (word >= RANGE_PORTS / WORD_SLOTS)
 		return 1;
-	__u64 available = ~visit->bank->established[word] >> place;
+	__u64 available = ~visit->port_range->established[word] >> place;
 
 	if (!(available & 1))
 		passed = available ? lowest_bit(available) : WORD_SLOTS - place;
-	else if (try_port(visit->work, visit->bank))
+	else if (try_port(visit->work, visit->port_range))
 		return 1;
 	if (passed > ports - search->next)
 		passed = ports - search->next;
@@ -222,24 +222,24 @@ static long next_port(__u32 i, struct bank_visit *visit)
 }
 
 struct pool_visit {
-	struct work *work;
+	struct workspace *work;
 	const struct pool *pool;
 };
 
-/* next_bank is the loop body of take_port(), and searches the ports of one source address. It allocates them round robin, so
+/* next_port_range is the loop body of take_port(), and searches the ports of one source address. It allocates them round robin, so
  * that a port is reused as late as possible. */
-static long next_bank(__u32 i, struct pool_visit *of)
+static long next_port_range(__u32 i, struct pool_visit *of)
 {
 	struct port_search *search = &of->work->port_search;
 	__u32 index = search->next_address++ % search->addresses;
 
 	asm volatile("" : "+r"(index));
 	search->address = of->pool->address[index & (POOL_ADDRESSES - 1)];
-	struct bank_visit visit = {of->work, bank_of(&search->address)};
+	struct port_range_visit visit = {of->work, port_range_of(&search->address)};
 
-	if (!visit.bank || !has_room(search->held, visit.bank->established_count, ports))
+	if (!visit.port_range || !has_room(search->held, visit.port_range->established_count, ports))
 		return 0;
-	search->next = visit.bank->next % ports;
+	search->next = visit.port_range->next % ports;
 	search->left = ports;
 	bpf_loop(ports, next_port, &visit, 0);
 	return search->is_found || search->candidates >= 2 * CANDIDATES;
@@ -248,7 +248,7 @@ static long next_bank(__u32 i, struct pool_visit *of)
 /* take_port gives w->slot a free port of an address in a pool, and stores both in w->port_search. The caller holds the
  * entry's lock. FTP uses only the first address, because a server accepts data connections only from the address of the
  * control connection. `held` is for has_room(). If it returns false, w->refusal is the reason. */
-__noinline int take_port(struct work *w, __u32 pool, int is_ftp, __u32 held)
+__noinline int take_port(struct workspace *w, __u32 pool, int is_ftp, __u32 held)
 {
 	if (!w)
 		return false;
@@ -262,7 +262,7 @@ __noinline int take_port(struct work *w, __u32 pool, int is_ftp, __u32 held)
 	search->next_address = bpf_get_prandom_u32() >> 1;
 	search->held = held;
 	search->candidates = search->is_found = 0;
-	bpf_loop(search->addresses, next_bank, &visit, 0);
+	bpf_loop(search->addresses, next_port_range, &visit, 0);
 	if (!search->candidates)
 		w->refusal = DROP_NO_PORT;
 	return search->is_found;

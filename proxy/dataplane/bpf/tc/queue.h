@@ -23,7 +23,7 @@ static __always_inline bool has_queue(const struct globals *set, __u32 service, 
 	return at && now - at < QUEUE_LIFE;
 }
 
-static __always_inline bool is_offer(const struct work *w) { return w->offer.mark == OFFER_MARK; }
+static __always_inline bool is_offer(const struct workspace *w) { return w->offer.mark == OFFER_MARK; }
 
 /* is_queued reports whether a packet that is dropped for a reason waits in its service's queue. */
 static __always_inline bool is_queued(enum drop_reason refusal)
@@ -32,7 +32,7 @@ static __always_inline bool is_queued(enum drop_reason refusal)
 }
 
 /* describe_syn prepares send_waiter() for a SYN that has opened no connection. */
-static __always_inline void describe_syn(struct work *w)
+static __always_inline void describe_syn(struct workspace *w)
 {
 	struct waiter *waiter = &w->waiter;
 
@@ -45,7 +45,7 @@ static __always_inline void describe_syn(struct work *w)
 
 /* describe_ack prepares send_waiter() for a packet that would have completed a handshake. It returns true only if the packet
  * has exactly the sequence and ACK numbers that follow the SYN-ACK. The caller holds the entry's lock. */
-__noinline int describe_ack(struct work *w, const struct entry *e)
+__noinline int describe_ack(struct workspace *w, const struct entry *e)
 {
 	if (!w || !e || w->from != CLIENT)
 		return false;
@@ -62,7 +62,7 @@ __noinline int describe_ack(struct work *w, const struct entry *e)
 /* send_waiter sends the daemon a copy of the packet, starting at the IP header. If no daemon runs, the next daemon reads it.
  * Waiters may fill only an eighth of the ring buffer, so that a SYN flood cannot crowd out other events. Damaged packets are
  * skipped, because the daemon would give them a valid checksum. */
-__noinline int send_waiter(struct __sk_buff *skb, const struct work *w)
+__noinline int send_waiter(struct __sk_buff *skb, const struct workspace *w)
 {
 	__u32 zero = 0;
 	struct copy *copy = bpf_map_lookup_elem(&copies, &zero);
@@ -105,8 +105,8 @@ __noinline int send_settled(__u32 service, const struct tuple *tuple)
 	return 0;
 }
 
-/* note_settled tells a service's queue about a connection whose charge has changed. It overwrites w->syn. */
-static __always_inline void note_settled(struct work *w, const struct entry *e, const struct globals *set)
+/* record_settled tells a service's queue about a connection whose charge has changed. It overwrites w->syn. */
+static __always_inline void record_settled(struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	if (!has_queue(set, e->service, w->now) || is_half_open(e))
 		return;
@@ -116,7 +116,7 @@ static __always_inline void note_settled(struct work *w, const struct entry *e, 
 
 /* inform_queue runs after a packet that no connection has accepted. It sends the packet to the queue if the client must wait.
  * Otherwise it reports an offer as settled, because the daemon expects an answer to each offer. */
-static __always_inline void inform_queue(struct __sk_buff *skb, const struct work *w)
+static __always_inline void inform_queue(struct __sk_buff *skb, const struct workspace *w)
 {
 	if (w->waits)
 		send_waiter(skb, w);

@@ -10,13 +10,13 @@
 #include "open.h"
 
 /* direct_leg lets the packets of leg l go to the server in w->frame. */
-static __always_inline void direct_leg(struct work *w, struct entry *e, __u32 l, bool is_established)
+static __always_inline void direct_leg(struct workspace *w, struct entry *e, __u32 l, bool is_established)
 {
 	l = leg_index(l);
 	delete_flow(w, e, l);
-	note_ports(w->slot, e, false);
+	record_ports(w->slot, e, false);
 	e->end[l] = w->frame.end;
-	note_ports(w->slot, e, is_established);
+	record_ports(w->slot, e, is_established);
 	add_flow(w, e, l);
 	e->server[l] = w->frame.server;
 	e->reported[l] = 0;
@@ -24,7 +24,7 @@ static __always_inline void direct_leg(struct work *w, struct entry *e, __u32 l,
 
 /* take_frame_port gives the leg in w->frame a source address and port from a pool. It is needed if the new server cannot be reached
  * from the source addresses that the connection already has. `held` is for has_room(). */
-static __always_inline bool take_frame_port(struct work *w, __u32 pool, __u32 held)
+static __always_inline bool take_frame_port(struct workspace *w, __u32 pool, __u32 held)
 {
 	if (!take_port(w, pool, false, held))
 		return false;
@@ -42,7 +42,7 @@ struct {
 	__type(value, struct tried);
 } tried_servers SEC(".maps"); /* the key is tried_key() */
 
-static __always_inline __u64 tried_key(const struct work *w) { return (__u64)w->slot << 32 | w->generation; }
+static __always_inline __u64 tried_key(const struct workspace *w) { return (__u64)w->slot << 32 | w->generation; }
 
 static __always_inline void add_tried(struct tried *tried, __u32 server)
 {
@@ -52,7 +52,7 @@ static __always_inline void add_tried(struct tried *tried, __u32 server)
 
 /* find_further_server sets w->ranking.best to the best server that is up, has room, and has not been tried. It returns false if there
  * is none. */
-__noinline int find_further_server(struct work *w, const struct service *service, const struct globals *set)
+__noinline int find_further_server(struct workspace *w, const struct service *service, const struct globals *set)
 {
 	struct load_table *all = all_loads();
 
@@ -70,7 +70,7 @@ __noinline int find_further_server(struct work *w, const struct service *service
 
 /* address_further_server fills in w->frame for the server in w->ranking.best. The leg keeps the connection's source address and
  * port if it can. It returns false if the server cannot be addressed. */
-__noinline int address_further_server(struct work *w, const struct entry *e, const struct service *service)
+__noinline int address_further_server(struct workspace *w, const struct entry *e, const struct service *service)
 {
 	if (!w || !e || !service)
 		return false;
@@ -81,7 +81,7 @@ __noinline int address_further_server(struct work *w, const struct entry *e, con
 
 	*to = e->end[primary].to;
 	to->dst = server->address;
-	to->dport = server->port ?: e->service_port ?: w->ticket.caller.dport;
+	to->dport = server->port ?: e->service_port ?: w->ticket.real_client.dport;
 	w->frame.end.hop = (struct hop){.ifindex = server->ifindex, .until = w->now};
 	w->frame.server = server->id;
 	if (has_fixed_source && is_ip4(&to->src) != is_ip4(&to->dst))
@@ -89,14 +89,14 @@ __noinline int address_further_server(struct work *w, const struct entry *e, con
 	bool keeps_source = has_fixed_source || is_same(&to->src, &server->source);
 
 	if (!has_flow(e, primary))
-		return keeps_source || take_frame_port(w, server->pool, origin_load(client_address(e)));
+		return keeps_source || take_frame_port(w, server->pool, client_net_load(client_address(e)));
 	if (!has_fixed_source)
 		to->src = server->source;
 	return flow_use(w, to) == PORT_FREE;
 }
 
 /* recall_tried prepares the search for a further server. */
-__noinline int recall_tried(struct work *w, const struct entry *e, const struct service *service)
+__noinline int recall_tried(struct workspace *w, const struct entry *e, const struct service *service)
 {
 	if (!w || !e || !service)
 		return 0;
@@ -104,7 +104,7 @@ __noinline int recall_tried(struct work *w, const struct entry *e, const struct 
 	const struct tried *known = bpf_map_lookup_elem(&tried_servers, &key);
 
 	w->ticket = (struct ticket){.service = e->service, .server = ANY_SERVER};
-	w->ticket.caller = caller_of(e);
+	w->ticket.real_client = real_client_of(e);
 	begin_ranking(w, service);
 	if (known)
 		w->ranking.tried = *known;
@@ -116,7 +116,7 @@ __noinline int recall_tried(struct work *w, const struct entry *e, const struct 
 
 /* remember_tried stores the servers that a connection has tried. If a repeated SYN has found no further server, the next search
  * begins anew, because a silent server may only have been overloaded. */
-__noinline int remember_tried(struct work *w, int is_exhausted)
+__noinline int remember_tried(struct workspace *w, int is_exhausted)
 {
 	if (!w)
 		return 0;
@@ -130,7 +130,7 @@ __noinline int remember_tried(struct work *w, int is_exhausted)
 }
 
 /* redirect_leg gives leg l the server in w->ranking.best, if the connection can address that server. */
-static __always_inline void redirect_leg(struct work *w, struct entry *e, const struct service *service, __u32 l)
+static __always_inline void redirect_leg(struct workspace *w, struct entry *e, const struct service *service, __u32 l)
 {
 	add_tried(&w->ranking.tried, server_at(service, w->ranking.best)->id);
 	w->step.choice.has_further_server = address_further_server(w, e, service);
@@ -144,7 +144,7 @@ static __always_inline bool may_try_further_servers(const struct entry *e, const
 }
 
 /* offer_further_server runs before each step of an opening connection, and gives a further server to a leg that needs one. */
-__noinline int offer_further_server(struct work *w, struct entry *e, const struct globals *set)
+__noinline int offer_further_server(struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !e)
 		return 0;

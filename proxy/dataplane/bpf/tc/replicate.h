@@ -5,8 +5,8 @@
  * other gateways, which write them into their own tables (proxy/dataplane/datapath/replicate.go). Replication is asynchronous. Only a
  * gate that opens, or lets masked text pass, waits for it (core/gate.h).
  *
- * Each part (the connections of one service in one shard) has a tenure: a counter that increases when this gateway takes the
- * part over. A connection whose entry has a different tenure is recovered at its next packet (core/takeover.h). So a takeover
+ * Each service shard (the connections of one service in one shard) has a takeover epoch: a counter that increases when this gateway takes the
+ * service shard over. A connection whose entry has a different takeover epoch is recovered at its next packet (core/takeover.h). So a takeover
  * only increments the counter, however many connections there are. */
 #ifndef REPLICATE_H
 #define REPLICATE_H
@@ -42,9 +42,9 @@ static __always_inline __u32 hash_replicated(const struct conn *c)
 	return sum >> 32;
 }
 
-/* note_change marks a connection whose replicated state has changed. It ignores half-open connections, so that a SYN flood is not
+/* record_change marks a connection whose replicated state has changed. It ignores half-open connections, so that a SYN flood is not
  * replicated. After a takeover, their clients retransmit the SYN, or get a RST if they already have the SYN-ACK. */
-__noinline int note_change(struct work *w, struct entry *e, struct globals *set)
+__noinline int record_change(struct workspace *w, struct entry *e, struct globals *set)
 {
 	if (!w || !e || !set)
 		return 0;
@@ -66,21 +66,21 @@ __noinline int note_change(struct work *w, struct entry *e, struct globals *set)
 	return 0;
 }
 
-static __always_inline void reduce_to_replicated(struct work *w, struct entry *e)
+static __always_inline void reduce_to_replicated(struct workspace *w, struct entry *e)
 {
-	w->former = e->conn;
-	copy_replicated(&e->conn, &w->former);
+	w->prev = e->conn;
+	copy_replicated(&e->conn, &w->prev);
 }
 
-/* begin_tenure detects a connection's first packet after a takeover. It discards all but the replicated state, and recover()
+/* begin_takeover_epoch detects a connection's first packet after a takeover. It discards all but the replicated state, and recover()
  * rebuilds the rest. A half-open connection needs no recovery: its client retransmits the SYN. */
-static __always_inline void begin_tenure(struct work *w, struct entry *e, const struct globals *set)
+static __always_inline void begin_takeover_epoch(struct workspace *w, struct entry *e, const struct globals *set)
 {
-	__u32 tenure = set->tenure[part_of(e)];
+	__u32 takeover_epoch = set->takeover_epoch[service_shard_of(e)];
 
-	if (e->tenure == tenure)
+	if (e->takeover_epoch == takeover_epoch)
 		return;
-	e->tenure = tenure;
+	e->takeover_epoch = takeover_epoch;
 	if (e->conn.phase == PHASE_OPENING)
 		return;
 	reduce_to_replicated(w, e);
@@ -92,7 +92,7 @@ static __always_inline void begin_tenure(struct work *w, struct entry *e, const 
 /* recover_if_outdated handles an out-of-window packet after two gateways were active at once. The connection may have
  * advanced through the other gateway, and then all further packets would be out of the window too. So it is recovered as
  * after a takeover, and its gate proves nothing. This happens only once, because the packet may be forged. */
-__noinline int recover_if_outdated(struct work *w, struct entry *e)
+__noinline int recover_if_outdated(struct workspace *w, struct entry *e)
 {
 	if (!w || !e || !e->conn.sent.had_overlap || !is_open(&e->conn))
 		return 0;
@@ -101,45 +101,45 @@ __noinline int recover_if_outdated(struct work *w, struct entry *e)
 	return 0;
 }
 
-/* needs_confirmation reports whether another gateway may rely on its record of a connection. The daemon pledges to the standbys
- * that no gate opens without their confirmation, and keeps renewing the pledge. A standby whose pledge has expired distrusts its
+/* needs_confirmation reports whether another gateway may rely on its record of a connection. The daemon sync promises to the standbys
+ * that no gate opens without their confirmation, and keeps renewing the sync promise. A standby whose sync promise has expired distrusts its
  * records (docs/design/cluster.md), so a dead daemon or standby delays no client for long. A gateway that only forwards stray
  * packets of another gateway's connection gets no confirmation. The worker's connections end with this gateway. */
 static __always_inline bool needs_confirmation(const struct globals *set, const struct entry *e)
 {
 	if (e->termination != TERMINATION_NONE)
 		return false;
-	if (set->standby[masked(part_of(e), PARTS)])
+	if (set->standby[masked(service_shard_of(e), SERVICE_SHARDS)])
 		return true;
-	return set->pledged_until && bpf_ktime_get_coarse_ns() < set->pledged_until;
+	return set->promised_until && bpf_ktime_get_coarse_ns() < set->promised_until;
 }
 
 /* is_before reports whether a deadline, in ns of CLOCK_BOOTTIME, is in the future. For 0 it does not read the clock. */
 static __always_inline bool is_before(__u64 until) { return until && bpf_ktime_get_boot_ns() < until; }
 
-/* is_paused reports whether a part's packets must be dropped so that its connections do not change. That is the case while a
+/* is_paused reports whether a service shard's packets must be dropped so that its connections do not change. That is the case while a
  * handover copies their exact state, or while the route to the virtual IP has not moved yet. */
-static __always_inline bool is_paused(const struct globals *set, __u32 part)
+static __always_inline bool is_paused(const struct globals *set, __u32 service_shard)
 {
-	return is_before(set->paused[masked(part, PARTS)]);
+	return is_before(set->paused[masked(service_shard, SERVICE_SHARDS)]);
 }
 
-/* may_answer reports whether this gateway may answer clients of a part. For a stateful
+/* may_answer reports whether this gateway may answer clients of a service shard. For a stateful
  * service in a cluster it needs a lease, so that only one gateway answers. */
-static __always_inline int may_answer(const struct globals *set, __u32 part)
+static __always_inline int may_answer(const struct globals *set, __u32 service_shard)
 {
-	__u64 lease = set->lease[masked(part, SERVICES)];
+	__u64 lease = set->lease[masked(service_shard, SERVICES)];
 	bool is_endless = lease == ~0ull; /* most packets then need not read the clock */
 
-	if (is_paused(set, part))
+	if (is_paused(set, service_shard))
 		return 0;
 	return is_endless || bpf_ktime_get_boot_ns() < lease;
 }
 
 /* why_silent returns why may_answer() is false. */
-static __always_inline __u32 why_silent(const struct globals *set, __u32 part)
+static __always_inline __u32 why_silent(const struct globals *set, __u32 service_shard)
 {
-	return is_paused(set, part) ? DROP_MOVING : DROP_NO_LEASE;
+	return is_paused(set, service_shard) ? DROP_MOVING : DROP_NO_LEASE;
 }
 
 /* is_moving reports whether a takeover has just happened, or may have happened while this host was suspended. Replicated

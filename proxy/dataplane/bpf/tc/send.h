@@ -45,10 +45,10 @@ struct search {
 /* The state of take_port(), and its result. */
 struct port_search {
 	__u32 addresses, next_address; /* how many addresses of the pool the search covers, and the next one */
-	__u32 next, left;              /* the next port of the current bank, and how many remain */
+	__u32 next, left;              /* the next port of the current port range, and how many remain */
 	__u32 candidates;              /* ports that were tried */
 	__u32 held;                    /* see has_room() */
-	struct address address;        /* of the current bank */
+	struct address address;        /* of the current port range */
 	__be16 port;
 	__u8 is_found;
 	__u8 has_last;           /* an earlier connection has had one of the ports that the legs get */
@@ -77,7 +77,7 @@ struct ranking {
 };
 
 /* The working memory of one run of the program, which is too large for the stack. */
-struct work {
+struct workspace {
 	struct step step;
 	struct before before;
 	struct packet packet;
@@ -88,8 +88,8 @@ struct work {
 	struct ranking ranking;
 	struct syn syn;
 	struct command_frame frame;
-	struct ticket ticket; /* for a new connection: its service and caller, also if it has no termination */
-	struct conn former;   /* copy of the connection, from which begin_tenure() takes the replicated state */
+	struct ticket ticket; /* for a new connection: its service and real client, also if it has no termination */
+	struct conn prev;     /* copy of the connection, from which begin_takeover_epoch() takes the replicated state */
 	struct offer offer;   /* for a packet that is no offer, only ifindex is set */
 	struct waiter waiter;
 	struct shard home; /* for a new connection: its shard; only ANY_SHARE without spread */
@@ -111,19 +111,19 @@ struct work {
 	__u8 rejected;     /* the packet belongs to no connection, and the data plane must send a RST */
 	__u8 waits;        /* the packet must go to the queue that `waiter` names */
 	__u8 header_len;   /* length of the PROXY header */
-	__u8 outline;      /* outline_of() the entry before the step (load.h) */
+	__u8 http_lengths; /* http_lengths_of() the entry before the step (load.h) */
 	__u8 refusal;      /* enum drop_reason: why a packet has not reached the core */
 	__u8 is_traced;    /* the flight recorder is on */
 	__u8 has_leg_port; /* the search for a privileged port has found one */
 	__u16 clamp;       /* for a new connection: the MSS to which the firewall has lowered that of the SYN, or NO_CLAMP */
-	__be16 leg_port;   /* for a new connection: source port of its legs; 0: they get ports from a bank */
+	__be16 leg_port;   /* for a new connection: source port of its legs; 0: they get ports from a port range */
 };
 
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct work);
+	__type(value, struct workspace);
 } scratch SEC(".maps");
 
 /* add_link_header adds the Ethernet header that a redirect needs, if the packet has none. After a failure, p->link
@@ -153,7 +153,7 @@ struct {
 
 /* lookup_route fills in w->fib for a packet of a length. It uses the relay as the input interface, because
  * bpf_fib_lookup() requires that forwarding is enabled there. */
-static __always_inline long lookup_route(struct __sk_buff *skb, struct work *w, const struct tuple *to, __u16 len)
+static __always_inline long lookup_route(struct __sk_buff *skb, struct workspace *w, const struct tuple *to, __u16 len)
 {
 	struct bpf_fib_lookup *fib = &w->fib;
 
@@ -197,7 +197,7 @@ static __always_inline void apply_host_route(struct end *to, bool is_forwarded)
 
 /* find_hop looks up the next hop and the MTU in the routing table. If the neighbour's MAC address is unknown, the kernel
  * must resolve it (see relay()). If the kernel would not forward the packet, the hop keeps its interface. */
-__noinline int find_hop(struct __sk_buff *skb, struct work *w, struct end *to)
+__noinline int find_hop(struct __sk_buff *skb, struct workspace *w, struct end *to)
 {
 	if (!w || !to)
 		return 0;
@@ -289,7 +289,7 @@ static __always_inline void clear_flow(struct __sk_buff *skb, struct packet *p)
  *
  * A packet with a cached hop goes directly to the device. Once in HOP_LIFE, a packet goes through
  * the kernel's neighbour table, so that the kernel keeps the neighbour's MAC address up to date. */
-__noinline int send_to(struct __sk_buff *skb, struct work *w, __u32 i, int last)
+__noinline int send_to(struct __sk_buff *skb, struct workspace *w, __u32 i, int last)
 {
 	if (!w || i >= ENDS)
 		return TC_ACT_SHOT;
@@ -348,7 +348,7 @@ __noinline int send_to(struct __sk_buff *skb, struct work *w, __u32 i, int last)
 }
 
 /* keep_hops stores the next hops that send_to() has looked up in the connection's entry. */
-static __always_inline void keep_hops(struct work *w)
+static __always_inline void keep_hops(struct workspace *w)
 {
 	struct entry *e = bpf_map_lookup_elem(&entries, &w->slot);
 
@@ -361,7 +361,7 @@ static __always_inline void keep_hops(struct work *w)
 }
 
 /* first_leg_needs_renewal reports whether that leg's cached next hop has expired, and no later than the other leg's. */
-static __always_inline bool first_leg_needs_renewal(const struct work *w)
+static __always_inline bool first_leg_needs_renewal(const struct workspace *w)
 {
 	__s64 until = w->to[w->first_leg & 1].hop.until, of_other = w->to[!(w->first_leg & 1)].hop.until;
 
@@ -388,7 +388,7 @@ __noinline int swap_with_probe(struct step *s, __u32 l)
  *   - Only the last segment can refresh a cached next hop, so that leg comes last if its hop has expired.
  *
  * If the packet exceeds a route's MTU, all segments are sent as clones, and the original remains for report_narrow_route(). */
-static __always_inline int send_all(struct __sk_buff *skb, struct work *w)
+static __always_inline int send_all(struct __sk_buff *skb, struct workspace *w)
 {
 	__u32 leg = (w->first_leg & 1) ^ first_leg_needs_renewal(w);
 	__u32 order[ENDS] = {CLIENT, leg, !leg}, left = w->step.effects.send & 7;

@@ -53,17 +53,17 @@ __noinline int choose_shard(const struct tuple *client, __u32 service, const str
 	if (!is_same(&client->src, &client->dst))
 		return spread->bucket[bucket_of(client)];
 	for (__u32 shard = 0; shard < SHARDS && shard < spread->shards; shard++)
-		if (!set->standby[part_in(service, shard)])
+		if (!set->standby[service_shard_in(service, shard)])
 			return shard;
 	return 0;
 }
 
 /* find_home sets w->home for a new connection in w->shard. */
-__noinline int find_home(struct work *w, const struct globals *set)
+__noinline int find_home(struct workspace *w, const struct globals *set)
 {
 	if (!w || !set)
 		return 0;
-	const struct spread *spread = set->has_spread ? spread_at(&w->ticket.caller.dst) : 0;
+	const struct spread *spread = set->has_spread ? spread_at(&w->ticket.real_client.dst) : 0;
 
 	w->home.share = ANY_SHARE;
 	if (spread)
@@ -78,10 +78,10 @@ static __always_inline const struct source *source_like(const struct shard *shar
 
 /* home_source returns the shard's source address for a new leg to a server. It returns null if server->source and
  * server->pool apply instead. */
-static __always_inline const struct source *home_source(const struct work *w, const struct service *service,
+static __always_inline const struct source *home_source(const struct workspace *w, const struct service *service,
                                                         const struct server *server)
 {
-	bool is_from_shard = w->home.share != ANY_SHARE && service->termination != TERMINATION_STAND_INS;
+	bool is_from_shard = w->home.share != ANY_SHARE && service->termination != TERMINATION_REENCRYPTORS;
 
 	return is_from_shard ? source_like(&w->home, &server->address) : 0;
 }

@@ -77,9 +77,9 @@ static __always_inline bool is_reusable(const struct entry *e)
 
 static __always_inline bool is_established_entry(const struct entry *e) { return !is_reusable(e) && !is_half_open(e); }
 
-/* note_slot updates a slot's bits after a step. It writes only what changes, because all CPUs share these words. The
+/* record_slot updates a slot's bits after a step. It writes only what changes, because all CPUs share these words. The
  * caller holds the entry's lock. */
-__noinline int note_slot(__u32 slot, const struct entry *e)
+__noinline int record_slot(__u32 slot, const struct entry *e)
 {
 	struct slot_bits *bits = bits_of(slot);
 	struct summary *summary = summary_of(slot);
@@ -101,8 +101,8 @@ __noinline int note_slot(__u32 slot, const struct entry *e)
 	return 0;
 }
 
-/* has_room reports whether a client's origin that has `held` connections may take another one of `size` slots or ports, of
- * which `used` are taken. It is MayTake of proxy/support/clientnet, which explains the rule. The origin's connections may use other
+/* has_room reports whether a client's network that has `held` connections may take another one of `size` slots or ports, of
+ * which `used` are taken. It is MayTake of proxy/support/clientnet, which explains the rule. The client network's connections may use other
  * shares or source addresses, so at most `used` of them count. */
 static __always_inline bool has_room(__u32 held, __u32 used, __u32 size)
 {
@@ -202,7 +202,7 @@ static long next_visit(__u32 i, struct search **search) { return !!visit_slot(*s
 
 /* take_slot returns a locked entry for a new connection, and sets w->slot. It allocates slots round robin, so that a closed
  * connection's entry survives as long as possible. If it returns null, w->refusal is the reason. */
-static __always_inline struct entry *take_slot(struct work *w, struct globals *set)
+static __always_inline struct entry *take_slot(struct workspace *w, struct globals *set)
 {
 	struct search *search = &w->search;
 	__u32 *next_slot = &set->next_slots[masked(w->home.share, SERVICES)];

@@ -23,11 +23,11 @@ __noinline int awaits_data(const struct conn *c, const struct step *s)
 		return false;
 	if (lacks_delivered(c) && owes_probe_reply(primary_leg(c), s->now))
 		return true; /* the primary does not repeat what the client has lost */
-	bool has_hole = has_gap(&c->passed.stream) && tracks_passed(c, s);
+	bool has_hole = has_gap(&c->delivered.stream) && tracks_delivered(c, s);
 
 	if (!has_hole && !is_splicing(c) && !client_lacks(c, &c->leg[LEG0]) && !client_lacks(c, &c->leg[LEG1]))
 		return false;
-	__u32 next = has_hole ? c->passed.stream.cursor : data_delivered(c);
+	__u32 next = has_hole ? c->delivered.stream.contiguous_end : data_delivered(c);
 
 	return !seq_after(next, c->client.acked) && !is_window_closed(c, next);
 }
@@ -62,7 +62,7 @@ static __always_inline bool keeps_waiting(const struct conn *c, const struct ste
 
 	if (seq_after(other->rcv_nxt, leg->rcv_nxt) && is_overdue_reply(leg, s->now))
 		return true;
-	return client_lacks(c, other) && !needs_client(c, leg) && !has_said_goodbye(c, s, !l);
+	return client_lacks(c, other) && !needs_client(c, leg) && !has_sent_closing_message(c, s, !l);
 }
 
 /* find_awaited_leg returns the value of entry.awaited_leg. */
@@ -94,7 +94,7 @@ static __always_inline void count_lateness(const struct entry *e, __u32 l)
 }
 
 /* charge_awaited_leg counts a wait that has just ended. */
-static __always_inline void charge_awaited_leg(const struct work *w, struct entry *e)
+static __always_inline void charge_awaited_leg(const struct workspace *w, struct entry *e)
 {
 	__u32 l = e->awaited_leg - 1;
 	__s64 waited = max64(w->now - e->awaited_since, 0); /* another CPU may have read the clock later */
@@ -113,8 +113,8 @@ static __always_inline void charge_awaited_leg(const struct work *w, struct entr
 		e->blamed_leg = e->awaited_leg;
 }
 
-/* note_awaited_leg measures how long the client waits for the slower one of two servers. */
-static __always_inline void note_awaited_leg(const struct work *w, struct entry *e)
+/* record_awaited_leg measures how long the client waits for the slower one of two servers. */
+static __always_inline void record_awaited_leg(const struct workspace *w, struct entry *e)
 {
 	__u8 awaited = has_two_legs(&e->conn) ? find_awaited_leg(&e->conn, &w->step) : 0;
 
@@ -126,8 +126,8 @@ static __always_inline void note_awaited_leg(const struct work *w, struct entry 
 	e->awaited_since = w->now;
 }
 
-/* note_late_backup counts a segment of a backup that is so late that the gate no longer waits for it. */
-static __always_inline void note_late_backup(const struct work *w, const struct entry *e)
+/* record_late_backup counts a segment of a backup that is so late that the gate no longer waits for it. */
+static __always_inline void record_late_backup(const struct workspace *w, const struct entry *e)
 {
 	const struct step *s = &w->step;
 	__u32 l = !e->conn.primary;
@@ -139,7 +139,7 @@ static __always_inline void note_late_backup(const struct work *w, const struct 
 
 /* may_be_refused reports whether the former backup has just ended the connection, although its server is up. Servers that refuse a
  * long input never do that at the same byte, so the primary is probably about to follow. */
-static __always_inline bool may_be_refused(const struct work *w, const struct entry *e)
+static __always_inline bool may_be_refused(const struct workspace *w, const struct entry *e)
 {
 	__u32 l = leg_index(e->conn.primary + 1);
 	bool has_ended = e->reported[l] == LOST_RESET || e->reported[l] == LOST_ENDED;
@@ -150,17 +150,17 @@ static __always_inline bool may_be_refused(const struct work *w, const struct en
 /* has_dropped_request reports whether this step has dropped a leg that lacks a request, or has not begun to respond in time. */
 static __always_inline bool has_dropped_request(const struct step *s, const struct conn *c)
 {
-	const struct leg *former = backup_leg(c);
+	const struct leg *prev = backup_leg(c);
 	__u8 why = s->effects.lost[leg_index(c->primary + 1)];
-	bool lacks_request = seq_after(data_requested(c), former->rcv_nxt);
+	bool lacks_request = seq_after(data_requested(c), prev->rcv_nxt);
 
 	if (why == LOST_LAGS)
-		return lacks_request || !seq_after(data_sent(former), c->client.turn);
+		return lacks_request || !seq_after(data_sent(prev), c->client.turn);
 	return why == LOST_SILENT && lacks_request;
 }
 
-/* note_sole_server counts bytes of a client that only one server gets. A server that has closed executes nothing more. */
-static __always_inline void note_sole_server(const struct work *w, const struct entry *e)
+/* record_sole_server counts bytes of a client that only one server gets. A server that has closed executes nothing more. */
+static __always_inline void record_sole_server(const struct workspace *w, const struct entry *e)
 {
 	const struct conn *c = &e->conn;
 
@@ -178,7 +178,7 @@ static __always_inline void note_sole_server(const struct work *w, const struct 
 
 /* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the former
  * server was not just slow, so the wait is dated back to the last payload. A client with a full window has not waited. */
-static __always_inline void begin_resume_wait(const struct work *w, struct entry *e)
+static __always_inline void begin_resume_wait(const struct workspace *w, struct entry *e)
 {
 	const struct conn *c = &e->conn;
 
@@ -192,13 +192,13 @@ static __always_inline void begin_resume_wait(const struct work *w, struct entry
 
 /* may_be_delayed reports whether a segment may have been sent first while no gateway was active. TCP doubles its timeout, so a
  * retransmission can take twice as long as the outage. */
-static __always_inline bool may_be_delayed(const struct work *w, const struct entry *e, const struct globals *set)
+static __always_inline bool may_be_delayed(const struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	return w->now - e->waits_since <= 2 * set->outage + FIRST_TIMEOUT;
 }
 
-/* note_refused_payload begins a wait if the gateway drops new payload before the step, so that no sequence number shows it. */
-__noinline int note_refused_payload(const struct work *w, struct entry *e)
+/* record_refused_payload begins a wait if the gateway drops new payload before the step, so that no sequence number shows it. */
+__noinline int record_refused_payload(const struct workspace *w, struct entry *e)
 {
 	if (!w || !e || e->wait_cause != WAIT_PLAIN)
 		return 0;
@@ -214,7 +214,7 @@ __noinline int note_refused_payload(const struct work *w, struct entry *e)
 }
 
 /* continue_wait handles a step of a connection that has a wait_cause. It returns true while that cause lasts. */
-__noinline int continue_wait(const struct work *w, struct entry *e, const struct globals *set)
+__noinline int continue_wait(const struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)
 		return false;
@@ -245,16 +245,16 @@ __noinline int continue_wait(const struct work *w, struct entry *e, const struct
 	return false;
 }
 
-/* note_stall measures how long the client waits for an acknowledgement, for the slower server's window, for data that a server has
+/* record_stall measures how long the client waits for an acknowledgement, for the slower server's window, for data that a server has
  * already sent, or for a new primary to catch up. If the client lacks data, an acknowledgement does not end the stall. */
-__noinline int note_stall(const struct work *w, struct entry *e, const struct globals *set)
+__noinline int record_stall(const struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)
 		return 0;
 	const struct conn *c = &e->conn;
 
-	note_awaited_leg(w, e);
-	note_late_backup(w, e);
+	record_awaited_leg(w, e);
+	record_late_backup(w, e);
 	if (e->wait_cause != WAIT_PLAIN && continue_wait(w, e, set))
 		return 0;
 	if (c->phase == PHASE_RECOVERING)

@@ -14,7 +14,7 @@
 #define SPARE_PAGES 256                    /* for the packets that other CPUs are storing right now */
 #define MOST_PAGES (2 * MAX_FLIGHT / PAGE) /* more than one leg can have */
 
-/* With less room than so many eighths of the store, an origin finds the store crowded, or full. */
+/* With less room than so many eighths of the store, a client network finds the store crowded, or full. */
 #define CROWDED_EIGHTHS 3
 #define FULL_EIGHTHS 1
 
@@ -23,13 +23,13 @@ const volatile __u8 store_id = 1;     /* changes when the daemon replaces the st
 
 struct page {
 	__u8 byte[PAGE + RUN] __attribute__((aligned(8))); /* the last RUN bytes are only for the verifier */
-	__u64 origin;                                      /* the cell that counts this page, for the daemon's sweep */
+	__u64 client_net;                                  /* the cell that counts this page, for the daemon's sweep */
 };
 
 /* The number of pages in use. */
 struct usage {
 	__s64 pages;
-	__s32 of_origin[ORIGINS];
+	__s32 of_client_net[CLIENT_NETS];
 };
 
 struct page_key {
@@ -71,8 +71,8 @@ static __always_inline struct usage *store_usage(void)
 	return bpf_map_lookup_elem(&used_pages, &zero);
 }
 
-/* origin_cell returns origin_of() for a connection's client. */
-__noinline int origin_cell(const struct entry *e) { return e ? origin_of(client_address(e)) : 0; }
+/* client_net_cell returns client_net_of() for a connection's client. */
+__noinline int client_net_cell(const struct entry *e) { return e ? client_net_of(client_address(e)) : 0; }
 
 /* count_pages records that a connection has taken or freed pages. */
 static __always_inline void count_pages(const struct entry *e, int change)
@@ -82,11 +82,11 @@ static __always_inline void count_pages(const struct entry *e, int change)
 	if (!usage)
 		return;
 	__sync_fetch_and_add(&usage->pages, change);
-	__sync_fetch_and_add(&usage->of_origin[masked(origin_cell(e), ORIGINS)], change);
+	__sync_fetch_and_add(&usage->of_client_net[masked(client_net_cell(e), CLIENT_NETS)], change);
 }
 
-/* room_for returns the room of a connection's origin: the free pages, less the pages that the origin holds. So no origin gets more
- * than half of the store, and the heaviest origin runs short first (dynamic thresholds; Choudhury and Hahne, 1998). */
+/* room_for returns the room of a connection's client network: the free pages, less the pages that the client network holds. So no client network gets more
+ * than half of the store, and the heaviest client network runs short first (dynamic thresholds; Choudhury and Hahne, 1998). */
 __noinline int room_for(const struct entry *e)
 {
 	const struct usage *usage = store_usage();
@@ -94,14 +94,15 @@ __noinline int room_for(const struct entry *e)
 	if (!usage)
 		return 0;
 	int used = usage->pages;
-	bool is_plenty = used <= (int)(store_pages / 4); /* even if this origin has all used pages, so its cell need not be read */
-	int held = is_plenty ? used : usage->of_origin[masked(origin_cell(e), ORIGINS)];
+	bool is_plenty =
+		used <= (int)(store_pages / 4); /* even if this client network has all used pages, so its cell need not be read */
+	int held = is_plenty ? used : usage->of_client_net[masked(client_net_cell(e), CLIENT_NETS)];
 
 	return store_pages - SPARE_PAGES - used - held;
 }
 
 /* share_store tells the core how much of the store a connection may use. Between a crowded and a full store, the window narrows
- * evenly. A full store takes only each connection's next bytes, so that an origin's downloads leave room for its short responses. */
+ * evenly. A full store takes only each connection's next bytes, so that a client network's downloads leave room for its short responses. */
 static __always_inline void share_store(struct policy *policy, const struct entry *e)
 {
 	bool may_store = has_twin(&e->conn) || e->conn.gate.status != GATE_OPEN;
@@ -151,7 +152,7 @@ static __always_inline long read_stored(struct page_key key, __u32 position, __u
 	return bpf_dynptr_read(to, page_length(len), &from, position % PAGE, 0);
 }
 
-static __always_inline __u32 packet_offset(const struct work *w, __u32 seq)
+static __always_inline __u32 packet_offset(const struct workspace *w, __u32 seq)
 {
 	return payload_offset(&w->packet) + (seq - w->step.in.seq);
 }
@@ -159,7 +160,7 @@ static __always_inline __u32 packet_offset(const struct work *w, __u32 seq)
 /* The arguments of a function that bpf_loop() calls for each page of w->walk. */
 struct walker {
 	struct __sk_buff *skb;
-	struct work *w;
+	struct workspace *w;
 	struct entry *e;
 };
 
@@ -205,11 +206,11 @@ __noinline int pages_differ(const struct page *own, const struct page *other, __
 
 /* load_own copies at most len next bytes of w->walk from the sender's stream into `own`, and returns their number. They come from
  * the payload if it has them, and otherwise from the store. */
-__noinline int load_own(struct __sk_buff *skb, const struct work *w, const struct entry *e, struct page *own, __u32 len)
+__noinline int load_own(struct __sk_buff *skb, const struct workspace *w, const struct entry *e, struct page *own, __u32 len)
 {
 	if (!w || !e || !own)
 		return 0;
-	__u32 seq = w->walk.from, first = w->step.in.seq, end = w->step.intake.end;
+	__u32 seq = w->walk.from, first = w->step.in.seq, end = w->step.rx_plan.end;
 
 	if (!seq_after(first, seq) && seq_after(end, seq)) {
 		len = at_most(len, end - seq);
@@ -222,7 +223,7 @@ __noinline int load_own(struct __sk_buff *skb, const struct work *w, const struc
 }
 
 /* compare_page advances w->walk over the next bytes if both legs have the same. It reports whether to go on. */
-__noinline int compare_page(struct __sk_buff *skb, struct work *w, const struct entry *e)
+__noinline int compare_page(struct __sk_buff *skb, struct workspace *w, const struct entry *e)
 {
 	struct page *own = cpu_page(OWN_PAGE);
 
@@ -241,15 +242,15 @@ __noinline int compare_page(struct __sk_buff *skb, struct work *w, const struct 
 static long next_comparison(__u32 i, struct walker *walker) { return !compare_page(walker->skb, walker->w, walker->e); }
 
 /* compare_stored compares the bytes that begin_step() has named, and sets the result. */
-__noinline int compare_stored(struct __sk_buff *skb, struct work *w, struct entry *e)
+__noinline int compare_stored(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	struct walker walker = {skb, w, e};
 
 	if (!w || !e)
 		return 0;
-	w->walk = w->step.intake.match;
+	w->walk = w->step.rx_plan.match;
 	bpf_loop(2 * MOST_PAGES, next_comparison, &walker, 0);
-	w->step.intake.is_equal = is_empty(w->walk);
+	w->step.rx_plan.is_equal = is_empty(w->walk);
 	return 0;
 }
 
@@ -273,7 +274,7 @@ static __always_inline long load_into(struct __sk_buff *skb, struct page *page, 
 }
 
 /* store_page stores the next bytes of w->walk, and advances it. It reports whether to go on. */
-__noinline int store_page(struct __sk_buff *skb, struct work *w, const struct entry *e)
+__noinline int store_page(struct __sk_buff *skb, struct workspace *w, const struct entry *e)
 {
 	if (!w || !e)
 		return false;
@@ -287,7 +288,7 @@ __noinline int store_page(struct __sk_buff *skb, struct work *w, const struct en
 	if (!page || load_into(skb, page, packet_offset(w, w->walk.from), position, len))
 		return false;
 	if (is_new)
-		page->origin = origin_cell(e);
+		page->client_net = client_net_cell(e);
 	if (is_new && bpf_map_update_elem(&pages, &key, page, BPF_NOEXIST))
 		return false;
 	w->new_pages += is_new;
@@ -299,7 +300,7 @@ static long next_store(__u32 i, struct walker *walker) { return !store_page(walk
 
 struct freeing {
 	struct page_key key;
-	struct work *w;
+	struct workspace *w;
 };
 
 static long next_free(__u32 i, struct freeing *freeing)
@@ -311,7 +312,7 @@ static long next_free(__u32 i, struct freeing *freeing)
 
 /* hold_pages sets the positions at which leg l has pages, and frees the leg's other pages. A range moves forward, unless its
  * stream has restarted, and needs none of its former bytes. */
-__noinline int hold_pages(struct work *w, struct entry *e, __u32 l, __u32 from, __u32 to)
+__noinline int hold_pages(struct workspace *w, struct entry *e, __u32 l, __u32 from, __u32 to)
 {
 	if (!w || !e)
 		return 0;
@@ -329,7 +330,7 @@ __noinline int hold_pages(struct work *w, struct entry *e, __u32 l, __u32 from, 
 
 /* update_store makes the store have the bytes that the core wants after a step. If the store has no room, the connection loses all
  * its pages, and the next step tells the core. */
-__noinline int update_store(struct __sk_buff *skb, struct work *w, struct entry *e)
+__noinline int update_store(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	struct walker walker = {skb, w, e};
 

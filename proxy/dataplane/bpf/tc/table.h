@@ -7,18 +7,18 @@
 
 #define SERVERS 4096
 #define SERVICES 1024
-#define SHARDS 16                 /* of one virtual IP (shard.h) */
-#define PARTS (SHARDS * SERVICES) /* see part_in() */
-#define ANY_SHARE (SERVICES - 1)  /* stands for the slots of all shards that this gateway serves */
-#define HEARTBEAT 1000            /* ms for which a heartbeat of the daemon is valid */
-#define BODY_HEARTBEAT 5000       /* the same within the body of a response that the daemon could resume */
-#define SERVICE_SERVERS 256       /* maximum number of servers of one service */
-#define LONG_WAIT 20              /* ms; a shorter wait for a server may be only a tick of the clock (stall.h) */
+#define SHARDS 16                          /* of one virtual IP (shard.h) */
+#define SERVICE_SHARDS (SHARDS * SERVICES) /* see service_shard_in() */
+#define ANY_SHARE (SERVICES - 1)           /* stands for the slots of all shards that this gateway serves */
+#define HEARTBEAT 1000                     /* ms for which a heartbeat of the daemon is valid */
+#define BODY_HEARTBEAT 5000                /* the same within the body of a response that the daemon could resume */
+#define SERVICE_SERVERS 256                /* maximum number of servers of one service */
+#define LONG_WAIT 20                       /* ms; a shorter wait for a server may be only a tick of the clock (stall.h) */
 
 /* Constants that the daemon sets when it loads the program. */
 const volatile __u32 slots = 1;         /* new connections use the slots below this number */
 const volatile __u32 first_port = 2048; /* lowest source port of legs (ports.h) */
-const volatile __u32 ports = 1;         /* number of such ports for each source address, at most BANK_PORTS */
+const volatile __u32 ports = 1;         /* number of such ports for each source address, at most RANGE_PORTS */
 const volatile __u32 reserve_ratio = 1; /* see has_room() */
 const volatile __u32 replicates;        /* other gateways get the connections */
 const volatile __u32 relay_out;         /* interface index of the data plane's veth pair: frames are sent here */
@@ -60,9 +60,9 @@ enum tier { TIER_REGULAR, TIER_BACKUP, TIER_UNUSED };
 /* What the worker does for a service or a connection (termination.h). */
 enum termination {
 	TERMINATION_NONE,
-	TERMINATION_CLIENTS,   /* the worker terminates the client's side, and is the data plane's client */
-	TERMINATION_STAND_INS, /* the same, and the legs lead back to the worker, which encrypts them */
-	TERMINATION_DIRECT,    /* the worker connects to a single server of its own choice */
+	TERMINATION_CLIENTS,      /* the worker terminates the client's side, and is the data plane's client */
+	TERMINATION_REENCRYPTORS, /* the same, and the legs lead back to the worker, which encrypts them */
+	TERMINATION_DIRECT,       /* the worker connects to a single server of its own choice */
 };
 
 struct server {
@@ -107,9 +107,9 @@ struct service {
 	__u8 proxy;       /* version of the PROXY header for the servers; 0: none */
 	__u8 termination; /* enum termination */
 	__u8 all_backups; /* backup servers share the connections; otherwise the first one gets them */
-	__u16 is_ftp;     /* with TERMINATION_DIRECT: a caller has several connections to a server */
+	__u16 is_ftp;     /* with TERMINATION_DIRECT: a real client has several connections to a server */
 	__u16 mss;        /* largest MSS that fits the routes to all servers */
-	__u16 parent;     /* number of the service to which callers connect; another one only with TERMINATION_DIRECT */
+	__u16 parent;     /* number of the service to which real clients connect; another one only with TERMINATION_DIRECT */
 	__u32 spreads;    /* all shards get new connections; otherwise only the first one */
 };
 
@@ -123,8 +123,8 @@ struct announcement {
 
 /* The worker's request to open a connection. */
 struct ticket {
-	__u64 owner;         /* address << 16 | port of the worker's socket; 0: the ticket is spent */
-	struct tuple caller; /* from the real client to the service */
+	__u64 owner;              /* address << 16 | port of the worker's socket; 0: the ticket is spent */
+	struct tuple real_client; /* from the real client to the service */
 	__u16 service;
 	__u16 server; /* with TERMINATION_DIRECT: number of the server; otherwise ANY_SERVER */
 	struct announcement announced;
@@ -161,13 +161,13 @@ struct entry {
 	__u8 closed;              /* END_CLIENT_CLOSED or END_SERVER_CLOSED: which end has sent the first FIN; 0: none */
 	__u8 reported[LEGS];      /* enum lost_reason of the last report to the daemon */
 	__u8 is_check;            /* unless TERMINATION_NONE: as in struct announcement */
-	__u32 tenure;             /* tenure of its part when the last packet arrived (replicate.h) */
+	__u32 takeover_epoch;     /* takeover epoch of its service shard when the last packet arrived (replicate.h) */
 	__u32 replicated;         /* hash of the replicated state when it was last marked for the other gateways */
-	struct transfer transfer; /* the caller's latest data connection, or zero; the daemon writes it for the standbys */
+	struct transfer transfer; /* the real client's latest data connection, or zero; the daemon writes it for the standbys */
 	__u8 termination;         /* enum termination */
 	__u8 store_id;            /* of the store that has the pages in `held`; 0 after an eviction, or if the store was full */
-	__be16 service_port;      /* unless TERMINATION_NONE: 0, or the service's port if the caller has an announced destination */
-	struct tuple caller;      /* unless TERMINATION_NONE: addresses and ports of the real client's packets */
+	__be16 service_port; /* unless TERMINATION_NONE: 0, or the service's port if the real client has an announced destination */
+	struct tuple real_client; /* unless TERMINATION_NONE: addresses and ports of the real client's packets */
 	__u8 shard;               /* 0 without spread */
 	__u8 has_duplicate_write; /* both servers have got an unsafe HTTP request, whose response has not begun (http.h) */
 	__u16 stall_server;       /* 1 + the number of the server that has caused most of `stall`; 0: none */
@@ -186,7 +186,7 @@ struct entry {
 	struct range held[LEGS];      /* the positions at which each leg has pages in the store (store.h) */
 	struct conn conn;
 } __attribute__((aligned(64)));
-_Static_assert(__builtin_offsetof(struct entry, caller) <= __builtin_offsetof(struct entry, lock) / 64 * 64, "cache lines");
+_Static_assert(__builtin_offsetof(struct entry, real_client) <= __builtin_offsetof(struct entry, lock) / 64 * 64, "cache lines");
 _Static_assert(sizeof(struct entry) <= 1280, "see BytesPerConnection in proxy/dataplane/datapath");
 
 /* A SYN that the host's firewall has accepted. */
@@ -239,13 +239,13 @@ struct limits {
 
 /* The right to send requests to the servers of a service (order.h). */
 struct token {
-	__u64 turn;                    /* the holder, its state and the end of its data: see make_turn() */
+	__u64 holder;                  /* the holder, its state and the end of its data: see make_holder() */
 	__u64 active_at;               /* when data have last passed or the state has changed, in ns of CLOCK_MONOTONIC */
 	__u64 waits, waited, timeouts; /* the daemon's counters; `waited` is in ns */
 	__u32 has_queue;               /* packets wait for the token */
-	__u32 timeout;                 /* ms of silence that end a turn while no daemon runs; 0: the service is not serialized */
-	__u8 responded;                /* bit l: the server of leg l has responded to the holder's last data */
-	__u8 is_batch;                 /* these data may have been several requests */
+	__u32 timeout;  /* ms of silence that end a time slice while no daemon runs; 0: the service is not serialized */
+	__u8 responded; /* bit l: the server of leg l has responded to the holder's last data */
+	__u8 is_batch;  /* these data may have been several requests */
 	__u8 padding[6];
 };
 
@@ -279,18 +279,19 @@ struct globals {
 	__u32 missed[SERVERS];    /* closed connections, no longer in the table, on which a stateful server has missed client data */
 	/* State for clusters (replicate.h): */
 	__u64 lease[SERVICES]; /* end of this gateway's lease, in ns of CLOCK_BOOTTIME; the highest value if the service needs none */
-	__u64 foreign[SERVICES];    /* slots in which other gateways open connections: word n of slots.h has foreign[n % shares] */
-	__u64 pledged_until;        /* until then a standby relies on its records, in ns of CLOCK_MONOTONIC */
-	__u64 first_share;          /* the slots of share 0 in word 0 */
-	__s64 moved_at;             /* ms; time when `standby` last changed for any part */
-	__s64 outage_since;         /* ms; the last sign of life of the gateway from which this gateway last took over */
-	__s64 outage;               /* ms from then to the takeover */
-	__u32 shares;               /* number of shards of all virtual IPs */
-	__u32 next_slots[SERVICES]; /* for each share, and for ANY_SHARE: where the search for a free slot begins */
-	__u8 standby[PARTS];        /* another gateway serves the part */
-	__u32 tenure[PARTS];
-	__u64 paused[PARTS];  /* end of the pause for a handover, by the clock of `lease`; 0: none */
-	__u64 leaving[PARTS]; /* until this time, by the same clock, new clients of the worker must wait for the next gateway */
+	__u64 foreign[SERVICES];      /* slots in which other gateways open connections: word n of slots.h has foreign[n % shares] */
+	__u64 promised_until;         /* until then a standby relies on its records, in ns of CLOCK_MONOTONIC */
+	__u64 first_share;            /* the slots of share 0 in word 0 */
+	__s64 moved_at;               /* ms; time when `standby` last changed for any service shard */
+	__s64 outage_since;           /* ms; the last sign of life of the gateway from which this gateway last took over */
+	__s64 outage;                 /* ms from then to the takeover */
+	__u32 shares;                 /* number of shards of all virtual IPs */
+	__u32 next_slots[SERVICES];   /* for each share, and for ANY_SHARE: where the search for a free slot begins */
+	__u8 standby[SERVICE_SHARDS]; /* another gateway serves the service shard */
+	__u32 takeover_epoch[SERVICE_SHARDS];
+	__u64 paused[SERVICE_SHARDS]; /* end of the pause for a handover, by the clock of `lease`; 0: none */
+	__u64 leaving
+		[SERVICE_SHARDS]; /* until this time, by the same clock, new clients of the worker must wait for the next gateway */
 };
 
 struct counts {
@@ -320,15 +321,15 @@ struct waits {
 /* The kinds of events that the data plane sends to the daemon. */
 enum event_kind {
 	EVENT_NONE,
-	EVENT_VIEW,  /* a struct view and payload follow */
-	EVENT_CHECK, /* the daemon must check the port of a leg's server */
+	EVENT_COMPARE, /* a struct compare_event and payload follow */
+	EVENT_CHECK,   /* the daemon must check the port of a leg's server */
 	EVENT_LOST,
 	EVENT_END,      /* the connection's entry follows */
 	EVENT_TAP,      /* a struct tap and payload follow */
 	EVENT_FAILOVER, /* the IDs of the former and the new reference's servers follow, each as __u16 */
 	EVENT_WAITER,   /* a struct waiter and its packet follow */
 	EVENT_SETTLED,  /* the tuple of a client that does not wait follows */
-	EVENT_EARLY,    /* a struct segment and payload follow, which wait for their connection's turn */
+	EVENT_EARLY,    /* a struct segment and payload follow, which wait for their connection's time slice */
 	EVENT_LEG_END,  /* the entry follows, with a leg that no EVENT_END will report */
 };
 
@@ -349,7 +350,7 @@ struct waiter {
 	__s64 since; /* ms; time of its SYN */
 	struct tuple tuple;
 	__u32 ifindex; /* at which the packet has arrived */
-	__u16 clamp;   /* see struct work */
+	__u16 clamp;   /* see struct workspace */
 	__u16 service;
 	__u16 server[LEGS]; /* 1 + the number of each server at which it needs a place; all 0: any server will do */
 	__u8 is_half_open;  /* the packet would complete its handshake; otherwise it is a SYN */
@@ -502,9 +503,12 @@ static __always_inline __u32 masked(__u32 index, __u32 size)
 
 static __always_inline __u32 at_most(__u32 a, __u32 b) { return a < b ? a : b; }
 
-/* part_in returns the number of a part: the connections of one service in one shard. They move between gateways together. */
-static __always_inline __u32 part_in(__u32 service, __u32 shard) { return masked(shard * SERVICES + service, PARTS); }
-static __always_inline __u32 part_of(const struct entry *e) { return part_in(e->service, e->shard); }
+/* service_shard_in returns the number of a service shard: the connections of one service in one shard. They move between gateways together. */
+static __always_inline __u32 service_shard_in(__u32 service, __u32 shard)
+{
+	return masked(shard * SERVICES + service, SERVICE_SHARDS);
+}
+static __always_inline __u32 service_shard_of(const struct entry *e) { return service_shard_in(e->service, e->shard); }
 
 static __always_inline bool daemon_runs(const struct globals *set, __s64 now) { return now - set->alive_at < HEARTBEAT; }
 
@@ -523,39 +527,40 @@ static __always_inline int is_reply(const struct tuple *tuple, const struct tupl
 /* client_address returns the address of the real client, also behind termination. */
 static __always_inline const struct address *client_address(const struct entry *e)
 {
-	return e->termination == TERMINATION_NONE ? &e->end[CLIENT].to.dst : &e->caller.src;
+	return e->termination == TERMINATION_NONE ? &e->end[CLIENT].to.dst : &e->real_client.src;
 }
 
-#define ORIGINS 0x10000             /* cells in a table of counters by origin; origins with the same hash share a cell */
-const volatile __u64 origin_key[3]; /* secret, so that no client can choose another client's cell; it lasts as long as the maps */
+#define CLIENT_NETS 0x10000 /* cells in a table of counters by client network; client networks with the same hash share a cell */
+const volatile __u64
+	client_net_key[3]; /* secret, so that no client can choose another client's cell; it lasts as long as the maps */
 
-/* origin_of returns the cell of a client's origin: its IPv4 address, or its IPv6 /64, as in proxy/support/clientnet. */
-static __always_inline __u16 origin_of(const struct address *client)
+/* client_net_of returns the cell of a client's network: its IPv4 address, or its IPv6 /64, as in proxy/support/clientnet. */
+static __always_inline __u16 client_net_of(const struct address *client)
 {
-	__u64 sum = origin_key[0] * client->word[0] + origin_key[1] * client->word[1];
+	__u64 sum = client_net_key[0] * client->word[0] + client_net_key[1] * client->word[1];
 
 	if (is_ip4(client))
-		sum += origin_key[2] * client->word[3];
+		sum += client_net_key[2] * client->word[3];
 	return sum >> 48;
 }
 
-/* caller_of returns the addresses and ports of the real client's packets. */
-static __always_inline struct tuple caller_of(const struct entry *e)
+/* real_client_of returns the addresses and ports of the real client's packets. */
+static __always_inline struct tuple real_client_of(const struct entry *e)
 {
-	return e->termination == TERMINATION_NONE ? tuple_reverse(&e->end[CLIENT].to) : e->caller;
+	return e->termination == TERMINATION_NONE ? tuple_reverse(&e->end[CLIENT].to) : e->real_client;
 }
 
-/* set_caller copies the real client's connection from a ticket. */
-static __always_inline void set_caller(struct entry *e, const struct ticket *ticket)
+/* set_real_client copies the real client's connection from a ticket. */
+static __always_inline void set_real_client(struct entry *e, const struct ticket *ticket)
 {
-	e->caller = ticket->caller;
+	e->real_client = ticket->real_client;
 	e->is_check = ticket->announced.is_check;
 	e->service_port = 0;
 	if (!ticket->announced.dport)
 		return;
-	e->service_port = ticket->caller.dport;
-	e->caller.dst = ticket->announced.dst;
-	e->caller.dport = ticket->announced.dport;
+	e->service_port = ticket->real_client.dport;
+	e->real_client.dst = ticket->announced.dst;
+	e->real_client.dport = ticket->announced.dport;
 }
 
 /* is_half_open reports whether the client has not acknowledged the SYN-ACK yet. */
@@ -566,8 +571,8 @@ static __always_inline int is_half_open(const struct entry *e)
 
 static __always_inline int server_state(const struct globals *set, __u32 server) { return set->server[server & (SERVERS - 1)]; }
 
-/* is_unheard reports whether leg l's server is suspected of a restart, and has sent nothing on this connection since then. */
-static __always_inline bool is_unheard(const struct globals *set, const struct entry *e, __u32 l)
+/* is_suspect reports whether leg l's server is suspected of a restart, and has sent nothing on this connection since then. */
+static __always_inline bool is_suspect(const struct globals *set, const struct entry *e, __u32 l)
 {
 	__s64 doubted_at = set->doubted_at[e->server[leg_index(l)] & (SERVERS - 1)];
 

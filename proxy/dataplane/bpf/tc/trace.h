@@ -21,16 +21,16 @@ enum trace_kind {
 	TRACE_STEP,    /* the core has handled a packet or a command */
 	TRACE_DROPPED, /* a packet or command has not reached the core */
 	TRACE_UNSENT,  /* a segment of the previous step could not be sent */
-	TRACE_EARLY,   /* the client's data must wait for their turn (order.h) */
+	TRACE_EARLY,   /* the client's data must wait for the token (order.h) */
 };
 
 /* A step has the connection's complete state, so it can be replayed without any earlier record. */
 struct trace_record {
-	__u64 number;           /* counts from 1; BEING_WRITTEN while the record is incomplete */
-	__u64 time;             /* ns of CLOCK_MONOTONIC */
-	struct tuple caller;    /* of the real client's packets */
-	struct tuple leg[LEGS]; /* of the packets to each server */
-	struct segment in;      /* as it has arrived; the core changes step.in */
+	__u64 number;             /* counts from 1; BEING_WRITTEN while the record is incomplete */
+	__u64 time;               /* ns of CLOCK_MONOTONIC */
+	struct tuple real_client; /* of the real client's packets */
+	struct tuple leg[LEGS];   /* of the packets to each server */
+	struct segment in;        /* as it has arrived; the core changes step.in */
 	__u16 service, server[LEGS];
 	__u8 kind; /* enum trace_kind */
 	__u8 drop; /* enum drop_reason */
@@ -102,7 +102,7 @@ static __always_inline __u32 take_drop(void)
 }
 
 /* begin_tracing prepares the recording of a packet. It switches the recorder off if the reader has gone. */
-__noinline int begin_tracing(struct work *w)
+__noinline int begin_tracing(struct workspace *w)
 {
 	struct tracer *tracer = find_tracer();
 
@@ -124,20 +124,21 @@ static __always_inline bool is_tracing(void)
 	return traces_all || (tracer && tracer->until);
 }
 
-static __always_inline bool selects_caller(const struct trace_selection *wanted, const struct tuple *caller, __u32 service)
+static __always_inline bool selects_real_client(const struct trace_selection *wanted, const struct tuple *real_client,
+                                                __u32 service)
 {
 	__u32 difference = 0;
 
 #pragma unroll
 	for (int i = 0; i < 4; i++)
-		difference |= (caller->src.word[i] ^ wanted->client.word[i]) & wanted->mask.word[i];
-	if (difference || (wanted->port && wanted->port != caller->sport))
+		difference |= (real_client->src.word[i] ^ wanted->client.word[i]) & wanted->mask.word[i];
+	if (difference || (wanted->port && wanted->port != real_client->sport))
 		return false;
 	return wanted->any_service || (service < SERVICES && wanted->service[masked(service, SERVICES)]);
 }
 
 /* follow_servers reports whether a connection uses a selected server, or has used one during this trace. */
-static __always_inline bool follow_servers(struct trace_selection *wanted, const struct work *w, const struct entry *e)
+static __always_inline bool follow_servers(struct trace_selection *wanted, const struct workspace *w, const struct entry *e)
 {
 	__u64 *followed = &wanted->followed[masked(w->slot, TRACE_FOLLOWED)];
 	__u64 id = (w->slot + 1ull) << 32 | e->generation;
@@ -153,15 +154,15 @@ static __always_inline bool follow_servers(struct trace_selection *wanted, const
 }
 
 /* open_record begins a record, and sets w->record to its number. It sets 0 if the packet is not recorded. e may be null. */
-__noinline int open_record(struct work *w, const struct entry *e, __u32 service)
+__noinline int open_record(struct workspace *w, const struct entry *e, __u32 service)
 {
 	struct tracer *tracer = find_tracer();
 
 	if (!w || !tracer)
 		return 0;
 	struct trace_selection *wanted = &tracer->selection;
-	struct tuple caller = e ? caller_of(e) : w->packet.tuple;
-	bool is_selected = tracer->until && selects_caller(wanted, &caller, service);
+	struct tuple real_client = e ? real_client_of(e) : w->packet.tuple;
+	bool is_selected = tracer->until && selects_real_client(wanted, &real_client, service);
 
 	if (is_selected && !wanted->any_server)
 		is_selected = e && follow_servers(wanted, w, e);
@@ -176,7 +177,7 @@ __noinline int open_record(struct work *w, const struct entry *e, __u32 service)
 		return 0;
 	w->record = number;
 	record->time = bpf_ktime_get_ns();
-	record->caller = caller;
+	record->real_client = real_client;
 	record->in = w->step.in;
 	record->service = service;
 	record->is_selected = is_selected;
@@ -196,10 +197,13 @@ __noinline int open_record(struct work *w, const struct entry *e, __u32 service)
 	return 0;
 }
 
-static __always_inline struct trace_record *current_record(const struct work *w) { return w->record ? record_at(w->record) : 0; }
+static __always_inline struct trace_record *current_record(const struct workspace *w)
+{
+	return w->record ? record_at(w->record) : 0;
+}
 
 /* close_record hands the current record to the reader. */
-static __always_inline void close_record(const struct work *w, __u32 kind, __u32 drop)
+static __always_inline void close_record(const struct workspace *w, __u32 kind, __u32 drop)
 {
 	struct trace_record *record = current_record(w);
 
@@ -211,7 +215,7 @@ static __always_inline void close_record(const struct work *w, __u32 kind, __u32
 }
 
 /* trace_input records what the core is about to get. trace_output() must follow. */
-__noinline int trace_input(struct work *w, const struct entry *e)
+__noinline int trace_input(struct workspace *w, const struct entry *e)
 {
 	if (!w || !e)
 		return 0;
@@ -224,7 +228,7 @@ __noinline int trace_input(struct work *w, const struct entry *e)
 }
 
 /* trace_output records what the core has decided. */
-__noinline int trace_output(const struct work *w, const struct entry *e)
+__noinline int trace_output(const struct workspace *w, const struct entry *e)
 {
 	if (!w || !e)
 		return 0;
@@ -239,7 +243,7 @@ __noinline int trace_output(const struct work *w, const struct entry *e)
 }
 
 /* trace_drop records that a connection's packet was dropped outside the core. */
-__noinline int trace_drop(struct work *w, const struct entry *e, __u32 kind, __u32 reason)
+__noinline int trace_drop(struct workspace *w, const struct entry *e, __u32 kind, __u32 reason)
 {
 	if (!w || !e)
 		return 0;
@@ -249,7 +253,7 @@ __noinline int trace_drop(struct work *w, const struct entry *e, __u32 kind, __u
 }
 
 /* trace_unsent records why send_all() has failed, if it has. It reads the entry's addresses without the lock. */
-__noinline int trace_unsent(struct work *w)
+__noinline int trace_unsent(struct workspace *w)
 {
 	__u32 reason = take_drop();
 
@@ -264,7 +268,7 @@ __noinline int trace_unsent(struct work *w)
 }
 
 /* trace_stray records a packet that was dropped before it had an entry, such as a SYN that no server can take. */
-__noinline int trace_stray(struct work *w)
+__noinline int trace_stray(struct workspace *w)
 {
 	__u32 reason = take_drop();
 

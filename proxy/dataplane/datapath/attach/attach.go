@@ -24,19 +24,19 @@ import (
 
 // Hooks attaches the programs of one daemon to interfaces.
 type Hooks struct {
-	net     *netlink.Handle
-	pins    linkPins
-	relay   *relay.Relay
-	program *ebpf.Program
-	id      ebpf.ProgramID
-	cut     *ebpf.Program
-	hasTCX  bool
+	net      *netlink.Handle
+	pins     linkPins
+	vethPair *relay.VethPair
+	program  *ebpf.Program
+	id       ebpf.ProgramID
+	cut      *ebpf.Program
+	hasTCX   bool
 }
 
 // NewHooks returns the hooks for the programs `plane` and `cut`. It attaches nothing.
-func NewHooks(h *netlink.Handle, pins bpffs.Dir, own *relay.Relay, plane, cut *ebpf.Program) (Hooks, error) {
+func NewHooks(h *netlink.Handle, pins bpffs.Dir, own *relay.VethPair, plane, cut *ebpf.Program) (Hooks, error) {
 	id, err := idOf(plane)
-	return Hooks{net: h, pins: linkPins(pins), relay: own, program: plane, id: id, cut: cut, hasTCX: HasTCX()}, err
+	return Hooks{net: h, pins: linkPins(pins), vethPair: own, program: plane, id: id, cut: cut, hasTCX: HasTCX()}, err
 }
 
 // AttachOnly attaches the data plane to these interfaces and to its own, and detaches it from all other links. It returns the links
@@ -45,7 +45,7 @@ func (h Hooks) AttachOnly(ifindexes []int, links []netlink.Link) (added []netlin
 	errs := []error{h.pins.detachLinksExcept(ifindexes), h.AttachCut()}
 	for _, l := range links {
 		i := l.Attrs().Index
-		if i == h.relay.In || slices.Contains(ifindexes, i) {
+		if i == h.vethPair.In || slices.Contains(ifindexes, i) {
 			wasMissing, err := h.ensure(i)
 			errs = append(errs, err)
 			if wasMissing {
@@ -55,7 +55,7 @@ func (h Hooks) AttachOnly(ifindexes []int, links []netlink.Link) (added []netlin
 			_, err := removeFilter(h.net, i)
 			errs = append(errs, err)
 		}
-		isRelay := i == h.relay.In || i == h.relay.Out || i == h.relay.Splitter
+		isRelay := i == h.vethPair.In || i == h.vethPair.Out || i == h.vethPair.Splitter
 		if isRelay && l.Attrs().Flags&net.FlagUp == 0 {
 			errs = append(errs, h.net.LinkSetUp(l))
 		}
@@ -72,7 +72,7 @@ func idOf(program *ebpf.Program) (ebpf.ProgramID, error) {
 	return id, nil
 }
 
-func (h Hooks) usesTCX(ifindex int) bool { return h.hasTCX && ifindex != h.relay.In }
+func (h Hooks) usesTCX(ifindex int) bool { return h.hasTCX && ifindex != h.vethPair.In }
 
 // ensure attaches the program to an interface that lacks it. An interface that is being deleted does not count as lacking it.
 func (h Hooks) ensure(ifindex int) (wasMissing bool, err error) {

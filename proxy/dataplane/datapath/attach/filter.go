@@ -120,8 +120,8 @@ func (h Hooks) AttachCut() error {
 		return err
 	}
 	for _, place := range []filterPlace{
-		{h.relay.In, netlink.HANDLE_MIN_EGRESS, cutFilterName},
-		{h.relay.Out, netlink.HANDLE_MIN_INGRESS, cutFilterName},
+		{h.vethPair.In, netlink.HANDLE_MIN_EGRESS, cutFilterName},
+		{h.vethPair.Out, netlink.HANDLE_MIN_INGRESS, cutFilterName},
 	} {
 		filter, err := place.find(h.net)
 		if filter == nil || filter.Id != int(id) {

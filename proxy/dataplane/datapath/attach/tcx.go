@@ -79,16 +79,16 @@ func (h Hooks) updateFirstLink(ifindex int) (isUpdated bool, err error) {
 	if len(programs) == 0 || !h.pins.hasLink(ifindex) {
 		return false, err
 	}
-	former, err := link.LoadPinnedLink(h.pins.linkPin(ifindex), nil)
+	prev, err := link.LoadPinnedLink(h.pins.linkPin(ifindex), nil)
 	if err != nil {
 		return false, err
 	}
-	defer former.Close()
-	info, err := former.Info()
+	defer prev.Close()
+	info, err := prev.Info()
 	if err != nil || info.Program != programs[0] {
 		return false, err
 	}
-	return true, former.Update(h.program)
+	return true, prev.Update(h.program)
 }
 
 // detachLink removes the data plane's link from an interface, if there is one. It detaches explicitly, because unpinning

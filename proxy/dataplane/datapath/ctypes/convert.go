@@ -13,7 +13,7 @@ import (
 type Converter func(to, from []byte) bool
 
 // NewConverter matches fields and enum constants by name. Fields that `from` lacks stay 0.
-func NewConverter(to, from *Shape) Converter {
+func NewConverter(to, from *Type) Converter {
 	a, b := *to, *from
 	a.Offset = 0
 	b.Offset = 0
@@ -37,12 +37,12 @@ func NewConverter(to, from *Shape) Converter {
 	return func(_, _ []byte) bool { return false }
 }
 
-func structConverter(to, from *Shape) Converter {
+func structConverter(to, from *Type) Converter {
 	var all []Converter
 	for name, field := range to.Fields {
-		if former := from.Fields[name]; former != nil {
-			convert := NewConverter(field, former)
-			all = append(all, func(dst, src []byte) bool { return convert(dst[field.Offset:], src[former.Offset:]) })
+		if prev := from.Fields[name]; prev != nil {
+			convert := NewConverter(field, prev)
+			all = append(all, func(dst, src []byte) bool { return convert(dst[field.Offset:], src[prev.Offset:]) })
 		}
 	}
 	return func(dst, src []byte) bool {
@@ -55,8 +55,8 @@ func structConverter(to, from *Shape) Converter {
 	}
 }
 
-func integerConverter(to, from *Shape) Converter {
-	own, former := to.field(), from.field()
+func integerConverter(to, from *Type) Converter {
+	own, prev := to.field(), from.field()
 	if from.Enum == nil {
 		own.Enum = nil // without names, the number stays
 	}
@@ -67,7 +67,7 @@ func integerConverter(to, from *Shape) Converter {
 		}
 	}
 	return func(dst, src []byte) bool {
-		value, err := own.Translate(former.Get(src), names)
+		value, err := own.Translate(prev.Get(src), names)
 		own.Set(dst, value)
 		return err == nil
 	}
@@ -77,7 +77,7 @@ func integerConverter(to, from *Shape) Converter {
 type Map struct {
 	Type           ebpf.MapType
 	Flags, Entries uint32
-	Key, Value     *Shape
+	Key, Value     *Type
 }
 
 // ConvertMap copies a map's content.
@@ -103,11 +103,11 @@ func ReadConverted(from *ebpf.Map, now, was Map, yield func(key, value []byte) b
 		return nil
 	}
 	convertKey, convertValue := NewConverter(now.Key, was.Key), NewConverter(now.Value, was.Value)
-	var formerKey, formerValue []byte
+	var prevKey, prevValue []byte
 	all := from.Iterate()
-	for all.Next(&formerKey, &formerValue) {
+	for all.Next(&prevKey, &prevValue) {
 		key, value := make([]byte, now.Key.Size), make([]byte, now.Value.Size)
-		if !convertKey(key, formerKey) || !convertValue(value, formerValue) {
+		if !convertKey(key, prevKey) || !convertValue(value, prevValue) {
 			return fmt.Errorf("a value of %v does not fit this version", from)
 		}
 		if !yield(key, value) {

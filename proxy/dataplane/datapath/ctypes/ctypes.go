@@ -1,6 +1,6 @@
 // Package ctypes lets builds with different C structs read each other's data, by the names of fields and enum constants.
 //
-// A Shape describes a C type, and a Field is an integer in that type. Field.Translate has the one rule for taking over another
+// A Type describes a C type, and a Field is an integer in that type. Field.Translate has the one rule for taking over another
 // build's integer. An upgrade applies the rule through a Converter, which copies unchanged parts of a value as a whole. The
 // replication applies the rule to each integer of a record.
 package ctypes
@@ -9,11 +9,11 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
-// Shape describes a C type: a struct, an array, or else an unsigned integer.
-type Shape struct {
+// Type describes a C type: a struct, an array, or else an unsigned integer.
+type Type struct {
 	Offset, Size int
-	Fields       map[string]*Shape `json:",omitempty"`
-	Element      *Shape            `json:",omitempty"`
+	Fields       map[string]*Type  `json:",omitempty"`
+	Element      *Type             `json:",omitempty"`
 	Enum         map[string]uint64 `json:",omitempty"`
 }
 
@@ -24,10 +24,10 @@ type Types struct {
 }
 
 // Shape returns the shape of a type, which may be nil.
-func (types Types) Shape(t btf.Type) *Shape { return types.shapeOf(t, "") }
+func (types Types) Shape(t btf.Type) *Type { return types.shapeOf(t, "") }
 
-func (types Types) shapeOf(t btf.Type, enum string) *Shape {
-	s := &Shape{}
+func (types Types) shapeOf(t btf.Type, enum string) *Type {
+	s := &Type{}
 	if t == nil {
 		return s
 	}
@@ -35,7 +35,7 @@ func (types Types) shapeOf(t btf.Type, enum string) *Shape {
 	var e *btf.Enum
 	switch t := btf.UnderlyingType(t).(type) {
 	case *btf.Struct:
-		s.Fields = map[string]*Shape{}
+		s.Fields = map[string]*Type{}
 		for _, m := range t.Members {
 			if m.Name != "padding" {
 				s.Fields[m.Name] = types.shapeOf(m.Type, types.EnumOf[t.Name+"."+m.Name])
@@ -55,17 +55,17 @@ func (types Types) shapeOf(t btf.Type, enum string) *Shape {
 	return s
 }
 
-func (s *Shape) isInteger() bool { return s.Fields == nil && s.Element == nil && s.Size <= 8 }
+func (t *Type) isInteger() bool { return t.Fields == nil && t.Element == nil && t.Size <= 8 }
 
 // Extends reports whether s differs from a former shape at most by new fields, which lie in the former padding.
-func (s *Shape) Extends(former *Shape) bool {
-	if s == nil || former == nil {
-		return s == former
+func (t *Type) Extends(prev *Type) bool {
+	if t == nil || prev == nil {
+		return t == prev
 	}
-	for name, field := range former.Fields {
-		if !s.Fields[name].Extends(field) {
+	for name, field := range prev.Fields {
+		if !t.Fields[name].Extends(field) {
 			return false
 		}
 	}
-	return s.Offset == former.Offset && s.Size == former.Size && s.Element.Extends(former.Element)
+	return t.Offset == prev.Offset && t.Size == prev.Size && t.Element.Extends(prev.Element)
 }

@@ -17,25 +17,25 @@ type Field struct {
 }
 
 // field returns the only field of an integer.
-func (s *Shape) field() Field { return Field{Size: s.Size, Highest: 1<<(8*s.Size) - 1, Enum: s.Enum} }
+func (t *Type) field() Field { return Field{Size: t.Size, Highest: 1<<(8*t.Size) - 1, Enum: t.Enum} }
 
 // Flatten returns all integers in a struct. The fields of each struct are sorted by name.
-func (s *Shape) Flatten() []Field { return s.appendFields(nil, "", "", 0) }
+func (t *Type) Flatten() []Field { return t.appendFields(nil, "", "", 0) }
 
 // appendFields appends the integers of the value at a path. offset is that of the value's parent.
-func (s *Shape) appendFields(all []Field, name, part string, offset int) []Field {
-	offset += s.Offset
+func (t *Type) appendFields(all []Field, name, part string, offset int) []Field {
+	offset += t.Offset
 	switch {
-	case s.Fields != nil:
-		for _, member := range slices.Sorted(maps.Keys(s.Fields)) {
-			all = s.Fields[member].appendFields(all, name+"."+member, part+"."+member, offset)
+	case t.Fields != nil:
+		for _, member := range slices.Sorted(maps.Keys(t.Fields)) {
+			all = t.Fields[member].appendFields(all, name+"."+member, part+"."+member, offset)
 		}
-	case s.Element != nil:
-		for i := range s.Size / s.Element.Size {
-			all = s.Element.appendFields(all, fmt.Sprintf("%s[%d]", name, i), part, offset+i*s.Element.Size)
+	case t.Element != nil:
+		for i := range t.Size / t.Element.Size {
+			all = t.Element.appendFields(all, fmt.Sprintf("%s[%d]", name, i), part, offset+i*t.Element.Size)
 		}
 	default:
-		f := s.field()
+		f := t.field()
 		f.Name = strings.TrimPrefix(name, ".")
 		f.Part = strings.TrimPrefix(part, ".")
 		f.Offset = offset

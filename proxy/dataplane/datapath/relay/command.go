@@ -13,11 +13,11 @@ import (
 const commandSize = ethernetHeader + max(ip6Header+60, int(unsafe.Sizeof(conn.RawCommandFrame{})))
 
 // SendFrame sends any command.
-func (r *Relay) SendFrame(f *conn.RawCommandFrame) error {
+func (p *VethPair) SendFrame(f *conn.RawCommandFrame) error {
 	var frame [commandSize]byte
-	binary.BigEndian.PutUint16(frame[12:], r.commandType)
+	binary.BigEndian.PutUint16(frame[12:], p.commandType)
 	copy(frame[ethernetHeader:], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f)))
-	if err := r.send(offload{}, frame[:]); err != nil {
+	if err := p.send(virtioHeader{}, frame[:]); err != nil {
 		return fmt.Errorf("send command about connection %v to the data plane: %w", conn.ID{Slot: f.Slot, Generation: f.Generation}, err)
 	}
 	return nil
@@ -31,10 +31,10 @@ type Command struct {
 }
 
 // Send sends commands in their order, and stops at the first error.
-func (r *Relay) Send(commands ...Command) error {
+func (p *VethPair) Send(commands ...Command) error {
 	for _, c := range commands {
 		command := conn.RawCommand{Kind: c.Kind, Leg: uint8(c.Leg)}
-		if err := r.SendFrame(&conn.RawCommandFrame{Slot: c.ID.Slot, Generation: c.ID.Generation, Command: command}); err != nil {
+		if err := p.SendFrame(&conn.RawCommandFrame{Slot: c.ID.Slot, Generation: c.ID.Generation, Command: command}); err != nil {
 			return err
 		}
 	}

@@ -33,14 +33,14 @@ const (
 // Segment is a segment that the daemon passes to the data plane.
 type Segment struct {
 	conn.Segment
-	conn.Header
+	conn.TCPHeader
 }
 
 // SendSegment passes a segment to the data plane. The kernel splits the segment to fit the MSS, and computes the checksums.
-func (r *Relay) SendSegment(origin conn.Origin, from, to netip.AddrPort, segment Segment, mss int) error {
+func (p *VethPair) SendSegment(origin conn.Origin, from, to netip.AddrPort, segment Segment, mss int) error {
 	headers := packetHeaders(from, to, segment)
 	ip := len(headers) - releaseHeader
-	offloads := offload{
+	offloads := virtioHeader{
 		flags:          unix.VIRTIO_NET_HDR_F_NEEDS_CSUM,
 		checksumStart:  uint16(ethernetHeader + ip),
 		checksumOffset: tcpChecksum,
@@ -53,7 +53,7 @@ func (r *Relay) SendSegment(origin conn.Origin, from, to netip.AddrPort, segment
 			offloads.gsoType = unix.VIRTIO_NET_HDR_GSO_TCPV6
 		}
 	}
-	return r.send(offloads, relayEthernetHeader(origin, headers), headers, segment.Data)
+	return p.send(offloads, relayEthernetHeader(origin, headers), headers, segment.Data)
 }
 
 // relayEthernetHeader returns the Ethernet header of a packet for the data plane. Its first byte is the packet's origin.
@@ -109,8 +109,8 @@ func pseudoHeader(addresses []byte, length int) []byte {
 }
 
 // SendPacket passes a complete IP packet to the data plane. The 12 bytes of header take the place of the Ethernet addresses.
-func (r *Relay) SendPacket(header, packet []byte) error {
-	return r.send(offload{}, binary.BigEndian.AppendUint16(header, etherType(packet)), packet)
+func (p *VethPair) SendPacket(header, packet []byte) error {
+	return p.send(virtioHeader{}, binary.BigEndian.AppendUint16(header, etherType(packet)), packet)
 }
 
 // Repair returns a copy of a packet with correct lengths and checksums, and the length of its payload. If the data plane has cut

@@ -18,9 +18,9 @@ const (
 	InName  = "sttcp-in"
 )
 
-// Relay is the data plane's own veth pair. The daemon sends commands through it. The data plane sends packets through it
+// VethPair is the data plane's own veth pair. The daemon sends commands through it. The data plane sends packets through it
 // that it has made from a command, and its ICMP errors.
-type Relay struct {
+type VethPair struct {
 	Out, In  int // interface indexes: a frame that is sent to Out arrives at In
 	Splitter int // interface index, see splitter.go
 	Socket   int // packet socket that sends frames to Out
@@ -30,7 +30,7 @@ type Relay struct {
 
 // Open opens the data plane's own interfaces, and creates them if necessary.
 // commandType is the Ethernet type by which the data plane recognizes a command.
-func Open(h *netlink.Handle, commandType uint16) (*Relay, error) {
+func Open(h *netlink.Handle, commandType uint16) (*VethPair, error) {
 	if _, err := h.LinkByName(OutName); errors.As(err, new(netlink.LinkNotFoundError)) {
 		if err := makeRelay(h); err != nil {
 			return nil, err
@@ -42,7 +42,7 @@ func Open(h *netlink.Handle, commandType uint16) (*Relay, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find interfaces %s, %s: %w", OutName, InName, err)
 	}
-	r := &Relay{Out: out.Attrs().Index, In: in.Attrs().Index, commandType: commandType}
+	r := &VethPair{Out: out.Attrs().Index, In: in.Attrs().Index, commandType: commandType}
 	// Protocol 0: the socket receives nothing.
 	if r.Socket, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil {
 		return nil, fmt.Errorf("open packet socket: %w", err)
@@ -82,25 +82,25 @@ func makePair(h *netlink.Handle, outName, inName string) error {
 	return errors.Join(netdev.SetUpWithoutAddress(h, outName), netdev.SetUpWithoutAddress(h, inName))
 }
 
-// offload is the work that the kernel must do for a frame (struct virtio_net_hdr, see packet(7)). Offsets count from
+// virtioHeader is the work that the kernel must do for a frame (struct virtio_net_hdr, see packet(7)). Offsets count from
 // the frame's first byte.
-type offload struct {
+type virtioHeader struct {
 	flags, gsoType                uint8
 	headerLength, gsoSize         uint16
 	checksumStart, checksumOffset uint16
 }
 
 // send sends a frame, which consists of these parts, through the veth pair to the data plane.
-func (r *Relay) send(o offload, parts ...[]byte) error {
+func (p *VethPair) send(o virtioHeader, parts ...[]byte) error {
 	header := []byte{o.flags, o.gsoType}
 	for _, field := range []uint16{o.headerLength, o.gsoSize, o.checksumStart, o.checksumOffset} {
 		header = binary.NativeEndian.AppendUint16(header, field)
 	}
 	etherType := binary.NativeEndian.Uint16(parts[0][12:])
-	to := &unix.SockaddrLinklayer{Ifindex: r.Out, Protocol: etherType}
-	_, err := unix.SendmsgBuffers(r.Socket, append([][]byte{header}, parts...), nil, to, 0)
+	to := &unix.SockaddrLinklayer{Ifindex: p.Out, Protocol: etherType}
+	_, err := unix.SendmsgBuffers(p.Socket, append([][]byte{header}, parts...), nil, to, 0)
 	return err
 }
 
 // Close closes the socket. The interfaces stay.
-func (r *Relay) Close() error { return unix.Close(r.Socket) }
+func (p *VethPair) Close() error { return unix.Close(p.Socket) }

@@ -18,10 +18,10 @@ const splitter = "sttcp-split"
 const splitSize = 576
 
 // openSplitter creates the splitter if necessary, and makes the splitter and InName accept only single segments.
-func (r *Relay) openSplitter(h *netlink.Handle) error {
+func (p *VethPair) openSplitter(h *netlink.Handle) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = splitter
-	attrs.ParentIndex = r.In
+	attrs.ParentIndex = p.In
 	if err := h.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs}); err != nil && !errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("make interface %s, which needs the kernel module macvlan: %w", splitter, err)
 	}
@@ -29,9 +29,9 @@ func (r *Relay) openSplitter(h *netlink.Handle) error {
 	if err != nil {
 		return fmt.Errorf("find interface %s: %w", splitter, err)
 	}
-	r.Splitter = l.Attrs().Index
+	p.Splitter = l.Attrs().Index
 	// The TSO of a macvlan cannot be switched off.
-	err = errors.Join(h.LinkSetGSOMaxSegs(l, 1), h.LinkSetGSOMaxSize(l, splitSize), netdev.SwitchOffTSO(r.Socket, InName))
+	err = errors.Join(h.LinkSetGSOMaxSegs(l, 1), h.LinkSetGSOMaxSize(l, splitSize), netdev.SwitchOffTSO(p.Socket, InName))
 	if err != nil {
 		return fmt.Errorf("set offloads of %s, %s: %w", splitter, InName, err)
 	}

@@ -11,11 +11,11 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Plane is the part of the data plane that concerns a single connection. Commands are asynchronous: they keep their order, but
+// DataPlane is the part of the data plane that concerns a single connection. Commands are asynchronous: they keep their order, but
 // may be lost.
-type Plane interface {
+type DataPlane interface {
 	// Progress returns a connection's state as of its last packet, or false if the connection has ended.
-	Progress(conn.ID) (conn.Progress, bool)
+	Progress(conn.ID) (conn.StreamState, bool)
 	// SendCommand sends a command. An error of CommandJoin means that the connection cannot use this server.
 	SendCommand(conn.ID, conn.Command) error
 	// Replay sends the joining server bytes, which begin at this offset of its stream.
@@ -23,26 +23,26 @@ type Plane interface {
 	// Return forwards a segment of the client that the data plane has held.
 	Return(conn.ID, conn.Segment) error
 	// Release retransmits response bytes to the client.
-	Release(conn.ID, conn.Release) error
+	Release(conn.ID, conn.ReleasedData) error
 	// Key returns the key of the data plane's digests.
-	Key() *conn.Key
+	Key() *conn.DigestKey
 }
 
 // Reasons why no server can join a connection, in addition to those of package session.
 const (
-	missedBeginning session.Obstacle = "the gateway has not followed it from its beginning"
-	hasUrgentData   session.Obstacle = "it has carried urgent data"
+	missedBeginning session.JoinObstacle = "the gateway has not followed it from its beginning"
+	hasUrgentData   session.JoinObstacle = "it has carried urgent data"
 )
 
 // Conn is a connection as far as the daemon has followed it.
 type Conn struct {
 	ID      conn.ID
-	Plane   Plane
+	Plane   DataPlane
 	First   [2]uint32 // sequence number of each stream's first byte
 	Session *session.Session
-	Streams [2]Stream // by session.Direction
-	Held    Queue     // the client's segments that the data plane has held
-	Parking Parking
+	Streams [2]Stream    // by session.Direction
+	Held    SegmentQueue // the client's segments that the data plane has held
+	Parking ParkState
 
 	HasFailed bool // its only server had failed at the last check
 	Joins     int  // number of legs that have joined
@@ -51,15 +51,15 @@ type Conn struct {
 	probes     int       // number of Probe commands
 	probeAt    time.Time // earliest time of the next probe
 
-	agenda *Agenda
-	turn   turn
-	wakeAt time.Time // zero: it is not in Agenda.timers
-	timer  int       // index in Agenda.timers
+	scheduler  *Scheduler
+	queueState queueState
+	wakeAt     time.Time // zero: it is not in Scheduler.timers
+	timer      int       // index in Scheduler.timers
 }
 
 // New begins to follow a connection whose streams start at the sequence numbers in first.
-func New(id conn.ID, first [2]uint32, rules *session.Rules, plane Plane, agenda *Agenda) *Conn {
-	c := &Conn{ID: id, Plane: plane, First: first, Session: session.New(rules), agenda: agenda}
+func New(id conn.ID, first [2]uint32, rules *session.Config, plane DataPlane, scheduler *Scheduler) *Conn {
+	c := &Conn{ID: id, Plane: plane, First: first, Session: session.New(rules), scheduler: scheduler}
 	c.startStreams(first)
 	return c
 }
@@ -67,7 +67,7 @@ func New(id conn.ID, first [2]uint32, rules *session.Rules, plane Plane, agenda 
 // BeginAt handles the first tap that this daemon sees of a connection. If earlier bytes were missed, the session cannot be
 // followed. The exception is an HTTP connection that was marked idle, because it has no state between requests (H2). The former
 // daemon's last command may have set that mark after the tap, so the connection's present state counts too.
-func (c *Conn) BeginAt(t *conn.Tap, st *conn.Progress) {
+func (c *Conn) BeginAt(t *conn.Tap, st *conn.StreamState) {
 	switch {
 	case t.WasIdle:
 		c.startStreams(t.Acked)
@@ -122,8 +122,8 @@ func (c *Conn) LimitTaps() {
 
 // DropOutOfOrder frees the segments that wait behind a gap.
 func (c *Conn) DropOutOfOrder() {
-	c.Streams[session.Requests].Ahead = Queue{}
-	c.Streams[session.Responses].Ahead = Queue{}
+	c.Streams[session.Requests].Ahead = SegmentQueue{}
+	c.Streams[session.Responses].Ahead = SegmentQueue{}
 }
 
 // Size returns the bytes of the connection's journal and queues.
@@ -136,7 +136,7 @@ func (c *Conn) Ends() [2]uint32 { return [2]uint32{c.Streams[0].Next, c.Streams[
 
 // IsBehind reports whether the data plane has forwarded bytes that the session has yet to parse. The session's position is
 // then outdated, and no decision may rest on it.
-func (c *Conn) IsBehind(st *conn.Progress) bool {
+func (c *Conn) IsBehind(st *conn.StreamState) bool {
 	for d, end := range st.Ends {
 		if c.Lacks(session.Direction(d), end) {
 			return c.Session.Position() != session.Unknown
@@ -179,7 +179,7 @@ func (c *Conn) IsUnanswered() bool {
 func (c *Conn) HasHeldRequest() bool { return !c.Held.IsEmpty() && len(c.Held.First().Data) > 0 }
 
 // HoldsOnlyFIN reports whether the client has closed the connection without a further request.
-func (c *Conn) HoldsOnlyFIN(st *conn.Progress) bool {
+func (c *Conn) HoldsOnlyFIN(st *conn.StreamState) bool {
 	return !c.Held.IsEmpty() && c.Held.First().FIN && c.Held.First().End() == st.Ends[session.Requests]
 }
 

@@ -16,18 +16,18 @@ const (
 	shortExitTime = 300 * time.Millisecond
 )
 
-// Cause records why a server has closed a parked connection, as found by connecting to the server's port. If the program has
+// CloseCause records why a server has closed a parked connection, as found by connecting to the server's port. If the program has
 // exited, the connection moves to another server. If the close was on purpose, the client gets it.
 //
 //	Unchecked -> InCheck -> Exited
 //	              ^  |----> StillRuns -> OnPurpose
 //	              |  '----> NoReply
 //	              '--- from StillRuns and NoReply, after a pause
-type Cause uint8
+type CloseCause uint8
 
 // The states of the search for the cause.
 const (
-	Unchecked Cause = iota
+	Unchecked CloseCause = iota
 	InCheck
 	NoReply
 	StillRuns // the port is open, but the program may be about to exit
@@ -36,7 +36,7 @@ const (
 )
 
 // causeAfter maps the result of a port check to a cause.
-func causeAfter(port conn.PortState) Cause {
+func causeAfter(port conn.PortState) CloseCause {
 	switch port {
 	case conn.PortOpen:
 		return StillRuns
@@ -46,8 +46,8 @@ func causeAfter(port conn.PortState) Cause {
 	return NoReply
 }
 
-// Parking is the daemon's state of a connection that is parked (paused while its server may be replaced) or detached.
-type Parking struct {
+// ParkState is the daemon's state of a connection that is parked (paused while its server may be replaced) or detached.
+type ParkState struct {
 	IsEnding bool      // CommandRelease is in flight, so a freeze must not count the connection as parked
 	Since    time.Time // start of the wait for a server; zero if not parked, and during a freeze
 	WasDown  bool      // the server was down meanwhile, and may have lost the connection without a FIN or RST
@@ -56,23 +56,23 @@ type Parking struct {
 	fins     int       // number of FINs that the daemon has sent to a detached client
 	finAt    time.Time // when the next FIN is due
 
-	Cause     Cause
+	Cause     CloseCause
 	checks    int       // number of port checks, for the backoff
 	checkedAt time.Time // start of the last port check
 }
 
-// NoteParking updates c.Parking from the states of the data plane and of the service.
-func (c *Conn) NoteParking(now time.Time, st *conn.Progress, service *state.Service) {
+// RecordParking updates c.Parking from the states of the data plane and of the service.
+func (c *Conn) RecordParking(now time.Time, st *conn.StreamState, service *state.Service) {
 	p, leg := &c.Parking, st.PrimaryLeg()
 	if !st.Phase.IsSuspended() {
-		*p = Parking{}
+		*p = ParkState{}
 		return
 	}
 	server := service.Server(leg.Server)
 	p.WasDown = p.WasDown || server.Use.IsFailing()
 	p.WasLeft = p.WasLeft || !server.IsServing()
 	if service.StopsClients() {
-		*p = Parking{WasDown: p.WasDown, WasLeft: p.WasLeft, IsEnding: p.IsEnding, fins: p.fins, finAt: p.finAt}
+		*p = ParkState{WasDown: p.WasDown, WasLeft: p.WasLeft, IsEnding: p.IsEnding, fins: p.fins, finAt: p.finAt}
 		return
 	}
 	p.IsEnding = false // the server's close may have parked it anew, so the joiner decides again
@@ -91,20 +91,20 @@ func closesAfterResponse(l *conn.Leg) bool { return !l.WasReset() && l.IdleToFIN
 
 // MayEndResponse reports whether the client may be waiting for a leg's FIN as the end of a response. A server that has exited
 // has not meant that.
-func (p *Parking) MayEndResponse(l *conn.Leg) bool {
+func (p *ParkState) MayEndResponse(l *conn.Leg) bool {
 	return l.Ended && closesAfterResponse(l) && p.Cause != Exited
 }
 
 // MayAwaitFIN reports whether the client may be waiting for the FIN that has directly followed its last response. Even a server that
 // has failed since may have meant that FIN, which a new server would never send. Only a further request shows the opposite.
-func (c *Conn) MayAwaitFIN(st *conn.Progress) bool {
+func (c *Conn) MayAwaitFIN(st *conn.StreamState) bool {
 	leg := st.PrimaryLeg()
 	return st.HasResponse && leg.Ended && closesAfterResponse(leg) && !c.HasHeldRequest()
 }
 
 // exitTime returns how long the port must stay open before a server's close counts as intended. A FIN directly after a
 // response gets only one check, because the client may be waiting for that FIN.
-func (c *Conn) exitTime(st *conn.Progress) time.Duration {
+func (c *Conn) exitTime(st *conn.StreamState) time.Duration {
 	switch {
 	case closesAfterResponse(st.PrimaryLeg()):
 		return 0
@@ -139,7 +139,7 @@ func (c *Conn) FindCause(now time.Time, checkPort func(answer func(conn.PortStat
 
 // SendFIN closes a detached connection. There is no server to retransmit the FIN, so the daemon does. After as many tries as
 // Linux makes for a closed socket, it resets the client.
-func (c *Conn) SendFIN(now time.Time, st *conn.Progress) {
+func (c *Conn) SendFIN(now time.Time, st *conn.StreamState) {
 	const maxFINs = 8
 	p := &c.Parking
 	switch clientHasFIN := st.IsClosing && st.ClientAcked == st.Ends[session.Responses]; {

@@ -20,14 +20,14 @@ const (
 	minSkip, maxSkip = 64 << 10, 1 << 29
 )
 
-// Queue contains copies of segments, sorted by sequence number.
-type Queue struct {
+// SegmentQueue contains copies of segments, sorted by sequence number.
+type SegmentQueue struct {
 	segments []conn.Segment
 	size     int // bytes
 }
 
 // Add copies a segment into the queue, unless it is a duplicate or the queue is full.
-func (q *Queue) Add(s conn.Segment) {
+func (q *SegmentQueue) Add(s conn.Segment) {
 	i, isKnown := slices.BinarySearchFunc(q.segments, s.Seq, func(other conn.Segment, seq uint32) int { return int(int32(other.Seq - seq)) })
 	if isKnown && len(q.segments[i].Data) >= len(s.Data) && (q.segments[i].FIN || !s.FIN) {
 		return
@@ -41,16 +41,16 @@ func (q *Queue) Add(s conn.Segment) {
 }
 
 // Size returns the number of queued bytes.
-func (q *Queue) Size() int { return q.size }
+func (q *SegmentQueue) Size() int { return q.size }
 
 // IsEmpty reports whether the queue has no segment.
-func (q *Queue) IsEmpty() bool { return len(q.segments) == 0 }
+func (q *SegmentQueue) IsEmpty() bool { return len(q.segments) == 0 }
 
 // First returns the earliest segment. The queue must not be empty.
-func (q *Queue) First() *conn.Segment { return &q.segments[0] }
+func (q *SegmentQueue) First() *conn.Segment { return &q.segments[0] }
 
 // FirstRange returns the start and end of the first contiguous range of queued bytes. Both are 0 if the queue is empty.
-func (q *Queue) FirstRange() (numbers [2]uint32) {
+func (q *SegmentQueue) FirstRange() (numbers [2]uint32) {
 	for i, s := range q.segments {
 		switch {
 		case i == 0:
@@ -65,7 +65,7 @@ func (q *Queue) FirstRange() (numbers [2]uint32) {
 }
 
 // Pop removes and returns the earliest segment.
-func (q *Queue) Pop() conn.Segment {
+func (q *SegmentQueue) Pop() conn.Segment {
 	s := q.segments[0]
 	q.size -= len(s.Data)
 	q.segments = q.segments[1:]
@@ -76,7 +76,7 @@ func (q *Queue) Pop() conn.Segment {
 }
 
 // Transcode writes the queue to a checkpoint, or reads it from there.
-func (q *Queue) Transcode(c *codec.Codec) {
+func (q *SegmentQueue) Transcode(c *codec.Codec) {
 	q.size = 0
 	codec.List(c, &q.segments, func(s *conn.Segment) {
 		codec.Number(c, &s.Seq, math.MaxUint32)
@@ -89,9 +89,9 @@ func (q *Queue) Transcode(c *codec.Codec) {
 
 // Stream reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.
 type Stream struct {
-	Next   uint32 // number of the first byte that the session has not got
-	Ahead  Queue  // segments after a gap
-	skipTo uint32 // if isSkipping: the data plane was told to leave out the bytes before this number
+	Next   uint32       // number of the first byte that the session has not got
+	Ahead  SegmentQueue // segments after a gap
+	skipTo uint32       // if isSkipping: the data plane was told to leave out the bytes before this number
 
 	isSkipping bool
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func newHTTPSession() *session.Session {
-	return session.New(session.NewRules(&configs.Service{
+	return session.New(session.NewConfig(&configs.Service{
 		Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, Limit: 1 << 16},
 	}))
 }

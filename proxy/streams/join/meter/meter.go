@@ -16,7 +16,7 @@ import (
 type Meter struct {
 	Log       *RequestLogger // nil unless its requests are logged
 	responses []session.ResponseCounts
-	delay     delay
+	delay     holdDelay
 }
 
 // New returns the Meter for a new connection. It counts into responses, which has an element for each server of an HTTP
@@ -38,15 +38,15 @@ func (m *Meter) Measure(s *session.Session, service *catalog.Service, t *conn.Ta
 	}
 }
 
-// delay remembers when held bytes of the client first arrived. A request may be held for a new leg, at a maxconn, or during a
+// holdDelay remembers when held bytes of the client first arrived. A request may be held for a new leg, at a maxconn, or during a
 // freeze, and the measured response time must include that wait.
-type delay struct {
+type holdDelay struct {
 	since time.Duration // conn.Tap.Time of the first held bytes; 0: all held bytes have been forwarded
 	end   uint32        // number after the last held byte
 }
 
 // arrivalOf returns when a tap's bytes first reached the gateway. It must be called for every tap.
-func (d *delay) arrivalOf(t *conn.Tap) time.Duration {
+func (d *holdDelay) arrivalOf(t *conn.Tap) time.Duration {
 	switch {
 	case len(t.Data) == 0:
 	case t.Kind == conn.TapHeld:
@@ -57,23 +57,23 @@ func (d *delay) arrivalOf(t *conn.Tap) time.Duration {
 	return t.Time
 }
 
-func (d *delay) extend(t *conn.Tap) {
+func (d *holdDelay) extend(t *conn.Tap) {
 	isNewHold := d.since == 0 || !conn.Before(t.Acked[session.Requests], d.end)
 	if isNewHold {
-		*d = delay{since: t.Time, end: t.End()}
+		*d = holdDelay{since: t.Time, end: t.End()}
 	} else if conn.Before(d.end, t.End()) {
 		d.end = t.End()
 	}
 }
 
 // forward returns the original arrival time of bytes that are forwarded now. It resets d after the last held byte.
-func (d *delay) forward(t *conn.Tap) time.Duration {
+func (d *holdDelay) forward(t *conn.Tap) time.Duration {
 	arrival := t.Time
 	if conn.Before(t.Seq, d.end) {
 		arrival = d.since
 	}
 	if !conn.Before(t.End()+t.Skipped, d.end) {
-		*d = delay{}
+		*d = holdDelay{}
 	}
 	return arrival
 }
@@ -96,9 +96,9 @@ func (m *Meter) responsesOf(s *catalog.Service, id uint16) *session.ResponseCoun
 
 // successorOf returns the index of the server that has the name of a former server, or -1.
 func successorOf(s *catalog.Service, id uint16) int {
-	for _, former := range s.Former {
-		if former.ID == id {
-			return slices.IndexFunc(s.Servers, func(server catalog.Server) bool { return server.Name == former.Name })
+	for _, prev := range s.Prev {
+		if prev.ID == id {
+			return slices.IndexFunc(s.Servers, func(server catalog.Server) bool { return server.Name == prev.Name })
 		}
 	}
 	return -1

@@ -14,7 +14,7 @@ func part(from, to int) conn.Segment {
 }
 
 func TestHeldRequestKeepsItsArrival(t *testing.T) {
-	var d delay
+	var d holdDelay
 	for _, step := range []struct {
 		kind     conn.TapKind
 		segment  conn.Segment

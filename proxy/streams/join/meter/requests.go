@@ -56,10 +56,10 @@ func (r *RequestLogger) Follow(s *session.Session) {
 	}
 }
 
-// NoteRetry records that the open requests were repeated to another server.
-func (r *RequestLogger) NoteRetry() {
+// RecordRetry records that the open requests were repeated to another server.
+func (r *RequestLogger) RecordRetry() {
 	if r != nil {
-		r.RequestTracker.NoteRetry()
+		r.RequestTracker.RecordRetry()
 	}
 }
 
@@ -95,15 +95,15 @@ func (r *RequestLogger) Size() int {
 }
 
 // EndRequests logs the remaining requests of a connection that has ended.
-func (r *RequestLogger) EndRequests(c *follow.Conn, ended *conn.Ended) {
+func (r *RequestLogger) EndRequests(c *follow.Conn, finalState *conn.FinalState) {
 	if r == nil {
 		return
 	}
-	r.SetClient(ended.Client)
+	r.SetClient(finalState.Client)
 	if r.HasOpen() {
-		sentEnd := c.First[session.Responses] + uint32(ended.ToClient)
+		sentEnd := c.First[session.Responses] + uint32(finalState.ToClient)
 		unseen := int32(sentEnd - c.Streams[session.Responses].Next) // the data plane does not copy bodies
-		c.Session.EndRequests(tapTimeOf(ended.At), max(int(unseen), 0))
+		c.Session.EndRequests(tapTimeOf(finalState.At), max(int(unseen), 0))
 	}
 }
 

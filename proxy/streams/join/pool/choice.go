@@ -10,8 +10,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Need describes how a connection's legs must change. The zero value means no change.
-type Need struct {
+// LegChange describes how a connection's legs must change. The zero value means no change.
+type LegChange struct {
 	Servers  []*Server // candidates for the new leg; may be empty although IsWanted is set
 	IsWanted bool
 	Replaces bool // the new leg replaces the connection's only leg
@@ -25,16 +25,16 @@ type Need struct {
 }
 
 // role returns whether the new leg is balanced as a primary or as a second leg.
-func (n Need) role() balance.Role {
-	if n.Replaces {
+func (c LegChange) role() balance.LegRole {
+	if c.Replaces {
 		return balance.Primary
 	}
 	return balance.Second
 }
 
-// Choice is one connection's search for a server: which servers it may try, and where it waits.
-type Choice struct {
-	Retry         Retry
+// ServerChoice is one connection's search for a server: which servers it may try, and where it waits.
+type ServerChoice struct {
+	Retry         Backoff
 	MustRebalance bool // its next HTTP request is balanced anew, for example because a server has returned (H9)
 
 	conn    *follow.Conn
@@ -43,22 +43,24 @@ type Choice struct {
 	placeInQueue *list.Element // in waitedAt.queue, or nil
 	waitedAt     *Server       // the server whose queue it was last in; cleared when a join begins
 
-	placeInLine *list.Element // in Line.waiting, or nil
-	inLineSince time.Time
+	placeInMaxconnQueue *list.Element // in MaxconnQueue.waiting, or nil
+	queuedSince         time.Time
 }
 
-// NewChoice returns the Choice of a new connection.
-func NewChoice(c *follow.Conn, s *Service) *Choice { return &Choice{conn: c, service: s} }
+// NewServerChoice returns the ServerChoice of a new connection.
+func NewServerChoice(c *follow.Conn, s *Service) *ServerChoice {
+	return &ServerChoice{conn: c, service: s}
+}
 
 // BeginAnew resets the connection's backoff and its NoRetry list, and leaves the server's queue.
-func (c *Choice) BeginAnew() {
-	c.Retry = Retry{}
+func (c *ServerChoice) BeginAnew() {
+	c.Retry = Backoff{}
 	c.LeaveQueue()
 }
 
 // Candidates returns the servers that could get a new leg: those that are up, have a weight, are not the
-// connection's own server (conn.Progress.IsOwnServer), and are not in its NoRetry list.
-func (c *Choice) Candidates(st *conn.Progress) (all []*Server) {
+// connection's own server (conn.StreamState.IsOwnServer), and are not in its NoRetry list.
+func (c *ServerChoice) Candidates(st *conn.StreamState) (all []*Server) {
 	for _, s := range c.service.Members {
 		if c.isCandidate(s, st) {
 			all = append(all, s)
@@ -67,12 +69,12 @@ func (c *Choice) Candidates(st *conn.Progress) (all []*Server) {
 	return all
 }
 
-func (c *Choice) isCandidate(s *Server, st *conn.Progress) bool {
+func (c *ServerChoice) isCandidate(s *Server, st *conn.StreamState) bool {
 	return c.MayUse(s) && !st.IsOwnServer(s.ID)
 }
 
 // MayUse reports whether a server takes new legs, and the connection may try it. The server may be nil.
-func (c *Choice) MayUse(s *Server) bool {
+func (c *ServerChoice) MayUse(s *Server) bool {
 	if s == nil || !c.Retry.MayTry(s.ID) {
 		return false
 	}
@@ -80,7 +82,7 @@ func (c *Choice) MayUse(s *Server) bool {
 }
 
 // HasSuitableCandidate reports whether one of the candidates is known to have the TCP options that the connection uses.
-func (c *Choice) HasSuitableCandidate(st *conn.Progress) bool {
+func (c *ServerChoice) HasSuitableCandidate(st *conn.StreamState) bool {
 	for i, s := range c.service.Members {
 		if c.isCandidate(s, st) && c.service.States[i].TCPOptions.Covers(st.Uses) {
 			return true
@@ -90,13 +92,13 @@ func (c *Choice) HasSuitableCandidate(st *conn.Progress) bool {
 }
 
 // IsRefusedEverywhere reports whether failed joins have left the connection no server to try.
-func (c *Choice) IsRefusedEverywhere(n Need) bool {
+func (c *ServerChoice) IsRefusedEverywhere(n LegChange) bool {
 	return len(n.Servers) == 0 && len(c.Retry.NoRetry) > 0
 }
 
-// NoteDrain makes a connection at a drained server try another server for its next request, even if no server is known to
+// RecordDrain makes a connection at a drained server try another server for its next request, even if no server is known to
 // have the right TCP options. If the attempt fails, the connection keeps its leg.
-func (c *Choice) NoteDrain(st *conn.Progress) {
+func (c *ServerChoice) RecordDrain(st *conn.StreamState) {
 	if c.service.StateOf(st.PrimaryLeg().Server) == conn.ServerDrained && len(c.Candidates(st)) > 0 {
 		c.MustRebalance = true
 	}
@@ -105,7 +107,7 @@ func (c *Choice) NoteDrain(st *conn.Progress) {
 // Choose returns the server for a join, or nil if the eligible servers are at their maxconn. Within the best tier of servers,
 // it prefers those without recently failed joins, then the server in whose queue the connection has waited, and then follows
 // the balancing method.
-func (c *Choice) Choose(now time.Time, st *conn.Progress, n Need) *Server {
+func (c *ServerChoice) Choose(now time.Time, st *conn.StreamState, n LegChange) *Server {
 	s := c.service
 	if hasNoChoice := s.Config.Stateful || st.HasLegAt(n.Servers[0].ID); hasNoChoice {
 		return n.Servers[0]
@@ -126,7 +128,7 @@ func (c *Choice) Choose(now time.Time, st *conn.Progress, n Need) *Server {
 		Method: s.Config.BalanceInForce(), AllBackups: s.Config.AllBackups,
 		Client: st.Client.Addr(), Role: n.role(), Primary: s.Find(primary),
 	}
-	ranked := balance.Rank(request, candidates, &s.schedule)
+	ranked := balance.Rank(request, candidates, &s.roundRobin)
 
 	var equals []*Server
 	for _, each := range ranked {
@@ -149,32 +151,32 @@ func prefer(all []*Server, condition func(*Server) bool) []*Server {
 	return slices.DeleteFunc(all, func(s *Server) bool { return !condition(s) })
 }
 
-// takeTurn advances the round-robin schedule when a connection is assigned to a server. A connection that has waited in this
+// advanceRoundRobin advances the round-robin schedule when a connection is assigned to a server. A connection that has waited in this
 // server's queue was counted already.
-func (c *Choice) takeTurn(n Need, at *Server) {
+func (c *ServerChoice) advanceRoundRobin(n LegChange, at *Server) {
 	if s := c.service; at != c.waitedAt && at.Weight > 0 {
-		s.schedule.Advance(n.role(), balance.Candidate{Server: at.Server, Index: s.Find(at.ID)})
+		s.roundRobin.Advance(n.role(), balance.Candidate{Server: at.Server, Index: s.Find(at.ID)})
 	}
 }
 
 // Stay ends a rebalancing without a move. own is the connection's current server if that was chosen again, or nil if all
 // servers are full.
-func (c *Choice) Stay(n Need, own *Server) {
+func (c *ServerChoice) Stay(n LegChange, own *Server) {
 	c.MustRebalance = false
 	if own != nil {
-		c.takeTurn(n, own)
+		c.advanceRoundRobin(n, own)
 	}
 }
 
 // QueueAt makes the connection wait until the chosen server has room for another login. Server.Admit wakes it.
-func (c *Choice) QueueAt(n Need, at *Server) {
-	c.takeTurn(n, at)
+func (c *ServerChoice) QueueAt(n LegChange, at *Server) {
+	c.advanceRoundRobin(n, at)
 	c.waitedAt = at
 	c.placeInQueue = at.queue.PushBack(c)
 }
 
 // LeaveQueue gives up the connection's turn to log in, if the connection waits for a turn.
-func (c *Choice) LeaveQueue() {
+func (c *ServerChoice) LeaveQueue() {
 	if c.IsQueued() {
 		c.waitedAt.queue.Remove(c.placeInQueue)
 		c.placeInQueue = nil
@@ -182,11 +184,11 @@ func (c *Choice) LeaveQueue() {
 }
 
 // IsQueued reports whether the connection waits for its turn to log in.
-func (c *Choice) IsQueued() bool { return c.placeInQueue != nil }
+func (c *ServerChoice) IsQueued() bool { return c.placeInQueue != nil }
 
-// BeginLogin records that a join begins at the chosen server. Server.NoteLogin or Server.CancelLogin must follow.
-func (c *Choice) BeginLogin(n Need, at *Server) {
-	c.takeTurn(n, at)
+// BeginLogin records that a join begins at the chosen server. Server.RecordLogin or Server.CancelLogin must follow.
+func (c *ServerChoice) BeginLogin(n LegChange, at *Server) {
+	c.advanceRoundRobin(n, at)
 	c.waitedAt = nil
 	at.logins++
 }

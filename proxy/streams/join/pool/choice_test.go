@@ -12,7 +12,7 @@ import (
 )
 
 // loadedPlane is a data plane in which each server has one leg.
-type loadedPlane struct{ Plane }
+type loadedPlane struct{ DataPlane }
 
 func (loadedPlane) Legs(uint16) int      { return 1 }
 func (loadedPlane) Active(uint16) uint16 { return 1 }
@@ -53,11 +53,11 @@ func TestChoose(t *testing.T) {
 				each.failures = 1
 			}
 		}
-		c, st, got := &Choice{service: s, waitedAt: s.Member(test.waitedAt)}, &conn.Progress{}, map[uint16]int{}
-		n := Need{Servers: c.Candidates(st), Replaces: test.replaces}
+		c, st, got := &ServerChoice{service: s, waitedAt: s.Member(test.waitedAt)}, &conn.StreamState{}, map[uint16]int{}
+		n := LegChange{Servers: c.Candidates(st), Replaces: test.replaces}
 		for range 40 {
 			if chosen := c.Choose(time.Time{}, st, n); chosen != nil {
-				c.takeTurn(n, chosen)
+				c.advanceRoundRobin(n, chosen)
 				got[chosen.ID]++
 			}
 		}
@@ -75,9 +75,9 @@ func TestOnlyLegMovesToPrimary(t *testing.T) {
 	}
 	s := newService(described)
 	s.States = []state.Server{{Use: conn.ServerUp}, {Use: conn.ServerDrained}, {Use: conn.ServerUp}}
-	c := &Choice{service: s}
-	st := &conn.Progress{Legs: [2]conn.Leg{{Server: 2, Up: true}}}
-	if got := c.Choose(time.Time{}, st, Need{Servers: c.Candidates(st), Replaces: true}); got.ID != 1 {
+	c := &ServerChoice{service: s}
+	st := &conn.StreamState{Legs: [2]conn.Leg{{Server: 2, Up: true}}}
+	if got := c.Choose(time.Time{}, st, LegChange{Servers: c.Candidates(st), Replaces: true}); got.ID != 1 {
 		t.Errorf("it moves to server %d", got.ID)
 	}
 }
@@ -90,12 +90,12 @@ func TestRebalanceGivesNoHeadStart(t *testing.T) {
 			Config:  &configs.Service{Balance: configs.BalanceRoundRobin, Legs: 1},
 			Servers: []catalog.Server{{Server: one, ID: 1}, {Server: one, ID: 2}},
 		})
-		c, n := &Choice{service: s}, Need{Servers: s.Members, Replaces: true}
-		c.takeTurn(n, s.Members[survivor])
+		c, n := &ServerChoice{service: s}, LegChange{Servers: s.Members, Replaces: true}
+		c.advanceRoundRobin(n, s.Members[survivor])
 		s.ResetSchedule()
-		first := c.Choose(time.Time{}, &conn.Progress{}, n)
-		c.takeTurn(n, first)
-		if second := c.Choose(time.Time{}, &conn.Progress{}, n); second == first {
+		first := c.Choose(time.Time{}, &conn.StreamState{}, n)
+		c.advanceRoundRobin(n, first)
+		if second := c.Choose(time.Time{}, &conn.StreamState{}, n); second == first {
 			t.Errorf("server %d gets both connections", first.ID)
 		}
 	}

@@ -23,13 +23,13 @@ type Server struct {
 	catalog.Server
 	IsGone bool // the server was last seen down, or its port has refused
 
-	direct   map[netip.AddrPort]conn.ID // the last result of Plane.DirectConnections
+	direct   map[netip.AddrPort]conn.ID // the last result of DataPlane.DirectConnections
 	directAt time.Time
 
 	logins   int       // joins that connect or replay
 	failures int       // consecutive failures; while not 0, only one join runs at a time
 	pausedTo time.Time // no join begins before this time
-	queue    list.List // of *Choice: connections that wait for their turn
+	queue    list.List // of *ServerChoice: connections that wait for their turn
 }
 
 // Room returns how many more joins may begin at the server now.
@@ -43,8 +43,8 @@ func (s *Server) Room(now time.Time) int {
 	return maxLogins - s.logins
 }
 
-// NoteLogin records that a join has completed its replay, which makes room for the next join.
-func (s *Server) NoteLogin() {
+// RecordLogin records that a join has completed its replay, which makes room for the next join.
+func (s *Server) RecordLogin() {
 	s.logins--
 	s.failures = 0
 }
@@ -52,8 +52,8 @@ func (s *Server) NoteLogin() {
 // CancelLogin records that a join has ended before its replay was complete.
 func (s *Server) CancelLogin() { s.logins-- }
 
-// NoteFailure backs off from joining at a server. Joins that fail during the same pause count as one failure.
-func (s *Server) NoteFailure(now time.Time) {
+// RecordFailure backs off from joining at a server. Joins that fail during the same pause count as one failure.
+func (s *Server) RecordFailure(now time.Time) {
 	if !now.Before(s.pausedTo) {
 		s.pausedTo = now.Add(follow.Backoff(s.failures, maxServerPause))
 		s.failures++
@@ -74,11 +74,11 @@ func (s *Server) hasFailedLately(now time.Time) bool {
 
 // Admit wakes as many queued connections as may start a join at the server. It returns the end of the server's backoff, or
 // zero if no timer is needed.
-func (s *Server) Admit(now time.Time, agenda *follow.Agenda) (next time.Time) {
+func (s *Server) Admit(now time.Time, scheduler *follow.Scheduler) (next time.Time) {
 	if s.queue.Len() > 0 && now.Before(s.pausedTo) {
 		return s.pausedTo
 	}
-	if agenda.HasDue() {
+	if scheduler.HasDue() {
 		return time.Time{} // connections woken by the last call may not be counted in logins yet
 	}
 	s.wakeQueued(s.Room(now))
@@ -88,7 +88,7 @@ func (s *Server) Admit(now time.Time, agenda *follow.Agenda) (next time.Time) {
 // wakeQueued takes up to n connections from the head of the queue, and wakes them.
 func (s *Server) wakeQueued(n int) {
 	for range min(n, s.queue.Len()) {
-		c := s.queue.Front().Value.(*Choice)
+		c := s.queue.Front().Value.(*ServerChoice)
 		c.LeaveQueue()
 		c.conn.MarkDue()
 	}

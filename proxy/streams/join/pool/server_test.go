@@ -12,23 +12,23 @@ import (
 
 // After a failure, a server has room for one join. If a connection that has ended took that turn, nothing would wake the others.
 func TestAdmitSkipsEndedConnections(t *testing.T) {
-	agenda, server, now := follow.NewAgenda(), &Server{}, time.Now()
-	rules := session.NewRules(&configs.Service{Session: configs.Session{Replay: configs.ReplayLogin, Framing: configs.FramingRedis}})
-	enqueue := func(slot uint32) *Choice {
-		c := NewChoice(follow.New(conn.ID{Slot: slot}, [2]uint32{}, rules, nil, agenda), nil)
-		c.QueueAt(Need{}, server)
+	scheduler, server, now := follow.NewScheduler(), &Server{}, time.Now()
+	rules := session.NewConfig(&configs.Service{Session: configs.Session{Replay: configs.ReplayLogin, Framing: configs.FramingRedis}})
+	enqueue := func(slot uint32) *ServerChoice {
+		c := NewServerChoice(follow.New(conn.ID{Slot: slot}, [2]uint32{}, rules, nil, scheduler), nil)
+		c.QueueAt(LegChange{}, server)
 		return c
 	}
-	server.NoteFailure(now)
+	server.RecordFailure(now)
 	enqueue(1).LeaveQueue()
 	next := enqueue(2).conn
 	enqueue(3)
 
-	server.Admit(now.Add(maxServerPause), agenda)
-	if !agenda.HasDue() {
+	server.Admit(now.Add(maxServerPause), scheduler)
+	if !scheduler.HasDue() {
 		t.Fatal("no connection is woken")
 	}
-	if id, _ := agenda.PopDue(); id != next.ID || agenda.HasDue() {
-		t.Errorf("connection %v is woken, and others: %t; want only %v", id, agenda.HasDue(), next.ID)
+	if id, _ := scheduler.PopDue(); id != next.ID || scheduler.HasDue() {
+		t.Errorf("connection %v is woken, and others: %t; want only %v", id, scheduler.HasDue(), next.ID)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Plane is the part of the data plane that knows the load of the servers.
-type Plane interface {
+// DataPlane is the part of the data plane that knows the load of the servers.
+type DataPlane interface {
 	// Legs returns the number of a server's legs, including those that join.
 	Legs(server uint16) int
 	// QueuedSince returns when the first new client that waits at a maxconn has arrived; zero: no client waits.
@@ -32,14 +32,14 @@ type Service struct {
 	*state.Service           // the last state with a relevant change; only Joiner.Follow replaces it
 	Members        []*Server // in the order of Servers
 	ClosesIdle     bool      // the gateway stops, see Joiner.CloseIdle
-	Line           Line
+	Line           MaxconnQueue
 
-	plane    Plane
-	schedule balance.Schedule
+	plane      DataPlane
+	roundRobin balance.RoundRobin
 }
 
 // New returns a Service whose servers all count as down.
-func New(described *catalog.Service, plane Plane) *Service {
+func New(described *catalog.Service, plane DataPlane) *Service {
 	s := &Service{Service: state.Undecided(described), plane: plane}
 	s.Line.service = s
 	for _, each := range described.Servers {
@@ -66,7 +66,7 @@ func (s *Service) MoveServer(i int) {
 	s.Members[i] = &Server{Server: s.Servers[i], IsGone: s.States[i].Use.IsFailing()}
 }
 
-// BeginAnew resets the backoffs of all servers. Call Choice.BeginAnew for each connection too.
+// BeginAnew resets the backoffs of all servers. Call ServerChoice.BeginAnew for each connection too.
 func (s *Service) BeginAnew() {
 	for _, each := range s.Members {
 		each.EndPause()
@@ -75,7 +75,7 @@ func (s *Service) BeginAnew() {
 
 // ResetSchedule restarts the round robin when a server returns. Otherwise the server that has missed turns would get two in
 // a row, which skews a small pool.
-func (s *Service) ResetSchedule() { s.schedule = balance.Schedule{} }
+func (s *Service) ResetSchedule() { s.roundRobin = balance.RoundRobin{} }
 
 // PoolHash returns a number that changes when a reload adds a server or changes a weight. All gateways compute the same number.
 func (s *Service) PoolHash() (sum uint32) {
@@ -85,7 +85,7 @@ func (s *Service) PoolHash() (sum uint32) {
 	return sum | 1
 }
 
-// DirectConnections is Plane.DirectConnections, but reuses a result that is younger than maxAge.
+// DirectConnections is DataPlane.DirectConnections, but reuses a result that is younger than maxAge.
 func (s *Service) DirectConnections(now time.Time, to *Server, maxAge time.Duration) map[netip.AddrPort]conn.ID {
 	if now.Sub(to.directAt) >= maxAge {
 		to.direct = s.plane.DirectConnections(to.ID)

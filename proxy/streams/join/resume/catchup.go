@@ -39,7 +39,7 @@ const (
 // CatchUp is the state of a join after the open requests were repeated to the new server.
 type CatchUp struct {
 	conn     *follow.Conn
-	requests *Requests
+	requests *OpenRequests
 	replaces bool // the new leg replaces the connection's only leg
 
 	repeated   int    // number of repeated requests
@@ -53,38 +53,38 @@ type CatchUp struct {
 	roundBegan time.Time
 	isLevel    bool
 
-	backlog    *compare.Backlog
-	difference string
+	retransmitBuffer *compare.RetransmitBuffer
+	difference       string
 }
 
 // BeginCatchUp records that the open requests were repeated to a joining server, and starts the first round.
-func (q *Requests) BeginCatchUp(now time.Time, st *conn.Progress, replaces bool) {
-	open := q.conn.Session.Flight().Open
-	q.catchUp = &CatchUp{
-		conn: q.conn, requests: q, replaces: replaces,
+func (o *OpenRequests) BeginCatchUp(now time.Time, st *conn.StreamState, replaces bool) {
+	open := o.conn.Session.Flight().Open
+	o.catchUp = &CatchUp{
+		conn: o.conn, requests: o, replaces: replaces,
 		repeated: len(open), requestEnd: st.Ends[session.Requests],
-		offset: open[0].Start, digest: conn.Digest{At: q.seqOf(open[0].Start), Sum: open[0].Digest},
-		backlog: compare.NewBacklog(st.ClientAcked),
+		offset: open[0].Start, digest: conn.Digest{At: o.seqOf(open[0].Start), Sum: open[0].Digest},
+		retransmitBuffer: compare.NewRetransmitBuffer(st.ClientAcked),
 	}
-	q.shared.catchUps++
-	q.catchUp.beginRound(now, st)
+	o.shared.catchUps++
+	o.catchUp.beginRound(now, st)
 }
 
 // EndCatchUp drops the running resume, if any, because its join has ended.
-func (q *Requests) EndCatchUp() {
-	if q.catchUp != nil {
-		q.shared.catchUps--
-		q.catchUp = nil
+func (o *OpenRequests) EndCatchUp() {
+	if o.catchUp != nil {
+		o.shared.catchUps--
+		o.catchUp = nil
 	}
 }
 
-// NoteOvertaken lengthens the grace periods after a wasted resume (see CatchUp.IsOvertaken).
-func (q *Requests) NoteOvertaken() { q.overtaken++ }
+// RecordOvertaken lengthens the grace periods after a wasted resume (see CatchUp.IsOvertaken).
+func (o *OpenRequests) RecordOvertaken() { o.overtaken++ }
 
-// NoteUnrepeatable records that another server could not reproduce the response, so that no further server is tried.
-func (q *Requests) NoteUnrepeatable() { q.conn.Session.Flight().Open[0].Differs = true }
+// RecordUnrepeatable records that another server could not reproduce the response, so that no further server is tried.
+func (o *OpenRequests) RecordUnrepeatable() { o.conn.Session.Flight().Open[0].Differs = true }
 
-func (r *CatchUp) beginRound(now time.Time, st *conn.Progress) {
+func (r *CatchUp) beginRound(now time.Time, st *conn.StreamState) {
 	r.goal = st.Digest
 	if r.requests.offsetOf(st.Digest.At) < r.offset { // the digest waits at a gap in an earlier response
 		r.goal = r.digest
@@ -108,12 +108,12 @@ func (r *CatchUp) IsLevel() bool { return r.isLevel }
 func (r *CatchUp) Difference() string { return r.difference }
 
 // Size returns the bytes that are kept for retransmission to the client.
-func (r *CatchUp) Size() int { return r.backlog.Len() }
+func (r *CatchUp) Size() int { return r.retransmitBuffer.Len() }
 
 // Compare digests the server's next bytes up to the goal, and returns the bytes that it has not consumed. It stops at a head
 // that differs.
-func (r *CatchUp) Compare(st *conn.Progress, server []byte, masks []*regexp.Regexp) (rest []byte) {
-	r.backlog.Acked(st.ClientAcked)
+func (r *CatchUp) Compare(st *conn.StreamState, server []byte, masks []*regexp.Regexp) (rest []byte) {
+	r.retransmitBuffer.Acked(st.ClientAcked)
 	key, f := r.conn.Plane.Key(), r.conn.Session.Flight()
 	framedTo := f.Answered + int64(r.conn.Session.Opaque(session.Responses))
 	acked := r.requests.offsetOf(st.ClientAcked)
@@ -125,7 +125,7 @@ func (r *CatchUp) Compare(st *conn.Progress, server []byte, masks []*regexp.Rege
 		}
 		r.offset += int64(len(part))
 		if r.replaces && r.offset > acked {
-			r.backlog.Add(r.digest.At, part)
+			r.retransmitBuffer.Add(r.digest.At, part)
 		}
 		r.digest.Add(key, part)
 		rest = rest[n:]
@@ -139,7 +139,7 @@ func (r *CatchUp) Compare(st *conn.Progress, server []byte, masks []*regexp.Rege
 // nextPart consumes the first n bytes of server, and returns the corresponding bytes of the client's stream, up to the offset
 // limit. In a body, these are the server's own bytes. For headers, which may differ slightly, they are the version that the
 // client has received.
-func (r *CatchUp) nextPart(f *session.Flight, limit int64, server []byte, masks []*regexp.Regexp) (part []byte, n int, isEqual bool) {
+func (r *CatchUp) nextPart(f *session.InFlightRequests, limit int64, server []byte, masks []*regexp.Regexp) (part []byte, n int, isEqual bool) {
 	for i := range f.Open {
 		x := &f.Open[i]
 		if x.IsAnswered && x.End <= r.offset {
@@ -161,7 +161,7 @@ func (r *CatchUp) nextPart(f *session.Flight, limit int64, server []byte, masks 
 
 // IsOvertaken reports whether the connection has moved on, so that the resume must be cancelled: the former server has
 // finished the response first, or has got a new request, which must not reach two servers (R2).
-func (r *CatchUp) IsOvertaken(st *conn.Progress) bool {
+func (r *CatchUp) IsOvertaken(st *conn.StreamState) bool {
 	if !r.requests.MayResume(st) || st.Ends[session.Requests] != r.requestEnd {
 		return true
 	}
@@ -186,17 +186,17 @@ func isTooSlow(took time.Duration, repeated, all int64) bool {
 }
 
 // lag returns by how many bytes the data plane's digest has advanced beyond the goal.
-func (r *CatchUp) lag(st *conn.Progress) int64 {
+func (r *CatchUp) lag(st *conn.StreamState) int64 {
 	return max(0, r.requests.offsetOf(st.Digest.At)-r.goalOffset)
 }
 
 // IsStuckAtGap reports whether the goal cannot advance, because a segment of the failed server never reached the gateway.
-func (r *CatchUp) IsStuckAtGap(st *conn.Progress) bool {
+func (r *CatchUp) IsStuckAtGap(st *conn.StreamState) bool {
 	return r.conn.HasFailed && HasGap(st) && r.lag(st) == 0
 }
 
 // IsRepairAbandoned reports whether the client has ignored the retransmissions of Repair for too long.
-func (r *CatchUp) IsRepairAbandoned(now time.Time) bool { return r.backlog.IsAbandoned(now) }
+func (r *CatchUp) IsRepairAbandoned(now time.Time) bool { return r.retransmitBuffer.IsAbandoned(now) }
 
 // Room returns the receive window for the joining server: what it needs to reach the goal, limited to its share of allRoom.
 // unmatched is the number of its bytes that Compare has left.
@@ -208,7 +208,7 @@ func (r *CatchUp) Room(unmatched int) uint32 {
 // EndRound runs when the new server has matched all bytes up to the goal. It starts another round, unless the server has
 // caught up. A server that replaces the only leg must match everything that the client has (R3). A new backup may be up to
 // maxLag behind. attempt is the number of the join.
-func (r *CatchUp) EndRound(now time.Time, st *conn.Progress, attempt uint8) (hasCaughtUp bool) {
+func (r *CatchUp) EndRound(now time.Time, st *conn.StreamState, attempt uint8) (hasCaughtUp bool) {
 	lag := r.lag(st)
 	r.isLevel = lag == 0 && !HasGap(st)
 	// The digest advances only at a moment without gaps, which a server that keeps sending may never have.
@@ -225,8 +225,8 @@ func (r *CatchUp) EndRound(now time.Time, st *conn.Progress, attempt uint8) (has
 
 // Repair retransmits bytes that the client has lost, from the new server's verified copy, in case the former server no longer
 // does.
-func (r *CatchUp) Repair(now time.Time, st *conn.Progress) (hasSent bool) {
-	releases, again := r.backlog.Repair(now, r.goal.At, st.Primary)
+func (r *CatchUp) Repair(now time.Time, st *conn.StreamState) (hasSent bool) {
+	releases, again := r.retransmitBuffer.Repair(now, r.goal.At, st.Primary)
 	for _, release := range releases {
 		_ = r.conn.Plane.Release(r.conn.ID, release) // retransmission covers an error
 	}

@@ -21,7 +21,7 @@ const (
 
 // SettleDetached closes a detached connection if it can no longer get a server, or has waited too long. Otherwise it
 // schedules the next check. parkLimit is how long a request may wait for a server.
-func (p *Policy) SettleDetached(now time.Time, st *conn.Progress, n pool.Need, parkLimit time.Duration) {
+func (p *Policy) SettleDetached(now time.Time, st *conn.StreamState, n pool.LegChange, parkLimit time.Duration) {
 	isClosing := st.IsClosing || p.conn.HoldsOnlyFIN(st) || p.service.ClosesIdle
 	mayGetLeg := p.service.Config.Does().RetriesReads && p.conn.CanJoinNow()
 	deadline := p.conn.Parking.Since.Add(p.detachedLimit(st, n, parkLimit))
@@ -37,7 +37,7 @@ func (p *Policy) SettleDetached(now time.Time, st *conn.Progress, n pool.Need, p
 }
 
 // detachedLimit returns how long a detached connection may stay idle, or how long its request may wait for a server.
-func (p *Policy) detachedLimit(st *conn.Progress, n pool.Need, parkLimit time.Duration) time.Duration {
+func (p *Policy) detachedLimit(st *conn.StreamState, n pool.LegChange, parkLimit time.Duration) time.Duration {
 	mayServeSoon := func(s *pool.Server) bool {
 		mayReturn := p.service.StateOf(s.ID).IsFailing() && s.Weight > 0
 		options := p.service.Server(s.ID).TCPOptions
@@ -64,11 +64,11 @@ func (p *Policy) detachedLimit(st *conn.Progress, n pool.Need, parkLimit time.Du
 const firstRequestTime = time.Second
 
 // DetachForStop takes the legs from a connection that is between two requests. SettleDetached then sends the client a FIN.
-func (p *Policy) DetachForStop(now time.Time, st *conn.Progress, isJoining bool) {
+func (p *Policy) DetachForStop(now time.Time, st *conn.StreamState, isJoining bool) {
 	if st.IsClosing || st.Phase == conn.PhaseDetached {
 		return
 	}
-	quiet := now.Sub(p.requests.milestone.since)
+	quiet := now.Sub(p.requests.exchangeProgress.since)
 	p.conn.WakeAt(now.Add(reviewAfter)) // the client's last acknowledgement and the backup's progress cause no tap
 	switch {
 	case p.conn.Session.Position() != session.AtBoundary, isJoining, p.conn.HasHeldRequest():
@@ -84,6 +84,6 @@ func (p *Policy) DetachForStop(now time.Time, st *conn.Progress, isJoining bool)
 }
 
 // isBackupBehind reports whether a backup has sent less than the client has got.
-func isBackupBehind(st *conn.Progress) bool {
+func isBackupBehind(st *conn.StreamState) bool {
 	return st.BackupLeg().IsOpen() && conn.Before(st.BackupLeg().Sent, st.Ends[session.Responses])
 }

@@ -12,7 +12,7 @@ import (
 
 // This file decides when an HTTP connection with one leg changes its server. The gateway connects to a server only when a
 // request is waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight
-// (doubt.go). docs/design/resume.md has the rules H1 to H11.
+// (probe.go). docs/design/resume.md has the rules H1 to H11.
 
 // holdPause is how long requests pass freely after a hold has timed out, as happens when a client keeps pipelining.
 const holdPause = time.Second
@@ -21,20 +21,20 @@ const holdPause = time.Second
 type Policy struct {
 	conn     *follow.Conn
 	service  *pool.Service
-	choice   *pool.Choice
-	requests *Requests
-	shared   *Shared
+	choice   *pool.ServerChoice
+	requests *OpenRequests
+	shared   *SharedState
 
-	doubt       doubt
-	failover    *failover // a failover that is not reported yet, or nil
-	holdsFrom   time.Time // no request is held before this time, unless the connection is parked
+	legProber   legProber
+	failover    *pendingFailover // a failover that is not reported yet, or nil
+	holdsFrom   time.Time        // no request is held before this time, unless the connection is parked
 	isGivenUp   bool
 	isDetaching bool
-	isRecent    bool // it is in Shared.recent
+	isRecent    bool // it is in SharedState.recent
 }
 
 // NewPolicy returns the Policy for the connection that has these requests.
-func NewPolicy(requests *Requests, service *pool.Service, choice *pool.Choice) *Policy {
+func NewPolicy(requests *OpenRequests, service *pool.Service, choice *pool.ServerChoice) *Policy {
 	return &Policy{conn: requests.conn, service: service, choice: choice, requests: requests, shared: requests.shared}
 }
 
@@ -46,15 +46,15 @@ func (p *Policy) IsDetaching() bool { return p.isDetaching }
 
 // Need decides whether an HTTP connection with one leg must repeat its requests elsewhere, leave its server, or get a
 // server for a new request.
-func (p *Policy) Need(st *conn.Progress) pool.Need {
+func (p *Policy) Need(st *conn.StreamState) pool.LegChange {
 	s := p.service
 	switch {
 	case !s.Config.Does().RetriesReads, s.StopsClients() && s.Task.Kind != state.Move:
-		return pool.Need{}
+		return pool.LegChange{}
 	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped
-		return pool.Need{}
+		return pool.LegChange{}
 	}
-	n := pool.Need{Replaces: true, Repeats: p.mustRepeat(st), Detaches: p.mustDetach(st)}
+	n := pool.LegChange{Replaces: true, Repeats: p.mustRepeat(st), Detaches: p.mustDetach(st)}
 	n.Rebalances = p.choice.MustRebalance && !n.Repeats && !n.Detaches && !s.StopsClients()
 	hasNewRequest := p.conn.CanJoinNow() && p.conn.HasHeldRequest() && !s.StopsClients()
 	switch {
@@ -69,12 +69,12 @@ func (p *Policy) Need(st *conn.Progress) pool.Need {
 }
 
 // mustRepeat reports whether another server must answer the open requests (H3 to H5).
-func (p *Policy) mustRepeat(st *conn.Progress) bool {
+func (p *Policy) mustRepeat(st *conn.StreamState) bool {
 	leg := st.PrimaryLeg()
 	switch {
 	case !p.requests.MayResume(st):
 		return false
-	case p.doubt.isConfirmed():
+	case p.legProber.isConfirmed():
 		return true
 	case st.Phase == conn.PhaseParked && leg.Ended:
 		diedInLongDownload := p.conn.Parking.Cause == follow.Exited && len(p.choice.Candidates(st)) > 0
@@ -84,7 +84,7 @@ func (p *Policy) mustRepeat(st *conn.Progress) bool {
 }
 
 // mustDetach reports whether the connection's next request must not go to its present leg (H1, H9).
-func (p *Policy) mustDetach(st *conn.Progress) bool {
+func (p *Policy) mustDetach(st *conn.StreamState) bool {
 	leg := st.PrimaryLeg()
 	use := p.service.StateOf(leg.Server)
 	switch {
@@ -106,7 +106,7 @@ func (p *Policy) mustDetach(st *conn.Progress) bool {
 
 // serversForRepeat returns the servers that may repeat the open requests. The server that has just closed the connection is
 // used only if there is no other.
-func (p *Policy) serversForRepeat(st *conn.Progress) []*pool.Server {
+func (p *Policy) serversForRepeat(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
 	hasClosed := st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended
 	if len(others) == 0 && hasClosed && p.choice.MayUse(own) {
@@ -118,7 +118,7 @@ func (p *Policy) serversForRepeat(st *conn.Progress) []*pool.Server {
 // serversForRequest returns the servers among which a new request is balanced. They include the connection's last server, or
 // `balance: source` and backup servers would not work. If all other servers have proved unusable, for example for lack of a
 // TCP option, the last server is included even while drained, so that the request does not fail.
-func (p *Policy) serversForRequest(st *conn.Progress) []*pool.Server {
+func (p *Policy) serversForRequest(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
 	if own == nil || !p.choice.Retry.MayTry(own.ID) {
 		return others
@@ -132,7 +132,7 @@ func (p *Policy) serversForRequest(st *conn.Progress) []*pool.Server {
 
 // SettleIdle tells the data plane that a connection is between two requests, and detaches the connection if it must give up its
 // leg.
-func (p *Policy) SettleIdle(now time.Time, st *conn.Progress, n pool.Need, isJoining bool) {
+func (p *Policy) SettleIdle(now time.Time, st *conn.StreamState, n pool.LegChange, isJoining bool) {
 	p.isDetaching = n.Detaches
 	switch {
 	case st.IsClosing, st.IsUnsure, st.BackupLeg().Up, isJoining, !p.conn.CanJoinNow():
@@ -145,18 +145,18 @@ func (p *Policy) SettleIdle(now time.Time, st *conn.Progress, n pool.Need, isJoi
 		p.conn.Send(conn.Command{Kind: conn.CommandDetach, Ends: p.conn.Ends()})
 		p.conn.Parking.WasLeft = p.conn.Parking.WasLeft || !st.PrimaryLeg().Ended
 		p.service.Line.WakeFirst()
-		p.conn.WakeAt(now.Add(follow.RecheckAfter(now.Sub(p.requests.milestone.since))))
+		p.conn.WakeAt(now.Add(follow.RecheckAfter(now.Sub(p.requests.exchangeProgress.since))))
 	case !st.IsIdle:
 		p.conn.Send(conn.Command{Kind: conn.CommandMarkIdle, Ends: p.conn.Ends()})
 		if st.ClientAcked != st.Ends[session.Responses] { // the acknowledgement causes no tap
-			p.conn.WakeAt(now.Add(max(reviewAfter, follow.RecheckAfter(now.Sub(p.requests.milestone.since)))))
+			p.conn.WakeAt(now.Add(max(reviewAfter, follow.RecheckAfter(now.Sub(p.requests.exchangeProgress.since)))))
 		}
 	}
 }
 
 // HoldsNextRequest reports whether the client's next request must wait for the daemon, because it may go to another server. A
 // request that has waited for too long, as in a pipeline, goes to the present server (J5).
-func (p *Policy) HoldsNextRequest(now time.Time, n pool.Need, isHeldTooLong bool) bool {
+func (p *Policy) HoldsNextRequest(now time.Time, n pool.LegChange, isHeldTooLong bool) bool {
 	if isHeldTooLong {
 		p.holdsFrom = now.Add(holdPause)
 		p.choice.MustRebalance = false
@@ -173,16 +173,16 @@ func (p *Policy) HoldsNextRequest(now time.Time, n pool.Need, isHeldTooLong bool
 	return true
 }
 
-// NoteTap schedules a check of an HTTP connection that has had traffic (see reviewAfter). A response also confirms a
+// RecordTap schedules a check of an HTTP connection that has had traffic (see reviewAfter). A response also confirms a
 // pending failover.
-func (p *Policy) NoteTap(t *conn.Tap) {
+func (p *Policy) RecordTap(t *conn.Tap) {
 	if t.Kind == conn.TapResponse {
 		p.reportFailover()
 	}
 	if (p.isDetaching || p.service.Line.IsCrowded()) && p.conn.CanJoinNow() {
 		p.conn.MarkDue()
 	}
-	p.shared.noteRecent(p)
+	p.shared.recordRecent(p)
 }
 
 // IsBalancing reports whether the running join is for a new HTTP request, and no server has failed.
@@ -190,23 +190,23 @@ func (p *Policy) IsBalancing() bool {
 	return p.service.Resumes() && !p.requests.IsResuming() && !p.conn.Parking.WasDown
 }
 
-// failover is a change of server that is reported only once the new server has responded. The former server may have closed
+// pendingFailover is a change of server that is reported only once the new server has responded. The former server may have closed
 // the connection on purpose, as nginx does with `return 444`. If the new server does the same, no request was saved.
-type failover struct {
+type pendingFailover struct {
 	conn.Failover
 	requests int // number of repeated requests
 }
 
-// NoteMoved updates the HTTP state after a successful join. Unless the join was ordinary load balancing, it records a
+// RecordMoved updates the HTTP state after a successful join. Unless the join was ordinary load balancing, it records a
 // failover. from and to are the servers' IDs, and hasResponded is whether the new server has sent bytes during the join.
-func (p *Policy) NoteMoved(from, to uint16, hasResponded bool) {
-	p.doubt = doubt{}
+func (p *Policy) RecordMoved(from, to uint16, hasResponded bool) {
+	p.legProber = legProber{}
 	p.choice.MustRebalance = false
 	p.failover = nil
 	if !p.service.Resumes() || p.IsBalancing() {
 		return
 	}
-	p.failover = &failover{Failover: conn.Failover{Service: p.service.ID, From: from, To: to}}
+	p.failover = &pendingFailover{Failover: conn.Failover{Service: p.service.ID, From: from, To: to}}
 	r := p.requests.CatchUp()
 	if r == nil {
 		return

@@ -1,5 +1,5 @@
 // Package resume has the joiner's rules for HTTP, whose requests can be repeated on another server. It has three main types:
-//   - Requests decides whether and when a connection's open requests may be repeated.
+//   - OpenRequests decides whether and when a connection's open requests may be repeated.
 //   - CatchUp checks that the new server reproduces what the client already has.
 //   - Policy decides when a connection with one leg leaves its server, and how long it stays without a server.
 //
@@ -18,9 +18,9 @@ import (
 // delay batches the work: a busy connection is checked ten times a second, and a short connection not at all.
 const reviewAfter = 100 * time.Millisecond
 
-// Shared is what all HTTP connections of a gateway have in common.
-type Shared struct {
-	Agenda *follow.Agenda
+// SharedState is what all HTTP connections of a gateway have in common.
+type SharedState struct {
+	Scheduler *follow.Scheduler
 	// StandbysKnow is join.Config.StandbysKnow. It may be nil.
 	StandbysKnow func(now time.Time, id conn.ID) bool
 	// OnFailover is called when a new leg has responded in place of a lost leg, with the number of repeated requests. Both
@@ -32,21 +32,21 @@ type Shared struct {
 	reviewAt time.Time // when Review next checks the recent connections; zero if not scheduled
 }
 
-// noteRecent includes a connection in the next review.
-func (s *Shared) noteRecent(p *Policy) {
+// recordRecent includes a connection in the next review.
+func (s *SharedState) recordRecent(p *Policy) {
 	if p.isRecent {
 		return
 	}
 	p.isRecent = true
 	s.recent = append(s.recent, p)
 	if len(s.recent) == 1 {
-		s.Agenda.Ring()
+		s.Scheduler.Ring()
 	}
 }
 
 // Review queues the connections with recent traffic for a check, once reviewAfter has passed. It returns the time of the next
 // Review, or zero if no connection is waiting.
-func (s *Shared) Review(now time.Time) (next time.Time) {
+func (s *SharedState) Review(now time.Time) (next time.Time) {
 	switch {
 	case len(s.recent) == 0:
 	case s.reviewAt.IsZero():

@@ -29,7 +29,7 @@ func (w Write) names() (bases, folders []string) {
 }
 
 // isTooDeep also counts repeated names, because ProFTPD needs many seconds to refuse a deep path, while the write holds its locks.
-func (e *execution) isTooDeep() bool {
+func (e *writeExecution) isTooDeep() bool {
 	slashes := max(strings.Count(e.Prefix.Argument, "/"), strings.Count(e.Command.Argument, "/"))
 	return slashes >= mostNames || len(e.bases)+len(e.folders) > mostNames
 }
@@ -56,9 +56,9 @@ func (w Write) setsMode() bool          { return w.is("SITE CHMOD", "SITE CHGRP"
 // paths returns the paths of the prefix and of the command. A destination comes last.
 func (w Write) paths() []string { return append(w.Prefix.Paths(), w.Command.Paths()...) }
 
-func (e *execution) lock(step Step) Outcome {
+func (e *writeExecution) lock(step Step) StepResult {
 	if !e.IsMirrored {
-		return Outcome{}
+		return StepResult{}
 	}
 	return e.do(step)
 }
@@ -93,13 +93,13 @@ func (w Write) fileLocks() []string {
 
 // lockPath waits without a limit, because each server could mix two uploads of one file in its own way. An upload does not hold
 // this lock while its client is silent: see Transfer.
-func (e *execution) lockPath() (ok bool) {
+func (e *writeExecution) lockPath() (ok bool) {
 	return !e.lock(Step{Action: Lock, Exclusive: e.pathLocks()}).HasFailed
 }
 
 // joinUploads waits briefly for the other uploads of the same base name, and then shows this upload to meetsUpload.
-func (e *execution) joinUploads() (ok bool) {
-	isSecond := e.lock(Step{Action: Lock, Exclusive: locksOf("upload", e.bases), Timeout: longestTurn}).HasFailed
+func (e *writeExecution) joinUploads() (ok bool) {
+	isSecond := e.lock(Step{Action: Lock, Exclusive: locksOf("upload", e.bases), Timeout: maxLockWait}).HasFailed
 	if isSecond || e.meetsUpload() { // an earlier upload may have gone on without that lock
 		e.contested = e.bases
 	}
@@ -107,14 +107,14 @@ func (e *execution) joinUploads() (ok bool) {
 }
 
 // meetsUpload reports whether another write is uploading a file that has one of this write's base names.
-func (e *execution) meetsUpload() bool {
+func (e *writeExecution) meetsUpload() bool {
 	return e.lock(Step{Action: Probe, Exclusive: locksOf("transfer", e.bases)}).HasFailed
 }
 
 // lockContents keeps those writes apart that could leave different files although all servers give the same replies. For example,
 // some servers create a file only at the end of its upload, so a deletion could hit the old file at one server, and the new file
 // at the other server. It returns how long it has waited.
-func (e *execution) lockContents() time.Duration {
+func (e *writeExecution) lockContents() time.Duration {
 	var waited time.Duration
 	step := Step{Shared: locksOf("tree", e.folders)}
 	switch {
@@ -136,21 +136,21 @@ func (e *execution) lockContents() time.Duration {
 
 // shareName keeps deletions, renames and copies away while the servers open or close an upload's file. In between, a deletion or
 // rename has the same effect at all servers, because they go on writing to the open file.
-func (e *execution) shareName() time.Duration {
+func (e *writeExecution) shareName() time.Duration {
 	return e.lockOrContest(Step{Shared: locksOf("name", e.bases)})
 }
 
 // lockEnd takes the locks under which an upload's file is closed and compared.
-func (e *execution) lockEnd() {
+func (e *writeExecution) lockEnd() {
 	e.lock(Step{Action: Lock, Shared: e.fileLocks()})
 	e.shareName()
 }
 
-func (e *execution) unlock(locks []string) { e.lock(Step{Action: Unlock, Text: locks[0]}) }
+func (e *writeExecution) unlock(locks []string) { e.lock(Step{Action: Unlock, Text: locks[0]}) }
 
 // regainPath waits for the user's other sessions that have begun to write the upload's file while its client was silent. They
 // may need the locks of lockEnd meanwhile.
-func (e *execution) regainPath() (ok bool) {
+func (e *writeExecution) regainPath() (ok bool) {
 	e.unlock(e.fileLocks())
 	e.unlock(locksOf("name", e.bases))
 	if !e.lockPath() {
@@ -162,8 +162,8 @@ func (e *execution) regainPath() (ok bool) {
 
 // lockOrContest waits only briefly for the locks of a step, because their holder may be busy with another file of the same name.
 // Then it takes the locks that are free, and contests the others. It returns how long it has waited.
-func (e *execution) lockOrContest(step Step) time.Duration {
-	step.Action, step.Timeout = Lock, longestTurn
+func (e *writeExecution) lockOrContest(step Step) time.Duration {
+	step.Action, step.Timeout = Lock, maxLockWait
 	all := e.lock(step)
 	if !all.HasFailed {
 		return all.Took
@@ -184,7 +184,7 @@ func (e *execution) lockOrContest(step Step) time.Duration {
 
 // lockOrder waits for the writes that could change this write's reply, such as the creation of its folder. In different orders,
 // the servers would give different replies, and the backup would become stale.
-func (e *execution) lockOrder() Outcome {
+func (e *writeExecution) lockOrder() StepResult {
 	bases, folders := locksOf("entry", e.bases), locksOf("entry", e.folders)
 	if e.isUpload() {
 		return e.lock(Step{Action: Order, Shared: append(bases, folders...)})

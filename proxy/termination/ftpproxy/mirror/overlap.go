@@ -15,7 +15,7 @@ const unreadable = "a write may have left different files, and its user may not 
 func renameStamp(base string) string { return "renamed/" + base }
 
 // announceRename tells the uploads in flight that a rename may have taken their file away.
-func (e *execution) announceRename() {
+func (e *writeExecution) announceRename() {
 	if e.is("RNTO") && e.meetsUpload() {
 		_, source := wire.Elements(e.Directory, e.Prefix.Argument)
 		e.do(Step{Action: Touch, Text: renameStamp(source)})
@@ -23,20 +23,20 @@ func (e *execution) announceRename() {
 }
 
 // watch remembers some stamps for wasTouched.
-func (e *execution) watch(stamps ...string) {
+func (e *writeExecution) watch(stamps ...string) {
 	e.stamps = map[string]uint64{}
 	for _, name := range stamps {
 		e.stamps[name] = e.do(Step{Action: Stamp, Text: name}).Stamp
 	}
 }
 
-func (e *execution) wasTouched(stamp string) bool {
+func (e *writeExecution) wasTouched(stamp string) bool {
 	return e.do(Step{Action: Stamp, Text: stamp}).Stamp != e.stamps[stamp]
 }
 
 // overlaps returns the base names that another write may have changed at the same time. Call it when the servers have replied.
 // Only the last of several overlapping writes sees the final files, so a write that has contested a name tells the others.
-func (e *execution) overlaps() (bases []string) {
+func (e *writeExecution) overlaps() (bases []string) {
 	for _, name := range e.contested {
 		e.do(Step{Action: Touch, Text: name})
 	}
@@ -49,7 +49,7 @@ func (e *execution) overlaps() (bases []string) {
 }
 
 // compareChange compares the files that a write other than an upload has changed, if they have one of some base names.
-func (e *execution) compareChange(bases []string) {
+func (e *writeExecution) compareChange(bases []string) {
 	if keepsContents := e.isOfEmptyFolder() || e.setsTime() || e.setsMode(); keepsContents {
 		return
 	}
@@ -72,7 +72,7 @@ func (e *execution) compareChange(bases []string) {
 
 // compareUpload compares the file of an upload that has failed, has overlapped, or may have been renamed. sent is the outcome of
 // its Transfer.
-func (e *execution) compareUpload(sent Outcome, reply wire.Reply) {
+func (e *writeExecution) compareUpload(sent StepResult, reply wire.Reply) {
 	mayHaveOverlapped := len(e.overlaps()) > 0
 	mayHaveMoved := func() bool { return mayHaveOverlapped || e.wasTouched(renameStamp(e.bases[0])) }
 	if isCertain := reply.IsPositive() && !mayHaveMoved(); isCertain || reply == wire.Lost || len(e.servers) == 1 {
@@ -102,7 +102,7 @@ func (e *execution) compareUpload(sent Outcome, reply wire.Reply) {
 
 // compareFile keeps the servers that have the same file as the primary, or lack it too. It returns the primary's reply to SIZE.
 // needsDigest means that files of equal length may still differ.
-func (e *execution) compareFile(file string, needsDigest bool) (size wire.Reply) {
+func (e *writeExecution) compareFile(file string, needsDigest bool) (size wire.Reply) {
 	size = e.compare(Size, file)
 	if size.IsPositive() && needsDigest && !e.compare(Digest, file).IsPositive() {
 		e.doubt(unreadable)
@@ -112,7 +112,7 @@ func (e *execution) compareFile(file string, needsDigest bool) (size wire.Reply)
 
 // compare keeps the servers that tell the same about a file as the primary does, and returns the primary's reply. A single server
 // is not asked.
-func (e *execution) compare(property Action, file string) wire.Reply {
+func (e *writeExecution) compare(property StepKind, file string) wire.Reply {
 	if len(e.servers) == 1 {
 		return wire.Lost
 	}
@@ -124,7 +124,7 @@ func (e *execution) compare(property Action, file string) wire.Reply {
 }
 
 // doubt makes the service unverified, if the write has more than one server left.
-func (e *execution) doubt(reason string) {
+func (e *writeExecution) doubt(reason string) {
 	if len(e.servers) > 1 {
 		e.do(Step{Action: Doubt, Servers: e.servers[1:], Text: reason})
 	}

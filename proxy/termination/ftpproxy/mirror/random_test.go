@@ -49,7 +49,7 @@ type world struct {
 	confirmed        [][]uint16       // for each confirmed write, the servers that have executed it
 	openFiles        map[*[]byte]bool // those that a server is receiving
 	hasMovedOpenFile bool             // the gateway cannot order the writes of that file any more
-	outOfReach       []*[]byte        // files that the gateway cannot compare: see noteReach
+	outOfReach       []*[]byte        // files that the gateway cannot compare: see recordReach
 	complaint        string           // what a client has suffered that one server would have spared it
 }
 
@@ -208,49 +208,49 @@ func (c *client) write(yield func(struct{}) bool) {
 // pathOf returns a file's key on the disks.
 func (c *client) pathOf(name string) string { return c.home + "/" + name }
 
-func (c *client) do(step Step) (outcome Outcome) {
+func (c *client) do(step Step) (stepResult StepResult) {
 	c.yield(struct{}{})
 	switch step.Action {
 	case Lock, Order:
-		outcome.HasFailed = !c.lock(step)
+		stepResult.HasFailed = !c.lock(step)
 	case Begin:
 		c.begin()
 	case Unlock:
 		c.release(step.Text)
 	case Probe:
-		outcome.HasFailed = c.holderOf(step) != nil
+		stepResult.HasFailed = c.holderOf(step) != nil
 	case Stamp:
-		outcome.Stamp = c.stamps[step.Text]
+		stepResult.Stamp = c.stamps[step.Text]
 	case Touch:
 		c.stamps[step.Text]++
 	case Keep:
-		outcome.HasFailed = !c.keep(step.Servers)
+		stepResult.HasFailed = !c.keep(step.Servers)
 	case Doubt:
 		c.isUnverified = true
 	case Enter:
-		outcome.Responses = c.atEach(step.Servers, func(uint16) wire.Reply { return "250" })
+		stepResult.Responses = c.atEach(step.Servers, func(uint16) wire.Reply { return "250" })
 	case Prepare:
 		c.isLost = [2]bool{}
 		up := slices.DeleteFunc(slices.Clone(c.order), func(server uint16) bool { return c.isStale[server] })
-		outcome.Responses = c.atEach(up, func(uint16) wire.Reply { return "200" })
+		stepResult.Responses = c.atEach(up, func(uint16) wire.Reply { return "200" })
 	case Open:
 		defer c.unlock(Order)
-		if outcome.HasFailed = c.timesOut(); outcome.HasFailed {
+		if stepResult.HasFailed = c.timesOut(); stepResult.HasFailed {
 			c.unlock(Order)
 		}
-		outcome.Responses = c.atEach(step.Servers, c.openFile)
+		stepResult.Responses = c.atEach(step.Servers, c.openFile)
 	case Transfer:
-		outcome = c.transfer(step)
+		stepResult = c.transfer(step)
 	case Finish:
-		outcome.Responses = c.atEach(step.Servers, c.closeFile)
+		stepResult.Responses = c.atEach(step.Servers, c.closeFile)
 	case Ask, Size, Digest:
 		if step.Action == Digest || step.Action == Ask && c.timesOut() {
 			c.unlock(Order)
 		}
-		outcome.Responses = c.atEach(step.Servers, func(server uint16) wire.Reply { return c.ask(server, step) })
+		stepResult.Responses = c.atEach(step.Servers, func(server uint16) wire.Reply { return c.ask(server, step) })
 	default:
 	}
-	return outcome
+	return stepResult
 }
 
 // begin waits for the end of a freeze, which lasts until no write is in flight.
@@ -309,7 +309,7 @@ func (c *client) release(name string) {
 	c.locks = slices.DeleteFunc(c.locks, func(h held) bool { return h.by == c && h.hasLock(name) })
 }
 
-func (c *client) unlock(action Action) {
+func (c *client) unlock(action StepKind) {
 	c.locks = slices.DeleteFunc(c.locks, func(h held) bool { return h.by == c && h.Action == action })
 }
 
@@ -343,7 +343,7 @@ func (c *client) ask(server uint16, step Step) wire.Reply {
 	switch {
 	case step.Action != Ask:
 		name = c.pathOf(step.Text)
-		c.noteReach(disk[name], c.open[server])
+		c.recordReach(disk[name], c.open[server])
 	case c.Prefix.Verb != "" && !c.isUpload():
 		name = c.pathOf(c.Prefix.Paths()[0])
 	}
@@ -372,9 +372,9 @@ func (c *client) ask(server uint16, step Step) wire.Reply {
 	return "250"
 }
 
-// noteReach notes a limit (docs/FAILURES.md) when the gateway examines the file that it has found at an upload's path. If the
+// recordReach notes a limit (docs/FAILURES.md) when the gateway examines the file that it has found at an upload's path. If the
 // uploaded file has been renamed, the gateway does not notice that if the path has another file, or if the client has vanished.
-func (c *client) noteReach(found, uploaded *[]byte) {
+func (c *client) recordReach(found, uploaded *[]byte) {
 	if uploaded != nil && found != uploaded && (found != nil || c.hasVanished) {
 		c.outOfReach = append(c.outOfReach, uploaded)
 	}
@@ -400,12 +400,12 @@ func (c *client) openFile(server uint16) wire.Reply {
 }
 
 // transfer stores some bytes. The client may pause, break off or vanish, and each server may stop early, as with a full disk.
-func (c *client) transfer(step Step) (outcome Outcome) {
+func (c *client) transfer(step Step) (stepResult StepResult) {
 	start, _ := strconv.Atoi(c.Prefix.Argument)
 	for offset := range c.IntN(4) {
 		if c.pauses && c.IntN(4) == 0 {
 			c.fallSilent(step)
-			outcome.HasFailed = !c.lock(Step{Action: Lock, Exclusive: step.Exclusive, Timeout: step.Timeout})
+			stepResult.HasFailed = !c.lock(Step{Action: Lock, Exclusive: step.Exclusive, Timeout: step.Timeout})
 		}
 		c.atEach(step.Servers, func(server uint16) wire.Reply {
 			if c.hasStopped[server] = c.hasStopped[server] || c.fails(); !c.hasStopped[server] {
@@ -418,9 +418,9 @@ func (c *client) transfer(step Step) (outcome Outcome) {
 	if c.dropsLinks && c.IntN(3) == 0 {
 		c.fallSilent(step)
 		c.isBrokenOff, c.hasVanished = true, true
-		return Outcome{HasFailed: true, WasSilent: true}
+		return StepResult{HasFailed: true, WasSilent: true}
 	}
-	return outcome
+	return stepResult
 }
 
 func (c *client) fallSilent(transfer Step) {

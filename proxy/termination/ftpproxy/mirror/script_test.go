@@ -41,15 +41,15 @@ type script struct {
 	trace  strings.Builder
 }
 
-var usualReplies = map[Action]string{Prepare: "200", Enter: "250", Ask: "250", Open: "150", Finish: "226", Size: "213 9", Digest: "213 abc"}
+var usualReplies = map[StepKind]string{Prepare: "200", Enter: "250", Ask: "250", Open: "150", Finish: "226", Size: "213 9", Digest: "213 abc"}
 
-func (s *script) do(step Step) (outcome Outcome) {
+func (s *script) do(step Step) (stepResult StepResult) {
 	locks := step.Exclusive
 	for _, shared := range step.Shared {
 		locks = append(locks, "("+shared+")")
 	}
 	if step.Action == Lock && len(locks) == 0 {
-		return outcome
+		return stepResult
 	}
 	name := strings.TrimSpace(string(step.Action) + " " + strings.TrimSpace(step.Text+" "+strings.Join(locks, ", ")))
 	event := ""
@@ -59,7 +59,7 @@ func (s *script) do(step Step) (outcome Outcome) {
 		}
 	}
 	if step.Action == Stamp {
-		return Outcome{Stamp: s.stamps[step.Text]}
+		return StepResult{Stamp: s.stamps[step.Text]}
 	}
 	s.trace.WriteString(name)
 	if step.Servers != nil {
@@ -76,21 +76,21 @@ func (s *script) do(step Step) (outcome Outcome) {
 	case "renamed":
 		s.stamps[renameStamp("a")]++
 	case "silent":
-		outcome.HasFailed, outcome.WasSilent = true, true
+		stepResult.HasFailed, stepResult.WasSilent = true, true
 	case "fails":
-		outcome.HasFailed = true
+		stepResult.HasFailed = true
 	case "dismissed":
-		outcome.IsDismissed = true
+		stepResult.IsDismissed = true
 		replies = []string{"", ""}
 	case "slow":
-		outcome.Took = time.Minute
+		stepResult.Took = time.Minute
 	default:
 		replies = strings.Split(strings.ReplaceAll(event, "lost", ""), " | ")
 	}
 	for i, server := range step.Servers {
-		outcome.Responses = append(outcome.Responses, Response{server, wire.Reply(replies[i])})
+		stepResult.Responses = append(stepResult.Responses, Response{server, wire.Reply(replies[i])})
 	}
-	return outcome
+	return stepResult
 }
 
 func TestDownload(t *testing.T) {

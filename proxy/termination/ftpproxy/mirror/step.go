@@ -1,7 +1,7 @@
 // Package mirror has the rules that keep the files of several FTP servers equal: all servers execute each write, in one order,
 // and a client gets its reply only when each server has given the same reply, or is stale.
 //
-// The package is pure: it has no goroutine, socket or clock. A Write emits one Step at a time, and continues with the Outcome of
+// The package is pure: it has no goroutine, socket or clock. A Write emits one Step at a time, and continues with the StepResult of
 // that step. A Download decides what a client gets after a failover. docs/design/ftp.md has the rules in prose.
 package mirror
 
@@ -11,59 +11,59 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// Action is what a Step does.
-type Action string
+// StepKind is what a Step does.
+type StepKind string
 
 // The actions. The caller releases whatever a write still holds when Write.Run returns.
 const (
 	// Lock takes the locks Exclusive and Shared. It fails after Timeout unless that is 0, or if the client gives up before the
 	// servers have got the command.
-	Lock Action = "lock"
-	// Order is like Lock, for the locks of the write's turn, which Ask and Open can end early.
-	Order Action = "order"
+	Lock StepKind = "lock"
+	// Order is like Lock, for the write's order locks, which Ask and Open can release early.
+	Order StepKind = "order"
 	// Unlock releases the lock Text, and the locks that were taken together with it.
-	Unlock Action = "unlock"
+	Unlock StepKind = "unlock"
 	// Probe fails if another write holds one of the locks Exclusive. It neither waits nor keeps a lock.
-	Probe Action = "probe"
+	Probe StepKind = "probe"
 	// Stamp returns the stamp with the name Text, a number that all writes share.
-	Stamp Action = "stamp"
+	Stamp StepKind = "stamp"
 	// Touch changes that stamp.
-	Touch Action = "touch"
+	Touch StepKind = "touch"
 	// Begin waits for the end of a freeze. It fails if the client gives up.
-	Begin Action = "begin"
+	Begin StepKind = "begin"
 	// Pause waits for Timeout. It fails if the client gives up.
-	Pause Action = "pause"
+	Pause StepKind = "pause"
 	// Prepare gives Servers the session's login and settings, and for an upload a data connection. Without Servers, it prepares
 	// all servers that are up, the primary first. A positive reply means that the server is ready.
-	Prepare Action = "prepare"
+	Prepare StepKind = "prepare"
 	// Enter sends CWD to Servers, unless the primary's working directory has been renamed, which gives a negative reply.
-	Enter Action = "enter"
-	// Ask sends the command Text to Servers, and waits for their final replies. It ends the turn if no server has replied
+	Enter StepKind = "enter"
+	// Ask sends the command Text to Servers, and waits for their final replies. It releases the order locks if no server has replied
 	// after Timeout.
-	Ask Action = "ask"
-	// Open sends the upload's command Text to Servers, each after the first reply of the one before. It ends the turn when it
+	Ask StepKind = "ask"
+	// Open sends the upload's command Text to Servers, each after the first reply of the one before. It releases the order locks when it
 	// has all replies, or after Timeout, and in the latter case it fails.
-	Open Action = "open"
+	Open StepKind = "open"
 	// Transfer sends the reply Text to the client, and copies the client's data to Servers. The write holds the locks Exclusive,
 	// and releases them whenever the client is silent for Timeout. When the client goes on, Transfer waits as long to take them
 	// again. It fails if it ends without these locks.
-	Transfer Action = "transfer"
+	Transfer StepKind = "transfer"
 	// Finish ends the data at Servers as the client has ended them, and waits for the final replies. Only a server that has got
 	// the whole file can give a positive reply.
-	Finish Action = "finish"
+	Finish StepKind = "finish"
 	// Size asks Servers for the length in bytes of the file Text.
-	Size Action = "size"
-	// Digest reads the file Text from Servers. Positive replies are equal if the contents are equal. It ends the turn.
-	Digest Action = "digest"
+	Size StepKind = "size"
+	// Digest reads the file Text from Servers. Positive replies are equal if the contents are equal. It releases the order locks.
+	Digest StepKind = "digest"
 	// Doubt reports that the files of Servers may differ from the primary's, for the reason Text.
-	Doubt Action = "doubt"
+	Doubt StepKind = "doubt"
 	// Keep makes all servers but Servers stale. It fails if Servers are stale themselves.
-	Keep Action = "keep"
+	Keep StepKind = "keep"
 )
 
 // Step is an effect of a write.
 type Step struct {
-	Action  Action
+	Action  StepKind
 	Servers []uint16 // IDs, the primary first
 	Text    string
 	Timeout time.Duration
@@ -71,8 +71,8 @@ type Step struct {
 	Exclusive, Shared []string // the names of locks
 }
 
-// Outcome is the result of a Step.
-type Outcome struct {
+// StepResult is the result of a Step.
+type StepResult struct {
 	HasFailed   bool
 	IsDismissed bool      // all servers are lost, because each has ended the session with 421
 	WasSilent   bool      // the client has sent nothing for the last Timeout of a Transfer

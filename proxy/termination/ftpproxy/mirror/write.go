@@ -17,8 +17,8 @@ const (
 )
 
 const (
-	// longestTurn is how long a write waits for a namesake, which may be another file, and how long silent servers prolong a turn.
-	longestTurn = time.Second
+	// maxLockWait is how long a write waits for a namesake, which may be another file, and how long silent servers prolong an order lock.
+	maxLockWait = time.Second
 	// noWait is the Timeout of a lock that is taken only if it is free.
 	noWait = time.Nanosecond
 	// longestSilence is how long an upload without data keeps its file from the user's other sessions. The link of its client may
@@ -40,10 +40,10 @@ type Write struct {
 	LagLimit   time.Duration
 }
 
-// execution is a Write on its way through the servers.
-type execution struct {
+// writeExecution is a Write on its way through the servers.
+type writeExecution struct {
 	Write
-	do      func(Step) Outcome
+	do      func(Step) StepResult
 	servers []uint16 // those that have agreed so far, the primary first
 	// bases and folders are the result of Write.names.
 	bases, folders []string
@@ -56,8 +56,8 @@ type execution struct {
 }
 
 // Run executes the write by calling do for each step. It returns the client's final reply, which is wire.Lost if no server is left.
-func (w Write) Run(do func(Step) Outcome) wire.Reply {
-	e := &execution{Write: w, do: do}
+func (w Write) Run(do func(Step) StepResult) wire.Reply {
+	e := &writeExecution{Write: w, do: do}
 	e.bases, e.folders = w.names()
 	if w.IsMirrored && e.isTooDeep() {
 		return TooDeep
@@ -69,10 +69,10 @@ func (w Write) Run(do func(Step) Outcome) wire.Reply {
 	if w.isUpload() && !e.joinUploads() {
 		return Aborted
 	}
-	if reply := e.awaitTurn(); !reply.IsPositive() {
+	if reply := e.awaitLocks(); !reply.IsPositive() {
 		return reply
 	}
-	if reply := e.sendPreliminaries(); !reply.IsPositive() {
+	if reply := e.sendSetupCommands(); !reply.IsPositive() {
 		return reply
 	}
 	if w.isUpload() {
@@ -81,17 +81,17 @@ func (w Write) Run(do func(Step) Outcome) wire.Reply {
 	return e.change()
 }
 
-func (e *execution) atServers(action Action, text string) Responses {
+func (e *writeExecution) atServers(action StepKind, text string) Responses {
 	return e.do(Step{Action: action, Servers: e.servers, Text: text}).Responses
 }
 
-func (e *execution) ask(c wire.Command) Outcome {
-	return e.do(Step{Action: Ask, Servers: e.servers, Text: c.String(), Timeout: longestTurn})
+func (e *writeExecution) ask(c wire.Command) StepResult {
+	return e.do(Step{Action: Ask, Servers: e.servers, Text: c.String(), Timeout: maxLockWait})
 }
 
-// awaitTurn prepares the servers, and takes the last locks. A server gets several attempts, because a quick restart or a
+// awaitLocks prepares the servers, and takes the last locks. A server gets several attempts, because a quick restart or a
 // passing lack of ports must not make it stale.
-func (e *execution) awaitTurn() wire.Reply {
+func (e *writeExecution) awaitLocks() wire.Reply {
 	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.IsOverload() }
 	prepared := e.do(Step{Action: Prepare})
 	for waited := prepared.Took; prepared.Responses.any(mayPass) && waited < e.LagLimit; {
@@ -118,7 +118,7 @@ func (e *execution) awaitTurn() wire.Reply {
 
 // retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server is
 // overloaded, because a stranger could otherwise make that server stale by filling it with connections.
-func (e *execution) retainReady(all Responses) wire.Reply {
+func (e *writeExecution) retainReady(all Responses) wire.Reply {
 	if all.Leading().IsNegative() || all.any(wire.Reply.IsOverload) {
 		return Unavailable
 	}
@@ -126,13 +126,13 @@ func (e *execution) retainReady(all Responses) wire.Reply {
 }
 
 // retain keeps the servers that have given some responses, and returns the first reply.
-func (e *execution) retain(chosen Responses) wire.Reply {
+func (e *writeExecution) retain(chosen Responses) wire.Reply {
 	e.servers = chosen.servers()
 	return chosen.Leading()
 }
 
 // followPrimary keeps the servers whose replies mean the same as the primary's reply, and returns that reply.
-func (e *execution) followPrimary(all Responses) wire.Reply {
+func (e *writeExecution) followPrimary(all Responses) wire.Reply {
 	leading := all.Leading()
 	switch {
 	case leading == wire.Lost:
@@ -143,9 +143,9 @@ func (e *execution) followPrimary(all Responses) wire.Reply {
 	return e.retain(all.where(func(r wire.Reply) bool { return r.Class() == leading.Class() }))
 }
 
-// sendPreliminaries sends the commands that come before the write and change nothing, up to the first error. CWD is among
+// sendSetupCommands sends the commands that come before the write and change nothing, up to the first error. CWD is among
 // them, because another client may have replaced the directory between the moments at which the servers have entered it.
-func (e *execution) sendPreliminaries() wire.Reply {
+func (e *writeExecution) sendSetupCommands() wire.Reply {
 	reply := wire.Reply("200 Nothing to send.")
 	if e.Directory != "" && e.hasRelativePath() {
 		reply = e.followPrimary(e.atServers(Enter, ""))
@@ -170,7 +170,7 @@ func (w Write) hasRelativePath() bool {
 func (w Write) mayStopHalfway() bool { return w.isCopy() || w.is("SITE RMDIR", "SITE MKDIR", "RMDA") }
 
 // change executes a write that is no upload.
-func (e *execution) change() wire.Reply {
+func (e *writeExecution) change() wire.Reply {
 	e.watch(e.bases...)
 	if e.isCopy() && e.meetsUpload() { // each server may have stored another part of the source
 		e.contested = union(e.contested, e.bases...)
@@ -180,7 +180,7 @@ func (e *execution) change() wire.Reply {
 
 // conclude decides about the replies to a command. The primary's refusal wins. If no server has accepted the command, no server
 // becomes stale, so a client without the permission to write cannot take a server out.
-func (e *execution) conclude(asked Outcome) wire.Reply {
+func (e *writeExecution) conclude(asked StepResult) wire.Reply {
 	// Any user can let the servers' timeouts expire during a command. 421 is a refusal, but it may interrupt the server's work.
 	if asked.IsDismissed && len(e.servers) > 1 && !e.mayStopHalfway() {
 		e.doubt("all servers have ended a session during a write")
@@ -201,12 +201,12 @@ func (e *execution) conclude(asked Outcome) wire.Reply {
 	return e.confirm(reply)
 }
 
-// upload begins the transfer in its turn, and then lets other writes go on. A server that stores the whole file
+// upload begins the transfer under its order locks, and then lets other writes go on. A server that stores the whole file
 // wins, also against the primary.
-func (e *execution) upload() wire.Reply {
+func (e *writeExecution) upload() wire.Reply {
 	e.watch(e.bases[0], renameStamp(e.bases[0]))
 	// vsftpd does not reply before the downloads of the same file have ended.
-	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: longestTurn})
+	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: maxLockWait})
 	if opened.Responses.Leading().Class() != wire.Preliminary {
 		return e.conclude(opened)
 	}
@@ -228,7 +228,7 @@ func (e *execution) upload() wire.Reply {
 
 // confirm returns the client's reply when all servers that have left the write are stale. If all servers were lost, each may
 // have come to another point, so only one server is kept: a server that works, if there is any.
-func (e *execution) confirm(reply wire.Reply) wire.Reply {
+func (e *writeExecution) confirm(reply wire.Reply) wire.Reply {
 	if reply == wire.Lost {
 		working := e.do(Step{Action: Prepare}).Responses.where(wire.Reply.IsPositive)
 		e.servers = append(working.servers(), e.servers...)[:1]

@@ -128,30 +128,30 @@ func withoutSignals(line []byte) []byte {
 	return line
 }
 
-// Kind says what a command does, and so which servers must execute it.
-type Kind uint8
+// CommandKind says what a command does, and so which servers must execute it.
+type CommandKind uint8
 
 // The kinds of commands.
 const (
-	Unknown     Kind = iota // the gateway cannot tell what it does
-	Write                   // it may change files. That includes all unknown subcommands of SITE
-	Upload                  // a write with a data connection
-	Read                    // it changes neither files nor the session
-	Download                // a read with a data connection
-	Setting                 // it changes only the session
-	Login                   // it belongs to the login
-	Security                // it negotiates TLS (RFC 4217)
-	Directory               // it changes the working directory
-	Passive                 // the client will open the next data connection
-	Active                  // the gateway must open the next data connection
-	Prefix                  // it is the first half of a later command
-	Unsupported             // it would hide the session from the gateway
+	Unknown     CommandKind = iota // the gateway cannot tell what it does
+	Write                          // it may change files. That includes all unknown subcommands of SITE
+	Upload                         // a write with a data connection
+	Read                           // it changes neither files nor the session
+	Download                       // a read with a data connection
+	Setting                        // it changes only the session
+	Login                          // it belongs to the login
+	Security                       // it negotiates TLS (RFC 4217)
+	Directory                      // it changes the working directory
+	Passive                        // the client will open the next data connection
+	Active                         // the gateway must open the next data connection
+	Prefix                         // it is the first half of a later command
+	Unsupported                    // it would hide the session from the gateway
 	Malformed
 )
 
-var kinds = func() map[string]Kind {
-	byName := map[string]Kind{"": Malformed}
-	for kind, names := range map[Kind]string{
+var kinds = func() map[string]CommandKind {
+	byName := map[string]CommandKind{"": Malformed}
+	for kind, names := range map[CommandKind]string{
 		Write:  "DELE,RNTO,MKD,XMKD,RMD,XRMD,RMDA,MFMT,MFCT,MFF,SITE",
 		Upload: "STOR,APPE,STOU",
 		Read: "NOOP,PWD,XPWD,SIZE,MDTM,MLST,STAT,SYST,FEAT,HELP,QUIT,ABOR,CLNT,CSID,AVBL,DSIZ,ALLO,PRET," +
@@ -177,7 +177,7 @@ var kinds = func() map[string]Kind {
 var setsTime = regexp.MustCompile(`^\s*\d\S{7,}\s`)
 
 // Kind classifies the command.
-func (c Command) Kind() Kind {
+func (c Command) Kind() CommandKind {
 	if c.Verb == "MDTM" && setsTime.MatchString(c.Argument) {
 		return Write
 	}

@@ -18,12 +18,12 @@ type Reply string
 // Lost stands for the reply of a server whose connection has ended.
 const Lost Reply = ""
 
-// Class is the first digit of a reply's code (RFC 959, 4.2).
-type Class uint8
+// ReplyClass is the first digit of a reply's code (RFC 959, 4.2).
+type ReplyClass uint8
 
 // The classes of replies.
 const (
-	NoReply Class = iota
+	NoReply ReplyClass = iota
 	Preliminary
 	Completion
 	Intermediate
@@ -32,11 +32,11 @@ const (
 )
 
 // Class returns the reply's class.
-func (r Reply) Class() Class {
+func (r Reply) Class() ReplyClass {
 	if r == Lost {
 		return NoReply
 	}
-	return Class(r[0] - '0')
+	return ReplyClass(r[0] - '0')
 }
 
 // Has reports whether the reply has a code, such as "226".

@@ -19,7 +19,7 @@ func readAll[T any](in io.Reader, parse func(*Reader) (T, error)) (all []T) {
 	}
 }
 
-var commands = map[string][]Kind{
+var commands = map[string][]CommandKind{
 	"noop\r\n\r\nDele a\n":                            {Read, Write},
 	"\xff\xf4\xff\xf2ABOR\r\n":                        {Read},
 	"XYZZY\r\nSITE CHMOD 600 a\r\n":                   {Unknown, Write},
@@ -35,7 +35,7 @@ var commands = map[string][]Kind{
 
 func TestCommands(t *testing.T) {
 	for input, want := range commands {
-		var got []Kind
+		var got []CommandKind
 		for _, c := range readAll(strings.NewReader(input), (*Reader).Command) {
 			got = append(got, c.Kind())
 		}

@@ -22,7 +22,7 @@ func certified(key ssh.Signer) ssh.Signer {
 }
 
 func TestAudit(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	rsaKey := must(ssh.NewSignerFromKey(must(rsa.GenerateKey(rand.Reader, 2048))))
 	g := b.startGateway(func(g *gateway) {
 		g.keys.HostKeys = append(g.keys.HostKeys, rsaKey, certified(rsaKey), certified(b.keys.Host))
@@ -39,7 +39,7 @@ func TestAudit(t *testing.T) {
 }
 
 func TestProbeNamesMissingHostKeys(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	s1 := b.servers[0]
 	const makeKeys = `ssh-keygen -qt ecdsa -N '' -f "$0"; ssh-keygen -qt rsa -b 2048 -N '' -f "$1"; ssh-keygen -qhI s1 -n s1 -s "$0" "$1"`
 	must(s1.Run(b.ctx, "sh", "-ec", makeKeys, s1.File("ecdsa"), s1.File("rsa")))

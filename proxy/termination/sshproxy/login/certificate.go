@@ -18,9 +18,9 @@ import (
 // because its private key is discarded.
 const clockTolerance = time.Hour
 
-// vouch returns a new key with a certificate, signed by the gateway's loginKey, which states that the client owns the key
+// issueCertificate returns a new key with a certificate, signed by the gateway's loginKey, which states that the client owns the key
 // proven. The certificate restricts nothing, so the client gets the rights that the server grants to its own key.
-func vouch(loginKey ssh.Signer, proven ssh.PublicKey, client netip.AddrPort, now time.Time) (ssh.Signer, error) {
+func issueCertificate(loginKey ssh.Signer, proven ssh.PublicKey, client netip.AddrPort, now time.Time) (ssh.Signer, error) {
 	signer, err := newSignerLike(proven)
 	if err != nil {
 		return nil, fmt.Errorf("create key: %w", err)

@@ -37,8 +37,8 @@ func running(output string) string { return strings.Replace(all, "command", outp
 var tunnels atomic.Uint32
 
 // rights logs in, and returns what the client may do.
-func (b *bed) rights(address string, config *ssh.ClientConfig) string {
-	c, err := b.dial(address, config)
+func (f *fixture) rights(address string, config *ssh.ClientConfig) string {
+	c, err := f.dial(address, config)
 	if err != nil {
 		return none
 	}
@@ -102,16 +102,16 @@ type comparison struct {
 	gateway string // empty: as direct
 }
 
-func (b *bed) compare(g *gateway, sshdConfig string, cases []comparison) {
-	b.startSSHD(sshdConfig+"\n"+sshdBase, b.servers...)
-	usual := lineOf(b.keys.User)
+func (f *fixture) compare(g *gateway, sshdConfig string, cases []comparison) {
+	f.startSSHD(sshdConfig+"\n"+sshdBase, f.servers...)
+	usual := lineOf(f.keys.User)
 	for _, c := range cases {
 		lines := strings.NewReplacer("$KEY", usual, "$BLOB", strings.Fields(usual)[1]).Replace(c.lines) + "\n"
 		for _, home := range []string{"", "root/"} {
-			b.write(home+".ssh/authorized_keys", lines, b.servers...)
-			b.write(home+".ssh/rc", "echo rc\n", b.servers...)
+			f.write(home+".ssh/authorized_keys", lines, f.servers...)
+			f.write(home+".ssh/rc", "echo rc\n", f.servers...)
 		}
-		config := b.keys.ClientConfig()
+		config := f.keys.ClientConfig()
 		if c.user != "" {
 			config.User = c.user
 		}
@@ -121,11 +121,11 @@ func (b *bed) compare(g *gateway, sshdConfig string, cases []comparison) {
 		if c.gateway == "" {
 			c.gateway = c.direct
 		}
-		if got := b.rights(sshAddress(b.servers[0]).String(), config); got != c.direct {
-			b.t.Errorf("%s%s, directly: %q, want %q", c.name, c.lines, got, c.direct)
+		if got := f.rights(sshAddress(f.servers[0]).String(), config); got != c.direct {
+			f.t.Errorf("%s%s, directly: %q, want %q", c.name, c.lines, got, c.direct)
 		}
-		if got := b.rights(g.address, config); got != c.gateway {
-			b.t.Errorf("%s%s, through the gateway: %q, want %q", c.name, c.lines, got, c.gateway)
+		if got := f.rights(g.address, config); got != c.gateway {
+			f.t.Errorf("%s%s, through the gateway: %q, want %q", c.name, c.lines, got, c.gateway)
 		}
 	}
 }
@@ -142,7 +142,7 @@ type impostor struct {
 func (i impostor) PublicKey() ssh.PublicKey { return i.claimed }
 
 func TestSameRightsAsDirectly_Options(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	const (
 		verified   = 0x04
 		restricted = "command"
@@ -203,7 +203,7 @@ func TestSameRightsAsDirectly_Options(t *testing.T) {
 }
 
 func TestSameRightsAsDirectly_Methods(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	g := b.startGateway()
 	other, revoked := newKey(), newKey()
 	curve := must(ssh.NewSignerFromKey(must(ecdsa.GenerateKey(elliptic.P384(), rand.Reader))))

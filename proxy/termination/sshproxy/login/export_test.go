@@ -14,12 +14,12 @@ const (
 var NewSecurityKey = newSecurityKey
 
 // IdleAtOnce makes each wait for a client count as idle.
-func (a *Acceptor) IdleAtOnce() { a.idlers.after = 0 }
+func (a *Acceptor) IdleAtOnce() { a.pendingLogins.after = 0 }
 
-// FreezeGuesses stops the clock by which origins regain guesses.
+// FreezeGuesses stops the clock by which client networks regain guesses.
 func (a *Acceptor) FreezeGuesses() {
-	now := a.guesses.now()
-	a.guesses.now = func() time.Time { return now }
+	now := a.passwordLimiter.now()
+	a.passwordLimiter.now = func() time.Time { return now }
 }
 
 // GiveUpAtOnce makes a login fail when a server has turned it away twice.

@@ -25,27 +25,27 @@ import (
 // maxBanner bounds the banners that a server sends with one reply, in bytes.
 const maxBanner = 32 << 10
 
-// outcome is the result of one login step at one server.
-type outcome uint8
+// stepResult is the result of one login step at one server.
+type stepResult uint8
 
 const (
-	lost     outcome = iota // the connection has ended
-	pending                 // the server has not replied yet
-	refused                 // the attempt has failed
-	knowsKey                // the server would accept a signature of the key
-	prompts                 // the server waits for keyboard-interactive responses
-	partial                 // the attempt has succeeded, and the server demands another one
-	admitted                // the login is complete
+	lost     stepResult = iota // the connection has ended
+	pending                    // the server has not replied yet
+	refused                    // the attempt has failed
+	knowsKey                   // the server would accept a signature of the key
+	prompts                    // the server waits for keyboard-interactive responses
+	partial                    // the attempt has succeeded, and the server demands another one
+	admitted                   // the login is complete
 )
 
 // reply is a server's reply to a step.
 type reply struct {
-	outcome outcome
-	methods []string // with which the login can go on
-	prompt  prompt   // if the outcome is prompts
-	banner  string
-	peer    relay.Peer // if the outcome is admitted
-	err     error      // if the outcome is lost
+	stepResult stepResult
+	methods    []string // with which the login can go on
+	prompt     prompt   // if the outcome is prompts
+	banner     string
+	peer       relay.Peer // if the outcome is admitted
+	err        error      // if the outcome is lost
 }
 
 // prompt is a request for keyboard-interactive responses (RFC 4256, 3.2).
@@ -58,11 +58,11 @@ type prompt struct {
 // agreesWith reports whether two servers have the same outcome and the same questions, so that both can get the client's next
 // step.
 func (r reply) agreesWith(other reply) bool {
-	return r.outcome == other.outcome && slices.Equal(r.prompt.questions, other.prompt.questions)
+	return r.stepResult == other.stepResult && slices.Equal(r.prompt.questions, other.prompt.questions)
 }
 
-// step is a new attempt, or the responses to a prompt.
-type step struct {
+// authStep is a new attempt, or the responses to a prompt.
+type authStep struct {
 	method    func(*leg) ssh.AuthMethod // of a new attempt
 	responses []string
 	abandons  bool // the prompt gets no responses
@@ -70,27 +70,27 @@ type step struct {
 }
 
 // query returns the step that asks a server about a key without a signature (RFC 4252, 7).
-func query(key ssh.PublicKey, algorithms []string) step {
-	return step{method: func(l *leg) ssh.AuthMethod { return ssh.PublicKeys(querySigner{l, key, algorithms}) }}
+func query(key ssh.PublicKey, algorithms []string) authStep {
+	return authStep{method: func(l *leg) ssh.AuthMethod { return ssh.PublicKeys(publicKeyOnlySigner{l, key, algorithms}) }}
 }
 
-// querySigner cannot sign. The library calls it for a signature only if the server has accepted its key.
-type querySigner struct {
+// publicKeyOnlySigner cannot sign. The library calls it for a signature only if the server has accepted its key.
+type publicKeyOnlySigner struct {
 	leg        *leg
 	key        ssh.PublicKey
 	algorithms []string
 }
 
-func (q querySigner) PublicKey() ssh.PublicKey { return q.key }
-func (q querySigner) Algorithms() []string     { return q.algorithms }
+func (s publicKeyOnlySigner) PublicKey() ssh.PublicKey { return s.key }
+func (s publicKeyOnlySigner) Algorithms() []string     { return s.algorithms }
 
-func (q querySigner) Sign(io.Reader, []byte) (*ssh.Signature, error) {
-	q.leg.knowsKey = true
+func (s publicKeyOnlySigner) Sign(io.Reader, []byte) (*ssh.Signature, error) {
+	s.leg.knowsKey = true
 	return nil, errRefused
 }
 
-func (q querySigner) SignWithAlgorithm(random io.Reader, data []byte, _ string) (*ssh.Signature, error) {
-	return q.Sign(random, data)
+func (s publicKeyOnlySigner) SignWithAlgorithm(random io.Reader, data []byte, _ string) (*ssh.Signature, error) {
+	return s.Sign(random, data)
 }
 
 // leg is a login at one server. The library drives a login by callbacks, so each leg has a goroutine, which sends one
@@ -99,7 +99,7 @@ type leg struct {
 	server  catalog.Server
 	ctx     context.Context // its end closes the socket
 	drop    context.CancelFunc
-	steps   chan step // has room for one
+	steps   chan authStep // has room for one
 	replies chan<- legReply
 
 	reply         reply // the latest reply; only the client's goroutine uses it
@@ -118,34 +118,34 @@ type legReply struct {
 }
 
 // run logs in until the server has admitted the client, or the leg is lost or dropped.
-func (l *leg) run(a *Acceptor, caller conn.Caller, user string) {
+func (l *leg) run(a *Acceptor, realClient conn.RealClient, user string) {
 	defer panics.Contain(func() { l.send(reply{err: panics.ErrContained}) })
-	peer, err := l.logIn(a, caller, user)
+	peer, err := l.logIn(a, realClient, user)
 	if err != nil {
 		l.send(reply{err: err})
 		return
 	}
-	l.send(reply{outcome: admitted, peer: peer})
+	l.send(reply{stepResult: admitted, peer: peer})
 }
 
 // logIn logs in at the leg's server. While the server has too many unfinished logins, logIn evicts an idle login and retries,
 // for up to busyTimeout.
-func (l *leg) logIn(a *Acceptor, caller conn.Caller, user string) (relay.Peer, error) {
+func (l *leg) logIn(a *Acceptor, realClient conn.RealClient, user string) (relay.Peer, error) {
 	for deadline := time.Now().Add(a.busyTimeout); ; {
-		peer, err := l.logInOnce(a, caller, user)
+		peer, err := l.logInOnce(a, realClient, user)
 		if !errors.Is(err, errBusy) {
 			return peer, err
 		}
 		l.wasTurnedAway.Store(true)
-		a.idlers.makeRoom()
+		a.pendingLogins.makeRoom()
 		if time.Now().After(deadline) || !wait.Sleep(l.ctx, busyPause) {
 			return peer, err
 		}
 	}
 }
 
-func (l *leg) logInOnce(a *Acceptor, caller conn.Caller, user string) (relay.Peer, error) {
-	socket, err := a.service.DialServer(l.ctx, caller, l.server.ID)
+func (l *leg) logInOnce(a *Acceptor, realClient conn.RealClient, user string) (relay.Peer, error) {
+	socket, err := a.service.DialServer(l.ctx, realClient, l.server.ID)
 	if errors.Is(err, termination.ErrNoRoom) {
 		return relay.Peer{}, errBusy
 	}
@@ -161,7 +161,7 @@ func (l *leg) logInOnce(a *Acceptor, caller conn.Caller, user string) (relay.Pee
 		return nil
 	}
 	config.AuthCallback = l.nextAttempt
-	greeted := &greetedConn{Conn: socket}
+	greeted := &bannerConn{Conn: socket}
 	peer, err := handshake(greeted, config)
 	if err != nil && greeted.isRefusal() {
 		l.detach()
@@ -178,14 +178,14 @@ var errBusy = errors.New("the server takes no further login now")
 // refusals are what OpenSSH sends in place of its version at MaxStartups, before and since 9.8 (drop_connection in sshd.c).
 var refusals = []string{"Exceeded MaxStartups", "Not allowed at this time"}
 
-// greetedConn records a server's first bytes, from which isRefusal recognises a busy server.
-type greetedConn struct {
+// bannerConn records a server's first bytes, from which isRefusal recognises a busy server.
+type bannerConn struct {
 	net.Conn
 	greeting [32]byte
 	size     atomic.Int32
 }
 
-func (c *greetedConn) Read(b []byte) (int, error) {
+func (c *bannerConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if size := c.size.Load(); int(size) < len(c.greeting) {
 		c.size.Add(int32(copy(c.greeting[size:], b[:n])))
@@ -195,7 +195,7 @@ func (c *greetedConn) Read(b []byte) (int, error) {
 
 // Write ignores errors until the server's first bytes have been read. A busy server sends its reason and resets the
 // connection, and a write error would keep the SSH library from reading that reason.
-func (c *greetedConn) Write(b []byte) (int, error) {
+func (c *bannerConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	if c.size.Load() == 0 {
 		return len(b), nil
@@ -203,7 +203,7 @@ func (c *greetedConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-func (c *greetedConn) isRefusal() bool {
+func (c *bannerConn) isRefusal() bool {
 	greeting := string(c.greeting[:c.size.Load()])
 	return slices.ContainsFunc(refusals, func(refusal string) bool { return strings.HasPrefix(greeting, refusal) })
 }
@@ -220,7 +220,7 @@ func handshake(socket net.Conn, config *ssh.ClientConfig) (relay.Peer, error) {
 		}
 		return config.AuthCallback(state)
 	}
-	conn, channels, requests, err := ssh.NewClientConn(watchedConn{socket, fail}, socket.RemoteAddr().String(), &watched)
+	conn, channels, requests, err := ssh.NewClientConn(errorReportingConn{socket, fail}, socket.RemoteAddr().String(), &watched)
 	return relay.Peer{Conn: conn, Channels: channels, Requests: requests}, err
 }
 
@@ -234,7 +234,7 @@ func (l *leg) nextAttempt(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) 
 	}
 	l.knowsKey = false
 	l.partials = len(state.PartialSuccessMethods)
-	s, err := l.replyAndWait(reply{outcome: result, methods: state.AllowedMethods})
+	s, err := l.replyAndWait(reply{stepResult: result, methods: state.AllowedMethods})
 	if err != nil {
 		return nil, err
 	}
@@ -243,20 +243,20 @@ func (l *leg) nextAttempt(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) 
 
 // relayPrompt is an ssh.KeyboardInteractiveChallenge that gets its responses from the client.
 func (l *leg) relayPrompt(name, instruction string, questions []string, echoes []bool) ([]string, error) {
-	s, err := l.replyAndWait(reply{outcome: prompts, prompt: prompt{name, instruction, questions, echoes}})
+	s, err := l.replyAndWait(reply{stepResult: prompts, prompt: prompt{name, instruction, questions, echoes}})
 	if s.abandons {
 		return nil, errRefused
 	}
 	return s.responses, err
 }
 
-func (l *leg) replyAndWait(r reply) (step, error) {
+func (l *leg) replyAndWait(r reply) (authStep, error) {
 	l.send(r)
 	select {
 	case s := <-l.steps:
 		return s, nil
 	case <-l.ctx.Done():
-		return step{}, l.ctx.Err()
+		return authStep{}, l.ctx.Err()
 	}
 }
 
@@ -269,13 +269,13 @@ func (l *leg) send(r reply) {
 	}
 }
 
-// watchedConn reports the errors of a socket. The library reads it all the time, also while it waits for a callback.
-type watchedConn struct {
+// errorReportingConn reports the errors of a socket. The library reads it all the time, also while it waits for a callback.
+type errorReportingConn struct {
 	net.Conn
 	fail func(error)
 }
 
-func (c watchedConn) Read(b []byte) (int, error) {
+func (c errorReportingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if err != nil {
 		c.fail(err)
@@ -283,7 +283,7 @@ func (c watchedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func (c watchedConn) Write(b []byte) (int, error) {
+func (c errorReportingConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	if err != nil {
 		c.fail(err)

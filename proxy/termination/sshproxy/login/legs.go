@@ -25,15 +25,15 @@ const (
 // legs contains the server connections of one login. They go through the login in lockstep.
 type legs struct {
 	acceptor   *Acceptor
-	caller     conn.Caller
+	realClient conn.RealClient
 	list       []*leg // the primary first
 	replies    chan legReply
 	lastLost   reply // of the last leg that was lost
 	hasMetBusy bool  // a server has turned the gateway away for busyTimeout
 }
 
-func newLegs(a *Acceptor, caller conn.Caller) *legs {
-	return &legs{acceptor: a, caller: caller, replies: make(chan legReply)}
+func newLegs(a *Acceptor, realClient conn.RealClient) *legs {
+	return &legs{acceptor: a, realClient: realClient, replies: make(chan legReply)}
 }
 
 // reply returns the primary's last reply. Its outcome is lost if no leg is left.
@@ -53,7 +53,7 @@ func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 	service := s.acceptor.service
 	wanted := service.Legs()
 	hasEnough := func() bool { return s.replied() >= wanted }
-	for candidates := service.Choose(s.caller); len(candidates) > 0 && !hasEnough(); {
+	for candidates := service.Choose(s.realClient); len(candidates) > 0 && !hasEnough(); {
 		count := min(wanted-s.replied(), len(candidates))
 		for _, server := range candidates[:count] {
 			s.start(ctx, server, user)
@@ -68,34 +68,34 @@ func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 	s.await(ctx, replyTimeout, func() bool { return hasEnough() || !slices.ContainsFunc(s.list, (*leg).isRetrying) })
 	isBusy = !hasEnough() && s.hasMetBusy
 	s.dropSilent(ctx)
-	s.dropDissenters()
+	s.dropDifferingBackup()
 	return isBusy
 }
 
-func (l *leg) isRetrying() bool { return l.reply.outcome == pending && l.wasTurnedAway.Load() }
+func (l *leg) isRetrying() bool { return l.reply.stepResult == pending && l.wasTurnedAway.Load() }
 
 func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
-	l := &leg{server: server, steps: make(chan step, 1), replies: s.replies, reply: reply{outcome: pending}}
+	l := &leg{server: server, steps: make(chan authStep, 1), replies: s.replies, reply: reply{stepResult: pending}}
 	l.ctx, l.drop = context.WithCancel(ctx)
 	s.list = append(s.list, l)
-	go l.run(s.acceptor, s.caller, user)
+	go l.run(s.acceptor, s.realClient, user)
 }
 
 // exchange sends a login step to all servers, and waits for their replies. It drops a server that replies much later than the
 // fastest server.
-func (s *legs) exchange(ctx context.Context, next step) {
+func (s *legs) exchange(ctx context.Context, next authStep) {
 	for _, l := range s.list {
-		l.reply = reply{outcome: pending}
+		l.reply = reply{stepResult: pending}
 		l.steps <- next
 	}
 	s.await(ctx, replyTimeout, s.hasReply)
-	patience := s.acceptor.service.LagLimit()
+	timeout := s.acceptor.service.LagLimit()
 	// Servers delay the refusal of a wrong password. Wait longer, or a quick success at the backup would drop the primary as
 	// slow, and overrule its refusal.
-	if primary := s.reply().outcome; next.isSecret && (primary == pending || primary == refused) {
-		patience += refusalDelay
+	if primary := s.reply().stepResult; next.isSecret && (primary == pending || primary == refused) {
+		timeout += refusalDelay
 	}
-	s.await(ctx, patience, func() bool { return false })
+	s.await(ctx, timeout, func() bool { return false })
 	s.dropSilent(ctx)
 }
 
@@ -118,7 +118,7 @@ func (s *legs) receive(r legReply) {
 		return
 	}
 	r.leg.reply = r.reply
-	if r.outcome != lost {
+	if r.stepResult != lost {
 		return
 	}
 	s.lastLost = r.reply
@@ -128,14 +128,14 @@ func (s *legs) receive(r legReply) {
 		s.acceptor.warnings.log(log, "server has an unknown host key", r.leg.server.Name,
 			"error", r.err, "remedy", "add its key to ssh.known_hosts")
 	} else {
-		log.Debug("server lost during a login", "server", r.leg.server.Name, "client", s.caller.From, "error", r.err)
+		log.Debug("server lost during a login", "server", r.leg.server.Name, "client", s.realClient.From, "error", r.err)
 	}
 }
 
 // replied returns the number of legs that have replied to the last step.
 func (s *legs) replied() (count int) {
 	for _, l := range s.list {
-		if l.reply.outcome != pending {
+		if l.reply.stepResult != pending {
 			count++
 		}
 	}
@@ -146,18 +146,18 @@ func (s *legs) hasReply() bool { return s.replied() > 0 }
 
 // dropSilent drops the legs that have not replied, and all if the client has gone.
 func (s *legs) dropSilent(ctx context.Context) {
-	s.dropIf(func(l *leg) bool { return l.reply.outcome == pending || ctx.Err() != nil })
+	s.dropIf(func(l *leg) bool { return l.reply.stepResult == pending || ctx.Err() != nil })
 }
 
-// dropDissenters drops a backup whose reply differs from the primary's.
-func (s *legs) dropDissenters() {
+// dropDifferingBackup drops a backup whose reply differs from the primary's.
+func (s *legs) dropDifferingBackup() {
 	primary := s.reply()
 	s.dropIf(func(l *leg) bool {
 		if l.reply.agreesWith(primary) {
 			return false
 		}
 		s.acceptor.warnings.log(s.acceptor.service.Log(), "backup disagrees about a login, so the client has no backup",
-			l.server.Name, "client", s.caller.From)
+			l.server.Name, "client", s.realClient.From)
 		return true
 	})
 }

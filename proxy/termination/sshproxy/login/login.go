@@ -40,13 +40,13 @@ var errRefused = errors.New("refused")
 
 // Acceptor accepts the logins of one service. Its methods may be called concurrently.
 type Acceptor struct {
-	service  termination.Service
-	keys     *keys.SSH
-	hostKeys []ssh.Signer
-	methods  []string // those that the gateway can pass on
-	guesses  guesses
-	idlers   idlers
-	warnings warnings
+	service         termination.Service
+	keys            *keys.SSH
+	hostKeys        []ssh.Signer
+	methods         []string // those that the gateway can pass on
+	passwordLimiter passwordLimiter
+	pendingLogins   pendingLogins
+	warnings        warningLimiter
 
 	busyTimeout time.Duration
 }
@@ -54,12 +54,12 @@ type Acceptor struct {
 // NewAcceptor returns the Acceptor of a service.
 func NewAcceptor(service termination.Service, keys *keys.SSH) *Acceptor {
 	a := &Acceptor{
-		service:  service,
-		keys:     keys,
-		methods:  []string{methodPassword, methodInteractive},
-		guesses:  guesses{now: time.Now, paidAt: map[clientnet.ID]time.Time{}},
-		idlers:   idlers{after: idleAfter, waiting: map[clientnet.ID][]*idler{}},
-		warnings: warnings{loggedAt: map[[2]string]time.Time{}},
+		service:         service,
+		keys:            keys,
+		methods:         []string{methodPassword, methodInteractive},
+		passwordLimiter: passwordLimiter{now: time.Now, paidAt: map[clientnet.ID]time.Time{}},
+		pendingLogins:   pendingLogins{after: idleAfter, waiting: map[clientnet.ID][]*pendingLogin{}},
+		warnings:        warningLimiter{loggedAt: map[[2]string]time.Time{}},
 
 		busyTimeout: busyTimeout,
 	}
@@ -75,52 +75,52 @@ func NewAcceptor(service termination.Service, keys *keys.SSH) *Acceptor {
 // Accept does the key exchange and the login with a client. It returns the client's connection and one or two legs,
 // the primary first, which the caller must close. If the client has not logged in, Accept has closed them all, and
 // returns the reason instead.
-func (a *Acceptor) Accept(ctx context.Context, client termination.Client) (relay.Peer, []relay.Leg, *termination.End) {
+func (a *Acceptor) Accept(ctx context.Context, client termination.Client) (relay.Peer, []relay.Leg, *termination.CloseReason) {
 	loginCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(ctx, func() { termination.Reset(client.Conn()) })()
 
-	caller := client.Caller()
+	realClient := client.RealClient()
 	l := &login{
-		Acceptor: a, ctx: loginCtx, client: client, caller: caller, origin: clientnet.Of(caller.From.Addr()),
-		legs: newLegs(a, caller), resume: func() {},
+		Acceptor: a, ctx: loginCtx, client: client, realClient: realClient, origin: clientnet.Of(realClient.From.Addr()),
+		legs: newLegs(a, realClient), resume: func() {},
 	}
-	socket := &strangerConn{Conn: client.Conn(), client: client}
-	peer, channels, requests, err := ssh.NewServerConn(watchedConn{socket, cancel}, l.config(socket))
+	socket := &preAuthConn{Conn: client.Conn(), client: client}
+	peer, channels, requests, err := ssh.NewServerConn(errorReportingConn{socket, cancel}, l.config(socket))
 	socket.isFree.Store(true)
 	l.resume()
 	switch {
-	case err == nil && l.legs.reply().outcome == admitted:
+	case err == nil && l.legs.reply().stepResult == admitted:
 		return relay.Peer{Conn: peer, Channels: channels, Requests: requests}, l.legs.handOver(), nil
 	case ctx.Err() != nil:
 		termination.Reset(client.Conn())
-		return relay.Peer{}, nil, &termination.End{Reason: conn.EndKilled}
+		return relay.Peer{}, nil, &termination.CloseReason{Reason: conn.EndKilled}
 	default:
 		_ = client.Conn().Close()
 		return relay.Peer{}, nil, l.failure()
 	}
 }
 
-// login is the state of one client's login. Only the goroutine of Accept uses it, except that idlers may close the legs
+// login is the state of one client's login. Only the goroutine of Accept uses it, except that pendingLogins may close the legs
 // between pause and resume.
 type login struct {
 	*Acceptor
-	ctx    context.Context // ends when the client has gone, and closes the legs then
-	client termination.Client
-	caller conn.Caller
-	origin clientnet.ID
-	legs   *legs
+	ctx        context.Context // ends when the client has gone, and closes the legs then
+	client     termination.Client
+	realClient conn.RealClient
+	origin     clientnet.ID
+	legs       *legs
 
 	preAuth  ssh.ServerPreAuthConn // nil during the key exchange
 	user     *string               // nil before the first attempt
 	banner   string                // the last one that the client has got
 	usedKeys []string              // keys that have been a step of this login
 	refusals int
-	end      *termination.End // why the gateway has ended the login
-	resume   func()           // must be called between pause and the next use of legs
+	end      *termination.CloseReason // why the gateway has ended the login
+	resume   func()                   // must be called between pause and the next use of legs
 }
 
-func (l *login) config(socket *strangerConn) *ssh.ServerConfig {
+func (l *login) config(socket *preAuthConn) *ssh.ServerConfig {
 	offer := l.offer(l.methods)
 	config := &ssh.ServerConfig{
 		Config:                      safeConfig(),
@@ -174,7 +174,7 @@ func (l *login) tryNone(meta ssh.ConnMetadata) (*ssh.Permissions, error) {
 	}
 	last := l.legs.reply()
 	switch {
-	case last.outcome == admitted:
+	case last.stepResult == admitted:
 		return nil, nil
 	case len(l.passable(last.methods)) == len(l.methods):
 		return nil, ssh.ErrNoAuth
@@ -184,11 +184,11 @@ func (l *login) tryNone(meta ssh.ConnMetadata) (*ssh.Permissions, error) {
 }
 
 func (l *login) tryPassword(meta ssh.ConnMetadata, password []byte) (*ssh.Permissions, error) {
-	if !l.guesses.take(l.ctx, l.origin) {
+	if !l.passwordLimiter.take(l.ctx, l.origin) {
 		return nil, errRefused
 	}
-	return nil, l.try(meta, methodPassword, func() outcome {
-		result := l.exchange(step{method: func(*leg) ssh.AuthMethod { return ssh.Password(string(password)) }, isSecret: true})
+	return nil, l.try(meta, methodPassword, func() stepResult {
+		result := l.exchange(authStep{method: func(*leg) ssh.AuthMethod { return ssh.Password(string(password)) }, isSecret: true})
 		l.settleGuess(result)
 		return result
 	})
@@ -196,19 +196,19 @@ func (l *login) tryPassword(meta ssh.ConnMetadata, password []byte) (*ssh.Permis
 
 // tryInteractive shows each prompt of the primary to the client. The responses go to the legs with the same questions.
 func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiveChallenge) (*ssh.Permissions, error) {
-	return nil, l.try(meta, methodInteractive, func() outcome {
-		result := l.exchange(step{method: func(leg *leg) ssh.AuthMethod { return ssh.KeyboardInteractive(leg.relayPrompt) }})
+	return nil, l.try(meta, methodInteractive, func() stepResult {
+		result := l.exchange(authStep{method: func(leg *leg) ssh.AuthMethod { return ssh.KeyboardInteractive(leg.relayPrompt) }})
 		for round := 0; result == prompts; round++ {
 			p := l.legs.reply().prompt
 			l.pause()
 			responses, err := ask(p.name, p.instruction, p.questions, p.echoes)
-			mayAnswer := round > 0 || l.guesses.take(l.ctx, l.origin)
+			mayAnswer := round > 0 || l.passwordLimiter.take(l.ctx, l.origin)
 			l.resume()
-			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or idlers has closed the legs
+			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or pendingLogins has closed the legs
 				l.legs.dropAll()
 				return refused
 			}
-			result = l.exchange(step{responses: responses, abandons: err != nil || round == maxPrompts, isSecret: true})
+			result = l.exchange(authStep{responses: responses, abandons: err != nil || round == maxPrompts, isSecret: true})
 			l.settleGuess(result)
 		}
 		return result
@@ -216,9 +216,9 @@ func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiv
 }
 
 // settleGuess refunds the attempt to the client's rate limit if the secret was correct.
-func (l *login) settleGuess(result outcome) {
+func (l *login) settleGuess(result stepResult) {
 	if result == admitted || result == partial {
-		l.guesses.refund(l.origin)
+		l.passwordLimiter.refund(l.origin)
 	}
 }
 
@@ -233,7 +233,7 @@ func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Perm
 	if slices.Contains(l.usedKeys, string(key.Marshal())) {
 		return nil, errRefused
 	}
-	return nil, l.try(meta, methodPublicKey, func() outcome {
+	return nil, l.try(meta, methodPublicKey, func() stepResult {
 		// A backup that disagrees stays, because the client may go on with another key.
 		l.legs.exchange(l.ctx, query(key, signatureAlgorithms(key)))
 		return l.conclude()
@@ -244,24 +244,24 @@ func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Perm
 func (l *login) tryProvenKey(
 	meta ssh.ConnMetadata, key ssh.PublicKey, _ *ssh.Permissions, algorithm string,
 ) (*ssh.Permissions, error) {
-	certificate, err := vouch(l.keys.LoginKey, key, l.caller.From, time.Now())
+	certificate, err := issueCertificate(l.keys.LoginKey, key, l.realClient.From, time.Now())
 	if err != nil {
 		l.warnings.log(l.service.Log(), "cannot sign with the login key", "", "error", err)
 		return nil, errRefused
 	}
-	return nil, l.try(meta, methodPublicKey, func() outcome {
+	return nil, l.try(meta, methodPublicKey, func() stepResult {
 		// Only a server that accepts the key itself, now and with the client's algorithm, may get the certificate.
 		if result := l.exchange(query(key, []string{algorithm})); result != knowsKey {
 			return result
 		}
-		l.legs.exchange(l.ctx, step{method: func(*leg) ssh.AuthMethod { return ssh.PublicKeys(certificate) }})
+		l.legs.exchange(l.ctx, authStep{method: func(*leg) ssh.AuthMethod { return ssh.PublicKeys(certificate) }})
 		for _, leg := range l.legs.list {
-			if leg.reply.outcome == refused {
+			if leg.reply.stepResult == refused {
 				l.warnings.log(l.service.Log(), "server accepts a client's key, but not the gateway's certificate for it",
 					leg.server.Name, "remedy", "unless its rules refuse this login, add the lines of `sttcp sshd-config`")
 			}
 		}
-		l.legs.dropDissenters()
+		l.legs.dropDifferingBackup()
 		result := l.conclude()
 		if result == partial {
 			l.usedKeys = append(l.usedKeys, string(key.Marshal()))
@@ -272,13 +272,13 @@ func (l *login) tryProvenKey(
 
 // try makes an attempt if the primary offers its method. It returns the error that makes the library send the outcome
 // to the client.
-func (l *login) try(meta ssh.ConnMetadata, method string, attempt func() outcome) error {
+func (l *login) try(meta ssh.ConnMetadata, method string, attempt func() stepResult) error {
 	defer l.pause()
 	if !l.begin(meta) {
 		return errRefused
 	}
 	result := refused
-	if last := l.legs.reply(); last.outcome == admitted { // the account needs no secret
+	if last := l.legs.reply(); last.stepResult == admitted { // the account needs no secret
 		result = admitted
 	} else if slices.Contains(last.methods, method) {
 		result = attempt()
@@ -317,36 +317,36 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 	return l.end == nil
 }
 
-// pause marks the login as waiting for its client. If too many logins of the same origin wait for long, this login's server
+// pause marks the login as waiting for its client. If too many logins of the same client network wait for long, this login's server
 // connections are closed, and its next attempt reconnects. Connections that have already logged in are never closed.
 func (l *login) pause() {
-	if last := l.legs.reply().outcome; last != lost && last != admitted {
-		l.resume = l.idlers.watch(l.origin, l.legs.dropAll)
+	if last := l.legs.reply().stepResult; last != lost && last != admitted {
+		l.resume = l.pendingLogins.watch(l.origin, l.legs.dropAll)
 	}
 }
 
 // exchange sends a step to the legs, keeps those that agree with the primary, and returns their outcome.
-func (l *login) exchange(s step) outcome {
+func (l *login) exchange(s authStep) stepResult {
 	l.legs.exchange(l.ctx, s)
-	l.legs.dropDissenters()
+	l.legs.dropDifferingBackup()
 	return l.conclude()
 }
 
 // conclude passes the primary's banner on, and returns its outcome. It ends the login if no leg is left.
-func (l *login) conclude() outcome {
+func (l *login) conclude() stepResult {
 	last := l.legs.reply()
 	if last.banner != "" && last.banner != l.banner {
 		l.banner = last.banner
 		_ = l.preAuth.SendAuthBanner(last.banner) // the library notices a broken connection itself
 	}
 	switch {
-	case last.outcome != lost:
+	case last.stepResult != lost:
 	case l.ctx.Err() != nil:
 		l.abort(conn.EndLoginRefused, "the client has gone during an attempt")
 	default: // sshd also closes the connection to refuse: after MaxAuthTries, and for an expired account
 		l.abort(conn.EndLoginRefused, "the server has ended the login")
 	}
-	return last.outcome
+	return last.stepResult
 }
 
 // demandMore returns the error that asks the client for one of a server's methods.
@@ -363,20 +363,20 @@ func (l *login) abort(reason conn.EndReason, detail string) {
 	if l.end != nil {
 		return
 	}
-	l.end = &termination.End{Reason: reason, Detail: detail}
+	l.end = &termination.CloseReason{Reason: reason, Detail: detail}
 	l.legs.dropAll()
 	_ = l.preAuth.SendAuthBanner("sttcp: " + detail + "\r\n")
 	_ = l.client.Conn().Close()
 }
 
 // failure returns why the client has not logged in. It omits the library's error, which quotes the client's bytes.
-func (l *login) failure() *termination.End {
+func (l *login) failure() *termination.CloseReason {
 	switch {
 	case l.end != nil:
 		return l.end
 	case l.preAuth == nil:
-		return &termination.End{Reason: conn.EndHandshakeFailed, Detail: "no key exchange"}
+		return &termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: "no key exchange"}
 	default:
-		return &termination.End{Reason: conn.EndLoginRefused, Detail: fmt.Sprintf("%d refusals", l.refusals)}
+		return &termination.CloseReason{Reason: conn.EndLoginRefused, Detail: fmt.Sprintf("%d refusals", l.refusals)}
 	}
 }

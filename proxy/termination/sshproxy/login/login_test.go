@@ -22,45 +22,45 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-func (b *bed) wantLegs(what, got, want string) {
-	b.t.Helper()
+func (f *fixture) wantLegs(what, got, want string) {
+	f.t.Helper()
 	if got != want {
-		b.t.Errorf("%s: legs at %q, want %q", what, got, want)
+		f.t.Errorf("%s: legs at %q, want %q", what, got, want)
 	}
 }
 
 func (g *gateway) wantLog(text string) {
-	g.bed.t.Helper()
+	g.fixture.t.Helper()
 	if log := g.logged(); !strings.Contains(log, text) {
-		g.bed.t.Errorf("the log lacks %q:\n%s", text, log)
+		g.fixture.t.Errorf("the log lacks %q:\n%s", text, log)
 	}
 }
 
 func (g *gateway) awaitSockets(want int) {
-	g.bed.t.Helper()
-	err := lab.Until(g.bed.ctx, "sockets to the servers", func() error {
+	g.fixture.t.Helper()
+	err := lab.Until(g.fixture.ctx, "sockets to the servers", func() error {
 		if got := g.openSockets(); got != want {
 			return fmt.Errorf("%d are open, want %d", got, want)
 		}
 		return nil
 	})
 	if err != nil {
-		g.bed.t.Fatal(err)
+		g.fixture.t.Fatal(err)
 	}
 }
 
 // withHook returns each way to log in. It calls hook in the middle: before the client sends its secret.
-func (b *bed) withHook(hook func()) map[string]*ssh.ClientConfig {
+func (f *fixture) withHook(hook func()) map[string]*ssh.ClientConfig {
 	password := func() string { hook(); return rig.SSHPassword }
 	return map[string]*ssh.ClientConfig{
-		"password":             b.as(rig.SSHUser, ssh.PasswordCallback(func() (string, error) { return password(), nil })),
-		"keyboard-interactive": b.as(rig.SSHUser, answering(password)),
-		"publickey":            b.as(rig.SSHUser, ssh.PublicKeys(hookedKey{b.keys.User, hook})),
+		"password":             f.as(rig.SSHUser, ssh.PasswordCallback(func() (string, error) { return password(), nil })),
+		"keyboard-interactive": f.as(rig.SSHUser, answering(password)),
+		"publickey":            f.as(rig.SSHUser, ssh.PublicKeys(hookedKey{f.keys.User, hook})),
 	}
 }
 
 func TestPrimaryDecides(t *testing.T) {
-	b := newBed(t, "s1", "s2")
+	b := newFixture(t, "s1", "s2")
 	s1, s2 := b.servers[0], b.servers[1]
 	b.startSSHD("", s1, s2)
 	g := b.startGateway()
@@ -101,7 +101,7 @@ func TestPrimaryDecides(t *testing.T) {
 }
 
 func TestServerLostDuringLogin(t *testing.T) {
-	b := newBed(t, "s1", "s2", "s3")
+	b := newFixture(t, "s1", "s2", "s3")
 	s1, s2, s3 := b.servers[0], b.servers[1], b.servers[2]
 	b.startSSHD("", s2, s3)
 	g := b.startGateway()
@@ -120,7 +120,7 @@ func TestServerLostDuringLogin(t *testing.T) {
 }
 
 func TestServerHangsDuringLogin(t *testing.T) {
-	b := newBed(t, "s1", "s2")
+	b := newFixture(t, "s1", "s2")
 	b.startSSHD("", b.servers...)
 	for _, c := range []struct {
 		hangs  *lab.Host
@@ -145,7 +145,7 @@ func TestServerHangsDuringLogin(t *testing.T) {
 }
 
 func TestBackupDoesNotOverruleDelayedRefusal(t *testing.T) {
-	b := newBed(t, "s1", "s2")
+	b := newFixture(t, "s1", "s2")
 	s1, s2 := b.servers[0], b.servers[1]
 	b.startSSHD("DenyUsers "+rig.SSHUser, s1)
 	b.startSSHD("", s2)
@@ -167,7 +167,7 @@ func TestBackupDoesNotOverruleDelayedRefusal(t *testing.T) {
 }
 
 func TestUnknownHostKeyGetsNoSecret(t *testing.T) {
-	b := newBed(t, "s1", "s2")
+	b := newFixture(t, "s1", "s2")
 	b.startSSHD("", b.servers...)
 	for name, known := range map[string][]ssh.PublicKey{
 		"another key":  {newKey().PublicKey()},
@@ -189,7 +189,7 @@ func TestUnknownHostKeyGetsNoSecret(t *testing.T) {
 }
 
 func TestClientSeesServersBannerAndMethods(t *testing.T) {
-	b := newBed(t, "s1", "s2")
+	b := newFixture(t, "s1", "s2")
 	b.write("banner", "welcome\n", b.servers...)
 	b.startSSHD("Banner /srv/banner\nPasswordAuthentication no\nMatch User root\nKbdInteractiveAuthentication no", b.servers...)
 	withKey, withoutKey := b.startGateway(), b.startGateway(func(g *gateway) { g.keys.LoginKey = nil })
@@ -222,7 +222,7 @@ func TestClientSeesServersBannerAndMethods(t *testing.T) {
 }
 
 func TestWrongPasswordsDelayOnlyTheirAddress(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	b.startSSHD("", b.servers...)
 	g := b.startGateway(func(g *gateway) { g.prepare = (*login.Acceptor).FreezeGuesses })
 	right := b.as(rig.SSHUser, ssh.Password(rig.SSHPassword))
@@ -254,7 +254,7 @@ func TestWrongPasswordsDelayOnlyTheirAddress(t *testing.T) {
 }
 
 func TestStalledLoginsLeaveRoomAtServers(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	b.startSSHD("", b.servers...)
 	g := b.startGateway(func(g *gateway) { g.prepare = (*login.Acceptor).IdleAtOnce })
 	const clients = login.MaxIdlers + 3
@@ -280,7 +280,7 @@ func TestStalledLoginsLeaveRoomAtServers(t *testing.T) {
 
 // TestFullServerCostsNoLeg fills one server's MaxStartups: first through the gateway, which can make room, and then directly.
 func TestFullServerCostsNoLeg(t *testing.T) {
-	b := newBed(t, "s1", "s2")
+	b := newFixture(t, "s1", "s2")
 	b.startSSHD("", b.servers[0])
 	b.startSSHD("MaxStartups 2", b.servers[1])
 	g := b.startGateway(func(g *gateway) { g.prepare = (*login.Acceptor).IdleAtOnce })
@@ -303,7 +303,7 @@ func TestFullServerCostsNoLeg(t *testing.T) {
 
 // TestSecondKeyExchangeBeforeLogin has a client that makes the gateway sign again and again.
 func TestSecondKeyExchangeBeforeLogin(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	b.startSSHD("", b.servers...)
 	config := b.as(rig.SSHUser, ssh.Password(strings.Repeat("x", 300)), ssh.PublicKeys(b.keys.User))
 	g := b.startGateway()
@@ -313,16 +313,16 @@ func TestSecondKeyExchangeBeforeLogin(t *testing.T) {
 }
 
 func TestLongLoginIsEnded(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	b.startSSHD("", b.servers...)
 	long := ssh.Password(strings.Repeat("x", login.MaxLoginBytes))
 	b.wantLegs("a long password first", b.startGateway().legsOf(b.as(rig.SSHUser, long, ssh.PublicKeys(b.keys.User))), "")
 }
 
 func TestProbe(t *testing.T) {
-	b := newBed(t, "s1")
+	b := newFixture(t, "s1")
 	server := sshAddress(b.servers[0])
-	want := func(what string, want login.Verdict, change func(*keys.SSH)) {
+	want := func(what string, want login.ProbeVerdict, change func(*keys.SSH)) {
 		probed := b.gatewayKeys()
 		change(probed)
 		dial := func(ctx context.Context) (net.Conn, error) { return b.client.Dial(ctx, "tcp", server.String()) }

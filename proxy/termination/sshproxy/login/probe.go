@@ -21,13 +21,13 @@ import (
 // probeUser is the name of a user that does not exist.
 const probeUser = "sttcp-doctor"
 
-// Verdict is what Probe has found out about logins at a server.
-type Verdict uint8
+// ProbeVerdict is what Probe has found out about logins at a server.
+type ProbeVerdict uint8
 
 // The verdicts.
 const (
 	// Unknown: Probe has failed.
-	Unknown Verdict = iota
+	Unknown ProbeVerdict = iota
 	// UnknownHostKey: the server presents none of the known host keys, so no client gets a leg there.
 	UnknownHostKey
 	// NoPublicKeys: the server offers no logins by public key, unless a Match block allows them for some users.
@@ -43,9 +43,9 @@ const (
 	Ready
 )
 
-// Report is what Probe has found out about a server.
-type Report struct {
-	Verdict Verdict
+// ProbeReport is what Probe has found out about a server.
+type ProbeReport struct {
+	Verdict ProbeVerdict
 	// MissingHostKeys has the types of the server's host keys and host certificates that the gateway lacks, such as ssh-rsa.
 	MissingHostKeys []string
 	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer,
@@ -69,7 +69,7 @@ const probeTimeout = 10 * time.Second
 // SSHDLines. Probe connects up to five times, and asks for the methods of users that do not exist. If the server may penalise
 // that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown and UnknownHostKey,
 // and is nil with the others.
-func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (Report, error) {
+func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (ProbeReport, error) {
 	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server, ""), sleep: wait.Sleep}
 	return p.run(ctx)
 }
@@ -86,32 +86,32 @@ type prober struct {
 	penalty  time.Duration // that of the connections since the last wait
 }
 
-func (p *prober) run(ctx context.Context) (Report, error) {
+func (p *prober) run(ctx context.Context) (ProbeReport, error) {
 	defer p.awaitPenalty(ctx)
 	hasPublicKeys, err := p.offersPublicKeys(ctx, probeUser)
 	if isUnknownHostKey(err) {
-		return Report{Verdict: UnknownHostKey}, err
+		return ProbeReport{Verdict: UnknownHostKey}, err
 	}
 	if err != nil {
-		return Report{}, err
+		return ProbeReport{}, err
 	}
 	if hasPublicKeys && hasPenalties(p.version) {
 		if p.isExempt, err = p.hasMarker(ctx, exemptMarker); err != nil {
-			return Report{}, err
+			return ProbeReport{}, err
 		}
 	}
 	verdict, err := p.checkLines(ctx, hasPublicKeys)
 	if err != nil {
-		return Report{}, err
+		return ProbeReport{}, err
 	}
 	algorithms, err := p.listHostKeyAlgorithms(ctx)
 	if err != nil {
-		return Report{}, err
+		return ProbeReport{}, err
 	}
-	return Report{Verdict: verdict, MissingHostKeys: missingTypes(algorithms, p.keys.HostKeys), MayPenalise: p.mayPenalise()}, nil
+	return ProbeReport{Verdict: verdict, MissingHostKeys: missingTypes(algorithms, p.keys.HostKeys), MayPenalise: p.mayPenalise()}, nil
 }
 
-func (p *prober) checkLines(ctx context.Context, hasPublicKeys bool) (Verdict, error) {
+func (p *prober) checkLines(ctx context.Context, hasPublicKeys bool) (ProbeVerdict, error) {
 	if p.keys.LoginKey == nil {
 		return Ready, nil
 	}

@@ -23,21 +23,23 @@ const maxIncluded = 1000
 
 // SSHDConfig is the configuration of a server's sshd. The zero value has sshd's defaults.
 type SSHDConfig struct {
-	settings    []setting // in the order in which sshd reads them
-	assumedPath string    // if nobody has read the server's files: its AuthorizedKeysFile
+	settings    []sshdSetting // in the order in which sshd reads them
+	assumedPath string        // if nobody has read the server's files: its AuthorizedKeysFile
 }
 
-// setting is a line of sshd_config other than Match and Include.
-type setting struct {
+// sshdSetting is a line of sshd_config other than Match and Include.
+type sshdSetting struct {
 	place          string // file and line
 	keyword, value string
-	block
+	configBlock
 }
 
-func (s setting) is(keyword string) bool { return strings.EqualFold(s.keyword, keyword) }
+func (s sshdSetting) is(keyword string) bool { return strings.EqualFold(s.keyword, keyword) }
 
 // explain adds the setting's place and keyword to an error.
-func (s setting) explain(err error) error { return fmt.Errorf("%s: %s: %w", s.place, s.keyword, err) }
+func (s sshdSetting) explain(err error) error {
+	return fmt.Errorf("%s: %s: %w", s.place, s.keyword, err)
+}
 
 // keysFile is the AuthorizedKeysFile of some logins.
 type keysFile struct {
@@ -77,7 +79,7 @@ func ReadSSHDConfig(input []byte) (SSHDConfig, error) {
 		return SSHDConfig{}, errors.New("it is empty; give the server's sshd_config, or the output of: " + ArchiveCommand)
 	}
 	r := configReader{files: files}
-	if err := r.readFile(files.first, block{}); err != nil {
+	if err := r.readFile(files.first, configBlock{}); err != nil {
 		return SSHDConfig{}, err
 	}
 	return SSHDConfig{settings: r.settings}, nil
@@ -153,29 +155,29 @@ func (f configFiles) find(pattern string) (names []string, err error) {
 	return names, nil
 }
 
-// block is the part of a configuration in which a line stands. The zero value is the global part.
-type block struct {
+// configBlock is the part of a configuration in which a line stands. The zero value is the global part.
+type configBlock struct {
 	isMatch  bool
 	criteria string // empty: all logins
 }
 
 // narrowed returns the scope of a Match line in a file that is included from b. The criteria of both must hold.
-func (b block) narrowed(criteria string) block {
+func (b configBlock) narrowed(criteria string) configBlock {
 	if strings.EqualFold(criteria, "all") {
 		criteria = ""
 	}
-	return block{isMatch: true, criteria: strings.TrimSpace(b.criteria + " " + criteria)}
+	return configBlock{isMatch: true, criteria: strings.TrimSpace(b.criteria + " " + criteria)}
 }
 
 // configReader collects the settings of a file, and of those that it includes.
 type configReader struct {
 	files    configFiles
 	included int
-	settings []setting
+	settings []sshdSetting
 }
 
 // readFile collects the settings of a file. outer is the block that contains its Include line.
-func (r *configReader) readFile(name string, outer block) error {
+func (r *configReader) readFile(name string, outer configBlock) error {
 	current := outer
 	for i, line := range strings.Split(r.files.texts[name], "\n") {
 		line = strings.Trim(line, " \t\r")
@@ -187,7 +189,7 @@ func (r *configReader) readFile(name string, outer block) error {
 		if parts == nil {
 			return fmt.Errorf("%s: this is no keyword with a value; correct the line", place)
 		}
-		s := setting{place: place, keyword: parts[1], value: parts[2], block: current}
+		s := sshdSetting{place: place, keyword: parts[1], value: parts[2], configBlock: current}
 		switch {
 		case s.is("Match"):
 			current = outer.narrowed(s.value)
@@ -214,7 +216,7 @@ func words(value string) []string {
 	return all
 }
 
-func (r *configReader) include(s setting) error {
+func (r *configReader) include(s sshdSetting) error {
 	for _, pattern := range words(s.value) {
 		names, err := r.files.find(pattern)
 		if err != nil {
@@ -225,7 +227,7 @@ func (r *configReader) include(s setting) error {
 			if r.included > maxIncluded {
 				return s.explain(errors.New("too many files; remove the Include by which a file includes itself"))
 			}
-			if err := r.readFile(name, s.block); err != nil {
+			if err := r.readFile(name, s.configBlock); err != nil {
 				return err
 			}
 		}
@@ -288,7 +290,7 @@ func (c SSHDConfig) exemptions() []string {
 	return nil
 }
 
-func (s setting) keysFile() (keysFile, error) {
+func (s sshdSetting) keysFile() (keysFile, error) {
 	if !criteriaForm.MatchString(s.criteria) {
 		return keysFile{}, fmt.Errorf("it depends on \"Match %s\", which may choose another file for the gateway than for its client; "+
 			"match only plain names with User, Group or LocalPort", s.criteria)
@@ -323,18 +325,18 @@ func onlyPath(paths []string) (string, error) {
 
 // checkCommand refuses an existing AuthorizedKeysCommand that conflicts with the command in SSHDLines, because sshd runs only
 // one such command.
-func (s setting) checkCommand(sources []netip.Addr) error {
+func (s sshdSetting) checkCommand(sources []netip.Addr) error {
 	if strings.EqualFold(s.value, "none") && !s.isMatch {
 		return nil
 	}
-	former := ownBlockForm.FindStringSubmatch(s.criteria)
-	if former == nil || !strings.HasPrefix(s.value, keysCommand) {
+	prev := ownBlockForm.FindStringSubmatch(s.criteria)
+	if prev == nil || !strings.HasPrefix(s.value, keysCommand) {
 		return errors.New("sshd runs only one such command, and the gateway needs it; keep the keys in files, " +
 			"or remove ssh.login_key and use passwords")
 	}
-	addresses := strings.Split(former[1], ",")
+	addresses := strings.Split(prev[1], ",")
 	isCovered := func(source netip.Addr) bool { return slices.Contains(addresses, source.String()) }
-	coversAll := former[1] == "*"
+	coversAll := prev[1] == "*"
 	if coversAll || len(sources) == 0 || slices.ContainsFunc(sources, isCovered) {
 		return errors.New("the gateway's former lines would take precedence; remove them first")
 	}

@@ -124,11 +124,11 @@ func TestLinesReadTheFileOfSSHD(t *testing.T) {
 }
 
 func TestSSHDConfigIsRefused(t *testing.T) {
-	former, err := linesFor(archiveOf(""))
+	prev, err := linesFor(archiveOf(""))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := linesFor([]byte(strings.ReplaceAll(former, "10.9.0.100", "10.9.0.101"))); err != nil {
+	if _, err := linesFor([]byte(strings.ReplaceAll(prev, "10.9.0.100", "10.9.0.101"))); err != nil {
 		t.Errorf("the lines of another virtual IP: %v", err)
 	}
 	for input, want := range map[string]string{
@@ -140,7 +140,7 @@ func TestSSHDConfigIsRefused(t *testing.T) {
 		`AuthorizedKeysFile "/a b"`:             "cannot name",
 		"AuthorizedKeysFile ~/keys":             "cannot name",
 		"AuthorizedKeysCommand /bin/ldap":       "only one such command",
-		former:                                  "remove them first",
+		prev:                                    "remove them first",
 
 		"Match User a\nAuthorizedKeysCommand none":               "only one such command",
 		"Match User a Address 10.0.0.0/8\nAuthorizedKeysFile /a": "match only plain names",

@@ -32,7 +32,7 @@ func TestKeyExchangeNeverWaitsToWrite(t *testing.T) {
 	}
 	defer socket.Close()
 	_ = socket.SetDeadline(time.Now().Add(time.Minute)) // it only ends a test that hangs
-	stranger := &strangerConn{Conn: socket, client: socketOnly{socket: socket}}
+	stranger := &preAuthConn{Conn: socket, client: socketOnly{socket: socket}}
 	for err == nil {
 		_, err = stranger.Write(make([]byte, 1<<20))
 	}

@@ -37,13 +37,13 @@ type channel struct {
 	timer     *time.Timer   // for the tee's deadline
 	due       time.Time     // of timer; zero if it does not run
 
-	client  ssh.Channel
-	stderr  sync.Mutex // the library allows one writer for each stream
-	sides   [tee.Legs]side
-	upload  upload
-	drifts  [tee.Legs]report
-	shown   view // what serve has last seen
-	primary int
+	client   ssh.Channel
+	stderr   sync.Mutex // the library allows one writer for each stream
+	sides    [tee.Legs]serverChannel
+	upload   upload
+	drifts   [tee.Legs]driftReport
+	lastSeen channelState // what serve has last seen
+	primary  int
 
 	pending      *tee.Input // the request whose reply the client waits for
 	wantsPTY     bool
@@ -57,8 +57,8 @@ type channel struct {
 	closed       bool // the client has got the channel's end
 }
 
-// side is a channel at one server.
-type side struct {
+// serverChannel is a channel at one server.
+type serverChannel struct {
 	channel  ssh.Channel // nil until it is open
 	requests <-chan *ssh.Request
 	opening  bool
@@ -70,9 +70,9 @@ type side struct {
 	closing  bool
 }
 
-// view is the part of a channel's state that serve acts on. serve wakes only when the view changes, not for each piece of
+// channelState is the part of a channel's state that serve acts on. serve wakes only when the view changes, not for each piece of
 // data.
-type view struct {
+type channelState struct {
 	reply              tee.Reply
 	result             tee.Result
 	eof, done          bool
@@ -128,7 +128,7 @@ func (ch *channel) advance() {
 	ch.checkDrift()
 	ch.setTimer(now)
 	ch.changed.Broadcast()
-	if ch.view() != ch.shown {
+	if ch.view() != ch.lastSeen {
 		signal(ch.wake)
 	}
 	c.leaveUnwanted()
@@ -137,12 +137,12 @@ func (ch *channel) advance() {
 // driveSide sends a server its next inputs, starts to read it, and closes it when the tee has dropped it.
 func (ch *channel) driveSide(i int) {
 	s := &ch.sides[i]
-	for lane := range tee.Lanes {
-		if in := ch.tee.NextInput(i, lane); in != nil {
+	for inputQueue := range tee.Lanes {
+		if in := ch.tee.NextInput(i, inputQueue); in != nil {
 			s.opening = s.channel == nil && s.refusal == nil // that is the first input
 			ch.conn.spawn(func() {
 				reply := in.Send(i)
-				ch.update(func(now time.Time) { ch.tee.Sent(now, i, lane, reply) })
+				ch.update(func(now time.Time) { ch.tee.Sent(now, i, inputQueue, reply) })
 			})
 		}
 	}
@@ -202,8 +202,8 @@ func (ch *channel) setTimer(now time.Time) {
 	})
 }
 
-func (ch *channel) view() view {
-	v := view{result: ch.tee.Result(), eof: ch.tee.EOF(), done: ch.tee.Done(), hasRoom: ch.tee.HasRoom(tee.Requests),
+func (ch *channel) view() channelState {
+	v := channelState{result: ch.tee.Result(), eof: ch.tee.EOF(), done: ch.tee.Done(), hasRoom: ch.tee.HasRoom(tee.Requests),
 		owesDrift: ch.owesDrift, opening: ch.sides[0].opening || ch.sides[1].opening,
 		requests: [...]<-chan *ssh.Request{ch.sides[0].requests, ch.sides[1].requests}}
 	if ch.pending != nil {
@@ -212,24 +212,24 @@ func (ch *channel) view() view {
 	return v
 }
 
-// currentView returns the current view, and notes that the channel's goroutine has seen it.
-func (ch *channel) currentView() view {
+// currentState returns the current view, and notes that the channel's goroutine has seen it.
+func (ch *channel) currentState() channelState {
 	ch.conn.mu.Lock()
 	defer ch.conn.mu.Unlock()
-	ch.shown = ch.view()
-	return ch.shown
+	ch.lastSeen = ch.view()
+	return ch.lastSeen
 }
 
-// opener opens a channel at one server.
-type opener func(*leg) (ssh.Channel, <-chan *ssh.Request, error)
+// channelOpener opens a channel at one server.
+type channelOpener func(*leg) (ssh.Channel, <-chan *ssh.Request, error)
 
 // open opens the channel at the servers. It returns the primary's refusal, or nil.
-func (ch *channel) open(open opener) *ssh.OpenChannelError {
+func (ch *channel) open(open channelOpener) *ssh.OpenChannelError {
 	ch.update(func(now time.Time) {
-		ch.pending = &tee.Input{Lane: tee.Requests, Send: func(i int) tee.Reply { return ch.openSide(i, open) }}
+		ch.pending = &tee.Input{InputQueue: tee.Requests, Send: func(i int) tee.Reply { return ch.openSide(i, open) }}
 		ch.tee.Add(now, ch.pending)
 	})
-	for v := ch.currentView(); v.reply == tee.NoReply && v.result == tee.Open; v = ch.currentView() {
+	for v := ch.currentState(); v.reply == tee.NoReply && v.result == tee.Open; v = ch.currentState() {
 		<-ch.wake
 	}
 	ch.conn.mu.Lock()
@@ -241,7 +241,7 @@ func (ch *channel) open(open opener) *ssh.OpenChannelError {
 	return nil
 }
 
-func (ch *channel) openSide(i int, open opener) tee.Reply {
+func (ch *channel) openSide(i int, open channelOpener) tee.Reply {
 	channel, requests, err := open(ch.conn.legs[i])
 	s := &ch.sides[i]
 	if err == nil {
@@ -295,7 +295,7 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 	var asked *ssh.Request // the client's request for ch.pending
 	sentEOF, closed := false, client == nil
 	for {
-		v := ch.currentView()
+		v := ch.currentState()
 		if asked != nil && (v.reply != tee.NoReply || v.result != tee.Open) {
 			ch.reply(asked, v.reply == tee.Accepted)
 			asked = nil
@@ -342,7 +342,7 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 
 // forwardRequest queues a request of the client, and reports whether that waits for a reply.
 func (ch *channel) forwardRequest(r *ssh.Request) bool {
-	in := &tee.Input{Lane: tee.Requests, Size: len(r.Type) + len(r.Payload), Send: func(i int) tee.Reply {
+	in := &tee.Input{InputQueue: tee.Requests, Size: len(r.Type) + len(r.Payload), Send: func(i int) tee.Reply {
 		if ch.sides[i].channel == nil {
 			return tee.NoReply
 		}
@@ -449,7 +449,7 @@ func (ch *channel) settle(i int) {
 }
 
 // endOf classifies an exit-status or exit-signal (RFC 4254, section 6.10). isIntended is true if the client has sent a signal.
-func endOf(exit *ssh.Request, isIntended bool) tee.End {
+func endOf(exit *ssh.Request, isIntended bool) tee.ChannelEnd {
 	var isKilled bool
 	if exit.Type == "exit-signal" {
 		isKilled = !slices.Contains([]string{"INT", "QUIT", "PIPE"}, firstString(exit.Payload))
@@ -482,7 +482,7 @@ func (ch *channel) closeClient(result tee.Result) {
 		if result == tee.OutputsDiffer {
 			reason = conn.EndDiffers
 		}
-		c.fail(termination.End{Reason: reason, Detail: "a channel could not continue"})
+		c.fail(termination.CloseReason{Reason: reason, Detail: "a channel could not continue"})
 		if !ch.isSession {
 			c.failTunnel()
 		}
@@ -507,7 +507,7 @@ func (ch *channel) remove() {
 	c := ch.conn
 	c.locked(func() { delete(c.channels, ch) })
 	signal(c.wake)
-	for v := ch.currentView(); v.opening || v.requests[0] != nil || v.requests[1] != nil; v = ch.currentView() {
+	for v := ch.currentState(); v.opening || v.requests[0] != nil || v.requests[1] != nil; v = ch.currentState() {
 		select {
 		case r := <-v.requests[0]:
 			ch.handleServerRequest(0, r)

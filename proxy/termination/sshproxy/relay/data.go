@@ -18,16 +18,16 @@ const (
 	maxBuffer = 64 << 10
 )
 
-// reader adapts its buffer to the size of the last read. The SSH library needs a buffer while it waits for data, so a fixed
+// adaptiveReader adapts its buffer to the size of the last read. The SSH library needs a buffer while it waits for data, so a fixed
 // large buffer would waste memory on idle channels.
-type reader struct {
+type adaptiveReader struct {
 	from   io.Reader
 	buffer []byte
 	last   int
 }
 
 // next returns bytes that are valid until the next call, or nil at the end.
-func (r *reader) next() []byte {
+func (r *adaptiveReader) next() []byte {
 	want := min(max(4*r.last, minBuffer), maxBuffer)
 	isTooSmall, isTooLarge := r.last == len(r.buffer) && want > r.last, want <= len(r.buffer)/4
 	if isTooSmall || isTooLarge {
@@ -42,7 +42,7 @@ func (r *reader) next() []byte {
 
 // readInput queues the client's data, its end, and the close of the channel.
 func (ch *channel) readInput() {
-	from := reader{from: ch.client}
+	from := adaptiveReader{from: ch.client}
 	for data := from.next(); data != nil; data = from.next() {
 		ch.addData(bytes.Clone(data))
 	}
@@ -80,7 +80,7 @@ func (ch *channel) addData(data []byte) {
 
 // dataInput wraps send in an input that expects no reply. send may ignore errors, because settle notices a failed server.
 func (ch *channel) dataInput(size int, send func(i int, to ssh.Channel)) *tee.Input {
-	return &tee.Input{Lane: tee.Data, Size: size, Send: func(i int) tee.Reply {
+	return &tee.Input{InputQueue: tee.Data, Size: size, Send: func(i int) tee.Reply {
 		if to := ch.sides[i].channel; to != nil {
 			send(i, to)
 		}
@@ -105,7 +105,7 @@ func (ch *channel) queueClose(now time.Time) {
 // readOutput offers one stream of a server to the tee, until it ends.
 func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP, isRsync bool) {
 	s := &ch.sides[i]
-	from := reader{from: s.channel}
+	from := adaptiveReader{from: s.channel}
 	if stream == tee.Stderr {
 		from.from = s.channel.Stderr()
 	} else if isSFTP {
@@ -114,7 +114,7 @@ func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP, isRsync bool) {
 		ch.readRequests(i)
 	}
 	for data := from.next(); data != nil; data = from.next() {
-		ch.offer(i, stream, tee.Piece{Data: data})
+		ch.offer(i, stream, tee.OutputChunk{Data: data})
 	}
 	var isFirst bool
 	ch.update(func(time.Time) {
@@ -133,19 +133,19 @@ func (ch *channel) readReplies(i int) {
 	for {
 		reply, err := sftp.Read(ch.sides[i].channel)
 		if errors.Is(err, sftp.ErrNotSFTP) {
-			ch.offer(i, tee.Stdout, tee.Piece{Data: reply})
+			ch.offer(i, tee.Stdout, tee.OutputChunk{Data: reply})
 		}
 		if err != nil {
 			return
 		}
 		ch.conn.locked(func() { ch.upload.writes[i].Reply(reply) })
 		key, unordered := checksummer.Checksum(reply)
-		ch.offer(i, tee.Stdout, tee.Piece{Data: reply, Key: key, Unordered: unordered})
+		ch.offer(i, tee.Stdout, tee.OutputChunk{Data: reply, Key: key, Unordered: unordered})
 	}
 }
 
 // offer returns when the tee has compared a piece, or the client has got it.
-func (ch *channel) offer(i int, stream tee.Stream, piece tee.Piece) {
+func (ch *channel) offer(i int, stream tee.Stream, piece tee.OutputChunk) {
 	if data := ch.awaitVerdict(i, stream, piece); data != nil {
 		ch.write(stream, data)
 		ch.update(func(time.Time) { ch.tee.Written(stream) })
@@ -154,7 +154,7 @@ func (ch *channel) offer(i int, stream tee.Stream, piece tee.Piece) {
 
 // awaitVerdict offers a piece of a server's output to the tee, and waits until the tee has used it. It returns the bytes to
 // send to the client, or nil.
-func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.Piece) []byte {
+func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.OutputChunk) []byte {
 	c := ch.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,16 +12,16 @@ import (
 
 // This file handles drift: a channel has had different results on the two servers, so their data may differ.
 
-// report records whether a missed upload or drift has been reported to the daemon, and at which stage of the channel.
-type report uint8
+// driftReport records whether a missed upload or drift has been reported to the daemon, and at which stage of the channel.
+type driftReport uint8
 
 const (
-	unreported report = iota
+	unreported driftReport = iota
 	reportedEarly
 	reportedAtEnd // again, because an operator may have declared the server ready meanwhile
 )
 
-func (ch *channel) dueReport() report {
+func (ch *channel) dueReport() driftReport {
 	if ch.tee.Done() {
 		return reportedAtEnd
 	}
@@ -71,8 +71,8 @@ func (c *connection) serversOf(i int) (ids []uint16) {
 	return ids
 }
 
-// program is a channel's program at a server that is about to lose its connection.
-type program struct {
+// remoteProgram is a channel's program at a server that is about to lose its connection.
+type remoteProgram struct {
 	channel ssh.Channel
 	ended   <-chan struct{}
 	// readsStream is true if the program could mistake the loss of the connection for the regular end of its input, even if
@@ -81,16 +81,16 @@ type program struct {
 	isCutShort  bool // it has got data, but not their end
 }
 
-func (ch *channel) programAt(i int) program {
+func (ch *channel) programAt(i int) remoteProgram {
 	s := &ch.sides[i]
 	hasData, hasGotEnd := ch.tee.HasData(), ch.tee.HasGotEnd(i)
 	readsStream := (hasData || !hasGotEnd) && !ch.wantsPTY && !ch.isSFTP
-	return program{channel: s.channel, ended: s.settled, readsStream: readsStream, isCutShort: readsStream && hasData && !hasGotEnd}
+	return remoteProgram{channel: s.channel, ended: s.settled, readsStream: readsStream, isCutShort: readsStream && hasData && !hasGotEnd}
 }
 
 // terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH obeys since version 7.9,
 // except for forced commands.
-func (p program) terminate() {
+func (p remoteProgram) terminate() {
 	_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
 }
 
@@ -104,20 +104,20 @@ func (c *connection) disconnect(i int) {
 			programs = append(programs, ch.programAt(i))
 		}
 	}
-	programs = slices.DeleteFunc(programs, func(p program) bool { return !p.readsStream })
-	c.parting.Go(func() {
+	programs = slices.DeleteFunc(programs, func(p remoteProgram) bool { return !p.readsStream })
+	c.disconnecting.Go(func() {
 		defer panics.Contain(c.abortAfterPanic)
 		defer l.Conn.Close()
-		l.endPrograms(programs, tee.Patience*c.service.LagLimit())
+		l.endPrograms(programs, tee.Timeout*c.service.LagLimit())
 	})
 }
 
 // endPrograms waits until the programs have ended. A program with truncated input gets SIGTERM at once, and the other
-// programs after patience. The connection must stay open meanwhile: sshd discards its buffered input when the connection
+// programs after the timeout. The connection must stay open meanwhile: sshd discards its buffered input when the connection
 // ends, and a stalled server may not have handled the signal yet.
-func (l *leg) endPrograms(programs []program, patience time.Duration) {
-	isLate := time.After(patience)
-	giveUp := time.AfterFunc(2*patience, func() { _ = l.Conn.Close() }) // that ends all programs for the gateway
+func (l *leg) endPrograms(programs []remoteProgram, timeout time.Duration) {
+	isLate := time.After(timeout)
+	giveUp := time.AfterFunc(2*timeout, func() { _ = l.Conn.Close() }) // that ends all programs for the gateway
 	defer giveUp.Stop()
 	for _, p := range programs {
 		if p.isCutShort {

@@ -23,40 +23,40 @@ type leg struct {
 	Leg
 	up           bool
 	state        conn.ServerState
-	listensAlone bool      // it has a forwarded port that the other leg lacks
-	probing      bool      // a probe has no reply yet
-	missed       int       // probes that the other leg has answered since then
-	interrupted  []program // programs that still run here, although their channels have dropped this leg
+	listensAlone bool            // it has a forwarded port that the other leg lacks
+	probing      bool            // a probe has no reply yet
+	missed       int             // probes that the other leg has answered since then
+	interrupted  []remoteProgram // programs that still run here, although their channels have dropped this leg
 }
 
-// watch is the timer for probes.
-type watch struct {
+// probeTimer is the timer for probes.
+type probeTimer struct {
 	timer   *time.Timer
 	due     time.Time // zero if the timer does not run
 	stopped bool
 }
 
-func (w *watch) stop() {
-	w.stopped = true
-	if w.timer != nil {
-		w.timer.Stop()
+func (t *probeTimer) stop() {
+	t.stopped = true
+	if t.timer != nil {
+		t.timer.Stop()
 	}
 }
 
-// aversion ranks the reasons to stop using a server. New channels avoid the leg with the higher aversion, and that leg is
+// penalty ranks the reasons to stop using a server. New channels avoid the leg with the higher penalty, and that leg is
 // closed when its last channel ends.
-type aversion uint8
+type penalty uint8
 
 const (
-	wanted aversion = iota
-	notUp           // the server is drained or down, but its programs may work
-	left            // a channel has left a running program there
+	wanted penalty = iota
+	notUp          // the server is drained or down, but its programs may work
+	left           // a channel has left a running program there
 	silent
 )
 
 var aversionNames = [...]string{notUp: "not up", left: "a channel has left it", silent: "silent"}
 
-func (l *leg) aversion() aversion {
+func (l *leg) aversion() penalty {
 	switch {
 	case l.isSilent():
 		return silent
@@ -111,7 +111,7 @@ func (c *connection) reconsider() {
 	c.leaveUnwanted()
 }
 
-// leaveUnwanted closes the connection to the worse of two servers (see aversion), as soon as no channel or forwarded port
+// leaveUnwanted closes the connection to the worse of two servers (see penalty), as soon as no channel or forwarded port
 // needs it.
 func (c *connection) leaveUnwanted() {
 	if !c.hasBackup() || c.hasEqualLegs() {
@@ -142,12 +142,12 @@ func (c *connection) removeLeg(i int, reason string) {
 		c.log().Debug("SSH leg dropped", "server", c.serverName(i), "reason", reason)
 		c.promote(1 - i)
 	} else if !c.isOver() && !c.clientLeft {
-		c.fail(termination.End{Reason: conn.EndServerLost, Detail: reason})
+		c.fail(termination.CloseReason{Reason: conn.EndServerLost, Detail: reason})
 	}
 	l.up = false
 	c.disconnect(i)
 	if l.listensAlone {
-		c.fail(termination.End{Reason: conn.EndServerLost, Detail: "only this server had the forwarded port"})
+		c.fail(termination.CloseReason{Reason: conn.EndServerLost, Detail: "only this server had the forwarded port"})
 		c.failTunnel()
 	}
 	signal(c.wake)
@@ -173,7 +173,7 @@ func (c *connection) serverName(i int) string {
 func (c *connection) watchSoon(now time.Time) { c.watchIn(now, c.service.LagLimit()/probesPerLimit) }
 
 func (c *connection) watchIn(now time.Time, wait time.Duration) {
-	w, due := &c.watch, now.Add(wait)
+	w, due := &c.probeTimer, now.Add(wait)
 	isSooner := w.due.IsZero() || due.Before(w.due)
 	if !isSooner || w.stopped || !c.hasBackup() {
 		return
@@ -192,7 +192,7 @@ func (c *connection) watchIn(now time.Time, wait time.Duration) {
 // probe sends a keep-alive to each server that has answered the previous keep-alive. A server's silence is measured in
 // replies of the other server, not in time, so the gateway blames neither server while it reaches neither.
 func (c *connection) probe() {
-	c.watch.due = time.Time{}
+	c.probeTimer.due = time.Time{}
 	if !c.hasBackup() || !c.isWaiting() {
 		return
 	}
@@ -225,7 +225,7 @@ func (c *connection) awaitReply(l *leg) {
 		// Both servers have answered. Probe less often the longer the connection is idle, because a terminal whose outputs
 		// differ can count as waiting for days.
 		now := time.Now()
-		c.watch.due = time.Time{}
+		c.probeTimer.due = time.Time{}
 		c.watchIn(now, max(c.service.LagLimit()/probesPerLimit, now.Sub(c.activeAt)/2))
 	})
 }

@@ -43,9 +43,9 @@ type connection struct {
 	wake    chan struct{} // makes run check the state again
 	done    chan struct{} // is closed when run has returned
 
-	aborted    context.Context // ends when abort has closed all connections
-	setAborted context.CancelFunc
-	parting    sync.WaitGroup // disconnect, for each leg
+	aborted       context.Context // ends when abort has closed all connections
+	setAborted    context.CancelFunc
+	disconnecting sync.WaitGroup // disconnect, for each leg
 
 	mu         sync.Mutex
 	legs       []*leg
@@ -55,8 +55,8 @@ type connection struct {
 	asking     bool // a global request waits for the servers
 	clientLeft bool
 	broken     bool // the client must get an error for all of its connection
-	end        termination.End
-	watch      watch
+	end        termination.CloseReason
+	probeTimer probeTimer
 	keepAlives []*ssh.Request // of the servers; they wait for the client's reply to one
 
 	activeAt             time.Time // of the last payload
@@ -66,14 +66,14 @@ type connection struct {
 
 // Serve relays between the client and one or two legs, of which the first is the primary. It calls client.Admit, and
 // closes all connections before it returns.
-func Serve(ctx context.Context, service termination.Service, client termination.Client, peer Peer, legs []Leg) termination.End {
+func Serve(ctx context.Context, service termination.Service, client termination.Client, peer Peer, legs []Leg) termination.CloseReason {
 	c := &connection{service: service, client: client, peer: peer, wake: make(chan struct{}, 1), done: make(chan struct{}),
-		channels: map[*channel]struct{}{}, activeAt: time.Now(), end: termination.End{Reason: conn.EndClosed}}
+		channels: map[*channel]struct{}{}, activeAt: time.Now(), end: termination.CloseReason{Reason: conn.EndClosed}}
 	for _, l := range legs {
 		c.legs = append(c.legs, &leg{Leg: l, up: true})
 	}
 	c.aborted, c.setAborted = context.WithCancel(context.Background())
-	defer context.AfterFunc(ctx, func() { c.abort(termination.End{Reason: conn.EndKilled}) })()
+	defer context.AfterFunc(ctx, func() { c.abort(termination.CloseReason{Reason: conn.EndKilled}) })()
 	defer c.close()
 	client.Admit(c.describe)
 	c.spawn(c.run)
@@ -109,7 +109,7 @@ func (c *connection) run() {
 		if isOver && closing == nil {
 			// A close with unread data would be a reset, and destroy output that is still on its way.
 			_ = c.client.Conn().CloseWrite()
-			closing = time.After(tee.Patience * c.service.LagLimit())
+			closing = time.After(tee.Timeout * c.service.LagLimit())
 		}
 		if opening != nil && !asking && len(client.Requests) == 0 {
 			c.openForClient(opening)
@@ -172,7 +172,7 @@ func (c *connection) isOver() bool {
 }
 
 // fail records the first reason why the client has got an error.
-func (c *connection) fail(end termination.End) {
+func (c *connection) fail(end termination.CloseReason) {
 	if c.end.Reason == conn.EndClosed {
 		c.end = end
 	}
@@ -192,10 +192,10 @@ func (c *connection) failTunnel() {
 }
 
 // abort resets the client's connection and closes the legs. That ends all I/O.
-func (c *connection) abort(end termination.End) {
+func (c *connection) abort(end termination.CloseReason) {
 	c.mu.Lock()
 	c.end = end
-	c.watch.stop()
+	c.probeTimer.stop()
 	c.mu.Unlock()
 	_ = c.client.Conn().SetLinger(0)
 	_ = c.peer.Conn.Close()
@@ -207,13 +207,13 @@ func (c *connection) abort(end termination.End) {
 
 func (c *connection) close() {
 	c.mu.Lock()
-	c.watch.stop()
+	c.probeTimer.stop()
 	c.mu.Unlock()
 	c.peer.close()
 	for _, l := range c.legs {
 		l.discard()
 	}
-	c.parting.Wait()
+	c.disconnecting.Wait()
 	for _, l := range c.legs {
 		_ = l.Conn.Close()
 	}
@@ -244,7 +244,7 @@ func (c *connection) spawn(f func()) {
 // abortAfterPanic ends the connection. Each goroutine and each timer of the connection passes it to panics.Contain.
 func (c *connection) abortAfterPanic() {
 	c.locked(func() { clear(c.channels) }) // they may never finish
-	c.abort(termination.End{Reason: conn.EndInternalError})
+	c.abort(termination.CloseReason{Reason: conn.EndInternalError})
 	signal(c.wake)
 }
 
@@ -256,7 +256,7 @@ func (c *connection) locked(f func()) {
 }
 
 func (c *connection) log() *slog.Logger {
-	return c.service.Log().With("client", c.client.Caller().From.String())
+	return c.service.Log().With("client", c.client.RealClient().From.String())
 }
 
 func (c *connection) describe() (state conn.Conn, channels int) {

@@ -16,13 +16,13 @@ import (
 func differs(s conn.Conn) bool { return s.Differs }
 
 func TestCommandSurvives(t *testing.T) {
-	for name, fault := range map[string]func(*bed, end){
-		"lost":   func(b *bed, _ end) { _ = b.servers[0].Conn.Close() },
-		"killed": func(_ *bed, primary end) { primary.exit(137) },
-		"out":    func(b *bed, _ end) { b.setState(0, conn.ServerOut) },
+	for name, fault := range map[string]func(*fixture, end){
+		"lost":   func(b *fixture, _ end) { _ = b.servers[0].Conn.Close() },
+		"killed": func(_ *fixture, primary end) { primary.exit(137) },
+		"out":    func(b *fixture, _ end) { b.setState(0, conn.ServerOut) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t, 2, never)
+			b := newFixture(t, 2, never)
 			client, servers := b.session("exec", "job")
 			servers[0].send("abc")
 			client.expect("abc")
@@ -51,7 +51,7 @@ func TestCommandSurvives(t *testing.T) {
 func TestWorkingServerKeepsItsCommand(t *testing.T) {
 	for _, state := range []conn.ServerState{conn.ServerDrained, conn.ServerDown} {
 		t.Run(state.String(), func(t *testing.T) {
-			b := newBed(t, 2, never)
+			b := newFixture(t, 2, never)
 			client, servers := b.session("exec", "job")
 			b.setState(0, state)
 			b.Until("the state at the relay", func() error { return b.opensOnlyAt(1) })
@@ -73,17 +73,17 @@ func TestWorkingServerKeepsItsCommand(t *testing.T) {
 }
 
 // opensOnlyAt opens a channel that each server refuses. It returns an error unless the refusal is that of one server.
-func (b *bed) opensOnlyAt(server int) error {
+func (f *fixture) opensOnlyAt(server int) error {
 	refused := make(chan error)
 	go func() {
-		_, _, err := b.client.Conn.OpenChannel("session", nil)
+		_, _, err := f.client.Conn.OpenChannel("session", nil)
 		refused <- err
 	}()
 	for {
 		select {
-		case n := <-b.servers[server].Channels:
+		case n := <-f.servers[server].Channels:
 			_ = n.Reject(ssh.Prohibited, "wanted")
-		case n := <-b.servers[1-server].Channels:
+		case n := <-f.servers[1-server].Channels:
 			_ = n.Reject(ssh.Prohibited, "other")
 		case err := <-refused:
 			if refusalOf(err).Message != "wanted" {
@@ -97,7 +97,7 @@ func (b *bed) opensOnlyAt(server int) error {
 // TestInterruptedProgramIsSignalled takes a server out within a command's input. The program must not get an end of input before the
 // signal, and the server must lose its whole connection.
 func TestInterruptedProgramIsSignalled(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.session("exec", "cat >tmp && mv tmp data")
 	client.send("part")
 	servers[1].expect("part")
@@ -112,7 +112,7 @@ func TestInterruptedProgramIsSignalled(t *testing.T) {
 
 // TestFailedPrimaryEndsNoInput has a primary that exits within the input. The backup must not take what it has got for the whole.
 func TestFailedPrimaryEndsNoInput(t *testing.T) {
-	b := newBed(t, 2, soon)
+	b := newFixture(t, 2, soon)
 	client, servers := b.session("exec", "cat >tmp && mv tmp data")
 	client.send("part")
 	servers[1].expect("part")
@@ -126,7 +126,7 @@ func TestFailedPrimaryEndsNoInput(t *testing.T) {
 
 // TestProgramBeforeItsInputIsSignalled takes a server out before the first byte, as in `pg_dump | ssh host 'cat >tmp && mv tmp data'`.
 func TestProgramBeforeItsInputIsSignalled(t *testing.T) {
-	b := newBed(t, 2, soon)
+	b := newFixture(t, 2, soon)
 	_, servers := b.session("exec", "cat >tmp && mv tmp data")
 	b.setState(1, conn.ServerOut)
 	if r := <-servers[1].requests; r == nil || r.Type != "signal" {
@@ -135,14 +135,14 @@ func TestProgramBeforeItsInputIsSignalled(t *testing.T) {
 }
 
 func TestCommandAtOneServerIsDrift(t *testing.T) {
-	b := newBed(t, 1, never)
+	b := newFixture(t, 1, never)
 	b.session("exec", "mkdir d")
 	b.expectDrift(1, tee.Absent)
 }
 
 // TestKeepAliveNeedsClient lets a server ask as sshd's ClientAliveInterval does: on the connection, and on a channel.
 func TestKeepAliveNeedsClient(t *testing.T) {
-	b := newBed(t, 1, never)
+	b := newFixture(t, 1, never)
 	_, servers := b.session("exec", "job")
 	for _, ask := range []func(){
 		func() { b.servers[0].answers() },
@@ -162,7 +162,7 @@ func TestKeepAliveNeedsClient(t *testing.T) {
 
 // TestSilentPrimary has a backup with only an error message to send. So only the probes can find the fault.
 func TestSilentPrimary(t *testing.T) {
-	b := newBed(t, 2, 2*soon)
+	b := newFixture(t, 2, 2*soon)
 	client, servers := b.session("exec", "job")
 	b.cables[0].cut()
 	_, err := io.WriteString(servers[1].Stderr(), "sorry")
@@ -172,7 +172,7 @@ func TestSilentPrimary(t *testing.T) {
 }
 
 func TestDifferentOutputIsAnError(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.session("exec", "job")
 	servers[0].send("abc")
 	servers[1].send("aXcdef")
@@ -185,7 +185,7 @@ func TestDifferentOutputIsAnError(t *testing.T) {
 
 // TestLossAfterExitStatus has a server that dies between the exit status and the rest of the output.
 func TestLossAfterExitStatus(t *testing.T) {
-	b := newBed(t, 1, never)
+	b := newFixture(t, 1, never)
 	client, servers := b.session("exec", "job")
 	servers[0].sendStatus(0)
 	servers[0].send("abc")
@@ -196,7 +196,7 @@ func TestLossAfterExitStatus(t *testing.T) {
 }
 
 func TestTerminalChangesServers(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.session("pty-req", "xterm", "shell", "")
 	servers[0].send("s1$ ")
 	servers[1].send("s2$ ")
@@ -211,7 +211,7 @@ func TestTerminalChangesServers(t *testing.T) {
 }
 
 func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.session("exec", "job")
 	servers[0].send("go")
 	client.expect("go")
@@ -225,7 +225,7 @@ func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
 
 // TestSlowBackupHasTheUpload needs that the client's exit status waits for the backup, and that no server is reported.
 func TestSlowBackupHasTheUpload(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.session("exec", "scp -t file")
 	servers[0].send("go")
 	client.expect("go")
@@ -247,15 +247,15 @@ func TestMissedUpload(t *testing.T) {
 	for name, c := range map[string]struct {
 		legs    int
 		program []string
-		backup  func(*bed, end)
+		backup  func(*fixture, end)
 	}{
-		"sftp, away":      {1, []string{"subsystem", "sftp"}, func(*bed, end) {}},
-		"sftp, lost":      {2, []string{"subsystem", "sftp"}, func(b *bed, _ end) { _ = b.servers[1].Conn.Close() }},
-		"sftp, full disk": {2, []string{"subsystem", "sftp"}, func(_ *bed, e end) { e.expect(write); e.send(status + "\x04") }},
-		"scp, full disk":  {2, []string{"exec", "scp -r -t ."}, func(_ *bed, e end) { e.exit(1) }},
+		"sftp, away":      {1, []string{"subsystem", "sftp"}, func(*fixture, end) {}},
+		"sftp, lost":      {2, []string{"subsystem", "sftp"}, func(b *fixture, _ end) { _ = b.servers[1].Conn.Close() }},
+		"sftp, full disk": {2, []string{"subsystem", "sftp"}, func(_ *fixture, e end) { e.expect(write); e.send(status + "\x04") }},
+		"scp, full disk":  {2, []string{"exec", "scp -r -t ."}, func(_ *fixture, e end) { e.exit(1) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t, c.legs, never)
+			b := newFixture(t, c.legs, never)
 			client, servers := b.session(c.program...)
 			client.send(write)
 			servers[0].expect(write)
@@ -278,7 +278,7 @@ func TestMissedUpload(t *testing.T) {
 func TestRsyncRequestsInVain(t *testing.T) {
 	const version, done = "\x1d\x00\x00\x00", "\x04\x00\x00\x07\xff\xff\xff\xff"
 	request := "\x16\x00\x00\x07\x01\x00\x00\x00\x00\xa0" + string(make([]byte, 16))
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.session("exec", "rsync --server -a . x")
 	client.send(version)
 	for i, requests := range []string{done, request + done} {
@@ -303,7 +303,7 @@ func TestReceivesFiles(t *testing.T) {
 }
 
 func TestLocalTunnelSurvives(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.open(b.client, "direct-tcpip", tunnelTo("127.0.0.1"), b.servers[:]...)
 	servers[0].send("a")
 	servers[1].send("ab")
@@ -314,7 +314,7 @@ func TestLocalTunnelSurvives(t *testing.T) {
 
 // TestTunnelToThirdHost needs that only the primary connects to the target, and that its loss is no clean end.
 func TestTunnelToThirdHost(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	b.open(b.client, "direct-tcpip", tunnelTo("database"), b.servers[0])
 	if !b.state().Differs {
 		t.Error("the state promises that the tunnel survives")
@@ -329,7 +329,7 @@ func TestTunnelToThirdHost(t *testing.T) {
 func TestRefusedTunnel(t *testing.T) {
 	for reason, opens := range map[ssh.RejectionReason]bool{ssh.Prohibited: false, ssh.ConnectionFailed: true} {
 		t.Run(reason.String(), func(t *testing.T) {
-			b := newBed(t, 2, never)
+			b := newFixture(t, 2, never)
 			go func() {
 				_, _, _ = (<-b.servers[1].Channels).Accept()
 				_ = (<-b.servers[0].Channels).Reject(reason, "no")
@@ -343,7 +343,7 @@ func TestRefusedTunnel(t *testing.T) {
 }
 
 func TestOnlyPrimaryOpensChannels(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	if _, _, err := b.servers[1].Conn.OpenChannel("auth-agent@openssh.com", nil); err == nil {
 		t.Error("the backup has reached the client")
 	}
@@ -358,7 +358,7 @@ func TestOnlyPrimaryOpensChannels(t *testing.T) {
 }
 
 func TestRemoteForward(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	listen := func(address string) {
 		if ok, port, _ := b.client.Conn.SendRequest("tcpip-forward", true, ssh.Marshal(struct {
 			Address string
@@ -378,7 +378,7 @@ func TestRemoteForward(t *testing.T) {
 }
 
 func TestChannelsAreBounded(t *testing.T) {
-	b := newBed(t, 1, never)
+	b := newFixture(t, 1, never)
 	for range MaxChannels {
 		b.session()
 	}
@@ -391,7 +391,7 @@ func TestChannelsAreBounded(t *testing.T) {
 // TestInputIsBounded sends more than all windows and the queue can hold to servers that read slowly.
 func TestInputIsBounded(t *testing.T) {
 	const window, size = 2 << 20, 6 << 20
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	client, servers := b.session("exec", "job")
 	data := strings.Repeat("x", size)
 	go func() { _, _ = io.WriteString(client, data) }()
@@ -407,7 +407,7 @@ func TestInputIsBounded(t *testing.T) {
 
 // TestClientLeavesWhileServerHangs has a channel that is never confirmed.
 func TestClientLeavesWhileServerHangs(t *testing.T) {
-	b := newBed(t, 1, 10*time.Millisecond)
+	b := newFixture(t, 1, 10*time.Millisecond)
 	b.cables[0].cut()
 	go func() { _, _, _ = b.client.Conn.OpenChannel("session", nil) }()
 	<-b.servers[0].Channels
@@ -415,7 +415,7 @@ func TestClientLeavesWhileServerHangs(t *testing.T) {
 }
 
 func TestAbort(t *testing.T) {
-	b := newBed(t, 2, never)
+	b := newFixture(t, 2, never)
 	b.session("exec", "job")
 	b.session()
 	b.abort()
@@ -426,7 +426,7 @@ func TestAbort(t *testing.T) {
 // library then does not notice the close of the socket.
 func TestAbortEndsCloggedConnection(t *testing.T) {
 	const window, queued = 2 << 20, 16 // of the library
-	b := newBed(t, 1, never)
+	b := newFixture(t, 1, never)
 	client, servers := b.session("exec", "job")
 	go func() { _, _ = servers[0].Write(make([]byte, window+1)) }()
 	b.waitState("a full window", func(s conn.Conn) bool { return s.ToClient > window })

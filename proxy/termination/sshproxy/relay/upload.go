@@ -16,13 +16,13 @@ const maxPreamble = 8 << 10
 
 // upload is what is known about the files that a channel sends to the servers.
 type upload struct {
-	isCommand bool                  // the program is scp or rsync, and receives files
-	writes    [tee.Legs]sftp.Writes // of SFTP
-	reports   [tee.Legs]report
+	isCommand bool                        // the program is scp or rsync, and receives files
+	writes    [tee.Legs]sftp.WriteCounter // of SFTP
+	reports   [tee.Legs]driftReport
 
 	isRsync   bool
-	firstByte byte                      // of the client's data; with rsync, the version of its protocol
-	requests  [tee.Legs]*rsync.Requests // nil until a leg's whole output has been understood as that of rsync
+	firstByte byte                          // of the client's data; with rsync, the version of its protocol
+	requests  [tee.Legs]*rsync.FileRequests // nil until a leg's whole output has been understood as that of rsync
 }
 
 // receivesFiles reports whether a command is the receiving end of scp or rsync.
@@ -45,7 +45,7 @@ func isRsync(command string) bool { return path.Base(strings.Fields(command)[0])
 
 // readRequests offers the output of a receiving rsync, until it ends or cannot be understood.
 func (ch *channel) readRequests(i int) {
-	requests, ok := rsync.Read(io.TeeReader(ch.sides[i].channel, offerer{ch, i}), func() (version byte) {
+	requests, ok := rsync.Read(io.TeeReader(ch.sides[i].channel, teeWriter{ch, i}), func() (version byte) {
 		ch.conn.locked(func() { version = ch.upload.firstByte })
 		return version
 	})
@@ -54,14 +54,14 @@ func (ch *channel) readRequests(i int) {
 	}
 }
 
-// offerer is an io.Writer that passes its bytes to the tee, as one server's standard output.
-type offerer struct {
+// teeWriter is an io.Writer that passes its bytes to the tee, as one server's standard output.
+type teeWriter struct {
 	ch  *channel
 	leg int
 }
 
-func (o offerer) Write(data []byte) (int, error) {
-	o.ch.offer(o.leg, tee.Stdout, tee.Piece{Data: data})
+func (w teeWriter) Write(data []byte) (int, error) {
+	w.ch.offer(w.leg, tee.Stdout, tee.OutputChunk{Data: data})
 	return len(data), nil
 }
 

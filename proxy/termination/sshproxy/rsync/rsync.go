@@ -44,22 +44,22 @@ const dataTag = 7 // frames with other tags have messages for the user
 
 var errUnknown = errors.New("not a known form of rsync's protocol")
 
-// need is why a receiver has requested a file.
-type need uint8
+// requestReason is why a receiver has requested a file.
+type requestReason uint8
 
 const (
-	notRequested need = iota
-	mayDiffer         // the file has another time, but may have the same content
-	differs           // the file is missing, or has another size or checksum
-	repeated          // the first transfer has failed its verification
+	notRequested requestReason = iota
+	mayDiffer                  // the file has another time, but may have the same content
+	differs                    // the file is missing, or has another size or checksum
+	repeated                   // the first transfer has failed its verification
 )
 
-// Requests has a receiver's need for each file in the client's list.
-type Requests []need
+// FileRequests has a receiver's need for each file in the client's list.
+type FileRequests []requestReason
 
 // LacksFile reports whether the backup, whose requests are r, needs a file that the primary has not requested. The client
 // sees only the primary's requests, so it has not sent that file.
-func (r Requests) LacksFile(primary Requests) bool {
+func (r FileRequests) LacksFile(primary FileRequests) bool {
 	for file, own := range r {
 		served := notRequested
 		if file < len(primary) {
@@ -74,7 +74,7 @@ func (r Requests) LacksFile(primary Requests) bool {
 
 // Read reads the output of `rsync --server`, and reports whether it has understood all of it. It calls clientVersion, which
 // returns the first byte of the client's input, when the server has replied to that input.
-func Read(output io.Reader, clientVersion func() byte) (Requests, bool) {
+func Read(output io.Reader, clientVersion func() byte) (FileRequests, bool) {
 	raw := bufio.NewReader(output)
 	d := decoder{from: raw, lastFile: -1}
 	serverVersion := d.number(4)
@@ -92,7 +92,7 @@ func Read(output io.Reader, clientVersion func() byte) (Requests, bool) {
 		}
 	}
 	d.skip(4) // the seed of the checksums
-	data := bufio.NewReader(&frames{from: raw})
+	data := bufio.NewReader(&frameReader{from: raw})
 	d.from = data
 	for d.err == nil {
 		if _, err := data.Peek(1); err != nil {
@@ -109,13 +109,13 @@ func isAtSeed(raw *bufio.Reader) bool {
 	return err != nil || next[6] == 0
 }
 
-// frames reads the data in a sequence of frames. Each header has three bytes of length, and a tag.
-type frames struct {
+// frameReader reads the data in a sequence of frames. Each header has three bytes of length, and a tag.
+type frameReader struct {
 	from io.Reader
 	left int // of the current frame
 }
 
-func (f *frames) Read(p []byte) (int, error) {
+func (f *frameReader) Read(p []byte) (int, error) {
 	for f.left == 0 {
 		d := decoder{from: f.from}
 		if length := d.number(3); d.number(1) == dataTag {
@@ -138,7 +138,7 @@ type decoder struct {
 	err      error
 	version  int
 	lastFile int
-	requests Requests
+	requests FileRequests
 }
 
 func (d *decoder) readItem() {
@@ -167,13 +167,13 @@ func (d *decoder) readItem() {
 	}
 	if flags&wantsTransfer != 0 {
 		d.skipChecksums()
-		d.noteRequest(file, flags)
+		d.recordRequest(file, flags)
 	}
 }
 
-func (d *decoder) noteRequest(file, flags int) {
+func (d *decoder) recordRequest(file, flags int) {
 	if missing := file + 1 - len(d.requests); missing > 0 {
-		d.requests = append(d.requests, make(Requests, missing)...)
+		d.requests = append(d.requests, make(FileRequests, missing)...)
 	}
 	switch {
 	case d.requests[file] != notRequested:

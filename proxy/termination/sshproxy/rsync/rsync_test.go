@@ -27,8 +27,8 @@ func TestRealReceiver(t *testing.T) {
 			t.Fatalf("run rsync %s: %v", options, err)
 		}
 		got, ok := Read(bytes.NewReader(output), func() byte { return version })
-		got = slices.DeleteFunc(got, func(n need) bool { return n == notRequested })
-		if want := (Requests{differs, differs, mayDiffer}); !ok || !slices.Equal(got, want) {
+		got = slices.DeleteFunc(got, func(n requestReason) bool { return n == notRequested })
+		if want := (FileRequests{differs, differs, mayDiffer}); !ok || !slices.Equal(got, want) {
 			t.Errorf("rsync %s: got %v, %v, want %v", options, got, ok, want)
 		}
 	}
@@ -36,15 +36,15 @@ func TestRealReceiver(t *testing.T) {
 
 func TestLacksFile(t *testing.T) {
 	for _, c := range []struct {
-		backup, primary Requests
+		backup, primary FileRequests
 		want            bool
 	}{
-		{Requests{mayDiffer}, nil, false},
-		{Requests{differs}, nil, true},
-		{Requests{differs}, Requests{mayDiffer}, false},
-		{Requests{differs}, Requests{notRequested, differs}, true},
-		{Requests{repeated}, Requests{differs}, true},
-		{Requests{repeated}, Requests{repeated}, false},
+		{FileRequests{mayDiffer}, nil, false},
+		{FileRequests{differs}, nil, true},
+		{FileRequests{differs}, FileRequests{mayDiffer}, false},
+		{FileRequests{differs}, FileRequests{notRequested, differs}, true},
+		{FileRequests{repeated}, FileRequests{differs}, true},
+		{FileRequests{repeated}, FileRequests{repeated}, false},
 	} {
 		if c.backup.LacksFile(c.primary) != c.want {
 			t.Errorf("wrong result for %+v", c)

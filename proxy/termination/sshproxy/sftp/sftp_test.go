@@ -92,7 +92,7 @@ var requests = slices.Concat(packet(1, 3), packet(typeOpen, 1, "read", 1, 0), pa
 
 func TestWrites(t *testing.T) {
 	for size := 1; size <= len(requests); size++ {
-		var w Writes
+		var w WriteCounter
 		for part := range slices.Chunk(requests, size) {
 			w.Request(part)
 		}
@@ -111,7 +111,7 @@ func FuzzStreams(f *testing.F) {
 	f.Add(requests)
 	f.Add(slices.Concat(packet(typeVersion, 3), names("a", "b"), attrs(1, 2, 3, 4), packet(typeAttrs, 1, hasExtensions, 9, "a")))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var w Writes
+		var w WriteCounter
 		var d Checksummer
 		w.Request(data)
 		var got []byte

@@ -7,16 +7,16 @@ import (
 )
 
 const (
-	// maxPending bounds the writes without a reply that Writes knows. OpenSSH's client has 64.
+	// maxPending bounds the writes without a reply that WriteCounter knows. OpenSSH's client has 64.
 	maxPending = 4096
-	// maxOpen is the number of bytes of an OPEN request that Writes reads: enough for the longest path of Linux.
+	// maxOpen is the number of bytes of an OPEN request that WriteCounter reads: enough for the longest path of Linux.
 	maxOpen = headerSize + 4 + 4096 + 4
 	// changesFile are the flags of OPEN that create or truncate a file.
 	changesFile = 0x08 | 0x10
 )
 
-// Writes counts the requests that create or write a file at one server. The zero value is ready for the first request.
-type Writes struct {
+// WriteCounter counts the requests that create or write a file at one server. The zero value is ready for the first request.
+type WriteCounter struct {
 	Answered int // with success or an error
 	Stored   int // with success
 
@@ -26,7 +26,7 @@ type Writes struct {
 }
 
 // Request reads the next bytes that the server gets. They may begin and end anywhere.
-func (w *Writes) Request(data []byte) {
+func (w *WriteCounter) Request(data []byte) {
 	for len(data) > 0 {
 		if w.skip > 0 {
 			n := min(w.skip, len(data))
@@ -38,7 +38,7 @@ func (w *Writes) Request(data []byte) {
 		w.head = append(w.head, data[:n]...)
 		data = data[n:]
 		if len(w.head) == w.headSize() {
-			w.note()
+			w.record()
 			w.skip = w.packetSize() - len(w.head)
 			w.head = w.head[:0]
 		}
@@ -46,7 +46,7 @@ func (w *Writes) Request(data []byte) {
 }
 
 // Reply reads a reply from Read.
-func (w *Writes) Reply(reply []byte) {
+func (w *WriteCounter) Reply(reply []byte) {
 	id := idOf(reply)
 	if _, isWrite := w.pending[id]; !isWrite || reply[lengthSize] == typeVersion {
 		return
@@ -62,19 +62,19 @@ func (w *Writes) Reply(reply []byte) {
 }
 
 // headSize returns how much of the current request is needed, as far as that is known.
-func (w *Writes) headSize() int {
+func (w *WriteCounter) headSize() int {
 	if len(w.head) < headerSize || w.head[lengthSize] != typeOpen {
 		return headerSize
 	}
 	return min(w.packetSize(), maxOpen)
 }
 
-func (w *Writes) packetSize() int {
+func (w *WriteCounter) packetSize() int {
 	return max(lengthSize+int(binary.BigEndian.Uint32(w.head)), headerSize)
 }
 
-// note remembers the current request if it changes a file.
-func (w *Writes) note() {
+// record remembers the current request if it changes a file.
+func (w *WriteCounter) record() {
 	if !isWrite(w.head) || len(w.pending) >= maxPending {
 		return
 	}

@@ -6,11 +6,11 @@ import (
 	"sttcp/proxy/support/wait"
 )
 
-// readiness is whether the backup can replace the primary now.
-type readiness uint8
+// failoverReadiness is whether the backup can replace the primary now.
+type failoverReadiness uint8
 
 const (
-	unable readiness = iota
+	unable failoverReadiness = iota
 	catchingUp
 	ready
 )
@@ -55,7 +55,7 @@ func (t *Tee) checkBackup() {
 	}
 	waitsForPrimary := t.backupHoldsUpClient() && backup.holdsOutput() && !t.isWriting() && !primaryHasFailed
 	if t.track(&t.blockedSince, waitsForPrimary) && t.elapsed(t.blockedSince, t.lagLimit) {
-		t.noteDifference()
+		t.recordDifference()
 		backup.discard(t.now, Stdout)
 		backup.discard(t.now, Stderr)
 	}
@@ -84,10 +84,10 @@ func (t *Tee) checkPrimary() {
 	case (hasDied || isSilent) && t.readiness() == ready:
 		t.failOver()
 	case hasDied:
-		if t.readiness() == unable || t.elapsed(waitingSince, Patience*t.lagLimit) {
+		if t.readiness() == unable || t.elapsed(waitingSince, Timeout*t.lagLimit) {
 			t.passOnDeath()
 		}
-	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, Patience*t.lagLimit):
+	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, Timeout*t.lagLimit):
 		// The client gets neither the end of the output nor the exit status yet.
 	case isAtEOF:
 		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
@@ -141,7 +141,7 @@ func (t *Tee) passOnDeath() {
 	}
 }
 
-func (t *Tee) readiness() readiness {
+func (t *Tee) readiness() failoverReadiness {
 	primary, backup := t.roles()
 	switch {
 	case !backup.live:
@@ -162,7 +162,7 @@ func (t *Tee) readiness() readiness {
 
 // terminalReadiness reports whether the backup can take over a terminal. The backup must have got all input. Its output must
 // also have reached the client's position, or have stalled for lag.limit.
-func (t *Tee) terminalReadiness() readiness {
+func (t *Tee) terminalReadiness() failoverReadiness {
 	primary, backup := t.roles()
 	switch {
 	case len(backup.paced) > 0 || t.owesReply():
@@ -207,9 +207,9 @@ func (t *Tee) finish() {
 func (t *Tee) timeToFinish(leg int) time.Duration {
 	mayAwaitInput := t.terminal || t.hasData && !t.inputEnded
 	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {
-		return max(Grace, Patience*t.lagLimit)
+		return max(Grace, Timeout*t.lagLimit)
 	}
-	return Patience * t.lagLimit
+	return Timeout * t.lagLimit
 }
 
 func (l *leg) isAtEOF() bool { return l.eof && l.isDrained() }
@@ -225,8 +225,8 @@ func (l *leg) drop() {
 	l.isCut = l.isCut || l.live && l.end == Running && !l.gotClose
 	l.live = false
 	l.paced = nil
-	l.lanes = [Lanes]lane{}
+	l.lanes = [Lanes]inputQueueState{}
 	for s := range l.outputs {
-		l.outputs[s].held = Piece{}
+		l.outputs[s].held = OutputChunk{}
 	}
 }

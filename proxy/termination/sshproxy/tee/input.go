@@ -14,13 +14,13 @@ const (
 	quiet = 50 * time.Millisecond
 )
 
-// Lane is a queue of inputs. Requests overtake data that a server does not read, as they do in SSH. Data never overtakes a
+// InputQueue is a queue of inputs. Requests overtake data that a server does not read, as they do in SSH. Data never overtakes a
 // request, because sshd discards what arrives before its program has been requested.
-type Lane uint8
+type InputQueue uint8
 
 // The lanes of a leg.
 const (
-	Data Lane = iota // data, its end, and the close of the channel
+	Data InputQueue = iota // data, its end, and the close of the channel
 	Requests
 	Lanes
 )
@@ -37,28 +37,28 @@ const (
 
 // Input is something that the client has sent.
 type Input struct {
-	Lane   Lane
-	Size   int  // bytes of payload
-	Ends   bool // it is the end of the data
-	Closes bool // it closes the channel
+	InputQueue InputQueue
+	Size       int  // bytes of payload
+	Ends       bool // it is the end of the data
+	Closes     bool // it closes the channel
 	// Send is for the caller of NextInput. The tee never calls it.
 	Send func(leg int) Reply
 
-	at      time.Time
-	seen    [Streams]position // what the client had got when it sent this
-	marks   bool              // a terminal's comparison starts again here
-	replies [Legs]Reply
+	at         time.Time
+	seen       [Streams]outputPosition // what the client had got when it sent this
+	isBoundary bool                    // a terminal's comparison starts again here
+	replies    [Legs]Reply
 }
 
-type lane struct {
+type inputQueueState struct {
 	ready   []*Input // the first one may be on its way
 	sending bool
 	bytes   int // including the leg's paced inputs
 }
 
 // HasRoom reports whether Add may be called for a lane.
-func (t *Tee) HasRoom(lane Lane) bool {
-	return t.legs[0].lanes[lane].bytes < QueueLimit && t.legs[1].lanes[lane].bytes < QueueLimit
+func (t *Tee) HasRoom(inputQueue InputQueue) bool {
+	return t.legs[0].lanes[inputQueue].bytes < QueueLimit && t.legs[1].lanes[inputQueue].bytes < QueueLimit
 }
 
 // Add queues an input for all legs.
@@ -73,49 +73,49 @@ func (t *Tee) Add(now time.Time, in *Input) {
 	}
 	primary, backup := t.roles()
 	in.at = now
-	in.marks = t.terminal
+	in.isBoundary = t.terminal
 	for s := range primary.outputs {
 		in.seen[s] = primary.outputs[s].position()
-		if in.marks {
+		if in.isBoundary {
 			primary.outputs[s].sum.Reset()
 		}
 	}
-	t.hasData = t.hasData || in.Lane == Data && in.Size > 0
+	t.hasData = t.hasData || in.InputQueue == Data && in.Size > 0
 	t.inputEnded = t.inputEnded || in.Ends
 	if primary.live {
-		primary.lanes[in.Lane].bytes += in.Size + inputOverhead
+		primary.lanes[in.InputQueue].bytes += in.Size + inputOverhead
 		primary.makeReady(in)
 	}
 	if backup.live {
-		backup.lanes[in.Lane].bytes += in.Size + inputOverhead
+		backup.lanes[in.InputQueue].bytes += in.Size + inputOverhead
 		backup.paced = append(backup.paced, in)
 	}
 }
 
 // NextInput returns the input that the caller must now send to a leg, or nil. The caller then calls Sent.
-func (t *Tee) NextInput(leg int, which Lane) *Input {
+func (t *Tee) NextInput(leg int, which InputQueue) *Input {
 	l := &t.legs[leg]
-	lane := &l.lanes[which]
-	if lane.sending || len(lane.ready) == 0 {
+	inputQueueState := &l.lanes[which]
+	if inputQueueState.sending || len(inputQueueState.ready) == 0 {
 		return nil
 	}
 	if which == Data && len(l.lanes[Requests].ready) > 0 {
 		return nil
 	}
-	lane.sending = true
-	return lane.ready[0]
+	inputQueueState.sending = true
+	return inputQueueState.ready[0]
 }
 
 // Sent reports that the input from NextInput has been sent, and the server's reply.
-func (t *Tee) Sent(now time.Time, leg int, which Lane, reply Reply) {
+func (t *Tee) Sent(now time.Time, leg int, which InputQueue, reply Reply) {
 	l := &t.legs[leg]
 	if !l.live {
 		return
 	}
-	lane := &l.lanes[which]
-	in := pop(&lane.ready)
-	lane.sending = false
-	lane.bytes = lane.bytes - in.Size - inputOverhead
+	inputQueueState := &l.lanes[which]
+	in := pop(&inputQueueState.ready)
+	inputQueueState.sending = false
+	inputQueueState.bytes = inputQueueState.bytes - in.Size - inputOverhead
 	l.progressAt = now
 	l.gotEnd = l.gotEnd || in.Ends
 	l.gotClose = l.gotClose || in.Closes
@@ -145,7 +145,7 @@ func (t *Tee) release() bool {
 	in := pop(&backup.paced)
 	backup.makeReady(in)
 	backup.progressAt = t.now
-	if in.marks {
+	if in.isBoundary {
 		t.hasDiffered = t.hasDiffered || !backup.hasReached(in.seen)
 		t.differs = false
 		for s := range backup.outputs {
@@ -181,7 +181,7 @@ func (t *Tee) patienceBeforeEnd() time.Duration {
 	if t.differs {
 		return t.lagLimit // it may never send as much
 	}
-	return Patience * t.lagLimit
+	return Timeout * t.lagLimit
 }
 
 // owesReply reports whether the client has got a reply that the backup has not sent yet.
@@ -191,7 +191,9 @@ func (t *Tee) owesReply() bool {
 	return slices.ContainsFunc(backup.lanes[Requests].ready, isAnswered) || slices.ContainsFunc(backup.paced, isAnswered)
 }
 
-func (l *leg) makeReady(in *Input) { l.lanes[in.Lane].ready = append(l.lanes[in.Lane].ready, in) }
+func (l *leg) makeReady(in *Input) {
+	l.lanes[in.InputQueue].ready = append(l.lanes[in.InputQueue].ready, in)
+}
 
 func (l *leg) hasInput() bool { return l.lanes[Data].bytes+l.lanes[Requests].bytes > 0 }
 

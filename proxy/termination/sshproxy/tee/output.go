@@ -15,8 +15,8 @@ const (
 	Streams
 )
 
-// Piece is a part of a server's output. It is not empty.
-type Piece struct {
+// OutputChunk is a part of a server's output. It is not empty.
+type OutputChunk struct {
 	Data []byte
 	// Key, if not nil, is compared instead of Data, and the client gets all of Data or none. All keys have one length.
 	Key []byte
@@ -30,19 +30,19 @@ type output struct {
 	count     int64 // bytes of data and keys that have been passed on or compared
 	sum       maphash.Hash
 	unordered uint64
-	held      Piece // what the caller has offered, and the tee has not counted yet
+	held      OutputChunk // what the caller has offered, and the tee has not counted yet
 	drained   bool
 }
 
-// position identifies the output so far, by its length and checksum.
-type position struct {
+// outputPosition identifies the output so far, by its length and checksum.
+type outputPosition struct {
 	count int64
 	sum   uint64
 }
 
 // Offer passes on a piece that a server has sent. The caller keeps the piece unchanged, and offers no other one for this
 // stream, while Holds is true.
-func (t *Tee) Offer(leg int, s Stream, piece Piece) {
+func (t *Tee) Offer(leg int, s Stream, piece OutputChunk) {
 	if l := &t.legs[leg]; l.live {
 		l.outputs[s].held = piece
 	}
@@ -75,10 +75,10 @@ func (t *Tee) Drain(leg int, s Stream) { t.legs[leg].outputs[s].drained = true }
 // compare consumes the backup's pieces as far as the primary has come.
 func (t *Tee) compare() {
 	primary, backup := t.roles()
-	beforeMark := len(backup.paced) > 0 && backup.paced[0].marks
+	beforeBoundary := len(backup.paced) > 0 && backup.paced[0].isBoundary
 	for s := range backup.outputs {
 		out, goal := &backup.outputs[s], primary.outputs[s].position()
-		if beforeMark {
+		if beforeBoundary {
 			goal = backup.paced[0].seen[s]
 		}
 		if missing := min(goal.count-out.count, int64(len(out.compared()))); missing > 0 {
@@ -90,17 +90,17 @@ func (t *Tee) compare() {
 		isShorter := out.count < goal.count && out.drained && backup.eof
 		isLonger := (t.eof || primary.hasExited() && primary.isDrained()) && out.holds()
 		if isOther || isShorter || isLonger {
-			t.noteDifference()
+			t.recordDifference()
 		}
 		// A terminal keeps what the backup has sent beyond the client's position, until the next input.
-		isUseless := t.differs && (!t.terminal || beforeMark)
+		isUseless := t.differs && (!t.terminal || beforeBoundary)
 		if isUseless || t.result != Open {
 			backup.discard(t.now, Stream(s))
 		}
 	}
 }
 
-func (t *Tee) noteDifference() {
+func (t *Tee) recordDifference() {
 	t.differs = true
 	t.hasDiffered = true
 }
@@ -114,7 +114,7 @@ func (t *Tee) isBehind() bool {
 
 func (t *Tee) isWriting() bool { return t.writing[Stdout] || t.writing[Stderr] }
 
-func (l *leg) hasReached(goal [Streams]position) bool {
+func (l *leg) hasReached(goal [Streams]outputPosition) bool {
 	return l.outputs[Stdout].count >= goal[Stdout].count && l.outputs[Stderr].count >= goal[Stderr].count
 }
 
@@ -131,7 +131,7 @@ func (l *leg) discard(now time.Time, s Stream) {
 
 func (o *output) holds() bool { return len(o.held.Data) > 0 }
 
-func (o *output) position() position { return position{o.count, o.sum.Sum64()} }
+func (o *output) position() outputPosition { return outputPosition{o.count, o.sum.Sum64()} }
 
 // compared returns the bytes of the held piece that count.
 func (o *output) compared() []byte {
@@ -148,8 +148,8 @@ func (o *output) consume(n int) {
 	o.count += int64(n)
 	o.unordered += o.held.Unordered
 	if o.held.Key != nil || n == len(compared) {
-		o.held = Piece{} // a part of a key remains only if the outputs differ
+		o.held = OutputChunk{} // a part of a key remains only if the outputs differ
 	} else {
-		o.held = Piece{Data: compared[n:]}
+		o.held = OutputChunk{Data: compared[n:]}
 	}
 }

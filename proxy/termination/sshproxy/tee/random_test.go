@@ -20,7 +20,7 @@ func TestRandomSchedules(t *testing.T) {
 		s := newSchedule(random)
 		s.run()
 		if err := s.check(); err != nil {
-			t.Fatalf("schedule %d (s%d %s, differ: %v): %v\n%v", i, s.victim+1, s.fault, s.differ, err, s.bed)
+			t.Fatalf("schedule %d (s%d %s, differ: %v): %v\n%v", i, s.victim+1, s.fault, s.differ, err, s.fixture)
 		}
 		outcomes[fmt.Sprint(results[s.Result()], " from s", s.Primary()+1)]++
 	}
@@ -33,7 +33,7 @@ func TestRandomSchedules(t *testing.T) {
 }
 
 type schedule struct {
-	*bed
+	*fixture
 	random  *rand.Rand
 	outputs [Legs][Streams][]byte
 	sent    [Legs][Streams]int
@@ -44,7 +44,7 @@ type schedule struct {
 	stopped [Legs]bool
 }
 
-// maxSteps lets more than twice Patience pass, for which a client can wait for a backup that hangs.
+// maxSteps lets more than twice Timeout pass, for which a client can wait for a backup that hangs.
 const maxSteps = 60_000
 
 // pauseSteps is the length of a pause: about three times lag.limit.
@@ -55,7 +55,7 @@ const inputs = 4
 
 func newSchedule(random *rand.Rand) *schedule {
 	faults := []string{"lost", "killed", "silent", "hangs", "pauses", "nothing"}
-	s := &schedule{bed: newBed(), random: random, differ: random.IntN(2) == 0, victim: random.IntN(3) / 2,
+	s := &schedule{fixture: newFixture(), random: random, differ: random.IntN(2) == 0, victim: random.IntN(3) / 2,
 		fault: faults[random.IntN(len(faults))]}
 	for stream := range Streams {
 		output := make([]byte, 1+random.IntN(40))
@@ -124,7 +124,7 @@ func (s *schedule) produce(leg int, stream Stream) {
 	output, from := s.outputs[leg][stream], s.sent[leg][stream]
 	to := min(from+1+s.random.IntN(8), len(output)*len(s.fed[leg])/inputs)
 	if to > from {
-		s.unread[leg][stream] = append(s.unread[leg][stream], Piece{Data: output[from:to]})
+		s.unread[leg][stream] = append(s.unread[leg][stream], OutputChunk{Data: output[from:to]})
 		s.sent[leg][stream] = to
 	} else if s.sent[leg] == [Streams]int{len(s.outputs[leg][Stdout]), len(s.outputs[leg][Stderr])} {
 		s.end(leg, Succeeded)

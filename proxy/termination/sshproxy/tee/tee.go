@@ -17,37 +17,37 @@ import (
 // Legs is the number of servers of a channel. A leg is an index below it.
 const Legs = 2
 
-// Patience times lag.limit is the timeout for a server without progress when there is no alternative to waiting, for example
+// Timeout times lag.limit is the timeout for a server without progress when there is no alternative to waiting, for example
 // for the backup of a dead primary.
-const Patience = 16
+const Timeout = 16
 
 // Grace is how long a server may work in silence on a command that the other server has finished.
 const Grace = time.Hour
 
-// End is how a channel has ended at a server.
-type End uint8
+// ChannelEnd is how a channel has ended at a server.
+type ChannelEnd uint8
 
 // The ends of a leg.
 const (
-	Running   End = iota
-	Succeeded     // the program has exited with status 0
-	Failed        // the program has exited with another status, or by a signal that the client can cause
-	Closed        // the server has closed the channel without a status
-	Killed        // the program was killed, or the server has not reached a tunnel's target
-	Lost          // the connection to the server has ended
+	Running   ChannelEnd = iota
+	Succeeded            // the program has exited with status 0
+	Failed               // the program has exited with another status, or by a signal that the client can cause
+	Closed               // the server has closed the channel without a status
+	Killed               // the program was killed, or the server has not reached a tunnel's target
+	Lost                 // the connection to the server has ended
 )
 
-// Drift is why the servers may have different data after a channel.
-type Drift uint8
+// DriftReason is why the servers may have different data after a channel.
+type DriftReason uint8
 
 // The kinds of drift.
 const (
-	NoDrift     Drift = iota
-	Absent            // the channel has had no backup
-	Interrupted       // a server has not run it to its end
-	Late              // the client has learnt of its end while a server still ran it
-	OtherEnd          // it has succeeded at only one server
-	OtherOutput       // it has had input, and the outputs have differed
+	NoDrift     DriftReason = iota
+	Absent                  // the channel has had no backup
+	Interrupted             // a server has not run it to its end
+	Late                    // the client has learnt of its end while a server still ran it
+	OtherEnd                // it has succeeded at only one server
+	OtherOutput             // it has had input, and the outputs have differed
 )
 
 // Result is how the channel has ended for the client.
@@ -101,12 +101,12 @@ type leg struct {
 	live     bool
 	isSilent bool
 	isCut    bool // it was dropped while its program ran, and the client has not asked for that
-	end      End
+	end      ChannelEnd
 	eof      bool // the server itself has ended the output
 
 	outputs  [Streams]output
 	paced    []*Input // inputs that wait for the backup's output
-	lanes    [Lanes]lane
+	lanes    [Lanes]inputQueueState
 	fed      int64 // bytes of data sent
 	gotEnd   bool  // the end of the data has been sent
 	gotClose bool  // the close of the channel has been sent
@@ -145,7 +145,7 @@ func (t *Tee) SetSilent(leg int, isSilent bool) { t.legs[leg].isSilent = isSilen
 func (t *Tee) ConfirmEOF(leg int) { t.legs[leg].eof = true }
 
 // SetEnd reports how a leg has ended. Pieces may still follow, until Drain.
-func (t *Tee) SetEnd(leg int, end End) {
+func (t *Tee) SetEnd(leg int, end ChannelEnd) {
 	if l := &t.legs[leg]; l.live {
 		l.end = end
 	}
@@ -175,7 +175,7 @@ func (t *Tee) HasData() bool { return t.hasData }
 func (t *Tee) HasGotEnd(leg int) bool { return t.legs[leg].gotEnd }
 
 // EndOf returns how a leg has ended.
-func (t *Tee) EndOf(leg int) End { return t.legs[leg].end }
+func (t *Tee) EndOf(leg int) ChannelEnd { return t.legs[leg].end }
 
 // Fed returns the bytes of data that a leg has been sent.
 func (t *Tee) Fed(leg int) int64 { return t.legs[leg].fed }
@@ -194,7 +194,7 @@ func (t *Tee) OutputsHaveDiffered() bool { return t.hasDiffered }
 
 // Drift returns why this channel may have left a server with different data than the client expects, or NoDrift. The result
 // can change until the channel is done.
-func (t *Tee) Drift(leg int) Drift {
+func (t *Tee) Drift(leg int) DriftReason {
 	own, other := &t.legs[leg], &t.legs[1-leg]
 	isBackup := leg != t.primary
 	switch {

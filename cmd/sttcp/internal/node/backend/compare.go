@@ -9,7 +9,7 @@ import (
 )
 
 // Compare returns the latest differences that this gateway has found in a service's responses.
-func (b *Backend) Compare(_ context.Context, name string) (found admin.Comparison, err error) {
+func (b *Backend) Compare(_ context.Context, name string) (found admin.ResponseComparison, err error) {
 	var names []string
 	for vip, service := range b.Config.Services() {
 		names = append(names, service.Name)
@@ -19,7 +19,7 @@ func (b *Backend) Compare(_ context.Context, name string) (found admin.Compariso
 		if err := b.checkActive(vip.Name, name); err != nil {
 			return found, err
 		}
-		found = admin.NewComparison(service)
+		found = admin.NewResponseComparison(service)
 		found.Samples, err = b.Samples(name)
 		return found, err
 	}

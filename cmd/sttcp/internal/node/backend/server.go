@@ -33,7 +33,7 @@ func Serve(running context.Context, own *Backend, member *cluster.Member, histor
 		}
 	}
 	if own.Proxy != nil {
-		o.NoteResync = own.NoteResync
+		o.NoteResync = own.RecordResync
 		o.PlanTrace = own.PlanTrace
 	}
 	var all admin.Backend = own

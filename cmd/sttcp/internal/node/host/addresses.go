@@ -20,26 +20,26 @@ type Addresses struct {
 	Inherited []netip.Addr // the addresses of virtual IPs that the host had before the start
 	Lost      []netip.Addr // the addresses of the previous configuration that the present configuration lacks
 
-	cfg     *configs.Config
-	log     *slog.Logger
-	network Network
-	watch   io.Closer
-	changed chan string // signals a network change; carries the name of a program that has removed something
+	cfg          *configs.Config
+	log          *slog.Logger
+	addressFuncs AddressFuncs
+	watch        io.Closer
+	changed      chan string // signals a network change; carries the name of a program that has removed something
 }
 
 // Open removes the virtual IPs that are no longer in the configuration, and begins to watch the host's network. former has the
 // addresses of the former daemon's configuration. The caller must call Close.
-func Open(cfg *configs.Config, network Network, former []netip.Addr, log *slog.Logger) (a *Addresses, err error) {
-	a = &Addresses{cfg: cfg, log: log, network: network, changed: make(chan string, 1)}
-	if a.Inherited, err = network.Own(); err != nil {
+func Open(cfg *configs.Config, addressFuncs AddressFuncs, prev []netip.Addr, log *slog.Logger) (a *Addresses, err error) {
+	a = &Addresses{cfg: cfg, log: log, addressFuncs: addressFuncs, changed: make(chan string, 1)}
+	if a.Inherited, err = addressFuncs.Own(); err != nil {
 		return nil, err
 	}
-	former = slices.Concat(a.removeOthers(), former)
-	a.Lost = slices.DeleteFunc(former, cfg.MayBeSource) // the others only change their interface
-	if a.watch, err = network.Watch(a.signalChange); err != nil {
+	prev = slices.Concat(a.removeOthers(), prev)
+	a.Lost = slices.DeleteFunc(prev, cfg.MayBeSource) // the others only change their interface
+	if a.watch, err = addressFuncs.Watch(a.signalChange); err != nil {
 		return nil, err
 	}
-	if a.Announcer, err = network.NewAnnouncer(MovingAddrs(cfg), log); err != nil {
+	if a.Announcer, err = addressFuncs.NewAnnouncer(MovingAddrs(cfg), log); err != nil {
 		return nil, errors.Join(err, a.watch.Close())
 	}
 	return a, nil
@@ -57,7 +57,7 @@ func (a *Addresses) signalChange(remover string) {
 
 // removeOthers removes virtual IPs that a daemon with another configuration has left. An error does not prevent the start.
 func (a *Addresses) removeOthers() []netip.Addr {
-	removed, err := a.network.RemoveOthers(AllAddrs(a.cfg))
+	removed, err := a.addressFuncs.RemoveOthers(AllAddrs(a.cfg))
 	if len(removed) > 0 {
 		a.log.Info("removed virtual IPs of a previous configuration", "addresses", removed)
 	}
@@ -69,7 +69,7 @@ func (a *Addresses) removeOthers() []netip.Addr {
 
 // Remove removes addresses from the host, except those that an administrator has added.
 func (a *Addresses) Remove(addrs []vip.Addr) error {
-	removed, err := a.network.Remove(addrs)
+	removed, err := a.addressFuncs.Remove(addrs)
 	a.log.Debug("virtual IPs removed", "addresses", removed)
 	return err
 }
@@ -78,9 +78,9 @@ func (a *Addresses) Remove(addrs []vip.Addr) error {
 const InterfaceLimit = 30 * time.Second
 
 // ensure adds addresses to the host. It waits for missing interfaces, and attaches the data plane to them first.
-func (a *Addresses) ensure(ctx context.Context, plane Plane, all []vip.Addr) (added []vip.Addr, err error) {
+func (a *Addresses) ensure(ctx context.Context, plane DataPlane, all []vip.Addr) (added []vip.Addr, err error) {
 	for limit := time.After(InterfaceLimit); ; {
-		more, err := a.network.Ensure(all)
+		more, err := a.addressFuncs.Ensure(all)
 		added = append(added, more...)
 		if !errors.Is(err, vip.ErrNoInterface) {
 			return added, err
@@ -101,7 +101,7 @@ func (a *Addresses) ensure(ctx context.Context, plane Plane, all []vip.Addr) (ad
 
 // Vanished returns the inherited addresses that the host no longer has.
 func (a *Addresses) Vanished() ([]netip.Addr, error) {
-	present, err := a.network.Own()
+	present, err := a.addressFuncs.Own()
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,6 @@
 // Package host keeps a gateway's host in the state that the gateway needs.
 //
-// Addresses watches the host's network, and restores what other software removes. An Owner decides which addresses the host must
+// Addresses watches the host's network, and restores what other software removes. An AddressOwner decides which addresses the host must
 // have: Standalone without a cluster, and package member in a cluster. Notifiers runs the operator's commands for the virtual IPs,
 // and an Inspector looks for harmful settings.
 package host
@@ -18,8 +18,8 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// Network has the functions that read and change the host's addresses. Tests replace them.
-type Network struct {
+// AddressFuncs has the functions that read and change the host's addresses. Tests replace them.
+type AddressFuncs struct {
 	Ensure        func([]vip.Addr) (added []vip.Addr, err error)
 	CheckConflict func([]vip.Addr) error // returns an error if another host has one of the addresses
 	Remove        func([]vip.Addr) (removed []netip.Addr, err error)
@@ -41,7 +41,7 @@ type Announcer interface {
 }
 
 // Kernel is the network of the real host.
-var Kernel = Network{
+var Kernel = AddressFuncs{
 	Ensure:        vip.Ensure,
 	CheckConflict: announce.CheckConflict,
 	Remove:        vip.Remove,
@@ -52,9 +52,9 @@ var Kernel = Network{
 	Sweep:         5 * time.Second,
 }
 
-// Plane is the data plane. It must be attached to an interface before a virtual IP is added there, or the kernel would reset
+// DataPlane is the data plane. It must be attached to an interface before a virtual IP is added there, or the kernel would reset
 // the open connections.
-type Plane interface {
+type DataPlane interface {
 	// PrepareHost attaches the data plane and adds the routing that it needs. It returns what was missing.
 	PrepareHost() (missing []string, err error)
 }

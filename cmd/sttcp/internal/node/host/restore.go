@@ -14,15 +14,15 @@ import (
 // The gateway needs objects on the host: programs on interfaces, routing rules and virtual IPs. Other
 // software can remove them, for example when it recreates an interface. This file restores them.
 
-// Owner decides which addresses the host must have.
-type Owner interface {
-	// WithWanted calls restore with the addresses that the host must have. The Owner must not remove an address during the
+// AddressOwner decides which addresses the host must have.
+type AddressOwner interface {
+	// WithWanted calls restore with the addresses that the host must have. The AddressOwner must not remove an address during the
 	// call, because restore would add it again.
 	WithWanted(restore func([]vip.Addr))
 }
 
 // StartRestoring restores the data plane and the owner's addresses until stop is called.
-func (a *Addresses) StartRestoring(plane Plane, owner Owner) (stop func()) {
+func (a *Addresses) StartRestoring(plane DataPlane, owner AddressOwner) (stop func()) {
 	return wait.Go(func(ctx context.Context) { a.restoreLoop(ctx, plane, owner) })
 }
 
@@ -38,8 +38,8 @@ const (
 
 // restoreLoop restores the gateway's objects when the host's network has changed, and regularly. It
 // logs an error only if it differs from the last one.
-func (a *Addresses) restoreLoop(ctx context.Context, plane Plane, owner Owner) {
-	sweep := time.NewTicker(a.network.Sweep)
+func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner AddressOwner) {
+	sweep := time.NewTicker(a.addressFuncs.Sweep)
 	defer sweep.Stop()
 	var removals []time.Time // times of the last removals
 	for last := ""; ; {
@@ -78,11 +78,11 @@ func (a *Addresses) restoreLoop(ctx context.Context, plane Plane, owner Owner) {
 
 // restore attaches the data plane where it is missing, and only then adds missing virtual IPs, so that no packet bypasses the
 // data plane.
-func (a *Addresses) restore(plane Plane, owner Owner) (restored []string, err error) {
+func (a *Addresses) restore(plane DataPlane, owner AddressOwner) (restored []string, err error) {
 	restored, planeErr := plane.PrepareHost()
 	var added []vip.Addr
 	owner.WithWanted(func(wanted []vip.Addr) {
-		added, err = a.network.Ensure(wanted)
+		added, err = a.addressFuncs.Ensure(wanted)
 		if len(added) > 0 {
 			a.Announcer.Repeat(added)
 		}

@@ -13,7 +13,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// Standalone is the Owner of a gateway without a cluster, whose host has all addresses.
+// Standalone is the AddressOwner of a gateway without a cluster, whose host has all addresses.
 type Standalone struct {
 	host *Addresses
 
@@ -21,13 +21,13 @@ type Standalone struct {
 	missing map[vip.Addr]error // the addresses that could not be added, with the reasons; claim replaces the whole map
 }
 
-// NewStandalone returns an Owner that has added no address yet.
+// NewStandalone returns an AddressOwner that has added no address yet.
 func NewStandalone(host *Addresses) *Standalone { return &Standalone{host: host} }
 
 // AddAll adds the addresses to the host and announces them. It may have added some addresses even if it fails.
-func (s *Standalone) AddAll(ctx context.Context, plane Plane) (added []vip.Addr, err error) {
+func (s *Standalone) AddAll(ctx context.Context, plane DataPlane) (added []vip.Addr, err error) {
 	all := MovingAddrs(s.host.cfg)
-	if err := s.host.network.CheckConflict(all); err != nil {
+	if err := s.host.addressFuncs.CheckConflict(all); err != nil {
 		return nil, err
 	}
 	if added, err = s.host.ensure(ctx, plane, all); err != nil {
@@ -45,7 +45,7 @@ func (s *Standalone) AddAvailable() {
 	s.host.Announcer.Announce(s.withoutMissing(all))
 }
 
-// WithWanted implements Owner. It first retries the missing addresses.
+// WithWanted implements AddressOwner. It first retries the missing addresses.
 func (s *Standalone) WithWanted(restore func([]vip.Addr)) {
 	s.claimAgain()
 	restore(s.withoutMissing(MovingAddrs(s.host.cfg)))
@@ -74,24 +74,24 @@ func (s *Standalone) withoutMissing(addrs []vip.Addr) []vip.Addr {
 
 // claim adds addrs to the host. It records in s.missing each address that another host has, or that cannot be added.
 func (s *Standalone) claim(addrs []vip.Addr) {
-	former, reasons := s.whyMissing(), map[vip.Addr]error{}
+	prev, reasons := s.whyMissing(), map[vip.Addr]error{}
 	for len(addrs) > 0 {
-		conflict, hasConflict := errors.AsType[announce.Conflict](s.host.network.CheckConflict(addrs)) // Ensure reports a missing interface
+		conflict, hasConflict := errors.AsType[announce.Conflict](s.host.addressFuncs.CheckConflict(addrs)) // Ensure reports a missing interface
 		if !hasConflict {
 			break
 		}
 		reasons[conflict.Addr] = conflict
 		addrs = slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return a == conflict.Addr })
 	}
-	if _, err := s.host.network.Ensure(addrs); err != nil {
+	if _, err := s.host.addressFuncs.Ensure(addrs); err != nil {
 		for _, a := range addrs { // an error does not prevent the others
-			if _, err := s.host.network.Ensure([]vip.Addr{a}); err != nil {
+			if _, err := s.host.addressFuncs.Ensure([]vip.Addr{a}); err != nil {
 				reasons[a] = err
 			}
 		}
 	}
 	for a, reason := range reasons {
-		if former[a] == nil {
+		if prev[a] == nil {
 			s.host.log.Error("cannot add an address of a virtual IP; will retry", "address", a, "error", reason)
 		}
 	}

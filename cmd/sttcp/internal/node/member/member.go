@@ -45,7 +45,7 @@ type Options struct {
 	Proxy     *controller.Controller
 	Addresses *host.Addresses
 	Notifiers host.Notifiers
-	Former    runstate.Record
+	Prev      runstate.State
 	Version   string
 	Log       *slog.Logger
 }
@@ -56,7 +56,7 @@ func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 	var guarded []guard.VirtualIP
 	if cfg.Cluster != nil {
 		for _, v := range cfg.Shards() {
-			guarded = append(guarded, guard.VirtualIP{Addrs: vip.AddrsOf(v), Patience: cluster.RelinquishTime(cfg.Cluster.Timing)})
+			guarded = append(guarded, guard.VirtualIP{Addrs: vip.AddrsOf(v), Timeout: cluster.RelinquishTime(cfg.Cluster.Timing)})
 		}
 	}
 	return guard.Suspend(cfg.Node.RunDir, guarded)
@@ -65,9 +65,9 @@ func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 // InheritRoles tells the data plane for which shards this gateway is a standby. Call it before the data plane gets the new
 // services and shards, or the data plane would reset clients that other gateways serve. onHost has the host's virtual IPs
 // from before the start.
-func InheritRoles(cfg *configs.Config, p *controller.Controller, former runstate.Record, onHost []netip.Addr) (err error) {
+func InheritRoles(cfg *configs.Config, p *controller.Controller, prev runstate.State, onHost []netip.Addr) (err error) {
 	for _, s := range cfg.Shards() {
-		wasActive := former.WasActive(&s.VirtualIP, onHost)
+		wasActive := prev.WasActive(&s.VirtualIP, onHost)
 		err = errors.Join(err, p.Shard(s.Name).SetStandby(!wasActive))
 	}
 	return err
@@ -84,7 +84,7 @@ func New(cfg *configs.Config, o Options) (*Gateway, error) {
 		return nil, err
 	}
 	g := &Gateway{log: o.Log}
-	gateways := map[string]cluster.Gateway{}
+	gateways := map[string]cluster.LocalShard{}
 	for i, s := range cfg.Shards() {
 		v := newShard(s, o.Notifiers[i], o)
 		v.matchAddresses(o.Addresses.Inherited, expired)
@@ -117,7 +117,7 @@ func newShard(cfg *configs.Shard, notifier *notify.Notifier, o Options) *shard {
 		log: o.Log.With("virtual_ip", cfg.Name), announcer: o.Addresses.Announcer, notifier: notifier,
 	}
 	v.resetLost = func() { o.Proxy.ResetFrom(o.Addresses.Lost) }
-	v.isActive = o.Former.WasActive(&cfg.VirtualIP, o.Addresses.Inherited)
+	v.isActive = o.Prev.WasActive(&cfg.VirtualIP, o.Addresses.Inherited)
 	v.needed = slices.Clone(v.addrs)
 	for _, a := range cfg.Of.Addresses {
 		if !slices.Contains(v.needed, vip.Addr(a)) {
@@ -160,7 +160,7 @@ func (g *Gateway) Close() error {
 	return g.Member.Close()
 }
 
-// WithWanted implements host.Owner.
+// WithWanted implements host.AddressOwner.
 func (g *Gateway) WithWanted(restore func([]vip.Addr)) {
 	var wanted []vip.Addr
 	for _, v := range g.shards {

@@ -20,7 +20,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// shard implements cluster.Gateway: it serves a configs.Shard while this gateway is active for it.
+// shard implements cluster.LocalShard: it serves a configs.Shard while this gateway is active for it.
 type shard struct {
 	*controller.Shard
 	cfg       *configs.Shard
@@ -120,7 +120,7 @@ func (v *shard) StandBy() {
 func (v *shard) Announce(wasPlanned bool) {
 	v.announcer.Repeat(v.addrs)
 	if !wasPlanned {
-		v.NoteOverlap()
+		v.RecordOverlap()
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock() // so that StandBy sets its role afterwards

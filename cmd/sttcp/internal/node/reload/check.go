@@ -19,7 +19,7 @@ import (
 )
 
 // Check returns an error if a daemon with configuration cfg cannot replace the running daemon. It changes nothing.
-func Check(cfg *configs.Config, fixed []string, facts Facts) error {
+func Check(cfg *configs.Config, fixed []string, liveState LiveState) error {
 	if err := checkFixed(cfg, fixed); err != nil {
 		return err
 	}
@@ -34,8 +34,8 @@ func Check(cfg *configs.Config, fixed []string, facts Facts) error {
 		return err
 	}
 	return errors.Join(
-		checkPlacements(cfg, running, facts),
-		checkAddedAddresses(cfg, running, facts.NodesDiffer),
+		checkPlacements(cfg, running, liveState),
+		checkAddedAddresses(cfg, running, liveState.NodesDiffer),
 		checkMetrics(cfg, running),
 		hostnames.CheckNew(cfg, &running.Names),
 	)
@@ -81,14 +81,14 @@ func checkFiles(cfg *configs.Config) error {
 }
 
 // checkPlacements returns an error if a reload would end connections, because they would belong to other shards.
-func checkPlacements(cfg *configs.Config, running runstate.Record, facts Facts) error {
-	for name, former := range running.Placements {
-		if !facts.mayUseVirtualIP(name) {
+func checkPlacements(cfg *configs.Config, running runstate.State, liveState LiveState) error {
+	for name, prev := range running.Placements {
+		if !liveState.mayUseVirtualIP(name) {
 			continue
 		}
-		hasConnections := func(service string) bool { return facts.mayUseService(name, service) }
+		hasConnections := func(service string) bool { return liveState.mayUseService(name, service) }
 		for _, v := range cfg.VirtualIPs {
-			if change := former.HarmfulChange(&v, hasConnections); change != "" && former.IsContinuedBy(&v) {
+			if change := prev.HarmfulChange(&v, hasConnections); change != "" && prev.IsContinuedBy(&v) {
 				return fmt.Errorf("virtual IP %s has open connections, so a reload cannot %s: "+
 					"wait until they have ended, or stop all gateways and start them again", v.Name, change)
 			}
@@ -99,7 +99,7 @@ func checkPlacements(cfg *configs.Config, running runstate.Record, facts Facts) 
 
 // checkAddedAddresses returns an error if a newly configured address is already in use. It skips the search for other hosts
 // if the nodes' configurations differ, because a gateway that was reloaded earlier may rightly have the address.
-func checkAddedAddresses(cfg *configs.Config, running runstate.Record, doNodesDiffer bool) error {
+func checkAddedAddresses(cfg *configs.Config, running runstate.State, doNodesDiffer bool) error {
 	if cfg.Cluster != nil {
 		if err := host.CheckNotForeign(cfg); err != nil || doNodesDiffer {
 			return err
@@ -110,10 +110,10 @@ func checkAddedAddresses(cfg *configs.Config, running runstate.Record, doNodesDi
 }
 
 // checkMetrics returns an error if the next daemon could not listen at a new port of admin.metrics.
-func checkMetrics(cfg *configs.Config, running runstate.Record) error {
-	_, former, _ := net.SplitHostPort(running.Metrics) // without metrics, the port is ""
+func checkMetrics(cfg *configs.Config, running runstate.State) error {
+	_, prev, _ := net.SplitHostPort(running.Metrics) // without metrics, the port is ""
 	_, port, _ := net.SplitHostPort(cfg.Admin.Metrics)
-	if port == "" || port == former {
+	if port == "" || port == prev {
 		return nil
 	}
 	listener, err := net.Listen("tcp", cfg.Admin.Metrics)

@@ -12,13 +12,13 @@ import (
 // A daemon that passes no facts may have connections, so the check must not take it for an idle daemon.
 func TestPlacementsNeedFacts(t *testing.T) {
 	address := netip.MustParseAddr("192.0.2.1")
-	spread := runstate.Placement{Addresses: []netip.Addr{address}, Shards: [][]netip.Addr{{address.Next()}}}
-	running := runstate.Record{Placements: map[string]runstate.Placement{"front": spread}}
+	spread := runstate.ShardPlacement{Addresses: []netip.Addr{address}, Shards: [][]netip.Addr{{address.Next()}}}
+	running := runstate.State{Placements: map[string]runstate.ShardPlacement{"front": spread}}
 	withoutSpread := &configs.Config{VirtualIPs: []configs.VirtualIP{{Name: "front", Addresses: []configs.VIPAddress{{Address: address}}}}}
 	if err := checkPlacements(withoutSpread, running, ClusterFacts(nil, nil)); err != nil {
 		t.Errorf("without connections: %v", err)
 	}
-	if checkPlacements(withoutSpread, running, Facts{}) == nil {
+	if checkPlacements(withoutSpread, running, LiveState{}) == nil {
 		t.Error("without facts, the edit has passed")
 	}
 }

@@ -1,6 +1,6 @@
 // Package reload decides whether the next daemon can replace the running daemon.
 //
-// The running daemon executes the program on disk with its FixedSettings and its Facts, and that program calls Check. The two
+// The running daemon executes the program on disk with its FixedSettings and its LiveState, and that program calls Check. The two
 // programs may be different versions.
 package reload
 
@@ -14,17 +14,17 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// Next has the functions that check and execute the new program at a reload.
-type Next struct {
+// NextProgram has the functions that check and execute the new program at a reload.
+type NextProgram struct {
 	// Check returns an error if the new program could not replace this daemon. It passes its arguments to the function Check of
 	// the new program.
-	Check func(fixed []string, facts Facts) error
+	Check func(fixed []string, liveState LiveState) error
 	// Exec replaces the daemon (execve(2)). It returns only if that fails.
 	Exec func() error
 }
 
-// Fallback lets a daemon that a reload has started roll back to the former program and configuration.
-type Fallback struct {
+// Rollback lets a daemon that a reload has started roll back to the former program and configuration.
+type Rollback struct {
 	// Exec replaces this daemon by the former program with the former configuration, because its start has failed. It returns
 	// only if that fails too.
 	Exec func(cause error) error
@@ -37,9 +37,9 @@ func RefusalText(cause string) string {
 	return "the next daemon could not start, so the former program runs with the former configuration; correct this, and reload: " + cause
 }
 
-// Facts is the live state that the running daemon passes to the check before a reload. The zero value means unknown, and
+// LiveState is the live state that the running daemon passes to the check before a reload. The zero value means unknown, and
 // leads to the strictest check.
-type Facts struct {
+type LiveState struct {
 	// NodesDiffer means that another node may have the new configuration already.
 	NodesDiffer bool
 	// InUse has the names of the services with connections, by the name of their virtual IP. It is nil if they are unknown.
@@ -48,8 +48,8 @@ type Facts struct {
 
 // ClusterFacts returns what a reload must know about the running cluster to check a new configuration.
 // inUse has the services with connections.
-func ClusterFacts(nodes []cluster.Node, inUse []*catalog.Service) Facts {
-	f := Facts{NodesDiffer: slices.ContainsFunc(nodes, mayHaveReloaded), InUse: map[string][]string{}}
+func ClusterFacts(nodes []cluster.Node, inUse []*catalog.Service) LiveState {
+	f := LiveState{NodesDiffer: slices.ContainsFunc(nodes, mayHaveReloaded), InUse: map[string][]string{}}
 	for _, s := range inUse {
 		f.InUse[s.VIP.Name] = append(f.InUse[s.VIP.Name], s.Name)
 	}
@@ -63,10 +63,10 @@ func mayHaveReloaded(n cluster.Node) bool {
 	return n.HasOtherConfiguration() || isGossipLate
 }
 
-func (f Facts) mayUseVirtualIP(name string) bool { return f.InUse == nil || len(f.InUse[name]) > 0 }
+func (s LiveState) mayUseVirtualIP(name string) bool { return s.InUse == nil || len(s.InUse[name]) > 0 }
 
-func (f Facts) mayUseService(virtualIP, name string) bool {
-	return f.InUse == nil || slices.Contains(f.InUse[virtualIP], name)
+func (s LiveState) mayUseService(virtualIP, name string) bool {
+	return s.InUse == nil || slices.Contains(s.InUse[virtualIP], name)
 }
 
 // FixedSettings returns the settings that a reload cannot change, as KEY=VALUE: the node's

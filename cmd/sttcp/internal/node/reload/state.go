@@ -29,14 +29,14 @@ func CheckState(cfg *configs.Config) error {
 }
 
 func checkConnections(node configs.Node) error {
-	former, exists, err := runstate.Read(node)
+	prev, exists, err := runstate.Read(node)
 	if err != nil {
 		return err
 	}
-	if exists && len(former.Formats) == 0 { // unknown formats do not count as equal
+	if exists && len(prev.Formats) == 0 { // unknown formats do not count as equal
 		return errors.New("the gateway's version does not name its formats")
 	}
-	return controller.CheckConnections(node, former.Formats)
+	return controller.CheckConnections(node, prev.Formats)
 }
 
 // CheckRequiredState returns an error if a state file that the daemon needs is unreadable. Every start begins with this

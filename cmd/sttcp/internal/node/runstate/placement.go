@@ -8,15 +8,15 @@ import (
 	"sttcp/configs"
 )
 
-// Placement contains the settings of a virtual IP that decide to which shard, and so to which gateway, a connection belongs.
-type Placement struct {
+// ShardPlacement contains the settings of a virtual IP that decide to which shard, and so to which gateway, a connection belongs.
+type ShardPlacement struct {
 	Addresses []netip.Addr   // for clients
 	Shards    [][]netip.Addr // the addresses of each one; none without spread
 	Spreading []string       // the names of the services that spread
 }
 
-func placementOf(v *configs.VirtualIP) Placement {
-	p := Placement{Addresses: addressesOf(v)}
+func placementOf(v *configs.VirtualIP) ShardPlacement {
+	p := ShardPlacement{Addresses: addressesOf(v)}
 	if !v.Spread {
 		return p
 	}
@@ -33,16 +33,16 @@ func placementOf(v *configs.VirtualIP) Placement {
 
 // HarmfulChange compares p with the new configuration v, and describes a change that would break open connections, or returns
 // "". The text completes "a reload cannot ...". hasConnections reports whether a service has open connections.
-func (p Placement) HarmfulChange(v *configs.VirtualIP, hasConnections func(service string) bool) string {
+func (p ShardPlacement) HarmfulChange(v *configs.VirtualIP, hasConnections func(service string) bool) string {
 	if wasSpread := len(p.Shards) > 0; wasSpread != v.Spread {
 		return "change spread"
 	}
 	next := placementOf(v)
-	for number, former := range p.Shards {
-		continuesIt := func(shard []netip.Addr) bool { return slices.Equal(shard[:min(len(shard), len(former))], former) }
+	for number, prev := range p.Shards {
+		continuesIt := func(shard []netip.Addr) bool { return slices.Equal(shard[:min(len(shard), len(prev))], prev) }
 		switch now := slices.IndexFunc(next.Shards, continuesIt); {
 		case now < 0:
-			return fmt.Sprintf("remove or change the shard %v in source_addresses", former)
+			return fmt.Sprintf("remove or change the shard %v in source_addresses", prev)
 		case number == 0 && now != 0:
 			return "change the first of source_addresses"
 		}
@@ -57,7 +57,7 @@ func (p Placement) HarmfulChange(v *configs.VirtualIP, hasConnections func(servi
 
 // IsContinuedBy reports whether v is the same virtual IP as p. It compares addresses, because a reload may rename a virtual
 // IP.
-func (p Placement) IsContinuedBy(v *configs.VirtualIP) bool {
+func (p ShardPlacement) IsContinuedBy(v *configs.VirtualIP) bool {
 	return haveInCommon(p.Addresses, addressesOf(v))
 }
 

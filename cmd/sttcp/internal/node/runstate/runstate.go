@@ -17,17 +17,17 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// Record is the daemon's state that is stored neither in the data plane's maps nor with the decisions about servers. A file
+// State is the daemon's state that is stored neither in the data plane's maps nor with the decisions about servers. A file
 // in run_dir carries it over a reload or crash to the next daemon. A clean stop removes the file.
-type Record struct {
+type State struct {
 	// VirtualIPs maps the name of each configs.Shard to its addresses. The gateway is active for a shard if the host has any
 	// of them.
 	VirtualIPs map[string][]netip.Addr
-	Addresses  []netip.Addr         // these and the source addresses
-	Placements map[string]Placement // by the name of the virtual IP
-	Metrics    string               // the value of admin.metrics
-	Names      hostnames.Watcher
-	Checks     controller.Checks // empty unless the daemon has ended in order
+	Addresses  []netip.Addr              // these and the source addresses
+	Placements map[string]ShardPlacement // by the name of the virtual IP
+	Metrics    string                    // the value of admin.metrics
+	Names      hostnames.AddressSelector
+	Checks     controller.HealthProgress // empty unless the daemon has ended in order
 	Formats    controller.Formats
 }
 
@@ -37,29 +37,29 @@ const FileName = "record"
 func pathOf(node configs.Node) string { return filepath.Join(node.RunDir, FileName) }
 
 // Read returns the record of the running or former daemon. exists is false if there is none, and after an error.
-func Read(node configs.Node) (r Record, exists bool, err error) {
+func Read(node configs.Node) (r State, exists bool, err error) {
 	content, err := os.ReadFile(pathOf(node))
 	if errors.Is(err, fs.ErrNotExist) {
-		return Record{}, false, nil
+		return State{}, false, nil
 	}
 	if err == nil {
 		err = json.Unmarshal(content, &r)
 	}
 	if err != nil {
-		return Record{}, false, fmt.Errorf("read %s: %w", pathOf(node), err)
+		return State{}, false, fmt.Errorf("read %s: %w", pathOf(node), err)
 	}
 	return r, true, nil
 }
 
 // WasActive reports whether the former daemon was active for v, judging by the host's addresses in onHost. It allows for a
 // reload that has changed the virtual IP's name or addresses.
-func (r Record) WasActive(v *configs.VirtualIP, onHost []netip.Addr) bool {
+func (s State) WasActive(v *configs.VirtualIP, onHost []netip.Addr) bool {
 	deciding := addressesOf(v)
-	former, isKnown := r.VirtualIPs[v.Name]
-	hasKeptOne := haveInCommon(deciding, former)
-	hasOnlyNew := !haveInCommon(deciding, r.Addresses)
+	prev, isKnown := s.VirtualIPs[v.Name]
+	hasKeptOne := haveInCommon(deciding, prev)
+	hasOnlyNew := !haveInCommon(deciding, s.Addresses)
 	if isKnown && (hasKeptOne || hasOnlyNew) {
-		deciding = former
+		deciding = prev
 	}
 	return haveInCommon(deciding, onHost)
 }
@@ -68,19 +68,19 @@ func (r Record) WasActive(v *configs.VirtualIP, onHost []netip.Addr) bool {
 type File struct {
 	path   string
 	log    *slog.Logger
-	record Record
+	record State
 }
 
 // NewFile returns a node's file. The file keeps the former daemon's record until Begin, so that
 // a failed start leaves it to the next daemon.
-func NewFile(node configs.Node, former Record, log *slog.Logger) *File {
-	return &File{path: pathOf(node), log: log, record: former}
+func NewFile(node configs.Node, prev State, log *slog.Logger) *File {
+	return &File{path: pathOf(node), log: log, record: prev}
 }
 
 // Begin replaces the former daemon's record by that of a configuration.
-func (f *File) Begin(cfg *configs.Config, hostNames hostnames.Watcher) {
-	r := Record{
-		VirtualIPs: map[string][]netip.Addr{}, Placements: map[string]Placement{},
+func (f *File) Begin(cfg *configs.Config, hostNames hostnames.AddressSelector) {
+	r := State{
+		VirtualIPs: map[string][]netip.Addr{}, Placements: map[string]ShardPlacement{},
 		Metrics: cfg.Admin.Metrics, Names: hostNames, Formats: controller.OwnFormats(),
 	}
 	for _, shard := range cfg.Shards() {
@@ -97,13 +97,13 @@ func (f *File) Begin(cfg *configs.Config, hostNames hostnames.Watcher) {
 }
 
 // SaveNames stores the addresses of the host names.
-func (f *File) SaveNames(hostNames hostnames.Watcher) {
+func (f *File) SaveNames(hostNames hostnames.AddressSelector) {
 	f.record.Names = hostNames
 	f.write()
 }
 
 // SaveChecks stores the counts of the health checks.
-func (f *File) SaveChecks(checks controller.Checks) {
+func (f *File) SaveChecks(checks controller.HealthProgress) {
 	f.record.Checks = checks
 	f.write()
 }

@@ -19,7 +19,7 @@ func TestRoleAfterEdit(t *testing.T) {
 		}
 		return all
 	}
-	former := Record{VirtualIPs: map[string][]netip.Addr{"front": addresses("1 2"), "back": addresses("3")}, Addresses: addresses("1 2 3")}
+	prev := State{VirtualIPs: map[string][]netip.Addr{"front": addresses("1 2"), "back": addresses("3")}, Addresses: addresses("1 2 3")}
 	for _, c := range []struct {
 		edit, name, addresses string
 		wantsActive           bool
@@ -36,10 +36,10 @@ func TestRoleAfterEdit(t *testing.T) {
 		for _, a := range addresses(c.addresses) {
 			v.Addresses = append(v.Addresses, configs.VIPAddress{Address: a})
 		}
-		if got := former.WasActive(&v, addresses("1 2")); got != c.wantsActive {
+		if got := prev.WasActive(&v, addresses("1 2")); got != c.wantsActive {
 			t.Errorf("%s: active is %t", c.edit, got)
 		}
-		if former.WasActive(&v, nil) {
+		if prev.WasActive(&v, nil) {
 			t.Errorf("%s: active, although the guard has removed the addresses", c.edit)
 		}
 	}
@@ -62,5 +62,5 @@ func TestRecordHasNoWallClockTime(t *testing.T) {
 			}
 		}
 	}
-	visit("", reflect.TypeFor[Record]())
+	visit("", reflect.TypeFor[State]())
 }

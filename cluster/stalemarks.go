@@ -1,0 +1,45 @@
+package cluster
+
+import (
+	"bytes"
+	"maps"
+
+	"sttcp/configs"
+)
+
+// Decisions flow only from the active gateway to the standbys. But a standby may have been active earlier, and know of a stale
+// server that the active gateway does not know of. So all gateways also send each other their stale marks.
+
+// exchangeMarks publishes this gateway's marks, and passes the gateway those of the other nodes, if they have changed. Only run
+// calls it.
+func (e *Election) exchangeMarks() {
+	if own := e.localShard.Marks(); !bytes.Equal(own, e.ownMarks) {
+		e.ownMarks = own
+		e.m.sendStates()
+	}
+	heard, isServed := e.m.marksOfPeers(e.cfg.Name)
+	if isServed != e.isServedElsewhere || !maps.EqualFunc(heard, e.receivedStaleMarks, bytes.Equal) {
+		e.receivedStaleMarks = heard
+		e.isServedElsewhere = isServed
+		e.localShard.Meet(heard, isServed)
+	}
+}
+
+// marksOfPeers returns a shard's marks at each live gateway that has sent its state. It also lists each known witness, without marks.
+// isServed is true if one of these gateways serves the shard.
+func (m *Member) marksOfPeers(shard string) (heard map[string][]byte, isServed bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	heard = map[string][]byte{}
+	for name, node := range m.peers {
+		received := m.receivers[name]
+		switch {
+		case node.Role == configs.RoleWitness:
+			heard[name] = nil
+		case received != nil && received.states != nil && node.silentSince.IsZero():
+			heard[name] = received.states[shard].Marks
+			isServed = isServed || received.states[shard].Serving
+		}
+	}
+	return heard, isServed
+}

@@ -1,0 +1,125 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"sttcp/cluster/link"
+)
+
+// This file is the active gateway's side of sync promises: it gives them, and keeps them. Package insync explains what they are for,
+// and trust.go is the standby's side.
+
+const (
+	syncPromiseHeartbeats = 2 // the length of a sync promise
+	// settleTime is how long after Replication.SyncPromise a packet on another processor may still act on the former value.
+	settleTime = 10 * time.Millisecond
+)
+
+func (m *Member) syncPromiseLength() time.Duration {
+	return syncPromiseHeartbeats * m.timing().Heartbeat
+}
+
+// endOfSyncPromise returns until when this gateway must keep a sync promise that it gives now. As for the lease, the margin for clock
+// drift is a tenth.
+func (m *Member) endOfSyncPromise() time.Time { return time.Now().Add(m.syncPromiseLength() * 11 / 10) }
+
+// sentSyncPromise is the last sync promise that this gateway has given to another gateway.
+type sentSyncPromise struct {
+	until     time.Time
+	request   *link.SyncPromiseRequest // nil once it is answered
+	settledAt time.Time                // the answer must wait until then
+}
+
+// inheritSyncPromises assumes that the former daemon has given a sync promise to every other node, just before it ended. Only gossip can
+// tell which of these nodes are witnesses.
+func (m *Member) inheritSyncPromises() {
+	for _, node := range m.cfg.Cluster.Voters {
+		if node != m.cfg.Node.Name {
+			m.syncPromises[node] = sentSyncPromise{until: m.endOfSyncPromise()}
+		}
+	}
+}
+
+// dataplanePromise is what the data plane knows of the sync promises to all standbys. Its method may be called concurrently.
+type dataplanePromise struct {
+	mu        sync.Mutex
+	until     time.Time
+	settledAt time.Time
+}
+
+// extend makes the data plane keep a sync promise until a time. It returns from when no packet can open a gate without a confirmation.
+func (p *dataplanePromise) extend(plane Replication, until time.Time) (settledAt time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	prev := p.until
+	if until.After(prev) {
+		p.until = until
+		plane.SyncPromise(until)
+	}
+	if settled := time.Now().Add(settleTime); prev.Before(settled) {
+		p.settledAt = settled
+	}
+	return p.settledAt
+}
+
+// giveSyncPromise handles a standby's request. sendUpdates answers it after the changes that it collects from now on, which include
+// every gate that has opened without this standby.
+func (m *Member) giveSyncPromise(node string, request *link.SyncPromiseRequest) {
+	until := m.endOfSyncPromise()
+	settledAt := m.dataplanePromise.extend(m.replication, until)
+	m.mu.Lock()
+	m.syncPromises[node] = sentSyncPromise{until: until, request: request, settledAt: settledAt}
+	m.mu.Unlock()
+	if wait := time.Until(settledAt); wait > 0 {
+		time.AfterFunc(wait, func() { signal(m.unsent) })
+	} else {
+		signal(m.unsent)
+	}
+}
+
+// takeSyncPromise returns the answer that is due to a node's request, or nil, and marks it as sent. The caller holds mu.
+func (m *Member) takeSyncPromise(node string) *link.Update {
+	given := m.syncPromises[node]
+	if given.request == nil || time.Now().Before(given.settledAt) {
+		return nil
+	}
+	m.syncPromises[node] = sentSyncPromise{until: given.until}
+	return &link.Update{Kind: &link.Update_SyncPromise{SyncPromise: &link.SyncPromise{AskedAt: given.request.AskedAt, Length: int64(m.syncPromiseLength())}}}
+}
+
+// AwaitPromised returns when each gateway that holds a sync promise has applied all changes of connections that happened before the
+// call, or its sync promise has expired. Then a gate may open. It also returns when ctx ends, and then guarantees nothing.
+//
+// Unlike AwaitStandbys, it also waits for a gateway that seems dead, because that gateway may be about to take over. It need not
+// wait for a sync promise that is given after the call, because such a sync promise follows the changes in the stream.
+func (m *Member) AwaitPromised(ctx context.Context) {
+	holders := m.inSyncStandbys()
+	if len(holders) == 0 {
+		return
+	}
+	barrier := m.requestBarrier()
+	for _, h := range holders {
+		inForce, cancel := context.WithDeadline(ctx, h.until)
+		_ = m.mu.await(inForce, func() bool { return m.hasConfirmed(h.node, barrier) || m.isWitness(h.node) })
+		cancel()
+	}
+}
+
+// inSyncStandby is a gateway whose sync promise is in force.
+type inSyncStandby struct {
+	node  string
+	until time.Time
+}
+
+func (m *Member) inSyncStandbys() (holders []inSyncStandby) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for node, given := range m.syncPromises {
+		if time.Now().Before(given.until) && !m.isWitness(node) {
+			holders = append(holders, inSyncStandby{node, given.until})
+		}
+	}
+	return holders
+}

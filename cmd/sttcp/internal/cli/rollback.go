@@ -1,0 +1,82 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+)
+
+// rollbackFiles is a daemon's program and configuration, as open files. The daemon passes them to its successor. If that cannot start,
+// it executes them, so the reload has changed nothing although both may be gone from the disk.
+type rollbackFiles struct{ program, configuration *os.File }
+
+// The daemons pass descriptors in the environment.
+const (
+	fallbackVariable = "_STTCP_FALLBACK" // to the successor: the descriptors of the program and the configuration
+	refusalVariable  = "_STTCP_REFUSAL"  // back from it, with the same descriptors: why it could not start
+)
+
+// newRollbackFiles returns the fallback to this daemon.
+func newRollbackFiles(content *configs.File) (*rollbackFiles, error) {
+	fd, err := unix.MemfdCreate("configuration", unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, fmt.Errorf("keep the running configuration: %w", err)
+	}
+	f := &rollbackFiles{configuration: os.NewFile(uintptr(fd), "configuration")}
+	if err = json.NewEncoder(f.configuration).Encode(content); err == nil {
+		f.program, err = os.Open("/proc/self/exe")
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("keep the running program and configuration: %w", err), f.configuration.Close())
+	}
+	return f, nil
+}
+
+// inheritFallback returns what the former daemon has passed on, or nil. refusal is empty unless this daemon is that fallback.
+// No child of this process gets either.
+func inheritFallback() (f *rollbackFiles, refusal string) {
+	defer os.Unsetenv(fallbackVariable)
+	defer os.Unsetenv(refusalVariable)
+	var program, configuration int
+	if _, err := fmt.Sscan(os.Getenv(fallbackVariable), &program, &configuration); err != nil {
+		return nil, ""
+	}
+	unix.CloseOnExec(program)
+	unix.CloseOnExec(configuration)
+	f = &rollbackFiles{os.NewFile(uintptr(program), "program"), os.NewFile(uintptr(configuration), "configuration")}
+	return f, os.Getenv(refusalVariable)
+}
+
+// passOn makes the next program inherit the files, and returns the variable that names them.
+func (f *rollbackFiles) passOn() string {
+	for _, file := range []*os.File{f.program, f.configuration} {
+		_, _ = unix.FcntlInt(file.Fd(), unix.F_SETFD, 0) // it fails only for a closed file
+	}
+	return fmt.Sprintf("%s=%d %d", fallbackVariable, f.program.Fd(), f.configuration.Fd())
+}
+
+// exec replaces this process by the fallback, because of an error. It returns only if that fails.
+func (f *rollbackFiles) exec(cause error, args []string, flush func()) error {
+	program := fmt.Sprint("/proc/self/fd/", f.program.Fd())
+	return errors.Join(cause, execRun(program, args, flush, f.passOn(), refusalVariable+"="+cause.Error()))
+}
+
+// resume makes this daemon the fallback, and returns its configuration.
+func (f *rollbackFiles) resume() (content *configs.File, err error) {
+	defer f.close()
+	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel has named it after the descriptor
+	if err := json.NewDecoder(io.NewSectionReader(f.configuration, 0, math.MaxInt64)).Decode(&content); err != nil {
+		return nil, fmt.Errorf("read the configuration of the former daemon: %w", err)
+	}
+	return content, nil
+}
+
+func (f *rollbackFiles) close() { _, _ = f.program.Close(), f.configuration.Close() } // nothing was written that could be lost

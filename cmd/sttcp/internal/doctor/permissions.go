@@ -1,0 +1,152 @@
+package doctor
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"sttcp/configs"
+)
+
+// maxLinks is the number of symbolic links that Linux follows in one path (path_resolution(7)).
+const maxLinks = 40
+
+// The bits of a file's mode that let others than its owner write.
+const (
+	groupWrites    fs.FileMode = 0o020
+	everyoneWrites fs.FileMode = 0o002
+)
+
+// writableFiles warns of each file by which another user could run commands with the gateway's privileges.
+func writableFiles(h *checkInput) (out []finding) {
+	files := h.trustedFiles()
+	if len(files) == 0 {
+		return nil
+	}
+	users := h.trustedUsers()
+	for _, file := range files {
+		for _, o := range users.openingsOf(file.path) {
+			out = append(out, warn(o.fix, "another user can write %s %s, because %s", file.role, file.path, o.cause))
+		}
+	}
+	if out == nil {
+		out = append(out, ok("no other user can write the configuration or a notify command"))
+	}
+	return out
+}
+
+// trustedFile is a file that decides what the gateway runs.
+type trustedFile struct{ role, path string }
+
+func (ci *checkInput) trustedFiles() (files []trustedFile) {
+	if ci.file != "" {
+		files = append(files, trustedFile{"the configuration", ci.file}, trustedFile{"the overrides in", configs.EnvironmentFile(ci.file)})
+	}
+	for _, v := range ci.config().VirtualIPs {
+		if v.Notify == nil {
+			continue
+		}
+		for _, word := range v.Notify.Command { // an argument may be the script of an interpreter
+			file := trustedFile{"the notify command's file", word}
+			if mayBeRegularFile(word) && !slices.Contains(files, file) {
+				files = append(files, file)
+			}
+		}
+	}
+	return files
+}
+
+// mayBeRegularFile reports whether path is the absolute path of a regular file. It also returns true if access is denied, as
+// for another user's symbolic link under fs.protected_symlinks.
+func mayBeRegularFile(path string) bool {
+	info, err := os.Stat(path)
+	isRegular := err == nil && info.Mode().IsRegular()
+	return filepath.IsAbs(path) && (isRegular || os.IsPermission(err))
+}
+
+// userIDs are the users who may write a trustedFile.
+type userIDs []uint32
+
+// trustedUsers returns root, the caller, and the gateway's user, who owns node.state_dir.
+func (ci *checkInput) trustedUsers() userIDs {
+	users := userIDs{0, uint32(os.Geteuid())}
+	if state, err := os.Stat(ci.config().Node.StateDir); err == nil {
+		users = append(users, ownerOf(state))
+	}
+	return users
+}
+
+func ownerOf(info fs.FileInfo) uint32 { return info.Sys().(*syscall.Stat_t).Uid }
+
+// permissionFlaw is a weakness that lets another user modify or replace a file, such as a writable parent directory.
+type permissionFlaw struct{ cause, fix string }
+
+// openingsOf resolves a path as the kernel does, and examines each directory and link on the way, and the file itself.
+func (users userIDs) openingsOf(path string) (all []permissionFlaw) {
+	if !filepath.IsAbs(path) {
+		dir, _ := os.Getwd() // the caller has just read the file
+		path = dir + "/" + path
+	}
+	at, rest := "/", strings.Split(path, "/")
+	for links := 0; len(rest) > 0 && links <= maxLinks; {
+		next := filepath.Join(at, rest[0]) // `at` has no links, so ".." is its parent
+		rest = rest[1:]
+		for _, o := range users.openingsAt(at, next) {
+			if !slices.Contains(all, o) {
+				all = append(all, o)
+			}
+		}
+		if _, err := os.Lstat(next); err != nil {
+			break
+		}
+		target, err := os.Readlink(next)
+		if err != nil { // it is no link
+			at = next
+			continue
+		}
+		links++
+		rest = append(strings.Split(target, "/"), rest...)
+		if filepath.IsAbs(target) {
+			at = "/"
+		}
+	}
+	return all
+}
+
+// openingsAt examines one entry of a directory. In a directory with the sticky bit, other users can only add entries, and replace their own.
+func (users userIDs) openingsAt(dir, path string) (all []permissionFlaw) {
+	parent, err := os.Stat(dir)
+	isShared := err == nil && isSticky(parent) && writersOf(parent) != ""
+	info, err := os.Lstat(path)
+	switch {
+	case os.IsNotExist(err) && isShared:
+		return []permissionFlaw{{fmt.Sprintf("it is missing, and %s may create it in %s", writersOf(parent), dir), "touch " + path}}
+	case err != nil:
+		return nil
+	}
+	isLink := info.Mode()&fs.ModeSymlink != 0
+	if owner := ownerOf(info); !slices.Contains(users, owner) && (!isLink || isShared) {
+		all = append(all, permissionFlaw{fmt.Sprintf("user %d owns %s", owner, path), "chown -h root " + path})
+	}
+	if writers := writersOf(info); writers != "" && !isLink && !isSticky(info) {
+		all = append(all, permissionFlaw{fmt.Sprintf("%s may write %s", writers, path), "chmod go-w " + path})
+	}
+	return all
+}
+
+func isSticky(info fs.FileInfo) bool { return info.IsDir() && info.Mode()&fs.ModeSticky != 0 }
+
+// writersOf names those who may write a file besides its owner, or returns "". The group's bits also show what an access list permits.
+func writersOf(info fs.FileInfo) string {
+	switch {
+	case info.Mode()&everyoneWrites != 0:
+		return "every user"
+	case info.Mode()&groupWrites != 0:
+		return "a group"
+	}
+	return ""
+}

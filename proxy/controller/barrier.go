@@ -1,0 +1,185 @@
+package controller
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/types/conn"
+)
+
+// Standbys is the part of cluster.Member that this package uses.
+type Standbys interface {
+	// AwaitStandbys waits, for a limited time, until the other gateways have applied all earlier changes and decisions. It
+	// returns the names of those that have not confirmed this.
+	AwaitStandbys(ctx context.Context) (late []string)
+	// AwaitPromised waits until each gateway that relies on its records has applied all earlier changes, or no longer relies on them.
+	AwaitPromised(ctx context.Context)
+}
+
+// replicationBarrier tells joins, FTP and the gates of stateful connections when the standbys know what these depend on.
+type replicationBarrier struct {
+	plane       kernel
+	table       *datapath.Replication
+	log         *slog.Logger
+	joinBarrier *joinBarrier
+	gates       *waitingGates
+	standbys    Standbys // nil without a cluster
+}
+
+func newReplicationBarrier(plane kernel, log *slog.Logger) *replicationBarrier {
+	return &replicationBarrier{plane: plane, table: plane.Replication(), log: log, joinBarrier: newJoinBarrier(), gates: newWaitingGates()}
+}
+
+// isConfirmed reports whether the standbys know a connection as it is now. If not, it asks them.
+func (b *replicationBarrier) isConfirmed(id conn.ID) bool {
+	return b.joinBarrier.isConfirmed(id, b.table.Version(id))
+}
+
+// hasShared reports whether the standbys know the decisions about servers that were made until a time. If not, it asks them.
+func (b *replicationBarrier) hasShared(decidedAt time.Time) bool {
+	return b.standbys == nil || b.joinBarrier.covers(decidedAt)
+}
+
+// isDurable reports whether a decision would survive this gateway. storedAt is when the disk has got it, or zero. If the standbys
+// have yet to confirm the decision, the FTP services are published again when they have.
+func (b *replicationBarrier) isDurable(storedAt time.Time) bool {
+	return !storedAt.IsZero() && b.hasShared(storedAt)
+}
+
+// confirmChanges runs the rounds that joins and FTP wait for, until ctx ends. It calls afterRound after each round.
+func (b *replicationBarrier) confirmChanges(ctx context.Context, afterRound func()) {
+	wasLate := false
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-b.joinBarrier.wanted:
+		}
+		b.joinBarrier.round(func() {
+			late := b.standbys.AwaitStandbys(ctx)
+			if len(late) > 0 && !wasLate && ctx.Err() == nil {
+				b.log.Warn("joins go on without the confirmation of a standby", "nodes", late)
+			}
+			wasLate = len(late) > 0
+		})
+		afterRound()
+	}
+}
+
+// confirmGates sends the waiting gates their confirmations, until ctx ends. One wait for the standbys covers all gates that have
+// asked before it.
+func (b *replicationBarrier) confirmGates(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-b.gates.wanted:
+		}
+		commands := b.gates.take()
+		for id := range commands {
+			if !b.table.IsServed(id) { // the gateway that serves the connection ignores this gateway's records
+				delete(commands, id)
+			}
+		}
+		if b.standbys != nil && len(commands) > 0 {
+			b.standbys.AwaitPromised(ctx)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		for id, command := range commands {
+			_ = b.plane.SendCommand(id, command) // the primary's retransmission repeats the request
+		}
+	}
+}
+
+// joinBarrier delays a join until the standby gateways know that the connection's old leg is gone. The new leg may reuse
+// the same addresses and ports, so a standby with an outdated record would mistake it for the old leg.
+//
+// Confirmations are batched in rounds. One wait for the standbys covers all connections that asked before the round began.
+type joinBarrier struct {
+	wanted chan struct{} // signals confirmChanges that a connection waits for the next round
+
+	mu           sync.Mutex              // guards the fields below
+	begun, ended uint64                  // numbers of rounds
+	knownUntil   time.Time               // when the last round that has ended began
+	tickets      map[uint32]barrierRound // by slot
+}
+
+// barrierRound names the round after which the standbys have a version of a connection's replicated state.
+type barrierRound struct {
+	id      conn.ID
+	version uint32
+	round   uint64
+}
+
+func newJoinBarrier() *joinBarrier {
+	return &joinBarrier{wanted: make(chan struct{}, 1), tickets: map[uint32]barrierRound{}}
+}
+
+// isConfirmed reports whether a round has begun and ended since it was first asked about this version of a connection.
+func (b *joinBarrier) isConfirmed(id conn.ID, version uint32) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if t, has := b.tickets[id.Slot]; has && t.id == id && t.version == version {
+		return t.round <= b.ended
+	}
+	b.tickets[id.Slot] = barrierRound{id: id, version: version, round: b.begun + 1}
+	wake(b.wanted)
+	return false
+}
+
+// covers reports whether a round has begun and ended since a time. If not, it requests a round.
+func (b *joinBarrier) covers(at time.Time) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if at.Before(b.knownUntil) {
+		return true
+	}
+	wake(b.wanted)
+	return false
+}
+
+// round runs a round, in which await waits for the standbys.
+func (b *joinBarrier) round(await func()) {
+	b.mu.Lock()
+	b.begun++
+	b.mu.Unlock()
+	began := time.Now()
+	await()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.ended = b.begun
+	b.knownUntil = began
+}
+
+// waitingGates are the connections whose responses wait at the gate for the standbys (proxy/dataplane/bpf/core/gate.h). They have rounds of
+// their own, because a client must not wait as long for a hung standby as a join does.
+type waitingGates struct {
+	wanted chan struct{} // signals confirmGates that commands is not empty
+
+	mu       sync.Mutex
+	commands map[conn.ID]conn.Command // the confirmation that each gate waits for
+}
+
+func newWaitingGates() *waitingGates {
+	return &waitingGates{wanted: make(chan struct{}, 1), commands: map[conn.ID]conn.Command{}}
+}
+
+func (g *waitingGates) add(id conn.ID, command conn.Command) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.commands[id] = command
+	wake(g.wanted)
+}
+
+func (g *waitingGates) take() map[conn.ID]conn.Command {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	taken := g.commands
+	g.commands = map[conn.ID]conn.Command{}
+	return taken
+}

@@ -1,0 +1,189 @@
+package session
+
+import (
+	"math"
+	"slices"
+
+	"sttcp/proxy/protocol/codec"
+)
+
+const (
+	// MaxHead is the length in bytes of the longest request, and of the longest head of a response, that a InFlightRequests keeps.
+	MaxHead = 32 << 10
+	// maxOpen is the number of exchanges in the longest pipeline that it keeps.
+	maxOpen = 256
+	// maxSpare is the number of exchanges whose buffers an idle connection keeps.
+	maxSpare = 4
+	// openOverhead is the size of the struct OpenExchange in bytes.
+	openOverhead = 96
+)
+
+// Temporary obstacles, which end with the current response.
+const (
+	UnsafeRequest JoinObstacle = "it has a request under way that is not safe to repeat"
+	headTooLong   JoinObstacle = "its request, or the head of the response, is too long to keep"
+)
+
+// methodSafety is whether a request only reads (RFC 9110, 9.2.1).
+type methodSafety uint8
+
+const (
+	methodUnknown methodSafety = iota
+	safe
+	unsafe
+)
+
+// OpenExchange is an HTTP request in flight: the client has not yet acknowledged the whole response.
+type OpenExchange struct {
+	Request, Head []byte // as far as they have passed; they contain cookies. Empty unless the request may be safe
+	Start, End    int64  // offsets of the response in the stream of responses; valid if HasStart, and if IsAnswered
+
+	HasStart   bool // all earlier responses have ended
+	IsAnswered bool
+
+	// The following fields belong to the caller; the Session only stores them.
+	Digest    uint64 // if HasDigest: the data plane's digest of the responses up to Start
+	HasDigest bool
+	Differs   bool // another server has responded to it differently, or has not caught up
+
+	safety      methodSafety
+	isRequested bool // the request is complete
+	isTooLong   bool
+}
+
+// InFlightRequests holds a connection's HTTP requests in flight, so that another server can retry them and continue a partial response.
+type InFlightRequests struct {
+	Open     []OpenExchange // oldest first. The elements beyond its length have empty buffers for later exchanges
+	Answered int64          // length of the stream of responses
+
+	kept  int // bytes that all open exchanges have
+	limit int // of kept
+	isOff bool
+}
+
+// obstacle returns why the requests in flight must not be retried, or "" (rule R1 in docs/design/resume.md).
+func (f *InFlightRequests) obstacle() JoinObstacle {
+	switch {
+	case slices.ContainsFunc(f.Open, func(x OpenExchange) bool { return x.safety != safe }):
+		return UnsafeRequest
+	case slices.ContainsFunc(f.Open, func(x OpenExchange) bool { return x.isTooLong }):
+		return headTooLong
+	}
+	return ""
+}
+
+// Acked removes the exchanges whose responses end at this offset or earlier.
+func (f *InFlightRequests) Acked(offset int64) {
+	for len(f.Open) > 0 && f.Open[0].isRequested && f.Open[0].IsAnswered && f.Open[0].End <= offset {
+		f.kept -= f.Open[0].length()
+		spare := OpenExchange{Request: emptied(f.Open[0].Request), Head: emptied(f.Open[0].Head)}
+		last := copy(f.Open, f.Open[1:])
+		f.Open[last] = spare
+		f.Open = f.Open[:last]
+	}
+	if len(f.Open) == 0 && cap(f.Open) > maxSpare {
+		f.Open = nil
+	}
+}
+
+// addRequest records the next bytes of the client, which belong to one request.
+func (f *InFlightRequests) addRequest(data []byte, safety methodSafety, ended bool) {
+	x := f.currentRequest()
+	if x == nil {
+		return
+	}
+	x.safety = safety
+	x.isRequested = ended
+	x.Request = f.keep(x, x.Request, data)
+}
+
+// skipRequest records that a part of a request's body has passed unseen.
+func (f *InFlightRequests) skipRequest(ended bool) {
+	if x := f.currentRequest(); x != nil {
+		x.isTooLong = true
+		x.isRequested = ended
+	}
+}
+
+// currentRequest returns the exchange to which the client's next byte belongs, or nil if the InFlightRequests is off.
+func (f *InFlightRequests) currentRequest() *OpenExchange {
+	n := len(f.Open)
+	if n > 0 && !f.Open[n-1].isRequested {
+		return &f.Open[n-1]
+	}
+	if n == maxOpen {
+		f.turnOff()
+	}
+	if f.isOff {
+		return nil
+	}
+	f.Open = slices.Grow(f.Open, 1)[:n+1]
+	x := &f.Open[n]
+	x.HasStart = n == 0 || f.Open[n-1].IsAnswered
+	x.Start = f.Answered
+	return x
+}
+
+// addResponse records the next n bytes of the responses, which belong to one response. head is those of its head.
+func (f *InFlightRequests) addResponse(head []byte, n int, ended bool) {
+	f.Answered += int64(n)
+	i := slices.IndexFunc(f.Open, func(x OpenExchange) bool { return !x.IsAnswered })
+	if i < 0 {
+		return
+	}
+	x := &f.Open[i]
+	x.Head = f.keep(x, x.Head, head)
+	x.End = f.Answered
+	x.IsAnswered = ended
+	if ended && i+1 < len(f.Open) {
+		f.Open[i+1].Start = f.Answered
+		f.Open[i+1].HasStart = true
+	}
+}
+
+// length returns the number of bytes that the exchange has.
+func (x *OpenExchange) length() int { return len(x.Request) + len(x.Head) }
+
+// keep appends data to a buffer of an exchange, if its request can be repeated.
+func (f *InFlightRequests) keep(x *OpenExchange, buffer, data []byte) []byte {
+	x.isTooLong = x.isTooLong || len(buffer)+len(data) > MaxHead || f.kept+len(data) > f.limit
+	if x.safety == unsafe || x.isTooLong {
+		return buffer
+	}
+	f.kept += len(data)
+	return append(buffer, data...)
+}
+
+// turnOff zeroes and frees all exchanges, and keeps no further ones.
+func (f *InFlightRequests) turnOff() {
+	for _, x := range f.Open {
+		clear(x.Request)
+		clear(x.Head)
+	}
+	*f = InFlightRequests{isOff: true}
+}
+
+func (f *InFlightRequests) size() (size int) {
+	all := f.Open[:cap(f.Open)]
+	for i := range all {
+		size += openOverhead + cap(all[i].Request) + cap(all[i].Head)
+	}
+	return size
+}
+
+func (f *InFlightRequests) transcode(c *codec.Codec) {
+	const maxOffset = 1 << 60
+	c.Bool(&f.isOff)
+	codec.Number(c, &f.Answered, maxOffset)
+	f.kept = 0
+	codec.List(c, &f.Open, func(x *OpenExchange) {
+		c.Bytes(&x.Request, &x.Head)
+		f.kept += x.length()
+		codec.Number(c, &x.Start, f.Answered)
+		codec.Number(c, &x.End, f.Answered)
+		codec.Number(c, &x.Digest, math.MaxUint64)
+		codec.Number(c, &x.safety, unsafe)
+		c.Bool(&x.HasStart, &x.IsAnswered, &x.HasDigest, &x.Differs, &x.isRequested, &x.isTooLong)
+	})
+	c.Require(len(f.Open) <= maxOpen)
+}

@@ -1,0 +1,130 @@
+package join
+
+import (
+	"maps"
+	"slices"
+
+	"sttcp/configs"
+	"sttcp/proxy/protocol/session"
+	"sttcp/proxy/servers/state"
+	"sttcp/proxy/streams/join/pool"
+	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
+)
+
+// connSet has the followed connections of one service, and passes the changes of the service's state on to them.
+type connSet struct {
+	service    *pool.Service
+	conns      map[*trackedConn]struct{}
+	isStandby  [configs.MaxShards]bool // by the number of the shard
+	counters   Counters
+	parseQuota parseQuota
+	isDecided  bool // follow has set the first real state
+}
+
+func newConnSet(described *catalog.Service, plane DataPlane) *connSet {
+	r := &connSet{service: pool.New(described, plane), conns: map[*trackedConn]struct{}{}}
+	r.counters.Failed = map[FailureReason]uint64{}
+	r.counters.Saved = map[uint16]uint64{}
+	r.counters.Standings = map[RiskReason]int{}
+	if described.Config.Session.Framing == configs.FramingHTTP {
+		r.counters.Responses = make([]session.ResponseCounts, len(described.Servers))
+	}
+	return r
+}
+
+// markAllDue schedules advance for each connection.
+func (s *connSet) markAllDue() {
+	for c := range s.conns {
+		c.conn.MarkDue()
+	}
+}
+
+// hasNews reports whether two states of a service differ in anything that the joiner reads.
+func hasNews(was, now *state.Service) bool {
+	hasSameUse := func(a, b state.Server) bool {
+		return a.Use == b.Use && a.IsDown == b.IsDown && a.IsUnreachable == b.IsUnreachable && a.TCPOptions == b.TCPOptions
+	}
+	hasSameServers := slices.EqualFunc(was.States, now.States, hasSameUse) && maps.Equal(was.PrevUses, now.PrevUses)
+	hasMoved := was.Service != now.Service // a host name has another address
+	hasSameRules := was.IsFrozen == now.IsFrozen && was.Task == now.Task
+	return hasMoved || !hasSameRules || !hasSameServers
+}
+
+// follow replaces the service's state.
+func (s *connSet) follow(now *state.Service) {
+	was := s.service.Service
+	s.service.Service = now
+	for i, each := range s.service.Members {
+		if each.ID == now.Servers[i].ID {
+			s.followServer(each, was.States[i].Use, now.States[i].Use)
+		} else {
+			s.service.MoveServer(i)
+		}
+	}
+	if s.isDecided && hasReturn(was, now) {
+		s.rebalance()
+	}
+	s.isDecided = true
+	if now.Task.Joins() && !was.Task.Joins() {
+		s.beginAnew()
+	}
+}
+
+// followServer handles a change of a server's state. A server that comes up may be tried again at once.
+func (s *connSet) followServer(of *pool.Server, was, now conn.ServerState) {
+	if was == now || was.IsFailing() && now.IsFailing() {
+		return
+	}
+	s.setGone(of, now.IsFailing())
+	if now == conn.ServerUp {
+		of.EndPause()
+		for c := range s.conns {
+			c.choice.Retry.Allow(of.ID)
+		}
+	}
+}
+
+// setGone records whether a server's program seems to have exited. If the exit is new, it notes that in each connection's
+// outlived list, and returns true.
+func (s *connSet) setGone(of *pool.Server, isGone bool) (isNews bool) {
+	isNews = isGone && !of.IsGone
+	of.IsGone = isGone
+	if !isNews {
+		return false
+	}
+	for c := range s.conns {
+		if mirror := c.mirror(); mirror != nil {
+			mirror.recordExit(of.ID)
+		}
+	}
+	return true
+}
+
+// hasReturn reports whether any server has come into service between two states.
+func hasReturn(was, now *state.Service) bool {
+	for i := range now.States {
+		if now.States[i].IsServing() && !was.States[i].IsServing() {
+			return true
+		}
+	}
+	return false
+}
+
+// rebalance makes each HTTP connection choose its server anew for its next request (H9).
+func (s *connSet) rebalance() {
+	s.service.ResetSchedule()
+	for c := range s.conns {
+		c.choice.MustRebalance = true
+	}
+}
+
+// beginAnew resets all backoffs, queues and NoRetry lists of the service, so that an operator's command tries every join
+// again.
+func (s *connSet) beginAnew() {
+	s.service.BeginAnew()
+	for c := range s.conns {
+		c.choice.BeginAnew()
+		c.failure = ""
+	}
+}

@@ -1,0 +1,263 @@
+package login
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/termination"
+)
+
+const (
+	// A client network (a client's address or network, see package clientnet) may try guessBurst wrong passwords at once, and then one
+	// password every guessEvery.
+	guessBurst = 10
+	guessEvery = 3 * time.Second
+	// guessRecheck is how often a delayed attempt checks whether its client network may guess again.
+	guessRecheck = 100 * time.Millisecond
+
+	// A login is idle when it has waited for its client for idleAfter. Each client network may have maxIdlers idle logins that keep
+	// connections to the servers open. By default, sshd begins to refuse connections at 10 unfinished logins (MaxStartups).
+	maxIdlers = 8
+	idleAfter = time.Second
+
+	// maxLoginBytes bounds what a client may send before it has logged in. While an attempt waits for the servers, the
+	// library would store 4 MiB.
+	maxLoginBytes = 128 << 10
+
+	warnEvery = time.Minute
+)
+
+var (
+	errLongLogin = errors.New("too much data before the login")
+	errNoRoom    = errors.New("the client does not read during the key exchange")
+	errRekey     = errors.New("a second key exchange before the login")
+)
+
+// preAuthConn limits the bytes and the CPU time that a client can consume before it has logged in.
+type preAuthConn struct {
+	net.Conn
+	client    termination.Client
+	isFree    atomic.Bool // the login has ended
+	hasSigned atomic.Bool
+	hasKeys   atomic.Bool // the first key exchange is complete
+	received  int
+}
+
+func (c *preAuthConn) Read(b []byte) (int, error) {
+	if c.isFree.Load() {
+		return c.Conn.Read(b)
+	}
+	c.client.ReleaseProcessor()
+	n, err := c.Conn.Read(b)
+	c.received += n
+	isInVersion := len(b) == 1 // the library reads that line byte by byte
+	switch {
+	case err != nil, c.isFree.Load():
+		return n, err
+	case c.received > maxLoginBytes:
+		return 0, errLongLogin
+	case isInVersion:
+		return n, nil
+	}
+	if err := c.client.TakeProcessor(); err != nil {
+		return 0, err // given the bytes, the SSH library would sign before it checks the error
+	}
+	return n, nil
+}
+
+// Write fails instead of blocking during the key exchange, because a blocked handshake would keep its CPU permit (see
+// termination.Client.TakeProcessor). The few kilobytes of a key exchange fill the socket's buffer only if the client has
+// deliberately announced a tiny MSS.
+func (c *preAuthConn) Write(b []byte) (n int, err error) {
+	if c.hasKeys.Load() {
+		return c.Conn.Write(b)
+	}
+	raw, err := c.client.Conn().SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	err = raw.Write(func(fd uintptr) (isDone bool) {
+		n, _ = unix.SendmsgN(int(fd), b, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) // n is 0 after an error
+		return true
+	})
+	if err == nil && n < len(b) {
+		err = errNoRoom
+	}
+	return n, err
+}
+
+// limit wraps a host key so that it signs only once before the login, and a client cannot waste CPU time with repeated key
+// exchanges. sshd refuses a second key exchange too.
+func (c *preAuthConn) limit(key ssh.Signer) ssh.Signer {
+	if chooser, canChoose := key.(ssh.MultiAlgorithmSigner); canChoose {
+		return limitedKey{chooser, c}
+	}
+	return key
+}
+
+// limitedRandom is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman computation
+// before the login. limitedKey alone would act too late, because that computation precedes the signature, and costs more.
+// limitedRandom recognises a Diffie-Hellman secret by its size: no other read is as large.
+type limitedRandom struct{ conn *preAuthConn }
+
+func (r limitedRandom) Read(b []byte) (int, error) {
+	const shortestSecret = 128
+	if len(b) >= shortestSecret && r.conn.hasSigned.Load() && !r.conn.isFree.Load() {
+		return 0, errRekey
+	}
+	return rand.Read(b)
+}
+
+type limitedKey struct {
+	ssh.MultiAlgorithmSigner
+	conn *preAuthConn
+}
+
+func (k limitedKey) Sign(random io.Reader, data []byte) (*ssh.Signature, error) {
+	return k.SignWithAlgorithm(random, data, k.Algorithms()[0]) // the library calls this only for a key with one algorithm
+}
+
+func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm string) (*ssh.Signature, error) {
+	if k.conn.hasSigned.Swap(true) && !k.conn.isFree.Load() {
+		return nil, errRekey
+	}
+	return k.MultiAlgorithmSigner.SignWithAlgorithm(random, data, algorithm)
+}
+
+// passwordLimiter rate-limits wrong passwords for each client network (a client's address or network). It only delays attempts and never
+// refuses them, so a user who shares an address with an attacker can still log in.
+type passwordLimiter struct {
+	now     func() time.Time
+	mu      sync.Mutex
+	paidAt  map[clientnet.ID]time.Time // when the client network has all its guesses again
+	sweptAt time.Time
+}
+
+// take waits until a client network may try a secret. It returns false if ctx ends first.
+func (l *passwordLimiter) take(ctx context.Context, from clientnet.ID) bool {
+	for !l.tryTake(from) {
+		select {
+		case <-time.After(guessRecheck):
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
+}
+
+func (l *passwordLimiter) tryTake(from clientnet.ID) bool {
+	const maxDebt = guessBurst * guessEvery
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := l.now()
+	if now.Sub(l.sweptAt) > maxDebt { // so the map has only the client networks of the last minute
+		maps.DeleteFunc(l.paidAt, func(_ clientnet.ID, paidAt time.Time) bool { return paidAt.Before(now) })
+		l.sweptAt = now
+	}
+	debt := max(0, l.paidAt[from].Sub(now)) + guessEvery
+	if debt > maxDebt {
+		return false
+	}
+	l.paidAt[from] = now.Add(debt)
+	return true
+}
+
+// refund undoes a take.
+func (l *passwordLimiter) refund(to clientnet.ID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if paidAt, hasDebt := l.paidAt[to]; hasDebt {
+		l.paidAt[to] = paidAt.Add(-guessEvery)
+	}
+}
+
+// pendingLogins limits the logins that are waiting for their clients. Otherwise such logins could use up the servers' MaxStartups,
+// and lock out all other clients.
+type pendingLogins struct {
+	after   time.Duration
+	mu      sync.Mutex                       // also held during giveWay
+	waiting map[clientnet.ID][]*pendingLogin // oldest first; no list is empty
+}
+
+// pendingLogin is a login that waits for its client.
+type pendingLogin struct {
+	since   time.Time
+	giveWay func() // closes its legs; nil when it waits no longer
+}
+
+// watch counts a login as idle once it has waited for i.after. If its client network already has maxIdlers idle logins, watch calls
+// giveWay instead. After stop has returned, the login is no longer counted, and giveWay does not run. stop is idempotent.
+func (l *pendingLogins) watch(from clientnet.ID, giveWay func()) (stop func()) {
+	login := &pendingLogin{since: time.Now(), giveWay: giveWay}
+	timer := time.AfterFunc(l.after, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		switch {
+		case login.giveWay == nil:
+		case len(l.waiting[from]) < maxIdlers:
+			l.waiting[from] = append(l.waiting[from], login)
+		default:
+			login.giveWay()
+		}
+	})
+	return func() {
+		timer.Stop()
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.remove(from, login)
+	}
+}
+
+// makeRoom closes the server connections of one idle login, if any exists: the oldest login of the client network that has the most.
+func (l *pendingLogins) makeRoom() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.waiting) == 0 {
+		return
+	}
+	worst := slices.MaxFunc(slices.Collect(maps.Keys(l.waiting)), func(a, b clientnet.ID) int {
+		ofA, ofB := l.waiting[a], l.waiting[b]
+		return cmp.Or(cmp.Compare(len(ofA), len(ofB)), ofB[0].since.Compare(ofA[0].since))
+	})
+	oldest := l.waiting[worst][0]
+	oldest.giveWay()
+	l.remove(worst, oldest)
+}
+
+func (l *pendingLogins) remove(from clientnet.ID, login *pendingLogin) {
+	login.giveWay = nil
+	l.waiting[from] = slices.DeleteFunc(l.waiting[from], func(other *pendingLogin) bool { return other == login })
+	if len(l.waiting[from]) == 0 {
+		delete(l.waiting, from)
+	}
+}
+
+// warningLimiter keeps clients from filling the log.
+type warningLimiter struct {
+	mu       sync.Mutex
+	loggedAt map[[2]string]time.Time // by message and server
+}
+
+// log logs a warning about a server, unless it has done so within warnEvery.
+func (w *warningLimiter) log(log *slog.Logger, message, server string, attributes ...any) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if key := [2]string{message, server}; time.Since(w.loggedAt[key]) >= warnEvery {
+		w.loggedAt[key] = time.Now()
+		log.With("server", server).Warn(message, attributes...)
+	}
+}

@@ -15,7 +15,7 @@ import (
 type addressUpdater struct {
 	groups []*group
 	ids    *catalog.IDAllocator
-	plane  kernel
+	plane  serverTable
 	config *dataplaneConfig
 }
 

@@ -21,7 +21,7 @@ type Standbys interface {
 
 // replicationBarrier tells joins, FTP and the gates of stateful connections when the standbys know what these depend on.
 type replicationBarrier struct {
-	plane       kernel
+	plane       commandSender
 	table       *datapath.Replication
 	log         *slog.Logger
 	joinBarrier *joinBarrier
@@ -29,8 +29,8 @@ type replicationBarrier struct {
 	standbys    Standbys // nil without a cluster
 }
 
-func newReplicationBarrier(plane kernel, log *slog.Logger) *replicationBarrier {
-	return &replicationBarrier{plane: plane, table: plane.Replication(), log: log, joinBarrier: newJoinBarrier(), gates: newWaitingGates()}
+func newReplicationBarrier(plane commandSender, table *datapath.Replication, log *slog.Logger) *replicationBarrier {
+	return &replicationBarrier{plane: plane, table: table, log: log, joinBarrier: newJoinBarrier(), gates: newWaitingGates()}
 }
 
 // isConfirmed reports whether the standbys know a connection as it is now. If not, it asks them.

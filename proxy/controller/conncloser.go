@@ -22,12 +22,15 @@ const (
 type connCloser struct {
 	services serviceList // of the group
 	loop     *loop
-	plane    kernel
-	source   inventory.Sources
-	log      *slog.Logger
-	name     string // of the server
-	server   int
-	began    time.Time
+	plane    interface {
+		connReader
+		commandSender
+	}
+	source inventory.Sources
+	log    *slog.Logger
+	name   string // of the server
+	server int
+	began  time.Time
 
 	closed    inventory.ConnSummary
 	wasClosed map[conn.ID]bool

@@ -305,13 +305,13 @@ func (c *Controller) Stop(ctx context.Context) (cut int) {
 func isUnfinished(c conn.Conn) bool { return !c.IsDetached || c.State != conn.StateClosing }
 
 // hasUnfinished reports whether a stop must wait for any connection in the data plane.
-func hasUnfinished(plane kernel) (found bool) {
+func hasUnfinished(plane connReader) (found bool) {
 	plane.CountByClass(func(each conn.Conn, _ int) { found = found || isUnfinished(each) })
 	return found
 }
 
 // countConnections returns the number of connections that this gateway serves in the data plane, without a walk.
-func countConnections(plane kernel) (all int) {
+func countConnections(plane connReader) (all int) {
 	plane.CountByClass(func(_ conn.Conn, n int) { all += n })
 	return all
 }

@@ -11,8 +11,11 @@ import (
 // connCounter counts how the connections of a group depend on each server.
 type connCounter struct {
 	catalog catalog.Group
-	plane   kernel
-	latest  *countTarget // of the machine's latest count, or nil; owned by the loop
+	plane   interface {
+		runtimeSettings
+		serverTable
+	}
+	latest *countTarget // of the machine's latest count, or nil; owned by the loop
 }
 
 // countTarget fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number

@@ -18,7 +18,7 @@ import (
 
 // dataplaneConfig translates the services' configuration and the host's routes for the data plane.
 type dataplaneConfig struct {
-	plane      kernel
+	plane      serviceTable
 	services   []*catalog.Service
 	hasCluster bool
 

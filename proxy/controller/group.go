@@ -21,9 +21,15 @@ type group struct {
 	leadership leadership
 	events     *eventSender
 	loop       *loop
-	plane      kernel
-	source     inventory.Sources
-	log        *slog.Logger
+	plane      interface {
+		runtimeSettings
+		connReader
+		commandSender
+		heartbeater
+		pinnedMaps
+	}
+	source inventory.Sources
+	log    *slog.Logger
 
 	groupState        *groupState
 	decisionPublisher *decisionPublisher // shared with the other groups of the shard

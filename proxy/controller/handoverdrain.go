@@ -30,7 +30,7 @@ const (
 type handoverDrain struct {
 	shard    *shardRole
 	services serviceList
-	plane    kernel
+	plane    shardRoles
 	workers  *workerManager
 	log      *slog.Logger
 

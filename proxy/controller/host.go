@@ -14,7 +14,7 @@ import (
 
 // hostNetwork keeps the host's interfaces, routing rules and firewall ready for the data plane, and follows the routes to the servers.
 type hostNetwork struct {
-	plane       kernel
+	plane       network
 	interceptor *intercept.Interceptor
 	config      *dataplaneConfig
 	loop        *loop

@@ -24,7 +24,11 @@ const (
 // inspector does the periodic work: it sends heartbeats to the data plane, and looks for problems that no event reports.
 type inspector struct {
 	services serviceList
-	plane    kernel
+	plane    interface {
+		serverTable
+		counterReader
+		heartbeater
+	}
 	source   inventory.Sources
 	observer *observe.Observer
 	log      *slog.Logger

@@ -16,9 +16,12 @@ import (
 // joinRunner runs the joiner, and carries its sessions from one daemon to the next. For other gateways, see replication.go.
 type joinRunner struct {
 	services serviceList
-	plane    kernel
-	log      *slog.Logger
-	sums     *logsum.Aggregator
+	plane    interface {
+		recheckQueue
+		pinnedMaps
+	}
+	log  *slog.Logger
+	sums *logsum.Aggregator
 
 	joiner      *join.Joiner
 	checkpoints *checkpoint.Cache

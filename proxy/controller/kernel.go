@@ -21,58 +21,114 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// kernel is the part of datapath.Datapath that this package uses.
-type kernel interface {
+// The interfaces below stand for the components of a datapath.Datapath that have the same names. Each component of the controller
+// holds only those that it uses.
+
+type network interface {
 	Attach(interfaces []int) (missing []string, err error)
 	DisableOffloads() []netdev.Offload
 	SetRoutes(map[netip.Prefix]datapath.Route) error
 	Steer(listeners, workerListeners []int) error
+}
+
+type serviceTable interface {
 	SetServices([]datapath.Service) error
-	SetServer(id uint16, s conn.ServerState) error
-	ServerState(id uint16) conn.ServerState
-	Doubt(servers ...uint16)
 	Serves(service uint16) bool
 	SetActive(service, server uint16) error
+}
+
+type runtimeSettings interface {
 	Active(service uint16) uint16
 	SetFrozen(service uint16, on bool) (wasOn bool)
+	SetSettling(service uint16, on bool)
 	Settle(service uint16)
 	IsSettled(service uint16) bool
-	Table() string
-	Tickets() (*os.File, error)
-	Loads() (*os.File, error)
-	Legs(server uint16) int
-	Missed(server uint16) (missed, settling int)
-	ClearMissed(server uint16)
 	LimitOptions(service uint16, most conn.TCPOptions)
 	SetGate(service uint16, open bool) (wasOpen bool)
 	SetRefusing(service uint16, on bool)
-	Heartbeat(isolated bool) error
-	LastHeartbeat() time.Time
+	SetLease(service uint16, until uint64) error
+}
+
+type serverTable interface {
+	SetServer(id uint16, s conn.ServerState) error
+	ServerState(id uint16) conn.ServerState
+	Doubt(servers ...uint16)
+	Legs(server uint16) int
+	Missed(server uint16) (missed, settling int)
+	ClearMissed(server uint16)
+}
+
+type recheckQueue interface {
+	Recheck(service uint16) error
+}
+
+type connReader interface {
+	Lookup(conn.ID) (conn.Conn, bool)
+	Progress(conn.ID) (conn.StreamState, bool)
 	Connections(yield func(conn.Conn) bool) error
+	CountByClass(yield func(c conn.Conn, n int))
 	ServicesInUse() map[uint16]bool
 	Conflicts() map[uint16]int
-	CountByClass(yield func(c conn.Conn, n int))
 	IsSilent(client netip.AddrPort, server uint16) bool
-	Recheck(service uint16) error
+	ShardOf(conn.ID) uint8
+}
+
+type commandSender interface {
+	SendCommand(conn.ID, conn.Command) error
 	ResetFrom(source netip.Addr) (int, error)
-	Maintain(ctx context.Context, sessions datapath.Sessions, report func(error))
+}
+
+type eventReader interface {
+	NextChange() <-chan struct{}
+	FlushEvents() error
+}
+
+type counterReader interface {
+	Counters() (datapath.Counters, error)
+	ResetTraffic(service uint16) error
+}
+
+type heartbeater interface {
+	Heartbeat(isolated bool) error
+	LastHeartbeat() time.Time
+}
+
+type shardRoles interface {
+	SetStandby(of conn.ServiceShard, standby bool) error
+	Pause(of conn.ServiceShard, until uint64)
+	IsPaused(of conn.ServiceShard) bool
+	DeferClients(of conn.ServiceShard, until uint64)
+	RecordOutage(time.Duration)
+}
+
+// pinnedMaps are the methods of the Datapath itself that give access to its maps.
+type pinnedMaps interface {
+	Table() string
+	Tickets() (*os.File, error)
+	Loads() (*os.File, error)
+	Stash(batches [][]byte) error
+	Unstash(apply func(batch []byte) error) error
+}
+
+// kernel is the whole data plane. Only the Controller holds it, and passes it to the functions that make the components.
+type kernel interface {
+	network
+	serviceTable
+	runtimeSettings
+	serverTable
+	recheckQueue
+	connReader
+	commandSender
+	eventReader
+	counterReader
+	heartbeater
+	shardRoles
+	pinnedMaps
 	observe.Kernel
 	join.DataPlane
 	checkpoint.Table
-	Stash(batches [][]byte) error
-	Unstash(apply func(batch []byte) error) error
-	ShardOf(conn.ID) uint8
-	SetStandby(serviceShard conn.ServiceShard, standby bool) error
-	RecordOutage(time.Duration)
-	SetLease(service uint16, until uint64) error
-	Pause(serviceShard conn.ServiceShard, until uint64)
-	DeferClients(serviceShard conn.ServiceShard, until uint64)
-	IsPaused(serviceShard conn.ServiceShard) bool
-	NextChange() <-chan struct{}
-	FlushEvents() error
+	Maintain(ctx context.Context, sessions datapath.Sessions, report func(error))
 	Replication() *datapath.Replication
-	Counters() (datapath.Counters, error)
-	ResetTraffic(service uint16) error
 	Close() error
 	Remove() error
 }

@@ -18,7 +18,7 @@ const probeTimeout = 2500 * time.Millisecond
 // legProbe finds out what the legs of a service's connections show about its servers.
 type legProbe struct {
 	service *catalog.Service
-	plane   kernel
+	plane   connReader
 }
 
 // awaitAnswer finds out whether a server still has its older connections, which would rule out a restart. It waits until the

@@ -15,7 +15,7 @@ import (
 type statePublisher struct {
 	service *service
 	prev    *removedServers
-	plane   kernel
+	plane   runtimeSettings
 	joiner  *join.Joiner
 	workers *workerManager
 

@@ -16,8 +16,11 @@ import (
 type preReloadConns struct {
 	services   serviceList
 	hasCluster bool
-	plane      kernel
-	log        *slog.Logger
+	plane      interface {
+		connReader
+		commandSender
+	}
+	log *slog.Logger
 }
 
 // resetUnmanaged resets the connections that a reload has left unmanaged, because they could keep writing during a freeze. These

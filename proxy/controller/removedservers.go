@@ -21,7 +21,7 @@ type removedServer struct {
 // removedServers looks after the former servers of a service while connections still use them.
 type removedServers struct {
 	service  *service
-	plane    kernel
+	plane    serverTable
 	log      *slog.Logger
 	loop     *loop
 	checks   *goroutineGroup

@@ -12,7 +12,7 @@ import (
 // Replication carries the connections of all shards, and their sessions, between this gateway and the others. It
 // implements cluster.Replication, and never waits for the loop.
 type Replication struct {
-	plane       kernel
+	plane       eventReader
 	table       *datapath.Replication
 	checkpoints *checkpoint.Cache
 	barrier     *replicationBarrier

@@ -26,8 +26,11 @@ type routeWatch struct {
 	role     *shardRole
 	services serviceList // those that the shard carries
 	legPaths func() []legPath
-	plane    kernel
-	log      *slog.Logger
+	plane    interface {
+		recheckQueue
+		counterReader
+	}
+	log *slog.Logger
 	// passedWithoutRoute is datapath.Counters.Passed as it was when a shard of the virtual IP last lacked its route. These shards
 	// share the value, see mayLackRoute.
 	passedWithoutRoute *atomic.Pointer[uint64]

@@ -26,10 +26,13 @@ type service struct {
 	published atomic.Pointer[state.Service] // written by the loop
 }
 
-func newService(described *catalog.Service, shards []*shardRole, to *eventSender, decider leadership, config *dataplaneConfig) *service {
+func newService(
+	described *catalog.Service, shards []*shardRole, to *eventSender, decider leadership, config *dataplaneConfig,
+	plane kernel,
+) *service {
 	s := &service{Service: described, firstShard: shards[0], shards: shards, events: to}
-	s.writers = &writeReporter{service: described, plane: config.plane, events: to, leadership: decider, byPID: map[int]workerWrites{}}
-	legs := legProbe{described, config.plane}
+	s.writers = &writeReporter{service: described, plane: plane, events: to, leadership: decider, byPID: map[int]workerWrites{}}
+	legs := legProbe{described, plane}
 	s.health = health.NewMonitor(described, health.MonitorFuncs{
 		Report:        to.report,
 		TLS:           tlsOfChecks(described.Config),

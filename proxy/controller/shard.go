@@ -28,8 +28,12 @@ type Shard struct {
 	paths    *pathWatch
 
 	// All shards share these components.
-	loop        *loop
-	plane       kernel
+	loop  *loop
+	plane interface {
+		runtimeSettings
+		eventReader
+		shardRoles
+	}
 	replication *Replication
 	joins       *joinRunner
 	workers     *workerManager

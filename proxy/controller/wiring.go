@@ -73,7 +73,7 @@ func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grou
 	c.loop = newLoop()
 	c.tasks = newGoroutineGroup()
 	c.primaries = &primaryLog{loop: c.loop, log: c.log}
-	c.barrier = newReplicationBarrier(c.plane, c.log)
+	c.barrier = newReplicationBarrier(c.plane, c.plane.Replication(), c.log)
 	c.config = &dataplaneConfig{plane: c.plane, services: all, hasCluster: hasCluster}
 	c.config.routes.Store(routes)
 
@@ -91,7 +91,7 @@ func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grou
 		toGroup := &eventSender{loop: c.loop} // newGroup connects it
 		decider := leadership{firstShard: rolesOf[members[0].VIP.Name][0], isStateful: members.IsStateful()}
 		for _, member := range members {
-			s := newService(member, rolesOf[member.VIP.Name], toGroup, decider, c.config)
+			s := newService(member, rolesOf[member.VIP.Name], toGroup, decider, c.config, c.plane)
 			c.services[slices.Index(all, member)] = s
 			grouped[i] = append(grouped[i], s)
 		}

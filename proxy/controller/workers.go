@@ -29,9 +29,12 @@ type workerManager struct {
 	services serviceList            // those with termination
 	setups   []control.ServiceSetup // of these, in the same order
 	cfg      *configs.Config
-	plane    kernel
-	barrier  *replicationBarrier
-	reports  *workerReports
+	plane    interface {
+		runtimeSettings
+		pinnedMaps
+	}
+	barrier *replicationBarrier
+	reports *workerReports
 }
 
 // setKeys completes the supervisor's setup when the services have their keys.

@@ -14,7 +14,7 @@ import (
 // in the loop.
 type writeReporter struct {
 	service    *catalog.Service
-	plane      kernel
+	plane      pinnedMaps
 	events     *eventSender
 	leadership leadership
 

@@ -26,7 +26,7 @@ import (
 )
 
 // TestRecipes carries out every block of the tutorial, the recipes and TROUBLESHOOTING.md as it is written, on machines with files
-// of their own. Each command must succeed, and print what the page shows. Only four programs are re-encryptors, in
+// of their own. Each command must succeed, and print what the page shows. Only four programs are stand-ins, in
 // testdata/recipes/bin: apt, systemctl, journalctl, and ssh between the machines.
 func TestRecipes(t *testing.T) {
 	t.Parallel()
@@ -160,7 +160,7 @@ func newOperator(t *testing.T, more ...string) *operator {
 	return o
 }
 
-// machineEnv is the environment of all programs on the machines. The re-encryptors are in /usr/local/bin.
+// machineEnv is the environment of all programs on the machines. The stand-ins are in /usr/local/bin.
 var machineEnv = []string{"PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 
 // follow carries out steps, and ends the test at the first one that fails.

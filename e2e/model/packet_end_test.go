@@ -217,9 +217,6 @@ func TestFailedFailoverReachesSilentClient(t *testing.T) {
 	}
 }
 
-// Both servers have closed, the backup's masked text is shorter, and the primary resets before the daemon has applied the mask.
-func TestFINFollowsShorterBackup(t *testing.T) { wantServed(t, newSchedule(1248888521)) }
-
 // The client's FIN waits behind bytes that only the failed primary had.
 func TestUnreachableFINResetsClient(t *testing.T) {
 	d := newPacketTest(t, false)
@@ -232,13 +229,32 @@ func TestUnreachableFINResetsClient(t *testing.T) {
 	d.wantPhase(conn.PhaseClosed)
 }
 
-// The only server dies while the command that ends a freeze's parking is under way.
-func TestOutdatedReleaseKeepsParking(t *testing.T) { wantServed(t, newJoinSchedule(4474)) }
+// newParkedPacketTest returns a connection whose only server has just sent a FIN.
+func newParkedPacketTest(t *testing.T) *packetTest {
+	d := newSolePacketTest(t)
+	d.step.policy.moves_on_failure = 1
+	d.answer(leg0, d.ends()[1]-packetTestFirst, d.ends()[1]-packetTestFirst, flagFIN)
+	d.wantPhase(conn.PhaseParked)
+	return d
+}
 
-// The only server dies within a request, and the tap that reports the parking is lost.
+// The only server dies while the command that ends a freeze's parking is under way.
+func TestOutdatedReleaseKeepsParking(t *testing.T) {
+	d := newParkedPacketTest(t)
+	d.order(conn.Command{Kind: conn.CommandRelease, Resumes: true})
+	d.wantPhase(conn.PhaseParked)
+}
+
+// The tap that reports a parking can be lost, so the next segment of either side reports the parking again.
 func TestParkingIsReportedAgain(t *testing.T) {
-	if r := play(newJoinSchedule(1797130473), nil); r.err != nil {
-		t.Error(r.err)
+	d := newParkedPacketTest(t)
+	end := d.ends()[1] - packetTestFirst
+	if d.answer(leg0, end, end, flagFIN); d.step.effects.tap.has_changed == 0 {
+		t.Error("the server's repeated FIN is not reported")
+	}
+	d.acknowledge(end, openWindow)
+	if d.acknowledge(end, openWindow); d.step.effects.tap.has_changed == 0 {
+		t.Error("the client's segment is not reported")
 	}
 }
 

@@ -216,9 +216,14 @@ func trimOpenMask(text []byte) []byte {
 var resumeLimits = slices.Concat([]limit{
 	{"request under way", 12, func(w *world) bool { return w.facts.wasUnderWay || w.hadRequestUnderWay() }},
 	{"responses differ", 8, (*world).hadDifferenceUnderWay},
+	// Two servers have failed at a request while its client got no byte.
 	{"poisonous request", 13, (*world).hasFailedTwice},
+	// The only server has failed within such a response. The client gets the server's FIN or RST, as on a direct connection.
 	{"response without a length", 12, (*world).hasFailedWithoutLength},
+	// An HTTP connection without a leg has reached its idle timeout, no server is left for it, or its gateway has died. The client
+	// gets a FIN between two requests.
 	{"idle without a leg", 3, func(w *world) bool { return w.facts.closedDetached }},
+	// Packets of the only server's last flight were lost before the gateway, and the client has later ones.
 	{"bytes missed", 3, func(w *world) bool { return w.facts.crashed && w.facts.hadGap }},
 	{restartUnnoticed, 2, (*world).wasRestartUnnoticed}, // a client that awaits a response sends nothing that would reveal a lost RST
 }, commonJoinLimits)

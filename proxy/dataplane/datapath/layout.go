@@ -35,7 +35,7 @@ func pinned(m *planeMaps) map[string]*ebpf.Map {
 		planeMapListeners:       m.Listeners,
 		planeMapWorkerListeners: m.WorkerListeners,
 		planeMapTickets:         m.Tickets,
-		planeMapPortRanges:      m.PortRanges,
+		planeMapBanks:           m.Banks,
 		planeMapPools:           m.Pools,
 		planeMapSpreads:         m.Spreads,
 		planeMapShardAddresses:  m.ShardAddresses,
@@ -89,8 +89,17 @@ var enumOf = map[string]string{
 	"server.tier":        "tier", "entry.termination": "termination", "service.termination": "termination", "offer.refusal": "drop_reason",
 }
 
+// externalNames has the names by which other builds know the fields and constants that were renamed in C. A layout and a record have
+// only these names, so a rename changes neither an upgrade nor the replication.
+var externalNames = map[string]string{
+	"client_net": "origin", "confirm_seq": "ticket", "contiguous_end": "cursor", "delivered": "passed", "digested_to": "mark",
+	"equal_at": "same_at", "equal_to": "same", "holder": "turn", "of_client_net": "of_origin",
+	"promised_until": "pledged_until", "real_client": "caller",
+	"takeover_epoch": "tenure", "EVENT_COMPARE": "EVENT_VIEW", "TERMINATION_REENCRYPTORS": "TERMINATION_STAND_INS",
+}
+
 func layoutOf(spec *ebpf.CollectionSpec) layout {
-	types := ctypes.Types{Spec: spec.Types, EnumOf: enumOf}
+	types := ctypes.Types{Spec: spec.Types, EnumOf: enumOf, ExternalNames: externalNames}
 	l := layout{ConnVersion: connVersion, Maps: map[string]ctypes.Map{}}
 	for _, name := range pinnedNames {
 		m := spec.Maps[name]
@@ -141,7 +150,7 @@ type layoutDescription struct {
 	Connections  int // Config.Connections of the last daemon
 	FlowKey      flowKey
 	StoreID      uint8     `json:",omitempty"` // see store_id in store.h
-	ClientNetKey [3]uint64 // see client_net_key in table.h
+	ClientNetKey [3]uint64 `json:"OriginKey"`  // see client_net_key in table.h
 }
 
 // readDescription returns the description of the pinned maps, or nil if there is no connection table.

@@ -53,7 +53,7 @@ type portAllocator struct {
 	perPortRange          uint32       // number of ports that the data plane uses in each port range
 	dir                   string
 	spec                  *ebpf.MapSpec // of a port range
-	pinPrefix             string        // contains the ID of the map `port ranges`, so that no other one gets these port ranges
+	pinPrefix             string        // contains the ID of the map `banks`, so that no other one gets these port ranges
 
 	mu         sync.Mutex
 	portRanges map[netip.Addr]*portRange
@@ -72,20 +72,20 @@ func (table *portAllocator) pin(a netip.Addr) string {
 	return table.pinPrefix + hex.EncodeToString(a.AsSlice())
 }
 
-// openPorts opens the port ranges that former daemons have made for the map `port ranges`.
+// openPorts opens the port ranges that former daemons have made for the map `banks`.
 func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portAllocator, error) {
-	info, err := objs.PortRanges.Info()
+	info, err := objs.Banks.Info()
 	if err != nil {
 		return nil, fmt.Errorf("open the legs' ports: %w", err)
 	}
 	id, _ := info.ID() // each supported kernel has it
 	table := &portAllocator{
-		portRangeMap: objs.PortRanges, poolMap: objs.Pools, perPortRange: cfg.ports(), dir: cfg.Dir, spec: spec.Maps[planeMapPortRanges].InnerMap,
+		portRangeMap: objs.Banks, poolMap: objs.Pools, perPortRange: cfg.ports(), dir: cfg.Dir, spec: spec.Maps[planeMapBanks].InnerMap,
 		pinPrefix: filepath.Join(cfg.Dir, fmt.Sprintf("bank_%d_", id)), portRanges: map[netip.Addr]*portRange{},
 	}
 	var key address
 	var portRangeID uint32
-	all := objs.PortRanges.Iterate()
+	all := objs.Banks.Iterate()
 	for all.Next(&key, &portRangeID) {
 		a := conn.AddrOf(key.Word)
 		if table.portRanges[a], err = openPortRange(table.pin(a)); err != nil {
@@ -108,7 +108,7 @@ func openPortRange(pin string) (*portRange, error) {
 	return mapPortRange(m, clock.At(time.Duration(info.ModTime().UnixNano())))
 }
 
-// unpinOtherPortRanges removes leftover pins of port ranges. They remain when an upgrade has replaced the map `port ranges`, or when a daemon
+// unpinOtherPortRanges removes leftover pins of port ranges. They remain when an upgrade has replaced the map `banks`, or when a daemon
 // was killed while adding or removing a port range.
 func (table *portAllocator) unpinOtherPortRanges() error {
 	isUsed := map[string]bool{}

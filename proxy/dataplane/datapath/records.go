@@ -16,13 +16,13 @@ import (
 // reader skips fields that it lacks, and leaves 0 in those that the sender lacks. testdata/fields.txt lists the names.
 
 // replicatedFields lists the fields of struct entry that a standby needs to recover a connection: the addresses, and what
-// copy_replicated in record.h reads. The name of a struct or an array includes everything in it.
-var replicatedFields = strings.Fields(`end.to termination real_client opened_at last_seq last_ts proxy is_ftp_data transfer
+// copy_replicated in record.h reads. The name of a struct or an array includes everything in it. See also externalNames.
+var replicatedFields = strings.Fields(`end.to termination caller opened_at last_seq last_ts proxy is_ftp_data transfer
 	conn.phase conn.recorded_phase conn.primary conn.options conn.ts_shift conn.client.snd_nxt conn.sent.tsval
 	conn.client.iss conn.client.base conn.client.mss conn.client.max_window conn.client.wscale conn.client.closed conn.client.fin
 	conn.sent.iss conn.sent.base conn.sent.end conn.sent.ack conn.sent.wscale conn.sent.closed conn.sent.fin
 	conn.proof.state conn.gate.status conn.proof.has_floor conn.proof.floor conn.proof.uncompared
-	conn.proof.equal_to conn.proof.is_doubted
+	conn.proof.same conn.proof.is_doubted
 	conn.leg.state conn.leg.close conn.leg.fin conn.leg.from_server conn.leg.to_server conn.leg.ts_offset
 	conn.leg.acked conn.leg.window conn.leg.wscale conn.leg.mss conn.leg.options`)
 

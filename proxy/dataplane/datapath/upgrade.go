@@ -49,7 +49,7 @@ func (l *loader) upgrade(prev, reused map[string]*ebpf.Map, was, now layout) err
 			err = ctypes.ConvertMap(m, prev[name], now.Maps[name], was.Maps[name])
 		}
 	}
-	if err == nil && reused[planeMapPortRanges] == nil {
+	if err == nil && reused[planeMapBanks] == nil {
 		err = l.ports.refill(l.objs.Entries)
 	}
 	if err == nil && reused[planeMapLoads] == nil {
@@ -117,7 +117,7 @@ func (l *loader) convertEntries(from []byte, was, now layout) error {
 		}
 		binary.NativeEndian.PutUint32(entry[own.Fields["lock"].Offset:], 0)
 		if was.ConnVersion != connVersion {
-			binary.NativeEndian.PutUint32(entry[own.Fields["takeover_epoch"].Offset:], otherEpoch)
+			binary.NativeEndian.PutUint32(entry[own.Fields[externalNames["takeover_epoch"]].Offset:], otherEpoch)
 		}
 	}
 	return nil

@@ -445,7 +445,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	defer panics.LogTo(nil)
 	other, socket := b.connect(1, "list"), b.connect(1, "list")
 	fmt.Fprintln(socket, "panic")
-	if line := b.next().GetRecord().String(); !strings.Contains(line, "obedient") || strings.Contains(line, "secret") {
+	if line := b.next().GetRecord().String(); !strings.Contains(line, "echoHandler") || strings.Contains(line, "secret") {
 		t.Errorf("the log needs the stack, but not the value: %s", line)
 	}
 	b.checkAborted(socket, conn.EndInternalError)

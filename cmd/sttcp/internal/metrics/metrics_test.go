@@ -159,7 +159,7 @@ var notExported = map[string]bool{
 	"Service.Protection":        true, // Status.Protection has it
 	"JoinCounts.Differences":    true, // the failed joins count them as response_differs
 	"Service.Addresses":         true, "Service.Check": true,
-	"Service.Outcomes": true, "Server.Outcomes": true, // their fields are checked
+	"Service.FailureCounts": true, "Server.FailureCounts": true, // their fields are checked
 	"Server.Incomplete": true,                          // only in sums of several gateways
 	"Service.Basis":     true,                          // the protection follows from it
 	"VirtualIP.ShardOf": true, "Service.Spreads": true, // only both together change service_active

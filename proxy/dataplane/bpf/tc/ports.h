@@ -54,7 +54,7 @@ struct {
 	__uint(max_entries, 4096);
 	__type(key, struct address);
 	__array(values, struct port_range_map);
-} port_ranges SEC(".maps");
+} banks SEC(".maps"); /* other builds find the pinned map by this name */
 
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
@@ -67,7 +67,7 @@ struct {
 static __always_inline struct port_range *port_range_of(const struct address *address)
 {
 	struct address key = *address; /* Linux 6.1 accepts no key in a global function's argument */
-	void *inner = bpf_map_lookup_elem(&port_ranges, &key);
+	void *inner = bpf_map_lookup_elem(&banks, &key);
 	__u32 zero = 0;
 
 	return inner ? bpf_map_lookup_elem(inner, &zero) : 0;

@@ -6,6 +6,8 @@
 package ctypes
 
 import (
+	"cmp"
+
 	"github.com/cilium/ebpf/btf"
 )
 
@@ -21,7 +23,11 @@ type Type struct {
 type Types struct {
 	Spec   *btf.Spec
 	EnumOf map[string]string // by "struct.field": the enum of a field that C declares as a plain integer
+	// ExternalNames optionally replaces the names of fields and constants.
+	ExternalNames map[string]string
 }
+
+func (types Types) externalName(name string) string { return cmp.Or(types.ExternalNames[name], name) }
 
 // Shape returns the shape of a type, which may be nil.
 func (types Types) Shape(t btf.Type) *Type { return types.shapeOf(t, "") }
@@ -38,8 +44,9 @@ func (types Types) shapeOf(t btf.Type, enum string) *Type {
 		s.Fields = map[string]*Type{}
 		for _, m := range t.Members {
 			if m.Name != "padding" {
-				s.Fields[m.Name] = types.shapeOf(m.Type, types.EnumOf[t.Name+"."+m.Name])
-				s.Fields[m.Name].Offset = int(m.Offset.Bytes())
+				field := types.shapeOf(m.Type, types.EnumOf[t.Name+"."+m.Name])
+				field.Offset = int(m.Offset.Bytes())
+				s.Fields[types.externalName(m.Name)] = field
 			}
 		}
 	case *btf.Array:
@@ -48,7 +55,7 @@ func (types Types) shapeOf(t btf.Type, enum string) *Type {
 		if enum != "" && types.Spec.TypeByName(enum, &e) == nil {
 			s.Enum = map[string]uint64{}
 			for _, v := range e.Values {
-				s.Enum[v.Name] = v.Value
+				s.Enum[types.externalName(v.Name)] = v.Value
 			}
 		}
 	}

@@ -59,8 +59,8 @@ func output(t *testing.T, name string, args ...string) []byte {
 
 // TestLinesReadTheFileOfSSHD appends the lines to a configuration, and asks sshd for the settings of some users.
 func TestLinesReadTheFileOfSSHD(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("sshd -T needs root")
+	if testing.Short() || os.Geteuid() != 0 {
+		t.Skip("this test needs root, and the package of sshd")
 	}
 	t.Parallel()
 	hostKey := filepath.Join(t.TempDir(), "host")

@@ -14,6 +14,9 @@ import (
 // A restarted daemon that inherits the address also needs the term. Without it, the daemon could not tell whether another
 // active gateway is its successor or its predecessor. So each virtual IP has a file in node.run_dir with the term, as 8
 // bytes, little-endian. A reboot removes the address too, so the file is not synced, and no takeover waits for a disk.
+//
+// If a rebooted host takes over alone, its term can therefore be lower than that of an isolated gateway. Without a lease, that
+// gateway then wins when it returns, and resets the connections that were opened meanwhile.
 
 // TermFilePrefix followed by a virtual IP's name is the name of the file that has its term.
 const TermFilePrefix = "term-"

@@ -26,6 +26,8 @@ func checksum(shard string) uint32 { return crc32.ChecksumIEEE([]byte(shard)) }
 
 // SetClaims publishes this node's claims, or as many of the first ones as fit into its metadata. It calls no Up or Down, but waits
 // for such a call in progress.
+//
+// The metadata have room for about 60 claims. If the link is blocked too, two gateways can stay active for the other shards.
 func (g *Gossip) SetClaims(claims []ActiveClaim) {
 	var numbers []uint64
 	for _, c := range claims {

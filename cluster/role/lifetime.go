@@ -4,7 +4,8 @@ import "time"
 
 // The virtual IP normally stays on its host when the daemon dies, because the data plane keeps forwarding. In two cases it
 // must disappear instead: if the data plane needs a lease, which nobody would renew, and if the gateway was cut off and may
-// have been replaced. The address then gets a lifetime in the kernel, which the daemon keeps renewing.
+// have been replaced. The address then gets a lifetime in the kernel, which the daemon keeps renewing. So if the daemon
+// dies while its gateway is cut off, the host loses the address even if no other gateway has taken over.
 
 // Two special lifetimes of an address.
 const (

@@ -205,9 +205,9 @@ var serialNumber = regexp.MustCompile(`\d+`)
 func isOptional(name string, cfg *configs.Config) bool {
 	isTermOf := func(v configs.VirtualIP) bool { return name == cluster.TermFilePrefix+v.Name }
 	isTerm := cfg.Cluster != nil && slices.ContainsFunc(cfg.VirtualIPs, isTermOf) // the first takeover writes it
-	isBank := strings.HasPrefix(name, "bank_")                                    // the ports of a former source address stay for a minute
+	isPortRange := strings.HasPrefix(name, "bank_")                               // the ports of a former source address stay for a minute
 	isVote := strings.HasSuffix(name, "votes")                                    // a voter keeps its promises about a former lease too
-	return isTerm || isBank || isVote
+	return isTerm || isPortRange || isVote
 }
 
 func (p *stateSnapshot) addFiles(cfg *configs.Config) (err error) {

@@ -180,7 +180,7 @@ func (c *cluster) answers() bool {
 	return p.send(0, request{verb: read, key: "unused"}) == nil
 }
 
-// bringBack gives a server a copy of the other one's data, by the steps in docs/RECIPES.md.
+// bringBack gives a server a copy of the other one's data, by the steps in docs/recipes/servers.md.
 func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	// The old program may still have requests to execute. The health checks must find its end, or they would take
 	// the new one for a restart after the copy.

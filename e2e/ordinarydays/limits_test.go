@@ -11,13 +11,19 @@ import (
 
 // knownLimit is a limit by which a connection may differ from its direct twin.
 type knownLimit struct {
-	limit string // its words in docs/FAILURES.md or docs/design/limits.md
+	limit string // its words in one of filesWithLimits
 	// kinds are the faults that the limit can cause. A wait is never among them.
 	kinds []kind
 	// hasCause reports whether the trial has what the limit needs. The pair is nil for a fault of the whole trial.
 	hasCause condition
 	// mayWait says when the limit also excuses a wait. It is one of the functions under "Reasons to wait", or never.
 	mayWait condition
+}
+
+// filesWithLimits are the pages of limits, and the source files that have a limit as a comment at its rule.
+var filesWithLimits = []string{
+	"docs/FAILURES.md", "docs/design/limits.md", "proxy/streams/join/doc.go",
+	"proxy/dataplane/bpf/core/close.h", "proxy/dataplane/bpf/core/progress.h", "proxy/dataplane/bpf/tc/ends.h",
 }
 
 type condition = func(*record, *pair) bool

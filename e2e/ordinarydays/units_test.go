@@ -200,14 +200,14 @@ func TestOracle(t *testing.T) {
 
 func TestExcusesAreDocumented(t *testing.T) {
 	var words []string
-	for _, file := range []string{"FAILURES.md", "design/limits.md"} {
-		page, err := os.ReadFile("../../docs/" + file)
+	for _, file := range filesWithLimits {
+		page, err := os.ReadFile("../../" + file)
 		labtest.Must(t, err)
 		words = append(words, strings.Fields(string(page))...)
 	}
 	for _, e := range excuses {
 		if !strings.Contains(strings.Join(words, " "), e.limit) {
-			t.Errorf("no page of limits says %q", e.limit)
+			t.Errorf("no file of filesWithLimits says %q", e.limit)
 		}
 		if slices.ContainsFunc(e.kinds, kind.isWait) {
 			t.Errorf("%q excuses a wait without a reason to wait", e.limit)

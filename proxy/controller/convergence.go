@@ -15,6 +15,9 @@ import (
 // to the shard's address. Until then healthy servers would seem dead, or worse, only some of them would. So the gateway waits
 // for the route. Meanwhile its health checks come from the host's own address, and the data plane pauses each service that
 // has a server whose packets do not arrive yet. This file has the state of that wait, and routewatch.go has the probes.
+//
+// After a crash, the replies to the data plane's first probes follow the old route. If the wait is shorter than a second, an idle
+// connection may therefore be recovered only after lag.limit, or when its client sends.
 
 // pauseFor is how long the data plane pauses for a late route unless the daemon renews that. It outlasts a round and a reload.
 const pauseFor = 4 * time.Second

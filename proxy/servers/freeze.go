@@ -50,6 +50,9 @@ func (f *freezeManager) resume() {
 }
 
 // expire ends the freezes whose limits have expired. Like a thaw, that cancels the return of a server.
+//
+// A freeze outlasts its limit while no daemon runs. After a reboot, a wall clock that is ahead ends the freeze early, and a clock
+// that is behind prolongs the freeze by at most the whole limit.
 func (f *freezeManager) expire() {
 	for svc, s := range f.hardState.decided.Services {
 		if s.FreezeLimit == 0 || f.step.now.Before(s.thawAt()) {

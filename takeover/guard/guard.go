@@ -5,6 +5,9 @@
 // the daemon. While no daemon runs, it asks for the addresses by ARP and neighbour discovery, and removes them if another
 // host answers.
 //
+// So the host without a daemon gives the address up even if it has taken over last, and the connections that only this host knows
+// are reset. If both hosts lack a daemon, either host may keep the address, or rarely neither.
+//
 // The daemon lists the virtual IPs in the file "guard" of node.run_dir, and locks that file while it runs.
 package guard
 

@@ -6,8 +6,11 @@ import (
 	"strings"
 )
 
-// PagesWithSteps are the pages in docs whose blocks are all steps. Each one continues the one before it.
-var PagesWithSteps = []string{"TUTORIAL.md", "RECIPES.md", "TROUBLESHOOTING.md"}
+// PagesWithSteps are the pages in docs whose blocks are all steps. The other pages continue the tutorial.
+var PagesWithSteps = []string{
+	"TUTORIAL.md", "TROUBLESHOOTING.md",
+	"recipes/services.md", "recipes/servers.md", "recipes/gateways.md", "recipes/cluster.md", "recipes/bgp.md",
+}
 
 // Step is a block that an operator carries out. Its first line is a comment in one of these forms:
 //

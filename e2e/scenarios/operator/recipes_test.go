@@ -30,39 +30,32 @@ import (
 // testdata/recipes/bin: apt, systemctl, journalctl, and ssh between the machines.
 func TestRecipes(t *testing.T) {
 	t.Parallel()
-	var all []snippet.Step
-	for _, page := range snippet.PagesWithSteps {
-		steps, err := snippet.Steps("../../../docs/" + page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		all = append(all, steps...)
-	}
-	// `make demo-docker` runs this recipe, because it needs a Docker engine.
-	all = slices.DeleteFunc(all, func(s snippet.Step) bool { return s.Section == "Run in a container" })
-	at := func(section string) int {
-		i := slices.IndexFunc(all, func(s snippet.Step) bool { return s.Section == section })
-		if i < 0 {
-			t.Fatalf("the section %q has no steps", section)
-		}
-		return i
-	}
+	unread := readSteps(t)
 	// The tutorial's two paths are alternatives, and the other pages continue the second path.
-	legacy, web := at("Protect a legacy TCP service"), at("Protect a web application")
-	legacyPath := all[:web]
-	all = slices.Concat(all[:legacy], all[web:])
+	webPath := unread.takeFrom("Protect a web application")
+	legacyPath := unread.takeFrom("Protect a legacy TCP service")
+	installation := unread.takePage("TUTORIAL.md")
+	tutorial := slices.Concat(installation, webPath, unread.take("Give it two legs"))
+	leftBehind := unread.takeFrom("A dead gateway has left things behind")
+	troubles := unread.takePage("TROUBLESHOOTING.md")
 
-	inUse, remove := at("Find out whether it survives"), at("Remove")
-	grow, witness, entrance := at("Grow to two gateways"), at("Add a witness"), at("Add HTTP/2 and routing")
-	otherTasks, leftBehind := at("Protect mailboxes"), at("A dead gateway has left things behind")
-	spread, addGateway := at("Spread one address over several gateways"), at("Add a gateway to a shared address")
-	newVersion := at("Try a new version on live traffic")
-	troubles := slices.IndexFunc(all, func(s snippet.Step) bool { return strings.Contains(s.Place, "TROUBLESHOOTING.md") })
+	services := unread.take("Find out whether it survives", "Put it in front of a running service", "Add TLS", "Add SSH")
+	rollingRestart, grow := unread.take("A rolling restart"), unread.take("Grow to two gateways")
+	operations := unread.take("Add a witness", "Service a gateway", "Upgrade", "Monitor")
+	remove, entrance := unread.take("Remove"), unread.take("Add HTTP/2 and routing")
+	newVersion := unread.take("Try a new version on live traffic")
+	mailboxes, bringBack := unread.take("Protect mailboxes"), unread.take("Bring back a stale server")
+	spread := unread.take("Spread one address over several gateways")
+	resize := unread.take("Add a gateway to a shared address", "Remove a gateway from a shared address")
+	unread.take("Run in a container") // `make demo-docker` runs this recipe, because it needs a Docker engine
+	for _, step := range unread.steps {
+		t.Errorf("%s: no test carries out this step of %q", step.Place, step.Section)
+	}
 
 	t.Run("a legacy TCP service", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
-		o.follow(legacyPath)
+		o.follow(slices.Concat(installation, legacyPath))
 		o.Until("the log to show that the killed server was the primary", func() error {
 			_, err := o.shell("g1", "journalctl -u sttcp | grep 'connection ended.*server=s2.*changes=1'")
 			return err
@@ -71,33 +64,33 @@ func TestRecipes(t *testing.T) {
 	t.Run("from the installation to the removal", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1", "g2", "w1", "monitor")
-		o.follow(all[:inUse])
+		o.follow(tutorial)
 		leave := o.keepClientBusy(lab.VIP4)
-		o.follow(all[inUse:remove])
+		o.follow(slices.Concat(services, rollingRestart, grow, operations))
 		leave()
-		o.follow(all[remove:entrance])
+		o.follow(remove)
 	})
 	t.Run("a web entrance", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1", "g2")
-		o.follow(slices.Concat(all[:inUse], all[grow:witness], all[entrance:newVersion]))
+		o.follow(slices.Concat(tutorial, grow, entrance))
 		o.checkEntrance()
 	})
 	t.Run("a new version", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
-		o.follow(slices.Concat(all[:inUse], all[newVersion:otherTasks]))
+		o.follow(slices.Concat(tutorial, newVersion))
 	})
 	t.Run("one address on several gateways", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1", "g2", "g3")
-		o.follow(slices.Concat(all[:inUse], all[grow:witness]))
+		o.follow(slices.Concat(tutorial, grow))
 		leaves := []func(){o.keepClientBusy(lab.VIP4)}
-		o.follow(all[spread:addGateway])
+		o.follow(spread)
 		for range 24 { // most shards get one
 			leaves = append(leaves, o.keepClientBusy(rig.Shared4))
 		}
-		o.follow(all[addGateway:troubles])
+		o.follow(resize)
 		for _, leave := range leaves {
 			leave()
 		}
@@ -105,10 +98,9 @@ func TestRecipes(t *testing.T) {
 	t.Run("the source of a copy is empty", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
-		bringBack := at("Bring back a stale server")
-		o.follow(slices.Concat(all[:inUse], all[otherTasks:bringBack]))
+		o.follow(slices.Concat(tutorial, mailboxes))
 		o.run("g1", "sttcp server drain m2 --yes; ssh s1 mount -t tmpfs tmpfs /var/mail")
-		_, err := o.shell("g1", all[bringBack+1].Text)
+		_, err := o.shell("g1", bringBack[1].Text)
 		if err == nil || !strings.Contains(err.Error(), "may have lost its data") {
 			t.Errorf("the recipe ends with: %v", err)
 		}
@@ -117,13 +109,71 @@ func TestRecipes(t *testing.T) {
 	t.Run("other tasks and troubles", func(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
-		o.follow(all[:inUse])
+		o.follow(tutorial)
 		leave := o.keepClientBusy(lab.VIP4)
-		o.follow(slices.Concat(all[otherTasks:spread], all[troubles:leftBehind]))
+		o.follow(slices.Concat(mailboxes, bringBack, troubles))
 		leave()
 		o.run("g1", "systemctl kill -s KILL sttcp")
-		o.follow(all[leftBehind:])
+		o.follow(leftBehind)
 	})
+}
+
+// stepList has the steps of the documents that no test has taken yet.
+type stepList struct {
+	t     *testing.T
+	steps []snippet.Step
+}
+
+func readSteps(t *testing.T) *stepList {
+	list := &stepList{t: t}
+	for _, page := range snippet.PagesWithSteps {
+		steps, err := snippet.Steps("../../../docs/" + page)
+		labtest.Must(t, err)
+		list.steps = append(list.steps, steps...)
+	}
+	return list
+}
+
+// take removes and returns the steps of the sections, in the order of the arguments.
+func (l *stepList) take(sections ...string) (taken []snippet.Step) {
+	for _, section := range sections {
+		taken = append(taken, l.takeWhile(l.index(section), func(s snippet.Step) bool { return s.Section == section })...)
+	}
+	return taken
+}
+
+// takeFrom removes and returns the steps from a section to the end of its page.
+func (l *stepList) takeFrom(section string) []snippet.Step {
+	first := l.index(section)
+	page, _, _ := strings.Cut(l.steps[first].Place, ":")
+	return l.takeWhile(first, isOnPage(page))
+}
+
+// takePage removes and returns the remaining steps of a page.
+func (l *stepList) takePage(page string) []snippet.Step {
+	return l.takeWhile(slices.IndexFunc(l.steps, isOnPage(page)), isOnPage(page))
+}
+
+func isOnPage(page string) func(snippet.Step) bool {
+	return func(s snippet.Step) bool { return strings.Contains(s.Place, page) }
+}
+
+func (l *stepList) index(section string) int {
+	i := slices.IndexFunc(l.steps, func(s snippet.Step) bool { return s.Section == section })
+	if i < 0 {
+		l.t.Fatalf("the section %q has no steps", section)
+	}
+	return i
+}
+
+func (l *stepList) takeWhile(first int, belongs func(snippet.Step) bool) []snippet.Step {
+	end := first
+	for end < len(l.steps) && belongs(l.steps[end]) {
+		end++
+	}
+	taken := slices.Clone(l.steps[first:end])
+	l.steps = slices.Delete(l.steps, first, end)
+	return taken
 }
 
 // operator follows the steps of a page.

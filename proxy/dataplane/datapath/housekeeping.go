@@ -32,7 +32,8 @@ type Sessions interface {
 	MayAwaitResponse(id conn.ID, requestEnd uint32) bool
 }
 
-// Housekeeping does the work that no packet triggers, because the data plane has no timers.
+// Housekeeping does the work that no packet triggers, because the data plane has no timers. So while the daemon is down, the
+// connections of vanished and idle clients stay in the table.
 type Housekeeping struct {
 	table     *table
 	index     *connIndex

@@ -423,6 +423,7 @@ const (
 	planeMapAddresses         = "addresses"
 	planeMapAdmitted          = "admitted"
 	planeMapBacklogs          = "backlogs"
+	planeMapBanks             = "banks"
 	planeMapBitmaps           = "bitmaps"
 	planeMapCharges           = "charges"
 	planeMapClients           = "clients"
@@ -447,7 +448,6 @@ const (
 	planeMapPages             = "pages"
 	planeMapPieces            = "pieces"
 	planeMapPools             = "pools"
-	planeMapPortRanges        = "port_ranges"
 	planeMapScratch           = "scratch"
 	planeMapServerWaits       = "server_waits"
 	planeMapServiceTraffic    = "service_traffic"
@@ -543,6 +543,7 @@ type planeMapSpecs struct {
 	Addresses       *ebpf.MapSpec `ebpf:"addresses"`
 	Admitted        *ebpf.MapSpec `ebpf:"admitted"`
 	Backlogs        *ebpf.MapSpec `ebpf:"backlogs"`
+	Banks           *ebpf.MapSpec `ebpf:"banks"`
 	Bitmaps         *ebpf.MapSpec `ebpf:"bitmaps"`
 	Charges         *ebpf.MapSpec `ebpf:"charges"`
 	Clients         *ebpf.MapSpec `ebpf:"clients"`
@@ -567,7 +568,6 @@ type planeMapSpecs struct {
 	Pages           *ebpf.MapSpec `ebpf:"pages"`
 	Pieces          *ebpf.MapSpec `ebpf:"pieces"`
 	Pools           *ebpf.MapSpec `ebpf:"pools"`
-	PortRanges      *ebpf.MapSpec `ebpf:"port_ranges"`
 	Scratch         *ebpf.MapSpec `ebpf:"scratch"`
 	ServerWaits     *ebpf.MapSpec `ebpf:"server_waits"`
 	ServiceTraffic  *ebpf.MapSpec `ebpf:"service_traffic"`
@@ -631,6 +631,7 @@ type planeMaps struct {
 	Addresses       *ebpf.Map `ebpf:"addresses"`
 	Admitted        *ebpf.Map `ebpf:"admitted"`
 	Backlogs        *ebpf.Map `ebpf:"backlogs"`
+	Banks           *ebpf.Map `ebpf:"banks"`
 	Bitmaps         *ebpf.Map `ebpf:"bitmaps"`
 	Charges         *ebpf.Map `ebpf:"charges"`
 	Clients         *ebpf.Map `ebpf:"clients"`
@@ -655,7 +656,6 @@ type planeMaps struct {
 	Pages           *ebpf.Map `ebpf:"pages"`
 	Pieces          *ebpf.Map `ebpf:"pieces"`
 	Pools           *ebpf.Map `ebpf:"pools"`
-	PortRanges      *ebpf.Map `ebpf:"port_ranges"`
 	Scratch         *ebpf.Map `ebpf:"scratch"`
 	ServerWaits     *ebpf.Map `ebpf:"server_waits"`
 	ServiceTraffic  *ebpf.Map `ebpf:"service_traffic"`
@@ -676,6 +676,7 @@ func (m *planeMaps) Close() error {
 		m.Addresses,
 		m.Admitted,
 		m.Backlogs,
+		m.Banks,
 		m.Bitmaps,
 		m.Charges,
 		m.Clients,
@@ -700,7 +701,6 @@ func (m *planeMaps) Close() error {
 		m.Pages,
 		m.Pieces,
 		m.Pools,
-		m.PortRanges,
 		m.Scratch,
 		m.ServerWaits,
 		m.ServiceTraffic,

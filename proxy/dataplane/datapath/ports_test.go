@@ -76,7 +76,7 @@ func TestPortRangesAgeThroughReloads(t *testing.T) {
 	pin, err := os.Stat(d.Services.ports.pin(secondSource))
 	labtest.Must(t, err)
 	if pin.ModTime().Sub(lastNeed).Abs() < portRangeKeptFor {
-		t.Error("the pin has the wall clock's time, so a step of that clock would change the bank's age")
+		t.Error("the pin has the wall clock's time, so a step of that clock would change the port range's age")
 	}
 
 	d = l.load(t, d.cfg)
@@ -86,10 +86,10 @@ func TestPortRangesAgeThroughReloads(t *testing.T) {
 		return d.Services.ports.portRangeOf(secondSource) != nil
 	}
 	if !hasPortRangeAfter(portRangeKeptFor - time.Second) {
-		t.Error("the bank of the former source address has gone early")
+		t.Error("the port range of the former source address has gone early")
 	}
 	if hasPortRangeAfter(portRangeKeptFor + time.Second) {
-		t.Error("the bank of the former source address stays")
+		t.Error("the port range of the former source address stays")
 	}
 }
 
@@ -139,7 +139,7 @@ func TestSourceAddressesAddPorts(t *testing.T) {
 	}
 	err = d.Services.ports.dropUnusedPortRanges(later.Add(2 * portRangeKeptFor))
 	if pins, _ := filepath.Glob(d.Services.ports.pinPrefix + "*"); err != nil || len(pins) != 2 {
-		t.Errorf("the banks %v remain (%v), want one for each IP version", pins, err)
+		t.Errorf("the port ranges %v remain (%v), want one for each IP version", pins, err)
 	}
 	for _, c := range all {
 		echo(t, c, "still there")
@@ -298,7 +298,7 @@ func TestRecordKeepsItsSourceMode(t *testing.T) {
 	e.End[1].To.Src, e.End[1].To.Sport = e.End[conn.Client].To.Dst, conn.BigEndian(firstPort)
 	e.End[conn.Client].To.Dport, e.End[1].To.Dport = conn.BigEndian(firstPort), conn.BigEndian(port)
 	if !d.Replication.localize(&e) || len(e.sourcesWithPorts()) > 0 {
-		t.Errorf("the connection needs the banks of %v", e.sourcesWithPorts())
+		t.Errorf("the connection needs the port ranges of %v", e.sourcesWithPorts())
 	}
 }
 

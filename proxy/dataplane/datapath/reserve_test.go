@@ -13,7 +13,7 @@ import (
 )
 
 // Of 66 slots or ports, one client network may have 64.
-const reserveTestSize, mostOfOrigin = 66, 64
+const reserveTestSize, mostOfClientNet = 66, 64
 
 // isLocal reports whether the host accepts packets for an address. Linux adds the local route of a new IPv6 address in the
 // background, even with nodad.
@@ -47,7 +47,7 @@ func TestHandshakesAtOnceLeaveTheReserve(t *testing.T) {
 		t.Run(reason, func(t *testing.T) {
 			l := newLab(t, true)
 			d := l.openWithReserve(t, cfg)
-			l.dialMany(t, mostOfOrigin-1, service4)
+			l.dialMany(t, mostOfClientNet-1, service4)
 			_, err := l.client.DropLeaving("tcp flags == ack")
 			labtest.Must(t, err)
 			first, second := l.client.dial(t, service4), l.client.dial(t, service4)
@@ -58,8 +58,8 @@ func TestHandshakesAtOnceLeaveTheReserve(t *testing.T) {
 				n, err := d.CounterReader.Counters()
 				return err == nil && n.Dropped[reason] > 0
 			})
-			if got := establishedInTable(d); got != mostOfOrigin {
-				t.Errorf("%d connections are established, want %d", got, mostOfOrigin)
+			if got := establishedInTable(d); got != mostOfClientNet {
+				t.Errorf("%d connections are established, want %d", got, mostOfClientNet)
 			}
 		})
 	}
@@ -71,7 +71,7 @@ func TestOneNetworkLeavesTheReserve(t *testing.T) {
 	l := newLab(t, true)
 	d := l.openWithReserve(t, Config{Connections: reserveTestSize})
 	service6 := netip.AddrPortFrom(vip6, port)
-	all := l.dialMany(t, mostOfOrigin, service6)
+	all := l.dialMany(t, mostOfClientNet, service6)
 
 	sibling := addrPort(all[0].LocalAddr()).Addr().As16()
 	sibling[8]++
@@ -85,7 +85,7 @@ func TestOneNetworkLeavesTheReserve(t *testing.T) {
 	wantRefusal(t, d, err, "table_full")
 
 	hangUp(t, all[0])
-	labtest.WaitFor(t, func() bool { return establishedInTable(d) < mostOfOrigin })
+	labtest.WaitFor(t, func() bool { return establishedInTable(d) < mostOfClientNet })
 	l.dialMany(t, 1, service6)
-	l.dialMany(t, reserveTestSize-mostOfOrigin, service4)
+	l.dialMany(t, reserveTestSize-mostOfClientNet, service4)
 }

@@ -222,6 +222,6 @@ func TestFloodOfEndsLeavesRoomInRing(t *testing.T) {
 	}
 	const others = 100 // the flood's last ends may still be counted meanwhile
 	if more := endsLostAfter(others, vip6, 1) - lost; more > others/2 {
-		t.Errorf("the other origin has lost %d of %d ends", more, others)
+		t.Errorf("the other client network has lost %d of %d ends", more, others)
 	}
 }

@@ -269,15 +269,15 @@ func TestWorkerChooses(t *testing.T) {
 			w.dial(t, serviceTicket(realClient))
 			leg := connectionsOf(t, d, realClient)[0].Legs[0]
 			if servers[leg.Server] = true; (leg.Source.Port() < privileged) != (from < privileged) {
-				t.Errorf("the caller %v has the source %v", realClient.From, leg.Source)
+				t.Errorf("the client %v has the source %v", realClient.From, leg.Source)
 			}
 		}
 		if maps.Copy(used, servers); len(servers) != 1 {
-			t.Errorf("the caller %v has the servers %v", address, servers)
+			t.Errorf("the client %v has the servers %v", address, servers)
 		}
 	}
 	if len(used) != 2 {
-		t.Errorf("all callers have the servers %v", used)
+		t.Errorf("all clients have the servers %v", used)
 	}
 }
 

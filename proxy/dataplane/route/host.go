@@ -13,7 +13,8 @@ import (
 	"sttcp/proxy/dataplane/datapath"
 )
 
-// maxRoutes is the largest main routing table that the gateway reads. A full table of BGP would take seconds.
+// maxRoutes is the largest main routing table that the gateway reads. A full table of BGP would take seconds. With a larger table,
+// and for routes in other tables, the gateway sees a route's MTU only if it is set by `mtu lock`.
 const maxRoutes = 10000
 
 var errTooManyRoutes = errors.New("too many routes")

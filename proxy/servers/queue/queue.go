@@ -3,6 +3,9 @@
 // At a limit, the data plane drops a client's packet and gives the daemon a copy (proxy/dataplane/bpf/tc/queue.h). When there is room,
 // the Queue makes an offer: it returns the first waiting packet to the data plane. Only the data plane enforces the limits,
 // so a surplus offer is harmless: the packet comes back, and the client keeps its position.
+//
+// While no daemon runs, the client that retransmits first gets a free place. A reload keeps the order of the queue, but a crash and
+// a takeover lose it.
 package queue
 
 import (

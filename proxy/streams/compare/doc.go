@@ -13,6 +13,18 @@
 // The store frees bytes early, so the copies have gaps. Bytes that a Conn has not seen never count as
 // equal. The package does no I/O and reads no clock.
 //
+// In these cases equal responses count as different, or stay uncompared, so that a failover fails:
+//
+//   - The client has lost a packet that the primary has not retransmitted. Either the packet had masked text, or the gate was open
+//     while the store was crowded or more than 2 MiB were unacknowledged.
+//   - A very busy client gets responses faster than the daemon applies the masks.
+//   - A response that needs a mask passes just as the daemon or the gateway fails, or after 4 MiB of copies have piled up without a
+//     daemon. The connection is unprotected until a boundary or a join. After a crash, neither comes on a busy HTTP connection.
+//   - A paused client's window ends within masked text that differs, so that the mask cannot match in time.
+//   - The backup is behind an open gate when a reload changes the size of the store.
+//   - The connection is older than the last reload or takeover, and its client pipelines requests. The mask for Date then misses
+//     the later responses. It can also apply to text in a body that looks like headers, as it always does in a stateful service.
+//
 // The reference is the leg whose bytes the client has got, and the twin is the other leg. A compare event is the data plane's report
 // of the comparison's state, and a verdict is the daemon's answer. See docs/design/proof.md.
 package compare

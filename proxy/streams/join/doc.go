@@ -30,4 +30,6 @@
 //   - A detached connection is an idle HTTP connection without a server.
 //
 // Labels such as J5, R3 and H1 name the rules in proxy/dataplane/bpf/core/join.h and docs/design/resume.md.
+//
+// A server's idle timeout begins anew when a connection moves to another server, even if the former server was just closing it.
 package join

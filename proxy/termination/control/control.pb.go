@@ -382,7 +382,7 @@ type Service struct {
 	Legs          uint32                 `protobuf:"varint,5,opt,name=legs,proto3" json:"legs,omitempty"`
 	StandbyShards uint64                 `protobuf:"varint,7,opt,name=standby_shards,json=standbyShards,proto3" json:"standby_shards,omitempty"`         // bit n: another gateway serves shard n, so the worker resets its clients
 	Balance       string                 `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`                                           // configs.Balance
-	LeavingShards uint64                 `protobuf:"varint,9,opt,name=leaving_shards,json=leavingShards,proto3" json:"leaving_shards,omitempty"`         // bit n: a planned handover of shard n is near, so the worker dismisses its clients
+	LeavingShards uint64                 `protobuf:"varint,9,opt,name=leaving_shards,json=leavingShards,proto3" json:"leaving_shards,omitempty"`         // bit n: a planned handover of shard n is near, so the worker disconnects its clients
 	AllBackups    bool                   `protobuf:"varint,10,opt,name=all_backups,json=allBackups,proto3" json:"all_backups,omitempty"`                 // the key allbackups
 	Buckets       []byte                 `protobuf:"bytes,11,opt,name=buckets,proto3" json:"buckets,omitempty"`                                          // if the service spreads: the result of balance.Deal
 	FreezeId      string                 `protobuf:"bytes,12,opt,name=freeze_id,json=freezeId,proto3" json:"freeze_id,omitempty"`                        // unless it is empty, no write of FTP may begin
@@ -900,11 +900,11 @@ func (*Event_Request) isEvent_Kind() {}
 
 func (*Event_Shortage) isEvent_Kind() {}
 
-// Shortage is an origin.Shortage.
+// Shortage is a client network.Shortage.
 type Shortage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Resource      string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // its name
-	Heaviest      string                 `protobuf:"bytes,2,opt,name=heaviest,proto3" json:"heaviest,omitempty"` // an address of that origin; may be empty
+	Heaviest      string                 `protobuf:"bytes,2,opt,name=heaviest,proto3" json:"heaviest,omitempty"` // an address of that client network; may be empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1574,7 +1574,7 @@ func (x *Drift) GetReason() string {
 	return ""
 }
 
-// Hello is what a client of TLS has asked for. The stand-ins for its connection need it, and after a reload they run in another worker.
+// Hello is what a client of TLS has asked for. The re-encryptors for its connection need it, and after a reload they run in another worker.
 type Hello struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Service         string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`

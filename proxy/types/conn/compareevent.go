@@ -31,7 +31,7 @@ type CompareEvent struct {
 	Epoch      uint8 // changes when the streams restart or shift
 	Proving    bool  // the data plane still compares both streams
 	GateClosed bool
-	Uncompared bool // responses after Same have passed while no daemon applied masks, or a verdict has said so
+	Uncompared bool // responses after EqualTo have passed while no daemon applied masks, or a verdict has said so
 	TakenOver  bool
 
 	SeemsAbandoned bool // a server has stopped early, perhaps because of the client; CommandAbandoned or CommandDiverged must follow

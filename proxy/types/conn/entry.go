@@ -61,7 +61,7 @@ func (e *RawEntry) HasAgreed() bool {
 	}
 	hadTwoLegs := c.Leg[0].State != LegNone && c.Leg[1].State != LegNone
 	hasAdvanced := !e.IsHalfOpen() && c.Proof.EqualTo != beginning
-	awaitsDigests := c.Proof.Balance != 0 // keep_equal_to_near() may then have advanced Same without a comparison
+	awaitsDigests := c.Proof.Balance != 0 // keep_equal_to_near() may then have advanced EqualTo without a comparison
 	return hadTwoLegs && hasAdvanced && !awaitsDigests && !e.Differs()
 }
 

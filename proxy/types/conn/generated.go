@@ -120,7 +120,7 @@ const (
 	DropMoving       DropReason = 23 // the service is moving to another gateway
 	DropNoLease      DropReason = 24 // this gateway has no lease
 	DropNoDaemon     DropReason = 25 // a SYN has found no listening socket that could admit it
-	DropOutOfTurn    DropReason = 26 // the client's data must wait for their turn, and the daemon cannot take them
+	DropOutOfTurn    DropReason = 26 // the client's data must wait for the token, and the daemon cannot take them
 	DropUnsent       DropReason = 27 // the kernel or an interface has refused the packet
 	DropNotStored    DropReason = 28 // a server's payload has no place in its stream (PLACED_NOWHERE)
 	DropReloading    DropReason = 29 // the daemon restarts, and the ring buffer has no room for a copy of the payload
@@ -195,7 +195,7 @@ const (
 	EventFailover EventKind = 6  // the IDs of the former and the new reference's servers follow, each as __u16
 	EventWaiter   EventKind = 7  // a struct waiter and its packet follow
 	EventSettled  EventKind = 8  // the tuple of a client that does not wait follows
-	EventEarly    EventKind = 9  // a struct segment and payload follow, which wait for their connection's turn
+	EventEarly    EventKind = 9  // a struct segment and payload follow, which wait for their connection's time slice
 	EventLegEnd   EventKind = 10 // the entry follows, with a leg that no EVENT_END will report
 )
 
@@ -303,7 +303,7 @@ type Origin uint8
 // The values of Origin.
 const (
 	OriginWire     Origin = 0
-	OriginDelayed  Origin = 1 // the daemon injects a client's segment that has waited for its turn (tc/order.h)
+	OriginDelayed  Origin = 1 // the daemon injects a client's segment that has waited for the token (tc/order.h)
 	OriginReleased Origin = 2 // the daemon injects response bytes that the client lacks, in the client's numbers
 	OriginReturned Origin = 3 // the daemon injects client data that the data plane has held (hold.h)
 	OriginReplayed Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
@@ -396,7 +396,7 @@ const (
 	TraceStep    TraceKind = 0 // the core has handled a packet or a command
 	TraceDropped TraceKind = 1 // a packet or command has not reached the core
 	TraceUnsent  TraceKind = 2 // a segment of the previous step could not be sent
-	TraceEarly   TraceKind = 3 // the client's data must wait for their turn (order.h)
+	TraceEarly   TraceKind = 3 // the client's data must wait for the token (order.h)
 )
 
 // TokenState is enum token_state. How far the servers have come with the data of the token's holder.

@@ -471,7 +471,8 @@ INLINE bool is_server_reset(const struct leg *leg, const struct segment *in)
 }
 
 /* is_too_early_to_park reports whether a connection with one leg could move, but first needs the client's ACK, which ends the
- * handshake or the splice. The server's RST is then ignored, because the server will answer that ACK by another RST. */
+ * handshake or the splice. The server's RST is then ignored, because the server will answer that ACK by another RST. If that ACK
+ * is lost each time, a client that awaits a greeting waits until the gateway's first keep-alive. */
 INLINE bool is_too_early_to_park(const struct conn *c, const struct step *s)
 {
 	bool awaits_client = lacks_syn_ack(c) || (is_splicing(c) && is_protected(c));
@@ -481,7 +482,10 @@ INLINE bool is_too_early_to_park(const struct conn *c, const struct step *s)
 
 /* server_reset handles a server's RST. Only a RST with exactly the expected sequence number is valid. For any other number
  * within the window, the data plane probes the server. RSTs on a finished connection are ignored, because a server's kernel
- * sends them in reply to late packets. */
+ * sends them in reply to late packets.
+ *
+ * If one server resets a connection while the other server hangs or is cut off, the client waits for the silent server, as on a
+ * direct connection. The RST of a server that refuses the client's input looks like that of a crash, so the client does not get it. */
 FUNCTION server_reset(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -558,7 +562,11 @@ INLINE void port_refuses(const struct conn *c, struct step *s, __u32 l)
 }
 
 /* drop_hung_backup carries out COMMAND_HANGS. The primary's FIN is withheld so that the backup can continue the session, which a
- * hung backup cannot do. The client then gets that FIN, as on a direct connection. */
+ * hung backup cannot do. The client then gets that FIN, as on a direct connection.
+ *
+ * The daemon judges the backup by a new connection, which it half-closes, and to which the program must react within lag.limit. So
+ * a backup whose workers are all busy does not continue the session, and a backup that hangs in only this session keeps the
+ * client waiting. */
 INLINE void drop_hung_backup(const struct conn *c, struct step *s, __u32 l)
 {
 	bool withholds_fin = has_closed(primary_leg(c)) && !c->sent.closed;

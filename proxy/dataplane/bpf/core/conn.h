@@ -42,7 +42,19 @@ enum leg_lag {
 	LAG_REPEATED, /* since then, the client has retransmitted data that this server lacks */
 };
 
-/* One server's side of a connection. */
+/* One server's side of a connection.
+ *
+ * Invariants of an established leg (<= compares sequence numbers; e2e/model/invariants.go checks them after each step):
+ *
+ *   data_end <= snd_nxt        snd_nxt may be higher, because a bare ACK or a FIN also shows what the server has sent.
+ *   rcv_nxt <= client.snd_nxt  An ACK of bytes that the client has not sent is forged, and would make the client discard data.
+ *   rcv_nxt <= rcv_edge        Otherwise the window would seem to be almost 4 GiB.
+ *
+ * `acked` never passes what the server has sent (P2), because the server would ignore such a segment with its data. But `acked`
+ * may pass client.acked: see runs_free().
+ *
+ * While the leg recovers, snd_nxt and rcv_nxt are lower bounds from the record. They become exact when the server has
+ * answered a probe. */
 struct leg {
 	__s64 received_at; /* time of the server's last packet */
 	__s64 data_at;     /* time of the server's last new data */
@@ -79,11 +91,16 @@ struct leg {
 	__u32 sack[2 * SACK_BLOCKS]; /* SACK blocks of the server's last packet */
 };
 
-/* What the client has sent. */
+/* What the client has sent.
+ *
+ * Invariant: edge <= max_edge. A client may shrink its window, but a server has already been offered max_edge. So max_edge decides
+ * which of the servers' segments are acceptable.
+ *
+ * While `takeover` is TAKEOVER_ESTIMATED, the sequence numbers other than `iss` are estimates. See is_estimated(). */
 struct client {
 	__s64 request_at;   /* time of its last new data; but see await_leg() and record_reopening() */
 	__s64 checked_at;   /* time of its last segment, or of the last keep-alive to it */
-	__s64 gap_at;       /* time of the first such report */
+	__s64 gap_at;       /* time at which it first reported `gap` */
 	__s64 base;         /* offset of first_request() in its stream */
 	__u32 iss;          /* initial sequence number */
 	__u32 snd_nxt;      /* after its last byte or FIN */
@@ -107,7 +124,15 @@ struct client {
 	__u8 padding[3];
 };
 
-/* What the data plane has sent to the client. */
+/* What the data plane has sent to the client. The client relies on all of it.
+ *
+ * Invariants:
+ *
+ *   ack <= client.snd_nxt
+ *   ack <= rcv_nxt of each live leg (P1)  The client discards acknowledged bytes, so no server could get them later.
+ *   edge <= max_edge                      The client may already have sent bytes up to max_edge.
+ *
+ * Once `closed` is set, `fin` is the end of the client's stream. A server with data beyond it has responded differently. */
 struct sent {
 	__s64 base;       /* offset of first_response() in the stream */
 	__u32 iss;        /* initial sequence number */
@@ -137,7 +162,10 @@ struct stream {
 	__u32 contiguous_end;           /* the first gap, or the end of the data */
 };
 
-/* The bytes that have passed to the client. */
+/* The bytes that have passed to the client.
+ *
+ * `sum` covers the stream up to digest_end(), which only advances at a moment without gaps. A resume compares another server's
+ * bytes with `sum`, so a byte that is missing or counted twice must set is_void, or a different response could seem equal. */
 struct delivered {
 	struct stream stream;
 	__u32 unsummed;  /* by how many bytes stream.contiguous_end has advanced since the stream last had no gap */
@@ -157,7 +185,19 @@ enum proof_state {
 	PROOF_DIVERGED, /* the streams differ, or cannot be compared, for the rest of the connection */
 };
 
-/* How far both servers' streams are proven equal. */
+/* How far both servers' streams are proven equal. proof.h has a diagram.
+ *
+ * Invariants with two live legs in PROOF_EQUAL:
+ *
+ *   equal_to <= digested_to                     The bytes between them are known only by `balance`, so they are not proven.
+ *   equal_to <= contiguous_end of both streams  A byte is proven only when both servers have sent it, and all bytes before it.
+ *   balance == 0 if equal_to == digested_to     If both streams reach digested_to with another balance, they differ.
+ *
+ * A verdict of the daemon counts only if it names the current `epoch`. The streams may have been renumbered while the daemon was
+ * examining them, and an older verdict would then declare the wrong bytes equal.
+ *
+ * `floor` exists because masked text differs between the servers. Until the client has acknowledged such text, only the server
+ * that has sent it can retransmit it. The other server's copy could complete a segment that the client has in part. */
 struct proof {
 	__s64 equal_at;    /* unless is_protected: the oldest unproven byte was delivered at this time or later */
 	__s64 sample_at;   /* the time that equal_at gets when the proof reaches `sample` */
@@ -200,7 +240,11 @@ enum gate_status {
 	GATE_CLOSED,            /* only proven bytes pass */
 };
 
-/* The state of the gate, which holds a response until both servers have sent it. */
+/* The state of the gate, which holds a response until both servers have sent it.
+ *
+ * Invariant: a standby whose record says GATE_CLOSED may continue with either server. So the gate becomes GATE_OPEN only by way of
+ * GATE_UNCONFIRMED_OPEN, in which nothing new passes, and only a COMMAND_CONFIRM with the current confirm_seq ends that wait. A
+ * gateway without standbys needs no confirmation. */
 struct gate {
 	__s64 since; /* if holds: time since which the bytes before `end` are held */
 	__u32 end;

@@ -28,7 +28,7 @@ INLINE bool can_fill_hole(const struct conn *c)
 /* is_gate_done reports whether the gate is open, and has left no hole to fill. */
 INLINE bool is_gate_done(const struct conn *c) { return c->gate.status == GATE_OPEN && !can_fill_hole(c); }
 
-/* tracks_delivered reports whether passed.stream is kept up to date. Otherwise the primary's segments pass as they arrive. */
+/* tracks_delivered reports whether delivered.stream is kept up to date. Otherwise the primary's segments pass as they arrive. */
 INLINE bool tracks_delivered(const struct conn *c, const struct step *s)
 {
 	bool gate_may_hold = (has_twin(c) && c->proof.state != PROOF_DIVERGED) || !is_gate_done(c);
@@ -46,7 +46,7 @@ INLINE void restart_delivered(struct conn *c, __u32 at, __u64 sum)
 	delivered->ahead_sum = delivered->unsummed = delivered->surplus = delivered->is_void = 0;
 }
 
-/* digest_end returns the number up to which passed.sum covers the client's stream. */
+/* digest_end returns the number up to which delivered.sum covers the client's stream. */
 INLINE __u32 digest_end(const struct conn *c) { return c->delivered.stream.contiguous_end - c->delivered.unsummed; }
 
 /* settle_digest runs after the stream has grown from a former contiguous end. When the last gap closes, it brings the running digest up to

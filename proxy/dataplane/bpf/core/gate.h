@@ -9,7 +9,11 @@
  * A byte passes with its second copy. The data plane drops the packet of the server that sends the byte first, and keeps the byte
  * in the store. It forwards the other server's packet, and cuts it where the first server's bytes end. Bytes that become free
  * without a packet, by a verdict or because the gate opens, are injected by the daemon (ORIGIN_RELEASED), or pass with their
- * retransmission. */
+ * retransmission.
+ *
+ * When a client's window closes, one server has usually sent a few bytes more than the other server. Only that server could repeat
+ * these bytes, so they are not acknowledged. The server times out repeatedly, and Linux lowers its slow-start threshold to two
+ * segments. That is why a download restarts slowly after a pause. */
 #ifndef CORE_GATE_H
 #define CORE_GATE_H
 

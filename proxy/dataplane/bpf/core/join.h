@@ -273,7 +273,7 @@ INLINE bool may_resume_at(const struct conn *c, const struct step *s)
 	if (!keeps_digest(c, s) || !has_no_new_request(c, command) || !client_has_prefix)
 		return false;
 	if (c->delivered.surplus || c->delivered.is_void)
-		return false; /* renew_proof() needs the digest of exactly the bytes in passed.stream */
+		return false; /* renew_proof() needs the digest of exactly the bytes in delivered.stream */
 	return !command->replaces || covers_client(c, command);
 }
 

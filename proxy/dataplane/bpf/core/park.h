@@ -4,7 +4,10 @@
  * Retransmissions to the client still pass.
  *
  * Parking ends when another server joins (join.h). If none does, the daemon releases the connection, and the client gets what
- * the old server has sent meanwhile. */
+ * the old server has sent meanwhile.
+ *
+ * A connection whose client has sent its FIN does not move. Nor does a connection whose server has ended a response by closing, so
+ * lost packets of that response are not recovered. */
 #ifndef CORE_PARK_H
 #define CORE_PARK_H
 

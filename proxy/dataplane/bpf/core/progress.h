@@ -124,7 +124,8 @@ INLINE bool is_unused_since_join(const struct conn *c, const struct leg *leg)
  *
  * A program that crashes at this moment and restarts at once looks the same. That must not end an interactive session, so normally
  * only a FIN after a download counts. But a backup that has joined after the response has never seen the request, and will not
- * close. So there each response counts, and so does a FIN that is late because the network has lost it. */
+ * close. So there each response counts, and so does a FIN that is late because the network has lost it. The client gets such a
+ * FIN after lag.limit. If the FIN is later still, the connection stays open until the new server's idle timeout. */
 INLINE bool ends_response_with_fin(const struct conn *c, const struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -161,7 +162,9 @@ INLINE bool backup_owes_fin(const struct conn *c, const struct step *s)
 /* primary_owes_fin reports whether the client has closed its side, and a working backup has completed the session with the same bytes
  * as the primary. A backup whose worker has crashed during a slow request looks the same, and then ends that request.
  *
- * While the client's side is open, the backup's FIN does not count. Dropping the primary could then end a healthy session. */
+ * While the client's side is open, the backup's FIN does not count. Dropping the primary could then end a healthy session.
+ * So if the primary hangs after its last byte but passes its checks, a client that has not closed its side waits for the FIN, as
+ * on a direct connection. */
 INLINE bool primary_owes_fin(const struct conn *c, const struct step *s)
 {
 	const struct leg *backup = backup_leg(c);

@@ -120,7 +120,7 @@ enum command_kind {
 
 struct command {
 	__u64 balance; /* COMMAND_SAME: of the bytes between `from` and `at`, as in struct proof */
-	__u64 digest;  /* COMMAND_SWITCH_ON: the value of passed.sum at response_end */
+	__u64 digest;  /* COMMAND_SWITCH_ON: the value of delivered.sum at response_end */
 	__u32 from;
 	__u32 at[LEGS];
 	__u32 floor;                     /* COMMAND_SAME: the end of the last bytes that differ, in the reference's numbers */
@@ -238,7 +238,7 @@ enum tap_kind {
 };
 
 struct tap_plan {
-	__u64 digest; /* with policy.resumes: passed.sum before the step, which ends at digest_end */
+	__u64 digest; /* with policy.resumes: delivered.sum before the step, which ends at digest_end */
 	__u32 digest_end;
 	__u32 seq, len;
 	__u32 skipped;    /* number of payload bytes after these, which the daemon does not need */

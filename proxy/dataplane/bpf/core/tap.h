@@ -10,7 +10,7 @@
 /* The header of a tap. It describes the payload, and has the acknowledged positions, from which the daemon detects missed
  * bytes. */
 struct tap {
-	__u64 digest; /* passed.sum before the step; it ends at digest_end */
+	__u64 digest; /* delivered.sum before the step; it ends at digest_end */
 	__u32 digest_end;
 	__u32 skipped;                       /* number of bytes after the payload that the data plane has left out */
 	__u32 first_request, first_response; /* the numbers of both streams' first bytes, which identify the connection */

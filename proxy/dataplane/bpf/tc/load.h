@@ -8,7 +8,9 @@
  *
  * Only established connections count towards a limit, so that a SYN flood cannot lock clients out. At a limit, the data plane
  * drops the SYN. If several handshakes compete for the last place, it drops the final ACKs of the losers, as Linux does when
- * the accept queue is full. Either way no server application has seen the connection yet, and the client waits (queue.h). */
+ * the accept queue is full. Either way no server application has seen the connection yet, and the client waits (queue.h).
+ *
+ * Just after a takeover, a limit can be exceeded by the connections of the former gateway's last 300 ms. */
 #ifndef LOAD_H
 #define LOAD_H
 

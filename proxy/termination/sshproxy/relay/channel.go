@@ -23,6 +23,7 @@ const (
 )
 
 // lostStatus is the exit status after a loss. ssh uses it for its own errors. Some clients would report 0 if they got none.
+// A server that closes its connection together with a channel counts as lost too. OpenSSH does not do that.
 const lostStatus = 255
 
 // channel is a channel of the client, with its counterparts at the servers. The connection's mutex guards it.

@@ -9,7 +9,7 @@ import (
 )
 
 // AcceptCalls lets other nodes send this node requests for operators' commands (see Call). Call it before Start.
-func (m *Member) AcceptCalls(accept func(node string) link.Responder) { m.accept = accept }
+func (m *LocalNode) AcceptCalls(accept func(node string) link.Responder) { m.accept = accept }
 
 func (h linkHandler) Accept(node string) (link.Responder, error) {
 	if h.accept == nil {
@@ -22,7 +22,7 @@ func (h linkHandler) Accept(node string) (link.Responder, error) {
 type RequestFunc func(request []byte, progress func([]byte)) ([]byte, error)
 
 // Call opens a stream for requests to another node. The stream lasts until ctx ends.
-func (m *Member) Call(ctx context.Context, node string) (RequestFunc, error) {
+func (m *LocalNode) Call(ctx context.Context, node string) (RequestFunc, error) {
 	m.mu.Lock()
 	known := m.peers[node]
 	m.mu.Unlock()
@@ -38,7 +38,7 @@ func (m *Member) Call(ctx context.Context, node string) (RequestFunc, error) {
 
 // WatchShards starts watching the shards that this gateway serves. The returned function lists those that it has served
 // without interruption since. A count of connections made in between is complete only for these shards.
-func (m *Member) WatchShards() (kept func() []string) {
+func (m *LocalNode) WatchShards() (kept func() []string) {
 	since := now()
 	hasServed := func(machine *role.StateMachine) bool { return machine.HasServedSince(since) }
 	served := m.electionsWhere(hasServed)

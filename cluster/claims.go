@@ -12,7 +12,7 @@ import (
 // which shards it serves, and in which term: its claims. Otherwise both gateways could stay active for ever.
 
 // publishClaims passes this gateway's claims to gossip.
-func (m *Member) publishClaims() {
+func (m *LocalNode) publishClaims() {
 	var claims []membership.ActiveClaim
 	for _, e := range m.elections {
 		r := query(e, func(machine *role.StateMachine) role.ShardReport { return machine.Report(now()) })
@@ -28,7 +28,7 @@ func (m *Member) publishClaims() {
 //
 // It waits a lease period after the end of a stream. If the node's daemon has died, gossip has noticed that by then, and this
 // standby rightly remains in sync.
-func (m *Member) applyClaims() {
+func (m *LocalNode) applyClaims() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for name, node := range m.peers {
@@ -47,7 +47,7 @@ func (m *Member) applyClaims() {
 }
 
 // isClaimed reports whether a live node without a stream claims to be active for a shard.
-func (m *Member) isClaimed(shard string) bool {
+func (m *LocalNode) isClaimed(shard string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, node := range m.peers {
@@ -59,7 +59,7 @@ func (m *Member) isClaimed(shard string) bool {
 }
 
 // claims reports whether a node is alive, has no stream, and claims to be active for a shard. The caller holds mu.
-func (m *Member) claims(node *peer, shard string) bool {
+func (m *LocalNode) claims(node *peer, shard string) bool {
 	if !m.isKnownOnlyByGossip(node) {
 		return false
 	}
@@ -68,6 +68,6 @@ func (m *Member) claims(node *peer, shard string) bool {
 }
 
 // isKnownOnlyByGossip reports whether a node is alive, but has no stream to this node. The caller holds mu.
-func (m *Member) isKnownOnlyByGossip(node *peer) bool {
+func (m *LocalNode) isKnownOnlyByGossip(node *peer) bool {
 	return node.silentSince.IsZero() && !m.isConnected(node.Name)
 }

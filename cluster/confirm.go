@@ -14,7 +14,7 @@ import (
 // AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call, and
 // have got the decisions about servers. It does not wait for gateways without a stream or that gossip has declared dead. After the
 // time of a lease, or when ctx ends, it gives up and returns the names of those that have not confirmed.
-func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
+func (m *LocalNode) AwaitStandbys(ctx context.Context) (late []string) {
 	for _, e := range m.elections {
 		e.readDecisions()
 	}
@@ -29,7 +29,7 @@ func (m *Member) AwaitStandbys(ctx context.Context) (late []string) {
 }
 
 // requestBarrier makes sendUpdates send a new barrier to all gateways, and returns its number.
-func (m *Member) requestBarrier() uint64 {
+func (m *LocalNode) requestBarrier() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.barrier++
@@ -38,7 +38,7 @@ func (m *Member) requestBarrier() uint64 {
 }
 
 // hasConfirmed reports whether a node has confirmed a barrier. The caller holds mu.
-func (m *Member) hasConfirmed(node string, barrier uint64) bool {
+func (m *LocalNode) hasConfirmed(node string, barrier uint64) bool {
 	for _, s := range m.senders {
 		if s.Node == node && s.confirmed >= barrier {
 			return true
@@ -48,7 +48,7 @@ func (m *Member) hasConfirmed(node string, barrier uint64) bool {
 }
 
 // gatewaysBefore returns the live gateways that have not confirmed a barrier, sorted. The caller holds mu.
-func (m *Member) gatewaysBefore(barrier uint64) (names []string) {
+func (m *LocalNode) gatewaysBefore(barrier uint64) (names []string) {
 	for _, s := range m.senders {
 		if s.isGateway && s.confirmed < barrier && m.peers[s.Node].silentSince.IsZero() {
 			names = append(names, s.Node)
@@ -59,13 +59,13 @@ func (m *Member) gatewaysBefore(barrier uint64) (names []string) {
 }
 
 // confirm answers another gateway's barrier.
-func (m *Member) confirm(node string, barrier *link.Barrier) {
+func (m *LocalNode) confirm(node string, barrier *link.Barrier) {
 	m.sendTo(node, &link.Update{Kind: &link.Update_Confirmation{Confirmation: barrier}})
 }
 
 // recordConfirmation records that a node has confirmed a barrier. Confirmations meant for an earlier daemon of this node are
 // ignored.
-func (m *Member) recordConfirmation(node string, barrier *link.Barrier) {
+func (m *LocalNode) recordConfirmation(node string, barrier *link.Barrier) {
 	m.mu.change(func() {
 		for _, s := range m.senders {
 			if s.Node == node && barrier.Number <= s.barrier {

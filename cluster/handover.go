@@ -7,14 +7,14 @@ import (
 	"sttcp/cluster/role"
 )
 
-func (e *Election) requestHandover(r role.RequestHandover) {
+func (e *ShardElection) requestHandover(r role.RequestHandover) {
 	e.awaitSyncPromise()
 	request := &link.HandoverRequest{VirtualIp: e.cfg.Name, Term: r.Term}
 	e.m.sendTo(r.From, &link.Update{Kind: &link.Update_HandoverRequest{HandoverRequest: request}})
 }
 
 // addHandoverPart handles a part of the predecessor's reply. A part with connections shows that the predecessor has paused them.
-func (e *Election) addHandoverPart(node string, part *link.HandoverPart) {
+func (e *ShardElection) addHandoverPart(node string, part *link.HandoverPart) {
 	e.notify(func(machine *role.StateMachine) {
 		machine.AddHandoverPart(part.Term, part.Batch)
 		if len(part.Batch) > 0 {
@@ -25,7 +25,7 @@ func (e *Election) addHandoverPart(node string, part *link.HandoverPart) {
 
 // replyToSuccessor answers a handover request. If this gateway still serves the shard, it pauses the connections and sends
 // their state. An empty batch ends the reply.
-func (e *Election) replyToSuccessor(node string, term uint64) {
+func (e *ShardElection) replyToSuccessor(node string, term uint64) {
 	send := func(batch []byte) bool {
 		part := &link.HandoverPart{VirtualIp: e.cfg.Name, Term: term, Batch: bytes.Clone(batch)}
 		e.m.sendTo(node, &link.Update{Kind: &link.Update_HandoverPart{HandoverPart: part}})
@@ -41,7 +41,7 @@ func (e *Election) replyToSuccessor(node string, term uint64) {
 // gateway reports that it awaits the route, and standbys keep their data planes paused meanwhile. If a standby forwarded
 // packets, the new gateway's state would become outdated, and the standby would take a server whose route has already moved
 // for dead.
-func (e *Election) followRoute() {
+func (e *ShardElection) followRoute() {
 	awaits := e.localShard.AwaitsRoute()
 	var mustPause bool
 	e.update(func(machine *role.StateMachine) {
@@ -54,7 +54,7 @@ func (e *Election) followRoute() {
 }
 
 // Wake makes the election read LocalShard.AwaitsRoute now, instead of at its next tick.
-func (e *Election) Wake() { signal(e.news) }
+func (e *ShardElection) Wake() { signal(e.news) }
 
 // endOfPause returns the end of a pause that begins now, in nanoseconds of CLOCK_BOOTTIME.
-func (e *Election) endOfPause() uint64 { return uint64(now().Add(e.m.timing().Lease).UnixNano()) }
+func (e *ShardElection) endOfPause() uint64 { return uint64(now().Add(e.m.timing().Lease).UnixNano()) }

@@ -30,21 +30,21 @@ type peer struct {
 
 // incomingStream is the state of the current incoming stream of updates from one node.
 type incomingStream struct {
-	states    map[string]shardState // the node's latest states, by the name of the virtual IP
-	sentAll   bool                  // the node has sent all its connections
-	lacksRoom bool                  // this gateway's table is too small for the node's connections
-	askedAt   time.Time             // the time of the unanswered request for a sync promise, or zero
-	batches   replica.Reader        // only the stream's handler uses it, without a lock
+	states    map[string]shardAdvertisement // the node's latest states, by the name of the virtual IP
+	sentAll   bool                          // the node has sent all its connections
+	lacksRoom bool                          // this gateway's table is too small for the node's connections
+	askedAt   time.Time                     // the time of the unanswered request for a sync promise, or zero
+	batches   replica.Reader                // only the stream's handler uses it, without a lock
 }
 
 // nodeUp connects to a node that gossip has found. If the same daemon was silent only for a short time, its streams
 // are kept.
-func (m *Member) nodeUp(node membership.Node) {
+func (m *LocalNode) nodeUp(node membership.Node) {
 	m.mu.change(func() { m.addPeer(node) }) // AwaitPromised may be waiting for a witness
 }
 
 // addPeer does the work of nodeUp. The caller holds mu.
-func (m *Member) addPeer(node membership.Node) {
+func (m *LocalNode) addPeer(node membership.Node) {
 	if known := m.peers[node.Name]; known != nil {
 		wasSilentLong := !known.silentSince.IsZero() && time.Since(known.silentSince) >= m.timing().Lease
 		if known.Node == node && !wasSilentLong {
@@ -61,13 +61,13 @@ func (m *Member) addPeer(node membership.Node) {
 }
 
 // isWitness reports whether gossip has found a node to be a witness. The caller holds mu.
-func (m *Member) isWitness(node string) bool {
+func (m *LocalNode) isWitness(node string) bool {
 	known := m.peers[node]
 	return known != nil && known.Role == configs.RoleWitness
 }
 
 // nodeDown removes a node that gossip has declared dead or stopped from the elections. Its streams stay open.
-func (m *Member) nodeDown(node string) {
+func (m *LocalNode) nodeDown(node string) {
 	m.mu.change(func() {
 		if known := m.peers[node]; known != nil && known.silentSince.IsZero() {
 			m.log.Warn(LogNodeSilent, "node", node)
@@ -78,12 +78,12 @@ func (m *Member) nodeDown(node string) {
 }
 
 // removeFromElections removes a node from the elections of all shards.
-func (m *Member) removeFromElections(node string) {
+func (m *LocalNode) removeFromElections(node string) {
 	m.notifyAll(func(machine *role.StateMachine) { machine.RemovePeer(now(), node) })
 }
 
 // applyReceived passes a node's latest states to the elections. It is idempotent. The caller holds mu.
-func (m *Member) applyReceived(node string) {
+func (m *LocalNode) applyReceived(node string) {
 	received := m.receivers[node]
 	if received == nil {
 		return
@@ -101,7 +101,7 @@ func (m *Member) applyReceived(node string) {
 }
 
 // linkHandler handles the link's events. See link.Handler for its methods.
-type linkHandler struct{ *Member }
+type linkHandler struct{ *LocalNode }
 
 func (h linkHandler) Admit(node string) error {
 	if !slices.Contains(h.cfg.Cluster.Voters, node) {
@@ -128,15 +128,15 @@ func (h linkHandler) ReceiverOpened(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.receivers[node] = &incomingStream{}
-	h.watchAll(func(w *insync.PromiseTracker) { w.RecordStreamOpened(node) })
-	h.sendStates() // for shardState.Unconnected
+	h.watchAll(func(w *insync.StandbySyncTracker) { w.RecordStreamOpened(node) })
+	h.sendStates() // for shardAdvertisement.Unconnected
 }
 
 func (h linkHandler) ReceiverClosed(node string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.receivers, node)
-	h.watchAll(func(w *insync.PromiseTracker) { w.RecordStreamClosed(now(), node) })
+	h.watchAll(func(w *insync.StandbySyncTracker) { w.RecordStreamClosed(now(), node) })
 	if known := h.peers[node]; known != nil {
 		known.unconnectedSince = time.Now()
 	}
@@ -203,7 +203,7 @@ func (h linkHandler) applyConnections(node string, encoded []byte) error {
 			h.log.Error("this gateway cannot keep all connections", "node", node, "error", err, "remedy", "raise node.max_connections")
 		}
 		r.lacksRoom = true
-		h.watchAll(func(w *insync.PromiseTracker) { w.RecordNoRoom(node) })
+		h.watchAll(func(w *insync.StandbySyncTracker) { w.RecordNoRoom(node) })
 	})
 	return nil
 }
@@ -222,7 +222,7 @@ func (h linkHandler) update(node string, change func(*incomingStream)) {
 // removeUnlessAlive handles a node that sends updates while gossip still considers it dead. The updates have put it back into
 // the elections. If it failed again now, gossip would report nothing, and the node would stay there for ever. So it is
 // removed after one lease period, unless gossip has found it alive by then. The caller holds mu.
-func (m *Member) removeUnlessAlive(node *peer) {
+func (m *LocalNode) removeUnlessAlive(node *peer) {
 	since := node.silentSince
 	time.AfterFunc(m.timing().Lease, func() {
 		m.mu.Lock()

@@ -49,8 +49,8 @@ type unicastUpdate struct {
 	update *link.Update
 }
 
-// sendRound lists which streams get which updates in one iteration of sendUpdates.
-type sendRound struct {
+// sendPlan lists which streams get which updates in one iteration of sendUpdates.
+type sendPlan struct {
 	changesTo    recipients
 	statesTo     recipients
 	snapshotTo   recipients
@@ -64,11 +64,11 @@ type sendRound struct {
 
 // sendUpdates sends changes to the other nodes until the member is closed. It sends changed connections before a
 // changed state. So when a successor reads that it must take over, it already knows all connections.
-func (m *Member) sendUpdates() {
+func (m *LocalNode) sendUpdates() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	var woken <-chan struct{}
-	underWay := snapshots{}
+	underWay := tableSnapshots{}
 	defer underWay.stop()
 	for {
 		select {
@@ -107,11 +107,11 @@ func (m *Member) sendUpdates() {
 
 // nextRound returns what to send now, and marks it as sent. A stream gets a barrier or a sync promise only after its snapshot is
 // complete, or the standby would confirm or trust connections that it does not have yet.
-func (m *Member) nextRound(underWay snapshots) (r sendRound) {
+func (m *LocalNode) nextRound(underWay tableSnapshots) (r sendPlan) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	hasNewState := m.hasNewStates.Swap(false)
-	r.isServing = slices.ContainsFunc(m.elections, func(e *Election) bool { return query(e, (*role.StateMachine).IsServing) })
+	r.isServing = slices.ContainsFunc(m.elections, func(e *ShardElection) bool { return query(e, (*role.StateMachine).IsServing) })
 	for _, s := range m.senders {
 		if hasNewState || s.needsSnapshot {
 			r.statesTo = append(r.statesTo, s)
@@ -145,19 +145,19 @@ func (m *Member) nextRound(underWay snapshots) (r sendRound) {
 	return r
 }
 
-// shardState is what a gateway sends to other nodes about a shard.
-type shardState struct {
+// shardAdvertisement is what a gateway sends to other nodes about a shard.
+type shardAdvertisement struct {
 	role.ShardReport
 	Unconnected []string // only with a lease: the voters that have no stream to the gateway
 	Marks       []byte   // see LocalShard.Marks
 }
 
 // states returns the update with this gateway's state for each shard.
-func (m *Member) states(unconnected []string) *link.Update {
+func (m *LocalNode) states(unconnected []string) *link.Update {
 	reading := clock.ReadingAt(time.Now())
 	states := &link.States{Boot: reading.Boot, SinceBoot: int64(reading.SinceBoot)}
 	for _, e := range m.elections {
-		s := shardState{ShardReport: query(e, func(machine *role.StateMachine) role.ShardReport { return machine.Report(now()) })}
+		s := shardAdvertisement{ShardReport: query(e, func(machine *role.StateMachine) role.ShardReport { return machine.Report(now()) })}
 		s.Marks = e.localShard.Marks()
 		if e.needsLease() {
 			s.Unconnected = unconnected
@@ -168,7 +168,7 @@ func (m *Member) states(unconnected []string) *link.Update {
 }
 
 // sendStates makes sendUpdates send the states to all nodes.
-func (m *Member) sendStates() {
+func (m *LocalNode) sendStates() {
 	m.hasNewStates.Store(true)
 	signal(m.unsent)
 }
@@ -176,7 +176,7 @@ func (m *Member) sendStates() {
 // changesInterval returns how long changes are batched before they are replicated. A longer interval saves wake-ups, but a
 // crash resets the connections that are not replicated yet. If n gateways share the traffic (`spread`), each gets 1/n of the
 // new connections, so it can wait n times as long for the same loss.
-func (m *Member) changesInterval() time.Duration {
+func (m *LocalNode) changesInterval() time.Duration {
 	holders := map[string]bool{m.cfg.Node.Name: true}
 	for _, e := range m.elections {
 		if e.cfg.Of.Spread {
@@ -187,7 +187,7 @@ func (m *Member) changesInterval() time.Duration {
 }
 
 // requestSnapshots makes sendUpdates send all states and connections to all nodes again.
-func (m *Member) requestSnapshots() {
+func (m *LocalNode) requestSnapshots() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.senders {
@@ -197,7 +197,7 @@ func (m *Member) requestSnapshots() {
 }
 
 // sendTo sends an update to one node. The update is lost if no stream to this node is open.
-func (m *Member) sendTo(node string, update *link.Update) {
+func (m *LocalNode) sendTo(node string, update *link.Update) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.senders {

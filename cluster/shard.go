@@ -29,9 +29,9 @@ const (
 // ticksPerHeartbeat is how often in a heartbeat a gateway reads its eligibility and its decisions.
 const ticksPerHeartbeat = 2
 
-// Election runs the role.StateMachine of one shard: it passes events to the machine, and carries out the machine's effects.
-type Election struct {
-	m          *Member
+// ShardElection runs the role.StateMachine of one shard: it passes events to the machine, and carries out the machine's effects.
+type ShardElection struct {
+	m          *LocalNode
 	localShard LocalShard // nil for a witness
 	cfg        *configs.Shard
 	log        *slog.Logger
@@ -40,7 +40,7 @@ type Election struct {
 	mu          condMutex // see update and query
 	machine     *role.StateMachine
 	published   role.ShardReport // the report after the last update
-	syncPromise *insync.PromiseTracker
+	syncPromise *insync.StandbySyncTracker
 
 	switching    sync.Mutex // held during a switchover
 	isPreempting atomic.Bool
@@ -58,8 +58,8 @@ type Election struct {
 	isolatedAt       time.Time // time of the last check without any reply
 }
 
-func newElection(m *Member, cfg *configs.Shard, localShard LocalShard, merge lease.MergeFunc) *Election {
-	e := &Election{m: m, localShard: localShard, cfg: cfg, log: m.log.With("virtual_ip", cfg.Name), news: make(chan struct{}, 1)}
+func newElection(m *LocalNode, cfg *configs.Shard, localShard LocalShard, merge lease.MergeFunc) *ShardElection {
+	e := &ShardElection{m: m, localShard: localShard, cfg: cfg, log: m.log.With("virtual_ip", cfg.Name), news: make(chan struct{}, 1)}
 	e.syncPromise = m.newWatch()
 	self, voters := m.cfg.Node.Name, m.cfg.Cluster.Voters
 	e.machine = role.New(role.Config{
@@ -75,11 +75,11 @@ func newElection(m *Member, cfg *configs.Shard, localShard LocalShard, merge lea
 	return e
 }
 
-func (e *Election) needsLease() bool { return e.localShard != nil && e.cfg.NeedsLease() }
+func (e *ShardElection) needsLease() bool { return e.localShard != nil && e.cfg.NeedsLease() }
 
 // inherit returns the address and the term that the former daemon has left on the host. If the term is unreadable, it is 0,
 // so this gateway yields to any other active gateway.
-func (e *Election) inherit() (left role.InheritedState) {
+func (e *ShardElection) inherit() (left role.InheritedState) {
 	var err error
 	if left.Term, err = readTerm(e.m.cfg.Node, e.cfg.Name); err != nil {
 		e.log.Error("cannot read the term of the previous daemon", "error", err)
@@ -119,19 +119,19 @@ func now() time.Time {
 }
 
 // query calls question on the election's machine with the lock held, and returns the result.
-func query[T any](e *Election, question func(*role.StateMachine) T) T {
+func query[T any](e *ShardElection, question func(*role.StateMachine) T) T {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return question(e.machine)
 }
 
 // await waits until a condition holds for the machine, or returns ctx's error.
-func (e *Election) await(ctx context.Context, holds func(*role.StateMachine) bool) error {
+func (e *ShardElection) await(ctx context.Context, holds func(*role.StateMachine) bool) error {
 	return e.mu.await(ctx, func() bool { return holds(e.machine) })
 }
 
 // update changes the machine. If its report changes too, the other nodes get the new report.
-func (e *Election) update(change func(*role.StateMachine)) {
+func (e *ShardElection) update(change func(*role.StateMachine)) {
 	e.mu.change(func() {
 		change(e.machine)
 		if r := e.machine.Report(now()); !reflect.DeepEqual(r, e.published) {
@@ -142,13 +142,13 @@ func (e *Election) update(change func(*role.StateMachine)) {
 }
 
 // notify passes an event to the machine, and wakes run to carry out the effects.
-func (e *Election) notify(event func(*role.StateMachine)) {
+func (e *ShardElection) notify(event func(*role.StateMachine)) {
 	e.update(event)
 	signal(e.news)
 }
 
 // setPeerReport passes another gateway's report to the machine.
-func (e *Election) setPeerReport(node string, r role.ShardReport) {
+func (e *ShardElection) setPeerReport(node string, r role.ShardReport) {
 	e.notify(func(machine *role.StateMachine) {
 		e.syncPromise.RecordReport(now(), node, r.Serving)
 		before := machine.Active()
@@ -163,7 +163,7 @@ func (e *Election) setPeerReport(node string, r role.ShardReport) {
 }
 
 // run steps the machine and carries out its effects, until the member is closed.
-func (e *Election) run() {
+func (e *ShardElection) run() {
 	ticker := time.NewTicker(e.m.timing().Heartbeat / ticksPerHeartbeat)
 	defer ticker.Stop()
 	for {
@@ -189,7 +189,7 @@ func (e *Election) run() {
 }
 
 // tick passes the time and this gateway's eligibility to the machine.
-func (e *Election) tick() {
+func (e *ShardElection) tick() {
 	eligibility, unreached := e.localShard.Eligibility()
 	e.update(func(machine *role.StateMachine) {
 		before := machine.State()
@@ -206,7 +206,7 @@ func (e *Election) tick() {
 
 // logStandbys logs which standbys the active gateway has lost or gained. Gossip does not tell that: a node can be alive while its
 // link is cut, or while its table is too small.
-func (e *Election) logStandbys() {
+func (e *ShardElection) logStandbys() {
 	var isActive bool
 	standbys := query(e, func(machine *role.StateMachine) []string {
 		isActive = machine.State().Active
@@ -231,7 +231,7 @@ func (e *Election) logStandbys() {
 
 // readDecisions reads this gateway's decisions about servers for the other gateways, if it serves the shard. It reads them
 // with the lock held, so that older decisions never replace newer decisions.
-func (e *Election) readDecisions() {
+func (e *ShardElection) readDecisions() {
 	e.update(func(machine *role.StateMachine) {
 		if machine.IsServing() {
 			machine.SetDecisions(e.localShard.Decisions())
@@ -239,7 +239,7 @@ func (e *Election) readDecisions() {
 	})
 }
 
-func (e *Election) carryOut(effect role.Effect) {
+func (e *ShardElection) carryOut(effect role.Effect) {
 	switch effect := effect.(type) {
 	case role.Activate:
 		began := time.Now()
@@ -253,7 +253,7 @@ func (e *Election) carryOut(effect role.Effect) {
 		e.m.requestSnapshots()
 	case role.StandBy:
 		e.localShard.StandBy()
-		e.watch((*insync.PromiseTracker).Reset) // the predecessor's last sync promise may have arrived during Activate
+		e.watch((*insync.StandbySyncTracker).Reset) // the predecessor's last sync promise may have arrived during Activate
 		e.log.Warn("virtual IP relinquished", "reason", cmp.Or(effect.Reason, "election"))
 		e.tick() // the reason for a handover, such as a missing route, may apply only to an active gateway
 	case role.Announce:

@@ -10,31 +10,31 @@ import (
 // delays changes and states by a few milliseconds at most.
 const snapshotBacklog = 16
 
-// snapshots holds the full copies of the connection table that are being sent, by stream. Their batches are interleaved with
+// tableSnapshots holds the full copies of the connection table that are being sent, by stream. Their batches are interleaved with
 // the ongoing changes. Each batch is read just before it is queued, so it never overwrites a newer change at the receiver.
 // Only sendUpdates uses this type.
-type snapshots map[*outgoingStream]snapshot
+type tableSnapshots map[*outgoingStream]tableSnapshot
 
-type snapshot struct {
+type tableSnapshot struct {
 	next func() (batch []byte, ok bool)
 	stop func()
 }
 
 // begin starts or restarts a snapshot on each stream. It sends the first batch at once, because that batch describes the
 // record layout, without which the receiver cannot decode any changes.
-func (all snapshots) begin(to recipients, from Replication) {
+func (all tableSnapshots) begin(to recipients, from ConnTableSync) {
 	for _, s := range to {
 		if prev, has := all[s]; has {
 			prev.stop()
 		}
 		next, stop := iter.Pull(from.Snapshot)
-		all[s] = snapshot{next, stop}
+		all[s] = tableSnapshot{next, stop}
 		all[s].sendSome(recipients{s}, 1)
 	}
 }
 
 // advance sends the next batches of each snapshot. After the last batch it sends the sessions, and then SnapshotEnd.
-func (all snapshots) advance(from Replication) {
+func (all tableSnapshots) advance(from ConnTableSync) {
 	var completed recipients
 	for s, each := range all {
 		if s.HasEnded() {
@@ -55,7 +55,7 @@ func (all snapshots) advance(from Replication) {
 }
 
 // sendSome sends up to the given number of batches, and reports whether the snapshot is complete.
-func (s snapshot) sendSome(to recipients, batches int) (isComplete bool) {
+func (s tableSnapshot) sendSome(to recipients, batches int) (isComplete bool) {
 	for range batches {
 		batch, ok := s.next()
 		if !ok {
@@ -66,7 +66,7 @@ func (s snapshot) sendSome(to recipients, batches int) (isComplete bool) {
 	return false
 }
 
-func (all snapshots) stop() {
+func (all tableSnapshots) stop() {
 	for _, each := range all {
 		each.stop()
 	}

@@ -21,7 +21,7 @@ import (
 // manyBatches is more than may wait on a stream.
 const manyBatches = 6000
 
-// crowded is a Replication with a long snapshot.
+// crowded is a ConnTableSync with a long snapshot.
 type crowded struct {
 	standby
 	read, rounds atomic.Int64 // batches of the snapshot; calls of Changes
@@ -58,7 +58,7 @@ func (n slowNode) HandleUpdate(_ string, update *link.Update) error {
 }
 
 // openLink gives a member a link, and returns its address.
-func openLink(t *testing.T, m *Member, name string, events link.Handler) string {
+func openLink(t *testing.T, m *LocalNode, name string, events link.Handler) string {
 	t.Helper()
 	m.cfg.Node.Name, m.cfg.Cluster.SecretFile = name, filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(m.cfg.Cluster.SecretFile, []byte("0nly.for.these.Tests.of.the.cluster\n"), 0o600); err != nil {
@@ -84,8 +84,8 @@ func TestSnapshotWaitsForSlowNode(t *testing.T) {
 	active, gateway, slow := newLinkHandler(t), &crowded{}, slowNode{newLinkHandler(t), make(chan *link.Update)}
 	active.replication = gateway
 	active.barrier++
-	openLink(t, active.Member, "g1", active)
-	active.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: openLink(t, slow.Member, "g2", slow)})
+	openLink(t, active.LocalNode, "g1", active)
+	active.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: openLink(t, slow.LocalNode, "g2", slow)})
 	go active.sendUpdates()
 	next := func() *link.Update {
 		select {
@@ -128,14 +128,14 @@ func TestSnapshotWaitsForSlowNode(t *testing.T) {
 func TestSnapshotBeginsAtOnce(t *testing.T) {
 	t.Parallel()
 	active, slow := newLinkHandler(t), slowNode{newLinkHandler(t), make(chan *link.Update)}
-	openLink(t, active.Member, "g1", active)
-	active.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: openLink(t, slow.Member, "g2", slow)})
+	openLink(t, active.LocalNode, "g1", active)
+	active.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: openLink(t, slow.LocalNode, "g2", slow)})
 	var to recipients
 	for len(to) == 0 {
 		<-active.unsent // the opening of the stream signals it
 		to = active.nextRound(nil).snapshotTo
 	}
-	underWay := snapshots{}
+	underWay := tableSnapshots{}
 	defer underWay.stop()
 	underWay.begin(to, &crowded{})
 	to.sendConnections([]byte("change"))
@@ -144,7 +144,7 @@ func TestSnapshotBeginsAtOnce(t *testing.T) {
 	}
 }
 
-// small is a Replication whose table has no room.
+// small is a ConnTableSync whose table has no room.
 type small struct{ standby }
 
 func (small) Apply(*replica.Batch) error { return replica.ErrNoRoom }

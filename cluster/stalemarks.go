@@ -12,7 +12,7 @@ import (
 
 // exchangeMarks publishes this gateway's marks, and passes the gateway those of the other nodes, if they have changed. Only run
 // calls it.
-func (e *Election) exchangeMarks() {
+func (e *ShardElection) exchangeMarks() {
 	if own := e.localShard.Marks(); !bytes.Equal(own, e.ownMarks) {
 		e.ownMarks = own
 		e.m.sendStates()
@@ -27,7 +27,7 @@ func (e *Election) exchangeMarks() {
 
 // marksOfPeers returns a shard's marks at each live gateway that has sent its state. It also lists each known witness, without marks.
 // isServed is true if one of these gateways serves the shard.
-func (m *Member) marksOfPeers(shard string) (heard map[string][]byte, isServed bool) {
+func (m *LocalNode) marksOfPeers(shard string) (heard map[string][]byte, isServed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	heard = map[string][]byte{}

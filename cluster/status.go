@@ -30,7 +30,7 @@ func (n Node) HasOtherConfiguration() bool {
 
 // Nodes returns the status of this node and of all that were alive since its start, sorted by name. It leaves out
 // dead nodes that are no longer in cluster.voters.
-func (m *Member) Nodes() (out []Node) {
+func (m *LocalNode) Nodes() (out []Node) {
 	if m.gossip == nil {
 		return nil
 	}
@@ -51,7 +51,7 @@ func (m *Member) Nodes() (out []Node) {
 }
 
 // isConnected reports whether node is the local node, or has an open stream to the local node. The caller holds mu.
-func (m *Member) isConnected(node string) bool {
+func (m *LocalNode) isConnected(node string) bool {
 	return node == m.cfg.Node.Name || m.receivers[node] != nil
 }
 
@@ -85,7 +85,7 @@ func (v VirtualIP) Standby(nodes []Node) (out []string) {
 }
 
 // VirtualIPs returns the status of all virtual IPs, in the order of the configuration.
-func (m *Member) VirtualIPs() (out []VirtualIP) {
+func (m *LocalNode) VirtualIPs() (out []VirtualIP) {
 	for _, e := range m.elections {
 		status := query(e, func(machine *role.StateMachine) VirtualIP {
 			return VirtualIP{
@@ -106,7 +106,7 @@ func (m *Member) VirtualIPs() (out []VirtualIP) {
 }
 
 // gatewaysWithoutMajority returns the other gateways that could get no lease for a shard without this node's vote.
-func (m *Member) gatewaysWithoutMajority(shard string) (names []string) {
+func (m *LocalNode) gatewaysWithoutMajority(shard string) (names []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	voters := m.cfg.Cluster.Voters
@@ -122,12 +122,12 @@ func (m *Member) gatewaysWithoutMajority(shard string) (names []string) {
 }
 
 // Active returns the name of the active gateway, or "" if none is known.
-func (e *Election) Active() string { return query(e, (*role.StateMachine).Holder) }
+func (e *ShardElection) Active() string { return query(e, (*role.StateMachine).Holder) }
 
 // IsCutOff reports whether this gateway's own network is the likely reason why it reaches no server.
-func (e *Election) IsCutOff() bool { return query(e, (*role.StateMachine).IsCutOff) }
+func (e *ShardElection) IsCutOff() bool { return query(e, (*role.StateMachine).IsCutOff) }
 
 // IsReachedElsewhere reports whether another gateway that can take over reaches the server, see election.StateMachine.
-func (e *Election) IsReachedElsewhere(server string) bool {
+func (e *ShardElection) IsReachedElsewhere(server string) bool {
 	return query(e, func(machine *role.StateMachine) bool { return machine.ReachedElsewhere(server) })
 }

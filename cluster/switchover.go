@@ -13,7 +13,7 @@ import (
 
 // Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best
 // one. It returns when the other gateway serves the virtual IP, or with an error if none has taken over after the time of a lease.
-func (m *Member) Switchover(shard, to string) error {
+func (m *LocalNode) Switchover(shard, to string) error {
 	e := m.Election(shard)
 	if e == nil {
 		return fmt.Errorf("virtual IP %q is not configured", shard)
@@ -21,7 +21,7 @@ func (m *Member) Switchover(shard, to string) error {
 	return e.switchOver(to)
 }
 
-func (e *Election) switchOver(to string) error {
+func (e *ShardElection) switchOver(to string) error {
 	m, shard := e.m, e.cfg.Name
 	e.switching.Lock()
 	defer e.switching.Unlock()
@@ -57,7 +57,7 @@ const serveWithin = 10 * time.Second
 const syncWithin = 3 * time.Second
 
 // awaitSuccessor waits, for a limited time, until a gateway is ready to take over: to, or any gateway if to is "".
-func (e *Election) awaitSuccessor(to string) {
+func (e *ShardElection) awaitSuccessor(to string) {
 	ctx, cancel := context.WithTimeout(e.m.ctx, syncWithin)
 	defer cancel()
 	isWanted := func(name string) bool { return to == "" || name == to }
@@ -67,7 +67,7 @@ func (e *Election) awaitSuccessor(to string) {
 }
 
 // chooseSuccessor returns the gateway for a switchover: to, or the best one if to is "".
-func (e *Election) chooseSuccessor(to string) (string, error) {
+func (e *ShardElection) chooseSuccessor(to string) (string, error) {
 	e.awaitSuccessor(to)
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -93,7 +93,7 @@ func (e *Election) chooseSuccessor(to string) (string, error) {
 }
 
 // preempt begins the switchover to a preferred gateway that has returned, unless such a switchover runs.
-func (e *Election) preempt() {
+func (e *ShardElection) preempt() {
 	to := query(e, func(machine *role.StateMachine) string { return machine.Preemptor(now()) })
 	if to == "" || !query(e, (*role.StateMachine).IsServing) {
 		return
@@ -116,14 +116,14 @@ func (e *Election) preempt() {
 const preemptPause = 10 * time.Second
 
 // waitForStandby waits until this gateway has stopped serving the virtual IP, and returns false if ctx ends first.
-func (e *Election) waitForStandby(ctx context.Context) bool {
+func (e *ShardElection) waitForStandby(ctx context.Context) bool {
 	return e.await(ctx, func(machine *role.StateMachine) bool { return !machine.IsServing() }) == nil
 }
 
 // HandOver hands all virtual IPs over to other gateways, and returns the names of those that have moved. It waits at most
 // limit for a successor, which may first have to receive all connections. Cancelling ctx only cuts short the wait for clients
 // (see LocalShard.DisconnectClients).
-func (m *Member) HandOver(ctx context.Context, limit time.Duration) (moved []string) {
+func (m *LocalNode) HandOver(ctx context.Context, limit time.Duration) (moved []string) {
 	defer m.disconnectClients(ctx)()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
@@ -143,7 +143,7 @@ func canHandOver(machine *role.StateMachine) bool {
 }
 
 // disconnectClients calls LocalShard.DisconnectClients for all virtual IPs that can move, at the same time.
-func (m *Member) disconnectClients(ctx context.Context) (end func()) {
+func (m *LocalNode) disconnectClients(ctx context.Context) (end func()) {
 	moving := m.electionsWhere(canHandOver)
 	// The virtual IPs move together, so none disconnects its clients until all are ready. Otherwise the clients of one virtual
 	// IP would be locked out while a download finishes at another.

@@ -13,17 +13,19 @@ import (
 
 const (
 	syncPromiseHeartbeats = 2 // the length of a sync promise
-	// settleTime is how long after Replication.SyncPromise a packet on another processor may still act on the former value.
+	// settleTime is how long after ConnTableSync.SyncPromise a packet on another processor may still act on the former value.
 	settleTime = 10 * time.Millisecond
 )
 
-func (m *Member) syncPromiseLength() time.Duration {
+func (m *LocalNode) syncPromiseLength() time.Duration {
 	return syncPromiseHeartbeats * m.timing().Heartbeat
 }
 
 // endOfSyncPromise returns until when this gateway must keep a sync promise that it gives now. As for the lease, the margin for clock
 // drift is a tenth.
-func (m *Member) endOfSyncPromise() time.Time { return time.Now().Add(m.syncPromiseLength() * 11 / 10) }
+func (m *LocalNode) endOfSyncPromise() time.Time {
+	return time.Now().Add(m.syncPromiseLength() * 11 / 10)
+}
 
 // sentSyncPromise is the last sync promise that this gateway has given to another gateway.
 type sentSyncPromise struct {
@@ -34,7 +36,7 @@ type sentSyncPromise struct {
 
 // inheritSyncPromises assumes that the former daemon has given a sync promise to every other node, just before it ended. Only gossip can
 // tell which of these nodes are witnesses.
-func (m *Member) inheritSyncPromises() {
+func (m *LocalNode) inheritSyncPromises() {
 	for _, node := range m.cfg.Cluster.Voters {
 		if node != m.cfg.Node.Name {
 			m.syncPromises[node] = sentSyncPromise{until: m.endOfSyncPromise()}
@@ -50,7 +52,7 @@ type dataplanePromise struct {
 }
 
 // extend makes the data plane keep a sync promise until a time. It returns from when no packet can open a gate without a confirmation.
-func (p *dataplanePromise) extend(plane Replication, until time.Time) (settledAt time.Time) {
+func (p *dataplanePromise) extend(plane ConnTableSync, until time.Time) (settledAt time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	prev := p.until
@@ -66,7 +68,7 @@ func (p *dataplanePromise) extend(plane Replication, until time.Time) (settledAt
 
 // giveSyncPromise handles a standby's request. sendUpdates answers it after the changes that it collects from now on, which include
 // every gate that has opened without this standby.
-func (m *Member) giveSyncPromise(node string, request *link.SyncPromiseRequest) {
+func (m *LocalNode) giveSyncPromise(node string, request *link.SyncPromiseRequest) {
 	until := m.endOfSyncPromise()
 	settledAt := m.dataplanePromise.extend(m.replication, until)
 	m.mu.Lock()
@@ -80,7 +82,7 @@ func (m *Member) giveSyncPromise(node string, request *link.SyncPromiseRequest) 
 }
 
 // takeSyncPromise returns the answer that is due to a node's request, or nil, and marks it as sent. The caller holds mu.
-func (m *Member) takeSyncPromise(node string) *link.Update {
+func (m *LocalNode) takeSyncPromise(node string) *link.Update {
 	given := m.syncPromises[node]
 	if given.request == nil || time.Now().Before(given.settledAt) {
 		return nil
@@ -94,7 +96,7 @@ func (m *Member) takeSyncPromise(node string) *link.Update {
 //
 // Unlike AwaitStandbys, it also waits for a gateway that seems dead, because that gateway may be about to take over. It need not
 // wait for a sync promise that is given after the call, because such a sync promise follows the changes in the stream.
-func (m *Member) AwaitPromised(ctx context.Context) {
+func (m *LocalNode) AwaitPromised(ctx context.Context) {
 	holders := m.inSyncStandbys()
 	if len(holders) == 0 {
 		return
@@ -113,7 +115,7 @@ type inSyncStandby struct {
 	until time.Time
 }
 
-func (m *Member) inSyncStandbys() (holders []inSyncStandby) {
+func (m *LocalNode) inSyncStandbys() (holders []inSyncStandby) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for node, given := range m.syncPromises {

@@ -11,21 +11,23 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// This file is the standby's side of sync promises: it asks for them, and tells each shard's insync.PromiseTracker what happens.
+// This file is the standby's side of sync promises: it asks for them, and tells each shard's insync.StandbySyncTracker what happens.
 
 // LogDistrust is logged when a takeover has less than replica.TrustAll.
 const LogDistrust = "open connections may lose their backups in this takeover"
 
-func (m *Member) newWatch() *insync.PromiseTracker {
+func (m *LocalNode) newWatch() *insync.StandbySyncTracker {
 	// The result of a check arrives one timeout after its SYN, and the next result one timeout later.
 	return insync.New(insync.Config{Length: m.syncPromiseLength(), MaxGap: m.syncPromiseLength() + 2*m.checkTimeout()})
 }
 
 // watch calls f with the election's lock held.
-func (e *Election) watch(f func(*insync.PromiseTracker)) { e.mu.change(func() { f(e.syncPromise) }) }
+func (e *ShardElection) watch(f func(*insync.StandbySyncTracker)) {
+	e.mu.change(func() { f(e.syncPromise) })
+}
 
 // watchAll passes an event to the watches of all shards.
-func (m *Member) watchAll(event func(*insync.PromiseTracker)) {
+func (m *LocalNode) watchAll(event func(*insync.StandbySyncTracker)) {
 	for _, e := range m.elections {
 		e.watch(event)
 	}
@@ -33,11 +35,11 @@ func (m *Member) watchAll(event func(*insync.PromiseTracker)) {
 
 // renewSyncPromises asks for sync promises until the member is closed. It is not part of checkLoop, where the check of one dead gateway
 // would delay the requests to the others.
-func (m *Member) renewSyncPromises() { m.onEachTick(m.askForSyncPromises) }
+func (m *LocalNode) renewSyncPromises() { m.onEachTick(m.askForSyncPromises) }
 
 // askForSyncPromises sends a request to each gateway whose sync promise this gateway needs, unless the last request is unanswered. So a
 // standby that falls behind in the stream does not keep the active gateway waiting.
-func (m *Member) askForSyncPromises() {
+func (m *LocalNode) askForSyncPromises() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.senders {
@@ -50,12 +52,12 @@ func (m *Member) askForSyncPromises() {
 
 // needsSyncPromise reports whether this gateway has all connections of a node, and may have to take a shard over from it. The caller
 // holds mu.
-func (m *Member) needsSyncPromise(node string) bool {
+func (m *LocalNode) needsSyncPromise(node string) bool {
 	received := m.receivers[node]
 	if m.replication == nil || received == nil || !received.sentAll || received.lacksRoom {
 		return false
 	}
-	return slices.ContainsFunc(m.elections, func(e *Election) bool {
+	return slices.ContainsFunc(m.elections, func(e *ShardElection) bool {
 		return query(e, func(machine *role.StateMachine) bool {
 			return !machine.IsServing() && (received.states[e.cfg.Name].Serving || e.syncPromise.IsRelinquishedBy(now(), node))
 		})
@@ -64,7 +66,7 @@ func (m *Member) needsSyncPromise(node string) bool {
 
 // acceptSyncPromise handles the answer to a request. The sync promise covers the shards that the node serves according to its last states,
 // because the node replicates all connections of a shard before it answers again.
-func (m *Member) acceptSyncPromise(node string, answer *link.SyncPromise) {
+func (m *LocalNode) acceptSyncPromise(node string, answer *link.SyncPromise) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	received := m.receivers[node]
@@ -78,7 +80,7 @@ func (m *Member) acceptSyncPromise(node string, answer *link.SyncPromise) {
 	}
 	for _, e := range m.elections {
 		isOnlyServer := received.states[e.cfg.Name].Serving && !m.isServedBesides(node, e.cfg.Name)
-		e.watch(func(w *insync.PromiseTracker) {
+		e.watch(func(w *insync.StandbySyncTracker) {
 			if isOnlyServer && !e.machine.IsServing() {
 				w.Accept(node, askedAt, time.Duration(answer.Length))
 			} else {
@@ -90,7 +92,7 @@ func (m *Member) acceptSyncPromise(node string, answer *link.SyncPromise) {
 
 // isServedBesides reports whether a further live gateway says that it serves a shard, as during a partition. The records of
 // the two gateways then overwrite each other. The caller holds mu.
-func (m *Member) isServedBesides(node, shard string) bool {
+func (m *LocalNode) isServedBesides(node, shard string) bool {
 	for name, other := range m.peers {
 		if name == node || !other.silentSince.IsZero() {
 			continue
@@ -104,7 +106,7 @@ func (m *Member) isServedBesides(node, shard string) bool {
 
 // awaitSyncPromise waits, for at most a heartbeat, until this gateway has a fresh sync promise. A gateway can be named as a successor as
 // soon as it has all connections, which is before its first sync promise.
-func (e *Election) awaitSyncPromise() {
+func (e *ShardElection) awaitSyncPromise() {
 	ctx, cancel := context.WithTimeout(e.m.ctx, e.m.timing().Heartbeat)
 	defer cancel()
 	e.m.askForSyncPromises()
@@ -113,7 +115,7 @@ func (e *Election) awaitSyncPromise() {
 
 // lacksSyncPromiseOf reports whether this gateway is a standby that waits for a sync promise of the active gateway. It would then distrust
 // its records in a takeover, so its status must not say that it is in sync.
-func (e *Election) lacksSyncPromiseOf(active string) bool {
+func (e *ShardElection) lacksSyncPromiseOf(active string) bool {
 	m := e.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -124,18 +126,18 @@ func (e *Election) lacksSyncPromiseOf(active string) bool {
 }
 
 // mustWatchAddress reports whether the shard's watch needs a check of the virtual IP.
-func (e *Election) mustWatchAddress() bool {
+func (e *ShardElection) mustWatchAddress() bool {
 	return query(e, func(machine *role.StateMachine) bool { return !machine.IsServing() && e.syncPromise.MustCheck(now()) })
 }
 
 // recordContact tells the watch when the gateway that has given the sync promise last replied to gossip.
-func (e *Election) recordContact() {
+func (e *ShardElection) recordContact() {
 	giver := query(e, func(*role.StateMachine) string { return e.syncPromise.Giver() })
 	if giver == "" {
 		return
 	}
 	lastSeenAt := e.m.gossip.LastSeenAt(giver)
-	e.watch(func(w *insync.PromiseTracker) {
+	e.watch(func(w *insync.StandbySyncTracker) {
 		if !lastSeenAt.IsZero() && w.Giver() == giver {
 			w.RecordContact(now().Add(-time.Since(lastSeenAt)))
 		}
@@ -143,10 +145,10 @@ func (e *Election) recordContact() {
 }
 
 // takeTrust returns how far this gateway may trust its records in a takeover that begins now, and forgets the sync promise.
-func (e *Election) takeTrust(term uint64) (trust replica.Trust) {
+func (e *ShardElection) takeTrust(term uint64) (trust replica.TrustLevel) {
 	e.recordContact()
 	var reason insync.DistrustReason
-	e.watch(func(w *insync.PromiseTracker) {
+	e.watch(func(w *insync.StandbySyncTracker) {
 		trust, reason = w.Trust(now())
 		w.Reset()
 	})

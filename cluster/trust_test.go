@@ -56,7 +56,7 @@ type fakePlane struct {
 	pledgedAt, pledgedUntil          atomic.Pointer[time.Time]
 	changesAtSyncPromise             atomic.Bool // a gate opens at the last moment after the first call of SyncPromise
 	handoverTime                     time.Duration
-	activated                        chan replica.Trust
+	activated                        chan replica.TrustLevel
 
 	mu  sync.Mutex
 	log bytes.Buffer
@@ -73,7 +73,9 @@ func (*fakePlane) Snapshot(func([]byte) bool)                    {}
 func (*fakePlane) Sessions(func([]byte) bool)                    {}
 func (*fakePlane) Eligibility() (election.Eligibility, []string) { return election.Eligible, nil }
 
-func (f *fakePlane) Activate(_ [][]byte, _ time.Duration, trust replica.Trust) { f.activated <- trust }
+func (f *fakePlane) Activate(_ [][]byte, _ time.Duration, trust replica.TrustLevel) {
+	f.activated <- trust
+}
 
 func (f *fakePlane) HandOver(_ uint64, yield func([]byte) bool) {
 	yield([]byte("connections"))
@@ -125,7 +127,7 @@ func newFixture(t *testing.T, name string, isActive bool) *fixture {
 	cfg.VirtualIPs[0].Services = []configs.Service{{
 		Ports: []configs.PortRange{{First: 80, Last: 80}}, Servers: []configs.Server{{Address: netip.MustParseAddr("10.0.0.1"), Port: 80}},
 	}}
-	plane := &fakePlane{activated: make(chan replica.Trust, 1)}
+	plane := &fakePlane{activated: make(chan replica.TrustLevel, 1)}
 	plane.hasAddress.Store(isActive)
 	if err := writeTerm(cfg.Node, "front", 1); err != nil {
 		t.Fatal(err)
@@ -168,7 +170,7 @@ func connectPair(t *testing.T, prepare func(g1, g2 *fixture)) (g1, g2 *fixture) 
 	if prepare != nil {
 		prepare(g1, g2)
 	}
-	link1, link2 := openLink(t, g1.Member, "g1", g1), openLink(t, g2.Member, "g2", g2)
+	link1, link2 := openLink(t, g1.LocalNode, "g1", g1), openLink(t, g2.LocalNode, "g2", g2)
 	g1.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: link2})
 	g2.nodeUp(membership.Node{Name: "g1", Role: configs.RoleGateway, Link: link1})
 	for _, p := range []*fixture{g1, g2} {
@@ -198,7 +200,7 @@ func (f *fixture) holdsSyncPromise() bool {
 	return query(f.elections[0], func(*role.StateMachine) bool { return f.elections[0].syncPromise.IsInForce(now()) })
 }
 
-func (f *fixture) wantTakeover(t *testing.T, want replica.Trust) {
+func (f *fixture) wantTakeover(t *testing.T, want replica.TrustLevel) {
 	t.Helper()
 	select {
 	case got := <-f.plane.activated:
@@ -233,9 +235,9 @@ func TestSyncPromiseWaitsForSnapshot(t *testing.T) {
 	h.giveSyncPromise("g2", &link.SyncPromiseRequest{AskedAt: 1})
 	time.Sleep(settleTime)
 	for i, round := range []struct {
-		underWay     snapshots
+		underWay     tableSnapshots
 		syncPromises int
-	}{{nil, 0}, {snapshots{h.senders[stream]: {}}, 0}, {nil, 1}, {nil, 0}} {
+	}{{nil, 0}, {tableSnapshots{h.senders[stream]: {}}, 0}, {nil, 1}, {nil, 0}} {
 		if got := len(h.nextRound(round.underWay).syncPromises); got != round.syncPromises {
 			t.Errorf("round %d has %d pledges", i, got)
 		}

@@ -18,8 +18,8 @@ import (
 )
 
 var sampleRequest = lease.Request{
-	Shard: "front", Scope: lease.Scope{"10.0.0.1"}, Ballot: 2 << 32, Length: 5 * time.Second, SentAt: 7,
-	Value: &lease.Value{Ballot: 2 << 32, Version: 3, Holder: "g2", Voters: []string{"g1", "g2"}, Scope: lease.Scope{"10.0.0.1"}, Data: []byte("stale")},
+	Shard: "front", Scope: lease.AddressScope{"10.0.0.1"}, Ballot: 2 << 32, Length: 5 * time.Second, SentAt: 7,
+	Value: &lease.Value{Ballot: 2 << 32, Version: 3, Holder: "g2", Voters: []string{"g1", "g2"}, Scope: lease.AddressScope{"10.0.0.1"}, Data: []byte("stale")},
 }
 
 // openVotes returns a voter that writes only when the test calls save, and the voter's replies.

@@ -7,18 +7,18 @@ import (
 	"strings"
 )
 
-// Balancers are the addresses of the balancers in front of a service. The gateway believes what they say about their clients.
+// TrustedProxies are the addresses of the balancers in front of a service. The gateway believes what they say about their clients.
 // With accept_proxy, each of their connections begins with a PROXY header, and the service refuses all other peers.
-type Balancers []netip.Prefix
+type TrustedProxies []netip.Prefix
 
 // balancersByWord has the meanings of the words that the file may have in place of a list.
 var balancersByWord = map[string]any{
-	"true":  Balancers{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")},
+	"true":  TrustedProxies{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")},
 	"false": nil,
 }
 
 // Contains reports whether a peer is among the balancers.
-func (b Balancers) Contains(peer netip.Addr) bool {
+func (b TrustedProxies) Contains(peer netip.Addr) bool {
 	return slices.ContainsFunc(b, func(p netip.Prefix) bool { return p.Contains(peer.WithZone("")) })
 }
 

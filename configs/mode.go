@@ -63,8 +63,8 @@ var Modes = [...]ModeTraits{
 
 func (m Mode) String() string { return Modes[m].Name }
 
-// Does returns the behaviour of the service's mode.
-func (s *Service) Does() ModeTraits { return Modes[s.Mode()] }
+// Traits returns the behaviour of the service's mode.
+func (s *Service) Traits() ModeTraits { return Modes[s.Mode()] }
 
 // Mode derives the service's mode from its keys, including those of its profile.
 func (s *Service) Mode() Mode {

@@ -36,7 +36,7 @@ func (x Server) HostName() string {
 	return x.Host
 }
 
-// AddressKey returns the server's key in Addresses, or "" if the file gives an IP address. The key is the host name, and for a replica
+// AddressKey returns the server's key in ResolvedAddresses, or "" if the file gives an IP address. The key is the host name, and for a replica
 // also the server's name, as in "web.example.org#r1".
 func (x Server) AddressKey() string {
 	if x.IsReplica {
@@ -89,11 +89,11 @@ func (c *Config) ofNamedServers(describe func(Server) string) (all []string) {
 	return slices.Compact(all)
 }
 
-// Addresses has the IP addresses of the servers with host names, by AddressKey. It lacks the servers that have no address.
-type Addresses map[string]netip.Addr
+// ResolvedAddresses has the IP addresses of the servers with host names, by AddressKey. It lacks the servers that have no address.
+type ResolvedAddresses map[string]netip.Addr
 
 // Of returns a server's address, which is invalid if it has none.
-func (a Addresses) Of(x Server) netip.Addr {
+func (a ResolvedAddresses) Of(x Server) netip.Addr {
 	if x.HostName() != "" {
 		return a[x.AddressKey()]
 	}
@@ -101,7 +101,7 @@ func (a Addresses) Of(x Server) netip.Addr {
 }
 
 // SetAddresses completes a configuration with the addresses of its host names. Call it before anything reads a server's Address.
-func (c *Config) SetAddresses(addresses Addresses) {
+func (c *Config) SetAddresses(addresses ResolvedAddresses) {
 	for _, s := range c.Services() {
 		for i, x := range s.Servers {
 			s.Servers[i].Address = addresses.Of(x)
@@ -110,7 +110,7 @@ func (c *Config) SetAddresses(addresses Addresses) {
 }
 
 // WithAddresses returns a copy of the configuration in which the host names have other addresses.
-func (c *Config) WithAddresses(addresses Addresses) *Config {
+func (c *Config) WithAddresses(addresses ResolvedAddresses) *Config {
 	next := *c
 	next.VirtualIPs = slices.Clone(c.VirtualIPs)
 	for v := range next.VirtualIPs {
@@ -124,7 +124,7 @@ func (c *Config) WithAddresses(addresses Addresses) *Config {
 }
 
 // CanUse reports whether Parse would accept an address for the servers with a key. others has the addresses of other keys.
-func (c *Config) CanUse(key string, address netip.Addr, others Addresses) bool {
+func (c *Config) CanUse(key string, address netip.Addr, others ResolvedAddresses) bool {
 	if _, err := parseAddress(address.String()); err != nil || c.vipOf(address) != nil {
 		return false
 	}
@@ -144,7 +144,7 @@ func (c *Config) CanUse(key string, address netip.Addr, others Addresses) bool {
 
 // mayHaveTwin reports whether another server of the service could be the same program as server x at an address. A name with IPv4 and
 // IPv6 addresses lists each machine twice, so its replicas must keep to one IP version.
-func (s *Service) mayHaveTwin(x Server, address netip.Addr, others Addresses) bool {
+func (s *Service) mayHaveTwin(x Server, address netip.Addr, others ResolvedAddresses) bool {
 	return slices.ContainsFunc(s.Servers, func(y Server) bool {
 		other := others.Of(y)
 		if y.Name == x.Name || !other.IsValid() || !s.havePortInCommon(x, s, y) {

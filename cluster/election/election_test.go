@@ -74,7 +74,7 @@ func (s *simulation) pass(d time.Duration) {
 	}
 }
 
-// run gives a gateway's StateMachine its input, as a cluster.Member does, and applies its decision.
+// run gives a gateway's StateMachine its input, as a cluster.LocalNode does, and applies its decision.
 func (s *simulation) run(g *gateway) {
 	for _, name := range s.names {
 		p := s.all[name]

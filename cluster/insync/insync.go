@@ -6,7 +6,7 @@
 // standby keeps renewing the sync promise. A takeover usually comes after the last sync promise has expired, so the standby also needs
 // evidence that the active gateway had stopped before the expiry.
 //
-// A PromiseTracker does no I/O and reads no clock. docs/design/cluster.md describes the whole mechanism.
+// A StandbySyncTracker does no I/O and reads no clock. docs/design/cluster.md describes the whole mechanism.
 package insync
 
 import (
@@ -15,7 +15,7 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// Config has the timers of a PromiseTracker.
+// Config has the timers of a StandbySyncTracker.
 type Config struct {
 	Length time.Duration // of a sync promise
 	// MaxGap is how long evidence stays valid without a further check. While a standby hangs or is cut off, the active gateway
@@ -44,8 +44,8 @@ const (
 	relinquished              // the gateway has reported that it no longer serves the shard
 )
 
-// PromiseTracker is what a standby knows about the last sync promise for one shard. All times are those of the standby's clock.
-type PromiseTracker struct {
+// StandbySyncTracker is what a standby knows about the last sync promise for one shard. All times are those of the standby's clock.
+type StandbySyncTracker struct {
 	c Config
 
 	giver   string         // the gateway that has given the sync promise; "" without a sync promise
@@ -58,44 +58,44 @@ type PromiseTracker struct {
 	watchedUntil time.Time // evidence and hasEnded are valid until then, see Config.MaxGap
 }
 
-// New returns a PromiseTracker without a sync promise.
-func New(c Config) *PromiseTracker { return &PromiseTracker{c: c, whyNone: neverInSync} }
+// New returns a StandbySyncTracker without a sync promise.
+func New(c Config) *StandbySyncTracker { return &StandbySyncTracker{c: c, whyNone: neverInSync} }
 
 // Reset forgets the sync promise, because this gateway serves the shard itself.
-func (t *PromiseTracker) Reset() { t.drop(neverInSync) }
+func (t *StandbySyncTracker) Reset() { t.drop(neverInSync) }
 
-func (t *PromiseTracker) drop(why DistrustReason) { *t = PromiseTracker{c: t.c, whyNone: why} }
+func (t *StandbySyncTracker) drop(why DistrustReason) { *t = StandbySyncTracker{c: t.c, whyNone: why} }
 
 // Giver returns the gateway that has given the last sync promise, or "".
-func (t *PromiseTracker) Giver() string { return t.giver }
+func (t *StandbySyncTracker) Giver() string { return t.giver }
 
 // IsInForce reports whether the sync promise has not expired yet.
-func (t *PromiseTracker) IsInForce(now time.Time) bool { return now.Before(t.until) }
+func (t *StandbySyncTracker) IsInForce(now time.Time) bool { return now.Before(t.until) }
 
 // IsOverdue reports whether the sync promise should have been renewed by now. A standby asks four times in Config.Length, so the
 // answer to its next request is late when three eighths have passed.
-func (t *PromiseTracker) IsOverdue(now time.Time) bool { return t.until.Sub(now) < t.c.Length*5/8 }
+func (t *StandbySyncTracker) IsOverdue(now time.Time) bool { return t.until.Sub(now) < t.c.Length*5/8 }
 
 // Accept records a sync promise of the only gateway that serves the shard. The caller has applied all updates that preceded it. The
 // length counts from the request, because the answer may have been delayed for any time.
-func (t *PromiseTracker) Accept(node string, askedAt time.Time, length time.Duration) {
+func (t *StandbySyncTracker) Accept(node string, askedAt time.Time, length time.Duration) {
 	until := askedAt.Add(min(length, t.c.Length))
 	if node == t.giver {
 		until = later(until, t.until) // see RecordPause
 	}
-	*t = PromiseTracker{c: t.c, giver: node, until: until}
+	*t = StandbySyncTracker{c: t.c, giver: node, until: until}
 }
 
 // RecordPause records that a gateway passes no packets from now until a time, because it hands the shard over. That extends its
 // sync promise, whose renewals wait behind the handover's messages.
-func (t *PromiseTracker) RecordPause(now time.Time, node string, until time.Time) {
+func (t *StandbySyncTracker) RecordPause(now time.Time, node string, until time.Time) {
 	if node == t.giver && t.IsInForce(now) {
 		t.until = later(t.until, until)
 	}
 }
 
 // RecordReport records whether a gateway says that it serves the shard.
-func (t *PromiseTracker) RecordReport(now time.Time, node string, isServing bool) {
+func (t *StandbySyncTracker) RecordReport(now time.Time, node string, isServing bool) {
 	switch {
 	case t.giver == "":
 	case node != t.giver && isServing:
@@ -110,27 +110,27 @@ func (t *PromiseTracker) RecordReport(now time.Time, node string, isServing bool
 
 // IsRelinquishedBy reports whether a gateway has given the shard up within its sync promise, and no other gateway has served it
 // since. The caller then goes on asking that gateway, and passes the answers to RecordAnswer.
-func (t *PromiseTracker) IsRelinquishedBy(now time.Time, node string) bool {
+func (t *StandbySyncTracker) IsRelinquishedBy(now time.Time, node string) bool {
 	return node == t.giver && t.evidence == relinquished && t.isWatched(now)
 }
 
 // RecordAnswer records the answer of a gateway that does not serve the shard. It keeps the evidence valid while a successor waits
 // for the lease, even if no server replies to that successor's checks.
-func (t *PromiseTracker) RecordAnswer(node string, askedAt time.Time) {
+func (t *StandbySyncTracker) RecordAnswer(node string, askedAt time.Time) {
 	if t.IsRelinquishedBy(askedAt, node) {
 		t.keepWatching(askedAt)
 	}
 }
 
 // RecordNoRoom records that this gateway has left out a connection of another gateway.
-func (t *PromiseTracker) RecordNoRoom(node string) {
+func (t *StandbySyncTracker) RecordNoRoom(node string) {
 	if node == t.giver || t.giver == "" {
 		t.drop(lacksRoom)
 	}
 }
 
 // RecordStreamClosed records the end of a gateway's stream of updates.
-func (t *PromiseTracker) RecordStreamClosed(now time.Time, node string) {
+func (t *StandbySyncTracker) RecordStreamClosed(now time.Time, node string) {
 	if node == t.giver && t.IsInForce(now) {
 		t.hasEnded = true
 		t.keepWatching(now)
@@ -138,7 +138,7 @@ func (t *PromiseTracker) RecordStreamClosed(now time.Time, node string) {
 }
 
 // RecordStreamOpened records a new stream of updates from a gateway, which shows that a daemon runs there.
-func (t *PromiseTracker) RecordStreamOpened(node string) {
+func (t *StandbySyncTracker) RecordStreamOpened(node string) {
 	if node == t.giver {
 		t.hasEnded = false
 	}
@@ -146,14 +146,14 @@ func (t *PromiseTracker) RecordStreamOpened(node string) {
 
 // RecordContact records when the giver's daemon has last replied to gossip. If it has outlived its sync promise, the silence and the
 // closed stream had another cause, such as a firewall that blocks the link's port.
-func (t *PromiseTracker) RecordContact(at time.Time) {
+func (t *StandbySyncTracker) RecordContact(at time.Time) {
 	if t.giver != "" && !t.IsInForce(at) && t.evidence != relinquished {
 		t.drop(mayHaveGoneOn)
 	}
 }
 
 // MustCheck reports whether the caller must check the virtual IP, and pass the result to RecordSilence or RecordReply.
-func (t *PromiseTracker) MustCheck(now time.Time) bool {
+func (t *StandbySyncTracker) MustCheck(now time.Time) bool {
 	if t.IsInForce(now) {
 		return t.IsOverdue(now)
 	}
@@ -162,7 +162,7 @@ func (t *PromiseTracker) MustCheck(now time.Time) bool {
 
 // RecordSilence records a check to which a server has replied, but the virtual IP has not. sentBy is the latest time at which
 // the check's first SYN may have left.
-func (t *PromiseTracker) RecordSilence(sentBy time.Time) {
+func (t *StandbySyncTracker) RecordSilence(sentBy time.Time) {
 	switch {
 	case t.IsInForce(sentBy) && t.evidence == noEvidence:
 		t.setEvidence(silence, sentBy)
@@ -172,7 +172,7 @@ func (t *PromiseTracker) RecordSilence(sentBy time.Time) {
 }
 
 // RecordReply records that a host has replied at the virtual IP, to a check that began at a time.
-func (t *PromiseTracker) RecordReply(began time.Time) {
+func (t *StandbySyncTracker) RecordReply(began time.Time) {
 	switch {
 	case t.evidence != relinquished:
 		t.evidence = noEvidence
@@ -185,7 +185,7 @@ func (t *PromiseTracker) RecordReply(began time.Time) {
 }
 
 // Trust returns how far this gateway may trust its records if it takes over now, and the reason if that is not TrustAll.
-func (t *PromiseTracker) Trust(now time.Time) (replica.Trust, DistrustReason) {
+func (t *StandbySyncTracker) Trust(now time.Time) (replica.TrustLevel, DistrustReason) {
 	switch {
 	case t.giver == "":
 		return replica.TrustNone, t.whyNone
@@ -201,21 +201,21 @@ func (t *PromiseTracker) Trust(now time.Time) (replica.Trust, DistrustReason) {
 	return replica.TrustAll, ""
 }
 
-func (t *PromiseTracker) setEvidence(e stopEvidence, at time.Time) {
+func (t *StandbySyncTracker) setEvidence(e stopEvidence, at time.Time) {
 	t.evidence = e
 	t.stoppedAt = at
 	t.keepWatching(at)
 }
 
 // hasSignOfEnd reports whether the giver's data plane or its daemon has stopped while the sync promise was in force.
-func (t *PromiseTracker) hasSignOfEnd() bool { return t.evidence != noEvidence || t.hasEnded }
+func (t *StandbySyncTracker) hasSignOfEnd() bool { return t.evidence != noEvidence || t.hasEnded }
 
 // isWatched reports whether there is such a sign, and this gateway has looked out for a change ever since.
-func (t *PromiseTracker) isWatched(now time.Time) bool {
+func (t *StandbySyncTracker) isWatched(now time.Time) bool {
 	return t.hasSignOfEnd() && now.Before(t.watchedUntil)
 }
 
-func (t *PromiseTracker) keepWatching(at time.Time) {
+func (t *StandbySyncTracker) keepWatching(at time.Time) {
 	t.watchedUntil = later(t.watchedUntil, at.Add(t.c.MaxGap))
 }
 

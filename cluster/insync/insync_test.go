@@ -13,39 +13,39 @@ var lan = Config{Length: length * time.Millisecond, MaxGap: 600 * time.Milliseco
 
 func at(ms int) time.Time { return time.Unix(1000, 0).Add(time.Duration(ms) * time.Millisecond) }
 
-type event func(*PromiseTracker)
+type event func(*StandbySyncTracker)
 
 func promised(node string, ms int) event {
-	return func(w *PromiseTracker) { w.Accept(node, at(ms), lan.Length) }
+	return func(w *StandbySyncTracker) { w.Accept(node, at(ms), lan.Length) }
 }
-func silent(ms int) event   { return func(w *PromiseTracker) { w.RecordSilence(at(ms)) } }
-func replied(ms int) event  { return func(w *PromiseTracker) { w.RecordReply(at(ms)) } }
-func heard(ms int) event    { return func(w *PromiseTracker) { w.RecordContact(at(ms)) } }
-func answered(ms int) event { return func(w *PromiseTracker) { w.RecordAnswer("g1", at(ms)) } }
+func silent(ms int) event   { return func(w *StandbySyncTracker) { w.RecordSilence(at(ms)) } }
+func replied(ms int) event  { return func(w *StandbySyncTracker) { w.RecordReply(at(ms)) } }
+func heard(ms int) event    { return func(w *StandbySyncTracker) { w.RecordContact(at(ms)) } }
+func answered(ms int) event { return func(w *StandbySyncTracker) { w.RecordAnswer("g1", at(ms)) } }
 func paused(ms, until int) event {
-	return func(w *PromiseTracker) { w.RecordPause(at(ms), "g1", at(until)) }
+	return func(w *StandbySyncTracker) { w.RecordPause(at(ms), "g1", at(until)) }
 }
 func closed(node string, ms int) event {
-	return func(w *PromiseTracker) { w.RecordStreamClosed(at(ms), node) }
+	return func(w *StandbySyncTracker) { w.RecordStreamClosed(at(ms), node) }
 }
-func opened(node string) event { return func(w *PromiseTracker) { w.RecordStreamOpened(node) } }
-func noRoom(node string) event { return func(w *PromiseTracker) { w.RecordNoRoom(node) } }
+func opened(node string) event { return func(w *StandbySyncTracker) { w.RecordStreamOpened(node) } }
+func noRoom(node string) event { return func(w *StandbySyncTracker) { w.RecordNoRoom(node) } }
 func serves(node string, ms int) event {
-	return func(w *PromiseTracker) { w.RecordReport(at(ms), node, true) }
+	return func(w *StandbySyncTracker) { w.RecordReport(at(ms), node, true) }
 }
 func standsBy(node string, ms int) event {
-	return func(w *PromiseTracker) { w.RecordReport(at(ms), node, false) }
+	return func(w *StandbySyncTracker) { w.RecordReport(at(ms), node, false) }
 }
 
 // Each script begins with a sync promise of g1 that was requested at time 0.
 func TestScripts(t *testing.T) {
 	const all, verdicts, none = replica.TrustAll, replica.TrustVerdicts, replica.TrustNone
-	shortSyncPromise := func(w *PromiseTracker) { w.Accept("g1", at(400), 100*time.Millisecond) }
+	shortSyncPromise := func(w *StandbySyncTracker) { w.Accept("g1", at(400), 100*time.Millisecond) }
 	for _, script := range []struct {
 		name      string
 		events    []event
 		now       int
-		want      replica.Trust
+		want      replica.TrustLevel
 		mustCheck bool
 	}{
 		{"fresh pledge", nil, 110, all, false},
@@ -53,7 +53,7 @@ func TestScripts(t *testing.T) {
 		{"expired pledge", nil, 400, none, false},
 		{"renewed pledge", []event{promised("g1", 300)}, 400, all, false},
 		{"giver has shorter timing", []event{shortSyncPromise}, 500, none, false},
-		{"served here since", []event{(*PromiseTracker).Reset}, 100, none, false},
+		{"served here since", []event{(*StandbySyncTracker).Reset}, 100, none, false},
 		{"no room", []event{noRoom("g1")}, 100, none, false},
 		{"no room for another gateway's shard", []event{noRoom("g3")}, 100, all, false},
 

@@ -18,7 +18,7 @@ const (
 // TestRandom disturbs a standby until the active gateway has crashed. Whenever the standby could then take over, it must not
 // trust a record whose gate has opened without it. An undisturbed standby must trust everything.
 func TestRandom(t *testing.T) {
-	outcomes := map[replica.Trust]int{}
+	outcomes := map[replica.TrustLevel]int{}
 	for _, seed := range labtest.Seeds(t, 20000) {
 		w := &world{Rand: rand.New(rand.NewPCG(seed, 0)), isCalm: seed%10 == 0, promiseTracker: New(lan), hasDaemon: true, hasStream: true}
 		crashAt := 500 + w.IntN(4000)
@@ -87,7 +87,7 @@ type world struct {
 	stream                []message
 	request               int // the time of the request that is on its way, or 0
 	slowUntil, cutUntil   int
-	promiseTracker        *PromiseTracker
+	promiseTracker        *StandbySyncTracker
 	hasStream             bool
 	hungUntil, isolatedAt int
 	applied, confirmed    int

@@ -15,7 +15,7 @@ type VoterState struct {
 
 // promise is the highest ballot that a voter has granted for some addresses.
 type promise struct {
-	Scope   Scope         `json:"scope"`
+	Scope   AddressScope  `json:"scope"`
 	Ballot  Ballot        `json:"ballot"`
 	Grantee string        `json:"grantee"`
 	Length  time.Duration `json:"length"` // upper bound of any grant's remaining time; a restarted voter waits this long
@@ -40,10 +40,10 @@ func (s VoterState) find(node string, b Ballot) int {
 }
 
 // valuesOf returns the values that concern a scope, the newest first.
-func (s VoterState) valuesOf(scope Scope) []Value { return scope.valuesIn(s.Values) }
+func (s VoterState) valuesOf(scope AddressScope) []Value { return scope.valuesIn(s.Values) }
 
 // valuesIn returns the values in all that overlap the scope, the newest first.
-func (s Scope) valuesIn(all []Value) (values []Value) {
+func (s AddressScope) valuesIn(all []Value) (values []Value) {
 	for _, value := range all {
 		if value.Scope.overlaps(s) {
 			values = append(values, value)
@@ -78,7 +78,7 @@ func NewVoter(configured []string, read VoterState, now int64) *Voter {
 
 // Begin sets the initial value of a scope that has no value yet. The gateway passes the decisions that it made before it used
 // this lease, so that the first holder does not forget which servers are stale.
-func (v *Voter) Begin(scope Scope, first []byte) {
+func (v *Voter) Begin(scope AddressScope, first []byte) {
 	if first != nil && len(v.state.valuesOf(scope)) == 0 {
 		v.accept(Value{Version: 1, Scope: scope, Data: first})
 	}

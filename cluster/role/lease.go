@@ -29,30 +29,30 @@ type leasePeriod struct {
 	leads    bool          // Step has returned Lead
 	until    time.Time     // end of the lease, as last given to the data plane
 	waited   time.Duration // time without the lease, not counting stalls of this daemon
-	proposal *Proposal     // the last call of Store
+	proposal *QuorumWrite  // the last call of Propose
 	whyEnded StandbyReason
 }
 
-// Proposal is the progress of StateMachine.Propose.
-type Proposal struct {
+// QuorumWrite is the progress of StateMachine.Propose.
+type QuorumWrite struct {
 	decisions []byte
 	beganAt   time.Time
-	Result    ProposalResult
+	Result    QuorumWriteResult
 }
 
-// ProposalResult says what has become of a Proposal.
-type ProposalResult uint8
+// QuorumWriteResult says what has become of a QuorumWrite.
+type QuorumWriteResult uint8
 
 const (
-	Pending   ProposalResult = iota
-	Stored                   // a majority of the voters has the decisions on disk
-	Abandoned                // the gateway has become standby, or newer decisions have replaced these
+	Pending   QuorumWriteResult = iota
+	Stored                      // a majority of the voters has the decisions on disk
+	Abandoned                   // the gateway has become standby, or newer decisions have replaced these
 )
 
-func (p *Proposal) isPending() bool { return p != nil && p.Result == Pending }
+func (p *QuorumWrite) isPending() bool { return p != nil && p.Result == Pending }
 
 // end sets the result of a pending write.
-func (p *Proposal) end(result ProposalResult) {
+func (p *QuorumWrite) end(result QuorumWriteResult) {
 	if p.isPending() {
 		p.Result = result
 	}
@@ -64,13 +64,13 @@ func (m *StateMachine) endLeasePeriod() {
 }
 
 // Propose begins to store decisions about servers with the lease. A later Step sets the result.
-func (m *StateMachine) Propose(now time.Time, decisions []byte) *Proposal {
+func (m *StateMachine) Propose(now time.Time, decisions []byte) *QuorumWrite {
 	if !m.leasePeriod.leads {
-		return &Proposal{Result: Abandoned}
+		return &QuorumWrite{Result: Abandoned}
 	}
 	if last := m.leasePeriod.proposal; last == nil || !bytes.Equal(last.decisions, decisions) {
 		last.end(Abandoned)
-		m.leasePeriod.proposal = &Proposal{decisions: decisions, beganAt: now}
+		m.leasePeriod.proposal = &QuorumWrite{decisions: decisions, beganAt: now}
 		m.requestedAt = time.Time{}
 	}
 	return m.leasePeriod.proposal

@@ -86,20 +86,20 @@ func (m *StateMachine) applyDecisions(time.Time) Effect {
 	return ApplyDecisions{Decisions: m.decisions}
 }
 
-// peerPhase is what another gateway does with the address, according to its reports so far.
-type peerPhase uint8
+// peerAddressState is what another gateway does with the address, according to its reports so far.
+type peerAddressState uint8
 
 const (
-	peerStandsBy        peerPhase = iota
-	peerServes                    // its host has the address
-	peerHandsOver                 // its host has the address, and it has named this gateway as its successor
-	peerHasRelinquished           // see ShardReport.HasJustServed
+	peerStandsBy        peerAddressState = iota
+	peerServes                           // its host has the address
+	peerHandsOver                        // its host has the address, and it has named this gateway as its successor
+	peerHasRelinquished                  // see ShardReport.HasJustServed
 )
 
-func (p peerPhase) hasAddress() bool { return p == peerServes || p == peerHandsOver }
+func (p peerAddressState) hasAddress() bool { return p == peerServes || p == peerHandsOver }
 
 // next returns the phase after a further report. self is the name of this gateway.
-func (p peerPhase) next(r ShardReport, self string) peerPhase {
+func (p peerAddressState) next(r ShardReport, self string) peerAddressState {
 	switch {
 	case r.Serving && (r.Successor == self || p == peerHandsOver):
 		return peerHandsOver
@@ -112,6 +112,6 @@ func (p peerPhase) next(r ShardReport, self string) peerPhase {
 }
 
 // relinquishesIn reports whether the change from p to next is the first sign that the peer has given up the address.
-func (p peerPhase) relinquishesIn(next peerPhase) bool {
+func (p peerAddressState) relinquishesIn(next peerAddressState) bool {
 	return p.hasAddress() && !next.hasAddress() || p == peerStandsBy && next == peerHasRelinquished
 }

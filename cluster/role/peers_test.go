@@ -65,15 +65,15 @@ func TestPeerPhases(t *testing.T) {
 	handsOver := ShardReport{Advertisement: election.Advertisement{Successor: "g1"}, Serving: true}
 	for name, c := range map[string]struct {
 		states []ShardReport
-		phases []peerPhase // the phase before each relinquishment
+		phases []peerAddressState // the phase before each relinquishment
 	}{
 		"standby":  {[]ShardReport{{}, {}}, nil},
-		"handover": {[]ShardReport{serves, handsOver, serves, hasRelinquished, hasRelinquished, {}}, []peerPhase{peerHandsOver}},
-		"split":    {[]ShardReport{handsOver, hasRelinquished, serves, hasRelinquished}, []peerPhase{peerHandsOver, peerServes}},
-		"restart":  {[]ShardReport{serves, {}, {}}, []peerPhase{peerServes}},
+		"handover": {[]ShardReport{serves, handsOver, serves, hasRelinquished, hasRelinquished, {}}, []peerAddressState{peerHandsOver}},
+		"split":    {[]ShardReport{handsOver, hasRelinquished, serves, hasRelinquished}, []peerAddressState{peerHandsOver, peerServes}},
+		"restart":  {[]ShardReport{serves, {}, {}}, []peerAddressState{peerServes}},
 	} {
-		var phase peerPhase
-		var phases []peerPhase
+		var phase peerAddressState
+		var phases []peerAddressState
 		for _, s := range c.states {
 			next := phase.next(s, "g1")
 			if phase.relinquishesIn(next) {

@@ -43,10 +43,10 @@ type StateMachine struct {
 	relinquishedAt time.Time // when this gateway last stopped serving
 	savedTerm      uint64
 
-	peers           map[string]peerPhase // by the peer's name; kept when the peer's stream closes
-	announcement    *Announce            // the pending Announce, or nil
-	decisions       []byte               // the active gateway's decisions about servers
-	hasNewDecisions bool                 // decisions has come from another gateway, and is not applied yet
+	peers           map[string]peerAddressState // by the peer's name; kept when the peer's stream closes
+	announcement    *Announce                   // the pending Announce, or nil
+	decisions       []byte                      // the active gateway's decisions about servers
+	hasNewDecisions bool                        // decisions has come from another gateway, and is not applied yet
 
 	candidate   *lease.Candidate // nil if the shard needs no lease
 	leaseLength time.Duration    // what the candidate asks for
@@ -60,7 +60,7 @@ type StateMachine struct {
 func New(c Config, left InheritedState, now time.Time) *StateMachine {
 	m := &StateMachine{
 		StateMachine: election.New(c.Config, left.HasAddress, left.Term, now), c: c,
-		isServing: left.HasAddress, savedTerm: left.Term, peers: map[string]peerPhase{}, leaseLength: c.Timeout,
+		isServing: left.HasAddress, savedTerm: left.Term, peers: map[string]peerAddressState{}, leaseLength: c.Timeout,
 	}
 	if left.HasAddress && left.Lifetime != Unlimited {
 		m.expiresAt = now.Add(left.Lifetime)

@@ -43,8 +43,8 @@ var files = [][]shardConfig{
 
 func serverOf(service int) string { return fmt.Sprint("server ", service) }
 
-func (c shardConfig) scope() lease.Scope {
-	scope := lease.Scope{fmt.Sprint("address ", c.address)}
+func (c shardConfig) scope() lease.AddressScope {
+	scope := lease.AddressScope{fmt.Sprint("address ", c.address)}
 	for _, service := range c.services {
 		scope = append(scope, serverOf(service))
 	}
@@ -110,7 +110,7 @@ type shard struct {
 	*StateMachine
 	shardConfig
 	decided  []byte // nil unless the gateway leads
-	proposal *Proposal
+	proposal *QuorumWrite
 }
 
 // message is delivered by a call in the receiver's daemon.
@@ -283,7 +283,7 @@ func (w *world) isServed() bool {
 	return true
 }
 
-// run does for one step what a cluster.Member does.
+// run does for one step what a cluster.LocalNode does.
 func (w *world) run(h *host) {
 	inbox := h.inbox
 	h.inbox = nil

@@ -88,12 +88,12 @@ type ConnectionTable interface {
 }
 
 // TableOf returns a ConnectionTable with only the connections of b's own gateway.
-func TableOf(b Backend) ConnectionTable { return localTable{b} }
+func TableOf(b Backend) ConnectionTable { return localConnTable{b} }
 
-type localTable struct{ backend Backend }
+type localConnTable struct{ backend Backend }
 
 // List trims its result while it scans, so that it never holds more than twice maxConnections entries in memory.
-func (t localTable) List(_ context.Context, f ConnFilter) (out Connections, err error) {
+func (t localConnTable) List(_ context.Context, f ConnFilter) (out Connections, err error) {
 	err = f.find(t.backend, func(c status.Connection) {
 		out.Connections = append(out.Connections, c)
 		if len(out.Connections) == 2*maxConnections {
@@ -104,7 +104,7 @@ func (t localTable) List(_ context.Context, f ConnFilter) (out Connections, err 
 	return out, err
 }
 
-func (t localTable) ResetAll(ctx context.Context, f ConnFilter) (int, error) {
+func (t localConnTable) ResetAll(ctx context.Context, f ConnFilter) (int, error) {
 	var ids []uint64
 	err := f.find(t.backend, func(c status.Connection) { ids = append(ids, c.ID) })
 	if err != nil || len(ids) == 0 {
@@ -116,11 +116,11 @@ func (t localTable) ResetAll(ctx context.Context, f ConnFilter) (int, error) {
 	return len(ids), nil
 }
 
-func (t localTable) Reset(ctx context.Context, c status.Connection) error {
+func (t localConnTable) Reset(ctx context.Context, c status.Connection) error {
 	return t.backend.Kill(ctx, []uint64{c.ID})
 }
 
-func (t localTable) DropPrimary(ctx context.Context, c status.Connection) (ops.Failover, error) {
+func (t localConnTable) DropPrimary(ctx context.Context, c status.Connection) (ops.Failover, error) {
 	return t.backend.FailOver(ctx, c.ID)
 }
 

@@ -19,8 +19,8 @@ import (
 // operation, and then the result with the error, if any. Other clients get the result or the error alone, as for any request.
 const streamType = "application/x-ndjson"
 
-// operationLine is a line of such a response. The last line has no Progress.
-type operationLine struct {
+// progressLine is a line of such a response. The last line has no Progress.
+type progressLine struct {
 	Progress *ops.Progress `json:"progress,omitempty"`
 	OperationResult
 	Error string `json:"error,omitempty"`
@@ -38,11 +38,11 @@ func (s *Server) serveOperation(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", streamType)
-	send := func(line operationLine) { // a client that does not read must not delay the operation, for which other clients may wait
+	send := func(line progressLine) { // a client that does not read must not delay the operation, for which other clients may wait
 		_ = sendLine(w, line, 5*time.Second) // an error means that the client has disconnected, which ends the request's context
 	}
-	var last operationLine
-	last.OperationResult, err = s.operate(r.Context(), o, func(p ops.Progress) { send(operationLine{Progress: &p}) })
+	var last progressLine
+	last.OperationResult, err = s.operate(r.Context(), o, func(p ops.Progress) { send(progressLine{Progress: &p}) })
 	if err != nil {
 		last.Error = err.Error()
 	}
@@ -104,7 +104,7 @@ func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(
 	}
 	defer body.Close()
 	for lines := json.NewDecoder(body); ; {
-		var line operationLine
+		var line progressLine
 		err := lines.Decode(&line)
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):

@@ -299,7 +299,7 @@ func (p *plane) checkAge() {
 	}
 	streamState := e.Progress()
 	forgetsLeg := streamState.IsLegUnused && p.holds(uint8(p.conn.primary)) // see assume_nothing_received()
-	if !streamState.IsUnsure && (!streamState.HasAsked || forgetsLeg) {
+	if !streamState.IsSeqUnknown && (!streamState.HasAsked || forgetsLeg) {
 		w.violated("gigabytes: the client seems to have sent nothing")
 	}
 }

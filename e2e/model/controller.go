@@ -184,7 +184,7 @@ func (co *controller) carryOut(effects []servers.Effect) {
 		case servers.SetGate:
 			co.gateOpen = e.Open
 			co.recheckIf(e.Open)
-		case servers.ConfirmClose:
+		case servers.ConfirmIntentionalClose:
 			co.later(0, func() { co.plane.command(commandPortOpen, co.leg(e.Server)) })
 		case servers.WriteDecisions:
 			co.later(writeTakes, func() { co.disk = e.Decisions; co.step(servers.DecisionsStored{Number: e.Decisions.Number}) })
@@ -275,7 +275,7 @@ func (co *controller) recordExit(leg uint8) {
 		if co.world.unreachable(leg) {
 			co.later(healthEvery, func() { co.recordExit(leg) })
 		} else {
-			co.step(servers.WatchBroken{Server: co.index(leg), LastSeenAt: co.world.time()})
+			co.step(servers.RestartWatchBroken{Server: co.index(leg), LastSeenAt: co.world.time()})
 		}
 	})
 }
@@ -303,7 +303,7 @@ func (co *controller) recordReports(p *plane) {
 		co.reported[l], co.reportedAt[l] = why, w.now
 		event := conn.RawEvent{Generation: uint32(w.client.round), Leg: l, Why: uint8(why)}
 		lost := event.Lost(entryOf(&p.conn))
-		r := servers.ProblemReported{Server: co.index(l), Problem: servers.ProblemOf(lost), Conn: lost.ID}
+		r := servers.LegProblemReported{Server: co.index(l), Problem: servers.ProblemOf(lost), Conn: lost.ID}
 		co.later(wakeTakes, func() { co.step(r) })
 	}
 }

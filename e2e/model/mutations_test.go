@@ -30,7 +30,7 @@ var mistakes = []mutation{
 	{"window of one server", "common_edge", "return seq_max(primary_leg(c)->rcv_edge, common_ack(c));", 0},
 	{"ack of unsent data", "leg_ack", "return c->client.acked;", 2},
 	{"acks ignore insertions", "seqmap_ack", "return ack - m->before;", 7},
-	{"probes of servers are dropped", "must_probe_client", "return is_estimated(c) && !s->found.pass;", 1852},
+	{"probes of servers are dropped", "must_probe_client", "return is_client_seq_unknown(c) && !s->found.pass;", 1852},
 	{"keep-alives fail in an outage", "is_outage", "return false;", 18801},
 
 	// What it accepts.
@@ -40,7 +40,7 @@ var mistakes = []mutation{
 
 	// How connections and legs end.
 	{"FIN of one server", "settle_primary_close", "return close_client(c, s, data_sent(primary_leg(c)));", 10},
-	{"reset of one server", "server_reset", "if (s->in.seq == leg_at(c, s->from)->snd_nxt && is_open(c)) return abort_all(c, s);", 38},
+	{"reset of one server", "server_reset", "if (s->in.seq == leg_at(c, s->from)->snd_nxt && is_conn_open(c)) return abort_all(c, s);", 38},
 	{"servers get no reset", "reset_leg", "return;", 14},
 	{"refusal is silence", "is_refusal", "return false;", 561},
 	{"an outage counts as silence", "is_dead", "return is_only_one_not_up(s, l) || s->now - leg_at(c, l)->awaited_at > 2 * PROBE_EVERY;", 4284},
@@ -75,10 +75,10 @@ var mistakes = []mutation{
 	{"a segment is never cut", "gated_end", "if (seq_after(releasable(c, s), s->in.seq)) return s->in.seq + s->in.len;", 0},
 	{"bytes beyond a gap need no comparison", "record_match", "s->found.matches_ahead = 1; s->rx_plan.match.to = s->in.seq + s->in.len;", 0},
 	{"deadlock: a verdict never applies", "can_shift", "if (c->gate.status == GATE_CLOSED) return false;", 61},
-	{"a gap counts as passed", "gate_position", "return c->sent.end;", 0},
+	{"a gap counts as passed", "released_seq", "return c->sent.end;", 0},
 
 	// The store.
-	{"store: it keeps only what the client lacks", "first_needed", "return gate_position(c);", 0},
+	{"store: it keeps only what the client lacks", "first_needed", "return released_seq(c);", 0},
 	{"store: its loss is ignored", "drop_stored", "return 0;", 0},
 	{"store: it takes more than it has room for", "rx_plan_limit", "return s->in.seq + s->in.len;", 0},
 

@@ -143,7 +143,7 @@ func (s *schedule) shortenPlan(r *rand.Rand) {
 	if o := &s.plan.outages[0]; o.failure == reboots {
 		o.failure = aborts // the operator must set a rebooted host's clock on time, but a strike may keep the operator busy
 	}
-	if s.config().Does().RetriesReads {
+	if s.config().Traits().RetriesReads {
 		s.planRequests(r)
 	} else {
 		s.planDialogue(r)
@@ -175,7 +175,7 @@ func (s *schedule) delaySplice(r *rand.Rand, at int64) {
 		s.plan.outages[0].after = 1500 + r.Int64N(1000)
 		first := &s.exchanges[0]
 		first.pause, first.parts, first.every = 3000, 1, 0
-		if s.config().Does().RetriesReads { // an idle connection would be detached instead
+		if s.config().Traits().RetriesReads { // an idle connection would be detached instead
 			first.pause, first.parts, first.every = 0, 2, 2800
 		}
 		return

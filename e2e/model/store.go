@@ -153,7 +153,7 @@ func resized[T any](values []T, length int) []T {
 	return append(values[:min(length, len(values))], make([]T, max(0, length-len(values)))...)
 }
 
-// Stored implements compare.Store, like the method of datapath.Store.
+// Stored implements compare.Store, like the method of datapath.PayloadStore.
 func (p *plane) Stored(v *conn.CompareEvent, leg int, from, to uint32) []byte {
 	kept := storedRange(&p.conn, leg)
 	if p.store.isLost || uint8(p.conn.proof.epoch) != v.Epoch || kept.from == kept.to || conn.Before(from, uint32(kept.from)) {

@@ -20,7 +20,7 @@ type addressUpdater struct {
 }
 
 // move gives all servers their addresses in the data plane at once, and then lets their groups continue. It runs in the loop.
-func (u *addressUpdater) move(addresses configs.Addresses) (err error) {
+func (u *addressUpdater) move(addresses configs.ResolvedAddresses) (err error) {
 	var continuations []func()
 	for _, g := range u.groups {
 		was := g.catalog.Latest()
@@ -46,7 +46,7 @@ func (u *addressUpdater) move(addresses configs.Addresses) (err error) {
 // servers.StartupState.Health, the servers that must pass a first check before they get clients. A server waits for that check only
 // if another server can take its clients meanwhile. An unused `backup: true` server does not qualify, because an address
 // change is no failure.
-func (u *addressUpdater) moveService(g *group, s *service, addresses configs.Addresses) (untested []servers.HealthChanged, err error) {
+func (u *addressUpdater) moveService(g *group, s *service, addresses configs.ResolvedAddresses) (untested []servers.HealthChanged, err error) {
 	now, err := u.ids.Move(s.Service, addresses)
 	if err != nil {
 		return nil, fmt.Errorf("service %s: %w", s.Name, err)
@@ -54,14 +54,14 @@ func (u *addressUpdater) moveService(g *group, s *service, addresses configs.Add
 	g.prev[s.Index].follow()
 	before := s.published.Load()
 	for i, server := range now.Servers {
-		if server.Provenance != catalog.Added {
+		if server.ReloadStatus != catalog.Added {
 			continue
 		}
-		g.publishers[s.Index].since[i] = timedState{}
+		g.publishers[s.Index].since[i] = serverStateSince{}
 		first := before.States[i].Use
 		canReplace := func(other catalog.Server) bool {
 			sharesClients := !other.Backup || server.Backup && s.Config.AllBackups
-			return sharesClients && other.Provenance == catalog.Kept && other.Weight > 0 && before.Server(other.ID).IsUp()
+			return sharesClients && other.ReloadStatus == catalog.Kept && other.Weight > 0 && before.Server(other.ID).IsUp()
 		}
 		if slices.ContainsFunc(now.Servers, canReplace) {
 			first = conn.ServerDrained

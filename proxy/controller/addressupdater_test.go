@@ -29,7 +29,7 @@ func TestMoveSparesBackups(t *testing.T) {
 			"}, {name: c, address: 10.9.0.13, weight: 0}]\n        legs: 1\n        " + c.keys
 		p, k := newFakeWith(t, strings.Replace(example, web, named, 1), t.TempDir())
 		if err := p.loop.call(func() error {
-			return p.addressUpdater.move(configs.Addresses{"a.example": netip.MustParseAddr("10.9.0.11")})
+			return p.addressUpdater.move(configs.ResolvedAddresses{"a.example": netip.MustParseAddr("10.9.0.11")})
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -53,7 +53,9 @@ func TestMarkedUpReachesPrevAddress(t *testing.T) {
 		p.loop.catchUp()
 	}
 	move := func(to string) {
-		if err := p.loop.call(func() error { return p.addressUpdater.move(configs.Addresses{"b.example": netip.MustParseAddr(to)}) }); err != nil {
+		if err := p.loop.call(func() error {
+			return p.addressUpdater.move(configs.ResolvedAddresses{"b.example": netip.MustParseAddr(to)})
+		}); err != nil {
 			t.Fatal(err)
 		}
 		p.addressUpdater.ids.Store()

@@ -65,7 +65,7 @@ func TestAssistantFindsReplicaByAddress(t *testing.T) {
 	const web = "servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]"
 	p, _ := newFakeWith(t, strings.Replace(example, web, "servers: [{name: r1, address: a}, {name: r2, address: a}]", 1), t.TempDir())
 	t.Cleanup(func() { p.finish(t) })
-	addresses := configs.Addresses{"a#r1": netip.MustParseAddr("10.9.0.21"), "a#r2": netip.MustParseAddr("10.9.0.22")}
+	addresses := configs.ResolvedAddresses{"a#r1": netip.MustParseAddr("10.9.0.21"), "a#r2": netip.MustParseAddr("10.9.0.22")}
 	moveErr := p.loop.call(func() error { return p.addressUpdater.move(addresses) })
 	p.services[0].Latest().Spreads = true
 	_, runErr := p.Operations().Run(t.Context(), ops.Operation{Action: servers.DrainServer, Name: "web/r2", Confirmed: true})

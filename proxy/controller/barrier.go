@@ -10,26 +10,27 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Standbys is the part of cluster.Member that this package uses.
+// Standbys is the part of cluster.LocalNode that this package uses.
 type Standbys interface {
 	// AwaitStandbys waits, for a limited time, until the other gateways have applied all earlier changes and decisions. It
 	// returns the names of those that have not confirmed this.
 	AwaitStandbys(ctx context.Context) (late []string)
-	// AwaitPromised waits until each gateway that relies on its records has applied all earlier changes, or no longer relies on them.
+	// AwaitPromised waits until each standby that trusts its copy of the connections has applied all earlier changes, or has lost
+	// that trust.
 	AwaitPromised(ctx context.Context)
 }
 
 // replicationBarrier tells joins, FTP and the gates of stateful connections when the standbys know what these depend on.
 type replicationBarrier struct {
 	plane       commandSender
-	table       *datapath.Replication
+	table       *datapath.ConnTableSync
 	log         *slog.Logger
-	joinBarrier *joinBarrier
+	joinBarrier *pendingBarriers
 	gates       *waitingGates
 	standbys    Standbys // nil without a cluster
 }
 
-func newReplicationBarrier(plane commandSender, table *datapath.Replication, log *slog.Logger) *replicationBarrier {
+func newReplicationBarrier(plane commandSender, table *datapath.ConnTableSync, log *slog.Logger) *replicationBarrier {
 	return &replicationBarrier{plane: plane, table: table, log: log, joinBarrier: newJoinBarrier(), gates: newWaitingGates()}
 }
 
@@ -96,44 +97,44 @@ func (b *replicationBarrier) confirmGates(ctx context.Context) {
 	}
 }
 
-// joinBarrier delays a join until the standby gateways know that the connection's old leg is gone. The new leg may reuse
+// pendingBarriers delays a join until the standby gateways know that the connection's old leg is gone. The new leg may reuse
 // the same addresses and ports, so a standby with an outdated record would mistake it for the old leg.
 //
 // Confirmations are batched in rounds. One wait for the standbys covers all connections that asked before the round began.
-type joinBarrier struct {
+type pendingBarriers struct {
 	wanted chan struct{} // signals confirmChanges that a connection waits for the next round
 
-	mu           sync.Mutex              // guards the fields below
-	begun, ended uint64                  // numbers of rounds
-	knownUntil   time.Time               // when the last round that has ended began
-	tickets      map[uint32]barrierRound // by slot
+	mu           sync.Mutex                  // guards the fields below
+	begun, ended uint64                      // numbers of rounds
+	knownUntil   time.Time                   // when the last round that has ended began
+	pending      map[uint32]replicationRound // by slot
 }
 
-// barrierRound names the round after which the standbys have a version of a connection's replicated state.
-type barrierRound struct {
+// replicationRound names the round after which the standbys have a version of a connection's replicated state.
+type replicationRound struct {
 	id      conn.ID
 	version uint32
 	round   uint64
 }
 
-func newJoinBarrier() *joinBarrier {
-	return &joinBarrier{wanted: make(chan struct{}, 1), tickets: map[uint32]barrierRound{}}
+func newJoinBarrier() *pendingBarriers {
+	return &pendingBarriers{wanted: make(chan struct{}, 1), pending: map[uint32]replicationRound{}}
 }
 
 // isConfirmed reports whether a round has begun and ended since it was first asked about this version of a connection.
-func (b *joinBarrier) isConfirmed(id conn.ID, version uint32) bool {
+func (b *pendingBarriers) isConfirmed(id conn.ID, version uint32) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if t, has := b.tickets[id.Slot]; has && t.id == id && t.version == version {
+	if t, has := b.pending[id.Slot]; has && t.id == id && t.version == version {
 		return t.round <= b.ended
 	}
-	b.tickets[id.Slot] = barrierRound{id: id, version: version, round: b.begun + 1}
+	b.pending[id.Slot] = replicationRound{id: id, version: version, round: b.begun + 1}
 	wake(b.wanted)
 	return false
 }
 
 // covers reports whether a round has begun and ended since a time. If not, it requests a round.
-func (b *joinBarrier) covers(at time.Time) bool {
+func (b *pendingBarriers) covers(at time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if at.Before(b.knownUntil) {
@@ -144,7 +145,7 @@ func (b *joinBarrier) covers(at time.Time) bool {
 }
 
 // round runs a round, in which await waits for the standbys.
-func (b *joinBarrier) round(await func()) {
+func (b *pendingBarriers) round(await func()) {
 	b.mu.Lock()
 	b.begun++
 	b.mu.Unlock()

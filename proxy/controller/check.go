@@ -31,7 +31,7 @@ func CheckDecisions(node configs.Node) error {
 
 // CheckConnections returns an error if New could not take over the open connections. former has the other daemon's formats.
 // A format that only one of the two versions names is not compared.
-func CheckConnections(node configs.Node, prev Formats) error {
+func CheckConnections(node configs.Node, prev FormatVersions) error {
 	own := OwnFormats()
 	for _, name := range slices.Sorted(maps.Keys(own)) {
 		if was, isNamed := prev[name]; isNamed && was != own[name] {
@@ -44,13 +44,13 @@ func CheckConnections(node configs.Node, prev Formats) error {
 	return datapath.Check(node.BPFDir)
 }
 
-// Formats maps the names of data formats to their versions. These data live in the memory of other processes, so the check
+// FormatVersions maps the names of data formats to their versions. These data live in the memory of other processes, so the check
 // before an upgrade cannot test-read them, and compares versions instead.
-type Formats map[string]int
+type FormatVersions map[string]int
 
 // OwnFormats returns the formats of this program.
-func OwnFormats() Formats {
-	return Formats{
+func OwnFormats() FormatVersions {
+	return FormatVersions{
 		"records":         replica.Version,
 		"checkpoints":     join.CheckpointVersion,
 		"sessions":        session.FormatVersion,

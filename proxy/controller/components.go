@@ -2,8 +2,8 @@ package controller
 
 import "sttcp/proxy/dataplane/datapath"
 
-// components joins the data plane's components into a kernel, for which tests have a single fake.
-type components struct {
+// dataplaneComponents joins the data plane's components into a kernel, for which tests have a single fake.
+type dataplaneComponents struct {
 	*datapath.Datapath
 	*datapath.Network
 	*datapath.ServiceTable
@@ -13,18 +13,18 @@ type components struct {
 	*datapath.ConnReader
 	*datapath.CommandSender
 	*datapath.EventReader
-	*datapath.Store
+	*datapath.PayloadStore
 	*datapath.CounterReader
 	*datapath.Housekeeping
 	*datapath.Heartbeater
 	*datapath.ShardRoles
 }
 
-func componentsOf(d *datapath.Datapath) *components {
-	return &components{
+func componentsOf(d *datapath.Datapath) *dataplaneComponents {
+	return &dataplaneComponents{
 		d, d.Network, d.Services, d.RuntimeSettings, d.Servers, d.Rechecks, d.Queries, d.Commands, d.EventReader, d.Store, d.CounterReader, d.Housekeeping,
 		d.Heartbeater, d.Roles,
 	}
 }
 
-func (c *components) Replication() *datapath.Replication { return c.Datapath.Replication }
+func (c *dataplaneComponents) Replication() *datapath.ConnTableSync { return c.Datapath.Replication }

@@ -26,7 +26,7 @@ type connCloser struct {
 		connReader
 		commandSender
 	}
-	source inventory.Sources
+	source inventory.ConnSources
 	log    *slog.Logger
 	name   string // of the server
 	server int

@@ -29,7 +29,7 @@ type Controller struct {
 	cfg       *configs.Config
 	log       *slog.Logger
 	logs      accessLogs
-	plane     kernel
+	plane     fullDataplane
 	decisions *decisionsFile
 	config    *dataplaneConfig
 	loop      *loop           // it runs from New to Close
@@ -42,9 +42,9 @@ type Controller struct {
 
 	// These components need the IDs of services and servers. No component is replaced after New.
 	joins          *joinRunner
-	source         inventory.Sources
-	inspector      *inspector
-	replication    *Replication
+	source         inventory.ConnSources
+	inspector      *periodicChecker
+	replication    *ConnTableSync
 	observer       *observe.Observer
 	groups         []*group
 	shards         shardList
@@ -58,10 +58,10 @@ type Controller struct {
 
 // accessLogs are the logs about connections and requests.
 type accessLogs struct {
-	sums      *logsum.Aggregator // for what happens to many connections at once
-	ends      *status.ConnectionLog
-	requests  *requestlog.Log // nil without log.requests
-	shortages *clientnet.Shortages
+	aggregated *logsum.Aggregator // for what happens to many connections at once
+	ends       *status.ConnectionLog
+	requests   *requestlog.Log // nil without log.requests
+	shortages  *clientnet.Shortages
 }
 
 // exitMode is the way in which a Controller has ended.
@@ -90,7 +90,7 @@ func (c *Controller) Intercept() error {
 
 // configurePlane gives the data plane the services and the first states of their servers. It runs in the loop.
 func (c *Controller) configurePlane() error {
-	c.decisions.writeSoon() // from now on, a server that this configuration lacks misses writes, even if the start fails
+	c.decisions.writeSoon() // the file must record that removed servers miss writes from now on, even if the start fails
 	var err error
 	for _, g := range c.groups {
 		err = errors.Join(err, g.writer.excludeAdded(), g.writer.endOutdatedLeases(g.leadership))
@@ -136,7 +136,7 @@ func (c *Controller) Start() error {
 		return err
 	}
 	for _, shard := range c.shards {
-		shard.route.inheritWait()
+		shard.route.resumeRouteWait()
 		c.tasks.start(shard.route.run)
 		c.tasks.start(shard.paths.run)
 	}
@@ -202,7 +202,7 @@ func (c *Controller) AwaitWorker(ctx context.Context) {
 
 // SetAddresses applies new DNS results to the servers that have host names. Open connections stay at the old addresses. Call
 // it only after Start and before the Controller ends, and not concurrently. After an error, the caller should retry.
-func (c *Controller) SetAddresses(addresses configs.Addresses) error {
+func (c *Controller) SetAddresses(addresses configs.ResolvedAddresses) error {
 	if err := c.addressUpdater.ids.Release(c.plane); err != nil {
 		return err
 	}
@@ -237,21 +237,21 @@ func (c *Controller) Operations() *ops.Runner {
 func (c *Controller) Shard(name string) *Shard { return c.shards.named(name) }
 
 // Replication returns what a cluster needs to replicate the connections.
-func (c *Controller) Replication() *Replication { return c.replication }
+func (c *Controller) Replication() *ConnTableSync { return c.replication }
 
-// Stored returns the decisions that the former daemon has stored, in the form of Shard.Decisions, or nil. Call it
+// StoredDecisions returns the decisions that the former daemon has stored, in the form of Shard.Decisions, or nil. Call it
 // before Start.
-func (c *Controller) Stored() []byte { return c.decisions.file.Content() }
+func (c *Controller) StoredDecisions() []byte { return c.decisions.file.Content() }
 
 // Detach stops the work that Start has begun, but leaves the connections open in the data plane for the next daemon. It
 // returns the number of these connections.
-func (c *Controller) Detach() (left int) {
+func (c *Controller) Detach() (remaining int) {
 	c.workers.Detach()
 	c.tasks.end()
 	c.ending = detached
 	var unaffected []servers.Decisions
-	if !c.hasStarted.Load() { // the former configuration returns
-		unaffected = c.decisions.inherited.GroupsWithoutData()
+	if !c.hasStarted.Load() { // the start has failed, so the daemon rolls back to the former configuration
+		unaffected = c.decisions.inherited.StatelessGroups()
 	}
 	c.stateWriter.writeLast(unaffected...)
 	return countConnections(c.plane)
@@ -262,7 +262,7 @@ func (c *Controller) Checks() HealthProgress {
 	checks := HealthProgress{}
 	for _, s := range c.services {
 		for i, server := range s.published.Load().States {
-			checks[s.serverID(i)] = serverChecks{s.health.Progress(i), timedState{server.State, server.Since}}
+			checks[s.serverID(i)] = serverHealthProgress{s.health.Progress(i), serverStateSince{server.State, server.Since}}
 		}
 	}
 	return checks
@@ -282,7 +282,7 @@ func (c *Controller) Stop(ctx context.Context) (cut int) {
 	c.workers.Drain(ctx)
 	haveEnded := func() bool { return !hasUnfinished(c.plane) }
 	_ = wait.Poll(ctx, func() bool { return haveEnded() && !c.workers.hasUnsentData() }) // connections that remain are reset below
-	rest := c.source.Brief(c.services.latest())
+	rest := c.source.QuickInventory(c.services.latest())
 	cut, err = rest.KillInTable(isUnfinished)
 	if err != nil {
 		c.log.Error("connections end without a reset", "error", err)
@@ -321,7 +321,7 @@ func countConnections(plane connReader) (all int) {
 func (c *Controller) recordStop() error {
 	c.loop.catchUp()
 	for _, g := range c.groups {
-		loads := g.counter.loads(c.plane.CountByClass, &countTarget{})
+		loads := g.counter.loads(c.plane.CountByClass, &connCountTarget{})
 		for _, ofService := range loads {
 			for i := range ofService {
 				ofService[i].Missed += ofService[i].Lacking // the connections are closed, so the server will not get these data
@@ -336,19 +336,19 @@ func (c *Controller) recordStop() error {
 // remain, or Detach was called.
 func (c *Controller) Close() error {
 	mayHaveClients := func() bool { return countConnections(c.plane) > 0 || c.workers.MayHaveWorkers() }
-	leaves := c.ending == detached || c.ending == notEnded && mayHaveClients()
-	if leaves {
+	keepsDataPlane := c.ending == detached || c.ending == notEnded && mayHaveClients()
+	if keepsDataPlane {
 		c.workers.Detach()
 	} else {
 		c.workers.Abort()
 	}
 	c.tasks.end()
-	if isFailedStart := c.ending == notEnded && c.host != nil; isFailedStart && leaves {
+	if isFailedStart := c.ending == notEnded && c.host != nil; isFailedStart && keepsDataPlane {
 		c.stateWriter.writeLast()
 	}
 	c.loop.end()
 	c.primaries.flush()
-	c.logs.sums.Flush()
+	c.logs.aggregated.Flush()
 	if c.logs.requests != nil {
 		c.logs.requests.Flush()
 	}
@@ -357,7 +357,7 @@ func (c *Controller) Close() error {
 		errs = append(errs, c.host.interceptor.Close())
 	}
 	errs = append(errs, c.decisions.file.Close())
-	if leaves {
+	if keepsDataPlane {
 		if c.hasStarted.Load() { // otherwise the sessions of the former daemon are still there
 			errs = append(errs, c.plane.Stash(c.joins.checkpoints.All()))
 		}

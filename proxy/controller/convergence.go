@@ -48,7 +48,7 @@ type routeConvergence struct {
 	plane    shardRoles
 	shard    uint8
 	services []*catalog.Service // all of the shard's virtual IP
-	due      chan struct{}      // signals the routeWatch that the host has the address
+	due      chan struct{}      // signals the routeProber that the host has the address
 
 	mu       sync.Mutex // also held while the data plane's pause changes
 	wait     *routeWait // nil if this gateway does not await the route

@@ -15,27 +15,27 @@ type connCounter struct {
 		runtimeSettings
 		serverTable
 	}
-	latest *countTarget // of the machine's latest count, or nil; owned by the loop
+	latest *connCountTarget // of the machine's latest count, or nil; owned by the loop
 }
 
-// countTarget fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number
+// connCountTarget fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number
 // that any server had acknowledged at the first count. Later counts check whether each server has caught up with that number.
 // A tally needs no lock, because a group requests the next count only after the previous result.
-type countTarget struct {
+type connCountTarget struct {
 	id    uint64
 	acked map[conn.ID]uint32
 }
 
 // tallyFor returns the tally for the counts with an ID. It runs in the loop.
-func (co *connCounter) tallyFor(id uint64) *countTarget {
+func (co *connCounter) tallyFor(id uint64) *connCountTarget {
 	if co.latest == nil || co.latest.id != id {
-		co.latest = &countTarget{id: id}
+		co.latest = &connCountTarget{id: id}
 	}
 	return co.latest
 }
 
 // loads counts the group's connections in CountByClass. The result is indexed by service and server.
-func (co *connCounter) loads(census func(yield func(conn.Conn, int)), counting *countTarget) [][]servers.ConnCounts {
+func (co *connCounter) loads(census func(yield func(conn.Conn, int)), counting *connCountTarget) [][]servers.ConnCounts {
 	loads := make([][]servers.ConnCounts, len(co.catalog))
 	for _, s := range co.catalog {
 		loads[s.Index] = make([]servers.ConnCounts, len(s.Servers))
@@ -62,7 +62,7 @@ func (co *connCounter) loads(census func(yield func(conn.Conn, int)), counting *
 }
 
 // add counts n connections like c in the loads of their service's servers.
-func (t *countTarget) add(loads []servers.ConnCounts, s *catalog.Service, c conn.Conn, n int) {
+func (t *connCountTarget) add(loads []servers.ConnCounts, s *catalog.Service, c conn.Conn, n int) {
 	if len(c.Legs) == 0 {
 		return // the data plane closes such a connection, but another gateway's record can describe one
 	}
@@ -102,7 +102,7 @@ func addHalfOpen(loads []servers.ConnCounts, s *catalog.Service, c conn.Conn, n 
 const noLeg = -1
 
 // ackedAtBeginning returns the highest acknowledgement of a connection's servers when the tally first saw it.
-func (t *countTarget) ackedAtBeginning(c conn.Conn) uint32 {
+func (t *connCountTarget) ackedAtBeginning(c conn.Conn) uint32 {
 	if acked, ok := t.acked[c.ID]; ok {
 		return acked
 	}

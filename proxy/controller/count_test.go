@@ -11,7 +11,7 @@ import (
 
 // A connection without legs once crashed the gateway that had just taken over.
 func TestCountWithoutLegs(t *testing.T) {
-	counted := countTarget{acked: map[conn.ID]uint32{}}
+	counted := connCountTarget{acked: map[conn.ID]uint32{}}
 	counted.add(nil, &catalog.Service{}, conn.Conn{State: conn.StateOpen}, 1)
 	if len(counted.acked) != 0 {
 		t.Errorf("recorded acknowledgements: %v, want none", counted.acked)
@@ -21,7 +21,7 @@ func TestCountWithoutLegs(t *testing.T) {
 // A server has caught up when it has what the other one had at the first count. A class of connections has no ID, so
 // the tally must not compare one class with another.
 func TestCountOfLackingData(t *testing.T) {
-	s, counting := &catalog.Service{Servers: []catalog.Server{{ID: 1}, {ID: 2}}}, &countTarget{}
+	s, counting := &catalog.Service{Servers: []catalog.Server{{ID: 1}, {ID: 2}}}, &connCountTarget{}
 	lacking := func(id conn.ID, first, second uint32) int {
 		loads, legs := make([]servers.ConnCounts, 2), []conn.Leg{{Server: 1, Up: true, Acked: first}, {Server: 2, Up: true, Acked: second}}
 		counting.add(loads, s, conn.Conn{ID: id, State: conn.StateOpen, Legs: legs}, 1)
@@ -41,7 +41,7 @@ func TestHalfOpenCountsAsWithout(t *testing.T) {
 	c := &k.connections[0]
 	c.State, c.Legs = conn.StateOpening, c.Legs[:1]
 	want := []servers.ConnCounts{{Unsettled: true}, {Without: 1, Unsettled: true}}
-	if loads := groupOf(p.groups, p.services[0]).counter.loads(k.CountByClass, &countTarget{})[0]; !slices.Equal(loads, want) {
+	if loads := groupOf(p.groups, p.services[0]).counter.loads(k.CountByClass, &connCountTarget{})[0]; !slices.Equal(loads, want) {
 		t.Errorf("%+v", loads)
 	}
 }

@@ -94,7 +94,7 @@ func (w *dataplaneWriter) setGate(s *service, open bool, machine *servers.Group)
 	}
 }
 
-// confirmClose carries out the effect servers.ConfirmClose. It finds the leg by the server's ID, because a reload may have
+// confirmClose carries out the effect servers.ConfirmIntentionalClose. It finds the leg by the server's ID, because a reload may have
 // reordered the servers since the connection was opened.
 func (w *dataplaneWriter) confirmClose(s *service, id conn.ID, server int) error {
 	now, exists := w.plane.Progress(id)
@@ -133,7 +133,7 @@ func (w *dataplaneWriter) excludeAdded() (err error) {
 // endOutdatedLeases ends the lease of each stateful service from which a reload has removed a server, so that clients wait
 // for a new lease. The removed server misses all further writes, and the voters learn that only with the new lease. Call it
 // before setServices.
-func (w *dataplaneWriter) endOutdatedLeases(decider leadership) (err error) {
+func (w *dataplaneWriter) endOutdatedLeases(decider groupLeadership) (err error) {
 	for _, s := range w.services {
 		if decider.isPassive() && s.Config.Stateful && s.HasLostServer {
 			err = errors.Join(err, w.plane.SetLease(s.ID, 0))

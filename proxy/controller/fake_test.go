@@ -97,13 +97,13 @@ func (k *fakeKernel) SetGate(service uint16, open bool) (wasOpen bool) {
 func (k *fakeKernel) Release(conn.ID, conn.ReleasedData) error        { return nil }
 func (k *fakeKernel) Progress(conn.ID) (conn.StreamState, bool)       { return conn.StreamState{}, false }
 func (k *fakeKernel) Replay(conn.ID, uint8, uint32, []byte) error     { return nil }
-func (k *fakeKernel) Return(conn.ID, conn.Segment) error              { return nil }
+func (k *fakeKernel) Reinject(conn.ID, conn.Segment) error            { return nil }
 func (k *fakeKernel) SetSettling(uint16, bool)                        {}
 func (k *fakeKernel) Key() *conn.DigestKey                            { return &conn.DigestKey{} }
 func (k *fakeKernel) RecordOutage(time.Duration)                      {}
 func (k *fakeKernel) SetStandby(conn.ServiceShard, bool) error        { return nil }
 func (k *fakeKernel) NextChange() <-chan struct{}                     { return nil }
-func (k *fakeKernel) Replication() *datapath.Replication              { return nil }
+func (k *fakeKernel) Replication() *datapath.ConnTableSync            { return nil }
 func (k *fakeKernel) DeferClients(conn.ServiceShard, uint64)          {}
 func (k *fakeKernel) Pause(conn.ServiceShard, uint64)                 {}
 func (k *fakeKernel) IsPaused(conn.ServiceShard) bool                 { return false }
@@ -152,7 +152,7 @@ func (k *fakeKernel) Lookup(id conn.ID) (conn.Conn, bool) {
 	return conn.Conn{}, false
 }
 
-func (k *fakeKernel) Maintain(context.Context, datapath.Sessions, func(error)) {}
+func (k *fakeKernel) Maintain(context.Context, datapath.SessionLookup, func(error)) {}
 
 func (k *fakeKernel) IsSilent(netip.AddrPort, uint16) bool { return false }
 
@@ -219,7 +219,7 @@ func next(t *testing.T, runDir string, k *fakeKernel) *Controller {
 }
 
 // start returns a Controller with a configuration in which RUN stands for the directory of its files.
-func start(t *testing.T, config, runDir string, k kernel) *Controller {
+func start(t *testing.T, config, runDir string, k fullDataplane) *Controller {
 	t.Helper()
 	cfg, err := configs.Parse("example", []byte(strings.ReplaceAll(config, "RUN", runDir)), configs.HostChecks{})
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 type group struct {
 	catalog    catalog.Group
 	services   serviceList // in the same order
-	leadership leadership
+	leadership groupLeadership
 	events     *eventSender
 	loop       *loop
 	plane      interface {
@@ -28,7 +28,7 @@ type group struct {
 		heartbeater
 		pinnedMaps
 	}
-	source inventory.Sources
+	source inventory.ConnSources
 	log    *slog.Logger
 
 	groupState        *groupState
@@ -37,7 +37,7 @@ type group struct {
 	publishers        []*statePublisher // by service
 	prev              []*removedServers // by service
 	externalState     *externalState
-	disconnects       *pendingDisconnects
+	disconnects       *standbyWatchBreaks
 	counter           *connCounter
 	states            *stateLog
 	primaries         *primaryLog // shared with all groups
@@ -98,9 +98,9 @@ func (g *group) apply(effect servers.Effect) error {
 		if e.Open { // a hidden restart would explain the difference
 			g.services[e.Service].challengeAll()
 		}
-	case servers.ConfirmClose:
+	case servers.ConfirmIntentionalClose:
 		return g.writer.confirmClose(g.services[e.Service], e.Conn, e.Server)
-	case servers.ClearMissed:
+	case servers.ResetMissedCount:
 		g.writer.plane.ClearMissed(g.services[e.Service].serverID(e.Server))
 	case servers.SuspectRestart:
 		g.writer.doubt(g.services[e.Service], e.Server)
@@ -113,7 +113,7 @@ func (g *group) apply(effect servers.Effect) error {
 		g.groupState.file.writeSoon()
 	case servers.CheckServer:
 		time.AfterFunc(e.After, func() { g.services[e.Service].health.CheckNow(e.Server) })
-	case servers.CheckProgram:
+	case servers.CheckResponsiveness:
 		g.services[e.Service].health.CheckProgram(e.Server)
 	case servers.SetTimer:
 		time.AfterFunc(time.Until(e.At), func() { g.events.report(servers.TimerFired{}) })
@@ -132,7 +132,7 @@ func (g *group) apply(effect servers.Effect) error {
 	case servers.WritesInterrupted:
 		g.log.Warn("a crash or takeover may have interrupted a write, so only one server stays in use",
 			"service", g.catalog[e.Service].Name, "server", g.catalog.ServerName(e.Kept))
-	case servers.LossAccepted:
+	case servers.DataLossAccepted:
 		g.log.Error("data may be lost: no other server has it either", "server", g.catalog.ServerName(e.Server), "reason", e.Reason)
 	}
 	return nil
@@ -210,7 +210,7 @@ func (g *group) startProbe(probe servers.ProbeLegs) {
 	})
 }
 
-// startReturn starts the sweep for a stale server's return, and returns the value of ops.Result.Returned. It runs in the loop.
+// startReturn starts the sweep for a stale server's return, and returns the value of ops.GroupResult.Returned. It runs in the loop.
 func (g *group) startReturn(server int) <-chan inventory.ConnSummary {
 	returned := make(chan inventory.ConnSummary, 1)
 	requester := g.machine

@@ -35,12 +35,12 @@ type handoverDrain struct {
 	log      *slog.Logger
 
 	// The results of the last refresh:
-	open     int                              // number of connections
-	inFlight map[conn.RealClient]seenExchange // by socket
+	open     int                                  // number of connections
+	inFlight map[conn.RealClient]inFlightExchange // by socket
 }
 
-// seenExchange is an exchange in flight.
-type seenExchange struct {
+// inFlightExchange is an exchange in flight.
+type inFlightExchange struct {
 	number uint64    // see termination.Exchange
 	since  time.Time // when the handover drain has first seen the exchange
 }
@@ -107,7 +107,7 @@ func (d *handoverDrain) refresh() {
 	sockets := d.openSockets()
 	prev := d.inFlight
 	d.open = len(sockets)
-	d.inFlight = map[conn.RealClient]seenExchange{}
+	d.inFlight = map[conn.RealClient]inFlightExchange{}
 	if d.open == 0 {
 		return
 	}
@@ -124,7 +124,7 @@ func (d *handoverDrain) refresh() {
 		}
 		seen, wasInFlight := prev[ends]
 		if !wasInFlight || exchange.Number > seen.number {
-			seen = seenExchange{number: exchange.Number, since: time.Now()}
+			seen = inFlightExchange{number: exchange.Number, since: time.Now()}
 		}
 		d.inFlight[ends] = seen
 	}

@@ -21,15 +21,15 @@ const (
 	handshakesPause = time.Minute            // time for which it does not look for them after a warning
 )
 
-// inspector does the periodic work: it sends heartbeats to the data plane, and looks for problems that no event reports.
-type inspector struct {
+// periodicChecker does the periodic work: it sends heartbeats to the data plane, and looks for problems that no event reports.
+type periodicChecker struct {
 	services serviceList
 	plane    interface {
 		serverTable
 		counterReader
 		heartbeater
 	}
-	source   inventory.Sources
+	source   inventory.ConnSources
 	observer *observe.Observer
 	log      *slog.Logger
 
@@ -40,7 +40,7 @@ type inspector struct {
 }
 
 // counters returns the data plane's counters, together with that of nftables.
-func (in *inspector) counters() (datapath.Counters, error) {
+func (in *periodicChecker) counters() (datapath.Counters, error) {
 	counters, err := in.plane.Counters()
 	if err == nil {
 		counters.Dropped[status.Translations.Counter] = intercept.CountTranslated()
@@ -49,7 +49,7 @@ func (in *inspector) counters() (datapath.Counters, error) {
 }
 
 // startCounting reads the data plane's counters, so that only later drops count as problems.
-func (in *inspector) startCounting(shortages *clientnet.Shortages) error {
+func (in *periodicChecker) startCounting(shortages *clientnet.Shortages) error {
 	counters, err := in.counters()
 	if err != nil {
 		return err
@@ -64,14 +64,14 @@ func (in *inspector) startCounting(shortages *clientnet.Shortages) error {
 //
 // The last heartbeat also tells the next daemon until when the stateful programs were watched (servers.StartupState.SeenAt). It is sent at
 // the very end, because a watch that has begun after it would prove nothing.
-func (in *inspector) sendHeartbeats(ctx context.Context) {
+func (in *periodicChecker) sendHeartbeats(ctx context.Context) {
 	heartbeat := periodicTask{what: "send heartbeat", do: func() error { return in.plane.Heartbeat(!in.services.reachesServer()) }}
 	repeat(ctx, in.log, heartbeatEvery, heartbeat)
 	_ = heartbeat.do() // without it, the next daemon only trusts less
 }
 
 // inspectHost keeps the interception intact, and finds out why new connections fail, until ctx ends.
-func (in *inspector) inspectHost(ctx context.Context, h *hostNetwork) {
+func (in *periodicChecker) inspectHost(ctx context.Context, h *hostNetwork) {
 	repeat(ctx, in.log, inspectEvery,
 		periodicTask{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},
 		periodicTask{what: "restore the nftables table", do: h.restoreTable},
@@ -81,7 +81,7 @@ func (in *inspector) inspectHost(ctx context.Context, h *hostNetwork) {
 	)
 }
 
-func (in *inspector) watchCounters() error {
+func (in *periodicChecker) watchCounters() error {
 	counters, err := in.counters()
 	if err != nil {
 		return err
@@ -97,14 +97,14 @@ func (in *inspector) watchCounters() error {
 
 // reportMissed reports the stateful servers that lack data of an aborted connection. Otherwise only the count before a failover
 // would find that, and until then the status would promise more than is known.
-func (in *inspector) reportMissed() error {
+func (in *periodicChecker) reportMissed() error {
 	for _, s := range in.services {
 		if !s.Config.Stateful {
 			continue
 		}
 		for i, server := range s.Servers {
 			if missed, _ := in.plane.Missed(server.ID); missed > 0 {
-				s.events.report(servers.ProblemReported{Service: s.Index, Server: i, Problem: servers.HasPartialWrite})
+				s.events.report(servers.LegProblemReported{Service: s.Index, Server: i, Problem: servers.HasPartialWrite})
 			}
 		}
 	}
@@ -112,7 +112,7 @@ func (in *inspector) reportMissed() error {
 }
 
 // handshakeLogger returns a task that logs why clients wait for a SYN-ACK.
-func (in *inspector) handshakeLogger() func() error {
+func (in *periodicChecker) handshakeLogger() func() error {
 	var next time.Time
 	return func() error {
 		if time.Now().Before(next) {

@@ -20,8 +20,8 @@ type joinRunner struct {
 		recheckQueue
 		pinnedMaps
 	}
-	log  *slog.Logger
-	sums *logsum.Aggregator
+	log        *slog.Logger
+	aggregated *logsum.Aggregator
 
 	joiner      *join.Joiner
 	checkpoints *checkpoint.Cache
@@ -29,8 +29,8 @@ type joinRunner struct {
 }
 
 // newJoinRunner completes config, and makes the joiner for the services that have a session. They must have their IDs.
-func newJoinRunner(config join.Config, services serviceList, plane kernel, sums *logsum.Aggregator, log *slog.Logger) *joinRunner {
-	j := &joinRunner{services: services, plane: plane, log: log, sums: sums}
+func newJoinRunner(config join.Config, services serviceList, plane fullDataplane, aggregated *logsum.Aggregator, log *slog.Logger) *joinRunner {
+	j := &joinRunner{services: services, plane: plane, log: log, aggregated: aggregated}
 	config.Plane = plane
 	config.Services = services.where(func(s *service) bool { return s.Session != nil }).catalog()
 	config.CheckPort = j.checkPort
@@ -55,7 +55,7 @@ func (j *joinRunner) logResult(r join.Result) {
 	server := s.Latest().ServerName(r.Server)
 	if r.Failure == "" {
 		if !r.IsBalancing {
-			j.sums.Add(logsum.Joins, "service", s.Name, "server", server)
+			j.aggregated.Add(logsum.Joins, "service", s.Name, "server", server)
 		}
 		return
 	}
@@ -63,7 +63,7 @@ func (j *joinRunner) logResult(r join.Result) {
 	if r.Difference != "" {
 		attrs = append(attrs, "difference", logsum.SampleValue(r.Difference))
 	}
-	j.sums.Add(logsum.FailedJoins, attrs...)
+	j.aggregated.Add(logsum.FailedJoins, attrs...)
 }
 
 // run runs the joiner until ctx ends.
@@ -111,7 +111,7 @@ func (j *joinRunner) setStandby(serviceShard conn.ServiceShard, standby bool) {
 func (j *joinRunner) findIdleConnections() {
 	for _, s := range j.services {
 		counters, _ := j.joiner.Counters(s.ID)
-		if !s.Config.Does().RetriesReads || counters.Sessions > 0 {
+		if !s.Config.Traits().RetriesReads || counters.Sessions > 0 {
 			continue
 		}
 		if err := j.plane.Recheck(s.ID); err != nil {

@@ -110,8 +110,8 @@ type pinnedMaps interface {
 	Unstash(apply func(batch []byte) error) error
 }
 
-// kernel is the whole data plane. Only the Controller holds it, and passes it to the functions that make the components.
-type kernel interface {
+// fullDataplane is the whole data plane. Only the Controller holds it, and passes it to the functions that make the components.
+type fullDataplane interface {
 	network
 	serviceTable
 	runtimeSettings
@@ -127,8 +127,8 @@ type kernel interface {
 	observe.Kernel
 	join.DataPlane
 	checkpoint.Table
-	Maintain(ctx context.Context, sessions datapath.Sessions, report func(error))
-	Replication() *datapath.Replication
+	Maintain(ctx context.Context, sessions datapath.SessionLookup, report func(error))
+	Replication() *datapath.ConnTableSync
 	Close() error
 	Remove() error
 }

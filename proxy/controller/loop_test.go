@@ -179,13 +179,13 @@ func TestWriteOfPrevLeaseDoesNotCount(t *testing.T) {
 
 // pausedKernel calls a function in the middle of Lead, which asks for the table's name.
 type pausedKernel struct {
-	kernel
+	fullDataplane
 	duringLead func()
 }
 
 func (k pausedKernel) Table() string {
 	k.duringLead()
-	return k.kernel.Table()
+	return k.fullDataplane.Table()
 }
 
 // A standby's write can still be in progress when it gets the lease. It must not give the voters the standby's decisions,

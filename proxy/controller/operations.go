@@ -27,10 +27,10 @@ func (g *group) State() []*state.Service {
 }
 
 func (g *group) Loads(connections *inventory.Inventory) [][]servers.ConnCounts {
-	return g.counter.loads(connections.CountByClass, &countTarget{})
+	return g.counter.loads(connections.CountByClass, &connCountTarget{})
 }
 
-func (g *group) Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (result ops.Result, err error) {
+func (g *group) Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (result ops.GroupResult, err error) {
 	err = g.loop.call(func() (err error) {
 		result.Cost, err = g.machine.Cost(operation, loads)
 		if err != nil {
@@ -68,9 +68,9 @@ func (g *group) IsStored() (isStored bool, err error) {
 
 var errBusy = errors.New("another command about it is running; wait for it, or interrupt it")
 
-func (g *group) Assign(service int, task state.Task) (end func(), err error) {
+func (g *group) Assign(service int, task state.JoinTask) (end func(), err error) {
 	p := g.publishers[service]
-	replace := func(prev, next state.Task) error {
+	replace := func(prev, next state.JoinTask) error {
 		return g.loop.call(func() error {
 			if p.task != prev {
 				return fmt.Errorf("service %s: %w", p.service.Name, errBusy)
@@ -80,8 +80,8 @@ func (g *group) Assign(service int, task state.Task) (end func(), err error) {
 			return nil
 		})
 	}
-	if err := replace(state.Task{}, task); err != nil {
+	if err := replace(state.JoinTask{}, task); err != nil {
 		return nil, err
 	}
-	return func() { _ = replace(task, state.Task{}) }, nil // after Close, the next daemon begins without tasks
+	return func() { _ = replace(task, state.JoinTask{}) }, nil // after Close, the next daemon begins without tasks
 }

@@ -19,29 +19,29 @@ import (
 // probePathsEvery is the pause between two rounds of probes. A path counts as blocked if it is silent in two rounds in a row.
 const probePathsEvery = 4 * time.Second
 
-// legPath is the way from a shard's address to a server of a service.
-type legPath struct {
+// shardServerPath is the way from a shard's address to a server of a service.
+type shardServerPath struct {
 	service *service
 	server  int
 	from    netip.Addr
 }
 
-// pathWatch probes the paths from a shard to the servers.
-type pathWatch struct {
+// pathProber probes the paths from a shard to the servers.
+type pathProber struct {
 	role     *shardRole
 	services serviceList // those that the shard carries
 	config   *dataplaneConfig
 	log      *slog.Logger
-	blocked  atomic.Pointer[[]legPath] // written by run
+	blocked  atomic.Pointer[[]shardServerPath] // written by run
 }
 
 // run probes the paths of a shard with a shared address while this gateway serves it, until ctx ends.
-func (w *pathWatch) run(ctx context.Context) {
-	var silent []legPath
+func (w *pathProber) run(ctx context.Context) {
+	var silent []shardServerPath
 	for w.role.cfg.Of.Spread && wait.Sleep(ctx, probePathsEvery) {
 		wereSilent := silent
 		silent = w.silentPaths(ctx)
-		blocked := slices.DeleteFunc(wereSilent, func(p legPath) bool { return !slices.Contains(silent, p) })
+		blocked := slices.DeleteFunc(wereSilent, func(p shardServerPath) bool { return !slices.Contains(silent, p) })
 		for _, p := range blocked {
 			if !slices.Contains(w.blockedPaths(), p) {
 				w.log.Error("a server does not reply to a shard", "virtual_ip", w.role.cfg.Name, "server", p.service.FullName(p.server))
@@ -52,11 +52,11 @@ func (w *pathWatch) run(ctx context.Context) {
 }
 
 // legPaths returns a path for each route that the shard's legs need, if the daemon can use the route's source address.
-func (w *pathWatch) legPaths() (all []legPath) {
+func (w *pathProber) legPaths() (all []shardServerPath) {
 	for _, s := range w.services {
 		for i, server := range s.Latest().Servers {
 			for _, source := range w.config.routedSources(s.Service, w.role.cfg, server.Address) {
-				all = append(all, legPath{s, i, source})
+				all = append(all, shardServerPath{s, i, source})
 			}
 		}
 	}
@@ -64,7 +64,7 @@ func (w *pathWatch) legPaths() (all []legPath) {
 }
 
 // silentPaths makes one round of probes. It skips the servers that are down.
-func (w *pathWatch) silentPaths(ctx context.Context) (silent []legPath) {
+func (w *pathProber) silentPaths(ctx context.Context) (silent []shardServerPath) {
 	for _, p := range w.legPaths() {
 		mustReply := w.role.isReached() && !p.service.health.IsDown(p.server)
 		if mustReply && p.service.health.CheckArrival(ctx, p.server, p.from) != health.Arrived {
@@ -75,7 +75,7 @@ func (w *pathWatch) silentPaths(ctx context.Context) (silent []legPath) {
 }
 
 // blockedPaths returns the last result of run, unless the shard has left this gateway.
-func (w *pathWatch) blockedPaths() []legPath {
+func (w *pathProber) blockedPaths() []shardServerPath {
 	if blocked := w.blocked.Load(); blocked != nil && w.role.isReached() {
 		return *blocked
 	}

@@ -19,12 +19,12 @@ type statePublisher struct {
 	joiner  *join.Joiner
 	workers *workerManager
 
-	since []timedState // by server
-	task  state.Task   // of the operation that is running
+	since []serverStateSince // by server
+	task  state.JoinTask     // of the operation that is running
 }
 
-// timedState is a server's state, and when that began. It outlasts the group's state machine.
-type timedState struct {
+// serverStateSince is a server's state, and when that began. It outlasts the group's state machine.
+type serverStateSince struct {
 	State servers.State
 	Time  time.Time
 }
@@ -34,7 +34,7 @@ func (p *statePublisher) current(machine *servers.Group) *state.Service {
 	now := state.Of(p.service.Latest(), machine, p.task, time.Now())
 	for i := range now.States {
 		if p.since[i].State != now.States[i].State {
-			p.since[i] = timedState{now.States[i].State, time.Now()}
+			p.since[i] = serverStateSince{now.States[i].State, time.Now()}
 		}
 		now.States[i].Since = p.since[i].Time
 		now.States[i].TCPOptions = p.service.health.TCPOptions(i)
@@ -52,24 +52,24 @@ func (p *statePublisher) publish(machine *servers.Group) *state.Service {
 		p.plane.LimitOptions(p.service.ID, common)
 	}
 	p.service.published.Store(now)
-	p.joiner.Follow(now)
+	p.joiner.UpdateService(now)
 	p.workers.follow(now)
 	return now
 }
 
 // HealthProgress contains the progress of the health checks of each server, by its ID.
-type HealthProgress map[uint16]serverChecks
+type HealthProgress map[uint16]serverHealthProgress
 
-type serverChecks struct {
-	health.Progress
-	Since timedState
+type serverHealthProgress struct {
+	health.CheckProgress
+	Since serverStateSince
 }
 
 // continueChecks takes over the progress of the former daemon's health checks, and the age of each state.
 func (p *statePublisher) continueChecks(checks HealthProgress) {
 	for i, server := range p.service.Servers {
-		if prev, exists := checks[server.ID]; exists && server.Provenance == catalog.Kept {
-			p.service.health.Continue(i, prev.Progress)
+		if prev, exists := checks[server.ID]; exists && server.ReloadStatus == catalog.Kept {
+			p.service.health.Continue(i, prev.CheckProgress)
 			p.since[i] = prev.Since
 		}
 	}

@@ -65,7 +65,7 @@ func (c preReloadConns) dropSecondLegs(ctx context.Context) {
 			return false
 		}
 		s := c.services.withID(each.Service)
-		return s != nil && s.Config.Does().WritesTo == configs.OneServer
+		return s != nil && s.Config.Traits().WritesTo == configs.OneServer
 	}
 	if !slices.ContainsFunc(c.services, func(s *service) bool { return s.Config.Legs == 1 }) {
 		return

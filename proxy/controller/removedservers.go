@@ -34,7 +34,7 @@ type removedServers struct {
 // follow synchronizes byID with the catalog. A newly removed server keeps the state that it has in the data plane.
 // It runs in the loop, or before the loop starts.
 func (r *removedServers) follow() {
-	latest := r.service.Latest().Prev
+	latest := r.service.Latest().RemovedServers
 	for id, prev := range r.byID {
 		if !slices.ContainsFunc(latest, func(server catalog.Server) bool { return server.ID == id }) {
 			prev.stopChecks()

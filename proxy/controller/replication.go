@@ -9,48 +9,48 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// Replication carries the connections of all shards, and their sessions, between this gateway and the others. It
-// implements cluster.Replication, and never waits for the loop.
-type Replication struct {
+// ConnTableSync carries the connections of all shards, and their sessions, between this gateway and the others. It
+// implements cluster.ConnTableSync, and never waits for the loop.
+type ConnTableSync struct {
 	plane       eventReader
-	table       *datapath.Replication
+	table       *datapath.ConnTableSync
 	checkpoints *checkpoint.Cache
 	barrier     *replicationBarrier
 }
 
-// SetStandbys connects the Replication to a cluster. Call it before Controller.Start.
-func (r *Replication) SetStandbys(standbys Standbys) { r.barrier.standbys = standbys }
+// SetStandbys connects the ConnTableSync to a cluster. Call it before Controller.Start.
+func (r *ConnTableSync) SetStandbys(standbys Standbys) { r.barrier.standbys = standbys }
 
 // Changes yields the connections whose replicated state has changed since the last call, in batches for Apply on other
 // gateways, and then changed sessions.
-func (r *Replication) Changes(yield func(batch []byte) bool) {
+func (r *ConnTableSync) Changes(yield func(batch []byte) bool) {
 	r.table.Changes(yield)
 	r.checkpoints.Changes(time.Now(), yield)
 }
 
 // NextChange returns a channel that is closed at the next change, or nil if the caller of Changes must poll.
-func (r *Replication) NextChange() <-chan struct{} { return r.plane.NextChange() }
+func (r *ConnTableSync) NextChange() <-chan struct{} { return r.plane.NextChange() }
 
 // Snapshot yields all connections that this gateway serves, in batches for Apply. A stream begins with a snapshot.
-func (r *Replication) Snapshot(yield func(batch []byte) bool) { r.table.Snapshot(yield) }
+func (r *ConnTableSync) Snapshot(yield func(batch []byte) bool) { r.table.Snapshot(yield) }
 
 // Sessions yields the sessions of these connections, for Apply after the Snapshot.
-func (r *Replication) Sessions(yield func(batch []byte) bool) { r.checkpoints.Snapshot(yield) }
+func (r *ConnTableSync) Sessions(yield func(batch []byte) bool) { r.checkpoints.Snapshot(yield) }
 
 // Apply stores another gateway's connections in the data plane's table, and keeps their sessions. The error is that of
-// datapath.Replication.Apply.
-func (r *Replication) Apply(batch *replica.Batch) error {
+// datapath.ConnTableSync.Apply.
+func (r *ConnTableSync) Apply(batch *replica.Batch) error {
 	err := r.table.Apply(batch)
 	r.checkpoints.Apply(batch)
 	return err
 }
 
-// SyncPromise is datapath.Replication.SyncPromise.
-func (r *Replication) SyncPromise(until time.Time) { r.table.SyncPromise(until) }
+// SyncPromise is datapath.ConnTableSync.SyncPromise.
+func (r *ConnTableSync) SyncPromise(until time.Time) { r.table.SyncPromise(until) }
 
 // applyHandover stores the exact state of connections, and keeps their sessions. It returns the first error, and goes on
 // after it, because the other batches are still of use.
-func (r *Replication) applyHandover(handover [][]byte) (first error) {
+func (r *ConnTableSync) applyHandover(handover [][]byte) (first error) {
 	var stream replica.Reader
 	for _, encoded := range handover {
 		batch, err := stream.Decode(encoded)

@@ -27,7 +27,7 @@ type shardRole struct {
 	hasLease  atomic.Bool // set by Lead, cleared by SetLease
 }
 
-// Election is the part of cluster.Election that a shard uses. The loop never calls these methods, so they may wait
+// Election is the part of cluster.ShardElection that a shard uses. The loop never calls these methods, so they may wait
 // for a lock that a caller of the Shard holds.
 type Election interface {
 	// Store stores decisions on a majority of the voters. They take effect only after it has succeeded.
@@ -68,17 +68,17 @@ func (r *shardRole) whereActive() string {
 	return fmt.Sprintf("no gateway is active for virtual IP %s now; see sttcp status", r.cfg.Name)
 }
 
-// leadership says which gateway decides about a group's servers.
-type leadership struct {
+// groupLeadership says which gateway decides about a group's servers.
+type groupLeadership struct {
 	firstShard *shardRole // of the group's first service, and in a cluster of all its services
 	isStateful bool       // the group has a stateful service
 }
 
 // leads reports whether this gateway has the lease to decide about the group's stateful services.
-func (l leadership) leads() bool { return l.firstShard.hasLease.Load() && l.isStateful }
+func (l groupLeadership) leads() bool { return l.firstShard.hasLease.Load() && l.isStateful }
 
 // isPassive reports whether another gateway decides about the group's servers.
-func (l leadership) isPassive() bool {
+func (l groupLeadership) isPassive() bool {
 	return l.firstShard.hasCluster && l.isStateful && !l.leads()
 }
 

@@ -21,11 +21,11 @@ const (
 	stragglersShare = 4
 )
 
-// routeWatch finds out whether the route to a shard leads to this gateway. convergence.go says why.
-type routeWatch struct {
+// routeProber finds out whether the route to a shard leads to this gateway. convergence.go says why.
+type routeProber struct {
 	role     *shardRole
 	services serviceList // those that the shard carries
-	legPaths func() []legPath
+	legPaths func() []shardServerPath
 	plane    interface {
 		recheckQueue
 		counterReader
@@ -36,9 +36,9 @@ type routeWatch struct {
 	passedWithoutRoute *atomic.Pointer[uint64]
 }
 
-// inheritWait resumes a wait for the route that a restart has interrupted. The sign of such a wait is a paused data
+// resumeRouteWait resumes a wait for the route that a restart has interrupted. The sign of such a wait is a paused data
 // plane on an active gateway.
-func (w *routeWatch) inheritWait() {
+func (w *routeProber) resumeRouteWait() {
 	if w.role.convergence.isPaused() && !w.role.isStandby.Load() {
 		w.role.convergence.changeRole(true, w.role.cfg.RouteTimeout)
 		w.role.convergence.startAsking()
@@ -46,7 +46,7 @@ func (w *routeWatch) inheritWait() {
 }
 
 // run awaits the route to the shard after each takeover, until ctx ends.
-func (w *routeWatch) run(ctx context.Context) {
+func (w *routeProber) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -62,7 +62,7 @@ func (w *routeWatch) run(ctx context.Context) {
 // awaitRoute probes the servers until their packets arrive, or this gateway's role changes. If only some servers lack the
 // route, the wait times out. If all lack it, the wait goes on: the gateway could serve nobody, and hands the shard over (see
 // lacksRoute).
-func (w *routeWatch) awaitRoute(ctx context.Context, current *routeWait) {
+func (w *routeProber) awaitRoute(ctx context.Context, current *routeWait) {
 	began := time.Now()
 	var stragglersEnd time.Time
 	var wasLate, wasOverdue bool
@@ -105,11 +105,11 @@ func (w *routeWatch) awaitRoute(ctx context.Context, current *routeWait) {
 }
 
 // askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
-func (w *routeWatch) askServers(ctx context.Context) probeRound {
+func (w *routeProber) askServers(ctx context.Context) probeRound {
 	found := probeRound{late: map[uint16]string{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
-	ask := func(p legPath) {
+	ask := func(p shardServerPath) {
 		result := p.service.health.CheckArrival(ctx, p.server, p.from)
 		mu.Lock()
 		defer mu.Unlock()
@@ -131,7 +131,7 @@ func (w *routeWatch) askServers(ctx context.Context) probeRound {
 
 // lacksRoute reports whether the servers can reach this active gateway at the host's own address, but none can at the virtual
 // IP. Either the route has not moved within route_timeout, or it was withdrawn later.
-func (w *routeWatch) lacksRoute() bool {
+func (w *routeProber) lacksRoute() bool {
 	if wait, last := w.role.convergence.current(); wait != nil {
 		return last.isMissing() && time.Now().After(wait.deadline)
 	}
@@ -150,7 +150,7 @@ func (w *routeWatch) lacksRoute() bool {
 // mayLackRoute is like lacksRoute. With a shared address, it stays true after the shards were handed over, until a router
 // sends this gateway a packet again. Otherwise a gateway whose routing daemon has died would reclaim its shards again and
 // again.
-func (w *routeWatch) mayLackRoute() bool {
+func (w *routeProber) mayLackRoute() bool {
 	lacksIt := w.lacksRoute()
 	passedThen := w.passedWithoutRoute.Load()
 	if !w.role.cfg.Of.Spread || !lacksIt && passedThen == nil {
@@ -171,7 +171,7 @@ func (w *routeWatch) mayLackRoute() bool {
 
 // recheck makes the data plane look at all connections of the shard.
 // Otherwise each one would continue only at its next packet.
-func (w *routeWatch) recheck() {
+func (w *routeProber) recheck() {
 	var err error
 	for _, s := range w.services {
 		err = errors.Join(err, w.plane.Recheck(s.ID))
@@ -182,7 +182,7 @@ func (w *routeWatch) recheck() {
 }
 
 // findings returns a finding if the clients wait for the route.
-func (w *routeWatch) findings() []status.Finding {
+func (w *routeProber) findings() []status.Finding {
 	_, last := w.role.convergence.current()
 	if len(last.late) == 0 {
 		return nil

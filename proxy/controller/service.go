@@ -27,8 +27,8 @@ type service struct {
 }
 
 func newService(
-	described *catalog.Service, shards []*shardRole, to *eventSender, decider leadership, config *dataplaneConfig,
-	plane kernel,
+	described *catalog.Service, shards []*shardRole, to *eventSender, decider groupLeadership, config *dataplaneConfig,
+	plane fullDataplane,
 ) *service {
 	s := &service{Service: described, firstShard: shards[0], shards: shards, events: to}
 	s.writers = &writeReporter{service: described, plane: plane, events: to, leadership: decider, byPID: map[int]workerWrites{}}

@@ -24,8 +24,8 @@ type Shard struct {
 	services serviceList // all of its virtual IP
 	carried  serviceList // those whose connections can be in this shard
 	groups   []*group    // only in a first shard: those whose first service belongs to its virtual IP
-	route    *routeWatch
-	paths    *pathWatch
+	route    *routeProber
+	paths    *pathProber
 
 	// All shards share these components.
 	loop  *loop
@@ -34,7 +34,7 @@ type Shard struct {
 		eventReader
 		shardRoles
 	}
-	replication *Replication
+	replication *ConnTableSync
 	joins       *joinRunner
 	workers     *workerManager
 	decisions   *decisionsFile
@@ -84,7 +84,7 @@ func (shard *Shard) setServiceStandby(s *service, standby bool) (err error) {
 func (shard *Shard) endPrevWrites() {
 	for _, s := range shard.services {
 		if s.Config.IsFTP() && shard.role == s.firstShard {
-			s.events.report(servers.WorkersListed{Service: s.Index})
+			s.events.report(servers.LiveWorkersReported{Service: s.Index})
 		}
 	}
 }
@@ -130,7 +130,7 @@ func (shard *Shard) HandOver(until uint64, yield func(batch []byte) bool) {
 //
 // The data plane is paused during the call, because packets to a shared address are already arriving. Without the pause, it
 // would recover their connections as after a crash, and the sessions would miss those bytes.
-func (shard *Shard) TakeOver(handover [][]byte, outage time.Duration, trust replica.Trust) error {
+func (shard *Shard) TakeOver(handover [][]byte, outage time.Duration, trust replica.TrustLevel) error {
 	shard.replication.table.Distrust(shard.serviceShards(), trust)
 	shard.plane.RecordOutage(outage)
 	shard.Pause(datapath.BootTime() + uint64(pauseFor))

@@ -68,7 +68,7 @@ func (su *externalState) find() (found servers.ExternalState) {
 func (su *externalState) missesServer() bool {
 	for _, s := range su.services {
 		for i := range s.Servers {
-			if s.Config.Does().MirrorsFiles && s.health.IsDown(i) {
+			if s.Config.Traits().MirrorsFiles && s.health.IsDown(i) {
 				return true
 			}
 		}

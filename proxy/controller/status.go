@@ -18,8 +18,8 @@ import (
 // Reporter returns the reporter of the gateway's status. It never waits for the loop.
 func (c *Controller) Reporter() *status.Reporter {
 	return status.NewReporter(status.ReporterInputs{
-		Sources: c.source,
-		States:  c.services.latest,
+		ConnSources: c.source,
+		States:      c.services.latest,
 		IsHealthy: func(s *catalog.Service, server int) bool {
 			return !c.services.withID(s.ID).health.IsDown(server)
 		},
@@ -140,7 +140,7 @@ func (c *Controller) PlanTrace(service, server string) (trace.ReaderConfig, erro
 			selection.Services = s.IDs()
 		}
 		latest := s.Latest()
-		for _, each := range slices.Concat(latest.Prev, latest.Servers) {
+		for _, each := range slices.Concat(latest.RemovedServers, latest.Servers) {
 			names.Servers[each.ID] = each.Name
 			if server != "" && (server == each.Name || server == s.Name+"/"+each.Name) {
 				selection.Servers = append(selection.Servers, each.ID)

@@ -62,7 +62,7 @@ func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log)
 func newAccessLogs(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) accessLogs {
 	ends := status.NewConnectionLog(cfg.Log.Connections, ended)
 	ends.Shortages = clientnet.NewShortages(log)
-	return accessLogs{sums: logsum.New(log), ends: ends, requests: requests, shortages: ends.Shortages}
+	return accessLogs{aggregated: logsum.New(log), ends: ends, requests: requests, shortages: ends.Shortages}
 }
 
 // addServices makes the services, and the other components that follow from the configuration alone. Close needs no more than these. It
@@ -89,7 +89,7 @@ func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grou
 	grouped = make([]serviceList, len(groups))
 	for i, members := range groups {
 		toGroup := &eventSender{loop: c.loop} // newGroup connects it
-		decider := leadership{firstShard: rolesOf[members[0].VIP.Name][0], isStateful: members.IsStateful()}
+		decider := groupLeadership{firstShard: rolesOf[members[0].VIP.Name][0], isStateful: members.IsStateful()}
 		for _, member := range members {
 			s := newService(member, rolesOf[member.VIP.Name], toGroup, decider, c.config, c.plane)
 			c.services[slices.Index(all, member)] = s
@@ -119,7 +119,7 @@ func (c *Controller) newWorkers(setup control.Setup) *workerManager {
 // restore continues with the IDs of services and servers, and with the decisions about servers, that the former daemon has stored.
 // It makes the components that need these, and starts the loop.
 func (c *Controller) restore(grouped []serviceList) error {
-	ids, err := catalog.Number(c.services.catalog(), c.plane, numbersPath(c.cfg.Node), c.log)
+	ids, err := catalog.AssignIDs(c.services.catalog(), c.plane, numbersPath(c.cfg.Node), c.log)
 	if err != nil {
 		return err
 	}
@@ -133,7 +133,7 @@ func (c *Controller) restore(grouped []serviceList) error {
 		return err
 	}
 	c.addFollowers()
-	c.inspector = &inspector{services: c.services, plane: c.plane, source: c.source, observer: c.observer, log: c.log}
+	c.inspector = &periodicChecker{services: c.services, plane: c.plane, source: c.source, observer: c.observer, log: c.log}
 	if err := c.inspector.startCounting(c.logs.shortages); err != nil {
 		return err
 	}
@@ -165,17 +165,17 @@ func (c *Controller) addFollowers() {
 		config.ShardOf = c.plane.ShardOf
 		config.StandbysKnow = func(_ time.Time, id conn.ID) bool { return c.barrier.isConfirmed(id) }
 	}
-	c.joins = newJoinRunner(config, c.services, c.plane, c.logs.sums, c.log)
+	c.joins = newJoinRunner(config, c.services, c.plane, c.logs.aggregated, c.log)
 	joiner, checkpoints := c.joins.joiner, c.joins.checkpoints
-	c.source = inventory.Sources{Table: c.plane, Workers: c.workers.Supervisor, Joins: joinStatus{joiner, checkpoints, c.services}}
-	c.replication = &Replication{plane: c.plane, table: c.plane.Replication(), checkpoints: checkpoints, barrier: c.barrier}
+	c.source = inventory.ConnSources{Table: c.plane, Workers: c.workers.Supervisor, Joins: joinStatus{joiner, checkpoints, c.services}}
+	c.replication = &ConnTableSync{plane: c.plane, table: c.plane.Replication(), checkpoints: checkpoints, barrier: c.barrier}
 	var observed []*observe.Service
 	for _, s := range c.services {
 		observed = append(observed, &observe.Service{
 			Service: s.Service, Health: s.health, Report: s.events.report, State: s.published.Load, AfterStandbys: c.barrier.gates.add,
 		})
 	}
-	c.observer = observe.New(c.plane, observed, joiner, c.logs.ends, c.logs.sums, c.log)
+	c.observer = observe.New(c.plane, observed, joiner, c.logs.ends, c.logs.aggregated, c.log)
 	c.observer.Shortages = c.logs.shortages
 }
 
@@ -184,12 +184,12 @@ func (c *Controller) newGroup(services serviceList, registry *staleRegistry) *gr
 	members := catalog.Group(services.catalog())
 	shard, toGroup := services[0].firstShard, services[0].events
 	g := &group{
-		catalog: members, services: services, leadership: leadership{firstShard: shard, isStateful: members.IsStateful()},
+		catalog: members, services: services, leadership: groupLeadership{firstShard: shard, isStateful: members.IsStateful()},
 		events: toGroup, loop: c.loop, plane: c.plane, source: c.source, log: c.log, decisionPublisher: &shard.decisionPublisher, primaries: c.primaries,
 
 		groupState:  &groupState{catalog: members, file: c.decisions},
 		writer:      &dataplaneWriter{services: services, plane: c.plane, observer: c.observer},
-		disconnects: &pendingDisconnects{services: services.where(isStateful), events: toGroup, heard: &shard.heard},
+		disconnects: &standbyWatchBreaks{services: services.where(isStateful), events: toGroup, heard: &shard.heard},
 		counter:     &connCounter{catalog: members, plane: c.plane},
 		states:      &stateLog{log: c.log, services: members, logged: map[serverIndex]servers.State{}},
 		externalState: &externalState{
@@ -211,7 +211,7 @@ func (c *Controller) newGroup(services serviceList, registry *staleRegistry) *gr
 		prev.follow()
 		g.prev = append(g.prev, prev)
 		g.publishers = append(g.publishers, &statePublisher{
-			service: s, prev: prev, plane: c.plane, joiner: c.joins.joiner, workers: c.workers, since: make([]timedState, len(s.Servers)),
+			service: s, prev: prev, plane: c.plane, joiner: c.joins.joiner, workers: c.workers, since: make([]serverStateSince, len(s.Servers)),
 		})
 	}
 	return g
@@ -231,12 +231,12 @@ func (c *Controller) newShard(r *shardRole) *Shard {
 		}
 	}
 	shard.carried = shard.services.where(func(s *service) bool { return r.carries(s.Service) })
-	shard.paths = &pathWatch{role: r, services: shard.carried, config: c.config, log: c.log}
+	shard.paths = &pathProber{role: r, services: shard.carried, config: c.config, log: c.log}
 	passed := &atomic.Pointer[uint64]{}
 	if r.cfg.Number > 0 {
 		passed = c.shards.named(r.cfg.Of.Name).route.passedWithoutRoute
 	}
-	shard.route = &routeWatch{
+	shard.route = &routeProber{
 		role: r, services: shard.carried, legPaths: shard.paths.legPaths, plane: c.plane, log: c.log, passedWithoutRoute: passed,
 	}
 	return shard

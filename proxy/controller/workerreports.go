@@ -18,7 +18,7 @@ import (
 type workerReports struct {
 	services serviceList // those with termination
 	loop     *loop
-	table    *datapath.Replication
+	table    *datapath.ConnTableSync
 	log      *slog.Logger
 	ends     *status.ConnectionLog
 	requests *requestlog.Log // nil without log.requests
@@ -99,6 +99,6 @@ func (w *workerReports) reportMissedUpload(service string, id uint16) {
 
 func (w *workerReports) reportDrift(service string, id uint16, reason string) {
 	if s, server, ok := w.findOwnServer(service, id); ok {
-		s.events.report(servers.Drifted{Service: s.Index, Server: server, Reason: reason})
+		s.events.report(servers.ReplicaDrifted{Service: s.Index, Server: server, Reason: reason})
 	}
 }

@@ -69,15 +69,15 @@ func (w *workerManager) start(listeners []int) error {
 		w.Start(nil)
 		return nil
 	}
-	tickets, err := w.plane.Tickets()
+	pending, err := w.plane.Tickets()
 	if err != nil {
 		return fmt.Errorf("start the worker: %w", err)
 	}
 	loads, err := w.plane.Loads()
 	if err != nil {
-		return fmt.Errorf("start the worker: %w", errors.Join(err, tickets.Close()))
+		return fmt.Errorf("start the worker: %w", errors.Join(err, pending.Close()))
 	}
-	inherited := []*os.File{tickets, loads}
+	inherited := []*os.File{pending, loads}
 	for _, listener := range listeners {
 		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {

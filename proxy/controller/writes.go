@@ -16,7 +16,7 @@ type writeReporter struct {
 	service    *catalog.Service
 	plane      pinnedMaps
 	events     *eventSender
-	leadership leadership
+	leadership groupLeadership
 
 	byPID    map[int]workerWrites
 	knowsAll bool // byPID includes all workers of former daemons
@@ -87,7 +87,7 @@ func (w *writeReporter) reportIntents() {
 	if w.leadership.firstShard.isStandby.Load() {
 		return
 	}
-	all := servers.WorkersListed{Service: w.service.Index, Intents: servers.Intents{}}
+	all := servers.LiveWorkersReported{Service: w.service.Index, Intents: servers.WriteIntents{}}
 	for pid, each := range w.byPID {
 		name := fmt.Sprintf("%s/%d", w.plane.Table(), pid) // the table has another name after a reboot, and on each gateway
 		if each.hasResponded {

@@ -8,7 +8,7 @@ import (
 
 // checkScheduler requests health checks, and keeps their results.
 type checkScheduler struct {
-	step      *step
+	step      *currentEvent
 	hardState *hardState
 
 	programs [][]checkResults
@@ -84,7 +84,7 @@ func (c *checkScheduler) onHealthChanged(e HealthChanged) (wentDown bool) {
 	if e.Up && c.areAllDown(e.Service) {
 		c.excuseOutage(e.Service, e.Server)
 	}
-	c.hardState.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) {
+	c.hardState.changeProgram(e.Service, e.Server, func(p *ServiceServerDecisions) {
 		p.IsExcused = e.IsExcused && (wentDown || p.IsExcused)
 		p.Down = cmp.Or(e.Failure, CheckFailed)
 		if e.Up {
@@ -106,7 +106,7 @@ func (c *checkScheduler) areAllDown(svc int) bool {
 func (c *checkScheduler) excuseOutage(svc, first int) {
 	for srv := range c.hardState.servers {
 		if srv != first {
-			c.hardState.changeProgram(svc, srv, func(p *ProgramDecisions) { p.IsExcused = true })
+			c.hardState.changeProgram(svc, srv, func(p *ServiceServerDecisions) { p.IsExcused = true })
 			c.step.emit(CheckServer{Service: svc, Server: srv})
 		}
 	}

@@ -10,20 +10,20 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// copySources decides from which server an operator may copy the data. Usually that is the primary. But the last server in sync
+// copySourceSelector decides from which server an operator may copy the data. Usually that is the primary. But the last server in sync
 // stays in use even after it has lost data, for example by a restart. A stale server may then have the only copy of these
 // data, and copying from the primary would destroy it.
-type copySources struct {
+type copySourceSelector struct {
 	catalog   catalog.Group
 	hardState *hardState
 	restarts  *restartDetector
-	staleness *staleness
+	staleness *staleMarkIndex
 	freezes   *freezeManager
 	failover  *primarySelector
 }
 
 // loss returns why server srv, although in use, may have lost data of service svc, or nil. See Group.Loss.
-func (ss *copySources) loss(svc, srv int) *TimedReason {
+func (ss *copySourceSelector) loss(svc, srv int) *TimedReason {
 	isCopyDue := slices.ContainsFunc(ss.hardState.servers, func(other int) bool { return other != srv && ss.hardState.needsCopy(svc, other) })
 	if ss.staleness.isStaleFor(svc, srv) || !isCopyDue {
 		return nil
@@ -32,12 +32,12 @@ func (ss *copySources) loss(svc, srv int) *TimedReason {
 }
 
 // serverWithLoss returns the server that is in use although it may have lost data of service svc, or None.
-func (ss *copySources) serverWithLoss(svc int) int {
+func (ss *copySourceSelector) serverWithLoss(svc int) int {
 	return slices.IndexFunc(ss.hardState.servers, func(srv int) bool { return ss.loss(svc, srv) != nil })
 }
 
 // find returns a safe source if server srv needs a copy of the data of service svc, and otherwise None.
-func (ss *copySources) find(svc, srv int) int {
+func (ss *copySourceSelector) find(svc, srv int) int {
 	if !ss.hardState.needsCopy(svc, srv) {
 		return None
 	}
@@ -45,7 +45,7 @@ func (ss *copySources) find(svc, srv int) int {
 }
 
 // isSource reports whether server srv works, and is known to have all data of service svc.
-func (ss *copySources) isSource(svc, srv int) bool {
+func (ss *copySourceSelector) isSource(svc, srv int) bool {
 	p := ss.hardState.program(svc, srv)
 	switch {
 	case ss.hardState.needsCopy(svc, srv), p.Loss != nil, p.Drift != nil, p.Down != "", ss.staleness.ofMachine(srv) != nil:
@@ -61,7 +61,7 @@ func (ss *copySources) isSource(svc, srv int) bool {
 // checkCopy refuses `ready --copied` if the copy's source may lack data. Without --from, an earlier loss is tolerated,
 // because the operator may have restored the data. A loss during the freeze is never tolerated: it may have happened after
 // the copy, and the servers would then differ.
-func (ss *copySources) checkCopy(c command) error {
+func (ss *copySourceSelector) checkCopy(c command) error {
 	for _, s := range c.services {
 		svc := s.Index
 		if srv := ss.serverWithLoss(svc); srv != None && (c.Source != "" || ss.hasLossInFreeze(svc, srv)) {
@@ -84,13 +84,13 @@ func (ss *copySources) checkCopy(c command) error {
 	return nil
 }
 
-func (ss *copySources) hasLossInFreeze(svc, srv int) bool {
+func (ss *copySourceSelector) hasLossInFreeze(svc, srv int) bool {
 	return ss.freezes.isFrozen(svc) && ss.loss(svc, srv).Since.After(ss.hardState.service(svc).Frozen.Time)
 }
 
 // lossProblem describes a server that is in use although it may have lost data, and what an operator can do. ok is false if
 // there is no such server.
-func (ss *copySources) lossProblem(svc int) (p Redundancy, ok bool) {
+func (ss *copySourceSelector) lossProblem(svc int) (p Redundancy, ok bool) {
 	srv := ss.serverWithLoss(svc)
 	if srv == None {
 		return p, false

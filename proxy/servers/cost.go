@@ -9,7 +9,7 @@ import (
 )
 
 // cost returns the consequences of a command's plan, in sentences.
-func (pl *planner) cost(c command, loads [][]ConnCounts) ([]string, error) {
+func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error) {
 	p, err := pl.plan(c)
 	if err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func (pl *planner) cost(c command, loads [][]ConnCounts) ([]string, error) {
 }
 
 // returnCost returns the consequences of a stale server's return.
-func (pl *planner) returnCost(c command, loads [][]ConnCounts) []string {
+func (pl *commandPlanner) returnCost(c command, loads [][]ConnCounts) []string {
 	var cost []string
 	for _, svc := range pl.hardState.stateful {
 		s := pl.catalog[svc]
@@ -87,7 +87,7 @@ func (pl *planner) returnCost(c command, loads [][]ConnCounts) []string {
 }
 
 // copyCost returns the consequences of acceptCopies.
-func (pl *planner) copyCost(c command) (cost []string) {
+func (pl *commandPlanner) copyCost(c command) (cost []string) {
 	for _, s := range c.services {
 		switch svc := s.Index; {
 		case !pl.freezes.coversCopy(c, svc), pl.hardState.decided.whyStale(svc, c.Target) == nil:
@@ -103,10 +103,10 @@ func (pl *planner) copyCost(c command) (cost []string) {
 
 // statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections
 // survive a maint is not known here.
-func (pl *planner) statelessCost(c command, loads [][]ConnCounts) (cost []string) {
+func (pl *commandPlanner) statelessCost(c command, loads [][]ConnCounts) (cost []string) {
 	for _, s := range c.stateless {
 		l := loads[s.Index][c.Target]
-		switch does := s.Config.Does(); {
+		switch does := s.Config.Traits(); {
 		case c.Action == DrainServer && (does.MovesOnDrain || does.WritesTo == configs.TwoServers):
 			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d open ones leave it if they can.",
 				s.Name, s.Servers[c.Target].Name, l.Legs))
@@ -122,7 +122,7 @@ func (pl *planner) statelessCost(c command, loads [][]ConnCounts) (cost []string
 }
 
 // whyLacksData returns the reason why server srv may lack data.
-func (pl *planner) whyLacksData(srv int) string {
+func (pl *commandPlanner) whyLacksData(srv int) string {
 	if lost := cmp.Or(pl.hardState.server(srv).Stale, pl.hardState.server(srv).Missed, pl.sources.loss(pl.hardState.stateful[0], srv)); lost != nil {
 		return lost.Reason
 	}

@@ -10,11 +10,11 @@ const (
 // connCounter requests counts, that is, scans of the data plane's connections. They show whether a new primary has all data, and
 // whether a stale server can return.
 type connCounter struct {
-	step        *step
+	step        *currentEvent
 	hardState   *hardState
 	replicas    *replicaTracker
 	reports     *pendingReports
-	readmission *readmission
+	readmission *staleReadmission
 	failover    *primarySelector
 
 	counting    countReasons // reasons for the count that is in progress

@@ -20,7 +20,7 @@ func TestEncoding(t *testing.T) {
 	d.Services[0].Frozen = clock.Of(at)
 	d.Servers[0].AdminState, d.Servers[0].Stale = Drain, newTimedReason("it does not answer", at)
 	d.Servers[1].Diverged, d.Servers[1].Missed = newTimedReason(`line "7"`, at), newTimedReason("restart", at)
-	d.Servers[1].Programs[0] = ProgramDecisions{Down: CheckSilent, Waits: true, Identity: "aa", AwaySince: clock.Of(at)}
+	d.Servers[1].Programs[0] = ServiceServerDecisions{Down: CheckSilent, Waits: true, Identity: "aa", AwaySince: clock.Of(at)}
 	named := catalog.Endpoints{Addresses: []netip.Addr{netip.MustParseAddr("fd00::7")}, HostName: "db.example", Ports: []configs.PortRange{{First: 20, Last: 21}}}
 	m := PersistentState{Groups: []Decisions{d}, Stale: []StaleProgram{{Location: named, TimedReason: TimedReason{"lag", clock.Of(at)}}}}
 	b, err := m.Encode()
@@ -120,7 +120,7 @@ func TestAdminStateFollowsHostName(t *testing.T) {
 	}
 	prev := newDecisions(named("a1", "b2"))
 	prev.Servers[0].AdminState = Maint
-	prev.Servers[0].Programs[0] = ProgramDecisions{AdminState: Drain, Waits: true}
+	prev.Servers[0].Programs[0] = ServiceServerDecisions{AdminState: Drain, Waits: true}
 	for _, servers := range [][]string{{"a2", "b1"}, {"a3", "b1"}, {"a2", "b3"}, {"c1", "b2"}} {
 		if d := restore(prev, named(servers...), time.Unix(1e9, 0)); !reflect.DeepEqual(d.Servers, prev.Servers) {
 			t.Errorf("%v: %+v", servers, d.Servers)

@@ -26,7 +26,7 @@ const (
 // differenceTracker keeps track of whether the servers of each service give equal responses.
 type differenceTracker struct {
 	catalog       catalog.Group
-	step          *step
+	step          *currentEvent
 	hardState     *hardState
 	checks        *checkScheduler
 	restartChecks *restartChecks

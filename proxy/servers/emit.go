@@ -8,8 +8,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// policy contains the rules by which one kind of service uses its servers: see statefulPolicy and statelessPolicy.
-type policy interface {
+// serverUsePolicy contains the rules by which one kind of service uses its servers: see statefulPolicy and statelessPolicy.
+type serverUsePolicy interface {
 	onHealthChanged(e HealthChanged)
 	active(svc int) int              // the server whose responses clients get, or None
 	refusesClients() bool            // no server will become active without an operator
@@ -22,10 +22,10 @@ type policy interface {
 // differences.
 type effectEmitter struct {
 	catalog   catalog.Group
-	step      *step
+	step      *currentEvent
 	hardState *hardState
 	freezes   *freezeManager
-	policies  []policy // by service
+	policies  []serverUsePolicy // by service
 
 	primary int
 	active  []int                // by service
@@ -40,7 +40,7 @@ type effectEmitter struct {
 const noState = ^conn.ServerState(0)
 
 // newEffectEmitter begins with an impossible state, so that the first step emits effects for everything.
-func newEffectEmitter(services catalog.Group, s *step, l *hardState, f *freezeManager, policies []policy) *effectEmitter {
+func newEffectEmitter(services catalog.Group, s *currentEvent, l *hardState, f *freezeManager, policies []serverUsePolicy) *effectEmitter {
 	return &effectEmitter{
 		catalog: services, step: s, hardState: l, freezes: f, policies: policies,
 		primary: l.primary(), active: slices.Repeat([]int{len(l.servers)}, len(services)),

@@ -1,17 +1,17 @@
 package servers
 
-// executor carries out the plan for an operator's command.
-type executor struct {
+// commandExecutor carries out the plan for an operator's command.
+type commandExecutor struct {
 	hardState   *hardState
 	replicas    *replicaTracker
 	differences *differenceTracker
-	staleness   *staleness
+	staleness   *staleMarkIndex
 	freezes     *freezeManager
-	readmission *readmission
+	readmission *staleReadmission
 	failover    *primarySelector
 }
 
-func (x *executor) carryOut(p commandPlan, c command) {
+func (x *commandExecutor) carryOut(p commandPlan, c command) {
 	srv := c.Target
 	switch p {
 	case planAdminState:
@@ -23,7 +23,7 @@ func (x *executor) carryOut(p commandPlan, c command) {
 			return
 		}
 		for _, s := range c.services {
-			x.hardState.changeProgram(s.Index, srv, func(p *ProgramDecisions) { p.AdminState = AdminState(c.Action) })
+			x.hardState.changeProgram(s.Index, srv, func(p *ServiceServerDecisions) { p.AdminState = AdminState(c.Action) })
 		}
 	case planLeave:
 		x.failover.beginLeaving(srv, AdminState(c.Action))
@@ -50,21 +50,21 @@ func (x *executor) carryOut(p commandPlan, c command) {
 }
 
 // confirm applies `ready --yes` to a server in use: the operator states that the server has all data.
-func (x *executor) confirm(c command) {
+func (x *commandExecutor) confirm(c command) {
 	if !c.Confirmed {
 		return
 	}
 	x.staleness.confirmByOperator()
 	for _, s := range c.stateful {
-		x.hardState.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) { p.Loss = nil })
+		x.hardState.changeProgram(s.Index, c.Target, func(p *ServiceServerDecisions) { p.Loss = nil })
 	}
 }
 
-func (x *executor) clearAdminState(c command) {
+func (x *commandExecutor) clearAdminState(c command) {
 	x.readmission.acceptCopies(c)
 	x.hardState.changeNow(func(d *Decisions) { d.Servers[c.Target].AdminState = Ready })
 	for _, s := range c.services {
-		x.hardState.changeProgram(s.Index, c.Target, func(p *ProgramDecisions) {
+		x.hardState.changeProgram(s.Index, c.Target, func(p *ServiceServerDecisions) {
 			p.Waits = false
 			p.AdminState = Ready
 		})

@@ -7,7 +7,7 @@ import (
 
 // primarySelector decides which server of the stateful services is primary and active, and when a server becomes stale.
 type primarySelector struct {
-	step          *step
+	step          *currentEvent
 	hardState     *hardState
 	checks        *checkScheduler
 	restartChecks *restartChecks
@@ -15,8 +15,8 @@ type primarySelector struct {
 	restarts      *restartDetector
 	differences   *differenceTracker
 	reports       *pendingReports
-	readmission   *readmission
-	startup       *startup
+	readmission   *staleReadmission
+	startup       *startupRecovery
 
 	lastActive int          // server that is active, or was active last
 	successor  int          // backup that will replace the primary, or None

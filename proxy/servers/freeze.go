@@ -14,7 +14,7 @@ import (
 // freezeManager begins the freezes of services, watches their time limits, and refuses commands that would break them.
 type freezeManager struct {
 	catalog   catalog.Group
-	step      *step
+	step      *currentEvent
 	hardState *hardState
 }
 
@@ -131,7 +131,7 @@ func (f *freezeManager) ofFiles(c command) (ids []string) {
 	for _, s := range c.services {
 		id := f.id(s.Index)
 		isCovered := len(c.FreezeIDs) == 0 || slices.Contains(c.FreezeIDs, id)
-		if s.Config.Does().MirrorsFiles && id != "" && isCovered {
+		if s.Config.Traits().MirrorsFiles && id != "" && isCovered {
 			ids = append(ids, id)
 		}
 	}

@@ -42,7 +42,7 @@ func (s *hardState) isStateful() bool                 { return len(s.stateful) >
 func (s *hardState) primary() int                     { return s.decided.Primary }
 func (s *hardState) service(svc int) ServiceDecisions { return s.decided.Services[svc] }
 func (s *hardState) server(srv int) ServerDecisions   { return s.decided.Servers[srv] }
-func (s *hardState) program(svc, srv int) ProgramDecisions {
+func (s *hardState) program(svc, srv int) ServiceServerDecisions {
 	return s.decided.Servers[srv].Programs[svc]
 }
 func (s *hardState) isStale(srv int) bool     { return s.server(srv).Stale != nil }
@@ -85,7 +85,7 @@ func (s *hardState) changeNow(change func(d *Decisions)) {
 }
 
 // changeProgram changes the decisions about service svc on server srv, both in decided and in next.
-func (s *hardState) changeProgram(svc, srv int, change func(p *ProgramDecisions)) {
+func (s *hardState) changeProgram(svc, srv int, change func(p *ServiceServerDecisions)) {
 	was := s.program(svc, srv)
 	now := was
 	change(&now)
@@ -150,18 +150,20 @@ func (s *hardState) onDecisionsStored(e DecisionsStored) {
 	s.revoked = false
 }
 
-// pendingWrite follows a change of the decisions on its way to the disk. The zero value means that this Group has made no such change.
-type pendingWrite struct {
+// pendingDiskWrite follows a change of the decisions on its way to the disk. The zero value means that this Group has made no such change.
+type pendingDiskWrite struct {
 	number   uint64    // of the first version that has the change
 	storedAt time.Time // zero until that version is on disk
 }
 
 // newRecord returns the record of a change in the current step.
-func (s *hardState) newRecord() pendingWrite { return pendingWrite{number: s.decided.Number + 1} }
+func (s *hardState) newRecord() pendingDiskWrite {
+	return pendingDiskWrite{number: s.decided.Number + 1}
+}
 
-func (w *pendingWrite) exists() bool { return w.number != 0 }
+func (w *pendingDiskWrite) exists() bool { return w.number != 0 }
 
-func (w *pendingWrite) onDecisionsStored(number uint64, now time.Time) {
+func (w *pendingDiskWrite) onDecisionsStored(number uint64, now time.Time) {
 	if w.exists() && w.number <= number && w.storedAt.IsZero() {
 		w.storedAt = now
 	}

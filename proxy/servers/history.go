@@ -14,24 +14,24 @@ import (
 // The voters order the decisions about stateful services. FTP and SSH need no majority, so two gateways can each have marks that
 // the other gateway lacks. The gateways therefore exchange their marks, and unite them (Decisions.Unite).
 
-// MissHistory tells a mark that another gateway has not learnt yet from a mark that a copy has ended since. It is a version vector
-// (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A MissHistory never changes.
-type MissHistory struct {
-	ByGateway map[string]Miss `json:"by_gateway"`
+// MissedWriteHistory tells a mark that another gateway has not learnt yet from a mark that a copy has ended since. It is a version vector
+// (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A MissedWriteHistory never changes.
+type MissedWriteHistory struct {
+	ByGateway map[string]MissedWrite `json:"by_gateway"`
 }
 
-// Miss is a gateway's latest record that a program has missed a write.
-type Miss struct {
+// MissedWrite is a gateway's latest record that a program has missed a write.
+type MissedWrite struct {
 	Version  int64 `json:"version"` // grows with each record of this gateway. It is a time, so it also grows after the loss of a disk
 	IsCopied bool  `json:"copied,omitempty"`
 }
 
-func (m Miss) isNewerThan(other Miss) bool {
+func (m MissedWrite) isNewerThan(other MissedWrite) bool {
 	return m.Version > other.Version || m.Version == other.Version && m.IsCopied && !other.IsCopied
 }
 
 // misses returns the entries of h, which may be nil.
-func (h *MissHistory) misses() map[string]Miss {
+func (h *MissedWriteHistory) misses() map[string]MissedWrite {
 	if h == nil {
 		return nil
 	}
@@ -39,8 +39,8 @@ func (h *MissHistory) misses() map[string]Miss {
 }
 
 // with returns the union of h and some entries. That is h itself if the entries add nothing.
-func (h *MissHistory) with(entries map[string]Miss) *MissHistory {
-	union := map[string]Miss{}
+func (h *MissedWriteHistory) with(entries map[string]MissedWrite) *MissedWriteHistory {
+	union := map[string]MissedWrite{}
 	maps.Copy(union, h.misses())
 	for gateway, miss := range entries {
 		if miss.isNewerThan(union[gateway]) {
@@ -50,30 +50,30 @@ func (h *MissHistory) with(entries map[string]Miss) *MissHistory {
 	if maps.Equal(union, h.misses()) {
 		return h
 	}
-	return &MissHistory{union}
+	return &MissedWriteHistory{union}
 }
 
 // copied returns h after a copy, which makes up for all misses that this gateway knows.
-func (h *MissHistory) copied() *MissHistory {
-	covered := map[string]Miss{}
+func (h *MissedWriteHistory) copied() *MissedWriteHistory {
+	covered := map[string]MissedWrite{}
 	for gateway, miss := range h.misses() {
-		covered[gateway] = Miss{Version: miss.Version, IsCopied: true}
+		covered[gateway] = MissedWrite{Version: miss.Version, IsCopied: true}
 	}
 	return h.with(covered)
 }
 
 // lacksCopy reports whether the program has missed a write for which no copy has made up.
-func (h *MissHistory) lacksCopy() bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(h.misses())), func(m Miss) bool { return !m.IsCopied })
+func (h *MissedWriteHistory) lacksCopy() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(h.misses())), func(m MissedWrite) bool { return !m.IsCopied })
 }
 
 // StaleMarks is what gateways exchange about the programs of FTP and SSH that have ever missed a write.
 type StaleMarks []StaleMark
 
-// StaleMark is the MissHistory of the program at a location.
+// StaleMark is the MissedWriteHistory of the program at a location.
 type StaleMark struct {
 	Location catalog.Endpoints `json:"at"`
-	MissHistory
+	MissedWriteHistory
 }
 
 // Encode returns the marks as JSON.

@@ -27,7 +27,7 @@ type PersistentState struct {
 type StaleProgram struct {
 	Location catalog.Endpoints `json:"at"`
 	TimedReason
-	History *MissHistory `json:"history,omitempty"`
+	History *MissedWriteHistory `json:"history,omitempty"`
 }
 
 // maxRemembered limits how many removed programs are remembered, both in PersistentState.Stale and in PersistentState.Prev. A configuration
@@ -90,9 +90,9 @@ func (ps PersistentState) Outside(services []*catalog.Service) PersistentState {
 	return PersistentState{Prev: firstRemembered(prev), Stale: stale[:min(len(stale), maxRemembered)]}
 }
 
-// GroupsWithoutData returns the groups that mirror no writes. Their decisions stay valid while another configuration is in
+// StatelessGroups returns the groups that mirror no writes. Their decisions stay valid while another configuration is in
 // use, because their servers cannot miss data.
-func (ps PersistentState) GroupsWithoutData() []Decisions {
+func (ps PersistentState) StatelessGroups() []Decisions {
 	hasData := func(d Decisions) bool { return slices.ContainsFunc(d.Services, ServiceDecisions.mirrorsData) }
 	return slices.DeleteFunc(slices.Clone(ps.Groups), hasData)
 }

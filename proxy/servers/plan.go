@@ -23,22 +23,22 @@ const (
 	planThaw
 )
 
-// planner finds out what an operator's command would do, and what that would cost (cost.go). It changes nothing.
-type planner struct {
+// commandPlanner finds out what an operator's command would do, and what that would cost (cost.go). It changes nothing.
+type commandPlanner struct {
 	catalog     catalog.Group
 	hardState   *hardState
 	checks      *checkScheduler
 	reports     *pendingReports
-	staleness   *staleness
+	staleness   *staleMarkIndex
 	freezes     *freezeManager
-	readmission *readmission
+	readmission *staleReadmission
 	failover    *primarySelector
 	stateless   *statelessPolicy
-	sources     *copySources
+	sources     *copySourceSelector
 }
 
 // plan returns what a command does in the current state, or an error if it is not possible.
-func (pl *planner) plan(c command) (commandPlan, error) {
+func (pl *commandPlanner) plan(c command) (commandPlan, error) {
 	switch c.Action {
 	case FreezeService:
 		return planFreeze, nil
@@ -62,7 +62,7 @@ func (pl *planner) plan(c command) (commandPlan, error) {
 	return planLeave, nil
 }
 
-func (pl *planner) planReady(c command) (commandPlan, error) {
+func (pl *commandPlanner) planReady(c command) (commandPlan, error) {
 	if c.Copied {
 		if err := cmp.Or(pl.freezes.checkCopy(c), pl.sources.checkCopy(c)); err != nil {
 			return 0, err
@@ -112,7 +112,7 @@ func (pl *planner) planReady(c command) (commandPlan, error) {
 }
 
 // planDiscard gives up a diverged server only while the source of its copy can replace it.
-func (pl *planner) planDiscard(c command) (commandPlan, error) {
+func (pl *commandPlanner) planDiscard(c command) (commandPlan, error) {
 	switch {
 	case !pl.hardState.isStateful(), pl.hardState.server(c.Target).Diverged == nil:
 		return 0, fmt.Errorf("discard %s: %w: it is not diverged", c.Name, ErrNotReady)
@@ -123,7 +123,7 @@ func (pl *planner) planDiscard(c command) (commandPlan, error) {
 }
 
 // planPromote permits a promotion only if the primary does not work, or may have lost data.
-func (pl *planner) planPromote(c command) (commandPlan, error) {
+func (pl *commandPlanner) planPromote(c command) (commandPlan, error) {
 	hasLoss := slices.ContainsFunc(pl.hardState.stateful, func(svc int) bool { return pl.sources.serverWithLoss(svc) != None })
 	p := pl.hardState.primary()
 	primaryWorks := pl.failover.activeServer() != None && pl.reports.whyUnreliable(p) == nil && pl.checks.isWorking(p)

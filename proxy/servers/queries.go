@@ -109,9 +109,9 @@ func (g *Group) Returning() int { return g.readmission.server() }
 func (g *Group) ReturnsTo(svc int) bool { return g.readmission.includes(svc) }
 
 // Intents returns the intents of service svc. The caller must not change them.
-func (g *Group) Intents(svc int) Intents { return g.hardState.service(svc).Intents }
+func (g *Group) Intents(svc int) WriteIntents { return g.hardState.service(svc).Intents }
 
-// IntentsStoredAt returns since when the disk has the Intents of service svc, or the zero time if it does not have them yet.
+// IntentsStoredAt returns since when the disk has the WriteIntents of service svc, or the zero time if it does not have them yet.
 func (g *Group) IntentsStoredAt(svc int) time.Time {
 	if !g.writes.intents[svc].exists() { // they are those of a former daemon
 		return g.writes.began

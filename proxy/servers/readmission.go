@@ -6,23 +6,23 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// readmission brings back a stale server that has got a copy of the data. The stateful services stay frozen, and the server stays
+// staleReadmission brings back a stale server that has got a copy of the data. The stateful services stay frozen, and the server stays
 // stale, until each connection has a leg at the server or is closed. Otherwise the server would miss the next write. A stateless
 // service takes a server back at once, see acceptCopies.
-type readmission struct {
+type staleReadmission struct {
 	catalog       catalog.Group
-	step          *step
+	step          *currentEvent
 	hardState     *hardState
 	restartChecks *restartChecks
 	replicas      *replicaTracker
-	staleness     *staleness
+	staleness     *staleMarkIndex
 	freezes       *freezeManager
 
 	heldFreezes []string // IDs of the freezes of FTP and SSH that end with the current return
 }
 
 // server returns the server that may join connections now, or None. See Group.Returning.
-func (r *readmission) server() int {
+func (r *staleReadmission) server() int {
 	isThawed := func(svc int) bool { return !r.freezes.isFrozen(svc) }
 	if slices.ContainsFunc(r.hardState.stateful, isThawed) {
 		return None
@@ -31,11 +31,11 @@ func (r *readmission) server() int {
 }
 
 // includes reports whether a server is returning to service svc.
-func (r *readmission) includes(svc int) bool {
+func (r *staleReadmission) includes(svc int) bool {
 	return r.replicas.joining != None && r.catalog[svc].Config.Stateful
 }
 
-func (r *readmission) begin(c command) {
+func (r *staleReadmission) begin(c command) {
 	r.replicas.beginJoin(c.Target)
 	r.step.emit(JoinServer{c.Target})
 	r.heldFreezes = r.freezes.ofFiles(c)
@@ -43,13 +43,13 @@ func (r *readmission) begin(c command) {
 }
 
 // willThaw reports whether the freeze of service svc ends when the current return is complete.
-func (r *readmission) willThaw(svc int) bool {
+func (r *staleReadmission) willThaw(svc int) bool {
 	return r.includes(svc) || r.replicas.joining != None && slices.Contains(r.heldFreezes, r.freezes.id(svc))
 }
 
 // advance ends a return that cannot or need not go on: the server has failed, the freeze has ended so that the copy
 // may be outdated, or the server is in sync.
-func (r *readmission) advance() {
+func (r *staleReadmission) advance() {
 	srv := r.replicas.joining
 	if srv == None {
 		return
@@ -61,7 +61,7 @@ func (r *readmission) advance() {
 }
 
 // finish puts the returning server in sync when all connections include it, unless its copy is out of date.
-func (r *readmission) finish(load ConnCounts) {
+func (r *staleReadmission) finish(load ConnCounts) {
 	switch {
 	case load.Unsettled:
 		r.replicas.endJoin()
@@ -72,7 +72,7 @@ func (r *readmission) finish(load ConnCounts) {
 }
 
 // putInSync changes d so that the returning server is in sync, and its services are thawed.
-func (r *readmission) putInSync(d *Decisions) {
+func (r *staleReadmission) putInSync(d *Decisions) {
 	srv := r.replicas.joining
 	d.Servers[srv] = r.replicas.inSync(srv)
 	d.BeforeEdit = nil
@@ -91,13 +91,13 @@ func (r *readmission) putInSync(d *Decisions) {
 
 // acceptCopies applies `ready --copied` to the stateless services. It clears the server's Drift and Loss. A stale server is
 // put back into use at once.
-func (r *readmission) acceptCopies(c command) {
+func (r *staleReadmission) acceptCopies(c command) {
 	for _, s := range c.stateless {
 		svc := s.Index
 		if !r.freezes.coversCopy(c, svc) {
 			continue
 		}
-		r.hardState.changeProgram(svc, c.Target, func(p *ProgramDecisions) {
+		r.hardState.changeProgram(svc, c.Target, func(p *ServiceServerDecisions) {
 			p.Drift = nil
 			p.Loss = nil
 		})
@@ -113,7 +113,7 @@ func (r *readmission) acceptCopies(c command) {
 
 // copyAcceptor returns the change which records that server srv has the data of service svc. If the server in use has a mark too,
 // the operator has merged the files, so that mark ends as well.
-func (r *readmission) copyAcceptor(svc, srv int) func(*Decisions) {
+func (r *staleReadmission) copyAcceptor(svc, srv int) func(*Decisions) {
 	copied := []int{srv}
 	if r.staleness.isLastResort(svc, r.hardState.primary()) {
 		copied = append(copied, r.hardState.primary())

@@ -20,11 +20,11 @@ type redundancyAdvisor struct {
 	restarts      *restartDetector
 	differences   *differenceTracker
 	reports       *pendingReports
-	staleness     *staleness
+	staleness     *staleMarkIndex
 	freezes       *freezeManager
 	failover      *primarySelector
 	stateless     *statelessPolicy
-	sources       *copySources
+	sources       *copySourceSelector
 	effectEmitter *effectEmitter
 }
 
@@ -200,7 +200,7 @@ func (a *redundancyAdvisor) advice(names []string) string {
 
 // backupProblem returns why no backup could replace the primary. It returns false if one could.
 func (a *redundancyAdvisor) backupProblem(svc int) (Redundancy, bool) {
-	needsAll := a.catalog[svc].Config.Does().WritesTo == configs.AllServers
+	needsAll := a.catalog[svc].Config.Traits().WritesTo == configs.AllServers
 	var first Redundancy
 	for srv, name := range a.catalog[svc].ServerNames() {
 		st := a.effectEmitter.statusOf(svc, srv)

@@ -8,7 +8,7 @@ import (
 
 // replicaTracker records which servers have the data of the stateful services. The parts that find a loss of data report it here.
 type replicaTracker struct {
-	step          *step
+	step          *currentEvent
 	hardState     *hardState
 	checks        *checkScheduler
 	restartChecks *restartChecks
@@ -69,7 +69,7 @@ func (rs *replicaTracker) demoteBackups(svc int, why *TimedReason) {
 func (rs *replicaTracker) recordLoss(svc, srv int, why string) {
 	rs.endJoin()
 	timedReason := newTimedReason(why, rs.step.now)
-	rs.hardState.changeProgram(svc, srv, func(p *ProgramDecisions) { p.Loss = timedReason })
+	rs.hardState.changeProgram(svc, srv, func(p *ServiceServerDecisions) { p.Loss = timedReason })
 }
 
 // keepLastServer puts the last server in sync back into use after it has lost data, as soon as it passes a check. All other
@@ -82,7 +82,7 @@ func (rs *replicaTracker) keepLastServer(srv int) {
 
 func (rs *replicaTracker) acceptLoss(srv int) {
 	why := rs.hardState.server(srv).Missed.Reason
-	rs.step.emit(LossAccepted{srv, why})
+	rs.step.emit(DataLossAccepted{srv, why})
 	rs.hardState.changeNow(func(d *Decisions) { d.Servers[srv] = rs.inSync(srv) })
 	for _, svc := range rs.hardState.stateful {
 		rs.recordLoss(svc, srv, why)

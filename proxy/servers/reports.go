@@ -19,7 +19,7 @@ const (
 // pendingReports keeps the data plane's reports about stateful servers until the health checks confirm or refute them.
 type pendingReports struct {
 	catalog       catalog.Group
-	step          *step
+	step          *currentEvent
 	hardState     *hardState
 	checks        *checkScheduler
 	restartChecks *restartChecks
@@ -31,7 +31,7 @@ type pendingReports struct {
 
 // pendingReport is a problem that the data plane has reported, and about which the group has not decided yet.
 type pendingReport struct {
-	ProblemReported
+	LegProblemReported
 	at   time.Time // time when the data plane reported the problem first
 	last time.Time // time when the data plane reported the problem last
 }
@@ -40,7 +40,7 @@ type pendingReport struct {
 // the same kind add nothing. Dropping a report is safe, because the data plane repeats it while the client waits.
 const maxReports = 64
 
-func (rs *pendingReports) add(e ProblemReported) {
+func (rs *pendingReports) add(e LegProblemReported) {
 	if e.Problem == HasEndedEarly {
 		rs.differences.recordEarlyEnd(e.Service)
 	}
@@ -52,7 +52,7 @@ func (rs *pendingReports) add(e ProblemReported) {
 		return
 	}
 	pending := rs.pending[e.Service][e.Server]
-	if srv := slices.IndexFunc(pending, func(r pendingReport) bool { return r.ProblemReported == e }); srv >= 0 {
+	if srv := slices.IndexFunc(pending, func(r pendingReport) bool { return r.LegProblemReported == e }); srv >= 0 {
 		pending[srv].last = rs.step.now
 		return
 	}
@@ -66,14 +66,14 @@ func (rs *pendingReports) add(e ProblemReported) {
 		rs.step.emit(CheckServer{e.Service, e.Server, wait})
 	}
 	if rs.mayBeFaultOfPrimary(e) {
-		rs.step.emitOnce(CheckProgram{e.Service, e.Server})
-		rs.step.emitOnce(CheckProgram{e.Service, rs.hardState.primary()})
+		rs.step.emitOnce(CheckResponsiveness{e.Service, e.Server})
+		rs.step.emitOnce(CheckResponsiveness{e.Service, rs.hardState.primary()})
 	}
 }
 
 // mayBeFaultOfPrimary reports whether a backup that has reset a connection alone may be the only server that works. A hung
 // primary refuses no input and closes no idle connection, while its kernel still takes the client's data.
-func (rs *pendingReports) mayBeFaultOfPrimary(e ProblemReported) bool {
+func (rs *pendingReports) mayBeFaultOfPrimary(e LegProblemReported) bool {
 	isBackup := e.Server != rs.hardState.primary()
 	return e.Problem == HasMissed && e.Conn != conn.ID{} && isBackup && !rs.hardState.decided.hasDivergence()
 }
@@ -85,17 +85,17 @@ func (rs *pendingReports) mayBeFaultOfPrimary(e ProblemReported) bool {
 // But the gate does not wait for a diverged backup. The primary may then have confirmed a write that the backup lacks.
 func (rs *pendingReports) addPartialWrite(svc, srv int) {
 	if rs.hardState.decided.hasDivergence() {
-		rs.add(ProblemReported{Service: svc, Server: srv, Problem: HasMissed})
+		rs.add(LegProblemReported{Service: svc, Server: srv, Problem: HasMissed})
 		return
 	}
 	rs.differences.recordPartialWrite(svc)
-	rs.step.emit(ClearMissed{svc, srv})
+	rs.step.emit(ResetMissedCount{svc, srv})
 }
 
 // timeToExit returns how long a successful check proves nothing, because the program that has closed a connection may be exiting. If
 // the program has several processes, its port stays open until the last process has exited. But servers whose responses differ close
 // most connections at different bytes, and each of those clients would wait that long.
-func (r ProblemReported) timeToExit() time.Duration {
+func (r LegProblemReported) timeToExit() time.Duration {
 	switch {
 	case r.Problem == HasEnded, r.Problem == HasMissed && r.Conn != conn.ID{}:
 		return exitTime
@@ -109,7 +109,7 @@ func (r ProblemReported) timeToExit() time.Duration {
 func (rs *pendingReports) addMissed(loads [][]ConnCounts) {
 	for svc, srv := range rs.hardState.statefulPrograms() {
 		if loads[svc][srv].Missed > 0 {
-			rs.add(ProblemReported{Service: svc, Server: srv, Problem: HasPartialWrite})
+			rs.add(LegProblemReported{Service: svc, Server: srv, Problem: HasPartialWrite})
 		}
 	}
 	rs.settle()
@@ -186,7 +186,7 @@ func (rs *pendingReports) resolve(r pendingReport) (done bool) {
 	switch {
 	case rs.hardState.isStale(srv):
 		return true
-	case rs.mayBeFaultOfPrimary(r.ProblemReported):
+	case rs.mayBeFaultOfPrimary(r.LegProblemReported):
 		return rs.resolveLoneReset(r)
 	case r.Problem == HasMissed:
 		return rs.resolveMissed(r, works)
@@ -196,7 +196,7 @@ func (rs *pendingReports) resolve(r pendingReport) (done bool) {
 		// A slow backup may stay if the primary lacks data.
 		return srv == rs.hardState.primary() && !p.replied.Before(r.at) || srv != rs.hardState.primary() && primary.Missed != nil
 	case works && r.Problem != IsSilent:
-		rs.step.emit(ConfirmClose{r.Service, srv, r.Conn})
+		rs.step.emit(ConfirmIntentionalClose{r.Service, srv, r.Conn})
 	}
 	return works
 }
@@ -214,7 +214,7 @@ func (rs *pendingReports) resolveLoneReset(r pendingReport) (done bool) {
 	case primaryReacts, !backupReacts && waited >= exitTime:
 		return rs.resolveMissed(r, false)
 	case waited >= rs.catalog[r.Service].Config.Lag.Limit && backupReacts:
-		rs.add(ProblemReported{Service: r.Service, Server: primary, Problem: Lags})
+		rs.add(LegProblemReported{Service: r.Service, Server: primary, Problem: Lags})
 		return true
 	}
 	return false

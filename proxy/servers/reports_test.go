@@ -15,9 +15,9 @@ func TestReportsAreBounded(t *testing.T) {
 	services := groupOf(names, configs.Service{Name: "db", Legs: 2, Stateful: true})
 	g, _ := New(services, newDecisions(services), StartupState{}, now)
 	for slot := range uint32(10 * maxReports) {
-		g.Step(now, ProblemReported{Problem: HasEnded, Conn: conn.ID{Slot: slot}})
+		g.Step(now, LegProblemReported{Problem: HasEnded, Conn: conn.ID{Slot: slot}})
 	}
-	g.Step(now, ProblemReported{Problem: IsSilent})
+	g.Step(now, LegProblemReported{Problem: IsSilent})
 	if n := len(g.reports.pending[0][0]); n != maxReports+1 {
 		t.Errorf("%d reports are kept, want %d", n, maxReports+1)
 	}

@@ -7,29 +7,29 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// restartTrust is how far the group believes that a stateful program has not restarted. More is better.
+// noRestartConfidence is how far the group believes that a stateful program has not restarted. More is better.
 //
 //	trusted ----out of sight-------> suspected --no answer-> unproven
 //	any state --sign of a restart--> suspended --no answer-> discredited
 //
 // A program is trusted again when it gives evidence, or when the group has decided about its data (restart.go). A new demand for
 // evidence undoes the step "no answer".
-type restartTrust uint8
+type noRestartConfidence uint8
 
 const (
-	discredited restartTrust = iota // like suspended, but the probe has found no evidence
-	suspended                       // there is a sign of a restart, so clients get no responses of the server
-	suspected                       // the program serves clients, but the group gives up no other server in its favour
-	unproven                        // the probe has found no evidence, but unlike a suspected program, this program is known to run
-	trusted                         // the program has nothing to prove
+	discredited noRestartConfidence = iota // like suspended, but the probe has found no evidence
+	suspended                              // there is a sign of a restart, so clients get no responses of the server
+	suspected                              // the program serves clients, but the group gives up no other server in its favour
+	unproven                               // the probe has found no evidence, but unlike a suspected program, this program is known to run
+	trusted                                // the program has nothing to prove
 )
 
-func (t restartTrust) owesRestartCheck() bool      { return t == suspected || t == suspended }
-func (t restartTrust) hasFailedRestartCheck() bool { return t == unproven || t == discredited }
+func (t noRestartConfidence) owesRestartCheck() bool      { return t == suspected || t == suspended }
+func (t noRestartConfidence) hasFailedRestartCheck() bool { return t == unproven || t == discredited }
 
 // restartChecks keeps the trust in each stateful program, and requests the probes that can restore that trust.
 type restartChecks struct {
-	step      *step
+	step      *currentEvent
 	hardState *hardState
 	checks    *checkScheduler
 
@@ -39,10 +39,10 @@ type restartChecks struct {
 
 // restartCheck is the state of one program.
 type restartCheck struct {
-	trust      restartTrust // only setTrust writes it
-	demandedAt time.Time    // evidence must be newer than this time
-	isProbing  bool         // the program has passed a check since then, and a ProbeLegs is in progress
-	gapSince   time.Time    // when the watch last heard the program, if evidence must cover the time since then
+	trust      noRestartConfidence // only setTrust writes it
+	demandedAt time.Time           // evidence must be newer than this time
+	isProbing  bool                // the program has passed a check since then, and a ProbeLegs is in progress
+	gapSince   time.Time           // when the watch last heard the program, if evidence must cover the time since then
 }
 
 // LongAgo is an AwaySince that no connection is older than, even on a host whose wall clock has begun again at 1970.
@@ -63,10 +63,10 @@ func storedRestartChecks(l *hardState) [][]restartCheck {
 	return all
 }
 
-func (ps *restartChecks) trust(svc, srv int) restartTrust { return ps.programs[svc][srv].trust }
+func (ps *restartChecks) trust(svc, srv int) noRestartConfidence { return ps.programs[svc][srv].trust }
 
 // leastTrust returns the trust in the most doubtful program of server srv.
-func (ps *restartChecks) leastTrust(srv int) restartTrust {
+func (ps *restartChecks) leastTrust(srv int) noRestartConfidence {
 	least := trusted
 	for _, svc := range ps.hardState.stateful {
 		least = min(least, ps.trust(svc, srv))
@@ -78,10 +78,10 @@ func (ps *restartChecks) leastTrust(srv int) restartTrust {
 func (ps *restartChecks) isInDoubt(srv int) bool { return ps.leastTrust(srv) < trusted }
 
 // setTrust changes the trust in a program. The decisions get a copy, so that a new daemon demands the evidence again.
-func (ps *restartChecks) setTrust(svc, srv int, to restartTrust, awaySince time.Time) {
+func (ps *restartChecks) setTrust(svc, srv int, to noRestartConfidence, awaySince time.Time) {
 	ps.programs[svc][srv].trust = to
 	ps.programs[svc][srv].isProbing = false
-	ps.hardState.changeProgram(svc, srv, func(p *ProgramDecisions) {
+	ps.hardState.changeProgram(svc, srv, func(p *ServiceServerDecisions) {
 		p.AwaySince = clock.Of(awaySince)
 		p.IsPrecaution = to == suspected || to == unproven
 	})
@@ -89,7 +89,7 @@ func (ps *restartChecks) setTrust(svc, srv int, to restartTrust, awaySince time.
 
 // demand demands evidence that a program has not restarted since seenAt. level is suspected or suspended. A new demand forgets
 // neither an earlier sign of a restart, nor an earlier seenAt.
-func (ps *restartChecks) demand(svc, srv int, level restartTrust, seenAt time.Time) {
+func (ps *restartChecks) demand(svc, srv int, level noRestartConfidence, seenAt time.Time) {
 	if !ps.countsOn(svc, srv) {
 		return
 	}

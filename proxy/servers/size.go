@@ -16,7 +16,7 @@ import (
 // header's name, which must not inflate the state file.
 const maxReason = 256
 
-// intentsSize is enough for the Intents of a service in JSON, even if reloads have left dozens of workers that all write.
+// intentsSize is enough for the WriteIntents of a service in JSON, even if reloads have left dozens of workers that all write.
 const intentsSize = 4 << 10
 
 // newTimedReason returns a note whose reason is cut off at maxReason.
@@ -40,9 +40,9 @@ func Largest(services catalog.Group, gateways []string) Decisions {
 	const longestNumber = 1<<64 - 1
 	longestTime := clock.Of(LongAgo) // all times have the same length
 	timedReason := &TimedReason{strings.Repeat("x", maxReason), longestTime}
-	history := &MissHistory{map[string]Miss{}}
+	history := &MissedWriteHistory{map[string]MissedWrite{}}
 	for _, name := range gateways {
-		history.ByGateway[name] = Miss{Version: longestNumber / 2, IsCopied: true}
+		history.ByGateway[name] = MissedWrite{Version: longestNumber / 2, IsCopied: true}
 	}
 	d := newDecisions(services)
 	d.Ballot = longestNumber
@@ -59,16 +59,16 @@ func Largest(services catalog.Group, gateways []string) Decisions {
 		d.Services[svc].ResponseAgreement = ResponseAgreement{HasAgreed: true, LastDifference: timedReason, UnprotectedSince: longestTime}
 		d.Services[svc].PartialWriteAt = longestTime
 		d.Services[svc].HasUploads = true
-		d.Services[svc].Intents = Intents{timedReason.Reason: longestNumber} // an edit of the protocol can leave an intent behind
+		d.Services[svc].Intents = WriteIntents{timedReason.Reason: longestNumber} // an edit of the protocol can leave an intent behind
 		if services[svc].Config.IsFTP() {
-			d.Services[svc].Intents = Intents{strings.Repeat("x", intentsSize): longestNumber}
+			d.Services[svc].Intents = WriteIntents{strings.Repeat("x", intentsSize): longestNumber}
 		}
 	}
 	for srv := range d.Servers {
 		s := &d.Servers[srv]
 		*s = ServerDecisions{AdminState: Drain, Stale: timedReason, Diverged: timedReason, Missed: timedReason, Programs: s.Programs}
 		for svc := range s.Programs {
-			s.Programs[svc] = ProgramDecisions{
+			s.Programs[svc] = ServiceServerDecisions{
 				Down: CheckDeclined, Hangs: true, Waits: true, Identity: identityOf("x"), AdminState: Drain,
 				Declines: true, DropsLegs: true, Stale: timedReason, Drift: timedReason, Loss: timedReason, AwaySince: longestTime, IsPrecaution: true,
 				History: history, IsExcused: true,

@@ -38,7 +38,7 @@ func TestUnknownFailureIsFailedCheck(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := ProgramDecisions{Down: CheckFailed, Waits: true}
+	want := ServiceServerDecisions{Down: CheckFailed, Waits: true}
 	if got := m.Groups[0].Servers[0].Programs[0]; got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -7,10 +7,10 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// staleness knows which machines have a stale mark, in this group or in another group. A mark records which service's data a server
+// staleMarkIndex knows which machines have a stale mark, in this group or in another group. A mark records which service's data a server
 // lacks, but it holds for the whole machine, because other services may serve the same data. Only the last server stays in use
 // despite its mark.
-type staleness struct {
+type staleMarkIndex struct {
 	catalog   catalog.Group
 	hardState *hardState
 
@@ -18,27 +18,27 @@ type staleness struct {
 	isConfirmedByOperator bool // an operator has confirmed the servers in place of the gateways in ExternalState.Unheard
 }
 
-func (s *staleness) setExternalState(next ExternalState) {
+func (s *staleMarkIndex) setExternalState(next ExternalState) {
 	if !slices.Equal(next.Unheard, s.externalState.Unheard) {
 		s.isConfirmedByOperator = false
 	}
 	s.externalState = next
 }
 
-func (s *staleness) confirmByOperator() { s.isConfirmedByOperator = true }
+func (s *staleMarkIndex) confirmByOperator() { s.isConfirmedByOperator = true }
 
 // ofMachine returns why the machine of server srv is stale for a service of this or another group, or nil.
-func (s *staleness) ofMachine(srv int) *TimedReason {
+func (s *staleMarkIndex) ofMachine(srv int) *TimedReason {
 	return cmp.Or(s.hardState.decided.markOf(srv), s.externalState.MarkedElsewhere[srv])
 }
 
-func (s *staleness) areOthersMarked(srv int) bool {
+func (s *staleMarkIndex) areOthersMarked(srv int) bool {
 	return !slices.ContainsFunc(s.hardState.servers, func(o int) bool { return o != srv && s.ofMachine(o) == nil })
 }
 
 // isLastResort reports whether the stateless service svc uses server srv although the machine has a mark. That holds for the primary
 // if all machines have one, unless the server has never had the service's data.
-func (s *staleness) isLastResort(svc, srv int) bool {
+func (s *staleMarkIndex) isLastResort(svc, srv int) bool {
 	p := s.hardState.program(svc, srv)
 	isNew := p.Stale != nil && !p.History.lacksCopy()
 	if s.catalog[svc].Config.Stateful || srv != s.hardState.primary() || isNew {
@@ -48,16 +48,16 @@ func (s *staleness) isLastResort(svc, srv int) bool {
 }
 
 // isStaleFor reports whether server srv is out of service svc until it has a copy of this service's data.
-func (s *staleness) isStaleFor(svc, srv int) bool {
+func (s *staleMarkIndex) isStaleFor(svc, srv int) bool {
 	return s.hardState.decided.whyStale(svc, srv) != nil && !s.isLastResort(svc, srv)
 }
 
 // isOut reports whether a mark of its machine keeps server srv out of the stateless service svc.
-func (s *staleness) isOut(svc, srv int) bool {
+func (s *staleMarkIndex) isOut(svc, srv int) bool {
 	return s.ofMachine(srv) != nil && !s.isLastResort(svc, srv)
 }
 
 // mayBeIncomplete reports whether a gateway that this one has not heard may know of a missed write of service svc.
-func (s *staleness) mayBeIncomplete(svc int) bool {
-	return !s.hardState.isStateful() && s.catalog[svc].Config.Does().MirrorsFiles && len(s.externalState.Unheard) > 0 && !s.isConfirmedByOperator
+func (s *staleMarkIndex) mayBeIncomplete(svc int) bool {
+	return !s.hardState.isStateful() && s.catalog[svc].Config.Traits().MirrorsFiles && len(s.externalState.Unheard) > 0 && !s.isConfirmedByOperator
 }

@@ -25,9 +25,9 @@ type StartupState struct {
 	Prev *Group
 }
 
-// startup decides what the stateful services can rely on after a former daemon, and when they may begin to serve clients.
-type startup struct {
-	step          *step
+// startupRecovery decides what the stateful services can rely on after a former daemon, and when they may begin to serve clients.
+type startupRecovery struct {
+	step          *currentEvent
 	hardState     *hardState
 	checks        *checkScheduler
 	restartChecks *restartChecks
@@ -40,7 +40,7 @@ type startup struct {
 }
 
 // resume continues from the decisions that a former daemon has stored. It returns the server that was active last, or None.
-func (su *startup) resume(start StartupState) (lastActive int) {
+func (su *startupRecovery) resume(start StartupState) (lastActive int) {
 	lastActive = su.hardState.primary()
 	su.checks.requestAll()
 	seenAt := LongAgo
@@ -77,16 +77,16 @@ func (su *startup) resume(start StartupState) (lastActive int) {
 // mayHaveConnections reports whether the decisions on disk name this gateway's connection table and ballot. No server may be
 // active before that. Otherwise a crash could look like a clean stop, and the next daemon would trust a backup that has
 // missed writes.
-func (su *startup) mayHaveConnections() bool {
+func (su *startupRecovery) mayHaveConnections() bool {
 	return su.hardState.decided.Plane == su.plane && su.hardState.decided.Ballot == su.ballot
 }
 
-func (su *startup) isComplete() bool { return su.mayHaveConnections() && su.fresh.IsZero() }
+func (su *startupRecovery) isComplete() bool { return su.mayHaveConnections() && su.fresh.IsZero() }
 
 // advance completes a start after a clean stop, once every server has been checked. Until then no server is active. If
 // the primary was restarted while the gateway was stopped, and no other server has all data, all servers that are not stale
 // count as in sync again. No client has got a response since the stop, so none of them has missed a write meanwhile.
-func (su *startup) advance() {
+func (su *startupRecovery) advance() {
 	if su.fresh.IsZero() {
 		return
 	}

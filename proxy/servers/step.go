@@ -5,23 +5,23 @@ import (
 	"time"
 )
 
-// step is the event or command that the group is handling. All parts read its time, and add their effects to it.
-type step struct {
+// currentEvent is the event or command that the group is handling. All parts read its time, and add their effects to it.
+type currentEvent struct {
 	now     time.Time
 	effects []Effect
 }
 
-func (s *step) emit(e Effect) { s.effects = append(s.effects, e) }
+func (s *currentEvent) emit(e Effect) { s.effects = append(s.effects, e) }
 
 // emitOnce emits an effect unless an equal effect is waiting to be taken.
-func (s *step) emitOnce(e Effect) {
+func (s *currentEvent) emitOnce(e Effect) {
 	if !slices.Contains(s.effects, e) {
 		s.emit(e)
 	}
 }
 
 // take removes the effects so far, and returns them.
-func (s *step) take() []Effect {
+func (s *currentEvent) take() []Effect {
 	effects := s.effects
 	s.effects = nil
 	return effects

@@ -34,7 +34,7 @@ type world struct {
 	log     []string
 	seen    map[string]int // number of effects of each type, to show what the schedules test
 
-	reported map[ProblemReported]time.Time
+	reported map[LegProblemReported]time.Time
 
 	hosts     [2]host
 	clients   [3]client
@@ -119,7 +119,7 @@ func (l *leg) pending(write uint64) uint64 {
 }
 
 func newWorld(seed uint64, verbose bool) *world {
-	w := &world{verbose: verbose, rng: rand.New(rand.NewPCG(seed, 17)), now: time.Unix(1e9, 0), closing: None, seen: map[string]int{}, reported: map[ProblemReported]time.Time{}}
+	w := &world{verbose: verbose, rng: rand.New(rand.NewPCG(seed, 17)), now: time.Unix(1e9, 0), closing: None, seen: map[string]int{}, reported: map[LegProblemReported]time.Time{}}
 	w.smart, w.calm, w.kinds = w.rng.IntN(2) == 0, 5+w.rng.IntN(40), uint(w.rng.Uint32()|w.rng.Uint32())
 	w.limits = rand.New(rand.NewPCG(seed, 18))
 	w.busy, w.hasUnit = w.rng.IntN(9), w.rng.IntN(2) == 0
@@ -342,8 +342,8 @@ func (w *world) end(c int) {
 	w.excuse()
 }
 
-func (w *world) report(v, s, c int, t Problem) {
-	r := ProblemReported{v, s, t, conn.ID{Slot: uint32(c)}}
+func (w *world) report(v, s, c int, t LegProblem) {
+	r := LegProblemReported{v, s, t, conn.ID{Slot: uint32(c)}}
 	if w.group != nil && w.now.Sub(w.reported[r]) > 50*time.Millisecond {
 		w.reported[r] = w.now
 		w.inbox = append(w.inbox, r)
@@ -439,7 +439,7 @@ func (w *world) excuse() {
 func (w *world) disconnect(s int) {
 	if h := &w.hosts[s]; w.group != nil && !h.watch.opened.IsZero() && !h.cut {
 		lastSeenAt := cmp.Or(h.watch.endedAt, w.now).Add(-time.Microsecond)
-		w.inbox = append(w.inbox, WatchBroken{0, s, lastSeenAt}, WatchBroken{1, s, lastSeenAt})
+		w.inbox = append(w.inbox, RestartWatchBroken{0, s, lastSeenAt}, RestartWatchBroken{1, s, lastSeenAt})
 		h.watch = watch{}
 	}
 }
@@ -454,7 +454,7 @@ func (w *world) openWatch(s int) bool {
 		h.watch = watch{opened: w.now, life: h.life}
 	}
 	if w.reaches(s) || !w.group.restarts.isUnwatched[0][s] && len(w.inbox) == 0 {
-		w.inbox = append(w.inbox, WatchChanged{0, s, w.reaches(s)}, WatchChanged{1, s, w.reaches(s)})
+		w.inbox = append(w.inbox, RestartWatchChanged{0, s, w.reaches(s)}, RestartWatchChanged{1, s, w.reaches(s)})
 	}
 	return true
 }
@@ -615,7 +615,7 @@ func (w *world) daemon() bool {
 	switch e := ev.(type) {
 	case CheckDone:
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || e.Result == Refused
-	case WatchBroken: // the daemon notices the exit, even if the program already runs again
+	case RestartWatchBroken: // the daemon notices the exit, even if the program already runs again
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
 	}
 	backup := w.group.hardState.decided.Servers[1-w.group.hardState.primary()]
@@ -693,13 +693,13 @@ func (w *world) do(e Effect) {
 		w.doubt(e.Server)
 	case ProbeLegs:
 		w.probes = append(w.probes, e)
-	case ConfirmClose:
+	case ConfirmIntentionalClose:
 		if c := int(e.Conn.Slot); w.clients[c].open && !w.clients[c].legs[e.Server].on {
 			w.end(c)
 		}
-	case ClearMissed:
+	case ResetMissedCount:
 		w.missed[e.Server] = false
-	case LossAccepted:
+	case DataLossAccepted:
 		w.hosts[e.Server].lost = false
 		if w.group.CopySource(0, 1-e.Server) != None {
 			w.fail("s%d has lost data, and is the source for a copy", e.Server+1)

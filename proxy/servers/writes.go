@@ -16,17 +16,17 @@ import (
 // stale. Any server in use will do, because each has all confirmed writes.
 type writeTracker struct {
 	catalog   catalog.Group
-	step      *step
+	step      *currentEvent
 	hardState *hardState
 	replicas  *replicaTracker
-	staleness *staleness
+	staleness *staleMarkIndex
 	failover  *primarySelector
 	stateless *statelessPolicy
 
-	gateway string           // name of this gateway
-	began   time.Time        // when the group was made
-	intents []pendingWrite   // of the latest change of each service's Intents
-	misses  [][]pendingWrite // of each program's missed upload
+	gateway string               // name of this gateway
+	began   time.Time            // when the group was made
+	intents []pendingDiskWrite   // of the latest change of each service's WriteIntents
+	misses  [][]pendingDiskWrite // of each program's missed upload
 }
 
 func (w *writeTracker) onFilesChanged(e FilesChanged) {
@@ -36,9 +36,9 @@ func (w *writeTracker) onFilesChanged(e FilesChanged) {
 }
 
 // onDrifted records the drift. The first reason is kept until an operator runs `ready --copied`.
-func (w *writeTracker) onDrifted(e Drifted) {
+func (w *writeTracker) onDrifted(e ReplicaDrifted) {
 	if w.hardState.program(e.Service, e.Server).Drift == nil {
-		w.hardState.changeProgram(e.Service, e.Server, func(p *ProgramDecisions) { p.Drift = newTimedReason(e.Reason, w.step.now) })
+		w.hardState.changeProgram(e.Service, e.Server, func(p *ServiceServerDecisions) { p.Drift = newTimedReason(e.Reason, w.step.now) })
 	}
 }
 
@@ -55,9 +55,9 @@ func (w *writeTracker) onPartialWrite(e PartialWrite) {
 	}
 }
 
-func (w *writeTracker) onWorkersListed(e WorkersListed) {
+func (w *writeTracker) onWorkersListed(e LiveWorkersReported) {
 	svc := e.Service
-	next := Intents{}
+	next := WriteIntents{}
 	maps.Copy(next, e.Intents)
 	isInterrupted := false
 	for worker, id := range w.hardState.service(svc).Intents {
@@ -67,7 +67,7 @@ func (w *writeTracker) onWorkersListed(e WorkersListed) {
 			isInterrupted = true
 		}
 	}
-	if isInterrupted && w.catalog[svc].Config.Does().MirrorsFiles {
+	if isInterrupted && w.catalog[svc].Config.Traits().MirrorsFiles {
 		w.keepOneServer(svc)
 	}
 	maps.DeleteFunc(next, func(_ string, id uint64) bool { return id == 0 })
@@ -99,13 +99,13 @@ func (w *writeTracker) recordMiss(svc, srv int) {
 		return
 	}
 	if isLast {
-		w.step.emit(LossAccepted{srv, "it has missed part of an upload, and the other servers have missed earlier writes"})
+		w.step.emit(DataLossAccepted{srv, "it has missed part of an upload, and the other servers have missed earlier writes"})
 	}
 	w.misses[svc][srv] = w.hardState.newRecord()
 	version := max(w.step.now.UnixNano(), w.hardState.program(svc, srv).History.misses()[w.gateway].Version+1)
 	w.hardState.changeNow(func(d *Decisions) {
 		p := &d.Servers[srv].Programs[svc]
-		p.History = p.History.with(map[string]Miss{w.gateway: {Version: version}})
+		p.History = p.History.with(map[string]MissedWrite{w.gateway: {Version: version}})
 		d.Services[svc].HasUploads = true
 		d.makeStale(svc, srv, newTimedReason(missedUpload, w.step.now))
 	})

@@ -26,7 +26,7 @@ func execute(ctx context.Context, arguments, environment []string, timeout time.
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	var out tail
+	var out outputTail
 	cmd := exec.CommandContext(ctx, arguments[0], arguments[1:]...)
 	cmd.Env = environment
 	cmd.Dir = "/"
@@ -50,10 +50,10 @@ func execute(ctx context.Context, arguments, environment []string, timeout time.
 	return strings.TrimSpace(string(out)), err
 }
 
-// tail keeps the last bytes that were written to it.
-type tail []byte
+// outputTail keeps the last bytes that were written to it.
+type outputTail []byte
 
-func (t *tail) Write(p []byte) (int, error) {
+func (t *outputTail) Write(p []byte) (int, error) {
 	all := append(*t, p...)
 	*t = all[max(0, len(all)-keptOutput):]
 	return len(p), nil

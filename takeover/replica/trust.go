@@ -1,11 +1,11 @@
 package replica
 
-// Trust says how far a gateway that takes over may rely on its replicated records. Package cluster/insync determines it.
-type Trust uint8
+// TrustLevel says how far a gateway that takes over may rely on its replicated records. Package cluster/insync determines it.
+type TrustLevel uint8
 
 const (
 	// TrustNone means that the former gateway may have opened any gate, or passed masked text, without this gateway's knowledge.
-	TrustNone Trust = iota
+	TrustNone TrustLevel = iota
 	// TrustVerdicts means that no verdict on masked text is missing, because the former gateway's daemon has ended in time. But
 	// its data plane went on, and may have opened the gates of stateless connections.
 	TrustVerdicts
@@ -13,4 +13,4 @@ const (
 	TrustAll
 )
 
-func (t Trust) String() string { return [...]string{"none", "verdicts", "all"}[t] }
+func (t TrustLevel) String() string { return [...]string{"none", "verdicts", "all"}[t] }

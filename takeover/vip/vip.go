@@ -120,7 +120,7 @@ func EnsureFor(addrs []Addr, d time.Duration) error {
 // Has reports whether the host has all these addresses, added by Ensure in this daemon or an earlier one.
 func Has(addrs []Addr) (bool, error) {
 	for _, a := range addrs {
-		links, err := a.places()
+		links, err := a.links()
 		if errors.Is(err, ErrNoInterface) {
 			return false, nil
 		}
@@ -165,7 +165,7 @@ func Foreign(addrs []Addr) (out []Addr, err error) {
 func RemoveOthers(addrs []Addr) (removed []netip.Addr, err error) {
 	keep := map[hostAddr]bool{}
 	for _, a := range addrs {
-		links, _ := a.places() // an error means that the interface is missing, and with it the address
+		links, _ := a.links() // an error means that the interface is missing, and with it the address
 		for _, link := range links {
 			keep[hostAddr{link.Attrs().Index, a.IP(), Protocol}] = true
 		}
@@ -212,8 +212,8 @@ func ensure(a Addr, known interfaces, present []hostAddr) (added bool, err error
 	return added, err
 }
 
-// places returns the interfaces to which Ensure adds the address. The one towards the clients must exist.
-func (a Addr) places() ([]netlink.Link, error) { return interfaces{}.placesOf(a) }
+// links returns the interfaces to which Ensure adds the address. The one towards the clients must exist.
+func (a Addr) links() ([]netlink.Link, error) { return interfaces{}.placesOf(a) }
 
 // interfaces caches the lookups of network interfaces by name, during one call.
 type interfaces map[string]netlink.Link

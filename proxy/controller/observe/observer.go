@@ -142,7 +142,7 @@ func (o *Observer) CheckPort(check conn.PortCheck) {
 func (o *Observer) Tap(tap *conn.Tap) { o.joiner.Tap(tap) }
 
 // Activity returns what the servers are doing for a connection, according to its session.
-func (o *Observer) Activity(id conn.ID, requestEnd uint32) session.Activity {
+func (o *Observer) Activity(id conn.ID, requestEnd uint32) session.ServerActivity {
 	return o.joiner.Activity(id, requestEnd)
 }
 
@@ -164,7 +164,7 @@ func (o *Observer) Lost(lost conn.LegLost) {
 	if p := o.proofs[lost.Slot]; p != nil && p.id == lost.ID && lost.Differs {
 		p.explain()
 	}
-	s.Report(servers.ProblemReported{Service: s.Index, Server: s.Find(lost.Server), Problem: servers.ProblemOf(lost), Conn: lost.ID})
+	s.Report(servers.LegProblemReported{Service: s.Index, Server: s.Find(lost.Server), Problem: servers.ProblemOf(lost), Conn: lost.ID})
 }
 
 // FailedOver logs a failover.

@@ -15,7 +15,7 @@ import (
 // Apply writes a batch of another gateway's connections to the table. It does not overwrite a connection whose packets this
 // gateway has handled since a takeover. If it returns replica.ErrNoRoom, it has written the connections that fit. After any
 // other error it has written nothing.
-func (r *Replication) Apply(batch *replica.Batch) error {
+func (r *ConnTableSync) Apply(batch *replica.Batch) error {
 	now := monotonic()
 	err := r.replicated.decode(batch, now, checkReplicated)
 	if err != nil {
@@ -54,7 +54,7 @@ func checkReplicated(_ uint32, e *tableEntry) error {
 	return nil
 }
 
-func (r *Replication) applyInventory(inventory *replica.Inventory) {
+func (r *ConnTableSync) applyInventory(inventory *replica.Inventory) {
 	slots := inventory.Slots
 	serviceShards := map[conn.ServiceShard]bool{}
 	r.services.mu.Lock()
@@ -81,7 +81,7 @@ func (r *Replication) applyInventory(inventory *replica.Inventory) {
 
 // localize sets the fields of a connection that depend on this gateway's configuration. It returns false if
 // the service is not configured.
-func (r *Replication) localize(e *tableEntry) bool {
+func (r *ConnTableSync) localize(e *tableEntry) bool {
 	_, to := e.RealClientAddrs()
 	r.services.mu.Lock()
 	defer r.services.mu.Unlock()
@@ -137,7 +137,7 @@ func (s *Service) identifyServer(e *tableEntry, l int) {
 
 // IdentifyServers retries the lookup of servers whose addresses were unknown here when their connections were replicated.
 // Call it when a server's host name resolves to a new address, because the other gateway may have seen the change first.
-func (r *Replication) IdentifyServers() {
+func (r *ConnTableSync) IdentifyServers() {
 	r.services.mu.Lock()
 	services := r.services.byID // SetServices replaces the map
 	r.services.mu.Unlock()
@@ -160,7 +160,7 @@ func (r *Replication) IdentifyServers() {
 
 // write stores a connection from another gateway's batch in the table, unless this gateway has forwarded packets of the
 // connection in that slot.
-func (r *Replication) write(slot uint32, next *tableEntry, batch *replica.Batch) error {
+func (r *ConnTableSync) write(slot uint32, next *tableEntry, batch *replica.Batch) error {
 	if err := r.ports.addPortRangesOf(next); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrNoRoom, err)
 	}
@@ -195,7 +195,7 @@ func (r *Replication) write(slot uint32, next *tableEntry, batch *replica.Batch)
 }
 
 // followWrite updates the bitmaps, counters, allocators and flow table after a replicated record has replaced a slot's entry.
-func (r *Replication) followWrite(slot uint32, old, next *tableEntry) {
+func (r *ConnTableSync) followWrite(slot uint32, old, next *tableEntry) {
 	same := old.Generation == next.Generation
 	r.table.recordWritten(slot)
 	r.store.recordEnded(old)
@@ -229,8 +229,8 @@ func isLateEnd(record, inSlot *tableEntry) bool {
 
 // hasLostPort reports whether a replicated connection has arrived so late that this gateway has already given one of its
 // ports to a local connection.
-func (r *Replication) hasLostPort(slot uint32, e *tableEntry) bool {
-	return slices.ContainsFunc(r.ports.portsOf(e), func(p legPort) bool {
+func (r *ConnTableSync) hasLostPort(slot uint32, e *tableEntry) bool {
+	return slices.ContainsFunc(r.ports.portsOf(e), func(p sourcePort) bool {
 		other := r.ports.otherUser(p, slot)
 		return other != nil && r.table.isForwardedHere(other)
 	})

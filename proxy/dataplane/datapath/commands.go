@@ -15,7 +15,7 @@ import (
 
 // CommandSender sends the data plane commands and segments for single connections.
 type CommandSender struct {
-	table    *table
+	table    *connTable
 	services *ServiceTable
 	ports    *portAllocator
 	vethPair *relay.VethPair
@@ -123,8 +123,8 @@ func (c *CommandSender) Replay(id conn.ID, attempt uint8, offset uint32, data []
 	return nil
 }
 
-// Return reinjects a client's segment that was held back, so that the data plane forwards it now.
-func (c *CommandSender) Return(id conn.ID, s conn.Segment) error {
+// Reinject injects a client's segment that was held back, so that the data plane forwards it now.
+func (c *CommandSender) Reinject(id conn.ID, s conn.Segment) error {
 	if err := c.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: s}); err != nil {
 		return fmt.Errorf("return held bytes of connection %v: %w", id, err)
 	}
@@ -160,7 +160,7 @@ func (c *CommandSender) ResetFrom(source netip.Addr) (int, error) {
 	}
 	var kills []relay.Command
 	for place := range b.Port {
-		p := legPort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
+		p := sourcePort{b, netip.AddrPortFrom(source, firstPort+uint16(place))}
 		if e := c.ports.otherUser(p, noSlot); e != nil && c.table.serves(e.Part()) {
 			id := conn.ID{Slot: atomic.LoadUint32(p.owner()) - 1, Generation: e.Generation}
 			kills = append(kills, relay.Command{ID: id, Kind: conn.CommandKill})

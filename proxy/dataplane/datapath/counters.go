@@ -12,22 +12,22 @@ import (
 
 // Counters contains the data plane's counters. They start when the data plane is first loaded.
 type Counters struct {
-	Packets       uint64                  `json:"packets"`        // number of packets that the data plane has handled for connections
-	Connections   uint64                  `json:"connections"`    // number of connections that were opened
-	Switches      uint64                  `json:"switches"`       // how often the primary of a connection has changed
-	CopiesLost    uint64                  `json:"copies_lost"`    // number of copied parts of responses that did not reach the daemon
-	EndsLost      uint64                  `json:"ends_lost"`      // number of closed connections that the data plane could not report
-	EventsRefused uint64                  `json:"events_refused"` // number of events that exceeded their client's quota in the ring buffer
-	Passed        uint64                  `json:"passed"`         // number of packets that were passed on to the gateway of their shard
-	StoreUsed     uint64                  `json:"store_used"`     // bytes of the store that are in use now
-	StoreSize     uint64                  `json:"store_size"`     // bytes; 0 if no service has two legs
-	Dropped       map[string]uint64       `json:"dropped"`        // number of dropped packets by reason
-	Services      map[uint16]Traffic      `json:"-"`
-	Waits         map[uint16]WaitCounters `json:"-"` // by the ID of each server of a service with two legs
+	Packets       uint64                      `json:"packets"`        // number of packets that the data plane has handled for connections
+	Connections   uint64                      `json:"connections"`    // number of connections that were opened
+	Switches      uint64                      `json:"switches"`       // how often the primary of a connection has changed
+	CopiesLost    uint64                      `json:"copies_lost"`    // number of copied parts of responses that did not reach the daemon
+	EndsLost      uint64                      `json:"ends_lost"`      // number of closed connections that the data plane could not report
+	EventsRefused uint64                      `json:"events_refused"` // number of events that exceeded their client's quota in the ring buffer
+	Passed        uint64                      `json:"passed"`         // number of packets that were passed on to the gateway of their shard
+	StoreUsed     uint64                      `json:"store_used"`     // bytes of the store that are in use now
+	StoreSize     uint64                      `json:"store_size"`     // bytes; 0 if no service has two legs
+	Dropped       map[string]uint64           `json:"dropped"`        // number of dropped packets by reason
+	Services      map[uint16]Traffic          `json:"-"`
+	Waits         map[uint16]GateWaitCounters `json:"-"` // by the ID of each server of a service with two legs
 }
 
-// WaitCounters is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
-type WaitCounters struct {
+// GateWaitCounters is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
+type GateWaitCounters struct {
 	Responses     uint64        // responses that this server and another server have both begun
 	Behind, Ahead uint64        // how often this server was much later than the other server, and much earlier
 	Time          time.Duration // sum of all waits for this server
@@ -46,9 +46,9 @@ type Traffic struct {
 type CounterReader struct {
 	totals, traffic, waits *ebpf.Map // for the gateway, by service and by server
 
-	table    *table
+	table    *connTable
 	services *ServiceTable
-	store    *Store
+	store    *PayloadStore
 	queues   *maxconnQueues
 }
 
@@ -89,7 +89,7 @@ func (r *CounterReader) countServices(sum *Counters) error {
 	r.services.mu.Lock()
 	defer r.services.mu.Unlock()
 	sum.Services = map[uint16]Traffic{}
-	sum.Waits = map[uint16]WaitCounters{}
+	sum.Waits = map[uint16]GateWaitCounters{}
 	for id, service := range r.services.byID {
 		var each []planeTraffic
 		if err := r.traffic.Lookup(uint32(id), &each); err != nil {
@@ -123,7 +123,7 @@ func (r *CounterReader) countWaits(sum *Counters, service Service) error {
 		if err := r.waits.Lookup(uint32(server.ID), &each); err != nil {
 			return fmt.Errorf("read counters of server %d: %w", server.ID, err)
 		}
-		var w WaitCounters
+		var w GateWaitCounters
 		for _, c := range each {
 			w.Responses += c.Responses
 			w.Behind += c.Behind

@@ -32,19 +32,19 @@ type Datapath struct {
 	Queries         *ConnReader
 	Commands        *CommandSender
 	EventReader     *EventReader
-	Store           *Store
+	Store           *PayloadStore
 	CounterReader   *CounterReader
 	Housekeeping    *Housekeeping
 	Heartbeater     *Heartbeater
 	Roles           *ShardRoles
-	Replication     *Replication
+	Replication     *ConnTableSync
 
 	cfg      Config
 	objs     planeObjects
 	pins     bpffs.Dir
 	net      *netlink.Handle // for the network namespace in which Open was called
 	vethPair *relay.VethPair
-	table    *table
+	table    *connTable
 	name     string // see Table
 	closing  sync.Once
 }
@@ -108,7 +108,7 @@ func (d *Datapath) open() (err error) {
 
 // assemble repairs the table after a possible crash, and creates the components that use the table. Each component gets only
 // earlier components.
-func (d *Datapath) assemble(t *table, ports *portAllocator, l layout) {
+func (d *Datapath) assemble(t *connTable, ports *portAllocator, l layout) {
 	t.repair()
 	ports.entries = t.entries
 	d.table = t
@@ -130,27 +130,27 @@ func (d *Datapath) assemble(t *table, ports *portAllocator, l layout) {
 	}
 	doubts := make(chan struct{}, 1)
 	d.Servers = &ServerTable{table: t, index: index, rechecks: d.Rechecks, doubts: doubts}
-	held := &heldBytes{table: t, commands: d.Commands, byConn: map[uint32]heldSegments{}, sizeOf: map[clientnet.ID]int{}}
+	held := &replicatedGateData{table: t, commands: d.Commands, byConn: map[uint32]replicatedGateSegments{}, sizeOf: map[clientnet.ID]int{}}
 	d.Housekeeping = &Housekeeping{
 		table: t, index: index, schedule: schedule, services: d.Services, ports: ports, store: d.Store, rechecks: d.Rechecks,
-		vethPair: d.vethPair, doubts: doubts, evictor: evictor{store: d.Store, vethPair: d.vethPair, shortages: d.cfg.Shortages},
+		vethPair: d.vethPair, doubts: doubts, evictor: pageEvictor{store: d.Store, vethPair: d.vethPair, shortages: d.cfg.Shortages},
 		held: held, deadlocks: deadlockDetector{table: t},
 	}
 
 	queues := &maxconnQueues{table: t, services: d.Services, vethPair: d.vethPair, pins: d.pins, byService: map[uint16]*queue.Queue{}}
-	serializer := &serializer{table: t, services: d.Services, pins: d.pins, commands: d.Commands, byService: map[uint16]*order.Queue{}}
+	serializer := &serializeQueues{table: t, services: d.Services, pins: d.pins, commands: d.Commands, byService: map[uint16]*order.Queue{}}
 	d.EventReader = &EventReader{table: t, services: d.Services, buffer: objs.Events, queues: queues, serializer: serializer}
 	d.CounterReader = &CounterReader{
 		totals: objs.Counters, traffic: objs.ServiceTraffic, waits: objs.ServerWaits,
 		table: t, services: d.Services, store: d.Store, queues: queues,
 	}
 
-	outdatedShards := &outdatedShards{globals: t.globals, byServiceShard: map[conn.ServiceShard]replica.Trust{}}
+	outdatedShards := &outdatedShards{globals: t.globals, byServiceShard: map[conn.ServiceShard]replica.TrustLevel{}}
 	d.Roles = &ShardRoles{table: t, services: d.Services, outdatedShards: outdatedShards}
-	d.Replication = &Replication{
+	d.Replication = &ConnTableSync{
 		table: t, index: index, services: d.Services, ports: ports, store: d.Store, commands: d.Commands, roles: d.Roles,
 		replicated: newRecordCodec(l, replicatedFields), exact: newRecordCodec(l, exactFields), outdatedShards: outdatedShards,
-		conflicts: conflicts, remoteClients: remoteClients{bySlot: map[uint32]remoteClient{}}, held: held,
+		conflicts: conflicts, remoteClients: peerTerminatedClients{bySlot: map[uint32]peerTerminatedClient{}}, held: held,
 	}
 }
 

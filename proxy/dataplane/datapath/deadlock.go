@@ -11,7 +11,7 @@ import (
 //
 // A wait for a server that is down is no deadlock: a direct connection would wait too. Nor does the time without a daemon count.
 type deadlockDetector struct {
-	table       *table
+	table       *connTable
 	prev, waits map[conn.ID]gateWait // of the former round of Maintain, and of this round
 }
 

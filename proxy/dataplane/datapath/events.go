@@ -44,13 +44,13 @@ type EventHandler interface {
 	LegEnded(conn.Conn, conn.Leg)
 	// Activity returns what the servers are doing for a connection, given the client's bytes up to the sequence number
 	// requestEnd.
-	Activity(id conn.ID, requestEnd uint32) session.Activity
+	Activity(id conn.ID, requestEnd uint32) session.ServerActivity
 	Flush() // follows a batch of events, and comes every 20 ms for a second after it
 }
 
 // EventReader passes the events of the ring buffer to a handler.
 type EventReader struct {
-	table    *table
+	table    *connTable
 	services *ServiceTable
 	buffer   *ebpf.Map                     // the ring buffer
 	wakes    atomic.Pointer[chan struct{}] // see Asleep; only Events writes it
@@ -59,7 +59,7 @@ type EventReader struct {
 	ring       *bpfmap.Ring // nil unless Events runs
 	handler    EventHandler
 	queues     *maxconnQueues
-	serializer *serializer
+	serializer *serializeQueues
 	record     ringbuf.Record
 	inherited  [][]byte        // the taps in the ring buffer that an upgrade has replaced
 	checks     []conn.RawEvent // requests for port checks that wait for passChecks

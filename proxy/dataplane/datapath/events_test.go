@@ -166,7 +166,7 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		"the responses differ": {func(e *tableEntry) { e.Conn.Proof.State = conn.ProofDiffers }, 1, 1},
 	} {
 		got := &recorder{checks: make(chan conn.PortCheck, 3)}
-		r := &EventReader{table: &table{entries: make([]tableEntry, 1)}, handler: got}
+		r := &EventReader{table: &connTable{entries: make([]tableEntry, 1)}, handler: got}
 		e := &r.table.entries[0]
 		e.Conn.Phase, e.Conn.Leg[0].State, e.Conn.Leg[0].ClosedAt = conn.PhaseServing, conn.LegSynSent, closedAt
 		r.checks = []conn.RawEvent{{}}

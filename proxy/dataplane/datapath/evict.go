@@ -16,16 +16,16 @@ const (
 	evictAfter = time.Second
 )
 
-// pageHolder is a connection that has pages in the store.
-type pageHolder struct {
+// connWithPages is a connection that has pages in the store.
+type connWithPages struct {
 	id     conn.ID
 	origin clientnet.ID
 	pages  int
 }
 
-// evictor takes pages of the store away from connections. Only Maintain uses it.
-type evictor struct {
-	store     *Store
+// pageEvictor takes pages of the store away from connections. Only Maintain uses it.
+type pageEvictor struct {
+	store     *PayloadStore
 	vethPair  *relay.VethPair
 	shortages *clientnet.Shortages // may be nil
 	evictedAt time.Time
@@ -34,13 +34,13 @@ type evictor struct {
 // evictPages evicts pages from a full store, those of the heaviest client network first, until no client network finds the store
 // crowded. The data plane only stops a client network from taking more. Without eviction, a few client networks could each keep half
 // of what the others have left.
-func (v *evictor) evictPages(now time.Time) error {
+func (v *pageEvictor) evictPages(now time.Time) error {
 	s := v.store
 	if now.Sub(v.evictedAt) < evictEvery || !s.isFull() {
 		return nil
 	}
 	v.evictedAt = now
-	ranked := clientnet.HeaviestFirst(s.holders(), func(h pageHolder) clientnet.ID { return h.origin }, func(h pageHolder) int { return h.pages })
+	ranked := clientnet.HeaviestFirst(s.holders(), func(h connWithPages) clientnet.ID { return h.origin }, func(h connWithPages) int { return h.pages })
 	if len(ranked) > 0 {
 		v.shortages.Record(clientnet.Store, ranked[0].Item.origin)
 	}
@@ -61,14 +61,14 @@ func (v *evictor) evictPages(now time.Time) error {
 }
 
 // eighthsFor returns the room of a client network that holds so many pages, like room_for in store.h, in eighths of the store.
-func (s *Store) eighthsFor(held int) int {
+func (s *PayloadStore) eighthsFor(held int) int {
 	size := int(s.pages.MaxEntries())
 	free := size - int(planeConstantC_SPARE_PAGES) - int(atomic.LoadInt64(&s.usage.Pages))
 	return 8 * (free - held) / size
 }
 
 // isFull reports whether the heaviest client network has so little room that its servers get the smallest window.
-func (s *Store) isFull() bool {
+func (s *PayloadStore) isFull() bool {
 	if used, size := s.fill(); used <= size/4 {
 		return false
 	}
@@ -79,7 +79,7 @@ func (s *Store) isFull() bool {
 	return s.eighthsFor(int(most)) < int(planeConstantC_FULL_EIGHTHS)
 }
 
-func (s *Store) holders() (all []pageHolder) {
+func (s *PayloadStore) holders() (all []connWithPages) {
 	for i, word := range s.table.bitmaps.establishedSlots() {
 		for slot := range slotsIn(i, word) {
 			if !s.table.entries[slot].holdsPages() {
@@ -87,7 +87,7 @@ func (s *Store) holders() (all []pageHolder) {
 			}
 			e := s.table.entries[slot].read()
 			client, _ := e.RealClientAddrs()
-			all = append(all, pageHolder{conn.ID{Slot: slot, Generation: e.Generation}, clientnet.Of(client.Addr()), e.heldPages()})
+			all = append(all, connWithPages{conn.ID{Slot: slot, Generation: e.Generation}, clientnet.Of(client.Addr()), e.heldPages()})
 		}
 	}
 	return all
@@ -105,7 +105,7 @@ func (e *tableEntry) heldPages() (pages int) {
 
 // releasePages makes a connection's next step free its pages (drop_stored in core/proof.h), and reports whether it has done so. It
 // spares a connection that would lose bytes or its proof.
-func (s *Store) releasePages(id conn.ID) bool {
+func (s *PayloadStore) releasePages(id conn.ID) bool {
 	e := &s.table.entries[id.Slot]
 	seen := e.read()
 	if seen.Generation != id.Generation || !seen.canRepeatStored() || !seen.isHeldUpByClient(planeClock()) {

@@ -20,17 +20,19 @@ const (
 // flowKey is the secret key of the tuples' hash.
 type flowKey [planeConstantC_FLOW_KEY_WORDS]uint64
 
-// flow names an end of the connection in a slot.
-type flow uint32
+// flowTableValue names an end of the connection in a slot.
+type flowTableValue uint32
 
-const noFlow flow = 0
+const noFlow flowTableValue = 0
 
-func flowOf(slot uint32, end int) flow { return flow(slot<<flowEndBits | uint32(end+1)) }
-func (f flow) slot() uint32            { return uint32(f) >> flowEndBits }
-func (f flow) end() int                { return int(f%(1<<flowEndBits)) - 1 }
+func flowOf(slot uint32, end int) flowTableValue {
+	return flowTableValue(slot<<flowEndBits | uint32(end+1))
+}
+func (f flowTableValue) slot() uint32 { return uint32(f) >> flowEndBits }
+func (f flowTableValue) end() int     { return int(f%(1<<flowEndBits)) - 1 }
 
 // cell returns the content of a cell with this flow, for a tuple with this hash.
-func (f flow) cell(hash uint64) uint32 {
+func (f flowTableValue) cell(hash uint64) uint32 {
 	if f == noFlow {
 		return 0
 	}
@@ -67,11 +69,11 @@ func (t *flowTable) cell(hash uint64, i int) *uint32 {
 }
 
 // find returns the flow of packets with a tuple, or noFlow.
-func (t *flowTable) find(tuple conn.RawTuple) flow {
+func (t *flowTable) find(tuple conn.RawTuple) flowTableValue {
 	hash := t.hash(&tuple)
 	for i := range 2 * bucketCells {
 		cell := atomic.LoadUint32(t.cell(hash, i))
-		f := flow(cell % (1 << flowBits))
+		f := flowTableValue(cell % (1 << flowBits))
 		hasTag := f != noFlow && cell == f.cell(hash)
 		if hasTag && t.entries[f.slot()].End[f.end()].To.Reverse() == tuple {
 			return f
@@ -81,7 +83,7 @@ func (t *flowTable) find(tuple conn.RawTuple) flow {
 }
 
 // swap replaces a flow in the buckets of a tuple. Either flow may be noFlow. It returns false if `from` is not there.
-func (t *flowTable) swap(tuple conn.RawTuple, from, to flow) bool {
+func (t *flowTable) swap(tuple conn.RawTuple, from, to flowTableValue) bool {
 	hash := t.hash(&tuple)
 	for i := range 2 * bucketCells {
 		cell := t.cell(hash, i)

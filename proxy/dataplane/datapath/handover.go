@@ -18,7 +18,7 @@ const maxExact = 1 << 16
 
 // handedOver returns the slots whose exact state a handover may transfer. With more than maxExact idle connections, it
 // returns only the busy slots. The successor recovers the idle connections as after a crash.
-func (r *Replication) handedOver(serviceShards []conn.ServiceShard) slotSet {
+func (r *ConnTableSync) handedOver(serviceShards []conn.ServiceShard) slotSet {
 	r.index.mu.Lock()
 	defer r.index.mu.Unlock()
 	r.index.refreshLocked(nil)
@@ -34,11 +34,11 @@ func (r *Replication) handedOver(serviceShards []conn.ServiceShard) slotSet {
 // HandOver begins a planned move of some service shards to another gateway. It pauses the service shards until a deadline (see
 // Pause), and then yields the complete state of their connections. The batches form a separate stream, for the successor's
 // ApplyHandover.
-func (r *Replication) HandOver(serviceShards []conn.ServiceShard, until uint64, yield func(batch []byte) bool) {
+func (r *ConnTableSync) HandOver(serviceShards []conn.ServiceShard, until uint64, yield func(batch []byte) bool) {
 	for _, serviceShard := range serviceShards {
 		r.roles.Pause(serviceShard, until)
 	}
-	var b batch
+	var b recordBatch
 	layout := r.exact.layout()
 	layout.Tag = r.exactTag()
 	b.add(&replica.Batch{Layout: layout})
@@ -63,7 +63,7 @@ func (r *Replication) HandOver(serviceShards []conn.ServiceShard, until uint64, 
 // ApplyHandover writes the connections from another gateway's HandOver to the table, where they continue without recovery.
 // Call it after SetStandby has made this gateway active. If it fails, the data plane recovers the connections as after a
 // crash.
-func (r *Replication) ApplyHandover(batch *replica.Batch) error {
+func (r *ConnTableSync) ApplyHandover(batch *replica.Batch) error {
 	if len(batch.Records) > 0 && batch.Layout.Tag != r.exactTag() {
 		return errors.New("apply handover of another gateway: it has another key of digests, or another version")
 	}
@@ -81,7 +81,7 @@ func (r *Replication) ApplyHandover(batch *replica.Batch) error {
 }
 
 // continueExactly writes a connection of a handover to the table, under this gateway's takeover epoch.
-func (r *Replication) continueExactly(slot uint32, e *tableEntry, batch *replica.Batch, now int64) error {
+func (r *ConnTableSync) continueExactly(slot uint32, e *tableEntry, batch *replica.Batch, now int64) error {
 	if int(slot) >= len(r.table.entries) || !r.localize(e) {
 		return nil // the gateways' configurations differ
 	}
@@ -120,7 +120,7 @@ func restartWaits(c *conn.RawConn, now int64) {
 
 // exactTag hashes connVersion and the digests' key. A handover can transfer exact state only between gateways with the same
 // tag.
-func (r *Replication) exactTag() uint64 {
+func (r *ConnTableSync) exactTag() uint64 {
 	sum := sha256.Sum256(fmt.Append(nil, connVersion, r.table.key))
 	return binary.BigEndian.Uint64(sum[:])
 }

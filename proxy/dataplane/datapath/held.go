@@ -22,25 +22,25 @@ const (
 	maxHeld = 64 << 20
 )
 
-// heldBytes keeps the held bytes of other gateways' connections, until this gateway serves these connections.
-type heldBytes struct {
-	table    *table
+// replicatedGateData keeps the held bytes of other gateways' connections, until this gateway serves these connections.
+type replicatedGateData struct {
+	table    *connTable
 	commands *CommandSender
 
 	mu     sync.Mutex
-	byConn map[uint32]heldSegments // by slot
-	size   int                     // of all data
+	byConn map[uint32]replicatedGateSegments // by slot
+	size   int                               // of all data
 	sizeOf map[clientnet.ID]int
 }
 
-type heldSegments struct {
+type replicatedGateSegments struct {
 	generation uint32
 	clientNet  clientnet.ID
 	pieces     []*replica.HeldBytes
 }
 
 // replace keeps those bytes of a batch that belong to the record which was just written to a slot.
-func (h *heldBytes) replace(slot uint32, batch *replica.Batch) {
+func (h *replicatedGateData) replace(slot uint32, batch *replica.Batch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.drop(slot)
@@ -54,17 +54,17 @@ func (h *heldBytes) replace(slot uint32, batch *replica.Batch) {
 }
 
 // add keeps bytes of a connection, if its client network has room. The caller holds mu.
-func (h *heldBytes) add(generation uint32, from clientnet.ID, piece *replica.HeldBytes) {
+func (h *replicatedGateData) add(generation uint32, from clientnet.ID, piece *replica.HeldBytes) {
 	if room := maxHeld - h.size - h.sizeOf[from]; len(piece.Data) > room {
 		return
 	}
-	h.byConn[piece.Slot] = heldSegments{generation, from, append(h.byConn[piece.Slot].pieces, piece)}
+	h.byConn[piece.Slot] = replicatedGateSegments{generation, from, append(h.byConn[piece.Slot].pieces, piece)}
 	h.size += len(piece.Data)
 	h.sizeOf[from] += len(piece.Data)
 }
 
 // drop removes the bytes of a slot. The caller holds mu.
-func (h *heldBytes) drop(slot uint32) {
+func (h *replicatedGateData) drop(slot uint32) {
 	held := h.byConn[slot]
 	for _, piece := range held.pieces {
 		h.size -= len(piece.Data)
@@ -77,7 +77,7 @@ func (h *heldBytes) drop(slot uint32) {
 }
 
 // restore passes the data plane the bytes of each connection that it now serves, and whose numbers it knows.
-func (h *heldBytes) restore() error {
+func (h *replicatedGateData) restore() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for slot, held := range h.byConn {
@@ -97,7 +97,7 @@ func (h *heldBytes) restore() error {
 	return nil
 }
 
-func (h *heldBytes) inject(id conn.ID, pieces []*replica.HeldBytes) error {
+func (h *replicatedGateData) inject(id conn.ID, pieces []*replica.HeldBytes) error {
 	for _, piece := range pieces {
 		segment := relay.Segment{Segment: conn.Segment{Seq: piece.Seq, Data: piece.Data}}
 		if err := h.commands.inject(id, conn.OriginRestored, int(piece.Leg), segment); err != nil {

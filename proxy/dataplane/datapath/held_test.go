@@ -52,7 +52,7 @@ func TestSuccessorGetsHeldBytes(t *testing.T) {
 
 // One client cannot take the room of another client's held bytes.
 func TestHeldBytesAreShared(t *testing.T) {
-	h := heldBytes{byConn: map[uint32]heldSegments{}, sizeOf: map[clientnet.ID]int{}}
+	h := replicatedGateData{byConn: map[uint32]replicatedGateSegments{}, sizeOf: map[clientnet.ID]int{}}
 	greedy, bystander := clientnet.Of(netip.MustParseAddr("192.0.2.1")), clientnet.Of(netip.MustParseAddr("192.0.2.2"))
 	data := make([]byte, 4096)
 	const last = maxHeld / 4096
@@ -82,7 +82,7 @@ func sendZerosInPieces(c net.Conn) {
 }
 
 // awaitHeld waits until a standby has held bytes, and returns their slot and leg.
-func awaitHeld(t *testing.T, h *heldBytes) (slot, leg uint32) {
+func awaitHeld(t *testing.T, h *replicatedGateData) (slot, leg uint32) {
 	t.Helper()
 	labtest.WaitFor(t, func() bool {
 		h.mu.Lock()

@@ -27,22 +27,22 @@ const (
 	recheckPause  = 4 * time.Millisecond
 )
 
-// Sessions knows the requests and responses of the connections whose service has a session.
-type Sessions interface {
+// SessionLookup knows the requests and responses of the connections whose service has a session.
+type SessionLookup interface {
 	MayAwaitResponse(id conn.ID, requestEnd uint32) bool
 }
 
 // Housekeeping does the work that no packet triggers, because the data plane has no timers. So while the daemon is down, the
 // connections of vanished and idle clients stay in the table.
 type Housekeeping struct {
-	table     *table
+	table     *connTable
 	index     *connIndex
 	schedule  *commandSchedule
 	services  *ServiceTable
 	ports     *portAllocator
-	store     *Store
-	evictor   evictor
-	held      *heldBytes
+	store     *PayloadStore
+	evictor   pageEvictor
+	held      *replicatedGateData
 	deadlocks deadlockDetector
 	rechecks  *RecheckQueue
 	vethPair  *relay.VethPair
@@ -51,7 +51,7 @@ type Housekeeping struct {
 
 // Maintain does the table's periodic work until ctx ends: rechecks, probes, keep-alives, idle timeouts, and errors
 // about unreachable servers. It passes errors to report, and goes on.
-func (h *Housekeeping) Maintain(ctx context.Context, sessions Sessions, report func(error)) {
+func (h *Housekeeping) Maintain(ctx context.Context, sessions SessionLookup, report func(error)) {
 	tick := time.NewTicker(maintainEvery)
 	defer tick.Stop()
 	var unreachableAt time.Time
@@ -86,7 +86,7 @@ func (h *Housekeeping) Maintain(ctx context.Context, sessions Sessions, report f
 
 // runTimers sends the commands that are due. The idle timeout must not reset an HTTP client that waits for its response, because
 // that client would send its request again, even a POST. It gets a keep-alive instead, so a vanished client still loses its slot.
-func (h *Housekeeping) runTimers(sessions Sessions) error {
+func (h *Housekeeping) runTimers(sessions SessionLookup) error {
 	due := h.schedule.expiredTimers()
 	for i, command := range due {
 		if command.Kind == conn.CommandIdleTimeout && h.mayAwaitHTTPResponse(command.ID, sessions) {
@@ -98,7 +98,7 @@ func (h *Housekeeping) runTimers(sessions Sessions) error {
 }
 
 // mayAwaitHTTPResponse reports whether an HTTP client waits for its server, or whether that is unknown.
-func (h *Housekeeping) mayAwaitHTTPResponse(id conn.ID, sessions Sessions) bool {
+func (h *Housekeeping) mayAwaitHTTPResponse(id conn.ID, sessions SessionLookup) bool {
 	e := h.table.entries[id.Slot].read()
 	service, client, sent := h.services.get(e.Service), &e.Conn.Client, &e.Conn.Sent
 	hasAsked := e.HasAsked() || client.AwaitsLeg != 0
@@ -106,7 +106,7 @@ func (h *Housekeeping) mayAwaitHTTPResponse(id conn.ID, sessions Sessions) bool 
 	switch {
 	case !service.IsHTTP, sent.Closed != 0:
 		return false
-	case !h.table.isCurrent(&e), e.Progress().IsUnsure:
+	case !h.table.isCurrent(&e), e.Progress().IsSeqUnknown:
 		return true
 	case !hasAsked, !clientReads:
 		return false
@@ -158,7 +158,7 @@ func (e *tableEntry) awaitsSilentServer(now int64) bool {
 // server. On an established connection, the error stops the client's exponential backoff (RFC 6069), so the client continues
 // soon after the server is back. During the handshake the error is fatal. So it then requires that all servers are down, and
 // that the kernel has failed to resolve their next hops.
-func (t *table) isUnreachable(e *tableEntry, now int64) bool {
+func (t *connTable) isUnreachable(e *tableEntry, now int64) bool {
 	c := &e.Conn
 	isSilent := func(l int) bool {
 		leg := &c.Leg[l]

@@ -20,30 +20,30 @@ import (
 //     entries. The worker's direct connections are not counted.
 //   - free: neither of these.
 type connIndex struct {
-	table     *table
+	table     *connTable
 	schedule  *commandSchedule
 	recounter *ebpf.Program // see recount
 
 	mu        *sync.Mutex // that of the schedule
 	busy      slotSet
 	busyWords slotSet // the words of busy that are not 0
-	groups    map[connClass]*classCount
-	numbered  map[uint32]*classCount // the same groups by their numbers
-	lastGroup uint32                 // the number of the newest group
-	groupOf   []uint32               // by slot: the number of its group; 0 unless it is resting
+	groups    map[idleConnClass]*idleClassCount
+	numbered  map[uint32]*idleClassCount // the same groups by their numbers
+	lastGroup uint32                     // the number of the newest group
+	groupOf   []uint32                   // by slot: the number of its group; 0 unless it is resting
 }
 
-// connClass is what all resting connections of a group have in common.
-type connClass struct {
+// idleConnClass is what all resting connections of a group have in common.
+type idleConnClass struct {
 	serviceShard                     conn.ServiceShard
 	primary                          uint8
 	isClosing, isDetached            bool
 	differs, uncompared, unconfirmed bool
 	isExposed, hasAgreed             bool
-	legs                             [2]legClass
+	legs                             [2]idleLegClass
 }
 
-type legClass struct {
+type idleLegClass struct {
 	server    uint16
 	address   [4]uint32
 	state     conn.LegState
@@ -54,29 +54,29 @@ type legClass struct {
 	isSilent  bool
 }
 
-// classCount counts the resting connections of a class.
-type classCount struct {
-	class  connClass
+// idleClassCount counts the resting connections of a class.
+type idleClassCount struct {
+	class  idleConnClass
 	count  int
 	number uint32
 }
 
-func newConnIndex(t *table, s *commandSchedule, recounter *ebpf.Program) *connIndex {
+func newConnIndex(t *connTable, s *commandSchedule, recounter *ebpf.Program) *connIndex {
 	words := len(t.bitmaps.bits)
 	return &connIndex{
 		table: t, schedule: s, recounter: recounter, mu: s.mu, busy: make(slotSet, words), busyWords: make(slotSet, wordsFor(uint32(words))),
-		groups: map[connClass]*classCount{}, numbered: map[uint32]*classCount{}, groupOf: outsideHeap[uint32](len(t.entries)),
+		groups: map[idleConnClass]*idleClassCount{}, numbered: map[uint32]*idleClassCount{}, groupOf: outsideHeap[uint32](len(t.entries)),
 	}
 }
 
 // join adds a slot to the count of a class.
-func (ci *connIndex) join(slot uint32, c connClass) {
+func (ci *connIndex) join(slot uint32, c idleConnClass) {
 	g := ci.groups[c]
 	if g == nil {
 		for ci.lastGroup == 0 || ci.numbered[ci.lastGroup] != nil {
 			ci.lastGroup++
 		}
-		g = &classCount{class: c, number: ci.lastGroup}
+		g = &idleClassCount{class: c, number: ci.lastGroup}
 		ci.groups[c], ci.numbered[g.number] = g, g
 	}
 	g.count++
@@ -194,9 +194,9 @@ func (e *tableEntry) hasWait() bool {
 	return c.Waits != 0 || holdsResponse || canProve && e.IsExposed()
 }
 
-func (t *table) classOf(e *tableEntry) connClass {
+func (t *connTable) classOf(e *tableEntry) idleConnClass {
 	c := &e.Conn
-	out := connClass{
+	out := idleConnClass{
 		serviceShard: e.Part(), primary: c.Primary, isClosing: e.IsClosing(), isDetached: c.IsDetached(),
 		differs: e.Differs(), uncompared: e.IsUncompared(), unconfirmed: c.Proof.IsDoubted != 0,
 		isExposed: e.IsExposed(), hasAgreed: e.HasAgreed(),
@@ -205,7 +205,7 @@ func (t *table) classOf(e *tableEntry) connClass {
 		if e.Conn.Leg[l].State == conn.LegNone {
 			continue
 		}
-		out.legs[l] = legClass{
+		out.legs[l] = idleLegClass{
 			server: e.Server[l], address: e.End[l].To.Dst.Word, state: e.Conn.Leg[l].State, close: c.Leg[l].Close,
 			isBehind: conn.Before(c.Leg[l].SndNxt, c.Sent.End), isSuspect: t.isSuspect(e, l), isSilent: t.isSilent(e, l),
 		}
@@ -217,7 +217,7 @@ func (t *table) classOf(e *tableEntry) connClass {
 }
 
 // describe returns the connection that stands for a class in CountByClass.
-func (c connClass) describe() conn.Conn {
+func (c idleConnClass) describe() conn.Conn {
 	const responseEnd = 1
 	out := conn.Conn{
 		Service: c.serviceShard.Service(), Shard: c.serviceShard.Shard(), IsDetached: c.isDetached,

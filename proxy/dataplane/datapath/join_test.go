@@ -82,7 +82,7 @@ func (l *lab) startJoiner(t *testing.T, d *Datapath, legs int, keys configs.Sess
 		}
 		states[server] = to
 		for _, s := range config.Services {
-			joiner.Follow(&state.Service{Service: s, States: []state.Server{{Use: states[0]}, {Use: states[1]}}})
+			joiner.UpdateService(&state.Service{Service: s, States: []state.Server{{Use: states[0]}, {Use: states[1]}}})
 		}
 	}
 	l.handle(t, d, joinHandler{joiner})
@@ -168,4 +168,4 @@ func hangUp(t *testing.T, c *net.TCPConn) {
 	}
 }
 
-func (joinHandler) Activity(conn.ID, uint32) session.Activity { return session.Unframed }
+func (joinHandler) Activity(conn.ID, uint32) session.ServerActivity { return session.Unframed }

@@ -23,7 +23,7 @@ const (
 
 // maxconnQueues connects the maxconn queues of all services to the data plane (queue.h). Callers hold the lock of the EventReader.
 type maxconnQueues struct {
-	table    *table
+	table    *connTable
 	services *ServiceTable
 	vethPair *relay.VethPair
 	pins     bpffs.Dir
@@ -40,9 +40,9 @@ func (all *maxconnQueues) of(service uint16) *queue.Queue {
 	return all.byService[service]
 }
 
-func clientOf(tuple conn.RawTuple) queue.Client {
+func clientOf(tuple conn.RawTuple) queue.ClientTuple {
 	from, to := tuple.AddrPorts()
-	return queue.Client{From: from, To: to}
+	return queue.ClientTuple{From: from, To: to}
 }
 
 // add handles EventWaiter. The data plane has checked the lengths in the packet's headers.
@@ -129,10 +129,10 @@ func (all *maxconnQueues) offer(service uint16, d queue.Decision) error {
 }
 
 // roomOf returns the argument of queue.Queue.Step for a service. It reads the counts for each set of servers only once.
-func (t *table) roomOf(s *Service) func(queue.Servers) int {
+func (t *connTable) roomOf(s *Service) func(queue.WantedServers) int {
 	inService := balance.RoomBelow(int(t.globals.Limits[s.ID].Connections), int(atomic.LoadUint32(&t.loads.Service[s.ID].Established)))
-	known := map[queue.Servers]int{}
-	return func(servers queue.Servers) int {
+	known := map[queue.WantedServers]int{}
+	return func(servers queue.WantedServers) int {
 		room, isKnown := known[servers]
 		if !isKnown {
 			room = min(inService, t.roomAt(s, servers))
@@ -143,7 +143,7 @@ func (t *table) roomOf(s *Service) func(queue.Servers) int {
 }
 
 // roomAt returns how many more connections of a service the given servers can take.
-func (t *table) roomAt(s *Service, servers queue.Servers) int {
+func (t *connTable) roomAt(s *Service, servers queue.WantedServers) int {
 	room := balance.Unlimited
 	if servers == queue.AnyServer && !s.Stateful { // the limits of stateful servers are part of their service's
 		var candidates []balance.Candidate

@@ -116,7 +116,7 @@ func TestServerLost(t *testing.T) {
 	})
 }
 
-// recorder is a EventHandler that stores the data plane's events for a test.
+// recorder is an EventHandler that stores the data plane's events for a test.
 type recorder struct {
 	views  chan conn.CompareEvent
 	checks chan conn.PortCheck
@@ -735,4 +735,4 @@ func TestBusyMountIsRemoved(t *testing.T) {
 	}
 }
 
-func (r *recorder) Activity(conn.ID, uint32) session.Activity { return session.Unframed }
+func (r *recorder) Activity(conn.ID, uint32) session.ServerActivity { return session.Unframed }

@@ -282,17 +282,17 @@ func (table *portAllocator) portRangeOf(source netip.Addr) *portRange {
 	return table.portRanges[source]
 }
 
-// legPort is a port in a port range.
-type legPort struct {
+// sourcePort is a port in a port range.
+type sourcePort struct {
 	portRange *portRange
 	source    netip.AddrPort
 }
 
-func (p legPort) place() uint32  { return uint32(p.source.Port() - firstPort) }
-func (p legPort) owner() *uint32 { return &p.portRange.Port[p.place()].Owner }
+func (p sourcePort) place() uint32  { return uint32(p.source.Port() - firstPort) }
+func (p sourcePort) owner() *uint32 { return &p.portRange.Port[p.place()].Owner }
 
 // mark is mark_port in ports.h.
-func (p legPort) mark(isEstablished bool) {
+func (p sourcePort) mark(isEstablished bool) {
 	word, bit := &p.portRange.Established[p.place()/wordSlots], bitOf(p.place())
 	switch {
 	case isEstablished && atomic.OrUint64(word, bit)&bit == 0:
@@ -326,12 +326,12 @@ func (e *tableEntry) sourcesWithPorts() (all []netip.AddrPort) {
 }
 
 // portsOf returns the ports of an entry's legs, as far as their port ranges exist.
-func (table *portAllocator) portsOf(e *tableEntry) (all []legPort) {
+func (table *portAllocator) portsOf(e *tableEntry) (all []sourcePort) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	for _, source := range e.sourcesWithPorts() {
 		if b := table.portRanges[source.Addr()]; b != nil {
-			all = append(all, legPort{b, source})
+			all = append(all, sourcePort{b, source})
 		}
 	}
 	return all
@@ -348,7 +348,7 @@ func (table *portAllocator) addPortRangesOf(e *tableEntry) error {
 
 // otherUser returns the live connection that uses port p in a different slot, or nil. It reads that entry without locking it,
 // because the caller may hold another entry's lock.
-func (table *portAllocator) otherUser(p legPort, slot uint32) *tableEntry {
+func (table *portAllocator) otherUser(p sourcePort, slot uint32) *tableEntry {
 	owner := atomic.LoadUint32(p.owner()) - 1
 	if owner == slot || int(owner) >= len(table.entries) {
 		return nil

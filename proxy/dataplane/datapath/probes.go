@@ -46,39 +46,39 @@ func ignoresProbes(c *conn.RawConn, l int) bool {
 }
 
 // isSilent returns the value of conn.Leg.IsSilent. A re-encryptor always answers, so the worker's connection to the server counts.
-func (t *table) isSilent(e *tableEntry, l int) bool {
+func (t *connTable) isSilent(e *tableEntry, l int) bool {
 	if e.Termination == conn.TerminationReencryptors {
 		return t.silentDirect.has(directLegOf(e, l))
 	}
 	return ignoresProbes(&e.Conn, l)
 }
 
-// directLeg names the direct connections that the worker has opened to a server for a client.
-type directLeg struct {
+// workerConnKey names the direct connections that the worker has opened to a server for a client.
+type workerConnKey struct {
 	client netip.AddrPort
 	server uint16
 }
 
-func directLegOf(e *tableEntry, l int) directLeg {
+func directLegOf(e *tableEntry, l int) workerConnKey {
 	client, _ := e.RealClientAddrs()
-	return directLeg{client, e.Server[l]}
+	return workerConnKey{client, e.Server[l]}
 }
 
-// silentDirectLegs is the set of the direct connections whose servers ignore probes. The zero value is empty.
-type silentDirectLegs struct {
+// silentWorkerConns is the set of the direct connections whose servers ignore probes. The zero value is empty.
+type silentWorkerConns struct {
 	mu     sync.Mutex
-	bySlot map[uint32]directLeg
-	counts map[directLeg]int
+	bySlot map[uint32]workerConnKey
+	counts map[workerConnKey]int
 }
 
-func (s *silentDirectLegs) has(leg directLeg) bool {
+func (s *silentWorkerConns) has(leg workerConnKey) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.counts[leg] > 0
 }
 
 // update records the entry of a slot, and reports whether the set has changed.
-func (s *silentDirectLegs) update(slot uint32, e *tableEntry) (hasChanged bool) {
+func (s *silentWorkerConns) update(slot uint32, e *tableEntry) (hasChanged bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	prev, wasSilent := s.bySlot[slot]
@@ -98,10 +98,10 @@ func (s *silentDirectLegs) update(slot uint32, e *tableEntry) (hasChanged bool) 
 }
 
 // add enters a slot. The caller holds mu.
-func (s *silentDirectLegs) add(slot uint32, leg directLeg) {
+func (s *silentWorkerConns) add(slot uint32, leg workerConnKey) {
 	if s.bySlot == nil {
-		s.bySlot = map[uint32]directLeg{}
-		s.counts = map[directLeg]int{}
+		s.bySlot = map[uint32]workerConnKey{}
+		s.counts = map[workerConnKey]int{}
 	}
 	s.bySlot[slot] = leg
 	s.counts[leg]++

@@ -35,7 +35,7 @@ func TestIdleLegIsProbed(t *testing.T) {
 		"a server that has left": {time.Minute, func(c *conn.RawConn) { c.Leg[1].Close = conn.CloseFin }, never},
 		"a dropped leg":          {time.Minute, func(c *conn.RawConn) { c.Leg[1].State = conn.LegDropped }, never},
 	} {
-		s := &commandSchedule{table: &table{globals: &planeGlobals{}}, limits: map[uint16]idleLimits{0: {keepAlive: tc.keepAlive}}, crowded: true}
+		s := &commandSchedule{table: &connTable{globals: &planeGlobals{}}, limits: map[uint16]idleLimits{0: {keepAlive: tc.keepAlive}}, crowded: true}
 		e := idleEntry()
 		tc.change(&e.Conn)
 		want := delayedCommand{conn.CommandProbeLeg, tc.want}
@@ -55,7 +55,7 @@ func TestReencryptorIsSilentWithItsServer(t *testing.T) {
 	reencryptor.RealClient = conn.TupleBetween(netip.MustParseAddrPort("10.0.0.1:4000"), netip.MustParseAddrPort("10.0.0.100:443"))
 	reencryptor.Server = [2]uint16{6, 7}
 	direct.RealClient, direct.Server[0] = reencryptor.RealClient, 7
-	var x table
+	var x connTable
 	for _, probes := range []uint8{idleProbes - 1, idleProbes, 0} {
 		direct.Conn.Leg[0].IdleProbes = probes
 		x.silentDirect.update(3, direct)

@@ -8,7 +8,7 @@ import (
 
 // ConnReader reads connections from the table. It locks no entry, so a slow daemon never stalls a connection.
 type ConnReader struct {
-	table     *table
+	table     *connTable
 	index     *connIndex
 	services  *ServiceTable
 	conflicts *slotConflicts
@@ -27,7 +27,7 @@ func (r *ConnReader) Progress(id conn.ID) (conn.StreamState, bool) {
 		return conn.StreamState{}, false
 	}
 	streamState := e.Progress()
-	streamState.IsUnsure = streamState.IsUnsure || !r.table.isCurrent(&e)
+	streamState.IsSeqUnknown = streamState.IsSeqUnknown || !r.table.isCurrent(&e)
 	for l := range streamState.Legs {
 		streamState.Legs[l].Addr = r.services.serverAddr(&e, l)
 	}
@@ -56,7 +56,7 @@ func (r *ConnReader) ShardOf(id conn.ID) uint8 { return r.table.entries[id.Slot]
 // counts, and its sequence numbers show only whether a leg is behind.
 func (r *ConnReader) CountByClass(yield func(c conn.Conn, n int)) {
 	var busy []conn.Conn
-	var groups []classCount
+	var groups []idleClassCount
 	r.index.mu.Lock()
 	r.index.refreshLocked(func(slot uint32, e *tableEntry, now int64) {
 		if e.IsLive() && r.table.serves(e.Part()) && !e.IsDirect() {
@@ -109,7 +109,7 @@ func (r *ConnReader) DirectConnections(server uint16) map[netip.AddrPort]conn.ID
 
 // IsSilent reports whether a server ignores the probes of a direct connection that the worker has opened for a client.
 func (r *ConnReader) IsSilent(client netip.AddrPort, server uint16) bool {
-	return r.table.silentDirect.has(directLeg{client, server})
+	return r.table.silentDirect.has(workerConnKey{client, server})
 }
 
 // ServicesInUse returns the IDs of the services that have an established connection, also those of other gateways.

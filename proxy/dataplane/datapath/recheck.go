@@ -10,7 +10,7 @@ import (
 // RecheckQueue tracks the idle connections that the data plane has yet to recheck. A cursor cycles through the table. A
 // service is done when the cursor has made one full cycle since the service was queued.
 type RecheckQueue struct {
-	table    *table
+	table    *connTable
 	index    *connIndex
 	services *ServiceTable
 	vethPair *relay.VethPair

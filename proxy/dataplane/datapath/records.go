@@ -149,17 +149,17 @@ func (c *recordCodec) decode(batch *replica.Batch, now int64, visit func(slot ui
 // batchSize is the length in bytes from which a batch is sent.
 const batchSize = 64 << 10
 
-// batch is an encoded replica.Batch that is being filled.
-type batch []byte
+// recordBatch is an encoded replica.Batch that is being filled.
+type recordBatch []byte
 
-func (b *batch) add(more *replica.Batch) { *b = replica.Append(*b, more) }
+func (b *recordBatch) add(more *replica.Batch) { *b = replica.Append(*b, more) }
 
-func (b *batch) addRecord(record *replica.Record) {
+func (b *recordBatch) addRecord(record *replica.Record) {
 	b.add(&replica.Batch{Records: []*replica.Record{record}})
 }
 
 // flush passes the batch to yield, unless it is empty, and starts a new one.
-func (b *batch) flush(yield func([]byte) bool) bool {
+func (b *recordBatch) flush(yield func([]byte) bool) bool {
 	full := *b
 	*b = nil
 	return len(full) == 0 || yield(full)

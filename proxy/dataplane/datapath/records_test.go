@@ -1,6 +1,7 @@
 package datapath
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"maps"
@@ -117,8 +118,9 @@ func TestRecordIsComplete(t *testing.T) {
 	fields := newRecordCodec(ownLayout(), replicatedFields).fields
 	for _, r := range read {
 		path := map[string]string{"from": "conn.", "leg": "conn.leg."}[r[1]] + r[2]
+		path = regexp.MustCompile(`\w+`).ReplaceAllStringFunc(path, func(name string) string { return cmp.Or(externalNames[name], name) })
 		if !slices.ContainsFunc(fields, func(f entryField) bool { return f.IsIn(path) }) {
-			t.Errorf("replicatedParts lacks %s", path)
+			t.Errorf("replicatedFields lacks %s", path)
 		}
 	}
 }

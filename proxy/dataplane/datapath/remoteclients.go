@@ -10,14 +10,14 @@ import (
 
 // This file finds the clients that the gateway must notify after a takeover.
 
-// remoteClients tracks the clients whose TCP connections are terminated by another gateway's worker, as with TLS. Such connections
+// peerTerminatedClients tracks the clients whose TCP connections are terminated by another gateway's worker, as with TLS. Such connections
 // do not survive that gateway.
-type remoteClients struct {
+type peerTerminatedClients struct {
 	mu     sync.Mutex
-	bySlot map[uint32]remoteClient
+	bySlot map[uint32]peerTerminatedClient
 }
 
-type remoteClient struct {
+type peerTerminatedClient struct {
 	serviceShard conn.ServiceShard
 	tuple        conn.RawTuple
 	transfer     conn.RawTransfer // zero unless the client has had an FTP data connection
@@ -29,18 +29,18 @@ func (e *tableEntry) hasRealClientHere() bool {
 }
 
 // record adds or removes a slot's caller, according to a record from another gateway.
-func (c *remoteClients) record(slot uint32, record *tableEntry, hasRealClient bool) {
+func (c *peerTerminatedClients) record(slot uint32, record *tableEntry, hasRealClient bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if hasRealClient {
-		c.bySlot[slot] = remoteClient{record.Part(), record.RealClientTuple(), record.Transfer}
+		c.bySlot[slot] = peerTerminatedClient{record.Part(), record.RealClientTuple(), record.Transfer}
 	} else {
 		delete(c.bySlot, slot)
 	}
 }
 
 // take removes and returns the real clients of a service shard, without duplicates. One caller can occupy a slot for each server.
-func (c *remoteClients) take(serviceShard conn.ServiceShard) []conn.RawTuple {
+func (c *peerTerminatedClients) take(serviceShard conn.ServiceShard) []conn.RawTuple {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	taken := map[conn.RawTuple]bool{}

@@ -7,28 +7,28 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// Replication sends the table's connections to other gateways, and writes theirs to the table. Its methods may be called
+// ConnTableSync sends the table's connections to other gateways, and writes theirs to the table. Its methods may be called
 // concurrently, except as Changes says.
-type Replication struct {
-	table    *table
+type ConnTableSync struct {
+	table    *connTable
 	index    *connIndex
 	services *ServiceTable
 	ports    *portAllocator
-	store    *Store
+	store    *PayloadStore
 	commands *CommandSender
 	roles    *ShardRoles
 
 	replicated, exact *recordCodec // for standbys, and for the successor in a handover
 	conflicts         *slotConflicts
-	remoteClients     remoteClients
+	remoteClients     peerTerminatedClients
 	outdatedShards    *outdatedShards
-	held              *heldBytes
+	held              *replicatedGateData
 }
 
 // Changes yields batches with the connections whose replicated state has changed since the last call, for Apply on other
 // gateways. Changes and Snapshot must not run at the same time, but Changes may run while Snapshot's yield waits.
-func (r *Replication) Changes(yield func(batch []byte) bool) {
-	var b batch
+func (r *ConnTableSync) Changes(yield func(batch []byte) bool) {
+	var b recordBatch
 	for i := range r.table.bitmaps.markedWords(func(s *planeSummary) *uint64 { return &s.Changed }, nil) {
 		// The data plane marks a connection after it has changed it. If it does so right now, the connection
 		// is read again at the next call.
@@ -43,9 +43,9 @@ func (r *Replication) Changes(yield func(batch []byte) bool) {
 // Snapshot yields batches with all connections that this gateway serves. The receiver also closes, in its own table, any
 // connections of the same service shards that the snapshot lacks. A replication stream must begin with the first batch, which
 // describes the records' layout.
-func (r *Replication) Snapshot(yield func(batch []byte) bool) {
+func (r *ConnTableSync) Snapshot(yield func(batch []byte) bool) {
 	inventory := r.inventory()
-	var b batch
+	var b recordBatch
 	b.add(&replica.Batch{Layout: r.replicated.layout(), Inventory: inventory})
 	for i, w := range inventory.Slots {
 		r.addConnections(&b, i, r.servedIn(i, w)) // another gateway may have taken over since the inventory
@@ -58,7 +58,7 @@ func (r *Replication) Snapshot(yield func(batch []byte) bool) {
 
 // inventory lists what a snapshot covers: the service shards that this gateway serves, each identified by an address, and a bitmap of
 // their connections' slots.
-func (r *Replication) inventory() *replica.Inventory {
+func (r *ConnTableSync) inventory() *replica.Inventory {
 	inventory := &replica.Inventory{Slots: r.index.refreshedEstablishedSlots()}
 	for i, word := range inventory.Slots {
 		inventory.Slots[i] = r.servedIn(i, word)
@@ -76,7 +76,7 @@ func (r *Replication) inventory() *replica.Inventory {
 }
 
 // servedIn returns those bits of word i of a bitmap whose connections this gateway serves.
-func (r *Replication) servedIn(i int, word uint64) uint64 {
+func (r *ConnTableSync) servedIn(i int, word uint64) uint64 {
 	for slot := range slotsIn(i, word) {
 		if !r.table.serves(r.table.entries[slot].Part()) {
 			word &^= bitOf(slot)
@@ -86,7 +86,7 @@ func (r *Replication) servedIn(i int, word uint64) uint64 {
 }
 
 // addConnections adds records for connections of a word of the bitmap: those whose bits are set.
-func (r *Replication) addConnections(b *batch, word int, set uint64) {
+func (r *ConnTableSync) addConnections(b *recordBatch, word int, set uint64) {
 	now := monotonic()
 	for slot := range slotsIn(word, set) {
 		e := r.table.entries[slot].read()
@@ -109,7 +109,7 @@ func (r *Replication) addConnections(b *batch, word int, set uint64) {
 }
 
 // addHeld adds the bytes that the store has for a paused client to a batch: see held.go.
-func (r *Replication) addHeld(b *batch, slot uint32, e *tableEntry) {
+func (r *ConnTableSync) addHeld(b *recordBatch, slot uint32, e *tableEntry) {
 	c := &e.Conn
 	if !e.IsLive() || !e.isReplicated() || c.HasRoom() {
 		return
@@ -129,11 +129,11 @@ func (r *Replication) addHeld(b *batch, slot uint32, e *tableEntry) {
 }
 
 // Version returns a hash of a connection's replicated state. Changes has either yielded that state already, or will yield it.
-func (r *Replication) Version(id conn.ID) uint32 { return r.table.entries[id.Slot].read().Replicated }
+func (r *ConnTableSync) Version(id conn.ID) uint32 { return r.table.entries[id.Slot].read().Replicated }
 
 // IsServed reports whether this gateway serves a connection. Like Version, it waits for the end of the data plane's current step,
 // so Changes will yield the state that an earlier event has shown.
-func (r *Replication) IsServed(id conn.ID) bool {
+func (r *ConnTableSync) IsServed(id conn.ID) bool {
 	e := r.table.entries[id.Slot].read()
 	return e.Generation == id.Generation && r.table.serves(e.Part())
 }

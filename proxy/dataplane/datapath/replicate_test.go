@@ -428,7 +428,7 @@ func connectionOf(t *testing.T, d *Datapath, c net.Conn) (found conn.Conn) {
 // records returns batches with n connections, as another gateway would send them.
 func records(n int) (batches [][]byte) {
 	c := newRecordCodec(ownLayout(), replicatedFields)
-	var b batch
+	var b recordBatch
 	b.add(&replica.Batch{Layout: c.layout()})
 	for slot := range uint32(n) {
 		var e tableEntry

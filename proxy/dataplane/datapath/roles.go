@@ -14,7 +14,7 @@ type outdatedShards struct {
 	globals *planeGlobals
 
 	mu             sync.RWMutex // Apply holds it for reading, so that no record slips past a call of Distrust
-	byServiceShard map[conn.ServiceShard]replica.Trust
+	byServiceShard map[conn.ServiceShard]replica.TrustLevel
 }
 
 // weaken weakens a record of a distrusted service shard. The caller holds mu.
@@ -33,7 +33,7 @@ func (s *outdatedShards) end(serviceShard conn.ServiceShard) {
 
 // ShardRoles tells the data plane which service shards this gateway serves, and which service shards are moving to another gateway.
 type ShardRoles struct {
-	table          *table
+	table          *connTable
 	services       *ServiceTable
 	outdatedShards *outdatedShards
 }

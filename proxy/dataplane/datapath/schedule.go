@@ -36,17 +36,17 @@ var defaultLimits = idleLimits{keepAlive: 2 * time.Hour}
 // commandSchedule has the next timed command of each established connection that this gateway serves. The index updates the schedule
 // whenever it reads an entry, so both have the same lock.
 type commandSchedule struct {
-	table      *table
+	table      *connTable
 	replicates bool // other gateways get the connections
 
 	mu       *sync.Mutex
-	timers   timers
+	timers   slotTimerHeap
 	limits   map[uint16]idleLimits // by service
 	sparedAt map[uint32]int64      // by slot: when the idle timeout has last spared a waiting client
 	crowded  bool                  // few slots are free, so keep-alives begin early
 }
 
-func newCommandSchedule(t *table, replicates bool) *commandSchedule {
+func newCommandSchedule(t *connTable, replicates bool) *commandSchedule {
 	s := &commandSchedule{table: t, replicates: replicates, mu: new(sync.Mutex), limits: map[uint16]idleLimits{}, sparedAt: map[uint32]int64{}}
 	s.timers.init(len(t.entries))
 	return s
@@ -110,7 +110,7 @@ func (s *commandSchedule) setTimer(slot uint32, e *tableEntry, now int64) {
 		s.timers.stop(slot)
 		return
 	}
-	s.timers.set(timer{due: now + max(next.wait, 0).Milliseconds(), slot: slot, of: e.Generation, kind: next.kind})
+	s.timers.set(slotTimer{due: now + max(next.wait, 0).Milliseconds(), slot: slot, of: e.Generation, kind: next.kind})
 }
 
 // nextProbe plans the next probe of leg l.

@@ -9,7 +9,7 @@ import (
 
 // A connection may have finished during a takeover. It must not keep its slot for hours.
 func TestKeepAliveAfterTakeover(t *testing.T) {
-	x := &commandSchedule{table: &table{globals: &planeGlobals{}}}
+	x := &commandSchedule{table: &connTable{globals: &planeGlobals{}}}
 	for name, tc := range map[string]struct {
 		clientFIN, serverFIN uint8
 		lastSeenAt           int64 // ms after the takeover
@@ -32,7 +32,7 @@ func TestKeepAliveAfterTakeover(t *testing.T) {
 
 // The early keep-alives after a takeover must not end the connection of a client that is away for less than the service's time.
 func TestAbsentClientAfterTakeover(t *testing.T) {
-	x := &commandSchedule{table: &table{globals: &planeGlobals{}}}
+	x := &commandSchedule{table: &connTable{globals: &planeGlobals{}}}
 	for _, clientFIN := range []uint8{0, 1} {
 		var e tableEntry
 		client := &e.Conn.Client

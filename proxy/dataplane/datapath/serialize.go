@@ -14,28 +14,30 @@ import (
 const (
 	// earlyMap is the stash in which a daemon leaves the packets that wait for their time slices.
 	earlyMap = "early"
-	// holderSlotBits is the size of the lowest field of a tokenHolder.
+	// holderSlotBits is the size of the lowest field of a serializeLockOwner.
 	holderSlotBits = int(planeConstantC_HOLDER_SLOT_BITS)
 )
 
-// tokenHolder is the word in a token that names the holder, see make_holder in order.h.
-type tokenHolder uint64
+// serializeLockOwner is the word in a token that names the holder, see make_holder in order.h.
+type serializeLockOwner uint64
 
-func grantedHolder(slot, requestEnd uint32) tokenHolder {
-	return tokenHolder(requestEnd)<<32 | tokenHolder(conn.TokenGranted)<<holderSlotBits | tokenHolder(slot)
+func grantedHolder(slot, requestEnd uint32) serializeLockOwner {
+	return serializeLockOwner(requestEnd)<<32 | serializeLockOwner(conn.TokenGranted)<<holderSlotBits | serializeLockOwner(slot)
 }
 
-func (t tokenHolder) slot() uint32           { return uint32(t) & (1<<holderSlotBits - 1) }
-func (t tokenHolder) state() conn.TokenState { return conn.TokenState(uint32(t) >> holderSlotBits) }
-func (t tokenHolder) requestEnd() uint32     { return uint32(t >> 32) }
+func (t serializeLockOwner) slot() uint32 { return uint32(t) & (1<<holderSlotBits - 1) }
+func (t serializeLockOwner) state() conn.TokenState {
+	return conn.TokenState(uint32(t) >> holderSlotBits)
+}
+func (t serializeLockOwner) requestEnd() uint32 { return uint32(t >> 32) }
 
 // activityFunc is EventHandler.Activity.
-type activityFunc func(id conn.ID, requestEnd uint32) session.Activity
+type activityFunc func(id conn.ID, requestEnd uint32) session.ServerActivity
 
-// serializer connects the queues of services with `serialize: true` to the data plane (order.h). Callers hold the lock of the
+// serializeQueues connects the queues of services with `serialize: true` to the data plane (order.h). Callers hold the lock of the
 // EventReader.
-type serializer struct {
-	table    *table
+type serializeQueues struct {
+	table    *connTable
 	services *ServiceTable
 	pins     bpffs.Dir
 	commands *CommandSender
@@ -45,7 +47,7 @@ type serializer struct {
 	wait      time.Duration // from the last call of serve until the next call is due; 0: no packet waits
 }
 
-func (all *serializer) of(service uint16) *order.Queue {
+func (all *serializeQueues) of(service uint16) *order.Queue {
 	if all.byService[service] == nil {
 		all.byService[service] = &order.Queue{}
 		all.beginBatch()
@@ -54,22 +56,22 @@ func (all *serializer) of(service uint16) *order.Queue {
 }
 
 // add handles EventEarly.
-func (all *serializer) add(service uint16, early conn.EarlySegment) {
+func (all *serializeQueues) add(service uint16, early conn.DeferredSegment) {
 	client, _ := all.table.entries[early.ID.Slot].RealClientAddrs()
 	q := all.of(service)
-	q.Add(order.Packet{EarlySegment: early, Client: client.Addr(), Since: all.now})
+	q.Add(order.Packet{DeferredSegment: early, Client: client.Addr(), Since: all.now})
 }
 
 // beginBatch reads the clock for the next call of serve. Call it before reading the events. Timeouts are judged by this time,
 // so a delay in the daemon cannot time out a time slice whose progress is still unread in the ring buffer.
-func (all *serializer) beginBatch() {
+func (all *serializeQueues) beginBatch() {
 	if len(all.byService) > 0 { // the clock costs a system call
 		all.now = exactClock()
 	}
 }
 
 // serve moves each token whose time slice is over.
-func (all *serializer) serve(activity activityFunc) {
+func (all *serializeQueues) serve(activity activityFunc) {
 	all.wait = 0
 	for service, q := range all.byService {
 		if wait := all.serveQueue(service, q, activity); all.wait == 0 || wait > 0 && wait < all.wait {
@@ -79,11 +81,11 @@ func (all *serializer) serve(activity activityFunc) {
 }
 
 // serveQueue carries out a queue's decisions until it must wait. It returns that waiting time, or 0 if the queue is empty.
-func (all *serializer) serveQueue(service uint16, q *order.Queue, activity activityFunc) time.Duration {
+func (all *serializeQueues) serveQueue(service uint16, q *order.Queue, activity activityFunc) time.Duration {
 	token, timeouts := all.table.token(service), all.services.get(service).Serialize
 	for !q.IsEmpty() {
 		atomic.StoreUint32(&token.HasQueue, 1) // first, so that each later change of the time slice wakes the daemon
-		current := tokenHolder(atomic.LoadUint64(&token.Holder))
+		current := serializeLockOwner(atomic.LoadUint64(&token.Holder))
 		holder := all.holder(token, current, activity)
 		switch d := q.Step(all.now, holder, timeouts); d.Action {
 		case order.Wait:
@@ -99,7 +101,7 @@ func (all *serializer) serveQueue(service uint16, q *order.Queue, activity activ
 }
 
 // holder describes the connection that has a time slice.
-func (all *serializer) holder(token *planeToken, current tokenHolder, activity activityFunc) order.TokenHolder {
+func (all *serializeQueues) holder(token *planeToken, current serializeLockOwner, activity activityFunc) order.TokenHolder {
 	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
 		return order.TokenHolder{} // a reload has switched serialize off, or has shrunk the table
 	}
@@ -119,7 +121,7 @@ func (all *serializer) holder(token *planeToken, current tokenHolder, activity a
 
 // grant passes the token on, and reinjects the new holder's queued packets. It gives up if the data plane has changed the
 // time slice since the decision.
-func (all *serializer) grant(token *planeToken, current tokenHolder, q *order.Queue, d order.Decision) {
+func (all *serializeQueues) grant(token *planeToken, current serializeLockOwner, q *order.Queue, d order.Decision) {
 	now := exactClock()
 	atomic.StoreUint64(&token.ActiveAt, uint64(now))
 	if !atomic.CompareAndSwapUint64(&token.Holder, uint64(current), uint64(grantedHolder(d.To.Slot, q.RequestEnd(d.To)))) {
@@ -138,9 +140,9 @@ func (all *serializer) grant(token *planeToken, current tokenHolder, q *order.Qu
 
 // probe makes a connection's servers send their delayed ACKs now. Its keep-alive contains one old byte (RFC 1122, 4.2.3.6),
 // because Linux answers only two empty keep-alives a second.
-func (all *serializer) probe(id conn.ID) {
+func (all *serializeQueues) probe(id conn.ID) {
 	e := all.table.entries[id.Slot].read()
-	if e.Progress().IsUnsure {
+	if e.Progress().IsSeqUnknown {
 		return // the takeover sends probes of its own
 	}
 	keepAlive := conn.Segment{Seq: e.Conn.Sent.Ack - 1, Data: []byte{0}}
@@ -148,7 +150,7 @@ func (all *serializer) probe(id conn.ID) {
 }
 
 // leave empties the queues, and stashes their packets for the next daemon.
-func (all *serializer) leave() error {
+func (all *serializeQueues) leave() error {
 	packets := map[uint16][]order.Packet{}
 	for service, q := range all.byService {
 		if !q.IsEmpty() {
@@ -161,7 +163,7 @@ func (all *serializer) leave() error {
 
 // inherit takes over the packets that the previous daemon has stashed. After a crash there are no packets, but HasQueue may
 // still be set. Such a service gets an empty queue, so that serve clears the flag.
-func (all *serializer) inherit() error {
+func (all *serializeQueues) inherit() error {
 	for service := range maxID + 1 {
 		if atomic.LoadUint32(&all.table.token(service).HasQueue) != 0 {
 			all.of(service)

@@ -9,7 +9,7 @@ import (
 
 // ServerTable has what the data plane knows about each server: its state, its legs, and the data that it has missed.
 type ServerTable struct {
-	table    *table
+	table    *connTable
 	index    *connIndex
 	rechecks *RecheckQueue
 	doubts   chan<- struct{} // signals Maintain that Doubt was called

@@ -16,7 +16,7 @@ type serviceMaps struct{ services, destinations, addresses, shardAddresses, spre
 
 // ServiceTable contains the services as they were last set, and keeps the data plane's copy of each one.
 type ServiceTable struct {
-	table           *table
+	table           *connTable
 	maps            serviceMaps
 	runtimeSettings *RuntimeSettings
 	ports           *portAllocator

@@ -13,7 +13,7 @@ const anyShare = int(planeConstantC_ANY_SHARE)
 
 // setShares deals the slots out to the shards in turn. The data plane opens connections in the slots of shard i only if
 // shares[i] is true.
-func (t *table) setShares(shares []bool) {
+func (t *connTable) setShares(shares []bool) {
 	foreign := make(slotSet, len(shares)) // the pattern repeats after so many words
 	for slot := range uint32(len(shares) * wordSlots) {
 		if !shares[int(slot)%len(shares)] {
@@ -42,7 +42,7 @@ func (t *table) setShares(shares []bool) {
 //
 // The search moves only if it is close to that slot. Otherwise a gateway that serves another virtual IP would be sent back to
 // slots that it has just used, whose connections may still be opening or closing.
-func (t *table) avoidSlotsAfter(slot uint32, share int) {
+func (t *connTable) avoidSlotsAfter(slot uint32, share int) {
 	next, slots := atomic.LoadUint32(&t.globals.NextSlots[share]), uint32(t.usable)
 	if ahead := (next%slots + slots - slot%slots) % slots; min(ahead, slots-ahead) < slots/4 {
 		atomic.StoreUint32(&t.globals.NextSlots[share], slot+slots/2)
@@ -50,7 +50,7 @@ func (t *table) avoidSlotsAfter(slot uint32, share int) {
 }
 
 // freeShare returns the fraction of this gateway's slots that have no established connection.
-func (t *table) freeShare() float64 {
+func (t *connTable) freeShare() float64 {
 	var own, free int
 	shares := max(int(atomic.LoadUint32(&t.globals.Shares)), 1)
 	for i := range t.usable / wordSlots {

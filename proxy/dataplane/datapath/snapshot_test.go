@@ -19,7 +19,7 @@ import (
 func tableOf(random *rand.Rand, n int) *Datapath {
 	sizes := sizesFor(uint32(n))
 	entries := make([]tableEntry, n)
-	t := &table{
+	t := &connTable{
 		entries: entries, usable: n, globals: &planeGlobals{},
 		bitmaps: slotBitmaps{make([]planeSlotBits, sizes[planeMapBitmaps]), make([]planeSummary, sizes[planeMapSummaries])},
 		flows:   flowTable{buckets: make([]planeFlowBucket, sizes[planeMapFlows]), entries: entries},

@@ -40,9 +40,9 @@ func (c *Config) storePages(prev *ebpf.Map) uint32 {
 	return 1 // a map cannot be empty
 }
 
-// Store is the daemon's handle on the pages in which the data plane keeps payload (proxy/dataplane/bpf/tc/store.h).
-type Store struct {
-	table *table
+// PayloadStore is the daemon's handle on the pages in which the data plane keeps payload (proxy/dataplane/bpf/tc/store.h).
+type PayloadStore struct {
+	table *connTable
 	pages *ebpf.Map
 	usage *planeUsage // the data plane changes it
 	id    uint8       // see store_id
@@ -51,18 +51,18 @@ type Store struct {
 	sweptAt        time.Time   // only Maintain uses it
 }
 
-func openStore(t *table, maps *planeMaps, id uint8) (*Store, error) {
+func openStore(t *connTable, maps *planeMaps, id uint8) (*PayloadStore, error) {
 	usage, err := bpfmap.View[planeUsage](maps.UsedPages)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{table: t, pages: maps.Pages, usage: &usage[0], id: id}
+	s := &PayloadStore{table: t, pages: maps.Pages, usage: &usage[0], id: id}
 	s.mayHaveOrphans.Store(true) // of the former daemon
 	return s, nil
 }
 
 // fill returns the bytes of the pages that are in use, and of all pages. Both are 0 if no service has had two legs.
-func (s *Store) fill() (used, size uint64) {
+func (s *PayloadStore) fill() (used, size uint64) {
 	if s.pages.MaxEntries() < fewestPages {
 		return 0, 0
 	}
@@ -70,7 +70,7 @@ func (s *Store) fill() (used, size uint64) {
 }
 
 // read returns bytes of a leg from a position on, or nil if a page is missing. The caller must know that the bytes are stored.
-func (s *Store) read(slot uint32, leg int, position, length uint32) []byte {
+func (s *PayloadStore) read(slot uint32, leg int, position, length uint32) []byte {
 	var page planePage
 	data := make([]byte, 0, length)
 	for len(data) < int(length) {
@@ -88,7 +88,7 @@ func (s *Store) read(slot uint32, leg int, position, length uint32) []byte {
 
 // withDigests returns a connection that needs no pages, for a handover or an eviction. If the backup still owes bytes that the
 // client has, their digests replace the stored bytes, as when the data plane moves `digested_to` (plan_digests in core/store.h).
-func (s *Store) withDigests(slot uint32, e tableEntry) (next tableEntry, keepsProof bool) {
+func (s *PayloadStore) withDigests(slot uint32, e tableEntry) (next tableEntry, keepsProof bool) {
 	next = e
 	proof, end := &next.Conn.Proof, e.Conn.Sent.End
 	if e.Conn.Gate.Status != conn.GateOpen || e.StoreId != s.id || !e.holdsPages() || !conn.Before(proof.DigestedTo, end) {
@@ -128,21 +128,21 @@ func (e *tableEntry) holdsPages() bool {
 }
 
 // recordEnded makes the next sweep free an entry's pages. Call it with the former entry after the daemon has closed or overwritten it.
-func (s *Store) recordEnded(prev *tableEntry) {
+func (s *PayloadStore) recordEnded(prev *tableEntry) {
 	if prev.holdsPages() {
 		s.mayHaveOrphans.Store(true)
 	}
 }
 
 // holdsPage reports whether a page has bytes of the entry's connection.
-func (s *Store) holdsPage(e *tableEntry, key planePageKey) bool {
+func (s *PayloadStore) holdsPage(e *tableEntry, key planePageKey) bool {
 	held, first := e.Held[key.First&1], key.First&^1
 	overlaps := held.From != held.To && conn.Before(held.From, first+pageSize) && conn.Before(first, held.To)
 	return overlaps && e.StoreId == s.id && e.Conn.Phase.IsOpen()
 }
 
 // sweep frees the pages of connections that the daemon has closed or overwritten, if that is due. The data plane frees all others.
-func (s *Store) sweep(now time.Time) error {
+func (s *PayloadStore) sweep(now time.Time) error {
 	if now.Sub(s.sweptAt) < sweepEvery || !s.mayHaveOrphans.Swap(false) {
 		return nil
 	}
@@ -173,7 +173,7 @@ func (s *Store) sweep(now time.Time) error {
 }
 
 // freeOrphan frees a page, unless the data plane has done so, or a connection has begun to use the page.
-func (s *Store) freeOrphan(key planePageKey) {
+func (s *PayloadStore) freeOrphan(key planePageKey) {
 	var page planePage
 	if s.pages.Lookup(unsafe.Pointer(&key), unsafe.Pointer(&page)) != nil {
 		return // spare a busy connection the lock
@@ -194,7 +194,7 @@ func (s *Store) freeOrphan(key planePageKey) {
 
 // Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's contiguous end in the compare event. It
 // returns nil if the store no longer has the first byte, or if the compare event's numbers are out of date.
-func (s *Store) Stored(v *conn.CompareEvent, leg int, from, to uint32) []byte {
+func (s *PayloadStore) Stored(v *conn.CompareEvent, leg int, from, to uint32) []byte {
 	isStored := func() bool {
 		e := s.table.entries[v.Slot].read()
 		proof := &e.Conn.Proof

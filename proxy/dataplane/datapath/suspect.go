@@ -19,12 +19,12 @@ const (
 	unwatchedFor = 10 * time.Second
 )
 
-func (t *table) doubtedAt(e *tableEntry, l int) int64 {
+func (t *connTable) doubtedAt(e *tableEntry, l int) int64 {
 	return atomic.LoadInt64(&t.globals.DoubtedAt[e.Server[l]&maxServerID])
 }
 
 // isDoubted reports whether an open leg has been silent since Doubt was called for its server, like is_suspect in table.h.
-func (t *table) isDoubted(e *tableEntry, l int) bool {
+func (t *connTable) isDoubted(e *tableEntry, l int) bool {
 	leg, doubtedAt := &e.Conn.Leg[l], t.doubtedAt(e, l)
 	if doubtedAt == 0 || !e.HasLeg(l) || leg.Close == conn.CloseReset {
 		return false
@@ -33,13 +33,13 @@ func (t *table) isDoubted(e *tableEntry, l int) bool {
 }
 
 // isSuspect returns the value of conn.Leg.IsSuspect.
-func (t *table) isSuspect(e *tableEntry, l int) bool {
+func (t *connTable) isSuspect(e *tableEntry, l int) bool {
 	awaitsRecovery := !t.isForwardedHere(e) || e.Conn.Leg[l].State == conn.LegRecovering
 	return e.HasLeg(l) && awaitsRecovery || t.isDoubted(e, l)
 }
 
 // withProbes marks the suspect and the silent legs of an entry's connection.
-func (t *table) withProbes(c conn.Conn, e *tableEntry) conn.Conn {
+func (t *connTable) withProbes(c conn.Conn, e *tableEntry) conn.Conn {
 	for l, server := range e.Server {
 		for i, leg := range c.Legs {
 			if leg.Up && leg.Server == server && e.HasLeg(l) {
@@ -52,7 +52,7 @@ func (t *table) withProbes(c conn.Conn, e *tableEntry) conn.Conn {
 }
 
 // doubtProbe plans the next probe of leg l, if it has been silent since Doubt.
-func (t *table) doubtProbe(e *tableEntry, l int, now int64) delayedCommand {
+func (t *connTable) doubtProbe(e *tableEntry, l int, now int64) delayedCommand {
 	if !t.isDoubted(e, l) || e.Conn.Phase == conn.PhaseParked {
 		return delayedCommand{}
 	}
@@ -62,7 +62,7 @@ func (t *table) doubtProbe(e *tableEntry, l int, now int64) delayedCommand {
 }
 
 // describe returns the connection of an entry, with what the states of its servers mean for its legs.
-func (t *table) describe(slot uint32, e *tableEntry, now int64) conn.Conn {
+func (t *connTable) describe(slot uint32, e *tableEntry, now int64) conn.Conn {
 	c := e.Decode(slot, now)
 	c.IsForeign = !t.serves(e.Part())
 	return t.withoutEvicted(t.withProbes(c, e))
@@ -70,7 +70,7 @@ func (t *table) describe(slot uint32, e *tableEntry, now int64) conn.Conn {
 
 // withoutEvicted clears Up on the legs to servers in state ServerOut. It anticipates the data plane, which drops these legs
 // only at the connection's next packet or recheck.
-func (t *table) withoutEvicted(c conn.Conn) conn.Conn {
+func (t *connTable) withoutEvicted(c conn.Conn) conn.Conn {
 	for i, leg := range c.Legs {
 		if t.serverState(leg.Server) == conn.ServerOut {
 			c.Legs[i].Up = false

@@ -12,14 +12,14 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// This file has what a gateway asks and tells the Replication around a takeover.
+// This file has what a gateway asks and tells the ConnTableSync around a takeover.
 //
 // A successor trusts a backup only if the connection's record says that the gate is closed. SyncPromise and Distrust are the
 // two sides of the agreement that makes such a record reliable: see docs/design/cluster.md.
 
 // SyncPromise tells the data plane that a standby relies on its records until a time. Until then, a gate opens or lets masked text
 // pass only after conn.CommandConfirm. An earlier time than that of a former call has no effect. The setting survives the daemon.
-func (r *Replication) SyncPromise(until time.Time) {
+func (r *ConnTableSync) SyncPromise(until time.Time) {
 	remaining := time.Until(until)
 	next := uint64(max(0, exactClock()+remaining))
 	promised := &r.table.globals.PromisedUntil
@@ -33,7 +33,7 @@ func (r *Replication) SyncPromise(until time.Time) {
 
 // Distrust prepares the takeover of service shards whose records deserve only so much trust. It also affects records that arrive later.
 // Call it before SetStandby. It ignores service shards that this gateway serves already.
-func (r *Replication) Distrust(serviceShards []conn.ServiceShard, trust replica.Trust) {
+func (r *ConnTableSync) Distrust(serviceShards []conn.ServiceShard, trust replica.TrustLevel) {
 	if trust == replica.TrustAll {
 		return
 	}
@@ -57,7 +57,7 @@ func (r *Replication) Distrust(serviceShards []conn.ServiceShard, trust replica.
 // RecordOverlap records that another gateway has served some service shards at the same time as this gateway, so that their entries may
 // be outdated (recover_if_outdated in replicate.h). It skips stateful and terminated connections: without the lease and the
 // worker's sockets, the other gateway cannot have advanced them.
-func (r *Replication) RecordOverlap(serviceShards []conn.ServiceShard) {
+func (r *ConnTableSync) RecordOverlap(serviceShards []conn.ServiceShard) {
 	for slot := range r.table.bitmaps.establishedSlots().all() {
 		e := &r.table.entries[slot]
 		if slices.Contains(serviceShards, e.Part()) && e.Stateful == 0 && !e.HasTermination() {
@@ -68,13 +68,13 @@ func (r *Replication) RecordOverlap(serviceShards []conn.ServiceShard) {
 
 // TakeRealClients returns and forgets the clients of a service shard whose connections were terminated by the previous gateway's worker.
 // Call it after a takeover.
-func (r *Replication) TakeRealClients(serviceShard conn.ServiceShard) []conn.RawTuple {
+func (r *ConnTableSync) TakeRealClients(serviceShard conn.ServiceShard) []conn.RawTuple {
 	return r.remoteClients.take(serviceShard)
 }
 
 // RecordTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeRealClients returns it too. It
 // stores them with the worker's direct connection from the address leg, and does nothing if that has ended.
-func (r *Replication) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
+func (r *ConnTableSync) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
 	f := r.table.flows.find(conn.TupleBetween(leg, ticket.Rendezvous))
 	if f == noFlow {
 		return nil
@@ -89,7 +89,7 @@ func (r *Replication) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort
 const maxSampled = 16384
 
 // SomeClients returns the addresses of the clients in some service shards, among the first maxSampled connections of the table.
-func (r *Replication) SomeClients(serviceShards []conn.ServiceShard) []netip.Addr {
+func (r *ConnTableSync) SomeClients(serviceShards []conn.ServiceShard) []netip.Addr {
 	clients := map[netip.Addr]bool{}
 	sampled := 0
 	for slot := range r.index.liveSlots().all() {

@@ -12,26 +12,26 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// timers has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
-type timers struct {
-	heap  []timer
+// slotTimerHeap has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
+type slotTimerHeap struct {
+	heap  []slotTimer
 	place []int32 // by slot: 1 + the timer's index in heap; 0: the slot has none
 }
 
-type timer struct {
+type slotTimer struct {
 	due  int64 // ms of the data plane's clock
 	slot uint32
 	kind conn.CommandKind // what the data plane is told then
 	of   uint32           // generation of the connection
 }
 
-func (t *timers) init(slots int) {
-	t.heap = outsideHeap[timer](slots)[:0]
+func (t *slotTimerHeap) init(slots int) {
+	t.heap = outsideHeap[slotTimer](slots)[:0]
 	t.place = outsideHeap[int32](slots)
 }
 
 // set starts or replaces the timer of a slot.
-func (t *timers) set(next timer) {
+func (t *slotTimerHeap) set(next slotTimer) {
 	if at := int(t.place[next.slot]) - 1; at >= 0 {
 		t.heap[at] = next
 		heap.Fix(t, at)
@@ -41,35 +41,35 @@ func (t *timers) set(next timer) {
 }
 
 // stop removes the timer of a slot, if it has one.
-func (t *timers) stop(slot uint32) {
+func (t *slotTimerHeap) stop(slot uint32) {
 	if at := int(t.place[slot]) - 1; at >= 0 {
 		heap.Remove(t, at)
 	}
 }
 
 // popDue removes and returns the earliest timer, if it has expired.
-func (t *timers) popDue(now int64) (due timer, ok bool) {
+func (t *slotTimerHeap) popDue(now int64) (due slotTimer, ok bool) {
 	if len(t.heap) == 0 || t.heap[0].due > now {
 		return due, false
 	}
-	return heap.Pop(t).(timer), true
+	return heap.Pop(t).(slotTimer), true
 }
 
-func (t *timers) Len() int           { return len(t.heap) }
-func (t *timers) Less(i, j int) bool { return t.heap[i].due < t.heap[j].due }
+func (t *slotTimerHeap) Len() int           { return len(t.heap) }
+func (t *slotTimerHeap) Less(i, j int) bool { return t.heap[i].due < t.heap[j].due }
 
-func (t *timers) Swap(i, j int) {
+func (t *slotTimerHeap) Swap(i, j int) {
 	t.heap[i], t.heap[j] = t.heap[j], t.heap[i]
 	t.place[t.heap[i].slot] = int32(i + 1)
 	t.place[t.heap[j].slot] = int32(j + 1)
 }
 
-func (t *timers) Push(x any) {
-	t.heap = append(t.heap, x.(timer))
-	t.place[x.(timer).slot] = int32(len(t.heap))
+func (t *slotTimerHeap) Push(x any) {
+	t.heap = append(t.heap, x.(slotTimer))
+	t.place[x.(slotTimer).slot] = int32(len(t.heap))
 }
 
-func (t *timers) Pop() any {
+func (t *slotTimerHeap) Pop() any {
 	last := t.heap[len(t.heap)-1]
 	t.heap = t.heap[:len(t.heap)-1]
 	t.place[last.slot] = 0

@@ -34,7 +34,7 @@ func TestTakeoverTrustsOnlyClosedGate(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		status      conn.GateStatus
-		trust       replica.Trust
+		trust       replica.TrustLevel
 		isProtected bool
 	}{
 		"closed":             {conn.GateClosed, replica.TrustAll, true},

@@ -69,18 +69,18 @@ const (
 	firstPort = 61004
 	ports     = 1<<16 - firstPort
 
-	maxAttempts = 16 // attempts before issue overwrites an unused ticket, such as a crashed worker's
-	attempts    = 64
+	overwriteAfter = 16 // attempts before issue overwrites an unused ticket, such as a crashed worker's
+	maxAttempts    = 64
 )
 
-// The values of ticketPage.owner that name no socket.
+// The values of ticketSlot.owner that name no socket.
 const (
 	free    = 0
 	writing = 1
 )
 
-// ticketPage holds one ticket. It mirrors the C struct ticket.
-type ticketPage struct {
+// ticketSlot holds one ticket. It mirrors the C struct ticket.
+type ticketSlot struct {
 	owner            atomic.Uint64 // the socket's address << 16 | its port
 	from, to         [16]byte
 	fromPort, toPort [2]byte
@@ -95,7 +95,7 @@ type ticketPage struct {
 // sharedTable mirrors the C struct ticket_registry.
 type sharedTable struct {
 	serial atomic.Uint64
-	pages  [pages]ticketPage
+	slots  [pages]ticketSlot
 }
 
 // Registry contains the tickets. All workers share it. Its methods may be called concurrently.
@@ -111,14 +111,14 @@ func Open(file *os.File) (*Registry, error) {
 		return nil, fmt.Errorf("map the tickets: %w", err)
 	}
 	registry := &Registry{sharedTable: (*sharedTable)(unsafe.Pointer(unsafe.SliceData(shared)))}
-	registry.sharedTable.serial.CompareAndSwap(0, rand.Uint64N(sources)) // sockets of a former book may still exist
+	registry.sharedTable.serial.CompareAndSwap(0, rand.Uint64N(sources)) // sockets of a former registry may still exist
 	return registry, nil
 }
 
 // Dial opens a connection to the data plane. It returns when a server has accepted it. The error wraps ECONNREFUSED if all
 // servers refuse it, or if the data plane does not serve the service. Silent servers keep it waiting until ctx ends.
 func (r *Registry) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
-	var issued *ticketPage
+	var issued *ticketSlot
 	var owner uint64
 	dialer := net.Dialer{KeepAlive: -1, Control: func(_, _ string, raw syscall.RawConn) (err error) {
 		failed := raw.Control(func(fd uintptr) { issued, owner, err = r.issue(int(fd), t) })
@@ -136,12 +136,12 @@ func (r *Registry) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
 
 // issue binds a socket, and then writes a ticket for its address and port. No other socket can have these, so no other
 // user of the host can use the ticket.
-func (r *Registry) issue(fd int, t Ticket) (issued *ticketPage, owner uint64, err error) {
-	for attempt := range attempts {
+func (r *Registry) issue(fd int, t Ticket) (issued *ticketSlot, owner uint64, err error) {
+	for attempt := range maxAttempts {
 		serial := r.sharedTable.serial.Add(1)
 		address, port := sourceNet|uint32(serial%sources), firstPort+r.port.Load()
-		p := &r.sharedTable.pages[serial%pages]
-		if address == broadcast || !p.claim(attempt >= maxAttempts) {
+		p := &r.sharedTable.slots[serial%pages]
+		if address == broadcast || !p.claim(attempt >= overwriteAfter) {
 			continue
 		}
 		at := &unix.SockaddrInet4{Port: int(port)}
@@ -161,14 +161,14 @@ func (r *Registry) issue(fd int, t Ticket) (issued *ticketPage, owner uint64, er
 }
 
 // claim makes the caller the only writer of a page.
-func (p *ticketPage) claim(replaces bool) bool {
+func (p *ticketSlot) claim(replaces bool) bool {
 	was := p.owner.Load()
 	isAvailable := was == free || replaces && was != writing
 	return isAvailable && p.owner.CompareAndSwap(was, writing)
 }
 
 // write fills a claimed page. The owner comes last, because it makes the ticket valid.
-func (p *ticketPage) write(t Ticket, owner uint64) {
+func (p *ticketSlot) write(t Ticket, owner uint64) {
 	p.from = t.RealClient.From.Addr().As16()
 	p.to = t.RealClient.To.Addr().As16()
 	binary.BigEndian.PutUint16(p.fromPort[:], t.RealClient.From.Port())

@@ -17,7 +17,7 @@ import (
 
 // These tests have no data plane. Those in proxy/dataplane/datapath show that it understands the tickets.
 
-// newRegistry returns a book in a plain file, and a host for its sockets.
+// newRegistry returns a registry in a plain file, and a host for its sockets.
 func newRegistry(t *testing.T) (*Registry, *lab.Host) {
 	t.Helper()
 	host := labtest.EmptyHost(t)
@@ -37,7 +37,7 @@ func newRegistry(t *testing.T) (*Registry, *lab.Host) {
 }
 
 // issueOne issues a ticket for a new socket. Call it in the host's namespace.
-func issueOne(t *testing.T, registry *Registry, service uint16) (*ticketPage, uint64, error) {
+func issueOne(t *testing.T, registry *Registry, service uint16) (*ticketSlot, uint64, error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, 0, err
@@ -58,8 +58,8 @@ func TestObstacles(t *testing.T) {
 			return err
 		},
 		"crashed workers have left all pages": func(b *Registry) error {
-			for i := range b.sharedTable.pages {
-				b.sharedTable.pages[i].owner.Store(uint64(writing + i%2))
+			for i := range b.sharedTable.slots {
+				b.sharedTable.slots[i].owner.Store(uint64(writing + i%2))
 			}
 			return nil
 		},
@@ -84,7 +84,7 @@ func TestObstacles(t *testing.T) {
 // A ticket that still waits for its SYN is not replaced when the serial numbers come round.
 func TestWaitingTicketsStay(t *testing.T) {
 	registry, host := newRegistry(t)
-	var issued [8]*ticketPage
+	var issued [8]*ticketSlot
 	for i := range issued {
 		registry.sharedTable.serial.Store(uint64(i) * pages)
 		err := host.Do(func() (err error) {
@@ -111,8 +111,8 @@ func TestFailedDialLeavesNoTicket(t *testing.T) {
 	if !errors.Is(err, unix.ECONNREFUSED) {
 		t.Errorf("got %v, want a refusal", err)
 	}
-	for i := range registry.sharedTable.pages {
-		if owner := registry.sharedTable.pages[i].owner.Load(); owner != free {
+	for i := range registry.sharedTable.slots {
+		if owner := registry.sharedTable.slots[i].owner.Load(); owner != free {
 			t.Errorf("page %d has the owner %x", i, owner)
 		}
 	}

@@ -41,7 +41,7 @@ type connHistory struct {
 	number  int
 	servers string
 	events  map[string]repeatCounter
-	waits   map[string]wait
+	waits   map[string]waitInterval
 	waited  map[string]time.Duration
 }
 
@@ -50,7 +50,7 @@ type repeatCounter struct {
 	printedAt time.Time
 }
 
-type wait struct {
+type waitInterval struct {
 	since       time.Time
 	position    uint32 // see waitsAfter
 	isAnnounced bool
@@ -121,7 +121,7 @@ func (t *Timeline) historyOf(r *Record) *connHistory {
 		t.order = t.order[1:]
 	}
 	t.connections++
-	s := &connHistory{number: t.connections, events: map[string]repeatCounter{}, waits: map[string]wait{}, waited: map[string]time.Duration{}}
+	s := &connHistory{number: t.connections, events: map[string]repeatCounter{}, waits: map[string]waitInterval{}, waited: map[string]time.Duration{}}
 	t.histories[key] = s
 	t.order = append(t.order, key)
 	from, to := r.RealClient.AddrPorts()
@@ -159,7 +159,7 @@ func (t *Timeline) updateWaits(s *connHistory, current map[string]uint32) {
 	}
 	for what, position := range current {
 		if _, lasts := s.waits[what]; !lasts {
-			s.waits[what] = wait{since: t.now, position: position}
+			s.waits[what] = waitInterval{since: t.now, position: position}
 		}
 	}
 }

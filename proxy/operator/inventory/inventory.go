@@ -18,19 +18,19 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Table is the part of the data plane that this package uses.
-type Table interface {
+// ConnTableReader is the part of the data plane that this package uses.
+type ConnTableReader interface {
 	Connections(yield func(conn.Conn) bool) error
 	CountByClass(yield func(c conn.Conn, n int))
 	IsSilent(client netip.AddrPort, server uint16) bool
 	SendCommand(conn.ID, conn.Command) error
 }
 
-// Sources contains the parts of a gateway that know about connections.
-type Sources struct {
-	Table   Table
+// ConnSources contains the parts of a gateway that know about connections.
+type ConnSources struct {
+	Table   ConnTableReader
 	Workers *supervisor.Supervisor
-	Joins   Joins
+	Joins   JoinReader
 }
 
 // Inventory is a view of the connections of some services. The services' states and the workers' connections are a snapshot from
@@ -39,19 +39,19 @@ type Inventory struct {
 	Services []*state.Service
 	Workers  supervisor.WorkersStatus
 
-	source Sources
+	source ConnSources
 	byID   map[uint16]*state.Service
 	hasAll bool // see WithRemoved
 }
 
-// Brief returns an inventory for the status. It waits for the workers for at most a second.
-func (source Sources) Brief(services []*state.Service) *Inventory {
+// QuickInventory returns an inventory for the status. It waits for the workers for at most a second.
+func (source ConnSources) QuickInventory(services []*state.Service) *Inventory {
 	return source.newSurvey(services, source.Workers.Survey())
 }
 
 // Full returns an inventory for an operator's command. It asks the workers only if a service has SSH or FTP, and then waits even for a
 // busy worker.
-func (source Sources) Full(services []*state.Service) *Inventory {
+func (source ConnSources) Full(services []*state.Service) *Inventory {
 	if !slices.ContainsFunc(services, hasOwnLegs) {
 		return source.InTable(services)
 	}
@@ -59,13 +59,13 @@ func (source Sources) Full(services []*state.Service) *Inventory {
 }
 
 // InTable returns an inventory that asks no worker, and so lacks the connections of SSH and FTP.
-func (source Sources) InTable(services []*state.Service) *Inventory {
+func (source ConnSources) InTable(services []*state.Service) *Inventory {
 	return source.newSurvey(services, supervisor.WorkersStatus{})
 }
 
 func hasOwnLegs(s *state.Service) bool { return s.Config.HasOwnLegs() }
 
-func (source Sources) newSurvey(services []*state.Service, workers supervisor.WorkersStatus) *Inventory {
+func (source ConnSources) newSurvey(services []*state.Service, workers supervisor.WorkersStatus) *Inventory {
 	byID := make(map[uint16]*state.Service, len(services))
 	for _, s := range services {
 		byID[s.ID] = s

@@ -7,8 +7,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Joins is the part of join.Joiner that inventories and the status read.
-type Joins interface {
+// JoinReader is the part of join.Joiner that inventories and the status read.
+type JoinReader interface {
 	Report(conn.ID) (join.Report, bool)
 	Counters(service uint16) (join.Counters, bool)
 }
@@ -21,7 +21,7 @@ type JoinReport struct {
 }
 
 // Report returns what is known about the joins of a service's connection.
-func (source Sources) Report(s *state.Service, id conn.ID) JoinReport {
+func (source ConnSources) Report(s *state.Service, id conn.ID) JoinReport {
 	r := JoinReport{HasSession: s.Config.HasSession()}
 	if r.HasSession {
 		r.Report, r.IsFollowed = source.Joins.Report(id)

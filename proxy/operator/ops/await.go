@@ -43,7 +43,7 @@ func awaitBy(ctx context.Context, deadline time.Time, what string, done func() b
 
 // awaitNone waits until no connection of some services is pending, at most until the operation's deadline, and reports the
 // progress. It returns the pending connections.
-func (o *runningOperation) awaitNone(ctx context.Context, what string, pending step, of ...*catalog.Service) (inventory.ConnSummary, error) {
+func (o *runningOperation) awaitNone(ctx context.Context, what string, pending gatewayStep, of ...*catalog.Service) (inventory.ConnSummary, error) {
 	ctx, cancel := context.WithDeadlineCause(ctx, o.deadline, ErrTimeout)
 	defer cancel()
 	var reportedAt time.Time

@@ -43,7 +43,7 @@ func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
 	}
 	isChosen := func(id conn.ID) bool { return chosen[status.ConnectionID(id)] }
 	return awaitStep(ctx, "until the connections are closed", func() bool {
-		connections := r.source.Brief(r.states())
+		connections := r.source.QuickInventory(r.states())
 		inTable, tableErr := connections.KillInTable(func(c conn.Conn) bool { return isChosen(c.ID) })
 		inWorkers, workerErr := connections.KillInWorkers(isChosen)
 		return errors.Join(tableErr, workerErr) == nil && inTable+inWorkers == 0
@@ -90,7 +90,7 @@ func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
 // checkOffersFailover returns why no connection of a service may leave its primary alone, and what to do instead.
 func checkOffersFailover(s *catalog.Service, primary string) error {
 	drain := fmt.Sprintf("`sttcp server drain %s/%s`", s.Name, primary)
-	switch does := s.Config.Does(); {
+	switch does := s.Config.Traits(); {
 	case does.WritesTo == configs.AllServers:
 		return fmt.Errorf("service %s is stateful, so its primary would miss this client's writes. All its connections fail over "+
 			"together: %s does that, and makes the server stale", s.Name, drain)

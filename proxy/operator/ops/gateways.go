@@ -36,18 +36,18 @@ func (noGateways) Gap() error             { return nil }
 // Request asks another gateway to carry out a step. It identifies services and servers by name, because indexes and IDs may
 // differ between gateways.
 type Request struct {
-	Operation Operation `json:"operation"` // its timeout is the time that is left
-	Step      step      `json:"step"`
-	Services  []string  `json:"services"`
-	Host      string    `json:"host,omitempty"` // of the server
+	Operation Operation   `json:"operation"` // its timeout is the time that is left
+	Step      gatewayStep `json:"step"`
+	Services  []string    `json:"services"`
+	Host      string      `json:"host,omitempty"` // of the server
 }
 
 // Response is the result of a Request.
 type Response struct {
-	Gateway    string     `json:"-"` // PeerGateways.Ask sets it
-	StepResult stepResult `json:"found"`
-	Error      string     `json:"error,omitempty"`
-	TimedOut   bool       `json:"timed_out,omitempty"` // the error wraps ErrTimeout
+	Gateway    string            `json:"-"` // PeerGateways.Ask sets it
+	StepResult gatewayStepResult `json:"found"`
+	Error      string            `json:"error,omitempty"`
+	TimedOut   bool              `json:"timed_out,omitempty"` // the error wraps ErrTimeout
 }
 
 // errorResponse is a response with an error.
@@ -115,7 +115,7 @@ func (o *runningOperation) aimAtReplica(host string) {
 
 // gather carries out a step on all gateways at once, and returns the sum of what they have found. A gateway that does not answer
 // causes no error here, so that the others complete the operation. See withGap.
-func (o *runningOperation) gather(ctx context.Context, what step, services ...*catalog.Service) (stepResult, error) {
+func (o *runningOperation) gather(ctx context.Context, what gatewayStep, services ...*catalog.Service) (gatewayStepResult, error) {
 	var responses []Response
 	var asking sync.WaitGroup
 	asking.Go(func() { responses = o.askOthers(what, services) })
@@ -131,19 +131,19 @@ func (o *runningOperation) gather(ctx context.Context, what step, services ...*c
 }
 
 // everywhere is like gather, for a step without a result.
-func (o *runningOperation) everywhere(ctx context.Context, what step, services ...*catalog.Service) error {
+func (o *runningOperation) everywhere(ctx context.Context, what gatewayStep, services ...*catalog.Service) error {
 	_, err := o.gather(ctx, what, services...)
 	return err
 }
 
 // remainder is gather for a step that selects connections.
-func (o *runningOperation) remainder(ctx context.Context, what step, services ...*catalog.Service) (inventory.ConnSummary, error) {
+func (o *runningOperation) remainder(ctx context.Context, what gatewayStep, services ...*catalog.Service) (inventory.ConnSummary, error) {
 	sum, err := o.gather(ctx, what, services...)
 	return sum.Rest, err
 }
 
 // askOthers has the other gateways carry out a step for those of some services that spread.
-func (o *runningOperation) askOthers(what step, services []*catalog.Service) []Response {
+func (o *runningOperation) askOthers(what gatewayStep, services []*catalog.Service) []Response {
 	request := Request{Operation: o.Operation, Step: what, Host: o.host()}
 	request.Operation.Timeout = max(time.Until(o.deadline), time.Nanosecond) // 0 would mean the default
 	for _, s := range only(services, spreads) {

@@ -50,9 +50,9 @@ type Group interface {
 	// Do submits a command to the group. If the command needs the operator's confirmation and lacks it, the result contains
 	// only the cost. loads covers all services of the group. closesSome means that the command may close connections, and
 	// therefore always needs confirmation.
-	Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (Result, error)
+	Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (GroupResult, error)
 	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
-	Assign(service int, task state.Task) (end func(), err error)
+	Assign(service int, task state.JoinTask) (end func(), err error)
 	// IsStored reports whether the last command is durable, so that it would survive a takeover or a restart. It returns
 	// ErrReplaced if another gateway's decisions have replaced the command before that.
 	IsStored() (bool, error)
@@ -60,8 +60,8 @@ type Group interface {
 	WhereActive() string
 }
 
-// Result is what a group has made of a command.
-type Result struct {
+// GroupResult is what a group has made of a command.
+type GroupResult struct {
 	Cost     []string // what clients or servers lose, in sentences
 	FreezeID string   // of the freeze that the command has begun
 	// Returned is nil unless the command has started to bring a stale server back. When that has finished or is cancelled,
@@ -82,14 +82,14 @@ type DataPlane interface {
 // Runner runs the operations of a gateway. Its methods may be called concurrently.
 type Runner struct {
 	groups []Group
-	source inventory.Sources
+	source inventory.ConnSources
 	plane  DataPlane
 
 	settled sync.Map // by the ID of a service: the time.Time at which its last freeze was complete
 }
 
 // NewRunner returns the runner for all groups of a gateway.
-func NewRunner(groups []Group, source inventory.Sources, plane DataPlane) *Runner {
+func NewRunner(groups []Group, source inventory.ConnSources, plane DataPlane) *Runner {
 	return &Runner{groups: groups, source: source, plane: plane}
 }
 
@@ -282,18 +282,18 @@ func (o *runningOperation) command() servers.Operation {
 }
 
 // enforce passes the command to the group, reports its cost, and waits until the other gateways have applied it.
-func (o *runningOperation) enforce(ctx context.Context) (Result, error) {
+func (o *runningOperation) enforce(ctx context.Context) (GroupResult, error) {
 	counted, err := o.gather(ctx, stepCount, o.group.Catalog()...)
 	if err != nil && !o.Confirmed {
-		return Result{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to go on", o.Action, o.Name, err)
+		return GroupResult{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to go on", o.Action, o.Name, err)
 	}
 	gap := o.gateways.Gap()
 	if gap != nil && o.mayHarmUnseen() && !o.Confirmed {
-		return Result{}, fmt.Errorf("%s %s: nothing has changed, because the cost is unknown: %w. Use --yes to go on",
+		return GroupResult{}, fmt.Errorf("%s %s: nothing has changed, because the cost is unknown: %w. Use --yes to go on",
 			o.Action, o.Name, gap)
 	}
 	costForClients, closesSome := o.costForClients(counted.Losses)
-	var result Result
+	var result GroupResult
 	_ = awaitStep(ctx, "for an earlier decision", func() bool { // after a timeout, err has the reason
 		result, err = o.group.Do(o.command(), counted.loadsOf(o.group.Catalog()), closesSome)
 		return !errors.Is(err, servers.ErrStoring)

@@ -48,7 +48,7 @@ func isStateless(s *catalog.Service) bool { return !s.Config.Stateful }
 func hasSession(s *catalog.Service) bool  { return s.Config.HasSession() }
 
 func encryptsForServers(s *catalog.Service) bool { return s.Config.EncryptsForServers() }
-func replacesBackup(s *catalog.Service) bool     { return s.Config.Does().ReplacesBackup }
+func replacesBackup(s *catalog.Service) bool     { return s.Config.Traits().ReplacesBackup }
 
 // outlivesServers reports whether a service's connections are meant to survive the stop of a server.
 func outlivesServers(s *catalog.Service) bool {
@@ -358,7 +358,7 @@ func describeLosses(s *catalog.Service, server int, n affectedConns) string {
 	if n.Unverified > 0 {
 		text += fmt.Sprintf(", but %d of them are unverified, and may end or get wrong bytes", n.Unverified)
 	}
-	if s.Config.Does().MovesOnDrain && n.Closed > 0 {
+	if s.Config.Traits().MovesOnDrain && n.Closed > 0 {
 		return text + fmt.Sprintf("; %d are closed, because maint moves none. To move them, first run sttcp server drain %s.",
 			n.Closed, s.FullName(server))
 	}
@@ -519,7 +519,7 @@ func (o *runningOperation) discard(ctx context.Context) error {
 func (o *runningOperation) bringBack(ctx context.Context) error {
 	withSession := only(only(o.concerned().Stateful(), o.mayReturn), hasSession)
 	for _, s := range withSession {
-		end, err := o.group.Assign(s.Index, state.Task{Kind: state.Replay, Server: s.Servers[o.target].ID})
+		end, err := o.group.Assign(s.Index, state.JoinTask{Kind: state.Replay, Server: s.Servers[o.target].ID})
 		if err != nil {
 			return err
 		}

@@ -107,7 +107,7 @@ func (o *runningOperation) resetsAfter(err error) bool {
 
 // resetBlockers resets the connections that keep a freeze from becoming complete. The freeze must be in force already, so that
 // a client that reconnects at once is held, and cannot block it again.
-func (o *runningOperation) resetBlockers(ctx context.Context, which step, s *catalog.Service) error {
+func (o *runningOperation) resetBlockers(ctx context.Context, which gatewayStep, s *catalog.Service) error {
 	reset, err := o.remainder(ctx, which, s)
 	if reset.Count() > 0 {
 		o.conclude(reset, "%d connections have blocked the freeze, so they were reset.", reset.Count())
@@ -257,7 +257,7 @@ func (o *runningOperation) thaw(ctx context.Context) error {
 	return o.unfinished(surveyErr)
 }
 
-func movesAtThaw(s *catalog.Service) bool { return s.Config.Does().MovesOnDrain }
+func movesAtThaw(s *catalog.Service) bool { return s.Config.Traits().MovesOnDrain }
 
 var errNotMoved = errors.New("have not moved")
 

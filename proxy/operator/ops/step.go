@@ -12,44 +12,46 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// A step is a part of an operation that each gateway carries out for its own connections and health checks. Other gateways
+// A gatewayStep is a part of an operation that each gateway carries out for its own connections and health checks. Other gateways
 // get its name, so keep the values.
-type step string
+type gatewayStep string
 
 const (
-	stepProbe         step = "probe"
-	stepCount         step = "count"
-	stepLeaveIdle     step = "leave_idle"
-	stepSettle        step = "settle"
-	stepMove          step = "move"
-	stepEndTask       step = "end_task"
-	stepAwaitQuiet    step = "await_quiet"
-	stepConfirmHealth step = "confirm_health"
-	stepAwaitUp       step = "await_up"
-	stepFindFailing   step = "find_failing"
-	stepAwaitDecision step = "await_decision" // only for the gateways that do not decide
+	stepProbe         gatewayStep = "probe"
+	stepCount         gatewayStep = "count"
+	stepLeaveIdle     gatewayStep = "leave_idle"
+	stepSettle        gatewayStep = "settle"
+	stepMove          gatewayStep = "move"
+	stepEndTask       gatewayStep = "end_task"
+	stepAwaitQuiet    gatewayStep = "await_quiet"
+	stepConfirmHealth gatewayStep = "confirm_health"
+	stepAwaitUp       gatewayStep = "await_up"
+	stepFindFailing   gatewayStep = "find_failing"
+	stepAwaitDecision gatewayStep = "await_decision" // only for the gateways that do not decide
 
-	stepResetUnsettled  step = "reset_unsettled"
-	stepResetUnanswered step = "reset_unanswered"
+	stepResetUnsettled  gatewayStep = "reset_unsettled"
+	stepResetUnanswered gatewayStep = "reset_unanswered"
 
-	selectNeedsServer     step = "select_needs_server"
-	selectNeedsProgram    step = "select_needs_program"
-	selectNeedsMachine    step = "select_needs_machine"
-	selectJoining         step = "select_joining"
-	selectJoiningInFreeze step = "select_joining_in_freeze"
-	selectNotReplayed     step = "select_not_replayed"
-	selectNotMoved        step = "select_not_moved"
-	selectUnprotected     step = "select_unprotected"
-	selectUnsettled       step = "select_unsettled"
-	selectUnanswered      step = "select_unanswered"
-	selectStuck           step = "select_stuck"
+	selectNeedsServer     gatewayStep = "select_needs_server"
+	selectNeedsProgram    gatewayStep = "select_needs_program"
+	selectNeedsMachine    gatewayStep = "select_needs_machine"
+	selectJoining         gatewayStep = "select_joining"
+	selectJoiningInFreeze gatewayStep = "select_joining_in_freeze"
+	selectNotReplayed     gatewayStep = "select_not_replayed"
+	selectNotMoved        gatewayStep = "select_not_moved"
+	selectUnprotected     gatewayStep = "select_unprotected"
+	selectUnsettled       gatewayStep = "select_unsettled"
+	selectUnanswered      gatewayStep = "select_unanswered"
+	selectStuck           gatewayStep = "select_stuck"
 )
 
 // coversAllServices reports whether a step examines all services of a gateway, and so names none.
-func (s step) coversAllServices() bool { return s == selectNeedsProgram || s == selectNeedsMachine }
+func (s gatewayStep) coversAllServices() bool {
+	return s == selectNeedsProgram || s == selectNeedsMachine
+}
 
-// stepResult is what one gateway, or all of them, have found in a step.
-type stepResult struct {
+// gatewayStepResult is what one gateway, or all of them, have found in a step.
+type gatewayStepResult struct {
 	Rest    inventory.ConnSummary         `json:"rest"`
 	Losses  map[string]affectedConns      `json:"losses,omitempty"`  // by the name of the service
 	Loads   map[string]servers.ConnCounts `json:"loads,omitempty"`   // by SERVICE/SERVER
@@ -58,7 +60,7 @@ type stepResult struct {
 
 // add adds what another gateway has found about the same services. Only stateful services need the other fields of a load,
 // and they do not spread.
-func (r *stepResult) add(other stepResult) {
+func (r *gatewayStepResult) add(other gatewayStepResult) {
 	r.Rest.Merge(other.Rest)
 	r.Failing = cmp.Or(r.Failing, other.Failing)
 	for name, sum := range r.Losses {
@@ -75,7 +77,7 @@ func (r *stepResult) add(other stepResult) {
 }
 
 // here carries out a step for some of the group's services on this gateway. The steps of freeze and thaw have one service.
-func (o *runningOperation) here(ctx context.Context, what step, services []*catalog.Service) (f stepResult, err error) {
+func (o *runningOperation) here(ctx context.Context, what gatewayStep, services []*catalog.Service) (f gatewayStepResult, err error) {
 	switch what {
 	case stepProbe:
 		err = o.probeOthers(ctx, services)
@@ -114,7 +116,7 @@ func (o *runningOperation) here(ctx context.Context, what step, services []*cata
 }
 
 // selectors contains the steps that select connections without regard to the operation.
-var selectors = map[step]inventory.Selector{
+var selectors = map[gatewayStep]inventory.Selector{
 	selectJoining:         whyJoining,
 	selectJoiningInFreeze: inventory.WhyJoiningInFreeze,
 	selectNotReplayed:     whyNotReplayed,
@@ -126,10 +128,10 @@ var selectors = map[step]inventory.Selector{
 }
 
 // check returns an error unless an operation with an action can have the step for so many services.
-func (s step) check(action servers.Action, services int) error {
-	own := []step{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram, selectNeedsMachine}
+func (s gatewayStep) check(action servers.Action, services int) error {
+	own := []gatewayStep{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram, selectNeedsMachine}
 	if isAboutService(action) {
-		own = []step{stepSettle, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetUnsettled, stepResetUnanswered}
+		own = []gatewayStep{stepSettle, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetUnsettled, stepResetUnanswered}
 	}
 	isCommon := s == stepCount || s == stepAwaitDecision || selectors[s] != nil
 	if !isCommon && !slices.Contains(own, s) {
@@ -142,9 +144,9 @@ func (s step) check(action servers.Action, services int) error {
 }
 
 // count counts what the cost of the operation depends on. After an error, the numbers lack the connections of a worker.
-func (o *runningOperation) count(services []*catalog.Service) (stepResult, error) {
+func (o *runningOperation) count(services []*catalog.Service) (gatewayStepResult, error) {
 	connections := o.inventory(services...)
-	f := stepResult{Losses: o.countLosses(connections), Loads: map[string]servers.ConnCounts{}}
+	f := gatewayStepResult{Losses: o.countLosses(connections), Loads: map[string]servers.ConnCounts{}}
 	loads := o.group.Loads(connections)
 	for _, s := range services {
 		for server, load := range loads[s.Index] {
@@ -155,7 +157,7 @@ func (o *runningOperation) count(services []*catalog.Service) (stepResult, error
 }
 
 // loadsOf returns the loads by the indexes of service and server.
-func (r *stepResult) loadsOf(group catalog.Group) [][]servers.ConnCounts {
+func (r *gatewayStepResult) loadsOf(group catalog.Group) [][]servers.ConnCounts {
 	loads := make([][]servers.ConnCounts, len(group))
 	for _, s := range group {
 		for server := range s.Servers {
@@ -166,8 +168,8 @@ func (r *stepResult) loadsOf(group catalog.Group) [][]servers.ConnCounts {
 }
 
 // assign gives the joiner a task until endTasks.
-func (o *runningOperation) assign(s *catalog.Service, kind state.TaskKind) error {
-	end, err := o.group.Assign(s.Index, state.Task{Kind: kind})
+func (o *runningOperation) assign(s *catalog.Service, kind state.JoinTaskKind) error {
+	end, err := o.group.Assign(s.Index, state.JoinTask{Kind: kind})
 	if err == nil {
 		o.tasks = append(o.tasks, end)
 	}

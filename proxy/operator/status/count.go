@@ -70,7 +70,7 @@ func (sum *connCounts) add(c inventory.Connection, n int) {
 // leg and were counted as protected.
 func (sum *connCounts) subtractSessions(sessions join.Counters) {
 	hindered := max(0, sum.Established-sessions.Sessions)
-	for riskReason, n := range sessions.Standings {
+	for riskReason, n := range sessions.ConnsByStage {
 		if inventory.HindersResume(riskReason) {
 			hindered += n
 		}
@@ -94,7 +94,7 @@ var toleratedByStatus = []inventory.RiskKind{inventory.Disputed, inventory.Pendi
 var toleratedWhileClosing = slices.Concat(toleratedByStatus, []inventory.RiskKind{inventory.Closing, inventory.OtherServerClosed})
 
 // count counts the connections by the ID of their service.
-func count(connections *inventory.Inventory, joins inventory.Joins) map[uint16]connCounts {
+func count(connections *inventory.Inventory, joins inventory.JoinReader) map[uint16]connCounts {
 	all := map[uint16]connCounts{}
 	connections.CountByClass(func(c conn.Conn, n int) {
 		if s := connections.Service(c.Service); s != nil {
@@ -115,7 +115,7 @@ func count(connections *inventory.Inventory, joins inventory.Joins) map[uint16]c
 }
 
 // countJoins returns the numbers of a service, or nil if it has no session. Failed has all reasons.
-func countJoins(joins inventory.Joins, service uint16) *JoinCounts {
+func countJoins(joins inventory.JoinReader, service uint16) *JoinCounts {
 	counters, hasSession := joins.Counters(service)
 	if !hasSession {
 		return nil

@@ -42,7 +42,7 @@ type ConnectionLog struct {
 	left   int               // number of closed connections that were not logged in the current second
 }
 
-// NewConnectionLog returns an ConnectionLog that writes the connections that mode selects to log.
+// NewConnectionLog returns a ConnectionLog that writes the connections that mode selects to log.
 func NewConnectionLog(mode configs.LogConnections, log *slog.Logger) *ConnectionLog {
 	return &ConnectionLog{
 		log: log, lines: clientnet.Quota{Size: 2 * linesPerSecond},

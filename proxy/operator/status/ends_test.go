@@ -15,7 +15,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// logEnds passes closed connections to an ConnectionLog, and returns the lines that it logs about them.
+// logEnds passes closed connections to a ConnectionLog, and returns the lines that it logs about them.
 func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.FinalState) string {
 	t.Helper()
 	var log bytes.Buffer

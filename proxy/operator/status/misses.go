@@ -18,22 +18,22 @@ const missPause = time.Minute
 // zero value is ready, and its methods may be called concurrently.
 type MissedRequestMonitor struct {
 	mu     sync.Mutex
-	alone  map[uint16]uint64     // SlowServerMonitor.Alone at the last Update, by the ID of the server
-	missed map[uint16]missPeriod // by the ID of the server
+	alone  map[uint16]uint64              // SlowServerMonitor.Alone at the last Update, by the ID of the server
+	missed map[uint16]missedRequestPeriod // by the ID of the server
 }
 
-// missPeriod is the time from a server's first missed request to its last.
-type missPeriod struct{ first, last time.Time }
+// missedRequestPeriod is the time from a server's first missed request to its last.
+type missedRequestPeriod struct{ first, last time.Time }
 
 // Update takes the counters of a service's servers, and logs each server that begins to miss requests.
-func (m *MissedRequestMonitor) Update(s *catalog.Service, counters map[uint16]datapath.WaitCounters, now time.Time, log *slog.Logger) {
+func (m *MissedRequestMonitor) Update(s *catalog.Service, counters map[uint16]datapath.GateWaitCounters, now time.Time, log *slog.Logger) {
 	if !s.Config.WarnsOfMissedRequests() {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.alone == nil {
-		m.alone, m.missed = map[uint16]uint64{}, map[uint16]missPeriod{}
+		m.alone, m.missed = map[uint16]uint64{}, map[uint16]missedRequestPeriod{}
 	}
 	for _, sole := range s.Servers {
 		if counters[sole.ID].Alone == m.alone[sole.ID] {
@@ -54,7 +54,7 @@ func (m *MissedRequestMonitor) extend(server uint16, now time.Time) (isNews bool
 	if !isKnown {
 		p.first = now
 	}
-	m.missed[server] = missPeriod{p.first, now}
+	m.missed[server] = missedRequestPeriod{p.first, now}
 	return now.Sub(p.last) >= missPause
 }
 

@@ -73,7 +73,7 @@ func protectionOf(s *state.Service, n connCounts) Protection {
 		}
 	case s.Resumes() && p.Protected:
 		return Protection{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
-	case s.Config.Does().WritesTo == configs.OneServer && (p.Protected || awaitsPromotion):
+	case s.Config.Traits().WritesTo == configs.OneServer && (p.Protected || awaitsPromotion):
 		return Protection{Survives: SurvivalOneLeg, Reason: describeOneLeg(s) + describeOlder(n)}
 	case p.Unverified:
 		return Protection{Survives: SurvivalUnverified, Reason: p.Reason, Help: p.Help}
@@ -130,7 +130,7 @@ func describeOneLeg(s *state.Service) string {
 	switch {
 	case !s.Redundancy.Protected:
 		return "a connection ends with its server, and new ones wait until another server passes its check"
-	case s.Config.Does().MovesOnFailure:
+	case s.Config.Traits().MovesOnFailure:
 		return "a request fails with its server; idle connections move to another one if they can"
 	}
 	return "a connection ends with its server, and new ones go to another one"

@@ -22,7 +22,7 @@ import (
 
 // ReporterInputs contains what a Reporter reads. Its functions must not wait for the controller's loop.
 type ReporterInputs struct {
-	inventory.Sources
+	inventory.ConnSources
 	// States returns a copy of the latest state of each service, in the order of the configuration.
 	States func() []*state.Service
 	// BlockedPaths returns the blocked paths of this gateway's shards, by the ID of the service.
@@ -57,7 +57,7 @@ func NewReporter(reporterInputs ReporterInputs) *Reporter {
 
 // inventory inventories all services. Those with termination are out of service while no worker accepts clients.
 func (r *Reporter) inventory() *inventory.Inventory {
-	connections := r.reporterInputs.Brief(r.reporterInputs.States())
+	connections := r.reporterInputs.QuickInventory(r.reporterInputs.States())
 	for _, s := range connections.Services {
 		if s.Config.HasTermination() && !connections.Workers.Accepts() {
 			s.Redundancy = servers.Redundancy{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
@@ -176,7 +176,7 @@ func (r *Reporter) Servers() (out []Server) {
 func (r *Reporter) outcomes(s *state.Service) (all []FailureCounts) {
 	sessions, _ := r.reporterInputs.Joins.Counters(s.ID) // without a session nothing is saved
 	for _, server := range s.Servers {
-		all = append(all, FailureCounts{SavedRequests: sessions.Saved[server.ID], FailedConnections: r.reporterInputs.Ends.failedAt(server.ID)})
+		all = append(all, FailureCounts{SavedRequests: sessions.SavedRequests[server.ID], FailedConnections: r.reporterInputs.Ends.failedAt(server.ID)})
 	}
 	return all
 }

@@ -29,8 +29,8 @@ const (
 	resyncSilence     = 3 * ResyncReportEvery // after this time without a report, the unit counts as stopped
 )
 
-// Resync is the status of the unit that restores a service's servers.
-type Resync struct {
+// ResyncStatus is the status of the unit that restores a service's servers.
+type ResyncStatus struct {
 	State    ResyncState `json:"state"`
 	Failures int         `json:"failures"` // attempts that have failed in a row
 }
@@ -38,28 +38,28 @@ type Resync struct {
 // ResyncReport is a message of `sttcp resync` to its daemon.
 type ResyncReport struct {
 	Service string `json:"service"`
-	Resync
+	ResyncStatus
 }
 
 // resyncReports contains the latest report for each service. The zero value is empty.
 type resyncReports struct{ byService sync.Map }
 
 type receivedReport struct {
-	Resync
+	ResyncStatus
 	at time.Time
 }
 
 // of returns the status of a service's unit, or the zero value if no unit has reported to this daemon.
-func (r *resyncReports) of(service string) Resync {
+func (r *resyncReports) of(service string) ResyncStatus {
 	stored, exists := r.byService.Load(service)
 	if !exists {
-		return Resync{}
+		return ResyncStatus{}
 	}
 	report := stored.(receivedReport)
 	if time.Since(report.at) > resyncSilence {
-		return Resync{State: ResyncStopped}
+		return ResyncStatus{State: ResyncStopped}
 	}
-	return report.Resync
+	return report.ResyncStatus
 }
 
 // RecordResync stores a report of `sttcp resync`.
@@ -67,13 +67,13 @@ func (r *Reporter) RecordResync(report ResyncReport) error {
 	if !slices.ContainsFunc(r.reporterInputs.States(), func(s *state.Service) bool { return s.Name == report.Service }) {
 		return fmt.Errorf("service %q is not configured", report.Service)
 	}
-	r.resyncs.byService.Store(report.Service, receivedReport{report.Resync, time.Now()})
+	r.resyncs.byService.Store(report.Service, receivedReport{report.ResyncStatus, time.Now()})
 	return nil
 }
 
 // resyncAdvice returns a sentence for the remedy of a service, if its unit would compete with a copy by hand. Otherwise it
 // returns "".
-func resyncAdvice(s *state.Service, unit Resync) string {
+func resyncAdvice(s *state.Service, unit ResyncStatus) string {
 	isLeftToUnit := func(server state.Server) bool { return server.CopyFrom != "" && server.AdminState == servers.Ready }
 	if s.Redundancy.Out || s.Redundancy.Help == "" || !slices.ContainsFunc(s.States, isLeftToUnit) {
 		return ""

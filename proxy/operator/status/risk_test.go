@@ -48,7 +48,7 @@ func (r *resuming) Counters(uint16) (join.Counters, bool) {
 	if !r.isFollowed {
 		return join.Counters{}, true
 	}
-	return join.Counters{Sessions: 1, Standings: map[join.RiskReason]int{r.report.Standing(): 1}}, true
+	return join.Counters{Sessions: 1, ConnsByStage: map[join.RiskReason]int{r.report.Standing(): 1}}, true
 }
 
 func (r *resuming) IsSilent(netip.AddrPort, uint16) bool { return false }
@@ -63,7 +63,7 @@ func (r *resuming) Connections(yield func(conn.Conn) bool) error {
 func (r *resuming) SendCommand(conn.ID, conn.Command) error { return nil }
 
 func (r *resuming) inventory() *inventory.Inventory {
-	return inventory.Sources{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
+	return inventory.ConnSources{Table: r, Joins: r}.InTable([]*state.Service{&r.service})
 }
 
 func (r *resuming) surveyed() (only inventory.Connection) {

@@ -70,7 +70,7 @@ type Service struct {
 
 	Joins *JoinCounts `json:"joins,omitempty"` // nil if the service has no session
 	// Resync is absent if no `sttcp resync` for the service has reported to this daemon.
-	Resync Resync `json:"resync,omitzero"`
+	Resync ResyncStatus `json:"resync,omitzero"`
 }
 
 // JoinCounts contains the numbers of a service with a session. The counters start with the daemon.

@@ -16,7 +16,7 @@ type SlowServerMonitor struct {
 }
 
 // waitHistory has a server's counters at each of the last seconds, the oldest first.
-type waitHistory []datapath.WaitCounters
+type waitHistory []datapath.GateWaitCounters
 
 // Equal servers on busy machines make clients wait too, but rarely or in turn. These limits tell a slow server from them.
 const (
@@ -29,7 +29,7 @@ const (
 )
 
 // Update takes the counters of all servers. It must be called once a second.
-func (m *SlowServerMonitor) Update(counters map[uint16]datapath.WaitCounters) {
+func (m *SlowServerMonitor) Update(counters map[uint16]datapath.GateWaitCounters) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	next := make(map[uint16]waitHistory, len(counters))
@@ -57,9 +57,9 @@ func (m *SlowServerMonitor) findings(s *catalog.Service) (out []Finding) {
 }
 
 // sum returns by how much the counters have grown during the history, which must not be empty.
-func (h waitHistory) sum() datapath.WaitCounters {
+func (h waitHistory) sum() datapath.GateWaitCounters {
 	first, last := h[0], h[len(h)-1]
-	return datapath.WaitCounters{
+	return datapath.GateWaitCounters{
 		Responses: last.Responses - first.Responses, Time: last.Time - first.Time,
 		Behind: last.Behind - first.Behind, Ahead: last.Ahead - first.Ahead,
 	}

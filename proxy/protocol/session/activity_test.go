@@ -12,7 +12,7 @@ func TestActivity(t *testing.T) {
 		name    string
 		framing configs.Framing
 		turns   []string
-		want    Activity
+		want    ServerActivity
 	}{
 		{"half a request", redis, []string{"*2\r\n$3\r\nGET"}, Idle},
 		{"a request and a half", redis, []string{resp("INCR a") + "*2\r\n"}, Executing},

@@ -37,15 +37,15 @@ var (
 	imapAccess = regexp.MustCompile(`^\[READ-(WRITE|ONLY)\]`)
 )
 
-// imapInput is what the client's next bytes are.
-type imapInput uint8
+// imapInputState is what the client's next bytes are.
+type imapInputState uint8
 
 const (
-	imapCommand      imapInput = iota
-	imapRest                   // the command goes on after a literal
-	imapLiteralGrant           // nothing, until the server permits the literal that the client has announced
-	imapNothing                // nothing, until the server answers AUTHENTICATE, IDLE, STARTTLS or COMPRESS
-	imapResponse               // a line within AUTHENTICATE, or the DONE that ends IDLE
+	imapCommand      imapInputState = iota
+	imapRest                        // the command goes on after a literal
+	imapLiteralGrant                // nothing, until the server permits the literal that the client has announced
+	imapNothing                     // nothing, until the server answers AUTHENTICATE, IDLE, STARTTLS or COMPRESS
+	imapResponse                    // a line within AUTHENTICATE, or the DONE that ends IDLE
 )
 
 // imapFramer follows IMAP (RFC 9051). Its journal has the login, ENABLE and the last SELECT.
@@ -54,9 +54,9 @@ const (
 // mailbox must not have changed since.
 type imapFramer struct {
 	greeted  bool
-	input    imapInput
-	lines    [2]excerpt // the current line of each direction
-	literals [2]int     // bytes to the end of a literal
+	input    imapInputState
+	lines    [2]messageExcerpt // the current line of each direction
+	literals [2]int            // bytes to the end of a literal
 	commands commandQueue
 	response []byte // the client's latest line within AUTHENTICATE
 	goesOn   bool   // the server's next line continues a response after a literal
@@ -125,7 +125,7 @@ func cutCommand(line []byte) (tag, verb, arguments []byte) {
 	return tag, verb, arguments
 }
 
-func (f *imapFramer) readClientLine(s *Session, line *excerpt) {
+func (f *imapFramer) readClientLine(s *Session, line *messageExcerpt) {
 	if line.isCut() {
 		s.Abandon(tooLong)
 		return
@@ -167,7 +167,7 @@ func (f *imapFramer) checkModifiers(s *Session, line []byte, isEnable bool) {
 	}
 }
 
-func (f *imapFramer) readServerLine(s *Session, line *excerpt) {
+func (f *imapFramer) readServerLine(s *Session, line *messageExcerpt) {
 	tag, rest := cutWord(line.text)
 	status, text := cutWord(rest)
 	isStatus := !f.goesOn && isOneOf(status, "OK", "NO", "BAD", "BYE", "PREAUTH")
@@ -355,14 +355,14 @@ func (f *imapFramer) opaque(d Direction) int {
 
 func (f *imapFramer) skip(_ *Session, d Direction, n int) { f.literals[d] -= n }
 
-func (f *imapFramer) activity() Activity {
+func (f *imapFramer) activity() ServerActivity {
 	if _, verb, _ := cutCommand(f.commands.oldest()); isOneOf(verb, "IDLE") {
 		return Blocking
 	}
 	return executingIf(f.position() == AwaitsResponse)
 }
 
-func (f *imapFramer) position() Position {
+func (f *imapFramer) position() ExchangePosition {
 	isWithinCommand := f.input != imapCommand && f.input != imapNothing
 	switch {
 	case isWithinCommand || f.lines[Requests].length > 0:

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// MaxHead is the length in bytes of the longest request, and of the longest head of a response, that a InFlightRequests keeps.
+	// MaxHead is the length in bytes of the longest request, and of the longest head of a response, that an InFlightRequests keeps.
 	MaxHead = 32 << 10
 	// maxOpen is the number of exchanges in the longest pipeline that it keeps.
 	maxOpen = 256

@@ -28,9 +28,9 @@ type messageFormat struct {
 // messageFramer follows a protocol with a messageFormat.
 type messageFramer struct {
 	format    messageFormat
-	messages  [2]excerpt // the current message of each direction
-	remaining [2]int     // bytes to the end of that message; 0 until its length field is complete
-	requested int        // number of complete requests; a greeting counts as the response to an empty one
+	messages  [2]messageExcerpt // the current message of each direction
+	remaining [2]int            // bytes to the end of that message; 0 until its length field is complete
+	requested int               // number of complete requests; a greeting counts as the response to an empty one
 	answered  int
 	logins    []pendingLogin // in the order of their requests
 }
@@ -202,7 +202,7 @@ func (f *messageFramer) endMessage(s *Session, d Direction) {
 	}
 }
 
-func (f *messageFramer) endRequest(s *Session, request *excerpt) {
+func (f *messageFramer) endRequest(s *Session, request *messageExcerpt) {
 	switch {
 	case s.forbidden != "" || !s.rules.keeps(f.requestNumber(s.rules), request.text):
 	case request.isCut():
@@ -256,11 +256,11 @@ func (f *messageFramer) skip(s *Session, d Direction, n int) {
 	}
 }
 
-func (f *messageFramer) activity() Activity {
+func (f *messageFramer) activity() ServerActivity {
 	return executingIf(f.answered < f.requested)
 }
 
-func (f *messageFramer) position() Position {
+func (f *messageFramer) position() ExchangePosition {
 	switch {
 	case f.messages[Requests].length > 0:
 		return NeedsClient

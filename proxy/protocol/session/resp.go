@@ -106,24 +106,24 @@ func (r *respReader) transcode(c *codec.Codec) {
 	c.Require(r.afterBody || r.body == 0)
 }
 
-// redisWords reads the words of a request one by one: those of an inline command, or the strings of an array that
+// redisArgReader reads the words of a request one by one: those of an inline command, or the strings of an array that
 // respReader has accepted, of which the end may be missing.
-type redisWords struct {
+type redisArgReader struct {
 	rest     []byte
 	isInline bool
 	unclear  bool // Redis may read one of the words so far in another way
 }
 
-func wordsOfRedis(request []byte) redisWords {
+func wordsOfRedis(request []byte) redisArgReader {
 	if !bytes.HasPrefix(request, []byte("*")) {
 		// Redis does not find the end of a line after a NUL.
-		return redisWords{rest: request, isInline: true, unclear: bytes.IndexByte(request, 0) >= 0}
+		return redisArgReader{rest: request, isInline: true, unclear: bytes.IndexByte(request, 0) >= 0}
 	}
-	return redisWords{rest: request[bytes.IndexByte(request, '\n')+1:]}
+	return redisArgReader{rest: request[bytes.IndexByte(request, '\n')+1:]}
 }
 
 // next returns the beginning of the next word in capitals, within buffer. After the last word it returns nothing.
-func (w *redisWords) next(buffer []byte) []byte {
+func (w *redisArgReader) next(buffer []byte) []byte {
 	word := buffer[:copy(buffer, w.cut())]
 	for i, b := range word {
 		// Redis removes the quotes of an inline command, and compares words only up to a NUL.
@@ -134,7 +134,7 @@ func (w *redisWords) next(buffer []byte) []byte {
 	return word
 }
 
-func (w *redisWords) cut() (word []byte) {
+func (w *redisArgReader) cut() (word []byte) {
 	const spaces = " \t\r\n"
 	if w.isInline {
 		w.rest = bytes.TrimLeft(w.rest, spaces)

@@ -11,23 +11,23 @@ import (
 
 const keyHello = "hello"
 
-// smtpInput is what the client's next bytes are.
-type smtpInput uint8
+// smtpInputState is what the client's next bytes are.
+type smtpInputState uint8
 
 const (
-	smtpCommand  smtpInput = iota
-	smtpNothing            // the client must wait for the reply to DATA, AUTH or STARTTLS (RFC 2920, 3.1)
-	smtpResponse           // a line within AUTH
-	smtpMail               // the lines after DATA
+	smtpCommand  smtpInputState = iota
+	smtpNothing                 // the client must wait for the reply to DATA, AUTH or STARTTLS (RFC 2920, 3.1)
+	smtpResponse                // a line within AUTH
+	smtpMail                    // the lines after DATA
 )
 
 // smtpFramer follows SMTP (RFC 5321). Its journal has EHLO, and a login with PLAIN or LOGIN.
 type smtpFramer struct {
 	smtpDialogue
-	input smtpInput
+	input smtpInputState
 	// response is the client's latest line within AUTH, or its current line of a mail. AUTH or DATA stays in the queue
 	// until its last reply.
-	response      excerpt
+	response      messageExcerpt
 	chunk         int // bytes to the end of the data after BDAT (RFC 3030)
 	inTransaction bool
 }
@@ -203,11 +203,11 @@ func (f *smtpFramer) opaque(d Direction) int {
 
 func (f *smtpFramer) skip(_ *Session, _ Direction, n int) { f.chunk -= n }
 
-func (f *smtpFramer) activity() Activity {
+func (f *smtpFramer) activity() ServerActivity {
 	return executingIf(f.position() == AwaitsResponse)
 }
 
-func (f *smtpFramer) position() Position {
+func (f *smtpFramer) position() ExchangePosition {
 	if f.chunk > 0 || f.input == smtpResponse || f.input == smtpMail {
 		return NeedsClient
 	}

@@ -11,11 +11,11 @@ import (
 // (RFC 5321, 4.2).
 type smtpDialogue struct {
 	greeted  bool
-	command  excerpt // the client's current line
+	command  messageExcerpt // the client's current line
 	commands commandQueue
-	line     excerpt // the server's current line
-	reply    excerpt // the current reply, with that line
-	code     int     // of the current reply; 0 until its first line is complete
+	line     messageExcerpt // the server's current line
+	reply    messageExcerpt // the current reply, with that line
+	code     int            // of the current reply; 0 until its first line is complete
 }
 
 // The reply codes that begin and end a session.
@@ -119,7 +119,7 @@ func (d *smtpDialogue) acceptUnknown(s *Session) {
 func (d *smtpDialogue) awaitsReply() bool { return !d.greeted || !d.commands.isEmpty() }
 
 // positionIf returns the position. isOpen means that a sequence of commands is unfinished, such as a login or a mail.
-func (d *smtpDialogue) positionIf(isOpen bool) Position {
+func (d *smtpDialogue) positionIf(isOpen bool) ExchangePosition {
 	switch {
 	case d.command.length > 0:
 		return NeedsClient

@@ -44,7 +44,7 @@ func (m *Monitor) with(server int, do func(*serverState)) {
 
 // Inherit sets a server's initial health from the stored decisions. Call it before Run.
 func (m *Monitor) Inherit(prev servers.HealthChanged) {
-	isKept := m.service.Servers[prev.Server].Provenance == catalog.Kept
+	isKept := m.service.Servers[prev.Server].ReloadStatus == catalog.Kept
 	m.with(prev.Server, func(s *serverState) {
 		s.diagnosis = prev
 		s.isKnown = isKept
@@ -176,7 +176,7 @@ func (m *Monitor) report(r Result) {
 		hasReappeared = wasSilent && !s.isSilent
 	})
 	if hasReappeared && !m.service.Config.Stateful {
-		m.monitorFuncs.Report(servers.Reappeared{Service: m.service.Index, Server: r.Server})
+		m.monitorFuncs.Report(servers.ServerReappeared{Service: m.service.Index, Server: r.Server})
 	}
 	if r.Err != nil && now == up && !m.service.Config.Stateful {
 		m.monitorFuncs.Report(servers.SingleCheckFailed{Service: m.service.Index, Server: r.Server})

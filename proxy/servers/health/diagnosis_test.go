@@ -23,10 +23,10 @@ type fixture struct {
 	reported                      []string
 }
 
-func newFixture(cfg configs.Service, provenance catalog.Provenance, hasCluster bool) *fixture {
+func newFixture(cfg configs.Service, provenance catalog.ReloadStatus, hasCluster bool) *fixture {
 	b := &fixture{}
 	cfg.Ports, cfg.Health.Rise, cfg.Health.Fall = []configs.PortRange{{First: 80, Last: 80}}, 2, 2
-	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Provenance: provenance}}}, MonitorFuncs{
+	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{ReloadStatus: provenance}}}, MonitorFuncs{
 		Report: b.record, HasCluster: hasCluster,
 		IsStandby: func() bool { return b.isStandby }, IsReachedElsewhere: func(int) bool { return b.isReachedElsewhere },
 	})
@@ -92,7 +92,7 @@ func TestDiagnosis(t *testing.T) {
 	for _, tt := range []struct {
 		name       string
 		cfg        configs.Service
-		provenance catalog.Provenance
+		provenance catalog.ReloadStatus
 		hasCluster bool
 		script     string
 	}{
@@ -141,7 +141,7 @@ func TestUnacceptedChecks(t *testing.T) {
 	const timeout = 1200 * ms
 	for hasResponded, want := range map[bool]time.Duration{false: 2 * timeout, true: 10 * timeout} {
 		fakeclock.Test(t, func(t *testing.T) {
-			b := newFixture(configs.Service{Stateful: true, Lag: configs.Lag{Limit: 10 * time.Second}}, catalog.Kept, false)
+			b := newFixture(configs.Service{Stateful: true, Lag: configs.LagLimits{Limit: 10 * time.Second}}, catalog.Kept, false)
 			b.monitorFuncs.HasSeenPacket = func(int, time.Time) bool { return hasResponded }
 			b.Inherit(servers.HealthChanged{Up: true})
 			start := time.Now()
@@ -179,7 +179,7 @@ func TestExcuses(t *testing.T) {
 	} {
 		fakeclock.Test(t, func(t *testing.T) {
 			cfg := &configs.Service{
-				Ports: []configs.PortRange{{First: 80, Last: 80}}, Health: configs.Health{Rise: 2, Fall: 2}, Lag: configs.Lag{Limit: 3 * time.Second},
+				Ports: []configs.PortRange{{First: 80, Last: 80}}, Health: configs.Health{Rise: 2, Fall: 2}, Lag: configs.LagLimits{Limit: 3 * time.Second},
 			}
 			m := NewMonitor(&catalog.Service{Config: cfg, Servers: make([]catalog.Server, 2)}, MonitorFuncs{
 				Report: func(servers.Event) {}, IsStandby: func() bool { return false }, HasCluster: tt.hasCluster,

@@ -46,7 +46,7 @@ func (m *Monitor) RecordLost(lost conn.LegLost) {
 	}
 	if m.service.Config.Stateful {
 		if lost.Why == conn.LostSilent && !m.monitorFuncs.IsReachedElsewhere(server) {
-			m.monitorFuncs.Report(servers.ReachedNowhere{Service: m.service.Index, Server: server})
+			m.monitorFuncs.Report(servers.UnreachableFromPeers{Service: m.service.Index, Server: server})
 		}
 		return
 	}

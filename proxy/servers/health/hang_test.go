@@ -18,7 +18,7 @@ import (
 func TestHungServer(t *testing.T) { fakeclock.Test(t, testHungServer) }
 
 func testHungServer(t *testing.T) {
-	cfg := &configs.Service{Lag: configs.Lag{Limit: time.Second}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
+	cfg := &configs.Service{Lag: configs.LagLimits{Limit: time.Second}, Ports: []configs.PortRange{{First: 80, Last: 80}}}
 	m := NewMonitor(&catalog.Service{Config: cfg, Servers: []catalog.Server{{ID: 7}, {ID: 8}}}, MonitorFuncs{})
 	down := func() bool { return !m.diagnose(Result{Server: 1}).Up }
 	lost := conn.LegLost{Server: 8, Why: conn.LostLags, Age: cfg.Lag.Limit}

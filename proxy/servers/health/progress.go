@@ -10,18 +10,18 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// Progress is the state of a server's health checks: the counts towards `rise` and `fall`, and the schedule. A daemon passes
+// CheckProgress is the state of a server's health checks: the counts towards `rise` and `fall`, and the schedule. A daemon passes
 // it to the next daemon, so that frequent reloads neither delay nor hasten a change between up and down. It can be encoded as
 // JSON.
-type Progress struct {
-	Health, Reach Streak          // of the checks on the legs' path, and of those from the host's own address
+type CheckProgress struct {
+	Health, Reach RiseFallCount   // of the checks on the legs' path, and of those from the host's own address
 	Lags          int32           // see hang
 	HungAt        clock.Time      `json:",omitzero"`
 	TCPOptions    conn.TCPOptions `json:",omitzero"`
 }
 
-// Streak is the part of a Progress that belongs to one Checker.
-type Streak struct {
+// RiseFallCount is the part of a CheckProgress that belongs to one Checker.
+type RiseFallCount struct {
 	IsDown    bool
 	Good, Bad int // see counter
 	Schedule
@@ -37,10 +37,10 @@ type Schedule struct {
 var errInterrupted = fmt.Errorf("no response between reloads: %w", &net.OpError{Op: "read", Net: "tcp", Err: os.ErrDeadlineExceeded})
 
 // Progress returns how far the checks of a server have come. Call it after Run has returned.
-func (m *Monitor) Progress(server int) (p Progress) {
+func (m *Monitor) Progress(server int) (p CheckProgress) {
 	m.with(server, func(s *serverState) {
-		p.Health = Streak{s.health.state.isDown(), s.health.good, s.health.bad, m.checker.targets[server].Schedule}
-		p.Reach = Streak{s.reach.state.isDown(), s.reach.good, s.reach.bad, m.hostChecker.targets[server].Schedule}
+		p.Health = RiseFallCount{s.health.state.isDown(), s.health.good, s.health.bad, m.checker.targets[server].Schedule}
+		p.Reach = RiseFallCount{s.reach.state.isDown(), s.reach.good, s.reach.bad, m.hostChecker.targets[server].Schedule}
 		p.Lags = s.hang.lags.Load()
 		if at := s.hang.at.Load(); at != nil {
 			p.HungAt = clock.Of(*at)
@@ -51,7 +51,7 @@ func (m *Monitor) Progress(server int) (p Progress) {
 }
 
 // Continue continues the checks of a server where the former daemon has stopped. Call it after Inherit, and before Run.
-func (m *Monitor) Continue(server int, p Progress) {
+func (m *Monitor) Continue(server int, p CheckProgress) {
 	m.checker.targets[server].options.Store(&p.TCPOptions)
 	m.with(server, func(s *serverState) {
 		if s.isKnown && s.health.state.isDown() == p.Health.IsDown { // otherwise the decisions know more

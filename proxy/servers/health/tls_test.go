@@ -64,7 +64,7 @@ func TestPanicEndsWatchedConnection(t *testing.T) {
 	w := newFixture(configs.Service{Stateful: true}, 0, false).Watch(0)
 	w.monitorFuncs.TLS = trusted.Client()
 	w.monitorFuncs.TLS.VerifyConnection = func(tls.ConnectionState) error { panic("a defect") }
-	ends := make(chan connEnd, 1)
+	ends := make(chan sentinelClose, 1)
 	w.awaitEnd(t.Context(), c, ends)
 	if end := <-ends; end.conn != c {
 		t.Errorf("the watch gets %+v", end)

@@ -54,8 +54,8 @@ const firstGap, quietGap, lastGap = 600 * time.Millisecond, 1200 * time.Millisec
 
 var keepAlives = net.KeepAliveConfig{Enable: true, Idle: keepAliveEvery, Interval: keepAliveEvery, Count: 100}
 
-// connChain contains the open connections that are known to lead to one process, the oldest first. The zero value is no chain.
-type connChain struct {
+// sentinelConnChain contains the open connections that are known to lead to one process, the oldest first. The zero value is no chain.
+type sentinelConnChain struct {
 	since time.Time
 	conns []*net.TCPConn
 	// isUnresponsive means that the program has not responded to a FIN, although it has done so before.
@@ -63,7 +63,7 @@ type connChain struct {
 }
 
 // gap returns the difference between the ages of the connections.
-func (c connChain) gap() time.Duration {
+func (c sentinelConnChain) gap() time.Duration {
 	return gapBetween(infoOf(c.conns[0]).Last_data_sent, infoOf(c.conns[len(c.conns)-1]).Last_data_sent)
 }
 
@@ -74,7 +74,7 @@ func gapBetween(older, newer uint32) time.Duration {
 }
 
 // wasRenewed reports whether the program has closed a connection of the chain. Some programs never read, and so never see a FIN.
-func (c connChain) wasRenewed() bool { return c.gap() > firstGap/2 }
+func (c sentinelConnChain) wasRenewed() bool { return c.gap() > firstGap/2 }
 
 // RestartWatch keeps a chain to one stateful server. Its exported methods may be called concurrently.
 type RestartWatch struct {
@@ -85,7 +85,7 @@ type RestartWatch struct {
 	challenges   chan struct{} // see Challenge
 
 	mu      sync.Mutex
-	current connChain // only run writes it
+	current sentinelConnChain // only run writes it
 }
 
 // newRestartWatch returns the watch of a server that has these health checks.
@@ -104,11 +104,11 @@ func (w *RestartWatch) run(ctx context.Context) {
 	for pause := time.Duration(0); wait.Sleep(ctx, pause) && w.begin(ctx); {
 		since := w.chain().since
 		lastSeenAt := w.extend(ctx)
-		w.replace(connChain{})
+		w.replace(sentinelConnChain{})
 		if ctx.Err() != nil {
 			return
 		}
-		w.monitorFuncs.Report(servers.WatchBroken{Service: w.service.Index, Server: w.server, LastSeenAt: lastSeenAt})
+		w.monitorFuncs.Report(servers.RestartWatchBroken{Service: w.service.Index, Server: w.server, LastSeenAt: lastSeenAt})
 		pause = min(max(2*pause, redialAfter), maxWatchPause)
 		if time.Since(since) >= shortChain {
 			pause = 0
@@ -116,20 +116,20 @@ func (w *RestartWatch) run(ctx context.Context) {
 	}
 }
 
-func (w *RestartWatch) chain() connChain {
+func (w *RestartWatch) chain() sentinelConnChain {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.current
 }
 
-func (w *RestartWatch) setChain(c connChain) {
+func (w *RestartWatch) setChain(c sentinelConnChain) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.current = c
 }
 
 // replace sets the chain, and closes the connections that have left it. The next daemon inherits the chain at a reload.
-func (w *RestartWatch) replace(next connChain) {
+func (w *RestartWatch) replace(next sentinelConnChain) {
 	prev := w.chain()
 	w.setChain(next)
 	for _, conn := range next.conns {
@@ -145,7 +145,7 @@ func (w *RestartWatch) replace(next connChain) {
 func (w *RestartWatch) label() string { return w.service.ServerAddr(w.server).String() + "/" }
 
 // inheritChain returns the chain that the daemon before a reload has left, if there is one.
-func (w *RestartWatch) inheritChain() (c connChain) {
+func (w *RestartWatch) inheritChain() (c sentinelConnChain) {
 	label, conns := listen.InheritConnections(w.label())
 	since, err := clock.Parse(strings.TrimPrefix(label, w.label()))
 	if err != nil { // the chain then proves nothing about the time before this daemon
@@ -153,7 +153,7 @@ func (w *RestartWatch) inheritChain() (c connChain) {
 	}
 	for _, conn := range conns {
 		_ = conn.SetKeepAliveConfig(keepAlives) // it fails only if the connection has ended, which extend notices
-		c = connChain{since: since, conns: append(c.conns, conn)}
+		c = sentinelConnChain{since: since, conns: append(c.conns, conn)}
 	}
 	slices.SortFunc(c.conns, func(a, b *net.TCPConn) int { return cmp.Compare(ageOf(b), ageOf(a)) })
 	if len(c.conns) == 2 && wasAskedToClose(c.conns[0]) { // a chain's first two connections have about the same age
@@ -167,18 +167,18 @@ func (w *RestartWatch) begin(ctx context.Context) bool {
 	c := w.chain()
 	for isFirst := true; len(c.conns) == 0; isFirst = false {
 		if conn := w.dial(ctx); conn != nil {
-			c = connChain{since: time.Now(), conns: []*net.TCPConn{conn}}
+			c = sentinelConnChain{since: time.Now(), conns: []*net.TCPConn{conn}}
 			break
 		}
 		if isFirst {
-			w.monitorFuncs.Report(servers.WatchChanged{Service: w.service.Index, Server: w.server})
+			w.monitorFuncs.Report(servers.RestartWatchChanged{Service: w.service.Index, Server: w.server})
 		}
 		if !wait.Sleep(ctx, redialAfter) {
 			return false
 		}
 	}
 	w.replace(c)
-	w.monitorFuncs.Report(servers.WatchChanged{Service: w.service.Index, Server: w.server, IsOpen: true})
+	w.monitorFuncs.Report(servers.RestartWatchChanged{Service: w.service.Index, Server: w.server, IsOpen: true})
 	return true
 }
 
@@ -201,16 +201,16 @@ func (w *RestartWatch) dial(ctx context.Context) *net.TCPConn {
 	return nil
 }
 
-// connEnd is the end of a connection.
-type connEnd struct {
+// sentinelClose is the end of a connection.
+type sentinelClose struct {
 	conn *net.TCPConn
 	err  error
 }
 
-// chainRenewal is the state of extend.
-type chainRenewal struct {
+// sentinelRenewal is the state of extend.
+type sentinelRenewal struct {
 	*RestartWatch
-	ends      chan connEnd
+	ends      chan sentinelClose
 	lifetime  time.Duration // of the last connection that the server has closed by itself, or 0
 	askedAt   time.Time     // when the newer connection has sent its FIN, or zero
 	overlap   time.Duration // how long the remaining connection must outlive the candidate's handshake
@@ -223,7 +223,7 @@ type chainRenewal struct {
 func (w *RestartWatch) extend(ctx context.Context) (lastSeenAt time.Time) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := chainRenewal{RestartWatch: w, ends: make(chan connEnd), overlap: overlap}
+	r := sentinelRenewal{RestartWatch: w, ends: make(chan sentinelClose), overlap: overlap}
 	defer func() { _ = closeIfAny(r.candidate) }()
 	for _, conn := range w.chain().conns {
 		go w.awaitEnd(ctx, conn, r.ends)
@@ -253,7 +253,7 @@ func (w *RestartWatch) extend(ctx context.Context) (lastSeenAt time.Time) {
 }
 
 // remove takes a connection that has ended out of the chain, and plans its replacement.
-func (r *chainRenewal) remove(ended *net.TCPConn) {
+func (r *sentinelRenewal) remove(ended *net.TCPConn) {
 	c := r.chain()
 	r.overlap = overlap
 	r.due = time.After(0)
@@ -274,7 +274,7 @@ func (r *chainRenewal) remove(ended *net.TCPConn) {
 }
 
 // advance takes the next step towards a new connection of the chain.
-func (r *chainRenewal) advance(ctx context.Context) {
+func (r *sentinelRenewal) advance(ctx context.Context) {
 	switch c := r.chain(); {
 	case !r.askedAt.IsZero():
 		r.setUnresponsive(c.wasRenewed())
@@ -292,7 +292,7 @@ func (r *chainRenewal) advance(ctx context.Context) {
 }
 
 // askToClose sends a FIN on the newer connection, unless the server has just closed the older connection.
-func (r *chainRenewal) askToClose() {
+func (r *sentinelRenewal) askToClose() {
 	conns := r.chain().conns
 	if !isOpenAtServer(conns[0]) {
 		return // that end is about to arrive
@@ -302,7 +302,7 @@ func (r *chainRenewal) askToClose() {
 	r.due = time.After(finTimeout)
 }
 
-func (r *chainRenewal) openCandidate(ctx context.Context) {
+func (r *sentinelRenewal) openCandidate(ctx context.Context) {
 	if r.candidate = r.dial(ctx); r.candidate == nil {
 		r.due = time.After(redialAfter)
 		return
@@ -311,18 +311,18 @@ func (r *chainRenewal) openCandidate(ctx context.Context) {
 	r.due = time.After(r.overlap)
 }
 
-// setUnresponsive reports a change of connChain.isUnresponsive. The program may only be busy, so it keeps its clients. But the status
+// setUnresponsive reports a change of sentinelConnChain.isUnresponsive. The program may only be busy, so it keeps its clients. But the status
 // promises nothing meanwhile, and the program is no source for a copy.
 func (w *RestartWatch) setUnresponsive(is bool) {
 	if c := w.chain(); c.isUnresponsive != is {
 		c.isUnresponsive = is
 		w.setChain(c)
-		w.monitorFuncs.Report(servers.WatchChanged{Service: w.service.Index, Server: w.server, IsOpen: !is})
+		w.monitorFuncs.Report(servers.RestartWatchChanged{Service: w.service.Index, Server: w.server, IsOpen: !is})
 	}
 }
 
 // untilRenewal returns the time until the chain needs a new connection.
-func (r *chainRenewal) untilRenewal() time.Duration {
+func (r *sentinelRenewal) untilRenewal() time.Duration {
 	const never = 1 << 62
 	c := r.chain()
 	var wantedGap time.Duration
@@ -345,7 +345,7 @@ func (r *chainRenewal) untilRenewal() time.Duration {
 }
 
 // Challenge asks a server's program for a sign of life, because something suggests a restart that the watch has not seen. It does
-// not wait. If the program gives no sign, the watch reports servers.WatchChanged.
+// not wait. If the program gives no sign, the watch reports servers.RestartWatchChanged.
 func (w *RestartWatch) Challenge() {
 	select {
 	case w.challenges <- struct{}{}:
@@ -354,13 +354,13 @@ func (w *RestartWatch) Challenge() {
 }
 
 // awaitEnd discards what the server sends, and reports the end of the connection. It first introduces a new connection.
-func (w *RestartWatch) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- connEnd) {
+func (w *RestartWatch) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- sentinelClose) {
 	if infoOf(conn).Bytes_sent == 0 {
 		w.sendPreamble(conn)
 	}
 	_, err := io.Copy(io.Discard, conn)
 	select {
-	case ends <- connEnd{conn, err}:
+	case ends <- sentinelClose{conn, err}:
 	case <-ctx.Done():
 	}
 }
@@ -373,7 +373,7 @@ func (w *RestartWatch) sendPreamble(conn *net.TCPConn) {
 
 // showsReboot reports whether the server's kernel has answered a keep-alive by a RST, because it has lost the connection. A RST at
 // any other time comes from a program that has aborted the connection.
-func (e connEnd) showsReboot() bool {
+func (e sentinelClose) showsReboot() bool {
 	return errors.Is(e.err, unix.ECONNRESET) && infoOf(e.conn).Probes > 0
 }
 

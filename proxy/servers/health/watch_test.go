@@ -94,14 +94,14 @@ func (p *program) restart() {
 }
 
 // watchProgram runs the watch until the test ends, and returns a channel with the breaks of its chain.
-func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.WatchBroken) {
-	breaks := make(chan servers.WatchBroken, 100)
+func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.RestartWatchBroken) {
+	breaks := make(chan servers.RestartWatchBroken, 100)
 	cfg := configs.Service{Stateful: true, Ports: []configs.PortRange{{First: p.addr.Port(), Last: p.addr.Port()}}}
 	cfg.Health.Watch = true
 	m := NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Server: configs.Server{Address: p.addr.Addr()}}}}, MonitorFuncs{
 		Source: func(netip.Addr) netip.Addr { return netip.Addr{} },
 		Report: func(e servers.Event) {
-			if broken, isBreak := e.(servers.WatchBroken); isBreak {
+			if broken, isBreak := e.(servers.RestartWatchBroken); isBreak {
 				breaks <- broken
 			}
 		},
@@ -113,7 +113,7 @@ func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.WatchBroke
 }
 
 // awaitConnections waits until the program has accepted n more connections, while the chain stays whole.
-func (p *program) awaitConnections(t *testing.T, n int, breaks <-chan servers.WatchBroken) {
+func (p *program) awaitConnections(t *testing.T, n int, breaks <-chan servers.RestartWatchBroken) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()

@@ -27,20 +27,20 @@ const (
 	pause = 20 * time.Millisecond
 )
 
-// Client identifies a waiter by the addresses and ports of its packets.
-type Client struct{ From, To netip.AddrPort }
+// ClientTuple identifies a waiter by the addresses and ports of its packets.
+type ClientTuple struct{ From, To netip.AddrPort }
 
-// Servers lists the servers at which a waiter needs room. Each element is a server's ID + 1, or 0 if unused.
-type Servers [2]uint16
+// WantedServers lists the servers at which a waiter needs room. Each element is a server's ID + 1, or 0 if unused.
+type WantedServers [2]uint16
 
-// AnyServer are the Servers of a waiter that takes the first free place.
-var AnyServer Servers
+// AnyServer are the WantedServers of a waiter that takes the first free place.
+var AnyServer WantedServers
 
 // Waiter is a client with the packet that has met a limit.
 type Waiter struct {
-	Client  Client
+	Client  ClientTuple
 	Since   clock.Time
-	Servers Servers
+	Servers WantedServers
 	// IsHalfOpen means that the limit was reached during the client's handshake. Such a client is served before all SYNs.
 	IsHalfOpen bool
 
@@ -75,7 +75,7 @@ type Decision struct {
 // Queue is the queue of one service. The zero value is empty.
 type Queue struct {
 	line     []*entry // in the order of service
-	byClient map[Client]*entry
+	byClient map[ClientTuple]*entry
 
 	credit      int // offers that may exceed the room
 	pausedUntil time.Time
@@ -97,7 +97,7 @@ func (q *Queue) Add(w Waiter) {
 	p := q.byClient[w.Client]
 	if p == nil {
 		if q.byClient == nil {
-			q.byClient = map[Client]*entry{}
+			q.byClient = map[ClientTuple]*entry{}
 		}
 		p = &entry{Waiter: w}
 		q.byClient[w.Client] = p
@@ -122,7 +122,7 @@ func (q *Queue) Return(w Waiter, now time.Time) {
 
 // Settle removes a client whose connection has been established or has ended, and resumes paused offers. The client need not
 // be in the queue.
-func (q *Queue) Settle(client Client) {
+func (q *Queue) Settle(client ClientTuple) {
 	q.pausedUntil = time.Time{}
 	if p := q.byClient[client]; p != nil {
 		q.remove(p)
@@ -136,7 +136,7 @@ func (q *Queue) remove(p *entry) {
 
 // Step returns the decisions that are due. room returns how many more established connections some servers can have.
 // Call Step after the other methods, and every few milliseconds while the queue is needed.
-func (q *Queue) Step(now time.Time, limits Limits, room func(Servers) int) (decisions []Decision) {
+func (q *Queue) Step(now time.Time, limits Limits, room func(WantedServers) int) (decisions []Decision) {
 	q.removeSilent(now)
 	q.tidy()
 	if room(AnyServer) == 0 {

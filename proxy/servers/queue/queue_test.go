@@ -18,14 +18,16 @@ type fixture struct {
 	Queue
 	now    time.Time
 	limits Limits
-	room   map[Servers]int
+	room   map[WantedServers]int
 }
 
 func newFixture(t *testing.T) *fixture {
-	return &fixture{T: t, now: time.Unix(1e9, 0), limits: Limits{Length: 1000, Timeout: time.Minute}, room: map[Servers]int{}}
+	return &fixture{T: t, now: time.Unix(1e9, 0), limits: Limits{Length: 1000, Timeout: time.Minute}, room: map[WantedServers]int{}}
 }
 
-func client(n int) Client { return Client{From: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(n))} }
+func client(n int) ClientTuple {
+	return ClientTuple{From: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(n))}
+}
 
 func (f *fixture) syn(clients ...int) {
 	for _, n := range clients {
@@ -33,7 +35,7 @@ func (f *fixture) syn(clients ...int) {
 	}
 }
 
-func (f *fixture) ack(n int, at Servers, payload int) {
+func (f *fixture) ack(n int, at WantedServers, payload int) {
 	f.Add(Waiter{Client: client(n), Since: clock.Of(f.now), Servers: at, IsHalfOpen: true, Payload: payload})
 }
 
@@ -41,7 +43,7 @@ func (f *fixture) ack(n int, at Servers, payload int) {
 func (f *fixture) step(after time.Duration, room int) []Decision {
 	f.now = f.now.Add(after)
 	f.room[AnyServer] = room
-	return f.Step(f.now, f.limits, func(at Servers) int { return f.room[at] })
+	return f.Step(f.now, f.limits, func(at WantedServers) int { return f.room[at] })
 }
 
 func (f *fixture) want(after time.Duration, room int, want string) {
@@ -112,7 +114,7 @@ func TestReturnedOfferKeepsItsPlace(t *testing.T) {
 
 func TestHalfOpenWaiters(t *testing.T) {
 	s := newFixture(t)
-	a, b := Servers{1}, Servers{0, 2}
+	a, b := WantedServers{1}, WantedServers{0, 2}
 	s.syn(1, 2)
 	s.ack(3, a, 10)
 	s.ack(3, a, 0)
@@ -133,7 +135,7 @@ func TestHalfOpenWaiters(t *testing.T) {
 
 func TestWaiterWithTwoLegsIsNotStarved(t *testing.T) {
 	s := newFixture(t)
-	s.ack(1, Servers{1, 2}, 0)
+	s.ack(1, WantedServers{1, 2}, 0)
 	s.syn(2)
 	s.want(0, 1, "")
 }

@@ -24,15 +24,15 @@ type Service struct {
 	States     []Server                    // in the order of Servers
 	PrevUses   map[uint16]conn.ServerState // the data plane's state of each server in Former, by ID
 	Redundancy servers.Redundancy
-	Task       Task
+	Task       JoinTask
 	IsFrozen   bool      // the data plane forwards no new data of clients
 	FreezeID   string    // see servers.Group.FreezeID
 	ThawAt     time.Time // see servers.Group.ThawAt
 	IsDeciding bool      // a decision about its group waits for a health check, or for the disk
 	IsStandby  bool      // another gateway serves the virtual IP's first shard, and so decides
 
-	Intents         servers.Intents // see servers.Group.Intents
-	IntentsStoredAt time.Time       // see servers.Group.IntentsStoredAt
+	Intents         servers.WriteIntents // see servers.Group.Intents
+	IntentsStoredAt time.Time            // see servers.Group.IntentsStoredAt
 }
 
 // Server is the state of one server of a service.
@@ -52,21 +52,21 @@ type Server struct {
 	DataLoss       string             // the reason of servers.Group.Loss, or ""
 }
 
-// Task is what an operation wants the joiner to do with a service's connections. The zero value is nothing.
-type Task struct {
-	Kind   TaskKind
+// JoinTask is what an operation wants the joiner to do with a service's connections. The zero value is nothing.
+type JoinTask struct {
+	Kind   JoinTaskKind
 	Server uint16 // for Replay and SwitchOn: the ID of the server that returns
 }
 
-// TaskKind is the kind of a Task.
-type TaskKind uint8
+// JoinTaskKind is the kind of a JoinTask.
+type JoinTaskKind uint8
 
-// The kinds of a Task.
+// The kinds of a JoinTask.
 const (
-	NoTask TaskKind = iota
+	NoTask JoinTaskKind = iota
 	// Settle: each connection stops at its next boundary, before a freeze. With one leg it is parked there.
 	Settle
-	// Replay: the connections of a stateful service log in at Task.Server. Their new legs stay invisible.
+	// Replay: the connections of a stateful service log in at JoinTask.Server. Their new legs stay invisible.
 	Replay
 	// SwitchOn: the same, and the legs are switched on. The service must be frozen, and the server must not be out.
 	SwitchOn
@@ -75,13 +75,13 @@ const (
 )
 
 // Joins reports whether the task gives connections new legs.
-func (t Task) Joins() bool { return t.Kind != NoTask && t.Kind != Settle }
+func (t JoinTask) Joins() bool { return t.Kind != NoTask && t.Kind != Settle }
 
 // Of builds the snapshot of one service from its group's state machine. task is the task of a running operation. It is
 // overridden while a stale server is being brought back.
-func Of(s *catalog.Service, g *servers.Group, task Task, now time.Time) *Service {
+func Of(s *catalog.Service, g *servers.Group, task JoinTask, now time.Time) *Service {
 	if g.ReturnsTo(s.Index) && g.Returning() != servers.None {
-		task = Task{Kind: SwitchOn, Server: s.Servers[g.Returning()].ID}
+		task = JoinTask{Kind: SwitchOn, Server: s.Servers[g.Returning()].ID}
 	}
 	states := make([]Server, len(s.Servers))
 	for i := range states {

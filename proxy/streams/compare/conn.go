@@ -393,7 +393,7 @@ func (c *Conn) examine(now time.Time, r *Result) {
 // isGap reports whether the comparison stops at `at` only because the gateway has missed data: either the bytes there, or the
 // request that would show them to be an HTTP head. For a strict service it returns false, because the client waits at the
 // gate and needs a definite verdict.
-func (c *Conn) isGap(text [2][]byte, match Match, at uint32) bool {
+func (c *Conn) isGap(text [2][]byte, match MaskedComparison, at uint32) bool {
 	switch {
 	case c.rules.Strict || len(c.rules.Masks.all) == 0:
 		return false
@@ -452,7 +452,7 @@ func (c *Conn) unproven() (text [2][]byte) {
 
 // isComplete reports whether to stop waiting for more bytes at a difference: they could not make a mask match, or the wait
 // has timed out.
-func (c *Conn) isComplete(now time.Time, text [2][]byte, match Match) bool {
+func (c *Conn) isComplete(now time.Time, text [2][]byte, match MaskedComparison) bool {
 	if c.doubtedAt.IsZero() {
 		c.doubtedAt = now
 	}
@@ -480,7 +480,7 @@ func (c *Conn) awaitsCopies(text [2][]byte) bool {
 }
 
 // sameAt returns the verdict for texts that are equal under the masks.
-func (c *Conn) sameAt(text [2][]byte, from [2]int, match Match) *conn.Command {
+func (c *Conn) sameAt(text [2][]byte, from [2]int, match MaskedComparison) *conn.Command {
 	v := &c.compareEvent
 	verdict := c.verdict(conn.CommandSame)
 	for l := range text {

@@ -43,8 +43,8 @@ func (m Masks) hasOneForHeads() bool { return len(m.anywhere) < len(m.all) }
 // IsForHeads reports whether a mask applies only to the heads of HTTP responses.
 func IsForHeads(mask *regexp.Regexp) bool { return mask.SubexpIndex(headGroup) >= 0 }
 
-// Match tells how far two texts are equal under masks. Its positions are byte offsets, one for each text.
-type Match struct {
+// MaskedComparison tells how far two texts are equal under masks. Its positions are byte offsets, one for each text.
+type MaskedComparison struct {
 	// Equal is the position in each text up to which the texts match, apart from masked text. It lies inside masked text only
 	// as far as that text is identical.
 	Equal [2]int
@@ -68,9 +68,9 @@ type Match struct {
 //
 // A match that reaches the end of its text counts if no further bytes could change it, as with `id=\w+;`. Otherwise it counts
 // only if complete is true and the mask ends with fixed text, as `a.*;` does, because silence does not end masked text.
-func UnderMasks(masks []*regexp.Regexp, text [2][]byte, from [2]int, complete bool) Match {
-	m := Match{Equal: from, Masked: from}
-	d := difference{text: text, complete: complete}
+func UnderMasks(masks []*regexp.Regexp, text [2][]byte, from [2]int, complete bool) MaskedComparison {
+	m := MaskedComparison{Equal: from, Masked: from}
+	d := mismatchPosition{text: text, complete: complete}
 	for {
 		n := CommonPrefix(text[0][m.Equal[0]:], text[1][m.Equal[1]:])
 		m.Equal = [2]int{m.Equal[0] + n, m.Equal[1] + n}
@@ -92,7 +92,7 @@ func UnderMasks(masks []*regexp.Regexp, text [2][]byte, from [2]int, complete bo
 // Cover is one step of UnderMasks with complete texts. It returns the masked text that covers the difference at the
 // positions in at. This text does not begin before floor.
 func Cover(masks []*regexp.Regexp, text [2][]byte, floor, at [2]int) (begin, end [2]int, covered bool) {
-	d := difference{text: text, at: at, floor: floor, complete: true}
+	d := mismatchPosition{text: text, at: at, floor: floor, complete: true}
 	return d.cover(masks)
 }
 
@@ -112,8 +112,8 @@ func CommonPrefix(a, b []byte) (n int) {
 	return n
 }
 
-// difference is a pair of corresponding positions whose bytes differ.
-type difference struct {
+// mismatchPosition is a pair of corresponding positions whose bytes differ.
+type mismatchPosition struct {
 	text     [2][]byte
 	at       [2]int
 	floor    [2]int // end of the previous masked text; the next one cannot begin before it
@@ -131,7 +131,7 @@ type maskMatches struct {
 type maskedText struct{ group, begin, end int }
 
 // cover returns the corresponding positions before and after the masked text that covers the difference.
-func (d *difference) cover(masks []*regexp.Regexp) (begin, end [2]int, covered bool) {
+func (d *mismatchPosition) cover(masks []*regexp.Regexp) (begin, end [2]int, covered bool) {
 	if d.searches[0] == nil {
 		d.searches = [2][]maskMatches{make([]maskMatches, len(masks)), make([]maskMatches, len(masks))}
 	}
@@ -153,7 +153,7 @@ func (d *difference) cover(masks []*regexp.Regexp) (begin, end [2]int, covered b
 }
 
 // coverWith is cover for masked text a of the first text and b of the second one.
-func (d *difference) coverWith(a, b maskedText) (end [2]int, covered bool) {
+func (d *mismatchPosition) coverWith(a, b maskedText) (end [2]int, covered bool) {
 	containsDifference := a.end > d.at[0] || b.end > d.at[1]
 	if a.group != b.group || !containsDifference {
 		return end, false
@@ -173,7 +173,7 @@ func (d *difference) coverWith(a, b maskedText) (end [2]int, covered bool) {
 }
 
 // candidates returns the masked parts of one text that begin between the floor and the difference.
-func (d *difference) candidates(mask *regexp.Regexp, side int, last *maskMatches) (out []maskedText) {
+func (d *mismatchPosition) candidates(mask *regexp.Regexp, side int, last *maskMatches) (out []maskedText) {
 	text, at := d.text[side], d.at[side]
 	begin, end := max(at-maskReachBefore, 0), min(at+maskReachAfter, len(text))
 	// Where the window is cut out of the stream, ^ and $ match although no line begins or ends.
@@ -202,7 +202,7 @@ func (d *difference) candidates(mask *regexp.Regexp, side int, last *maskMatches
 }
 
 // acceptsLastMatch reports whether the match that reaches the end of a text counts.
-func (d *difference) acceptsLastMatch(mask *regexp.Regexp, text []byte) bool {
+func (d *mismatchPosition) acceptsLastMatch(mask *regexp.Regexp, text []byte) bool {
 	p := programOf(mask)
 	return d.complete && p.endsWithFixedText || p.endsWithFinalMatch(text)
 }

@@ -78,7 +78,7 @@ func TestUnderMasks(t *testing.T) {
 	} {
 		var text [2][]byte
 		var from [2]int
-		want := Match{Differs: c.differs}
+		want := MaskedComparison{Differs: c.differs}
 		for i, marked := range []string{c.a, c.b} {
 			text[i], from[i], want.Masked[i], want.Equal[i] = unmark(marked)
 		}
@@ -238,7 +238,7 @@ func FuzzUnderMasks(f *testing.F) {
 	number := regexp.MustCompile(`<(?P<masked>\d*)>`)
 	f.Fuzz(func(t *testing.T, a, b []byte, expr string, context uint8, complete bool) {
 		text, n := [2][]byte{a, b}, min(int(context), CommonPrefix(a, b))
-		run := func(mask *regexp.Regexp) Match {
+		run := func(mask *regexp.Regexp) MaskedComparison {
 			m := UnderMasks([]*regexp.Regexp{mask}, text, [2]int{n, n}, complete)
 			if min(m.Masked[0], m.Masked[1]) < n || !bytes.Equal(a[m.Masked[0]:m.Equal[0]], b[m.Masked[1]:m.Equal[1]]) {
 				t.Fatalf("%s: %+v is not equal after Masked", mask, m)

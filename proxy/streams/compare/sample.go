@@ -20,7 +20,7 @@ type DifferenceSample struct {
 }
 
 // excerpts returns DifferenceSample.Text for the difference at which a match has stopped.
-func excerpts(text [2][]byte, match Match) (parts [2][]byte) {
+func excerpts(text [2][]byte, match MaskedComparison) (parts [2][]byte) {
 	if !match.Differs {
 		return parts
 	}

@@ -26,7 +26,7 @@ func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
 	c.choice.RecordDrain(st)
 	c.recordSuitability(st)
 	n := c.need(st)
-	if st.IsUnsure && (n.IsWanted || n.Detaches || c.service.StopsClients()) {
+	if st.IsSeqUnknown && (n.IsWanted || n.Detaches || c.service.StopsClients()) {
 		c.conn.Probe(now)
 	}
 	c.cancelUnwanted(now, st, n)
@@ -163,7 +163,7 @@ func (c *trackedConn) begin(now time.Time, st *conn.StreamState, n pool.LegChang
 	case now.Before(c.choice.Retry.PausedTo()) && !maySkipPause:
 		c.awaitsBoundary = hasMissedOneBoundary
 		c.conn.WakeAt(c.choice.Retry.PausedTo())
-	case st.IsUnsure || st.PrimaryLeg().Ended && !n.Replaces:
+	case st.IsSeqUnknown || st.PrimaryLeg().Ended && !n.Replaces:
 		c.conn.WakeAt(now.Add(follow.RecheckLater))
 	case n.Rebalances && (target == nil || st.IsOwnServer(target.ID)):
 		c.choice.Stay(n, target)

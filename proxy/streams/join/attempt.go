@@ -36,7 +36,7 @@ type attempt struct {
 	server   *pool.Server
 	leg      int
 	replaces bool
-	stage    Stage // Connecting, InReplay or Replayed
+	stage    JoinStage // Connecting, InReplay or Replayed
 	replay   replay
 	prev     uint16 // ID of the primary's server
 
@@ -114,7 +114,7 @@ func (a *attempt) step(now time.Time, st *conn.StreamState, isHeldTooLong bool) 
 // replayRoom returns the receive window for a joining server during the replay. It is 0 for HTTP, which has no responses to
 // replay. The server then keeps the response to a repeated request in its own buffer until the window opens.
 func (a *attempt) replayRoom() uint32 {
-	if a.service.Config.Does().RetriesReads {
+	if a.service.Config.Traits().RetriesReads {
 		return 0
 	}
 	return maxUnmatched

@@ -38,19 +38,19 @@ const (
 // tooCostly is the reason why a connection cannot move after it has exceeded maxParts.
 const tooCostly session.JoinObstacle = "its client has sent more than 5 million lines or messages a second"
 
-// parseQuota counts the parts (see session.Session.Parts) that each client of a service has sent in the current period.
-type parseQuota struct {
+// parseRateLimit counts the parts (see session.Session.Parts) that each client of a service has sent in the current period.
+type parseRateLimit struct {
 	since time.Duration // conn.Tap.Time of the period's first tap. The daemon's own clock would count a backlog as a burst
 	parts map[clientnet.ID]int
 }
 
 // add counts the parts that a tap has had, and reports whether its client is within the limit.
-func (p *parseQuota) add(from netip.Addr, t *conn.Tap, parts int) (fits bool) {
+func (p *parseRateLimit) add(from netip.Addr, t *conn.Tap, parts int) (fits bool) {
 	if t.Kind != conn.TapRequest || parts <= ordinaryParts {
 		return true
 	}
 	if p.parts == nil || t.Time-p.since >= parsingPeriod {
-		*p = parseQuota{since: t.Time, parts: map[clientnet.ID]int{}}
+		*p = parseRateLimit{since: t.Time, parts: map[clientnet.ID]int{}}
 	}
 	client := clientnet.Of(from)
 	p.parts[client] += parts

@@ -27,7 +27,7 @@ const unreadable session.JoinObstacle = "the session keys or the gateway's versi
 // checkpointState is the content of Checkpoint.State. It lacks a running join, which the importer cancels.
 type checkpointState struct {
 	session []byte
-	streams [2]follow.Stream
+	streams [2]follow.StreamReassembler
 	held    follow.SegmentQueue
 	noRetry []string // locations of servers, because each gateway has its own IDs
 	reason  FailureReason

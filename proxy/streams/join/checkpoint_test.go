@@ -16,7 +16,7 @@ func TestCheckpointKeepsEachField(t *testing.T) {
 		return q
 	}
 	sample := checkpointState{
-		session: []byte("session"), streams: [2]follow.Stream{{Next: 1, Ahead: waiting(2, "a")}, {Next: 3, Ahead: waiting(4, "b")}},
+		session: []byte("session"), streams: [2]follow.StreamReassembler{{Next: 1, Ahead: waiting(2, "a")}, {Next: 3, Ahead: waiting(4, "b")}},
 		held: waiting(5, "c"), noRetry: []string{"192.0.2.1 80"}, reason: "reason", isTrial: true, joins: 6,
 		failedServers: resume.FailedServers{Count: 7, At: 8}, balancedOn: 9,
 	}

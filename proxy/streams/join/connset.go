@@ -12,21 +12,21 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// connSet has the followed connections of one service, and passes the changes of the service's state on to them.
-type connSet struct {
+// serviceConns has the followed connections of one service, and passes the changes of the service's state on to them.
+type serviceConns struct {
 	service    *pool.Service
 	conns      map[*trackedConn]struct{}
 	isStandby  [configs.MaxShards]bool // by the number of the shard
 	counters   Counters
-	parseQuota parseQuota
+	parseQuota parseRateLimit
 	isDecided  bool // follow has set the first real state
 }
 
-func newConnSet(described *catalog.Service, plane DataPlane) *connSet {
-	r := &connSet{service: pool.New(described, plane), conns: map[*trackedConn]struct{}{}}
+func newConnSet(described *catalog.Service, plane DataPlane) *serviceConns {
+	r := &serviceConns{service: pool.New(described, plane), conns: map[*trackedConn]struct{}{}}
 	r.counters.Failed = map[FailureReason]uint64{}
-	r.counters.Saved = map[uint16]uint64{}
-	r.counters.Standings = map[RiskReason]int{}
+	r.counters.SavedRequests = map[uint16]uint64{}
+	r.counters.ConnsByStage = map[RiskReason]int{}
 	if described.Config.Session.Framing == configs.FramingHTTP {
 		r.counters.Responses = make([]session.ResponseCounts, len(described.Servers))
 	}
@@ -34,7 +34,7 @@ func newConnSet(described *catalog.Service, plane DataPlane) *connSet {
 }
 
 // markAllDue schedules advance for each connection.
-func (s *connSet) markAllDue() {
+func (s *serviceConns) markAllDue() {
 	for c := range s.conns {
 		c.conn.MarkDue()
 	}
@@ -52,10 +52,10 @@ func hasNews(was, now *state.Service) bool {
 }
 
 // follow replaces the service's state.
-func (s *connSet) follow(now *state.Service) {
+func (s *serviceConns) follow(now *state.Service) {
 	was := s.service.Service
 	s.service.Service = now
-	for i, each := range s.service.Members {
+	for i, each := range s.service.ServerStates {
 		if each.ID == now.Servers[i].ID {
 			s.followServer(each, was.States[i].Use, now.States[i].Use)
 		} else {
@@ -72,7 +72,7 @@ func (s *connSet) follow(now *state.Service) {
 }
 
 // followServer handles a change of a server's state. A server that comes up may be tried again at once.
-func (s *connSet) followServer(of *pool.Server, was, now conn.ServerState) {
+func (s *serviceConns) followServer(of *pool.Server, was, now conn.ServerState) {
 	if was == now || was.IsFailing() && now.IsFailing() {
 		return
 	}
@@ -87,7 +87,7 @@ func (s *connSet) followServer(of *pool.Server, was, now conn.ServerState) {
 
 // setGone records whether a server's program seems to have exited. If the exit is new, it notes that in each connection's
 // outlived list, and returns true.
-func (s *connSet) setGone(of *pool.Server, isGone bool) (isNews bool) {
+func (s *serviceConns) setGone(of *pool.Server, isGone bool) (isNews bool) {
 	isNews = isGone && !of.IsGone
 	of.IsGone = isGone
 	if !isNews {
@@ -112,7 +112,7 @@ func hasReturn(was, now *state.Service) bool {
 }
 
 // rebalance makes each HTTP connection choose its server anew for its next request (H9).
-func (s *connSet) rebalance() {
+func (s *serviceConns) rebalance() {
 	s.service.ResetSchedule()
 	for c := range s.conns {
 		c.choice.MustRebalance = true
@@ -121,7 +121,7 @@ func (s *connSet) rebalance() {
 
 // beginAnew resets all backoffs, queues and NoRetry lists of the service, so that an operator's command tries every join
 // again.
-func (s *connSet) beginAnew() {
+func (s *serviceConns) beginAnew() {
 	s.service.BeginAnew()
 	for c := range s.conns {
 		c.choice.BeginAnew()

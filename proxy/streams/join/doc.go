@@ -8,7 +8,7 @@
 // what the connection needs, and sends the missing commands. So a lost command or event only causes a delay. The package does
 // no I/O, and only Run reads a clock.
 //
-// This package follows, replays and switches on. Its subpackages, which do not import it, have the rest:
+// This package runs the steps of a join. Its subpackages, which do not import it, have the rest:
 //   - follow has what the daemon has seen of a connection, and schedules the connection's next check.
 //   - pool chooses the server for a new leg, and queues the connection while no server has room.
 //   - resume has the rules for HTTP: repeating requests, probing a leg, and detaching an idle connection.

@@ -30,7 +30,7 @@ func (j *Joiner) Tap(t *conn.Tap) {
 	defer panics.Contain(func() { j.table.giveUpAfterPanic(c) })
 	c.recordTap(t)
 	j.table.keepWithinBudget(c)
-	c.recordStanding()
+	c.updateStateCounts()
 	j.table.recordChange(c)
 	if c.service.Resumes() {
 		c.http.RecordTap(t)
@@ -112,7 +112,7 @@ func (j *Joiner) Diverged(id conn.ID) {
 	defer j.mu.Unlock()
 	if c := j.table.find(id); c != nil && !c.service.Config.Stateful {
 		c.conn.Session.RecordDivergence()
-		c.recordStanding()
+		c.updateStateCounts()
 		j.table.recordChange(c)
 	}
 }

@@ -57,12 +57,12 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 	}
 	st, _ := j.config.Plane.Progress(id)
 	c.recordPeers(&st)
-	if st.IsUnsure {
+	if st.IsSeqUnknown {
 		c.conn.Held = follow.SegmentQueue{} // the data plane must learn the client's numbers from the client's own segments
 		c.requests.DropDigests()
 	}
 	j.table.keepWithinBudget(c)
-	c.recordStanding()
+	c.updateStateCounts()
 	return nil
 }
 

@@ -50,16 +50,16 @@ func (p *connPauser) needsPortCheck(st *conn.StreamState) bool {
 	switch {
 	case !st.PrimaryLeg().Ended:
 		return false
-	case p.service.Config.Does().RetriesReads:
+	case p.service.Config.Traits().RetriesReads:
 		return (cause == follow.Unchecked || cause == follow.InCheck) && p.requests.EndsLongDownload(st)
 	}
-	couldMove := p.conn.CanJoinNow() && p.service.Config.Does().MovesOnFailure
+	couldMove := p.conn.CanJoinNow() && p.service.Config.Traits().MovesOnFailure
 	return couldMove && cause != follow.OnPurpose && cause != follow.Exited
 }
 
 // mustPark reports whether a freeze parks the connection at its next boundary.
 func (p *connPauser) mustPark(st *conn.StreamState) bool {
-	serviceParks := p.service.StopsClients() && p.service.Config.Does().MovesOnDrain
+	serviceParks := p.service.StopsClients() && p.service.Config.Traits().MovesOnDrain
 	return serviceParks && p.conn.Session.Obstacle() == "" && !st.IsClosing
 }
 
@@ -153,7 +153,7 @@ func (p *connPauser) returnRepeated(forwarded uint32) {
 	for p.conn.HasHeldRequest() && conn.Before(p.conn.Held.First().Seq, forwarded) {
 		segment := p.conn.Held.Pop()
 		n := min(len(segment.Data), int(forwarded-segment.Seq))
-		_ = p.conn.Plane.Return(p.conn.ID, conn.Segment{Seq: segment.Seq, Data: segment.Data[:n]}) // if lost, the client retransmits
+		_ = p.conn.Plane.Reinject(p.conn.ID, conn.Segment{Seq: segment.Seq, Data: segment.Data[:n]}) // if lost, the client retransmits
 		if segment.Seq, segment.Data = segment.Seq+uint32(n), segment.Data[n:]; len(segment.Data) > 0 || segment.FIN {
 			p.conn.Held.Add(segment)
 		}
@@ -188,7 +188,7 @@ func (p *connPauser) returnHeld(now time.Time, mustRest bool) {
 			}
 			return
 		}
-		_ = p.conn.Plane.Return(p.conn.ID, p.conn.Held.Pop()) // after an error, the client retransmits
+		_ = p.conn.Plane.Reinject(p.conn.ID, p.conn.Held.Pop()) // after an error, the client retransmits
 		p.heldSince = time.Time{}
 		if mustRest && isFollowed {
 			return

@@ -24,12 +24,12 @@ type Joiner struct {
 	config *Config
 
 	mu        sync.Mutex // guards all that the fields below point to
-	table     *table
+	table     *trackedConnTable
 	scheduler *follow.Scheduler
 	http      *resume.SharedState
 }
 
-// New returns a Joiner. All servers count as down until Follow says otherwise.
+// New returns a Joiner. All servers count as down until UpdateService says otherwise.
 func New(config Config) *Joiner {
 	if config.Budget == nil {
 		config.Budget = &MemoryBudget{Limit: math.MaxInt}
@@ -79,19 +79,19 @@ func (j *Joiner) Tick(now time.Time) (next time.Time) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.scheduler.ExpireTimers(now)
-	next = j.http.Review(now)
+	next = j.http.Tick(now)
 	for n := 0; n < maxBatch && j.scheduler.HasDue(); n++ {
 		if id, isFollowed := j.scheduler.PopDue(); isFollowed {
 			j.advanceAndAccount(now, j.table.find(id))
 		}
 	}
 	for _, r := range j.table.connSets {
-		again, hasWorsened := r.service.Line.WatchCrowding(now, len(r.conns))
+		again, hasWorsened := r.service.WaitQueue.CheckOverload(now, len(r.conns))
 		if hasWorsened {
 			r.markAllDue()
 		}
 		next = follow.Earliest(next, again)
-		for _, server := range r.service.Members {
+		for _, server := range r.service.ServerStates {
 			next = follow.Earliest(next, server.Admit(now, j.scheduler))
 		}
 	}
@@ -115,7 +115,7 @@ func (j *Joiner) advanceAndAccount(now time.Time, c *trackedConn) {
 		return
 	}
 	j.table.keepWithinBudget(c)
-	c.recordStanding()
+	c.updateStateCounts()
 	if len(c.choice.Retry.NoRetry) != c.exportedNoRetry || c.conn.Session.Obstacle() != prevObstacle {
 		j.table.recordChange(c)
 	}
@@ -123,14 +123,14 @@ func (j *Joiner) advanceAndAccount(now time.Time, c *trackedConn) {
 
 // countFailover is resume.SharedState.OnFailover.
 func (j *Joiner) countFailover(f conn.Failover, requests int) {
-	j.table.connSets[f.Service].counters.Saved[f.From] += uint64(requests)
+	j.table.connSets[f.Service].counters.SavedRequests[f.From] += uint64(requests)
 	if f.From != f.To && j.config.OnFailover != nil {
 		j.config.OnFailover(f)
 	}
 }
 
 // change calls do on a service under the lock. If do returns true, all connections of the service are checked again.
-func (j *Joiner) change(id uint16, do func(*connSet) (hasChanged bool)) {
+func (j *Joiner) change(id uint16, do func(*serviceConns) (hasChanged bool)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if r := j.table.connSets[id]; r != nil && do(r) {
@@ -138,14 +138,14 @@ func (j *Joiner) change(id uint16, do func(*connSet) (hasChanged bool)) {
 	}
 }
 
-// Follow gives the Joiner a new state of a service. It ignores a service without a session. Call it from a single goroutine,
+// UpdateService gives the Joiner a new state of a service. It ignores a service without a session. Call it from a single goroutine,
 // after the data plane has got the state. Skip no state, or the Joiner could miss that a server went down and came back.
-func (j *Joiner) Follow(now *state.Service) {
+func (j *Joiner) UpdateService(now *state.Service) {
 	r := j.table.connSets[now.ID]
 	if r == nil || !hasNews(r.service.Service, now) { // checked without the lock, because most states change nothing relevant
 		return
 	}
-	j.change(now.ID, func(r *connSet) bool {
+	j.change(now.ID, func(r *serviceConns) bool {
 		was := r.service.Service
 		r.follow(now)
 		if now.StopsClients() != was.StopsClients() {
@@ -158,7 +158,7 @@ func (j *Joiner) Follow(now *state.Service) {
 // SetStandby sets whether another gateway serves one shard of a service. If so, the Joiner forgets that shard's connections,
 // and ignores their taps.
 func (j *Joiner) SetStandby(serviceShard conn.ServiceShard, isStandby bool) {
-	j.change(serviceShard.Service(), func(r *connSet) bool {
+	j.change(serviceShard.Service(), func(r *serviceConns) bool {
 		r.isStandby[serviceShard.Shard()] = isStandby
 		for c := range r.conns {
 			if isStandby && c.shard == serviceShard.Shard() {
@@ -173,8 +173,8 @@ func (j *Joiner) SetStandby(serviceShard conn.ServiceShard, isStandby bool) {
 // CloseIdle begins a graceful stop: from now on, each HTTP connection is closed as soon as it is between two requests.
 func (j *Joiner) CloseIdle() {
 	for id := range j.table.connSets {
-		j.change(id, func(r *connSet) bool {
-			r.service.ClosesIdle = r.service.Config.Does().RetriesReads
+		j.change(id, func(r *serviceConns) bool {
+			r.service.ClosesIdle = r.service.Config.Traits().RetriesReads
 			return r.service.ClosesIdle
 		})
 	}
@@ -192,8 +192,8 @@ func (j *Joiner) Counters(serviceID uint16) (Counters, bool) {
 	counters := r.counters
 	counters.Sessions = len(r.conns)
 	counters.Failed = maps.Clone(counters.Failed)
-	counters.Saved = maps.Clone(counters.Saved)
-	counters.Standings = maps.Clone(counters.Standings)
+	counters.SavedRequests = maps.Clone(counters.SavedRequests)
+	counters.ConnsByStage = maps.Clone(counters.ConnsByStage)
 	counters.Responses = slices.Clone(counters.Responses)
 	return counters, true
 }
@@ -222,7 +222,7 @@ func (j *Joiner) Report(id conn.ID) (Report, bool) {
 
 // Activity returns what the servers are doing for a connection, given that the client's bytes were forwarded up to
 // requestEnd (see follow.Conn.Activity).
-func (j *Joiner) Activity(id conn.ID, requestEnd uint32) session.Activity {
+func (j *Joiner) Activity(id conn.ID, requestEnd uint32) session.ServerActivity {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if c := j.table.find(id); c != nil {

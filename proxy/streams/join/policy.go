@@ -10,9 +10,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// policy decides when one connection needs a new leg. The service's mode selects one of four types: statefulPolicy,
+// joinPolicy decides when one connection needs a new leg. The service's mode selects one of four types: statefulPolicy,
 // mirrorPolicy, movePolicy and resume.Policy.
-type policy interface {
+type joinPolicy interface {
 	// WatchServer reports whether the connection's only server has failed. With two legs the data plane fails over by itself,
 	// so the result is false. Each advance calls it once.
 	WatchServer(now time.Time, st *conn.StreamState) (hasFailed bool)
@@ -145,7 +145,7 @@ func (p *movePolicy) Need(st *conn.StreamState) pool.LegChange {
 	case s.StopsClients(), p.conn.MayAwaitFIN(st):
 		return pool.LegChange{}
 	case use == conn.ServerDrained && !p.conn.Parking.MayEndResponse(leg):
-	case hasFailed && s.Config.Does().MovesOnFailure:
+	case hasFailed && s.Config.Traits().MovesOnFailure:
 	default:
 		return pool.LegChange{}
 	}

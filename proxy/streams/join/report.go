@@ -9,8 +9,8 @@ import (
 // Report describes whether a connection could move to another server, and how far its join is. It contains no payload.
 type Report struct {
 	conn.ID
-	Stage    Stage
-	Position session.Position
+	Stage    JoinStage
+	Position session.ExchangePosition
 	Obstacle session.JoinObstacle // why no other server could continue the session; if empty, only Position matters
 	// Resumable means that the connection has open requests, and that another server may repeat them.
 	Resumable bool
@@ -73,7 +73,7 @@ func (c *trackedConn) describe(end uint32, hasGap bool) Report {
 	return r
 }
 
-func (c *trackedConn) stage(st *conn.StreamState) Stage {
+func (c *trackedConn) stage(st *conn.StreamState) JoinStage {
 	switch n := c.need(st); {
 	case !n.IsWanted:
 		return NeedsNothing
@@ -87,10 +87,10 @@ func (c *trackedConn) stage(st *conn.StreamState) Stage {
 	return Waiting
 }
 
-// recordStanding updates Counters.Standings for a connection of a service with one leg. It runs after every tap, so it avoids
+// updateStateCounts updates Counters.Standings for a connection of a service with one leg. It runs after every tap, so it avoids
 // reading the data plane's state. That state would add obstacles only after a server has failed.
-func (c *trackedConn) recordStanding() {
-	if !c.service.Config.Does().MovesOnDrain {
+func (c *trackedConn) updateStateCounts() {
+	if !c.service.Config.Traits().MovesOnDrain {
 		return
 	}
 	const hasGap = false

@@ -47,15 +47,15 @@ type Result struct {
 	IsBalancing     bool          // the leg was for the next request of an HTTP connection, and nothing has failed
 }
 
-// Stage is the progress of a connection towards the new leg that it needs.
-type Stage uint8
+// JoinStage is the progress of a connection towards the new leg that it needs.
+type JoinStage uint8
 
 // The stages of a connection.
 const (
-	NeedsNothing Stage = iota
-	CannotJoin         // Report.Obstacle or Report.Failure says why
-	NoServer           // no other server is up
-	Waiting            // in a queue, or backing off after Report.Failure
+	NeedsNothing JoinStage = iota
+	CannotJoin             // Report.Obstacle or Report.Failure says why
+	NoServer               // no other server is up
+	Waiting                // in a queue, or backing off after Report.Failure
 	Connecting
 	InReplay
 	Replayed // waiting for a boundary, or for an operator's command to reach the switch-on
@@ -71,13 +71,13 @@ type RiskReason struct {
 
 // Counters are a service's join statistics since the daemon started.
 type Counters struct {
-	Joined       uint64
-	Failed       map[FailureReason]uint64
-	Saved        map[uint16]uint64 // requests that another server has answered or continued, by the former server's ID
-	Differences  ResumeMismatches
-	Sessions     int                // connections that are followed now
-	JournalBytes int                // memory that these sessions use
-	Standings    map[RiskReason]int // with one leg: number of sessions that could not move now, by reason
+	Joined        uint64
+	Failed        map[FailureReason]uint64
+	SavedRequests map[uint16]uint64 // requests that another server has answered or continued, by the former server's ID
+	Differences   ResumeMismatches
+	Sessions      int                // connections that are followed now
+	JournalBytes  int                // memory that these sessions use
+	ConnsByStage  map[RiskReason]int // with one leg: number of sessions that could not move now, by reason
 
 	Responses []session.ResponseCounts // only with HTTP: for each server, in the order of the service
 }
@@ -94,8 +94,8 @@ func (c *Counters) countStanding(riskReason RiskReason, change int) {
 	if riskReason == (RiskReason{}) {
 		return
 	}
-	c.Standings[riskReason] += change
-	if c.Standings[riskReason] == 0 {
-		delete(c.Standings, riskReason)
+	c.ConnsByStage[riskReason] += change
+	if c.ConnsByStage[riskReason] == 0 {
+		delete(c.ConnsByStage, riskReason)
 	}
 }

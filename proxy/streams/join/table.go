@@ -12,19 +12,19 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// table has all connections that the Joiner follows. It adds and removes them, keeps their memory within the budget, and
+// trackedConnTable has all connections that the Joiner follows. It adds and removes them, keeps their memory within the budget, and
 // knows which checkpoints are out of date.
-type table struct {
+type trackedConnTable struct {
 	config    *Config
 	scheduler *follow.Scheduler
 	http      *resume.SharedState
-	connSets  map[uint16]*connSet     // by the service's ID; the map itself is constant
-	conns     map[uint32]*trackedConn // by slot
-	changed   []*trackedConn          // connections whose last checkpoint is out of date
+	connSets  map[uint16]*serviceConns // by the service's ID; the map itself is constant
+	conns     map[uint32]*trackedConn  // by slot
+	changed   []*trackedConn           // connections whose last checkpoint is out of date
 }
 
-func newTable(config *Config, scheduler *follow.Scheduler, http *resume.SharedState) *table {
-	t := &table{config: config, scheduler: scheduler, http: http, connSets: map[uint16]*connSet{}, conns: map[uint32]*trackedConn{}}
+func newTable(config *Config, scheduler *follow.Scheduler, http *resume.SharedState) *trackedConnTable {
+	t := &trackedConnTable{config: config, scheduler: scheduler, http: http, connSets: map[uint16]*serviceConns{}, conns: map[uint32]*trackedConn{}}
 	for _, s := range config.Services {
 		t.connSets[s.ID] = newConnSet(s, config.Plane)
 	}
@@ -32,7 +32,7 @@ func newTable(config *Config, scheduler *follow.Scheduler, http *resume.SharedSt
 }
 
 // find returns the connection with an ID, or nil.
-func (t *table) find(id conn.ID) *trackedConn {
+func (t *trackedConnTable) find(id conn.ID) *trackedConn {
 	if c := t.conns[id.Slot]; c != nil && c.conn.ID == id {
 		return c
 	}
@@ -40,7 +40,7 @@ func (t *table) find(id conn.ID) *trackedConn {
 }
 
 // add starts tracking a connection, and removes any earlier connection in the same slot.
-func (t *table) add(id conn.ID, r *connSet, first [2]uint32) *trackedConn {
+func (t *trackedConnTable) add(id conn.ID, r *serviceConns, first [2]uint32) *trackedConn {
 	if prev := t.conns[id.Slot]; prev != nil {
 		t.remove(prev)
 	}
@@ -59,14 +59,14 @@ func (t *table) add(id conn.ID, r *connSet, first [2]uint32) *trackedConn {
 	return c
 }
 
-func (t *table) shardOf(id conn.ID) uint8 {
+func (t *trackedConnTable) shardOf(id conn.ID) uint8 {
 	if t.config.ShardOf == nil {
 		return 0
 	}
 	return t.config.ShardOf(id)
 }
 
-func (t *table) remove(c *trackedConn) {
+func (t *trackedConnTable) remove(c *trackedConn) {
 	c.stopJoining()
 	c.conn.Session.Abandon(hasEnded) // this erases the passwords
 	c.meter.Log.Flush()
@@ -83,7 +83,7 @@ func (t *table) remove(c *trackedConn) {
 
 // awaitEndEvent handles a connection that has ended in the data plane before Ended was called. A connection with an unanswered
 // request stays until that call, because its failure would not be counted otherwise.
-func (t *table) awaitEndEvent(c *trackedConn) {
+func (t *trackedConnTable) awaitEndEvent(c *trackedConn) {
 	if c.isClientWaiting() || c.meter.Log.NeedsEndEvent() {
 		c.stopJoining()
 	} else {
@@ -93,7 +93,7 @@ func (t *table) awaitEndEvent(c *trackedConn) {
 
 // giveUpAfterPanic drops a connection's session, so that the connection continues with its present servers. If even that
 // panics, nothing could release a held request, so the client gets a reset.
-func (t *table) giveUpAfterPanic(c *trackedConn) {
+func (t *trackedConnTable) giveUpAfterPanic(c *trackedConn) {
 	switch {
 	case c.conn.IsRemoved():
 	case c.hasPanicked:
@@ -109,7 +109,7 @@ func (t *table) giveUpAfterPanic(c *trackedConn) {
 // keepWithinBudget frees memory if a connection's growth has exceeded the budget. It drops the sessions of the client that
 // uses most, so that one greedy client cannot take failover away from all others (H11). Finding that client means scanning
 // all connections, so a sixteenth of the budget is freed at once.
-func (t *table) keepWithinBudget(c *trackedConn) {
+func (t *trackedConnTable) keepWithinBudget(c *trackedConn) {
 	if c.charge() {
 		return
 	}
@@ -138,7 +138,7 @@ func (t *table) keepWithinBudget(c *trackedConn) {
 
 // largestFirst returns the connections that use memory, those of the heaviest client first. A client's usage is summed per
 // service, because the client may be a proxy in front of all services.
-func (t *table) largestFirst() []clientnet.Ranked[*trackedConn] {
+func (t *trackedConnTable) largestFirst() []clientnet.RankedItem[*trackedConn] {
 	type client struct {
 		service *pool.Service
 		from    clientnet.ID
@@ -149,7 +149,7 @@ func (t *table) largestFirst() []clientnet.Ranked[*trackedConn] {
 }
 
 // recordChange marks the connection's checkpoint as outdated. Changed returns a new checkpoint once the connection is idle.
-func (t *table) recordChange(c *trackedConn) {
+func (t *trackedConnTable) recordChange(c *trackedConn) {
 	if !t.config.TracksChanges {
 		return
 	}

@@ -23,18 +23,18 @@ type trackedConn struct {
 	config     *Config
 	scheduler  *follow.Scheduler
 	service    *pool.Service
-	counters   *Counters   // shared by the service's connections
-	parseQuota *parseQuota // shared by the service's connections
+	counters   *Counters       // shared by the service's connections
+	parseQuota *parseRateLimit // shared by the service's connections
 	client     netip.Addr
 	shard      uint8
 
 	conn     *follow.Conn
 	choice   *pool.ServerChoice
 	requests *resume.OpenRequests
-	policy   policy
+	policy   joinPolicy
 	http     *resume.Policy // exists in every mode, because a reload or a stop can leave any service with detached connections
 	hold     connPauser
-	meter    meter.Meter
+	meter    meter.RequestMeter
 
 	attempt        *attempt      // the running join, or nil
 	failure        FailureReason // why the last join has failed, or ""
@@ -61,7 +61,7 @@ const (
 )
 
 // newPolicy returns the policy for the mode of the connection's service.
-func (c *trackedConn) newPolicy() policy {
+func (c *trackedConn) newPolicy() joinPolicy {
 	switch c.service.Config.Mode() {
 	case configs.ModeStateful:
 		return &statefulPolicy{service: c.service, choice: c.choice}

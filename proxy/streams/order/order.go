@@ -48,7 +48,7 @@ type Counts struct {
 type TokenHolder struct {
 	ID       conn.ID
 	State    conn.TokenState
-	Activity session.Activity
+	Activity session.ServerActivity
 	ActiveAt time.Duration // when data have last passed, or State has last changed
 }
 

@@ -16,8 +16,8 @@ const start = time.Hour
 
 // packet returns a packet of a connection. The tens of its slot are its client's address.
 func packet(slot, seq uint32, size int) Packet {
-	early := conn.EarlySegment{ID: conn.ID{Slot: slot}, Segment: conn.Segment{Seq: seq, Data: make([]byte, size)}}
-	return Packet{EarlySegment: early, Client: netip.AddrFrom4([4]byte{10, 0, 0, byte(slot / 10)})}
+	early := conn.DeferredSegment{ID: conn.ID{Slot: slot}, Segment: conn.Segment{Seq: seq, Data: make([]byte, size)}}
+	return Packet{DeferredSegment: early, Client: netip.AddrFrom4([4]byte{10, 0, 0, byte(slot / 10)})}
 }
 
 // TestEndOfTurn lets a connection wait for a holder with which nothing happens any more.
@@ -25,7 +25,7 @@ func TestEndOfTurn(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		state    conn.TokenState
-		activity session.Activity
+		activity session.ServerActivity
 		after    time.Duration
 		action   Action
 		probes   int

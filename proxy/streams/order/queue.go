@@ -13,13 +13,13 @@ const (
 	maxBytes = 32 << 20
 	// share limits a connection to this fraction of the free memory, so that uploads leave room for short requests.
 	share = 16
-	// packetOverhead is the memory of a packet without its payload in bytes, about.
+	// packetOverhead is the approximate size of a packet without its payload, in bytes.
 	packetOverhead = 256
 )
 
 // Packet is a client's segment that has come before its connection's time slice.
 type Packet struct {
-	conn.EarlySegment
+	conn.DeferredSegment
 	Client netip.Addr
 	Since  time.Duration // when it began to wait
 }

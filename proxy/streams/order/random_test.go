@@ -44,7 +44,7 @@ type client struct {
 
 func (c *client) answered() int { return min(len(c.replies[0]), len(c.replies[1])) }
 
-func (c *client) activity() session.Activity {
+func (c *client) activity() session.ServerActivity {
 	switch {
 	case c.habit == unframed:
 		return session.Unframed

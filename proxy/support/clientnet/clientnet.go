@@ -36,22 +36,22 @@ const ReserveRatio = 32
 // refused first, nothing has to be taken back, and a proxy from which all clients come can still use 97 %.
 func MayTake(held, free int) bool { return free > held/ReserveRatio }
 
-// Ranked is an item in the result of HeaviestFirst.
-type Ranked[Item any] struct {
+// RankedItem is an item in the result of HeaviestFirst.
+type RankedItem[Item any] struct {
 	Item Item
 	Left int // the weight of this item and of its owner's later items
 }
 
 // HeaviestFirst sorts items into the order of eviction. The next item is always the heaviest item of the owner with the
 // largest remaining total. So a flood displaces only its own items.
-func HeaviestFirst[Item any, Owner comparable](items []Item, ownerOf func(Item) Owner, weightOf func(Item) int) []Ranked[Item] {
-	ranked := make([]Ranked[Item], 0, len(items))
+func HeaviestFirst[Item any, Owner comparable](items []Item, ownerOf func(Item) Owner, weightOf func(Item) int) []RankedItem[Item] {
+	ranked := make([]RankedItem[Item], 0, len(items))
 	sums := map[Owner]int{}
 	for _, item := range slices.SortedFunc(slices.Values(items), func(a, b Item) int { return cmp.Compare(weightOf(a), weightOf(b)) }) {
 		owner := ownerOf(item)
 		sums[owner] += weightOf(item)
-		ranked = append(ranked, Ranked[Item]{item, sums[owner]})
+		ranked = append(ranked, RankedItem[Item]{item, sums[owner]})
 	}
-	slices.SortFunc(ranked, func(a, b Ranked[Item]) int { return cmp.Compare(b.Left, a.Left) })
+	slices.SortFunc(ranked, func(a, b RankedItem[Item]) int { return cmp.Compare(b.Left, a.Left) })
 	return ranked
 }

@@ -53,7 +53,7 @@ type ServiceSetup struct {
 	Key           string // identifies the service in messages, see catalog.Service
 	Destinations  []netip.Addr
 	Ports         []configs.PortRange
-	Balancers     configs.Balancers
+	Balancers     configs.TrustedProxies
 	SendsAsClient bool // it has source: client
 	IsSSH, IsFTP  bool
 	IsPlain       bool // it has neither SSH nor TLS

@@ -31,7 +31,7 @@ type Handler struct {
 	isImplicit bool        // clients begin with a TLS handshake
 
 	warnedAt  atomic.Pointer[time.Time]
-	idlePorts idlePorts
+	idlePorts unusedPassivePorts
 
 	probesMu sync.Mutex
 	probes   map[uint16]*greetingProbe // the latest probe of each server

@@ -10,15 +10,15 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// idlePorts has the passive ports of the sessions that wait for their next command or data connection. The servers usually see only
+// unusedPassivePorts has the passive ports of the sessions that wait for their next command or data connection. The servers usually see only
 // the gateway's address, so they cannot keep one client from holding all ports. Its methods may be called concurrently.
-type idlePorts struct {
+type unusedPassivePorts struct {
 	mu  sync.Mutex
-	all map[*idlePort]bool
+	all map[*unusedPassivePort]bool
 }
 
-// idlePort is a passive port that no transfer uses yet.
-type idlePort struct {
+// unusedPassivePort is a passive port that no transfer uses yet.
+type unusedPassivePort struct {
 	holder   clientnet.ID
 	since    time.Time
 	listener net.Listener
@@ -26,17 +26,17 @@ type idlePort struct {
 }
 
 // offer lets reclaim take a port, until withdraw is called.
-func (p *idlePorts) offer(port *idlePort) {
+func (p *unusedPassivePorts) offer(port *unusedPassivePort) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.all == nil {
-		p.all = map[*idlePort]bool{}
+		p.all = map[*unusedPassivePort]bool{}
 	}
 	p.all[port] = true
 }
 
 // withdraw ends an offer, and reports whether the session still has its port.
-func (p *idlePorts) withdraw(port *idlePort) (isKept bool) {
+func (p *unusedPassivePorts) withdraw(port *unusedPassivePort) (isKept bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	isKept = p.all[port]
@@ -46,11 +46,11 @@ func (p *idlePorts) withdraw(port *idlePort) (isKept bool) {
 
 // reclaim frees the oldest ports of the client network that holds most, until that client network and the needy client network could
 // hold equally many. A single port would not do, because vsftpd tries only a few random ports.
-func (p *idlePorts) reclaim(needy clientnet.ID) (heaviest clientnet.ID, hasFreed bool) {
+func (p *unusedPassivePorts) reclaim(needy clientnet.ID) (heaviest clientnet.ID, hasFreed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	held := map[clientnet.ID][]*idlePort{}
-	for _, port := range slices.SortedFunc(maps.Keys(p.all), func(a, b *idlePort) int { return a.since.Compare(b.since) }) {
+	held := map[clientnet.ID][]*unusedPassivePort{}
+	for _, port := range slices.SortedFunc(maps.Keys(p.all), func(a, b *unusedPassivePort) int { return a.since.Compare(b.since) }) {
 		held[port.holder] = append(held[port.holder], port)
 		if len(held[port.holder]) > len(held[heaviest]) {
 			heaviest = port.holder
@@ -72,7 +72,7 @@ func (s *session) offerIdlePort() (withdraw func()) {
 	if s.listener == nil {
 		return func() {}
 	}
-	port := &idlePort{clientnet.Of(s.realClient.From.Addr()), time.Now(), s.listener, slices.Collect(maps.Values(s.legs))}
+	port := &unusedPassivePort{clientnet.Of(s.realClient.From.Addr()), time.Now(), s.listener, slices.Collect(maps.Values(s.legs))}
 	s.idlePorts.offer(port)
 	return func() {
 		if !s.idlePorts.withdraw(port) {

@@ -7,8 +7,8 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// mostSettings bounds a journal.
-const mostSettings = 32
+// maxSettings bounds a journal.
+const maxSettings = 32
 
 // commandJournal contains the commands that a server must have got before it can serve a session, in their order: AUTH, the login, and
 // the latest value of each setting.
@@ -23,7 +23,7 @@ func (j *commandJournal) indexOf(c wire.Command) int {
 }
 
 func (j *commandJournal) hasRoomFor(c wire.Command) bool {
-	return len(*j) < mostSettings || j.indexOf(c) >= 0
+	return len(*j) < maxSettings || j.indexOf(c) >= 0
 }
 
 // keep adds a command, or replaces the former value of its setting. SITE UMASK without a value only asks for the value.

@@ -88,7 +88,7 @@ func (s *session) askForPorts(primary *leg) wire.Reply {
 	for _, l := range legs {
 		l.requestPort()
 	}
-	return atAll(legs, s.service.LagLimit(), (*leg).receivePort)[0].Reply
+	return callSequentially(legs, s.service.LagLimit(), (*leg).receivePort)[0].Reply
 }
 
 // publicAddress returns the address for the client's data connection. A server names another address than its own only if it is
@@ -155,7 +155,7 @@ func (s *session) connectData(ctx context.Context) (*net.TCPConn, error) {
 		return s.service.DialClient(ctx, s.realClient, s.active)
 	}
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
-	port := &idlePort{holder: clientnet.Of(s.realClient.From.Addr()), since: time.Now(), listener: listener}
+	port := &unusedPassivePort{holder: clientnet.Of(s.realClient.From.Addr()), since: time.Now(), listener: listener}
 	s.idlePorts.offer(port)
 	defer s.idlePorts.withdraw(port)
 	for {

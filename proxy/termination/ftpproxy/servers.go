@@ -130,9 +130,9 @@ func (s *session) atServer(server uint16, ask func(*leg) wire.Reply) wire.Reply 
 	return ask(l)
 }
 
-// atAll calls ask for each leg in turn. It gives a leg up that needs lagLimit longer than the legs before it, unless these are lost.
+// callSequentially calls ask for each leg in turn. It gives a leg up that needs lagLimit longer than the legs before it, unless these are lost.
 // So the first leg has no limit, because the client would wait for a single server too.
-func atAll(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) (responses mirror.Responses) {
+func callSequentially(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) (responses mirror.Responses) {
 	began := time.Now()
 	for _, l := range legs {
 		inTime := func() bool { return true }
@@ -145,8 +145,8 @@ func atAll(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) (resp
 	return responses
 }
 
-// atOnce is like atAll, but calls ask for all legs at the same time.
-func atOnce(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
+// callConcurrently is like callSequentially, but calls ask for all legs at the same time.
+func callConcurrently(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
 	replies := map[*leg]chan wire.Reply{}
 	for _, l := range legs {
 		reply := make(chan wire.Reply, 1)
@@ -156,13 +156,13 @@ func atOnce(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirr
 			reply <- ask(l)
 		}()
 	}
-	return atAll(legs, lagLimit, func(l *leg) wire.Reply { return <-replies[l] })
+	return callSequentially(legs, lagLimit, func(l *leg) wire.Reply { return <-replies[l] })
 }
 
-// askAll sends a command to all legs before it waits for a reply, so that the servers work at the same time.
-func askAll(legs []*leg, lagLimit time.Duration, line string, receive func(*leg) wire.Reply) mirror.Responses {
+// broadcast sends a command to all legs before it waits for a reply, so that the servers work at the same time.
+func broadcast(legs []*leg, lagLimit time.Duration, line string, receive func(*leg) wire.Reply) mirror.Responses {
 	for _, l := range legs {
 		l.send(line)
 	}
-	return atAll(legs, lagLimit, receive)
+	return callSequentially(legs, lagLimit, receive)
 }

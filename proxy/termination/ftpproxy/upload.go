@@ -80,7 +80,7 @@ func (w *writeExecutor) finish(legs []*leg) mirror.Responses {
 	defer func() { s.uploadedAt = time.Now() }()
 	isWhole := client != nil
 	lagLimit := transferLagFactor * s.service.LagLimit()
-	atAll(legs, lagLimit, func(l *leg) wire.Reply {
+	callSequentially(legs, lagLimit, func(l *leg) wire.Reply {
 		if !isWhole || !l.endFile(client) {
 			l.abortUpload()
 		}
@@ -92,7 +92,7 @@ func (w *writeExecutor) finish(legs []*leg) mirror.Responses {
 	if isWhole {
 		client.finish()
 	}
-	return atAll(legs, lagLimit, func(l *leg) wire.Reply {
+	return callSequentially(legs, lagLimit, func(l *leg) wire.Reply {
 		defer l.closeData()
 		reply := l.endOfTransfer(l.data != nil)
 		if r.lastLeg == nil && reply != wire.Lost {
@@ -127,7 +127,7 @@ func (s *session) tee(r *transferRequest, client *dataConn, legs []*leg, quiet *
 // sendToAll reports whether any server has taken the data.
 func (s *session) sendToAll(legs []*leg, data []byte) bool {
 	var writers []uint16
-	for _, taken := range atAll(legs, transferLagFactor*s.service.LagLimit(), func(l *leg) wire.Reply { return l.sendData(data) }) {
+	for _, taken := range callSequentially(legs, transferLagFactor*s.service.LagLimit(), func(l *leg) wire.Reply { return l.sendData(data) }) {
 		if taken.Reply != wire.Lost {
 			writers = append(writers, taken.Server)
 		}

@@ -151,7 +151,7 @@ func (w *writeExecutor) open(legs []*leg) mirror.Responses {
 	if hasWaited {
 		s.replaceEnded(legs[1:])
 	}
-	return atAll(legs, transferLagFactor*s.service.LagLimit(), func(l *leg) wire.Reply {
+	return callSequentially(legs, transferLagFactor*s.service.LagLimit(), func(l *leg) wire.Reply {
 		switch {
 		case l == legs[0]:
 			return first
@@ -191,7 +191,7 @@ func (w *writeExecutor) ask(legs []*leg, step mirror.Step) mirror.Responses {
 	if areAllSilent(legs, step.Timeout) {
 		w.unlockOrder()
 	}
-	return atAll(legs, w.session.service.LagLimit(), (*leg).finalReply)
+	return callSequentially(legs, w.session.service.LagLimit(), (*leg).finalReply)
 }
 
 // areAllSilent waits for the primary's reply, but does not consume it. It reports whether no server has replied in time.
@@ -218,7 +218,7 @@ func (s *session) enterTogether(legs []*leg) mirror.Responses {
 			return mirror.Responses{{Server: primary.server.ID, Reply: moved}}
 		}
 	}
-	return askAll(legs, s.service.LagLimit(), "CWD "+s.directory, func(l *leg) wire.Reply {
+	return broadcast(legs, s.service.LagLimit(), "CWD "+s.directory, func(l *leg) wire.Reply {
 		reply := l.finalReply()
 		if reply.IsPositive() {
 			l.directory = s.directory
@@ -311,7 +311,7 @@ func (w *writeExecutor) prepare(servers []uint16, mayRepeat bool) mirror.Respons
 			old = append(old, l)
 		}
 	}
-	responses := atAll(legs, s.service.LagLimit(), w.prepareLeg)
+	responses := callSequentially(legs, s.service.LagLimit(), w.prepareLeg)
 	if mayRepeat && slices.ContainsFunc(old, (*leg).wasClosedByServer) {
 		return w.prepare(servers, false)
 	}
@@ -340,19 +340,19 @@ func (w *writeExecutor) prepareLeg(l *leg) wire.Reply {
 	return reply
 }
 
-// inspect is atAll for a question about a file of the write. It uses the type Image, because some servers refuse SIZE in ASCII.
+// inspect is callSequentially for a question about a file of the write. It uses the type Image, because some servers refuse SIZE in ASCII.
 func (w *writeExecutor) inspect(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
 	s := w.session
 	image := wire.Command{Verb: "TYPE", Argument: "I"}
 	hasType := s.journal.indexOf(image) >= 0
 	if !hasType && !w.hasBegun { // the upload needs the server's default type, which only a new leg would restore
-		return atAll(legs, lagLimit, ask)
+		return callSequentially(legs, lagLimit, ask)
 	}
 	if w.hasBegun { // vsftpd ends the session after some errors, and after an upload that has waited for long
 		s.replaceEnded(legs)
 	}
 	// All servers open the file at once, because another user may delete it while the primary sends it.
-	return atOnce(legs, lagLimit, func(l *leg) wire.Reply {
+	return callConcurrently(legs, lagLimit, func(l *leg) wire.Reply {
 		if !l.catchUp(s.journal).IsPositive() || !l.enter(s.directory).IsPositive() && usesDirectory(w.command) {
 			return wire.Lost
 		}

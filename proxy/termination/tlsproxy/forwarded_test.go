@@ -41,7 +41,7 @@ func TestWhoseHeadersAreKept(t *testing.T) {
 		config := www.Client()
 		config.NextProtos = []string{tt.alpn}
 		b.handler = New(b.handler.service, b.handler.keys, configs.TLSOptions{
-			ALPN: config.NextProtos, SetsForwarded: true, KeepForwarded: configs.Balancers{netip.MustParsePrefix("10.0.0.1/32")},
+			ALPN: config.NextProtos, SetsForwarded: true, KeepForwarded: configs.TrustedProxies{netip.MustParsePrefix("10.0.0.1/32")},
 		})
 		b.request(b.begin(config), sent, tt.want)
 	}

@@ -7,12 +7,12 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// fairLimiter contains the clients that have not finished their handshake or login, grouped by client network (address or network). The
+// pendingClientLimiter contains the clients that have not finished their handshake or login, grouped by client network (address or network). The
 // zero value is empty.
 //
 // At a limit, the worker evicts the oldest client of the largest group. So a flood evicts only its own connections. Even a
 // legitimate client at the attacker's address survives for as long as the flood needs to fill the limit once.
-type fairLimiter struct {
+type pendingClientLimiter struct {
 	size       int
 	clientNets map[clientnet.ID]*clientGroup
 	groupHeap  groupHeap
@@ -28,7 +28,7 @@ type clientGroup struct {
 
 func (g *clientGroup) oldest() *client { return g.clients.Front().Value.(*client) }
 
-func (cr *fairLimiter) add(c *client) {
+func (cr *pendingClientLimiter) add(c *client) {
 	if cr.clientNets == nil {
 		cr.clientNets = map[clientnet.ID]*clientGroup{}
 	}
@@ -48,7 +48,7 @@ func (cr *fairLimiter) add(c *client) {
 }
 
 // remove removes a client that the limiter contains.
-func (cr *fairLimiter) remove(c *client) {
+func (cr *pendingClientLimiter) remove(c *client) {
 	cr.size--
 	o := c.clientNet
 	c.clientNet = nil
@@ -62,7 +62,7 @@ func (cr *fairLimiter) remove(c *client) {
 }
 
 // worst returns the client that has to go first. The limiter must not be empty.
-func (cr *fairLimiter) worst() *client { return cr.groupHeap[0].oldest() }
+func (cr *pendingClientLimiter) worst() *client { return cr.groupHeap[0].oldest() }
 
 // groupHeap is a heap.Interface. Its first client network has the most clients, and of such client networks the oldest client.
 type groupHeap []*clientGroup

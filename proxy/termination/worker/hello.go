@@ -16,19 +16,19 @@ import (
 
 var errUnknownRealClient = errors.New("no worker has its client")
 
-// helloRequest is a re-encryptor that waits for a hello.
-type helloRequest struct {
+// clientHelloWaiter is a re-encryptor that waits for a hello.
+type clientHelloWaiter struct {
 	realClient conn.RealClient
 	answer     chan *control.Hello // has room for one
 }
 
 // AskForHello implements termination.Service.
 func (s *service) AskForHello(ctx context.Context, realClient conn.RealClient) (termination.ClientHello, error) {
-	q := &helloRequest{realClient: realClient, answer: make(chan *control.Hello, 1)}
+	q := &clientHelloWaiter{realClient: realClient, answer: make(chan *control.Hello, 1)}
 	s.questionsMu.Lock()
 	s.questions = append(s.questions, q)
 	s.questionsMu.Unlock()
-	defer s.takeQuestions(func(other *helloRequest) bool { return other == q })
+	defer s.takeQuestions(func(other *clientHelloWaiter) bool { return other == q })
 	asked := &control.Hello{Service: s.Key, Client: realClient.From.String(), Destination: realClient.To.String()}
 	s.outbox.add(&control.Event{Kind: &control.Event_Question{Question: asked}})
 	select {
@@ -46,10 +46,10 @@ func (s *service) AskForHello(ctx context.Context, realClient conn.RealClient) (
 }
 
 // takeQuestions removes some questions, and returns them.
-func (s *service) takeQuestions(isChosen func(*helloRequest) bool) (taken []*helloRequest) {
+func (s *service) takeQuestions(isChosen func(*clientHelloWaiter) bool) (taken []*clientHelloWaiter) {
 	s.questionsMu.Lock()
 	defer s.questionsMu.Unlock()
-	s.questions = slices.DeleteFunc(s.questions, func(q *helloRequest) bool {
+	s.questions = slices.DeleteFunc(s.questions, func(q *clientHelloWaiter) bool {
 		isTaken := isChosen(q)
 		if isTaken {
 			taken = append(taken, q)
@@ -63,7 +63,7 @@ func (s *service) takeQuestions(isChosen func(*helloRequest) bool) (taken []*hel
 func (s *controlServer) Answer(_ context.Context, answer *control.Hello) (*control.Nothing, error) {
 	realClient := realClientOf(answer)
 	for _, service := range s.services {
-		for _, q := range service.takeQuestions(func(q *helloRequest) bool { return q.realClient == realClient }) {
+		for _, q := range service.takeQuestions(func(q *clientHelloWaiter) bool { return q.realClient == realClient }) {
 			q.answer <- answer
 		}
 	}

@@ -34,11 +34,11 @@ type intentLog struct {
 	thawed     chan struct{} // closed at the end of the freeze; nil if there is no freeze
 	inFlight   int
 	intent     *writeIntent // nil while clients do not write
-	partials   []*partialWrite
+	partials   []*underReplicatedWrite
 	hasUploads bool
 }
 
-// writeIntent announces a burst of writes, so that the servers do not count as equal if this worker dies. See servers.Intents.
+// writeIntent announces a burst of writes, so that the servers do not count as equal if this worker dies. See servers.WriteIntents.
 type writeIntent struct {
 	id        uint64
 	stored    chan struct{} // closed when isStored is set
@@ -48,8 +48,8 @@ type writeIntent struct {
 	lingering *time.Timer // runs endIntentIfDue; may be nil
 }
 
-// partialWrite stands for the writes that only certain servers have executed, until the daemon has decided about them.
-type partialWrite struct {
+// underReplicatedWrite stands for the writes that only certain servers have executed, until the daemon has decided about them.
+type underReplicatedWrite struct {
 	servers []uint32 // sorted
 	decided chan struct{}
 	err     error // valid when decided is closed
@@ -184,7 +184,7 @@ func (l *intentLog) KeepOnly(ctx context.Context, servers []uint16) error {
 }
 
 // enter enters a write that some servers have executed. It returns either what to wait for, or the result of KeepOnly.
-func (l *intentLog) enter(servers []uint32) (undecided *partialWrite, err error) {
+func (l *intentLog) enter(servers []uint32) (undecided *underReplicatedWrite, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.recordUpload()
@@ -196,7 +196,7 @@ func (l *intentLog) enter(servers []uint32) (undecided *partialWrite, err error)
 			return partial, nil
 		}
 	}
-	undecided = &partialWrite{servers: servers, decided: make(chan struct{})}
+	undecided = &underReplicatedWrite{servers: servers, decided: make(chan struct{})}
 	l.partials = append(l.partials, undecided)
 	wake(l.beatNow)
 	return undecided, nil
@@ -243,7 +243,7 @@ func (l *intentLog) follow(settings *control.Service) {
 		own.isStored = true
 		close(own.stored)
 	}
-	var undecided []*partialWrite
+	var undecided []*underReplicatedWrite
 	for _, partial := range l.partials {
 		if isDecided, err := l.verdict(partial.servers); isDecided {
 			partial.err = err

@@ -52,8 +52,8 @@ func usedMemory() int {
 	return int(samples[0].Value.Uint64() + samples[1].Value.Uint64())
 }
 
-// memoryUse is a client with a measure of the memory that it can hold.
-type memoryUse struct {
+// evictionCandidate is a client with a measure of the memory that it can hold.
+type evictionCandidate struct {
 	client    *client
 	clientNet clientnet.ID
 	describe  termination.DescribeFunc // may be nil
@@ -63,7 +63,7 @@ type memoryUse struct {
 // shed frees memory. It finds the client network with the highest estimated memory use, and resets that client network's largest clients
 // until the estimate has halved.
 func (w *worker) shed() {
-	ranked := clientnet.HeaviestFirst(w.weigh(), func(l memoryUse) clientnet.ID { return l.clientNet }, func(l memoryUse) int { return l.weight })
+	ranked := clientnet.HeaviestFirst(w.weigh(), func(l evictionCandidate) clientnet.ID { return l.clientNet }, func(l evictionCandidate) int { return l.weight })
 	if len(ranked) == 0 {
 		return
 	}
@@ -79,11 +79,11 @@ func (w *worker) shed() {
 }
 
 // weigh returns the clients that are not aborted.
-func (w *worker) weigh() (loads []memoryUse) {
+func (w *worker) weigh() (loads []evictionCandidate) {
 	w.mu.Lock()
 	for _, c := range w.clients {
 		if c.stage < aborted {
-			loads = append(loads, memoryUse{client: c, clientNet: c.from(), describe: c.describe, weight: 1})
+			loads = append(loads, evictionCandidate{client: c, clientNet: c.from(), describe: c.describe, weight: 1})
 		}
 	}
 	w.mu.Unlock()

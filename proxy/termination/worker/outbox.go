@@ -19,8 +19,8 @@ const (
 	maxText    = 4 << 10 // bytes of one text in an event
 )
 
-// outbox keeps events until a supervisor takes them. Its methods may be called concurrently, and never wait.
-type outbox struct {
+// eventOutbox keeps events until a supervisor takes them. Its methods may be called concurrently, and never wait.
+type eventOutbox struct {
 	filled  chan struct{} // signals that there are events
 	beatNow chan struct{} // signals that a heartbeat should not wait for its time
 
@@ -31,15 +31,15 @@ type outbox struct {
 	shortageAt map[string]time.Time // by resource: when its last shortage was added
 }
 
-func newOutbox() *outbox {
-	return &outbox{filled: make(chan struct{}, 1), beatNow: make(chan struct{}, 1), shortageAt: map[string]time.Time{}}
+func newOutbox() *eventOutbox {
+	return &eventOutbox{filled: make(chan struct{}, 1), beatNow: make(chan struct{}, 1), shortageAt: map[string]time.Time{}}
 }
 
 // add adds an event, or counts it as lost if the outbox is full.
-func (o *outbox) add(event *control.Event) { o.addWithin(outboxSize, event) }
+func (o *eventOutbox) add(event *control.Event) { o.addWithin(outboxSize, event) }
 
 // addWithin adds an event, or counts it as lost if the outbox already has limit events.
-func (o *outbox) addWithin(limit int, event *control.Event) {
+func (o *eventOutbox) addWithin(limit int, event *control.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if len(o.events) >= limit {
@@ -52,7 +52,7 @@ func (o *outbox) addWithin(limit int, event *control.Event) {
 
 // addCritical adds an event that must not be lost, even if the outbox is full. It skips duplicates. Use it only for events with
 // few possible values, or the outbox could grow without limit.
-func (o *outbox) addCritical(event *control.Event) {
+func (o *eventOutbox) addCritical(event *control.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !slices.ContainsFunc(o.events, func(other *control.Event) bool { return proto.Equal(event, other) }) {
@@ -62,7 +62,7 @@ func (o *outbox) addCritical(event *control.Event) {
 }
 
 // addShortage reports a full resource, at most once a second. heaviest may be the zero value.
-func (o *outbox) addShortage(resource clientnet.Resource, heaviest clientnet.ID) {
+func (o *eventOutbox) addShortage(resource clientnet.Resource, heaviest clientnet.ID) {
 	if !o.claimShortage(resource) {
 		return
 	}
@@ -70,7 +70,7 @@ func (o *outbox) addShortage(resource clientnet.Resource, heaviest clientnet.ID)
 	o.add(&control.Event{Kind: &control.Event_Shortage{Shortage: &control.Shortage{Resource: resource.Name, Heaviest: string(address)}}})
 }
 
-func (o *outbox) claimShortage(resource clientnet.Resource) (isDue bool) {
+func (o *eventOutbox) claimShortage(resource clientnet.Resource) (isDue bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	isDue = time.Since(o.shortageAt[resource.Name]) >= time.Second
@@ -89,7 +89,7 @@ func wake(c chan<- struct{}) {
 }
 
 // flush calls send for each queued event. Events that were not sent stay queued. Only one call may run at a time.
-func (o *outbox) flush(send func(*control.Event) error) error {
+func (o *eventOutbox) flush(send func(*control.Event) error) error {
 	o.mu.Lock()
 	events := o.events
 	o.events = nil
@@ -106,7 +106,7 @@ func (o *outbox) flush(send func(*control.Event) error) error {
 	return nil
 }
 
-func (o *outbox) takeLost() (lost uint64) {
+func (o *eventOutbox) takeLost() (lost uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	lost = o.lost
@@ -119,7 +119,7 @@ func clean(text string) string { return strings.ToValidUTF8(text[:min(len(text),
 
 // logHandler is a slog.Handler that puts records into an outbox. It turns values into text, and ignores groups.
 type logHandler struct {
-	outbox     *outbox
+	outbox     *eventOutbox
 	level      slog.Level
 	attributes []string // see control.Record
 }

@@ -29,7 +29,7 @@ type service struct {
 	handler termination.Handler
 	plane   dataPlane
 	locks   *locks.Table
-	outbox  *outbox
+	outbox  *eventOutbox
 	log     *slog.Logger
 	sums    *logsum.Aggregator
 
@@ -41,7 +41,7 @@ type service struct {
 	roundRobin balance.RoundRobin
 
 	questionsMu sync.Mutex
-	questions   []*helloRequest
+	questions   []*clientHelloWaiter
 }
 
 // serviceSettings contains a service's settings. It never changes.
@@ -54,7 +54,7 @@ type serviceSettings struct {
 
 var errRemoved = errors.New("a reload has removed the service")
 
-func newService(setup control.ServiceSetup, plane dataPlane, out *outbox, log *slog.Logger) *service {
+func newService(setup control.ServiceSetup, plane dataPlane, out *eventOutbox, log *slog.Logger) *service {
 	s := &service{ServiceSetup: setup, plane: plane, outbox: out, log: log.With("service", setup.Name)}
 	s.beatNow = out.beatNow
 	s.sums = logsum.New(s.log)

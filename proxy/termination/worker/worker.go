@@ -74,7 +74,7 @@ type worker struct {
 	limits    configs.Worker
 	listeners []*net.TCPListener
 	services  []*service
-	outbox    *outbox
+	outbox    *eventOutbox
 	log       *slog.Logger
 	running   sync.WaitGroup // the loops that accept, and all connections
 	drained   chan struct{}  // closed when nothing runs any more, and the last event is in the outbox
@@ -84,7 +84,7 @@ type worker struct {
 	clients          map[uint32]*client   // by serial number
 	occupied         int                  // number of clients that are not aborted
 	held             map[clientnet.ID]int // the same for each client network that has any
-	pending          fairLimiter          // those of them that are not admitted
+	pending          pendingClientLimiter // those of them that are not admitted
 	handshakeLimiter handshakeLimiter
 	lastSerial       uint32
 }

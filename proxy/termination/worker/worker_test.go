@@ -229,7 +229,7 @@ func TestLateHandshakesHaveTheLimits(t *testing.T) {
 
 // behindBalancer makes the service trust 127.0.0.1.
 func behindBalancer(s *control.Setup) {
-	s.Services[0].Balancers = configs.Balancers{netip.MustParsePrefix("127.0.0.1/32")}
+	s.Services[0].Balancers = configs.TrustedProxies{netip.MustParsePrefix("127.0.0.1/32")}
 }
 
 // connectFor connects as the balancer of a client, and sends some lines.
@@ -330,7 +330,7 @@ func TestProcessorsPreferQuietOrigins(t *testing.T) {
 
 // TestSmallFloodStarvesNoBrowser has a flood that always has fewer pending clients than a browser, and always one that waits.
 func TestSmallFloodStarvesNoBrowser(t *testing.T) {
-	var pending fairLimiter
+	var pending pendingClientLimiter
 	p := handshakeLimiter{count: 1}
 	arrive := func(host byte) *client {
 		c := &client{realClient: conn.RealClient{From: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, host}), 1)}}
@@ -495,7 +495,7 @@ func TestCrowd(t *testing.T) {
 	addresses := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::2", "fd00:0:0:1::1", "fe80::1%eth0"}
 	sameOrigin := map[string]string{"fd00::2": "fd00::1"}
 	rapid.Check(t, func(t *rapid.T) {
-		var cr fairLimiter
+		var cr pendingClientLimiter
 		var all []*client // oldest first
 		clientNets := map[*client]string{}
 		for step := range 60 {

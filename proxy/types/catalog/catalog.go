@@ -1,7 +1,7 @@
 // Package catalog gives all parts of the proxy a common description of the configured services. It adds the IDs that services
 // and servers have in the data plane's tables, and groups the services that use the same servers.
 //
-// A Service is immutable once Number has assigned its IDs, so any goroutine may read it. When a server's host name resolves
+// A Service is immutable once AssignIDs has assigned its IDs, so any goroutine may read it. When a server's host name resolves
 // to a new address, an updated copy is published: see Service.Latest.
 package catalog
 
@@ -17,20 +17,20 @@ import (
 
 // Service is a configured service.
 type Service struct {
-	Name          string
-	Config        *configs.Service
-	VIP           *configs.VirtualIP
-	Destinations  []netip.Addr    // addresses to which clients connect
-	Spreads       bool            // all shards of its virtual IP get connections
-	Session       *session.Config // nil: no server joins its connections
-	Servers       []Server        // in the same order as in all services of the group
-	Prev          []Server        // servers that were removed from the configuration, but may still have connections
-	Key           string          // by which the workers know the service; no other service ever gets it
-	Index         int             // index in the group, by which package servers knows the service
-	ID            uint16          // number in the data plane's tables
-	DirectID      uint16          // with Config.EncryptsForServers: number for the worker's direct connections to single servers
-	IsNew         bool            // the previous daemon did not have this service, and may have used its ID for another
-	HasLostServer bool            // the former daemon had a server for it that this configuration lacks
+	Name           string
+	Config         *configs.Service
+	VIP            *configs.VirtualIP
+	Destinations   []netip.Addr    // addresses to which clients connect
+	Spreads        bool            // all shards of its virtual IP get connections
+	Session        *session.Config // nil: no server joins its connections
+	Servers        []Server        // in the same order as in all services of the group
+	RemovedServers []Server        // servers that were removed from the configuration, but may still have connections
+	Key            string          // by which the workers know the service; no other service ever gets it
+	Index          int             // index in the group, by which package servers knows the service
+	ID             uint16          // number in the data plane's tables
+	DirectID       uint16          // with Config.EncryptsForServers: number for the worker's direct connections to single servers
+	IsNew          bool            // the previous daemon did not have this service, and may have used its ID for another
+	HasLostServer  bool            // the former daemon had a server for it that this configuration lacks
 
 	latest *atomic.Pointer[Service] // shared with its copies
 }
@@ -39,16 +39,16 @@ type Service struct {
 // fail independently.
 type Server struct {
 	configs.Server
-	ID         uint16 // number in the data plane's tables
-	Provenance Provenance
+	ID           uint16 // number in the data plane's tables
+	ReloadStatus ReloadStatus
 }
 
-// Provenance says whether the daemon before a reload or a crash had a server too. Number sets it, and so does Move.
-type Provenance uint8
+// ReloadStatus says whether the daemon before a reload or a crash had a server too. AssignIDs sets it, and so does Move.
+type ReloadStatus uint8
 
-// The values of Provenance.
+// The values of ReloadStatus.
 const (
-	Fresh Provenance = iota // that daemon had none of the service's servers, or there was no such daemon
+	Fresh ReloadStatus = iota // that daemon had none of the service's servers, or there was no such daemon
 	Kept
 	Added // that daemon had only other servers of the service
 )
@@ -160,8 +160,8 @@ func (s *Service) NameOf(id uint16) string {
 	if i := s.Find(id); i >= 0 {
 		return s.Servers[i].Name
 	}
-	if i := slices.IndexFunc(s.Prev, func(prev Server) bool { return prev.ID == id }); i >= 0 {
-		return s.Prev[i].Name
+	if i := slices.IndexFunc(s.RemovedServers, func(prev Server) bool { return prev.ID == id }); i >= 0 {
+		return s.RemovedServers[i].Name
 	}
 	return ""
 }

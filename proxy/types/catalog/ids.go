@@ -51,7 +51,7 @@ func readNumbers(path string) (n idTable, err error) {
 	return n, nil
 }
 
-// CheckNumbers returns an error if Number could not continue with the IDs in the file at path. It changes nothing.
+// CheckNumbers returns an error if AssignIDs could not continue with the IDs in the file at path. It changes nothing.
 func CheckNumbers(path string) error {
 	_, err := readNumbers(path)
 	return err
@@ -70,15 +70,15 @@ func (t idTable) write(path string) error {
 	return errors.Join(file.WriteUnsynced(content), file.Close()) // a reboot ends the connections too
 }
 
-// Table is the part of datapath.ConnReader that Number uses.
+// Table is the part of datapath.ConnReader that AssignIDs uses.
 type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 }
 
-// Number assigns IDs to services and servers, and stores them in the file at path. A service or server whose location is
+// AssignIDs assigns IDs to services and servers, and stores them in the file at path. A service or server whose location is
 // already in the file keeps its ID. New IDs avoid all those that open connections still use. File errors are only logged,
 // because a full disk is no reason to refuse clients.
-func Number(services []*Service, table Table, path string, log *slog.Logger) (*IDAllocator, error) {
+func AssignIDs(services []*Service, table Table, path string, log *slog.Logger) (*IDAllocator, error) {
 	was, err := readNumbers(path)
 	if errors.Is(err, statefile.ErrDamaged) { // otherwise the new numbers could not be stored
 		err = errors.Join(err, os.Remove(path))
@@ -113,7 +113,7 @@ func (l *IDAllocator) Store() {
 	now := idTable{Serials: l.serials}
 	for _, s := range l.all.Latest() {
 		out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
-		for i, server := range slices.Concat(s.Servers, s.Prev) {
+		for i, server := range slices.Concat(s.Servers, s.RemovedServers) {
 			stored := numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup, HasLeft: i >= len(s.Servers)}
 			out.Servers = append(out.Servers, stored)
 		}
@@ -204,19 +204,19 @@ func (l *IDAllocator) keep(s *Service, prev numberedService) {
 	for i := range s.Servers {
 		server := &s.Servers[i]
 		server.ID = noID
-		server.Provenance = Added
+		server.ReloadStatus = Added
 		if k := prev.find(s.LocationOf(i)); k >= 0 && !l.servers.taken[prev.Servers[k].ID] {
 			server.ID = prev.Servers[k].ID
 			l.servers.taken[server.ID] = true
 			if !prev.Servers[k].HasLeft {
-				server.Provenance = Kept
+				server.ReloadStatus = Kept
 				hasKept = true
 			}
 		}
 	}
 	for i := range s.Servers {
 		if !hasKept {
-			s.Servers[i].Provenance = Fresh
+			s.Servers[i].ReloadStatus = Fresh
 		}
 	}
 	s.HasLostServer = slices.ContainsFunc(prev.Servers, func(was numberedServer) bool { return !was.HasLeft && s.Find(was.ID) < 0 })
@@ -235,7 +235,7 @@ func (l *IDAllocator) complete(s *Service, prev numberedService) {
 	}
 	for _, left := range l.stillUsed(prev.Servers) {
 		if s.Find(left.ID) < 0 && len(left.Location.Addresses) > 0 {
-			s.Prev = append(s.Prev, Server{Server: s.serverAt(left), ID: left.ID})
+			s.RemovedServers = append(s.RemovedServers, Server{Server: s.serverAt(left), ID: left.ID})
 		}
 	}
 	s.latest = &atomic.Pointer[Service]{}

@@ -64,12 +64,12 @@ func TestNumbersFollowLocations(t *testing.T) {
 		{[]*Service{serviceAt(21, 1, 2)}, "1[2 3][]"},
 		{[]*Service{serviceAt(80, 1, 2)}, "0[0 1][]"},
 	} {
-		if _, err := Number(step.services, open[:min(i, 1)], path, slog.Default()); err != nil {
+		if _, err := AssignIDs(step.services, open[:min(i, 1)], path, slog.Default()); err != nil {
 			t.Fatal(err)
 		}
 		var got []string
 		for _, s := range step.services {
-			got = append(got, fmt.Sprint(s.ID, idsOf(s.Servers), idsOf(s.Prev)))
+			got = append(got, fmt.Sprint(s.ID, idsOf(s.Servers), idsOf(s.RemovedServers)))
 		}
 		if text := strings.ReplaceAll(strings.Join(got, " "), " [", "["); text != step.want {
 			t.Errorf("step %d: got %s, want %s", i, text, step.want)
@@ -86,7 +86,7 @@ func TestMove(t *testing.T) {
 		return s
 	}
 	s := named(1, 2)
-	ids, err := Number([]*Service{s}, table{}, path, slog.Default())
+	ids, err := AssignIDs([]*Service{s}, table{}, path, slog.Default())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,17 +102,17 @@ func TestMove(t *testing.T) {
 		{"back to an address with legs", 1, 3, legsAt(0, 1), "[0 2] [1]"},
 		{"a former server without legs", 1, 4, legsAt(0, 2), "[0 3] [2]"},
 	} {
-		addresses := configs.Addresses{"a": netip.AddrFrom4([4]byte{10, 0, 0, step.a}), "b": netip.AddrFrom4([4]byte{10, 0, 0, step.b})}
+		addresses := configs.ResolvedAddresses{"a": netip.AddrFrom4([4]byte{10, 0, 0, step.a}), "b": netip.AddrFrom4([4]byte{10, 0, 0, step.b})}
 		err := ids.Release(step.open)
 		_, moveErr := ids.Move(s, addresses)
-		if got := fmt.Sprint(idsOf(s.Latest().Servers), idsOf(s.Latest().Prev)); got != step.want || errors.Join(err, moveErr) != nil {
+		if got := fmt.Sprint(idsOf(s.Latest().Servers), idsOf(s.Latest().RemovedServers)); got != step.want || errors.Join(err, moveErr) != nil {
 			t.Errorf("%s: got %s, want %s; %v, %v", step.name, got, step.want, err, moveErr)
 		}
 	}
 	ids.Store()
 	next := named(1, 4)
-	_, err = Number([]*Service{next}, legsAt(0, 2), path, slog.Default())
-	if got := fmt.Sprint(idsOf(next.Servers), idsOf(next.Prev)); got != "[0 3] [2]" || err != nil {
+	_, err = AssignIDs([]*Service{next}, legsAt(0, 2), path, slog.Default())
+	if got := fmt.Sprint(idsOf(next.Servers), idsOf(next.RemovedServers)); got != "[0 3] [2]" || err != nil {
 		t.Errorf("the next daemon has %s, %v", got, err)
 	}
 }
@@ -132,13 +132,13 @@ func TestNumbersRunOut(t *testing.T) {
 		services = append(services, serviceAt(uint16(1+i), 1))
 	}
 	log := slog.New(slog.DiscardHandler)
-	if _, err := Number(services[:configs.MaxServices], table{}, path, log); err != nil {
+	if _, err := AssignIDs(services[:configs.MaxServices], table{}, path, log); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Number(services[1:], table{{Service: 0}}, path, log); err == nil {
+	if _, err := AssignIDs(services[1:], table{{Service: 0}}, path, log); err == nil {
 		t.Error("a service has got an ID beyond the data plane's table")
 	}
-	if _, err := Number(services[1:], table{}, path, log); err != nil {
+	if _, err := AssignIDs(services[1:], table{}, path, log); err != nil {
 		t.Errorf("without the connection: %v", err)
 	}
 }

@@ -35,7 +35,7 @@ func (s *Service) ClusterName(server int) string {
 }
 
 // Moves reports whether the host name of any server now resolves to a different address.
-func (s *Service) Moves(addresses configs.Addresses) bool {
+func (s *Service) Moves(addresses configs.ResolvedAddresses) bool {
 	return slices.ContainsFunc(s.Servers, func(server Server) bool { return server.Address != addresses.Of(server.Server) })
 }
 
@@ -49,17 +49,17 @@ func (l *IDAllocator) Release(table Table) error {
 var errNoID = errors.New("connections still have legs at too many former addresses; end them with sttcp connections kill")
 
 // Move updates a service's servers to the current addresses of their host names, and publishes the result as s.Latest. A
-// server's Provenance becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
-func (l *IDAllocator) Move(s *Service, addresses configs.Addresses) (*Service, error) {
+// server's ReloadStatus becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
+func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Service, error) {
 	was := s.Latest()
 	next := *was
 	next.Servers = slices.Clone(was.Servers)
 	l.takeServerIDs()
 	isUnused := func(server Server) bool { return !l.servers.isUsed(server.ID) }
-	known := slices.Concat(was.Servers, slices.DeleteFunc(slices.Clone(was.Prev), isUnused))
+	known := slices.Concat(was.Servers, slices.DeleteFunc(slices.Clone(was.RemovedServers), isUnused))
 	for i := range next.Servers {
 		server := &next.Servers[i]
-		server.Provenance = Kept
+		server.ReloadStatus = Kept
 		if server.Address == addresses.Of(server.Server) {
 			continue
 		}
@@ -73,10 +73,10 @@ func (l *IDAllocator) Move(s *Service, addresses configs.Addresses) (*Service, e
 			return nil, errNoID
 		}
 		if was.Find(server.ID) < 0 {
-			server.Provenance = Added
+			server.ReloadStatus = Added
 		}
 	}
-	next.Prev = slices.DeleteFunc(known, func(server Server) bool { return next.Find(server.ID) >= 0 || !server.Address.IsValid() })
+	next.RemovedServers = slices.DeleteFunc(known, func(server Server) bool { return next.Find(server.ID) >= 0 || !server.Address.IsValid() })
 	s.latest.Store(&next)
 	return &next, nil
 }
@@ -85,7 +85,7 @@ func (l *IDAllocator) Move(s *Service, addresses configs.Addresses) (*Service, e
 func (l *IDAllocator) takeServerIDs() {
 	l.servers.taken = map[uint16]bool{}
 	for _, s := range l.all.Latest() {
-		for _, server := range slices.Concat(s.Servers, s.Prev) {
+		for _, server := range slices.Concat(s.Servers, s.RemovedServers) {
 			l.servers.taken[server.ID] = true
 		}
 	}

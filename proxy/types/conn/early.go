@@ -1,8 +1,8 @@
 package conn
 
-// EarlySegment is a client's segment that must wait, because the service has `serialize: true` and it is another connection's time slice
+// DeferredSegment is a client's segment that must wait, because the service has `serialize: true` and it is another connection's time slice
 // (proxy/dataplane/bpf/tc/order.h).
-type EarlySegment struct {
+type DeferredSegment struct {
 	ID ID
 	Segment
 	Origin Origin // with which the segment returns to the data plane
@@ -19,12 +19,12 @@ type TCPHeader struct {
 }
 
 // Next returns the sequence number after the segment's last byte or FIN.
-func (e EarlySegment) Next() uint32 { return e.End() + uint32(Flag(e.FIN)) }
+func (e DeferredSegment) Next() uint32 { return e.End() + uint32(Flag(e.FIN)) }
 
 // Early decodes an event of the kind EventEarly from the parts that follow it. The result refers to payload.
-func (event *RawEvent) Early(s *RawSegment, payload []byte) EarlySegment {
+func (event *RawEvent) Early(s *RawSegment, payload []byte) DeferredSegment {
 	isLastPart := event.Offset+event.Len == s.Len
-	e := EarlySegment{
+	e := DeferredSegment{
 		ID:      event.ID(),
 		Segment: Segment{Seq: s.Seq + event.Offset, Data: event.Payload(payload), FIN: isLastPart && s.Flags&tcpFIN != 0},
 		Origin:  Origin(event.Why),

@@ -9,14 +9,14 @@ type StreamState struct {
 	Legs                [2]Leg
 	Primary             int
 
-	IsClosing   bool      // the client has sent a FIN, or is getting one
-	IsUnsure    bool      // the handshake, a takeover or a change of the primary is not complete
-	IsIdle      bool      // no data have passed since CommandMarkIdle
-	HasAsked    bool      // the client has sent data
-	IsLegUnused bool      // the primary has acknowledged no data of the client since the newest leg began
-	HasResponse bool      // the primary has responded since the newest leg began, and since a takeover
-	HasProof    bool      // the newest leg has given an equal response
-	Ends        [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
+	IsClosing    bool      // the client has sent a FIN, or is getting one
+	IsSeqUnknown bool      // the handshake, a takeover or a change of the primary is not complete
+	IsIdle       bool      // no data have passed since CommandMarkIdle
+	HasAsked     bool      // the client has sent data
+	IsLegUnused  bool      // the primary has acknowledged no data of the client since the newest leg began
+	HasResponse  bool      // the primary has responded since the newest leg began, and since a takeover
+	HasProof     bool      // the newest leg has given an equal response
+	Ends         [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
 
 	ClientAcked  uint32 // the client has the responses up to here
 	Digest       Digest // up to the first byte that has not passed the data plane; only if the service resumes
@@ -44,7 +44,7 @@ func (e *RawEntry) Progress() StreamState {
 		Legs:         [2]Leg{e.DecodeLeg(0, e.SeenAt), e.DecodeLeg(1, e.SeenAt)},
 		Primary:      int(c.Primary & 1),
 		IsClosing:    e.IsClosing(),
-		IsUnsure:     e.IsHalfOpen() || isTakenOver || c.Phase == PhaseSplicing,
+		IsSeqUnknown: e.IsHalfOpen() || isTakenOver || c.Phase == PhaseSplicing,
 		IsIdle:       c.Client.IsIdle != 0,
 		HasAsked:     e.HasAsked(),
 		IsLegUnused:  primary.RcvNxt == firstRequest,

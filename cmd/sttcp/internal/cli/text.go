@@ -159,7 +159,7 @@ func virtualIPRows(st admin.Status) (ordinary, shards [][]any) {
 	return ordinary, shards
 }
 
-func printShares(w io.Writer, shares []admin.ShardShare) {
+func printShares(w io.Writer, shares []admin.GatewayShards) {
 	var rows [][]any
 	for _, s := range shares {
 		connections := strconv.Itoa(s.Connections)

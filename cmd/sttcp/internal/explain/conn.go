@@ -28,11 +28,11 @@ const (
 	noticeableLag = 50 * time.Millisecond
 )
 
-// Conn is a client's connection to both servers. Like the gateway's gate, a Conn releases the primary's bytes when the backup has
+// ComparedConn is a client's connection to both servers. Like the gateway's gate, a ComparedConn releases the primary's bytes when the backup has
 // sent the corresponding bytes. So a backup never gets a request earlier than it would behind the gateway.
 //
 // The sides are 0 for the primary and 1 for the backup.
-type Conn struct {
+type ComparedConn struct {
 	trial          *Trial
 	number         int        // from 1
 	sent, received []byte     // the transcripts of the client
@@ -58,10 +58,10 @@ type Conn struct {
 type sendTime struct{ event, end int }
 
 // Open adds a connection.
-func (t *Trial) Open(now time.Time) *Conn {
+func (t *Trial) Open(now time.Time) *ComparedConn {
 	t.connCount++
 	t.lastRequest = now
-	c := &Conn{trial: t, number: t.connCount, lastEvent: now}
+	c := &ComparedConn{trial: t, number: t.connCount, lastEvent: now}
 	c.current = &exchange{conn: c, isGreeting: true}
 	if len(t.conns) < maxConns {
 		t.conns = append(t.conns, c)
@@ -70,7 +70,7 @@ func (t *Trial) Open(now time.Time) *Conn {
 }
 
 // Request records bytes of the client. Call it before a server gets them. It does not keep data.
-func (c *Conn) Request(now time.Time, data []byte) {
+func (c *ComparedConn) Request(now time.Time, data []byte) {
 	t := c.trial
 	c.recordEvent(now)
 	if c.timed != nil {
@@ -99,10 +99,10 @@ func (c *Conn) Request(now time.Time, data []byte) {
 }
 
 // Leave records the client's FIN.
-func (c *Conn) Leave() { c.hasLeft = c.isAnswered }
+func (c *ComparedConn) Leave() { c.hasLeft = c.isAnswered }
 
 // sentAround splits the client's transcript into the bytes up to an event, and the later bytes.
-func (c *Conn) sentAround(event int) (before, after []byte) {
+func (c *ComparedConn) sentAround(event int) (before, after []byte) {
 	end := 0
 	for _, w := range c.writes {
 		if w.event <= event {
@@ -113,10 +113,12 @@ func (c *Conn) sentAround(event int) (before, after []byte) {
 }
 
 // Accepts reports whether the caller may pass further bytes of a server.
-func (c *Conn) Accepts(side int) bool { return !c.ended[side] && len(c.pending[side]) < maxPending }
+func (c *ComparedConn) Accepts(side int) bool {
+	return !c.ended[side] && len(c.pending[side]) < maxPending
+}
 
 // Response records bytes of a server, or with no data the end of its stream. It does not keep data. Call Release afterwards.
-func (c *Conn) Response(now time.Time, side int, data []byte) {
+func (c *ComparedConn) Response(now time.Time, side int, data []byte) {
 	t := c.trial
 	c.recordEvent(now)
 	switch {
@@ -140,15 +142,15 @@ func (c *Conn) Response(now time.Time, side int, data []byte) {
 	}
 }
 
-func (c *Conn) hasPending() bool { return len(c.pending[0])+len(c.pending[1]) > 0 }
+func (c *ComparedConn) hasPending() bool { return len(c.pending[0])+len(c.pending[1]) > 0 }
 
-func (c *Conn) recordEvent(now time.Time) {
+func (c *ComparedConn) recordEvent(now time.Time) {
 	c.trial.longestIdle = max(c.trial.longestIdle, now.Sub(c.lastEvent))
 	c.lastEvent = now
 }
 
 // recordLag records by how much one server has followed the other server.
-func (c *Conn) recordLag(lag time.Duration) {
+func (c *ComparedConn) recordLag(lag time.Duration) {
 	c.trial.longestLag = max(c.trial.longestLag, lag)
 	if lag > noticeableLag && c.unasked != nil {
 		c.timed = c.unasked
@@ -165,7 +167,7 @@ var (
 )
 
 // inspect transcribes the primary's next bytes, and looks for a known protocol and for an obstacle.
-func (c *Conn) inspect(data []byte) {
+func (c *ComparedConn) inspect(data []byte) {
 	t := c.trial
 	offset := len(c.received)
 	c.received = append(c.received, head(data, maxReceived-offset)...)
@@ -196,7 +198,7 @@ func (c *Conn) inspect(data []byte) {
 }
 
 // Release returns the bytes that the client gets now. Unless again is zero, call Release once more at that time.
-func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
+func (c *ComparedConn) Release(now time.Time) (released []byte, again time.Time) {
 	if c.isOpaque {
 		released = c.pending[0][c.early:]
 		c.pending = [2][]byte{}
@@ -229,7 +231,7 @@ func (c *Conn) Release(now time.Time) (released []byte, again time.Time) {
 }
 
 // lineUp returns how many pending bytes of each server correspond: they are equal, or differ only in complete values.
-func (c *Conn) lineUp() [2]int {
+func (c *ComparedConn) lineUp() [2]int {
 	p := responsePair{text: c.pending}
 	if equal := advance([2]int{}, p.agreeing([2]int{})); p.hasEnded(equal) {
 		return equal
@@ -250,7 +252,7 @@ func (c *Conn) lineUp() [2]int {
 }
 
 // deliver returns those of the primary's first n pending bytes that the client has not got yet.
-func (c *Conn) deliver(n int) []byte {
+func (c *ComparedConn) deliver(n int) []byte {
 	if e := c.current; !e.isDelivered {
 		e.isDelivered = true
 		e.event = c.trial.events
@@ -262,7 +264,7 @@ func (c *Conn) deliver(n int) []byte {
 }
 
 // take moves pending bytes into the current exchange, and returns the bytes for the client.
-func (c *Conn) take(now time.Time, n [2]int) []byte {
+func (c *ComparedConn) take(now time.Time, n [2]int) []byte {
 	if n == [2]int{} {
 		return nil
 	}
@@ -280,7 +282,7 @@ func (c *Conn) take(now time.Time, n [2]int) []byte {
 }
 
 // finishExchange begins a new exchange with the same request. It does nothing before a response.
-func (c *Conn) finishExchange() {
+func (c *ComparedConn) finishExchange() {
 	t, e := c.trial, c.current
 	if e.ends() == [2]int{e.from, e.from} {
 		return
@@ -297,16 +299,16 @@ func (c *Conn) finishExchange() {
 }
 
 // Excuse says that the caller has not read from the servers for a while, because the client was slow. No server was late meanwhile.
-func (c *Conn) Excuse(pause time.Duration) { c.waitsSince = c.waitsSince.Add(pause) }
+func (c *ComparedConn) Excuse(pause time.Duration) { c.waitsSince = c.waitsSince.Add(pause) }
 
 // Number returns the number by which the report refers to the connection.
-func (c *Conn) Number() int { return c.number }
+func (c *ComparedConn) Number() int { return c.number }
 
 // IsDelivered reports whether the primary's stream has ended, and all of it was released.
-func (c *Conn) IsDelivered() bool { return c.ended[0] && c.early == len(c.pending[0]) }
+func (c *ComparedConn) IsDelivered() bool { return c.ended[0] && c.early == len(c.pending[0]) }
 
 // Close ends the connection. Bytes whose counterpart may still be on its way count neither as equal nor as different.
-func (c *Conn) Close(now time.Time) {
+func (c *ComparedConn) Close(now time.Time) {
 	c.recordEvent(now)
 	all := [2]int{len(c.pending[0]), len(c.pending[1])}
 	if isFinal := min(all[0], all[1]) > 0 || now.Sub(c.waitsSince) >= hold; isFinal && !c.isOpaque {

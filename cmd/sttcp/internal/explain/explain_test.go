@@ -74,9 +74,9 @@ func parseScript(t *testing.T, d *datadriven.TestData) (steps []step) {
 func play(t testing.TB, service Service, steps []step) (string, Verdict, *configs.Service) {
 	trial := NewTrial(service)
 	now := time.Date(2027, time.January, 1, 9, 0, 30, 0, time.UTC)
-	var conns []*Conn
-	owed := map[*Conn][]byte{}
-	release := func(c *Conn) time.Time {
+	var conns []*ComparedConn
+	owed := map[*ComparedConn][]byte{}
+	release := func(c *ComparedConn) time.Time {
 		released, again := c.Release(now)
 		if !bytes.HasPrefix(owed[c], released) {
 			t.Fatalf("the client gets %q instead of %q", released, owed[c])
@@ -84,7 +84,7 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 		owed[c] = owed[c][len(released):]
 		return again
 	}
-	await := func(c *Conn) {
+	await := func(c *ComparedConn) {
 		for again := release(c); len(owed[c]) > 0; again = release(c) {
 			if !again.After(now) {
 				t.Fatalf("the client never gets %q", owed[c])

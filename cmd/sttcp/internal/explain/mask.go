@@ -83,7 +83,7 @@ func (l differenceLocation) pieceAt(at int) (next prefixToken, length int) {
 }
 
 // hasSentWord reports whether the client has sent a word, in any case.
-func (c *Conn) hasSentWord(word []byte) bool {
+func (c *ComparedConn) hasSentWord(word []byte) bool {
 	if c.lowerSent == nil {
 		c.lowerSent = bytes.ToLower(c.sent)
 	}

@@ -96,7 +96,7 @@ func (t *Trial) verify(fields []*differingField) {
 		t.Doubt("Even with all masks, the gateway's comparison does not accept every exchange.")
 	case t.lacksRequests && len(masks) > len(t.masks()):
 		t.Doubt("The clients have sent too much to search all of it for the values that differ. Repeat the trial with less traffic.")
-	case slices.ContainsFunc(t.conns, func(c *Conn) bool { return mqttConnect.Match(c.sent) }):
+	case slices.ContainsFunc(t.conns, func(c *ComparedConn) bool { return mqttConnect.Match(c.sent) }):
 		t.Doubt("MQTT brokers send last wills and end sessions by their own timers, so two brokers do not stay equal. Use one leg.")
 	case t.service.Protocol == configs.ProtocolHTTP && !t.hasReceived(httpSuccess):
 		t.Doubt("No HTTP request has succeeded. If the servers refuse the name localhost, let the command --listen at another address.")
@@ -108,7 +108,7 @@ func (t *Trial) verify(fields []*differingField) {
 
 // hasReceived reports whether a client has got a text.
 func (t *Trial) hasReceived(text *regexp.Regexp) bool {
-	return slices.ContainsFunc(t.conns, func(c *Conn) bool { return text.Match(c.received) })
+	return slices.ContainsFunc(t.conns, func(c *ComparedConn) bool { return text.Match(c.received) })
 }
 
 // notes returns what the operator must know beside the verdict.

@@ -48,7 +48,7 @@ type Trial struct {
 	obstacle reasonedVerdict
 	doubts   []reasonedVerdict
 
-	conns         []*Conn
+	conns         []*ComparedConn
 	sentBytes     int
 	lacksRequests bool
 	events        int // counts the clients' writes, and so orders them
@@ -94,7 +94,7 @@ func (t *Trial) keep(e *exchange) {
 // exchange is a request with both responses, or with a piece of long responses.
 type exchange struct {
 	responsePair
-	conn          *Conn
+	conn          *ComparedConn
 	request       []byte // its beginning
 	isGreeting    bool   // the client has sent nothing yet, except for options of Telnet
 	isDelivered   bool   // the client has got the first byte

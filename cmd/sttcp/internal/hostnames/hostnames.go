@@ -1,6 +1,6 @@
 // Package hostnames finds the addresses of the servers that the configuration gives by host name.
 //
-// A Resolver asks the host's resolver in the background. A AddressSelector decides from its answers which address each server has.
+// A Resolver asks the host's resolver in the background. An AddressSelector decides from its answers which address each server has.
 package hostnames
 
 import (
@@ -27,14 +27,14 @@ func (n DNSAnswers) isOfOtherName(address netip.Addr, name string) bool {
 	return false
 }
 
-// nameOf returns the host name in a key of configs.Addresses.
+// nameOf returns the host name in a key of configs.ResolvedAddresses.
 func nameOf(key string) string {
 	name, _ := configs.SplitAddressKey(key)
 	return name
 }
 
 // addressesOf returns the addresses that the servers with a host name have, sorted.
-func addressesOf(name string, all configs.Addresses) (found []netip.Addr) {
+func addressesOf(name string, all configs.ResolvedAddresses) (found []netip.Addr) {
 	for key, address := range all {
 		if nameOf(key) == name {
 			found = append(found, address)
@@ -45,7 +45,7 @@ func addressesOf(name string, all configs.Addresses) (found []netip.Addr) {
 }
 
 // offer sets chosen[key] to the first usable candidate, unless the key has an address already.
-func offer(cfg *configs.Config, chosen configs.Addresses, key string, candidates ...netip.Addr) {
+func offer(cfg *configs.Config, chosen configs.ResolvedAddresses, key string, candidates ...netip.Addr) {
 	for _, address := range candidates {
 		if !chosen[key].IsValid() && cfg.CanUse(key, address, chosen) {
 			chosen[key] = address
@@ -56,9 +56,9 @@ func offer(cfg *configs.Config, chosen configs.Addresses, key string, candidates
 // Choose assigns addresses to the servers that have host names. A server keeps its current address while its name still
 // resolves to that address. It also keeps the address if its name has no usable answer, unless another name has taken the
 // address over.
-func Choose(cfg *configs.Config, current configs.Addresses, answers DNSAnswers) configs.Addresses {
+func Choose(cfg *configs.Config, current configs.ResolvedAddresses, answers DNSAnswers) configs.ResolvedAddresses {
 	current = withInherited(cfg, current)
-	chosen := configs.Addresses{}
+	chosen := configs.ResolvedAddresses{}
 	all := cfg.AddressKeys()
 	for _, key := range all {
 		if slices.Contains(answers[nameOf(key)], current[key]) {
@@ -88,8 +88,8 @@ func Choose(cfg *configs.Config, current configs.Addresses, answers DNSAnswers) 
 
 // withInherited returns a copy of current, in which each server without an address gets an address that is already known for
 // its host name. So a reload that renames or adds replicas keeps using the same machines, even if the name server is down.
-func withInherited(cfg *configs.Config, current configs.Addresses) configs.Addresses {
-	all := configs.Addresses{}
+func withInherited(cfg *configs.Config, current configs.ResolvedAddresses) configs.ResolvedAddresses {
+	all := configs.ResolvedAddresses{}
 	maps.Copy(all, current)
 	for _, key := range cfg.AddressKeys() {
 		if !all[key].IsValid() {
@@ -109,8 +109,8 @@ const (
 // AddressSelector decides which addresses the servers of a running node have. It has no I/O and no clock. The zero value knows nothing. It
 // can be encoded as JSON, so that the next daemon continues with it.
 type AddressSelector struct {
-	Addresses configs.Addresses        // the result of the last Step
-	Histories map[string]answerHistory // by name
+	Addresses configs.ResolvedAddresses // the result of the last Step
+	Histories map[string]answerHistory  // by name
 }
 
 // answerHistory is what the recent answers for a name have been.

@@ -42,8 +42,8 @@ func answers(text string) DNSAnswers {
 	return all
 }
 
-func addresses(text string) configs.Addresses {
-	all := configs.Addresses{}
+func addresses(text string) configs.ResolvedAddresses {
+	all := configs.ResolvedAddresses{}
 	for name, list := range answers(text) {
 		all[name] = list[0]
 	}

@@ -29,7 +29,7 @@ type AddressUpdater struct {
 	resolved        atomic.Pointer[configs.Config]
 }
 
-// Servers is what a AddressUpdater needs of the gateway.
+// Servers is what an AddressUpdater needs of the gateway.
 type Servers struct {
 	Status func() []status.Server
 	// Move passes the watcher's addresses to all parts that use them. After an error, the AddressUpdater calls it again.

@@ -10,29 +10,29 @@ import (
 	"sttcp/takeover/notify"
 )
 
-// addFunc adds a value of a metric with its labels.
-type addFunc func(value float64, labels ...string)
+// addSampleFunc adds a value of a metric with its labels.
+type addSampleFunc func(value float64, labels ...string)
 
-// family is a metric with all its labels.
-type family struct {
+// metricFamily is a metric with all its labels.
+type metricFamily struct {
 	name, help string
 	kind       prometheus.ValueType
 	labels     []string
-	each       func(*admin.Status, addFunc)
+	each       func(*admin.Status, addSampleFunc)
 }
 
 // families returns the counters and gauges of a node. Add new values of admin.Status here; TestComplete finds
 // missing ones.
-func families() []family {
-	return []family{
+func families() []metricFamily {
+	return []metricFamily{
 		{"info", "Always 1; the labels describe the node.", gauge, labels("node", "role", "version"), info},
 		{
 			"log_lines_lost_total", "Log lines that were dropped because their reader was too slow.",
-			counter, nil, func(st *admin.Status, add addFunc) { add(float64(st.LogLost)) },
+			counter, nil, func(st *admin.Status, add addSampleFunc) { add(float64(st.LogLost)) },
 		},
 		{
 			"panics_total", "Panics that a defect has caused, and that have affected only one connection or health check.",
-			counter, nil, func(st *admin.Status, add addFunc) { add(float64(st.Panics)) },
+			counter, nil, func(st *admin.Status, add addSampleFunc) { add(float64(st.Panics)) },
 		},
 		{"findings", "Problems that sttcp status reports, by kind.", gauge, labels("kind", "service"), findings},
 
@@ -122,11 +122,11 @@ func families() []family {
 		},
 		{
 			"service_resync_state", "1 for the state of sttcp resync: waiting, copying, failed or stopped. Absent until it has reported.",
-			gauge, labels("service", "state"), resyncs(func(s status.Service, add addFunc) { add(1, s.Name, string(s.Resync.State)) }),
+			gauge, labels("service", "state"), resyncs(func(s status.Service, add addSampleFunc) { add(1, s.Name, string(s.Resync.State)) }),
 		},
 		{
 			"service_resync_failures", "Attempts of sttcp resync that have failed in a row.",
-			gauge, ofService, resyncs(func(s status.Service, add addFunc) { add(float64(s.Resync.Failures), s.Name) }),
+			gauge, ofService, resyncs(func(s status.Service, add addSampleFunc) { add(float64(s.Resync.Failures), s.Name) }),
 		},
 		{
 			"service_accepted_total", "Connections accepted.",
@@ -273,13 +273,13 @@ func families() []family {
 
 // responseTimes is the only histogram. It has no each function, which could only add plain values; collectResponseTimes
 // exports it.
-var responseTimes = family{
+var responseTimes = metricFamily{
 	name:   "server_http_response_time_seconds",
 	help:   "Time from the head of an HTTP request to the head of the server's final response.",
 	labels: ofServer,
 }
 
-func (f family) desc() *prometheus.Desc {
+func (f metricFamily) desc() *prometheus.Desc {
 	return prometheus.NewDesc("sttcp_"+f.name, f.help, f.labels, nil)
 }
 
@@ -304,9 +304,9 @@ func one(yes bool) float64 {
 	return 0
 }
 
-func info(st *admin.Status, add addFunc) { add(1, st.Node, st.Role, st.Version) }
+func info(st *admin.Status, add addSampleFunc) { add(1, st.Node, st.Role, st.Version) }
 
-func findings(st *admin.Status, add addFunc) {
+func findings(st *admin.Status, add addSampleFunc) {
 	counts := map[status.Finding]int{}
 	for _, f := range st.Findings {
 		counts[status.Finding{Kind: f.Kind, Service: f.Service}]++
@@ -316,24 +316,24 @@ func findings(st *admin.Status, add addFunc) {
 	}
 }
 
-func vips(value func(*admin.Status, cluster.VirtualIP) float64) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func vips(value func(*admin.Status, cluster.VirtualIP) float64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		for _, v := range st.VirtualIPs {
 			add(value(st, v), v.Name)
 		}
 	}
 }
 
-func nodes(value func(cluster.Node) float64) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func nodes(value func(cluster.Node) float64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		for _, n := range st.Nodes {
 			add(value(n), n.Name)
 		}
 	}
 }
 
-func services(value func(status.Service) float64) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func services(value func(status.Service) float64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		for _, s := range st.Services {
 			add(value(s), s.Name)
 		}
@@ -342,7 +342,7 @@ func services(value func(status.Service) float64) func(*admin.Status, addFunc) {
 
 // protected exports whether each service's connections would survive the loss of a server. It omits a service that is
 // configured without failover, for which 1 would be untrue, and 0 would raise a needless alert.
-func protected(st *admin.Status, add addFunc) {
+func protected(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Services {
 		if s.Protection.Survives != status.SurvivalOneLeg {
 			add(one(s.Protected), s.Name)
@@ -350,20 +350,20 @@ func protected(st *admin.Status, add addFunc) {
 	}
 }
 
-func protectionOfServices(st *admin.Status, add addFunc) {
+func protectionOfServices(st *admin.Status, add addSampleFunc) {
 	for _, p := range st.Protection {
 		add(1, p.Service, "server", string(p.Server.Survives))
 		add(1, p.Service, "gateway", string(p.Gateway.Survives))
 	}
 }
 
-func activeServices(st *admin.Status, add addFunc) {
+func activeServices(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Services {
 		add(one(len(st.ServedShards(s)) > 0), s.Name, s.VirtualIP)
 	}
 }
 
-func ended(st *admin.Status, add addFunc) {
+func ended(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Services {
 		for reason, n := range s.Ended {
 			add(float64(n), s.Name, reason)
@@ -372,8 +372,8 @@ func ended(st *admin.Status, add addFunc) {
 }
 
 // joins exports a counter about adding servers to open connections, for the services that support that (key `session`).
-func joins(value func(*status.JoinCounts) float64) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func joins(value func(*status.JoinCounts) float64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		for _, s := range st.Services {
 			if s.Joins != nil {
 				add(value(s.Joins), s.Name)
@@ -383,8 +383,8 @@ func joins(value func(*status.JoinCounts) float64) func(*admin.Status, addFunc) 
 }
 
 // resyncs exports a value for the services whose `sttcp resync` has reported to the daemon.
-func resyncs(export func(status.Service, addFunc)) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func resyncs(export func(status.Service, addSampleFunc)) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		for _, s := range st.Services {
 			if s.Resync.State != "" {
 				export(s, add)
@@ -393,7 +393,7 @@ func resyncs(export func(status.Service, addFunc)) func(*admin.Status, addFunc) 
 	}
 }
 
-func failedJoins(st *admin.Status, add addFunc) {
+func failedJoins(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Services {
 		if s.Joins == nil {
 			continue
@@ -404,21 +404,21 @@ func failedJoins(st *admin.Status, add addFunc) {
 	}
 }
 
-func certificates(st *admin.Status, add addFunc) {
+func certificates(st *admin.Status, add addSampleFunc) {
 	for _, c := range st.Certificates {
 		add(float64(c.NotAfter.Unix()), c.Service, c.Key)
 	}
 }
 
-func servers(value func(status.Server) float64) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func servers(value func(status.Server) float64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		for _, s := range st.Servers {
 			add(value(s), s.Service, s.Name)
 		}
 	}
 }
 
-func responses(st *admin.Status, add addFunc) {
+func responses(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Servers {
 		if s.Responses == nil {
 			continue
@@ -444,21 +444,21 @@ func collectResponseTimes(st *admin.Status, out chan<- prometheus.Metric) {
 	}
 }
 
-func states(st *admin.Status, add addFunc) {
+func states(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Servers {
 		add(1, s.Service, s.Name, string(s.State))
 	}
 }
 
-func counters(value func(*datapath.Counters) uint64) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func counters(value func(*datapath.Counters) uint64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		if st.Plane != nil {
 			add(float64(value(st.Plane)))
 		}
 	}
 }
 
-func planeDrops(st *admin.Status, add addFunc) {
+func planeDrops(st *admin.Status, add addSampleFunc) {
 	if st.Plane == nil {
 		return
 	}
@@ -467,7 +467,7 @@ func planeDrops(st *admin.Status, add addFunc) {
 	}
 }
 
-func terminations(st *admin.Status, add addFunc) {
+func terminations(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Services {
 		if s.Termination != "" {
 			add(1, s.Name, s.Termination)
@@ -475,8 +475,8 @@ func terminations(st *admin.Status, add addFunc) {
 	}
 }
 
-func workers(value func(*status.Workers) int) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func workers(value func(*status.Workers) int) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		if st.Workers != nil {
 			add(float64(value(st.Workers)))
 		}
@@ -491,8 +491,8 @@ func workerClients(w *status.Workers) (sum int) {
 }
 
 // commands returns the values of a metric for each virtual IP with a notify command.
-func commands(value func(notify.Status) float64) func(*admin.Status, addFunc) {
-	return func(st *admin.Status, add addFunc) {
+func commands(value func(notify.Status) float64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
 		for _, s := range st.Notify {
 			add(value(s), s.VirtualIP)
 		}

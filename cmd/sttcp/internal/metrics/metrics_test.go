@@ -50,7 +50,7 @@ func example() admin.Status {
 		Services: []status.Service{{
 			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Queued: 12, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Turns: order.Counts{Waits: 79, WaitSeconds: 0.5, Timeouts: 80}, Ended: map[string]uint64{"client_closed": 25},
 			Joins:  &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
-			Resync: status.Resync{State: status.ResyncFailed, Failures: 48},
+			Resync: status.ResyncStatus{State: status.ResyncFailed, Failures: 48},
 		}},
 		Protection: []status.ServiceProtection{{
 			Service: "web", Server: status.Protection{Survives: status.SurvivalNo}, Gateway: status.Protection{Survives: status.SurvivalYes},
@@ -160,9 +160,9 @@ var notExported = map[string]bool{
 	"JoinCounts.Differences":    true, // the failed joins count them as response_differs
 	"Service.Addresses":         true, "Service.Check": true,
 	"Service.FailureCounts": true, "Server.FailureCounts": true, // their fields are checked
-	"Server.Incomplete": true,                          // only in sums of several gateways
-	"Service.Basis":     true,                          // the protection follows from it
-	"VirtualIP.ShardOf": true, "Service.Spreads": true, // only both together change service_active
+	"Server.Incomplete":        true,                          // only in sums of several gateways
+	"Service.ProtectionInputs": true,                          // the protection follows from it
+	"VirtualIP.ShardOf":        true, "Service.Spreads": true, // only both together change service_active
 	"Service.FreezeID": true, "Service.ThawAt": true, "Server.CopyFrom": true, "Server.AdminState": true, "Server.AwaitsCheck": true,
 	"Service.Resync":    true, // its fields are checked
 	"Service.Turns":     true, // its fields are checked

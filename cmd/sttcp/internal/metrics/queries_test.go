@@ -157,7 +157,7 @@ var (
 func checkQuery(t *testing.T, query, text string) error {
 	var (
 		problems []error
-		first    *family
+		first    *metricFamily
 		result   []string // labels of the result
 		seen     []string // labels of the metrics so far
 		pending  []string // labels of the clauses since the last metric
@@ -197,17 +197,17 @@ func checkQuery(t *testing.T, query, text string) error {
 }
 
 // scrapedFamily returns a metric as Prometheus stores it: with its full name, and the labels of the target.
-func scrapedFamily(name string) (family, bool) {
+func scrapedFamily(name string) (metricFamily, bool) {
 	target := labels("job", "instance")
 	if name == "sttcp_"+responseTimes.name+"_bucket" {
-		return family{name: name, kind: counter, labels: slices.Concat(target, responseTimes.labels, labels("le"))}, true
+		return metricFamily{name: name, kind: counter, labels: slices.Concat(target, responseTimes.labels, labels("le"))}, true
 	}
 	for _, f := range families() {
 		if "sttcp_"+f.name == name {
-			return family{name: name, kind: f.kind, labels: slices.Concat(target, f.labels)}, true
+			return metricFamily{name: name, kind: f.kind, labels: slices.Concat(target, f.labels)}, true
 		}
 	}
-	return family{name: name, kind: gauge, labels: target}, name == "up"
+	return metricFamily{name: name, kind: gauge, labels: target}, name == "up"
 }
 
 func checkLabels(owner string, has, used []string) error {
@@ -220,7 +220,7 @@ func checkLabels(owner string, has, used []string) error {
 }
 
 // checkKind checks that counters, and only they, have a range, as rate() and increase() require.
-func checkKind(f family, hasRange bool) error {
+func checkKind(f metricFamily, hasRange bool) error {
 	switch {
 	case f.kind == counter && !hasRange:
 		return fmt.Errorf("%s is a counter, and needs rate() or increase()", f.name)
@@ -241,7 +241,7 @@ var valueSources = map[[2]string][]string{
 }
 
 // checkMatchers checks that each alternative of a matcher is empty, the label's variable, or a value that the gateway defines.
-func checkMatchers(t *testing.T, f family, matchers string) error {
+func checkMatchers(t *testing.T, f metricFamily, matchers string) error {
 	for _, match := range matcher.FindAllStringSubmatch(matchers, -1) {
 		label := match[1]
 		if err := checkLabels(f.name, f.labels, []string{label}); err != nil {

@@ -20,7 +20,7 @@ import (
 // collector requests the status once for each scrape.
 type collector struct {
 	status   func() admin.Status
-	families []family
+	families []metricFamily
 	descs    []*prometheus.Desc // in the order of families
 }
 

@@ -47,7 +47,7 @@ type world struct {
 
 	onStop  func(context.Context) // called in Stop
 	onLeave func()                // called in Detach
-	next    reload.NextProgram
+	next    reload.ProgramExecutor
 }
 
 func (w *world) did(step string) bool {
@@ -167,9 +167,9 @@ func (p *fakeProxy) Counters() (datapath.Counters, error) {
 func (*fakeProxy) Workers() *status.Workers { return nil }
 func (*fakeProxy) ResetFrom([]netip.Addr)   {}
 
-func (*fakeProxy) SetAddresses(configs.Addresses) error     { return nil }
-func (*fakeProxy) ContinueChecks(controller.HealthProgress) {}
-func (*fakeProxy) Checks() controller.HealthProgress        { return nil }
+func (*fakeProxy) SetAddresses(configs.ResolvedAddresses) error { return nil }
+func (*fakeProxy) ContinueChecks(controller.HealthProgress)     {}
+func (*fakeProxy) Checks() controller.HealthProgress            { return nil }
 
 func (*fakeProxy) AwaitWorker(context.Context) {}
 func (*fakeProxy) AwaitChecks(context.Context) {}

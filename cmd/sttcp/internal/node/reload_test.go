@@ -16,7 +16,7 @@ import (
 // reloading runs a node whose fake next daemon records the calls.
 func reloading(t *testing.T, cfg *configs.Config, w *world, l *logs) (sig chan os.Signal, wait func() error) {
 	t.Helper()
-	w.next = reload.NextProgram{Check: func([]string, reload.LiveState) error { return w.do("check") }, Exec: func() error { return w.do("exec") }}
+	w.next = reload.ProgramExecutor{Check: func([]string, reload.LiveState) error { return w.do("check") }, Exec: func() error { return w.do("exec") }}
 	return start(t, cfg, w, l)
 }
 

@@ -50,7 +50,7 @@ type proxyController interface {
 
 	Intercept() error
 	Start() error
-	SetAddresses(configs.Addresses) error
+	SetAddresses(configs.ResolvedAddresses) error
 	ContinueChecks(controller.HealthProgress)
 	Checks() controller.HealthProgress
 	ResetFrom(sources []netip.Addr)

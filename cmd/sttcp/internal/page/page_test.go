@@ -46,7 +46,7 @@ func request(p *Page, method, host, path string) *httptest.ResponseRecorder {
 	return response
 }
 
-func snapshotOf(t *testing.T, p *Page) (s snapshot) {
+func snapshotOf(t *testing.T, p *Page) (s statusJSON) {
 	t.Helper()
 	if err := json.Unmarshal(request(p, "GET", "localhost", "/status.json").Body.Bytes(), &s); err != nil {
 		t.Fatal(err)

@@ -20,8 +20,8 @@ const (
 	maxListed   = 50
 )
 
-// snapshot is the content of status.json. Keys that also appear in `sttcp status --json` have the same meaning.
-type snapshot struct {
+// statusJSON is the content of status.json. Keys that also appear in `sttcp status --json` have the same meaning.
+type statusJSON struct {
 	Time    time.Time `json:"time"`
 	Node    string    `json:"node"`
 	Role    string    `json:"role"`
@@ -32,7 +32,7 @@ type snapshot struct {
 	Protection  []status.ServiceProtection `json:"protection,omitempty"`
 	Findings    []status.Finding           `json:"findings,omitempty"` // without those that the protection repeats
 	Gateways    []gateway                  `json:"gateways,omitempty"`
-	Shares      []admin.ShardShare         `json:"shares,omitempty"`
+	Shares      []admin.GatewayShards      `json:"shares,omitempty"`
 	Services    []status.Service           `json:"services,omitempty"`
 	Servers     []status.Server            `json:"servers,omitempty"`
 	Connections []status.Connection        `json:"connections,omitempty"`
@@ -66,13 +66,13 @@ type gateway struct {
 // repeatedByProtection are the findings that only repeat a service's protection.
 var repeatedByProtection = []status.FindingKind{status.Unprotected, status.Unverified, status.UnprotectedConnections, status.NoCluster}
 
-func newSnapshot(source StatusSource, timeline []timelineEntry) snapshot {
+func newSnapshot(source StatusSource, timeline []timelineEntry) statusJSON {
 	st := source.Status()
 	isInProtection := func(f status.Finding) bool {
 		isAboutTermination := func(s status.Service) bool { return f.Text == configs.TerminationWarning(s.Name) }
 		return slices.Contains(repeatedByProtection, f.Kind) || slices.ContainsFunc(st.Services, isAboutTermination)
 	}
-	s := snapshot{
+	s := statusJSON{
 		Time: time.Now(), Node: st.Node, Role: st.Role, Version: st.Version, Started: st.Started,
 		Summary: summarize(st), Protection: st.Protection, Findings: slices.DeleteFunc(withoutClients(st.Findings), isInProtection),
 		Gateways: gateways(st), Shares: st.Shares, Services: st.Services, Servers: st.Servers, Timeline: timeline,

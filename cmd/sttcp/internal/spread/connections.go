@@ -12,13 +12,13 @@ import (
 	"sttcp/proxy/servers/state"
 )
 
-// nodeForPeers is this gateway as other nodes see it. It hides the connections of virtual IPs without spread.
-type nodeForPeers struct {
+// peerFacingBackend is this gateway as other nodes see it. It hides the connections of virtual IPs without spread.
+type peerFacingBackend struct {
 	Node
 	b *Backend
 }
 
-func (n nodeForPeers) Connections(yield func(status.Connection) bool) {
+func (n peerFacingBackend) Connections(yield func(status.Connection) bool) {
 	for c := range n.b.ownConnections {
 		isVisible := n.b.isShared(c.Service) || c.Service == state.Removed.Name
 		if isVisible && !yield(c) {
@@ -28,7 +28,7 @@ func (n nodeForPeers) Connections(yield func(status.Connection) bool) {
 }
 
 // localNode is a node with all its own connections.
-type localNode nodeForPeers
+type localNode peerFacingBackend
 
 func (n localNode) Connections(yield func(status.Connection) bool) { n.b.ownConnections(yield) }
 

@@ -145,24 +145,24 @@ func (b *Backend) findingsOf(own response, others []response) []status.Finding {
 }
 
 // shares returns the value of admin.Status.Shares.
-func (b *Backend) shares(gateways *peerSet, all []response) (shares []admin.ShardShare) {
+func (b *Backend) shares(gateways *peerSet, all []response) (shares []admin.GatewayShards) {
 	for _, shard := range b.shards {
 		holder := gateways.holders[shard.Name]
 		if holder == "" {
 			continue
 		}
-		i := slices.IndexFunc(shares, func(s admin.ShardShare) bool { return s.VirtualIP == shard.Of.Name && s.Gateway == holder })
+		i := slices.IndexFunc(shares, func(s admin.GatewayShards) bool { return s.VirtualIP == shard.Of.Name && s.Gateway == holder })
 		if i < 0 {
 			i = len(shares)
 			r := lists.Find(all, func(r response) bool { return r.gateway == holder })
-			shares = append(shares, admin.ShardShare{VirtualIP: shard.Of.Name, Gateway: holder, Connections: r.connectionsAt(shard.Of.Name)})
+			shares = append(shares, admin.GatewayShards{VirtualIP: shard.Of.Name, Gateway: holder, Connections: r.connectionsAt(shard.Of.Name)})
 		}
 		shares[i].Shards++
 		if gap := gateways.gapIn([]string{shard.Name}); gap != nil {
 			shares[i].Unknown = gap.Error()
 		}
 	}
-	slices.SortFunc(shares, func(x, y admin.ShardShare) int {
+	slices.SortFunc(shares, func(x, y admin.GatewayShards) int {
 		return cmp.Or(cmp.Compare(x.VirtualIP, y.VirtualIP), cmp.Compare(x.Gateway, y.Gateway))
 	})
 	return shares

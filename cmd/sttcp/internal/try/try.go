@@ -154,7 +154,7 @@ type relay struct {
 	*Proxy
 	client   *net.TCPConn
 	legs     [2]*net.TCPConn
-	conn     *explain.Conn
+	conn     *explain.ComparedConn
 	skewOnce func()
 }
 

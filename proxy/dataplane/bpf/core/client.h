@@ -150,7 +150,7 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
  * replaced. The server's numbers then lie at least JOIN_DISTANCE ahead of the client's, and the connection cannot continue. */
 INLINE bool has_missed_join(const struct conn *c, const struct step *s)
 {
-	return is_estimated(c) && s->policy.has_session && seq_after(c->sent.ack - JOIN_DISTANCE / 2, s->in.seq);
+	return is_client_seq_unknown(c) && s->policy.has_session && seq_after(c->sent.ack - JOIN_DISTANCE / 2, s->in.seq);
 }
 
 /* has_missed_failover reports whether the client's segment shows that a takeover has used the record from before a failover: the
@@ -167,7 +167,7 @@ FUNCTION classify_window(const struct conn *c, struct step *s)
 	GIVEN(c, s);
 	if (!seq_after(s->in.ack + client_window(c, &s->in), c->client.edge))
 		return 0;
-	s->found.ends_pause = is_window_small(c, gate_position(c));
+	s->found.ends_pause = is_window_small(c, released_seq(c));
 	s->found.unblocks |= seq_after(primary_leg(c)->data_end, window_limit(c));
 	return 0;
 }
@@ -177,7 +177,7 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	struct segment *in = &s->in;
-	bool is_first = is_estimated(c);
+	bool is_first = is_client_seq_unknown(c);
 
 	if (!is_acceptable_from_client(c, in)) {
 		s->effects.drop = DROP_OUT_OF_WINDOW;

@@ -182,7 +182,7 @@ INLINE bool may_be_masked(const struct conn *c, const struct step *s)
  * that response, so the RST waits. */
 INLINE bool has_last_words(const struct conn *c, const struct step *s)
 {
-	bool can_be_released = s->policy.daemon_runs && !is_estimated(c);
+	bool can_be_released = s->policy.daemon_runs && !is_client_seq_unknown(c);
 
 	return !has_two_legs(c) && can_be_released && has_undelivered(c);
 }
@@ -269,7 +269,7 @@ FUNCTION seems_abandoned(const struct conn *c, const struct step *s)
 	if (!must_wait_for_backup(c, s) || !is_proving(c) || !seems_equal(c))
 		return false;
 	bool both_have_requests = !seq_after(data_requested(c), common_ack(c));
-	bool is_reading = !has_client_left(c) && !is_window_small(c, gate_position(c));
+	bool is_reading = !has_client_left(c) && !is_window_small(c, released_seq(c));
 
 	if (!both_have_requests || is_reading)
 		return false;
@@ -368,7 +368,7 @@ INLINE bool gate_holds_fin(const struct conn *c, const struct step *s)
 {
 	bool backup_owes_response = c->client.unanswered && !has_closed(backup_leg(c));
 
-	if (!has_gate(c, s) || !is_open(c))
+	if (!has_gate(c, s) || !is_conn_open(c))
 		return false;
 	if (may_confirm_missing_data(c))
 		return true;
@@ -432,7 +432,7 @@ INLINE bool is_finished(const struct conn *c) { return has_client_finished(c) &&
 /* settle_finish is the stage that ends a connection in the regular way. */
 INLINE void settle_finish(struct conn *c)
 {
-	if (is_open(c) && is_finished(c))
+	if (is_conn_open(c) && is_finished(c))
 		enter(c, PHASE_FINISHED);
 }
 

@@ -69,7 +69,7 @@ INLINE struct range response_copy(const struct conn *c, const struct step *s)
 
 	if (client_lacks_it && s->rx_plan.placement == UNTRACKED && seq_after(end, window_limit(c)))
 		return range_of(in->seq, seq_min(end, in->seq + HEAD)); /* with one leg, the daemon holds it instead of the store */
-	if (s->rx_plan.placement == PLACED_NOWHERE || is_estimated(c) || (!is_unproven && !client_lacks_it))
+	if (s->rx_plan.placement == PLACED_NOWHERE || is_client_seq_unknown(c) || (!is_unproven && !client_lacks_it))
 		return range_of(in->seq, in->seq);
 	return head_of(s, in->flags & TCP_URG || (is_short && s->policy.has_budget) ? in->seq : c->client.turn);
 }
@@ -111,7 +111,7 @@ FUNCTION report_comparison(struct conn *c, struct step *s)
 	bool awaits_verdict = is_proving(c) && !seems_equal(c);
 
 	if (s->origin == ORIGIN_RELEASED) {
-		bool has_closed_gap = seq_after(gate_position(c), s->in.seq + s->in.len); /* a compare event names only the first gap */
+		bool has_closed_gap = seq_after(released_seq(c), s->in.seq + s->in.len); /* a compare event names only the first gap */
 
 		if (has_closed_gap && has_backlog(c, s))
 			effects->report = REPORT_NOW;
@@ -159,7 +159,7 @@ INLINE void describe_step(const struct conn *c, const struct step *s, struct com
 	comparison->equal_to = c->proof.equal_to;
 	comparison->digested_to = c->proof.digested_to;
 	comparison->delivered = data_delivered(c);
-	comparison->contiguous = seq_min(gate_position(c), comparison->delivered);
+	comparison->contiguous = seq_min(released_seq(c), comparison->delivered);
 	comparison->releasable = releasable(c, s);
 	if (c->gate.status != GATE_OPEN && has_gap(&c->delivered.stream))
 		comparison->releasable = seq_min(comparison->releasable, first_range(&c->delivered.stream).from);

@@ -96,7 +96,7 @@ struct leg {
  * Invariant: edge <= max_edge. A client may shrink its window, but a server has already been offered max_edge. So max_edge decides
  * which of the servers' segments are acceptable.
  *
- * While `takeover` is TAKEOVER_ESTIMATED, the sequence numbers other than `iss` are estimates. See is_estimated(). */
+ * While `takeover` is TAKEOVER_ESTIMATED, the sequence numbers other than `iss` are estimates. See is_client_seq_unknown(). */
 struct client {
 	__s64 request_at;   /* time of its last new data; but see await_leg() and record_reopening() */
 	__s64 checked_at;   /* time of its last segment, or of the last keep-alive to it */
@@ -367,11 +367,11 @@ INLINE bool has_no_leg(const struct conn *c) { return !is_live(&c->leg[LEG0]) &&
 INLINE bool has_closed(const struct leg *leg) { return leg->close != CLOSE_NONE; }
 INLINE bool has_reset(const struct leg *leg) { return leg->close == CLOSE_RESET; }
 
-/* is_estimated reports whether the client's numbers are unknown, because it has sent nothing since a takeover. */
-INLINE bool is_estimated(const struct conn *c) { return c->takeover == TAKEOVER_ESTIMATED; }
+/* is_client_seq_unknown reports whether the client's numbers are unknown, because it has sent nothing since a takeover. */
+INLINE bool is_client_seq_unknown(const struct conn *c) { return c->takeover == TAKEOVER_ESTIMATED; }
 
 INLINE bool was_taken_over(const struct conn *c) { return c->takeover != TAKEOVER_NONE; }
-INLINE bool was_just_taken_over(const struct conn *c) { return is_estimated(c) || c->takeover == TAKEOVER_RECENT; }
+INLINE bool was_just_taken_over(const struct conn *c) { return is_client_seq_unknown(c) || c->takeover == TAKEOVER_RECENT; }
 
 /* lacks_syn_ack reports whether the client has not acknowledged the SYN-ACK. */
 INLINE bool lacks_syn_ack(const struct conn *c) { return c->client.lacks_syn_ack; }
@@ -485,7 +485,7 @@ INLINE bool lacks_room(const struct conn *c, __u32 from, __u32 edge, __u32 mss)
 /* window_bound returns a generous bound of the client's window, for checking the numbers of segments. */
 INLINE __u32 window_bound(const struct conn *c)
 {
-	return is_estimated(c) ? 65535u << (c->client.wscale & 15) : max64(c->client.max_window, 65535);
+	return is_client_seq_unknown(c) ? 65535u << (c->client.wscale & 15) : max64(c->client.max_window, 65535);
 }
 
 /* is_window_small reports whether the client's window after a number has no room for a full segment. */

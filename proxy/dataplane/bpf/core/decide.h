@@ -77,7 +77,7 @@ FUNCTION settle_legs(struct conn *c, struct step *s)
 	apply_failures(c, s);
 	if (has_two_legs(c) || is_gate_closed(c, s))
 		settle_gate(c, s);
-	if (is_open(c))
+	if (is_conn_open(c))
 		watch_legs(c, s);
 	for (int round = 0; round < 2 && c->phase != PHASE_CLOSED; round++) {
 		apply_failures(c, s);
@@ -114,14 +114,14 @@ FUNCTION send_results(struct conn *c, struct step *s)
 	if (s->found.from_server && is_live(leg_at(c, s->from)))
 		answer_server(c, s);
 	to_client(c, s);
-	if (!is_open(c))
+	if (!is_conn_open(c))
 		return 0;
 	acknowledge_twin(c, s);
 	settle_proof(c, s);
 	if (gate_holds(c))
 		record_held(c, s);
 	plan_recheck(c, s);
-	if (s->from == CLIENT && !is_estimated(c))
+	if (s->from == CLIENT && !is_client_seq_unknown(c))
 		keep_bases_near(c, s);
 	report_comparison(c, s);
 	park_after_fin(c, s);

@@ -35,7 +35,7 @@ INLINE struct segment *new_segment(struct step *s, __u32 end)
 INLINE __u32 leg_ack(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
-	__u32 ack = is_estimated(c) ? leg->acked : c->client.acked;
+	__u32 ack = is_client_seq_unknown(c) ? leg->acked : c->client.acked;
 	bool is_difference_unreplicated = is_unconfirmed(c) && gate_holds(c) && !s->policy.stateful;
 
 	if (runs_free(c, l)) /* a successor that lacks the verdict would wait for these bytes to compare them */
@@ -127,7 +127,7 @@ INLINE bool splits_last_segment(const struct conn *c, const struct leg *leg, __u
  * server would never send the last small segment that the comparison needs. */
 INLINE __u32 needed_edge(const struct conn *c, const struct step *s, __u32 l, __u32 ack)
 {
-	__u32 edge = is_muted(c, s, l) ? store_edge(c, s) : gate_edge(c, s);
+	__u32 edge = is_muted(c, s, l) ? store_window_end(c, s) : primary_window_end(c, s);
 
 	if (must_catch_up(c, l))
 		return seq_max(edge, c->sent.end + full_segment(c));
@@ -398,7 +398,7 @@ INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
  * next, or the previous one for a probe. */
 INLINE __u32 bare_number(const struct conn *c, const struct step *s)
 {
-	if (s->found.probe && is_estimated(c))
+	if (s->found.probe && is_client_seq_unknown(c))
 		return likely_client_ack(c, s) - 1;
 	if (s->found.probe)
 		return c->client.acked - 1;

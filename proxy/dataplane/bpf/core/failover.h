@@ -39,7 +39,7 @@ FUNCTION change_primary(struct conn *c, struct step *s)
 	c->primary ^= 1;
 	if (c->changes < 255)
 		c->changes++;
-	if (!is_open(c))
+	if (!is_conn_open(c))
 		return 0;
 	continue_clock(c);
 	begin_splice(c, s);
@@ -69,7 +69,7 @@ FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
  * client has got no byte since. */
 INLINE bool may_lack_failover(const struct conn *c, const struct step *s)
 {
-	return c->proof.had_open_gate && is_estimated(c) && may_drop_alone(s);
+	return c->proof.had_open_gate && is_client_seq_unknown(c) && may_drop_alone(s);
 }
 
 /* apply_failures drops the legs that fail_leg() has recorded. */
@@ -126,7 +126,7 @@ INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l
  * restarted since its last packet, or its bytes have not been compared since a takeover. */
 INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u32 l)
 {
-	return has_bit(s->policy.suspect, (l + 1) & 1) || (is_primary(c, l) && is_estimated(c));
+	return has_bit(s->policy.suspect, (l + 1) & 1) || (is_primary(c, l) && is_client_seq_unknown(c));
 }
 
 /* has_closed_unasked reports whether a server has closed although the client was not waiting for it, as at an idle timeout. */

@@ -126,7 +126,7 @@ INLINE void shift_client_clock(struct conn *c, const struct step *s)
 {
 	bool has_echo = s->in.options & c->options & OPT_TS;
 
-	if (has_echo && seq_after(s->in.tsecr, c->client.tsval + MSL) && !is_estimated(c))
+	if (has_echo && seq_after(s->in.tsecr, c->client.tsval + MSL) && !is_client_seq_unknown(c))
 		c->ts_shift += s->in.tsecr - c->client.tsval;
 }
 

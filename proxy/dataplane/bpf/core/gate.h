@@ -3,6 +3,9 @@
  * client's stream, also at another gateway that has seen none of these bytes. The gate is called closed while it enforces this,
  * and open while the primary's bytes pass at once. It opens if the backup is late, differs or is lost.
  *
+ * The reference is the leg whose bytes the client has got, and the twin is the other leg, whose bytes are compared with them. The twin
+ * is the backup, except during a failover: then it is the new primary. The floor is the end of masked text (struct proof).
+ *
  * A successor trusts the backup if its record says that the gate is closed. So the standby gateways must confirm a new record
  * before the gate opens, and before masked text passes. The daemon collects the confirmations (COMMAND_CONFIRM).
  *
@@ -35,12 +38,12 @@ INLINE bool must_wait_for_backup(const struct conn *c, const struct step *s) { r
 /* is_gate_closed reports whether bytes that are not proven are held. */
 INLINE bool is_gate_closed(const struct conn *c, const struct step *s)
 {
-	return is_open(c) && (c->gate.status != GATE_OPEN || must_wait_for_backup(c, s));
+	return is_conn_open(c) && (c->gate.status != GATE_OPEN || must_wait_for_backup(c, s));
 }
 
-/* gate_position returns the number up to which all bytes have passed. It is before sent.end while a server's segment is missing,
+/* released_seq returns the number up to which all bytes have passed. It is before sent.end while a server's segment is missing,
  * and later bytes have passed a closed gate. */
-INLINE __u32 gate_position(const struct conn *c)
+INLINE __u32 released_seq(const struct conn *c)
 {
 	return is_gate_done(c) ? c->sent.end : seq_min(c->delivered.stream.contiguous_end, c->sent.end);
 }
@@ -62,12 +65,12 @@ INLINE bool may_exceed_window(const struct conn *c) { return c->changes || c->jo
  * still includes the failed server's proven bytes, because the new primary has other bytes where text is masked. */
 INLINE __u32 gate_limit(const struct conn *c, const struct step *s)
 {
-	if (!is_active(c, s) || is_estimated(c) || is_unconfirmed(c))
-		return gate_position(c);
+	if (!is_active(c, s) || is_client_seq_unknown(c) || is_unconfirmed(c))
+		return released_seq(c);
 	if (is_gate_closed(c, s) && has_difference(c) && has_gate_opened(c))
-		return gate_position(c); /* `equal_to` may be so old that it has wrapped around */
+		return released_seq(c); /* `equal_to` may be so old that it has wrapped around */
 	if (is_splicing(c) || is_gate_closed(c, s))
-		return seq_max(c->proof.equal_to, gate_position(c));
+		return seq_max(c->proof.equal_to, released_seq(c));
 	return is_proving(c) ? stream_at(c, c->primary)->contiguous_end : primary_leg(c)->data_end;
 }
 
@@ -75,7 +78,7 @@ INLINE __u32 gate_limit(const struct conn *c, const struct step *s)
 INLINE __u32 releasable(const struct conn *c, const struct step *s) { return seq_min(gate_limit(c, s), window_limit(c)); }
 
 /* has_backlog reports whether bytes may pass that no packet has carried. */
-INLINE bool has_backlog(const struct conn *c, const struct step *s) { return seq_after(releasable(c, s), gate_position(c)); }
+INLINE bool has_backlog(const struct conn *c, const struct step *s) { return seq_after(releasable(c, s), released_seq(c)); }
 
 /* gated_end returns the number up to which a server's payload may pass a closed gate. The payload does not overtake bytes that the
  * daemon is about to inject, because the servers would take that for a loss. */
@@ -83,7 +86,7 @@ INLINE __u32 gated_end(const struct conn *c, const struct step *s)
 {
 	bool overtakes_backlog = seq_after(s->in.seq, c->sent.end) && seq_after(releasable(c, s), c->sent.end);
 
-	if (is_estimated(c) || (overtakes_backlog && !s->policy.daemon_is_late))
+	if (is_client_seq_unknown(c) || (overtakes_backlog && !s->policy.daemon_is_late))
 		return s->in.seq;
 	return s->found.matches_ahead && !is_unconfirmed(c) ? s->rx_plan.match.to : releasable(c, s);
 }
@@ -102,7 +105,7 @@ INLINE bool twin_may_pass(const struct conn *c, const struct step *s, __u32 end)
  * is silent. A lagging twin would otherwise get no further acknowledgement, and so could never catch up and replace the primary. */
 INLINE bool twin_must_repair(const struct conn *c, const struct step *s)
 {
-	bool is_comparable = is_proving(c) && seems_equal(c) && !is_estimated(c);
+	bool is_comparable = is_proving(c) && seems_equal(c) && !is_client_seq_unknown(c);
 
 	return owes_probe_reply(primary_leg(c), s->now) && is_comparable && !is_gate_closed(c, s);
 }
@@ -129,28 +132,28 @@ FUNCTION deliverable_end(const struct conn *c, const struct step *s)
 	return s->rx_plan.placement == UNTRACKED ? end : seq_min(end, s->rx_plan.end);
 }
 
-/* store_edge returns the right edge of a window that limits how many bytes of a server wait in the store. The window has room for
+/* store_window_end returns the right edge of a window that limits how many bytes of a server wait in the store. The window has room for
  * full segments, because a sender avoids small ones (RFC 9293, 3.8.6.2.1). */
-INLINE __u32 store_edge(const struct conn *c, const struct step *s)
+INLINE __u32 store_window_end(const struct conn *c, const struct step *s)
 {
-	return seq_min(c->client.edge, gate_position(c) + s->policy.gate_window + c->client.mss);
+	return seq_min(c->client.edge, released_seq(c) + s->policy.gate_window + c->client.mss);
 }
 
-/* gate_edge returns the right edge of the window that the primary gets. */
-INLINE __u32 gate_edge(const struct conn *c, const struct step *s)
+/* primary_window_end returns the right edge of the window that the primary gets. */
+INLINE __u32 primary_window_end(const struct conn *c, const struct step *s)
 {
-	return is_gate_closed(c, s) ? store_edge(c, s) : c->client.edge;
+	return is_gate_closed(c, s) ? store_window_end(c, s) : c->client.edge;
 }
 
 /* ---- opening and closing ---- */
 
-/* begin_gate sets the gate when the client's stream begins, or continues with a new leg. `is_level` means that both servers
+/* begin_gate sets the gate when the client's stream begins, or continues with a new leg. `is_caught_up` means that both servers
  * continue at the client's next byte. A backup that is known to be late would only cost the client a pause. */
-INLINE void begin_gate(struct conn *c, const struct step *s, bool is_level)
+INLINE void begin_gate(struct conn *c, const struct step *s, bool is_caught_up)
 {
 	bool is_worth_waiting = s->policy.stateful || (s->policy.hold_limit && !has_bit(s->policy.late, !c->primary));
 
-	c->gate.status = is_level && has_two_legs(c) && is_worth_waiting ? GATE_CLOSED : GATE_OPEN;
+	c->gate.status = is_caught_up && has_two_legs(c) && is_worth_waiting ? GATE_CLOSED : GATE_OPEN;
 	c->gate.holds = 0;
 }
 
@@ -180,10 +183,10 @@ INLINE bool is_confirmed(const struct conn *c, const struct step *s)
  * these bytes within hold_limit. */
 INLINE bool is_backup_timely(const struct conn *c, const struct step *s)
 {
-	bool is_level = s->found.proved && seems_equal(c) && !seq_after(primary_leg(c)->data_end, c->proof.equal_to);
+	bool is_caught_up = s->found.proved && seems_equal(c) && !seq_after(primary_leg(c)->data_end, c->proof.equal_to);
 	bool is_in_time = s->policy.hold_limit && primary_leg(c)->data_at + s->policy.hold_limit > backup_leg(c)->data_at;
 
-	return is_level && (s->policy.stateful || is_in_time);
+	return is_caught_up && (s->policy.stateful || is_in_time);
 }
 
 /* may_close reports whether an open gate can close again. A backup that is always late never gets so far, and thus delays only
@@ -198,9 +201,9 @@ INLINE bool may_close(const struct conn *c, const struct step *s)
 FUNCTION has_held_too_long(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
-	if (!gate_holds(c) || is_estimated(c) || is_window_closed(c, gate_position(c)))
+	if (!gate_holds(c) || is_client_seq_unknown(c) || is_window_closed(c, released_seq(c)))
 		return false;
-	__u32 backup_waits = is_window_small(c, gate_position(c)) ? SWS_OVERRIDE : 0;
+	__u32 backup_waits = is_window_small(c, released_seq(c)) ? SWS_OVERRIDE : 0;
 
 	return s->now - c->gate.since >= s->policy.hold_limit + backup_waits;
 }
@@ -220,13 +223,13 @@ INLINE bool must_open(const struct conn *c, const struct step *s)
 	return has_held_too_long(c, s) || (s->policy.daemon_is_late && needs_verdict(c));
 }
 
-/* is_wait_excused reports whether held bytes wait for something other than the backup, so that their time starts again. A
+/* should_restart_hold_timer reports whether held bytes wait for something other than the backup, so that their time starts again. A
  * client that has lost bytes sends no new acknowledgement, and the backup cannot send more without that. */
-FUNCTION is_wait_excused(const struct conn *c, const struct step *s)
+FUNCTION should_restart_hold_timer(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
 	bool shows_loss = s->found.is_waiting || (s->from == CLIENT && s->in.sacks);
-	bool lacks_released = seq_after(seq_min(gate_position(c), data_delivered(c)), c->client.acked);
+	bool lacks_released = seq_after(seq_min(released_seq(c), data_delivered(c)), c->client.acked);
 
 	if (s->found.ends_pause)
 		return true;
@@ -238,11 +241,11 @@ INLINE void record_held(struct conn *c, const struct step *s)
 {
 	struct gate *gate = &c->gate;
 
-	if (!gate->holds || !seq_after(gate->end, gate_position(c)) || is_wait_excused(c, s)) {
+	if (!gate->holds || !seq_after(gate->end, released_seq(c)) || should_restart_hold_timer(c, s)) {
 		gate->since = s->now;
 		gate->end = primary_leg(c)->data_end;
 	}
-	gate->holds = is_gate_closed(c, s) && seq_after(primary_leg(c)->data_end, gate_position(c));
+	gate->holds = is_gate_closed(c, s) && seq_after(primary_leg(c)->data_end, released_seq(c));
 }
 
 /* needs_client reports whether a server may need the client's window or acknowledgement before it can send more. */

@@ -59,8 +59,8 @@ FUNCTION run_command(struct conn *c, struct step *s)
 		s->found.reply = s->policy.stateful; /* a freeze may have ended, so the client must get its new window */
 		return 0;
 	case COMMAND_PROBE:
-		s->found.probe = s->found.reply = is_estimated(c);
-		if (has_sole_leg(c) && !is_estimated(c))
+		s->found.probe = s->found.reply = is_client_seq_unknown(c);
+		if (has_sole_leg(c) && !is_client_seq_unknown(c))
 			probe_leg(c, s, c->primary);
 		return 0;
 	case COMMAND_PROBE_LEG:
@@ -309,11 +309,11 @@ INLINE int step_recovering(struct conn *c, struct step *s)
 	follow_daemon(c, s);
 	if (input_of(s) != INPUT_RELEASED)
 		recover(c, s);
-	if (is_open(c) && c->sent.is_killed)
+	if (is_conn_open(c) && c->sent.is_killed)
 		abort_all(c, s);
 	if (c->phase == PHASE_CLOSED)
 		return step_closed(c, s);
-	if (is_open(c))
+	if (is_conn_open(c))
 		return serve(c, s);
 	s->effects.drop = DROP_HELD;
 	return 0;

@@ -95,14 +95,14 @@ INLINE void keep_choice(const struct conn *c, struct step *s)
  * as a server would (RFC 5961, 4.2). */
 INLINE void repeated_syn(struct conn *c, struct step *s)
 {
-	bool lost_syn_ack = s->in.seq == c->client.iss && (lacks_syn_ack(c) || is_estimated(c));
+	bool lost_syn_ack = s->in.seq == c->client.iss && (lacks_syn_ack(c) || is_client_seq_unknown(c));
 
-	if (!is_open(c) || !lost_syn_ack) {
+	if (!is_conn_open(c) || !lost_syn_ack) {
 		s->found.reply = 1;
 		return;
 	}
 	record_syn_timestamp(c, &s->in);
-	if (is_estimated(c) || is_only_one_not_up(s, c->primary)) { /* a server that is down does not repeat its SYN-ACK */
+	if (is_client_seq_unknown(c) || is_only_one_not_up(s, c->primary)) { /* a server that is down does not repeat its SYN-ACK */
 		send_syn_ack(c, s);
 		return;
 	}
@@ -271,7 +271,7 @@ FUNCTION repeated_syn_ack(struct conn *c, struct step *s)
 		return 0;
 	}
 	record_repeated_syn_ack(c, s);
-	if (lacks_syn_ack(c) || is_estimated(c))
+	if (lacks_syn_ack(c) || is_client_seq_unknown(c))
 		return send_syn_ack(c, s);
 	s->found.probe = s->found.reply = 1;
 	return 0;

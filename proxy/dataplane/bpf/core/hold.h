@@ -51,7 +51,7 @@ FUNCTION hold_back(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	struct segment *in = &s->in;
 
-	if (is_estimated(c) && !s->policy.frozen) /* the former gateway may have forwarded all earlier bytes */
+	if (is_client_seq_unknown(c) && !s->policy.frozen) /* the former gateway may have forwarded all earlier bytes */
 		assume_forwarded(c, in->seq);
 	bool is_new = seq_after(segment_end(in), c->client.snd_nxt), has_content = segment_end(in) != in->seq;
 	bool follows_held_bytes = s->policy.frozen && seq_after(in->seq, c->client.snd_nxt);

@@ -67,14 +67,14 @@ INLINE void enter(struct conn *c, enum phase phase)
 
 INLINE bool is_among(enum phase phase, __u32 phases) { return phases >> phase & 1; }
 
-INLINE bool is_open(const struct conn *c) { return is_among(c->phase, OPEN_PHASES); }
+INLINE bool is_conn_open(const struct conn *c) { return is_among(c->phase, OPEN_PHASES); }
 INLINE bool is_open_or_finished(const struct conn *c) { return is_among(c->phase, OPEN_PHASES | 1 << PHASE_FINISHED); }
 INLINE bool is_suspended(const struct conn *c) { return is_among(c->phase, SUSPENDED_PHASES); }
 INLINE bool is_detached(const struct conn *c) { return c->phase == PHASE_DETACHED; }
 INLINE bool is_splicing(const struct conn *c) { return c->phase == PHASE_SPLICING; }
 
 /* knows_numbers reports whether a connection is open, and the numbers of all its ends are known. */
-INLINE bool knows_numbers(const struct conn *c) { return is_open(c) && !is_estimated(c); }
+INLINE bool knows_numbers(const struct conn *c) { return is_conn_open(c) && !is_client_seq_unknown(c); }
 
 /* is_in_use reports whether both directions of a connection are open, and its numbers are known. */
 INLINE bool is_in_use(const struct conn *c)

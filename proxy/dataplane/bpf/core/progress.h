@@ -145,7 +145,7 @@ INLINE bool ends_response_with_fin(const struct conn *c, const struct step *s)
 /* awaits_window reports whether a server's window is so small that it sends only when its persist timer expires. */
 INLINE bool awaits_window(const struct conn *c, const struct step *s, const struct leg *leg)
 {
-	return lacks_room(c, leg->snd_nxt, gate_edge(c, s), leg->mss);
+	return lacks_room(c, leg->snd_nxt, primary_window_end(c, s), leg->mss);
 }
 
 /* backup_owes_fin reports whether the primary's FIN seems to be a response, so that the client waits for the backup's FIN. At worst
@@ -169,11 +169,11 @@ INLINE bool primary_owes_fin(const struct conn *c, const struct step *s)
 {
 	const struct leg *backup = backup_leg(c);
 	bool backup_works = backup->close_confirmed || s->policy.stateful; /* the daemon judges a stateful server */
-	bool is_level = seems_equal(c) && data_sent(backup) == primary_leg(c)->data_end;
+	bool is_caught_up = seems_equal(c) && data_sent(backup) == primary_leg(c)->data_end;
 
 	if (!c->client.closed || backup->close != CLOSE_FIN)
 		return false;
-	return backup_works && is_level && !has_closed_unasked(c, backup);
+	return backup_works && is_caught_up && !has_closed_unasked(c, backup);
 }
 
 /* lacks_reply reports whether the client waits for leg l, which has responded less than the other leg. */
@@ -260,7 +260,7 @@ INLINE bool is_overtaken(const struct conn *c, const struct step *s, __u32 l)
 	bool has_paused = other_leg(c, l)->received_at > leg_at(c, l)->behind_at + s->policy.lag_limit / 3;
 	bool backup_can_serve = other_leg(c, l)->lag == LAG_NONE && !is_only_one_not_up(s, l + 1);
 	bool is_standby_absent = s->policy.has_peers && !s->policy.needs_confirmation;
-	bool may_swap = backup_can_serve && !is_estimated(c) && !is_standby_absent;
+	bool may_swap = backup_can_serve && !is_client_seq_unknown(c) && !is_standby_absent;
 
 	if (!in_download || !has_paused || !may_swap)
 		return false;
@@ -378,7 +378,7 @@ INLINE void fail_over(struct conn *c, struct step *s, __u32 l)
 {
 	bool has_backup = has_two_legs(c) && is_primary(c, l) && keeps_up(c, s, l ^ 1);
 
-	if (!may_drop_alone(s) || !has_backup || is_estimated(c))
+	if (!may_drop_alone(s) || !has_backup || is_client_seq_unknown(c))
 		return;
 	if (!is_client_position_known(c, s))
 		s->found.probe = s->found.reply = 1;

@@ -380,7 +380,7 @@ FUNCTION drop_stored(struct conn *c, struct step *s)
  * stateful service, and the trust in the record for a connection that was just taken over. */
 INLINE bool is_client_position_known(const struct conn *c, const struct step *s)
 {
-	if (!s->policy.has_peers || s->policy.stateful || is_estimated(c))
+	if (!s->policy.has_peers || s->policy.stateful || is_client_seq_unknown(c))
 		return true;
 	return !c->client.keep_alives && s->now - c->client.checked_at <= LONG_ROUND_TRIP;
 }
@@ -415,7 +415,7 @@ INLINE bool is_unprovable(const struct conn *c, const struct step *s)
 	const struct leg *primary = primary_leg(c);
 	bool ends_short = seems_equal(c) && has_closed(primary) && seq_after(data_delivered(c), data_sent(primary));
 	bool lacks_verdict = !seems_equal(c) && !s->policy.daemon_runs;
-	bool awaits_client = is_estimated(c) && seems_equal(c); /* its acknowledgement may pass the floor */
+	bool awaits_client = is_client_seq_unknown(c) && seems_equal(c); /* its acknowledgement may pass the floor */
 
 	if (awaits_client)
 		return false;

@@ -23,7 +23,7 @@ INLINE enum phase phase_after_takeover(const struct conn *c)
 		return c->recorded_phase;
 	if (is_splicing(c) || is_detached(c))
 		return c->phase;
-	return is_open(c) ? PHASE_SERVING : PHASE_CLOSED;
+	return is_conn_open(c) ? PHASE_SERVING : PHASE_CLOSED;
 }
 
 /* copy_replicated copies the part of a connection that another gateway needs to continue it. */

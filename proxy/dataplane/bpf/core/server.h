@@ -54,7 +54,7 @@ INLINE bool has_probe_number(const struct conn *c, const struct step *s)
 {
 	const struct leg *leg = leg_at(c, s->from);
 
-	return seq_after(is_estimated(c) ? leg->snd_nxt : leg->acked, s->in.seq);
+	return seq_after(is_client_seq_unknown(c) ? leg->snd_nxt : leg->acked, s->in.seq);
 }
 
 /* classify records what kind of segment a server has sent. It must run before record_server(). */
@@ -128,7 +128,7 @@ INLINE void released_segment(const struct conn *c, struct step *s)
 	if (s->found.pass)
 		return;
 	s->effects.drop = DROP_HELD;
-	if (is_open(c))
+	if (is_conn_open(c))
 		s->effects.report = REPORT_LATER;
 }
 
@@ -164,7 +164,7 @@ INLINE bool must_probe_client(const struct conn *c, const struct step *s)
 {
 	bool is_beyond_window = s->in.len && !seq_after(c->client.edge, s->in.seq);
 
-	return s->found.is_probe || (!s->found.pass && (is_estimated(c) || is_beyond_window));
+	return s->found.is_probe || (!s->found.pass && (is_client_seq_unknown(c) || is_beyond_window));
 }
 
 /* pass_payload lets as much of a server's payload pass as the client may get. The later stages see only that part. */
@@ -219,7 +219,7 @@ FUNCTION acknowledge_twin(struct conn *c, struct step *s)
 	__u32 l = !reference_of(c);
 	const struct leg *twin = leg_at(c, l);
 
-	if (!is_live(twin) || has_reset(twin) || is_estimated(c))
+	if (!is_live(twin) || has_reset(twin) || is_client_seq_unknown(c))
 		return 0; /* a server without the connection would answer each ACK by another RST */
 	bool needs_room = s->found.is_new && must_fill_window(c, s, l);
 

@@ -12,7 +12,7 @@
 /* first_needed returns the number from which bytes must stay in the store. */
 INLINE __u32 first_needed(const struct conn *c)
 {
-	return is_proving(c) ? seq_min(c->proof.digested_to, gate_position(c)) : gate_position(c);
+	return is_proving(c) ? seq_min(c->proof.digested_to, released_seq(c)) : released_seq(c);
 }
 
 /* needs_bytes_of reports whether stored bytes of leg l may still be compared or delivered. */

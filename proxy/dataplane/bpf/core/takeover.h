@@ -163,7 +163,7 @@ FUNCTION settle_reset(struct conn *c, struct step *s, __u32 prev)
 		cancel_recheck(c);
 	} else if (prev != PHASE_CLOSED) {
 		cancel_recheck(c);
-		if (is_estimated(c) || is_own_reset)
+		if (is_client_seq_unknown(c) || is_own_reset)
 			request_recheck(c, s->now - s->policy.lag_limit); /* due at once */
 	} else if (c->waits && command_of(s) == COMMAND_RECHECK) {
 		probe_client(c, s, c->sent.ack, c->sent.ack);

@@ -132,7 +132,7 @@ FUNCTION report_tap(struct conn *c, struct step *s)
 		steer_taps(c, &s->command);
 	if (is_tapped(c, s) && is_carried_by_probes(c, s))
 		plan_tap(s, TAP_REQUEST, s->in.seq);
-	if (!is_tapped(c, s) || !is_open(c))
+	if (!is_tapped(c, s) || !is_conn_open(c))
 		return 0;
 	if (is_request)
 		tap_stream(c, s, REQUESTS);
@@ -145,7 +145,7 @@ FUNCTION report_tap(struct conn *c, struct step *s)
 
 INLINE bool has_tap(const struct conn *c, const struct step *s)
 {
-	return (is_open(c) || is_carried_by_probes(c, s)) && (s->effects.tap.kind || s->effects.tap.has_changed);
+	return (is_conn_open(c) || is_carried_by_probes(c, s)) && (s->effects.tap.kind || s->effects.tap.has_changed);
 }
 
 /* is_tap_urgent reports whether a client or a joining server waits for the daemon. While a connection is held, the

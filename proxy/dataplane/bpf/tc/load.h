@@ -400,7 +400,7 @@ static __always_inline bool may_complete_handshake(const struct workspace *w, co
 {
 	bool is_ack = w->from == CLIENT && (w->step.in.flags & (TCP_SYN | TCP_RST | TCP_ACK)) == TCP_ACK;
 
-	return is_ack && is_open(&e->conn) && is_half_open(e);
+	return is_ack && is_conn_open(&e->conn) && is_half_open(e);
 }
 
 /* reserve_joining_leg is the part of reserve_room() for COMMAND_JOIN. Only the joining server's limit applies. */

@@ -123,7 +123,7 @@ struct leg_port_search {
 };
 
 /* try_privileged_port is the loop body of choose_leg_port(). The shared counter gives different ports to CPUs that search at
- * the same time. After CANDIDATES tries it accepts the port of a half-open connection, so that a SYN flood cannot lock
+ * the same time. After MAX_HALF_OPEN_SCAN tries it accepts the port of a half-open connection, so that a SYN flood cannot lock
  * clients out. */
 static long try_privileged_port(__u32 tries, struct leg_port_search *search)
 {
@@ -132,7 +132,7 @@ static long try_privileged_port(__u32 tries, struct leg_port_search *search)
 	search->work->leg_port = bpf_htons(PRIVILEGED - 1 - count % PRIVILEGED_LEGS);
 	enum port_use use = port_use(search->work, search->service);
 
-	search->work->has_leg_port = use == PORT_FREE || (use == PORT_OPENING && tries >= CANDIDATES);
+	search->work->has_leg_port = use == PORT_FREE || (use == PORT_OPENING && tries >= MAX_HALF_OPEN_SCAN);
 	return !!search->work->has_leg_port;
 }
 
@@ -165,7 +165,7 @@ static __always_inline bool choose_leg_port(struct workspace *w, const struct se
 	w->leg_port = 0;
 	if (bpf_ntohs(w->ticket.real_client.sport) >= PRIVILEGED || service->termination == TERMINATION_REENCRYPTORS)
 		return true;
-	bpf_loop(PRIVILEGED_LEGS + CANDIDATES, try_privileged_port, &search, 0);
+	bpf_loop(PRIVILEGED_LEGS + MAX_HALF_OPEN_SCAN, try_privileged_port, &search, 0);
 	return w->has_leg_port;
 }
 

@@ -59,7 +59,7 @@ static __always_inline bool is_ordered(const struct entry *e, const struct step 
 
 	if (!has_two_legs(c) || !s->policy.gated)
 		return false;
-	return is_open(c) || c->phase == PHASE_RECOVERING;
+	return is_conn_open(c) || c->phase == PHASE_RECOVERING;
 }
 
 /* needs_token reports whether a client's segment would give a server data or a FIN that it has not received yet. That

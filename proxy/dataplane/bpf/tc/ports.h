@@ -132,13 +132,13 @@ __noinline int record_ports(__u32 slot, const struct entry *e, int is_establishe
 }
 
 /* can_take reports whether a port may be taken from the connection that uses it, whose entry the caller has locked. Only
- * half-open connections lose their port: abandoned ones at once, and any after CANDIDATES tries, so that a SYN flood cannot
+ * half-open connections lose their port: abandoned ones at once, and any after MAX_HALF_OPEN_SCAN tries, so that a SYN flood cannot
  * lock clients out. */
 static __always_inline bool can_take(const struct port_search *search, const struct entry *owner, __s64 now)
 {
 	bool is_abandoned = owner->seen_at + HANDSHAKE <= now;
 
-	return is_half_open(owner) && (is_abandoned || search->candidates >= CANDIDATES);
+	return is_half_open(owner) && (is_abandoned || search->candidates >= MAX_HALF_OPEN_SCAN);
 }
 
 static __always_inline bool has_port(const struct entry *e, const struct address *address, __be16 port)
@@ -214,7 +214,7 @@ static long next_port(__u32 i, struct port_range_visit *visit)
 		return 1;
 	if (passed > ports - search->next)
 		passed = ports - search->next;
-	if (passed >= search->left || search->candidates >= 2 * CANDIDATES)
+	if (passed >= search->left || search->candidates >= 2 * MAX_HALF_OPEN_SCAN)
 		return 1;
 	search->left -= passed;
 	search->next = (search->next + passed) % ports;
@@ -242,7 +242,7 @@ static long next_port_range(__u32 i, struct pool_visit *of)
 	search->next = visit.port_range->next % ports;
 	search->left = ports;
 	bpf_loop(ports, next_port, &visit, 0);
-	return search->is_found || search->candidates >= 2 * CANDIDATES;
+	return search->is_found || search->candidates >= 2 * MAX_HALF_OPEN_SCAN;
 }
 
 /* take_port gives w->slot a free port of an address in a pool, and stores both in w->port_search. The caller holds the

@@ -26,7 +26,7 @@ static __always_inline __u32 hash_replicated(const struct conn *c)
 	const struct proof *proof = &c->proof;
 	__u64 sum = add_to(c->client.iss, phase_after_takeover(c) | c->primary << 8 | c->client.closed << 16 | c->sent.closed << 24);
 
-	sum = add_to(sum, is_open(c) | has_gate_opened(c) << 8 | proof->has_floor << 16);
+	sum = add_to(sum, is_conn_open(c) | has_gate_opened(c) << 8 | proof->has_floor << 16);
 	sum = add_to(sum, (has_gate_opened(c) && is_known_to_differ(c)) | proof->is_doubted << 8);
 	sum = add_to(sum, is_detached(c) ? c->client.snd_nxt | 1 : 0);
 	sum = add_to(sum, proof->floor);
@@ -94,7 +94,7 @@ static __always_inline void begin_takeover_epoch(struct workspace *w, struct ent
  * after a takeover, and its gate proves nothing. This happens only once, because the packet may be forged. */
 __noinline int recover_if_outdated(struct workspace *w, struct entry *e)
 {
-	if (!w || !e || !e->conn.sent.had_overlap || !is_open(&e->conn))
+	if (!w || !e || !e->conn.sent.had_overlap || !is_conn_open(&e->conn))
 		return 0;
 	distrust_gate(&e->conn);
 	reduce_to_replicated(w, e);

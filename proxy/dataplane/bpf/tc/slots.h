@@ -11,8 +11,8 @@
 #include "send.h"
 
 #define WORD_SLOTS 64 /* slots in one struct slot_bits */
-#define CANDIDATES                                                                                                               \
-	32 /* half-open connections that the data plane passes in search of a free slot, before it replaces the oldest */
+/* The half-open connections that the data plane passes in search of a free slot, before it replaces the oldest. */
+#define MAX_HALF_OPEN_SCAN 32
 
 /* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
 struct slot_bits {
@@ -123,46 +123,48 @@ static __always_inline bool skip_slots(struct search *search, __u32 count)
 	return false;
 }
 
+/* With `spread`, the slots are divided among the shards, so that two gateways never use the same slot. A shard's slots are its share. */
+
 /* available_slots returns the slots of this slot's bitmap word that are neither established nor reserved for other gateways. */
-static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits *bits, const struct globals *set)
+static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits *bits, const struct globals *globals)
 {
-	__u32 share = slot / WORD_SLOTS % (set->shares ?: 1);
+	__u32 share = slot / WORD_SLOTS % (globals->shares ?: 1);
 
 	asm volatile("" : "+r"(share)); /* the compiler must not remove the mask, which the verifier needs */
-	return ~(*(volatile __u64 *)&bits->established | set->foreign[share & (SERVICES - 1)]);
+	return ~(*(volatile __u64 *)&bits->established | globals->foreign[share & (SERVICES - 1)]);
 }
 
 /* slots_of_share returns which of the WORD_SLOTS slots from this one on belong to a share. */
-static __always_inline __u64 slots_of_share(__u32 slot, __u32 share, const struct globals *set)
+static __always_inline __u64 slots_of_share(__u32 slot, __u32 share, const struct globals *globals)
 {
 	if (share == ANY_SHARE)
 		return ~0ull;
-	__u32 shares = set->shares ?: 1, distance = (share + shares - slot % shares) % shares;
+	__u32 shares = globals->shares ?: 1, distance = (share + shares - slot % shares) % shares;
 
-	return distance < WORD_SLOTS ? set->first_share << distance : 0;
+	return distance < WORD_SLOTS ? globals->first_share << distance : 0;
 }
 
-/* taken_slots returns how many slots a search can skip, starting at `slot`, because they are established or reserved for
+/* slots_to_skip returns how many slots a search can skip, starting at `slot`, because they are established or reserved for
  * another gateway or shard. If the whole word is unavailable, it sets the word's bit in summary->full. */
-__noinline int taken_slots(__u32 slot, __u32 share)
+__noinline int slots_to_skip(__u32 slot, __u32 share)
 {
 	__u32 zero = 0, place = slot % WORD_SLOTS, word = slot / WORD_SLOTS % WORD_SLOTS;
-	const struct globals *set = bpf_map_lookup_elem(&global, &zero);
+	const struct globals *globals = bpf_map_lookup_elem(&global, &zero);
 	const struct slot_bits *bits = bits_of(slot);
 	struct summary *summary = summary_of(slot);
 
-	if (!set || !bits || !summary)
+	if (!globals || !bits || !summary)
 		return 1;
 	if (!(~summary->full >> word))
 		return (WORD_SLOTS - word) * WORD_SLOTS - place;
-	__u64 available = available_slots(slot, bits, set);
+	__u64 available = available_slots(slot, bits, globals);
 
 	if (!available && !(summary->full & summary_bit_of(slot))) {
 		ordered(__sync_fetch_and_or(&summary->full, summary_bit_of(slot)));
-		if (available_slots(slot, bits, set)) /* a connection has just ended, and may not have seen the mark */
+		if (available_slots(slot, bits, globals)) /* a connection has just ended, and may not have seen the mark */
 			ordered(__sync_fetch_and_and(&summary->full, ~summary_bit_of(slot)));
 	}
-	available = (available >> place) & slots_of_share(slot, share, set);
+	available = (available >> place) & slots_of_share(slot, share, globals);
 	return available ? !(available & 1) : WORD_SLOTS - place;
 }
 
@@ -172,7 +174,7 @@ __noinline int visit_slot(struct search *search)
 {
 	if (!search)
 		return 1;
-	__u32 slot = search->next, taken = taken_slots(slot, search->share);
+	__u32 slot = search->next, taken = slots_to_skip(slot, search->share);
 
 	if (taken)
 		return skip_slots(search, taken);
@@ -195,17 +197,17 @@ __noinline int visit_slot(struct search *search)
 		search->slot = slot;
 		search->generation = e->generation;
 	}
-	return ++search->candidates >= CANDIDATES || skip_slots(search, 1);
+	return ++search->candidates >= MAX_HALF_OPEN_SCAN || skip_slots(search, 1);
 }
 
 static long next_visit(__u32 i, struct search **search) { return !!visit_slot(*search); }
 
 /* take_slot returns a locked entry for a new connection, and sets w->slot. It allocates slots round robin, so that a closed
  * connection's entry survives as long as possible. If it returns null, w->refusal is the reason. */
-static __always_inline struct entry *take_slot(struct workspace *w, struct globals *set)
+static __always_inline struct entry *take_slot(struct workspace *w, struct globals *globals)
 {
 	struct search *search = &w->search;
-	__u32 *next_slot = &set->next_slots[masked(w->home.share, SERVICES)];
+	__u32 *next_slot = &globals->next_slots[masked(w->home.share, SERVICES)];
 	struct entry *e;
 
 	*search = (struct search){.slots = slots, .share = w->home.share, .now = w->now};

@@ -164,7 +164,7 @@ static __always_inline void record_sole_server(const struct workspace *w, const 
 {
 	const struct conn *c = &e->conn;
 
-	if (has_two_legs(c) || !is_among(w->before.phase, OPEN_PHASES) || !is_open(c) || e->termination == TERMINATION_DIRECT)
+	if (has_two_legs(c) || !is_among(w->before.phase, OPEN_PHASES) || !is_conn_open(c) || e->termination == TERMINATION_DIRECT)
 		return;
 	bool has_new_request = seq_after(data_requested(c), w->before.requested) && !has_closed(primary_leg(c));
 

@@ -566,7 +566,7 @@ static __always_inline void set_real_client(struct entry *e, const struct ticket
 /* is_half_open reports whether the client has not acknowledged the SYN-ACK yet. */
 static __always_inline int is_half_open(const struct entry *e)
 {
-	return e->conn.phase == PHASE_OPENING || (is_open(&e->conn) && lacks_syn_ack(&e->conn));
+	return e->conn.phase == PHASE_OPENING || (is_conn_open(&e->conn) && lacks_syn_ack(&e->conn));
 }
 
 static __always_inline int server_state(const struct globals *set, __u32 server) { return set->server[server & (SERVERS - 1)]; }

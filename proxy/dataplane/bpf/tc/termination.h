@@ -79,7 +79,7 @@ __noinline int read_ticket(struct workspace *w)
 	return __sync_val_compare_and_swap(&place->owner, owner, owner) == owner;
 }
 
-/* spend_ticket removes the ticket that read_ticket() has copied from the book. */
+/* spend_ticket removes the ticket that read_ticket() has copied from the registry. */
 static __always_inline void spend_ticket(const struct workspace *w)
 {
 	struct ticket *place = ticket_place(&w->packet.tuple);

@@ -84,7 +84,7 @@ func readBatches(content []byte, apply func(batch []byte) error) (err error) {
 	return err
 }
 
-// StashQueues leaves what waits in each service's queue to the next daemon.
+// StashQueues saves the waiting clients of each service for the next daemon.
 func StashQueues[T any](pins Dir, name string, byService map[uint16][]T) error {
 	if len(byService) == 0 {
 		return nil
@@ -99,7 +99,7 @@ func StashQueues[T any](pins Dir, name string, byService map[uint16][]T) error {
 	return nil
 }
 
-// UnstashQueues passes what StashQueues has left to add, in the order of each queue.
+// UnstashQueues calls add for each client that StashQueues has saved, in the order of each queue.
 func UnstashQueues[T any](pins Dir, name string, add func(service uint16, waiting T)) error {
 	var byService map[uint16][]T
 	err := pins.Unstash(name, func(batch []byte) error { return json.Unmarshal(batch, &byService) })

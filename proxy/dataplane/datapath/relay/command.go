@@ -12,7 +12,7 @@ import (
 // room for the largest headers: Ethernet, IPv6, and TCP with all options.
 const commandSize = ethernetHeader + max(ip6Header+60, int(unsafe.Sizeof(conn.RawCommandFrame{})))
 
-// SendFrame sends any command.
+// SendFrame sends a command with all its arguments.
 func (p *VethPair) SendFrame(f *conn.RawCommandFrame) error {
 	var frame [commandSize]byte
 	binary.BigEndian.PutUint16(frame[12:], p.commandType)

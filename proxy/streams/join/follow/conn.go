@@ -20,8 +20,8 @@ type DataPlane interface {
 	SendCommand(conn.ID, conn.Command) error
 	// Replay sends the joining server bytes, which begin at this offset of its stream.
 	Replay(id conn.ID, attempt uint8, offset uint32, data []byte) error
-	// Return forwards a segment of the client that the data plane has held.
-	Return(conn.ID, conn.Segment) error
+	// Reinject forwards a segment of the client that the data plane has held.
+	Reinject(conn.ID, conn.Segment) error
 	// Release retransmits response bytes to the client.
 	Release(conn.ID, conn.ReleasedData) error
 	// Key returns the key of the data plane's digests.
@@ -40,8 +40,8 @@ type Conn struct {
 	Plane   DataPlane
 	First   [2]uint32 // sequence number of each stream's first byte
 	Session *session.Session
-	Streams [2]Stream    // by session.Direction
-	Held    SegmentQueue // the client's segments that the data plane has held
+	Streams [2]StreamReassembler // by session.Direction
+	Held    SegmentQueue         // the client's segments that the data plane has held
 	Parking ParkState
 
 	HasFailed bool // its only server had failed at the last check
@@ -52,7 +52,7 @@ type Conn struct {
 	probeAt    time.Time // earliest time of the next probe
 
 	scheduler  *Scheduler
-	queueState queueState
+	queueState checkQueueState
 	wakeAt     time.Time // zero: it is not in Scheduler.timers
 	timer      int       // index in Scheduler.timers
 }
@@ -154,7 +154,7 @@ func (c *Conn) Lacks(d session.Direction, end uint32) bool {
 // Activity returns what the servers are doing for a connection, given that the client's bytes were forwarded up to
 // requestEnd. Forwarded bytes that the daemon has not seen yet count as a running request. Bytes after a gap do not, because
 // the server cannot read them yet.
-func (c *Conn) Activity(requestEnd uint32) session.Activity {
+func (c *Conn) Activity(requestEnd uint32) session.ServerActivity {
 	activity := c.Session.Activity()
 	if activity == session.Unframed || !c.Lacks(session.Requests, requestEnd) {
 		return activity

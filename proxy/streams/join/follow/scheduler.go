@@ -45,13 +45,13 @@ type Scheduler struct {
 	timers timerHeap
 }
 
-// queueState says whether a connection is in line for a check.
-type queueState uint8
+// checkQueueState says whether a connection is in line for a check.
+type checkQueueState uint8
 
 const (
-	notDue  queueState = iota
-	due                // it is in Scheduler.due
-	removed            // it is no longer followed, and never becomes due again
+	notDue  checkQueueState = iota
+	due                     // it is in Scheduler.due
+	removed                 // it is no longer followed, and never becomes due again
 )
 
 // NewScheduler returns an empty Scheduler.

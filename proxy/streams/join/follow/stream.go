@@ -87,8 +87,8 @@ func (q *SegmentQueue) Transcode(c *codec.Codec) {
 	c.Require(q.size <= maxQueued && len(q.segments) <= maxSegments)
 }
 
-// Stream reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.
-type Stream struct {
+// StreamReassembler reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.
+type StreamReassembler struct {
 	Next   uint32       // number of the first byte that the session has not got
 	Ahead  SegmentQueue // segments after a gap
 	skipTo uint32       // if isSkipping: the data plane was told to leave out the bytes before this number
@@ -97,7 +97,7 @@ type Stream struct {
 }
 
 // readTap feeds a tap's payload to the session. If the data plane has skipped bytes, an empty segment marks where they end.
-func (st *Stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
+func (st *StreamReassembler) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
 	if len(t.Data) > 0 {
 		st.read(s, d, t.Segment)
 	}
@@ -108,7 +108,7 @@ func (st *Stream) readTap(s *session.Session, d session.Direction, t *conn.Tap) 
 
 // read feeds a segment to the session, followed by the queued segments that are now in order. A segment that is out of order
 // is queued.
-func (st *Stream) read(s *session.Session, d session.Direction, segment conn.Segment) {
+func (st *StreamReassembler) read(s *session.Session, d session.Direction, segment conn.Segment) {
 	if !st.pass(s, d, segment) {
 		st.Ahead.Add(segment)
 		return
@@ -119,7 +119,7 @@ func (st *Stream) read(s *session.Session, d session.Direction, segment conn.Seg
 }
 
 // pass feeds the new part of a segment to the session. It returns false if the session first needs earlier bytes.
-func (st *Stream) pass(s *session.Session, d session.Direction, segment conn.Segment) bool {
+func (st *StreamReassembler) pass(s *session.Session, d session.Direction, segment conn.Segment) bool {
 	if gap := int(int32(segment.Seq - st.Next)); gap > 0 {
 		if gap > s.Opaque(d) {
 			return false
@@ -133,14 +133,14 @@ func (st *Stream) pass(s *session.Session, d session.Direction, segment conn.Seg
 	return true
 }
 
-func (st *Stream) skip(s *session.Session, d session.Direction, to uint32) {
+func (st *StreamReassembler) skip(s *session.Session, d session.Direction, to uint32) {
 	s.Skip(d, int(to-st.Next))
 	st.Next = to
 }
 
 // catchUp skips missing bytes that the receiver has already acknowledged. They will not be retransmitted, so no tap will
 // bring them.
-func (st *Stream) catchUp(s *session.Session, d session.Direction, acked uint32) {
+func (st *StreamReassembler) catchUp(s *session.Session, d session.Direction, acked uint32) {
 	for conn.Before(st.Next, acked) {
 		if st.Ahead.IsEmpty() || conn.Before(acked, st.Ahead.First().Seq) {
 			st.skip(s, d, acked)
@@ -155,7 +155,7 @@ func (st *Stream) catchUp(s *session.Session, d session.Direction, acked uint32)
 }
 
 // planSkip reports whether the data plane should be told to leave out the bytes before st.skipTo.
-func (st *Stream) planSkip(s *session.Session, d session.Direction) bool {
+func (st *StreamReassembler) planSkip(s *session.Session, d session.Direction) bool {
 	st.isSkipping = st.isSkipping && conn.Before(st.Next, st.skipTo)
 	opaque := s.Opaque(d)
 	if st.isSkipping || opaque < minSkip {

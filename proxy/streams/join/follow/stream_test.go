@@ -31,7 +31,7 @@ func part(from, to int) conn.Segment {
 // Segments come in any order, twice, and cut differently. Those of the body may be missing.
 func TestStreamPutsSegmentsInOrder(t *testing.T) {
 	for _, seed := range labtest.Seeds(t, 200) {
-		random, s, st := rand.New(rand.NewPCG(seed, 0)), newHTTPSession(), Stream{Next: firstByte}
+		random, s, st := rand.New(rand.NewPCG(seed, 0)), newHTTPSession(), StreamReassembler{Next: firstByte}
 		segments := []conn.Segment{part(len(upload)-9, len(upload))}
 		for from := 0; from < len(uploadHead); from += 5 {
 			segments = append(segments, part(from, from+5), part(from, from+1+random.IntN(12)))
@@ -46,7 +46,7 @@ func TestStreamPutsSegmentsInOrder(t *testing.T) {
 }
 
 func TestStreamNoticesMissedBytes(t *testing.T) {
-	s, st := newHTTPSession(), Stream{Next: firstByte}
+	s, st := newHTTPSession(), StreamReassembler{Next: firstByte}
 	st.read(s, session.Requests, part(0, 10))
 	st.read(s, session.Requests, part(11, len(uploadHead)))
 	st.catchUp(s, session.Requests, part(0, 10).End())
@@ -60,7 +60,7 @@ func TestStreamNoticesMissedBytes(t *testing.T) {
 }
 
 func TestStreamSkipsLongBody(t *testing.T) {
-	s, st := newHTTPSession(), Stream{Next: firstByte}
+	s, st := newHTTPSession(), StreamReassembler{Next: firstByte}
 	st.read(s, session.Requests, part(0, len(uploadHead)))
 	if !st.planSkip(s, session.Requests) || st.skipTo != part(0, len(upload)).End() {
 		t.Fatalf("the data plane is not told to leave out the body: %+v", st)

@@ -12,22 +12,22 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Meter measures the requests of one connection.
-type Meter struct {
+// RequestMeter measures the requests of one connection.
+type RequestMeter struct {
 	Log       *RequestLogger // nil unless its requests are logged
 	responses []session.ResponseCounts
 	delay     holdDelay
 }
 
-// New returns the Meter for a new connection. It counts into responses, which has an element for each server of an HTTP
+// New returns the RequestMeter for a new connection. It counts into responses, which has an element for each server of an HTTP
 // service, and is nil otherwise. log may be nil.
-func New(service *catalog.Service, responses []session.ResponseCounts, log *requestlog.Log) Meter {
-	return Meter{Log: newRequestLogger(log, service), responses: responses}
+func New(service *catalog.Service, responses []session.ResponseCounts, log *requestlog.Log) RequestMeter {
+	return RequestMeter{Log: newRequestLogger(log, service), responses: responses}
 }
 
 // Measure gives the session the arrival time of a tap's bytes and the responding server, for the response metrics. Both come
 // from the tap, because the daemon reads taps in batches, and its own clock would be late.
-func (m *Meter) Measure(s *session.Session, service *catalog.Service, t *conn.Tap) {
+func (m *RequestMeter) Measure(s *session.Session, service *catalog.Service, t *conn.Tap) {
 	var slowBackup *session.ResponseCounts
 	if id, exists := t.SlowBackup.ID(); exists {
 		slowBackup = m.responsesOf(service, id)
@@ -80,7 +80,7 @@ func (d *holdDelay) forward(t *conn.Tap) time.Duration {
 
 // responsesOf returns the response counters of a server. If the ID belongs to a server's former address, it returns those of
 // the current server with that name. The result is nil if the service is not HTTP, or a reload has removed the server.
-func (m *Meter) responsesOf(s *catalog.Service, id uint16) *session.ResponseCounts {
+func (m *RequestMeter) responsesOf(s *catalog.Service, id uint16) *session.ResponseCounts {
 	if m.responses == nil {
 		return nil
 	}
@@ -96,7 +96,7 @@ func (m *Meter) responsesOf(s *catalog.Service, id uint16) *session.ResponseCoun
 
 // successorOf returns the index of the server that has the name of a former server, or -1.
 func successorOf(s *catalog.Service, id uint16) int {
-	for _, prev := range s.Prev {
+	for _, prev := range s.RemovedServers {
 		if prev.ID == id {
 			return slices.IndexFunc(s.Servers, func(server catalog.Server) bool { return server.Name == prev.Name })
 		}

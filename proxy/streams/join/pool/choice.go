@@ -61,7 +61,7 @@ func (c *ServerChoice) BeginAnew() {
 // Candidates returns the servers that could get a new leg: those that are up, have a weight, are not the
 // connection's own server (conn.StreamState.IsOwnServer), and are not in its NoRetry list.
 func (c *ServerChoice) Candidates(st *conn.StreamState) (all []*Server) {
-	for _, s := range c.service.Members {
+	for _, s := range c.service.ServerStates {
 		if c.isCandidate(s, st) {
 			all = append(all, s)
 		}
@@ -83,7 +83,7 @@ func (c *ServerChoice) MayUse(s *Server) bool {
 
 // HasSuitableCandidate reports whether one of the candidates is known to have the TCP options that the connection uses.
 func (c *ServerChoice) HasSuitableCandidate(st *conn.StreamState) bool {
-	for i, s := range c.service.Members {
+	for i, s := range c.service.ServerStates {
 		if c.isCandidate(s, st) && c.service.States[i].TCPOptions.Covers(st.Uses) {
 			return true
 		}
@@ -133,7 +133,7 @@ func (c *ServerChoice) Choose(now time.Time, st *conn.StreamState, n LegChange) 
 	var equals []*Server
 	for _, each := range ranked {
 		if !each.IsFull() && request.IsSameTier(ranked[0], each) {
-			equals = append(equals, s.Members[each.Index])
+			equals = append(equals, s.ServerStates[each.Index])
 		}
 	}
 	if len(equals) == 0 {

@@ -47,7 +47,7 @@ func TestChoose(t *testing.T) {
 			described.Servers = append(described.Servers, catalog.Server{Server: keys, ID: id})
 		}
 		s := newService(described)
-		for i, each := range s.Members {
+		for i, each := range s.ServerStates {
 			s.States[i].Use = conn.ServerUp
 			if each.ID == test.failing {
 				each.failures = 1
@@ -90,8 +90,8 @@ func TestRebalanceGivesNoHeadStart(t *testing.T) {
 			Config:  &configs.Service{Balance: configs.BalanceRoundRobin, Legs: 1},
 			Servers: []catalog.Server{{Server: one, ID: 1}, {Server: one, ID: 2}},
 		})
-		c, n := &ServerChoice{service: s}, LegChange{Servers: s.Members, Replaces: true}
-		c.advanceRoundRobin(n, s.Members[survivor])
+		c, n := &ServerChoice{service: s}, LegChange{Servers: s.ServerStates, Replaces: true}
+		c.advanceRoundRobin(n, s.ServerStates[survivor])
 		s.ResetSchedule()
 		first := c.Choose(time.Time{}, &conn.StreamState{}, n)
 		c.advanceRoundRobin(n, first)

@@ -30,16 +30,16 @@ func (q *MaxconnQueue) IsCrowded() bool { return q.isCrowded }
 // IsFull reports whether new clients wait at the service's own maxconn.
 func (q *MaxconnQueue) IsFull() bool { return q.isFull }
 
-// WatchCrowding records whether clients are queued at a maxconn. While they wait for a server, each connection gives up its
+// CheckOverload records whether clients are queued at a maxconn. While they wait for a server, each connection gives up its
 // leg after its response. conns is the number of the service's connections. next is the time of the next check, or zero if
 // none is needed. hasWorsened means that clients have begun to wait, so that all connections must be checked.
-func (q *MaxconnQueue) WatchCrowding(now time.Time, conns int) (next time.Time, hasWorsened bool) {
+func (q *MaxconnQueue) CheckOverload(now time.Time, conns int) (next time.Time, hasWorsened bool) {
 	s := q.service
-	hasLimit := s.Config.MaxConn > 0 || slices.ContainsFunc(s.Members, func(each *Server) bool { return each.MaxConn > 0 })
+	hasLimit := s.Config.MaxConn > 0 || slices.ContainsFunc(s.ServerStates, func(each *Server) bool { return each.MaxConn > 0 })
 	if !s.Resumes() || conns == 0 || !hasLimit {
 		return time.Time{}, false
 	}
-	hasFullServer := slices.ContainsFunc(s.Members, func(each *Server) bool {
+	hasFullServer := slices.ContainsFunc(s.ServerStates, func(each *Server) bool {
 		return balance.RoomBelow(each.MaxConn, s.plane.Legs(each.ID)) == 0
 	})
 	newClientsWait := !s.plane.QueuedSince(s.ID).IsZero()
@@ -53,7 +53,7 @@ func (q *MaxconnQueue) WatchCrowding(now time.Time, conns int) (next time.Time, 
 // HasEarlierWaiter reports whether another client has waited longer for a server below its maxconn, and must be served first.
 // Both requests on open connections and new connections count.
 func (c *ServerChoice) HasEarlierWaiter(now time.Time) bool {
-	s, l := c.service, &c.service.Line
+	s, l := c.service, &c.service.WaitQueue
 	if l.waiting.Front() != c.placeInMaxconnQueue {
 		return true
 	}
@@ -68,10 +68,10 @@ func (c *ServerChoice) HasEarlierWaiter(now time.Time) bool {
 // WaitInLine queues a request until a server is below its maxconn. Only the first request in the queue polls.
 func (c *ServerChoice) WaitInLine(now time.Time) {
 	if c.placeInMaxconnQueue == nil {
-		c.placeInMaxconnQueue = c.service.Line.waiting.PushBack(c.conn)
+		c.placeInMaxconnQueue = c.service.WaitQueue.waiting.PushBack(c.conn)
 		c.queuedSince = now
 	}
-	if c.placeInMaxconnQueue == c.service.Line.waiting.Front() {
+	if c.placeInMaxconnQueue == c.service.WaitQueue.waiting.Front() {
 		c.conn.WakeAt(now.Add(follow.RecheckSoon))
 	}
 }
@@ -84,10 +84,10 @@ func (c *ServerChoice) LeaveLine() {
 	if c.placeInMaxconnQueue == nil {
 		return
 	}
-	c.service.Line.waiting.Remove(c.placeInMaxconnQueue)
+	c.service.WaitQueue.waiting.Remove(c.placeInMaxconnQueue)
 	c.placeInMaxconnQueue = nil
 	c.queuedSince = time.Time{}
-	c.service.Line.WakeFirst()
+	c.service.WaitQueue.WakeFirst()
 }
 
 // WakeFirst lets the request that has waited longest look for a server again.

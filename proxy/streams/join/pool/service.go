@@ -30,9 +30,9 @@ type DataPlane interface {
 // Service is the state of a service with a session, and what the joiner has learnt about its servers.
 type Service struct {
 	*state.Service           // the last state with a relevant change; only Joiner.Follow replaces it
-	Members        []*Server // in the order of Servers
+	ServerStates   []*Server // in the order of Servers
 	ClosesIdle     bool      // the gateway stops, see Joiner.CloseIdle
-	Line           MaxconnQueue
+	WaitQueue      MaxconnQueue
 
 	plane      DataPlane
 	roundRobin balance.RoundRobin
@@ -41,9 +41,9 @@ type Service struct {
 // New returns a Service whose servers all count as down.
 func New(described *catalog.Service, plane DataPlane) *Service {
 	s := &Service{Service: state.Undecided(described), plane: plane}
-	s.Line.service = s
+	s.WaitQueue.service = s
 	for _, each := range described.Servers {
-		s.Members = append(s.Members, &Server{Server: each})
+		s.ServerStates = append(s.ServerStates, &Server{Server: each})
 	}
 	return s
 }
@@ -51,7 +51,7 @@ func New(described *catalog.Service, plane DataPlane) *Service {
 // Member returns the server with an ID, or nil.
 func (s *Service) Member(id uint16) *Server {
 	if i := s.Find(id); i >= 0 {
-		return s.Members[i]
+		return s.ServerStates[i]
 	}
 	return nil
 }
@@ -62,13 +62,13 @@ func (s *Service) StateOf(id uint16) conn.ServerState { return s.Server(id).Use 
 // MoveServer replaces the server at index i, because its host name resolves to a new address. Running joins to the old
 // address continue.
 func (s *Service) MoveServer(i int) {
-	s.Members[i].wakeQueued(s.Members[i].queue.Len())
-	s.Members[i] = &Server{Server: s.Servers[i], IsGone: s.States[i].Use.IsFailing()}
+	s.ServerStates[i].wakeQueued(s.ServerStates[i].queue.Len())
+	s.ServerStates[i] = &Server{Server: s.Servers[i], IsGone: s.States[i].Use.IsFailing()}
 }
 
 // BeginAnew resets the backoffs of all servers. Call ServerChoice.BeginAnew for each connection too.
 func (s *Service) BeginAnew() {
-	for _, each := range s.Members {
+	for _, each := range s.ServerStates {
 		each.EndPause()
 	}
 }

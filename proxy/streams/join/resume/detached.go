@@ -23,7 +23,7 @@ const (
 // schedules the next check. parkLimit is how long a request may wait for a server.
 func (p *Policy) SettleDetached(now time.Time, st *conn.StreamState, n pool.LegChange, parkLimit time.Duration) {
 	isClosing := st.IsClosing || p.conn.HoldsOnlyFIN(st) || p.service.ClosesIdle
-	mayGetLeg := p.service.Config.Does().RetriesReads && p.conn.CanJoinNow()
+	mayGetLeg := p.service.Config.Traits().RetriesReads && p.conn.CanJoinNow()
 	deadline := p.conn.Parking.Since.Add(p.detachedLimit(st, n, parkLimit))
 	switch {
 	case isClosing, !mayGetLeg:
@@ -49,9 +49,9 @@ func (p *Policy) detachedLimit(st *conn.StreamState, n pool.LegChange, parkLimit
 		return 0
 	case p.conn.Parking.IsAsked:
 		return parkLimit
-	case !slices.ContainsFunc(p.service.Members, mayServeSoon):
+	case !slices.ContainsFunc(p.service.ServerStates, mayServeSoon):
 		return 0
-	case p.service.Line.IsFull():
+	case p.service.WaitQueue.IsFull():
 		return idleWhileFull
 	case p.conn.Parking.WasLeft:
 		return idleAfterLeave
@@ -72,7 +72,7 @@ func (p *Policy) DetachForStop(now time.Time, st *conn.StreamState, isJoining bo
 	p.conn.WakeAt(now.Add(reviewAfter)) // the client's last acknowledgement and the backup's progress cause no tap
 	switch {
 	case p.conn.Session.Position() != session.AtBoundary, isJoining, p.conn.HasHeldRequest():
-	case st.IsUnsure:
+	case st.IsSeqUnknown:
 		p.conn.Probe(now)
 	case st.Ends != p.conn.Ends(), st.ClientAcked != st.Ends[session.Responses]: // bytes are in flight
 	case !st.HasAsked && quiet < firstRequestTime:

@@ -49,7 +49,7 @@ func (p *Policy) IsDetaching() bool { return p.isDetaching }
 func (p *Policy) Need(st *conn.StreamState) pool.LegChange {
 	s := p.service
 	switch {
-	case !s.Config.Does().RetriesReads, s.StopsClients() && s.Task.Kind != state.Move:
+	case !s.Config.Traits().RetriesReads, s.StopsClients() && s.Task.Kind != state.Move:
 		return pool.LegChange{}
 	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped
 		return pool.LegChange{}
@@ -99,9 +99,9 @@ func (p *Policy) mustDetach(st *conn.StreamState) bool {
 	case use != conn.ServerUp:
 		return len(p.choice.Candidates(st)) > 0
 	case st.IsLegUnused: // the leg is new, so let it serve a request first
-		return p.service.Line.IsCrowded() && st.IsIdle && p.conn.Held.IsEmpty() && p.conn.Joins == 0
+		return p.service.WaitQueue.IsCrowded() && st.IsIdle && p.conn.Held.IsEmpty() && p.conn.Joins == 0
 	}
-	return p.service.Line.IsCrowded()
+	return p.service.WaitQueue.IsCrowded()
 }
 
 // serversForRepeat returns the servers that may repeat the open requests. The server that has just closed the connection is
@@ -135,7 +135,7 @@ func (p *Policy) serversForRequest(st *conn.StreamState) []*pool.Server {
 func (p *Policy) SettleIdle(now time.Time, st *conn.StreamState, n pool.LegChange, isJoining bool) {
 	p.isDetaching = n.Detaches
 	switch {
-	case st.IsClosing, st.IsUnsure, st.BackupLeg().Up, isJoining, !p.conn.CanJoinNow():
+	case st.IsClosing, st.IsSeqUnknown, st.BackupLeg().Up, isJoining, !p.conn.CanJoinNow():
 	case st.Phase == conn.PhaseDetached:
 		if p.shared.StandbysKnow != nil {
 			p.shared.StandbysKnow(now, p.conn.ID) // ask now, so that the next request need not wait for the standbys
@@ -144,7 +144,7 @@ func (p *Policy) SettleIdle(now time.Time, st *conn.StreamState, n pool.LegChang
 	case n.Detaches:
 		p.conn.Send(conn.Command{Kind: conn.CommandDetach, Ends: p.conn.Ends()})
 		p.conn.Parking.WasLeft = p.conn.Parking.WasLeft || !st.PrimaryLeg().Ended
-		p.service.Line.WakeFirst()
+		p.service.WaitQueue.WakeFirst()
 		p.conn.WakeAt(now.Add(follow.RecheckAfter(now.Sub(p.requests.exchangeProgress.since))))
 	case !st.IsIdle:
 		p.conn.Send(conn.Command{Kind: conn.CommandMarkIdle, Ends: p.conn.Ends()})
@@ -179,7 +179,7 @@ func (p *Policy) RecordTap(t *conn.Tap) {
 	if t.Kind == conn.TapResponse {
 		p.reportFailover()
 	}
-	if (p.isDetaching || p.service.Line.IsCrowded()) && p.conn.CanJoinNow() {
+	if (p.isDetaching || p.service.WaitQueue.IsCrowded()) && p.conn.CanJoinNow() {
 		p.conn.MarkDue()
 	}
 	p.shared.recordRecent(p)

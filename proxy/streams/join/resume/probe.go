@@ -74,7 +74,7 @@ func (p *Policy) watchLeg(now time.Time, st *conn.StreamState) {
 // awaitsLeg reports whether the client waits for bytes that its only leg may still send.
 func (p *Policy) awaitsLeg(st *conn.StreamState) bool {
 	switch position := p.conn.Session.Position(); {
-	case position == session.Unknown, st.IsUnsure, st.BackupLeg().Up:
+	case position == session.Unknown, st.IsSeqUnknown, st.BackupLeg().Up:
 		return false
 	case st.Phase == conn.PhaseDetached, st.PrimaryLeg().WasReset():
 		return false

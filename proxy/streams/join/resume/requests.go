@@ -88,7 +88,7 @@ func (o *OpenRequests) RecordAcked(acked uint32) {
 
 // RecordState updates the open exchanges from the data plane's state, which is newer than the last tap.
 func (o *OpenRequests) RecordState(st *conn.StreamState) {
-	if !st.IsUnsure {
+	if !st.IsSeqUnknown {
 		o.RecordAcked(st.ClientAcked)
 		o.RecordDigests(&conn.Tap{Digest: st.Digest, IsDigestVoid: st.IsDigestVoid})
 	}
@@ -221,7 +221,7 @@ func (o *OpenRequests) AwaitRepair(now time.Time, st *conn.StreamState) {
 type exchangeProgress struct {
 	requestEnd uint32
 	hasBegun   bool
-	position   session.Position
+	position   session.ExchangePosition
 	since      time.Time
 }
 

@@ -29,7 +29,7 @@ type SharedState struct {
 
 	catchUps int       // number of running resumes, which share allRoom
 	recent   []*Policy // connections that have had a tap since the last review
-	reviewAt time.Time // when Review next checks the recent connections; zero if not scheduled
+	reviewAt time.Time // when Tick next checks the recent connections; zero if not scheduled
 }
 
 // recordRecent includes a connection in the next review.
@@ -44,9 +44,9 @@ func (s *SharedState) recordRecent(p *Policy) {
 	}
 }
 
-// Review queues the connections with recent traffic for a check, once reviewAfter has passed. It returns the time of the next
+// Tick queues the connections with recent traffic for a check, once reviewAfter has passed. It returns the time of the next
 // Review, or zero if no connection is waiting.
-func (s *SharedState) Review(now time.Time) (next time.Time) {
+func (s *SharedState) Tick(now time.Time) (next time.Time) {
 	switch {
 	case len(s.recent) == 0:
 	case s.reviewAt.IsZero():

@@ -109,12 +109,12 @@ func (c *preAuthConn) limit(key ssh.Signer) ssh.Signer {
 	return key
 }
 
-// limitedRandom is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman computation
+// keyExchangeLimiter is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman computation
 // before the login. limitedKey alone would act too late, because that computation precedes the signature, and costs more.
-// limitedRandom recognises a Diffie-Hellman secret by its size: no other read is as large.
-type limitedRandom struct{ conn *preAuthConn }
+// keyExchangeLimiter recognises a Diffie-Hellman secret by its size: no other read is as large.
+type keyExchangeLimiter struct{ conn *preAuthConn }
 
-func (r limitedRandom) Read(b []byte) (int, error) {
+func (r keyExchangeLimiter) Read(b []byte) (int, error) {
 	const shortestSecret = 128
 	if len(b) >= shortestSecret && r.conn.hasSigned.Load() && !r.conn.isFree.Load() {
 		return 0, errRekey

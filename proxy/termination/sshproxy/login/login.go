@@ -139,7 +139,7 @@ func (l *login) config(socket *preAuthConn) *ssh.ServerConfig {
 			socket.hasKeys.Store(true)
 		},
 	}
-	config.Rand = limitedRandom{socket}
+	config.Rand = keyExchangeLimiter{socket}
 	for _, key := range l.hostKeys {
 		config.AddHostKey(socket.limit(key))
 	}

@@ -108,7 +108,7 @@ func (c *connection) disconnect(i int) {
 	c.disconnecting.Go(func() {
 		defer panics.Contain(c.abortAfterPanic)
 		defer l.Conn.Close()
-		l.endPrograms(programs, tee.Timeout*c.service.LagLimit())
+		l.endPrograms(programs, tee.TimeoutFactor*c.service.LagLimit())
 	})
 }
 

@@ -20,14 +20,14 @@ func (c *connection) forwardRequest(r *ssh.Request) {
 		return
 	}
 	c.locked(func() {
-		c.asking = true
+		c.isGlobalRequestPending = true
 		c.watchSoon(time.Now())
 	})
 	c.spawn(func() {
 		if reply := c.ask(r); reply.arrived {
 			_ = r.Reply(reply.ok, reply.payload)
 		}
-		c.locked(func() { c.asking = false })
+		c.locked(func() { c.isGlobalRequestPending = false })
 		signal(c.wake)
 	})
 }
@@ -58,7 +58,7 @@ func (c *connection) ask(r *ssh.Request) globalReply {
 		return second
 	}
 	if listens && !second.ok {
-		c.locked(func() { c.legs[primary].listensAlone = true })
+		c.locked(func() { c.legs[primary].hasUnmirroredForward = true })
 	}
 	return first
 }
@@ -175,7 +175,7 @@ func (c *connection) openForServer(i int, server *Peer, n ssh.NewChannel) {
 	}
 	var ch *channel
 	c.locked(func() {
-		if i == c.primary || c.legs[i].listensAlone {
+		if i == c.primary || c.legs[i].hasUnmirroredForward {
 			ch = c.addChannel(n.ChannelType(), i, false)
 		}
 	})

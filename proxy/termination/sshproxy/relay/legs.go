@@ -21,12 +21,12 @@ const (
 // leg is the state of the connection at one server.
 type leg struct {
 	Leg
-	up           bool
-	state        conn.ServerState
-	listensAlone bool            // it has a forwarded port that the other leg lacks
-	probing      bool            // a probe has no reply yet
-	missed       int             // probes that the other leg has answered since then
-	interrupted  []remoteProgram // programs that still run here, although their channels have dropped this leg
+	up                   bool
+	state                conn.ServerState
+	hasUnmirroredForward bool            // it has a forwarded port that the other leg lacks
+	probing              bool            // a probe has no reply yet
+	missed               int             // probes that the other leg has answered since then
+	interrupted          []remoteProgram // programs that still run here, although their channels have dropped this leg
 }
 
 // probeTimer is the timer for probes.
@@ -43,20 +43,20 @@ func (t *probeTimer) stop() {
 	}
 }
 
-// penalty ranks the reasons to stop using a server. New channels avoid the leg with the higher penalty, and that leg is
+// legPenalty ranks the reasons to stop using a server. New channels avoid the leg with the higher penalty, and that leg is
 // closed when its last channel ends.
-type penalty uint8
+type legPenalty uint8
 
 const (
-	wanted penalty = iota
-	notUp          // the server is drained or down, but its programs may work
-	left           // a channel has left a running program there
+	wanted legPenalty = iota
+	notUp             // the server is drained or down, but its programs may work
+	left              // a channel has left a running program there
 	silent
 )
 
 var aversionNames = [...]string{notUp: "not up", left: "a channel has left it", silent: "silent"}
 
-func (l *leg) aversion() penalty {
+func (l *leg) aversion() legPenalty {
 	switch {
 	case l.isSilent():
 		return silent
@@ -121,7 +121,7 @@ func (c *connection) leaveUnwanted() {
 	if c.legs[1].aversion() > c.legs[0].aversion() {
 		worse = 1
 	}
-	if c.legs[worse].listensAlone {
+	if c.legs[worse].hasUnmirroredForward {
 		return
 	}
 	for ch := range c.channels {
@@ -146,7 +146,7 @@ func (c *connection) removeLeg(i int, reason string) {
 	}
 	l.up = false
 	c.disconnect(i)
-	if l.listensAlone {
+	if l.hasUnmirroredForward {
 		c.fail(termination.CloseReason{Reason: conn.EndServerLost, Detail: "only this server had the forwarded port"})
 		c.failTunnel()
 	}
@@ -236,5 +236,5 @@ func (c *connection) isWaiting() bool {
 			return true
 		}
 	}
-	return c.asking
+	return c.isGlobalRequestPending
 }

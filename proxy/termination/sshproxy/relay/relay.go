@@ -47,17 +47,17 @@ type connection struct {
 	setAborted    context.CancelFunc
 	disconnecting sync.WaitGroup // disconnect, for each leg
 
-	mu         sync.Mutex
-	legs       []*leg
-	primary    int // the leg for new channels
-	channels   map[*channel]struct{}
-	slots      int  // channels that count against MaxChannels
-	asking     bool // a global request waits for the servers
-	clientLeft bool
-	broken     bool // the client must get an error for all of its connection
-	end        termination.CloseReason
-	probeTimer probeTimer
-	keepAlives []*ssh.Request // of the servers; they wait for the client's reply to one
+	mu                     sync.Mutex
+	legs                   []*leg
+	primary                int // the leg for new channels
+	channels               map[*channel]struct{}
+	slots                  int  // channels that count against MaxChannels
+	isGlobalRequestPending bool // a global request waits for the servers
+	clientLeft             bool
+	broken                 bool // the client must get an error for all of its connection
+	end                    termination.CloseReason
+	probeTimer             probeTimer
+	keepAlives             []*ssh.Request // of the servers; they wait for the client's reply to one
 
 	activeAt             time.Time // of the last payload
 	fromClient, toClient uint64
@@ -101,7 +101,7 @@ func (c *connection) run() {
 	changed := c.applyServerStates()
 	for {
 		c.mu.Lock()
-		asking, isOver, isDone := c.asking, c.isOver(), c.clientLeft && len(c.channels) == 0
+		isGlobalRequestPending, isOver, isDone := c.isGlobalRequestPending, c.isOver(), c.clientLeft && len(c.channels) == 0
 		c.mu.Unlock()
 		if isDone {
 			return
@@ -109,15 +109,15 @@ func (c *connection) run() {
 		if isOver && closing == nil {
 			// A close with unread data would be a reset, and destroy output that is still on its way.
 			_ = c.client.Conn().CloseWrite()
-			closing = time.After(tee.Timeout * c.service.LagLimit())
+			closing = time.After(tee.TimeoutFactor * c.service.LagLimit())
 		}
-		if opening != nil && !asking && len(client.Requests) == 0 {
+		if opening != nil && !isGlobalRequestPending && len(client.Requests) == 0 {
 			c.openForClient(opening)
 			opening = nil
 			continue
 		}
 		requests, channels := client.Requests, client.Channels
-		if asking {
+		if isGlobalRequestPending {
 			requests = nil
 		}
 		if opening != nil {
@@ -267,7 +267,7 @@ func (c *connection) describe() (state conn.Conn, channels int) {
 		Changes: c.failovers}
 	for _, l := range c.legs {
 		state.Legs = append(state.Legs, conn.Leg{Server: l.Server, Up: l.up})
-		state.Differs = state.Differs || l.listensAlone
+		state.Differs = state.Differs || l.hasUnmirroredForward
 	}
 	for ch := range c.channels {
 		if ch.tee.Result() == tee.Open {

@@ -84,10 +84,10 @@ func (t *Tee) checkPrimary() {
 	case (hasDied || isSilent) && t.readiness() == ready:
 		t.failOver()
 	case hasDied:
-		if t.readiness() == unable || t.elapsed(waitingSince, Timeout*t.lagLimit) {
+		if t.readiness() == unable || t.elapsed(waitingSince, TimeoutFactor*t.lagLimit) {
 			t.passOnDeath()
 		}
-	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, Timeout*t.lagLimit):
+	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, TimeoutFactor*t.lagLimit):
 		// The client gets neither the end of the output nor the exit status yet.
 	case isAtEOF:
 		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
@@ -207,9 +207,9 @@ func (t *Tee) finish() {
 func (t *Tee) timeToFinish(leg int) time.Duration {
 	mayAwaitInput := t.terminal || t.hasData && !t.inputEnded
 	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {
-		return max(Grace, Timeout*t.lagLimit)
+		return max(Grace, TimeoutFactor*t.lagLimit)
 	}
-	return Timeout * t.lagLimit
+	return TimeoutFactor * t.lagLimit
 }
 
 func (l *leg) isAtEOF() bool { return l.eof && l.isDrained() }

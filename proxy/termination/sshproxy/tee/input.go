@@ -181,7 +181,7 @@ func (t *Tee) patienceBeforeEnd() time.Duration {
 	if t.differs {
 		return t.lagLimit // it may never send as much
 	}
-	return Timeout * t.lagLimit
+	return TimeoutFactor * t.lagLimit
 }
 
 // owesReply reports whether the client has got a reply that the backup has not sent yet.

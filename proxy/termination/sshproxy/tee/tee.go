@@ -19,7 +19,7 @@ const Legs = 2
 
 // Timeout times lag.limit is the timeout for a server without progress when there is no alternative to waiting, for example
 // for the backup of a dead primary.
-const Timeout = 16
+const TimeoutFactor = 16
 
 // Grace is how long a server may work in silence on a command that the other server has finished.
 const Grace = time.Hour

@@ -23,7 +23,7 @@ type Server struct {
 
 // Serve opens the admin interface, the metrics and the status page. member is nil without a cluster. If a virtual IP has spread,
 // commands see all gateways, and this gateway answers the other nodes until running ends.
-func Serve(running context.Context, own *Backend, member *cluster.Member, history *events.Buffer, log *slog.Logger) (s *Server, err error) {
+func Serve(running context.Context, own *Backend, member *cluster.LocalNode, history *events.Buffer, log *slog.Logger) (s *Server, err error) {
 	cfg := own.Config
 	o := admin.Options{Log: log, Events: history, Virtual: cfg.VirtualAddresses()}
 	o.Network, o.Address = cfg.AdminAddr()

@@ -32,7 +32,7 @@ const (
 
 // Gateway is a gateway's membership in its cluster.
 type Gateway struct {
-	Member *cluster.Member
+	Member *cluster.LocalNode
 
 	log                 *slog.Logger
 	shards              []*shard
@@ -93,7 +93,7 @@ func New(cfg *configs.Config, o Options) (*Gateway, error) {
 	}
 	g.Member, err = cluster.New(cfg, cluster.Options{
 		Version: o.Version, Log: o.Log, Gateways: gateways, Replication: o.Proxy.Replication(),
-		Decisions: o.Proxy.Stored(), Merge: servers.Merge, Certificates: keys.HashCertificates(cfg),
+		Decisions: o.Proxy.StoredDecisions(), Merge: servers.Merge, Certificates: keys.HashCertificates(cfg),
 	})
 	if err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (g *Gateway) Close() error {
 	return g.Member.Close()
 }
 
-// WithWanted implements host.AddressOwner.
+// WithWanted implements host.AddressPolicy.
 func (g *Gateway) WithWanted(restore func([]vip.Addr)) {
 	var wanted []vip.Addr
 	for _, v := range g.shards {

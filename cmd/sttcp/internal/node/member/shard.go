@@ -74,7 +74,7 @@ func (v *shard) HasAddress() bool {
 }
 
 // Activate makes the data plane take over the connections, then adds the addresses to the host and announces them.
-func (v *shard) Activate(handover [][]byte, outage time.Duration, trust replica.Trust) {
+func (v *shard) Activate(handover [][]byte, outage time.Duration, trust replica.TrustLevel) {
 	err := v.TakeOver(handover, outage, trust)
 	if err == nil {
 		err = vip.EnsureFor(v.addrs, vip.Forever) // Ensure would list all addresses of the host for each virtual IP

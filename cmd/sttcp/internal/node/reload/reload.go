@@ -14,8 +14,8 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// NextProgram has the functions that check and execute the new program at a reload.
-type NextProgram struct {
+// ProgramExecutor has the functions that check and execute the new program at a reload.
+type ProgramExecutor struct {
 	// Check returns an error if the new program could not replace this daemon. It passes its arguments to the function Check of
 	// the new program.
 	Check func(fixed []string, liveState LiveState) error

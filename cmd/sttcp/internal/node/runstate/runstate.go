@@ -28,7 +28,7 @@ type State struct {
 	Metrics    string                    // the value of admin.metrics
 	Names      hostnames.AddressSelector
 	Checks     controller.HealthProgress // empty unless the daemon has ended in order
-	Formats    controller.Formats
+	Formats    controller.FormatVersions
 }
 
 // FileName is the name of the record in run_dir.

@@ -62,7 +62,7 @@ func (v *VirtualIP) SourcesLike(a netip.Addr) []netip.Addr {
 	return slices.DeleteFunc(v.Sources(), func(source netip.Addr) bool { return source.Is4() != a.Is4() })
 }
 
-// AddressLike returns the first of ResolvedAddresses that has the IP version of an address, or the zero Addr.
+// AddressLike returns the first of Addresses that has the IP version of an address, or the zero Addr.
 func (v *VirtualIP) AddressLike(a netip.Addr) netip.Addr { return v.firstLike(a).Address }
 
 // InterfaceFor returns the interface of the address that AddressLike finds, or else that of the first address.

@@ -34,7 +34,7 @@ const (
 // transport is a memberlist.Transport on the sockets of package listen. It trusts no connection, because they are all short.
 type transport struct {
 	tcp       *listen.Listener
-	udp       *listen.Socket
+	udp       *listen.UDPSocket
 	streams   chan net.Conn
 	packets   chan *memberlist.Packet
 	stop      context.CancelFunc

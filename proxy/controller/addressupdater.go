@@ -54,14 +54,14 @@ func (u *addressUpdater) moveService(g *group, s *service, addresses configs.Res
 	g.prev[s.Index].follow()
 	before := s.published.Load()
 	for i, server := range now.Servers {
-		if server.ReloadStatus != catalog.Added {
+		if server.Novelty != catalog.Added {
 			continue
 		}
 		g.publishers[s.Index].since[i] = serverStateSince{}
 		first := before.States[i].Use
 		canReplace := func(other catalog.Server) bool {
 			sharesClients := !other.Backup || server.Backup && s.Config.AllBackups
-			return sharesClients && other.ReloadStatus == catalog.Kept && other.Weight > 0 && before.Server(other.ID).IsUp()
+			return sharesClients && other.Novelty == catalog.Kept && other.Weight > 0 && before.Server(other.ID).IsUp()
 		}
 		if slices.ContainsFunc(now.Servers, canReplace) {
 			first = conn.ServerDrained

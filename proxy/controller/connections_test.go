@@ -70,8 +70,8 @@ func TestUnansweredIsNoted(t *testing.T) {
 	}
 	var log strings.Builder
 	p.loop.catchUp()
-	logHandshakes := p.inspector.handshakeLogger()
-	p.inspector.log = slog.New(slog.NewTextHandler(&log, nil))
+	logHandshakes := p.checker.handshakeLogger()
+	p.checker.log = slog.New(slog.NewTextHandler(&log, nil))
 	if err := errors.Join(logHandshakes(), logHandshakes()); err != nil || strings.Count(log.String(), "have not answered") != 1 {
 		t.Errorf("%v; want one line in the log: %s", err, &log)
 	}

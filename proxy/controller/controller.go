@@ -43,7 +43,7 @@ type Controller struct {
 	// These components need the IDs of services and servers. No component is replaced after New.
 	joins          *joinRunner
 	source         inventory.ConnSources
-	inspector      *periodicChecker
+	checker        *periodicChecker
 	replication    *ConnTableSync
 	observer       *observe.Observer
 	groups         []*group
@@ -162,8 +162,8 @@ func (c *Controller) Start() error {
 	c.tasks.start(left.dropSecondLegs)
 	c.tasks.start(left.resetUnmanaged)
 	c.tasks.start(c.stateWriter.run)
-	c.tasks.start(c.inspector.sendHeartbeats)
-	c.tasks.start(func(ctx context.Context) { c.inspector.inspectHost(ctx, c.host) })
+	c.tasks.start(c.checker.sendHeartbeats)
+	c.tasks.start(func(ctx context.Context) { c.checker.inspectHost(ctx, c.host) })
 	c.tasks.start(func(ctx context.Context) {
 		report := func(err error) { c.log.Error("failed to maintain the connection table", "error", err) }
 		c.plane.Maintain(ctx, c.joins.joiner, report)

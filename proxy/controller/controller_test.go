@@ -96,7 +96,7 @@ func TestOperations(t *testing.T) {
 	if got, want := summary(after), "web/s1 in maintenance 1/1, web/s2 up 1/0, mail/s1 up 0/0, mail/m2 drained 0/0, db/d1 up 0/0, db/d2 up 0/0"; got != want {
 		t.Errorf("servers of the next daemon: %s, want %s", got, want)
 	}
-	isKept := func(now, was catalog.Server) bool { return now.ID == was.ID && now.ReloadStatus == catalog.Kept }
+	isKept := func(now, was catalog.Server) bool { return now.ID == was.ID && now.Novelty == catalog.Kept }
 	if k.active[web.ID] != web.Servers[1].ID || !slices.EqualFunc(after.services[0].Servers, web.Servers, isKept) {
 		t.Errorf("the kernel's active server is %d", k.active[web.ID])
 	}

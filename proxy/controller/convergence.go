@@ -45,7 +45,7 @@ func (r probeRound) lateServers() []string { return slices.Sorted(maps.Values(r.
 
 // routeConvergence is what a gateway knows about the route to a shard. It pauses the shard in the data plane.
 type routeConvergence struct {
-	plane    shardRoles
+	plane    dataplaneRoleSetter
 	shard    uint8
 	services []*catalog.Service // all of the shard's virtual IP
 	due      chan struct{}      // signals the routeProber that the host has the address

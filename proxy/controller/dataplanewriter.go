@@ -133,9 +133,9 @@ func (w *dataplaneWriter) excludeAdded() (err error) {
 // endOutdatedLeases ends the lease of each stateful service from which a reload has removed a server, so that clients wait
 // for a new lease. The removed server misses all further writes, and the voters learn that only with the new lease. Call it
 // before setServices.
-func (w *dataplaneWriter) endOutdatedLeases(decider groupLeadership) (err error) {
+func (w *dataplaneWriter) endOutdatedLeases(leadership groupLeadership) (err error) {
 	for _, s := range w.services {
-		if decider.isPassive() && s.Config.Stateful && s.HasLostServer {
+		if leadership.isPassive() && s.Config.Stateful && s.HasLostServer {
 			err = errors.Join(err, w.plane.SetLease(s.ID, 0))
 		}
 	}

@@ -12,7 +12,7 @@ type standbyWatchBreaks struct {
 	services    serviceList // the stateful services of the group
 	events      *eventSender
 	heard       *peerLiveness
-	disconnects []standbyWatchBreak
+	watchBreaks []standbyWatchBreak
 }
 
 // standbyWatchBreak is a break of a passive gateway's watch.
@@ -30,16 +30,16 @@ func (d *standbyWatchBreaks) keep(machine *servers.Group, event servers.Event) {
 	}
 	d.dropSettled(machine)
 	isSame := func(b standbyWatchBreak) bool { return b.Service == broken.Service && b.Server == broken.Server }
-	if i := slices.IndexFunc(d.disconnects, isSame); i >= 0 {
-		d.disconnects[i].lastAt = time.Now()
+	if i := slices.IndexFunc(d.watchBreaks, isSame); i >= 0 {
+		d.watchBreaks[i].lastAt = time.Now()
 	} else if !machine.MayLackData(broken.Service, broken.Server) {
-		d.disconnects = append(d.disconnects, standbyWatchBreak{broken, time.Now()})
+		d.watchBreaks = append(d.watchBreaks, standbyWatchBreak{broken, time.Now()})
 	}
 }
 
 // dropSettled forgets the breaks about which the active gateway has decided.
 func (d *standbyWatchBreaks) dropSettled(machine *servers.Group) {
-	d.disconnects = slices.DeleteFunc(d.disconnects, func(b standbyWatchBreak) bool {
+	d.watchBreaks = slices.DeleteFunc(d.watchBreaks, func(b standbyWatchBreak) bool {
 		return machine.MayLackData(b.Service, b.Server) || d.heard.wasServedAfter(b.lastAt)
 	})
 }
@@ -47,10 +47,10 @@ func (d *standbyWatchBreaks) dropSettled(machine *servers.Group) {
 // report tells a state machine that has just got the lease what this gateway's watch has seen.
 func (d *standbyWatchBreaks) report(machine *servers.Group) {
 	d.dropSettled(machine)
-	for _, broken := range d.disconnects {
+	for _, broken := range d.watchBreaks {
 		d.events.step(broken.RestartWatchBroken)
 	}
-	d.disconnects = nil
+	d.watchBreaks = nil
 	for _, s := range d.services {
 		for i := range s.Servers {
 			d.events.step(servers.RestartWatchChanged{Service: s.Index, Server: i, IsOpen: s.health.Watch(i).IsOpen()})

@@ -37,7 +37,7 @@ type group struct {
 	publishers        []*statePublisher // by service
 	prev              []*removedServers // by service
 	externalState     *externalState
-	disconnects       *standbyWatchBreaks
+	watchBreaks       *standbyWatchBreaks
 	counter           *connCounter
 	states            *stateLog
 	primaries         *primaryLog // shared with all groups
@@ -53,7 +53,7 @@ type group struct {
 // step passes an event to the group, unless another gateway decides about it, and carries out the effects.
 func (g *group) step(event servers.Event) {
 	if g.leadership.isPassive() {
-		g.disconnects.keep(g.machine, event)
+		g.watchBreaks.keep(g.machine, event)
 		return
 	}
 	health, isHealth := event.(servers.HealthChanged)

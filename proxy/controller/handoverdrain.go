@@ -30,7 +30,7 @@ const (
 type handoverDrain struct {
 	shard    *shardRole
 	services serviceList
-	plane    shardRoles
+	plane    dataplaneRoleSetter
 	workers  *workerManager
 	log      *slog.Logger
 

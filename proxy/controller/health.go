@@ -24,7 +24,7 @@ func (l serviceList) reachesServer() bool {
 func (l serviceList) addedServers() (added []servers.HealthChanged) {
 	for _, s := range l {
 		for i, server := range s.Servers {
-			if server.ReloadStatus == catalog.Added && !s.Config.Stateful {
+			if server.Novelty == catalog.Added && !s.Config.Stateful {
 				added = append(added, servers.Untested(s.Index, i))
 			}
 		}

@@ -20,7 +20,7 @@ func TestRefusals(t *testing.T) {
 	p, k := newFake(t, t.TempDir())
 	note := func() string {
 		t.Helper()
-		l.in(t, "g", p.inspector.watchCounters)
+		l.in(t, "g", p.checker.watchCounters)
 		return findingOf(p, status.Refused).Text
 	}
 	expect := func(got, want string) {
@@ -95,7 +95,7 @@ func TestDropsAreFound(t *testing.T) {
 		isWanted := func(f status.Finding) bool { return f.Kind == want.Kind && f.Resource == want.Resource }
 		before := reporterOf(p).Findings()
 		k.dropped[counter]++
-		err := p.inspector.watchCounters()
+		err := p.checker.watchCounters()
 		after := reporterOf(p).Findings()
 		if err != nil || slices.ContainsFunc(before, isWanted) || !slices.ContainsFunc(after, isWanted) {
 			t.Errorf("%s: before %+v, then %+v, %v", counter, before, after, err)
@@ -108,7 +108,7 @@ func TestEndingDaemonSendsHeartbeat(t *testing.T) {
 	c, kernel := newFake(t, t.TempDir())
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	c.inspector.sendHeartbeats(ended)
+	c.checker.sendHeartbeats(ended)
 	if kernel.heartbeats != 1 {
 		t.Errorf("the daemon has sent %d heartbeats, want 1", kernel.heartbeats)
 	}

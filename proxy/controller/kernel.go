@@ -93,7 +93,7 @@ type heartbeater interface {
 	LastHeartbeat() time.Time
 }
 
-type shardRoles interface {
+type dataplaneRoleSetter interface {
 	SetStandby(of conn.ServiceShard, standby bool) error
 	Pause(of conn.ServiceShard, until uint64)
 	IsPaused(of conn.ServiceShard) bool
@@ -122,7 +122,7 @@ type fullDataplane interface {
 	eventReader
 	counterReader
 	heartbeater
-	shardRoles
+	dataplaneRoleSetter
 	pinnedMaps
 	observe.Kernel
 	join.DataPlane

@@ -51,7 +51,7 @@ func (l *stateLog) logAll(machine *servers.Group) {
 func (l *stateLog) inherit(machine *servers.Group) {
 	for _, s := range l.services {
 		for i, server := range s.Servers {
-			if server.ReloadStatus == catalog.Kept && machine.Status(s.Index, i).State == servers.Down {
+			if server.Novelty == catalog.Kept && machine.Status(s.Index, i).State == servers.Down {
 				l.logged[serverIndex{s.Index, i}] = servers.Down
 			}
 		}

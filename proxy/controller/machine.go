@@ -70,7 +70,7 @@ func (g *group) begin() {
 func (g *group) follow(persistentState servers.PersistentState) {
 	decisions := g.groupState.restore(persistentState)
 	g.continueFrom(decisions, servers.StartupState{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
-	g.disconnects.dropSettled(g.machine)
+	g.watchBreaks.dropSettled(g.machine)
 	g.seenAt = time.Time{}
 }
 
@@ -89,7 +89,7 @@ func (g *group) lead(ballot uint64, persistentState servers.PersistentState, inS
 		start.Active = decisions.Primary
 	}
 	g.continueFrom(decisions, start)
-	g.disconnects.report(g.machine)
+	g.watchBreaks.report(g.machine)
 	for _, s := range g.services {
 		s.writers.report()
 	}

@@ -68,7 +68,7 @@ type serverHealthProgress struct {
 // continueChecks takes over the progress of the former daemon's health checks, and the age of each state.
 func (p *statePublisher) continueChecks(checks HealthProgress) {
 	for i, server := range p.service.Servers {
-		if prev, exists := checks[server.ID]; exists && server.ReloadStatus == catalog.Kept {
+		if prev, exists := checks[server.ID]; exists && server.Novelty == catalog.Kept {
 			p.service.health.Continue(i, prev.CheckProgress)
 			p.since[i] = prev.Since
 		}

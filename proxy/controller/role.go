@@ -40,7 +40,7 @@ type Election interface {
 	Wake()
 }
 
-func newShardRole(cfg *configs.Shard, hasCluster bool, services []*catalog.Service, plane shardRoles, log *slog.Logger) *shardRole {
+func newShardRole(cfg *configs.Shard, hasCluster bool, services []*catalog.Service, plane dataplaneRoleSetter, log *slog.Logger) *shardRole {
 	return &shardRole{
 		cfg: cfg, hasCluster: hasCluster, decisionPublisher: decisionPublisher{log: log},
 		convergence: routeConvergence{plane: plane, shard: uint8(cfg.Number), services: services, due: make(chan struct{}, 1)},

@@ -27,11 +27,11 @@ type service struct {
 }
 
 func newService(
-	described *catalog.Service, shards []*shardRole, to *eventSender, decider groupLeadership, config *dataplaneConfig,
+	described *catalog.Service, shards []*shardRole, to *eventSender, leadership groupLeadership, config *dataplaneConfig,
 	plane fullDataplane,
 ) *service {
 	s := &service{Service: described, firstShard: shards[0], shards: shards, events: to}
-	s.writers = &writeReporter{service: described, plane: plane, events: to, leadership: decider, byPID: map[int]workerWrites{}}
+	s.writers = &writeReporter{service: described, plane: plane, events: to, leadership: leadership, byPID: map[int]workerWrites{}}
 	legs := legProbe{described, plane}
 	s.health = health.NewMonitor(described, health.MonitorFuncs{
 		Report:        to.report,

@@ -32,7 +32,7 @@ type Shard struct {
 	plane interface {
 		runtimeSettings
 		eventReader
-		shardRoles
+		dataplaneRoleSetter
 	}
 	replication *ConnTableSync
 	joins       *joinRunner
@@ -226,7 +226,7 @@ func (shard *Shard) Meet(marks map[string][]byte, isServedElsewhere bool) {
 		}
 		for _, g := range shard.groups {
 			g.externalState.update()
-			g.disconnects.dropSettled(g.machine)
+			g.watchBreaks.dropSettled(g.machine)
 		}
 	})
 }

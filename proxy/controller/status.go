@@ -31,7 +31,7 @@ func (c *Controller) Reporter() *status.Reporter {
 		},
 		BlockedPaths: c.shards.blockedPaths, SlotConflicts: c.plane.Conflicts,
 		Counters: c.plane.Counters, Ends: c.logs.ends, Shortages: c.logs.shortages, Log: c.log,
-		Drops: c.inspector.drops, Waits: &c.inspector.waits, Misses: &c.inspector.misses,
+		Drops: c.checker.drops, Waits: &c.checker.waits, Misses: &c.checker.misses,
 	})
 }
 

@@ -89,9 +89,9 @@ func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grou
 	grouped = make([]serviceList, len(groups))
 	for i, members := range groups {
 		toGroup := &eventSender{loop: c.loop} // newGroup connects it
-		decider := groupLeadership{firstShard: rolesOf[members[0].VIP.Name][0], isStateful: members.IsStateful()}
+		leadership := groupLeadership{firstShard: rolesOf[members[0].VIP.Name][0], isStateful: members.IsStateful()}
 		for _, member := range members {
-			s := newService(member, rolesOf[member.VIP.Name], toGroup, decider, c.config, c.plane)
+			s := newService(member, rolesOf[member.VIP.Name], toGroup, leadership, c.config, c.plane)
 			c.services[slices.Index(all, member)] = s
 			grouped[i] = append(grouped[i], s)
 		}
@@ -133,8 +133,8 @@ func (c *Controller) restore(grouped []serviceList) error {
 		return err
 	}
 	c.addFollowers()
-	c.inspector = &periodicChecker{services: c.services, plane: c.plane, source: c.source, observer: c.observer, log: c.log}
-	if err := c.inspector.startCounting(c.logs.shortages); err != nil {
+	c.checker = &periodicChecker{services: c.services, plane: c.plane, source: c.source, observer: c.observer, log: c.log}
+	if err := c.checker.startCounting(c.logs.shortages); err != nil {
 		return err
 	}
 	registry := &staleRegistry{}
@@ -189,7 +189,7 @@ func (c *Controller) newGroup(services serviceList, registry *staleRegistry) *gr
 
 		groupState:  &groupState{catalog: members, file: c.decisions},
 		writer:      &dataplaneWriter{services: services, plane: c.plane, observer: c.observer},
-		disconnects: &standbyWatchBreaks{services: services.where(isStateful), events: toGroup, heard: &shard.heard},
+		watchBreaks: &standbyWatchBreaks{services: services.where(isStateful), events: toGroup, heard: &shard.heard},
 		counter:     &connCounter{catalog: members, plane: c.plane},
 		states:      &stateLog{log: c.log, services: members, logged: map[serverIndex]servers.State{}},
 		externalState: &externalState{

@@ -84,7 +84,7 @@ func (c *checkScheduler) onHealthChanged(e HealthChanged) (wentDown bool) {
 	if e.Up && c.areAllDown(e.Service) {
 		c.excuseOutage(e.Service, e.Server)
 	}
-	c.hardState.changeProgram(e.Service, e.Server, func(p *ServiceServerDecisions) {
+	c.hardState.updateServiceServer(e.Service, e.Server, func(p *ServiceServerDecisions) {
 		p.IsExcused = e.IsExcused && (wentDown || p.IsExcused)
 		p.Down = cmp.Or(e.Failure, CheckFailed)
 		if e.Up {
@@ -106,7 +106,7 @@ func (c *checkScheduler) areAllDown(svc int) bool {
 func (c *checkScheduler) excuseOutage(svc, first int) {
 	for srv := range c.hardState.servers {
 		if srv != first {
-			c.hardState.changeProgram(svc, srv, func(p *ServiceServerDecisions) { p.IsExcused = true })
+			c.hardState.updateServiceServer(svc, srv, func(p *ServiceServerDecisions) { p.IsExcused = true })
 			c.step.emit(CheckServer{Service: svc, Server: srv})
 		}
 	}

@@ -48,7 +48,7 @@ func (ss *copySourceSelector) find(svc, srv int) int {
 func (ss *copySourceSelector) isSource(svc, srv int) bool {
 	p := ss.hardState.program(svc, srv)
 	switch {
-	case ss.hardState.needsCopy(svc, srv), p.Loss != nil, p.Drift != nil, p.Down != "", ss.staleness.ofMachine(srv) != nil:
+	case ss.hardState.needsCopy(svc, srv), p.Loss != nil, p.Drift != nil, p.Down != "", ss.staleness.staleMarkOf(srv) != nil:
 		return false
 	case ss.staleness.mayBeIncomplete(svc), ss.restarts.mayRestartUnnoticed(svc, srv):
 		return false

@@ -23,7 +23,7 @@ func (x *commandExecutor) carryOut(p commandPlan, c command) {
 			return
 		}
 		for _, s := range c.services {
-			x.hardState.changeProgram(s.Index, srv, func(p *ServiceServerDecisions) { p.AdminState = AdminState(c.Action) })
+			x.hardState.updateServiceServer(s.Index, srv, func(p *ServiceServerDecisions) { p.AdminState = AdminState(c.Action) })
 		}
 	case planLeave:
 		x.failover.beginLeaving(srv, AdminState(c.Action))
@@ -56,7 +56,7 @@ func (x *commandExecutor) confirm(c command) {
 	}
 	x.staleness.confirmByOperator()
 	for _, s := range c.stateful {
-		x.hardState.changeProgram(s.Index, c.Target, func(p *ServiceServerDecisions) { p.Loss = nil })
+		x.hardState.updateServiceServer(s.Index, c.Target, func(p *ServiceServerDecisions) { p.Loss = nil })
 	}
 }
 
@@ -64,7 +64,7 @@ func (x *commandExecutor) clearAdminState(c command) {
 	x.readmission.acceptCopies(c)
 	x.hardState.changeNow(func(d *Decisions) { d.Servers[c.Target].AdminState = Ready })
 	for _, s := range c.services {
-		x.hardState.changeProgram(s.Index, c.Target, func(p *ServiceServerDecisions) {
+		x.hardState.updateServiceServer(s.Index, c.Target, func(p *ServiceServerDecisions) {
 			p.Waits = false
 			p.AdminState = Ready
 		})

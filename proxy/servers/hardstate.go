@@ -84,8 +84,8 @@ func (s *hardState) changeNow(change func(d *Decisions)) {
 	s.dirty = true
 }
 
-// changeProgram changes the decisions about service svc on server srv, both in decided and in next.
-func (s *hardState) changeProgram(svc, srv int, change func(p *ServiceServerDecisions)) {
+// updateServiceServer changes the decisions about service svc on server srv, both in decided and in next.
+func (s *hardState) updateServiceServer(svc, srv int, change func(p *ServiceServerDecisions)) {
 	was := s.program(svc, srv)
 	now := was
 	change(&now)

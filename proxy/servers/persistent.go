@@ -76,7 +76,7 @@ func (ps PersistentState) stalePrograms() (all []StaleProgram) {
 }
 
 // Outside returns what must be remembered about the servers and stateful groups that the given services no longer include.
-// The result has only Former and Stale.
+// The result has only Prev and Stale.
 func (ps PersistentState) Outside(services []*catalog.Service) PersistentState {
 	var configured []catalog.Endpoints
 	for _, s := range services {
@@ -185,7 +185,7 @@ type storedService struct {
 	index int
 }
 
-// find returns the remembered service whose decisions s inherits. It prefers m.Groups. It uses a service from m.Former that
+// find returns the remembered service whose decisions s inherits. It prefers ps.Groups. It uses a service from ps.Prev that
 // shares a server with s if the match in m.Groups shares none, or if s needs stateful decisions and that match is an
 // unrelated stateless service.
 func (ps PersistentState) find(s ServiceDecisions) (best storedService, exists bool) {

@@ -97,7 +97,7 @@ func (r *staleReadmission) acceptCopies(c command) {
 		if !r.freezes.coversCopy(c, svc) {
 			continue
 		}
-		r.hardState.changeProgram(svc, c.Target, func(p *ServiceServerDecisions) {
+		r.hardState.updateServiceServer(svc, c.Target, func(p *ServiceServerDecisions) {
 			p.Drift = nil
 			p.Loss = nil
 		})

@@ -137,7 +137,7 @@ func (a *redundancyAdvisor) displacementProblem(svc int) (p Redundancy, ok bool)
 	for srv, server := range a.catalog[svc].Servers {
 		switch {
 		case !a.stateless.serves(svc, srv) || server.Weight == 0:
-		case a.stateless.isDisplaced(svc, srv):
+		case a.stateless.isPreemptedBackup(svc, srv):
 			displaced = server.Name
 		default:
 			usable++

@@ -69,7 +69,7 @@ func (rs *replicaTracker) demoteBackups(svc int, why *TimedReason) {
 func (rs *replicaTracker) recordLoss(svc, srv int, why string) {
 	rs.endJoin()
 	timedReason := newTimedReason(why, rs.step.now)
-	rs.hardState.changeProgram(svc, srv, func(p *ServiceServerDecisions) { p.Loss = timedReason })
+	rs.hardState.updateServiceServer(svc, srv, func(p *ServiceServerDecisions) { p.Loss = timedReason })
 }
 
 // keepLastServer puts the last server in sync back into use after it has lost data, as soon as it passes a check. All other

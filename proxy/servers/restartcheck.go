@@ -81,16 +81,16 @@ func (ps *restartChecks) isInDoubt(srv int) bool { return ps.leastTrust(srv) < t
 func (ps *restartChecks) setTrust(svc, srv int, to noRestartConfidence, awaySince time.Time) {
 	ps.programs[svc][srv].trust = to
 	ps.programs[svc][srv].isProbing = false
-	ps.hardState.changeProgram(svc, srv, func(p *ServiceServerDecisions) {
+	ps.hardState.updateServiceServer(svc, srv, func(p *ServiceServerDecisions) {
 		p.AwaySince = clock.Of(awaySince)
 		p.IsPrecaution = to == suspected || to == unproven
 	})
 }
 
-// demand demands evidence that a program has not restarted since seenAt. level is suspected or suspended. A new demand forgets
+// require demands evidence that a program has not restarted since seenAt. level is suspected or suspended. A new demand forgets
 // neither an earlier sign of a restart, nor an earlier seenAt.
-func (ps *restartChecks) demand(svc, srv int, level noRestartConfidence, seenAt time.Time) {
-	if !ps.countsOn(svc, srv) {
+func (ps *restartChecks) require(svc, srv int, level noRestartConfidence, seenAt time.Time) {
+	if !ps.isUsableReplica(svc, srv) {
 		return
 	}
 	if ps.trust(svc, srv) <= suspended {
@@ -117,15 +117,15 @@ func (ps *restartChecks) fail(svc, srv int) {
 	ps.setTrust(svc, srv, to, ps.hardState.program(svc, srv).AwaySince.Time)
 }
 
-// waive ends all doubts about a program, because its data up to now are decided: they are lost, copied or accepted.
-func (ps *restartChecks) waive(svc, srv int) {
+// skip ends all doubts about a program, because its data up to now are decided: they are lost, copied or accepted.
+func (ps *restartChecks) skip(svc, srv int) {
 	ps.accept(svc, srv)
 	ps.programs[svc][srv].gapSince = time.Time{}
 }
 
 func (ps *restartChecks) waiveAll(srv int) {
 	for _, svc := range ps.hardState.stateful {
-		ps.waive(svc, srv)
+		ps.skip(svc, srv)
 	}
 }
 
@@ -136,7 +136,7 @@ func (ps *restartChecks) beginGap(svc, srv int, lastSeenAt time.Time) {
 // endGap repeats the evidence when the watch is open again, because the program may have restarted since its last evidence.
 func (ps *restartChecks) endGap(svc, srv int) {
 	if p := &ps.programs[svc][srv]; !p.gapSince.IsZero() {
-		ps.demand(svc, srv, suspected, p.gapSince)
+		ps.require(svc, srv, suspected, p.gapSince)
 		ps.checks.request(srv)
 		p.gapSince = time.Time{}
 	}
@@ -147,14 +147,14 @@ func (ps *restartChecks) endGap(svc, srv int) {
 func (ps *restartChecks) suspectOthers(srv int) {
 	for svc, o := range ps.hardState.statefulPrograms() {
 		if o != srv {
-			ps.demand(svc, o, suspected, ps.checks.of(svc, o).answered)
+			ps.require(svc, o, suspected, ps.checks.of(svc, o).answered)
 			ps.checks.request(o)
 		}
 	}
 }
 
-// countsOn reports whether a program has run before, and is believed to have all data.
-func (ps *restartChecks) countsOn(svc, srv int) bool {
+// isUsableReplica reports whether a program has run before, and is believed to have all data.
+func (ps *restartChecks) isUsableReplica(svc, srv int) bool {
 	return !ps.hardState.lacksData(srv) && ps.checks.of(svc, srv).hasRun
 }
 
@@ -181,7 +181,7 @@ func (ps *restartChecks) advance() {
 	for svc, srv := range ps.hardState.statefulPrograms() {
 		switch p := &ps.programs[svc][srv]; {
 		case p.trust == trusted:
-		case !ps.countsOn(svc, srv), p.trust > suspended && ps.hasSameIdentity(svc, srv):
+		case !ps.isUsableReplica(svc, srv), p.trust > suspended && ps.hasSameIdentity(svc, srv):
 			ps.accept(svc, srv)
 		case p.trust.owesRestartCheck() && !p.isProbing && !ps.checks.of(svc, srv).answered.Before(p.demandedAt):
 			p.isProbing = true

@@ -12,14 +12,14 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// maxReason limits the length of a note's reason in JSON. A reason can contain text from a server or client, such as a
+// maxReason limits the length of a TimedReason's text in JSON. A reason can contain text from a server or client, such as a
 // header's name, which must not inflate the state file.
 const maxReason = 256
 
 // intentsSize is enough for the WriteIntents of a service in JSON, even if reloads have left dozens of workers that all write.
 const intentsSize = 4 << 10
 
-// newTimedReason returns a note whose reason is cut off at maxReason.
+// newTimedReason returns a TimedReason whose text is cut off at maxReason.
 func newTimedReason(reason string, since time.Time) *TimedReason {
 	reason = reason[:min(len(reason), maxReason)]
 	for encodedLength(reason) > maxReason {

@@ -27,13 +27,13 @@ func (s *staleMarkIndex) setExternalState(next ExternalState) {
 
 func (s *staleMarkIndex) confirmByOperator() { s.isConfirmedByOperator = true }
 
-// ofMachine returns why the machine of server srv is stale for a service of this or another group, or nil.
-func (s *staleMarkIndex) ofMachine(srv int) *TimedReason {
+// staleMarkOf returns why the machine of server srv is stale for a service of this or another group, or nil.
+func (s *staleMarkIndex) staleMarkOf(srv int) *TimedReason {
 	return cmp.Or(s.hardState.decided.markOf(srv), s.externalState.MarkedElsewhere[srv])
 }
 
 func (s *staleMarkIndex) areOthersMarked(srv int) bool {
-	return !slices.ContainsFunc(s.hardState.servers, func(o int) bool { return o != srv && s.ofMachine(o) == nil })
+	return !slices.ContainsFunc(s.hardState.servers, func(o int) bool { return o != srv && s.staleMarkOf(o) == nil })
 }
 
 // isLastResort reports whether the stateless service svc uses server srv although the machine has a mark. That holds for the primary
@@ -44,7 +44,7 @@ func (s *staleMarkIndex) isLastResort(svc, srv int) bool {
 	if s.catalog[svc].Config.Stateful || srv != s.hardState.primary() || isNew {
 		return false
 	}
-	return s.ofMachine(srv) != nil && s.areOthersMarked(srv)
+	return s.staleMarkOf(srv) != nil && s.areOthersMarked(srv)
 }
 
 // isStaleFor reports whether server srv is out of service svc until it has a copy of this service's data.
@@ -54,7 +54,7 @@ func (s *staleMarkIndex) isStaleFor(svc, srv int) bool {
 
 // isOut reports whether a mark of its machine keeps server srv out of the stateless service svc.
 func (s *staleMarkIndex) isOut(svc, srv int) bool {
-	return s.ofMachine(srv) != nil && !s.isLastResort(svc, srv)
+	return s.staleMarkOf(srv) != nil && !s.isLastResort(svc, srv)
 }
 
 // mayBeIncomplete reports whether a gateway that this one has not heard may know of a missed write of service svc.

@@ -57,7 +57,7 @@ func (su *startupRecovery) resume(start StartupState) (lastActive int) {
 		if !su.hardState.service(svc).IsNew {
 			su.checks.recordPrevRun(svc, srv)
 		}
-		su.restartChecks.demand(svc, srv, suspected, seenAt)
+		su.restartChecks.require(svc, srv, suspected, seenAt)
 		if srv == su.hardState.primary() && lastActive == None { // the data plane has seen all its connections end
 			su.restarts.suspend(svc, srv, seenAt)
 		}

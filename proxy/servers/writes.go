@@ -38,7 +38,7 @@ func (w *writeTracker) onFilesChanged(e FilesChanged) {
 // onDrifted records the drift. The first reason is kept until an operator runs `ready --copied`.
 func (w *writeTracker) onDrifted(e ReplicaDrifted) {
 	if w.hardState.program(e.Service, e.Server).Drift == nil {
-		w.hardState.changeProgram(e.Service, e.Server, func(p *ServiceServerDecisions) { p.Drift = newTimedReason(e.Reason, w.step.now) })
+		w.hardState.updateServiceServer(e.Service, e.Server, func(p *ServiceServerDecisions) { p.Drift = newTimedReason(e.Reason, w.step.now) })
 	}
 }
 

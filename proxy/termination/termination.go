@@ -145,7 +145,7 @@ func ServerName(service Service, id uint16) string {
 
 // DescribeFunc returns the state of a connection that only the worker knows, such as an SSH connection: its servers, byte counts,
 // idle time and failovers, and whether the backup's output differs or lags. channels is the number of its SSH channels, from
-// which the worker estimates its memory. Describe may be called concurrently.
+// which the worker estimates its memory. The function may be called concurrently.
 type DescribeFunc func() (state conn.Conn, channels int)
 
 // CloseReason is the way in which a connection has ended.

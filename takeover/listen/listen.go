@@ -103,14 +103,14 @@ func (l *Listener) Close() error {
 	return l.TCPListener.Close()
 }
 
-// Socket is a UDP socket.
-type Socket struct {
+// UDPSocket is a UDP socket.
+type UDPSocket struct {
 	*net.UDPConn
 	refused []netip.Addr
 }
 
 // UDP is like TCP, for datagrams.
-func UDP(address string, virtual []netip.Addr) (*Socket, error) {
+func UDP(address string, virtual []netip.Addr) (*UDPSocket, error) {
 	config := net.ListenConfig{Control: reportDestinations}
 	c, err := open(socketKey{"udp", address}, net.FilePacketConn, func() (net.PacketConn, error) {
 		return config.ListenPacket(context.Background(), "udp", address)
@@ -118,7 +118,7 @@ func UDP(address string, virtual []netip.Addr) (*Socket, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Socket{UDPConn: c.(*net.UDPConn), refused: refusedAt(c.LocalAddr(), virtual)}, nil
+	return &UDPSocket{UDPConn: c.(*net.UDPConn), refused: refusedAt(c.LocalAddr(), virtual)}, nil
 }
 
 // reportDestinations makes a socket report the destination of each datagram. An IPv6 socket also gets IPv4 datagrams.
@@ -133,7 +133,7 @@ func reportDestinations(network, _ string, raw syscall.RawConn) (err error) {
 }
 
 // ReadFrom reads the next datagram that is not addressed to a virtual IP.
-func (s *Socket) ReadFrom(b []byte) (n int, from net.Addr, err error) {
+func (s *UDPSocket) ReadFrom(b []byte) (n int, from net.Addr, err error) {
 	control := make([]byte, unix.CmsgSpace(unix.SizeofSockaddrInet6))
 	for {
 		n, controlLength, _, from, err := s.ReadMsgUDP(b, control)

@@ -89,14 +89,19 @@ var enumOf = map[string]string{
 	"server.tier":        "tier", "entry.termination": "termination", "service.termination": "termination", "offer.refusal": "drop_reason",
 }
 
-// externalNames has the names by which other builds know the fields and constants that were renamed in C. A layout and a record have
-// only these names, so a rename changes neither an upgrade nor the replication.
+// externalNames has the names by which other builds know the fields and constants that were renamed in C, by their
+// present names. A layout and a record have only the external names, so a renamed field keeps its value in an upgrade or a takeover.
 var externalNames = map[string]string{
-	"client_net": "origin", "confirm_seq": "ticket", "contiguous_end": "cursor", "delivered": "passed", "digested_to": "mark",
-	"equal_at": "same_at", "equal_to": "same", "holder": "turn", "of_client_net": "of_origin",
-	"promised_until": "pledged_until", "real_client": "caller",
-	"takeover_epoch": "tenure", "EVENT_COMPARE": "EVENT_VIEW", "TERMINATION_REENCRYPTORS": "TERMINATION_STAND_INS",
+	"entry.real_client": "caller", "ticket.real_client": "caller", "entry.takeover_epoch": takeoverEpochField,
+	"conn.delivered": "passed", "stream.contiguous_end": "cursor", "gate.confirm_seq": "ticket",
+	"proof.digested_to": "mark", "proof.equal_at": "same_at", "proof.equal_to": "same",
+	"globals.takeover_epoch": "tenure", "globals.promised_until": "pledged_until", "token.holder": "turn",
+	"charge.client_net": "origin", "load_table.client_net": "origin", "page.client_net": "origin", "usage.of_client_net": "of_origin",
+	"event_kind.EVENT_COMPARE": "EVENT_VIEW", "termination.TERMINATION_REENCRYPTORS": "TERMINATION_STAND_INS",
 }
+
+// takeoverEpochField is the name of entry.takeover_epoch in a layout.
+const takeoverEpochField = "tenure"
 
 func layoutOf(spec *ebpf.CollectionSpec) layout {
 	types := ctypes.Types{Spec: spec.Types, EnumOf: enumOf, ExternalNames: externalNames}
@@ -150,7 +155,7 @@ type layoutDescription struct {
 	Connections  int // Config.Connections of the last daemon
 	FlowKey      flowKey
 	StoreID      uint8     `json:",omitempty"` // see store_id in store.h
-	ClientNetKey [3]uint64 `json:"OriginKey"`  // see client_net_key in table.h
+	ClientNetKey [3]uint64 `json:"OriginKey"`  // see client_net_key in table.h; other builds know this JSON name
 }
 
 // readDescription returns the description of the pinned maps, or nil if there is no connection table.

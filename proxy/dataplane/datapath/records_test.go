@@ -83,7 +83,7 @@ func TestNamesOfFieldsStay(t *testing.T) {
 	listed := strings.Split(strings.TrimSpace(string(content)), "\n")
 	for _, line := range listed {
 		if !slices.Contains(lines, line) {
-			t.Errorf("this build lacks %q. Keep the name, or increase replica.Version (standby) or connVersion (successor)", line)
+			t.Errorf("this build lacks %q. Add a renamed field to externalNames, or increase replica.Version (standby) or connVersion (successor)", line)
 		}
 	}
 	for _, line := range lines {
@@ -94,7 +94,7 @@ func TestNamesOfFieldsStay(t *testing.T) {
 }
 
 // A misspelt name would select or limit nothing.
-func TestServiceShardsExist(t *testing.T) {
+func TestListedFieldsExist(t *testing.T) {
 	fields := newRecordCodec(ownLayout(), exactFields).fields
 	for _, path := range slices.Concat(exactFields, slices.Collect(maps.Keys(highestValues))) {
 		if !slices.ContainsFunc(fields, func(f entryField) bool { return f.IsIn(path) }) {
@@ -118,7 +118,9 @@ func TestRecordIsComplete(t *testing.T) {
 	fields := newRecordCodec(ownLayout(), replicatedFields).fields
 	for _, r := range read {
 		path := map[string]string{"from": "conn.", "leg": "conn.leg."}[r[1]] + r[2]
-		path = regexp.MustCompile(`\w+`).ReplaceAllStringFunc(path, func(name string) string { return cmp.Or(externalNames[name], name) })
+		if owner, name, found := strings.Cut(r[2], "."); found {
+			path = strings.TrimSuffix(path, name) + cmp.Or(externalNames[owner+"."+name], name)
+		}
 		if !slices.ContainsFunc(fields, func(f entryField) bool { return f.IsIn(path) }) {
 			t.Errorf("replicatedFields lacks %s", path)
 		}

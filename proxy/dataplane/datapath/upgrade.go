@@ -117,7 +117,7 @@ func (l *loader) convertEntries(from []byte, was, now layout) error {
 		}
 		binary.NativeEndian.PutUint32(entry[own.Fields["lock"].Offset:], 0)
 		if was.ConnVersion != connVersion {
-			binary.NativeEndian.PutUint32(entry[own.Fields[externalNames["takeover_epoch"]].Offset:], otherEpoch)
+			binary.NativeEndian.PutUint32(entry[own.Fields[takeoverEpochField].Offset:], otherEpoch)
 		}
 	}
 	return nil

@@ -46,7 +46,7 @@ func (s Selector) contains(other Selector) bool {
 	return hasAddresses && s.Ports.Contains(other.Ports.First) && s.Ports.Contains(other.Ports.Last)
 }
 
-// intersect returns what two overlapping Ends have in common.
+// intersect returns what two overlapping Selectors have in common.
 func (s Selector) intersect(other Selector) Selector {
 	if other.Addresses.Bits() > s.Addresses.Bits() {
 		s.Addresses = other.Addresses

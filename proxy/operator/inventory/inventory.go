@@ -1,7 +1,7 @@
 // Package inventory lists a gateway's connections for the status and for operators' commands, and determines whether each
 // connection would survive the loss of a server.
 //
-// Most connections are in the data plane's table; SSH and FTP sessions are in the workers. A Inventory presents both kinds in the
+// Most connections are in the data plane's table; SSH and FTP sessions are in the workers. An Inventory presents both kinds in the
 // same form, together with the state of the service and the joiner's report.
 package inventory
 
@@ -46,7 +46,7 @@ type Inventory struct {
 
 // QuickInventory returns an inventory for the status. It waits for the workers for at most a second.
 func (source ConnSources) QuickInventory(services []*state.Service) *Inventory {
-	return source.newSurvey(services, source.Workers.Survey())
+	return source.newInventory(services, source.Workers.Survey())
 }
 
 // Full returns an inventory for an operator's command. It asks the workers only if a service has SSH or FTP, and then waits even for a
@@ -55,17 +55,17 @@ func (source ConnSources) Full(services []*state.Service) *Inventory {
 	if !slices.ContainsFunc(services, hasOwnLegs) {
 		return source.InTable(services)
 	}
-	return source.newSurvey(services, source.Workers.FullSurvey())
+	return source.newInventory(services, source.Workers.FullSurvey())
 }
 
 // InTable returns an inventory that asks no worker, and so lacks the connections of SSH and FTP.
 func (source ConnSources) InTable(services []*state.Service) *Inventory {
-	return source.newSurvey(services, supervisor.WorkersStatus{})
+	return source.newInventory(services, supervisor.WorkersStatus{})
 }
 
 func hasOwnLegs(s *state.Service) bool { return s.Config.HasOwnLegs() }
 
-func (source ConnSources) newSurvey(services []*state.Service, workers supervisor.WorkersStatus) *Inventory {
+func (source ConnSources) newInventory(services []*state.Service, workers supervisor.WorkersStatus) *Inventory {
 	byID := make(map[uint16]*state.Service, len(services))
 	for _, s := range services {
 		byID[s.ID] = s
@@ -80,10 +80,10 @@ func (in *Inventory) WithRemoved() *Inventory {
 	return in
 }
 
-// Service returns the surveyed service with an ID, or nil.
+// Service returns the inventory's service with an ID, or nil.
 func (in *Inventory) Service(id uint16) *state.Service { return in.byID[id] }
 
-// unknownService is the ID of a worker's service that is not surveyed.
+// unknownService is the ID of a worker's service that is not in the inventory.
 const unknownService = 1<<16 - 1
 
 // inWorkers returns the connections of SSH and FTP.
@@ -103,7 +103,7 @@ func (in *Inventory) inWorkers() (all []conn.Conn) {
 	return all
 }
 
-// inTable yields the data plane's connections, also those of services that are not surveyed. It leaves out those that
+// inTable yields the data plane's connections, also those of services that are not in the inventory. It leaves out those that
 // another gateway serves, and direct connections, which belong to a worker.
 func (in *Inventory) inTable(yield func(conn.Conn) bool) error {
 	return in.source.Table.Connections(func(c conn.Conn) bool {
@@ -112,7 +112,7 @@ func (in *Inventory) inTable(yield func(conn.Conn) bool) error {
 }
 
 // CountByClass yields all connections without scanning the table: each c represents n similar connections. It includes services
-// that are not surveyed. See datapath.ConnReader.CountByClass.
+// that are not in the inventory. See datapath.ConnReader.CountByClass.
 func (in *Inventory) CountByClass(yield func(c conn.Conn, n int)) {
 	in.source.Table.CountByClass(yield)
 	for _, c := range in.inWorkers() {
@@ -120,7 +120,7 @@ func (in *Inventory) CountByClass(yield func(c conn.Conn, n int)) {
 	}
 }
 
-// Walk yields each connection of the surveyed services, until yield returns false. If a worker fails to answer, Walk still
+// Walk yields each connection of the inventory's services, until yield returns false. If a worker fails to answer, Walk still
 // yields all other connections, and then returns the error.
 func (in *Inventory) Walk(yield func(Connection) bool) error {
 	wantsMore := func(c conn.Conn) bool {
@@ -157,7 +157,7 @@ func (in *Inventory) Each(do func(Connection)) error {
 // Selector returns why it selects a connection, as a phrase for operators, or "" if it does not.
 type Selector func(Connection) (why string)
 
-// Select returns the selected connections of the surveyed services.
+// Select returns the selected connections of the inventory's services.
 func (in *Inventory) Select(why Selector) (selected ConnSummary, err error) {
 	err = in.Each(func(c Connection) {
 		if reason := why(c); reason != "" {

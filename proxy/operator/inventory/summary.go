@@ -49,7 +49,7 @@ func (s *ConnSummary) row(service, reason string) *ConnGroup {
 	return &s.rows[i]
 }
 
-// MarshalJSON encodes the remainder as a list of ConnGroup.
+// MarshalJSON encodes the summary as a list of ConnGroup.
 func (s ConnSummary) MarshalJSON() ([]byte, error) { return json.Marshal(s.rows) }
 
 // UnmarshalJSON decodes a list of ConnGroup.

@@ -45,7 +45,7 @@ type Group interface {
 	State() []*state.Service
 	// Health returns the health checks of the service with an index.
 	Health(service int) *health.Monitor
-	// Loads counts the surveyed connections, by the indexes of service and server.
+	// Loads counts the inventory's connections, by the indexes of service and server.
 	Loads(connections *inventory.Inventory) [][]servers.ConnCounts
 	// Do submits a command to the group. If the command needs the operator's confirmation and lacks it, the result contains
 	// only the cost. loads covers all services of the group. closesSome means that the command may close connections, and

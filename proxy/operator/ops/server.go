@@ -311,7 +311,7 @@ func (o *runningOperation) withdrawsServer() bool {
 	return o.Action == servers.MaintServer || o.Action == servers.DrainServer
 }
 
-// countLosses returns the losses of each surveyed service by its name, if the operation withdraws the server.
+// countLosses returns the losses of each service of the inventory by its name, if the operation withdraws the server.
 func (o *runningOperation) countLosses(connections *inventory.Inventory) map[string]affectedConns {
 	if !o.withdrawsServer() {
 		return nil

@@ -246,7 +246,7 @@ func (o *runningOperation) thaw(ctx context.Context) error {
 	if err != nil && !errors.Is(err, ErrTimeout) {
 		return fmt.Errorf("thaw %s: %w; a freeze stays in force", s.Name, err)
 	}
-	rest, surveyErr := o.remainder(ctx, selectNotMoved, s)
+	rest, inventoryErr := o.remainder(ctx, selectNotMoved, s)
 	if _, err := o.enforce(ctx); err != nil {
 		return err
 	}
@@ -254,7 +254,7 @@ func (o *runningOperation) thaw(ctx context.Context) error {
 		o.conclude(rest, "Service %s continues, but these connections stay at a server that is not up, or that has closed them.", s.Name)
 		return o.unfinished(fmt.Errorf("%d connections %w", rest.Count(), errNotMoved))
 	}
-	return o.unfinished(surveyErr)
+	return o.unfinished(inventoryErr)
 }
 
 func movesAtThaw(s *catalog.Service) bool { return s.Config.Traits().MovesOnDrain }

@@ -54,7 +54,7 @@ type requestArrival struct {
 	at      time.Duration
 }
 
-// arrivalSize is the size of the struct arrival in bytes.
+// arrivalSize is the size of a requestArrival in bytes.
 const arrivalSize = 16
 
 // recordRequestHead records the arrival of the newest request, unless the pipeline is too long.

@@ -44,7 +44,7 @@ func (m *Monitor) with(server int, do func(*serverState)) {
 
 // Inherit sets a server's initial health from the stored decisions. Call it before Run.
 func (m *Monitor) Inherit(prev servers.HealthChanged) {
-	isKept := m.service.Servers[prev.Server].ReloadStatus == catalog.Kept
+	isKept := m.service.Servers[prev.Server].Novelty == catalog.Kept
 	m.with(prev.Server, func(s *serverState) {
 		s.diagnosis = prev
 		s.isKnown = isKept

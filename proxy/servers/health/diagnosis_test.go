@@ -23,10 +23,10 @@ type fixture struct {
 	reported                      []string
 }
 
-func newFixture(cfg configs.Service, provenance catalog.ReloadStatus, hasCluster bool) *fixture {
+func newFixture(cfg configs.Service, provenance catalog.ServerNovelty, hasCluster bool) *fixture {
 	b := &fixture{}
 	cfg.Ports, cfg.Health.Rise, cfg.Health.Fall = []configs.PortRange{{First: 80, Last: 80}}, 2, 2
-	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{ReloadStatus: provenance}}}, MonitorFuncs{
+	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Novelty: provenance}}}, MonitorFuncs{
 		Report: b.record, HasCluster: hasCluster,
 		IsStandby: func() bool { return b.isStandby }, IsReachedElsewhere: func(int) bool { return b.isReachedElsewhere },
 	})
@@ -92,7 +92,7 @@ func TestDiagnosis(t *testing.T) {
 	for _, tt := range []struct {
 		name       string
 		cfg        configs.Service
-		provenance catalog.ReloadStatus
+		provenance catalog.ServerNovelty
 		hasCluster bool
 		script     string
 	}{

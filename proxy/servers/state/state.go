@@ -22,7 +22,7 @@ func (s Server) IsServing() bool { return s.Use == conn.ServerUp && !s.IsDown }
 type Service struct {
 	*catalog.Service
 	States     []Server                    // in the order of Servers
-	PrevUses   map[uint16]conn.ServerState // the data plane's state of each server in Former, by ID
+	PrevUses   map[uint16]conn.ServerState // the data plane's state of each server in RemovedServers, by ID
 	Redundancy servers.Redundancy
 	Task       JoinTask
 	IsFrozen   bool      // the data plane forwards no new data of clients

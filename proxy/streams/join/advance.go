@@ -42,7 +42,7 @@ func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
 		c.choice.LeaveLine()
 	}
 	if c.service.Resumes() {
-		c.http.SettleIdle(now, st, n, c.attempt != nil)
+		c.http.MarkIdleOrDetach(now, st, n, c.attempt != nil)
 	}
 	if c.service.ClosesIdle {
 		c.http.DetachForStop(now, st, c.attempt != nil)

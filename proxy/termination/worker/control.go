@@ -132,7 +132,7 @@ func (s *controlServer) ListExchanges(_ context.Context, shard *control.Shard) (
 	return out, nil
 }
 
-// List implements control.WorkerServer. Only one listing runs at a time, so that a Handler that hangs in Describe blocks only
+// List implements control.WorkerServer. Only one listing runs at a time, so that a Handler that hangs in its DescribeFunc blocks only
 // one goroutine.
 func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.Listing, error) {
 	select {

@@ -39,23 +39,23 @@ type Service struct {
 // fail independently.
 type Server struct {
 	configs.Server
-	ID           uint16 // number in the data plane's tables
-	ReloadStatus ReloadStatus
+	ID      uint16 // number in the data plane's tables
+	Novelty ServerNovelty
 }
 
-// ReloadStatus says whether the daemon before a reload or a crash had a server too. AssignIDs sets it, and so does Move.
-type ReloadStatus uint8
+// ServerNovelty says whether the daemon before a reload or a crash had a server too. AssignIDs sets it, and so does Move.
+type ServerNovelty uint8
 
-// The values of ReloadStatus.
+// The values of ServerNovelty.
 const (
-	Fresh ReloadStatus = iota // that daemon had none of the service's servers, or there was no such daemon
+	Fresh ServerNovelty = iota // that daemon had none of the service's servers, or there was no such daemon
 	Kept
 	Added // that daemon had only other servers of the service
 )
 
 // New returns the services in the order of the configuration, and the same services in groups. In a cluster, services of
 // different virtual IPs have different groups, because each virtual IP can move alone. The services have no IDs until
-// Number is called.
+// AssignIDs is called.
 func New(cfg *configs.Config) (services []*Service, groups []Group) {
 	for vip, config := range cfg.Services() {
 		s := &Service{Name: config.Name, Config: config, VIP: vip, Destinations: config.Destinations(vip)}

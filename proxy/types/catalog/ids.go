@@ -204,25 +204,25 @@ func (l *IDAllocator) keep(s *Service, prev numberedService) {
 	for i := range s.Servers {
 		server := &s.Servers[i]
 		server.ID = noID
-		server.ReloadStatus = Added
+		server.Novelty = Added
 		if k := prev.find(s.LocationOf(i)); k >= 0 && !l.servers.taken[prev.Servers[k].ID] {
 			server.ID = prev.Servers[k].ID
 			l.servers.taken[server.ID] = true
 			if !prev.Servers[k].HasLeft {
-				server.ReloadStatus = Kept
+				server.Novelty = Kept
 				hasKept = true
 			}
 		}
 	}
 	for i := range s.Servers {
 		if !hasKept {
-			s.Servers[i].ReloadStatus = Fresh
+			s.Servers[i].Novelty = Fresh
 		}
 	}
 	s.HasLostServer = slices.ContainsFunc(prev.Servers, func(was numberedServer) bool { return !was.HasLeft && s.Find(was.ID) < 0 })
 }
 
-// complete allocates the IDs that keep has left open, and fills in s.Former.
+// complete allocates the IDs that keep has left open, and fills in s.RemovedServers.
 func (l *IDAllocator) complete(s *Service, prev numberedService) {
 	if s.IsNew {
 		l.serials++

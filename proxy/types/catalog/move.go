@@ -8,11 +8,11 @@ import (
 )
 
 // This file handles servers whose host names resolve to new addresses. A server's ID is tied to its address, so the server
-// gets a new ID. Open connections stay at the old address, which is listed in Service.Prev. The effect is the same as
+// gets a new ID. Open connections stay at the old address, which is listed in Service.RemovedServers. The effect is the same as
 // editing the address and reloading.
 
 // Latest returns the current version of the service. It differs from s only after a host name has resolved to a new address
-// (see IDAllocator.Move), and then only in Servers and Former.
+// (see IDAllocator.Move), and then only in Servers and RemovedServers.
 func (s *Service) Latest() *Service {
 	if s.latest == nil { // it has no IDs
 		return s
@@ -40,7 +40,7 @@ func (s *Service) Moves(addresses configs.ResolvedAddresses) bool {
 }
 
 // Release frees the IDs of removed servers that no longer have connections. The next Move drops these servers from
-// Service.Prev.
+// Service.RemovedServers.
 func (l *IDAllocator) Release(table Table) error {
 	l.servers.used = map[uint16]bool{}
 	return table.Connections(l.recordUse)
@@ -49,7 +49,7 @@ func (l *IDAllocator) Release(table Table) error {
 var errNoID = errors.New("connections still have legs at too many former addresses; end them with sttcp connections kill")
 
 // Move updates a service's servers to the current addresses of their host names, and publishes the result as s.Latest. A
-// server's ReloadStatus becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
+// server's ServerNovelty becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
 func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Service, error) {
 	was := s.Latest()
 	next := *was
@@ -59,7 +59,7 @@ func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Se
 	known := slices.Concat(was.Servers, slices.DeleteFunc(slices.Clone(was.RemovedServers), isUnused))
 	for i := range next.Servers {
 		server := &next.Servers[i]
-		server.ReloadStatus = Kept
+		server.Novelty = Kept
 		if server.Address == addresses.Of(server.Server) {
 			continue
 		}
@@ -73,7 +73,7 @@ func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Se
 			return nil, errNoID
 		}
 		if was.Find(server.ID) < 0 {
-			server.ReloadStatus = Added
+			server.Novelty = Added
 		}
 	}
 	next.RemovedServers = slices.DeleteFunc(known, func(server Server) bool { return next.Find(server.ID) >= 0 || !server.Address.IsValid() })

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The input and output of one step of the core: see decide.h. */
+/* proof.h explains the reference and the twin, the balance and the floor. */
 #ifndef CORE_STEP_H
 #define CORE_STEP_H
 

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The data plane's tables: services and connections. */
+/* The data plane's maps and their types: services, connections, counters and events; and the lock of a connection. */
 #ifndef TABLE_H
 #define TABLE_H
 
@@ -252,7 +252,7 @@ struct token {
 /* State that the daemon sets for the data plane. */
 struct globals {
 	__s64 alive_at;          /* ms; last heartbeat of the daemon */
-	__s64 left_at;           /* ms; when a daemon has last done so; 0: never */
+	__s64 left_at;           /* ms; when a daemon has last set has_left; 0: never */
 	__u32 has_left;          /* the daemon has stopped reading events on purpose, as for a reload */
 	__u32 has_spread;        /* a virtual IP has `spread: true` */
 	__u32 next_unprivileged; /* where the search for a port of FTP with SOURCE_CLIENT begins (open.h) */

@@ -23,11 +23,13 @@ type Type struct {
 type Types struct {
 	Spec   *btf.Spec
 	EnumOf map[string]string // by "struct.field": the enum of a field that C declares as a plain integer
-	// ExternalNames optionally replaces the names of fields and constants.
+	// ExternalNames has the names that a Type uses instead of those in C, by "struct.field" or "enum.CONSTANT". It may be nil.
 	ExternalNames map[string]string
 }
 
-func (types Types) externalName(name string) string { return cmp.Or(types.ExternalNames[name], name) }
+func (types Types) externalName(owner, name string) string {
+	return cmp.Or(types.ExternalNames[owner+"."+name], name)
+}
 
 // Shape returns the shape of a type, which may be nil.
 func (types Types) Shape(t btf.Type) *Type { return types.shapeOf(t, "") }
@@ -46,7 +48,7 @@ func (types Types) shapeOf(t btf.Type, enum string) *Type {
 			if m.Name != "padding" {
 				field := types.shapeOf(m.Type, types.EnumOf[t.Name+"."+m.Name])
 				field.Offset = int(m.Offset.Bytes())
-				s.Fields[types.externalName(m.Name)] = field
+				s.Fields[types.externalName(t.Name, m.Name)] = field
 			}
 		}
 	case *btf.Array:
@@ -55,7 +57,7 @@ func (types Types) shapeOf(t btf.Type, enum string) *Type {
 		if enum != "" && types.Spec.TypeByName(enum, &e) == nil {
 			s.Enum = map[string]uint64{}
 			for _, v := range e.Values {
-				s.Enum[types.externalName(v.Name)] = v.Value
+				s.Enum[types.externalName(enum, v.Name)] = v.Value
 			}
 		}
 	}

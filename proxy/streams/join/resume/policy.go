@@ -27,7 +27,7 @@ type Policy struct {
 
 	legProber   legProber
 	failover    *pendingFailover // a failover that is not reported yet, or nil
-	holdsFrom   time.Time        // no request is held before this time, unless the connection is parked
+	noHoldUntil time.Time        // no request is held before this time, unless the connection is parked
 	isGivenUp   bool
 	isDetaching bool
 	isRecent    bool // it is in SharedState.recent
@@ -54,7 +54,7 @@ func (p *Policy) Need(st *conn.StreamState) pool.LegChange {
 	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped
 		return pool.LegChange{}
 	}
-	n := pool.LegChange{Replaces: true, Repeats: p.mustRepeat(st), Detaches: p.mustDetach(st)}
+	n := pool.LegChange{Replaces: true, Repeats: p.mustRetry(st), Detaches: p.mustDetach(st)}
 	n.Rebalances = p.choice.MustRebalance && !n.Repeats && !n.Detaches && !s.StopsClients()
 	hasNewRequest := p.conn.CanJoinNow() && p.conn.HasHeldRequest() && !s.StopsClients()
 	switch {
@@ -68,8 +68,8 @@ func (p *Policy) Need(st *conn.StreamState) pool.LegChange {
 	return n
 }
 
-// mustRepeat reports whether another server must answer the open requests (H3 to H5).
-func (p *Policy) mustRepeat(st *conn.StreamState) bool {
+// mustRetry reports whether another server must answer the open requests (H3 to H5).
+func (p *Policy) mustRetry(st *conn.StreamState) bool {
 	leg := st.PrimaryLeg()
 	switch {
 	case !p.requests.MayResume(st):
@@ -130,9 +130,9 @@ func (p *Policy) serversForRequest(st *conn.StreamState) []*pool.Server {
 	return others
 }
 
-// SettleIdle tells the data plane that a connection is between two requests, and detaches the connection if it must give up its
+// MarkIdleOrDetach tells the data plane that a connection is between two requests, and detaches the connection if it must give up its
 // leg.
-func (p *Policy) SettleIdle(now time.Time, st *conn.StreamState, n pool.LegChange, isJoining bool) {
+func (p *Policy) MarkIdleOrDetach(now time.Time, st *conn.StreamState, n pool.LegChange, isJoining bool) {
 	p.isDetaching = n.Detaches
 	switch {
 	case st.IsClosing, st.IsSeqUnknown, st.BackupLeg().Up, isJoining, !p.conn.CanJoinNow():
@@ -158,7 +158,7 @@ func (p *Policy) SettleIdle(now time.Time, st *conn.StreamState, n pool.LegChang
 // request that has waited for too long, as in a pipeline, goes to the present server (J5).
 func (p *Policy) HoldsNextRequest(now time.Time, n pool.LegChange, isHeldTooLong bool) bool {
 	if isHeldTooLong {
-		p.holdsFrom = now.Add(holdPause)
+		p.noHoldUntil = now.Add(holdPause)
 		p.choice.MustRebalance = false
 	}
 	isUploading := p.conn.Session.Position() == session.NeedsClient // a hold would pass each chunk through the daemon
@@ -166,8 +166,8 @@ func (p *Policy) HoldsNextRequest(now time.Time, n pool.LegChange, isHeldTooLong
 	if !mayMove || p.conn.Session.Obstacle() != "" {
 		return false
 	}
-	if now.Before(p.holdsFrom) {
-		p.conn.WakeAt(p.holdsFrom)
+	if now.Before(p.noHoldUntil) {
+		p.conn.WakeAt(p.noHoldUntil)
 		return false
 	}
 	return true

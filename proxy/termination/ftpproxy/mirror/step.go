@@ -14,7 +14,7 @@ import (
 // StepKind is what a Step does.
 type StepKind string
 
-// The actions. The caller releases whatever a write still holds when Write.Run returns.
+// The kinds of steps. The caller releases whatever a write still holds when Write.Run returns.
 const (
 	// Lock takes the locks Exclusive and Shared. It fails after Timeout unless that is 0, or if the client gives up before the
 	// servers have got the command.

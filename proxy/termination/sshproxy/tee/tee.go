@@ -17,7 +17,7 @@ import (
 // Legs is the number of servers of a channel. A leg is an index below it.
 const Legs = 2
 
-// Timeout times lag.limit is the timeout for a server without progress when there is no alternative to waiting, for example
+// TimeoutFactor times lag.limit is the timeout for a server without progress when there is no alternative to waiting, for example
 // for the backup of a dead primary.
 const TimeoutFactor = 16
 

@@ -14,15 +14,15 @@ import (
 // The gateway needs objects on the host: programs on interfaces, routing rules and virtual IPs. Other
 // software can remove them, for example when it recreates an interface. This file restores them.
 
-// AddressPolicy decides which addresses the host must have.
-type AddressPolicy interface {
-	// WithWanted calls restore with the addresses that the host must have. The AddressPolicy must not remove an address during the
+// DesiredAddresses decides which addresses the host must have.
+type DesiredAddresses interface {
+	// WithWanted calls restore with the addresses that the host must have. The DesiredAddresses must not remove an address during the
 	// call, because restore would add it again.
 	WithWanted(restore func([]vip.Addr))
 }
 
 // StartRestoring restores the data plane and the owner's addresses until stop is called.
-func (a *Addresses) StartRestoring(plane DataPlane, owner AddressPolicy) (stop func()) {
+func (a *Addresses) StartRestoring(plane DataPlane, owner DesiredAddresses) (stop func()) {
 	return wait.Go(func(ctx context.Context) { a.restoreLoop(ctx, plane, owner) })
 }
 
@@ -38,7 +38,7 @@ const (
 
 // restoreLoop restores the gateway's objects when the host's network has changed, and regularly. It
 // logs an error only if it differs from the last one.
-func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner AddressPolicy) {
+func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner DesiredAddresses) {
 	sweep := time.NewTicker(a.addressFuncs.Sweep)
 	defer sweep.Stop()
 	var removals []time.Time // times of the last removals
@@ -78,7 +78,7 @@ func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner Addr
 
 // restore attaches the data plane where it is missing, and only then adds missing virtual IPs, so that no packet bypasses the
 // data plane.
-func (a *Addresses) restore(plane DataPlane, owner AddressPolicy) (restored []string, err error) {
+func (a *Addresses) restore(plane DataPlane, owner DesiredAddresses) (restored []string, err error) {
 	restored, planeErr := plane.PrepareHost()
 	var added []vip.Addr
 	owner.WithWanted(func(wanted []vip.Addr) {

@@ -13,7 +13,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// Standalone is the AddressPolicy of a gateway without a cluster, whose host has all addresses.
+// Standalone is the DesiredAddresses of a gateway without a cluster, whose host has all addresses.
 type Standalone struct {
 	host *Addresses
 
@@ -21,7 +21,7 @@ type Standalone struct {
 	missing map[vip.Addr]error // the addresses that could not be added, with the reasons; claim replaces the whole map
 }
 
-// NewStandalone returns an AddressPolicy that has added no address yet.
+// NewStandalone returns a DesiredAddresses that has added no address yet.
 func NewStandalone(host *Addresses) *Standalone { return &Standalone{host: host} }
 
 // AddAll adds the addresses to the host and announces them. It may have added some addresses even if it fails.
@@ -45,7 +45,7 @@ func (s *Standalone) AddAvailable() {
 	s.host.Announcer.Announce(s.withoutMissing(all))
 }
 
-// WithWanted implements AddressPolicy. It first retries the missing addresses.
+// WithWanted implements DesiredAddresses. It first retries the missing addresses.
 func (s *Standalone) WithWanted(restore func([]vip.Addr)) {
 	s.claimAgain()
 	restore(s.withoutMissing(MovingAddrs(s.host.cfg)))

@@ -160,7 +160,7 @@ func (g *Gateway) Close() error {
 	return g.Member.Close()
 }
 
-// WithWanted implements host.AddressPolicy.
+// WithWanted implements host.DesiredAddresses.
 func (g *Gateway) WithWanted(restore func([]vip.Addr)) {
 	var wanted []vip.Addr
 	for _, v := range g.shards {

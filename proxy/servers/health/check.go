@@ -73,11 +73,11 @@ func check(ctx context.Context, cfg Config, addr netip.AddrPort) (captured strin
 	defer cancel()
 	d := cfg.Dialer
 	d.KeepAlive = -1
-	d.Timeout = cfg.ConnectTimeout
+	d.Timeout = cmp.Or(cfg.ConnectTimeout, cfg.Timeout)
 	if cfg.ConnectsOnly() {
 		d = halfopen.Dialer(d)
 	}
-	conn, err := d.DialContext(ctx, "tcp", addr.String())
+	conn, err := dial(ctx, d, addr)
 	if err != nil {
 		return "", fmt.Errorf("connect: %w", err)
 	}

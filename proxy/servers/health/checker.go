@@ -9,7 +9,8 @@
 // these stand for a duration. If nothing is known about a server, its first check decides.
 //
 // A check can also fail because this daemon got no CPU time, or because the host lacks resources. Such a result is
-// not reported, and the check is repeated.
+// not reported, and the check is repeated. But if the kernel confirms that the repeated check's SYN is unanswered, that check
+// counts however late the daemon is. Otherwise a starved standby would seem to reach a server that the active gateway has lost.
 package health
 
 import (
@@ -162,6 +163,7 @@ const (
 
 func (c *Checker) run(server int) {
 	excused := 0
+	hasFailedBefore := false
 	var earliest time.Time // for the next check
 	t := c.targets[server]
 	if latest := time.Now().Add(c.cfg.Interval); t.Due.After(latest) { // the former daemon had a longer interval
@@ -195,17 +197,23 @@ func (c *Checker) run(server int) {
 			return
 		}
 		t.Waited = 0
+		// The first silence is no evidence, because a virtual machine that was paused may have lost the answer.
+		isSilenceProven := hasFailedBefore && isSYNUnanswered(r.Err)
+		isLate := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack
+		mayBeStarved := isLate && !isSilenceProven && excused < maxExcused
+		hasFailedBefore = r.Err != nil
+		if r.Err != nil && (mayBeStarved || isOwnFault(r.Err)) {
+			excused++
+			if !regular { // a regular check is still due
+				c.CheckNow(server)
+			}
+			continue
+		}
+		excused = 0
 		if r.IsRegular {
 			t.Due.Time = r.Began.Add(c.cfg.Interval)
 		}
-		late := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack && excused < maxExcused
-		if r.Err != nil && (late || isOwnFault(r.Err)) {
-			excused++
-			c.CheckNow(server)
-		} else {
-			excused = 0
-			c.report(r)
-		}
+		c.report(r)
 	}
 }
 

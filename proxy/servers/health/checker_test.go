@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -99,8 +101,30 @@ func TestOwnFaults(t *testing.T) {
 		time.Sleep(400 * ms)
 		return errors.New("time-out")
 	})
-	if len(begun) != 5 || (results != "-" && results != "f") {
+	if len(begun) != 5 || results != "-" {
 		t.Errorf("starved: %d checks, %s", len(begun), results)
+	}
+}
+
+// TestStarvedDaemon lets each check end 200 ms too late.
+func TestStarvedDaemon(t *testing.T) {
+	timeout := &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+	unanswered := unansweredSYNError{timeout}
+	for name, tc := range map[string]struct {
+		errs []error // of the checks, in a cycle
+		want string
+	}{
+		"the server is cut off":                   {[]error{unanswered}, "-------"},
+		"the server answers, unseen":              {[]error{timeout}, "--"},
+		"each pause of the machine loses a reply": {[]error{unanswered, nil}, "++++"},
+	} {
+		_, results := play(t, 3300*ms, func(_ context.Context, n int) error {
+			time.Sleep(400 * ms)
+			return tc.errs[(n-1)%len(tc.errs)]
+		})
+		if results != tc.want {
+			t.Errorf("%s: %s, want %s", name, results, tc.want)
+		}
 	}
 }
 

@@ -1,0 +1,71 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// unansweredSYNError is the timeout of a handshake for which the kernel confirms that the server has not answered in time. Any other
+// timeout can also mean that this daemon got no processor, and has not seen the answer.
+type unansweredSYNError struct{ error }
+
+func (e unansweredSYNError) Unwrap() error { return e.error }
+
+func isSYNUnanswered(err error) bool {
+	_, isUnanswered := errors.AsType[unansweredSYNError](err)
+	return isUnanswered
+}
+
+// dial connects within d.Timeout. It returns an unansweredSYNError if the server has had half of that time or more to answer. The
+// other half allows for the time before the SYN.
+func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, error) {
+	socket := socketCopy{fd: -1} // package net closes its descriptor at a timeout
+	defer socket.close()
+	prepare := d.Control
+	d.Control = func(network, address string, raw syscall.RawConn) error {
+		if prepare != nil {
+			if err := prepare(network, address, raw); err != nil {
+				return err
+			}
+		}
+		return raw.Control(socket.open)
+	}
+	conn, err := d.DialContext(ctx, "tcp", addr.String())
+	if err != nil && time.Since(socket.openedAt) >= d.Timeout/2 && socket.awaitsSYNACK() {
+		return nil, unansweredSYNError{err}
+	}
+	return conn, err
+}
+
+// socketCopy is a second descriptor of a socket.
+type socketCopy struct {
+	fd       int // -1: none
+	openedAt time.Time
+}
+
+// open copies a descriptor. If the process has no descriptor left, the socket's state stays unknown.
+func (s *socketCopy) open(original uintptr) {
+	s.close()
+	if fd, err := unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0); err == nil {
+		s.fd, s.openedAt = fd, time.Now()
+	}
+}
+
+func (s *socketCopy) close() {
+	if s.fd >= 0 {
+		unix.Close(s.fd)
+		s.fd = -1
+	}
+}
+
+// awaitsSYNACK reports whether the socket is known to be in the state SYN-SENT.
+func (s *socketCopy) awaitsSYNACK() bool {
+	info, err := unix.GetsockoptTCPInfo(s.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	return err == nil && info.State == unix.BPF_TCP_SYN_SENT
+}

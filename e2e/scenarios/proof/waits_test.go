@@ -1,12 +1,14 @@
 package proof
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"maps"
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,6 +16,7 @@ import (
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
 	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/wait"
 )
 
 const slowBy = 90 * time.Millisecond
@@ -144,4 +147,36 @@ func TestUnawaitedBackupIsNamed(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// TestLaggingBackupIsNamed has a client that is never idle for lag.hold, so the primary has always just responded when a late
+// response of the backup arrives. The backup of the other service is as fast as its primary.
+func TestLaggingBackupIsNamed(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	serveSlowly(w)
+	const keys = "protocol: tcp\nlag: {limit: 1m}"
+	w.MustStart(rig.Config{Services: []rig.Service{
+		{Name: "lagging", Ports: "80", Servers: world.PlainServers, Extra: keys},
+		{Name: "equal", Ports: "81", Servers: world.PlainServers, Extra: keys},
+	}})
+	lagging, equal := w.Dial(lab.VIP4, 80), w.Dial(lab.VIP4, 81)
+	ctx, stop := context.WithCancel(w.Ctx)
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	for c, path := range map[*rig.Conn]string{lagging: "/s2/s2/s2/s2", equal: "/"} {
+		clients.Go(func() {
+			for wait.Sleep(ctx, 5*time.Millisecond) {
+				if _, err := c.Get(path); err != nil {
+					t.Errorf("GET %s: %v", path, err)
+					return
+				}
+			}
+		})
+	}
+	w.WaitFinding(status.SlowServer, "service lagging: server s2 is slow")
+	if got := slowServers(w); len(got) != 1 {
+		t.Errorf("the slow servers are %v", got)
+	}
 }

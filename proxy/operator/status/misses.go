@@ -18,7 +18,7 @@ const missPause = time.Minute
 // zero value is ready, and its methods may be called concurrently.
 type MissedRequestMonitor struct {
 	mu     sync.Mutex
-	alone  map[uint16]uint64              // SlowServerMonitor.Alone at the last Update, by the ID of the server
+	alone  map[uint16]uint64              // GateWaitCounters.Alone at the last Update, by the ID of the server
 	missed map[uint16]missedRequestPeriod // by the ID of the server
 }
 

@@ -131,7 +131,9 @@ static __always_inline void record_late_backup(const struct workspace *w, const 
 {
 	const struct step *s = &w->step;
 	__u32 l = !e->conn.primary;
-	bool repeats_old_bytes = s->from == l && s->found.proved && w->now - primary_leg(&e->conn)->data_at >= s->policy.hold_limit;
+	const struct proof *proof = &e->conn.proof;
+	__s64 owed_since = proof->is_protected ? primary_leg(&e->conn)->data_at : proof->equal_at;
+	bool repeats_old_bytes = s->from == l && s->found.proved && w->now - owed_since >= s->policy.hold_limit;
 
 	if (has_bit(s->policy.late, l) && repeats_old_bytes && has_gate_opened(&e->conn))
 		count_lateness(e, l);

@@ -389,7 +389,9 @@ func (fi *fixture) receipts(hosts ...string) map[int][]serverRead {
 			if isComplete := strings.HasSuffix(line, "\n"); isComplete {
 				var r serverRead
 				fi.Must(json.Unmarshal([]byte(line), &r))
-				all[r.Script] = append(all[r.Script], r)
+				if !r.IsCheck {
+					all[r.Script] = append(all[r.Script], r)
+				}
 			}
 		}
 	}

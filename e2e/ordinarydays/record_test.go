@@ -64,6 +64,7 @@ type serverRead struct {
 	Request int
 	Bytes   int // so far
 	End     end
+	IsCheck bool // the connection is the daemon's check of the port, and belongs to no client
 }
 
 // clock returns the time since the beginning of a trial.

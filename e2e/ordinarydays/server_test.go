@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/servers/health"
 )
 
 // Each script has a port of its own. So a server knows its part before the first byte, and all bytes are free for the script.
@@ -34,7 +36,8 @@ func serve(host, file string) error {
 	for i, s := range t.scripts {
 		prepared := sync.OnceValue(func() *dialogue { return newDialogue(s, t.service.dialect) })
 		err = errors.Join(err, listen(firstPort+i, func(c net.Conn) {
-			(&server{dialogue: prepared(), conn: c, serverRead: serverRead{Host: host, Script: i}}).run()
+			isCheck := c.RemoteAddr().(*net.TCPAddr).Port >= int(health.SourcePorts.First)
+			(&server{dialogue: prepared(), conn: c, serverRead: serverRead{Host: host, Script: i, IsCheck: isCheck}}).run()
 		}))
 	}
 	if err := errors.Join(err, listen(healthPort, answerCheck)); err != nil {

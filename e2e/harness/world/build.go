@@ -34,10 +34,10 @@ var otherLayout = []struct{ file, old, new string }{
 // configuration that a reload passes on.
 var furtherFields = []struct{ file, old, new string }{
 	{"proxy/servers/decisions.go", "type Decisions struct {", "type Decisions struct { Added int;"},
-	{"proxy/servers/persistent.go", "type Memory struct {", "type Memory struct { Added int;"},
-	{"proxy/dataplane/datapath/records.go", "var replicatedParts = strings.Fields(`", "var replicatedParts = strings.Fields(`conn.added "},
+	{"proxy/servers/persistent.go", "type PersistentState struct {", "type PersistentState struct { Added int;"},
+	{"proxy/dataplane/datapath/records.go", "var replicatedFields = strings.Fields(`", "var replicatedFields = strings.Fields(`conn.added "},
 	{"proxy/protocol/codec/codec.go", "return c.data", "return append(c.data, 7)"},
-	{"cluster/lease/voter.go", "type Record struct {", "type Record struct { Added int;"},
+	{"cluster/lease/voter.go", "type VoterState struct {", "type VoterState struct { Added int;"},
 	{"proxy/dataplane/datapath/layout.go", "type layout struct {", "type layout struct { Added int;"},
 	{"configs/load.go", "type File struct {", "type File struct { Added int;"},
 }

@@ -135,6 +135,8 @@ func TestSerializedWithoutDaemon(t *testing.T) {
 	t.Parallel()
 	s := startSerialized(t, rig.Service{Ports: "6379", Extra: "protocol: redis"})
 	clients := []*rig.Conn{s.dialRedis(), s.dialRedis()}
+	// A new stateful service holds its requests until the daemon has stored that the service is in use.
+	s.Must(world.AskRedis(clients[1], "1", "INCR", "warm-up"))
 	s.Cause(rig.DaemonKilled, s.Gateway.Host)
 	for n := range 10 {
 		s.Must(world.AskRedis(clients[n%2], fmt.Sprint(n+1), "INCR", "counter"))

@@ -389,7 +389,7 @@ func (fi *fixture) receipts(hosts ...string) map[int][]serverRead {
 			if isComplete := strings.HasSuffix(line, "\n"); isComplete {
 				var r serverRead
 				fi.Must(json.Unmarshal([]byte(line), &r))
-				if !r.IsCheck {
+				if isPortCheck := r.IsFromDaemon && r.Bytes == 0; !isPortCheck {
 					all[r.Script] = append(all[r.Script], r)
 				}
 			}

@@ -64,7 +64,8 @@ type serverRead struct {
 	Request int
 	Bytes   int // so far
 	End     end
-	IsCheck bool // the connection is the daemon's check of the port, and belongs to no client
+	// IsFromDaemon is true if the connection has one of the daemon's own source ports, which no leg uses.
+	IsFromDaemon bool
 }
 
 // clock returns the time since the beginning of a trial.

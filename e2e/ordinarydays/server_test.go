@@ -36,8 +36,8 @@ func serve(host, file string) error {
 	for i, s := range t.scripts {
 		prepared := sync.OnceValue(func() *dialogue { return newDialogue(s, t.service.dialect) })
 		err = errors.Join(err, listen(firstPort+i, func(c net.Conn) {
-			isCheck := c.RemoteAddr().(*net.TCPAddr).Port >= int(health.SourcePorts.First)
-			(&server{dialogue: prepared(), conn: c, serverRead: serverRead{Host: host, Script: i, IsCheck: isCheck}}).run()
+			isFromDaemon := c.RemoteAddr().(*net.TCPAddr).Port >= int(health.SourcePorts.First)
+			(&server{dialogue: prepared(), conn: c, serverRead: serverRead{Host: host, Script: i, IsFromDaemon: isFromDaemon}}).run()
 		}))
 	}
 	if err := errors.Join(err, listen(healthPort, answerCheck)); err != nil {

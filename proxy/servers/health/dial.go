@@ -22,8 +22,8 @@ func isSYNUnanswered(err error) bool {
 	return isUnanswered
 }
 
-// dial connects within d.Timeout. It returns an unansweredSYNError if the server has had half of that time or more to answer. The
-// other half allows for the time before the SYN.
+// dial connects within d.Timeout. It returns an unansweredSYNError if the socket still awaits the SYN-ACK, and the SYN is at least
+// half as old as that timeout. A younger SYN means that the daemon has stalled before sending it.
 func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, error) {
 	socket := socketCopy{fd: -1} // package net closes its descriptor at a timeout
 	defer socket.close()

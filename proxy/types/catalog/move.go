@@ -49,7 +49,7 @@ func (l *IDAllocator) Release(table Table) error {
 var errNoID = errors.New("connections still have legs at too many former addresses; end them with sttcp connections kill")
 
 // Move updates a service's servers to the current addresses of their host names, and publishes the result as s.Latest. A
-// server's ServerNovelty becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
+// server's Novelty becomes Added if its address is new to the service, and Kept otherwise. After an error nothing has changed.
 func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Service, error) {
 	was := s.Latest()
 	next := *was

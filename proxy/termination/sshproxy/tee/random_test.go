@@ -44,7 +44,7 @@ type schedule struct {
 	stopped [Legs]bool
 }
 
-// maxSteps lets more than twice TimeoutFactor pass, for which a client can wait for a backup that hangs.
+// maxSteps lets more than twice TimeoutFactor times lag.limit pass, for which a client can wait for a backup that hangs.
 const maxSteps = 60_000
 
 // pauseSteps is the length of a pause: about three times lag.limit.

@@ -5,13 +5,15 @@ import (
 	"time"
 
 	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/rig/content"
 	"sttcp/e2e/harness/world"
 )
 
 // TestReorderingIsNoLoss lets a distant client download from servers whose cables reorder. The gateway must lose no packets, and
-// its digest or proof must still allow a failover.
+// its digest or proof must still allow a failover. Only `make test-timing` judges the count of retransmissions, because the
+// cables are relays that stand still on a busy machine.
 func TestReorderingIsNoLoss(t *testing.T) {
 	t.Parallel()
 	for name, keys := range map[string]string{"one leg": "protocol: http", "two legs": "lag: {hold: 1m, limit: 1m}"} {
@@ -37,7 +39,7 @@ func TestReorderingIsNoLoss(t *testing.T) {
 				h := w.Lab.Host(primary)
 				lost := tcpCounter(w, h, "TcpRetransSegs") - tcpCounter(w, h, "TcpExtTCPDSACKRecvSegs")
 				t.Logf("%d retransmissions have got no D-SACK", lost)
-				if lost > tolerance {
+				if labtest.Timing() && lost > tolerance {
 					t.Errorf("want at most %d", tolerance)
 				}
 				w.Cause(rig.Killed, h)

@@ -286,7 +286,7 @@ func TestMutations(t *testing.T) {
 		{"a gateway takes over before it has the lease", election, "if !m.c.NeedsLease {", "if true {"},
 		{"a holder keeps a ballot that a voter refuses", candidate, "a.NeedsHigherBallot", "false"},
 		{"no candidate withdraws", election, "p.IsCandidate && ", "false && "},
-		{"a lease is known by its name", candidate, "cfg.Voters = sorted", "cfg.Scope = Scope{cfg.Shard}; cfg.Voters = sorted"},
+		{"a lease is known by its name", candidate, "cfg.Voters = sorted", "cfg.Scope = AddressScope{cfg.Shard}; cfg.Voters = sorted"},
 		{"joined leases keep only one value", candidate, "len(needed) <= 1", "true"},
 	} {
 		t.Run(m.name, func(t *testing.T) {

@@ -254,6 +254,23 @@ func TestKeepAliveAfterTakeover(t *testing.T) {
 	}
 }
 
+// A keep-alive of the primary looks like the reply to the successor's probe, but its number is one too low. The primary ignores
+// the window in an ACK of that number, so a paused download would not continue.
+func TestKeepAliveIsTakenForReply(t *testing.T) {
+	for told, needsProbe := range map[uint32]bool{5000: false, 4999: true} {
+		d := newPacketTest(t, false)
+		prev := d.conn
+		copyReplicated(&d.conn, &prev)
+		d.command(commandRecheck, 0)
+		d.answer(leg0, told, told, 0)
+		d.answer(leg1, 5000, 5000, 0)
+		d.acknowledge(5000, openWindow)
+		if isProbed := d.step.effects.twice == 1<<leg0; isProbed != needsProbe {
+			t.Errorf("the primary has told %d, and the client has 5000 bytes; the primary is probed: %v", told, isProbed)
+		}
+	}
+}
+
 // A backup that keeps advancing, but ever further behind, owes the proof for as long as its oldest mark is old. The
 // status takes this time for its lag.
 func TestSlowBackupOwesProof(t *testing.T) {

@@ -113,6 +113,13 @@ INLINE bool may_ignore_window(const struct conn *c, struct step *s, __u32 l, __u
 	return is_lowered && leg->acked == leg->snd_nxt && out_to_leg(s, l)->window;
 }
 
+/* may_be_one_too_low reports whether a takeover may have taken a server's keep-alive for the reply to a probe. The leg's snd_nxt is
+ * then one too low, and so is each acknowledgement. The server ignores the window in such an old ACK (RFC 9293, 3.10.7.4). */
+INLINE bool may_be_one_too_low(const struct conn *c, const struct leg *leg)
+{
+	return was_just_taken_over(c) && c->client.acked == leg->snd_nxt + 1;
+}
+
 /* forward sends the client's segment to a server. */
 FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 {
@@ -136,6 +143,8 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 	out->len = in->len;
 	if (is_bare_ack && may_ignore_window(c, s, l, seq))
 		probe_first(s, l, c->client.snd_nxt - seq);
+	else if (is_bare_ack && may_be_one_too_low(c, leg))
+		probe_first(s, l, -1);
 	if (!in->sacks || !gets_client_sacks(c, s, l) || hides_gap(c, s, l))
 		return 0;
 	__u32 first = is_misleading_dsack(c, s, l) ? 1 : 0;

@@ -391,7 +391,8 @@ INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 		return recent_number(leg_at(c, s->from)->acked, s->in.seq);
 	if (c->client.keep_alives % 2)
 		return c->sent.end; /* the record may be out of date, so every second keep-alive assumes that the client has all */
-	return primary_leg(c)->acked;
+	/* Masked text shifts a backup's numbers, perhaps beyond the client's. The client would not answer a probe within its window. */
+	return primary_leg(c)->acked - (c->proof.has_floor ? SHORT_HEAD : 0);
 }
 
 /* bare_number returns the sequence number of a segment to the client without payload: the one that the client expects

@@ -99,6 +99,8 @@ func (o *operator) hiccup(fault rig.Fault) {
 		return
 	}
 	o.record("%s, for %v", h.Name, lasts)
+	o.watch.hasFreshFault.Store(true)
+	defer o.watch.hasFreshFault.Store(false)
 	o.Must(fault.For(o.Ctx, &o.Scene, h, lasts))
 }
 
@@ -190,6 +192,8 @@ func (o *operator) takeAway(h *lab.Host) {
 	fault := pick(o.random, []rig.Fault{rig.PoweredOff, rig.Killed})
 	o.lostDisk[h] = o.random.IntN(2) == 0 && o.isStateful
 	o.record("%s is %s; its data are lost: %t", h.Name, fault.Name, o.lostDisk[h])
+	o.watch.hasFreshFault.Store(true)
+	defer o.watch.hasFreshFault.Store(false)
 	repair, err := fault.Begin(o.Ctx, &o.Scene, h)
 	o.Must(err)
 	o.away[h] = repair

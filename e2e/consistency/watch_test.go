@@ -14,11 +14,13 @@ import (
 // watch samples the status, to show how much of the time a service is protected.
 type watch struct {
 	all       atomic.Int64
-	healthy   atomic.Int64 // samples in which both servers were up; with replication, the writable one
+	healthy   atomic.Int64 // samples in which both servers have worked and were up; with replication, the writable one
 	protected atomic.Int64 // those in which the service and all its connections had the protection of their configuration
 	// incomplete counts the samples in which a gateway with a shard was down or reloading. Without spread, such a time has
 	// no samples.
 	incomplete atomic.Int64
+	// hasFreshFault is true while the operator keeps a server out of order that the gateway may still list as up.
+	hasFreshFault atomic.Bool
 
 	logf func(format string, args ...any) // logs why a service with healthy servers is not protected
 }
@@ -50,7 +52,7 @@ func (w *watch) add(st admin.Status, s subject) {
 			up++
 		}
 	}
-	if isHealthy := up == 2 || up == 1 && s.replication != nil; !isHealthy {
+	if isHealthy := up == 2 || up == 1 && s.replication != nil; !isHealthy || w.hasFreshFault.Load() {
 		return
 	}
 	w.healthy.Add(1)

@@ -133,6 +133,7 @@ func TestPrimaryFailsAtFullSpeed(t *testing.T) {
 			t.Error("that is more than one in a hundred")
 		}
 	})
+	logf := t.Logf // the summary has only the output of the test that fails
 	for round := range rounds {
 		fault, loss := []rig.Fault{rig.Killed, rig.CutOff}[round%2], float64(round/2%2)
 		random := rand.New(rand.NewPCG(random.Uint64(), 0))
@@ -161,7 +162,7 @@ func TestPrimaryFailsAtFullSpeed(t *testing.T) {
 					if errors.Is(err, content.ErrWrong) {
 						t.Error(err)
 					} else if err != nil {
-						t.Log(err)
+						logf("%s: %v", t.Name(), err)
 						failures.Add(1)
 					}
 				})

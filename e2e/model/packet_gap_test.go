@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/proxy/types/conn"
 )
 
 // chunk is the length of the segments in these packet tests.
@@ -85,6 +86,22 @@ func TestGapsAtClosedGate(t *testing.T) {
 	}
 	if same := d.conn.proof.equal_to - packetTestFirst; same != end {
 		t.Errorf("%d of %d bytes are proven", same, end)
+	}
+}
+
+// A server's first segment is lost and not repeated in time. The gate opens only if the backup's copy is missing. See awaits_primary().
+func TestGateStaysClosedAtGapOfPrimary(t *testing.T) {
+	const end = 3 * chunk
+	for _, first := range []struct{ ofPrimary, ofBackup uint32 }{{chunk, 0}, {0, chunk}, {chunk, chunk}} {
+		d := newPacketTest(t, false)
+		d.step.policy.hold_limit, d.conn.gate.status = defaultHold, u8(conn.GateClosed)
+		d.answerNoise(leg1, first.ofBackup, end)
+		d.answerNoise(leg0, first.ofPrimary, end)
+		d.wait(defaultHold)
+		d.command(commandRecheck, leg0)
+		if isClosed := d.conn.gate.status == u8(conn.GateClosed); isClosed != (first.ofBackup == 0) {
+			t.Errorf("first bytes %+v: the gate is closed: %t", first, isClosed)
+		}
 	}
 }
 

@@ -223,6 +223,14 @@ INLINE bool must_open(const struct conn *c, const struct step *s)
 	return has_held_too_long(c, s) || (s->policy.daemon_is_late && needs_verdict(c));
 }
 
+/* awaits_primary reports whether the next byte to compare is missing from the primary, and has come from the backup. Opening the
+ * gate would then release nothing. It would only cost the protection, because the proof does not record which bytes beyond a gap
+ * were equal. */
+INLINE bool awaits_primary(const struct conn *c)
+{
+	return seems_equal(c) && seq_after(stream_at(c, !c->primary)->contiguous_end, stream_at(c, c->primary)->contiguous_end);
+}
+
 /* should_restart_hold_timer reports whether held bytes wait for something other than the backup, so that their time starts again. A
  * client that has lost bytes sends no new acknowledgement, and the backup cannot send more without that. */
 FUNCTION should_restart_hold_timer(const struct conn *c, const struct step *s)
@@ -233,7 +241,8 @@ FUNCTION should_restart_hold_timer(const struct conn *c, const struct step *s)
 
 	if (s->found.ends_pause)
 		return true;
-	return !s->policy.stateful && (is_unconfirmed(c) || lacks_proven_bytes(c) || (lacks_released && shows_loss));
+	return !s->policy.stateful &&
+	       (is_unconfirmed(c) || awaits_primary(c) || lacks_proven_bytes(c) || (lacks_released && shows_loss));
 }
 
 /* record_held records whether the primary has sent bytes that the client lacks, and since when the oldest of them waits. */

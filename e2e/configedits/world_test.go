@@ -177,12 +177,8 @@ func (w *world) await(g *rig.Gateway, what string, cond func(admin.Status) error
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Ctx, startLimit)
 	defer cancel()
-	w.Must(g.Until(ctx, what, func(st admin.Status) error {
-		if st.Starting {
-			return fmt.Errorf("%s is starting", st.Node)
-		}
-		return cond(st)
-	}))
+	w.Must(g.WaitReady(ctx))
+	w.Must(g.Until(ctx, what, cond))
 }
 
 // awaitCluster waits until each virtual IP has an active gateway, and all gateways are in sync.

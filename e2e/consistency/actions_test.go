@@ -245,6 +245,7 @@ func (o *operator) edit(change func()) {
 	change()
 	others := slices.DeleteFunc(slices.Concat(o.Witnesses, o.Gateways), func(g *rig.Gateway) bool { return g == o.Gateway })
 	for _, g := range append(others, o.Gateway) {
+		o.Must(g.WaitReady(o.Ctx))
 		o.Must(g.Configure(o.config()))
 		_, err := g.Command(o.Ctx, "reload")
 		o.Must(err)

@@ -100,6 +100,16 @@ func (g *Gateway) Until(ctx context.Context, what string, cond func(admin.Status
 	return nil
 }
 
+// WaitReady waits until the gateway has finished starting. Until then, it refuses a reload.
+func (g *Gateway) WaitReady(ctx context.Context) error {
+	return g.Until(ctx, "the gateway to be ready", func(st admin.Status) error {
+		if st.Starting {
+			return fmt.Errorf("%s is starting", st.Node)
+		}
+		return nil
+	})
+}
+
 // WaitUp waits until the gateway is ready and all servers are up.
 func (g *Gateway) WaitUp(ctx context.Context) error {
 	return g.Until(ctx, "all servers to be up", func(st admin.Status) error {

@@ -249,7 +249,7 @@ pictures: lab
 
 # Compares direct connections, DNAT, HAProxy in both modes, and the gateway: with the defaults of `protocol: http`, with one
 # leg, with two legs, with a session, stateful, and with a mask in a cluster. The column "request log" is `protocol: http` with log.requests.
-# A second table (FIGURES=own) has what each proxy costs a processor of its own.
+# A second table (FIGURES=processor) has what each proxy costs a processor of its own.
 # A third table (FIGURES=Redis) has stateful Redis with and without serialize.
 # BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # PATHS=1 measures only clients at 40 and 100 ms, also with 1 % loss, with 2 % reordering and without timestamps.

@@ -231,18 +231,25 @@ INLINE bool awaits_primary(const struct conn *c)
 	return seems_equal(c) && seq_after(stream_at(c, !c->primary)->contiguous_end, stream_at(c, c->primary)->contiguous_end);
 }
 
-/* should_restart_hold_timer reports whether held bytes wait for something other than the backup, so that their time starts again. A
- * client that has lost bytes sends no new acknowledgement, and the backup cannot send more without that. */
-FUNCTION should_restart_hold_timer(const struct conn *c, const struct step *s)
+/* has_client_lost_bytes reports whether the client shows a loss, and has not acknowledged all released bytes. Such a client sends no
+ * new acknowledgement, and the backup cannot send more without that. */
+INLINE bool has_client_lost_bytes(const struct conn *c, const struct step *s)
 {
-	GIVEN(c, s);
 	bool shows_loss = s->found.is_waiting || (s->from == CLIENT && s->in.sacks);
 	bool lacks_released = seq_after(seq_min(released_seq(c), data_delivered(c)), c->client.acked);
 
+	return lacks_released && shows_loss;
+}
+
+/* should_restart_hold_timer reports whether held bytes wait for something other than the backup, so that their time starts again. */
+FUNCTION should_restart_hold_timer(const struct conn *c, const struct step *s)
+{
+	GIVEN(c, s);
 	if (s->found.ends_pause)
 		return true;
-	return !s->policy.stateful &&
-	       (is_unconfirmed(c) || awaits_primary(c) || lacks_proven_bytes(c) || (lacks_released && shows_loss));
+	if (s->policy.stateful)
+		return false;
+	return is_unconfirmed(c) || awaits_primary(c) || lacks_proven_bytes(c) || has_client_lost_bytes(c, s);
 }
 
 /* record_held records whether the primary has sent bytes that the client lacks, and since when the oldest of them waits. */

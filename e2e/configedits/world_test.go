@@ -177,8 +177,7 @@ func (w *world) await(g *rig.Gateway, what string, cond func(admin.Status) error
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Ctx, startLimit)
 	defer cancel()
-	w.Must(g.WaitReady(ctx))
-	w.Must(g.Until(ctx, what, cond))
+	w.Must(g.UntilReady(ctx, what, cond))
 }
 
 // awaitCluster waits until each virtual IP has an active gateway, and all gateways are in sync.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/servers"
@@ -245,7 +246,7 @@ func (o *operator) edit(change func()) {
 	change()
 	others := slices.DeleteFunc(slices.Concat(o.Witnesses, o.Gateways), func(g *rig.Gateway) bool { return g == o.Gateway })
 	for _, g := range append(others, o.Gateway) {
-		o.Must(g.WaitReady(o.Ctx))
+		o.Must(g.UntilReady(o.Ctx, "a node that accepts a reload", func(admin.Status) error { return nil }))
 		o.Must(g.Configure(o.config()))
 		_, err := g.Command(o.Ctx, "reload")
 		o.Must(err)

@@ -14,7 +14,7 @@ import (
 // watch samples the status, to show how much of the time a service is protected.
 type watch struct {
 	all       atomic.Int64
-	healthy   atomic.Int64 // samples in which both servers have worked and were up; with replication, the writable one
+	healthy   atomic.Int64 // samples in which both servers were up, without a fresh fault; with replication, the writable one
 	protected atomic.Int64 // those in which the service and all its connections had the protection of their configuration
 	// incomplete counts the samples in which a gateway with a shard was down or reloading. Without spread, such a time has
 	// no samples.

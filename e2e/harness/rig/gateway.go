@@ -100,25 +100,25 @@ func (g *Gateway) Until(ctx context.Context, what string, cond func(admin.Status
 	return nil
 }
 
-// WaitReady waits until the gateway has finished starting. Until then, it refuses a reload.
-func (g *Gateway) WaitReady(ctx context.Context) error {
-	return g.Until(ctx, "the gateway to be ready", func(st admin.Status) error {
+// UntilReady is like Until, but accepts only a status in which the gateway has finished starting.
+func (g *Gateway) UntilReady(ctx context.Context, what string, cond func(admin.Status) error) error {
+	return g.Until(ctx, what, func(st admin.Status) error {
 		if st.Starting {
 			return fmt.Errorf("%s is starting", st.Node)
 		}
-		return nil
+		return cond(st)
 	})
 }
 
 // WaitUp waits until the gateway is ready and all servers are up.
 func (g *Gateway) WaitUp(ctx context.Context) error {
-	return g.Until(ctx, "all servers to be up", func(st admin.Status) error {
+	return g.UntilReady(ctx, "all servers to be up", func(st admin.Status) error {
 		for _, s := range st.Servers {
 			if s.State != "up" {
 				return fmt.Errorf("server %s of %s is %s", s.Name, s.Service, s.State)
 			}
 		}
-		if st.Starting || len(st.Servers) == 0 {
+		if len(st.Servers) == 0 {
 			return errors.New("the gateway does not serve")
 		}
 		return nil
@@ -127,12 +127,12 @@ func (g *Gateway) WaitUp(ctx context.Context) error {
 
 // WaitStates waits until the gateway is ready and the servers have these states, such as "s1 stale, s2 up".
 func (g *Gateway) WaitStates(ctx context.Context, want string) error {
-	return g.Until(ctx, "servers: "+want, func(st admin.Status) error {
+	return g.UntilReady(ctx, "servers: "+want, func(st admin.Status) error {
 		var list []string
 		for _, s := range st.Servers {
 			list = append(list, s.Name+" "+string(s.State))
 		}
-		if got := strings.Join(list, ", "); got != want || st.Starting {
+		if got := strings.Join(list, ", "); got != want {
 			return fmt.Errorf("they are: %s", got)
 		}
 		return nil

@@ -2,6 +2,7 @@ package protocol
 
 import (
 	"bytes"
+	"encoding/binary"
 	"io"
 	"net/netip"
 	"strings"
@@ -57,6 +58,25 @@ func TestReadHeader(t *testing.T) {
 			if rest, _ := io.ReadAll(stream); got != want || err == nil && string(rest) != "rest" {
 				t.Errorf("%.80q: got %s (%v) and left %.20q, want %s", header, got, err, rest, want)
 			}
+		}
+	}
+}
+
+func TestLongestHeaderIsAccepted(t *testing.T) {
+	const tlvStart = 3 // the type and the length
+	value := make([]byte, longestV2-fixedV2-len(addressesV2)-tlvStart)
+	header := binary.BigEndian.AppendUint16([]byte(startV2+"\x21\x11"), longestV2-fixedV2)
+	header = binary.BigEndian.AppendUint16(append(header, addressesV2+"\xea"...), uint16(len(value)))
+	if _, _, err := ReadHeader(bytes.NewReader(append(header, value...))); err != nil {
+		t.Error(err)
+	}
+}
+
+// The errors reach the log, which must not contain a client's bytes.
+func TestHeaderErrorsQuoteNothing(t *testing.T) {
+	for _, header := range []string{"PROXY TCP4 private 192.0.2.2 1 2\r\n", "PROXY TCP4 192.0.2.1 192.0.2.2 private 2\r\n"} {
+		if _, _, err := ReadHeader(strings.NewReader(header)); err == nil || strings.Contains(err.Error(), "private") {
+			t.Errorf("%q: got %v", header, err)
 		}
 	}
 }

@@ -128,7 +128,7 @@ func (c *Conn) DropOutOfOrder() {
 
 // Size returns the bytes of the connection's journal and queues.
 func (c *Conn) Size() int {
-	return c.Session.Size() + c.Streams[session.Requests].Ahead.size + c.Streams[session.Responses].Ahead.size + c.Held.size
+	return c.Session.Size() + c.Streams[session.Requests].Ahead.Size() + c.Streams[session.Responses].Ahead.Size() + c.Held.Size()
 }
 
 // Ends returns how far the session has followed both streams.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math"
 	"slices"
+	"unsafe"
 
 	"sttcp/proxy/protocol/codec"
 	"sttcp/proxy/protocol/session"
@@ -16,6 +17,8 @@ const (
 	maxQueued = 1 << 20
 	// maxSegments limits the segments in a queue in the same way.
 	maxSegments = 1024
+	// slotSize is the memory that a segment takes in a queue besides its data.
+	slotSize = int(unsafe.Sizeof(conn.Segment{}))
 	// minSkip is the shortest body that the data plane is told not to copy. maxSkip is the most that one such command covers.
 	minSkip, maxSkip = 64 << 10, 1 << 29
 )
@@ -23,7 +26,9 @@ const (
 // SegmentQueue contains copies of segments, sorted by sequence number.
 type SegmentQueue struct {
 	segments []conn.Segment
-	size     int // bytes
+	payload  int // sum of the segments' lengths
+	buffers  int // sum of the segments' capacities
+	popped   int // number of slots that Pop has left unused at the beginning of the array behind segments
 }
 
 // Add copies a segment into the queue, unless it is a duplicate or the queue is full.
@@ -32,16 +37,25 @@ func (q *SegmentQueue) Add(s conn.Segment) {
 	if isKnown && len(q.segments[i].Data) >= len(s.Data) && (q.segments[i].FIN || !s.FIN) {
 		return
 	}
-	if q.size+len(s.Data) > maxQueued || len(q.segments) >= maxSegments {
+	if q.payload+len(s.Data) > maxQueued || len(q.segments) >= maxSegments {
 		return
+	}
+	if needsNewArray := len(q.segments) == cap(q.segments); needsNewArray {
+		q.popped = 0
 	}
 	s.Data = bytes.Clone(s.Data)
 	q.segments = slices.Insert(q.segments, i, s)
-	q.size += len(s.Data)
+	q.count(s)
 }
 
-// Size returns the number of queued bytes.
-func (q *SegmentQueue) Size() int { return q.size }
+func (q *SegmentQueue) count(s conn.Segment) {
+	q.payload += len(s.Data)
+	q.buffers += cap(s.Data)
+}
+
+// Size returns the bytes of memory that the queue takes. If only the payload counted, a client that sends single bytes could take
+// fifty times its share of the budget.
+func (q *SegmentQueue) Size() int { return q.buffers + (q.popped+cap(q.segments))*slotSize }
 
 // IsEmpty reports whether the queue has no segment.
 func (q *SegmentQueue) IsEmpty() bool { return len(q.segments) == 0 }
@@ -67,24 +81,27 @@ func (q *SegmentQueue) FirstRange() (numbers [2]uint32) {
 // Pop removes and returns the earliest segment.
 func (q *SegmentQueue) Pop() conn.Segment {
 	s := q.segments[0]
-	q.size -= len(s.Data)
+	q.payload -= len(s.Data)
+	q.buffers -= cap(s.Data)
+	q.segments[0] = conn.Segment{} // or the array would keep the data alive
 	q.segments = q.segments[1:]
+	q.popped++
 	if q.IsEmpty() {
-		q.segments = nil
+		*q = SegmentQueue{}
 	}
 	return s
 }
 
 // Transcode writes the queue to a checkpoint, or reads it from there.
 func (q *SegmentQueue) Transcode(c *codec.Codec) {
-	q.size = 0
+	q.payload, q.buffers = 0, 0
 	codec.List(c, &q.segments, func(s *conn.Segment) {
 		codec.Number(c, &s.Seq, math.MaxUint32)
 		c.Bytes(&s.Data)
 		c.Bool(&s.FIN)
-		q.size += len(s.Data)
+		q.count(*s)
 	})
-	c.Require(q.size <= maxQueued && len(q.segments) <= maxSegments)
+	c.Require(q.payload <= maxQueued && len(q.segments) <= maxSegments)
 }
 
 // StreamReassembler reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.

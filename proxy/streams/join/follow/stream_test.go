@@ -2,6 +2,7 @@ package follow
 
 import (
 	"math/rand/v2"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -67,5 +68,33 @@ func TestStreamSkipsLongBody(t *testing.T) {
 	}
 	if st.planSkip(s, session.Requests) {
 		t.Error("the data plane is told twice")
+	}
+}
+
+// The budget of sessions relies on Size, however a client cuts its bytes into segments.
+func TestQueueCountsItsMemory(t *testing.T) {
+	for name, c := range map[string]struct{ length, popped int }{
+		"single bytes":                   {1, 0},
+		"segments that are rounded up":   {1025, 0},
+		"the last of many single bytes":  {1, maxSegments - 1},
+		"the last of many full segments": {1000, maxSegments - 1},
+	} {
+		queues, counted := make([]SegmentQueue, 50), 0
+		grown := labtest.HeapGrowth(func() {
+			for i := range queues {
+				q := &queues[i]
+				for seq := range uint32(maxSegments) {
+					q.Add(conn.Segment{Seq: seq, Data: upload[:c.length]})
+				}
+				for range c.popped {
+					q.Pop()
+				}
+				counted += q.Size()
+			}
+		})
+		if grown > counted*5/4 {
+			t.Errorf("%s: the queues count %d bytes, but take %d", name, counted, grown)
+		}
+		runtime.KeepAlive(queues)
 	}
 }

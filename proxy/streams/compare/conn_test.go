@@ -405,7 +405,7 @@ func TestShortSegmentIsNotSplit(t *testing.T) {
 // FuzzCopies compares copies with an array. Three bytes of the input are an operation, a position and a length.
 func FuzzCopies(f *testing.F) {
 	f.Add(firstResponse, uint16(60000), []byte{0, 10, 5, 0, 20, 5, 0, 0, 40, 2, 12, 0, 3, 200, 0, 1, 5, 50})
-	f.Add(uint32(0), uint16(2*chunkCost+20), []byte{0, 10, 5, 0, 0, 40, 2, 10, 0, 0, 30, 9})
+	f.Add(uint32(0), uint16(2*costOf([]byte{0})+20), []byte{0, 10, 5, 0, 0, 40, 2, 10, 0, 0, 30, 9})
 	f.Fuzz(func(t *testing.T, first uint32, limit uint16, operations []byte) {
 		var s streamCopy
 		var want [512]byte // 0: unseen
@@ -414,7 +414,7 @@ func FuzzCopies(f *testing.F) {
 			at, length, was := int(operations[i+1]), int(operations[i+2]), want
 			switch operations[i] % 4 {
 			case 0, 1:
-				mark, hasRoom := byte(1+i/3%255), budget.Free >= length*(1+chunkCost)
+				mark, hasRoom := byte(1+i/3%255), budget.Free >= length*costOf([]byte{0})
 				data := bytes.Repeat([]byte{mark}, length)
 				s.add(&budget, chunk{seq: first + uint32(at), data: data})
 				clear(data) // the caller reuses its buffer

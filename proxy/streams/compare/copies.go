@@ -45,7 +45,7 @@ func (b *MemoryBudget) free(data []byte) {
 	b.spareSize += cap(data)
 }
 
-func costOf(data []byte) int { return len(data) + chunkCost }
+func costOf(data []byte) int { return roomFor(len(data)) + chunkCost }
 
 // roomFor rounds a length up by at most an eighth, or 32 bytes, so that few capacities occur.
 func roomFor(length int) int {
@@ -60,8 +60,10 @@ const (
 	MaskContext = 2 << 10
 	// maxKept is the most that one leg keeps.
 	maxKept = 2 * GateWindow
-	// chunkCost is what a chunk costs besides its data. It also bounds the number of chunks.
+	// chunkCost is what a chunk costs besides its buffer. It also bounds the number of chunks.
 	chunkCost = 64
+	// keptSlots is the capacity up to which a list of chunks is never shrunk, so that ordinary responses allocate nothing.
+	keptSlots = 64
 	// maxSpare limits the bytes of all buffers that wait to be used again.
 	maxSpare = 1 << 20
 )
@@ -164,6 +166,9 @@ func (s *streamCopy) drop(budget *MemoryBudget, n int) {
 		budget.free(c.data)
 	}
 	s.chunks = slices.Delete(s.chunks, 0, n)
+	if cap(s.chunks) > max(keptSlots, 4*len(s.chunks)) { // the budget does not count the slots of dropped chunks
+		s.chunks = append([]chunk(nil), s.chunks...)
+	}
 }
 
 // shift moves all chunks, as the data plane has moved their stream.

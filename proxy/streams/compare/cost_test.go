@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/types/conn"
 )
 
@@ -90,5 +92,27 @@ func TestBuffersAreNotShared(t *testing.T) {
 		if cap(kept[i]) > length+length/8+chunkCost || budget.spareSize > maxSpare {
 			t.Fatalf("a copy of %d bytes takes %d, and the spare buffers %d", length, cap(kept[i]), budget.spareSize)
 		}
+	}
+}
+
+// A client's tiny window makes the servers send tiny segments.
+func TestCopiesCountTheirMemory(t *testing.T) {
+	const segments, uncounted = 8000, 4 << 10
+	for name, dropped := range map[string]uint32{"all are kept": 0, "the last is kept": segments - 1} {
+		copies, counted := make([]streamCopy, 20), 0
+		grown := labtest.HeapGrowth(func() {
+			budget := &MemoryBudget{Free: 1 << 30}
+			for i := range copies {
+				for seq := range uint32(segments) {
+					copies[i].add(budget, chunk{seq: seq, data: []byte{0}})
+				}
+				copies[i].dropBefore(budget, dropped)
+				counted += copies[i].size
+			}
+		})
+		if grown > counted+len(copies)*uncounted {
+			t.Errorf("%s: the copies count %d bytes, but take %d", name, counted, grown)
+		}
+		runtime.KeepAlive(copies)
 	}
 }

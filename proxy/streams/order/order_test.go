@@ -100,3 +100,14 @@ func TestUploadsLeaveRoom(t *testing.T) {
 		t.Errorf("the short request is lost, or %d bytes remain", q.size)
 	}
 }
+
+// Add compares each packet with those that wait, so their number decides how much time a client can take from the daemon.
+func TestTinyPacketsAreLimited(t *testing.T) {
+	var q Queue
+	for seq := range uint32(10_000) {
+		q.Add(packet(1, seq, 1))
+	}
+	if waiting := len(q.Packets()); waiting > 1024 {
+		t.Errorf("%d packets of one connection wait", waiting)
+	}
+}

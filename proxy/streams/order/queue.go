@@ -13,6 +13,8 @@ const (
 	maxBytes = 32 << 20
 	// share limits a connection to this fraction of the free memory, so that uploads leave room for short requests.
 	share = 16
+	// maxPackets limits the packets of a connection, because each new packet is compared with all of them.
+	maxPackets = 1024
 	// packetOverhead is the approximate size of a packet without its payload, in bytes.
 	packetOverhead = 256
 )
@@ -48,7 +50,8 @@ func (q *Queue) Add(p Packet) {
 		w = &waiter{}
 	}
 	size := len(p.Data) + packetOverhead
-	if w.size+size > (maxBytes-q.size)/share || slices.ContainsFunc(w.packets, p.isPartOf) {
+	isFull := len(w.packets) == maxPackets || w.size+size > (maxBytes-q.size)/share
+	if isFull || slices.ContainsFunc(w.packets, p.isPartOf) {
 		return
 	}
 	if q.waiters == nil {

@@ -27,7 +27,7 @@ type Writer struct {
 
 // Create begins a file. Only its owner can read it, because sequence numbers would help to forge a connection's packets.
 func Create(path string, names Names) (*Writer, error) {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	file, err := createPrivate(path)
 	if err != nil {
 		return nil, err
 	}
@@ -37,6 +37,28 @@ func Create(path string, names Names) (*Writer, error) {
 		return nil, errors.Join(err, file.Close())
 	}
 	return w, nil
+}
+
+// createPrivate opens an empty file that only its owner can read, or a pipe or device. It replaces an existing file, which another
+// user may own or have open. A file that cannot be replaced, such as the one behind /dev/stdout, gets the private mode instead.
+func createPrivate(path string) (*os.File, error) {
+	const private = 0o600
+	flags := os.O_WRONLY | os.O_CREATE | os.O_TRUNC
+	if info, err := os.Lstat(path); err == nil && info.Mode().IsRegular() && os.Remove(path) == nil {
+		flags |= os.O_EXCL
+	}
+	file, err := os.OpenFile(path, flags, private)
+	if err != nil {
+		return nil, err
+	}
+	info, err := file.Stat()
+	if err == nil && info.Mode().IsRegular() && info.Mode().Perm() != private {
+		err = file.Chmod(private)
+	}
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
 }
 
 // Write appends records. They are in the file when it returns.

@@ -61,7 +61,7 @@ func (n slowNode) HandleUpdate(_ string, update *link.Update) error {
 func openLink(t *testing.T, m *LocalNode, name string, events link.Handler) string {
 	t.Helper()
 	m.cfg.Node.Name, m.cfg.Cluster.SecretFile = name, filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(m.cfg.Cluster.SecretFile, []byte("0nly.for.these.Tests.of.the.cluster\n"), 0o600); err != nil {
+	if err := os.WriteFile(m.cfg.Cluster.SecretFile, []byte("5d1c0e7b9a3f48e2b6c47f0a91d83e25\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	credentials, err := link.ReadCredentials(m.cfg)

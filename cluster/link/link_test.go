@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	secret      = "0nly.for.these.Tests.of.the.cluster"
-	otherSecret = "An0ther.secret.just.as.long"
+	secret      = "5d1c0e7b9a3f48e2b6c47f0a91d83e25"
+	otherSecret = "c83a61f4d09b27e5a1f6304c7be9d852"
 	timeout     = 30 * time.Second // a test fails if something has not happened after this time
 )
 

@@ -22,7 +22,7 @@ import (
 	"sttcp/e2e/harness/lab/labtest"
 )
 
-const secret = "0nly.for.these.Tests.of.the.cluster"
+const secret = "5d1c0e7b9a3f48e2b6c47f0a91d83e25"
 
 // node gossips on the loopback interface.
 type node struct {
@@ -105,7 +105,7 @@ func TestSameName(t *testing.T) {
 func TestOtherSecret(t *testing.T) {
 	first := start(t, "w1", secret)
 	defer first.leave(t)
-	defer start(t, "w2", "An0ther.secret.just.as.long", first.Address()).leave(t)
+	defer start(t, "w2", "c83a61f4d09b27e5a1f6304c7be9d852", first.Address()).leave(t)
 	first.expect(t, "another node has another secret")
 }
 

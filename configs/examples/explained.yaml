@@ -717,7 +717,8 @@ admin:
   # Example: admin: {listen: /run/sttcp/g1.sock}
   listen: admin.sock  # (default)
 
-  # A file with the secret token that commands must send if `admin.listen` is a TCP address.
+  # A file with the secret token that commands must send if `admin.listen` is a TCP address. Make the token with
+  # `head -c 32 /dev/urandom | base64`. The gateway warns of a token that can be guessed.
   # Example: admin: {listen: "127.0.0.1:9781", token_file: /etc/sttcp/token}
   token_file: ""  # (default)
 

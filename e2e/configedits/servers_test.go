@@ -76,8 +76,8 @@ func writeFiles(t *testing.T) *sharedFiles {
 		write(name+"-cert.pub", ssh.MarshalAuthorizedKey(signed))
 	}
 
-	write("secret", []byte("0nly.for.the.Tests.of.this.lab\n"))
-	write("token", []byte("An0ther.one.for.these.tests\n"))
+	write("secret", []byte("5d1c0e7b9a3f48e2b6c47f0a91d83e25\n"))
+	write("token", []byte("c83a61f4d09b27e5a1f6304c7be9d852\n"))
 	concatenate("secrets", "secret", "token")
 	return shared
 }

@@ -140,7 +140,7 @@ func (c Config) writeCluster(b *strings.Builder, h *lab.Host) error {
 	if _, err := os.Stat(secret); err == nil {
 		return nil // another node may be reading the file
 	}
-	return os.WriteFile(secret, []byte("0nly.for.the.Tests.of.this.lab\n"), 0o600)
+	return os.WriteFile(secret, []byte("5d1c0e7b9a3f48e2b6c47f0a91d83e25\n"), 0o600)
 }
 
 func (s Service) write(b *strings.Builder, l *lab.Lab) {

@@ -84,7 +84,7 @@ func TestNodesReply(t *testing.T) {
 			return err
 		}
 		key := t.TempDir() + "/key"
-		if err := os.WriteFile(key, []byte("0nly.for.these.Tests.of.the.doctor"), 0o600); err != nil {
+		if err := os.WriteFile(key, []byte("5d1c0e7b9a3f48e2b6c47f0a91d83e25"), 0o600); err != nil {
 			return err
 		}
 		cfg := &configs.Config{Node: configs.Node{Name: "g1"}, Cluster: &configs.Cluster{

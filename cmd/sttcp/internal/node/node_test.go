@@ -177,7 +177,7 @@ func TestWitness(t *testing.T) {
 	cfg, w, l := testConfig(t), &world{}, &logs{}
 	cfg.Node.Role = configs.RoleWitness
 	secret := filepath.Join(t.TempDir(), "key")
-	if err := os.WriteFile(secret, []byte("0nly.for.this.Test.of.a.node"), 0o600); err != nil {
+	if err := os.WriteFile(secret, []byte("5d1c0e7b9a3f48e2b6c47f0a91d83e25"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	local := netip.MustParseAddrPort("127.0.0.1:0")

@@ -21,37 +21,55 @@ const (
 	everyoneWrites fs.FileMode = 0o002
 )
 
-// writableFiles warns of each file by which another user could run commands with the gateway's privileges.
+// writableFiles warns of each file by which another user could run commands with the gateway's privileges, and of each
+// directory in which another user could forge the gateway's state.
 func writableFiles(h *checkInput) (out []finding) {
-	files := h.trustedFiles()
+	files := slices.Concat(h.trustedFiles(), h.trustedDirectories())
 	if len(files) == 0 {
 		return nil
 	}
 	users := h.trustedUsers()
 	for _, file := range files {
-		for _, o := range users.openingsOf(file.path) {
+		for _, o := range users.openingsOf(file) {
 			out = append(out, warn(o.fix, "another user can write %s %s, because %s", file.role, file.path, o.cause))
 		}
 	}
 	if out == nil {
-		out = append(out, ok("no other user can write the configuration or a notify command"))
+		out = append(out, ok("no other user can write the configuration, a notify command or the node's directories"))
 	}
 	return out
 }
 
-// trustedFile is a file that decides what the gateway runs.
-type trustedFile struct{ role, path string }
+// trustedFile is a file that decides what the gateway runs, or a directory with the gateway's state.
+type trustedFile struct {
+	role, path  string
+	isDirectory bool
+}
+
+func (ci *checkInput) trustedDirectories() []trustedFile {
+	if ci.cfg == nil {
+		return nil
+	}
+	node := ci.cfg.Node
+	all := []trustedFile{{"node.run_dir", node.RunDir, true}, {"node.state_dir", node.StateDir, true}}
+	if !ci.isWitness() {
+		all = append(all, trustedFile{"node.bpf_dir", node.BPFDir, true})
+	}
+	return all
+}
 
 func (ci *checkInput) trustedFiles() (files []trustedFile) {
 	if ci.file != "" {
-		files = append(files, trustedFile{"the configuration", ci.file}, trustedFile{"the overrides in", configs.EnvironmentFile(ci.file)})
+		files = append(files,
+			trustedFile{role: "the configuration", path: ci.file},
+			trustedFile{role: "the overrides in", path: configs.EnvironmentFile(ci.file)})
 	}
 	for _, v := range ci.config().VirtualIPs {
 		if v.Notify == nil {
 			continue
 		}
 		for _, word := range v.Notify.Command { // an argument may be the script of an interpreter
-			file := trustedFile{"the notify command's file", word}
+			file := trustedFile{role: "the notify command's file", path: word}
 			if mayBeRegularFile(word) && !slices.Contains(files, file) {
 				files = append(files, file)
 			}
@@ -86,7 +104,8 @@ func ownerOf(info fs.FileInfo) uint32 { return info.Sys().(*syscall.Stat_t).Uid 
 type permissionFlaw struct{ cause, fix string }
 
 // openingsOf resolves a path as the kernel does, and examines each directory and link on the way, and the file itself.
-func (users userIDs) openingsOf(path string) (all []permissionFlaw) {
+func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
+	path := file.path
 	if !filepath.IsAbs(path) {
 		dir, _ := os.Getwd() // the caller has just read the file
 		path = dir + "/" + path
@@ -95,6 +114,9 @@ func (users userIDs) openingsOf(path string) (all []permissionFlaw) {
 	for links := 0; len(rest) > 0 && links <= maxLinks; {
 		next := filepath.Join(at, rest[0]) // `at` has no links, so ".." is its parent
 		rest = rest[1:]
+		if _, err := os.Lstat(next); os.IsNotExist(err) && file.isDirectory {
+			return all // the daemon creates it for itself alone
+		}
 		for _, o := range users.openingsAt(at, next) {
 			if !slices.Contains(all, o) {
 				all = append(all, o)
@@ -113,6 +135,12 @@ func (users userIDs) openingsOf(path string) (all []permissionFlaw) {
 		if filepath.IsAbs(target) {
 			at = "/"
 		}
+	}
+	// The sticky bit does not protect a directory of the gateway, because another user can add a file before the daemon does.
+	if info, err := os.Stat(path); err == nil && file.isDirectory && isSticky(info) && writersOf(info) != "" {
+		flaw := writableBy(writersOf(info), at)
+		flaw.fix += " # or, if other programs need it, choose a directory for the gateway alone"
+		all = append(all, flaw)
 	}
 	return all
 }
@@ -133,9 +161,13 @@ func (users userIDs) openingsAt(dir, path string) (all []permissionFlaw) {
 		all = append(all, permissionFlaw{fmt.Sprintf("user %d owns %s", owner, path), "chown -h root " + path})
 	}
 	if writers := writersOf(info); writers != "" && !isLink && !isSticky(info) {
-		all = append(all, permissionFlaw{fmt.Sprintf("%s may write %s", writers, path), "chmod go-w " + path})
+		all = append(all, writableBy(writers, path))
 	}
 	return all
+}
+
+func writableBy(writers, path string) permissionFlaw {
+	return permissionFlaw{fmt.Sprintf("%s may write %s", writers, path), "chmod go-w " + path}
 }
 
 func isSticky(info fs.FileInfo) bool { return info.IsDir() && info.Mode()&fs.ModeSticky != 0 }

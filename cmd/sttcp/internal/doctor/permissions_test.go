@@ -15,7 +15,7 @@ import (
 // TestWritableFiles makes one mistake at a time. The remedies must end all warnings.
 func TestWritableFiles(t *testing.T) {
 	labtest.NeedRoot(t)
-	const correct = "umask 022; mkdir etc bin lib state; touch etc/f.yaml lib/move lib/script; ln -s ../lib/move bin/move"
+	const correct = "umask 022; mkdir etc bin lib state var var/run; touch etc/f.yaml lib/move lib/script; ln -s ../lib/move bin/move"
 	for mistake, want := range map[string]string{
 		"true":                                   "",
 		"chmod 666 etc/f.yaml":                   "the configuration ./etc/f.yaml, because every user may write ./etc/f.yaml: chmod go-w ./etc/f.yaml",
@@ -29,6 +29,13 @@ func TestWritableFiles(t *testing.T) {
 		"chmod 1777 bin":                         "",
 		"chown -h 4242 bin/move":                 "",
 		"chown -h 4242 bin/move; chmod 1777 bin": "user 4242 owns ./bin/move",
+		"chmod 777 var/run":                      "node.run_dir ./var/run, because every user may write ./var/run: chmod go-w ./var/run",
+		"chmod 1777 var/run":                     "node.run_dir ./var/run, because every user may write ./var/run",
+		"chown 4242 var/run":                     "node.run_dir ./var/run, because user 4242 owns ./var/run",
+		"chmod 777 var":                          "node.run_dir ./var/run, because every user may write ./var",
+		"chmod 1777 var":                         "", // as /tmp and /sys/fs/bpf are
+		"chmod 770 state":                        "node.state_dir ./state, because a group may write ./state",
+		"mkdir -m1777 var/bpf":                   "node.bpf_dir ./var/bpf, because every user may write ./var/bpf",
 		"mv lib real; ln -s $PWD/real lib; chown 4242 real": "./bin/move, because user 4242 owns ./real",
 	} {
 		dir := memory(t)
@@ -39,7 +46,7 @@ func TestWritableFiles(t *testing.T) {
 		}
 		run(correct + "; " + mistake)
 		h := &checkInput{file: dir + "/etc/f.yaml", cfg: &configs.Config{
-			Node:       configs.Node{StateDir: dir + "/state"},
+			Node:       configs.Node{RunDir: dir + "/var/run", StateDir: dir + "/state", BPFDir: dir + "/var/bpf"},
 			VirtualIPs: []configs.VirtualIP{{Notify: &configs.Notify{Command: []string{dir + "/bin/move", dir + "/lib/script", "/dev/null"}}}},
 		}}
 		problems := strings.ReplaceAll(strings.Join(h.problems(writableFiles), "\n"), dir, ".")

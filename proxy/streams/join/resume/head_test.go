@@ -56,3 +56,18 @@ func TestDifferenceIsNamed(t *testing.T) {
 		}
 	}
 }
+
+// FuzzMatchHead checks that a match ends within the server's bytes, because the caller cuts them there, and names no difference.
+func FuzzMatchHead(f *testing.F) {
+	const head = "HTTP/1.1 100 Continue\r\n\r\n" +
+		"HTTP/1.1 200 OK\r\nDate: a\r\nETag: x\r\nConnection: close\r\nContent-Length: 1\r\n\r\n"
+	masks := []*regexp.Regexp{regexp.MustCompile(`(?i)\nDate: (?P<masked>[^\r\n]*)\r\n`)}
+	f.Add([]byte(head), []byte(head+"a"))
+	f.Add([]byte(head[:len(head)/2]), []byte(head))
+	f.Fuzz(func(t *testing.T, received, server []byte) {
+		n, isEqual, difference := matchHead(received, server, masks)
+		if isEqual && (n < 0 || n > len(server) || difference != "") {
+			t.Errorf("%d of %d bytes match, with the difference %q", n, len(server), difference)
+		}
+	})
+}

@@ -22,7 +22,7 @@ DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server vsftpd
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 
-.PHONY: build help install release image check demo demo-docker vet lint format generate clean
+.PHONY: build help install release image check demo demo-docker vet lint vulncheck format generate clean
 
 build: ## builds bin/sttcp
 	@command -v $(GO) >/dev/null || { \
@@ -38,7 +38,9 @@ help:
 install: build ## installs the program, its manual and its systemd units below PREFIX
 	GO=$(GO) configs/package/install.sh $(BIN) '$(DESTDIR)' '$(PREFIX)'
 
-# Builds the packages and their checksums into dist. The same commit and version of Go give the same bytes.
+# Builds the packages, an SBOM for each architecture, and their checksums into dist.
+# The same commit and version of Go give the same bytes. An SBOM has the checksum of its generator, so it also depends on
+# the architecture of the host that builds it.
 # `make release ARCHS=amd64 FORMATS=deb` builds only one package.
 ARCHS   ?= amd64 arm64
 FORMATS ?= deb rpm
@@ -52,6 +54,8 @@ release: ## builds the .deb and .rpm packages into dist
 	  GOARCH=$$arch $(COMPILE) build -buildvcs=false -ldflags "-s -X $(VERSION_SYMBOL)=$(release_version)" -o bin/release/sttcp ./cmd/sttcp; \
 	  GO=$(GO) configs/package/install.sh bin/release/sttcp $$TREE /usr; \
 	  find $$TREE -exec touch -d @$$SOURCE_DATE_EPOCH {} +; \
+	  $(GO) tool -modfile=configs/package/sbom.mod cyclonedx-gomod bin -json -std -noserial -notimestamp \
+	    -version v$(release_version) -output dist/sttcp_$(release_version)_$$arch.cdx.json bin/release/sttcp; \
 	  for format in $(FORMATS); do \
 	    ARCH=$$arch VERSION=$(release_version) $(GO) tool -modfile=configs/package/nfpm.mod \
 	      nfpm package --config configs/package/nfpm.yaml --packager $$format --target dist; \
@@ -89,6 +93,11 @@ lint:
 	$(INSTALL) clang-format $(CGO_PACKAGES)
 	CGO_ENABLED=1 $(COMPILE) run $(GOLANGCI_LINT) run
 	@clang-format --dry-run --Werror $(C_FILES)
+
+# Reports the known vulnerabilities that the program's code can reach. It needs the database at vuln.go.dev, so .ci/run leaves it out.
+GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
+vulncheck:
+	$(COMPILE) run $(GOVULNCHECK) ./cmd/sttcp
 
 # The object file has the C sources' line numbers, so run `make generate` afterwards if one of them has changed.
 format:

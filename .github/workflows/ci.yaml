@@ -1,4 +1,4 @@
-# Runs the tests for each change, and builds the packages and the image for a tag.
+# Runs the tests and govulncheck for each change, and builds the packages and the image for a tag.
 # actionlint accepts this workflow, but it has never run on GitHub.
 name: CI
 
@@ -28,9 +28,19 @@ jobs:
             --volume "$PWD:/src" --workdir /src --volume /lib/modules:/lib/modules:ro \
             golang:1.26-${{ matrix.debian }} sh -c 'git config --global safe.directory /src && .ci/run'
 
+  vulncheck:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with: {persist-credentials: false}
+      - uses: actions/setup-go@v5
+        with: {go-version: "1.26", check-latest: true}
+      - run: make vulncheck
+
   release:
     if: github.ref_type == 'tag'
-    needs: test
+    needs: [test, vulncheck]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:

@@ -54,3 +54,17 @@ func TestGuessableTokenIsWarnedOf(t *testing.T) {
 		equal(t, token, strings.Contains(strings.Join(c.Warnings, "\n"), "the token can be guessed"), want)
 	}
 }
+
+// A running cluster must be able to take an upgrade before its operator has changed the secret.
+func TestSecretOfWordsIsOnlyWarnedOf(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(file, []byte("SttcpClusterSecret2027\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cluster := "cluster: {join: ['10.9.0.1:7946'], voters: [g1], secret_file: " + file + "}\n"
+	c, err := Parse("f.yaml", []byte(base+cluster), HostChecks{Files: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	equal(t, "warning", strings.Contains(strings.Join(c.Warnings, "\n"), "the secret can be guessed"), true)
+}

@@ -8,11 +8,13 @@ package starttls
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 
 	"sttcp/configs"
+	"sttcp/proxy/support/ascii"
 )
 
 // Phase says how far a connection has come on its way to TLS.
@@ -34,6 +36,13 @@ const longestLine = 512
 var introductions = map[configs.Protocol][]string{
 	configs.ProtocolSMTP: {"EHLO", "HELO", "NOOP", "RSET", "QUIT", "STARTTLS"},
 	configs.ProtocolIMAP: {"CAPABILITY", "ID", "NOOP", "LOGOUT", "STARTTLS"},
+}
+
+// plainBeginnings match the lines in which all servers find the same verb. Servers disagree whether a no-break space ends a word,
+// and whether an IMAP tag may be empty or quoted. So a server could find a login where the gateway has found NOOP.
+var plainBeginnings = map[configs.Protocol]*regexp.Regexp{
+	configs.ProtocolSMTP: regexp.MustCompile(`^ *([[:graph:]]+ |[[:graph:]]*$)`),
+	configs.ProtocolIMAP: regexp.MustCompile(`^[^[:^graph:](){%*"\\]+ +[[:alpha:]]+( |$)`),
 }
 
 // Recogniser follows the unencrypted beginning of one connection. It does not matter how the bytes are split among the calls.
@@ -126,6 +135,9 @@ func (r *Recogniser) readRequest(line []byte) Phase {
 	if !isWhole || strings.ContainsFunc(text, unicode.IsControl) { // servers disagree about where such a command ends
 		return Opaque
 	}
+	if !plainBeginnings[r.protocol].MatchString(text) {
+		return Opaque
+	}
 	r.due++
 	isIMAP := r.protocol == configs.ProtocolIMAP
 	verb, afterTag := firstWords(text)
@@ -135,7 +147,7 @@ func (r *Recogniser) readRequest(line []byte) Phase {
 	isIntroduction := slices.Contains(introductions[r.protocol], verb)
 	r.hasBegunWork = r.hasBegunWork || !isIntroduction
 	switch {
-	case isIMAP && strings.HasSuffix(text, "}"): // only the server knows whether the announced literal follows
+	case isIMAP && strings.HasSuffix(strings.TrimRight(text, " "), "}"): // only the server knows whether the announced literal follows
 		return Opaque
 	case isIMAP && !isIntroduction && verb != "LOGIN": // its replies may have literals, and STARTTLS must precede the login
 		return Opaque
@@ -172,6 +184,6 @@ func (r *Recogniser) readReply(line []byte) Phase {
 
 // firstWords returns the first two words of a line in upper case. A missing word is empty.
 func firstWords(line string) (first, second string) {
-	words := append(strings.Fields(strings.ToUpper(line)), "", "")
+	words := append(ascii.Fields(ascii.ToUpper(line)), "", "")
 	return words[0], words[1]
 }

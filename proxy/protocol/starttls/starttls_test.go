@@ -38,11 +38,28 @@ var conversations = map[string]struct {
 	"hidden command":           {smtp, "220 a;|NOOP \rMAIL FROM:<>;", outcome{Opaque, 0, true, ""}},
 	"endless line":             {smtp, "220 a;|NOOP " + strings.Repeat("x", longestLine), outcome{Opaque, 0, true, ""}},
 
+	"UTF-8 in an argument":   {smtp, "220 a;|EHLO Å\u00a0\xff;|250 Å\u00a0b;|STARTTLS;|220 c;", outcome{Accepted, 1, false, ""}},
+	"further spaces":         {smtp, "220 a;| EHLO  b;|250 c;|STARTTLS ;|220 d;", outcome{Accepted, 1, false, ""}},
+	"Unicode space in verb":  {smtp, "220 a;| NOOP\u00a0x;", outcome{Opaque, 0, true, ""}},
+	"Unicode letter in verb": {smtp, "220 a;|ſTARTTLS;", outcome{Opaque, 0, true, ""}},
+	"invalid UTF-8 in verb":  {smtp, "220 a;|DATA\xa0;", outcome{Opaque, 0, true, ""}},
+	"tab":                    {smtp, "220 a;|NOOP\tx;", outcome{Opaque, 0, true, ""}},
+	"Unicode space in reply": {smtp, "220 a;|STARTTLS;|220\u00a0b;", outcome{Asked, 1, false, ""}},
+
 	"IMAP":               {imap, "* OK a;|a CAPABILITY;b STARTTLS;|* CAPABILITY x;a OK;* OK y;b ok;", outcome{Accepted, 1, false, ""}},
 	"IMAP refusal":       {imap, "* OK a;|a NOOP;a STARTTLS;|a OK;a BAD;", outcome{Commands, 1, false, ""}},
-	"IMAP invalid tag":   {imap, "* OK a;|( STARTTLS;|* BAD tag;", outcome{Commands, 1, false, ""}},
+	"IMAP invalid tag":   {imap, "* OK a;|] STARTTLS;|* BAD tag;", outcome{Commands, 1, false, ""}},
 	"IMAP refused login": {imap, "* OK a;|a LOGIN b c;|a NO;|b STARTTLS;|b OK;", outcome{Accepted, 1, true, ""}},
 	"IMAP literal":       {imap, "* OK a;|a LOGIN b {12+};a STARTTLS;;|a OK;", outcome{Opaque, 0, true, ""}},
+
+	"IMAP UTF-8 in an argument":   {imap, "* OK a;|1.a ID (\"os\" \"Å\u00a0\");|1.a OK;|. STARTTLS;|. OK;", outcome{Accepted, 1, false, ""}},
+	"IMAP no-break space in tag":  {imap, "* OK a;|a\u00a0NOOP LOGIN b c;", outcome{Opaque, 0, true, ""}},
+	"IMAP em space in tag":        {imap, "* OK a;|a\u2003ID LOGIN b c;", outcome{Opaque, 0, true, ""}},
+	"IMAP tag that hides a login": {imap, "* OK a;|a\xa0LOGIN\xa0b\xa0c NOOP;", outcome{Opaque, 0, true, ""}},
+	"IMAP quoted tag":             {imap, "* OK a;|\"a NOOP b\" LOGIN c d;", outcome{Opaque, 0, true, ""}},
+	"IMAP empty tag":              {imap, "* OK a;| LOGIN id b;", outcome{Opaque, 0, true, ""}},
+	"IMAP Unicode letter in verb": {imap, "* OK a;|a ıd NIL;", outcome{Opaque, 0, true, ""}},
+	"IMAP space after a literal":  {imap, "* OK a;|a ID {7+} ;", outcome{Opaque, 0, true, ""}},
 }
 
 // play passes a conversation to a new Recogniser, in pieces of at most size bytes.
@@ -64,7 +81,8 @@ func TestConversations(t *testing.T) {
 	for name, c := range conversations {
 		for size := 1; size <= len(c.text); size++ {
 			if got := play(t, c.protocol, c.text, size); got != c.want {
-				t.Fatalf("%s, in pieces of %d bytes: got %+v, want %+v", name, size, got, c.want)
+				t.Errorf("%s, in pieces of %d bytes: got %+v, want %+v", name, size, got, c.want)
+				break
 			}
 		}
 	}

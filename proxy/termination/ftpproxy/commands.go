@@ -129,7 +129,7 @@ func (s *session) logIn(c wire.Command) wire.Reply {
 	}
 	reply := s.set(c)
 	s.wasRefused = s.wasRefused || reply.IsNegative()
-	if reply.Has("230") || reply.Has("232") {
+	if reply.CompletesLogin() {
 		s.isLoggedIn = true
 		s.owner.Admit(s.describe)
 		s.protectByDefault()

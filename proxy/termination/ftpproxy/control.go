@@ -64,6 +64,13 @@ func (c *controlConn[Message]) receive() (Message, error) {
 	return c.parse(c.reader)
 }
 
+// end closes the connection, on which no read may be under way. The receiver still gets one last result.
+func (c *controlConn[Message]) end(last readResult[Message]) {
+	_ = c.Close()
+	c.pending = make(chan readResult[Message], 1)
+	c.pending <- last
+}
+
 // send sends a line. After an error it closes the connection, so that the next read fails.
 func (c *controlConn[Message]) send(line string) {
 	_ = c.SetWriteDeadline(time.Now().Add(stallTimeout)) // it fails only if the socket is closed

@@ -104,8 +104,9 @@ func TestHungPrimary(t *testing.T) {
 func TestOnlyAnIdleTimeoutEndsTheSession(t *testing.T) {
 	u := newFixture(t).logIn()
 	u.servers[0].faults.Store("SYST", "421 Shutting down.")
-	u.servers[1].faults.Store("NOOP", "200\r\n421 Timeout.")
-	u.talk("SYST", "200", "NOOP", "200", "", "421 Timeout.")
+	u.talk("SYST", "215")
+	u.servers[1].latest.Load().send("421 Timeout.")
+	u.talk("", "421 Timeout.")
 	<-u.ended
 }
 

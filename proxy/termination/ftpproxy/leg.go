@@ -35,6 +35,8 @@ type leg struct {
 	repliedAt    time.Time
 	closingReply wire.Reply // why the server has ended or refused the session
 	owesReply    bool       // the last reply was preliminary
+	lastVerb     string
+	isLoggedIn   bool
 
 	applied    commandJournal
 	directory  string
@@ -204,6 +206,7 @@ func (l *leg) locate() {
 func (l *leg) send(line string) {
 	if l.isOpen() {
 		l.hasRestart = l.hasRestart || strings.HasPrefix(line, "REST ")
+		l.lastVerb, _, _ = strings.Cut(line, " ")
 		l.control.send(line)
 	}
 }
@@ -240,8 +243,12 @@ func (l *leg) reply() wire.Reply {
 		l.drop()
 		return wire.Lost
 	}
-	l.repliedAt = time.Now()
 	l.owesReply = reply.Class() == wire.Preliminary
+	if l.needsFence(reply) {
+		reply = l.readUpToFence(reply)
+	}
+	l.repliedAt = time.Now()
+	l.isLoggedIn = l.isLoggedIn || reply.CompletesLogin()
 	return reply
 }
 

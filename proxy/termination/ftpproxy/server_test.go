@@ -7,6 +7,7 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 
 	"sttcp/e2e/harness/rig/cert"
 	"sttcp/proxy/termination/ftpproxy/wire"
@@ -20,9 +21,11 @@ type server struct {
 	tls      *tls.Config
 	files    sync.Map // name -> string
 	// faults has, for a verb or "" for the greeting, what the server does instead: a reply, a function of the
-	// argument that returns the reply, "hang", "close", or "die". A func() only delays the command.
+	// argument that returns the reply, a splitReply, "hang", "close", or "die". A func() only delays the command.
 	faults sync.Map
 	seen   sync.Map // each command line -> whether it was encrypted
+
+	latest atomic.Pointer[visit] // the visit that has received the latest command
 }
 
 func listen() *net.TCPListener {
@@ -58,14 +61,26 @@ type visit struct {
 	passive   *net.TCPListener
 	offset    int
 	isPrivate bool
+	late      string // see splitReply
 }
+
+// splitReply is a fault: a reply whose second part is so slow that it arrives after the gateway has sent its next command.
+type splitReply struct{ early, late string }
 
 func (v *visit) run() {
 	defer func() { v.Close(); v.passive.Close() }()
 	for c, err := (wire.Command{}), error(nil); err == nil; c, err = v.in.Command() {
 		_, isEncrypted := v.Conn.(*tls.Conn)
 		v.seen.Store(c.String(), isEncrypted)
+		v.latest.Store(v)
+		if late := v.late; late != "" {
+			v.late = ""
+			v.send(late)
+		}
 		fault, _ := v.faults.Load(c.Verb)
+		if parts, isSplit := fault.(splitReply); isSplit {
+			fault, v.late = parts.early, parts.late
+		}
 		if reply, isFunction := fault.(func(string) string); isFunction {
 			fault = reply(c.Argument)
 		}
@@ -106,6 +121,8 @@ func (v *visit) execute(c wire.Command) any {
 		v.offset, _ = strconv.Atoi(c.Argument)
 	case "PROT":
 		v.isPrivate = c.Argument == "P"
+	case "SYST":
+		return "215 UNIX"
 	case "SIZE":
 		return fmt.Sprint("213 ", len(v.file(c.Argument)))
 	case "RETR", "STOR":

@@ -65,6 +65,7 @@ var plainVerb = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9]{0,15}$`)
 type Reader struct {
 	in         *bufio.Reader
 	isSkipping bool // the current line is too long
+	consumed   int  // bytes since the beginning of the last reply
 }
 
 // NewReader returns a Reader. Its buffer is small, because most sessions are idle.
@@ -75,6 +76,7 @@ func (r *Reader) appendLine(text []byte, limit int) ([]byte, error) {
 	for {
 		piece, err := r.in.ReadSlice('\n')
 		text = append(text, piece...)
+		r.consumed += len(piece)
 		if !errors.Is(err, bufio.ErrBufferFull) || len(text) >= limit {
 			return text, err
 		}

@@ -9,8 +9,14 @@ import (
 	"strings"
 )
 
-// longestReply is the length of the longest reply in bytes. A reply to STAT can list a directory.
-const longestReply = 4 << 20
+const (
+	// longestReply is the length of the longest reply in bytes. A reply to STAT can list a directory.
+	longestReply = 4 << 20
+	// longestUnsplit is the length up to which neither TCP nor a Reader's buffer splits what a server has written at once.
+	longestUnsplit = 400
+
+	codeLength = 3
+)
 
 // Reply is a whole reply without its last line break, or Lost.
 type Reply string
@@ -51,6 +57,12 @@ func (r Reply) IsNegative() bool { return r.Class() >= TransientFailure }
 // AnnouncesClose reports whether the server is about to close the control connection of its own accord.
 func (r Reply) AnnouncesClose() bool { return r.Has("421") }
 
+// IsMultiline reports whether the reply has several lines.
+func (r Reply) IsMultiline() bool { return strings.Contains(string(r), "\n") }
+
+// CompletesLogin reports whether the user is now logged in.
+func (r Reply) CompletesLogin() bool { return r.Has("230") || r.Has("232") }
+
 // IsTimeout reports whether the server ends an idle session. Only the text tells that from the server's shutdown.
 func (r Reply) IsTimeout() bool { return r.AnnouncesClose() && timeout.MatchString(string(r)) }
 
@@ -80,12 +92,15 @@ var (
 	quoted       = regexp.MustCompile(`(?m)^257[ -]"([^\x00\n]+)"`)
 )
 
-var errNoReply = errors.New("the text is no reply of FTP")
+var (
+	errNoReply   = errors.New("the text is no reply of FTP")
+	errLongReply = fmt.Errorf("the reply is longer than %d bytes", longestReply)
+)
 
 // Reply returns the next reply with all its lines (RFC 959, 4.2). After an error, the connection is of no further use.
 func (r *Reader) Reply() (Reply, error) {
-	const codeLength = 3
 	var text []byte
+	r.consumed = 0
 	for lineStart := 0; len(text) < longestReply; {
 		longer, err := r.appendLine(text, longestReply)
 		text = withoutOptions(longer)
@@ -99,8 +114,12 @@ func (r *Reader) Reply() (Reply, error) {
 		}
 		lineStart = len(text)
 	}
-	return Lost, fmt.Errorf("the reply is longer than %d bytes", longestReply)
+	return Lost, errLongReply
 }
+
+// ReplyMayContinue reports whether the last reply may have ended at a line break within a file's name. The rest of the
+// server's line has then either arrived too, or was split off because the line is long.
+func (r *Reader) ReplyMayContinue() bool { return r.HasMore() || r.consumed > longestUnsplit }
 
 // Directories returns the arguments of CWD that may lead to the path in a reply to PWD (RFC 959, appendix II). Most paths have only
 // one spelling. But Pure-FTPd does not double quotes, and the byte 0xFF is doubled in vsftpd's replies and in ProFTPD's commands.

@@ -65,6 +65,29 @@ func TestReplies(t *testing.T) {
 	}
 }
 
+// FuzzFence checks that no text gets past a fence, and that the client receives the text as one reply.
+func FuzzFence(f *testing.F) {
+	const fence Fence = 0x9e3779b97f4a7c15
+	answer := strings.NewReplacer("NOOP", "200 OK", "SYST", "215 UNIX").Replace
+	for _, rest := range []string{"", "213\r\n227 a\n213 End.", "200 OK\r\n215 UNIX", `b" is the directory`, answer((fence ^ 1).String())} {
+		f.Add(rest)
+	}
+	f.Fuzz(func(t *testing.T, rest string) {
+		rest += "\r\n"
+		r := NewReader(strings.NewReader(rest + answer(fence.String()) + "\r\n250 Next.\r\n"))
+		got, err := r.UpToFence(fence)
+		if next, _ := r.Reply(); got != rest || err != nil || next != "250 Next." {
+			t.Fatalf("%q (%v) precedes the fence, and %q follows it", got, err, next)
+		}
+		for _, first := range []Reply{"213", "213 a", "213-a\r\n213 b"} {
+			whole := first.Extend(rest)
+			if got := readAll(strings.NewReader(string(whole)+"\r\n"), (*Reader).Reply); !slices.Equal(got, []Reply{whole}) {
+				t.Errorf("a client reads %q as %q", whole, got)
+			}
+		}
+	})
+}
+
 func TestAddresses(t *testing.T) {
 	for line, want := range map[string]string{
 		"PORT 192,0,2,1,156,64": "192.0.2.1:40000", "EPRT |2|2001:db8::1|40000|": "[2001:db8::1]:40000",

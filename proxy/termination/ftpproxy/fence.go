@@ -1,0 +1,47 @@
+package ftpproxy
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+// This file finds the true end of a reply. Servers copy the names of files into their replies without escaping them, so a name can
+// look like the reply's last line, and further names like the replies to later commands. A forged reply to PASV would lead the
+// gateway to another program on the server, and a forged refusal of a write would make a server stale.
+
+// namelessVerbs are the commands whose replies contain no names. Two replies may follow NOOP, see allowsCR and endOfTransfer.
+var namelessVerbs = []string{"NOOP", "FEAT", "HELP", "QUIT"}
+
+// needsFence reports whether a reply that the leg has just received may have more lines.
+func (l *leg) needsFence(reply wire.Reply) bool {
+	switch {
+	case l.owesReply, !l.isLoggedIn, slices.Contains(namelessVerbs, l.lastVerb):
+		return false
+	case reply.IsMultiline() && !reply.Has("226"): // a server may pause after any line. Pure-FTPd's 226 only has statistics
+		return true
+	}
+	return l.control.reader.ReplyMayContinue()
+}
+
+// readUpToFence returns the whole reply that begins with first. If the fence fails, first is still valid, and the session learns of
+// the connection's end at its next read, as if the server had closed the connection after its reply.
+func (l *leg) readUpToFence(first wire.Reply) wire.Reply {
+	fence := wire.Fence(rand.Uint64()) // this generator cannot be predicted
+	l.control.send(fence.String())
+	_ = l.control.SetReadDeadline(time.Now().Add(l.service.LagLimit())) // it fails only if the socket is closed
+	rest, err := l.control.reader.UpToFence(fence)
+	_ = l.control.SetReadDeadline(time.Time{})
+	if err == nil {
+		return first.Extend(rest)
+	}
+	last := readResult[wire.Reply]{err: err}
+	if farewell, _ := wire.NewReader(strings.NewReader(rest)).Reply(); farewell.AnnouncesClose() {
+		last.message = farewell
+	}
+	l.control.end(last)
+	return first
+}

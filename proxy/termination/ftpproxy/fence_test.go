@@ -1,0 +1,88 @@
+package ftpproxy
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"sttcp/proxy/termination/ftpproxy/wire"
+)
+
+// Each reply has a name that ends it early. The further lines pass for the replies to PASV and STOR, or for a refusal.
+func TestNamesDoNotPassForReplies(t *testing.T) {
+	other := listen() // another program on the servers
+	t.Cleanup(func() { other.Close() })
+	port := wire.PassiveReply(wire.Command{}, other.Addr().(*net.TCPAddr).AddrPort())
+	for _, forged := range []string{string(port) + "\r\n150 x\r\n226 x", "550 x", "421 x", "x"} {
+		for name, c := range map[string]struct {
+			command, code string
+			reply         any
+		}{
+			"slow listing":  {"STAT d", "213", splitReply{"213-STAT\r\n213 x", forged + "\r\n213 End."}},
+			"facts":         {"MLST", "250", splitReply{"250-Start of /d\n250 x", forged + "\r\n250 End."}},
+			"error":         {"SIZE l", "550", "550 /d\r\n" + forged + ": not a file"},
+			"write":         {"MKD l/e", "257", "257 \"/d\n" + forged + "/e\" created"},
+			"two segments":  {"PWD", "257", splitReply{"257 \"/" + strings.Repeat("d", 500), forged + "\""}},
+			"padded by CRs": {"PWD", "257", splitReply{"257 \"/" + strings.Repeat("\r", 500), forged + "\""}},
+		} {
+			t.Run(fmt.Sprintf("%s/%.3s", name, forged), func(t *testing.T) {
+				u := newFixture(t).logIn()
+				u.servers[0].faults.Store(wire.ParseCommand(c.command).Verb, c.reply)
+				reply := u.talk(c.command, c.code)
+				if lines := strings.Split(forged, "\r\n"); !strings.Contains(string(reply), lines[len(lines)-1]) {
+					t.Fatalf("the client has received only %.99q", reply)
+				}
+				u.store("abc")
+				u.check("abc", 0, 1)
+			})
+		}
+	}
+}
+
+// The gateway itself asks for the directory in a write, where the loss of a leg would make the server stale.
+func TestNameInWriteCostsNoServer(t *testing.T) {
+	u := newFixture(t).logIn()
+	u.talk("CWD d", "200")
+	u.servers[0].faults.Store("PWD", "257 \"/d\r\n421 x\" is the directory")
+	u.store("abc")
+	u.check("abc", 0, 1)
+}
+
+// The server accepts no second login, as with a one-time password.
+func TestListingKeepsTheSession(t *testing.T) {
+	for _, refused := range []string{"NOOP", "SYST"} {
+		t.Run(refused, func(t *testing.T) {
+			const listing = "213-STAT\r\n-rw-r--r-- f\r\n213 End."
+			u := newFixture(t).logIn()
+			u.store("abc")
+			u.atBoth("PASS", "530")
+			u.atBoth(refused, "550 Permission denied.")
+			u.atBoth("STAT", listing)
+			data := u.dial(1, u.passive())
+			if got := u.talk("REST 3", "350", "RNFR e", "350", "STAT d", "213"); got != listing {
+				t.Errorf("the listing is %q", got)
+			}
+			u.talk("RNTO g", "200", "STOR f", "150")
+			u.finish(data, "def")
+			u.check("abcdef", 0, 1)
+		})
+	}
+}
+
+func TestServerThatRefusesTheFenceGetsNewLeg(t *testing.T) {
+	b := newFixture(t)
+	b.lagLimit = time.Second
+	b.atBoth("NOOP", "550")
+	b.atBoth("SYST", "550")
+	b.atBoth("STAT", splitReply{"213-STAT\r\n213 x", "550 x"})
+	b.logIn().talk("STAT d", "213", "PWD", "257")
+}
+
+// A server that ends a line at CR replies twice to the gateway's question about that.
+func TestSecondReplyToCRIsNoticed(t *testing.T) {
+	u := newFixture(t).logIn()
+	u.atBoth("", "200\r\n200") // the server's parser has no verb for such a line
+	u.talk("DELE a\rb", "500")
+}

@@ -1,0 +1,89 @@
+package wire
+
+import (
+	"bytes"
+	"regexp"
+	"strings"
+)
+
+// fenceLength is the number of commands in a Fence: the first command, and one for each bit.
+const fenceLength = 1 + 64
+
+// Fence is a random sequence of NOOP and SYST. No user can foresee the codes of their replies, so these replies mark the true end of
+// the reply before them. A bit is set where a command differs from the previous command. So it does not matter which codes a
+// server uses, or whether it refuses one of the two commands.
+type Fence uint64
+
+// String returns the fence's commands without the last line break.
+func (f Fence) String() string {
+	command, other := "NOOP", "SYST"
+	lines := []string{command}
+	for bit := Fence(1) << 63; bit != 0; bit >>= 1 {
+		if f&bit != 0 {
+			command, other = other, command
+		}
+		lines = append(lines, command)
+	}
+	return strings.Join(lines, "\r\n")
+}
+
+// lastLine matches a line that a client may take for the last line of a reply.
+var lastLine = regexp.MustCompile(`^\d\d\d[\x00- ]`)
+
+// UpToFence consumes the replies to a fence, and returns the text before them. After an error, it returns the text so far, and the
+// connection is of no further use.
+func (r *Reader) UpToFence(fence Fence) (string, error) {
+	var (
+		text, code []byte
+		seen       Fence
+		starts     []int // of the latest last lines
+	)
+	for len(text) < longestReply {
+		start := len(text)
+		var err error
+		if text, err = r.appendLine(text, longestReply); err != nil {
+			return string(text), err
+		}
+		line := text[start:]
+		if !lastLine.Match(line) {
+			continue
+		}
+		seen <<= 1
+		if !bytes.Equal(line[:codeLength], code) {
+			seen |= 1
+		}
+		code = line[:codeLength]
+		starts = append(starts[max(len(starts)+1-fenceLength, 0):], start)
+		if seen == fence && len(starts) == fenceLength {
+			return string(text[:starts[0]]), nil
+		}
+	}
+	return string(text), errLongReply
+}
+
+// Extend returns the reply with the text that has followed its apparent end. It indents the lines at which a client would end the
+// reply (RFC 959, 4.2).
+func (r Reply) Extend(rest string) Reply {
+	if strings.Trim(rest, "\r\n") == "" {
+		return r
+	}
+	code := string(r[:codeLength])
+	var whole strings.Builder
+	line := ""
+	for next := range strings.Lines(code + "-" + string(r[min(len(r), codeLength+1):]) + "\r\n" + rest) {
+		whole.WriteString(indent(line))
+		line = next
+	}
+	if !strings.HasPrefix(line, code+" ") {
+		whole.WriteString(indent(line))
+		line = code + " End."
+	}
+	return Reply(whole.String() + strings.TrimRight(line, "\r\n"))
+}
+
+func indent(line string) string {
+	if lastLine.MatchString(line) {
+		return " " + line
+	}
+	return line
+}

@@ -183,6 +183,26 @@ func TestCertificateCannotBeEvaded(t *testing.T) {
 	b.connect().talk("", "220", "FEAT", "211", "USER alice", "534", "AUTH TLS", "234")
 }
 
+// A line that grew beyond a server's limit could end in another command.
+func TestSecurityCommandKeepsItsLength(t *testing.T) {
+	u := newFixture(t).connect()
+	u.talk("", "220", "AUTH TLS", "234")
+	u.startTLS()
+	line := "PBSZ " + strings.Repeat("\xe4", 2000)
+	if u.talk(line, "2"); !u.servers[0].hasSeen(line) {
+		t.Error("the server has received another line")
+	}
+}
+
+// A server may read any argument as a number.
+func TestNoBreakSpaceIsValueOfSetting(t *testing.T) {
+	const setting = "SITE UMASK \u00a0"
+	u := newFixture(t).logIn()
+	if u.talk(setting, "200", "DELE f", "200"); !u.servers[1].hasSeen(setting) {
+		t.Error("only the primary has the setting")
+	}
+}
+
 func TestWritesFollowRenamedDirectory(t *testing.T) {
 	u := newFixture(t).logIn()
 	u.talk("CWD d", "200")

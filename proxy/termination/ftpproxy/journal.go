@@ -2,8 +2,8 @@ package ftpproxy
 
 import (
 	"slices"
-	"strings"
 
+	"sttcp/proxy/support/ascii"
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
@@ -28,7 +28,7 @@ func (j *commandJournal) hasRoomFor(c wire.Command) bool {
 
 // keep adds a command, or replaces the former value of its setting. SITE UMASK without a value only asks for the value.
 func (j *commandJournal) keep(c wire.Command) {
-	isQuestion := c.Verb == "SITE" && len(strings.Fields(c.Argument)) == 1
+	isQuestion := c.Verb == "SITE" && len(ascii.Fields(c.Argument)) == 1
 	switch i := j.indexOf(c); {
 	case isQuestion:
 	case i >= 0:

@@ -4,8 +4,8 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"slices"
-	"strings"
 
+	"sttcp/proxy/support/ascii"
 	"sttcp/proxy/termination/ftpproxy/wire"
 	"sttcp/proxy/termination/tlsproxy"
 )
@@ -17,7 +17,7 @@ var authTLS = wire.Command{Verb: "AUTH", Argument: "TLS"}
 
 // secure executes AUTH, PBSZ and PROT (RFC 4217).
 func (s *session) secure(c wire.Command) wire.Reply {
-	c.Argument = strings.ToUpper(c.Argument)
+	c.Argument = ascii.ToUpper(c.Argument)
 	switch {
 	case s.keys == nil:
 		return "502 The gateway has no certificate."

@@ -8,6 +8,8 @@ import (
 	"io"
 	"regexp"
 	"strings"
+
+	"sttcp/proxy/support/ascii"
 )
 
 // LongestCommand is the length of the longest command in bytes, with its line break. It is below the limits of the common
@@ -36,9 +38,8 @@ func (c Command) Subcommand() string {
 
 // cutWord returns the first word of a text, and what follows the space after that word.
 func cutWord(text string) (word, rest string) {
-	const spaces = " \t\v\f\r"
-	text = strings.TrimLeft(text, spaces)
-	if i := strings.IndexAny(text, spaces); i >= 0 {
+	text = strings.TrimLeft(text, ascii.Spaces)
+	if i := strings.IndexAny(text, ascii.Spaces); i >= 0 {
 		return text[:i], text[i+1:]
 	}
 	return text, ""

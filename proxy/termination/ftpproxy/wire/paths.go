@@ -5,6 +5,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"sttcp/proxy/support/ascii"
 )
 
 // Name returns the command's verb, and after SITE also its subcommand.
@@ -28,7 +30,7 @@ func (c Command) Paths() []string {
 		return []string{afterTwoWords}
 	}
 	if c.Verb == "SITE" {
-		return append(strings.Fields(afterOneWord), afterOneWord, afterTwoWords)
+		return append(ascii.Fields(afterOneWord), afterOneWord, afterTwoWords)
 	}
 	return []string{c.Argument}
 }

@@ -128,6 +128,12 @@ func TestElements(t *testing.T) {
 	}
 }
 
+func TestNoBreakSpaceBelongsToPath(t *testing.T) {
+	if got := ParseCommand("SITE SYMLINK a\u00a0b c").Paths(); !slices.Contains(got, "a\u00a0b") {
+		t.Errorf("the paths are %q", got)
+	}
+}
+
 func TestFeatures(t *testing.T) {
 	if got := Features("211-Features:\r\n AUTH SSL\r\n CCC\r\n SIZE\r\n211 End", false); got != "211-Features:\r\n SIZE\r\n211 End" {
 		t.Errorf("without TLS: %q", got)

@@ -31,9 +31,10 @@ func (l *leg) needsFence(reply wire.Reply) bool {
 // the connection's end at its next read, as if the server had closed the connection after its reply.
 func (l *leg) readUpToFence(first wire.Reply) wire.Reply {
 	fence := wire.Fence(rand.Uint64()) // this generator cannot be predicted
-	l.control.send(fence.String())
-	_ = l.control.SetReadDeadline(time.Now().Add(l.service.LagLimit())) // it fails only if the socket is closed
-	rest, err := l.control.reader.UpToFence(fence)
+	rest, err := l.control.reader.UpToFence(fence, func(line string) {
+		l.control.send(line)
+		_ = l.control.SetReadDeadline(time.Now().Add(l.service.LagLimit())) // it fails only if the socket is closed
+	})
 	_ = l.control.SetReadDeadline(time.Time{})
 	if err == nil {
 		return first.Extend(rest)

@@ -14,8 +14,7 @@ const fenceLength = 1 + 64
 // server uses, or whether it refuses one of the two commands.
 type Fence uint64
 
-// String returns the fence's commands without the last line break.
-func (f Fence) String() string {
+func (f Fence) commands() []string {
 	command, other := "NOOP", "SYST"
 	lines := []string{command}
 	for bit := Fence(1) << 63; bit != 0; bit >>= 1 {
@@ -24,15 +23,25 @@ func (f Fence) String() string {
 		}
 		lines = append(lines, command)
 	}
-	return strings.Join(lines, "\r\n")
+	return lines
 }
 
 // lastLine matches a line that a client may take for the last line of a reply.
 var lastLine = regexp.MustCompile(`^\d\d\d[\x00- ]`)
 
-// UpToFence consumes the replies to a fence, and returns the text before them. After an error, it returns the text so far, and the
+// UpToFence sends a fence, consumes its replies, and returns the text before them. After an error, it returns the text so far, and the
 // connection is of no further use.
-func (r *Reader) UpToFence(fence Fence) (string, error) {
+//
+// Each command waits for what looks like the reply to the previous command, because a server need not accept pipelined commands.
+func (r *Reader) UpToFence(fence Fence, send func(line string)) (string, error) {
+	unsent := fence.commands()
+	sendNext := func() {
+		if len(unsent) > 0 {
+			send(unsent[0])
+			unsent = unsent[1:]
+		}
+	}
+	sendNext()
 	var (
 		text, code []byte
 		seen       Fence
@@ -57,6 +66,7 @@ func (r *Reader) UpToFence(fence Fence) (string, error) {
 		if seen == fence && len(starts) == fenceLength {
 			return string(text[:starts[0]]), nil
 		}
+		sendNext()
 	}
 	return string(text), errLongReply
 }

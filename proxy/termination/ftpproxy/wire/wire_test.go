@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"io"
 	"net/netip"
 	"slices"
@@ -65,17 +66,34 @@ func TestReplies(t *testing.T) {
 	}
 }
 
+// A simple server reads one command at a time, and discards whatever has arrived with that command.
+func TestFenceIsNotPipelined(t *testing.T) {
+	var replies bytes.Buffer
+	r := NewReader(&replies)
+	rest, err := r.UpToFence(0x9e3779b97f4a7c15, func(line string) {
+		if replies.Len() > 0 || r.HasMore() {
+			t.Fatal("a command does not wait for the previous reply")
+		}
+		replies.WriteString(map[string]string{"NOOP": "200 OK\r\n", "SYST": "215 UNIX\r\n"}[line])
+	})
+	if rest != "" || err != nil {
+		t.Errorf("%q (%v) precedes the fence", rest, err)
+	}
+}
+
 // FuzzFence checks that no text gets past a fence, and that the client receives the text as one reply.
 func FuzzFence(f *testing.F) {
 	const fence Fence = 0x9e3779b97f4a7c15
-	answer := strings.NewReplacer("NOOP", "200 OK", "SYST", "215 UNIX").Replace
-	for _, rest := range []string{"", "213\r\n227 a\n213 End.", "200 OK\r\n215 UNIX", `b" is the directory`, answer((fence ^ 1).String())} {
+	answer := func(fence Fence) string {
+		return strings.NewReplacer("NOOP", "200 OK", "SYST", "215 UNIX").Replace(strings.Join(fence.commands(), "\r\n"))
+	}
+	for _, rest := range []string{"", "213\r\n227 a\n213 End.", "200 OK\r\n215 UNIX", `b" is the directory`, answer(fence ^ 1)} {
 		f.Add(rest)
 	}
 	f.Fuzz(func(t *testing.T, rest string) {
 		rest += "\r\n"
-		r := NewReader(strings.NewReader(rest + answer(fence.String()) + "\r\n250 Next.\r\n"))
-		got, err := r.UpToFence(fence)
+		r := NewReader(strings.NewReader(rest + answer(fence) + "\r\n250 Next.\r\n"))
+		got, err := r.UpToFence(fence, func(string) {})
 		if next, _ := r.Reply(); got != rest || err != nil || next != "250 Next." {
 			t.Fatalf("%q (%v) precedes the fence, and %q follows it", got, err, next)
 		}

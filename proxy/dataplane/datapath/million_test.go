@@ -84,7 +84,7 @@ func syntheticClient(n int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 80, byte(n >> 23), byte(n >> 15)}), uint16(1<<15|n))
 }
 
-// send passes a segment with 0 or 1 bytes of payload to the data plane. The data plane does not read its TCP checksum.
+// send passes a segment with 0 or 1 bytes of payload to the data plane.
 func (p *packetFixture) send(from, to netip.AddrPort, flags uint8, seq, ack uint32, payload int) error {
 	frame := p.frame[:ethernetHeader+40+payload]
 	ip, tcp := frame[ethernetHeader:], frame[ethernetHeader+20:]
@@ -96,6 +96,9 @@ func (p *packetFixture) send(from, to netip.AddrPort, flags uint8, seq, ack uint
 	binary.BigEndian.PutUint32(tcp, uint32(from.Port())<<16|uint32(to.Port()))
 	binary.BigEndian.PutUint64(tcp[4:], uint64(seq)<<32|uint64(ack))
 	tcp[12], tcp[13], tcp[14] = 5<<4, flags, 0xff
+	clear(tcp[16:18])
+	pseudoHeader := slices.Concat(ip[12:20], []byte{0, unix.IPPROTO_TCP, 0, byte(len(tcp))})
+	binary.BigEndian.PutUint16(tcp[16:], relay.Checksum(append(pseudoHeader, tcp...)))
 	if flags == flagSYN {
 		_, err := p.objs.Plane.Run(&ebpf.RunOptions{Data: frame, Context: [3]uint32{2: admittedMark}}) // struct __sk_buff up to its mark
 		return err

@@ -13,7 +13,6 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 	"github.com/vishvananda/netlink"
-	"golang.org/x/net/ipv6"
 	"golang.org/x/sys/unix"
 
 	netlab "sttcp/e2e/harness/lab"
@@ -150,8 +149,14 @@ func TestRouterCountsDrops(t *testing.T) {
 	t.Parallel()
 	const service = 1 // for IPv6
 	for reason, cause := range map[string]func(*testing.T, *lab, *Datapath, net.Conn){
-		"expired": func(t *testing.T, _ *lab, _ *Datapath, c net.Conn) {
-			labtest.Must(t, ipv6.NewConn(c).SetHopLimit(0))
+		"expired": func(t *testing.T, l *lab, _ *Datapath, _ net.Conn) {
+			l.client.run(t, "sysctl -w net.ipv4.ip_default_ttl=160")
+			l.client.do(t, func() error {
+				if _, err := net.Dial("tcp", netip.AddrPortFrom(vip4, port).String()); !errors.Is(err, unix.ECONNREFUSED) {
+					return fmt.Errorf("a SYN that seems to circulate has the result %w", err)
+				}
+				return nil
+			})
 		},
 		"moving": func(_ *testing.T, _ *lab, d *Datapath, _ net.Conn) { d.Roles.Pause(service, math.MaxInt64) },
 		"no_lease": func(t *testing.T, _ *lab, d *Datapath, _ net.Conn) {

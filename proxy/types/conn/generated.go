@@ -109,7 +109,7 @@ const (
 	DropLocked       DropReason = 12 // another CPU has held the connection's lock for too long
 	DropNoRoute      DropReason = 13
 	DropTooBig       DropReason = 14 // for the MTU of its route
-	DropExpired      DropReason = 15 // TTL or hop limit is 0
+	DropExpired      DropReason = 15 // the TTL of a SYN shows that it circulates between gateways
 	DropServerFull   DropReason = 16 // the servers have maxconn legs
 	DropServiceFull  DropReason = 17 // the service has maxconn connections
 	DropClientFull   DropReason = 18 // the client's address has maxconn_per_client connections

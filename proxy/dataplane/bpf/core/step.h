@@ -203,7 +203,7 @@ enum drop_reason {
 	DROP_LOCKED, /* another CPU has held the connection's lock for too long */
 	DROP_NO_ROUTE,
 	DROP_TOO_BIG,       /* for the MTU of its route */
-	DROP_EXPIRED,       /* TTL or hop limit is 0 */
+	DROP_EXPIRED,       /* the TTL of a SYN shows that it circulates between gateways */
 	DROP_SERVER_FULL,   /* the servers have maxconn legs */
 	DROP_SERVICE_FULL,  /* the service has maxconn connections */
 	DROP_CLIENT_FULL,   /* the client's address has maxconn_per_client connections */
@@ -338,6 +338,9 @@ INLINE __u32 segment_end(const struct segment *in) { return in->seq + in->len + 
 INLINE __u32 http_lengths_end(const struct step *s) { return s->in.seq + s->http_lengths.head + s->http_lengths.body; }
 
 INLINE bool is_syn(const struct segment *in) { return (in->flags & (TCP_SYN | TCP_ACK)) == TCP_SYN; }
+
+/* is_ack reports whether a segment has the flags of an established connection. It may have payload or a FIN too. */
+INLINE bool is_ack(const struct segment *in) { return (in->flags & (TCP_SYN | TCP_RST | TCP_ACK)) == TCP_ACK; }
 
 /* The kinds of input that the handlers of the phases tell apart. */
 enum input {

@@ -230,18 +230,32 @@ __noinline int sum_payload(struct __sk_buff *skb, const struct packet *packet, _
 	return checksum_fold(piece->sum);
 }
 
+/* is_offloaded reports whether a device will fill in the packet's TCP checksum (CHECKSUM_PARTIAL). No helper tells that. But for such
+ * a packet, bpf_l4_csum_replace() ignores a change that does not concern the pseudo-header. */
+static __always_inline bool is_offloaded(struct __sk_buff *skb, const struct packet *packet)
+{
+	__u32 at = packet->link + packet->ip_len + TCP_CHECK;
+	__u16 original = packet->tcp[4], changed;
+
+	if (bpf_l4_csum_replace(skb, at, 0, 1, 0) || bpf_skb_load_bytes(skb, at, &changed, sizeof(changed)))
+		return false;
+	if (changed != original)
+		bpf_skb_store_bytes(skb, at, &original, sizeof(original), 0);
+	return changed == original;
+}
+
 /* is_damaged reports whether the packet's TCP checksum is wrong. The receiver would drop such a packet anyway. But its
  * corrupt bytes must not enter the store or a digest, nor reach the daemon, which might send them on with a valid checksum.
  *
  * Most packets need no computation: either the network device has verified the checksum, or a device will fill it in later
- * (offload). In the second case, the field contains only the sum of the pseudo-header. */
+ * (offload). In the second case, the field contains only the sum of the pseudo-header, which a client can imitate. */
 __noinline int is_damaged(struct __sk_buff *skb, const struct packet *packet)
 {
 	if (!packet || skb->gso_size || bpf_csum_level(skb, BPF_CSUM_LEVEL_QUERY) >= 0)
 		return 0;
 	__u32 pseudo = sum_pseudo(&packet->tuple, packet->tcp_len + packet->payload);
 
-	if ((__u16)packet->tcp[4] == fold16(pseudo))
+	if ((__u16)packet->tcp[4] == fold16(pseudo) && is_offloaded(skb, packet))
 		return 0;
 	__u64 payload = (__u32)sum_payload(skb, packet, 0);
 

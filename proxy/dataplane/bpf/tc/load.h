@@ -398,9 +398,7 @@ static __always_inline __u8 http_lengths_of(const struct entry *e)
 
 static __always_inline bool may_complete_handshake(const struct workspace *w, const struct entry *e)
 {
-	bool is_ack = w->from == CLIENT && (w->step.in.flags & (TCP_SYN | TCP_RST | TCP_ACK)) == TCP_ACK;
-
-	return is_ack && is_conn_open(&e->conn) && is_half_open(e);
+	return w->from == CLIENT && is_ack(&w->step.in) && is_conn_open(&e->conn) && is_half_open(e);
 }
 
 /* reserve_joining_leg is the part of reserve_room() for COMMAND_JOIN. Only the joining server's limit applies. */

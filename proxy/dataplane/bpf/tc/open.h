@@ -387,11 +387,10 @@ __noinline int socket_state(struct __sk_buff *skb, const struct packet *p)
 static __always_inline bool is_stray(struct __sk_buff *skb, const struct packet *p, const struct segment *in)
 {
 	bool is_for_leg_port = bpf_ntohs(p->tuple.dport) - first_port < ports;
-	bool is_ack = (in->flags & (TCP_SYN | TCP_RST | TCP_ACK)) == TCP_ACK;
 
 	if (is_address(&p->tuple.dst, LEG_SOURCE))
 		return true;
-	if (!is_for_leg_port || !is_ack)
+	if (!is_for_leg_port || !is_ack(in))
 		return false;
 	return bpf_map_lookup_elem(&addresses, &p->tuple.dst) && socket_state(skb, p) == NO_SOCKET;
 }
@@ -631,7 +630,7 @@ static __noinline struct entry *new_connection(struct __sk_buff *skb, struct wor
 		service = admitted_service(skb, w, set, action);
 	if (!service)
 		return 0;
-	w->refusal = pick_legs(w, service, set);
+	w->refusal = has_looped(&w->packet) ? DROP_EXPIRED : pick_legs(w, service, set);
 	e = w->refusal ? 0 : open_connection(skb, w, service, set);
 	if (!e) {
 		drop_packet(w->refusal);

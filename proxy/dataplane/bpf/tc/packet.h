@@ -16,7 +16,8 @@
 
 #define TCP_WORDS 5 /* length of a TCP header without options, in 32-bit words */
 #define TCP_WORDS_MAX 15
-#define TCP_CHECK 16 /* offset of the checksum in the TCP header */
+#define TCP_CHECK 16  /* offset of the checksum in the TCP header */
+#define MAX_WSCALE 14 /* a larger window scale counts as this one: RFC 7323, 2.3 */
 
 #define OWN_PAYLOAD 128 /* maximum number of payload bytes that the data plane itself can add; a power of two */
 
@@ -147,7 +148,7 @@ __noinline int read_option(struct packet *p, struct segment *in, __u32 i)
 		in->mss = option_byte(p, i + 2) << 8 | option_byte(p, i + 3);
 	} else if (kind == 3 && len == 3) {
 		in->options |= OPT_WSCALE;
-		in->wscale = option_byte(p, i + 2);
+		in->wscale = min64(option_byte(p, i + 2), MAX_WSCALE);
 	} else if (kind == 4 && len == 2) {
 		in->options |= OPT_SACK_OK;
 	} else if (kind == 8 && len == 10) {

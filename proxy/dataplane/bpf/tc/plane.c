@@ -268,10 +268,11 @@ __noinline int run_step(struct __sk_buff *skb, struct workspace *w, struct entry
 	if (!w || !e || !set)
 		return 0;
 	struct step *s = &w->step;
-	bool has_payload = s->in.len && s->origin == ORIGIN_WIRE;
 	bool may_be_proven = w->from < LEGS && (s->policy.stateful || has_twin(&e->conn));
+	bool is_read = s->in.len && (may_be_proven || s->policy.has_session);
 
-	if (has_payload && (may_be_proven || s->policy.has_session) && is_damaged(skb, &w->packet))
+	/* The core must not act on a client's segment that the servers would drop, such as a RST with a wrong checksum (P9). */
+	if (s->origin == ORIGIN_WIRE && (w->from == CLIENT || is_read) && is_damaged(skb, &w->packet))
 		return 0;
 	if (w->from == CLIENT && s->in.flags & TCP_SYN)
 		limit_options(e, &s->in, set);

@@ -252,6 +252,17 @@ func TestNoUncountedRequestAfterTakeover(t *testing.T) {
 	}
 }
 
+// Another client's "packet too big" has lowered the MSS in the SYN-ACK. Only the health checks know the MSS of the server's link.
+func TestJoinUsesMSSOfHealthChecks(t *testing.T) {
+	for mss, want := range map[uint16]conn.JoinState{1460: conn.JoinReplaying, 1400: conn.JoinUnsuitable, 0: conn.JoinUnsuitable} {
+		d := newSolePacketTest(t)
+		d.order(conn.Command{Kind: conn.CommandJoin, Attempt: 1, Leg: leg1, MSS: mss})
+		if d.connect(optMSS|optSACK, 536); d.phase() != want {
+			t.Errorf("the health checks show an MSS of %d, and the join is in phase %d", mss, d.phase())
+		}
+	}
+}
+
 // A server that has answered the SYN, and has refused it later, has no say in the client's MSS.
 func TestRefusedLegLeavesNoMSS(t *testing.T) {
 	d := &packetTest{t: t}

@@ -1,6 +1,7 @@
 package resume
 
 import (
+	"strings"
 	"testing"
 
 	"sttcp/e2e/harness/lab"
@@ -64,4 +65,39 @@ func TestDrainWaitsForConnectionThatSuitsNoOtherServer(t *testing.T) {
 	s.WaitFinding(status.OptionsDiffer, other.Name)
 	checkDrainWaits(s.World, own)
 	s.order(c)
+}
+
+// The servers remember a narrow path to the virtual IP after one client's "packet too big", and announce a smaller MSS from then on.
+// Their links are as wide as before, so the other clients' connections can still move.
+func TestNarrowPathOfAnotherClient(t *testing.T) {
+	t.Parallel()
+	for name, ipv6 := range map[string]bool{"IPv4": false, "IPv6": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newStore(t, rig.Service{IPv6: ipv6})
+			vip := world.VIP(ipv6)
+			c := s.Dial(vip, 80)
+			own := s.order(c)
+			other := s.Lab.Host(rig.OtherServer(own))
+
+			_, err := rig.StartTestServer(s.Ctx, other, 9000)
+			s.Must(err)
+			s.config.Services = append(s.config.Services, rig.Service{Name: "bulk", Ports: "9000", IPv6: ipv6, Servers: []string{other.Name}, Extra: "legs: 1"})
+			s.Reload(s.config)
+			s.Must(s.Lab.Host("router").IP("route replace %v dev eth1 mtu lock 1300", world.LocalAddress(c)))
+			tunnelled := s.Dial(vip, 9000)
+			s.Must(tunnelled.Ask("say "+strings.Repeat("x", 1400), strings.Repeat("x", 1400)))
+			if route, err := other.Run(s.Ctx, "ip", "route", "get", vip.String()); !strings.Contains(route, "mtu 1300") {
+				t.Fatalf("the server's route is %s (%v)", route, err)
+			}
+
+			s.Must(s.Gateway.Restart(), s.Gateway.WaitUp(s.Ctx)) // the new daemon has never seen the larger MSS
+			s.order(c)
+			s.AwaitStatusOf(c, "the protection", func(c status.Connection) bool { return c.Protected })
+			s.Operate("server", "drain", "svc/"+own)
+			if got := s.order(c); got != other.Name {
+				t.Errorf("%s serves the connection, want %s", got, other.Name)
+			}
+		})
+	}
 }

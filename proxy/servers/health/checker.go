@@ -98,13 +98,20 @@ type target struct {
 	requested chan struct{}                   // signals that CheckNow was called
 	answers   atomic.Int64                    // consecutive regular requests that have passed at addr, without a failed check between them
 	askedAt   time.Time                       // beginning of the last request; owned by the server's goroutine
+	mss       mssCheck                        // owned by the server's goroutine
 	Schedule                                  // owned by the server's goroutine while that runs
 }
 
 // check runs one check of the server, and learns its TCP options.
 func (t *target) check(ctx context.Context, cfg Config) (captured string, err error) {
-	cfg.onConnect = t.learnOptions
-	return check(ctx, cfg, *t.addr.Load())
+	var shown handshake
+	cfg.onConnect = shown.read
+	addr := *t.addr.Load()
+	captured, err = check(ctx, cfg, addr)
+	if shown.options.IsKnown() {
+		t.options.Store(&conn.TCPOptions{MSS: t.mss.linkMSS(ctx, addr, shown), Flags: shown.options.Flags})
+	}
+	return captured, err
 }
 
 // New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is

@@ -1,8 +1,11 @@
 package health
 
 import (
+	"context"
 	"math"
 	"net"
+	"net/netip"
+	"time"
 
 	"sttcp/proxy/types/conn"
 )
@@ -24,21 +27,58 @@ func (m *Monitor) TCPOptions(server int) conn.TCPOptions {
 	return *m.checker.targets[server].options.Load()
 }
 
-// learnOptions records the options of a new connection to the server.
-func (t *target) learnOptions(socket *net.TCPConn) {
+// The limits of the handshakes that verify a small MSS. They are low, because a check's result waits for such a handshake, and a
+// server's firewall may drop them all.
+const (
+	secondHandshakeTimeout = 250 * time.Millisecond
+	maxSecondHandshakes    = 3
+)
+
+// handshake is what the TCP handshake of a check has shown. The zero value means that it has shown nothing.
+type handshake struct {
+	options     conn.TCPOptions
+	hasSmallMSS bool // the server has announced a smaller MSS than this host has
+}
+
+func (h *handshake) read(socket *net.TCPConn) {
 	info := infoOf(socket)
 	if info.Snd_mss == 0 {
 		return // the next check tries again
 	}
-	var options conn.TCPOptions
 	mss := info.Snd_mss
 	if info.Options&infoTimestamps != 0 {
-		options.Flags |= conn.OptTs
+		h.options.Flags |= conn.OptTs
 		mss += timestampsSize
 	}
 	if info.Options&infoSACK != 0 {
-		options.Flags |= conn.OptSackOk
+		h.options.Flags |= conn.OptSackOk
 	}
-	options.MSS = uint16(min(mss, math.MaxUint16))
-	t.options.Store(&options)
+	h.options.MSS = uint16(min(mss, math.MaxUint16))
+	h.hasSmallMSS = info.Snd_mss < info.Advmss
+}
+
+// mssCheck finds the MSS of a server's link.
+//
+// A check comes from the address that all clients share. After one client's "packet too big", a server remembers a narrow path to
+// that address, and announces a smaller MSS (RFC 1191), although it can still receive large segments. So a small MSS is verified by
+// a second handshake from the host's own address. If the server does not reply to that address, the small MSS counts.
+type mssCheck struct {
+	addr      netip.AddrPort
+	announced uint16 // in the last handshake of a check
+	verified  uint16 // in the second handshake; 0: none has succeeded
+	attempts  int
+}
+
+// linkMSS returns the MSS of the link of the server whose check has shown first.
+func (m *mssCheck) linkMSS(ctx context.Context, addr netip.AddrPort, first handshake) uint16 {
+	if m.addr != addr || m.announced != first.options.MSS {
+		*m = mssCheck{addr: addr, announced: first.options.MSS}
+	}
+	if first.hasSmallMSS && m.verified == 0 && m.attempts < maxSecondHandshakes {
+		var second handshake
+		_, _ = check(ctx, Config{Timeout: secondHandshakeTimeout, onConnect: second.read}, addr)
+		m.verified = second.options.MSS
+		m.attempts++
+	}
+	return max(m.announced, m.verified)
 }

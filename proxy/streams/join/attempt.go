@@ -137,7 +137,11 @@ func (a *attempt) connect(now time.Time) FailureReason {
 		return TimedOut
 	}
 	if !now.Before(a.retransmitAt) {
-		if !a.conn.Send(conn.Command{Kind: conn.CommandJoin, Attempt: a.number, Leg: a.leg, Server: a.server.ID, Room: a.replayRoom()}) {
+		join := conn.Command{
+			Kind: conn.CommandJoin, Attempt: a.number, Leg: a.leg, Room: a.replayRoom(),
+			Server: a.server.ID, MSS: a.service.Server(a.server.ID).TCPOptions.MSS,
+		}
+		if !a.conn.Send(join) {
 			return NoPath
 		}
 		a.retransmitAt = now.Add(a.timeout)

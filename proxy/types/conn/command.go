@@ -6,7 +6,7 @@ package conn
 //	ProbeLeg                                        Leg
 //	Same, Differs, Diverged (the verdicts)          Leg, Epoch, At, From, Balance, Floor, Uncompared
 //	Confirm                                         Attempt
-//	Join                                            Attempt, Leg, Server, Room
+//	Join                                            Attempt, Leg, Server, Room, MSS
 //	Acknowledge                                     Attempt, Received, Room, SACK
 //	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, Digest
 //	CancelJoin                                      Attempt
@@ -31,6 +31,7 @@ type Command struct {
 
 	Attempt            uint8 // number of the join, or CompareEvent.ConfirmSeq
 	Server             uint16
+	MSS                uint16    // of that server, according to its health checks; 0: unknown
 	Ends               [2]uint32 // of the requests and of the responses
 	Replayed, Received uint32    // bytes that the joining server has got, and those of its own that the daemon has taken
 	Room               uint32    // further bytes that the joining server may send
@@ -47,7 +48,7 @@ func (c *Command) Encode() RawCommand {
 		Kind: c.Kind, Leg: uint8(c.Leg),
 		Epoch: c.Epoch, At: c.At, From: c.From, Balance: c.Balance, Floor: c.Floor, Uncompared: Flag(c.Uncompared),
 		Attempt: c.Attempt, RequestEnd: c.Ends[0], ResponseEnd: c.Ends[1], Replayed: c.Replayed, Received: c.Received,
-		Room: c.Room, SackFrom: c.SACK[0], SackTo: c.SACK[1],
+		Room: c.Room, Mss: c.MSS, SackFrom: c.SACK[0], SackTo: c.SACK[1],
 		Replaces: Flag(c.Replaces), Resumes: Flag(c.Resumes), Digest: c.Digest, OnlyReads: Flag(c.OnlyReads),
 	}
 }

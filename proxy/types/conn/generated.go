@@ -451,6 +451,8 @@ type RawCommand struct {
 	Resumes     uint8
 	Uncompared  uint8
 	OnlyReads   uint8
+	Mss         uint16
+	Padding     [6]uint8
 }
 
 // RawCommandFrame is struct command_frame.

@@ -17,7 +17,7 @@ INLINE void record_syn(struct conn *c, const struct step *s)
 	c->client.iss = c->sent.ack = c->sent.max_edge = c->sent.sack = in->seq;
 	c->client.snd_nxt = in->seq + 1;
 	c->client.wscale = in->options & OPT_WSCALE ? in->wscale : 0;
-	c->client.mss = in->options & OPT_MSS ? in->mss : DEFAULT_MSS;
+	c->client.mss = mss_of(in);
 	c->client.max_window = in->window;
 	c->sent.max_window = 65535;
 	c->client.max_edge = in->window; /* relative to sent.iss + 1, which is not known yet */

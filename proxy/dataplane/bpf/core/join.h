@@ -87,6 +87,7 @@ INLINE void begin_join(struct conn *c, struct step *s)
 	join->iss = c->client.snd_nxt + leg->to_server.after + JOIN_DISTANCE + s->command.random % JOIN_DISTANCE;
 	join->snd_nxt = join->acked = join->iss + 1;
 	join->tsval = join->options = 0;
+	join->mss = s->command.mss;
 	join->rcv_nxt = join->rcv_edge = 0; /* until the SYN-ACK, both count from the server's first byte */
 	offer_room(c, s->command.room);
 	if (!is_primary(c, join->leg))
@@ -140,7 +141,7 @@ FUNCTION joining_reply(struct conn *c, struct step *s)
 	join->rcv_edge += join->rcv_nxt;
 	join->edge = join->acked + in->window;
 	join->tsval = in->tsval;
-	join->mss = in->options & OPT_MSS ? in->mss : DEFAULT_MSS;
+	join->mss = max64(join->mss, mss_of(in)); /* any client's "packet too big" can lower the MSS in the SYN-ACK */
 	join->options = in->options & c->options;
 	join->wscale = join->options & OPT_WSCALE ? in->wscale : 0;
 	if (!suits_connection(c))

@@ -139,6 +139,8 @@ struct command {
 	__u8 resumes;    /* COMMAND_SWITCH_ON: response_end lies within an exchange; COMMAND_RELEASE: the leg goes on */
 	__u8 uncompared; /* COMMAND_DIFFERS, COMMAND_DIVERGED: see struct proof */
 	__u8 only_reads; /* COMMAND_ABANDONED: the open requests change no data */
+	__u16 mss;       /* COMMAND_JOIN: the server's MSS according to its health checks; 0: unknown */
+	__u8 padding[6];
 };
 
 /* How some bytes fit into a stream. */
@@ -333,6 +335,9 @@ INLINE __u32 command_of(const struct step *s) { return s->from == DAEMON ? s->co
 
 /* segment_end returns the sequence number after a segment's payload and FIN. */
 INLINE __u32 segment_end(const struct segment *in) { return in->seq + in->len + (in->flags & TCP_FIN ? 1 : 0); }
+
+/* mss_of returns the MSS that a SYN or SYN-ACK announces. */
+INLINE __u16 mss_of(const struct segment *in) { return in->options & OPT_MSS ? in->mss : DEFAULT_MSS; }
 
 /* http_lengths_end returns the sequence number after the message whose lengths the step has. */
 INLINE __u32 http_lengths_end(const struct step *s) { return s->in.seq + s->http_lengths.head + s->http_lengths.body; }

@@ -182,6 +182,15 @@ var ageMistakes = []mutation{
 	{"gigabytes: the handshake comes round", "record_client", "if (s->in.ack == c->sent.iss) c->client.lacks_syn_ack = 1, c->client.acked = s->in.ack;", 139},
 }
 
+// hostileMistakes are found by schedules whose client lies.
+var hostileMistakes = []mutation{
+	{"P8: a segment may begin anywhere", "strip_early_content", "return;", 0},
+	{"P8: a probe carries any data", "may_carry_data", "return true;", 0},
+	{"P9: a reset has only the client's number", "abort_leg", "if (is_live(leg_at(c, l))) set_leg_state(c, l, LEG_DROPPED), reset_leg(c, s, l, seq); return 0;", 0},
+	{"P10: each connection is a witness", "record_ambiguity", "return 0;", 0},
+	{"storm: each ACK draws the header", "add_header", "s->found.is_unsolicited = 0;", 0},
+}
+
 // TestBlindTrust checks the model: it finds wrong bytes if a standby trusts its records after its sync promise has expired.
 func TestBlindTrust(t *testing.T) {
 	for seed := range uint64(searchLength) {
@@ -201,7 +210,7 @@ const searchLength = 30_000
 // TestMistakes checks the model: for each mutation in the core, it finds a schedule that fails only with this mutation.
 func TestMistakes(t *testing.T) {
 	all := slices.Concat(mistakes, joinMistakes, resumeMistakes, failoverMistakes, distantMistakes, crashMistakes, pauseMistakes,
-		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes)
+		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes, hostileMistakes)
 	library := buildMutant(t, all)
 	for i, m := range all {
 		f := ordinary
@@ -226,6 +235,8 @@ func TestMistakes(t *testing.T) {
 			f = redispatching
 		case slices.Contains(ageMistakes, m):
 			f = growingOld
+		case slices.Contains(hostileMistakes, m):
+			f = hostile
 		}
 		rule, _, _ := strings.Cut(m.name, ": ")
 		if rule == m.name {

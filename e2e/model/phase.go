@@ -92,11 +92,11 @@ func (w *world) checkTransitions(made transitionSet) {
 		return
 	}
 	if err := made.checkListed(); err != nil {
-		w.violated("%v", err)
+		w.breached("%v", err)
 	}
 	for _, to := range made.all() {
 		if !slices.Contains(phasesOf(w.mode), to) {
-			w.violated("phase: a connection of the mode %v is %v", w.mode, to)
+			w.breached("phase: a connection of the mode %v is %v", w.mode, to)
 		}
 	}
 }

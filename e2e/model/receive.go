@@ -237,6 +237,7 @@ func (t *tcp) receiveOpen(p *packet) {
 		return
 	}
 	t.receivedAt, t.missed = t.world.now, 0
+	t.world.checkHeader(t, p)
 	if p.length > 0 || p.flags&flagFIN != 0 {
 		t.receiveData(p)
 	}

@@ -80,6 +80,9 @@ func (r *replication) recordStep() {
 	if r.world == nil || phaseOf(&r.world.plane.conn) == conn.PhaseOpening {
 		return
 	}
+	if r.world.hostility != nil && r.world.plane.conn.client.lacks_syn_ack != 0 {
+		return // like record_change() in tc/replicate.h. Honest clients survive even the record of a half-open connection
+	}
 	was := r.record
 	r.world.checkTransitions(copyReplicated(&r.record, &r.world.plane.conn))
 	// Like hash_replicated(), ignore the numbers that move with each packet.

@@ -30,7 +30,7 @@ func newResumeSchedule(seed uint64) schedule {
 	s.planResume(hasOneLeg)
 	p := s.plan
 	if r.IntN(6) == 0 {
-		s.header = []byte("PROXY TCP4 192.0.2.1 192.0.2.2 40000 80\r\n")
+		s.header = headerV1
 	}
 	s.hold = defaultHold
 	if !p.hasOneLeg && r.IntN(4) == 0 {

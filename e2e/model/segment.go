@@ -33,6 +33,7 @@ func (s *segment) end() uint32 {
 type packet struct {
 	segment
 	data     []byte
+	urgent   uint16 // the urgent pointer, which the data plane forwards unchanged
 	from, to uint8
 	forged   bool // sent by an attacker, or a reply to such a packet
 }
@@ -40,8 +41,8 @@ type packet struct {
 // describe formats a segment like tcpdump, with relative sequence numbers.
 func (s *segment) describe(iss, irs uint32) string {
 	text := ""
-	for i, name := range "FSRP" {
-		if s.flags&(1<<i) != 0 {
+	for i, name := range "FSRP.U" {
+		if s.flags&(1<<i) != 0 && name != '.' {
 			text += string(name)
 		}
 	}

@@ -26,6 +26,7 @@ type world struct {
 	replication    replication
 	keeper         controller
 	attacker       attacker
+	hostile        hostileClient
 	manualFailover timer     // repeats the command of a manual failover
 	operator       *operator // nil without a plan
 	storeLoss      timer
@@ -67,6 +68,9 @@ func newWorld(s schedule, way int) *world {
 		w.plane = newPlane(w)
 		w.keeper.start(w)
 		w.attacker.start(w.plane)
+		if s.hostility != nil {
+			w.hostile.start(w)
+		}
 		if s.failoverAt > 0 {
 			w.manualFailover.run = w.failOver
 			w.set(&w.manualFailover, s.failoverAt)
@@ -106,8 +110,15 @@ func (w *world) logf(format string, args ...any) {
 	}
 }
 
-// violated records the first violation.
+// violated records the violation of a rule that holds for honest clients.
 func (w *world) violated(format string, args ...any) {
+	if !w.hostile.hasLied {
+		w.breached(format, args...)
+	}
+}
+
+// breached records the violation of a rule that holds for any client. The first violation ends the run.
+func (w *world) breached(format string, args ...any) {
 	err := fmt.Errorf(format, args...)
 	w.logf("!!! %v", err)
 	if w.failure == nil {
@@ -132,7 +143,7 @@ func (w *world) run() {
 	w.client.start()
 	for w.failure == nil && len(w.queue.events) > 0 {
 		e := w.queue.next()
-		if e.at > longest || w.client.ended != 0 && (e.at > w.client.ended+aftermath || w.settled()) {
+		if e.at > longest || w.client.ended != 0 && (e.at > w.client.ended+aftermath || w.settled() && w.hostility == nil) {
 			break
 		}
 		w.handle(e)
@@ -188,6 +199,9 @@ func (w *world) release(p *packet) {
 
 // send sends a segment of an endpoint to the gateway.
 func (w *world) send(from uint8, s *segment, data []byte) {
+	if from == clientEnd && w.hostile.silences(s) {
+		return
+	}
 	p := w.newPacket()
 	p.segment, p.data, p.from, p.to = *s, data, from, gatewayEnd
 	if w.trace != nil && w.plane == nil {
@@ -254,6 +268,7 @@ func (w *world) arrive(p *packet) {
 	case w.unreachable(link):
 		w.recordLoss(p, link)
 	case p.to == clientEnd:
+		w.hostile.hear(&p.segment)
 		w.client.receive(p)
 	case p.to != gatewayEnd:
 		w.servers[p.to].receive(p)

@@ -27,10 +27,15 @@ func testHungServer(t *testing.T) {
 	for range hungAfter {
 		m.RecordLost(other) // the server has responded, but differently
 	}
+	ambiguous := lost
+	ambiguous.IsAmbiguous = true
+	for range hungAfter {
+		m.RecordLost(ambiguous) // the server may have got other requests
+	}
 	m.RecordLost(lost)
 	m.RecordLost(lost)
 	if down() {
-		t.Error("a server that has given other responses is down")
+		t.Error("a server that has given other responses, or may have got other requests, is down")
 	}
 	m.RecordEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
 	m.RecordLost(lost)

@@ -36,19 +36,27 @@ type LegLost struct {
 	Age       time.Duration // time since the client's SYN
 	Differs   bool          // the servers' responses have differed
 	HasAgreed bool          // see Conn
+	// IsAmbiguous is true if the client has sent segments that the two servers may have treated differently.
+	IsAmbiguous bool
+}
+
+// SuggestsHang reports whether the server has had the same requests as the other server, and has not responded within lagLimit.
+func (l LegLost) SuggestsHang(lagLimit time.Duration) bool {
+	return l.Why == LostLags && l.Age >= lagLimit && !l.Differs && !l.IsAmbiguous
 }
 
 // Lost decodes an event of the kind EventLost. e is the entry of its connection.
 func (event *RawEvent) Lost(e *RawEntry) LegLost {
 	return LegLost{
-		ID:        event.ID(),
-		Service:   event.Service,
-		Leg:       int(event.Leg),
-		Server:    e.Server[event.Leg],
-		Why:       LostReason(event.Why),
-		Age:       Elapsed(e.SeenAt, e.OpenedAt),
-		Differs:   e.Differs(),
-		HasAgreed: e.HasAgreed(),
+		ID:          event.ID(),
+		Service:     event.Service,
+		Leg:         int(event.Leg),
+		Server:      e.Server[event.Leg],
+		Why:         LostReason(event.Why),
+		Age:         Elapsed(e.SeenAt, e.OpenedAt),
+		Differs:     e.Differs(),
+		HasAgreed:   e.HasAgreed(),
+		IsAmbiguous: e.Conn.Client.IsAmbiguous != 0,
 	}
 }
 

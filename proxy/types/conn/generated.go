@@ -485,31 +485,33 @@ type RawCommandFrame struct {
 type RawConn struct {
 	_      structs.HostLayout
 	Client struct {
-		_           structs.HostLayout
-		RequestAt   int64
-		CheckedAt   int64
-		GapAt       int64
-		Base        int64
-		Iss         uint32
-		SndNxt      uint32
-		Fin         uint32
-		Acked       uint32
-		Edge        uint32
-		MaxEdge     uint32
-		MaxWindow   uint32
-		Tsval       uint32
-		Request     uint32
-		Turn        uint32
-		Gap         uint32
-		Mss         uint16
-		Wscale      uint8
-		Closed      uint8
-		Unanswered  uint8
-		KeepAlives  uint8
-		IsIdle      uint8
-		AwaitsLeg   uint8
-		LacksSynAck uint8
-		Padding     [3]uint8
+		_            structs.HostLayout
+		RequestAt    int64
+		CheckedAt    int64
+		GapAt        int64
+		Base         int64
+		Iss          uint32
+		SndNxt       uint32
+		Fin          uint32
+		Acked        uint32
+		Edge         uint32
+		MaxEdge      uint32
+		MaxWindow    uint32
+		Tsval        uint32
+		Request      uint32
+		Turn         uint32
+		Gap          uint32
+		Mss          uint16
+		Wscale       uint8
+		Closed       uint8
+		Unanswered   uint8
+		KeepAlives   uint8
+		IsIdle       uint8
+		AwaitsLeg    uint8
+		LacksSynAck  uint8
+		IsAmbiguous  uint8
+		EndsWithData uint8
+		Padding      uint8
 	}
 	Sent struct {
 		_          structs.HostLayout
@@ -940,6 +942,7 @@ type RawStep struct {
 		IsWaiting        uint8
 		IsProbe          uint8
 		IsDuplicate      uint8
+		IsUnsolicited    uint8
 		AnswersIdleProbe uint8
 		RepeatsAcked     uint8
 		IsNew            uint8
@@ -963,7 +966,7 @@ type RawStep struct {
 		WantsHttpLengths uint8
 		SpliceFailed     uint8
 		MovedBase        uint8
-		Padding          [4]uint8
+		Padding          [3]uint8
 	}
 	Out [3]RawSegment
 }

@@ -14,13 +14,23 @@ INLINE __u32 client_may_have(const struct conn *c)
 	return seq_max(c->sent.end, primary_leg(c)->snd_nxt) + (was_just_taken_over(c) ? MAX_FLIGHT : 0);
 }
 
-/* is_acceptable_from_client checks a segment's numbers as a server would (P5; RFC 9293, 3.10.7.4; RFC 5961, 5.2). */
+/* is_acceptable_from_client checks a segment's flags and numbers as a server would (P5; RFC 9293, 3.10.7.4; RFC 5961, 5.2). */
 INLINE bool is_acceptable_from_client(const struct conn *c, const struct segment *in)
 {
 	bool ack_fits = !seq_after(in->ack, client_may_have(c)) && !seq_after(c->client.acked - window_bound(c), in->ack);
 	bool seq_fits = !seq_after(in->seq, c->sent.max_edge) && !seq_after(c->sent.ack - c->sent.max_window, in->seq + in->len);
+	/* A SYN cookie is valid with any numbers that have the same difference, and the server's stream would then begin elsewhere. */
+	bool completes_handshake = !lacks_syn_ack(c) || seq_after(in->ack, c->sent.iss);
 
-	return in->flags & TCP_ACK && ack_fits && seq_fits;
+	return is_ack(in) && ack_fits && seq_fits && completes_handshake;
+}
+
+/* strip_early_content leaves only a keep-alive of a segment that begins before the client's first byte. A server that lacks the PROXY
+ * header would take such bytes for the header, and an urgent pointer would remove one of the header's bytes (P8). */
+INLINE void strip_early_content(const struct conn *c, struct segment *in)
+{
+	if (c->sent.ack == first_request(c) && seq_after(first_request(c), in->seq))
+		strip_content(in);
 }
 
 /* awaits_closed_primary reports whether the client's data must be withheld from leg l, the backup of a stateful service,
@@ -128,7 +138,7 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 	const struct segment *in = &s->in;
 	struct segment *out = out_to_leg(s, l);
 	__u32 seq = in->seq, end = segment_end(in);
-	bool is_bare_ack = end == seq && !(in->flags & TCP_SYN) && !seq_after(c->sent.ack, seq);
+	bool is_bare_ack = end == seq && !seq_after(c->sent.ack, seq);
 
 	if (!is_live(leg) || awaits_closed_primary(c, s, l))
 		return 0;
@@ -194,6 +204,7 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 			reset_sender(c, s); /* the connection stays, because the segment may be forged */
 		return 0;
 	}
+	strip_early_content(c, in);
 	if (has_missed_failover(c, s)) {
 		record_unchecked_ack(c, in->ack); /* the number of the RST */
 		return abort_all(c, s);

@@ -426,8 +426,14 @@ INLINE bool has_client_finished(const struct conn *c)
 	return c->client.closed && c->sent.closed && !seq_after(c->sent.fin, c->client.acked);
 }
 
-/* is_finished reports whether both directions are closed and acknowledged. */
-INLINE bool is_finished(const struct conn *c) { return has_client_finished(c) && !seq_after(c->client.fin, common_ack(c)); }
+/* is_finished reports whether both directions are closed and acknowledged. If the client has also sent data at or after the number of
+ * its FIN, a server may have acknowledged that data instead, and would keep the connection (P9). */
+INLINE bool is_finished(const struct conn *c)
+{
+	bool is_fin_last = c->client.fin == c->client.snd_nxt && !c->client.ends_with_data;
+
+	return has_client_finished(c) && is_fin_last && !seq_after(c->client.fin, common_ack(c));
+}
 
 /* settle_finish is the stage that ends a connection in the regular way. */
 INLINE void settle_finish(struct conn *c)

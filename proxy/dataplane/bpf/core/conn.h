@@ -98,30 +98,32 @@ struct leg {
  *
  * While `takeover` is TAKEOVER_ESTIMATED, the sequence numbers other than `iss` are estimates. See is_client_seq_unknown(). */
 struct client {
-	__s64 request_at;   /* time of its last new data; but see await_leg() and record_reopening() */
-	__s64 checked_at;   /* time of its last segment, or of the last keep-alive to it */
-	__s64 gap_at;       /* time at which it first reported `gap` */
-	__s64 base;         /* offset of first_request() in its stream */
-	__u32 iss;          /* initial sequence number */
-	__u32 snd_nxt;      /* after its last byte or FIN */
-	__u32 fin;          /* after its FIN; valid if closed */
-	__u32 acked;        /* highest acknowledgement number */
-	__u32 edge;         /* right edge of its receive window */
-	__u32 max_edge;     /* highest right edge that this window has had */
-	__u32 max_window;   /* largest window, in bytes; after a takeover, the record's is a lower bound */
-	__u32 tsval;        /* highest timestamp (TSval) */
-	__u32 request;      /* start of the current request: its first byte since it last received data */
-	__u32 turn;         /* its acknowledgement number when it last sent new data: a response may begin here */
-	__u32 gap;          /* the last acknowledgement number with which it has reported a gap */
-	__u16 mss;          /* from its SYN */
-	__u8 wscale;        /* window scale of its segments */
-	__u8 closed;        /* it has sent a FIN */
-	__u8 unanswered;    /* its latest data have not been answered yet */
-	__u8 keep_alives;   /* number of keep-alives that were due since its last segment */
-	__u8 is_idle;       /* HTTP: the daemon has marked it as between two requests; new data clear this (detach.h) */
-	__u8 awaits_leg;    /* it has sent a request while the connection has no leg */
-	__u8 lacks_syn_ack; /* it has been sent the SYN-ACK, and has not acknowledged it */
-	__u8 padding[3];
+	__s64 request_at;    /* time of its last new data; but see await_leg() and record_reopening() */
+	__s64 checked_at;    /* time of its last segment, or of the last keep-alive to it */
+	__s64 gap_at;        /* time at which it first reported `gap` */
+	__s64 base;          /* offset of first_request() in its stream */
+	__u32 iss;           /* initial sequence number */
+	__u32 snd_nxt;       /* after its last byte or FIN */
+	__u32 fin;           /* after its FIN; valid if closed */
+	__u32 acked;         /* highest acknowledgement number */
+	__u32 edge;          /* right edge of its receive window */
+	__u32 max_edge;      /* highest right edge that this window has had */
+	__u32 max_window;    /* largest window, in bytes; after a takeover, the record's is a lower bound */
+	__u32 tsval;         /* highest timestamp (TSval) */
+	__u32 request;       /* start of the current request: its first byte since it last received data */
+	__u32 turn;          /* its acknowledgement number when it last sent new data: a response may begin here */
+	__u32 gap;           /* the last acknowledgement number with which it has reported a gap */
+	__u16 mss;           /* from its SYN */
+	__u8 wscale;         /* window scale of its segments */
+	__u8 closed;         /* it has sent a FIN */
+	__u8 unanswered;     /* its latest data have not been answered yet */
+	__u8 keep_alives;    /* number of keep-alives that were due since its last segment */
+	__u8 is_idle;        /* HTTP: the daemon has marked it as between two requests; new data clear this (detach.h) */
+	__u8 awaits_leg;     /* it has sent a request while the connection has no leg */
+	__u8 lacks_syn_ack;  /* it has been sent the SYN-ACK, and has not acknowledged it */
+	__u8 is_ambiguous;   /* it has sent a segment that two servers may treat differently; see record_ambiguity() */
+	__u8 ends_with_data; /* it has sent a byte of data with the number before snd_nxt */
+	__u8 padding;
 };
 
 /* What the data plane has sent to the client. The client relies on all of it.
@@ -383,6 +385,10 @@ INLINE bool lacks_syn_ack(const struct conn *c) { return c->client.lacks_syn_ack
  * Only `iss` itself identifies a connection. */
 INLINE __u32 first_request(const struct conn *c) { return c->client.iss + 1 + c->client.base; }
 INLINE __u32 first_response(const struct conn *c) { return c->sent.iss + 1 + c->sent.base; }
+
+/* lacks_header reports whether a live leg's server has not acknowledged the PROXY header. */
+INLINE bool lacks_header(const struct leg *leg) { return is_live(leg) && seqmap_has_insertion(&leg->to_server); }
+INLINE bool awaits_header(const struct conn *c) { return lacks_header(&c->leg[LEG0]) || lacks_header(&c->leg[LEG1]); }
 
 /* ignores_probes reports whether the server of an idle leg is silent. A firewall may have forgotten the leg. */
 INLINE bool ignores_probes(const struct leg *leg) { return leg->idle_probes >= IDLE_PROBES; }

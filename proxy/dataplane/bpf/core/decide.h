@@ -30,6 +30,9 @@
  *   P6  No endpoint measures a round trip that is shorter than the path between client and server. A server that lags is the
  *       exception: the data plane acknowledges its bytes so that it can catch up.
  *   P7  The client gets no bytes beyond its window, unless its server would send them on a direct connection too.
+ *   P8  Each server's stream begins with the gateway's own PROXY header, if the service has one.
+ *   P9  When the gateway stops counting a connection, its servers have ended that connection too, if a RST can reach them.
+ *   P10 A client harms no other client of a stateless service. For the core, that means that no working server counts as hung.
  *
  * Each file includes the one before it, and calls only earlier ones:
  *   limits seq conn phase step leg frontend stream delivered proof gate store emit failover progress close handshake hold client
@@ -140,7 +143,7 @@ INLINE void run_stages(struct conn *c, struct step *s)
 		to_client(c, s);
 	}
 	for (__u32 l = 0; l < LEGS; l++)
-		if (seqmap_has_insertion(&c->leg[l].to_server))
+		if (lacks_header(&c->leg[l]))
 			add_header(c, s, l);
 }
 

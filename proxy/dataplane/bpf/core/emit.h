@@ -275,8 +275,11 @@ FUNCTION forward_syn(struct conn *c, struct step *s, __u32 l)
 }
 
 /* add_header sends a server the PROXY header once the client has completed the handshake. The data plane has no
- * retransmission timer. So until the server acknowledges the header, each empty segment to the server carries it, and each
- * packet from the server is answered with it. A RST is not answered, because that would provoke RSTs for ever. */
+ * retransmission timer. So until the server acknowledges the header, each empty segment to the server carries it, and the
+ * server's packets are answered with it.
+ *
+ * The exceptions are a RST and an unsolicited ACK. A server that rejects the header replies with one of them, so an answer would
+ * begin an endless exchange. A client can cause such a rejection by its timestamps. */
 FUNCTION add_header(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -284,9 +287,11 @@ FUNCTION add_header(struct conn *c, struct step *s, __u32 l)
 	struct segment *out = out_to_leg(s, l);
 	bool client_is_connected = knows_numbers(c) && !lacks_syn_ack(c);
 
-	if (!is_live(leg) || !client_is_connected || is_suspended(c))
+	if (!client_is_connected || is_suspended(c))
 		return 0;
-	if (s->from == l && !(s->in.flags & TCP_RST) && !has_bit(s->effects.send, l & 1))
+	bool may_be_rejection = s->in.flags & TCP_RST || s->found.is_unsolicited;
+
+	if (s->from == l && !may_be_rejection && !has_bit(s->effects.send, l & 1))
 		to_leg(c, s, l, c->client.iss + 1, TCP_ACK);
 	if (!has_bit(s->effects.send, l & 1) || out->len || out->flags & TCP_RST)
 		return 0;
@@ -514,13 +519,21 @@ INLINE void reset_client(struct conn *c, struct step *s, __u32 seq, __u32 ack)
 /* refuse resets the client, because no server accepts the connection. */
 INLINE void refuse(struct conn *c, struct step *s) { reset_client(c, s, 0, c->client.iss + 1); }
 
-/* abort_leg resets a server at the end of the connection. */
-INLINE void abort_leg(struct conn *c, struct step *s, __u32 l, __u32 seq)
+/* abort_leg resets a server at the end of the connection (P9). The RST has the server's last acknowledgement number, which a client
+ * cannot make wrong for long: if the server has received more, it still owes an ACK, which draws another RST. A RST with `seq` goes
+ * first, and ends the connection without that delay if the server has all bytes before `seq`. */
+FUNCTION abort_leg(struct conn *c, struct step *s, __u32 l, __u32 seq)
 {
-	if (!is_live(leg_at(c, l)))
-		return;
+	GIVEN(c, s);
+	const struct leg *leg = leg_at(c, l);
+
+	if (!is_live(leg))
+		return 0;
 	set_leg_state(c, l, LEG_DROPPED);
-	reset_leg(c, s, l, seq);
+	reset_leg(c, s, l, leg->rcv_nxt);
+	if (seq != leg->rcv_nxt)
+		probe_first(s, l, seqmap_seq(&leg->to_server, seq, seq) - out_to_leg(s, l)->seq);
+	return 0;
 }
 
 /* abort_all resets the client and both servers. */

@@ -130,6 +130,27 @@ INLINE void shift_client_clock(struct conn *c, const struct step *s)
 		c->ts_shift += s->in.tsecr - c->client.tsval;
 }
 
+/* record_ambiguity records that the servers may have got different streams. One server may accept a segment that the other server
+ * rejects for its window, acknowledgement number or timestamp, and two TCPs may keep different bytes of segments that overlap. A
+ * client can so make either server seem to hang. Loss and reordering look the same, so the segment passes, but the daemon does
+ * not judge a server by this connection (P10). */
+FUNCTION record_ambiguity(struct conn *c, const struct step *s)
+{
+	GIVEN(c, s);
+	const struct segment *in = &s->in;
+	struct client *client = &c->client;
+	bool has_content = segment_end(in) != in->seq && seq_after(segment_end(in), c->sent.ack);
+	bool has_news = has_content || in->ack != client->acked || in->ack + client_window(c, in) != client->edge;
+	bool is_out_of_order = has_news ? in->seq != client->snd_nxt : seq_after(in->seq, client->snd_nxt);
+	bool may_not_fit = has_content && (seq_after(segment_end(in), c->sent.edge) || seq_after(client->acked, in->ack));
+	bool has_old_timestamp = in->options & OPT_TS && !seq_within(in->tsval, client->tsval - 1, client->tsval + FAR);
+	bool may_lose_fin = in->flags & TCP_FIN && !in->len && awaits_header(c); /* see add_header() */
+
+	client->is_ambiguous |= is_out_of_order || may_not_fit || has_old_timestamp;
+	client->is_ambiguous |= may_lose_fin || in->flags & TCP_URG;
+	return 0;
+}
+
 /* record_client updates the client's state from a segment. */
 INLINE void record_client(struct conn *c, struct step *s)
 {
@@ -137,6 +158,7 @@ INLINE void record_client(struct conn *c, struct step *s)
 	struct client *client = &c->client;
 	__u32 end = segment_end(in), window = client_window(c, in);
 
+	record_ambiguity(c, s);
 	if (in->options & OPT_TS)
 		record_client_clock(c, s);
 	client->checked_at = s->now;
@@ -144,8 +166,10 @@ INLINE void record_client(struct conn *c, struct step *s)
 	if (seq_after(in->ack, client->acked))
 		client->lacks_syn_ack = 0;
 	if (seq_after(end, client->snd_nxt)) /* also true for a bare ACK that has overtaken the request */
-		client->is_idle = 0;
+		client->is_idle = client->ends_with_data = 0;
 	client->snd_nxt = seq_max(client->snd_nxt, end);
+	if (in->len && in->seq + in->len == client->snd_nxt && seq_after(end, c->sent.ack))
+		client->ends_with_data = 1;
 	client->edge = window_update(in->ack, window, client->acked, client->edge);
 	client->acked = seq_max(client->acked, in->ack);
 	client->max_edge = seq_max(client->max_edge, in->ack + window);
@@ -245,6 +269,7 @@ INLINE void begin_estimates(struct conn *c, const struct step *s)
 {
 	c->takeover = TAKEOVER_ESTIMATED;
 	c->opened_at = s->now;
+	c->client.is_ambiguous = 1; /* the record does not tell, and a recovery forwards segments unchecked */
 	c->client.acked = first_response(c);
 	c->sent.end = c->proof.equal_to;
 }
@@ -267,6 +292,7 @@ INLINE void record_unchecked_fin(struct conn *c, const struct segment *in)
 /* learn_client_end takes the end of the client's stream from a server's acknowledgement, which may confirm an unchecked FIN. */
 INLINE void learn_client_end(struct conn *c, __u32 end)
 {
+	c->client.ends_with_data &= end == c->client.snd_nxt;
 	c->client.snd_nxt = end;
 	c->client.closed |= c->client.fin && c->client.fin == end;
 }
@@ -307,7 +333,11 @@ INLINE void recover_idle_client(struct conn *c, const struct step *s)
 }
 
 /* assume_forwarded records that the former gateway may have forwarded the client's bytes before a number. */
-INLINE void assume_forwarded(struct conn *c, __u32 end) { c->client.snd_nxt = seq_max(c->client.snd_nxt, end); }
+INLINE void assume_forwarded(struct conn *c, __u32 end)
+{
+	c->client.ends_with_data &= !seq_after(end, c->client.snd_nxt);
+	c->client.snd_nxt = seq_max(c->client.snd_nxt, end);
+}
 
 /* record_bypassed_data handles a server that acknowledges more than this gateway has seen from the client. Shortly after a
  * takeover the data may have passed through the other gateway, so client.snd_nxt is raised. Otherwise the segment would be

@@ -136,7 +136,10 @@ FUNCTION deliverable_end(const struct conn *c, const struct step *s)
  * full segments, because a sender avoids small ones (RFC 9293, 3.8.6.2.1). */
 INLINE __u32 store_window_end(const struct conn *c, const struct step *s)
 {
-	return seq_min(c->client.edge, released_seq(c) + s->policy.gate_window + c->client.mss);
+	__u32 two_units =
+		2 << (c->client.wscale & 15); /* a narrower window could be rounded to 0, and the server would seem to hang */
+
+	return seq_min(c->client.edge, released_seq(c) + max64(s->policy.gate_window + c->client.mss, two_units));
 }
 
 /* primary_window_end returns the right edge of the window that the primary gets. */

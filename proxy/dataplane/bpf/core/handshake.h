@@ -188,7 +188,9 @@ FUNCTION opening_segment(struct conn *c, struct step *s)
 	__u32 l = s->from;
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
 
-	if (!(s->in.flags & TCP_ACK) || !is_live(leg)) {
+	if (!is_live(leg) && is_ack(&s->in)) {
+		reset_sender(c, s); /* the server has an older connection from this port (P9) */
+	} else if (!(s->in.flags & TCP_ACK) || !is_live(leg)) {
 		s->effects.drop = DROP_OPENING;
 	} else if (s->found.wire_ack != leg->to_server.at + leg->to_server.before) {
 		reset_sender(c, s); /* the reply of an older connection: RFC 9293, 3.10.7.3 */
@@ -221,6 +223,15 @@ INLINE void drop_syn(struct conn *c)
 }
 
 INLINE bool has_had_server(const struct conn *c) { return c->leg[LEG0].state != LEG_NONE || c->leg[LEG1].state != LEG_NONE; }
+
+/* overlaps_reset_stream reports whether a SYN would begin a stream where a server may still expect the bytes of a connection that was
+ * reset. That server's ACK would then seem to belong to the new connection, and would draw no RST (P9). */
+INLINE bool overlaps_reset_stream(const struct conn *c, const struct segment *syn)
+{
+	bool may_have_missed_reset = c->phase == PHASE_CLOSED && c->client.is_ambiguous && !is_client_seq_unknown(c);
+
+	return may_have_missed_reset && seq_within(syn->seq + 1, c->sent.ack, c->client.snd_nxt + MAX_HEADER);
+}
 
 /* settle_opening is the stage that opens a connection when all live legs have answered, and refuses it when none
  * accepts it. If only one server of a stateful service accepts it, the daemon decides. */

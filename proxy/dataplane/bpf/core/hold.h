@@ -43,6 +43,13 @@ INLINE void plan_tap(struct step *s, enum tap_kind kind, __u32 seq)
 	s->effects.tap.flags = s->in.flags;
 }
 
+/* strip_content removes a segment's payload and FIN. */
+INLINE void strip_content(struct segment *in)
+{
+	in->len = 0;
+	in->flags &= ~(TCP_FIN | TCP_PSH | TCP_URG);
+}
+
 /* hold_back strips payload and FIN from the client's segment if the servers must not get them yet, which leaves a bare ACK.
  * The client's later segments have sequence numbers beyond the held bytes. hold_back lowers these numbers too, so that
  * client.snd_nxt stays at the end of the forwarded data. */
@@ -63,8 +70,7 @@ FUNCTION hold_back(struct conn *c, struct step *s)
 	if (has_content && s->origin != ORIGIN_RETURNED)
 		plan_tap(s, TAP_HELD, in->seq);
 	in->seq = seq_min(in->seq, c->client.snd_nxt);
-	in->len = 0;
-	in->flags &= ~(TCP_FIN | TCP_PSH | TCP_URG);
+	strip_content(in);
 	return 0;
 }
 

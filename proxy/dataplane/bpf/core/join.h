@@ -53,11 +53,13 @@ INLINE void end_join(struct conn *c, struct step *s, enum join_state how)
 	s->effects.tap.has_changed = 1;
 }
 
-/* abort_join ends a join and resets the server's connection. */
+/* abort_join ends a join and resets the server's connection. As in abort_leg(), the server may lack the last bytes. */
 FUNCTION abort_join(struct conn *c, struct step *s, __u32 how)
 {
 	GIVEN(c, s);
-	to_joining(c, s, c->join.snd_nxt, TCP_RST);
+	to_joining(c, s, c->join.acked, TCP_RST);
+	if (c->join.snd_nxt != c->join.acked)
+		probe_first(s, c->join.leg, c->join.snd_nxt - c->join.acked);
 	end_join(c, s, how);
 	return 0;
 }

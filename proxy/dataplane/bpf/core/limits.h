@@ -49,6 +49,7 @@
 
 #define DEFAULT_MSS 536          /* of a SYN without this option: RFC 9293, 3.7.1 */
 #define MAX_OPTIONS 40           /* of a TCP header; they make a full segment shorter than the MSS */
+#define MAX_HEADER 128           /* longer than any PROXY header of the gateway */
 #define MAX_FLIGHT (4 << 20)     /* unacknowledged bytes that the former gateway may have sent */
 #define DOWNLOAD (128 << 10)     /* a longer response counts as a download */
 #define LONG_DOWNLOAD (1 << 20)  /* from this length, the FIN that ends a response without a length waits for the daemon (H5) */

@@ -73,7 +73,8 @@ INLINE void classify(const struct conn *c, struct step *s)
 	found->is_new = seq_after(segment_end(in), leg->snd_nxt);
 	found->is_probe = !has_content && has_probe_number(c, s);
 	found->is_duplicate = !has_content && in->ack == leg->rcv_nxt;
-	found->answers_idle_probe = found->is_duplicate && !found->is_probe && leg->idle_probes && !leg->awaited;
+	found->is_unsolicited = found->is_duplicate && !found->is_probe && !leg->awaited;
+	found->answers_idle_probe = found->is_unsolicited && leg->idle_probes;
 	found->is_waiting = found->is_probe || (has_content && !found->is_new);
 	found->repeats_acked = in->len && !seq_after(in->seq + in->len, leg->acked);
 	found->made_progress = found->is_new || fills_gap || (had_to_catch_up && seq_after(in->ack, leg->rcv_nxt));

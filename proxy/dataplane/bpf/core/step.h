@@ -282,7 +282,8 @@ struct findings {
 	__u8 is_waiting;          /* the sender retransmits or probes, so it waits for something */
 	__u8 is_probe;            /* a server's keep-alive or window probe */
 	__u8 is_duplicate;        /* a server's acknowledgement that contains nothing new */
-	__u8 answers_idle_probe;  /* that acknowledgement only answers ask_leg() */
+	__u8 is_unsolicited;      /* that acknowledgement answers no data or probe of the client */
+	__u8 answers_idle_probe;  /* it only answers ask_leg() */
 	__u8 repeats_acked;       /* a server has been sent an acknowledgement of its whole payload before */
 	__u8 is_new;              /* a server has advanced its sequence number */
 	__u8 made_progress;       /* a server that was behind has advanced */
@@ -305,7 +306,7 @@ struct findings {
 	__u8 wants_http_lengths;  /* the caller of begin_step() may set step.http_lengths */
 	__u8 splice_failed;       /* the client is reset, because the new primary cannot continue its stream */
 	__u8 moved_base;          /* first_request() or first_response() has advanced */
-	__u8 padding[4];
+	__u8 padding[3];
 };
 
 struct step {

@@ -30,9 +30,12 @@ INLINE void carry_client_data(const struct conn *c, struct step *s, __u32 l)
 }
 
 /* may_carry_data reports whether a probe may carry the client's data. Such data are not recorded as forwarded. So they must
- * not go to a single leg that a join may replace, or the new server would execute them a second time (J4). */
-INLINE bool may_carry_data(const struct conn *c, const struct step *s)
+ * not go to a single leg that a join may replace, or the new server would execute them a second time (J4). Nor can their
+ * numbers be checked yet, so they must not go to a server that may lack the PROXY header (P8). */
+INLINE bool may_carry_data(const struct conn *c, const struct step *s, const struct leg *leg)
 {
+	if (lacks_header(leg))
+		return false;
 	return !s->policy.frozen && !c->sent.is_killed && (has_two_legs(c) || !is_tapped(c, s));
 }
 
@@ -114,7 +117,7 @@ FUNCTION request_numbers(struct conn *c, struct step *s, __u32 l)
 		probe_leg(c, s, l);
 	bool has_payload = s->in.len && !may_be_filtered(c, s, leg);
 
-	if (s->from == CLIENT && has_payload && may_carry_data(c, s))
+	if (s->from == CLIENT && has_payload && may_carry_data(c, s, leg))
 		carry_client_data(c, s, l);
 	else if (s->from < LEGS && has_payload)
 		carry_server_data(c, s, l);
@@ -309,19 +312,12 @@ FUNCTION recover(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	if (!was_taken_over(c))
 		begin_recovery(c, s);
-	if (s->from == CLIENT && s->in.flags & TCP_RST) { /* other numbers are still unknown; the client will repeat the RST */
-		if (s->in.seq == c->client.iss + 1 && !s->policy.stateful)
-			enter(c, PHASE_CLOSED);
-		return 0;
-	}
+	if (s->from == CLIENT && s->in.flags & TCP_RST)
+		return 0; /* the servers' numbers are still unknown; the client will answer a probe by another RST */
 	if (command_of(s) == COMMAND_KILL && !s->policy.stateful)
 		return abort_all(c, s);
 	if (command_of(s) == COMMAND_KILL || c->sent.is_killed)
 		kill_client_first(c, s);
-	if (s->from == CLIENT && s->in.flags & TCP_SYN && s->in.seq != c->client.iss) {
-		send_syn_ack(c, s);         /* a client that no longer has this connection replies with a RST */
-		s->out[CLIENT].options = 0; /* the current timestamp is still unknown */
-	}
 	if (s->from == CLIENT && s->in.flags & TCP_ACK) {
 		record_unchecked_ack(c, s->in.ack);
 		record_unchecked_fin(c, &s->in);

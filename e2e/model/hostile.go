@@ -205,6 +205,9 @@ func (p *plane) checkCounted(was *coreConn) {
 		if was.leg[l].state == legRecovering && (p.step.effects.lost[l] == lostSilent || w.keeper.modes[l] == conn.ServerOut) {
 			continue // the server has not replied since a takeover, so the gateway lacks the number for a RST
 		}
+		if isJoining(was) && uint8(was.join.leg) == v.node && t.in.first != uint32(was.join.iss)+1 {
+			continue // the join has not reached the server, whose connection is an older one
+		}
 		endedAt := w.now
 		w.after(endTakes, func() {
 			isOnlyGateway := w.second == nil || w.now < w.takeover.at || endedAt > w.takeover.routes[l] && p == w.second

@@ -186,7 +186,7 @@ var ageMistakes = []mutation{
 var hostileMistakes = []mutation{
 	{"P8: a segment may begin anywhere", "strip_early_content", "return;", 0},
 	{"P8: a probe carries any data", "may_carry_data", "return true;", 0},
-	{"P9: a reset has only the client's number", "abort_leg", "if (is_live(leg_at(c, l))) set_leg_state(c, l, LEG_DROPPED), reset_leg(c, s, l, seq); return 0;", 0},
+	{"P9: a reset has only the client's number", "abort_leg", "if (is_live(leg_at(c, l))) set_leg_state(c, l, LEG_DROPPED), reset_leg(c, s, l, c->client.snd_nxt); return 0;", 0},
 	{"P10: each connection is a witness", "record_ambiguity", "return 0;", 0},
 	{"storm: each ACK draws the header", "add_header", "s->found.is_unsolicited = 0;", 0},
 }

@@ -101,8 +101,9 @@ func (p *packetTest) resetNumbers(l uint8) (numbers []uint32) {
 // The client has left a gap, and the server need not send a challenge ACK.
 func TestResetHasTheServersNumber(t *testing.T) {
 	for name, end := range map[string]func(*packetTest){
-		"client":  func(d *packetTest) { d.receive(clientEnd, clientSegment(120, 0, flagRST)) },
-		"gateway": func(d *packetTest) { d.command(commandKill, 0) },
+		"client":                     func(d *packetTest) { d.receive(clientEnd, clientSegment(120, 0, flagRST)) },
+		"client, with an old number": func(d *packetTest) { d.receive(clientEnd, clientSegment(20, 0, flagRST)) },
+		"gateway":                    func(d *packetTest) { d.command(commandKill, 0) },
 	} {
 		d := newPacketTest(t, false)
 		d.receive(clientEnd, clientSegment(120, 0, 0))

@@ -548,7 +548,7 @@ FUNCTION client_reset(struct conn *c, struct step *s)
 		return 0;
 	}
 	for (__u32 l = 0; l < LEGS; l++)
-		abort_leg(c, s, l, seq_min(seq, leg_at(c, l)->rcv_edge)); /* the server ignores a RST beyond its window */
+		abort_leg(c, s, l);
 	enter(c, PHASE_CLOSED);
 	return 0;
 }

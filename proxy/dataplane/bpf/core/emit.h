@@ -520,19 +520,20 @@ INLINE void reset_client(struct conn *c, struct step *s, __u32 seq, __u32 ack)
 INLINE void refuse(struct conn *c, struct step *s) { reset_client(c, s, 0, c->client.iss + 1); }
 
 /* abort_leg resets a server at the end of the connection (P9). The RST has the server's last acknowledgement number, which a client
- * cannot make wrong for long: if the server has received more, it still owes an ACK, which draws another RST. A RST with `seq` goes
- * first, and ends the connection without that delay if the server has all bytes before `seq`. */
-FUNCTION abort_leg(struct conn *c, struct step *s, __u32 l, __u32 seq)
+ * cannot make wrong for long: if the server has received more, it still owes an ACK, which draws another RST. A RST with the client's
+ * next number goes first, and ends the connection without that delay if the server has all bytes. */
+FUNCTION abort_leg(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
 	const struct leg *leg = leg_at(c, l);
+	__u32 next = acceptable_seq(leg, c->client.snd_nxt);
 
 	if (!is_live(leg))
 		return 0;
 	set_leg_state(c, l, LEG_DROPPED);
 	reset_leg(c, s, l, leg->rcv_nxt);
-	if (seq != leg->rcv_nxt)
-		probe_first(s, l, seqmap_seq(&leg->to_server, seq, seq) - out_to_leg(s, l)->seq);
+	if (next != leg->rcv_nxt)
+		probe_first(s, l, seqmap_seq(&leg->to_server, next, next) - out_to_leg(s, l)->seq);
 	return 0;
 }
 
@@ -541,7 +542,7 @@ FUNCTION abort_all(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	for (__u32 l = 0; l < LEGS; l++)
-		abort_leg(c, s, l, c->client.snd_nxt);
+		abort_leg(c, s, l);
 	/* The client accepts only the number that it expects. It answers a higher one by a challenge ACK (RFC 5961, 3.2). */
 	reset_client(c, s, seq_max(c->sent.end, c->client.acked), c->sent.ack);
 	return 0;

@@ -109,7 +109,8 @@ func (t *target) check(ctx context.Context, cfg Config) (captured string, err er
 	addr := *t.addr.Load()
 	captured, err = check(ctx, cfg, addr)
 	if shown.options.IsKnown() {
-		t.options.Store(&conn.TCPOptions{MSS: t.mss.linkMSS(ctx, addr, shown), Flags: shown.options.Flags})
+		mss := t.mss.linkMSS(ctx, addr, shown)
+		t.options.Store(&conn.TCPOptions{MSS: mss, Flags: shown.options.Flags, AnnouncesLess: mss > shown.options.MSS})
 	}
 	return captured, err
 }

@@ -188,7 +188,7 @@ func (c *trackedConn) newAttempt(now time.Time, st *conn.StreamState, target *po
 	a := &attempt{
 		conn: c.conn, service: c.service, requests: c.requests, http: c.http, log: c.meter.Log,
 		number: st.Attempt%255 + 1, server: target, leg: 1 - st.Primary, replaces: replaces, stage: Connecting,
-		prev: st.PrimaryLeg().Server, began: now, timeout: firstTimeout, retransmitAt: now,
+		prev: st.PrimaryLeg().Server, uses: st.Uses, began: now, timeout: firstTimeout, retransmitAt: now,
 	}
 	if target.ID == st.PrimaryLeg().Server {
 		a.leg = st.Primary

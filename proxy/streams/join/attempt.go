@@ -38,7 +38,8 @@ type attempt struct {
 	replaces bool
 	stage    JoinStage // Connecting, InReplay or Replayed
 	replay   replay
-	prev     uint16 // ID of the primary's server
+	prev     uint16          // ID of the primary's server
+	uses     conn.TCPOptions // of the connection
 
 	began        time.Time
 	replayedAt   time.Time // when the replay first completed; zero before that
@@ -137,9 +138,9 @@ func (a *attempt) connect(now time.Time) FailureReason {
 		return TimedOut
 	}
 	if !now.Before(a.retransmitAt) {
-		join := conn.Command{
-			Kind: conn.CommandJoin, Attempt: a.number, Leg: a.leg, Room: a.replayRoom(),
-			Server: a.server.ID, MSS: a.service.Server(a.server.ID).TCPOptions.MSS,
+		join := conn.Command{Kind: conn.CommandJoin, Attempt: a.number, Leg: a.leg, Server: a.server.ID, Room: a.replayRoom()}
+		if options := a.serverOptions(); options.AnnouncesLess { // otherwise the SYN-ACK is more recent than the last check
+			join.MSS = options.MSS
 		}
 		if !a.conn.Send(join) {
 			return NoPath
@@ -231,9 +232,11 @@ func (a *attempt) switchOn(now time.Time, st *conn.StreamState, isHeldTooLong bo
 func (a *attempt) forbidsRetry(reason FailureReason) bool {
 	wasLoggingIn := a.replay.logins > 0 && a.replayedAt.IsZero()
 	mayBeRefusedLogin := wasLoggingIn && (reason == ResponseDiffers || reason == ServerEnded)
-	isUnsuitable := reason == OptionsDiffer || reason == NoPath
-	return mayBeRefusedLogin || isUnsuitable
+	lacksOptions := reason == OptionsDiffer && !a.serverOptions().Covers(a.uses) // or the next check will explain a small MSS
+	return mayBeRefusedLogin || lacksOptions || reason == NoPath
 }
+
+func (a *attempt) serverOptions() conn.TCPOptions { return a.service.Server(a.server.ID).TCPOptions }
 
 // size returns the bytes of the join's buffers.
 func (a *attempt) size() int {

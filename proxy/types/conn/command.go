@@ -31,7 +31,7 @@ type Command struct {
 
 	Attempt            uint8 // number of the join, or CompareEvent.ConfirmSeq
 	Server             uint16
-	MSS                uint16    // of that server, according to its health checks; 0: unknown
+	MSS                uint16    // of that server's link, if its SYN-ACK is known to announce less; otherwise 0
 	Ends               [2]uint32 // of the requests and of the responses
 	Replayed, Received uint32    // bytes that the joining server has got, and those of its own that the daemon has taken
 	Room               uint32    // further bytes that the joining server may send

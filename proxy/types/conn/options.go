@@ -8,6 +8,8 @@ const BindingOptions = OptTs | OptSackOk
 type TCPOptions struct {
 	MSS   uint16
 	Flags Option // some of BindingOptions
+	// AnnouncesLess is true for a server whose handshakes have a smaller MSS, because it remembers some client's narrow path.
+	AnnouncesLess bool `json:",omitzero"`
 }
 
 // IsKnown reports whether the options come from a handshake.

@@ -139,7 +139,7 @@ struct command {
 	__u8 resumes;    /* COMMAND_SWITCH_ON: response_end lies within an exchange; COMMAND_RELEASE: the leg goes on */
 	__u8 uncompared; /* COMMAND_DIFFERS, COMMAND_DIVERGED: see struct proof */
 	__u8 only_reads; /* COMMAND_ABANDONED: the open requests change no data */
-	__u16 mss;       /* COMMAND_JOIN: the server's MSS according to its health checks; 0: unknown */
+	__u16 mss;       /* COMMAND_JOIN: the MSS of the server's link, if its SYN-ACK is known to announce less */
 	__u8 padding[6];
 };
 

@@ -196,7 +196,8 @@ func (p *plane) checkCounted(was *coreConn) {
 	for l, v := range w.servers {
 		t := v.tcp
 		isKept := func() bool { return t.state == open && !t.fin }
-		if lacksSYNACK := p.conn.client.lacks_syn_ack != 0; lacksSYNACK && w.second == nil && p.holds(v.node) && isKept() {
+		isHalfOpen := p.conn.client.lacks_syn_ack != 0 && w.second == nil && p.holds(v.node)
+		if isHalfOpen && t != p.endedSockets[l] && isKept() {
 			w.breached("P9: s%d has accepted a connection that counts as half-open", l)
 		}
 		if !isCounted(was, v.node) || isCounted(&p.conn, v.node) {
@@ -209,6 +210,7 @@ func (p *plane) checkCounted(was *coreConn) {
 			continue // the join has not reached the server, whose connection is an older one
 		}
 		endedAt := w.now
+		p.endedSockets[l] = t
 		w.after(endTakes, func() {
 			isOnlyGateway := w.second == nil || w.now < w.takeover.at || endedAt > w.takeover.routes[l] && p == w.second
 			if isKept() && isOnlyGateway && !isCounted(&p.conn, v.node) {

@@ -32,10 +32,15 @@ func testHungServer(t *testing.T) {
 	for range hungAfter {
 		m.RecordLost(ambiguous) // the server may have got other requests
 	}
+	waiting := lost
+	waiting.AwaitsACK = true
+	for range hungAfter {
+		m.RecordLost(waiting) // the server waits for the gateway
+	}
 	m.RecordLost(lost)
 	m.RecordLost(lost)
 	if down() {
-		t.Error("a server that has given other responses, or may have got other requests, is down")
+		t.Error("a server that has given other responses, may have got other requests, or awaits an ACK is down")
 	}
 	m.RecordEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
 	m.RecordLost(lost)

@@ -38,11 +38,13 @@ type LegLost struct {
 	HasAgreed bool          // see Conn
 	// IsAmbiguous is true if the client has sent segments that the two servers may have treated differently.
 	IsAmbiguous bool
+	// AwaitsACK is true if the gateway has not acknowledged all bytes of the server, as when its store had no room for them.
+	AwaitsACK bool
 }
 
 // SuggestsHang reports whether the server has had the same requests as the other server, and has not responded within lagLimit.
 func (l LegLost) SuggestsHang(lagLimit time.Duration) bool {
-	return l.Why == LostLags && l.Age >= lagLimit && !l.Differs && !l.IsAmbiguous
+	return l.Why == LostLags && l.Age >= lagLimit && !l.Differs && !l.IsAmbiguous && !l.AwaitsACK
 }
 
 // Lost decodes an event of the kind EventLost. e is the entry of its connection.
@@ -57,6 +59,7 @@ func (event *RawEvent) Lost(e *RawEntry) LegLost {
 		Differs:     e.Differs(),
 		HasAgreed:   e.HasAgreed(),
 		IsAmbiguous: e.Conn.Client.IsAmbiguous != 0,
+		AwaitsACK:   Before(e.Conn.Leg[event.Leg&1].Acked, e.Conn.Leg[event.Leg&1].SndNxt),
 	}
 }
 

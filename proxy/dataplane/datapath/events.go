@@ -324,12 +324,5 @@ func (e *tableEntry) doubtsFIN(leg int) bool {
 
 func (r *EventReader) portCheck(event *conn.RawEvent, e *tableEntry) conn.PortCheck {
 	leg := int(event.Leg)
-	check := conn.PortCheck{
-		ID: event.ID(), Service: event.Service, Leg: leg, Server: e.Server[leg], Addr: r.services.serverAddr(e, leg),
-	}
-	if backup := 1 - leg; leg == int(e.Conn.Primary) && e.HasLeg(backup) {
-		check.Withheld = conn.Elapsed(e.SeenAt, e.Conn.Leg[leg].ClosedAt)
-		check.Backup = r.services.serverAddr(e, backup)
-	}
-	return check
+	return conn.PortCheck{ID: event.ID(), Service: event.Service, Leg: leg, Server: e.Server[leg], Addr: r.services.serverAddr(e, leg)}
 }

@@ -39,7 +39,6 @@ var commandTexts = map[conn.CommandKind]string{
 var legCommandTexts = map[conn.CommandKind]string{
 	conn.CommandPortOpen:    "the daemon finds that %s still accepts connections",
 	conn.CommandPortRefuses: "the daemon finds that %s accepts no connections any more",
-	conn.CommandHangs:       "the daemon finds that %s does not react to a new connection",
 	conn.CommandFails:       "the daemon finds that only %s responds with an error",
 	conn.CommandLeave:       "the daemon asks to leave %s",
 }

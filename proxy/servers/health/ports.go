@@ -22,41 +22,25 @@ const (
 // Concurrent requests for the same port share a check. A request never uses a check that began earlier, because that check
 // may predate the crash. The zero value is ready for use.
 type PortChecks struct {
-	mu      sync.Mutex                           // guards waiting
-	waiting map[portCheck][]func(conn.PortState) // has a key for each check that is running
-	running sync.WaitGroup                       // counts the calls of serve
+	mu      sync.Mutex                      // guards waiting
+	waiting map[Path][]func(conn.PortState) // has a key for each check that is running
+	running sync.WaitGroup                  // counts the calls of serve
 
 	answering sync.RWMutex // held for reading while callbacks are called; guards closed
 	closed    bool
 }
 
-// portCheck is a check that requests can share.
-type portCheck struct {
-	path         Path
-	reactionTime time.Duration // how long the program may take to react; 0 if only its kernel is asked
-}
-
 // Request starts or joins a check of a port, and returns at once. Another goroutine calls answer with the result.
 func (p *PortChecks) Request(path Path, answer func(conn.PortState)) {
-	p.request(portCheck{path: path}, answer)
-}
-
-// RequestReaction is like Request, but the server's program sees the connection. The result is PortSilent if the program
-// does not react within a time limit.
-func (p *PortChecks) RequestReaction(path Path, limit time.Duration, answer func(conn.PortState)) {
-	p.request(portCheck{path, limit}, answer)
-}
-
-func (p *PortChecks) request(check portCheck, answer func(conn.PortState)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.waiting == nil {
-		p.waiting = map[portCheck][]func(conn.PortState){}
+		p.waiting = map[Path][]func(conn.PortState){}
 	}
-	waiting, isBeingChecked := p.waiting[check]
-	p.waiting[check] = append(waiting, answer)
+	waiting, isBeingChecked := p.waiting[path]
+	p.waiting[path] = append(waiting, answer)
 	if !isBeingChecked {
-		p.running.Go(func() { p.serve(check) })
+		p.running.Go(func() { p.serve(path) })
 	}
 }
 
@@ -78,13 +62,9 @@ func (p *PortChecks) Close() {
 }
 
 // serve checks a port until no request waits.
-func (p *PortChecks) serve(check portCheck) {
-	for answers := p.take(check); len(answers) > 0; answers = p.take(check) {
-		state := check.run()
-		if check.reactionTime > 0 && state == conn.PortSilent {
-			answers = append(answers, p.takeLateRequests(check)...)
-		}
-		p.answer(answers, state)
+func (p *PortChecks) serve(path Path) {
+	for answers := p.take(path); len(answers) > 0; answers = p.take(path) {
+		p.answer(answers, portTwice(path))
 	}
 }
 
@@ -99,37 +79,16 @@ func (p *PortChecks) answer(answers []func(conn.PortState), state conn.PortState
 	}
 }
 
-// takeLateRequests returns the requests that have come during a check. A program that has been silent throughout was silent at their
-// time too.
-func (p *PortChecks) takeLateRequests(check portCheck) []func(conn.PortState) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	requests := p.waiting[check]
-	p.waiting[check] = nil
-	return requests
-}
-
 // take returns the requests for a port. If there are none, the caller must stop serving it.
-func (p *PortChecks) take(check portCheck) []func(conn.PortState) {
+func (p *PortChecks) take(path Path) []func(conn.PortState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	requests := p.waiting[check]
-	p.waiting[check] = nil
+	requests := p.waiting[path]
+	p.waiting[path] = nil
 	if len(requests) == 0 {
-		delete(p.waiting, check)
+		delete(p.waiting, path)
 	}
 	return requests
-}
-
-func (c portCheck) run() conn.PortState {
-	if c.reactionTime == 0 {
-		return portTwice(c.path)
-	}
-	err := awaitReaction(context.Background(), c.path, c.reactionTime)
-	if isOwnFault(err) {
-		return conn.PortUnchecked
-	}
-	return stateAfter(err)
 }
 
 // portTwice checks a port now and, unless it refuses connections, a moment later.

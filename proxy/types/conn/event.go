@@ -18,10 +18,6 @@ type PortCheck struct {
 	Leg     int
 	Server  uint16
 	Addr    netip.AddrPort
-
-	// If Leg is a primary whose FIN waits for the backup, Withheld says for how long, and Backup is the backup's address.
-	Withheld time.Duration
-	Backup   netip.AddrPort
 }
 
 // LegLost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the

@@ -19,8 +19,7 @@ type PortState uint8
 
 // The values of PortState.
 const (
-	PortSilent    PortState = iota // the server has not answered
-	PortOpen                       // the program runs
-	PortRefuses                    // the program has exited
-	PortUnchecked                  // the gateway has lacked a resource for the check, such as a file descriptor
+	PortSilent  PortState = iota // the server has not answered
+	PortOpen                     // the program runs
+	PortRefuses                  // the program has exited
 )

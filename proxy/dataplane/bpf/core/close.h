@@ -567,20 +567,6 @@ INLINE void port_refuses(const struct conn *c, struct step *s, __u32 l)
 		fail_leg(s, l, LOST_ENDED);
 }
 
-/* drop_hung_backup carries out COMMAND_HANGS. The primary's FIN is withheld so that the backup can continue the session, which a
- * hung backup cannot do. The client then gets that FIN, as on a direct connection.
- *
- * The daemon judges the backup by a new connection, which it half-closes, and to which the program must react within lag.limit. So
- * a backup whose workers are all busy does not continue the session, and a backup that hangs in only this session keeps the
- * client waiting. */
-INLINE void drop_hung_backup(const struct conn *c, struct step *s, __u32 l)
-{
-	bool withholds_fin = has_closed(primary_leg(c)) && !c->sent.closed;
-
-	if (withholds_fin && has_two_legs(c) && !is_primary(c, l) && !has_closed(backup_leg(c)))
-		fail_leg(s, l, LOST_LAGS);
-}
-
 /* closed_segment answers a packet of a closed connection. */
 FUNCTION closed_segment(struct conn *c, struct step *s)
 {

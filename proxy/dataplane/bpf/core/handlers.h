@@ -45,9 +45,6 @@ FUNCTION run_command(struct conn *c, struct step *s)
 		if (has_two_legs(c) && !c->sent.closed)
 			fail_leg(s, l, LOST_DIFFERS);
 		return 0;
-	case COMMAND_HANGS:
-		drop_hung_backup(c, s, l);
-		return 0;
 	case COMMAND_LEAVE:
 		leave_server(c, s, l);
 		return 0;

@@ -116,7 +116,6 @@ enum command_kind {
 	COMMAND_CLOSE,        /* send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that */
 	COMMAND_CONFIRM,      /* the standby gateways have the record as it was when gate.confirm_seq became `attempt` */
 	COMMAND_GATE_TIMEOUT, /* as COMMAND_KILL, because the gate has held the client's next bytes for too long */
-	COMMAND_HANGS,        /* the program of the leg's server has not reacted to a new connection within lag_limit */
 };
 
 struct command {

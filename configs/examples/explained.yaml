@@ -346,8 +346,9 @@ virtual_ips:  # (none)
         accept_proxy: false  # (default)
 
         # The gateway sends TCP keep-alives to a client that has been silent for this long, and resets the connection if eight of
-        # them go unanswered. While the connection table is 90 % full, the gateway waits at most 30 s. It also probes each idle
-        # leg this often, and at least every three minutes. Choose a time below the idle timeout of any firewall on the way.
+        # them go unanswered. While the connection table is 90 % full, the gateway waits at most 30 s. With two legs, it also
+        # probes each idle leg this often, and at least every three minutes. Choose a time below the idle timeout of any firewall
+        # on the way.
         # Example: keepalive: 10m
         keepalive: 2h  # (default)
 

@@ -33,6 +33,7 @@ func TestIdleLegIsProbed(t *testing.T) {
 		"a paused client":        {time.Minute, func(c *conn.RawConn) { c.Client.Edge = 0 }, time.Minute},
 		"a window that shrank":   {time.Minute, func(c *conn.RawConn) { c.Client.Edge, c.Sent.End = 0, 1000 }, never},
 		"a server that has left": {time.Minute, func(c *conn.RawConn) { c.Leg[1].Close = conn.CloseFin }, never},
+		"the only leg":           {time.Minute, func(c *conn.RawConn) { c.Leg[0].State = conn.LegNone }, never},
 		"a dropped leg":          {time.Minute, func(c *conn.RawConn) { c.Leg[1].State = conn.LegDropped }, never},
 	} {
 		s := &commandSchedule{table: &connTable{globals: &planeGlobals{}}, limits: map[uint16]idleLimits{0: {keepAlive: tc.keepAlive}}, crowded: true}

@@ -49,7 +49,7 @@ func TestFINOfOneServerAfterResponse(t *testing.T) {
 }
 
 // The backup closes while its port stays open, as when the process of one session dies. The client's side is open, so the
-// primary must stay. See primary_owes_fin(), has_sent_closing_message() and must_leave().
+// primary must stay. See lacks_reply(), has_sent_closing_message() and must_leave().
 func TestFINOfBackupSparesPrimary(t *testing.T) {
 	for name, tc := range map[string]struct {
 		isStateful, isDrained bool

@@ -63,31 +63,31 @@ struct leg {
 	__s64 awaited_at;  /* time since which the data plane expects a packet; valid if awaited */
 	__s64 behind_at;   /* time since which the server is behind; valid unless lag is LAG_NONE */
 	struct seqmap from_server, to_server;
-	__u32 snd_nxt;        /* after the last byte or FIN that the server has sent */
-	__u32 data_end;       /* after the last data byte that the data plane has seen */
-	__u32 fin;            /* after the server's FIN; valid unless close is CLOSE_NONE */
-	__u32 rcv_nxt;        /* highest acknowledgement number of the server */
-	__u32 rcv_edge;       /* right edge of the server's receive window */
-	__u32 acked;          /* highest acknowledgement number sent to the server */
-	__u32 tsval;          /* highest timestamp (TSval) that the server has sent */
-	__u32 syn_ack_tsval;  /* timestamp of the server's latest SYN-ACK */
-	__u32 ts_offset;      /* timestamp that the client sees = tsval + ts_offset */
-	__u16 window, mss;    /* both from the server's SYN-ACK */
-	__u8 state;           /* enum leg_state */
-	__u8 close;           /* enum leg_close */
-	__u8 close_confirmed; /* the daemon has found that the server works, so it has closed on purpose */
-	__u8 answers_fin;     /* the server has sent its FIN after it had received the client's FIN */
-	__u8 lag;             /* enum leg_lag */
-	__u8 awaited;         /* the data plane expects a packet of this server */
-	__u8 probes;          /* number of unanswered probes, sent a second apart */
-	__u8 idle_probes;     /* number of unanswered probes for which nobody waits (ask_leg) */
-	__u8 syn_acks;        /* number of SYN-ACKs, a second apart, at most 3 */
-	__u8 wscale;          /* window scale of the server's segments */
-	__u8 options;         /* TCP options in the server's SYN-ACK (bits OPT_*) */
-	__u8 sacks;           /* number of blocks in sack */
-	__u8 has_loss;        /* a segment of this server was lost before the gateway, and its stream still has that gap */
-	__u8 is_probing;      /* the server's last segment began at or before `acked`, as a window probe does */
-	__u8 padding[2];
+	__u32 snd_nxt;               /* after the last byte or FIN that the server has sent */
+	__u32 data_end;              /* after the last data byte that the data plane has seen */
+	__u32 fin;                   /* after the server's FIN; valid unless close is CLOSE_NONE */
+	__u32 rcv_nxt;               /* highest acknowledgement number of the server */
+	__u32 rcv_edge;              /* right edge of the server's receive window */
+	__u32 acked;                 /* highest acknowledgement number sent to the server */
+	__u32 tsval;                 /* highest timestamp (TSval) that the server has sent */
+	__u32 syn_ack_tsval;         /* timestamp of the server's latest SYN-ACK */
+	__u32 ts_offset;             /* timestamp that the client sees = tsval + ts_offset */
+	__u16 window, mss;           /* both from the server's SYN-ACK */
+	__u8 state;                  /* enum leg_state */
+	__u8 close;                  /* enum leg_close */
+	__u8 close_confirmed;        /* the daemon has found that the server works, so it has closed on purpose */
+	__u8 answers_fin;            /* the server has sent its FIN after it had received the client's FIN */
+	__u8 lag;                    /* enum leg_lag */
+	__u8 awaited;                /* the data plane expects a packet of this server */
+	__u8 probes;                 /* number of unanswered probes, sent a second apart */
+	__u8 idle_probes;            /* number of unanswered probes for which nobody waits (ask_leg) */
+	__u8 syn_acks;               /* number of SYN-ACKs, a second apart, at most 3 */
+	__u8 wscale;                 /* window scale of the server's segments */
+	__u8 options;                /* TCP options in the server's SYN-ACK (bits OPT_*) */
+	__u8 sacks;                  /* number of blocks in sack */
+	__u8 has_loss;               /* a segment of this server was lost before the gateway, and its stream still has that gap */
+	__u8 is_probing;             /* the server's last segment began at or before `acked`, as a window probe does */
+	__u16 max_window;            /* largest window field of the server's segments after the SYN-ACK */
 	__u32 sack[2 * SACK_BLOCKS]; /* SACK blocks of the server's last packet */
 };
 

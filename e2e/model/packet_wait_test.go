@@ -14,55 +14,91 @@ func (p *packetTest) closeClient() {
 	p.asked++
 }
 
-// The client has closed its side, and the primary's kernel answers probes while its program does nothing. See primary_owes_fin().
-func TestPrimaryOwesFIN(t *testing.T) {
-	for name, tc := range map[string]struct {
-		isStateful, isUnconfirmed bool
-		closesFirst               bool   // the backup closes before the client
-		response                  uint32 // of both servers, long before the client closes
-		ofPrimary, ofBackup       uint32 // further bytes
-		isLost                    bool
-	}{
-		"a job without a response":                   {isLost: true},
-		"a job whose length the backup knows":        {closesFirst: true, isLost: true},
-		"an idle session":                            {response: 5, isLost: true},
-		"an idle session that ends with a last word": {response: 5, ofBackup: 3, isLost: true},
-		"stateful": {isStateful: true, isUnconfirmed: true, isLost: true},
+// The client has closed its side, and the backup has closed without a response, while its port stays open. The primary may be working
+// on a slow request. See lacks_reply().
+func TestFINOfBackupIsNoResponse(t *testing.T) {
+	for _, isStateful := range []bool{false, true} {
+		d := newPacketTest(t, isStateful)
+		d.closeClient()
+		d.answer(leg1, 0, 0, flagFIN)
+		d.command(commandPortOpen, leg1)
+		for waited := 0; waited < 3*lagLimit; waited += 1000 {
+			d.wait(1000)
+			d.answer(leg1, 0, 0, flagFIN)
+			d.wantLost(leg0, 0)
+			d.answer(leg0, 0, 0, 0)
+			d.wantLost(leg0, 0)
+		}
+	}
+}
 
-		"the backup's program may have exited":      {isUnconfirmed: true},
-		"the backup has timed out before":           {response: 5, closesFirst: true},
-		"the backup has said goodbye before":        {response: 5, ofBackup: 3, closesFirst: true},
-		"the stateful backup has stopped too early": {isStateful: true, isUnconfirmed: true, ofPrimary: 3},
-	} {
-		t.Run(name, func(t *testing.T) {
-			d := newPacketTest(t, tc.isStateful)
-			d.answerBoth(0, tc.response)
-			d.acknowledge(tc.response, openWindow)
-			d.wait(2 * lagLimit)
-			closeBackup := func() { d.answer(leg1, tc.response, tc.response+tc.ofBackup, flagFIN) }
-			if tc.closesFirst {
-				closeBackup()
+// One server's window is closed in an upload. That server is blamed only if the other server reads. See has_kept_reading().
+func TestClosedWindowBesideOpenWindow(t *testing.T) {
+	for window, isBlamed := range map[uint16]bool{1: false, openWindow / 3: false, openWindow: true} {
+		for full := range uint8(2) {
+			d := newPacketTest(t, false)
+			announce := func(leg uint8, window uint16) bool {
+				d.receive(leg, segment{seq: packetTestFirst, ack: packetTestFirst + d.asked, flags: flagACK, window: window})
+				return d.step.effects.lost[full] == lostLags
 			}
-			d.closeClient()
-			closeBackup()
-			d.answer(leg0, tc.response, tc.response+tc.ofPrimary, 0)
-			if !tc.isUnconfirmed {
-				d.command(commandPortOpen, leg1)
-			}
+			d.receive(clientEnd, segment{seq: packetTestFirst + d.asked, ack: packetTestFirst, length: 1000, flags: flagACK, window: openWindow})
+			d.asked += 1000
 			isLost := false
 			for waited := 0; waited < 3*lagLimit && !isLost; waited += 1000 {
+				isLost = announce(full^1, window) || announce(full, 0)
 				d.wait(1000)
-				closeBackup()
-				d.answer(leg0, tc.response+tc.ofPrimary, tc.response+tc.ofPrimary, 0)
-				isLost = d.step.effects.lost[leg0] == lostLags
-				if isLost && waited+1000 < lagLimit {
-					t.Fatalf("the primary is lost after only %d ms", waited+1000)
-				}
 			}
-			if isLost != tc.isLost {
-				t.Errorf("the primary is lost: %v", isLost)
+			if isLost != isBlamed {
+				t.Errorf("beside a window of %d units, leg %d is lost: %v", window, full, isLost)
 			}
-		})
+		}
+	}
+}
+
+// The primary confirms a job by its FIN, and the backup's kernel has acknowledged the job too. See may_have_discarded().
+func TestResetIsNotTheSameEndAsFIN(t *testing.T) {
+	for name, tc := range map[string]struct {
+		response      uint32
+		ends          []uint8 // of the backup
+		mayHaveMissed bool
+	}{
+		"a RST":                  {ends: []uint8{flagRST}, mayHaveMissed: true},
+		"a FIN":                  {ends: []uint8{flagFIN}},
+		"a RST after a FIN":      {ends: []uint8{flagFIN, flagRST}},
+		"a RST after a response": {response: 5, ends: []uint8{flagRST}},
+	} {
+		d := newPacketTest(t, true)
+		d.closeClient()
+		d.answerBoth(0, tc.response)
+		for sentFINs, flags := range tc.ends {
+			d.answer(leg1, tc.response+uint32(sentFINs), tc.response+uint32(sentFINs), flags)
+		}
+		d.answer(leg0, tc.response, tc.response, flagFIN)
+		if !d.clientGets(flagFIN) {
+			t.Errorf("%s: the client gets no FIN", name)
+		}
+		if got := missingLegs(&d.conn) == 1<<leg1; got != tc.mayHaveMissed {
+			t.Errorf("%s: the backup may have missed the job: %v", name, got)
+		}
+	}
+}
+
+// Both servers have closed their side before a takeover, and go on reading. See learn_bounds().
+func TestGateHoldsNoFINAfterTakeover(t *testing.T) {
+	d := newPacketTest(t, true)
+	d.answer(leg0, 0, 5, flagFIN)
+	d.answer(leg1, 0, 5, flagFIN)
+	d.acknowledge(6, openWindow)
+	prev := d.conn
+	copyReplicated(&d.conn, &prev)
+	d.command(commandRecheck, 0)
+	for range 3 {
+		d.answer(leg0, 6, 6, 0)
+		d.answer(leg1, 6, 6, 0)
+		d.acknowledge(6, openWindow)
+	}
+	if !phaseOf(&d.conn).IsOpen() || rawConn(&d.conn).WaitsAtGate() {
+		t.Errorf("in phase %v, the gate holds a byte: %v", phaseOf(&d.conn), rawConn(&d.conn).WaitsAtGate())
 	}
 }
 

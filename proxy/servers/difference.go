@@ -90,7 +90,7 @@ func (ds *differenceTracker) recordStatelessDifference(svc int, difference *Time
 	}
 }
 
-// recordPartialWrite records that the data of a stateful service may differ, in a write that no client has seen confirmed.
+// recordPartialWrite records that the data of a stateful service may differ, in a write that no response has confirmed.
 func (ds *differenceTracker) recordPartialWrite(svc int) {
 	if ds.step.now.Sub(ds.hardState.service(svc).PartialWriteAt.Time) >= differenceEvery {
 		ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].PartialWriteAt = clock.Of(ds.step.now) })
@@ -99,7 +99,7 @@ func (ds *differenceTracker) recordPartialWrite(svc int) {
 
 // partialWrite describes a service as unverified after a recent partial write. ok is false otherwise.
 //
-// A failover is safe all the while, because the gate makes the backup diverge before any client sees an effect that the backup lacks.
+// A failover stays possible, because the gate makes the backup diverge before any client gets a response that the backup lacks.
 // But that may be about to happen. The warning expires like that of a difference, or each aborted upload would need an operator.
 func (ds *differenceTracker) partialWrite(svc int, now time.Time) (p Redundancy, ok bool) {
 	at := ds.hardState.service(svc).PartialWriteAt.Time
@@ -110,7 +110,7 @@ func (ds *differenceTracker) partialWrite(svc int, now time.Time) (p Redundancy,
 	return Redundancy{
 		Unverified: true,
 		Reason:     fmt.Sprintf("only one server may have the last bytes of a connection that was reset at %s", at.Format(time.DateTime)),
-		Help:       "wait: no client has seen these bytes confirmed, and the backup diverges if they change a response",
+		Help:       "if this recurs, compare the servers' data: a server that resets connections may be failing to store their input",
 		Until:      until,
 	}, true
 }

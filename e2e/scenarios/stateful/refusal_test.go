@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
@@ -26,7 +28,10 @@ var upload = bytes.Repeat([]byte("x"), 4<<20)
 
 // newUploadStore starts a stateful service. A connection's first line names the servers that refuse it. The other servers read the
 // rest, and respond with its length.
-func newUploadStore(t *testing.T) *world.World {
+func newUploadStore(t *testing.T) *world.World { return newStoreWith(t, receiveUpload) }
+
+// newStoreWith starts a stateful service whose servers call handle for each connection.
+func newStoreWith(t *testing.T, handle func(c net.Conn, host string)) *world.World {
 	t.Helper()
 	w := world.New(t, lab.Options{})
 	for _, host := range []string{"s1", "s2"} {
@@ -38,7 +43,7 @@ func newUploadStore(t *testing.T) *world.World {
 			w.Cleanup(func() { _ = listener.Close() })
 			go func() {
 				for c, err := listener.Accept(); err == nil; c, err = listener.Accept() {
-					go receiveUpload(c, host)
+					go handle(c, host)
 				}
 			}()
 			return nil
@@ -99,6 +104,50 @@ func TestBackupThatResetsAloneIsStale(t *testing.T) {
 	w := newUploadStore(t)
 	w.Must(sendUpload(w, "s2"))
 	w.WaitStates("s1 up, s2 stale")
+}
+
+// TestBackupThatDiscardsAJob lets the backup close with a job that its kernel has acknowledged, while the primary confirms that job by
+// its FIN. Healthy servers can end so by chance, so the backup stays in use, but the status must not promise that it has the job.
+func TestBackupThatDiscardsAJob(t *testing.T) {
+	t.Parallel()
+	isSent := make(chan struct{})
+	w := newStoreWith(t, func(c net.Conn, host string) {
+		defer c.Close()
+		if _, err := c.Read(make([]byte, 1)); err != nil {
+			return // one of the gateway's idle connections
+		}
+		if <-isSent; host == "s1" {
+			_, _ = io.Copy(io.Discard, c)
+		}
+	})
+	c := w.Dial(lab.VIP4, 7000)
+	w.Must(c.Send("a job"), c.CloseWrite())
+	w.Until("the acknowledgement of the job", func() error { return wantAcknowledged(c) })
+	close(isSent)
+	if rest, err := io.ReadAll(c); err != nil || len(rest) > 0 {
+		t.Fatalf("the client gets %q and %v, want only the FIN", rest, err)
+	}
+	w.Until("a doubt", func() error {
+		if s := w.Service("svc"); !s.Unverified || !world.HasAll(s.Unprotected, []string{partialWrite}) {
+			return fmt.Errorf("the status says %q", s.Unprotected)
+		}
+		return nil
+	})
+	w.WaitStates("s1 up, s2 up")
+}
+
+// wantAcknowledged returns an error while a connection has bytes that are not acknowledged.
+func wantAcknowledged(c *rig.Conn) error {
+	socket, err := c.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var left int
+	controlErr := socket.Control(func(fd uintptr) { left, err = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ) })
+	if left > 0 {
+		return fmt.Errorf("%d bytes are not acknowledged", left)
+	}
+	return errors.Join(controlErr, err)
 }
 
 // TestResetWhileBackupLacksRequest lets a client give up a write that has reached only the primary. The backup stays in use until a

@@ -45,7 +45,6 @@ const (
 	CommandClose         CommandKind = 33 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
 	CommandConfirm       CommandKind = 34 // the standby gateways have the record as it was when gate.confirm_seq became `attempt`
 	CommandGateTimeout   CommandKind = 35 // as COMMAND_KILL, because the gate has held the client's next bytes for too long
-	CommandHangs         CommandKind = 36 // the program of the leg's server has not reacted to a new connection within lag_limit
 )
 
 // CommandKindNames has the name of each value.
@@ -86,7 +85,6 @@ var CommandKindNames = map[CommandKind]string{
 	CommandClose:         "close",
 	CommandConfirm:       "confirm",
 	CommandGateTimeout:   "gate_timeout",
-	CommandHangs:         "hangs",
 }
 
 // DropReason is enum drop_reason. Why a packet was dropped. The label in the metrics is the name in lower case, without DROP_.
@@ -575,7 +573,7 @@ type RawConn struct {
 		Sacks          uint8
 		HasLoss        uint8
 		IsProbing      uint8
-		Padding        [2]uint8
+		MaxWindow      uint16
 		Sack           [8]uint32
 	}
 	Gate struct {

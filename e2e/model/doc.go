@@ -11,7 +11,8 @@
 // join succeeds in time unless a limit prevents it (joinlimits.go). Resume schedules do the same for HTTP, and check R1 to R5
 // (resume.go) and H1 to H5 (http.go).
 //
-// In hostile schedules (hostile.go), the client forges segments for its own connection, and the model checks P8 to P10.
+// In hostile schedules (hostile.go), the client forges segments for its own connection, and the model checks P8 to P10. In backup
+// schedules (backup.go), only the backup has a fault, and the model checks P11.
 //
 // Each run may make only the transitions of phase.h, and reach only the phases of its mode (phase.go). Phase schedules let each
 // kind of fault strike in each phase of each mode (steered.go).

@@ -191,6 +191,12 @@ var hostileMistakes = []mutation{
 	{"storm: each ACK draws the header", "add_header", "s->found.is_unsolicited = 0;", 0},
 }
 
+// backupMistakes are found by schedules whose backup has a fault.
+var backupMistakes = []mutation{
+	{"a backup's FIN is a response", "lacks_reply", "if (is_primary(c, l) && c->client.closed && has_closed(backup_leg(c)) && !has_closed(primary_leg(c))) return true;", 0},
+	{"any open window is progress", "has_kept_reading", "return !is_full(c, leg);", 0},
+}
+
 // TestBlindTrust checks the model: it finds wrong bytes if a standby trusts its records after its sync promise has expired.
 func TestBlindTrust(t *testing.T) {
 	for seed := range uint64(searchLength) {
@@ -210,7 +216,7 @@ const searchLength = 30_000
 // TestMistakes checks the model: for each mutation in the core, it finds a schedule that fails only with this mutation.
 func TestMistakes(t *testing.T) {
 	all := slices.Concat(mistakes, joinMistakes, resumeMistakes, failoverMistakes, distantMistakes, crashMistakes, pauseMistakes,
-		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes, hostileMistakes)
+		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes, hostileMistakes, backupMistakes)
 	library := buildMutant(t, all)
 	for i, m := range all {
 		f := ordinary
@@ -237,6 +243,8 @@ func TestMistakes(t *testing.T) {
 			f = growingOld
 		case slices.Contains(hostileMistakes, m):
 			f = hostile
+		case slices.Contains(backupMistakes, m):
+			f = faultyBackup
 		}
 		rule, _, _ := strings.Cut(m.name, ": ")
 		if rule == m.name {

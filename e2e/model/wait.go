@@ -57,9 +57,9 @@ func (w *world) excuseWait(until int64) {
 // wouldWaitDirectly reports whether the client would wait now on a direct connection to its present server.
 func (w *world) wouldWaitDirectly() bool {
 	v := w.servers[w.awaitedServer()]
-	isThinking := slices.ContainsFunc(v.handlers, func(h *handler) bool { return h.tcp == v.tcp && h.work.due != 0 })
+	isThinking := slices.ContainsFunc(v.handlers, func(h *handler) bool { return h.tcp == v.tcp && (h.work.due != 0 || h.accepting.due != 0) })
 	hasVanished := v.wasRebooted || v.timedOut // it has sent neither a FIN nor a RST
-	isServerSilent := v.hung || isThinking || hasVanished || w.unreachable(v.node)
+	isServerSilent := v.hangs() || isThinking || hasVanished || w.unreachable(v.node)
 	isClientAway := w.unreachable(clientEnd) || w.client.unread() > 0
 	return isServerSilent || isClientAway || w.wait.hasLostReset || w.frozen.has(w.now)
 }
@@ -68,7 +68,7 @@ func (w *world) wouldWaitDirectly() bool {
 func (w *world) awaitedServer() uint8 {
 	c := &w.serving().conn
 	primary := uint8(c.primary)
-	if hasLeg(c, primary^1) && (!hasLeg(c, primary) || w.keeper.awaitsSuccessor(primary)) {
+	if hasLeg(c, primary^1) && (!hasLeg(c, primary) || w.keeper.awaitsSuccessor(primary) || w.staysWithHungBackup()) {
 		return primary ^ 1
 	}
 	return primary

@@ -219,6 +219,8 @@ func (fi *fixture) runClients() {
 // strike causes the event. Its repair lets the remaining connections end.
 func (fi *fixture) strike() (rig.Repair, error) {
 	switch fi.event.name {
+	case failHandlers:
+		return rig.NoRepair, nil
 	case reload:
 		return rig.Reloaded.Begin(fi.Ctx, &fi.Scene, fi.Gateway.Host)
 	case switchover:
@@ -389,9 +391,7 @@ func (fi *fixture) receipts(hosts ...string) map[int][]serverRead {
 			if isComplete := strings.HasSuffix(line, "\n"); isComplete {
 				var r serverRead
 				fi.Must(json.Unmarshal([]byte(line), &r))
-				if isPortCheck := r.IsFromDaemon && r.Bytes == 0; !isPortCheck {
-					all[r.Script] = append(all[r.Script], r)
-				}
+				all[r.Script] = append(all[r.Script], r)
 			}
 		}
 	}

@@ -105,10 +105,9 @@ func (r randomSource) wire() (wire []impairment) {
 }
 
 func (r randomSource) event(servers []string, isLong bool) event {
-	const usualPrimary = "s1"
 	e := event{pick(r, kill, cut, hang, hang, drain, reload, switchover, takeover), pick(r, servers...), 500 + r.IntN(5000)}
 	if e.name == hang && r.oneIn(2) {
-		e.victim = usualPrimary
+		e.victim = primaryHost
 	}
 	if len(servers) > 2 && r.oneIn(2) {
 		// Two servers fail while new clients still arrive.

@@ -44,9 +44,19 @@ var excuses = []knownLimit{
 	{"If one server resets a connection while the other server hangs or is cut off", ofLoss, func(r *record, p *pair) bool {
 		return r.losesLegByRefusal(p) && r.event.silencesServer() && r.event.strikes(p.endLine().field("server"))
 	}, waitsDirectlyToo},
-	{"a client that has not closed its side waits for the FIN", nil, func(r *record, p *pair) bool {
-		lacksOnlyFIN := p.lastMove(p.gateway).verb == await && p.gateway.bytes == p.responseBytes()
-		return r.event.name == hang && r.event.strikes(p.endLine().field("server")) && lacksOnlyFIN
+	{"the client waits for the FIN, as on a direct connection", nil, func(r *record, p *pair) bool {
+		return r.event.name == hang && r.event.strikes(p.endLine().field("server")) && p.lacksOnlyFIN()
+	}, waitsDirectlyToo},
+	{"the connection stays with the backup", nil, func(r *record, p *pair) bool {
+		return r.service.does().WritesTo == configs.TwoServers && r.hasBackupStalled(p) && p.lacksOnlyFIN()
+	}, awaitsOnlyClose},
+	{"If a stateful backup's handler ends before it has all of the client's bytes", ofLoss, func(r *record, p *pair) bool {
+		return r.hasBackupEnded(p) && p.gateway.end == byRST && p.gateway.bytes == p.direct.bytes && p.direct.end == byFIN
+	}, never},
+	{"If a stateful backup resets a connection while the primary hangs", slices.Concat(ofLoss, ofDivergence), func(r *record, _ *pair) bool {
+		isRefused := func(p *pair) bool { return p.mayBeRefused(p.lastMove(p.gateway)) }
+		return r.service.mode == configs.ModeStateful && r.event.name == hang && r.event.strikes(primaryHost) &&
+			r.isStale(backupHost) && slices.ContainsFunc(r.pairs, isRefused)
 	}, waitsDirectlyToo},
 	{"With one leg, a write in flight fails with its server", ofLoss, func(r *record, p *pair) bool {
 		return r.losesOnlyLeg(p) && r.isStruckWhile(p, func(m move) bool { return m.isWriting })
@@ -91,6 +101,10 @@ var excuses = []knownLimit{
 		mayWrite := p.dialect != inHTTP || r.changesDaemonOf(p)
 		return r.service.mode == configs.ModeStateful && mayWrite && p.isCutShort() && p.gateway.end == byRST
 	}, never},
+	{"A single download that the backup gives up first ends with a reset", ofLoss, func(r *record, p *pair) bool {
+		seemsLeft := p.last().verb == halfClose || p.pauses() > 0 || p.has(buffer)
+		return r.hasBackupEnded(p) && p.dialect != inHTTP && seemsLeft && p.gateway.end == byRST && p.first(backupFaults...).m != noByte
+	}, never},
 }
 
 // excuseFor returns the limit that explains a fault, or "".
@@ -131,7 +145,20 @@ func awaitsOnlyIdleTimeout(r *record, p *pair) bool {
 	return p.lastMove(p.gateway).verb == await && p.first(serverCloses).n > 0 && hasAllBytes && isPunctualBefore
 }
 
+// awaitsOnlyClose reports whether the client has left the close to the server, and so may wait directly too, at a server that closes later.
+func awaitsOnlyClose(_ *record, p *pair) bool { return p.lastMove(p.gateway).verb == await }
+
 // Causes.
+
+// lacksOnlyFIN reports whether the client has all bytes of the responses, and reads until the end.
+func (p *pair) lacksOnlyFIN() bool {
+	return p.lastMove(p.gateway).verb.isAmong(await, halfClose) && p.gateway.bytes == p.direct.bytes
+}
+
+// isStale reports whether the log says that a server has become stale.
+func (r *record) isStale(server string) bool {
+	return slices.ContainsFunc(r.log, func(line logLine) bool { return line.field("server") == server && line.field("to") == "stale" })
+}
 
 // hasGapsAt reports whether a server's cable loses or reorders packets.
 func (r *record) hasGapsAt(server string) bool {

@@ -56,8 +56,8 @@ func (r *record) faults() (faults []*fault) {
 	faults = append(r.checkGateTimeouts(), r.checkStates(), r.checkWarnings(), r.checkVerified(), r.checkEvent(), r.checkRate())
 	for _, p := range r.pairs {
 		// A connection's first fault causes others, so only that fault counts. But an error must not hide the wait before it.
-		first := firstFault(p, r.checkControl, r.checkBytes, r.checkClient, r.checkLegs, r.checkServers, r.checkProtection,
-			r.checkLoggedEnd, r.checkLoggedStall)
+		first := firstFault(p, r.checkControl, r.checkBytes, r.checkClient, r.checkLegs, r.checkPrimary, r.checkServers,
+			r.checkProtection, r.checkLoggedEnd, r.checkLoggedStall)
 		if p.gateway.end != hanging && r.checkControl(p) == nil {
 			faults = append(faults, firstFault(p, r.checkTimes))
 		}
@@ -198,7 +198,7 @@ func (r *record) promisedPause() time.Duration {
 	if awaitsTimeout && r.hasPatientTimers {
 		pause *= 3
 	}
-	if r.event.name == hang {
+	if r.event.stallsProgram() {
 		pause += r.lagLimit()
 	}
 	return pause
@@ -210,7 +210,7 @@ func (r *record) disturbance() span {
 	switch {
 	case !r.event.exists():
 		return span{math.MaxInt64, math.MaxInt64}
-	case r.event.name == hang:
+	case r.event.stallsProgram():
 		return span{r.struck.from, math.MaxInt64}
 	}
 	return span{r.struck.from, r.struck.to + r.promisedPause()}
@@ -399,11 +399,14 @@ func (r *record) leavesUnacknowledged(p *pair) bool {
 	return endsByReset && (p.gateway.hasUnacknowledged || r.hasTLS)
 }
 
+// mayEndDifferently reports whether the client has got a FIN for a refused request, which the other server may have ended with a RST.
+func (p *pair) mayEndDifferently() bool { return p.endsByRefusal(p.gateway) && p.gateway.end == byFIN }
+
 // isRightlyUnverified reports whether the status blames a partial write, and a client can have caused one until some time.
 func (r *record) isRightlyUnverified(reason string, until time.Duration) bool {
 	blamesPartialWrite := strings.Contains(reason, "only one server may have the last bytes of a connection")
 	return r.service.mode == configs.ModeStateful && blamesPartialWrite && slices.ContainsFunc(r.pairs, func(p *pair) bool {
-		return r.leavesUnacknowledged(p) && p.gateway.life().from <= until
+		return (r.leavesUnacknowledged(p) || p.mayEndDifferently()) && p.gateway.life().from <= until
 	})
 }
 

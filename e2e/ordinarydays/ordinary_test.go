@@ -11,10 +11,12 @@
 //  2. No step takes much longer than directly. An event adds only the pause that docs/FAILURES.md promises. The gateway
 //     never needs its last resort against a deadlock, the reset with `end=gate_timeout`.
 //  3. Without an event, no server changes its state, no leg is dropped, and no warning is logged. A stateful service
-//     becomes unverified only if a client has sent bytes that it never saw acknowledged.
+//     becomes unverified only if a client has sent bytes that it never saw acknowledged, or that a server has left unread.
 //  4. A connection that was called protected survives the event, and a quiet connection becomes protected.
 //  5. The log's `end` and `stall` agree with what the client saw.
 //  6. Afterwards the store, the table and the daemon's sessions are empty.
+//
+// These rules also hold beside a faulty backup, which must not cost the primary a leg or its state (backup_test.go).
 //
 // A documented limit may excuse a prompt error. It excuses a wait only if a direct connection would wait too, or if no daemon runs.
 //
@@ -60,14 +62,18 @@ func TestMain(m *testing.M) {
 // TestOrdinaryDays plays the trials of a few seeds, or as many as begin within STTCP_DURATION. Then it shrinks the
 // first failure of each kind.
 func TestOrdinaryDays(t *testing.T) {
+	count := labtest.Size(labsAtOnce, 2*len(services), 200)
+	playSeeds(t, invent, count, max(1, len(services)/count)) // the stride gives a few trials very different services
+}
+
+// playSeeds plays a number of trials whose seeds are a stride apart. With STTCP_DURATION, it takes each seed.
+func playSeeds(t *testing.T, invent func(seed uint64) trial, count, stride int) {
 	labtest.NeedRoot(t)
 	t.Parallel()
-	first, count := labtest.Seed(t), uint64(labtest.Size(labsAtOnce, 2*len(services), 200))
-	duration, began := labtest.Duration(t, 0), time.Now()
-	isWanted := func(n uint64) bool { return duration == 0 && n < count || time.Since(began) < duration }
-	stride := uint64(1)
-	if duration == 0 {
-		stride = max(1, uint64(len(services))/count) // so that a few trials have very different services
+	first, duration, began := labtest.Seed(t), labtest.Duration(t, 0), time.Now()
+	isWanted := func(n uint64) bool { return duration == 0 && n < uint64(count) || time.Since(began) < duration }
+	if duration > 0 {
+		stride = 1
 	}
 
 	sum := &summary{seeds: map[string][]uint64{}}
@@ -76,7 +82,7 @@ func TestOrdinaryDays(t *testing.T) {
 	for range min(labsAtOnce, allowedParallel()) {
 		labs.Go(func() {
 			for n := begun.Add(1) - 1; isWanted(n); n = begun.Add(1) - 1 {
-				seed := first + n*stride
+				seed := first + n*uint64(stride)
 				t.Run(fmt.Sprint(seed), func(t *testing.T) { sum.add(seed, try(t, invent(seed))) })
 			}
 		})

@@ -64,8 +64,6 @@ type serverRead struct {
 	Request int
 	Bytes   int // so far
 	End     end
-	// IsFromDaemon is true if the connection has one of the daemon's own source ports, which no leg uses.
-	IsFromDaemon bool
 }
 
 // clock returns the time since the beginning of a trial.

@@ -56,6 +56,11 @@ const (
 	serverCloses  verb = "server-closes"  // the server closes after the script's last response, when it has been idle for n ms
 	serverQuits   verb = "server-quits"   // the server stops writing at the client's FIN
 	serverRefuses verb = "server-refuses" // the server reads only n bytes of the last request's body, responds, and closes
+
+	// With the event fail-handlers, s2's handler fails when it has read n bytes, or would write more than m bytes.
+	backupCloses verb = "backup-closes" // it exits without a word
+	backupResets verb = "backup-resets"
+	backupStalls verb = "backup-stalls" // it neither reads nor writes any more
 )
 
 // disguises are further traits: each body begins like a message of another protocol.
@@ -69,10 +74,11 @@ var disguises = map[verb]string{
 }
 
 var (
-	asks    = []verb{ask, askChunked, askHead}
-	actions = []verb{send, read, sip, pause, choke, vanish}
-	endings = []verb{hangUp, halfClose, reset, await}
-	traits  = []verb{
+	asks         = []verb{ask, askChunked, askHead}
+	actions      = []verb{send, read, sip, pause, choke, vanish}
+	backupFaults = []verb{backupCloses, backupResets, backupStalls}
+	endings      = []verb{hangUp, halfClose, reset, await}
+	traits       = []verb{
 		start, buffer, serverGreets, serverWaits, serverNaps, serverWrites, serverPaces, serverCloses, serverQuits, serverRefuses,
 	}
 )
@@ -80,7 +86,7 @@ var (
 func (v verb) isAmong(verbs ...verb) bool { return slices.Contains(verbs, v) }
 
 func (v verb) isKnown() bool {
-	return disguises[v] != "" || v.isAmong(slices.Concat(asks, actions, endings, traits)...)
+	return disguises[v] != "" || v.isAmong(slices.Concat(asks, actions, endings, traits, backupFaults)...)
 }
 
 // all returns the steps that have one of the verbs.

@@ -9,16 +9,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"sttcp/proxy/servers/health"
 )
 
 // Each script has a port of its own. So a server knows its part before the first byte, and all bytes are free for the script.
@@ -33,20 +33,31 @@ func serve(host, file string) error {
 	if err != nil {
 		return err
 	}
+	hasFault := t.event.name == failHandlers && host == backupHost
+	isBusy := t.event.name == failHandlers && host == primaryHost && t.service.dialect != inHTTP // HTTP's checks need a worker
+	clients, checks := math.MaxInt, math.MaxInt
+	if isBusy {
+		clients, checks = 1, 0
+	}
 	for i, s := range t.scripts {
 		prepared := sync.OnceValue(func() *dialogue { return newDialogue(s, t.service.dialect) })
-		err = errors.Join(err, listen(firstPort+i, func(c net.Conn) {
-			isFromDaemon := c.RemoteAddr().(*net.TCPAddr).Port >= int(health.SourcePorts.First)
-			(&server{dialogue: prepared(), conn: c, serverRead: serverRead{Host: host, Script: i, IsFromDaemon: isFromDaemon}}).run()
+		err = errors.Join(err, listen(firstPort+i, clients, func(c *net.TCPConn) {
+			handler := server{dialogue: prepared(), conn: c, serverRead: serverRead{Host: host, Script: i}}
+			if fault := s.first(backupFaults...); hasFault && fault.verb != "" {
+				handler.conn = &faultyConn{TCPConn: c, fault: fault}
+			}
+			handler.run()
 		}))
 	}
-	if err := errors.Join(err, listen(healthPort, answerCheck)); err != nil {
+	if err := errors.Join(err, listen(healthPort, checks, answerCheck)); err != nil {
 		return err
 	}
-	select {}
+	time.Sleep(math.MaxInt64)
+	return nil
 }
 
-func listen(port int, handle func(net.Conn)) error {
+// listen accepts a number of connections. Further connections wait in the kernel's queue.
+func listen(port, count int, handle func(*net.TCPConn)) error {
 	config := net.ListenConfig{KeepAlive: -1} // a keep-alive could wake a connection that hangs
 	config.SetMultipathTCP(false)
 	listener, err := config.Listen(context.Background(), "tcp4", fmt.Sprint(":", port))
@@ -54,18 +65,20 @@ func listen(port int, handle func(net.Conn)) error {
 		return err
 	}
 	go func() {
-		for {
+		defer listener.Close() // keeps the garbage collector from closing it
+		for range count {
 			c, err := listener.Accept()
 			if err != nil {
 				panic(err)
 			}
-			go handle(c)
+			go handle(c.(*net.TCPConn))
 		}
+		select {}
 	}()
 	return nil
 }
 
-func answerCheck(c net.Conn) {
+func answerCheck(c *net.TCPConn) {
 	defer c.Close()
 	if _, err := http.ReadRequest(bufio.NewReader(c)); err == nil {
 		fmt.Fprint(c, "HTTP/1.0 200 OK\r\n\r\n")
@@ -85,6 +98,9 @@ func (s *server) run() {
 	defer s.conn.Close()
 	s.write(s.greeting)
 	for number := range requests {
+		if faulty, is := s.conn.(*faultyConn); is {
+			faulty.failIf(faulty.wrote >= faulty.fault.m) // a broken handler does not take the time that the work needs
+		}
 		time.Sleep(millis(s.own(serverWaits)))
 		s.write(s.exchanges[number].response)
 		if s.closesAfter(number) {
@@ -127,7 +143,7 @@ func (s *server) Read(p []byte) (int, error) {
 
 // isReset reports whether a RST has arrived. The kernel reports a RST only once, so if the writer is told, the reader sees a FIN.
 func (s *server) isReset() bool {
-	socket, err := s.conn.(*net.TCPConn).SyscallConn()
+	socket, err := s.conn.(syscall.Conn).SyscallConn()
 	if err == nil {
 		_ = socket.Control(func(fd uintptr) { _, err = unix.Getpeername(int(fd)) }) // fails if the server has closed
 	}

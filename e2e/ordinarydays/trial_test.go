@@ -110,6 +110,8 @@ const (
 	reload     = "reload"
 	switchover = "switchover"
 	takeover   = "takeover" // the active gateway loses its power
+
+	failHandlers = "fail-handlers" // the backup's handlers fail as the scripts say, and the primary accepts no further connection
 )
 
 // promisedPauses has the longest pause that docs/FAILURES.md names for each event.
@@ -121,11 +123,14 @@ var promisedPauses = map[string]time.Duration{
 	reload:     500 * time.Millisecond,
 	switchover: 300 * time.Millisecond,
 	takeover:   4 * time.Second, // 2 s, and as long again until TCP retransmits
+
+	failHandlers: 2 * time.Second, // on top of lag.limit
 }
 
 func (e event) exists() bool             { return e.name != "" }
 func (e event) losesServer() bool        { return e.name == kill || e.silencesServer() }
 func (e event) silencesServer() bool     { return e.name == cut || e.name == hang }
+func (e event) stallsProgram() bool      { return e.name == hang || e.name == failHandlers }
 func (e event) movesAddress() bool       { return e.name == switchover || e.name == takeover }
 func (e event) victims() []string        { return strings.Split(e.victim, "+") }
 func (e event) strikes(host string) bool { return slices.Contains(e.victims(), host) }

@@ -29,8 +29,10 @@ func mustParse(t *testing.T, text string) trial {
 func TestSeedAndTextRepeatTrial(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seed := rapid.Uint64().Draw(t, "seed")
-		if parsed, err := parseTrial(invent(seed).String()); err != nil || !reflect.DeepEqual(parsed, invent(seed)) {
-			t.Fatalf("got another trial (%v):\n%v", err, parsed)
+		for _, invent := range []func(uint64) trial{invent, inventFaultyBackup} {
+			if parsed, err := parseTrial(invent(seed).String()); err != nil || !reflect.DeepEqual(parsed, invent(seed)) {
+				t.Fatalf("got another trial (%v):\n%v", err, parsed)
+			}
 		}
 	})
 }

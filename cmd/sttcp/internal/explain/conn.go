@@ -20,6 +20,8 @@ const (
 
 	// hold is how long a response waits for the backup. It is the longest lag.hold that the default lag.limit allows.
 	hold = 2 * time.Second
+	// lagMargin is how many times as long as the slowest response of a trial lag.limit should be.
+	lagMargin = 3
 	// timeout is how long a difference waits for further bytes after which the streams may agree again.
 	timeout = 300 * time.Millisecond
 	// unaskedAfter is the silence of all clients after which a further message of a server counts as unasked.
@@ -50,8 +52,9 @@ type ComparedConn struct {
 
 	waitsSince time.Time // since when the pending bytes have made no progress
 	lastEvent  time.Time
-	unasked    []byte // the beginning of the latest message, if no client has asked for it
-	timed      []byte // such a message that the servers have sent at different times
+	askedAt    time.Time // of the client's last bytes; zero once the primary has begun to respond
+	unasked    []byte    // the beginning of the latest message, if no client has asked for it
+	timed      []byte    // such a message that the servers have sent at different times
 }
 
 // sendTime is the moment at which a client has sent the bytes up to an offset.
@@ -90,6 +93,7 @@ func (c *ComparedConn) Request(now time.Time, data []byte) {
 	e.isGreeting = e.isGreeting && isTelnetOption(data)
 
 	t.events++
+	c.askedAt = now
 	t.lastRequest = now
 	kept := head(data, maxSentBytes-t.sentBytes)
 	c.sent = append(c.sent, kept...)
@@ -138,7 +142,16 @@ func (c *ComparedConn) Response(now time.Time, side int, data []byte) {
 	}
 	c.pending[side] = append(c.pending[side], data...)
 	if side == 0 {
+		c.recordResponseTime(now)
 		c.inspect(data)
+	}
+}
+
+// recordResponseTime records how long the primary has worked on a request. A close is no response, since it may be an idle timeout.
+func (c *ComparedConn) recordResponseTime(now time.Time) {
+	if !c.askedAt.IsZero() && !c.ended[0] {
+		c.trial.slowestResponse = max(c.trial.slowestResponse, now.Sub(c.askedAt))
+		c.askedAt = time.Time{}
 	}
 }
 

@@ -174,12 +174,25 @@ func (t *Trial) printService(out *printer, verdict Verdict, fields []*differingF
 	}
 	out.line(lead + "legs: 2")
 	out.line(lead + "stateful: false # true if clients change data of which each server keeps a copy")
-	if t.longestLag > noticeableLag {
-		out.line(lead+"# One server was up to %v behind. Unless the service is stateful, add lag: {hold: %v}", t.longestLag.Round(time.Millisecond), hold)
-	}
-	for _, line := range t.maskKeys(fields) {
+	for _, line := range slices.Concat(t.lagKeys(), t.maskKeys(fields)) {
 		out.line("%s%s", lead, line)
 	}
+}
+
+// lagKeys returns the lines of the key lag. A backup that fails at once must not make a slow primary look hung, so lag.limit has to exceed
+// the slowest response.
+func (t *Trial) lagKeys() (lines []string) {
+	holdKey := fmt.Sprintf("lag: {hold: %v}", hold)
+	if limit := (lagMargin * t.slowestResponse).Round(time.Second); limit > t.service.Protocol.LagLimit(false) {
+		lines = append(lines, fmt.Sprintf("lag: {limit: %v} # the slowest response took %v; if stateful, write at least %v",
+			limit, t.slowestResponse.Round(time.Millisecond), max(limit, t.service.Protocol.LagLimit(true))))
+		holdKey = fmt.Sprintf("hold: %v to lag", hold)
+	}
+	if t.longestLag > noticeableLag {
+		lines = append(lines, fmt.Sprintf("# One server was up to %v behind. Unless the service is stateful, add %s",
+			t.longestLag.Round(time.Millisecond), holdKey))
+	}
+	return lines
 }
 
 // maskKeys returns the lines of the key compare, with the service's own masks and those of the fields with their values.

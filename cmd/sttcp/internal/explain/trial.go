@@ -60,7 +60,8 @@ type Trial struct {
 	connCount, exchangeCount int
 	compared                 int64 // bytes of the primary
 	longestLag, longestIdle  time.Duration
-	hasUnasked               bool // a server has sent something although no client has asked for a while
+	slowestResponse          time.Duration // from a request to the first byte of the primary
+	hasUnasked               bool          // a server has sent something although no client has asked for a while
 }
 
 // NewTrial returns a Trial without connections.

@@ -193,8 +193,8 @@ var hostileMistakes = []mutation{
 
 // backupMistakes are found by schedules whose backup has a fault.
 var backupMistakes = []mutation{
-	{"a backup's FIN is a response", "lacks_reply", "if (is_primary(c, l) && c->client.closed && has_closed(backup_leg(c)) && !has_closed(primary_leg(c))) return true;", 0},
-	{"any open window is progress", "has_kept_reading", "return !is_full(c, leg);", 0},
+	{"a backup's FIN is a response", "lacks_reply", "if (is_primary(c, l) && c->client.closed && has_closed(backup_leg(c)) && !has_closed(primary_leg(c))) return true;", 2223},
+	{"any open window is progress", "has_kept_reading", "return !is_full(c, leg);", 95},
 }
 
 // TestBlindTrust checks the model: it finds wrong bytes if a standby trusts its records after its sync promise has expired.

@@ -138,7 +138,8 @@ func (v *server) hangs() bool {
 func (w *world) recordOvertaking(p *plane) {
 	primary, backup := w.servers[w.primary], w.servers[w.primary^1]
 	hidesFullness := backup.capacity > 0xffff // its first window has not shown its whole buffer, so later ones need not shrink
-	seemsToRead := primary.unread() > 0 && (backup.read > primary.read || hidesFullness)
+	hasReadLast := backup.read > primary.read || backup.readAt > primary.readAt
+	seemsToRead := primary.unread() > 0 && (hasReadLast || hidesFullness)
 	hasDoneMore := seemsToRead || conn.Before(uint32(p.conn.leg[primary.node].data_end), uint32(p.conn.leg[backup.node].data_end))
 	w.facts.wasOvertaken = w.facts.wasOvertaken || p.step.effects.lost[w.primary] == lostLags && hasDoneMore
 }
@@ -154,7 +155,11 @@ func (w *world) checkBackupIsHarmless() {
 	}
 	direct := newWorld(w.schedule, int(w.primary))
 	direct.run()
-	if w.client.took() > w.timeLimit(direct.client.took()) {
+	limit := w.timeLimit(direct.client.took())
+	if w.stateful {
+		limit += 2*16*lagLimit + direct.client.took() // see lag_allowance(); only the client's next window probe ends that wait
+	}
+	if w.client.took() > limit {
 		w.violated("P11: the client needs %d ms; directly %d ms", w.client.took(), direct.client.took())
 	}
 }

@@ -55,6 +55,32 @@ func TestClosedWindowBesideOpenWindow(t *testing.T) {
 	}
 }
 
+// Both programs have shrunk their buffers after the handshake, so the window of the server that reads on is small. See
+// record_max_window().
+func TestClosedWindowBesideSmallBuffer(t *testing.T) {
+	const small = 8 // units
+	d := newOpeningPacketTest(t, false)
+	d.receive(leg0, packetTestSYNACK)
+	d.receive(leg1, packetTestSYNACK)
+	announce := func(leg uint8, window uint16) bool {
+		d.receive(leg, segment{seq: packetTestFirst, ack: packetTestFirst + d.asked, flags: flagACK, window: window})
+		return d.step.effects.lost[leg1] == lostLags
+	}
+	for range 12 {
+		d.receive(clientEnd, segment{seq: packetTestFirst + d.asked, ack: packetTestFirst, length: small * packetTestUnit, flags: flagACK, window: openWindow})
+		d.asked += small * packetTestUnit
+		announce(leg0, small)
+		announce(leg1, small)
+	}
+	for range 3 * lagLimit / 1000 {
+		if announce(leg0, small) || announce(leg1, 0) {
+			return
+		}
+		d.wait(1000)
+	}
+	t.Error("the server that has stopped reading is not lost")
+}
+
 // The primary confirms a job by its FIN, and the backup's kernel has acknowledged the job too. See may_have_discarded().
 func TestResetIsNotTheSameEndAsFIN(t *testing.T) {
 	for name, tc := range map[string]struct {

@@ -41,7 +41,7 @@ func inventFaultyBackup(seed uint64) trial {
 		s := d.scriptBesideFaultyBackup(isStateful)
 		// The first fault takes a stateful backup out of use, so further faults would only hide it.
 		if t.event.name == failHandlers && (i == 0 || !isStateful && d.oneIn(2)) {
-			s = append(script{d.backupFault(newDialogue(s, t.service.dialect))}, s...)
+			s = append(script{d.backupFault(newDialogue(s, t.service.dialect), isStateful)}, s...)
 		}
 		t.scripts = append(t.scripts, s)
 	}
@@ -64,9 +64,13 @@ func (r randomSource) scriptBesideFaultyBackup(isStateful bool) script {
 	return slices.DeleteFunc(r.script("like-get", false, page), func(s step) bool { return s.verb.isAmong(serverQuits, serverRefuses) })
 }
 
-// backupFault returns a fault at a random byte of a dialogue, or just before the first response.
-func (r randomSource) backupFault(d *dialogue) step {
+// backupFault returns a fault at a random byte of a dialogue, or just before the first response. A stateful backup that
+// stops reading gets 16 times lag.limit, which only the model waits for.
+func (r randomSource) backupFault(d *dialogue, isStateful bool) step {
 	fault := step{pick(r, backupCloses, backupCloses, backupResets, backupStalls), noByte, noByte}
+	if isStateful && fault.verb == backupStalls {
+		fault.verb = backupResets
+	}
 	if r.oneIn(2) && len(d.exchanges) > 0 {
 		fault.n = r.IntN(len(d.exchanges[0].request))
 	} else {

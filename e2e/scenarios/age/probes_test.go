@@ -117,7 +117,14 @@ func TestProbesDoNotReachClients(t *testing.T) {
 	began := time.Now()
 	w.connectIdle()
 	for _, c := range w.clients {
-		w.waitProbes(atPrimary, c, 3)
+		if c.service.legs == 2 {
+			w.waitProbes(atPrimary, c, 3)
+		}
+	}
+	for _, c := range w.clients {
+		if probes := w.probesOf(atPrimary, c); c.service.legs == 1 && len(probes) > 0 {
+			t.Errorf("the only leg of %s has got %d probes", c.name, len(probes))
+		}
 	}
 
 	segments := w.Segments(atClient)

@@ -87,7 +87,7 @@ struct leg {
 	__u8 sacks;                  /* number of blocks in sack */
 	__u8 has_loss;               /* a segment of this server was lost before the gateway, and its stream still has that gap */
 	__u8 is_probing;             /* the server's last segment began at or before `acked`, as a window probe does */
-	__u16 max_window;            /* largest window field of the server's segments after the SYN-ACK */
+	__u16 max_window;            /* largest recent window of the server, in units of its scale */
 	__u32 sack[2 * SACK_BLOCKS]; /* SACK blocks of the server's last packet */
 };
 

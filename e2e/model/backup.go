@@ -138,7 +138,7 @@ func (v *server) hangs() bool {
 func (w *world) recordOvertaking(p *plane) {
 	primary, backup := w.servers[w.primary], w.servers[w.primary^1]
 	hidesFullness := backup.capacity > 0xffff // its first window has not shown its whole buffer, so later ones need not shrink
-	hasReadLast := backup.read > primary.read || backup.readAt > primary.readAt
+	hasReadLast := backup.read > primary.read || backup.hasReadLate && backup.readAt >= primary.readAt
 	seemsToRead := primary.unread() > 0 && (hasReadLast || hidesFullness)
 	hasDoneMore := seemsToRead || conn.Before(uint32(p.conn.leg[primary.node].data_end), uint32(p.conn.leg[backup.node].data_end))
 	w.facts.wasOvertaken = w.facts.wasOvertaken || p.step.effects.lost[w.primary] == lostLags && hasDoneMore

@@ -167,13 +167,10 @@ func (c *client) timed(call func() error) error {
 
 func (c *client) abort() error { return errors.Join(c.conn.SetLinger(0), c.close()) }
 
-// close notes whether bytes are unacknowledged, which the kernel knows even after a RST, and closes the socket.
+// close notes whether bytes are unacknowledged, and closes the socket.
 func (c *client) close() error {
-	if socket, err := c.conn.SyscallConn(); err == nil {
-		_ = socket.Control(func(fd uintptr) { // fails if the script has closed the socket
-			left, _ := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
-			c.saw.hasUnacknowledged = left > 0
-		})
+	if left, err := c.conn.Unacknowledged(); err == nil { // fails if the script has closed the socket
+		c.saw.hasUnacknowledged = left > 0
 	}
 	return c.conn.Close()
 }

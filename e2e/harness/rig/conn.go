@@ -4,12 +4,15 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig/content"
@@ -82,4 +85,15 @@ func (c *Conn) HangUp() error {
 		return fmt.Errorf("%w data: %d bytes after the last response", content.ErrWrong, n)
 	}
 	return c.Close()
+}
+
+// Unacknowledged returns the number of bytes that the peer has not acknowledged, which the kernel knows even after a RST. It fails if
+// the socket is closed.
+func (c *Conn) Unacknowledged() (count int, err error) {
+	socket, err := c.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	controlErr := socket.Control(func(fd uintptr) { count, err = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ) })
+	return count, errors.Join(controlErr, err)
 }

@@ -12,8 +12,6 @@ import (
 	"syscall"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
@@ -138,16 +136,11 @@ func TestBackupThatDiscardsAJob(t *testing.T) {
 
 // wantAcknowledged returns an error while a connection has bytes that are not acknowledged.
 func wantAcknowledged(c *rig.Conn) error {
-	socket, err := c.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var left int
-	controlErr := socket.Control(func(fd uintptr) { left, err = unix.IoctlGetInt(int(fd), unix.SIOCOUTQ) })
+	left, err := c.Unacknowledged()
 	if left > 0 {
 		return fmt.Errorf("%d bytes are not acknowledged", left)
 	}
-	return errors.Join(controlErr, err)
+	return err
 }
 
 // TestResetWhileBackupLacksRequest lets a client give up a write that has reached only the primary. The backup stays in use until a

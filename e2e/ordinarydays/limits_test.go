@@ -55,8 +55,9 @@ var excuses = []knownLimit{
 	}, never},
 	{"If a stateful backup resets a connection while the primary hangs", slices.Concat(ofLoss, ofDivergence), func(r *record, _ *pair) bool {
 		isRefused := func(p *pair) bool { return p.mayBeRefused(p.lastMove(p.gateway)) }
-		return r.service.mode == configs.ModeStateful && r.event.name == hang && r.event.strikes(primaryHost) &&
-			r.isStale(backupHost) && slices.ContainsFunc(r.pairs, isRefused)
+		primaryHangs := r.event.name == hang && r.event.strikes(primaryHost)
+		isStaleAfterRefusal := r.isStale(backupHost) && slices.ContainsFunc(r.pairs, isRefused)
+		return r.service.mode == configs.ModeStateful && primaryHangs && isStaleAfterRefusal
 	}, waitsDirectlyToo},
 	{"With one leg, a write in flight fails with its server", ofLoss, func(r *record, p *pair) bool {
 		return r.losesOnlyLeg(p) && r.isStruckWhile(p, func(m move) bool { return m.isWriting })

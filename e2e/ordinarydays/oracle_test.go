@@ -399,7 +399,7 @@ func (r *record) leavesUnacknowledged(p *pair) bool {
 	return endsByReset && (p.gateway.hasUnacknowledged || r.hasTLS)
 }
 
-// mayEndDifferently reports whether the client has got a FIN for a refused request, which the other server may have ended with a RST.
+// mayEndDifferently reports whether the client has received a FIN for a refused request, which the other server may have ended with a RST.
 func (p *pair) mayEndDifferently() bool { return p.endsByRefusal(p.gateway) && p.gateway.end == byFIN }
 
 // isRightlyUnverified reports whether the status blames a partial write, and a client can have caused one until some time.

@@ -123,7 +123,7 @@ func TestProbesDoNotReachClients(t *testing.T) {
 	}
 	for _, c := range w.clients {
 		if probes := w.probesOf(atPrimary, c); c.service.legs == 1 && len(probes) > 0 {
-			t.Errorf("the only leg of %s has got %d probes", c.name, len(probes))
+			t.Errorf("the only leg of %s has received %d probes", c.name, len(probes))
 		}
 	}
 

@@ -30,7 +30,7 @@ func testHungServer(t *testing.T) {
 	ambiguous := lost
 	ambiguous.IsAmbiguous = true
 	for range hungAfter {
-		m.RecordLost(ambiguous) // the server may have got other requests
+		m.RecordLost(ambiguous) // the server may have received other requests
 	}
 	waiting := lost
 	waiting.AwaitsACK = true
@@ -40,7 +40,7 @@ func testHungServer(t *testing.T) {
 	m.RecordLost(lost)
 	m.RecordLost(lost)
 	if down() {
-		t.Error("a server that has given other responses, may have got other requests, or awaits an ACK is down")
+		t.Error("a server that has given other responses, may have received other requests, or awaits an ACK is down")
 	}
 	m.RecordEnded(conn.Conn{ToClient: 2000, Legs: []conn.Leg{{Server: 7}, {Server: 8}}})
 	m.RecordLost(lost)

@@ -38,9 +38,11 @@ type LegLost struct {
 	AwaitsACK bool
 }
 
-// SuggestsHang reports whether the server has had the same requests as the other server, and has not responded within lagLimit.
+// SuggestsHang reports whether the server has not responded within lagLimit, and nothing but a hang explains that.
 func (l LegLost) SuggestsHang(lagLimit time.Duration) bool {
-	return l.Why == LostLags && l.Age >= lagLimit && !l.Differs && !l.IsAmbiguous && !l.AwaitsACK
+	hasLagged := l.Why == LostLags && l.Age >= lagLimit
+	hasOtherCause := l.Differs || l.IsAmbiguous || l.AwaitsACK
+	return hasLagged && !hasOtherCause
 }
 
 // Lost decodes an event of the kind EventLost. e is the entry of its connection.

@@ -305,6 +305,9 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 			ch.conn.locked(func() { ch.owesDrift = false })
 			ch.write(tee.Stderr, []byte(driftedLine))
 		}
+		if v.result == tee.Complete && !closed {
+			ch.sendExitStatus() // before the EOF, at which a client may close the channel
+		}
 		if v.eof && !sentEOF && !closed {
 			sentEOF = true
 			_ = client.CloseWrite()
@@ -468,14 +471,21 @@ func endOf(exit *ssh.Request, isIntended bool) tee.ChannelEnd {
 	return tee.Failed
 }
 
-// closeClient sends the client the primary's exit status, or an error.
+// sendExitStatus sends the client the primary's exit status, if the primary has sent one.
+func (ch *channel) sendExitStatus() {
+	var exit *ssh.Request
+	ch.conn.locked(func() { exit = ch.sides[ch.primary].exit })
+	if exit != nil {
+		_, _ = ch.client.SendRequest(exit.Type, false, exit.Payload)
+	}
+}
+
+// closeClient closes the client's channel. If the channel could not continue, the client first gets an error.
 func (ch *channel) closeClient(result tee.Result) {
 	c := ch.conn
 	isLost := result == tee.ServerLost || result == tee.OutputsDiffer
-	var exit *ssh.Request
 	endsConnection := false
 	c.locked(func() {
-		exit = ch.sides[ch.primary].exit
 		if !isLost {
 			return
 		}
@@ -489,12 +499,9 @@ func (ch *channel) closeClient(result tee.Result) {
 		}
 		endsConnection = c.broken
 	})
-	switch {
-	case isLost && ch.isSession:
+	if isLost && ch.isSession {
 		ch.write(tee.Stderr, []byte(lostLine))
 		_, _ = ch.client.SendRequest("exit-status", false, binary.BigEndian.AppendUint32(nil, lostStatus))
-	case result == tee.Complete && exit != nil:
-		_, _ = ch.client.SendRequest(exit.Type, false, exit.Payload)
 	}
 	if !endsConnection {
 		_ = ch.client.Close()

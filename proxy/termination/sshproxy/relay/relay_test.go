@@ -441,3 +441,20 @@ func TestAbortEndsCloggedConnection(t *testing.T) {
 	b.abort()
 	b.expectReason(conn.EndKilled, false)
 }
+
+// TestExitStatusPrecedesEOF has a program that closes its output long before it exits, and a client that closes the channel at the EOF.
+func TestExitStatusPrecedesEOF(t *testing.T) {
+	b := newFixture(t, 1, never)
+	client, servers := b.session("exec", "job >log 2>&1")
+	b.Must(servers[0].CloseWrite())
+	go func() {
+		_, _ = io.Copy(io.Discard, client)
+		_ = client.Close()
+	}()
+	client.send("input")
+	servers[0].expect("input")
+	servers[0].exit(3)
+	if r := <-client.requests; r == nil || r.Type != "exit-status" || r.Payload[3] != 3 {
+		t.Errorf("got %+v, want the status 3", r)
+	}
+}

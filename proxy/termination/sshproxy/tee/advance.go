@@ -74,7 +74,9 @@ func (t *Tee) checkPrimary() {
 	// The reply to a request can be reported after the end of the program that it has started.
 	hasEnded := primary.isDrained() && !t.isWriting() && !primary.lanes[Requests].sending
 	hasDied := hasEnded && primary.hasDied()
-	isAtEOF := hasEnded && primary.eof
+	// A session's EOF waits for the program's end. Many clients answer the EOF by closing the channel, and the SSH library confirms
+	// the close at once. No exit status could follow, and these clients would report success while the program still runs.
+	isAtEOF := hasEnded && primary.eof && (t.isTunnel || primary.end != Running)
 
 	// The timeout restarts whenever the backup makes progress.
 	t.track(&t.awaitedSince, hasDied || isAtEOF)

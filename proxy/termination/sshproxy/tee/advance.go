@@ -89,21 +89,31 @@ func (t *Tee) checkPrimary() {
 		if t.readiness() == unable || t.elapsed(waitingSince, TimeoutFactor*t.lagLimit) {
 			t.passOnDeath()
 		}
-	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, TimeoutFactor*t.lagLimit):
+	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, t.exitTimeout()):
 		// The client gets neither the end of the output nor the exit status yet.
 	case isAtEOF:
 		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
 	}
 }
 
-// exitWaitsForBackup reports whether the primary has finished a command and the backup has not. If the client learnt of the end, its
-// next command could overtake this one at the backup.
+// exitWaitsForBackup reports whether the primary's program has exited and the backup's program has not. If the client learnt of the
+// end, its next command could overtake this one at the backup. A tunnel has no program that exits.
 func (t *Tee) exitWaitsForBackup() bool {
 	primary, backup := t.roles()
-	isCommand := !t.terminal && !t.isTunnel
-	backupRuns := backup.live && backup.end == Running
-	return isCommand && primary.hasExited() && backupRuns
+	return primary.hasExited() && backup.live && backup.end == Running
 }
+
+// exitTimeout returns how long an exit status waits for a backup that makes no progress. A person at a terminal gets only a short
+// pause. A script's `ssh -t` differs in that it types nothing, or ends its input.
+func (t *Tee) exitTimeout() time.Duration {
+	if t.terminal && t.hasOpenInput() {
+		return t.lagLimit
+	}
+	return TimeoutFactor * t.lagLimit
+}
+
+// hasOpenInput reports whether the client has sent data, and may send more.
+func (t *Tee) hasOpenInput() bool { return t.hasData && !t.inputEnded }
 
 // settleEOF decides whether the primary's EOF is a regular end or a crash. It passes the EOF on to the client, fails over, or
 // keeps waiting.
@@ -207,7 +217,7 @@ func (t *Tee) finish() {
 // timeToFinish returns how long a server may go without progress after the channel has ended for the client. A command that
 // the other server has finished gets at least Grace, unless it may be waiting for input that will never come.
 func (t *Tee) timeToFinish(leg int) time.Duration {
-	mayAwaitInput := t.terminal || t.hasData && !t.inputEnded
+	mayAwaitInput := t.hasOpenInput() || t.terminal && t.hasData // no EOF reaches a terminal's program
 	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {
 		return max(Grace, TimeoutFactor*t.lagLimit)
 	}

@@ -129,7 +129,7 @@ func (s *session) logIn(c wire.Command) wire.Reply {
 	}
 	reply := s.set(c)
 	s.wasRefused = s.wasRefused || reply.IsNegative()
-	if reply.CompletesLogin() {
+	if reply.CompletesLogin(c.Verb) {
 		s.isLoggedIn = true
 		s.owner.Admit(s.describe)
 		s.protectByDefault()

@@ -237,3 +237,13 @@ func TestRefusedDataConnectionCannotResume(t *testing.T) {
 		}
 	}
 }
+
+func TestLoginEndsWithAnyCompletion(t *testing.T) {
+	b := newFixture(t)
+	b.atBoth("ACCT", "202 No account is needed.")
+	b.atBoth("PASS", "202 No password is needed.\r\n") // and an empty line
+	u := b.connect()
+	u.talk("", "220", "USER alice", "331", "ACCT x", "202", "PASV", "530", "PASS x", "202")
+	u.store("abc")
+	b.check("abc", 0, 1)
+}

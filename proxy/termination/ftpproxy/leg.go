@@ -248,7 +248,7 @@ func (l *leg) reply() wire.Reply {
 		reply = l.readUpToFence(reply)
 	}
 	l.repliedAt = time.Now()
-	l.isLoggedIn = l.isLoggedIn || reply.CompletesLogin()
+	l.isLoggedIn = l.isLoggedIn || reply.CompletesLogin(l.lastVerb)
 	return reply
 }
 

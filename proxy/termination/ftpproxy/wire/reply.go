@@ -60,8 +60,11 @@ func (r Reply) AnnouncesClose() bool { return r.Has("421") }
 // IsMultiline reports whether the reply has several lines.
 func (r Reply) IsMultiline() bool { return strings.Contains(string(r), "\n") }
 
-// CompletesLogin reports whether the user is now logged in.
-func (r Reply) CompletesLogin() bool { return r.Has("230") || r.Has("232") }
+// CompletesLogin reports whether the user is logged in after this reply to a command with this verb. USER and PASS may end the login
+// with any code of completion (RFC 959, 6). A 202 to ACCT only says that the server has no accounts.
+func (r Reply) CompletesLogin(verb string) bool {
+	return r.Has("230") || r.Class() == Completion && (verb == "USER" || verb == "PASS")
+}
 
 // IsTimeout reports whether the server ends an idle session. Only the text tells that from the server's shutdown.
 func (r Reply) IsTimeout() bool { return r.AnnouncesClose() && timeout.MatchString(string(r)) }
@@ -90,6 +93,7 @@ var (
 	fileTime     = regexp.MustCompile(`^213 [\d.]+$`)
 	denial       = regexp.MustCompile(`(?i)denied|not permitted|not allowed|privilege`)
 	quoted       = regexp.MustCompile(`(?m)^257[ -]"([^\x00\n]+)"`)
+	quotedLater  = regexp.MustCompile(`(?m)^257[ -][^"\n]*"([^\x00\n]+)"`) // words precede the name
 )
 
 var (
@@ -107,6 +111,8 @@ func (r *Reader) Reply() (Reply, error) {
 		switch line := text[lineStart:]; {
 		case err != nil:
 			return Lost, err
+		case len(bytes.Trim(text, "\r\n")) == 0: // some servers send an empty line after a reply
+			text = text[:0]
 		case !firstLine.Match(text):
 			return Lost, errNoReply
 		case bytes.HasPrefix(line, text[:codeLength]) && line[codeLength] <= ' ':
@@ -125,6 +131,9 @@ func (r *Reader) ReplyMayContinue() bool { return r.HasMore() || r.consumed > lo
 // one spelling. But Pure-FTPd does not double quotes, and the byte 0xFF is doubled in vsftpd's replies and in ProFTPD's commands.
 func (r Reply) Directories() (spellings []string) {
 	match := quoted.FindStringSubmatch(string(r))
+	if match == nil {
+		match = quotedLater.FindStringSubmatch(string(r))
+	}
 	if match == nil {
 		return nil
 	}

@@ -128,6 +128,7 @@ func TestDirectory(t *testing.T) {
 	for reply, want := range map[Reply]string{
 		`257 "/a""b" is the current directory`: `/a"b|/a""b`, `257 "/a"b" is your current location`: `/a"b`,
 		"257 \"/a\rDELE b\"": "", "550 Permission denied.": "",
+		`257 You are in "/a"`: "/a", "257-Read \"rules\" first\r\n257 \"/a\"": "/a",
 	} {
 		if got := strings.Join(reply.Directories(), "|"); got != want {
 			t.Errorf("%q names %q, want %q", reply, got, want)

@@ -240,13 +240,13 @@ func (l *leg) closeData() {
 }
 
 // encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client has
-// done so, which leaves it to the server whether that is required.
+// done so, which leaves it to the server whether that is required. A client that cannot resume at the gateway is not held to that.
 func (s *session) encryptData(l *leg, resumes bool) {
 	if !s.isPrivate || l.tls == nil {
 		return
 	}
 	config := l.tls.Clone()
-	if !resumes {
+	if s.canResume && !resumes {
 		config.ClientSessionCache = nil
 	}
 	l.data.encrypt(tls.Client, config)

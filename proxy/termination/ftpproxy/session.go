@@ -35,6 +35,7 @@ type session struct {
 	queued    []wire.Command // commands that have arrived during a transfer
 	clientErr error          // how the client's commands have ended, or nil
 	tls       *tls.Config    // nil while the control connection is not encrypted
+	canResume bool           // with tls: the client's data connections can resume the TLS session
 	dismissal chan time.Duration
 	quiet     time.Duration // after a handover drain: the silence that ends the session
 
@@ -118,7 +119,7 @@ func (s *session) run() termination.CloseReason {
 }
 
 func failedHandshake(err error) termination.CloseReason {
-	return termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: fmt.Sprintf("%.200s", err)}
+	return termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: fmt.Sprintf("%.2000s", err)}
 }
 
 // serve executes a command, and replies. It returns nil unless that has ended the session.

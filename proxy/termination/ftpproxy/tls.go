@@ -77,11 +77,12 @@ func (s *session) startTLS() error {
 	_, _ = rand.Read(key[:]) // it never fails
 	config := s.forClients.Clone()
 	config.SetSessionTicketKeys([][32]byte{key})
-	encrypted, err := tlsproxy.Accept(s.ctx, s.owner, config)
+	encrypted, hello, err := tlsproxy.Accept(s.ctx, s.owner, config)
 	if err != nil {
 		return err
 	}
 	s.tls = config
+	s.canResume = tlsproxy.CanResume(encrypted, hello)
 	s.client = newControlConn(encrypted, (*wire.Reader).Command)
 	return nil
 }

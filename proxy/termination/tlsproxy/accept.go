@@ -10,17 +10,18 @@ import (
 
 // Accept shakes hands with a client, for a Handler that speaks the client's protocol itself. The worker's limits and timeout
 // for handshakes apply, also after EndHandshake or Admit; Accept calls neither of them. The result is an ordinary blocking
-// connection with deadlines.
-func Accept(ctx context.Context, client termination.Client, config *tls.Config) (*tls.Conn, error) {
+// connection with deadlines, and the client's hello. config must come from ForClients.
+func Accept(ctx context.Context, client termination.Client, config *tls.Config) (*tls.Conn, *tls.ClientHelloInfo, error) {
 	end := client.BeginLateHandshake()
 	defer end()
 	transport := &limitedConn{Conn: client.Conn(), client: client}
 	conn := tls.Server(transport, config)
-	if err := onOwnStack(func() error { return conn.HandshakeContext(ctx) }); err != nil {
-		return nil, err
+	hello, err := shakeHands(ctx, conn)
+	if err != nil {
+		return nil, nil, err
 	}
 	transport.client = nil
-	return conn, nil
+	return conn, hello, nil
 }
 
 // limitedConn makes a handshake hold a processor while it computes, but not while it waits for its client.

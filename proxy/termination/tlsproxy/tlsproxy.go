@@ -84,6 +84,7 @@ func ForClients(keys *keys.TLS, options configs.TLSOptions) *tls.Config {
 	withALPN.NextProtos = options.ALPN
 	// With NextProtos, crypto/tls refuses a client that offers only other names. HAProxy serves it without a name.
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		recordHello(hello)
 		if slices.ContainsFunc(options.ALPN, func(name string) bool { return slices.Contains(hello.SupportedProtos, name) }) {
 			return withALPN, nil
 		}
@@ -212,5 +213,5 @@ func endOf(ctx context.Context, reason conn.EndReason, err error) termination.Cl
 	if ctx.Err() != nil {
 		return termination.CloseReason{Reason: conn.EndKilled}
 	}
-	return termination.CloseReason{Reason: reason, Detail: fmt.Sprintf("%.200s", err)}
+	return termination.CloseReason{Reason: reason, Detail: fmt.Sprintf("%.2000s", err)}
 }

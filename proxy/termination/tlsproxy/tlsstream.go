@@ -40,7 +40,7 @@ func handshake(
 func (t *tlsTransport) handshake(ctx context.Context, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) (*tlsStream, error) {
 	t.waits = true
 	conn := side(t, config)
-	if err := onOwnStack(func() error { return conn.HandshakeContext(ctx) }); err != nil {
+	if _, err := shakeHands(ctx, conn); err != nil {
 		return nil, err
 	}
 	t.waits = false

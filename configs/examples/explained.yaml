@@ -634,9 +634,15 @@ virtual_ips:  # (none)
           # Example: tls: {cert: /etc/sttcp/www.pem, key: /etc/sttcp/www.key, alpn: [h2, http/1.1]}
           alpn: [http/1.1]  # (none)
 
-          # The oldest version of TLS that a client may use.
+          # The oldest version of TLS that a client may use. 1.0 and 1.1 need `tls.legacy_algorithms`.
           # Example: tls: {cert: /etc/sttcp/www.pem, key: /etc/sttcp/www.key, min_version: 1.3}
           min_version: 1.2  # (default)
+
+          # Admits old clients and servers, such as Windows 7 and Java 7, by adding weak cipher suites: CBC, 3DES, RC4, and the RSA
+          # key exchange, which has no forward secrecy. The servers of `tls.servers` may then also use TLS 1.0. Current clients still
+          # get a strong cipher suite.
+          # Example: tls: {cert: /etc/sttcp/www.pem, key: /etc/sttcp/www.key, legacy_algorithms: true, min_version: 1.0}
+          legacy_algorithms: false  # (default)
 
           # With `protocol: http`, the gateway replaces the headers `X-Forwarded-For` and `X-Forwarded-Proto`, so that clients
           # cannot forge them. This key lists trusted proxies, whose requests pass unchanged. `true` lets all requests pass
@@ -708,6 +714,11 @@ virtual_ips:  # (none)
           # Default: none; each server must have a key from `ssh.host_keys`
           # Example: legs: 1, ssh: {host_keys: [/etc/sttcp/ssh_host_ed25519_key], known_hosts: /etc/sttcp/known_hosts}
           known_hosts: ""  # (default)
+
+          # Admits old clients and servers, by adding [older algorithms](SECURITY.md#algorithms-of-ssh) such as `ssh-rsa` and
+          # `hmac-sha1`. The servers still decide which kinds of user key they accept.
+          # Example: legs: 1, ssh: {host_keys: [/etc/sttcp/ssh_host_rsa_key], legacy_algorithms: true}
+          legacy_algorithms: false  # (default)
 
 # Where the node listens for `sttcp` commands, and where it serves the status page and the metrics.
 # Example: admin: {metrics: "10.9.0.1:9780"}

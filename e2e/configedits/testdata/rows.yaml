@@ -172,6 +172,7 @@ service.tls.sni[].key: {values: [$files/b.both], with: *fullTLS}
 service.tls.starttls: {values: [false], with: *tls, limited: true needs mail servers}
 service.tls.alpn: {values: [[one], [two, one]], with: *tls}
 service.tls.min_version: {values: ["1.3", "1.2"], with: *tls}
+service.tls.legacy_algorithms: {values: [true, false], with: *tls}
 service.tls.keep_forwarded: {values: [[10.9.0.8/30], true], with: *tls}
 service.tls.clients: {values: [*clients, {ca: $files/all.pem, verify: optional}], with: *tls}
 service.tls.clients.ca: {values: [$files/all.pem], with: *fullTLS}
@@ -184,6 +185,7 @@ service.ssh: {values: [{host_keys: [$files/a/ssh-host]}, {host_keys: [$files/a/s
 service.ssh.host_keys: {values: [[$files/b/ssh-host]], with: {<<: *ssh, service.ssh.known_hosts: $files/a/ssh-host.known}}
 service.ssh.host_certificates: {values: [[$files/one-cert.pub], [$files/two-cert.pub]], with: *ssh}
 service.ssh.login_key: {values: [$files/a/ssh-login, $files/b/ssh-login], with: *ssh}
+service.ssh.legacy_algorithms: {values: [true, false], with: *ssh}
 service.ssh.known_hosts: {values: [$files/a/ssh-host.known, $files/known_hosts], with: *ssh}
 
 admin.listen: {values: [other.sock, $own-admin.sock]}

@@ -25,6 +25,8 @@ type Files struct {
 	HostCertificates []File
 	LoginKey         *File
 	Known            []KnownServer // nil: the servers must have one of HostKeys
+
+	LegacyAlgorithms bool // the key of that name, under tls or ssh
 }
 
 // File is a file with its content.

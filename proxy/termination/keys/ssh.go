@@ -23,6 +23,8 @@ type SSH struct {
 	// ServerKeys returns the host keys that a server may present, or nil for an unknown server. It finds the server by
 	// hostName, or by address if hostName is empty.
 	ServerKeys func(address netip.AddrPort, hostName string) []ssh.PublicKey
+
+	LegacyAlgorithms bool // see configs.SSH
 }
 
 // KnownServer contains the keys that ssh.known_hosts has for a server.
@@ -45,6 +47,7 @@ func LoadSSH(service *configs.Service) (*SSH, error) {
 }
 
 func (f *Files) readSSH(service *configs.Service) error {
+	f.LegacyAlgorithms = service.SSH.LegacyAlgorithms
 	var r fileReader
 	readPrivate := func(key, path string) *File {
 		file := r.read(key, path)
@@ -81,7 +84,7 @@ func (f *Files) readSSH(service *configs.Service) error {
 
 // SSH parses the files of a service with `ssh`.
 func (f *Files) SSH() (*SSH, error) {
-	parsed := &SSH{}
+	parsed := &SSH{LegacyAlgorithms: f.LegacyAlgorithms}
 	var own []ssh.PublicKey
 	for _, file := range f.HostKeys {
 		signer, err := file.signer()

@@ -21,6 +21,23 @@ type TLS struct {
 	ClientAuth   tls.ClientAuthType
 	ServerCAs    *x509.CertPool // nil: the servers get plaintext
 	ServerName   string         // empty: ServerCAs has the servers' own certificates
+
+	LegacyAlgorithms bool // see configs.ServiceTLS
+}
+
+// LegacyCipherSuites returns the cipher suites of tls.legacy_algorithms: all that crypto/tls implements. crypto/tls chooses the
+// strongest suite that the peer has.
+func LegacyCipherSuites() (ids []uint16) {
+	for _, suite := range slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites()) {
+		ids = append(ids, suite.ID)
+	}
+	return ids
+}
+
+// admitLegacyServers lets the configuration of a connection to a server use TLS 1.0 and weak cipher suites.
+func admitLegacyServers(config *tls.Config) {
+	config.MinVersion = tls.VersionTLS10
+	config.CipherSuites = LegacyCipherSuites()
 }
 
 // ForHealthChecks reads the files that a service's health checks need, and returns their configuration. It is nil for plaintext.
@@ -29,7 +46,7 @@ func ForHealthChecks(service *configs.Service) (*tls.Config, error) {
 		return nil, nil
 	}
 	if service.Health.TLS != nil {
-		return forCheckTLS(service.Health.TLS)
+		return forCheckTLS(service.Health.TLS, service.TLS != nil && service.TLS.LegacyAlgorithms)
 	}
 	parsed, err := LoadTLS(service)
 	if err != nil {
@@ -40,8 +57,11 @@ func ForHealthChecks(service *configs.Service) (*tls.Config, error) {
 
 // forCheckTLS returns the TLS configuration for health.tls. It replaces the certificate verification of crypto/tls, which
 // does not work without a server name.
-func forCheckTLS(keys *configs.CheckTLS) (*tls.Config, error) {
+func forCheckTLS(keys *configs.CheckTLS, hasLegacyAlgorithms bool) (*tls.Config, error) {
 	config := &tls.Config{ServerName: keys.Name, InsecureSkipVerify: true}
+	if hasLegacyAlgorithms {
+		admitLegacyServers(config)
+	}
 	if keys.Verify == configs.VerifyNone {
 		return config, nil
 	}
@@ -77,6 +97,9 @@ func (t *TLS) ForChecks(alpn []string) *tls.Config {
 // clientsName is empty. The server's certificate may be valid for either name. Without t.ServerName, names do not matter.
 func (t *TLS) ForServers(clientsName string) *tls.Config {
 	config := &tls.Config{RootCAs: t.ServerCAs, ServerName: cmp.Or(clientsName, t.ServerName)}
+	if t.LegacyAlgorithms {
+		admitLegacyServers(config)
+	}
 	switch {
 	case t.ServerName == "":
 		config.InsecureSkipVerify = true // crypto/tls needs a name
@@ -147,6 +170,7 @@ func LoadTLS(service *configs.Service) (*TLS, error) {
 }
 
 func (f *Files) readTLS(config *configs.ServiceTLS) error {
+	f.LegacyAlgorithms = config.LegacyAlgorithms
 	var r fileReader
 	addPair := func(prefix, cert, key string) {
 		f.Certificates = append(f.Certificates, KeyPair{*r.read(prefix+".cert", cert), *r.read(prefix+".key", key)})
@@ -172,7 +196,7 @@ func (f *Files) readTLS(config *configs.ServiceTLS) error {
 
 // TLS parses the files of a service with `tls`.
 func (f *Files) TLS() (*TLS, error) {
-	parsed := &TLS{ServerName: f.ServerName}
+	parsed := &TLS{ServerName: f.ServerName, LegacyAlgorithms: f.LegacyAlgorithms}
 	for _, pair := range f.Certificates {
 		certificate, err := pair.parse()
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"crypto"
 	"crypto/tls"
 	"io"
+	"strings"
 	"testing"
 
 	"sttcp/configs"
@@ -18,23 +19,47 @@ func TestExactNameBeforeWildcard(t *testing.T) {
 	b.connect(&tls.Config{RootCAs: wildcard.Pool(), ServerName: "shop.example.org"})
 }
 
-func TestWeakClientsAreRefused(t *testing.T) {
+func TestWeakClientsNeedLegacyAlgorithms(t *testing.T) {
+	const gcm, cbc = tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA
 	for name, tt := range map[string]struct {
-		least    configs.TLSVersion
-		suite    uint16
-		isServed bool
+		least          configs.TLSVersion
+		hasLegacy      bool
+		version, suite uint16
+		isServed       bool
 	}{
-		"GCM":     {"1.2", tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, true},
-		"CBC":     {"1.2", tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA, false},
-		"too old": {configs.TLS13, tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, false},
+		"GCM":             {configs.TLS12, false, tls.VersionTLS12, gcm, true},
+		"CBC":             {configs.TLS12, false, tls.VersionTLS12, cbc, false},
+		"too old":         {configs.TLS13, false, tls.VersionTLS12, gcm, false},
+		"legacy CBC":      {configs.TLS12, true, tls.VersionTLS12, cbc, true},
+		"legacy, too old": {configs.TLS12, true, tls.VersionTLS10, cbc, false},
+		"legacy TLS 1.0":  {configs.TLS10, true, tls.VersionTLS10, cbc, true},
 	} {
-		b := newFixture(t, nil)
-		b.handler = New(b.handler.service, b.handler.keys, configs.TLSOptions{MinVersion: tt.least})
+		b := newFixture(t, func(k *keys.TLS) { k.LegacyAlgorithms = tt.hasLegacy })
 		config := www.Client()
-		config.MaxVersion = tls.VersionTLS12
-		config.CipherSuites = []uint16{tt.suite}
-		if err := b.begin(config).client.Handshake(); (err == nil) != tt.isServed {
+		config.MinVersion, config.MaxVersion, config.CipherSuites = tt.version, tt.version, []uint16{tt.suite}
+		ours, theirs := b.pair()
+		go func() { _ = tls.Client(ours, config).Handshake() }()
+		_, _, err := Accept(b.Ctx, &client{conn: theirs}, ForClients(b.handler.keys, configs.TLSOptions{MinVersion: tt.least}))
+		if (err == nil) != tt.isServed {
 			t.Errorf("%s: %v", name, err)
+		}
+		for _, want := range []string{"tls.legacy_algorithms", tls.VersionName(tt.version), tls.CipherSuiteName(tt.suite)} {
+			if err != nil && !strings.Contains(err.Error(), want) {
+				t.Errorf("%s: the error %q lacks %q", name, err, want)
+			}
+		}
+	}
+}
+
+func TestOldServerNeedsLegacyAlgorithms(t *testing.T) {
+	for _, hasLegacy := range []bool{false, true} {
+		b := newFixture(t, func(k *keys.TLS) { k.LegacyAlgorithms = hasLegacy })
+		old := www.Server()
+		old.MinVersion, old.MaxVersion = tls.VersionTLS10, tls.VersionTLS10
+		ours, theirs := b.pair()
+		go func() { _ = tls.Server(ours, old).Handshake() }()
+		if err := tls.Client(theirs, b.handler.keys.ForServers("")).Handshake(); (err == nil) != hasLegacy {
+			t.Errorf("with legacy algorithms %v: %v", hasLegacy, err)
 		}
 	}
 }

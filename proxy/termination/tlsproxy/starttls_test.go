@@ -140,7 +140,7 @@ func TestAcceptComputesWithAProcessor(t *testing.T) {
 	config, hadProcessor := www.Server(), false
 	config.VerifyConnection = func(tls.ConnectionState) error { hadProcessor = accepted.hasProcessor; return nil }
 	go func() { _ = peer.Handshake() }() // its next write returns the error too
-	secure, err := Accept(b.Ctx, accepted, config)
+	secure, _, err := Accept(b.Ctx, accepted, config)
 	b.Must(err)
 	b.pass(peer, secure, []byte("?"))
 	b.pass(secure, peer, []byte("!"))

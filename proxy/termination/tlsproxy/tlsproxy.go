@@ -37,6 +37,10 @@ var cipherSuites = []uint16{
 	tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
 }
 
+var versions = map[configs.TLSVersion]uint16{
+	configs.TLS10: tls.VersionTLS10, configs.TLS11: tls.VersionTLS11, configs.TLS12: tls.VersionTLS12, configs.TLS13: tls.VersionTLS13,
+}
+
 // Handler serves the clients and the re-encryptors of one service. Its methods may be called concurrently.
 type Handler struct {
 	service    termination.Service
@@ -72,13 +76,13 @@ func New(service termination.Service, keys *keys.TLS, options configs.TLSOptions
 }
 
 // ForClients returns the configuration for the handshakes of a service's clients.
-func ForClients(keys *keys.TLS, options configs.TLSOptions) *tls.Config {
+func ForClients(parsed *keys.TLS, options configs.TLSOptions) *tls.Config {
 	config := &tls.Config{
-		Certificates: keys.Certificates, GetCertificate: keys.WithExactName, ClientCAs: keys.ClientCAs, ClientAuth: keys.ClientAuth,
-		CipherSuites: cipherSuites, MinVersion: tls.VersionTLS12,
+		Certificates: parsed.Certificates, GetCertificate: parsed.WithExactName, ClientCAs: parsed.ClientCAs, ClientAuth: parsed.ClientAuth,
+		CipherSuites: cipherSuites, MinVersion: versions[options.MinVersion],
 	}
-	if options.MinVersion == configs.TLS13 {
-		config.MinVersion = tls.VersionTLS13
+	if parsed.LegacyAlgorithms {
+		config.CipherSuites = keys.LegacyCipherSuites()
 	}
 	withALPN := config.Clone()
 	withALPN.NextProtos = options.ALPN

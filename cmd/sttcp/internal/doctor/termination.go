@@ -96,6 +96,14 @@ func sshServer(s server, path health.Path) []finding {
 	for _, keyType := range report.MissingHostKeys {
 		out = append(out, missingHostKey(s, keyType))
 	}
+	if len(report.LegacyAlgorithms) > 0 {
+		out = append(out, ok("%s also offers %s; a client that needs one of these can connect only with ssh.legacy_algorithms: true",
+			s, strings.Join(report.LegacyAlgorithms, ", ")))
+	}
+	if len(report.UnknownAlgorithms) > 0 {
+		out = append(out, ok("%s also offers %s; the gateway lacks these algorithms, so clients must have others",
+			s, strings.Join(report.UnknownAlgorithms, ", ")))
+	}
 	if report.MayPenalise && !s.service.ServersSeeClients() {
 		out = append(out, warn(sshdRemedy(s, "--from - --exempt"),
 			"%s is OpenSSH 9.8 or newer, and shows no exemption for connections from %s: "+
@@ -129,6 +137,8 @@ func sshLogins(s server, source netip.Addr, verdict login.ProbeVerdict, err erro
 	case verdict == login.UnknownHostKey:
 		return fail("give it one of ssh.host_keys, or add its own key to the file ssh.known_hosts",
 			"%s gets no clients, because its host key is unknown (%v)", s, err)
+	case verdict == login.NoCommonAlgorithm:
+		return fail("set ssh.legacy_algorithms: true, or allow current algorithms in its sshd_config", "%s gets no clients (%v)", s, err)
 	case verdict == login.NoPublicKeys:
 		return warn("set PubkeyAuthentication yes in its sshd_config, or remove ssh.login_key",
 			"%s does not accept the login key, because it offers no logins by public key", s)

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"golang.org/x/crypto/ssh"
+
+	"sttcp/proxy/termination/keys"
 )
 
 // version is what the gateway calls itself towards clients and servers. Both use OpenSSH's extensions only if it begins
@@ -17,60 +19,87 @@ const version = "SSH-2.0-OpenSSH_9.2 sttcp"
 
 var errUnknownHostKey = errors.New("unknown host key")
 
-var nistCurves = []string{ssh.KeyExchangeECDHP256, ssh.KeyExchangeECDHP384, ssh.KeyExchangeECDHP521}
+var (
+	nistCurves  = []string{ssh.KeyExchangeECDHP256, ssh.KeyExchangeECDHP384, ssh.KeyExchangeECDHP521}
+	rsaWithSHA2 = []string{ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256}
+)
 
-// safeConfig returns the algorithms for clients, in which ssh-audit finds no failure. Group 14 is for clients without Curve25519.
-// JSch 0.1 has no other safe key exchange than the group exchange, although a stranger can make that four times as costly.
-// It also needs a MAC without "etm", as do older versions of libssh2.
-func safeConfig() ssh.Config {
-	exchanges := []string{ssh.KeyExchangeMLKEM768X25519, ssh.KeyExchangeCurve25519, ssh.KeyExchangeDH14SHA256, ssh.KeyExchangeDHGEXSHA256}
-	if fips140.Enabled() { // package ssh then keeps only ML-KEM, which few clients know
-		exchanges = append(exchanges, nistCurves...)
-	}
-	return ssh.Config{
-		KeyExchanges: exchanges,
+// algorithms is the set of algorithms that a service admits.
+type algorithms struct {
+	hasLegacy bool // ssh.legacy_algorithms
+}
+
+func algorithmsOf(keys *keys.SSH) algorithms { return algorithms{hasLegacy: keys.LegacyAlgorithms} }
+
+// forClients returns the algorithms of the transport. Unless they include the legacy algorithms, ssh-audit finds no failure in them.
+// Group 14 is for clients without Curve25519. JSch 0.1 has no other safe key exchange than the group exchange, although a stranger
+// can make that four times as costly. It also needs a MAC without "etm", as do older versions of libssh2.
+func (a algorithms) forClients() ssh.Config {
+	config := ssh.Config{
+		KeyExchanges: []string{
+			ssh.KeyExchangeMLKEM768X25519, ssh.KeyExchangeCurve25519, ssh.KeyExchangeDH14SHA256, ssh.KeyExchangeDHGEXSHA256,
+		},
 		Ciphers: []string{
 			ssh.CipherAES128GCM, ssh.CipherAES256GCM, ssh.CipherChaCha20Poly1305, ssh.CipherAES128CTR, ssh.CipherAES192CTR,
 			ssh.CipherAES256CTR,
 		},
 		MACs: []string{ssh.HMACSHA256ETM, ssh.HMACSHA512ETM, ssh.HMACSHA256, ssh.HMACSHA512},
 	}
-}
-
-// configForServers is safeConfig with NIST's curves as the last choice, because a server's policy may allow only these.
-func configForServers() ssh.Config {
-	config := safeConfig()
-	if !fips140.Enabled() {
-		config.KeyExchanges = append(config.KeyExchanges, nistCurves...)
+	if fips140.Enabled() { // package ssh then keeps only ML-KEM, which few clients know
+		config.KeyExchanges = union(config.KeyExchanges, nistCurves)
+	}
+	if a.hasLegacy {
+		supported, insecure := ssh.SupportedAlgorithms(), ssh.InsecureAlgorithms()
+		config.KeyExchanges = union(config.KeyExchanges, supported.KeyExchanges, insecure.KeyExchanges)
+		config.Ciphers = union(config.Ciphers, supported.Ciphers, insecure.Ciphers)
+		config.MACs = union(config.MACs, supported.MACs, insecure.MACs)
 	}
 	return config
 }
 
-// signatureAlgorithms returns the algorithms with which a key may sign. RSA with SHA-1 is not among them.
-func signatureAlgorithms(key ssh.PublicKey) []string {
+// forServers is forClients with NIST's curves as the last choice, because a server's policy may allow only these.
+func (a algorithms) forServers() ssh.Config {
+	config := a.forClients()
+	config.KeyExchanges = union(config.KeyExchanges, nistCurves)
+	return config
+}
+
+// forUserKeys returns the algorithms with which a client may sign. The servers must accept the client's choice too, see tryProvenKey.
+func (a algorithms) forUserKeys() []string {
+	if a.hasLegacy {
+		return union(ssh.SupportedAlgorithms().PublicKeyAuths, ssh.InsecureAlgorithms().PublicKeyAuths)
+	}
+	return ssh.SupportedAlgorithms().PublicKeyAuths
+}
+
+// forKey returns the algorithms with which a key may sign, the best one first.
+func (a algorithms) forKey(key ssh.PublicKey) []string {
 	if certificate, ok := key.(*ssh.Certificate); ok {
 		key = certificate.Key
 	}
-	if key.Type() == ssh.KeyAlgoRSA {
-		return []string{ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256}
+	switch {
+	case key.Type() != ssh.KeyAlgoRSA:
+		return []string{key.Type()}
+	case a.hasLegacy:
+		return union(rsaWithSHA2, []string{ssh.KeyAlgoRSA})
 	}
-	return []string{key.Type()}
+	return rsaWithSHA2
 }
 
-// withSafeAlgorithms returns a host key that signs only with its signatureAlgorithms.
-func withSafeAlgorithms(key ssh.Signer) ssh.Signer {
+// restrict returns a host key that signs only with the algorithms of forKey.
+func (a algorithms) restrict(key ssh.Signer) ssh.Signer {
 	if chooser, canChoose := key.(ssh.AlgorithmSigner); canChoose {
-		if safe, err := ssh.NewSignerWithAlgorithms(chooser, signatureAlgorithms(key.PublicKey())); err == nil {
-			return safe
+		if restricted, err := ssh.NewSignerWithAlgorithms(chooser, a.forKey(key.PublicKey())); err == nil {
+			return restricted
 		}
 	}
 	return key
 }
 
 // clientConfig returns the configuration for a server that must present one of some host keys.
-func clientConfig(user string, hostKeys []ssh.PublicKey) *ssh.ClientConfig {
+func (a algorithms) clientConfig(user string, hostKeys []ssh.PublicKey) *ssh.ClientConfig {
 	config := &ssh.ClientConfig{
-		Config:        configForServers(),
+		Config:        a.forServers(),
 		ClientVersion: version,
 		User:          user,
 		HostKeyCallback: func(_ string, _ net.Addr, presented ssh.PublicKey) error {
@@ -82,9 +111,30 @@ func clientConfig(user string, hostKeys []ssh.PublicKey) *ssh.ClientConfig {
 		},
 	}
 	for _, key := range hostKeys { // a server with several keys must choose a known one
-		config.HostKeyAlgorithms = append(config.HostKeyAlgorithms, signatureAlgorithms(key)...)
+		config.HostKeyAlgorithms = append(config.HostKeyAlgorithms, a.forKey(key)...)
 	}
 	return config
+}
+
+// names returns the names of all algorithms that a client may choose in the key exchange, if the gateway has a host key of each type.
+func (a algorithms) names() []string {
+	config := a.forClients()
+	config.SetDefaults() // adds the aliases
+	all := slices.Concat(config.KeyExchanges, config.Ciphers, config.MACs, ssh.SupportedAlgorithms().HostKeys)
+	if a.hasLegacy {
+		return append(all, ssh.InsecureAlgorithms().HostKeys...)
+	}
+	return all
+}
+
+// union returns the names of several lists in their order, each name once.
+func union(lists ...[]string) (all []string) {
+	for _, name := range slices.Concat(lists...) {
+		if !slices.Contains(all, name) {
+			all = append(all, name)
+		}
+	}
+	return all
 }
 
 // isUnknownHostKey reports whether a handshake has failed because the server has none of the known host keys.
@@ -93,4 +143,10 @@ func isUnknownHostKey(err error) bool {
 		return negotiation.What == "host key"
 	}
 	return errors.Is(err, errUnknownHostKey)
+}
+
+// hasNoCommonAlgorithm reports whether a handshake has failed in the negotiation of algorithms.
+func hasNoCommonAlgorithm(err error) bool {
+	_, isNegotiation := errors.AsType[*ssh.AlgorithmNegotiationError](err)
+	return isNegotiation
 }

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/e2e/harness/rig"
 	"sttcp/proxy/termination/sshproxy/login"
 )
 
@@ -50,5 +51,89 @@ func TestProbeNamesMissingHostKeys(t *testing.T) {
 	report, err := login.Probe(b.ctx, dial, sshAddress(s1), b.gatewayKeys())
 	if want := []string{ssh.KeyAlgoECDSA256, ssh.KeyAlgoRSA, ssh.CertAlgoRSAv01}; !slices.Equal(report.MissingHostKeys, want) {
 		t.Errorf("got %+v, %v, want %q to be missing", report, err, want)
+	}
+	if !slices.Equal(report.LegacyAlgorithms, []string{ssh.KeyExchangeECDHP384, ssh.HMACSHA1}) ||
+		!slices.Contains(report.UnknownAlgorithms, "umac-64@openssh.com") {
+		t.Errorf("the server's further algorithms are %+v", report)
+	}
+}
+
+func withLegacyAlgorithms(g *gateway) { g.keys.LegacyAlgorithms = true }
+
+// wantFailure checks that a login fails, and that its line in the log has some words.
+func (g *gateway) wantFailure(config *ssh.ClientConfig, words ...string) {
+	g.fixture.t.Helper()
+	end := g.try(config).end
+	if end == nil || slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(end.Detail, word) }) {
+		g.fixture.t.Errorf("the login has ended with %+v, want %q", end, words)
+	}
+}
+
+func TestOldClientsNeedLegacyAlgorithms(t *testing.T) {
+	b := newFixture(t, "s1", "s2")
+	rsaKey := must(ssh.NewSignerFromKey(must(rsa.GenerateKey(rand.Reader, 2048))))
+	withSHA1 := must(ssh.NewSignerWithAlgorithms(rsaKey.(ssh.AlgorithmSigner), []string{ssh.KeyAlgoRSA}))
+	b.write(".ssh/authorized_keys", lineOf(b.keys.User)+"\n"+lineOf(rsaKey), b.servers...)
+	b.startSSHD("PubkeyAcceptedAlgorithms +ssh-rsa", b.servers...)
+	withHostKey := func(g *gateway) { g.keys.HostKeys = append(g.keys.HostKeys, rsaKey) }
+	current, legacy := b.startGateway(withHostKey), b.startGateway(withHostKey, withLegacyAlgorithms)
+	for name, age := range map[string]func(*ssh.ClientConfig){
+		ssh.KeyExchangeECDHP256:         func(c *ssh.ClientConfig) { c.KeyExchanges = []string{ssh.KeyExchangeECDHP256} },
+		ssh.InsecureKeyExchangeDH14SHA1: func(c *ssh.ClientConfig) { c.KeyExchanges = []string{ssh.InsecureKeyExchangeDH14SHA1} },
+		ssh.InsecureCipherAES128CBC:     func(c *ssh.ClientConfig) { c.Ciphers = []string{ssh.InsecureCipherAES128CBC} },
+		ssh.HMACSHA1:                    func(c *ssh.ClientConfig) { c.Ciphers, c.MACs = []string{ssh.CipherAES128CTR}, []string{ssh.HMACSHA1} },
+		"SHA-1":                         func(c *ssh.ClientConfig) { c.Auth = []ssh.AuthMethod{ssh.PublicKeys(withSHA1)} },
+		ssh.KeyAlgoRSA: func(c *ssh.ClientConfig) {
+			c.HostKeyAlgorithms, c.HostKeyCallback = []string{ssh.KeyAlgoRSA}, ssh.FixedHostKey(rsaKey.PublicKey())
+		},
+	} {
+		config := b.keys.ClientConfig()
+		config.HostKeyAlgorithms = []string{ssh.KeyAlgoED25519}
+		age(config)
+		current.wantFailure(config, name, "ssh.legacy_algorithms")
+		b.wantLegs(name, legacy.legsOf(config), "s1 s2")
+	}
+
+	b.startSSHD("", b.servers...)
+	for key, legs := range map[ssh.Signer]string{withSHA1: "", rsaKey: "s1 s2"} {
+		config := b.as(rig.SSHUser, ssh.PublicKeys(key))
+		config.HostKeyAlgorithms = []string{ssh.KeyAlgoED25519}
+		b.wantLegs("servers without SHA-1", legacy.legsOf(config), legs)
+	}
+}
+
+func TestOldServerNeedsLegacyAlgorithms(t *testing.T) {
+	b := newFixture(t, "s1")
+	s1 := b.servers[0]
+	b.startSSHD("Ciphers aes128-cbc\nMACs hmac-sha1\nKexAlgorithms diffie-hellman-group14-sha1", s1)
+	current := b.startGateway()
+	b.wantLegs("current", current.legsOf(b.keys.ClientConfig()), "")
+	current.wantLog("ssh.legacy_algorithms")
+	b.wantLegs("legacy", b.startGateway(withLegacyAlgorithms).legsOf(b.keys.ClientConfig()), "s1")
+
+	dial := func(ctx context.Context) (net.Conn, error) { return b.client.Dial(ctx, "tcp", sshAddress(s1).String()) }
+	if report, err := login.Probe(b.ctx, dial, sshAddress(s1), b.gatewayKeys()); report.Verdict != login.NoCommonAlgorithm {
+		t.Errorf("the probe reports %+v, %v", report, err)
+	}
+}
+
+// TestLogNamesWhatTheGatewayCannotPassOn uses paramiko, because the client in Go asks for the methods and for the service only once.
+func TestLogNamesWhatTheGatewayCannotPassOn(t *testing.T) {
+	b := newFixture(t, "s1")
+	b.startSSHD("PasswordAuthentication no", b.servers...)
+	g := b.startGateway()
+	certificate := &ssh.Certificate{Key: b.keys.User.PublicKey(), CertType: ssh.UserCert, ValidPrincipals: []string{rig.SSHUser}}
+	check(certificate.SignCert(rand.Reader, newKey()))
+	g.wantFailure(b.as(rig.SSHUser, ssh.PublicKeys(must(ssh.NewCertSigner(certificate, b.keys.User)))), "user's certificate")
+
+	const script = `import paramiko, sys
+transport = paramiko.Transport(sys.argv[1])
+transport.start_client()
+for _ in range(2):
+    try: transport.auth_password("alice", "sesame")
+    except paramiko.SSHException: pass`
+	must(b.client.Run(b.ctx, "/usr/bin/python3", "-c", script, g.address))
+	if end := (<-g.results).end; end == nil || !strings.Contains(end.Detail, "keyboard-interactive") || !strings.Contains(end.Detail, "paramiko") {
+		t.Errorf("paramiko's login has ended with %+v", end)
 	}
 }

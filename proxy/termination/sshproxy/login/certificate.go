@@ -49,7 +49,7 @@ func principals(key ssh.PublicKey) []string {
 	types := []string{key.Type()}
 	switch key.Type() {
 	case ssh.KeyAlgoRSA:
-		types = append(types, signatureAlgorithms(key)...)
+		types = append(types, rsaWithSHA2...)
 	case ssh.KeyAlgoSKECDSA256:
 		types = append(types, "webauthn-"+key.Type())
 	}

@@ -153,7 +153,7 @@ func (l *leg) logInOnce(a *Acceptor, realClient conn.RealClient, user string) (r
 		return relay.Peer{}, fmt.Errorf("connect: %w", err)
 	}
 	l.detach = context.AfterFunc(l.ctx, func() { _ = socket.Close() })
-	config := clientConfig(user, a.keys.ServerKeys(netip.AddrPortFrom(l.server.Address, l.server.Port), l.server.HostName()))
+	config := a.algorithms.clientConfig(user, a.keys.ServerKeys(netip.AddrPortFrom(l.server.Address, l.server.Port), l.server.HostName()))
 	config.BannerCallback = func(text string) error {
 		if len(l.banner)+len(text) <= maxBanner {
 			l.banner += text

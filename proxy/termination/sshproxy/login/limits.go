@@ -128,7 +128,7 @@ type limitedKey struct {
 }
 
 func (k limitedKey) Sign(random io.Reader, data []byte) (*ssh.Signature, error) {
-	return k.SignWithAlgorithm(random, data, k.Algorithms()[0]) // the library calls this only for a key with one algorithm
+	return k.SignWithAlgorithm(random, data, "") // the algorithm that is named like the key's type
 }
 
 func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm string) (*ssh.Signature, error) {

@@ -42,6 +42,7 @@ var errRefused = errors.New("refused")
 type Acceptor struct {
 	service         termination.Service
 	keys            *keys.SSH
+	algorithms      algorithms
 	hostKeys        []ssh.Signer
 	methods         []string // those that the gateway can pass on
 	passwordLimiter passwordLimiter
@@ -56,6 +57,7 @@ func NewAcceptor(service termination.Service, keys *keys.SSH) *Acceptor {
 	a := &Acceptor{
 		service:         service,
 		keys:            keys,
+		algorithms:      algorithmsOf(keys),
 		methods:         []string{methodPassword, methodInteractive},
 		passwordLimiter: passwordLimiter{now: time.Now, paidAt: map[clientnet.ID]time.Time{}},
 		pendingLogins:   pendingLogins{after: idleAfter, waiting: map[clientnet.ID][]*pendingLogin{}},
@@ -67,7 +69,7 @@ func NewAcceptor(service termination.Service, keys *keys.SSH) *Acceptor {
 		a.methods = append(a.methods, methodPublicKey)
 	}
 	for _, key := range keys.HostKeys {
-		a.hostKeys = append(a.hostKeys, withSafeAlgorithms(key))
+		a.hostKeys = append(a.hostKeys, a.algorithms.restrict(key))
 	}
 	return a
 }
@@ -97,7 +99,7 @@ func (a *Acceptor) Accept(ctx context.Context, client termination.Client) (relay
 		return relay.Peer{}, nil, &termination.CloseReason{Reason: conn.EndKilled}
 	default:
 		_ = client.Conn().Close()
-		return relay.Peer{}, nil, l.failure()
+		return relay.Peer{}, nil, l.failure(err)
 	}
 }
 
@@ -116,6 +118,7 @@ type login struct {
 	banner   string                // the last one that the client has got
 	usedKeys []string              // keys that have been a step of this login
 	refusals int
+	obstacle string                   // why the gateway has last failed an attempt that could have succeeded at a server, or ""
 	end      *termination.CloseReason // why the gateway has ended the login
 	resume   func()                   // must be called between pause and the next use of legs
 }
@@ -123,9 +126,9 @@ type login struct {
 func (l *login) config(socket *preAuthConn) *ssh.ServerConfig {
 	offer := l.offer(l.methods)
 	config := &ssh.ServerConfig{
-		Config:                      safeConfig(),
+		Config:                      l.algorithms.forClients(),
 		ServerVersion:               version,
-		PublicKeyAuthAlgorithms:     ssh.SupportedAlgorithms().PublicKeyAuths,
+		PublicKeyAuthAlgorithms:     l.algorithms.forUserKeys(),
 		MaxAuthTries:                maxRefusals,
 		NoClientAuth:                true,
 		NoClientAuthCallback:        l.tryNone,
@@ -133,6 +136,7 @@ func (l *login) config(socket *preAuthConn) *ssh.ServerConfig {
 		KeyboardInteractiveCallback: offer.KeyboardInteractiveCallback,
 		PublicKeyCallback:           offer.PublicKeyCallback,
 		VerifiedPublicKeyCallback:   l.tryProvenKey,
+		AuthLogCallback:             l.recordAttempt,
 		PreAuthConnCallback: func(conn ssh.ServerPreAuthConn) {
 			l.preAuth = conn
 			l.client.EndHandshake()
@@ -226,6 +230,7 @@ func (l *login) settleGuess(result stepResult) {
 // not let it in: the library now checks its signature, and calls tryProvenKey.
 func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Permissions, error) {
 	if _, isCertificate := key.(*ssh.Certificate); isCertificate {
+		l.obstacle = userCertificate
 		return nil, errRefused
 	}
 	// Refuse a key that this login has used already. The servers get a new certificate each time, so they could not notice
@@ -235,7 +240,7 @@ func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Perm
 	}
 	return nil, l.try(meta, methodPublicKey, func() stepResult {
 		// A backup that disagrees stays, because the client may go on with another key.
-		l.legs.exchange(l.ctx, query(key, signatureAlgorithms(key)))
+		l.legs.exchange(l.ctx, query(key, l.algorithms.forKey(key)))
 		return l.conclude()
 	})
 }
@@ -282,6 +287,8 @@ func (l *login) try(meta ssh.ConnMetadata, method string, attempt func() stepRes
 		result = admitted
 	} else if slices.Contains(last.methods, method) {
 		result = attempt()
+	} else if method == methodPassword && slices.Contains(last.methods, methodInteractive) {
+		l.obstacle = onlyInteractive
 	}
 	switch result {
 	case admitted, knowsKey:
@@ -367,16 +374,4 @@ func (l *login) abort(reason conn.EndReason, detail string) {
 	l.legs.dropAll()
 	_ = l.preAuth.SendAuthBanner("sttcp: " + detail + "\r\n")
 	_ = l.client.Conn().Close()
-}
-
-// failure returns why the client has not logged in. It omits the library's error, which quotes the client's bytes.
-func (l *login) failure() *termination.CloseReason {
-	switch {
-	case l.end != nil:
-		return l.end
-	case l.preAuth == nil:
-		return &termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: "no key exchange"}
-	default:
-		return &termination.CloseReason{Reason: conn.EndLoginRefused, Detail: fmt.Sprintf("%d refusals", l.refusals)}
-	}
 }

@@ -30,6 +30,8 @@ const (
 	Unknown ProbeVerdict = iota
 	// UnknownHostKey: the server presents none of the known host keys, so no client gets a leg there.
 	UnknownHostKey
+	// NoCommonAlgorithm: the server has only algorithms that the gateway does not offer, so no client gets a leg there.
+	NoCommonAlgorithm
 	// NoPublicKeys: the server offers no logins by public key, unless a Match block allows them for some users.
 	NoPublicKeys
 	// LinesMissing: the lines of SSHDLines are not in force for this login key and the probe's source address. The
@@ -48,6 +50,10 @@ type ProbeReport struct {
 	Verdict ProbeVerdict
 	// MissingHostKeys has the types of the server's host keys and host certificates that the gateway lacks, such as ssh-rsa.
 	MissingHostKeys []string
+	// LegacyAlgorithms has the server's algorithms that the gateway offers its clients only with ssh.legacy_algorithms.
+	LegacyAlgorithms []string
+	// UnknownAlgorithms has the server's algorithms that the gateway never offers.
+	UnknownAlgorithms []string
 	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer,
 	// and Probe has not found the lines of ExemptionLines.
 	MayPenalise bool
@@ -67,8 +73,8 @@ const probeTimeout = 10 * time.Second
 
 // Probe examines the server at an address without logging in. dial must connect to it from one of the sources of
 // SSHDLines. Probe connects up to five times, and asks for the methods of users that do not exist. If the server may penalise
-// that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown and UnknownHostKey,
-// and is nil with the others.
+// that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown,
+// UnknownHostKey and NoCommonAlgorithm, and is nil with the others.
 func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (ProbeReport, error) {
 	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server, ""), sleep: wait.Sleep}
 	return p.run(ctx)
@@ -88,27 +94,46 @@ type prober struct {
 
 func (p *prober) run(ctx context.Context) (ProbeReport, error) {
 	defer p.awaitPenalty(ctx)
-	hasPublicKeys, err := p.offersPublicKeys(ctx, probeUser)
-	if isUnknownHostKey(err) {
-		return ProbeReport{Verdict: UnknownHostKey}, err
+	verdict, loginErr := p.checkLogins(ctx)
+	if verdict == Unknown {
+		return ProbeReport{}, loginErr
 	}
-	if err != nil {
-		return ProbeReport{}, err
+	var offer keyExchangeInit
+	if err := p.connect(ctx, noLoginPenalty, offer.request); err != nil {
+		return ProbeReport{}, fmt.Errorf("ask for the algorithms: %w", err)
+	}
+	report := ProbeReport{Verdict: verdict, MissingHostKeys: missingTypes(offer.HostKeys, p.keys.HostKeys), MayPenalise: p.mayPenalise()}
+	offered, possible := algorithmsOf(p.keys).names(), algorithms{hasLegacy: true}.names()
+	for _, name := range offer.names() {
+		if !slices.Contains(possible, name) {
+			report.UnknownAlgorithms = append(report.UnknownAlgorithms, name)
+		} else if !slices.Contains(offered, name) {
+			report.LegacyAlgorithms = append(report.LegacyAlgorithms, name)
+		}
+	}
+	return report, loginErr
+}
+
+func (p *prober) checkLogins(ctx context.Context) (ProbeVerdict, error) {
+	hasPublicKeys, err := p.offersPublicKeys(ctx, probeUser)
+	switch {
+	case isUnknownHostKey(err):
+		return UnknownHostKey, err
+	case hasNoCommonAlgorithm(err):
+		return NoCommonAlgorithm, err
+	case err != nil:
+		return Unknown, err
 	}
 	if hasPublicKeys && hasPenalties(p.version) {
 		if p.isExempt, err = p.hasMarker(ctx, exemptMarker); err != nil {
-			return ProbeReport{}, err
+			return Unknown, err
 		}
 	}
 	verdict, err := p.checkLines(ctx, hasPublicKeys)
 	if err != nil {
-		return ProbeReport{}, err
+		return Unknown, err
 	}
-	algorithms, err := p.listHostKeyAlgorithms(ctx)
-	if err != nil {
-		return ProbeReport{}, err
-	}
-	return ProbeReport{Verdict: verdict, MissingHostKeys: missingTypes(algorithms, p.keys.HostKeys), MayPenalise: p.mayPenalise()}, nil
+	return verdict, nil
 }
 
 func (p *prober) checkLines(ctx context.Context, hasPublicKeys bool) (ProbeVerdict, error) {
@@ -140,33 +165,24 @@ func (p *prober) hasMarker(ctx context.Context, marker string) (bool, error) {
 func (p *prober) offersPublicKeys(ctx context.Context, user string) (bool, error) {
 	var methods []string
 	errListed := errors.New("methods are listed")
-	config := clientConfig(user, p.serverKeys)
+	config := algorithmsOf(p.keys).clientConfig(user, p.serverKeys)
 	config.AuthCallback = func(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
 		methods = state.AllowedMethods
 		p.version = string(state.Metadata.ServerVersion())
 		return nil, errListed
 	}
-	if err := p.connect(ctx, config, unknownUserPenalty); err != nil && !errors.Is(err, errListed) {
+	err := p.connect(ctx, unknownUserPenalty, func(socket net.Conn) error {
+		_, err := handshake(socket, config)
+		return err
+	})
+	if err != nil && !errors.Is(err, errListed) {
 		return false, fmt.Errorf("ask for the methods of a login: %w", err)
 	}
 	return slices.Contains(methods, methodPublicKey), nil
 }
 
-// listHostKeyAlgorithms returns the server's host key algorithms. It offers only an algorithm that no server has, and reads
-// the server's list from the negotiation error.
-func (p *prober) listHostKeyAlgorithms(ctx context.Context) ([]string, error) {
-	config := clientConfig(probeUser, nil)
-	config.HostKeyAlgorithms = []string{ssh.CertAlgoSKED25519v01}
-	err := p.connect(ctx, config, noLoginPenalty)
-	negotiation, ok := errors.AsType[*ssh.AlgorithmNegotiationError](err)
-	if !ok || !isUnknownHostKey(err) {
-		return nil, fmt.Errorf("ask for the types of host keys: %w", err)
-	}
-	return negotiation.RequestedAlgorithms, nil
-}
-
-// connect makes one handshake, for which the server may impose a penalty.
-func (p *prober) connect(ctx context.Context, config *ssh.ClientConfig, penalty time.Duration) error {
+// connect calls talk with a new connection, for which the server may impose a penalty.
+func (p *prober) connect(ctx context.Context, penalty time.Duration, talk func(net.Conn) error) error {
 	if p.penalty+penalty > maxPenalty {
 		p.awaitPenalty(ctx)
 	}
@@ -179,8 +195,7 @@ func (p *prober) connect(ctx context.Context, config *ssh.ClientConfig, penalty 
 	}
 	defer socket.Close()
 	defer context.AfterFunc(ctx, func() { _ = socket.Close() })()
-	_, err = handshake(socket, config)
-	return err
+	return talk(socket)
 }
 
 func (p *prober) mayPenalise() bool { return hasPenalties(p.version) && !p.isExempt }

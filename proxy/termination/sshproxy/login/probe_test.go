@@ -1,6 +1,7 @@
 package login
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"net"
@@ -74,4 +75,15 @@ func serveOnLoopback(t *testing.T, config *ssh.ServerConfig) func(context.Contex
 		}
 	})
 	return func(context.Context) (net.Conn, error) { return net.Dial("tcp", listener.Addr().String()) }
+}
+
+func FuzzKeyExchangeInit(f *testing.F) {
+	payload := ssh.Marshal(keyExchangeInit{KeyExchanges: []string{"a", "b"}})
+	f.Add(slices.Concat([]byte("hello\r\nSSH-2.0-x\r\n"), []byte{0, 0, 0, byte(len(payload) + 1), 0}, payload))
+	f.Fuzz(func(_ *testing.T, greeting []byte) {
+		var offer keyExchangeInit
+		if offer.parse(bytes.NewReader(greeting)) == nil {
+			offer.names()
+		}
+	})
 }

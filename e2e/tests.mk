@@ -9,8 +9,9 @@ UNPACK        := @e2e/unpack-packages
 VM_PACKAGES   := iproute2 nftables ethtool qemu-system-x86 busybox-static cpio kmod
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
                  redis-server postgresql dovecot-imapd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus \
-                 munin-node python3-psycopg2
+                 munin-node python3-psycopg2 python3-paramiko putty-tools dropbear-bin
 FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
+SSH_PACKAGES  := openssh-tests libnet-ssh2-perl libjsch-java default-jdk-headless
 
 privileges:
 	@e2e/check-machine
@@ -152,7 +153,7 @@ test-full-race: lab
 
 # Only the tests in scenarios/stacks link the two libraries, into programs of their own.
 test-full-scenarios: lab
-	$(INSTALL) $(FULL_PACKAGES) liblwip-dev libslirp-dev
+	$(INSTALL) $(FULL_PACKAGES) liblwip-dev libslirp-dev $(SSH_PACKAGES)
 	$(TEST_FULL) -p=$(if $(EXHAUSTIVE),1,2) -parallel=3 -skip=$(LARGE_SCENARIOS) $(SCENARIOS)
 
 # The scenarios of `make test` without the offloads of network interfaces, and with two congestion controls. FULL=all runs the

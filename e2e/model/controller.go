@@ -224,7 +224,7 @@ func (co *controller) check(leg uint8) {
 	e := servers.CheckDone{Server: co.index(leg), Began: w.time(), Result: servers.Answered, Identity: fmt.Sprintf("run %d of s%d", v.run, leg)}
 	switch {
 	case w.now < 1:
-	case w.unreachable(leg) || v.hung && !w.hasPlainChecks:
+	case v.ignoresSYNs() || v.hung && !w.hasPlainChecks:
 		e.Result, e.Identity = servers.Silent, ""
 	case !v.listening:
 		e.Result, e.Identity = servers.Refused, ""

@@ -85,7 +85,8 @@ func (t *tcp) checkRoundTrip(p *packet) {
 	// Any packet of the client completes the handshake, also if it has crossed a retransmitted SYN-ACK.
 	echoesRepeatedSYNACK := p.tsecr-t.synACKs.left-1 < t.synACKs.right-t.synACKs.left
 	if t.hasEcho(p) && hasNews && !echoesRepeatedSYNACK {
-		check("an echo", int64(w.clock(t.node)-p.tsecr))
+		age, tick := t.echoAge(p)
+		check("an echo", age+max(tick-1, 0))
 	}
 
 	for len(t.timed) > 0 && !conn.Before(p.ack, t.timed[0].right) {

@@ -14,6 +14,8 @@
 // In hostile schedules (hostile.go), the client forges segments for its own connection, and the model checks P8 to P10. In backup
 // schedules (backup.go), only the backup has a fault, and the model checks P11.
 //
+// In habit schedules (habits.go), the endpoints behave like other systems than Linux.
+//
 // Each run may make only the transitions of phase.h, and reach only the phases of its mode (phase.go). Phase schedules let each
 // kind of fault strike in each phase of each mode (steered.go).
 //

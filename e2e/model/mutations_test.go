@@ -197,6 +197,15 @@ var backupMistakes = []mutation{
 	{"any open window is progress", "has_kept_reading", "return !is_full(c, leg);", 95},
 }
 
+// habitMistakes are found by schedules whose endpoints do not behave like Linux.
+var habitMistakes = []mutation{
+	{"keep-alive: a byte makes it a retransmission", "is_padded_keep_alive", "return false;", 0},
+	{"echo: each tick is a millisecond", "long_round_trip", "return LONG_ROUND_TRIP;", 0},
+	{"echo: the former primary's timestamp passes", "may_echo_former_primary", "return false;", 0},
+	{"a server's probe is lowered again", "repeats_probe", "return false;", 554},
+	{"P7: the byte of a window probe passes", "window_limit", "if (!c->changes && !c->join.count) return c->sent.end + MAX_FLIGHT;", 0},
+}
+
 // TestBlindTrust checks the model: it finds wrong bytes if a standby trusts its records after its sync promise has expired.
 func TestBlindTrust(t *testing.T) {
 	for seed := range uint64(searchLength) {
@@ -216,7 +225,7 @@ const searchLength = 30_000
 // TestMistakes checks the model: for each mutation in the core, it finds a schedule that fails only with this mutation.
 func TestMistakes(t *testing.T) {
 	all := slices.Concat(mistakes, joinMistakes, resumeMistakes, failoverMistakes, distantMistakes, crashMistakes, pauseMistakes,
-		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes, hostileMistakes, backupMistakes)
+		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes, hostileMistakes, backupMistakes, habitMistakes)
 	library := buildMutant(t, all)
 	for i, m := range all {
 		f := ordinary
@@ -245,6 +254,8 @@ func TestMistakes(t *testing.T) {
 			f = hostile
 		case slices.Contains(backupMistakes, m):
 			f = faultyBackup
+		case slices.Contains(habitMistakes, m):
+			f = foreign
 		}
 		rule, _, _ := strings.Cut(m.name, ": ")
 		if rule == m.name {

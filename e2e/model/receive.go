@@ -26,7 +26,7 @@ func (t *tcp) receive(p *packet) {
 
 // refuse answers a packet that belongs to no connection by a RST.
 func (t *tcp) refuse(p *packet) {
-	if p.flags&flagRST != 0 {
+	if p.flags&flagRST != 0 || t.state == closed && t.habits().hasSilentPorts {
 		return
 	}
 	s := segment{flags: flagRST}
@@ -222,6 +222,9 @@ func (t *tcp) notAccepted(p *packet) {
 		t.sendSYN()
 		return
 	}
+	if t.ignores(p) {
+		return
+	}
 	if p.length == 0 {
 		t.sendChallenge()
 		return
@@ -260,17 +263,24 @@ func (t *tcp) receiveACK(p *packet) bool {
 		return false
 	}
 	t.checkRoundTrip(p)
+	t.checkEchoAge(p)
 	news := t.sack && t.receiveSACK(p)
 	if conn.Before(p.ack, t.una) {
 		return true
 	}
 	window := uint32(p.window) << t.peerShift
-	repeat := p.length == 0 && window == t.window && t.una != t.nxt
+	wasProbing := t.hasProbeInFlight()
+	repeat := !wasProbing && p.length == 0 && window == t.window && t.una != t.nxt
 	if conn.Before(t.una, p.ack) || conn.Before(t.windowSeq, p.seq) || t.windowSeq == p.seq && (window > t.window || window == 0) {
 		t.window, t.windowSeq, t.maxWindow = window, p.seq, max(t.maxWindow, window)
 	}
-	if t.una == t.nxt {
+	if t.una == t.nxt || wasProbing {
 		t.tries = 0 // no data were in flight, so this is the reply to a probe
+	}
+	if wasProbing && t.window > 0 && p.ack == t.una {
+		t.rto = rtoMin + t.world.roundTrip()
+		t.sendAt(t.una, 1)
+		t.startRetransmit()
 	}
 	if conn.Before(t.una, p.ack) {
 		t.advance(p.ack)

@@ -80,9 +80,9 @@ func (w *world) watchPause() {
 			w.violated("pause: the client is not protected")
 		}
 		wanted := w.client.rcv() + uint32(w.capacity[clientEnd]/2)
-		w.after(resumeTakes, func() {
+		w.after(w.resumeTime(), func() {
 			if conn.Before(w.client.rcv(), wanted) {
-				w.violated("pause: the client still waits after %d ms", resumeTakes)
+				w.violated("pause: the client still waits after %d ms", w.resumeTime())
 			}
 		})
 	})

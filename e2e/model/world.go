@@ -96,7 +96,9 @@ func newWorld(s schedule, way int) *world {
 }
 
 // clock returns the timestamp clock of an endpoint.
-func (w *world) clock(node uint8) uint32 { return w.clocks[node] + w.age.ticks[node] + uint32(w.now) }
+func (w *world) clock(node uint8) uint32 {
+	return w.clocks[node] + w.age.ticks[node] + uint32(w.now*w.clockSpeed(node)/milliseconds)
+}
 
 // planeClock returns the data plane's clock at a time of the run. That clock often passes 2^32.
 func (w *world) planeClock(at int64) s64 { return s64(int64(w.clocks[clientEnd]) + w.age.time + at) }
@@ -275,7 +277,7 @@ func (w *world) arrive(p *packet) {
 	case w.plane != nil:
 		if g := w.gateway(p.from); g != nil {
 			g.packet(p)
-		} else if w.firewalled&(1<<p.from) != 0 { // the firewall has seen a RST, and lets no probe fetch it again
+		} else if w.firewalled&(1<<p.from) != 0 || w.habits[p.from].hasSilentPorts { // no probe can fetch a RST again
 			w.recordLostPacket(p)
 		}
 	default:

@@ -931,6 +931,7 @@ type RawStep struct {
 		_                structs.HostLayout
 		WireSeq          uint32
 		WireAck          uint32
+		EchoAge          uint32
 		Failed           uint8
 		Accepted         uint8
 		FromServer       uint8
@@ -945,7 +946,6 @@ type RawStep struct {
 		RepeatsAcked     uint8
 		IsNew            uint8
 		MadeProgress     uint8
-		HasBackedOff     uint8
 		Proved           uint8
 		Realigned        uint8
 		WasLate          uint8
@@ -964,7 +964,6 @@ type RawStep struct {
 		WantsHttpLengths uint8
 		SpliceFailed     uint8
 		MovedBase        uint8
-		Padding          [3]uint8
 	}
 	Out [3]RawSegment
 }

@@ -63,10 +63,13 @@ FUNCTION begin_step(struct conn *c, struct step *s)
 	if (s->origin == ORIGIN_RETURNED)
 		complete_returned(c, &s->in);
 	bool is_of_server = s->from < LEGS && s->origin != ORIGIN_RELEASED;
-	bool has_data = s->in.len && !(s->in.flags & (TCP_SYN | TCP_RST));
 
 	if (is_of_server)
 		translate_from_server(c, s);
+	if (is_of_server && is_padded_keep_alive(c, s))
+		s->in.len = 0;
+	bool has_data = s->in.len && !(s->in.flags & (TCP_SYN | TCP_RST));
+
 	if (is_of_server && has_data && takes_payload(c, s))
 		plan_rx_plan(c, s);
 	s->found.wants_http_lengths = has_data && s->policy.resumes && is_tapped(c, s) && continues_stream(c, s);

@@ -56,6 +56,13 @@ INLINE __u32 leg_timestamp(const struct conn *c, const struct step *s)
 	return (has_own ? s->in.tsval : c->client.tsval) + c->ts_shift;
 }
 
+/* may_echo_former_primary reports whether the client's echo may stem from before a failover (see continue_clock). To a server with
+ * a slow clock, such an echo would show a round trip of minutes. */
+INLINE bool may_echo_former_primary(const struct conn *c, const struct leg *leg, __u32 echo)
+{
+	return c->changes && leg->tsval - echo >= CLOCK_MARGIN;
+}
+
 /* leg_echo returns the timestamp echo (TSecr) for a server. Servers measure the round-trip time from echoes. An echo made up
  * by the nearby gateway would give far too short a time, and slow the server's congestion control down (P6). So after the
  * handshake only the primary gets an echo, the client's own. Other segments have 0, which Linux and BSD ignore.
@@ -67,13 +74,15 @@ INLINE __u32 leg_echo(const struct conn *c, const struct step *s, __u32 l)
 	const struct leg *leg = leg_at(c, l);
 	bool has_echo = s->from == CLIENT && s->in.options & OPT_TS && s->in.tsecr;
 
-	if (may_be_accepting(c, leg))
+	if (may_be_accepting(c, leg) && !has_closed(leg))
 		return was_taken_over(c) ? 0 : leg->syn_ack_tsval; /* only the former gateway has seen the SYN-ACK */
-	if (s->found.has_backed_off && s->from == l)
-		return leg->tsval - LONG_ROUND_TRIP;
+	if (s->found.echo_age && s->from == l)
+		return leg->tsval - s->found.echo_age;
 	if (!has_echo || !is_primary(c, l))
 		return 0;
-	return seq_min(s->in.tsecr - leg->ts_offset, leg->tsval);
+	__u32 echo = seq_min(s->in.tsecr - leg->ts_offset, leg->tsval);
+
+	return may_echo_former_primary(c, leg, echo) ? 0 : echo;
 }
 
 /* add_leg_sack adds a SACK block for a server, unless it covers data that the server has not sent (P2). */
@@ -382,12 +391,21 @@ INLINE void stamp(const struct conn *c, const struct step *s, struct segment *ou
  * returns the replicated number if that is at most NEAR behind, and otherwise the number seen. */
 INLINE __u32 recent_number(__u32 recorded, __u32 seen) { return seen - recorded > NEAR ? seen : recorded; }
 
+/* repeats_probe reports whether the segment to the client stands for a server's keep-alive or window probe. The server's number is then
+ * exactly one before the client's, and some clients, such as FreeRTOS, answer no other number. */
+INLINE bool repeats_probe(const struct conn *c, const struct step *s)
+{
+	return s->found.is_probe && s->in.seq + 1 == leg_at(c, s->from)->snd_nxt;
+}
+
 /* likely_client_ack guesses the client's last acknowledgement number before a takeover, for use in a probe. client.acked is
  * only a lower bound then, and so low that a firewall which tracks windows may drop a probe based on it. */
 INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 {
 	bool is_unanswered = s->now - c->opened_at > ACK_TIMEOUT;
 
+	if (repeats_probe(c, s))
+		return s->in.seq + 1;
 	/* After a retransmission timeout, a server resends the first unacknowledged byte, which is the number wanted. Its earlier
 	 * packets may be tail loss probes, so the replicated number is tried first. */
 	if (s->from < LEGS && s->now - c->opened_at > 2 * PROBE_EVERY)

@@ -50,16 +50,16 @@ INLINE __u32 released_seq(const struct conn *c)
 
 /* window_limit returns the number up to which the client accepts bytes. A server that has caught up with a paused client has sent
  * a segment more (leg_edge, offer_room). The client would drop that segment, and the server's timeout would double throughout the
- * pause. So the gateway holds the segment, and releases it when the window opens (P7). */
+ * pause. So the gateway holds the segment, and releases it when the window opens (P7).
+ *
+ * The byte of a window probe, which BSD and Windows send, is held too. Otherwise later ACKs would have the number after that byte, and
+ * the client would ignore them while its window is closed. */
 INLINE __u32 window_limit(const struct conn *c)
 {
 	bool accepts_nothing = is_window_closed(c, c->client.acked); /* otherwise earlier windows still count: RFC 7323, 2.4 */
 
 	return accepts_nothing ? c->sent.end : seq_max(c->client.max_edge, c->sent.end);
 }
-
-/* may_exceed_window reports whether the primary may have been offered a larger window than the client's. */
-INLINE bool may_exceed_window(const struct conn *c) { return c->changes || c->join.count; }
 
 /* gate_limit returns the sequence number up to which the gate lets the reference's bytes pass. During a failover this
  * still includes the failed server's proven bytes, because the new primary has other bytes where text is masked. */
@@ -119,8 +119,7 @@ FUNCTION deliverable_end(const struct conn *c, const struct step *s)
 
 	if (!is_active(c, s))
 		return none;
-	if (may_exceed_window(c))
-		end = seq_min(end, window_limit(c));
+	end = seq_min(end, window_limit(c));
 	if (is_splicing(c) || twin_must_repair(c, s))
 		return is_twin(c, s->from) && !c->proof.has_floor ? seq_min(end, seq_min(c->proof.equal_to, releasable(c, s))) : none;
 	if (is_gate_closed(c, s)) {

@@ -23,6 +23,17 @@ FUNCTION translate_from_server(struct conn *c, struct step *s)
 	return 0;
 }
 
+/* is_padded_keep_alive reports whether a server's segment is a keep-alive with one meaningless byte (RFC 1122, 4.2.3.6), as Windows
+ * sends it. Only the client may answer it, or the server would never learn that its client has vanished. The retransmission of a
+ * last byte whose ACK was lost looks the same, and the client's answer serves that server too. */
+INLINE bool is_padded_keep_alive(const struct conn *c, const struct step *s)
+{
+	const struct leg *leg = leg_at(c, s->from);
+	bool repeats_last_byte = s->in.len == 1 && segment_end(&s->in) == leg->snd_nxt && s->in.seq + 1 == leg->acked;
+
+	return repeats_last_byte && is_live(leg) && knows_numbers(c);
+}
+
 /* is_acceptable_from_server checks a segment's numbers as the client would (P5). A segment is too old if it ends more
  * than a window before the data that this leg has an acknowledgement for. */
 INLINE bool is_acceptable_from_server(const struct conn *c, const struct step *s)
@@ -46,6 +57,18 @@ INLINE bool has_backed_off(const struct conn *c, const struct step *s)
 	bool repeats_delivered = s->in.len && !s->found.is_new && !seq_after(segment_end(&s->in), c->client.acked);
 
 	return repeats_delivered && is_proof_idle(c, s);
+}
+
+/* long_round_trip returns LONG_ROUND_TRIP in ticks of a server's clock, or 0 if this segment and the previous one do not show the
+ * clock's rate. A tick may last a second (RFC 7323, 5.4), so the first tick between the two segments does not count. */
+INLINE __u32 long_round_trip(const struct leg *leg, const struct step *s)
+{
+	__u64 ticks = s->in.tsval - leg->tsval;
+	__s64 elapsed = s->now - leg->received_at;
+
+	if (!seq_after(s->in.tsval, leg->tsval) || elapsed < LONG_ROUND_TRIP / 4)
+		return 0;
+	return 1 + (ticks - 1) * LONG_ROUND_TRIP / (__u64)elapsed;
 }
 
 /* has_probe_number reports whether a server's segment has a number that is already acknowledged. A number before snd_nxt is not
@@ -78,7 +101,7 @@ INLINE void classify(const struct conn *c, struct step *s)
 	found->is_waiting = found->is_probe || (has_content && !found->is_new);
 	found->repeats_acked = in->len && !seq_after(in->seq + in->len, leg->acked);
 	found->made_progress = found->is_new || fills_gap || (had_to_catch_up && seq_after(in->ack, leg->rcv_nxt));
-	found->has_backed_off = has_backed_off(c, s);
+	found->echo_age = has_backed_off(c, s) ? long_round_trip(leg, s) : 0;
 }
 
 /* ends_outage reports whether this server's packet ends a period in which it was silent while the other server was probed.

@@ -272,6 +272,7 @@ struct effects {
 /* What the handler of a packet or command has found, for the later stages of decide(). */
 struct findings {
 	__u32 wire_seq, wire_ack; /* a server's own numbers; step.in has those that the client sees */
+	__u32 echo_age;           /* if not 0: the server has backed off, and gets an echo that is so many ticks old */
 	__u8 failed;              /* bit l: apply_failures() must handle leg l */
 	__u8 accepted;            /* the connection may have changed, so all stages run */
 	__u8 from_server;         /* step.in is an accepted segment of a live leg */
@@ -286,7 +287,6 @@ struct findings {
 	__u8 repeats_acked;       /* a server has been sent an acknowledgement of its whole payload before */
 	__u8 is_new;              /* a server has advanced its sequence number */
 	__u8 made_progress;       /* a server that was behind has advanced */
-	__u8 has_backed_off;      /* the twin retransmits after a long timeout, and the proof has waited for that */
 	__u8 proved;              /* the proof has advanced */
 	__u8 realigned;           /* a verdict has raised the floor, or has shifted the twin */
 	__u8 was_late;            /* the gate opens because the backup is late */
@@ -305,7 +305,6 @@ struct findings {
 	__u8 wants_http_lengths;  /* the caller of begin_step() may set step.http_lengths */
 	__u8 splice_failed;       /* the client is reset, because the new primary cannot continue its stream */
 	__u8 moved_base;          /* first_request() or first_response() has advanced */
-	__u8 padding[3];
 };
 
 struct step {

@@ -123,14 +123,17 @@ const (
 
 // describeSegment formats a segment like `tcpdump -S`, with the numbers that are on the wire.
 func describeSegment(s *conn.RawSegment) string {
-	var flags, sacks strings.Builder
+	var flags, options strings.Builder
 	for i, letter := range "FSRP.UEW" {
 		if s.Flags>>i&1 != 0 {
 			flags.WriteRune(letter)
 		}
 	}
 	for i := range min(int(s.Sacks), len(s.Sack)/2) {
-		fmt.Fprintf(&sacks, " sack %d:%d", s.Sack[2*i], s.Sack[2*i+1])
+		fmt.Fprintf(&options, " sack %d:%d", s.Sack[2*i], s.Sack[2*i+1])
 	}
-	return fmt.Sprintf("[%s] seq %d ack %d win %d length %d%s", &flags, s.Seq, s.Ack, s.Window, s.Len, &sacks)
+	if conn.Option(s.Options)&conn.OptTs != 0 {
+		fmt.Fprintf(&options, " ts %d echo %d", s.Tsval, s.Tsecr)
+	}
+	return fmt.Sprintf("[%s] seq %d ack %d win %d length %d%s", &flags, s.Seq, s.Ack, s.Window, s.Len, &options)
 }

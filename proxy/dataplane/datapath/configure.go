@@ -19,6 +19,12 @@ import (
 
 // This file writes the services to the data plane.
 
+// The values of the data plane's map `addresses`.
+const (
+	ofGateway = uint8(planeConstantC_ADDRESS_OF_GATEWAY)
+	ofServer  = uint8(planeConstantC_ADDRESS_OF_SERVER)
+)
+
 // SetServices replaces the services. Connections of removed services continue until they end. If a service is invalid,
 // nothing changes. After an error of the kernel, only some services may have been replaced.
 func (table *ServiceTable) SetServices(services []Service) error {
@@ -27,7 +33,7 @@ func (table *ServiceTable) SetServices(services []Service) error {
 	next := map[uint16]Service{}
 	at := map[netip.Addr][]uint16{}
 	want := map[planePrefix]uint32{}
-	own := map[address]uint8{}
+	uses := map[address]uint8{}
 	for _, s := range services {
 		s.Servers = slices.DeleteFunc(slices.Clone(s.Servers), func(x Server) bool { return !x.Address.IsValid() })
 		if err := checkService(&s); err != nil {
@@ -39,14 +45,15 @@ func (table *ServiceTable) SetServices(services []Service) error {
 		next[s.ID] = s
 		for _, a := range s.Destinations {
 			at[a] = append(at[a], s.ID)
-			own[address{Word: conn.WordsOf(a)}] = 1
+			uses[address{Word: conn.WordsOf(a)}] |= ofGateway
 		}
 		for _, p := range prefixes(&s) {
 			want[p] = uint32(s.ID)
 		}
 		for _, server := range s.Servers {
+			uses[address{Word: conn.WordsOf(server.Address)}] |= ofServer
 			if server.Source.IsValid() {
-				own[address{Word: conn.WordsOf(server.Source)}] = 1
+				uses[address{Word: conn.WordsOf(server.Source)}] |= ofGateway
 			}
 		}
 	}
@@ -56,7 +63,7 @@ func (table *ServiceTable) SetServices(services []Service) error {
 	}
 	for _, pool := range pools {
 		for _, a := range pool.Address[:pool.Count] {
-			own[address{Word: a.Word}] = 1
+			uses[address{Word: a.Word}] |= ofGateway
 		}
 	}
 	table.byID = next
@@ -70,7 +77,7 @@ func (table *ServiceTable) SetServices(services []Service) error {
 			return fmt.Errorf("set services: %w", err)
 		}
 	}
-	err = errors.Join(table.putShards(), bpfmap.Replace(table.maps.destinations, want), bpfmap.Replace(table.maps.addresses, own))
+	err = errors.Join(table.putShards(), bpfmap.Replace(table.maps.destinations, want), bpfmap.Replace(table.maps.addresses, uses))
 	if err != nil {
 		return fmt.Errorf("set services: %w", err)
 	}

@@ -25,36 +25,38 @@ const (
 type planeConstant uint32
 
 const (
-	planeConstantC_SERVERS          planeConstant = 4096
-	planeConstantC_SERVICES         planeConstant = 1024
-	planeConstantC_SHARDS           planeConstant = 16
-	planeConstantC_ANY_SHARE        planeConstant = 1023
-	planeConstantC_SERVICE_SERVERS  planeConstant = 256
-	planeConstantC_RANGE_PORTS      planeConstant = 30720
-	planeConstantC_POOL_ADDRESSES   planeConstant = 128
-	planeConstantC_CLIENT_CELLS     planeConstant = 16
-	planeConstantC_PRIVILEGED       planeConstant = 1024
-	planeConstantC_ETH_P_COMMAND    planeConstant = 34997
-	planeConstantC_ETHERNET_HEADER  planeConstant = 1
-	planeConstantC_NO_LINK_HEADER   planeConstant = 2
-	planeConstantC_GATE_WINDOW      planeConstant = 524288
-	planeConstantC_FLOW_KEY_WORDS   planeConstant = 9
-	planeConstantC_FLOW_END_BITS    planeConstant = 2
-	planeConstantC_FLOW_BITS        planeConstant = 24
-	planeConstantC_BLOCK            planeConstant = 256
-	planeConstantC_PAGE             planeConstant = 4096
-	planeConstantC_SPARE_PAGES      planeConstant = 256
-	planeConstantC_CROWDED_EIGHTHS  planeConstant = 3
-	planeConstantC_FULL_EIGHTHS     planeConstant = 1
-	planeConstantC_CUT_MSS          planeConstant = 15000
-	planeConstantC_MASK_CONTEXT     planeConstant = 2048
-	planeConstantC_FIN_FOLLOWS      planeConstant = 20
-	planeConstantC_KEEP_ALIVES      planeConstant = 8
-	planeConstantC_IDLE_PROBES      planeConstant = 3
-	planeConstantC_LOOPBACK         planeConstant = 1
-	planeConstantC_ERROR_MARK       planeConstant = 1470496768
-	planeConstantC_OFFER_MARK       planeConstant = 254
-	planeConstantC_HOLDER_SLOT_BITS planeConstant = 24
+	planeConstantC_SERVERS            planeConstant = 4096
+	planeConstantC_SERVICES           planeConstant = 1024
+	planeConstantC_SHARDS             planeConstant = 16
+	planeConstantC_ANY_SHARE          planeConstant = 1023
+	planeConstantC_SERVICE_SERVERS    planeConstant = 256
+	planeConstantC_RANGE_PORTS        planeConstant = 30720
+	planeConstantC_POOL_ADDRESSES     planeConstant = 128
+	planeConstantC_CLIENT_CELLS       planeConstant = 16
+	planeConstantC_PRIVILEGED         planeConstant = 1024
+	planeConstantC_ETH_P_COMMAND      planeConstant = 34997
+	planeConstantC_ETHERNET_HEADER    planeConstant = 1
+	planeConstantC_NO_LINK_HEADER     planeConstant = 2
+	planeConstantC_GATE_WINDOW        planeConstant = 524288
+	planeConstantC_FLOW_KEY_WORDS     planeConstant = 9
+	planeConstantC_FLOW_END_BITS      planeConstant = 2
+	planeConstantC_FLOW_BITS          planeConstant = 24
+	planeConstantC_BLOCK              planeConstant = 256
+	planeConstantC_PAGE               planeConstant = 4096
+	planeConstantC_SPARE_PAGES        planeConstant = 256
+	planeConstantC_CROWDED_EIGHTHS    planeConstant = 3
+	planeConstantC_FULL_EIGHTHS       planeConstant = 1
+	planeConstantC_CUT_MSS            planeConstant = 15000
+	planeConstantC_ADDRESS_OF_GATEWAY planeConstant = 1
+	planeConstantC_ADDRESS_OF_SERVER  planeConstant = 2
+	planeConstantC_MASK_CONTEXT       planeConstant = 2048
+	planeConstantC_FIN_FOLLOWS        planeConstant = 20
+	planeConstantC_KEEP_ALIVES        planeConstant = 8
+	planeConstantC_IDLE_PROBES        planeConstant = 3
+	planeConstantC_LOOPBACK           planeConstant = 1
+	planeConstantC_ERROR_MARK         planeConstant = 1470496768
+	planeConstantC_OFFER_MARK         planeConstant = 254
+	planeConstantC_HOLDER_SLOT_BITS   planeConstant = 24
 )
 
 type planeCounts struct {

@@ -145,6 +145,24 @@ func TestRouterChecksHeaders(t *testing.T) {
 	}
 }
 
+// TestOnlyServersHaveStrays sends an ACK to the port of a leg that does not exist. A host may translate such a port.
+func TestOnlyServersHaveStrays(t *testing.T) {
+	t.Parallel()
+	const destinationPortAt = 36
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	for sender, want := range map[netip.Addr]netlink.TcAct{
+		d.Services.byID[0].Servers[0].Address: netlink.TC_ACT_REDIRECT,
+		netlab.IPv4(clientNet, 2):             netlink.TC_ACT_UNSPEC,
+	} {
+		frame := strayFrame(0, func(ip []byte) { copy(ip[12:], sender.AsSlice()) })
+		binary.BigEndian.PutUint16(frame[destinationPortAt:], LegPorts.First)
+		if action, _ := l.runPlane(t, d, frame); action != want {
+			t.Errorf("from %v: action %v, want %v", sender, action, want)
+		}
+	}
+}
+
 func TestRouterCountsDrops(t *testing.T) {
 	t.Parallel()
 	const service = 1 // for IPv6

@@ -381,8 +381,9 @@ __noinline int socket_state(struct __sk_buff *skb, const struct packet *p)
 	return state;
 }
 
-/* is_stray reports whether a packet is addressed to the port of a leg that no longer exists. A packet for which the host has
- * a socket is not stray, because the host's own connections can use the same ports. Packets to LEG_SOURCE are always stray:
+/* is_stray reports whether a server has sent a packet to the port of a leg that no longer exists. The host may use the same ports,
+ * for its sockets or for NAT, so it gets the packets of other senders, and those for which it has a socket.
+ * Packets to LEG_SOURCE are always stray:
  * if a socket could receive them, any local user could pose as a leg and connect to the worker's re-encryptors (termination.h). */
 static __always_inline bool is_stray(struct __sk_buff *skb, const struct packet *p, const struct segment *in)
 {
@@ -392,7 +393,8 @@ static __always_inline bool is_stray(struct __sk_buff *skb, const struct packet 
 		return true;
 	if (!is_for_leg_port || !is_ack(in))
 		return false;
-	return bpf_map_lookup_elem(&addresses, &p->tuple.dst) && socket_state(skb, p) == NO_SOCKET;
+	return has_use(&p->tuple.dst, ADDRESS_OF_GATEWAY) && has_use(&p->tuple.src, ADDRESS_OF_SERVER) &&
+	       socket_state(skb, p) == NO_SOCKET;
 }
 
 /* ends_at_host reports whether a packet belongs to a connected socket of the host. The worker still has such sockets after a

@@ -584,7 +584,7 @@ static __always_inline struct entry *receive(struct __sk_buff *skb, struct works
 		return 0;
 	w->packet.link = link_header_len(skb->ifindex);
 	kind = read_packet(skb, &w->packet, &w->step.in);
-	if (kind == FRAGMENT && bpf_map_lookup_elem(&addresses, &w->packet.tuple.dst)) {
+	if (kind == FRAGMENT && has_use(&w->packet.tuple.dst, ADDRESS_OF_GATEWAY)) {
 		*action = TC_ACT_SHOT;
 		if (!defragment(skb, &w->packet))
 			return 0;
@@ -670,6 +670,8 @@ enum constant {
 	C_CROWDED_EIGHTHS = CROWDED_EIGHTHS,
 	C_FULL_EIGHTHS = FULL_EIGHTHS,
 	C_CUT_MSS = CUT_MSS,
+	C_ADDRESS_OF_GATEWAY = ADDRESS_OF_GATEWAY,
+	C_ADDRESS_OF_SERVER = ADDRESS_OF_SERVER,
 	C_MASK_CONTEXT = MASK_CONTEXT,
 	C_FIN_FOLLOWS = FIN_FOLLOWS,
 	C_KEEP_ALIVES = KEEP_ALIVES,

@@ -441,13 +441,25 @@ struct {
 	__type(value, struct waits);
 } server_waits SEC(".maps"); /* indexed by the server's number */
 
-/* The addresses of the gateway's host. */
+/* What an address in the map `addresses` is used for. An address can have both uses. */
+enum address_use {
+	ADDRESS_OF_GATEWAY = 1, /* clients connect to it, or legs come from it */
+	ADDRESS_OF_SERVER = 2,
+};
+
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(max_entries, 4096);
 	__type(key, struct address);
 	__type(value, __u8);
-} addresses SEC(".maps");
+} addresses SEC(".maps"); /* the value is a set of address_use */
+
+static __always_inline bool has_use(const struct address *a, enum address_use use)
+{
+	const __u8 *uses = bpf_map_lookup_elem(&addresses, a);
+
+	return uses && *uses & use;
+}
 
 /* ordered uses the result of an atomic operation, so that clang emits the form that fetches. On arm64, only that form is a barrier;
  * the other form lets later accesses overtake the operation. Counters need no order, but words that signal do (TestAtomicsAreOrdered). */

@@ -108,13 +108,24 @@ func TestExamplesStateTheirLegs(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, v := range new(errorCollector).parseYAML(text).keys["virtual_ips"].items {
-				for _, s := range v.keys["services"].items {
-					if s.keys["legs"] == nil {
-						t.Errorf("%s:%d: the service lacks the key legs", file, s.line)
-					}
+			for _, s := range servicesBelow(new(errorCollector).parseYAML(text)) {
+				if s.keys["legs"] == nil {
+					t.Errorf("%s:%d: the service lacks the key legs", file, s.line)
 				}
 			}
 		}
 	}
+}
+
+// servicesBelow returns the services of a file, or of a virtual IP.
+func servicesBelow(parent *yamlValue) (all []*yamlValue) {
+	if services := parent.keys["services"]; services != nil {
+		all = services.items
+	}
+	if virtualIPs := parent.keys["virtual_ips"]; virtualIPs != nil {
+		for _, v := range virtualIPs.items {
+			all = append(all, servicesBelow(v)...)
+		}
+	}
+	return all
 }

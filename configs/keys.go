@@ -20,7 +20,7 @@ func eachField(t reflect.Type, path string, do func(key string, f reflect.Struct
 		if elem.Kind() == reflect.Pointer {
 			elem = elem.Elem()
 		}
-		if elem.Kind() == reflect.Struct && elem != timingType && f.Tag.Get("is") == "" {
+		if elem.Kind() == reflect.Struct && elem != timingType && f.Tag.Get("is") == "" && f.Tag.Get("like") == "" {
 			eachField(elem, key, do)
 		}
 	}

@@ -162,7 +162,7 @@ func (s *Service) canReach(vip *VirtualIP, server netip.Addr) bool {
 	if vip.Spread {
 		return len(vip.SourcesLike(server)) > 0
 	}
-	return vip.AddressLike(server).IsValid()
+	return vip.IsHost || vip.AddressLike(server).IsValid()
 }
 
 // IsOnHostOf reports whether two servers have the same address, or the same AddressKey. A name can leave an address at any time.

@@ -62,8 +62,15 @@ func TestPage(t *testing.T) {
 		})
 	})
 	slices.Reverse(levels) // most keys that users write are those of a service
+	isTaken := map[string]bool{}
 	for _, l := range levels {
 		slices.SortStableFunc(l.Entries, func(a, b entry) int { return a.rank() - b.rank() })
+		for i, e := range l.Entries {
+			if e.Anchor != "" && isTaken[e.Anchor] { // as Markdown numbers a repeated heading
+				l.Entries[i].Anchor += "-1"
+			}
+			isTaken[e.Anchor] = true
+		}
 	}
 	var page strings.Builder
 	labtest.Must(t, template.Must(template.ParseFiles("testdata/page.tmpl")).Execute(&page, levels))
@@ -106,6 +113,9 @@ func checkExample(t *testing.T, example string, depth int) {
 		place = place[list].([]any)[0].(map[string]any)
 	}
 	maps.Copy(place, keys)
+	if file["services"] != nil {
+		delete(file, "cluster")
+	}
 	text, err := yaml.Marshal(file)
 	labtest.Must(t, err)
 	parse(t, string(text))

@@ -6,14 +6,15 @@
 # A line "Example:" has keys for the enclosing service, the enclosing virtual IP, or else the top level of the file.
 
 # Settings of this machine. The rest of the file can be the same on all nodes of a cluster.
-# Default: none; the name is required
+# Default: the defaults of its keys
 # Example: node: {name: g1}
 node:
 
   # The name of this node, which must be unique in the cluster. To share one file among all nodes, leave the key out and set the
   # variable `STTCP_NODE_NAME` on each machine.
+  # Default: the host's name, without its domain; required in a cluster
   # Example: node: {name: g1}
-  name: g1  # (required)
+  name: g1  # (none)
 
   # A `gateway` forwards connections. A `witness` forwards nothing and only votes, so that a cluster with two gateways still has a
   # majority when a gateway fails.
@@ -113,9 +114,15 @@ cluster:
   # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, timing: {heartbeat: 500ms, lease: 3s}}
   timing: lan  # (default)
 
-# The addresses that clients connect to, with the services behind them. A virtual IP is like a `vrrp_instance` of keepalived: one
-# gateway serves it, and another gateway takes it over after a failure.
-# Default: none; a gateway needs at least one virtual IP
+# Services at [the host's own addresses](reference/host.md#the-hosts-own-addresses), like `bind *` in HAProxy. Each item has the keys of
+# a service. A cluster cannot use this key, because these addresses cannot move to another gateway.
+# Default: none; a gateway needs this key or `virtual_ips`
+# Example: services: [{name: legacy, ports: [7000], legs: 2, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
+services: []  # (none)
+
+# Addresses that the gateway adds to its host, with the services behind them. A virtual IP is like a `vrrp_instance` of keepalived:
+# one gateway serves it, and another gateway takes it over after a failure.
+# Default: none; a cluster needs at least one virtual IP
 # Example: virtual_ips: [{name: front, addresses: [{address: 10.9.0.100, interface: eth0}], services: [{name: web, ports: [80],
 #   legs: 1, servers: [{name: s1, address: 10.9.0.11}]}]}]
 virtual_ips:  # (none)
@@ -187,8 +194,9 @@ virtual_ips:  # (none)
       # Example: name: shop
       - name: web  # (required)
 
-        # The address that clients connect to. `vip` means all addresses of the virtual IP. If you give another address, your
-        # network must route its packets through the gateway. FTP works only with `vip`.
+        # The address that clients connect to. `vip` means all addresses of the virtual IP. In the top-level `services`, it means all
+        # addresses of the host, and you can choose one of them instead. If you give any other address, your network must route
+        # its packets through the gateway. FTP does not work at such a routed address.
         # Example: listen: 10.9.0.80
         listen: vip  # (default)
 
@@ -275,6 +283,7 @@ virtual_ips:  # (none)
         # `shared_state` silences the notes that both servers execute every write, and that their data can come to differ.
         # `missed_requests` silences the notes and the log line that a server [misses requests](reference/two-legs.md#missed-requests).
         # `needs_two_legs` silences the note that WebSockets and event streams end with their server if the service has one leg.
+        # `host_sshd` permits a top-level service to take the port of the host's own SSH server, which is otherwise an error.
         # Example: acknowledge: [shared_state]
         acknowledge: [shared_state]  # (none)
 

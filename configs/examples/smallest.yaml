@@ -1,15 +1,11 @@
-# The smallest useful configuration. Clients connect to 10.9.0.100:80. Both servers serve every
+# The smallest useful configuration. Clients connect to port 80 at any address of the gateway's host. Both servers serve every
 # connection, and clients do not notice when a server fails, provided that both send the same responses.
 # For a web application with a shared database, write `legs: 1` and `protocol: http`, or each order is stored twice.
 # Everything else has a default; docs/CONFIGURATION.md describes every key.
-node: {name: g1}
-virtual_ips:
-  - name: front
-    addresses: [{address: 10.9.0.100/24, interface: eth0}]
-    services:
-      - name: web
-        ports: [80]
-        legs: 2                 # both servers execute every request, including writes
-        servers:
-          - {name: s1, address: 10.9.0.11}
-          - {name: s2, address: 10.9.0.12}
+services:
+  - name: web
+    ports: [80]
+    legs: 2                 # both servers execute every request, including writes
+    servers:
+      - {name: s1, address: 10.9.0.11}
+      - {name: s2, address: 10.9.0.12}

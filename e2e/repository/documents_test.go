@@ -122,7 +122,11 @@ func namesInCode(t *testing.T) map[string]bool {
 func anchors(text string) (out []string) {
 	for _, match := range heading.FindAllStringSubmatch(text, -1) {
 		words := notInAnchor.ReplaceAllString(strings.ToLower(match[1]), "")
-		out = append(out, strings.ReplaceAll(words, " ", "-"))
+		anchor := strings.ReplaceAll(words, " ", "-")
+		if slices.Contains(out, anchor) { // Markdown numbers a repeated heading
+			anchor += "-1"
+		}
+		out = append(out, anchor)
 	}
 	return out
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
 )
@@ -18,7 +19,9 @@ import (
 func AddrsOf(shards ...*configs.Shard) (all []Addr) {
 	subnets := sync.OnceValue(hostSubnets)
 	for _, shard := range shards {
-		all = append(all, addrsOf(shard, subnets)...)
+		if !shard.IsHost {
+			all = append(all, addrsOf(shard, subnets)...)
+		}
 	}
 	return all
 }
@@ -56,6 +59,22 @@ func SharedOf(v *configs.VirtualIP) (all []Addr) {
 		all = append(all, Addr{Address: a.Address, Interface: "lo"})
 	}
 	return all
+}
+
+// OfHost returns the addresses that this host has by its own network configuration, in the kernel's order. It leaves out loopback
+// and link-local addresses, and the temporary addresses of RFC 8981, which are for outgoing connections.
+func OfHost() (all []configs.VIPAddress, err error) {
+	present, err := list(unix.AF_UNSPEC)
+	for _, a := range present {
+		isListed := slices.ContainsFunc(all, func(x configs.VIPAddress) bool { return x.Address == a.ip })
+		if a.protocol == Protocol || a.isTemporary || !a.ip.IsGlobalUnicast() || isListed {
+			continue
+		}
+		if link, err := netlink.LinkByIndex(a.index); err == nil { // otherwise the interface has just vanished
+			all = append(all, configs.VIPAddress{Address: a.ip, Interface: link.Attrs().Name})
+		}
+	}
+	return all, err
 }
 
 // subnet is a network to which an interface of this host is connected.

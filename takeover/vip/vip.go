@@ -167,7 +167,7 @@ func RemoveOthers(addrs []Addr) (removed []netip.Addr, err error) {
 	for _, a := range addrs {
 		links, _ := a.links() // an error means that the interface is missing, and with it the address
 		for _, link := range links {
-			keep[hostAddr{link.Attrs().Index, a.IP(), Protocol}] = true
+			keep[hostAddr{index: link.Attrs().Index, ip: a.IP(), protocol: Protocol}] = true
 		}
 	}
 	return removeIf(func(f hostAddr) bool { return !keep[f] })
@@ -304,6 +304,8 @@ type hostAddr struct {
 	index    int // index of the interface
 	ip       netip.Addr
 	protocol byte // 0: the address has none
+
+	isTemporary bool // RFC 8981
 }
 
 // find returns an address on an interface with any prefix length, or nil.
@@ -348,6 +350,7 @@ func parse(m []byte) (f hostAddr, err error) {
 		return f, fmt.Errorf("read an address: %w", err)
 	}
 	f.index = int(head.Index)
+	f.isTemporary = head.Family == unix.AF_INET6 && head.Flags&unix.IFA_F_TEMPORARY != 0
 	for _, attr := range attrs {
 		switch attr.Attr.Type {
 		case unix.IFA_LOCAL: // has priority, because IFA_ADDRESS may be the address of a peer

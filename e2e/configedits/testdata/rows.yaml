@@ -18,7 +18,7 @@
 #   $own              the beginning of paths that only this node has
 #   $files            the directory with the files of writeFiles
 
-node.name: {values: [renamed], only: gateway}
+node.name: {values: [renamed, null], only: gateway}
 node.role: {values: [witness], only: cluster}
 node.role, the default: {values: [gateway]}
 node.run_dir: {values: [$own-run2, null]}
@@ -40,6 +40,12 @@ cluster.join: {values: [["10.9.0.2:7946", "10.9.0.1:7946"], ["10.9.0.1:7946"]], 
 cluster.voters: {values: [[g1, g2, w1], [w1, g2, g1], [g2, g1]]}
 cluster.secret_file: {values: [$files/secrets]}
 cluster.timing: {values: [wan, {heartbeat: 300ms, lease: 1500ms}]}
+
+services:
+  only: gateway
+  values:
+    - [&atHost {name: at-host, ports: [9], health: {interval: 1s, timeout: 2s}, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
+    - [{<<: *atHost, listen: $address}]
 
 virtual_ips:
   limited: a gateway needs one

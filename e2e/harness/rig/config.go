@@ -37,6 +37,7 @@ type Config struct {
 	VIP       netip.Addr
 	Interface string
 	Spread    *Spread  // instead of these: one virtual IP with spread has all services
+	AtHost    bool     // instead of these: the services are at the host's own addresses
 	Voters    []string // hosts of the cluster's nodes; none: no cluster
 	Timing    string   // of the cluster; default lan
 	NodeKeys  string   // further keys of node, separated by commas
@@ -86,12 +87,18 @@ func (c Config) Write(h *lab.Host) (path string, err error) {
 			return "", err
 		}
 	}
-	if len(c.Services) > 0 {
+	switch {
+	case len(c.Services) == 0:
+	case c.AtHost:
+		b.WriteString("services:\n")
+		for _, s := range c.Services {
+			s.write(&b, h.Lab)
+		}
+	case c.Spread != nil:
 		b.WriteString("virtual_ips:\n")
-	}
-	if c.Spread != nil {
 		c.Spread.write(&b, h.Lab, c.Services)
-	} else {
+	default:
+		b.WriteString("virtual_ips:\n")
 		c.writeVirtualIPs(&b, h.Lab)
 	}
 	b.WriteString(c.Extra + "\n")

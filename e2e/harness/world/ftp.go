@@ -90,6 +90,9 @@ func (d FTPDialog) Ask(c *rig.Conn, _ int) error {
 
 // EnterPassive asks for passive mode, and returns the address for the data connection.
 func (d FTPDialog) EnterPassive(c *rig.Conn) (netip.AddrPort, error) {
+	if LocalAddress(c).Is6() {
+		return d.enterExtendedPassive(c)
+	}
 	text, err := d.Command(c, "PASV", 227)
 	if err != nil {
 		return netip.AddrPort{}, err
@@ -100,6 +103,19 @@ func (d FTPDialog) EnterPassive(c *rig.Conn) (netip.AddrPort, error) {
 		return netip.AddrPort{}, fmt.Errorf("read %q: %w", text, err)
 	}
 	return netip.AddrPortFrom(netip.AddrFrom4(ip), high<<8|low), nil
+}
+
+// enterExtendedPassive is EnterPassive by RFC 2428.
+func (d FTPDialog) enterExtendedPassive(c *rig.Conn) (netip.AddrPort, error) {
+	text, err := d.Command(c, "EPSV", 229)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	var port uint16
+	if _, err := fmt.Sscanf(text, "Entering Extended Passive Mode (|||%d|)", &port); err != nil {
+		return netip.AddrPort{}, fmt.Errorf("read %q: %w", text, err)
+	}
+	return netip.AddrPortFrom(netip.MustParseAddrPort(c.RemoteAddr().String()).Addr(), port), nil
 }
 
 // DialData opens a data connection in passive mode.

@@ -1,15 +1,10 @@
 package age
 
 import (
-	"bufio"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"strconv"
 	"time"
-
-	"golang.org/x/crypto/ssh"
 
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
@@ -50,7 +45,7 @@ func allServices(w *world.World) []service {
 	web := func() world.Dialog { return &world.WebDialog{Address: lab.VIP4} }
 	redis := func() world.Dialog { return redisDialog{} }
 	ftp := func() world.Dialog { return world.FTPDialog{World: w} }
-	shell := func() world.Dialog { return &sshDialog{keys: sshKeys} }
+	shell := func() world.Dialog { return &world.SSHDialog{Keys: sshKeys} }
 	return []service{
 		oneLeg,
 		twoLegs,
@@ -108,43 +103,4 @@ func (redisDialog) Logout(*rig.Conn) error { return nil }
 
 func (redisDialog) Ask(c *rig.Conn, _ int) error {
 	return world.AskRedis(c, "alice", "CLIENT", "GETNAME")
-}
-
-// sshDialog uses a shell without a terminal. Its session is a variable that counts the requests.
-type sshDialog struct {
-	keys   *rig.SSHKeys
-	input  io.Writer
-	output *bufio.Reader
-}
-
-func (d *sshDialog) Serve(ctx context.Context, h *lab.Host) (*lab.Process, error) {
-	return rig.StartSSHD(ctx, h, d.keys, "")
-}
-
-func (d *sshDialog) Login(c *rig.Conn) error {
-	login, channels, requests, err := ssh.NewClientConn(c.TCPConn, "gateway", d.keys.ClientConfig())
-	if err != nil {
-		return err
-	}
-	session, err := ssh.NewClient(login, channels, requests).NewSession()
-	if err != nil {
-		return err
-	}
-	input, inputErr := session.StdinPipe()
-	output, outputErr := session.StdoutPipe()
-	d.input, d.output = input, bufio.NewReader(output)
-	return errors.Join(inputErr, outputErr, session.Start("exec sh"))
-}
-
-func (*sshDialog) Logout(*rig.Conn) error { return nil }
-
-func (d *sshDialog) Ask(_ *rig.Conn, n int) error {
-	if _, err := io.WriteString(d.input, "echo $((n += 1))\n"); err != nil {
-		return err
-	}
-	got, err := d.output.ReadString('\n')
-	if want := fmt.Sprintln(n); err == nil && got != want {
-		err = fmt.Errorf("the shell prints %q, want %q", got, want)
-	}
-	return err
 }

@@ -14,7 +14,7 @@ func (in *Interceptor) SetServices(services []*catalog.Service) error {
 		for _, address := range s.Destinations {
 			for _, ports := range s.Config.Ports {
 				to := Destination{Address: address, Ports: ports, HasTermination: s.Config.HasTermination()}
-				if s.Config.Listen.IsValid() {
+				if s.Config.IsRouted(s.VIP) {
 					routed = append(routed, to)
 				} else {
 					virtual = append(virtual, to)

@@ -146,7 +146,7 @@ func routeTo(server netip.Addr) (r route, err error) {
 // that exists in the server's IP version, or invalid:
 //
 //  1. a virtual IP in the server's subnet;
-//  2. for a server behind a router, a virtual IP on the interface that leads there;
+//  2. for a server behind a router, a virtual IP on the interface that leads there, but among the host's own addresses the route decides;
 //  3. without a cluster, the gateway's own address, because the server may have no route to a virtual IP;
 //  4. any virtual IP, because it moves with a takeover;
 //  5. the gateway's own address.
@@ -164,7 +164,7 @@ func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
 			continue
 		case toServer.network.Contains(virtual.Address):
 			return virtual.Address
-		case !toServer.network.IsValid() && virtual.Interface == toServer.device:
+		case !toServer.network.IsValid() && virtual.Interface == toServer.device && !vip.IsHost:
 			onTheWay = cmp.Or(onTheWay, virtual.Address)
 		}
 		anyVirtual = cmp.Or(anyVirtual, virtual.Address)

@@ -9,8 +9,10 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"sttcp/cmd/sttcp/internal/doctor"
 	"sttcp/configs"
 	"sttcp/proxy/termination/keys"
+	"sttcp/takeover/vip"
 )
 
 const defaultConfig = "/etc/sttcp/sttcp.yaml"
@@ -41,6 +43,8 @@ func (s *configInput) read(host configs.HostChecks) (*configs.Config, error) {
 	}
 	if host.Files {
 		host.Keys = keys.Check
+		host.Addresses = vip.OfHost
+		host.FindSSHD = doctor.FindSSHD
 	}
 	return configs.Parse(s.file, s.content.Text, host, s.content.Overrides...)
 }

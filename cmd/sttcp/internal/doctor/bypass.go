@@ -166,7 +166,7 @@ func redirects(h *checkInput) (out []finding) {
 	const problem = "this host sends %s redirects on %s, after which the replies of %s pass the gateway by"
 	seen := map[string]bool{}
 	for _, s := range h.servers() {
-		isRouted := s.service.Listen.IsValid() || s.service.Source == configs.SourceClient
+		isRouted := s.service.IsRouted(s.vip) || s.service.Source == configs.SourceClient
 		if !isRouted {
 			continue
 		}

@@ -30,6 +30,19 @@ func (ci *checkInput) addresses() []vip.Addr {
 	return all
 }
 
+// hostAddresses returns those of the host's own addresses at which a service accepts clients.
+func (ci *checkInput) hostAddresses() (all []vip.Addr) {
+	for _, v := range ci.config().VirtualIPs {
+		for _, a := range v.Addresses {
+			servesIt := func(s configs.Service) bool { return slices.Contains(s.Destinations(&v), a.Address) }
+			if v.IsHost && slices.ContainsFunc(v.Services, servesIt) {
+				all = append(all, vip.Addr(a))
+			}
+		}
+	}
+	return all
+}
+
 // movingAddresses returns the addresses that only the active gateway has. Unlike the shared addresses of spread, they need
 // ARP.
 func (ci *checkInput) movingAddresses() []vip.Addr {
@@ -90,7 +103,7 @@ func (ci *checkInput) findLinks() []string {
 			}
 		}
 	}
-	for _, a := range ci.addresses() {
+	for _, a := range slices.Concat(ci.addresses(), ci.hostAddresses()) {
 		names = append(names, a.Interface)
 	}
 	isRouted := map[netip.Addr]bool{}
@@ -145,21 +158,11 @@ func (ci *checkInput) routedService(family int) string {
 	for _, s := range ci.servers() {
 		switch {
 		case familyOf(s.Address) != family:
-		case s.service.Listen.IsValid():
+		case s.service.IsRouted(s.vip):
 			return "service " + s.service.Name + " with a routed address"
 		case s.service.Source == configs.SourceClient:
 			return "service " + s.service.Name + " with source: client"
 		}
 	}
 	return ""
-}
-
-// serviceAt returns the service at an address and port, or nil.
-func (ci *checkInput) serviceAt(at netip.AddrPort) *configs.Service {
-	for v, s := range ci.config().Services() {
-		if s.HasPort(at.Port()) && slices.Contains(s.Destinations(v), at.Addr()) {
-			return s
-		}
-	}
-	return nil
 }

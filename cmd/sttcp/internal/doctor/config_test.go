@@ -72,32 +72,6 @@ func TestRouterFor(t *testing.T) {
 	expect("routed", "service web with a routed address")
 }
 
-func TestServiceAt(t *testing.T) {
-	cfg := example(t)
-	service(cfg).Ports = append(service(cfg).Ports, configs.PortRange{First: 8000, Last: 8010})
-	routed := *service(cfg)
-	routed.Name, routed.Listen = "legacy", netip.MustParseAddr("10.7.0.5")
-	cfg.VirtualIPs[0].Services = append(cfg.VirtualIPs[0].Services, routed)
-	h := &checkInput{cfg: cfg}
-	for at, want := range map[string]string{
-		"10.9.0.100:80": "web", "10.9.0.100:8000": "web", "10.9.0.100:8010": "web", "[fd09::100]:8005": "web",
-		"10.9.0.100:81": "", "10.9.0.100:7999": "", "10.9.0.100:8011": "", "0.0.0.0:80": "", "[::]:80": "", "10.9.0.1:80": "",
-		"10.7.0.5:80": "legacy", "10.7.0.5:81": "",
-	} {
-		got := ""
-		if s := h.serviceAt(netip.MustParseAddrPort(at)); s != nil {
-			got = s.Name
-		}
-		if got != want {
-			t.Errorf("%s: service %q, want %q", at, got, want)
-		}
-	}
-	h.cfg = nil
-	if s := h.serviceAt(netip.MustParseAddrPort("10.9.0.100:80")); s != nil {
-		t.Errorf("without a configuration: %v", s)
-	}
-}
-
 func TestFindingForm(t *testing.T) {
 	for want, f := range map[string]finding{
 		"ok   5 is fine":       ok("%d is fine", 5),

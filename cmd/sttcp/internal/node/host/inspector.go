@@ -30,6 +30,9 @@ func NewInspector(resolved func() *configs.Config, log *slog.Logger) *Inspector 
 // Start logs each problem of the host when it appears, until stop is called.
 func (i *Inspector) Start() (stop func()) {
 	i.logProblems(doctor.ProblemsAtStart(i.resolved()), nil)
+	for _, shared := range doctor.SharedPorts(i.resolved()) {
+		i.log.Warn("a service has the port of another program", "problem", shared)
+	}
 	known := i.inspect(nil)
 	return wait.Go(func(ctx context.Context) {
 		for wait.Sleep(ctx, inspectEvery) {

@@ -1,0 +1,108 @@
+package doctor
+
+import (
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"sttcp/configs"
+	"sttcp/takeover/vip"
+)
+
+// foreignListeners finds programs whose clients reach a service instead.
+func foreignListeners(h *checkInput) (out []finding) {
+	all := listening()
+	for v, s := range h.config().Services() {
+		for _, at := range takenBy(v, s, all) {
+			out = append(out, warn("if you do not intend that, move the program to another address or port (ss -ltnp shows it)",
+				"another program listens on %s, but service %s takes its clients", at, s.Name))
+		}
+	}
+	if h.cfg != nil && out == nil {
+		out = append(out, ok("no other program listens on an address of a service"))
+	}
+	return out
+}
+
+// takenBy returns the listeners that would get clients of a service without the gateway. A listener at all addresses counts only
+// for the host's own addresses, because nobody expects such a program at a virtual IP.
+func takenBy(v *configs.VirtualIP, s *configs.Service, listeners []netip.AddrPort) []netip.AddrPort {
+	destinations := s.Destinations(v)
+	isAtHost := v.IsHost && !s.IsRouted(v)
+	return slices.DeleteFunc(slices.Clone(listeners), func(at netip.AddrPort) bool {
+		acceptsAt := func(a netip.Addr) bool { return at.Addr() == a || isAtHost && isWildcardFor(at.Addr(), a) }
+		return !s.HasPort(at.Port()) || !slices.ContainsFunc(destinations, acceptsAt)
+	})
+}
+
+// isWildcardFor reports whether a socket that is bound to one address may accept clients at another. By default, the IPv6 wildcard
+// includes IPv4.
+func isWildcardFor(bound, a netip.Addr) bool {
+	return bound.IsUnspecified() && (bound.Is6() || a.Is4())
+}
+
+// listening returns the local addresses of all listening TCP sockets, sorted.
+func listening() (all []netip.AddrPort) {
+	const listen = 10 // TCP_LISTEN, include/net/tcp_states.h
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		sockets, _ := netlink.SocketDiagTCP(family)
+		for _, s := range sockets {
+			if a, valid := netip.AddrFromSlice(s.ID.Source); valid && s.State == listen {
+				all = append(all, netip.AddrPortFrom(a.Unmap(), s.ID.SourcePort))
+			}
+		}
+	}
+	slices.SortFunc(all, netip.AddrPort.Compare)
+	return slices.Compact(all)
+}
+
+// FindSSHD reports where the host's own SSH server listens, if a service would take its clients. On another port than 22 it
+// recognises the server by its greeting, because the daemon may not inspect other processes, and systemd may own the socket.
+func FindSSHD(v *configs.VirtualIP, s *configs.Service) (at netip.AddrPort, found bool) {
+	const sshPort = 22
+	for _, at := range takenBy(v, s, listening()) {
+		if at.Port() == sshPort || greetsLikeSSH(at) {
+			return at, true
+		}
+	}
+	return netip.AddrPort{}, false
+}
+
+// greetsLikeSSH reports whether a listener of this host sends the identification string of RFC 4253, 4.2. Connections to a
+// wildcard go to the loopback address, where the gateway takes no clients.
+func greetsLikeSSH(at netip.AddrPort) bool {
+	const prefix = "SSH-"
+	const patience = 300 * time.Millisecond // each start of the daemon waits that long for a program that does not greet
+	c, err := net.DialTimeout("tcp", at.String(), patience)
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(patience))
+	greeting, _ := io.ReadAll(io.LimitReader(c, int64(len(prefix)))) // a silent program sends nothing
+	return string(greeting) == prefix
+}
+
+// newAddresses finds addresses that a served interface has received since the configuration was read, for example by DHCP.
+func newAddresses(h *checkInput) (out []finding) {
+	for _, v := range h.config().VirtualIPs {
+		servesAll := func(s configs.Service) bool { return !s.Listen.IsValid() }
+		if !v.IsHost || !slices.ContainsFunc(v.Services, servesAll) {
+			continue
+		}
+		present, _ := vip.OfHost() // without them there is nothing to report
+		for _, a := range present {
+			sharesInterface := func(known configs.VIPAddress) bool { return known.Interface == a.Interface }
+			isKnown := slices.Contains(v.Addresses, a) || slices.Contains(h.addresses(), vip.Addr(a))
+			if !isKnown && slices.ContainsFunc(v.Addresses, sharesInterface) {
+				out = append(out, warn("sttcp reload", "the address %s is new, so no service accepts clients there", vip.Addr(a)))
+			}
+		}
+	}
+	return out
+}

@@ -11,6 +11,7 @@ import (
 	"sttcp/proxy/servers/state"
 	"sttcp/proxy/streams/compare"
 	"sttcp/proxy/types/catalog"
+	"sttcp/proxy/types/conn"
 )
 
 // This file answers operators: the status, samples of differences, and traces.
@@ -29,6 +30,11 @@ func (c *Controller) Reporter() *status.Reporter {
 		ShardFindings: func() []status.Finding {
 			return slices.Concat(c.shards.routeFindings(), conflictFindings(c.services, c.plane.Conflicts()))
 		},
+		IsOpen: func(id conn.ID) bool {
+			_, isOpen := c.plane.Progress(id)
+			return isOpen
+		},
+		HasCluster:   c.cfg.Cluster != nil,
 		BlockedPaths: c.shards.blockedPaths, SlotConflicts: c.plane.Conflicts,
 		Counters: c.plane.Counters, Ends: c.logs.ends, Shortages: c.logs.shortages, Log: c.log,
 		Drops: c.checker.drops, Waits: &c.checker.waits, Misses: &c.checker.misses,

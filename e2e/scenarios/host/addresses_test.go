@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
@@ -155,6 +156,32 @@ func TestHostsAddressesChange(t *testing.T) {
 	if served := w.Service("svc").Addresses; strings.Contains(fmt.Sprint(served), lab.VIP4.String()) {
 		t.Errorf("the service takes the former virtual IP for an address of the host: %v", served)
 	}
+}
+
+// TestConnectionAtHostCannotMove checks that the status of a new cluster does not promise a takeover of an older connection.
+func TestConnectionAtHostCannotMove(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{}, "g2")
+	w.Serve(world.TestServer(7))
+	services := []rig.Service{{Name: "svc", Ports: "7"}}
+	w.MustStart(rig.Config{AtHost: true, Services: services})
+	older, g1 := w.Dial(w.Lab.Host("g1").Addr4(), 7), w.Gateway
+	w.Echoes(older)
+	w.Reload(rig.Config{Services: services})
+	pair := rig.Config{Services: services, Voters: []string{"g1", "g2"}}
+	w.Must(w.Launch(pair, "g2"), g1.Configure(pair), g1.Crash(), g1.Restart())
+	awaitProtection := func(want status.ProtectionLevel) {
+		w.Must(g1.Until(w.Ctx, "the protection "+string(want), func(st admin.Status) error {
+			if got := st.Protection[0].Gateway; got.Survives != want {
+				return fmt.Errorf("it is %+v", got)
+			}
+			return nil
+		}))
+	}
+	awaitProtection(status.SurvivalPartly)
+	w.Echoes(older)
+	w.Must(older.HangUp())
+	awaitProtection(status.SurvivalYes)
 }
 
 // TestStaleServerAfterMoveToVirtualIP checks that the move to a virtual IP forgets no missed write.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,24 +36,30 @@ type ReporterInputs struct {
 	IsConfirmed func(s *catalog.Service, server int, since time.Time) bool
 	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
 	ShardFindings func() []Finding
-	Counters      func() (datapath.Counters, error)
-	Ends          *ConnectionLog
-	Drops         *DropMonitor
-	Waits         *SlowServerMonitor
-	Misses        *MissedRequestMonitor
-	Shortages     *clientnet.Shortages
-	Log           *slog.Logger
+	// IsOpen reports whether a connection in the table has not ended.
+	IsOpen     func(conn.ID) bool
+	HasCluster bool
+	Counters   func() (datapath.Counters, error)
+	Ends       *ConnectionLog
+	Drops      *DropMonitor
+	Waits      *SlowServerMonitor
+	Misses     *MissedRequestMonitor
+	Shortages  *clientnet.Shortages
+	Log        *slog.Logger
 }
 
 // Reporter makes the status of a gateway. Its methods may be called concurrently.
 type Reporter struct {
-	reporterInputs ReporterInputs
-	resyncs        resyncReports
+	reporterInputs    ReporterInputs
+	resyncs           resyncReports
+	atFormerAddresses func() map[uint16][]conn.ID // calls findAtFormerAddresses once
 }
 
 // NewReporter returns the reporter of a gateway.
 func NewReporter(reporterInputs ReporterInputs) *Reporter {
-	return &Reporter{reporterInputs: reporterInputs}
+	r := &Reporter{reporterInputs: reporterInputs}
+	r.atFormerAddresses = sync.OnceValue(r.findAtFormerAddresses)
+	return r
 }
 
 // inventory inventories all services. Those with termination are out of service while no worker accepts clients.
@@ -123,7 +130,7 @@ func (r *Reporter) Services() []Service {
 			ProtectionInputs: ProtectionInputs{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s), SlotConflicts: conflicts[s.ID]},
 			Joins:            countJoins(r.reporterInputs.Joins, s.ID), Termination: string(s.Config.Front()), DuplicateWrites: inTable.DuplicateWrites,
 			Turns: inTable.Turns, Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
-			Resync: r.resyncs.of(s.Name),
+			Resync: r.resyncs.of(s.Name), AtFormerAddresses: r.countAtFormerAddresses(s.ID),
 		}
 		for _, each := range r.outcomes(s) {
 			service.FailureCounts.add(each)

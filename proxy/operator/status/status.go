@@ -36,6 +36,8 @@ type Service struct {
 	// FreezeID identifies the freeze. ThawAt is when its time limit ends it, if it has a limit.
 	FreezeID string    `json:"freeze_id,omitempty"`
 	ThawAt   time.Time `json:"thaw_at,omitzero"`
+	// AtFormerAddresses is the number of connections to addresses that the service no longer has. It is 0 without a cluster.
+	AtFormerAddresses int `json:"-"`
 	// Spreads is true if all shards of its virtual IP get connections.
 	Spreads bool `json:"spreads,omitempty"`
 	// Termination is what the worker terminates: "tls", "ssh", or "tcp" with only accept_proxy. Such connections end with the gateway's

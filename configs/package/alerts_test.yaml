@@ -135,6 +135,30 @@ tests:
           - exp_labels: {severity: critical, job: sttcp, virtual_ip: front}
             exp_annotations: {summary: "No gateway serves virtual IP front."}
 
+  # After a switchover, g1 is scraped before g2, so no gateway seems active for one interval.
+  - interval: 1m
+    input_series:
+      - {series: 'sttcp_virtual_ip_active{job="sttcp", instance="g1", virtual_ip="front"}', values: '1x20 0x20'}
+      - {series: 'sttcp_virtual_ip_active{job="sttcp", instance="g2", virtual_ip="front"}', values: '0x21 1x19'}
+    alert_rule_test:
+      - {alertname: SttcpNoGateway, eval_time: 21m}
+      - {alertname: SttcpNoGateway, eval_time: 22m}
+
+  # One gateway is gone from the beginning, and the other one follows.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="sttcp", instance="g1"}', values: '0x41'}
+      - {series: 'up{job="sttcp", instance="g2"}', values: '1x20 0x20'}
+      - {series: 'sttcp_virtual_ip_active{job="sttcp", instance="g2", virtual_ip="front"}', values: '1x20 stale'}
+      - {series: 'up{job="other", instance="alone"}', values: '0x41'}
+    alert_rule_test:
+      - {alertname: SttcpNoGateway, eval_time: 20m}
+      - alertname: SttcpNoGateway
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: sttcp}
+            exp_annotations: {summary: "No gateway of job sttcp can be scraped."}
+
   - interval: 1m
     input_series:
       - {series: 'sttcp_virtual_ip_active{job="sttcp", instance="g1", virtual_ip="front"}', values: '1x41'}

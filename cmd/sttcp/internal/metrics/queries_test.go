@@ -147,7 +147,7 @@ var (
 	operators   = []string{"and", "or", "unless", "sum", "min", "max"}
 	matcher     = regexp.MustCompile(`(\w+)\s*[=!][=~]?\s*"([^"]*)"`)
 	labelName   = regexp.MustCompile(`\w+`)
-	placeholder = regexp.MustCompile(`\{\{\s*(?:\$labels\.)?(\w+)\s*\}\}`)
+	placeholder = regexp.MustCompile(`\{\{\s*(?:with )?(?:\$labels\.)?(\w+)\s*\}\}`)
 )
 
 // checkQuery checks the names in a query, and the labels that a legend or an alert's text takes from its result.
@@ -191,7 +191,9 @@ func checkQuery(t *testing.T, query, text string) error {
 		result = first.labels
 	}
 	for _, match := range placeholder.FindAllStringSubmatch(text, -1) {
-		problems = append(problems, checkLabels("the result", result, match[1:]))
+		if isKeyword := match[1] == "else" || match[1] == "end"; !isKeyword {
+			problems = append(problems, checkLabels("the result", result, match[1:]))
+		}
 	}
 	return errors.Join(problems...)
 }

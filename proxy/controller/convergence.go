@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -30,7 +29,7 @@ type routeWait struct {
 
 // probeRound is the result of probing each server once from each source address.
 type probeRound struct {
-	late       map[uint16]string // by the ID of each service that must pause: a server whose packets go elsewhere
+	late       map[uint16]shardServerPath // by the ID of each service that must pause: a path whose replies go elsewhere
 	someArrive bool
 	someSilent bool // a server does not reply to the gateway's own address either
 }
@@ -41,7 +40,18 @@ func (r probeRound) isComplete() bool { return len(r.late) == 0 && (r.someArrive
 // isMissing reports whether some servers are alive, but no server's packets to the shard arrive here.
 func (r probeRound) isMissing() bool { return len(r.late) > 0 && !r.someArrive }
 
-func (r probeRound) lateServers() []string { return slices.Sorted(maps.Values(r.late)) }
+func (r probeRound) pauses(service uint16) bool {
+	_, isLate := r.late[service]
+	return isLate
+}
+
+func (r probeRound) lateServers() (names []string) {
+	for _, p := range r.late {
+		names = append(names, p.service.FullName(p.server))
+	}
+	slices.Sort(names)
+	return names
+}
 
 // routeConvergence is what a gateway knows about the route to a shard. It pauses the shard in the data plane.
 type routeConvergence struct {
@@ -114,7 +124,7 @@ func (c *routeConvergence) recordRound(wait *routeWait, found probeRound, isOver
 func (c *routeConvergence) applyPause() {
 	for _, s := range c.services {
 		until := c.yielding
-		if wait := c.wait; wait != nil && wait.last.late[s.ID] != "" {
+		if wait := c.wait; wait != nil && wait.last.pauses(s.ID) {
 			until = max(until, datapath.BootTime()+uint64(pauseFor))
 		}
 		c.plane.Pause(conn.ServiceShardIn(s.ID, c.shard), until)

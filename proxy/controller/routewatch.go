@@ -3,8 +3,9 @@ package controller
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -106,7 +107,7 @@ func (w *routeProber) awaitRoute(ctx context.Context, current *routeWait) {
 
 // askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
 func (w *routeProber) askServers(ctx context.Context) probeRound {
-	found := probeRound{late: map[uint16]string{}}
+	found := probeRound{late: map[uint16]shardServerPath{}}
 	var mu sync.Mutex
 	var asking sync.WaitGroup
 	ask := func(p shardServerPath) {
@@ -117,7 +118,7 @@ func (w *routeProber) askServers(ctx context.Context) probeRound {
 		case health.Arrived:
 			found.someArrive = true
 		case health.Late:
-			found.late[p.service.ID] = p.service.FullName(p.server)
+			found.late[p.service.ID] = p
 		case health.Unknown:
 			found.someSilent = true
 		}
@@ -187,7 +188,9 @@ func (w *routeProber) findings() []status.Finding {
 	if len(last.late) == 0 {
 		return nil
 	}
-	return []status.Finding{{Kind: status.RouteLate, Text: fmt.Sprintf(
-		"clients of virtual IP %s wait, because the packets of server %s do not reach this gateway yet: "+
-			"check that notify or BGP has moved the route", w.role.cfg.Of.Name, last.lateServers()[0])}}
+	const text = "clients of virtual IP %s wait, because the packets of server %s to %s do not reach this gateway: " +
+		"give the server a route to that address, or give the virtual IP an address in the server's network. " +
+		"If routers must move that route at a takeover, check that they have"
+	p := last.late[slices.Min(slices.Collect(maps.Keys(last.late)))]
+	return []status.Finding{status.Findingf(status.RouteLate, text, w.role.cfg.Of.Name, p.service.FullName(p.server), p.from)}
 }

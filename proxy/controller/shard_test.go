@@ -75,7 +75,7 @@ func TestShardRemembersMissingRoute(t *testing.T) {
 			t.Errorf("%s: unreached: %q", when, names)
 		}
 	}
-	first.role.convergence.wait = &routeWait{last: probeRound{late: map[uint16]string{p.services[0].ID: "web/s1"}}}
+	first.role.convergence.wait = &routeWait{last: probeRound{late: map[uint16]shardServerPath{p.services[0].ID: {service: p.services[0]}}}}
 	check(first, "after route_timeout", 1)
 	labtest.Must(t, first.SetStandby(true), second.SetStandby(true))
 	check(second, "after the handover", 1)

@@ -175,6 +175,26 @@ func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
 	return cmp.Or(onTheWay, toServer.address, anyVirtual)
 }
 
+// NeedsRouteBack reports whether the result of Source is a virtual IP that neither lies in the server's subnet nor on the interface
+// that leads to the server's router. The server may then have no route to it, although it reaches the gateway's own address.
+func (t *Table) NeedsRouteBack(vip *configs.VirtualIP, server netip.Addr) bool {
+	source, toServer := t.Source(vip, server), t.routes[server]
+	i := slices.IndexFunc(vip.Addresses, func(a configs.VIPAddress) bool { return a.Address == source })
+	switch {
+	case i < 0 || !toServer.address.IsValid() || t.IsLocal(server):
+		return false
+	case toServer.network.IsValid():
+		return !toServer.network.Contains(source)
+	}
+	return vip.Addresses[i].Interface != toServer.device
+}
+
+// IsLocal reports whether a server has an address of this host.
+func (t *Table) IsLocal(server netip.Addr) bool {
+	toServer := t.routes[server]
+	return toServer.index != 0 && toServer.mtu == 0
+}
+
 // MSS returns the largest segment, in bytes, that fits the route to a server. It returns 0 if the server is on this host, or
 // has no route.
 func (t *Table) MSS(server netip.Addr) uint16 {

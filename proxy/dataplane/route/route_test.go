@@ -70,6 +70,21 @@ func TestRead(t *testing.T) {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 	}
+	var local, needRoute []string
+	for _, s := range servers {
+		if table.IsLocal(at(s.address)) {
+			local = append(local, s.address)
+		}
+		if inCluster.NeedsRouteBack(&vip, at(s.address)) {
+			needRoute = append(needRoute, s.address)
+		}
+		if table.NeedsRouteBack(&vip, at(s.address)) {
+			t.Errorf("%s needs a route back without a cluster", s.address)
+		}
+	}
+	if got := fmt.Sprint(local, needRoute); got != "[10.9.0.1] [10.2.0.11 10.12.0.11]" {
+		t.Errorf("the local servers, and those that need a route back: %s", got)
+	}
 	for prefix, want := range map[string]datapath.Route{
 		"10.11.0.0/16": {MTU: 1300}, "10.11.1.0/24": {}, "10.12.0.0/16": {MTU: 1040}, "::/0": {MTU: 1280}, "fd02::/64": {},
 		"10.9.0.1/32": {IsLocal: true}, "fd02::1/128": {IsLocal: true},

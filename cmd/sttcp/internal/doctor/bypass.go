@@ -23,10 +23,6 @@ import (
 // legSource returns the address from which the data plane connects to a server, or the zero Addr with `source: client`. With
 // spread, it prefers a source address that this host has now.
 func (ci *checkInput) legSource(s server) netip.Addr {
-	if ci.routes == nil {
-		routes, _ := route.Read(ci.config(), &route.Table{}) // serverRoutes reports missing routes
-		ci.routes = cmp.Or(routes, &route.Table{})
-	}
 	if s.service.Source == configs.SourceClient {
 		return netip.Addr{}
 	}
@@ -36,7 +32,16 @@ func (ci *checkInput) legSource(s server) netip.Addr {
 			return shards[i]
 		}
 	}
-	return ci.routes.Source(s.vip, s.Address)
+	return ci.routeTable().Source(s.vip, s.Address)
+}
+
+// routeTable returns the routes to the servers. It reads them once.
+func (ci *checkInput) routeTable() *route.Table {
+	if ci.routes == nil {
+		routes, _ := route.Read(ci.config(), &route.Table{}) // serverRoutes reports missing routes
+		ci.routes = cmp.Or(routes, &route.Table{})
+	}
+	return ci.routes
 }
 
 // ipsecPolicies finds IPsec policies that match the data plane's packets, which cannot use IPsec. Clients of a service with

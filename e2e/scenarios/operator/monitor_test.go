@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
@@ -44,4 +45,29 @@ func TestServersDieInTurn(t *testing.T) {
 			t.Errorf("a gateway has logged %d times that s1 is down", n)
 		}
 	}
+}
+
+// TestServersOnGateways runs a server on each gateway's machine. The status must say that only the service with two legs
+// would survive the loss of the active gateway, and that must hold.
+func TestServersOnGateways(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{}, "g2")
+	w.ServeOn("g1", world.TestServer(7))
+	w.ServeOn("g2", world.TestServer(7))
+	w.MustStart(rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{
+		{Name: "one", Ports: "81", Servers: []string{"g1:7", "g2:7"}, Extra: "legs: 1"},
+		{Name: "two", Ports: "7", Servers: []string{"g1:7", "g2:7"}, Extra: "legs: 2"},
+	}})
+	c := w.Dial(lab.VIP4, 7)
+	w.Echoes(c)
+	w.WaitReplicated(c)
+	w.Must(w.Gateway.Until(w.Ctx, "the protection", func(st admin.Status) error {
+		if st.Protection[0].Gateway.Survives != status.SurvivalOneLeg || st.Protection[1].Gateway.Survives != status.SurvivalYes {
+			return fmt.Errorf("it is %+v", st.Protection)
+		}
+		return nil
+	}))
+	_, err := w.Gateway.Host.PowerOff()
+	w.Must(err)
+	w.Echoes(c)
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -34,6 +35,8 @@ type ReporterInputs struct {
 	IsHealthy func(s *catalog.Service, server int) bool
 	// IsConfirmed reports whether a check that began at or after `since` has confirmed the result of IsHealthy.
 	IsConfirmed func(s *catalog.Service, server int, since time.Time) bool
+	// IsLocal reports whether a server's address belongs to this host.
+	IsLocal func(server netip.Addr) bool
 	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
 	ShardFindings func() []Finding
 	// IsOpen reports whether a connection in the table has not ended.
@@ -172,7 +175,7 @@ func (r *Reporter) Servers() (out []Server) {
 				State: now.State, Reason: now.Reason, Since: now.Since, Healthy: r.reporterInputs.IsHealthy(s.Service, i),
 				Legs: legs[server.ID], Primaries: primaries[server.ID], FailureCounts: outcomes[i], Responses: responses[i],
 				AdminState: now.AdminState, CopyFrom: now.CopyFrom, AwaitsCheck: awaitsCheck, DataLoss: now.DataLoss,
-				WaitSeconds: waits[server.ID].Time.Seconds(),
+				WaitSeconds: waits[server.ID].Time.Seconds(), IsLocal: r.reporterInputs.IsLocal(server.Address),
 			})
 		}
 	}

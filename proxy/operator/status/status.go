@@ -121,6 +121,8 @@ type Server struct {
 	DataLoss string `json:"data_loss,omitempty"`
 	// WaitSeconds is how long clients have waited for this server while their other server was ahead, since the daemon started.
 	WaitSeconds float64 `json:"wait_seconds,omitempty"`
+	// IsLocal is true if the server has an address of this gateway's host. admin.Status.Protection shows the consequence.
+	IsLocal bool `json:"-"`
 	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.
 	Incomplete bool `json:"incomplete,omitempty"`
 	FailureCounts

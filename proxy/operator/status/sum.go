@@ -83,7 +83,7 @@ func Sum(s *catalog.Service, views []ServiceView, slotConflicts int, gap error) 
 // withoutGateway returns whether a service would survive the loss of any of its gateways.
 func withoutGateway(views []ServiceView, slotConflicts int) Protection {
 	weakest, _ := weakestOf(views, func(v ServiceView) Protection { return v.Protection.Gateway })
-	if weakest.Survives == SurvivalYes && slotConflicts > 0 {
+	if weakest.Survives.IsAsConfigured() && slotConflicts > 0 {
 		return Protection{Survives: SurvivalPartly, Reason: "another gateway lacks some connections", Help: "see the findings of sttcp status"}
 	}
 	return weakest

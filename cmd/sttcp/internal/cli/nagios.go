@@ -83,7 +83,7 @@ func gapInProtection(st admin.Status, p status.ServiceProtection) string {
 	switch {
 	case !p.Server.Survives.IsAsConfigured():
 		return "the loss of a server: " + p.Server.Reason
-	case shouldSurviveGateway && p.Gateway.Survives != status.SurvivalYes:
+	case shouldSurviveGateway && !p.Gateway.Survives.IsAsConfigured():
 		return "the loss of the gateway: " + p.Gateway.Reason
 	}
 	return ""

@@ -21,6 +21,7 @@ func TestCheckProtection(t *testing.T) {
 		"as configured":    {status.SurvivalOneLeg, no, 0, "", status.NoCluster, pluginOK},
 		"tls":              {yes, no, 2, "tls", "", pluginOK},
 		"tls, no standby":  {yes, no, 2, "tls", status.NoStandby, pluginWarning},
+		"local server":     {status.SurvivalOneLeg, status.SurvivalOneLeg, 2, "", "", pluginOK},
 		"no backup":        {no, yes, 2, "", "", pluginWarning},
 		"unverified":       {status.SurvivalUnverified, yes, 2, "", "", pluginWarning},
 		"impaired standby": {yes, unknown, 2, "", "", pluginWarning},

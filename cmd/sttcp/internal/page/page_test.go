@@ -186,7 +186,7 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{alone}, "", "good" + served + "the service would survive. If the gateway fails, the service would not survive."},
 		{[]status.ServiceProtection{safe, service(status.SurvivalPartly, yes)}, "", "warning" + served + "1 of 2 services would survive; 1 would"},
 		{[]status.ServiceProtection{service(status.SurvivalUnverified, yes)}, "", "warning" + served + "the service may not survive"},
-		{[]status.ServiceProtection{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose that server's connections"},
+		{[]status.ServiceProtection{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose one server's connections"},
 		{[]status.ServiceProtection{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
 		{[]status.ServiceProtection{elsewhere}, "", "neutral g1 serves no clients now"},
 		{[]status.ServiceProtection{safe}, status.Refused, "bad Some clients are not being served"},

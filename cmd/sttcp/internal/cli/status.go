@@ -40,7 +40,7 @@ func (a *app) statusCmd() *cobra.Command {
 	get := func(c *admin.Client, ctx context.Context) (admin.Status, error) {
 		st, err := c.Status(ctx)
 		if err == nil && check {
-			return st, checkProtection(st)
+			return st, nagiosResult(page.NewCheck(st))
 		}
 		return st, err
 	}

@@ -184,6 +184,7 @@ func TestSummary(t *testing.T) {
 	}{
 		{[]status.ServiceProtection{safe, safe}, "", "good" + served + "the services would survive. If the gateway fails, the services would survive."},
 		{[]status.ServiceProtection{alone}, "", "good" + served + "the service would survive. If the gateway fails, the service would not survive."},
+		{[]status.ServiceProtection{alone}, status.NoStandby, "warning" + served + "the service would survive. If the gateway fails"},
 		{[]status.ServiceProtection{safe, service(status.SurvivalPartly, yes)}, "", "warning" + served + "1 of 2 services would survive; 1 would"},
 		{[]status.ServiceProtection{service(status.SurvivalUnverified, yes)}, "", "warning" + served + "the service may not survive"},
 		{[]status.ServiceProtection{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose one server's connections"},
@@ -193,7 +194,7 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{elsewhere}, status.NoActiveGateway, "bad This node knows of no active gateway"},
 		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served + "the service would survive, but"},
 	} {
-		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding}}})
+		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding, Text: "a finding"}}})
 		if got := fmt.Sprintln(s.Severity, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
@@ -202,7 +203,7 @@ func TestSummary(t *testing.T) {
 
 func TestFullResourceIsOutageIfItRefusesClients(t *testing.T) {
 	for resource, want := range map[string]bool{"table": true, "ports": true, "worker": true, "store": false} {
-		if got := HasOutage(admin.Status{Findings: []status.Finding{{Kind: status.Full, Resource: resource}}}); got != want {
+		if got := summarize(admin.Status{Findings: []status.Finding{{Kind: status.Full, Resource: resource}}}).Severity == bad; got != want {
 			t.Errorf("%s: outage is %t", resource, got)
 		}
 	}

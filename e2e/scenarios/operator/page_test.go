@@ -22,7 +22,7 @@ import (
 const pageURL = "http://127.0.0.1:9780/"
 
 // survivesServer is the page's headline while both servers are up.
-const survivesServer = "server fails, 2 of 3 services would survive; 1 would survive, but retry only safe requests"
+const survivesServer = "server fails, the services would survive. For api, only requests such as GET are retried."
 
 // The widths of a laptop and of a small phone, in CSS pixels.
 const laptop, phone = 1200, 360

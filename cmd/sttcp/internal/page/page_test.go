@@ -172,7 +172,7 @@ func TestTimeline(t *testing.T) {
 
 func TestSummary(t *testing.T) {
 	service := func(server, gateway status.ProtectionLevel) status.ServiceProtection {
-		return status.ServiceProtection{Server: status.Protection{Survives: server}, Gateway: status.Protection{Survives: gateway}}
+		return status.ServiceProtection{Service: "web", Server: status.Protection{Survives: server}, Gateway: status.Protection{Survives: gateway}}
 	}
 	const yes, no, unknown = status.SurvivalYes, status.SurvivalNo, status.SurvivalUnknown
 	safe, alone, elsewhere := service(yes, yes), service(yes, no), service(unknown, unknown)
@@ -192,7 +192,10 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{elsewhere}, "", "neutral g1 serves no clients now"},
 		{[]status.ServiceProtection{safe}, status.Refused, "bad Some clients are not being served"},
 		{[]status.ServiceProtection{elsewhere}, status.NoActiveGateway, "bad This node knows of no active gateway"},
-		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served + "the service would survive, but"},
+		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served +
+			"the service would survive. For web, only requests such as GET are retried. If the gateway fails, the service would survive."},
+		{slices.Repeat([]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, 4), "", "good" + served +
+			"the services would survive. For 4 services, only"},
 	} {
 		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding, Text: "a finding"}}})
 		if got := fmt.Sprintln(s.Severity, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {

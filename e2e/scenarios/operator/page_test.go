@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/rig"
@@ -93,6 +95,25 @@ func TestStatusPage(t *testing.T) {
 	v.awaitAllProtection("web", "Unknown", "only the active gateway, "+standby.Host.Name)
 	v.await("#timeline", standby.Host.Name+" became active", "failed over")
 	v.takePictures("standby")
+}
+
+// TestPageCountsRefusedClients lets first the servers refuse a client, and then the gateway.
+func TestPageCountsRefusedClients(t *testing.T) {
+	w := world.New(t, lab.Options{})
+	w.Serve(world.TestServer(7))
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "web", Ports: "80", Extra: "legs: 1\nhealth: {port: 7}"}}})
+	v := openPage(w, w.Gateway.Host)
+	beRefused := func() {
+		if err := visitOnce(w); !errors.Is(err, unix.ECONNREFUSED) {
+			t.Fatalf("the client was not refused: %v", err)
+		}
+	}
+	beRefused()
+	v.awaitAllProtection("web", "1 connection refused by the servers")
+	w.Operate("server", "maint", "s1", "--yes")
+	w.Operate("server", "maint", "s2", "--yes")
+	beRefused()
+	v.await("#traffic", "This gateway has refused 1 connection (no_server).")
 }
 
 // startPageCluster starts two gateways and a witness with three services and their clients. The active gateway becomes w.Gateway.

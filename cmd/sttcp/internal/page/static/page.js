@@ -129,7 +129,8 @@ function showServices({ protection = [], services = [], shares, started }) {
     if (!s || p.server.survives === "unknown") return "–";
     const saved = s.legs === 1 && `${counted(s.saved_requests, "request")} saved`;
     const failed = `${counted(s.failed_connections, "connection")} failed`;
-    return [h("p", {}, counted(s.connections, "connection")), ...[saved, failed, `since ${clock(started)}`].map(remark)];
+    const refused = s.ended?.refused > 0 && `${counted(s.ended.refused, "connection")} refused by the servers`;
+    return [h("p", {}, counted(s.connections, "connection")), ...[saved, failed, refused, `since ${clock(started)}`].map(remark)];
   }
   show("#services > div", table(protection, (p) => p.service, [
     ["Service", "", name],
@@ -233,14 +234,15 @@ function graph(key, label) {
     points && [h("path", { class: "area", d: `M${x(samples[0])},30 ${points} V30z` }), h("path", { class: "line", d: `M${points}` })]);
 }
 
-function showTraffic() {
+function showTraffic({ refused = {} }) {
   function tile([title, key, format]) {
     const highest = Math.max(0, ...samples.map((s) => s[key]));
     const rate = samples.length ? [format(samples.at(-1)[key]), h("small", {}, "/s")] : "–";
     return h("li", { class: "card" }, remark(title), h("p", { class: "rate" }, rate), graph(key, `at most ${format(highest)} a second`));
   }
   const rates = [["New connections", "accepted", count], ["From clients", "bytes_in", size], ["To clients", "bytes_out", size]];
-  show("#traffic > div", h("ul", { class: "tiles" }, rates.map(tile)));
+  const refusals = Object.entries(refused).map(([reason, n]) => `${counted(n, "connection")} (${reason})`).join(", ");
+  show("#traffic > div", h("ul", { class: "tiles" }, rates.map(tile)), remark(refusals && `This gateway has refused ${refusals}.`));
 }
 
 function showConnections({ connections = [], services = [], shares }, hasContact) {
@@ -288,7 +290,7 @@ function showAll(status, hasContact) {
   showFindings(status);
   showGateways(status);
   showServers(status);
-  showTraffic();
+  showTraffic(status);
   showResponses(status);
   showConnections(status, hasContact);
   showTimeline(status);

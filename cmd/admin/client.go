@@ -37,12 +37,18 @@ type Client struct {
 // (fs.ErrNotExist, ECONNREFUSED).
 func Dial(addr, token string) *Client {
 	network := "unix"
-	if _, _, err := net.SplitHostPort(addr); err == nil && !strings.Contains(addr, "/") {
+	if IsTCP(addr) {
 		network = "tcp"
 	}
 	var d net.Dialer
 	connect := func(ctx context.Context, _, _ string) (net.Conn, error) { return d.DialContext(ctx, network, addr) }
 	return &Client{addr: addr, token: token, http: http.Client{Transport: &http.Transport{DialContext: connect}}}
+}
+
+// IsTCP reports whether addr is host:port, and not the path of a Unix socket.
+func IsTCP(addr string) bool {
+	_, _, err := net.SplitHostPort(addr)
+	return err == nil && !strings.Contains(addr, "/")
 }
 
 // Close closes idle connections.

@@ -2,6 +2,7 @@ package operator
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -70,4 +71,40 @@ func TestServersOnGateways(t *testing.T) {
 	_, err := w.Gateway.Host.PowerOff()
 	w.Must(err)
 	w.Echoes(c)
+}
+
+// TestCheckWithoutRoot runs `status --check` as a user who may not open the admin socket, and at first may not read the configuration.
+func TestCheckWithoutRoot(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	w.Serve(world.TestServer(7))
+	config := rig.Config{Services: []rig.Service{{Name: "svc", Ports: "7", Extra: "legs: 1"}}}
+	w.MustStart(config)
+	h := w.Gateway.Host
+	built, err := rig.Program()
+	w.Must(err)
+	_, err = h.Run(w.Ctx, "install", built, h.File("check")) // the build's directory may be closed to other users
+	w.Must(err)
+	check := func(args ...string) string {
+		command := []string{"--reuid=nobody", "--regid=nogroup", "--clear-groups", h.File("check"), "status", "--check", "-c", w.Gateway.File}
+		out, _ := h.Run(w.Ctx, "setpriv", append(command, args...)...) // the output has the state too
+		return out
+	}
+	w.Must(os.Chmod(w.Gateway.File, 0o600))
+	w.WantOutput(check(), "STTCP OK: Clients are being served")
+	w.WantOutput(check("--socket", h.File("run/admin.sock")), "STTCP UNKNOWN", "--socket HOST:PORT")
+
+	config.Extra = `admin: {metrics: "127.0.0.1:9999"}`
+	w.Reload(config)
+	w.Must(w.Lab.Host("s1").KillAll())
+	w.WaitStates("s1 down, s2 up")
+	w.WantOutput(check(), "STTCP UNKNOWN", "127.0.0.1:9780", "--socket HOST:PORT")
+	w.WantOutput(check("--socket", "127.0.0.1:9999"), "STTCP WARNING", "s1 is down")
+	w.WantOutput(check("--set", "admin.metrics=127.0.0.1:9999"), "STTCP WARNING", "s1 is down")
+	w.Must(os.Chmod(w.Gateway.File, 0o644))
+	w.WantOutput(check(), "STTCP WARNING", "s1 is down")
+
+	config.Extra = `admin: {metrics: ""}`
+	w.Reload(config)
+	w.WantOutput(check(), "STTCP UNKNOWN", "admin.metrics, which is turned off")
 }

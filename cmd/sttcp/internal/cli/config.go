@@ -82,6 +82,18 @@ func (s *configInput) findAdmin(warnings io.Writer) (address, tokenFile string, 
 		"use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)
 }
 
+// findPage returns admin.metrics. A user who may not read the configuration gets the default, unless a flag or a variable overrides it.
+func (s *configInput) findPage() (address string, err error) {
+	cfg, err := s.load(configs.HostChecks{})
+	if errors.Is(err, fs.ErrPermission) {
+		return configs.MetricsAddressWithoutFile(s.flags)
+	}
+	if err != nil {
+		return "", err
+	}
+	return cfg.Admin.Metrics, nil
+}
+
 // arguments returns the flags that give a child or successor of this process the same source. cfg is the result of load.
 // Such a process inherits the environment.
 func (s *configInput) arguments(cfg *configs.Config) []string {

@@ -3,8 +3,12 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"strings"
 
+	"github.com/spf13/cobra"
+
+	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/page"
 	"sttcp/proxy/protocol"
 )
@@ -26,4 +30,40 @@ func (a *app) finishPlugin(err error) int {
 	text := strings.NewReplacer("\n", "; ", "|", "/").Replace(result.Text) // a bar would begin the performance data
 	fmt.Fprintf(a.out, "STTCP %v: %s\n", result.State, protocol.Printable(text))
 	return int(result.State)
+}
+
+// runCheck returns the result of the check. askAdmin gets it from the admin interface, which only root may use. Other users get it from
+// the status page.
+func runCheck(cmd *cobra.Command, askAdmin func() error) error {
+	socket := cmd.Flag("socket").Value.String()
+	if admin.IsTCP(socket) && !cmd.Flags().Changed("token-file") { // over TCP, the admin interface always needs a token
+		return askPage(cmd, socket)
+	}
+	err := askAdmin()
+	if !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	if socket != "" { // the configuration may be that of another node
+		return fmt.Errorf("%w, or %s", err, selectPage)
+	}
+	source := configInput{file: cmd.Flag("config").Value.String(), flags: cmd.Flags()}
+	address, findErr := source.findPage()
+	switch {
+	case findErr != nil:
+		return fmt.Errorf("%w; %s", findErr, selectPage)
+	case address == "":
+		return fmt.Errorf("%w; other users need admin.metrics, which is turned off", err)
+	}
+	return askPage(cmd, address)
+}
+
+const selectPage = "give the address of admin.metrics with --socket HOST:PORT"
+
+// askPage returns the result of the check from the status page at address.
+func askPage(cmd *cobra.Command, address string) error {
+	check, err := page.ReadCheck(cmd.Context(), address)
+	if err != nil {
+		return fmt.Errorf("ask the status page at %s: %w; if the node runs, %s", address, err, selectPage)
+	}
+	return nagiosResult(check)
 }

@@ -33,7 +33,9 @@ and the loss of the active gateway:
 
 Scripts should use --json. For Nagios or Icinga, --check prints one line, and
 exits with 0 (protected as configured), 1 (unprotected), 2 (an outage) or
-3 (unknown, as on a standby).`
+3 (unknown, as on a standby). Without root, --check asks the status page at
+admin.metrics. If that is not the default address, and the user cannot read the
+configuration, give the address with --socket HOST:PORT.`
 
 func (a *app) statusCmd() *cobra.Command {
 	var details, check bool
@@ -47,6 +49,13 @@ func (a *app) statusCmd() *cobra.Command {
 	text := func(w io.Writer, st admin.Status) { printStatus(a.prose(w), st, details) }
 	cmd := showCmd(a, "status", "Show whether each service works, and would survive a failure", get, text)
 	cmd.Long = aboutStatus
+	askAdmin := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if check {
+			return runCheck(cmd, func() error { return askAdmin(cmd, args) })
+		}
+		return askAdmin(cmd, args)
+	}
 	cmd.Flags().BoolVar(&details, "details", false, "also show all reasons, the servers, traffic and dropped packets")
 	cmd.Flags().BoolVar(&check, "check", false, "print one line, and exit like a monitoring plugin")
 	for _, other := range []string{"json", "watch", "details"} {

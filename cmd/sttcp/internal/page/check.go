@@ -1,7 +1,14 @@
 package page
 
 import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
 	"slices"
+	"time"
 
 	"sttcp/cmd/admin"
 	"sttcp/proxy/operator/status"
@@ -20,7 +27,7 @@ const (
 
 func (s CheckState) String() string { return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[s] }
 
-// Check is the result of `sttcp status --check`.
+// Check is the result of `sttcp status --check`. It has only texts that the page shows anyway.
 type Check struct {
 	State CheckState `json:"state"`
 	Text  string     `json:"text"`
@@ -40,4 +47,33 @@ func NewCheck(st admin.Status) Check {
 		return Check{CheckWarning, gapInProtection(st)}
 	}
 	return Check{CheckOK, headline}
+}
+
+// readTimeout is below the ten seconds after which NRPE gives up on a plugin.
+const readTimeout = 8 * time.Second
+
+// ReadCheck gets the Check of a node from its status page at address, HOST:PORT.
+func ReadCheck(ctx context.Context, address string) (Check, error) {
+	connect := func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	client := http.Client{Transport: &http.Transport{DialContext: connect, DisableKeepAlives: true}, Timeout: readTimeout}
+	request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/status.json", nil) // the URL is valid, and passes isDirect
+	response, err := client.Do(request)
+	if err != nil {
+		return Check{}, errors.Unwrap(err) // without the URL, whose host name is meaningless
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return Check{}, fmt.Errorf("the response is %s", response.Status)
+	}
+	// Neither another program nor an older gateway may pass for OK.
+	got := struct{ Check Check }{Check{State: -1}}
+	if err := json.NewDecoder(response.Body).Decode(&got); err != nil {
+		return Check{}, fmt.Errorf("read the response: %w", err)
+	}
+	if got.Check.State < CheckOK || got.Check.State > CheckUnknown {
+		return Check{}, errors.New("the response has no result of a check")
+	}
+	return got.Check, nil
 }

@@ -1,10 +1,14 @@
 package page
 
 import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/cmd/admin/events"
 	"sttcp/proxy/operator/status"
 )
 
@@ -39,6 +43,23 @@ func TestCheck(t *testing.T) {
 		})
 		if got.State != c.want {
 			t.Errorf("%s: got %v (%s), want %v", name, got.State, got.Text, c.want)
+		}
+	}
+}
+
+func TestReadCheck(t *testing.T) {
+	read := func(h http.Handler) (Check, error) {
+		server := httptest.NewServer(h)
+		defer server.Close()
+		return ReadCheck(t.Context(), server.Listener.Addr().String())
+	}
+	n := &node{}
+	if got, err := read(New(n, events.NewBuffer())); err != nil || got != NewCheck(n.Status()) {
+		t.Errorf("got %+v, %v", got, err)
+	}
+	for _, body := range []string{"", "<html>", "{}", `{"check": {}}`, `{"check": {"state": 4}}`} {
+		if got, err := read(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) })); err == nil {
+			t.Errorf("%q gives %+v", body, got)
 		}
 	}
 }

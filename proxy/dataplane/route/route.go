@@ -181,7 +181,7 @@ func (t *Table) NeedsRouteBack(vip *configs.VirtualIP, server netip.Addr) bool {
 	source, toServer := t.Source(vip, server), t.routes[server]
 	i := slices.IndexFunc(vip.Addresses, func(a configs.VIPAddress) bool { return a.Address == source })
 	switch {
-	case i < 0 || !toServer.address.IsValid() || t.IsLocal(server):
+	case i < 0 || vip.IsHost || !toServer.address.IsValid() || t.IsLocal(server):
 		return false
 	case toServer.network.IsValid():
 		return !toServer.network.Contains(source)

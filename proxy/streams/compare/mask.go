@@ -96,6 +96,19 @@ func Cover(masks []*regexp.Regexp, text [2][]byte, floor, at [2]int) (begin, end
 	return d.cover(masks)
 }
 
+// MaskedParts returns the beginning and the end of each part of a text in which a mask would hide a difference.
+func MaskedParts(mask *regexp.Regexp, text []byte) (parts [][2]int) {
+	groups := maskedGroups(mask)
+	for _, match := range findAll(mask, text) {
+		for _, g := range groups {
+			if begin, end := match[2*g], match[2*g+1]; begin < end {
+				parts = append(parts, [2]int{begin, end})
+			}
+		}
+	}
+	return parts
+}
+
 // CommonPrefix returns the number of bytes at the beginning of a and b that are equal.
 func CommonPrefix(a, b []byte) (n int) {
 	const block = 256

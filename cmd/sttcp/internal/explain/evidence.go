@@ -63,6 +63,9 @@ func (t *Trial) assess(f *differingField) reasonedVerdict {
 	case first.class == oneSided:
 		return reasonedVerdict{Unsure, "Only one server has sent this here. If the servers' data or settings differ, make them equal. " +
 			"If each server sends such messages at a time of its own, as with heartbeats, use one leg."}
+	case f.equalValue != nil:
+		return reasonedVerdict{Unsure, "A mask for this value would also cover " + quote(f.equalValue) + ", which was equal on both servers, " +
+			"and could hide a real difference there. If the value is harmless, write a mask that covers nothing else."}
 	case f.mask == nil:
 		return reasonedVerdict{Unsure, "This command has found no narrow mask. If the servers' data, names or settings differ, make them " +
 			"equal. If the value is harmless, write a mask from the protocol's specification."}

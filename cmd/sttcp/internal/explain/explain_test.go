@@ -135,7 +135,7 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 }
 
 // caution matches what an operator deletes to get two legs, and captures an indentation.
-var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|, backup: true|^( +# (?:# )?One .*)|^( +)# `)
+var caution = regexp.MustCompile(`(?m)^ +legs: 1\n +# If .*\n|, backup: true|^( +# (?:# )?(?:One|If stateful,) .*)|^( +)# `)
 
 func checkPrintable(t testing.TB, text string) {
 	if i := strings.IndexFunc(text, func(r rune) bool { return r != '\n' && (r < ' ' || r > '~') }); i >= 0 {
@@ -178,7 +178,7 @@ func resegment(random *rand.Rand, steps []step) (cut []step) {
 
 // boilerplate matches the parts of a report that only the command "report" shows.
 var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway does not|Only you|With .legs|A write of|Difference \d+:).*\n` +
-	`(?:    .*\n)*|(?:Put this|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|# If)).*\n|\n)`)
+	`(?:    .*\n)*|(?:Put this|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|(?:# )+If)).*\n|\n)`)
 
 // TestScripts compares the reports with those in testdata; -rewrite stores them. The commands are "try" and "report". Files in
 // testdata/programs have the bytes of two real instances.

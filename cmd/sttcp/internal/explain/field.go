@@ -68,6 +68,8 @@ func (e *exchange) places(masks []*regexp.Regexp, limit int) (all []differenceLo
 type differingField struct {
 	places []differenceLocation
 	mask   *regexp.Regexp // covers all places; nil if no narrow mask does, or if the service has one already
+	// equalValue is a value that both servers have sent, and because of which the field has no mask; or nil.
+	equalValue []byte
 	reasonedVerdict
 }
 
@@ -93,6 +95,7 @@ func (t *Trial) fields() (fields []*differingField) {
 	}
 	byKey := map[string]*differingField{}
 	for _, p := range places {
+		p.differences = append(p.differences, textRange{p.begin[0], p.end[0]})
 		key := fmt.Sprint(p.class, p.label())
 		if byKey[key] == nil {
 			byKey[key] = &differingField{}
@@ -101,7 +104,7 @@ func (t *Trial) fields() (fields []*differingField) {
 		byKey[key].places = append(byKey[key].places, p)
 	}
 	for _, f := range fields {
-		f.mask = f.findMask()
+		f.mask, f.equalValue = t.findMask(f)
 		f.reasonedVerdict = t.assess(f)
 	}
 	return fields

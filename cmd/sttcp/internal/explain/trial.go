@@ -3,7 +3,8 @@
 //
 // A Conn lines the two streams of a connection up, and cuts them into exchanges (conn.go). The responses of an exchange differ at
 // spans (diff.go). Spans at the same place of several exchanges make a field (field.go), which gets a mask (mask.go) and a
-// judgement by the evidence (evidence.go). The worst judgement is the Trial's verdict (report.go).
+// judgement by the evidence (evidence.go). The worst judgement is the Trial's verdict (report.go). Equal responses count too, if they
+// show the present time (clock.go).
 package explain
 
 import (
@@ -20,7 +21,7 @@ const (
 	maxConns         = 1000     // whose transcripts are kept
 	maxSentBytes     = 2 << 20  // of all clients
 	maxReceived      = 16 << 10 // bytes of each client
-	maxExchangeBytes = 16 << 20 // of all exchanges that are kept
+	maxExchangeBytes = 16 << 20 // of the exchanges with a difference, and again of the others
 	maxSpans         = 1000
 )
 
@@ -48,19 +49,23 @@ type Trial struct {
 	obstacle reasonedVerdict
 	doubts   []reasonedVerdict
 
-	conns         []*ComparedConn
-	sentBytes     int
-	lacksRequests bool
-	events        int // counts the clients' writes, and so orders them
-	lastRequest   time.Time
+	conns        []*ComparedConn
+	sentBytes    int
+	lacksTraffic bool // a limit has kept a request or an equal response out
+	events       int  // counts the clients' writes, and so orders them
+	lastRequest  time.Time
 
 	exchanges     []*exchange // those with a difference
 	exchangeBytes int
+
+	equalExchanges []*exchange // the others
+	equalBytes     int
 
 	connCount, exchangeCount int
 	compared                 int64 // bytes of the primary
 	longestLag, longestIdle  time.Duration
 	slowestResponse          time.Duration // from a request to the first byte of the primary
+	hasClock                 bool          // see doubtClock
 	hasUnasked               bool          // a server has sent something although no client has asked for a while
 }
 
@@ -92,6 +97,20 @@ func (t *Trial) keep(e *exchange) {
 	}
 }
 
+// keepEqual stores the response of an exchange without a difference, so that the report can search it for clocks, and for the values
+// that a new mask would hide.
+func (t *Trial) keepEqual(e *exchange) {
+	const overhead = 256 // bytes of an exchange
+	if t.equalBytes >= maxExchangeBytes {
+		t.lacksTraffic = true
+		t.doubtClock(e, t.masks())
+		return
+	}
+	text := e.text[0]
+	t.equalExchanges = append(t.equalExchanges, &exchange{responsePair: responsePair{[2][]byte{text, text}, e.from}, clocks: e.clocks})
+	t.equalBytes += len(text) + overhead
+}
+
 // exchange is a request with both responses, or with a piece of long responses.
 type exchange struct {
 	responsePair
@@ -101,6 +120,10 @@ type exchange struct {
 	isDelivered   bool   // the client has got the first byte
 	event         int    // Trial.events at that moment
 	isOfOneServer bool   // the other server has closed the connection instead of responding
+
+	arrivals    []arrival   // until the exchange is finished
+	clocks      []textRange // at which the response shows the present time
+	differences []textRange // once Trial.fields has found them
 }
 
 // isEqualUnder reports whether the gateway would find the responses equal.

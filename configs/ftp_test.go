@@ -93,3 +93,22 @@ func TestWriteFTPService(t *testing.T) {
 	read := parse(t, before+"      "+strings.ReplaceAll(out.String(), "\n", "\n      "))
 	equal(t, "services", read.VirtualIPs[0].Services, c.VirtualIPs[0].Services)
 }
+
+func TestServiceAtPassivePorts(t *testing.T) {
+	const s1 = "servers: [{name: s1, address: 10.9.0.11}]"
+	for keys, want := range map[string]bool{
+		"ports: [41000-41049], " + s1:                                               true,
+		"ports: [41000-41049], protocol: tcp, " + two:                               true,
+		"ports: [41000], " + s1:                                                     false,
+		"ports: [512-514], " + s1:                                                   false,
+		"ports: [8000-8009], protocol: http, " + s1:                                 false,
+		"ports: [41000-41049], listen: 10.7.0.1, " + s1:                             false,
+		"ports: [41000-41049], servers: [{name: s1, address: 10.9.0.11, port: 80}]": false,
+		"ports: [41000-41049], servers: [{name: s3, address: 10.9.0.13}]":           false,
+	} {
+		data := "      - {name: data, legs: 1, " + keys + "}\n"
+		mistakes := parse(t, atPorts("21", "legs: 1")+data).LikelyMistakes
+		equal(t, keys, slices.Contains(mistakes, fmt.Sprintf(takesPassivePorts, "data", "web")), want)
+		equal(t, keys+" beside plain TCP", len(parse(t, atPorts("21", "legs: 1", "protocol: tcp")+data).LikelyMistakes), 0)
+	}
+}

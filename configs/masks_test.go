@@ -72,3 +72,24 @@ func TestMasks(t *testing.T) {
 		}
 	}
 }
+
+// Without a group named masked, the whole match is masked. So a misspelt name would hide more than the operator wants.
+func TestMisspeltGroupOfMask(t *testing.T) {
+	for mask, isValid := range map[string]bool{
+		`sum=\d+ at (?P<mask>\d+)`:            false,
+		`(?P<head>HTTP/1.1).*(?P<Masked>\d+)`: false,
+		`sum=(?P<sum>\d+) at (?P<masked>\d+)`: true,
+		`(?P<head>HTTP/1.1) 200 [^\r]*`:       true,
+		`(GET|PUT) took \d+ ms`:               true,
+	} {
+		_, err := configs.Parse("f.yaml", []byte(`node: {name: g1}
+virtual_ips:
+  - name: front
+    addresses: [{address: 10.9.0.100/24, interface: eth0}]
+    services: [{name: a, ports: [1], legs: 2, compare: {mask: ['`+mask+`']},
+      servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]`), configs.HostChecks{})
+		if (err == nil) != isValid || err != nil && !strings.Contains(err.Error(), "(?P<masked>...)") {
+			t.Errorf("%s: got %v", mask, err)
+		}
+	}
+}

@@ -334,8 +334,9 @@ virtual_ips:  # (none)
         compare:
 
           # Regular expressions (RE2) for text that may differ between the servers' responses, such as a timestamp. The text may
-          # also differ in length. If an expression has groups named `masked`, only the text in these groups may differ. These
-          # masks apply in addition to the masks of the `protocol`. `sttcp try` suggests masks.
+          # also differ in length. If an expression has groups named `masked`, only the text in these groups may differ. A group
+          # with another name is an error unless the expression also has a group `masked`. These masks apply in addition to the
+          # masks of the `protocol`. `sttcp try` suggests masks.
           # Example: compare: {mask: ['id=(?P<masked>\w+)']}
           mask: ['id=(?P<masked>\w+)']  # (none)
 

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"unicode/utf8"
 	"weak"
+
+	"sttcp/configs"
 )
 
 // A mask is applied to this many bytes before and after a difference.
@@ -19,13 +21,6 @@ const (
 
 // maxSearch is the number of bytes in which a mask is sought at a time.
 const maxSearch = 32 << 10
-
-// maskedGroup is the name of the groups of a mask whose text may differ.
-const maskedGroup = "masked"
-
-// headGroup names the regexp group that restricts a mask to the heads of HTTP responses. Without it, the mask would also hide
-// differences in a body that looks like a head.
-const headGroup = "head"
 
 // Masks are a service's masks. The zero value has none.
 type Masks struct {
@@ -41,7 +36,7 @@ func NewMasks(patterns ...*regexp.Regexp) Masks {
 func (m Masks) hasOneForHeads() bool { return len(m.anywhere) < len(m.all) }
 
 // IsForHeads reports whether a mask applies only to the heads of HTTP responses.
-func IsForHeads(mask *regexp.Regexp) bool { return mask.SubexpIndex(headGroup) >= 0 }
+func IsForHeads(mask *regexp.Regexp) bool { return mask.SubexpIndex(configs.HeadGroup) >= 0 }
 
 // MaskedComparison tells how far two texts are equal under masks. Its positions are byte offsets, one for each text.
 type MaskedComparison struct {
@@ -476,7 +471,7 @@ func (n *nfa) read(char rune) (hasMatched bool) {
 // maskedGroups returns the numbers of the groups whose text is masked. Group 0 is the whole match.
 func maskedGroups(mask *regexp.Regexp) (groups []int) {
 	for g, name := range mask.SubexpNames() {
-		if name == maskedGroup {
+		if name == configs.MaskedGroup {
 			groups = append(groups, g)
 		}
 	}

@@ -352,7 +352,7 @@ func TestDrainLeavesIdleConnections(t *testing.T) {
 	g := l.gatewayWith(t, "lag: {limit: 20s, hold: 20s}", "health: {timeout: 20s}")
 	c := l.dial(t)
 	echo(t, c, "before")
-	g.until(t, "until the connection is idle", func(r reply) bool { return r.Connections[0].IdleMS > 2*inventory.RestFor.Milliseconds() })
+	g.until(t, "until the connection is idle", func(r reply) bool { return r.Connections[0].SilenceMS > 2*inventory.RestFor.Milliseconds() })
 	g.must(t, servers.DrainServer, "s1")
 	g.until(t, "until the connection has left s1", func(r reply) bool { return r.Servers[0].Legs == 0 })
 	echo(t, c, "after")

@@ -148,7 +148,7 @@ func (w *ageWorld) passDays(days int) {
 		w.Until("a packet on each connection", func() error {
 			list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{})
 			for _, c := range list.Connections {
-				if c.IdleMS > time.Hour.Milliseconds() {
+				if c.SilenceMS > time.Hour.Milliseconds() {
 					return fmt.Errorf("one connection is %+v", c)
 				}
 			}

@@ -167,7 +167,7 @@ func (s *commandSchedule) idleCommand(slot uint32, e *tableEntry, now int64) del
 	}
 	client := &e.Conn.Client
 	silent := conn.Elapsed(now, client.CheckedAt)
-	withoutData := min(conn.Elapsed(now, client.RequestAt), conn.Elapsed(now, e.Conn.Leg[e.Conn.Primary&1].DataAt))
+	withoutData := e.IdleTime(now)
 	if at, wasSpared := s.sparedAt[slot]; wasSpared {
 		withoutData = min(withoutData, conn.Elapsed(now, at))
 	}

@@ -25,12 +25,12 @@ const (
 
 // IsAtRest reports whether the connection is idle, and its primary has acknowledged all data of the client.
 func (c Connection) IsAtRest() bool {
-	return c.Idle >= RestFor && c.HasPrimary() && !conn.Before(c.Legs[c.Primary].Acked, c.RequestEnd)
+	return c.Silence >= RestFor && c.HasPrimary() && !conn.Before(c.Legs[c.Primary].Acked, c.RequestEnd)
 }
 
 // MayBeFollowedSoon reports whether the connection's first tap may still be on its way to the joiner.
 func (c Connection) MayBeFollowedSoon() bool {
-	return c.Joins.HasSession && !c.Joins.IsFollowed && c.Idle < tapDelay
+	return c.Joins.HasSession && !c.Joins.IsFollowed && c.Silence < tapDelay
 }
 
 // WhyJoiningInFreeze is a Selector for the connections whose pending join can complete during a freeze, because it needs no

@@ -244,7 +244,8 @@ func describe(c inventory.Connection) Connection {
 	risk := c.Risk(inventory.AnyServer, inventory.NotMovedYet)
 	out := Connection{
 		ID: ConnectionID(c.ID), Service: s.Name, Client: c.Client.String(), Address: c.Destination.String(), Shard: int(c.Shard),
-		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), IdleMS: c.Idle.Milliseconds(), Unanswered: c.AwaitsResponse(),
+		In: c.FromClient, Out: c.ToClient, AgeMS: c.Age.Milliseconds(), Unanswered: c.AwaitsResponse(),
+		IdleMS: c.Idle.Milliseconds(), SilenceMS: c.Silence.Milliseconds(),
 		Protected: !risk.Exists(), Risk: risk.Kind.WithoutDetail(), Unprotected: risk.Sentence(), Unverified: risk.Kind.IsUnverified(),
 		CannotJoin: joins.WhyCannotJoin(), JoinFailure: join.Reasons[joins.Failure], Joins: joins.Joins, Termination: string(s.Config.Front()),
 	}

@@ -145,7 +145,8 @@ type Connection struct {
 	In          uint64 `json:"in"`      // number of bytes that the client has sent
 	Out         uint64 `json:"out"`     // number of bytes that were sent to the client
 	AgeMS       int64  `json:"age_ms"`
-	IdleMS      int64  `json:"idle_ms"`               // time since the last packet
+	IdleMS      int64  `json:"idle_ms"`               // time since the last data, as idle_timeout counts it
+	SilenceMS   int64  `json:"silence_ms"`            // time since the last packet, including keep-alives and the replies to probes
 	Termination string `json:"termination,omitempty"` // as in Service
 	Gateway     string `json:"gateway,omitempty"`     // the one that serves it; only if a virtual IP has spread
 	Shard       int    `json:"-"`                     // see conn.Conn

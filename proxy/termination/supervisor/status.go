@@ -44,6 +44,7 @@ func (p *process) connection(c *control.Connection) Connection {
 		FromClient: c.GetFromClient(), ToClient: c.GetToClient(), Differs: c.GetDiffers(), Unanswered: c.GetIsWriting(), Changes: int(c.GetFailovers()),
 		Age: time.Duration(c.GetAgeNanos()), Idle: time.Duration(c.GetIdleNanos()), Unproven: time.Duration(c.GetLagNanos()),
 	}
+	out.Silence = out.Idle                             // the worker sees no packets
 	out.Client, _ = netip.ParseAddrPort(c.GetClient()) // an invalid address is shown as such
 	out.Destination, _ = netip.ParseAddrPort(c.GetDestination())
 	for i, leg := range c.GetLegs() {

@@ -37,7 +37,8 @@ type Conn struct {
 	FromClient  uint64 // payload bytes that the client has sent
 	ToClient    uint64
 	Age         time.Duration  // time since the client's SYN
-	Idle        time.Duration  // time since the last packet
+	Idle        time.Duration  // see RawEntry.IdleTime
+	Silence     time.Duration  // time since the last packet, which may be the reply to a probe
 	Differs     bool           // the servers' responses differ since the last boundary, or cannot be compared
 	Disputed    bool           // with Differs: masks may cover the difference, and the daemon has yet to check that
 	Uncompared  bool           // see RawEntry.IsUncompared
@@ -110,7 +111,8 @@ func (l Leg) WasReset() bool { return l.Ended && !l.Closed }
 func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 	c := Conn{
 		ID: ID{slot, e.Generation}, Service: e.Service, Shard: e.Shard, Primary: int(e.Conn.Primary),
-		FromClient: e.FromClient, ToClient: e.ToClient, Age: Elapsed(now, e.OpenedAt), Idle: Elapsed(now, e.SeenAt),
+		FromClient: e.FromClient, ToClient: e.ToClient, Age: Elapsed(now, e.OpenedAt),
+		Idle: e.IdleTime(now), Silence: Elapsed(now, e.SeenAt),
 		RequestEnd: e.Conn.Client.SndNxt, ResponseEnd: e.Conn.Sent.End,
 		Changes: int(e.Conn.Changes), Stall: time.Duration(e.Stall) * time.Millisecond, StallServer: OptionalServer(e.StallServer),
 	}
@@ -155,6 +157,11 @@ func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 		c.Legs = append(c.Legs, e.DecodeLeg(l, now))
 	}
 	return c
+}
+
+// IdleTime returns the time since the last data of the client or the primary, or since the client's SYN if there has been none.
+func (e *RawEntry) IdleTime(now int64) time.Duration {
+	return Elapsed(now, max(e.OpenedAt, e.Conn.Client.RequestAt, e.Conn.Leg[e.Conn.Primary&1].DataAt))
 }
 
 // DecodeLeg returns leg l of the entry, whatever its state.

@@ -142,7 +142,7 @@ func (c *Client) ReportResync(ctx context.Context, report status.ResyncReport) e
 }
 
 // Reload makes the node continue in a new daemon with the current configuration.
-func (c *Client) Reload(ctx context.Context) error {
-	_, err := call[struct{}](ctx, c, "reload", nil)
+func (c *Client) Reload(ctx context.Context, r ReloadRequest) error {
+	_, err := call[struct{}](ctx, c, "reload", r)
 	return err
 }

@@ -22,6 +22,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/support/wait"
 )
@@ -119,7 +120,7 @@ func (e *editor) checkRefusal(next file) {
 	for _, g := range e.Gateways {
 		started := e.status(g).Started
 		e.write(g, next)
-		err := g.Admin.Reload(e.Ctx) // the command would search the node by the new file
+		err := g.Admin.Reload(e.Ctx, admin.ReloadRequest{}) // the command would search the node by the new file
 		refusal := fmt.Sprint(err)
 		if !strings.Contains(refusal, "cannot change "+e.row.key+" ") || !strings.Contains(refusal, string(e.remedy)) {
 			e.Fatalf("docs/reference/lifecycle.md says that the key needs %q, but the reload of %s says: %v", e.remedy, g.Host.Name, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 
@@ -73,6 +74,9 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	o.Log = slog.New(slog.NewMultiHandler(log.Handler(), o.Events.Handler()))
 	o.Requests = requestlog.New(cfg.Log, lines)
 	panics.LogTo(o.Log)
+	if o.ConfigFile, err = filepath.Abs(source.file); err != nil {
+		return fmt.Errorf("locate %s: %w", source.file, err)
+	}
 	o.Next = nextDaemon(source.content, source.arguments(cfg), lines.Flush)
 	return node.Run(ctx, cfg, o)
 }

@@ -29,7 +29,7 @@ func TestReload(t *testing.T) {
 		"by command": func(t *testing.T, cfg *configs.Config, _ chan os.Signal) {
 			c := admin.Dial(filepath.Join(cfg.Node.RunDir, "admin.sock"), "")
 			defer c.Close()
-			if err := c.Reload(t.Context()); err != nil {
+			if err := c.Reload(t.Context(), admin.ReloadRequest{}); err != nil {
 				t.Error(err)
 			}
 		},
@@ -52,7 +52,7 @@ func TestReloadIsRefused(t *testing.T) {
 	sig, wait := reloading(t, cfg, w, l)
 	c := admin.Dial(filepath.Join(cfg.Node.RunDir, "admin.sock"), "")
 	defer c.Close()
-	if err := c.Reload(t.Context()); err == nil || !strings.Contains(err.Error(), "nothing has changed: broken") {
+	if err := c.Reload(t.Context(), admin.ReloadRequest{}); err == nil || !strings.Contains(err.Error(), "nothing has changed: broken") {
 		t.Errorf("got %v", err)
 	}
 	sig <- syscall.SIGHUP

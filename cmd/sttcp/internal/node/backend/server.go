@@ -25,7 +25,7 @@ type Server struct {
 // commands see all gateways, and this gateway answers the other nodes until running ends.
 func Serve(running context.Context, own *Backend, member *cluster.LocalNode, history *events.Buffer, log *slog.Logger) (s *Server, err error) {
 	cfg := own.Config
-	o := admin.Options{Log: log, Events: history, Virtual: cfg.VirtualAddresses()}
+	o := admin.Options{Log: log, Events: history, Virtual: cfg.VirtualAddresses(), ConfigFile: own.ConfigFile}
 	o.Network, o.Address = cfg.AdminAddr()
 	if o.Network != "unix" {
 		if o.Token, err = admin.ReadToken(cfg.Admin.TokenFile); err != nil {

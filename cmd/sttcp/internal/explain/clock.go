@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"sttcp/proxy/streams/compare"
@@ -154,10 +155,15 @@ func (e *exchange) unmaskedClock(masks []*regexp.Regexp) []byte {
 		covered = append(covered, compare.MaskedParts(mask, e.text[0])...)
 	}
 	for _, clock := range e.clocks {
-		if lastDigit := (textRange{clock[1] - 1, clock[1]}); !overlapsAny(lastDigit, covered) {
-			before := tail(lastLine(e.text[0][e.from:clock[0]]), shownBefore)
-			return e.text[0][clock[0]-len(before) : clock[1]]
+		lastDigit := textRange{clock[1] - 1, clock[1]}
+		if overlapsAny(lastDigit, covered) {
+			continue
 		}
+		if strings.EqualFold(compare.HeaderAt(e.text[0], clock[0]), "Last-Modified") {
+			continue // the operator has just created the file for this trial
+		}
+		before := tail(lastLine(e.text[0][e.from:clock[0]]), shownBefore)
+		return e.text[0][clock[0]-len(before) : clock[1]]
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ func TestFindAdmin(t *testing.T) {
 	const broken = "virtual_ips:\n  - {name: front\n"
 	for text, want := range map[string]string{
 		broken:                          "/run/sttcp/admin.sock",
+		"services: [{name: web}]":       "/run/sttcp/admin.sock",
 		"node: {nane: g1, run_dir: /r}": "/r/admin.sock",
 		"node: {colour: red, run_dir: /r}\ndrain: soon":                 "/r/admin.sock",
 		"node:\n  name: g1\n\n# a comment\n  run_dir: /r\n" + broken:    "/r/admin.sock",

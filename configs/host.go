@@ -44,6 +44,11 @@ func (r *ruleChecker) hostServices(all []serviceInFile) {
 		if r.host.Interfaces && len(s.Destinations(s.vip)) == 0 {
 			r.at(s.path, "this host has no address at which clients could reach the service; bring its network up first (see: ip address)")
 		}
+		isOfServer := slices.ContainsFunc(s.Servers, func(x Server) bool { return x.Address == s.Listen })
+		if r.host.Interfaces && s.IsRouted(s.vip) && !isOfServer {
+			r.at(s.path+".listen", "%s is not an address of this host (see: ip address), nor of one of the servers; correct it, "+
+				"or make it a virtual IP", s.Listen)
+		}
 		r.sparesSSHD(s)
 	}
 }
@@ -55,7 +60,7 @@ func (r *ruleChecker) sparesSSHD(s serviceInFile) {
 	}
 	if at, found := r.host.FindSSHD(s.vip, s.Service); found {
 		r.at(s.path+".ports", "the SSH server of this host listens at %s, and the service would take its clients, so you could lock yourself "+
-			"out; move that server to another port, or choose another address with listen; "+
+			"out; move that server to another port or address; "+
 			"if you have another way to log in, add acknowledge: [%s] to the service", at, NoteHostSSHD)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 // dualStackHost is a host whose SSH server listens at port 22 of all its addresses.
 var dualStackHost = HostChecks{
+	Interfaces: true,
 	Addresses: func() ([]VIPAddress, error) {
 		return []VIPAddress{{addr("10.9.0.1"), "eth0"}, {addr("10.8.0.1"), "eth1"}, {addr("fd09::1"), "eth0"}}, nil
 	},
@@ -22,7 +23,7 @@ func atHost(keys string) string { return "services: [{name: app, " + keys + "}]\
 
 func TestServicesAtTheHostsAddresses(t *testing.T) {
 	const all = "[10.9.0.1 10.8.0.1 fd09::1]"
-	otherVIP := "virtual_ips: [{name: front, addresses: [{address: 10.8.0.1, interface: eth1}], services: [{name: web, ports: [7], " + two + "}]}]"
+	otherVIP := "virtual_ips: [{name: front, addresses: [{address: 10.8.0.1, interface: lo}], services: [{name: web, ports: [7], " + two + "}]}]"
 	for _, c := range []struct {
 		text, destinations string
 		isRouted           bool
@@ -60,6 +61,8 @@ func TestMistakesAtTheHostsAddresses(t *testing.T) {
 		{atHost("ports: [22], legs: 1, " + two), dualStackHost, "f.yaml:1: services[0].ports: the SSH server of this host listens at 0.0.0.0:22"},
 		{atHost("ports: [7], legs: 1, servers: [{name: here, address: 10.9.0.1}]"), dualStackHost, "would connect to itself"},
 		{atHost("ports: [21], listen: 10.9.0.11, " + two), dualStackHost, "services[0].listen: is not possible with FTP"},
+		{atHost("ports: [7], listen: 10.9.0.77, " + two), dualStackHost, "services[0].listen: 10.9.0.77 is not an address of this host"},
+		{atHost("ports: [7], listen: '*:7', " + two), HostChecks{}, "services[0].listen: remove the key"},
 		{atHost("ports: [7], " + two), withoutNetwork, "services[0]: this host has no address"},
 		{atHost("ports: [7], "+two) + "node: {name: g1}\n" + clust, HostChecks{}, "move the services below it: virtual_ips: ["},
 		{atHost("ports: [7], "+two) + sub("front", "host"), HostChecks{}, "virtual_ips[0].name: host is the name for the top-level services"},

@@ -195,8 +195,9 @@ virtual_ips:  # (none)
       - name: web  # (required)
 
         # The address that clients connect to. `vip` means all addresses of the virtual IP. In the top-level `services`, it means all
-        # addresses of the host, and you can choose one of them instead. If you give any other address, your network must route
-        # its packets through the gateway. FTP does not work at such a routed address.
+        # addresses of the host, and you can choose one of them instead. If the gateway does not have the address, your network
+        # must route its packets through the gateway. At the top level, such a routed address must be that of a server. FTP does not
+        # work at a routed address.
         # Example: listen: 10.9.0.80
         listen: vip  # (default)
 

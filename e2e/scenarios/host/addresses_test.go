@@ -121,6 +121,12 @@ func TestHostKeepsItsOtherPorts(t *testing.T) {
 	w.Until("the log to name the shared port", func() error { return w.Logged(shared) })
 	report, _ := w.Gateway.Command(w.Ctx, "doctor") // the lab may fail other checks
 	w.WantOutput(report, "warn", shared)
+
+	_, err = g1.Run(w.Ctx, "nft", "add rule inet nat in tcp dport 7 dnat ip to 172.17.0.2")
+	w.Must(err)
+	report = w.Command("check", true)
+	w.WantOutput(report, "warning", shared)
+	w.WantOutput(report, "warning", "translates port 7 to 172.17.0.2")
 }
 
 // TestHostsAddressesChange also moves the service to a virtual IP and back. The host keeps its addresses, and the client its connection.

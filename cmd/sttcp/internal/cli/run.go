@@ -31,7 +31,7 @@ time of "drain" in the configuration. A second signal closes the connections at
 once. SIGHUP reloads the configuration. SIGUSR2 stops the daemon but keeps the
 connections for the next one.
 
-Flags and environment variables override the file's keys outside the services, so
+Flags and environment variables override the keys outside the services, so
 all nodes can share one file. For node.name, the order of precedence is: --set
 node.name=g1 or --node-name g1; STTCP_NODE_NAME=g1 in the environment; the same
 line in the file beside FILE with the extension .env; FILE itself. A reload

@@ -29,6 +29,22 @@ func foreignListeners(h *checkInput) (out []finding) {
 	return out
 }
 
+// publishedPorts finds DNAT of a port that a service has at the host's addresses, as for a container. The rule hides new clients
+// from the gateway, and the data plane resets the translated connections, which have no socket here.
+func publishedPorts(h *checkInput) (out []finding) {
+	for v, s := range h.config().Services() {
+		if !v.IsHost || s.IsRouted(v) {
+			continue
+		}
+		if r, found := h.firewall().find(func(r firewallRule) bool { return r.newAddress.IsValid() && s.HasPort(r.port) }); found {
+			out = append(out, warn("remove that rule, or give the container or the service another port",
+				"chain %s translates port %d to %v (DNAT), but service %s has that port too, so clients that match the rule get no service",
+				r.chain, r.port, r.newAddress, s.Name))
+		}
+	}
+	return out
+}
+
 // takenBy returns the listeners that would get clients of a service without the gateway. A listener at all addresses counts only
 // for the host's own addresses, because nobody expects such a program at a virtual IP.
 func takenBy(v *configs.VirtualIP, s *configs.Service, listeners []netip.AddrPort) []netip.AddrPort {

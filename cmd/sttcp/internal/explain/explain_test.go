@@ -118,6 +118,9 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 	}
 	report, verdict := trial.Report(false)
 	checkPrintable(t, report)
+	if _, err := configs.Parse("test", []byte(report[strings.Index(report, "\nservices:"):]), configs.HostChecks{}); err != nil {
+		t.Fatalf("the YAML is not a whole file: %v", err)
+	}
 	printed := report[strings.Index(report, "\n      - name: "):]
 	parse := func(text string) *configs.Service {
 		config, err := configs.Parse("test", []byte(theFile+text), configs.HostChecks{})
@@ -178,7 +181,7 @@ func resegment(random *rand.Rand, steps []step) (cut []step) {
 
 // boilerplate matches the parts of a report that only the command "report" shows.
 var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway does not|Only you|With .legs|A write of|Difference \d+:).*\n` +
-	`(?:    .*\n)*|(?:Put this|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|(?:# )+If)).*\n|\n)`)
+	`(?:    .*\n)*|(?:This is a whole|services:|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|(?:# )+If)).*\n|\n)`)
 
 // TestScripts compares the reports with those in testdata; -rewrite stores them. The commands are "try" and "report". Files in
 // testdata/programs have the bytes of two real instances.

@@ -157,6 +157,7 @@ var notExported = map[string]bool{
 	"Node.Link":                 true,
 	"VirtualIP.WithoutMajority": true,
 	"Service.Protection":        true, // Status.Protection has it
+	"Service.AtFormerAddresses": true, // the protection follows from it
 	"Server.IsLocal":            true, // the protection follows from it
 	"JoinCounts.Differences":    true, // the failed joins count them as response_differs
 	"Service.Addresses":         true, "Service.Check": true,

@@ -80,7 +80,10 @@ func (w *world) text(f file, host string) []byte {
 }
 
 func (w *world) config(f file, host string) *configs.Config {
-	cfg, err := configs.Parse("sttcp.yaml", w.text(f, host), configs.HostChecks{})
+	addresses := func() ([]configs.VIPAddress, error) { // of g1, because only a single gateway serves its own addresses
+		return []configs.VIPAddress{{Address: lab.IPv4(lab.LAN, 1), Interface: "eth0"}, {Address: lab.IPv6(lab.LAN, 1), Interface: "eth0"}}, nil
+	}
+	cfg, err := configs.Parse("sttcp.yaml", w.text(f, host), configs.HostChecks{Addresses: addresses})
 	w.Must(err)
 	return cfg
 }

@@ -43,7 +43,7 @@ func TestTermination(t *testing.T) {
 	l := newTableLab(t)
 	service := func(address string, port uint16, config configs.Service) *catalog.Service {
 		config.Ports = []configs.PortRange{{First: port, Last: port}}
-		return &catalog.Service{Config: &config, Destinations: []netip.Addr{netip.MustParseAddr(address)}}
+		return &catalog.Service{Config: &config, VIP: &configs.VirtualIP{}, Destinations: []netip.Addr{netip.MustParseAddr(address)}}
 	}
 	ssh := &configs.SSH{}
 	in(t, l.gateway, func() error {

@@ -11,26 +11,26 @@ import (
 // by default.
 const maxForwardedLine = 64 << 10
 
-// The reasons why a ForwardedRewriter refuses a request. They quote nothing, because a request may contain a password.
+// The reasons for which a ForwardedRewriter rejects a request. They never quote the request, which may contain a password.
 var (
 	errUnframed = errors.New("the request is malformed, has an ambiguous length, or is a CONNECT")
 	errLongLine = errors.New("the request has a line of more than 64 KiB")
 )
 
-// reservedFields are the headers and trailers that an application believes to come from its proxy.
+// reservedFields are the headers and trailers that an application trusts as coming from its proxy.
 var reservedFields = []string{"x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "forwarded", "x-real-ip"}
 
-// carriersOfHTTP are the protocols in the header Upgrade that would carry further requests, which no ForwardedRewriter sees.
+// carriersOfHTTP lists the Upgrade protocols that would carry more HTTP requests, hidden from the ForwardedRewriter.
 var carriersOfHTTP = []string{"h2c", "h2", "http", "tls"}
 
-// ForwardedRewriter adds X-Forwarded-For and X-Forwarded-Proto to each request of one HTTPS connection, and removes such headers that
-// the client has sent. It refuses any data that RequestParser cannot parse, because a lenient server might find a smuggled request
-// with forged headers in them.
+// ForwardedRewriter adds X-Forwarded-For and X-Forwarded-Proto to each request of one HTTPS connection, and removes any such headers sent
+// by the client. It refuses any data that RequestParser cannot parse, because a lenient server might find a smuggled request with forged
+// headers in it.
 type ForwardedRewriter struct {
 	client  netip.Addr
 	held    []byte // the beginning of the current line; nil between lines
 	passed  int    // number of requests that have passed completely
-	upgrade int    // number of the last request that has asked for an upgrade, counted from 0; -1: none
+	upgrade int    // index of the last request that asked for an upgrade, or -1
 	err     error
 }
 
@@ -39,7 +39,7 @@ func NewForwardedRewriter(client netip.Addr) *ForwardedRewriter {
 	return &ForwardedRewriter{client: client.Unmap().WithZone(""), upgrade: -1}
 }
 
-// Err returns why the ForwardedRewriter has refused a request, or nil. Nothing passes after a refusal.
+// Err returns the reason why a request was rejected, or nil. Nothing is forwarded after a rejection.
 func (f *ForwardedRewriter) Err() error { return f.err }
 
 // Passed returns the number of requests that have passed completely.
@@ -111,7 +111,7 @@ func (f *ForwardedRewriter) collectLine(out, part []byte, place parserState) []b
 	switch {
 	case string(line) == "\r\n":
 	case place == inStartLine:
-		// The headers come first, because some servers also execute a request whose head ends early with the connection.
+		// Insert our headers first, because some servers execute a request even if the connection closes before its head is complete.
 		return f.appendOwnHeaders(append(out, line...))
 	case place == inHeaders, place == inTrailers:
 		return f.appendField(out, line, place)
@@ -174,8 +174,8 @@ func isReserved(name []byte) bool {
 	return slices.ContainsFunc(reservedFields, func(field string) bool { return isSpellingOf(name, field) })
 }
 
-// isSpellingOf reports whether an application could take a name for a field, which is in lower case. Anything but a letter counts as a
-// hyphen, because CGI and PHP give X-Real-IP, X_Real_IP and X.Real.IP the same variable.
+// isSpellingOf reports whether an application could mistake name for field, which must be in lower case. Any non-letter is treated as a
+// hyphen, because CGI and PHP map X-Real-IP, X_Real_IP and X.Real.IP to the same variable.
 func isSpellingOf(name []byte, field string) bool {
 	if len(name) != len(field) {
 		return false

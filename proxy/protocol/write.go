@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// safeMethods only read (RFC 9110, 9.2.1), according to IANA's registry of methods.
+// safeMethods are read-only (RFC 9110, 9.2.1), according to IANA's registry of methods.
 var safeMethods = []string{"GET", "HEAD", "OPTIONS", "TRACE", "PROPFIND", "QUERY", "REPORT", "SEARCH"}
 
 func isSafe(method []byte) bool { return slices.Contains(safeMethods, string(method)) }

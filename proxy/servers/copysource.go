@@ -10,9 +10,9 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// copySourceSelector decides from which server an operator may copy the data. Usually that is the primary. But the last server in sync
-// stays in use even after it has lost data, for example by a restart. A stale server may then have the only copy of these
-// data, and copying from the primary would destroy it.
+// copySourceSelector decides which server an operator may copy the data from. Usually that is the primary. However, the last server in sync
+// stays in use even after it has lost data, for example in a restart. A stale server may then have the only copy of the lost data, and
+// copying from the primary would destroy it.
 type copySourceSelector struct {
 	catalog   catalog.Group
 	hardState *hardState
@@ -36,7 +36,7 @@ func (ss *copySourceSelector) serverWithLoss(svc int) int {
 	return slices.IndexFunc(ss.hardState.servers, func(srv int) bool { return ss.loss(svc, srv) != nil })
 }
 
-// find returns a safe source if server srv needs a copy of the data of service svc, and otherwise None.
+// find returns a safe source if server srv needs a copy of the data of service svc, and None otherwise.
 func (ss *copySourceSelector) find(svc, srv int) int {
 	if !ss.hardState.needsCopy(svc, srv) {
 		return None
@@ -44,7 +44,7 @@ func (ss *copySourceSelector) find(svc, srv int) int {
 	return slices.IndexFunc(ss.hardState.servers, func(source int) bool { return ss.isSource(svc, source) })
 }
 
-// isSource reports whether server srv works, and is known to have all data of service svc.
+// isSource reports whether server srv is working and is known to have all data of service svc.
 func (ss *copySourceSelector) isSource(svc, srv int) bool {
 	p := ss.hardState.program(svc, srv)
 	switch {
@@ -58,9 +58,9 @@ func (ss *copySourceSelector) isSource(svc, srv int) bool {
 	return true
 }
 
-// checkCopy refuses `ready --copied` if the copy's source may lack data. Without --from, an earlier loss is tolerated,
-// because the operator may have restored the data. A loss during the freeze is never tolerated: it may have happened after
-// the copy, and the servers would then differ.
+// checkCopy refuses `ready --copied` if the copy's source may be missing data. Without --from, an earlier loss is tolerated, because the
+// operator may have restored the data. A loss during the freeze is never tolerated: it may have happened after the copy, and the servers
+// would then differ.
 func (ss *copySourceSelector) checkCopy(c command) error {
 	for _, s := range c.services {
 		svc := s.Index
@@ -77,7 +77,7 @@ func (ss *copySourceSelector) checkCopy(c command) error {
 		}
 		hasData := ss.hardState.service(svc).mirrorsData() || ss.hardState.needsCopy(svc, c.Target)
 		if hasData && !ss.isSource(svc, source) {
-			return fmt.Errorf("ready %s: %w: %s is not known to work and to have all data of service %s, so it is no source for a copy; "+
+			return fmt.Errorf("ready %s: %w: %s is not known to work and to have all data of service %s, so it cannot be the source of a copy; "+
 				"see sttcp status", c.Name, ErrNotReady, c.Source, s.Name)
 		}
 	}
@@ -109,7 +109,7 @@ func (ss *copySourceSelector) lossProblem(svc int) (p Redundancy, ok bool) {
 	}
 	p.Help = "do not overwrite another server, which may have the lost data. "
 	if s.Config.Stateful {
-		p.Help += "Look at the data of each server, and choose the server to go on with: sttcp server promote NAME"
+		p.Help += "Inspect the data on each server, and choose the server to continue with: sttcp server promote NAME"
 	} else {
 		p.Help += fmt.Sprintf("Run sttcp service freeze %s; merge the files of all servers; sttcp server ready %[1]s/NAME --copied", s.Name)
 	}

@@ -30,10 +30,10 @@ func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error
 		}
 		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
 		if pl.catalog[c.Target].Config.IsFTP() {
-			cost[0] = fmt.Sprintf("New writes to service %s wait until the freeze ends; logins and downloads go on.", name)
+			cost[0] = fmt.Sprintf("New writes to service %s wait until the freeze ends; logins and downloads continue.", name)
 		}
 		if c.Limit > 0 {
-			cost = append(cost, fmt.Sprintf("The freeze ends by itself after %v.", c.Limit))
+			cost = append(cost, fmt.Sprintf("The freeze ends automatically after %v.", c.Limit))
 		}
 		if others := pl.freezes.missingCommands(c.Target); others != "" && pl.catalog[c.Target].Config.Stateful {
 			cost = append(cost, "Other stateful services on these servers are not frozen. Before you copy data, also run "+others+".")
@@ -50,7 +50,7 @@ func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error
 		}, pl.statelessCost(c, loads)...), nil
 	case planPromote:
 		return []string{
-			fmt.Sprintf("Server %s lacks data: %s. Data that only other servers have will be lost.", name, pl.whyLacksData(c.Target)),
+			fmt.Sprintf("Server %s lacks data: %s. Data that exists only on other servers will be lost.", name, pl.whyLacksData(c.Target)),
 			fmt.Sprintf("All other servers will be stale. %d connections are closed.", data.Without),
 		}, nil
 	case planReturn:
@@ -59,7 +59,7 @@ func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error
 		return []string{
 			fmt.Sprintf("Server %s may become primary, although its responses differed (%s).",
 				name, pl.hardState.server(c.Target).Diverged.Reason),
-			"Compare the data first: if they differ, acknowledged writes will be lost. This ends a freeze.",
+			"Compare the data first: if it differs, acknowledged writes will be lost. This ends a freeze.",
 		}, nil
 	case planAdminState:
 		return pl.statelessCost(c, loads), nil
@@ -69,7 +69,7 @@ func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error
 	return nil, nil
 }
 
-// returnCost returns the consequences of a stale server's return.
+// returnCost returns the consequences of bringing a stale server back.
 func (pl *commandPlanner) returnCost(c command, loads [][]ConnCounts) []string {
 	var cost []string
 	for _, svc := range pl.hardState.stateful {
@@ -92,7 +92,7 @@ func (pl *commandPlanner) copyCost(c command) (cost []string) {
 		switch svc := s.Index; {
 		case !pl.freezes.coversCopy(c, svc), pl.hardState.decided.whyStale(svc, c.Target) == nil:
 		case !pl.freezes.isFrozen(svc):
-			cost = append(cost, fmt.Sprintf("Service %s is not frozen: if a client has written since the copy began, %s may lack that write.",
+			cost = append(cost, fmt.Sprintf("Service %s is not frozen: if a client has written since the copy began, %s may be missing that write.",
 				s.Name, c.Name))
 		case !pl.readmission.willThaw(svc):
 			cost = append(cost, fmt.Sprintf("The freeze of service %s ends.", s.Name))
@@ -101,8 +101,8 @@ func (pl *commandPlanner) copyCost(c command) (cost []string) {
 	return cost
 }
 
-// statelessCost returns the consequences of drain or maint for each stateless service that it concerns. Which connections
-// survive a maint is not known here.
+// statelessCost returns the consequences of drain or maint for each stateless service affected. Which connections survive a maint is not
+// known here.
 func (pl *commandPlanner) statelessCost(c command, loads [][]ConnCounts) (cost []string) {
 	for _, s := range c.stateless {
 		l := loads[s.Index][c.Target]
@@ -121,7 +121,7 @@ func (pl *commandPlanner) statelessCost(c command, loads [][]ConnCounts) (cost [
 	return cost
 }
 
-// whyLacksData returns the reason why server srv may lack data.
+// whyLacksData returns the reason why server srv may be missing data.
 func (pl *commandPlanner) whyLacksData(srv int) string {
 	if lost := cmp.Or(pl.hardState.server(srv).Stale, pl.hardState.server(srv).Missed, pl.sources.loss(pl.hardState.stateful[0], srv)); lost != nil {
 		return lost.Reason

@@ -3,8 +3,8 @@ package servers
 import "time"
 
 const (
-	countInterval  = 20 * time.Millisecond // time between two counts of connections
-	catchUpTimeout = 3 * time.Second       // time after which a new primary may be active although its responses are shorter
+	countInterval  = 20 * time.Millisecond // interval between connection counts
+	catchUpTimeout = 3 * time.Second       // after this, a new primary may become active even if its responses are shorter
 )
 
 // connCounter requests counts, that is, scans of the data plane's connections. They show whether a new primary has all data, and
@@ -25,11 +25,11 @@ type connCounter struct {
 
 // countReasons contains the reasons why connections must be counted.
 type countReasons struct {
-	catchUp int // server that must get missing data before it becomes active, or None
+	catchUp int // server that must receive missing data before it becomes active, or None
 	joining int // stale server that is returning, or None
 }
 
-// nothing is the value of need if no count is necessary.
+// nothing is what needs returns if no count is necessary.
 var nothing = countReasons{catchUp: None, joining: None}
 
 // needs returns the reasons why connections must be counted now.
@@ -45,8 +45,8 @@ func (c *connCounter) needs() countReasons {
 	return n
 }
 
-// request requests a count of the connections if there is a reason. If the reasons have changed, the count
-// gets a new ID, and results of older counts are ignored.
+// request requests a count of the connections if there is a reason. If the reasons have changed, the count is given a new ID, and results
+// of older counts are ignored.
 func (c *connCounter) request() {
 	n := c.needs()
 	if n != c.counting {
@@ -76,9 +76,9 @@ func (c *connCounter) onConnectionsCounted(e ConnectionsCounted) {
 	}
 }
 
-// hasCaughtUp reports whether server srv has executed all requests whose responses clients already have. It must have received
-// all of them, and normally have sent as many bytes as the clients have got. The second condition ends after catchUpTimeout,
-// or a server with a shorter response would block the failover for ever.
+// hasCaughtUp reports whether server srv has executed all requests whose responses clients already have. It must have received all of them,
+// and normally have sent as many bytes as the clients have received. The second condition is waived after catchUpTimeout; otherwise a
+// server with a shorter response would block the failover forever.
 func (c *connCounter) hasCaughtUp(srv int, loads [][]ConnCounts) bool {
 	l := totalLoad(loads, c.hardState.stateful, srv)
 	hasAllRequests := c.hardState.server(srv).Missed == nil && l.Lacking == 0
@@ -86,7 +86,7 @@ func (c *connCounter) hasCaughtUp(srv int, loads [][]ConnCounts) bool {
 	return hasAllRequests && (l.Behind == 0 || isOverdue)
 }
 
-// totalLoad returns the load of server srv for some services together.
+// totalLoad returns the load of server srv, summed over the given services.
 func totalLoad(loads [][]ConnCounts, services []int, srv int) (all ConnCounts) {
 	for _, svc := range services {
 		all.add(loads[svc][srv])

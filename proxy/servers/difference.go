@@ -9,21 +9,21 @@ import (
 )
 
 const (
-	// differenceLimit is how long a stateless service counts as unprotected after its servers' responses have differed, and a
-	// stateful service as unverified after a partial write.
+	// differenceLimit is how long a stateless service is reported as unprotected after its servers' responses differ, and a stateful
+	// service as unverified after a partial write.
 	differenceLimit = 10 * time.Minute
 	// differenceEvery limits how often a service's differences cause a write to disk.
 	differenceEvery = 10 * time.Second
-	// reportTimeout is how long a report of the data plane counts if the data plane does not repeat it.
+	// reportTimeout is how long a report from the data plane stays valid unless it is repeated.
 	reportTimeout = 5 * time.Second
 )
 
 const (
-	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or switch encryption off on the servers"
+	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or disable encryption on the servers"
 	refusesTLS = "a client has begun a TLS or SSH handshake, which only one server can complete"
 )
 
-// differenceTracker keeps track of whether the servers of each service give equal responses.
+// differenceTracker tracks whether the servers of each service send identical responses.
 type differenceTracker struct {
 	catalog       catalog.Group
 	step          *currentEvent
@@ -37,9 +37,9 @@ type differenceTracker struct {
 
 // comparisonState is what the group knows about a service's responses in addition to its ResponseAgreement.
 type comparisonState struct {
-	differs       *TimedReason // a difference between stateful servers that waits for their health checks; nil: none
-	hasEndedEarly bool         // a server has responded differently and closed, and no responses have been equal since
-	encryptedAt   time.Time    // time of the last event EncryptionDetected
+	differs       *TimedReason // a difference between stateful servers, pending their health checks; or nil
+	hasEndedEarly bool         // a server responded differently and closed, and no responses have matched since
+	encryptedAt   time.Time    // time of the last EncryptionDetected event
 }
 
 func (ds *differenceTracker) onEncryptionDetected(svc int) {
@@ -77,7 +77,8 @@ func (ds *differenceTracker) onResponsesCompared(e ResponsesCompared) {
 	}
 }
 
-// recordAgreement records equal responses. They do not outweigh a recent difference, which another request may have shown.
+// recordAgreement records that responses matched. A match does not override a recent difference, which may have come from a different
+// request.
 func (ds *differenceTracker) recordAgreement(svc int) {
 	if known := ds.hardState.service(svc); !known.HasAgreed && !ds.step.now.Before(known.unprotectedUntil()) {
 		ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].HasAgreed = true })
@@ -90,7 +91,7 @@ func (ds *differenceTracker) recordStatelessDifference(svc int, difference *Time
 	}
 }
 
-// recordPartialWrite records that the data of a stateful service may differ, in a write that no response has confirmed.
+// recordPartialWrite records that the data of a stateful service may differ because of a write that no response confirmed.
 func (ds *differenceTracker) recordPartialWrite(svc int) {
 	if ds.step.now.Sub(ds.hardState.service(svc).PartialWriteAt.Time) >= differenceEvery {
 		ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].PartialWriteAt = clock.Of(ds.step.now) })
@@ -99,8 +100,9 @@ func (ds *differenceTracker) recordPartialWrite(svc int) {
 
 // partialWrite describes a service as unverified after a recent partial write. ok is false otherwise.
 //
-// A failover stays possible, because the gate makes the backup diverge before any client gets a response that the backup lacks.
-// But that may be about to happen. The warning expires like that of a difference, or each aborted upload would need an operator.
+// Failover remains possible, because the gate marks the backup as diverged before any client receives a response that the backup did not
+// send. However, such a divergence may be imminent. The warning expires like the warning about a difference; otherwise every aborted upload
+// would need an operator's attention.
 func (ds *differenceTracker) partialWrite(svc int, now time.Time) (p Redundancy, ok bool) {
 	at := ds.hardState.service(svc).PartialWriteAt.Time
 	until := at.Add(differenceLimit)
@@ -115,10 +117,10 @@ func (ds *differenceTracker) partialWrite(svc int, now time.Time) (p Redundancy,
 	}, true
 }
 
-// settle marks the backups as diverged if the servers' responses have differed. It first waits until all servers
-// have passed a new check. The difference may be the last output of a dying primary, and marking the healthy backup would
-// then block the failover. Waiting is safe, because the data plane withholds the differing bytes from the client.
-// A server that is known to lack data explains a difference too.
+// decide marks the backups as diverged if the servers' responses differed. It first waits until all servers have passed a new check. The
+// difference may be the last output of a dying primary, and marking the healthy backup would then block the failover. Waiting is safe,
+// because the data plane withholds the differing bytes from the client. The difference is also dismissed if a server is known to be missing
+// data.
 func (ds *differenceTracker) settle() {
 	for _, svc := range ds.hardState.stateful {
 		differs := ds.services[svc].differs
@@ -141,7 +143,7 @@ func (ds *differenceTracker) settle() {
 	}
 }
 
-// inherit takes over each difference of a former group that is newer than the difference in the decisions.
+// inherit adopts each difference from the previous Group that is newer than the difference in the decisions.
 func (ds *differenceTracker) inherit(prev Decisions) {
 	for svc, s := range prev.Services {
 		if s.UnprotectedSince.After(ds.hardState.service(svc).UnprotectedSince.Time) {

@@ -11,14 +11,14 @@ import (
 // serverUsePolicy contains the rules by which one kind of service uses its servers: see statefulPolicy and statelessPolicy.
 type serverUsePolicy interface {
 	onHealthChanged(e HealthChanged)
-	active(svc int) int              // the server whose responses clients get, or None
+	active(svc int) int              // the server whose responses clients receive, or None
 	refusesClients() bool            // no server will become active without an operator
 	uses(svc int) []conn.ServerState // the state that each server should have in the data plane
 	status(svc, srv int) Status      // the state that operators see
-	triesDownServers(svc int) bool   // servers that are down may get clients now, because no server is up
+	triesDownServers(svc int) bool   // no server is up, so clients may be sent to servers that are down
 }
 
-// effectEmitter tells the caller what each step has changed. It remembers the state that its effects have set, and emits only the
+// effectEmitter emits the effects for whatever a step changed. It remembers the state that its effects have set, and emits only the
 // differences.
 type effectEmitter struct {
 	catalog   catalog.Group
@@ -91,8 +91,9 @@ func (e *effectEmitter) emitRefusal(svc int) {
 	}
 }
 
-// emitFreeze emits a pending change of a service's freeze, but only in the direction given by on. A new stateful service is frozen
-// until the disk says that it has been served. Otherwise the next daemon would demand no evidence of programs that have executed writes.
+// emitFreeze emits a pending change of a service's freeze, but only in the direction given by on. A new stateful service is frozen until
+// the fact that it has been served is on disk. Otherwise the next daemon would skip the restart check for programs that have executed
+// writes.
 func (e *effectEmitter) emitFreeze(svc int, on bool) {
 	holdsRequests := e.freezes.isFrozen(svc) || e.hardState.service(svc).IsNew
 	if last := e.frozen[svc]; holdsRequests == on && (last == nil || last.On != on) {

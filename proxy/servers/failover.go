@@ -18,7 +18,7 @@ type primarySelector struct {
 	readmission   *staleReadmission
 	startup       *startupRecovery
 
-	lastActive int          // server that is active, or was active last
+	lastActive int          // the currently or most recently active server
 	successor  int          // backup that will replace the primary, or None
 	leaving    []AdminState // by server: a drain or maint that waits until another server can replace the server
 }
@@ -76,14 +76,14 @@ func (ps *primarySelector) activeServer() int {
 	return p
 }
 
-// needsOperator reports whether the primary has lost data, and only a diverged server could replace it. No server then becomes
-// active by itself, so clients get an error instead of waiting.
+// needsOperator reports whether the primary has lost data, and only a diverged server could replace it. In that case no server becomes
+// active automatically, so clients receive an error instead of waiting.
 func (ps *primarySelector) needsOperator() bool {
 	p := ps.hardState.primary()
 	if ps.hardState.server(p).Missed == nil || ps.hardState.isLastInSync(p) {
 		return false
 	}
-	isUndecided := func(srv int) bool { // it may still replace the primary, or become stale so that the primary goes on
+	isUndecided := func(srv int) bool { // it may still replace the primary, or become stale and let the primary continue
 		s := ps.hardState.server(srv)
 		return srv != p && s.Stale == nil && (s.Diverged == nil || s.Missed != nil)
 	}
@@ -98,7 +98,7 @@ func (ps *primarySelector) nextActive() int {
 	return ps.hardState.primary()
 }
 
-// setLastActive records which server has executed all that clients have seen. If that is the successor, decide makes it primary.
+// setLastActive records which server has executed everything that clients have seen. If that is the successor, decide makes it primary.
 func (ps *primarySelector) setLastActive(srv int) { ps.lastActive = srv }
 
 // beginLeaving begins a drain or maint of server srv.
@@ -125,9 +125,9 @@ func (ps *primarySelector) isReplaceable(srv int) bool {
 	return slices.ContainsFunc(ps.hardState.servers, func(o int) bool { return o != srv && ps.isEligible(o, time.Time{}) })
 }
 
-// mustBecomeStale reports whether backup i must become stale, because it is unreliable or an operator is taking it out. The
-// primary must have passed a check since the problem began, so that the group never gives up its only working server. If both
-// servers have missed data, the backup becomes stale.
+// mustBecomeStale reports whether backup srv must become stale, because it is unreliable or an operator is taking it out. The primary must
+// have passed a check since the problem began, so that the group never gives up its only working server. If both servers have missed data,
+// the backup becomes stale.
 func (ps *primarySelector) mustBecomeStale(srv int) bool {
 	p := ps.hardState.primary()
 	lost := ps.reports.whyUnreliable(srv)
@@ -180,7 +180,7 @@ func (ps *primarySelector) canSucceed(srv int, since time.Time) bool {
 	return ps.isEligible(srv, since) && !ps.restartChecks.isInDoubt(srv)
 }
 
-// isEligible reports whether a server is in sync and not diverged, there is no unsolved problem with it, and it has passed its checks
+// isEligible reports whether a server is in sync and not diverged, there is no unresolved problem with it, and it has passed its checks
 // since the given time.
 func (ps *primarySelector) isEligible(srv int, since time.Time) bool {
 	r := ps.hardState.server(srv)
@@ -197,7 +197,7 @@ func (ps *primarySelector) promote(srv int) {
 		d.BeforeEdit = nil
 		for o := range d.Servers {
 			if d.Servers[o].Stale == nil {
-				d.Servers[o].setStale(newTimedReason("another server was promoted by the operator and has other data", ps.step.now))
+				d.Servers[o].setStale(newTimedReason("another server was promoted by the operator and has different data", ps.step.now))
 			}
 		}
 		d.Servers[srv] = ps.replicas.inSync(srv)

@@ -28,7 +28,7 @@ var failureText = map[FailureCode]string{
 // Text describes the failure for operators. The status shows it until a check by this daemon provides details.
 func (f FailureCode) Text() string { return failureText[f] }
 
-// UnmarshalText reads any unknown value as CheckFailed, so that each failure has a text.
+// UnmarshalText reads any unknown value as CheckFailed, so that every failure has a description.
 func (f *FailureCode) UnmarshalText(text []byte) error {
 	*f = FailureCode(text)
 	if *f != "" && f.Text() == "" {

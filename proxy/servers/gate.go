@@ -1,8 +1,7 @@
 package servers
 
-// divergenceState tracks whether a backup's divergence has reached the disk. Only then may the gate open, so that clients get
-// responses which the backup has not given. If it opened earlier and the gateway crashed, the next daemon could fail over to
-// the diverged backup.
+// divergenceState tracks whether a backup's divergence has reached the disk. Only then may the gate open, so that clients receive responses
+// that the backup did not send. If it opened earlier and the gateway crashed, the next daemon could fail over to the diverged backup.
 type divergenceState uint8
 
 const (

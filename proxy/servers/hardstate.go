@@ -7,17 +7,18 @@ import (
 	"time"
 )
 
-// hardState keeps the decisions, and follows their versions to the disk. Other parts change the decisions only through its methods.
+// hardState holds a group's decisions and tracks which of their versions have been written to disk. Other components change the decisions
+// only through its methods.
 type hardState struct {
 	servers  []int // indexes of all servers
 	stateful []int // indexes of the stateful services
 
-	// decided is the version that is in force. next is a version that is being written to disk.
-	// It replaces decided when the version with the number `awaited`, or a later one, is on disk.
+	// decided is the version currently in effect. next is a version that is being written to disk. It replaces decided when the version
+	// with the number `awaited`, or a later one, is on disk.
 	decided    Decisions
 	next       *Decisions
 	awaited    uint64
-	revoked    bool // next cancels a change of the primary that may already be on disk
+	revoked    bool // next cancels a primary change that may already be on disk
 	dirty      bool // decided or next has changed and must be written to disk
 	divergence divergenceProgress
 }
@@ -62,7 +63,7 @@ func (s *hardState) isLastInSync(srv int) bool {
 	return !slices.ContainsFunc(s.servers, func(o int) bool { return o != srv && !s.isStale(o) })
 }
 
-// statefulPrograms yields the indexes of each stateful service and each server.
+// statefulPrograms yields every pair of a stateful service and a server, as indexes.
 func (s *hardState) statefulPrograms() iter.Seq2[int, int] {
 	return func(yield func(service, server int) bool) {
 		for srv := range s.servers {
@@ -75,7 +76,7 @@ func (s *hardState) statefulPrograms() iter.Seq2[int, int] {
 	}
 }
 
-// changeNow changes the decisions in force at once, before the change is on disk.
+// changeNow applies a change to the current decisions immediately, without waiting for the disk.
 func (s *hardState) changeNow(change func(d *Decisions)) {
 	change(&s.decided)
 	if s.next != nil {
@@ -103,10 +104,10 @@ func (s *hardState) changeWhenStored(change func(d *Decisions)) {
 	s.awaited = s.decided.Number + 1
 }
 
-// isStoring reports whether a change waits for the disk.
+// isStoring reports whether a change is waiting to be written to disk.
 func (s *hardState) isStoring() bool { return s.next != nil }
 
-// mayChangePrimary reports whether the disk may name another primary than the decisions in force.
+// mayChangePrimary reports whether the primary recorded on disk may differ from the primary in the current decisions.
 func (s *hardState) mayChangePrimary() bool {
 	return s.revoked || s.isStoring() && s.next.Primary != s.primary()
 }
@@ -116,9 +117,9 @@ func (s *hardState) makesStale() bool {
 	return slices.ContainsFunc(s.servers, func(srv int) bool { return s.next.Servers[srv].Stale != nil && !s.isStale(srv) })
 }
 
-// revoke cancels a promotion or a return of server srv that is still being written to disk, by writing the old state again. The
-// cancelled version may already be on disk. So after a cancelled promotion no server is active until the old state is stored:
-// after a crash, server srv would otherwise be primary without the writes made meanwhile.
+// revoke cancels a promotion or a return of server srv that is still being written to disk, by writing the old state again. The cancelled
+// version may already be on disk. After a cancelled promotion, no server is therefore active until the old state is stored. Otherwise a
+// crash could leave server srv as the primary, without the writes made in the interim.
 func (s *hardState) revoke(srv int) {
 	if s.next == nil {
 		return
@@ -150,13 +151,13 @@ func (s *hardState) onDecisionsStored(e DecisionsStored) {
 	s.revoked = false
 }
 
-// pendingDiskWrite follows a change of the decisions on its way to the disk. The zero value means that this Group has made no such change.
+// pendingDiskWrite tracks a change to the decisions until it is on disk. The zero value means that this Group has made no such change.
 type pendingDiskWrite struct {
-	number   uint64    // of the first version that has the change
+	number   uint64    // the first version that includes the change
 	storedAt time.Time // zero until that version is on disk
 }
 
-// newRecord returns the record of a change in the current step.
+// newRecord returns a pendingDiskWrite for a change made in the current step.
 func (s *hardState) newRecord() pendingDiskWrite {
 	return pendingDiskWrite{number: s.decided.Number + 1}
 }

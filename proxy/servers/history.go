@@ -9,13 +9,14 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// This file contains the stale marks of FTP and SSH as gateways exchange them.
+// This file defines the stale marks that gateways exchange for FTP and SSH servers. A mark records that a server missed a write.
 //
-// The voters order the decisions about stateful services. FTP and SSH need no majority, so two gateways can each have marks that
-// the other gateway lacks. The gateways therefore exchange their marks, and unite them (Decisions.Unite).
+// The voters order the decisions about stateful services. FTP and SSH need no majority, so two gateways can each have marks that the other
+// has not seen. The gateways therefore exchange their marks and merge them (Decisions.Unite).
 
-// MissedWriteHistory tells a mark that another gateway has not learnt yet from a mark that a copy has ended since. It is a version vector
-// (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A MissedWriteHistory never changes.
+// MissedWriteHistory distinguishes a mark that another gateway has not learned of yet from a mark that has since been cleared by a copy. It
+// is a version vector (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A MissedWriteHistory is
+// immutable.
 type MissedWriteHistory struct {
 	ByGateway map[string]MissedWrite `json:"by_gateway"`
 }
@@ -38,7 +39,7 @@ func (h *MissedWriteHistory) misses() map[string]MissedWrite {
 	return h.ByGateway
 }
 
-// with returns the union of h and some entries. That is h itself if the entries add nothing.
+// with returns the union of h and entries. It returns h itself if the entries add nothing.
 func (h *MissedWriteHistory) with(entries map[string]MissedWrite) *MissedWriteHistory {
 	union := map[string]MissedWrite{}
 	maps.Copy(union, h.misses())
@@ -53,7 +54,7 @@ func (h *MissedWriteHistory) with(entries map[string]MissedWrite) *MissedWriteHi
 	return &MissedWriteHistory{union}
 }
 
-// copied returns h after a copy, which makes up for all misses that this gateway knows.
+// copied returns h after a copy, which repairs all missed writes known to this gateway.
 func (h *MissedWriteHistory) copied() *MissedWriteHistory {
 	covered := map[string]MissedWrite{}
 	for gateway, miss := range h.misses() {
@@ -62,7 +63,7 @@ func (h *MissedWriteHistory) copied() *MissedWriteHistory {
 	return h.with(covered)
 }
 
-// lacksCopy reports whether the program has missed a write for which no copy has made up.
+// lacksCopy reports whether the program has missed a write that no copy has repaired.
 func (h *MissedWriteHistory) lacksCopy() bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(h.misses())), func(m MissedWrite) bool { return !m.IsCopied })
 }
@@ -82,7 +83,7 @@ func (m StaleMarks) Encode() []byte {
 	return encoded
 }
 
-// DecodeMarks reads what Encode has written. Empty input, as from a witness, gives no marks.
+// DecodeMarks decodes the output of Encode. Empty input, such as a witness sends, yields no marks.
 func DecodeMarks(encoded []byte) (m StaleMarks, err error) {
 	if len(encoded) == 0 {
 		return nil, nil

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// Merge combines the encoded memories of several leases, after an edit has moved their servers to one virtual IP. memories
-// yields them newest first, each with the server addresses that its lease has covered. If a memory is invalid, Merge returns
-// that memory unchanged, so that the error surfaces in Decode.
+// Merge combines the encoded PersistentStates (memories) of several leases, after an edit has moved their servers to one virtual IP.
+// memories yields them newest first, each with the server addresses that its lease covered. If a memory is invalid, Merge returns that
+// memory unchanged, so that the error surfaces in Decode.
 func Merge(memories iter.Seq2[[]string, []byte]) []byte {
 	var merged PersistentState
 	for covered, encoded := range memories {
@@ -36,7 +36,7 @@ func (d Decisions) hasServerIn(addresses []string) bool {
 	return false
 }
 
-// describes reports whether m already has decisions for any stateful service of d.
+// describes reports whether ps already has decisions for any stateful service of d.
 func (ps PersistentState) describes(d Decisions) bool {
 	return slices.ContainsFunc(d.servicesThatAre(true), func(svc int) bool {
 		known, _ := ps.find(d.Services[svc])

@@ -25,7 +25,7 @@ var errCheckFails = fmt.Errorf("%w: its health check fails; start it first", Err
 // Action is what an operator's command does.
 type Action string
 
-// The first five actions concern a server, the others a service.
+// The first five actions apply to a server, the others to a service.
 const (
 	DrainServer   Action = "drain"   // the server gets no new connections
 	MaintServer   Action = "maint"   // the server gets no connections at all
@@ -47,12 +47,12 @@ type Operation struct {
 	// service, the server leaves or returns as a whole.
 	Name      string
 	Confirmed bool
-	Copied    bool   // for ReadyServer: the operator states that the server has got a copy of the data
+	Copied    bool   // for ReadyServer: the operator states that the server has received a copy of the data
 	Source    string // with Copied: the name of the server from which the copy was made, or ""
 	// FreezeIDs is optional. With Copied, it names the freezes during which the copy was made. With ThawService, it names the
 	// only freezes that the command may end.
 	FreezeIDs []string
-	Limit     time.Duration // for FreezeService: the freeze ends by itself after this time; 0: never
+	Limit     time.Duration // for FreezeService: the freeze ends automatically after this time; 0: never
 }
 
 // command is an Operation with the services to which it applies. These lists are empty if its target is a service.

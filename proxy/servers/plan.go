@@ -17,13 +17,13 @@ const (
 	planClear                         // ready: cancels drain or maint; with --yes, it also confirms an unverified server
 	planTrust                         // ready: a diverged server, whose data the operator has compared, may become primary; a freeze ends
 	planDropLegs                      // discard, or ready after a copy: a diverged server becomes stale, so that it can return with new legs
-	planReturn                        // ready: a stale server, to which the data were copied, returns
-	planPromote                       // promote: a server that lacks data becomes primary, because no other one can
+	planReturn                        // ready: a stale server returns after the data was copied to it
+	planPromote                       // promote: a server that is missing data becomes primary, because no other can
 	planFreeze
 	planThaw
 )
 
-// commandPlanner finds out what an operator's command would do, and what that would cost (cost.go). It changes nothing.
+// commandPlanner determines what an operator's command would do, and what its consequences would be (cost.go). It changes nothing.
 type commandPlanner struct {
 	catalog     catalog.Group
 	hardState   *hardState
@@ -105,13 +105,13 @@ func (pl *commandPlanner) planReady(c command) (commandPlan, error) {
 	case r.Stale != nil:
 		return planReturn, nil
 	case !pl.failover.isReplaceable(c.Target):
-		return 0, fmt.Errorf("ready %s: %w: the primary does not work. To go on with the data of %[1]s, use --yes instead of --copied",
+		return 0, fmt.Errorf("ready %s: %w: the primary does not work. To continue with the data of %[1]s, use --yes instead of --copied",
 			c.Name, ErrNotReady)
 	}
 	return planDropLegs, nil
 }
 
-// planDiscard gives up a diverged server only while the source of its copy can replace it.
+// planDiscard allows a diverged server to be discarded only if a safe source for its copy exists.
 func (pl *commandPlanner) planDiscard(c command) (commandPlan, error) {
 	switch {
 	case !pl.hardState.isStateful(), pl.hardState.server(c.Target).Diverged == nil:
@@ -122,7 +122,7 @@ func (pl *commandPlanner) planDiscard(c command) (commandPlan, error) {
 	return planDropLegs, nil
 }
 
-// planPromote permits a promotion only if the primary does not work, or may have lost data.
+// planPromote permits a promotion only if the primary is not working or may have lost data.
 func (pl *commandPlanner) planPromote(c command) (commandPlan, error) {
 	hasLoss := slices.ContainsFunc(pl.hardState.stateful, func(svc int) bool { return pl.sources.serverWithLoss(svc) != None })
 	p := pl.hardState.primary()

@@ -7,9 +7,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file contains the questions that a caller can ask between two steps.
+// This file contains the read-only queries that a caller can make between steps.
 
-// Decisions returns the decisions that are in force.
+// Decisions returns the current decisions.
 func (g *Group) Decisions() Decisions { return g.hardState.decided.clone() }
 
 // Deciding reports whether a decision is pending: a drain or maint waits for health checks, or a change is being written to
@@ -40,7 +40,7 @@ func (g *Group) Cost(c Operation, loads [][]ConnCounts) ([]string, error) {
 // AdminState returns the admin state of server srv for service svc.
 func (g *Group) AdminState(svc, srv int) AdminState { return g.hardState.adminState(svc, srv) }
 
-// Health returns what the decisions say about the health of a server for a service.
+// Health returns a server's health for a service, as recorded in the decisions.
 func (g *Group) Health(service, server int) HealthChanged {
 	p := g.hardState.program(service, server)
 	return HealthChanged{
@@ -53,10 +53,10 @@ func (g *Group) Health(service, server int) HealthChanged {
 // maintenance.
 func (g *Group) IsDown(service, server int) bool { return g.hardState.isDown(service, server) }
 
-// IsWorking reports whether a server has passed its last check for all stateful services.
+// IsWorking reports whether a server passed its last check for all stateful services.
 func (g *Group) IsWorking(server int) bool { return g.checks.isWorking(server) }
 
-// IsTried reports whether a server that is down still gets new connections of a stateless service, because no server is up.
+// IsTried reports whether a server that is down still receives new connections of a stateless service, because no server is up.
 func (g *Group) IsTried(service, server int) bool {
 	return g.policies[service].triesDownServers(service) && g.Use(service, server) == conn.ServerUp
 }
@@ -83,12 +83,12 @@ func (g *Group) MayLackData(svc, srv int) bool {
 	return g.hardState.lacksData(srv) || g.hardState.program(svc, srv).Loss != nil
 }
 
-// Loss returns why server srv, although in use, may have lost data of service svc, or nil. It reports a loss only while another
-// server needs a copy. For example, servers that were all restarted while the gateway was stopped count as in sync; but if
-// they differ later, either may have the newer data.
+// Loss returns why server srv, although in use, may have lost data of service svc, or nil. It reports a loss only while another server
+// needs a copy. For example, servers that were all restarted while the gateway was stopped are considered in sync, but if they differ
+// later, either may have the newer data.
 func (g *Group) Loss(svc, srv int) *TimedReason { return g.sources.loss(svc, srv) }
 
-// CopySource returns the server from which server srv should get the data of service svc. It returns None if server srv needs no copy,
+// CopySource returns the server from which server srv should receive the data of service svc. It returns None if server srv needs no copy,
 // or if no source is known to be safe.
 func (g *Group) CopySource(svc, srv int) int { return g.sources.find(svc, srv) }
 
@@ -111,16 +111,16 @@ func (g *Group) ReturnsTo(svc int) bool { return g.readmission.includes(svc) }
 // Intents returns the intents of service svc. The caller must not change them.
 func (g *Group) Intents(svc int) WriteIntents { return g.hardState.service(svc).Intents }
 
-// IntentsStoredAt returns since when the disk has the WriteIntents of service svc, or the zero time if it does not have them yet.
+// IntentsStoredAt returns when the WriteIntents of service svc were written to disk, or the zero time if they have not been written yet.
 func (g *Group) IntentsStoredAt(svc int) time.Time {
-	if !g.writes.intents[svc].exists() { // they are those of a former daemon
+	if !g.writes.intents[svc].exists() { // they were inherited from a previous daemon
 		return g.writes.began
 	}
 	return g.writes.intents[svc].storedAt
 }
 
-// MissStoredAt returns since when the disk has the record that server srv misses the writes of the stateless service svc. Until then
-// it returns the zero time, and no client may get the confirmation of a write that the server lacks.
+// MissStoredAt returns when the record that server srv misses the writes of the stateless service svc was written to disk. Until then it
+// returns the zero time, and no client may receive confirmation of a write that the server missed.
 func (g *Group) MissStoredAt(svc, srv int) time.Time {
 	if !g.staleness.isStaleFor(svc, srv) {
 		return time.Time{}

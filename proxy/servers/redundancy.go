@@ -28,7 +28,7 @@ type redundancyAdvisor struct {
 	effectEmitter *effectEmitter
 }
 
-// redundancy looks for the problems of a service, the most urgent first.
+// redundancy checks a service for problems and returns the most urgent one.
 func (a *redundancyAdvisor) redundancy(service int, now time.Time) Redundancy {
 	s := a.catalog[service].Config
 	if s.Stateful {
@@ -46,7 +46,7 @@ func (a *redundancyAdvisor) redundancy(service int, now time.Time) Redundancy {
 		return p
 	}
 	if len(a.hardState.servers) == 1 {
-		return Redundancy{Reason: "it has one server", Help: "add a second one to servers"}
+		return Redundancy{Reason: "it has one server", Help: "add a second server to servers"}
 	}
 	if p, ok := a.backupProblem(service); ok {
 		declines := func(srv int) bool { return a.hardState.program(service, srv).Declines }
@@ -78,7 +78,8 @@ func (a *redundancyAdvisor) redundancy(service int, now time.Time) Redundancy {
 	return p
 }
 
-// whyUncertain returns why a server that is up may not be able to replace another server, or "". Its next checks decide that.
+// whyUncertain returns why a server that is up may not be able to replace another server, or "". The server's next checks will resolve the
+// doubt.
 func (a *redundancyAdvisor) whyUncertain(svc int) string {
 	for srv, name := range a.catalog[svc].ServerNames() {
 		switch {
@@ -91,7 +92,7 @@ func (a *redundancyAdvisor) whyUncertain(svc int) string {
 	return ""
 }
 
-// outage describes a service none of whose servers is up. ok is false if a server is up.
+// outage describes a service with no server up. ok is false if a server is up.
 func (a *redundancyAdvisor) outage(svc int) (p Redundancy, ok bool) {
 	var all []string
 	for srv, name := range a.catalog[svc].ServerNames() {
@@ -147,8 +148,8 @@ func (a *redundancyAdvisor) displacementProblem(svc int) (p Redundancy, ok bool)
 		return p, false
 	}
 	return Redundancy{
-		Reason: fmt.Sprintf("on_marked_up keeps second legs from the backup server %s, and only one regular server is up", displaced),
-		Help:   "remove on_marked_up, or write legs: 1",
+		Reason: fmt.Sprintf("on_marked_up keeps second legs off the backup server %s, and only one regular server is up", displaced),
+		Help:   "remove on_marked_up, or set legs: 1",
 	}, true
 }
 
@@ -195,7 +196,7 @@ func (a *redundancyAdvisor) advice(names []string) string {
 	if works < 0 {
 		return "repair the servers"
 	}
-	return fmt.Sprintf("repair the other server, or, if its data are lost, use the data of %s: sttcp server promote %[1]s", names[works])
+	return fmt.Sprintf("repair the other server or, if its data is lost, use the data of %s: sttcp server promote %[1]s", names[works])
 }
 
 // backupProblem returns why no backup could replace the primary. It returns false if one could.
@@ -229,7 +230,7 @@ func (a *redundancyAdvisor) remedy(svc, srv int, st State) string {
 		return p.Help
 	}
 	if a.effectEmitter.statusOf(svc, srv).IsOfOtherService {
-		return "bring " + server + " back for the service whose data it lacks"
+		return "bring " + server + " back for the service whose data it is missing"
 	}
 	if st == Stale && a.staleness.mayBeIncomplete(svc) {
 		reason, help := a.describeUnheard(svc)
@@ -283,7 +284,7 @@ func (a *redundancyAdvisor) drift(svc int) (p Redundancy, ok bool) {
 	return p, false
 }
 
-// unverified describes a service with two servers in use, of which one may lack data. ok is false if both are known to have all.
+// unverified describes a service with two servers in use, one of which may be missing data. ok is false if both are known to be complete.
 func (a *redundancyAdvisor) unverified(svc int) (p Redundancy, ok bool) {
 	s := a.catalog[svc]
 	var names, commands []string
@@ -299,13 +300,13 @@ func (a *redundancyAdvisor) unverified(svc int) (p Redundancy, ok bool) {
 	switch {
 	case loss != nil:
 		p.Reason = fmt.Sprintf("%s may have lost data before %s (%s)", strings.Join(names, " and "), loss.Since.Format(time.DateTime), loss.Reason)
-		p.Help = "look at the data, and confirm that they are complete: " + strings.Join(commands, "; ")
+		p.Help = "inspect the data, and confirm that it is complete: " + strings.Join(commands, "; ")
 	case unwatched != None && s.Config.Health.Watch:
-		p.Reason = s.Servers[unwatched].Name + " refuses or ignores the idle connections of the gateway, so a quick restart would go unnoticed"
-		p.Help = "check that the program runs and accepts two of them, or let health.expect capture a text that changes at each start"
+		p.Reason = s.Servers[unwatched].Name + " refuses or ignores the gateway's idle connections, so a quick restart would go unnoticed"
+		p.Help = "check that the program runs and accepts two of them, or let health.expect capture text that changes at each start"
 	case unwatched != None:
 		p.Reason = "with health.watch: false, a quick restart of a server would go unnoticed"
-		p.Help = "let health.expect capture a text that changes at each start"
+		p.Help = "let health.expect capture text that changes at each start"
 	case a.staleness.mayBeIncomplete(svc) && a.staleness.externalState.MayHaveBeenAway:
 		p.Reason, p.Help = a.describeUnheard(svc)
 	}
@@ -313,10 +314,10 @@ func (a *redundancyAdvisor) unverified(svc int) (p Redundancy, ok bool) {
 	return p, p.Unverified
 }
 
-// describeUnheard says why this gateway may lack marks, and what an operator can do.
+// describeUnheard explains why this gateway may be missing stale marks, and what an operator can do.
 func (a *redundancyAdvisor) describeUnheard(svc int) (reason, help string) {
 	names := strings.Join(a.staleness.externalState.Unheard, " and ")
-	return fmt.Sprintf("%s has not been heard, and may know that a server has missed an upload", names),
+	return fmt.Sprintf("%s has not been heard from, and may know that a server has missed an upload", names),
 		fmt.Sprintf("start %s, or look at the files and confirm that they are complete: %s", names, a.confirmation(svc, a.stateless.active(svc)))
 }
 

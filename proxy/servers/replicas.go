@@ -6,7 +6,7 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// replicaTracker records which servers have the data of the stateful services. The parts that find a loss of data report it here.
+// replicaTracker records which servers have the data of the stateful services. Components that detect a data loss report it here.
 type replicaTracker struct {
 	step          *currentEvent
 	hardState     *hardState
@@ -16,10 +16,10 @@ type replicaTracker struct {
 	joining int // server that is still stale, but has a copy of the data and is returning, or None
 }
 
-// isOut reports whether a server gets no packets. A returning server is still stale, but must get packets.
+// isOut reports whether a server is excluded from all traffic. A returning server is still stale, but must receive packets.
 func (rs *replicaTracker) isOut(srv int) bool { return rs.hardState.isStale(srv) && srv != rs.joining }
 
-// setMissed records that a server lacks data. primarySelector.decide then decides whether it becomes stale.
+// setMissed records that a server is missing data. primarySelector.decide then decides whether it becomes stale.
 func (rs *replicaTracker) setMissed(srv int, why string) {
 	if rs.isOut(srv) || rs.hardState.server(srv).Missed != nil {
 		return
@@ -38,8 +38,8 @@ func (rs *replicaTracker) setBackupsMissed(why string) {
 	}
 }
 
-// distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response
-// that they have not given. It also cancels a pending failover or return.
+// distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response that they did
+// not send. It also cancels a pending failover or return.
 func (rs *replicaTracker) distrustBackups(svc int, why *TimedReason) {
 	for srv, s := range rs.hardState.decided.Servers {
 		switch {
@@ -100,7 +100,7 @@ func (rs *replicaTracker) inSync(srv int) ServerDecisions {
 	return r
 }
 
-// beginJoin records that the stale server srv has got a copy. From now on, a failure of the server spoils that copy.
+// beginJoin records that the stale server srv has received a copy. From now on, a failure of the server invalidates that copy.
 func (rs *replicaTracker) beginJoin(srv int) {
 	rs.joining = srv
 	rs.restartChecks.waiveAll(srv)

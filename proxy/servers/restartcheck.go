@@ -7,33 +7,33 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// noRestartConfidence is how far the group believes that a stateful program has not restarted. More is better.
+// noRestartConfidence is the group's confidence that a stateful program has not restarted. Higher values mean more confidence.
 //
 //	trusted ----out of sight-------> suspected --no answer-> unproven
 //	any state --sign of a restart--> suspended --no answer-> discredited
 //
-// A program is trusted again when it gives evidence, or when the group has decided about its data (restart.go). A new demand for
-// evidence undoes the step "no answer".
+// A program is trusted again when it provides evidence, or when the group has decided about its data (restart.go). A new demand for
+// evidence undoes the "no answer" transition.
 type noRestartConfidence uint8
 
 const (
-	discredited noRestartConfidence = iota // like suspended, but the probe has found no evidence
-	suspended                              // there is a sign of a restart, so clients get no responses of the server
-	suspected                              // the program serves clients, but the group gives up no other server in its favour
-	unproven                               // the probe has found no evidence, but unlike a suspected program, this program is known to run
+	discredited noRestartConfidence = iota // like suspended, but the probe found no evidence
+	suspended                              // there are signs of a restart, so the server's responses are withheld
+	suspected                              // the program serves clients, but no other server is dropped in its favour
+	unproven                               // the probe found no evidence, but unlike a suspected program, this program is known to run
 	trusted                                // the program has nothing to prove
 )
 
 func (t noRestartConfidence) owesRestartCheck() bool      { return t == suspected || t == suspended }
 func (t noRestartConfidence) hasFailedRestartCheck() bool { return t == unproven || t == discredited }
 
-// restartChecks keeps the trust in each stateful program, and requests the probes that can restore that trust.
+// restartChecks tracks how far each stateful program is trusted, and requests the probes that can restore that trust.
 type restartChecks struct {
 	step      *currentEvent
 	hardState *hardState
 	checks    *checkScheduler
 
-	began    time.Time // when the group was made
+	began    time.Time // when the group was created
 	programs [][]restartCheck
 }
 
@@ -45,10 +45,10 @@ type restartCheck struct {
 	gapSince   time.Time           // when the watch last heard the program, if evidence must cover the time since then
 }
 
-// LongAgo is an AwaySince that no connection is older than, even on a host whose wall clock has begun again at 1970.
+// LongAgo is an AwaySince that no connection is older than, even on a host whose wall clock was reset to 1970.
 var LongAgo = time.Time{}.Add(time.Second)
 
-// storedRestartChecks returns the evidence that the programs owed to a former daemon.
+// storedRestartChecks restores the restart checks that a previous daemon left pending.
 func storedRestartChecks(l *hardState) [][]restartCheck {
 	all := perProgram(l, restartCheck{trust: trusted})
 	for svc, srv := range l.statefulPrograms() {
@@ -77,7 +77,7 @@ func (ps *restartChecks) leastTrust(srv int) noRestartConfidence {
 // isInDoubt reports whether any program of server srv may have restarted.
 func (ps *restartChecks) isInDoubt(srv int) bool { return ps.leastTrust(srv) < trusted }
 
-// setTrust changes the trust in a program. The decisions get a copy, so that a new daemon demands the evidence again.
+// setTrust changes the trust in a program. The change is also recorded in the decisions, so that a new daemon demands the evidence again.
 func (ps *restartChecks) setTrust(svc, srv int, to noRestartConfidence, awaySince time.Time) {
 	ps.programs[svc][srv].trust = to
 	ps.programs[svc][srv].isProbing = false
@@ -87,8 +87,8 @@ func (ps *restartChecks) setTrust(svc, srv int, to noRestartConfidence, awaySinc
 	})
 }
 
-// require demands evidence that a program has not restarted since seenAt. level is suspected or suspended. A new demand forgets
-// neither an earlier sign of a restart, nor an earlier seenAt.
+// require demands evidence that a program has not restarted since seenAt. level is suspected or suspended. A new demand preserves any
+// earlier sign of a restart, and any earlier seenAt.
 func (ps *restartChecks) require(svc, srv int, level noRestartConfidence, seenAt time.Time) {
 	if !ps.isUsableReplica(svc, srv) {
 		return
@@ -105,10 +105,10 @@ func (ps *restartChecks) require(svc, srv int, level noRestartConfidence, seenAt
 	ps.setTrust(svc, srv, level, awaySince)
 }
 
-// accept records that a program has given its evidence, or needs none.
+// accept records that a program has provided its evidence, or needs none.
 func (ps *restartChecks) accept(svc, srv int) { ps.setTrust(svc, srv, trusted, time.Time{}) }
 
-// fail records that a program's probe has found no evidence.
+// fail records that a program's probe found no evidence.
 func (ps *restartChecks) fail(svc, srv int) {
 	to := unproven
 	if ps.trust(svc, srv) == suspended {
@@ -117,7 +117,7 @@ func (ps *restartChecks) fail(svc, srv int) {
 	ps.setTrust(svc, srv, to, ps.hardState.program(svc, srv).AwaySince.Time)
 }
 
-// skip ends all doubts about a program, because its data up to now are decided: they are lost, copied or accepted.
+// skip clears all doubts about a program, because the fate of its data so far is decided: it was lost, copied or accepted.
 func (ps *restartChecks) skip(svc, srv int) {
 	ps.accept(svc, srv)
 	ps.programs[svc][srv].gapSince = time.Time{}
@@ -133,7 +133,7 @@ func (ps *restartChecks) beginGap(svc, srv int, lastSeenAt time.Time) {
 	ps.programs[svc][srv].gapSince = lastSeenAt
 }
 
-// endGap repeats the evidence when the watch is open again, because the program may have restarted since its last evidence.
+// endGap demands new evidence when the watch is open again, because the program may have restarted since its last evidence.
 func (ps *restartChecks) endGap(svc, srv int) {
 	if p := &ps.programs[svc][srv]; !p.gapSince.IsZero() {
 		ps.require(svc, srv, suspected, p.gapSince)
@@ -142,8 +142,8 @@ func (ps *restartChecks) endGap(svc, srv int) {
 	}
 }
 
-// suspectOthers demands evidence of the other servers before server srv is taken out. One of them may have lost power since its
-// last check, and the drain would then remove the only server with the data.
+// suspectOthers demands evidence from the other servers before server srv is taken out. One of them may have lost power since its last
+// check, and the drain would then remove the only server with the data.
 func (ps *restartChecks) suspectOthers(srv int) {
 	for svc, o := range ps.hardState.statefulPrograms() {
 		if o != srv {
@@ -158,8 +158,8 @@ func (ps *restartChecks) isUsableReplica(svc, srv int) bool {
 	return !ps.hardState.lacksData(srv) && ps.checks.of(svc, srv).hasRun
 }
 
-// hasIdentity reports whether health.expect has captured a text that identifies the program's process. A text that another
-// server may share, such as a version number, does not.
+// hasIdentity reports whether health.expect has captured a text that identifies the program's process. Text that another server may share,
+// such as a version number, does not qualify.
 func (ps *restartChecks) hasIdentity(svc, srv int) bool {
 	identity := ps.hardState.program(svc, srv).Identity
 	mayShareIt := func(o int) bool {
@@ -175,8 +175,8 @@ func (ps *restartChecks) hasSameIdentity(svc, srv int) bool {
 	return ps.hasIdentity(svc, srv) && p.identity == ps.hardState.program(svc, srv).Identity && !p.replied.Before(ps.programs[svc][srv].demandedAt)
 }
 
-// advance ends each precaution that an unchanged identity makes needless, and begins the probes that are due. After a sign of
-// a restart, lost connections outweigh the identity, because health.expect may capture a text that never changes.
+// advance ends each precautionary check that an unchanged identity makes unnecessary, and starts the probes that are due. After a sign of a
+// restart, lost connections outweigh the identity, because health.expect may capture text that never changes.
 func (ps *restartChecks) advance() {
 	for svc, srv := range ps.hardState.statefulPrograms() {
 		switch p := &ps.programs[svc][srv]; {
@@ -193,13 +193,13 @@ func (ps *restartChecks) advance() {
 	}
 }
 
-// awaits reports whether a probe belongs to the latest demand, and has had no result yet.
+// awaits reports whether a probe belongs to the latest demand, and is still awaiting its result.
 func (ps *restartChecks) awaits(probe ProbeLegs) bool {
 	p := ps.programs[probe.Service][probe.Server]
 	return p.isProbing && p.demandedAt.Equal(probe.Since)
 }
 
-// awaitsOtherServer reports whether a program of server srv has given no evidence, and the decision about it is still open.
+// awaitsOtherServer reports whether a program of server srv has provided no evidence, and the decision about it is still open.
 func (ps *restartChecks) awaitsOtherServer(srv int) bool {
 	return slices.ContainsFunc(ps.hardState.stateful, func(svc int) bool { return ps.trust(svc, srv).hasFailedRestartCheck() })
 }

@@ -16,10 +16,10 @@ import (
 // header's name, which must not inflate the state file.
 const maxReason = 256
 
-// intentsSize is enough for the WriteIntents of a service in JSON, even if reloads have left dozens of workers that all write.
+// intentsSize is enough for the WriteIntents of a service in JSON, even if reloads have left dozens of workers that are all writing.
 const intentsSize = 4 << 10
 
-// newTimedReason returns a TimedReason whose text is cut off at maxReason.
+// newTimedReason returns a TimedReason whose text is truncated to maxReason.
 func newTimedReason(reason string, since time.Time) *TimedReason {
 	reason = reason[:min(len(reason), maxReason)]
 	for encodedLength(reason) > maxReason {

@@ -51,7 +51,7 @@ type world struct {
 	open    [2]bool // for each service: the gate is open
 	planes  int     // number of connection tables that have existed
 	unclean bool    // the gateway has crashed and lost its connections, and no backup has become stale since
-	missed  [2]bool // for each server: it lacks data of a closed connection
+	missed  [2]bool // for each server: it lacks data from a closed connection
 
 	// State of the daemon.
 	group   *Group    // nil: no daemon runs

@@ -13,14 +13,14 @@ import (
 // maxInt limits what Int reads, so that sums of such numbers cannot overflow.
 const maxInt = 1 << 60
 
-// Codec either writes the variables that it is given, or reads into them. After malformed input it reads only zeros.
+// Codec encodes the variables passed to it, or decodes into them. After malformed input, it decodes only zeros.
 type Codec struct {
 	data      []byte // what has been written, or is still to be read
 	reads     bool
 	malformed bool
 }
 
-// Encode returns the variables that transcode lists.
+// Encode returns the encoding of the variables that transcode lists.
 func Encode(transcode func(*Codec)) []byte {
 	var c Codec
 	transcode(&c)
@@ -37,7 +37,7 @@ func Decode(data []byte, transcode func(*Codec)) error {
 	return nil
 }
 
-// Require makes Decode fail unless a condition holds for what has been read.
+// Require makes Decode fail unless a condition holds for the values decoded so far.
 func (c *Codec) Require(condition bool) {
 	if c.reads && !condition {
 		c.malformed = true

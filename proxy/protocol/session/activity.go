@@ -1,12 +1,12 @@
 package session
 
-// ServerActivity is what a server is doing for a connection, as far as other clients could notice it. With serialize: true, the
-// activity decides when the next client may send (package order).
+// ServerActivity describes what a server is doing for one connection, to the extent that it can affect other clients. With `serialize:
+// true`, it determines when the next client may send (see package order).
 type ServerActivity uint8
 
 // The activities.
 const (
-	Unframed  ServerActivity = iota // no framer can tell
+	Unframed  ServerActivity = iota // unknown, because the stream is not parsed
 	Idle                            // every complete request has been executed; half a request has no effect yet
 	Executing                       // a response is due, whatever other clients do
 	Blocking                        // the response may have to wait for another client, or for a transfer

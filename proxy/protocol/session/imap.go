@@ -13,21 +13,21 @@ const (
 	imapMailboxChanged JoinObstacle = "its mailbox has changed since it was selected"
 	imapMailboxUnknown JoinObstacle = "the response to its SELECT does not identify the mailbox's content"
 	imapLiteral        JoinObstacle = "it has a literal in a command that would have to be replayed"
-	imapOutOfOrder     JoinObstacle = "its server has completed commands in another order"
-	imapCompressed     JoinObstacle = "it has switched on compression"
+	imapOutOfOrder     JoinObstacle = "its server has completed commands out of order"
+	imapCompressed     JoinObstacle = "it has enabled compression"
 
 	keyMailbox   = "mailbox"
 	imapLineHead = 128 // bytes of a server's line that the framer needs
 )
 
 var (
-	// imapStateless are the commands that leave nothing in the session.
+	// imapStateless are the commands that do not change the session state.
 	imapStateless = []string{
 		"CAPABILITY", "NOOP", "CHECK", "LOGOUT", "ID", "NAMESPACE", "IDLE", "LIST", "LSUB", "XLIST", "STATUS", "CREATE",
 		"SUBSCRIBE", "UNSUBSCRIBE", "APPEND", "FETCH", "SEARCH", "SORT", "THREAD", "COPY", "MOVE", "EXPUNGE",
 		"GETQUOTA", "GETQUOTAROOT", "GETACL", "MYRIGHTS", "LISTRIGHTS", "GETMETADATA",
 	}
-	// imapModSeq matches a command that switches on CONDSTORE (RFC 7162, 3.1).
+	// imapModSeq matches a command that enables CONDSTORE (RFC 7162, 3.1).
 	imapModSeq = regexp.MustCompile(`(?i)MODSEQ|CHANGEDSINCE|CONDSTORE|QRESYNC`)
 	// imapSavedSearch matches a search whose result the server keeps (RFC 5182, RFC 5267).
 	imapSavedSearch = regexp.MustCompile(`(?i)RETURN \([^)]*(SAVE|UPDATE)`)
@@ -37,20 +37,20 @@ var (
 	imapAccess = regexp.MustCompile(`^\[READ-(WRITE|ONLY)\]`)
 )
 
-// imapInputState is what the client's next bytes are.
+// imapInputState describes what the client is expected to send next.
 type imapInputState uint8
 
 const (
 	imapCommand      imapInputState = iota
-	imapRest                        // the command goes on after a literal
+	imapRest                        // the command continues after a literal
 	imapLiteralGrant                // nothing, until the server permits the literal that the client has announced
 	imapNothing                     // nothing, until the server answers AUTHENTICATE, IDLE, STARTTLS or COMPRESS
 	imapResponse                    // a line within AUTHENTICATE, or the DONE that ends IDLE
 )
 
-// imapFramer follows IMAP (RFC 9051). Its journal has the login, ENABLE and the last SELECT.
+// imapFramer parses IMAP (RFC 9051). Its journal holds the login, ENABLE and the last SELECT.
 //
-// A client refers to mails by their positions. So a new server must describe the mailbox as the first one did, and the
+// A client refers to messages by sequence number. A new server must therefore describe the mailbox exactly as the first server did, and the
 // mailbox must not have changed since.
 type imapFramer struct {
 	greeted  bool
@@ -63,9 +63,9 @@ type imapFramer struct {
 
 	facts      []byte // a pattern for the responses to the current SELECT
 	selected   bool
-	exists     int // mails in the selected mailbox
+	exists     int // messages in the selected mailbox
 	changed    bool
-	hasModSeqs bool // ENABLE has switched on CONDSTORE
+	hasModSeqs bool // ENABLE has activated CONDSTORE
 }
 
 func newIMAP(*Config) framer { return &imapFramer{} }
@@ -157,10 +157,10 @@ func (f *imapFramer) readClientLine(s *Session, line *messageExcerpt) {
 	}
 }
 
-// checkModifiers finds arguments with which an ordinary command leaves something in the session.
+// checkModifiers detects arguments that make an otherwise stateless command change the session state.
 func (f *imapFramer) checkModifiers(s *Session, line []byte, isEnable bool) {
 	if bytes.IndexByte(line, '(') < 0 && !bytes.ContainsAny(line, "Qq") {
-		return // most commands are spared the regular expressions
+		return // fast path: skip the regular expressions
 	}
 	if !isEnable && (!f.hasModSeqs && imapModSeq.Match(line) || imapSavedSearch.Match(line)) {
 		s.forbid(unknownCommand)
@@ -252,7 +252,7 @@ func (f *imapFramer) complete(s *Session, tag, status, text []byte) {
 		s.Abandon(unsolicited)
 	case hasSentLiteral && isOneOf(status, "BAD"): // the server may have read the literal as commands
 		s.Abandon(malformed)
-	case isOneOf(verb, "STORE"): // also a refused one may have changed some flags
+	case isOneOf(verb, "STORE"): // even a rejected STORE may have changed some flags
 		f.changed = true
 	case isOneOf(status, "OK"):
 		f.accept(s, verb, arguments, text)
@@ -262,7 +262,7 @@ func (f *imapFramer) complete(s *Session, tag, status, text []byte) {
 		f.unselect(s)
 	case isOneOf(verb, "STARTTLS"):
 		s.refuseStartTLS()
-	case isOneOf(verb, "SELECT", "EXAMINE"): // servers differ in whether BAD closes the former mailbox
+	case isOneOf(verb, "SELECT", "EXAMINE"): // servers differ in whether BAD closes the previous mailbox
 		f.changed = true
 	}
 	if isOnlyCommand {
@@ -318,7 +318,7 @@ func (f *imapFramer) exchange(s *Session, before string, code []byte) Exchange {
 	return Exchange{Request: command, Pattern: "^" + before + responsePattern(last) + "$"}
 }
 
-// recordAuthenticate records the step that the server has just accepted. A refused password never gets here.
+// recordAuthenticate records the step that the server has just accepted. A refused password never reaches this point.
 func (f *imapFramer) recordAuthenticate(s *Session, arguments []byte, pattern string) {
 	if !beginsWith(arguments, replayableMechanisms...) {
 		s.forbid(challenged)

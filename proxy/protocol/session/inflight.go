@@ -10,7 +10,7 @@ import (
 const (
 	// MaxHead is the length in bytes of the longest request, and of the longest head of a response, that an InFlightRequests keeps.
 	MaxHead = 32 << 10
-	// maxOpen is the number of exchanges in the longest pipeline that it keeps.
+	// maxOpen is the maximum number of pipelined exchanges that are tracked.
 	maxOpen = 256
 	// maxSpare is the number of exchanges whose buffers an idle connection keeps.
 	maxSpare = 4
@@ -20,7 +20,7 @@ const (
 
 // Temporary obstacles, which end with the current response.
 const (
-	UnsafeRequest JoinObstacle = "it has a request under way that is not safe to repeat"
+	UnsafeRequest JoinObstacle = "it has a request in flight that is not safe to repeat"
 	headTooLong   JoinObstacle = "its request, or the head of the response, is too long to keep"
 )
 
@@ -35,7 +35,7 @@ const (
 
 // OpenExchange is an HTTP request in flight: the client has not yet acknowledged the whole response.
 type OpenExchange struct {
-	Request, Head []byte // as far as they have passed; they contain cookies. Empty unless the request may be safe
+	Request, Head []byte // the bytes seen so far, which may contain cookies; empty unless the request may be safe
 	Start, End    int64  // offsets of the response in the stream of responses; valid if HasStart, and if IsAnswered
 
 	HasStart   bool // all earlier responses have ended
@@ -44,7 +44,7 @@ type OpenExchange struct {
 	// The following fields belong to the caller; the Session only stores them.
 	Digest    uint64 // if HasDigest: the data plane's digest of the responses up to Start
 	HasDigest bool
-	Differs   bool // another server has responded to it differently, or has not caught up
+	Differs   bool // another server responded differently, or has not caught up
 
 	safety      methodSafety
 	isRequested bool // the request is complete
@@ -53,11 +53,11 @@ type OpenExchange struct {
 
 // InFlightRequests holds a connection's HTTP requests in flight, so that another server can retry them and continue a partial response.
 type InFlightRequests struct {
-	Open     []OpenExchange // oldest first. The elements beyond its length have empty buffers for later exchanges
+	Open     []OpenExchange // oldest first; the spare capacity holds empty buffers for reuse
 	Answered int64          // length of the stream of responses
 
-	kept  int // bytes that all open exchanges have
-	limit int // of kept
+	kept  int // total bytes held by the open exchanges
+	limit int // upper bound for kept
 	isOff bool
 }
 
@@ -124,7 +124,8 @@ func (f *InFlightRequests) currentRequest() *OpenExchange {
 	return x
 }
 
-// addResponse records the next n bytes of the responses, which belong to one response. head is those of its head.
+// addResponse records the next n bytes of the responses, which belong to one response. head holds those bytes that belong to the response
+// head.
 func (f *InFlightRequests) addResponse(head []byte, n int, ended bool) {
 	f.Answered += int64(n)
 	i := slices.IndexFunc(f.Open, func(x OpenExchange) bool { return !x.IsAnswered })
@@ -141,7 +142,7 @@ func (f *InFlightRequests) addResponse(head []byte, n int, ended bool) {
 	}
 }
 
-// length returns the number of bytes that the exchange has.
+// length returns the number of bytes stored for the exchange.
 func (x *OpenExchange) length() int { return len(x.Request) + len(x.Head) }
 
 // keep appends data to a buffer of an exchange, if its request can be repeated.
@@ -154,7 +155,7 @@ func (f *InFlightRequests) keep(x *OpenExchange, buffer, data []byte) []byte {
 	return append(buffer, data...)
 }
 
-// turnOff zeroes and frees all exchanges, and keeps no further ones.
+// turnOff zeroes and frees all exchangesand stops tracking new ones.
 func (f *InFlightRequests) turnOff() {
 	for _, x := range f.Open {
 		clear(x.Request)

@@ -12,13 +12,13 @@ import (
 type Exchange struct {
 	ID      uint64 // from 1; increases with each exchange that enters the journal
 	Request []byte // empty for a greeting
-	// Response is what a joining server must answer, apart from masked text.
+	// Response is what a joining server must send, apart from masked text.
 	Response []byte
 	// Pattern is an optional regular expression. If it is set, the server's answer must consist of a match, followed by
 	// exactly Response. A pattern must not match an incomplete answer.
 	Pattern string
 
-	key string // the state that the request sets, if a later one can replace it
+	key string // names the state that the request sets, if a later request can override it
 }
 
 // The keys that several framers use.
@@ -81,14 +81,14 @@ func (s *Session) extend(key string, e Exchange) {
 	}
 }
 
-// extendUnlessRepeated is extend for a request whose repetition has no effect.
+// extendUnlessRepeated is like extend, but skips an idempotent request that is already recorded.
 func (s *Session) extendUnlessRepeated(key string, e Exchange) {
 	if !s.repeats(key, e.Request) {
 		s.extend(key, e)
 	}
 }
 
-// repeats reports whether the last exchange with a key has this request, and no login has come after it.
+// repeats reports whether the last exchange with a key has this request, and no login followed it.
 func (s *Session) repeats(key string, request []byte) bool {
 	for _, e := range slices.Backward(s.journal.exchanges) {
 		if e.key == key || e.key == keyLogin {
@@ -98,7 +98,7 @@ func (s *Session) repeats(key string, request []byte) bool {
 	return false
 }
 
-// rename gives the exchanges with a key another one.
+// rename changes the key of all exchanges with the key from.
 func (s *Session) rename(from, to string) {
 	for i := range s.journal.exchanges {
 		if e := &s.journal.exchanges[i]; e.key == from {
@@ -108,10 +108,10 @@ func (s *Session) rename(from, to string) {
 	}
 }
 
-// removeKey removes the exchanges with a key. If there are any, running joins begin again.
+// removeKey removes the exchanges with the given key. If there are any, joins in progress restart.
 func (s *Session) removeKey(key string) { s.remove(func(other string) bool { return other == key }) }
 
-// remove removes the exchanges whose keys match. If there are any, running joins begin again.
+// remove removes the exchanges whose keys match. If there are any, joins in progress restart.
 func (s *Session) remove(matches func(key string) bool) {
 	if s.journal.delete(matches) {
 		s.journal.epoch++

@@ -11,7 +11,7 @@ import (
 // StatusClasses names the elements of ResponseCounts.Classes. The only final response of the first class is 101 Switching Protocols.
 var StatusClasses = [...]string{"1xx", "2xx", "3xx", "4xx", "5xx"}
 
-// TimeBounds contains the upper bounds of ResponseCounts.Buckets: the defaults of Prometheus, and a further bound at each end.
+// TimeBounds contains the upper bounds of ResponseCounts.Buckets: the Prometheus defaults, plus one extra bound at each end.
 var TimeBounds = [...]time.Duration{
 	time.Millisecond, 5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond,
 	100 * time.Millisecond, 250 * time.Millisecond, 500 * time.Millisecond,
@@ -27,7 +27,7 @@ type ResponseCounts struct {
 	Seconds float64 // sum of the times in Buckets
 }
 
-// addStatus counts a status code. Like a client, it takes a code above 599 for a server error (RFC 9110, 15).
+// addStatus counts a status code. Like a client, it treats a code above 599 as a server error (RFC 9110, 15).
 func (c *ResponseCounts) addStatus(status int) {
 	class := min(max(status/100, 1), len(c.Classes))
 	c.Classes[class-1]++
@@ -39,9 +39,9 @@ func (c *ResponseCounts) addTime(took time.Duration) {
 	c.Seconds += took.Seconds()
 }
 
-// Measure prepares the HTTP statistics for the next calls of Read. now is when those bytes reached the gateway, on any
-// monotonic clock, or 0 if unknown. Responses are counted in counts, unless it is nil. If they have waited for a
-// slowBackup, their times are counted there instead. Other protocols ignore Measure.
+// Measure prepares the HTTP statistics for the next calls of Read. now is when those bytes reached the gateway, on any monotonic clock, or
+// 0 if unknown. Responses are counted in counts, unless it is nil. If they were delayed by a slow backup, their response times are recorded
+// in slowBackup instead. Other protocols ignore Measure.
 func (s *Session) Measure(now time.Duration, counts, slowBackup *ResponseCounts) {
 	s.now = now
 	s.counts = counts
@@ -68,7 +68,7 @@ func (f *httpFramer) recordRequestHead(s *Session) {
 	}
 }
 
-// recordResponseHead counts the final response to the request with a number.
+// recordResponseHead counts the final response to the given request.
 func (f *httpFramer) recordResponseHead(s *Session, request int) {
 	requestedAt, isKnown := f.takeArrival(request)
 	if s.counts == nil {

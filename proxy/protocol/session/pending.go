@@ -11,22 +11,22 @@ const (
 	summaryStart = 6       // bytes before a summary's text: its kind, its traits and the text's length
 )
 
-// requestSummary is what a database's framer must still know of a request when its response arrives.
+// requestSummary is what a database framer remembers about a request until its response arrives.
 type requestSummary struct {
 	kind   byte
 	traits byte
 	text   []byte // empty for most requests
 }
 
-// pendingRequests is the queue of the summaries of unanswered requests. It reuses one buffer, so a request costs no allocation.
+// pendingRequests is the queue of the summaries of unanswered requests. It reuses one buffer, to avoid an allocation per request.
 type pendingRequests struct {
 	data  []byte
-	start int // of the first summary in data
+	start int // offset of the first summary in data
 }
 
 func (r *pendingRequests) isEmpty() bool { return r.start == len(r.data) }
 
-// push appends a copy of a summary. If the backlog is full, it ends the session and returns false.
+// push appends a copy of a summary. If the backlog is full, it abandons the session and returns false.
 func (r *pendingRequests) push(s *Session, d requestSummary) bool {
 	if len(r.data)-r.start > maxBacklog {
 		s.Abandon(tooManyRequests)
@@ -37,10 +37,10 @@ func (r *pendingRequests) push(s *Session, d requestSummary) bool {
 	return true
 }
 
-// first returns the oldest summary, or one of kind 0. Its text is valid until the backlog changes.
+// first returns the oldest summary, or a zero summary if there is none. Its text is valid until the backlog changes.
 func (r *pendingRequests) first() requestSummary { return summaryAt(r.data[r.start:]) }
 
-// second returns the summary after the oldest one, or one of kind 0.
+// second returns the summary after the oldest one, or a zero summary if there is none.
 func (r *pendingRequests) second() requestSummary {
 	if r.isEmpty() {
 		return requestSummary{}
@@ -50,7 +50,7 @@ func (r *pendingRequests) second() requestSummary {
 
 func (s requestSummary) size() int { return summaryStart + len(s.text) }
 
-// summaryAt returns the summary at the beginning of data, or one of kind 0 if there is no complete one.
+// summaryAt returns the summary at the beginning of data, or a zero summary if data is incomplete.
 func summaryAt(data []byte) requestSummary {
 	if len(data) < summaryStart {
 		return requestSummary{}

@@ -9,22 +9,22 @@ import (
 	"sttcp/proxy/support/requestlog"
 )
 
-// RequestTracker pairs the HTTP requests of a session with their responses, for the request log. A checkpoint lacks it.
+// RequestTracker pairs the HTTP requests of a session with their responses, for the request log. It is not included in checkpoints.
 type RequestTracker struct {
-	// Server names the server of the bytes that the session reads next. The caller sets it along with Measure.
+	// Server names the server that sent the bytes that the session reads next. The caller sets it when it calls Measure.
 	Server string
-	// Done gets each request once, without the service and the client. It must not retain the line.
+	// Done is called once per request, with the service and client fields unset. It must not retain the line.
 	Done func(*requestlog.Line)
 
 	open      []openRequest // oldest first
 	start     []byte        // the beginning of the newest request line, up to the query
-	isInStart bool          // further bytes belong to start
+	isInStart bool          // the next bytes still belong to start
 }
 
 // openRequest is a request whose response has not ended.
 type openRequest struct {
 	requestlog.Line
-	requestArrival // its time is 0 if the tracker has missed the request
+	requestArrival // its time is 0 if the tracker missed the request
 }
 
 // openRequestSize is the size of the struct openRequest in bytes.
@@ -33,10 +33,10 @@ const openRequestSize = 152
 // TrackRequests makes an HTTP session report its requests to t, unless t is nil.
 func (s *Session) TrackRequests(t *RequestTracker) { s.tracker = t }
 
-// HasOpen reports whether Done has yet to get a request.
+// HasOpen reports whether any request has not yet been passed to Done.
 func (t *RequestTracker) HasOpen() bool { return len(t.open) > 0 }
 
-// RecordRetry records that the gateway has sent the open requests again.
+// RecordRetry records that the gateway retried the open requests.
 func (t *RequestTracker) RecordRetry() {
 	for i := range t.open {
 		t.open[i].WasRetried = true
@@ -90,7 +90,7 @@ func pathOf(target string) string {
 	return ""
 }
 
-// trackResponse records n bytes that the framer has just read, of the response to the request with a number.
+// trackResponse records that the framer just read n bytes of the response to the given request.
 func (f *httpFramer) trackResponse(s *Session, request, n int) {
 	t := s.tracker
 	if t == nil || request >= f.requests.Count() {
@@ -137,8 +137,8 @@ func (t *RequestTracker) finishAll(outcome requestlog.Outcome, now time.Duration
 	}
 }
 
-// EndRequests reports the requests that are open at the end of the connection. now is on the clock of Measure. unseen is the
-// number of bytes that the client was sent after those that the session has got. The session must have a tracker.
+// EndRequests reports the requests that are open at the end of the connection. now is on the clock of Measure. unseen is the number of
+// bytes sent to the client beyond those that the session has parsed. The session must have a tracker.
 func (s *Session) EndRequests(now time.Duration, unseen int) {
 	t := s.tracker
 	if !t.HasOpen() {
@@ -148,13 +148,13 @@ func (s *Session) EndRequests(now time.Duration, unseen int) {
 	switch {
 	case s.EndsWithClose():
 		t.finishOldest(requestlog.UntilClose, now)
-	case unseen > 0 && unseen >= s.Opaque(Responses): // the daemon has missed bytes that may have completed the responses
+	case unseen > 0 && unseen >= s.Opaque(Responses): // the daemon missed bytes that may have completed the responses
 		t.finishAll(requestlog.Unfollowed, 0)
 	}
 	t.finishAll(requestlog.Incomplete, now)
 }
 
-// size returns the bytes of memory of a tracker, which may be nil.
+// size returns the tracker's memory use in bytes. t may be nil.
 func (t *RequestTracker) size() int {
 	if t == nil {
 		return 0

@@ -7,16 +7,16 @@ import (
 )
 
 const (
-	respLineSize  = 16      // bytes of a line that the reader keeps; more than any line with a length has
-	respMaxLength = 1 << 40 // of a string, and of the values that a message still lacks
+	respLineSize  = 16      // bytes kept per line; enough for any length line
+	respMaxLength = 1 << 40 // limits a string's length, and the number of outstanding values
 )
 
-// respReader finds the ends of messages in RESP 2 and 3 (https://redis.io/docs/latest/develop/reference/protocol-spec/).
-// It refuses streamed values, which Redis does not send.
+// respReader finds the ends of messages in RESP 2 and 3 (https://redis.io/docs/latest/develop/reference/protocol-spec/). It rejects
+// streamed values, which Redis does not send.
 type respReader struct {
 	line      []byte // the beginning of the current line
-	values    int    // that the message still lacks, with the current one; 0 before the end of its first line
-	body      int    // bytes that the current string still lacks
+	values    int    // values outstanding, including the current one; 0 until the first line ends
+	body      int    // bytes remaining in the current string
 	afterBody bool   // the current line is the CRLF after a string
 }
 
@@ -81,7 +81,7 @@ func (r *respReader) endLine(d Direction) (ok bool) {
 	return ok && r.values <= respMaxLength
 }
 
-// respLength returns the number in a line such as "$12\r\n". Like Redis, it refuses signs and leading zeros.
+// respLength returns the number in a line such as "$12\r\n". Like Redis, it rejects signs and leading zeros.
 func respLength(line []byte) (length int, ok bool) {
 	digits, ok := bytes.CutSuffix(line[1:], []byte("\r\n"))
 	hasLeadingZero := len(digits) > 1 && digits[0] == '0'
@@ -106,12 +106,12 @@ func (r *respReader) transcode(c *codec.Codec) {
 	c.Require(r.afterBody || r.body == 0)
 }
 
-// redisArgReader reads the words of a request one by one: those of an inline command, or the strings of an array that
-// respReader has accepted, of which the end may be missing.
+// redisArgReader iterates over the words of a request, which is either an inline command or an array that respReader has accepted. The
+// array may be truncated.
 type redisArgReader struct {
 	rest     []byte
 	isInline bool
-	unclear  bool // Redis may read one of the words so far in another way
+	unclear  bool // Redis might parse one of the words so far differently
 }
 
 func wordsOfRedis(request []byte) redisArgReader {
@@ -122,7 +122,7 @@ func wordsOfRedis(request []byte) redisArgReader {
 	return redisArgReader{rest: request[bytes.IndexByte(request, '\n')+1:]}
 }
 
-// next returns the beginning of the next word in capitals, within buffer. After the last word it returns nothing.
+// next copies the start of the next word into buffer, in upper case, and returns it. The result is empty after the last word.
 func (w *redisArgReader) next(buffer []byte) []byte {
 	word := buffer[:copy(buffer, w.cut())]
 	for i, b := range word {
@@ -154,7 +154,7 @@ func (w *redisArgReader) cut() (word []byte) {
 	return word
 }
 
-// capital returns the capital of an ASCII letter, and any other byte as it is.
+// capital converts an ASCII letter to upper case and leaves other bytes unchanged.
 func capital(b byte) byte {
 	if 'a' <= b && b <= 'z' {
 		return b - 'a' + 'A'

@@ -11,7 +11,7 @@ import (
 
 const keyHello = "hello"
 
-// smtpInputState is what the client's next bytes are.
+// smtpInputState describes what the client is expected to send next.
 type smtpInputState uint8
 
 const (
@@ -21,7 +21,7 @@ const (
 	smtpMail                    // the lines after DATA
 )
 
-// smtpFramer follows SMTP (RFC 5321). Its journal has EHLO, and a login with PLAIN or LOGIN.
+// smtpFramer parses SMTP (RFC 5321). Its journal holds EHLO, and a login with PLAIN or LOGIN.
 type smtpFramer struct {
 	smtpDialogue
 	input smtpInputState
@@ -67,7 +67,7 @@ func (f *smtpFramer) read(s *Session, d Direction, data []byte) (n int) {
 
 func (f *smtpFramer) beginCommand(s *Session) {
 	switch verb, argument := cutWord(f.command.text); {
-	case bytes.ContainsFunc(verb, unicode.IsControl): // a server may take it for the end of a verb such as BDAT
+	case bytes.ContainsFunc(verb, unicode.IsControl): // a server might treat it as the end of a verb such as BDAT
 		s.Abandon(malformed)
 	case isOneOf(verb, "DATA", "AUTH", "STARTTLS"):
 		f.input = smtpNothing
@@ -80,8 +80,8 @@ func (f *smtpFramer) beginCommand(s *Session) {
 	}
 }
 
-// readMail consumes at most one line of a mail. It refuses a CR or LF alone, because servers disagree whether a dot
-// next to it ends the mail.
+// readMail consumes at most one line of a mail. It rejects a bare CR or LF, because servers disagree on whether a dot next to it ends the
+// mail.
 func (f *smtpFramer) readMail(s *Session, data []byte) int {
 	const end = ".\r\n"
 	line := &f.response
@@ -94,7 +94,7 @@ func (f *smtpFramer) readMail(s *Session, data []byte) int {
 	}
 	if complete {
 		if string(line.text) == end {
-			f.input = smtpCommand // the line stays until the reply, as a sign that the mail is complete
+			f.input = smtpCommand // keep the line until the reply, to mark the mail as complete
 			return n
 		}
 		line.reset()
@@ -179,7 +179,7 @@ func (f *smtpFramer) recordHello(s *Session) {
 	s.extendUnlessRepeated(keyHello, e)
 }
 
-// recordLogin records the step of AUTH that the server has just accepted. A refused password never gets here.
+// recordLogin records the step of AUTH that the server has just accepted. It is never called for a rejected password.
 func (f *smtpFramer) recordLogin(s *Session, argument []byte) {
 	e := f.exchange()
 	if f.response.length > 0 {

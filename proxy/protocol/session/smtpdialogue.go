@@ -7,15 +7,14 @@ import (
 	"sttcp/proxy/protocol/codec"
 )
 
-// smtpDialogue reads the outline of SMTP: a greeting, command lines, and a numbered reply to each command
-// (RFC 5321, 4.2).
+// smtpDialogue parses the basic structure of SMTP: a greeting, command lines, and a numbered reply to each command (RFC 5321, 4.2).
 type smtpDialogue struct {
 	greeted  bool
 	command  messageExcerpt // the client's current line
 	commands commandQueue
 	line     messageExcerpt // the server's current line
-	reply    messageExcerpt // the current reply, with that line
-	code     int            // of the current reply; 0 until its first line is complete
+	reply    messageExcerpt // including that line
+	code     int            // code of the current reply; 0 until its first line is complete
 }
 
 // The reply codes that begin and end a session.
@@ -32,7 +31,7 @@ const (
 	replyIntermediate = 3
 )
 
-// readCommand consumes at most one line. If that is complete, the queue has it too, and the caller must reset d.command.
+// readCommand consumes at most one line. A complete line is also added to the queue, and the caller must reset d.command.
 func (d *smtpDialogue) readCommand(s *Session, data []byte) (n int, complete bool) {
 	n, complete = d.command.addUntil("\n", data, longestText)
 	if !complete {
@@ -41,7 +40,7 @@ func (d *smtpDialogue) readCommand(s *Session, data []byte) (n int, complete boo
 	line := d.command.text
 	isWellFormed := bytes.IndexByte(line, '\r') == len(line)-len("\r\n") && isLetter(line[0])
 	if !isWellFormed && !d.command.isCut() {
-		s.Abandon(malformed) // servers disagree about empty lines, a CR or LF alone, and Telnet's commands
+		s.Abandon(malformed) // servers disagree about empty lines, bare CR or LF, and Telnet commands
 		return n, false
 	}
 	d.commands.push(s, &d.command)
@@ -50,8 +49,7 @@ func (d *smtpDialogue) readCommand(s *Session, data []byte) (n int, complete boo
 
 func isLetter(c byte) bool { return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' }
 
-// readReply consumes at most one line. If that ends a reply, it calls handle with the reply's code. The greeting is
-// not passed on.
+// readReply consumes at most one line. If the line ends a reply, it calls handle with the reply's code. The greeting is not passed on.
 func (d *smtpDialogue) readReply(s *Session, data []byte, handle func(s *Session, code int)) int {
 	if !d.awaitsReply() {
 		s.Abandon(unsolicited)
@@ -99,7 +97,7 @@ func (d *smtpDialogue) endReply(s *Session, handle func(s *Session, code int)) {
 	d.reply.reset()
 }
 
-// replyPattern matches any reply with a code. Its text may name the server or the time.
+// replyPattern matches any reply with the given code. The text is ignored, because it may contain the name of the server or the time.
 func replyPattern(code int) string { return fmt.Sprintf(`^(%d-(.*\n)+)?%[1]d[ \r].*\n$`, code) }
 
 // exchange returns the oldest command with the code of the current reply.
@@ -107,7 +105,7 @@ func (d *smtpDialogue) exchange() Exchange {
 	return Exchange{Request: d.commands.oldest(), Pattern: replyPattern(d.code)}
 }
 
-// acceptUnknown handles a command that the server has accepted and the framer does not know.
+// acceptUnknown handles a command that the server accepted but the framer does not recognize.
 func (d *smtpDialogue) acceptUnknown(s *Session) {
 	if d.code/100 == replyPositive && s.rules.keeps(d.commands.answered, d.commands.oldest()) {
 		s.extend(keyOperator, d.exchange())

@@ -2,9 +2,9 @@ package session
 
 const refusedTLS JoinObstacle = "its server has refused STARTTLS"
 
-// acceptStartTLS handles a STARTTLS that has succeeded. With tls.starttls, it enters the journal. Its replay makes the re-encryptor
-// of a joining server shake hands before the password follows. It counts as a step of the login, because the server forgets
-// the EHLO that came before it.
+// acceptStartTLS handles a successful STARTTLS. With tls.starttls, the command is added to the journal, so that a replay makes the joining
+// server's re-encryptor complete the TLS handshake before the password is sent. It is treated as part of the login, because the server
+// forgets any earlier EHLO.
 func (s *Session) acceptStartTLS(e Exchange) {
 	if !s.rules.startsTLS {
 		s.Abandon(encrypted)
@@ -13,8 +13,8 @@ func (s *Session) acceptStartTLS(e Exchange) {
 	s.extend(keyLogin, e)
 }
 
-// refuseStartTLS handles a STARTTLS that has failed. A re-encryptor demands that its server has refused as many attempts as the
-// client has seen refused, and no replay can bring that about.
+// refuseStartTLS handles a failed STARTTLS by ruling out joins. A re-encryptor requires its server to have refused as many attempts as the
+// client saw refused, and a replay cannot reproduce that.
 func (s *Session) refuseStartTLS() {
 	if s.rules.startsTLS {
 		s.forbid(refusedTLS)

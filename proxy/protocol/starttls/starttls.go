@@ -1,9 +1,9 @@
-// Package starttls finds the point at which a connection of SMTP (RFC 3207) or IMAP (RFC 9051, 6.2.1) switches to TLS. It
-// does no I/O.
+// Package starttls finds the point at which an SMTP (RFC 3207) or IMAP (RFC 9051, 6.2.1) connection switches to TLS. It does no I/O.
 //
-// The worker reads a conversation several times: next to the client, and next to each server. All of these readers must take
-// the same line for the request, even if the servers reply differently, or at different times. So only the client's bytes
-// decide what is a request, and the replies are merely counted. That is why the framers of package session cannot do this job.
+// The worker parses each conversation several times: once on the client side, and once for each server. All of these parsers must agree on
+// which line is the STARTTLS request, even if the servers reply differently or at different times. Only the client's bytes therefore
+// determine what is a request, and replies are merely counted. The framers of package session interpret replies, so they cannot be used
+// here.
 package starttls
 
 import (
@@ -17,35 +17,35 @@ import (
 	"sttcp/proxy/support/ascii"
 )
 
-// Phase says how far a connection has come on its way to TLS.
+// Phase is a connection's progress towards TLS.
 type Phase uint8
 
 // The phases. A refusal leads from Asked back to Commands.
 const (
 	Commands Phase = iota // the client may ask for TLS
-	InMail                // the client sends the lines of a mail
+	InMail                // the client is sending the lines of a mail
 	Asked                 // the client must wait for the answer to STARTTLS
 	Accepted              // the next bytes of both directions belong to TLS
-	Opaque                // the client's commands can no longer be told from its data, so no STARTTLS counts
+	Opaque                // commands are indistinguishable from data, so STARTTLS is ignored
 )
 
 // longestLine is the number of bytes of a line that a Recogniser keeps. No server splits a shorter line into two commands.
 const longestLine = 512
 
-// introductions are the commands that a client needs before STARTTLS. They give access to nothing.
+// introductions are the commands that a client needs before STARTTLS. They grant access to nothing.
 var introductions = map[configs.Protocol][]string{
 	configs.ProtocolSMTP: {"EHLO", "HELO", "NOOP", "RSET", "QUIT", "STARTTLS"},
 	configs.ProtocolIMAP: {"CAPABILITY", "ID", "NOOP", "LOGOUT", "STARTTLS"},
 }
 
-// plainBeginnings match the lines in which all servers find the same verb. Servers disagree whether a no-break space ends a word,
-// and whether an IMAP tag may be empty or quoted. So a server could find a login where the gateway has found NOOP.
+// plainBeginnings match the lines in which all servers find the same verb. Servers disagree on whether a no-break space ends a word, and
+// whether an IMAP tag may be empty or quoted. On other lines, a server could see a login where the gateway sees NOOP.
 var plainBeginnings = map[configs.Protocol]*regexp.Regexp{
 	configs.ProtocolSMTP: regexp.MustCompile(`^ *([[:graph:]]+ |[[:graph:]]*$)`),
 	configs.ProtocolIMAP: regexp.MustCompile(`^[^[:^graph:](){%*"\\]+ +[[:alpha:]]+( |$)`),
 }
 
-// Recogniser follows the unencrypted beginning of one connection. It does not matter how the bytes are split among the calls.
+// Recogniser parses the unencrypted beginning of one connection. The input may be split across calls at any point.
 type Recogniser struct {
 	protocol       configs.Protocol
 	phase          Phase
@@ -55,7 +55,7 @@ type Recogniser struct {
 	hasBegunWork   bool
 }
 
-// New returns a Recogniser for a new connection of SMTP or IMAP.
+// New returns a Recogniser for a new SMTP or IMAP connection.
 func New(protocol configs.Protocol) *Recogniser {
 	r := &Recogniser{protocol: protocol}
 	if protocol == configs.ProtocolSMTP {
@@ -67,13 +67,14 @@ func New(protocol configs.Protocol) *Recogniser {
 // Phase returns the phase after the bytes that were consumed so far.
 func (r *Recogniser) Phase() Phase { return r.phase }
 
-// Attempts returns how often the client has asked for TLS.
+// Attempts returns how many times the client has asked for TLS.
 func (r *Recogniser) Attempts() int { return r.attempts }
 
 // HasBegunWork reports whether the client has sent more than it needs to start TLS, such as a login or a sender's address.
 func (r *Recogniser) HasBegunWork() bool { return r.hasBegunWork || r.phase == Opaque }
 
-// ReadRequests consumes bytes of the client, and returns their number. It stops after STARTTLS, until the server has refused it.
+// ReadRequests consumes bytes from the client and returns how many it consumed. After STARTTLS, it consumes nothing unless the server
+// refuses the command.
 func (r *Recogniser) ReadRequests(data []byte) (n int) {
 	for part := range bytes.Lines(data) {
 		switch r.phase {
@@ -92,7 +93,7 @@ func (r *Recogniser) ReadRequests(data []byte) (n int) {
 	return n
 }
 
-// ReadReplies consumes bytes of the server, and returns their number. It stops after the reply that accepts STARTTLS.
+// ReadReplies consumes bytes from the server and returns how many it consumed. It stops after the reply that accepts STARTTLS.
 func (r *Recogniser) ReadReplies(data []byte) (n int) {
 	for part := range bytes.Lines(data) {
 		switch r.phase {
@@ -121,7 +122,7 @@ func collect(unfinished *[]byte, part []byte) (line []byte) {
 	return line
 }
 
-// readRequest returns the phase after a line of the client.
+// readRequest returns the phase after a line from the client.
 func (r *Recogniser) readRequest(line []byte) Phase {
 	if r.phase == InMail {
 		if string(line) != ".\r\n" {
@@ -151,7 +152,7 @@ func (r *Recogniser) readRequest(line []byte) Phase {
 		return Opaque
 	case isIMAP && !isIntroduction && verb != "LOGIN": // its replies may have literals, and STARTTLS must precede the login
 		return Opaque
-	case verb == "BDAT": // only the server knows whether it takes the next bytes for a mail
+	case verb == "BDAT": // only the server knows whether it will treat the next bytes as mail data
 		return Opaque
 	case verb == "DATA":
 		return InMail
@@ -162,7 +163,7 @@ func (r *Recogniser) readRequest(line []byte) Phase {
 	return Commands
 }
 
-// readReply returns the phase after a line of the server.
+// readReply returns the phase after a line from the server.
 func (r *Recogniser) readReply(line []byte) Phase {
 	first, second := firstWords(string(line))
 	endsReply, isConsent := len(first) == len("220"), first == "220" // in other lines, a hyphen follows the code

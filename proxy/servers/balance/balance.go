@@ -1,6 +1,6 @@
-// Package balance implements load balancing in Go: it ranks the servers for a new leg (a connection from the gateway to one
-// server). The data plane usually makes this choice itself, in proxy/dataplane/bpf/tc/balance.h. This package makes it for SSH, and for
-// servers that join an open connection.
+// Package balance implements load balancing in Go: it ranks the servers for a new leg (a connection from the gateway to one server). The
+// data plane usually makes this choice, in proxy/dataplane/bpf/tc/balance.h. This package makes it for SSH, and for servers that join an
+// open connection.
 //
 // Both implementations use exactly the same arithmetic, so a client gets the same server from either. TestRankAgrees in
 // proxy/dataplane/datapath checks that. The only difference is that the data plane also counts half-open legs.
@@ -25,8 +25,8 @@ type LegRole uint8
 
 // The values of LegRole.
 const (
-	Primary LegRole = iota // it waits for room at a regular server, as in HAProxy
-	Second                 // it passes over servers that are full
+	Primary LegRole = iota // waits for room on a regular server, as in HAProxy
+	Second                 // skips servers that are full
 )
 
 // Request describes the leg that needs a server.
@@ -34,9 +34,9 @@ type Request struct {
 	Method configs.Balance
 	Client netip.Addr
 	Role   LegRole
-	// Primary is the index of the service's primary or, for a second leg, of the connection's. Ties go to the servers after it.
+	// Primary is the index of the service's primary or, for a second leg, of the connection's primary. Ties go to the servers after it.
 	Primary int
-	// AllBackups means that backup servers share the legs by Method. Otherwise they count in the order of their indexes.
+	// AllBackups means that backup servers share the legs by Method. Otherwise they are used in index order.
 	AllBackups bool
 }
 
@@ -48,7 +48,7 @@ func (r Request) IsSameTier(a, b Candidate) bool {
 	return a.Backup == b.Backup
 }
 
-// Candidate is a server with its present state and load.
+// Candidate is a server with its current state and load.
 type Candidate struct {
 	catalog.Server
 	Index int // among the servers of the service
@@ -56,7 +56,7 @@ type Candidate struct {
 	Legs  int // number of its legs
 }
 
-// IsFull reports whether the server has as many legs as it may.
+// IsFull reports whether the server has reached its connection limit.
 func (c Candidate) IsFull() bool { return c.MaxConn > 0 && c.Legs >= c.MaxConn }
 
 // Rank returns the eligible servers for a leg, best first. If the best server is full, the leg must wait. Servers that are
@@ -97,10 +97,10 @@ func Pick(r Request, candidates []Candidate, roundRobin *RoundRobin) []Candidate
 	return append([]Candidate{first}, others...)
 }
 
-// Unlimited is the room where there is no limit.
+// Unlimited is the amount of room reported when there is no limit.
 const Unlimited = math.MaxInt32
 
-// RoomBelow returns by how much a count may grow. The limit 0 is none.
+// RoomBelow returns how far count is below limit. A limit of 0 means unlimited.
 func RoomBelow(limit, count int) int {
 	if limit == 0 {
 		return Unlimited
@@ -128,7 +128,7 @@ func Room(r Request, candidates []Candidate, legs int) int {
 	return max(1, places/max(1, legs))
 }
 
-// usable returns the candidates in a state that may get the leg.
+// usable returns the candidates that are in the given state and may receive the leg.
 func (r Request) usable(candidates []Candidate, state conn.ServerState) (usable []Candidate) {
 	for _, c := range candidates {
 		isPassedOver := c.Weight == 0 || r.Role == Second && c.IsFull()
@@ -139,7 +139,7 @@ func (r Request) usable(candidates []Candidate, state conn.ServerState) (usable 
 	return usable
 }
 
-// A rank consists of these parts, from the highest bits to the lowest ones.
+// A rank consists of these parts, from the highest bits to the lowest.
 const (
 	rankIsBackup = 1 << 62
 	rankIsFull   = 1 << 61
@@ -228,7 +228,7 @@ func (r *RoundRobin) wait(role LegRole, c Candidate) uint32 {
 	return wait
 }
 
-// Advance records that a server from Rank has got a leg.
+// Advance records that a server from Rank was assigned a leg.
 func (r *RoundRobin) Advance(role LegRole, c Candidate) {
 	r[role].present += r.wait(role, c)
 	r[role].next[c.Index] = r[role].present + stride/uint32(c.Weight)

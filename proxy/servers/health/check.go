@@ -16,8 +16,8 @@ import (
 	"sttcp/takeover/halfopen"
 )
 
-// Port checks once whether a TCP port accepts connections. The server's program does not see the connection. It returns
-// nil if the port accepts within timeout, and otherwise the reason.
+// Port checks once whether a TCP port accepts connections. The server's program does not see the connection. It returns nil if the port
+// accepts within timeout, and the cause of the failure otherwise.
 func Port(ctx context.Context, path Path, timeout time.Duration) error {
 	_, err := check(ctx, Config{Timeout: timeout, Dialer: path.Dialer()}, path.To)
 	return err
@@ -30,8 +30,8 @@ func Handshake(ctx context.Context, path Path, header configs.ProxyProtocol, con
 	return err
 }
 
-// Service runs a service's health check once. path leads to a server's own port, and encryption is the configuration for
-// a check by TLS, or nil.
+// Service runs a service's health check once. path leads to a server's own port, and encryption is the configuration for a check over TLS,
+// or nil.
 func Service(ctx context.Context, s *configs.Service, path Path, encryption *tls.Config, timeout time.Duration) error {
 	cfg := configOf(s, encryption)
 	cfg.Timeout = timeout
@@ -56,14 +56,14 @@ func configOf(s *configs.Service, encryption *tls.Config) Config {
 	return cfg
 }
 
-// checkedAddr returns where a service's health check reaches a server.
+// checkedAddr returns the address that a service's health check uses for a server.
 func checkedAddr(s *configs.Service, server netip.AddrPort) netip.AddrPort {
 	return netip.AddrPortFrom(server.Addr(), cmp.Or(s.Health.Port, server.Port()))
 }
 
 var errNoAddress = errors.New("its host name has no usable address")
 
-// check runs one check. It returns the text that the groups of Expect have matched.
+// check runs one check. It returns the text captured by the groups of Expect.
 func check(ctx context.Context, cfg Config, addr netip.AddrPort) (captured string, err error) {
 	if !addr.IsValid() {
 		return "", errNoAddress
@@ -98,10 +98,10 @@ func check(ctx context.Context, cfg Config, addr netip.AddrPort) (captured strin
 	return sendAndExpect(stream, cfg)
 }
 
-// errHandshake is wrapped by the error of a TLS handshake.
+// errHandshake is wrapped by all TLS handshake errors.
 var errHandshake = errors.New("TLS handshake")
 
-// handshakeError is an error of package tls, which can repeat all names in the server's certificate.
+// handshakeError truncates and escapes an error from package tls, which can quote every name in the server's certificate.
 type handshakeError struct{ cause error }
 
 func (e handshakeError) Error() string { return protocol.Printable(fmt.Sprintf("%.300s", e.cause)) }

@@ -1,16 +1,15 @@
-// Package health finds out whether servers work. A service's Monitor runs the checks, keeps a connection open to each
-// stateful server, and notices servers that hang. PortChecks answers the data plane when a server has closed a connection.
+// Package health implements server health checks. A service's Monitor runs the checks, keeps a connection open to each stateful server, and
+// detects servers that hang. PortChecks tells the data plane whether a server that closed a connection is still listening.
 //
-// A check is a TCP handshake. If configured, it also verifies the server by a TLS handshake, sends a request, and
-// expects a response.
+// A check is a TCP handshake. If configured, it also verifies the server with a TLS handshake, sends a request, and expects a response.
 //
-// Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall
-// failed ones. CheckNow requests an additional check at once. It does not count towards Rise and Fall, because
-// these stand for a duration. If nothing is known about a server, its first check decides.
+// Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall failed ones. CheckNow
+// requests an additional check at once. It does not count towards Rise and Fall, because those counts are meant to represent a period of
+// time. If nothing is known about a server, its first check decides.
 //
-// A check can also fail because this daemon got no CPU time, or because the host lacks resources. Such a result is
-// not reported, and the check is repeated. But if the kernel confirms that the repeated check's SYN is unanswered, that check
-// counts however late the daemon is. Otherwise a starved standby would seem to reach a server that the active gateway has lost.
+// A check can also fail because this daemon was starved of CPU time, or because the host is out of resources. Such a result is not
+// reported, and the check is retried. However, if the kernel confirms that the retry's SYN went unanswered, the failure counts no matter
+// how late the daemon is. Otherwise a starved standby would appear to reach a server that the active gateway has lost.
 package health
 
 import (
@@ -34,26 +33,26 @@ import (
 
 // Config describes how servers are checked.
 type Config struct {
-	Interval, Timeout   time.Duration         // time between the beginnings of two checks; time limit for a whole check
+	Interval, Timeout   time.Duration         // time between the starts of two checks; time limit for a whole check
 	ConnectTimeout      time.Duration         // the part of Timeout that the TCP handshake may take; 0: all of it
 	RequestInterval     time.Duration         // see configs.Health
-	ContinuesHandshakes bool                  // TCP handshakes go on while a request waits, as they do with RequestInterval
+	ContinuesHandshakes bool                  // keep running TCP checks while a request is pending, as with RequestInterval
 	Rise, Fall          int                   // number of consecutive successful or failed checks after which a server is up or down
 	Send                string                // text to send after connecting; "": nothing
 	Expect              *regexp.Regexp        // must match within the first 16 KiB of the response; nil: any response will do
-	HTTP                *configs.HTTPCheck    // replaces Send, and Expect sees the body; nil: the check is no HTTP request
+	HTTP                *configs.HTTPCheck    // replaces Send, and Expect applies to the body; nil for non-HTTP checks
 	IsPaused            func() bool           // no check runs while it returns true; may be nil
-	Header              configs.ProxyProtocol // version of the PROXY header, which precedes all else
+	Header              configs.ProxyProtocol // version of the PROXY header, which is sent first
 	TLS                 *tls.Config           // nil: plaintext
 	Dialer              net.Dialer            // opens the connections; its Control can set the source address
 
-	onConnect func(*net.TCPConn) // gets the connection after the TCP handshake; may be nil
+	onConnect func(*net.TCPConn) // called after the TCP handshake; may be nil
 }
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
 func (c Config) ConnectsOnly() bool { return c.Send == "" && !c.needsResponse() && c.TLS == nil }
 
-// limitOf returns the time limit of the step at which a check has failed.
+// limitOf returns the time limit of the step at which a check failed.
 func (c Config) limitOf(err error) time.Duration {
 	if isOfConnect(err) {
 		return cmp.Or(c.ConnectTimeout, c.Timeout)
@@ -61,7 +60,7 @@ func (c Config) limitOf(err error) time.Duration {
 	return c.Timeout
 }
 
-// isOfConnect reports whether a check has failed at the TCP handshake.
+// isOfConnect reports whether a check failed during the TCP handshake.
 func isOfConnect(err error) bool {
 	failed, ok := errors.AsType[*net.OpError](err)
 	return ok && failed.Op == "dial"
@@ -74,9 +73,9 @@ type Result struct {
 	Server    int
 	Began     time.Time
 	Err       error  // nil if the check was successful
-	Captured  string // text that the groups of Config.Expect have matched
-	Answered  bool   // the check was successful, and the server's program has answered
-	IsRegular bool   // false: CheckNow has requested the check
+	Captured  string // text captured by the groups of Config.Expect
+	Answered  bool   // the check was successful, and the server's program answered
+	IsRegular bool   // false if CheckNow requested the check
 }
 
 // Checker checks the servers of one service.
@@ -91,18 +90,18 @@ type Checker struct {
 	running sync.WaitGroup
 }
 
-// target is a server of a Checker.
+// target is the Checker's state for one server.
 type target struct {
 	addr      atomic.Pointer[netip.AddrPort]
 	options   atomic.Pointer[conn.TCPOptions] // see Monitor.TCPOptions
 	requested chan struct{}                   // signals that CheckNow was called
-	answers   atomic.Int64                    // consecutive regular requests that have passed at addr, without a failed check between them
+	answers   atomic.Int64                    // consecutive regular requests that passed at addr, with no failed check in between
 	askedAt   time.Time                       // beginning of the last request; owned by the server's goroutine
 	mss       mssCheck                        // owned by the server's goroutine
-	Schedule                                  // owned by the server's goroutine while that runs
+	Schedule                                  // owned by the server's goroutine while it runs
 }
 
-// check runs one check of the server, and learns its TCP options.
+// check runs one check of the server and records its TCP options.
 func (t *target) check(ctx context.Context, cfg Config) (captured string, err error) {
 	var shown handshake
 	cfg.onConnect = shown.read
@@ -115,8 +114,8 @@ func (t *target) check(ctx context.Context, cfg Config) (captured string, err er
 	return captured, err
 }
 
-// New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is
-// called with each result, by one goroutine for each server. It must not call Close.
+// New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is called with each result, from
+// one goroutine per server. It must not call Close.
 func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 	c := &Checker{cfg: cfg, report: report}
 	c.check = func(ctx context.Context, server int) (string, error) {
@@ -165,7 +164,7 @@ func (c *Checker) CheckNow(server int) {
 
 const (
 	maxExcused = 3                     // maximum number of consecutive failures that are ignored because this daemon was too slow
-	slack      = 50 * time.Millisecond // a failed check that took longer than its limit by more than this was too slow
+	slack      = 50 * time.Millisecond // a check that overruns its limit by more than this suggests a starved daemon
 	spacing    = 25 * time.Millisecond // minimum interval between two checks
 )
 
@@ -174,7 +173,7 @@ func (c *Checker) run(server int) {
 	hasFailedBefore := false
 	var earliest time.Time // for the next check
 	t := c.targets[server]
-	if latest := time.Now().Add(c.cfg.Interval); t.Due.After(latest) { // the former daemon had a longer interval
+	if latest := time.Now().Add(c.cfg.Interval); t.Due.After(latest) { // the previous daemon had a longer interval
 		t.Due.Time = latest
 	}
 	if t.Waited >= c.cfg.Timeout {
@@ -196,7 +195,7 @@ func (c *Checker) run(server int) {
 		}
 		time.Sleep(time.Until(earliest))
 		if !regular && len(t.requested) > 0 {
-			<-t.requested // this check also serves a request that has come meanwhile
+			<-t.requested // this check also covers any request that arrived in the meantime
 		}
 		r := c.checkOnce(server, regular)
 		earliest = r.Began.Add(spacing)
@@ -205,7 +204,7 @@ func (c *Checker) run(server int) {
 			return
 		}
 		t.Waited = 0
-		// The first silence is no evidence, because a virtual machine that was paused may have lost the answer.
+		// The first timeout proves nothing, because a paused virtual machine may have dropped the reply.
 		isSilenceProven := hasFailedBefore && isSYNUnanswered(r.Err)
 		isLate := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack
 		mayBeStarved := isLate && !isSilenceProven && excused < maxExcused
@@ -225,7 +224,7 @@ func (c *Checker) run(server int) {
 	}
 }
 
-// isOwnFault reports whether a check failed because this host lacks resources or a permission.
+// isOwnFault reports whether a check failed because this host ran out of resources or was denied permission.
 func isOwnFault(err error) bool {
 	return slices.ContainsFunc([]unix.Errno{
 		unix.EMFILE, unix.ENFILE, unix.ENOMEM, unix.ENOBUFS, unix.EADDRNOTAVAIL, unix.EADDRINUSE, unix.EPERM, unix.EACCES,

@@ -1,12 +1,12 @@
 package health
 
-// upDownState is whether a server counts as up or down.
+// upDownState is whether a server is considered up or down.
 type upDownState uint8
 
 const (
 	guessedUp   upDownState = iota // nothing is known, so the first check decides
 	up                             // Fall failed checks in a row make it down
-	guessedDown                    // one passed check makes it up, and Fall failed ones down
+	guessedDown                    // one passed check marks it up; Fall failed checks mark it down
 	down                           // Rise passed checks in a row make it up
 )
 
@@ -18,8 +18,8 @@ type riseFallCounter struct {
 	good, bad int // consecutive regular checks that have passed or failed
 }
 
-// add counts a check. It returns true if the server's state (up or down) agrees with the result. A check that
-// CheckNow has requested does not count towards Rise or Fall, but interrupts the other count.
+// add counts a check. It returns true if the server's state (up or down) agrees with the result. A check that CheckNow requested does not
+// count towards Rise or Fall, but resets the opposite count.
 func (c *riseFallCounter) add(cfg Config, ok, regular bool) bool {
 	n := 0
 	if regular {

@@ -13,28 +13,28 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// This file contains what a Monitor concludes from the results of checks.
+// This file turns the results of individual checks into server states and events.
 
 // serverState is what a Monitor knows about one server.
 type serverState struct {
 	hang hangDetector
 
 	mu        sync.Mutex            // guards the following fields
-	health    riseFallCounter       // of the checks that take the legs' path
-	reach     riseFallCounter       // of the checks from the host's own address; only in a cluster
-	diagnosis servers.HealthChanged // the last one that was reported or inherited
+	health    riseFallCounter       // for the checks that use the same path as the legs
+	reach     riseFallCounter       // for the checks from the host's own address; only in a cluster
+	diagnosis servers.HealthChanged // the last diagnosis reported or inherited
 	// confirmed is the beginning of the last check whose result agreed with the server's state, or zero.
 	confirmed       time.Time
-	countsFrom      time.Time // checks that began earlier had another source or destination, and do not count
-	isKnown         bool      // this daemon has checked the server, or continues the checks of a former one
+	countsFrom      time.Time // earlier checks used a different source or destination, and are ignored
+	isKnown         bool      // this daemon has checked the server, or continues the checks of a previous daemon
 	isUpElsewhere   bool      // see SetUpElsewhere
-	isSilent        bool      // the last check on the legs' path got no reply
-	unacceptedSince time.Time // beginning of the first of the consecutive checks whose handshakes have timed out, or zero
+	isSilent        bool      // the last check on the legs' path received no reply
+	unacceptedSince time.Time // start of the current run of handshake timeouts, or zero
 	troubledAt      time.Time // when the server was last down or silent
-	misroutedSince  time.Time // beginning of the first of the consecutive checks that only the legs' source address has lost, or zero
+	misroutedSince  time.Time // start of the current run of checks that fail only from the legs' source address, or zero
 }
 
-// with calls do with the locked state of a server. do must not call the MonitorFuncs's Report.
+// with calls do with the server's state locked. do must not call MonitorFuncs.Report.
 func (m *Monitor) with(server int, do func(*serverState)) {
 	s := &m.states[server]
 	s.mu.Lock()
@@ -78,13 +78,13 @@ func (m *Monitor) Move(now servers.HealthChanged) {
 	m.CheckNow(now.Server)
 }
 
-// SetUpElsewhere records whether a server is up in the decisions of the active gateway, while this one is a standby.
+// SetUpElsewhere records whether a server is up in the decisions of the active gateway, while this gateway is a standby.
 func (m *Monitor) SetUpElsewhere(server int, isUp bool) {
 	m.with(server, func(s *serverState) { s.isUpElsewhere = isUp })
 }
 
-// TakeOver must be called when this gateway may have become active. A server that has failed only this standby's checks may
-// simply accept no source but the virtual IP. So TakeOver checks such a server at once, and a single success marks it up.
+// TakeOver must be called when this gateway may have become active. A server that has failed only this standby's checks may simply reject
+// every source address except the virtual IP. TakeOver therefore checks such a server at once, and a single success marks it up.
 func (m *Monitor) TakeOver() {
 	for server := range m.states {
 		m.with(server, func(s *serverState) {
@@ -97,8 +97,8 @@ func (m *Monitor) TakeOver() {
 	}
 }
 
-// Diagnosis returns a server's health according to this gateway's checks. isSure is false if there is no result yet, or if
-// the server still counts as up but has failed its last check.
+// Diagnosis returns a server's health according to this gateway's checks. isSure is false if there is no result yet, or if the server is
+// still considered up but failed its last check.
 func (m *Monitor) Diagnosis(server int) (diagnosis servers.HealthChanged, isSure bool) {
 	m.with(server, func(s *serverState) {
 		diagnosis = s.diagnosis
@@ -113,8 +113,8 @@ func (m *Monitor) IsDown(server int) (isDown bool) {
 	return isDown
 }
 
-// IsUnreached reports whether a server fails the checks from this host's own address. Only these can be compared between
-// gateways, because a standby does not have the virtual IP. It is false without a cluster.
+// IsUnreached reports whether a server fails the checks from this host's own address. Only those checks can be compared between gateways,
+// because a standby does not have the virtual IP. It is false without a cluster.
 func (m *Monitor) IsUnreached(server int) (isUnreached bool) {
 	m.with(server, func(s *serverState) { isUnreached = s.reach.state.isDown() })
 	return isUnreached
@@ -144,14 +144,14 @@ func (m *Monitor) KnowsAll() bool {
 	return knowsAll
 }
 
-// report turns the result of a check into events.
+// report turns the result of a check into events for the group.
 func (m *Monitor) report(r Result) {
 	if m.service.Config.Stateful {
 		if m.excuseHandshake(r) {
 			return
 		}
 		result := classify(r)
-		if result == servers.Refused && !m.service.Config.Health.Watch { // it may take one connection at a time, and merely be busy
+		if result == servers.Refused && !m.service.Config.Health.Watch { // it may serve one connection at a time and merely be busy
 			result = servers.Silent
 			if m.monitorFuncs.HasOpenLeg(r.Server) {
 				result, r.Err = servers.Accepted, nil
@@ -191,9 +191,9 @@ func (m *Monitor) report(r Result) {
 	m.with(r.Server, func(s *serverState) { s.isKnown = true })
 }
 
-// excuseHandshake reports whether to ignore a stateful server's check whose TCP handshake has timed out. That timeout is
-// short, to detect a dead machine quickly. But a machine that still answers on older connections is alive: its accept queue
-// is full, or only the checks are lost. Like any slow server, it gets lag.limit to recover.
+// excuseHandshake reports whether to ignore a stateful server's check whose TCP handshake timed out. That timeout is short, to detect a
+// dead machine quickly. However, a machine that still answers on older connections is alive: its accept queue is full, or only the checks
+// are lost. Like any slow server, it is given lag.limit to recover.
 func (m *Monitor) excuseHandshake(r Result) bool {
 	var since time.Time
 	m.with(r.Server, func(s *serverState) {
@@ -213,18 +213,18 @@ func (m *Monitor) excuseHandshake(r Result) bool {
 	return lastSeenAt.After(after) || m.monitorFuncs.HasSeenPacket(r.Server, after)
 }
 
-// isUnaccepted reports whether a check's TCP handshake has got no reply.
+// isUnaccepted reports whether a check's TCP handshake received no reply.
 func isUnaccepted(r Result) bool { return isOfConnect(r.Err) && classify(r) == servers.Silent }
 
 // neighborRetry is how long Linux waits before it repeats a lost ARP request or neighbor solicitation (retrans_time_ms in arp(7)).
 // A server can stay unreachable for that long after the network has returned.
 const neighborRetry = time.Second
 
-// mayBeOwnNetwork reports whether the gateway's own network may have failed a check. A server's silence counts only if another
+// mayBeOwnNetwork reports whether the gateway's own network may have caused a check to fail. A server's silence counts only if another
 // server has been up and answering since neighborRetry before the check.
 //
-// A gateway that returns from an isolation has the virtual IP for a moment beside its successor, and each server replies to only
-// one of them. So a server that answers the host's own address gets lag.limit to answer the virtual IP again.
+// When a gateway recovers from isolation, it briefly holds the virtual IP at the same time as its successor, and each server replies to
+// only one of them. A server that answers the host's own address is therefore given lag.limit to answer the virtual IP again.
 func (m *Monitor) mayBeOwnNetwork(r Result) bool {
 	var networkWorks, mayReplyElsewhere bool
 	since := r.Began.Add(-neighborRetry)
@@ -260,7 +260,7 @@ func (m *Monitor) countReach(r Result) {
 // diagnose returns a server's health after a check that agrees with its state.
 func (m *Monitor) diagnose(r Result) servers.HealthChanged {
 	diagnosis := servers.HealthChanged{Service: m.service.Index, Server: r.Server}
-	// Between two requests, a check is only a handshake if the program has answered the last request.
+	// Between requests, checks are reduced to handshakes only if the program answered the last request.
 	hasAnswered := r.Answered || m.checker.cfg.RequestInterval > 0
 	switch {
 	case r.Err != nil:
@@ -278,7 +278,7 @@ func (m *Monitor) diagnose(r Result) servers.HealthChanged {
 	return diagnosis
 }
 
-// failureOf returns the code for a check that has failed.
+// failureOf returns the code for a failed check.
 func failureOf(r Result) servers.FailureCode {
 	switch {
 	case errors.Is(r.Err, errWrongResponse):
@@ -293,8 +293,8 @@ func failureOf(r Result) servers.FailureCode {
 	return servers.CheckFailed
 }
 
-// saysNo reports whether a check has failed because the server actively declines clients: by a wrong response, or by a closed
-// health.port. A closed service port does not count: trying such a server does no harm, because it refuses clients too.
+// saysNo reports whether a check failed because the server actively declines clients, either with a wrong response or by closing
+// health.port. A closed service port does not qualify: trying such a server is harmless, because it refuses clients too.
 func (m *Monitor) saysNo(err error) bool {
 	if m.service.Config.Health.IsAdvisory {
 		return false

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unansweredSYNError is the timeout of a handshake for which the kernel confirms that the server has not answered in time. Any other
-// timeout can also mean that this daemon got no processor, and has not seen the answer.
+// unansweredSYNError is the timeout of a handshake for which the kernel confirms that the server did not answer in time. Any other timeout
+// can also mean that this daemon was starved of CPU time and missed the answer.
 type unansweredSYNError struct{ error }
 
 func (e unansweredSYNError) Unwrap() error { return e.error }
@@ -22,10 +22,10 @@ func isSYNUnanswered(err error) bool {
 	return isUnanswered
 }
 
-// dial connects within d.Timeout. It returns an unansweredSYNError if the socket still awaits the SYN-ACK, and the SYN is at least
-// half as old as that timeout. A younger SYN means that the daemon has stalled before sending it.
+// dial connects within d.Timeout. It returns an unansweredSYNError if the socket is still waiting for the SYN-ACK and the SYN was sent at
+// least half the timeout ago. A more recent SYN means that the daemon stalled before sending it.
 func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, error) {
-	socket := socketCopy{fd: -1} // package net closes its descriptor at a timeout
+	socket := socketCopy{fd: -1} // package net closes its descriptor on a timeout
 	defer socket.close()
 	prepare := d.Control
 	d.Control = func(network, address string, raw syscall.RawConn) error {
@@ -43,13 +43,13 @@ func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, err
 	return conn, err
 }
 
-// socketCopy is a second descriptor of a socket.
+// socketCopy is a duplicate of a socket's descriptor.
 type socketCopy struct {
 	fd       int // -1: none
 	openedAt time.Time
 }
 
-// open copies a descriptor. If the process has no descriptor left, the socket's state stays unknown.
+// open duplicates a descriptor. If the process has no descriptor left, the socket's state stays unknown.
 func (s *socketCopy) open(original uintptr) {
 	s.close()
 	if fd, err := unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0); err == nil {
@@ -64,7 +64,7 @@ func (s *socketCopy) close() {
 	}
 }
 
-// awaitsSYNACK reports whether the socket is known to be in the state SYN-SENT.
+// awaitsSYNACK reports whether the socket is known to be in the SYN-SENT state.
 func (s *socketCopy) awaitsSYNACK() bool {
 	info, err := unix.GetsockoptTCPInfo(s.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 	return err == nil && info.State == unix.BPF_TCP_SYN_SENT

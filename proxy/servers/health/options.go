@@ -18,26 +18,26 @@ const (
 	infoSACK       = 2
 )
 
-// timestampsSize is the room that timestamps take in each segment. The kernel has subtracted it from the MSS that it reports.
+// timestampsSize is the space that timestamps occupy in each segment. The kernel subtracts it from the MSS that it reports.
 const timestampsSize = 12
 
-// TCPOptions returns the TCP options from a server's last successful handshake, even if the server is down now. The result is
-// a lower bound: it lacks the options that this host has disabled, and the route limits the MSS.
+// TCPOptions returns the TCP options from a server's last successful handshake, even if the server is down now. The result is a lower
+// bound: it omits the options that this host has disabled, and the route limits the MSS.
 func (m *Monitor) TCPOptions(server int) conn.TCPOptions {
 	return *m.checker.targets[server].options.Load()
 }
 
-// The limits of the handshakes that verify a small MSS. They are low, because a check's result waits for such a handshake, and a
-// server's firewall may drop them all.
+// Limits for the handshakes that verify a small MSS. They are low, because a check's result waits for such a handshake, and a server's
+// firewall may drop them all.
 const (
 	secondHandshakeTimeout = 250 * time.Millisecond
 	maxSecondHandshakes    = 3
 )
 
-// handshake is what the TCP handshake of a check has shown. The zero value means that it has shown nothing.
+// handshake holds what a check's TCP handshake revealed about the server. The zero value means that nothing was learned.
 type handshake struct {
 	options     conn.TCPOptions
-	hasSmallMSS bool // the server has announced a smaller MSS than this host has
+	hasSmallMSS bool // the server announced a smaller MSS than this host did
 }
 
 func (h *handshake) read(socket *net.TCPConn) {
@@ -59,9 +59,9 @@ func (h *handshake) read(socket *net.TCPConn) {
 
 // mssCheck finds the MSS of a server's link.
 //
-// A check comes from the address that all clients share. After one client's "packet too big", a server remembers a narrow path to
-// that address, and announces a smaller MSS (RFC 1191), although it can still receive large segments. So a small MSS is verified by
-// a second handshake from the host's own address. If the server does not reply to that address, the small MSS counts.
+// A check comes from the address that all clients share. After one client's "packet too big", a server remembers a narrow path to that
+// address, and announces a smaller MSS (RFC 1191), although it can still receive large segments. A small MSS is therefore verified by a
+// second handshake from the host's own address. If the server does not reply to that address, the small MSS is used.
 type mssCheck struct {
 	addr      netip.AddrPort
 	announced uint16 // in the last handshake of a check
@@ -69,7 +69,7 @@ type mssCheck struct {
 	attempts  int
 }
 
-// linkMSS returns the MSS of the link of the server whose check has shown first.
+// linkMSS returns the MSS of the server's link, given the handshake of a regular check.
 func (m *mssCheck) linkMSS(ctx context.Context, addr netip.AddrPort, first handshake) uint16 {
 	if m.addr != addr || m.announced != first.options.MSS {
 		*m = mssCheck{addr: addr, announced: first.options.MSS}

@@ -18,9 +18,9 @@ const (
 	closeTimeout = 200 * time.Millisecond
 )
 
-// PortChecks finds out whether a server that has closed a connection still listens, which tells a normal close from a crash.
-// Concurrent requests for the same port share a check. A request never uses a check that began earlier, because that check
-// may predate the crash. The zero value is ready for use.
+// PortChecks determines whether a server that closed a connection is still listening, which distinguishes a normal close from a crash.
+// Concurrent requests for the same port share a check. A request never uses a check that began earlier, because that check may predate the
+// crash. The zero value is ready for use.
 type PortChecks struct {
 	mu      sync.Mutex                      // guards waiting
 	waiting map[Path][]func(conn.PortState) // has a key for each check that is running
@@ -44,8 +44,8 @@ func (p *PortChecks) Request(path Path, answer func(conn.PortState)) {
 	}
 }
 
-// Close gives the running checks a moment to answer. After it has returned, no callback is called any more. The caller must
-// not call Request at the same time or later.
+// Close gives the running checks a moment to answer. No callback is called after it returns. The caller must not call Request during or
+// after Close.
 func (p *PortChecks) Close() {
 	done := make(chan struct{})
 	go func() {
@@ -61,7 +61,7 @@ func (p *PortChecks) Close() {
 	p.closed = true
 }
 
-// serve checks a port until no request waits.
+// serve checks a port until no requests are pending.
 func (p *PortChecks) serve(path Path) {
 	for answers := p.take(path); len(answers) > 0; answers = p.take(path) {
 		p.answer(answers, portTwice(path))
@@ -102,7 +102,7 @@ func portTwice(path Path) conn.PortState {
 
 func portOnce(path Path) conn.PortState {
 	err := Port(context.Background(), path, portTimeout)
-	if errors.Is(err, unix.EADDRNOTAVAIL) { // the data plane also serves while the host lacks the source address
+	if errors.Is(err, unix.EADDRNOTAVAIL) { // the data plane keeps forwarding even if the host does not have the source address
 		err = Port(context.Background(), Path{To: path.To}, portTimeout)
 	}
 	return stateAfter(err)

@@ -17,10 +17,10 @@ import (
 // maxResponse is the maximum number of bytes of a response that a check reads.
 const maxResponse = 16 << 10
 
-// errWrongResponse is wrapped by the error of a check that the server's program has answered, but not as expected.
+// errWrongResponse is wrapped by the error of a check that the server's program answered, but not as expected.
 var errWrongResponse = errors.New("wrong response")
 
-// sendAndExpect sends the configured request, and reads the response. It returns the text that the groups of Expect have matched.
+// sendAndExpect sends the configured request and reads the response. It returns the text captured by the groups of Expect.
 func sendAndExpect(conn io.ReadWriter, cfg Config) (captured string, err error) {
 	request, read := cfg.Send, readExpected
 	if cfg.HTTP != nil {
@@ -38,7 +38,7 @@ func sendAndExpect(conn io.ReadWriter, cfg Config) (captured string, err error) 
 	return captured, err
 }
 
-// readExpected reads until the response matches cfg.Expect. It reads nothing without one.
+// readExpected reads until the response matches cfg.Expect. It reads nothing if Expect is nil.
 func readExpected(response io.Reader, cfg Config) (captured string, err error) {
 	if cfg.Expect == nil {
 		return "", nil
@@ -57,7 +57,7 @@ func readExpected(response io.Reader, cfg Config) (captured string, err error) {
 	return "", &ResponseError{fmt.Sprintf("expect: no match in the first %d bytes", len(got)), string(got), nil}
 }
 
-// match matches bytes as characters of ISO 8859-1. Package regexp reads UTF-8, in which \x80 would be two bytes.
+// match matches bytes as ISO 8859-1 characters. Package regexp reads UTF-8, in which \x80 would be two bytes.
 func match(expect *regexp.Regexp, response []byte) (captured string, matches bool) {
 	text := make([]byte, 0, len(response))
 	for _, b := range response {
@@ -95,7 +95,7 @@ func readResponse(from io.Reader, cfg Config) (captured string, err error) {
 	}
 }
 
-// ResponseError says what is wrong with a response. Its text has no byte of the response, because that may repeat the check's password.
+// ResponseError describes what is wrong with a response. Its text never quotes the response, which might echo the check's password.
 type ResponseError struct {
 	problem string
 	Quoted  string // the response, or an error that quotes it; only `sttcp doctor` shows it
@@ -105,7 +105,8 @@ type ResponseError struct {
 func (e *ResponseError) Error() string { return e.problem }
 func (e *ResponseError) Unwrap() error { return e.cause }
 
-// describe returns the text of an error of the connection. Other errors come from package http, which quotes what it cannot read.
+// describe returns the text of a connection error. Any other error comes from package http, which quotes the input that it cannot parse, so
+// its text is withheld.
 func describe(err error) string {
 	if failed, isOfConnection := errors.AsType[*net.OpError](err); isOfConnection {
 		return failed.Error()

@@ -29,36 +29,36 @@ import (
 //	C       |-----------x
 //	D             |-----------x
 //
-// An open connection alone is no sign of life, because a child process can keep it open after the program's death, as during a
-// snapshot of Redis. A new connection would then lead to the next process. So the watch opens a connection only after the program
-// has closed one of the two connections and kept the other: at its idle timeout (A, C), or in response to the watch's FIN (B).
+// An open connection alone is not a sign of life, because a child process can keep it open after the program dies, for example during a
+// Redis snapshot. A new connection would then lead to the next process. The watch therefore opens a connection only after the program has
+// closed one of the two connections and kept the other, either at its idle timeout (A, C) or in response to the watch's FIN (B).
 
 const (
 	keepAliveEvery = time.Second
-	// overlap is how long an older connection must outlive the handshake of a new one, which then belongs to the same process.
+	// overlap is how long an older connection must outlive the handshake of a new connection to prove that both belong to the same process.
 	// It covers the retransmission of a crashed program's FIN.
 	overlap = 300 * time.Millisecond
-	// finTimeout is how long a program may take to respond to a FIN before it counts as not watched. The resync unit waits for
-	// longer than this before it overwrites a server.
+	// finTimeout is how long a program may take to respond to a FIN before it is considered unwatched. The resync unit waits for longer
+	// than this before it overwrites a server.
 	finTimeout = 600 * time.Millisecond
-	// redialAfter is the pause after a failed attempt to connect. After each chain that has lasted less than shortChain, the
-	// pause doubles, up to maxWatchPause.
+	// redialAfter is the pause after a failed attempt to connect. After each chain that lasted less than shortChain, the pause doubles, up
+	// to maxWatchPause.
 	redialAfter, shortChain, maxWatchPause = 250 * time.Millisecond, 2 * time.Second, time.Minute
 )
 
-// Until the server has closed a connection, the gap between the chain's two connections doubles from firstGap up to lastGap. A
-// server that closes idle connections in periodic sweeps needs a gap longer than its period: Redis sweeps each second, and
-// Node.js every 30 s. But each connection may start a process, or upset an old server by its end. So if the health checks leave
-// the program alone, the only gaps are quietGap and lastGap.
+// Until the server has closed a connection, the gap between the chain's two connections doubles from firstGap up to lastGap. A server that
+// closes idle connections in periodic sweeps needs a gap longer than its period: Redis sweeps every second, and Node.js every 30 s.
+// However, each connection may start a process, and closing it may upset an old server. If the health checks leave the program alone, the
+// only gaps are quietGap and lastGap.
 const firstGap, quietGap, lastGap = 600 * time.Millisecond, 1200 * time.Millisecond, 75 * time.Second
 
 var keepAlives = net.KeepAliveConfig{Enable: true, Idle: keepAliveEvery, Interval: keepAliveEvery, Count: 100}
 
-// sentinelConnChain contains the open connections that are known to lead to one process, the oldest first. The zero value is no chain.
+// sentinelConnChain contains the open connections that are known to lead to one process, oldest first. The zero value is an empty chain.
 type sentinelConnChain struct {
 	since time.Time
 	conns []*net.TCPConn
-	// isUnresponsive means that the program has not responded to a FIN, although it has done so before.
+	// isUnresponsive means that the program did not respond to a FIN, although it responded to earlier ones.
 	isUnresponsive bool
 }
 
@@ -67,8 +67,8 @@ func (c sentinelConnChain) gap() time.Duration {
 	return gapBetween(infoOf(c.conns[0]).Last_data_sent, infoOf(c.conns[len(c.conns)-1]).Last_data_sent)
 }
 
-// gapBetween returns the distance between two of the kernel's ages. These are milliseconds that wrap around after 49.7 days,
-// and the older connection then seems to be the newer one.
+// gapBetween returns the difference between two connection ages reported by the kernel. The ages are in milliseconds and wrap around after
+// 49.7 days, which makes the older connection look like the newer one.
 func gapBetween(older, newer uint32) time.Duration {
 	return milliseconds(min(older-newer, newer-older))
 }
@@ -76,7 +76,7 @@ func gapBetween(older, newer uint32) time.Duration {
 // wasRenewed reports whether the program has closed a connection of the chain. Some programs never read, and so never see a FIN.
 func (c sentinelConnChain) wasRenewed() bool { return c.gap() > firstGap/2 }
 
-// RestartWatch keeps a chain to one stateful server. Its exported methods may be called concurrently.
+// RestartWatch maintains a chain of connections to one stateful server. Its exported methods may be called concurrently.
 type RestartWatch struct {
 	service      *catalog.Service
 	server       int
@@ -88,7 +88,7 @@ type RestartWatch struct {
 	current sentinelConnChain // only run writes it
 }
 
-// newRestartWatch returns the watch of a server that has these health checks.
+// newRestartWatch returns the watch for a server with the given health checks.
 func newRestartWatch(s *catalog.Service, server int, monitorFuncs MonitorFuncs, checks Config) *RestartWatch {
 	const rarely = 10 * time.Second
 	w := &RestartWatch{service: s, server: server, monitorFuncs: monitorFuncs, challenges: make(chan struct{}, 1)}
@@ -99,7 +99,7 @@ func newRestartWatch(s *catalog.Service, server int, monitorFuncs MonitorFuncs, 
 	return w
 }
 
-// run keeps a chain until ctx ends, and reports when a chain begins and breaks.
+// run maintains a chain until ctx ends, and reports when a chain begins and breaks.
 func (w *RestartWatch) run(ctx context.Context) {
 	for pause := time.Duration(0); wait.Sleep(ctx, pause) && w.begin(ctx); {
 		since := w.chain().since
@@ -144,7 +144,7 @@ func (w *RestartWatch) replace(next sentinelConnChain) {
 
 func (w *RestartWatch) label() string { return w.service.ServerAddr(w.server).String() + "/" }
 
-// inheritChain returns the chain that the daemon before a reload has left, if there is one.
+// inheritChain returns the chain left by the previous daemon at a reload, if any.
 func (w *RestartWatch) inheritChain() (c sentinelConnChain) {
 	label, conns := listen.InheritConnections(w.label())
 	since, err := clock.Parse(strings.TrimPrefix(label, w.label()))
@@ -201,7 +201,7 @@ func (w *RestartWatch) dial(ctx context.Context) *net.TCPConn {
 	return nil
 }
 
-// sentinelClose is the end of a connection.
+// sentinelClose reports that one of the watch's connections has ended.
 type sentinelClose struct {
 	conn *net.TCPConn
 	err  error
@@ -211,15 +211,15 @@ type sentinelClose struct {
 type sentinelRenewal struct {
 	*RestartWatch
 	ends      chan sentinelClose
-	lifetime  time.Duration // of the last connection that the server has closed by itself, or 0
-	askedAt   time.Time     // when the newer connection has sent its FIN, or zero
+	lifetime  time.Duration // of the last connection that the server closed unprompted, or 0
+	askedAt   time.Time     // when the FIN was sent on the newer connection, or zero
 	overlap   time.Duration // how long the remaining connection must outlive the candidate's handshake
 	candidate *net.TCPConn  // it joins the chain after the overlap
 	due       <-chan time.Time
 }
 
-// extend keeps the chain whole. It returns when the chain breaks, with the last time at which the process is known to have run,
-// or when ctx ends.
+// extend keeps the chain unbroken. It returns when the chain breaks, with the last time at which the process is known to have run, or when
+// ctx ends.
 func (w *RestartWatch) extend(ctx context.Context) (lastSeenAt time.Time) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -229,7 +229,7 @@ func (w *RestartWatch) extend(ctx context.Context) (lastSeenAt time.Time) {
 		go w.awaitEnd(ctx, conn, r.ends)
 	}
 	r.due = time.After(r.untilRenewal())
-	if conns := w.chain().conns; len(conns) == 2 && wasAskedToClose(conns[1]) { // the daemon before a reload has begun a renewal
+	if conns := w.chain().conns; len(conns) == 2 && wasAskedToClose(conns[1]) { // the previous daemon had begun a renewal
 		r.askedAt = time.Now().Add(-overlap)
 		r.due = time.After(finTimeout)
 	}
@@ -252,7 +252,7 @@ func (w *RestartWatch) extend(ctx context.Context) (lastSeenAt time.Time) {
 	}
 }
 
-// remove takes a connection that has ended out of the chain, and plans its replacement.
+// remove removes a closed connection from the chain and schedules its replacement.
 func (r *sentinelRenewal) remove(ended *net.TCPConn) {
 	c := r.chain()
 	r.overlap = overlap
@@ -266,7 +266,7 @@ func (r *sentinelRenewal) remove(ended *net.TCPConn) {
 	default:
 		r.due = time.After(maxWatchPause) // the server has no room for a second connection
 	}
-	_ = closeIfAny(r.candidate) // if there is a candidate, that is what has ended
+	_ = closeIfAny(r.candidate) // if there is a candidate, it is the connection that ended
 	r.candidate = nil
 	r.askedAt = time.Time{}
 	c.conns = slices.DeleteFunc(slices.Clone(c.conns), func(conn *net.TCPConn) bool { return conn == ended })
@@ -282,7 +282,7 @@ func (r *sentinelRenewal) advance(ctx context.Context) {
 		r.askToClose()
 	case r.candidate == nil:
 		r.openCandidate(ctx)
-	case isOpenAtServer(c.conns[0]): // otherwise the end of that connection is about to arrive
+	case isOpenAtServer(c.conns[0]): // otherwise that connection's close is about to be reported
 		c.conns = []*net.TCPConn{c.conns[0], r.candidate}
 		r.candidate = nil
 		r.replace(c)
@@ -295,7 +295,7 @@ func (r *sentinelRenewal) advance(ctx context.Context) {
 func (r *sentinelRenewal) askToClose() {
 	conns := r.chain().conns
 	if !isOpenAtServer(conns[0]) {
-		return // that end is about to arrive
+		return // the close is about to be reported
 	}
 	_ = conns[1].CloseWrite() // it fails only if the connection has ended, which extend notices
 	r.askedAt = time.Now()
@@ -311,8 +311,8 @@ func (r *sentinelRenewal) openCandidate(ctx context.Context) {
 	r.due = time.After(r.overlap)
 }
 
-// setUnresponsive reports a change of sentinelConnChain.isUnresponsive. The program may only be busy, so it keeps its clients. But the status
-// promises nothing meanwhile, and the program is no source for a copy.
+// setUnresponsive reports a change of sentinelConnChain.isUnresponsive. The program may only be busy, so it keeps its clients. Until it
+// responds, however, the service is unverified, and the program cannot be the source of a copy.
 func (w *RestartWatch) setUnresponsive(is bool) {
 	if c := w.chain(); c.isUnresponsive != is {
 		c.isUnresponsive = is
@@ -353,7 +353,7 @@ func (w *RestartWatch) Challenge() {
 	}
 }
 
-// awaitEnd discards what the server sends, and reports the end of the connection. It first introduces a new connection.
+// awaitEnd discards what the server sends, and reports the end of the connection. On a new connection, it first sends the preamble.
 func (w *RestartWatch) awaitEnd(ctx context.Context, conn *net.TCPConn, ends chan<- sentinelClose) {
 	if infoOf(conn).Bytes_sent == 0 {
 		w.sendPreamble(conn)
@@ -365,14 +365,14 @@ func (w *RestartWatch) awaitEnd(ctx context.Context, conn *net.TCPConn, ends cha
 	}
 }
 
-// sendPreamble sends the PROXY header, and completes the TLS handshake. After a failure, the server ends the connection.
+// sendPreamble sends the PROXY header and completes the TLS handshake. After a failure, the server ends the connection.
 func (w *RestartWatch) sendPreamble(conn *net.TCPConn) {
 	defer panics.Contain(func() { _ = conn.Close() })
 	_, _ = sendPreamble(conn, Config{Header: w.service.Config.ProxyProtocol, TLS: w.monitorFuncs.TLS})
 }
 
-// showsReboot reports whether the server's kernel has answered a keep-alive by a RST, because it has lost the connection. A RST at
-// any other time comes from a program that has aborted the connection.
+// showsReboot reports whether the server's kernel answered a keep-alive with a RST because it lost the connection. A RST at any other time
+// comes from a program that aborted the connection.
 func (e sentinelClose) showsReboot() bool {
 	return errors.Is(e.err, unix.ECONNRESET) && infoOf(e.conn).Probes > 0
 }
@@ -390,8 +390,8 @@ func (w *RestartWatch) IsOpen() bool {
 	return len(c.conns) > 0 && !c.isUnresponsive
 }
 
-// LastSeen returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if
-// their chain has begun before openedBy, and its break has not been reported.
+// LastSeen returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if their chain
+// began before openedBy, and its break has not been reported.
 func (w *RestartWatch) LastSeen(openedBy time.Time) (lastSeenAt time.Time, isOpen bool) {
 	c := w.chain()
 	if len(c.conns) == 0 || !c.since.Before(openedBy) {
@@ -419,7 +419,7 @@ func lastAck(conn *net.TCPConn) time.Time {
 	return time.Now().Add(-milliseconds(infoOf(conn).Last_ack_recv))
 }
 
-// lastData returns when the server has last sent data on a connection, or else when the connection was opened.
+// lastData returns when the server last sent data on a connection, or else when the connection was opened.
 func lastData(conn *net.TCPConn) time.Time {
 	return time.Now().Add(-milliseconds(infoOf(conn).Last_data_recv))
 }
@@ -429,7 +429,7 @@ func ageOf(conn *net.TCPConn) time.Duration { return milliseconds(infoOf(conn).L
 
 func milliseconds(n uint32) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// infoOf returns the kernel's state of a connection, or the zero value if that is closed.
+// infoOf returns a connection's TCP_INFO, or the zero value if the connection is closed.
 func infoOf(conn *net.TCPConn) (info unix.TCPInfo) {
 	socket, err := conn.SyscallConn()
 	if err != nil {

@@ -1,11 +1,11 @@
-// Package queue implements the queue of clients that wait because of maxconn. It does no I/O, and reads no clock.
+// Package queue implements the queue of clients that wait because of maxconn. It does no I/O and reads no clock.
 //
 // At a limit, the data plane drops a client's packet and gives the daemon a copy (proxy/dataplane/bpf/tc/queue.h). When there is room,
 // the Queue makes an offer: it returns the first waiting packet to the data plane. Only the data plane enforces the limits,
 // so a surplus offer is harmless: the packet comes back, and the client keeps its position.
 //
-// While no daemon runs, the client that retransmits first gets a free place. A reload keeps the order of the queue, but a crash and
-// a takeover lose it.
+// While no daemon runs, the client that retransmits first takes a free place. A reload keeps the order of the queue, but a crash or a
+// takeover loses it.
 package queue
 
 import (
@@ -23,7 +23,7 @@ const (
 	// creditPerSilence is the number of extra offers that each unanswered offer allows. In a flood of forged SYNs, the offers
 	// thus grow exponentially until they reach a real client.
 	creditPerSilence = 2
-	// pause is how long offers stop after an offer has hit the limit again. The end of a connection cuts the pause short.
+	// pause is how long offers stop after an offered packet hits the limit again. The end of a connection cuts the pause short.
 	pause = 20 * time.Millisecond
 )
 
@@ -33,10 +33,10 @@ type ClientTuple struct{ From, To netip.AddrPort }
 // WantedServers lists the servers at which a waiter needs room. Each element is a server's ID + 1, or 0 if unused.
 type WantedServers [2]uint16
 
-// AnyServer are the WantedServers of a waiter that takes the first free place.
+// AnyServer is the WantedServers value of a waiter that takes the first free place.
 var AnyServer WantedServers
 
-// Waiter is a client with the packet that has met a limit.
+// Waiter is a queued client, with the packet that hit a limit.
 type Waiter struct {
 	Client  ClientTuple
 	Since   clock.Time
@@ -46,11 +46,11 @@ type Waiter struct {
 
 	Packet    []byte // begins with the IP header
 	Payload   int    // number of bytes of Packet that follow the headers
-	Interface uint32 // at which the packet has arrived
+	Interface uint32 // the interface on which the packet arrived
 	Clamp     uint16 // the MSS that the host's firewall allows
 }
 
-// Limits are the keys maxqueue and queue_timeout.
+// Limits holds the values of maxqueue and queue_timeout.
 type Limits struct {
 	Length  int
 	Timeout time.Duration
@@ -61,9 +61,9 @@ type Verdict uint8
 
 // The values of Verdict.
 const (
-	Offer         Verdict = iota // the data plane gets its packet again
-	RefuseFull                   // it gets a RST, because Limits.Length clients wait before it
-	RefuseTimeout                // it gets a RST, because it has waited for Limits.Timeout
+	Offer         Verdict = iota // its packet is passed to the data plane again
+	RefuseFull                   // it is reset, because Limits.Length clients are ahead of it
+	RefuseTimeout                // it is reset, because it has waited for Limits.Timeout
 )
 
 // Decision is a verdict that the caller must carry out.
@@ -74,10 +74,10 @@ type Decision struct {
 
 // Queue is the queue of one service. The zero value is empty.
 type Queue struct {
-	line     []*entry // in the order of service
+	line     []*entry // in the order in which they are served
 	byClient map[ClientTuple]*entry
 
-	credit      int // offers that may exceed the room
+	credit      int // number of offers allowed beyond the available room
 	pausedUntil time.Time
 	length      int  // see Len
 	isNeeded    bool // see IsNeeded
@@ -104,7 +104,7 @@ func (q *Queue) Add(w Waiter) {
 		q.line = append(q.line, p)
 		return
 	}
-	if w.IsHalfOpen && !p.IsHalfOpen { // it has answered its offer too late
+	if w.IsHalfOpen && !p.IsHalfOpen { // it answered its offer too late
 		p.offeredAt = time.Time{}
 	}
 	if isPoorer := p.IsHalfOpen && (!w.IsHalfOpen || w.Payload < p.Payload); !isPoorer {
@@ -113,15 +113,15 @@ func (q *Queue) Add(w Waiter) {
 	}
 }
 
-// Return is Add for an offer that has met a limit again.
+// Return is like Add, for an offered packet that hit a limit again.
 func (q *Queue) Return(w Waiter, now time.Time) {
 	q.Add(w)
 	q.byClient[w.Client].offeredAt = time.Time{}
 	q.pausedUntil = now.Add(pause)
 }
 
-// Settle removes a client whose connection has been established or has ended, and resumes paused offers. The client need not
-// be in the queue.
+// Forget removes a client whose connection has been established or has ended, and resumes paused offers. The client need not be in the
+// queue.
 func (q *Queue) Settle(client ClientTuple) {
 	q.pausedUntil = time.Time{}
 	if p := q.byClient[client]; p != nil {
@@ -134,15 +134,15 @@ func (q *Queue) remove(p *entry) {
 	delete(q.byClient, p.Client)
 }
 
-// Step returns the decisions that are due. room returns how many more established connections some servers can have.
-// Call Step after the other methods, and every few milliseconds while the queue is needed.
+// Step returns the decisions that are due. room returns how many more established connections the given servers can accept. Call Step after
+// the other methods, and every few milliseconds while the queue is needed.
 func (q *Queue) Step(now time.Time, limits Limits, room func(WantedServers) int) (decisions []Decision) {
 	q.removeSilent(now)
 	q.tidy()
 	if room(AnyServer) == 0 {
 		q.credit = 0
 	}
-	promised := 0 // places for those further ahead
+	promised := 0 // places reserved for waiters further ahead
 	q.length = 0
 	for _, p := range q.line {
 		switch {
@@ -181,7 +181,7 @@ func (q *Queue) removeSilent(now time.Time) {
 	}
 }
 
-// tidy closes the gaps in the line, and moves the half-open waiters to its front.
+// tidy compacts the line and moves the half-open waiters to the front.
 func (q *Queue) tidy() {
 	q.line = slices.DeleteFunc(q.line, func(p *entry) bool { return p.hasLeft })
 	halfOpenFirst := func(a, b *entry) int {
@@ -198,7 +198,7 @@ func (q *Queue) tidy() {
 	}
 }
 
-// claim reports whether a waiter can get an offer, and spends credit for it.
+// claim reports whether a waiter can be made an offer, spending credit if there is any.
 func (q *Queue) claim(room, promised int) bool {
 	if room > 0 && q.credit > 0 {
 		q.credit--

@@ -27,7 +27,7 @@ func (m *LocalNode) Call(ctx context.Context, node string) (RequestFunc, error) 
 	known := m.peers[node]
 	m.mu.Unlock()
 	if known == nil {
-		return nil, errors.New("gossip has not found it")
+		return nil, errors.New("gossip has not discovered the node")
 	}
 	call, err := m.link.Call(ctx, node, known.Link)
 	if err != nil {

@@ -26,8 +26,8 @@ func (m *LocalNode) publishClaims() {
 // applyClaims passes the claims of live nodes without a stream to the elections, in place of their reports. Such a node counts as
 // ineligible and has sent no connections, so neither gateway is in sync with the other, and neither hands over.
 //
-// It waits a lease period after the end of a stream. If the node's daemon has died, gossip has noticed that by then, and this
-// standby rightly remains in sync.
+// It waits for one lease period after a stream ends. If the node's daemon died, gossip will have noticed by then, and this standby
+// correctly remains in sync.
 func (m *LocalNode) applyClaims() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -11,7 +11,7 @@ type condMutex struct {
 	changed chan struct{} // nil while nobody waits
 }
 
-// change calls f with the mutex held, and wakes all who wait.
+// change calls f with the mutex held, and wakes all waiters.
 func (mu *condMutex) change(f func()) {
 	mu.Lock()
 	defer mu.Unlock()
@@ -22,8 +22,8 @@ func (mu *condMutex) change(f func()) {
 	}
 }
 
-// await waits until isDone returns true, or returns ctx's error. It calls isDone with the mutex held, at first and after
-// each change.
+// await waits until isDone returns true, or returns ctx's error. It calls isDone with the mutex held, once at the start and after each
+// change.
 func (mu *condMutex) await(ctx context.Context, isDone func() bool) error {
 	for {
 		mu.Lock()

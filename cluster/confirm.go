@@ -11,9 +11,9 @@ import (
 // marker, the barrier, after its changes. Streams are ordered, so a standby that confirms the barrier has applied all earlier
 // changes.
 
-// AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call, and
-// have got the decisions about servers. It does not wait for gateways without a stream or that gossip has declared dead. After the
-// time of a lease, or when ctx ends, it gives up and returns the names of those that have not confirmed.
+// AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call, and have received
+// the decisions about servers. It does not wait for gateways without a stream or that gossip has declared dead. After one lease period, or
+// when ctx ends, it gives up and returns the names of the gateways that have not confirmed.
 func (m *LocalNode) AwaitStandbys(ctx context.Context) (late []string) {
 	for _, e := range m.elections {
 		e.readDecisions()

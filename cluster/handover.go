@@ -37,10 +37,9 @@ func (e *ShardElection) replyToSuccessor(node string, term uint64) {
 	send(nil)
 }
 
-// followRoute handles the time after a takeover in which the network may still route packets to the former gateway. The new
-// gateway reports that it awaits the route, and standbys keep their data planes paused meanwhile. If a standby forwarded
-// packets, the new gateway's state would become outdated, and the standby would take a server whose route has already moved
-// for dead.
+// followRoute handles the period after a takeover during which the network may still route packets to the previous gateway. The new gateway
+// reports that it is awaiting the route, and standbys keep their data planes paused until it has the route. If a standby forwarded packets,
+// the new gateway's state would become outdated, and the standby would consider a server dead whose route has already moved.
 func (e *ShardElection) followRoute() {
 	awaits := e.localShard.AwaitsRoute()
 	var mustPause bool

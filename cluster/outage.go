@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// outageTimer measures for how long no gateway has served a virtual IP, so that the connection log can show the clients' pause. No
-// decision depends on it. Its methods may be called concurrently.
+// outageTimer measures how long no gateway has served a virtual IP, so that the connection log can show the clients' pause. No decision
+// depends on it. Its methods may be called concurrently.
 type outageTimer struct {
 	mu        sync.Mutex
 	active    string    // the other gateway that was last active
@@ -25,8 +25,8 @@ func (o *outageTimer) recordReply() {
 	o.repliedAt = time.Now()
 }
 
-// end returns the time since the former gateway's last sign of life, or 0 if that is unknown. lastSeenAt tells when a node last
-// replied to gossip.
+// end returns the time since the previous gateway's last sign of life, or 0 if that is unknown. lastSeenAt returns when a node last replied
+// to gossip.
 func (o *outageTimer) end(lastSeenAt func(node string) time.Time) time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()

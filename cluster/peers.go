@@ -115,7 +115,7 @@ func (h linkHandler) SenderOpened(stream *link.Sender[link.Update]) {
 	defer h.mu.Unlock()
 	h.senders[stream] = &outgoingStream{Sender: stream, isGateway: h.peers[stream.Node].Role == configs.RoleGateway, needsSnapshot: true}
 	if received := h.receivers[stream.Node]; received != nil {
-		received.askedAt = time.Time{} // the request may have been lost with the former stream
+		received.askedAt = time.Time{} // the request may have been lost with the previous stream
 	}
 	signal(h.unsent)
 }
@@ -144,7 +144,7 @@ func (h linkHandler) ReceiverClosed(node string) {
 	h.removeFromElections(node)
 }
 
-// HandleUpdate ignores an update of an unknown kind, because a later version may have sent it.
+// HandleUpdate ignores an update of an unknown kind, because a newer version may have sent it.
 func (h linkHandler) HandleUpdate(node string, update *link.Update) error {
 	switch kind := update.Kind.(type) {
 	case *link.Update_States:
@@ -154,14 +154,14 @@ func (h linkHandler) HandleUpdate(node string, update *link.Update) error {
 			return err
 		}
 		h.update(node, func(r *incomingStream) { r.states = states })
-		h.askForSyncPromises() // at once, because the node may have just taken over
+		h.askForSyncPromises() // immediately, because the node may have just taken over
 	case *link.Update_Connections:
 		if h.replication != nil {
 			return h.applyConnections(node, kind.Connections)
 		}
 	case *link.Update_SnapshotEnd:
 		h.update(node, func(r *incomingStream) { r.sentAll = true })
-		h.askForSyncPromises() // at once, because this gateway now counts as in sync
+		h.askForSyncPromises() // immediately, because this gateway is now in sync
 	case *link.Update_HandoverRequest:
 		if e := h.Election(kind.HandoverRequest.VirtualIp); e != nil {
 			e.replyToSuccessor(node, kind.HandoverRequest.Term)
@@ -184,8 +184,8 @@ func (h linkHandler) HandleUpdate(node string, update *link.Update) error {
 	return nil
 }
 
-// applyConnections writes a batch of replicated connections into the table. If the table is full, the stream stays open, but
-// this gateway no longer counts as in sync.
+// applyConnections writes a batch of replicated connections into the table. If the table is full, the stream stays open, but this gateway
+// is no longer in sync.
 func (h linkHandler) applyConnections(node string, encoded []byte) error {
 	h.mu.Lock()
 	received := h.receivers[node]
@@ -219,9 +219,9 @@ func (h linkHandler) update(node string, change func(*incomingStream)) {
 	}
 }
 
-// removeUnlessAlive handles a node that sends updates while gossip still considers it dead. The updates have put it back into
-// the elections. If it failed again now, gossip would report nothing, and the node would stay there for ever. So it is
-// removed after one lease period, unless gossip has found it alive by then. The caller holds mu.
+// removeUnlessAlive handles a node that sends updates while gossip still considers it dead. The updates have put it back into the
+// elections. If it failed again now, gossip would report nothing, and the node would stay there forever. So it is removed after one lease
+// period, unless gossip has found it alive by then. The caller holds mu.
 func (m *LocalNode) removeUnlessAlive(node *peer) {
 	since := node.silentSince
 	time.AfterFunc(m.timing().Lease, func() {

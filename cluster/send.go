@@ -22,13 +22,13 @@ const (
 // outgoingStream is the stream of updates from this node to another one.
 type outgoingStream struct {
 	*link.Sender[link.Update]
-	isGateway     bool   // the node gets this gateway's connections
-	needsSnapshot bool   // the node must get all states and, if it is a gateway, all connections
+	isGateway     bool   // the node receives this gateway's connections
+	needsSnapshot bool   // the node must be sent all states and, if it is a gateway, all connections
 	barrier       uint64 // the last barrier sent to the node
 	confirmed     uint64 // the last barrier that the node has confirmed
 }
 
-// recipients is a list of streams that get the same updates.
+// recipients is a list of streams that receive the same updates.
 type recipients []*outgoingStream
 
 func (r recipients) send(update *link.Update) {
@@ -49,7 +49,7 @@ type unicastUpdate struct {
 	update *link.Update
 }
 
-// sendPlan lists which streams get which updates in one iteration of sendUpdates.
+// sendPlan lists which streams receive which updates in one iteration of sendUpdates.
 type sendPlan struct {
 	changesTo    recipients
 	statesTo     recipients
@@ -62,8 +62,8 @@ type sendPlan struct {
 	isServing    bool          // this gateway serves a virtual IP
 }
 
-// sendUpdates sends changes to the other nodes until the member is closed. It sends changed connections before a
-// changed state. So when a successor reads that it must take over, it already knows all connections.
+// sendUpdates sends changes to the other nodes until the node is closed. It sends changed connections before a changed state, so that when
+// a successor reads that it must take over, it already knows all connections.
 func (m *LocalNode) sendUpdates() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
@@ -92,7 +92,7 @@ func (m *LocalNode) sendUpdates() {
 		r.statesTo.send(r.states)
 		underWay.begin(r.snapshotTo, m.replication)
 		if len(underWay) > 0 {
-			interval = changesEvery // also after the last batch, because a barrier or a sync promise may wait for it
+			interval = changesEvery // even after the last batch, because a barrier or a sync promise may be waiting for it
 		}
 		underWay.advance(m.replication)
 		pause.Reset(interval)
@@ -105,7 +105,7 @@ func (m *LocalNode) sendUpdates() {
 	}
 }
 
-// nextRound returns what to send now, and marks it as sent. A stream gets a barrier or a sync promise only after its snapshot is
+// nextRound returns what to send now, and marks it as sent. A stream receives a barrier or a sync promise only after its snapshot is
 // complete, or the standby would confirm or trust connections that it does not have yet.
 func (m *LocalNode) nextRound(underWay tableSnapshots) (r sendPlan) {
 	m.mu.Lock()

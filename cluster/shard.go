@@ -26,7 +26,7 @@ const (
 	LogActiveChanged = "active gateway changed" // another gateway's report shows a new active gateway
 )
 
-// ticksPerHeartbeat is how often in a heartbeat a gateway reads its eligibility and its decisions.
+// ticksPerHeartbeat is how often per heartbeat a gateway reads its eligibility and its decisions.
 const ticksPerHeartbeat = 2
 
 // ShardElection runs the role.StateMachine of one shard: it passes events to the machine, and carries out the machine's effects.
@@ -46,9 +46,9 @@ type ShardElection struct {
 	isPreempting atomic.Bool
 	outage       outageTimer
 	voters       []string // the lease's voters as last logged; only run uses them
-	standbys     []string // those in sync as last logged; only run uses them
+	standbys     []string // the in-sync standbys as last logged; only run uses them
 
-	// As exchangeMarks has last seen them.
+	// The values that exchangeMarks last saw.
 	ownMarks           []byte
 	receivedStaleMarks map[string][]byte
 	isServedElsewhere  bool
@@ -77,8 +77,8 @@ func newElection(m *LocalNode, cfg *configs.Shard, localShard LocalShard, merge 
 
 func (e *ShardElection) needsLease() bool { return e.localShard != nil && e.cfg.NeedsLease() }
 
-// inherit returns the address and the term that the former daemon has left on the host. If the term is unreadable, it is 0,
-// so this gateway yields to any other active gateway.
+// inherit returns the address and the term that the previous daemon left on the host. If the term is unreadable, it is 0, so this gateway
+// yields to any other active gateway.
 func (e *ShardElection) inherit() (left role.InheritedState) {
 	var err error
 	if left.Term, err = readTerm(e.m.cfg.Node, e.cfg.Name); err != nil {
@@ -91,7 +91,7 @@ func (e *ShardElection) inherit() (left role.InheritedState) {
 	return left
 }
 
-// checkTime returns the longest time in which the health checks of a virtual IP's servers notice a change.
+// checkTime returns the longest time that the health checks of a virtual IP's servers need to detect a change.
 func checkTime(shard *configs.Shard) (longest time.Duration) {
 	for _, s := range shard.Services {
 		longest = max(longest, s.CheckTime())
@@ -130,7 +130,7 @@ func (e *ShardElection) await(ctx context.Context, holds func(*role.StateMachine
 	return e.mu.await(ctx, func() bool { return holds(e.machine) })
 }
 
-// update changes the machine. If its report changes too, the other nodes get the new report.
+// update changes the machine. If its report changes too, the new report is sent to the other nodes.
 func (e *ShardElection) update(change func(*role.StateMachine)) {
 	e.mu.change(func() {
 		change(e.machine)
@@ -162,7 +162,7 @@ func (e *ShardElection) setPeerReport(node string, r role.ShardReport) {
 	})
 }
 
-// run steps the machine and carries out its effects, until the member is closed.
+// run steps the machine and carries out its effects, until the node is closed.
 func (e *ShardElection) run() {
 	ticker := time.NewTicker(e.m.timing().Heartbeat / ticksPerHeartbeat)
 	defer ticker.Stop()
@@ -204,8 +204,8 @@ func (e *ShardElection) tick() {
 	})
 }
 
-// logStandbys logs which standbys the active gateway has lost or gained. Gossip does not tell that: a node can be alive while its
-// link is cut, or while its table is too small.
+// logStandbys logs which standbys the active gateway has lost or gained. Gossip does not provide this information: a node can be alive
+// while its link is cut, or while its table is too small.
 func (e *ShardElection) logStandbys() {
 	var isActive bool
 	standbys := query(e, func(machine *role.StateMachine) []string {
@@ -272,7 +272,7 @@ func (e *ShardElection) carryOut(effect role.Effect) {
 	case role.RequestHandover:
 		e.requestHandover(effect)
 	case role.ReportLateHandover:
-		e.log.Warn("handover incomplete: digests begin anew", "from", effect.From)
+		e.log.Warn("handover incomplete: digests are restarted", "from", effect.From)
 	case role.RequestLease:
 		e.m.requestLease(effect.Request)
 	case role.Lead:

@@ -6,8 +6,8 @@ import (
 	"sttcp/cluster/link"
 )
 
-// snapshotBacklog limits how many messages a snapshot may queue on a stream, and send in one round. So a large snapshot
-// delays changes and states by a few milliseconds at most.
+// snapshotBacklog limits how many messages a snapshot may queue on a stream, and send in one round, so that a large snapshot delays changes
+// and states by a few milliseconds at most.
 const snapshotBacklog = 16
 
 // tableSnapshots holds the full copies of the connection table that are being sent, by stream. Their batches are interleaved with
@@ -20,8 +20,8 @@ type tableSnapshot struct {
 	stop func()
 }
 
-// begin starts or restarts a snapshot on each stream. It sends the first batch at once, because that batch describes the
-// record layout, without which the receiver cannot decode any changes.
+// begin starts or restarts a snapshot on each stream. It sends the first batch immediately, because that batch describes the record layout,
+// without which the receiver cannot decode any changes.
 func (all tableSnapshots) begin(to recipients, from ConnTableSync) {
 	for _, s := range to {
 		if prev, has := all[s]; has {

@@ -65,11 +65,11 @@ type VirtualIP struct {
 	// ShardOf is set if this entry describes one shard of a virtual IP with `spread`. It is the name of that virtual IP.
 	ShardOf string `json:"shard_of,omitempty"`
 
-	// LessEligible has the gateways that lack a link to the clients or to all servers, while this one does not.
+	// LessEligible lists the gateways that, unlike this one, have no link to the clients or cannot reach any server.
 	LessEligible []string `json:"less_eligible,omitempty"`
-	// WithoutMajority has the gateways that reach too few voters to get the lease if this node failed.
+	// WithoutMajority lists the gateways that reach too few voters to win the lease if this node failed.
 	WithoutMajority []string `json:"without_majority,omitempty"`
-	// Obstacle says what this gateway's lease or change of voters waits for, see lease.Candidate.Obstacle.
+	// Obstacle describes what is blocking this gateway's lease or a change of voters; see lease.Candidate.Obstacle.
 	Obstacle string `json:"obstacle,omitempty"`
 }
 
@@ -105,7 +105,7 @@ func (m *LocalNode) VirtualIPs() (out []VirtualIP) {
 	return out
 }
 
-// gatewaysWithoutMajority returns the other gateways that could get no lease for a shard without this node's vote.
+// gatewaysWithoutMajority returns the other gateways that could not win the lease for a shard without this node's vote.
 func (m *LocalNode) gatewaysWithoutMajority(shard string) (names []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"sttcp/cluster/role"
 )
 
-// Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best
-// one. It returns when the other gateway serves the virtual IP, or with an error if none has taken over after the time of a lease.
+// Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best one. It returns when
+// the other gateway serves the virtual IP, or with an error if none has taken over within one lease period.
 func (m *LocalNode) Switchover(shard, to string) error {
 	e := m.Election(shard)
 	if e == nil {
@@ -29,7 +29,7 @@ func (e *ShardElection) switchOver(to string) error {
 		return err
 	}
 	defer e.localShard.DisconnectClients(m.ctx, func() {})()
-	e.readDecisions() // the successor must not miss a command that has just been given
+	e.readDecisions() // the successor must not miss a command that was just issued
 	successor, err := e.chooseSuccessor(to)
 	if err != nil {
 		return err
@@ -38,7 +38,7 @@ func (e *ShardElection) switchOver(to string) error {
 	ctx, cancel := context.WithTimeout(m.ctx, m.timing().Lease)
 	defer cancel()
 	if !e.waitForStandby(ctx) {
-		return fmt.Errorf("%s has not taken over virtual IP %s within %s", successor, shard, m.timing().Lease)
+		return fmt.Errorf("%s did not take over virtual IP %s within %s", successor, shard, m.timing().Lease)
 	}
 	ctx, cancel = context.WithTimeout(m.ctx, serveWithin)
 	defer cancel()
@@ -49,11 +49,11 @@ func (e *ShardElection) switchOver(to string) error {
 	return nil
 }
 
-// serveWithin limits the wait until a successor has got the connections and the lease.
+// serveWithin limits the wait until a successor has received the connections and the lease.
 const serveWithin = 10 * time.Second
 
-// syncWithin limits the wait of a switchover for a standby that is not in sync. After a reload of either gateway, the standby
-// gets all connections anew.
+// syncWithin limits the wait of a switchover for a standby that is not in sync. After a reload of either gateway, the standby receives all
+// connections again.
 const syncWithin = 3 * time.Second
 
 // awaitSuccessor waits, for a limited time, until a gateway is ready to take over: to, or any gateway if to is "".
@@ -92,7 +92,7 @@ func (e *ShardElection) chooseSuccessor(to string) (string, error) {
 	return to, nil
 }
 
-// preempt begins the switchover to a preferred gateway that has returned, unless such a switchover runs.
+// preempt begins the switchover to a preferred gateway that has returned, unless one is already in progress.
 func (e *ShardElection) preempt() {
 	to := query(e, func(machine *role.StateMachine) string { return machine.Preemptor(now()) })
 	if to == "" || !query(e, (*role.StateMachine).IsServing) {
@@ -105,7 +105,7 @@ func (e *ShardElection) preempt() {
 		var pause time.Duration
 		if err := e.switchOver(to); err != nil {
 			pause = preemptPause
-			e.log.Warn("the preferred gateway has not taken over", "error", err, "retry_after", pause)
+			e.log.Warn("the preferred gateway did not take over", "error", err, "retry_after", pause)
 		}
 		time.AfterFunc(pause, func() { e.isPreempting.Store(false) })
 	}()
@@ -142,7 +142,7 @@ func canHandOver(machine *role.StateMachine) bool {
 	return machine.IsServing() && machine.HasEligiblePeer()
 }
 
-// disconnectClients calls LocalShard.DisconnectClients for all virtual IPs that can move, at the same time.
+// disconnectClients calls LocalShard.DisconnectClients for all virtual IPs that can move, concurrently.
 func (m *LocalNode) disconnectClients(ctx context.Context) (end func()) {
 	moving := m.electionsWhere(canHandOver)
 	// The virtual IPs move together, so none disconnects its clients until all are ready. Otherwise the clients of one virtual

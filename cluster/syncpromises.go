@@ -12,8 +12,8 @@ import (
 // and trust.go is the standby's side.
 
 const (
-	syncPromiseHeartbeats = 2 // the length of a sync promise
-	// settleTime is how long after ConnTableSync.SyncPromise a packet on another processor may still act on the former value.
+	syncPromiseHeartbeats = 2 // the length of a sync promise, in heartbeats
+	// propagationDelay is how long after ConnTableSync.SyncPromise a packet on another CPU may still act on the previous value.
 	settleTime = 10 * time.Millisecond
 )
 
@@ -21,8 +21,8 @@ func (m *LocalNode) syncPromiseLength() time.Duration {
 	return syncPromiseHeartbeats * m.timing().Heartbeat
 }
 
-// endOfSyncPromise returns until when this gateway must keep a sync promise that it gives now. As for the lease, the margin for clock
-// drift is a tenth.
+// endOfSyncPromise returns the time until which this gateway must keep a sync promise that it gives now. As with the lease, the margin for
+// clock drift is 10%.
 func (m *LocalNode) endOfSyncPromise() time.Time {
 	return time.Now().Add(m.syncPromiseLength() * 11 / 10)
 }
@@ -34,8 +34,8 @@ type sentSyncPromise struct {
 	settledAt time.Time                // the answer must wait until then
 }
 
-// inheritSyncPromises assumes that the former daemon has given a sync promise to every other node, just before it ended. Only gossip can
-// tell which of these nodes are witnesses.
+// inheritSyncPromises assumes that the previous daemon gave a sync promise to every other node just before it exited. Only gossip can tell
+// which of these nodes are witnesses.
 func (m *LocalNode) inheritSyncPromises() {
 	for _, node := range m.cfg.Cluster.Voters {
 		if node != m.cfg.Node.Name {
@@ -44,14 +44,15 @@ func (m *LocalNode) inheritSyncPromises() {
 	}
 }
 
-// dataplanePromise is what the data plane knows of the sync promises to all standbys. Its method may be called concurrently.
+// dataplanePromise is the data plane's view of the sync promises to all standbys. Its method may be called concurrently.
 type dataplanePromise struct {
 	mu        sync.Mutex
 	until     time.Time
 	settledAt time.Time
 }
 
-// extend makes the data plane keep a sync promise until a time. It returns from when no packet can open a gate without a confirmation.
+// extend makes the data plane keep a sync promise until the given time. It returns the time after which no packet can open a gate without a
+// confirmation.
 func (p *dataplanePromise) extend(plane ConnTableSync, until time.Time) (settledAt time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -91,8 +92,8 @@ func (m *LocalNode) takeSyncPromise(node string) *link.Update {
 	return &link.Update{Kind: &link.Update_SyncPromise{SyncPromise: &link.SyncPromise{AskedAt: given.request.AskedAt, Length: int64(m.syncPromiseLength())}}}
 }
 
-// AwaitPromised returns when each gateway that holds a sync promise has applied all changes of connections that happened before the
-// call, or its sync promise has expired. Then a gate may open. It also returns when ctx ends, and then guarantees nothing.
+// AwaitPromised returns when each gateway that holds a sync promise has applied all changes of connections that happened before the call,
+// or its sync promise has expired. A gate may then open. It also returns when ctx ends, in which case it guarantees nothing.
 //
 // Unlike AwaitStandbys, it also waits for a gateway that seems dead, because that gateway may be about to take over. It need not
 // wait for a sync promise that is given after the call, because such a sync promise follows the changes in the stream.
@@ -109,7 +110,7 @@ func (m *LocalNode) AwaitPromised(ctx context.Context) {
 	}
 }
 
-// inSyncStandby is a gateway whose sync promise is in force.
+// inSyncStandby is a gateway whose sync promise is still valid.
 type inSyncStandby struct {
 	node  string
 	until time.Time

@@ -15,17 +15,17 @@ import (
 // active gateway is its successor or its predecessor. So each virtual IP has a file in node.run_dir with the term, as 8
 // bytes, little-endian. A reboot removes the address too, so the file is not synced, and no takeover waits for a disk.
 //
-// If a rebooted host takes over alone, its term can therefore be lower than that of an isolated gateway. Without a lease, that
-// gateway then wins when it returns, and resets the connections that were opened meanwhile.
+// If a rebooted host takes over alone, its term can therefore be lower than that of an isolated gateway. Without a lease, that gateway then
+// wins when it returns, and resets the connections that were opened in the meantime.
 
-// TermFilePrefix followed by a virtual IP's name is the name of the file that has its term.
+// TermFilePrefix followed by a virtual IP's name is the name of the file that stores its term.
 const TermFilePrefix = "term-"
 
 func termPath(node configs.Node, shard string) string {
 	return filepath.Join(node.RunDir, TermFilePrefix+shard)
 }
 
-// readTerm returns the term that the former daemon has written, or 0.
+// readTerm returns the term that the previous daemon wrote, or 0.
 func readTerm(node configs.Node, shard string) (term uint64, err error) {
 	content, err := os.ReadFile(termPath(node, shard))
 	if errors.Is(err, fs.ErrNotExist) {

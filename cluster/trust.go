@@ -11,7 +11,7 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// This file is the standby's side of sync promises: it asks for them, and tells each shard's insync.StandbySyncTracker what happens.
+// This file is the standby's side of sync promises: it requests them and passes events to each shard's insync.StandbySyncTracker.
 
 // LogDistrust is logged when a takeover has less than replica.TrustAll.
 const LogDistrust = "open connections may lose their backups in this takeover"
@@ -26,15 +26,15 @@ func (e *ShardElection) watch(f func(*insync.StandbySyncTracker)) {
 	e.mu.change(func() { f(e.syncPromise) })
 }
 
-// watchAll passes an event to the watches of all shards.
+// watchAll passes an event to the sync trackers of all shards.
 func (m *LocalNode) watchAll(event func(*insync.StandbySyncTracker)) {
 	for _, e := range m.elections {
 		e.watch(event)
 	}
 }
 
-// renewSyncPromises asks for sync promises until the member is closed. It is not part of checkLoop, where the check of one dead gateway
-// would delay the requests to the others.
+// renewSyncPromises asks for sync promises until the node is closed. It is not part of checkLoop, where the check of one dead gateway would
+// delay the requests to the others.
 func (m *LocalNode) renewSyncPromises() { m.onEachTick(m.askForSyncPromises) }
 
 // askForSyncPromises sends a request to each gateway whose sync promise this gateway needs, unless the last request is unanswered. So a
@@ -71,7 +71,7 @@ func (m *LocalNode) acceptSyncPromise(node string, answer *link.SyncPromise) {
 	defer m.mu.Unlock()
 	received := m.receivers[node]
 	askedAt := received.askedAt
-	if askedAt.IsZero() || answer.AskedAt != askedAt.UnixNano() { // the request was repeated, or is that of a former daemon
+	if askedAt.IsZero() || answer.AskedAt != askedAt.UnixNano() { // the request was repeated, or came from a previous daemon
 		return
 	}
 	received.askedAt = time.Time{}
@@ -90,8 +90,8 @@ func (m *LocalNode) acceptSyncPromise(node string, answer *link.SyncPromise) {
 	}
 }
 
-// isServedBesides reports whether a further live gateway says that it serves a shard, as during a partition. The records of
-// the two gateways then overwrite each other. The caller holds mu.
+// isServedBesides reports whether another live gateway reports that it serves a shard, as during a partition. The records of the two
+// gateways then overwrite each other. The caller holds mu.
 func (m *LocalNode) isServedBesides(node, shard string) bool {
 	for name, other := range m.peers {
 		if name == node || !other.silentSince.IsZero() {
@@ -113,8 +113,8 @@ func (e *ShardElection) awaitSyncPromise() {
 	_ = e.mu.await(ctx, func() bool { return !e.syncPromise.IsOverdue(now()) }) // without a sync promise, the takeover distrusts the records
 }
 
-// lacksSyncPromiseOf reports whether this gateway is a standby that waits for a sync promise of the active gateway. It would then distrust
-// its records in a takeover, so its status must not say that it is in sync.
+// lacksSyncPromiseOf reports whether this gateway is a standby that is waiting for a sync promise from the active gateway. It would then
+// distrust its records in a takeover, so its status must not say that it is in sync.
 func (e *ShardElection) lacksSyncPromiseOf(active string) bool {
 	m := e.m
 	m.mu.Lock()
@@ -125,12 +125,12 @@ func (e *ShardElection) lacksSyncPromiseOf(active string) bool {
 	return query(e, func(*role.StateMachine) bool { return !e.syncPromise.IsInForce(now()) })
 }
 
-// mustWatchAddress reports whether the shard's watch needs a check of the virtual IP.
+// mustWatchAddress reports whether the shard's sync tracker needs a check of the virtual IP.
 func (e *ShardElection) mustWatchAddress() bool {
 	return query(e, func(machine *role.StateMachine) bool { return !machine.IsServing() && e.syncPromise.MustCheck(now()) })
 }
 
-// recordContact tells the watch when the gateway that has given the sync promise last replied to gossip.
+// recordContact records in the sync tracker when the gateway that gave the sync promise last replied to gossip.
 func (e *ShardElection) recordContact() {
 	giver := query(e, func(*role.StateMachine) string { return e.syncPromise.Giver() })
 	if giver == "" {

@@ -35,7 +35,7 @@ func readVotes(node configs.Node) (record lease.VoterState, err error) {
 	}
 	remedy := "stop this node and remove the file; the active gateway will write the votes again"
 	if errors.Is(err, syscall.EISDIR) {
-		remedy = "another version has written them; stop all nodes, remove this directory on each, and start them with one version"
+		remedy = "a different version wrote them; stop all nodes, remove this directory on each, and start them with one version"
 	}
 	return record, fmt.Errorf("read the votes in %s: %w: %s", votesPath(node), err, remedy)
 }
@@ -82,7 +82,7 @@ func (v *persistentVoter) run(ctx context.Context) {
 	for isFailing := false; ctx.Err() == nil; {
 		err := v.save()
 		if err != nil && !isFailing {
-			v.log.Error("vote failed", "error", err, "consequence", "this node counts for no takeover and no decision until its disk works")
+			v.log.Error("vote failed", "error", err, "consequence", "this node cannot vote on takeovers or decisions until its disk works again")
 		}
 		isFailing = err != nil
 		voted, retry := v.voted, (<-chan time.Time)(nil)
@@ -97,7 +97,7 @@ func (v *persistentVoter) run(ctx context.Context) {
 	}
 }
 
-// save writes the voter's record if it has changed, and sends the replies that have waited for that.
+// save writes the voter's record if it has changed, and sends the replies that were waiting for the write.
 func (v *persistentVoter) save() error {
 	v.mu.Lock()
 	record, isNeeded := v.voter.BeginWrite()
@@ -133,7 +133,7 @@ func (v *persistentVoter) write(record lease.VoterState) error {
 	return v.file.Write(content)
 }
 
-// open opens or creates the file, unless it is open.
+// open opens or creates the file, unless it is already open.
 func (v *persistentVoter) open() (err error) {
 	if v.file == nil {
 		v.file, err = statefile.Open(votesPath(v.cfg.Node))

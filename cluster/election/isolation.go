@@ -11,8 +11,8 @@ const (
 	returned                          // the isolation has ended, but some gateways have not reported their state yet
 )
 
-// WasIsolated reports whether this active gateway is or was cut off, and does not know yet whether another gateway has taken
-// over. Meanwhile the address must expire if the daemon dies. Otherwise two hosts could have it when the network returns.
+// WasIsolated reports whether this active gateway is or was cut off, and does not know yet whether another gateway has taken over. Until it
+// knows, the address must expire if the daemon dies. Otherwise two hosts could have it when the network returns.
 func (m *StateMachine) WasIsolated() bool { return m.isolationTracker != inContact }
 
 // IsCutOff reports whether this gateway's own network is the likely reason why it reaches no server. If the active gateway's
@@ -28,11 +28,10 @@ func (m *StateMachine) IsCutOff() bool {
 	return active == nil || active.Eligibility == Eligible
 }
 
-// SetIsolated tells a new machine that the previous daemon has ended while WasIsolated was true.
+// SetIsolated tells a new machine that the previous daemon exited while WasIsolated was true.
 func (m *StateMachine) SetIsolated() { m.isolationTracker = isolated }
 
-// SetWitness records whether a node in Config.Gateways is a witness, which never takes over. Until then the node counts as a
-// gateway.
+// SetWitness records whether a node in Config.Gateways is a witness, which never takes over. Until then the node is treated as a gateway.
 func (m *StateMachine) SetWitness(name string, isWitness bool) { m.witnesses[name] = isWitness }
 
 // MustCheckServers reports whether the caller must check if any server replies to the host's own address, and then call
@@ -40,15 +39,15 @@ func (m *StateMachine) SetWitness(name string, isWitness bool) { m.witnesses[nam
 // to the successor.
 func (m *StateMachine) MustCheckServers() bool { return m.isolationTracker == isolated }
 
-// SetServerReply records that a server has replied to the check that MustCheckServers has asked for.
+// SetServerReply records that a server has replied to the check that MustCheckServers requested.
 func (m *StateMachine) SetServerReply(now time.Time) {
 	m.hasServerReplied = true
 	m.decide(now)
 }
 
-// updateContact detects the beginning and the end of an isolation. The gateway is back in contact only when every other
-// gateway has reported. One standby's word is not enough: a third gateway may have taken the address, and its daemon may have
-// died before telling anyone.
+// updateContact detects the beginning and the end of an isolation. The gateway is back in contact only when every other gateway has
+// reported. A report from one standby is not enough: a third gateway may have taken the address, and its daemon may have died before
+// telling anyone.
 func (m *StateMachine) updateContact(now time.Time) {
 	seemsIsolated := len(m.peers) == 0 && m.self.Eligibility == Impaired
 	m.hasServerReplied = m.hasServerReplied && seemsIsolated
@@ -74,7 +73,7 @@ func (m *StateMachine) receivesAllGateways() bool {
 	return true
 }
 
-// hasMissedTakeover reports whether another gateway knows of a takeover that has happened during the isolation.
+// hasMissedTakeover reports whether another gateway knows of a takeover that happened during the isolation.
 func (m *StateMachine) hasMissedTakeover() bool { return m.WasIsolated() && m.isBehind() }
 
 // mayHaveSuccessor reports whether this active gateway must stand by because another host may have the address, after an

@@ -1,10 +1,10 @@
 // Package insync decides how far a standby may trust its replicated records when it takes over a shard.
 //
-// A record that says "the gate is closed" is true only if the active gateway has never opened that gate, nor passed masked
-// text, without this standby's confirmation. But the active gateway cannot wait for ever for a standby that may be dead. So
-// it gives the standby a sync promise, which expires: "you have all my records, and until then no gate opens without you". The
-// standby keeps renewing the sync promise. A takeover usually comes after the last sync promise has expired, so the standby also needs
-// evidence that the active gateway had stopped before the expiry.
+// A record that says "the gate is closed" is true only if the active gateway has never opened that gate, nor passed masked text, without
+// this standby's confirmation. But the active gateway cannot wait forever for a standby that may be dead. So it gives the standby a sync
+// promise, which expires: "you have all my records, and until time T no gate opens without you". The standby keeps renewing the sync
+// promise. A takeover usually comes after the last sync promise has expired, so the standby also needs evidence that the active gateway had
+// stopped before the expiry.
 //
 // A StandbySyncTracker does no I/O and reads no clock. docs/design/cluster.md describes the whole mechanism.
 package insync
@@ -17,9 +17,9 @@ import (
 
 // Config has the timers of a StandbySyncTracker.
 type Config struct {
-	Length time.Duration // of a sync promise
-	// MaxGap is how long evidence stays valid without a further check. While a standby hangs or is cut off, the active gateway
-	// may return, or a third gateway may take over, and fail in turn.
+	Length time.Duration // duration of a sync promise
+	// MaxGap is how long evidence stays valid without another check. While a standby hangs or is cut off, the active gateway may return, or
+	// a third gateway may take over, and fail in turn.
 	MaxGap time.Duration
 }
 
@@ -27,15 +27,15 @@ type Config struct {
 type DistrustReason string
 
 const (
-	neverInSync    DistrustReason = "this gateway was not in sync with the former gateway"
+	neverInSync    DistrustReason = "this gateway was not in sync with the previous gateway"
 	lacksRoom      DistrustReason = "this gateway's connection table is too small"
 	servedByOther  DistrustReason = "another gateway has served the virtual IP since this gateway was last in sync"
-	mayHaveGoneOn  DistrustReason = "the former gateway may have gone on without this gateway"
-	notWatched     DistrustReason = "this gateway has stalled or was cut off before the takeover"
-	outlivedDaemon DistrustReason = "the former gateway may have forwarded packets after its daemon had ended"
+	mayHaveGoneOn  DistrustReason = "the previous gateway may have continued without this gateway"
+	notWatched     DistrustReason = "this gateway stalled or was cut off before the takeover"
+	outlivedDaemon DistrustReason = "the previous gateway may have forwarded packets after its daemon exited"
 )
 
-// stopEvidence is what shows that the gateway's data plane has stopped serving the shard while the sync promise was in force.
+// stopEvidence is the evidence that the gateway's data plane stopped serving the shard while the sync promise was valid.
 type stopEvidence uint8
 
 const (
@@ -48,13 +48,13 @@ const (
 type StandbySyncTracker struct {
 	c Config
 
-	giver   string         // the gateway that has given the sync promise; "" without a sync promise
+	giver   string         // the gateway that gave the sync promise; "" without a sync promise
 	whyNone DistrustReason // why giver is ""
 	until   time.Time      // when the sync promise expires
 
 	evidence     stopEvidence
 	stoppedAt    time.Time // the time of the evidence
-	hasEnded     bool      // the giver's stream has closed while the sync promise was in force, so its daemon has ended
+	hasEnded     bool      // the giver's stream closed while the sync promise was valid, so its daemon has exited
 	watchedUntil time.Time // evidence and hasEnded are valid until then, see Config.MaxGap
 }
 
@@ -66,18 +66,18 @@ func (t *StandbySyncTracker) Reset() { t.drop(neverInSync) }
 
 func (t *StandbySyncTracker) drop(why DistrustReason) { *t = StandbySyncTracker{c: t.c, whyNone: why} }
 
-// Giver returns the gateway that has given the last sync promise, or "".
+// Giver returns the gateway that gave the last sync promise, or "".
 func (t *StandbySyncTracker) Giver() string { return t.giver }
 
 // IsInForce reports whether the sync promise has not expired yet.
 func (t *StandbySyncTracker) IsInForce(now time.Time) bool { return now.Before(t.until) }
 
-// IsOverdue reports whether the sync promise should have been renewed by now. A standby asks four times in Config.Length, so the
-// answer to its next request is late when three eighths have passed.
+// IsOverdue reports whether the sync promise should have been renewed by now. A standby requests a renewal four times per Config.Length, so
+// the answer to its next request is late when three eighths of that time have passed.
 func (t *StandbySyncTracker) IsOverdue(now time.Time) bool { return t.until.Sub(now) < t.c.Length*5/8 }
 
-// Accept records a sync promise of the only gateway that serves the shard. The caller has applied all updates that preceded it. The
-// length counts from the request, because the answer may have been delayed for any time.
+// Accept records a sync promise of the only gateway that serves the shard. The caller has applied all updates that preceded it. Its length
+// is measured from the request, because the answer may have been delayed arbitrarily.
 func (t *StandbySyncTracker) Accept(node string, askedAt time.Time, length time.Duration) {
 	until := askedAt.Add(min(length, t.c.Length))
 	if node == t.giver {
@@ -86,15 +86,15 @@ func (t *StandbySyncTracker) Accept(node string, askedAt time.Time, length time.
 	*t = StandbySyncTracker{c: t.c, giver: node, until: until}
 }
 
-// RecordPause records that a gateway passes no packets from now until a time, because it hands the shard over. That extends its
-// sync promise, whose renewals wait behind the handover's messages.
+// RecordPause records that a gateway forwards no packets from now until the given time, because it is handing the shard over. This extends
+// its sync promise, whose renewals are queued behind the handover's messages.
 func (t *StandbySyncTracker) RecordPause(now time.Time, node string, until time.Time) {
 	if node == t.giver && t.IsInForce(now) {
 		t.until = later(t.until, until)
 	}
 }
 
-// RecordReport records whether a gateway says that it serves the shard.
+// RecordReport records whether a gateway reports that it serves the shard.
 func (t *StandbySyncTracker) RecordReport(now time.Time, node string, isServing bool) {
 	switch {
 	case t.giver == "":
@@ -108,8 +108,8 @@ func (t *StandbySyncTracker) RecordReport(now time.Time, node string, isServing 
 	}
 }
 
-// IsRelinquishedBy reports whether a gateway has given the shard up within its sync promise, and no other gateway has served it
-// since. The caller then goes on asking that gateway, and passes the answers to RecordAnswer.
+// IsRelinquishedBy reports whether a gateway has given the shard up within its sync promise, and no other gateway has served it since. The
+// caller then keeps polling that gateway, and passes the answers to RecordAnswer.
 func (t *StandbySyncTracker) IsRelinquishedBy(now time.Time, node string) bool {
 	return node == t.giver && t.evidence == relinquished && t.isWatched(now)
 }
@@ -122,7 +122,7 @@ func (t *StandbySyncTracker) RecordAnswer(node string, askedAt time.Time) {
 	}
 }
 
-// RecordNoRoom records that this gateway has left out a connection of another gateway.
+// RecordNoRoom records that this gateway had no room for a connection of another gateway.
 func (t *StandbySyncTracker) RecordNoRoom(node string) {
 	if node == t.giver || t.giver == "" {
 		t.drop(lacksRoom)
@@ -144,8 +144,8 @@ func (t *StandbySyncTracker) RecordStreamOpened(node string) {
 	}
 }
 
-// RecordContact records when the giver's daemon has last replied to gossip. If it has outlived its sync promise, the silence and the
-// closed stream had another cause, such as a firewall that blocks the link's port.
+// RecordContact records when the giver's daemon last replied to gossip. If it outlived its sync promise, the silence and the closed stream
+// had another cause, such as a firewall that blocks the link's port.
 func (t *StandbySyncTracker) RecordContact(at time.Time) {
 	if t.giver != "" && !t.IsInForce(at) && t.evidence != relinquished {
 		t.drop(mayHaveGoneOn)
@@ -160,8 +160,8 @@ func (t *StandbySyncTracker) MustCheck(now time.Time) bool {
 	return t.isWatched(now)
 }
 
-// RecordSilence records a check to which a server has replied, but the virtual IP has not. sentBy is the latest time at which
-// the check's first SYN may have left.
+// RecordSilence records a check to which a server replied, but the virtual IP did not. sentBy is the latest time at which the check's first
+// SYN may have left.
 func (t *StandbySyncTracker) RecordSilence(sentBy time.Time) {
 	switch {
 	case t.IsInForce(sentBy) && t.evidence == noEvidence:
@@ -171,7 +171,7 @@ func (t *StandbySyncTracker) RecordSilence(sentBy time.Time) {
 	}
 }
 
-// RecordReply records that a host has replied at the virtual IP, to a check that began at a time.
+// RecordReply records that a host replied at the virtual IP to the check that started at began.
 func (t *StandbySyncTracker) RecordReply(began time.Time) {
 	switch {
 	case t.evidence != relinquished:
@@ -207,10 +207,10 @@ func (t *StandbySyncTracker) setEvidence(e stopEvidence, at time.Time) {
 	t.keepWatching(at)
 }
 
-// hasSignOfEnd reports whether the giver's data plane or its daemon has stopped while the sync promise was in force.
+// hasSignOfEnd reports whether the giver's data plane or its daemon stopped while the sync promise was valid.
 func (t *StandbySyncTracker) hasSignOfEnd() bool { return t.evidence != noEvidence || t.hasEnded }
 
-// isWatched reports whether there is such a sign, and this gateway has looked out for a change ever since.
+// isWatched reports whether hasSignOfEnd is true and this gateway has checked for changes continuously ever since.
 func (t *StandbySyncTracker) isWatched(now time.Time) bool {
 	return t.hasSignOfEnd() && now.Before(t.watchedUntil)
 }

@@ -53,19 +53,19 @@ func (s AddressScope) valuesIn(all []Value) (values []Value) {
 	return values
 }
 
-// Voter votes on all leases for one node. It never waits for the disk: the caller writes what BeginWrite returns, and the
-// replies meanwhile report only what the disk already has. So a slow disk delays new ballots and decisions, but no renewal.
+// Voter votes on all leases for one node. It never waits for the disk: the caller writes what BeginWrite returns, and until that write
+// completes, replies report only what is already on disk. A slow disk therefore delays new ballots and decisions, but never a renewal.
 type Voter struct {
 	configured []string // cluster.voters, sorted
 	state      VoterState
-	stored     VoterState  // what the disk certainly has
+	stored     VoterState  // the state that is known to be on disk
 	writing    *VoterState // the write in progress, or nil
-	isDirty    bool        // state needs a further write
+	isDirty    bool        // state has changed and must be written
 }
 
-// NewVoter returns a voter with the record that its node has read from disk. It treats each promise as just renewed, or a
-// restart could grant a second lease while the first is still valid. It also writes the record again before its first grant:
-// after a failed write, the record may have come from the page cache, and not be on disk.
+// NewVoter returns a voter with the record that its node read from disk. It treats each promise as just renewed; otherwise a restart could
+// grant a second lease while the first is still valid. It also writes the record again before its first grant: after a failed write, the
+// record may have come from the page cache, and not be on disk.
 func NewVoter(configured []string, read VoterState, now int64) *Voter {
 	v := &Voter{configured: sorted(configured), state: VoterState{Values: read.Values}, isDirty: len(read.Promises) > 0}
 	for _, p := range read.Promises {
@@ -121,7 +121,7 @@ func (v *Voter) Vote(now int64, node string, r Request) (a Reply, hasReply bool)
 	return v.grant(node, r)
 }
 
-// release ends the lease that a node has got with a ballot.
+// release ends the lease that a node obtained with a ballot.
 func (v *Voter) release(now int64, node string, b Ballot) {
 	if i := v.state.find(node, b); i >= 0 {
 		v.state.Promises[i].until = now
@@ -129,9 +129,9 @@ func (v *Voter) release(now int64, node string, b Ballot) {
 	}
 }
 
-// promise records a new ballot for the request's addresses, in place of their former promises. The new promise expires no
-// earlier than those. After a reload, the node's data plane may still be using the former daemon's long lease, and an earlier
-// expiry would let a second gateway serve at the same time.
+// promise records a new ballot for the request's addresses, replacing their previous promises. The new promise expires no earlier than the
+// ones it replaces. After a reload, the node's data plane may still be using the previous daemon's long lease, and an earlier expiry would
+// let a second gateway serve at the same time.
 func (v *Voter) promise(now int64, node string, r Request) {
 	next := promise{Scope: r.Scope, Ballot: r.Ballot, Grantee: node}
 	var others []promise
@@ -164,7 +164,7 @@ func (v *Voter) renew(now int64, p *promise, length time.Duration) {
 	}
 }
 
-// accept stores value for the addresses of its scope, in place of their former values.
+// accept stores value for the addresses of its scope, replacing their previous values.
 func (v *Voter) accept(value Value) {
 	var others []Value
 	for _, prev := range v.state.Values {
@@ -206,8 +206,8 @@ func (v *Voter) reply(r Request, granted time.Duration) Reply {
 	return a
 }
 
-// BeginWrite returns the record to write to disk, unless the disk is up to date or busy. The caller reports the result by
-// EndWrite or FailWrite.
+// BeginWrite returns the record to write to disk, unless the disk is up to date or busy. The caller reports the result by calling EndWrite
+// or FailWrite.
 func (v *Voter) BeginWrite() (next VoterState, isNeeded bool) {
 	if !v.isDirty || v.writing != nil {
 		return VoterState{}, false
@@ -223,13 +223,13 @@ func (v *Voter) BeginWrite() (next VoterState, isNeeded bool) {
 	return v.state, true
 }
 
-// FailWrite records that the write has failed and must be repeated. The disk may now have the old or the new record.
+// FailWrite records that the write failed and must be repeated. The disk may now have the old or the new record.
 func (v *Voter) FailWrite() {
 	v.writing = nil
 	v.isDirty = true
 }
 
-// EndWrite records that the disk has the record. It returns the replies that have waited for the disk, by node.
+// EndWrite records that the record is on disk. It returns the replies that were waiting for the disk, by node.
 func (v *Voter) EndWrite() map[string][]Reply {
 	v.stored = *v.writing
 	v.writing = nil

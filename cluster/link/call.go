@@ -10,16 +10,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// signsPerTimeout is how many keep-alive messages the called node sends per Options.Timeout while it works on a request. TCP
-// keep-alives would not do, because the kernel answers them even if the daemon hangs.
+// signsPerTimeout is how many keep-alive messages the called node sends per Options.Timeout while it works on a request. TCP keep-alives
+// are not sufficient, because the kernel answers them even if the daemon hangs.
 const signsPerTimeout = 8
 
 // Responder is the callee's end of one call. Its methods are called one after another.
 type Responder interface {
-	// Respond returns the response to a request. Meanwhile it may call progress to send interim reports. ctx ends with the
-	// call. An error ends the call.
+	// Respond returns the response to a request. While it runs, it may call progress to send interim reports. ctx is canceled when the call
+	// ends. An error ends the call.
 	Respond(ctx context.Context, request []byte, progress func([]byte)) ([]byte, error)
-	// Close is called when the call has ended, also if the caller has fallen silent.
+	// Close is called when the call has ended, including when the caller stops responding.
 	Close()
 }
 
@@ -27,7 +27,7 @@ type Responder interface {
 type Call struct {
 	stream  Link_CallClient
 	timeout time.Duration
-	ctx     context.Context // ends with the call
+	ctx     context.Context // canceled when the call ends
 	fail    context.CancelCauseFunc
 }
 
@@ -55,7 +55,7 @@ func (l *Link) Call(ctx context.Context, node, address string) (*Call, error) {
 func (c *Call) Ask(request []byte, progress func([]byte)) ([]byte, error) {
 	silence := c.limitSilence()
 	defer silence.Stop()
-	_ = c.stream.Send(&CallRequest{Body: request}) // Recv returns the reason of a failure
+	_ = c.stream.Send(&CallRequest{Body: request}) // Recv reports any failure
 	for {
 		reply, err := c.stream.Recv()
 		if err != nil {
@@ -77,7 +77,7 @@ func (c *Call) limitSilence() *time.Timer {
 	return time.AfterFunc(c.timeout, func() { c.fail(errNoReply) })
 }
 
-// end ends the call after an error of gRPC, and returns the reason in a form for operators.
+// end ends the call after a gRPC error, and returns the reason in a form for operators.
 func (c *Call) end(err error) error {
 	reason := status.Convert(err).Message()
 	if status.Code(err) == codes.Unavailable {
@@ -121,7 +121,7 @@ func (s streamServer) respond(call Link_CallServer, responder Responder) error {
 	}()
 	signs := time.NewTicker(s.link.opt.Timeout / signsPerTimeout)
 	defer signs.Stop()
-	for { // errors of Send are ignored, because they also cancel the responder's context
+	for { // Send errors are ignored, because they also cancel the responder's context
 		select {
 		case <-signs.C:
 			_ = call.Send(&CallReply{})

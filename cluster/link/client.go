@@ -17,7 +17,7 @@ import (
 const (
 	maxQueue = 4096 // number of messages that may wait for a slow node
 
-	firstPause = 10 * time.Millisecond  // pause after the first failed connection; each further pause is twice as long
+	firstPause = 10 * time.Millisecond  // delay after the first failed connection; doubles with each failure
 	lastPause  = 500 * time.Millisecond // longest pause
 )
 
@@ -31,12 +31,12 @@ type Sender[Message any] struct {
 	Node string // name of the receiving node
 
 	queue chan *Message
-	ctx   context.Context // ends with the stream
+	ctx   context.Context // canceled when the stream ends
 	fail  context.CancelCauseFunc
 }
 
-// Send queues a message, which nobody may change afterwards. It never blocks: if the queue is full, it closes the
-// stream. After the end of the stream it does nothing.
+// Send queues a message, which must not be modified afterwards. It never blocks: if the queue is full, it closes the stream. After the end
+// of the stream it does nothing.
 func (s *Sender[Message]) Send(message *Message) {
 	if s.ctx.Err() != nil {
 		return
@@ -48,7 +48,7 @@ func (s *Sender[Message]) Send(message *Message) {
 	}
 }
 
-// Backlog returns the number of messages that wait for the node.
+// Backlog returns the number of messages queued for the node.
 func (s *Sender[Message]) Backlog() int { return len(s.queue) }
 
 // HasEnded reports whether the stream has ended.
@@ -108,7 +108,7 @@ func (s clientStream[Out, In]) keepOpen(ctx context.Context, to *remoteNode) {
 	}
 }
 
-// run opens the stream on a new connection, and carries its messages. It returns why the stream has ended.
+// run opens the stream on a new connection, and carries its messages. It returns why the stream ended.
 func (s clientStream[Out, In]) run(ctx context.Context, to *remoteNode) error {
 	conn, err := to.dial()
 	if err != nil {
@@ -156,7 +156,7 @@ func (s clientStream[Out, In]) openAndAwaitHeader(ctx context.Context, conn *grp
 	return call, err
 }
 
-// receive passes on the node's messages, and returns why the stream has ended.
+// receive passes on the node's messages, and returns why the stream ended.
 func (s clientStream[Out, In]) receive(call grpc.BidiStreamingClient[Out, In]) error {
 	for {
 		message, err := call.Recv()

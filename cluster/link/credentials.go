@@ -33,8 +33,8 @@ func ReadCredentials(cfg *configs.Config) (*Credentials, error) {
 	return fromSecrets(secrets, cfg.Node.Name)
 }
 
-// ErrForeign is returned for a node that has another secret.
-var ErrForeign = errors.New("the peer is not of this cluster: it has another secret")
+// ErrForeign is returned for a node that has a different secret.
+var ErrForeign = errors.New("the peer does not belong to this cluster: it has a different secret")
 
 // Reach checks whether another node accepts connections at its cluster.link, and belongs to this cluster. If the node has a
 // different secret, the error wraps ErrForeign.

@@ -7,7 +7,7 @@
 // A stream delivers its messages in order and without gaps. If it fails, its waiting messages are lost, and the
 // link opens a new one.
 //
-// For an operator's command, a node opens a further stream, see Call.
+// For an operator's command, a node opens an additional stream; see Call.
 package link
 
 //go:generate go tool protogen link.proto
@@ -43,7 +43,7 @@ type Handler interface {
 	// HandleUpdate handles an update from a node. An error closes the stream.
 	HandleUpdate(node string, update *Update) error
 
-	// Vote handles a request for a lease. The handler replies by Link.ReplyTo, at once or later.
+	// Vote handles a request for a lease. The handler replies with Link.ReplyTo, immediately or later.
 	Vote(node string, request *LeaseRequest)
 	// HandleReply handles another node's reply to RequestLease.
 	HandleReply(node string, reply *LeaseReply)
@@ -63,13 +63,13 @@ type Options struct {
 	Log     *slog.Logger
 }
 
-// Link has the streams between this node and all others. Its methods may be called concurrently. Only Call and Close
-// block, and no method calls the Handler.
+// Link manages the streams between this node and all others. Its methods may be called concurrently. Only Call and Close block, and no
+// method calls the Handler.
 type Link struct {
 	opt      Options
 	server   *grpc.Server
 	listener *listen.Listener // set by Serve
-	ctx      context.Context  // ends with Close
+	ctx      context.Context  // canceled by Close
 	cancel   context.CancelFunc
 	running  sync.WaitGroup
 

@@ -14,14 +14,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Limits of what another node may send, in bytes.
+// Limits on what another node may send, in bytes.
 const (
 	MaxMessage = 32 << 20 // fits the decisions about the largest configuration, see TestLargestDecisions
 	maxHeaders = 4 << 10
 )
 
-// window is the HTTP/2 flow-control window, in bytes. It is fixed because gRPC would otherwise tune it with a ping after
-// nearly every small message, which wakes both nodes twice more.
+// window is the HTTP/2 flow-control window, in bytes. It is fixed because gRPC would otherwise tune it with a ping after nearly every small
+// message, which wakes both nodes two more times.
 const window = 1 << 20
 
 // streamServer accepts the streams of other nodes.
@@ -47,7 +47,7 @@ func newServer(l *Link) *grpc.Server {
 	return server
 }
 
-// authReportingTLS tells the link's listener which callers have shown a certificate of the cluster.
+// authReportingTLS tells the link's listener which callers have presented a certificate of the cluster.
 type authReportingTLS struct {
 	credentials.TransportCredentials
 	link *Link
@@ -153,7 +153,7 @@ func receive[Message any](ctx context.Context, ended func(), recv func() (*Messa
 	return messages
 }
 
-// admit returns the name of the node that has opened a stream, or the status with which to refuse it.
+// admit returns the name of the node that opened a stream, or the status with which to refuse it.
 func (s streamServer) admit(ctx context.Context) (node string, err error) {
 	node, err = callerName(ctx)
 	if err == nil {
@@ -165,7 +165,7 @@ func (s streamServer) admit(ctx context.Context) (node string, err error) {
 	return node, nil
 }
 
-// callerName returns the name that the caller has sent. Its certificate must be for this name.
+// callerName returns the name that the caller sent. Its certificate must be for this name.
 func callerName(ctx context.Context) (string, error) {
 	caller, _ := peer.FromContext(ctx)
 	certificate := caller.AuthInfo.(credentials.TLSInfo).State.PeerCertificates[0] // the handshake has verified it

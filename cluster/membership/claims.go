@@ -9,14 +9,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ActiveClaim says that a gateway is active for a shard and has its address, or that the gateway has just given the address up.
+// ActiveClaim states that a gateway is active for a shard and has its address, or that the gateway has just given the address up.
 type ActiveClaim struct {
 	Shard    string
 	Term     uint64
 	IsActive bool
 }
 
-// The bits of a number in Meta.claims, above the checksum of the shard's name.
+// The layout of a claim in Meta.claims. The low 32 bits hold the checksum of the shard's name.
 const (
 	activeBit = 1 << 32
 	termShift = 33
@@ -24,10 +24,10 @@ const (
 
 func checksum(shard string) uint32 { return crc32.ChecksumIEEE([]byte(shard)) }
 
-// SetClaims publishes this node's claims, or as many of the first ones as fit into its metadata. It calls no Up or Down, but waits
-// for such a call in progress.
+// SetClaims publishes this node's claims, or as many of the first ones as fit into its metadata. It does not call Up or Down, but waits for
+// any such call that is in progress.
 //
-// The metadata have room for about 60 claims. If the link is blocked too, two gateways can stay active for the other shards.
+// The metadata has room for about 60 claims. If the link is blocked too, two gateways can stay active for the other shards.
 func (g *Gossip) SetClaims(claims []ActiveClaim) {
 	var numbers []uint64
 	for _, c := range claims {
@@ -49,7 +49,7 @@ func (g *Gossip) SetClaims(claims []ActiveClaim) {
 	}
 }
 
-// ClaimOf returns what a node has last published about a shard. The node may have failed since.
+// ClaimOf returns what a node last published about a shard. The node may have failed since.
 func (g *Gossip) ClaimOf(node, shard string) (c ActiveClaim, exists bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -29,11 +29,11 @@ import (
 const (
 	hashLength   = 16                     // number of characters of each hash that a node publishes
 	joinEvery    = 500 * time.Millisecond // interval between attempts to join missing nodes
-	leaveTimeout = 500 * time.Millisecond // limits how long a node announces that it stops
+	leaveTimeout = 500 * time.Millisecond // limits how long a node spends announcing that it is leaving
 	conflictFor  = 20 * joinEvery         // how long a duplicate node name is reported after it was last seen
 )
 
-// Node is a node that gossip has found. If its metadata are not readable, only Name and Alive are set.
+// Node is a node that gossip has found. If its metadata is not readable, only Name and Alive are set.
 type Node struct {
 	Name           string
 	Alive          bool
@@ -53,13 +53,13 @@ type Options struct {
 	Version      string         // version of this program
 	Certificates string         // a hash of this gateway's certificates, or ""
 	Log          *slog.Logger
-	// Up is called when another node joins, returns, restarts or changes its claims, and Down when it has stopped or is silent.
-	// The calls come one after another, and gossip waits for them.
+	// Up is called when another node joins, returns, restarts or changes its claims, and Down when it has stopped or is silent. The calls
+	// are sequential, and gossip waits for them.
 	Up   func(node Node)
 	Down func(name string)
 }
 
-// Gossip is this node's part in the membership protocol. Its methods may be called concurrently.
+// Gossip is this node's side of the membership protocol. Its methods may be called concurrently.
 type Gossip struct {
 	cfg         *configs.Config
 	opt         Options
@@ -73,7 +73,7 @@ type Gossip struct {
 	meta       *Meta                // guarded by mu; what this node publishes
 	claims     map[string][]uint64  // guarded by mu; Meta.claims of each node
 	lastSeenAt map[string]time.Time // guarded by mu; see LastSeenAt
-	conflict   nameConflict         // guarded by mu; the last one
+	conflict   nameConflict         // guarded by mu; the most recent conflict
 }
 
 // nameConflict is a second node that has claimed a name.
@@ -192,7 +192,7 @@ func (g *Gossip) join(ctx context.Context) {
 	}
 }
 
-// Leave announces to the other nodes that this one stops, and closes the sockets.
+// Leave announces to the other nodes that this node is stopping, and closes the sockets.
 func (g *Gossip) Leave() error {
 	g.stopJoining()
 	defer g.joining.Wait()
@@ -248,7 +248,7 @@ func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, []uint
 	return node, meta.Claims, nil
 }
 
-// delegate receives the calls of memberlist.
+// delegate receives memberlist's callbacks.
 type delegate struct{ *Gossip }
 
 // NotifyJoin handles a node that joins or returns (memberlist.EventDelegate).
@@ -324,7 +324,7 @@ func (l gossipLog) Write(b []byte) (int, error) {
 	l.log.Debug(text, "from", "memberlist")
 	if strings.Contains(text, "no installed keys could decrypt the message") {
 		l.foreign.Do(func() {
-			l.log.Warn("another node has another secret: copy cluster.secret_file to all nodes", "error", text)
+			l.log.Warn("another node has a different secret: copy cluster.secret_file to all nodes", "error", text)
 		})
 	}
 	return len(b), nil

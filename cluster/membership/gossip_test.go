@@ -106,7 +106,7 @@ func TestOtherSecret(t *testing.T) {
 	first := start(t, "w1", secret)
 	defer first.leave(t)
 	defer start(t, "w2", "c83a61f4d09b27e5a1f6304c7be9d852", first.Address()).leave(t)
-	first.expect(t, "another node has another secret")
+	first.expect(t, "another node has a different secret")
 }
 
 // TestStrangersTakeNoMemory checks that a node does not read a large message of a stranger.

@@ -15,12 +15,12 @@ import (
 	"sttcp/takeover/listen"
 )
 
-// maxStream limits the bytes that memberlist may read from one connection. Memberlist buffers them before it checks the
-// secret, so without a limit a stranger could use up memory. It is enough for the state of a hundred nodes.
+// maxStream limits the bytes that memberlist may read from one connection. Memberlist buffers them before it checks the secret, so without
+// a limit an attacker could use up memory. It is enough for the state of a hundred nodes.
 const maxStream = 64 << 10
 
-// Each message names the version of its encryption, but that byte is not authenticated. Memberlist panics if a stranger
-// replays a message with version 0, so the transport passes on only the version that nodes send.
+// Each message names its encryption version, but that byte is not authenticated. Memberlist panics if an attacker replays a message with
+// version 0, so the transport passes on only the version that nodes send.
 const (
 	encryptionVersion = 1
 	versionInStream   = 5 // the byte's offset, after the message's type and length; in a datagram, the byte comes first
@@ -31,7 +31,8 @@ const (
 	retryPause    = 10 * time.Millisecond // after a failure to receive, such as a lack of file descriptors
 )
 
-// transport is a memberlist.Transport on the sockets of package listen. It trusts no connection, because they are all short.
+// transport is a memberlist.Transport on the sockets of package listen. It never marks a connection as trusted, because all its connections
+// are short-lived.
 type transport struct {
 	tcp       *listen.Listener
 	udp       *listen.UDPSocket
@@ -125,10 +126,10 @@ func (t *transport) Shutdown() error {
 	return errors.Join(t.tcp.Close(), t.udp.Close())
 }
 
-// limitedConn is a connection whose input ends after maxStream bytes, or at a wrong version of the encryption.
+// limitedConn is a connection whose input ends after maxStream bytes, or at an unexpected encryption version.
 type limitedConn struct {
 	net.Conn
-	offset int // of the next byte
+	offset int // offset of the next byte
 }
 
 func (c *limitedConn) Read(b []byte) (int, error) {

@@ -21,7 +21,7 @@ type (
 	// Announce announces the address and replicates all connections again, after a time in which two gateways had the
 	// address.
 	Announce struct{ WasPlanned bool }
-	// SetLifetime makes the kernel remove the address after a time, or never if the time is Unlimited.
+	// SetLifetime makes the kernel remove the address after Lifetime, or never if that is Unlimited.
 	SetLifetime struct{ Lifetime time.Duration }
 	// SaveTerm keeps the term for the next daemon.
 	SaveTerm struct{ Term uint64 }
@@ -33,7 +33,7 @@ type (
 		From string
 		Term uint64
 	}
-	// ReportLateHandover tells the operator that the predecessor's reply is incomplete.
+	// ReportLateHandover warns the operator that the predecessor's reply is incomplete.
 	ReportLateHandover struct{ From string }
 
 	// RequestLease sends a request to all voters, including this node's own. The replies go to StateMachine.HandleReply.
@@ -45,11 +45,11 @@ type (
 		Decisions []byte
 		InSync    bool // this gateway knows all connections
 	}
-	// SetLease lets the data plane serve the stateful services until a time.
+	// SetLease lets the data plane serve the stateful services until the given time.
 	SetLease struct {
 		Until  time.Time
 		Voters []string      // nil during a write, which may change them
-		Pause  time.Duration // for how long the lease had lapsed
+		Pause  time.Duration // how long the lease had lapsed
 	}
 )
 
@@ -65,10 +65,10 @@ func (RequestLease) isEffect()       {}
 func (Lead) isEffect()               {}
 func (SetLease) isEffect()           {}
 
-// StandbyReason tells the operator why the lease makes a gateway stand by. It is "" if the election has decided that.
+// StandbyReason explains why the lease forces a gateway to stand by. It is "" if the election made that decision.
 type StandbyReason string
 
 const (
-	superseded StandbyReason = "another gateway has got the lease"
-	noMajority StandbyReason = "no majority of the voters has granted the lease"
+	superseded StandbyReason = "another gateway has acquired the lease"
+	noMajority StandbyReason = "the lease was not granted by a majority of the voters"
 )

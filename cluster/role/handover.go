@@ -9,7 +9,7 @@ import "time"
 // maxHandoverBatches limits the memory for a handover. A regular handover, including its sessions, needs fewer batches.
 const maxHandoverBatches = 3072
 
-// handoverState is what a successor has got from its predecessor.
+// handoverState is what a successor has received from its predecessor.
 type handoverState struct {
 	term        uint64
 	requestedAt time.Time
@@ -17,7 +17,7 @@ type handoverState struct {
 	hasEnded    bool // the reply is complete, or the successor has stopped waiting
 }
 
-// awaitsHandover reports whether this gateway must get the connections before it acts as the active gateway.
+// awaitsHandover reports whether this gateway must receive the connections before it acts as the active gateway.
 func (m *StateMachine) awaitsHandover() bool {
 	if !m.isActive() || m.isServing || m.Predecessor() == "" {
 		return false
@@ -52,8 +52,8 @@ func (m *StateMachine) AddHandoverPart(term uint64, batch []byte) {
 	}
 }
 
-// PausedUntil returns until when the predecessor surely pauses the connections, if it has replied to the request of a term. It
-// returns the zero time if that is not the last request.
+// PausedUntil returns the time until which the predecessor is guaranteed to keep the connections paused, provided that it replied to the
+// request for the given term. It returns the zero time if that was not the latest request.
 func (m *StateMachine) PausedUntil(term uint64) time.Time {
 	if term != m.handover.term {
 		return time.Time{}

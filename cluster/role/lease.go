@@ -10,12 +10,11 @@ import (
 )
 
 const (
-	// pauseLeases is how many lease periods an active gateway tries to regain its lease before it stands by. Stateful
-	// services pause meanwhile. Without this limit they could pause for ever, because no standby takes over while the address
-	// replies.
+	// pauseLeases is how many lease periods an active gateway tries to regain its lease before it stands by. Stateful services pause during
+	// that time. Without this limit they could pause forever, because no standby takes over while the address replies.
 	pauseLeases = 5
-	// restartLeases is the length of the extended lease that covers a planned restart of the daemon, in lease periods. BGP's
-	// graceful restart (RFC 4724) has the same idea.
+	// restartLeases is the length of the extended lease that covers a planned restart of the daemon, in lease periods. BGP's graceful
+	// restart (RFC 4724) is based on the same idea.
 	restartLeases = 5
 	// retriesPerHeartbeat is how often per heartbeat a gateway without the lease may ask for it. It asks more often than a
 	// holder renews, so that it gets the lease soon after the holder relinquishes it.
@@ -23,10 +22,10 @@ const (
 )
 
 // leasePeriod is the state of one period as the active gateway of a shard that needs a lease. A lease period continues across a lapse of
-// the lease, unless another gateway has held the lease meanwhile. So a lapse does not lose the decisions that are still being
+// the lease, unless another gateway has held the lease in between. A lapse therefore does not lose the decisions that are still being
 // written to the voters.
 type leasePeriod struct {
-	leads    bool          // Step has returned Lead
+	leads    bool          // Step has already returned Lead
 	until    time.Time     // end of the lease, as last given to the data plane
 	waited   time.Duration // time without the lease, not counting stalls of this daemon
 	proposal *QuorumWrite  // the last call of Propose
@@ -40,7 +39,7 @@ type QuorumWrite struct {
 	Result    QuorumWriteResult
 }
 
-// QuorumWriteResult says what has become of a QuorumWrite.
+// QuorumWriteResult is the outcome of a QuorumWrite.
 type QuorumWriteResult uint8
 
 const (
@@ -63,7 +62,7 @@ func (m *StateMachine) endLeasePeriod() {
 	m.leasePeriod = leasePeriod{}
 }
 
-// Propose begins to store decisions about servers with the lease. A later Step sets the result.
+// Propose starts storing decisions about servers with the lease. A later Step sets the result.
 func (m *StateMachine) Propose(now time.Time, decisions []byte) *QuorumWrite {
 	if !m.leasePeriod.leads {
 		return &QuorumWrite{Result: Abandoned}
@@ -104,22 +103,22 @@ func (m *StateMachine) IsReadyForRestart(now time.Time) bool {
 	return isLong && m.inProgress == nil
 }
 
-// Obstacle tells the operator what this gateway's lease waits for, see lease.Candidate.Obstacle.
+// Obstacle describes what is blocking this gateway's lease; see lease.Candidate.Obstacle.
 func (m *StateMachine) Obstacle(now time.Time) string {
 	if !m.wantsLease() {
 		return ""
 	}
 	obstacle := m.candidate.Obstacle()
 	if m.pause(now) > 0 {
-		return "stateful services pause: " + cmp.Or(obstacle, "the voters or their disks are late")
+		return "stateful services pause: " + cmp.Or(obstacle, "the voters or their disks are slow")
 	}
 	if w := m.leasePeriod.proposal; w.isPending() && now.Sub(w.beganAt) > m.c.Timeout {
-		return "a decision about servers waits for the disks of " + strings.Join(m.candidate.LateVoters(), ", ")
+		return "a decision about servers is waiting for the disks of " + strings.Join(m.candidate.LateVoters(), ", ")
 	}
 	return obstacle
 }
 
-// pause returns the time since the data plane's lease has lapsed, or 0.
+// pause returns the time since the data plane's lease lapsed, or 0.
 func (m *StateMachine) pause(now time.Time) time.Duration {
 	if m.leasePeriod.until.IsZero() {
 		return 0
@@ -159,10 +158,10 @@ func (m *StateMachine) followLease(now time.Time) {
 	}
 }
 
-// whyStepDown returns why an active gateway must become standby, or "". A short lapse of the lease is no reason, because
-// standing by would reset the TLS, SSH and FTP clients.
+// whyStepDown returns why an active gateway must become standby, or "". A short lapse of the lease is not enough, because standing by would
+// reset the TLS, SSH and FTP clients.
 func (m *StateMachine) whyStepDown() StandbyReason {
-	// Another gateway has held the lease meanwhile, so this gateway's decisions and sequence numbers may be outdated.
+	// Another gateway held the lease in the meantime, so this gateway's decisions and sequence numbers may be outdated.
 	if m.hasBegunToServe() && m.candidate.IsSuperseded() {
 		return superseded
 	}
@@ -172,8 +171,8 @@ func (m *StateMachine) whyStepDown() StandbyReason {
 	return ""
 }
 
-// continueWrite hands the pending decisions to the candidate, and completes the write when a majority has them. It repeats
-// this at every step, because a lapse may have started a new ballot since Store was called.
+// continueWrite hands the pending decisions to the candidate, and completes the write when a majority has them. It repeats this at every
+// step, because a lapse may have started a new ballot since Propose was called.
 func (m *StateMachine) continueWrite() {
 	w := m.leasePeriod.proposal
 	if !w.isPending() {

@@ -10,7 +10,7 @@ import "time"
 // Two special lifetimes of an address.
 const (
 	Unlimited time.Duration = 0  // the address stays even if the daemon dies
-	Expired   time.Duration = -1 // the kernel has removed the address while this daemon was starting
+	Expired   time.Duration = -1 // the kernel removed the address while this daemon was starting
 )
 
 // Lifetime returns the address's lifetime for a lease of the given length. The extra second lets a crashed daemon restart
@@ -19,8 +19,8 @@ func Lifetime(lease time.Duration) time.Duration { return lease + time.Second }
 
 func (m *StateMachine) hasLifetime() bool { return !m.expiresAt.IsZero() }
 
-// mustAwaitLease reports whether the address has expired while this gateway has no lease. Another gateway may have taken
-// over, and renewing the lifetime would then put the address on two hosts.
+// mustAwaitLease reports whether the address has expired while this gateway has no lease. Another gateway may have taken over, and renewing
+// the lifetime would then put the address on two hosts.
 func (m *StateMachine) mustAwaitLease(now time.Time) bool {
 	hasExpired := m.hasLifetime() && !now.Before(m.expiresAt)
 	return hasExpired && m.c.NeedsLease && !m.holdsLease(now)

@@ -60,8 +60,8 @@ func (m *StateMachine) SetPeerReport(now time.Time, node string, r ShardReport) 
 // IsServedElsewhere reports whether another gateway is active, and has the address.
 func (m *StateMachine) IsServedElsewhere() bool { return m.peers[m.Active()].hasAddress() }
 
-// recordOverlap schedules an Announce, because another gateway has had the address at the same time. If several overlaps are
-// pending, the Announce counts as planned only if all were.
+// recordOverlap schedules an Announce, because another gateway held the address at the same time. If several overlaps are pending, the
+// Announce is treated as planned only if all were.
 func (m *StateMachine) recordOverlap(wasPlanned bool) {
 	if m.announcement == nil || !wasPlanned {
 		m.announcement = &Announce{WasPlanned: wasPlanned}
@@ -98,7 +98,7 @@ const (
 
 func (p peerAddressState) hasAddress() bool { return p == peerServes || p == peerHandsOver }
 
-// next returns the phase after a further report. self is the name of this gateway.
+// next returns the state after another report. self is the name of this gateway.
 func (p peerAddressState) next(r ShardReport, self string) peerAddressState {
 	switch {
 	case r.Serving && (r.Successor == self || p == peerHandsOver):

@@ -23,11 +23,11 @@ type Config struct {
 	Lease lease.Config // only used with NeedsLease
 }
 
-// InheritedState is what the former daemon has left on the host.
+// InheritedState is what the previous daemon left on the host.
 type InheritedState struct {
 	HasAddress bool
-	Lifetime   time.Duration // what is left of the address's lifetime, or Unlimited
-	Term       uint64        // of the last SaveTerm
+	Lifetime   time.Duration // the address's remaining lifetime, or Unlimited
+	Term       uint64        // from the last SaveTerm
 }
 
 // StateMachine decides whether one gateway serves one shard. Events that concern only the election go directly to the embedded
@@ -37,7 +37,7 @@ type StateMachine struct {
 	c Config
 
 	steppedAt      time.Time
-	inProgress     Effect    // what Step has returned last
+	inProgress     Effect    // the effect that Step last returned
 	isServing      bool      // the host has the address
 	expiresAt      time.Time // when the kernel removes the address; zero: never
 	relinquishedAt time.Time // when this gateway last stopped serving
@@ -46,7 +46,7 @@ type StateMachine struct {
 	peers           map[string]peerAddressState // by the peer's name; kept when the peer's stream closes
 	announcement    *Announce                   // the pending Announce, or nil
 	decisions       []byte                      // the active gateway's decisions about servers
-	hasNewDecisions bool                        // decisions has come from another gateway, and is not applied yet
+	hasNewDecisions bool                        // decisions came from another gateway and has not been applied yet
 
 	candidate   *lease.Candidate // nil if the shard needs no lease
 	leaseLength time.Duration    // what the candidate asks for
@@ -56,7 +56,7 @@ type StateMachine struct {
 	handover handoverState
 }
 
-// New returns the machine of a daemon that starts.
+// New returns the state machine for a starting daemon.
 func New(c Config, left InheritedState, now time.Time) *StateMachine {
 	m := &StateMachine{
 		StateMachine: election.New(c.Config, left.HasAddress, left.Term, now), c: c,
@@ -158,7 +158,7 @@ func (m *StateMachine) mayServe(now time.Time) bool {
 // IsServing reports whether this gateway's host has the address.
 func (m *StateMachine) IsServing() bool { return m.isServing }
 
-// HasServedSince reports whether this gateway serves, has not stood by since a time, and has not begun to give the shard up.
+// HasServedSince reports whether this gateway is serving, has not stood by since the given time, and has not begun to give the shard up.
 func (m *StateMachine) HasServedSince(since time.Time) bool {
 	isLeaving := !m.isActive() || m.State().Successor != ""
 	return m.isServing && !isLeaving && m.relinquishedAt.Before(since)

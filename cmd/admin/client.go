@@ -21,11 +21,11 @@ import (
 // ErrToken means that the token of a request is missing or wrong.
 var ErrToken = errors.New("the token is missing or wrong")
 
-// timeout is the maximum duration of a request. An operation gets it in addition to its own timeout.
+// timeout is the maximum duration of a request. For an operation, it is added to the operation's own timeout.
 const timeout = 30 * time.Second
 
-// Client accesses the admin interface of a node. Its methods may be called concurrently. They return ErrToken if the node
-// refuses the token. An error of the node arrives as its text only.
+// Client accesses the admin interface of a node. Its methods may be called concurrently. They return ErrToken if the node refuses the
+// token. Errors from the node carry only their text.
 type Client struct {
 	http  http.Client
 	addr  string
@@ -135,7 +135,7 @@ func (c *Client) Switchover(ctx context.Context, o SwitchoverRequest) (cluster.V
 	return call[cluster.VirtualIP](ctx, c, "switchover", o)
 }
 
-// ReportResync tells the node what `sttcp resync` does for a service.
+// ReportResync tells the node what `sttcp resync` is doing for a service.
 func (c *Client) ReportResync(ctx context.Context, report status.ResyncReport) error {
 	_, err := call[struct{}](ctx, c, "resync", report)
 	return err

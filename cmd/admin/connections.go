@@ -80,7 +80,7 @@ func (f ConnFilter) matchesServer(c status.Connection) bool {
 type ConnectionTable interface {
 	// List returns the first maxConnections that match, by service and age.
 	List(context.Context, ConnFilter) (Connections, error)
-	// ResetAll resets all that match, and returns their number.
+	// ResetAll resets all matching connections and returns how many there were.
 	ResetAll(context.Context, ConnFilter) (int, error)
 	// Reset resets a connection that List has returned, and DropPrimary makes it fail over.
 	Reset(context.Context, status.Connection) error
@@ -141,8 +141,8 @@ func (c *Connections) trim() {
 	c.Connections = list(c.Connections[:kept])
 }
 
-// findOne returns one matching connection, and the number of matches. It fails if nothing matches, or if an unreachable
-// gateway could have further matches.
+// findOne returns one matching connection, and the number of matches. It fails if nothing matches, or if an unreachable gateway could have
+// more matches.
 func (s *Server) findOne(ctx context.Context, f ConnFilter) (c status.Connection, matches int, err error) {
 	found, err := s.table.List(ctx, f)
 	if err != nil {
@@ -203,7 +203,7 @@ func (s *Server) failOver(ctx context.Context, f ConnFilter) (done ops.Failover,
 		return done, err
 	}
 	if matches > 1 {
-		return done, fmt.Errorf("%d connections match; name one of those that sttcp connections lists, such as %s", matches, c.Client)
+		return done, fmt.Errorf("%d connections match; specify one from the output of sttcp connections, such as %s", matches, c.Client)
 	}
 	ctx, cancel := s.untilClosing(ctx)
 	defer cancel()

@@ -38,7 +38,7 @@ func newListener(network, address string, virtual []netip.Addr) (net.Listener, e
 	return lc.Listen(context.Background(), network, address)
 }
 
-// removeStale removes a socket file if no process listens on it, which means that a connection is refused.
+// removeStale removes a socket file if no process listens on it, that is, if connecting to it is refused.
 func removeStale(path string) error {
 	conn, err := net.Dial("unix", path)
 	switch {
@@ -46,7 +46,7 @@ func removeStale(path string) error {
 		return nil
 	case err == nil:
 		_ = conn.Close()
-		return fmt.Errorf("another process listens on %s: stop it, or change admin.listen or node.run_dir", path)
+		return fmt.Errorf("another process is listening on %s: stop it, or change admin.listen or node.run_dir", path)
 	}
 	if info, statErr := os.Lstat(path); statErr == nil && info.Mode().Type() == os.ModeSocket && errors.Is(err, unix.ECONNREFUSED) {
 		return os.Remove(path)
@@ -54,8 +54,8 @@ func removeStale(path string) error {
 	return fmt.Errorf("cannot replace %s (%w): remove it, or change admin.listen", path, err)
 }
 
-// ReadToken reads a token from a file that contains only one word. It fails if configs.ReadPrivate refuses the file, or if
-// the file has another number of words.
+// ReadToken reads a token from a file that contains only one word. It fails if configs.ReadPrivate refuses the file, or if the file does
+// not contain exactly one word.
 func ReadToken(file string) (string, error) {
 	data, err := configs.ReadPrivate(file)
 	if err != nil {
@@ -63,7 +63,7 @@ func ReadToken(file string) (string, error) {
 	}
 	words := strings.Fields(string(data))
 	if len(words) != 1 {
-		return "", fmt.Errorf("read admin token: %s has %d words; put one long random word into it", file, len(words))
+		return "", fmt.Errorf("read admin token: %s has %d words; it must contain exactly one long random word", file, len(words))
 	}
 	return words[0], nil
 }

@@ -15,8 +15,8 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// streamType is the media type of a response with several lines of JSON. A client that accepts it gets the progress of an
-// operation, and then the result with the error, if any. Other clients get the result or the error alone, as for any request.
+// streamType is the media type of a response with several lines of JSON. A client that accepts it receives the progress of an operation,
+// and then the result with the error, if any. Other clients receive the result or the error alone, as for any request.
 const streamType = "application/x-ndjson"
 
 // progressLine is a line of such a response. The last line has no Progress.
@@ -50,7 +50,7 @@ func (s *Server) serveOperation(w http.ResponseWriter, r *http.Request) {
 }
 
 // errClosing is the reason why operations stop waiting when the server closes.
-var errClosing = errors.New("the daemon is ending; repeat the command")
+var errClosing = errors.New("the daemon is exiting; repeat the command")
 
 // untilClosing returns a context that also ends when the server closes, with the cause errClosing.
 func (s *Server) untilClosing(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -108,8 +108,8 @@ func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(
 		err := lines.Decode(&line)
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			return OperationResult{}, fmt.Errorf("the node at %s has ended before it answered; "+
-				"sttcp status shows whether the command is in force", c.addr)
+			return OperationResult{}, fmt.Errorf("the node at %s exited before it answered; "+
+				"sttcp status shows whether the command took effect", c.addr)
 		case err != nil:
 			return OperationResult{}, fmt.Errorf("read response of %s: %w", c.addr, err)
 		case line.Error != "":
@@ -122,7 +122,7 @@ func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(
 	}
 }
 
-// sendLine sends a line of JSON at once.
+// sendLine sends a line of JSON and flushes it.
 func sendLine(w http.ResponseWriter, line any, timeout time.Duration) error {
 	response := http.NewResponseController(w)
 	return errors.Join(response.SetWriteDeadline(time.Now().Add(timeout)), json.NewEncoder(w).Encode(line), response.Flush())

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -16,11 +15,10 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin/events"
+	"sttcp/e2e/harness/golden"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
 )
-
-var update = flag.Bool("update", false, "write testdata/status.json anew; only keys may be added to it")
 
 // ask sends a request without Client, and returns the text of the response.
 func ask(t *testing.T, sock, name, body string) (code int, response string) {
@@ -83,22 +81,10 @@ func TestStatusGolden(t *testing.T) {
 		t.Fatal(err)
 	}
 	got = append(got, '\n')
-	const file = "testdata/status.json"
-	if *update {
-		if err := os.WriteFile(file, got, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if string(got) != string(want) {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	golden.File(t, "testdata/status.json", string(got))
 }
 
-// TestStatusKeys checks the keys that operators' scripts use. It fails even if -update has changed the file.
+// TestStatusKeys checks the keys that operators' scripts use. It fails even if the golden file has been updated.
 func TestStatusKeys(t *testing.T) {
 	_, response := ask(t, serveUnix(t, newFake()), "status", "")
 	var st struct {

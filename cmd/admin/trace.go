@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/dataplane/trace"
 )
 
-// PlanTrace returns what the caller needs to trace the connections that match f. The records do not pass the daemon.
+// PlanTrace returns what the caller needs to trace the connections that match f. The records do not pass through the daemon.
 func (c *Client) PlanTrace(ctx context.Context, f ConnFilter) (trace.ReaderConfig, error) {
 	return call[trace.ReaderConfig](ctx, c, "trace", f)
 }

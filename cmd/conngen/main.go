@@ -92,7 +92,7 @@ func readHeaders(folder string) (string, error) {
 	return all.String(), nil
 }
 
-// writeEnum writes a type of one byte, because the structs store enums so.
+// writeEnum writes a type of one byte, because the structs store enums in one byte.
 func (g *generator) writeEnum(name string) error {
 	var enum *btf.Enum
 	if err := g.types.TypeByName(name, &enum); err != nil {
@@ -148,7 +148,7 @@ func (g *generator) writeStructs() error {
 	return nil
 }
 
-// withEnums returns a field's type with enums in place of the integers that hold one. It changes a struct in place.
+// withEnums returns a field's type with enums in place of the integers that represent them. It changes a struct in place.
 func (g *generator) withEnums(t btf.Type, enum string) btf.Type {
 	switch t := t.(type) {
 	case *btf.Struct:

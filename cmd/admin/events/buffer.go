@@ -1,8 +1,8 @@
 // Package events stores the last events of a node: log lines of level info and higher.
 //
-// Events are numbered, so that a client that polls gets each one once. The next daemon reads them from a file, and
-// continues their numbers. A killed daemon cannot write its last events, so their numbers are used again. A Cursor
-// therefore contains an ID of the daemon.
+// Events are numbered, so that a client that polls receives each one exactly once. The next daemon reads them from a file, and continues
+// the numbering. A killed daemon cannot write its last events, so their numbers are used again. A Cursor therefore contains an ID of the
+// daemon.
 package events
 
 import (
@@ -50,10 +50,10 @@ type Buffer struct {
 	mu     sync.Mutex
 	events []Event  // oldest first
 	last   uint64   // number of the last event
-	prev   []Cursor // the last event that the file has of each former daemon, oldest first
+	prev   []Cursor // the last saved event of each previous daemon, oldest first
 }
 
-// NewBuffer returns an empty buffer. Its random ID tells readers that the events of another daemon have begun.
+// NewBuffer returns an empty buffer. Its random ID tells readers that a new daemon has started.
 func NewBuffer() *Buffer { return &Buffer{id: rand.Text(), unsaved: make(chan struct{}, 1)} }
 
 // Handler returns a log handler that stores events in the buffer. It does not support groups.

@@ -12,8 +12,8 @@ import (
 
 const (
 	fileSlot   = 512 << 10     // bytes; the file has two slots
-	maxContent = fileSlot - 64 // bytes; if the events need more, the file lacks the oldest ones
-	maxDaemons = 100           // number of former daemons whose Cursors stay valid
+	maxContent = fileSlot - 64 // bytes; the oldest events are dropped to fit
+	maxDaemons = 100           // number of previous daemons whose Cursors stay valid
 	// saveAfter delays the write after an event, which batches the writes. It also keeps the disk free during a failover,
 	// when clients are waiting for a decision about servers to be stored.
 	saveAfter = time.Second
@@ -25,9 +25,8 @@ type fileContent struct {
 	Events []Event  `json:"events"` // without gaps, up to the last of Ends
 }
 
-// Keep makes the buffer persistent. It loads the events of former daemons from path, and from then on saves new events there.
-// Call it once, before the first call of Since. stop saves the remaining events, closes the file, and returns the error of
-// that last write.
+// Keep makes the buffer persistent. It loads the events of previous daemons from path, and from then on saves new events there. Call it
+// once, before the first call of Since. stop saves the remaining events, closes the file, and returns the error of that last write.
 func (b *Buffer) Keep(path string) (stop func() error, err error) {
 	file, err := statefile.OpenSized(path, fileSlot)
 	if err != nil {
@@ -54,7 +53,7 @@ func (b *Buffer) Keep(path string) (stop func() error, err error) {
 	}, nil
 }
 
-// continueAfter puts the events of former daemons before those of this one.
+// continueAfter puts the events of previous daemons before those of this one.
 func (b *Buffer) continueAfter(prev fileContent) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -70,7 +69,7 @@ func (b *Buffer) continueAfter(prev fileContent) {
 	}
 }
 
-// awaitUnsaved waits until an event is due to be written. It returns false if stopped is closed before.
+// awaitUnsaved waits until an event is due to be written. It returns false if stopped is closed first.
 func (b *Buffer) awaitUnsaved(stopped <-chan struct{}) bool {
 	select {
 	case <-b.unsaved:

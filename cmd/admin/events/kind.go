@@ -15,12 +15,12 @@ const (
 	Failover Kind = "failover"
 	// Join: a server has been added to open connections. Attributes: service, server, connections.
 	Join Kind = "join"
-	// Takeover: a virtual IP has another active gateway. Attributes: virtual_ip, to (empty if none is known), term;
-	// from, if `to` is another node.
+	// Takeover: a virtual IP has a new active gateway. Attributes: virtual_ip, to (empty if none is known), term; from, if `to` is another
+	// node.
 	Takeover Kind = "takeover"
-	// ServerState: a server has another state. Attributes: service, server, from, to, reason.
+	// ServerState: a server changed state. Attributes: service, server, from, to, reason.
 	ServerState Kind = "server_state"
-	// Drift: a server of an SSH or FTP service may have other data than the other servers. Attributes: service, server, reason.
+	// Drift: a server of an SSH or FTP service may have different data from the other servers. Attributes: service, server, reason.
 	Drift Kind = "drift"
 	// NodeUp: gossip has found another node. Attribute: node.
 	NodeUp Kind = "node_up"
@@ -28,7 +28,7 @@ const (
 	NodeSilent Kind = "node_silent"
 )
 
-// kinds contains the Kind of each message that has one.
+// kinds maps log messages to their Kind.
 var kinds = map[string]Kind{
 	logsum.Failovers.Message: Failover,
 	logsum.Joins.Message:     Join,

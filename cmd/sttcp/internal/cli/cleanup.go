@@ -14,8 +14,8 @@ import (
 func (a *app) cleanupCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cleanup [--run-dir DIR] [--bpf-dir DIR]",
-		Short: "Remove what a dead gateway has left on this host",
-		Long: `Remove what a gateway has left because its daemon has ended without a clean
+		Short: "Remove what a dead gateway left behind on this host",
+		Long: `Remove what a gateway left behind when its daemon exited without a clean
 stop: the workers, the virtual IPs, the routing rules, the nftables table, the
 socket keeper and the data plane. The connections that the kernel still forwards
 end. To keep them, start the gateway instead.
@@ -30,7 +30,7 @@ lists the stale servers.`,
 	cmd.Flags().StringVar(&dirs.BPFDir, "bpf-dir", "/sys/fs/bpf/sttcp", "the `DIR` that was the gateway's node.bpf_dir")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if !filepath.IsAbs(dirs.RunDir) || !filepath.IsAbs(dirs.BPFDir) {
-			return usagef(cmd, "--run-dir and --bpf-dir need absolute paths")
+			return usagef(cmd, "--run-dir and --bpf-dir must be absolute paths")
 		}
 		removed, err := node.CleanUp(dirs, slog.New(slog.NewTextHandler(a.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
 		for _, what := range removed {

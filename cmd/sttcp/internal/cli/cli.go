@@ -1,9 +1,9 @@
 // Package cli implements the command line of sttcp.
 //
-// A command prints its result to standard output, and an error to standard error as one line `sttcp: ...`
-// (`check`: a line for each error). The exit status is 0 for success, 1 for a failure, 2 for wrong usage, and 3 for
-// a command that has taken effect but timed out while waiting, such as a drain whose connections are still open.
-// `try` has further statuses for its verdicts, and `status --check` has those of a monitoring plugin.
+// A command prints its result to standard output, and an error to standard error as one line `sttcp: ...` (`check`: a line for each error).
+// The exit status is 0 for success, 1 for a failure, 2 for a usage error, and 3 for a command that has taken effect but timed out while
+// waiting, such as a drain whose connections are still open. `try` has additional statuses for its verdicts, and `status --check` has those
+// of a monitoring plugin.
 //
 // Commands connect to a running node at its admin socket. --socket names this socket, or -c the
 // configuration of the node.
@@ -48,7 +48,7 @@ func (a *app) run(ctx context.Context, args []string) int {
 	root.SetOut(a.out)
 	root.SetErr(a.err)
 	cmd, err := root.ExecuteContextC(ctx)
-	// After wrong usage the flag may not have been parsed, so only the arguments show it.
+	// After a usage error, the flag may not have been parsed, so only the arguments show it.
 	isPlugin := cmd.Name() == "status" && (cmd.Flags().Changed("check") || slices.Contains(args, "--check"))
 	if isPlugin && err != nil {
 		return a.finishPlugin(err)
@@ -58,12 +58,12 @@ func (a *app) run(ctx context.Context, args []string) int {
 	return status
 }
 
-// usageError is an error in the use of the command line.
+// usageError is an error in the command-line arguments.
 type usageError string
 
 func (e usageError) Error() string { return string(e) }
 
-// unfinishedError is the error of a command that has taken effect, but has timed out while waiting for connections.
+// unfinishedError is the error of a command that has taken effect, but timed out while waiting for connections.
 type unfinishedError struct{ error }
 
 // errPrinted means that the reasons have already been printed.

@@ -16,8 +16,8 @@ import (
 // syncTime limits how long a command waits until the gateways are in sync again.
 const syncTime = 10 * time.Second
 
-// reportCluster waits until the cluster has recovered from a reload or a switchover. Then it prints the gateways of the
-// virtual IP with a name, or of all if that is "". was is the status before the command.
+// reportCluster waits until the cluster has recovered from a reload or a switchover. Then it prints the gateways of the named virtual IP,
+// or of all virtual IPs if name is "". was is the status before the command.
 func (a *app) reportCluster(ctx context.Context, c *admin.Client, was admin.Status, name string) error {
 	if len(was.Nodes) == 0 {
 		return nil

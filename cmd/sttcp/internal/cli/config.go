@@ -21,7 +21,7 @@ const defaultConfig = "/etc/sttcp/sttcp.yaml"
 type configInput struct {
 	file    string
 	flags   *pflag.FlagSet
-	content *configs.File // nil until it has been read, or inherited from the former daemon
+	content *configs.File // nil until it has been read, or inherited from the previous daemon
 }
 
 // configFlags adds -c and the flags for overrides to a command.
@@ -49,8 +49,8 @@ func (s *configInput) read(host configs.HostChecks) (*configs.Config, error) {
 	return configs.Parse(s.file, s.content.Text, host, s.content.Overrides...)
 }
 
-// load reads the configuration for a command other than check. Of several errors, it returns the
-// first one and the number of the others.
+// load reads the configuration for a command other than check. If there are several errors, it returns the first one and the number of the
+// others.
 func (s *configInput) load(host configs.HostChecks) (*configs.Config, error) {
 	cfg, err := s.read(host)
 	var all configs.Errors
@@ -60,8 +60,8 @@ func (s *configInput) load(host configs.HostChecks) (*configs.Config, error) {
 	return cfg, err
 }
 
-// findAdmin returns the address and the token file of the node's admin interface. An error elsewhere in the configuration is only
-// a warning, because the node still runs with the configuration that it has loaded earlier.
+// findAdmin returns the address and the token file of the node's admin interface. An error elsewhere in the configuration is only a
+// warning, because the node still runs with the configuration that it loaded earlier.
 func (s *configInput) findAdmin(warnings io.Writer) (address, tokenFile string, err error) {
 	cfg, err := s.load(configs.HostChecks{})
 	if err == nil {

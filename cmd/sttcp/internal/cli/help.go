@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// examples has the examples for each command's help and manual page. TestHelp checks that they parse.
+// examples holds the examples for each command's help and manual page. TestHelp checks that they parse.
 var examples = map[string][]string{
 	"sttcp":     {"sttcp check     # what will the configuration do?", "sttcp status    # what would survive a failure now?"},
 	"sttcp run": {"sttcp run -c cluster.yaml --node-name g2 --set log.level=debug"},

@@ -20,14 +20,14 @@ type nagiosResult page.Check
 
 func (r nagiosResult) Error() string { return r.Text }
 
-// finishPlugin prints the result of the check as one line, and returns the exit status. Any other error, even wrong usage,
-// means that the state is unknown.
+// finishPlugin prints the result of the check as one line, and returns the exit status. Any other error, even a usage error, means that the
+// state is unknown.
 func (a *app) finishPlugin(err error) int {
 	var result nagiosResult
 	if !errors.As(err, &result) {
 		result = nagiosResult{State: page.CheckUnknown, Text: err.Error()}
 	}
-	text := strings.NewReplacer("\n", "; ", "|", "/").Replace(result.Text) // a bar would begin the performance data
+	text := strings.NewReplacer("\n", "; ", "|", "/").Replace(result.Text) // a pipe would start the performance data
 	fmt.Fprintf(a.out, "STTCP %v: %s\n", result.State, protocol.Printable(text))
 	return int(result.State)
 }
@@ -63,7 +63,7 @@ const selectPage = "give the address of admin.metrics with --socket HOST:PORT"
 func askPage(cmd *cobra.Command, address string) error {
 	check, err := page.ReadCheck(cmd.Context(), address)
 	if err != nil {
-		return fmt.Errorf("ask the status page at %s: %w; if the node runs, %s", address, err, selectPage)
+		return fmt.Errorf("ask the status page at %s: %w; if the node is running, %s", address, err, selectPage)
 	}
 	return nagiosResult(check)
 }

@@ -52,7 +52,7 @@ func withRemedy(err error) error {
 	case errors.Is(err, admin.ErrToken):
 		return fmt.Errorf("%w: use --token-file FILE", err)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ECONNREFUSED):
-		return fmt.Errorf("%w: no node runs there: start it with sttcp run, or select another one with -c FILE or --socket PATH", err)
+		return fmt.Errorf("%w: no node is running there: start it with sttcp run, or select another one with -c FILE or --socket PATH", err)
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("%w: run this command as root", err)
 	}
@@ -87,7 +87,7 @@ other connections.
 A stale server has missed writes. First freeze the service, then copy the data,
 and then run this command with --copied. The gateway cannot check the data, but
 it refuses the copy if a client has received a response since the freeze was
-complete. The command fails if a stateful server is not up in the end.`
+complete. The command fails if a stateful server does not come up.`
 	aboutPromote = `
 
 Use this only if no server with all data can return. The writes that the
@@ -104,16 +104,16 @@ If the service has one leg and a "session", its connections first move to a
 server that passes the health check, such as a newly promoted replica.`
 	aboutExit = `
 
-The exit status is 0 if the command is done, 1 if it was refused or has failed,
-and 3 if it has taken effect, but what it waited for has not happened.`
+The exit status is 0 if the command is done, 1 if it was refused or failed,
+and 3 if it has taken effect, but timed out while waiting.`
 )
 
 func (a *app) serverCmd() *cobra.Command {
 	return group("server", "Drain, take out, return or promote a server",
 		a.operationCmd(servers.DrainServer, "Send no new connections to a server", aboutDrain+aboutNames),
-		a.operationCmd(servers.MaintServer, "Take a server out of service at once", aboutMaint+aboutNames),
+		a.operationCmd(servers.MaintServer, "Take a server out of service immediately", aboutMaint+aboutNames),
 		a.operationCmd(servers.ReadyServer, "Put a server back into service", aboutReady+aboutNames),
-		a.operationCmd(servers.PromoteServer, "Make a server the primary although it lacks data", aboutPromote+aboutNames))
+		a.operationCmd(servers.PromoteServer, "Make a server the primary even though it is missing data", aboutPromote+aboutNames))
 }
 
 func (a *app) serviceCmd() *cobra.Command {
@@ -125,14 +125,14 @@ func (a *app) serviceCmd() *cobra.Command {
 // operationCmd returns a command that carries out an operation, and prints its progress and its result.
 func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command {
 	cmd := &cobra.Command{Use: string(op) + " NAME", Short: short, Args: exactly("NAME"), Long: short + "." + long + aboutExit}
-	yes := cmd.Flags().Bool("yes", false, "go on even if this closes connections, makes a server stale or may lose data")
+	yes := cmd.Flags().Bool("yes", false, "proceed even if this closes connections, makes a server stale or may lose data")
 	operation := admin.OperationRequest{Op: op}
 	var limit time.Duration
 	switch flags := cmd.Flags(); op {
 	case servers.ReadyServer:
-		flags.BoolVar(&operation.Copied, "copied", false, "state that the server has got a copy of the data since the freeze was complete")
+		flags.BoolVar(&operation.Copied, "copied", false, "confirm that the data was copied to the server after the freeze completed")
 		flags.StringVar(&operation.From, "from", "", "with --copied: refuse the copy unless the server `SOURCE` has all data")
-		flags.StringArrayVar(&operation.FreezeIDs, "freeze", nil, "with --copied: refuse the copy unless the freeze with this `ID` is in force")
+		flags.StringArrayVar(&operation.FreezeIDs, "freeze", nil, "with --copied: refuse the copy unless the freeze with this `ID` is still active")
 	case servers.FreezeService:
 		flags.DurationVar(&limit, "for", 0, "end the freeze after this `DURATION`, even if nobody thaws the service")
 	case servers.ThawService:
@@ -146,7 +146,7 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 		if cmd.Flags().Changed("for") && limit < time.Millisecond {
 			return usagef(cmd, "--for must be at least 1ms")
 		}
-		if cmd.Flags().Changed("from") && operation.From == "" { // a script has passed on an empty copy_from
+		if cmd.Flags().Changed("from") && operation.From == "" { // a script passed an empty copy_from
 			return usagef(cmd, "--from needs the name of a server")
 		}
 		describesCopy := operation.From != "" || len(operation.FreezeIDs) > 0
@@ -183,7 +183,7 @@ func printProgress(w io.Writer, p ops.Progress) {
 	}
 }
 
-// printResult prints the servers' new state, whether it is safe to go on, and the connections that remain.
+// printResult prints the servers' new state, whether it is safe to proceed, and the connections that remain.
 func printResult(w io.Writer, done admin.OperationResult) {
 	for _, s := range done.Servers {
 		fmt.Fprintf(w, "server %s of service %s is %s\n", s.Name, s.Service, s.State)
@@ -219,10 +219,10 @@ returned.`,
 	}
 	to := cmd.Flags().String("to", "", "the `NODE` that takes over (default: the best one)")
 	rebalance := cmd.Flags().Bool("rebalance", false, "with spread: give each gateway its own shards")
-	yes := cmd.Flags().Bool("yes", false, "hand over although connections of services with FTP, tls, ssh or accept_proxy end")
+	yes := cmd.Flags().Bool("yes", false, "hand over even if this closes connections of services with FTP, tls, ssh or accept_proxy")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if *rebalance && *to != "" {
-			return usagef(cmd, "--rebalance and --to exclude each other")
+			return usagef(cmd, "--rebalance and --to are mutually exclusive")
 		}
 		was, err := c.Status(ctx)
 		if err == nil {
@@ -288,8 +288,8 @@ func printFailover(w io.Writer, f ops.Failover) {
 	case f.Backup != "":
 		fmt.Fprintf(w, "%s has joined it as its new backup\n", f.Backup)
 	case f.AwaitsJoin != "":
-		fmt.Fprintf(w, "it still waits for a new backup: %s\n", f.AwaitsJoin)
+		fmt.Fprintf(w, "it is still waiting for a new backup: %s\n", f.AwaitsJoin)
 	default:
-		fmt.Fprintf(w, "it gets no new backup: %s\n", f.CannotJoin)
+		fmt.Fprintf(w, "it will not get a new backup: %s\n", f.CannotJoin)
 	}
 }

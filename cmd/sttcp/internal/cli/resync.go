@@ -15,23 +15,23 @@ import (
 
 func (a *app) resyncCmd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "resync SERVICE --copy COMMAND", Short: "Restore servers that have missed writes, automatically",
+		Use: "resync SERVICE --copy COMMAND", Short: "Automatically restore servers that have missed writes",
 		Long: `Watch a stateful service until SIGTERM, and restore each server that has missed
 writes (stale) or has responded differently (diverged). The unit
 sttcp-resync@SERVICE runs this command. Run it on each gateway; it acts only on
 the active gateway.
 
 The command overwrites that server's data with a copy from the server that has
-all data. It then freezes the service, copies what has changed meanwhile, and
+all data. It then freezes the service, copies what has changed since, and
 makes the server ready. It leaves an operator's freeze, drain and maint alone.
-The package has the copy command copy-tree, which RESYNC.md describes.`,
+The package includes the copy command copy-tree, which RESYNC.md describes.`,
 		Args: exactly("SERVICE"),
 	}
 	var r resync.Resync
-	command := cmd.Flags().String("copy", "", "the shell `COMMAND` that copies; it gets a step, the source's address and the target's")
-	cmd.Flags().DurationVar(&r.PrepareTimeout, "prepare-timeout", time.Hour, "copy for at most this `DURATION` while clients go on")
-	cmd.Flags().DurationVar(&r.FreezeTimeout, "freeze-timeout", 10*time.Second, "let clients wait for at most this `DURATION`")
-	cmd.Flags().IntVar(&r.CopiesPerHour, "copies-per-hour", 3, "begin at most this `NUMBER` of copies in an hour")
+	command := cmd.Flags().String("copy", "", "the shell `COMMAND` that copies the data; its arguments are a step, the source address and the target address")
+	cmd.Flags().DurationVar(&r.PrepareTimeout, "prepare-timeout", time.Hour, "copy for at most this `DURATION` while clients are still being served")
+	cmd.Flags().DurationVar(&r.FreezeTimeout, "freeze-timeout", 10*time.Second, "make clients wait for at most this `DURATION`")
+	cmd.Flags().IntVar(&r.CopiesPerHour, "copies-per-hour", 3, "start at most this `NUMBER` of copies per hour")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		switch {
 		case *command == "":

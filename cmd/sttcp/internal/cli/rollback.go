@@ -14,8 +14,9 @@ import (
 	"sttcp/configs"
 )
 
-// rollbackFiles is a daemon's program and configuration, as open files. The daemon passes them to its successor. If that cannot start,
-// it executes them, so the reload has changed nothing although both may be gone from the disk.
+// rollbackFiles holds a daemon's program and configuration as open files, which the daemon passes to its successor. If the successor cannot
+// start, it executes the old program with the old configuration. A failed reload therefore changes nothing, even if both files have been
+// removed from the disk.
 type rollbackFiles struct{ program, configuration *os.File }
 
 // The daemons pass descriptors in the environment.
@@ -24,7 +25,7 @@ const (
 	refusalVariable  = "_STTCP_REFUSAL"  // back from it, with the same descriptors: why it could not start
 )
 
-// newRollbackFiles returns the fallback to this daemon.
+// newRollbackFiles returns the files with which a successor can roll back to this daemon.
 func newRollbackFiles(content *configs.File) (*rollbackFiles, error) {
 	fd, err := unix.MemfdCreate("configuration", unix.MFD_CLOEXEC)
 	if err != nil {
@@ -40,8 +41,8 @@ func newRollbackFiles(content *configs.File) (*rollbackFiles, error) {
 	return f, nil
 }
 
-// inheritFallback returns what the former daemon has passed on, or nil. refusal is empty unless this daemon is that fallback.
-// No child of this process gets either.
+// inheritFallback returns the files that the previous daemon passed on, or nil. refusal is empty unless this daemon was started by a
+// rollback. Child processes inherit neither the files nor the variables.
 func inheritFallback() (f *rollbackFiles, refusal string) {
 	defer os.Unsetenv(fallbackVariable)
 	defer os.Unsetenv(refusalVariable)
@@ -63,18 +64,18 @@ func (f *rollbackFiles) passOn() string {
 	return fmt.Sprintf("%s=%d %d", fallbackVariable, f.program.Fd(), f.configuration.Fd())
 }
 
-// exec replaces this process by the fallback, because of an error. It returns only if that fails.
+// exec rolls back after an error, by replacing this process with the old program. It returns only on failure.
 func (f *rollbackFiles) exec(cause error, args []string, flush func()) error {
 	program := fmt.Sprint("/proc/self/fd/", f.program.Fd())
 	return errors.Join(cause, execRun(program, args, flush, f.passOn(), refusalVariable+"="+cause.Error()))
 }
 
-// resume makes this daemon the fallback, and returns its configuration.
+// resume completes a rollback in the restored daemon and returns its configuration.
 func (f *rollbackFiles) resume() (content *configs.File, err error) {
 	defer f.close()
-	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel has named it after the descriptor
+	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel named the process after the descriptor
 	if err := json.NewDecoder(io.NewSectionReader(f.configuration, 0, math.MaxInt64)).Decode(&content); err != nil {
-		return nil, fmt.Errorf("read the configuration of the former daemon: %w", err)
+		return nil, fmt.Errorf("read the configuration of the previous daemon: %w", err)
 	}
 	return content, nil
 }

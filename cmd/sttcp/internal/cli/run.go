@@ -43,7 +43,7 @@ keeps the overrides.`,
 	return cmd
 }
 
-// runNode runs the daemon: at a start, after a reload, or as the fallback of a reload that has failed.
+// runNode runs the daemon: at startup, after a reload, or after a failed reload was rolled back.
 func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	prev, refusal := inheritFallback()
 	if refusal != "" {
@@ -65,7 +65,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	case err != nil && o.Fallback != nil:
 		return o.Fallback.Exec(err)
 	case err != nil && refusal != "":
-		return fmt.Errorf("the daemon of a reload could not start: %s; the former configuration fails too: %w", refusal, err)
+		return fmt.Errorf("the new daemon could not start after the reload: %s; the previous configuration fails too: %w", refusal, err)
 	case err != nil:
 		return err
 	}
@@ -81,8 +81,8 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	return node.Run(ctx, cfg, o)
 }
 
-// loadForRun loads a daemon's configuration. If the gateway runs already, a missing interface is only a finding, because the
-// other virtual IPs need their daemon.
+// loadForRun loads a daemon's configuration. If the gateway is already running, a missing interface is only a finding, because the other
+// virtual IPs need their daemon.
 func loadForRun(source *configInput) (*configs.Config, error) {
 	if cfg, err := source.load(configs.HostChecks{Files: true}); err == nil && node.HasPredecessor(cfg.Node) {
 		return cfg, nil

@@ -35,9 +35,9 @@ func (a *app) connectionsCmd() *cobra.Command {
 		last, err = c.Connections(ctx, f)
 		return last, err
 	}
-	cmd := showCmd(a, "connections", "Show open connections, and whether each would survive its server",
+	cmd := showCmd(a, "connections", "Show open connections, and whether each would survive a server failure",
 		list, printConnections)
-	cmd.PostRunE = func(*cobra.Command, []string) error { // a script must not take an incomplete list for an empty one
+	cmd.PostRunE = func(*cobra.Command, []string) error { // a script must not mistake an incomplete list for an empty one
 		if last.Unknown != "" {
 			return errors.New("the list is incomplete")
 		}
@@ -54,7 +54,7 @@ func filterFlags(cmd *cobra.Command, f *admin.ConnFilter) {
 	cmd.Flags().StringVar(&f.Server, "server", "", "only connections that use the server `NAME` (or SERVICE/NAME)")
 }
 
-// eventsCmd returns the command events. With --watch it prints each event once.
+// eventsCmd returns the events command. With --watch it prints each event once.
 func (a *app) eventsCmd() *cobra.Command {
 	var read events.Cursor
 	return showCmd(a, "events", "Show a node's last 1000 events; --watch follows new events",
@@ -73,7 +73,7 @@ func showCmd[T any](
 ) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short, Args: exactly()}
 	asJSON := cmd.Flags().Bool("json", false, "print JSON; with --watch, one line each time")
-	watch := cmd.Flags().Bool("watch", false, "repeat each second until interrupted")
+	watch := cmd.Flags().Bool("watch", false, "repeat every second until interrupted")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, _ []string) error {
 		show := func(ctx context.Context) ([]byte, error) {
 			data, err := get(c, ctx)
@@ -103,8 +103,8 @@ func showCmd[T any](
 	})
 }
 
-// watch prints a page each second until ctx ends or a signal arrives. Errors after the first page do
-// not end it, because the node may be restarting.
+// watch prints a page every second until ctx ends or a signal arrives. Errors after the first page do not end it, because the node may be
+// restarting.
 func (a *app) watch(ctx context.Context, show func(context.Context) ([]byte, error), redraw bool) error {
 	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
 	defer cancel()

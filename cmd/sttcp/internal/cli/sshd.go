@@ -48,11 +48,11 @@ Without --from, the lines assume a path, and "sttcp doctor" warns of that.`,
 	source := configFlags(cmd)
 	var flags sshdFlags
 	cmd.Flags().StringVar(&flags.from, "from", "",
-		"the server's sshd_config, or a tar archive of it and all that it includes; `FILE` may be - for the standard input")
+		"the server's sshd_config, or a tar archive of it and the files it includes; use - as `FILE` for standard input")
 	cmd.Flags().StringVar(&flags.authorizedKeys, "authorized-keys", login.DefaultAuthorizedKeys,
 		"without --from, the absolute `PATH` that is assumed as AuthorizedKeysFile; %h is the user's home, %u the user's name")
 	cmd.Flags().BoolVar(&flags.exempt, "exempt", false,
-		"also exempt the gateway from PerSourcePenalties; needs --from, and OpenSSH 9.8 or newer at the server")
+		"also exempt the gateway from PerSourcePenalties; needs --from, and OpenSSH 9.8 or newer on the server")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if flags.from != "" && cmd.Flags().Changed("authorized-keys") {
 			return usagef(cmd, "--authorized-keys cannot be combined with --from")
@@ -83,10 +83,10 @@ Without --from, the lines assume a path, and "sttcp doctor" warns of that.`,
 			return fmt.Errorf("%s: service %s: %w", source.file, service.Name, err)
 		}
 		if flags.from == "" {
-			fmt.Fprintf(a.err, "sttcp: these lines assume that AuthorizedKeysFile is %s for all users; a user who has another one "+
-				"can give her key more rights through the gateway; give the server's sshd_config with --from\n", flags.authorizedKeys)
+			fmt.Fprintf(a.err, "sttcp: these lines assume that AuthorizedKeysFile is %s for all users; a user with a different one "+
+				"can gain extra rights through the gateway; pass the server's sshd_config with --from\n", flags.authorizedKeys)
 		}
-		// The server's file may lack its last newline.
+		// The server's file may not end with a newline.
 		fmt.Fprintf(a.out, "\n# ST-TCP gateway, service %s. Put other settings above these lines.\n%s", service.Name, lines)
 		return nil
 	}
@@ -149,13 +149,13 @@ func sshdLines(service *configs.Service, sources []netip.Addr, sshd login.SSHDCo
 		exemption, err := login.ExemptionLines(sources, sshd)
 		return lines + exemption, err
 	case parsed.LoginKey == nil:
-		return "", errors.New("ssh.login_key is missing; passwords need no change of the servers, for public keys add it")
+		return "", errors.New("ssh.login_key is missing; add it for public-key logins; password logins need no change on the servers")
 	}
 	return lines, nil
 }
 
-// loginSources returns the addresses from which the servers see the gateway's logins: the virtual IP, and those of this host
-// for the trials of doctor. It returns none if the logins can come from any address.
+// loginSources returns the addresses from which the servers see the gateway's logins: the virtual IP, and this host's own addresses, which
+// doctor uses for test logins. It returns none if the logins can come from any address.
 func loginSources(vip *configs.VirtualIP, service *configs.Service) (sources []netip.Addr) {
 	if service.ServersSeeClients() {
 		return nil

@@ -27,7 +27,7 @@ and the loss of the active gateway:
                  flight would fail
   one leg        requests in flight would fail with their server, as configured
   partly         new connections would survive, but some open ones would not
-  unverified     no problem is known, but the gateway lacks the proof
+  unverified     no problem is known, but the gateway has no proof yet
   no             open connections would end
   unknown        this node cannot tell; on a standby, ask the active gateway
 
@@ -64,7 +64,7 @@ func (a *app) statusCmd() *cobra.Command {
 	return cmd
 }
 
-// printStatus prints the status for people, with an empty line between its sections.
+// printStatus prints the status in human-readable form, with an empty line between its sections.
 func printStatus(out textWrapper, st admin.Status, details bool) {
 	section := func(print func(textWrapper)) {
 		var text strings.Builder
@@ -99,7 +99,7 @@ func printVerdict(w textWrapper, st admin.Status) {
 	title, detail := page.Headline(st)
 	isNote := slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Text == detail })
 	if isNote {
-		detail = "The notes below say why."
+		detail = "The notes below explain why."
 	}
 	w.paragraph("", title+". "+detail)
 	for _, referral := range st.StandbyHints() {
@@ -107,7 +107,7 @@ func printVerdict(w textWrapper, st admin.Status) {
 	}
 }
 
-// printServices prints a row for each service. The table fits into 80 columns if no name has more than 16 characters.
+// printServices prints a row for each service. The table fits in 80 columns if no name has more than 16 characters.
 func printServices(w textWrapper, st admin.Status) {
 	var rows [][]any
 	for _, s := range st.Services {
@@ -174,13 +174,13 @@ func reasonsOf(protections []status.ServiceProtection) []string {
 func notesOf(st admin.Status) []string {
 	var current, permanent []string
 	for _, f := range st.Findings {
-		if f.Kind == status.ConfigWarning || f.Kind == status.NoCluster {
+		if f.Kind.Severity() == status.SeverityPermanent {
 			permanent = append(permanent, f.TextWithClient())
 		} else {
 			current = append(current, f.TextWithClient())
 		}
 	}
-	for _, p := range st.Protection { // no finding reports a standby that is in sync, but may be unable to take over
+	for _, p := range st.Protection { // no finding covers a standby that is in sync but may be unable to take over
 		isServedHere := p.Server.Survives != status.SurvivalUnknown
 		if isServedHere && p.Gateway.Survives == status.SurvivalUnknown {
 			current = append(current, fmt.Sprintf("service %s may not survive the loss of the gateway: %s", p.Service, withHelp(p.Gateway)))
@@ -196,7 +196,7 @@ func withHelp(p status.Protection) string {
 	return p.Reason + ". To fix it: " + p.Help
 }
 
-// printFooter says which node has answered, and where to find more.
+// printFooter prints which node answered and where to find more information.
 func printFooter(w textWrapper, st admin.Status, details bool) {
 	node := fmt.Sprintf("node %s (%s), %s, process %d since %s", st.Node, st.Role, st.Version, st.PID, formatTime(st.Started))
 	if st.Starting {

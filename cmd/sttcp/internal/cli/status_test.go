@@ -50,7 +50,7 @@ func TestProblemsComeBeforePermanentNotes(t *testing.T) {
 	st.Protection[2].Gateway = status.Protection{Survives: status.SurvivalUnknown, Reason: "g2 has no link", Help: "ask g2"}
 	text := statusText(st, 0)
 	for _, want := range []string{
-		"Some clients are not being served. The notes below say why.\n",
+		"Some clients are not being served. The notes below explain why.\n",
 		"\n\nnote: service shop is frozen\nnote: service api may not survive the loss of the gateway: g2 has no link. To fix it: ask g2\n",
 	} {
 		if !strings.Contains(text, want) {

@@ -30,7 +30,7 @@ func table(w io.Writer, heading string, rows [][]any) {
 	for _, row := range rows {
 		cells := make([]string, len(row))
 		for i, cell := range row {
-			cells[i] = cmp.Or(fmt.Sprint(cell), "-") // a line has a word for each column, for scripts that split it
+			cells[i] = cmp.Or(fmt.Sprint(cell), "-") // no empty cells, because scripts split lines at spaces
 		}
 		fmt.Fprintln(t, strings.Join(cells, "\t"))
 	}
@@ -43,7 +43,7 @@ func printConnections(w io.Writer, c admin.Connections) {
 	for _, v := range c.Connections {
 		protected := formatProtected(v.Protected, v.Unverified, v.Unprotected) + formatJoin(v)
 		if v.Termination != "" {
-			protected += "; the gateway terminates " + strings.ToUpper(v.Termination) + ", so it ends with the gateway's machine"
+			protected += "; the gateway terminates " + strings.ToUpper(v.Termination) + ", so it dies with the gateway's machine"
 		}
 		backup := ""
 		for _, l := range v.Legs {
@@ -69,11 +69,12 @@ func printConnections(w io.Writer, c admin.Connections) {
 		fmt.Fprintf(w, "and %d more\n", c.More)
 	}
 	if c.Unknown != "" {
-		fmt.Fprintf(w, "further connections are unknown: %s\n", c.Unknown)
+		fmt.Fprintf(w, "other connections are unknown: %s\n", c.Unknown)
 	}
 }
 
-// formatJoin returns how a connection would resume, or why it gets no new leg, as an addition to its protection, or "".
+// formatJoin returns a suffix for the PROTECTED column that explains how a connection would resume or why it cannot get a new leg. It may
+// return "".
 func formatJoin(c status.Connection) string {
 	switch {
 	case c.Resumes != "":
@@ -81,16 +82,16 @@ func formatJoin(c status.Connection) string {
 	case c.Risk.ExplainsJoins():
 		return ""
 	case c.AwaitsJoin != "":
-		return "; waits for a join: " + c.AwaitsJoin
+		return "; waiting for a join: " + c.AwaitsJoin
 	case c.CannotJoin == "" && c.JoinFailure != "":
-		return "; its last join has failed: " + c.JoinFailure
+		return "; its last join failed: " + c.JoinFailure
 	case c.CannotJoin == "", c.CannotJoin == inventory.NoSession && c.Protected:
 		return ""
 	}
 	return "; cannot join: " + c.CannotJoin
 }
 
-// printJoins prints the numbers of the services that have a session.
+// printJoins prints the join statistics of the services that have a session.
 func printJoins(w io.Writer, services []status.Service) {
 	var rows [][]any
 	for _, s := range services {
@@ -134,8 +135,8 @@ func formatProtected(protected, unverified bool, reason string) string {
 	return "no: " + reason
 }
 
-// virtualIPRows returns for each ordinary virtual IP and each shard the active gateway, the gateways that could take over
-// with all connections, and the other ones.
+// virtualIPRows returns a row for each ordinary virtual IP and each shard. A row lists the active gateway, the gateways that could take
+// over with all connections, and the remaining gateways.
 func virtualIPRows(st admin.Status) (ordinary, shards [][]any) {
 	for _, v := range st.VirtualIPs {
 		standby := v.Standby(st.Nodes)
@@ -244,7 +245,7 @@ func printServers(w io.Writer, servers []status.Server) {
 	}
 	table(w, "SERVICE|SERVER|ADDRESS|STATE|SINCE|CHECKS|LEGS|PRIMARY FOR|SAVED|FAILED", rows)
 	if slices.ContainsFunc(servers, func(s status.Server) bool { return s.Incomplete }) {
-		fmt.Fprintln(w, "further legs are unknown: no gateway has answered for some shards")
+		fmt.Fprintln(w, "other legs are unknown: no gateway answered for some shards")
 	}
 }
 

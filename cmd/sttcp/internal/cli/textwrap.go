@@ -25,7 +25,7 @@ func (a *app) prose(w io.Writer) textWrapper {
 	return textWrapper{w, widthOf(a.out)}
 }
 
-// paragraph prints a text. All lines but the first begin with indent.
+// paragraph prints text. All lines but the first begin with indent.
 func (w textWrapper) paragraph(indent, text string) {
 	if w.width > 0 {
 		text = explain.Wrap("", indent, text, w.width)
@@ -43,8 +43,8 @@ func (w textWrapper) notes(label string, notes []string) {
 // aboutService matches a note that begins with a service. The groups are the service's name and the rest of the note.
 var aboutService = regexp.MustCompile(`(?s)^service ([^ :]+)([ :].*)`)
 
-// mergeNotes combines the notes that say the same about several services: "service a: text" and "service b: text" become
-// "services a, b: text".
+// mergeNotes combines the notes that say the same thing about several services: "service a: text" and "service b: text" become "services a,
+// b: text".
 func mergeNotes(notes []string) (merged []string) {
 	var statements []string
 	servicesOf := map[string][]string{}
@@ -74,5 +74,5 @@ func withSubject(services []string, statement string) string {
 	case strings.HasPrefix(statement, ":"):
 		return "services " + names + statement
 	}
-	return "each of the services " + names + statement // a verb in the singular follows
+	return "each of the services " + names + statement // the statement's verb is singular
 }

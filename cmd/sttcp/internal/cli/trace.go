@@ -42,7 +42,7 @@ now on. It records no payload.`,
 	filterFlags(cmd, &o.filter)
 	cmd.Flags().StringVar(&o.save, "save", "", "also save the records in `FILE`")
 	cmd.Flags().StringVar(&o.read, "read", "", "print the saved `FILE`; this needs no gateway")
-	cmd.Flags().BoolVar(&o.packets, "packets", false, "also print each packet, and each command of the daemon")
+	cmd.Flags().BoolVar(&o.packets, "packets", false, "also print each packet, and each command from the daemon")
 	cmd.Flags().DurationVar(&o.duration, "for", 0, "end after this `DURATION`")
 	onNode(cmd, func(ctx context.Context, c *admin.Client, _ []string) error { return a.traceLive(ctx, c, o) })
 	live := cmd.RunE
@@ -86,7 +86,7 @@ func (a *app) traceLive(ctx context.Context, c *admin.Client, o traceOptions) er
 		return err
 	}
 	if err := a.record(ctx, readerConfig, o); err != nil {
-		return errors.New(err.Error()) // withRemedy must not take a missing file for a missing node
+		return errors.New(err.Error()) // withRemedy must not mistake a missing file for a missing node
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func (a *app) record(ctx context.Context, readerConfig trace.ReaderConfig, o tra
 			return err
 		}
 	}
-	fmt.Fprintln(a.err, "tracing the packets that pass this gateway; Ctrl-C ends")
+	fmt.Fprintln(a.err, "tracing the packets that pass through this gateway; press Ctrl-C to stop")
 	err = followRing(ctx, ring, a.out, saved, readerConfig.Names, o)
 	if saved != nil {
 		err = errors.Join(err, saved.Close())

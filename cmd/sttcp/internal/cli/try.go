@@ -33,14 +33,14 @@ the client itself, and ends with it. The output contains the clients' data.
 The exit status is 0 if two legs work, 4 if you must decide, 5 if they cannot
 work, and 6 if the gateway must terminate TLS, SSH or FTP.`
 
-// verdictError ends `sttcp try` with the status of a verdict that has been printed.
+// verdictError makes `sttcp try` exit with the status for a verdict that has already been printed.
 type verdictError struct{ explain.Verdict }
 
 func (e verdictError) Error() string { return e.String() }
 
 var verdictStatus = map[explain.Verdict]int{explain.NeedsMasks: 4, explain.Unsure: 4, explain.CannotWork: 5, explain.NeedsTermination: 6}
 
-// tryRun is one run of the command try.
+// tryRun is one run of the try command.
 type tryRun struct {
 	service  explain.Service
 	header   configs.ProxyProtocol
@@ -55,7 +55,7 @@ func (a *app) tryCmd() *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&t.listen, "listen", "", "accept clients at `ADDRESS:PORT` (default: 127.0.0.1, if possible at the first server's port)")
 	flags.BoolVar(&t.showsAll, "all", false, "show all differences, and each of their occurrences")
-	protocol := flags.String("protocol", "", "compare by the profile with this `NAME` (default: the first bytes choose)")
+	protocol := flags.String("protocol", "", "compare by the profile with this `NAME` (default: detected from the first bytes)")
 	service := flags.String("service", "", "take the servers, protocol and masks from the service with this `NAME`")
 	input := configFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
@@ -160,7 +160,7 @@ func (a *app) try(ctx context.Context, t tryRun) error {
 	stop()
 	evidence := <-served
 	if errors.As(err, new(*exec.ExitError)) {
-		evidence.Doubt(fmt.Sprintf("The client has failed (%v), so the dialogue may be incomplete.", err))
+		evidence.Doubt(fmt.Sprintf("The client failed (%v), so the exchange may be incomplete.", err))
 	} else if err != nil {
 		return fmt.Errorf("run the client: %w", err)
 	}
@@ -172,7 +172,7 @@ func (a *app) try(ctx context.Context, t tryRun) error {
 	return nil
 }
 
-// runClient returns when the command has ended, or at the end of ctx.
+// runClient runs the client command and returns when it exits or ctx ends.
 func (a *app) runClient(ctx context.Context, command []string) error {
 	if len(command) == 0 {
 		fmt.Fprintln(a.err, "Then press Ctrl-C.")
@@ -181,7 +181,7 @@ func (a *app) runClient(ctx context.Context, command []string) error {
 	}
 	client := exec.CommandContext(ctx, command[0], command[1:]...)
 	client.Stdin = os.Stdin
-	client.Stdout = a.err // the standard output has only the report
+	client.Stdout = a.err // standard output is reserved for the report
 	client.Stderr = a.err
 	if err := client.Run(); ctx.Err() == nil {
 		return err

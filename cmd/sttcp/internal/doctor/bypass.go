@@ -47,7 +47,7 @@ func (ci *checkInput) routeTable() *route.Table {
 // ipsecPolicies finds IPsec policies that match the data plane's packets, which cannot use IPsec. Clients of a service with
 // termination are not affected, because they connect to an ordinary socket.
 func ipsecPolicies(h *checkInput) (out []finding) {
-	const fix = "end the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
+	const fix = "terminate the tunnel on another host, or give it an interface of its own (ip link add NAME type xfrm if_id N)"
 	policies, err := ipsec.Read()
 	if err != nil || len(policies) == 0 { // planePrograms reports missing capabilities
 		return nil
@@ -59,7 +59,7 @@ func ipsecPolicies(h *checkInput) (out []finding) {
 	}
 	for _, s := range h.servers() {
 		if p, found := policyForServer(policies, s, h.legSource(s)); found && !isOwnAddress(s.Address) {
-			out = append(out, fail(fix, "the data plane cannot use IPsec, which the policy `%v` demands for %s", p, s))
+			out = append(out, fail(fix, "the data plane cannot use IPsec, which the policy `%v` requires for %s", p, s))
 		}
 	}
 	return out
@@ -153,22 +153,22 @@ func firewallRules(h *checkInput) (out []finding) {
 		limitsService := func(r firewallRule) bool { return r.limitsConnections && (r.port == 0 || s.HasPort(r.port)) }
 		if r, found := h.firewall().find(leadsToService); found {
 			out = append(out, warn("make the original address a virtual IP, or translate on another host",
-				"chain %s translates destinations to %v (DNAT), but the data plane gets packets before it, so service %s does not serve "+
+				"chain %s translates destinations to %v (DNAT), but the data plane receives packets before that chain, so service %s does not serve "+
 					"these clients", r.chain, r.newAddress, s.Name))
 		}
 		if r, found := h.firewall().find(limitsService); found {
 			out = append(out, warn("set maxconn or maxconn_per_client, and name other ports in that rule",
 				"chain %s limits connections (ct count, connlimit), but conntrack sees only the SYNs of service %s, "+
-					"so the limit does not hold", r.chain, s.Name))
+					"so the limit is not enforced", r.chain, s.Name))
 		}
 	}
 	return out
 }
 
-// redirects warns if this host would send ICMP redirects to servers, after which their replies would bypass the gateway.
-// Linux sends a redirect when it forwards a packet, such as a ping, through the interface on which the packet has arrived.
+// redirects warns if this host would send ICMP redirects to servers, after which their replies would bypass the gateway. Linux sends a
+// redirect when it forwards a packet, such as a ping, through the interface on which the packet arrived.
 func redirects(h *checkInput) (out []finding) {
-	const problem = "this host sends %s redirects on %s, after which the replies of %s pass the gateway by"
+	const problem = "this host sends %s redirects on %s, after which the replies of %s bypass the gateway"
 	seen := map[string]bool{}
 	for _, s := range h.servers() {
 		isRouted := s.service.IsRouted(s.vip) || s.service.Source == configs.SourceClient
@@ -193,7 +193,7 @@ func redirects(h *checkInput) (out []finding) {
 	return out
 }
 
-// leadsToClients reports whether the interface towards a server is also that of its virtual IP, or has a route to a router.
+// leadsToClients reports whether the interface towards a server is also the interface of its virtual IP, or has a route to a router.
 func (ci *checkInput) leadsToClients(link string, s server) bool {
 	hasVirtualIP := slices.ContainsFunc(s.vip.Addresses, func(a configs.VIPAddress) bool { return a.Interface == link })
 	return hasVirtualIP || slices.ContainsFunc(routesBy(link, familyOf(s.Address)), func(r netlink.Route) bool { return r.Gw != nil })

@@ -30,7 +30,7 @@ func (ci *checkInput) addresses() []vip.Addr {
 	return all
 }
 
-// hostAddresses returns those of the host's own addresses at which a service accepts clients.
+// hostAddresses returns the host's own addresses at which a service accepts clients.
 func (ci *checkInput) hostAddresses() (all []vip.Addr) {
 	for _, v := range ci.config().VirtualIPs {
 		for _, a := range v.Addresses {
@@ -74,13 +74,13 @@ func (ci *checkInput) allServers() (out []server) {
 	return out
 }
 
-// hostNames checks the servers that the configuration gives by name.
+// hostNames checks the servers that the configuration specifies by host name.
 func hostNames(h *checkInput) (out []finding) {
 	for _, s := range h.allServers() {
 		usesSameName := func(other configs.Server) bool { return other.Host == s.Host && other.Address.IsValid() }
 		switch {
 		case !s.Address.IsValid() && s.IsReplica && slices.ContainsFunc(s.service.Servers, usesSameName):
-			out = append(out, ok("%s waits for a further address of %s", s, s.Host))
+			out = append(out, ok("%s is waiting for another address of %s", s, s.Host))
 		case !s.Address.IsValid():
 			out = append(out, fail("getent ahosts "+s.Host+" must list an address of the virtual IP's version that no other server has",
 				"%s: %s has no usable address", s, s.Host))
@@ -144,7 +144,7 @@ func (ci *checkInput) usesVIP(family int) bool {
 	return ci.cfg == nil || slices.ContainsFunc(ci.addresses(), func(a vip.Addr) bool { return familyOf(a.Address) == family })
 }
 
-// familyOf returns the address family. IPv4-mapped IPv6 addresses count as IPv4.
+// familyOf returns the address family. IPv4-mapped IPv6 addresses are treated as IPv4.
 func familyOf(a netip.Addr) int {
 	if a.Unmap().Is4() {
 		return unix.AF_INET

@@ -21,7 +21,7 @@ func capable(caps ...int) bool {
 	return err != nil || slices.ContainsFunc(caps, func(c int) bool { return data[c/32].Effective&(1<<(c%32)) != 0 })
 }
 
-// Capabilities returns an error with a remedy if the calling thread lacks a capability that a gateway needs.
+// Capabilities returns an error with a remedy if the calling thread is missing a capability that a gateway needs.
 func Capabilities() error {
 	has := map[string]bool{
 		"CAP_NET_ADMIN": capable(unix.CAP_NET_ADMIN), "CAP_BPF": capable(unix.CAP_BPF, unix.CAP_SYS_ADMIN),
@@ -54,8 +54,8 @@ func planePrograms(*checkInput) []finding {
 	return []finding{ok("the data plane loads")}
 }
 
-// foreignPrograms finds tc and XDP programs, such as those of Cilium, that get packets before the data plane. Nothing
-// shows whether they pass the packets on.
+// foreignPrograms finds tc and XDP programs, such as those of Cilium, that receive packets before the data plane. There is no way to tell
+// whether they pass the packets on.
 func foreignPrograms(h *checkInput) []finding {
 	var out []finding
 	for _, name := range h.links {
@@ -71,9 +71,9 @@ func foreignPrograms(h *checkInput) []finding {
 			ahead = append(ahead, "an XDP program")
 		}
 		if len(ahead) > 0 {
-			out = append(out, warn("it must pass the packets of services on (TC_ACT_UNSPEC, TCX_NEXT, XDP_PASS); "+
+			out = append(out, warn("it must let the services' packets through (TC_ACT_UNSPEC, TCX_NEXT, XDP_PASS); "+
 				"sttcp reload puts the data plane before a tcx program (tc filter show dev "+name+" ingress; bpftool net)",
-				"%s gets the packets of %s before the data plane", strings.Join(ahead, ", "), name))
+				"%s receives the packets of %s before the data plane", strings.Join(ahead, ", "), name))
 		}
 	}
 	if out == nil {
@@ -105,7 +105,7 @@ func planeLinks(h *checkInput) []finding {
 		link, err := netlink.LinkByName(name)
 		if err == nil && link.Attrs().MasterIndex != 0 { // interfaces reports errors
 			out = append(out, fail("use the bridge or bond instead",
-				"%s is reached by %s, which is a member of a bridge or bond", what, name))
+				"%s is reached via %s, which is a member of a bridge or bond", what, name))
 		}
 	}
 	for _, a := range h.addresses() {

@@ -17,11 +17,11 @@ import (
 	"sttcp/proxy/dataplane/intercept"
 )
 
-// firewallState is what the checks know about the host's nftables and iptables.
+// firewallState is a summary of the host's nftables and iptables rules.
 type firewallState struct {
 	hasNAT bool
 	clamps mssClampRules
-	rules  []firewallRule // those that new connections to this host may meet
+	rules  []firewallRule // the rules that new connections to this host may traverse
 	unread []error        // why parts of the firewall are unknown
 }
 
@@ -31,10 +31,10 @@ type firewallRule struct {
 	limitsConnections bool
 	checksReversePath bool
 	newAddress        netip.Addr // the destination after DNAT, if the rule has one
-	newPort           uint16     // 0: it stays
+	newPort           uint16     // 0 if the port is unchanged
 }
 
-// firewall reads the firewall at its first call.
+// firewall returns the firewall's state, which it reads on the first call.
 func (ci *checkInput) firewall() *firewallState {
 	if ci.rules == nil {
 		ci.rules = &firewallState{clamps: mssClampRules{jumps: map[string][]string{}}}
@@ -55,7 +55,7 @@ func (f *firewallState) recordUnread(part string, err error) {
 // unreadFirewall warns about the parts of the firewall that the other checks could not see.
 func unreadFirewall(h *checkInput) (out []finding) {
 	for _, err := range h.firewall().unread {
-		out = append(out, warn("look there yourself for NAT, connection limits, MSS clamps and reverse path filters", "%v", err))
+		out = append(out, warn("check it manually for NAT, connection limits, MSS clamps and reverse path filters", "%v", err))
 	}
 	return out
 }
@@ -74,7 +74,7 @@ func (f *firewallState) readNftables() {
 		f.recordUnread("nftables", err)
 		return
 	}
-	defer conn.CloseLasting() //nolint:errcheck // it has only read
+	defer conn.CloseLasting() //nolint:errcheck // nothing was written
 	chains, err := conn.ListChains()
 	f.recordUnread("the chains of nftables", err)
 	for _, c := range chains {
@@ -135,7 +135,7 @@ func loadsDestinationPort(e expr.Any) bool {
 	return isLoad && load.Base == expr.PayloadBaseTransportHeader && load.Offset == 2
 }
 
-// portOf returns the port in a register, or 0 if that has none.
+// portOf returns the port in a register, or 0 if the register does not hold a port.
 func portOf(value []byte) uint16 {
 	if len(value) != 2 {
 		return 0
@@ -153,7 +153,7 @@ func (f *firewallState) readLegacy(program, file string) {
 	f.readSaved(program)
 }
 
-// readSaved reads the rules that a program of iptables-legacy lists.
+// readSaved reads the rules that the save command of an iptables-legacy program prints.
 func (f *firewallState) readSaved(program string) {
 	saved, err := exec.Command(program + "-save").Output()
 	f.recordUnread("the rules of "+program, err)

@@ -7,8 +7,8 @@ import (
 	"sttcp/proxy/servers/health"
 )
 
-// ftpPorts says what the firewall must accept for each FTP service. It cannot try the passive ports, because a server names them
-// only after a login. So it warns if the firewall refuses anything at all.
+// ftpPorts reports what the firewall must accept for each FTP service. It cannot try the passive ports, because a server names them only
+// after a login. It therefore warns if the firewall refuses anything at all.
 func ftpPorts(h *checkInput) (out []finding) {
 	if h.cfg == nil {
 		return nil
@@ -27,14 +27,14 @@ func ftpPorts(h *checkInput) (out []finding) {
 		const key = "net/ipv4/ip_unprivileged_port_start"
 		usual := int(s.Ports[0].First) - 1
 		if lowest, _ := h.sysctl(key); usual < lowest {
-			out = append(out, ok("in active mode, service %s connects from any port; if a client's firewall demands port %d, run %s",
+			out = append(out, ok("in active mode, service %s connects from any port; if a client's firewall requires port %d, run %s",
 				s.Name, usual, set(key, usual)))
 		}
 	}
 	return out
 }
 
-// refusedAuthTLS warns of an FTP server that offers AUTH TLS although its service has no tls.
+// refusedAuthTLS warns about an FTP server that offers AUTH TLS although its service has no tls.
 func refusedAuthTLS(s server, path health.Path) []finding {
 	if tryStartTLS(s, path, nil) != nil {
 		return nil

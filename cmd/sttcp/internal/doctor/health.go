@@ -28,7 +28,7 @@ func healthChecks(h *checkInput) (out []finding) {
 func (ci *checkInput) checkHealth(service *configs.Service) (out []finding) {
 	encryption, err := keys.ForHealthChecks(service)
 	if err != nil {
-		return nil // the check of the configuration reports it
+		return nil // the configuration check reports this
 	}
 	failures := 0
 	for _, s := range ci.servers() {
@@ -48,7 +48,7 @@ func (ci *checkInput) checkHealth(service *configs.Service) (out []finding) {
 		}
 	}
 	if failures == len(service.Servers) {
-		out = append(out, fail("correct the key health, or the servers", "no server of service %s passes its health check", service.Name))
+		out = append(out, fail("correct the service's health key, or fix the servers", "no server of service %s passes its health check", service.Name))
 	}
 	return out
 }

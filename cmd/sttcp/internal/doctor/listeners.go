@@ -14,12 +14,12 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// foreignListeners finds programs whose clients reach a service instead.
+// foreignListeners finds programs whose clients would reach a service instead of the program.
 func foreignListeners(h *checkInput) (out []finding) {
 	all := listening()
 	for v, s := range h.config().Services() {
 		for _, at := range takenBy(v, s, all) {
-			out = append(out, warn("if you do not intend that, move the program to another address or port (ss -ltnp shows it)",
+			out = append(out, warn("if that is not intended, move the program to another address or port (ss -ltnp shows it)",
 				"another program listens on %s, but service %s takes its clients", at, s.Name))
 		}
 	}
@@ -29,24 +29,24 @@ func foreignListeners(h *checkInput) (out []finding) {
 	return out
 }
 
-// publishedPorts finds DNAT of a port that a service has at the host's addresses, as for a container. The rule hides new clients
-// from the gateway, and the data plane resets the translated connections, which have no socket here.
+// publishedPorts finds DNAT of a port that a service uses at the host's addresses, such as a container's published port. The rule hides new
+// clients from the gateway, and the data plane resets the translated connections, which have no socket here.
 func publishedPorts(h *checkInput) (out []finding) {
 	for v, s := range h.config().Services() {
 		if !v.IsHost || s.IsRouted(v) {
 			continue
 		}
 		if r, found := h.firewall().find(func(r firewallRule) bool { return r.newAddress.IsValid() && s.HasPort(r.port) }); found {
-			out = append(out, warn("remove that rule, or give the container or the service another port",
-				"chain %s translates port %d to %v (DNAT), but service %s has that port too, so clients that match the rule get no service",
+			out = append(out, warn("remove that rule, or give the container or the service a different port",
+				"chain %s translates port %d to %v (DNAT), but service %s has that port too, so clients that match the rule are not served",
 				r.chain, r.port, r.newAddress, s.Name))
 		}
 	}
 	return out
 }
 
-// takenBy returns the listeners that would get clients of a service without the gateway. A listener at all addresses counts only
-// for the host's own addresses, because nobody expects such a program at a virtual IP.
+// takenBy returns the listeners that would receive a service's clients if there were no gateway. A wildcard listener is considered only for
+// the host's own addresses, because nobody expects such a program at a virtual IP.
 func takenBy(v *configs.VirtualIP, s *configs.Service, listeners []netip.AddrPort) []netip.AddrPort {
 	destinations := s.Destinations(v)
 	isAtHost := v.IsHost && !s.IsRouted(v)
@@ -77,8 +77,8 @@ func listening() (all []netip.AddrPort) {
 	return slices.Compact(all)
 }
 
-// FindSSHD reports where the host's own SSH server listens, if a service would take its clients. On another port than 22 it
-// recognises the server by its greeting, because the daemon may not inspect other processes, and systemd may own the socket.
+// FindSSHD reports where the host's own SSH server listens, if a service would take its clients. On ports other than 22, it recognises the
+// server by its greeting, because the daemon may not inspect other processes, and systemd may own the socket.
 func FindSSHD(v *configs.VirtualIP, s *configs.Service) (at netip.AddrPort, found bool) {
 	const sshPort = 22
 	for _, at := range takenBy(v, s, listening()) {
@@ -93,7 +93,7 @@ func FindSSHD(v *configs.VirtualIP, s *configs.Service) (at netip.AddrPort, foun
 // wildcard go to the loopback address, where the gateway takes no clients.
 func greetsLikeSSH(at netip.AddrPort) bool {
 	const prefix = "SSH-"
-	const patience = 300 * time.Millisecond // each start of the daemon waits that long for a program that does not greet
+	const patience = 300 * time.Millisecond // a program that sends no greeting delays each daemon start by this long
 	c, err := net.DialTimeout("tcp", at.String(), patience)
 	if err != nil {
 		return false
@@ -111,7 +111,7 @@ func newAddresses(h *checkInput) (out []finding) {
 		if !v.IsHost || !slices.ContainsFunc(v.Services, servesAll) {
 			continue
 		}
-		present, _ := vip.OfHost() // without them there is nothing to report
+		present, _ := vip.OfHost() // on error there is nothing to report
 		for _, a := range present {
 			sharesInterface := func(known configs.VIPAddress) bool { return known.Interface == a.Interface }
 			isKnown := slices.Contains(v.Addresses, a) || slices.Contains(h.addresses(), vip.Addr(a))

@@ -29,8 +29,8 @@ func tableMemory(h *checkInput) []finding {
 	return checkTableMemory(h.cfg.TableSize(), ebpf.MustPossibleCPU(), h.cfg.ComparesInKernel(), os.DirFS("/"))
 }
 
-// checkTableMemory compares the size of the connection table, the store and the maps of all possible processors with the lowest
-// memory limit. The kernel allocates them at once, and never swaps them. An upgrade or a resize needs room for a second table.
+// checkTableMemory compares the size of the connection table, the store and the maps of all possible processors with the lowest memory
+// limit. The kernel allocates them up front, and never swaps them. An upgrade or a resize needs room for a second table.
 func checkTableMemory(connections, processors int, hasStore bool, root fs.FS) []finding {
 	const mib = 1 << 20
 	limit, name := lowestMemoryLimit(root)
@@ -45,7 +45,7 @@ func checkTableMemory(connections, processors int, hasStore bool, root fs.FS) []
 	case need > limit:
 		return []finding{fail(fix, what, connections, need/mib, name, limit/mib)}
 	case 2*need > limit:
-		return []finding{warn(fix, what+"; an upgrade needs twice as much for a moment", connections, need/mib, name, limit/mib)}
+		return []finding{warn(fix, what+"; an upgrade briefly needs twice as much", connections, need/mib, name, limit/mib)}
 	}
 	return []finding{ok(what, connections, need/mib, name, limit/mib)}
 }

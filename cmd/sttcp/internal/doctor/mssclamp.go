@@ -17,8 +17,8 @@ import (
 // itself.
 type mssClampRules struct {
 	rules    []mssClampRule
-	entrance []string            // the chains at the hooks prerouting and input
-	jumps    map[string][]string // for each chain, those to which its rules lead
+	entrance []string            // the chains at the prerouting and input hooks
+	jumps    map[string][]string // for each chain, the chains that its rules jump to
 }
 
 type mssClampRule struct {
@@ -26,8 +26,8 @@ type mssClampRule struct {
 	mss   uint16
 }
 
-// bypassedClamps warns of each MSS clamp in a chain that clients' SYNs do not pass, unless they pass another clamp that is at
-// least as low.
+// bypassedClamps warns about each MSS clamp in a chain that clients' SYNs do not pass, unless they pass another clamp that is at least as
+// low.
 func bypassedClamps(h *checkInput) (out []finding) {
 	c := &h.firewall().clamps
 	met := c.chainsThatSYNsMeet()
@@ -35,7 +35,7 @@ func bypassedClamps(h *checkInput) (out []finding) {
 		replacesIt := func(other mssClampRule) bool { return slices.Contains(met, other.chain) && other.mss <= rule.mss }
 		if !slices.ContainsFunc(c.rules, replacesIt) {
 			fix := fmt.Sprintf("clamp the clients' SYNs in a prerouting chain too (nftables: tcp flags syn tcp option maxseg size set %d)", rule.mss)
-			out = append(out, warn(fix, "chain %s clamps the MSS to %d, but the data plane's packets do not pass it", rule.chain, rule.mss))
+			out = append(out, warn(fix, "chain %s clamps the MSS to %d, but the data plane's packets bypass it", rule.chain, rule.mss))
 		}
 	}
 	return out

@@ -34,7 +34,7 @@ func offloadFinding(o netdev.Offload, gatewayRuns bool) finding {
 	const problem = "the receive offload %s of %s is on, so transfers through this interface stall"
 	switch {
 	case o.IsFixed:
-		return fail("the driver forbids a change; switch LRO off on the card below this interface, in the driver's options, "+
+		return fail("the driver does not allow changing it; switch LRO off on the underlying card, in the driver's options, "+
 			"or in the hypervisor", problem, o.Feature, o.Interface)
 	case gatewayRuns:
 		return fail(fmt.Sprintf("the gateway has not switched it off; try ethtool -K %s %s off, and see dmesg", o.Interface, o.Feature),

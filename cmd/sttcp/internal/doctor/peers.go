@@ -27,7 +27,7 @@ var responseTime = time.Second
 // data plane's source address, which also tests the server's route back to that address.
 func serverAnswers(h *checkInput) []finding {
 	var out []finding
-	isProbed := map[netip.Addr]bool{} // Linux sends only six ICMP errors at once, and each probe of the size takes two
+	isProbed := map[netip.Addr]bool{} // Linux sends at most six ICMP errors in a burst, and each MTU probe uses two
 	for _, s := range h.servers() {
 		path := h.pathTo(s)
 		at := path.To
@@ -45,7 +45,7 @@ func serverAnswers(h *checkInput) []finding {
 		name, _ := outgoing(s.Address)
 		if l, err := net.InterfaceByName(name); err == nil && receives(s.Address, 100) && !receives(s.Address, l.MTU) {
 			out = append(out, warn("correct the MTU of the switches and tunnels on the way, or give the route to it a smaller mtu",
-				"packets of %d bytes to %s are lost, small ones are not", l.MTU, s))
+				"packets of %d bytes to %s are lost, but small ones are not", l.MTU, s))
 		}
 	}
 	return out
@@ -61,9 +61,9 @@ func (ci *checkInput) pathTo(s server) health.Path {
 	return path
 }
 
-// receives reports whether a host receives an unfragmented IP packet of this size. It sends a datagram to a port that
-// nobody uses (traceroute's), so the host replies by an ICMP error. If a router reports that the packet is too big,
-// receives returns true, because TCP will send smaller ones.
+// receives reports whether a host receives an unfragmented IP packet of this size. It sends a datagram to a port that nobody uses
+// (traceroute's), so the host replies with an ICMP error. If a router reports that the packet is too big, receives returns true, because
+// TCP will send smaller ones.
 func receives(a netip.Addr, size int) bool {
 	headers := 48 // bytes of IPv6 and UDP
 	if a.Is4() {
@@ -95,7 +95,7 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 	case errors.Is(sendSYN(at), unix.EPERM):
 		return "this host's firewall drops packets to it", "accept them in the output chains (nft list ruleset)"
 	case errors.Is(err, unix.ECONNREFUSED):
-		return "connection refused", "start its program, and let it listen at this address, not only at 127.0.0.1 (on the server: ss -ltn)"
+		return "connection refused", "start its program, and make it listen on this address, not only on 127.0.0.1 (on the server: ss -ltn)"
 	case unresolved:
 		return fmt.Sprintf("no host has the address %s in this network", entry.IP), "start the host, or correct its address, cable or VLAN"
 	case entry.State&unix.NUD_PERMANENT != 0:
@@ -105,8 +105,8 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 	return err.Error(), "start it, or check its firewall and its route back (on the server: ip route get ADDRESS OF THIS HOST)"
 }
 
-// nodesReply finds firewalls between the nodes of a cluster, and nodes with another secret. It connects to the link of each node
-// in cluster.join, and of each node that the running daemon knows to be alive.
+// nodesReply finds firewalls between the nodes of a cluster, and nodes with a different secret. It connects to the link of each node in
+// cluster.join, and of each node that the running daemon knows to be alive.
 func nodesReply(h *checkInput) (out []finding) {
 	c := h.config().Cluster
 	if c == nil {
@@ -133,12 +133,12 @@ func nodesReply(h *checkInput) (out []finding) {
 		to, _ := netip.ParseAddrPort(at) // invalid for a host name
 		switch {
 		case errors.Is(err, link.ErrForeign):
-			out = append(out, fail("copy the file cluster.secret_file of one node to all others", "%s: %v", at, err))
-		case err == nil, errors.Is(err, unix.ECONNREFUSED) && !isAlive[at]: // the node may not run yet
-			out = append(out, ok("no firewall hides cluster.link %s", at))
+			out = append(out, fail("copy cluster.secret_file from one node to all others", "%s: %v", at, err))
+		case err == nil, errors.Is(err, unix.ECONNREFUSED) && !isAlive[at]: // the node may not be running yet
+			out = append(out, ok("no firewall blocks cluster.link %s", at))
 		case isAlive[at], isLinkBesideGossip && to.IsValid() && hostReplies(to.Addr(), c.Gossip.Port()):
 			out = append(out, fail(fmt.Sprintf(remedy, to.Port(), "that host"),
-				"another node's host runs, but its cluster.link %s does not reply (%v)", at, err))
+				"another node's host is up, but its cluster.link %s does not reply (%v)", at, err))
 		default:
 			out = append(out, warn("start that host, or accept this port in its firewall",
 				"no reply from another node's cluster.link %s (%v)", at, err))
@@ -156,15 +156,15 @@ func hostReplies(a netip.Addr, port uint16) bool {
 	return err == nil || errors.Is(err, unix.ECONNREFUSED) || isNeighbour(a)
 }
 
-// isNeighbour reports whether a host in a network of this host has an address. It asks by a packet socket, which the firewall
-// does not see.
+// isNeighbour reports whether a host on a directly attached network has the address. It probes with a packet socket, which bypasses the
+// firewall.
 func isNeighbour(a netip.Addr) bool {
 	link, _ := outgoing(a)
 	err := announce.FindConflict(context.Background(), []vip.Addr{{Address: a, Interface: link}})
 	return errors.Is(err, announce.ErrConflict)
 }
 
-// daemonStatus returns the status of the running daemon. It is empty if no daemon runs, or if the daemon wants a token.
+// daemonStatus returns the status of the running daemon. It is empty if no daemon is running, or if the daemon requires a token.
 func (ci *checkInput) daemonStatus() admin.Status {
 	_, addr := ci.config().AdminAddr()
 	c := admin.Dial(addr, "")
@@ -183,9 +183,9 @@ func notes(h *checkInput) []finding {
 	var out []finding
 	for _, found := range h.daemonStatus().Findings {
 		switch found.Kind {
-		case status.NoCluster: // that is no problem
+		case status.NoCluster: // not a problem
 		case status.ConfigWarning, status.HostSetting, status.NodeUnconnected: // other checks report these
-		case status.Certificate: // the file may be renewed already, while the gateway still uses the old one
+		case status.Certificate: // the file may already have been renewed while the gateway still uses the old one
 			out = append(out, finding{level: levelWarn, what: "the running gateway reports: " + found.Text})
 		default:
 			out = append(out, finding{level: h.levelOf(found), what: found.Text})
@@ -201,8 +201,8 @@ func (ci *checkInput) levelOf(found status.Finding) severity {
 	cannotBeChecked := func(s server) bool {
 		return s.service.Name == found.Service && errors.Is(sendSYN(s.service.ServerAddr(s.Server)), unix.EPERM)
 	}
-	failsAllChecks := found.Kind == status.NoHealthyServer && !slices.ContainsFunc(ci.servers(), cannotBeChecked)
-	if found.Kind == status.Outage || found.Kind == status.SameName || failsAllChecks {
+	onlyChecksAreBlocked := found.Kind == status.NoHealthyServer && slices.ContainsFunc(ci.servers(), cannotBeChecked)
+	if found.Kind.Is(status.FailsDoctor) && !onlyChecksAreBlocked {
 		return levelFail
 	}
 	return levelWarn

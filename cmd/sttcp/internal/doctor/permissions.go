@@ -15,14 +15,14 @@ import (
 // maxLinks is the number of symbolic links that Linux follows in one path (path_resolution(7)).
 const maxLinks = 40
 
-// The bits of a file's mode that let others than its owner write.
+// The bits of a file's mode that give write access to users other than its owner.
 const (
 	groupWrites    fs.FileMode = 0o020
 	everyoneWrites fs.FileMode = 0o002
 )
 
-// writableFiles warns of each file by which another user could run commands with the gateway's privileges, and of each
-// directory in which another user could forge the gateway's state.
+// writableFiles warns about each file through which another user could run commands with the gateway's privileges, and about each directory
+// in which another user could forge the gateway's state.
 func writableFiles(h *checkInput) (out []finding) {
 	files := slices.Concat(h.trustedFiles(), h.trustedDirectories())
 	if len(files) == 0 {
@@ -115,7 +115,7 @@ func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
 		next := filepath.Join(at, rest[0]) // `at` has no links, so ".." is its parent
 		rest = rest[1:]
 		if _, err := os.Lstat(next); os.IsNotExist(err) && file.isDirectory {
-			return all // the daemon creates it for itself alone
+			return all // the daemon creates it with private permissions
 		}
 		for _, o := range users.openingsAt(at, next) {
 			if !slices.Contains(all, o) {
@@ -126,7 +126,7 @@ func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
 			break
 		}
 		target, err := os.Readlink(next)
-		if err != nil { // it is no link
+		if err != nil { // not a symbolic link
 			at = next
 			continue
 		}
@@ -172,7 +172,7 @@ func writableBy(writers, path string) permissionFlaw {
 
 func isSticky(info fs.FileInfo) bool { return info.IsDir() && info.Mode()&fs.ModeSticky != 0 }
 
-// writersOf names those who may write a file besides its owner, or returns "". The group's bits also show what an access list permits.
+// writersOf describes who may write to a file besides its owner, or returns "". The group's bits also show what an ACL permits.
 func writersOf(info fs.FileInfo) string {
 	switch {
 	case info.Mode()&everyoneWrites != 0:

@@ -22,8 +22,7 @@ func pins(h *checkInput) []finding {
 	return []finding{checkPins(h.cfg.Node.BPFDir, mountBPF, privateMounts())}
 }
 
-// privateMounts reports whether the mount namespace of this process is not that of its parent, so that mounts
-// disappear with the process.
+// privateMounts reports whether the mount namespace of this process differs from its parent's, so that mounts disappear with the process.
 func privateMounts() bool {
 	ours, err := os.Readlink("/proc/self/ns/mnt")
 	theirs, err1 := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", os.Getppid()))
@@ -50,7 +49,7 @@ func checkPins(dir string, mount func() error, private bool) finding {
 			return ok("node.bpf_dir %s is not on a bpffs, but one can be mounted", dir)
 		}
 	}
-	return fail(mountAdvice+" (in a container: bring the host's "+systemBPF+" in), run as root, or change node.bpf_dir",
+	return fail(mountAdvice+" (in a container: bind-mount the host's "+systemBPF+"), run as root, or change node.bpf_dir",
 		"the data plane cannot be pinned in node.bpf_dir %s (%v)", dir, err)
 }
 

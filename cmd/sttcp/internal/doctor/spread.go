@@ -36,7 +36,7 @@ func spreadServices(h *checkInput) (out []finding) {
 // sharedAddress is an address that all gateways have.
 type sharedAddress struct {
 	configs.VIPAddress
-	shards []vip.Addr // those of its IP version
+	shards []vip.Addr // the shard addresses of the same IP version
 }
 
 // sharedAddresses returns the addresses of all virtual IPs with spread.
@@ -126,13 +126,13 @@ func (ci *checkInput) checkRouters(shared netip.Addr, shards []netip.Addr) (out 
 		}
 	}
 	if far >= 0 {
-		why := fmt.Sprintf("shard %s is not served now, or lies behind further routers", shards[far])
+		why := fmt.Sprintf("shard %s is not served now, or is more than one router away", shards[far])
 		out = append(out, warn(loosenRouters, routersUnknown, shared, why))
 	}
 	return out
 }
 
-// probeRouter checks whether the first router towards a shard forwards a packet of this host that has another host's source.
+// probeRouter checks whether the first router towards a shard forwards a packet from this host that has another host's source address.
 func (ci *checkInput) probeRouter(router netlink.Neigh, shared, shard netip.Addr) finding {
 	own, err := SourceTowards(shard)
 	if err != nil {
@@ -146,12 +146,12 @@ func (ci *checkInput) probeRouter(router netlink.Neigh, shared, shard netip.Addr
 	stranger, exists := ci.strangerLike(shard)
 	switch {
 	case forwards(stranger):
-		return ok("router %s forwards packets of this host that have another source, as passed packets do", router.IP)
+		return ok("router %s forwards packets from this host that have a different source address, as passed packets do", router.IP)
 	case exists && forwards(own): // loose mode may also drop an address that does not exist
-		return fail(loosenRouters, "router %s drops packets of this host that have the source %s, as strict reverse-path filtering "+
+		return fail(loosenRouters, "router %s drops packets from this host that have the source %s, as strict reverse-path filtering "+
 			"(uRPF) does, so it would drop the passed packets for %s", router.IP, stranger, shared)
 	}
-	return warn(loosenRouters, routersUnknown, shared, fmt.Sprintf("router %s returns no probe", router.IP))
+	return warn(loosenRouters, routersUnknown, shared, fmt.Sprintf("router %s did not return the probe", router.IP))
 }
 
 // strangerLike returns an address outside this host's subnets, with the IP version of like. It prefers a configured server or

@@ -14,7 +14,7 @@ import (
 	"sttcp/proxy/servers/health"
 )
 
-// plaintextCommand is a command before TLS has begun, with a pattern for the last line of its reply.
+// plaintextCommand is a command sent before TLS starts, with a pattern for the last line of its reply.
 type plaintextCommand struct {
 	command string
 	last    *regexp.Regexp
@@ -78,7 +78,7 @@ func tryStartTLS(s server, path health.Path, config *tls.Config) error {
 			return err
 		}
 	}
-	_, _ = steps.quit.run(conn) // it only keeps a complaint out of the server's log
+	_, _ = steps.quit.run(conn) // only to keep a warning out of the server's log
 	return nil
 }
 
@@ -90,18 +90,18 @@ func tlsCommand(s *configs.Service) string {
 	return "STARTTLS"
 }
 
-// startTLS asks for TLS, and shakes hands.
+// startTLS requests TLS and performs the handshake.
 func startTLS(conn net.Conn, start plaintextCommand, config *tls.Config) (net.Conn, error) {
 	if reply, err := start.run(conn); err != nil {
 		return nil, err
 	} else if !startTLSConsent.MatchString(reply) {
-		return nil, errors.New("it refuses to begin TLS")
+		return nil, errors.New("it refuses to start TLS")
 	}
 	encrypted := tls.Client(conn, config)
 	return encrypted, encrypted.Handshake()
 }
 
-// unreadStartTLS warns of a mail server that offers STARTTLS although its service has no tls.
+// unreadStartTLS warns about a mail server that offers STARTTLS although its service has no tls.
 func unreadStartTLS(s server, path health.Path) []finding {
 	if tryStartTLS(s, path, nil) != nil {
 		return nil

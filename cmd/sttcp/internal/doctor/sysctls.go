@@ -115,7 +115,7 @@ func (ci *checkInput) answersFor(a vip.Addr, link string) bool {
 
 // preferredLink returns the interface of the route that the kernel takes to the network of an address.
 func preferredLink(a netip.Addr) string {
-	routes, _ := netlink.RouteList(nil, familyOf(a)) // those to one network are in the order of their use
+	routes, _ := netlink.RouteList(nil, familyOf(a)) // routes to the same network are listed in order of preference
 	for _, r := range routes {
 		if r.Gw != nil || r.Dst == nil || !r.Dst.Contains(a.AsSlice()) {
 			continue
@@ -146,7 +146,7 @@ func localPorts(h *checkInput) []finding {
 		_, _ = fmt.Sscanf(ports, "%d-%d", &r.First, &r.Last)
 		return r.First <= first && last <= r.Last
 	}) {
-		return []finding{ok("no other program gets a port of the data plane")}
+		return []finding{ok("no other program can be assigned a port of the data plane")}
 	}
 	all := strings.TrimPrefix(reserved+","+datapath.LegPorts.String(), ",")
 	fix := "sysctl -w net/ipv4/ip_local_reserved_ports=" + all
@@ -180,7 +180,7 @@ func forwarding(h *checkInput) []finding {
 // enableForwarding returns the commands that turn on IP forwarding safely. For IPv6 they may also set accept_ra to 2, because
 // a forwarding host would otherwise lose the routes from router advertisements.
 func (ci *checkInput) enableForwarding(family int, key string) string {
-	commands, notes := []string{}, "let the firewall's forward chain pass only what must pass"
+	commands, notes := []string{}, "let the firewall's forward chain accept only what is needed"
 	links, _ := netlink.LinkList()
 	for _, l := range links {
 		name := l.Attrs().Name

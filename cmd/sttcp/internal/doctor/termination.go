@@ -15,7 +15,7 @@ import (
 	"sttcp/proxy/termination/supervisor"
 )
 
-// This file has the checks for services with termination. Loading the configuration has shown that their keys can be used.
+// This file contains the checks for services with termination. Loading the configuration has already verified that their keys can be used.
 
 // certificates checks the validity of the certificates in the files.
 func certificates(h *checkInput) (out []finding) {
@@ -43,7 +43,7 @@ func serverEncrypts(s server, path health.Path) []finding {
 		return sshServer(s, path)
 	case s.service.HasServerTLS():
 		return []finding{tlsServer(s, path)}
-	case s.service.TLS != nil: // the servers get plaintext
+	case s.service.TLS != nil: // the servers receive plaintext
 		return nil
 	case s.service.IsFTP():
 		return refusedAuthTLS(s, path)
@@ -101,7 +101,7 @@ func sshServer(s server, path health.Path) []finding {
 			s, strings.Join(report.LegacyAlgorithms, ", ")))
 	}
 	if len(report.UnknownAlgorithms) > 0 {
-		out = append(out, ok("%s also offers %s; the gateway lacks these algorithms, so clients must have others",
+		out = append(out, ok("%s also offers %s; the gateway does not support these algorithms, so clients must use others",
 			s, strings.Join(report.UnknownAlgorithms, ", ")))
 	}
 	if report.MayPenalise && !s.service.ServersSeeClients() {
@@ -114,7 +114,7 @@ func sshServer(s server, path health.Path) []finding {
 
 // sshdRemedy returns the remedy for a server that needs the output of sshd-config with some flags.
 func sshdRemedy(s server, flags string) string {
-	return fmt.Sprintf("remove any former lines of the gateway from its sshd_config, append the output of "+
+	return fmt.Sprintf("remove any earlier gateway lines from its sshd_config, append the output of "+
 		"`ssh SERVER %s | sttcp sshd-config %s %s`, and reload sshd", login.ArchiveCommand, s.service.Name, flags)
 }
 
@@ -124,11 +124,11 @@ func missingHostKey(s server, keyType string) finding {
 	name := strings.ToUpper(strings.TrimPrefix(plainType, "ssh-"))
 	if isCertificate {
 		return warn("copy the file that its HostCertificate names, and add it to ssh.host_certificates",
-			"%s has a host certificate (%s) that the gateway lacks, so clients that know only its authority do not recognise the gateway",
+			"%s has a host certificate (%s) that the gateway does not have, so clients that know only its authority do not recognise the gateway",
 			s, name)
 	}
 	return warn("copy the file that its HostKey names, and add it to ssh.host_keys",
-		"%s has a type of host key (%s) that the gateway lacks, so clients that know only this key are warned of a changed host", s, name)
+		"%s has a type of host key (%s) that the gateway does not have, so clients that know only this key are warned that the host has changed", s, name)
 }
 
 // sshLogins returns the finding for the verdict and the error of a probe from source.
@@ -141,13 +141,13 @@ func sshLogins(s server, source netip.Addr, verdict login.ProbeVerdict, err erro
 		return fail("set ssh.legacy_algorithms: true, or allow current algorithms in its sshd_config", "%s gets no clients (%v)", s, err)
 	case verdict == login.NoPublicKeys:
 		return warn("set PubkeyAuthentication yes in its sshd_config, or remove ssh.login_key",
-			"%s does not accept the login key, because it offers no logins by public key", s)
-	case verdict == login.LinesMissing: // no FAIL: passwords work, and the operator may have written other lines
+			"%s does not accept the login key, because it does not offer logins by public key", s)
+	case verdict == login.LinesMissing: // not a FAIL: passwords work, and the operator may have written different lines
 		return warn(sshdRemedy(s, "--from -"),
-			"%s may not accept the login key (ssh.login_key): it lacks the gateway's lines for connections from %s", s, source)
+			"%s may not accept the login key (ssh.login_key): it is missing the gateway's lines for connections from %s", s, source)
 	case verdict == login.PathAssumed:
 		return warn(sshdRemedy(s, "--from -"), "%s has lines for the login key that only assume its AuthorizedKeysFile: "+
-			"a user who has another one can give her key more rights through the gateway, such as a shell", s)
+			"a user with a different one can gain extra rights through the gateway, such as a shell", s)
 	case verdict != login.Ready:
 		return warn("see the log of its sshd", "it is unknown whether %s accepts the gateway's logins (%v)", s, err)
 	case s.service.SSH.LoginKey == "":

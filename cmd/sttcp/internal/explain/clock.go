@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	maxSkew = 10 * time.Second // between a server's clock and that of the trial
+	maxSkew = 10 * time.Second // between a server's clock and the local clock
 	// The offset of a server's time zone is a multiple of zoneStep, and at most maxZone.
 	zoneStep = 15 * time.Minute
 	maxZone  = 14 * time.Hour
@@ -33,13 +33,14 @@ var (
 	monthName   = regexp.MustCompile(`Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec`)
 )
 
-// arrival is the moment at which the primary's text had arrived up to an offset.
+// arrival records when the primary's text had arrived up to an offset.
 type arrival struct {
 	at  time.Time
 	end int
 }
 
-// findClocks sets e.clocks. Each part of the response has its own present time, because a server may send for hours without a request.
+// findClocks sets e.clocks. Each part of the response is compared with its own arrival time, because a server may send for hours without a
+// request.
 func (e *exchange) findClocks() {
 	text := e.text[0]
 	for at := e.from; at < len(text); at++ {
@@ -104,8 +105,8 @@ func isNowInSomeZone(shown, now time.Time) bool {
 	return zone.Abs() <= maxZone && (offset-zone).Abs() <= maxSkew
 }
 
-// isThisMinute is isNowInSomeZone for a time without seconds. It tries only UTC and the trial's own zone, because too many such times
-// are the present time somewhere.
+// isThisMinute is isNowInSomeZone for a time without seconds. It tries only UTC and the trial's own zone, because too many such times are
+// the current time somewhere.
 func isThisMinute(shown, now time.Time) bool {
 	_, offset := now.Zone()
 	return slices.ContainsFunc([]time.Duration{0, time.Duration(offset) * time.Second}, func(zone time.Duration) bool {
@@ -125,7 +126,7 @@ func dateBefore(text []byte, at, length int) []byte {
 	return nil
 }
 
-// mayBeDateOf reports whether a date, with its parts in any order, fits a time. An empty date fits every time.
+// mayBeDateOf reports whether a date, with its parts in any order, matches a time. An empty date matches every time.
 func mayBeDateOf(date []byte, t time.Time) bool {
 	if name := monthName.Find(date); name != nil && string(name) != t.Format("Jan") {
 		return false
@@ -144,7 +145,7 @@ func mayBeDateOf(date []byte, t time.Time) bool {
 	return hasDay
 }
 
-// unmaskedClock returns the line up to a present time that is equal in both responses and that no mask covers, or nil.
+// unmaskedClock returns the line up to a current timestamp that is equal in both responses and that no mask covers, or nil.
 func (e *exchange) unmaskedClock(masks []*regexp.Regexp) []byte {
 	const shownBefore = 24
 	if len(e.clocks) == 0 {
@@ -168,14 +169,14 @@ func (e *exchange) unmaskedClock(masks []*regexp.Regexp) []byte {
 	return nil
 }
 
-// doubtClock doubts the trial if the servers' clocks have agreed in an exchange. It names only the first such time.
+// doubtClock records a doubt if both responses of an exchange contain the same current timestamp. It reports only the first such timestamp.
 func (t *Trial) doubtClock(e *exchange, masks []*regexp.Regexp) {
 	if t.hasClock {
 		return
 	}
 	if clock := e.unmaskedClock(masks); clock != nil {
 		t.hasClock = true
-		t.Doubt("A response has the present time: " + quote(clock) + ". If each server reads its own clock for it, the responses " +
+		t.Doubt("A response contains the current time: " + quote(clock) + ". If each server reads its own clock for it, the responses " +
 			"will differ sooner or later, and the backup is then dropped. If the value is harmless, write a mask for it.")
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/streams/compare"
 )
 
-// Verdict says whether a service can have two legs. A greater verdict overrules a lesser verdict.
+// Verdict indicates whether a service can have two legs. A greater verdict overrides a lesser one.
 type Verdict int
 
 // The verdicts. docs/TRY.md explains them.
@@ -46,8 +46,8 @@ var (
 	usesHTTP2 = reasonedVerdict{CannotWork, "The client uses HTTP/2, in which each server chooses the order of its frames."}
 )
 
-// assess decides what a field means for two legs. It never calls a value harmless, because a clock looks like an id that a server
-// has made of a clock. CannotWork needs evidence; that this package has found no mask is none.
+// assess decides what a field means for two legs. It never declares a value harmless, because a timestamp looks just like an ID that a
+// server derived from its clock. CannotWork requires evidence, and failing to find a mask is not evidence.
 func (t *Trial) assess(f *differingField) reasonedVerdict {
 	if j, found := t.assessReturn(f); found {
 		return j
@@ -56,28 +56,29 @@ func (t *Trial) assess(f *differingField) reasonedVerdict {
 	case first.class == masked:
 		return reasonedVerdict{Works, "A mask of the service or of its protocol covers this difference."}
 	case f.all(differenceLocation.isReordered):
-		return reasonedVerdict{CannotWork, "Both servers have sent the same messages, but in another order."}
+		return reasonedVerdict{CannotWork, "Both servers sent the same messages, but in a different order."}
 	case slices.ContainsFunc(f.places, func(p differenceLocation) bool { return p.isOfOneServer }):
-		return reasonedVerdict{CannotWork, "One server has closed the connection, while the other server has gone on responding. If that " +
-			"follows a login, the client has answered the first server's challenge."}
+		return reasonedVerdict{CannotWork, "One server closed the connection while the other kept responding. If that " +
+			"follows a login, the client answered the first server's challenge."}
 	case first.class == oneSided:
-		return reasonedVerdict{Unsure, "Only one server has sent this here. If the servers' data or settings differ, make them equal. " +
-			"If each server sends such messages at a time of its own, as with heartbeats, use one leg."}
+		return reasonedVerdict{Unsure, "Only one server sent this. If the servers' data or settings differ, make them identical. " +
+			"If each server sends such messages on its own schedule, as with heartbeats, use one leg."}
 	case f.equalValue != nil:
 		return reasonedVerdict{Unsure, "A mask for this value would also cover " + quote(f.equalValue) + ", which was equal on both servers, " +
 			"and could hide a real difference there. If the value is harmless, write a mask that covers nothing else."}
 	case f.mask == nil:
-		return reasonedVerdict{Unsure, "This command has found no narrow mask. If the servers' data, names or settings differ, make them " +
+		return reasonedVerdict{Unsure, "This command found no narrow mask. If the servers' data, names or settings differ, make them " +
 			"equal. If the value is harmless, write a mask from the protocol's specification."}
 	case first.header() == "last-modified", first.header() == "etag":
-		return reasonedVerdict{Unsure, "HTTP clients send the value of this header back. Copy the servers' files with their times."}
+		return reasonedVerdict{Unsure, "HTTP clients send the value of this header back. Copy the servers' files with their modification times."}
 	case len(f.places) > 1 && f.isConstant():
-		return reasonedVerdict{NeedsMasks, "Each server has always sent the same value here. Equal servers are better than a mask."}
+		return reasonedVerdict{NeedsMasks, "Each server always sent the same value here. Making the servers identical is better than using a mask."}
 	}
-	return reasonedVerdict{NeedsMasks, "No client of this trial has sent the value back."}
+	return reasonedVerdict{NeedsMasks, "No client in this trial sent the value back."}
 }
 
-// isReordered reports whether the place's exchange differs only in the order of its bytes, and that in more than one value.
+// isReordered reports whether the place's exchange differs only in the order of its bytes, and the difference is not confined to a single
+// value.
 func (l differenceLocation) isReordered() bool {
 	var balance [256]int
 	for side, text := range l.text {
@@ -89,7 +90,7 @@ func (l differenceLocation) isReordered() bool {
 	return balance == [256]int{} && !isOnlyValue
 }
 
-// assessReturn looks for a value of the primary in the requests that have followed it.
+// assessReturn checks whether a client sent one of the primary's values back in a later request.
 func (t *Trial) assessReturn(f *differingField) (j reasonedVerdict, found bool) {
 	searched := map[string]bool{}
 	for _, p := range f.places {
@@ -105,9 +106,9 @@ func (t *Trial) assessReturn(f *differingField) (j reasonedVerdict, found bool) 
 		if request == nil {
 			continue
 		}
-		evidence := fmt.Sprintf("Only the first server has sent %s, and a later request contains it: %s. ", quote(value), quote(request))
+		evidence := fmt.Sprintf("Only the first server sent %s, and a later request contains it: %s. ", quote(value), quote(request))
 		if len(value) < minUnique || p.hasNearValues() {
-			return reasonedVerdict{Unsure, evidence + "That may be chance. If not, the backup does the wrong thing, and no mask is safe."}, true
+			return reasonedVerdict{Unsure, evidence + "That may be a coincidence. If not, the backup does the wrong thing, and no mask is safe."}, true
 		}
 		return reasonedVerdict{CannotWork, evidence + "The backup does not know this value."}, true
 	}
@@ -128,9 +129,9 @@ func (t *Trial) findReturn(p differenceLocation, value []byte) []byte {
 	switch {
 	case len(bytes.Trim(value, "\x00")) == 0, p.class == binaryValue && len(value) == 1: // any binary request has such bytes
 		return nil
-	case p.class == masked && !isUnique: // a match by chance must not discredit a mask that the service has already
+	case p.class == masked && !isUnique: // a chance match must not discredit one of the service's existing masks
 		return nil
-	case isUnique && bytes.Contains(before, value): // the value is the client's own
+	case isUnique && bytes.Contains(before, value): // the value came from the client
 		return nil
 	}
 	forms, index := [][]byte{value}, indexWord

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"sttcp/configs"
+	"sttcp/e2e/harness/golden"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/streams/compare"
 )
@@ -183,9 +184,10 @@ func resegment(random *rand.Rand, steps []step) (cut []step) {
 var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway does not|Only you|With .legs|A write of|Difference \d+:).*\n` +
 	`(?:    .*\n)*|(?:This is a whole|services:|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|(?:# )+If)).*\n|\n)`)
 
-// TestScripts compares the reports with those in testdata; -rewrite stores them. The commands are "try" and "report". Files in
+// TestScripts compares the reports with those in testdata; STTCP_UPDATE=1 stores them. The commands are "try" and "report". Files in
 // testdata/programs have the bytes of two real instances.
 func TestScripts(t *testing.T) {
+	golden.Scripts(t)
 	seed := labtest.Seed(t)
 	for _, folder := range []string{"testdata/evidence", "testdata/programs"} {
 		datadriven.Walk(t, folder, func(t *testing.T, path string) {

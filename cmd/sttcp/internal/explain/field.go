@@ -9,13 +9,13 @@ import (
 	"sttcp/proxy/streams/compare"
 )
 
-const minUnique = 6 // bytes from which a value does not occur by chance
+const minUnique = 6 // a value of this many bytes is unlikely to occur by chance
 
 // differenceLocation is a span in its exchange.
 type differenceLocation struct {
 	diffRange
 	*exchange
-	earlier []diffRange // of the exchange
+	earlier []diffRange // the preceding differences in the exchange
 }
 
 func (l differenceLocation) value(side int) []byte { return l.text[side][l.begin[side]:l.end[side]] }
@@ -67,8 +67,9 @@ func (e *exchange) places(masks []*regexp.Regexp, limit int) (all []differenceLo
 // differingField is one kind of difference: a value that differs at the same place of several exchanges.
 type differingField struct {
 	places []differenceLocation
-	mask   *regexp.Regexp // covers all places; nil if no narrow mask does, or if the service has one already
-	// equalValue is a value that both servers have sent, and because of which the field has no mask; or nil.
+	mask   *regexp.Regexp // covers all places; nil if no narrow mask does, or if the service already has one
+	// equalValue, if not nil, is a value that was equal on both servers and that every candidate mask would hide. The field then has no
+	// mask.
 	equalValue []byte
 	reasonedVerdict
 }
@@ -77,12 +78,12 @@ func (f *differingField) all(holds func(differenceLocation) bool) bool {
 	return !slices.ContainsFunc(f.places, func(p differenceLocation) bool { return !holds(p) })
 }
 
-// isConstant reports whether each server has sent the same value at all places.
+// isConstant reports whether each server sent the same value at all places.
 func (f *differingField) isConstant() bool {
 	return f.all(func(p differenceLocation) bool { return p.values() == f.places[0].values() })
 }
 
-// fields returns the judged fields of all exchanges, in the order of their first occurrence.
+// fields returns the assessed fields of all exchanges, in the order of their first occurrence.
 func (t *Trial) fields() (fields []*differingField) {
 	var places []differenceLocation
 	masks := t.masks()

@@ -10,17 +10,17 @@ import (
 	"sttcp/proxy/streams/compare"
 )
 
-const width = 100 // of prose, in columns
+const width = 100 // width of prose, in columns
 
-// Sample returns the text that shows a difference which the gateway has found, and the later differences of the same response that
-// the masks do not cover. The text is printable ASCII.
+// Sample returns a description of a difference that the gateway found, and the later differences of the same response that the masks do not
+// cover. The text is printable ASCII.
 func Sample(sample compare.DifferenceSample, masks []*regexp.Regexp) string {
 	var out printer
 	out.line("%s, client %s: %s", sample.At.Local().Format(time.DateTime), escape([]byte(sample.Client)), escape([]byte(sample.Place)))
 	p := responsePair{text: sample.Text}
 	isFirst := true
 	for s := range p.spans(masks) {
-		mayBeCut := !isFirst && !s.class.isValue() && p.hasEnded(s.end) // a sample ends anywhere
+		mayBeCut := !isFirst && !s.class.isValue() && p.hasEnded(s.end) // a sample can be cut off anywhere
 		if s.class != masked && !mayBeCut {
 			out.difference(sample.Servers, p, s)
 			isFirst = false
@@ -75,7 +75,7 @@ func escape(data []byte) string {
 	return out.String()
 }
 
-// excerpt returns the escaped beginning of data that fits into some columns.
+// excerpt returns the escaped beginning of data that fits in the given number of columns.
 func excerpt(data []byte, columns int) string {
 	text := escape(head(data, columns+1))
 	if len(text) > columns {

@@ -1,10 +1,10 @@
-// Package explain shows how the responses of two servers differ, and says whether a service can have two legs. It is the analysis
+// Package explain shows how the responses of two servers differ, and determines whether a service can have two legs. It is the analysis
 // behind `sttcp try` and `sttcp compare`. The package reads no clock, and its only output is text.
 //
-// A Conn lines the two streams of a connection up, and cuts them into exchanges (conn.go). The responses of an exchange differ at
-// spans (diff.go). Spans at the same place of several exchanges make a field (field.go), which gets a mask (mask.go) and a
-// judgement by the evidence (evidence.go). The worst judgement is the Trial's verdict (report.go). Equal responses count too, if they
-// show the present time (clock.go).
+// A ComparedConn aligns the two streams of a connection and cuts them into exchanges (conn.go). The ranges in which the responses of an
+// exchange differ are called spans (diff.go). Spans at the same place in several exchanges form a field (field.go). Each field gets a mask
+// (mask.go) and a verdict based on the evidence (evidence.go). The worst of these is the Trial's verdict (report.go). Equal responses also
+// matter if they contain the current time (clock.go).
 package explain
 
 import (
@@ -16,12 +16,12 @@ import (
 	"sttcp/proxy/streams/compare"
 )
 
-// These limits bound a Trial's memory. The report says when it lacks evidence because of them.
+// These limits bound a Trial's memory. The report notes when they have caused evidence to be dropped.
 const (
-	maxConns         = 1000     // whose transcripts are kept
-	maxSentBytes     = 2 << 20  // of all clients
-	maxReceived      = 16 << 10 // bytes of each client
-	maxExchangeBytes = 16 << 20 // of the exchanges with a difference, and again of the others
+	maxConns         = 1000     // connections whose transcripts are kept
+	maxSentBytes     = 2 << 20  // total for all clients
+	maxReceived      = 16 << 10 // bytes per client
+	maxExchangeBytes = 16 << 20 // applies separately to exchanges with and without a difference
 	maxSpans         = 1000
 )
 
@@ -32,26 +32,26 @@ type Server struct {
 	Port uint16
 }
 
-// Service is what the operator has said about the service on trial.
+// Service is the operator's description of the service being tested.
 type Service struct {
 	Name     string
 	Servers  [2]Server        // the primary and the backup
 	Protocol configs.Protocol // with configs.ProtocolAuto, the first bytes choose the profile
 	Masks    []*regexp.Regexp // in addition to those of the profile
-	// IsConfigured means that the service comes from a file, where it may have further keys.
+	// IsConfigured means that the service comes from a file, where it may have other keys.
 	IsConfigured bool
 }
 
 // Trial collects the evidence of all connections. Neither a Trial nor its connections are safe for concurrent use.
 type Trial struct {
 	service Service
-	// obstacle applies to the whole service, whatever the responses are. A Conn compares nothing after it has met an obstacle.
+	// obstacle applies to the whole service, whatever the responses are. A ComparedConn stops comparing once it finds an obstacle.
 	obstacle reasonedVerdict
 	doubts   []reasonedVerdict
 
 	conns        []*ComparedConn
 	sentBytes    int
-	lacksTraffic bool // a limit has kept a request or an equal response out
+	lacksTraffic bool // a request or an equal response was dropped because of a limit
 	events       int  // counts the clients' writes, and so orders them
 	lastRequest  time.Time
 
@@ -66,7 +66,7 @@ type Trial struct {
 	longestLag, longestIdle  time.Duration
 	slowestResponse          time.Duration // from a request to the first byte of the primary
 	hasClock                 bool          // see doubtClock
-	hasUnasked               bool          // a server has sent something although no client has asked for a while
+	hasUnasked               bool          // a server sent a message while all clients were silent
 }
 
 // NewTrial returns a Trial without connections.
@@ -115,15 +115,15 @@ func (t *Trial) keepEqual(e *exchange) {
 type exchange struct {
 	responsePair
 	conn          *ComparedConn
-	request       []byte // its beginning
-	isGreeting    bool   // the client has sent nothing yet, except for options of Telnet
-	isDelivered   bool   // the client has got the first byte
+	request       []byte // only the beginning
+	isGreeting    bool   // the client has sent nothing yet except Telnet options
+	isDelivered   bool   // the client has received the first byte
 	event         int    // Trial.events at that moment
-	isOfOneServer bool   // the other server has closed the connection instead of responding
+	isOfOneServer bool   // one server closed the connection instead of responding
 
 	arrivals    []arrival   // until the exchange is finished
-	clocks      []textRange // at which the response shows the present time
-	differences []textRange // once Trial.fields has found them
+	clocks      []textRange // where the response contains the current time
+	differences []textRange // set by Trial.fields
 }
 
 // isEqualUnder reports whether the gateway would find the responses equal.
@@ -131,24 +131,9 @@ func (p responsePair) isEqualUnder(masks []*regexp.Regexp) bool {
 	return compare.UnderMasks(masks, p.text, [2]int{p.from, p.from}, true).Equal == p.ends()
 }
 
-// signatures recognise the protocols that have a profile by the first bytes of both directions.
-var signatures = []struct {
-	protocol       configs.Protocol
-	client, server *regexp.Regexp
-}{
-	{configs.ProtocolHTTP, prefix(`[A-Z]+ `), prefix(`HTTP/1\.[01] \d{3}`)},
-	{configs.ProtocolSMTP, prefix(`(?i)EHLO |HELO `), prefix(`220[ -]`)},
-	{configs.ProtocolFTP, prefix(`(?i)USER |AUTH (?:TLS|SSL)|FEAT|SYST|OPTS `), prefix(`220[ -]`)},
-	{configs.ProtocolIMAP, prefix(``), prefix(`\* (?:OK|PREAUTH) `)},
-	{"hl7", prefix(`\x0bMSH\|`), prefix(`\x0bMSH\|`)},
-	{"modbus", prefix(`(?s)..\x00\x00\x00\x06.[\x01-\x06]`), prefix(`(?s)..\x00\x00\x00..[\x01-\x06]`)},
-	{"redis", prefix(`\*\d+\r\n\$`), prefix(`[-+:$*%]`)},
-	{"postgres", prefix(`\x00\x00`), prefix(`N*R\x00\x00\x00`)},
-}
-
 func prefix(pattern string) *regexp.Regexp { return regexp.MustCompile(`\A(?:` + pattern + `)`) }
 
-// isTelnetOption reports whether data begin with WILL, WONT, DO, DONT or SB (RFC 854).
+// isTelnetOption reports whether data begins with WILL, WONT, DO, DONT or SB (RFC 854).
 func isTelnetOption(data []byte) bool {
 	const iac, sb = 255, 250
 	return len(data) > 2 && data[0] == iac && sb <= data[1] && data[1] < iac
@@ -156,13 +141,9 @@ func isTelnetOption(data []byte) bool {
 
 // recognise returns the protocol of a connection's first bytes, or configs.ProtocolAuto.
 func recognise(sent, received []byte) configs.Protocol {
-	for _, s := range signatures {
-		if s.client.Match(sent) && s.server.Match(received) {
-			return s.protocol
-		}
+	protocol := configs.Recognise(sent, received)
+	if protocol == configs.ProtocolAuto && isTelnetOption(received) { // a signature cannot match these bytes, which are not UTF-8
+		return configs.ProtocolTelnet
 	}
-	if isTelnetOption(received) {
-		return "telnet"
-	}
-	return configs.ProtocolAuto
+	return protocol
 }

@@ -1,6 +1,6 @@
-// Package hostnames finds the addresses of the servers that the configuration gives by host name.
+// Package hostnames resolves the servers that the configuration specifies by host name.
 //
-// A Resolver asks the host's resolver in the background. An AddressSelector decides from its answers which address each server has.
+// A Resolver queries the host's resolver in the background. An AddressSelector decides from its answers which address each server has.
 package hostnames
 
 import (
@@ -13,8 +13,8 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// DNSAnswers maps host names to their addresses. An empty list means that the name server knows no address. A missing entry
-// means that the lookup has failed.
+// DNSAnswers maps host names to their addresses. An empty list means that the name server has no address for the name. A missing entry
+// means that the lookup failed.
 type DNSAnswers map[string][]netip.Addr
 
 // isOfOtherName reports whether any host name other than name resolves to address.
@@ -44,7 +44,7 @@ func addressesOf(name string, all configs.ResolvedAddresses) (found []netip.Addr
 	return found
 }
 
-// offer sets chosen[key] to the first usable candidate, unless the key has an address already.
+// offer sets chosen[key] to the first usable candidate, unless the key already has an address.
 func offer(cfg *configs.Config, chosen configs.ResolvedAddresses, key string, candidates ...netip.Addr) {
 	for _, address := range candidates {
 		if !chosen[key].IsValid() && cfg.CanUse(key, address, chosen) {
@@ -74,8 +74,7 @@ func Choose(cfg *configs.Config, current configs.ResolvedAddresses, answers DNSA
 			continue
 		}
 		_, isDenied := answers[nameOf(key)]
-		// If the lookup has merely failed, another name that already had this address may be an alias, and has not taken it
-		// away.
+		// If the lookup merely failed, another name that already had this address may be an alias, and has not taken it away.
 		hasTakenIt := func(other string) bool {
 			return confirmed[other] == current[key] && (isDenied || current[other] != current[key])
 		}
@@ -86,8 +85,8 @@ func Choose(cfg *configs.Config, current configs.ResolvedAddresses, answers DNSA
 	return chosen
 }
 
-// withInherited returns a copy of current, in which each server without an address gets an address that is already known for
-// its host name. So a reload that renames or adds replicas keeps using the same machines, even if the name server is down.
+// withInherited returns a copy of current, in which each server without an address gets an address that is already known for its host name.
+// This way, a reload that renames or adds replicas keeps using the same machines, even if the name server is down.
 func withInherited(cfg *configs.Config, current configs.ResolvedAddresses) configs.ResolvedAddresses {
 	all := configs.ResolvedAddresses{}
 	maps.Copy(all, current)
@@ -99,21 +98,21 @@ func withInherited(cfg *configs.Config, current configs.ResolvedAddresses) confi
 	return all
 }
 
-// Some name servers return one of several addresses in turn, which would change a server's address at every lookup. A name
-// counts as rotating once an earlier address has reappeared minReturns times, each time within rotationTime.
+// Some name servers return one of several addresses in turn, which would change a server's address at every lookup. A name is considered
+// rotating once an earlier address has reappeared minReturns times, each time within rotationTime.
 const (
 	rotationTime = 30 * time.Second
 	minReturns   = 2
 )
 
-// AddressSelector decides which addresses the servers of a running node have. It has no I/O and no clock. The zero value knows nothing. It
-// can be encoded as JSON, so that the next daemon continues with it.
+// AddressSelector decides which addresses the servers of a running node have. It does no I/O and reads no clock. The zero value is ready to
+// use. It can be encoded as JSON, so that the next daemon can continue with it.
 type AddressSelector struct {
 	Addresses configs.ResolvedAddresses // the result of the last Step
 	Histories map[string]answerHistory  // by name
 }
 
-// answerHistory is what the recent answers for a name have been.
+// answerHistory records the recent answers for a name.
 type answerHistory struct {
 	Last       []netip.Addr
 	SeenAt     map[netip.Addr]clock.Time
@@ -121,7 +120,7 @@ type answerHistory struct {
 	ReturnedAt clock.Time
 }
 
-// with returns the history after a further answer.
+// with returns the history after another answer.
 func (h answerHistory) with(now time.Time, answer []netip.Addr) answerHistory {
 	next := answerHistory{Last: answer, SeenAt: map[netip.Addr]clock.Time{}}
 	if now.Sub(h.ReturnedAt.Time) < rotationTime {
@@ -151,9 +150,9 @@ func (h answerHistory) rotatesOver(address netip.Addr) bool {
 	return h.Returns >= minReturns && !h.SeenAt[address].IsZero()
 }
 
-// Step replaces w.Addresses by a new map, based on the latest answers. isFailing has the addresses that fail their health
-// checks. A changed answer normally takes effect at once. But a healthy server with a rotating name keeps its address, unless
-// another name now resolves to that address.
+// Step replaces s.Addresses with a new map, based on the latest answers. isFailing holds the addresses that fail their health checks. A
+// changed answer normally takes effect immediately. However, a healthy server with a rotating name keeps its address, unless another name
+// now resolves to that address.
 func (s *AddressSelector) Step(now time.Time, cfg *configs.Config, answers DNSAnswers, isFailing map[netip.Addr]bool) {
 	histories := map[string]answerHistory{}
 	withHeld := maps.Clone(answers)

@@ -28,11 +28,11 @@ type Resolver struct {
 
 	mu      sync.Mutex // guards the fields below
 	answers DNSAnswers
-	asked   map[string]bool // the names whose first lookup has ended
+	asked   map[string]bool // the names whose first lookup has finished
 	total   int             // number of names
 }
 
-// NewResolver begins to look up names. The caller must call Close.
+// NewResolver starts resolving names. The caller must call Close.
 func NewResolver(names []string) *Resolver {
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &Resolver{News: make(chan struct{}, 1), cancel: cancel, answers: DNSAnswers{}, asked: map[string]bool{}, total: len(names)}
@@ -48,7 +48,7 @@ func NewResolver(names []string) *Resolver {
 }
 
 func (r *Resolver) ask(ctx context.Context, name string) {
-	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // the server's status says that it has no address
+	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // a failure shows up in the server's status
 	for i, address := range found {
 		found[i] = address.Unmap()
 	}
@@ -77,18 +77,18 @@ func (r *Resolver) Answers() DNSAnswers {
 	return maps.Clone(r.answers)
 }
 
-// Await waits until the first lookup of each name has ended, but no longer than limit.
+// Await waits until the first lookup of each name has finished, but no longer than limit.
 func (r *Resolver) Await(ctx context.Context, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_ = wait.Poll(ctx, func() bool { // the other names have no address so far
+	_ = wait.Poll(ctx, func() bool { // on timeout, the remaining names have no address yet
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return len(r.asked) == r.total
 	})
 }
 
-// Close ends the lookups.
+// Close stops the lookups.
 func (r *Resolver) Close() {
 	r.cancel()
 	r.running.Wait()

@@ -25,18 +25,18 @@ type AddressUpdater struct {
 	cfg             *configs.Config
 	log             *slog.Logger
 	resolver        *Resolver
-	addressSelector AddressSelector // after Start, only its goroutine uses the watcher
+	addressSelector AddressSelector // after Start, only its goroutine uses this
 	resolved        atomic.Pointer[configs.Config]
 }
 
 // Servers is what an AddressUpdater needs of the gateway.
 type Servers struct {
 	Status func() []status.Server
-	// Move passes the watcher's addresses to all parts that use them. After an error, the AddressUpdater calls it again.
+	// Move passes the selector's addresses to all parts that use them. After an error, the AddressUpdater calls it again.
 	Move func(AddressSelector) error
 }
 
-// NewAddressUpdater gives the servers in cfg their addresses. It waits for the resolver only if the former daemon has not looked up all
+// NewAddressUpdater gives the servers in cfg their addresses. It waits for the resolver only if the previous daemon has not looked up all
 // names, because a name server that hangs would delay each reload. The caller must call Close.
 func NewAddressUpdater(ctx context.Context, cfg *configs.Config, prev AddressSelector, log *slog.Logger) *AddressUpdater {
 	all := cfg.HostNames()
@@ -50,13 +50,13 @@ func NewAddressUpdater(ctx context.Context, cfg *configs.Config, prev AddressSel
 	return f
 }
 
-// Close ends the lookups.
+// Close stops the lookups.
 func (u *AddressUpdater) Close() { u.resolver.Close() }
 
 // Watcher returns the result of the first lookups. Call it before Start.
 func (u *AddressUpdater) Watcher() AddressSelector { return u.addressSelector }
 
-// Resolved returns the configuration with the addresses that its host names have now.
+// Resolved returns the configuration with the current addresses of its host names.
 func (u *AddressUpdater) Resolved() *configs.Config { return u.resolved.Load() }
 
 // Start applies each change of an address by calling servers.Move, until stop is called.
@@ -84,7 +84,7 @@ func (u *AddressUpdater) follow(ctx context.Context, servers Servers) {
 		}
 		for _, key := range u.cfg.AddressKeys() {
 			if now := addressSelector.Addresses[key]; now != was[key] {
-				u.log.Info("host name has another address", "name", key, "from", was[key], "to", now)
+				u.log.Info("host name has a new address", "name", key, "from", was[key], "to", now)
 			}
 		}
 		u.resolved.Store(u.cfg.WithAddresses(addressSelector.Addresses))

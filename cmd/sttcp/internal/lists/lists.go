@@ -1,4 +1,4 @@
-// Package lists has helpers for slices that the standard library lacks.
+// Package lists provides slice helpers that are not in the standard library.
 package lists
 
 import "slices"

@@ -1,5 +1,5 @@
-// Command manual writes the manual pages and the shell completions of sttcp. It is a program of its own,
-// so that the gateway does not contain a Markdown converter.
+// Command manual writes the manual pages and the shell completions of sttcp. It is a separate program, so that the gateway does not contain
+// a Markdown converter.
 //
 //	manual SHARE DOCUMENTS
 //

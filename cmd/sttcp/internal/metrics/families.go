@@ -31,7 +31,7 @@ func families() []metricFamily {
 			counter, nil, func(st *admin.Status, add addSampleFunc) { add(float64(st.LogLost)) },
 		},
 		{
-			"panics_total", "Panics that a defect has caused, and that have affected only one connection or health check.",
+			"panics_total", "Panics caused by a defect that affected only one connection or health check.",
 			counter, nil, func(st *admin.Status, add addSampleFunc) { add(float64(st.Panics)) },
 		},
 		{"findings", "Problems that sttcp status reports, by kind.", gauge, labels("kind", "service"), findings},
@@ -50,15 +50,15 @@ func families() []metricFamily {
 			vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return float64(len(v.Standby(st.Nodes))) }),
 		},
 		{
-			"virtual_ip_missing_votes", "1 if this gateway's lease, or a change of the voters, waits for other nodes.",
+			"virtual_ip_missing_votes", "1 if this gateway's lease, or a change of the voters, is waiting for other nodes.",
 			gauge, ofVIP, vips(func(_ *admin.Status, v cluster.VirtualIP) float64 { return one(v.Obstacle != "") }),
 		},
 		{
-			"virtual_ip_notified", "1 if the notify command has succeeded for this gateway's present role.",
+			"virtual_ip_notified", "1 if the notify command has succeeded for this gateway's current role.",
 			gauge, ofVIP, commands(func(s notify.Status) float64 { return one(s.Succeeded) }),
 		},
 		{
-			"virtual_ip_notify_failures_total", "Runs of the notify command that have failed.",
+			"virtual_ip_notify_failures_total", "Failed runs of the notify command.",
 			counter, ofVIP, commands(func(s notify.Status) float64 { return float64(s.Failures) }),
 		},
 
@@ -101,11 +101,11 @@ func families() []metricFamily {
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Legs) }),
 		},
 		{
-			"service_saved_requests_total", "Requests that another server has answered or continued.",
+			"service_saved_requests_total", "Requests that another server answered or resumed.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.SavedRequests) }),
 		},
 		{
-			"service_failed_connections_total", "Connections that a server has ended with an error, or without a complete response.",
+			"service_failed_connections_total", "Connections that a server ended with an error or without a complete response.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.FailedConnections) }),
 		},
 		{
@@ -113,7 +113,7 @@ func families() []metricFamily {
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) }),
 		},
 		{
-			"service_queued", "Clients that wait at a maxconn, or for a promotion.",
+			"service_queued", "Clients that are waiting because of maxconn or for a promotion.",
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Queued) }),
 		},
 		{
@@ -125,7 +125,7 @@ func families() []metricFamily {
 			gauge, labels("service", "state"), resyncs(func(s status.Service, add addSampleFunc) { add(1, s.Name, string(s.Resync.State)) }),
 		},
 		{
-			"service_resync_failures", "Attempts of sttcp resync that have failed in a row.",
+			"service_resync_failures", "Consecutive failed attempts of sttcp resync.",
 			gauge, ofService, resyncs(func(s status.Service, add addSampleFunc) { add(float64(s.Resync.Failures), s.Name) }),
 		},
 		{
@@ -141,19 +141,19 @@ func families() []metricFamily {
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.BytesOut) }),
 		},
 		{
-			"service_duplicate_writes_total", "HTTP requests that are not safe, and that both servers of a stateless service have got.",
+			"service_duplicate_writes_total", "Unsafe HTTP requests that both servers of a stateless service received.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.DuplicateWrites) }),
 		},
 		{
-			"service_serialize_waits_total", "Requests that have waited for their turn.",
+			"service_serialize_waits_total", "Requests that waited for their turn.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Turns.Waits) }),
 		},
 		{
-			"service_serialize_wait_seconds_total", "Time that requests have waited for their turn.",
+			"service_serialize_wait_seconds_total", "Time that requests spent waiting for their turn.",
 			counter, ofService, services(func(s status.Service) float64 { return s.Turns.WaitSeconds }),
 		},
 		{
-			"service_serialize_timeouts_total", "Turns that have timed out, after which the order of requests is not certain.",
+			"service_serialize_timeouts_total", "Turns that timed out, after which the order of requests is not guaranteed.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Turns.Timeouts) }),
 		},
 		{
@@ -162,16 +162,16 @@ func families() []metricFamily {
 		},
 		{"service_connections_ended_total", "Closed connections by reason.", counter, labels("service", "reason"), ended},
 		{
-			"service_joins_total", "Legs that open connections have got.",
+			"service_joins_total", "Legs added to open connections.",
 			counter, ofService, joins(func(j *status.JoinCounts) float64 { return float64(j.Joined) }),
 		},
-		{"service_joins_failed_total", "Joins that have failed, by reason.", counter, labels("service", "reason"), failedJoins},
+		{"service_joins_failed_total", "Failed joins, by reason.", counter, labels("service", "reason"), failedJoins},
 		{
 			"service_sessions", "Connections whose streams the gateway follows.",
 			gauge, ofService, joins(func(j *status.JoinCounts) float64 { return float64(j.Sessions) }),
 		},
 		{
-			"service_journal_bytes", "Memory of the sessions' journals and buffers.",
+			"service_journal_bytes", "Memory used by the sessions' journals and buffers.",
 			gauge, ofService, joins(func(j *status.JoinCounts) float64 { return float64(j.JournalBytes) }),
 		},
 
@@ -180,17 +180,17 @@ func families() []metricFamily {
 			gauge, labels("service", "key"), certificates,
 		},
 		{
-			"service_termination", "1 if the worker terminates the connections, so that they end with this machine.",
+			"service_termination", "1 if the worker terminates the connections, so that they die with this machine.",
 			gauge, labels("service", "termination"), terminations,
 		},
 
 		{
-			"workers", "Processes that terminate TLS, SSH and FTP, with those that drain after a reload.",
+			"workers", "Processes that terminate TLS, SSH and FTP, including those that are draining after a reload.",
 			gauge, nil, workers(func(w *status.Workers) int { return len(w.Processes) }),
 		},
-		{"worker_clients", "Clients of all workers, also before the end of their handshake or login.", gauge, nil, workers(workerClients)},
+		{"worker_clients", "Clients of all workers, including those still in their handshake or login.", gauge, nil, workers(workerClients)},
 		{
-			"worker_restarts_total", "Workers that have crashed or hung.",
+			"worker_restarts_total", "Workers that crashed or hung.",
 			counter, nil, workers(func(w *status.Workers) int { return int(w.Restarts) }),
 		},
 
@@ -207,7 +207,7 @@ func families() []metricFamily {
 			gauge, ofServer, servers(func(s status.Server) float64 { return one(s.Healthy) }),
 		},
 		{
-			"server_legs", "Connections with a leg at the server.",
+			"server_legs", "Connections with a leg to the server.",
 			gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Legs) }),
 		},
 		{
@@ -215,19 +215,19 @@ func families() []metricFamily {
 			gauge, ofServer, servers(func(s status.Server) float64 { return float64(s.Primaries) }),
 		},
 		{
-			"server_saved_requests_total", "Requests to the server that another one has answered or continued.",
+			"server_saved_requests_total", "Requests to the server that another server answered or resumed.",
 			counter, ofServer, servers(func(s status.Server) float64 { return float64(s.SavedRequests) }),
 		},
 		{
-			"server_failed_connections_total", "Connections that have failed because of the server.",
+			"server_failed_connections_total", "Connections that failed because of the server.",
 			counter, ofServer, servers(func(s status.Server) float64 { return float64(s.FailedConnections) }),
 		},
 		{
-			"server_wait_seconds_total", "Time that clients with two legs have waited for the server while their other server was ahead.",
+			"server_wait_seconds_total", "Time that clients with two legs spent waiting for the server while their other server was ahead.",
 			counter, ofServer, servers(func(s status.Server) float64 { return s.WaitSeconds }),
 		},
 		{
-			"server_http_responses_total", "Final HTTP responses that clients have got from the server, by the class of the status code.",
+			"server_http_responses_total", "Final HTTP responses that clients received from the server, by status code class.",
 			counter, labels("service", "server", "code"), responses,
 		},
 
@@ -252,7 +252,7 @@ func families() []metricFamily {
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost }),
 		},
 		{
-			"data_plane_store_used_bytes", "Memory with responses that wait for the other server. Downloads slow down if it exceeds half of the size.",
+			"data_plane_store_used_bytes", "Memory used by responses that are waiting for the other server. Downloads slow down if it exceeds half of the size.",
 			gauge, nil, counters(func(p *datapath.Counters) uint64 { return p.StoreUsed }),
 		},
 		{
@@ -271,8 +271,7 @@ func families() []metricFamily {
 	}
 }
 
-// responseTimes is the only histogram. It has no each function, which could only add plain values; collectResponseTimes
-// exports it.
+// responseTimes is the only histogram. Its each field is nil, because each can only add plain values; collectResponseTimes exports it.
 var responseTimes = metricFamily{
 	name:   "server_http_response_time_seconds",
 	help:   "Time from the head of an HTTP request to the head of the server's final response.",

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"reflect"
 	"strings"
 	"sync"
@@ -20,6 +19,7 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
+	"sttcp/e2e/harness/golden"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/protocol/session"
@@ -101,20 +101,11 @@ func scraped(t *testing.T, status func() admin.Status, path string) (code int, o
 }
 
 func TestScrape(t *testing.T) {
-	const golden = "testdata/scrape.txt"
 	code, got := scraped(t, example, "/metrics")
-	if os.Getenv("STTCP_UPDATE") != "" {
-		if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
+	if code != http.StatusOK {
+		t.Errorf("the status code is %d", code)
 	}
-	want, err := os.ReadFile(golden)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if code != http.StatusOK || got != string(want) {
-		t.Errorf("%d, differs from %s (STTCP_UPDATE=1 writes it):\n%s", code, golden, got)
-	}
+	golden.File(t, "testdata/scrape.txt", got)
 	if code, _ := scraped(t, example, "/"); code != http.StatusNotFound {
 		t.Errorf("another path gives %d", code)
 	}

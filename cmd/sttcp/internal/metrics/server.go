@@ -40,7 +40,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	out <- responseTimes.desc()
 }
 
-// Collect implements prometheus.Collector. An invalid metric fails the scrape, and does not panic.
+// Collect implements prometheus.Collector. An invalid metric fails the scrape, instead of panicking.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	st := c.status()
 	for i, f := range c.families {
@@ -65,8 +65,8 @@ type Server struct {
 // maxScrapes limits simultaneous scrapes; others get status 503.
 const maxScrapes = 4
 
-// Serve starts a server on address, HOST:PORT. It needs no authentication. status may be called concurrently.
-// statusPage gets the requests for all paths but /metrics. For virtual, see listen.TCP.
+// Serve starts a server on address, HOST:PORT. It needs no authentication. status may be called concurrently. statusPage handles all paths
+// except /metrics. For virtual, see listen.TCP.
 func Serve(status func() admin.Status, statusPage http.Handler, address string, virtual []netip.Addr, log *slog.Logger) (*Server, error) {
 	all := prometheus.NewRegistry()
 	all.MustRegister(newCollector(status), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -94,7 +94,7 @@ func Serve(status func() admin.Status, statusPage http.Handler, address string, 
 	return s, nil
 }
 
-// PageURL returns where a browser on this host finds the status page.
+// PageURL returns the URL of the status page for a browser on this host.
 func (s *Server) PageURL() string {
 	at := s.addr.(*net.TCPAddr)
 	if at.IP.IsUnspecified() {
@@ -103,7 +103,7 @@ func (s *Server) PageURL() string {
 	return fmt.Sprintf("http://%v/", at)
 }
 
-// Close stops the server at once. A scrape in progress fails, and Prometheus repeats it.
+// Close stops the server immediately. A scrape in progress fails, and Prometheus tries again later.
 func (s *Server) Close() error {
 	err := s.http.Close()
 	<-s.done

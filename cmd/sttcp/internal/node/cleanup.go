@@ -34,8 +34,8 @@ func (s *cleanupStack) addStop(stop func()) {
 	})
 }
 
-// undo runs all steps in reverse order, even after errors. ctx limits the time that connections get
-// to end; other steps ignore it. A second call does nothing.
+// undo runs all steps in reverse order, even after errors. ctx limits how long connections may take to drain; other steps ignore it. A
+// second call does nothing.
 func (s *cleanupStack) undo(ctx context.Context) error {
 	var errs []error
 	for _, do := range slices.Backward(*s) {

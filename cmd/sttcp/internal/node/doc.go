@@ -3,11 +3,11 @@
 // This package only starts, connects and stops the components of a node. Each component owns its state:
 //
 //   - host: the addresses on this host, the notify commands, and problems with the host's settings
-//   - names: the addresses of the servers' host names
+//   - hostnames: the addresses of the servers' host names
 //   - proxy: the data plane and the servers
 //   - member: the gateway's roles in a cluster
 //   - backend: the status, the admin interface and the metrics
-//   - record and reload: what the next daemon inherits, and whether it can start
+//   - runstate and reload: what the next daemon inherits, and whether it can start
 //
 // The start of each component adds a clean-up step, and a clean stop or a failed start runs these
 // in reverse order. If the daemon is killed, the data plane and the virtual IPs remain on the host, so that
@@ -16,7 +16,7 @@
 // The order of the steps matters:
 //
 //  1. Lock run_dir and state_dir, so that no other node uses their files. Check that the state files are readable,
-//     before anything has changed. Read the former daemon's record.
+//     before anything has changed. Read the previous daemon's record.
 //  2. Remove virtual IPs that are no longer in the configuration, while the data plane still knows their services.
 //  3. Watch the host's interfaces, then attach the data plane to them, so that no interface is missed. From here on it
 //     opens new connections with the new configuration.

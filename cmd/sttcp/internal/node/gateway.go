@@ -18,8 +18,8 @@ type gateway struct {
 	*node
 	kernelFuncs kernelFuncs
 
-	prev            runstate.State // of the former daemon
-	isSuccessor     bool           // the former daemon has left its gateway running
+	prev            runstate.State // the previous daemon's state
+	isSuccessor     bool           // the previous daemon left its gateway running
 	hasStartedProxy bool
 
 	record    *runstate.File
@@ -46,7 +46,7 @@ func (g *gateway) start() error {
 	}
 	g.record.Begin(g.cfg, g.names.Watcher())
 	g.done.addStop(g.names.Start(hostnames.Servers{Status: g.proxy.Servers, Move: g.moveServers}))
-	// These waits come last, so that the node already serves its clients and answers the other nodes meanwhile.
+	// These waits come last, so that the node already serves its clients and answers the other nodes while it waits.
 	g.proxy.AwaitChecks(g.life.running)
 	g.proxy.AwaitWorker(g.life.running)
 	g.done.addStop(inspector.Start())
@@ -63,11 +63,11 @@ func (g *gateway) atShutdown(what string, do func(drain context.Context) error) 
 	})
 }
 
-// inherit reads the state that the former daemon has left, and reuses the addresses to which it had resolved the host names.
+// inherit reads the state that the previous daemon left, and reuses the addresses to which it had resolved the host names.
 func (g *gateway) inherit() {
 	var err error
 	if g.prev, g.isSuccessor, err = runstate.Read(g.cfg.Node); err != nil {
-		g.Log.Warn("this daemon looks up host names and counts health checks anew", "error", err)
+		g.Log.Warn("this daemon resolves host names and counts health checks from scratch", "error", err)
 	}
 	g.record = runstate.NewFile(g.cfg.Node, g.prev, g.Log)
 	g.atShutdown("remove the record", func(context.Context) error { return g.record.Remove() })
@@ -109,8 +109,8 @@ func (g *gateway) attachProxy() (err error) {
 	return g.proxy.Intercept()
 }
 
-// openNotifiers prepares the notify commands. At a stop they are closed after the addresses are removed, so that the command
-// for the role "stopped" sees a host without the virtual IPs.
+// openNotifiers prepares the notify commands. On shutdown they are closed after the addresses are removed, so that the command for the role
+// "stopped" sees a host without the virtual IPs.
 func (g *gateway) openNotifiers() (err error) {
 	if g.notifiers, err = host.OpenNotifiers(g.cfg, g.Log); err != nil {
 		return err
@@ -126,7 +126,7 @@ func (g *gateway) serveAlone() (err error) {
 	g.backend.MissingAddresses = owner.Findings
 	var added []vip.Addr
 	g.atShutdown("remove virtual IPs", func(context.Context) error {
-		if !g.life.HasStarted() { // a failed start leaves the addresses of a killed predecessor
+		if !g.life.HasStarted() { // a failed start keeps the addresses that a killed predecessor left
 			return g.addresses.Remove(added)
 		}
 		return g.addresses.Remove(host.AllAddrs(g.cfg))
@@ -184,8 +184,8 @@ func (g *gateway) serveInCluster() (err error) {
 	return nil
 }
 
-// startProxy starts the health checks and the worker, and continues the sessions of a former daemon. Its clean-up
-// waits for connections to end, or leaves them to the next daemon.
+// startProxy starts the health checks and the worker, and continues the sessions of the previous daemon. Its clean-up waits for connections
+// to end, or leaves them to the next daemon.
 func (g *gateway) startProxy() error {
 	g.proxy.ContinueChecks(g.prev.Checks)
 	if err := g.proxy.Start(); err != nil {
@@ -215,7 +215,7 @@ func (g *gateway) moveServers(hostNames hostnames.AddressSelector) error {
 	return err
 }
 
-// facts returns what the check of a reload must know about this gateway.
+// facts returns the live state that the check before a reload needs.
 func (g *gateway) facts() reload.LiveState {
 	if g.cluster == nil {
 		return reload.LiveState{}

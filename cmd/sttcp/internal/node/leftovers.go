@@ -23,7 +23,7 @@ import (
 func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) {
 	unlock, err := lockHost()
 	if errors.Is(err, errHostLocked) {
-		return nil, errors.New("a gateway runs on this host; stop it, and it cleans up by itself")
+		return nil, errors.New("a gateway runs on this host; stop it, and it will clean up automatically")
 	} else if err != nil {
 		return nil, err
 	}
@@ -31,7 +31,7 @@ func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) 
 	if _, err := os.Stat(node.RunDir); !errors.Is(err, fs.ErrNotExist) {
 		dir, err := lockDir(node.RunDir)
 		if errors.Is(err, ErrLocked) {
-			return nil, fmt.Errorf("a node runs with the directory %s; stop it, and it cleans up by itself", node.RunDir)
+			return nil, fmt.Errorf("a node runs with the directory %s; stop it, and it will clean up automatically", node.RunDir)
 		} else if err != nil {
 			return nil, err
 		}

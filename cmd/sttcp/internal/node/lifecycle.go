@@ -14,7 +14,7 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// exitMode says what becomes of the gateway when its daemon ends.
+// exitMode determines what happens to the gateway when its daemon exits.
 type exitMode int
 
 const (
@@ -23,14 +23,14 @@ const (
 	replace                  // the same, but this process executes the next daemon
 )
 
-// lifecycle decides when and how the daemon ends. Signals and the admin interface drive it.
+// lifecycle decides when and how the daemon exits. Signals and the admin interface drive it.
 type lifecycle struct {
 	log   *slog.Logger
 	drain time.Duration
 
-	running     context.Context // ends when the node must stop, even during its start
+	running     context.Context // canceled when the node must stop, even during startup
 	endRunning  context.CancelFunc
-	draining    context.Context // ends when the node must close all connections at once
+	draining    context.Context // canceled when the node must close all connections immediately
 	endDraining context.CancelFunc
 
 	checkReload atomic.Pointer[func() error] // nil until the node has started
@@ -45,7 +45,7 @@ func newLifecycle(ctx context.Context, drain time.Duration, log *slog.Logger) *l
 	return l
 }
 
-// serve reports that the node has started, and returns when it must stop. checkReload decides about each reload meanwhile.
+// serve reports that the node has started, and returns when it must stop. Until then, checkReload accepts or rejects each reload.
 func (l *lifecycle) serve(checkReload func() error) {
 	l.checkReload.Store(&checkReload)
 	l.log.Info("ready", "pid", os.Getpid())
@@ -86,16 +86,15 @@ func (l *lifecycle) stop(e exitMode) {
 	})
 }
 
-// abort ends a failed start at once, and overrides the ending that a signal has requested. The caller must have stopped
-// handling signals.
+// abort ends a failed start immediately, overriding the exit mode that a signal requested. The caller must have stopped handling signals.
 func (l *lifecycle) abort(e exitMode) {
 	l.ending = e
 	l.endRunning()
 	l.endDraining()
 }
 
-// handleSignal reloads the configuration after SIGHUP. Other signals stop the node; SIGUSR2 leaves the
-// connections to the next daemon. After a second signal to stop, the node closes all connections at once.
+// handleSignal reloads the configuration after SIGHUP. Other signals stop the node; SIGUSR2 leaves the connections to the next daemon.
+// After a second signal to stop, the node closes all connections immediately.
 func (l *lifecycle) handleSignal(s os.Signal) {
 	switch {
 	case s == syscall.SIGHUP && !l.isStopping():
@@ -147,7 +146,7 @@ func (l *lifecycle) stopState() string {
 	return daemon.SdNotifyStopping
 }
 
-// notify sends a state to systemd if it has started this daemon.
+// notify sends a state to systemd if systemd started this daemon.
 func (l *lifecycle) notify(state string) {
 	if _, err := daemon.SdNotify(false, state); err != nil {
 		l.log.Warn("cannot notify systemd", "state", state, "error", err)

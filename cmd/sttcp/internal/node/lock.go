@@ -15,8 +15,8 @@ import (
 // ErrLocked means that another process uses the directory.
 var ErrLocked = errors.New("another process uses it: stop that process, or configure other directories for this node")
 
-// lockDir creates a directory and locks it. The lock ends when the result is closed, or with the daemon. It is on a private
-// file, because each user who may read the directory could lock the directory itself.
+// lockDir creates a directory and locks it. The lock is released when the returned file is closed or the daemon exits. It is on a private
+// file, because any user who can read the directory could lock the directory itself.
 func lockDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create directory: %w", err)
@@ -35,19 +35,18 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// errHostLocked means that the network namespace has a gateway.
+// errHostLocked means that the network namespace already has a gateway.
 var errHostLocked = errors.New("another gateway runs on this host")
 
 // lockHost makes sure that only one gateway runs in this network namespace.
 //
-// The lock is a fanout group of packet sockets (packet(7)) with room for one member. Such a group belongs to the network
-// namespace and ends with its process, like the name of an abstract Unix socket. But joining it needs CAP_NET_RAW, whereas
-// any user could take that name.
+// The lock is a fanout group of packet sockets (packet(7)) with room for one member. Such a group belongs to the network namespace and dies
+// with its process, like the name of an abstract Unix socket. But joining it needs CAP_NET_RAW, whereas any user could take that name.
 func lockHost() (unlock func(), err error) {
 	const (
 		group     = 0x5354 // "ST"
 		members   = 1
-		etherType = 0x8888 // a member must receive some protocol; this one is not in use, and has no byte order
+		etherType = 0x8888 // a member must receive some protocol; this one is unused and the same in both byte orders
 	)
 	if err := doctor.Capabilities(); err != nil {
 		return nil, err
@@ -66,5 +65,5 @@ func lockHost() (unlock func(), err error) {
 	if errors.Is(err, unix.ENOSPC) {
 		return nil, errHostLocked
 	}
-	return nil, fmt.Errorf("lock the host by packet fanout group %d: %w", group, err)
+	return nil, fmt.Errorf("lock the host with packet fanout group %d: %w", group, err)
 }

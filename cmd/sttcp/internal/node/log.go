@@ -26,7 +26,7 @@ func NewLogger(cfg configs.Log, w io.Writer) *slog.Logger {
 }
 
 const (
-	// The queue's limits. A write has one line, or a batch of the request log.
+	// The queue's limits. A write contains one line, or a batch of the request log.
 	maxWaiting, maxWaitingBytes = 10_000, 32 << 20
 	// With more than this in the queue, the reader is behind. Until it has caught up, clients share linesWhileBehind, which leaves
 	// room for warnings.
@@ -39,7 +39,7 @@ const (
 // LogWriter writes a log in the background, so that a slow reader of the log does not delay the
 // gateway. It drops lines when its queue is full.
 type LogWriter struct {
-	Shortages *clientnet.Shortages // has clientnet.Log after a line was dropped
+	Shortages *clientnet.Shortages // records clientnet.Log when a line is dropped
 
 	waiting      chan func() // each function writes lines, or signals that Flush is done
 	waitingBytes atomic.Int64
@@ -50,7 +50,7 @@ type LogWriter struct {
 	quota clientnet.Quota
 }
 
-// NewLogWriter returns a LogWriter that writes to w until the daemon ends.
+// NewLogWriter returns a LogWriter that writes to w until the daemon exits.
 func NewLogWriter(w io.Writer) *LogWriter {
 	l := &LogWriter{
 		Shortages: clientnet.NewShortages(slog.New(slog.DiscardHandler)),
@@ -88,7 +88,7 @@ func (l *LogWriter) endWrite(lines []byte, written int) {
 	l.lost.Add(uint64(bytes.Count(lines[written:], []byte("\n"))))
 }
 
-// Admits reports whether the queue has room for a line about the client with an address and port. Otherwise the line counts as lost.
+// Admits reports whether the queue has room for a line about the client at the given address and port. If not, the line is counted as lost.
 func (l *LogWriter) Admits(client string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -96,7 +96,7 @@ func (l *LogWriter) Admits(client string) bool {
 		l.quota.Reset()
 		return true
 	}
-	address, _ := netip.ParseAddrPort(client) // unknown clients count as one client network
+	address, _ := netip.ParseAddrPort(client) // unknown clients are treated as one client network
 	from := clientnet.Of(address.Addr())
 	if l.quota.Take(from) {
 		return true
@@ -128,7 +128,7 @@ func (h clientHandler) Handle(ctx context.Context, record slog.Record) error {
 // Lost returns the number of dropped lines.
 func (l *LogWriter) Lost() uint64 { return l.lost.Load() }
 
-// Flush waits up to flushTime until all queued lines are written. Call it before the daemon ends.
+// Flush waits up to flushTime until all queued lines are written. Call it before the daemon exits.
 func (l *LogWriter) Flush() {
 	limit, written := time.After(flushTime), make(chan struct{})
 	select {

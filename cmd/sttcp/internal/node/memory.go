@@ -9,14 +9,14 @@ import (
 )
 
 const (
-	// gcPercent lets the heap grow to five times what is in use. An idle gateway uses a few megabytes, and each reply of
-	// netlink takes a buffer of 64 KiB, so Go's default would collect garbage every other second.
+	// gcPercent lets the heap grow to five times what is in use. An idle gateway uses a few megabytes, and each netlink reply takes a
+	// buffer of 64 KiB, so Go's default would collect garbage every other second.
 	gcPercent = 400
 	// memoryLimit makes a busy gateway collect earlier. It is soft, and four times the budget for copies of responses.
 	memoryLimit = 512 << 20
 )
 
-// tuneCollector sets up the garbage collector, unless the operator has done so by GOGC or GOMEMLIMIT.
+// tuneCollector sets up the garbage collector, unless the operator has done so with GOGC or GOMEMLIMIT.
 func tuneCollector() {
 	if os.Getenv("GOGC") == "" && os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetGCPercent(gcPercent)

@@ -14,8 +14,8 @@ import (
 	"sttcp/takeover/listen"
 )
 
-// Run runs the node until SIGTERM, SIGINT or the end of ctx. Then its connections have the time cfg.Drain to
-// end; a second signal closes them at once. For SIGHUP and SIGUSR2 see handleSignal.
+// Run runs the node until SIGTERM, SIGINT or the end of ctx. Its connections then have cfg.Drain to finish; a second signal closes them
+// immediately. For SIGHUP and SIGUSR2 see handleSignal.
 func Run(ctx context.Context, cfg *configs.Config, o Options) error {
 	tuneCollector()
 	if err := forbidCoreDumps(); err != nil {
@@ -24,8 +24,7 @@ func Run(ctx context.Context, cfg *configs.Config, o Options) error {
 	sig := make(chan os.Signal, 16)
 	signal.Notify(sig, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGUSR2)
 	defer signal.Stop(sig)
-	// By default, Go ends a process when standard error is closed. A lost log is no reason to end
-	// connections.
+	// By default, Go terminates a process that writes to a closed standard error. Losing the log must not end connections.
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
@@ -41,7 +40,7 @@ func Run(ctx context.Context, cfg *configs.Config, o Options) error {
 	return run(ctx, cfg, o, production, sig)
 }
 
-// HasPredecessor reports whether a daemon has left its gateway running, by a reload, a restart or a crash.
+// HasPredecessor reports whether a daemon left its gateway running after a reload, a restart or a crash.
 func HasPredecessor(node configs.Node) bool {
 	_, exists, _ := runstate.Read(node) // the start logs the error
 	return exists
@@ -62,7 +61,7 @@ func run(ctx context.Context, cfg *configs.Config, o Options, sys kernelFuncs, s
 		o.Fallback.Release()
 	}
 	listen.Release()
-	removePrevFiles(cfg, o.Log) // only now, because a failed start brings back the former configuration
+	removePrevFiles(cfg, o.Log) // only now, because a failed start rolls back to the previous configuration
 
 	life.serve(func() error { return o.Next.Check(reload.FixedSettings(cfg), facts()) })
 	if life.ending == replace {
@@ -82,7 +81,7 @@ func run(ctx context.Context, cfg *configs.Config, o Options, sys kernelFuncs, s
 	return o.Next.Exec()
 }
 
-// startNode starts the parts that the node's role needs. facts returns what the check of a reload must know about them.
+// startNode starts the parts that the node's role needs. facts returns their live state for the check before a reload.
 func startNode(n *node, sys kernelFuncs) (facts func() reload.LiveState, err error) {
 	n.logStart()
 	if err := n.lockDirectories(); err != nil {
@@ -99,8 +98,8 @@ func startNode(n *node, sys kernelFuncs) (facts func() reload.LiveState, err err
 	return g.facts, g.start()
 }
 
-// undoStart cleans up after a start that has failed or was interrupted. After a failed reload, it leaves the data plane
-// running, and rolls back to the former program.
+// undoStart cleans up after a start that failed or was interrupted. After a failed reload, it leaves the data plane running, and rolls back
+// to the previous program.
 func undoStart(n *node, cause error) error {
 	wasStopped := n.life.isStopping()
 	if n.Fallback != nil && !wasStopped {
@@ -108,7 +107,7 @@ func undoStart(n *node, cause error) error {
 		return n.Fallback.Exec(errors.Join(cause, n.done.undo(n.life.draining)))
 	}
 	if wasStopped && errors.Is(cause, context.Canceled) {
-		n.Log.Info("stopped during the start")
+		n.Log.Info("stopped during startup")
 		cause = nil
 	}
 	n.life.abort(shutDown)

@@ -17,7 +17,7 @@ import (
 	"sttcp/proxy/support/requestlog"
 )
 
-// kernelFuncs has the functions through which a node reaches the kernel. Tests replace them.
+// kernelFuncs holds the functions through which a node accesses the kernel. Tests replace them.
 type kernelFuncs struct {
 	addressFuncs host.AddressFuncs
 	check        func(*configs.Config) error // returns an error if the node cannot start; changes nothing
@@ -43,7 +43,7 @@ var production = kernelFuncs{
 	},
 }
 
-// proxyController is what a node uses of package controller.
+// proxyController is the part of package controller that a node uses.
 type proxyController interface {
 	backend.Proxy
 	host.DataPlane

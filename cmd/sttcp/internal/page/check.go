@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"slices"
 	"time"
 
 	"sttcp/cmd/admin"
@@ -27,7 +26,7 @@ const (
 
 func (s CheckState) String() string { return [...]string{"OK", "WARNING", "CRITICAL", "UNKNOWN"}[s] }
 
-// Check is the result of `sttcp status --check`. It has only texts that the page shows anyway.
+// Check is the result of `sttcp status --check`. It contains only text that the page shows anyway.
 type Check struct {
 	State CheckState `json:"state"`
 	Text  string     `json:"text"`
@@ -37,7 +36,7 @@ type Check struct {
 func NewCheck(st admin.Status) Check {
 	summary := summarize(st)
 	headline := summary.Title + ". " + summary.Detail
-	isIncomplete := slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.Incomplete })
+	_, isIncomplete := status.FindingWith(status.SeverityUnknown, st.Findings)
 	switch {
 	case summary.Severity == bad:
 		return Check{CheckCritical, headline}
@@ -67,13 +66,13 @@ func ReadCheck(ctx context.Context, address string) (Check, error) {
 	if response.StatusCode != http.StatusOK {
 		return Check{}, fmt.Errorf("the response is %s", response.Status)
 	}
-	// Neither another program nor an older gateway may pass for OK.
+	// A response from another program or an older gateway must not be mistaken for OK.
 	got := struct{ Check Check }{Check{State: -1}}
 	if err := json.NewDecoder(response.Body).Decode(&got); err != nil {
 		return Check{}, fmt.Errorf("read the response: %w", err)
 	}
 	if got.Check.State < CheckOK || got.Check.State > CheckUnknown {
-		return Check{}, errors.New("the response has no result of a check")
+		return Check{}, errors.New("the response contains no check result")
 	}
 	return got.Check, nil
 }

@@ -29,7 +29,7 @@ type StatusSource interface {
 	Connections(yield func(status.Connection) bool)
 }
 
-// maxRequests limits the requests that the page handles at a time; others get status 503.
+// maxRequests limits the number of concurrent requests; others get status 503.
 const maxRequests = 32
 
 // All viewers share a cached snapshot, so that they cannot keep a large gateway busy. The snapshot stays valid for restFactor
@@ -40,7 +40,7 @@ const (
 	restFactor   = 5
 )
 
-// policy lets the page load nothing but its own files, and lets no script turn text into markup.
+// policy is the Content-Security-Policy. The page may load only its own files, and scripts cannot turn text into markup.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
@@ -72,7 +72,7 @@ func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	if !isDirect(r.Host) {
-		const text = "Open the status page by an IP address or as localhost. A proxy must send one of these in the header Host."
+		const text = "Open the status page by an IP address or as localhost. A proxy must send one of these in the Host header."
 		http.Error(w, text, http.StatusMisdirectedRequest)
 		return
 	}
@@ -102,7 +102,7 @@ func (p *Page) serveSnapshot(w http.ResponseWriter, _ *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_, _ = w.Write(encoded) // it fails if the viewer has left
+	_, _ = w.Write(encoded) // fails only if the viewer has disconnected
 }
 
 // current returns the shared snapshot as JSON. It makes a new one if the last one has expired.

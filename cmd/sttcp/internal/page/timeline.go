@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	maxEntries = 100 // the length of the time line
+	maxEntries = 100 // the length of the timeline
 	// Events within gatherFor become one entry if they differ only in their service, as those of a failed server do.
 	gatherFor = 5 * time.Second
 	// A node that returns within briefAbsence is not shown as a failure, because each reload or upgrade looks like that.
 	briefAbsence = 30 * time.Second
 )
 
-// timelineEntry is a line of the time line.
+// timelineEntry is a line of the timeline.
 type timelineEntry struct {
 	ID   uint64    `json:"id"`   // the number of its first event
 	Time time.Time `json:"time"` // of its first event
@@ -33,8 +33,8 @@ type eventText struct {
 	Detail   string   `json:"detail,omitempty"`
 }
 
-// wordings has the events that the time line shows, by their kinds. $NAME stands for an attribute. Other events and other
-// attributes stay private, because they can contain what only root may read, such as the output of a notify command.
+// wordings holds the text of each kind of event that the timeline shows. $NAME stands for an attribute. Other events and other attributes
+// stay private, because they can contain information that only root may read, such as the output of a notify command.
 var wordings = map[events.Kind]eventText{
 	events.Drift:       {warning, "$server may differ from the other servers", "$service: $reason"},
 	events.Failover:    {good, "$connections failed over", "$service: from $from to $to"},
@@ -85,7 +85,7 @@ func (t *timeline) add(event events.Event) {
 	absence := t.removeBriefAbsence(event)
 	i := slices.IndexFunc(t.incidents, func(each eventGroup) bool {
 		isSame := each.Kind == event.Kind && maps.Equal(each.Attrs, event.Attrs)
-		isRepeated := slices.Contains(each.services, service) // it has happened again, and that is news
+		isRepeated := slices.Contains(each.services, service) // a repeat of the event gets its own entry
 		return isSame && !isRepeated && event.Time.Sub(each.Time) < gatherFor
 	})
 	if i < 0 {

@@ -27,16 +27,16 @@ type CopyStep struct {
 	Token          string // a secret that all steps of an attempt share
 }
 
-// Copier carries out a step. It stops when the context ends.
+// Copier runs a step. It stops when the context ends.
 type Copier func(context.Context, CopyStep) error
 
-// guardedScript runs a command beside a guard, which kills their process group when the pipe on descriptor 3 is closed. The kernel
-// closes the pipe even if this process is killed. A parent-death signal would not reach the command's children.
+// guardedScript runs a command alongside a guard process, which kills their process group when the pipe on descriptor 3 is closed. The
+// kernel closes the pipe even if this process is killed. A parent-death signal would not reach the command's children.
 const guardedScript = `{ read -r _ <&3; kill -s KILL 0; } >/dev/null 2>&1 &
 %s "$@"`
 
-// outputLog logs a command's output as quoted text. The output can contain a server's messages and its clients' file names,
-// which must not pass for lines of the log, or control a terminal.
+// outputLog logs a command's output as quoted text. The output can contain a server's messages and its clients' file names, which must not
+// be able to forge log lines or control a terminal.
 type outputLog struct{ *slog.Logger }
 
 func (l outputLog) Write(output []byte) (int, error) {
@@ -46,7 +46,7 @@ func (l outputLog) Write(output []byte) (int, error) {
 	return len(output), nil
 }
 
-// Shell returns a Copier that runs a shell command, with the step's name, source and target as further arguments.
+// Shell returns a Copier that runs a shell command, with the step's name, source and target as additional arguments.
 func Shell(command string, log *slog.Logger) Copier {
 	return func(ctx context.Context, s CopyStep) error {
 		guardEnd, ownEnd, err := os.Pipe()
@@ -64,7 +64,7 @@ func Shell(command string, log *slog.Logger) Copier {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 		if err := cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-			return fmt.Errorf("the copy command has failed, see its output above: %w", err)
+			return fmt.Errorf("the copy command failed; see its output above: %w", err)
 		}
 		return nil
 	}

@@ -13,7 +13,7 @@ import (
 // serverPair names the two servers of a copy.
 type serverPair struct{ source, target server }
 
-// server identifies a server. It has the address too, because a reload can give the name to another machine.
+// server identifies a server. It includes the address, because a reload can give the name to another machine.
 type server struct{ name, address string }
 
 var (
@@ -22,7 +22,7 @@ var (
 	errSameAddress = errors.New("have the same address, so the copy command cannot tell them apart")
 )
 
-// serviceStatus is what the active gateway says about a service.
+// serviceStatus is the active gateway's status of a service.
 type serviceStatus struct {
 	service status.Service
 	servers []status.Server
@@ -46,7 +46,7 @@ func viewOf(st admin.Status, service string) (serviceStatus, error) {
 	return v, nil
 }
 
-// server returns the server with a name. An unknown server has no address and is not healthy.
+// server returns the named server. An unknown server has no address and is not healthy.
 func (se serviceStatus) server(name string) status.Server {
 	for _, s := range se.servers {
 		if s.Name == name {
@@ -71,7 +71,7 @@ func (se serviceStatus) choose() (serverPair, error) {
 		if !target.AwaitsCheck {
 			return p, nil
 		}
-		// A crash makes a server stale at once, but it counts as healthy until several checks have failed.
+		// A crash makes a server stale immediately, but the server is considered healthy until several checks have failed.
 		err = fmt.Errorf("%s is %s, and has not passed a health check since", target.Name, target.State)
 	}
 	return serverPair{}, err

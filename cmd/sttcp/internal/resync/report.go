@@ -21,8 +21,8 @@ func (r *Resync) setState(state status.ResyncState) {
 	r.changes <- now
 }
 
-// keepReporting tells the daemon each change of the unit's state, until that state is ResyncStopped. It repeats the report, because
-// the daemon takes silence for the end of the unit, and because a reload forgets the report.
+// keepReporting reports each change of the unit's state to the daemon, until that state is ResyncStopped. It also repeats the report
+// periodically, because the daemon interprets silence as the unit having stopped, and because a reload discards the report.
 func (r *Resync) keepReporting(ctx context.Context) {
 	now := status.ResyncStatus{State: status.ResyncWaiting}
 	for now.State != status.ResyncStopped {
@@ -31,7 +31,7 @@ func (r *Resync) keepReporting(ctx context.Context) {
 		case <-time.After(status.ResyncReportEvery):
 		}
 		sending, cancel := context.WithTimeout(ctx, status.ResyncReportEvery)
-		_ = r.Gateway.ReportResync(sending, status.ResyncReport{Service: r.Service, ResyncStatus: now}) // Run logs a daemon's silence
+		_ = r.Gateway.ReportResync(sending, status.ResyncReport{Service: r.Service, ResyncStatus: now}) // Run logs it if the daemon is unreachable
 		cancel()
 	}
 }

@@ -58,7 +58,7 @@ func sample(all iter.Seq[status.Connection]) (some []status.Connection) {
 	return some
 }
 
-// Connections yields some connections of each other gateway, and then all of this one. Only the status page uses it.
+// Connections yields some connections of each other gateway, and then all of this gateway's connections. Only the status page uses it.
 func (b *Backend) Connections(yield func(status.Connection) bool) {
 	gateways, hangUp := b.quickPeerSet()
 	defer hangUp()

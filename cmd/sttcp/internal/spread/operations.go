@@ -16,7 +16,7 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// errWitness is the result of a witness's command about anything but a virtual IP with spread.
+// errWitness is returned when a witness receives a command that is not about a virtual IP with spread.
 var errWitness = errors.New("this node is a witness, and knows only the virtual IPs with spread; check the name, or use a gateway")
 
 // Run executes a command about a server or a service. With spread, it forwards the command to the gateway that serves the
@@ -52,7 +52,7 @@ func (r *responder) run(ctx context.Context, o ops.Operation, progress func([]by
 		return ops.Outcome{}, fmt.Errorf("gateway %s: %w", r.b.self, errUnknownRequest)
 	}
 	o.Progress = func(news ops.Progress) {
-		encoded, _ := json.Marshal(news) // it has only strings
+		encoded, _ := json.Marshal(news) // cannot fail: it contains only strings
 		progress(encoded)
 	}
 	outcome, err := r.b.runHere(ctx, o)

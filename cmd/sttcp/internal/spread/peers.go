@@ -18,8 +18,8 @@ import (
 type peerSession struct {
 	name string
 	call func() (cluster.RequestFunc, error)
-	kept []string // the shards that it has served throughout, as of its last response
-	err  error    // why it has not answered; it gets no further request then
+	kept []string // the shards that it has served without interruption, as of its last response
+	err  error    // why it did not answer; once set, no more requests are sent
 }
 
 // newPeer returns a peer whose session lasts until ctx ends.
@@ -68,13 +68,13 @@ func (p *peerSession) exchange(q request, progress func(ops.Progress)) (r respon
 	return r, err
 }
 
-// delegate has another gateway carry out a whole command.
+// delegate asks another gateway to execute a whole command.
 func (b *Backend) delegate(ctx context.Context, gateway string, q request, progress func(ops.Progress)) (response, error) {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
 	r, err := b.newPeer(ctx, gateway).ask(q, progress)
 	if err != nil {
-		return r, fmt.Errorf("the result is unknown: %w; sttcp status shows whether the command is in force", err)
+		return r, fmt.Errorf("the result is unknown: %w; sttcp status shows whether the command took effect", err)
 	}
 	return r, r.err()
 }
@@ -83,9 +83,9 @@ func (b *Backend) delegate(ctx context.Context, gateway string, q request, progr
 // connections itself, and then calls Gap to learn whether the combined result is complete.
 type peerSet struct {
 	shards  []string
-	holders map[string]string // by shard, as this node knew them at the beginning
+	holders map[string]string // each shard's gateway when the command began
 	peers   []*peerSession
-	kept    func() []string // by this gateway
+	kept    func() []string // returns the shards that this gateway has served without interruption
 }
 
 // newPeerSet returns a peerSet whose calls last until ctx ends.
@@ -101,12 +101,12 @@ func (b *Backend) newPeerSet(ctx context.Context, shards []string) *peerSet {
 	return p
 }
 
-// peer returns the gateway with a name, or nil.
+// peer returns the named gateway, or nil.
 func (p *peerSet) peer(name string) *peerSession {
 	return lists.Find(p.peers, func(other *peerSession) bool { return other.name == name })
 }
 
-// ask sends a request to all gateways at once, and returns the responses of those that answer.
+// ask sends a request to all gateways concurrently, and returns the responses of those that answer.
 func (p *peerSet) ask(q request) []response {
 	responses := make([]response, len(p.peers))
 	var asking sync.WaitGroup
@@ -162,5 +162,5 @@ func (p *peerSet) whyNotKept(shard string) string {
 	if other := p.peer(holder); other != nil && other.err != nil {
 		return other.err.Error()
 	}
-	return "a shard of gateway " + holder + " is moving, or has moved meanwhile"
+	return "a shard of gateway " + holder + " is moving or has just moved"
 }

@@ -60,7 +60,7 @@ func (b *Backend) Status() admin.Status {
 	asking.Wait()
 	own.Kept = gateways.kept()
 	all := append([]response{own}, others...)
-	slices.SortFunc(all, func(x, y response) int { return cmp.Compare(x.gateway, y.gateway) }) // so that all nodes say the same
+	slices.SortFunc(all, func(x, y response) int { return cmp.Compare(x.gateway, y.gateway) }) // so that all nodes give the same output
 
 	st := own.Status
 	st.Services = nil
@@ -69,7 +69,7 @@ func (b *Backend) Status() admin.Status {
 	st.Findings = b.findingsOf(own, others)
 	st.Shares = b.shares(gateways, all)
 	if gap := gateways.Gap(); gap != nil {
-		text := fmt.Sprintf("%v: the numbers lack some connections, and their protection is unknown", gap)
+		text := fmt.Sprintf("%v: the numbers omit some connections, and their protection is unknown", gap)
 		st.Findings = append(st.Findings, status.Finding{Kind: status.Incomplete, Text: text})
 	}
 	for _, s := range b.services {
@@ -87,7 +87,7 @@ func (b *Backend) Status() admin.Status {
 	return st
 }
 
-// viewOf returns what a gateway's status says about a service.
+// viewOf returns the part of a gateway's status that concerns a service.
 func (r response) viewOf(s *catalog.Service) status.ServiceView {
 	view := status.ServiceView{
 		Gateway:    r.gateway,
@@ -111,7 +111,7 @@ func (b *Backend) sum(s *catalog.Service, gateways *peerSet, own response, all [
 		switch view := r.viewOf(s); {
 		case !hasShard:
 		case view.Service.Name == "":
-			gap = cmp.Or(gap, fmt.Errorf("the configuration of gateway %s lacks the service", r.gateway))
+			gap = cmp.Or(gap, fmt.Errorf("the configuration of gateway %s does not contain the service", r.gateway))
 		default:
 			views = append(views, view)
 		}
@@ -122,20 +122,13 @@ func (b *Backend) sum(s *catalog.Service, gateways *peerSet, own response, all [
 	return status.Sum(s, views, slotConflicts, gap)
 }
 
-// ofClients lists the kinds of findings that affect clients. This node's status repeats such findings of other gateways.
-var ofClients = []status.FindingKind{
-	status.Unanswered, status.ClientUnreachable, status.Refused, status.Full, status.PortTaken, status.MaxConn,
-	status.WorkerFailed, status.AddressMissing, status.RouteLate, status.NotifyFailed,
-	status.SlotConflict, status.SlowServer, status.MissedRequests,
-}
-
 // findingsOf returns this node's findings, and the other gateways' findings that affect clients. It omits the findings that
 // status.Sum computes for the whole cluster.
 func (b *Backend) findingsOf(own response, others []response) []status.Finding {
-	all := slices.DeleteFunc(own.Status.Findings, func(f status.Finding) bool { return f.Kind.IsSummed() && b.isShared(f.Service) })
+	all := slices.DeleteFunc(own.Status.Findings, func(f status.Finding) bool { return f.Kind.Is(status.Summed) && b.isShared(f.Service) })
 	for _, r := range others {
 		for _, f := range r.Status.Findings {
-			if slices.Contains(ofClients, f.Kind) && (f.Service == "" || b.isShared(f.Service)) {
+			if f.Kind.Is(status.Relayed) && (f.Service == "" || b.isShared(f.Service)) {
 				f.Text = "on " + r.gateway + ": " + f.Text
 				all = append(all, f)
 			}

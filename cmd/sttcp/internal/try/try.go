@@ -1,5 +1,5 @@
 // Package try is the proxy behind `sttcp try`. It sends each client's bytes to two servers over ordinary sockets, so it needs no
-// privileges. Package explain decides when the client gets the first server's bytes, and judges the differences.
+// privileges. Package explain decides when the client receives the first server's bytes, and judges the differences.
 package try
 
 import (
@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	maxClients   = 256 // at a time; further clients wait in the listener's queue
+	maxClients   = 256 // concurrent clients; others wait in the listen queue
 	readSize     = 64 << 10
 	dialTimeout  = 5 * time.Second
 	probeTimeout = 200 * time.Millisecond // for a server to close a probe
 	maxProbes    = 4
 	// skew delays the backup's first request, so that times in milliseconds, and their checksums, do not agree by chance.
 	skew = 3 * time.Millisecond
-	// linger is how long the backup may take to close after the primary. The same time remains to open connections after a stop.
+	// linger is how long the backup may take to close after the primary. Open connections are given the same time after a stop.
 	linger = 2500 * time.Millisecond
 )
 
@@ -36,7 +36,7 @@ type Proxy struct {
 	header  configs.ProxyProtocol
 	log     io.Writer
 
-	dialing sync.Mutex // makes both servers get the connections in the same order
+	dialing sync.Mutex // ensures that both servers receive connections in the same order
 	probes  int
 
 	mu    sync.Mutex // guards the trial and its connections
@@ -99,7 +99,7 @@ func (p *Proxy) fail(err error) {
 	})
 }
 
-// dial connects to a server from a source port, or with 0 from a free port. Another server's leg may have the same port.
+// dial connects to a server from a source port, or from a free port if that is 0. Another server's leg may have the same port.
 func (p *Proxy) dial(ctx context.Context, side, sourcePort int) (*net.TCPConn, error) {
 	server, dialer := p.servers[side], net.Dialer{Timeout: dialTimeout, LocalAddr: &net.TCPAddr{Port: sourcePort}, Control: sharePort}
 	leg, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(server.Host, strconv.Itoa(int(server.Port))))
@@ -122,15 +122,15 @@ func (p *Proxy) probe(ctx context.Context, side int) (address string, err error)
 		return "", err
 	}
 	defer leg.Close()
-	// Some servers take only one client at a time, so wait until this server has noticed the end. Errors mean the same.
+	// Some servers take only one client at a time, so wait until this server has noticed the close. An error also means that it has.
 	_ = errors.Join(leg.CloseWrite(), leg.SetDeadline(time.Now().Add(probeTimeout)))
 	_, _ = io.Copy(io.Discard, leg)
 	return leg.RemoteAddr().String(), nil
 }
 
 // connect opens the legs of a client. As behind a gateway, both have the same source port, which some servers put into their responses.
-// Behind a gateway, the servers also get different numbers of health checks. So for the first clients, the backup gets a probe too, and
-// counters of connections do not agree by chance.
+// Behind a gateway, the servers also get different numbers of health checks. To mimic that, the backup receives an extra probe for each of
+// the first clients, so that connection counters do not agree by chance.
 func (p *Proxy) connect(ctx context.Context) (legs [2]*net.TCPConn, err error) {
 	p.dialing.Lock()
 	defer p.dialing.Unlock()
@@ -207,13 +207,14 @@ func (r relay) Write(request []byte) (int, error) {
 	_, _ = r.legs[1].Write(request)
 	if time.Since(began) >= linger {
 		r.locked(func(time.Time) {
-			r.trial.Doubt("The second server has stopped reading a request that the first server had taken.")
+			r.trial.Doubt("The second server stopped reading a request that the first server had accepted.")
 		})
 	}
 	return len(request), nil
 }
 
-// read sends a server's bytes to out, and at their end an empty slice. Each slice is valid until the next slice is received.
+// read sends a server's bytes to out, followed by an empty slice at the end of the stream. Each slice is valid until the next slice is
+// received.
 func read(ctx context.Context, leg net.Conn, out chan<- []byte) {
 	buffer, spare := make([]byte, readSize), make([]byte, readSize)
 	for n := 1; n > 0; buffer, spare = spare, buffer {
@@ -226,7 +227,7 @@ func read(ctx context.Context, leg net.Conn, out chan<- []byte) {
 	}
 }
 
-// forwardResponses gives the client what the Conn releases, until both servers have closed or the client has gone.
+// forwardResponses sends the client what the ComparedConn releases, until both servers have closed or the client has gone.
 func (r relay) forwardResponses(ctx context.Context, responses [2]chan []byte) {
 	var giveUp <-chan time.Time
 	for {
@@ -277,7 +278,7 @@ func (r relay) forwardResponses(ctx context.Context, responses [2]chan []byte) {
 	}
 }
 
-// record passes a server's bytes on. After an abort, the end of a stream is not the server's doing.
+// record passes a server's bytes to the comparison. After an abort it does nothing, because the server did not cause the end of the stream.
 func (r relay) record(ctx context.Context, side int, data []byte) {
 	if ctx.Err() == nil {
 		r.locked(func(now time.Time) { r.conn.Response(now, side, data) })

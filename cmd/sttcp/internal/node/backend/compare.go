@@ -26,7 +26,7 @@ func (b *Backend) Compare(_ context.Context, name string) (found admin.ResponseC
 	return found, fmt.Errorf("unknown service %q; services: %s", name, strings.Join(names, ", "))
 }
 
-// checkActive returns an error unless the connections of a service pass this gateway.
+// checkActive returns an error unless the connections of a service pass through this gateway.
 func (b *Backend) checkActive(vip, service string) error {
 	if b.Cluster == nil {
 		return nil
@@ -38,7 +38,7 @@ func (b *Backend) checkActive(vip, service string) error {
 		case v.Active == "":
 			return fmt.Errorf("no gateway is active for service %s; sttcp status shows why", service)
 		default:
-			return fmt.Errorf("this gateway is standby for service %s; run the command on %s, which is active", service, v.Active)
+			return fmt.Errorf("this gateway is a standby for service %s; run the command on %s, which is active", service, v.Active)
 		}
 	}
 	return nil

@@ -15,19 +15,19 @@ import (
 	"sttcp/takeover/notify"
 )
 
-// namesakes returns a finding for each name that two nodes have.
+// namesakes returns a finding for each name that is used by two nodes.
 func namesakes(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
 		if n.Namesake != "" {
-			const text = "the node at %s is called %s too: give each node its own node.name, or STTCP_NODE_NAME in /etc/sttcp/sttcp.env"
+			const text = "the node at %s is also called %s: give each node its own node.name, or STTCP_NODE_NAME in /etc/sttcp/sttcp.env"
 			out = append(out, status.Findingf(status.SameName, text, n.Namesake, n.Name))
 		}
 	}
 	return out
 }
 
-// unprotected returns findings about virtual IPs without an active gateway, or without a standby that
-// knows all connections. Shards with the same problem have one finding.
+// unprotected returns findings about virtual IPs without an active gateway, or without a standby that knows all connections. Shards with
+// the same problem share one finding.
 func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.Finding) {
 	add := func(found status.Finding) {
 		if !slices.Contains(out, found) {
@@ -43,13 +43,13 @@ func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.F
 			add(status.Findingf(status.NoActiveGateway, "virtual IP %s: some shards have no gateway as far as this node knows", v.ShardOf))
 		case v.Active == "":
 			add(status.Findingf(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+
-				"for stateful services a majority of cluster.voters must run, and in a new cluster all of them", v.Name))
+				"for stateful services a majority of cluster.voters must be running, and in a new cluster all of them", v.Name))
 		case len(v.Standby(nodes)) == 0:
 			found := status.Findingf(status.NoStandby, "virtual IP %s: no second gateway is in sync: "+
 				"connections survive a restart of the daemon on %s, but not of that host", cmp.Or(v.ShardOf, v.Name), v.Active)
 			couldBeStandby := func(n cluster.Node) bool { return n.Alive && n.Role != admin.RoleWitness && n.Name != v.Active }
 			if slices.ContainsFunc(nodes, couldBeStandby) {
-				found.Text += ". If this lasts, see sttcp events on all nodes: a firewall may drop TCP to cluster.link"
+				found.Text += ". If this persists, see sttcp events on all nodes: a firewall may be dropping TCP to cluster.link"
 			}
 			add(found)
 		}
@@ -75,12 +75,11 @@ func lastMajority(cfg *configs.Config, nodes []cluster.Node) []status.Finding {
 	return nil
 }
 
-// differing returns findings about live nodes with another configuration, and about those without a connection to
-// this node.
+// differing returns findings about live nodes that have a different configuration or do not have a connection to this node.
 func differing(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
 		if !n.Connected && n.Alive {
-			const text = "node %s has no connection to this node. If this lasts, a firewall may drop TCP to this node's cluster.link"
+			const text = "node %s has no connection to this node. If this persists, a firewall may be dropping TCP to this node's cluster.link"
 			out = append(out, status.Findingf(status.NodeUnconnected, text, n.Name))
 		}
 		if n.HasOtherConfiguration() {
@@ -90,9 +89,9 @@ func differing(nodes []cluster.Node) (out []status.Finding) {
 	return out
 }
 
-// otherCertificates returns a finding for each live gateway that has this node's configuration, but other certificates.
+// otherCertificates returns a finding for each live gateway that has this node's configuration, but different certificates.
 func otherCertificates(nodes []cluster.Node) (out []status.Finding) {
-	const text = "node %s uses other certificates than this node, so clients get those after a takeover: " +
+	const text = "node %s uses different certificates from this node, so clients will see those after a takeover: " +
 		"copy the same files to all gateways, and run sttcp reload on each"
 	own := lists.Find(nodes, func(n cluster.Node) bool { return n.Self }).Certificates
 	for _, n := range nodes {
@@ -110,7 +109,7 @@ func smallerTables(nodes []cluster.Node) (out []status.Finding) {
 	gateways := slices.DeleteFunc(slices.Clone(nodes), func(n cluster.Node) bool { return !n.Alive || n.MaxConnections == 0 })
 	for _, n := range gateways {
 		if i := slices.IndexFunc(gateways, func(other cluster.Node) bool { return other.MaxConnections > n.MaxConnections }); i >= 0 {
-			const text = "node %s has room for %d connections, but node %s for %d: give all gateways the same node.max_connections"
+			const text = "node %s has room for %d connections, but node %s has room for %d: give all gateways the same node.max_connections"
 			out = append(out, status.Findingf(status.TableTooSmall, text, n.Name, n.MaxConnections, gateways[i].Name, gateways[i].MaxConnections))
 		}
 	}
@@ -142,12 +141,12 @@ func Expiring(certificates []keys.Validity, now time.Time) (out []status.Finding
 	return out
 }
 
-// failedCommands returns a finding for each notify command whose last attempt has failed.
+// failedCommands returns a finding for each notify command whose last attempt failed.
 func failedCommands(all []notify.Status) (out []status.Finding) {
 	for _, s := range all {
 		if s.Error != "" {
-			out = append(out, status.Findingf(status.NotifyFailed, "virtual IP %s: the notify command for the role %s has failed (%s), so "+
-				"clients may not reach the active gateway; it is repeated, and sttcp events has its output", s.VirtualIP, s.Role, s.Error))
+			out = append(out, status.Findingf(status.NotifyFailed, "virtual IP %s: the notify command for the role %s failed (%s), so "+
+				"clients may not reach the active gateway; it will be retried, and sttcp events shows its output", s.VirtualIP, s.Role, s.Error))
 		}
 	}
 	return out

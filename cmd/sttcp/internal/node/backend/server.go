@@ -68,7 +68,7 @@ func (s *Server) serveMetrics(own *Backend, statusPage http.Handler, log *slog.L
 	log.Info("serving the status page and the metrics", "url", server.PageURL())
 }
 
-// Close stops serving. Commands in flight have some time to finish.
+// Close stops serving. Commands in flight are given the timeout to finish.
 func (s *Server) Close(timeout time.Duration) (err error) {
 	if s.metrics != nil {
 		err = s.metrics.Close()

@@ -18,7 +18,7 @@ import (
 type Addresses struct {
 	Announcer Announcer
 	Inherited []netip.Addr // the addresses of virtual IPs that the host had before the start
-	Lost      []netip.Addr // the addresses of the previous configuration that the present configuration lacks
+	Lost      []netip.Addr // the addresses that were in the previous configuration but are not in the current one
 
 	cfg          *configs.Config
 	log          *slog.Logger
@@ -27,8 +27,8 @@ type Addresses struct {
 	changed      chan string // signals a network change; carries the name of a program that has removed something
 }
 
-// Open removes the virtual IPs that are no longer in the configuration, and begins to watch the host's network. former has the
-// addresses of the former daemon's configuration. The caller must call Close.
+// Open removes the virtual IPs that are no longer in the configuration, and starts watching the host's network. prev holds the addresses of
+// the previous daemon's configuration. The caller must call Close.
 func Open(cfg *configs.Config, addressFuncs AddressFuncs, prev []netip.Addr, log *slog.Logger) (a *Addresses, err error) {
 	a = &Addresses{cfg: cfg, log: log, addressFuncs: addressFuncs, changed: make(chan string, 1)}
 	if a.Inherited, err = addressFuncs.Own(); err != nil {
@@ -55,7 +55,7 @@ func (a *Addresses) signalChange(remover string) {
 	}
 }
 
-// removeOthers removes virtual IPs that a daemon with another configuration has left. An error does not prevent the start.
+// removeOthers removes virtual IPs that a daemon with a different configuration left behind. An error does not prevent the start.
 func (a *Addresses) removeOthers() []netip.Addr {
 	removed, err := a.addressFuncs.RemoveOthers(AllAddrs(a.cfg))
 	if len(removed) > 0 {

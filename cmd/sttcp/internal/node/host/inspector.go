@@ -22,7 +22,7 @@ type Inspector struct {
 	firewallProblems atomic.Pointer[[]string] // from the last inspection
 }
 
-// NewInspector returns an Inspector. resolved returns the configuration with the present addresses of its host names.
+// NewInspector returns an Inspector. resolved returns the configuration with the current addresses of its host names.
 func NewInspector(resolved func() *configs.Config, log *slog.Logger) *Inspector {
 	return &Inspector{resolved: resolved, log: log}
 }
@@ -31,7 +31,7 @@ func NewInspector(resolved func() *configs.Config, log *slog.Logger) *Inspector 
 func (i *Inspector) Start() (stop func()) {
 	i.logProblems(doctor.ProblemsAtStart(i.resolved()), nil)
 	for _, shared := range doctor.SharedPorts(i.resolved()) {
-		i.log.Warn("a service has the port of another program", "problem", shared)
+		i.log.Warn("a service uses the same port as another program", "problem", shared)
 	}
 	known := i.inspect(nil)
 	return wait.Go(func(ctx context.Context) {
@@ -58,7 +58,7 @@ func (i *Inspector) logProblems(problems, known []string) {
 	}
 }
 
-// Problems returns the present problems with the host's settings, and those that inspect has found in its firewall.
+// Problems returns the current problems with the host's settings, and those that inspect found in its firewall.
 func (i *Inspector) Problems() []string {
 	all := doctor.Problems(i.resolved())
 	if found := i.firewallProblems.Load(); found != nil {

@@ -18,7 +18,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// AddressFuncs has the functions that read and change the host's addresses. Tests replace them.
+// AddressFuncs holds the functions that read and change the host's addresses. Tests replace them.
 type AddressFuncs struct {
 	Ensure        func([]vip.Addr) (added []vip.Addr, err error)
 	CheckConflict func([]vip.Addr) error // returns an error if another host has one of the addresses
@@ -27,7 +27,7 @@ type AddressFuncs struct {
 	Own           func() ([]netip.Addr, error)
 	Watch         func(changed func(remover string)) (io.Closer, error)
 	NewAnnouncer  func([]vip.Addr, *slog.Logger) (Announcer, error)
-	Sweep         time.Duration // interval of checks without a reported change
+	Sweep         time.Duration // interval between checks when no change is reported
 }
 
 // Announcer is the part of *announce.Announcer that a node uses.
@@ -40,7 +40,7 @@ type Announcer interface {
 	Close() error
 }
 
-// Kernel is the network of the real host.
+// Kernel holds the AddressFuncs that operate on the real host.
 var Kernel = AddressFuncs{
 	Ensure:        vip.Ensure,
 	CheckConflict: announce.CheckConflict,
@@ -75,7 +75,7 @@ func AllAddrs(cfg *configs.Config) []vip.Addr {
 	return slices.Concat(MovingAddrs(cfg), SharedAddrs(cfg))
 }
 
-// CheckNotForeign returns an error if something else than the gateway has added an address of a virtual IP to this host.
+// CheckNotForeign returns an error if something other than the gateway has added an address of a virtual IP to this host.
 func CheckNotForeign(cfg *configs.Config) error {
 	foreign, err := vip.Foreign(AllAddrs(cfg))
 	if len(foreign) > 0 {

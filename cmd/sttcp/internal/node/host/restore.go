@@ -26,18 +26,18 @@ func (a *Addresses) StartRestoring(plane DataPlane, owner DesiredAddresses) (sto
 	return wait.Go(func(ctx context.Context) { a.restoreLoop(ctx, plane, owner) })
 }
 
-// retryAfter is the time from a failed attempt to restore to the next attempt.
+// retryAfter is the delay before a failed restore is retried.
 const retryAfter = time.Second
 
-// After maxRemovals removals within a minute, somebody probably removes the objects on purpose. The
-// loop then restores them only every removalPause.
+// After maxRemovals removals within a minute, somebody is probably removing the objects on purpose. The loop then restores them only every
+// removalPause.
 const (
 	maxRemovals  = 3
 	removalPause = 10 * time.Second
 )
 
-// restoreLoop restores the gateway's objects when the host's network has changed, and regularly. It
-// logs an error only if it differs from the last one.
+// restoreLoop restores the gateway's objects when the host's network changes, and also periodically. It logs an error only if it differs
+// from the last one.
 func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner DesiredAddresses) {
 	sweep := time.NewTicker(a.addressFuncs.Sweep)
 	defer sweep.Stop()

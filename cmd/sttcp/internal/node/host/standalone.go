@@ -60,7 +60,7 @@ func (s *Standalone) whyMissing() map[vip.Addr]error {
 // Findings returns a finding for each missing address.
 func (s *Standalone) Findings() (out []status.Finding) {
 	for a, reason := range s.whyMissing() {
-		out = append(out, status.Findingf(status.AddressMissing, "address %v is not served until this is mended: %v", a, reason))
+		out = append(out, status.Findingf(status.AddressMissing, "address %v is not served until this is fixed: %v", a, reason))
 	}
 	slices.SortFunc(out, func(a, b status.Finding) int { return strings.Compare(a.Text, b.Text) })
 	return out
@@ -84,7 +84,7 @@ func (s *Standalone) claim(addrs []vip.Addr) {
 		addrs = slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return a == conflict.Addr })
 	}
 	if _, err := s.host.addressFuncs.Ensure(addrs); err != nil {
-		for _, a := range addrs { // an error does not prevent the others
+		for _, a := range addrs { // one failing address must not block the others
 			if _, err := s.host.addressFuncs.Ensure([]vip.Addr{a}); err != nil {
 				reasons[a] = err
 			}

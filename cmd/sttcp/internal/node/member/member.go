@@ -40,7 +40,7 @@ type Gateway struct {
 	stopCheckingRouters func()
 }
 
-// Options has the other parts of the gateway that a change of its roles affects.
+// Options holds the other parts of the gateway that are affected when its roles change.
 type Options struct {
 	Proxy     *controller.Controller
 	Addresses *host.Addresses
@@ -62,9 +62,8 @@ func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 	return guard.Suspend(cfg.Node.RunDir, guarded)
 }
 
-// InheritRoles tells the data plane for which shards this gateway is a standby. Call it before the data plane gets the new
-// services and shards, or the data plane would reset clients that other gateways serve. onHost has the host's virtual IPs
-// from before the start.
+// InheritRoles tells the data plane for which shards this gateway is a standby. Call it before the data plane receives the new services and
+// shards, or the data plane would reset clients that other gateways serve. onHost holds the host's virtual IPs from before the start.
 func InheritRoles(cfg *configs.Config, p *controller.Controller, prev runstate.State, onHost []netip.Addr) (err error) {
 	for _, s := range cfg.Shards() {
 		wasActive := prev.WasActive(&s.VirtualIP, onHost)
@@ -73,8 +72,7 @@ func InheritRoles(cfg *configs.Config, p *controller.Controller, prev runstate.S
 	return err
 }
 
-// New returns a Gateway that keeps the former daemon's roles. It contacts no other node before Join. The caller must call
-// Close.
+// New returns a Gateway that keeps the previous daemon's roles. It contacts no other node before Join. The caller must call Close.
 func New(cfg *configs.Config, o Options) (*Gateway, error) {
 	if err := host.CheckNotForeign(cfg); err != nil {
 		return nil, err

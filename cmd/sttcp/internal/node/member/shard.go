@@ -27,7 +27,7 @@ type shard struct {
 	log       *slog.Logger
 	announcer host.Announcer
 	notifier  *notify.Notifier // nil without a command
-	addrs     []vip.Addr       // those for clients, then the source addresses; on the interfaces that they had at the start
+	addrs     []vip.Addr       // client-facing addresses, then source addresses; on the interfaces they had at startup
 	needed    []vip.Addr       // addrs and the shared addresses; their interfaces must be up
 	resetLost func()           // resets the connections of addresses that an edit has removed
 
@@ -37,9 +37,9 @@ type shard struct {
 	silent    []string   // routers that do not reply, see announce.SilentRouters
 }
 
-// matchAddresses adds all of the shard's addresses if this gateway is active, and removes them otherwise. The host may have
-// only some of them, if a reload has added an address, or the former daemon was killed during a takeover. onHost has the
-// host's addresses from before the start, and expired has the addresses that the kernel has removed since.
+// matchAddresses adds all of the shard's addresses if this gateway is active, and removes them otherwise. The host may have only some of
+// them, if a reload has added an address, or the previous daemon was killed during a takeover. onHost holds the host's addresses from
+// before the start, and expired holds the addresses that the kernel has removed since.
 func (v *shard) matchAddresses(onHost, expired []netip.Addr) {
 	if v.isActive && v.cfg.NeedsLease() && v.hasOneOf(expired) {
 		v.expiresAt = time.Now()
@@ -54,7 +54,7 @@ func (v *shard) matchAddresses(onHost, expired []netip.Addr) {
 		_, err = vip.Remove(v.addrs)
 	}
 	if err != nil {
-		v.log.Error("cannot give the host the addresses of its role", "error", err)
+		v.log.Error("cannot set the host's addresses for its role", "error", err)
 	}
 }
 
@@ -62,8 +62,8 @@ func (v *shard) hasOneOf(addresses []netip.Addr) bool {
 	return slices.ContainsFunc(v.addrs, func(a vip.Addr) bool { return slices.Contains(addresses, a.IP()) })
 }
 
-// hasExpired reports whether the lifetime of the addresses has ended. Another gateway may have them then, so only SetLifetime
-// adds them again. The caller holds mu.
+// hasExpired reports whether the lifetime of the addresses has ended. Another gateway may have taken them by then, so only SetLifetime adds
+// them again. The caller holds mu.
 func (v *shard) hasExpired() bool { return !v.expiresAt.IsZero() && !time.Now().Before(v.expiresAt) }
 
 // HasAddress reports whether the host has the virtual IP.
@@ -85,7 +85,7 @@ func (v *shard) Activate(handover [][]byte, outage time.Duration, trust replica.
 	v.announcer.Announce(v.addrs)
 	v.notifier.Set(notify.Active)
 	go func() {
-		v.resetLost() // the former gateway may have had the former configuration
+		v.resetLost() // the previous gateway may have been running the previous configuration
 		peers, lost := v.TakePeers()
 		v.announcer.ContactPeers(v.addrs, peers, lost)
 		v.Resume()
@@ -105,7 +105,7 @@ func (v *shard) StandBy() {
 	leaseErr := v.SetLease(0)
 	_, removeErr := vip.Remove(v.addrs)
 	standbyErr := v.SetStandby(true)
-	if v.cfg.Of.Spread { // the host has ignored the successor's announcement, and must pass packets on to it now
+	if v.cfg.Of.Spread { // the host ignored the successor's announcement, but must now pass packets on to it
 		v.RemoveNeighbours()
 	}
 	v.notifier.Set(notify.Standby)
@@ -114,9 +114,9 @@ func (v *shard) StandBy() {
 	}
 }
 
-// Announce announces the addresses again, after two gateways have been active at once. If that overlap was not planned, it
-// records that the other gateway may have forwarded packets. It then also repeats the notify command, because the other
-// gateway's command may have run last.
+// Announce announces the addresses again, after two gateways were active at the same time. If that overlap was not planned, it records that
+// the other gateway may have forwarded packets. It then also repeats the notify command, because the other gateway's command may have run
+// last.
 func (v *shard) Announce(wasPlanned bool) {
 	v.announcer.Repeat(v.addrs)
 	if !wasPlanned {
@@ -136,7 +136,7 @@ func (v *shard) RemoveNeighbours() {
 	}
 }
 
-// Lifetime returns after how long the kernel will remove the addresses.
+// Lifetime returns the time until the kernel removes the addresses.
 func (v *shard) Lifetime() time.Duration {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -158,7 +158,7 @@ func (v *shard) Lifetime() time.Duration {
 	return lifetime
 }
 
-// SetLifetime makes the kernel remove the addresses after a time, or never.
+// SetLifetime makes the kernel remove the addresses after lifetime, or never if that is role.Unlimited.
 func (v *shard) SetLifetime(lifetime time.Duration) {
 	if lifetime == role.Unlimited {
 		lifetime = vip.Forever

@@ -97,8 +97,8 @@ func checkPlacements(cfg *configs.Config, running runstate.State, liveState Live
 	return nil
 }
 
-// checkAddedAddresses returns an error if a newly configured address is already in use. It skips the search for other hosts
-// if the nodes' configurations differ, because a gateway that was reloaded earlier may rightly have the address.
+// checkAddedAddresses returns an error if a newly configured address is already in use. It skips the search for other hosts if the nodes'
+// configurations differ, because a gateway that was reloaded earlier may legitimately have the address.
 func checkAddedAddresses(cfg *configs.Config, running runstate.State, doNodesDiffer bool) error {
 	if cfg.Cluster != nil {
 		if err := host.CheckNotForeign(cfg); err != nil || doNodesDiffer {
@@ -118,7 +118,7 @@ func checkMetrics(cfg *configs.Config, running runstate.State) error {
 	}
 	listener, err := net.Listen("tcp", cfg.Admin.Metrics)
 	if err != nil {
-		return fmt.Errorf("admin.metrics: %w; give another address", err)
+		return fmt.Errorf("admin.metrics: %w; choose a different address", err)
 	}
 	return listener.Close()
 }

@@ -14,27 +14,25 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// ProgramExecutor has the functions that check and execute the new program at a reload.
+// ProgramExecutor holds the functions that check and execute the new program during a reload.
 type ProgramExecutor struct {
-	// Check returns an error if the new program could not replace this daemon. It passes its arguments to the function Check of
-	// the new program.
+	// Check returns an error if the new program could not replace this daemon. It passes its arguments to the new program's Check function.
 	Check func(fixed []string, liveState LiveState) error
 	// Exec replaces the daemon (execve(2)). It returns only if that fails.
 	Exec func() error
 }
 
-// Rollback lets a daemon that a reload has started roll back to the former program and configuration.
+// Rollback lets a daemon that was started by a reload roll back to the previous program and configuration.
 type Rollback struct {
-	// Exec replaces this daemon by the former program with the former configuration, because its start has failed. It returns
-	// only if that fails too.
+	// Exec replaces this daemon with the previous program and configuration after a failed start. It returns only if that fails too.
 	Exec func(cause error) error
-	// Release frees the fallback when the start has succeeded.
+	// Release frees the rollback files once the start has succeeded.
 	Release func()
 }
 
 // RefusalText returns the message for the operator after a reload has been rolled back.
 func RefusalText(cause string) string {
-	return "the next daemon could not start, so the former program runs with the former configuration; correct this, and reload: " + cause
+	return "the next daemon could not start, so the previous program is running with the previous configuration; correct this and reload: " + cause
 }
 
 // LiveState is the live state that the running daemon passes to the check before a reload. The zero value means unknown, and
@@ -42,12 +40,12 @@ func RefusalText(cause string) string {
 type LiveState struct {
 	// NodesDiffer means that another node may have the new configuration already.
 	NodesDiffer bool
-	// InUse has the names of the services with connections, by the name of their virtual IP. It is nil if they are unknown.
+	// InUse maps each virtual IP's name to the names of its services that have connections. It is nil if they are unknown.
 	InUse map[string][]string
 }
 
-// ClusterFacts returns what a reload must know about the running cluster to check a new configuration.
-// inUse has the services with connections.
+// ClusterFacts returns what a reload must know about the running cluster to check a new configuration. inUse lists the services with
+// connections.
 func ClusterFacts(nodes []cluster.Node, inUse []*catalog.Service) LiveState {
 	f := LiveState{NodesDiffer: slices.ContainsFunc(nodes, mayHaveReloaded), InUse: map[string][]string{}}
 	for _, s := range inUse {
@@ -56,8 +54,8 @@ func ClusterFacts(nodes []cluster.Node, inUse []*catalog.Service) LiveState {
 	return f
 }
 
-// mayHaveReloaded reports whether a node may run the new configuration already. A node that has just reloaded can open its
-// stream before gossip reports its return. Until then, gossip knows only the node's former configuration.
+// mayHaveReloaded reports whether a node may already be running the new configuration. A node that has just reloaded can open its stream
+// before gossip reports its return. Until then, gossip knows only the node's previous configuration.
 func mayHaveReloaded(n cluster.Node) bool {
 	isGossipLate := n.Connected && !n.Alive
 	return n.HasOtherConfiguration() || isGossipLate

@@ -11,9 +11,8 @@ import (
 	"sttcp/takeover/notify"
 )
 
-// CheckState returns an error if this program cannot read the state that earlier daemons have left on this host. It reads
-// with the same code as a real start, and changes nothing. It skips the event history, whose loss is no reason to refuse a
-// reload.
+// CheckState returns an error if this program cannot read the state that earlier daemons left on this host. It reads with the same code as
+// a real start, and changes nothing. It skips the event history, whose loss is not a reason to refuse a reload.
 func CheckState(cfg *configs.Config) error {
 	if err := CheckRequiredState(cfg); err != nil {
 		return fmt.Errorf("this program cannot start with the state on this host: %w", err)
@@ -33,14 +32,14 @@ func checkConnections(node configs.Node) error {
 	if err != nil {
 		return err
 	}
-	if exists && len(prev.Formats) == 0 { // unknown formats do not count as equal
-		return errors.New("the gateway's version does not name its formats")
+	if exists && len(prev.Formats) == 0 { // unknown formats cannot be assumed to match
+		return errors.New("the gateway's version does not record its formats")
 	}
 	return controller.CheckConnections(node, prev.Formats)
 }
 
-// CheckRequiredState returns an error if a state file that the daemon needs is unreadable. Every start begins with this
-// check, so that a failed upgrade changes nothing, and the former version can still run.
+// CheckRequiredState returns an error if a state file that the daemon needs is unreadable. Every start begins with this check, so that a
+// failed upgrade changes nothing, and the previous version can still run.
 func CheckRequiredState(cfg *configs.Config) error {
 	errs := []error{cluster.CheckState(cfg)}
 	if cfg.Node.Role != configs.RoleWitness {

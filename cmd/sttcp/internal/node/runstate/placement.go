@@ -11,7 +11,7 @@ import (
 // ShardPlacement contains the settings of a virtual IP that decide to which shard, and so to which gateway, a connection belongs.
 type ShardPlacement struct {
 	Addresses []netip.Addr   // for clients
-	Shards    [][]netip.Addr // the addresses of each one; none without spread
+	Shards    [][]netip.Addr // each shard's addresses; empty without spread
 	Spreading []string       // the names of the services that spread
 }
 

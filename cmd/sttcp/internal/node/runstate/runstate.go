@@ -23,11 +23,11 @@ type State struct {
 	// VirtualIPs maps the name of each configs.Shard to its addresses. The gateway is active for a shard if the host has any
 	// of them.
 	VirtualIPs map[string][]netip.Addr
-	Addresses  []netip.Addr              // these and the source addresses
+	Addresses  []netip.Addr              // the addresses of VirtualIPs plus the source addresses
 	Placements map[string]ShardPlacement // by the name of the virtual IP
 	Metrics    string                    // the value of admin.metrics
 	Names      hostnames.AddressSelector
-	Checks     controller.HealthProgress // empty unless the daemon has ended in order
+	Checks     controller.HealthProgress // empty unless the daemon exited cleanly
 	Formats    controller.FormatVersions
 }
 
@@ -36,7 +36,7 @@ const FileName = "record"
 
 func pathOf(node configs.Node) string { return filepath.Join(node.RunDir, FileName) }
 
-// Read returns the record of the running or former daemon. exists is false if there is none, and after an error.
+// Read returns the record of the running or previous daemon. exists is false if there is none, and after an error.
 func Read(node configs.Node) (r State, exists bool, err error) {
 	content, err := os.ReadFile(pathOf(node))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -51,8 +51,8 @@ func Read(node configs.Node) (r State, exists bool, err error) {
 	return r, true, nil
 }
 
-// WasActive reports whether the former daemon was active for v, judging by the host's addresses in onHost. It allows for a
-// reload that has changed the virtual IP's name or addresses.
+// WasActive reports whether the previous daemon was active for v, judging by the host's addresses in onHost. It allows for a reload that
+// changed the virtual IP's name or addresses.
 func (s State) WasActive(v *configs.VirtualIP, onHost []netip.Addr) bool {
 	deciding := addressesOf(v)
 	prev, isKnown := s.VirtualIPs[v.Name]
@@ -71,13 +71,13 @@ type File struct {
 	record State
 }
 
-// NewFile returns a node's file. The file keeps the former daemon's record until Begin, so that
-// a failed start leaves it to the next daemon.
+// NewFile returns a node's file. The file keeps the previous daemon's record until Begin, so that a failed start leaves it to the next
+// daemon.
 func NewFile(node configs.Node, prev State, log *slog.Logger) *File {
 	return &File{path: pathOf(node), log: log, record: prev}
 }
 
-// Begin replaces the former daemon's record by that of a configuration.
+// Begin replaces the previous daemon's record with one for cfg.
 func (f *File) Begin(cfg *configs.Config, hostNames hostnames.AddressSelector) {
 	r := State{
 		VirtualIPs: map[string][]netip.Addr{}, Placements: map[string]ShardPlacement{},
@@ -126,6 +126,6 @@ func (f *File) write() {
 		err = os.Rename(f.path+".new", f.path)
 	}
 	if err != nil {
-		f.log.Error("the next daemon will look up host names and count health checks anew", "error", err)
+		f.log.Error("the next daemon will resolve host names and count health checks from scratch", "error", err)
 	}
 }

@@ -255,7 +255,7 @@ function showConnections({ connections = [], services = [], shares }, hasContact
     if (c.risk === "unsafe_request") return statement("neutral", "not now", remark(c.unprotected));
     const joins = c.cannot_join ? `cannot join: ${c.cannot_join}` : c.awaits_join && `waits for a join: ${c.awaits_join}`;
     const isNews = !c.unprotected.includes(c.cannot_join ?? c.awaits_join);
-    const remarks = [c.unprotected, isNews && joins, c.join_failure && `its last join has failed: ${c.join_failure}`].map(remark);
+    const remarks = [c.unprotected, isNews && joins, c.join_failure && `its last join failed: ${c.join_failure}`].map(remark);
     return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", ...remarks);
   }
   const none = shares ? "No gateway has reported a connection." : "This node serves no connections.";

@@ -4,7 +4,7 @@ package bpf
 
 import "embed"
 
-// Core contains the files of the folder core: the data plane's rules, which use no map, clock or packet.
+// Core contains the files of the core directory: the data plane's rules, which use no map, clock or packet.
 //
 //go:embed core/*.h
 var Core embed.FS

@@ -19,7 +19,7 @@ func (r *ConnTableSync) Apply(batch *replica.Batch) error {
 	now := monotonic()
 	err := r.replicated.decode(batch, now, checkReplicated)
 	if err != nil {
-		return fmt.Errorf("apply connections of another gateway: %w", err)
+		return fmt.Errorf("apply connections from another gateway: %w", err)
 	}
 	if batch.Inventory != nil {
 		r.applyInventory(batch.Inventory)
@@ -35,7 +35,7 @@ func (r *ConnTableSync) Apply(batch *replica.Batch) error {
 		if fits && r.localize(e) { // otherwise the gateways' configurations differ
 			bypassesWorker := !wasTerminated && e.hasRealClientHere() // see adoptFTP
 			r.remoteClients.record(slot, e, bypassesWorker || slices.Contains(batch.CallerSlots, slot))
-			r.outdatedShards.weaken(e) // the record may have been on its way since before a takeover
+			r.outdatedShards.weaken(e) // the record may have been in flight since before a takeover
 			noRoom = cmp.Or(noRoom, r.write(slot, e, batch))
 		}
 		if !fits && e.IsLive() {
@@ -49,7 +49,7 @@ func (r *ConnTableSync) Apply(batch *replica.Batch) error {
 // checkReplicated returns an error for a connection that no other gateway can continue.
 func checkReplicated(_ uint32, e *tableEntry) error {
 	if e.IsLive() && !e.isReplicated() {
-		return errors.New("it is no connection that another gateway can continue")
+		return errors.New("it is not a connection that another gateway can continue")
 	}
 	return nil
 }
@@ -61,7 +61,7 @@ func (r *ConnTableSync) applyInventory(inventory *replica.Inventory) {
 	for _, at := range inventory.Services {
 		if serviceShard, ok := r.services.serviceShardAt(at.AddrPort()); ok && !r.table.serves(serviceShard) {
 			serviceShards[serviceShard] = true
-			r.conflicts.dropServiceShard(serviceShard) // the snapshot brings those that still exist
+			r.conflicts.dropServiceShard(serviceShard) // the snapshot restores those that still exist
 			r.remoteClients.take(serviceShard)
 		}
 	}
@@ -72,7 +72,7 @@ func (r *ConnTableSync) applyInventory(inventory *replica.Inventory) {
 			r.ports.free(slot, e)
 			e.Conn.SetPhase(conn.PhaseClosed)
 			r.store.recordEnded(e)
-			clear(e.Held[:]) // or the slot's next connection would free the pages on its own account
+			clear(e.Held[:]) // otherwise the pages would be credited to the slot's next connection
 			e.unlock()
 			r.table.recordWritten(slot)
 		}
@@ -111,9 +111,9 @@ func (r *ConnTableSync) localize(e *tableEntry) bool {
 	return true
 }
 
-// adoptFTP prepares another gateway's FTP connection for becoming an orphan. This gateway must reset it after a takeover, or
-// the server would keep a file locked that the client wants to resume. The record may also come from a gateway whose
-// configuration still has plain TCP at this port. That connection must end too, because nothing would keep track of its writes.
+// adoptFTP prepares another gateway's FTP connection to become an orphan. This gateway must reset it after a takeover, or the server would
+// keep a file locked that the client wants to resume. The record may also come from a gateway whose configuration still has plain TCP at
+// this port. That connection must end too, because nothing would keep track of its writes.
 func (s *Service) adoptFTP(e *tableEntry) {
 	e.RealClient = e.RealClientTuple()
 	e.Termination = conn.TerminationDirect
@@ -128,7 +128,7 @@ func (s *Service) identifyServer(e *tableEntry, l int) {
 		return x.Address == at.Addr() && fitsPort
 	})
 	if i < 0 {
-		e.Server[l] = maxServerID // number of no server, because this one is not configured here
+		e.Server[l] = maxServerID // a placeholder, because this server is not configured here
 		return
 	}
 	e.Server[l] = s.Servers[i].ID
@@ -165,7 +165,7 @@ func (r *ConnTableSync) write(slot uint32, next *tableEntry, batch *replica.Batc
 		return fmt.Errorf("%w: %w", replica.ErrNoRoom, err)
 	}
 	if next.IsLive() && r.hasLostPort(slot, next) {
-		return nil // no packet of its servers could reach it
+		return nil // its servers' packets could not reach it
 	}
 	e := &r.table.entries[slot]
 	e.lock()

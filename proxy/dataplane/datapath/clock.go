@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// planeClock returns the time of the data plane's coarse clock in milliseconds. No later packet has an earlier time.
+// planeClock returns the time of the data plane's coarse clock in milliseconds. No later packet can have an earlier time.
 func planeClock() int64 {
 	var t unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC_COARSE, &t) // cannot fail
@@ -25,10 +25,11 @@ func exactClock() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-// Go reads CLOCK_MONOTONIC without a system call, but does not show its value. These are one moment on both clocks.
+// Go reads CLOCK_MONOTONIC without a system call, but does not expose its value. These variables capture the same instant on both clocks.
 var startTime, startClock = time.Now(), exactClock()
 
-// timeOf converts a time of the data plane's clock to wall-clock time. It is exact enough for the log, and runs for each connection.
+// timeOf converts a time of the data plane's clock to wall-clock time. It is accurate enough for the log and cheap enough to call for each
+// connection.
 func timeOf(at int64) time.Time {
 	now := time.Now()
 	return now.Add(-conn.Elapsed((startClock + now.Sub(startTime)).Milliseconds(), at))

@@ -13,7 +13,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// CommandSender sends the data plane commands and segments for single connections.
+// CommandSender sends the data plane commands and segments for individual connections.
 type CommandSender struct {
 	table    *connTable
 	services *ServiceTable
@@ -21,9 +21,9 @@ type CommandSender struct {
 	vethPair *relay.VethPair
 }
 
-// SendCommand sends the data plane a command about a connection. The data plane silently ignores an outdated command, or one
-// for a closed connection, so nil does not confirm any effect. An error means that sending has failed, or that the connection
-// cannot reach the server of a CommandJoin.
+// SendCommand sends the data plane a command about a connection. The data plane silently ignores an outdated command, or one for a closed
+// connection, so nil does not confirm any effect. An error means that sending failed, or that the connection cannot reach the server of a
+// CommandJoin.
 func (c *CommandSender) SendCommand(id conn.ID, command conn.Command) error {
 	f := &conn.RawCommandFrame{Slot: id.Slot, Generation: id.Generation, Command: command.Encode()}
 	if command.Kind == conn.CommandJoin {
@@ -60,16 +60,16 @@ func (c *CommandSender) addressLeg(id conn.ID, command conn.Command, f *conn.Raw
 	f.End.Hop.Ifindex = uint32(server.Interface)
 	f.End.Hop.Until = planeClock() - hopExpired
 	f.Server = server.ID
-	// An edit of the ports can give a server a new ID. A join there would reset the leg that the connection has under the old ID.
+	// Editing the ports can give a server a new ID. A join there would reset the leg that the connection has under the old ID.
 	if own := e.End[1-command.Leg].To; e.HasLeg(1-command.Leg) && own.Dst == to.Dst && own.Dport == to.Dport {
-		return errors.New("the connection's other leg has this address and port")
+		return errors.New("the connection's other leg already uses this address and port")
 	}
 	if !e.hasFlow(int(e.Conn.Primary & 1)) {
 		e.choosePort(server.pool(), f)
 		return nil
 	}
 	if other := c.table.flows.find(to.Reverse()); other != noFlow && other.slot() != id.Slot && c.table.entries[other.slot()].IsLive() {
-		return errors.New("another connection has these addresses and ports")
+		return errors.New("another connection already uses these addresses and ports")
 	}
 	return nil
 }
@@ -103,8 +103,8 @@ func (e *tableEntry) sourceTowards(s *Service, server Server) (netip.Addr, error
 	return source, nil
 }
 
-// Release returns response bytes that the daemon has held to the data plane. The data plane forwards them if they are the
-// next bytes that the client expects, or a retransmission.
+// Release hands held response bytes back to the data plane. The data plane forwards them if they are the next bytes that the client
+// expects, or a retransmission.
 func (c *CommandSender) Release(id conn.ID, r conn.ReleasedData) error {
 	segment := relay.Segment{Segment: conn.Segment{Seq: r.Seq, Data: r.Data}, TCPHeader: conn.TCPHeader{Urgent: r.Urgent}}
 	if err := c.inject(id, conn.OriginReleased, r.Leg, segment); err != nil {
@@ -151,8 +151,8 @@ func (e *tableEntry) smallestMSS() int {
 	return max(smallest, int(size))
 }
 
-// ResetFrom resets the connections that use a source address which the host no longer has, because the servers' replies
-// cannot arrive. It returns their number, and skips connections that other gateways serve.
+// ResetFrom resets the connections that use a source address which the host no longer has, because the servers' replies cannot arrive. It
+// returns how many it reset and skips connections that other gateways serve.
 func (c *CommandSender) ResetFrom(source netip.Addr) (int, error) {
 	b := c.ports.portRangeOf(source)
 	if b == nil {

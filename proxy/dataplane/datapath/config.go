@@ -10,14 +10,14 @@ import (
 // MaxConnections is the maximum size of the connection table. A higher slot number would not fit into a cell of the flow table.
 const MaxConnections = 1 << int(planeConstantC_FLOW_BITS-planeConstantC_FLOW_END_BITS)
 
-// BytesPerConnection is the most memory that a slot of the table takes, in the kernel and in the daemon together.
+// BytesPerConnection is the maximum memory that a slot of the table takes, in the kernel and in the daemon together.
 const BytesPerConnection = 1416
 
-// BytesPerProcessor is the most memory that the data plane's maps take for each possible processor, even if it is offline.
+// BytesPerProcessor is the maximum memory that the data plane's maps take for each possible processor, even if it is offline.
 const BytesPerProcessor = 256 << 10
 
 const (
-	// The source ports of packets to servers end before those that Linux chooses for the host's own connections.
+	// The source ports for packets to servers lie below the ephemeral ports that Linux chooses for the host's own connections.
 	firstPort  = 2048
 	lastPort   = firstPort + configs.PortsPerAddress - 1
 	defaultMSS = 1460
@@ -32,11 +32,11 @@ type Config struct {
 	Dir          string // directory for the pinned maps, on a bpffs
 	Connections  int    // size of the connection table, at most MaxConnections; an existing table is resized, see Slots
 	NeedsNoStore bool   // no service has two legs, see StoreSize
-	Replicates   bool   // other gateways get the connections, see Changes
+	Replicates   bool   // connections are replicated to other gateways; see Changes
 	TracesAll    bool   // the flight recorder is always on, see trace.AllVariable
 
-	Shortages *clientnet.Shortages // learns of a full store; may be nil
-	KeySeed   *[32]byte            // secret from which all gateways derive the same key of digests; nil: a random key
+	Shortages *clientnet.Shortages // is notified when the store is full; may be nil
+	KeySeed   *[32]byte            // secret from which all gateways derive the same digest key; nil: a random key
 
 	fewerPorts   uint32 // for tests: the ports of each source address; 0: all
 	hasNoReserve bool   // for tests: one address may take all slots and ports

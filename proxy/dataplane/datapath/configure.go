@@ -25,8 +25,8 @@ const (
 	ofServer  = uint8(planeConstantC_ADDRESS_OF_SERVER)
 )
 
-// SetServices replaces the services. Connections of removed services continue until they end. If a service is invalid,
-// nothing changes. After an error of the kernel, only some services may have been replaced.
+// SetServices replaces the services. Connections of removed services continue until they end. If a service is invalid, nothing changes.
+// After a kernel error, only some services may have been replaced.
 func (table *ServiceTable) SetServices(services []Service) error {
 	table.mu.Lock()
 	defer table.mu.Unlock()
@@ -71,7 +71,7 @@ func (table *ServiceTable) SetServices(services []Service) error {
 	table.indexShards()
 	table.shareSlots()
 	table.schedule.setLimits(services)
-	for id, s := range next { // before Destinations, which leads the data plane to these services
+	for id, s := range next { // before the map `destinations`, which directs packets to these services
 		table.runtimeSettings.requireLease(id, s.Leased)
 		if err := errors.Join(table.prepare(id), table.put(id)); err != nil {
 			return fmt.Errorf("set services: %w", err)

@@ -15,7 +15,7 @@ type slotConflicts struct {
 	bySlot map[uint32]conn.ServiceShard
 }
 
-// record records whether the latest replicated connection for a slot had to be left out of the table.
+// record notes whether the latest replicated connection for a slot had to be left out of the table.
 func (c *slotConflicts) record(slot uint32, serviceShard conn.ServiceShard, isLeftOut bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -26,7 +26,7 @@ func (c *slotConflicts) record(slot uint32, serviceShard conn.ServiceShard, isLe
 	}
 }
 
-// dropServiceShard removes the connections of a service shard.
+// dropServiceShard forgets the conflicts of a service shard.
 func (c *slotConflicts) dropServiceShard(serviceShard conn.ServiceShard) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -26,12 +26,13 @@ type Counters struct {
 	Waits         map[uint16]GateWaitCounters `json:"-"` // by the ID of each server of a service with two legs
 }
 
-// GateWaitCounters is a server's part in the waits of clients for the slower one of their two servers, since the daemon started.
+// GateWaitCounters measures a server's share of the time that clients have waited for the slower of their two servers since the daemon
+// started.
 type GateWaitCounters struct {
 	Responses     uint64        // responses that this server and another server have both begun
 	Behind, Ahead uint64        // how often this server was much later than the other server, and much earlier
 	Time          time.Duration // sum of all waits for this server
-	Alone         uint64        // segments of clients that no second server has got
+	Alone         uint64        // client segments that only this server received
 }
 
 // Traffic contains the counters of a service.
@@ -102,8 +103,8 @@ func (r *CounterReader) countServices(sum *Counters) error {
 			t.ToClient += c.ToClient
 			t.DuplicateWrites += c.DuplicateWrites
 		}
-		// After a handover the sums can be negative: a connection may subtract bytes that the previous gateway has counted
-		// (new_bytes in plane.c).
+		// After a handover the sums can be negative: a connection may subtract bytes that the previous gateway counted (new_bytes in
+		// plane.c).
 		t.FromClient = uint64(max(0, int64(t.FromClient)))
 		t.ToClient = uint64(max(0, int64(t.ToClient)))
 		sum.Services[id] = t

@@ -21,8 +21,8 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// Datapath is the daemon's handle on the data plane in the kernel. It creates the components, and owns the kernel objects
-// that they use. All may be used concurrently. The lock order is services, index, ports.
+// Datapath is the daemon's handle on the data plane in the kernel. It creates the components and owns the kernel objects that they use. All
+// components are safe for concurrent use. The lock order is services, index, ports.
 type Datapath struct {
 	Network         *Network
 	Services        *ServiceTable
@@ -78,7 +78,7 @@ func (d *Datapath) open() (err error) {
 	}
 	l := &loader{cfg: d.cfg, pins: d.pins, net: d.net, vethPair: d.vethPair}
 	err = l.load(spec)
-	d.objs = l.objs // also after an error, so that they are closed
+	d.objs = l.objs // even after an error, so that they are closed
 	if err != nil {
 		return err
 	}
@@ -106,8 +106,8 @@ func (d *Datapath) open() (err error) {
 	return errors.Join(l.hooks.AttachCut(), l.hooks.Attach(d.vethPair.In))
 }
 
-// assemble repairs the table after a possible crash, and creates the components that use the table. Each component gets only
-// earlier components.
+// assemble repairs the table after a possible crash, and creates the components that use the table. Each component depends only on
+// components created before it.
 func (d *Datapath) assemble(t *connTable, ports *portAllocator, l layout) {
 	t.repair()
 	ports.entries = t.entries
@@ -166,13 +166,13 @@ func (d *Datapath) Stash(batches [][]byte) error {
 		return nil
 	}
 	if err := d.pins.Stash(stashMap, batches); err != nil {
-		return fmt.Errorf("leave sessions in %s: %w", d.pins.Pin(stashMap), err)
+		return fmt.Errorf("save sessions in %s: %w", d.pins.Pin(stashMap), err)
 	}
 	return nil
 }
 
-// Unstash passes the batches that the former daemon has left to apply, and erases them. A batch is valid until apply
-// returns. The error joins those of apply.
+// Unstash passes the batches left by the previous daemon to apply and erases them. A batch is valid until apply returns. All errors from
+// apply are joined.
 func (d *Datapath) Unstash(apply func(batch []byte) error) error {
 	if err := d.pins.Unstash(stashMap, apply); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("read sessions from %s: %w", d.pins.Pin(stashMap), err)
@@ -221,8 +221,8 @@ func (d *Datapath) Remove() error {
 	return nil
 }
 
-// Remove removes the data plane that a former daemon of any version has left, and describes each removed object. dir is that
-// daemon's Config.Dir. A directory without the data plane's pins stays.
+// Remove removes the data plane that a former daemon of any version left behind and describes each removed object. dir is that daemon's
+// Config.Dir. A directory without the data plane's pins is left alone.
 func Remove(dir string) (removed []string, err error) {
 	removed, err = attach.RemoveAll(&netlink.Handle{}, bpffs.Dir(dir))
 	pins, pinErr := bpffs.Dir(dir).List()

@@ -6,13 +6,14 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// deadlockDetector finds the connections whose gate holds the same bytes for conn.GateTimeout. No known wait lasts so long, so this is
-// only the last resort against a deadlock that nobody has foreseen.
+// deadlockDetector finds the connections whose gate holds the same bytes for conn.GateTimeout. No legitimate wait lasts that long, so this
+// is a last resort against unforeseen deadlocks.
 //
-// A wait for a server that is down is no deadlock: a direct connection would wait too. Nor does the time without a daemon count.
+// A wait for a server that is down is not a deadlock: a direct connection would wait too. Time during which no daemon is running is
+// excluded as well.
 type deadlockDetector struct {
 	table       *connTable
-	prev, waits map[conn.ID]gateWait // of the former round of Maintain, and of this round
+	prev, waits map[conn.ID]gateWait // from the previous and the current round of Maintain
 }
 
 // gateWait is a client's wait for the byte with a sequence number.
@@ -21,7 +22,7 @@ type gateWait struct {
 	since int64
 }
 
-// beginRound forgets the waits that the last round has not seen.
+// beginRound forgets the waits that the last round did not see.
 func (d *deadlockDetector) beginRound() { d.prev, d.waits = d.waits, map[conn.ID]gateWait{} }
 
 // isDeadlocked records the wait of a connection in this round, and reports whether that wait has lasted too long.

@@ -4,7 +4,7 @@
 // The data plane forwards each client's connection to one or two servers, without a socket on the gateway. Its programs and
 // maps are pinned, so it keeps forwarding while no daemon runs. The next daemon takes them over with Open.
 //
-// Start reading at datapath.go. A Datapath consists of these components, of which none refers back to the Datapath:
+// Start reading at datapath.go. A Datapath consists of these components, none of which refers back to the Datapath:
 //
 //	Network          attaches the data plane to interfaces and listeners, and gives it the routes
 //	ServiceTable     writes the services, with their servers and shards
@@ -21,16 +21,16 @@
 //	ShardRoles       sets whether this gateway is active or a standby
 //	Replication      exchanges connections with other gateways
 //
-// The subpackages know nothing of the connection table:
+// The subpackages do not depend on the connection table:
 //   - attach attaches programs by tcx or by tc filters.
-//   - relay has the veth pair through which the daemon sends commands and packets.
+//   - relay manages the veth pair through which the daemon sends commands and packets.
 //   - netdev configures interfaces and their offloads.
-//   - bpffs has the directory of the pinned maps.
-//   - bpfmap has operations on any eBPF map.
+//   - bpffs manages the directory of the pinned maps.
+//   - bpfmap provides operations on any eBPF map.
 //   - ctypes converts C values between builds, for upgrades and for replication.
 //
-// The lines below are the vocabulary, the connection table, loading, services, work on connections, replication, and the whole.
-// With few exceptions, each file uses only earlier files:
+// The files are layered, one layer per line below: basic types, the connection table, loading, services, operations on connections,
+// replication, and the top level. With few exceptions, each file uses only earlier files:
 //
 //	gen plane_bpfel clock config service
 //	entry slots flows table shares timers probes suspect schedule index ports store evict

@@ -12,7 +12,7 @@ import (
 const (
 	// evictEvery is how often Maintain may walk the table because the store is full.
 	evictEvery = time.Second
-	// evictAfter is how long a client must have held its servers up before its pages may be evicted.
+	// evictAfter is how long a client must have stalled its servers before its pages may be evicted.
 	evictAfter = time.Second
 )
 
@@ -23,7 +23,7 @@ type connWithPages struct {
 	pages  int
 }
 
-// pageEvictor takes pages of the store away from connections. Only Maintain uses it.
+// pageEvictor evicts connections' pages from the store. Only Maintain uses it.
 type pageEvictor struct {
 	store     *PayloadStore
 	vethPair  *relay.VethPair
@@ -46,7 +46,7 @@ func (v *pageEvictor) evictPages(now time.Time) error {
 	}
 	for _, each := range ranked {
 		hasRoom := s.eighthsFor(each.Left) >= int(planeConstantC_CROWDED_EIGHTHS)
-		isBystander := each.Left < ranked[0].Left/2 // it must not pay for heavier client networks whose pages cannot be evicted
+		isBystander := each.Left < ranked[0].Left/2 // do not penalize it for heavier networks whose pages cannot be evicted
 		if hasRoom || isBystander {
 			break
 		}
@@ -60,7 +60,7 @@ func (v *pageEvictor) evictPages(now time.Time) error {
 	return nil
 }
 
-// eighthsFor returns the room of a client network that holds so many pages, like room_for in store.h, in eighths of the store.
+// eighthsFor returns the room of a client network that holds the given number of pages, like room_for in store.h, in eighths of the store.
 func (s *PayloadStore) eighthsFor(held int) int {
 	size := int(s.pages.MaxEntries())
 	free := size - int(planeConstantC_SPARE_PAGES) - int(atomic.LoadInt64(&s.usage.Pages))
@@ -93,7 +93,7 @@ func (s *PayloadStore) holders() (all []connWithPages) {
 	return all
 }
 
-// heldPages returns the number of a connection's pages, including those that a gap in a stream leaves out.
+// heldPages returns the number of a connection's pages, including those that fall into gaps of a stream.
 func (e *tableEntry) heldPages() (pages int) {
 	for _, held := range e.Held {
 		if held.From != held.To {
@@ -129,8 +129,8 @@ func (e *tableEntry) canRepeatStored() bool {
 	return e.Conn.Phase == conn.PhaseServing && e.Conn.Proof.State == conn.ProofEqual && canRepeat(0) && canRepeat(1)
 }
 
-// isHeldUpByClient reports whether the servers have stopped because the client acknowledges nothing, or has closed its window.
-// Other connections free their pages by themselves, and an eviction would make them wait for a server's retransmission timeout.
+// isHeldUpByClient reports whether the servers have stopped because the client acknowledges nothing, or has closed its window. Other
+// connections free their pages on their own, and an eviction would make them wait for a server's retransmission timeout.
 func (e *tableEntry) isHeldUpByClient(now int64) bool {
 	c := &e.Conn
 	hasStopped := func(l int) bool { return conn.Elapsed(now, c.Leg[l].DataAt) >= evictAfter }

@@ -51,7 +51,7 @@ type flowTable struct {
 	entries []tableEntry
 }
 
-// hash is hash_tuple in flows.h.
+// hash mirrors hash_tuple in flows.h.
 func (t *flowTable) hash(tuple *conn.RawTuple) uint64 {
 	sum := t.key[8] * (uint64(tuple.Sport) | uint64(tuple.Dport)<<16)
 	for i := range tuple.Src.Word {

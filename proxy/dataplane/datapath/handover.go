@@ -43,14 +43,14 @@ func (r *ConnTableSync) HandOver(serviceShards []conn.ServiceShard, until uint64
 	layout.Tag = r.exactTag()
 	b.add(&replica.Batch{Layout: layout})
 	for slot := range r.handedOver(serviceShards).all() {
-		e := r.table.entries[slot].read() // waits for a packet that came before the pause
+		e := r.table.entries[slot].read() // waits for any packet that arrived before the pause
 		isExact := e.TakeoverEpoch == r.table.globals.TakeoverEpoch[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
 		isWanted := e.isReplicated() && slices.Contains(serviceShards, e.Part())
 		if !e.IsLive() || !isExact || !isWanted {
 			continue
 		}
 		r.addHeld(&b, slot, &e)
-		e, _ = r.store.withDigests(slot, e) // otherwise the successor gives the proof up
+		e, _ = r.store.withDigests(slot, e) // otherwise the successor would have to abandon the proof
 		r.services.addressToService(&e)
 		b.addRecord(r.exact.encode(slot, &e, planeClock()))
 		if len(b) >= batchSize && !b.flush(yield) {
@@ -65,17 +65,17 @@ func (r *ConnTableSync) HandOver(serviceShards []conn.ServiceShard, until uint64
 // crash.
 func (r *ConnTableSync) ApplyHandover(batch *replica.Batch) error {
 	if len(batch.Records) > 0 && batch.Layout.Tag != r.exactTag() {
-		return errors.New("apply handover of another gateway: it has another key of digests, or another version")
+		return errors.New("apply handover from another gateway: it uses a different digest key or runs a different version")
 	}
 	now := planeClock()
 	err := r.exact.decode(batch, now, func(slot uint32, e *tableEntry) error {
 		if !e.IsLive() || !e.isReplicated() {
-			return errors.New("it is no open connection that another gateway can continue")
+			return errors.New("it is not an open connection that another gateway can continue")
 		}
 		return r.continueExactly(slot, e, batch, now)
 	})
 	if err != nil {
-		return fmt.Errorf("apply handover of another gateway: %w", err)
+		return fmt.Errorf("apply handover from another gateway: %w", err)
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func (r *ConnTableSync) continueExactly(slot uint32, e *tableEntry, batch *repli
 	}
 	e.TakeoverEpoch = atomic.LoadUint32(&r.table.globals.TakeoverEpoch[e.Part()])
 	if own := r.table.entries[slot].read(); own.IsLive() && own.TakeoverEpoch == e.TakeoverEpoch-1 {
-		return nil // this gateway has forwarded its packets as a standby, so the other one's state is out of date
+		return nil // this gateway forwarded its packets as a standby, so the incoming state is out of date
 	}
 	if c := &e.Conn; c.Phase.IsOpen() { // after its pause, the other gateway forwards packets that still reach it
 		c.OpenedAt = now
@@ -118,8 +118,7 @@ func restartWaits(c *conn.RawConn, now int64) {
 	}
 }
 
-// exactTag hashes connVersion and the digests' key. A handover can transfer exact state only between gateways with the same
-// tag.
+// exactTag hashes connVersion and the digest key. A handover can transfer exact state only between gateways with the same tag.
 func (r *ConnTableSync) exactTag() uint64 {
 	sum := sha256.Sum256(fmt.Append(nil, connVersion, r.table.key))
 	return binary.BigEndian.Uint64(sum[:])

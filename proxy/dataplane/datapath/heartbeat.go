@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Heartbeater tells the data plane whether a daemon runs. Only one goroutine at a time may call Heartbeat.
+// Heartbeater tells the data plane whether a daemon is running. Only one goroutine at a time may call Heartbeat.
 type Heartbeater struct {
 	globals    *planeGlobals
 	replicates bool  // see Config
@@ -29,7 +29,7 @@ func (h *Heartbeater) Heartbeat(isolated bool) error {
 	return nil
 }
 
-// LastHeartbeat returns the time of the last Heartbeat, also of a former daemon. It is zero if there has been none.
+// LastHeartbeat returns the time of the last Heartbeat, which may have come from a previous daemon. It is zero if there has been none.
 func (h *Heartbeater) LastHeartbeat() time.Time {
 	if at := atomic.LoadInt64(&h.globals.AliveAt); at != 0 {
 		return timeOf(at)

@@ -10,13 +10,13 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// When a client pauses, one server has usually sent a few bytes beyond the client's window. These bytes wait in the store, and the
-// server's retransmission timeout doubles throughout the pause, up to two minutes. A successor that lacked the bytes would make the
-// client wait for that timeout. So the bytes travel with the connection's record, and the successor puts them into its own store.
+// When a client pauses, one server has usually sent a few bytes beyond the client's window. These bytes wait in the store, and the server's
+// retransmission timeout doubles throughout the pause, up to two minutes. A successor without these bytes would make the client wait for
+// that timeout. The bytes are therefore replicated with the connection's record, and the successor puts them into its own store.
 
 const (
-	// maxHeldSegments is more than the two segments by which a server can exceed the window. A client that takes its window back
-	// can leave more, and only harms itself.
+	// maxHeldSegments is more than the two segments by which a server can exceed the window. A client that shrinks its window can cause
+	// more to be held, but only harms itself.
 	maxHeldSegments = 4
 	// maxHeld bounds the bytes that a standby keeps for all connections. As in the store, no client network gets more than half.
 	maxHeld = 64 << 20
@@ -39,7 +39,7 @@ type replicatedGateSegments struct {
 	pieces     []*replica.HeldBytes
 }
 
-// replace keeps those bytes of a batch that belong to the record which was just written to a slot.
+// replace stores the held bytes in a batch that belong to the record which was just written to a slot.
 func (h *replicatedGateData) replace(slot uint32, batch *replica.Batch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -15,9 +15,9 @@ const (
 	// slowFor is how long Maintain keeps rechecking a connection that has exceeded its lag limit, or whose stateful server is
 	// silent. After that, only an endpoint's retransmission triggers a decision.
 	slowFor = 5 * time.Second
-	// unreachableEvery is the interval at which clients learn that their server is unreachable.
+	// unreachableEvery is the interval at which clients are told that their server is unreachable.
 	unreachableEvery = time.Second
-	// A server counts as unreachable if it has not replied for as long as ARP and neighbour discovery try to find a host.
+	// A server counts as unreachable if it has not replied for as long as ARP and neighbor discovery try to find a host.
 	unreachableAfter = 3 * time.Second
 
 	// Maintain rechecks recheckBatch resting connections at a time, with a pause that leaves the processor to the busy ones.
@@ -27,13 +27,13 @@ const (
 	recheckPause  = 4 * time.Millisecond
 )
 
-// SessionLookup knows the requests and responses of the connections whose service has a session.
+// SessionLookup tracks the requests and responses of the connections whose service has a session.
 type SessionLookup interface {
 	MayAwaitResponse(id conn.ID, requestEnd uint32) bool
 }
 
-// Housekeeping does the work that no packet triggers, because the data plane has no timers. So while the daemon is down, the
-// connections of vanished and idle clients stay in the table.
+// Housekeeping does the work that no packet triggers, because the data plane has no timers. While the daemon is down, the connections of
+// vanished and idle clients stay in the table.
 type Housekeeping struct {
 	table     *connTable
 	index     *connIndex
@@ -49,8 +49,8 @@ type Housekeeping struct {
 	doubts    <-chan struct{} // see ServerTable.Doubt
 }
 
-// Maintain does the table's periodic work until ctx ends: rechecks, probes, keep-alives, idle timeouts, and errors
-// about unreachable servers. It passes errors to report, and goes on.
+// Maintain does the table's periodic work until ctx ends: rechecks, probes, keep-alives, idle timeouts, and errors about unreachable
+// servers. It passes errors to report and continues.
 func (h *Housekeeping) Maintain(ctx context.Context, sessions SessionLookup, report func(error)) {
 	tick := time.NewTicker(maintainEvery)
 	defer tick.Stop()
@@ -84,8 +84,8 @@ func (h *Housekeeping) Maintain(ctx context.Context, sessions SessionLookup, rep
 	}
 }
 
-// runTimers sends the commands that are due. The idle timeout must not reset an HTTP client that waits for its response, because
-// that client would send its request again, even a POST. It gets a keep-alive instead, so a vanished client still loses its slot.
+// runTimers sends the commands that are due. The idle timeout must not reset an HTTP client that is waiting for its response, because that
+// client would send its request again, even a POST. It gets a keep-alive instead, so a vanished client still loses its slot.
 func (h *Housekeeping) runTimers(sessions SessionLookup) error {
 	due := h.schedule.expiredTimers()
 	for i, command := range due {
@@ -97,7 +97,7 @@ func (h *Housekeeping) runTimers(sessions SessionLookup) error {
 	return h.vethPair.Send(due...)
 }
 
-// mayAwaitHTTPResponse reports whether an HTTP client waits for its server, or whether that is unknown.
+// mayAwaitHTTPResponse reports whether an HTTP client is waiting for its server, or whether that is unknown.
 func (h *Housekeeping) mayAwaitHTTPResponse(id conn.ID, sessions SessionLookup) bool {
 	e := h.table.entries[id.Slot].read()
 	service, client, sent := h.services.get(e.Service), &e.Conn.Client, &e.Conn.Sent
@@ -154,10 +154,10 @@ func (e *tableEntry) awaitsSilentServer(now int64) bool {
 	return e.IsLive() && e.Stateful != 0 && (isSilent(0) || isSilent(1))
 }
 
-// isUnreachable reports whether a client should get ICMP "host unreachable", because it has just retransmitted to a silent
-// server. On an established connection, the error stops the client's exponential backoff (RFC 6069), so the client continues
-// soon after the server is back. During the handshake the error is fatal. So it then requires that all servers are down, and
-// that the kernel has failed to resolve their next hops.
+// isUnreachable reports whether a client should get ICMP "host unreachable", because it has just retransmitted to a silent server. On an
+// established connection, the error stops the client's exponential backoff (RFC 6069), so the client continues soon after the server is
+// back. During the handshake the error is fatal, so it is sent only if all servers are down and the kernel has failed to resolve their next
+// hops.
 func (t *connTable) isUnreachable(e *tableEntry, now int64) bool {
 	c := &e.Conn
 	isSilent := func(l int) bool {

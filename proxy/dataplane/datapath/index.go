@@ -24,7 +24,7 @@ type connIndex struct {
 	schedule  *commandSchedule
 	recounter *ebpf.Program // see recount
 
-	mu        *sync.Mutex // that of the schedule
+	mu        *sync.Mutex // shared with the schedule
 	busy      slotSet
 	busyWords slotSet // the words of busy that are not 0
 	groups    map[idleConnClass]*idleClassCount
@@ -96,7 +96,7 @@ func (ci *connIndex) leave(slot uint32) {
 	}
 }
 
-// resting returns the number of resting connections of some service shards.
+// resting returns the number of resting connections in the given service shards.
 func (ci *connIndex) resting(serviceShards []conn.ServiceShard) (n int) {
 	for _, g := range ci.groups {
 		if slices.Contains(serviceShards, g.class.serviceShard) {
@@ -216,7 +216,7 @@ func (t *connTable) classOf(e *tableEntry) idleConnClass {
 	return out
 }
 
-// describe returns the connection that stands for a class in CountByClass.
+// describe returns the connection that represents a class in CountByClass.
 func (c idleConnClass) describe() conn.Conn {
 	const responseEnd = 1
 	out := conn.Conn{
@@ -247,8 +247,8 @@ func (c idleConnClass) describe() conn.Conn {
 	return out
 }
 
-// refreshedEstablishedSlots is like establishedSlots, but first corrects bits that are wrong because an earlier refresh raced
-// with the data plane, see setEstablished.
+// refreshedEstablishedSlots is like establishedSlots, but first corrects bits that are wrong because an earlier refresh raced with the data
+// plane; see setEstablished.
 func (ci *connIndex) refreshedEstablishedSlots() slotSet {
 	ci.refresh(nil)
 	return ci.table.bitmaps.establishedSlots()

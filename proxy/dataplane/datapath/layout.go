@@ -21,7 +21,7 @@ import (
 // field values and zeros in the new fields. An upgrade or a handover then recovers each connection as after a crash.
 const connVersion = 5
 
-// pinned returns the maps that remain in the kernel when the daemon ends, by name.
+// pinned returns the maps that remain in the kernel when the daemon exits, by name.
 func pinned(m *planeMaps) map[string]*ebpf.Map {
 	return map[string]*ebpf.Map{
 		planeMapAddresses: m.Addresses, planeMapAdmitted: m.Admitted, planeMapCounters: m.Counters, planeMapDestinations: m.Destinations,
@@ -78,7 +78,7 @@ type layout struct {
 // Indexes in layout.Events.
 const eventShape, tapShape = 0, 2
 
-// enumOf names the enums of fields, which C declares as plain integers.
+// enumOf names the enums of fields, that C declares as plain integers.
 var enumOf = map[string]string{
 	"conn.phase": "phase", "conn.takeover": "takeover_state", "proof.state": "proof_state", "gate.status": "gate_status",
 	"leg.state": "leg_state", "leg.close": "leg_close", "leg.lag": "leg_lag", "entry.closed": "end_reason",
@@ -89,8 +89,8 @@ var enumOf = map[string]string{
 	"server.tier":        "tier", "entry.termination": "termination", "service.termination": "termination", "offer.refusal": "drop_reason",
 }
 
-// externalNames has the names by which other builds know the fields and constants that were renamed in C, by their
-// present names. A layout and a record have only the external names, so a renamed field keeps its value in an upgrade or a takeover.
+// externalNames maps the current C names of renamed fields and constants to the names by which other builds know them. Layouts and records
+// contain only the external names, so a renamed field keeps its value across an upgrade or a takeover.
 var externalNames = map[string]string{
 	"entry.real_client": "caller", "ticket.real_client": "caller", "entry.takeover_epoch": takeoverEpochField,
 	"conn.delivered": "passed", "stream.contiguous_end": "cursor", "gate.confirm_seq": "ticket",
@@ -169,13 +169,13 @@ func readDescription(pins bpffs.Dir) (*layoutDescription, error) {
 		was, err = decodeDescription(b)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the connection table has no description: %w; stop the version that made it, "+
+		return nil, fmt.Errorf("the connection table has no description: %w; stop the version that created it, "+
 			"or remove %s with its connections", err, string(pins))
 	}
 	return &was, nil
 }
 
-// decodeDescription returns an error unless the description has what an upgrade needs to stop the former program.
+// decodeDescription returns an error unless the description contains what an upgrade needs to stop the former program.
 func decodeDescription(encoded []byte) (d layoutDescription, err error) {
 	if err := json.Unmarshal(encoded, &d); err != nil {
 		return d, err

@@ -22,7 +22,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// loader loads the programs once, and takes over the maps that a former daemon has pinned.
+// loader loads the programs once and takes over the maps that a former daemon pinned.
 type loader struct {
 	cfg      Config
 	pins     bpffs.Dir
@@ -37,7 +37,7 @@ type loader struct {
 	storeID      uint8
 	clientNetKey [3]uint64
 	ports        *portAllocator
-	inherited    [][]byte // the taps in the ring buffer that an upgrade has replaced
+	inherited    [][]byte // the taps from a ring buffer that an upgrade replaced
 }
 
 // load loads the data plane's programs. It reuses the pinned maps if their layout and size fit, and otherwise converts them.
@@ -78,7 +78,7 @@ func (l *loader) load(spec *ebpf.CollectionSpec) error {
 	l.sizeStore(spec, prev, reused)
 	if reused[planeMapFlows] == nil {
 		if err := binary.Read(rand.Reader, binary.NativeEndian, &l.flowKey); err != nil {
-			return fmt.Errorf("make key of flows: %w", err)
+			return fmt.Errorf("generate flow table key: %w", err)
 		}
 	}
 	if l.clientNetKey == [3]uint64{} {
@@ -152,15 +152,15 @@ func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
 func nameTable(entries *ebpf.Map) (string, error) {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return "", fmt.Errorf("name table of connections: %w", err)
+		return "", fmt.Errorf("name connection table: %w", err)
 	}
 	info, err := entries.Info()
 	if err != nil {
-		return "", fmt.Errorf("name table of connections: %w", err)
+		return "", fmt.Errorf("name connection table: %w", err)
 	}
 	id, ok := info.ID()
 	if !ok {
-		return "", fmt.Errorf("name table of connections: the kernel gives maps no numbers")
+		return "", fmt.Errorf("name connection table: the kernel does not assign IDs to maps")
 	}
 	return fmt.Sprintf("%s-%d", strings.TrimSpace(string(boot)), id), nil
 }
@@ -191,8 +191,8 @@ func (e *tableEntry) isNeeded() bool {
 	return e.isInUse() || e.Stateful != 0 && (e.lacksData(0) || e.lacksData(1))
 }
 
-// keepCountsTogether ensures that the three maps of load.h are reused either all or not at all. They refer to each other and
-// to the table's size, so an upgrade cannot convert them one by one. It discards them, and recounts the connections.
+// keepCountsTogether ensures that the three maps of load.h are reused either together or not at all. They refer to each other and to the
+// table's size, so an upgrade cannot convert them one by one. It discards them, and recounts the connections.
 func keepCountsTogether(prev, reused map[string]*ebpf.Map) {
 	names := []string{planeMapLoads, planeMapCharges, planeMapClients}
 	if !slices.ContainsFunc(names, func(name string) bool { return reused[name] == nil }) {

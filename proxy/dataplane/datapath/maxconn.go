@@ -28,7 +28,7 @@ type maxconnQueues struct {
 	vethPair *relay.VethPair
 	pins     bpffs.Dir
 
-	byService map[uint16]*queue.Queue              // only those that are needed
+	byService map[uint16]*queue.Queue              // only for services that currently need a queue
 	lengths   [maxID + 1]atomic.Int32              // by service; they need no lock
 	oldest    [maxID + 1]atomic.Pointer[time.Time] // the same; see EventReader.QueuedSince
 }
@@ -70,7 +70,7 @@ func (all *maxconnQueues) settle(service uint16, tuple conn.RawTuple) {
 func (all *maxconnQueues) serve() {
 	for id, q := range all.byService {
 		s := all.services.get(id)
-		if s.Queue.Length == 0 || !all.table.servesAny(&s) { // its clients retransmit to whoever has the address now
+		if s.Queue.Length == 0 || !all.table.servesAny(&s) { // its clients retransmit to whichever gateway has the address now
 			all.discard(id)
 			continue
 		}
@@ -105,7 +105,7 @@ func (all *maxconnQueues) leave() error {
 	return bpffs.StashQueues(all.pins, waitersMap, waiters)
 }
 
-// inherit takes over the waiters that the former daemon has left.
+// inherit takes over the waiters that the former daemon left behind.
 func (all *maxconnQueues) inherit() error {
 	return bpffs.UnstashQueues(all.pins, waitersMap, func(service uint16, w queue.Waiter) { all.of(service).Add(w) })
 }

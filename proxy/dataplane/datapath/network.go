@@ -35,9 +35,8 @@ type Network struct {
 	pins     bpffs.Dir
 }
 
-// Attach attaches the data plane to exactly these interfaces, and ignores those that no longer exist. It returns the names of
-// the interfaces that had the data plane before, but from which something else had removed it. Call it in the gateway's
-// network namespace.
+// Attach attaches the data plane to exactly these interfaces, and ignores those that no longer exist. It returns the names of the
+// interfaces from which something else had detached the data plane. Call it in the gateway's network namespace.
 func (n *Network) Attach(ifindexes []int) (missing []string, err error) {
 	links, err := netdev.List(n.net)
 	if err != nil {
@@ -75,7 +74,7 @@ func (n *Network) DisableOffloads() []netdev.Offload {
 
 // Route contains the facts about a destination that the data plane's own route lookup does not return.
 type Route struct {
-	MTU     uint16 // bytes; that of the route itself, which the kernel applies only to its own sockets; 0: none
+	MTU     uint16 // the route's own MTU in bytes, which the kernel applies only to local sockets; 0: none
 	IsLocal bool   // this host has the address
 }
 
@@ -83,7 +82,7 @@ type Route struct {
 // a second. After an error, only some routes may have been replaced.
 func (n *Network) SetRoutes(routes map[netip.Prefix]Route) error {
 	allIP4 := routeKey(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
-	want := map[planePrefix]planeHostRoute{allIP4: {}} // the default route of IPv6 would contain these addresses
+	want := map[planePrefix]planeHostRoute{allIP4: {}} // otherwise the IPv6 default route would match these addresses
 	for prefix, r := range routes {
 		want[routeKey(prefix)] = planeHostRoute{Mtu: r.MTU, IsLocal: conn.Flag(r.IsLocal)}
 	}
@@ -112,7 +111,7 @@ func (n *Network) Steer(listeners, workerListeners []int) error {
 	return nil
 }
 
-// AdmissionFilter returns the filter for the listening sockets to which Steer leads the SYNs.
+// AdmissionFilter returns the filter for the listening sockets to which Steer directs the SYNs.
 func (n *Network) AdmissionFilter() *ebpf.Program { return n.admit }
 
 // putListeners writes each listening socket to the place of its IP version in a map.

@@ -22,7 +22,7 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// This file keeps the port ranges and pools of the legs' ports, see ports.h.
+// This file manages the port ranges and pools from which legs get their source ports; see ports.h.
 
 const (
 	portRangePorts = uint32(planeConstantC_RANGE_PORTS)
@@ -35,7 +35,7 @@ const (
 // address is an IP address as the key of a map.
 type address struct{ Word [4]uint32 }
 
-// portRange is the ports of one source address.
+// portRange holds the ports of one source address.
 type portRange struct {
 	*planePortRange // memory shared with the data plane
 
@@ -53,7 +53,7 @@ type portAllocator struct {
 	perPortRange          uint32       // number of ports that the data plane uses in each port range
 	dir                   string
 	spec                  *ebpf.MapSpec // of a port range
-	pinPrefix             string        // contains the ID of the map `banks`, so that no other one gets these port ranges
+	pinPrefix             string        // contains the ID of the map `banks`, so that no other map adopts these port ranges
 
 	mu         sync.Mutex
 	portRanges map[netip.Addr]*portRange
@@ -72,7 +72,7 @@ func (table *portAllocator) pin(a netip.Addr) string {
 	return table.pinPrefix + hex.EncodeToString(a.AsSlice())
 }
 
-// openPorts opens the port ranges that former daemons have made for the map `banks`.
+// openPorts opens the port ranges that former daemons created for the map `banks`.
 func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portAllocator, error) {
 	info, err := objs.Banks.Info()
 	if err != nil {
@@ -151,7 +151,7 @@ func (table *portAllocator) addPortRanges(addresses []netip.Addr) error {
 	making.Wait()
 	for i, a := range missing {
 		if errs[i] != nil {
-			errs[i] = fmt.Errorf("make the ports of %v: %w", a, errs[i])
+			errs[i] = fmt.Errorf("create the port range of %v: %w", a, errs[i])
 			continue
 		}
 		table.portRanges[a] = made[i]
@@ -212,7 +212,7 @@ func (table *portAllocator) recordNeed(a netip.Addr, now time.Time) {
 // wall clock does not make the next daemon drop the port range early.
 func (table *portAllocator) saveNeed(a netip.Addr, neededAt time.Time) {
 	modified := time.Unix(0, int64(clock.ReadingAt(neededAt).SinceBoot))
-	_ = os.Chtimes(table.pin(a), modified, modified) // at worst the next daemon drops an unused port range at another time
+	_ = os.Chtimes(table.pin(a), modified, modified) // at worst the next daemon drops an unused port range earlier or later
 }
 
 // poolKey returns the key of a pool in the data plane's map. It is never 0.
@@ -255,7 +255,7 @@ func (table *portAllocator) addPools(services map[uint16]Service) (map[uint32]pl
 	return added, nil
 }
 
-// keepOnlyPools removes all pools but those that addPools has returned.
+// keepOnlyPools removes all pools except those that addPools returned.
 func (table *portAllocator) keepOnlyPools(pools map[uint32]planePool) error {
 	return bpfmap.Replace(table.poolMap, pools)
 }
@@ -291,7 +291,7 @@ type sourcePort struct {
 func (p sourcePort) place() uint32  { return uint32(p.source.Port() - firstPort) }
 func (p sourcePort) owner() *uint32 { return &p.portRange.Port[p.place()].Owner }
 
-// mark is mark_port in ports.h.
+// mark mirrors mark_port in ports.h.
 func (p sourcePort) mark(isEstablished bool) {
 	word, bit := &p.portRange.Established[p.place()/wordSlots], bitOf(p.place())
 	switch {
@@ -314,7 +314,8 @@ func (e *tableEntry) sourceMode() SourceMode {
 	return SourceVIP
 }
 
-// sourcesWithPorts returns the distinct source addresses and ports of an entry's legs, as far as they are allocated from port ranges.
+// sourcesWithPorts returns the distinct source addresses and ports of an entry's legs, omitting those that were not allocated from port
+// ranges.
 func (e *tableEntry) sourcesWithPorts() (all []netip.AddrPort) {
 	for l := range e.Server {
 		source, _ := e.End[l].To.AddrPorts()
@@ -325,7 +326,7 @@ func (e *tableEntry) sourcesWithPorts() (all []netip.AddrPort) {
 	return slices.Compact(all)
 }
 
-// portsOf returns the ports of an entry's legs, as far as their port ranges exist.
+// portsOf returns the ports of an entry's legs, omitting those whose port range does not exist.
 func (table *portAllocator) portsOf(e *tableEntry) (all []sourcePort) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
@@ -337,7 +338,7 @@ func (table *portAllocator) portsOf(e *tableEntry) (all []sourcePort) {
 	return all
 }
 
-// addPortRangesOf makes the missing port ranges of a connection. Another gateway may use addresses that this one's pools lack.
+// addPortRangesOf creates the missing port ranges of a connection. Another gateway may use addresses that are not in this gateway's pools.
 func (table *portAllocator) addPortRangesOf(e *tableEntry) error {
 	var addresses []netip.Addr
 	for _, source := range e.sourcesWithPorts() {
@@ -374,7 +375,7 @@ func (table *portAllocator) claim(slot uint32, e *tableEntry) {
 	}
 }
 
-// free frees the ports of a connection that the daemon is about to close or to overwrite.
+// free releases the ports of a connection that the daemon is about to close or to overwrite.
 func (table *portAllocator) free(slot uint32, e *tableEntry) {
 	for _, p := range table.portsOf(e) {
 		if atomic.LoadUint32(p.owner()) == slot+1 {
@@ -400,7 +401,7 @@ func (table *portAllocator) avoidAfter(e *tableEntry) {
 	}
 }
 
-// refill enters the connections into new port ranges, in an upgrade that cannot reuse the former ones.
+// refill registers the connections in new port ranges, in an upgrade that cannot reuse the former ones.
 func (table *portAllocator) refill(entries *ebpf.Map) (err error) {
 	if table.entries, err = bpfmap.View[tableEntry](entries); err != nil {
 		return err

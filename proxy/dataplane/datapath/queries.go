@@ -34,8 +34,8 @@ func (r *ConnReader) Progress(id conn.ID) (conn.StreamState, bool) {
 	return streamState, true
 }
 
-// Find returns the connection in a slot. isLive is true if the connection is open, and first has the first sequence numbers
-// of its request and response streams. The slot may be out of range.
+// Find returns the connection in a slot. isLive is true if the connection is open, and first matches the first sequence numbers of its
+// request and response streams. The slot may be out of range.
 func (r *ConnReader) Find(slot uint32, first [2]uint32) (id conn.ID, serviceShard conn.ServiceShard, isLive bool) {
 	if int(slot) >= len(r.table.entries) {
 		return id, 0, false
@@ -112,7 +112,7 @@ func (r *ConnReader) IsSilent(client netip.AddrPort, server uint16) bool {
 	return r.table.silentDirect.has(workerConnKey{client, server})
 }
 
-// ServicesInUse returns the IDs of the services that have an established connection, also those of other gateways.
+// ServicesInUse returns the IDs of the services that have an established connection, including those of other gateways.
 func (r *ConnReader) ServicesInUse() map[uint16]bool {
 	used := map[uint16]bool{}
 	for slot := range r.table.bitmaps.establishedSlots().all() {

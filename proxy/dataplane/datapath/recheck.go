@@ -15,7 +15,7 @@ type RecheckQueue struct {
 	services *ServiceTable
 	vethPair *relay.VethPair
 
-	mu     sync.Mutex     // also held while their commands are sent
+	mu     sync.Mutex     // also held while commands are sent
 	cursor int            // number of slots passed since Open
 	until  map[uint16]int // by service: the cursor at the end of its round
 	end    int            // the highest of these
@@ -29,9 +29,8 @@ func (q *RecheckQueue) signal() {
 	}
 }
 
-// Recheck makes the data plane apply a changed policy to the open connections of a service. It rechecks busy connections
-// before it returns; Maintain rechecks idle connections soon afterwards. Any packet that arrives meanwhile is already handled
-// under the new policy.
+// Recheck makes the data plane apply a changed policy to the open connections of a service. It rechecks busy connections before it returns;
+// Maintain rechecks idle connections soon afterwards. Any packet that arrives in the meantime is already handled under the new policy.
 func (q *RecheckQueue) Recheck(service uint16) error {
 	if !q.services.Serves(service) {
 		return nil

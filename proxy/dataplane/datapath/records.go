@@ -12,8 +12,8 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// A record (package replica) carries integers of struct entry by name, so two builds need not have the same layout. The
-// reader skips fields that it lacks, and leaves 0 in those that the sender lacks. testdata/fields.txt lists the names.
+// A record (package replica) carries integers of struct entry by name, so two builds need not have the same layout. The reader skips fields
+// that it does not know and leaves 0 in those that the sender does not have. testdata/fields.txt lists the names.
 
 // replicatedFields lists the fields of struct entry that a standby needs to recover a connection: the addresses, and what
 // copy_replicated in record.h reads. The name of a struct or an array includes everything in it. See also externalNames.
@@ -54,7 +54,8 @@ type entryField struct {
 	isTime bool // it is sent as an age, because each host has its own clock
 }
 
-// flipTime turns a time into an age, or an age into a time. Other values stay. now is the time of the data plane's clock, in ms.
+// flipTime turns a time into an age, or an age into a time. Other values are returned unchanged. now is the time of the data plane's clock,
+// in ms.
 func (f *entryField) flipTime(value uint64, now int64) uint64 {
 	if f.isTime {
 		return uint64(now - int64(value))
@@ -110,7 +111,7 @@ func (c *recordCodec) encode(slot uint32, e *tableEntry, now int64) *replica.Rec
 	return &replica.Record{Slot: slot, Values: values}
 }
 
-// find returns the field with a name, or nil. It first tries the sender's index, because both gateways mostly run the same build.
+// find returns the named field, or nil. It first tries the sender's index, because both gateways usually run the same build.
 func (c *recordCodec) find(name string, index int) *entryField {
 	if index < len(c.fields) && c.fields[index].Name == name {
 		return &c.fields[index]
@@ -118,11 +119,11 @@ func (c *recordCodec) find(name string, index int) *entryField {
 	return c.byName[name]
 }
 
-// decode is the reverse of encode, for the records of a batch that a replica.Reader has returned. It calls visit with each
-// entry, which is valid until visit returns, and stops at the first error. Fields that the sender lacks are derived, or 0.
+// decode is the reverse of encode, for the records of a batch that a replica.Reader returned. It calls visit with each entry, which is
+// valid until visit returns, and stops at the first error. Fields that the sender does not have are derived, or 0.
 func (c *recordCodec) decode(batch *replica.Batch, now int64, visit func(slot uint32, e *tableEntry) error) error {
 	sent := batch.Layout.GetFields()
-	own := make([]*entryField, len(sent)) // nil if this build lacks the field
+	own := make([]*entryField, len(sent)) // nil if this build does not have the field
 	for i, f := range sent {
 		own[i] = c.find(f.Name, i)
 	}
@@ -146,7 +147,7 @@ func (c *recordCodec) decode(batch *replica.Batch, now int64, visit func(slot ui
 	return nil
 }
 
-// batchSize is the length in bytes from which a batch is sent.
+// batchSize is the length in bytes at which a batch is sent.
 const batchSize = 64 << 10
 
 // recordBatch is an encoded replica.Batch that is being filled.

@@ -28,7 +28,7 @@ func (e *tableEntry) hasRealClientHere() bool {
 	return e.HasTermination() && e.IsLive() && !e.isOrphan()
 }
 
-// record adds or removes a slot's caller, according to a record from another gateway.
+// record adds or removes a slot's real client, according to a record from another gateway.
 func (c *peerTerminatedClients) record(slot uint32, record *tableEntry, hasRealClient bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -39,7 +39,7 @@ func (c *peerTerminatedClients) record(slot uint32, record *tableEntry, hasRealC
 	}
 }
 
-// take removes and returns the real clients of a service shard, without duplicates. One caller can occupy a slot for each server.
+// take removes and returns the real clients of a service shard, without duplicates. One real client can occupy a slot for each server.
 func (c *peerTerminatedClients) take(serviceShard conn.ServiceShard) []conn.RawTuple {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// ConnTableSync sends the table's connections to other gateways, and writes theirs to the table. Its methods may be called
-// concurrently, except as Changes says.
+// ConnTableSync sends the table's connections to other gateways, and writes theirs to the table. Its methods may be called concurrently,
+// except as noted for Changes.
 type ConnTableSync struct {
 	table    *connTable
 	index    *connIndex
@@ -40,9 +40,9 @@ func (r *ConnTableSync) Changes(yield func(batch []byte) bool) {
 	b.flush(yield)
 }
 
-// Snapshot yields batches with all connections that this gateway serves. The receiver also closes, in its own table, any
-// connections of the same service shards that the snapshot lacks. A replication stream must begin with the first batch, which
-// describes the records' layout.
+// Snapshot yields batches with all connections that this gateway serves. The receiver also closes, in its own table, any connections of the
+// same service shards that are missing from the snapshot. A replication stream must begin with the first batch, which describes the
+// records' layout.
 func (r *ConnTableSync) Snapshot(yield func(batch []byte) bool) {
 	inventory := r.inventory()
 	var b recordBatch
@@ -98,7 +98,7 @@ func (r *ConnTableSync) addConnections(b *recordBatch, word int, set uint64) {
 			e.Termination = conn.TerminationClients // a successor needs the record to reset the leg; adoptFTP reverses this
 		}
 		if !e.isReplicated() {
-			e.Conn.SetPhase(conn.PhaseClosed) // the record only names the caller, and ends the slot's former connection
+			e.Conn.SetPhase(conn.PhaseClosed) // the record only names the real client and ends the slot's previous connection
 		}
 		if !e.Conn.IsDetached() {
 			e.Conn.Sent.End = 0 // the number would soon be outdated, so a successor asks the endpoints
@@ -131,8 +131,8 @@ func (r *ConnTableSync) addHeld(b *recordBatch, slot uint32, e *tableEntry) {
 // Version returns a hash of a connection's replicated state. Changes has either yielded that state already, or will yield it.
 func (r *ConnTableSync) Version(id conn.ID) uint32 { return r.table.entries[id.Slot].read().Replicated }
 
-// IsServed reports whether this gateway serves a connection. Like Version, it waits for the end of the data plane's current step,
-// so Changes will yield the state that an earlier event has shown.
+// IsServed reports whether this gateway serves a connection. Like Version, it waits for the end of the data plane's current step, so
+// Changes will yield the state that an earlier event reported.
 func (r *ConnTableSync) IsServed(id conn.ID) bool {
 	e := r.table.entries[id.Slot].read()
 	return e.Generation == id.Generation && r.table.serves(e.Part())

@@ -9,7 +9,9 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// outdatedShards lists the service shards that this gateway has taken over with records that may be outdated.
+// outdatedShards lists the service shards that this gateway took over with replicated records that may be out of date, for example because
+// it had lost contact with the active gateway. Such a record may claim that a connection's gate is closed although it has opened since, and
+// a failover would then mix two different responses. The records are therefore weakened, including those that arrive after the takeover.
 type outdatedShards struct {
 	globals *planeGlobals
 
@@ -17,7 +19,9 @@ type outdatedShards struct {
 	byServiceShard map[conn.ServiceShard]replica.TrustLevel
 }
 
-// weaken weakens a record of a distrusted service shard. The caller holds mu.
+// weaken removes the guarantees from a record if its service shard is listed: the record no longer claims that both servers sent the same
+// bytes. If the service has masks and the last verdicts may be missing, the alignment of the two streams is also marked as doubtful. The
+// caller holds mu.
 func (s *outdatedShards) weaken(e *tableEntry) {
 	if trust, isDistrusted := s.byServiceShard[e.Part()]; isDistrusted {
 		hasMasks := s.globals.Comparison[e.Service].HasMasks != 0
@@ -31,15 +35,19 @@ func (s *outdatedShards) end(serviceShard conn.ServiceShard) {
 	delete(s.byServiceShard, serviceShard)
 }
 
-// ShardRoles tells the data plane which service shards this gateway serves, and which service shards are moving to another gateway.
+// ShardRoles tells the data plane for which service shards this gateway is active, for which it is a standby, and which are being handed
+// over. A service shard is the unit that moves between gateways: the connections of one service in one shard.
 type ShardRoles struct {
 	table          *connTable
 	services       *ServiceTable
 	outdatedShards *outdatedShards
 }
 
-// SetStandby sets whether another gateway serves a service shard. The setting survives the daemon. If standby is
-// false, this gateway takes over the connections. So call it before the shard's address is added to this host.
+// SetStandby makes this gateway a standby for a service shard or, if standby is false, its active gateway. The setting survives a restart
+// of the daemon.
+//
+// Becoming active increments the takeover epoch, which makes the data plane recover each replicated connection at its next packet. Call
+// SetStandby before the shard's address is added to this host, so that the first packets find the gateway ready.
 func (r *ShardRoles) SetStandby(serviceShard conn.ServiceShard, standby bool) error {
 	if standby != r.table.serves(serviceShard) {
 		return nil
@@ -60,25 +68,27 @@ func (r *ShardRoles) SetStandby(serviceShard conn.ServiceShard, standby bool) er
 	return nil
 }
 
-// RecordOutage tells the data plane for how long clients may have waited for the takeover that follows (stall.h).
+// RecordOutage tells the data plane how long the service was without an active gateway before the upcoming takeover. The data plane uses
+// this only to measure how long clients stalled (stall.h).
 func (r *ShardRoles) RecordOutage(outage time.Duration) {
 	ms := outage.Milliseconds()
 	atomic.StoreInt64(&r.table.globals.OutageSince, planeClock()-ms)
 	atomic.StoreInt64(&r.table.globals.Outage, ms)
 }
 
-// Pause makes the data plane drop the packets of a service shard until a time, in nanoseconds of CLOCK_BOOTTIME. 0 ends a pause.
+// Pause makes the data plane drop a service shard's packets, so that its connections do not change while a handover copies them. until is
+// the deadline in nanoseconds of CLOCK_BOOTTIME (see BootTime); 0 ends the pause.
 func (r *ShardRoles) Pause(serviceShard conn.ServiceShard, until uint64) {
 	atomic.StoreUint64(&r.table.globals.Paused[serviceShard], until)
 }
 
-// IsPaused reports whether a service shard is paused now, see Pause.
+// IsPaused reports whether a service shard is currently paused; see Pause.
 func (r *ShardRoles) IsPaused(serviceShard conn.ServiceShard) bool {
 	return atomic.LoadUint64(&r.table.globals.Paused[serviceShard]) > BootTime()
 }
 
-// DeferClients makes the data plane drop the SYNs of a service shard with termination until a deadline, given as for Pause. New
-// clients then retransmit their SYNs, and reach the gateway that takes over.
+// DeferClients makes the data plane drop the SYNs for a terminated service until a deadline, given as for Pause. Terminated connections
+// cannot be handed over, so it is better for new clients to retransmit their SYNs and reach the gateway that takes over.
 func (r *ShardRoles) DeferClients(serviceShard conn.ServiceShard, until uint64) {
 	atomic.StoreUint64(&r.table.globals.Leaving[serviceShard], until)
 }

@@ -18,7 +18,7 @@ const (
 
 	// closingKeepAlive is the longest silence before the first keep-alive if mayHaveMissedFIN.
 	closingKeepAlive = 5 * time.Second
-	// orphanKeepAlive is the same for an orphan.
+	// orphanKeepAlive replaces closingKeepAlive for an orphan.
 	orphanKeepAlive = 500 * time.Millisecond
 	// crowdedKeepAlive is the longest silence of a client before keep-alives begin, while the table is crowded.
 	crowdedKeepAlive = 30 * time.Second
@@ -30,19 +30,19 @@ const (
 // idleLimits are a Service's KeepAlive and IdleTimeout. 0 disables each.
 type idleLimits struct{ keepAlive, timeout time.Duration }
 
-// defaultLimits apply to connections whose service was removed. The time is that of RFC 1122, 4.2.3.6.
+// defaultLimits apply to connections whose service was removed. The value comes from RFC 1122, 4.2.3.6.
 var defaultLimits = idleLimits{keepAlive: 2 * time.Hour}
 
-// commandSchedule has the next timed command of each established connection that this gateway serves. The index updates the schedule
-// whenever it reads an entry, so both have the same lock.
+// commandSchedule holds the next timed command of each established connection that this gateway serves. The index updates the schedule
+// whenever it reads an entry, so they share a lock.
 type commandSchedule struct {
 	table      *connTable
-	replicates bool // other gateways get the connections
+	replicates bool // connections are replicated to other gateways
 
 	mu       *sync.Mutex
 	timers   slotTimerHeap
 	limits   map[uint16]idleLimits // by service
-	sparedAt map[uint32]int64      // by slot: when the idle timeout has last spared a waiting client
+	sparedAt map[uint32]int64      // by slot: when the idle timeout last spared a waiting client
 	crowded  bool                  // few slots are free, so keep-alives begin early
 }
 
@@ -80,7 +80,7 @@ func (s *commandSchedule) recordCrowding(freePorts float64) {
 	}
 }
 
-// configuredLimits returns a service's own times.
+// configuredLimits returns the limits configured for a service.
 func (s *commandSchedule) configuredLimits(service uint16) idleLimits {
 	if limits, known := s.limits[service]; known {
 		return limits
@@ -88,7 +88,7 @@ func (s *commandSchedule) configuredLimits(service uint16) idleLimits {
 	return defaultLimits
 }
 
-// limitsOf returns the times that apply to a service's clients now.
+// limitsOf returns the limits that apply to a service's clients now.
 func (s *commandSchedule) limitsOf(service uint16) idleLimits {
 	limits := s.configuredLimits(service)
 	if s.crowded {
@@ -172,14 +172,15 @@ func (s *commandSchedule) idleCommand(slot uint32, e *tableEntry, now int64) del
 		withoutData = min(withoutData, conn.Elapsed(now, at))
 	}
 	if !s.table.isCurrent(e) {
-		// Only the gateway that has served the connection knows how long it has been idle.
+		// Only the gateway that served the connection knows how long it has been idle.
 		silent = 0
 		withoutData = 0
 	}
 	kind, wait := conn.CommandKeepAlive, limits.keepAlive-silent
 	switch {
 	case int(client.KeepAlives) == keepAlives/2 && e.mayHaveMissedFIN(limits.keepAlive):
-		// The series may have begun early. A client that is only away, like a suspended laptop, still gets the service's whole time.
+		// The series may have begun early. A client that is merely asleep, like a suspended laptop, still gets the service's full
+		// keep-alive time.
 	case client.KeepAlives > 0:
 		wait = min(limits.keepAlive/time.Duration(keepAlives), maxKeepAliveInterval) - silent
 	case e.mayHaveMissedFIN(closingKeepAlive):
@@ -192,9 +193,9 @@ func (s *commandSchedule) idleCommand(slot uint32, e *tableEntry, now int64) del
 	return delayedCommand{kind, wait}
 }
 
-// mayHaveMissedFIN reports whether a connection may have finished without this gateway's knowledge, because one FIN or both have
-// passed the former gateway just before its crash. The recovery's probes can then carry the last ACK. A later keep-alive, or the
-// client's reply to it, draws a RST. Without a known FIN, the doubt ends when the client is checked so long after the takeover.
+// mayHaveMissedFIN reports whether a connection may have finished without this gateway's knowledge, because one FIN or both went through
+// the previous gateway just before its crash. The recovery's probes can then carry the last ACK. A later keep-alive, or the client's reply
+// to it, triggers a RST. If no FIN was seen, the doubt ends once the client has been checked doubtLasts after the takeover.
 func (e *tableEntry) mayHaveMissedFIN(doubtLasts time.Duration) bool {
 	c := &e.Conn
 	heardFor := conn.Elapsed(c.Client.CheckedAt, c.OpenedAt)
@@ -208,8 +209,8 @@ func (s *commandSchedule) restartIdleTimeout(slot uint32) {
 	s.sparedAt[slot] = planeClock()
 }
 
-// expiredTimers removes the timers that are due, and returns their commands. The next refresh sets each slot's timer anew,
-// also if the data plane ignores the command.
+// expiredTimers removes the timers that are due, and returns their commands. The next refresh rearms each slot's timer, even if the data
+// plane ignores the command.
 func (s *commandSchedule) expiredTimers() (out []relay.Command) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -18,7 +18,7 @@ const (
 	holderSlotBits = int(planeConstantC_HOLDER_SLOT_BITS)
 )
 
-// serializeLockOwner is the word in a token that names the holder, see make_holder in order.h.
+// serializeLockOwner is the word in a token that names the holder; see make_holder in order.h.
 type serializeLockOwner uint64
 
 func grantedHolder(slot, requestEnd uint32) serializeLockOwner {
@@ -103,7 +103,7 @@ func (all *serializeQueues) serveQueue(service uint16, q *order.Queue, activity 
 // holder describes the connection that has a time slice.
 func (all *serializeQueues) holder(token *planeToken, current serializeLockOwner, activity activityFunc) order.TokenHolder {
 	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
-		return order.TokenHolder{} // a reload has switched serialize off, or has shrunk the table
+		return order.TokenHolder{} // a reload disabled serialize or shrank the table
 	}
 	e := &all.table.entries[current.slot()]
 	if !e.IsLive() {
@@ -113,7 +113,7 @@ func (all *serializeQueues) holder(token *planeToken, current serializeLockOwner
 		ID: conn.ID{Slot: current.slot(), Generation: e.Generation}, State: current.state(),
 		ActiveAt: time.Duration(atomic.LoadUint64(&token.ActiveAt)),
 	}
-	if e.Conn.Client.Closed == 0 { // no framer knows what a server does at a FIN
+	if e.Conn.Client.Closed == 0 { // no parser can predict what a server does at a FIN
 		holder.Activity = activity(holder.ID, current.requestEnd())
 	}
 	return holder
@@ -134,7 +134,7 @@ func (all *serializeQueues) grant(token *planeToken, current serializeLockOwner,
 	atomic.AddUint64(&token.Waits, 1)
 	atomic.AddUint64(&token.Waited, uint64(now-packets[0].Since))
 	for _, p := range packets {
-		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, TCPHeader: p.Header}) // like a lost packet
+		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, TCPHeader: p.Header}) // an error is equivalent to packet loss
 	}
 }
 

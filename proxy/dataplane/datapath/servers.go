@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// ServerTable has what the data plane knows about each server: its state, its legs, and the data that it has missed.
+// ServerTable gives access to the data plane's view of each server: its state, its legs, and the data that it has missed.
 type ServerTable struct {
 	table    *connTable
 	index    *connIndex
@@ -23,7 +23,7 @@ func (s *ServerTable) SetServer(id uint16, state conn.ServerState) error {
 	}
 	if s.table.serverState(id) == conn.ServerOut && state != conn.ServerOut {
 		if err := s.rechecks.send(len(s.table.entries), len(s.table.entries)); err != nil {
-			return fmt.Errorf("set server %d: drop its former legs: %w", id, err)
+			return fmt.Errorf("set server %d: drop its old legs: %w", id, err)
 		}
 		s.dropEnded(id)
 	}
@@ -31,11 +31,11 @@ func (s *ServerTable) SetServer(id uint16, state conn.ServerState) error {
 	return nil
 }
 
-// ServerState returns the state that SetServer has set, also in a former daemon.
+// ServerState returns the state last set by SetServer, possibly in a previous daemon.
 func (s *ServerTable) ServerState(id uint16) conn.ServerState { return s.table.serverState(id) }
 
-// Legs returns the number of a server's live or joining legs, which its MaxConn limits. Connections of other gateways
-// count after the next round of Maintain.
+// Legs returns the number of a server's live or joining legs, which its MaxConn limits. Connections of other gateways are included after
+// the next round of Maintain.
 func (s *ServerTable) Legs(server uint16) int { return s.table.legs(server) }
 
 // Doubt records that some servers may have restarted and lost their connections. Their legs are marked conn.Leg.IsSuspect until
@@ -66,9 +66,9 @@ func (s *ServerTable) doubtAllAfterAbsence() {
 	s.Doubt(all...)
 }
 
-// Missed returns the number of closed connections on which a stateful server has missed client data: the other server has
-// acknowledged the data, and this server has not. settling counts the connections that closed less than a second ago, for
-// which the outcome is still open. The data plane also counts while no daemon runs.
+// Missed returns the number of closed connections on which a stateful server has missed client data: the other server has acknowledged the
+// data, and this server has not. settling counts the connections that closed less than a second ago, for which the outcome is still open.
+// The data plane keeps counting while no daemon is running.
 func (s *ServerTable) Missed(server uint16) (missed, settling int) {
 	if server > maxServerID {
 		return 0, 0
@@ -97,8 +97,8 @@ func (s *ServerTable) ClearMissed(server uint16) {
 	atomic.StoreUint32(&s.table.globals.Missed[server], 0)
 }
 
-// dropEnded makes Missed ignore all closed connections of a server, also those that have not settled. The server
-// returns with a copy of the data, which contains what it has missed.
+// dropEnded makes Missed ignore all closed connections of a server, including those whose outcome is still open. The server returns with a
+// copy of the data, which contains what it missed.
 func (s *ServerTable) dropEnded(server uint16) {
 	s.eachEnded(server, func(slot uint32, ended *tableEntry, leg int, _ bool) {
 		s.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)

@@ -15,7 +15,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// The highest numbers of a service and of a server. The data plane has arrays for so many.
+// The highest numbers of a service and of a server. The data plane sizes its arrays accordingly.
 const (
 	maxID       = uint16(planeConstantC_SERVICES) - 1
 	maxServerID = uint16(planeConstantC_SERVERS) - 1
@@ -47,19 +47,19 @@ type Service struct {
 	Source       SourceMode
 	Servers      []Server        // at most MaxServers
 	Legs         int             // number of servers for each connection: 1 or 2
-	Balance      configs.Balance // the method in force
+	Balance      configs.Balance // the load-balancing method in effect
 	AllBackups   bool            // backup servers share the connections; otherwise the first one gets them
 	MSS          uint16          // largest MSS that fits the routes to all servers; 0: 1460
-	LagLimit     time.Duration   // a server that is behind the other one for longer is dropped
+	LagLimit     time.Duration   // a server that lags behind the other one for longer than this is dropped
 	KeepAlive    time.Duration   // silence of a client after which it gets keep-alives, or 0; legs are probed at least as often
-	IdleTimeout  time.Duration   // a connection without data for so long is reset; 0: never
+	IdleTimeout  time.Duration   // a connection that is idle for this long is reset; 0: never
 	IsHTTP       bool            // IdleTimeout spares a client that waits for a response
 	IsFTP        bool            // the worker's direct connections may go to data ports
 	ProxyHeader  int             // version of the PROXY header that the servers get; 0: none
 	Stateful     bool            // the servers keep the same data; the data plane drops their legs only in state ServerOut
 	Leased       bool            // the data plane answers clients only while it has a lease, see SetLease
 
-	MaxConn          int          // limit of established connections; further clients wait. 0: none
+	MaxConn          int          // maximum number of established connections; additional clients wait. 0: unlimited
 	MaxConnPerClient int          // the same for each client address
 	Queue            queue.Limits // for clients that wait at the service's or a server's MaxConn, while Events runs; zero: no queue
 	isExempt         bool         // no limit applies, because the legs to the re-encryptors count for these connections
@@ -69,7 +69,7 @@ type Service struct {
 	NeedsLoads bool             // count replicated connections at once, because a limit or the balancing depends on them
 
 	Termination conn.Termination
-	ParentID    uint16 // with TerminationDirect: ID of the service to which the callers connect
+	ParentID    uint16 // with TerminationDirect: ID of the service to which the real clients connect
 
 	HoldLimit      time.Duration // how long a response of a stateless service waits for the backup; 0: not at all
 	CopiesRequests bool          // EventHandler.OnCompare also gets the heads of the clients' requests
@@ -84,12 +84,12 @@ type Service struct {
 	Resumes        bool // with HasSession: responses are digested even with one leg, and taps omit HTTP bodies
 }
 
-// Server is a server of a service, with the route to it. One without an address gets no connections.
+// Server is a server of a service, with the route to it. A server without an address gets no connections.
 type Server struct {
 	catalog.Server
 	Interface int        // index of the interface that leads to the server
 	Source    netip.Addr // with SourceVIP: source address of packets to the server
-	// MoreSources are further source addresses of its legs, with SourceVIP; at most configs.MaxSourceAddresses.
+	// MoreSources are additional source addresses for its legs, with SourceVIP; at most configs.MaxSourceAddresses.
 	MoreSources []netip.Addr
 
 	behind netip.Addr // if Address is a re-encryptor: the address of the real server
@@ -110,7 +110,7 @@ func checkService(s *Service) error {
 			return fmt.Errorf("server %d: the number must be at most %d", x.ID, maxServerID)
 		}
 		if len(x.MoreSources) > configs.MaxSourceAddresses {
-			return fmt.Errorf("server %d: more than %d further source addresses", x.ID, configs.MaxSourceAddresses)
+			return fmt.Errorf("server %d: more than %d additional source addresses", x.ID, configs.MaxSourceAddresses)
 		}
 		if s.Source == SourceVIP && !x.Source.IsValid() {
 			return fmt.Errorf("server %d: no source address for %v", x.ID, x.Address)
@@ -160,7 +160,7 @@ func (s *Service) address() netip.AddrPort {
 	return netip.AddrPortFrom(s.Destinations[0], s.ports()[0].First)
 }
 
-// largestMSS returns the largest MSS of the service's connections. The gate cannot cut longer segments.
+// largestMSS returns the largest MSS of the service's connections. The gate cannot truncate longer segments.
 func (s *Service) largestMSS() uint16 {
 	if s.Legs == 2 {
 		return min(cmp.Or(s.MSS, defaultMSS), uint16(planeConstantC_CUT_MSS))
@@ -176,7 +176,7 @@ func (s *Service) serviceShards() (all []conn.ServiceShard) {
 	return all
 }
 
-// shardName returns the name of the service's shard with a number.
+// shardName returns the name of the service's shard with the given number.
 func (s *Service) shardName(number uint8) string {
 	if number == 0 {
 		return s.VirtualIP
@@ -184,7 +184,7 @@ func (s *Service) shardName(number uint8) string {
 	return s.Shards[number].Name
 }
 
-// addressOf returns the address and port by which other gateways know a part of the service.
+// addressOf returns the address and port by which other gateways know a service shard.
 func (s *Service) addressOf(serviceShard conn.ServiceShard) netip.AddrPort {
 	if serviceShard.Shard() == 0 {
 		return s.address()

@@ -25,18 +25,19 @@ INLINE bool is_acceptable_from_client(const struct conn *c, const struct segment
 	return is_ack(in) && ack_fits && seq_fits && completes_handshake;
 }
 
-/* strip_early_content leaves only a keep-alive of a segment that begins before the client's first byte. A server that lacks the PROXY
- * header would take such bytes for the header, and an urgent pointer would remove one of the header's bytes (P8). */
+/* strip_early_content reduces a segment that begins before the client's first byte to a keep-alive. A server that has not
+ * received the PROXY header would mistake such bytes for the header, and an urgent pointer would remove one of the header's bytes
+ * (P8). */
 INLINE void strip_early_content(const struct conn *c, struct segment *in)
 {
 	if (c->sent.ack == first_request(c) && seq_after(first_request(c), in->seq))
 		strip_content(in);
 }
 
-/* awaits_closed_primary reports whether the client's data must be withheld from leg l, the backup of a stateful service,
- * because the primary has closed and has not acknowledged the data. The primary will probably answer with a RST, and the
- * backup would then have executed a write that the primary has not. If the primary does accept the data, the backup gets the
- * client's retransmission. */
+/* awaits_closed_primary reports whether the client's data must be withheld from leg l, the backup of a stateful service, because
+ * the primary has closed and has not acknowledged the data. The primary will probably answer with a RST, and the backup would
+ * then have executed a write that the primary did not. If the primary does accept the data, the backup gets the client's
+ * retransmission. */
 INLINE bool awaits_closed_primary(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *primary = primary_leg(c);
@@ -56,9 +57,10 @@ INLINE bool gets_client_sacks(const struct conn *c, const struct step *s, __u32 
 	return !runs_free(c, l);
 }
 
-/* hides_gap reports whether leg l is a backup that must not learn of the client's gap yet. If the packet is only late, the primary
- * undoes its loss recovery by the client's echo or D-SACK. The backup gets neither, so it would stay slow, and set the pace at a
- * closed gate. But the backup learns at once of a gap that only the backup can fill. */
+/* hides_gap reports whether leg l is a backup that must not be told about the client's gap yet. If the packet was merely
+ * reordered, the primary undoes its loss recovery when it sees the client's timestamp echo or D-SACK. The backup sees neither, so
+ * it would stay slow and throttle the connection at a closed gate. A gap that only the backup can fill is reported to it
+ * immediately. */
 INLINE bool hides_gap(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool may_be_late = s->now - c->client.gap_at < REORDERING;
@@ -66,7 +68,7 @@ INLINE bool hides_gap(const struct conn *c, const struct step *s, __u32 l)
 	return may_be_late && is_proving(c) && is_twin(c, l) && seq_after(stream_at(c, l)->contiguous_end, c->client.acked);
 }
 
-/* needs_duplicate_ack reports whether leg l gets a duplicate ACK of the client. */
+/* needs_duplicate_ack reports whether leg l should receive the client's duplicate ACK. */
 INLINE bool needs_duplicate_ack(const struct conn *c, const struct step *s, __u32 l)
 {
 	return has_shrunk_window(c) ? leg_at(c, l)->is_probing : !hides_gap(c, s, l);
@@ -80,15 +82,16 @@ INLINE bool has_dsack(const struct segment *in)
 	return in->sacks && (seq_after(in->ack, in->sack[0]) || is_in_second);
 }
 
-/* answers_loss_probe reports whether a client that has no gap has got its last bytes twice. Both servers repeat these bytes if an
- * ACK is delayed, as at the start of a pause. Without the D-SACK, a server takes its probe for the repair of a loss, and slows down
- * (RFC 8985, 7.4.2). */
+/* answers_loss_probe reports whether a client that has no gap received its last bytes twice. Both servers repeat these bytes if
+ * an ACK is delayed, as at the start of a pause. Without the D-SACK, a server mistakes its probe for the repair of a loss and
+ * slows down (RFC 8985, 7.4.2). */
 INLINE bool answers_loss_probe(const struct segment *in) { return in->sacks == 1 && in->sack[1] == in->ack; }
 
-/* is_misleading_dsack reports whether the client's first SACK block is a D-SACK that leg l must not get. At a closed gate, the
- * client gets either server's segments, which are cut differently. So even a needed retransmission repeats some bytes. Linux would
- * detect losses later after each such D-SACK (RFC 8985, 6.2), and would count a delivered segment, so that BBR sends too fast.
- * Amid losses, only a full segment shows that a retransmission was needless, and only the primary's reach the client twice. */
+/* is_misleading_dsack reports whether the client's first SACK block is a D-SACK that must be hidden from leg l. At a closed gate
+ * the client receives segments from both servers, with different boundaries, so even a necessary retransmission repeats some
+ * bytes. After each such D-SACK, Linux would detect losses later (RFC 8985, 6.2) and count a segment as delivered, which makes
+ * BBR send too fast. During losses, only a full-sized duplicate proves that a retransmission was spurious, and only the primary's
+ * segments reach the client twice. */
 INLINE bool is_misleading_dsack(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool is_full_segment = s->in.sack[1] - s->in.sack[0] + MAX_OPTIONS >= client_mss_bound(c);
@@ -97,8 +100,8 @@ INLINE bool is_misleading_dsack(const struct conn *c, const struct step *s, __u3
 	return is_gate_closed(c, s) && has_dsack(&s->in) && !is_evidence;
 }
 
-/* forward_sack adds a SACK block of the client to the segment for leg l. A server does not retransmit SACKed bytes, so it gets
- * no block with bytes that the proof still needs from it. The client has such bytes after a takeover. */
+/* forward_sack adds one of the client's SACK blocks to the segment for leg l. A server does not retransmit SACKed bytes, so it
+ * gets no block with bytes that the proof still needs from it. The client has such bytes after a takeover. */
 FUNCTION forward_sack(const struct conn *c, struct step *s, __u32 l, __u32 left, __u32 right)
 {
 	GIVEN(c, s);
@@ -112,9 +115,10 @@ FUNCTION forward_sack(const struct conn *c, struct step *s, __u32 l, __u32 left,
 
 /* may_ignore_window reports whether leg l may ignore the open window in the step's bare ACK, and would then never send again.
  *
- * A server that is short of memory drops data and takes back its window, so the ACKs get lower sequence numbers than the dropped
+ * A server that is short of memory drops data and shrinks its window, so the ACKs get lower sequence numbers than the dropped
  * data had. Most versions of Linux take a window only from a segment with the highest number so far (SND.WL1), or from one that
- * acknowledges new data. Other versions reject the highest number (acceptable_seq). So the server needs an ACK with each number. */
+ * acknowledges new data. Other versions reject the highest number (acceptable_seq). The server therefore needs an ACK with each
+ * number. */
 INLINE bool may_ignore_window(const struct conn *c, struct step *s, __u32 l, __u32 seq)
 {
 	const struct leg *leg = leg_at(c, l);
@@ -123,8 +127,9 @@ INLINE bool may_ignore_window(const struct conn *c, struct step *s, __u32 l, __u
 	return is_lowered && leg->acked == leg->snd_nxt && out_to_leg(s, l)->window;
 }
 
-/* may_be_one_too_low reports whether a takeover may have taken a server's keep-alive for the reply to a probe. The leg's snd_nxt is
- * then one too low, and so is each acknowledgement. The server ignores the window in such an old ACK (RFC 9293, 3.10.7.4). */
+/* may_be_one_too_low reports whether a takeover may have mistaken a server's keep-alive for the reply to a probe. The leg's
+ * snd_nxt is then one too low, and so is each acknowledgement. The server ignores the window in such an old ACK (RFC 9293,
+ * 3.10.7.4). */
 INLINE bool may_be_one_too_low(const struct conn *c, const struct leg *leg)
 {
 	return was_just_taken_over(c) && c->client.acked == leg->snd_nxt + 1;
@@ -165,22 +170,23 @@ FUNCTION forward(struct conn *c, struct step *s, __u32 l)
 	return 0;
 }
 
-/* has_missed_join reports whether the client's segment shows that a takeover has used the record of a leg that a join had just
- * replaced. The server's numbers then lie at least JOIN_DISTANCE ahead of the client's, and the connection cannot continue. */
+/* has_missed_join reports whether the client's segment shows that a takeover used a stale record, describing a leg that a join
+ * had just replaced. The server's numbers then lie at least JOIN_DISTANCE ahead of the client's, and the connection cannot
+ * continue. */
 INLINE bool has_missed_join(const struct conn *c, const struct step *s)
 {
 	return is_client_seq_unknown(c) && s->policy.has_session && seq_after(c->sent.ack - JOIN_DISTANCE / 2, s->in.seq);
 }
 
-/* has_missed_failover reports whether the client's segment shows that a takeover has used the record from before a failover: the
- * client has bytes that the primary has not sent. Nobody has compared these bytes, so the primary must not continue them (P3).
- * snd_nxt is one too low if it stems from a keep-alive. */
+/* has_missed_failover reports whether the client's segment shows that a takeover used a record from before a failover: the client
+ * has bytes that the primary has not sent. These bytes were never compared, so the primary must not continue them (P3). snd_nxt
+ * is one too low if it came from a keep-alive. */
 INLINE bool has_missed_failover(const struct conn *c, const struct step *s)
 {
 	return may_lack_failover(c, s) && seq_after(s->in.ack, primary_leg(c)->snd_nxt + 1);
 }
 
-/* classify_window records what a wider window of the client means for the bytes that wait. It must run before record_client(). */
+/* classify_window records whether a client window update unblocks held bytes. It must run before record_client(). */
 FUNCTION classify_window(const struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -191,7 +197,7 @@ FUNCTION classify_window(const struct conn *c, struct step *s)
 	return 0;
 }
 
-/* client_segment handles a segment of the client that is neither a SYN nor a RST. */
+/* client_segment handles a client segment that is neither a SYN nor a RST. */
 FUNCTION client_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -225,7 +231,7 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	bool has_unseen_bytes = seq_after(in->ack, c->sent.end); /* the former gateway has delivered them */
 
 	if ((is_first || has_unseen_bytes) && is_tapped(c, s))
-		s->effects.tap.has_changed = 1; /* the daemon learns whether its checkpoint of the session is current */
+		s->effects.tap.has_changed = 1; /* lets the daemon check that its session checkpoint is current */
 	if (in->len && seq_after(end, c->client.snd_nxt))
 		record_turn(c, s);
 	classify_window(c, s);
@@ -244,7 +250,7 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	if (s->found.is_waiting && !seq_after(end, c->sent.ack) && is_outage(c, s))
 		s->found.reply = 1;
 	if (is_probe && has_answered_probe(primary_leg(c), s->now))
-		s->found.reply = 1; /* Linux answers only one probe in 500 ms, and the gateway's own probe has used that answer up */
+		s->found.reply = 1; /* Linux answers one probe per 500 ms, and the gateway's own probe took that answer */
 	return 0;
 }
 

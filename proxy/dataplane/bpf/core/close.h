@@ -6,7 +6,7 @@
 
 #include "progress.h"
 
-/* have_closed_alike reports whether both servers have sent a FIN at the same number. */
+/* have_closed_alike reports whether both servers have sent a FIN at the same sequence number. */
 INLINE bool have_closed_alike(const struct conn *c)
 {
 	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
@@ -25,7 +25,7 @@ INLINE bool has_sent_beyond(const struct conn *c, const struct step *s, const st
 	return is_live(leg) && seq_after(data_sent(leg), number + may_include_fin);
 }
 
-/* has_undelivered reports whether the primary has sent data that the client has not been sent. */
+/* has_undelivered reports whether the primary has sent data that has not been forwarded to the client. */
 INLINE bool has_undelivered(const struct conn *c) { return seq_after(primary_leg(c)->data_end, c->sent.end); }
 
 /* backup_goes_on reports whether the backup has sent data after the last byte of the primary. */
@@ -42,8 +42,8 @@ INLINE bool may_have_crashed(const struct conn *c, const struct step *s)
 	return has_difference(c) && s->policy.daemon_runs && !primary_leg(c)->close_confirmed;
 }
 
-/* is_proof_late reports whether CLOSE_DELAY has passed since the primary closed and since the comparison last advanced. For
- * that long, the FIN is withheld in the hope that the backup's longer response proves to be a valid continuation. */
+/* is_proof_late reports whether CLOSE_DELAY has passed since the primary closed and since the comparison last advanced. Until
+ * then, the FIN is withheld in the hope that the backup's longer response proves to be a valid continuation. */
 INLINE bool is_proof_late(const struct conn *c, const struct step *s)
 {
 	return s->now - max64(primary_leg(c)->closed_at, c->proof.progress_at) >= CLOSE_DELAY;
@@ -71,8 +71,8 @@ INLINE bool has_closed_as_announced(const struct conn *c, const struct step *s)
 }
 
 /* has_missed_idle_mark reports whether an HTTP connection seems to be between two requests, but the daemon may have crashed
- * before marking it idle (detach.h). Without the mark, the next daemon could not find a server for the next request. So the
- * server's FIN must reach the client before the client sends that request (H2). */
+ * before marking it idle (detach.h). Without the mark, the next daemon could not find a server for the next request. The server's
+ * FIN must therefore reach the client before the client sends that request (H2). */
 INLINE bool has_missed_idle_mark(const struct conn *c, const struct step *s)
 {
 	bool seems_idle = !c->client.unanswered && c->client.acked == c->taps.skip_to[RESPONSES];
@@ -95,11 +95,12 @@ INLINE bool withholds_end(const struct conn *c, const struct step *s)
 	return may_move(c, s) && is_in_use(c) && has_sole_leg(c) && !is_intended && !has_missed_idle_mark(c, s);
 }
 
-/* has_client_left reports whether the client has closed, or has not read for a while. A working server may then give up its response,
- * and two servers never do that at the same byte. */
+/* has_client_left reports whether the client has closed, or has not read for a while. A working server may then abort its
+ * response, and two servers never abort at the same byte. */
 INLINE bool has_client_left(const struct conn *c) { return c->client.closed || c->proof.was_paused; }
 
-/* drop_without_blame drops a leg that is not reported as lost. A tap makes the daemon look for a new backup instead. */
+/* drop_without_blame drops a leg without reporting a server failure. A tap event prompts the daemon to look for a new backup
+ * instead. */
 INLINE void drop_without_blame(struct conn *c, struct step *s, __u32 l)
 {
 	drop_leg(c, s, l, LEG_DROPPED);
@@ -116,7 +117,8 @@ INLINE void replace_short_primary(struct conn *c, struct step *s)
 		drop_without_blame(c, s, c->primary);
 }
 
-/* drop_short_backup drops a stateless backup that has ended a response early. That is no failure if the client may be the reason. */
+/* drop_short_backup drops a stateless backup that has ended a response early. This is not treated as a failure if the client may
+ * have caused it. */
 INLINE void drop_short_backup(struct conn *c, struct step *s)
 {
 	if (has_difference(c))
@@ -146,7 +148,8 @@ INLINE void settle_primary_close(struct conn *c, struct step *s)
 	 * make it look complete, so the client must get either the rest or a RST. */
 	bool seems_cut_off = seems_equal(c) && has_sent_beyond(c, s, backup, data_sent(primary) + SHORT_HEAD);
 
-	/* The client gets the primary's held bytes first: the backup's response may be a longer one, and not the rest of the same response. */
+	/* The client gets the primary's held bytes first: the backup's response may be a different, longer response rather than the
+	 * rest of the same response. */
 	bool backup_continues = is_protected(c) && !has_undelivered(c);
 
 	if (backup_has_more && (backup_continues || (seems_cut_off && is_proof_late(c, s)))) {
@@ -177,7 +180,7 @@ INLINE bool may_be_masked(const struct conn *c, const struct step *s)
 	return c->proof.state == PROOF_DISPUTED || (awaits_masks && !seems_cut_off);
 }
 
-/* has_last_words reports whether the only server has sent bytes that the gate has held, and that the daemon can still release. A
+/* has_last_words reports whether the only server has sent bytes that the gate held back and the daemon can still release. A
  * server that closes with unread input sends a RST right after its last response. On a direct connection the client would get
  * that response, so the RST waits. */
 INLINE bool has_last_words(const struct conn *c, const struct step *s)
@@ -187,8 +190,8 @@ INLINE bool has_last_words(const struct conn *c, const struct step *s)
 	return !has_two_legs(c) && can_be_released && has_undelivered(c);
 }
 
-/* is_fin_out_of_reach reports whether the FIN to the client waits for bytes that will never come: a former primary has set its number,
- * and the only remaining server has closed before that number. */
+/* is_fin_out_of_reach reports whether the FIN to the client waits for bytes that will never come: a former primary set its
+ * sequence number, and the only remaining server has closed before that number. */
 INLINE bool is_fin_out_of_reach(const struct conn *c)
 {
 	const struct leg *primary = primary_leg(c);
@@ -237,13 +240,13 @@ INLINE void settle_stateless_close(struct conn *c, struct step *s)
 /* why_closed returns the reason to report to the daemon for a stateful server's FIN or RST. */
 INLINE enum lost_reason why_closed(const struct leg *leg) { return has_reset(leg) ? LOST_RESET : LOST_ENDED; }
 
-/* closes_alone reports whether the primary has ended the connection earlier or more abruptly than the backup. */
+/* closes_alone reports whether the primary ended the connection earlier or more abruptly than the backup. */
 INLINE bool closes_alone(const struct leg *primary, const struct leg *backup)
 {
 	return is_live(backup) && (primary->close > backup->close || seq_after(backup->fin, primary->fin));
 }
 
-/* has_stopped_early reports whether leg l's server works, but has closed after fewer bytes than the other server has sent. */
+/* has_stopped_early reports whether leg l's server is healthy but closed after fewer bytes than the other server has sent. */
 INLINE bool has_stopped_early(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
@@ -251,8 +254,8 @@ INLINE bool has_stopped_early(const struct conn *c, const struct step *s, __u32 
 	return leg->close_confirmed && has_sent_beyond(c, s, other_leg(c, l), data_sent(leg));
 }
 
-/* awaits_backup_bytes reports whether a backup that has closed has sent bytes whose comparison is still to come. Its TCP must be
- * able to retransmit these bytes, and they must reach `digested_to`, at which the digests are compared. */
+/* awaits_backup_bytes reports whether a backup that has closed has sent bytes that have yet to be compared. Its TCP must be able
+ * to retransmit these bytes, and they must reach `digested_to`, at which the digests are compared. */
 INLINE bool awaits_backup_bytes(const struct conn *c)
 {
 	const struct leg *backup = backup_leg(c);
@@ -261,8 +264,8 @@ INLINE bool awaits_backup_bytes(const struct conn *c)
 	return !is_compared(c, backup) && !has_reset(backup) && reaches_stored_bytes;
 }
 
-/* seems_abandoned reports whether the client may be the reason why a stateful server has stopped early. Whether both servers have
- * executed the same requests is for the daemon to say, by COMMAND_ABANDONED or COMMAND_DIVERGED. */
+/* seems_abandoned reports whether the client may have caused a stateful server to stop early. The daemon decides whether both
+ * servers executed the same requests, and replies with COMMAND_ABANDONED or COMMAND_DIVERGED. */
 FUNCTION seems_abandoned(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -290,7 +293,7 @@ INLINE void apply_abandoned(struct conn *c, struct step *s)
 }
 
 /* settle_early_stop handles a stateful server that has stopped early. That counts as a different response, unless the client may
- * be the reason. */
+ * have caused it. */
 INLINE void settle_early_stop(struct conn *c, struct step *s)
 {
 	if (!seems_abandoned(c, s))
@@ -317,8 +320,8 @@ INLINE void settle_short_backup(struct conn *c, struct step *s)
 
 INLINE bool backup_lacks_data(const struct conn *c) { return has_two_legs(c) && has_bit(lacking_legs(c), !c->primary); }
 
-/* have_refused_alike reports whether both servers have given the same response and have closed, although they have received
- * different amounts. Servers that refuse a long input do that, because they never stop reading at the same byte. */
+/* have_refused_alike reports whether both servers sent the same response and closed after receiving different amounts of input.
+ * This happens when both reject an oversized request, because they never stop reading at the same byte. */
 INLINE bool have_refused_alike(const struct conn *c) { return have_closed_alike(c) && !has_gate_opened(c) && !gate_holds(c); }
 
 /* is_primary_late reports whether the primary may be giving the same last response as the backup, only later: it still has time to
@@ -332,18 +335,19 @@ INLINE bool is_primary_late(const struct conn *c, const struct step *s)
 	return backup_goes_on(c, s) ? !is_overdue(s, backup->data_at) : s->now - primary->data_at < ACK_TIMEOUT;
 }
 
-/* backup_blocks_client reports whether the client's data wait for the backup: it lacks bytes that the primary has (P1), or its window
- * is closed. */
+/* backup_blocks_client reports whether the client's data is waiting for the backup, which is missing bytes that the primary has
+ * (P1), or has closed its window. */
 INLINE bool backup_blocks_client(const struct conn *c)
 {
 	return backup_lacks_data(c) || (has_two_legs(c) && is_full(c, backup_leg(c)) && !c->client.closed);
 }
 
-/* settle_reset_backup handles a stateful backup that has reset the connection, and would block the client for ever. Either the backup or
- * the connection must go.
+/* settle_reset_backup handles a stateful backup that has reset the connection and would block the client forever. Either the
+ * backup or the connection must be dropped.
  *
- * The primary may be about to refuse the same input, and a stranger must not be able to make the backup stale. So the daemon first
- * checks the backup, which gives the primary a second to follow. Only if the primary goes on has the backup missed something. */
+ * The primary may be about to reject the same input, and an arbitrary client must not be able to make the backup stale. The
+ * daemon therefore checks the backup first, which gives the primary a second to follow suit. The backup has missed a write only
+ * if the primary continues. */
 INLINE void settle_reset_backup(struct conn *c, struct step *s)
 {
 	const struct leg *backup = backup_leg(c);
@@ -358,8 +362,8 @@ INLINE void settle_reset_backup(struct conn *c, struct step *s)
 		fail_leg(s, !c->primary, LOST_MISSED);
 }
 
-/* may_confirm_missing_data reports whether the client could take the primary's FIN for the confirmation of bytes that the backup
- * lacks. A FIN confirms nothing if the backup has sent one too, without these bytes. */
+/* may_confirm_missing_data reports whether the client could mistake the primary's FIN for a confirmation of bytes that the backup
+ * is missing. A FIN confirms nothing if the backup has sent one too, without these bytes. */
 INLINE bool may_confirm_missing_data(const struct conn *c) { return backup_lacks_data(c) && backup_leg(c)->close != CLOSE_FIN; }
 
 /* gate_holds_fin reports whether a stateful primary's FIN must wait for the backup. Closing can be a server's response to a
@@ -388,8 +392,8 @@ INLINE void settle_stateful_fin(struct conn *c, struct step *s)
 		s->found.disputed = 1; /* the daemon reports the difference until the gate opens */
 }
 
-/* settle_stateful_close decides whether the FIN or RST of the active server ends the client's connection. It does if
- * the other server has also closed without more data, or if the daemon has found that the active server works. */
+/* settle_stateful_close decides whether the FIN or RST of the active server ends the client's connection. It does if the other
+ * server has also closed without more data, or if the daemon has found that the active server is healthy. */
 INLINE void settle_stateful_close(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -435,7 +439,7 @@ INLINE bool is_finished(const struct conn *c)
 	return has_client_finished(c) && is_fin_last && !seq_after(c->client.fin, common_ack(c));
 }
 
-/* settle_finish is the stage that ends a connection in the regular way. */
+/* settle_finish is the stage that ends a connection after an orderly close. */
 INLINE void settle_finish(struct conn *c)
 {
 	if (is_conn_open(c) && is_finished(c))
@@ -445,7 +449,7 @@ INLINE void settle_finish(struct conn *c)
 /* ---- handlers ---- */
 
 /* record_fin records a server's FIN. If only one server of a stateless service has closed, or the responses have differed, it
- * asks the daemon to check the server's port, which tells a crash from an intended close. */
+ * asks the daemon to check the server's port, which distinguishes a crash from an intended close. */
 FUNCTION record_fin(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -477,8 +481,8 @@ INLINE bool is_server_reset(const struct leg *leg, const struct segment *in)
 }
 
 /* is_too_early_to_park reports whether a connection with one leg could move, but first needs the client's ACK, which ends the
- * handshake or the splice. The server's RST is then ignored, because the server will answer that ACK by another RST. If that ACK
- * is lost each time, a client that awaits a greeting waits until the gateway's first keep-alive. */
+ * handshake or the splice. The server's RST is then ignored, because the server will answer that ACK with another RST. If that
+ * ACK is lost each time, a client that awaits a greeting waits until the gateway's first keep-alive. */
 INLINE bool is_too_early_to_park(const struct conn *c, const struct step *s)
 {
 	bool awaits_client = lacks_syn_ack(c) || (is_splicing(c) && is_protected(c));
@@ -491,7 +495,7 @@ INLINE bool is_too_early_to_park(const struct conn *c, const struct step *s)
  * sends them in reply to late packets.
  *
  * If one server resets a connection while the other server hangs or is cut off, the client waits for the silent server, as on a
- * direct connection. The RST of a server that refuses the client's input looks like that of a crash, so the client does not get it. */
+ * direct connection. A RST that rejects the client's input is indistinguishable from a crash, so it is not forwarded. */
 FUNCTION server_reset(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -534,7 +538,7 @@ INLINE bool is_exact_reset(const struct conn *c, __u32 seq)
 	return a_server_expects_it || seq == c->sent.ack || seq == c->client.snd_nxt;
 }
 
-/* client_reset closes the connection and resets the servers, or answers a suspect RST by a challenge ACK (RFC 5961, 3.2). */
+/* client_reset closes the connection and resets the servers, or answers a suspect RST with a challenge ACK (RFC 5961, 3.2). */
 FUNCTION client_reset(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* A compare event is an event that gives the daemon the state of the comparison, and a copy of payload. proxy/streams/compare uses compare events to
- * apply masks, and to release bytes that the gate has held. */
+/* A compare event gives the daemon the state of the comparison and a copy of the payload. proxy/streams/compare uses compare
+ * events to apply masks and to release bytes that the gate held back. */
 #ifndef CORE_COMPARE_EVENT_H
 #define CORE_COMPARE_EVENT_H
 
@@ -13,7 +13,7 @@ struct compare_event {
 	__u32 shift[LEGS];
 	__u32 equal_to, digested_to;
 	__u32 delivered;                       /* end of the bytes that the data plane has sent to the client */
-	__u32 contiguous;                      /* it has sent all bytes before this number */
+	__u32 contiguous;                      /* every byte before this number has been sent */
 	__u32 releasable;                      /* the client may get the reference's bytes up to here */
 	__u32 first_response;                  /* see first_response() */
 	__u32 first_request;                   /* see first_request() */
@@ -31,7 +31,7 @@ struct compare_event {
 	__u8 awaits_confirmation; /* held bytes wait for COMMAND_CONFIRM */
 	__u8 confirm_seq;         /* see struct gate */
 	__u8 was_taken_over;
-	__u8 is_turn; /* the segment has new data of the client */
+	__u8 is_turn; /* the segment carries new client data */
 	__u8 joins;   /* changes with each new leg */
 	__u8 is_uncompared;
 	__u8 is_resumed;      /* the newest leg began within an exchange */
@@ -43,11 +43,11 @@ struct compare_event {
 	__u8 padding[5];
 };
 
-/* payload_end returns the number after the payload, including a rest that the gate has cut off and stored. */
+/* payload_end returns the number after the payload, including any remainder that the gate cut off and stored. */
 INLINE __u32 payload_end(const struct step *s) { return s->found.is_taken ? s->rx_plan.end : s->in.seq + s->in.len; }
 
-/* head_of returns the part of the payload to copy, if only the start of the message that begins at `first` is wanted. The rate
- * limit spares a stateful service's requests, because an unknown request can cost that service its backup. */
+/* head_of returns the part of the payload to copy, if only the start of the message that begins at `first` is wanted. Requests to
+ * a stateful service are exempt from the rate limit, because an unseen request can cause the backup to be dropped. */
 INLINE struct range head_of(const struct step *s, __u32 first)
 {
 	bool is_spared = s->policy.stateful && s->from == CLIENT;
@@ -56,9 +56,9 @@ INLINE struct range head_of(const struct step *s, __u32 first)
 	return range_of(seq, seq_after(first + head, seq) ? seq_min(payload_end(s), seq + head) : seq);
 }
 
-/* response_copy returns the part of a server's payload that is copied to the daemon. The store has a byte only until it is proven
- * or digested, and cannot tell where a segment has ended. So the daemon gets the start of each response, to find its end, and each
- * short or urgent segment. That is also where masked text usually is. */
+/* response_copy returns the part of a server's payload that is copied to the daemon. The store keeps a byte only until it is
+ * proven or digested, and does not record segment boundaries. The daemon therefore receives the start of each response, to find
+ * its end, and each short or urgent segment. That is also where masked text usually is. */
 INLINE struct range response_copy(const struct conn *c, const struct step *s)
 {
 	const struct segment *in = &s->in;
@@ -87,8 +87,8 @@ INLINE struct range context_copy(const struct conn *c, const struct step *s)
 	return range_of(is_proven && is_needed ? seq_max(match->from, match->to - MASK_CONTEXT) : match->to, match->to);
 }
 
-/* awaits_confirmation reports whether the client waits until the standby gateways have confirmed the record. While no byte is
- * held, the daemon need not ask them. */
+/* awaits_confirmation reports whether the client waits until the standby gateways have confirmed the record. The daemon does not
+ * need to ask them unless bytes are being held. */
 INLINE bool awaits_confirmation(const struct conn *c) { return is_unconfirmed(c) && (gate_holds(c) || is_splicing(c)); }
 
 /* needs_daemon reports whether the client waits for bytes that only the daemon can prove or return. */
@@ -101,8 +101,8 @@ INLINE bool needs_daemon(const struct conn *c, const struct step *s)
 	return is_splicing(c) ? !seems_equal(c) : needs_verdict(c);
 }
 
-/* report_comparison is the stage that decides whether the daemon gets a compare event of this step, and how urgently. If no daemon runs, the
- * view waits in the ring buffer for the next daemon. */
+/* report_comparison is the stage that decides whether the daemon receives a compare event for this step, and how urgently. If no
+ * daemon is running, the event waits in the ring buffer for the next daemon. */
 FUNCTION report_comparison(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -135,7 +135,8 @@ FUNCTION report_comparison(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* begins_exchange reports whether the client begins a request when it has all bytes of the primary, and room for more. */
+/* begins_exchange reports whether the client begins a request after receiving everything that the primary sent, with room for
+ * more. */
 INLINE bool begins_exchange(const struct conn *c, const struct step *s)
 {
 	bool is_first = s->found.is_turn && s->in.seq == c->client.request;

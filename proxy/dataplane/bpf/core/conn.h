@@ -10,7 +10,7 @@
 
 #include "seq.h"
 
-/* Who has caused a step: a server or the client by a packet, or the daemon by a command. */
+/* What triggered a step: a packet from a server or the client, or a command from the daemon. */
 enum sender { LEG0, LEG1, CLIENT, DAEMON };
 #define LEGS 2
 #define ENDS 3
@@ -25,9 +25,9 @@ enum option { OPT_TS = 1, OPT_SACK_OK = 2, OPT_WSCALE = 4, OPT_MSS = 8 };
 /*   NONE -> SYN_SENT -> ESTABLISHED -> DROPPED or EVICTED
  *           RECOVERING ->                                     */
 enum leg_state {
-	LEG_NONE,        /* the connection never had this leg, or the server has refused it */
-	LEG_DROPPED,     /* the data plane has given the leg up */
-	LEG_EVICTED,     /* the daemon has taken the server out: it is stale or in maintenance */
+	LEG_NONE,        /* the leg never existed, or the server refused it */
+	LEG_DROPPED,     /* the data plane gave up on the leg */
+	LEG_EVICTED,     /* the daemon removed the server: it is stale or in maintenance */
 	LEG_SYN_SENT,    /* this state and the following ones are live: the server gets packets */
 	LEG_RECOVERING,  /* after a takeover: snd_nxt and rcv_nxt are only lower bounds */
 	LEG_ESTABLISHED, /* the server has answered, and its numbers are known */
@@ -39,7 +39,7 @@ enum leg_close { CLOSE_NONE, CLOSE_FIN, CLOSE_RESET };
 enum leg_lag {
 	LAG_NONE,
 	LAG_BEHIND,   /* the other server has acknowledged or answered more */
-	LAG_REPEATED, /* since then, the client has retransmitted data that this server lacks */
+	LAG_REPEATED, /* the client has also retransmitted data that this server is missing */
 };
 
 /* One server's side of a connection.
@@ -50,8 +50,8 @@ enum leg_lag {
  *   rcv_nxt <= client.snd_nxt  An ACK of bytes that the client has not sent is forged, and would make the client discard data.
  *   rcv_nxt <= rcv_edge        Otherwise the window would seem to be almost 4 GiB.
  *
- * `acked` never passes what the server has sent (P2), because the server would ignore such a segment with its data. But `acked`
- * may pass client.acked: see runs_free().
+ * `acked` never passes what the server has sent (P2), because the server would ignore such a segment, including its data. But
+ * `acked` may pass client.acked: see runs_free().
  *
  * While the leg recovers, snd_nxt and rcv_nxt are lower bounds from the record. They become exact when the server has
  * answered a probe. */
@@ -78,9 +78,9 @@ struct leg {
 	__u8 close_confirmed;        /* the daemon has found that the server works, so it has closed on purpose */
 	__u8 answers_fin;            /* the server has sent its FIN after it had received the client's FIN */
 	__u8 lag;                    /* enum leg_lag */
-	__u8 awaited;                /* the data plane expects a packet of this server */
+	__u8 awaited;                /* a packet from this server is expected */
 	__u8 probes;                 /* number of unanswered probes, sent a second apart */
-	__u8 idle_probes;            /* number of unanswered probes for which nobody waits (ask_leg) */
+	__u8 idle_probes;            /* number of unanswered background probes (ask_leg) */
 	__u8 syn_acks;               /* number of SYN-ACKs, a second apart, at most 3 */
 	__u8 wscale;                 /* window scale of the server's segments */
 	__u8 options;                /* TCP options in the server's SYN-ACK (bits OPT_*) */
@@ -98,7 +98,7 @@ struct leg {
  *
  * While `takeover` is TAKEOVER_ESTIMATED, the sequence numbers other than `iss` are estimates. See is_client_seq_unknown(). */
 struct client {
-	__s64 request_at;    /* time of its last new data; but see await_leg() and record_reopening() */
+	__s64 request_at;    /* time of the last new data; but see await_leg() and record_reopening() */
 	__s64 checked_at;    /* time of its last segment, or of the last keep-alive to it */
 	__s64 gap_at;        /* time at which it first reported `gap` */
 	__s64 base;          /* offset of first_request() in its stream */
@@ -112,13 +112,13 @@ struct client {
 	__u32 tsval;         /* highest timestamp (TSval) */
 	__u32 request;       /* start of the current request: its first byte since it last received data */
 	__u32 turn;          /* its acknowledgement number when it last sent new data: a response may begin here */
-	__u32 gap;           /* the last acknowledgement number with which it has reported a gap */
+	__u32 gap;           /* the last acknowledgement number that reported a gap */
 	__u16 mss;           /* from its SYN */
 	__u8 wscale;         /* window scale of its segments */
 	__u8 closed;         /* it has sent a FIN */
-	__u8 unanswered;     /* its latest data have not been answered yet */
+	__u8 unanswered;     /* the latest request has not been answered yet */
 	__u8 keep_alives;    /* number of keep-alives that were due since its last segment */
-	__u8 is_idle;        /* HTTP: the daemon has marked it as between two requests; new data clear this (detach.h) */
+	__u8 is_idle;        /* HTTP: the daemon has marked it as between two requests; new data clears this (detach.h) */
 	__u8 awaits_leg;     /* it has sent a request while the connection has no leg */
 	__u8 lacks_syn_ack;  /* it has been sent the SYN-ACK, and has not acknowledged it */
 	__u8 is_ambiguous;   /* it has sent a segment that two servers may treat differently; see record_ambiguity() */
@@ -152,7 +152,7 @@ struct sent {
 	__u8 is_killed;   /* a stateful connection was killed in its recovery, and only waits for the servers' numbers */
 };
 
-/* The sequence numbers from `from` up to, but without, `to`. */
+/* The half-open range of sequence numbers [from, to). */
 struct range {
 	__u32 from, to;
 };
@@ -164,17 +164,17 @@ struct stream {
 	__u32 contiguous_end;           /* the first gap, or the end of the data */
 };
 
-/* The bytes that have passed to the client.
+/* The bytes that were forwarded to the client.
  *
  * `sum` covers the stream up to digest_end(), which only advances at a moment without gaps. A resume compares another server's
  * bytes with `sum`, so a byte that is missing or counted twice must set is_void, or a different response could seem equal. */
 struct delivered {
 	struct stream stream;
-	__u32 unsummed;  /* by how many bytes stream.contiguous_end has advanced since the stream last had no gap */
+	__u32 unsummed;  /* bytes by which stream.contiguous_end has advanced since the stream was last gap-free */
 	__u64 sum;       /* the running digest at that time, see digest_end() */
 	__u64 ahead_sum; /* the digest of the bytes that have passed since */
-	__u32 surplus;   /* number of bytes that are digested, less those that the stream has */
-	__u8 is_void;    /* the digest has missed a byte of the open responses, or has a byte twice */
+	__u32 surplus;   /* bytes digested minus bytes recorded in `stream` */
+	__u8 is_void;    /* the digest missed a byte of the open responses, or counted one twice */
 	__u8 padding[3];
 };
 
@@ -195,8 +195,8 @@ enum proof_state {
  *   equal_to <= contiguous_end of both streams  A byte is proven only when both servers have sent it, and all bytes before it.
  *   balance == 0 if equal_to == digested_to     If both streams reach digested_to with another balance, they differ.
  *
- * A verdict of the daemon counts only if it names the current `epoch`. The streams may have been renumbered while the daemon was
- * examining them, and an older verdict would then declare the wrong bytes equal.
+ * The daemon's verdict is accepted only if it carries the current `epoch`. The streams may have been renumbered while the daemon
+ * was examining them, and an older verdict would then declare the wrong bytes equal.
  *
  * `floor` exists because masked text differs between the servers. Until the client has acknowledged such text, only the server
  * that has sent it can retransmit it. The other server's copy could complete a segment that the client has in part. */
@@ -233,8 +233,8 @@ struct proof {
  *    |  v
  *    OPEN
  *
- * A change of the primary also leads from both open states to UNCONFIRMED_FLOOR; see hold_for_standbys().
- * GATE_OPEN must be 0, so that a record or a table without this field proves nothing. */
+ * A change of the primary also leads from both open states to UNCONFIRMED_FLOOR; see hold_for_standbys(). GATE_OPEN must be 0, so
+ * that a record or table without this field is read as unproven. */
 enum gate_status {
 	GATE_OPEN,              /* the primary's bytes pass at once, so the client may have bytes that are not proven */
 	GATE_UNCONFIRMED_OPEN,  /* nothing new passes until the standby gateways know that the gate opens */
@@ -251,7 +251,7 @@ struct gate {
 	__s64 since; /* if holds: time since which the bytes before `end` are held */
 	__u32 end;
 	__u8 status;      /* enum gate_status */
-	__u8 confirm_seq; /* counts the requests for a confirmation, so that a late COMMAND_CONFIRM does not answer a newer request */
+	__u8 confirm_seq; /* numbers the confirmation requests, so that a late COMMAND_CONFIRM is ignored */
 	__u8 holds;       /* the primary has sent bytes that may not pass yet */
 	__u8 is_open_elsewhere; /* another gateway has handed the connection over with an open gate, and may still pass packets */
 };
@@ -260,11 +260,11 @@ struct gate {
 enum phase {
 	PHASE_NEW,        /* the entry has no connection yet */
 	PHASE_OPENING,    /* the client waits until the servers have answered its SYN */
-	PHASE_SERVING,    /* data pass in both directions */
+	PHASE_SERVING,    /* data flows in both directions */
 	PHASE_FINISHED,   /* both directions have ended with a FIN, but late packets are still handled */
 	PHASE_CLOSED,     /* the connection was reset or refused */
-	PHASE_HOLDING,    /* the client's new data go to the daemon instead of the only server */
-	PHASE_PARKED,     /* no new data pass in either direction, because the only server may be replaced */
+	PHASE_HOLDING,    /* the client's new data goes to the daemon instead of the only server */
+	PHASE_PARKED,     /* no new data passes in either direction, because the only server may be replaced */
 	PHASE_DETACHED,   /* an idle HTTP connection has no leg until its next request */
 	PHASE_SPLICING,   /* the backup has become the primary, but has yet to match what the client has */
 	PHASE_RECOVERING, /* the connection was taken over, and only its record is known */
@@ -284,12 +284,12 @@ enum join_state {
 	JOIN_REPLAYING,
 	JOIN_SWITCHED_ON,
 	JOIN_REFUSED,    /* the server has refused the connection */
-	JOIN_UNSUITABLE, /* it lacks a TCP option that is in use, or has a smaller MSS */
+	JOIN_UNSUITABLE, /* the server does not support a TCP option in use, or has a smaller MSS */
 	JOIN_ENDED,      /* it has closed or reset the connection */
 	JOIN_CANCELLED,
 };
 
-/* The connection to a joining server, with the numbers that this server sees. */
+/* The connection to a joining server, in that server's own sequence numbers. */
 struct join {
 	__u32 iss, snd_nxt; /* of the data plane */
 	__u32 acked, edge;  /* the server's acknowledgement, and the right edge of its window */
@@ -309,7 +309,7 @@ struct join {
 enum direction { REQUESTS, RESPONSES };
 #define DIRECTIONS 2
 
-/* What the head of a response announces about the server's FIN. */
+/* What a response's headers announce about the server's FIN. */
 enum announced_end {
 	ENDS_UNANNOUNCED,
 	ENDS_AFTER_BODY, /* the FIN follows a body of a known length */
@@ -380,9 +380,9 @@ INLINE bool lacks_syn_ack(const struct conn *c) { return c->client.lacks_syn_ack
 
 /* first_request returns the number of the client's first byte, and first_response that of the servers' first byte.
  *
- * After 2 GiB such a number would seem to lie ahead, and after 4 GiB the stream would seem to be at its beginning again. So in a
- * long stream these functions return a later number, the base, which stays between one and two BASE_STEPs behind (keep_bases_near).
- * Only `iss` itself identifies a connection. */
+ * After 2 GiB such a number would seem to lie ahead, and after 4 GiB the stream would seem to be at its beginning again. In a
+ * long stream these functions therefore return a later number, the base, which stays between one and two BASE_STEPs behind
+ * (keep_bases_near). Only `iss` itself identifies a connection. */
 INLINE __u32 first_request(const struct conn *c) { return c->client.iss + 1 + c->client.base; }
 INLINE __u32 first_response(const struct conn *c) { return c->sent.iss + 1 + c->sent.base; }
 
@@ -422,7 +422,7 @@ INLINE bool is_download(const struct conn *c) { return seq_after(c->sent.end, c-
 
 INLINE bool gate_holds(const struct conn *c) { return c->gate.holds; }
 
-/* has_gate_opened reports whether a gateway may give the client, or may have given it, bytes that are not proven. */
+/* has_gate_opened reports whether a gateway may send, or may have sent, unproven bytes to the client. */
 INLINE bool has_gate_opened(const struct conn *c) { return c->gate.status <= GATE_UNCONFIRMED_OPEN; }
 
 /* leading_leg returns the backup if it has sent more than the primary at a closed gate, and otherwise the primary. */
@@ -438,8 +438,8 @@ INLINE bool is_unconfirmed(const struct conn *c)
 	return c->gate.status == GATE_UNCONFIRMED_OPEN || c->gate.status == GATE_UNCONFIRMED_FLOOR;
 }
 
-/* common_ack returns the number up to which every live leg has acknowledged the client's data (P1). A detached connection has
- * forwarded no data that are unacknowledged. */
+/* common_ack returns the number up to which every live leg has acknowledged the client's data (P1). A detached connection has no
+ * unacknowledged data. */
 INLINE __u32 common_ack(const struct conn *c)
 {
 	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
@@ -474,12 +474,12 @@ INLINE bool is_full(const struct conn *c, const struct leg *leg)
 /* is_window_closed reports whether a server that has sent its bytes up to a number sees a window of 0 from the client. */
 INLINE bool is_window_closed(const struct conn *c, __u32 from) { return !window_field(from, c->client.edge, c->client.wscale); }
 
-/* has_shrunk_window reports whether the client has closed its window before bytes that it was sent, as Linux does when it is out
- * of memory. A server must then get no needless duplicate ACKs. They would start a fast retransmit that the window forbids, after
- * which lwIP 2.1 never sends the missing segment again (tcp_rexmit_rto_prepare). */
+/* has_shrunk_window reports whether the client shrank its window to zero with data still in flight, as Linux does when it is out
+ * of memory. A server must then not receive unnecessary duplicate ACKs. They would start a fast retransmit that the window
+ * forbids, after which lwIP 2.1 never sends the missing segment again (tcp_rexmit_rto_prepare). */
 INLINE bool has_shrunk_window(const struct conn *c) { return is_window_closed(c, c->client.acked) && lacks_delivered(c); }
 
-/* lacks_room reports whether a window of the client is too small for a segment of a size. A server then sends only when its
+/* lacks_room reports whether the client's window is too small for a segment of mss bytes. A server then sends only when its
  * persist timer expires (RFC 9293, 3.8.6.2.1). */
 INLINE bool lacks_room(const struct conn *c, __u32 from, __u32 edge, __u32 mss)
 {
@@ -488,7 +488,7 @@ INLINE bool lacks_room(const struct conn *c, __u32 from, __u32 edge, __u32 mss)
 	return (__u32)window_field(from, edge, c->client.wscale) << (c->client.wscale & 15) < useful;
 }
 
-/* window_bound returns a generous bound of the client's window, for checking the numbers of segments. */
+/* window_bound returns a generous upper bound on the client's window, for checking sequence numbers. */
 INLINE __u32 window_bound(const struct conn *c)
 {
 	return is_client_seq_unknown(c) ? 65535u << (c->client.wscale & 15) : max64(c->client.max_window, 65535);
@@ -497,7 +497,7 @@ INLINE __u32 window_bound(const struct conn *c)
 /* is_window_small reports whether the client's window after a number has no room for a full segment. */
 INLINE bool is_window_small(const struct conn *c, __u32 from) { return lacks_room(c, from, c->client.edge, c->client.mss); }
 
-/* was_in_sync reports whether a leg's server was meant to get all data of the connection. */
+/* was_in_sync reports whether a leg's server was meant to receive all of the connection's data. */
 INLINE bool was_in_sync(const struct leg *leg) { return leg->state != LEG_NONE && leg->state != LEG_EVICTED; }
 
 /* lacking_legs returns a bit mask of the legs that have received less of the client's data than the other leg. */
@@ -511,8 +511,9 @@ INLINE __u32 lacking_legs(const struct conn *c)
 	return seq_after(a_has, b_has) ? 1 << LEG1 : 1 << LEG0;
 }
 
-/* may_have_discarded reports whether a server has ended with a RST and no FIN, while the other server's FIN has been the only response
- * to the client's last bytes. A program that closes sends a RST if it has left bytes unread, which its kernel may have acknowledged. */
+/* may_have_discarded reports whether a server ended with a RST and no FIN, while the other server's FIN was the only response to
+ * the client's last bytes. A program that closes with unread input sends a RST, even though its kernel may have acknowledged that
+ * input. */
 INLINE bool may_have_discarded(const struct conn *c, const struct leg *leg)
 {
 	bool lacks_fin = leg->fin != leg->snd_nxt; /* see record_reset() */

@@ -3,10 +3,10 @@
  * returns the segments to send. It reads no clock, map or packet memory, so the same source code runs in the kernel (../tc)
  * and in the simulation (e2e/model). Handling one packet or command is a step, which has these parts:
  *
- *   1. begin_step() translates a server's sequence numbers, and names the bytes to compare or to digest (step.rx_plan).
+ *   1. begin_step() translates a server's sequence numbers and selects the bytes to compare or to digest (step.rx_plan).
  *   2. The caller does that, and may read the lengths of an HTTP message (step.http_lengths).
- *   3. decide() calls the handler of the connection's phase, which records what has happened (handlers.h). Then a fixed series of
- *      functions, the stages, act on that. A join runs beside the phases, and its steps go to handle_join() instead.
+ *   3. decide() calls the handler of the connection's phase, which records what happened (handlers.h). Then a fixed series of
+ *      functions, the stages, act on that. A join is independent of the phases, and its steps go to handle_join() instead.
  *   4. The caller updates the store, and digests the bytes that pass (step.digest). end_step() records that digest.
  *
  * The core's terms, each with the file that explains it:
@@ -16,25 +16,25 @@
  *   reference, twin  the leg whose bytes the client has, normally the primary; and the other leg (proof.h)
  *   gate             holds a response until both servers have sent it (gate.h)
  *   store            keeps the bytes that only one server has sent (store.h)
- *   takeover         this gateway continues a connection that another gateway has served (takeover.h)
+ *   takeover         this gateway continues a connection that another gateway was serving (takeover.h)
  *   join             adds a server to an open connection (join.h)
- *   compare_event, tap        events with payload for the daemon, to compare responses (compare_event.h) and to follow a session (tap.h)
+ *   compare event, tap  events with payload for the daemon, to compare responses (compare_event.h) and to follow a session (tap.h)
  *
  * These rules always hold; e2e/model checks them after each step:
  *   P1  The data plane acknowledges a client's byte, by ACK or SACK, only when every live leg has it.
- *   P2  No server gets an acknowledgement of data that it has not sent, or data that the client has not sent.
+ *   P2  No server receives an ACK for data that it has not sent, nor any data that the client has not sent.
  *   P3  After a change of the primary, the client gets the new primary's bytes only if both servers' bytes are proven
  *       equal from the last boundary to the point of the change. Unknown counts as different.
- *   P4  A FIN or RST of one server does not end the connection while the other server can go on.
+ *   P4  A FIN or RST from one server does not end the connection while the other server can go on.
  *   P5  The data plane accepts only packets whose numbers the endpoints would accept.
  *   P6  No endpoint measures a round trip that is shorter than the path between client and server. A server that lags is the
  *       exception: the data plane acknowledges its bytes so that it can catch up.
  *   P7  The client gets no bytes beyond its window, unless its server would send them on a direct connection too.
  *   P8  Each server's stream begins with the gateway's own PROXY header, if the service has one.
  *   P9  When the gateway stops counting a connection, its servers have ended that connection too, if a RST can reach them.
- *   P10 A client harms no other client of a stateless service. For the core, that means that no working server counts as hung.
+ *   P10 A client cannot harm other clients of a stateless service. In the core, this means that a healthy server is never taken for hung.
  *
- * Each file includes the one before it, and calls only earlier ones:
+ * Each file includes the one before it and calls only into earlier files:
  *   limits seq conn phase step leg frontend stream delivered proof gate store emit failover progress close handshake hold client
  *   server record takeover park detach join compare_event tap handlers decide */
 #ifndef CORE_DECIDE_H
@@ -42,8 +42,8 @@
 
 #include "handlers.h"
 
-/* begin_step clears the step's output, translates a server's numbers, and plans what the caller must compare. The
- * caller has set the step's input. */
+/* begin_step clears the step's output, translates a server's numbers, and plans what the caller must compare. The caller must
+ * have set the step's input. */
 FUNCTION begin_step(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -76,7 +76,7 @@ FUNCTION begin_step(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* settle_legs runs the stages that decide which legs go on. The second settle_close() sees the new primary. */
+/* settle_legs runs the stages that decide which legs survive. The second settle_close() sees the new primary. */
 FUNCTION settle_legs(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -99,8 +99,8 @@ FUNCTION settle_legs(struct conn *c, struct step *s)
 	return has_no_leg(c) && c->phase != PHASE_CLOSED ? abort_all(c, s) : 0;
 }
 
-/* keep_bases_near is the stage that keeps each number at which something has begun from falling so far behind that it would wrap
- * around: see first_request(). */
+/* keep_bases_near is the stage that advances the stored start positions (of the streams, the current request and so on), so that
+ * they never fall far enough behind to wrap around. See first_request(). */
 FUNCTION keep_bases_near(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -135,7 +135,7 @@ FUNCTION send_results(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* run_stages acts on what the handler has found. */
+/* run_stages acts on what the handler found. */
 INLINE void run_stages(struct conn *c, struct step *s)
 {
 	if (s->found.accepted || s->found.failed) {
@@ -150,7 +150,7 @@ INLINE void run_stages(struct conn *c, struct step *s)
 			add_header(c, s, l);
 }
 
-/* decide handles the packet or command of a step that begin_step() has begun. */
+/* decide handles the packet or command of a step. begin_step() must have run first. */
 FUNCTION decide(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -180,7 +180,7 @@ FUNCTION decide(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* end_step completes a step that has named bytes to digest, after the caller has set digest.sum. */
+/* end_step completes a step that selected bytes to digest, after the caller has set digest.sum. */
 FUNCTION end_step(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);

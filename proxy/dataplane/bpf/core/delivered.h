@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Tracks which bytes have passed to the client. The gate needs that to fill the gaps that it has left.
+/* Tracks which bytes have been forwarded to the client. The gate needs this to fill any gaps that it left.
  *
  * If another server may resume a response, these bytes are also digested. The digest shows whether that server repeats the same
- * bytes (docs/design/resume.md). It is a keyed sum (tc/digest.h), so it does not depend on how the stream is cut into segments, and
- * the difference of two values is the digest of the bytes between them. */
+ * bytes (docs/design/resume.md). It is a keyed sum (tc/digest.h), so it does not depend on how the stream is segmented, and the
+ * difference of two values is the digest of the bytes between them. */
 #ifndef CORE_DELIVERED_H
 #define CORE_DELIVERED_H
 
@@ -15,8 +15,8 @@ INLINE bool keeps_digest(const struct conn *c, const struct step *s)
 	return s->policy.resumes && is_tapped(c, s) && knows_numbers(c);
 }
 
-/* can_fill_hole reports whether the store has bytes of the primary that later bytes have overtaken. A gate leaves such a hole if
- * it opens while a segment of the backup is missing. The primary would fill the hole only after its timeout has backed off. */
+/* can_fill_hole reports whether the store has bytes of the primary that were overtaken by later bytes. A gate leaves such a hole
+ * if it opens while a segment of the backup is missing. The primary would fill the hole only after its timeout has backed off. */
 INLINE bool can_fill_hole(const struct conn *c)
 {
 	const struct stream *delivered = &c->delivered.stream;
@@ -25,7 +25,7 @@ INLINE bool can_fill_hole(const struct conn *c)
 	                                        stream_at(c, c->primary)->contiguous_end);
 }
 
-/* is_gate_done reports whether the gate is open, and has left no hole to fill. */
+/* is_gate_done reports whether the gate is open and has left no hole to fill. */
 INLINE bool is_gate_done(const struct conn *c) { return c->gate.status == GATE_OPEN && !can_fill_hole(c); }
 
 /* tracks_delivered reports whether delivered.stream is kept up to date. Otherwise the primary's segments pass as they arrive. */
@@ -49,8 +49,8 @@ INLINE void restart_delivered(struct conn *c, __u32 at, __u64 sum)
 /* digest_end returns the number up to which delivered.sum covers the client's stream. */
 INLINE __u32 digest_end(const struct conn *c) { return c->delivered.stream.contiguous_end - c->delivered.unsummed; }
 
-/* settle_digest runs after the stream has grown from a former contiguous end. When the last gap closes, it brings the running digest up to
- * date. Each byte must have been digested exactly once by then; otherwise the open responses cannot be resumed. */
+/* settle_digest runs after the stream has grown beyond prev_contiguous_end. When the last gap closes, it brings the running
+ * digest up to date. Each byte must have been digested exactly once by then; otherwise the open responses cannot be resumed. */
 INLINE void settle_digest(struct conn *c, struct step *s, __u32 prev_contiguous_end)
 {
 	struct delivered *delivered = &c->delivered;
@@ -67,8 +67,8 @@ INLINE void settle_digest(struct conn *c, struct step *s, __u32 prev_contiguous_
 /* record_delivered records that the step's payload passes. If a digest is kept, the caller of decide() digests the new
  * bytes, and end_step() adds that sum.
  *
- * No number of gaps holds a byte back. The stream forgets a range instead, which the client's acknowledgement brings back. The
- * digest stays right, unless a forgotten byte passes again before that. */
+ * Bytes are never held back because there are too many gaps. The stream forgets a range instead, and the client's acknowledgement
+ * restores it later. The digest stays correct unless a forgotten byte is forwarded again before that. */
 FUNCTION record_delivered(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -86,7 +86,7 @@ FUNCTION record_delivered(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* add_digest adds the sum of the bytes that record_delivered() has named. */
+/* add_digest adds the sum of the bytes that record_delivered() selected. */
 INLINE void add_digest(struct conn *c, const struct digest *digest)
 {
 	if (has_gap(&c->delivered.stream))
@@ -95,8 +95,8 @@ INLINE void add_digest(struct conn *c, const struct digest *digest)
 		c->delivered.sum += digest->sum;
 }
 
-/* record_acked_as_delivered adds the bytes that the client has acknowledged to the stream. The stream lacks such bytes if it has
- * forgotten them, or if they have passed another gateway. */
+/* record_acked_as_delivered adds the bytes that the client has acknowledged to the stream. They can be missing from the stream if
+ * it forgot them or if they went through another gateway. */
 FUNCTION record_acked_as_delivered(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -113,8 +113,8 @@ FUNCTION record_acked_as_delivered(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* renew_digest makes a void digest valid when the client begins a request and has all earlier responses. A resume needs only
- * the difference from the value at the start of its response. */
+/* renew_digest revalidates a void digest when the client begins a request and has all earlier responses. A resume needs only the
+ * difference from the value at the start of its response. */
 INLINE void renew_digest(struct conn *c, const struct step *s)
 {
 	if (s->found.is_turn && has_all_responses(c, s))

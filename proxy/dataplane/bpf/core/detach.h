@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Keeps an idle HTTP connection open without a server (H1 and H2 in docs/design/resume.md).
  *
- * The daemon marks a connection as idle when it is between two requests and has no login. The next data clear the mark. After
+ * The daemon marks a connection as idle when it is between two requests and has no login. The next request clears the mark. After
  * a crash of the daemon, the mark tells the next daemon that it can start parsing here.
  *
  * An idle connection is detached from its server when the server closes it, or on the daemon's command. The data plane then
@@ -11,7 +11,7 @@
 
 #include "park.h"
 
-/* detach gives up the only leg. The RST also frees a server that has sent its FIN and waits for the client's. */
+/* detach drops the only leg. The RST also frees a server that has sent its FIN and waits for the client's. */
 INLINE void detach(struct conn *c, struct step *s)
 {
 	const struct leg *leg = primary_leg(c);
@@ -43,9 +43,9 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* recover_detached closes a detached connection after a takeover. The replicated state may be out of date: the former gateway
- * may already have passed the next request to a server. If this gateway connected to a server too, a retransmitted write
- * would be executed twice. */
+/* recover_detached closes a detached connection after a takeover. The replicated state may be out of date: the former gateway may
+ * already have forwarded the next request to a server. If this gateway connected to a server too, a retransmitted write would be
+ * executed twice. */
 INLINE void recover_detached(struct conn *c, struct step *s)
 {
 	estimate_prev_leg(c, s);
@@ -54,8 +54,8 @@ INLINE void recover_detached(struct conn *c, struct step *s)
 	close_detached(c, s);
 }
 
-/* hold_request passes the client's data to the daemon, which finds a server for them. If no daemon runs for DAEMON_RESTART,
- * the client is reset, so that it does not hang. */
+/* hold_request passes the client's data to the daemon, which finds a server for it. If the daemon stays down for DAEMON_RESTART,
+ * the client is reset so that it does not hang. */
 INLINE void hold_request(struct conn *c, struct step *s)
 {
 	if (!c->client.awaits_leg || s->policy.daemon_runs || s->policy.frozen)
@@ -66,7 +66,7 @@ INLINE void hold_request(struct conn *c, struct step *s)
 		parked_client_segment(c, s);
 }
 
-/* detached_client_segment handles a segment of the client that is neither a SYN nor a RST. */
+/* detached_client_segment handles a client segment that is neither a SYN nor a RST. */
 FUNCTION detached_client_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -77,7 +77,7 @@ FUNCTION detached_client_segment(struct conn *c, struct step *s)
 	if (!is_acceptable_from_client(c, in)) {
 		s->effects.drop = DROP_OUT_OF_WINDOW;
 		if (c->sent.closed && was_taken_over(c))
-			reset_sender(c, s); /* the connection has gone on through the former gateway */
+			reset_sender(c, s); /* the connection continued through the previous gateway */
 		return 0;
 	}
 	if (may_follow_fin && c->sent.closed)

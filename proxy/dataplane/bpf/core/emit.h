@@ -38,17 +38,17 @@ INLINE __u32 leg_ack(const struct conn *c, const struct step *s, __u32 l)
 	__u32 ack = is_client_seq_unknown(c) ? leg->acked : c->client.acked;
 	bool is_difference_unreplicated = is_unconfirmed(c) && gate_holds(c) && !s->policy.stateful;
 
-	if (runs_free(c, l)) /* a successor that lacks the verdict would wait for these bytes to compare them */
+	if (runs_free(c, l)) /* a gateway that takes over without the verdict would need these bytes */
 		return is_difference_unreplicated ? leg->acked : leg->snd_nxt;
 	if (s->from == CLIENT)
 		ack = seq_min(ack, s->in.ack); /* the client may send an old number, for example in a probe */
 	if (is_twin(c, l) && is_proving(c) && is_unconfirmed(c))
-		ack = seq_min(ack, leg->acked); /* a successor that lacks the twin's last shift would need the bytes after this */
+		ack = seq_min(ack, leg->acked); /* a gateway that takes over without the last shift would need the later bytes */
 	return seq_min(ack, seq_min(proof_limit(c, l), leg->snd_nxt));
 }
 
-/* leg_timestamp returns the timestamp (TSval) for a server. A segment that has waited for the token gets the client's latest
- * timestamp, because the servers drop older ones (PAWS). */
+/* leg_timestamp returns the timestamp (TSval) for a server. A segment that had to wait for the ordering token carries the
+ * client's latest timestamp, because the servers drop older ones (PAWS). */
 INLINE __u32 leg_timestamp(const struct conn *c, const struct step *s)
 {
 	bool has_own = s->from == CLIENT && s->in.options & OPT_TS && s->origin != ORIGIN_DELAYED;
@@ -56,19 +56,20 @@ INLINE __u32 leg_timestamp(const struct conn *c, const struct step *s)
 	return (has_own ? s->in.tsval : c->client.tsval) + c->ts_shift;
 }
 
-/* may_echo_former_primary reports whether the client's echo may stem from before a failover (see continue_clock). To a server with
- * a slow clock, such an echo would show a round trip of minutes. */
+/* may_echo_former_primary reports whether the client's echo may date from before a failover (see continue_clock). To a server
+ * with a slow clock, such an echo would suggest a round trip of minutes. */
 INLINE bool may_echo_former_primary(const struct conn *c, const struct leg *leg, __u32 echo)
 {
 	return c->changes && leg->tsval - echo >= CLOCK_MARGIN;
 }
 
-/* leg_echo returns the timestamp echo (TSecr) for a server. Servers measure the round-trip time from echoes. An echo made up
- * by the nearby gateway would give far too short a time, and slow the server's congestion control down (P6). So after the
- * handshake only the primary gets an echo, the client's own. Other segments have 0, which Linux and BSD ignore.
+/* leg_echo returns the timestamp echo (TSecr) for a server. Servers measure the round-trip time from echoes. An echo made up by
+ * the nearby gateway would give far too short a time, and mislead the server's congestion control (P6). After the handshake, only
+ * the primary therefore receives an echo, namely the client's own. Other segments carry 0, which Linux and BSD ignore.
  *
- * Without any sample, however, a twin that only retransmits would double its timeout at each loss and never reset it
- * (RFC 6298, 5), while the client waits for its proof. So a twin that has backed off gets an echo that shows a long round trip. */
+ * Without any sample, however, a twin that only retransmits would double its timeout at each loss and never reset it (RFC 6298,
+ * 5), while the client waits for its proof. A twin that has backed off therefore receives an echo that suggests a long round
+ * trip. */
 INLINE __u32 leg_echo(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
@@ -98,20 +99,20 @@ INLINE bool is_muted(const struct conn *c, const struct step *s, __u32 l)
 	return is_proving(c) && (is_twin(c, l) || is_gate_closed(c, s));
 }
 
-/* full_segment returns how far a window must reach beyond a byte for a server to send that byte at once. It is one MSS,
- * because a sender avoids small segments (RFC 9293, 3.8.6.2.1), plus one unit of the window scale, which rounding may take
- * away. */
+/* full_segment returns how far a window must reach beyond a byte for a server to send that byte at once. It is one MSS, because a
+ * sender avoids small segments (RFC 9293, 3.8.6.2.1), plus one unit of the window scale, which rounding may lose. */
 INLINE __u32 full_segment(const struct conn *c) { return c->client.mss + (1 << (c->client.wscale & 15)); }
 
-/* must_catch_up reports whether leg l is a twin that has sent less than the client was sent. */
+/* must_catch_up reports whether leg l is a twin that has sent less than was already forwarded to the client. */
 INLINE bool must_catch_up(const struct conn *c, __u32 l)
 {
 	return is_proving(c) && is_twin(c, l) && seq_after(c->sent.end, leg_at(c, l)->snd_nxt);
 }
 
-/* must_fill_window reports whether leg l is a twin that is out of step with the primary within a small window. Both servers would
- * fill that window in turns, at their persist timers. Each would take the other's timer for its round trip, and so lengthen its
- * own. And a paused client would round the rest of its window up after each turn (RFC 7323, 2.4), so that the turns never end. */
+/* must_fill_window reports whether leg l is a twin that is out of step with the primary within a small window. The servers would
+ * take turns filling that window whenever their persist timers expire. Each would mistake the other's timer for its round-trip
+ * time and back off further. A paused client would also round its remaining window up after each turn (RFC 7323, 2.4), so this
+ * would never end. */
 INLINE bool must_fill_window(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
@@ -121,9 +122,9 @@ INLINE bool must_fill_window(const struct conn *c, const struct step *s, __u32 l
 	return is_proving(c) && is_twin(c, l) && is_gate_closed(c, s) && leg->snd_nxt != other_leg(c, l)->snd_nxt;
 }
 
-/* splits_last_segment reports whether an open window from ack to edge ends within the last segment that a server has sent.
- * That happens after a twin has caught up with a slow reader. The window must not shrink then (RFC 9293, 3.8.6): lwIP 2.1 would
- * split the partly acknowledged segment, and never send again. */
+/* splits_last_segment reports whether an open window from ack to edge ends within the last segment that a server has sent. That
+ * happens after a twin has caught up with a slow reader. The window must not shrink then (RFC 9293, 3.8.6): lwIP 2.1 would split
+ * the partly acknowledged segment and never send again. */
 INLINE bool splits_last_segment(const struct conn *c, const struct leg *leg, __u32 ack, __u32 edge)
 {
 	bool is_open = window_field(ack, edge, c->client.wscale);
@@ -148,8 +149,8 @@ INLINE __u32 needed_edge(const struct conn *c, const struct step *s, __u32 l, __
 }
 
 /* leg_edge returns the right edge of the window that is advertised to a server. That window never exceeds the client's largest
- * one. A sender sizes its segments by the largest window that it has seen (RFC 9293, 3.8.6.2.1), and a segment that does not fit the
- * client's window waits for the persist timer. */
+ * window. A sender sizes its segments by the largest window that it has seen (RFC 9293, 3.8.6.2.1), and a segment that does not
+ * fit the client's window waits for the persist timer. */
 INLINE __u32 leg_edge(const struct conn *c, const struct step *s, __u32 l, __u32 ack)
 {
 	if (runs_free(c, l))
@@ -157,12 +158,13 @@ INLINE __u32 leg_edge(const struct conn *c, const struct step *s, __u32 l, __u32
 	return seq_min(needed_edge(c, s, l, ack), ack + c->client.max_window);
 }
 
-/* must_report_gap reports whether only the data plane can tell leg l of the gap in its stream.
+/* must_report_gap reports whether only the data plane can tell leg l about the gap in its stream.
  *
  * Equal bytes pass a closed gate even after a gap, so normally the client reports the gap, as on a direct connection. An earlier
- * report would make the server retransmit a segment that is only late. So the data plane waits until the client has all bytes
- * before the gap, and gets none of the later bytes although both servers have sent some. A takeover leaves a gap without any
- * loss, followed by bytes that were only just sent. Such a gap is reported with the client's next acknowledgement. */
+ * report would make the server retransmit a segment that is merely reordered. The data plane therefore waits until the client has
+ * all bytes before the gap but receives none of the later bytes although both servers have sent some. A takeover leaves a gap
+ * without any loss, followed by bytes that were sent moments ago. Such a gap is reported with the client's next
+ * acknowledgement. */
 INLINE bool must_report_gap(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct stream *stream = stream_at(c, l);
@@ -176,8 +178,8 @@ INLINE bool must_report_gap(const struct conn *c, const struct step *s, __u32 l)
 	return seq_after(other_leg(c, l)->data_end, first_range(stream).from) && (leg_at(c, l)->has_loss || s->found.acknowledges);
 }
 
-/* report_gap tells a server of a gap in its stream by a SACK block. At a closed gate, the block covers only the first segments
- * after the gap. Otherwise the server would measure the short round trip to the gateway (P6). */
+/* report_gap sends a server a SACK block that reveals a gap in its stream. At a closed gate, the block covers only the first
+ * segments after the gap. Otherwise the server would measure the short round trip to the gateway (P6). */
 INLINE void report_gap(const struct conn *c, struct step *s, __u32 l)
 {
 	struct range block = stream_at(c, l)->ahead;
@@ -189,8 +191,8 @@ INLINE void report_gap(const struct conn *c, struct step *s, __u32 l)
 	add_leg_sack(out_to_leg(s, l), leg_at(c, l), block.from, block.to);
 }
 
-/* add_own_sacks adds the SACK blocks that the client cannot send. The client never sees a retransmission that has crossed its
- * acknowledgement, so the data plane reports that duplicate (RFC 2883), and the server can undo its loss recovery. */
+/* add_own_sacks adds the SACK blocks that the client cannot send. The client never sees a retransmission that crossed paths with
+ * its acknowledgement, so the data plane reports that duplicate (RFC 2883), and the server can undo its loss recovery. */
 INLINE void add_own_sacks(const struct conn *c, struct step *s, __u32 l)
 {
 	if (s->from == l && s->found.repeats_acked)
@@ -199,14 +201,14 @@ INLINE void add_own_sacks(const struct conn *c, struct step *s, __u32 l)
 		report_gap(c, s, l);
 }
 
-/* acceptable_seq limits the sequence number of a bare ACK to a server's window, as tcp_acceptable_seq() of Linux does. A server that
- * is short of memory takes back its window, and may then ignore each segment beyond that window (RFC 9293, 3.10.7.4). */
+/* acceptable_seq limits the sequence number of a bare ACK to a server's window, as tcp_acceptable_seq() does in Linux. A server
+ * that is short of memory shrinks its window and may then ignore each segment beyond that window (RFC 9293, 3.10.7.4). */
 INLINE __u32 acceptable_seq(const struct leg *leg, __u32 seq) { return seq_min(seq, seq_max(leg->rcv_edge, leg->rcv_nxt)); }
 
 /* cancel_probe undoes probe_first(), because the step's segment to leg l is replaced or not sent. */
 INLINE void cancel_probe(struct step *s, __u32 l) { s->effects.twice &= ~(1 << (l & 1)); }
 
-/* to_leg sends a server a segment without payload. seq is in the client's numbers. */
+/* to_leg sends a server a segment without payload. seq is in the client's sequence space. */
 FUNCTION to_leg(struct conn *c, struct step *s, __u32 l, __u32 seq, __u32 flags)
 {
 	GIVEN(c, s);
@@ -249,7 +251,7 @@ INLINE void probe_first(struct step *s, __u32 l, __s32 offset)
  * (RFC 5961), which reset_sender() answers. */
 INLINE void reset_leg(struct conn *c, struct step *s, __u32 l, __u32 seq) { to_leg(c, s, l, seq, TCP_RST); }
 
-/* reset_sender answers a packet by a RST, as a host without this connection does (RFC 9293, 3.10.7.1). */
+/* reset_sender answers a packet with a RST, as a host without this connection does (RFC 9293, 3.10.7.1). */
 INLINE void reset_sender(struct conn *c, struct step *s)
 {
 	if (s->in.flags & TCP_RST || s->from == DAEMON)
@@ -283,12 +285,12 @@ FUNCTION forward_syn(struct conn *c, struct step *s, __u32 l)
 	return 0;
 }
 
-/* add_header sends a server the PROXY header once the client has completed the handshake. The data plane has no
- * retransmission timer. So until the server acknowledges the header, each empty segment to the server carries it, and the
- * server's packets are answered with it.
+/* add_header sends a server the PROXY header once the client has completed the handshake. The data plane has no retransmission
+ * timer, so until the server acknowledges the header, each empty segment to the server carries it, and the server's packets are
+ * answered with it.
  *
- * The exceptions are a RST and an unsolicited ACK. A server that rejects the header replies with one of them, so an answer would
- * begin an endless exchange. A client can cause such a rejection by its timestamps. */
+ * The exceptions are a RST and an unsolicited ACK. A server that rejects the header replies with one of them, so answering would
+ * start an endless exchange. A client can cause such a rejection with crafted timestamps. */
 FUNCTION add_header(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -330,9 +332,9 @@ INLINE void trim_sack(const struct leg *other, __u32 *from, __u32 *to)
 	}
 }
 
-/* was_needless reports whether a retransmission of the client was unnecessary for all servers: each live leg has reported a
- * D-SACK (RFC 2883) that begins at `from`. Forwarding the D-SACK lets the client undo its congestion response. A block far
- * before the window does not count, because it only answers a probe of the gateway. */
+/* was_needless reports whether a client retransmission was unnecessary for all servers: each live leg has reported a D-SACK (RFC
+ * 2883) that begins at `from`. Forwarding the D-SACK lets the client undo its congestion response. A block far before the window
+ * is ignored, because it only answers one of the gateway's probes. */
 INLINE bool was_needless(const struct conn *c, const struct step *s, __u32 from)
 {
 	const struct leg *other = other_leg(c, s->from);
@@ -342,8 +344,8 @@ INLINE bool was_needless(const struct conn *c, const struct step *s, __u32 from)
 	return !is_live(other) || (other->sacks && other->sack[0] == from);
 }
 
-/* common_sacks copies a server's SACK blocks to the segment to the client, without data that the other leg lacks. It returns
- * the number of bytes from the last acknowledgement to the end of the highest block. */
+/* common_sacks copies a server's SACK blocks to the segment to the client, omitting data that the other leg lacks. It returns the
+ * number of bytes from the last acknowledgement to the end of the highest block. */
 FUNCTION common_sacks(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -387,33 +389,33 @@ INLINE void stamp(const struct conn *c, const struct step *s, struct segment *ou
 	out->tsecr = server_has_stamped ? s->in.tsecr : c->client.tsval;
 }
 
-/* recent_number chooses between a sequence number that the former gateway has replicated and a number seen in a packet. It
- * returns the replicated number if that is at most NEAR behind, and otherwise the number seen. */
+/* recent_number chooses between a sequence number that the former gateway replicated and a number seen in a packet. It returns
+ * the replicated number if that is at most NEAR behind, and otherwise the number seen. */
 INLINE __u32 recent_number(__u32 recorded, __u32 seen) { return seen - recorded > NEAR ? seen : recorded; }
 
-/* repeats_probe reports whether the segment to the client stands for a server's keep-alive or window probe. The server's number is then
- * exactly one before the client's, and some clients, such as FreeRTOS, answer no other number. */
+/* repeats_probe reports whether the segment to the client relays a server's keep-alive or window probe. The server's number is
+ * then exactly one before the client's, and some clients, such as FreeRTOS, answer no other number. */
 INLINE bool repeats_probe(const struct conn *c, const struct step *s)
 {
 	return s->found.is_probe && s->in.seq + 1 == leg_at(c, s->from)->snd_nxt;
 }
 
-/* likely_client_ack guesses the client's last acknowledgement number before a takeover, for use in a probe. client.acked is
- * only a lower bound then, and so low that a firewall which tracks windows may drop a probe based on it. */
+/* likely_client_ack guesses the client's last acknowledgement number before a takeover, for use in a probe. client.acked is only
+ * a lower bound at that point, and may be so low that a firewall which tracks windows may drop a probe based on it. */
 INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 {
 	bool is_unanswered = s->now - c->opened_at > ACK_TIMEOUT;
 
 	if (repeats_probe(c, s))
 		return s->in.seq + 1;
-	/* After a retransmission timeout, a server resends the first unacknowledged byte, which is the number wanted. Its earlier
-	 * packets may be tail loss probes, so the replicated number is tried first. */
+	/* After a retransmission timeout, a server resends the first unacknowledged byte, which is the number that we need. Its
+	 * earlier packets may be tail loss probes, so the replicated number is tried first. */
 	if (s->from < LEGS && s->now - c->opened_at > 2 * PROBE_EVERY)
 		return s->in.seq;
 	if (s->from < LEGS && is_unanswered)
 		return recent_number(leg_at(c, s->from)->acked, s->in.seq);
 	if (c->client.keep_alives % 2)
-		return c->sent.end; /* the record may be out of date, so every second keep-alive assumes that the client has all */
+		return c->sent.end; /* the record may be stale, so every other keep-alive assumes that everything arrived */
 	/* Masked text shifts a backup's numbers, perhaps beyond the client's. The client would not answer a probe within its window. */
 	return primary_leg(c)->acked - (c->proof.has_floor ? SHORT_HEAD : 0);
 }
@@ -440,8 +442,8 @@ INLINE bool changes_window(const struct conn *c, __u32 ack, __u32 edge)
 	return !seq_after(c->sent.ack, ack) && (opens || closes);
 }
 
-/* has_closed_idle reports whether only one server of a stateful service has closed an idle connection, and the daemon has
- * not yet found out why. Servers' idle timeouts never expire at the same moment. */
+/* has_closed_idle reports whether only one server of a stateful service has closed an idle connection, and the daemon has not yet
+ * determined why. Servers' idle timeouts never expire at the same moment. */
 INLINE bool has_closed_idle(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
@@ -453,19 +455,19 @@ INLINE bool has_closed_idle(const struct conn *c, const struct step *s, __u32 l)
 	return !c->client.unanswered && common_ack(c) == c->client.snd_nxt;
 }
 
-/* must_pause_client reports whether the client gets a window of 0: during a freeze, or while only one stateful server has
- * closed an idle connection. In the second case only one server could execute a new request, and the other server would
- * become stale. Closing the window is better than dropping the request, which would cost a retransmission timeout. */
+/* must_pause_client reports whether the client gets a window of 0: during a freeze, or while only one stateful server has closed
+ * an idle connection. In the second case only one server could execute a new request, and the other server would become stale.
+ * Closing the window is better than dropping the request, which would cause a retransmission timeout. */
 FUNCTION must_pause_client(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
 	return s->policy.frozen || has_closed_idle(c, s, LEG0) || has_closed_idle(c, s, LEG1);
 }
 
-/* is_client_due reports whether the client gets a segment even if its acknowledgement and window are not new. */
+/* is_client_due reports whether the client must be sent a segment even if the acknowledgement number and window are unchanged. */
 INLINE bool is_client_due(const struct step *s) { return s->found.pass || s->found.reply || s->found.fin; }
 
-/* to_client sends the client what is new: payload, a FIN, an acknowledgement, or another window. */
+/* to_client sends the client anything new: payload, a FIN, an acknowledgement, or a window update. */
 FUNCTION to_client(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -516,7 +518,7 @@ FUNCTION send_syn_ack(struct conn *c, struct step *s)
 	out->mss = announced_mss(c);
 	out->wscale = c->sent.wscale;
 	stamp(c, s, out);
-	out->tsecr = c->client.tsval; /* echo the last SYN, so that a wait for a silent server does not count as round trip */
+	out->tsecr = c->client.tsval; /* echo the latest SYN, so that time spent on a silent server is not measured as RTT */
 	out->options = c->options;
 	record_syn_ack_sent(c, out);
 	return 0;
@@ -537,9 +539,9 @@ INLINE void reset_client(struct conn *c, struct step *s, __u32 seq, __u32 ack)
 /* refuse resets the client, because no server accepts the connection. */
 INLINE void refuse(struct conn *c, struct step *s) { reset_client(c, s, 0, c->client.iss + 1); }
 
-/* abort_leg resets a server at the end of the connection (P9). The RST has the server's last acknowledgement number, which a client
- * cannot make wrong for long: if the server has received more, it still owes an ACK, which draws another RST. A RST with the client's
- * next number goes first, and ends the connection without that delay if the server has all bytes. */
+/* abort_leg resets a server at the end of the connection (P9). The RST carries the server's last acknowledgement number. A client
+ * cannot invalidate that number for long: if the server has received more, it still owes an ACK, which triggers another RST. A
+ * RST with the client's next sequence number is sent first, which avoids that delay if the server has received everything. */
 FUNCTION abort_leg(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -561,7 +563,7 @@ FUNCTION abort_all(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	for (__u32 l = 0; l < LEGS; l++)
 		abort_leg(c, s, l);
-	/* The client accepts only the number that it expects. It answers a higher one by a challenge ACK (RFC 5961, 3.2). */
+	/* The client accepts only the number that it expects. It answers a higher one with a challenge ACK (RFC 5961, 3.2). */
 	reset_client(c, s, seq_max(c->sent.end, c->client.acked), c->sent.ack);
 	return 0;
 }

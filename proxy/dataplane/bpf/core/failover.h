@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Drops legs and changes the primary.
  *
- * The servers of a stateful service keep the same data. A server that lacks data must not answer any client, so the
- * data plane never drops such a leg by itself. It reports the leg, and the client waits until one of these happens:
+ * The servers of a stateful service keep the same data. A server that has missed a write must not answer any client, so the data
+ * plane never drops such a leg on its own authority. It reports the leg, and the client waits until one of these happens:
  *
- *   - The daemon makes the server stale for all connections (policy.out).
- *   - The daemon finds that the server works (COMMAND_PORT_OPEN). Then the server's FIN or RST counts.
+ *   - The daemon marks the server stale for all connections (policy.out).
+ *   - The daemon finds that the server is healthy (COMMAND_PORT_OPEN), so its FIN or RST is honored.
  *   - The server continues. */
 #ifndef CORE_FAILOVER_H
 #define CORE_FAILOVER_H
@@ -17,11 +17,11 @@ INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
 /* set_primary chooses the primary where the client notices no change: in the handshake, or between two HTTP requests. */
 INLINE void set_primary(struct conn *c, __u32 l) { c->primary = l & 1; }
 
-/* hold_for_standbys stops an open gate until the standby gateways know the new primary. Otherwise a successor could let the former
- * primary continue the new primary's bytes (P3). A closed gate requests that confirmation when it opens.
+/* hold_for_standbys pauses an open gate until the standby gateways know the new primary. Otherwise a successor could let the
+ * former primary continue the new primary's bytes (P3). A closed gate requests that confirmation when it opens.
  *
- * If the failover waits only for the client, the gate closes meanwhile. So the connection stays protected even if the daemon finds
- * a difference in bytes that the client has not got. */
+ * If the failover is only waiting for the client, the gate closes in the meantime. The connection then stays protected even if
+ * the daemon finds a difference in bytes that the client has not received. */
 INLINE void hold_for_standbys(struct conn *c)
 {
 	bool awaits_only_client = is_splicing(c) && !has_two_legs(c) && is_protected(c);
@@ -30,7 +30,7 @@ INLINE void hold_for_standbys(struct conn *c)
 	request_confirmation(c, closes ? GATE_UNCONFIRMED_FLOOR : GATE_UNCONFIRMED_OPEN);
 }
 
-/* change_primary makes the backup the primary. The client gets its bytes when the proof permits that (proof.h). */
+/* change_primary makes the backup the primary. The client receives its bytes once the proof permits (proof.h). */
 FUNCTION change_primary(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -64,15 +64,15 @@ FUNCTION drop_leg(struct conn *c, struct step *s, __u32 l, __u32 state)
 	return 0;
 }
 
-/* may_lack_failover reports whether the former gateway may have replaced the primary after the connection's last record. That
- * gateway does not wait for a standby that hangs, nor for its daemon if the primary has ended the leg. Behind a closed gate, the
- * client has got no byte since. */
+/* may_lack_failover reports whether the previous gateway may have replaced the primary after it last replicated the connection. A
+ * gateway does not wait for a hung standby, nor for its own daemon if the primary has ended the leg. If the gate was closed, the
+ * client has received nothing since that record. */
 INLINE bool may_lack_failover(const struct conn *c, const struct step *s)
 {
 	return c->proof.had_open_gate && is_client_seq_unknown(c) && may_drop_alone(s);
 }
 
-/* apply_failures drops the legs that fail_leg() has recorded. */
+/* apply_failures drops the legs that fail_leg() marked. */
 INLINE void apply_failures(struct conn *c, struct step *s)
 {
 	for (__u32 l = 0; l < LEGS; l++)
@@ -81,12 +81,12 @@ INLINE void apply_failures(struct conn *c, struct step *s)
 	s->found.failed = 0;
 }
 
-/* apply_policy drops the legs whose servers the daemon has taken out, and makes a stateful service's
- * active server the primary. */
+/* apply_policy drops the legs whose servers the daemon has taken out of service, and makes a stateful service's active server the
+ * primary. */
 FUNCTION apply_policy(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	for (__u32 i = 0, backup = !c->primary; i < LEGS; i++) { /* a backup that is out too must not become the primary */
+	for (__u32 i = 0, backup = !c->primary; i < LEGS; i++) { /* backup first: if it is out too, it must not become the primary */
 		__u32 l = backup ^ i;
 
 		if (!has_bit(s->policy.out, l) || !is_live(leg_at(c, l)))
@@ -111,7 +111,7 @@ INLINE bool may_be_below_floor(const struct conn *c)
 
 /* is_irreplaceable reports whether leg l is a stateless primary that the client must wait for, as on a direct connection:
  *
- *   - The backup is not proven to have sent the same bytes, so dropping the leg could cost the connection.
+ *   - The backup is not proven to have sent the same bytes, so dropping the leg could break the connection.
  *   - The backup does not answer probes.
  *   - No daemon would replicate the failover, so a successor could let this server continue the backup's bytes (P3). */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
@@ -129,7 +129,8 @@ INLINE bool is_other_unverified(const struct conn *c, const struct step *s, __u3
 	return has_bit(s->policy.suspect, (l + 1) & 1) || (is_primary(c, l) && is_client_seq_unknown(c));
 }
 
-/* has_closed_unasked reports whether a server has closed although the client was not waiting for it, as at an idle timeout. */
+/* has_closed_unasked reports whether a server has closed although the client was not waiting for it, for example after an idle
+ * timeout. */
 INLINE bool has_closed_unasked(const struct conn *c, const struct leg *leg)
 {
 	bool follows_request = c->client.unanswered && c->client.request_at <= leg->closed_at;
@@ -137,9 +138,9 @@ INLINE bool has_closed_unasked(const struct conn *c, const struct leg *leg)
 	return !follows_request && !leg->answers_fin;
 }
 
-/* has_sent_closing_message reports whether leg l is a backup that has closed after a short message which answers no request, such as
- * "421 Timeout". The primary does not owe that message. If the message is in fact the late end of a response, the client waits
- * for the primary, as on a direct connection. */
+/* has_sent_closing_message reports whether leg l is a backup that has closed after a short message which answers no request, such
+ * as "421 Timeout". The primary is not expected to send that message. If the message is in fact the late end of a response, the
+ * client waits for the primary, as on a direct connection. */
 INLINE bool has_sent_closing_message(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -156,7 +157,7 @@ INLINE bool has_sent_closing_message(const struct conn *c, const struct step *s,
 /* must_leave reports whether leg l should be dropped because its server is not up, while the other server is.
  *
  * A server that is only drained still works, so its leg is kept while the other leg is unverified, or has closed. The drained
- * server may hang, however, so its leg goes if the other server has sent more and then closed on purpose. */
+ * server may hang, however, so its leg is dropped if the other server has sent more and then closed on purpose. */
 INLINE bool must_leave(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l), *other = other_leg(c, l);
@@ -200,8 +201,8 @@ INLINE void drop_backup(const struct conn *c, struct step *s)
 		fail_leg(s, !c->primary, LOST_MANUAL);
 }
 
-/* drop_diverged drops a stateless backup that can never replace the primary. The client's further bytes reply to the primary's
- * responses, and can harm a server that has sent other responses: an iSCSI target crashes on data for an unknown transfer. */
+/* drop_diverged drops a stateless backup that can never replace the primary. The client's subsequent bytes reply to the primary's
+ * responses and can harm a server that responded differently: an iSCSI target crashes on data for an unknown transfer. */
 INLINE void drop_diverged(const struct conn *c, struct step *s)
 {
 	__u32 backup = !c->primary;
@@ -210,8 +211,8 @@ INLINE void drop_diverged(const struct conn *c, struct step *s)
 		fail_leg(s, backup, LOST_DIFFERS);
 }
 
-/* leave_down_server drops the leg of a server that is down or drained when the client sends its next request. If the backup
- * has not yet matched the last response at that moment, the primary is dropped as soon as the backup has, except in a
+/* leave_down_server drops the leg of a server that is down or drained when the client sends its next request. If the backup has
+ * not yet matched the last response at that moment, the primary is dropped as soon as the backup catches up, except during a
  * download. */
 INLINE void leave_down_server(const struct conn *c, struct step *s)
 {

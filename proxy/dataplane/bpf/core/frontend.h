@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* All changes of the client's side of a connection: what the client has sent (struct client), what the data plane has sent to
- * it (struct sent), and how well these numbers are known after a takeover. These functions only record facts; the later files
- * decide. */
+/* All updates to the client's side of a connection: what the client has sent (struct client), what the data plane has sent to it
+ * (struct sent), and how well these numbers are known after a takeover. These functions only record facts; decisions are made in
+ * later files. */
 #ifndef CORE_FRONTEND_H
 #define CORE_FRONTEND_H
 
@@ -27,7 +27,7 @@ INLINE void record_syn(struct conn *c, const struct step *s)
 /* record_syn_timestamp records the timestamp of the client's latest SYN, which the SYN-ACK will echo. */
 INLINE void record_syn_timestamp(struct conn *c, const struct segment *in) { c->client.tsval = in->tsval; }
 
-/* start_frontend begins the stream to the client with the numbers of the primary's SYN-ACK. */
+/* start_frontend starts the stream to the client with the numbers of the primary's SYN-ACK. */
 INLINE void start_frontend(struct conn *c, const struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -56,7 +56,7 @@ INLINE void record_syn_ack_sent(struct conn *c, const struct segment *out)
 
 /* ---- the client's segments ---- */
 
-/* has_all_responses reports whether the client's segment acknowledges all that the primary has sent. */
+/* has_all_responses reports whether the client's segment acknowledges everything that the primary has sent. */
 INLINE bool has_all_responses(const struct conn *c, const struct step *s) { return s->in.ack == data_sent(primary_leg(c)); }
 
 /* record_turn records that the client has sent new data (a turn). The server's next response may begin at the acknowledgement
@@ -82,17 +82,17 @@ INLINE void replace_estimates(struct conn *c, const struct segment *in)
 	c->client.acked = c->client.turn = in->ack;
 	c->client.edge = c->client.max_edge = c->sent.end; /* initial values, which record_client() raises */
 	c->sent.end = in->ack;
-	if (in->options & OPT_TS && c->client.tsval - in->tsval > MSL) /* the estimate is a server's echo, which may be of any age */
+	if (in->options & OPT_TS && c->client.tsval - in->tsval > MSL) /* the estimate came from a server's echo, which may be arbitrarily old */
 		c->client.tsval = in->tsval;
 }
 
-/* client_window returns the window in a segment of the client, in bytes. */
+/* client_window returns the window advertised in a client segment, in bytes. */
 INLINE __u32 client_window(const struct conn *c, const struct segment *in)
 {
 	return (__u32)in->window << (c->client.wscale & 15);
 }
 
-/* record_gap_report records since when the client reports its first gap. It must run before record_client(). */
+/* record_gap_report records when the client first reported its current gap. It must run before record_client(). */
 INLINE void record_gap_report(struct conn *c, struct step *s)
 {
 	const struct segment *in = &s->in;
@@ -105,8 +105,8 @@ INLINE void record_gap_report(struct conn *c, struct step *s)
 	c->client.gap_at = s->now;
 }
 
-/* record_client_clock records the client's timestamp. After a long silence, the former timestamp may seem to be the later one
- * (RFC 7323, 5.5). After a takeover, the client's echo may show a later timestamp than this gateway has estimated. */
+/* record_client_clock records the client's timestamp. After a long silence, the previous timestamp may appear to be newer (RFC
+ * 7323, 5.5). After a takeover, the client's echo may show a later timestamp than this gateway estimated. */
 FUNCTION record_client_clock(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -119,9 +119,9 @@ FUNCTION record_client_clock(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* shift_client_clock lets the client's timestamps continue from a server's echo that lies far ahead of them. That server may
- * otherwise drop the client's segments as too old (PAWS). It has joined while the client was silent for half the range of its
- * timestamps, so it has got the client's last timestamp only recently, and still trusts it. */
+/* shift_client_clock shifts the client's timestamps forward to continue from a server's echo that is far ahead of them. Otherwise
+ * that server may drop the client's segments as too old (PAWS). This happens if the server joined after the client had been
+ * silent for half the timestamp range: the server saw the client's last timestamp only recently and still trusts it. */
 INLINE void shift_client_clock(struct conn *c, const struct step *s)
 {
 	bool has_echo = s->in.options & c->options & OPT_TS;
@@ -132,8 +132,8 @@ INLINE void shift_client_clock(struct conn *c, const struct step *s)
 
 /* record_ambiguity records that the servers may have got different streams. One server may accept a segment that the other server
  * rejects for its window, acknowledgement number or timestamp, and two TCPs may keep different bytes of segments that overlap. A
- * client can so make either server seem to hang. Loss and reordering look the same, so the segment passes, but the daemon does
- * not judge a server by this connection (P10). */
+ * client can exploit this to make either server appear hung. Loss and reordering look the same, so the segment is forwarded, but
+ * the daemon does not judge a server by this connection (P10). */
 FUNCTION record_ambiguity(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -202,8 +202,8 @@ INLINE bool advance_bases(struct conn *c)
 
 /* ---- segments to the client ---- */
 
-/* record_reopening counts a request as continued when its window reopens. Otherwise the idle timeout could reset a client that has
- * waited for a slow server, before its next bytes arrive. It must run before record_sent(). */
+/* record_reopening treats a request as active again when the window reopens. Otherwise the idle timeout could reset a client that
+ * was waiting for a slow server before its next bytes arrive. It must run before record_sent(). */
 INLINE void record_reopening(struct conn *c, const struct step *s, const struct segment *out)
 {
 	bool was_blocked = c->client.unanswered && !seq_after(c->sent.edge, c->sent.ack);
@@ -229,7 +229,7 @@ INLINE void record_sent(struct conn *c, const struct segment *out, __u32 sacked)
 	sent->tsval = seq_max(sent->tsval, out->tsval);
 }
 
-/* close_client decides that the client gets a FIN after the data that end at a number. */
+/* close_client schedules a FIN to the client after the data that ends at `end`. */
 INLINE void close_client(struct conn *c, struct step *s, __u32 end)
 {
 	c->sent.closed = s->found.fin = 1;
@@ -247,7 +247,7 @@ INLINE void count_keep_alive(struct conn *c, __s64 now)
 
 INLINE void mark_idle(struct conn *c) { c->client.is_idle = 1; }
 
-/* await_leg records that a request waits for a server, and counts the daemon's absence from now. */
+/* await_leg records that a request is waiting for a server and restarts the timeout for an absent daemon. */
 INLINE void await_leg(struct conn *c, __s64 now)
 {
 	c->client.awaits_leg = 1;
@@ -269,7 +269,7 @@ INLINE void begin_estimates(struct conn *c, const struct step *s)
 {
 	c->takeover = TAKEOVER_ESTIMATED;
 	c->opened_at = s->now;
-	c->client.is_ambiguous = 1; /* the record does not tell, and a recovery forwards segments unchecked */
+	c->client.is_ambiguous = 1; /* not replicated, and a recovery forwards segments unchecked */
 	c->client.acked = first_response(c);
 	c->sent.end = c->proof.equal_to;
 }
@@ -289,7 +289,7 @@ INLINE void record_unchecked_fin(struct conn *c, const struct segment *in)
 		c->client.fin = segment_end(in);
 }
 
-/* learn_client_end takes the end of the client's stream from a server's acknowledgement, which may confirm an unchecked FIN. */
+/* learn_client_end derives the end of the client's stream from a server's acknowledgement, which may confirm an unchecked FIN. */
 INLINE void learn_client_end(struct conn *c, __u32 end)
 {
 	c->client.ends_with_data &= end == c->client.snd_nxt;
@@ -317,7 +317,7 @@ INLINE void estimate_client(struct conn *c, __u32 end, __u32 tsval)
 	c->sent.max_window = seq_max(c->sent.max_edge - c->sent.ack, 65535);
 	c->sent.tsval = tsval;
 	c->client.acked = end - MAX_FLIGHT;
-	c->client.max_window = max64(c->client.max_window, c->client.mss); /* an older build's record lacks the window */
+	c->client.max_window = max64(c->client.max_window, c->client.mss); /* records from older builds omit the window */
 	c->client.edge = c->client.max_edge = end + MAX_FLIGHT;
 	c->client.request_at = c->client.checked_at = c->opened_at;
 	c->client.unanswered = 1;
@@ -350,10 +350,10 @@ INLINE void record_bypassed_data(struct conn *c, const struct step *s)
 		return;
 	if (s->in.ack != c->client.snd_nxt)
 		c->client.is_idle = 0;
-	learn_client_end(c, s->in.ack); /* a bare ACK of the client may have shown the number already, but not the FIN */
+	learn_client_end(c, s->in.ack); /* a bare ACK may already have revealed the number, but not the FIN */
 }
 
-/* discount_fin corrects an estimate that has counted a server's FIN as a byte of data. `fin` is the number after that FIN. */
+/* discount_fin corrects an estimate that counted a server's FIN as a byte of data. `fin` is the number after that FIN. */
 INLINE void discount_fin(struct conn *c, __u32 fin)
 {
 	bool counts_fin_as_data = c->sent.end == fin && seq_after(fin, data_sent(primary_leg(c)));

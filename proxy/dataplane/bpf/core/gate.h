@@ -1,18 +1,20 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The gate: with two legs, the client gets only bytes that both servers have sent. So the backup can always continue the
- * client's stream, also at another gateway that has seen none of these bytes. The gate is called closed while it enforces this,
- * and open while the primary's bytes pass at once. It opens if the backup is late, differs or is lost.
+/* The gate: with two legs, the client receives only bytes that both servers have sent. The backup can therefore always continue
+ * the client's stream, even through another gateway that has seen none of these bytes. The gate is "closed" while it enforces
+ * this rule and "open" while the primary's bytes are forwarded immediately. It opens if the backup is late, responds differently
+ * or is lost.
  *
- * The reference is the leg whose bytes the client has got, and the twin is the other leg, whose bytes are compared with them. The twin
- * is the backup, except during a failover: then it is the new primary. The floor is the end of masked text (struct proof).
+ * The visible leg is the leg whose bytes the client has received. The shadow leg is the other one, whose bytes are only compared
+ * with them. The shadow leg is the backup, except during a failover, when it is the new primary. The failover barrier marks the
+ * end of masked text (struct proof).
  *
- * A successor trusts the backup if its record says that the gate is closed. So the standby gateways must confirm a new record
- * before the gate opens, and before masked text passes. The daemon collects the confirmations (COMMAND_CONFIRM).
+ * A gateway that takes over trusts the backup if its record says that the gate is closed. The standbys must therefore confirm a
+ * new record before the gate opens and before masked text passes. The daemon collects the confirmations (COMMAND_CONFIRM).
  *
- * A byte passes with its second copy. The data plane drops the packet of the server that sends the byte first, and keeps the byte
- * in the store. It forwards the other server's packet, and cuts it where the first server's bytes end. Bytes that become free
- * without a packet, by a verdict or because the gate opens, are injected by the daemon (ORIGIN_RELEASED), or pass with their
- * retransmission.
+ * A byte is forwarded when its second copy arrives. The data plane drops the packet of the server that sends the byte first and
+ * keeps the byte in the store. It forwards the other server's packet, truncated where the first server's bytes end. Bytes that
+ * are unblocked without a packet, by a verdict or because the gate opens, are injected by the daemon (ORIGIN_RELEASED) or
+ * forwarded when they are retransmitted.
  *
  * When a client's window closes, one server has usually sent a few bytes more than the other server. Only that server could repeat
  * these bytes, so they are not acknowledged. The server times out repeatedly, and Linux lowers its slow-start threshold to two
@@ -22,7 +24,7 @@
 
 #include "proof.h"
 
-/* has_gate reports whether there is a backup to wait for. A known difference ends the wait, except on a stateful service: there
+/* has_gate reports whether there is a backup to wait for. A known difference ends the wait, except on a stateful service: there,
  * the daemon first writes to disk that the backup has diverged, and then clears policy.gated. */
 INLINE bool has_gate(const struct conn *c, const struct step *s)
 {
@@ -32,37 +34,37 @@ INLINE bool has_gate(const struct conn *c, const struct step *s)
 }
 
 /* must_wait_for_backup reports whether the gate holds bytes however late the backup is. A stateful service's response would
- * confirm a write that the backup may lack, so the backup is reported as lagging instead. */
+ * confirm a write that the backup may have missed, so the backup is reported as lagging instead. */
 INLINE bool must_wait_for_backup(const struct conn *c, const struct step *s) { return s->policy.stateful && has_gate(c, s); }
 
-/* is_gate_closed reports whether bytes that are not proven are held. */
+/* is_gate_closed reports whether unproven bytes are held back. */
 INLINE bool is_gate_closed(const struct conn *c, const struct step *s)
 {
 	return is_conn_open(c) && (c->gate.status != GATE_OPEN || must_wait_for_backup(c, s));
 }
 
-/* released_seq returns the number up to which all bytes have passed. It is before sent.end while a server's segment is missing,
- * and later bytes have passed a closed gate. */
+/* released_seq returns the number up to which all bytes have passed. It trails sent.end while a server's segment is missing and
+ * later bytes have passed a closed gate. */
 INLINE __u32 released_seq(const struct conn *c)
 {
 	return is_gate_done(c) ? c->sent.end : seq_min(c->delivered.stream.contiguous_end, c->sent.end);
 }
 
 /* window_limit returns the number up to which the client accepts bytes. A server that has caught up with a paused client has sent
- * a segment more (leg_edge, offer_room). The client would drop that segment, and the server's timeout would double throughout the
- * pause. So the gateway holds the segment, and releases it when the window opens (P7).
+ * one extra segment (leg_edge, offer_room). The client would drop that segment, and the server's timeout would double throughout
+ * the pause. The gateway therefore holds the segment and releases it when the window opens (P7).
  *
  * The byte of a window probe, which BSD and Windows send, is held too. Otherwise later ACKs would have the number after that byte, and
  * the client would ignore them while its window is closed. */
 INLINE __u32 window_limit(const struct conn *c)
 {
-	bool accepts_nothing = is_window_closed(c, c->client.acked); /* otherwise earlier windows still count: RFC 7323, 2.4 */
+	bool accepts_nothing = is_window_closed(c, c->client.acked); /* otherwise earlier windows remain valid: RFC 7323, 2.4 */
 
 	return accepts_nothing ? c->sent.end : seq_max(c->client.max_edge, c->sent.end);
 }
 
-/* gate_limit returns the sequence number up to which the gate lets the reference's bytes pass. During a failover this
- * still includes the failed server's proven bytes, because the new primary has other bytes where text is masked. */
+/* gate_limit returns the sequence number up to which the gate lets the reference's bytes pass. During a failover this still
+ * includes the failed server's proven bytes, because the new primary sends different bytes where text is masked. */
 INLINE __u32 gate_limit(const struct conn *c, const struct step *s)
 {
 	if (!is_active(c, s) || is_client_seq_unknown(c) || is_unconfirmed(c))
@@ -77,11 +79,11 @@ INLINE __u32 gate_limit(const struct conn *c, const struct step *s)
 /* releasable returns the sequence number up to which the reference's bytes may be sent to the client now. */
 INLINE __u32 releasable(const struct conn *c, const struct step *s) { return seq_min(gate_limit(c, s), window_limit(c)); }
 
-/* has_backlog reports whether bytes may pass that no packet has carried. */
+/* has_backlog reports whether there are releasable bytes that no packet has carried to the client yet. */
 INLINE bool has_backlog(const struct conn *c, const struct step *s) { return seq_after(releasable(c, s), released_seq(c)); }
 
-/* gated_end returns the number up to which a server's payload may pass a closed gate. The payload does not overtake bytes that the
- * daemon is about to inject, because the servers would take that for a loss. */
+/* gated_end returns the number up to which a server's payload may pass a closed gate. The payload does not overtake bytes that
+ * the daemon is about to inject, because the servers would mistake that for a loss. */
 INLINE __u32 gated_end(const struct conn *c, const struct step *s)
 {
 	bool overtakes_backlog = seq_after(s->in.seq, c->sent.end) && seq_after(releasable(c, s), c->sent.end);
@@ -101,8 +103,8 @@ INLINE bool twin_may_pass(const struct conn *c, const struct step *s, __u32 end)
 	return is_new && !is_below_floor;
 }
 
-/* twin_must_repair reports whether only the twin can retransmit what the client has lost behind an open gate, because the primary
- * is silent. A lagging twin would otherwise get no further acknowledgement, and so could never catch up and replace the primary. */
+/* twin_must_repair reports whether only the twin can retransmit what the client lost behind an open gate, because the primary is
+ * silent. A lagging twin would otherwise get no further acknowledgement, and so could never catch up and replace the primary. */
 INLINE bool twin_must_repair(const struct conn *c, const struct step *s)
 {
 	bool is_comparable = is_proving(c) && seems_equal(c) && !is_client_seq_unknown(c);
@@ -150,7 +152,7 @@ INLINE __u32 primary_window_end(const struct conn *c, const struct step *s)
 /* ---- opening and closing ---- */
 
 /* begin_gate sets the gate when the client's stream begins, or continues with a new leg. `is_caught_up` means that both servers
- * continue at the client's next byte. A backup that is known to be late would only cost the client a pause. */
+ * continue at the client's next byte. A backup that is known to be late would only stall the client. */
 INLINE void begin_gate(struct conn *c, const struct step *s, bool is_caught_up)
 {
 	bool is_worth_waiting = s->policy.stateful || (s->policy.hold_limit && !has_bit(s->policy.late, !c->primary));
@@ -181,8 +183,8 @@ INLINE bool is_confirmed(const struct conn *c, const struct step *s)
 	return !s->policy.needs_confirmation || (command_of(s) == COMMAND_CONFIRM && s->command.attempt == c->gate.confirm_seq);
 }
 
-/* is_backup_timely reports whether the backup has just been found to match all that the primary has sent, and has sent
- * these bytes within hold_limit. */
+/* is_backup_timely reports whether the backup has just been found to match everything that the primary has sent, and sent these
+ * bytes within hold_limit. */
 INLINE bool is_backup_timely(const struct conn *c, const struct step *s)
 {
 	bool is_caught_up = s->found.proved && seems_equal(c) && !seq_after(primary_leg(c)->data_end, c->proof.equal_to);
@@ -191,15 +193,16 @@ INLINE bool is_backup_timely(const struct conn *c, const struct step *s)
 	return is_caught_up && (s->policy.stateful || is_in_time);
 }
 
-/* may_close reports whether an open gate can close again. A backup that is always late never gets so far, and thus delays only
- * one response. */
+/* may_close reports whether an open gate can close again. A backup that is always late never qualifies, so it delays only one
+ * response. */
 INLINE bool may_close(const struct conn *c, const struct step *s)
 {
 	return is_backup_timely(c, s) && !owes_proof(c) && has_gate(c, s);
 }
 
-/* has_held_too_long reports whether the oldest held byte has waited for hold_limit, apart from the time for which the client's
- * window keeps the backup from sending. The data plane has no timer: the primary's retransmission of that byte brings this check. */
+/* has_held_too_long reports whether the oldest held byte has waited for hold_limit, excluding time during which the client's
+ * window keeps the backup from sending. The data plane has no timer: the primary's retransmission of that byte triggers this
+ * check. */
 FUNCTION has_held_too_long(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -221,20 +224,20 @@ INLINE bool must_open(const struct conn *c, const struct step *s)
 	if (!has_two_legs(c) || c->proof.is_abandoned)
 		return true;
 	if (!has_gate(c, s) || command_of(s) == COMMAND_UNDECIDED)
-		return gate_holds(c); /* until then, a verdict may still spare the opening */
+		return gate_holds(c); /* until bytes are held, a verdict may still avoid opening the gate */
 	return has_held_too_long(c, s) || (s->policy.daemon_is_late && needs_verdict(c));
 }
 
-/* awaits_primary reports whether the next byte to compare is missing from the primary, and has come from the backup. Opening the
- * gate would then release nothing. It would only cost the protection, because the proof does not record which bytes beyond a gap
- * were equal. */
+/* awaits_primary reports whether the next byte to compare is missing from the primary but has arrived from the backup. Opening
+ * the gate would then release nothing. It would only leave the connection unprotected, because the proof does not record which
+ * bytes beyond a gap were equal. */
 INLINE bool awaits_primary(const struct conn *c)
 {
 	return seems_equal(c) && seq_after(stream_at(c, !c->primary)->contiguous_end, stream_at(c, c->primary)->contiguous_end);
 }
 
-/* has_client_lost_bytes reports whether the client shows a loss, and has not acknowledged all released bytes. Such a client sends no
- * new acknowledgement, and the backup cannot send more without that. */
+/* has_client_lost_bytes reports whether the client signals a loss and has not acknowledged all released bytes. Such a client
+ * sends no new acknowledgement, and the backup cannot send more without one. */
 INLINE bool has_client_lost_bytes(const struct conn *c, const struct step *s)
 {
 	bool shows_loss = s->found.is_waiting || (s->from == CLIENT && s->in.sacks);
@@ -243,7 +246,8 @@ INLINE bool has_client_lost_bytes(const struct conn *c, const struct step *s)
 	return lacks_released && shows_loss;
 }
 
-/* should_restart_hold_timer reports whether held bytes wait for something other than the backup, so that their time starts again. */
+/* should_restart_hold_timer reports whether held bytes are waiting for something other than the backup, in which case the hold
+ * timer restarts. */
 FUNCTION should_restart_hold_timer(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -254,7 +258,7 @@ FUNCTION should_restart_hold_timer(const struct conn *c, const struct step *s)
 	return is_unconfirmed(c) || awaits_primary(c) || lacks_proven_bytes(c) || has_client_lost_bytes(c, s);
 }
 
-/* record_held records whether the primary has sent bytes that the client lacks, and since when the oldest of them waits. */
+/* record_held records whether the gate is holding any of the primary's bytes, and when the oldest of them arrived. */
 INLINE void record_held(struct conn *c, const struct step *s)
 {
 	struct gate *gate = &c->gate;
@@ -272,8 +276,8 @@ INLINE bool needs_client(const struct conn *c, const struct leg *leg)
 	return is_window_small(c, leg->snd_nxt) || seq_after(leg->snd_nxt, c->client.acked);
 }
 
-/* is_backup_late reports whether the backup owes held bytes, and waits for neither the client's window nor its acknowledgement.
- * New connections then begin with an open gate, which no client must be able to cause. */
+/* is_backup_late reports whether the backup has yet to send the held bytes, although it is not blocked by the client's window or
+ * acknowledgements. New connections then begin with an open gate, so a client must not be able to trigger this. */
 INLINE bool is_backup_late(const struct conn *c, const struct step *s)
 {
 	const struct leg *backup = backup_leg(c);

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* One handler for each phase: step_new() for PHASE_NEW, and so on. A handler updates the connection from the step's input, and
- * records in step.found what has happened. If it sets found.accepted or fails a leg, decide() then runs all stages, which
- * evaluate FINs, drop legs and answer the client. If it only sets found.reply, the client gets an ACK. */
+/* One handler for each phase: step_new() for PHASE_NEW, and so on. A handler updates the connection from the step's input and
+ * records what happened in step.found. If it sets found.accepted or fails a leg, decide() then runs all stages, which evaluate
+ * FINs, drop legs and answer the client. If it only sets found.reply, the client gets an ACK. */
 #ifndef CORE_HANDLERS_H
 #define CORE_HANDLERS_H
 
 #include "tap.h"
 
-/* ---- what several phases share ---- */
+/* ---- shared by several phases ---- */
 
 /* follow_daemon applies what the daemon has decided about the servers. */
 INLINE void follow_daemon(struct conn *c, struct step *s)
@@ -18,7 +18,7 @@ INLINE void follow_daemon(struct conn *c, struct step *s)
 		confirm_close(c, s->command.leg);
 }
 
-/* run_command carries out a command of the daemon. The stages run after any command. A command that is missing here is
+/* run_command carries out a command from the daemon. The stages run after any command. A command that is not listed here is
  * carried out by the phase's handler or by a stage (settle_gate, settle_idle, report_tap), or means nothing in this phase. */
 FUNCTION run_command(struct conn *c, struct step *s)
 {
@@ -214,7 +214,7 @@ INLINE int step_holding(struct conn *c, struct step *s)
  * phase. It also runs in the step in which the primary changes, so most splices end within that step. */
 INLINE int step_splicing(struct conn *c, struct step *s) { return serve(c, s); }
 
-/* step_parked keeps the client and its only server apart, until the connection is released (park.h). If the server
+/* step_parked stops traffic between the client and its only server until the connection is released (park.h). If the server
  * closes an idle HTTP connection, settle_idle() then detaches the connection. */
 INLINE int step_parked(struct conn *c, struct step *s)
 {
@@ -277,11 +277,12 @@ FUNCTION step_detached(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* step_finished handles late packets as before the end, so that an endpoint whose last ACK was lost gets that ACK again. */
+/* step_finished handles late packets as if the connection were still open, so that an endpoint whose last ACK was lost gets that
+ * ACK again. */
 INLINE int step_finished(struct conn *c, struct step *s) { return has_no_leg(c) ? step_detached(c, s) : serve(c, s); }
 
-/* step_closed answers each packet but a RST by a RST. A new connection's SYN does not get here, because it has
- * reused the entry. */
+/* step_closed answers every packet except a RST with a RST. A new connection's SYN never reaches this handler, because the entry
+ * is reinitialized first. */
 FUNCTION step_closed(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The handshake. The client gets one SYN-ACK when both servers have answered. */
+/* The handshake. The client receives a single SYN-ACK once both servers have answered. */
 #ifndef CORE_HANDSHAKE_H
 #define CORE_HANDSHAKE_H
 
 #include "close.h"
 
-/* common_options returns the TCP options to offer the client. Timestamps and SACK need both servers; a server that has agreed
- * to them alone continues without, which Linux accepts. Window scaling needs only one server, because the data plane converts
- * the windows for the other server. */
+/* common_options returns the TCP options to offer the client. Timestamps and SACK need both servers; if only one server agreed to
+ * them, it continues without them, which Linux accepts. Window scaling needs only one server, because the data plane converts the
+ * windows for the other server. */
 INLINE __u8 common_options(const struct conn *c)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -40,7 +40,7 @@ FUNCTION establish(struct conn *c, struct step *s)
 
 INLINE void drop_spare(struct conn *c) { c->spare = 0; }
 
-/* only_leg returns the live leg of an opening connection that has only one. That is not the primary if the primary has refused a
+/* only_leg returns the live leg of an opening connection that has only one. That is not the primary if the primary refused a
  * connection with two legs. */
 INLINE __u32 only_leg(const struct conn *c) { return is_live(&c->leg[LEG1]) ? LEG1 : LEG0; }
 
@@ -67,7 +67,7 @@ INLINE void redispatch_silent(struct conn *c, const struct step *s)
 		c->spare = 1 << silent;
 }
 
-/* is_syn_repeated reports whether the client has retransmitted its SYN, as opposed to a copy that the network has made. */
+/* is_syn_repeated reports whether the client retransmitted its SYN, as opposed to the network duplicating it. */
 INLINE bool is_syn_repeated(const struct conn *c, const struct step *s)
 {
 	return input_of(s) == INPUT_CLIENT_SYN && s->in.seq == c->client.iss && s->now != c->opened_at;
@@ -83,7 +83,7 @@ INLINE void begin_opening(struct conn *c, const struct step *s)
 	prepare_legs(c, s);
 }
 
-/* keep_choice lets a connection begin again with its present servers. The caller chooses servers only for a new entry. */
+/* keep_choice restarts a connection with its current servers. The caller chooses servers only for a new entry. */
 INLINE void keep_choice(const struct conn *c, struct step *s)
 {
 	s->choice.primary = c->primary;
@@ -91,8 +91,8 @@ INLINE void keep_choice(const struct conn *c, struct step *s)
 	s->choice.spare = c->spare;
 }
 
-/* repeated_syn handles a SYN on an open connection. Unless the SYN-ACK was lost, the data plane answers by a challenge ACK,
- * as a server would (RFC 5961, 4.2). */
+/* repeated_syn handles a SYN on an open connection. Unless the SYN-ACK was lost, the data plane answers with a challenge ACK, as
+ * a server would (RFC 5961, 4.2). */
 INLINE void repeated_syn(struct conn *c, struct step *s)
 {
 	bool lost_syn_ack = s->in.seq == c->client.iss && (lacks_syn_ack(c) || is_client_seq_unknown(c));
@@ -112,8 +112,9 @@ INLINE void repeated_syn(struct conn *c, struct step *s)
 	forward_syn(c, s, LEG1);
 }
 
-/* opening_syn handles a client's SYN while the connection opens. If that lasts for LONG_HANDSHAKE, the first SYN may have been
- * an old or forged one. Only then does a SYN with another number replace it, because that SYN may be forged too. */
+/* opening_syn handles a client's SYN during the handshake. If the handshake has lasted for LONG_HANDSHAKE, the first SYN may have
+ * been an old or forged one. Only then does a SYN with a different sequence number replace it, because that SYN may be forged
+ * too. */
 FUNCTION opening_syn(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -133,7 +134,7 @@ FUNCTION opening_syn(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* repeat_syn composes the client's SYN again and sends it to a server. */
+/* repeat_syn reconstructs the client's SYN and sends it to a server. */
 INLINE void repeat_syn(struct conn *c, struct step *s, __u32 l)
 {
 	__builtin_memset(&s->in, 0, sizeof(s->in));
@@ -155,12 +156,12 @@ INLINE bool is_too_late(const struct conn *c, const struct step *s, __u32 l)
 
 INLINE bool is_refusal(const struct segment *in) { return in->flags & TCP_RST; }
 
-/* replaceable_leg returns the leg that needs a further server, because an opening connection has got nowhere with its servers, or
- * NOBODY. The caller asks before the step, and sets choice.has_further_server if it has found a server for that leg.
+/* replaceable_leg returns the leg that needs another server because the handshake has failed with the current ones, or NOBODY.
+ * The caller asks before the step and sets choice.has_further_server if it found a server for that leg.
  *
- *   - If the last server refuses, the unused leg becomes its spare. Without a further server, the client is refused at once.
- *   - If the client repeats its SYN, all live legs have been silent. The further server replaces the backup or the spare. So the
- *     connection keeps a silent server, which may only be overloaded, in case all further servers refuse. */
+ *   - If the last server refuses, the unused leg becomes its spare. Without another server, the client is refused at once.
+ *   - If the client repeats its SYN, all live legs have been silent. The new server replaces the backup or the spare. The
+ *     connection thus keeps a silent server, which may only be overloaded, in case all other servers refuse. */
 FUNCTION replaceable_leg(const struct conn *c, const struct step *s)
 {
 	if (!c || !s || c->phase != PHASE_OPENING)
@@ -174,7 +175,7 @@ FUNCTION replaceable_leg(const struct conn *c, const struct step *s)
 	return last_refuses || is_syn_repeated(c, s) ? !only_leg(c) : NOBODY;
 }
 
-/* add_spare lets an unused leg that has got a further server replace the only leg. */
+/* add_spare makes an unused leg that has been given a new server the fallback for the only leg. */
 INLINE void add_spare(struct conn *c, const struct step *s)
 {
 	if (s->choice.has_further_server && !has_two_legs(c))
@@ -193,7 +194,7 @@ FUNCTION opening_segment(struct conn *c, struct step *s)
 	} else if (!(s->in.flags & TCP_ACK) || !is_live(leg)) {
 		s->effects.drop = DROP_OPENING;
 	} else if (s->found.wire_ack != leg->to_server.at + leg->to_server.before) {
-		reset_sender(c, s); /* the reply of an older connection: RFC 9293, 3.10.7.3 */
+		reset_sender(c, s); /* a reply from an older connection: RFC 9293, 3.10.7.3 */
 	} else if (s->in.flags & TCP_SYN) {
 		record_syn_ack(c, s);
 		if (s->policy.stateful || other->state != LEG_SYN_SENT)
@@ -213,8 +214,8 @@ FUNCTION opening_segment(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* drop_syn ends an opening connection without telling the client. The client then repeats its SYN, which gets another server
- * or a place in the service's queue. */
+/* drop_syn ends an opening connection without telling the client. The client then retransmits its SYN, which is given another
+ * server or a place in the service's queue. */
 INLINE void drop_syn(struct conn *c)
 {
 	set_leg_state(c, LEG0, LEG_NONE);
@@ -224,8 +225,8 @@ INLINE void drop_syn(struct conn *c)
 
 INLINE bool has_had_server(const struct conn *c) { return c->leg[LEG0].state != LEG_NONE || c->leg[LEG1].state != LEG_NONE; }
 
-/* overlaps_reset_stream reports whether a SYN would begin a stream where a server may still expect the bytes of a connection that was
- * reset. That server's ACK would then seem to belong to the new connection, and would draw no RST (P9). */
+/* overlaps_reset_stream reports whether a SYN would begin a stream where a server may still expect the bytes of a connection that
+ * was reset. That server's ACK would then seem to belong to the new connection, and would not trigger a RST (P9). */
 INLINE bool overlaps_reset_stream(const struct conn *c, const struct segment *syn)
 {
 	bool may_have_missed_reset = c->phase == PHASE_CLOSED && c->client.is_ambiguous && !is_client_seq_unknown(c);

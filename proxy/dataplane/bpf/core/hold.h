@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Holds the client's new data back, during a freeze or until a join has ended.
+/* Holds back the client's new data during a freeze or until a join ends.
  *
  * The data plane does not forward such payload, but copies it to the daemon (TAP_HELD), which knows where requests end. The
  * daemon injects the payload again (ORIGIN_RETURNED): at once if the current exchange needs it to complete, and otherwise
@@ -34,7 +34,7 @@ INLINE bool is_frozen_out(const struct conn *c, const struct step *s)
 	return s->policy.frozen && s->in.len && seq_after(s->in.seq + s->in.len, received);
 }
 
-/* plan_tap arranges for the step's payload to be copied to the daemon, labelled with kind and seq. */
+/* plan_tap arranges for the step's payload to be copied to the daemon, labeled with kind and seq. */
 INLINE void plan_tap(struct step *s, enum tap_kind kind, __u32 seq)
 {
 	s->effects.tap.kind = kind;
@@ -58,7 +58,7 @@ FUNCTION hold_back(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	struct segment *in = &s->in;
 
-	if (is_client_seq_unknown(c) && !s->policy.frozen) /* the former gateway may have forwarded all earlier bytes */
+	if (is_client_seq_unknown(c) && !s->policy.frozen) /* the previous gateway may have forwarded all earlier bytes */
 		assume_forwarded(c, in->seq);
 	bool is_new = seq_after(segment_end(in), c->client.snd_nxt), has_content = segment_end(in) != in->seq;
 	bool follows_held_bytes = s->policy.frozen && seq_after(in->seq, c->client.snd_nxt);

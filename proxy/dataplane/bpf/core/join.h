@@ -3,17 +3,17 @@
  *
  *   1. COMMAND_JOIN connects to the server, from the connection's source port and with the client's TCP options.
  *   2. The daemon replays the journal: the requests that rebuild the session, such as a login (ORIGIN_REPLAYED). The server's
- *      responses go to the daemon, which acknowledges them by COMMAND_ACKNOWLEDGE.
+ *      responses go to the daemon, which acknowledges them with COMMAND_ACKNOWLEDGE.
  *   3. To resume an HTTP response, the daemon also repeats the open requests, and checks that the server sends the same bytes
  *      that the client already has.
  *   4. COMMAND_SWITCH_ON turns the new connection into a leg, if both streams are at the positions that the daemon expects.
  *
  * Before step 4 the new connection exists only in struct join, so the rest of the core ignores it. These rules always hold:
  *   J1  No byte of a joining leg reaches the client unless it is proven, and the leg never delays an acknowledgement.
- *   J2  A new server gets the journal, and then the client's stream from the beginning of a request.
+ *   J2  A new server receives the journal, followed by the client's stream from the beginning of a request.
  *   J3  At the switch-on the client has every byte before the place where the new leg begins.
  *   J4  If the new leg replaces the only leg, no byte outside the journal and the repeated requests reaches two servers.
- *   J5  A failed join costs the client at most one held request.
+ *   J5  A failed join delays at most one client request.
  *
  * docs/design/resume.md has the additional rules of a resume. */
 #ifndef CORE_JOIN_H
@@ -53,7 +53,8 @@ INLINE void end_join(struct conn *c, struct step *s, enum join_state how)
 	s->effects.tap.has_changed = 1;
 }
 
-/* abort_join ends a join and resets the server's connection. As in abort_leg(), the server may lack the last bytes. */
+/* abort_join ends a join and resets the server's connection. As in abort_leg(), the server may not have received the last
+ * bytes. */
 FUNCTION abort_join(struct conn *c, struct step *s, __u32 how)
 {
 	GIVEN(c, s);
@@ -76,8 +77,8 @@ INLINE bool may_join(const struct conn *c, __u32 l)
 	return takes_new_leg(c) && !is_joining(c) && (!is_primary(c, l) || is_suspended(c));
 }
 
-/* begin_join initializes a join. The new leg's sequence numbers lie at least JOIN_DISTANCE from the former leg's. Otherwise
- * the server, or a gateway with outdated replicated state, could confuse the packets of the two legs. */
+/* begin_join initializes a join. The new leg's sequence numbers lie at least JOIN_DISTANCE from the previous leg's. Otherwise the
+ * server, or a gateway with outdated replicated state, could confuse the packets of the two legs. */
 INLINE void begin_join(struct conn *c, struct step *s)
 {
 	struct join *join = &c->join;
@@ -90,7 +91,7 @@ INLINE void begin_join(struct conn *c, struct step *s)
 	join->snd_nxt = join->acked = join->iss + 1;
 	join->tsval = join->options = 0;
 	join->mss = s->command.mss;
-	join->rcv_nxt = join->rcv_edge = 0; /* until the SYN-ACK, both count from the server's first byte */
+	join->rcv_nxt = join->rcv_edge = 0; /* until the SYN-ACK, both are relative to the server's first byte */
 	offer_room(c, s->command.room);
 	if (!is_primary(c, join->leg))
 		set_leg_state(c, join->leg, LEG_NONE);
@@ -165,8 +166,8 @@ INLINE bool is_acceptable_from_joining(const struct conn *c, const struct step *
 	return seq_fits && (ack_fits || s->in.flags & TCP_RST);
 }
 
-/* joining_segment handles a segment of the joining server. Data and FIN go to the daemon, and are not acknowledged until the
- * daemon has consumed them. So the server can still retransmit the rest, which the client may need after the switch-on. */
+/* joining_segment handles a segment from the joining server. Data and FIN go to the daemon and are not acknowledged until the
+ * daemon has consumed them. That way the server can still retransmit the rest, which the client may need after the switch-on. */
 FUNCTION joining_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -182,7 +183,7 @@ FUNCTION joining_segment(struct conn *c, struct step *s)
 		end_join(c, s, JOIN_ENDED);
 		return 0;
 	}
-	if (in->flags & (TCP_SYN | TCP_RST)) { /* the server lacks the ACK of its SYN-ACK; or a challenge ACK (RFC 5961, 3.2) */
+	if (in->flags & (TCP_SYN | TCP_RST)) { /* the ACK of the SYN-ACK was lost; or a challenge ACK (RFC 5961, 3.2) */
 		to_joining(c, s, join->snd_nxt, TCP_ACK);
 		return 0;
 	}
@@ -294,9 +295,9 @@ INLINE bool may_switch_on(const struct conn *c, const struct step *s)
 	return s->command.resumes ? may_resume_at(c, s) : rests_at(c, &s->command);
 }
 
-/* drop_prev_leg drops the leg that the new leg replaces. Between two HTTP requests this is ordinary load balancing, so the
- * roles are swapped first, and drop_leg() counts no failover. For a detached connection this repeats the RST, which
- * may have been lost. */
+/* drop_prev_leg drops the leg that the new leg replaces. Between two HTTP requests this is ordinary load balancing, so the roles
+ * are swapped first, and drop_leg() does not count a failover. For a detached connection this repeats the RST, which may have
+ * been lost. */
 INLINE void drop_prev_leg(struct conn *c, struct step *s)
 {
 	__u32 prev = c->primary;
@@ -374,7 +375,7 @@ FUNCTION handle_join(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* settle_join is the stage that cancels a join if the connection is closing, or the daemon no longer runs. */
+/* settle_join is the stage that cancels a join if the connection is closing or the daemon is no longer running. */
 INLINE void settle_join(struct conn *c, struct step *s)
 {
 	if (is_joining(c) && !(is_in_use(c) && s->policy.daemon_runs))

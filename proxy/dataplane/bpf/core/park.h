@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Parking pauses a connection with one leg while its server may be replaced. No new data pass in either direction. So the
- * client sees no goodbye message, FIN or RST from a server that shuts down, and the server gets no further request.
- * Retransmissions to the client still pass.
+/* Parking pauses a connection with one leg while its server may be replaced. No new data pass in either direction, so the client
+ * sees no goodbye message, FIN or RST from a server that shuts down, and the server gets no further request. Retransmissions to
+ * the client still pass.
  *
- * Parking ends when another server joins (join.h). If none does, the daemon releases the connection, and the client gets what
- * the old server has sent meanwhile.
+ * Parking ends when another server joins (join.h). If none does, the daemon releases the connection, and the client gets what the
+ * old server sent in the meantime.
  *
- * A connection whose client has sent its FIN does not move. Nor does a connection whose server has ended a response by closing, so
+ * A connection whose client has sent its FIN does not move. Nor does a connection whose server ended a response by closing, so
  * lost packets of that response are not recovered. */
 #ifndef CORE_PARK_H
 #define CORE_PARK_H
@@ -14,7 +14,7 @@
 #include "takeover.h"
 
 /* rests_at reports whether both streams end exactly at the command's positions, and everything is acknowledged (J3). If the
- * daemon has not yet seen the latest data, its positions do not match. So a slow daemon can delay a join, but cannot switch
+ * daemon has not yet seen the latest data, its positions do not match. A slow daemon can thus delay a join but cannot switch
  * servers at the wrong byte. */
 INLINE bool rests_at(const struct conn *c, const struct command *command)
 {
@@ -50,7 +50,7 @@ FUNCTION may_park(const struct conn *c, const struct step *s)
 	return is_for_resume || rests_at(c, &s->command);
 }
 
-/* park_after_fin is the stage that parks a connection whose only server has closed it, when all data have passed. */
+/* park_after_fin is the stage that parks a connection whose only server has closed it, once all data has been forwarded. */
 INLINE void park_after_fin(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c);
@@ -61,8 +61,9 @@ INLINE void park_after_fin(struct conn *c, struct step *s)
 		enter(c, PHASE_PARKED);
 }
 
-/* is_released reports whether a hold or a parking ends. If no daemon runs, nobody would send COMMAND_RELEASE, so only a freeze
- * keeps the client waiting then. If the server has closed while the command was under way, the daemon decides again. */
+/* is_released reports whether a held or parked connection is released. If the daemon is not running, COMMAND_RELEASE will never
+ * arrive, so only a freeze keeps the client waiting. If the server closed while the command was in flight, the daemon must decide
+ * again. */
 INLINE bool is_released(const struct conn *c, const struct step *s)
 {
 	bool is_abandoned = !s->policy.daemon_runs && !s->policy.frozen;
@@ -71,8 +72,8 @@ INLINE bool is_released(const struct conn *c, const struct step *s)
 	return (command_of(s) == COMMAND_RELEASE && !is_outdated) || is_abandoned;
 }
 
-/* unpark ends a parking without a new server. If the server has sent a RST meanwhile, its leg fails now. If it has sent a FIN,
- * settle_close() forwards the FIN. */
+/* unpark resumes a parked connection without a new server. If the server sent a RST in the meantime, its leg fails now. If it
+ * sent a FIN, settle_close() forwards the FIN. */
 INLINE void unpark(struct conn *c, struct step *s)
 {
 	if (has_reset(primary_leg(c)))
@@ -82,7 +83,7 @@ INLINE void unpark(struct conn *c, struct step *s)
 	enter(c, PHASE_SERVING);
 }
 
-/* pass_repeat lets the part of a server's payload pass that lies before the last delivered byte. */
+/* pass_repeat forwards the part of a server's payload that retransmits bytes which were already delivered. */
 INLINE void pass_repeat(const struct conn *c, struct step *s)
 {
 	struct range repeated = range_of(s->in.seq, seq_min(s->in.seq + s->in.len, data_delivered(c)));
@@ -92,8 +93,8 @@ INLINE void pass_repeat(const struct conn *c, struct step *s)
 		s->in.len = length_of(repeated);
 }
 
-/* keeps_fin reports whether a parked server's FIN still counts after its RST. The client may be waiting for that FIN, which a
- * new server would never send. With HTTP the daemon knows where a response ends, and takes the RST as the sign of a failure. */
+/* keeps_fin reports whether a parked server's FIN remains valid after its RST. The client may be waiting for that FIN, which a
+ * new server would never send. With HTTP the daemon knows where a response ends, and treats the RST as the sign of a failure. */
 INLINE bool keeps_fin(const struct leg *leg, const struct step *s) { return has_closed(leg) && !s->policy.resumes; }
 
 /* parked_server_segment handles a server's segment on a parked connection. It records a FIN or RST, answers keep-alives, and
@@ -144,7 +145,7 @@ FUNCTION parked_client_segment(struct conn *c, struct step *s)
 		forward(c, s, c->primary);
 	if (s->in.len && is_tapped(c, s)) /* a retransmission, which may complete a request that another server can get */
 		plan_tap(s, TAP_REQUEST, s->in.seq);
-	s->effects.tap.has_changed = 1; /* the tap that has reported the parking can be lost */
+	s->effects.tap.has_changed = 1; /* the tap event that reported the parked connection can be lost */
 	s->found.reply |= seq_after(c->sent.ack, s->in.seq);
 	return 0;
 }

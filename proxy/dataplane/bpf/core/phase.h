@@ -51,7 +51,7 @@ static const struct transition {
 #define WATCH_TRANSITION(from, to)
 #endif
 
-/* enter makes a transition. */
+/* enter moves the connection to a new phase. */
 INLINE void enter(struct conn *c, enum phase phase)
 {
 	WATCH_TRANSITION(c->phase, phase);
@@ -59,9 +59,9 @@ INLINE void enter(struct conn *c, enum phase phase)
 }
 
 /* Sets of phases, as bit masks. */
-#define FORWARDING_PHASES (1 << PHASE_SERVING | 1 << PHASE_HOLDING | 1 << PHASE_SPLICING) /* the servers' new data are taken */
+#define FORWARDING_PHASES (1 << PHASE_SERVING | 1 << PHASE_HOLDING | 1 << PHASE_SPLICING) /* the servers' new data is accepted */
 #define SUSPENDED_PHASES (1 << PHASE_PARKED | 1 << PHASE_DETACHED) /* no new data pass in either direction */
-#define HELD_PHASES (1 << PHASE_HOLDING | SUSPENDED_PHASES)        /* the client's new data go to the daemon */
+#define HELD_PHASES (1 << PHASE_HOLDING | SUSPENDED_PHASES)        /* the client's new data goes to the daemon */
 #define OPEN_PHASES (FORWARDING_PHASES | SUSPENDED_PHASES) /* the connection is established, and its servers' numbers are known */
 #define FINAL_PHASES (1 << PHASE_FINISHED | 1 << PHASE_CLOSED) /* a new SYN may reuse the entry */
 

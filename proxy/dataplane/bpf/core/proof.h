@@ -1,25 +1,25 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The proof compares both servers' streams, so that a failover never gives the client a mix of different responses (P3).
  *
- * The leg whose bytes the client has is the reference, and the other leg is the twin. Normally the reference is the primary.
- * After a failover the former primary stays the reference until the new primary has matched all that the client has. This
- * is called a splice (PHASE_SPLICING).
+ * The leg whose bytes the client has received is the visible leg, and the other is the shadow leg. Normally the primary is the
+ * visible leg. After a failover, the previous primary remains the visible leg until the new primary has matched everything that
+ * the client has. This transition is called a splice (PHASE_SPLICING).
  *
- * The bytes of the server that leads wait in the store (store.h). When the other server sends them too, the data plane compares
- * them byte by byte, and advances `equal_to`.
+ * The bytes of the faster server wait in the store (store.h). When the other server sends them too, the data plane compares them
+ * byte by byte and advances `equal_to`.
  *
- * Behind an open gate, the primary's lead has no limit, but the store has. So the data plane moves `digested_to`, and keeps only a
- * digest of the bytes before it. The twin's bytes are digested up to `digested_to` too, and both digests must agree there. A leg that
- * joins in the middle of a response catches up in the same way:
+ * Behind an open gate, the primary's lead is unbounded, but the store is not. The data plane therefore advances `digested_to` and
+ * keeps only a digest of the bytes before it. The twin's bytes are digested up to `digested_to` too, and both digests must agree
+ * there. A leg that joins in the middle of a response catches up in the same way:
  *
  *           equal_to           digested_to contiguous_end
  *   leader  ----|····· digested ·····|= stored =|
  *   other   ----|·······|
  *                contiguous_end
  *
- * If the streams differ, the daemon examines the bytes, and answers with a command,
- * the verdict. A verdict can move `equal_to` past masked text (text that is allowed to differ), or to the next boundary (a place
- * where both servers have completed a response). */
+ * If the streams differ, the daemon examines the bytes and answers with a command, the verdict. A verdict can move `equal_to`
+ * past masked text (text that is allowed to differ), or to the next boundary (a place where both servers have completed a
+ * response). */
 #ifndef CORE_PROOF_H
 #define CORE_PROOF_H
 
@@ -40,14 +40,14 @@ INLINE __u32 common_contiguous_end(const struct conn *c)
 INLINE bool seems_equal(const struct conn *c) { return c->proof.state == PROOF_EQUAL; }
 INLINE bool has_difference(const struct conn *c) { return c->proof.state >= PROOF_DIFFERS; }
 
-/* is_known_to_differ reports whether the responses really differ, as opposed to counting as different because they could not
+/* is_known_to_differ reports whether the responses really differ, as opposed to being treated as different because they could not
  * be compared. */
 INLINE bool is_known_to_differ(const struct conn *c) { return has_difference(c) && !c->proof.uncompared; }
 
 /* is_proving reports whether the data plane is comparing the streams of two servers. */
 INLINE bool is_proving(const struct conn *c) { return has_twin(c) && knows_numbers(c) && c->proof.state != PROOF_DIVERGED; }
 
-/* has_just_resumed reports whether the newest leg has joined within an exchange, and none of its bytes is proven yet. */
+/* has_just_resumed reports whether the newest leg joined in the middle of an exchange and has no proven bytes yet. */
 INLINE bool has_just_resumed(const struct conn *c) { return c->proof.is_resumed && c->proof.equal_to == c->join.first_response; }
 
 /* owes_proof reports whether the client has, or may have, bytes that the twin has not sent identically. Only an open gate lets
@@ -62,7 +62,7 @@ INLINE bool owes_proof(const struct conn *c)
  * this function. */
 INLINE bool is_protected(const struct conn *c) { return !owes_proof(c) && !c->proof.has_floor; }
 
-/* runs_free reports whether leg l is a backup that has diverged for good. In a stateless service it is dropped at once
+/* runs_free reports whether leg l is a backup that has diverged permanently. In a stateless service it is dropped at once
  * (drop_diverged). A stateful backup still gets all requests, but its responses are discarded. The data plane acknowledges them
  * itself, because the client's ACKs refer to the primary's stream. */
 INLINE bool runs_free(const struct conn *c, __u32 l)
@@ -109,7 +109,7 @@ INLINE void compare_digests(struct conn *c, struct step *s)
 	s->found.proved = 1;
 }
 
-/* record_match records what the caller of begin_step() has found about the bytes in rx_plan.match. A difference beyond a gap means
+/* record_match records what the caller of begin_step() found about the bytes in rx_plan.match. A difference beyond a gap means
  * nothing yet, because masked text within the gap may shift the twin. */
 INLINE void record_match(struct conn *c, struct step *s)
 {
@@ -149,7 +149,7 @@ FUNCTION take_payload(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* restart_streams begins both streams at a number. The bytes before it are not compared. */
+/* restart_streams restarts both streams at sequence number `at`. The bytes before it are not compared. */
 INLINE void restart_streams(struct conn *c, const struct step *s, __u32 at)
 {
 	struct proof *proof = &c->proof;
@@ -164,7 +164,7 @@ INLINE void restart_streams(struct conn *c, const struct step *s, __u32 at)
 	proof->epoch++;
 }
 
-/* begin_proof begins the comparison and the digest of the client's stream at a number. */
+/* begin_proof starts the comparison and the digest of the client's stream at sequence number `at`. */
 INLINE void begin_proof(struct conn *c, const struct step *s, __u32 at)
 {
 	restart_streams(c, s, at);
@@ -172,7 +172,7 @@ INLINE void begin_proof(struct conn *c, const struct step *s, __u32 at)
 }
 
 /* renew_proof restarts the comparison for the leg that COMMAND_SWITCH_ON adds. The client has all bytes before the command's
- * response_end, and the command has their digest. If more bytes have passed since, only the digest is left of them. */
+ * response_end, and the command has their digest. If more bytes have passed since, only their digest remains. */
 INLINE void renew_proof(struct conn *c, const struct step *s)
 {
 	struct proof *proof = &c->proof;
@@ -195,16 +195,16 @@ INLINE void renew_proof(struct conn *c, const struct step *s)
 	proof->is_resumed = s->command.resumes;
 }
 
-/* ---- verdicts of the daemon ---- */
+/* ---- the daemon's verdicts ---- */
 
-/* diverge gives the proof up for the rest of the connection. */
+/* diverge abandons the proof for the rest of the connection. */
 INLINE void diverge(struct conn *c)
 {
 	c->proof.state = PROOF_DIVERGED;
 	c->proof.uncompared = 0;
 }
 
-/* give_up ends a comparison that the gateway cannot complete. To be safe, the responses then count as different. */
+/* give_up ends a comparison that the gateway cannot complete. To be safe, the responses are then treated as different. */
 INLINE void give_up(struct conn *c, const struct step *s, __u8 state)
 {
 	if (!has_difference(c))
@@ -222,16 +222,16 @@ INLINE void shift_leg(struct conn *c, __u32 l, __u32 by)
 	c->proof.epoch++;
 }
 
-/* is_current reports whether a verdict of the daemon still applies: neither the epoch nor the reference has changed
- * since the daemon saw them. */
+/* is_current reports whether the daemon's verdict still applies: neither the epoch nor the reference has changed since the daemon
+ * saw them. */
 INLINE bool is_current(const struct conn *c, const struct command *verdict)
 {
 	return is_proving(c) && verdict->epoch == c->proof.epoch && verdict->leg == reference_of(c);
 }
 
-/* can_shift reports whether the twin's stream can be renumbered, so that its byte twin_at gets the number `at`. The later bytes of
- * both streams must be in the store, because a digest depends on the numbers. And a closed gate must have passed none of them,
- * because they were compared under the former numbers. */
+/* can_shift reports whether the twin's stream can be renumbered, so that its byte twin_at gets the number `at`. The later bytes
+ * of both streams must be in the store, because a digest depends on the numbers. Also, a closed gate must not have forwarded any
+ * of them, because they were compared under the former numbers. */
 INLINE bool can_shift(const struct conn *c, __u32 at, __u32 twin_at)
 {
 	bool are_stored = !seq_after(c->proof.digested_to, at) && !seq_after(c->proof.kept[leg_index(!reference_of(c))], twin_at);
@@ -266,7 +266,7 @@ FUNCTION apply_same(struct conn *c, struct step *s)
 	if (!is_active(c, s) || has_reset(primary_leg(c)))
 		return 0; /* the twin may become the primary, and the client would then need its masked text */
 	if (leaves_digested && verdict->from != c->proof.equal_to)
-		return 0; /* the verdict does not tell the balance of the remaining bytes */
+		return 0; /* the verdict does not include the balance of the remaining bytes */
 	if (at != twin_at) {
 		if (!can_shift(c, at, twin_at))
 			return 0;
@@ -306,7 +306,7 @@ INLINE void apply_diverged(struct conn *c, const struct step *s)
 	c->proof.uncompared = s->command.uncompared;
 }
 
-/* abandon_proof ends the comparison without holding that against a server. */
+/* abandon_proof ends the comparison without blaming either server. */
 INLINE void abandon_proof(struct conn *c, const struct step *s)
 {
 	give_up(c, s, PROOF_DIVERGED);
@@ -324,7 +324,7 @@ INLINE void record_pause(struct conn *c, const struct step *s)
 		c->proof.was_paused = 1;
 }
 
-/* awaits_ack reports whether the twin has sent bytes for which it has no acknowledgement, so that it will retransmit. */
+/* awaits_ack reports whether the twin has sent bytes that are still unacknowledged, and will therefore retransmit. */
 INLINE bool awaits_ack(const struct conn *c)
 {
 	const struct leg *twin = leg_at(c, !reference_of(c));
@@ -342,7 +342,7 @@ INLINE struct range stored_range(const struct conn *c, __u32 l)
 
 INLINE bool uses_store(const struct conn *c) { return !is_empty(stored_range(c, LEG0)) || !is_empty(stored_range(c, LEG1)); }
 
-/* release_stored gives up the stored bytes of leg l before a number. */
+/* release_stored frees the stored bytes of leg l that precede `before`. */
 INLINE void release_stored(struct conn *c, __u32 l, __u32 before)
 {
 	struct range stored = stored_range(c, l);
@@ -350,8 +350,8 @@ INLINE void release_stored(struct conn *c, __u32 l, __u32 before)
 	c->proof.kept[leg_index(l)] = seq_max(stored.from, seq_min(before, stored.to));
 }
 
-/* drop_stored runs if the store has lost the connection's bytes. The servers repeat the bytes that the gate has held. If the
- * client has some of the lost bytes, they can no longer be compared. */
+/* drop_stored runs if the store has lost the connection's bytes. The servers retransmit the bytes that the gate was holding. If
+ * the client has some of the lost bytes, they can no longer be compared. */
 FUNCTION drop_stored(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -372,12 +372,12 @@ FUNCTION drop_stored(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* ---- changes of the primary ---- */
+/* ---- changing the primary ---- */
 
 /* is_client_position_known reports whether the client can have only what this gateway has sent it. While a gateway is frozen or
- * cut off, another gateway may take over, pass the primary's bytes, and fail in turn. So a recent segment of the client must
- * show its position: the data plane accepts no segment that acknowledges more than it has sent. The lease rules this out for a
- * stateful service, and the trust in the record for a connection that was just taken over. */
+ * cut off, another gateway may take over, pass the primary's bytes, and fail in turn. A recent client segment must therefore
+ * confirm the client's position: the data plane accepts no segment that acknowledges more than it has sent. For a stateful
+ * service the lease rules this out, and just after a takeover the record is trusted. */
 INLINE bool is_client_position_known(const struct conn *c, const struct step *s)
 {
 	if (!s->policy.has_peers || s->policy.stateful || is_client_seq_unknown(c))
@@ -386,7 +386,7 @@ INLINE bool is_client_position_known(const struct conn *c, const struct step *s)
 }
 
 /* begin_splice records that primary and backup have just swapped roles. The former primary stays the reference until the new
- * primary has matched the client's bytes. A second swap before that restores the original roles, and ends the splice. */
+ * primary has matched the client's bytes. A second swap before that restores the original roles and ends the splice. */
 INLINE void begin_splice(struct conn *c, const struct step *s)
 {
 	enter(c, is_splicing(c) ? PHASE_SERVING : PHASE_SPLICING);
@@ -402,7 +402,7 @@ INLINE bool awaits_boundary(const struct conn *c)
 	return c->proof.state == PROOF_DIFFERS && data_sent(primary_leg(c)) == data_delivered(c);
 }
 
-/* reference_has_gap reports whether the client may have bytes that follow a segment which the gateway has missed. Only the
+/* reference_has_gap reports whether the client may have bytes that follow a segment which the gateway missed. Only the
  * reference's retransmission lets the proof cover these bytes. */
 INLINE bool reference_has_gap(const struct conn *c)
 {
@@ -458,7 +458,7 @@ INLINE bool settle_splice(struct conn *c, struct step *s)
 /* is_proof_idle reports whether the proof has not advanced for a second. */
 INLINE bool is_proof_idle(const struct conn *c, const struct step *s) { return s->now - c->proof.progress_at > PROBE_EVERY; }
 
-/* skip_to_client begins the comparison anew after the bytes that the client has acknowledged, or that a floor covers. */
+/* skip_to_client restarts the comparison after the bytes that the client has acknowledged, or that a floor covers. */
 FUNCTION skip_to_client(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -466,7 +466,8 @@ FUNCTION skip_to_client(struct conn *c, const struct step *s)
 	return 0;
 }
 
-/* lacks_proven_bytes reports whether a stream lacks bytes that the client has got through a former gateway's closed gate. */
+/* lacks_proven_bytes reports whether a stream is missing bytes that the client received through a former gateway's closed
+ * gate. */
 INLINE bool lacks_proven_bytes(const struct conn *c)
 {
 	if (!was_taken_over(c) || !is_proving(c) || !seems_equal(c) || c->proof.is_doubted)
@@ -484,12 +485,12 @@ FUNCTION end_reneging(struct conn *c, const struct step *s)
 }
 
 /* record_client_ack updates the proof from the client's acknowledgement. Around a takeover the client can have bytes that this
- * gateway has not seen, so the comparison begins anew. If its gate was closed, the former gateway has proven these bytes, and
+ * gateway has not seen, so the comparison restarts. If its gate was closed, the former gateway already proved these bytes, and
  * all bytes before a floor too. Other bytes that are not proven yet can no longer be compared.
  *
- * If the client has further gaps, the servers would retransmit only these gaps. The comparison would begin anew after each gap,
- * and discard the held retransmissions, which costs a timeout. The data plane therefore reneges instead: its acknowledgement stops
- * before the SACKed bytes (proof_limit). The servers then forget the former gateway's SACK blocks, and repeat everything in order
+ * If the client has more gaps, the servers would retransmit only these gaps. The comparison would restart after each gap and
+ * discard the held retransmissions, causing a timeout. The data plane therefore reneges instead: its acknowledgement stops before
+ * the SACKed bytes (proof_limit). The servers then forget the former gateway's SACK blocks and retransmit everything in order
  * (RFC 2018, 8). */
 INLINE void record_client_ack(struct conn *c, const struct step *s, bool is_first)
 {
@@ -513,8 +514,8 @@ INLINE void record_client_ack(struct conn *c, const struct step *s, bool is_firs
 
 /* doubt_alignment runs after a takeover if this gateway may have missed the last verdicts on a stateful connection. The servers'
  * bytes were equal apart from masked text, or the backup would be recorded as diverged. But the backup's numbers may need a
- * shift, and masked text may be in flight. So the backup may replace the primary only when it has matched a further byte.
- * Without the primary's numbers the client's position is unknown, so the floor is put out of the client's reach. */
+ * shift, and masked text may be in flight. The backup may therefore replace the primary only after it has matched at least one
+ * more byte. Without the primary's numbers the client's position is unknown, so the floor is put out of the client's reach. */
 INLINE void doubt_alignment(struct conn *c)
 {
 	bool can_compare = has_two_legs(c) && !has_reset(primary_leg(c));
@@ -534,8 +535,8 @@ INLINE void keep_equal_to_near(struct conn *c)
 		c->proof.equal_to = common_contiguous_end(c) - FAR / 8;
 }
 
-/* record_unproven_time updates equal_at. A twin that is always behind never makes the connection protected, so the data plane samples
- * how far the client's stream has come, and notes when the proof gets there. */
+/* record_unproven_time updates equal_at. A twin that is always behind never makes the connection protected, so the data plane
+ * samples the position of the client's stream and notes when the proof reaches it. */
 INLINE void record_unproven_time(struct conn *c, const struct step *s)
 {
 	struct proof *proof = &c->proof;

@@ -1,12 +1,17 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Creates a connection: an empty one for a client's SYN, or one from the record that another gateway has replicated. */
+/* Initializes the state of a connection (struct conn), either empty for a client's SYN or from a record.
+ *
+ * A record is the part of struct conn that the active gateway replicates to its standbys. It contains only what a standby cannot
+ * learn from the endpoints after a takeover: the sequence number translation, the negotiated options, which leg is the primary,
+ * and whether the backup can be trusted. The current sequence numbers change with every packet, so the standby probes the servers
+ * for them instead (takeover.h). */
 #ifndef CORE_RECORD_H
 #define CORE_RECORD_H
 
 #include "server.h"
 
-/* init_conn prepares a new connection for its first SYN. The servers see the client's sequence numbers and timestamps
- * shifted, and a PROXY header of header_len bytes before its data. */
+/* init_conn prepares a new connection for its first SYN. The servers see the client's sequence numbers shifted by seq_shift, its
+ * timestamps shifted by ts_shift, and a PROXY header of header_len bytes before its data. */
 INLINE void init_conn(struct conn *c, __u32 seq_shift, __u32 ts_shift, __u32 header_len)
 {
 	__builtin_memset(c, 0, sizeof(*c));
@@ -15,8 +20,9 @@ INLINE void init_conn(struct conn *c, __u32 seq_shift, __u32 ts_shift, __u32 hea
 		c->leg[l].to_server = (struct seqmap){.before = seq_shift - header_len, .after = seq_shift};
 }
 
-/* phase_after_takeover returns the phase in which another gateway would continue a connection. A hold or a parking ends with the
- * daemon that has wanted it. */
+/* phase_after_takeover returns the phase in which another gateway would continue a connection. A held or parked connection simply
+ * resumes serving, because the daemon that was holding it does not take part in the takeover. A connection that is not open is
+ * treated as closed. */
 INLINE enum phase phase_after_takeover(const struct conn *c)
 {
 	if (c->phase == PHASE_RECOVERING)
@@ -26,7 +32,8 @@ INLINE enum phase phase_after_takeover(const struct conn *c)
 	return is_conn_open(c) ? PHASE_SERVING : PHASE_CLOSED;
 }
 
-/* copy_replicated copies the part of a connection that another gateway needs to continue it. */
+/* copy_replicated builds a record: it copies the fields that another gateway needs to continue the connection and zeroes the
+ * rest. The copy starts in PHASE_RECOVERING, in which it probes the servers, and later continues in recorded_phase. */
 INLINE void copy_replicated(struct conn *to, const struct conn *from)
 {
 	__builtin_memset(to, 0, sizeof(*to));
@@ -72,7 +79,7 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	}
 	bool had_twin = has_two_legs(from) || to->recorded_phase == PHASE_SPLICING || !seems_equal(from);
 
-	to->proof.state = had_twin && owes_proof(to) ? PROOF_DIVERGED : PROOF_EQUAL; /* the store stays behind */
+	to->proof.state = had_twin && owes_proof(to) ? PROOF_DIVERGED : PROOF_EQUAL; /* the store is not replicated */
 	to->proof.uncompared = !seems_equal(to) && !is_known_to_differ(from);
 	if (to->recorded_phase == PHASE_DETACHED) { /* there is no server to ask for these numbers */
 		to->sent.end = data_delivered(from);
@@ -81,8 +88,9 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	}
 }
 
-/* free_progress counts how far a diverged stateful backup has sent, in steps of NEAR; it is 0 for other legs. The client's packets
- * say nothing about such a stream, so a successor has only the record to number a probe that passes a firewall. */
+/* free_progress returns the position of a diverged stateful backup's stream in units of NEAR, or 0 for any other leg. The record
+ * is replicated again whenever this value changes. The client's ACKs reveal nothing about such a stream, so after a takeover only
+ * the record can supply a sequence number that gets a probe through a window-tracking firewall. */
 INLINE __u32 free_progress(const struct conn *c, __u32 l) { return runs_free(c, l) ? leg_at(c, l)->acked / NEAR : 0; }
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Arithmetic of sequence numbers and windows. Sequence numbers and TCP timestamps wrap around (RFC 9293, 3.4). */
+/* Arithmetic on sequence numbers and windows. Sequence numbers and TCP timestamps wrap around (RFC 9293, 3.4). */
 #ifndef CORE_SEQ_H
 #define CORE_SEQ_H
 
@@ -34,7 +34,7 @@ INLINE __u32 seqmap_seq(const struct seqmap *m, __u32 seq, __u32 end)
 	return seq + (seq_after(end, m->at) ? m->after : m->before);
 }
 
-/* seqmap_ack returns the sender's number for an acknowledgement of the receiver. */
+/* seqmap_ack returns the sender's number for an acknowledgement from the receiver. */
 INLINE __u32 seqmap_ack(const struct seqmap *m, __u32 ack)
 {
 	if (!seqmap_has_insertion(m) || !seq_after(ack - m->before, m->at))
@@ -42,7 +42,7 @@ INLINE __u32 seqmap_ack(const struct seqmap *m, __u32 ack)
 	return seq_max(ack - m->after, m->at);
 }
 
-/* seqmap_insert inserts len bytes at a number of the sender. The map forgets an earlier insertion. */
+/* seqmap_insert inserts len bytes at the sender's sequence number `at`. The map forgets an earlier insertion. */
 INLINE void seqmap_insert(struct seqmap *m, __u32 at, __u32 len)
 {
 	m->at = at;

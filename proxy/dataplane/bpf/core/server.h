@@ -5,7 +5,7 @@
 
 #include "client.h"
 
-/* translate_from_server replaces the numbers in a server's segment by those that the client sees. */
+/* translate_from_server replaces the numbers in a server's segment with those that the client sees. */
 FUNCTION translate_from_server(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -34,8 +34,8 @@ INLINE bool is_padded_keep_alive(const struct conn *c, const struct step *s)
 	return repeats_last_byte && is_live(leg) && knows_numbers(c);
 }
 
-/* is_acceptable_from_server checks a segment's numbers as the client would (P5). A segment is too old if it ends more
- * than a window before the data that this leg has an acknowledgement for. */
+/* is_acceptable_from_server checks a segment's numbers as the client would (P5). A segment is too old if it ends more than a
+ * window before the data that was acknowledged to this leg. */
 INLINE bool is_acceptable_from_server(const struct conn *c, const struct step *s)
 {
 	const struct segment *in = &s->in;
@@ -60,7 +60,7 @@ INLINE bool has_backed_off(const struct conn *c, const struct step *s)
 }
 
 /* long_round_trip returns LONG_ROUND_TRIP in ticks of a server's clock, or 0 if this segment and the previous one do not show the
- * clock's rate. A tick may last a second (RFC 7323, 5.4), so the first tick between the two segments does not count. */
+ * clock's rate. A tick may last a second (RFC 7323, 5.4), so the first tick between the two segments is ignored. */
 INLINE __u32 long_round_trip(const struct leg *leg, const struct step *s)
 {
 	__u64 ticks = s->in.tsval - leg->tsval;
@@ -87,8 +87,8 @@ INLINE void classify(const struct conn *c, struct step *s)
 	const struct leg *leg = leg_at(c, s->from), *other = other_leg(c, s->from);
 	struct findings *found = &s->found;
 	bool has_content = segment_end(in) != in->seq;
-	/* A server's kernel acknowledges requests even if its program hangs. So an acknowledgement is progress only if
-	 * the server was behind with acknowledgements or had closed its window. */
+	/* A server's kernel acknowledges requests even if its program hangs, so an acknowledgement counts as progress only if the
+	 * server was behind with acknowledgements or had closed its window. */
 	bool had_to_catch_up = seq_after(other->rcv_nxt, leg->rcv_nxt) || is_full(c, leg);
 	bool fills_gap = s->rx_plan.placement == PLACED_IN_ORDER;
 
@@ -111,7 +111,7 @@ INLINE bool ends_outage(const struct leg *leg, const struct leg *other, __s64 no
 	return other->probed_at > leg->received_at && now - other->probed_at > PROBE_EVERY;
 }
 
-/* server_segment handles a segment of a live leg that is neither a SYN-ACK nor a RST. */
+/* server_segment handles a segment from a live leg that is neither a SYN-ACK nor a RST. */
 FUNCTION server_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -140,8 +140,8 @@ FUNCTION server_segment(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* released_segment handles response bytes that the daemon injects, because they have waited at the gate. If they may not pass
- * after all, a compare event tells the daemon so. */
+/* released_segment handles response bytes that the daemon injects after they were held at the gate. If they may not pass after
+ * all, a compare event tells the daemon so. */
 INLINE void released_segment(const struct conn *c, struct step *s)
 {
 	__u32 end = s->in.seq + s->in.len;
@@ -156,8 +156,8 @@ INLINE void released_segment(const struct conn *c, struct step *s)
 		s->effects.report = REPORT_LATER;
 }
 
-/* restored_segment handles bytes that a server has sent to the former gateway, beyond the window of a paused client. The server
- * would repeat them only after a timeout that has doubled throughout the pause. The segment is no sign of life. */
+/* restored_segment handles bytes that a server sent to the former gateway, beyond the window of a paused client. The server would
+ * repeat them only after a timeout that has doubled throughout the pause. The segment is not a sign of life. */
 INLINE void restored_segment(struct conn *c, struct step *s)
 {
 	if (s->rx_plan.placement != PLACED_IN_ORDER)
@@ -191,7 +191,7 @@ INLINE bool must_probe_client(const struct conn *c, const struct step *s)
 	return s->found.is_probe || (!s->found.pass && (is_client_seq_unknown(c) || is_beyond_window));
 }
 
-/* pass_payload lets as much of a server's payload pass as the client may get. The later stages see only that part. */
+/* pass_payload forwards as much of a server's payload as the client may receive. The later stages see only that part. */
 INLINE void pass_payload(const struct conn *c, struct step *s)
 {
 	__u32 end = deliverable_end(c, s);
@@ -227,7 +227,7 @@ FUNCTION answer_server(struct conn *c, struct step *s)
 	if (s->in.flags & TCP_FIN && c->sent.closed && end == c->sent.fin)
 		found->fin = 1;
 	if (found->answers_idle_probe)
-		return 0; /* the client may sleep, and another host may answer at its address by a RST */
+		return 0; /* the client may be asleep, and another host at its address might send a RST */
 	if (must_probe_client(c, s))
 		found->probe = found->reply = 1;
 	else if (found->is_duplicate && answers_client(c, s))
@@ -235,8 +235,8 @@ FUNCTION answer_server(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* acknowledge_twin sends the twin an ACK that was delayed until its bytes had been compared, or the room to follow the
- * primary into a small window. */
+/* acknowledge_twin sends the twin an ACK that was delayed until its bytes had been compared, or a window update that lets it
+ * follow the primary into a small window. */
 FUNCTION acknowledge_twin(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -244,7 +244,7 @@ FUNCTION acknowledge_twin(struct conn *c, struct step *s)
 	const struct leg *twin = leg_at(c, l);
 
 	if (!is_live(twin) || has_reset(twin) || is_client_seq_unknown(c))
-		return 0; /* a server without the connection would answer each ACK by another RST */
+		return 0; /* a server that has lost the connection would answer each ACK with another RST */
 	bool needs_room = s->found.is_new && must_fill_window(c, s, l);
 
 	if (!has_bit(s->effects.send, l) && (needs_room || seq_after(leg_ack(c, s, l), twin->acked)))

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Decides which bytes of the servers are kept in the store, and which are compared. The store is memory that all connections
- * share (tc/store.h). It has each leg's bytes from `kept` on: those that are not compared yet, and those that the client lacks.
+/* Decides which of the servers' bytes are kept in the store, and which are compared. The store is memory that all connections
+ * share (tc/store.h). It holds each leg's bytes from `kept` on: those that have yet to be compared and those that have yet to be
+ * delivered.
  *
- * The store is only a cache. A server gets no acknowledgement for a byte before the client has acknowledged it, so the server can
- * repeat what the gate holds. */
+ * The store is only a cache. A byte is not acknowledged to a server until the client has acknowledged it, so the server can
+ * always retransmit what the gate is holding. */
 #ifndef CORE_STORE_H
 #define CORE_STORE_H
 
@@ -26,8 +27,8 @@ INLINE bool takes_payload(const struct conn *c, const struct step *s)
 
 /* ---- before decide() ---- */
 
-/* outruns_store reports whether the payload passes an open gate, and would lengthen the primary's lead beyond its share of the
- * store. A crowded store keeps no such lead, so that it has room for the bytes that clients wait for. */
+/* outruns_store reports whether the payload passes an open gate and would lengthen the primary's lead beyond its share of the
+ * store. A crowded store keeps no such lead, so that it has room for the bytes that clients are waiting for. */
 INLINE bool outruns_store(const struct conn *c, const struct step *s)
 {
 	bool passes = is_primary(c, s->from) && is_active(c, s) && !is_gate_closed(c, s) && !is_splicing(c);
@@ -38,8 +39,9 @@ INLINE bool outruns_store(const struct conn *c, const struct step *s)
 
 /* next_digested_to returns where `digested_to` moves when the primary outruns the store.
  *
- * The twin gets no acknowledgement beyond the client's. If the primary dies before it has repaired a loss of the client, the twin
- * can therefore reach `digested_to` only if it lies before that loss. So unacknowledged bytes stay in the store while there is room. */
+ * The twin gets no acknowledgement beyond the client's. If the primary dies before it has repaired a loss on the client's path,
+ * the twin can therefore reach `digested_to` only if it lies before that loss. Unacknowledged bytes therefore stay in the store
+ * while there is room. */
 INLINE __u32 next_digested_to(const struct conn *c, const struct step *s)
 {
 	__u32 end = s->in.seq + s->in.len;
@@ -62,7 +64,7 @@ INLINE __u32 rx_plan_limit(const struct conn *c, const struct step *s)
 	return seq_max(limit, s->rx_plan.digested_to);
 }
 
-/* plan_digests names the bytes before `digested_to` that are not digested yet. */
+/* plan_digests selects the bytes before `digested_to` that are not digested yet. */
 INLINE void plan_digests(const struct conn *c, struct step *s)
 {
 	struct rx_plan *rx_plan = &s->rx_plan;
@@ -72,8 +74,9 @@ INLINE void plan_digests(const struct conn *c, struct step *s)
 	rx_plan->stored = range_of(c->proof.digested_to, rx_plan->digested_to);
 }
 
-/* plan_match names the bytes to compare: those after `digested_to` that both servers will have sent without a gap. If the payload lies
- * beyond a gap of either server, they are its first bytes instead, so that a loss does not hold back all later bytes.
+/* plan_match selects the bytes to compare: those after `digested_to` that both servers will have sent without a gap. If the
+ * payload lies beyond a gap of either server, its first bytes are compared instead, so that a loss does not hold back all later
+ * bytes.
  *
  * Masked text within the gap may shift the twin, which is impossible once later bytes have passed a closed gate (can_shift). A
  * stateless service then opens its gate. A stateful service cannot, so its later bytes wait for the gap. */
@@ -120,7 +123,7 @@ FUNCTION plan_rx_plan(const struct conn *c, struct step *s)
 
 /* ---- after each step ---- */
 
-/* settle_store is the stage that gives up the stored bytes that nobody needs, and names the payload to store. */
+/* settle_store is the stage that frees the stored bytes that are no longer needed and selects the payload to store. */
 FUNCTION settle_store(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

@@ -18,7 +18,7 @@ INLINE struct range overlap(struct range r, struct range within)
 	return is_empty(r) ? r : range_of(seq_max(r.from, within.from), seq_min(r.to, within.to));
 }
 
-/* touches reports whether a range has bytes that overlap or adjoin those between two numbers. */
+/* touches reports whether r is not empty and overlaps or adjoins the range [from, to). */
 INLINE bool touches(struct range r, __u32 from, __u32 to)
 {
 	return !is_empty(r) && !seq_after(from, r.to) && !seq_after(r.from, to);
@@ -49,8 +49,8 @@ INLINE struct range first_range(const struct stream *stream)
 	return first;
 }
 
-/* run_end returns how far a stream has its bytes from a number on without a gap. If it lacks that byte, the result is not after
- * the number. */
+/* run_end returns the end of the contiguous run of bytes that contains `from`. If the stream is missing that byte, the result is
+ * not after `from`. */
 INLINE __u32 run_end(const struct stream *stream, __u32 from)
 {
 	for (int i = 0; i < GAPS && has_gap(stream); i++)
@@ -69,7 +69,7 @@ INLINE __u32 count_seen(const struct stream *stream)
 	return count;
 }
 
-/* placement_of returns how some bytes fit into a stream (enum placement). */
+/* placement_of returns where the bytes [from, to) land in a stream (enum placement). */
 FUNCTION placement_of(const struct stream *stream, __u32 from, __u32 to)
 {
 	if (!stream || !seq_after(to, stream->contiguous_end))
@@ -84,7 +84,7 @@ FUNCTION placement_of(const struct stream *stream, __u32 from, __u32 to)
 
 /* ---- changes ---- */
 
-/* restart_stream makes a stream have all bytes before a number, and no others. */
+/* restart_stream resets a stream so that it contains exactly the bytes before `at`. */
 INLINE void restart_stream(struct stream *stream, __u32 at)
 {
 	__builtin_memset(stream, 0, sizeof(*stream));
@@ -111,8 +111,8 @@ INLINE void keep_highest(struct stream *stream, struct range *r)
 	*r = prev;
 }
 
-/* extend_stream adds some bytes to a stream. If that makes too many gaps (PLACED_NOWHERE), the stream forgets a range other than
- * the highest. The result is the number of forgotten bytes. */
+/* extend_stream adds the bytes [from, to) to a stream. If that creates too many gaps (PLACED_NOWHERE), the stream forgets a range
+ * other than the highest. The result is the number of forgotten bytes. */
 FUNCTION extend_stream(struct stream *stream, __u32 from, __u32 to)
 {
 	struct range added = {from, to};
@@ -135,7 +135,7 @@ FUNCTION extend_stream(struct stream *stream, __u32 from, __u32 to)
 	return length_of(added);
 }
 
-/* truncate_stream forgets the bytes from a number on. */
+/* truncate_stream forgets all bytes from `at` onward. */
 FUNCTION truncate_stream(struct stream *stream, __u32 at)
 {
 	if (!stream)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Takeover: the gateway continues a connection of which it has only the replicated state.
+/* Takeover: the gateway continues a connection for which it has only the replicated state.
  *
  * First the data plane probes each live leg with a segment whose sequence number is too old. The server answers with an
  * ACK that contains its SND.NXT and RCV.NXT (RFC 9293, 3.10.7.4). Until all legs have answered or are lost, the client
@@ -29,9 +29,9 @@ INLINE void carry_client_data(const struct conn *c, struct step *s, __u32 l)
 	probe_first(s, l, -FAR);
 }
 
-/* may_carry_data reports whether a probe may carry the client's data. Such data are not recorded as forwarded. So they must
- * not go to a single leg that a join may replace, or the new server would execute them a second time (J4). Nor can their
- * numbers be checked yet, so they must not go to a server that may lack the PROXY header (P8). */
+/* may_carry_data reports whether a probe may carry the client's data. Such data is not recorded as forwarded, so it must not go
+ * to a single leg that a join may replace, or the new server would execute it a second time (J4). Its sequence numbers cannot be
+ * checked yet either, so it must not go to a server that may be missing the PROXY header (P8). */
 INLINE bool may_carry_data(const struct conn *c, const struct step *s, const struct leg *leg)
 {
 	if (lacks_header(leg))
@@ -47,7 +47,7 @@ INLINE __u32 probe_seq(const struct step *s, const struct leg *leg)
 	return (s->from == CLIENT ? recent_number(leg->rcv_nxt, s->in.seq) : leg->rcv_nxt) - 1;
 }
 
-/* probe_ack returns the acknowledgement number of a probe. BSD accepts this number even from an old segment. So it must cover
+/* probe_ack returns the acknowledgement number of a probe. BSD accepts this number even from an old segment, so it must cover
  * only bytes that the client has received, and that the server has sent (P2). */
 INLINE __u32 probe_ack(const struct conn *c, const struct step *s, __u32 l)
 {
@@ -57,7 +57,8 @@ INLINE __u32 probe_ack(const struct conn *c, const struct step *s, __u32 l)
 		return leg->snd_nxt;
 	if (is_client_silent(c))
 		return leg->acked;
-	/* A closed gate has waited for each server. But a record that is doubted may lack a shift of the server's numbers. */
+	/* A closed gate has waited for both servers. But a doubtful record may be missing a shift of the server's sequence
+	 * numbers. */
 	bool has_sent_all = !has_gate_opened(c) && s->policy.gated && !c->proof.is_doubted;
 	bool is_only_source = has_sole_leg(c) && c->recorded_phase != PHASE_SPLICING && !may_lack_failover(c, s);
 
@@ -93,8 +94,8 @@ INLINE bool may_be_filtered(const struct conn *c, const struct step *s, const st
 	return has_sent && leg->awaited && s->now - leg->awaited_at > 2 * PROBE_EVERY;
 }
 
-/* request_numbers sends a server a probe, whose reply contains the server's current numbers. Linux answers every probe
- * that has payload, but only one in 500 ms of those without. So the probe carries the payload of the current packet. */
+/* request_numbers sends a server a probe, whose reply contains the server's current numbers. Linux answers every probe that has
+ * payload, but only one in 500 ms of those without. The probe therefore carries the payload of the current packet. */
 FUNCTION request_numbers(struct conn *c, struct step *s, __u32 l)
 {
 	GIVEN(c, s);
@@ -137,8 +138,8 @@ INLINE void probe_client(const struct conn *c, struct step *s, __u32 ack, __u32 
 	out->flags = TCP_ACK;
 }
 
-/* request_client_numbers probes the client if a server retransmits, but answers no probe. A firewall may be dropping the
- * probes to the server because their acknowledgement number is too old, and only the client knows the current number. */
+/* request_client_numbers probes the client if a server is retransmitting but does not answer probes. A firewall may be dropping
+ * the probes to the server because their acknowledgement number is too old, and only the client knows the current number. */
 FUNCTION request_client_numbers(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -150,10 +151,11 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* settle_reset is the stage that makes sure that a silent client learns of a reset. The RST can be lost, or have a number that the
- * client ignores. So each recheck sends a keep-alive, whose reply draws a RST with the right number (closed_segment). A client that
- * knows of the end replies with a RST. A server's RST that passes at once is as reliable as on a direct connection, unless the
- * client's numbers are estimated, or the client may lack bytes or a FIN before the RST. `former` is the phase before the step. */
+/* settle_reset is the stage that ensures that a silent client learns of a reset. The RST can be lost or carry a number that the
+ * client ignores. Each recheck therefore sends a keep-alive, whose reply triggers a RST with the right number (closed_segment). A
+ * client that has already seen the reset replies with a RST. A server's RST that is forwarded immediately is as reliable as on a
+ * direct connection, unless the client's numbers are estimated, or the client may lack bytes or a FIN before the RST. `prev` is
+ * the phase before the step. */
 FUNCTION settle_reset(struct conn *c, struct step *s, __u32 prev)
 {
 	GIVEN(c, s);
@@ -223,7 +225,7 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 INLINE bool owes_numbers(const struct leg *leg) { return leg->state == LEG_RECOVERING && !has_reset(leg); }
 
 /* may_never_catch_up reports whether the primary lacks bytes that the backup has, and that the client may have discarded after a
- * failover. The recovery then waits until the client retransmits these bytes, because the primary would wait for ever. */
+ * failover. The recovery then waits until the client retransmits these bytes, because the primary would wait forever. */
 INLINE bool may_never_catch_up(const struct conn *c, const struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -292,7 +294,7 @@ INLINE void begin_recovery(struct conn *c, const struct step *s)
 	begin_estimates(c, s);
 	begin_leg_recovery(c, s, LEG0);
 	begin_leg_recovery(c, s, LEG1);
-	request_recheck(c, s->now); /* on an idle connection, only a command repeats a probe that was lost */
+	request_recheck(c, s->now); /* on an idle connection, only a command repeats a lost probe */
 }
 
 /* kill_client_first resets only the client of a killed stateful connection, because the servers must first show how much each has
@@ -306,14 +308,14 @@ INLINE void kill_client_first(struct conn *c, struct step *s)
 		reset_sender(c, s);
 }
 
-/* recover handles a packet or command of a connection whose servers have yet to tell their numbers. */
+/* recover handles a packet or command of a connection whose servers' sequence numbers are still unknown. */
 FUNCTION recover(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	if (!was_taken_over(c))
 		begin_recovery(c, s);
 	if (s->from == CLIENT && s->in.flags & TCP_RST)
-		return 0; /* the servers' numbers are still unknown; the client will answer a probe by another RST */
+		return 0; /* the servers' numbers are still unknown; the client will answer a probe with another RST */
 	if (command_of(s) == COMMAND_KILL && !s->policy.stateful)
 		return abort_all(c, s);
 	if (command_of(s) == COMMAND_KILL || c->sent.is_killed)

@@ -7,12 +7,12 @@
 
 #include "compare_event.h"
 
-/* The header of a tap. It describes the payload, and has the acknowledged positions, from which the daemon detects missed
+/* The header of a tap. It describes the payload and carries the acknowledged positions, from which the daemon detects missed
  * bytes. */
 struct tap {
 	__u64 digest; /* delivered.sum before the step; it ends at digest_end */
 	__u32 digest_end;
-	__u32 skipped;                       /* number of bytes after the payload that the data plane has left out */
+	__u32 skipped;                       /* number of bytes after the payload that were not copied */
 	__u32 first_request, first_response; /* the numbers of both streams' first bytes, which identify the connection */
 	__u32 requests_acked;                /* the primary has the client's bytes up to here */
 	__u32 responses_acked;               /* the client has the responses up to here */
@@ -26,7 +26,7 @@ struct tap {
 	__u8 has_acked;                      /* a receiver has acknowledged data */
 	__u8 padding;
 	__u16 slow_backup; /* see slow_backup() in tc/events.h */
-	__u16 server;      /* number of the primary's server; send_tap() sets it, and the time */
+	__u16 server;      /* number of the primary's server; set by send_tap(), as is `time` */
 	__u64 time;        /* of the step, in ns of CLOCK_MONOTONIC */
 };
 
@@ -38,7 +38,7 @@ INLINE void begin_skip(struct taps *taps, enum direction d, __u32 to)
 	taps->is_skipping[d] = 1;
 }
 
-/* steer_taps carries out the commands that stop the copying of payload, either up to a position or for good. A skip whose
+/* steer_taps carries out the commands that stop the copying of payload, either up to a position or permanently. A skip whose
  * position has already passed is ignored, because it would overwrite the skip of a later message. */
 INLINE void steer_taps(struct conn *c, const struct command *command)
 {
@@ -62,8 +62,8 @@ INLINE bool has_all_earlier(const struct conn *c, const struct step *s)
 	return s->in.seq == (s->from == CLIENT ? primary_leg(c)->rcv_nxt : c->client.acked);
 }
 
-/* record_http_lengths stops copying the body of an HTTP message that begins in this step. A command of the daemon would come too
- * late for that. A skip also suppresses all earlier bytes, so it starts only if these are acknowledged; otherwise the daemon
+/* record_http_lengths stops copying the body of an HTTP message that begins in this step. A command from the daemon would come
+ * too late for that. A skip also suppresses all earlier bytes, so it starts only if these are acknowledged; otherwise the daemon
  * could miss a retransmission that it needs. */
 INLINE void record_http_lengths(struct conn *c, const struct step *s, enum direction d)
 {
@@ -81,8 +81,8 @@ INLINE bool is_skipped_to(const struct taps *taps, enum direction d, __u32 end)
 	return taps->is_skipping[d] && !seq_after(end, taps->skip_to[d]);
 }
 
-/* tap_stream copies the payload of a request or response to the daemon. Of a message whose body is skipped, the daemon gets
- * only the headers, and an empty tap for the last segment. */
+/* tap_stream copies the payload of a request or response to the daemon. If a message's body is skipped, the daemon receives only
+ * the headers and an empty tap for the last segment. */
 INLINE void tap_stream(struct conn *c, struct step *s, enum direction d)
 {
 	struct taps *taps = &c->taps;
@@ -110,8 +110,8 @@ INLINE bool is_carried_by_probes(const struct conn *c, const struct step *s)
 	return c->phase == PHASE_RECOVERING && s->effects.twice;
 }
 
-/* report_hold is the stage that tells the daemon when a hold, a parking or a detachment begins or ends. `former` is the phase before
- * the step. A restarted daemon asks by COMMAND_RECHECK, and also learns whether the connection is idle. */
+/* report_hold is the stage that tells the daemon when a connection enters or leaves the holding, parked or detached phase. `prev`
+ * is the phase before the step. A restarted daemon asks with COMMAND_RECHECK and also learns whether the connection is idle. */
 INLINE void report_hold(const struct conn *c, struct step *s, enum phase prev)
 {
 	bool holds = is_among(c->phase, HELD_PHASES);
@@ -148,8 +148,8 @@ INLINE bool has_tap(const struct conn *c, const struct step *s)
 	return (is_conn_open(c) || is_carried_by_probes(c, s)) && (s->effects.tap.kind || s->effects.tap.has_changed);
 }
 
-/* is_tap_urgent reports whether a client or a joining server waits for the daemon. While a connection is held, the
- * daemon must learn at once that a response has ended. */
+/* is_tap_urgent reports whether a client or a joining server is waiting for the daemon. While a connection is held, the daemon
+ * must learn at once that a response has ended. */
 INLINE bool is_tap_urgent(const struct conn *c, const struct step *s)
 {
 	bool is_watched = is_among(c->phase, HELD_PHASES) || s->policy.settling;

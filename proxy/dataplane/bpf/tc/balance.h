@@ -8,7 +8,7 @@
 #include "termination.h"
 #include "load.h"
 
-/* A rank consists of these parts, from the highest bits to the lowest ones. */
+/* A rank consists of these parts, from the most to the least significant bits. */
 #define RANK_IS_DOWN (1ull << 63) /* last resort, because the health checks may be wrong */
 #define RANK_IS_BACKUP (1ull << 62)
 #define RANK_IS_FULL (1ull << 61)    /* it has maxconn legs */
@@ -31,8 +31,7 @@ static __always_inline const struct server *server_at(const struct service *serv
 
 static __always_inline __u32 weight_of(const struct server *server) { return server->weight ? server->weight : 1; }
 
-/* wait_of returns the virtual time until a server's next pick. An overdue server gets 0, and does not catch up on the picks
- * that it has missed. */
+/* wait_of returns the virtual time until a server's next pick. An overdue server gets 0 and does not catch up on missed picks. */
 static __always_inline __u32 wait_of(const struct load *load, const struct ranking *ranking)
 {
 	__u32 wait = load->due[ranking->role & 1] - ranking->present;
@@ -66,7 +65,7 @@ static __always_inline __u64 exponential(__u32 hash)
 	return (octaves << 32) + fraction - (fraction * (__u32)~fraction >> 32) * 5 / 16;
 }
 
-/* measure_of returns the part of a server's rank that depends on service.balance. legs includes the new one. */
+/* measure_of returns the part of a server's rank that depends on service.balance. legs includes the new leg. */
 static __always_inline __u64 measure_of(const struct ranking *ranking, const struct service *service, const struct server *server,
                                         __u64 legs, __u32 wait)
 {
@@ -133,7 +132,7 @@ __noinline int rank_server(struct workspace *w, const struct service *service, c
 	if (set->limits[w->ticket.service & (SERVICES - 1)].is_exempt || is_for_ftp_data(&w->ticket, service))
 		limit = 0;
 	if (ranking->role == ROLE_SECOND && exceeds(established, limit))
-		return 0; /* a backup server may have room. The primary waits for a regular one, as in HAProxy */
+		return 0; /* a reserve server may have room; the primary waits for a regular one, as in HAProxy */
 	rank |= exceeds(established, limit) ? RANK_IS_FULL : 0;
 	rank |= exceeds(legs, limit) ? RANK_IS_FILLING : 0;
 	if (server->tier == TIER_BACKUP && !service->all_backups) /* only the order counts; advance_schedule() reads the wait */
@@ -160,7 +159,7 @@ static long rank_next(__u32 i, struct server_search *search)
 	return 0;
 }
 
-/* find_best sets w->ranking.best and .lowest for a role. It leaves out the server with the index `taken`. */
+/* find_best sets w->ranking.best and .lowest for a role. It skips the server with the index `taken`. */
 static __always_inline void find_best(struct server_search *search, const struct load *of_service, enum role role, __u32 taken)
 {
 	struct ranking *ranking = &search->work->ranking;
@@ -178,7 +177,7 @@ static __always_inline void begin_ranking(struct workspace *w, const struct serv
 	const struct address *from = &w->ticket.real_client.src;
 
 	w->ranking.client = from->word[0] ^ from->word[1] ^ from->word[2] ^ from->word[3];
-	/* Break ties in favour of the server after service->primary. The latter gets all clients until the daemon finds that the
+	/* Break ties in favor of the server after service->primary. That primary receives all clients until the daemon finds that the
 	 * service needs only one leg, so it has already had its turn. */
 	w->ranking.favourite = service->primary + (service->balance != BALANCE_PRIMARY);
 	w->ranking.tried.count = 0;

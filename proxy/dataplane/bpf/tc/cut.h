@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The program `cut` sends the copies that send_to() cannot give to an interface itself. It runs within send_to(), as the egress
- * filter of relay_in. So no copy waits in a queue, where the connection's next packets would overtake the copy.
+/* The program `cut` sends the copies that send_to() cannot hand to an interface directly. It runs within send_to(), as the egress
+ * filter of relay_in, so a copy never waits in a queue where the connection's next packets could overtake it.
  *
- * Its main job is to cut the end off a packet to the client, if only the first bytes may pass the gate. No helper can shorten a
- * packet that an offload has yet to segment. So such a packet first crosses the splitter, a macvlan on relay_in that accepts only
+ * Its main job is to truncate a packet to the client when only the first bytes may pass the gate. No helper can shorten a packet
+ * that an offload has yet to segment. Such a packet therefore first crosses the splitter, a macvlan on relay_in that accepts only
  * single segments. The kernel segments the packet there without copying the payload.
  *
  *   send_to() -> splitter -> relay_in: cut() for each segment -> the client */
@@ -12,7 +12,8 @@
 
 #include "digest.h"
 
-/* bpf_skb_change_tail() refuses a packet that stays longer than about 16 KiB, so connections with two legs have at most this MSS. */
+/* bpf_skb_change_tail() refuses a packet that would remain longer than about 16 KiB, so connections with two legs have at most
+ * this MSS. */
 #define CUT_MSS 15000
 
 /* trim_packet removes the payload after the first len bytes from a single segment. It returns 0 on success. */
@@ -42,7 +43,7 @@ struct {
 	__type(value, struct cut_workspace);
 } cut_scratch SEC(".maps");
 
-/* cut removes a segment's bytes from the number on that hand_to_cut() has named, and sends the rest. */
+/* cut truncates a segment at the sequence number set by hand_to_cut() and sends what is left. */
 SEC("tc")
 int cut(struct __sk_buff *skb)
 {
@@ -50,7 +51,7 @@ int cut(struct __sk_buff *skb)
 	struct cut_workspace *work = bpf_map_lookup_elem(&cut_scratch, &zero);
 
 	if (!work || !skb->mark)
-		return TC_ACT_SHOT; /* the host has sent this frame */
+		return TC_ACT_SHOT; /* the host itself sent this frame */
 	struct segment *in = &work->segment;
 
 	work->packet.link = sizeof(struct ethhdr);
@@ -59,9 +60,9 @@ int cut(struct __sk_buff *skb)
 	if (!seq_after(in->seq + in->len, end))
 		return relay(skb, skb->cb[CB_IS_DIRECT]);
 	if (!seq_after(end, in->seq))
-		return TC_ACT_STOLEN; /* send_copy() would count TC_ACT_SHOT as a drop; only a filter knows this action, and tcx does not */
+		return TC_ACT_STOLEN; /* send_copy() would count TC_ACT_SHOT as a drop; this action works in a filter, not in tcx */
 	/* A kernel from before 2024 ignores gso_max_size, so the splitter passes a packet whose number of segments is unknown, as
-	 * from virtio. Then relay_in segments the packet, and the segments come here again at relay_out, after a queue. */
+	 * from virtio. Then relay_in segments the packet, and the segments return here at relay_out, after a queue. */
 	if (skb->gso_size && skb->ifindex == relay_in)
 		return TC_ACT_OK;
 	if (skb->gso_size || trim_packet(skb, &work->packet, end - in->seq))

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Computes the digest (a keyed checksum) of bytes in a packet or in the store. A digest stands for bytes that are no longer at hand
- * (core/proof.h, core/delivered.h). proxy/types/conn/digest.go describes the formula, and implements it for the daemon. */
+/* Computes the digest (a keyed checksum) of bytes in a packet or in the store. A digest stands for bytes that are no longer
+ * available (core/proof.h, core/delivered.h). proxy/types/conn/digest.go describes the formula and implements it for the
+ * daemon. */
 #ifndef DIGEST_H
 #define DIGEST_H
 
@@ -154,11 +155,11 @@ __noinline int digest_range(struct __sk_buff *skb, struct workspace *w, const st
 	piece->slot = w->slot;
 	piece->source = source;
 	bpf_loop(2 * (len / PIECE + 2), next_digest, &summing, 0);
-	w->sum += piece->left ? bpf_get_prandom_u32() : piece->sum; /* missing bytes must not count as equal */
+	w->sum += piece->left ? bpf_get_prandom_u32() : piece->sum; /* missing bytes must not compare as equal */
 	return 0;
 }
 
-/* walk_range sets w->walk to seen_range(). It is a function of its own, so that the verifier checks it only once. */
+/* walk_range sets w->walk to seen_range(). It is a separate function so that the verifier checks it only once. */
 __noinline int walk_range(struct workspace *w, const struct stream *stream, const struct range *within, __u32 i)
 {
 	if (w && stream && within && i <= GAPS)
@@ -189,7 +190,7 @@ static __always_inline __u64 digest_fresh(struct __sk_buff *skb, struct workspac
 	return w->sum;
 }
 
-/* digest_delivered digests the bytes that decide() has named, and completes the step. */
+/* digest_delivered digests the bytes that decide() selected and completes the step. */
 __noinline int digest_delivered(struct __sk_buff *skb, struct workspace *w, struct entry *e, const struct key *key)
 {
 	if (!w || !e || !key)
@@ -200,7 +201,7 @@ __noinline int digest_delivered(struct __sk_buff *skb, struct workspace *w, stru
 	return end_step(&e->conn, &w->step);
 }
 
-/* examine_rx_plan digests and compares the bytes that begin_step() has named, and sets the results. */
+/* examine_rx_plan digests and compares the bytes that begin_step() selected and sets the results. */
 __noinline int examine_rx_plan(struct __sk_buff *skb, struct workspace *w, struct entry *e, const struct key *key)
 {
 	if (!w || !e || !key)
@@ -216,7 +217,7 @@ __noinline int examine_rx_plan(struct __sk_buff *skb, struct workspace *w, struc
 	return 0;
 }
 
-/* sum_payload returns the Internet checksum of the payload from an offset on, before its complement. */
+/* sum_payload returns the Internet checksum of the payload from `offset` onward, not yet complemented. */
 __noinline int sum_payload(struct __sk_buff *skb, const struct packet *packet, __u32 offset)
 {
 	if (!packet)
@@ -230,8 +231,8 @@ __noinline int sum_payload(struct __sk_buff *skb, const struct packet *packet, _
 	return checksum_fold(piece->sum);
 }
 
-/* is_offloaded reports whether a device will fill in the packet's TCP checksum (CHECKSUM_PARTIAL). No helper tells that. But for such
- * a packet, bpf_l4_csum_replace() ignores a change that does not concern the pseudo-header. */
+/* is_offloaded reports whether a device will fill in the packet's TCP checksum (CHECKSUM_PARTIAL). No helper reports this
+ * directly. But for such a packet, bpf_l4_csum_replace() ignores a change that does not concern the pseudo-header. */
 static __always_inline bool is_offloaded(struct __sk_buff *skb, const struct packet *packet)
 {
 	__u32 at = packet->link + packet->ip_len + TCP_CHECK;

@@ -1,28 +1,28 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Reports to the daemon that a connection has ended. Each report contains the connection's table entry.
  *
- * A connection that ends just as the gateway crashes may lack its line in the log. The successor may log it as server_reset,
+ * A connection that ends just as the gateway crashes may never be logged. The gateway that takes over may log it as server_reset,
  * because the servers no longer know it. */
 #ifndef ENDS_H
 #define ENDS_H
 
 #include "stall.h"
 
-/* Reasons for the end of a connection. package proxy has the names for the log. */
+/* Why a connection ended. Package proxy maps these values to the names in the log. */
 enum end_reason {
 	END_NONE,
-	END_CLIENT_CLOSED, /* the client has sent the first FIN */
-	END_SERVER_CLOSED, /* the server has sent the first FIN */
+	END_CLIENT_CLOSED, /* the client sent the first FIN */
+	END_SERVER_CLOSED, /* the server sent the first FIN */
 	END_CLIENT_RESET,
-	END_SERVER_RESET,    /* the last remaining server has reset the connection */
-	END_REFUSED,         /* all servers have refused the connection */
-	END_SERVERS_OUT,     /* an operator has taken out all servers of the connection, or they are stale */
+	END_SERVER_RESET,    /* the last remaining server reset the connection */
+	END_REFUSED,         /* all servers refused the connection */
+	END_SERVERS_OUT,     /* all of the connection's servers are in maintenance or stale */
 	END_DIFFERS,         /* the primary was lost, and the other server's response differs */
-	END_UNPROVEN,        /* the primary was lost, and the other server has not proven the same response in time */
-	END_KILLED,          /* the daemon has reset it, on an operator's command or because the gateway stops */
-	END_CLIENT_VANISHED, /* the client has not answered keep-alives */
+	END_UNPROVEN,        /* the primary was lost, and the other server did not match its response in time */
+	END_KILLED,          /* the daemon reset it, on an operator's command or at shutdown */
+	END_CLIENT_VANISHED, /* the client did not answer keep-alives */
 	END_IDLE_TIMEOUT,
-	END_GATE_TIMEOUT, /* the gate has held the client's next bytes for too long */
+	END_GATE_TIMEOUT, /* the gate held the client's next bytes for too long */
 };
 
 struct ending {
@@ -56,13 +56,13 @@ __noinline int send_end(const struct workspace *w, struct entry *e, __u32 kind, 
 	return 0;
 }
 
-/* why_ended returns why a connection has ended. `before` is its phase before the current packet. */
+/* why_ended returns why a connection ended. `before` is its phase before the current packet. */
 static __always_inline __u8 why_ended(const struct workspace *w, const struct entry *e, __u8 before)
 {
 	const struct conn *c = &e->conn;
 	bool is_reset = w->step.in.flags & TCP_RST;
 
-	/* While the backup is silent, the client repeats its FIN, and a primary that has finished answers by a RST. */
+	/* While the backup is silent, the client repeats its FIN, and a primary that has finished answers with a RST. */
 	bool has_primary_finished = has_client_finished(c) && primary_leg(c)->rcv_nxt == c->client.fin;
 
 	if (c->phase == PHASE_FINISHED || has_primary_finished)
@@ -92,7 +92,7 @@ static __always_inline __u8 why_ended(const struct workspace *w, const struct en
 	return was_splicing || w->step.found.splice_failed ? END_UNPROVEN : END_SERVER_RESET;
 }
 
-/* holds_fin reports whether the step keeps a FIN of the client from the servers (core/hold.h). */
+/* holds_fin reports whether the step withholds the client's FIN from the servers (core/hold.h). */
 static __always_inline bool holds_fin(const struct step *s)
 {
 	return s->effects.tap.kind == TAP_HELD && s->effects.tap.flags & TCP_FIN;
@@ -121,7 +121,7 @@ static __always_inline bool has_resumed(const struct workspace *w, const struct 
 	return w->before.joins != c->join.count && w->step.command.resumes && w->step.command.replaces;
 }
 
-/* has_given_up_request reports whether this command has reset a client that was waiting for a server which has fallen silent. */
+/* has_given_up_request reports whether this command has reset a client that was waiting for a server that stopped responding. */
 static __always_inline bool has_given_up_request(const struct workspace *w, const struct conn *c)
 {
 	bool is_reset = is_among(w->before.phase, OPEN_PHASES) && c->phase == PHASE_CLOSED;
@@ -130,8 +130,8 @@ static __always_inline bool has_given_up_request(const struct workspace *w, cons
 	return is_reset && c->client.unanswered && has_missed_probe;
 }
 
-/* record_resume records, after a command, what a resume means for the log: the client's wait, and why it has lost its server. The
- * wait also counts if no resume is possible. */
+/* record_resume runs after a command and records the details of a resume for the log: how long the client waited and why it lost
+ * its server. The wait is also recorded if no resume is possible. */
 __noinline int record_resume(const struct workspace *w, struct entry *e)
 {
 	if (!w || !e)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Sends events to the daemon through a ring buffer. Waking the daemon costs more than all other work for a packet. So while
- * events keep coming, the daemon polls about 50 times a second, and the data plane wakes it only if a connection is waiting.
+/* Sends events to the daemon through a ring buffer. Waking the daemon costs more than all other work for a packet. While events
+ * keep coming, the daemon therefore polls about 50 times a second, and the data plane wakes it only if a connection is waiting.
  *
  * Two frequent events carry payload. A compare event is a snapshot of the comparison of both servers' responses (core/compare_event.h). A tap
  * is a copy of stream data, from which the daemon tracks the session (core/tap.h). */
@@ -10,7 +10,7 @@
 #include "store.h"
 
 #define CHUNK (16 << 10) /* maximum number of payload bytes in one event */
-#define CHUNKS 5         /* events that hold the largest usual packet */
+#define CHUNKS 5         /* number of events needed for the largest common packet */
 #define EVENT_BYTES (16 << 20)
 #define WINDOW 16 /* ms in which each CPU may copy copy_budget bytes, apart from SHORT_HEAD and MASK_CONTEXT */
 
@@ -117,16 +117,16 @@ __noinline int extend_backlog(__u32 cell, __u32 bytes, __u64 limit)
 
 static __always_inline bool backlog_exceeds(__u32 cell, __u64 limit) { return !extend_backlog(cell, 0, limit); }
 
-#define UNSHARED_BYTES (EVENT_BYTES / 4) /* no quota applies while less is unread */
+#define UNSHARED_BYTES (EVENT_BYTES / 4) /* no quota applies while fewer bytes than this are unread */
 
-/* A client's quota, as a multiple of the ring buffer's free space. A client first loses segments that it will repeat, then
+/* A client's quota, as a multiple of the ring buffer's free space. A client first loses segments that it will retransmit, then
  * copies of payload, and then other events. */
 #define REPEATED_QUOTA 1
 #define PAYLOAD_QUOTA 3
 #define STATE_QUOTA 7
 
-#define CONNECTION_SHARE 4              /* one connection's taps may take the free space divided by this number */
-#define BULK_RESERVE (EVENT_BYTES / 16) /* the free space that bulk taps may not take; one client's quotas leave more free */
+#define CONNECTION_SHARE 4              /* one connection's taps may use the free space divided by this number */
+#define BULK_RESERVE (EVENT_BYTES / 16) /* free space that is off limits to bulk taps; one client's quotas leave more than this */
 
 static __always_inline __u32 backlog_of_connection(const struct workspace *w) { return w->slot % BACKLOGS; }
 static __always_inline __u32 backlog_of_client(const struct entry *e)
@@ -134,8 +134,9 @@ static __always_inline __u32 backlog_of_client(const struct entry *e)
 	return BACKLOGS + (__u32)(client_net_cell(e) + e->service) % BACKLOGS;
 }
 
-/* has_room_for_event shares the ring buffer while the daemon is behind. Each client network of a service has a quota that shrinks with the
- * free space, as in room_for(). So the heaviest client loses events, and not a bystander. `bytes` follow the struct event. */
+/* has_room_for_event shares the ring buffer fairly while the daemon is behind. Each client network of a service has a quota that
+ * shrinks with the free space, as in room_for(). The heaviest client thus loses events, rather than a bystander. `bytes` is the
+ * size of what follows struct event. */
 __noinline int has_room_for_event(const struct entry *e, __u32 bytes, __u32 quota)
 {
 	__u64 unread = bpf_ringbuf_query(&events, BPF_RB_AVAIL_DATA);
@@ -171,7 +172,7 @@ static __always_inline bool is_last_chunk(const struct event *event, __u32 total
 
 _Static_assert(HEAD <= CHUNK && MASK_CONTEXT <= PAGE, "a view must fit into one event, and its context into two pages");
 
-/* output_compare_event sends the daemon the prepared view, with the bytes of a range in copy->payload. */
+/* output_compare_event sends the daemon the prepared compare event, with the bytes of a range in copy->payload. */
 __noinline int output_compare_event(const struct workspace *w, struct copy *copy, struct counts *counts, __u32 from, __u32 len)
 {
 	if (!w || !copy || !counts || len > CHUNK)
@@ -186,8 +187,8 @@ __noinline int output_compare_event(const struct workspace *w, struct copy *copy
 	return 0;
 }
 
-/* load_context copies the bytes of effects.context from an offset on to copy->payload, as far as they lie in one page of the store. It
- * returns their number. Both legs have the same bytes there, so the compare event presents them as the sender's. */
+/* load_context copies the bytes of effects.context from `offset` onward to copy->payload, stopping at the end of a store page. It
+ * returns the number of bytes copied. Both legs have the same bytes there, so the compare event presents them as the sender's. */
 __noinline int load_context(const struct workspace *w, const struct entry *e, struct copy *copy, __u32 offset)
 {
 	if (!w || !e || !copy)
@@ -199,8 +200,8 @@ __noinline int load_context(const struct workspace *w, const struct entry *e, st
 	return !len || read_stored(key_of(w->slot, l, position), position, len, copy->payload + masked(offset, PAGE)) ? 0 : len;
 }
 
-/* send_compare_event sends the daemon the state of the comparison, with the payload that the core has asked to copy. While no daemon
- * runs, compare events may fill only a quarter of the ring buffer, to leave room for taps and for reports of closed connections. The
+/* send_compare_event sends the daemon the state of the comparison, with the payload that the core selected. While no daemon runs,
+ * compare events may fill only a quarter of the ring buffer, to leave room for taps and for reports of closed connections. The
  * caller holds the entry's lock, so that a connection's compare events arrive in order. */
 __noinline int send_compare_event(struct __sk_buff *skb, const struct workspace *w, const struct entry *e, struct counts *counts)
 {
@@ -271,7 +272,8 @@ static __always_inline bool has_room_for_tap(const struct workspace *w, const st
 	       has_room_for_event(e, bytes, PAYLOAD_QUOTA);
 }
 
-/* is_reloading reports whether a daemon has left recently. Its successor then starts, or works off what has piled up. */
+/* is_reloading reports whether a daemon exited recently, in which case its successor is still starting or catching up on
+ * events. */
 static __always_inline bool is_reloading(const struct globals *set, __s64 now)
 {
 	return set->left_at && now - set->left_at < DAEMON_RESTART;
@@ -298,8 +300,8 @@ static __always_inline bool may_need_tap(const struct workspace *w, const struct
 	return is_live(leg_at(c, w->from)) && !is_skipped_to(&c->taps, RESPONSES, end);
 }
 
-/* can_pause reports whether a pause costs a connection only time. A failover and a server's close have deadlines, and a stateful
- * server that retransmits later than the other server could become stale. */
+/* can_pause reports whether a connection can be paused without harm. A failover and a server's close have deadlines, and a
+ * stateful server that retransmits later than the other server could become stale. */
 static __always_inline bool can_pause(const struct entry *e)
 {
 	const struct conn *c = &e->conn;
@@ -310,9 +312,9 @@ static __always_inline bool can_pause(const struct entry *e)
 
 #define RELOAD_RESERVE (CONNECTION_SHARE * CHUNKS * CHUNK) /* a connection's share of it holds the tap of one packet */
 
-/* must_await_daemon reports whether a packet is dropped during a reload, because its tap could be refused. The sender
- * retransmits the packet, whereas a lost tap would cost the connection its protection. The limits are those of
- * has_room_for_tap(), for a ring buffer that is smaller by RELOAD_RESERVE, so the tap of a packet that passes has room. */
+/* must_await_daemon reports whether a packet is dropped during a reload, because its tap could be refused. The sender retransmits
+ * the packet, whereas a lost tap would leave the connection unprotected. The limits are those of has_room_for_tap(), for a ring
+ * buffer that is smaller by RELOAD_RESERVE, so the tap of a packet that passes has room. */
 __noinline int must_await_daemon(const struct workspace *w, const struct entry *e)
 {
 	if (!w || !e || w->step.origin != ORIGIN_WIRE || !may_need_tap(w, &e->conn) || !can_pause(e))

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The flow table maps a packet's tuple (addresses and ports) to a flow: the slot of the connection, and the end that has sent
- * the packet.
+/* The flow table maps a packet's tuple (addresses and ports) to a flow: the slot of the connection, and the end that sent the
+ * packet.
  *
  * A kernel hash map would take 120 bytes for each flow, because it stores the tuple. The connection's entry already contains
  * the tuple, so this table stores only a 4-byte cell that points to the entry. A keyed hash of the tuple selects two buckets,
@@ -17,7 +17,7 @@
 #define BUCKET_CELLS 16  /* one cache line */
 #define FLOW_KEY_WORDS 9 /* one for each 32 bits of a tuple */
 #define FLOW_END_BITS 2  /* a flow is slot << FLOW_END_BITS | end + 1 */
-#define FLOW_BITS 24     /* a cell is a flow, and above it a tag: some bits of the tuple's hash */
+#define FLOW_BITS 24     /* a cell holds a flow and, above it, a tag taken from the tuple's hash */
 #define NO_FLOW 0        /* also an empty cell */
 _Static_assert(sizeof(struct tuple) == 4 * FLOW_KEY_WORDS, "the hash covers a tuple");
 
@@ -66,7 +66,7 @@ static __always_inline __u32 cell_of(__u32 flow, __u64 hash)
 	return flow == NO_FLOW ? NO_FLOW : (__u32)hash << FLOW_BITS | flow;
 }
 
-/* comes_from reports whether an end of a connection sends packets with a tuple. */
+/* comes_from reports whether the given end of a connection sends packets with this tuple. */
 static __always_inline bool comes_from(const struct tuple *tuple, const struct entry *e, __u64 end)
 {
 	asm volatile("" : "+r"(end)); /* the compiler must not remove the check, which the verifier needs */

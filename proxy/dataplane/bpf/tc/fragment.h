@@ -16,7 +16,7 @@ struct fragment_id {
 };
 
 struct datagram {
-	__u32 have, total;       /* bytes received, and bytes in the whole datagram; total is 0 until the last fragment arrives */
+	__u32 have, total;       /* bytes received and total length; total is 0 until the last fragment arrives */
 	__u8 data[2 * DATAGRAM]; /* twice the size, so that the verifier accepts any offset and length below DATAGRAM */
 };
 
@@ -32,7 +32,7 @@ struct {
 	__uint(max_entries, 1);
 	__type(key, __u32);
 	__type(value, struct datagram);
-} no_datagram SEC(".maps"); /* an empty datagram, to initialise others */
+} no_datagram SEC(".maps"); /* an empty datagram, used to initialize new ones */
 
 /* find_datagram returns the datagram to which a fragment belongs. It creates the datagram when its
  * first fragment arrives. */
@@ -74,8 +74,8 @@ static __always_inline int add_fragment(struct __sk_buff *skb, const struct pack
 	return __sync_add_and_fetch(&datagram->have, len) >= datagram->total && datagram->total;
 }
 
-/* defragment handles a fragment for the gateway. If the datagram is complete, it replaces the
- * packet by the whole datagram and returns 1. */
+/* defragment handles a fragment for the gateway. If the datagram is complete, it replaces the packet with the whole datagram and
+ * returns 1. */
 __noinline int defragment(struct __sk_buff *skb, struct packet *p)
 {
 	struct datagram *datagram;

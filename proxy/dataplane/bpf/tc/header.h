@@ -12,7 +12,8 @@
 #define V2_START "\r\n\r\n\0\r\nQUIT\n\x21" /* last byte: version 2, command PROXY */
 enum { V2_TCP4 = 0x11, V2_TCP6 = 0x21 };
 
-/* has_only_ip4 reports whether a header has the form for IPv4. A balancer in front can name addresses of both versions. */
+/* has_only_ip4 reports whether a header uses the IPv4 form. An upstream load balancer can supply addresses of mixed IP
+ * versions. */
 static __always_inline int has_only_ip4(const struct tuple *client) { return is_ip4(&client->src) && is_ip4(&client->dst); }
 
 static __always_inline __u32 put_char(struct packet *p, __u32 at, __u8 c)

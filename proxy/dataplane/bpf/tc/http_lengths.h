@@ -2,24 +2,24 @@
 /* Finds the lengths of an HTTP/1 message: where its head ends, and how long its body is (RFC 9112, 6.3). The core uses the
  * HTTP lengths to avoid copying bodies to the daemon.
  *
- * A wrong length has one of two effects. The daemon misses bytes, so that the connection can no longer move to another
- * server. Or a server's FIN is forwarded at once, as if there were no gateway. */
+ * A wrong length has one of two effects: either the daemon misses bytes and the connection can no longer move to another server,
+ * or a server's FIN is forwarded immediately, as if there were no gateway. */
 #ifndef HTTP_LENGTHS_H
 #define HTTP_LENGTHS_H
 
 #include "http.h"
 
-#define LONGEST_HEAD 2048 /* bytes in which the data plane looks for the end of a head */
-#define LENGTH_DIGITS 9   /* of a Content-Length that lies within FAR */
+#define LONGEST_HEAD 2048 /* how many bytes are searched for the end of the headers */
+#define LENGTH_DIGITS 9   /* maximum digits of a Content-Length, which keeps it below FAR */
 
 #define EACH_BYTE(b) (0x0101010101010101ull * (b))
 #define TEXT(a, b, c, d, e, f, g, h) (WORD(a, b, c, d) | (__u64)WORD(e, f, g, h) << 32)
 
 struct head {
-	__u8 text[LONGEST_HEAD + 32]; /* the surplus is for reading a field that begins near the end */
-	__u32 len, at;                /* bytes in text; where the search for the next line goes on */
-	__u32 end;                    /* of the head; 0: it was not found */
-	__u32 length;                 /* of the body; 0: unknown */
+	__u8 text[LONGEST_HEAD + 32]; /* the extra bytes allow reading a field that begins near the end */
+	__u32 len, at;                /* bytes in text; where the search for the next line continues */
+	__u32 end;                    /* end of the headers; 0 if not found */
+	__u32 length;                 /* length of the body; 0 if unknown */
 	__u32 closes;                 /* the connection ends after this message (RFC 9112, 9.3) */
 	__u32 is_framed;              /* the head has Content-Length or Transfer-Encoding */
 };

@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* ICMP errors about packets that the data plane has sent. If a server or firewall refuses a SYN by
- * ICMP, this counts as a reply. "Packet too big" is forwarded to the end that has sent the
- * payload; otherwise it would retransmit the same segment for ever (RFC 1191, RFC 8201). The data plane
- * sends that error itself if its own route is too narrow. On the daemon's command, the data plane also reports an unreachable
- * server to the client, as a router does. */
+/* ICMP errors about packets that the data plane has sent. If a server or firewall refuses a SYN with an ICMP error, this counts
+ * as a reply. "Packet too big" is forwarded to the end that sent the payload; otherwise it would retransmit the same segment
+ * forever (RFC 1191, RFC 8201). The data plane sends that error itself if the packet exceeds the MTU of its own route. On the
+ * daemon's command, the data plane also reports an unreachable server to the client, as a router does. */
 #ifndef ICMP_H
 #define ICMP_H
 
@@ -19,7 +18,7 @@ struct icmp {
 	__be32 mtu; /* the MTU, if the error is "packet too big" */
 };
 
-/* The first bytes of the TCP header that an ICMP error quotes from the packet that has caused it. */
+/* The first bytes of the TCP header that an ICMP error quotes from the packet that caused it. */
 struct quoted {
 	__be16 sport, dport;
 	__be32 seq;
@@ -39,7 +38,7 @@ struct error6 {
 	struct quoted tcp;
 };
 
-/* The length of the errors that the data plane sends. They end with zeros, see report_narrow_route(). */
+/* The length of the errors that the data plane sends. They end with zeros; see report_narrow_route(). */
 #define ERROR_SIZE (sizeof(struct error6) + 4 * TCP_WORDS)
 
 struct error {
@@ -196,9 +195,9 @@ static __always_inline void compose_error6(struct error *error, const struct tup
 	icmp->icmp.check = checksum(&icmp->ip.saddr, 8 + 14, checksum_fold((__u64)bpf_htonl(len) + bpf_htonl(IPPROTO_ICMPV6)));
 }
 
-/* send_error overwrites the frame with the ICMP error in error_scratch(), and sends a copy to end i. seq is the sequence
- * number of the offending segment, as end i has sent it. The copy goes through the veth pair, where the kernel detects its IP
- * version anew. */
+/* send_error overwrites the frame with the ICMP error in error_scratch(), and sends a copy to end i. seq is the sequence number
+ * of the offending segment, as end i sent it. The copy goes through the veth pair, where the kernel detects its IP version
+ * again. */
 __noinline int send_error(struct __sk_buff *skb, struct workspace *w, __u32 i, __u32 seq)
 {
 	struct error *error = error_scratch();
@@ -229,7 +228,7 @@ __noinline int send_error(struct __sk_buff *skb, struct workspace *w, __u32 i, _
 }
 
 /* report_too_big handles a packet that was too big for the path to w->from. It sends "packet too big" to the sender of the
- * payload: the client, or all live servers. Each error quotes the sequence number that its receiver has used. It unlocks the
+ * payload: the client, or all live servers. Each error quotes the sequence number that its receiver used. It unlocks the
  * entry. */
 static __noinline void report_too_big(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {

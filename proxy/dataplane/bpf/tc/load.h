@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Counts the connections of each server, service and client address, and enforces their limits (maxconn). It also keeps
- * one client network (an IPv4 address or an IPv6 /64) from taking the last slots and ports.
+/* Counts the connections of each server, service and client address, and enforces their limits (maxconn). It also keeps one
+ * client network (an IPv4 address or an IPv6 /64) from exhausting the slots and ports.
  *
  * Each slot has a charge, which records the counters that include the slot's connection. Only set_charge() changes charges
  * and counters. It runs in the kernel under the entry's lock, so a killed daemon cannot leave a half-done update. When the
@@ -10,7 +10,7 @@
  * drops the SYN. If several handshakes compete for the last place, it drops the final ACKs of the losers, as Linux does when
  * the accept queue is full. Either way no server application has seen the connection yet, and the client waits (queue.h).
  *
- * Just after a takeover, a limit can be exceeded by the connections of the former gateway's last 300 ms. */
+ * Just after a takeover, a limit can be exceeded by the connections that the previous gateway opened in its last 300 ms. */
 #ifndef LOAD_H
 #define LOAD_H
 
@@ -18,15 +18,15 @@
 #include "queue.h"
 #include "slots.h"
 
-#define PERIOD_SHIFT 10 /* a half-open connection counts until the end of the 1024 ms in which it has opened */
-#define SHARES 128      /* the most shards of all virtual IPs */
+#define PERIOD_SHIFT 10 /* a half-open connection counts until the end of the 1024 ms period in which it opened */
+#define SHARES 128      /* maximum number of shards across all virtual IPs */
 
 struct load {
 	__u32 established; /* legs of a server, or connections of a service */
 	__u32 opening;     /* a server's half-open legs of the current period; an estimate, which no limit uses */
 	__u32 period;
 	__u32 due[LEGS]; /* see balance.h */
-	__u32 no_room;   /* how often the worker has got no slot or port for a connection to this server */
+	__u32 no_room;   /* how often the worker was refused a slot or port for a connection to this server */
 };
 
 struct load_table {
@@ -42,8 +42,8 @@ struct charge {
 	__u64 client; /* hash of the client's address and the service; 0: none */
 	__u16 server[LEGS];
 	__u16 service;    /* none while the connection is half-open */
-	__u8 period;      /* while it is half-open: the low bits of the period in which it has opened */
-	__u8 cell;        /* of the client's bucket */
+	__u8 period;      /* while half-open: the low bits of the period in which the connection opened */
+	__u8 cell;        /* index in the client's bucket */
 	__u16 share;      /* none while the connection is half-open */
 	__u16 client_net; /* counts only together with a share */
 };
@@ -98,7 +98,7 @@ static __always_inline __u32 opening_legs(const struct load *load, __s64 now)
 	return load->period == period_of(now) && opening > 0 ? opening : 0;
 }
 
-/* exceeds reports whether a count is above a limit. The limit 0 is none. */
+/* exceeds reports whether a count is above a limit. A limit of 0 means unlimited. */
 static __always_inline bool exceeds(__u32 count, __u32 limit) { return limit && count > limit; }
 
 /* ---- clients ---- */
@@ -195,11 +195,11 @@ __noinline int may_take_slot(const struct globals *set, __u32 share, __u32 held)
 	return has_room(held, used, slots * own_shares / shares);
 }
 
-/* client_net_refusal repeats the checks of a SYN at the end of its handshake. Otherwise a client network could take all slots and ports
- * by beginning many handshakes before it completes the first. It returns a drop reason, or DROP_NONE. */
+/* client_net_refusal repeats the checks of a SYN at the end of its handshake. Otherwise a client network could take all slots and
+ * ports by starting many handshakes before it completes the first. It returns a drop reason, or DROP_NONE. */
 __noinline int client_net_refusal(__u32 slot, const struct entry *e, const struct globals *set)
 {
-	if (!e || !set || e->termination == TERMINATION_DIRECT) /* the worker would take the wait for a silent server */
+	if (!e || !set || e->termination == TERMINATION_DIRECT) /* the worker would mistake the wait for a silent server */
 		return DROP_NONE;
 	__u32 held = client_net_load(client_address(e)), id = e->service;
 
@@ -357,7 +357,7 @@ __noinline int set_charge(__u32 slot, struct charge *next, __s64 now)
 
 /* ---- limits ---- */
 
-/* service_refusal checks whether a service can take `more` further connections from the client with this hash. It returns the
+/* service_refusal checks whether a service can take `more` additional connections from the client with this hash. It returns the
  * drop reason of the limit that would be exceeded, or DROP_NONE. */
 __noinline int service_refusal(const struct globals *set, __u32 service, __u64 client, __u32 more)
 {
@@ -385,7 +385,7 @@ static __always_inline bool overloads_server(const struct globals *set, const st
 
 /* ---- around a step ---- */
 
-#define RESERVED 0xff /* no HTTP lengths: reserve_room() has charged the slot in advance */
+#define RESERVED 0xff /* not a real summary: reserve_room() has charged the slot in advance */
 
 /* http_lengths_of summarizes the state on which an entry's charge depends, so that settle_charge() can detect a change cheaply.
  * The summary does not cover which server a leg leads to. */
@@ -443,7 +443,7 @@ __noinline int reserve_room(struct workspace *w, const struct entry *e, const st
 	return overloads_server(set, &charge, LEG0) || overloads_server(set, &charge, LEG1) ? DROP_SERVER_FULL : DROP_NONE;
 }
 
-/* settle_charge updates a slot's charge after a step. Most steps change nothing, and read no further memory here. */
+/* settle_charge updates a slot's charge after a step. Most steps change nothing and read no additional memory here. */
 __noinline int settle_charge(struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set || w->http_lengths == http_lengths_of(e))
@@ -487,7 +487,7 @@ __noinline int recount_slot(__u32 slot)
 	return 0;
 }
 
-/* Some slots of one word of the bitmaps. */
+/* A set of slots within one word of the bitmaps. */
 struct slot_word {
 	__u64 index, bits;
 };

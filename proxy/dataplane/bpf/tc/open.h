@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Opens new connections: admission by the host's firewall, the table entry, and the legs' source ports.
  *
- * The data plane sees packets before the firewall does, but must respect its rules. So it lets a SYN go up the host's network
- * stack, and queues a copy behind it. If the firewall accepts the SYN, it reaches a listening socket, whose filter records it
- * as admitted and drops it. The copy then finds that record, and opens the connection. The worker's SYNs are authorized by a
+ * The data plane sees packets before the firewall does, but must respect its rules. It therefore lets a SYN go up the host's
+ * network stack and queues a copy behind it. If the firewall accepts the SYN, it reaches a listening socket, whose filter records
+ * it as admitted and drops it. The copy then finds that record and opens the connection. The worker's SYNs are authorized by a
  * ticket instead (termination.h). */
 #ifndef OPEN_H
 #define OPEN_H
@@ -17,7 +17,7 @@
 #include "slots.h"
 
 #define WAITING 0x57a70000  /* skb->mark of a SYN that waits for admission; the low bytes are its shard and its round */
-#define ROUNDS 8            /* how often a SYN is queued again before it counts as refused by the firewall */
+#define ROUNDS 8            /* how many times a SYN is requeued before it counts as refused by the firewall */
 #define PRIVILEGED 1024     /* only root can use a port below this one, and some servers accept only clients with such a port */
 #define PRIVILEGED_LEGS 512 /* number of ports below PRIVILEGED that legs use for such clients */
 #define UNPRIVILEGED_LEGS (0x10000 - PRIVILEGED)
@@ -31,7 +31,7 @@ static __always_inline int has_flow(const struct entry *e, int end)
 	return end == CLIENT || (to->dport && (e->source == SOURCE_CLIENT || bpf_ntohs(to->sport) < PRIVILEGED));
 }
 
-/* add_flow enters an end of the connection in w->slot into the flow table, if has_flow() requires that. It overwrites w->syn. */
+/* add_flow adds an end of the connection in w->slot to the flow table, if has_flow() requires that. It overwrites w->syn. */
 static __always_inline void add_flow(struct workspace *w, const struct entry *e, __u32 end)
 {
 	if (!has_flow(e, end))
@@ -171,9 +171,9 @@ static __always_inline bool choose_leg_port(struct workspace *w, const struct se
 
 static __always_inline struct service *find_service(__u32 id) { return bpf_map_lookup_elem(&services, &id); }
 
-/* held_by_real_client returns the number of connections that count against a new connection in has_room(). A client that the worker
- * already serves may use the reserve, because a server misses a write if only its own connection is refused. A re-encryptor may
- * use all of the reserve. FTP may use half, because its client decides when data connections open. */
+/* held_by_real_client returns the number of connections that count against a new connection in has_room(). A client that the
+ * worker already serves may use the reserve, because a server misses a write if the connection to it alone is refused. A
+ * re-encryptor may use all of the reserve. FTP may use half, because its client decides when data connections open. */
 __noinline int held_by_real_client(const struct workspace *w, const struct service *service)
 {
 	if (!w || !service)
@@ -236,8 +236,8 @@ __noinline int limit_mss(struct __sk_buff *skb, struct workspace *w, struct entr
 	return 0;
 }
 
-/* limit_options removes the TCP options that some server of the service lacks from a client's SYN, and lowers the MSS to the
- * servers' minimum. Otherwise the connection might negotiate something that another server cannot continue. */
+/* limit_options removes from a client's SYN the TCP options that some server of the service does not support, and lowers the MSS
+ * to the servers' minimum. Otherwise the connection might negotiate something that another server cannot continue. */
 static __always_inline void limit_options(struct entry *e, struct segment *syn, const struct globals *set)
 {
 	struct option_limit limit = set->option_limit[masked(e->service, SERVICES)];
@@ -247,8 +247,8 @@ static __always_inline void limit_options(struct entry *e, struct segment *syn, 
 		e->mss = limit.mss;
 }
 
-/* start_conn initializes the connection. A server in TIME-WAIT remembers the sequence number and timestamp of the
- * last connection from this port. So the data plane shifts the client's numbers until the server accepts the SYN (RFC 6191). */
+/* start_conn initializes the connection. A server in TIME-WAIT remembers the sequence number and timestamp of the last connection
+ * from this port. The data plane therefore shifts the client's numbers far enough that the server accepts the SYN (RFC 6191). */
 static __always_inline void start_conn(struct workspace *w, struct entry *e, __u32 header_len)
 {
 	const struct segment *in = &w->step.in;
@@ -353,7 +353,7 @@ static __always_inline int reject(struct workspace *w, const struct globals *set
 	return drop_packet(DROP_UNKNOWN);
 }
 
-#define NO_SOCKET 0 /* no state of TCP has this number */
+#define NO_SOCKET 0 /* no TCP state has this number */
 
 /* socket_state returns the state of the host's socket that would get a packet (BPF_TCP_*), or NO_SOCKET. */
 __noinline int socket_state(struct __sk_buff *skb, const struct packet *p)
@@ -381,10 +381,10 @@ __noinline int socket_state(struct __sk_buff *skb, const struct packet *p)
 	return state;
 }
 
-/* is_stray reports whether a server has sent a packet to the port of a leg that no longer exists. The host may use the same ports,
- * for its sockets or for NAT, so it gets the packets of other senders, and those for which it has a socket.
- * Packets to LEG_SOURCE are always stray:
- * if a socket could receive them, any local user could pose as a leg and connect to the worker's re-encryptors (termination.h). */
+/* is_stray reports whether a server has sent a packet to the port of a leg that no longer exists. The host may use the same
+ * ports, for its sockets or for NAT, so it receives packets from other senders and those for which it has a socket. Packets to
+ * LEG_SOURCE are always stray: if a socket could receive them, any local user could pose as a leg and connect to the worker's
+ * re-encryptors (termination.h). */
 static __always_inline bool is_stray(struct __sk_buff *skb, const struct packet *p, const struct segment *in)
 {
 	bool is_for_leg_port = bpf_ntohs(p->tuple.dport) - first_port < ports;
@@ -428,8 +428,8 @@ static __always_inline bool asks_to_connect(const struct segment *in)
 	return (in->flags & (TCP_SYN | TCP_ACK | TCP_RST)) == TCP_SYN;
 }
 
-/* is_admitted reports whether the host's firewall has accepted a SYN. It deletes the entry in `admitted`, and notes
- * whether the firewall has lowered the MSS. */
+/* is_admitted reports whether the host's firewall accepted a SYN. It deletes the entry in `admitted`, and notes whether the
+ * firewall lowered the MSS. */
 static __always_inline int is_admitted(struct workspace *w)
 {
 	w->syn.tuple = w->packet.tuple;
@@ -463,7 +463,7 @@ static __always_inline int has_listener(const struct packet *p)
 static __always_inline bool is_waiting(const struct __sk_buff *skb) { return (skb->mark & 0xffff0000) == WAITING; }
 static __always_inline __u32 waiting_shard(const struct __sk_buff *skb) { return (skb->mark >> 8) % SHARDS; }
 
-/* wait_for_admission queues a copy of the SYN, which the data plane handles after the original one. */
+/* wait_for_admission queues a copy of the SYN, which the data plane handles after the original. */
 static __always_inline void wait_for_admission(struct __sk_buff *skb, const struct workspace *w, __u32 round)
 {
 	__u32 mark = skb->mark;
@@ -475,8 +475,8 @@ static __always_inline void wait_for_admission(struct __sk_buff *skb, const stru
 	skb->mark = mark;
 }
 
-/* admitted_service returns the service for which the packet, an admitted SYN, may open a connection, and fills in w->ticket.
- * For other packets it returns null, see new_connection(). */
+/* admitted_service returns the service for which the packet, an admitted SYN, may open a connection, and fills in w->ticket. For
+ * other packets it returns null; see new_connection(). */
 static __always_inline struct service *admitted_service(struct __sk_buff *skb, struct workspace *w, const struct globals *set,
                                                         int *action)
 {
@@ -491,7 +491,7 @@ static __always_inline struct service *admitted_service(struct __sk_buff *skb, s
 	service = find_service(id);
 	if (!service)
 		return 0;
-	if (set->standby[service_shard_in(id, w->shard)]) { /* the host may forward the packet to the gateway that serves */
+	if (set->standby[service_shard_in(id, w->shard)]) { /* the host may forward the packet to the active gateway */
 		if (is_paused(set, service_shard_in(id, w->shard)))
 			*action = drop_packet(DROP_MOVING); /* until the route has moved, it would loop and cause "time exceeded" */
 		return 0;
@@ -595,14 +595,14 @@ static __always_inline void count_connection(__u32 service)
 		traffic->connections++;
 }
 
-/* is_temporary reports whether a refused SYN gets no RST, so that the client retransmits it. */
+/* is_temporary reports whether a refused SYN is dropped without a RST, so that the client retransmits it. */
 static __always_inline bool is_temporary(enum drop_reason refusal)
 {
 	return is_queued(refusal) || refusal == DROP_CLIENT_FULL || refusal == DROP_LOCKED;
 }
 
-/* record_no_room tells the worker if the gateway itself has refused a connection to a server. The RST alone would look like
- * that of a server which has failed (proxy/termination/loads). */
+/* record_no_room tells the worker if the gateway itself refused a connection to a server. The RST alone would look like a server
+ * failure (proxy/termination/loads). */
 __noinline int record_no_room(const struct workspace *w)
 {
 	struct load_table *all = all_loads();
@@ -740,7 +740,7 @@ static __always_inline bool assign(struct bpf_sk_lookup *ctx, void *sockets)
 }
 
 /* is_for_worker reports whether a packet to a service must go to the worker. Connections that were opened before the service
- * got termination stay with the data plane. */
+ * enabled termination stay with the data plane. */
 static __always_inline bool is_for_worker(const struct tuple *tuple, __u32 id)
 {
 	__u32 zero = 0;
@@ -767,8 +767,8 @@ static __always_inline bool is_for_leg(const struct tuple *tuple)
  * for a service, a leg or the rendezvous address. Otherwise the host would answer with a RST. These packets are SYNs, or
  * all packets if the data plane is not attached to an interface.
  *
- * Packets for the worker or a re-encryptor go to the worker's sockets. Without these they are refused (SK_DROP), because another
- * program of the host may listen at the same port. */
+ * Packets for the worker or a re-encryptor go to the worker's sockets. If those sockets are missing, the packets are refused
+ * (SK_DROP), because another program on the host may be listening on the same port. */
 SEC("sk_lookup")
 int steer(struct bpf_sk_lookup *ctx)
 {

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* With `serialize: true`, both servers get the requests of all clients in the same order (docs/design/order.md).
  *
- * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts
- * the packets of other connections to the daemon, and records in the token how far the servers have got with the holder's
+ * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts the
+ * packets of other connections to the daemon, and records in the token how far the servers have progressed with the holder's
  * request. The daemon decides when the holder's time slice ends, passes the token on, and reinjects the next connection's packets
  * (proxy/streams/order). The core sees these as ordinary delayed packets. */
 #ifndef ORDER_H
@@ -10,22 +10,22 @@
 
 #include "ends.h"
 
-#define ONE_READ 4096 /* bytes that a server is sure to take from its socket at once */
+#define ONE_READ 4096 /* bytes that a server reliably reads from its socket in one call */
 #define NS_PER_MS 1000000ull
 #define BOTH_LEGS 3
 
-/* How far the servers have come with the data of the token's holder. */
+/* How far the servers have progressed with the token holder's data. */
 enum token_state {
-	TOKEN_FREE,           /* the token has no holder, or the holder's data need no order any more */
+	TOKEN_FREE,           /* the token has no holder, or the holder's data no longer needs ordering */
 	TOKEN_GRANTED,        /* the daemon is returning the holder's packets */
 	TOKEN_UNUSED,         /* these packets had nothing for the servers: they were duplicates, or a freeze holds them */
 	TOKEN_UNACKNOWLEDGED, /* a server may lack some of the data */
-	TOKEN_SERVER_LAGS,    /* one server has responded less than the other, and nothing hinders it */
+	TOKEN_SERVER_LAGS,    /* one server has sent less of its response than the other, although nothing blocks it */
 	TOKEN_CLIENT_LAGS,    /* the same, but that server may be waiting for the client's acknowledgement */
 	TOKEN_WINDOW_FULL,    /* the client does not read, so the servers cannot respond */
 	TOKEN_SILENT,         /* both servers have the data, and neither has responded */
-	TOKEN_RESPONDING,     /* both have responded equally far, but the data may have been several requests */
-	TOKEN_ANSWERED,       /* both have responded equally far to one short segment */
+	TOKEN_RESPONDING,     /* both have sent equally much, but the data may have contained several requests */
+	TOKEN_ANSWERED,       /* both have sent equally much in response to one short segment */
 };
 
 /* token.holder packs the holder's slot, the time slice's state and the end of the request into one word. A single compare-and-swap
@@ -81,7 +81,7 @@ static __always_inline bool needs_token(const struct entry *e, const struct step
 }
 
 /* may_take_token reports whether a connection may take the token without the daemon. While the daemon is absent, waiting clients
- * retransmit, and the first client that comes after the end of a time slice gets the token. */
+ * retransmit, and the first client that arrives after the end of a time slice gets the token. */
 static __always_inline bool may_take_token(const struct token *t, enum token_state state, const struct policy *policy)
 {
 	if (!policy->daemon_is_late)
@@ -125,8 +125,8 @@ __noinline int take_token(const struct workspace *w, const struct entry *e, stru
 	return true;
 }
 
-/* may_lack_request reports whether the holder's data may still be on their way to a server. It returns false if both servers
- * have acknowledged up to the same gap: the client must then retransmit, which takes another time slice. */
+/* may_lack_request reports whether the holder's data may still be on its way to a server. It returns false if both servers have
+ * acknowledged up to the same gap: the client must then retransmit, which takes another time slice. */
 static __always_inline bool may_lack_request(const struct conn *c, __u32 request_end)
 {
 	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
@@ -136,7 +136,7 @@ static __always_inline bool may_lack_request(const struct conn *c, __u32 request
 	return seq_after(request_end, a->rcv_nxt) && (a->awaited || b->awaited);
 }
 
-/* have_responded_equally reports whether both servers have sent equally much. If their responses differ, the lengths mean
+/* have_responded_equally reports whether both servers have sent the same amount. If their responses differ, the lengths mean
  * nothing, so it only checks that both or neither have responded. */
 static __always_inline bool have_responded_equally(const struct conn *c, const struct token *t)
 {
@@ -217,8 +217,8 @@ __noinline int send_early_chunk(struct __sk_buff *skb, const struct workspace *w
 	return len;
 }
 
-/* send_early sends the daemon a client's segment that has come before its time slice. If the ring buffer is short of room, the client
- * retransmits the segment. */
+/* send_early sends the daemon a client's segment that arrived before its time slice. If the ring buffer is short of room, the
+ * client retransmits the segment. */
 __noinline int send_early(struct __sk_buff *skb, struct workspace *w, const struct entry *e, struct token *t)
 {
 	__u32 zero = 0;

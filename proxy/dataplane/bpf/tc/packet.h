@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Reads the headers of a TCP packet into a struct segment, and replaces them by the headers of
- * another segment. */
+/* Reads the headers of a TCP packet into a struct segment and replaces them with the headers of another segment. */
 #ifndef PACKET_H
 #define PACKET_H
 
@@ -17,7 +16,7 @@
 #define TCP_WORDS 5 /* length of a TCP header without options, in 32-bit words */
 #define TCP_WORDS_MAX 15
 #define TCP_CHECK 16  /* offset of the checksum in the TCP header */
-#define MAX_WSCALE 14 /* a larger window scale counts as this one: RFC 7323, 2.3 */
+#define MAX_WSCALE 14 /* larger window scales are clamped to this: RFC 7323, 2.3 */
 
 #define OWN_PAYLOAD 128 /* maximum number of payload bytes that the data plane itself can add; a power of two */
 
@@ -343,7 +342,7 @@ static __always_inline void new_ip(struct packet *p, int ip4)
 	}
 }
 
-/* segment_size returns the length of the TCP header and the payload on the wire, where an offload may cut the packet. */
+/* segment_size returns the length of the TCP header and the payload on the wire, where an offload may segment the packet. */
 static __always_inline __u32 segment_size(const struct __sk_buff *skb, const struct packet *p)
 {
 	__u32 piece = skb->gso_size;
@@ -370,7 +369,7 @@ __noinline int change_family(struct __sk_buff *skb, struct packet *p, int ip4)
 	return bpf_skb_change_proto(skb, ip4 ? bpf_htons(ETH_P_IP) : bpf_htons(ETH_P_IPV6), 0);
 }
 
-/* length_field returns a length as an IP header has it. A BIG TCP packet has 0 there. */
+/* length_field returns a length as it appears in an IP header. A BIG TCP packet has 0 there. */
 static __always_inline __be16 length_field(__u32 len) { return len > 0xffff ? 0 : bpf_htons(len); }
 
 /* store_ip writes the Ethernet and IP headers into the packet. */
@@ -409,9 +408,9 @@ __noinline int store_own(struct __sk_buff *skb, const struct packet *p, __u32 at
 	return checksum_fold(sum);
 }
 
-/* strip_frame removes what the receiving card has left with a single frame that should have len bytes: the Ethernet padding, and
- * the card's sum of all bytes (CHECKSUM_COMPLETE). That sum is wrong for the new headers, so a receiver on this host would log
- * "hw csum failure". No helper discards the sum, but each change of the length does. After a failure the packet is still valid. */
+/* strip_frame removes what the receiving card left on a single frame that should have len bytes: the Ethernet padding, and the
+ * card's sum of all bytes (CHECKSUM_COMPLETE). That sum is wrong for the new headers, so a receiver on this host would log "hw
+ * csum failure". No helper discards the sum, but any change of length does. After a failure the packet is still valid. */
 static __always_inline void strip_frame(struct __sk_buff *skb, __u32 len)
 {
 	if (skb->gso_size)

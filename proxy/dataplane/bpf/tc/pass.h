@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* With `spread: true`, forwards a client's packet to the gateway that serves the packet's shard (shard.h).
  *
- * Routers may send a packet for a shared address to any gateway. A gateway that does not serve the shard rewrites the
- * destination to the shard's own address, which ARP or BGP leads to the right gateway. That gateway first restores the shared
- * address. It never forwards the packet a second time, so packets cannot loop. An ICMP error takes the same path; its shard
- * is that of the quoted packet. */
+ * Routers may send a packet for a shared address to any gateway. A gateway that does not serve the shard rewrites the destination
+ * to the shard's own address, which ARP or BGP routes to the right gateway. That gateway first restores the shared address. It
+ * never forwards the packet a second time, so packets cannot loop. An ICMP error takes the same path; its shard is that of the
+ * quoted packet. */
 #ifndef PASS_H
 #define PASS_H
 
@@ -28,7 +28,7 @@ struct {
 
 static __always_inline bool is_error(const struct packet *p) { return !p->tcp_len; } /* see read_error() */
 
-/* arrived_at returns the destination in the IP header with which a packet has come. */
+/* arrived_at returns the destination in the IP header with which a packet arrived. */
 static __always_inline struct address arrived_at(const struct packet *p)
 {
 	return p->ip_len == sizeof(p->ip4) ? mapped_ip4(p->ip4.daddr) : *(const struct address *)&p->ip6.daddr;
@@ -56,8 +56,8 @@ __noinline int set_destination(struct __sk_buff *skb, const struct packet *p, co
 	return bpf_skb_store_bytes(skb, p->link + __builtin_offsetof(struct iphdr, daddr), &to.word[3], 4, 0);
 }
 
-/* find_service_shard returns the service shard of a client's packet, or NO_SERVICE_SHARD if the packet is for no service. `named` is
- * the shard that was already chosen for the packet, or ANY_SHARD.
+/* find_service_shard returns the service shard of a client's packet, or NO_SERVICE_SHARD if the packet is not for any service.
+ * `named` is the shard that was already chosen for the packet, or ANY_SHARD.
  *
  * The shard of an existing connection takes precedence over the hash, because the list of shards may have changed since. So
  * does `named`, because the forwarding gateway may have a different list. Services with termination ignore `named`, because
@@ -83,8 +83,8 @@ __noinline int find_service_shard(const struct tuple *client, __u32 named, const
 	return service_shard_in(id, choose_shard(client, id, set));
 }
 
-/* route_to_shard fills in w->to[CLIENT] and w->fib with the way to w->shard for a client's packet. It returns false if the host has
- * no route to the shard's address, or has that address itself. */
+/* route_to_shard fills in w->to[CLIENT] and w->fib with the route to w->shard for a client's packet. It returns false if the host
+ * has no route to the shard's address, or has that address itself. */
 __noinline int route_to_shard(struct __sk_buff *skb, struct workspace *w, const struct tuple *client)
 {
 	const struct spread *spread = client ? spread_at(&client->dst) : 0;
@@ -98,7 +98,7 @@ __noinline int route_to_shard(struct __sk_buff *skb, struct workspace *w, const 
 	return is_routed(lookup_route(skb, w, to, 1));
 }
 
-/* pass_on sends the packet on the way that route_to_shard() has found. */
+/* pass_on sends the packet along the route that route_to_shard() found. */
 __noinline int pass_on(struct __sk_buff *skb, struct workspace *w)
 {
 	struct counts *counts = cpu_counts();
@@ -116,8 +116,8 @@ __noinline int pass_on(struct __sk_buff *skb, struct workspace *w)
 }
 
 /* is_served_here reports whether this gateway serves a service shard. While no daemon runs, the host can lose the shard's address
- * without an update of `standby`: the address expires, or takeover/guard removes it because another host has it. So the
- * routing table is checked too. */
+ * without an update of `standby`: the address expires, or takeover/guard removes it because another host has it. The routing
+ * table is therefore checked too. */
 static __always_inline bool is_served_here(struct __sk_buff *skb, struct workspace *w, const struct globals *set,
                                            __u32 service_shard)
 {
@@ -126,7 +126,8 @@ static __always_inline bool is_served_here(struct __sk_buff *skb, struct workspa
 	return daemon_runs(set, w->now) || !route_to_shard(skb, w, &w->syn.tuple);
 }
 
-/* restore_destination gives a passed TCP packet its shared address again, also in the copies of its headers. */
+/* restore_destination restores the shared address of a TCP packet forwarded by another gateway, including in the parsed copies of
+ * its headers. */
 static __always_inline int restore_destination(struct __sk_buff *skb, struct workspace *w, const struct address *shared)
 {
 	if (set_destination(skb, &w->packet, shared) || read_packet(skb, &w->packet, &w->step.in) != TCP)
@@ -135,7 +136,7 @@ static __always_inline int restore_destination(struct __sk_buff *skb, struct wor
 }
 
 /* reach_shard sets w->shard for a TCP packet, or for an ICMP error about one. It returns TC_ACT_UNSPEC if this gateway must
- * handle the packet, and otherwise what happens to it. It overwrites w->syn. */
+ * handle the packet, and otherwise the action for the packet. It overwrites w->syn. */
 __noinline int reach_shard(struct __sk_buff *skb, struct workspace *w, const struct globals *set)
 {
 	if (!w || !set)

@@ -45,8 +45,8 @@ static __always_inline __u32 active_leg(const struct globals *set, const struct 
 	return active == e->server[0] + 1u ? LEG0 : active == e->server[1] + 1u ? LEG1 : NOBODY;
 }
 
-/* silence_service keeps clients of a stateful service from reading lost data while no daemon runs. If only the active server
- * has closed a connection, its process may have died, and a restarted process may lack data. New connections then get no
+/* silence_service keeps clients of a stateful service from reading lost data while no daemon runs. If only the active server has
+ * closed a connection, its process may have died, and a restarted process may have lost data. New connections then get no
  * responses until the other server has closed that connection too, or until a daemon has decided. */
 static __always_inline void silence_service(struct workspace *w, const struct entry *e, struct globals *set)
 {
@@ -66,9 +66,9 @@ static __always_inline void silence_service(struct workspace *w, const struct en
 
 static __always_inline bool is_late(const struct globals *set, __u32 server) { return set->is_late[masked(server, SERVERS)]; }
 
-/* awaits_late_daemon reports whether an HTTP connection counts on a daemon whose heartbeats are overdue. A daemon on an overloaded
- * machine looks like a dead one. Without the daemon, a server's FIN within a body could only truncate the response, so the client
- * loses nothing if that FIN waits. */
+/* awaits_late_daemon reports whether an HTTP connection depends on a daemon whose heartbeats are overdue. A daemon on an
+ * overloaded machine looks like a dead one. Without the daemon, a server's FIN within a body could only truncate the response, so
+ * the client loses nothing if that FIN waits. */
 static __always_inline bool awaits_late_daemon(const struct conn *c, const struct globals *set, __s64 now)
 {
 	return has_sole_leg(c) && c->taps.is_skipping[RESPONSES] && now - set->alive_at < BODY_HEARTBEAT;
@@ -188,8 +188,9 @@ static __always_inline void count_bytes(struct entry *e, const struct before *wa
 	traffic->from_client += from_client;
 }
 
-/* record_lateness records whether the backup's server keeps gates waiting. New connections then begin with an open gate, so that a
- * hung server does not pause each of them. A timely backup causes no write, because all CPUs read this memory. */
+/* record_lateness records whether the backup's server keeps gates waiting. New connections then begin with an open gate, so that
+ * a hung server does not pause each of them. Nothing is written while the backup stays on time, because all CPUs read this
+ * memory. */
 static __always_inline void record_lateness(const struct workspace *w, const struct entry *e, struct globals *set)
 {
 	const struct step *s = &w->step;
@@ -199,7 +200,7 @@ static __always_inline void record_lateness(const struct workspace *w, const str
 }
 
 /* record_response records that a client has got a response during a freeze, which means that the server may still have been
- * changing its data. A greeting does not count, because it answers no request. */
+ * changing its data. A greeting is ignored, because it does not answer a request. */
 static __always_inline void record_response(const struct workspace *w, const struct entry *e, struct globals *set)
 {
 	bool has_asked = e->conn.client.snd_nxt != first_request(&e->conn);
@@ -217,9 +218,9 @@ static __always_inline bool has_failed_over(const struct workspace *w, const str
 	if (w->step.policy.resumes && (is_switch_on || has_just_resumed(c)))
 		return false;
 	if (w->before.phase == PHASE_SPLICING && c->phase == PHASE_FINISHED)
-		return false; /* the client has needed no byte of the new primary */
+		return false; /* the client never needed a byte from the new primary */
 	if (has_client_left(c) && backup_leg(c)->close_confirmed)
-		return false; /* the former primary works, see replace_short_primary() */
+		return false; /* the previous primary is healthy; see replace_short_primary() */
 	return w->before.reference != reference_of(c) && is_among(w->before.phase, OPEN_PHASES) && is_open_or_finished(c);
 }
 
@@ -297,8 +298,8 @@ __noinline int run_step(struct __sk_buff *skb, struct workspace *w, struct entry
 	return 1;
 }
 
-/* send_and_unlock sends a step's segments, and unlocks the entry as early as possible. Two servers' packets may arrive on two
- * processors, and take turns at the gate. So their payload leaves under the lock, or the next payload could overtake it. */
+/* send_and_unlock sends a step's segments and unlocks the entry as early as possible. Two servers' packets may arrive on two CPUs
+ * and alternate at the gate. Their payload is therefore sent under the lock; otherwise the next payload could overtake it. */
 static __always_inline int send_and_unlock(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	bool delivers_payload = has_bit(w->step.effects.send, CLIENT) && w->step.out[CLIENT].len;
@@ -406,8 +407,8 @@ static __always_inline struct entry *find_entry(struct workspace *w)
 	return bpf_map_lookup_elem(&entries, &w->slot);
 }
 
-/* is_new reports whether a client's SYN reuses the addresses and ports of a closed connection. A repeated SYN does so only if
- * no server has accepted the first SYN. */
+/* is_new reports whether a client's SYN reuses the addresses and ports of a closed connection. A repeated SYN does so only if no
+ * server accepted the first SYN. */
 static __always_inline int is_new(const struct workspace *w, const struct entry *e)
 {
 	const struct segment *in = &w->step.in;
@@ -448,7 +449,7 @@ static __always_inline struct entry *read_returned(struct __sk_buff *skb, struct
 	bpf_skb_change_type(skb, PACKET_HOST); /* the receiver may be on this host */
 	w->packet.link = sizeof(struct ethhdr);
 	if (read_packet(skb, &w->packet, &w->step.in) != TCP)
-		return 0; /* a frame of the kernel, such as a multicast report */
+		return 0; /* a frame from the kernel, such as a multicast report */
 	struct entry *e = find_connection(w, &action);
 
 	if (!e && action == TC_ACT_UNSPEC)
@@ -465,8 +466,8 @@ static __always_inline bool take_joining_port(struct workspace *w)
 	return false;
 }
 
-/* read_command reads a command of the daemon, and returns the locked entry of its connection. It returns null if the slot
- * has another connection now, or if another gateway serves it. send_to() makes packets from the command's frame. */
+/* read_command reads a command from the daemon and returns the locked entry of its connection. It returns null if the slot has
+ * been reused, or if another gateway serves it. send_to() makes packets from the command's frame. */
 static __always_inline struct entry *read_command(struct __sk_buff *skb, struct workspace *w, const struct globals *set)
 {
 	struct command_frame *frame = &w->frame;
@@ -500,7 +501,7 @@ static __always_inline struct entry *read_command(struct __sk_buff *skb, struct 
 
 /* ---- the program ---- */
 
-/* stays_here reports whether this gateway handles a packet. Otherwise it sets `action`, see reach_shard(). */
+/* stays_here reports whether this gateway handles a packet. Otherwise it sets `action`; see reach_shard(). */
 static __always_inline bool stays_here(struct __sk_buff *skb, struct workspace *w, const struct globals *set, int *action)
 {
 	int elsewhere = set->has_spread ? reach_shard(skb, w, set) : TC_ACT_UNSPEC;
@@ -551,9 +552,9 @@ __noinline int read_offer(struct __sk_buff *skb, struct workspace *w)
 	return true;
 }
 
-/* check_offer reports whether a packet from the maxconn queue should be processed as if it had just arrived. If not, it
- * unlocks e, which may be null. The offer is ignored if the client's own retransmission has got through meanwhile, so that
- * the client is neither served twice nor reset. */
+/* check_offer reports whether a packet from the maxconn queue should be processed as if it had just arrived. If not, it unlocks
+ * e, which may be null. The offer is ignored if the client's own retransmission has already been accepted, so that the client is
+ * neither served twice nor reset. */
 __noinline int check_offer(struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !set)

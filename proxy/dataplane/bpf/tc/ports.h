@@ -5,8 +5,8 @@
  * Each port stores the slot that took it last, which is how a server's packet finds its connection. Ports are never released
  * explicitly: a port is free once that slot's connection has ended or uses other ports.
  *
- * The daemon creates the port ranges, and enters the connections of other gateways (proxy/dataplane/datapath/ports.go). Legs that use the
- * client's own port or a privileged port need no port range (open.h). */
+ * The daemon creates the port ranges, and registers the connections of other gateways (proxy/dataplane/datapath/ports.go). Legs
+ * that use the client's own port or a privileged port need no port range (open.h). */
 #ifndef PORTS_H
 #define PORTS_H
 
@@ -23,7 +23,7 @@ struct last_numbers {
 };
 
 struct port {
-	__u32 owner; /* 1 + the slot that has taken it last; 0: it was never used */
+	__u32 owner; /* 1 + the slot that took this port last; 0 if it was never used */
 	struct last_numbers last;
 };
 
@@ -59,14 +59,14 @@ struct {
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
-	__uint(max_entries, 2 * SERVERS); /* the daemon adds the new ones before it removes the former ones */
+	__uint(max_entries, 2 * SERVERS); /* the daemon adds new pools before it removes old ones */
 	__type(key, __u32);
 	__type(value, struct pool);
 } pools SEC(".maps"); /* the key is a hash of the addresses, so a key never changes its meaning */
 
 static __always_inline struct port_range *port_range_of(const struct address *address)
 {
-	struct address key = *address; /* Linux 6.1 accepts no key in a global function's argument */
+	struct address key = *address; /* Linux 6.1 rejects a map key that is a global function's argument */
 	void *inner = bpf_map_lookup_elem(&banks, &key);
 	__u32 zero = 0;
 
@@ -78,11 +78,11 @@ static __always_inline __u64 place_of(__be16 port)
 {
 	__u64 place = (__u32)(bpf_ntohs(port) - first_port);
 
-	asm volatile("" : "+r"(place)); /* the verifier must see the caller's comparison with this very number */
+	asm volatile("" : "+r"(place)); /* the verifier must see the caller's bounds check on this exact register */
 	return place;
 }
 
-/* slot_at returns the slot that has last taken a port of a source address, or NO_SLOT. */
+/* slot_at returns the slot that last took a port of a source address, or NO_SLOT. */
 static __always_inline __u32 slot_at(const struct address *address, __be16 port)
 {
 	__u64 place = place_of(port);
@@ -163,7 +163,7 @@ __noinline int try_port(struct workspace *w, struct port_range *port_range)
 
 	search->port = bpf_htons(first_port + place);
 	search->candidates++;
-	if (e && !entry_try_lock(e)) /* another CPU may just be opening a connection with this port */
+	if (e && !entry_try_lock(e)) /* another CPU may be opening a connection with this port right now */
 		return false;
 	bool is_in_use = e && has_port(e, &search->address, search->port);
 

@@ -11,9 +11,9 @@
 #include "digest.h"
 #include "events.h"
 
-#define QUEUE_LIFE 500     /* ms for which a queue counts after the daemon has looked at it */
+#define QUEUE_LIFE 500     /* how long a queue stays active after the daemon last looked at it, in ms */
 #define OFFER_MARK 0xfe    /* offer.mark; no enum origin has this number */
-#define WAITER_PAYLOAD 512 /* bytes of a client's first segment that wait with it; that fits each usual MSS */
+#define WAITER_PAYLOAD 512 /* payload bytes of a client's first segment that are queued; fits any common MSS */
 #define WAITER_PACKET 1024 /* room for these bytes and all headers; a power of two */
 
 static __always_inline bool has_queue(const struct globals *set, __u32 service, __s64 now)
@@ -25,13 +25,13 @@ static __always_inline bool has_queue(const struct globals *set, __u32 service, 
 
 static __always_inline bool is_offer(const struct workspace *w) { return w->offer.mark == OFFER_MARK; }
 
-/* is_queued reports whether a packet that is dropped for a reason waits in its service's queue. */
+/* is_queued reports whether a packet that is dropped for this reason waits in its service's queue. */
 static __always_inline bool is_queued(enum drop_reason refusal)
 {
 	return refusal == DROP_SERVER_FULL || refusal == DROP_SERVICE_FULL || refusal == DROP_QUEUED;
 }
 
-/* describe_syn prepares send_waiter() for a SYN that has opened no connection. */
+/* describe_syn prepares send_waiter() for a SYN that did not open a connection. */
 static __always_inline void describe_syn(struct workspace *w)
 {
 	struct waiter *waiter = &w->waiter;
@@ -115,7 +115,7 @@ static __always_inline void record_settled(struct workspace *w, const struct ent
 }
 
 /* inform_queue runs after a packet that no connection has accepted. It sends the packet to the queue if the client must wait.
- * Otherwise it reports an offer as settled, because the daemon expects an answer to each offer. */
+ * Otherwise it reports an offer as resolved, because the daemon expects an answer to each offer. */
 static __always_inline void inform_queue(struct __sk_buff *skb, const struct workspace *w)
 {
 	if (w->waits)

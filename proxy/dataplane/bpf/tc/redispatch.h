@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Gives a leg another server: a joining server that the daemon has chosen, or a further server in a handshake.
+/* Redirects a leg to another server: either a joining server chosen by the daemon, or the next candidate during a handshake.
  *
- * A new connection gets two servers. Both may have failed together, and the health checks need seconds to notice. So the
- * connection goes on to the other servers, in the order of their ranks, as with HAProxy's `option redispatch`. The core decides
- * when (replaceable_leg). */
+ * A new connection gets two servers. Both may have failed together, and the health checks need seconds to notice. The connection
+ * therefore tries the other servers in rank order, as with HAProxy's `option redispatch`. The core decides when
+ * (replaceable_leg). */
 #ifndef REDISPATCH_H
 #define REDISPATCH_H
 
 #include "open.h"
 
-/* direct_leg lets the packets of leg l go to the server in w->frame. */
+/* direct_leg redirects leg l to the server in w->frame. */
 static __always_inline void direct_leg(struct workspace *w, struct entry *e, __u32 l, bool is_established)
 {
 	l = leg_index(l);
@@ -33,8 +33,8 @@ static __always_inline bool take_frame_port(struct workspace *w, __u32 pool, __u
 	return true;
 }
 
-/* Few connections need a further server, so the entries of the table have no room for this. If the map forgets a connection, that
- * connection only tries a server once more. */
+/* The servers that each connection has tried. Few connections are redispatched, so this is kept out of the table entries. If the
+ * map evicts a connection, the connection merely tries a server again. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 16384);
@@ -95,7 +95,7 @@ __noinline int address_further_server(struct workspace *w, const struct entry *e
 	return flow_use(w, to) == PORT_FREE;
 }
 
-/* recall_tried prepares the search for a further server. */
+/* recall_tried prepares the search for another server. */
 __noinline int recall_tried(struct workspace *w, const struct entry *e, const struct service *service)
 {
 	if (!w || !e || !service)
@@ -114,14 +114,14 @@ __noinline int recall_tried(struct workspace *w, const struct entry *e, const st
 	return 0;
 }
 
-/* remember_tried stores the servers that a connection has tried. If a repeated SYN has found no further server, the next search
- * begins anew, because a silent server may only have been overloaded. */
+/* remember_tried stores the servers that a connection has tried. If a repeated SYN found no other server, the next search starts
+ * over, because a silent server may only have been overloaded. */
 __noinline int remember_tried(struct workspace *w, int is_exhausted)
 {
 	if (!w)
 		return 0;
 	__u64 key = tried_key(w);
-	struct tried tried = w->ranking.tried; /* Linux 6.1 accepts no value in a global function's argument */
+	struct tried tried = w->ranking.tried; /* Linux 6.1 rejects a map value that is a global function's argument */
 
 	if (is_exhausted && w->from == CLIENT)
 		tried.count = 0;
@@ -143,7 +143,7 @@ static __always_inline bool may_try_further_servers(const struct entry *e, const
 	return service && service->servers > LEGS && !e->stateful && e->termination != TERMINATION_DIRECT;
 }
 
-/* offer_further_server runs before each step of an opening connection, and gives a further server to a leg that needs one. */
+/* offer_further_server runs before each step of an opening connection and assigns another server to a leg that needs one. */
 __noinline int offer_further_server(struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !e)

@@ -5,16 +5,16 @@
  * other gateways, which write them into their own tables (proxy/dataplane/datapath/replicate.go). Replication is asynchronous. Only a
  * gate that opens, or lets masked text pass, waits for it (core/gate.h).
  *
- * Each service shard (the connections of one service in one shard) has a takeover epoch: a counter that increases when this gateway takes the
- * service shard over. A connection whose entry has a different takeover epoch is recovered at its next packet (core/takeover.h). So a takeover
- * only increments the counter, however many connections there are. */
+ * Each service shard (the connections of one service in one shard) has a takeover epoch: a counter that increases when this
+ * gateway takes the service shard over. A connection whose entry has a different takeover epoch is recovered at its next packet
+ * (core/takeover.h). A takeover thus only increments the counter, however many connections there are. */
 #ifndef REPLICATE_H
 #define REPLICATE_H
 
 #include "events.h"
 #include "slots.h"
 
-#define MOVE 500 /* ms after a takeover in which records of connections may still arrive from the former gateway */
+#define MOVE 500 /* how long records may still arrive from the previous gateway after a takeover, in ms */
 
 static __always_inline __u64 add_to(__u64 sum, __u32 x) { return (sum + x) * 0x9e3779b97f4a7c15; }
 
@@ -89,9 +89,9 @@ static __always_inline void begin_takeover_epoch(struct workspace *w, struct ent
 	e->awaited_leg = e->blamed_leg = 0;
 }
 
-/* recover_if_outdated handles an out-of-window packet after two gateways were active at once. The connection may have
- * advanced through the other gateway, and then all further packets would be out of the window too. So it is recovered as
- * after a takeover, and its gate proves nothing. This happens only once, because the packet may be forged. */
+/* recover_if_outdated handles an out-of-window packet after two gateways were active at once. The connection may have advanced
+ * through the other gateway, and then all subsequent packets would be out of the window too. It is therefore recovered as after a
+ * takeover, and its gate is no longer trusted. This happens only once, because the packet may be forged. */
 __noinline int recover_if_outdated(struct workspace *w, struct entry *e)
 {
 	if (!w || !e || !e->conn.sent.had_overlap || !is_conn_open(&e->conn))
@@ -101,10 +101,11 @@ __noinline int recover_if_outdated(struct workspace *w, struct entry *e)
 	return 0;
 }
 
-/* needs_confirmation reports whether another gateway may rely on its record of a connection. The daemon sync promises to the standbys
- * that no gate opens without their confirmation, and keeps renewing the sync promise. A standby whose sync promise has expired distrusts its
- * records (docs/design/cluster.md), so a dead daemon or standby delays no client for long. A gateway that only forwards stray
- * packets of another gateway's connection gets no confirmation. The worker's connections end with this gateway. */
+/* needs_confirmation reports whether another gateway may rely on its record of a connection. The daemon promises the standbys
+ * that no gate opens without their confirmation (the sync promise) and keeps renewing that promise. A standby whose sync promise
+ * has expired distrusts its records (docs/design/cluster.md), so a dead daemon or standby never delays a client for long. A
+ * gateway that only forwards stray packets of another gateway's connection gets no confirmation. The worker's connections die
+ * with this gateway. */
 static __always_inline bool needs_confirmation(const struct globals *set, const struct entry *e)
 {
 	if (e->termination != TERMINATION_NONE)
@@ -143,7 +144,7 @@ static __always_inline __u32 why_silent(const struct globals *set, __u32 service
 }
 
 /* is_moving reports whether a takeover has just happened, or may have happened while this host was suspended. Replicated
- * connections may then still arrive. So a packet of an unknown connection is dropped silently: a RST could kill a valid
+ * connections may then still arrive. A packet for an unknown connection is therefore dropped silently: a RST could kill a valid
  * connection. */
 static __always_inline int is_moving(const struct globals *set, __s64 now)
 {

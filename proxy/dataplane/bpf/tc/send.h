@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Sends the segments that decide() has returned. For one received packet up to three are sent:
- * copies by bpf_clone_redirect(), and the packet itself by the program's return value. */
+/* Sends the segments that decide() returned. One received packet yields up to three: copies are sent with bpf_clone_redirect(),
+ * and the packet itself through the program's return value. */
 #ifndef SEND_H
 #define SEND_H
 
@@ -8,15 +8,16 @@
 
 #define AF_INET 2
 #define AF_INET6 10
-#define HOP_LIFE 1000 /* ms for which the data plane uses a next hop before it looks it up again */
+#define HOP_LIFE 1000 /* how long a next hop is cached, in ms */
 #define LOOPBACK 1    /* index of lo in every network namespace */
 #define NO_CLAMP 0xffff
 
-/* Each packet leaves with a TTL of the data plane's choice. With its own TTL, a client could send a packet that the gateway acts
- * on, but that expires before a server gets it.
+/* Each packet leaves with a TTL of the data plane's choice. If the client's TTL were kept, a client could send a packet that the
+ * gateway acts on, but that expires before a server gets it.
  *
- * Two gateways that are each other's servers would then pass a SYN around for ever. So a SYN leaves with SYN_HOPS, and a TTL that
- * stems from SYN_HOPS is decremented. No usual initial TTL leads to a value between HIGHEST_USUAL_HOPS and LOOPED_HOPS. */
+ * Two gateways that are each other's servers would then pass a SYN around forever. A SYN therefore leaves with SYN_HOPS, and a
+ * TTL that derives from SYN_HOPS is decremented. No common initial TTL leads to a value between HIGHEST_USUAL_HOPS and
+ * LOOPED_HOPS. */
 #define HOPS 64
 #define SYN_HOPS 255
 #define LOOPED_HOPS 160
@@ -38,7 +39,7 @@ enum {
 	CB_IS_DIRECT, /* the frame has the next hop's MAC address */
 };
 
-/* What a connection was like before a step. */
+/* A snapshot of a connection from before a step. */
 struct before {
 	__u32 requested, delivered, ack;
 	__u8 phase, changes;
@@ -70,8 +71,8 @@ struct port_search {
 	struct address address;        /* of the current port range */
 	__be16 port;
 	__u8 is_found;
-	__u8 has_last;           /* an earlier connection has had one of the ports that the legs get */
-	__u32 last_seq, last_ts; /* then its highest numbers */
+	__u8 has_last;           /* an earlier connection used one of the ports chosen for the legs */
+	__u32 last_seq, last_ts; /* if has_last: that connection's highest numbers */
 };
 
 #define MAX_TRIED 16 /* servers that a connection tries before it is refused; a power of two */
@@ -92,7 +93,7 @@ struct ranking {
 	__u32 favourite;    /* a tie goes to the first server at or after this index */
 	__u32 present;      /* the service's virtual time */
 	__u32 client;       /* hash of the client's address */
-	struct tried tried; /* these servers are left out too */
+	struct tried tried; /* these servers are skipped too */
 };
 
 /* The working memory of one run of the program, which is too large for the stack. */
@@ -109,7 +110,7 @@ struct workspace {
 	struct command_frame frame;
 	struct ticket ticket; /* for a new connection: its service and real client, also if it has no termination */
 	struct conn prev;     /* copy of the connection, from which begin_takeover_epoch() takes the replicated state */
-	struct offer offer;   /* for a packet that is no offer, only ifindex is set */
+	struct offer offer;   /* if the packet is not an offer, only ifindex is set */
 	struct waiter waiter;
 	struct shard home; /* for a new connection: its shard; only ANY_SHARE without spread */
 	__u64 record;      /* number of the flight recorder's current record, or 0 (trace.h) */
@@ -125,16 +126,16 @@ struct workspace {
 	__u8 server[LEGS]; /* for a new connection: index of each leg's server in the service */
 	__u8 renewed;      /* send_to() has looked up a next hop, which must be stored */
 	__u8 keeps_lock;   /* the entry stays locked until the payload for the client has left */
-	__u8 too_narrow;   /* the end whose route is too narrow for the packet, or ENDS */
+	__u8 too_narrow;   /* the end whose route's MTU is too small for the packet, or ENDS */
 	__u8 syn_hops;     /* TTL of a SYN to a server */
 	__u8 rejected;     /* the packet belongs to no connection, and the data plane must send a RST */
 	__u8 waits;        /* the packet must go to the queue that `waiter` names */
 	__u8 header_len;   /* length of the PROXY header */
 	__u8 http_lengths; /* http_lengths_of() the entry before the step (load.h) */
-	__u8 refusal;      /* enum drop_reason: why a packet has not reached the core */
+	__u8 refusal;      /* enum drop_reason: why a packet did not reach the core */
 	__u8 is_traced;    /* the flight recorder is on */
 	__u8 has_leg_port; /* the search for a privileged port has found one */
-	__u16 clamp;       /* for a new connection: the MSS to which the firewall has lowered that of the SYN, or NO_CLAMP */
+	__u16 clamp;       /* for a new connection: the MSS as clamped by the firewall, or NO_CLAMP */
 	__be16 leg_port;   /* for a new connection: source port of its legs; 0: they get ports from a port range */
 };
 
@@ -170,8 +171,8 @@ struct {
 	__type(value, struct host_route);
 } host_routes SEC(".maps");
 
-/* lookup_route fills in w->fib for a packet of a length. It uses the relay as the input interface, because
- * bpf_fib_lookup() requires that forwarding is enabled there. */
+/* lookup_route fills in w->fib for a packet of length len. It uses the relay as the input interface, because bpf_fib_lookup()
+ * requires that forwarding is enabled there. */
 static __always_inline long lookup_route(struct __sk_buff *skb, struct workspace *w, const struct tuple *to, __u16 len)
 {
 	struct bpf_fib_lookup *fib = &w->fib;
@@ -194,7 +195,7 @@ static __always_inline long lookup_route(struct __sk_buff *skb, struct workspace
 	return bpf_fib_lookup(skb, fib, sizeof(*fib), 0);
 }
 
-/* is_routed reports whether lookup_route() has found a way to another host. */
+/* is_routed reports whether lookup_route() found a route to another host. */
 static __always_inline bool is_routed(long found)
 {
 	return found == BPF_FIB_LKUP_RET_SUCCESS || found == BPF_FIB_LKUP_RET_NO_NEIGH;
@@ -214,8 +215,8 @@ static __always_inline void apply_host_route(struct end *to, bool is_forwarded)
 		to->hop.mtu = route->mtu;
 }
 
-/* find_hop looks up the next hop and the MTU in the routing table. If the neighbour's MAC address is unknown, the kernel
- * must resolve it (see relay()). If the kernel would not forward the packet, the hop keeps its interface. */
+/* find_hop looks up the next hop and the MTU in the routing table. If the neighbor's MAC address is unknown, the kernel must
+ * resolve it (see relay()). If the kernel would not forward the packet, the hop keeps its interface. */
 __noinline int find_hop(struct __sk_buff *skb, struct workspace *w, struct end *to)
 {
 	if (!w || !to)
@@ -223,7 +224,7 @@ __noinline int find_hop(struct __sk_buff *skb, struct workspace *w, struct end *
 	const struct bpf_fib_lookup *fib = &w->fib;
 	struct hop *hop = &to->hop;
 
-	if (is_loopback(&to->to.dst)) { /* no routing rule may lead the worker's plaintext elsewhere */
+	if (is_loopback(&to->to.dst)) { /* no routing rule may divert the worker's plaintext */
 		*hop = (struct hop){.ifindex = LOOPBACK, .until = w->now};
 		return 0;
 	}
@@ -237,7 +238,7 @@ __noinline int find_hop(struct __sk_buff *skb, struct workspace *w, struct end *
 		hop->ifindex = 0;
 	__builtin_memcpy(hop->dst, fib->dmac, 6);
 	__builtin_memcpy(hop->src, fib->smac, 6);
-	if (found == BPF_FIB_LKUP_RET_NO_NEIGH) /* then the kernel tells the MTU only if the packet exceeds it */
+	if (found == BPF_FIB_LKUP_RET_NO_NEIGH) /* in this case the kernel reports the MTU only if the packet exceeds it */
 		lookup_route(skb, w, &to->to, 0xffff);
 	hop->mtu = is_forwarded ? fib->mtu_result : 0;
 	apply_host_route(to, is_forwarded);
@@ -261,7 +262,7 @@ static __always_inline void send_copy(struct __sk_buff *skb, __u32 ifindex, __u6
 		drop_packet(DROP_UNSENT);
 }
 
-/* relay_copy sends a copy of the frame through one of the data plane's own interfaces to another interface, see relay(). */
+/* relay_copy sends a copy of the frame through one of the data plane's own interfaces to another interface; see relay(). */
 static __always_inline void relay_copy(struct __sk_buff *skb, __u32 entrance, __u32 ifindex)
 {
 	__u32 mark = skb->mark;
@@ -293,8 +294,8 @@ static __always_inline void hand_to_cut(struct __sk_buff *skb, __u32 entrance, _
 	relay_copy(skb, entrance, ifindex);
 }
 
-/* clear_flow removes what tells the two servers' packets apart. Bonds, qdiscs, cards and routers choose a queue or a path by
- * these values, and packets to the client would overtake each other on different paths. */
+/* clear_flow clears the metadata that distinguishes the two servers' packets. Bonds, qdiscs, cards and routers choose a queue or
+ * a path by these values, and packets to the client would overtake each other on different paths. */
 static __always_inline void clear_flow(struct __sk_buff *skb, struct packet *p)
 {
 	bpf_set_hash_invalid(skb);
@@ -306,8 +307,8 @@ static __always_inline void clear_flow(struct __sk_buff *skb, struct packet *p)
 /* send_to writes the segment for an end into the packet, and sends a copy. The last segment usually needs no copy: the packet
  * itself leaves after the program has ended. send_to returns the program's action.
  *
- * A packet with a cached hop goes directly to the device. Once in HOP_LIFE, a packet goes through
- * the kernel's neighbour table, so that the kernel keeps the neighbour's MAC address up to date. */
+ * A packet with a cached hop goes directly to the device. Once per HOP_LIFE, a packet goes through the kernel's neighbour table,
+ * so that the kernel keeps the neighbour's MAC address up to date. */
 __noinline int send_to(struct __sk_buff *skb, struct workspace *w, __u32 i, int last)
 {
 	if (!w || i >= ENDS)
@@ -367,7 +368,7 @@ __noinline int send_to(struct __sk_buff *skb, struct workspace *w, __u32 i, int 
 	return TC_ACT_SHOT;
 }
 
-/* keep_hops stores the next hops that send_to() has looked up in the connection's entry. */
+/* keep_hops stores the next hops that send_to() looked up in the connection's entry. */
 static __always_inline void keep_hops(struct workspace *w)
 {
 	struct entry *e = bpf_map_lookup_elem(&entries, &w->slot);
@@ -388,8 +389,8 @@ static __always_inline bool first_leg_needs_renewal(const struct workspace *w)
 	return until <= w->now && until <= of_other;
 }
 
-/* swap_with_probe turns the segment to leg l into its probe (effects.twice), or back. It is a function of its own, because Linux 6.1
- * rejects the loop that the compiler otherwise makes of send_all(). */
+/* swap_with_probe turns the segment to leg l into its probe (effects.twice), or back. It is a separate function because Linux 6.1
+ * rejects the loop that the compiler otherwise generates for send_all(). */
 __noinline int swap_with_probe(struct step *s, __u32 l)
 {
 	if (!s)
@@ -402,7 +403,7 @@ __noinline int swap_with_probe(struct step *s, __u32 l)
 	return 0;
 }
 
-/* send_all sends the segments that decide() has composed. All are made from the one received packet, so the order matters:
+/* send_all sends the segments that decide() composed. All are made from the one received packet, so the order matters:
  *   - Segments with payload come first, because the others truncate the packet.
  *   - The leading leg comes first. Otherwise the servers would overtake each other at each ACK, and each time a packet is cut.
  *   - Only the last segment can refresh a cached next hop, so that leg comes last if its hop has expired.

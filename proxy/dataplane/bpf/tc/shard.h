@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The shards of an address that all gateways have (`spread: true`, docs/design/spread.md).
  *
- * A hash of the client's address and port names the shard of a new connection. The connection gets one of the shard's slots,
- * and its legs come from the shard's address. pass.h leads the client's packets to the gateway that serves the shard. */
+ * A hash of the client's address and port selects the shard of a new connection. The connection gets one of the shard's slots,
+ * and its legs come from the shard's address. pass.h forwards the client's packets to the gateway that serves the shard. */
 #ifndef SHARD_H
 #define SHARD_H
 
@@ -26,12 +26,12 @@ struct {
 
 static __always_inline const struct spread *spread_at(const struct address *address)
 {
-	struct address key = *address; /* Linux 6.1 accepts no key in a global function's argument */
+	struct address key = *address; /* Linux 6.1 rejects a map key that is a global function's argument */
 
 	return bpf_map_lookup_elem(&spreads, &key);
 }
 
-/* bucket_of is balance.Bucket in Go. No build may change it, because all gateways must agree. */
+/* bucket_of mirrors balance.Bucket in Go. It must never change, because all gateways must agree. */
 static __always_inline __u32 bucket_of(const struct tuple *client)
 {
 	__u32 hash = 0;

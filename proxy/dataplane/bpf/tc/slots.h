@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Slots of the connection table: which ones are free, and which ones the daemon must read.
  *
- * A connection is established from the client's acknowledgement of the SYN-ACK until its end. Nothing takes a slot from an
- * established connection. The free list is a bitmap, because the daemon also fills slots, with the
- * connections of other gateways. */
+ * A connection is established from the client's acknowledgement of the SYN-ACK until its end. An established connection never
+ * loses its slot. The free list is a bitmap, because the daemon also fills slots, with the connections of other gateways. */
 #ifndef SLOTS_H
 #define SLOTS_H
 
@@ -11,14 +10,14 @@
 #include "send.h"
 
 #define WORD_SLOTS 64 /* slots in one struct slot_bits */
-/* The half-open connections that the data plane passes in search of a free slot, before it replaces the oldest. */
+/* How many half-open connections the data plane skips in search of a free slot before it replaces the oldest. */
 #define MAX_HALF_OPEN_SCAN 32
 
 /* Bit n of each word belongs to slot WORD_SLOTS * index + n. */
 struct slot_bits {
 	__u64 established; /* the slot has an established connection */
-	__u64 touched;     /* the entry has changed since the daemon has read it (proxy/dataplane/datapath/index.go) */
-	__u64 changed;     /* its replicated state has changed since the daemon has sent it to the other gateways */
+	__u64 touched;     /* the entry changed since the daemon last read it (proxy/dataplane/datapath/index.go) */
+	__u64 changed;     /* its replicated state changed since the daemon last sent it to the other gateways */
 };
 
 struct {
@@ -32,8 +31,8 @@ struct {
 /* A second level of bitmaps, which lets a search skip whole words. Bit n summarizes the struct slot_bits at WORD_SLOTS *
  * index + n. */
 struct summary {
-	__u64 full;             /* a search has found all its slots established or foreign, and that is still so */
-	__u64 touched, changed; /* it may have such bits */
+	__u64 full;             /* a search found all of the word's slots established or foreign, and they still are */
+	__u64 touched, changed; /* the word may have the corresponding bits set */
 };
 
 struct {
@@ -61,7 +60,7 @@ static __always_inline struct slot_bits *bits_of(__u32 slot)
 static __always_inline __u64 bit_of(__u32 slot) { return 1ull << (slot % WORD_SLOTS); }
 static __always_inline __u64 summary_bit_of(__u32 slot) { return bit_of(slot / WORD_SLOTS); }
 
-/* mark_slot sets a slot's bit in a word, and then the word's bit in its summary. The daemon clears them in the other order. */
+/* mark_slot sets a slot's bit in a word, and then the word's bit in its summary. The daemon clears them in reverse order. */
 static __always_inline void mark_slot(__u32 slot, __u64 *word, __u64 *summary)
 {
 	ordered(__sync_fetch_and_or(word, bit_of(slot)));
@@ -101,9 +100,9 @@ __noinline int record_slot(__u32 slot, const struct entry *e)
 	return 0;
 }
 
-/* has_room reports whether a client's network that has `held` connections may take another one of `size` slots or ports, of
- * which `used` are taken. It is MayTake of proxy/support/clientnet, which explains the rule. The client network's connections may use other
- * shares or source addresses, so at most `used` of them count. */
+/* has_room reports whether a client's network that has `held` connections may take another one of `size` slots or ports, of which
+ * `used` are taken. It mirrors MayTake in proxy/support/clientnet, which explains the rule. The client network's connections may
+ * use other shares or source addresses, so at most `used` of them count. */
 static __always_inline bool has_room(__u32 held, __u32 used, __u32 size)
 {
 	return used + (held < used ? held : used) / reserve_ratio < size;
@@ -161,7 +160,7 @@ __noinline int slots_to_skip(__u32 slot, __u32 share)
 
 	if (!available && !(summary->full & summary_bit_of(slot))) {
 		ordered(__sync_fetch_and_or(&summary->full, summary_bit_of(slot)));
-		if (available_slots(slot, bits, globals)) /* a connection has just ended, and may not have seen the mark */
+		if (available_slots(slot, bits, globals)) /* a connection has just ended and may not have seen the mark */
 			ordered(__sync_fetch_and_and(&summary->full, ~summary_bit_of(slot)));
 	}
 	available = (available >> place) & slots_of_share(slot, share, globals);

@@ -1,13 +1,13 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Measures the longest pause of a connection's client, for the log, and how long clients wait for each server. The time that
- * the faster server needs for its response is no pause. Nothing here affects a packet. */
+/* Measures the longest stall that a connection's client experiences, for the log, and how long clients wait for each server. The
+ * time that the faster server takes to respond does not count as a stall. Nothing here affects forwarding. */
 #ifndef STALL_H
 #define STALL_H
 
 #include "events.h"
 
 #define FIRST_TIMEOUT 300 /* ms within which a nearby endpoint first retransmits a lost segment */
-#define REFUSAL_SKEW 1000 /* ms by which two servers may differ in refusing the same input */
+#define REFUSAL_SKEW 1000 /* maximum time between two servers rejecting the same input, in ms */
 
 /* client_lacks reports whether a server has sent data that the client has not got. */
 static __always_inline int client_lacks(const struct conn *c, const struct leg *leg)
@@ -16,13 +16,13 @@ static __always_inline int client_lacks(const struct conn *c, const struct leg *
 }
 
 /* awaits_data reports whether the client is ready for bytes that it has not been sent. A client that does not read, or owes an
- * acknowledgement, causes its pause itself. */
+ * acknowledgement, is responsible for its own stall. */
 __noinline int awaits_data(const struct conn *c, const struct step *s)
 {
 	if (!c || !s)
 		return false;
 	if (lacks_delivered(c) && owes_probe_reply(primary_leg(c), s->now))
-		return true; /* the primary does not repeat what the client has lost */
+		return true; /* the primary is not retransmitting what the client lost */
 	bool has_hole = has_gap(&c->delivered.stream) && tracks_delivered(c, s);
 
 	if (!has_hole && !is_splicing(c) && !client_lacks(c, &c->leg[LEG0]) && !client_lacks(c, &c->leg[LEG1]))
@@ -44,7 +44,7 @@ __noinline int is_blocked_by_one(const struct conn *c)
 
 static __always_inline bool holds_payload(const struct step *s) { return s->effects.tap.kind == TAP_HELD && s->effects.tap.len; }
 
-/* count_wait ends the client's present wait. It keeps the wait's length and server, if the wait is the longest so far. */
+/* count_wait ends the client's current wait. It keeps the wait's length and server, if the wait is the longest so far. */
 static __always_inline void count_wait(struct entry *e, __s64 now)
 {
 	if (e->waits_since && now > e->waits_since + e->stall) {
@@ -82,7 +82,7 @@ static __always_inline struct waits *waits_of(const struct entry *e, __u32 l)
 	return bpf_map_lookup_elem(&server_waits, &server);
 }
 
-/* count_lateness counts that leg l's server has sent something much later than the other server. */
+/* count_lateness counts an occasion on which leg l's server sent something much later than the other server. */
 static __always_inline void count_lateness(const struct entry *e, __u32 l)
 {
 	struct waits *slower = waits_of(e, l), *faster = waits_of(e, l + 1);
@@ -113,7 +113,7 @@ static __always_inline void charge_awaited_leg(const struct workspace *w, struct
 		e->blamed_leg = e->awaited_leg;
 }
 
-/* record_awaited_leg measures how long the client waits for the slower one of two servers. */
+/* record_awaited_leg measures how long the client waits for the slower of two servers. */
 static __always_inline void record_awaited_leg(const struct workspace *w, struct entry *e)
 {
 	__u8 awaited = has_two_legs(&e->conn) ? find_awaited_leg(&e->conn, &w->step) : 0;
@@ -139,8 +139,8 @@ static __always_inline void record_late_backup(const struct workspace *w, const 
 		count_lateness(e, l);
 }
 
-/* may_be_refused reports whether the former backup has just ended the connection, although its server is up. Servers that refuse a
- * long input never do that at the same byte, so the primary is probably about to follow. */
+/* may_be_refused reports whether the former backup has just ended the connection, although its server is up. Servers that reject
+ * oversized input never do so at the same byte, so the primary is probably about to follow. */
 static __always_inline bool may_be_refused(const struct workspace *w, const struct entry *e)
 {
 	__u32 l = leg_index(e->conn.primary + 1);
@@ -161,7 +161,7 @@ static __always_inline bool has_dropped_request(const struct step *s, const stru
 	return why == LOST_SILENT && lacks_request;
 }
 
-/* record_sole_server counts bytes of a client that only one server gets. A server that has closed executes nothing more. */
+/* record_sole_server counts client data that only one server receives. A server that has closed executes nothing more. */
 static __always_inline void record_sole_server(const struct workspace *w, const struct entry *e)
 {
 	const struct conn *c = &e->conn;
@@ -178,8 +178,8 @@ static __always_inline void record_sole_server(const struct workspace *w, const 
 		sole->alone++;
 }
 
-/* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the former
- * server was not just slow, so the wait is dated back to the last payload. A client with a full window has not waited. */
+/* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the former server
+ * was not just slow, so the wait is backdated to the last payload. A client with a full window has not waited. */
 static __always_inline void begin_resume_wait(const struct workspace *w, struct entry *e)
 {
 	const struct conn *c = &e->conn;
@@ -192,8 +192,8 @@ static __always_inline void begin_resume_wait(const struct workspace *w, struct 
 	count_wait(e, w->now);
 }
 
-/* may_be_delayed reports whether a segment may have been sent first while no gateway was active. TCP doubles its timeout, so a
- * retransmission can take twice as long as the outage. */
+/* may_be_delayed reports whether a segment may originally have been sent while no gateway was active. TCP doubles its timeout, so
+ * a retransmission can take twice as long as the outage. */
 static __always_inline bool may_be_delayed(const struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	return w->now - e->waits_since <= 2 * set->outage + FIRST_TIMEOUT;

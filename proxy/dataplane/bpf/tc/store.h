@@ -14,7 +14,7 @@
 #define SPARE_PAGES 256                    /* for the packets that other CPUs are storing right now */
 #define MOST_PAGES (2 * MAX_FLIGHT / PAGE) /* more than one leg can have */
 
-/* With less room than so many eighths of the store, a client network finds the store crowded, or full. */
+/* A client network sees the store as crowded, or full, if its room is below this many eighths of the store. */
 #define CROWDED_EIGHTHS 3
 #define FULL_EIGHTHS 1
 
@@ -85,8 +85,9 @@ static __always_inline void count_pages(const struct entry *e, int change)
 	__sync_fetch_and_add(&usage->of_client_net[masked(client_net_cell(e), CLIENT_NETS)], change);
 }
 
-/* room_for returns the room of a connection's client network: the free pages, less the pages that the client network holds. So no client network gets more
- * than half of the store, and the heaviest client network runs short first (dynamic thresholds; Choudhury and Hahne, 1998). */
+/* room_for returns the room of a connection's client network: the free pages, minus the pages that the client network holds. No
+ * client network can therefore take more than half of the store, and the heaviest client network runs short first (dynamic
+ * thresholds; Choudhury and Hahne, 1998). */
 __noinline int room_for(const struct entry *e)
 {
 	const struct usage *usage = store_usage();
@@ -95,7 +96,7 @@ __noinline int room_for(const struct entry *e)
 		return 0;
 	int used = usage->pages;
 	bool is_plenty =
-		used <= (int)(store_pages / 4); /* even if this client network has all used pages, so its cell need not be read */
+		used <= (int)(store_pages / 4); /* true even if this client network holds all used pages, so its cell need not be read */
 	int held = is_plenty ? used : usage->of_client_net[masked(client_net_cell(e), CLIENT_NETS)];
 
 	return store_pages - SPARE_PAGES - used - held;
@@ -122,8 +123,8 @@ static __always_inline void share_store(struct policy *policy, const struct entr
 	}
 }
 
-/* position_of returns where the store has the byte of leg l that has a number. That is the number without the leg's shift, so that
- * a verdict moves no bytes. */
+/* position_of returns the position in the store of leg l's byte with sequence number seq. Positions exclude the leg's shift, so
+ * that a verdict never has to move stored bytes. */
 static __always_inline __u32 position_of(const struct entry *e, __u32 l, __u32 seq)
 {
 	return seq - e->conn.proof.shift[leg_index(l)];
@@ -134,7 +135,7 @@ static __always_inline struct page_key key_of(__u32 slot, __u32 l, __u32 positio
 	return (struct page_key){slot, (position & -PAGE) + (l & 1)};
 }
 
-/* within_page returns how many of len bytes from a position on lie in the same page. */
+/* within_page returns how many of len bytes starting at `position` lie in the same page. */
 static __always_inline __u32 within_page(__u32 position, __u32 len) { return at_most(len, PAGE - position % PAGE); }
 
 /* page_length returns a length between 1 and PAGE in a form whose bounds the verifier sees. */
@@ -166,7 +167,7 @@ struct walker {
 
 /* ---- comparing ---- */
 
-/* tails_differ compares fewer than RUN bytes. It is a function of its own, so that the verifier checks it only once. */
+/* tails_differ compares fewer than RUN bytes. It is a separate function so that the verifier checks it only once. */
 __noinline int tails_differ(const struct page *a, __u32 a_at, const struct page *b, __u32 b_at, __u32 len)
 {
 	__u64 difference = 0, i;
@@ -204,8 +205,8 @@ __noinline int pages_differ(const struct page *own, const struct page *other, __
 	return difference != 0;
 }
 
-/* load_own copies at most len next bytes of w->walk from the sender's stream into `own`, and returns their number. They come from
- * the payload if it has them, and otherwise from the store. */
+/* load_own copies up to len bytes from the start of w->walk from the sender's stream into `own`, and returns how many it copied.
+ * They come from the payload if it has them, and otherwise from the store. */
 __noinline int load_own(struct __sk_buff *skb, const struct workspace *w, const struct entry *e, struct page *own, __u32 len)
 {
 	if (!w || !e || !own)
@@ -222,7 +223,7 @@ __noinline int load_own(struct __sk_buff *skb, const struct workspace *w, const 
 	return read_stored(key_of(w->slot, w->from, position), position, len, own->byte) ? 0 : len;
 }
 
-/* compare_page advances w->walk over the next bytes if both legs have the same. It reports whether to go on. */
+/* compare_page advances w->walk over the next bytes if they are equal in both legs. It reports whether to go on. */
 __noinline int compare_page(struct __sk_buff *skb, struct workspace *w, const struct entry *e)
 {
 	struct page *own = cpu_page(OWN_PAGE);
@@ -241,7 +242,7 @@ __noinline int compare_page(struct __sk_buff *skb, struct workspace *w, const st
 
 static long next_comparison(__u32 i, struct walker *walker) { return !compare_page(walker->skb, walker->w, walker->e); }
 
-/* compare_stored compares the bytes that begin_step() has named, and sets the result. */
+/* compare_stored compares the bytes that begin_step() selected and sets the result. */
 __noinline int compare_stored(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	struct walker walker = {skb, w, e};
@@ -264,7 +265,7 @@ static __always_inline long load_into(struct __sk_buff *skb, struct page *page, 
 
 	if (!at)
 		return bpf_skb_load_bytes(skb, offset, page->byte, page_length(len));
-	/* The verifier cannot relate the length to the position, so the bytes take a detour. */
+	/* The verifier cannot relate the length to the position, so the bytes are copied through a second buffer. */
 	struct page *detour = cpu_page(DETOUR);
 
 	if (!detour || bpf_skb_load_bytes(skb, offset, detour->byte, page_length(len)) ||
@@ -311,7 +312,7 @@ static long next_free(__u32 i, struct freeing *freeing)
 }
 
 /* hold_pages sets the positions at which leg l has pages, and frees the leg's other pages. A range moves forward, unless its
- * stream has restarted, and needs none of its former bytes. */
+ * stream has restarted and needs none of its former bytes. */
 __noinline int hold_pages(struct workspace *w, struct entry *e, __u32 l, __u32 from, __u32 to)
 {
 	if (!w || !e)
@@ -328,8 +329,8 @@ __noinline int hold_pages(struct workspace *w, struct entry *e, __u32 l, __u32 f
 	return 0;
 }
 
-/* update_store makes the store have the bytes that the core wants after a step. If the store has no room, the connection loses all
- * its pages, and the next step tells the core. */
+/* update_store brings the store in line with the ranges that the core needs after a step. If the store has no room, the
+ * connection loses all its pages, and the next step tells the core. */
 __noinline int update_store(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	struct walker walker = {skb, w, e};

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The data plane's maps and their types: services, connections, counters and events; and the lock of a connection. */
+/* The data plane's maps and their types (services, connections, counters and events), and the per-connection lock. */
 #ifndef TABLE_H
 #define TABLE_H
 
@@ -7,11 +7,11 @@
 
 #define SERVERS 4096
 #define SERVICES 1024
-#define SHARDS 16                          /* of one virtual IP (shard.h) */
+#define SHARDS 16                          /* maximum number of shards per virtual IP (shard.h) */
 #define SERVICE_SHARDS (SHARDS * SERVICES) /* see service_shard_in() */
 #define ANY_SHARE (SERVICES - 1)           /* stands for the slots of all shards that this gateway serves */
-#define HEARTBEAT 1000                     /* ms for which a heartbeat of the daemon is valid */
-#define BODY_HEARTBEAT 5000                /* the same within the body of a response that the daemon could resume */
+#define HEARTBEAT 1000                     /* how long the daemon's heartbeat stays valid, in ms */
+#define BODY_HEARTBEAT 5000                /* replaces HEARTBEAT within a response body that the daemon could resume */
 #define SERVICE_SERVERS 256                /* maximum number of servers of one service */
 #define LONG_WAIT 20                       /* ms; a shorter wait for a server may be only a tick of the clock (stall.h) */
 
@@ -20,7 +20,7 @@ const volatile __u32 slots = 1;         /* new connections use the slots below t
 const volatile __u32 first_port = 2048; /* lowest source port of legs (ports.h) */
 const volatile __u32 ports = 1;         /* number of such ports for each source address, at most RANGE_PORTS */
 const volatile __u32 reserve_ratio = 1; /* see has_room() */
-const volatile __u32 replicates;        /* other gateways get the connections */
+const volatile __u32 replicates;        /* connections are replicated to other gateways */
 const volatile __u32 relay_out;         /* interface index of the data plane's veth pair: frames are sent here */
 const volatile __u32 relay_in;          /* interface index of the pair's other end, where the data plane gets these frames */
 const volatile __u32 splitter;          /* interface index of the macvlan that segments packets (cut.h) */
@@ -48,9 +48,9 @@ enum server_state {
 	SERVER_UP,        /* new connections */
 	SERVER_DOWN,      /* its health checks fail: connections leave it, and a new one tries it only if no other server is up */
 	SERVER_DRAINED,   /* no new connections; one with two legs leaves it, at the latest when the next response begins.
-	                   * Besides an operator's drain, that is the state of a server that accepts connections but hangs */
+	                   * Set by an operator's drain, or when a server accepts connections but hangs */
 	SERVER_OUT,       /* nothing: it loses all its legs at once */
-	SERVER_DECLINING, /* as down, but no new connection tries it: it has answered "no", or has not been checked yet */
+	SERVER_DECLINING, /* like down, but never tried: it explicitly failed a check or has not been checked yet */
 };
 
 enum source_mode { SOURCE_VIP, SOURCE_CLIENT };
@@ -78,7 +78,7 @@ struct server {
 	__u8 padding;
 };
 
-/* An address from which legs come. */
+/* A source address for legs. */
 struct source {
 	struct address address;
 	__u32 pool; /* key in `pools` */
@@ -86,13 +86,13 @@ struct source {
 
 struct shard {
 	struct source source[2]; /* for IPv4 and IPv6 */
-	__u32 share;             /* it has the slots whose number leaves this remainder when divided by globals.shares */
+	__u32 share;             /* the shard owns the slots for which slot % globals.shares == share */
 };
 
 /* The limits on TCP options for a service's new connections, so that any of its servers can continue any connection. */
 struct option_limit {
 	__u16 mss;     /* the smallest MSS of the servers; 0: not known */
-	__u16 lacking; /* the TCP options that some server lacks (bits OPT_*) */
+	__u16 lacking; /* the TCP options that some server does not support (bits OPT_*) */
 };
 
 struct service {
@@ -109,15 +109,15 @@ struct service {
 	__u8 all_backups; /* backup servers share the connections; otherwise the first one gets them */
 	__u16 is_ftp;     /* with TERMINATION_DIRECT: a real client has several connections to a server */
 	__u16 mss;        /* largest MSS that fits the routes to all servers */
-	__u16 parent;     /* number of the service to which real clients connect; another one only with TERMINATION_DIRECT */
+	__u16 parent;     /* number of the service to which real clients connect; differs only with TERMINATION_DIRECT */
 	__u32 spreads;    /* all shards get new connections; otherwise only the first one */
 };
 
 /* The content of the PROXY header from an upstream load balancer, apart from the client's address. All zero without such a
  * header. */
 struct announcement {
-	struct address dst; /* to which the client has connected */
-	__be16 dport;       /* 0: the header has named no destination */
+	struct address dst; /* the address to which the client connected */
+	__be16 dport;       /* 0: the header named no destination */
 	__u8 is_check;      /* the balancer itself is the client */
 };
 
@@ -144,8 +144,8 @@ enum wait_cause {
 	WAIT_TAKEOVER, /* no payload has arrived since this gateway took over */
 };
 
-/* A connection. Fields that each packet writes are in other cache lines than those that packets
- * only read, so that processors do not invalidate each other's caches. */
+/* An entry of the connection table. Fields that every packet writes are kept in different cache lines from read-mostly fields, so
+ * that CPUs do not invalidate each other's caches. */
 struct entry {
 	struct end end[ENDS];
 	__s64 opened_at;         /* time of the client's SYN, in ms */
@@ -158,7 +158,7 @@ struct entry {
 	__u8 is_ftp_data; /* the worker has connected to a passive port of an FTP server */
 	__u8 stateful;
 	__u8 proxy;               /* version of the PROXY header (header.h) */
-	__u8 closed;              /* END_CLIENT_CLOSED or END_SERVER_CLOSED: which end has sent the first FIN; 0: none */
+	__u8 closed;              /* END_CLIENT_CLOSED or END_SERVER_CLOSED: which end sent the first FIN; 0: neither */
 	__u8 reported[LEGS];      /* enum lost_reason of the last report to the daemon */
 	__u8 is_check;            /* unless TERMINATION_NONE: as in struct announcement */
 	__u32 takeover_epoch;     /* takeover epoch of its service shard when the last packet arrived (replicate.h) */
@@ -170,17 +170,17 @@ struct entry {
 	struct tuple real_client; /* unless TERMINATION_NONE: addresses and ports of the real client's packets */
 	__u8 shard;               /* 0 without spread */
 	__u8 has_duplicate_write; /* both servers have got an unsafe HTTP request, whose response has not begun (http.h) */
-	__u16 stall_server;       /* 1 + the number of the server that has caused most of `stall`; 0: none */
+	__u16 stall_server;       /* 1 + the number of the server that caused most of `stall`; 0: none */
 
 	__u32 lock;                   /* 1 while a CPU handles a packet of this connection, 2 while the daemon writes the entry */
 	__u32 last_seq, last_ts;      /* highest sequence number and timestamp that were sent to a server */
-	__u8 has_rested;              /* no data have come since COMMAND_REPLICATE */
+	__u8 has_rested;              /* no data has arrived since COMMAND_REPLICATE */
 	__u8 wait_cause;              /* enum wait_cause */
 	__u8 awaited_leg;             /* 1 + the leg that alone keeps the client waiting; 0: none */
-	__u8 blamed_leg;              /* 1 + the leg that has caused most of the pause since waits_since; 0: none */
+	__u8 blamed_leg;              /* 1 + the leg that caused most of the stall since waits_since; 0: none */
 	__s64 seen_at;                /* ms; time of the last packet */
 	__u64 to_client, from_client; /* number of payload bytes in each direction */
-	__s64 waits_since;            /* ms; time since which the client waits for data or an acknowledgement; 0: it does not wait */
+	__s64 waits_since;            /* ms; when the client began waiting for data or an ACK; 0: it is not waiting */
 	__s64 stall;                  /* ms; longest time that the client has waited */
 	__s64 awaited_since;          /* ms; valid if there is an awaited_leg */
 	struct range held[LEGS];      /* the positions at which each leg has pages in the store (store.h) */
@@ -202,10 +202,10 @@ struct prefix {
 	__u16 padding;
 };
 
-/* A stateful service that does not answer new connections, see silence_service(). */
+/* A stateful service that does not answer new connections; see silence_service(). */
 struct silence {
 	__s64 since; /* ms; time since which new connections get no replies */
-	__u32 slot;  /* 1 + slot of the connection that has caused this; 0: the service answers normally */
+	__u32 slot;  /* 1 + slot of the connection that caused this; 0: the service answers normally */
 	__u32 padding;
 };
 
@@ -226,12 +226,12 @@ struct comparison {
 	__u8 padding;
 };
 
-/* How a service's connections get to another server. */
+/* How a service's connections move to another server. */
 struct sessions {
 	__u8 are_followed, settling, move_on_failure, resume, awaits_promotion; /* see struct policy */
 };
 
-/* Limits of a service's established connections (load.h). 0 is none. */
+/* Limits on a service's established connections (load.h). 0 means unlimited. */
 struct limits {
 	__u32 connections, per_client;
 	__u32 is_exempt; /* its connections are not counted, because each belongs to another, counted connection */
@@ -240,20 +240,20 @@ struct limits {
 /* The right to send requests to the servers of a service (order.h). */
 struct token {
 	__u64 holder;                  /* the holder, its state and the end of its data: see make_holder() */
-	__u64 active_at;               /* when data have last passed or the state has changed, in ns of CLOCK_MONOTONIC */
+	__u64 active_at;               /* when data last passed or the state changed, in ns of CLOCK_MONOTONIC */
 	__u64 waits, waited, timeouts; /* the daemon's counters; `waited` is in ns */
 	__u32 has_queue;               /* packets wait for the token */
 	__u32 timeout;  /* ms of silence that end a time slice while no daemon runs; 0: the service is not serialized */
 	__u8 responded; /* bit l: the server of leg l has responded to the holder's last data */
-	__u8 is_batch;  /* these data may have been several requests */
+	__u8 is_batch;  /* that data may have contained several requests */
 	__u8 padding[6];
 };
 
 /* State that the daemon sets for the data plane. */
 struct globals {
 	__s64 alive_at;          /* ms; last heartbeat of the daemon */
-	__s64 left_at;           /* ms; when a daemon has last set has_left; 0: never */
-	__u32 has_left;          /* the daemon has stopped reading events on purpose, as for a reload */
+	__s64 left_at;           /* ms; when a daemon last set has_left; 0: never */
+	__u32 has_left;          /* the daemon stopped reading events on purpose, for example to reload */
 	__u32 has_spread;        /* a virtual IP has `spread: true` */
 	__u32 next_unprivileged; /* where the search for a port of FTP with SOURCE_CLIENT begins (open.h) */
 	__u32 next_privileged;   /* where the search for a privileged port begins (open.h) */
@@ -266,15 +266,15 @@ struct globals {
 	struct limits limits[SERVICES];
 	__s64 doubted_at[SERVERS];    /* ms; the server may have been restarted before this time; 0: there was no such doubt */
 	__u32 max_legs[SERVERS];      /* limit of each server's live legs; 0: none */
-	__s64 queued_at[SERVICES];    /* ms; when the daemon has last looked at the service's queue (queue.h); 0: it has none */
-	__u8 frozen[SERVICES];        /* the data plane does not forward new data of clients */
+	__s64 queued_at[SERVICES];    /* ms; when the daemon last looked at the service's queue (queue.h); 0: no queue */
+	__u8 frozen[SERVICES];        /* the data plane does not forward new client data */
 	__u8 refuses[SERVICES];       /* stateful: only an operator can make a server active, so no connection keeps its legs */
 	__u8 has_server_up[SERVICES]; /* see struct policy */
 	__u16 active[SERVICES];       /* stateful: 1 + the number of the server whose responses clients get; 0: none */
-	/* State that the data plane itself sets, also while no daemon runs: */
+	/* State that the data plane itself sets, even while no daemon is running: */
 	struct token token[SERVICES];
 	struct silence silence[SERVICES];
-	__u8 unsettled[SERVICES]; /* while frozen: a client has got a response since the daemon has cleared this */
+	__u8 unsettled[SERVICES]; /* while frozen: a client received a response since the daemon last cleared this */
 	__u8 is_late[SERVERS];    /* see `late` in struct policy */
 	__u32 missed[SERVERS];    /* closed connections, no longer in the table, on which a stateful server has missed client data */
 	/* State for clusters (replicate.h): */
@@ -309,13 +309,13 @@ struct traffic {
 	__u64 duplicate_writes;       /* see http.h */
 };
 
-/* A server's part in the waits of clients for the slower one of their two servers (stall.h). */
+/* A server's share of the time that clients wait for the slower of their two servers (stall.h). */
 struct waits {
 	__u64 responses; /* responses that this server and another server have both begun */
 	__u64 behind;    /* waits of at least LONG_WAIT for this server, and its late segments for which no client waits */
 	__u64 ahead;     /* the same for the other server */
 	__u64 millis;    /* sum of all waits for this server */
-	__u64 alone;     /* segments of clients that no second server has got */
+	__u64 alone;     /* client segments that only this server received */
 };
 
 /* The kinds of events that the data plane sends to the daemon. */
@@ -328,7 +328,7 @@ enum event_kind {
 	EVENT_TAP,      /* a struct tap and payload follow */
 	EVENT_FAILOVER, /* the IDs of the former and the new reference's servers follow, each as __u16 */
 	EVENT_WAITER,   /* a struct waiter and its packet follow */
-	EVENT_SETTLED,  /* the tuple of a client that does not wait follows */
+	EVENT_SETTLED,  /* followed by the tuple of a client that is no longer waiting */
 	EVENT_EARLY,    /* a struct segment and payload follow, which wait for their connection's time slice */
 	EVENT_LEG_END,  /* the entry follows, with a leg that no EVENT_END will report */
 };
@@ -349,13 +349,13 @@ struct event {
 struct waiter {
 	__s64 since; /* ms; time of its SYN */
 	struct tuple tuple;
-	__u32 ifindex; /* at which the packet has arrived */
+	__u32 ifindex; /* the interface on which the packet arrived */
 	__u16 clamp;   /* see struct workspace */
 	__u16 service;
 	__u16 server[LEGS]; /* 1 + the number of each server at which it needs a place; all 0: any server will do */
 	__u8 is_half_open;  /* the packet would complete its handshake; otherwise it is a SYN */
 	__u8 is_cut;        /* the packet had more payload */
-	__u8 was_offered;   /* the packet has come from the daemon */
+	__u8 was_offered;   /* the packet came from the daemon */
 	__u8 padding[5];
 };
 
@@ -376,7 +376,7 @@ struct offer {
 struct command_frame {
 	__u32 slot, generation;
 	struct command command;
-	struct end end; /* COMMAND_JOIN: the way to the server */
+	struct end end; /* COMMAND_JOIN: the addresses and next hop of the server */
 	__u32 pool;     /* COMMAND_JOIN: the data plane takes the source address and port from this pool; 0: `end` has them */
 	__u16 server;
 	__u16 padding;
@@ -461,8 +461,9 @@ static __always_inline bool has_use(const struct address *a, enum address_use us
 	return uses && *uses & use;
 }
 
-/* ordered uses the result of an atomic operation, so that clang emits the form that fetches. On arm64, only that form is a barrier;
- * the other form lets later accesses overtake the operation. Counters need no order, but words that signal do (TestAtomicsAreOrdered). */
+/* ordered uses the result of an atomic operation, so that clang emits the form that fetches. On arm64, only that form is a
+ * barrier; the other form lets later accesses overtake the operation. Counters need no ordering, but words used for signaling do
+ * (TestAtomicsAreOrdered). */
 static __always_inline void ordered(__u64 result) { asm volatile("" : : "r"(result)); }
 
 /* ---- counters ---- */
@@ -504,7 +505,7 @@ static __always_inline int drop_packet(__u32 reason)
 	return TC_ACT_SHOT;
 }
 
-/* ---- small things ---- */
+/* ---- helpers ---- */
 
 /* masked returns an index below size, which is a power of two. */
 static __always_inline __u32 masked(__u32 index, __u32 size)
@@ -536,7 +537,7 @@ static __always_inline int is_reply(const struct tuple *tuple, const struct tupl
 	       is_same(&tuple->dst, &to->src);
 }
 
-/* client_address returns the address of the real client, also behind termination. */
+/* client_address returns the address of the real client, even if the connection is terminated. */
 static __always_inline const struct address *client_address(const struct entry *e)
 {
 	return e->termination == TERMINATION_NONE ? &e->end[CLIENT].to.dst : &e->real_client.src;
@@ -583,7 +584,7 @@ static __always_inline int is_half_open(const struct entry *e)
 
 static __always_inline int server_state(const struct globals *set, __u32 server) { return set->server[server & (SERVERS - 1)]; }
 
-/* is_suspect reports whether leg l's server is suspected of a restart, and has sent nothing on this connection since then. */
+/* is_suspect reports whether leg l's server may have restarted and has sent nothing on this connection since then. */
 static __always_inline bool is_suspect(const struct globals *set, const struct entry *e, __u32 l)
 {
 	__s64 doubted_at = set->doubted_at[e->server[leg_index(l)] & (SERVERS - 1)];
@@ -593,9 +594,9 @@ static __always_inline bool is_suspect(const struct globals *set, const struct e
 
 /* ---- locks ---- */
 
-/* A packet that cannot lock its entry is dropped, which costs the sender a retransmission timeout. So if the data plane on
- * another CPU holds the lock, the packet spins for a long time: an interrupt or the hypervisor may have delayed that CPU. If
- * the daemon holds the lock, the packet spins only briefly: the daemon may be dead, or preempted by this very packet. */
+/* A packet that cannot lock its entry is dropped, which costs the sender a retransmission timeout. If the data plane on another
+ * CPU holds the lock, the packet spins for a long time: an interrupt or the hypervisor may have delayed that CPU. If the daemon
+ * holds the lock, the packet spins only briefly: the daemon may be dead, or preempted by this very packet. */
 #define PLANE_LOCK 1        /* entry.lock while the data plane holds it */
 #define PLANE_SPINS 1000000 /* attempts to lock an entry; they take about 5 ms */
 #define DAEMON_SPINS 20000  /* about 100 us */

@@ -72,14 +72,14 @@ __noinline int read_ticket(struct workspace *w)
 	struct ticket *place = ticket_place(tuple);
 	__u64 owner = (__u64)bpf_ntohl(tuple->src.word[3]) << 16 | bpf_ntohs(tuple->sport);
 
-	/* The atomic operations change nothing. They show that no worker has written the ticket during the copy. */
+	/* The atomic operations change nothing. They show that no worker wrote the ticket during the copy. */
 	if (!place || !is_loopback(&tuple->src) || __sync_val_compare_and_swap(&place->owner, owner, owner) != owner)
 		return false;
 	w->ticket = *place;
 	return __sync_val_compare_and_swap(&place->owner, owner, owner) == owner;
 }
 
-/* spend_ticket removes the ticket that read_ticket() has copied from the registry. */
+/* spend_ticket removes from the registry the ticket that read_ticket() copied. */
 static __always_inline void spend_ticket(const struct workspace *w)
 {
 	struct ticket *place = ticket_place(&w->packet.tuple);

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The flight recorder of `sttcp trace`. It records the steps of selected connections, and their dropped packets.
  *
- * The records go into a ring of their own, in which the newest record overwrites the oldest record. So a slow reader delays
- * no packet, and takes no room from the daemon's events. The records are numbered, so that the reader (proxy/dataplane/trace) can count
- * what it has missed. */
+ * The records go into a ring of their own, in which the newest record overwrites the oldest. A slow reader therefore never delays
+ * a packet or takes room from the daemon's events. The records are numbered, so that the reader (proxy/dataplane/trace) can count
+ * what it missed. */
 #ifndef TRACE_H
 #define TRACE_H
 
@@ -14,23 +14,23 @@
 #define TRACE_FOLLOWED 4096
 #define BEING_WRITTEN (~0ull)
 
-const volatile __u32 traces_all; /* for the tests' lab: record all connections, also while nobody reads */
+const volatile __u32 traces_all; /* for tests: record all connections, even without a reader */
 
 /* What a record of the flight recorder describes. */
 enum trace_kind {
 	TRACE_STEP,    /* the core has handled a packet or a command */
-	TRACE_DROPPED, /* a packet or command has not reached the core */
+	TRACE_DROPPED, /* a packet or command did not reach the core */
 	TRACE_UNSENT,  /* a segment of the previous step could not be sent */
 	TRACE_EARLY,   /* the client's data must wait for the token (order.h) */
 };
 
-/* A step has the connection's complete state, so it can be replayed without any earlier record. */
+/* A step's record contains the connection's complete state, so it can be replayed without any earlier record. */
 struct trace_record {
 	__u64 number;             /* counts from 1; BEING_WRITTEN while the record is incomplete */
 	__u64 time;               /* ns of CLOCK_MONOTONIC */
 	struct tuple real_client; /* of the real client's packets */
 	struct tuple leg[LEGS];   /* of the packets to each server */
-	struct segment in;        /* as it has arrived; the core changes step.in */
+	struct segment in;        /* as it arrived; the core modifies step.in */
 	__u16 service, server[LEGS];
 	__u8 kind; /* enum trace_kind */
 	__u8 drop; /* enum drop_reason */
@@ -48,12 +48,12 @@ struct trace_selection {
 	__be16 port; /* of the client; 0: any */
 	__u8 any_service, any_server;
 	__u8 service[SERVICES], server[SERVERS];
-	/* Connections that have used a selected server, so that their trace goes on when another server replaces it. */
+	/* Connections that have used a selected server, so that their trace continues when another server replaces it. */
 	__u64 followed[TRACE_FOLLOWED];
 };
 
 struct tracer {
-	__u64 until; /* ns of CLOCK_MONOTONIC; the reader keeps this in the future, so its death ends the recording. 0: off */
+	__u64 until; /* ns of CLOCK_MONOTONIC; recording stops unless the reader keeps renewing this. 0: off */
 	struct trace_selection selection;
 	__u64 last; /* number of the newest record */
 };
@@ -88,7 +88,7 @@ static __always_inline struct trace_record *record_at(__u64 number)
 	return bpf_map_lookup_elem(&trace_ring, &index);
 }
 
-/* take_drop returns the reason that drop_packet() has noted, and clears it. */
+/* take_drop returns the reason that drop_packet() noted and clears it. */
 static __always_inline __u32 take_drop(void)
 {
 	__u32 *noted = cpu_drop();
@@ -214,7 +214,7 @@ static __always_inline void close_record(const struct workspace *w, __u32 kind, 
 	__sync_lock_test_and_set(&record->number, w->record);
 }
 
-/* trace_input records what the core is about to get. trace_output() must follow. */
+/* trace_input records the core's input. trace_output() must follow. */
 __noinline int trace_input(struct workspace *w, const struct entry *e)
 {
 	if (!w || !e)
@@ -252,14 +252,14 @@ __noinline int trace_drop(struct workspace *w, const struct entry *e, __u32 kind
 	return 0;
 }
 
-/* trace_unsent records why send_all() has failed, if it has. It reads the entry's addresses without the lock. */
+/* trace_unsent records why send_all() failed, if it did. It reads the entry's addresses without the lock. */
 __noinline int trace_unsent(struct workspace *w)
 {
 	__u32 reason = take_drop();
 
 	if (!w || !reason)
 		return 0;
-	__u32 slot = w->slot; /* Linux 6.1 accepts no key in the memory of an argument */
+	__u32 slot = w->slot; /* Linux 6.1 rejects a map key that lies in an argument's memory */
 	const struct entry *e = bpf_map_lookup_elem(&entries, &slot);
 
 	if (e && e->generation == w->generation)

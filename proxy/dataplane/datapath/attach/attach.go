@@ -1,7 +1,7 @@
 // Package attach attaches the data plane's programs to interfaces and to the network namespace, and removes them again.
 //
-// The data plane gets an interface's packets by a tcx link if the kernel has tcx (tcx.go), and otherwise by a tc filter (filter.go).
-// The data plane's own veth pair always has the filter, because no other program competes there, see ProgramID.
+// The data plane receives an interface's packets through a tcx link if the kernel supports tcx (tcx.go), and otherwise through a tc filter
+// (filter.go). The data plane's own veth pair always has the filter, because no other program competes there; see ProgramID.
 package attach
 
 import (
@@ -39,8 +39,8 @@ func NewHooks(h *netlink.Handle, pins bpffs.Dir, own *relay.VethPair, plane, cut
 	return Hooks{net: h, pins: linkPins(pins), vethPair: own, program: plane, id: id, cut: cut, hasTCX: HasTCX()}, err
 }
 
-// AttachOnly attaches the data plane to these interfaces and to its own, and detaches it from all other links. It returns the links
-// that lacked the data plane.
+// AttachOnly attaches the data plane to these interfaces and to its own, and detaches it from all other links. It returns the links to
+// which it was not attached before.
 func (h Hooks) AttachOnly(ifindexes []int, links []netlink.Link) (added []netlink.Link, err error) {
 	errs := []error{h.pins.detachLinksExcept(ifindexes), h.AttachCut()}
 	for _, l := range links {
@@ -74,7 +74,7 @@ func idOf(program *ebpf.Program) (ebpf.ProgramID, error) {
 
 func (h Hooks) usesTCX(ifindex int) bool { return h.hasTCX && ifindex != h.vethPair.In }
 
-// ensure attaches the program to an interface that lacks it. An interface that is being deleted does not count as lacking it.
+// ensure attaches the program to an interface unless it is already attached. wasMissing is false for an interface that is being deleted.
 func (h Hooks) ensure(ifindex int) (wasMissing bool, err error) {
 	if isAttached, err := h.isAttached(ifindex); isAttached || err != nil {
 		return false, err
@@ -85,7 +85,7 @@ func (h Hooks) ensure(ifindex int) (wasMissing bool, err error) {
 	return h.isAttached(ifindex)
 }
 
-// isAttached reports whether an interface has this program. The program of a former daemon does not count.
+// isAttached reports whether this program, rather than a previous daemon's, is attached to an interface.
 func (h Hooks) isAttached(ifindex int) (bool, error) {
 	if h.usesTCX(ifindex) {
 		programs, err := TCXPrograms(ifindex)
@@ -102,7 +102,7 @@ func (h Hooks) Attach(ifindex int) error {
 		return planeFilter(ifindex).attach(h.net, h.program)
 	}
 	if err := h.attachLink(ifindex); err != nil {
-		return netdev.UnlessGone(fmt.Errorf("attach data plane to interface %d by tcx: %w", ifindex, err))
+		return netdev.UnlessGone(fmt.Errorf("attach data plane to interface %d with tcx: %w", ifindex, err))
 	}
 	return nil
 }
@@ -139,8 +139,8 @@ func ProgramID() (ebpf.ProgramID, error) {
 	return ebpf.ProgramID(filter.Id), nil
 }
 
-// ProgramsBefore returns the names of other tc programs that get an interface's packets before the data plane, or would after a
-// start. If such a program accepts, drops or redirects a packet, the data plane does not get the packet.
+// ProgramsBefore returns the names of other tc programs that see an interface's packets before the data plane, or would after a start. If
+// such a program accepts, drops or redirects a packet, the data plane never sees it.
 func ProgramsBefore(ifindex int) ([]string, error) {
 	if HasTCX() {
 		return tcxProgramsBefore(ifindex)

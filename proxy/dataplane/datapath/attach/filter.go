@@ -45,7 +45,7 @@ func (p filterPlace) find(h *netlink.Handle) (*netlink.BpfFilter, error) {
 	return nil, nil
 }
 
-// clsact returns the qdisc that has an interface's filters.
+// clsact returns the qdisc that holds an interface's filters.
 func clsact(ifindex int) netlink.Qdisc {
 	return &netlink.GenericQdisc{
 		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT},
@@ -70,7 +70,7 @@ func (p filterPlace) attach(h *netlink.Handle, program *ebpf.Program) error {
 	return nil
 }
 
-// removeFilter removes the data plane's filter from an interface that has it. It also removes the clsact qdisc if nothing else uses it.
+// removeFilter removes the data plane's filter from an interface, if present. It also removes the clsact qdisc if nothing else uses it.
 func removeFilter(h *netlink.Handle, ifindex int) (isRemoved bool, err error) {
 	filter, err := planeFilter(ifindex).find(h)
 	if filter == nil {

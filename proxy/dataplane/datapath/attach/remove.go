@@ -11,7 +11,8 @@ import (
 	"sttcp/proxy/dataplane/datapath/relay"
 )
 
-// ownPairs are the veth pairs that a daemon of any version may have left. The kernel deletes the splitter together with relay.InName.
+// ownPairs are the veth pairs that a daemon of any version may have left behind. The kernel deletes the splitter together with
+// relay.InName.
 var ownPairs = [][2]string{{relay.OutName, relay.InName}, {"sttcp-cut", "sttcp-cut-in"}}
 
 // RemoveAll detaches the data plane from all interfaces, and then deletes its veth pairs. It continues after an error.

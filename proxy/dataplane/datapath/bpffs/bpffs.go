@@ -21,7 +21,7 @@ type Dir string
 // Pin returns the path of a map's pin.
 func (pins Dir) Pin(name string) string { return filepath.Join(string(pins), "map_"+name) }
 
-// systemBPF is where most hosts have mounted a bpffs.
+// systemBPF is where most hosts mount a bpffs.
 const systemBPF = "/sys/fs/bpf"
 
 // Create creates the directory for pins, and mounts a bpffs there if necessary.
@@ -33,12 +33,12 @@ func (pins Dir) Create() error {
 		}
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make directory of pins: %w", err)
+		return fmt.Errorf("create directory for pins: %w", err)
 	}
 	return mountBPF(dir)
 }
 
-// mountBPF mounts a bpffs at a directory, unless there is one.
+// mountBPF mounts a bpffs at a directory, unless one is already mounted.
 func mountBPF(dir string) error {
 	if isMounted, err := isInBPFFS(dir); isMounted || err != nil {
 		return err
@@ -103,7 +103,7 @@ func (pins Dir) List() (paths []string, err error) {
 	return paths, err
 }
 
-// Remove removes the pins, the directory, and a bpffs that mountBPF has mounted there.
+// Remove removes the pins, the directory, and any bpffs that mountBPF mounted there.
 func (pins Dir) Remove() error {
 	dir := string(pins)
 	paths, err := pins.List()
@@ -112,7 +112,7 @@ func (pins Dir) Remove() error {
 	}
 	removed := os.Remove(dir)
 	if errors.Is(removed, unix.EBUSY) {
-		// Somebody may use the mount for a moment, such as a child process between fork and exec.
+		// Another process may be using the mount briefly, such as a child between fork and exec.
 		removed = errors.Join(os.NewSyscallError("unmount "+dir, unix.Unmount(dir, unix.MNT_DETACH)), os.Remove(dir))
 	}
 	return errors.Join(err, removed)

@@ -45,8 +45,8 @@ func (pins Dir) Prepare(all, reused map[string]*ebpf.Map, description any) error
 	return m.Pin(pins.nextPin(descriptionMap))
 }
 
-// Finish renames the pins that Prepare has created, even if that was in a daemon that was then killed. If the description is
-// missing, the set is incomplete, and Finish removes it instead.
+// Finish renames the pins that Prepare created, even if Prepare ran in a daemon that was later killed. If the description is missing, the
+// set is incomplete, and Finish removes it instead.
 func (pins Dir) Finish(names []string) error {
 	isComplete := pins.IsPrepared()
 	finish := func(name string) (err error) {
@@ -74,7 +74,7 @@ func (pins Dir) IsPrepared() bool {
 	return err == nil
 }
 
-// Description returns the JSON of the description that Finish has last committed.
+// Description returns the JSON of the description that Finish last committed.
 func (pins Dir) Description() ([]byte, error) {
 	m, err := ebpf.LoadPinnedMap(pins.Pin(descriptionMap), nil)
 	if err != nil {

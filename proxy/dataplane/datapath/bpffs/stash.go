@@ -22,7 +22,7 @@ const (
 	stashLength = 4    // bytes of a batch's length
 )
 
-// Stash creates the stash with a name. No batch may be empty.
+// Stash creates the named stash. No batch may be empty.
 func (pins Dir) Stash(name string, batches [][]byte) error {
 	size := 0
 	for _, batch := range batches {
@@ -94,12 +94,12 @@ func StashQueues[T any](pins Dir, name string, byService map[uint16][]T) error {
 		err = pins.Stash(name, [][]byte{batch})
 	}
 	if err != nil {
-		return fmt.Errorf("leave the queues in %s: %w", pins.Pin(name), err)
+		return fmt.Errorf("save the queues in %s: %w", pins.Pin(name), err)
 	}
 	return nil
 }
 
-// UnstashQueues calls add for each client that StashQueues has saved, in the order of each queue.
+// UnstashQueues calls add for each client that StashQueues saved, in the order of each queue.
 func UnstashQueues[T any](pins Dir, name string, add func(service uint16, waiting T)) error {
 	var byService map[uint16][]T
 	err := pins.Unstash(name, func(batch []byte) error { return json.Unmarshal(batch, &byService) })

@@ -1,5 +1,5 @@
-// Package bpfmap has the operations on eBPF maps that package ebpf lacks: it maps an array into memory as a slice, replaces
-// a map's content without a gap, and waits for a ring buffer in Go's network poller.
+// Package bpfmap provides operations on eBPF maps that are missing from package ebpf: it maps an array into memory as a slice, replaces a
+// map's content without a gap, and waits for a ring buffer in Go's network poller.
 package bpfmap
 
 import (
@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// View maps the memory of an eBPF array into the daemon. T must have the size of the array's values, a multiple
-// of 8. The mapping remains until the daemon ends, because other goroutines may still read it after Close.
+// View maps the memory of an eBPF array into the daemon. T must have the size of the array's values, a multiple of 8. The mapping remains
+// until the daemon exits, because other goroutines may still read it after Close.
 func View[T any](m *ebpf.Map) ([]T, error) {
 	var t T
 	if uintptr(m.ValueSize()) != unsafe.Sizeof(t) {
@@ -48,7 +48,7 @@ func WithValues[T any](m *ebpf.Map, f func(values []T) error) error {
 	return f(ValuesIn[T](b))
 }
 
-// ValuesIn returns the values that some memory contains, without copying them.
+// ValuesIn reinterprets b as a slice of T, without copying.
 func ValuesIn[T any](b []byte) []T {
 	return unsafe.Slice((*T)(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b))/unsafe.Sizeof(*new(T)))
 }

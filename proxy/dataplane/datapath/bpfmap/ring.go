@@ -43,7 +43,7 @@ func OpenRing(m *ebpf.Map) (*Ring, error) {
 	return r, nil
 }
 
-// HasEvents reports whether a record waits.
+// HasEvents reports whether a record is available.
 func (r *Ring) HasEvents() bool { return r.Reader.AvailableBytes() > 0 }
 
 // Wait returns at once if there are events. Otherwise it returns when the data plane wakes the daemon, or after a timeout.

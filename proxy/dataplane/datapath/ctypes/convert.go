@@ -96,8 +96,8 @@ func ConvertMap(to, from *ebpf.Map, now, was Map) error {
 	return err
 }
 
-// ReadConverted yields a map's content in the layout `now`. It skips counters, events and sockets, which the data plane or
-// the daemon renews.
+// ReadConverted yields a map's content in the layout `now`. It skips counters, events and sockets, which the data plane or the daemon
+// recreates.
 func ReadConverted(from *ebpf.Map, now, was Map, yield func(key, value []byte) bool) error {
 	if !slices.Contains([]ebpf.MapType{ebpf.Array, ebpf.Hash, ebpf.LRUHash, ebpf.LPMTrie}, was.Type) {
 		return nil

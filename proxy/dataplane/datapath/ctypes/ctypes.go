@@ -1,8 +1,8 @@
 // Package ctypes lets builds with different C structs read each other's data, by the names of fields and enum constants.
 //
-// A Type describes a C type, and a Field is an integer in that type. Field.Translate has the one rule for taking over another
-// build's integer. An upgrade applies the rule through a Converter, which copies unchanged parts of a value as a whole. The
-// replication applies the rule to each integer of a record.
+// A Type describes a C type, and a Field is an integer in that type. Field.Translate implements the single rule for importing another
+// build's integer. An upgrade applies the rule through a Converter, which copies unchanged parts of a value as a whole. The replication
+// applies the rule to each integer of a record.
 package ctypes
 
 import (
@@ -19,11 +19,11 @@ type Type struct {
 	Enum         map[string]uint64 `json:",omitempty"`
 }
 
-// Types has the C types of a build.
+// Types holds the C types of a build.
 type Types struct {
 	Spec   *btf.Spec
 	EnumOf map[string]string // by "struct.field": the enum of a field that C declares as a plain integer
-	// ExternalNames has the names that a Type uses instead of those in C, by "struct.field" or "enum.CONSTANT". It may be nil.
+	// ExternalNames holds the names that a Type uses instead of those in C, by "struct.field" or "enum.CONSTANT". It may be nil.
 	ExternalNames map[string]string
 }
 
@@ -66,7 +66,7 @@ func (types Types) shapeOf(t btf.Type, enum string) *Type {
 
 func (t *Type) isInteger() bool { return t.Fields == nil && t.Element == nil && t.Size <= 8 }
 
-// Extends reports whether s differs from a former shape at most by new fields, which lie in the former padding.
+// Extends reports whether t differs from the earlier shape prev only by new fields that occupy what used to be padding.
 func (t *Type) Extends(prev *Type) bool {
 	if t == nil || prev == nil {
 		return t == prev

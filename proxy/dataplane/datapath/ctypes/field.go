@@ -64,8 +64,8 @@ func (f *Field) Set(whole []byte, value uint64) {
 	}
 }
 
-// Translate returns this build's number for another build's value of the field. names has the other build's enum constants.
-// It returns an error if this build lacks the constant, or if the number does not fit.
+// Translate returns this build's number for another build's value of the field. names holds the other build's enum constants. It returns an
+// error if this build does not know the constant, or if the number does not fit.
 func (f *Field) Translate(value uint64, names map[uint64]string) (uint64, error) {
 	if f.Enum != nil {
 		own, isKnown := f.Enum[names[value]]

@@ -25,7 +25,7 @@ type ethtool struct {
 // knownFeatures is the first result of newEthtool. The names are those of the kernel, so they do not change.
 var knownFeatures atomic.Pointer[ethtool]
 
-// newEthtool asks the kernel for the names of its features, unless they are known. Any interface can tell them.
+// newEthtool asks the kernel for the names of its features, unless they are known. Any interface can be used for the query.
 func newEthtool(socket int, device string) (ethtool, error) {
 	if known := knownFeatures.Load(); known != nil {
 		return ethtool{socket, known.bits, known.blocks}, nil
@@ -46,7 +46,7 @@ func newEthtool(socket int, device string) (ethtool, error) {
 	return e, nil
 }
 
-// locate returns where a feature is in a request. The mask is 0 if the kernel lacks the feature.
+// locate returns where a feature is in a request. The mask is 0 if the kernel does not have the feature.
 func (e ethtool) locate(feature string) (block int, mask uint32) {
 	bit, exists := e.bits[feature]
 	if !exists {
@@ -68,7 +68,7 @@ func (e ethtool) read(device, feature string) (isOn, isFixed bool, err error) {
 	return request.blocks[block].active&mask != 0, request.blocks[block].available&mask == 0, nil
 }
 
-// switchOff asks the driver to switch a feature off. A refusal of the driver is no error.
+// switchOff asks the driver to switch a feature off. It is not an error if the driver refuses.
 func (e ethtool) switchOff(device, feature string) error {
 	request := struct { // struct ethtool_sfeatures
 		command, count uint32

@@ -15,7 +15,7 @@ import (
 // List returns all interfaces.
 func List(h *netlink.Handle) ([]netlink.Link, error) {
 	links, err := h.LinkList()
-	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries <= 10; tries++ { // an interface has come or gone
+	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries <= 10; tries++ { // an interface was added or removed
 		links, err = h.LinkList()
 	}
 	if err != nil {
@@ -32,7 +32,7 @@ func UnlessGone(err error) error {
 	return err
 }
 
-// SetUpWithoutAddress sets an interface up, and keeps the kernel from giving it a link-local address.
+// SetUpWithoutAddress brings an interface up and prevents the kernel from assigning it a link-local address.
 func SetUpWithoutAddress(h *netlink.Handle, name string) error {
 	if _, err := SetSysctl("net/ipv6/conf/"+name+"/addr_gen_mode", "1"); err != nil {
 		return err

@@ -25,8 +25,8 @@ type Offload struct {
 	IsFixed   bool   // the driver forbids a change
 }
 
-// HarmfulOffloads returns the harmful offloads in the caller's network namespace. Every interface counts, because it either has the
-// data plane, or passes its packets to a bridge or bond that has the data plane.
+// HarmfulOffloads returns the harmful offloads in the caller's network namespace. Every interface is checked, because the data plane is
+// attached either to it or to its bridge or bond.
 func HarmfulOffloads() ([]Offload, error) {
 	socket, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// commandSize is the length of a command's frame. The data plane replaces its contents by a packet, so there must be
-// room for the largest headers: Ethernet, IPv6, and TCP with all options.
+// commandSize is the length of a command's frame. The data plane replaces its contents with a packet, so there must be room for the largest
+// headers: Ethernet, IPv6, and TCP with all options.
 const commandSize = ethernetHeader + max(ip6Header+60, int(unsafe.Sizeof(conn.RawCommandFrame{})))
 
 // SendFrame sends a command with all its arguments.
@@ -18,7 +18,7 @@ func (p *VethPair) SendFrame(f *conn.RawCommandFrame) error {
 	binary.BigEndian.PutUint16(frame[12:], p.commandType)
 	copy(frame[ethernetHeader:], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f)))
 	if err := p.send(virtioHeader{}, frame[:]); err != nil {
-		return fmt.Errorf("send command about connection %v to the data plane: %w", conn.ID{Slot: f.Slot, Generation: f.Generation}, err)
+		return fmt.Errorf("send command for connection %v to the data plane: %w", conn.ID{Slot: f.Slot, Generation: f.Generation}, err)
 	}
 	return nil
 }

@@ -113,8 +113,8 @@ func (p *VethPair) SendPacket(header, packet []byte) error {
 	return p.send(virtioHeader{}, binary.BigEndian.AppendUint16(header, etherType(packet)), packet)
 }
 
-// Repair returns a copy of a packet with correct lengths and checksums, and the length of its payload. If the data plane has cut
-// the payload, the copy has no FIN.
+// Repair returns a copy of a packet with correct lengths and checksums, and the length of its payload. If the data plane truncated the
+// payload, the copy has no FIN.
 func Repair(packet []byte, isCut bool) (repaired []byte, payload int) {
 	b := slices.Clone(packet)
 	ip, addresses := ip4Header, b[12:20]

@@ -1,4 +1,4 @@
-// Package relay creates the data plane's own interfaces, and builds and sends the frames by which the daemon talks to the data plane.
+// Package relay creates the data plane's own interfaces, and builds and sends the frames with which the daemon talks to the data plane.
 package relay
 
 import (
@@ -18,8 +18,8 @@ const (
 	InName  = "sttcp-in"
 )
 
-// VethPair is the data plane's own veth pair. The daemon sends commands through it. The data plane sends packets through it
-// that it has made from a command, and its ICMP errors.
+// VethPair is the data plane's own veth pair. The daemon sends commands through it. The data plane uses it for the packets that it
+// generates from commands and for its ICMP errors.
 type VethPair struct {
 	Out, In  int // interface indexes: a frame that is sent to Out arrives at In
 	Splitter int // interface index, see splitter.go
@@ -77,12 +77,12 @@ func makePair(h *netlink.Handle, outName, inName string) error {
 	attrs.MTU = 65535
 	attrs.TxQLen = 0
 	if err := h.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: inName, PeerMTU: 65535}); err != nil {
-		return fmt.Errorf("make veth pair %s, %s: %w", outName, inName, err)
+		return fmt.Errorf("create veth pair %s, %s: %w", outName, inName, err)
 	}
 	return errors.Join(netdev.SetUpWithoutAddress(h, outName), netdev.SetUpWithoutAddress(h, inName))
 }
 
-// virtioHeader is the work that the kernel must do for a frame (struct virtio_net_hdr, see packet(7)). Offsets count from
+// virtioHeader describes the offload work that the kernel must do for a frame (struct virtio_net_hdr, see packet(7)). Offsets count from
 // the frame's first byte.
 type virtioHeader struct {
 	flags, gsoType                uint8

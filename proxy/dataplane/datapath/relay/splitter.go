@@ -13,8 +13,8 @@ import (
 // splitter is the macvlan on InName at which the kernel segments the packets that the data plane cuts (proxy/dataplane/bpf/tc/cut.h).
 const splitter = "sttcp-split"
 
-// splitSize is the size from which the splitter segments a packet whose number of segments is unknown. The kernel refuses
-// much lower values.
+// splitSize is the size above which the splitter segments a packet whose number of segments is unknown. The kernel refuses much lower
+// values.
 const splitSize = 576
 
 // openSplitter creates the splitter if necessary, and makes the splitter and InName accept only single segments.
@@ -23,7 +23,7 @@ func (p *VethPair) openSplitter(h *netlink.Handle) error {
 	attrs.Name = splitter
 	attrs.ParentIndex = p.In
 	if err := h.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs}); err != nil && !errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("make interface %s, which needs the kernel module macvlan: %w", splitter, err)
+		return fmt.Errorf("create interface %s, which needs the kernel module macvlan: %w", splitter, err)
 	}
 	l, err := h.LinkByName(splitter)
 	if err != nil {

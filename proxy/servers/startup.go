@@ -5,27 +5,28 @@ import (
 	"time"
 )
 
-// StartupState describes the state of the data plane when the daemon starts. Ballot, Plane, Active and SeenAt concern only stateful services.
+// StartupState describes the state of the data plane when the daemon starts. Ballot, Plane, Active and SeenAt apply only to stateful
+// services.
 type StartupState struct {
-	Ballot uint64 // ballot with which this gateway has got its lease; 0 without a cluster
-	// Plane is the name of the data plane's connection table. Each new table must have another name, which is not empty.
+	Ballot uint64 // ballot with which this gateway obtained its lease; 0 without a cluster
+	// Plane is the name of the data plane's connection table. Each new table must have a new, non-empty name.
 	Plane string
-	// Active is the active server that the data plane still uses from a former daemon, or None.
+	// Active is the active server that the data plane still uses from a previous daemon, or None.
 	Active int
-	// SeenAt is the last time at which a former daemon with this connection table has watched the stateful programs.
+	// SeenAt is the last time at which a previous daemon with this connection table watched the stateful programs.
 	SeenAt time.Time
 	// Gateway is the name of this gateway.
 	Gateway string
-	// ExternalState holds until an event replaces it.
+	// ExternalState applies until an event replaces it.
 	ExternalState ExternalState
-	// Health overrides the stored health of some servers, for example with Untested for a server that a reload has added.
+	// Health overrides the stored health of some servers, for example with Untested for a server that a reload added.
 	Health []HealthChanged
 	// Prev is the Group that the new Group replaces while the connections stay open, or nil. The differences that it has seen
 	// between the servers' responses are carried over.
 	Prev *Group
 }
 
-// startupRecovery decides what the stateful services can rely on after a former daemon, and when they may begin to serve clients.
+// startupRecovery decides what the stateful services can rely on from a previous daemon, and when they may begin to serve clients.
 type startupRecovery struct {
 	step          *currentEvent
 	hardState     *hardState
@@ -39,7 +40,7 @@ type startupRecovery struct {
 	fresh  time.Time // time of a start after a clean stop; zero when all servers have been checked
 }
 
-// resume continues from the decisions that a former daemon has stored. It returns the server that was active last, or None.
+// resume continues from the decisions that a previous daemon stored. It returns the server that was last active, or None.
 func (su *startupRecovery) resume(start StartupState) (lastActive int) {
 	lastActive = su.hardState.primary()
 	su.checks.requestAll()
@@ -83,9 +84,9 @@ func (su *startupRecovery) mayHaveConnections() bool {
 
 func (su *startupRecovery) isComplete() bool { return su.mayHaveConnections() && su.fresh.IsZero() }
 
-// advance completes a start after a clean stop, once every server has been checked. Until then no server is active. If
-// the primary was restarted while the gateway was stopped, and no other server has all data, all servers that are not stale
-// count as in sync again. No client has got a response since the stop, so none of them has missed a write meanwhile.
+// advance completes a start after a clean stop, once every server has been checked. Until then no server is active. If the primary was
+// restarted while the gateway was stopped, and no other server has all data, all servers that are not stale are considered in sync again.
+// No client has received a response since the stop, so none of these servers has missed a write.
 func (su *startupRecovery) advance() {
 	if su.fresh.IsZero() {
 		return

@@ -18,7 +18,7 @@ const (
 type Status struct {
 	State  State
 	Reason string // empty if State is Up
-	// IsOfOtherService qualifies Stale: the machine lacks the data of another service, but not of this one.
+	// IsOfOtherService qualifies Stale: the machine is missing data of another service, but not of this service.
 	IsOfOtherService bool
 }
 
@@ -31,17 +31,16 @@ type Redundancy struct {
 	Reason     string `json:"reason"`     // reason why a connection could end, or why clients get no service
 	Help       string `json:"help"`       // command or configuration key that solves the problem
 
-	// Until is when this result expires by itself, because a past difference of the responses stops counting. Zero means
-	// never.
+	// Until is when this result expires, because a past difference between the responses is no longer taken into account. Zero means never.
 	Until time.Time `json:"-"`
 
-	// LacksComparison qualifies Protected: the group has not been told of any equal responses since the last difference
-	// stopped counting. An open connection may still show some.
+	// LacksComparison qualifies Protected: no matching responses have been reported to the group since the last difference expired. An open
+	// connection may still show some.
 	LacksComparison bool `json:"lacks_comparison"`
 	// LastDifference qualifies Protected: it describes the last difference between the responses, if there has been one.
 	LastDifference string `json:"last_difference,omitempty"`
 
-	// MayHaveReplica means that the service has one leg, and that a server answers its check with "no". That need not be a
-	// fault: a database's replica does so by design.
+	// MayHaveReplica means that the service has one leg and that a server explicitly declines clients in its health check. That need not be
+	// a fault: a database's replica does so by design.
 	MayHaveReplica bool `json:"may_have_replica"`
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// currentEvent is the event or command that the group is handling. All parts read its time, and add their effects to it.
+// currentEvent is the event or command that the group is handling. All components read the time from it and add their effects to it.
 type currentEvent struct {
 	now     time.Time
 	effects []Effect
@@ -20,7 +20,7 @@ func (s *currentEvent) emitOnce(e Effect) {
 	}
 }
 
-// take removes the effects so far, and returns them.
+// take removes and returns the effects emitted so far.
 func (s *currentEvent) take() []Effect {
 	effects := s.effects
 	s.effects = nil

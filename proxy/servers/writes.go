@@ -8,12 +8,12 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// writeTracker keeps the books of the changes of files by FTP and SSH, and marks each server that has missed such a write.
+// writeTracker tracks file changes made through FTP and SSH, and marks each server that misses such a write as stale.
 //
-// A worker that dies in the middle of a write cannot say which servers have executed it. So the decisions record beforehand
-// that the worker writes, like the dirty flag of a RAID. That record is called an intent. It covers a whole burst of writes, so
-// that a busy service does not wait for the disk. If an intent outlives its worker, one server goes on, and the others become
-// stale. Any server in use will do, because each has all confirmed writes.
+// A worker that dies in the middle of a write cannot report which servers executed it. The decisions therefore record in advance that the
+// worker is writing, like the dirty flag of a RAID array. This record is called an intent. It covers a whole burst of writes, so that a
+// busy service does not wait for the disk. If an intent outlives its worker, one server is kept and the others become stale. Any server in
+// use can be the one that is kept, because each has all confirmed writes.
 type writeTracker struct {
 	catalog   catalog.Group
 	step      *currentEvent
@@ -24,9 +24,9 @@ type writeTracker struct {
 	stateless *statelessPolicy
 
 	gateway string               // name of this gateway
-	began   time.Time            // when the group was made
-	intents []pendingDiskWrite   // of the latest change of each service's WriteIntents
-	misses  [][]pendingDiskWrite // of each program's missed upload
+	began   time.Time            // when the group was created
+	intents []pendingDiskWrite   // by service: the latest change to its WriteIntents
+	misses  [][]pendingDiskWrite // by service and server: the record of a missed upload
 }
 
 func (w *writeTracker) onFilesChanged(e FilesChanged) {
@@ -42,8 +42,8 @@ func (w *writeTracker) onDrifted(e ReplicaDrifted) {
 	}
 }
 
-// onPartialWrite makes the other servers stale. If only servers that are out already have the write, an earlier write has won. These
-// servers then need a copy of this service's files too, and the client gets an error.
+// onPartialWrite makes the other servers stale. If the write reached only servers that are already out of service, an earlier write takes
+// precedence. These servers then need a copy of this service's files too, and the client receives an error.
 func (w *writeTracker) onPartialWrite(e PartialWrite) {
 	stands := slices.ContainsFunc(e.Servers, func(srv int) bool { return !w.staleness.isOut(e.Service, srv) })
 	losers := e.Servers
@@ -77,7 +77,7 @@ func (w *writeTracker) onWorkersListed(e LiveWorkersReported) {
 	}
 }
 
-// keepOneServer makes all servers of service svc stale but one. It prefers a server that works.
+// keepOneServer makes all but one server of service svc stale. It prefers to keep a working server.
 func (w *writeTracker) keepOneServer(svc int) {
 	kept := w.stateless.active(svc)
 	if w.staleness.isOut(svc, kept) {
@@ -90,8 +90,8 @@ func (w *writeTracker) keepOneServer(svc int) {
 	w.onPartialWrite(PartialWrite{Service: svc, Servers: []int{kept}})
 }
 
-// recordMiss marks the server. Each Group records a miss once, even if the mark exists: another gateway may have ended that mark by a
-// copy while this gateway was away, and this write is later than the copy.
+// recordMiss marks a server as having missed a write. Each Group records a miss once, even if the mark already exists: another gateway may
+// have cleared that mark after a copy while this gateway was away, and this write is newer than the copy.
 func (w *writeTracker) recordMiss(svc, srv int) {
 	isLast := !w.staleness.isOut(svc, srv) && w.staleness.areOthersMarked(srv)
 	isRecorded := w.hardState.decided.whyStale(svc, srv) != nil && w.misses[svc][srv].exists()
@@ -148,7 +148,7 @@ func (w *writeTracker) markStateful(srv int, why *TimedReason) {
 	}
 }
 
-// onDecisionsStored notes which intents and misses are on disk with the version that has a number.
+// onDecisionsStored records which intents and misses are on disk now that the given version has been stored.
 func (w *writeTracker) onDecisionsStored(number uint64) {
 	for svc := range w.catalog {
 		w.intents[svc].onDecisionsStored(number, w.step.now)

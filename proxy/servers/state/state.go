@@ -15,7 +15,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// IsServing reports whether a server gets new clients because it passes its checks, and not only for lack of a better server.
+// IsServing reports whether a server receives new clients because it passes its checks, and not merely for lack of a better server.
 func (s Server) IsServing() bool { return s.Use == conn.ServerUp && !s.IsDown }
 
 // Service is the state of a service at one moment.
@@ -25,11 +25,11 @@ type Service struct {
 	PrevUses   map[uint16]conn.ServerState // the data plane's state of each server in RemovedServers, by ID
 	Redundancy servers.Redundancy
 	Task       JoinTask
-	IsFrozen   bool      // the data plane forwards no new data of clients
+	IsFrozen   bool      // the data plane forwards no new data from clients
 	FreezeID   string    // see servers.Group.FreezeID
 	ThawAt     time.Time // see servers.Group.ThawAt
-	IsDeciding bool      // a decision about its group waits for a health check, or for the disk
-	IsStandby  bool      // another gateway serves the virtual IP's first shard, and so decides
+	IsDeciding bool      // a decision about its group is waiting for a health check or for the disk
+	IsStandby  bool      // another gateway serves the virtual IP's first shard, and therefore makes the decisions
 
 	Intents         servers.WriteIntents // see servers.Group.Intents
 	IntentsStoredAt time.Time            // see servers.Group.IntentsStoredAt
@@ -41,10 +41,10 @@ type Server struct {
 	Since          time.Time          // when its State began; the loop sets it
 	TCPOptions     conn.TCPOptions    // see health.Monitor.TCPOptions; the loop sets them
 	Use            conn.ServerState   // its state in the data plane
-	AdminState     servers.AdminState // what an operator has set
+	AdminState     servers.AdminState // as set by an operator
 	IsDown         bool               // its health checks fail, whatever its status is
-	IsUnreachable  bool               // with IsDown: not even its kernel has answered the last check
-	IsTried        bool               // it is down, but gets new clients because no server is up
+	IsUnreachable  bool               // with IsDown: not even its kernel answered the last check
+	IsTried        bool               // it is down, but receives new clients because no server is up
 	IsWorking      bool               // see servers.Group.IsWorking
 	MayReturn      bool               // see servers.Group.MayReturn
 	MissStoredAt   time.Time          // see servers.Group.MissStoredAt
@@ -52,7 +52,7 @@ type Server struct {
 	DataLoss       string             // the reason of servers.Group.Loss, or ""
 }
 
-// JoinTask is what an operation wants the joiner to do with a service's connections. The zero value is nothing.
+// JoinTask is what an operation asks the joiner to do with a service's connections. The zero value means no task.
 type JoinTask struct {
 	Kind   JoinTaskKind
 	Server uint16 // for Replay and SwitchOn: the ID of the server that returns
@@ -64,11 +64,11 @@ type JoinTaskKind uint8
 // The kinds of a JoinTask.
 const (
 	NoTask JoinTaskKind = iota
-	// Settle: each connection stops at its next boundary, before a freeze. With one leg it is parked there.
+	// Quiesce: each connection stops at its next boundary, before a freeze. With one leg it is parked there.
 	Settle
-	// Replay: the connections of a stateful service log in at JoinTask.Server. Their new legs stay invisible.
+	// Replay: the connections of a stateful service replay their logins to JoinTask.Server. The new legs are not used yet.
 	Replay
-	// SwitchOn: the same, and the legs are switched on. The service must be frozen, and the server must not be out.
+	// SwitchOn: like Replay, but the new legs are then switched on. The service must be frozen, and the server must not be out.
 	SwitchOn
 	// Move: the connections of a service with one leg move if their server is not up, or has closed them.
 	Move
@@ -104,19 +104,19 @@ func Of(s *catalog.Service, g *servers.Group, task JoinTask, now time.Time) *Ser
 	}
 }
 
-// Undecided returns the state of a service about which nothing has been decided yet. All its servers are down.
+// Undecided returns the state of a service for which nothing has been decided yet. All its servers are down.
 func Undecided(s *catalog.Service) *Service {
 	return &Service{Service: s, States: slices.Repeat([]Server{{Use: conn.ServerDown}}, len(s.Servers))}
 }
 
-// StopsClients reports whether the service is frozen, or on its way to a freeze.
+// StopsClients reports whether the service is frozen or about to be frozen.
 func (s *Service) StopsClients() bool { return s.IsFrozen || s.Task.Kind == Settle }
 
-// Resumes reports whether the service has one leg, and retries safe HTTP requests on another server after a failure.
+// Resumes reports whether the service has one leg and retries safe HTTP requests on another server after a failure.
 func (s *Service) Resumes() bool { return s.Config.Mode() == configs.ModeResume }
 
-// CommonOptions returns the TCP options that all servers have, as far as they are known. A server that is down counts too, because
-// it should be able to continue the open connections when it returns.
+// CommonOptions returns the TCP options that all servers support, as far as they are known. A server that is down is included, because it
+// should be able to continue the open connections when it returns.
 func (s *Service) CommonOptions() (common conn.TCPOptions) {
 	for _, server := range s.States {
 		common = common.Intersect(server.TCPOptions)
@@ -124,7 +124,7 @@ func (s *Service) CommonOptions() (common conn.TCPOptions) {
 	return common
 }
 
-// Server returns the state of the server with an ID. A server that was removed from the configuration counts as up while it
+// Server returns the state of the server with the given ID. A server that was removed from the configuration is considered up while it
 // still serves its connections.
 func (s *Service) Server(id uint16) Server {
 	if i := s.Find(id); i >= 0 {
@@ -139,5 +139,5 @@ func (s *Service) Server(id uint16) Server {
 // Removed is the placeholder for any service that was removed from the configuration, but still has connections.
 var Removed = &Service{Service: &catalog.Service{Name: "(removed)", Config: &configs.Service{}}}
 
-// IsUp reports whether the server passes its checks, and has not been taken out. It gets all requests then.
+// IsUp reports whether the server passes its checks and has not been taken out of service, and therefore receives all requests.
 func (s Server) IsUp() bool { return s.State == servers.Up || s.State == servers.Diverged }

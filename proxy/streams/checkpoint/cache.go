@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// These constants limit the rate of Changes to 5,000 checkpoints and about 10 MB a second. It sends a session once the
-	// connection has been idle for changesEvery.
+	// These constants limit the rate of Changes to 5,000 checkpoints and about 10 MB a second. Changes sends a session once the connection
+	// has been idle for changesEvery.
 	changesEvery = 100 * time.Millisecond
 	maxChanges   = 500
 	maxChanged   = 1 << 20
@@ -38,8 +38,8 @@ type Table interface {
 	Find(slot uint32, first [2]uint32) (id conn.ID, serviceShard conn.ServiceShard, isLive bool)
 }
 
-// Cache stores the checkpoints of connections for which this gateway is a standby. Initially it is a standby for all service shards;
-// see Serve. Its methods may be called concurrently.
+// Cache stores the checkpoints of connections for which this gateway is a standby. Initially it is a standby for all service shards; see
+// Serve. Its methods may be called concurrently.
 type Cache struct {
 	joiner Joiner
 	table  Table
@@ -51,7 +51,7 @@ type Cache struct {
 	changesAt time.Time                    // when Changes last asked the joiner
 }
 
-// cachedCheckpoint is a checkpoint of which the last pieces may still be missing.
+// cachedCheckpoint is a checkpoint whose last pieces may still be missing.
 type cachedCheckpoint struct {
 	join.Checkpoint
 	serviceShard conn.ServiceShard
@@ -60,13 +60,13 @@ type cachedCheckpoint struct {
 
 func (c *cachedCheckpoint) isComplete() bool { return len(c.State) == c.size }
 
-// NewCache returns a Cache whose checkpoints share a budget with the joiner. It drops those that do not fit.
+// NewCache returns a Cache whose checkpoints share a budget with the joiner. It drops checkpoints that do not fit.
 func NewCache(joiner Joiner, table Table, budget *join.MemoryBudget) *Cache {
 	return &Cache{joiner: joiner, table: table, budget: budget, served: map[conn.ServiceShard]bool{}, kept: map[uint32]*cachedCheckpoint{}}
 }
 
-// Serve hands a service shard's checkpoints to the joiner when this gateway becomes active, and ignores checkpoints that arrive later.
-// Call it before the joiner gets the service shard's traffic. The error says how many checkpoints the joiner has refused.
+// Serve hands a service shard's checkpoints to the joiner when this gateway becomes active, and ignores checkpoints that arrive later. Call
+// it before the joiner receives the service shard's traffic. The error reports how many checkpoints the joiner rejected.
 func (c *Cache) Serve(serviceShard conn.ServiceShard) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -88,7 +88,7 @@ func (c *Cache) Serve(serviceShard conn.ServiceShard) error {
 		clear(each.State)
 	}
 	if first != nil {
-		return fmt.Errorf("%d sessions, such as this one: %w", refused, first)
+		return fmt.Errorf("%d sessions, for example: %w", refused, first)
 	}
 	return nil
 }
@@ -108,7 +108,7 @@ func (c *Cache) StandBy(serviceShard conn.ServiceShard, removeSessions func()) {
 	}
 }
 
-// keep replaces a slot's checkpoint, or only removes the former one if the budget has no room.
+// keep replaces a slot's checkpoint, or only removes the old checkpoint if the budget has no room.
 func (c *Cache) keep(next *cachedCheckpoint) {
 	c.remove(next.Slot)
 	c.kept[next.Slot] = next
@@ -130,7 +130,7 @@ func (c *Cache) remove(slot uint32) {
 // already be in the table.
 func (c *Cache) Apply(batch *replica.Batch) {
 	if len(batch.Sessions) == 0 && !batch.EndsSnapshot {
-		return // without the lock, for which a batch of connections must not wait
+		return // skip the lock, so that a batch of connections never waits for it
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,7 +158,7 @@ func (c *Cache) applyPiece(piece *replica.SessionPart) {
 	}
 }
 
-// removeEnded removes the checkpoints of connections that have ended while no stream was open.
+// removeEnded removes the checkpoints of connections that ended while no replication stream was open.
 func (c *Cache) removeEnded() {
 	for slot, each := range c.kept {
 		if _, _, isLive := c.table.Find(slot, each.First); !isLive {
@@ -167,7 +167,7 @@ func (c *Cache) removeEnded() {
 	}
 }
 
-// Count returns the number of a service's checkpoints, and their bytes.
+// Count returns the number of a service's checkpoints, and their total size in bytes.
 func (c *Cache) Count(service uint16) (checkpoints, size int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -208,7 +208,7 @@ func (c *Cache) Snapshot(yield func(batch []byte) bool) {
 	yield(replica.Append(nil, &replica.Batch{EndsSnapshot: true}))
 }
 
-// Export yields batches with the current sessions of some service shards that this gateway serves.
+// Export yields batches with the current sessions of the given service shards, which this gateway must be serving.
 func (c *Cache) Export(parts []conn.ServiceShard, yield func(batch []byte) bool) {
 	w := batchWriter{yield: yield}
 	for _, serviceShard := range parts {

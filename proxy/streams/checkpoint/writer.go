@@ -6,13 +6,13 @@ import (
 )
 
 const (
-	// batchSize is the length in bytes from which a batch is sent, and the most bytes of a checkpoint in one part.
+	// batchSize is the size in bytes at which a batch is sent, and the maximum size of one part of a checkpoint.
 	batchSize = 256 << 10
-	// partHeader is the most bytes that a part takes besides its data.
+	// partHeader is the maximum overhead of a part, in bytes.
 	partHeader = 40
 )
 
-// batchWriter cuts checkpoints into parts, and collects these in batches.
+// batchWriter splits checkpoints into parts and groups the parts into batches.
 type batchWriter struct {
 	yield     func(batch []byte) bool // it may keep the batch
 	parts     []*replica.SessionPart

@@ -7,39 +7,40 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file decides what it means that the servers of a stateful service have stopped at different bytes, after their client has
-// left or stopped reading. Within a download, that is harmless. But if a write was under way or waiting, the server that has
-// come further may have changed more data.
+// This file handles the case in which the servers of a stateful service stop at different offsets because their client disconnected or
+// stopped reading. During a download, that is harmless. If a write was in progress or pending, however, the server that got further may
+// have changed more data.
 
 const (
 	// maxInput is how many bytes of the open requests a connection keeps. Web servers limit a header to this size.
 	maxInput = 8 << 10
-	// minDownload is by how many bytes a download is longer than its request, at least.
+	// minDownload is the minimum number of bytes by which a response must exceed its request to be considered a download.
 	minDownload = 1 << 10
 )
 
-// unansweredInput is what a client has sent since it last had all responses.
+// unansweredInput is what a client has sent since the last time that all its requests were answered.
 type unansweredInput struct {
-	beginning   []byte // at most maxInput bytes; empty if the daemon has missed them
-	first       uint32 // number of the first byte
+	beginning   []byte // at most maxInput bytes; empty if the daemon missed them
+	first       uint32 // sequence number of the first byte
 	ack         uint32 // the acknowledgement number with which that byte was sent
-	isPipelined bool   // the client has sent more while it was receiving a response
+	isPipelined bool   // the client sent more while it was receiving a response
 
-	// mayFollowWrite is set if some earlier input was no known read. Its response may only have paused when this input began.
+	// mayFollowWrite is set if some earlier input was not known to be a read. Its response may merely have been paused when this input
+	// began.
 	mayFollowWrite bool
 }
 
-// end returns the number after the bytes that are kept.
+// end returns the sequence number after the stored bytes.
 func (in *unansweredInput) end() uint32 { return in.first + uint32(len(in.beginning)) }
 
-// hasOnlyReads reports whether the input is known up to a number, and consists of safe HTTP requests.
+// hasOnlyReads reports whether the input is known up to the sequence number upTo, and consists of safe HTTP requests.
 func (in *unansweredInput) hasOnlyReads(upTo uint32) bool {
 	var http protocol.RequestParser
 	http.Write(in.beginning)
 	return in.end() == upTo && !http.Lost() && http.Count() > 0 && !http.HasWritten()
 }
 
-// recordRequest records a segment of the client.
+// recordRequest records a segment from the client.
 func (in *unansweredInput) recordRequest(rules *Config, v *conn.CompareEvent) {
 	if !rules.Strict || !v.Turn {
 		return
@@ -80,8 +81,8 @@ func (c *Conn) onlyReads() bool {
 	return c.input.hasOnlyReads(v.Requested)
 }
 
-// isSingleDownload reports whether both servers have begun a long response, and nothing shows a second request. The headers of an
-// HTTP request count as several commands, so HTTP's writes never qualify.
+// isSingleDownload reports whether both servers have begun a long response, and there is no sign of a second request. The headers of an
+// HTTP request look like several commands, so HTTP writes never qualify.
 func (c *Conn) isSingleDownload() bool {
 	v, in := &c.compareEvent, &c.input
 	if in.isPipelined || protocol.HasSeveralCommands(in.beginning) {

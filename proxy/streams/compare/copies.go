@@ -12,13 +12,13 @@ import (
 type MemoryBudget struct {
 	Free int
 
-	// Most copies are proven and freed within milliseconds. Their buffers are used again, because allocating and collecting
-	// them would cost more than all other work for an equal response.
+	// Most copies are proven and freed within milliseconds. Their buffers are reused, because allocating and collecting them would cost
+	// more than all other work for an equal response.
 	spare     map[int][][]byte // by capacity
 	spareSize int              // bytes
 }
 
-// clone returns a copy of data, and charges it to the budget.
+// clone returns a copy of data and charges it to the budget.
 func (b *MemoryBudget) clone(data []byte) []byte {
 	b.Free -= costOf(data)
 	room := roomFor(len(data))
@@ -33,11 +33,11 @@ func (b *MemoryBudget) clone(data []byte) []byte {
 	return append(buffer[:0], data...)
 }
 
-// free takes back a result of clone. Nobody may read it afterwards.
+// free releases a buffer returned by clone. The buffer must not be used afterwards.
 func (b *MemoryBudget) free(data []byte) {
 	b.Free += costOf(data)
 	if b.spare == nil || b.spareSize+cap(data) > maxSpare {
-		// sizes that are no longer in use must not keep their place
+		// Discard all spare buffers, so that sizes that are no longer in use do not fill the pool.
 		b.spare = map[int][][]byte{}
 		b.spareSize = 0
 	}
@@ -47,7 +47,7 @@ func (b *MemoryBudget) free(data []byte) {
 
 func costOf(data []byte) int { return roomFor(len(data)) + chunkCost }
 
-// roomFor rounds a length up by at most an eighth, or 32 bytes, so that few capacities occur.
+// roomFor rounds a length up by at most an eighth, or 32 bytes, to keep the number of distinct capacities small.
 func roomFor(length int) int {
 	step := max(32, 1<<bits.Len(uint(length))/16)
 	return (length + step - 1) &^ (step - 1)
@@ -58,13 +58,13 @@ const (
 	GateWindow = 512 << 10
 	// MaskContext is how many proven bytes the data plane copies, because masked text may begin in them.
 	MaskContext = 2 << 10
-	// maxKept is the most that one leg keeps.
+	// maxKept is the maximum number of bytes kept for one leg.
 	maxKept = 2 * GateWindow
-	// chunkCost is what a chunk costs besides its buffer. It also bounds the number of chunks.
+	// chunkCost is the overhead charged for a chunk in addition to its buffer. It also bounds the number of chunks.
 	chunkCost = 64
 	// keptSlots is the capacity up to which a list of chunks is never shrunk, so that ordinary responses allocate nothing.
 	keptSlots = 64
-	// maxSpare limits the bytes of all buffers that wait to be used again.
+	// maxSpare limits the bytes of all buffers kept for reuse.
 	maxSpare = 1 << 20
 )
 
@@ -83,8 +83,8 @@ type streamCopy struct {
 	size   int
 }
 
-// add keeps the bytes of a segment that are new. A retransmission does not replace earlier bytes, because the data plane
-// has compared those.
+// add stores the new bytes of a segment. A retransmission does not replace earlier bytes, because the data plane compared the earlier
+// bytes.
 func (s *streamCopy) add(budget *MemoryBudget, c chunk) {
 	for len(c.data) > 0 {
 		i := s.find(c.seq)
@@ -107,7 +107,7 @@ func (s *streamCopy) add(budget *MemoryBudget, c chunk) {
 	}
 }
 
-// from returns the part of a chunk from a number on.
+// from returns the part of the chunk that starts at the sequence number seq.
 func (c chunk) from(seq uint32) chunk {
 	if !conn.Before(c.seq, seq) {
 		return c
@@ -116,7 +116,7 @@ func (c chunk) from(seq uint32) chunk {
 	return chunk{seq: c.seq + uint32(n), data: c.data[n:], urgent: uint16(max(0, int(c.urgent)-n))}
 }
 
-// find returns the index of the first chunk that ends after a number.
+// find returns the index of the first chunk that ends after seq.
 func (s *streamCopy) find(seq uint32) int {
 	i, _ := slices.BinarySearchFunc(s.chunks, seq, func(c chunk, seq uint32) int {
 		if conn.Before(seq, c.end()) {
@@ -142,7 +142,7 @@ func (s *streamCopy) next(from, to uint32) (c chunk, unseen int) {
 	return c, 0
 }
 
-// appendTo appends the bytes from a number up to `to` or the first gap.
+// appendTo appends to b the bytes that start at `from`, up to `to` or the first gap.
 func (s *streamCopy) appendTo(b []byte, from, to uint32) []byte {
 	for conn.Before(from, to) {
 		c, unseen := s.next(from, to)
@@ -155,7 +155,7 @@ func (s *streamCopy) appendTo(b []byte, from, to uint32) []byte {
 	return b
 }
 
-// dropBefore frees the chunks that end at a number or earlier.
+// dropBefore frees the chunks that end at or before seq.
 func (s *streamCopy) dropBefore(budget *MemoryBudget, seq uint32) { s.drop(budget, s.find(seq)) }
 
 func (s *streamCopy) dropAll(budget *MemoryBudget) { s.drop(budget, len(s.chunks)) }
@@ -171,7 +171,7 @@ func (s *streamCopy) drop(budget *MemoryBudget, n int) {
 	}
 }
 
-// shift moves all chunks, as the data plane has moved their stream.
+// shift renumbers all chunks after the data plane has shifted their stream.
 func (s *streamCopy) shift(by uint32) {
 	for i := range s.chunks {
 		s.chunks[i].seq += by

@@ -3,7 +3,7 @@
 //
 // The data plane compares both streams (proxy/dataplane/bpf/core/proof.h). It needs the daemon in three cases:
 //
-//   - The bytes differ. A Conn compares copies of the bytes, and ignores text that matches the service's masks, such as
+//   - The bytes differ. A Conn compares copies of the bytes and ignores text that matches the service's masks, such as
 //     dates.
 //   - The responses really differ. A Conn looks for the next boundary, a point at which both servers have completed a
 //     response. The comparison starts afresh there.
@@ -13,11 +13,11 @@
 // The store frees bytes early, so the copies have gaps. Bytes that a Conn has not seen never count as
 // equal. The package does no I/O and reads no clock.
 //
-// In these cases equal responses count as different, or stay uncompared, so that a failover fails:
+// In the following cases, equal responses are treated as different or remain uncompared, so that a failover fails:
 //
-//   - The client has lost a packet that the primary has not retransmitted. Either the packet had masked text, or the gate was open
+//   - The client lost a packet that the primary has not retransmitted. Either the packet had masked text, or the gate was open
 //     while the store was crowded or more than 2 MiB were unacknowledged.
-//   - A very busy client gets responses faster than the daemon applies the masks.
+//   - A very busy client receives responses faster than the daemon applies the masks.
 //   - A response that needs a mask passes just as the daemon or the gateway fails, or after 4 MiB of copies have piled up without a
 //     daemon. The connection is unprotected until a boundary or a join. After a crash, neither comes on a busy HTTP connection.
 //   - A paused client's window ends within masked text that differs, so that the mask cannot match in time.
@@ -25,6 +25,6 @@
 //   - The connection is older than the last reload or takeover, and its client pipelines requests. The mask for Date then misses
 //     the later responses. It can also apply to text in a body that looks like headers, as it always does in a stateful service.
 //
-// The reference is the leg whose bytes the client has got, and the twin is the other leg. A compare event is the data plane's report
+// The reference is the leg whose bytes the client has received, and the twin is the other leg. A compare event is the data plane's report
 // of the comparison's state, and a verdict is the daemon's answer. See docs/design/proof.md.
 package compare

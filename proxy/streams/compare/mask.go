@@ -19,7 +19,7 @@ const (
 	maskReachAfter  = 4 << 10
 )
 
-// maxSearch is the number of bytes in which a mask is sought at a time.
+// maxSearch is the maximum number of bytes searched for a mask at a time.
 const maxSearch = 32 << 10
 
 // Masks are a service's masks. The zero value has none.
@@ -28,7 +28,7 @@ type Masks struct {
 	anywhere []*regexp.Regexp // those that also apply outside the heads of HTTP responses
 }
 
-// NewMasks returns the masks with these patterns. One with a group named "head" applies only to heads of HTTP responses.
+// NewMasks returns the masks with these patterns. A pattern with a group named "head" applies only to heads of HTTP responses.
 func NewMasks(patterns ...*regexp.Regexp) Masks {
 	return Masks{all: patterns, anywhere: slices.DeleteFunc(slices.Clone(patterns), IsForHeads)}
 }
@@ -38,7 +38,7 @@ func (m Masks) hasOneForHeads() bool { return len(m.anywhere) < len(m.all) }
 // IsForHeads reports whether a mask applies only to the heads of HTTP responses.
 func IsForHeads(mask *regexp.Regexp) bool { return mask.SubexpIndex(configs.HeadGroup) >= 0 }
 
-// MaskedComparison tells how far two texts are equal under masks. Its positions are byte offsets, one for each text.
+// MaskedComparison describes how far two texts are equal under masks. Its positions are byte offsets, one for each text.
 type MaskedComparison struct {
 	// Equal is the position in each text up to which the texts match, apart from masked text. It lies inside masked text only
 	// as far as that text is identical.
@@ -46,23 +46,24 @@ type MaskedComparison struct {
 	// Masked is the end of the last masked text that differed, or where the comparison began if there was none.
 	// The texts are literally equal from Masked to Equal.
 	Masked [2]int
-	// Differs is true if the bytes at Equal differ, and no mask covers that with the bytes given. It is false if
-	// a text ends at Equal.
+	// Differs is true if the bytes at Equal differ, and no mask covers the difference with the bytes available. It is false if a text ends
+	// at Equal.
 	Differs bool
 }
 
-// UnderMasks compares two texts from the positions in from, which must correspond. The bytes before them are proven
-// already and serve as context; give 2 KiB of them, or all since the stream's beginning.
+// UnderMasks compares two texts from the positions in from, which must correspond. The bytes before them are already proven and serve as
+// context; pass 2 KiB of them, or all since the stream's beginning.
 //
-// A mask covers a difference if it matches both texts, and the masked text begins at corresponding positions. The
-// masked texts may have different lengths, also zero. If a mask has groups named "masked", only their text is
-// masked; otherwise the whole match is. The matches of one mask do not overlap.
+// A mask covers a difference if it matches both texts, and the masked text begins at corresponding positions. The masked texts may have
+// different lengths, including zero. If a mask has groups named "masked", only their text is masked; otherwise the whole match is. The
+// matches of one mask do not overlap.
 //
-// A mask matches bytes: "." is one byte, and \xff is the byte 255. Only a mask that contains a character beyond ASCII
-// reads the texts as UTF-8.
+// A mask matches bytes: "." is one byte, and \xff is the byte 255. Only a mask that contains a non-ASCII character reads the texts as
+// UTF-8.
 //
-// A match that reaches the end of its text counts if no further bytes could change it, as with `id=\w+;`. Otherwise it counts
-// only if complete is true and the mask ends with fixed text, as `a.*;` does, because silence does not end masked text.
+// A match that reaches the end of its text is accepted if no further bytes could change it, as with `id=\w+;`. Otherwise it is accepted
+// only if complete is true and the mask ends with fixed text, as `a.*;` does, because a pause in the stream does not prove that masked text
+// has ended.
 func UnderMasks(masks []*regexp.Regexp, text [2][]byte, from [2]int, complete bool) MaskedComparison {
 	m := MaskedComparison{Equal: from, Masked: from}
 	d := mismatchPosition{text: text, complete: complete}
@@ -126,10 +127,10 @@ type mismatchPosition struct {
 	at       [2]int
 	floor    [2]int // end of the previous masked text; the next one cannot begin before it
 	complete bool
-	searches [2][]maskMatches // in each text, the last one for each mask
+	searches [2][]maskMatches // by text and mask: the most recent search
 }
 
-// maskMatches contains the matches of a mask in a part of a text, with positions that count from its beginning.
+// maskMatches contains the matches of a mask in a part of a text, with positions relative to the start of that part.
 type maskMatches struct {
 	begin, end int
 	matches    [][]int
@@ -160,7 +161,7 @@ func (d *mismatchPosition) cover(masks []*regexp.Regexp) (begin, end [2]int, cov
 	return begin, end, false
 }
 
-// coverWith is cover for masked text a of the first text and b of the second one.
+// coverWith is like cover, for masked text a of the first text and b of the second.
 func (d *mismatchPosition) coverWith(a, b maskedText) (end [2]int, covered bool) {
 	containsDifference := a.end > d.at[0] || b.end > d.at[1]
 	if a.group != b.group || !containsDifference {
@@ -184,7 +185,7 @@ func (d *mismatchPosition) coverWith(a, b maskedText) (end [2]int, covered bool)
 func (d *mismatchPosition) candidates(mask *regexp.Regexp, side int, last *maskMatches) (out []maskedText) {
 	text, at := d.text[side], d.at[side]
 	begin, end := max(at-maskReachBefore, 0), min(at+maskReachAfter, len(text))
-	// Where the window is cut out of the stream, ^ and $ match although no line begins or ends.
+	// ^ and $ would wrongly match at the edges of a window that is cut out of the stream.
 	beginIsCut := at >= maskReachBefore
 	endIsCut := end < len(text)
 	groups := maskedGroups(mask)
@@ -209,7 +210,7 @@ func (d *mismatchPosition) candidates(mask *regexp.Regexp, side int, last *maskM
 	return out
 }
 
-// acceptsLastMatch reports whether the match that reaches the end of a text counts.
+// acceptsLastMatch reports whether to accept a match that reaches the end of the text.
 func (d *mismatchPosition) acceptsLastMatch(mask *regexp.Regexp, text []byte) bool {
 	p := programOf(mask)
 	return d.complete && p.endsWithFixedText || p.endsWithFinalMatch(text)
@@ -229,8 +230,8 @@ func (m *maskMatches) reach(mask *regexp.Regexp, text []byte, begin, end int) {
 	*m = maskMatches{begin, end, findAll(mask, text[begin:end])}
 }
 
-// findAll returns the matches of a mask with their groups. Package regexp reads UTF-8, in which a pattern can neither
-// name nor count bytes above 127. So a mask in ASCII gets a text in which each byte has become one character.
+// findAll returns the matches of a mask with their groups. Package regexp reads UTF-8, in which a pattern can neither name nor count bytes
+// above 127. An ASCII mask is therefore matched against a copy of the text in which each byte is encoded as one character.
 func findAll(mask *regexp.Regexp, text []byte) [][]int {
 	if isASCII(text) || !isASCII(mask.String()) {
 		return mask.FindAllSubmatchIndex(text, -1)
@@ -261,8 +262,8 @@ func isASCII[T string | []byte](text T) bool {
 	return true
 }
 
-// compiledMask is a compiled mask. Package regexp does not tell whether more bytes could change a match, so this file runs the
-// same instructions to find that out.
+// compiledMask is a mask's regular expression program. Package regexp does not report whether more input could change a match, so this file
+// runs the same instructions itself to find out.
 type compiledMask struct {
 	*syntax.Prog
 	readsUTF8         bool
@@ -271,7 +272,7 @@ type compiledMask struct {
 	mayBeginWith      [256]bool // no match begins with any other byte
 }
 
-// programs maps a weak pointer to a mask to its *program, for as long as the mask is in use.
+// programs maps a weak pointer to a mask to its *compiledMask, for as long as the mask is in use.
 var programs sync.Map
 
 // programOf returns the program of a mask. It compiles each mask only once.
@@ -287,7 +288,7 @@ func programOf(mask *regexp.Regexp) *compiledMask {
 }
 
 func compile(mask *regexp.Regexp) *compiledMask {
-	// Neither step can fail, because regexp.Compile has taken the same steps.
+	// Neither step can fail, because regexp.Compile has already performed them.
 	tree, _ := syntax.Parse(mask.String(), syntax.Perl)
 	tree = tree.Simplify()
 	instructions, _ := syntax.Compile(tree)
@@ -334,7 +335,7 @@ func (c *compiledMask) endsWithFinalMatch(text []byte) bool {
 	return false
 }
 
-// nextBeginning returns the first position from at on where a match may begin, or the end of the text.
+// nextBeginning returns the first position at or after `at` where a match may begin, or the end of the text.
 func (c *compiledMask) nextBeginning(text []byte, at int) int {
 	skipped := bytes.Index(text[at:], c.prefix)
 	if skipped < 0 {
@@ -364,14 +365,14 @@ const (
 	allAssertions = lookahead | syntax.EmptyBeginLine | syntax.EmptyBeginText
 )
 
-// nfa runs all threads of a program in step, as package regexp does. A thread is one way in which the mask may match. The
-// lists are in the order of preference: an earlier beginning, the left alternative and the greedy choice come first.
+// nfa runs all threads of a program in lockstep, as package regexp does. A thread is one way in which the mask may match. The lists are in
+// order of preference: an earlier beginning, the left alternative and the greedy choice come first.
 type nfa struct {
 	*compiledMask
 	threads   []uint32       // the next instruction of each thread
-	stops     []*syntax.Inst // where advance has left the threads
+	stops     []*syntax.Inst // the instructions at which advance stopped the threads
 	step      int            // counts the calls of advance
-	visitedAt []int          // for each instruction, the last step in which a thread has reached it
+	visitedAt []int          // for each instruction, the last step in which a thread reached it
 }
 
 func (c *compiledMask) newMachine() *nfa {
@@ -382,8 +383,8 @@ func (c *compiledMask) newMachine() *nfa {
 	}
 }
 
-// find returns the end of the first match from a position on. isFinal is false if there is no match, or if a preferred thread
-// still waits for more bytes.
+// find returns the end of the first match at or after position at. isFinal is false if there is no match, or if a preferred thread still
+// needs more bytes.
 func (n *nfa) find(text []byte, at int) (end int, isFinal bool) {
 	hasMatched := false
 	n.threads = n.threads[:0]
@@ -396,7 +397,7 @@ func (n *nfa) find(text []byte, at int) (end int, isFinal bool) {
 		}
 		previous := rune(-1)
 		if at > 0 {
-			previous = rune(text[at-1]) // assertions treat all characters beyond ASCII alike
+			previous = rune(text[at-1]) // assertions treat all non-ASCII characters alike
 		}
 		char, width := n.decode(text[at:])
 		holding := syntax.EmptyOpContext(previous, char)
@@ -419,8 +420,8 @@ func (n *nfa) find(text []byte, at int) (end int, isFinal bool) {
 	return end, true
 }
 
-// advance moves each thread on until it needs a character, has matched, or meets an undecided assertion. A thread ends at any
-// other assertion that is not holding.
+// advance runs each thread until it needs a character, has matched, or meets an undecided assertion. A thread ends at any other assertion
+// that does not hold.
 func (n *nfa) advance(holding, undecided syntax.EmptyOp) {
 	n.step++
 	n.stops = n.stops[:0]
@@ -429,10 +430,10 @@ func (n *nfa) advance(holding, undecided syntax.EmptyOp) {
 	}
 }
 
-// follow is advance for the thread at instruction pc.
+// follow advances the thread at instruction pc.
 func (n *nfa) follow(pc uint32, holding, undecided syntax.EmptyOp) {
 	if n.visitedAt[pc] == n.step {
-		return // a preferred thread has the same future
+		return // a higher-priority thread has already been here
 	}
 	n.visitedAt[pc] = n.step
 	switch inst := &n.Inst[pc]; inst.Op {
@@ -487,8 +488,8 @@ var (
 	headerName = regexp.MustCompile(`\A([A-Za-z][A-Za-z0-9-]{0,63}):`)
 )
 
-// Place describes position at of a text for operators: ", in the header Set-Cookie" within the head of an HTTP
-// response, and "" elsewhere. It reveals no other payload.
+// Place describes a position in text for operators: ", in the header Set-Cookie" within the head of an HTTP response, and "" elsewhere. It
+// reveals no other payload.
 func Place(text []byte, at int) string {
 	if name := HeaderAt(text, at); name != "" {
 		return ", in the header " + name
@@ -496,7 +497,7 @@ func Place(text []byte, at int) string {
 	return ""
 }
 
-// HeaderAt returns the name of the HTTP response's header at a position of a text, or "".
+// HeaderAt returns the name of the HTTP response header at the given position in text, or "".
 func HeaderAt(text []byte, at int) string {
 	line := bytes.LastIndexByte(text[:at], '\n') + 1
 	name := headerName.FindSubmatch(text[line:])

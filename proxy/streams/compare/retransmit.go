@@ -7,29 +7,29 @@ import (
 )
 
 const (
-	// maxBacklog limits a RetransmitBuffer's bytes. A client lacks at most one window, and Linux offers up to 6 MiB by default.
+	// maxBacklog limits a RetransmitBuffer's bytes. A client can be missing at most one window, and Linux offers up to 6 MiB by default.
 	maxBacklog = 32 << 20
 	// firstRepair and lastRepair are the shortest and the longest time that a RetransmitBuffer waits for an acknowledgement.
 	firstRepair, lastRepair = 300 * time.Millisecond, time.Second
-	// firstBurst and lastBurst are the fewest and the most bytes that it has in flight.
+	// firstBurst and lastBurst are the initial and the maximum number of bytes in flight.
 	firstBurst, lastBurst = 16 << 10, 128 << 10
-	// backlogTimeout is how long the bytes are kept for a client that acknowledges nothing. Linux retransmits as long.
+	// backlogTimeout is how long the bytes are kept for a client that acknowledges nothing. Linux retransmits for the same time.
 	backlogTimeout = 15 * time.Minute
 )
 
-// RetransmitBuffer has bytes that the data plane has sent to a client, that the client has not acknowledged, and that no server will
-// retransmit. It retransmits them as a simple TCP sender does: it waits for a timeout, goes back to the first
-// unacknowledged byte, and sends more with each acknowledgement (RFC 5681, 3.1).
+// RetransmitBuffer holds bytes that the data plane has sent to a client, that the client has not acknowledged, and that no server will
+// retransmit. It retransmits them as a simple TCP sender does: it waits for a timeout, goes back to the first unacknowledged byte, and
+// sends more with each acknowledgement (RFC 5681, 3.1).
 type RetransmitBuffer struct {
-	acked uint32 // number of the first byte of data
+	acked uint32 // sequence number of data[0]
 	data  []byte
 
 	sent    int // bytes of data that were sent since the last timeout
 	burst   int // bytes that may be in flight; 0 before the first timeout
 	timeout time.Duration
-	dueAt   time.Time // of the next timeout; zero: Repair begins the wait
+	dueAt   time.Time // the next timeout; if zero, Repair starts the timer
 
-	waitsSince time.Time // for the next acknowledgement; zero: IsAbandoned begins the wait
+	waitsSince time.Time // start of the wait for an acknowledgement; if zero, IsAbandoned starts it
 }
 
 // NewRetransmitBuffer returns an empty RetransmitBuffer that starts at the sequence number acked.
@@ -37,7 +37,7 @@ func NewRetransmitBuffer(acked uint32) *RetransmitBuffer {
 	return &RetransmitBuffer{acked: acked, timeout: firstRepair}
 }
 
-// Len returns the number of bytes.
+// Len returns the number of buffered bytes.
 func (b *RetransmitBuffer) Len() int { return len(b.data) }
 
 // End returns the sequence number after the last byte.
@@ -52,7 +52,7 @@ func (b *RetransmitBuffer) Add(seq uint32, data []byte) {
 	}
 }
 
-// Acked handles the client's acknowledgement, and frees the acknowledged bytes.
+// Acked handles the client's acknowledgement and frees the acknowledged bytes.
 func (b *RetransmitBuffer) Acked(acked uint32) {
 	n := int(int32(acked - b.acked))
 	if n <= 0 {

@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// recheckFull is the time after which a connection looks again for a server that is below its maxconn.
+// recheckFull is how long a connection waits before it looks again for a server that is below its maxconn.
 const recheckFull = time.Second
 
 // advance reconciles one connection. From the data plane's state, it works out whether the connection needs a new leg, and
@@ -50,14 +50,15 @@ func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
 	c.hold.settle(now, st, n, c.attempt, c.failure)
 }
 
-// recordLostBackup tells the session if a working server has left before its responses were found equal. Unknown is not equal.
+// recordLostBackup notifies the session if a working server was dropped before its responses were proven equal. Unproven responses are
+// treated as different.
 func (c *trackedConn) recordLostBackup(st *conn.StreamState) {
 	if lost := st.BackupLeg().Lost; c.mirror() != nil && (lost == conn.LostLags || lost == conn.LostDiffers) {
 		c.conn.Session.RecordDivergence()
 	}
 }
 
-// recordReset delays the join of a new backup when a server has just reset its leg. The event of that loss can arrive too late for that.
+// recordReset delays the join of a new backup when a server has just reset its leg. The LegLost event may arrive too late for this purpose.
 func (c *trackedConn) recordReset(now time.Time, st *conn.StreamState) {
 	mirror := c.mirror()
 	if mirror == nil {
@@ -70,8 +71,8 @@ func (c *trackedConn) recordReset(now time.Time, st *conn.StreamState) {
 	}
 }
 
-// recordFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client
-// now waits for the next join.
+// recordFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client is now
+// waiting for the next join.
 func (c *trackedConn) recordFailure(now time.Time, st *conn.StreamState) {
 	hadFailed := c.conn.HasFailed
 	c.conn.HasFailed = c.policy.WatchServer(now, st)
@@ -113,7 +114,7 @@ func (c *trackedConn) recordEnd(now time.Time, st *conn.StreamState) {
 	}
 }
 
-// cancelUnwanted cancels a join that the connection no longer needs or permits, or that another daemon has begun.
+// cancelUnwanted cancels a join that the connection no longer needs or permits, or that another daemon started.
 func (c *trackedConn) cancelUnwanted(now time.Time, st *conn.StreamState, n pool.LegChange) {
 	a := c.attempt
 	switch {
@@ -219,7 +220,7 @@ func (c *trackedConn) fail(now time.Time, reason FailureReason) {
 		a.server.RecordFailure(now)
 	}
 	if reason == ServerRefuses {
-		c.choice.Retry.ResetFailures() // the server is gone, and the server's own backoff limits the retries
+		c.choice.Retry.ResetFailures() // the server is gone, and its own backoff limits the retries
 	} else {
 		c.choice.Retry.Pause(now)
 	}
@@ -227,7 +228,7 @@ func (c *trackedConn) fail(now time.Time, reason FailureReason) {
 	c.conn.MarkDue()
 }
 
-// count counts and reports the end of a join.
+// count updates the counters and reports the result of a join.
 func (c *trackedConn) count(server uint16, failure FailureReason) {
 	if failure == "" {
 		c.counters.Joined++

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// firstTimeout is the first retransmission timeout towards a joining server. It doubles (RFC 6298, 5.5).
+	// firstTimeout is the first retransmission timeout towards a joining server. It doubles with each retry (RFC 6298, 5.5).
 	firstTimeout = 100 * time.Millisecond
-	// clearingTimeout is the first SYN timeout when reconnecting to the same server. The new leg has the same ports as the
-	// former leg, so the first SYN may only clear the server's old socket, and is retried quickly.
+	// clearingTimeout is the first SYN timeout when reconnecting to the same server. The new leg has the same ports as the previous leg, so
+	// the first SYN may only clear the server's old socket, and is retried quickly.
 	clearingTimeout = 3 * time.Millisecond
 	// connectTimeout limits the handshake with a joining server.
 	connectTimeout = 4 * time.Second
@@ -23,8 +23,8 @@ const (
 	boundaryTimeout = 10 * time.Second
 )
 
-// attempt is the state of one running join: connect, replay the journal, switch the leg on. Its methods that return a
-// Reason return "" unless the join has failed.
+// attempt is the state of one running join: connect, replay the journal, switch the leg on. Its methods that return a FailureReason return
+// "" unless the join has failed.
 type attempt struct {
 	conn     *follow.Conn
 	service  *pool.Service
@@ -39,7 +39,7 @@ type attempt struct {
 	stage    JoinStage // Connecting, InReplay or Replayed
 	replay   replay
 	prev     uint16          // ID of the primary's server
-	uses     conn.TCPOptions // of the connection
+	uses     conn.TCPOptions // the options that the connection uses
 
 	began        time.Time
 	replayedAt   time.Time // when the replay first completed; zero before that
@@ -51,7 +51,7 @@ type attempt struct {
 	acknowledged conn.Command // the last CommandAcknowledge
 
 	boundary    [2]uint32 // the ends of both streams at which awaitsFIN waits
-	finDeadline time.Time // the end of that wait
+	finDeadline time.Time // when that wait ends
 }
 
 // recordTap records what the server has sent.
@@ -62,7 +62,7 @@ func (a *attempt) recordTap(t *conn.Tap) {
 	}
 }
 
-// step takes the next step of a running join. isHeldTooLong is whether the join has delayed a request beyond holdTimeout.
+// step advances a running join. isHeldTooLong indicates that the join has delayed a request beyond holdTimeout.
 func (a *attempt) step(now time.Time, st *conn.StreamState, isHeldTooLong bool) FailureReason {
 	if st.Attempt != a.number || st.Join == conn.JoinSynSent {
 		return a.connect(now)
@@ -112,8 +112,8 @@ func (a *attempt) step(now time.Time, st *conn.StreamState, isHeldTooLong bool) 
 	return ""
 }
 
-// replayRoom returns the receive window for a joining server during the replay. It is 0 for HTTP, which has no responses to
-// replay. The server then keeps the response to a repeated request in its own buffer until the window opens.
+// replayRoom returns the receive window for a joining server during the replay. It is 0 for HTTP, which has no responses to replay. The
+// server then keeps the response to a retried request in its own buffer until the window opens.
 func (a *attempt) replayRoom() uint32 {
 	if a.service.Config.Traits().RetriesReads {
 		return 0
@@ -171,7 +171,7 @@ func (a *attempt) transmit(now time.Time, st *conn.StreamState) {
 	}
 	for end := min(a.replay.written, edge); a.sent < end; {
 		part := a.replay.unacked[a.sent-acked : min(end, a.sent+conn.MaxRelease)-acked]
-		_ = a.conn.Plane.Replay(a.conn.ID, a.number, a.sent, part) // retransmission covers an error
+		_ = a.conn.Plane.Replay(a.conn.ID, a.number, a.sent, part) // a failed send is repaired by retransmission
 		a.sent += uint32(len(part))
 	}
 	a.conn.WakeAt(a.retransmitAt)
@@ -189,8 +189,8 @@ func (a *attempt) wantsHold() bool {
 	return a.stage == Replayed && a.maySwitchOn() && a.conn.Session.Obstacle() == ""
 }
 
-// awaitsFIN reports whether the drained server that the new leg replaces may still end its last response with a FIN, which the
-// new server would never send. A client that has sent its next request expects no FIN, and HTTP announces one in a header.
+// awaitsFIN reports whether the drained server that the new leg replaces may still end its last response with a FIN, which the new server
+// would never send. A client that has already sent its next request expects no FIN, and HTTP announces one in a header.
 func (a *attempt) awaitsFIN(now time.Time, st *conn.StreamState) bool {
 	mayClose := st.PrimaryLeg().IsOpen() && a.service.StateOf(a.prev) == conn.ServerDrained
 	mayExpectFIN := !a.service.Resumes() && !a.conn.HasHeldRequest()
@@ -207,7 +207,7 @@ func (a *attempt) awaitsFIN(now time.Time, st *conn.StreamState) bool {
 	return true
 }
 
-// switchOn asks the data plane to switch the leg on if the session is at a boundary, and ends a join that has waited too long.
+// switchOn asks the data plane to switch the leg on if the session is at a boundary, and fails a join that has waited too long.
 func (a *attempt) switchOn(now time.Time, st *conn.StreamState, isHeldTooLong bool) FailureReason {
 	if a.conn.CanJoinNow() && !a.awaitsFIN(now, st) {
 		a.conn.Send(conn.Command{
@@ -238,7 +238,7 @@ func (a *attempt) forbidsRetry(reason FailureReason) bool {
 
 func (a *attempt) serverOptions() conn.TCPOptions { return a.service.Server(a.server.ID).TCPOptions }
 
-// size returns the bytes of the join's buffers.
+// size returns the size of the join's buffers in bytes.
 func (a *attempt) size() int {
 	size := len(a.replay.unacked) + len(a.replay.unmatched) + a.replay.ahead.Size()
 	if r := a.requests.CatchUp(); r != nil {

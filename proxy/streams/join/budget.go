@@ -25,13 +25,13 @@ func (b *MemoryBudget) Add(n int) (fits bool) { return b.used.Add(int64(n)) <= i
 // Used returns the bytes in use.
 func (b *MemoryBudget) Used() int { return int(b.used.Load()) }
 
-// One goroutine parses the taps of all connections. A client that sends millions of empty lines could keep that goroutine busy
-// until the ring buffer overflows, and other connections would then lose taps. So each client may have maxParts parts parsed in
-// each parsingPeriod, which takes about a fifth of a processor (H11).
+// One goroutine parses the taps of all connections. A client that sends millions of empty lines could keep that goroutine busy until the
+// ring buffer overflows, and other connections would then lose taps. Each client is therefore limited to maxParts parts per parsingPeriod,
+// which takes about a fifth of a CPU (H11).
 const (
 	maxParts, parsingPeriod = 500_000, 100 * time.Millisecond
-	// ordinaryParts is the number of parts up to which a tap does not count. So the client's ordinary connections keep their
-	// sessions, and so do those of other users behind the same address.
+	// ordinaryParts is the number of parts up to which a tap is exempt from the limit. This lets the client's ordinary connections keep
+	// their sessions, along with those of other users behind the same address.
 	ordinaryParts = 128
 )
 
@@ -40,11 +40,11 @@ const tooCostly session.JoinObstacle = "its client has sent more than 5 million 
 
 // parseRateLimit counts the parts (see session.Session.Parts) that each client of a service has sent in the current period.
 type parseRateLimit struct {
-	since time.Duration // conn.Tap.Time of the period's first tap. The daemon's own clock would count a backlog as a burst
+	since time.Duration // conn.Tap.Time of the period's first tap; by the daemon's clock, a backlog would look like a burst
 	parts map[clientnet.ID]int
 }
 
-// add counts the parts that a tap has had, and reports whether its client is within the limit.
+// add counts the parts in a tap and reports whether its client is within the limit.
 func (p *parseRateLimit) add(from netip.Addr, t *conn.Tap, parts int) (fits bool) {
 	if t.Kind != conn.TapRequest || parts <= ordinaryParts {
 		return true

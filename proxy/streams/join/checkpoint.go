@@ -24,7 +24,7 @@ const CheckpointVersion = 2
 // unreadable is the reason why a connection cannot move if Import could not decode its checkpoint.
 const unreadable session.JoinObstacle = "the session keys or the gateway's version have changed since it began"
 
-// checkpointState is the content of Checkpoint.State. It lacks a running join, which the importer cancels.
+// checkpointState is the content of Checkpoint.State. It omits any running join, which the importer cancels.
 type checkpointState struct {
 	session []byte
 	streams [2]follow.StreamReassembler

@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// serviceConns has the followed connections of one service, and passes the changes of the service's state on to them.
+// serviceConns holds the tracked connections of one service, and notifies them when the service's state changes.
 type serviceConns struct {
 	service    *pool.Service
 	conns      map[*trackedConn]struct{}
@@ -46,7 +46,7 @@ func hasNews(was, now *state.Service) bool {
 		return a.Use == b.Use && a.IsDown == b.IsDown && a.IsUnreachable == b.IsUnreachable && a.TCPOptions == b.TCPOptions
 	}
 	hasSameServers := slices.EqualFunc(was.States, now.States, hasSameUse) && maps.Equal(was.PrevUses, now.PrevUses)
-	hasMoved := was.Service != now.Service // a host name has another address
+	hasMoved := was.Service != now.Service // a host name has a new address
 	hasSameRules := was.IsFrozen == now.IsFrozen && was.Task == now.Task
 	return hasMoved || !hasSameRules || !hasSameServers
 }
@@ -85,8 +85,8 @@ func (s *serviceConns) followServer(of *pool.Server, was, now conn.ServerState) 
 	}
 }
 
-// setGone records whether a server's program seems to have exited. If the exit is new, it notes that in each connection's
-// outlived list, and returns true.
+// setGone records whether a server's program seems to have exited. If the exit was not known before, it adds the server to each
+// connection's outlived list and returns true.
 func (s *serviceConns) setGone(of *pool.Server, isGone bool) (isNews bool) {
 	isNews = isGone && !of.IsGone
 	of.IsGone = isGone
@@ -111,7 +111,7 @@ func hasReturn(was, now *state.Service) bool {
 	return false
 }
 
-// rebalance makes each HTTP connection choose its server anew for its next request (H9).
+// rebalance makes each HTTP connection choose a server again for its next request (H9).
 func (s *serviceConns) rebalance() {
 	s.service.ResetSchedule()
 	for c := range s.conns {

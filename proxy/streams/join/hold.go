@@ -11,11 +11,12 @@ import (
 )
 
 const (
-	// parkTimeout is how long a connection whose only server has gone waits for another one, unless the service is frozen.
+	// parkTimeout is how long a connection whose only server is gone waits for another server, unless the service is frozen.
 	parkTimeout = 10 * time.Second
-	// settleTimeout is how long a parked connection waits for retransmissions, acknowledgements and taps that are under way.
+	// inFlightTimeout is how long a parked connection waits for retransmissions, acknowledgements and taps that are still in flight.
 	settleTimeout = time.Second
-	// requestTimeout is how long a failed server's FIN waits for a request which shows that the client does not expect that FIN.
+	// requestTimeout is how long a failed server's FIN is withheld, in case the client sends a request and thereby shows that it does not
+	// expect that FIN.
 	requestTimeout = 3 * time.Second
 	// holdTimeout is how long a join may hold a request while the client waits for an earlier response (J5).
 	holdTimeout = 300 * time.Millisecond
@@ -30,11 +31,11 @@ type connPauser struct {
 	requests *resume.OpenRequests
 	http     *resume.Policy
 
-	heldSince time.Time // since when a held segment has waited for a boundary; zero if none waits
+	heldSince time.Time // when a held segment began waiting for a boundary, or zero
 }
 
-// recordParking records whether the connection is parked. If the server has closed the connection, it checks the server's port
-// where needed, to tell a crash from an intended close.
+// recordParking records whether the connection is parked. If the server has closed the connection, it checks the server's port where
+// needed, to tell a crash from an intentional close.
 func (p *connPauser) recordParking(now time.Time, st *conn.StreamState) {
 	p.conn.RecordParking(now, st, p.service.Service)
 	awaitsServer := st.Phase.IsSuspended() && !p.service.StopsClients()
@@ -57,7 +58,7 @@ func (p *connPauser) needsPortCheck(st *conn.StreamState) bool {
 	return couldMove && cause != follow.OnPurpose && cause != follow.Exited
 }
 
-// mustPark reports whether a freeze parks the connection at its next boundary.
+// mustPark reports whether a freeze requires the connection to be parked at its next boundary.
 func (p *connPauser) mustPark(st *conn.StreamState) bool {
 	serviceParks := p.service.StopsClients() && p.service.Config.Traits().MovesOnDrain
 	return serviceParks && p.conn.Session.Obstacle() == "" && !st.IsClosing
@@ -76,7 +77,7 @@ func (p *connPauser) staysParked(now time.Time, st *conn.StreamState, n pool.Leg
 		return st.PrimaryLeg().Ended || p.requests.CatchUp().IsLevel() || waited < settleTimeout
 	case st.PrimaryLeg().Ended && p.requests.IsUnsettled(st) && waited < settleTimeout:
 		return true
-	case st.PrimaryLeg().WasReset() && resume.HasGap(st) && n.Detaches: // nobody can repeat the bytes in the gap
+	case st.PrimaryLeg().WasReset() && resume.HasGap(st) && n.Detaches: // the bytes in the gap cannot be reproduced
 		return waited < settleTimeout
 	case n.Detaches && p.conn.CanJoinNow(): // the client may still have to acknowledge its last response
 		return waited < parkLimit
@@ -89,8 +90,8 @@ func (p *connPauser) staysParked(now time.Time, st *conn.StreamState, n pool.Leg
 	return (mayMove || p.needsPortCheck(st)) && waited < parkLimit
 }
 
-// parkLimit returns how long the connection may wait for a server. An HTTP request waits for busy servers as long as a new
-// client would.
+// parkLimit returns how long the connection may wait for a server. An HTTP request waits for busy servers for as long as a new client
+// would.
 func (p *connPauser) parkLimit(n pool.LegChange, lastFailure FailureReason) time.Duration {
 	serversAreBusy := len(n.Servers) > 0 && (p.choice.IsInLine() || lastFailure != ServerRefuses)
 	if p.service.Resumes() && serversAreBusy {
@@ -105,8 +106,8 @@ func (p *connPauser) isHeldTooLong(now time.Time) bool {
 	return isByJoin && !p.heldSince.IsZero() && now.Sub(p.heldSince) >= holdTimeout
 }
 
-// settle begins or ends the connection's hold or parking, and hands the data plane those held segments that may now be
-// forwarded. running is the connection's join, or nil.
+// reconcile starts or ends holding or parking the connection, and returns to the data plane the held segments that may now be forwarded.
+// running is the connection's join, or nil.
 func (p *connPauser) settle(now time.Time, st *conn.StreamState, n pool.LegChange, running *attempt, lastFailure FailureReason) {
 	parkLimit := p.parkLimit(n, lastFailure)
 	if st.Phase == conn.PhaseDetached {
@@ -141,7 +142,7 @@ func (p *connPauser) settle(now time.Time, st *conn.StreamState, n pool.LegChang
 	}
 	forwarded := st.Ends[session.Requests]
 	if followed := p.conn.Ends()[session.Requests]; p.conn.Session.Position() != session.Unknown && conn.Before(forwarded, followed) {
-		forwarded = followed // the former gateway has forwarded these bytes
+		forwarded = followed // the previous gateway forwarded these bytes
 	}
 	p.returnRepeated(forwarded)
 	p.returnHeld(now, wantsHold || p.service.StopsClients())
@@ -160,9 +161,9 @@ func (p *connPauser) returnRepeated(forwarded uint32) {
 	}
 }
 
-// returnHeld hands held segments back to the data plane for forwarding. With mustRest, the connection is to stop at its next
-// boundary, so it forwards at most one segment, and only if the session needs it to get there. The tap of that segment
-// triggers the next call.
+// returnHeld hands held segments back to the data plane for forwarding. If mustRest is set, the connection must stop at its next boundary,
+// so returnHeld forwards at most one segment, and only if the session needs it to get there. The tap of that segment triggers the next
+// call.
 func (p *connPauser) returnHeld(now time.Time, mustRest bool) {
 	position, next := p.conn.Session.Position(), p.conn.Streams[session.Requests].Next
 	for !p.conn.Held.IsEmpty() {
@@ -174,7 +175,7 @@ func (p *connPauser) returnHeld(now time.Time, mustRest bool) {
 		delaysRest := isFollowed && !isOnlyFIN && !leadsToBoundary
 		switch {
 		case isRepeated && !isOnlyFIN:
-			p.conn.Held.Pop() // the servers have it already
+			p.conn.Held.Pop() // the servers already have it
 			continue
 		case p.service.IsFrozen && !isOnlyFIN:
 			p.heldSince = time.Time{}

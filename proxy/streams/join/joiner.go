@@ -23,13 +23,13 @@ import (
 type Joiner struct {
 	config *Config
 
-	mu        sync.Mutex // guards all that the fields below point to
+	mu        sync.Mutex // guards everything that the fields below point to
 	table     *trackedConnTable
 	scheduler *follow.Scheduler
 	http      *resume.SharedState
 }
 
-// New returns a Joiner. All servers count as down until UpdateService says otherwise.
+// New returns a Joiner. All servers are considered down until UpdateService reports otherwise.
 func New(config Config) *Joiner {
 	if config.Budget == nil {
 		config.Budget = &MemoryBudget{Limit: math.MaxInt}
@@ -38,7 +38,7 @@ func New(config Config) *Joiner {
 	j.http = &resume.SharedState{Scheduler: j.scheduler, StandbysKnow: config.StandbysKnow, OnFailover: j.countFailover}
 	j.table = newTable(j.config, j.scheduler, j.http)
 
-	// The answer of a port check comes from another goroutine, and changes a connection. So it must take the lock.
+	// The result of a port check arrives on another goroutine and modifies a connection, so the callback must take the lock.
 	checkPort := config.CheckPort
 	j.config.CheckPort = func(service uint16, addr netip.AddrPort, answer func(conn.PortState)) {
 		checkPort(service, addr, func(port conn.PortState) {
@@ -63,7 +63,7 @@ func (j *Joiner) Run(ctx context.Context) {
 		case <-j.scheduler.Alarm():
 		}
 		if wait.HasOverslept(time.Now(), next) && j.config.FlushTaps != nil {
-			j.config.FlushTaps() // the daemon has stalled, so a connection that seems idle may have an unread request
+			j.config.FlushTaps() // the daemon stalled, so a connection that seems idle may have an unread request
 		}
 		if next = j.Tick(time.Now()); !next.IsZero() {
 			timer.Reset(time.Until(next))
@@ -71,7 +71,7 @@ func (j *Joiner) Run(ctx context.Context) {
 	}
 }
 
-// maxBatch is the number of connections after which Tick lets other callers have the lock.
+// maxBatch is the number of connections after which Tick yields the lock to other callers.
 const maxBatch = 128
 
 // Tick advances the connections that are due. It returns the time of the next timeout, or zero if there is none.
@@ -121,7 +121,7 @@ func (j *Joiner) advanceAndAccount(now time.Time, c *trackedConn) {
 	}
 }
 
-// countFailover is resume.SharedState.OnFailover.
+// countFailover implements resume.SharedState.OnFailover.
 func (j *Joiner) countFailover(f conn.Failover, requests int) {
 	j.table.connSets[f.Service].counters.SavedRequests[f.From] += uint64(requests)
 	if f.From != f.To && j.config.OnFailover != nil {
@@ -138,8 +138,8 @@ func (j *Joiner) change(id uint16, do func(*serviceConns) (hasChanged bool)) {
 	}
 }
 
-// UpdateService gives the Joiner a new state of a service. It ignores a service without a session. Call it from a single goroutine,
-// after the data plane has got the state. Skip no state, or the Joiner could miss that a server went down and came back.
+// UpdateService gives the Joiner a new state of a service. It ignores a service without a session. Call it from a single goroutine, after
+// the data plane has been updated. Do not skip any state, or the Joiner could miss that a server went down and came back.
 func (j *Joiner) UpdateService(now *state.Service) {
 	r := j.table.connSets[now.ID]
 	if r == nil || !hasNews(r.service.Service, now) { // checked without the lock, because most states change nothing relevant
@@ -155,8 +155,8 @@ func (j *Joiner) UpdateService(now *state.Service) {
 	})
 }
 
-// SetStandby sets whether another gateway serves one shard of a service. If so, the Joiner forgets that shard's connections,
-// and ignores their taps.
+// SetStandby sets whether another gateway serves one shard of a service. If so, the Joiner forgets that shard's connections and ignores
+// their taps.
 func (j *Joiner) SetStandby(serviceShard conn.ServiceShard, isStandby bool) {
 	j.change(serviceShard.Service(), func(r *serviceConns) bool {
 		r.isStandby[serviceShard.Shard()] = isStandby
@@ -231,8 +231,8 @@ func (j *Joiner) Activity(id conn.ID, requestEnd uint32) session.ServerActivity 
 	return session.Unframed
 }
 
-// MayAwaitResponse reports whether an HTTP client waits for a response, or whether that is unknown. The client's bytes were
-// forwarded up to requestEnd.
+// MayAwaitResponse reports whether an HTTP client is waiting for a response, or whether that is unknown. The client's bytes were forwarded
+// up to requestEnd.
 func (j *Joiner) MayAwaitResponse(id conn.ID, requestEnd uint32) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()

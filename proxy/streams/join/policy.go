@@ -13,8 +13,8 @@ import (
 // joinPolicy decides when one connection needs a new leg. The service's mode selects one of four types: statefulPolicy,
 // mirrorPolicy, movePolicy and resume.Policy.
 type joinPolicy interface {
-	// WatchServer reports whether the connection's only server has failed. With two legs the data plane fails over by itself,
-	// so the result is false. Each advance calls it once.
+	// WatchServer reports whether the connection's only server has failed. With two legs the data plane fails over automatically, so the
+	// result is false. Each advance calls it once.
 	WatchServer(now time.Time, st *conn.StreamState) (hasFailed bool)
 	// Need returns how the connection's legs should change, whether or not its session permits a join. It changes nothing.
 	Need(st *conn.StreamState) pool.LegChange
@@ -42,7 +42,7 @@ func (p *statefulPolicy) Need(st *conn.StreamState) pool.LegChange {
 	if p.choice.Retry.MayTry(returning.ID) {
 		n.Servers = []*pool.Server{returning}
 	}
-	if st.HasLegAt(returning.ID) { // the data plane drops that leg at the next command
+	if st.HasLegAt(returning.ID) { // the data plane drops that leg on the next command
 		n.Leaves = true
 		n.Leg = slices.IndexFunc(st.Legs[:], func(l conn.Leg) bool { return l.Server == returning.ID })
 	}
@@ -54,12 +54,12 @@ func (p *statefulPolicy) Need(st *conn.StreamState) pool.LegChange {
 type mirrorPolicy struct {
 	service  *pool.Service
 	choice   *pool.ServerChoice
-	outlived []uint16 // servers that may have crashed or restarted since the connection got its leg there
+	outlived []uint16 // servers that may have crashed or restarted since the connection's leg to them was opened
 
-	isBackupReset bool // the connection lacks its backup because a server has reset its leg
+	isBackupReset bool // the connection has no backup because a server reset its leg
 }
 
-// mirror returns the connection's policy if that is a mirrorPolicy, and otherwise nil.
+// mirror returns the connection's policy if it is a mirrorPolicy, and nil otherwise.
 func (c *trackedConn) mirror() *mirrorPolicy {
 	p, _ := c.policy.(*mirrorPolicy)
 	return p
@@ -90,15 +90,14 @@ func (p *mirrorPolicy) mustReplace(st *conn.StreamState, leg int) bool {
 	return leg != st.Primary && p.hasUselessBackup(st)
 }
 
-// hasLostServer reports whether a leg's server is not up, or has closed the leg because it has failed.
+// hasLostServer reports whether a leg's server is not up, or closed the leg because it failed.
 func (p *mirrorPolicy) hasLostServer(leg conn.Leg) bool {
 	hasCrashed := leg.Ended && p.hasOutlived(leg.Server)
 	return p.service.StateOf(leg.Server) != conn.ServerUp || hasCrashed
 }
 
-// hasUselessBackup reports whether the backup should be replaced because it has closed. A backup that a healthy server has
-// closed is replaced only when the primary is drained. Otherwise the gateway would reconnect after each idle timeout, and idle
-// connections would never end.
+// hasUselessBackup reports whether the backup should be replaced because it has closed. A backup that a healthy server closed is replaced
+// only when the primary is drained. Otherwise the gateway would reconnect after each idle timeout, and idle connections would never end.
 func (p *mirrorPolicy) hasUselessBackup(st *conn.StreamState) bool {
 	hasClosedAlone := st.BackupLeg().Ended && !st.PrimaryLeg().Ended
 	return hasClosedAlone && p.service.StateOf(st.PrimaryLeg().Server) == conn.ServerDrained
@@ -113,7 +112,7 @@ func (p *mirrorPolicy) recordExit(server uint16) {
 	}
 }
 
-// recordNewLeg records that the connection has got a leg at a server, to which earlier exits do not matter.
+// recordNewLeg records that the connection has a new leg to a server, so that server's earlier exits no longer matter.
 func (p *mirrorPolicy) recordNewLeg(server uint16) {
 	p.outlived = slices.DeleteFunc(p.outlived, func(id uint16) bool { return id == server })
 }

@@ -8,13 +8,13 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file is the part of a join that repeats open HTTP requests. It moves the bytes to and from the joining server, and
-// resume.CatchUp compares them with what the client has.
+// This file implements the part of a join that retries open HTTP requests. It exchanges bytes with the joining server, and resume.CatchUp
+// compares the server's responses with what the client has already received.
 
-// repeatTimeout is how long a server may be silent after a repeated request. It can be long, because health checks find a hung server.
+// repeatTimeout is how long a server may be silent after a retried request. It can be long, because health checks detect a hung server.
 const repeatTimeout = 5 * time.Minute
 
-// beginResume sends the joining server the open requests.
+// beginResume sends the open requests to the joining server.
 func (a *attempt) beginResume(now time.Time, st *conn.StreamState) FailureReason {
 	for _, open := range a.conn.Session.Flight().Open {
 		a.replay.write(open.Request)
@@ -26,7 +26,7 @@ func (a *attempt) beginResume(now time.Time, st *conn.StreamState) FailureReason
 	return a.continueResume(now, st)
 }
 
-// continueResume takes the next step of a resume.
+// continueResume advances a running resume.
 func (a *attempt) continueResume(now time.Time, st *conn.StreamState) FailureReason {
 	r := a.requests.CatchUp()
 	if r.IsOvertaken(st) {
@@ -79,8 +79,8 @@ func (a *attempt) checkResume(now time.Time, st *conn.StreamState) FailureReason
 	return ""
 }
 
-// isRoundComplete reports whether the joining server has sent all that this round needs. While the former server may still
-// respond first, its leg is kept until the joining server begins its response (H3).
+// isRoundComplete reports whether the joining server has sent everything that this round needs. While the previous server may still respond
+// first, its leg is kept until the joining server begins its response (H3).
 func (a *attempt) isRoundComplete() bool {
 	awaitsFirstResponder := a.http.MayStillRespond() && a.replay.received == 0
 	return a.requests.CatchUp().HasReachedGoal() && !awaitsFirstResponder
@@ -108,7 +108,7 @@ func (a *attempt) endRound(now time.Time, st *conn.StreamState) {
 	ends, digest := r.Goal()
 	if conn.Before(st.ClientAcked, ends[session.Responses]) {
 		if hasSent := r.Repair(now, st); hasSent {
-			a.replay.changedAt = now // so the Joiner looks for the acknowledgement soon
+			a.replay.changedAt = now // so that the Joiner checks for the acknowledgement soon
 		}
 		return
 	}

@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// responseTimeout is how long a joining server may be silent while it owes a response. Some delay their greeting on purpose.
+	// responseTimeout is how long a joining server may be silent while it owes a response. Some servers delay their greeting on purpose.
 	responseTimeout = 12 * time.Second
-	// differenceTimeout is how long a response that does not match may wait for more bytes. It covers a retransmission.
+	// differenceTimeout is how long to wait for more bytes when a response does not match. It allows for a retransmission.
 	differenceTimeout = time.Second
-	// maxUnmatched limits the bytes of a joining server that are kept.
+	// maxUnmatched limits how many bytes from a joining server are buffered.
 	maxUnmatched = 256 << 10
 )
 
@@ -28,13 +28,13 @@ type replay struct {
 
 	unacked []byte // bytes for the server that it has not acknowledged
 	written uint32 // total number of bytes for the server
-	done    uint64 // ID of the last exchange whose response has matched; 0: none
+	done    uint64 // ID of the last exchange whose response matched; 0: none
 	asked   uint64 // ID of the last exchange whose request is in the stream
 
 	current   session.Exchange    // the exchange `asked`
 	unmatched []byte              // the server's bytes after the response to exchange `done`
 	received  uint32              // length of the server's stream
-	changedAt time.Time           // when the server last got a request, or sent bytes
+	changedAt time.Time           // when the server last received a request or sent bytes
 	ahead     follow.SegmentQueue // the server's out-of-order segments
 	hasEnded  bool                // the server's FIN and all earlier bytes have arrived
 	hasNews   bool                // the server has sent bytes since the last call of advance
@@ -46,11 +46,11 @@ type replayMatch uint8
 
 const (
 	incomplete replayMatch = iota
-	differing              // no match so far; further bytes may change that
+	differing              // no match so far; more bytes may change that
 	equal
 )
 
-// write adds bytes to the stream to the server.
+// write appends data to the stream that is sent to the server.
 func (r *replay) write(data []byte) {
 	r.unacked = append(r.unacked, data...)
 	r.written += uint32(len(data))
@@ -78,7 +78,7 @@ func (r *replay) receive(segment conn.Segment) {
 	}
 }
 
-// extend adds the new part of a segment that has no gap before it.
+// extend appends the new part of an in-order segment.
 func (r *replay) extend(segment conn.Segment) {
 	if old := int(r.received - segment.Seq); old < len(segment.Data) {
 		r.unmatched = append(r.unmatched, segment.Data[old:]...)
@@ -96,8 +96,8 @@ func (r *replay) recordNews(now time.Time) {
 	}
 }
 
-// advance checks the server's responses, and writes the journal's next request whenever a response has matched. isComplete
-// means that the server has answered the whole journal, and has sent nothing else. Otherwise `again` is the next timeout.
+// advance checks the server's responses and writes the journal's next request whenever a response matches. isComplete means that the server
+// has answered the whole journal and sent nothing else. Otherwise `again` is the next timeout.
 func (r *replay) advance(now time.Time, journal []session.Exchange) (isComplete bool, again time.Time, failure FailureReason) {
 	r.recordNews(now)
 	if len(r.unmatched) > maxUnmatched {
@@ -132,7 +132,7 @@ func (r *replay) wait(now time.Time, timeout time.Duration, failure FailureReaso
 	return false, time.Time{}, failure
 }
 
-// ask writes the next request. It returns false if the journal has none.
+// ask writes the next request. It returns false if the journal has no more requests.
 func (r *replay) ask(now time.Time, journal []session.Exchange) bool {
 	i := firstAfter(journal, r.asked)
 	if i == len(journal) {
@@ -141,7 +141,7 @@ func (r *replay) ask(now time.Time, journal []session.Exchange) bool {
 	r.current = journal[i]
 	r.asked = journal[i].ID
 	r.changedAt = now
-	r.current.Response = bytes.Clone(r.current.Response) // the session may replace this exchange meanwhile
+	r.current.Response = bytes.Clone(r.current.Response) // the session may replace this exchange in the meantime
 	r.write(r.current.Request)
 	if len(r.current.Request) > 0 {
 		r.logins++

@@ -1,5 +1,5 @@
-// Package order schedules the clients of a service with `serialize: true`, so that both servers execute all requests in the
-// same order. It does no I/O, and reads no clock. docs/design/order.md explains the rules.
+// Package order schedules the clients of a service with `serialize: true`, so that both servers execute all requests in the same order. It
+// does no I/O and reads no clock. docs/design/order.md explains the rules.
 //
 // Only the connection that holds the service's token may send; this period is its time slice. The packets of other connections wait
 // in a Queue. Queue.Step decides when the time slice is over, from two inputs: the servers' progress, as the data plane sees it,
@@ -17,16 +17,16 @@ const (
 	// probeAfter is the time after which a keep-alive prompts the servers to acknowledge. Their delayed ACKs would take 40
 	// ms.
 	probeAfter = 2 * time.Millisecond
-	// linger is how long the servers must be silent before a time slice ends, if the data were not parsed and may have been several
+	// linger is how long the servers must be silent before a time slice ends, if the data was not parsed and may have been several
 	// requests.
 	linger = 2 * time.Millisecond
-	// grantTimeout is the wait for the data plane to handle returned packets. Packets that come later are queued again.
+	// grantTimeout is how long to wait for the data plane to handle returned packets. Packets that arrive later are queued again.
 	grantTimeout = 10 * time.Millisecond
-	// ackTimeout is the wait for a client's delayed acknowledgement, which takes up to 200 ms.
+	// ackTimeout is how long to wait for a client's delayed acknowledgement, which takes up to 200 ms.
 	ackTimeout = 250 * time.Millisecond
-	// stepEvery is the longest time between two steps. A longer time shows that the daemon was late.
+	// stepEvery is the longest time between two steps. A longer gap means that the daemon was late.
 	stepEvery = 20 * time.Millisecond
-	// minHoldTime is the least time for which new data keep a time slice going, if the timeouts are shorter.
+	// minHoldTime is the minimum time for which new data can extend a time slice, even if the timeouts are shorter.
 	minHoldTime = 100 * time.Millisecond
 )
 
@@ -49,7 +49,7 @@ type TokenHolder struct {
 	ID       conn.ID
 	State    conn.TokenState
 	Activity session.ServerActivity
-	ActiveAt time.Duration // when data have last passed, or State has last changed
+	ActiveAt time.Duration // when data last passed or State last changed
 }
 
 // Action is what the caller of Queue.Step must do.
@@ -57,10 +57,10 @@ type Action uint8
 
 // The actions.
 const (
-	Wait    Action = iota // call Step again after news, and at Decision.Until
+	Wait    Action = iota // call Step again on any change, and at Decision.Until
 	Probe                 // make the holder's servers acknowledge what they have
 	Grant                 // move the token to Decision.To, and return that connection's packets
-	Preempt               // the same, but the former time slice has timed out, so the order is not certain
+	Preempt               // like Grant, but the previous time slice timed out, so the order is uncertain
 )
 
 // Decision is the result of Queue.Step.
@@ -74,18 +74,17 @@ type Decision struct {
 type holderState struct {
 	holder   conn.ID
 	began    time.Duration // when the first other connection had to wait for this holder; 0: there is no time slice
-	excused  time.Duration // for how long the time slice has waited for a server or for the daemon
+	excused  time.Duration // how long the time slice has been waiting for a server or for the daemon
 	seenAt   time.Duration // time of the last step
 	wasLate  bool          // at the last step, the time slice waited for a server
 	probedAt time.Duration // TokenHolder.ActiveAt at the last probe
 }
 
-// Step decides what to do next. The queue must not be empty. After Grant or Preempt, the caller tries to update the
-// token atomically, and calls Take on success. On failure, the holder's state has changed meanwhile, and the caller calls
-// Step again.
+// Step decides what to do next. The queue must not be empty. After Grant or Preempt, the caller tries to update the token atomically, and
+// calls Take on success. On failure, the holder's state has changed in the meantime, and the caller calls Step again.
 func (q *Queue) Step(now time.Duration, h TokenHolder, timeouts Timeouts) Decision {
 	q.holderState.observe(now, h)
-	// The holder's own activity keeps the time slice going only up to a limit. Otherwise one client could stop all others.
+	// The holder's own activity extends the time slice only up to a limit. Otherwise one client could block all others.
 	limit := q.holderState.began + max(timeouts.Response, minHoldTime) + min(q.holderState.excused, timeouts.Lag)
 	timeout, then := h.patience(timeouts)
 	end := min(h.ActiveAt, limit) + timeout

@@ -15,18 +15,18 @@ const (
 	share = 16
 	// maxPackets limits the packets of a connection, because each new packet is compared with all of them.
 	maxPackets = 1024
-	// packetOverhead is the approximate size of a packet without its payload, in bytes.
+	// packetOverhead is the approximate size of a packet excluding its payload, in bytes.
 	packetOverhead = 256
 )
 
-// Packet is a client's segment that has come before its connection's time slice.
+// Packet is a client's segment that arrived before its connection's time slice.
 type Packet struct {
 	conn.DeferredSegment
 	Client netip.Addr
 	Since  time.Duration // when it began to wait
 }
 
-// Queue has the packets that wait for the token of a service. The zero value is an empty queue.
+// Queue holds the packets that are waiting for a service's token. The zero value is an empty queue.
 type Queue struct {
 	line        waitQueue
 	waiters     map[conn.ID]*waiter
@@ -34,13 +34,13 @@ type Queue struct {
 	holderState holderState
 }
 
-// waiter is a connection whose packets wait.
+// waiter is a connection with queued packets.
 type waiter struct {
-	packets []Packet // in the order of their arrival; never empty
+	packets []Packet // in arrival order; never empty
 	size    int      // bytes
 }
 
-// IsEmpty reports whether no packet waits.
+// IsEmpty reports whether the queue has no packets.
 func (q *Queue) IsEmpty() bool { return len(q.waiters) == 0 }
 
 // Add copies a packet into the queue, unless the packet is a retransmission of a waiting packet, or there is no room.

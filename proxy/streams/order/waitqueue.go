@@ -8,17 +8,17 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// timeSlice is for how long the connections of one client may have their time slices in a row.
+// timeSlice is how long the connections of one client address may hold the token in succession.
 const timeSlice = 50 * time.Millisecond
 
-// waitQueue orders the waiting connections. Client addresses are served round robin. Within its time slice, an address gets one
-// time slice for each connection that was waiting. So a connection pool with short requests waits only once for a slow client, and
-// a slow client gains nothing by opening many connections.
+// waitQueue orders the waiting connections. Client addresses are served round robin. During its turn, an address is granted one time slice
+// for each connection that was waiting. A connection pool with short requests therefore waits only once for a slow client, and a slow
+// client gains nothing by opening many connections.
 type waitQueue struct {
 	clients     []netip.Addr             // the first client is being served
-	connections map[netip.Addr][]conn.ID // of each client, in the order of their arrival
-	grantsLeft  int                      // of the first client
-	sliceEnd    time.Duration            // 0: its time slice has not begun
+	connections map[netip.Addr][]conn.ID // by client, in arrival order
+	grantsLeft  int                      // grants remaining for the first client
+	sliceEnd    time.Duration            // end of the first client's turn; 0 if it has not begun
 }
 
 func (q *waitQueue) enter(client netip.Addr, id conn.ID) {
@@ -61,7 +61,7 @@ func (q *waitQueue) leave(client netip.Addr, id conn.ID) {
 	}
 }
 
-// without removes an element that the list has. That is cheapest for the first element.
+// without removes an element, which must be in the list. Removing the first element is cheapest.
 func without[T comparable](list []T, element T) []T {
 	i := slices.Index(list, element)
 	copy(list[1:], list[:i])

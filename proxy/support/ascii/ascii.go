@@ -1,5 +1,5 @@
-// Package ascii splits and folds the words of a protocol as its servers do. Package strings follows Unicode instead: it ends a word
-// at a no-break space, turns "ſ" into "S", and replaces each byte that is not valid UTF-8 with three bytes.
+// Package ascii splits and case-folds protocol text the way servers do. Package strings follows Unicode instead: it ends a word at a
+// no-break space, turns "ſ" into "S", and replaces each byte that is not valid UTF-8 with three bytes.
 package ascii
 
 import "strings"
@@ -7,12 +7,12 @@ import "strings"
 // Spaces are the bytes that separate words.
 const Spaces = " \t\n\v\f\r"
 
-// Fields returns the words of a text.
+// Fields splits text into words.
 func Fields(text string) []string {
 	return strings.FieldsFunc(text, func(c rune) bool { return strings.ContainsRune(Spaces, c) })
 }
 
-// ToUpper returns a text with the letters a to z in upper case. It keeps all other bytes.
+// ToUpper converts the letters a to z to upper case and leaves all other bytes unchanged.
 func ToUpper(text string) string {
 	upper := []byte(text)
 	for i, c := range upper {

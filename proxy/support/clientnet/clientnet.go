@@ -8,12 +8,12 @@ import (
 	"slices"
 )
 
-// ID is what limits regard as one client: an IPv4 address, or an IPv6 /64, because one host can use all of its addresses.
+// ID identifies what the limits treat as one client: an IPv4 address or an IPv6 /64, since a single host can use every address in its /64.
 type ID struct{ netip.Prefix }
 
 // Of returns the client network of a client's address.
 func Of(address netip.Addr) ID {
-	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length suits the address
+	prefix, _ := address.Prefix(min(address.BitLen(), 64)) // the length is always valid for the address
 	return ID{prefix}
 }
 
@@ -31,9 +31,9 @@ func (id ID) String() string {
 // ReserveRatio is the number of units that a client network may hold for each unit that it leaves free.
 const ReserveRatio = 32
 
-// MayTake reports whether a client network that holds some units of a resource may take another one of the free units. The more an
-// client network holds, the more it must leave to others (dynamic thresholds; Choudhury and Hahne, 1998). So the heaviest client network is
-// refused first, nothing has to be taken back, and a proxy from which all clients come can still use 97 %.
+// MayTake reports whether a client network that already holds `held` units of a resource may take one of the `free` units. The more a
+// client network holds, the more it must leave for others (dynamic thresholds; Choudhury and Hahne, 1998). The heaviest client network is
+// therefore refused first, nothing has to be taken back, and a proxy that carries all clients can still use 97% of the resource.
 func MayTake(held, free int) bool { return free > held/ReserveRatio }
 
 // RankedItem is an item in the result of HeaviestFirst.
@@ -42,8 +42,8 @@ type RankedItem[Item any] struct {
 	Left int // the weight of this item and of its owner's later items
 }
 
-// HeaviestFirst sorts items into the order of eviction. The next item is always the heaviest item of the owner with the
-// largest remaining total. So a flood displaces only its own items.
+// HeaviestFirst sorts items into eviction order. The next item is always the heaviest item of the owner with the largest remaining total,
+// so a flood displaces only its own items.
 func HeaviestFirst[Item any, Owner comparable](items []Item, ownerOf func(Item) Owner, weightOf func(Item) int) []RankedItem[Item] {
 	ranked := make([]RankedItem[Item], 0, len(items))
 	sums := map[Owner]int{}

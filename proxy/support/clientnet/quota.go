@@ -1,9 +1,9 @@
 package clientnet
 
-// Quota shares something that cannot be taken back, such as the lines of a log. A client network gets another unit only while it has
-// fewer units than are left. So one client network can take at most half, and the heaviest client network is the first to be refused.
+// Quota shares a resource that cannot be taken back, such as log lines. A client network is given another unit only while it has fewer
+// units than remain. One client network can therefore take at most half, and the heaviest is the first to be refused.
 type Quota struct {
-	Size int // units for all client networks together
+	Size int // total units for all client networks
 
 	total    int
 	heaviest ID
@@ -26,10 +26,10 @@ func (q *Quota) Take(id ID) bool {
 	return true
 }
 
-// Heaviest returns the client network that has taken most.
+// Heaviest returns the client network that has taken the most units.
 func (q *Quota) Heaviest() ID { return q.heaviest }
 
-// IsUnused reports whether no unit was taken since the last Reset.
+// IsUnused reports whether no unit has been taken since the last Reset.
 func (q *Quota) IsUnused() bool { return q.total == 0 }
 
 // Reset makes all units available again.

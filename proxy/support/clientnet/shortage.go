@@ -15,9 +15,10 @@ const (
 	LoggedEvery = time.Minute
 )
 
-// Resource is something that all clients share. docs/SECURITY.md has each resource's bound, and says who gives way.
+// Resource is something that all clients share. docs/SECURITY.md lists each resource's limit, and which clients are evicted when it is
+// reached.
 type Resource struct {
-	Name    string // for programs
+	Name    string // machine-readable name
 	Problem string // what happens while the resource is full; a constant phrase for the log
 	Remedy  string // names the key to raise, if there is such a key
 }
@@ -34,11 +35,11 @@ var (
 	}
 	Worker = Resource{
 		"worker", "the worker is full, so the addresses that hold most get no new connections",
-		"raise node.worker.max_connections, and the limit of open files (LimitNOFILE)",
+		"raise node.worker.max_connections, and the open file limit (LimitNOFILE)",
 	}
 )
 
-// The resources whose shortage costs the heaviest client network speed, protection or lines in the log.
+// The resources whose shortage slows down the heaviest client network, or makes it lose protection or log lines.
 var (
 	Store = Resource{
 		"store", "the store of responses is full, so the heaviest client's responses slow down",
@@ -46,7 +47,7 @@ var (
 	}
 	Events = Resource{
 		"events", "the ring buffer of events is full, so the heaviest client loses protection and log lines",
-		"give the daemon more processor time, or set maxconn_per_client",
+		"give the daemon more CPU time, or set maxconn_per_client",
 	}
 	Copies = Resource{
 		"copies", "the memory for comparing responses is full, so the heaviest client may lose protection",
@@ -62,7 +63,7 @@ var (
 	}
 )
 
-// The further resources of the worker.
+// The worker's other resources.
 var (
 	Handshakes = Resource{
 		"handshakes", "the worker has too many unfinished handshakes and logins, and resets those of the address that has most",
@@ -80,24 +81,24 @@ var (
 // OfWorker lists the resources of which a worker may report a shortage.
 var OfWorker = []Resource{Worker, Handshakes, WorkerMemory, PassivePorts}
 
-// Sessions is the memory for what the gateway replays on another server.
+// Sessions is the memory for the sessions that the gateway replays on another server.
 var Sessions = Resource{
 	"sessions", "the memory for sessions is full, so connections of the address that holds most cannot move to another server",
 	"raise node.session_memory",
 }
 
-// RefusesClients reports whether some clients are not served while the resource with a name is full.
+// RefusesClients reports whether some clients are not served while the named resource is full.
 func RefusesClients(resource string) bool {
 	return slices.Contains([]string{Table.Name, Ports.Name, Worker.Name}, resource)
 }
 
-// Shortage says that a resource is full, or was full recently.
+// Shortage records that a resource is full, or was full recently.
 type Shortage struct {
 	Resource
 	Heaviest ID // the client network that holds most of the resource; the zero value if that is unknown
 }
 
-// Shortages collects shortages for the status, and warns of them in the log. Its methods may be called concurrently.
+// Shortages collects shortages for the status and logs warnings about them. Its methods may be called concurrently.
 type Shortages struct {
 	log *slog.Logger
 
@@ -142,7 +143,7 @@ func (s *Shortages) record(shortage Shortage) (isWarningDue bool) {
 	return isWarningDue
 }
 
-// Recent returns the shortages of the last ShownFor, sorted by name.
+// Recent returns the shortages recorded within the last ShownFor, sorted by name.
 func (s *Shortages) Recent() (recent []Shortage) {
 	if s == nil {
 		return nil

@@ -2,7 +2,7 @@ package logsum
 
 import "log/slog"
 
-// The lines that are summed up.
+// The log lines that are aggregated.
 var (
 	Failovers   = Line{slog.LevelWarn, "connections failed over", "connections"}
 	Joins       = Line{slog.LevelInfo, "server joined connections", "connections"}

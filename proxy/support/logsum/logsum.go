@@ -12,19 +12,19 @@ import (
 	"time"
 )
 
-// Events with the same message and attributes are collected for gatherFor, and then logged as one line. After `burst` such
-// lines in a row, the rate drops to one line in steadyEvery.
+// Events with the same message and attributes are collected for gatherFor, and then logged as one line. After `burst` such lines in a row,
+// the rate drops to one line per steadyEvery.
 const (
 	gatherFor   = 250 * time.Millisecond
 	burst       = 4
 	steadyEvery = 10 * time.Second
 )
 
-// Line is a line of the log, without the values of its attributes.
+// Line is a kind of log line, without the values of its attributes.
 type Line struct {
 	Level   slog.Level
 	Message string
-	Unit    string // the attribute that has the count
+	Unit    string // the attribute that holds the count
 }
 
 // SampleValue is the value of an attribute that comes from a connection. Occurrences that differ only in such values share a line,
@@ -36,7 +36,7 @@ func isExample(value any) bool {
 	return is
 }
 
-// Aggregator sums up lines. Its methods may be called concurrently.
+// Aggregator counts occurrences of log lines and logs the totals. Its methods may be called concurrently.
 type Aggregator struct {
 	log *slog.Logger
 
@@ -49,10 +49,10 @@ type aggregate struct {
 	attrs    []any
 	unlogged int
 	dueAt    time.Time // of the next line, if unlogged is not 0
-	restedAt time.Time // from this time on, a whole burst is permitted again
+	restedAt time.Time // when a full burst is allowed again
 }
 
-// New returns a Aggregator that writes to log.
+// New returns an Aggregator that writes to log.
 func New(log *slog.Logger) *Aggregator { return &Aggregator{log: log, sums: map[string]*aggregate{}} }
 
 // Add counts one occurrence of a line with the given attributes. The Aggregator never frees the memory for a combination, so the
@@ -82,11 +82,11 @@ func (a *aggregate) reserve(now time.Time) time.Duration {
 	return max(gatherFor, debt-(burst-1)*steadyEvery)
 }
 
-// Flush writes all sums at once. Call it before the daemon ends.
+// Flush logs all pending counts immediately. Call it before the daemon exits.
 func (ag *Aggregator) Flush() { ag.writeDue(time.Now().Add(burst * steadyEvery)) }
 
-// writeDue logs and resets the counts that are due at a time. It sorts them, because timers can fire out of order, and a join
-// must not be logged before the failover that caused it.
+// writeDue logs and resets the counts that are due at the given time. It sorts them, because timers can fire out of order, and a join must
+// not be logged before the failover that caused it.
 func (ag *Aggregator) writeDue(at time.Time) {
 	ag.mu.Lock()
 	defer ag.mu.Unlock()

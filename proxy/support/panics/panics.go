@@ -1,7 +1,7 @@
-// Package panics keeps a defect in a parser from ending the whole process. Code that handles the bytes of one client or one
-// server defers Contain, and says what a panic costs that connection.
+// Package panics keeps a bug in a parser from crashing the whole process. Code that handles the bytes of one client or server defers
+// Contain, and specifies how to give up on that connection after a panic.
 //
-// The log and the count belong to the process, like the panic. All functions may be called concurrently.
+// The logger and the counter are process-wide. All functions may be called concurrently.
 package panics
 
 import (
@@ -18,10 +18,10 @@ import (
 // Message is the log message of a contained panic.
 const Message = "a defect has caused a panic, which was contained; please report it"
 
-// ErrContained is the error of a function that has panicked.
-var ErrContained = errors.New("a defect of the gateway; see its log")
+// ErrContained is returned by a function whose panic was contained.
+var ErrContained = errors.New("a bug in the gateway; see its log")
 
-// logEvery is the minimum time between two log lines, because a client may be able to repeat a panic at will.
+// logEvery is the minimum time between two log lines, because a client may be able to trigger a panic at will.
 const logEvery = 10 * time.Second
 
 var count atomic.Uint64
@@ -32,7 +32,7 @@ var report struct {
 	loggedAt time.Time
 }
 
-// LogTo makes Contain stop panics, and log them to log. Without a log, a panic ends the process as usual, so that tests and
+// LogTo makes Contain recover from panics and log them to log. Without a log, a panic crashes the process as usual, so that tests and
 // fuzzers notice it.
 func LogTo(log *slog.Logger) {
 	report.Lock()
@@ -41,7 +41,7 @@ func LogTo(log *slog.Logger) {
 	report.loggedAt = time.Time{}
 }
 
-// Contain stops a panic, logs and counts it, and then calls giveUp. Contain works only if it is itself the deferred function.
+// Contain recovers from a panic, logs and counts it, and then calls giveUp. Contain works only if it is itself the deferred function.
 func Contain(giveUp func()) {
 	if cause := recover(); cause != nil {
 		logOrRepeat(cause)

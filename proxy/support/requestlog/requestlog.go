@@ -1,7 +1,7 @@
 // Package requestlog writes a line for each HTTP request and each FTP transfer (key log.requests).
 //
-// A busy gateway has 100,000 requests a second. So this package formats the lines without slog and without allocations, and
-// passes them on in batches. The lines look like those of slog, and their fields have the names of nginx's variables.
+// A busy gateway handles 100,000 requests a second, so this package formats the lines without slog and without allocations, and writes them
+// in batches. The lines look like those of slog, and their fields have the names of nginx's variables.
 package requestlog
 
 import (
@@ -13,16 +13,16 @@ import (
 	"sttcp/configs"
 )
 
-// A batch is passed on when it has batchSize bytes, or after batchTime.
+// A batch is written when it reaches batchSize bytes, or after batchTime.
 const batchSize, batchTime = 64 << 10, 100 * time.Millisecond
 
 // MaxPath is the number of bytes at which the callers truncate a path.
 const MaxPath = 1024
 
-// Unknown is the value of a size or time that the line leaves out.
+// Unknown is the value of a size or time that is omitted from the line.
 const Unknown = -1
 
-// Outcome says whether the whole response has passed the gateway.
+// Outcome indicates whether the whole response passed through the gateway.
 type Outcome string
 
 // The values of Outcome.
@@ -33,7 +33,7 @@ const (
 	Unfollowed Outcome = "unknown"     // the gateway has stopped following the connection
 )
 
-// Line describes a request. Empty texts appear as "-".
+// Line describes a request. Empty strings appear as "-".
 type Line struct {
 	Service, Client, Server string
 	Method, Path            string
@@ -42,12 +42,12 @@ type Line struct {
 	FirstByte, LastByte     time.Duration // since the request
 	Outcome                 Outcome
 	IsUpload                bool
-	WasRetried              bool   // the gateway has sent the request again
-	WasResumed              bool   // a second server has continued the response
-	Refusal                 string // the reply to an FTP upload that has failed; only the connection log shows it
+	WasRetried              bool   // the gateway retried the request
+	WasResumed              bool   // a second server continued the response
+	Refusal                 string // the reply to a failed FTP upload; only the connection log shows it
 }
 
-// Sink takes the lines of a Log. Its methods must not block.
+// Sink receives the lines of a Log. Its methods must not block.
 type Sink interface {
 	io.Writer
 	// Admits reports whether there is room for a line about a client.
@@ -63,7 +63,7 @@ type Log struct {
 	timer *time.Timer // calls Flush
 }
 
-// New returns a Log, or nil if the configuration wants none.
+// New returns a Log, or nil if request logging is disabled.
 func New(cfg configs.Log, sink Sink) *Log {
 	if !cfg.Requests {
 		return nil
@@ -87,7 +87,7 @@ func (l *Log) Add(line *Line) {
 	}
 }
 
-// Flush passes all lines on. Call it before the daemon ends.
+// Flush writes all pending lines. Call it before the daemon exits.
 func (l *Log) Flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

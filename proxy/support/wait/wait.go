@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Sleep waits for a time. It returns false if ctx has ended before.
+// Sleep waits for d. It returns false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -20,7 +20,7 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 // PollEvery is the interval at which Poll checks its condition.
 const PollEvery = 25 * time.Millisecond
 
-// Poll calls done until it returns true. If ctx ends before, it returns the cause.
+// Poll calls done until it returns true. If ctx ends first, it returns the cause.
 func Poll(ctx context.Context, done func() bool) error {
 	for !done() {
 		if !Sleep(ctx, PollEvery) {
@@ -30,7 +30,7 @@ func Poll(ctx context.Context, done func() bool) error {
 	return nil
 }
 
-// Go runs a loop in the background. stop ends the loop's context, and waits until the loop has returned.
+// Go runs a loop in the background. stop cancels the loop's context and waits until the loop has returned.
 func Go(loop func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var ended sync.WaitGroup
@@ -41,11 +41,11 @@ func Go(loop func(context.Context)) (stop func()) {
 	}
 }
 
-// precision is by how much a timer may be late in a process that runs normally.
+// precision is how late a timer may fire in a process that is running normally.
 const precision = 100 * time.Millisecond
 
-// HasOverslept reports whether this process has missed a deadline, as when it was stopped or got no processor. Replies may then be
-// waiting unread, so the expiry is no evidence against a peer. The zero time is no deadline.
+// HasOverslept reports whether this process missed a deadline, for example because it was stopped or starved of CPU. Replies may then be
+// waiting unread, so the expiry is not evidence against a peer. The zero time means no deadline.
 func HasOverslept(now, deadline time.Time) bool {
 	return !deadline.IsZero() && now.Sub(deadline) > precision
 }

@@ -1,5 +1,5 @@
-// Package follow keeps the joiner's picture of each connection up to date. It reassembles the taps for the session's parser,
-// records why a connection is parked, and schedules the connection's next check. It decides nothing about servers.
+// Package follow maintains the joiner's view of each connection. It reassembles the taps for the session's parser, records why a connection
+// is parked, and schedules the connection's next check. It decides nothing about servers.
 //
 // Package join explains the terms, and its lock guards all state here.
 package follow
@@ -11,16 +11,16 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// DataPlane is the part of the data plane that concerns a single connection. Commands are asynchronous: they keep their order, but
-// may be lost.
+// DataPlane is the part of the data plane that concerns a single connection. Commands are asynchronous: they are delivered in order but may
+// be lost.
 type DataPlane interface {
 	// Progress returns a connection's state as of its last packet, or false if the connection has ended.
 	Progress(conn.ID) (conn.StreamState, bool)
-	// SendCommand sends a command. An error of CommandJoin means that the connection cannot use this server.
+	// SendCommand sends a command. An error for CommandJoin means that the connection cannot use this server.
 	SendCommand(conn.ID, conn.Command) error
-	// Replay sends the joining server bytes, which begin at this offset of its stream.
+	// Replay sends data to the joining server, at the given offset of its stream.
 	Replay(id conn.ID, attempt uint8, offset uint32, data []byte) error
-	// Reinject forwards a segment of the client that the data plane has held.
+	// Reinject forwards a client segment that the data plane held.
 	Reinject(conn.ID, conn.Segment) error
 	// Release retransmits response bytes to the client.
 	Release(conn.ID, conn.ReleasedData) error
@@ -34,18 +34,18 @@ const (
 	hasUrgentData   session.JoinObstacle = "it has carried urgent data"
 )
 
-// Conn is a connection as far as the daemon has followed it.
+// Conn is the daemon's view of a connection.
 type Conn struct {
 	ID      conn.ID
 	Plane   DataPlane
 	First   [2]uint32 // sequence number of each stream's first byte
 	Session *session.Session
 	Streams [2]StreamReassembler // by session.Direction
-	Held    SegmentQueue         // the client's segments that the data plane has held
+	Held    SegmentQueue         // the client's segments that the data plane is holding back
 	Parking ParkState
 
 	HasFailed bool // its only server had failed at the last check
-	Joins     int  // number of legs that have joined
+	Joins     int  // number of legs that have joined so far
 
 	isUntapped bool      // the data plane was told that the daemon needs no more taps
 	probes     int       // number of Probe commands
@@ -64,9 +64,9 @@ func New(id conn.ID, first [2]uint32, rules *session.Config, plane DataPlane, sc
 	return c
 }
 
-// BeginAt handles the first tap that this daemon sees of a connection. If earlier bytes were missed, the session cannot be
-// followed. The exception is an HTTP connection that was marked idle, because it has no state between requests (H2). The former
-// daemon's last command may have set that mark after the tap, so the connection's present state counts too.
+// BeginAt handles the first tap that this daemon sees of a connection. If earlier bytes were missed, the session cannot be followed. The
+// exception is an HTTP connection that was marked idle, because it has no state between requests (H2). The previous daemon's last command
+// may have set that mark after the tap, so the connection's current state is checked too.
 func (c *Conn) BeginAt(t *conn.Tap, st *conn.StreamState) {
 	switch {
 	case t.WasIdle:
@@ -99,11 +99,10 @@ func (c *Conn) Read(t *conn.Tap) {
 	}
 }
 
-// skipKinds contains the command that skips taps for each direction.
+// skipKinds maps each direction to the command that skips its taps.
 var skipKinds = [2]conn.CommandKind{session.Requests: conn.CommandSkipRequests, session.Responses: conn.CommandSkipResponses}
 
-// LimitTaps tells the data plane to leave out what the session does not need: a long body, or everything once the session
-// cannot be followed.
+// LimitTaps tells the data plane to omit what the session does not need: a long body, or everything once the session cannot be followed.
 func (c *Conn) LimitTaps() {
 	if c.Session.Position() == session.Unknown {
 		c.DropOutOfOrder()
@@ -120,13 +119,13 @@ func (c *Conn) LimitTaps() {
 	}
 }
 
-// DropOutOfOrder frees the segments that wait behind a gap.
+// DropOutOfOrder frees the segments queued behind a gap.
 func (c *Conn) DropOutOfOrder() {
 	c.Streams[session.Requests].Ahead = SegmentQueue{}
 	c.Streams[session.Responses].Ahead = SegmentQueue{}
 }
 
-// Size returns the bytes of the connection's journal and queues.
+// Size returns the size of the connection's journal and queues in bytes.
 func (c *Conn) Size() int {
 	return c.Session.Size() + c.Streams[session.Requests].Ahead.Size() + c.Streams[session.Responses].Ahead.Size() + c.Held.Size()
 }
@@ -134,8 +133,8 @@ func (c *Conn) Size() int {
 // Ends returns how far the session has followed both streams.
 func (c *Conn) Ends() [2]uint32 { return [2]uint32{c.Streams[0].Next, c.Streams[1].Next} }
 
-// IsBehind reports whether the data plane has forwarded bytes that the session has yet to parse. The session's position is
-// then outdated, and no decision may rest on it.
+// IsBehind reports whether the data plane has forwarded bytes that the session has yet to parse. The session's position is then outdated,
+// and no decision may be based on it.
 func (c *Conn) IsBehind(st *conn.StreamState) bool {
 	for d, end := range st.Ends {
 		if c.Lacks(session.Direction(d), end) {
@@ -145,7 +144,7 @@ func (c *Conn) IsBehind(st *conn.StreamState) bool {
 	return false
 }
 
-// Lacks reports whether the session needs bytes before a sequence number that it has not got yet.
+// Lacks reports whether the session has yet to receive bytes that it needs before the sequence number end.
 func (c *Conn) Lacks(d session.Direction, end uint32) bool {
 	unseen := int(int32(end - c.Streams[d].Next))
 	return unseen > 0 && unseen >= c.Session.Opaque(d)
@@ -175,16 +174,16 @@ func (c *Conn) IsUnanswered() bool {
 	return c.Session.Position() == session.AwaitsResponse && !c.Session.EndsWithClose()
 }
 
-// HasHeldRequest reports whether data of the client wait in the daemon.
+// HasHeldRequest reports whether the daemon is holding data from the client.
 func (c *Conn) HasHeldRequest() bool { return !c.Held.IsEmpty() && len(c.Held.First().Data) > 0 }
 
-// HoldsOnlyFIN reports whether the client has closed the connection without a further request.
+// HoldsOnlyFIN reports whether the client has closed the connection without another request.
 func (c *Conn) HoldsOnlyFIN(st *conn.StreamState) bool {
 	return !c.Held.IsEmpty() && c.Held.First().FIN && c.Held.First().End() == st.Ends[session.Requests]
 }
 
-// Send sends a command to the data plane, and reports whether it was sent. Most callers ignore the result, because the next check
-// repeats a command that has had no effect.
+// Send sends a command to the data plane and reports whether it was sent. Most callers ignore the result, because the next check repeats a
+// command that had no effect.
 func (c *Conn) Send(command conn.Command) bool {
 	return c.Plane.SendCommand(c.ID, command) == nil
 }

@@ -9,15 +9,15 @@ import (
 )
 
 const (
-	// exitTime is how long a program that exits may keep its port open after it has closed a connection. A process
-	// with many connections closes them first, and a master process outlives its workers.
+	// exitTime is how long an exiting program may keep its port open after closing a connection. A process with many connections closes
+	// them first, and a master process outlives its workers.
 	exitTime = 700 * time.Millisecond
-	// shortExitTime replaces exitTime while a request of the client is waiting.
+	// shortExitTime replaces exitTime while a client request is waiting.
 	shortExitTime = 300 * time.Millisecond
 )
 
-// CloseCause records why a server has closed a parked connection, as found by connecting to the server's port. If the program has
-// exited, the connection moves to another server. If the close was on purpose, the client gets it.
+// CloseCause records why a server closed a parked connection, as found by connecting to the server's port. If the program has exited, the
+// connection moves to another server. If the close was intentional, it is forwarded to the client.
 //
 //	Unchecked -> InCheck -> Exited
 //	              ^  |----> StillRuns -> OnPurpose
@@ -25,7 +25,7 @@ const (
 //	              '--- from StillRuns and NoReply, after a pause
 type CloseCause uint8
 
-// The states of the search for the cause.
+// The values of CloseCause.
 const (
 	Unchecked CloseCause = iota
 	InCheck
@@ -50,9 +50,9 @@ func causeAfter(port conn.PortState) CloseCause {
 type ParkState struct {
 	IsEnding bool      // CommandRelease is in flight, so a freeze must not count the connection as parked
 	Since    time.Time // start of the wait for a server; zero if not parked, and during a freeze
-	WasDown  bool      // the server was down meanwhile, and may have lost the connection without a FIN or RST
-	WasLeft  bool      // the gateway has given the leg up, or the server was not up meanwhile
-	IsAsked  bool      // it is detached, and a request has been waiting for a server from Since on
+	WasDown  bool      // the server was down while parked, and may have lost the connection without a FIN or RST
+	WasLeft  bool      // the gateway gave up the leg, or the server was not up while parked
+	IsAsked  bool      // detached, with a request that has been waiting for a server since Since
 	fins     int       // number of FINs that the daemon has sent to a detached client
 	finAt    time.Time // when the next FIN is due
 
@@ -75,7 +75,7 @@ func (c *Conn) RecordParking(now time.Time, st *conn.StreamState, service *state
 		*p = ParkState{WasDown: p.WasDown, WasLeft: p.WasLeft, IsEnding: p.IsEnding, fins: p.fins, finAt: p.finAt}
 		return
 	}
-	p.IsEnding = false // the server's close may have parked it anew, so the joiner decides again
+	p.IsEnding = false // the server's close may have parked it again, so the joiner must decide again
 	isAsked := st.Phase == conn.PhaseDetached && c.HasHeldRequest()
 	if p.Since.IsZero() || isAsked != p.IsAsked {
 		p.Since = now
@@ -86,24 +86,25 @@ func (c *Conn) RecordParking(now time.Time, st *conn.StreamState, service *state
 	}
 }
 
-// closesAfterResponse reports whether the server's FIN has directly followed its last byte.
+// closesAfterResponse reports whether the server's FIN directly followed its last byte.
 func closesAfterResponse(l *conn.Leg) bool { return !l.WasReset() && l.IdleToFIN < conn.FINFollows }
 
-// MayEndResponse reports whether the client may be waiting for a leg's FIN as the end of a response. A server that has exited
-// has not meant that.
+// MayEndResponse reports whether the client may be waiting for a leg's FIN as the end of a response. The FIN of a server that exited does
+// not end a response.
 func (p *ParkState) MayEndResponse(l *conn.Leg) bool {
 	return l.Ended && closesAfterResponse(l) && p.Cause != Exited
 }
 
-// MayAwaitFIN reports whether the client may be waiting for the FIN that has directly followed its last response. Even a server that
-// has failed since may have meant that FIN, which a new server would never send. Only a further request shows the opposite.
+// MayAwaitFIN reports whether the client may be waiting for the FIN that directly followed its last response. Even a server that has since
+// failed may have sent that FIN on purpose, and a new server would never send it. Only another request proves that the client is not
+// waiting.
 func (c *Conn) MayAwaitFIN(st *conn.StreamState) bool {
 	leg := st.PrimaryLeg()
 	return st.HasResponse && leg.Ended && closesAfterResponse(leg) && !c.HasHeldRequest()
 }
 
-// exitTime returns how long the port must stay open before a server's close counts as intended. A FIN directly after a
-// response gets only one check, because the client may be waiting for that FIN.
+// exitTime returns how long the port must stay open before a server's close is considered intentional. A FIN directly after a response gets
+// only one check, because the client may be waiting for that FIN.
 func (c *Conn) exitTime(st *conn.StreamState) time.Duration {
 	switch {
 	case closesAfterResponse(st.PrimaryLeg()):
@@ -114,8 +115,8 @@ func (c *Conn) exitTime(st *conn.StreamState) time.Duration {
 	return exitTime
 }
 
-// FindCause starts a check of the server's port, unless a check is running or the backoff has not passed. checkPort must
-// call answer later, under the joiner's lock.
+// FindCause starts a check of the server's port, unless a check is running or the backoff has not expired. checkPort must call answer
+// later, under the joiner's lock.
 func (c *Conn) FindCause(now time.Time, checkPort func(answer func(conn.PortState))) {
 	p := &c.Parking
 	if p.Cause == InCheck {

@@ -19,7 +19,7 @@ const (
 	MaxConnPause = time.Minute
 )
 
-// RecheckAfter returns the delay before a refused command is retried. The delay grows with the time of refusal, up to a
+// RecheckAfter returns the delay before a refused command is retried. The delay grows the longer the command has been refused, up to a
 // second.
 func RecheckAfter(refusedFor time.Duration) time.Duration {
 	return min(max(refusedFor/4, RecheckSoon), time.Second)
@@ -45,7 +45,7 @@ type Scheduler struct {
 	timers timerHeap
 }
 
-// checkQueueState says whether a connection is in line for a check.
+// checkQueueState indicates whether a connection is queued for a check.
 type checkQueueState uint8
 
 const (
@@ -68,7 +68,7 @@ func (s *Scheduler) Ring() {
 	}
 }
 
-// ExpireTimers makes the connections due whose time has come.
+// ExpireTimers marks the connections whose timers have expired as due.
 func (s *Scheduler) ExpireTimers(now time.Time) {
 	for len(s.timers) > 0 && !s.timers[0].wakeAt.After(now) {
 		heap.Pop(&s.timers).(*Conn).MarkDue()
@@ -83,10 +83,10 @@ func (s *Scheduler) NextTimer() time.Time {
 	return s.timers[0].wakeAt
 }
 
-// HasDue reports whether a connection waits for its check.
+// HasDue reports whether any connection is waiting to be checked.
 func (s *Scheduler) HasDue() bool { return len(s.due) > 0 }
 
-// PopDue takes the first due connection from the scheduler. It returns false if that connection was removed meanwhile.
+// PopDue takes the first due connection from the scheduler. It returns false if that connection has since been removed.
 func (s *Scheduler) PopDue() (conn.ID, bool) {
 	c := s.due[0]
 	s.due[0] = nil
@@ -98,7 +98,7 @@ func (s *Scheduler) PopDue() (conn.ID, bool) {
 	return c.ID, true
 }
 
-// Remove ends the checks of a connection for good.
+// Remove permanently stops the checks of a connection.
 func (s *Scheduler) Remove(c *Conn) {
 	if !c.wakeAt.IsZero() {
 		heap.Remove(&s.timers, c.timer)

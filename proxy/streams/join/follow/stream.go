@@ -17,9 +17,9 @@ const (
 	maxQueued = 1 << 20
 	// maxSegments limits the segments in a queue in the same way.
 	maxSegments = 1024
-	// slotSize is the memory that a segment takes in a queue besides its data.
+	// slotSize is the memory that a segment occupies in a queue in addition to its data.
 	slotSize = int(unsafe.Sizeof(conn.Segment{}))
-	// minSkip is the shortest body that the data plane is told not to copy. maxSkip is the most that one such command covers.
+	// minSkip is the shortest body that the data plane is told not to copy. maxSkip is the most bytes that one such command covers.
 	minSkip, maxSkip = 64 << 10, 1 << 29
 )
 
@@ -28,7 +28,7 @@ type SegmentQueue struct {
 	segments []conn.Segment
 	payload  int // sum of the segments' lengths
 	buffers  int // sum of the segments' capacities
-	popped   int // number of slots that Pop has left unused at the beginning of the array behind segments
+	popped   int // unused slots that Pop has left at the start of the backing array
 }
 
 // Add copies a segment into the queue, unless it is a duplicate or the queue is full.
@@ -53,8 +53,8 @@ func (q *SegmentQueue) count(s conn.Segment) {
 	q.buffers += cap(s.Data)
 }
 
-// Size returns the bytes of memory that the queue takes. If only the payload counted, a client that sends single bytes could take
-// fifty times its share of the budget.
+// Size returns the queue's memory use in bytes. If only the payload were counted, a client that sends single bytes could take fifty times
+// its share of the budget.
 func (q *SegmentQueue) Size() int { return q.buffers + (q.popped+cap(q.segments))*slotSize }
 
 // IsEmpty reports whether the queue has no segment.
@@ -83,7 +83,7 @@ func (q *SegmentQueue) Pop() conn.Segment {
 	s := q.segments[0]
 	q.payload -= len(s.Data)
 	q.buffers -= cap(s.Data)
-	q.segments[0] = conn.Segment{} // or the array would keep the data alive
+	q.segments[0] = conn.Segment{} // otherwise the backing array would keep the data alive
 	q.segments = q.segments[1:]
 	q.popped++
 	if q.IsEmpty() {
@@ -92,7 +92,7 @@ func (q *SegmentQueue) Pop() conn.Segment {
 	return s
 }
 
-// Transcode writes the queue to a checkpoint, or reads it from there.
+// Transcode encodes or decodes the queue for a checkpoint.
 func (q *SegmentQueue) Transcode(c *codec.Codec) {
 	q.payload, q.buffers = 0, 0
 	codec.List(c, &q.segments, func(s *conn.Segment) {
@@ -104,16 +104,16 @@ func (q *SegmentQueue) Transcode(c *codec.Codec) {
 	c.Require(q.payload <= maxQueued && len(q.segments) <= maxSegments)
 }
 
-// StreamReassembler reassembles one direction of a connection from its taps, so that the session gets each byte once and in order.
+// StreamReassembler reassembles one direction of a connection from its taps, so that the session receives each byte once and in order.
 type StreamReassembler struct {
-	Next   uint32       // number of the first byte that the session has not got
+	Next   uint32       // sequence number of the next byte that the session needs
 	Ahead  SegmentQueue // segments after a gap
-	skipTo uint32       // if isSkipping: the data plane was told to leave out the bytes before this number
+	skipTo uint32       // if isSkipping, the data plane omits the bytes before this sequence number
 
 	isSkipping bool
 }
 
-// readTap feeds a tap's payload to the session. If the data plane has skipped bytes, an empty segment marks where they end.
+// readTap feeds a tap's payload to the session. If the data plane skipped bytes, an empty segment marks where they end.
 func (st *StreamReassembler) readTap(s *session.Session, d session.Direction, t *conn.Tap) {
 	if len(t.Data) > 0 {
 		st.read(s, d, t.Segment)
@@ -155,8 +155,7 @@ func (st *StreamReassembler) skip(s *session.Session, d session.Direction, to ui
 	st.Next = to
 }
 
-// catchUp skips missing bytes that the receiver has already acknowledged. They will not be retransmitted, so no tap will
-// bring them.
+// catchUp skips missing bytes that the receiver has already acknowledged. They will not be retransmitted, so no tap will ever deliver them.
 func (st *StreamReassembler) catchUp(s *session.Session, d session.Direction, acked uint32) {
 	for conn.Before(st.Next, acked) {
 		if st.Ahead.IsEmpty() || conn.Before(acked, st.Ahead.First().Seq) {
@@ -171,7 +170,7 @@ func (st *StreamReassembler) catchUp(s *session.Session, d session.Direction, ac
 	}
 }
 
-// planSkip reports whether the data plane should be told to leave out the bytes before st.skipTo.
+// planSkip reports whether the data plane should be told to omit the bytes before st.skipTo.
 func (st *StreamReassembler) planSkip(s *session.Session, d session.Direction) bool {
 	st.isSkipping = st.isSkipping && conn.Before(st.Next, st.skipTo)
 	opaque := s.Opaque(d)

@@ -14,14 +14,13 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// maxWaitingLines limits the lines of a connection that wait for its client's address.
+// maxWaitingLines limits how many log lines a connection buffers until its client's address is known.
 const maxWaitingLines = 1024
 
-// RequestLogger passes the HTTP requests of one connection to the request log. The exported methods that it declares do
-// nothing on a nil RequestLogger.
+// RequestLogger passes the HTTP requests of one connection to the request log. Its own exported methods are no-ops on a nil receiver.
 //
-// A tap lacks the client's address, and a short connection has often left the connection table before the daemon reads its
-// first tap. Its lines then wait for the event of its end, which has the address.
+// A tap does not include the client's address, and a short connection has often left the connection table before the daemon reads its first
+// tap. Its lines then wait for the connection's end event, which includes the address.
 type RequestLogger struct {
 	session.RequestTracker
 	log             *requestlog.Log
@@ -56,14 +55,14 @@ func (r *RequestLogger) Follow(s *session.Session) {
 	}
 }
 
-// RecordRetry records that the open requests were repeated to another server.
+// RecordRetry records that the open requests were retried on another server.
 func (r *RequestLogger) RecordRetry() {
 	if r != nil {
 		r.RequestTracker.RecordRetry()
 	}
 }
 
-// SetClient records the client's address, and logs the lines that have waited for it.
+// SetClient records the client's address and logs the lines that were waiting for it.
 func (r *RequestLogger) SetClient(client netip.AddrPort) {
 	if r != nil && r.client == "" && client.IsValid() {
 		r.client = client.String()
@@ -83,10 +82,10 @@ func (r *RequestLogger) Flush() {
 	r.waiting = nil
 }
 
-// NeedsEndEvent reports whether some lines are incomplete without a call of EndRequests.
+// NeedsEndEvent reports whether some lines are incomplete until EndRequests is called.
 func (r *RequestLogger) NeedsEndEvent() bool { return r != nil && (r.client == "" || r.HasOpen()) }
 
-// Size returns the most memory that the waiting lines can take, in bytes.
+// Size returns an upper bound on the memory used by the waiting lines, in bytes.
 func (r *RequestLogger) Size() int {
 	if r == nil {
 		return 0

@@ -9,12 +9,12 @@ import (
 
 // Backoff is a connection's backoff after failed joins.
 type Backoff struct {
-	failures int       // joins in a row that have failed, or whose legs were of no use
+	failures int       // consecutive joins that failed or produced a useless leg
 	pausedTo time.Time // no join begins before this time
 	NoRetry  []uint16  // servers that must not be tried again, because each try may count as a failed login
 }
 
-// Failures returns the number of joins in a row that have failed.
+// Failures returns the number of consecutive failed joins.
 func (b *Backoff) Failures() int { return b.failures }
 
 // PausedTo returns the time before which no join begins.
@@ -36,18 +36,18 @@ func (b *Backoff) PauseAfterLag(now time.Time) {
 	b.Pause(now)
 }
 
-// resetPause is the time within which two servers that refuse the same input have both reset the connection.
+// resetPause is how long after one server's reset the other server is expected to reset too, if both reject the same input.
 const resetPause = time.Second
 
-// PauseAfterReset delays the next join after a server has reset its leg. If that server has refused the client's input, the other
-// server is about to reset too. A new backup knows nothing of that input, and would keep the connection open for ever.
+// PauseAfterReset delays the next join after a server has reset its leg. If that server rejected the client's input, the other server is
+// about to reset too. A new backup would never see that input, and would keep the connection open forever.
 func (b *Backoff) PauseAfterReset(now time.Time) {
 	if until := now.Add(resetPause); until.After(b.pausedTo) {
 		b.pausedTo = until
 	}
 }
 
-// ResetFailures makes the next pause the shortest. A running pause continues.
+// ResetFailures resets the backoff to its minimum. A pause that has already begun continues.
 func (b *Backoff) ResetFailures() { b.failures = 0 }
 
 // EndPause lets the next join begin at once.

@@ -19,9 +19,9 @@ type LegChange struct {
 	Leg      int  // index of the leg to drop
 
 	// HTTP with one leg:
-	Repeats    bool // the new server must repeat the open requests
+	Repeats    bool // the new server must retry the open requests
 	Detaches   bool // the connection must give up its leg at the next boundary
-	Rebalances bool // the next request must wait for the choice of a server, which may be the present server
+	Rebalances bool // the next request must wait for the choice of a server, which may be the current server
 }
 
 // role returns whether the new leg is balanced as a primary or as a second leg.
@@ -32,10 +32,10 @@ func (c LegChange) role() balance.LegRole {
 	return balance.Second
 }
 
-// ServerChoice is one connection's search for a server: which servers it may try, and where it waits.
+// ServerChoice tracks one connection's search for a server: which servers it may try, and which queues it is in.
 type ServerChoice struct {
 	Retry         Backoff
-	MustRebalance bool // its next HTTP request is balanced anew, for example because a server has returned (H9)
+	MustRebalance bool // balance its next HTTP request again, for example because a server returned (H9)
 
 	conn    *follow.Conn
 	service *Service
@@ -52,14 +52,14 @@ func NewServerChoice(c *follow.Conn, s *Service) *ServerChoice {
 	return &ServerChoice{conn: c, service: s}
 }
 
-// BeginAnew resets the connection's backoff and its NoRetry list, and leaves the server's queue.
+// BeginAnew resets the connection's backoff and its NoRetry list, and removes it from the server's queue.
 func (c *ServerChoice) BeginAnew() {
 	c.Retry = Backoff{}
 	c.LeaveQueue()
 }
 
-// Candidates returns the servers that could get a new leg: those that are up, have a weight, are not the
-// connection's own server (conn.StreamState.IsOwnServer), and are not in its NoRetry list.
+// Candidates returns the servers that could take a new leg: those that are up, have a weight, are not the connection's own server
+// (conn.StreamState.IsOwnServer), and are not in its NoRetry list.
 func (c *ServerChoice) Candidates(st *conn.StreamState) (all []*Server) {
 	for _, s := range c.service.ServerStates {
 		if c.isCandidate(s, st) {
@@ -73,7 +73,7 @@ func (c *ServerChoice) isCandidate(s *Server, st *conn.StreamState) bool {
 	return c.MayUse(s) && !st.IsOwnServer(s.ID)
 }
 
-// MayUse reports whether a server takes new legs, and the connection may try it. The server may be nil.
+// MayUse reports whether a server accepts new legs and the connection may try it. The server may be nil.
 func (c *ServerChoice) MayUse(s *Server) bool {
 	if s == nil || !c.Retry.MayTry(s.ID) {
 		return false
@@ -81,7 +81,7 @@ func (c *ServerChoice) MayUse(s *Server) bool {
 	return c.service.StateOf(s.ID) == conn.ServerUp && s.Weight > 0
 }
 
-// HasSuitableCandidate reports whether one of the candidates is known to have the TCP options that the connection uses.
+// HasSuitableCandidate reports whether one of the candidates is known to support the TCP options that the connection uses.
 func (c *ServerChoice) HasSuitableCandidate(st *conn.StreamState) bool {
 	for i, s := range c.service.ServerStates {
 		if c.isCandidate(s, st) && c.service.States[i].TCPOptions.Covers(st.Uses) {
@@ -104,9 +104,8 @@ func (c *ServerChoice) RecordDrain(st *conn.StreamState) {
 	}
 }
 
-// Choose returns the server for a join, or nil if the eligible servers are at their maxconn. Within the best tier of servers,
-// it prefers those without recently failed joins, then the server in whose queue the connection has waited, and then follows
-// the balancing method.
+// Choose returns the server for a join, or nil if the eligible servers are at their maxconn. Within the best tier of servers, it prefers
+// those without recently failed joins, then the server in whose queue the connection waited, and then follows the balancing method.
 func (c *ServerChoice) Choose(now time.Time, st *conn.StreamState, n LegChange) *Server {
 	s := c.service
 	if hasNoChoice := s.Config.Stateful || st.HasLegAt(n.Servers[0].ID); hasNoChoice {
@@ -151,8 +150,8 @@ func prefer(all []*Server, condition func(*Server) bool) []*Server {
 	return slices.DeleteFunc(all, func(s *Server) bool { return !condition(s) })
 }
 
-// advanceRoundRobin advances the round-robin schedule when a connection is assigned to a server. A connection that has waited in this
-// server's queue was counted already.
+// advanceRoundRobin advances the round-robin schedule when a connection is assigned to a server. A connection that waited in this server's
+// queue has already been counted.
 func (c *ServerChoice) advanceRoundRobin(n LegChange, at *Server) {
 	if s := c.service; at != c.waitedAt && at.Weight > 0 {
 		s.roundRobin.Advance(n.role(), balance.Candidate{Server: at.Server, Index: s.Find(at.ID)})
@@ -175,7 +174,7 @@ func (c *ServerChoice) QueueAt(n LegChange, at *Server) {
 	c.placeInQueue = at.queue.PushBack(c)
 }
 
-// LeaveQueue gives up the connection's turn to log in, if the connection waits for a turn.
+// LeaveQueue removes the connection from its server's login queue, if it is queued.
 func (c *ServerChoice) LeaveQueue() {
 	if c.IsQueued() {
 		c.waitedAt.queue.Remove(c.placeInQueue)
@@ -183,7 +182,7 @@ func (c *ServerChoice) LeaveQueue() {
 	}
 }
 
-// IsQueued reports whether the connection waits for its turn to log in.
+// IsQueued reports whether the connection is waiting for its turn to log in.
 func (c *ServerChoice) IsQueued() bool { return c.placeInQueue != nil }
 
 // BeginLogin records that a join begins at the chosen server. Server.RecordLogin or Server.CancelLogin must follow.

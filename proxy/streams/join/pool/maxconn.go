@@ -10,24 +10,24 @@ import (
 	"sttcp/proxy/streams/join/follow"
 )
 
-// This file shares the places below a maxconn between new clients, which wait in package queue, and requests on open HTTP
-// connections. While any of them wait, keep-alive connections give up their servers between requests (H9).
+// This file divides the capacity under a maxconn limit between new clients, which wait in package queue, and requests on open HTTP
+// connections. While any of them are waiting, keep-alive connections give up their servers between requests (H9).
 
-// crowdingEvery is the interval at which the daemon looks for new clients that wait at a server's maxconn.
+// crowdingEvery is the interval at which the daemon looks for new clients that are queued at a server's maxconn.
 const crowdingEvery = 50 * time.Millisecond
 
-// MaxconnQueue is the state of the wait at a service's maxconn limits.
+// MaxconnQueue tracks the requests and clients that are waiting because of a service's maxconn limits.
 type MaxconnQueue struct {
 	service   *Service
-	waiting   list.List // of *follow.Conn: the HTTP connections whose requests wait, the earliest first
+	waiting   list.List // of *follow.Conn: HTTP connections with a waiting request, oldest first
 	isCrowded bool
 	isFull    bool
 }
 
-// IsCrowded reports whether clients wait for a place at a server.
+// IsCrowded reports whether clients are waiting for room on a server.
 func (q *MaxconnQueue) IsCrowded() bool { return q.isCrowded }
 
-// IsFull reports whether new clients wait at the service's own maxconn.
+// IsFull reports whether new clients are queued at the service's own maxconn.
 func (q *MaxconnQueue) IsFull() bool { return q.isFull }
 
 // CheckOverload records whether clients are queued at a maxconn. While they wait for a server, each connection gives up its
@@ -65,7 +65,7 @@ func (c *ServerChoice) HasEarlierWaiter(now time.Time) bool {
 	return !queuedSince.IsZero() && queuedSince.Before(cmp.Or(c.queuedSince, now))
 }
 
-// WaitInLine queues a request until a server is below its maxconn. Only the first request in the queue polls.
+// WaitInLine queues a request until a server drops below its maxconn. Only the first request in the queue polls.
 func (c *ServerChoice) WaitInLine(now time.Time) {
 	if c.placeInMaxconnQueue == nil {
 		c.placeInMaxconnQueue = c.service.WaitQueue.waiting.PushBack(c.conn)
@@ -76,10 +76,10 @@ func (c *ServerChoice) WaitInLine(now time.Time) {
 	}
 }
 
-// IsInLine reports whether the connection's request waits at a maxconn.
+// IsInLine reports whether the connection's request is queued at a maxconn.
 func (c *ServerChoice) IsInLine() bool { return c.placeInMaxconnQueue != nil }
 
-// LeaveLine gives up the connection's place in the line, if it has a place.
+// LeaveLine removes the connection from the maxconn queue, if it is queued.
 func (c *ServerChoice) LeaveLine() {
 	if c.placeInMaxconnQueue == nil {
 		return

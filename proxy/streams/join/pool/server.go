@@ -11,25 +11,25 @@ import (
 )
 
 const (
-	// maxLogins limits the concurrent joins that connect or replay at one server. Otherwise a restarted server would get the
+	// maxLogins limits the concurrent joins that are connecting or replaying to one server. Otherwise a restarted server would receive the
 	// logins of all connections at once.
 	maxLogins = 32
 	// maxServerPause limits the backoff after failed joins at a server.
 	maxServerPause = 2 * time.Second
 )
 
-// Server is a server of a service, and what the joiner has learnt about it.
+// Server is a server of a service, together with the joiner's state for it.
 type Server struct {
 	catalog.Server
-	IsGone bool // the server was last seen down, or its port has refused
+	IsGone bool // the server was last seen down, or its port refused a connection
 
 	direct   map[netip.AddrPort]conn.ID // the last result of DataPlane.DirectConnections
 	directAt time.Time
 
-	logins   int       // joins that connect or replay
+	logins   int       // joins that are connecting or replaying
 	failures int       // consecutive failures; while not 0, only one join runs at a time
 	pausedTo time.Time // no join begins before this time
-	queue    list.List // of *ServerChoice: connections that wait for their turn
+	queue    list.List // of *ServerChoice: connections waiting for their turn
 }
 
 // Room returns how many more joins may begin at the server now.
@@ -66,8 +66,8 @@ func (s *Server) EndPause() {
 	s.pausedTo = time.Time{}
 }
 
-// hasFailedLately reports whether a join has recently failed at this server, so that other servers are preferred. The
-// condition expires, or no request would ever try the server again.
+// hasFailedLately reports whether a join has recently failed at this server, so that other servers are preferred. The condition expires;
+// otherwise no request would ever try the server again.
 func (s *Server) hasFailedLately(now time.Time) bool {
 	return s.failures > 0 && now.Sub(s.pausedTo) < maxServerPause
 }
@@ -85,7 +85,7 @@ func (s *Server) Admit(now time.Time, scheduler *follow.Scheduler) (next time.Ti
 	return time.Time{}
 }
 
-// wakeQueued takes up to n connections from the head of the queue, and wakes them.
+// wakeQueued takes up to n connections from the head of the queue and wakes them.
 func (s *Server) wakeQueued(n int) {
 	for range min(n, s.queue.Len()) {
 		c := s.queue.Front().Value.(*ServerChoice)

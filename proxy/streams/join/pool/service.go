@@ -14,11 +14,11 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// DataPlane is the part of the data plane that knows the load of the servers.
+// DataPlane is the part of the data plane that reports the servers' load.
 type DataPlane interface {
-	// Legs returns the number of a server's legs, including those that join.
+	// Legs returns the number of a server's legs, including those that are joining.
 	Legs(server uint16) int
-	// QueuedSince returns when the first new client that waits at a maxconn has arrived; zero: no client waits.
+	// QueuedSince returns the arrival time of the oldest new client queued at a maxconn, or zero if there is none.
 	QueuedSince(service uint16) time.Time
 	// DirectConnections returns the connections from the local TLS proxies (tls.servers) to a server, by client address. It
 	// is slow.
@@ -27,18 +27,18 @@ type DataPlane interface {
 	Active(service uint16) uint16
 }
 
-// Service is the state of a service with a session, and what the joiner has learnt about its servers.
+// Service is the state of a service with a session, together with the joiner's state for its servers.
 type Service struct {
-	*state.Service           // the last state with a relevant change; only Joiner.Follow replaces it
+	*state.Service           // the last state with a relevant change; only Joiner.UpdateService replaces it
 	ServerStates   []*Server // in the order of Servers
-	ClosesIdle     bool      // the gateway stops, see Joiner.CloseIdle
+	ClosesIdle     bool      // the gateway is stopping; see Joiner.CloseIdle
 	WaitQueue      MaxconnQueue
 
 	plane      DataPlane
 	roundRobin balance.RoundRobin
 }
 
-// New returns a Service whose servers all count as down.
+// New returns a Service whose servers are all considered down.
 func New(described *catalog.Service, plane DataPlane) *Service {
 	s := &Service{Service: state.Undecided(described), plane: plane}
 	s.WaitQueue.service = s
@@ -48,7 +48,7 @@ func New(described *catalog.Service, plane DataPlane) *Service {
 	return s
 }
 
-// Member returns the server with an ID, or nil.
+// Member returns the server with the given ID, or nil.
 func (s *Service) Member(id uint16) *Server {
 	if i := s.Find(id); i >= 0 {
 		return s.ServerStates[i]
@@ -56,7 +56,7 @@ func (s *Service) Member(id uint16) *Server {
 	return nil
 }
 
-// StateOf returns the state of the server with an ID, such as up, down or drained.
+// StateOf returns the state of the server with the given ID, such as up, down or drained.
 func (s *Service) StateOf(id uint16) conn.ServerState { return s.Server(id).Use }
 
 // MoveServer replaces the server at index i, because its host name resolves to a new address. Running joins to the old
@@ -73,8 +73,8 @@ func (s *Service) BeginAnew() {
 	}
 }
 
-// ResetSchedule restarts the round robin when a server returns. Otherwise the server that has missed turns would get two in
-// a row, which skews a small pool.
+// ResetSchedule restarts the round robin when a server returns. Otherwise the server that missed its turns would get two in a row, which
+// skews a small pool.
 func (s *Service) ResetSchedule() { s.roundRobin = balance.RoundRobin{} }
 
 // PoolHash returns a number that changes when a reload adds a server or changes a weight. All gateways compute the same number.
@@ -85,7 +85,7 @@ func (s *Service) PoolHash() (sum uint32) {
 	return sum | 1
 }
 
-// DirectConnections is DataPlane.DirectConnections, but reuses a result that is younger than maxAge.
+// DirectConnections is like DataPlane.DirectConnections, but reuses a result that is younger than maxAge.
 func (s *Service) DirectConnections(now time.Time, to *Server, maxAge time.Duration) map[netip.AddrPort]conn.ID {
 	if now.Sub(to.directAt) >= maxAge {
 		to.direct = s.plane.DirectConnections(to.ID)

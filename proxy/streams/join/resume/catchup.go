@@ -10,24 +10,24 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file resumes an HTTP response on another server. The joining server gets the open requests again, and must reproduce
-// what the client already has. The daemon compares the headers, ignoring masked text, and digests the bodies.
+// This file resumes an HTTP response on another server. The joining server is sent the open requests again, and must reproduce what the
+// client already has. The daemon compares the headers, ignoring masked text, and digests the bodies.
 //
-// The former server may still be sending, so the new server catches up in rounds. Each round takes the data plane's current
-// digest of the delivered bytes as its goal, reads the new server's response up to there, and compares the two digests:
+// The previous server may still be sending, so the new server catches up in rounds. Each round takes the data plane's current digest of the
+// delivered bytes as its goal, reads the new server's response up to there, and compares the two digests:
 //
-//	          head                        goal   the former server goes on
+//	          head                        goal   the previous server continues
 //	client  |------|------------------------|- - - - ->
 //	server  |--------|-----------|
 //	                           digest
 
 const (
-	// shortRound decides when the new server has nearly caught up. After a shorter round the former server is paused, so that
-	// the next round is the last.
+	// shortRound determines when the new server has nearly caught up. After a shorter round the previous server is paused, so that the next
+	// round is the last.
 	shortRound = 100 * time.Millisecond
-	// A server that repeats a response without Content-Length has feedTimeout to catch up, and a further second for each
-	// feedRate bytes that it sends. Without this limit, the client of a live feed would hang for as long as it had been
-	// listening (H6). The server may go on if, at its pace so far, it will have caught up within feedLimit.
+	// A server that regenerates a response without Content-Length has feedTimeout to catch up, and one more second for every feedRate bytes
+	// that it sends. Without this limit, the client of a live feed would hang for as long as it had been listening (H6). The server may
+	// continue if, at its pace so far, it will have caught up within feedLimit.
 	feedTimeout, feedLimit, feedRate = 3 * time.Second, 5 * time.Second, 8 << 20
 	// maxLag is how many bytes a new backup may still be behind when it is switched on. The data plane accepts up to FAR / 2.
 	maxLag = 256 << 20
@@ -36,7 +36,7 @@ const (
 	allRoom, minRoom = 4 << 20, 32 << 10
 )
 
-// CatchUp is the state of a join after the open requests were repeated to the new server.
+// CatchUp is the state of a join after the open requests were resent to the new server.
 type CatchUp struct {
 	conn     *follow.Conn
 	requests *OpenRequests
@@ -57,7 +57,7 @@ type CatchUp struct {
 	difference       string
 }
 
-// BeginCatchUp records that the open requests were repeated to a joining server, and starts the first round.
+// BeginCatchUp records that the open requests were resent to a joining server, and starts the first round.
 func (o *OpenRequests) BeginCatchUp(now time.Time, st *conn.StreamState, replaces bool) {
 	open := o.conn.Session.Flight().Open
 	o.catchUp = &CatchUp{
@@ -81,7 +81,7 @@ func (o *OpenRequests) EndCatchUp() {
 // RecordOvertaken lengthens the grace periods after a wasted resume (see CatchUp.IsOvertaken).
 func (o *OpenRequests) RecordOvertaken() { o.overtaken++ }
 
-// RecordUnrepeatable records that another server could not reproduce the response, so that no further server is tried.
+// RecordUnrepeatable records that another server could not reproduce the response, so that no other server is tried.
 func (o *OpenRequests) RecordUnrepeatable() { o.conn.Session.Flight().Open[0].Differs = true }
 
 func (r *CatchUp) beginRound(now time.Time, st *conn.StreamState) {
@@ -98,16 +98,16 @@ func (r *CatchUp) Goal() (ends [2]uint32, digest uint64) {
 	return [2]uint32{r.requestEnd, r.goal.At}, r.goal.Sum
 }
 
-// HasReachedGoal reports whether the server has repeated all bytes of this round.
+// HasReachedGoal reports whether the server has reproduced all bytes of this round.
 func (r *CatchUp) HasReachedGoal() bool { return r.offset >= r.goalOffset }
 
-// IsLevel reports whether the server has repeated all that the client has or may have.
+// IsLevel reports whether the server has reproduced everything that the client may have received.
 func (r *CatchUp) IsLevel() bool { return r.isLevel }
 
-// Difference returns what the server has sent differently, as in join.Result.Difference, or "" if nothing is known to differ.
+// Difference returns what the server sent differently, as in join.Result.Difference, or "" if nothing is known to differ.
 func (r *CatchUp) Difference() string { return r.difference }
 
-// Size returns the bytes that are kept for retransmission to the client.
+// Size returns the number of bytes kept for retransmission to the client.
 func (r *CatchUp) Size() int { return r.retransmitBuffer.Len() }
 
 // Compare digests the server's next bytes up to the goal, and returns the bytes that it has not consumed. It stops at a head
@@ -159,8 +159,8 @@ func (r *CatchUp) nextPart(f *session.InFlightRequests, limit int64, server []by
 	return server[:n], n, true
 }
 
-// IsOvertaken reports whether the connection has moved on, so that the resume must be cancelled: the former server has
-// finished the response first, or has got a new request, which must not reach two servers (R2).
+// IsOvertaken reports whether the connection has moved on, so that the resume must be cancelled: the previous server finished the response
+// first, or received a new request, which must not reach two servers (R2).
 func (r *CatchUp) IsOvertaken(st *conn.StreamState) bool {
 	if !r.requests.MayResume(st) || st.Ends[session.Requests] != r.requestEnd {
 		return true
@@ -169,7 +169,7 @@ func (r *CatchUp) IsOvertaken(st *conn.StreamState) bool {
 	return hasAllResponses && !r.HasReachedGoal()
 }
 
-// SeemsLiveFeed reports whether the joining server repeats a response without Content-Length too slowly (H6).
+// SeemsLiveFeed reports whether the joining server is reproducing a response without Content-Length too slowly (H6).
 func (r *CatchUp) SeemsLiveFeed(now time.Time) bool {
 	first := &r.conn.Session.Flight().Open[0]
 	if r.HasReachedGoal() || !r.replaces || first.IsAnswered {
@@ -178,19 +178,19 @@ func (r *CatchUp) SeemsLiveFeed(now time.Time) bool {
 	return lacksLength(first.Head) && isTooSlow(now.Sub(r.roundBegan), r.offset-first.Start, r.goalOffset-first.Start)
 }
 
-// isTooSlow reports whether a server that has taken some time to repeat a part of all bytes will not catch up soon.
+// isTooSlow reports whether a server that needed the time took to reproduce `repeated` of `all` bytes is unlikely to catch up soon.
 func isTooSlow(took time.Duration, repeated, all int64) bool {
 	earned := time.Duration(repeated/feedRate) * time.Second
 	isOnSchedule := float64(repeated)/float64(all) > took.Seconds()/(feedLimit+earned).Seconds()
 	return took >= feedTimeout+earned && !isOnSchedule
 }
 
-// lag returns by how many bytes the data plane's digest has advanced beyond the goal.
+// lag returns how many bytes the data plane's digest has advanced beyond the goal.
 func (r *CatchUp) lag(st *conn.StreamState) int64 {
 	return max(0, r.requests.offsetOf(st.Digest.At)-r.goalOffset)
 }
 
-// IsStuckAtGap reports whether the goal cannot advance, because a segment of the failed server never reached the gateway.
+// IsStuckAtGap reports whether the goal cannot advance, because a segment from the failed server never reached the gateway.
 func (r *CatchUp) IsStuckAtGap(st *conn.StreamState) bool {
 	return r.conn.HasFailed && HasGap(st) && r.lag(st) == 0
 }
@@ -198,8 +198,8 @@ func (r *CatchUp) IsStuckAtGap(st *conn.StreamState) bool {
 // IsRepairAbandoned reports whether the client has ignored the retransmissions of Repair for too long.
 func (r *CatchUp) IsRepairAbandoned(now time.Time) bool { return r.retransmitBuffer.IsAbandoned(now) }
 
-// Room returns the receive window for the joining server: what it needs to reach the goal, limited to its share of allRoom.
-// unmatched is the number of its bytes that Compare has left.
+// Room returns the receive window for the joining server: what it needs to reach the goal, limited to its share of allRoom. unmatched is
+// the number of its bytes that Compare left unconsumed.
 func (r *CatchUp) Room(unmatched int) uint32 {
 	needed := max(r.goalOffset-r.offset, int64(unmatched)+1) // the new server's headers may be longer
 	return uint32(min(needed, int64(max(allRoom/r.requests.shared.catchUps, minRoom))))
@@ -211,7 +211,7 @@ func (r *CatchUp) Room(unmatched int) uint32 {
 func (r *CatchUp) EndRound(now time.Time, st *conn.StreamState, attempt uint8) (hasCaughtUp bool) {
 	lag := r.lag(st)
 	r.isLevel = lag == 0 && !HasGap(st)
-	// The digest advances only at a moment without gaps, which a server that keeps sending may never have.
+	// The digest advances only while there are no gaps, which may never be the case for a server that keeps sending.
 	isLastRound := lag == 0 || now.Sub(r.roundBegan) < shortRound
 	if r.replaces && !r.isLevel && isLastRound {
 		r.conn.Send(conn.Command{Kind: conn.CommandPark, Attempt: attempt, Resumes: true})
@@ -223,12 +223,11 @@ func (r *CatchUp) EndRound(now time.Time, st *conn.StreamState, attempt uint8) (
 	return false
 }
 
-// Repair retransmits bytes that the client has lost, from the new server's verified copy, in case the former server no longer
-// does.
+// Repair retransmits bytes that the client lost, from the new server's verified copy, in case the previous server no longer does.
 func (r *CatchUp) Repair(now time.Time, st *conn.StreamState) (hasSent bool) {
 	releases, again := r.retransmitBuffer.Repair(now, r.goal.At, st.Primary)
 	for _, release := range releases {
-		_ = r.conn.Plane.Release(r.conn.ID, release) // retransmission covers an error
+		_ = r.conn.Plane.Release(r.conn.ID, release) // a failed send is repaired by retransmission
 	}
 	r.conn.WakeAt(again)
 	return len(releases) > 0

@@ -9,18 +9,18 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file decides how long an idle HTTP connection stays open while it is detached, that is, has no server. If no server
-// could take the next request, the client must get a FIN before it sends that request, so that no request fails (H2).
+// This file decides how long an idle HTTP connection stays open while it is detached, that is, has no server. If no server could take the
+// next request, the client must receive a FIN before it sends that request, so that no request fails (H2).
 
 // How long an idle connection may stay detached (H1).
 const (
-	idleAfterClose = 10 * time.Second // its server has closed it and has stayed up, so the server's own idle timeout has expired
-	idleAfterLeave = 5 * time.Minute  // its server was lost or drained, or the gateway has given the leg up
-	idleWhileFull  = time.Second      // a new client waits for its place at the service's maxconn
+	idleAfterClose = 10 * time.Second // its server closed it and stayed up, so the server's own idle timeout expired
+	idleAfterLeave = 5 * time.Minute  // its server was lost or drained, or the gateway gave up the leg
+	idleWhileFull  = time.Second      // a new client is queued at the service's maxconn
 )
 
-// SettleDetached closes a detached connection if it can no longer get a server, or has waited too long. Otherwise it
-// schedules the next check. parkLimit is how long a request may wait for a server.
+// ExpireDetached closes a detached connection if no server can take it any more, or if it has waited too long. Otherwise it schedules the
+// next check. parkLimit is how long a request may wait for a server.
 func (p *Policy) SettleDetached(now time.Time, st *conn.StreamState, n pool.LegChange, parkLimit time.Duration) {
 	isClosing := st.IsClosing || p.conn.HoldsOnlyFIN(st) || p.service.ClosesIdle
 	mayGetLeg := p.service.Config.Traits().RetriesReads && p.conn.CanJoinNow()
@@ -41,7 +41,7 @@ func (p *Policy) detachedLimit(st *conn.StreamState, n pool.LegChange, parkLimit
 	mayServeSoon := func(s *pool.Server) bool {
 		mayReturn := p.service.StateOf(s.ID).IsFailing() && s.Weight > 0
 		options := p.service.Server(s.ID).TCPOptions
-		maySuit := !options.IsKnown() || options.Covers(st.Uses) || st.IsOwnServer(s.ID) // unknown options are no reason to close
+		maySuit := !options.IsKnown() || options.Covers(st.Uses) || st.IsOwnServer(s.ID) // unknown options are not a reason to close
 		return (p.choice.MayUse(s) || mayReturn) && maySuit
 	}
 	switch {
@@ -63,7 +63,7 @@ func (p *Policy) detachedLimit(st *conn.StreamState, n pool.LegChange, parkLimit
 // that request, because HTTP clients retry only on a connection that they have used before.
 const firstRequestTime = time.Second
 
-// DetachForStop takes the legs from a connection that is between two requests. SettleDetached then sends the client a FIN.
+// DetachForStop drops the legs of a connection that is between two requests. ExpireDetached then sends the client a FIN.
 func (p *Policy) DetachForStop(now time.Time, st *conn.StreamState, isJoining bool) {
 	if st.IsClosing || st.Phase == conn.PhaseDetached {
 		return
@@ -83,7 +83,7 @@ func (p *Policy) DetachForStop(now time.Time, st *conn.StreamState, isJoining bo
 	}
 }
 
-// isBackupBehind reports whether a backup has sent less than the client has got.
+// isBackupBehind reports whether a backup has sent less than the client has received.
 func isBackupBehind(st *conn.StreamState) bool {
 	return st.BackupLeg().IsOpen() && conn.Before(st.BackupLeg().Sent, st.Ends[session.Responses])
 }

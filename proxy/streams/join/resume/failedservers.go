@@ -4,7 +4,7 @@ package resume
 // a request that crashes its server from being retried on every server (R4).
 const maxFailedServers = 2
 
-// FailedServers counts the servers that have failed while they had the open requests, apart from the current primary.
+// FailedServers counts the servers that failed while handling the open requests, excluding the current primary.
 type FailedServers struct {
 	Count int
 	At    uint32 // end of the delivered responses at the last failure

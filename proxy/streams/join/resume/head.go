@@ -9,8 +9,8 @@ import (
 	"sttcp/proxy/streams/compare"
 )
 
-// This file compares the head (status line and headers) of the HTTP response that a client has received with the head from a
-// server that repeats the response (H7).
+// This file compares the head (status line and headers) of the HTTP response that a client has received with the head from a server that
+// answers the same request again (H7).
 
 var endOfHead = []byte("\r\n\r\n")
 
@@ -19,7 +19,7 @@ var endOfHead = []byte("\r\n\r\n")
 var connectionFields = regexp.MustCompile(`(?i)\n(?P<masked>(?:(?:Connection|Keep-Alive):[^\n]*\n)*)[^\n]`)
 
 var (
-	// validatorField matches a field by which a server names the version of a body (RFC 9110, 8.8).
+	// validatorField matches a header with which a server identifies the version of a body (RFC 9110, 8.8).
 	validatorField = regexp.MustCompile(`(?i)\n(?:ETag|Last-Modified):`)
 	// essentialLine matches the lines that are compared if the response has an ETag or Last-Modified. Other headers, such as
 	// Expires, may differ, because they do not change what the body means.
@@ -28,7 +28,7 @@ var (
 	fieldName     = regexp.MustCompile(`^([\w-]{1,64}):`)
 )
 
-// lacksLength reports whether a head is complete, and has no Content-Length.
+// lacksLength reports whether a head is complete and has no Content-Length.
 func lacksLength(head []byte) bool {
 	return bytes.HasSuffix(head, endOfHead) && !lengthField.Match(head)
 }
@@ -54,7 +54,7 @@ func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, isEqual bool
 	return m.Equal[1], true, ""
 }
 
-// matchValidatedHead is matchHead for a complete head with an ETag or Last-Modified. It compares only the essential lines.
+// matchValidatedHead is like matchHead, for a complete head with an ETag or Last-Modified. It compares only the essential lines.
 func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, isEqual bool, difference string) {
 	for ours := range bytes.SplitAfterSeq(head, endOfHead) {
 		if len(ours) == 0 {
@@ -80,8 +80,8 @@ func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, isE
 
 func essentialLines(head []byte) []byte { return slices.Concat(essentialLine.FindAll(head, -1)...) }
 
-// nameDifference names the line at which two heads begin to differ. If the lines have different fields, it prefers the field
-// that the other head lacks. It returns no value of a field, because that may be a secret.
+// nameDifference names the line at which two heads begin to differ. If the lines have different fields, it prefers the field that is
+// missing from the other head. It never returns a field's value, which may be secret.
 func nameDifference(heads [2][]byte, at [2]int) string {
 	difference := "status"
 	for i, head := range heads {

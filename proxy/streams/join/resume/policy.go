@@ -10,14 +10,14 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file decides when an HTTP connection with one leg changes its server. The gateway connects to a server only when a
-// request is waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight
-// (probe.go). docs/design/resume.md has the rules H1 to H11.
+// This file decides when an HTTP connection with one leg changes its server. The gateway connects to a server only when a request is
+// waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight (probe.go).
+// docs/design/resume.md lists the rules H1 to H11.
 
 // holdPause is how long requests pass freely after a hold has timed out, as happens when a client keeps pipelining.
 const holdPause = time.Second
 
-// Policy decides about the only leg of one HTTP connection.
+// Policy manages the leg of an HTTP connection that has only one leg.
 type Policy struct {
 	conn     *follow.Conn
 	service  *pool.Service
@@ -26,26 +26,26 @@ type Policy struct {
 	shared   *SharedState
 
 	legProber   legProber
-	failover    *pendingFailover // a failover that is not reported yet, or nil
+	failover    *pendingFailover // a failover that has not been reported yet, or nil
 	noHoldUntil time.Time        // no request is held before this time, unless the connection is parked
 	isGivenUp   bool
 	isDetaching bool
 	isRecent    bool // it is in SharedState.recent
 }
 
-// NewPolicy returns the Policy for the connection that has these requests.
+// NewPolicy returns the Policy for the connection to which requests belongs.
 func NewPolicy(requests *OpenRequests, service *pool.Service, choice *pool.ServerChoice) *Policy {
 	return &Policy{conn: requests.conn, service: service, choice: choice, requests: requests, shared: requests.shared}
 }
 
-// IsGivenUp reports whether the daemon has reset the client, because its leg is dead.
+// IsGivenUp reports whether the daemon has reset the client because its leg is dead.
 func (p *Policy) IsGivenUp() bool { return p.isGivenUp }
 
-// IsDetaching reports whether the last check has found that the connection must give up its leg.
+// IsDetaching reports whether the last check found that the connection must give up its leg.
 func (p *Policy) IsDetaching() bool { return p.isDetaching }
 
-// Need decides whether an HTTP connection with one leg must repeat its requests elsewhere, leave its server, or get a
-// server for a new request.
+// Need decides whether an HTTP connection with one leg must retry its requests elsewhere, leave its server, or get a server for a new
+// request.
 func (p *Policy) Need(st *conn.StreamState) pool.LegChange {
 	s := p.service
 	switch {
@@ -83,7 +83,7 @@ func (p *Policy) mustRetry(st *conn.StreamState) bool {
 	return p.service.StateOf(leg.Server) == conn.ServerDrained && p.requests.HasBegunResponse()
 }
 
-// mustDetach reports whether the connection's next request must not go to its present leg (H1, H9).
+// mustDetach reports whether the connection's next request must not go to its current leg (H1, H9).
 func (p *Policy) mustDetach(st *conn.StreamState) bool {
 	leg := st.PrimaryLeg()
 	use := p.service.StateOf(leg.Server)
@@ -104,8 +104,8 @@ func (p *Policy) mustDetach(st *conn.StreamState) bool {
 	return p.service.WaitQueue.IsCrowded()
 }
 
-// serversForRepeat returns the servers that may repeat the open requests. The server that has just closed the connection is
-// used only if there is no other.
+// serversForRepeat returns the servers that may retry the open requests. The server that just closed the connection is used only if there
+// is no other.
 func (p *Policy) serversForRepeat(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
 	hasClosed := st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended
@@ -115,8 +115,8 @@ func (p *Policy) serversForRepeat(st *conn.StreamState) []*pool.Server {
 	return others
 }
 
-// serversForRequest returns the servers among which a new request is balanced. They include the connection's last server, or
-// `balance: source` and backup servers would not work. If all other servers have proved unusable, for example for lack of a
+// serversForRequest returns the servers among which a new request is balanced. They include the connection's last server; otherwise
+// `balance: source` and backup servers would not work. If all other servers have proved unusable, for example because they do not support a
 // TCP option, the last server is included even while drained, so that the request does not fail.
 func (p *Policy) serversForRequest(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
@@ -140,7 +140,7 @@ func (p *Policy) MarkIdleOrDetach(now time.Time, st *conn.StreamState, n pool.Le
 		if p.shared.StandbysKnow != nil {
 			p.shared.StandbysKnow(now, p.conn.ID) // ask now, so that the next request need not wait for the standbys
 		}
-	case st.Ends != p.conn.Ends(): // a tap is on its way
+	case st.Ends != p.conn.Ends(): // a tap is in flight
 	case n.Detaches:
 		p.conn.Send(conn.Command{Kind: conn.CommandDetach, Ends: p.conn.Ends()})
 		p.conn.Parking.WasLeft = p.conn.Parking.WasLeft || !st.PrimaryLeg().Ended
@@ -154,8 +154,8 @@ func (p *Policy) MarkIdleOrDetach(now time.Time, st *conn.StreamState, n pool.Le
 	}
 }
 
-// HoldsNextRequest reports whether the client's next request must wait for the daemon, because it may go to another server. A
-// request that has waited for too long, as in a pipeline, goes to the present server (J5).
+// HoldsNextRequest reports whether the client's next request must wait for the daemon, because it may go to another server. A request that
+// has waited too long, as in a pipeline, goes to the current server (J5).
 func (p *Policy) HoldsNextRequest(now time.Time, n pool.LegChange, isHeldTooLong bool) bool {
 	if isHeldTooLong {
 		p.noHoldUntil = now.Add(holdPause)
@@ -190,15 +190,15 @@ func (p *Policy) IsBalancing() bool {
 	return p.service.Resumes() && !p.requests.IsResuming() && !p.conn.Parking.WasDown
 }
 
-// pendingFailover is a change of server that is reported only once the new server has responded. The former server may have closed
-// the connection on purpose, as nginx does with `return 444`. If the new server does the same, no request was saved.
+// pendingFailover is a change of server that is reported only once the new server has responded. The previous server may have closed the
+// connection on purpose, as nginx does with `return 444`. If the new server does the same, no request was saved.
 type pendingFailover struct {
 	conn.Failover
 	requests int // number of repeated requests
 }
 
-// RecordMoved updates the HTTP state after a successful join. Unless the join was ordinary load balancing, it records a
-// failover. from and to are the servers' IDs, and hasResponded is whether the new server has sent bytes during the join.
+// RecordMoved updates the HTTP state after a successful join. Unless the join was ordinary load balancing, it records a failover. from and
+// to are the servers' IDs, and hasResponded indicates whether the new server sent bytes during the join.
 func (p *Policy) RecordMoved(from, to uint16, hasResponded bool) {
 	p.legProber = legProber{}
 	p.choice.MustRebalance = false

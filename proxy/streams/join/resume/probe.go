@@ -8,9 +8,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file finds out whether the only leg of an HTTP connection is dead (H3, H10). A failed health check does not show that,
-// because an overloaded server fails its checks too, and repeating its requests would overload the other servers. So the
-// daemon sends TCP probes on the leg itself. "When a leg is dead" in docs/design/servers.md has the rule.
+// This file determines whether the only leg of an HTTP connection is dead (H3, H10). A failed health check does not prove that, because an
+// overloaded server fails its checks too, and retrying its requests would overload the other servers. The daemon therefore sends TCP probes
+// on the leg itself. "When a leg is dead" in docs/design/servers.md describes the rule.
 
 const (
 	probeEvery = 250 * time.Millisecond
@@ -27,7 +27,7 @@ type legProber struct {
 	unanswered int       // consecutive unanswered probes, not counting the probe in flight
 
 	ends         [2]uint32 // last seen end of the requests and of the responses
-	stalledSince time.Time // since when ends has not advanced, although another server was up
+	stalledSince time.Time // when ends last advanced, or when another server came up
 	seemsHung    bool      // the stall has lasted for lag.limit
 }
 
@@ -42,9 +42,9 @@ func (p *Policy) WatchServer(now time.Time, st *conn.StreamState) (hasFailed boo
 	return !st.PrimaryLeg().IsOpen() || p.legProber.isConfirmed()
 }
 
-// watchLeg probes a connection's only leg while the client waits for a server that is down. If the leg stays dead and the
-// requests cannot be repeated elsewhere, the client is reset. Without the reset the client would wait for ever, because the
-// data plane answers its keep-alives.
+// watchLeg probes a connection's only leg while the client is waiting for a server that is down. If the leg stays dead and the requests
+// cannot be retried elsewhere, the client is reset. Without the reset the client would wait forever, because the data plane answers its
+// keep-alives.
 func (p *Policy) watchLeg(now time.Time, st *conn.StreamState) {
 	d, server, lagLimit := &p.legProber, p.service.Server(st.PrimaryLeg().Server), p.service.Config.Lag.Limit
 	mayHaveLostLeg := d.unanswered > 0 // even if the server is up again
@@ -57,7 +57,7 @@ func (p *Policy) watchLeg(now time.Time, st *conn.StreamState) {
 		d.stalledSince = now
 		d.seemsHung = false
 	}
-	if len(p.choice.Candidates(st)) == 0 || server.Use == conn.ServerUp { // no server is any better
+	if len(p.choice.Candidates(st)) == 0 || server.Use == conn.ServerUp { // no other server would be better
 		d.stalledSince = now
 	}
 	d.seemsHung = d.seemsHung || now.Sub(d.stalledSince) >= lagLimit
@@ -71,7 +71,7 @@ func (p *Policy) watchLeg(now time.Time, st *conn.StreamState) {
 	}
 }
 
-// awaitsLeg reports whether the client waits for bytes that its only leg may still send.
+// awaitsLeg reports whether the client is waiting for bytes that its only leg may still send.
 func (p *Policy) awaitsLeg(st *conn.StreamState) bool {
 	switch position := p.conn.Session.Position(); {
 	case position == session.Unknown, st.IsSeqUnknown, st.BackupLeg().Up:
@@ -90,7 +90,7 @@ func (p *Policy) probeLeg(now time.Time, st *conn.StreamState, server state.Serv
 	id, st, isConnected := p.connectionToServer(now, st)
 	lastSeenAt := st.PrimaryLeg().LastSeenAt
 	hasResponded := lastSeenAt != d.lastSeenAt
-	if !isConnected { // the server has no request then, or has finished its response
+	if !isConnected { // the server either has no request or has finished its response
 		hasResponded = !server.IsUnreachable
 	}
 	if hasResponded {
@@ -107,7 +107,7 @@ func (p *Policy) probeLeg(now time.Time, st *conn.StreamState, server state.Serv
 	// RST. The client's retransmissions serve as probes instead.
 	mayBeHalfOpen := st.IsLegUnused && server.IsDown && st.PrimaryLeg().Acked != st.Ends[session.Requests]
 	if isConnected && !mayBeHalfOpen {
-		_ = p.conn.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // an error is a lost probe
+		_ = p.conn.Plane.SendCommand(id, conn.Command{Kind: conn.CommandProbeLeg, Leg: st.Primary}) // an error is treated as a lost probe
 	}
 	d.lastSeenAt = lastSeenAt
 	d.probeAt = now.Add(probeEvery)
@@ -133,9 +133,8 @@ func (p *Policy) MayStillRespond() bool {
 	return p.legProber.seemsHung && !p.legProber.isDead() && hasWholeRequest
 }
 
-// IsResumingAtBusyServer reports whether the server that repeats the open requests fails its checks, but may still respond. The
-// repeated request itself can be what keeps the server busy. id is that server's ID, and silence is how long it has made no
-// progress.
+// IsResumingAtBusyServer reports whether the server that is retrying the open requests fails its checks, but may still respond. The retried
+// request itself can be what keeps the server busy. id is that server's ID, and silence is how long it has made no progress.
 func (p *Policy) IsResumingAtBusyServer(id uint16, silence time.Duration) bool {
 	if !p.requests.IsResuming() || !p.service.Resumes() {
 		return false

@@ -8,32 +8,32 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file decides whether another server may repeat a connection's open requests. docs/design/resume.md has the rules.
+// This file decides whether another server may retry a connection's open requests. docs/design/resume.md lists the rules.
 
 // Reasons why a response cannot be resumed, in addition to those of package session. Each lasts only until the response ends.
 const (
 	undigested      session.JoinObstacle = "the gateway has missed some bytes of its response"
-	responseDiffers session.JoinObstacle = "another server has not repeated its response"
-	poisonous       session.JoinObstacle = "two servers have failed at its request"
-	lastChance      session.JoinObstacle = "another server has failed at its request already"
+	responseDiffers session.JoinObstacle = "another server did not reproduce its response"
+	poisonous       session.JoinObstacle = "two servers have failed on its request"
+	lastChance      session.JoinObstacle = "another server has already failed on its request"
 	withoutLength   session.JoinObstacle = "its response has no length, so the failure of a worker process would look like its end"
 )
 
-// How long to wait for an exchange to finish by itself before another server repeats the open requests (R6).
+// How long to wait for an exchange to finish on its own before another server retries the open requests (R6).
 const (
 	ackGrace    = 300 * time.Millisecond // for the client's acknowledgement of a complete response
 	drainGrace  = 250 * time.Millisecond // for the rest of a response, if the server works
 	backupGrace = time.Second            // for the rest of a response, if the new leg is only a backup
-	// maxDoublings limits the backoff of drainGrace and backupGrace. They double each time that a resume was wasted, because
-	// the exchange finished first.
+	// maxDoublings limits the backoff of drainGrace and backupGrace. They double each time that a resume is wasted because the exchange
+	// finished first.
 	maxDoublings = 4
 )
 
 // longDownload is LONG_DOWNLOAD in proxy/dataplane/bpf/core/limits.h.
 const longDownload = 1 << 20
 
-// OpenRequests adds to a connection's session.InFlightRequests what a resume depends on: digests, failures and grace periods. It serves
-// one leg as well as two. A session without a Flight never has open requests.
+// OpenRequests extends a connection's session.InFlightRequests with the state that a resume needs: digests, failures and grace periods. It
+// is used with both one and two legs. A session without a Flight never has open requests.
 type OpenRequests struct {
 	FailedServers FailedServers
 
@@ -41,8 +41,8 @@ type OpenRequests struct {
 	shared           *SharedState
 	running          conn.Digest // with pipelining: the digest after the last tap
 	exchangeProgress exchangeProgress
-	overtaken        int      // resumes in a row that the client's next request has interrupted
-	catchUp          *CatchUp // nil unless the requests were repeated to a joining server
+	overtaken        int      // consecutive resumes interrupted by the client's next request
+	catchUp          *CatchUp // nil unless the requests were resent to a joining server
 }
 
 // NewOpenRequests returns the OpenRequests of a new connection.
@@ -53,7 +53,7 @@ func NewOpenRequests(c *follow.Conn, shared *SharedState) *OpenRequests {
 // CatchUp returns the running resume, or nil.
 func (o *OpenRequests) CatchUp() *CatchUp { return o.catchUp }
 
-// IsResuming reports whether a joining server has got the open requests.
+// IsResuming reports whether a joining server has been sent the open requests.
 func (o *OpenRequests) IsResuming() bool { return o.catchUp != nil }
 
 // offsetOf converts a recent 32-bit sequence number to a 64-bit offset in the response stream. The session must have a
@@ -62,7 +62,7 @@ func (o *OpenRequests) offsetOf(seq uint32) int64 {
 	return o.conn.Session.Flight().Answered + int64(int32(seq-o.conn.Streams[session.Responses].Next))
 }
 
-// seqOf is the reverse of offsetOf, for any offset.
+// seqOf is the inverse of offsetOf, for any offset.
 func (o *OpenRequests) seqOf(offset int64) uint32 {
 	return o.conn.Streams[session.Responses].Next + uint32(offset-o.conn.Session.Flight().Answered)
 }
@@ -73,13 +73,13 @@ func (o *OpenRequests) HasOpen() bool {
 	return f != nil && len(f.Open) > 0
 }
 
-// HasBegunResponse reports whether the client was sent a part of the response to its first open request.
+// HasBegunResponse reports whether the client has been sent part of the response to its first open request.
 func (o *OpenRequests) HasBegunResponse() bool {
 	return o.HasOpen() && len(o.conn.Session.Flight().Open[0].Head) > 0
 }
 
-// RecordAcked forgets the requests whose responses the client has acknowledged. It does nothing during a resume, which still
-// needs every request that it has repeated.
+// RecordAcked forgets the requests whose responses the client has acknowledged. It does nothing during a resume, which still needs every
+// request that it has resent.
 func (o *OpenRequests) RecordAcked(acked uint32) {
 	if o.HasOpen() && !o.IsResuming() {
 		o.conn.Session.Flight().Acked(o.offsetOf(acked))
@@ -106,7 +106,7 @@ func (o *OpenRequests) RecordDigests(t *conn.Tap) {
 		return
 	}
 	digest, open := t.Digest, o.conn.Session.Flight().Open
-	isLaterPart := t.Kind == conn.TapResponse && o.running.At == t.Seq && conn.Before(digest.At, t.Seq) // of a large packet
+	isLaterPart := t.Kind == conn.TapResponse && o.running.At == t.Seq && conn.Before(digest.At, t.Seq) // a later part of a large packet
 	if isLaterPart {
 		digest = o.running
 	}
@@ -137,12 +137,12 @@ func (o *OpenRequests) DropDigests() {
 	}
 }
 
-// HasGap reports whether the digest ends before the forwarded bytes, usually because a segment of the server is late or
-// lost. The client may have the bytes after that gap, and they cannot be compared with another server's.
+// HasGap reports whether the digest ends before the forwarded bytes, usually because a segment from the server is late or lost. The client
+// may have the bytes after that gap, and they cannot be compared with another server's.
 func HasGap(st *conn.StreamState) bool { return st.Digest.At != st.Ends[session.Responses] }
 
-// resumeObstacle returns why no other server may repeat the open requests, or "" if a server may. The connection must have
-// open requests. end is the sequence number after the forwarded responses.
+// resumeObstacle returns why no other server may retry the open requests, or "" if a server may. The connection must have open requests.
+// end is the sequence number after the forwarded responses.
 func (o *OpenRequests) resumeObstacle(end uint32, hasGap bool) session.JoinObstacle {
 	if obstacle := o.conn.Session.ResumeObstacle(); obstacle != "" || o.IsResuming() {
 		return obstacle
@@ -158,7 +158,7 @@ func (o *OpenRequests) resumeObstacle(end uint32, hasGap bool) session.JoinObsta
 	return ""
 }
 
-// MayResume reports whether the connection has open requests that another server may repeat.
+// MayResume reports whether the connection has open requests that another server may retry.
 func (o *OpenRequests) MayResume(st *conn.StreamState) bool {
 	return o.HasOpen() && o.resumeObstacle(st.Ends[session.Responses], HasGap(st)) == ""
 }
@@ -176,8 +176,8 @@ func (o *OpenRequests) ForeseenObstacle(end uint32, hasGap bool) session.JoinObs
 	return ""
 }
 
-// isCutOff reports whether the server's close has truncated a response that another server may complete. After a RST, even a
-// fully sent response counts, because the server no longer retransmits lost segments.
+// isCutOff reports whether the server's close has truncated a response that another server may complete. After a RST, this includes a fully
+// sent response, because the server no longer retransmits lost segments.
 func (o *OpenRequests) isCutOff(st *conn.StreamState) bool {
 	isIncomplete := o.conn.Session.Position() != session.AtBoundary && !o.conn.Session.EndsWithClose()
 	mayBeComplete := o.conn.IsBehind(st) && !o.IsResuming()
@@ -194,8 +194,8 @@ func (o *OpenRequests) EndsLongDownload(st *conn.StreamState) bool {
 	return o.offsetOf(st.Ends[session.Responses])-o.conn.Session.Flight().Open[0].Start >= longDownload
 }
 
-// IsUnsettled reports whether it is too early to decide that a connection cannot move: a tap, an acknowledgement or a
-// retransmission that is still in flight may remove the obstacle.
+// IsUndecided reports whether it is too early to decide that a connection cannot move: a tap, an acknowledgement or a retransmission that
+// is still in flight may remove the obstacle.
 func (o *OpenRequests) IsUnsettled(st *conn.StreamState) bool {
 	if o.conn.IsBehind(st) {
 		return true
@@ -217,7 +217,7 @@ func (o *OpenRequests) AwaitRepair(now time.Time, st *conn.StreamState) {
 	}
 }
 
-// exchangeProgress is the state of the open exchanges, and the time at which the daemon first saw it. The grace periods run from then.
+// exchangeProgress is the state of the open exchanges, and the time at which the daemon first saw it. The grace periods start at that time.
 type exchangeProgress struct {
 	requestEnd uint32
 	hasBegun   bool
@@ -225,7 +225,7 @@ type exchangeProgress struct {
 	since      time.Time
 }
 
-// RecordProgress restarts the grace periods if the open exchanges have reached another state.
+// RecordProgress restarts the grace periods if the open exchanges have changed state.
 func (o *OpenRequests) RecordProgress(now time.Time) {
 	current := exchangeProgress{
 		requestEnd: o.conn.Ends()[session.Requests], hasBegun: o.HasBegunResponse(),
@@ -237,8 +237,7 @@ func (o *OpenRequests) RecordProgress(now time.Time) {
 	}
 }
 
-// IsResumeDue reports whether a connection that needs a leg should have its open requests repeated now, instead of waiting for
-// a boundary.
+// IsResumeDue reports whether a connection that needs a leg should have its open requests retried now, instead of waiting for a boundary.
 func (o *OpenRequests) IsResumeDue(now time.Time, st *conn.StreamState, replaces bool) bool {
 	if !o.MayResume(st) {
 		o.AwaitRepair(now, st)
@@ -260,10 +259,10 @@ func (o *OpenRequests) IsResumeDue(now time.Time, st *conn.StreamState, replaces
 		o.conn.WakeAt(due)
 		return false
 	}
-	return o.conn.Ends()[session.Requests] == st.Ends[session.Requests] // otherwise a tap is on its way
+	return o.conn.Ends()[session.Requests] == st.Ends[session.Requests] // otherwise a tap is in flight
 }
 
-// RecordFailedServer records that the joining server has failed. It counts if this server has got the open requests.
+// RecordFailedServer records that the joining server has failed. The failure is counted only if the server had been sent the open requests.
 func (o *OpenRequests) RecordFailedServer(st *conn.StreamState) {
 	if o.IsResuming() {
 		o.FailedServers.add(st.Ends[session.Responses])

@@ -1,9 +1,9 @@
-// Package resume has the joiner's rules for HTTP, whose requests can be repeated on another server. It has three main types:
-//   - OpenRequests decides whether and when a connection's open requests may be repeated.
+// Package resume implements the joiner's rules for HTTP, whose requests can be retried on another server. It has three main types:
+//   - OpenRequests decides whether and when a connection's open requests may be retried.
 //   - CatchUp checks that the new server reproduces what the client already has.
 //   - Policy decides when a connection with one leg leaves its server, and how long it stays without a server.
 //
-// Package join calls them, and itself connects to the new server and switches the leg on. It explains the terms, and its lock
+// Package join calls these types, connects to the new server and switches the leg on. Its documentation explains the terms, and its lock
 // guards all state here. Labels such as R3 and H1 name the rules in docs/design/resume.md.
 package resume
 
@@ -18,7 +18,7 @@ import (
 // delay batches the work: a busy connection is checked ten times a second, and a short connection not at all.
 const reviewAfter = 100 * time.Millisecond
 
-// SharedState is what all HTTP connections of a gateway have in common.
+// SharedState is the state shared by all HTTP connections of a gateway.
 type SharedState struct {
 	Scheduler *follow.Scheduler
 	// StandbysKnow is join.Config.StandbysKnow. It may be nil.
@@ -44,8 +44,8 @@ func (s *SharedState) recordRecent(p *Policy) {
 	}
 }
 
-// Tick queues the connections with recent traffic for a check, once reviewAfter has passed. It returns the time of the next
-// Review, or zero if no connection is waiting.
+// Tick queues the connections with recent traffic for a check, once reviewAfter has passed. It returns the time of the next review, or zero
+// if no connection is waiting.
 func (s *SharedState) Tick(now time.Time) (next time.Time) {
 	switch {
 	case len(s.recent) == 0:

@@ -3,7 +3,6 @@ package status
 import (
 	"log/slog"
 	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -39,23 +38,15 @@ func TestDrops(t *testing.T) {
 }
 
 func TestKindsAreExplained(t *testing.T) {
-	source, err := os.ReadFile("finding.go")
-	if err != nil {
-		t.Fatal(err)
-	}
 	text, err := os.ReadFile("../../../docs/reference/status.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, section, _ := strings.Cut(string(text), "## Findings\n")
 	section, _, _ = strings.Cut(section, "\n#")
-	kinds := regexp.MustCompile(`Kind = "(\w+)"`).FindAllStringSubmatch(string(source), -1)
-	if len(kinds) == 0 {
-		t.Fatal("finding.go has no kinds")
-	}
-	for _, kind := range kinds {
-		if !strings.Contains(section, "`"+kind[1]+"`") {
-			t.Errorf("the section Findings of docs/reference/status.md does not explain %s", kind[1])
+	for kind := range kindDefinitions {
+		if !strings.Contains(section, "`"+string(kind)+"`") {
+			t.Errorf("the section Findings of docs/reference/status.md does not explain %s", kind)
 		}
 	}
 }

@@ -35,15 +35,6 @@ type ServiceView struct {
 	Findings   []Finding // only in a sum
 }
 
-// IsSummed reports whether Sum makes the findings of this kind.
-func (k FindingKind) IsSummed() bool {
-	summed := []FindingKind{
-		Outage, NoHealthyServer, ShardBlocked, Unprotected, Unverified, UnprotectedConnections,
-		DuplicateWrites, StreamsWithOneLeg, ResumesDiffer,
-	}
-	return slices.Contains(summed, k)
-}
-
 // Sum combines the views that several gateways have of a service. views must not be empty, and may be modified. The result
 // has the protection of the weakest gateway. A non-nil gap says why the views may be incomplete, and makes the protection
 // unknown. slotConflicts is the total of ProtectionInputs.SlotConflicts, including the service's standbys.

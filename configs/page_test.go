@@ -3,7 +3,6 @@ package configs
 import (
 	"cmp"
 	"maps"
-	"os"
 	"reflect"
 	"regexp"
 	"slices"
@@ -13,6 +12,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"sttcp/e2e/harness/golden"
 	"sttcp/e2e/harness/lab/labtest"
 )
 
@@ -74,12 +74,7 @@ func TestPage(t *testing.T) {
 	}
 	var page strings.Builder
 	labtest.Must(t, template.Must(template.ParseFiles("testdata/page.tmpl")).Execute(&page, levels))
-	if os.Getenv("STTCP_UPDATE") != "" {
-		labtest.Must(t, os.WriteFile(pagePath, []byte(page.String()), 0o644))
-	}
-	if got, err := os.ReadFile(pagePath); err != nil || string(got) != page.String() {
-		t.Errorf("%s is out of date; run STTCP_UPDATE=1 go test -run TestPage ./configs (error: %v)", pagePath, err)
-	}
+	golden.File(t, pagePath, page.String())
 }
 
 // newEntry combines a key's tags with its comment, which has the meaning, an optional "Default:", and an "Example:".
@@ -156,8 +151,8 @@ func describeValue(t reflect.Type, tag reflect.StructTag) string {
 		return "true, false, or a list of IP addresses and prefixes"
 	case t.Kind() == reflect.Slice:
 		return "a list; each item is " + describeValue(t.Elem(), tag)
-	case tag.Get("oneof") != "":
-		return "one of `" + strings.ReplaceAll(tag.Get("oneof"), " ", "`, `") + "`"
+	case len(choices(t, tag)) > 0:
+		return "one of `" + strings.Join(choices(t, tag), "`, `") + "`"
 	case tag.Get("min") != "":
 		return wants + "; " + limits(tag)
 	}

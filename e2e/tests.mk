@@ -201,7 +201,7 @@ applications: lab ftp-servers
 	$(UNPACK) exim exim4-daemon-light
 	$(UNPACK) postfix postfix
 	CI=true STTCP_APPLICATIONS=all $(TEST) -parallel=3 -timeout=30m -run 'TestApplications|TestTry' sttcp/e2e/applications
-	$(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications -update
+	STTCP_UPDATE=1 $(GO) test -count=1 -run 'TestDocument|TestConfigurations' sttcp/e2e/applications
 
 # The data plane's main tests, and a cluster over a VLAN and over a bond, on the kernels of Debian 12 and 13; then test-cards
 # and test-arm64.

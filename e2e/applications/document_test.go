@@ -2,7 +2,6 @@ package applications
 
 import (
 	_ "embed"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,15 +10,15 @@ import (
 	"strings"
 	"testing"
 	"text/template"
-)
 
-var update = flag.Bool("update", false, "write the documents; `make applications` does so when all trials have passed")
+	"sttcp/e2e/harness/golden"
+)
 
 //go:embed testdata/document.tmpl
 var documentTemplate string
 
 // TestDocument checks that the document says what the rows say.
-func TestDocument(t *testing.T) { checkDocument(t, "../../docs/APPLICATIONS.md", document(t)) }
+func TestDocument(t *testing.T) { golden.File(t, "../../docs/APPLICATIONS.md", document(t)) }
 
 const programsHeader = "| program | client | verdict | why | primary killed |\n|---|---|---|---|---|\n"
 
@@ -43,20 +42,7 @@ func TestDocumentOfTry(t *testing.T) {
 		}
 		table += fmt.Sprintf("| %s | %s | %s | %s | %s |\n", p.name, p.row.client, p.verdict, p.why, killed)
 	}
-	checkDocument(t, path, programsTable.ReplaceAllLiteralString(string(page), table))
-}
-
-// checkDocument fails the test unless a file has the wanted text. With -update, it writes the file first.
-func checkDocument(t *testing.T, path, want string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if got, err := os.ReadFile(path); err != nil || string(got) != want {
-		t.Errorf("%s is out of date; run `make applications` (error: %v)", path, err)
-	}
+	golden.File(t, path, programsTable.ReplaceAllLiteralString(string(page), table))
 }
 
 // TestConfigurations checks that each row's file is valid, and that configs/examples/applications has no other files.

@@ -13,7 +13,7 @@ var webRows = []row{
 		name: "HTTP", server: "nginx", client: "Python's http.client",
 		use: "The client downloads files on one keep-alive connection. The server or the gateway is lost in the middle of a file.",
 		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come " +
-			"from them. With nginx's `limit_rate`, a download pauses for long when it [resumes](FAILURES.md#limits-of-resume) " +
+			"from them. With nginx's `limit_rate`, a download pauses for a long time when it [resumes](FAILURES.md#limits-of-resume) " +
 			"on the other server.",
 		config:   "applications/http.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",
@@ -42,8 +42,8 @@ var webRows = []row{
 		name: "Django admin", server: "Django, gunicorn", client: "Python's http.client",
 		use: "A user logs in, adds records with a form, and reads their list, all on one keep-alive connection. " +
 			"Both servers share one database and one `SECRET_KEY`. The server is killed between two requests.",
-		note: "a write under way fails with its server",
-		limits: "A `POST` that is under way when its server dies gets an error, because the gateway cannot know whether it " +
+		note: "a write in progress fails with its server",
+		limits: "A `POST` that is in progress when its server dies gets an error, because the gateway cannot know whether it " +
 			"was executed. The gateway retries a `GET` on the other server, but cannot resume a half-sent page with a form, " +
 			"because its CSRF token differs. Running each request on both servers (two legs) does not help: the database would " +
 			"get each write twice, and each server would invent its own session ids and CSRF tokens. By default gunicorn closes " +

@@ -14,8 +14,8 @@ var wordPressRow = row{
 	use: "A user logs in, writes comments, and finds each of them once on the page, again and again. The browser " +
 		"keeps all its connections. Both servers share one MariaDB, and the keys and salts of the configuration. " +
 		"The server is killed between two pages.",
-	note: "a write under way fails with its server",
-	limits: "A login or a comment that is under way when its server dies gets an error. So does a half-sent page, if the " +
+	note: "a write in progress fails with its server",
+	limits: "A login or a comment that is in progress when its server dies gets an error. So does a half-sent page, if the " +
 		"other server puts other tokens or times into it. Both servers need the same `wp-content`, with the same file " +
 		"times. Two legs do not work, because both servers would execute each login and each comment.",
 	config:     "applications/wordpress.yaml",

@@ -1,4 +1,5 @@
-// Package golden keeps the generated parts of the documents up to date.
+// Package golden compares results with golden files, and generated text with the documents. With STTCP_UPDATE=1 in the environment,
+// it rewrites the files instead.
 package golden
 
 import (
@@ -16,13 +17,13 @@ func Block(t testing.TB, path, prefix, want string) {
 		t.Fatal(err)
 	}
 	block := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(prefix) + `.*\n([| ].*\n)*`)
-	if os.Getenv("STTCP_UPDATE") != "" {
+	if Update() {
 		page = block.ReplaceAllLiteral(page, []byte(want))
 		if err := os.WriteFile(path, page, 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if string(block.Find(page)) != want {
-		t.Errorf("%s is out of date at %q; run %s with STTCP_UPDATE=1", path, prefix, t.Name())
+		t.Errorf("%s is out of date at %q; %s", path, prefix, howToUpdate(t))
 	}
 }

@@ -10,11 +10,13 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 
+	"sttcp/e2e/harness/golden"
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// TestScripts runs testdata/writes.txt, whose first lines explain its form. -rewrite renews the expected steps.
+// TestScripts runs testdata/writes.txt, whose first lines explain its form. STTCP_UPDATE=1 renews the expected steps.
 func TestScripts(t *testing.T) {
+	golden.Scripts(t)
 	datadriven.RunTest(t, "testdata/writes.txt", func(t *testing.T, d *datadriven.TestData) string {
 		w := Write{User: "alice", IsMirrored: !d.HasArg("one-leg"), LagLimit: 20 * time.Millisecond}
 		d.MaybeScanArgs(t, "in", &w.Directory)

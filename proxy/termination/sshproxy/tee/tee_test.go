@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/datadriven"
+
+	"sttcp/e2e/harness/golden"
 )
 
 const lagLimit = 2 * time.Second
@@ -194,6 +196,7 @@ func (f *fixture) String() string {
 
 // TestScripts runs testdata/scripts. "new NAME" begins with a new channel, and "then" continues.
 func TestScripts(t *testing.T) {
+	golden.Scripts(t)
 	var b *fixture
 	datadriven.RunTest(t, "testdata/scripts", func(t *testing.T, d *datadriven.TestData) string {
 		if d.Cmd == "new" {

@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// TrustedProxies are the addresses of the balancers in front of a service. The gateway believes what they say about their clients.
+// TrustedProxies are the addresses of the load balancers in front of a service. The gateway trusts the client addresses that they report.
 // With accept_proxy, each of their connections begins with a PROXY header, and the service refuses all other peers.
 type TrustedProxies []netip.Prefix
 
-// balancersByWord has the meanings of the words that the file may have in place of a list.
+// balancersByWord maps the keywords that may replace the list to their values.
 var balancersByWord = map[string]any{
 	"true":  TrustedProxies{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")},
 	"false": nil,
@@ -22,7 +22,7 @@ func (b TrustedProxies) Contains(peer netip.Addr) bool {
 	return slices.ContainsFunc(b, func(p netip.Prefix) bool { return p.Contains(peer.WithZone("")) })
 }
 
-// AcceptsProxy reports whether the service's connections begin with the PROXY header of a balancer in front.
+// AcceptsProxy reports whether the service's connections begin with the PROXY header of an upstream load balancer.
 func (s *Service) AcceptsProxy() bool { return len(s.AcceptProxy) > 0 }
 
 // parsePeerPrefix accepts an address or a prefix.
@@ -45,13 +45,13 @@ func parsePeerPrefix(s string) (any, error) {
 	return p, nil
 }
 
-// balancers checks that the keys of a service fit accept_proxy.
+// balancers checks that the service's other keys are compatible with accept_proxy.
 func (r *ruleChecker) balancers(s serviceInFile) {
 	if !s.AcceptsProxy() {
 		return
 	}
 	if s.IsFTP() {
-		r.at(s.path+".accept_proxy", "is not possible with FTP, whose transfers need further connections; "+
+		r.at(s.path+".accept_proxy", "is not possible with FTP, whose transfers need additional connections; "+
 			"let the clients connect to the gateway itself, or use SFTP with ssh; if this is not FTP, set protocol: tcp")
 	}
 	trustsAll := slices.ContainsFunc(s.AcceptProxy, func(p netip.Prefix) bool { return p.Bits() == 0 })

@@ -36,7 +36,7 @@ func TestDescribe(t *testing.T) {
 		{base + "cluster: {voters: [g1], secret_file: /k}", "(no second gateway)"},
 		{base + clust, "Gateway failure: connections survive if another gateway is in sync."},
 		{svcWith("stateful: true") + clust, "reaches a majority of the voters"},
-		{svcWith("protocol: ftp") + clust, "before you copy files to a stale server, start that gateway"},
+		{svcWith("protocol: ftp") + clust, "Before you copy files to a stale server, start that gateway"},
 		{svcWith(withTLS) + clust, "end (the gateway terminates TLS)"},
 		{svcWith(withSSH, "legs: 2") + clust, "end (the gateway terminates SSH)"},
 		{svcWith("accept_proxy: true") + clust, "end (the gateway reads their PROXY header)"},

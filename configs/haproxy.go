@@ -12,10 +12,10 @@ const (
 	haproxyFall     = 3
 )
 
-// checkKeys are the keys with which an operator translates a check of HAProxy.
+// checkKeys are the keys that an operator uses to translate an HAProxy health check.
 var checkKeys = []string{"health.port", "health.interval", "health.rise", "health.fall", "health.send", "health.expect", "health.http", "health.tls"}
 
-// differencesFromHAProxy returns a sentence for each of HAProxy's words that the file uses, and that has another default or meaning here.
+// differencesFromHAProxy returns a sentence for each key in the file that has a different default or meaning in HAProxy.
 func (e *errorCollector) differencesFromHAProxy(services []serviceInFile) (all []string) {
 	add := func(format string, args ...any) {
 		if sentence := fmt.Sprintf(format, args...); !slices.Contains(all, sentence) {
@@ -41,7 +41,7 @@ func (e *errorCollector) differencesFromHAProxy(services []serviceInFile) (all [
 	return all
 }
 
-// hasQueue reports whether the service or one of its servers has a maxconn, at which clients can wait.
+// hasQueue reports whether the service or one of its servers has a maxconn, which can make clients queue.
 func (s *Service) hasQueue() bool {
 	return s.MaxConn > 0 || slices.ContainsFunc(s.Servers, func(x Server) bool { return x.MaxConn > 0 })
 }

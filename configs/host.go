@@ -13,8 +13,8 @@ import (
 // hostVirtualIP is the name of that virtual IP in the status and the metrics.
 const hostVirtualIP = "host"
 
-// convertHostServices appends a virtual IP with the top-level services, and with those of the host's addresses that belong to
-// no other virtual IP.
+// convertHostServices appends a virtual IP with the top-level services and the host's addresses, except those that belong to another
+// virtual IP.
 func (e *errorCollector) convertHostServices(c *Config, host HostChecks) {
 	if len(c.HostServices) == 0 {
 		return
@@ -72,7 +72,7 @@ func (s *Service) IsRouted(v *VirtualIP) bool {
 	return s.Listen.IsValid() && !mayBeOfHost
 }
 
-// isLoop reports whether the legs to server x would arrive at a service of the host's addresses again.
+// isLoop reports whether the legs to server x would loop back to a service at the host's own addresses.
 func (v *VirtualIP) isLoop(s *Service, x Server) bool {
 	return v.IsHost && v.has(x.Address) && slices.ContainsFunc(v.Services, func(other Service) bool {
 		hasPort := func(ports PortRange) bool { return slices.ContainsFunc(other.Ports, ports.Overlaps) }
@@ -80,7 +80,7 @@ func (v *VirtualIP) isLoop(s *Service, x Server) bool {
 	})
 }
 
-// cannotServe reports whether `source: client` would have to translate clients at an address to a server's IP version.
+// cannotServe reports whether clients at an address use a different IP version than a server, which `source: client` cannot translate.
 func (s *Service) cannotServe(a netip.Addr) bool {
 	hasOtherVersion := func(x Server) bool { return x.HostName() == "" && x.Address.Is4() != a.Is4() }
 	return s.Source == SourceClient && slices.ContainsFunc(s.Servers, hasOtherVersion)

@@ -2,14 +2,14 @@ package configs
 
 import "slices"
 
-// Mode is the kind of a service: how many servers execute its writes, and how an open connection outlives a server. No file
-// has a key for it; Service.Mode derives it. Other packages ask Service.Does instead of combining keys. TLS and accept_proxy do
-// not change the mode, because the worker passes the plaintext on to the data plane.
+// Mode is the kind of a service: how many servers execute its writes, and how an open connection outlives a server. There is no key for it;
+// Service.Mode derives it. Other packages call Service.Traits instead of combining keys. TLS and accept_proxy do not change the mode,
+// because the worker passes the plaintext on to the data plane.
 type Mode uint8
 
 // The modes. docs/design/core.md shows what they do.
 const (
-	ModeForward      Mode = iota // a connection has one leg, and ends with its server
+	ModeForward      Mode = iota // a connection has one leg and dies with its server
 	ModeMoveOnDrain              // an operator's command can move an idle connection to another server
 	ModeMove                     // an idle connection also moves when its server fails
 	ModeResume                   // another server also repeats an HTTP read that was in flight
@@ -45,7 +45,7 @@ type ModeTraits struct {
 	MirrorsFiles   bool // the worker writes files to two servers, and a server that misses a file becomes stale
 }
 
-// Modes has the behaviour of each Mode. It never changes.
+// Modes defines the behaviour of each Mode. It is never modified.
 var Modes = [...]ModeTraits{
 	ModeForward:      {Name: "forward", WritesTo: OneServer},
 	ModeMoveOnDrain:  {Name: "move-on-drain", WritesTo: OneServer, MovesOnDrain: true},
@@ -91,9 +91,9 @@ func (s *Service) Mode() Mode {
 	return byLegs(ModeResume, ModeMirrorResume)
 }
 
-// DrainDropsIdleLegs reports whether a drain itself takes idle connections with two legs off the server. In the other modes,
-// the joiner or the worker does that, or all connections fail over together. The modes with one leg count too, because a
-// connection may still have two legs from before a reload.
+// DrainDropsIdleLegs reports whether a drain itself takes idle connections with two legs off the server. In the other modes, the joiner or
+// the worker does that, or all connections fail over together. The modes with one leg are included, because a connection may still have two
+// legs from before a reload.
 func (s *Service) DrainDropsIdleLegs() bool {
 	return slices.Contains([]Mode{ModeForward, ModeMoveOnDrain, ModeMove, ModeResume, ModeMirror}, s.Mode())
 }

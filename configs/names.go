@@ -9,17 +9,17 @@ import (
 	"strings"
 )
 
-// hostName matches the names of RFC 1123, 2.1, and those with underscores, which container platforms assign. The last label
-// is no number, so that a mistyped IP address does not pass for a name.
+// hostName matches the names of RFC 1123, 2.1, and those with underscores, which container platforms assign. The last label must not be
+// numeric, so that a mistyped IP address is not accepted as a name.
 var hostName = regexp.MustCompile(`^([a-z0-9_][a-z0-9_-]{0,62}\.)*[a-z_][a-z0-9_-]{0,62}\.?$`)
 
-// parseHost returns the one spelling of an IP address or a host name.
+// parseHost returns the canonical form of an IP address or a host name.
 func parseHost(s string) (any, error) {
 	if name := strings.ToLower(s); len(name) <= 254 && hostName.MatchString(name) {
 		return name, nil
 	}
 	if host, port, _ := net.SplitHostPort(s); isHostPort(s) && host != "" {
-		return nil, fmt.Errorf("the port has a key of its own: {address: %s, port: %s}", host, port)
+		return nil, fmt.Errorf("the port needs its own key: {address: %s, port: %s}", host, port)
 	}
 	address, err := parseAddress(s)
 	if err != nil {
@@ -51,8 +51,8 @@ func SplitAddressKey(key string) (hostName string, isReplica bool) {
 	return hostName, isReplica
 }
 
-// ClusterName returns a name that means the same machine on all gateways. That is the address of a replica, because gateways that
-// have started at different times can give the same address to different replicas.
+// ClusterName returns a name that identifies the same machine on all gateways. For a replica this is its address, because gateways that
+// started at different times can assign the same address to different replicas.
 func (x Server) ClusterName() string {
 	if x.IsReplica && x.Address.IsValid() {
 		return x.Address.String()
@@ -71,10 +71,10 @@ func (c *Config) fillAddresses() {
 	}
 }
 
-// HostNames returns the host names of all servers, sorted, each one once.
+// HostNames returns the sorted, unique host names of all servers.
 func (c *Config) HostNames() []string { return c.ofNamedServers(Server.HostName) }
 
-// AddressKeys returns the keys of all servers with host names, sorted, each key once.
+// AddressKeys returns the sorted, unique keys of all servers with host names.
 func (c *Config) AddressKeys() []string { return c.ofNamedServers(Server.AddressKey) }
 
 func (c *Config) ofNamedServers(describe func(Server) string) (all []string) {
@@ -89,7 +89,7 @@ func (c *Config) ofNamedServers(describe func(Server) string) (all []string) {
 	return slices.Compact(all)
 }
 
-// ResolvedAddresses has the IP addresses of the servers with host names, by AddressKey. It lacks the servers that have no address.
+// ResolvedAddresses maps the AddressKey of each server with a host name to its IP address. Unresolved servers are absent.
 type ResolvedAddresses map[string]netip.Addr
 
 // Of returns a server's address, which is invalid if it has none.
@@ -109,7 +109,7 @@ func (c *Config) SetAddresses(addresses ResolvedAddresses) {
 	}
 }
 
-// WithAddresses returns a copy of the configuration in which the host names have other addresses.
+// WithAddresses returns a copy of the configuration in which the host names resolve to the given addresses.
 func (c *Config) WithAddresses(addresses ResolvedAddresses) *Config {
 	next := *c
 	next.VirtualIPs = slices.Clone(c.VirtualIPs)
@@ -123,7 +123,7 @@ func (c *Config) WithAddresses(addresses ResolvedAddresses) *Config {
 	return &next
 }
 
-// CanUse reports whether Parse would accept an address for the servers with a key. others has the addresses of other keys.
+// CanUse reports whether Parse would accept an address for the servers with a key. others contains the addresses of the other keys.
 func (c *Config) CanUse(key string, address netip.Addr, others ResolvedAddresses) bool {
 	if _, err := parseAddress(address.String()); err != nil || c.vipOf(address) != nil {
 		return false
@@ -165,7 +165,7 @@ func (s *Service) canReach(vip *VirtualIP, server netip.Addr) bool {
 	return vip.IsHost || vip.AddressLike(server).IsValid()
 }
 
-// IsOnHostOf reports whether two servers have the same address, or the same AddressKey. A name can leave an address at any time.
+// IsOnHostOf reports whether two servers have the same address, or the same AddressKey. A name can move to another address at any time.
 func (x Server) IsOnHostOf(y Server) bool {
 	return x.AddressKey() == y.AddressKey() && (x.HostName() != "" || x.Address == y.Address)
 }

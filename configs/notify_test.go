@@ -16,7 +16,7 @@ func TestNotifyCommand(t *testing.T) {
 		"[/bin/true]":      "",
 		"[]":               "notify.command: is empty",
 		"/bin/true":        "expected a list, such as [/bin/true]",
-		"[true]":           "is no absolute path",
+		"[true]":           "is not an absolute path",
 		"[/bin/sh -c x]":   "correct the path",
 		"[/etc/passwd]":    "make the file executable",
 	} {

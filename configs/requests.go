@@ -2,7 +2,7 @@ package configs
 
 import "slices"
 
-// IsHTTP reports whether the operator has said that the service carries HTTP.
+// IsHTTP reports whether the operator has declared that the service carries HTTP.
 func (s *Service) IsHTTP() bool {
 	return s.Protocol == ProtocolHTTP || s.Session.Framing == FramingHTTP
 }
@@ -18,7 +18,7 @@ func (c *Config) RequestLogNote(s *Service) string {
 	case s.signOfEncryption() != "":
 		return cannot + "they seem to be encrypted; it needs the key tls and protocol: http"
 	case !s.IsHTTP():
-		return cannot + "it lacks protocol: http"
+		return cannot + "it does not have protocol: http"
 	case !isFollowed:
 		return cannot + "the gateway does not follow them; it needs session: {replay: nothing, framing: http}"
 	case s.TLS != nil && slices.Contains(s.TLS.ALPN, "h2"):

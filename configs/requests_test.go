@@ -8,7 +8,7 @@ import (
 func TestRequestLogNote(t *testing.T) {
 	for keys, want := range map[string]string{
 		"protocol: http":                         "",
-		"protocol: tcp":                          "lacks protocol: http",
+		"protocol: tcp":                          "does not have protocol: http",
 		"protocol: http\nsession: {replay: off}": "does not follow",
 	} {
 		c := parse(t, svcWith(strings.Split(keys, "\n")...))

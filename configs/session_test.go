@@ -23,10 +23,10 @@ func TestSessionInForce(t *testing.T) {
 
 func TestSessionErrors(t *testing.T) {
 	for keys, want := range map[string]string{
-		"session: {first: 1}":                                          "replay: is missing, and protocol: auto brings no session",
+		"session: {first: 1}":                                          "replay: is missing, and protocol: auto defines no session",
 		"session: {replay: nothing}":                                   "framing: is missing",
 		"session: {replay: off, limit: 2000}":                          "limit: has no meaning with replay: off",
-		"session: {replay: nothing}, protocol: imap":                   "replay: nothing would leave a client of imap without its login",
+		"session: {replay: nothing}, protocol: imap":                   "replay: nothing would not log a client of imap in",
 		"session: {keep: [a]}, protocol: hl7":                          "replay: nothing contradicts first and keep",
 		"session: {replay: login, first: 1}, protocol: http":           "replay: login has no meaning for HTTP",
 		"session: {replay: login, framing: lines}":                     "replay: login needs the requests to replay",

@@ -57,12 +57,12 @@ func (v *VirtualIP) Sources() (all []netip.Addr) {
 	return all
 }
 
-// SourcesLike returns those of Sources that have the IP version of an address.
+// SourcesLike returns the Sources that have the same IP version as a.
 func (v *VirtualIP) SourcesLike(a netip.Addr) []netip.Addr {
 	return slices.DeleteFunc(v.Sources(), func(source netip.Addr) bool { return source.Is4() != a.Is4() })
 }
 
-// AddressLike returns the first of Addresses that has the IP version of an address, or the zero Addr.
+// AddressLike returns the first of Addresses with the same IP version as a, or the zero Addr.
 func (v *VirtualIP) AddressLike(a netip.Addr) netip.Addr { return v.firstLike(a).Address }
 
 // InterfaceFor returns the interface of the address that AddressLike finds, or else that of the first address.
@@ -85,7 +85,7 @@ func (v *VirtualIP) has(a netip.Addr) bool {
 		slices.ContainsFunc(v.SourceAddresses, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// MayBeSource reports whether legs may come from an address, because it moves with any shard.
+// MayBeSource reports whether legs may come from an address, which is true of every address that moves with a shard.
 func (c *Config) MayBeSource(a netip.Addr) bool {
 	v := c.vipOf(a)
 	return v != nil && (!v.Spread || slices.Contains(v.Sources(), a))
@@ -133,7 +133,7 @@ func (r *ruleChecker) checkHostAddresses(path string, p netip.Prefix) {
 	}
 }
 
-// isNetworkOrBroadcast reports whether a prefix's address is the first or last one of an IPv4 network with more than two.
+// isNetworkOrBroadcast reports whether a prefix's address is the first or last one of an IPv4 network with more than two addresses.
 func isNetworkOrBroadcast(p netip.Prefix) bool {
 	isAtEdge := p.Addr() == p.Masked().Addr() || !p.Contains(p.Addr().Next())
 	return p.Addr().Is4() && p.Bits() < 31 && isAtEdge
@@ -142,7 +142,7 @@ func isNetworkOrBroadcast(p netip.Prefix) bool {
 const tooFewPorts = "node.max_connections: %d connections need %d addresses towards the servers, with %d ports each, " +
 	"but the virtual IPs have %d, which is enough for %d; add %d to source_addresses"
 
-// warnOfPorts warns if the ports of all virtual IPs together cannot fill a table whose size the file gives.
+// warnOfPorts warns if the ports of all virtual IPs together cannot fill a table of the configured size.
 func (c *Config) warnOfPorts(warn func(format string, args ...any)) {
 	have := 0
 	for i := range c.VirtualIPs {
@@ -157,8 +157,8 @@ func (c *Config) warnOfPorts(warn func(format string, args ...any)) {
 	}
 }
 
-// sourceCount returns the number of source addresses that each server of a virtual IP can have at most: one of the
-// virtual IP or the gateway, and the source_addresses of the server's IP version.
+// sourceCount returns the number of source addresses that are available for every server of a virtual IP: one address of the virtual IP or
+// the gateway, plus the source_addresses of the server's IP version.
 func (v *VirtualIP) sourceCount() int {
 	sources := v.Sources()
 	count := map[bool]int{} // by Is4

@@ -17,8 +17,8 @@ func TestSourceAddresses(t *testing.T) {
 		"fd00::/64":                 "more than 127 addresses",
 		"fd00::104":                 "no address of this IP version",
 		"127.0.0.2":                 "expected an IP address, or a prefix",
-		"10.9.0.96/28":              "10.9.0.100 is given already",
-		"10.9.0.104/30, 10.9.0.105": "source_addresses[1]: 10.9.0.105 is given already",
+		"10.9.0.96/28":              "10.9.0.100 is already used",
+		"10.9.0.104/30, 10.9.0.105": "source_addresses[1]: 10.9.0.105 is already used",
 		"10.9.0.8/30":               "10.9.0.11 belongs to virtual IP front",
 	} {
 		if _, err := Parse("f.yaml", []byte(withSources(list)), HostChecks{}); err == nil || !strings.Contains(err.Error(), want) {

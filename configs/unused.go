@@ -1,7 +1,7 @@
 package configs
 
-// This file refuses the keys that have no effect in a service's mode, because an operator who writes such a key expects
-// something that will not happen. Defaults and the keys of a profile are never refused.
+// This file rejects keys that have no effect in a service's mode, because an operator who sets such a key expects something that will not
+// happen. Defaults and the keys of a profile are never rejected.
 
 // unusedKeys returns the keys of a service that have no effect in a mode. Each text completes "has no effect ...".
 func unusedKeys(mode Mode) map[string]string {
@@ -30,12 +30,12 @@ func unusedKeys(mode Mode) map[string]string {
 		add("with FTP, where all servers in use must always confirm a write; remove it", "lag.hold")
 		add("with FTP, where only the reply codes of writes are compared; remove it", "boundary", "compare")
 	case ModeSSH, ModeMirrorSSH:
-		add("with ssh, whose channels are compared by rules of their own; remove it", "session", "lag.hold", "boundary", "compare")
+		add("with ssh, whose channels have their own comparison rules; remove it", "session", "lag.hold", "boundary", "compare")
 	}
 	return unused
 }
 
-// unused refuses the keys that the file gives to a service in vain.
+// unused rejects the keys that have no effect on a service.
 func (r *ruleChecker) unused(s serviceInFile) {
 	for key, why := range unusedKeys(s.Mode()) {
 		if r.has(s, key) {

@@ -210,13 +210,13 @@ virtual_ips:  # (none)
         # between servers (such as HTTP's `Date`), and how to move a connection to another server. `tcp` assumes nothing about the
         # traffic. `auto` guesses the protocol from the port in order to compare responses, but takes no health check, `session`,
         # `boundary` or `legs` from the profile. `sttcp check --effective` prints the resulting keys. With `auto`, port 21 means FTP,
-        # and so does port 990 with `tls`. FTP has rules of its own, and refuses `stateful`, `serialize`, `session`, `lag.hold`,
+        # and so does port 990 with `tls`. FTP has its own rules, and refuses `stateful`, `serialize`, `session`, `lag.hold`,
         # `boundary` and `compare`.
         # Example: protocol: http
         protocol: auto  # (default)
 
         # After two servers have responded differently, the backup cannot take the connection over. This key says where the
-        # comparison starts afresh, so that the backup is usable again. `http` means after the response to a safe HTTP/1 request, such
+        # comparison restarts, so that the backup is usable again. `http` means after the response to a safe HTTP/1 request, such
         # as `GET`. `turn` means when the client next sends data. `none` means never. A stateless service with one leg refuses the key.
         # Default: set by `protocol`; `none` for `auto`
         # Example: boundary: turn
@@ -255,7 +255,7 @@ virtual_ips:  # (none)
             address: 10.9.0.12
 
             # The port on which the server listens.
-            # Default: the port that the client has connected to
+            # Default: the port that the client connected to
             # Example: servers: [{name: s1, address: 10.9.0.11, port: 8080}, {name: s2, address: 10.9.0.12}]
             port: 8080  # (none)
 
@@ -269,7 +269,7 @@ virtual_ips:  # (none)
         legs: 2  # (default)
 
         # Set this if each server keeps its own copy of the data, and the copies stay equal because both servers execute every
-        # write. A server that has missed a write becomes stale: it gets no traffic until its data have been restored. Leave the
+        # write. A server that has missed a write becomes stale: it gets no traffic until its data has been restored. Leave the
         # key false if the servers share a database, or replicate their data themselves, as databases must.
         # Example: stateful: true
         stateful: false  # (default)
@@ -281,7 +281,7 @@ virtual_ips:  # (none)
         serialize: false  # (default)
 
         # Silences notes of `sttcp check` and `sttcp status` that you have considered. It does not change how traffic is handled.
-        # `shared_state` silences the notes that both servers execute every write, and that their data can come to differ.
+        # `shared_state` silences the notes that both servers execute every write, and that their data can diverge.
         # `missed_requests` silences the notes and the log line that a server [misses requests](reference/two-legs.md#missed-requests).
         # `needs_two_legs` silences the note that WebSockets and event streams end with their server if the service has one leg.
         # `host_sshd` permits a top-level service to take the port of the host's own SSH server, which is otherwise an error.
@@ -307,20 +307,20 @@ virtual_ips:  # (none)
         # Example: allbackups: true
         allbackups: false  # (default)
 
-        # The maximum number of open connections of the service. Further clients wait in a queue. The key cannot be combined with
+        # The maximum number of open connections of the service. Additional clients wait in a queue. The key cannot be combined with
         # `ssh` or FTP.
         # Default: `0`, which means no limit
         # Example: maxconn: 10000
         maxconn: 10000  # (none)
 
-        # The maximum number of open connections from one client address. A further connection gets no place in the queue; the
+        # The maximum number of open connections from one client address. An additional connection is not queued; the
         # client's TCP retries it. The key cannot be combined with `ssh` or FTP.
         # Default: `0`, which means no limit
         # Example: maxconn_per_client: 100
         maxconn_per_client: 100  # (none)
 
         # The maximum number of clients that wait because the service or its servers have reached `maxconn`, or for a
-        # promotion. Further clients get a reset at once. Unlike in HAProxy, the limit applies to the whole service.
+        # promotion. Additional clients are reset at once. Unlike in HAProxy, the limit applies to the whole service.
         # Example: maxqueue: 200
         maxqueue: 1024  # (default)
 
@@ -548,7 +548,7 @@ virtual_ips:  # (none)
 
         health:
 
-          # The gateway keeps two idle connections to each server of a stateful service, because their end shows a restart. Switch
+          # The gateway keeps two idle connections to each server of a stateful service, because their closing reveals a restart. Switch
           # that off for a server that takes only one connection at a time. A quick restart can then go unnoticed, unless
           # `health.expect` captures the server's identity.
           # Example: stateful: true, health: {watch: false}
@@ -687,7 +687,7 @@ virtual_ips:  # (none)
             #   name: www.example.org}}
             ca: /etc/sttcp/servers.pem  # (required)
 
-            # A server's certificate must have either this name or the name that the client has asked for.
+            # A server's certificate must have either this name or the name that the client asked for.
             # Default: any name will do, but the certificate itself must be in `tls.servers.ca`
             # Example: tls: {cert: /etc/sttcp/www.pem, key: /etc/sttcp/www.key, servers: {ca: /etc/sttcp/servers.pem,
             #   name: www.example.org}}
@@ -727,7 +727,7 @@ virtual_ips:  # (none)
           known_hosts: ""  # (default)
 
           # Admits old clients and servers, by adding [older algorithms](SECURITY.md#algorithms-of-ssh) such as `ssh-rsa` and
-          # `hmac-sha1`. The servers still decide which kinds of user key they accept.
+          # `hmac-sha1`. The servers still decide which types of user key they accept.
           # Example: legs: 1, ssh: {host_keys: [/etc/sttcp/ssh_host_rsa_key], legacy_algorithms: true}
           legacy_algorithms: false  # (default)
 

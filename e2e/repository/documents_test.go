@@ -3,6 +3,8 @@ package repository
 import (
 	"go/ast"
 	"go/parser"
+	"go/types"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -74,10 +76,16 @@ func TestTestsInDocumentsExist(t *testing.T) {
 // codeName matches what can only be a name in the code: group.report, statelessState, ServerUp or drop_leg.
 var codeName = regexp.MustCompile(`^(\w+(\.\w+)+|\w*[a-z][A-Z]\w*|[a-z]+(_[a-z]+)+)(\(\))?$`)
 
-// TestNamesInDocumentsExist finds functions, types and keys that the contributors' documents name, but the code has lost.
+// TestNamesInDocumentsExist finds functions, types and keys that the contributors' documents or the product's comments mention,
+// but that are not in the code.
 func TestNamesInDocumentsExist(t *testing.T) {
 	t.Chdir(top)
-	known := namesInCode(t)
+	known, fields := namesInCode(t), membersOfTypes(t)
+	foreign, err := os.ReadFile("e2e/repository/testdata/foreign-names.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	foreignNames := strings.Fields(regexp.MustCompile(`#.*`).ReplaceAllString(string(foreign), ""))
 	designs, _ := filepath.Glob("docs/design/*.md") // the pattern is correct
 	for _, document := range append(designs, "docs/ARCHITECTURE.md", "CONTRIBUTING.md") {
 		snippets, err := snippet.Read(document)
@@ -91,6 +99,84 @@ func TestNamesInDocumentsExist(t *testing.T) {
 			}
 		}
 	}
+	for path, text := range productComments(t) {
+		for _, name := range nameInComment.FindAllString(text, -1) {
+			if !known[name] && !slices.Contains(foreignNames, name) {
+				t.Errorf("a comment in %s mentions %s, which does not exist", path, name)
+			}
+		}
+		for _, match := range selectorInComment.FindAllStringSubmatch(text, -1) {
+			if members, isType := fields[match[1]]; isType && !members[match[2]] {
+				t.Errorf("a comment in %s mentions %s, but that type has no such field or method", path, match[0])
+			}
+		}
+	}
+}
+
+var (
+	// nameInComment matches the words that can only be names in the code: statelessState, ServerUp or drop_leg.
+	nameInComment = regexp.MustCompile(`\b([A-Z]?[a-z]+([A-Z][a-z]+)+|[a-z]+(_[a-z]+)+)\b`)
+	// selectorInComment matches a field or method of a type whose name cannot be an English word or a key of the configuration.
+	selectorInComment = regexp.MustCompile(`\b([A-Za-z][a-z]+[A-Z]\w*)\.(\w+)`)
+	cComment          = regexp.MustCompile(`(?s)/\*.*?\*/`)
+)
+
+// productComments returns the comments of each file outside the tests, by its path.
+func productComments(t *testing.T) map[string]string {
+	comments := map[string]string{}
+	parse(t, parser.ParseComments|parser.SkipObjectResolution, func(path string, f *ast.File) {
+		if strings.HasPrefix(path, "e2e/") || strings.HasSuffix(path, "_test.go") || ast.IsGenerated(f) {
+			return
+		}
+		for _, group := range f.Comments {
+			comments[path] += group.Text()
+		}
+	})
+	sources, _ := filepath.Glob("proxy/dataplane/bpf/*/*.[ch]") // the pattern is correct
+	for _, path := range sources {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		comments[path] = strings.Join(cComment.FindAllString(string(text), -1), "\n")
+	}
+	return comments
+}
+
+// membersOfTypes returns the fields and methods of the struct types that embed no other type, by the name of the type.
+func membersOfTypes(t *testing.T) map[string]map[string]bool {
+	members, isStruct := map[string]map[string]bool{}, map[string]bool{}
+	add := func(owner, name string) {
+		if members[owner] == nil {
+			members[owner] = map[string]bool{}
+		}
+		members[owner][name] = true
+	}
+	embeds := map[string]bool{}
+	parse(t, parser.SkipObjectResolution, func(_ string, f *ast.File) {
+		for node := range ast.Preorder(f) {
+			switch node := node.(type) {
+			case *ast.FuncDecl:
+				if node.Recv != nil {
+					add(identifier.FindString(types.ExprString(node.Recv.List[0].Type)), node.Name.Name)
+				}
+			case *ast.TypeSpec:
+				body, ok := node.Type.(*ast.StructType)
+				if !ok {
+					continue
+				}
+				isStruct[node.Name.Name] = true
+				for _, field := range body.Fields.List {
+					embeds[node.Name.Name] = embeds[node.Name.Name] || len(field.Names) == 0
+					for _, name := range field.Names {
+						add(node.Name.Name, name.Name)
+					}
+				}
+			}
+		}
+	})
+	maps.DeleteFunc(members, func(name string, _ map[string]bool) bool { return !isStruct[name] || embeds[name] })
+	return members
 }
 
 // namesInCode returns the identifiers of Go and C, and the words in Go's literals, which include the configuration's keys.

@@ -14,7 +14,7 @@ import (
 const (
 	syncPromiseHeartbeats = 2 // the length of a sync promise, in heartbeats
 	// propagationDelay is how long after ConnTableSync.SyncPromise a packet on another CPU may still act on the previous value.
-	settleTime = 10 * time.Millisecond
+	propagationDelay = 10 * time.Millisecond
 )
 
 func (m *LocalNode) syncPromiseLength() time.Duration {
@@ -29,9 +29,9 @@ func (m *LocalNode) endOfSyncPromise() time.Time {
 
 // sentSyncPromise is the last sync promise that this gateway has given to another gateway.
 type sentSyncPromise struct {
-	until     time.Time
-	request   *link.SyncPromiseRequest // nil once it is answered
-	settledAt time.Time                // the answer must wait until then
+	until       time.Time
+	request     *link.SyncPromiseRequest // nil once it is answered
+	effectiveAt time.Time                // the answer must wait until then
 }
 
 // inheritSyncPromises assumes that the previous daemon gave a sync promise to every other node just before it exited. Only gossip can tell
@@ -46,14 +46,14 @@ func (m *LocalNode) inheritSyncPromises() {
 
 // dataplanePromise is the data plane's view of the sync promises to all standbys. Its method may be called concurrently.
 type dataplanePromise struct {
-	mu        sync.Mutex
-	until     time.Time
-	settledAt time.Time
+	mu          sync.Mutex
+	until       time.Time
+	effectiveAt time.Time
 }
 
 // extend makes the data plane keep a sync promise until the given time. It returns the time after which no packet can open a gate without a
 // confirmation.
-func (p *dataplanePromise) extend(plane ConnTableSync, until time.Time) (settledAt time.Time) {
+func (p *dataplanePromise) extend(plane ConnTableSync, until time.Time) (effectiveAt time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	prev := p.until
@@ -61,21 +61,21 @@ func (p *dataplanePromise) extend(plane ConnTableSync, until time.Time) (settled
 		p.until = until
 		plane.SyncPromise(until)
 	}
-	if settled := time.Now().Add(settleTime); prev.Before(settled) {
-		p.settledAt = settled
+	if effective := time.Now().Add(propagationDelay); prev.Before(effective) {
+		p.effectiveAt = effective
 	}
-	return p.settledAt
+	return p.effectiveAt
 }
 
 // giveSyncPromise handles a standby's request. sendUpdates answers it after the changes that it collects from now on, which include
 // every gate that has opened without this standby.
 func (m *LocalNode) giveSyncPromise(node string, request *link.SyncPromiseRequest) {
 	until := m.endOfSyncPromise()
-	settledAt := m.dataplanePromise.extend(m.replication, until)
+	effectiveAt := m.dataplanePromise.extend(m.replication, until)
 	m.mu.Lock()
-	m.syncPromises[node] = sentSyncPromise{until: until, request: request, settledAt: settledAt}
+	m.syncPromises[node] = sentSyncPromise{until: until, request: request, effectiveAt: effectiveAt}
 	m.mu.Unlock()
-	if wait := time.Until(settledAt); wait > 0 {
+	if wait := time.Until(effectiveAt); wait > 0 {
 		time.AfterFunc(wait, func() { signal(m.unsent) })
 	} else {
 		signal(m.unsent)
@@ -85,7 +85,7 @@ func (m *LocalNode) giveSyncPromise(node string, request *link.SyncPromiseReques
 // takeSyncPromise returns the answer that is due to a node's request, or nil, and marks it as sent. The caller holds mu.
 func (m *LocalNode) takeSyncPromise(node string) *link.Update {
 	given := m.syncPromises[node]
-	if given.request == nil || time.Now().Before(given.settledAt) {
+	if given.request == nil || time.Now().Before(given.effectiveAt) {
 		return nil
 	}
 	m.syncPromises[node] = sentSyncPromise{until: given.until}

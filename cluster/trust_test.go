@@ -84,7 +84,7 @@ func (f *fakePlane) HandOver(_ uint64, yield func([]byte) bool) {
 
 func (f *fakePlane) Changes(yield func([]byte) bool) {
 	pledgedAt := f.pledgedAt.Load()
-	hasSettled := pledgedAt != nil && time.Since(*pledgedAt) >= settleTime
+	hasSettled := pledgedAt != nil && time.Since(*pledgedAt) >= propagationDelay
 	if f.hasChange.Swap(false) || hasSettled && f.changesAtSyncPromise.Swap(false) {
 		yield(replica.Append(nil, &replica.Batch{}))
 	}
@@ -216,7 +216,7 @@ func (f *fixture) wantTakeover(t *testing.T, want replica.TrustLevel) {
 func TestSyncPromiseFollowsChanges(t *testing.T) {
 	g1, g2 := connectPair(t, func(g1, _ *fixture) { g1.plane.changesAtSyncPromise.Store(true) })
 	eventually(t, "a pledge", g2.holdsSyncPromise)
-	if took := time.Since(*g1.plane.pledgedAt.Load()); took < settleTime {
+	if took := time.Since(*g1.plane.pledgedAt.Load()); took < propagationDelay {
 		t.Errorf("the first pledge has arrived after %s", took)
 	}
 	if g2.plane.applied.Load() == 0 {
@@ -233,7 +233,7 @@ func TestSyncPromiseWaitsForSnapshot(t *testing.T) {
 	stream := &link.Sender[link.Update]{Node: "g2"}
 	h.SenderOpened(stream)
 	h.giveSyncPromise("g2", &link.SyncPromiseRequest{AskedAt: 1})
-	time.Sleep(settleTime)
+	time.Sleep(propagationDelay)
 	for i, round := range []struct {
 		underWay     tableSnapshots
 		syncPromises int

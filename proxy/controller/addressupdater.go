@@ -19,7 +19,7 @@ type addressUpdater struct {
 	config *dataplaneConfig
 }
 
-// move gives all servers their addresses in the data plane at once, and then lets their groups continue. It runs in the loop.
+// move updates the addresses of all servers in the data plane in one step, and then lets their groups continue. It runs in the loop.
 func (u *addressUpdater) move(addresses configs.ResolvedAddresses) (err error) {
 	var continuations []func()
 	for _, g := range u.groups {
@@ -43,9 +43,9 @@ func (u *addressUpdater) move(addresses configs.ResolvedAddresses) (err error) {
 }
 
 // moveService gives a service's servers their new addresses and IDs, and initializes these IDs in the data plane. It returns, for
-// servers.StartupState.Health, the servers that must pass a first check before they get clients. A server waits for that check only
-// if another server can take its clients meanwhile. An unused `backup: true` server does not qualify, because an address
-// change is no failure.
+// servers.StartupState.Health, the servers that must pass a first check before they get clients. A server waits for that check only if
+// another server can take its clients until then. An unused `backup: true` server does not qualify, because an address change is not a
+// failure.
 func (u *addressUpdater) moveService(g *group, s *service, addresses configs.ResolvedAddresses) (untested []servers.HealthChanged, err error) {
 	now, err := u.ids.Move(s.Service, addresses)
 	if err != nil {

@@ -12,15 +12,15 @@ import (
 
 // Standbys is the part of cluster.LocalNode that this package uses.
 type Standbys interface {
-	// AwaitStandbys waits, for a limited time, until the other gateways have applied all earlier changes and decisions. It
-	// returns the names of those that have not confirmed this.
+	// AwaitStandbys waits, for a limited time, until the other gateways have applied all earlier changes and decisions. It returns the
+	// names of the gateways that have not confirmed this.
 	AwaitStandbys(ctx context.Context) (late []string)
 	// AwaitPromised waits until each standby that trusts its copy of the connections has applied all earlier changes, or has lost
 	// that trust.
 	AwaitPromised(ctx context.Context)
 }
 
-// replicationBarrier tells joins, FTP and the gates of stateful connections when the standbys know what these depend on.
+// replicationBarrier makes joins, FTP and the gates of stateful connections wait until the standbys have the state that they depend on.
 type replicationBarrier struct {
 	plane       commandSender
 	table       *datapath.ConnTableSync
@@ -34,18 +34,19 @@ func newReplicationBarrier(plane commandSender, table *datapath.ConnTableSync, l
 	return &replicationBarrier{plane: plane, table: table, log: log, joinBarrier: newJoinBarrier(), gates: newWaitingGates()}
 }
 
-// isConfirmed reports whether the standbys know a connection as it is now. If not, it asks them.
+// isConfirmed reports whether the standbys have a connection's current state. If not, it requests a confirmation.
 func (b *replicationBarrier) isConfirmed(id conn.ID) bool {
 	return b.joinBarrier.isConfirmed(id, b.table.Version(id))
 }
 
-// hasShared reports whether the standbys know the decisions about servers that were made until a time. If not, it asks them.
+// hasShared reports whether the standbys have the decisions about servers that were made up to decidedAt. If not, it requests a
+// confirmation.
 func (b *replicationBarrier) hasShared(decidedAt time.Time) bool {
 	return b.standbys == nil || b.joinBarrier.covers(decidedAt)
 }
 
-// isDurable reports whether a decision would survive this gateway. storedAt is when the disk has got it, or zero. If the standbys
-// have yet to confirm the decision, the FTP services are published again when they have.
+// isDurable reports whether a decision would survive the loss of this gateway. storedAt is when it reached the disk, or zero. If the
+// standbys have yet to confirm the decision, the FTP services are published again once they do.
 func (b *replicationBarrier) isDurable(storedAt time.Time) bool {
 	return !storedAt.IsZero() && b.hasShared(storedAt)
 }
@@ -62,7 +63,7 @@ func (b *replicationBarrier) confirmChanges(ctx context.Context, afterRound func
 		b.joinBarrier.round(func() {
 			late := b.standbys.AwaitStandbys(ctx)
 			if len(late) > 0 && !wasLate && ctx.Err() == nil {
-				b.log.Warn("joins go on without the confirmation of a standby", "nodes", late)
+				b.log.Warn("joins continue without a standby's confirmation", "nodes", late)
 			}
 			wasLate = len(late) > 0
 		})
@@ -70,8 +71,8 @@ func (b *replicationBarrier) confirmChanges(ctx context.Context, afterRound func
 	}
 }
 
-// confirmGates sends the waiting gates their confirmations, until ctx ends. One wait for the standbys covers all gates that have
-// asked before it.
+// confirmGates sends the waiting gates their confirmations, until ctx ends. One wait for the standbys covers all gates that asked before it
+// began.
 func (b *replicationBarrier) confirmGates(ctx context.Context) {
 	for {
 		select {
@@ -105,8 +106,8 @@ type pendingBarriers struct {
 	wanted chan struct{} // signals confirmChanges that a connection waits for the next round
 
 	mu           sync.Mutex                  // guards the fields below
-	begun, ended uint64                      // numbers of rounds
-	knownUntil   time.Time                   // when the last round that has ended began
+	begun, ended uint64                      // the number of rounds started and finished
+	knownUntil   time.Time                   // when the last completed round began
 	pending      map[uint32]replicationRound // by slot
 }
 
@@ -133,7 +134,7 @@ func (b *pendingBarriers) isConfirmed(id conn.ID, version uint32) bool {
 	return false
 }
 
-// covers reports whether a round has begun and ended since a time. If not, it requests a round.
+// covers reports whether a round has begun and ended since the given time. If not, it requests a round.
 func (b *pendingBarriers) covers(at time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -157,8 +158,8 @@ func (b *pendingBarriers) round(await func()) {
 	b.knownUntil = began
 }
 
-// waitingGates are the connections whose responses wait at the gate for the standbys (proxy/dataplane/bpf/core/gate.h). They have rounds of
-// their own, because a client must not wait as long for a hung standby as a join does.
+// waitingGates are the connections whose responses wait at the gate for the standbys (proxy/dataplane/bpf/core/gate.h). They have separate
+// rounds, because a client must not wait as long for a hung standby as a join does.
 type waitingGates struct {
 	wanted chan struct{} // signals confirmGates that commands is not empty
 

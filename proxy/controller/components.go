@@ -2,7 +2,7 @@ package controller
 
 import "sttcp/proxy/dataplane/datapath"
 
-// dataplaneComponents joins the data plane's components into a kernel, for which tests have a single fake.
+// dataplaneComponents combines the data plane's components into one value, which tests replace with a single fake.
 type dataplaneComponents struct {
 	*datapath.Datapath
 	*datapath.Network

@@ -13,7 +13,8 @@ import (
 
 const (
 	closeFor = 3 * time.Second // after this time a sweep closes connections even if they are not idle
-	// joinFor is how long a return waits for joins while none of them succeeds. The logins were replayed before it began.
+	// joinFor is how long a server's return waits for joins when none is succeeding. The logins were already replayed before the return
+	// began.
 	joinFor = 5 * time.Second
 )
 
@@ -62,7 +63,7 @@ func (co *connCloser) duringReturn(ctx context.Context, goesOn func() bool) {
 		walkedAt := time.Now()
 		joining := 0
 		_, err := co.walk(awaitsReturn, func(c inventory.Connection) bool {
-			if !awaitsReturn(co.services[c.Service.Index].published.Load()) { // the freeze has ended during the walk
+			if !awaitsReturn(co.services[c.Service.Index].published.Load()) { // the freeze ended during the walk
 				return true
 			}
 			// If the server has closed its new leg, it may have died. A health check then cancels the return.
@@ -86,7 +87,7 @@ func (co *connCloser) duringReturn(ctx context.Context, goesOn func() bool) {
 
 func awaitsReturn(s *state.Service) bool { return s.Task.Kind == state.SwitchOn }
 
-// walk closes the connections that are due and not spared. It returns how many lacked the server, and logs its error.
+// walk closes the connections that are due and not spared. It returns how many had no leg to the server, and logs its error.
 func (co *connCloser) walk(covers func(*state.Service) bool, spares func(inventory.Connection) bool) (lacking int, err error) {
 	co.loop.catchUp()
 	var covered []*state.Service
@@ -107,12 +108,12 @@ func (co *connCloser) walk(covers func(*state.Service) bool, spares func(invento
 		}
 	})
 	if err != nil {
-		co.log.Error("cannot close connections without a leg at a server", "server", co.name, "error", err)
+		co.log.Error("cannot close connections without a leg to a server", "server", co.name, "error", err)
 	}
 	return lacking, err
 }
 
-// close resets a connection, unless the server with an ID has joined it since the walk has read its legs.
+// close resets a connection, unless the given server has joined it since the walk read its legs.
 func (co *connCloser) close(c inventory.Connection, server uint16) {
 	if now, exists := co.plane.Lookup(c.ID); exists && now.HasOpenLeg(server) {
 		return
@@ -125,6 +126,6 @@ func (co *connCloser) close(c inventory.Connection, server uint16) {
 }
 
 func (co *connCloser) logResult() {
-	co.log.Info("closed connections without a leg at a server",
+	co.log.Info("closed connections without a leg to a server",
 		"server", co.name, "connections", co.closed.Count())
 }

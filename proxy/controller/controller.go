@@ -25,14 +25,14 @@ import (
 // Controller controls a gateway's data plane. Its methods may be called concurrently, except for those that start and stop it:
 // Intercept, Start, Detach or Stop, and Close, which one goroutine calls in this order.
 type Controller struct {
-	// These components exist even if New fails to restore the former state.
+	// These components exist even if New fails to restore the previous state.
 	cfg       *configs.Config
 	log       *slog.Logger
 	logs      accessLogs
 	plane     fullDataplane
 	decisions *decisionsFile
 	config    *dataplaneConfig
-	loop      *loop           // it runs from New to Close
+	loop      *loop           // runs from New to Close
 	tasks     *goroutineGroup // health checks, the observer and periodic work; they run from Start to Detach or Stop
 	roles     []*shardRole
 	services  serviceList // in the order of the configuration
@@ -52,25 +52,25 @@ type Controller struct {
 	addressUpdater *addressUpdater
 	host           *hostNetwork
 
-	hasStarted atomic.Bool // Start has started the health checks, and takes over the sessions of the former daemon
+	hasStarted atomic.Bool // Start has started the health checks and is taking over the previous daemon's sessions
 	ending     exitMode    // owned by the goroutine that starts and stops the Controller
 }
 
 // accessLogs are the logs about connections and requests.
 type accessLogs struct {
-	aggregated *logsum.Aggregator // for what happens to many connections at once
+	aggregated *logsum.Aggregator // for events that affect many connections at once
 	ends       *status.ConnectionLog
 	requests   *requestlog.Log // nil without log.requests
 	shortages  *clientnet.Shortages
 }
 
-// exitMode is the way in which a Controller has ended.
+// exitMode records how a Controller ended.
 type exitMode uint8
 
 const (
 	notEnded exitMode = iota
-	detached          // Detach has left the connections to the next daemon
-	stopped           // Stop has ended all connections
+	detached          // Detach left the connections to the next daemon
+	stopped           // Stop ended all connections
 )
 
 // Intercept makes the data plane forward the services' connections.
@@ -88,7 +88,7 @@ func (c *Controller) Intercept() error {
 	return err
 }
 
-// configurePlane gives the data plane the services and the first states of their servers. It runs in the loop.
+// configurePlane gives the data plane the services and the initial states of their servers. It runs in the loop.
 func (c *Controller) configurePlane() error {
 	c.decisions.writeSoon() // the file must record that removed servers miss writes from now on, even if the start fails
 	var err error
@@ -97,8 +97,8 @@ func (c *Controller) configurePlane() error {
 	}
 	err = errors.Join(err, c.config.setServices())
 	for _, s := range c.services {
-		c.plane.SetSettling(s.ID, false) // a former daemon may have ended within an operation
-		if c.cfg.Cluster == nil {        // or it was a standby of a cluster
+		c.plane.SetSettling(s.ID, false) // the previous daemon may have exited in the middle of an operation
+		if c.cfg.Cluster == nil {        // the previous daemon may have been a standby in a cluster
 			err = errors.Join(err, c.shards.named(s.VIP.Name).setServiceStandby(s, false))
 		}
 	}
@@ -108,10 +108,10 @@ func (c *Controller) configurePlane() error {
 	return err
 }
 
-// PrepareHost repairs what the data plane needs of the host. It returns what was missing, as text for the log.
+// PrepareHost repairs the host settings that the data plane needs. It returns what was missing, as text for the log.
 func (c *Controller) PrepareHost() (missing []string, err error) { return c.host.prepare() }
 
-// ContinueChecks makes the health checks continue where those of the former daemon have stopped. Call it before Start.
+// ContinueChecks makes the health checks continue where the previous daemon left off. Call it before Start.
 func (c *Controller) ContinueChecks(checks HealthProgress) {
 	_ = c.loop.call(func() error { // it fails only after Close
 		for _, g := range c.groups {
@@ -179,21 +179,21 @@ func groupOf(groups []*group, s *service) *group {
 // firstChecksTime limits AwaitChecks.
 const firstChecksTime = 3 * time.Second
 
-// AwaitChecks waits until each server has had its first health check, and the data plane knows the result. Clients are served
-// meanwhile. Call it after Start.
+// AwaitChecks waits until each server has had its first health check, and the data plane knows the result. Clients are served while it
+// waits. Call it after Start.
 func (c *Controller) AwaitChecks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, firstChecksTime)
 	defer cancel()
 	hasUnchecked := func(s *service) bool { return !s.health.KnowsAll() }
-	_ = wait.Poll(ctx, func() bool { return !slices.ContainsFunc(c.services, hasUnchecked) }) // slow checks count when they end
+	_ = wait.Poll(ctx, func() bool { return !slices.ContainsFunc(c.services, hasUnchecked) }) // slow checks take effect when they finish
 	c.loop.catchUp()
 }
 
 // workerStartTime limits AwaitWorker.
 const workerStartTime = 5 * time.Second
 
-// AwaitWorker waits until new clients of TLS and SSH get this daemon's keys. If that fails, the log and the findings say
-// why, and a former worker may go on. Call it after Start.
+// AwaitWorker waits until new clients of TLS and SSH are served with this daemon's keys. If that fails, the log and the findings report
+// why, and a previous worker may keep running. Call it after Start.
 func (c *Controller) AwaitWorker(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, workerStartTime)
 	defer cancel()
@@ -233,31 +233,30 @@ func (c *Controller) Operations() *ops.Runner {
 	return ops.NewRunner(groups, c.source, c.plane)
 }
 
-// Shard returns the shard with a name, or nil if it is not configured.
+// Shard returns the named shard, or nil if it is not configured.
 func (c *Controller) Shard(name string) *Shard { return c.shards.named(name) }
 
 // Replication returns what a cluster needs to replicate the connections.
 func (c *Controller) Replication() *ConnTableSync { return c.replication }
 
-// StoredDecisions returns the decisions that the former daemon has stored, in the form of Shard.Decisions, or nil. Call it
-// before Start.
+// StoredDecisions returns the decisions that the previous daemon stored, in the form of Shard.Decisions, or nil. Call it before Start.
 func (c *Controller) StoredDecisions() []byte { return c.decisions.file.Content() }
 
-// Detach stops the work that Start has begun, but leaves the connections open in the data plane for the next daemon. It
-// returns the number of these connections.
+// Detach stops the work that Start began, but leaves the connections open in the data plane for the next daemon. It returns the number of
+// these connections.
 func (c *Controller) Detach() (remaining int) {
 	c.workers.Detach()
 	c.tasks.end()
 	c.ending = detached
 	var unaffected []servers.Decisions
-	if !c.hasStarted.Load() { // the start has failed, so the daemon rolls back to the former configuration
+	if !c.hasStarted.Load() { // the start failed, so the daemon rolls back to the previous configuration
 		unaffected = c.decisions.inherited.StatelessGroups()
 	}
 	c.stateWriter.writeLast(unaffected...)
 	return countConnections(c.plane)
 }
 
-// Checks returns how far the health checks have come, for ContinueChecks in the next daemon. Call it after Detach.
+// Checks returns the progress of the health checks, for ContinueChecks in the next daemon. Call it after Detach.
 func (c *Controller) Checks() HealthProgress {
 	checks := HealthProgress{}
 	for _, s := range c.services {
@@ -300,8 +299,8 @@ func (c *Controller) Stop(ctx context.Context) (cut int) {
 	return cut
 }
 
-// isUnfinished reports whether a graceful stop must wait for a connection. It need not wait for an idle HTTP connection
-// without a server once the FIN is sent: nothing can be lost, and an idle client may take long to close its side.
+// isUnfinished reports whether a graceful stop must wait for a connection. It need not wait for an idle HTTP connection without a server
+// once the FIN is sent: nothing can be lost, and an idle client may take a long time to close its side.
 func isUnfinished(c conn.Conn) bool { return !c.IsDetached || c.State != conn.StateClosing }
 
 // hasUnfinished reports whether a stop must wait for any connection in the data plane.
@@ -316,15 +315,14 @@ func countConnections(plane connReader) (all int) {
 	return all
 }
 
-// recordStop writes to disk that the gateway has stopped cleanly, and which stateful servers lack data of the
-// closed connections.
+// recordStop writes to disk that the gateway has stopped cleanly, and which stateful servers are missing data from the closed connections.
 func (c *Controller) recordStop() error {
 	c.loop.catchUp()
 	for _, g := range c.groups {
 		loads := g.counter.loads(c.plane.CountByClass, &connCountTarget{})
 		for _, ofService := range loads {
 			for i := range ofService {
-				ofService[i].Missed += ofService[i].Lacking // the connections are closed, so the server will not get these data
+				ofService[i].Missed += ofService[i].Lacking // the connections are closed, so the server will never receive this data
 			}
 		}
 		g.events.report(servers.GatewayStopped{Loads: loads})
@@ -358,7 +356,7 @@ func (c *Controller) Close() error {
 	}
 	errs = append(errs, c.decisions.file.Close())
 	if keepsDataPlane {
-		if c.hasStarted.Load() { // otherwise the sessions of the former daemon are still there
+		if c.hasStarted.Load() { // otherwise the previous daemon's sessions are still stashed
 			errs = append(errs, c.plane.Stash(c.joins.checkpoints.All()))
 		}
 		return errors.Join(append(errs, c.plane.Close())...)

@@ -341,7 +341,7 @@ func TestPrimaryChangesMakeOneLine(t *testing.T) {
 			web.events.report(servers.HealthChanged{Service: web.Index, Server: server, Reason: "no response"})
 			web.events.report(servers.HealthChanged{Service: web.Index, Server: server, Up: true})
 		}
-		time.Sleep(2 * primarySettles)
+		time.Sleep(2 * primaryLogDelay)
 		p.loop.catchUp()
 		const want = `"primary changed" services=[web] from=s1 to=s2 changes=3`
 		if got := log.String(); strings.Count(got, "primary changed") != 1 || !strings.Contains(got, want) {

@@ -10,15 +10,15 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// After a takeover in a routed network, the servers' packets reach the new gateway only once the routers have moved the route
-// to the shard's address. Until then healthy servers would seem dead, or worse, only some of them would. So the gateway waits
-// for the route. Meanwhile its health checks come from the host's own address, and the data plane pauses each service that
-// has a server whose packets do not arrive yet. This file has the state of that wait, and routewatch.go has the probes.
+// After a takeover in a routed network, the servers' packets reach the new gateway only once the routers have moved the route to the
+// shard's address. Until then healthy servers would seem dead, or worse, only some of them would. The gateway therefore waits for the
+// route. During the wait, its health checks come from the host's own address, and the data plane pauses each service that has a server
+// whose packets do not arrive yet. This file holds the state of that wait, and routewatch.go contains the probes.
 //
 // After a crash, the replies to the data plane's first probes follow the old route. If the wait is shorter than a second, an idle
 // connection may therefore be recovered only after lag.limit, or when its client sends.
 
-// pauseFor is how long the data plane pauses for a late route unless the daemon renews that. It outlasts a round and a reload.
+// pauseFor is how long the data plane pauses for a late route unless the daemon renews the pause. It outlasts a round and a reload.
 const pauseFor = 4 * time.Second
 
 // routeWait is one wait for the route to the shard.
@@ -34,7 +34,7 @@ type probeRound struct {
 	someSilent bool // a server does not reply to the gateway's own address either
 }
 
-// isComplete reports whether the route has followed, as far as the servers can show that.
+// isComplete reports whether the route has moved to this gateway, as far as probing the servers can tell.
 func (r probeRound) isComplete() bool { return len(r.late) == 0 && (r.someArrive || !r.someSilent) }
 
 // isMissing reports whether some servers are alive, but no server's packets to the shard arrive here.
@@ -53,7 +53,7 @@ func (r probeRound) lateServers() (names []string) {
 	return names
 }
 
-// routeConvergence is what a gateway knows about the route to a shard. It pauses the shard in the data plane.
+// routeConvergence tracks the state of the route to a shard. It pauses the shard in the data plane.
 type routeConvergence struct {
 	plane    dataplaneRoleSetter
 	shard    uint8
@@ -104,8 +104,7 @@ func (c *routeConvergence) yield(until uint64) {
 	c.applyPause()
 }
 
-// recordRound records a round's result, and pauses the data plane or lets it go on.
-// It returns false if the wait is no longer current.
+// recordRound records a round's result, and pauses or resumes the data plane. It returns false if the wait is no longer current.
 func (c *routeConvergence) recordRound(wait *routeWait, found probeRound, isOver bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -120,7 +119,7 @@ func (c *routeConvergence) recordRound(wait *routeWait, found probeRound, isOver
 	return true
 }
 
-// applyPause tells the data plane until when it must pause. The caller holds mu.
+// applyPause tells the data plane how long it must pause. The caller holds mu.
 func (c *routeConvergence) applyPause() {
 	for _, s := range c.services {
 		until := c.yielding

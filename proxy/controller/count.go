@@ -18,15 +18,15 @@ type connCounter struct {
 	latest *connCountTarget // of the machine's latest count, or nil; owned by the loop
 }
 
-// connCountTarget fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number
-// that any server had acknowledged at the first count. Later counts check whether each server has caught up with that number.
-// A tally needs no lock, because a group requests the next count only after the previous result.
+// connCountTarget fixes the target for a series of counts with the same ID. For each connection, it stores the highest sequence number that
+// any server had acknowledged at the first count. Later counts check whether each server has caught up with that number. It needs no lock,
+// because a group requests the next count only after the previous result.
 type connCountTarget struct {
 	id    uint64
 	acked map[conn.ID]uint32
 }
 
-// tallyFor returns the tally for the counts with an ID. It runs in the loop.
+// tallyFor returns the connCountTarget for the counts with an ID. It runs in the loop.
 func (co *connCounter) tallyFor(id uint64) *connCountTarget {
 	if co.latest == nil || co.latest.id != id {
 		co.latest = &connCountTarget{id: id}
@@ -50,7 +50,7 @@ func (co *connCounter) loads(census func(yield func(conn.Conn, int)), counting *
 			counting.add(loads[s.Index], s, c, n)
 		}
 	})
-	for _, s := range services { // closed connections come last, so that one that closes meanwhile is not left out
+	for _, s := range services { // closed connections come last, so that a connection that closes during the count is not missed
 		for i, server := range s.Servers {
 			missed, settling := co.plane.Missed(server.ID)
 			loads[s.Index][i].Missed = missed
@@ -72,7 +72,7 @@ func (t *connCountTarget) add(loads []servers.ConnCounts, s *catalog.Service, c 
 			legAt[server] = i
 		}
 	}
-	isClass := c.ID == conn.ID{} // its connections never lack data
+	isClass := c.ID == conn.ID{} // connections counted by class are never missing data
 	for server, i := range legAt {
 		load := &loads[server]
 		if i == noLeg {
@@ -101,7 +101,7 @@ func addHalfOpen(loads []servers.ConnCounts, s *catalog.Service, c conn.Conn, n 
 // noLeg is used instead of a leg's index if there is no such leg.
 const noLeg = -1
 
-// ackedAtBeginning returns the highest acknowledgement of a connection's servers when the tally first saw it.
+// ackedAtBeginning returns the highest acknowledgement of a connection's servers at the time when t first saw the connection.
 func (t *connCountTarget) ackedAtBeginning(c conn.Conn) uint32 {
 	if acked, ok := t.acked[c.ID]; ok {
 		return acked

@@ -42,10 +42,10 @@ func (c *dataplaneConfig) setServices() error {
 	return c.plane.SetServices(all)
 }
 
-// headerVersions contains the version of the PROXY header for each configuration value.
+// headerVersions maps each configuration value to a PROXY header version.
 var headerVersions = map[configs.ProxyProtocol]int{configs.ProxyV1: 1, configs.ProxyV2: 2}
 
-// describe returns what the data plane must know about a service. It runs in the loop.
+// describe returns the data plane's description of a service. It runs in the loop.
 func (c *dataplaneConfig) describe(s *catalog.Service) datapath.Service {
 	routes := c.routes.Load()
 	cfg := s.Config
@@ -110,7 +110,7 @@ func (c *dataplaneConfig) sourceOfLegs(s *catalog.Service, shard *configs.Shard,
 	for _, other := range c.services {
 		getsPacketsThere := slices.Contains(other.Destinations, source) || other.VIP == s.VIP && isAtSharedAddress(other)
 		if getsPacketsThere && slices.ContainsFunc(other.Config.Ports, health.SourcePorts.Overlaps) {
-			return netip.Addr{} // the data plane would take the server's replies for packets of a client
+			return netip.Addr{} // the data plane would mistake the server's replies for client packets
 		}
 	}
 	return source
@@ -131,5 +131,5 @@ func (c *dataplaneConfig) routedSources(s *catalog.Service, shard *configs.Shard
 	return sources
 }
 
-// isAtSharedAddress reports whether any gateway may get the packets of the service's clients.
+// isAtSharedAddress reports whether any gateway may receive packets from the service's clients.
 func isAtSharedAddress(s *catalog.Service) bool { return s.VIP.Spread && !s.Config.Listen.IsValid() }

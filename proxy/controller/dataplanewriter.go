@@ -25,8 +25,8 @@ type dataplaneWriter struct {
 	rechecks []uint16 // see recheckLater
 }
 
-// recheckLater schedules a recheck of a service's connections for the end of the step. Without it, a connection that waits
-// for a decision would notice the decision only at its next packet.
+// recheckLater schedules a recheck of a service's connections for the end of the step. Without it, a connection that is waiting for a
+// decision would notice the decision only at its next packet.
 func (w *dataplaneWriter) recheckLater(id uint16) {
 	if !slices.Contains(w.rechecks, id) {
 		w.rechecks = append(w.rechecks, id)
@@ -45,7 +45,7 @@ func (w *dataplaneWriter) recheck() (err error) {
 // setServer sets a server's state in the data plane.
 func (w *dataplaneWriter) setServer(s *service, server int, to conn.ServerState) error {
 	if to == conn.ServerOut && s.Config.HasOwnLegs() {
-		to = conn.ServerDrained // the worker ends these legs, because a program would take a reset for the end of its input
+		to = conn.ServerDrained // the worker closes these legs, because a program would mistake a reset for the end of its input
 	}
 	err := w.plane.SetServer(s.serverID(server), to)
 	if to != conn.ServerUp {
@@ -69,7 +69,7 @@ func (w *dataplaneWriter) activate(s *service, server int) error {
 	return w.plane.SetActive(s.ID, s.serverID(server))
 }
 
-// refuse begins or ends the refusal of a stateful service's clients. The recheck resets the silent ones.
+// refuse starts or stops refusing a stateful service's clients. The recheck resets the connections that are idle.
 func (w *dataplaneWriter) refuse(s *service, on bool) {
 	w.plane.SetRefusing(s.ID, on)
 	if on {
@@ -83,7 +83,7 @@ func (w *dataplaneWriter) freeze(s *service, on bool) {
 	}
 }
 
-// setGate opens or closes the gate of a stateful service. Clients that wait at it get their responses when it opens.
+// setGate opens or closes the gate of a stateful service. Clients that are waiting at the gate receive their responses when it opens.
 func (w *dataplaneWriter) setGate(s *service, open bool, machine *servers.Group) {
 	wasOpen := w.plane.SetGate(s.ID, open)
 	switch {
@@ -112,7 +112,7 @@ func (w *dataplaneWriter) doubt(s *service, server int) {
 	}
 }
 
-// doubtStateful has the legs of all stateful services probed, because their servers may have restarted while no daemon ran.
+// doubtStateful triggers probes on the legs of all stateful services, because their servers may have restarted while no daemon was running.
 func (w *dataplaneWriter) doubtStateful() {
 	for _, s := range w.services.where(isStateful) {
 		for i := range s.Servers {
@@ -130,9 +130,8 @@ func (w *dataplaneWriter) excludeAdded() (err error) {
 	return err
 }
 
-// endOutdatedLeases ends the lease of each stateful service from which a reload has removed a server, so that clients wait
-// for a new lease. The removed server misses all further writes, and the voters learn that only with the new lease. Call it
-// before setServices.
+// endOutdatedLeases ends the lease of each stateful service from which a reload has removed a server, so that clients wait for a new lease.
+// The removed server misses all subsequent writes, and the voters learn that only with the new lease. Call it before setServices.
 func (w *dataplaneWriter) endOutdatedLeases(leadership groupLeadership) (err error) {
 	for _, s := range w.services {
 		if leadership.isPassive() && s.Config.Stateful && s.HasLostServer {
@@ -143,7 +142,7 @@ func (w *dataplaneWriter) endOutdatedLeases(leadership groupLeadership) (err err
 }
 
 // keepsBackup reports whether at least two servers are not stale. The gate also closes when a diverged backup becomes stale. The
-// connections that have differed then continue with the primary alone.
+// connections whose responses differed then continue with the primary alone.
 func keepsBackup(s *service, machine *servers.Group) bool {
 	kept := 0
 	for i := range s.Servers {

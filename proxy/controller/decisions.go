@@ -16,20 +16,20 @@ import (
 	"sttcp/takeover/statefile"
 )
 
-// decisionsFile is the file with the decisions about all servers. The state writer writes it.
+// decisionsFile is the file that stores the decisions about all servers. The state writer writes it.
 type decisionsFile struct {
 	file    *statefile.File
 	unsaved chan struct{} // signals the state writer that there are decisions to write
 
 	// These do not change after read.
-	inherited servers.PersistentState // all that the former daemon knew
-	outside   servers.PersistentState // the part that the configuration lacks
+	inherited servers.PersistentState // everything that the previous daemon stored
+	outside   servers.PersistentState // the part that is not covered by the configuration
 }
 
-// decisionsSize is the smallest size of a slot in their file, in bytes. See stateWriter.reserve.
+// decisionsSize is the minimum size of a slot in the decisions file, in bytes. See stateWriter.reserve.
 const decisionsSize = 1 << 20
 
-// openDecisions opens the file of the decisions.
+// openDecisions opens the decisions file.
 func openDecisions(node configs.Node) (*decisionsFile, error) {
 	file, err := statefile.OpenSized(decisionsPath(node), decisionsSize)
 	if err != nil {
@@ -43,9 +43,9 @@ func openDecisions(node configs.Node) (*decisionsFile, error) {
 
 func decisionsPath(node configs.Node) string { return filepath.Join(node.StateDir, "servers") }
 
-const unreadableRemedy = "check which servers have the same data, and remove the file; all servers will count as in sync"
+const unreadableRemedy = "check which servers have the same data, and remove the file; all servers will then be considered in sync"
 
-// withRemedy adds the remedy to an error of the decisions' store, if the file is damaged.
+// withRemedy adds the remedy to an error from the decisions file if the file is damaged.
 func withRemedy(err error) error {
 	if errors.Is(err, statefile.ErrDamaged) {
 		return fmt.Errorf("%w: %s", err, unreadableRemedy)
@@ -64,14 +64,14 @@ func decodeDecisions(node configs.Node, content []byte) (servers.PersistentState
 	return m, nil
 }
 
-// hasOtherFormat reports whether stored JSON lacks the key that servers.PersistentState always has. Decode skips unknown keys, so such a
-// file would read as if no server were stale.
+// hasOtherFormat reports whether stored JSON is missing the key that servers.PersistentState always has. Decode skips unknown keys, so such
+// a file would read as if no server were stale.
 func hasOtherFormat(content []byte) bool {
 	var keys map[string]json.RawMessage
 	return json.Unmarshal(content, &keys) == nil && keys["groups"] == nil
 }
 
-// read reads what the former daemon has stored.
+// read reads what the previous daemon stored.
 func (f *decisionsFile) read(node configs.Node, configured []*catalog.Service) error {
 	m, err := decodeDecisions(node, f.file.Content())
 	if err != nil {
@@ -85,12 +85,12 @@ func (f *decisionsFile) read(node configs.Node, configured []*catalog.Service) e
 // writeSoon makes the state writer write the newest decisions.
 func (f *decisionsFile) writeSoon() { wake(f.unsaved) }
 
-// groupState has the decisions of one group. The loop owns it.
+// groupState holds the decisions of one group. The loop owns it.
 type groupState struct {
 	catalog  catalog.Group
 	file     *decisionsFile
-	newest   servers.Decisions // they may not be on disk yet
-	unstored decisionsVersion  // has the last command; zero when it is stored
+	newest   servers.Decisions // may not be on disk yet
+	unstored decisionsVersion  // the version that contains the last command; zero once it is stored
 }
 
 // decisionsVersion identifies a set of decisions. Each state machine numbers its own decisions, and a group's machine can be replaced.
@@ -104,8 +104,8 @@ func (s *groupState) memory() servers.PersistentState {
 	return servers.PersistentState{Groups: []servers.Decisions{s.newest}}
 }
 
-// restore extracts the group's decisions from m, which may come from another gateway. That gateway's configuration may lack a
-// service or a server, so this gateway's own decisions fill the gaps.
+// restore extracts the group's decisions from m, which may come from another gateway. That gateway's configuration may be missing a service
+// or a server, so this gateway's own decisions fill the gaps.
 func (s *groupState) restore(m servers.PersistentState) servers.Decisions {
 	own := servers.PersistentState{Prev: []servers.Decisions{s.newest}}
 	return m.With(own).With(s.file.inherited).Restore(s.catalog.Latest(), time.Now())

@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// standbyWatchBreaks keeps what a standby learns about restarts of a group's programs, until it gets the lease. The methods run in the loop.
+// standbyWatchBreaks records the signs of server restarts that a standby sees, until it wins the lease. The methods run in the loop.
 type standbyWatchBreaks struct {
 	services    serviceList // the stateful services of the group
 	events      *eventSender
@@ -15,9 +15,9 @@ type standbyWatchBreaks struct {
 	watchBreaks []standbyWatchBreak
 }
 
-// standbyWatchBreak is a break of a passive gateway's watch.
+// standbyWatchBreak records that a passive gateway's restart watch (its idle connection to a server) broke.
 type standbyWatchBreak struct {
-	servers.RestartWatchBroken           // the first break of this program's chain
+	servers.RestartWatchBroken           // the first in a series of breaks for this server
 	lastAt                     time.Time // when the latest break was noticed
 }
 
@@ -28,7 +28,7 @@ func (d *standbyWatchBreaks) keep(machine *servers.Group, event servers.Event) {
 	if !isDisconnect {
 		return
 	}
-	d.dropSettled(machine)
+	d.dropDecided(machine)
 	isSame := func(b standbyWatchBreak) bool { return b.Service == broken.Service && b.Server == broken.Server }
 	if i := slices.IndexFunc(d.watchBreaks, isSame); i >= 0 {
 		d.watchBreaks[i].lastAt = time.Now()
@@ -37,16 +37,16 @@ func (d *standbyWatchBreaks) keep(machine *servers.Group, event servers.Event) {
 	}
 }
 
-// dropSettled forgets the breaks about which the active gateway has decided.
-func (d *standbyWatchBreaks) dropSettled(machine *servers.Group) {
+// dropDecided forgets the breaks that the active gateway has already dealt with.
+func (d *standbyWatchBreaks) dropDecided(machine *servers.Group) {
 	d.watchBreaks = slices.DeleteFunc(d.watchBreaks, func(b standbyWatchBreak) bool {
 		return machine.MayLackData(b.Service, b.Server) || d.heard.wasServedAfter(b.lastAt)
 	})
 }
 
-// report tells a state machine that has just got the lease what this gateway's watch has seen.
+// report passes the breaks that this gateway saw to a state machine that has just won the lease.
 func (d *standbyWatchBreaks) report(machine *servers.Group) {
-	d.dropSettled(machine)
+	d.dropDecided(machine)
 	for _, broken := range d.watchBreaks {
 		d.events.step(broken.RestartWatchBroken)
 	}

@@ -18,7 +18,7 @@ const (
 	// exchangeTime is how long a planned handover waits for one request and its response. It also limits each of the two
 	// phases of DisconnectClients.
 	exchangeTime = 5 * time.Second
-	// slowAfter is the age from which an exchange is not expected to end soon.
+	// slowAfter is the age beyond which an exchange is no longer expected to end soon.
 	slowAfter = 250 * time.Millisecond
 	// intentTime limits awaitNoIntents.
 	intentTime = time.Second
@@ -26,7 +26,7 @@ const (
 	longestHandover = 10 * time.Second
 )
 
-// handoverDrain follows the relayed connections of a shard before a planned handover.
+// handoverDrain tracks the relayed connections of a shard before a planned handover.
 type handoverDrain struct {
 	shard    *shardRole
 	services serviceList
@@ -39,10 +39,10 @@ type handoverDrain struct {
 	inFlight map[conn.RealClient]inFlightExchange // by socket
 }
 
-// inFlightExchange is an exchange in flight.
+// inFlightExchange is a request whose response is not complete yet.
 type inFlightExchange struct {
 	number uint64    // see termination.Exchange
-	since  time.Time // when the handover drain has first seen the exchange
+	since  time.Time // when the drain first saw the exchange
 }
 
 // awaitQuiet waits until no slow request is in flight. Otherwise the clients that are disconnected first could not reconnect
@@ -59,15 +59,15 @@ func (d *handoverDrain) awaitQuiet(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	d.log.Info("the handover waits for requests in flight", "virtual_ip", d.shard.cfg.Name, "connections", len(d.inFlight))
-	_ = wait.Poll(ctx, func() bool { // the handover goes on without a quiet moment too
+	d.log.Info("the handover is waiting for requests in flight", "virtual_ip", d.shard.cfg.Name, "connections", len(d.inFlight))
+	_ = wait.Poll(ctx, func() bool { // the handover proceeds even if there is no quiet moment
 		d.refresh()
-		// The exchanges from before the handover have an unknown age, so they count as slow.
+		// The exchanges from before the handover have an unknown age, so they are treated as slow.
 		return d.countOlderThan(min(slowAfter, time.Since(began))) == 0
 	})
 }
 
-// awaitEnds waits until each connection has ended, or its exchange has had its time.
+// awaitEnds waits until each connection has ended or its exchange has exceeded exchangeTime.
 func (d *handoverDrain) awaitEnds(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
 	defer cancel()
@@ -76,13 +76,13 @@ func (d *handoverDrain) awaitEnds(ctx context.Context) {
 		return d.countOlderThan(exchangeTime) == d.open
 	})
 	if d.open > 0 {
-		d.log.Warn("some connections of the worker have not come to rest, and end with the handover",
+		d.log.Warn("some connections of the worker are still busy and will end with the handover",
 			"virtual_ip", d.shard.cfg.Name, "connections", d.open)
 	}
 }
 
-// awaitNoIntents waits until the standbys know that no write of FTP is in flight. It is brief, because the writes have had their
-// time, so it does not end with ctx.
+// awaitNoIntents waits until the standbys know that no FTP write is in flight. It ignores ctx's cancellation, because the writes have
+// already been given time to finish and the wait is brief.
 func (d *handoverDrain) awaitNoIntents(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), intentTime)
 	defer cancel()
@@ -101,8 +101,8 @@ func (d *handoverDrain) setLeaving(until uint64) {
 	}
 }
 
-// refresh updates open and inFlight. A socket that no worker reports counts as in flight: it is still in its handshake, or
-// the kernel is sending its last bytes.
+// refresh updates open and inFlight. A socket that no worker reports is treated as in flight: it is still in its handshake, or the kernel
+// is sending its last bytes.
 func (d *handoverDrain) refresh() {
 	sockets := d.openSockets()
 	prev := d.inFlight
@@ -118,7 +118,7 @@ func (d *handoverDrain) refresh() {
 	}
 	for ends, socket := range sockets {
 		exchange := latest[ends]
-		isDelivered := socket.WQueue == 0 // the kernel may have megabytes of a download that is over for the worker
+		isDelivered := socket.WQueue == 0 // the kernel may still be sending megabytes of a download that the worker has finished
 		if exchange.IsOver && isDelivered {
 			continue
 		}
@@ -130,7 +130,7 @@ func (d *handoverDrain) refresh() {
 	}
 }
 
-// countOlderThan returns how many exchanges have been in flight for more than a time.
+// countOlderThan returns how many exchanges have been in flight for longer than age.
 func (d *handoverDrain) countOlderThan(age time.Duration) (count int) {
 	for _, exchange := range d.inFlight {
 		if time.Since(exchange.since) > age {

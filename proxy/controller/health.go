@@ -5,7 +5,7 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// This file carries the health of servers through starts, reloads and takeovers.
+// This file preserves the servers' health across starts, reloads and takeovers.
 
 // reachesServer reports whether any server passes its health checks.
 func (l serviceList) reachesServer() bool {
@@ -41,7 +41,7 @@ func (l serviceList) passOnHealth(machine *servers.Group) {
 	}
 }
 
-// recordHealthElsewhere tells the health checks what the decisions of another gateway say. It runs in the loop.
+// recordHealthElsewhere passes the server states from another gateway's decisions to the health checks. It runs in the loop.
 func (l serviceList) recordHealthElsewhere(machine *servers.Group) {
 	for _, s := range l {
 		for server := range s.Servers {
@@ -66,8 +66,8 @@ func (l serviceList) keepOwnFindings(machine *servers.Group, start *servers.Star
 	}
 }
 
-// applyOwnHealth replaces another gateway's health results by this gateway's, where those are conclusive. It never marks a
-// stateful server down, because the server may still pass the checks once they come from the virtual IP. It runs in the loop.
+// applyOwnHealth replaces another gateway's health results with this gateway's, where the latter are conclusive. It never marks a stateful
+// server down, because the server may still pass the checks once they come from the virtual IP. It runs in the loop.
 func (l serviceList) applyOwnHealth() {
 	for _, s := range l {
 		for server := range s.Servers {

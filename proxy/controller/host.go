@@ -21,7 +21,7 @@ type hostNetwork struct {
 	log         *slog.Logger
 
 	readingRoutes sync.Mutex      // held while config.routes changes; guards resolved
-	resolved      *configs.Config // with the addresses that its host names have now
+	resolved      *configs.Config // with the current addresses of its host names
 }
 
 // prepare attaches the data plane to all interfaces, except members of a bridge or bond, and switches harmful offloads off.
@@ -59,7 +59,7 @@ func (h *hostNetwork) prepare() (missing []string, err error) {
 	return missing, err
 }
 
-// reroute looks up the routes to the servers' new addresses, and then has the loop call move.
+// reroute looks up the routes to the servers' new addresses, and then calls move in the loop.
 func (h *hostNetwork) reroute(resolved *configs.Config, move func() error) error {
 	h.readingRoutes.Lock()
 	defer h.readingRoutes.Unlock()
@@ -69,7 +69,7 @@ func (h *hostNetwork) reroute(resolved *configs.Config, move func() error) error
 	}
 	h.resolved = resolved
 	return h.loop.call(func() error {
-		h.config.routes.Store(routes) // in the loop, because it lacks the former addresses
+		h.config.routes.Store(routes) // in the loop, because the new table has no routes to the old addresses
 		return move()
 	})
 }

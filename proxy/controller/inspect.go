@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	heartbeatEvery  = 200 * time.Millisecond // how often the daemon shows the data plane that it runs
+	heartbeatEvery  = 200 * time.Millisecond // how often the daemon tells the data plane that it is running
 	inspectEvery    = time.Second            // how often the inspector looks for problems
-	handshakesEvery = 5 * time.Second        // how often it looks for clients that wait for a SYN-ACK
-	handshakesPause = time.Minute            // time for which it does not look for them after a warning
+	handshakesEvery = 5 * time.Second        // how often it looks for clients that are waiting for a SYN-ACK
+	handshakesPause = time.Minute            // how long it skips that check after a warning
 )
 
 // periodicChecker does the periodic work: it sends heartbeats to the data plane, and looks for problems that no event reports.
@@ -39,7 +39,7 @@ type periodicChecker struct {
 	misses    status.MissedRequestMonitor
 }
 
-// counters returns the data plane's counters, together with that of nftables.
+// counters returns the data plane's counters, together with the nftables counter.
 func (in *periodicChecker) counters() (datapath.Counters, error) {
 	counters, err := in.plane.Counters()
 	if err == nil {
@@ -60,14 +60,14 @@ func (in *periodicChecker) startCounting(shortages *clientnet.Shortages) error {
 	return nil
 }
 
-// sendHeartbeats shows the data plane that the daemon runs, until ctx ends.
+// sendHeartbeats tells the data plane that the daemon is running, until ctx ends.
 //
-// The last heartbeat also tells the next daemon until when the stateful programs were watched (servers.StartupState.SeenAt). It is sent at
-// the very end, because a watch that has begun after it would prove nothing.
+// The last heartbeat also tells the next daemon when the stateful servers were last watched (servers.StartupState.SeenAt). It is sent at
+// the very end, because a watch that began after it would prove nothing.
 func (in *periodicChecker) sendHeartbeats(ctx context.Context) {
 	heartbeat := periodicTask{what: "send heartbeat", do: func() error { return in.plane.Heartbeat(!in.services.reachesServer()) }}
 	repeat(ctx, in.log, heartbeatEvery, heartbeat)
-	_ = heartbeat.do() // without it, the next daemon only trusts less
+	_ = heartbeat.do() // if this fails, the next daemon is merely more cautious
 }
 
 // inspectHost keeps the interception intact, and finds out why new connections fail, until ctx ends.
@@ -75,7 +75,7 @@ func (in *periodicChecker) inspectHost(ctx context.Context, h *hostNetwork) {
 	repeat(ctx, in.log, inspectEvery,
 		periodicTask{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},
 		periodicTask{what: "restore the nftables table", do: h.restoreTable},
-		periodicTask{what: "find out why clients wait or are refused", do: in.watchCounters},
+		periodicTask{what: "find out why clients are waiting or being refused", do: in.watchCounters},
 		periodicTask{what: "look for missed data", do: in.reportMissed},
 		periodicTask{what: "find out why connections get no reply", do: in.handshakeLogger()},
 	)
@@ -95,8 +95,8 @@ func (in *periodicChecker) watchCounters() error {
 	return in.observer.RemoveEnded(counters.EndsLost)
 }
 
-// reportMissed reports the stateful servers that lack data of an aborted connection. Otherwise only the count before a failover
-// would find that, and until then the status would promise more than is known.
+// reportMissed reports the stateful servers that are missing data from an aborted connection. Otherwise only the count before a failover
+// would detect this, and until then the status would promise more than is known.
 func (in *periodicChecker) reportMissed() error {
 	for _, s := range in.services {
 		if !s.Config.Stateful {

@@ -28,14 +28,14 @@ type joinRunner struct {
 	ports       health.PortChecks
 }
 
-// newJoinRunner completes config, and makes the joiner for the services that have a session. They must have their IDs.
+// newJoinRunner completes config, and creates the joiner for the services that have a session. Their IDs must already be assigned.
 func newJoinRunner(config join.Config, services serviceList, plane fullDataplane, aggregated *logsum.Aggregator, log *slog.Logger) *joinRunner {
 	j := &joinRunner{services: services, plane: plane, log: log, aggregated: aggregated}
 	config.Plane = plane
 	config.Services = services.where(func(s *service) bool { return s.Session != nil }).catalog()
 	config.CheckPort = j.checkPort
 	config.OnResult = j.logResult
-	config.FlushTaps = func() { _ = plane.FlushEvents() } // the observer gets the same error, and logs it
+	config.FlushTaps = func() { _ = plane.FlushEvents() } // the observer sees the same error and logs it
 	config.Header = func(id uint16, client, destination netip.AddrPort) []byte {
 		return services.withID(id).proxyHeader(client, destination)
 	}
@@ -72,8 +72,8 @@ func (j *joinRunner) run(ctx context.Context) {
 	j.ports.Close()
 }
 
-// unstash loads the sessions that the previous daemon has stashed. Call it before the observer starts, which feeds
-// them the traffic that has accumulated in the ring buffer since.
+// unstash loads the sessions that the previous daemon stashed. Call it before the observer starts, which feeds them the traffic that has
+// accumulated in the ring buffer since.
 func (j *joinRunner) unstash() {
 	var stash replica.Reader
 	err := j.plane.Unstash(func(encoded []byte) error {
@@ -120,7 +120,7 @@ func (j *joinRunner) findIdleConnections() {
 	}
 }
 
-// joinStatus is the joiner's status, in which a standby's checkpoints count as its sessions.
+// joinStatus is the joiner's status, in which a standby's checkpoints are counted as its sessions.
 type joinStatus struct {
 	*join.Joiner
 	checkpoints *checkpoint.Cache

@@ -21,8 +21,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// The interfaces below stand for the components of a datapath.Datapath that have the same names. Each component of the controller
-// holds only those that it uses.
+// The interfaces below represent the components of a datapath.Datapath that have the same names. Each component of the controller holds
+// only those that it uses.
 
 type network interface {
 	Attach(interfaces []int) (missing []string, err error)
@@ -110,7 +110,7 @@ type pinnedMaps interface {
 	Unstash(apply func(batch []byte) error) error
 }
 
-// fullDataplane is the whole data plane. Only the Controller holds it, and passes it to the functions that make the components.
+// fullDataplane is the whole data plane. Only the Controller holds it, and passes it to the functions that create the components.
 type fullDataplane interface {
 	network
 	serviceTable

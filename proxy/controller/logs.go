@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// stateLog logs the changes of the states of a group's servers. The methods run in the loop.
+// stateLog logs state changes of a group's servers. The methods run in the loop.
 type stateLog struct {
 	log      *slog.Logger
 	services catalog.Group
@@ -37,7 +37,7 @@ func (l *stateLog) record(s *catalog.Service, server int, to servers.State, reas
 		"service", s.Name, "server", s.Servers[server].Name, "from", from, "to", to, "reason", reason)
 }
 
-// logAll logs the changes that a new state machine has brought.
+// logAll logs the state changes that result from replacing the state machine.
 func (l *stateLog) logAll(machine *servers.Group) {
 	for _, s := range l.services {
 		for server := range s.Servers {
@@ -47,7 +47,7 @@ func (l *stateLog) logAll(machine *servers.Group) {
 	}
 }
 
-// inherit notes which servers were already down for the daemon that has left the data plane running.
+// inherit notes which servers were already down for the daemon that left the data plane running.
 func (l *stateLog) inherit(machine *servers.Group) {
 	for _, s := range l.services {
 		for i, server := range s.Servers {
@@ -58,8 +58,8 @@ func (l *stateLog) inherit(machine *servers.Group) {
 	}
 }
 
-// primarySettles is the time for which changes of primaries are gathered for the log.
-const primarySettles = time.Second
+// primaryLogDelay is how long changes of primary are batched before they are logged.
+const primaryLogDelay = time.Second
 
 // primaryLog coalesces the log messages about changed primaries. Such changes come in bursts: a failed server affects each
 // group that uses it, and a group's primary can flap while the checks of its services fail or recover one by one. The methods
@@ -67,15 +67,15 @@ const primarySettles = time.Second
 type primaryLog struct {
 	loop     *loop
 	log      *slog.Logger
-	groups   []catalog.Group                               // those with changes, in the order of their first
+	groups   []catalog.Group                               // the groups with changes, in the order of their first change
 	unlogged map[*catalog.Service][]servers.PrimaryChanged // by the group's first service
 }
 
-// record has a change logged soon.
+// record queues a change for logging.
 func (l *primaryLog) record(g catalog.Group, change servers.PrimaryChanged) {
 	if len(l.groups) == 0 {
 		l.unlogged = map[*catalog.Service][]servers.PrimaryChanged{}
-		time.AfterFunc(primarySettles, func() { l.loop.post(l.flush) })
+		time.AfterFunc(primaryLogDelay, func() { l.loop.post(l.flush) })
 	}
 	if len(l.unlogged[g[0]]) == 0 {
 		l.groups = append(l.groups, g)
@@ -83,7 +83,7 @@ func (l *primaryLog) record(g catalog.Group, change servers.PrimaryChanged) {
 	l.unlogged[g[0]] = append(l.unlogged[g[0]], change)
 }
 
-// flush logs one line for each pair of old and new primary, with all services that have made this change.
+// flush logs one line for each pair of old and new primary, with all services that made this change.
 func (l *primaryLog) flush() {
 	type way struct{ from, to string }
 	services := map[way][]string{}

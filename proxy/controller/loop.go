@@ -11,24 +11,24 @@ import (
 	"sttcp/proxy/support/wait"
 )
 
-// loop is the only goroutine that changes the state of services and groups, so that state has no lock. It steps a group,
-// carries out the effects, and publishes the result (package state). Other goroutines read what it has published, and
-// reach it by post and call. A function that uses its state says "It runs in the loop".
+// loop is the only goroutine that changes the state of services and groups, so that state has no lock. It steps a group, carries out the
+// effects, and publishes the result (package state). Other goroutines read what it has published, and reach it through post and call. A
+// function that uses its state says "It runs in the loop".
 //
-// The loop waits for nobody. It only steps state machines and writes to the data plane. Disk, netlink, nftables, counts of
-// connections and other nodes are the work of other goroutines, which post their results. So any goroutine may wait
-// for the loop, whatever locks it holds.
+// The loop never blocks on anything else. It only steps state machines and writes to the data plane. Other goroutines handle disk I/O,
+// netlink, nftables, connection counts and calls to other nodes, and post their results. Any goroutine may therefore wait for the loop,
+// whatever locks it holds.
 type loop struct {
 	*goroutineGroup               // the loop itself, and the work that it has started
 	stopped         chan struct{} // closed when run has returned
-	inbox           chan func()   // what it must do, in this order
+	inbox           chan func()   // functions to run, in order
 }
 
 func newLoop() *loop {
 	return &loop{goroutineGroup: newGoroutineGroup(), stopped: make(chan struct{}), inbox: make(chan func(), inboxSize)}
 }
 
-// inboxSize is the number of messages that can wait for the loop. When the inbox is full, senders wait.
+// inboxSize is the number of messages that can wait for the loop. When the inbox is full, senders block.
 const inboxSize = 1024
 
 var errClosed = errors.New("the gateway has stopped")
@@ -70,7 +70,8 @@ func (l *loop) call(f func() error) error {
 // catchUp waits until the loop has handled everything that was posted before.
 func (l *loop) catchUp() { _ = l.call(func() error { return nil }) }
 
-// eventSender is the way into a group's state machine. The components that find something out about servers get this instead of the group.
+// eventSender delivers events to a group's state machine. Components that observe servers are given an eventSender instead of the group
+// itself.
 type eventSender struct {
 	loop *loop
 	step func(servers.Event) // passes an event to the group, and carries out the effects; only for callers in the loop
@@ -79,7 +80,7 @@ type eventSender struct {
 // report sends an event to the group. It does not wait for the effects.
 func (e *eventSender) report(event servers.Event) { e.loop.post(func() { e.step(event) }) }
 
-// goroutineGroup are goroutines that end together.
+// goroutineGroup is a set of goroutines that are stopped together.
 type goroutineGroup struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -94,7 +95,7 @@ func newGoroutineGroup() *goroutineGroup {
 // start runs f in a new goroutine. f must return when its context ends.
 func (g *goroutineGroup) start(f func(context.Context)) { g.running.Go(func() { f(g.ctx) }) }
 
-// end ends all tasks and waits for them.
+// end cancels the goroutines and waits for them to return.
 func (g *goroutineGroup) end() {
 	g.cancel()
 	g.running.Wait()
@@ -108,13 +109,13 @@ func wake(wanted chan<- struct{}) {
 	}
 }
 
-// periodicTask is periodic work.
+// periodicTask is a task that repeat runs at an interval.
 type periodicTask struct {
 	what string // completes the log message "failed to"
 	do   func() error
 }
 
-// repeat does tasks at an interval until ctx ends. It logs an error only if it differs from the task's last one.
+// repeat runs tasks at an interval until ctx ends. It logs an error only if it differs from the task's last one.
 func repeat(ctx context.Context, log *slog.Logger, interval time.Duration, tasks ...periodicTask) {
 	lastErrors := make([]string, len(tasks))
 	for wait.Sleep(ctx, interval) {

@@ -9,8 +9,8 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// This file gives a group a new state machine: at the daemon's start, when the decisions of another gateway arrive, and with a
-// lease. The functions run in the loop, or before the loop starts.
+// This file gives a group a new state machine: when the daemon starts, when another gateway's decisions arrive, and when this gateway wins
+// a lease. The functions run in the loop, or before the loop starts.
 
 // newMachine replaces the group's state machine, and returns its first effects.
 //
@@ -37,7 +37,7 @@ func (g *group) start() servers.StartupState {
 	return st
 }
 
-// restore continues from the decisions of the former daemon. Their effects wait for begin.
+// restore continues from the previous daemon's decisions. Their effects are deferred until begin.
 func (g *group) restore() {
 	g.seenAt = cmp.Or(g.plane.LastHeartbeat(), servers.LongAgo)
 	start := g.start()
@@ -45,7 +45,7 @@ func (g *group) restore() {
 	g.firstEffects = g.newMachine(g.groupState.restore(g.groupState.file.inherited), start)
 	g.externalState.recordMarks(g.machine)
 	g.services.passOnHealth(g.machine)
-	for _, s := range g.services { // the joiner and the workers get the state later, after the data plane
+	for _, s := range g.services { // the joiner and the workers receive the state later, after the data plane
 		s.published.Store(g.publishers[s.Index].current(g.machine))
 	}
 	if !g.plane.LastHeartbeat().IsZero() {
@@ -70,7 +70,7 @@ func (g *group) begin() {
 func (g *group) follow(persistentState servers.PersistentState) {
 	decisions := g.groupState.restore(persistentState)
 	g.continueFrom(decisions, servers.StartupState{Ballot: decisions.Ballot, Plane: decisions.Plane, Active: decisions.Primary})
-	g.watchBreaks.dropSettled(g.machine)
+	g.watchBreaks.dropDecided(g.machine)
 	g.seenAt = time.Time{}
 }
 
@@ -83,7 +83,7 @@ func (g *group) lead(ballot uint64, persistentState servers.PersistentState, inS
 	start.Ballot = ballot
 	if atVoters := persistentState.Restore(g.catalog, time.Now()); inSync && atVoters.Plane != "" {
 		start.Plane = decisions.Plane
-		decisions.Ballot = ballot // the voters that have granted the lease have stored these decisions
+		decisions.Ballot = ballot // the voters that granted the lease have stored these decisions
 	}
 	if start.Active == servers.None || g.leadership.firstShard.isStandby.Load() {
 		start.Active = decisions.Primary
@@ -113,8 +113,8 @@ func (g *group) continueFrom(decisions servers.Decisions, start servers.StartupS
 	g.states.logAll(g.machine)
 }
 
-// continueAfterMove makes a group continue from its decisions as after a reload. A group with host names is stateless. was
-// describes it before the move.
+// continueAfterMove makes a group continue from its decisions as it would after a reload. A group with host names is stateless. was
+// describes the group before the move.
 func (g *group) continueAfterMove(was catalog.Group, start servers.StartupState) {
 	effects := g.newMachine(g.groupState.restore(g.groupState.memory()), start)
 	g.groupState.unstored = decisionsVersion{} // no operation waits for the decisions of a stateless group

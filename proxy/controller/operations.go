@@ -13,7 +13,7 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// The methods of this file implement ops.Group. They must not run in the loop.
+// The methods in this file implement ops.Group. They must not run in the loop.
 
 func (g *group) Catalog() catalog.Group { return g.catalog.Latest() }
 
@@ -66,7 +66,7 @@ func (g *group) IsStored() (isStored bool, err error) {
 	return isStored, err
 }
 
-var errBusy = errors.New("another command about it is running; wait for it, or interrupt it")
+var errBusy = errors.New("another command for it is running; wait for it, or interrupt it")
 
 func (g *group) Assign(service int, task state.JoinTask) (end func(), err error) {
 	p := g.publishers[service]

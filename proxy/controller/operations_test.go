@@ -229,8 +229,8 @@ func (l *lab) logIn(t *testing.T, login, response string) net.Conn {
 func beginRequest(t *testing.T, c net.Conn) { t.Helper(); exchange(t, c, "first\nha", "first\n") }
 
 const (
-	withinRequest = "it is within a request, a login or a transaction"
-	loginDiffers  = "the server has answered a replayed request differently"
+	withinRequest = "it is in the middle of a request, a login or a transaction"
+	loginDiffers  = "the server answered a replayed request differently"
 )
 
 // TestFreezeAndThawMoveConnections changes the roles of two servers under connections with one leg.

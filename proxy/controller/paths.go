@@ -16,10 +16,10 @@ import (
 // block any other shard. So each shard also probes the servers. A blocked path is only reported: a handover would not help,
 // because the fault would move with the shard's address.
 
-// probePathsEvery is the pause between two rounds of probes. A path counts as blocked if it is silent in two rounds in a row.
+// probePathsEvery is the pause between two rounds of probes. A path is considered blocked if it is silent in two rounds in a row.
 const probePathsEvery = 4 * time.Second
 
-// shardServerPath is the way from a shard's address to a server of a service.
+// shardServerPath is the network path from a shard's address to a server of a service.
 type shardServerPath struct {
 	service *service
 	server  int
@@ -29,7 +29,7 @@ type shardServerPath struct {
 // pathProber probes the paths from a shard to the servers.
 type pathProber struct {
 	role     *shardRole
-	services serviceList // those that the shard carries
+	services serviceList // the services that the shard carries
 	config   *dataplaneConfig
 	log      *slog.Logger
 	blocked  atomic.Pointer[[]shardServerPath] // written by run
@@ -63,7 +63,7 @@ func (w *pathProber) legPaths() (all []shardServerPath) {
 	return all
 }
 
-// silentPaths makes one round of probes. It skips the servers that are down.
+// silentPaths runs one round of probes. It skips the servers that are down.
 func (w *pathProber) silentPaths(ctx context.Context) (silent []shardServerPath) {
 	for _, p := range w.legPaths() {
 		mustReply := w.role.isReached() && !p.service.health.IsDown(p.server)

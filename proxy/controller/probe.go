@@ -15,7 +15,7 @@ import (
 // probeTimeout limits the effect servers.ProbeLegs. It covers three probes of a leg, and two keep-alives of the watch.
 const probeTimeout = 2500 * time.Millisecond
 
-// legProbe finds out what the legs of a service's connections show about its servers.
+// legProbe inspects the legs of a service's connections to learn about its servers.
 type legProbe struct {
 	service *catalog.Service
 	plane   connReader
@@ -67,7 +67,7 @@ func (p legProbe) hasSeenPacket(server int, since time.Time) (hasResponded bool)
 	isRecent := func(leg conn.Leg) bool {
 		return leg.Server == p.service.Servers[server].ID && leg.IsOpen() && !leg.IsSuspect && leg.Silence < period
 	}
-	_ = p.plane.Connections(func(c conn.Conn) bool { // after an error, the health check counts
+	_ = p.plane.Connections(func(c conn.Conn) bool { // after an error, the health check's result stands
 		if c.Service == p.service.ID && c.State == conn.StateOpen && c.Age > period {
 			hasResponded = slices.ContainsFunc(c.Legs, isRecent)
 		}

@@ -23,7 +23,7 @@ type statePublisher struct {
 	task  state.JoinTask     // of the operation that is running
 }
 
-// serverStateSince is a server's state, and when that began. It outlasts the group's state machine.
+// serverStateSince is a server's state, and when that state began. It survives the replacement of the group's state machine.
 type serverStateSince struct {
 	State servers.State
 	Time  time.Time
@@ -48,7 +48,7 @@ func (p *statePublisher) current(machine *servers.Group) *state.Service {
 
 func (p *statePublisher) publish(machine *servers.Group) *state.Service {
 	now := p.current(machine)
-	if common := now.CommonOptions(); common.IsKnown() { // until then, the limit of the former daemon holds
+	if common := now.CommonOptions(); common.IsKnown() { // until then, the previous daemon's limit applies
 		p.plane.LimitOptions(p.service.ID, common)
 	}
 	p.service.published.Store(now)
@@ -65,7 +65,7 @@ type serverHealthProgress struct {
 	Since serverStateSince
 }
 
-// continueChecks takes over the progress of the former daemon's health checks, and the age of each state.
+// continueChecks takes over the progress of the previous daemon's health checks, and the age of each state.
 func (p *statePublisher) continueChecks(checks HealthProgress) {
 	for i, server := range p.service.Servers {
 		if prev, exists := checks[server.ID]; exists && server.Novelty == catalog.Kept {

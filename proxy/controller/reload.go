@@ -50,7 +50,7 @@ func (c preReloadConns) resetUnmanaged(context.Context) {
 		return sendErr == nil
 	})
 	if err = errors.Join(err, sendErr); err != nil {
-		c.log.Error("connections that the configuration no longer permits go on", "error", err)
+		c.log.Error("connections that the configuration no longer permits remain open", "error", err)
 	}
 }
 

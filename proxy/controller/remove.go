@@ -18,8 +18,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file removes what outlives a daemon. Its functions need only the directories of a node. They continue after an
-// error, and describe each object that they have removed.
+// This file removes the objects that outlive a daemon. Its functions need only a node's directories. They continue after errors and return
+// a description of each object that they removed.
 
 // numbersPath returns the path of the file that stores the IDs of services and servers.
 func numbersPath(node configs.Node) string { return filepath.Join(node.RunDir, "numbers") }
@@ -30,12 +30,12 @@ func keeperPath(node configs.Node) string { return filepath.Join(node.RunDir, "k
 // workersDir returns the directory of the workers' sockets.
 func workersDir(node configs.Node) string { return filepath.Join(node.RunDir, "front") }
 
-// AbortWorkers ends the workers of former daemons, which reset their clients. No Controller may run.
+// AbortWorkers terminates the workers of previous daemons, which reset their clients. No Controller may be running.
 func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err error) {
 	pids, err := supervisor.AbortPrev(supervisor.Config{
 		Dir: workersDir(node), Log: log, Ended: func(string, conn.FinalState) {},
 		MissedUpload: func(service string, _ uint16) {
-			log.Warn("a server lacks part of an upload: compare the files of the servers", "service", service)
+			log.Warn("a server is missing part of an upload: compare the servers' files", "service", service)
 		},
 		Transfer: func(netip.AddrPort, uint16, uint16) {}, Request: func(*control.Request) {},
 		// The stored intents tell the next daemon about interrupted writes.
@@ -50,7 +50,7 @@ func AbortWorkers(node configs.Node, log *slog.Logger) (removed []string, err er
 	return removed, err
 }
 
-// Remove removes the data plane, the interception and the routing rules of former daemons. No Controller may run.
+// Remove removes the data plane, the interception and the routing rules of previous daemons. No Controller may be running.
 func Remove(node configs.Node) (removed []string, err error) {
 	return removeFromHost(node, func() ([]string, error) { return datapath.Remove(node.BPFDir) })
 }

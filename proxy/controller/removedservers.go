@@ -18,7 +18,7 @@ type removedServer struct {
 	stopChecks context.CancelFunc
 }
 
-// removedServers looks after the former servers of a service while connections still use them.
+// removedServers manages a service's removed servers while connections still use them.
 type removedServers struct {
 	service  *service
 	plane    serverTable
@@ -26,7 +26,7 @@ type removedServers struct {
 	loop     *loop
 	checks   *goroutineGroup
 	mayCheck func() bool // reports whether the health checks have started
-	onChange func()      // called in the loop when the data plane has got a new state
+	onChange func()      // called in the loop after a new state is written to the data plane
 
 	byID map[uint16]*removedServer // owned by the loop
 }
@@ -68,7 +68,7 @@ func (r *removedServers) check(ctx context.Context, prev *removedServer) {
 // the loop.
 func (r *removedServers) recordHealth(prev *removedServer, isUp bool) {
 	switch {
-	case r.byID[prev.ID] != prev: // a host name has returned to its address
+	case r.byID[prev.ID] != prev: // the host name resolves to this address again
 	case isUp && prev.use.IsFailing():
 		r.plane.Doubt(prev.ID)
 		r.set(prev, conn.ServerUp)

@@ -13,8 +13,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// shardRole is this gateway's standing in one shard: whether it serves the shard, has its lease, and gets its packets. The Shard
-// changes the role, and the other parts read it.
+// shardRole is this gateway's role in one shard: whether it serves the shard, holds its lease and receives its packets. The Shard changes
+// the role, and the other parts read it.
 type shardRole struct {
 	cfg               *configs.Shard
 	hasCluster        bool
@@ -49,18 +49,18 @@ func newShardRole(cfg *configs.Shard, hasCluster bool, services []*catalog.Servi
 
 func (r *shardRole) number() uint8 { return uint8(r.cfg.Number) }
 
-// serviceShard returns the shard's part of the service with an ID.
+// serviceShard returns the shard's part of the given service.
 func (r *shardRole) serviceShard(service uint16) conn.ServiceShard {
 	return conn.ServiceShardIn(service, r.number())
 }
 
-// carries reports whether the shard gets connections of one of its services.
+// carries reports whether the shard handles connections of the given service.
 func (r *shardRole) carries(s *catalog.Service) bool { return s.Spreads || r.cfg.Number == 0 }
 
 // isReached reports whether the servers' packets to the shard reach this gateway, as far as it knows.
 func (r *shardRole) isReached() bool { return !r.isStandby.Load() && !r.convergence.isAwaited() }
 
-// whereActive tells the operator of a standby which gateway takes the commands about the virtual IP.
+// whereActive returns a hint that tells the operator of a standby which gateway accepts commands for the virtual IP.
 func (r *shardRole) whereActive() string {
 	if active := r.election.Active(); active != "" {
 		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, r.cfg.Name)
@@ -68,7 +68,7 @@ func (r *shardRole) whereActive() string {
 	return fmt.Sprintf("no gateway is active for virtual IP %s now; see sttcp status", r.cfg.Name)
 }
 
-// groupLeadership says which gateway decides about a group's servers.
+// groupLeadership determines which gateway decides about a group's servers.
 type groupLeadership struct {
 	firstShard *shardRole // of the group's first service, and in a cluster of all its services
 	isStateful bool       // the group has a stateful service
@@ -82,9 +82,9 @@ func (l groupLeadership) isPassive() bool {
 	return l.firstShard.hasCluster && l.isStateful && !l.leads()
 }
 
-// peerLiveness records what a gateway hears of the other nodes of a shard. The loop owns it.
+// peerLiveness records which other nodes of a shard this gateway hears from. The loop owns it.
 type peerLiveness struct {
-	nodes map[string]bool // those that it hears now, by name
+	nodes map[string]bool // the nodes that it currently hears from, by name
 	// Another gateway has been serving from servedSince to servedUntil. servedUntil is zero while it still is.
 	servedSince, servedUntil time.Time
 }
@@ -100,10 +100,11 @@ func (l *peerLiveness) recordServing(isServing bool) {
 	}
 }
 
-// noticeTime is ample for a serving gateway to notice a restart, and to tell the standbys, and for these to notice its own death.
+// noticeTime is long enough for a serving gateway to detect a server's restart and tell the standbys, or for the standbys to detect that
+// the gateway has died.
 const noticeTime = 5 * time.Second
 
-// wasServedAfter reports whether another gateway has served for long enough after a time to know of any restart until then.
+// wasServedAfter reports whether another gateway kept serving for long enough after t to have detected any restart before t.
 func (l *peerLiveness) wasServedAfter(t time.Time) bool {
 	until := cmp.Or(l.servedUntil, time.Now())
 	return !l.servedSince.IsZero() && until.Sub(t) > noticeTime && until.Sub(l.servedSince) > noticeTime

@@ -22,23 +22,23 @@ const (
 	stragglersShare = 4
 )
 
-// routeProber finds out whether the route to a shard leads to this gateway. convergence.go says why.
+// routeProber finds out whether the route to a shard leads to this gateway. convergence.go explains why.
 type routeProber struct {
 	role     *shardRole
-	services serviceList // those that the shard carries
+	services serviceList // the services that the shard carries
 	legPaths func() []shardServerPath
 	plane    interface {
 		recheckQueue
 		counterReader
 	}
 	log *slog.Logger
-	// passedWithoutRoute is datapath.Counters.Passed as it was when a shard of the virtual IP last lacked its route. These shards
+	// passedWithoutRoute is datapath.Counters.Passed as it was when a shard of the virtual IP was last missing its route. These shards
 	// share the value, see mayLackRoute.
 	passedWithoutRoute *atomic.Pointer[uint64]
 }
 
-// resumeRouteWait resumes a wait for the route that a restart has interrupted. The sign of such a wait is a paused data
-// plane on an active gateway.
+// resumeRouteWait resumes a wait for the route that a restart interrupted. The sign of such a wait is a paused data plane on an active
+// gateway.
 func (w *routeProber) resumeRouteWait() {
 	if w.role.convergence.isPaused() && !w.role.isStandby.Load() {
 		w.role.convergence.changeRole(true, w.role.cfg.RouteTimeout)
@@ -60,8 +60,8 @@ func (w *routeProber) run(ctx context.Context) {
 	}
 }
 
-// awaitRoute probes the servers until their packets arrive, or this gateway's role changes. If only some servers lack the
-// route, the wait times out. If all lack it, the wait goes on: the gateway could serve nobody, and hands the shard over (see
+// awaitRoute probes the servers until their packets arrive, or this gateway's role changes. If the route is missing for only some servers,
+// the wait times out. If it is missing for all, the wait continues: the gateway could not serve anyone, so it hands the shard over (see
 // lacksRoute).
 func (w *routeProber) awaitRoute(ctx context.Context, current *routeWait) {
 	began := time.Now()
@@ -105,7 +105,7 @@ func (w *routeProber) awaitRoute(ctx context.Context, current *routeWait) {
 	}
 }
 
-// askServers checks for all servers at once whether their packets to the legs' source addresses arrive.
+// askServers checks concurrently whether each server's packets to the legs' source addresses arrive.
 func (w *routeProber) askServers(ctx context.Context) probeRound {
 	found := probeRound{late: map[uint16]shardServerPath{}}
 	var mu sync.Mutex
@@ -188,7 +188,7 @@ func (w *routeProber) findings() []status.Finding {
 	if len(last.late) == 0 {
 		return nil
 	}
-	const text = "clients of virtual IP %s wait, because the packets of server %s to %s do not reach this gateway: " +
+	const text = "clients of virtual IP %s are waiting, because packets from server %s to %s do not reach this gateway: " +
 		"give the server a route to that address, or give the virtual IP an address in the server's network. " +
 		"If routers must move that route at a takeover, check that they have"
 	p := last.late[slices.Min(slices.Collect(maps.Keys(last.late)))]

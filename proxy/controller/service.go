@@ -16,7 +16,7 @@ import (
 
 // service is a configured service with its health checks and its published state. Any goroutine may use it.
 type service struct {
-	*catalog.Service              // as at the start; the addresses and IDs of stateless servers are those of Latest
+	*catalog.Service              // as of startup; use Latest for the current addresses and IDs of stateless servers
 	firstShard       *shardRole   // the gateway that serves it decides about the servers
 	shards           []*shardRole // of its virtual IP
 	events           *eventSender // to its group
@@ -48,10 +48,10 @@ func newService(
 	return s
 }
 
-// tlsOfChecks returns the configuration with which health checks verify the servers, or nil if these get plaintext.
+// tlsOfChecks returns the configuration with which health checks verify the servers, or nil if the servers use plaintext.
 func tlsOfChecks(config *configs.Service) *tls.Config {
 	encryption, err := keys.ForHealthChecks(config)
-	if err != nil { // the files have changed since the configuration was checked; each check fails and says why
+	if err != nil { // the files changed after the configuration was checked; each health check fails with this error
 		return &tls.Config{InsecureSkipVerify: true, VerifyConnection: func(tls.ConnectionState) error { return err }}
 	}
 	return encryption
@@ -76,10 +76,10 @@ func (s *service) reachedShard() *shardRole {
 	return nil
 }
 
-// serverID returns the ID of the server with an index.
+// serverID returns the ID of the server at the given index.
 func (s *service) serverID(server int) uint16 { return s.Latest().Servers[server].ID }
 
-// challengeAll asks the programs of all servers for a sign of life.
+// challengeAll makes each server's restart watch check that the server is still there.
 func (s *service) challengeAll() {
 	for i := range s.Servers {
 		s.health.Watch(i).Challenge()
@@ -95,7 +95,7 @@ func (s *service) proxyHeader(client, destination netip.AddrPort) []byte {
 	return protocol.ClientHeader(version, client, destination)
 }
 
-// serviceList has the services of the gateway, of a shard or of a group.
+// serviceList holds the services of the gateway, of a shard or of a group.
 type serviceList []*service
 
 // where returns the services that meet a condition.
@@ -111,7 +111,7 @@ func (l serviceList) catalog() (all []*catalog.Service) {
 	return all
 }
 
-// withID returns the service with an ID, or nil.
+// withID returns the service with the given ID, or nil.
 func (l serviceList) withID(id uint16) *service {
 	if i := slices.IndexFunc(l, func(s *service) bool { return s.ID == id }); i >= 0 {
 		return l[i]
@@ -119,7 +119,7 @@ func (l serviceList) withID(id uint16) *service {
 	return nil
 }
 
-// withKey returns the service with a key, or nil.
+// withKey returns the service with the given key, or nil.
 func (l serviceList) withKey(key string) *service {
 	if i := slices.IndexFunc(l, func(s *service) bool { return s.Key == key }); i >= 0 {
 		return l[i]

@@ -14,7 +14,7 @@ type staleRegistry struct {
 	groups []*externalState
 }
 
-// externalState tells a group's state machine what other groups and gateways mean for it. The methods run in the loop.
+// externalState passes to a group's state machine the facts that come from other groups and gateways. The methods run in the loop.
 type externalState struct {
 	services      serviceList // of the group
 	events        *eventSender
@@ -24,7 +24,7 @@ type externalState struct {
 	heard         *peerLiveness
 
 	hasMachine bool
-	known      servers.ExternalState               // as the machine has them
+	known      servers.ExternalState               // the state that the machine last received
 	marked     map[netip.Addr]*servers.TimedReason // see recordMarks
 }
 
@@ -44,7 +44,7 @@ func (su *externalState) addTo(start *servers.StartupState) {
 	start.Gateway = su.node
 }
 
-// find returns the external state as it is now.
+// find returns the current external state.
 func (su *externalState) find() (found servers.ExternalState) {
 	for _, node := range su.voters {
 		if node != su.node && !su.heard.nodes[node] {
@@ -64,7 +64,7 @@ func (su *externalState) find() (found servers.ExternalState) {
 	return found
 }
 
-// missesServer reports whether a server of FTP or SSH fails this gateway's checks.
+// missesServer reports whether an FTP or SSH server fails this gateway's checks.
 func (su *externalState) missesServer() bool {
 	for _, s := range su.services {
 		for i := range s.Servers {

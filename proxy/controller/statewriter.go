@@ -12,7 +12,7 @@ import (
 
 const (
 	votersTimeout = 3 * time.Second // for storing decisions at the voters: enough for two slow writes, and short enough for a stop
-	writeRetry    = time.Second     // time after which a failed write is repeated
+	writeRetry    = time.Second     // delay before a failed write is retried
 )
 
 // stateWriter keeps the decisions about all servers on disk, and in a cluster at a majority of the voters.
@@ -48,13 +48,13 @@ func (w *stateWriter) run(ctx context.Context) {
 		case <-w.file.unsaved:
 		}
 		if err := w.write(); err != nil {
-			w.log.Error("decisions about servers cannot be written to disk; changes of stateful services' servers wait", "error", err)
+			w.log.Error("decisions about servers cannot be written to disk; changes to the servers of stateful services are delayed", "error", err)
 			time.AfterFunc(writeRetry, w.file.writeSoon)
 		}
 	}
 }
 
-// writeLast writes the decisions that run has left unwritten when it ended, if there are any. For preferred, see write.
+// writeLast writes the decisions that run left unwritten when it ended, if there are any. For preferred, see write.
 func (w *stateWriter) writeLast(preferred ...servers.Decisions) {
 	w.loop.catchUp()
 	select {
@@ -119,7 +119,7 @@ func (w *stateWriter) storeAtVoters(shard *shardRole) error {
 	if !shard.hasLease.Load() {
 		return nil
 	}
-	w.loop.catchUp() // Lead may be in progress, and the decisions are the standby's until it has ended
+	w.loop.catchUp() // Lead may be in progress, and until it finishes the decisions are still the standby's
 	ctx, cancel := context.WithTimeout(context.Background(), votersTimeout)
 	defer cancel()
 	err := shard.election.Store(ctx, shard.decisionPublisher.encoded.Load().all())

@@ -15,7 +15,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file answers operators: the status, samples of differences, and traces.
+// This file serves operators' queries: the status, samples of differences, and traces.
 
 // Reporter returns the reporter of the gateway's status. It never waits for the loop.
 func (c *Controller) Reporter() *status.Reporter {
@@ -52,7 +52,7 @@ func (l shardList) routeFindings() []status.Finding {
 	return slices.Compact(late) // the shards of a virtual IP have the same text
 }
 
-// conflictFindings returns a finding for each service of which this gateway lacks connections.
+// conflictFindings returns a finding for each service for which this gateway is missing connections.
 func conflictFindings(services serviceList, conflicts map[uint16]int) (all []status.Finding) {
 	const text = "a takeover would reset %d connections of service %s, because connections from before a change of the shards have " +
 		"used their slots: wait until they have ended before you stop a gateway"
@@ -103,7 +103,7 @@ func (c *Controller) Samples(name string) ([]compare.DifferenceSample, error) {
 	return nil, checkComparable(s.published.Load())
 }
 
-// checkComparable returns why the data plane does not get two responses to the service's requests, or nil.
+// checkComparable returns why the data plane does not receive two responses to the service's requests, or nil.
 func checkComparable(s *state.Service) error {
 	switch {
 	case s.Config.SSH != nil:
@@ -116,7 +116,7 @@ func checkComparable(s *state.Service) error {
 		return fmt.Errorf("service %s has one server, so there is no second response; add another one to servers", s.Name)
 	case s.Config.Legs == 1:
 		return fmt.Errorf("service %s has legs: 1 (the default of protocol: http), so there is no second response; "+
-			"to compare, add a service with these servers at another port and legs: 2, and only read through it, "+
+			"to compare, add a service with these servers on another port and legs: 2, and only read through it, "+
 			"because both servers then execute every write", s.Name)
 	}
 	answering := 0

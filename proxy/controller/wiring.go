@@ -24,7 +24,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file makes the components, and gives each component what it needs.
+// This file creates the components and injects their dependencies.
 
 // New loads the data plane, and takes over the state of a previous daemon. The data plane keeps that daemon's services until
 // Intercept is called. `ended` is the logger for closed connections, and requests may be nil. The caller must call Close.
@@ -65,7 +65,7 @@ func newAccessLogs(cfg *configs.Config, log, ended *slog.Logger, requests *reque
 	return accessLogs{aggregated: logsum.New(log), ends: ends, requests: requests, shortages: ends.Shortages}
 }
 
-// addServices makes the services, and the other components that follow from the configuration alone. Close needs no more than these. It
+// addServices creates the services and the other components that depend only on the configuration. Close needs no more than these. It
 // returns the services of each group.
 func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grouped []serviceList) {
 	all, groups := catalog.New(c.cfg)
@@ -116,8 +116,8 @@ func (c *Controller) newWorkers(setup control.Setup) *workerManager {
 	}
 }
 
-// restore continues with the IDs of services and servers, and with the decisions about servers, that the former daemon has stored.
-// It makes the components that need these, and starts the loop.
+// restore loads the service and server IDs and the decisions about servers that the previous daemon stored. It creates the components that
+// depend on them and starts the loop.
 func (c *Controller) restore(grouped []serviceList) error {
 	ids, err := catalog.AssignIDs(c.services.catalog(), c.plane, numbersPath(c.cfg.Node), c.log)
 	if err != nil {
@@ -156,10 +156,10 @@ func (c *Controller) restore(grouped []serviceList) error {
 	return nil
 }
 
-// addFollowers makes the components that follow single connections: the joiner, the replication and the observer.
+// addFollowers creates the components that track individual connections: the joiner, the replication and the observer.
 func (c *Controller) addFollowers() {
 	config := join.Config{Budget: &join.MemoryBudget{Limit: c.cfg.Node.SessionMemory}, Shortages: c.logs.shortages, Requests: c.logs.requests}
-	config.OnFailover = func(f conn.Failover) { c.observer.FailedOver(f) } // the observer needs the joiner, so it is made later
+	config.OnFailover = func(f conn.Failover) { c.observer.FailedOver(f) } // the observer needs the joiner, so it is created later
 	if c.cfg.Cluster != nil {
 		config.TracksChanges = true
 		config.ShardOf = c.plane.ShardOf
@@ -217,7 +217,7 @@ func (c *Controller) newGroup(services serviceList, registry *staleRegistry) *gr
 	return g
 }
 
-// newShard returns the Shard that changes a role. c.shards must have the shards with lower numbers.
+// newShard returns the Shard for a role. c.shards must already contain the shards with lower numbers.
 func (c *Controller) newShard(r *shardRole) *Shard {
 	shard := &Shard{
 		role: r, loop: c.loop, plane: c.plane, replication: c.replication, joins: c.joins, workers: c.workers,

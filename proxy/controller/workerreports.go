@@ -16,7 +16,7 @@ import (
 
 // workerReports passes what the workers report to the logs, the groups and the standbys.
 type workerReports struct {
-	services serviceList // those with termination
+	services serviceList // only the services with termination
 	loop     *loop
 	table    *datapath.ConnTableSync
 	log      *slog.Logger
@@ -24,7 +24,7 @@ type workerReports struct {
 	requests *requestlog.Log // nil without log.requests
 }
 
-// callbacks returns a supervisor's configuration with only the functions that get reports.
+// callbacks returns a supervisor's configuration in which only the report callbacks are set.
 func (w *workerReports) callbacks() supervisor.Config {
 	return supervisor.Config{
 		Ended: w.logEnd, MissedUpload: w.reportMissedUpload, Drift: w.reportDrift, Transfer: w.recordTransfer, Request: w.logRequest,
@@ -47,13 +47,13 @@ func (w *workerReports) postToFTP(f func(*service)) {
 
 func (w *workerReports) recordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) {
 	if err := w.table.RecordTransfer(leg, clientPort, gatewayPort); err != nil {
-		w.log.Warn("the standbys do not know an FTP data connection", "error", err)
+		w.log.Warn("the standbys do not know about an FTP data connection", "error", err)
 	}
 }
 
 func (w *workerReports) logRequest(r *control.Request) {
 	s := w.services.withKey(r.GetService())
-	if s == nil { // a reload has removed the service
+	if s == nil { // a reload removed the service
 		return
 	}
 	if r.Refusal != "" {
@@ -80,8 +80,8 @@ func (w *workerReports) logEnd(service string, finalState conn.FinalState) {
 	}
 }
 
-// findOwnServer returns the service with a key, and the index of its server with an ID. ok is false unless both exist, and the service
-// is SSH or FTP.
+// findOwnServer returns the service with the given key, and the index of its server with the given ID. ok is false unless both exist, and
+// the service is SSH or FTP.
 func (w *workerReports) findOwnServer(key string, id uint16) (s *service, server int, ok bool) {
 	s = w.services.withKey(key)
 	if s == nil || !s.Config.HasOwnLegs() {

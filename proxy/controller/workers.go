@@ -21,13 +21,13 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// workerManager starts the worker processes, which terminate TLS, SSH and FTP, and gives them their settings. A relayed connection, as
-// with TLS, also appears in the data plane's table. A session of SSH or FTP does not, so inventories must ask the workers. Decisions
-// about servers never ask them.
+// workerManager starts the worker processes, which terminate TLS, SSH and FTP, and gives them their settings. A relayed connection, as with
+// TLS, also appears in the data plane's table. An SSH or FTP session does not, so inventories must ask the workers. Decisions about servers
+// never ask them.
 type workerManager struct {
 	*supervisor.Supervisor
-	services serviceList            // those with termination
-	setups   []control.ServiceSetup // of these, in the same order
+	services serviceList            // only the services with termination
+	setups   []control.ServiceSetup // one for each service, in the same order
 	cfg      *configs.Config
 	plane    interface {
 		runtimeSettings
@@ -52,8 +52,8 @@ func (w *workerManager) setKeys() {
 	}
 }
 
-// setUpTransfers adds what the workers need for the data connections of an FTP service. It is no part of the setup, because
-// the workers of former daemons must follow a reload too.
+// setUpTransfers adds what the workers need for the data connections of an FTP service. It is not part of the setup, because the workers of
+// previous daemons must pick up a reload too.
 func (w *workerManager) setUpTransfers(s *service, to *control.Service) {
 	to.HasStandbys = w.cfg.Cluster != nil
 	to.LogsRequests = w.reports.requests != nil
@@ -63,7 +63,7 @@ func (w *workerManager) setUpTransfers(s *service, to *control.Service) {
 	}
 }
 
-// start adopts the workers of former daemons, and starts one if a service needs it.
+// start adopts the workers of previous daemons, and starts one if a service needs it.
 func (w *workerManager) start(listeners []int) error {
 	if len(w.services) == 0 {
 		w.Start(nil)
@@ -116,7 +116,7 @@ func (w *workerManager) follow(s *state.Service) {
 	})
 }
 
-// answerWrites adds to the settings of an FTP service what its writes wait for.
+// answerWrites adds to an FTP service's settings the confirmations that its writes are waiting for.
 func (w *workerManager) answerWrites(s *state.Service, to *control.Service) {
 	to.FreezeId = s.FreezeID
 	to.StoredIntents = nil
@@ -141,8 +141,8 @@ func (w *workerManager) setStandby(s *catalog.Service, shard uint8, isStandby bo
 	}
 }
 
-// hasUnsentData reports whether the kernel still has undelivered data on a worker's socket to a client, even if the worker
-// has closed it. Removing the virtual IP now would lose these data.
+// hasUnsentData reports whether the kernel still has undelivered data on a worker's socket to a client, even if the worker has closed it.
+// Removing the virtual IP now would lose this data.
 func (w *workerManager) hasUnsentData() bool {
 	const fin = 1
 	for _, socket := range clientSockets(w.services) {
@@ -153,7 +153,7 @@ func (w *workerManager) hasUnsentData() bool {
 	return false
 }
 
-// clientSockets yields the workers' sockets for the clients of some services, each with its service.
+// clientSockets yields the workers' sockets for the clients of the given services, each with its service.
 func clientSockets(services []*service) iter.Seq2[*service, *netlink.Socket] {
 	return func(yield func(*service, *netlink.Socket) bool) {
 		if len(services) == 0 {
@@ -175,7 +175,7 @@ func clientSockets(services []*service) iter.Seq2[*service, *netlink.Socket] {
 	}
 }
 
-// endsOf returns the peer of a socket, and the address to which the peer has connected.
+// endsOf returns the peer of a socket, and the address to which the peer connected.
 func endsOf(socket *netlink.Socket) conn.RealClient {
 	local, _ := netip.AddrFromSlice(socket.ID.Source)
 	remote, _ := netip.AddrFromSlice(socket.ID.Destination)

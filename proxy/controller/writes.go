@@ -19,19 +19,19 @@ type writeReporter struct {
 	leadership groupLeadership
 
 	byPID    map[int]workerWrites
-	knowsAll bool // byPID includes all workers of former daemons
+	knowsAll bool // byPID includes all workers of previous daemons
 }
 
 // workerWrites is what the loop knows about one worker's writes to one service.
 type workerWrites struct {
-	writes       *control.Writes // of its latest heartbeat; nil if the worker lacks the service
+	writes       *control.Writes // from its latest heartbeat; nil if the worker does not have the service
 	hasResponded bool            // it has sent this daemon a heartbeat
 	hasEnded     bool
 }
 
 func (w *writeReporter) recordWatched(pid int) { w.byPID[pid] = workerWrites{} }
 
-// recordAdopted records that recordWatched was called for all workers that former daemons have left.
+// recordAdopted records that recordWatched was called for all workers that previous daemons left.
 func (w *writeReporter) recordAdopted() {
 	w.knowsAll = true
 	w.report()
@@ -49,16 +49,16 @@ func (w *writeReporter) recordExited(pid int) {
 	w.report()
 }
 
-// report tells the group what the workers have last reported.
+// report tells the group what the workers last reported.
 func (w *writeReporter) report() {
 	awaitsLease := w.leadership.isPassive() && !w.leadership.firstShard.isStandby.Load()
 	if !w.knowsAll || awaitsLease {
 		return
 	}
-	for _, each := range w.byPID { // first, so that no version of the decisions lacks both a mark and the intent
+	for _, each := range w.byPID { // first, so that every version of the decisions contains either the mark or the intent
 		w.reportChanges(each.writes)
 	}
-	w.reportIntents() // the last heartbeat of a worker that has ended counts too
+	w.reportIntents() // this includes the last heartbeat of a worker that has exited
 	before := len(w.byPID)
 	maps.DeleteFunc(w.byPID, func(_ int, each workerWrites) bool { return each.hasEnded })
 	if len(w.byPID) < before {
@@ -82,14 +82,14 @@ func (w *writeReporter) reportChanges(writes *control.Writes) {
 	}
 }
 
-// reportIntents tells the group the workers' intents. A standby keeps those of the active gateway.
+// reportIntents passes the workers' intents to the group. A standby keeps those of the active gateway.
 func (w *writeReporter) reportIntents() {
 	if w.leadership.firstShard.isStandby.Load() {
 		return
 	}
 	all := servers.LiveWorkersReported{Service: w.service.Index, Intents: servers.WriteIntents{}}
 	for pid, each := range w.byPID {
-		name := fmt.Sprintf("%s/%d", w.plane.Table(), pid) // the table has another name after a reboot, and on each gateway
+		name := fmt.Sprintf("%s/%d", w.plane.Table(), pid) // the table's name differs between gateways and changes after a reboot
 		if each.hasResponded {
 			all.Intents[name] = each.writes.GetIntent()
 		} else {

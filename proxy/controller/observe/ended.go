@@ -6,7 +6,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// remove frees all that the daemon keeps about a connection that has ended. The slot may have another connection already.
+// remove frees everything that the daemon keeps about a connection that has ended. The slot may already hold another connection.
 func (o *Observer) remove(id conn.ID) {
 	if p := o.proofs[id.Slot]; p != nil && p.id == id {
 		o.endProof(id.Slot)
@@ -17,9 +17,9 @@ func (o *Observer) remove(id conn.ID) {
 	o.joiner.Ended(id)
 }
 
-// RemoveEnded removes the connections whose end no event has reported. One goroutine calls it periodically, with the number of
-// ends that a full ring buffer has lost. It searches only if that number has changed, and once after the start, because an
-// upgrade discards the ends in the former ring buffer.
+// RemoveEnded removes the connections that ended without an event. One goroutine calls it periodically, with the number of end events that
+// were lost because the ring buffer was full. It searches only if that number has changed, and once after the start, because an upgrade
+// discards the end events in the previous ring buffer.
 func (o *Observer) RemoveEnded(endsLost uint64) error {
 	if o.endsLost != nil && *o.endsLost == endsLost {
 		return nil
@@ -32,7 +32,7 @@ func (o *Observer) RemoveEnded(endsLost uint64) error {
 	if err != nil {
 		return err
 	}
-	ended := slices.DeleteFunc(known, o.isOpen) // this may take long, so events are read meanwhile
+	ended := slices.DeleteFunc(known, o.isOpen) // this may be slow, so events continue to be read while it runs
 
 	// Some of these connections have only just ended, and their events still need the sessions.
 	return o.kernel.AfterEvents(func() {
@@ -42,7 +42,7 @@ func (o *Observer) RemoveEnded(endsLost uint64) error {
 	})
 }
 
-// knownConnections returns the connections about which the daemon keeps anything, some of them repeatedly.
+// knownConnections returns the connections about which the daemon keeps anything, possibly with duplicates.
 func (o *Observer) knownConnections() []conn.ID {
 	known := o.joiner.Followed()
 	for _, p := range o.proofs {

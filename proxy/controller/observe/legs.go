@@ -6,17 +6,17 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// maxPrevLegs limits how many former legs of a connection are kept for its log line. The oldest legs are forgotten.
+// maxPrevLegs limits how many previous legs of a connection are kept for its log line. The oldest legs are forgotten.
 const maxPrevLegs = 8
 
-// replacedLegs lists the legs of a connection whose places in the data plane's table other legs have taken.
+// replacedLegs lists a connection's earlier legs, which newer legs have replaced in the data plane's table.
 type replacedLegs struct {
 	id   conn.ID
 	legs []conn.Leg
 }
 
-// LegEnded keeps a replaced leg for its connection's log line. A connection of the worker to a server gets a line of its own,
-// because it may end before or after its client's connection.
+// LegEnded keeps a replaced leg for its connection's log line. A connection from the worker to a server gets its own line, because it may
+// end before or after its client's connection.
 func (o *Observer) LegEnded(c conn.Conn, leg conn.Leg) {
 	if !c.IsDirect {
 		o.keepPrevLeg(c.ID, leg)
@@ -35,7 +35,7 @@ func (o *Observer) keepPrevLeg(id conn.ID, leg conn.Leg) {
 	o.prev[id.Slot] = replacedLegs{id, append(legs, leg)}
 }
 
-// takePrevLegs returns the former legs of a connection, and forgets them.
+// takePrevLegs returns the previous legs of a connection, and forgets them.
 func (o *Observer) takePrevLegs(id conn.ID) []conn.Leg {
 	prev := o.prev[id.Slot]
 	delete(o.prev, id.Slot)

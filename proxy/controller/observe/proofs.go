@@ -25,7 +25,7 @@ type connProof struct {
 	service        *Service
 	joins          uint8 // see conn.CompareEvent; a new leg has a new proof
 	isDue          bool
-	seemsEncrypted bool // a response has looked like a handshake of TLS or SSH
+	seemsEncrypted bool // a response looked like a TLS or SSH handshake
 	differed       bool
 	trusts         uint64 // service.trusts when the responses first differed
 }
@@ -72,7 +72,7 @@ func (o *Observer) beginProof(compareEvent *conn.CompareEvent) *connProof {
 	return p
 }
 
-// endProof removes the proof in a slot. A difference that it has not reported yet still counts.
+// endProof removes the proof in a slot. A difference that it has not reported yet is reported now.
 func (o *Observer) endProof(slot uint32) {
 	p := o.proofs[slot]
 	if p == nil {
@@ -91,8 +91,9 @@ func (o *Observer) removeProof(p *connProof) {
 	delete(o.proofs, p.id.Slot)
 }
 
-// giveUpAfterPanic ends the comparison of a connection's responses. Unknown is not equal, so the connection loses its backup,
-// and the backup of a stateful service counts as diverged at once, because the client may have the response already.
+// giveUpAfterPanic ends the comparison of a connection's responses. Responses that were not compared cannot be assumed equal, so the
+// connection loses its backup. The backup of a stateful service is marked as diverged immediately, because the client may already have the
+// response.
 func (o *Observer) giveUpAfterPanic(p *connProof) {
 	o.removeProof(p)
 	result := compare.Result{Verdict: &conn.Command{Kind: conn.CommandDiverged, Uncompared: true}}
@@ -115,7 +116,7 @@ func (o *Observer) Flush() {
 	o.due = slices.Insert(o.due, 0, postponed...)
 	if err := errors.Join(errs...); err != nil && err.Error() != o.lastError {
 		o.lastError = err.Error()
-		o.log.Error("the data plane does not get the results of comparisons", "error", err)
+		o.log.Error("cannot pass the results of comparisons to the data plane", "error", err)
 	}
 }
 
@@ -153,8 +154,8 @@ func (o *Observer) carryOut(p *connProof, result compare.Result) (err error) {
 	return err
 }
 
-// recheckHeld makes the data plane decide again about the bytes that wait at the gate. A stateless gate then opens if they would
-// wait for a verdict, and the next daemon finds a compare event of the others. Call it after the last event.
+// recheckHeld makes the data plane re-evaluate the bytes that are held at the gate. A stateless service's gate then opens instead of
+// waiting for a verdict. For the other connections, the next daemon finds a compare event. Call it after the last event.
 func (o *Observer) recheckHeld() {
 	for _, p := range o.proofs {
 		if p.HoldsBytes() {
@@ -163,7 +164,7 @@ func (o *Observer) recheckHeld() {
 	}
 }
 
-// TrustBackup notes that an operator has declared the diverged backup of the service with an ID in sync.
+// TrustBackup notes that an operator has declared the diverged backup of the given service in sync.
 func (o *Observer) TrustBackup(service uint16) { o.services[service].trusts.Add(1) }
 
 // isTrustedAgain reports whether an operator has declared the backup in sync since this connection's responses differed.
@@ -192,7 +193,7 @@ func (o *Observer) reportDifference(p *connProof, difference *compare.Difference
 		"place", difference.Place, "remedy", "sttcp compare "+s.Name)
 }
 
-// reportEqual calls reportAgreement if both servers have given equal responses on a closed connection.
+// reportEqual calls reportAgreement if both servers sent equal responses on a closed connection.
 func (s *Service) reportEqual(c conn.Conn) {
 	if hadBothLegs := len(c.Legs) == 2 && c.Legs[0].Lost == 0 && c.Legs[1].Lost == 0; hadBothLegs && c.HasAgreed {
 		s.reportAgreement()
@@ -207,7 +208,8 @@ func (s *Service) reportAgreement() {
 	}
 }
 
-// explain precedes the report of a problem with the connection. It names encryption as the likely cause, if there is a sign of it.
+// explain is called before a problem with the connection is reported. If the traffic looks encrypted, it reports encryption as the likely
+// cause.
 func (p *connProof) explain() {
 	if p.seemsEncrypted {
 		p.service.Report(servers.EncryptionDetected{Service: p.service.Index})

@@ -9,9 +9,9 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-const maxSamples = 32 // of each service
+const maxSamples = 32 // per service
 
-// differenceSamples has the latest differences of a service. Its methods may be called concurrently.
+// differenceSamples holds the latest differences of a service. Its methods may be called concurrently.
 type differenceSamples struct {
 	mu   sync.Mutex
 	kept []storedSample // the oldest first
@@ -22,8 +22,8 @@ type storedSample struct {
 	origin clientnet.ID
 }
 
-// add keeps a sample. If there is no room, the client network with the most samples loses its oldest sample, so that a busy client does
-// not displace the samples of an operator who tries something.
+// add keeps a sample. If there is no room, the client network with the most samples loses its oldest sample, so that a busy client does not
+// displace the samples of an operator who is running a test.
 func (s *differenceSamples) add(sample compare.DifferenceSample, from clientnet.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -49,7 +49,7 @@ func (s *differenceSamples) list() (all []compare.DifferenceSample) {
 	return all
 }
 
-// Samples returns the latest differences of the service with an ID, the oldest first.
+// Samples returns the latest differences of the given service, the oldest first.
 func (o *Observer) Samples(service uint16) []compare.DifferenceSample {
 	return o.services[service].samples.list()
 }

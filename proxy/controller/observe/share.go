@@ -8,7 +8,8 @@ import (
 
 const (
 	copyMemory = 128 << 20 // bytes of responses that all connections together may keep
-	// When less than leastFreeCopies is left, copies are evicted until freeAfterEviction is, because ranking them takes long.
+	// When less than leastFreeCopies is free, copies are evicted until freeAfterEviction is free. Evicting in bulk avoids ranking the
+	// copies often, which is slow.
 	leastFreeCopies, freeAfterEviction = copyMemory / 16, copyMemory / 4
 
 	// When a Flush has taken flushTime, each client network gets only extraTime more. Its other connections wait for the next Flush, so that
@@ -49,7 +50,7 @@ func (o *Observer) makeRoomForCopies() {
 	}
 }
 
-// decideFairly calls decide for the open proofs that their client network has time for, and returns the other open proofs.
+// decideFairly calls decide for the open proofs whose client network has not used up its time, and returns the other open proofs.
 func (o *Observer) decideFairly(due []*connProof, decide func(*connProof)) (postponed []*connProof) {
 	began := time.Now()
 	extra := map[clientnet.ID]time.Duration{}

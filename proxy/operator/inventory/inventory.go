@@ -1,5 +1,5 @@
-// Package inventory lists a gateway's connections for the status and for operators' commands, and determines whether each
-// connection would survive the loss of a server.
+// Package inventory lists a gateway's connections for the status and for operator commands, and determines whether each connection would
+// survive the loss of a server.
 //
 // Most connections are in the data plane's table; SSH and FTP sessions are in the workers. An Inventory presents both kinds in the
 // same form, together with the state of the service and the joiner's report.
@@ -26,7 +26,7 @@ type ConnTableReader interface {
 	SendCommand(conn.ID, conn.Command) error
 }
 
-// ConnSources contains the parts of a gateway that know about connections.
+// ConnSources holds the parts of a gateway that track connections.
 type ConnSources struct {
 	Table   ConnTableReader
 	Workers *supervisor.Supervisor
@@ -58,7 +58,7 @@ func (source ConnSources) Full(services []*state.Service) *Inventory {
 	return source.newInventory(services, source.Workers.FullSurvey())
 }
 
-// InTable returns an inventory that asks no worker, and so lacks the connections of SSH and FTP.
+// InTable returns an inventory that asks no worker, and therefore omits SSH and FTP connections.
 func (source ConnSources) InTable(services []*state.Service) *Inventory {
 	return source.newInventory(services, supervisor.WorkersStatus{})
 }
@@ -73,20 +73,20 @@ func (source ConnSources) newInventory(services []*state.Service, workers superv
 	return &Inventory{Services: services, Workers: workers, source: source, byID: byID}
 }
 
-// WithRemoved makes Walk also yield the connections of all other services, as those of state.Removed. The inventory must have
-// all configured services.
+// WithRemoved makes Walk also yield the connections of all other services, attributed to state.Removed. The inventory must contain all
+// configured services.
 func (in *Inventory) WithRemoved() *Inventory {
 	in.hasAll = true
 	return in
 }
 
-// Service returns the inventory's service with an ID, or nil.
+// Service returns the inventory's service with the given ID, or nil.
 func (in *Inventory) Service(id uint16) *state.Service { return in.byID[id] }
 
 // unknownService is the ID of a worker's service that is not in the inventory.
 const unknownService = 1<<16 - 1
 
-// inWorkers returns the connections of SSH and FTP.
+// inWorkers returns the SSH and FTP connections.
 func (in *Inventory) inWorkers() (all []conn.Conn) {
 	for _, c := range in.Workers.Connections {
 		i := slices.IndexFunc(in.Services, func(s *state.Service) bool { return s.Key == c.ServiceKey && hasOwnLegs(s) })
@@ -103,8 +103,8 @@ func (in *Inventory) inWorkers() (all []conn.Conn) {
 	return all
 }
 
-// inTable yields the data plane's connections, also those of services that are not in the inventory. It leaves out those that
-// another gateway serves, and direct connections, which belong to a worker.
+// inTable yields the data plane's connections, including those of services that are not in the inventory. It leaves out those that another
+// gateway serves, and direct connections, which belong to a worker.
 func (in *Inventory) inTable(yield func(conn.Conn) bool) error {
 	return in.source.Table.Connections(func(c conn.Conn) bool {
 		return c.IsForeign || c.IsDirect || yield(c)
@@ -141,7 +141,7 @@ func (in *Inventory) Walk(yield func(Connection) bool) error {
 	return errors.Join(in.inTable(wantsMore), in.Workers.Err())
 }
 
-// Each calls do for every connection that Walk would yield, except those without legs, which the data plane closes by itself.
+// Each calls do for every connection that Walk would yield, except those without legs, which the data plane closes automatically.
 func (in *Inventory) Each(do func(Connection)) error {
 	if len(in.Services) == 0 {
 		return nil
@@ -154,7 +154,8 @@ func (in *Inventory) Each(do func(Connection)) error {
 	})
 }
 
-// Selector returns why it selects a connection, as a phrase for operators, or "" if it does not.
+// Selector is a filter for connections. It returns the reason why it selects a connection, as a phrase for operators, or "" to skip the
+// connection.
 type Selector func(Connection) (why string)
 
 // Select returns the selected connections of the inventory's services.
@@ -167,8 +168,8 @@ func (in *Inventory) Select(why Selector) (selected ConnSummary, err error) {
 	return selected, err
 }
 
-// KillInTable resets the chosen ones of the data plane's connections, and returns their number. It sends no command after
-// an error.
+// KillInTable resets the data plane's connections for which isChosen is true, and returns their number. It stops sending commands after an
+// error.
 func (in *Inventory) KillInTable(isChosen func(conn.Conn) bool) (chosen int, err error) {
 	walkErr := in.inTable(func(c conn.Conn) bool {
 		if !isChosen(c) {
@@ -183,7 +184,7 @@ func (in *Inventory) KillInTable(isChosen func(conn.Conn) bool) (chosen int, err
 	return chosen, errors.Join(walkErr, err)
 }
 
-// KillInWorkers resets the chosen ones of the workers' connections, and returns their number.
+// KillInWorkers resets the workers' connections for which isChosen is true, and returns their number.
 func (in *Inventory) KillInWorkers(isChosen func(conn.ID) bool) (chosen int, err error) {
 	var ids []conn.ID
 	for _, c := range in.Workers.Connections {
@@ -194,8 +195,8 @@ func (in *Inventory) KillInWorkers(isChosen func(conn.ID) bool) (chosen int, err
 	return len(ids), errors.Join(in.Workers.Err(), in.source.Workers.Kill(ids))
 }
 
-// Pause sleeps between two scans of the connections, for at least twice as long as the last scan took. So polling a large
-// table leaves CPU time for other work. It returns false if ctx ends first.
+// Pause sleeps between two scans of the connections, for at least twice as long as the last scan took, so that polling a large table leaves
+// CPU time for other work. It returns false if ctx ends first.
 func Pause(ctx context.Context, walkBegan time.Time) bool {
 	return wait.Sleep(ctx, max(wait.PollEvery, 2*time.Since(walkBegan)))
 }

@@ -13,14 +13,14 @@ type JoinReader interface {
 	Counters(service uint16) (join.Counters, bool)
 }
 
-// JoinReport is what is known about the joins of a connection.
+// JoinReport describes the joins of a connection.
 type JoinReport struct {
 	join.Report
-	HasSession bool // its service has one
-	IsFollowed bool // otherwise Report is empty
+	HasSession bool // its service has session settings
+	IsFollowed bool // the joiner tracks the connection; otherwise Report is empty
 }
 
-// Report returns what is known about the joins of a service's connection.
+// Report returns the JoinReport for a service's connection.
 func (source ConnSources) Report(s *state.Service, id conn.ID) JoinReport {
 	r := JoinReport{HasSession: s.Config.HasSession()}
 	if r.HasSession {
@@ -32,7 +32,7 @@ func (source ConnSources) Report(s *state.Service, id conn.ID) JoinReport {
 // NoSession is the reason why a connection of a service without a session cannot join.
 const NoSession = "its service has no session settings, so the client must reconnect to get another server"
 
-// WhyCannotJoin returns why no server can join the connection now, or "" if nothing is known against that.
+// WhyCannotJoin returns why no server can join the connection now, or "" if no obstacle is known.
 func (r JoinReport) WhyCannotJoin() string {
 	switch {
 	case !r.HasSession:
@@ -44,12 +44,12 @@ func (r JoinReport) WhyCannotJoin() string {
 	case r.Stage == join.CannotJoin && r.Failure != "":
 		return join.Reasons[r.Failure]
 	case r.Stage == join.CannotJoin:
-		return "no server is left that may get its session"
+		return "no remaining server may take its session"
 	}
 	return ""
 }
 
-// WhyNotJoined returns why a connection that lacks a leg has not got it yet.
+// WhyNotJoined returns why a connection that is missing a leg has not received a new one yet.
 func (r JoinReport) WhyNotJoined() string {
 	switch why := r.WhyCannotJoin(); {
 	case why != "":
@@ -59,27 +59,27 @@ func (r JoinReport) WhyNotJoined() string {
 	case r.Stage == join.NeedsNothing:
 		return "no server is available to join it"
 	case r.Position != session.AtBoundary:
-		return r.WhyUnsettled()
+		return r.WhyBusy()
 	case r.Failure != "":
 		return join.Reasons[r.Failure]
 	}
 	return "its join is not complete"
 }
 
-// WhyUnsettled returns why a connection does not rest at a boundary.
-func (r JoinReport) WhyUnsettled() string {
+// WhyBusy returns why a connection is not idle at a boundary.
+func (r JoinReport) WhyBusy() string {
 	switch {
 	case !r.IsFollowed:
 		return "it is busy, and the gateway does not follow its stream"
 	case r.Position == session.NeedsClient:
-		return "it is within a request, a login or a transaction"
+		return "it is in the middle of a request, a login or a transaction"
 	case r.Position == session.AwaitsResponse:
-		return "it waits for a response"
+		return "it is waiting for a response"
 	}
-	return "it has not come to rest"
+	return "it has not become idle"
 }
 
-// IsUnderWay reports whether the connection needs a leg, and may get it without an operator.
+// IsUnderWay reports whether the connection needs a leg, and may get one without operator action.
 func (r JoinReport) IsUnderWay() bool {
 	return r.Stage == join.Waiting || r.Stage == join.Connecting || r.Stage == join.InReplay || r.Stage == join.Replayed
 }

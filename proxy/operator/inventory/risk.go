@@ -38,12 +38,12 @@ const (
 	ServiceUnprotected RiskKind = "service_unprotected"
 	ServiceUnverified  RiskKind = "service_unverified"
 
-	// The details of Uncompared. Commands tolerate different details, but an operator sees one risk, see WithoutDetail.
+	// The subkinds of Uncompared. Different commands tolerate different subkinds, but operators see a single risk; see WithoutDetail.
 	Disputed    = Uncompared + "/disputed"
 	Unconfirmed = Uncompared + "/unconfirmed"
 	Pending     = Uncompared + "/pending"
 
-	// The kinds of a connection with one leg that resumes.
+	// The kinds of risk for a one-leg connection that can resume on another server.
 	NeedsTwoLegs  RiskKind = "needs_two_legs"
 	NoOtherServer RiskKind = "no_other_server"
 	NotFollowed   RiskKind = "not_followed"
@@ -63,14 +63,14 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	OtherServerNotUp:   {"$other is $state", "$help"},
 	OtherServerClosed:  {"$other has closed it", "$help"},
 	OtherServerSilent:  {"$other does not answer its probes", "look for a firewall between the gateway and $other, and set keepalive below its idle timeout"},
-	OtherServerLags:    {"$other lags for longer than lag.limit", "find out why $other is slower, or raise lag.limit"},
+	OtherServerLags:    {"$other is lagging by more than lag.limit", "find out why $other is slower, or raise lag.limit"},
 	Differs:            {"the servers' responses differ", "`sttcp compare $service` shows the difference"},
 	Disputed:           {"the masks have not been applied to its last response yet", "wait a moment"},
 	Uncompared:         {"a response was not compared during a restart or takeover of the gateway", "try a new connection"},
-	Unconfirmed:        {"no response of $other has been compared since a takeover or a join", "wait for its next response"},
-	Pending:            {"$other has not been found to match its last response yet", "wait a moment"},
+	Unconfirmed:        {"no response from $other has been compared since a takeover or a join", "wait for its next response"},
+	Pending:            {"its last response has not been compared with $other's yet", "wait a moment"},
 	Unheard:            {"$other has not answered a probe since it may have been restarted", "wait a moment"},
-	ServiceRemoved:     {"its service has left the configuration", "wait until it ends, or use `sttcp connections kill`"},
+	ServiceRemoved:     {"its service was removed from the configuration", "wait until it ends, or use `sttcp connections kill`"},
 	ServiceUnprotected: {"$reason", "$help"},
 	ServiceUnverified:  {"$reason", "$help"},
 
@@ -80,9 +80,9 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	},
 	NoOtherServer: {"no other server is up", "$help"},
 	NotFollowed:   {"the gateway does not follow its stream", "try a new connection"},
-	UnsafeRequest: {"an unsafe request is under way, which no other server may repeat", "wait for its response"},
+	UnsafeRequest: {"an unsafe request is in flight, which no other server may repeat", "wait for its response"},
 	Obstacle:      {"$obstacle", "try a new connection"},
-	NotRepeatable: {"a request is under way that no other server can repeat", "wait for its response"},
+	NotRepeatable: {"a request is in flight that no other server can repeat", "wait for its response"},
 	MoveFailed:    {"another server could not continue it: $failure", "see sttcp events"},
 	NotMovedYet:   {"it has not moved to another server yet", "`sttcp server drain` moves it"},
 }
@@ -131,7 +131,7 @@ func (c Connection) legsAt(server uint16) []int {
 	})
 }
 
-// riskCondition says whether a connection runs a kind of risk.
+// riskCondition records whether a connection has a kind of risk.
 type riskCondition struct {
 	kind  RiskKind
 	holds bool
@@ -235,7 +235,7 @@ func (c Connection) backupConditions(losesPrimary bool, other conn.Leg) []riskCo
 // Exists reports whether there is a risk.
 func (r Risk) Exists() bool { return r.Kind != NoRisk }
 
-// WithoutDetail returns the kind that operators see. The risk's sentence has the detail.
+// WithoutDetail returns the kind that operators see. The risk's sentence includes the detail.
 func (k RiskKind) WithoutDetail() RiskKind {
 	general, _, _ := strings.Cut(string(k), "/")
 	return RiskKind(general)
@@ -246,7 +246,7 @@ func (k RiskKind) IsUnverified() bool {
 	return slices.Contains([]RiskKind{Unconfirmed, Unheard, ServiceUnverified}, k)
 }
 
-// ExplainsJoins reports whether the sentence of this kind of risk also says why the connection gets no new leg.
+// ExplainsJoins reports whether the sentence of this kind of risk also explains why the connection gets no new leg.
 func (k RiskKind) ExplainsJoins() bool {
 	return slices.Contains([]RiskKind{NeedsTwoLegs, NoOtherServer, NotFollowed, UnsafeRequest, Obstacle, NotRepeatable, MoveFailed}, k)
 }
@@ -254,7 +254,7 @@ func (k RiskKind) ExplainsJoins() bool {
 // Sentence describes the risk for operators. It is "" if there is none.
 func (r Risk) Sentence() string { return os.Expand(riskTexts[r.Kind].sentence, r.expand) }
 
-// Remedy says what an operator can do about the risk.
+// Remedy returns what an operator can do about the risk.
 func (r Risk) Remedy() string { return os.Expand(riskTexts[r.Kind].remedy, r.expand) }
 
 // expand returns the value of a variable in riskTexts.

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// ConnGroup describes those connections of a service that were selected for the same reason.
+// ConnGroup describes the connections of a service that were selected for the same reason.
 type ConnGroup struct {
 	Service     string   `json:"service"`
 	Reason      string   `json:"reason"`

@@ -10,15 +10,14 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// In the functions of this file, `what` describes the awaited condition, and begins with "until". After the time has run
-// out, their errors wrap ErrTimeout.
+// In the functions in this file, `what` describes the awaited condition and begins with "until". On timeout, their errors wrap ErrTimeout.
 
 const (
 	stepTimeout   = 20 * time.Second // limits a wait for the gateway itself, such as for a decision
-	progressEvery = time.Second      // the minimum time between two reports of progress
+	progressEvery = time.Second      // the minimum time between two progress reports
 )
 
-// awaitStep waits until done returns true, at most for stepTimeout.
+// awaitStep waits until done returns true, for at most stepTimeout.
 func awaitStep(ctx context.Context, what string, done func() bool) error {
 	return awaitBy(ctx, time.Now().Add(stepTimeout), what, done)
 }
@@ -41,8 +40,8 @@ func awaitBy(ctx context.Context, deadline time.Time, what string, done func() b
 	return nil
 }
 
-// awaitNone waits until no connection of some services is pending, at most until the operation's deadline, and reports the
-// progress. It returns the pending connections.
+// awaitNone waits until no connection of the given services is pending, at most until the operation's deadline, and reports the progress.
+// It returns the pending connections.
 func (o *runningOperation) awaitNone(ctx context.Context, what string, pending gatewayStep, of ...*catalog.Service) (inventory.ConnSummary, error) {
 	ctx, cancel := context.WithDeadlineCause(ctx, o.deadline, ErrTimeout)
 	defer cancel()

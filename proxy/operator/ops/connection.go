@@ -15,15 +15,15 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file contains the operations about single connections.
+// This file contains the operations on individual connections.
 
 const (
 	protectionWait = 3 * time.Second  // limits the wait for a protected moment, such as the next boundary
-	proofWait      = 10 * time.Second // limits the wait until the backup has sent all that the client has
+	proofWait      = 10 * time.Second // limits the wait for the backup to send everything that the client has received
 	backupWait     = 5 * time.Second  // limits the wait for a new backup
 )
 
-// ErrEnded means that a connection does not exist, or no longer.
+// ErrEnded means that a connection does not exist or no longer exists.
 var ErrEnded = errors.New("the connection has ended")
 
 // states returns the current state of all services.
@@ -50,8 +50,8 @@ func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
 	})
 }
 
-// FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The data plane
-// drops the leg only at a moment at which the proof is complete, and the backup keeps up and has answered a probe.
+// FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The data plane drops the
+// leg only when the proof is complete and the backup is keeping up and has answered a probe.
 func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
 	var c inventory.Connection
 	err := r.source.Full(r.states()).Walk(func(each inventory.Connection) bool {
@@ -80,14 +80,15 @@ func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
 	done := Failover{Service: s.Name, Client: c.Client.String(), From: s.ServerName(from), To: s.ServerName(to)}
 	ctx, cancel := context.WithTimeout(ctx, backupWait)
 	defer cancel()
-	_ = wait.Poll(ctx, func() bool { // after the timeout, the result says what the connection waits for
+	_ = wait.Poll(ctx, func() bool { // after a timeout, the result reports what the connection is waiting for
 		done.Backup, done.AwaitsJoin, done.CannotJoin = r.newBackup(c)
 		return done.AwaitsJoin == ""
 	})
 	return done, nil
 }
 
-// checkOffersFailover returns why no connection of a service may leave its primary alone, and what to do instead.
+// checkOffersFailover returns an error if the service does not allow a single connection to fail over on its own. The error suggests an
+// alternative.
 func checkOffersFailover(s *catalog.Service, primary string) error {
 	drain := fmt.Sprintf("`sttcp server drain %s/%s`", s.Name, primary)
 	switch does := s.Config.Traits(); {
@@ -105,8 +106,8 @@ func checkOffersFailover(s *catalog.Service, primary string) error {
 	return nil
 }
 
-// awaitProtection waits for a moment at which a connection risks nothing. It tolerates a comparison that is under
-// way, because the data plane waits for the result.
+// awaitProtection waits until a connection has no risk. It tolerates a comparison that is in progress, because the data plane waits for the
+// result.
 func (r *Runner) awaitProtection(ctx context.Context, c inventory.Connection) error {
 	ctx, cancel := context.WithTimeout(ctx, protectionWait)
 	defer cancel()
@@ -121,13 +122,12 @@ func (r *Runner) awaitProtection(ctx context.Context, c inventory.Connection) er
 			return nil
 		}
 		if !wait.Sleep(ctx, wait.PollEvery) {
-			return fmt.Errorf("it is not protected: %s. What helps: %s", risk.Sentence(), risk.Remedy())
+			return fmt.Errorf("it is not protected: %s. To fix it: %s", risk.Sentence(), risk.Remedy())
 		}
 	}
 }
 
-// dropPrimary sends the command FailOver until the data plane has carried it out. It returns the IDs of the former primary's
-// server and of the new one.
+// dropPrimary sends the FailOver command until the data plane has carried it out. It returns the IDs of the old and the new primary server.
 func (r *Runner) dropPrimary(ctx context.Context, c inventory.Connection) (from, to uint16, err error) {
 	s, id := c.Service, c.ID
 	before, _ := r.plane.Progress(id) // the loop notices if the connection has ended
@@ -152,7 +152,7 @@ func (r *Runner) dropPrimary(ctx context.Context, c inventory.Connection) (from,
 			if err := r.awaitProtection(ctx, c); err != nil { // a disputed response may have turned out to differ
 				return 0, 0, fmt.Errorf("nothing has changed, because %w", err)
 			}
-			return 0, 0, fmt.Errorf("it keeps its primary, because the backup %s does not answer, or has never been level with it; "+
+			return 0, 0, fmt.Errorf("it keeps its primary, because the backup %s does not answer, or has never caught up with it; "+
 				"check sttcp servers, and repeat the command between two responses", backup)
 		}
 	}
@@ -161,10 +161,10 @@ func (r *Runner) dropPrimary(ctx context.Context, c inventory.Connection) (from,
 // newBackup returns the last three fields of Failover for a connection that has failed over.
 func (r *Runner) newBackup(c inventory.Connection) (backup, awaitsJoin, cannotJoin string) {
 	joins := r.source.Report(c.Service, c.ID)
-	now, exists := r.plane.Progress(c.ID) // after the report, so that it has a join that ends in between
+	now, exists := r.plane.Progress(c.ID) // after the report, so that a join that completes in between is seen
 	switch leg := now.Legs[1-now.Primary]; {
 	case !exists || now.IsClosing:
-		return "", "", "it has been closed since"
+		return "", "", "it has since been closed"
 	case leg.Up:
 		return c.Service.ServerName(leg.Server), "", ""
 	case joins.WhyCannotJoin() != "":

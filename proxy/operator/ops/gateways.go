@@ -18,7 +18,7 @@ import (
 // This file distributes an operation over all gateways, for services with `spread`. The gateway that serves the first shard
 // runs the operation, and asks the other gateways to carry out each step too.
 
-// PeerGateways are the other gateways that serve some services, for the time of one operation.
+// PeerGateways are the other gateways that serve the affected services, for the duration of one operation.
 type PeerGateways interface {
 	// Ask passes a request to the RemoteExecutor of each gateway, and returns the responses of those that answer.
 	Ask(Request) []Response
@@ -50,7 +50,7 @@ type Response struct {
 	TimedOut   bool              `json:"timed_out,omitempty"` // the error wraps ErrTimeout
 }
 
-// errorResponse is a response with an error.
+// errorResponse turns a Response that reports a failure into an error.
 type errorResponse struct{ response Response }
 
 func (r errorResponse) Error() string {
@@ -100,8 +100,8 @@ func (o *runningOperation) host() string {
 	return cmp.Or(server.HostName(), server.Address.String())
 }
 
-// aimAtReplica points the operation at the replica that the requesting gateway has identified by host. The same replica may
-// have a different name on this gateway.
+// aimAtReplica points the operation at the replica that the requesting gateway identified by host. The same replica may have a different
+// name on this gateway.
 func (o *runningOperation) aimAtReplica(host string) {
 	if isAboutService(o.Action) {
 		return
@@ -113,8 +113,8 @@ func (o *runningOperation) aimAtReplica(host string) {
 	}
 }
 
-// gather carries out a step on all gateways at once, and returns the sum of what they have found. A gateway that does not answer
-// causes no error here, so that the others complete the operation. See withGap.
+// gather carries out a step on all gateways concurrently and returns the combined result. A gateway that does not answer causes no error
+// here, so that the others complete the operation. See withGap.
 func (o *runningOperation) gather(ctx context.Context, what gatewayStep, services ...*catalog.Service) (gatewayStepResult, error) {
 	var responses []Response
 	var asking sync.WaitGroup
@@ -142,7 +142,7 @@ func (o *runningOperation) remainder(ctx context.Context, what gatewayStep, serv
 	return sum.Rest, err
 }
 
-// askOthers has the other gateways carry out a step for those of some services that spread.
+// askOthers asks the other gateways to carry out a step for those of the given services that spread.
 func (o *runningOperation) askOthers(what gatewayStep, services []*catalog.Service) []Response {
 	request := Request{Operation: o.Operation, Step: what, Host: o.host()}
 	request.Operation.Timeout = max(time.Until(o.deadline), time.Nanosecond) // 0 would mean the default
@@ -155,7 +155,7 @@ func (o *runningOperation) askOthers(what gatewayStep, services []*catalog.Servi
 	return o.gateways.Ask(request)
 }
 
-// mayHarmUnseen reports whether the operation could harm the clients of a gateway that has missed its preparatory steps.
+// mayHarmUnseen reports whether the operation could harm the clients of a gateway that missed its preparatory steps.
 func (o *runningOperation) mayHarmUnseen() bool {
 	switch o.Action {
 	case servers.DrainServer:
@@ -166,8 +166,8 @@ func (o *runningOperation) mayHarmUnseen() bool {
 	return o.Action == servers.MaintServer || o.Action == servers.FreezeService
 }
 
-// withGap replaces the operation's summary by "unknown" if the command has taken effect, but not all gateways have taken
-// part. err is the operation's result so far.
+// withGap replaces the operation's summary with "unknown" if the command has taken effect, but not all gateways took part. err is the
+// operation's result so far.
 func (o *runningOperation) withGap(err error) error {
 	gap := o.gateways.Gap()
 	isInForce := err == nil || o.outcome.Unfinished
@@ -175,17 +175,17 @@ func (o *runningOperation) withGap(err error) error {
 		return err
 	}
 	o.outcome.Summary = "The result is unknown, because not all connections were seen. " +
-		"Repeat the command when sttcp status has an answer for each shard."
+		"Repeat the command when sttcp status shows a result for every shard."
 	return o.unfinished(fmt.Errorf("its result is unknown: %w", gap))
 }
 
 // RemoteExecutor carries out the steps of an operation that another gateway runs. It is not safe for concurrent use.
 type RemoteExecutor struct {
 	runner *Runner
-	last   *runningOperation // has the tasks
+	last   *runningOperation // holds the joiner's tasks
 }
 
-// Assist returns the assistant for one operation. The caller must close it.
+// Assist returns a RemoteExecutor for one operation. The caller must close it.
 func (r *Runner) Assist() *RemoteExecutor {
 	return &RemoteExecutor{runner: r, last: &runningOperation{}}
 }
@@ -206,7 +206,7 @@ func (re *RemoteExecutor) Do(ctx context.Context, r Request) (Response, error) {
 	e.aimAtReplica(r.Host)
 	services := only(e.group.Catalog(), func(s *catalog.Service) bool { return s.Spreads && slices.Contains(r.Services, s.Name) })
 	if len(services) != len(r.Services) || e.host() != r.Host {
-		return Response{}, errors.New("its configuration has other services or servers")
+		return Response{}, errors.New("its configuration has different services or servers")
 	}
 	if r.Step == stepAwaitDecision {
 		return Response{}, e.awaitDecision(ctx, services)
@@ -220,7 +220,7 @@ func (re *RemoteExecutor) Do(ctx context.Context, r Request) (Response, error) {
 	return Response{StepResult: f}, nil
 }
 
-// awaitDecision waits until the deciding gateway's decision has arrived, and this gateway's data plane has got its effects.
+// awaitDecision waits until the deciding gateway's decision has arrived, and this gateway's data plane has applied its effects.
 func (o *runningOperation) awaitDecision(ctx context.Context, services []*catalog.Service) error {
 	lacksDecision := func(s *catalog.Service) bool {
 		switch o.Action {

@@ -28,42 +28,41 @@ import (
 var (
 	// ErrUnknown means that the configuration has nothing with the given name.
 	ErrUnknown = errors.New("not configured")
-	// ErrAmbiguous means that a server's name needs its service.
+	// ErrAmbiguous means that a server's name must be qualified with its service.
 	ErrAmbiguous = errors.New("several services have a server with this name")
-	// ErrTimeout means that an operation has not reached its aim in time.
+	// ErrTimeout means that an operation did not complete in time.
 	ErrTimeout = errors.New("timed out")
-	// ErrReplaced means that the gateway has lost its lease before the voters had stored a command.
+	// ErrReplaced means that the gateway lost its lease before the voters had stored a command.
 	ErrReplaced = errors.New("the gateway has lost its lease, and the command may have been undone; see sttcp status, and repeat it")
 )
 
-// Group is what the controller offers operations about the services that have the same servers. Its methods may be
-// called concurrently.
+// Group is the controller's interface to a group of services that share the same servers. Its methods may be called concurrently.
 type Group interface {
 	// Catalog returns the services as they are now.
 	Catalog() catalog.Group
 	// State returns the state of the services, by their index, after all events that were reported before the call.
 	State() []*state.Service
-	// Health returns the health checks of the service with an index.
+	// Health returns the health checks of the service at the given index.
 	Health(service int) *health.Monitor
 	// Loads counts the inventory's connections, by the indexes of service and server.
 	Loads(connections *inventory.Inventory) [][]servers.ConnCounts
-	// Do submits a command to the group. If the command needs the operator's confirmation and lacks it, the result contains
-	// only the cost. loads covers all services of the group. closesSome means that the command may close connections, and
-	// therefore always needs confirmation.
+	// Do submits a command to the group. If the command needs a confirmation that the operator has not given, the result contains only the
+	// cost. loads covers all services of the group. closesSome means that the command may close connections, and therefore always needs
+	// confirmation.
 	Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (GroupResult, error)
-	// Assign gives the joiner a task for the service with an index, until the caller calls end. A service has one at a time.
+	// Assign gives the joiner a task for the service at the given index, until the caller calls end. A service has only one task at a time.
 	Assign(service int, task state.JoinTask) (end func(), err error)
 	// IsStored reports whether the last command is durable, so that it would survive a takeover or a restart. It returns
 	// ErrReplaced if another gateway's decisions have replaced the command before that.
 	IsStored() (bool, error)
-	// WhereActive tells an operator which gateway takes the commands about the group, for which this one is a standby.
+	// WhereActive returns a hint that tells the operator of a standby which gateway accepts commands for the group.
 	WhereActive() string
 }
 
-// GroupResult is what a group has made of a command.
+// GroupResult is a group's response to a command.
 type GroupResult struct {
 	Cost     []string // what clients or servers lose, in sentences
-	FreezeID string   // of the freeze that the command has begun
+	FreezeID string   // of the freeze that the command started
 	// Returned is nil unless the command has started to bring a stale server back. When that has finished or is cancelled,
 	// the channel delivers the connections that were closed because the server could not join them.
 	Returned <-chan inventory.ConnSummary
@@ -85,7 +84,7 @@ type Runner struct {
 	source inventory.ConnSources
 	plane  DataPlane
 
-	settled sync.Map // by the ID of a service: the time.Time at which its last freeze was complete
+	freezeCompletions sync.Map // maps a service's ID to the time.Time at which its last freeze completed
 }
 
 // NewRunner returns the runner for all groups of a gateway.
@@ -102,13 +101,13 @@ type Operation struct {
 	Source    string         `json:"-"`
 	FreezeIDs []string       `json:"-"`
 	Limit     time.Duration  `json:"-"`
-	// ResetsBlockers makes a freeze reset the connections for which it has waited in vain, instead of failing.
+	// ResetsBlockers makes a freeze reset the connections that are still busy at its timeout, instead of failing.
 	ResetsBlockers bool `json:"-"`
-	// Timeout limits how long the operation waits for connections to settle, join, move or end. With 0 it is DefaultTimeout,
+	// Timeout limits how long the operation waits for connections to become idle, join, move or end. If it is 0, DefaultTimeout applies,
 	// and a drain does not wait for a service with one leg and no session, whose connections can never leave their server.
 	Timeout  time.Duration  `json:"timeout,omitempty"`
 	Progress func(Progress) `json:"-"` // is called by the goroutine that calls Runner.Run; may be nil
-	// Call returns the other gateways of some services that spread. It is nil without a cluster.
+	// Call returns the other gateways that serve the given services that spread. It is nil without a cluster.
 	Call func([]*catalog.Service) PeerGateways `json:"-"`
 }
 
@@ -140,21 +139,20 @@ func isAboutService(action servers.Action) bool {
 	return action == servers.FreezeService || action == servers.ThawService
 }
 
-// runningOperation is an operation that is running.
+// runningOperation holds the state of an Operation in progress.
 type runningOperation struct {
 	Operation
 	*Runner
 	group    Group
 	target   int       // index of the server or the service in the group
-	deadline time.Time // of the waits that depend on clients or servers
+	deadline time.Time // for the waits that depend on clients or servers
 	outcome  Outcome
-	gateways PeerGateways // nil in an RemoteExecutor
+	gateways PeerGateways // nil in a RemoteExecutor
 	tasks    []func()     // each ends a task of the joiner, see assign
 }
 
-// Run carries out an operation, and waits until it has taken full effect. If it needs a confirmation that is missing, Run
-// changes nothing, and the error describes the consequences. After an error, Outcome.Unfinished says whether the command was
-// applied nevertheless.
+// Run carries out an operation, and waits until it has taken full effect. If it needs a confirmation that is missing, Run changes nothing,
+// and the error describes the consequences. After an error, Outcome.Unfinished reports whether the command was applied nevertheless.
 func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	e, err := r.newExecution(o)
 	if err != nil {
@@ -185,14 +183,14 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 		err = e.awaitStored(ctx)
 	}
 	if err == nil && !isAboutService(o.Action) && hasMoved(before[0], e.target) {
-		err = e.unfinished(fmt.Errorf("the host name of server %s has got another address meanwhile; repeat the command", o.Name))
+		err = e.unfinished(fmt.Errorf("the host name of server %s now resolves to a different address; repeat the command", o.Name))
 		e.outcome.Summary = "" // it would speak of both addresses
 	}
 	err = e.withGap(err)
 	return e.outcome, err
 }
 
-// hasMoved reports whether the server with an index has another address than in an earlier description of its service.
+// hasMoved reports whether the server at the given index has a different address from the one in an earlier description of its service.
 func hasMoved(was *catalog.Service, server int) bool {
 	return was.Latest().ServerAddr(server) != was.ServerAddr(server)
 }
@@ -273,7 +271,7 @@ func (o *runningOperation) inventory(services ...*catalog.Service) *inventory.In
 	return o.source.Full(chosen)
 }
 
-// command returns the operation as the group gets it.
+// command returns the operation in the form that the group expects.
 func (o *runningOperation) command() servers.Operation {
 	return servers.Operation{
 		Action: o.Action, Target: o.target, Name: o.Name, Confirmed: o.Confirmed,
@@ -285,11 +283,11 @@ func (o *runningOperation) command() servers.Operation {
 func (o *runningOperation) enforce(ctx context.Context) (GroupResult, error) {
 	counted, err := o.gather(ctx, stepCount, o.group.Catalog()...)
 	if err != nil && !o.Confirmed {
-		return GroupResult{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to go on", o.Action, o.Name, err)
+		return GroupResult{}, fmt.Errorf("%s %s: the cost for SSH and FTP connections is unknown: %w. Use --yes to proceed", o.Action, o.Name, err)
 	}
 	gap := o.gateways.Gap()
 	if gap != nil && o.mayHarmUnseen() && !o.Confirmed {
-		return GroupResult{}, fmt.Errorf("%s %s: nothing has changed, because the cost is unknown: %w. Use --yes to go on",
+		return GroupResult{}, fmt.Errorf("%s %s: nothing has changed, because the cost is unknown: %w. Use --yes to proceed",
 			o.Action, o.Name, gap)
 	}
 	costForClients, closesSome := o.costForClients(counted.Losses)
@@ -321,13 +319,13 @@ func (o *runningOperation) report(p Progress) {
 	}
 }
 
-// unfinished marks the operation as unfinished if err is not nil, and returns err with this fact.
+// unfinished marks the operation as unfinished if err is not nil, and wraps err to say so.
 func (o *runningOperation) unfinished(err error) error {
 	if err == nil {
 		return nil
 	}
 	o.outcome.Unfinished = true
-	return fmt.Errorf("the command is in force; %w", err)
+	return fmt.Errorf("the command has taken effect; %w", err)
 }
 
 // conclude adds a sentence to the summary of the outcome, and the connections that it mentions.
@@ -336,7 +334,7 @@ func (o *runningOperation) conclude(rest inventory.ConnSummary, format string, a
 	o.outcome.Summary = strings.TrimSpace(o.outcome.Summary + " " + fmt.Sprintf(format, args...))
 }
 
-// only returns those services for which a condition holds.
+// only returns the services for which a condition holds.
 func only(services []*catalog.Service, holds func(*catalog.Service) bool) []*catalog.Service {
 	return slices.DeleteFunc(slices.Clone(services), func(s *catalog.Service) bool { return !holds(s) })
 }
@@ -345,13 +343,13 @@ func only(services []*catalog.Service, holds func(*catalog.Service) bool) []*cat
 // twice.
 func (o *runningOperation) restartTimeout() {
 	timeout := cmp.Or(o.Timeout, DefaultTimeout(o.Action))
-	if o.Limit > 0 { // clients already wait while a freeze is prepared
+	if o.Limit > 0 { // clients are already waiting while a freeze is being prepared
 		timeout = min(timeout, o.Limit)
 	}
 	o.deadline = time.Now().Add(timeout)
 }
 
-// overrides reports whether the operator wants to go on although a wait has failed.
+// overrides reports whether the operator has confirmed that the operation should proceed despite a timeout.
 func (o *runningOperation) overrides(err error) bool {
 	return o.Confirmed && errors.Is(err, ErrTimeout)
 }

@@ -4,23 +4,23 @@ import (
 	"sttcp/proxy/operator/inventory"
 )
 
-// Progress is news about an operation that is running.
+// Progress is an update from a running operation.
 type Progress struct {
 	Cost    []string `json:"cost,omitempty"`    // as in Outcome; it comes once, when the operation is in force
 	Waiting string   `json:"waiting,omitempty"` // for what the operation waits, as a phrase that begins with "until"
 }
 
-// Outcome is the result of an operation. One that fails can have one too.
+// Outcome is the result of an operation. A failed operation can also have an Outcome.
 type Outcome struct {
 	Cost      []string              `json:"cost,omitempty"`      // what clients or servers lose by the operation, in sentences
 	Remaining []inventory.ConnGroup `json:"remaining,omitempty"` // the connections for which the operation has not reached its aim
 	Summary   string                `json:"summary,omitempty"`   // what Remaining lists, and whether it is safe to go on, in sentences
 	FreezeID  string                `json:"freeze_id,omitempty"` // of the freeze that the operation has begun
-	// Unfinished is true if the operation has failed, but is in force: what it waited for has not happened.
+	// Unfinished is true if the operation took effect but failed while waiting for its result.
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 
-// Failover is the result of a failover that an operator has asked for. Exactly one of its last three fields is set.
+// Failover is the result of a failover that an operator requested. Exactly one of its last three fields is set.
 type Failover struct {
 	Service string `json:"service"`
 	Client  string `json:"client"`

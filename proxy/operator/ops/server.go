@@ -21,7 +21,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file contains the operations about a server. "The server" is the one that the operation names.
+// This file contains the operations on a server. "The server" is the one that the operation names.
 
 // concerned returns the services that the operation concerns.
 func (o *runningOperation) concerned() catalog.Group {
@@ -50,7 +50,7 @@ func hasSession(s *catalog.Service) bool  { return s.Config.HasSession() }
 func encryptsForServers(s *catalog.Service) bool { return s.Config.EncryptsForServers() }
 func replacesBackup(s *catalog.Service) bool     { return s.Config.Traits().ReplacesBackup }
 
-// outlivesServers reports whether a service's connections are meant to survive the stop of a server.
+// outlivesServers reports whether a service's connections are meant to survive a server's shutdown.
 func outlivesServers(s *catalog.Service) bool {
 	return s.Config.Legs == 2 || s.Config.HasSession() || s.Config.IsFTP()
 }
@@ -84,7 +84,7 @@ func (o *runningOperation) withdraw(ctx context.Context) error {
 	return nil
 }
 
-// probeFor is how long probeOthers waits for a further answer. It covers a second probe.
+// probeFor is how long probeOthers waits for another answer. It covers a second probe.
 const probeFor = 1500 * time.Millisecond
 
 // probeOthers checks that the other servers still have the legs that must continue this server's connections. It waits as
@@ -123,13 +123,13 @@ func (o *runningOperation) probeOthers(ctx context.Context, services []*catalog.
 	}
 	if ofWorkers > 0 && !o.Confirmed {
 		return fmt.Errorf("%s %s: %w: on %d connections of the worker, another server has not answered a probe, so they could end. "+
-			"Use --yes to go on",
+			"Use --yes to proceed",
 			o.Action, o.Name, servers.ErrUnconfirmed, ofWorkers)
 	}
 	return nil
 }
 
-// countSuspect counts the connections of clients on which one of some servers has yet to answer.
+// countSuspect counts the client connections on which one of the given servers has yet to answer a probe.
 func (o *runningOperation) countSuspect(ids []uint16) (unheard int) {
 	o.source.Table.CountByClass(func(c conn.Conn, n int) {
 		if !c.IsDirect && awaitsAnswer(c, ids) {
@@ -139,7 +139,7 @@ func (o *runningOperation) countSuspect(ids []uint16) (unheard int) {
 	return unheard
 }
 
-// countSuspectOfWorkers is countSuspect for the workers' connections to servers. An error counts as one.
+// countSuspectOfWorkers is countSuspect for the workers' connections to servers. An error is counted as one such connection.
 func (o *runningOperation) countSuspectOfWorkers(ids []uint16) (unheard int) {
 	err := o.source.Table.Connections(func(c conn.Conn) bool {
 		if c.IsDirect && awaitsAnswer(c, ids) {
@@ -157,7 +157,7 @@ func awaitsAnswer(c conn.Conn, ids []uint16) bool {
 	return slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.IsSuspect && l.IsOpen() && slices.Contains(ids, l.Server) })
 }
 
-// drain keeps new connections from the server, and waits until no connection needs it.
+// drain stops sending new connections to the server and waits until no connection needs it.
 func (o *runningOperation) drain(ctx context.Context) error {
 	if err := o.withdraw(ctx); err != nil {
 		return err
@@ -189,7 +189,7 @@ func (o *runningOperation) drain(ctx context.Context) error {
 	return o.unfinished(waitErr)
 }
 
-// concludeDrain says what the operator may stop, now that no connection needs the server's program.
+// concludeDrain reports what the operator may stop, now that no connection needs the server's program.
 func (o *runningOperation) concludeDrain(ctx context.Context) error {
 	const onlyProgram = "No connection needs the program of %s, so you may stop that program. Do not stop its machine: "
 	rest, err := o.remainder(ctx, selectNeedsMachine)
@@ -226,11 +226,11 @@ func (o *runningOperation) readyOnMachine() (names []string) {
 	return names
 }
 
-// leaveIdle drops the server's legs of idle connections that the other server can continue. Otherwise those clients would get
-// the server's shutdown message when it stops. Busy connections leave the server at their next request.
+// leaveIdle drops the server's legs of idle connections that the other server can continue. Otherwise those clients would receive the
+// server's shutdown message when it stops. Busy connections leave the server at their next request.
 func (o *runningOperation) leaveIdle(ctx context.Context, services []*catalog.Service) error {
 	services = only(services, func(s *catalog.Service) bool { return s.Config.DrainDropsIdleLegs() })
-	if len(services) > 0 && !wait.Sleep(ctx, inventory.RestFor) { // a connection that has just got its last response is idle then
+	if len(services) > 0 && !wait.Sleep(ctx, inventory.RestFor) { // after this pause, a connection that has just received its last response is idle
 		return context.Cause(ctx)
 	}
 	var sendErr error
@@ -311,7 +311,7 @@ func (o *runningOperation) withdrawsServer() bool {
 	return o.Action == servers.MaintServer || o.Action == servers.DrainServer
 }
 
-// countLosses returns the losses of each service of the inventory by its name, if the operation withdraws the server.
+// countLosses returns the losses for each service in the inventory, by name, if the operation withdraws the server.
 func (o *runningOperation) countLosses(connections *inventory.Inventory) map[string]affectedConns {
 	if !o.withdrawsServer() {
 		return nil
@@ -356,7 +356,7 @@ func (o *runningOperation) costForClients(counts map[string]affectedConns) (cost
 func describeLosses(s *catalog.Service, server int, n affectedConns) string {
 	text := fmt.Sprintf("Service %s: %d connections continue without %s", s.Name, n.All-n.Closed, s.Servers[server].Name)
 	if n.Unverified > 0 {
-		text += fmt.Sprintf(", but %d of them are unverified, and may end or get wrong bytes", n.Unverified)
+		text += fmt.Sprintf(", but %d of them are unverified, and may end or receive wrong bytes", n.Unverified)
 	}
 	if s.Config.Traits().MovesOnDrain && n.Closed > 0 {
 		return text + fmt.Sprintf("; %d are closed, because maint moves none. To move them, first run sttcp server drain %s.",
@@ -365,7 +365,7 @@ func describeLosses(s *catalog.Service, server int, n affectedConns) string {
 	return text + fmt.Sprintf("; %d that no other server can continue are closed.", n.Closed)
 }
 
-// promote makes the server primary although it lacks data.
+// promote makes the server primary even though it is missing data.
 func (o *runningOperation) promote(ctx context.Context) error {
 	if _, err := o.enforce(ctx); err != nil {
 		return err
@@ -374,7 +374,7 @@ func (o *runningOperation) promote(ctx context.Context) error {
 	return o.unfinished(awaitStep(ctx, "until "+o.Name+" is in sync", isInSync))
 }
 
-// ready puts the server into use again, and waits until it has joined the connections that it can join.
+// ready puts the server back into service, and waits until it has joined the connections that it can join.
 func (o *runningOperation) ready(ctx context.Context) (err error) {
 	defer func() { err = o.withFrozen(err) }()
 	if err := o.awaitHealthy(ctx); err != nil {
@@ -395,43 +395,43 @@ func (o *runningOperation) ready(ctx context.Context) (err error) {
 	if err := o.awaitBackups(ctx); err != nil {
 		return o.unfinished(err)
 	}
-	return o.unfinished(o.confirmUp(ctx)) // the servers may have differed meanwhile
+	return o.unfinished(o.confirmUp(ctx)) // the servers may have diverged in the meantime
 }
 
-// isFrozenForCopy reports whether the operator has copied a frozen service's data to the server, which lacked them.
+// isFrozenForCopy reports whether the operator has copied a frozen service's data to the server, which was missing it.
 func (o *runningOperation) isFrozenForCopy(s *catalog.Service) bool {
 	lacksData := o.server(s).State == servers.Stale || o.server(s).State == servers.Diverged
 	return o.Copied && lacksData && o.now(s).IsFrozen
 }
 
-// checkCopy returns an error if the data may have changed while the operator was copying them, despite the freeze. It adds
-// the connections that have got responses during the freeze to the outcome.
+// checkCopy returns an error if the data may have changed while the operator was copying it, despite the freeze. It adds the connections
+// that received responses during the freeze to the outcome.
 func (o *runningOperation) checkCopy() error {
 	for _, s := range o.concerned() {
 		if !o.isFrozenForCopy(s) || o.plane.IsSettled(s.FrozenID()) {
 			continue
 		}
-		settledFor := time.Since(o.settledAt(s))
-		rest, _ := o.inventory(s).Select(func(c inventory.Connection) string { // the refusal stands without the list
-			if c.HasAsked && c.Quiet < settledFor {
-				return "it has got a response during the freeze"
+		frozenFor := time.Since(o.freezeCompletedAt(s))
+		rest, _ := o.inventory(s).Select(func(c inventory.Connection) string { // the copy is refused even if the list is unavailable
+			if c.HasAsked && c.Quiet < frozenFor {
+				return "it received a response during the freeze"
 			}
 			return ""
 		})
 		o.conclude(rest, "The copy must be repeated: run sttcp service freeze %s again, copy the data, and repeat this command. "+
-			"If a server goes on sending to a client, first end that connection with sttcp connections kill.", s.Name)
+			"If a server keeps sending to a client, first end that connection with sttcp connections kill.", s.Name)
 		return fmt.Errorf("ready %s: %w: the data of service %s may have changed since its freeze was complete: "+
-			"a client has got a response, or another gateway has taken over", o.Name, servers.ErrNotReady, s.Name)
+			"a client has received a response, or another gateway has taken over", o.Name, servers.ErrNotReady, s.Name)
 	}
 	return nil
 }
 
-// mayReturn reports whether the server is stale for a service, and has got a copy of the data during a freeze.
+// mayReturn reports whether the server is stale for a service, and has received a copy of the data during a freeze.
 func (o *runningOperation) mayReturn(s *catalog.Service) bool {
 	return o.Copied && o.server(s).MayReturn
 }
 
-// withFrozen adds to an error which services of the group are frozen, because their clients go on waiting.
+// withFrozen appends the group's frozen services to an error, because their clients are still waiting.
 func (o *runningOperation) withFrozen(err error) error {
 	if err == nil {
 		return nil
@@ -444,7 +444,7 @@ func (o *runningOperation) withFrozen(err error) error {
 	return err
 }
 
-// readyRemedies say what to do about a stateful server that is not up after ready.
+// readyRemedies holds the remedies for a stateful server that is not up after ready.
 var readyRemedies = map[servers.State]string{
 	servers.Down:  "Start it, and repeat this command",
 	servers.Stale: "Freeze its services, copy the data again, and repeat this command with --copied",
@@ -466,7 +466,7 @@ func (o *runningOperation) confirmUp(ctx context.Context) error {
 	return nil
 }
 
-// awaitHealthy waits until a server that has got a copy passes its checks, because it may have been started during the freeze.
+// awaitHealthy waits until a server that has received a copy passes its checks, because it may have been started during the freeze.
 func (o *runningOperation) awaitHealthy(ctx context.Context) error {
 	for _, s := range only(o.concerned(), o.isFrozenForCopy) {
 		isUp := func() bool {
@@ -514,8 +514,8 @@ func (o *runningOperation) discard(ctx context.Context) error {
 	return nil
 }
 
-// bringBack submits the command to the group, and waits until a stale server is back in service. For a stateful server it
-// first replays the logins of the open connections. If that fails, there is nothing to undo.
+// bringBack submits the command to the group and waits until a stale server is back in service. For a stateful server, it
+// first replays the logins of the open connections, so that there is nothing to undo if the replay fails.
 func (o *runningOperation) bringBack(ctx context.Context) error {
 	withSession := only(only(o.concerned().Stateful(), o.mayReturn), hasSession)
 	for _, s := range withSession {
@@ -528,7 +528,7 @@ func (o *runningOperation) bringBack(ctx context.Context) error {
 	if len(withSession) > 0 {
 		rest, err := o.awaitNone(ctx, "until "+o.Name+" has the logins of the open connections", selectNotReplayed, withSession...)
 		if err != nil && !o.overrides(err) {
-			o.conclude(rest, "Server %s is still stale, and the freeze goes on. It has not got the sessions of these connections. "+
+			o.conclude(rest, "Server %s is still stale, and the freeze continues. It has not received the sessions of these connections. "+
 				"With --yes, the command closes them.", o.Name)
 			return fmt.Errorf("ready %s: %w", o.Name, err)
 		}
@@ -548,7 +548,7 @@ func whyNotReplayed(c inventory.Connection) string {
 	return inventory.WhyJoiningInFreeze(c)
 }
 
-// awaitReturn waits for the end of the server's return, and lists the connections that it has closed.
+// awaitReturn waits for the end of the server's return, and lists the connections that it closed.
 func (o *runningOperation) awaitReturn(ctx context.Context, returned <-chan inventory.ConnSummary) error {
 	hasEnded := func() bool { return len(returned) > 0 }
 	if err := awaitStep(ctx, "until "+o.Name+" is in sync", hasEnded); err != nil {
@@ -562,7 +562,7 @@ func (o *runningOperation) awaitReturn(ctx context.Context, returned <-chan inve
 		return err
 	}
 	if o.isStale() {
-		return fmt.Errorf("ready %s: its return was cancelled, because it has failed or the freeze has ended; copy the data again", o.Name)
+		return fmt.Errorf("ready %s: its return was cancelled, because it failed or the freeze ended; copy the data again", o.Name)
 	}
 	if closed.Count() == 0 {
 		o.conclude(closed, "No connection was closed.")
@@ -586,7 +586,7 @@ func (o *runningOperation) awaitBackups(ctx context.Context) error {
 		return err
 	}
 	if checked.Failing != "" {
-		o.conclude(inventory.ConnSummary{}, "Server %s fails the health checks of service %s, and gets connections when it passes them. "+
+		o.conclude(inventory.ConnSummary{}, "Server %s fails the health checks of service %s, and will receive connections once it passes them. "+
 			"To wait for that, repeat the command with --timeout.", o.Name, checked.Failing)
 		return nil
 	}
@@ -594,15 +594,15 @@ func (o *runningOperation) awaitBackups(ctx context.Context) error {
 	rest, err := o.remainder(ctx, selectUnprotected, stateless...)
 	switch {
 	case rest.Count() > 0:
-		o.conclude(rest, "%d connections have no backup that could continue them, so it is not safe yet to stop their server.",
+		o.conclude(rest, "%d connections have no backup that could continue them, so it is not yet safe to stop their server.",
 			rest.Count())
-	case waitErr == nil && err == nil && len(awaited) > 0: // only then has a new check found the server up
-		o.conclude(rest, "Server %s is up, and no connection waits for it: it is safe to go on.", o.Name)
+	case waitErr == nil && err == nil && len(awaited) > 0: // only in this case has a fresh check found the server up
+		o.conclude(rest, "Server %s is up, and no connection is waiting for it: it is safe to proceed.", o.Name)
 	}
 	return cmp.Or(waitErr, err)
 }
 
-// awaitUp waits until a new health check has found the server up for some services.
+// awaitUp waits until a new health check has found the server up for the given services.
 func (o *runningOperation) awaitUp(ctx context.Context, services []*catalog.Service) error {
 	since := time.Now()
 	for _, s := range services {
@@ -616,8 +616,8 @@ func (o *runningOperation) awaitUp(ctx context.Context, services []*catalog.Serv
 	return nil
 }
 
-// findFailing returns the name of the first service for which the server is down, or "". A server that has just been started
-// is still on its way up, so it waits for the checks.
+// findFailing returns the name of the first service for which the server is down, or "". A server that has just been started may still be
+// coming up, so findFailing waits for the checks.
 func (o *runningOperation) findFailing(ctx context.Context, services []*catalog.Service) (string, error) {
 	since := time.Now()
 	for _, s := range services {
@@ -643,7 +643,7 @@ func whyJoining(c inventory.Connection) string {
 		return c.Joins.WhyNotJoined()
 	}
 	if awaitsSettings(c) {
-		return "its worker has not learnt yet that the server is up"
+		return "its worker does not know yet that the server is up"
 	}
 	hasNewBackup := c.Joins.Joins > 0
 	if hasNewBackup && c.Risk(inventory.AnyServer).Kind == inventory.Unconfirmed {
@@ -652,8 +652,8 @@ func whyJoining(c inventory.Connection) string {
 	return ""
 }
 
-// awaitsSettings reports whether an FTP session lacks a backup although two servers are up. Between its writes, a session can use
-// every server that its worker knows to be up.
+// awaitsSettings reports whether an FTP session has no backup although two servers are up. Between its writes, a session can use every
+// server that its worker knows to be up.
 func awaitsSettings(c inventory.Connection) bool {
 	config := c.Service.Config
 	if !config.IsFTP() || c.Unanswered || len(c.Legs) >= config.Legs {

@@ -25,10 +25,10 @@ func (o *runningOperation) freeze(ctx context.Context) error {
 	mustReset := false
 	if s.Config.HasSession() && !wasFrozen {
 		defer o.endTasksEverywhere(ctx, s)
-		if err := o.everywhere(ctx, stepSettle, s); err != nil {
+		if err := o.everywhere(ctx, stepHoldAtBoundary, s); err != nil {
 			return err
 		}
-		rest, err := o.awaitNone(ctx, "until all connections are at a boundary", selectUnsettled, s)
+		rest, err := o.awaitNone(ctx, "until all connections are at a boundary", selectBusy, s)
 		mustReset = o.resetsAfter(err)
 		if err != nil && !o.overrides(err) && !mustReset {
 			o.conclude(rest, "Service %s is not frozen, and its clients continue. These connections have not reached a boundary. "+
@@ -41,7 +41,7 @@ func (o *runningOperation) freeze(ctx context.Context) error {
 	}
 	o.endTasks() // the freeze holds the clients now, and its time limit must release them
 	if mustReset {
-		if err := o.resetBlockers(ctx, stepResetUnsettled, s); err != nil {
+		if err := o.resetBlockers(ctx, stepResetBusy, s); err != nil {
 			return err
 		}
 	}
@@ -138,7 +138,7 @@ func (o *runningOperation) awaitQuiet(ctx context.Context, s *catalog.Service) e
 		return err
 	}
 	o.plane.Settle(s.FrozenID())
-	o.settled.Store(s.ID, time.Now())
+	o.freezeCompletions.Store(s.ID, time.Now())
 	return nil
 }
 
@@ -171,9 +171,9 @@ func whyUnanswered(c inventory.Connection) string {
 	return ""
 }
 
-// settledAt returns when the last freeze of a service was complete, or the zero time if this daemon does not know that.
-func (r *Runner) settledAt(s *catalog.Service) time.Time {
-	stored, _ := r.settled.Load(s.ID)
+// freezeCompletedAt returns when the last freeze of a service was complete, or the zero time if this daemon does not know that.
+func (r *Runner) freezeCompletedAt(s *catalog.Service) time.Time {
+	stored, _ := r.freezeCompletions.Load(s.ID)
 	at, _ := stored.(time.Time)
 	return at
 }
@@ -207,12 +207,12 @@ func (o *runningOperation) isQuiet(s *catalog.Service) func() bool {
 	}
 }
 
-// whyUnsettled selects the connections for which a freeze must wait.
-func whyUnsettled(c inventory.Connection) string {
+// whyBusy selects the connections for which a freeze must wait.
+func whyBusy(c inventory.Connection) string {
 	if c.State == conn.StateOpening || c.Joins.IsSettled || !c.Joins.IsFollowed && !c.MayBeFollowedSoon() {
 		return ""
 	}
-	return c.Joins.WhyUnsettled()
+	return c.Joins.WhyBusy()
 }
 
 // whyStuck selects the connections of a frozen service that cannot get a new leg.
@@ -221,7 +221,7 @@ func whyStuck(c inventory.Connection) string {
 	case c.State != conn.StateOpen || c.MayBeFollowedSoon():
 		return ""
 	case c.Joins.WhyCannotJoin() == "" && c.Joins.Position == session.NeedsClient:
-		return c.Joins.WhyUnsettled()
+		return c.Joins.WhyBusy()
 	}
 	return c.Joins.WhyCannotJoin()
 }

@@ -12,37 +12,57 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// A gatewayStep is a part of an operation that each gateway carries out for its own connections and health checks. Other gateways
-// get its name, so keep the values.
+// This file defines the steps of an operation: the pieces of work that each gateway does on its own connections and health
+// checks.
+//
+// With `spread`, several gateways share a service's connections. The gateway that runs an operator's command therefore sends
+// each step to the other gateways, runs the step itself (here), and adds up the results (gather in gateways.go). Without
+// `spread`, the same steps simply run locally.
+//
+// For example, `sttcp server drain s1` goes through these steps:
+//
+//  1. stepProbe checks that the other servers can continue s1's connections.
+//  2. stepCount counts the connections that would be affected. The command is then submitted to the group.
+//  3. stepAwaitDecision waits until the other gateways have applied the drain.
+//  4. stepLeaveIdle drops s1's legs of idle connections.
+//  5. selectNeedsServer is repeated until no connection needs s1.
+//  6. selectNeedsProgram and selectNeedsMachine determine whether it is safe to stop s1's program, and its machine.
+
+// gatewayStep names a step. The values are sent to other gateways, which may run a different version, so do not change them.
 type gatewayStep string
 
+// Steps that act, count or wait. "The server" is the one that the command names. A boundary is a point at which a connection is
+// between requests and outside any transaction. The joiner (package join) adds servers to open connections.
 const (
-	stepProbe         gatewayStep = "probe"
-	stepCount         gatewayStep = "count"
-	stepLeaveIdle     gatewayStep = "leave_idle"
-	stepSettle        gatewayStep = "settle"
-	stepMove          gatewayStep = "move"
-	stepEndTask       gatewayStep = "end_task"
-	stepAwaitQuiet    gatewayStep = "await_quiet"
-	stepConfirmHealth gatewayStep = "confirm_health"
-	stepAwaitUp       gatewayStep = "await_up"
-	stepFindFailing   gatewayStep = "find_failing"
-	stepAwaitDecision gatewayStep = "await_decision" // only for the gateways that do not decide
+	stepProbe          gatewayStep = "probe"          // probe the other servers' legs before the server is taken out
+	stepCount          gatewayStep = "count"          // count the connections that the command would affect
+	stepLeaveIdle      gatewayStep = "leave_idle"     // drain: drop the server's legs of idle connections
+	stepHoldAtBoundary gatewayStep = "settle"         // freeze: make the joiner hold each connection at its next boundary
+	stepMove           gatewayStep = "move"           // thaw: make the joiner move connections to servers that are up
+	stepEndTask        gatewayStep = "end_task"       // cancel the joiner's task from stepHoldAtBoundary or stepMove
+	stepAwaitQuiet     gatewayStep = "await_quiet"    // freeze: wait until the servers have stopped sending
+	stepConfirmHealth  gatewayStep = "confirm_health" // thaw: wait for a fresh health check of every server
+	stepAwaitUp        gatewayStep = "await_up"       // ready: wait until the server passes a fresh health check
+	stepFindFailing    gatewayStep = "find_failing"   // ready: find a service for which the server is still down
+	stepAwaitDecision  gatewayStep = "await_decision" // other gateways only: wait until the command has been applied
 
-	stepResetUnsettled  gatewayStep = "reset_unsettled"
-	stepResetUnanswered gatewayStep = "reset_unanswered"
+	stepResetBusy       gatewayStep = "reset_unsettled"  // freeze: reset the connections that selectBusy lists
+	stepResetUnanswered gatewayStep = "reset_unanswered" // freeze: reset the connections that selectUnanswered lists
+)
 
-	selectNeedsServer     gatewayStep = "select_needs_server"
-	selectNeedsProgram    gatewayStep = "select_needs_program"
-	selectNeedsMachine    gatewayStep = "select_needs_machine"
-	selectJoining         gatewayStep = "select_joining"
-	selectJoiningInFreeze gatewayStep = "select_joining_in_freeze"
-	selectNotReplayed     gatewayStep = "select_not_replayed"
-	selectNotMoved        gatewayStep = "select_not_moved"
-	selectUnprotected     gatewayStep = "select_unprotected"
-	selectUnsettled       gatewayStep = "select_unsettled"
-	selectUnanswered      gatewayStep = "select_unanswered"
-	selectStuck           gatewayStep = "select_stuck"
+// Steps that change nothing and only list connections, in gatewayStepResult.Rest. Each comment says which connections.
+const (
+	selectNeedsServer     gatewayStep = "select_needs_server"      // would be lost if the server stopped
+	selectNeedsProgram    gatewayStep = "select_needs_program"     // the same, in any service that uses its address and port
+	selectNeedsMachine    gatewayStep = "select_needs_machine"     // would be lost if the server's whole machine stopped
+	selectJoining         gatewayStep = "select_joining"           // have a join in progress
+	selectJoiningInFreeze gatewayStep = "select_joining_in_freeze" // have a join that can complete during a freeze
+	selectNotReplayed     gatewayStep = "select_not_replayed"      // have a login that the returning server has not received yet
+	selectNotMoved        gatewayStep = "select_not_moved"         // have one leg and should be on another server
+	selectUnprotected     gatewayStep = "select_unprotected"       // should have a backup, but would not survive a failure
+	selectBusy            gatewayStep = "select_unsettled"         // have not stopped at a boundary yet
+	selectUnanswered      gatewayStep = "select_unanswered"        // may still be waiting for a response
+	selectStuck           gatewayStep = "select_stuck"             // cannot get a new leg during the freeze
 )
 
 // coversAllServices reports whether a step examines all services of a gateway, and so names none.
@@ -52,10 +72,10 @@ func (s gatewayStep) coversAllServices() bool {
 
 // gatewayStepResult is what one gateway, or all of them, have found in a step.
 type gatewayStepResult struct {
-	Rest    inventory.ConnSummary         `json:"rest"`
-	Losses  map[string]affectedConns      `json:"losses,omitempty"`  // by the name of the service
-	Loads   map[string]servers.ConnCounts `json:"loads,omitempty"`   // by SERVICE/SERVER
-	Failing string                        `json:"failing,omitempty"` // a service for which the server is down
+	Rest    inventory.ConnSummary         `json:"rest"`              // the connections that the step selected or reset
+	Losses  map[string]affectedConns      `json:"losses,omitempty"`  // from stepCount, by service name
+	Loads   map[string]servers.ConnCounts `json:"loads,omitempty"`   // from stepCount, by SERVICE/SERVER
+	Failing string                        `json:"failing,omitempty"` // from stepFindFailing
 }
 
 // add adds what another gateway has found about the same services. Only stateful services need the other fields of a load,
@@ -85,7 +105,7 @@ func (o *runningOperation) here(ctx context.Context, what gatewayStep, services 
 		f, err = o.count(services)
 	case stepLeaveIdle:
 		err = o.leaveIdle(ctx, services)
-	case stepSettle:
+	case stepHoldAtBoundary:
 		err = o.assign(services[0], state.Settle)
 	case stepMove:
 		err = o.assign(services[0], state.Move)
@@ -93,8 +113,8 @@ func (o *runningOperation) here(ctx context.Context, what gatewayStep, services 
 		o.endTasks()
 	case stepAwaitQuiet:
 		err = o.awaitQuiet(ctx, services[0])
-	case stepResetUnsettled:
-		f.Rest, err = o.resetSelected(ctx, services[0], whyUnsettled)
+	case stepResetBusy:
+		f.Rest, err = o.resetSelected(ctx, services[0], whyBusy)
 	case stepResetUnanswered:
 		f.Rest, err = o.resetSelected(ctx, services[0], whyUnanswered)
 	case stepConfirmHealth:
@@ -122,7 +142,7 @@ var selectors = map[gatewayStep]inventory.Selector{
 	selectNotReplayed:     whyNotReplayed,
 	selectNotMoved:        whyNotMoved,
 	selectUnprotected:     whyUnprotected,
-	selectUnsettled:       whyUnsettled,
+	selectBusy:            whyBusy,
 	selectUnanswered:      whyUnanswered,
 	selectStuck:           whyStuck,
 }
@@ -131,7 +151,7 @@ var selectors = map[gatewayStep]inventory.Selector{
 func (s gatewayStep) check(action servers.Action, services int) error {
 	own := []gatewayStep{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram, selectNeedsMachine}
 	if isAboutService(action) {
-		own = []gatewayStep{stepSettle, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetUnsettled, stepResetUnanswered}
+		own = []gatewayStep{stepHoldAtBoundary, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetBusy, stepResetUnanswered}
 	}
 	isCommon := s == stepCount || s == stepAwaitDecision || selectors[s] != nil
 	if !isCommon && !slices.Contains(own, s) {
@@ -176,6 +196,7 @@ func (o *runningOperation) assign(s *catalog.Service, kind state.JoinTaskKind) e
 	return err
 }
 
+// endTasks cancels all tasks that assign has given to the joiner.
 func (o *runningOperation) endTasks() {
 	for _, end := range o.tasks {
 		end()

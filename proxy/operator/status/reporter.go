@@ -211,7 +211,7 @@ func (r *Reporter) Findings() []Finding {
 	return out
 }
 
-// findingsOf returns the findings that follow from a service's protection and numbers. FindingKind.IsSummed lists their kinds.
+// findingsOf returns the findings that follow from a service's protection and numbers. Their kinds are Summed.
 func findingsOf(s *state.Service, p Protection, n connCounts, writes uint64, joins *JoinCounts) (out []Finding) {
 	if finding, ok := duplicateWrites(s, n, writes); ok {
 		out = append(out, finding)

@@ -17,9 +17,9 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// CleanUp removes what a gateway has left on this host because its daemon has ended without a clean stop. It describes each
-// removed object, and continues after an error. It removes nothing while a gateway runs. Of node it needs only RunDir and
-// BPFDir, as absolute paths.
+// CleanUp removes what a gateway left on this host when its daemon exited without a clean stop. It returns a description of
+// each removed object and continues after errors. It removes nothing while a gateway is running. It uses only node.RunDir and
+// node.BPFDir, which must be absolute paths.
 func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) {
 	unlock, err := lockHost()
 	if errors.Is(err, errHostLocked) {

@@ -134,7 +134,7 @@ func (all *serializeQueues) grant(token *planeToken, current serializeLockOwner,
 	atomic.AddUint64(&token.Waits, 1)
 	atomic.AddUint64(&token.Waited, uint64(now-packets[0].Since))
 	for _, p := range packets {
-		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, TCPHeader: p.Header}) // an error is equivalent to packet loss
+		_ = all.commands.inject(p.ID, p.Origin, conn.Client, relay.Segment{Segment: p.Segment, TCPHeader: p.Header}) // like packet loss
 	}
 }
 

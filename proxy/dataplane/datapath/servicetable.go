@@ -14,7 +14,7 @@ import (
 // serviceMaps are the maps that only the ServiceTable writes.
 type serviceMaps struct{ services, destinations, addresses, shardAddresses, spreads *ebpf.Map }
 
-// ServiceTable contains the services as they were last set, and keeps the data plane's copy of each one.
+// ServiceTable contains the services as they were last set, and keeps the data plane's copy up to date.
 type ServiceTable struct {
 	table           *connTable
 	maps            serviceMaps
@@ -27,13 +27,13 @@ type ServiceTable struct {
 	idsAt   map[netip.Addr][]uint16
 	primary map[uint16]uint16 // last argument of SetActive for each service
 
-	shardAt     map[netip.Addr]*configs.Shard  // those of shared addresses, by their own addresses
+	shardAt     map[netip.Addr]*configs.Shard  // the shards of shared addresses, keyed by each shard's own address
 	byShardName map[string][]conn.ServiceShard // by the shard's name
 	shardNames  []string                       // sorted
-	shares      []bool                         // for each of these: this gateway uses its slots, see shareSlots
+	shares      []bool                         // for each of shardNames: this gateway uses the shard's slots; see shareSlots
 }
 
-// at returns the service of an address and port. The caller holds mu.
+// at returns the service at an address and port. The caller holds mu.
 func (table *ServiceTable) at(to netip.AddrPort) (s Service, ok bool) {
 	for _, id := range table.idsAt[to.Addr()] {
 		s = table.byID[id]
@@ -66,8 +66,8 @@ func (table *ServiceTable) publishServersUp() {
 	}
 }
 
-// serverAddr returns the address and port of a leg's real server. It returns that of the re-encryptor, which refuses
-// connections, if the service no longer has the server.
+// serverAddr returns the address and port of a leg's real server. If the service no longer has that server, it returns the address of the
+// re-encryptor, which refuses connections.
 func (table *ServiceTable) serverAddr(e *tableEntry, leg int) netip.AddrPort {
 	_, at := e.End[leg].To.AddrPorts()
 	if e.Termination != conn.TerminationReencryptors {
@@ -101,7 +101,7 @@ func (table *ServiceTable) addressToService(e *tableEntry) {
 	e.ServicePort = 0
 }
 
-// Serves reports whether this gateway serves a service in any shard, see SetStandby.
+// Serves reports whether this gateway serves a service in any shard; see SetStandby.
 func (table *ServiceTable) Serves(service uint16) bool {
 	s := table.get(service)
 	s.ID = service // a removed service may still have connections

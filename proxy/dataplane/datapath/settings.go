@@ -8,12 +8,12 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// RuntimeSettings has the settings of services that change without a reload. They are words of the map `global`, so they need
-// no lock, and survive the daemon.
+// RuntimeSettings holds the service settings that change without a reload. They are words of the map `global`, so they need no lock and
+// survive a restart of the daemon.
 type RuntimeSettings struct{ globals *planeGlobals }
 
-// Active returns the server whose responses the clients of a stateful service get, or NoServer. The data plane keeps
-// this state while no daemon runs. It changes it to NoServer if the active server may have lost data.
+// Active returns the server whose responses the clients of a stateful service get, or NoServer. The data plane keeps this state while no
+// daemon runs. It switches to NoServer if the active server may have lost data.
 func (s *RuntimeSettings) Active(service uint16) uint16 {
 	if service > maxID || s.globals.Silence[service].Slot != 0 {
 		return NoServer
@@ -21,15 +21,14 @@ func (s *RuntimeSettings) Active(service uint16) uint16 {
 	return s.globals.Active[service] - 1
 }
 
-// activate stores the active server. The caller has checked the service's number.
+// activate stores the active server. The caller must have checked the service's number.
 func (s *RuntimeSettings) activate(service, server uint16) {
 	s.globals.Active[service] = server + 1 // NoServer is stored as 0
 	s.SetRefusing(service, false)
 	s.globals.Silence[service].Slot = 0
 }
 
-// SetFrozen starts or ends a freeze of a service. During a freeze the data plane forwards no new data of
-// clients, and their window is 0.
+// SetFrozen starts or ends a freeze of a service. During a freeze the data plane forwards no new client data and advertises a zero window.
 func (s *RuntimeSettings) SetFrozen(service uint16, frozen bool) (wasFrozen bool) {
 	service &= maxID
 	wasFrozen = s.globals.Frozen[service] != 0
@@ -43,14 +42,13 @@ func (s *RuntimeSettings) SetFrozen(service uint16, frozen bool) (wasFrozen bool
 // Settle records that the servers of a frozen service have answered all requests, so that their data can be copied.
 func (s *RuntimeSettings) Settle(service uint16) { s.globals.Unsettled[service&maxID] = 0 }
 
-// IsSettled reports whether the data of a frozen service are still safe to copy: Settle was called during this freeze, and
-// since then no client has got a response, and no other gateway has served the service. The data plane tracks this even while
-// no daemon runs.
+// IsSettled reports whether a frozen service's data is still safe to copy: Settle was called during this freeze, and since then no client
+// has got a response, and no other gateway has served the service. The data plane tracks this even while no daemon runs.
 func (s *RuntimeSettings) IsSettled(service uint16) bool {
 	return s.globals.Frozen[service&maxID] != 0 && s.globals.Unsettled[service&maxID] == 0
 }
 
-// SetSettling sets whether the data plane holds the new data of all connections of a service that has a session.
+// SetSettling sets whether the data plane holds back new client data on all connections of a service that has a session.
 func (s *RuntimeSettings) SetSettling(service uint16, on bool) {
 	s.globals.Sessions[service&maxID].Settling = conn.Flag(on)
 }
@@ -93,7 +91,7 @@ func (s *RuntimeSettings) SetLease(service uint16, until uint64) error {
 	return nil
 }
 
-// SetRefusing makes the data plane reset all connections of a service, each at its next packet or command. SetActive ends that.
+// SetRefusing makes the data plane reset all connections of a service, each at its next packet or command. SetActive cancels this.
 func (s *RuntimeSettings) SetRefusing(service uint16, on bool) {
 	s.globals.Refuses[service&maxID] = conn.Flag(on)
 }

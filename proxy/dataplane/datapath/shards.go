@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file describes the shards to the data plane, see shard.h.
+// This file describes the shards to the data plane; see shard.h.
 
 // serviceShardAt is the reverse of addressOf. The caller holds mu.
 func (table *ServiceTable) serviceShardAt(at netip.AddrPort) (serviceShard conn.ServiceShard, ok bool) {
@@ -85,7 +85,8 @@ func (table *ServiceTable) shareOf(serviceShard conn.ServiceShard) int {
 	return share
 }
 
-// accountingOf returns shareOf a service shard, and whether the data plane counts the connections of the service shard's service.
+// accountingOf returns a service shard's share (see shareOf) and whether its service needs replicated connections to be counted
+// immediately.
 func (table *ServiceTable) accountingOf(serviceShard conn.ServiceShard) (share int, needsLoads bool) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
@@ -95,7 +96,7 @@ func (table *ServiceTable) accountingOf(serviceShard conn.ServiceShard) (share i
 // putShards writes the shared addresses and their shards to the data plane. The caller holds mu.
 func (table *ServiceTable) putShards() error {
 	if len(table.byID) == 0 {
-		return nil // a gateway that stops still needs them for its last connections
+		return nil // a gateway that is shutting down still needs them for its last connections
 	}
 	spreads := map[address]planeSpread{}
 	addresses := map[address]planeShardAddress{}

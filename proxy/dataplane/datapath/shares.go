@@ -11,10 +11,10 @@ import (
 // anyShare stands for all slots of the shards that this gateway serves.
 const anyShare = int(planeConstantC_ANY_SHARE)
 
-// setShares deals the slots out to the shards in turn. The data plane opens connections in the slots of shard i only if
-// shares[i] is true.
+// setShares assigns the slots to the shards round robin. The data plane opens connections in the slots of shard i only if shares[i] is
+// true.
 func (t *connTable) setShares(shares []bool) {
-	foreign := make(slotSet, len(shares)) // the pattern repeats after so many words
+	foreign := make(slotSet, len(shares)) // the pattern repeats after this many words
 	for slot := range uint32(len(shares) * wordSlots) {
 		if !shares[int(slot)%len(shares)] {
 			foreign.add(slot)

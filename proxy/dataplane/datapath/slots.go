@@ -47,8 +47,8 @@ func (s slotSet) all() iter.Seq[uint32] {
 	}
 }
 
-// slotBitmaps has three bits for each slot, which the data plane sets (slots.h): Established, Touched for the index, and Changed
-// for replication. Each bit of a summary stands for a word of these.
+// slotBitmaps holds three bits for each slot, which the data plane sets (slots.h): Established, Touched for the index, and Changed for
+// replication. Each bit of a summary stands for a word of these.
 type slotBitmaps struct {
 	bits      []planeSlotBits
 	summaries []planeSummary
@@ -84,7 +84,7 @@ func (b *slotBitmaps) setEstablished(slot uint32, isEstablished bool) {
 // touch makes the next refresh read a slot's entry.
 func (b *slotBitmaps) touch(slot uint32) { b.touchInWord(slot, bitOf(slot)) }
 
-// touchInWord touches some slots of the word that contains a slot.
+// touchInWord touches the slots in `some`, a mask for the word that contains slot.
 func (b *slotBitmaps) touchInWord(slot uint32, some uint64) {
 	atomic.OrUint64(&b.bits[slot/wordSlots].Touched, some)
 	atomic.OrUint64(&b.summaryOf(slot).Touched, bitOf(slot/wordSlots))
@@ -114,7 +114,7 @@ func (b *slotBitmaps) markedWords(field func(*planeSummary) *uint64, also slotSe
 	}
 }
 
-// clearBeyond clears the bits that a larger table has left in the last word.
+// clearBeyond clears the bits that a larger table left behind in the last word.
 func (b *slotBitmaps) clearBeyond(slots int) {
 	last, existing := &b.bits[len(b.bits)-1], bitOf(uint32(slots-1))<<1-1
 	for _, word := range []*uint64{&last.Established, &last.Touched, &last.Changed} {

@@ -23,12 +23,12 @@ const (
 	sweepEvery = 2 * time.Second
 )
 
-// StoreSize returns the bytes of payload that the store holds, if a service has two legs and the table has so many slots.
+// StoreSize returns the store's capacity in bytes for a table of the given size, assuming that some service has two legs.
 func StoreSize(connections int) int {
 	return min(max(connections/connectionsPerPage, fewestPages), mostPages) * int(pageSize)
 }
 
-// storePages returns the number of pages that a new store gets. former is the pinned store, or nil. That store stays if no
+// storePages returns the number of pages that a new store gets. prev is the pinned store, or nil. The pinned store is kept even if no
 // service has two legs any more, because open connections may still have two.
 func (c *Config) storePages(prev *ebpf.Map) uint32 {
 	switch {
@@ -57,7 +57,7 @@ func openStore(t *connTable, maps *planeMaps, id uint8) (*PayloadStore, error) {
 		return nil, err
 	}
 	s := &PayloadStore{table: t, pages: maps.Pages, usage: &usage[0], id: id}
-	s.mayHaveOrphans.Store(true) // of the former daemon
+	s.mayHaveOrphans.Store(true) // the previous daemon may have left some
 	return s, nil
 }
 
@@ -69,7 +69,7 @@ func (s *PayloadStore) fill() (used, size uint64) {
 	return uint64(max(0, atomic.LoadInt64(&s.usage.Pages))) * uint64(pageSize), uint64(s.pages.MaxEntries()) * uint64(pageSize)
 }
 
-// read returns bytes of a leg from a position on, or nil if a page is missing. The caller must know that the bytes are stored.
+// read returns bytes of a leg starting at position, or nil if a page is missing. The caller must know that the bytes are stored.
 func (s *PayloadStore) read(slot uint32, leg int, position, length uint32) []byte {
 	var page planePage
 	data := make([]byte, 0, length)
@@ -86,8 +86,8 @@ func (s *PayloadStore) read(slot uint32, leg int, position, length uint32) []byt
 	return data
 }
 
-// withDigests returns a connection that needs no pages, for a handover or an eviction. If the backup still owes bytes that the
-// client has, their digests replace the stored bytes, as when the data plane moves `digested_to` (plan_digests in core/store.h).
+// withDigests returns a copy of a connection that needs no pages, for a handover or an eviction. If the backup has yet to send bytes that
+// the client has, their digests replace the stored bytes, as when the data plane moves `digested_to` (plan_digests in core/store.h).
 func (s *PayloadStore) withDigests(slot uint32, e tableEntry) (next tableEntry, keepsProof bool) {
 	next = e
 	proof, end := &next.Conn.Proof, e.Conn.Sent.End
@@ -127,7 +127,7 @@ func (e *tableEntry) holdsPages() bool {
 	return e.Held[0].From != e.Held[0].To || e.Held[1].From != e.Held[1].To
 }
 
-// recordEnded makes the next sweep free an entry's pages. Call it with the former entry after the daemon has closed or overwritten it.
+// recordEnded makes the next sweep free an entry's pages. Call it with the old entry after the daemon has closed or overwritten it.
 func (s *PayloadStore) recordEnded(prev *tableEntry) {
 	if prev.holdsPages() {
 		s.mayHaveOrphans.Store(true)
@@ -141,7 +141,7 @@ func (s *PayloadStore) holdsPage(e *tableEntry, key planePageKey) bool {
 	return overlaps && e.StoreId == s.id && e.Conn.Phase.IsOpen()
 }
 
-// sweep frees the pages of connections that the daemon has closed or overwritten, if that is due. The data plane frees all others.
+// sweep frees the pages of connections that the daemon has closed or overwritten, if a sweep is due. The data plane frees all others.
 func (s *PayloadStore) sweep(now time.Time) error {
 	if now.Sub(s.sweptAt) < sweepEvery || !s.mayHaveOrphans.Swap(false) {
 		return nil
@@ -149,7 +149,7 @@ func (s *PayloadStore) sweep(now time.Time) error {
 	s.sweptAt = now
 	var orphans []planePageKey
 	var key planePageKey
-	// If the data plane frees the current page, the kernel begins again with the first one. So the number of rounds is limited.
+	// If the data plane frees the current page, the kernel restarts from the first one, so the number of iterations is bounded.
 	err := s.pages.NextKey(nil, unsafe.Pointer(&key))
 	for left := s.pages.MaxEntries(); err == nil && left > 0; left-- {
 		if int(key.Slot) >= len(s.table.entries) {
@@ -176,7 +176,7 @@ func (s *PayloadStore) sweep(now time.Time) error {
 func (s *PayloadStore) freeOrphan(key planePageKey) {
 	var page planePage
 	if s.pages.Lookup(unsafe.Pointer(&key), unsafe.Pointer(&page)) != nil {
-		return // spare a busy connection the lock
+		return // avoid locking a busy connection
 	}
 	if int(key.Slot) < len(s.table.entries) {
 		e := &s.table.entries[key.Slot]

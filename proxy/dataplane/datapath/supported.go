@@ -31,7 +31,7 @@ func Supported() error {
 
 func trySupport() error {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		return fmt.Errorf("make network namespace: %w", err)
+		return fmt.Errorf("create network namespace: %w", err)
 	}
 	dir, err := os.MkdirTemp("", "sttcp-try-")
 	if err != nil {
@@ -45,21 +45,21 @@ func trySupport() error {
 	return errors.Join(attach.Steer(d.pins, d.objs.Steer), d.Remove())
 }
 
-// causeOfRefusal returns the most likely reason why the kernel has refused the data plane with a table of some connections.
+// causeOfRefusal returns the most likely reason why the kernel refused to load the data plane with a table of the given size.
 func causeOfRefusal(spec *ebpf.CollectionSpec, connections uint32, refusal error) string {
 	if rejected, isOfVerifier := errors.AsType[*ebpf.VerifierError](refusal); isOfVerifier && slices.ContainsFunc(rejected.Log, needsJIT.MatchString) {
 		return "the eBPF JIT compiler is off (sysctl -w net.core.bpf_jit_enable=1)"
 	}
 	if errors.Is(refusal, unix.ENOMEM) {
-		return fmt.Sprintf("memory is lacking for %d connections (lower node.max_connections)", connections)
+		return fmt.Sprintf("not enough memory for %d connections (lower node.max_connections)", connections)
 	}
 	if helper, isMissing := missingHelper(spec); isMissing {
-		return fmt.Sprintf("this kernel lacks the eBPF helper %v, which Linux 6.1 has", helper)
+		return fmt.Sprintf("this kernel lacks the eBPF helper %v, which is available in Linux 6.1", helper)
 	}
 	if errors.Is(refusal, unix.EPERM) {
 		return "a security policy forbids eBPF, such as seccomp, SELinux or a user namespace"
 	}
-	return "this kernel refuses the data plane (docs/reference/host.md lists what it must offer)"
+	return "this kernel refuses the data plane (docs/reference/host.md lists the requirements)"
 }
 
 // needsJIT matches the verifier's messages about a program that the interpreter cannot run (kernel/bpf/verifier.c).

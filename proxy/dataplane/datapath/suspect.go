@@ -7,13 +7,13 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// A server that loses power sends neither FIN nor RST, so its idle legs still look healthy after it has rebooted. When a
-// restart is suspected (see Doubt), a leg therefore counts only once the server has sent a packet on it. Maintain probes the
-// silent legs until they answer.
+// A server that loses power sends neither FIN nor RST, so its idle legs still look healthy after it has rebooted. When a restart is
+// suspected (see Doubt), a leg is therefore trusted only once the server has sent a packet on it. Maintain probes the silent legs until
+// they answer.
 
 const (
-	// clockTick is the worst resolution of the data plane's clock. Probes wait that long after Doubt, because a reply within
-	// the same tick could not be told from an older packet.
+	// clockTick is the worst resolution of the data plane's clock. Probes wait that long after Doubt, because a reply within the same tick
+	// could not be distinguished from an older packet.
 	clockTick = 10 * time.Millisecond
 	// If no daemon has run for unwatchedFor, a server may have restarted unnoticed.
 	unwatchedFor = 10 * time.Second
@@ -61,7 +61,7 @@ func (t *connTable) doubtProbe(e *tableEntry, l int, now int64) delayedCommand {
 	return delayedCommand{conn.CommandProbeLeg, max(pause-conn.Elapsed(now, probedAt), clockTick-conn.Elapsed(now, doubtedAt))}
 }
 
-// describe returns the connection of an entry, with what the states of its servers mean for its legs.
+// describe returns the connection of an entry, with its legs annotated according to their servers' states.
 func (t *connTable) describe(slot uint32, e *tableEntry, now int64) conn.Conn {
 	c := e.Decode(slot, now)
 	c.IsForeign = !t.serves(e.Part())

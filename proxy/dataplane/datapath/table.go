@@ -13,8 +13,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// connTable is the memory that the daemon shares with the data plane: the connections, the ways to find them, and the settings.
-// It has no common lock. Each entry has its own, and single words are read and written atomically.
+// connTable is the memory that the daemon shares with the data plane: the connections, their lookup structures, and the settings. It has no
+// global lock. Each entry has its own, and single words are read and written atomically.
 type connTable struct {
 	entries []tableEntry
 	usable  int // number of slots in which the data plane opens connections; less than all until the table has shrunk
@@ -44,7 +44,7 @@ func mapTable(maps *planeMaps, key flowKey, usable int) (*connTable, error) {
 	}, nil
 }
 
-// repair mends what a killed daemon may have left in the table, and makes the index read all connections.
+// repair fixes any inconsistencies that a killed daemon may have left in the table, and makes the index read all connections.
 func (t *connTable) repair() {
 	t.unlockAll()
 	t.bitmaps.clearBeyond(len(t.entries))
@@ -52,7 +52,7 @@ func (t *connTable) repair() {
 	t.bitmaps.clearFullBits()
 }
 
-// unlockAll unlocks the entries that a killed daemon has left locked.
+// unlockAll unlocks the entries that a killed daemon left locked.
 func (t *connTable) unlockAll() {
 	for i := range t.entries {
 		if e := &t.entries[i]; atomic.LoadUint32(&e.Lock) == daemonLock {
@@ -94,7 +94,7 @@ func (t *connTable) mayAnswer(e *tableEntry) bool {
 	return atomic.LoadUint64(&t.globals.Paused[e.Part()]) <= now && now < atomic.LoadUint64(&t.globals.Lease[e.Service])
 }
 
-// isForwardedHere reports whether this gateway serves a connection, and has handled a packet of it since the takeover.
+// isForwardedHere reports whether this gateway serves a connection, and has handled one of its packets since the takeover.
 func (t *connTable) isForwardedHere(e *tableEntry) bool {
 	return t.serves(e.Part()) && e.TakeoverEpoch == t.globals.TakeoverEpoch[e.Part()]
 }
@@ -122,7 +122,7 @@ func (t *connTable) readKey(seed *[32]byte) error {
 	}
 	if k.Seed == 0 || seed != nil && !t.servesConnections() {
 		if err := binary.Read(source, binary.LittleEndian, &t.key); err != nil {
-			return fmt.Errorf("make key of digests: %w", err)
+			return fmt.Errorf("generate digest key: %w", err)
 		}
 		for i, word := range t.key.Word {
 			k.Word[i] = word | 1

@@ -12,13 +12,13 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// This file has what a gateway asks and tells the ConnTableSync around a takeover.
+// This file contains the ConnTableSync methods that a gateway calls around a takeover.
 //
 // A successor trusts a backup only if the connection's record says that the gate is closed. SyncPromise and Distrust are the
 // two sides of the agreement that makes such a record reliable: see docs/design/cluster.md.
 
-// SyncPromise tells the data plane that a standby relies on its records until a time. Until then, a gate opens or lets masked text
-// pass only after conn.CommandConfirm. An earlier time than that of a former call has no effect. The setting survives the daemon.
+// SyncPromise tells the data plane that a standby relies on its records until the given time. Until then, a gate opens or lets masked text
+// pass only after conn.CommandConfirm. The deadline never moves backward. The setting survives a restart of the daemon.
 func (r *ConnTableSync) SyncPromise(until time.Time) {
 	remaining := time.Until(until)
 	next := uint64(max(0, exactClock()+remaining))
@@ -31,8 +31,8 @@ func (r *ConnTableSync) SyncPromise(until time.Time) {
 	}
 }
 
-// Distrust prepares the takeover of service shards whose records deserve only so much trust. It also affects records that arrive later.
-// Call it before SetStandby. It ignores service shards that this gateway serves already.
+// Distrust prepares for the takeover of service shards whose records can be trusted only to the given level. It also affects records that
+// arrive later. Call it before SetStandby. It ignores service shards that this gateway already serves.
 func (r *ConnTableSync) Distrust(serviceShards []conn.ServiceShard, trust replica.TrustLevel) {
 	if trust == replica.TrustAll {
 		return
@@ -72,8 +72,8 @@ func (r *ConnTableSync) TakeRealClients(serviceShard conn.ServiceShard) []conn.R
 	return r.remoteClients.take(serviceShard)
 }
 
-// RecordTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeRealClients returns it too. It
-// stores them with the worker's direct connection from the address leg, and does nothing if that has ended.
+// RecordTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeRealClients returns it too. It stores
+// them with the worker's direct connection from the address leg, and does nothing if that connection has ended.
 func (r *ConnTableSync) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
 	f := r.table.flows.find(conn.TupleBetween(leg, ticket.Rendezvous))
 	if f == noFlow {

@@ -12,7 +12,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// slotTimerHeap has at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
+// slotTimerHeap holds at most one timer for each slot. It is a heap (container/heap) with the earliest one first.
 type slotTimerHeap struct {
 	heap  []slotTimer
 	place []int32 // by slot: 1 + the timer's index in heap; 0: the slot has none
@@ -21,7 +21,7 @@ type slotTimerHeap struct {
 type slotTimer struct {
 	due  int64 // ms of the data plane's clock
 	slot uint32
-	kind conn.CommandKind // what the data plane is told then
+	kind conn.CommandKind // the command to send when the timer expires
 	of   uint32           // generation of the connection
 }
 
@@ -85,12 +85,12 @@ func outsideHeap[T any](n int) []T {
 	}
 	b, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
-		return make([]T, n) // it works as well, or ends the daemon as any lack of memory does
+		return make([]T, n) // the heap works too, and otherwise the daemon is out of memory anyway
 	}
 	return bpfmap.ValuesIn[T](b)
 }
 
-// delayedCommand is a command that is due after a wait. The zero value is none.
+// delayedCommand is a command that is due after a wait. The zero value means no command.
 type delayedCommand struct {
 	kind conn.CommandKind
 	wait time.Duration

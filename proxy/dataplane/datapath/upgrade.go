@@ -21,8 +21,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// upgrade moves the state from maps of another layout or size to the new ones, and replaces the program. First it locks all
-// former entries for good. The former program then drops their packets and opens no connection, so the copy is exact.
+// upgrade moves the state from maps with a different layout or size to the new ones, and replaces the program. First it locks all old
+// entries permanently. The old program then drops their packets and opens no connection, so the copy is exact.
 func (l *loader) upgrade(prev, reused map[string]*ebpf.Map, was, now layout) error {
 	from, err := bpfmap.Memory(prev[planeMapEntries])
 	if err != nil {
@@ -62,7 +62,7 @@ func (l *loader) upgrade(prev, reused map[string]*ebpf.Map, was, now layout) err
 		for _, lock := range locks {
 			atomic.StoreUint32(lock, 0)
 		}
-		return fmt.Errorf("take over the connections of another version, whose program goes on: %w", err)
+		return fmt.Errorf("take over the connections of another version, whose program keeps running: %w", err)
 	}
 	err = errors.Join(l.pins.Finish(pinnedNames), l.hooks.AttachCut(), l.hooks.ReplaceAll())
 	if reused[planeMapEvents] == nil {
@@ -132,8 +132,8 @@ func recountAll(objs *planeObjects) error {
 	return nil
 }
 
-// Check returns an error if Open could not take over the maps that are pinned in a directory. It converts their content as an
-// upgrade would, and discards the result. It changes nothing, so the data plane and its daemon may run meanwhile.
+// Check returns an error if Open could not take over the maps that are pinned in a directory. It converts their content as an upgrade
+// would, and discards the result. It changes nothing, so the data plane and its daemon can keep running.
 func Check(dir string) error {
 	pins := bpffs.Dir(dir)
 	if pins.IsPrepared() {
@@ -156,7 +156,7 @@ func Check(dir string) error {
 	for name, m := range prev {
 		switch {
 		case was.Layout.isReusable(name, now), isCache(name):
-		case name == planeMapFlows: // an upgrade fills the map anew
+		case name == planeMapFlows: // an upgrade rebuilds this map
 		case name == planeMapEntries:
 			err = checkEntries(m, now.Maps[name].Value, was.Layout.Maps[name].Value)
 		default:

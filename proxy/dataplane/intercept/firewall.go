@@ -9,14 +9,14 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// ExplainRefusals names the chains of the firewall that may refuse new connections, or the other causes if there is none.
+// ExplainRefusals names the chains of the firewall that may refuse new connections, or lists other possible causes if there are none.
 func ExplainRefusals() string {
 	chains, err := RefusingChains()
 	switch {
 	case err != nil:
 		return fmt.Sprintf("check its firewall (%v)", err)
 	case len(chains) == 0:
-		return "no nftables chain does it; check that the host has the virtual IP (ip address), rp_filter, and iptables-legacy"
+		return "no nftables chain is responsible; check that the host has the virtual IP (ip address), rp_filter, and iptables-legacy"
 	}
 	return "accept the ports of services, without DNAT, in its firewall's chains (" + strings.Join(chains, ", ") + ")"
 }
@@ -48,7 +48,7 @@ func RefusingChains() (names []string, err error) {
 	return names, nil
 }
 
-// ChainForClients reports whether SYNs to this host may meet a chain, and returns its name for `nft list chain`.
+// ChainForClients reports whether SYNs to this host may traverse a chain, and returns its name for `nft list chain`.
 func ChainForClients(c *nftables.Chain) (name string, meetsClients bool) {
 	family, isIP := map[nftables.TableFamily]string{
 		nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",

@@ -1,18 +1,17 @@
-// Package intercept leads the SYNs of new connections through the firewall of the gateway's host to the data plane.
+// Package intercept steers the SYNs of new connections through the host's firewall to the data plane.
 //
 // The data plane handles packets before the host's network stack gets them, so the host's firewall does not see them. Only the
 // first SYN of a connection goes up the network stack. If the firewall accepts it, it arrives at a listening socket of
 // this package. The socket's filter records the SYN for the data plane and drops it, so the socket never accepts a connection.
 //
-// A TPROXY rule in the nftables table `inet sttcp` leads the SYNs to this socket, see SetDestinations. The data plane's
-// program `steer` (sk_lookup) is the fallback. It gets the SYNs while a reload of the firewall has removed the table,
-// and on a bridge whose packets meet the firewall, where the kernel forgets the rule's choice. While the data plane is
-// missing on an interface, `steer` also leads the other packets of connections to the socket, because the host would
-// answer them with a RST.
+// A TPROXY rule in the nftables table `inet sttcp` steers the SYNs to this socket; see SetDestinations. The data plane's program `steer`
+// (sk_lookup) is the fallback. It handles the SYNs while the table is missing after a firewall reload, and on a bridge whose packets
+// traverse the firewall, where the kernel forgets the rule's choice. While the data plane is missing on an interface, `steer` also steers
+// the connections' other packets to the socket, because the host would answer them with a RST.
 //
-// The SYNs of a service with termination go the same way to other listening sockets, at which the worker accepts them.
+// The SYNs of a service with termination take the same path to other listening sockets, at which the worker accepts them.
 //
-// A service can have an address that the host does not have. Then the SYNs also need policy routing, see Route.
+// A service can have an address that the host does not have. Then the SYNs also need policy routing; see Route.
 package intercept
 
 import (
@@ -29,7 +28,7 @@ import (
 
 // Interceptor contains the listening sockets and the nftables table. They belong to the network namespace in which Open was called.
 type Interceptor struct {
-	path            string // path of the Unix socket of the keeper, see StartKeeper
+	path            string // path of the keeper's Unix socket; see StartKeeper
 	listeners       []int  // file descriptors of the listening sockets, one for each IP version
 	workerListeners []int  // the same for the sockets at which workers accept connections
 	table           table
@@ -39,8 +38,8 @@ type Interceptor struct {
 	isWithdrawn bool          // Withdraw has removed everything, and nothing may restore it
 }
 
-// Open gets the listening sockets of a former daemon from the keeper, and creates those that are missing, for each IP
-// version that the host has. It attaches filter to the sockets of the data plane. path is the path of the keeper's Unix socket.
+// Open fetches the previous daemon's listening sockets from the keeper and creates those that are missing, for each IP version that the
+// host has. It attaches filter to the sockets of the data plane. path is the path of the keeper's Unix socket.
 func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	in := &Interceptor{path: path}
 	in.takeOver(filter)
@@ -60,7 +59,7 @@ func Open(path string, filter *ebpf.Program) (*Interceptor, error) {
 	return in, nil
 }
 
-// takeOver gets those listening sockets from the keeper that can be used, if there is a keeper.
+// takeOver fetches the usable listening sockets from the keeper, if there is one.
 func (in *Interceptor) takeOver(filter *ebpf.Program) {
 	listeners, keeper, err := fetchListeners(in.path)
 	if err != nil {
@@ -97,8 +96,8 @@ func (in *Interceptor) Close() error {
 	return errors.Join(errs...)
 }
 
-// Remove removes the nftables table and the policy routing, and ends the keeper, also if a former daemon has created them.
-// It describes each of them that existed and is gone.
+// Remove removes the nftables table and the policy routing, and stops the keeper, even if a previous daemon created them. It returns a
+// description of each thing that it removed.
 func Remove(path string) (removed []string, err error) {
 	for _, part := range []struct {
 		name   string
@@ -120,7 +119,7 @@ func Remove(path string) (removed []string, err error) {
 // workerBacklog is the number of clients that can wait for a worker. The kernel limits it to net.core.somaxconn.
 const workerBacklog = math.MaxUint16
 
-// listenAll creates a listening socket for each IP version that the host has. It also returns them with an error.
+// listenAll creates a listening socket for each IP version that the host has. On error, it returns the sockets created so far.
 func listenAll(backlog int, prepare func(fd int) error) (listeners []int, err error) {
 	for _, local := range []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()} {
 		fd, err := listen(local, backlog, prepare)
@@ -135,8 +134,8 @@ func listenAll(backlog int, prepare func(fd int) error) (listeners []int, err er
 	return listeners, nil
 }
 
-// listen creates a listening socket at a loopback address and a port that the kernel chooses. Packets from the
-// network reach it only by TPROXY or `steer`. It calls prepare before the socket gets a packet.
+// listen creates a listening socket at a loopback address and a port that the kernel chooses. Packets from the network reach it only
+// through TPROXY or `steer`. It calls prepare before the socket gets a packet.
 func listen(local netip.Addr, backlog int, prepare func(fd int) error) (fd int, err error) {
 	family, at := unix.AF_INET, unix.Sockaddr(&unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}})
 	if local.Is6() {
@@ -168,8 +167,8 @@ func prepare(fd int, filter *ebpf.Program) error {
 	return makeTransparent(fd)
 }
 
-// prepareForWorker prepares a socket of the workers. Its connections have the ports of services. Without SO_REUSEADDR, they
-// would keep other programs of the host, such as its own sshd, from listening at these ports.
+// prepareForWorker prepares a socket of the workers. Its connections have the ports of services. Without SO_REUSEADDR, they would keep
+// other programs of the host, such as its own sshd, from listening on these ports.
 func prepareForWorker(fd int) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
 		return fmt.Errorf("set SO_REUSEADDR: %w", err)

@@ -16,9 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The socket keeper is a child process of the daemon that keeps the listening sockets open. So
-// new connections are admitted while no daemon runs. The next daemon gets the sockets from
-// the keeper by a Unix socket.
+// The socket keeper is a child process of the daemon that keeps the listening sockets open, so that new connections are admitted while no
+// daemon is running. The next daemon gets the sockets from the keeper over a Unix socket.
 
 // KeeperCommand is the command-line argument of the keeper. A program that gets it must call RunKeeper.
 const KeeperCommand = "keep-listeners"
@@ -33,7 +32,7 @@ const firstInherited = 3
 // busy host needs a while.
 const keeperTimeout = 5 * time.Second
 
-// end is the message that ends the keeper.
+// end is the message that stops the keeper.
 var end = []byte("end")
 
 // RunKeeper runs the keeper. It returns when a daemon has called Remove. Unless alongside is nil, RunKeeper starts it
@@ -47,7 +46,7 @@ func RunKeeper(alongside func(dir string)) error {
 	}
 	unixListener, ok := l.(*net.UnixListener)
 	if !ok {
-		return errors.New("keep listeners: the first descriptor is no Unix socket")
+		return errors.New("keep listeners: the first descriptor is not a Unix socket")
 	}
 	if alongside != nil {
 		go alongside(filepath.Dir(unixListener.Addr().String()))
@@ -91,7 +90,7 @@ func inherited() (listeners []int) {
 	return listeners
 }
 
-// sendListeners sends the listening sockets to a daemon. It returns true if that daemon replies `end`.
+// sendListeners sends the listening sockets to a daemon. It returns true if that daemon replies with `end`.
 func sendListeners(c *net.UnixConn, listeners []int) (ended bool) {
 	defer c.Close()
 	if _, _, err := c.WriteMsgUnix([]byte{0}, unix.UnixRights(listeners...), nil); err != nil {
@@ -130,7 +129,7 @@ func fetchListeners(path string) (listeners []int, keeper *net.UnixConn, err err
 	return listeners, keeper, nil
 }
 
-// endKeeper ends the keeper, if there is one.
+// endKeeper stops the keeper, if there is one.
 func endKeeper(path string) error {
 	listeners, keeper, err := fetchListeners(path)
 	if err == nil {
@@ -144,7 +143,7 @@ func endKeeper(path string) error {
 		return fmt.Errorf("end the socket keeper: %w", err)
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("remove socket of the keeper: %w", err)
+		return fmt.Errorf("remove the keeper's socket: %w", err)
 	}
 	return nil
 }

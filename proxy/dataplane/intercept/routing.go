@@ -14,7 +14,7 @@ import (
 	"sttcp/proxy/dataplane/datapath"
 )
 
-// If a service's address does not belong to this host, the host would forward its SYNs. So rules send them to a
+// If a service's address does not belong to this host, the host would forward its SYNs. Policy routing rules therefore send them to a
 // routing table in which all addresses are local:
 //
 //	172: from all iif lo goto 174                             this host's own connections, such as health checks
@@ -67,7 +67,7 @@ func Route(to []Destination) (added bool, err error) {
 	return added, nil
 }
 
-// isOwn reports whether Route has added a rule. Package ipsec has earlier rules with the same protocol.
+// isOwn reports whether Route added a rule. Package ipsec has earlier rules with the same protocol.
 func isOwn(r netlink.Rule) bool { return r.Protocol == routingProtocol && r.Priority >= rulePriority-1 }
 
 func hasRules() bool {

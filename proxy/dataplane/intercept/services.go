@@ -6,8 +6,8 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// SetServices leads the SYNs of services to the listening sockets by TPROXY; see SetDestinations for errors. It also
-// notes which of them need policy routing, for RestoreRouting.
+// SetServices steers the services' SYNs to the listening sockets with TPROXY; see SetDestinations for errors. It also notes which of them
+// need policy routing, for RestoreRouting.
 func (in *Interceptor) SetServices(services []*catalog.Service) error {
 	var virtual, routed []Destination
 	for _, s := range services {
@@ -28,7 +28,7 @@ func (in *Interceptor) SetServices(services []*catalog.Service) error {
 	return in.SetDestinations(virtual, routed)
 }
 
-// RestoreRouting adds the policy routing for services whose address the host does not have, see Route.
+// RestoreRouting adds the policy routing for services whose address the host does not have; see Route.
 func (in *Interceptor) RestoreRouting() (added bool, err error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -38,8 +38,8 @@ func (in *Interceptor) RestoreRouting() (added bool, err error) {
 	return Route(in.routed)
 }
 
-// Withdraw stops the interception for good. It removes the table and ends the keeper. It also removes the routing, except
-// for services with termination, whose connections need it until Remove.
+// Withdraw stops the interception permanently. It removes the table and stops the keeper. It also removes the routing, except for services
+// with termination, whose connections need it until Remove.
 func (in *Interceptor) Withdraw() error {
 	in.mu.Lock()
 	defer in.mu.Unlock()

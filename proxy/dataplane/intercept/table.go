@@ -32,8 +32,8 @@ const (
 	chainName  = "prerouting"
 	policyName = "syn"
 
-	// chainPriority comes after conntrack, DNAT and the usual filters. So a SYN that the host's firewall
-	// redirects to another destination does not match.
+	// chainPriority comes after conntrack, DNAT and the usual filters, so a SYN that the host's firewall redirects to another destination
+	// does not match.
 	chainPriority = 200
 
 	// synTimeout is how long conntrack keeps the entry of an intercepted SYN, in seconds. Conntrack sees
@@ -48,7 +48,7 @@ const (
 	ruleFormat = 2
 )
 
-// policyType is the type of the timeout policy. A test replaces it with one that the kernel lacks.
+// policyType is the type of the timeout policy. A test replaces it with one that the kernel does not support.
 var policyType = nftables.ObjTypeCtTimeout
 
 // table is the content that the nftables table should have.
@@ -60,20 +60,20 @@ type table struct {
 	hasConntrack bool
 }
 
-// rule is a TPROXY rule for destinations of one IP version, which all have termination, or all have none.
+// rule is a TPROXY rule for destinations of one IP version, either all with termination or all without.
 type rule struct {
 	to       []Destination
 	listener netip.AddrPort
-	// ifLocal limits the rule to addresses that the host has at the moment. A standby lacks the virtual IP and may
-	// have to forward the SYN, but the kernel does not forward a packet that TPROXY has assigned to a socket.
+	// ifLocal limits the rule to addresses that the host has at the moment. A standby does not have the virtual IP and may have to forward
+	// the SYN, but the kernel does not forward a packet that TPROXY has assigned to a socket.
 	ifLocal bool
 }
 
-// SetDestinations makes the nftables table lead SYNs to the listening sockets. virtual contains destinations with a
-// virtual IP, routed those that Route brings to this host. Destinations may repeat, but must not overlap otherwise.
-// Without destinations, it removes the table. It leaves a table alone that has these rules already.
+// SetDestinations makes the nftables table steer SYNs to the listening sockets. virtual contains destinations with a virtual IP, routed
+// those that Route brings to this host. Destinations may repeat, but must not overlap otherwise. Without destinations, it removes the
+// table. If the table already has these rules, it is left alone.
 //
-// After an error, RestoreTable tries again. Until then, the data plane's program `steer` leads the SYNs.
+// After an error, RestoreTable tries again. Until then, the data plane's program `steer` steers the SYNs.
 func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	var rules []rule
 	for _, fd := range slices.Concat(in.listeners, in.workerListeners) {
@@ -166,7 +166,7 @@ func (t *table) ensure() (written bool, err error) {
 	}
 	if err != nil {
 		err = fmt.Errorf("write nftables table inet %s (it needs the kernel modules nft_tproxy and nft_fib_inet): %w", tableName, err)
-		return false, errors.Join(err, removeTable()) // old rules may intercept what is no service any more
+		return false, errors.Join(err, removeTable()) // old rules may intercept ports that no longer belong to a service
 	}
 	return true, nil
 }
@@ -321,7 +321,7 @@ const (
 	flagACK = 0x10
 )
 
-// match returns the expressions that continue only with a SYN to a destination in set.
+// match returns the expressions that match only a SYN to a destination in set.
 func (r rule) match(set *nftables.Set) []expr.Any {
 	const value = unix.NFT_REG_1
 	equals := func(data ...byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpEq, Register: value, Data: data} }

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The data plane gets packets before the host's DNAT, so it does not serve a client whom only DNAT leads to a service.
-// A second chain of the table counts the SYNs of these clients, for each rule without termination:
+// The data plane gets packets before the host's DNAT, so it does not serve a client that reaches a service only through DNAT. A second
+// chain of the table counts the SYNs of these clients, for each rule without termination:
 //
 //	ct status dnat  iif != lo  tcp flags syn / fin,syn,rst,ack  ip daddr . tcp dport { 10.9.0.100 . 80 }  counter
 const translatedChain = "translated"
@@ -34,8 +34,8 @@ func (r rule) countTranslated(set *nftables.Set) []expr.Any {
 	}, r.match(set), []expr.Any{&expr.Counter{}})
 }
 
-// CountTranslated returns the number of SYNs that the host's DNAT has led to services since the table was written.
-// It returns 0 if it cannot read the table; RestoreTable reports why.
+// CountTranslated returns the number of SYNs that the host's DNAT has redirected to services since the table was written. It returns 0 if
+// it cannot read the table; RestoreTable reports why.
 func CountTranslated() (syns uint64) {
 	conn, err := nftables.New()
 	if err != nil {

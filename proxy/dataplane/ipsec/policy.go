@@ -59,12 +59,12 @@ func (s Selector) intersect(other Selector) Selector {
 type Policy struct {
 	Local, Remote    Selector
 	IsOutgoing       bool
-	ForbidsPlaintext bool // it demands IPsec, or discards the packets; otherwise it is an exception from later policies
+	ForbidsPlaintext bool // it requires IPsec or discards the packets; otherwise it is an exception to later policies
 
 	priority uint32
 }
 
-// String returns the policy's selector as `ip xfrm policy` begins it.
+// String returns the policy's selector in the form with which `ip xfrm policy` starts an entry.
 func (p Policy) String() string {
 	if p.IsOutgoing {
 		return fmt.Sprintf("src %v dst %v dir out", p.Local.Addresses, p.Remote.Addresses)
@@ -117,7 +117,7 @@ func Read() (Policies, error) {
 	return all, nil
 }
 
-// parse decodes a message XFRM_MSG_NEWPOLICY of the kernel (linux/xfrm.h). netlink.XfrmPolicyList omits the masks of ports.
+// parse decodes an XFRM_MSG_NEWPOLICY message from the kernel (linux/xfrm.h). netlink.XfrmPolicyList omits the port masks.
 func parse(message []byte) (p Policy, applies bool, err error) {
 	info := nl.DeserializeXfrmUserpolicyInfo(message)
 	attributes, err := nl.ParseRouteAttr(message[info.Len():])
@@ -149,7 +149,7 @@ func parse(message []byte) (p Policy, applies bool, err error) {
 	}
 	isForTCP := selector.Proto == 0 || selector.Proto == unix.IPPROTO_TCP
 	isForHost := p.IsOutgoing || direction == netlink.XFRM_DIR_IN
-	holdsEverywhere := selector.Ifindex == 0 || p.ForbidsPlaintext // an exception for one interface does not count
+	holdsEverywhere := selector.Ifindex == 0 || p.ForbidsPlaintext // an exception for a single interface is ignored
 	return p, isForTCP && isForHost && holdsEverywhere, nil
 }
 

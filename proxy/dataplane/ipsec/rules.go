@@ -14,14 +14,15 @@ import (
 	"sttcp/configs"
 )
 
-// Each outgoing policy becomes a routing rule that only the data plane's lookups meet:
+// Each outgoing policy becomes a routing rule that only the data plane's lookups match:
 //
 //	160: from LOCAL to REMOTE iif sttcp-in goto 162       an exception
 //	160: from LOCAL to REMOTE iif sttcp-in lookup 7974    the table has one route: prohibit default
 //	162: from all nop
 //
-// A rule with the action prohibit would not do: for IPv6, bpf_fib_lookup() reports it like an address of this host.
-// The rules have the priority 160 or 161. New ones get the other priority than the old ones, which stay until then.
+// A rule with the action prohibit would not work: for IPv6, bpf_fib_lookup() reports it like an address of this host. The rules have the
+// priority 160 or 161. New rules use whichever of the two the old rules do not, so that the old rules can stay until the new ones are in
+// place.
 const (
 	firstPriority   = 160
 	endPriority     = 162
@@ -29,8 +30,8 @@ const (
 	routingProtocol = 173 // marks all rules and routes of the gateway
 )
 
-// Enforce makes route lookups fail for packets that must not leave as plaintext, if their input interface is `from`.
-// The rules stay when the daemon ends.
+// Enforce makes route lookups fail for packets that must not leave as plaintext, if their input interface is `from`. The rules stay when
+// the daemon exits.
 func Enforce(from string) error {
 	all, err := Read()
 	if err != nil {
@@ -39,10 +40,10 @@ func Enforce(from string) error {
 	return setRules(all, from)
 }
 
-// Remove removes what Enforce has added, also in a former daemon.
+// Remove removes the rules that Enforce added, even if that was in a previous daemon.
 func Remove() error { return setRules(nil, "") }
 
-// IsEnforced reports whether the kernel shows rules that Enforce has added.
+// IsEnforced reports whether the kernel has rules that Enforce added.
 func IsEnforced() bool {
 	all, _ := netlink.RuleList(netlink.FAMILY_ALL)
 	return slices.ContainsFunc(all, isOwn)
@@ -63,7 +64,7 @@ func setRules(all Policies, from string) error {
 	return nil
 }
 
-// setRulesOf makes the kernel have exactly these rules for the IP version of an address.
+// setRulesOf replaces the gateway's rules in the kernel with `want` for the IP version of an address.
 func setRulesOf(version netip.Addr, want []netlink.Rule) error {
 	end := newRule(version)
 	end.Priority = endPriority
@@ -97,7 +98,7 @@ func replaceRules(old, want []netlink.Rule) error {
 	if len(old) > 0 && old[0].Priority == firstPriority {
 		priority++
 	}
-	if i := slices.IndexFunc(old, func(r netlink.Rule) bool { return r.Priority == priority }); i >= 0 { // of an interrupted call
+	if i := slices.IndexFunc(old, func(r netlink.Rule) bool { return r.Priority == priority }); i >= 0 { // left by an interrupted call
 		if err := deleteRules(old[i:]); err != nil {
 			return err
 		}
@@ -145,7 +146,7 @@ func (all Policies) rules(version netip.Addr, from string) (out []netlink.Rule) 
 			}
 		}
 	}
-	for len(out) > 0 && out[len(out)-1].Table != prohibitedTable { // an exception from nothing
+	for len(out) > 0 && out[len(out)-1].Table != prohibitedTable { // a trailing exception has no effect
 		out = out[:len(out)-1]
 	}
 	return out
@@ -177,7 +178,7 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-// portRange returns ports for a rule. Rules cannot name the ports 0 and 65535, so a range with the last one becomes all ports.
+// portRange returns ports for a rule. Rules cannot name the ports 0 and 65535, so a range that ends at 65535 becomes all ports.
 func portRange(r configs.PortRange) *netlink.RulePortRange {
 	if r.Last == AllPorts.Last {
 		return nil

@@ -13,8 +13,8 @@ import (
 	"sttcp/proxy/dataplane/datapath"
 )
 
-// maxRoutes is the largest main routing table that the gateway reads. A full table of BGP would take seconds. With a larger table,
-// and for routes in other tables, the gateway sees a route's MTU only if it is set by `mtu lock`.
+// maxRoutes is the largest main routing table that the gateway reads. A full BGP table would take seconds. With a larger table, and for
+// routes in other tables, the gateway sees a route's MTU only if it is set by `mtu lock`.
 const maxRoutes = 10000
 
 var errTooManyRoutes = errors.New("too many routes")
@@ -76,7 +76,7 @@ func narrowRoutes(all map[netip.Prefix]uint16) map[netip.Prefix]datapath.Route {
 	narrow := map[netip.Prefix]datapath.Route{}
 	for to, mtu := range all {
 		for bits := to.Bits(); bits >= 0; bits-- {
-			if wider, _ := to.Addr().Prefix(bits); all[wider] != 0 { // it cannot fail for these bits
+			if wider, _ := to.Addr().Prefix(bits); all[wider] != 0 { // cannot fail for these bits
 				narrow[to] = datapath.Route{MTU: mtu}
 				break
 			}
@@ -95,7 +95,7 @@ func prefixOf(network *net.IPNet) netip.Prefix {
 	return netip.PrefixFrom(address.Unmap(), bits)
 }
 
-// lowerLimit returns the lower of two limits, of which 0 stands for none.
+// lowerLimit returns the lower of two limits, where 0 means unlimited.
 func lowerLimit(a, b int) int {
 	if a == 0 || b == 0 {
 		return max(a, b)

@@ -1,5 +1,5 @@
-// Package route reads the host's network: the interfaces, the routes to servers and clients, and what follows from
-// them, namely the data plane's source addresses and its MSS. It changes nothing.
+// Package route reads the host's network configuration: the interfaces and the routes to servers and clients. From these it derives the
+// data plane's source addresses and MSS. It never modifies the host.
 package route
 
 import (
@@ -23,7 +23,7 @@ import (
 // ownInterfaces is the prefix of the names of the data plane's own interfaces.
 const ownInterfaces = "sttcp-"
 
-// Table is what the gateway knows about the host's network at one moment. It does not change, so all goroutines may read it.
+// Table is a snapshot of the host's network configuration. It is immutable, so any goroutine may read it.
 type Table struct {
 	// Interfaces contains the indexes of the interfaces that need the data plane: all except members of a bridge or bond.
 	Interfaces []int
@@ -33,7 +33,7 @@ type Table struct {
 	routes           map[netip.Addr]route      // by the server's address
 	networks         map[string][]netip.Prefix // by the name of a virtual IP: the subnets that the gateway shares with its servers
 	clustered        bool
-	hasTooManyRoutes bool // the main routing table has had more than maxRoutes, so it is not read again
+	hasTooManyRoutes bool // the main routing table once exceeded maxRoutes, so it is not read again
 }
 
 // route describes how the gateway reaches a server.
@@ -45,8 +45,8 @@ type route struct {
 	address netip.Addr   // the gateway's address in this subnet, or the one that the kernel chooses behind a router
 }
 
-// Read looks up the interfaces and the routes to all servers. A server that has no route now keeps the one in the
-// former table, and its health checks fail. The first call gets the zero Table.
+// Read looks up the interfaces and the routes to all servers. A server that has no route now keeps its route from prev, and its health
+// checks fail. For the first call, pass the zero Table.
 func Read(cfg *configs.Config, prev *Table) (*Table, error) {
 	all, err := links()
 	if err != nil {
@@ -175,8 +175,8 @@ func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
 	return cmp.Or(onTheWay, toServer.address, anyVirtual)
 }
 
-// NeedsRouteBack reports whether the result of Source is a virtual IP that neither lies in the server's subnet nor on the interface
-// that leads to the server's router. The server may then have no route to it, although it reaches the gateway's own address.
+// NeedsRouteBack reports whether the result of Source is a virtual IP that lies neither in the server's subnet nor on the interface that
+// leads to the server's router. The server may then have no route to it, although it reaches the gateway's own address.
 func (t *Table) NeedsRouteBack(vip *configs.VirtualIP, server netip.Addr) bool {
 	source, toServer := t.Source(vip, server), t.routes[server]
 	i := slices.IndexFunc(vip.Addresses, func(a configs.VIPAddress) bool { return a.Address == source })
@@ -201,16 +201,16 @@ func (t *Table) MSS(server netip.Addr) uint16 {
 	return uint16(max(0, min(t.routes[server].mtu, math.MaxUint16)-headersFor(server)))
 }
 
-// WhyUnreachable returns why this host cannot send to a client that waits for a reply, with the remedy. It returns ""
-// if it knows no reason. A silent client in the host's own network is no problem of the gateway.
+// WhyUnreachable returns why this host cannot send to a client that is waiting for a reply, with the remedy. It returns "" if it finds no
+// reason. A silent client in the host's own network is not the gateway's problem.
 func WhyUnreachable(client netip.Addr) string {
 	hop := announce.NextHop(client, "")
 	if hop.IP == nil {
-		return fmt.Sprintf("this host has no route to the client %s, which waits for a reply: ip route add default via ROUTER", client)
+		return fmt.Sprintf("this host has no route to the client %s, which is waiting for a reply: ip route add default via ROUTER", client)
 	}
 	isRouter := !hop.IP.Equal(client.AsSlice())
 	if isRouter && hop.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0 {
-		return fmt.Sprintf("router %s does not reply, so the client %s waits for a reply: start the router, or correct the route",
+		return fmt.Sprintf("router %s does not reply, so the client %s waits for a reply: start the router or correct the route",
 			hop.IP, client)
 	}
 	return ""

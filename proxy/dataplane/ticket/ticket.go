@@ -51,7 +51,7 @@ func Reencryptor(server uint16) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 78, byte(server >> 8), byte(server)})
 }
 
-// ServerOf returns the ID of the server for which an address stands in. It returns false for other addresses.
+// ServerOf returns the ID of the server whose re-encryptor has the given address. It returns false for other addresses.
 func ServerOf(address netip.Addr) (server uint16, ok bool) {
 	bytes := address.As16()
 	server = binary.BigEndian.Uint16(bytes[14:])
@@ -126,7 +126,7 @@ func (r *Registry) Dial(ctx context.Context, t Ticket) (*net.TCPConn, error) {
 	}}
 	conn, err := dialer.DialContext(ctx, "tcp4", Rendezvous.String())
 	if issued != nil {
-		issued.owner.CompareAndSwap(owner, free) // unless the data plane has done that
+		issued.owner.CompareAndSwap(owner, free) // unless the data plane already did
 	}
 	if err != nil {
 		return nil, fmt.Errorf("connect to the data plane: %w", err)
@@ -155,19 +155,19 @@ func (r *Registry) issue(fd int, t Ticket) (issued *ticketSlot, owner uint64, er
 		if !errors.Is(err, unix.EADDRINUSE) {
 			return nil, 0, fmt.Errorf("bind a socket for a ticket: %w", err)
 		}
-		r.port.Store(rand.Uint32N(ports)) // another program may listen at this port
+		r.port.Store(rand.Uint32N(ports)) // another program may be listening on this port
 	}
 	return nil, 0, errors.New("no ticket is free")
 }
 
-// claim makes the caller the only writer of a page.
+// claim makes the caller the only writer of a slot.
 func (p *ticketSlot) claim(replaces bool) bool {
 	was := p.owner.Load()
 	isAvailable := was == free || replaces && was != writing
 	return isAvailable && p.owner.CompareAndSwap(was, writing)
 }
 
-// write fills a claimed page. The owner comes last, because it makes the ticket valid.
+// write fills a claimed slot. The owner comes last, because it makes the ticket valid.
 func (p *ticketSlot) write(t Ticket, owner uint64) {
 	p.from = t.RealClient.From.Addr().As16()
 	p.to = t.RealClient.To.Addr().As16()

@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file puts a single record into words. docs/TROUBLESHOOTING.md quotes them.
+// This file describes a single record in words. docs/TROUBLESHOOTING.md quotes these texts.
 
 var dropTexts = map[conn.DropReason]string{
 	conn.DropMoving:  "the service is moving between gateways",
@@ -19,14 +19,14 @@ var lostTexts = map[conn.LostReason]string{
 	conn.LostSilent:  "it does not reply, or is not up",
 	conn.LostLags:    "it has fallen behind the other server",
 	conn.LostRefused: "it has refused the connection",
-	conn.LostEnded:   "it has closed the connection alone, as a killed program does",
+	conn.LostEnded:   "it alone closed the connection, as a killed program does",
 	conn.LostReset:   "it has reset the connection",
-	conn.LostMissed:  "it has reset the connection, and lacks data of the client",
+	conn.LostMissed:  "it reset the connection and is missing client data",
 	conn.LostDiffers: "its responses differ, or could not be compared",
-	conn.LostManual:  "the daemon or an operator has asked for that",
+	conn.LostManual:  "the daemon or an operator requested it",
 }
 
-// commandTexts omits routine commands, and those whose effect has a text. Describe shows all commands.
+// commandTexts omits routine commands, and those whose effect is described elsewhere. Describe shows all commands.
 var commandTexts = map[conn.CommandKind]string{
 	conn.CommandKill:        "the daemon resets the connection",
 	conn.CommandIdleTimeout: "the daemon resets the connection, because it was idle for too long",
@@ -38,13 +38,13 @@ var commandTexts = map[conn.CommandKind]string{
 
 var legCommandTexts = map[conn.CommandKind]string{
 	conn.CommandPortOpen:    "the daemon finds that %s still accepts connections",
-	conn.CommandPortRefuses: "the daemon finds that %s accepts no connections any more",
+	conn.CommandPortRefuses: "the daemon finds that %s no longer accepts connections",
 	conn.CommandFails:       "the daemon finds that only %s responds with an error",
 	conn.CommandLeave:       "the daemon asks to leave %s",
 }
 
 var proofTexts = map[conn.ProofState]string{
-	conn.ProofEqual:    "no difference counts any more",
+	conn.ProofEqual:    "earlier differences no longer matter",
 	conn.ProofDisputed: "the servers' bytes are not identical; a mask may allow that",
 	conn.ProofDiffers:  "the responses differ; no failover is possible until the next response",
 	conn.ProofDiverged: "the responses differ, or cannot be compared; no failover is possible any more",
@@ -59,7 +59,7 @@ var joinTexts = map[conn.JoinState]string{
 	conn.JoinCancelled:  "the join of %s is cancelled",
 }
 
-// serversOf lists the servers after a step, each with the source that its own log shows.
+// serversOf lists the servers after a step, each with the source address that appears in that server's own log.
 func (n Names) serversOf(r *Record) string {
 	var all []string
 	for i, role := range []string{"primary", "backup"} {
@@ -80,13 +80,13 @@ func (e *eventTexts) addIf(happened bool, format string, args ...any) {
 	}
 }
 
-// eventsOf returns what has happened in a record, with causes before their effects.
+// eventsOf returns what happened in a record, with causes before their effects.
 func (n Names) eventsOf(r *Record) (e eventTexts) {
 	sender := n.end(r, int(r.From))
 	reason := cmp.Or(dropTexts[r.Drop], conn.DropReasonNames[r.Drop])
 	switch {
 	case r.Kind == conn.TraceEarly:
-		return eventTexts{"the client's data must wait for their turn (serialize)"}
+		return eventTexts{"the client's data must wait for its turn (serialize)"}
 	case r.Kind == conn.TraceUnsent:
 		return eventTexts{"the gateway cannot send a packet: " + reason}
 	case r.HasEntry == 0:
@@ -132,7 +132,7 @@ func (e *eventTexts) addSegment(r *Record, sender string) {
 	// A first block below the acknowledgement reports a duplicate instead (RFC 2883).
 	hasHole := r.In.Sacks > 0 && conn.Before(r.In.Ack, r.In.Sack[0])
 	e.addIf(hasHole, "%s reports missing data (SACK): packets to it were lost or reordered", sender)
-	e.addIf(in.Window == 0, "%s has a zero window: it reads slower than the data arrive", sender)
+	e.addIf(in.Window == 0, "%s has a zero window: it reads more slowly than the data arrives", sender)
 }
 
 func (e *eventTexts) addProof(r *Record) {

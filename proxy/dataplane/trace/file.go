@@ -9,8 +9,8 @@ import (
 	"os"
 )
 
-// A file is a stream of package gob: a header, and then the records. Gob matches fields by name, so a build whose core has
-// further fields can read the file too.
+// A trace file is a gob stream: a header followed by the records. Gob matches fields by name, so a build whose core has additional fields
+// can read the file too.
 type header struct {
 	Format string
 	Names  Names
@@ -25,7 +25,7 @@ type Writer struct {
 	encoder *gob.Encoder
 }
 
-// Create begins a file. Only its owner can read it, because sequence numbers would help to forge a connection's packets.
+// Create creates a trace file. Only its owner can read it, because sequence numbers would help to forge a connection's packets.
 func Create(path string, names Names) (*Writer, error) {
 	file, err := createPrivate(path)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package trace reads the data plane's flight recorder (proxy/dataplane/bpf/tc/trace.h), saves its records in files, and prints them
-// as a timeline. It reads the pinned maps directly, so a trace goes on while the daemon reloads or is dead.
+// Package trace reads the data plane's flight recorder (proxy/dataplane/bpf/tc/trace.h), saves its records in files, and prints them as a
+// timeline. It reads the pinned maps directly, so a trace continues while the daemon is reloading or down.
 package trace
 
 import (
@@ -13,7 +13,7 @@ import (
 // Record is a step of the core, a dropped packet, or a gap. It contains neither payload nor digests.
 type Record struct {
 	At     time.Time
-	Missed uint64 // if not 0, the record is a gap: so many records were overwritten before they were read
+	Missed uint64 // if not 0, the record is a gap: this many records were overwritten before they were read
 	conn.RawTraceRecord
 }
 
@@ -33,8 +33,8 @@ func Digests(c *conn.RawConn, s *conn.RawStep) []*uint64 {
 	}
 }
 
-// Redact erases the digests. They are linear, so they would reveal short payloads such as keystrokes, and known payloads
-// would reveal their key. It also erases what earlier packets, maybe of other clients, have left in unused fields.
+// Redact erases the digests. They are linear, so they would reveal short payloads such as keystrokes, and known payloads would reveal their
+// key. It also erases what earlier packets, possibly from other clients, left in unused fields.
 func (r *Record) Redact() {
 	if !r.IsStep() {
 		r.Before = conn.RawConn{}
@@ -60,7 +60,7 @@ func (r *Record) Redact() {
 	}
 }
 
-// clearAbsentOptions erases the values of the TCP options that a segment lacks. The core does not always write them.
+// clearAbsentOptions erases the values of the TCP options that are absent from a segment. The core does not always write them.
 func clearAbsentOptions(s *conn.RawSegment) {
 	options := conn.Option(s.Options)
 	if options&conn.OptMss == 0 {
@@ -76,7 +76,7 @@ func clearAbsentOptions(s *conn.RawSegment) {
 	clear(s.Sack[min(2*int(s.Sacks), len(s.Sack)):])
 }
 
-// Names has the names of services and servers by their IDs in the data plane. Without a name, an address is printed.
+// Names holds the names of services and servers by their IDs in the data plane. Without a name, an address is printed.
 type Names struct {
 	Services map[uint16]string `json:"services"`
 	Servers  map[uint16]string `json:"servers"`
@@ -96,7 +96,7 @@ func (n Names) end(r *Record, end int) string {
 	return server.String()
 }
 
-// Describe returns a line for a record's packet or command, and a line for each segment that the core has sent.
+// Describe returns a line for a record's packet or command, and a line for each segment that the core sent.
 func (n Names) Describe(r *Record) []string {
 	input := describeSegment(&r.In)
 	switch {

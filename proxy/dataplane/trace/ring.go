@@ -29,7 +29,7 @@ const (
 	writerTimeout = time.Second
 )
 
-// Selection says which connections are recorded. The zero value of a field matches all connections.
+// Selection specifies which connections are recorded. The zero value of a field matches all connections.
 type Selection struct {
 	Clients  netip.Prefix `json:"clients"`
 	Port     uint16       `json:"port"` // of the client
@@ -45,7 +45,7 @@ type ReaderConfig struct {
 	Selection Selection `json:"selection"`
 }
 
-// HostID identifies the running kernel. A command that has asked a remote gateway must not trace the local gateway instead.
+// HostID identifies the running kernel. A command that queried a remote gateway must not trace the local gateway instead.
 func HostID() string {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // no gateway starts on a host without this file
 	return string(id)
@@ -81,7 +81,7 @@ type Ring struct {
 
 	isStarted    bool
 	read         uint64    // number of the last record that was read or missed
-	stalledSince time.Time // since when the next record is incomplete, or zero
+	stalledSince time.Time // when the next record was first found incomplete, or zero
 }
 
 // Open opens the ring among the pinned maps in a directory. Until Start is called, Read returns all that the ring contains.
@@ -113,7 +113,7 @@ func mapValues[T any](r *Ring, name string) (_ []T, err error) {
 	}
 	defer m.Close()
 	if uintptr(m.ValueSize()) != unsafe.Sizeof(*new(T)) {
-		return nil, errors.New("the gateway runs another version than this command")
+		return nil, errors.New("the gateway runs a different version than this command")
 	}
 	memory, err := unix.Mmap(m.FD(), 0, int(m.MaxEntries()*m.ValueSize()), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
@@ -147,11 +147,11 @@ func (r *Ring) Start(s Selection) error {
 func (r *Ring) Renew() error {
 	for path, was := range r.pins {
 		if now, err := os.Stat(path); err != nil || !os.SameFile(was, now) {
-			return errors.New("the trace has ended, because the gateway was stopped or upgraded")
+			return errors.New("the trace has ended because the gateway was stopped or upgraded")
 		}
 	}
 	if atomic.SwapUint64(&r.control.Until, uint64(monotonic()+readerTimeout)) == 0 {
-		return fmt.Errorf("the trace has ended, because this command was blocked for more than %v", readerTimeout)
+		return fmt.Errorf("the trace has ended because this command was blocked for more than %v", readerTimeout)
 	}
 	return nil
 }
@@ -210,7 +210,7 @@ func withGap(all []*Record, missed uint64) []*Record {
 	return all
 }
 
-// Close ends the recording that Start has begun, and releases the ring.
+// Close ends the recording that Start started and releases the ring.
 func (r *Ring) Close() (err error) {
 	if r.isStarted {
 		atomic.StoreUint64(&r.control.Until, 0)

@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	shortWait    = 100 * time.Millisecond // a shorter wait only counts for the totals; a delayed ACK takes 40 ms
+	shortWait    = 100 * time.Millisecond // a shorter wait appears only in the totals; a delayed ACK takes 40 ms
 	longWait     = time.Second            // a longer wait is announced before it ends
 	repeatEvery  = 5 * time.Second        // an event that repeats is printed at most this often
-	maxHistories = 4096                   // when more connections are seen, the oldest history is summed up and removed
+	maxHistories = 4096                   // beyond this many connections, the oldest history is summarized and removed
 )
 
-// Timeline prints what records mean, in an operator's words. The caller checks its writer for errors.
+// Timeline prints records as plain-language events for an operator. The caller checks its writer for errors.
 type Timeline struct {
 	out         io.Writer
 	names       Names
@@ -164,7 +164,7 @@ func (t *Timeline) updateWaits(s *connHistory, current map[string]uint32) {
 	}
 }
 
-// Advance announces long waits, because a connection that hangs may cause no record. All records until now must be added.
+// Advance announces long waits, because a connection that hangs may produce no records. The caller must have added all records up to now.
 func (t *Timeline) Advance(now time.Time) {
 	t.now = now
 	for _, key := range t.order {

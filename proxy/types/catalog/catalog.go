@@ -25,12 +25,12 @@ type Service struct {
 	Session        *session.Config // nil: no server joins its connections
 	Servers        []Server        // in the same order as in all services of the group
 	RemovedServers []Server        // servers that were removed from the configuration, but may still have connections
-	Key            string          // by which the workers know the service; no other service ever gets it
-	Index          int             // index in the group, by which package servers knows the service
+	Key            string          // identifies the service to the workers; never reused for another service
+	Index          int             // index in the group, which identifies the service in package servers
 	ID             uint16          // number in the data plane's tables
 	DirectID       uint16          // with Config.EncryptsForServers: number for the worker's direct connections to single servers
 	IsNew          bool            // the previous daemon did not have this service, and may have used its ID for another
-	HasLostServer  bool            // the former daemon had a server for it that this configuration lacks
+	HasLostServer  bool            // the previous daemon had a server for it that is missing from this configuration
 
 	latest *atomic.Pointer[Service] // shared with its copies
 }
@@ -43,7 +43,8 @@ type Server struct {
 	Novelty ServerNovelty
 }
 
-// ServerNovelty says whether the daemon before a reload or a crash had a server too. AssignIDs sets it, and so does Move.
+// ServerNovelty reports whether a server was already known to the daemon that ran before a reload or a crash. AssignIDs sets it, and so
+// does Move.
 type ServerNovelty uint8
 
 // The values of ServerNovelty.
@@ -53,9 +54,8 @@ const (
 	Added // that daemon had only other servers of the service
 )
 
-// New returns the services in the order of the configuration, and the same services in groups. In a cluster, services of
-// different virtual IPs have different groups, because each virtual IP can move alone. The services have no IDs until
-// AssignIDs is called.
+// New returns the services in the order of the configuration, and the same services in groups. In a cluster, services of different virtual
+// IPs have different groups, because each virtual IP can move independently. The services have no IDs until AssignIDs is called.
 func New(cfg *configs.Config) (services []*Service, groups []Group) {
 	for vip, config := range cfg.Services() {
 		s := &Service{Name: config.Name, Config: config, VIP: vip, Destinations: config.Destinations(vip)}
@@ -155,7 +155,7 @@ func (s *Service) ServerName(id uint16) string {
 	return "removed"
 }
 
-// NameOf returns the name of a server, also if it was removed or has moved. It returns "" for an unknown ID.
+// NameOf returns the name of a server, even if it was removed or has moved. It returns "" for an unknown ID.
 func (s *Service) NameOf(id uint16) string {
 	if i := s.Find(id); i >= 0 {
 		return s.Servers[i].Name

@@ -44,9 +44,8 @@ func (g Group) NamesStateful(server int, name string) bool {
 	return slices.ContainsFunc(g.Stateful(), func(s *Service) bool { return s.IsNamed(server, name) })
 }
 
-// Concerned returns the services that a command about a server affects. name is what the operator has typed: SERVER or
-// SERVICE/SERVER. If name matches a stateful service, the whole group is affected, because such a server leaves and returns
-// for all its services at once.
+// Concerned returns the services that a command about a server affects. name is what the operator typed: SERVER or SERVICE/SERVER. If name
+// matches a stateful service, the whole group is affected, because such a server leaves and returns for all its services at once.
 func (g Group) Concerned(server int, name string) []*Service {
 	isWhole := g.NamesStateful(server, name)
 	return slices.DeleteFunc(slices.Clone(g), func(s *Service) bool { return !isWhole && !s.IsNamed(server, name) })

@@ -14,9 +14,9 @@ import (
 	"sttcp/takeover/statefile"
 )
 
-// idTable contains the numbers of services and servers in the data plane's tables. They are stored on disk, so that
-// the next daemon knows to which service an existing connection belongs. Those that have left the configuration stay as
-// long as connections have them.
+// idTable contains the numbers of services and servers in the data plane's tables. They are stored on disk, so that the next daemon knows
+// to which service an existing connection belongs. Services and servers that were removed from the configuration stay as long as
+// connections use them.
 type idTable struct {
 	Services []numberedService `json:"services"`
 	Serials  uint64            `json:"serials"` // number of keys so far
@@ -36,7 +36,7 @@ type numberedServer struct {
 	IsBackup bool      `json:"is_backup,omitempty"`
 }
 
-// numbersSize is the first size of a slot in the file, in bytes.
+// numbersSize is the initial size of a slot in the file, in bytes.
 const numbersSize = 256 << 10
 
 // readNumbers returns the stored numbers, or none if there is no file.
@@ -61,7 +61,7 @@ func CheckNumbers(path string) error {
 func (t idTable) write(path string) error {
 	content, err := json.Marshal(t)
 	if err != nil {
-		return fmt.Errorf("encode numbers of services and servers: %w", err)
+		return fmt.Errorf("encode IDs of services and servers: %w", err)
 	}
 	file, err := statefile.OpenSized(path, numbersSize)
 	if err != nil {
@@ -84,11 +84,11 @@ func AssignIDs(services []*Service, table Table, path string, log *slog.Logger) 
 		err = errors.Join(err, os.Remove(path))
 	}
 	if err != nil {
-		log.Error("connections of the former daemon are not known by service", "error", err)
+		log.Error("cannot match the previous daemon's connections to their services", "error", err)
 	}
 	formers, removed := match(services, was.Services)
 	n := &IDAllocator{all: services, path: path, log: log, serials: was.Serials, services: newIdPool(), servers: newIdPool()}
-	if len(removed) > 0 || !areUnchanged(services, formers) { // otherwise the start need not wait for a walk
+	if len(removed) > 0 || !areUnchanged(services, formers) { // otherwise startup can skip scanning the table
 		if err := table.Connections(n.recordUse); err != nil {
 			return nil, err
 		}
@@ -101,14 +101,14 @@ func AssignIDs(services []*Service, table Table, path string, log *slog.Logger) 
 	}
 	if n.services.next > configs.MaxServices { // it follows the last ID that was handed out
 		return nil, fmt.Errorf("with the removed services that still have connections, there are more than %d: "+
-			"end these connections, and reload again", configs.MaxServices)
+			"close these connections and reload again", configs.MaxServices)
 	}
 	n.removed = removed
 	n.Store()
 	return n, nil
 }
 
-// Store writes the numbers of the latest services to the file. It logs an error.
+// Store writes the numbers of the latest services to the file. Errors are only logged.
 func (l *IDAllocator) Store() {
 	now := idTable{Serials: l.serials}
 	for _, s := range l.all.Latest() {
@@ -126,7 +126,7 @@ func (l *IDAllocator) Store() {
 		}
 	}
 	if err := now.write(l.path); err != nil {
-		l.log.Error("connections will not be known by service after the next start", "error", err)
+		l.log.Error("connections cannot be matched to their services after the next start", "error", err)
 	}
 }
 
@@ -158,7 +158,7 @@ func (s numberedService) find(at Endpoints) int {
 
 func (s numberedService) has(at Endpoints) bool { return s.find(at) >= 0 }
 
-// areUnchanged reports whether the stored IDs cover the services exactly, so that no ID must be allocated or freed.
+// areUnchanged reports whether the stored IDs cover the services exactly, so that no ID needs to be allocated or freed.
 func areUnchanged(services []*Service, formers []numberedService) bool {
 	for i, s := range services {
 		prev := formers[i]
@@ -173,7 +173,7 @@ func areUnchanged(services []*Service, formers []numberedService) bool {
 // IDAllocator hands out IDs and keys. Only one call of its methods may run at a time.
 type IDAllocator struct {
 	all               Group             // the configured services
-	removed           []numberedService // those that have left the configuration
+	removed           []numberedService // the services that were removed from the configuration
 	services, servers *idPool
 	serials           uint64
 	path              string
@@ -222,7 +222,7 @@ func (l *IDAllocator) keep(s *Service, prev numberedService) {
 	s.HasLostServer = slices.ContainsFunc(prev.Servers, func(was numberedServer) bool { return !was.HasLeft && s.Find(was.ID) < 0 })
 }
 
-// complete allocates the IDs that keep has left open, and fills in s.RemovedServers.
+// complete allocates the IDs that keep left unassigned, and fills in s.RemovedServers.
 func (l *IDAllocator) complete(s *Service, prev numberedService) {
 	if s.IsNew {
 		l.serials++

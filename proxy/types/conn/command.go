@@ -24,8 +24,8 @@ type Command struct {
 	// CompareEvent.DigestedTo, and From must then be CompareEvent.EqualTo.
 	From    uint32
 	Balance uint64
-	// Uncompared is true if the responses count as different only because the gateway has missed a comparison. That says
-	// nothing about the servers.
+	// Uncompared is true if the responses count as different only because the gateway missed a comparison. It does not indicate a problem
+	// with the servers.
 	Uncompared bool
 	OnlyReads  bool // with CommandAbandoned: the open requests change no data
 
@@ -33,12 +33,12 @@ type Command struct {
 	Server             uint16
 	MSS                uint16    // of that server's link, if its SYN-ACK is known to announce less; otherwise 0
 	Ends               [2]uint32 // of the requests and of the responses
-	Replayed, Received uint32    // bytes that the joining server has got, and those of its own that the daemon has taken
-	Room               uint32    // further bytes that the joining server may send
+	Replayed, Received uint32    // bytes sent to the joining server, and bytes consumed from it by the daemon
+	Room               uint32    // how many more bytes the joining server may send
 	SACK               [2]uint32 // offsets of that server's bytes that the daemon has received out of order
 	Replaces           bool      // the new leg replaces the old leg
 	Resumes            bool      // the new leg takes over in the middle of a request or response; with CommandRelease: the leg goes on
-	Digest             uint64    // the Sum of the Digest there
+	Digest             uint64    // the Sum of the Digest at the end of the responses
 }
 
 // Encode converts the command to the data plane's format. For CommandJoin, the caller must add a random number and the new
@@ -53,7 +53,7 @@ func (c *Command) Encode() RawCommand {
 	}
 }
 
-// Flag returns a truth value as the data plane stores it.
+// Flag returns a boolean as the data plane stores it.
 func Flag(b bool) uint8 {
 	if b {
 		return 1

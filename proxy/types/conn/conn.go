@@ -27,10 +27,10 @@ type Conn struct {
 	Shard       uint8 // number of its configs.Shard
 	State       State
 	IsForeign   bool           // another gateway serves it
-	IsDirect    bool           // a connection of the worker to one server, see TerminationDirect
+	IsDirect    bool           // a connection from the worker to one server; see TerminationDirect
 	IsDetached  bool           // an idle HTTP connection that has no server now; its primary leg is the former one
-	IsCheck     bool           // the client is a balancer in front, as in its health checks
-	Client      netip.AddrPort // the real client, also behind termination
+	IsCheck     bool           // the client is an upstream load balancer, for example running a health check
+	Client      netip.AddrPort // the real client, even if the connection is terminated
 	Destination netip.AddrPort
 	Legs        []Leg
 	Primary     int    // index in Legs of the server whose responses the client gets
@@ -43,20 +43,20 @@ type Conn struct {
 	Disputed    bool           // with Differs: masks may cover the difference, and the daemon has yet to check that
 	Uncompared  bool           // see RawEntry.IsUncompared
 	IsExposed   bool           // see RawEntry.IsExposed
-	IsGateOpen  bool           // the client gets the primary's bytes without a wait for the backup
+	IsGateOpen  bool           // the client receives the primary's bytes without waiting for the backup
 	Unproven    time.Duration  // with IsExposed and IsGateOpen: how long the proof has made no progress
-	Unconfirmed bool           // the backup has yet to show that its numbers fit after a takeover, or to catch up after a resume
-	IsTakenOver bool           // it has come from another gateway
-	IsStateful  bool           // its service is, or was when it left the configuration
-	HasAgreed   bool           // two servers have given equal bytes
+	Unconfirmed bool           // the backup has yet to prove its alignment after a takeover, or to catch up after a resume
+	IsTakenOver bool           // it was taken over from another gateway
+	IsStateful  bool           // its service is stateful, or was when it was removed from the configuration
+	HasAgreed   bool           // both servers have sent some bytes that compared equal
 	HasAsked    bool           // the client has sent data
 	Unanswered  bool           // no response has followed the client's last data; also set if that is unknown after a takeover
 	Quiet       time.Duration  // time since the primary's last new data
 	RequestEnd  uint32         // sequence number after the last byte that the client has sent
 	ResponseEnd uint32         // sequence number after the last byte that the data plane has sent to the client
 	Changes     int            // how often the primary has changed
-	Stall       time.Duration  // the client's longest pause, see proxy/dataplane/bpf/tc/stall.h
-	StallServer OptionalServer // the server that has caused most of that pause
+	Stall       time.Duration  // the client's longest stall; see proxy/dataplane/bpf/tc/stall.h
+	StallServer OptionalServer // the server that caused most of that stall
 }
 
 // OptionalServer is 1 + the ID of a server, or 0 for no server.
@@ -71,7 +71,7 @@ func (c Conn) HasPrimary() bool { return c.Primary < len(c.Legs) }
 // HasTwoLegs reports whether two servers get the client's bytes.
 func (c Conn) HasTwoLegs() bool { return len(c.Legs) == 2 && c.Legs[0].Up && c.Legs[1].Up }
 
-// HasOpenLeg reports whether the connection has an open leg at the server with an ID.
+// HasOpenLeg reports whether the connection has an open leg to the server with the given ID.
 func (c Conn) HasOpenLeg(server uint16) bool {
 	return slices.ContainsFunc(c.Legs, func(leg Leg) bool { return leg.Server == server && leg.IsOpen() })
 }
@@ -85,13 +85,13 @@ type Leg struct {
 	Acked  uint32         // sequence number up to which the server has acknowledged the client's data
 	Sent   uint32         // sequence number after the last byte that the server has sent
 	Ended  bool           // the server has closed or reset the connection
-	Closed bool           // the server has ended the connection by a FIN, and has not reset it
+	Closed bool           // the server closed the connection with a FIN and has not reset it
 	// IsSuspect means that the server has sent nothing on this leg since it may have been restarted, or since a takeover.
 	IsSuspect bool
 	// IsSilent means that the server does not answer the probes of this idle leg. A firewall may have forgotten the leg.
 	IsSilent bool
-	Lag      time.Duration // how long the server has kept the client waiting while the other one went on
-	Lost     LostReason    // reason why the data plane has dropped the leg; 0: it has not, or the daemon has requested it
+	Lag      time.Duration // how long the server has kept the client waiting while the other one made progress
+	Lost     LostReason    // why the data plane dropped the leg; 0 if it did not, or did so at the daemon's request
 
 	IdleToFIN  time.Duration // with Ended: from the server's last data to its FIN
 	LastSeenAt int64         // time of the server's last packet on the data plane's clock, in ms
@@ -101,7 +101,7 @@ type Leg struct {
 // FINFollows is how soon after a response a FIN counts as that response's end, for which the client may be waiting.
 const FINFollows = 20 * time.Millisecond
 
-// IsOpen reports whether the server still takes part in the connection, and has not ended it.
+// IsOpen reports whether the server still takes part in the connection and has not ended it.
 func (l Leg) IsOpen() bool { return l.Up && !l.Ended }
 
 // WasReset reports whether the server has reset the connection.
@@ -119,7 +119,7 @@ func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 	c.Client, c.Destination = e.RealClientAddrs()
 	c.IsTakenOver = e.Conn.Takeover != TakeoverNone
 	if c.IsTakenOver && c.Age > 0 {
-		c.Stall = min(c.Stall, c.Age) // the estimated beginning of the outage can lie before the connection's
+		c.Stall = min(c.Stall, c.Age) // the estimated start of the outage can precede the connection
 	}
 	c.IsDirect = e.IsDirect()
 	c.IsDetached = e.Conn.IsDetached()
@@ -149,7 +149,7 @@ func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 	}
 	for l := range e.Conn.Leg {
 		if e.Conn.Leg[l].State == LegNone {
-			continue // the connection never had this leg, or the server has refused it
+			continue // the leg never existed, or the server refused it
 		}
 		if l == int(e.Conn.Primary) {
 			c.Primary = len(c.Legs)
@@ -159,7 +159,7 @@ func (e *RawEntry) Decode(slot uint32, now int64) Conn {
 	return c
 }
 
-// IdleTime returns the time since the last data of the client or the primary, or since the client's SYN if there has been none.
+// IdleTime returns the time since the client or the primary last sent data, or since the client's SYN if neither has.
 func (e *RawEntry) IdleTime(now int64) time.Duration {
 	return Elapsed(now, max(e.OpenedAt, e.Conn.Client.RequestAt, e.Conn.Leg[e.Conn.Primary&1].DataAt))
 }
@@ -178,7 +178,8 @@ func (e *RawEntry) DecodeLeg(l int, now int64) Leg {
 	if raw.Lag != LagNone {
 		leg.Lag = Elapsed(now, raw.BehindAt)
 	}
-	// The report about a stateful leg only asks for a check. Unless the daemon has evicted the leg, it has ended with its connection.
+	// A report about a stateful leg only asks for a check. Unless the daemon has evicted the leg, the leg ended together with its
+	// connection.
 	hasLasted := e.Stateful != 0 && raw.State == LegDropped
 	if !leg.Up && !hasLasted {
 		leg.Lost = e.Reported[l]

@@ -16,10 +16,10 @@ type DigestKey struct {
 
 // Sum returns the digest of data whose first byte has the sequence number seq, as proxy/dataplane/bpf/tc/digest.h does.
 //
-// The stream is cut into blocks of 256 bytes at multiples of this size. The digest is the sum of all 32-bit words,
-// each multiplied by the key of its place in the block and by a factor of the block's number. It is linear: the
-// digests of two parts add up to that of the whole, wherever the stream is cut. Different streams have the same digest
-// with a probability of about 2^-30. Words of 64 bits would be faster, but would miss changes of their top bits.
+// The stream is divided into blocks of 256 bytes at multiples of this size. The digest is the sum of all 32-bit words, each multiplied by
+// the key of its place in the block and by a factor of the block's number. It is linear: the digests of two parts add up to that of the
+// whole, wherever the stream is split. Different streams have the same digest with a probability of about 2^-30. Words of 64 bits would be
+// faster, but would miss changes of their top bits.
 func (k *DigestKey) Sum(seq uint32, data []byte) (sum uint64) {
 	for len(data) > 0 {
 		skip := int(seq % BlockSize)
@@ -49,7 +49,7 @@ type Digest struct {
 	Sum uint64
 }
 
-// Add moves the digest over the bytes that follow it.
+// Add advances the digest over the bytes that follow it.
 func (d *Digest) Add(key *DigestKey, data []byte) {
 	d.Sum += key.Sum(d.At, data)
 	d.At += uint32(len(data))

@@ -9,7 +9,7 @@ type DeferredSegment struct {
 	Header TCPHeader
 }
 
-// TCPHeader has the fields of a TCP header that a Segment lacks.
+// TCPHeader holds the TCP header fields that are not part of a Segment.
 type TCPHeader struct {
 	Ack           uint32
 	Window        uint16 // before scaling

@@ -2,24 +2,23 @@ package conn
 
 // The reasons for a connection's end that only the worker reports. The worker also uses some of the data plane's reasons.
 const (
-	EndClosed          EndReason = 128 + iota // the client or its server has closed the connection
+	EndClosed          EndReason = 128 + iota // the client or its server closed the connection
 	EndServerLost                             // its server was lost, and no other one could continue
-	EndHandshakeFailed                        // the client has not completed the handshake of TLS or SSH, or its PROXY header
+	EndHandshakeFailed                        // the client did not complete the TLS or SSH handshake, or its PROXY header
 	EndHandshakeTimeout
-	EndLoginRefused // the client has not logged in
+	EndLoginRefused // the client did not log in
 	EndLoginTimeout
 	EndCrowdedOut // too many clients were in their handshake or login
-	EndWorkerFull // the worker had too many clients, or lacked memory
+	EndWorkerFull // the worker had too many clients or ran out of memory
 	EndVirtualIPMoved
 	EndInternalError // a defect in the worker
-	EndBadRequest    // the worker has refused an HTTP request, see protocol.ForwardedRewriter
+	EndBadRequest    // the worker rejected an HTTP request; see protocol.ForwardedRewriter
 )
 
-// EndRequestLost replaces the data plane's reason if the daemon knows that the server has left a request without its complete
-// response.
+// EndRequestLost replaces the data plane's reason if the daemon knows that the server did not complete its response to a request.
 const EndRequestLost EndReason = 127
 
-// endNames contains the name of each end: in the log, in the metrics, and in the messages of workers. docs/reference/logs.md
+// endNames contains the name of each end reason: in the log, in the metrics, and in the messages of workers. docs/reference/logs.md
 // explains them.
 var endNames = map[EndReason]string{
 	EndClientClosed: "client_closed", EndServerClosed: "server_closed", EndClientReset: "client_reset",
@@ -36,13 +35,13 @@ var endNames = map[EndReason]string{
 	EndBadRequest: "bad_request",
 }
 
-// String returns the end's name, such as "client_closed".
+// String returns the reason's name, such as "client_closed".
 func (e EndReason) String() string { return endNames[e] }
 
-// EndNamed returns the end with a name. An unknown name gives EndInternalError.
+// EndNamed returns the reason with the given name. An unknown name yields EndInternalError.
 func EndNamed(name string) EndReason { return named(endNames, name, EndInternalError) }
 
-// named returns the value that has a name, or `otherwise`.
+// named returns the value with the given name, or `otherwise`.
 func named[T comparable](names map[T]string, name string, otherwise T) T {
 	for value, each := range names {
 		if each == name {

@@ -27,7 +27,7 @@ func (c *RawConn) HasShrunkWindow() bool { return !c.HasRoom() && Before(c.Clien
 // end a longer wait.
 const GateTimeout = 2 * time.Minute
 
-// WaitsAtGate reports whether the gate holds the client's next byte, although the client has all earlier bytes, and room for more.
+// WaitsAtGate reports whether the gate holds the client's next byte, although the client has all earlier bytes and room for more.
 func (c *RawConn) WaitsAtGate() bool {
 	passed := Earlier(c.Delivered.Stream.ContiguousEnd, c.Sent.End)
 	return c.Phase.IsOpen() && c.Gate.Holds != 0 && !Before(c.Client.Acked, passed) && c.HasRoom()
@@ -79,13 +79,13 @@ func (e *RawEntry) HasAsked() bool { return e.EndOfRequests() != e.Conn.FirstReq
 // AwaitsVerdict reports whether the bytes differ, and the daemon has yet to check if masks cover the difference.
 func (e *RawEntry) AwaitsVerdict() bool { return e.Conn.Proof.State == ProofDisputed }
 
-// IsExposed reports whether the backup could not continue the client's stream now. It is the opposite of is_protected in proof.h,
-// which the data plane has evaluated at its last step.
+// IsExposed reports whether the backup could not continue the client's stream now. It is the opposite of is_protected in proof.h, which the
+// data plane evaluated at its last step.
 func (e *RawEntry) IsExposed() bool { return e.Conn.Proof.IsProtected == 0 }
 
-// Distrust weakens a record whose later versions may be missing. A stateless connection may have passed bytes through an open
-// gate. The gate of a stateful connection opens only by a decision that the voters have stored, so such a record can only lack
-// a verdict on masks (doubt_alignment in proof.h).
+// Distrust removes the guarantees from a record that may have been superseded. A stateless connection may have passed bytes through an open
+// gate. The gate of a stateful connection opens only by a decision that the voters have stored, so such a record can only be missing a
+// verdict on masks (doubt_alignment in proof.h).
 func (e *RawEntry) Distrust(mayLackVerdict bool) {
 	switch {
 	case e.Stateful == 0:
@@ -100,7 +100,7 @@ func (e *RawEntry) IsHalfOpen() bool {
 	return e.Conn.Phase == PhaseOpening || e.Conn.Phase.IsOpen() && e.Conn.Client.LacksSynAck != 0
 }
 
-// IsClosing reports whether the client has sent a FIN, or is getting one.
+// IsClosing reports whether the client has sent a FIN, or is being sent one.
 func (e *RawEntry) IsClosing() bool { return e.Conn.Client.Closed != 0 || e.Conn.Sent.Closed != 0 }
 
 // HasTermination reports whether the worker is the connection's client.
@@ -117,7 +117,7 @@ func (e *RawEntry) RealClientTuple() RawTuple {
 	return e.End[Client].To.Reverse()
 }
 
-// RealClientAddrs returns the real client, and what it has connected to.
+// RealClientAddrs returns the real client and the address to which it connected.
 func (e *RawEntry) RealClientAddrs() (from, to netip.AddrPort) {
 	tuple := e.RealClientTuple()
 	return tuple.AddrPorts()
@@ -127,7 +127,7 @@ func (e *RawEntry) RealClientAddrs() (from, to netip.AddrPort) {
 // service's address.
 func (e *RawEntry) HasAnnouncedDestination() bool { return e.HasTermination() && e.ServicePort != 0 }
 
-// ArrivalPort returns the service's port at which the connection has arrived.
+// ArrivalPort returns the service's port at which the connection arrived.
 func (e *RawEntry) ArrivalPort() uint16 {
 	if e.HasAnnouncedDestination() {
 		return BigEndian(e.ServicePort)

@@ -11,7 +11,7 @@ func (event *RawEvent) ID() ID { return ID{event.Slot, event.Generation} }
 // Payload returns the event's payload. rest is what follows the event's structs, and may end with padding.
 func (event *RawEvent) Payload(rest []byte) []byte { return rest[:min(len(rest), int(event.Len))] }
 
-// PortCheck requests a check whether a server's port accepts connections.
+// PortCheck asks the daemon to check whether a server's port accepts connections.
 type PortCheck struct {
 	ID
 	Service uint16
@@ -20,9 +20,8 @@ type PortCheck struct {
 	Addr    netip.AddrPort
 }
 
-// LegLost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the
-// daemon sets that server to ServerOut or sends CommandPortOpen, or until the server recovers. Meanwhile the data plane
-// repeats the report.
+// LegLost reports that a connection has lost its leg to one server. With a stateful service, the client must then wait until the daemon
+// sets that server to ServerOut or sends CommandPortOpen, or until the server recovers. Until then, the data plane repeats the report.
 type LegLost struct {
 	ID
 	Service   uint16
@@ -34,11 +33,11 @@ type LegLost struct {
 	HasAgreed bool          // see Conn
 	// IsAmbiguous is true if the client has sent segments that the two servers may have treated differently.
 	IsAmbiguous bool
-	// AwaitsACK is true if the gateway has not acknowledged all bytes of the server, as when its store had no room for them.
+	// AwaitsACK is true if the gateway has not acknowledged all of the server's bytes, for example because its store had no room for them.
 	AwaitsACK bool
 }
 
-// SuggestsHang reports whether the server has not responded within lagLimit, and nothing but a hang explains that.
+// SuggestsHang reports whether the server has not responded within lagLimit, and a hang is the only explanation.
 func (l LegLost) SuggestsHang(lagLimit time.Duration) bool {
 	hasLagged := l.Why == LostLags && l.Age >= lagLimit
 	hasOtherCause := l.Differs || l.IsAmbiguous || l.AwaitsACK
@@ -75,10 +74,10 @@ type FinalState struct {
 	Detail string // from a worker, for the log; without secrets or payload
 
 	PrevLegs          []Leg // earlier legs that are no longer in Legs, oldest first
-	ServerClosedFirst bool  // the client got a FIN before it had sent its own, even if a reset has followed
+	ServerClosedFirst bool  // the client received a FIN before it sent its own, even if a reset followed
 }
 
-// lostNames contains the names, in the log, of the reasons why a connection has lost a leg.
+// lostNames contains the log names of the reasons why a connection has lost a leg.
 var lostNames = map[LostReason]string{
 	LostSilent: "silent", LostLags: "lags", LostRefused: "refused", LostEnded: "ended",
 	LostReset: "reset", LostMissed: "missed", LostDiffers: "differs", LostManual: "manual", LostDrained: "drained",

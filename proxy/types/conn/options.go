@@ -8,7 +8,7 @@ const BindingOptions = OptTs | OptSackOk
 type TCPOptions struct {
 	MSS   uint16
 	Flags Option // some of BindingOptions
-	// AnnouncesLess is true for a server whose handshakes have a smaller MSS, because it remembers some client's narrow path.
+	// AnnouncesLess is true for a server whose handshakes have a smaller MSS, because it remembers a small path MTU to some client.
 	AnnouncesLess bool `json:",omitzero"`
 }
 
@@ -21,7 +21,7 @@ func (o TCPOptions) Covers(used TCPOptions) bool {
 	return o.IsKnown() && o.MSS >= used.MSS && used.Flags&^o.Flags == 0
 }
 
-// Intersect returns what two servers both have. Options that are not known restrict nothing.
+// Intersect returns the options that two servers have in common. Options that are not known restrict nothing.
 func (o TCPOptions) Intersect(other TCPOptions) TCPOptions {
 	switch {
 	case !o.IsKnown():

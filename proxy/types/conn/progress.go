@@ -9,18 +9,18 @@ type StreamState struct {
 	Legs                [2]Leg
 	Primary             int
 
-	IsClosing    bool      // the client has sent a FIN, or is getting one
+	IsClosing    bool      // the client has sent a FIN or is being sent one
 	IsSeqUnknown bool      // the handshake, a takeover or a change of the primary is not complete
 	IsIdle       bool      // no data have passed since CommandMarkIdle
 	HasAsked     bool      // the client has sent data
-	IsLegUnused  bool      // the primary has acknowledged no data of the client since the newest leg began
+	IsLegUnused  bool      // the primary has acknowledged no client data since the newest leg began
 	HasResponse  bool      // the primary has responded since the newest leg began, and since a takeover
-	HasProof     bool      // the newest leg has given an equal response
+	HasProof     bool      // the newest leg has sent a matching response
 	Ends         [2]uint32 // after the last byte that the data plane has forwarded, for each session.Direction
 
 	ClientAcked  uint32 // the client has the responses up to here
 	Digest       Digest // up to the first byte that has not passed the data plane; only if the service resumes
-	IsDigestVoid bool   // the digest has missed a byte of the open responses, or has a byte twice
+	IsDigestVoid bool   // the digest missed a byte of the open responses, or counted one twice
 
 	Uses TCPOptions // what the client relies on
 
@@ -79,7 +79,7 @@ func (s *StreamState) HasLegAt(server uint16) bool {
 	return s.Legs[0].Up && s.Legs[0].Server == server || s.Legs[1].Up && s.Legs[1].Server == server
 }
 
-// IsOwnServer reports whether the connection has a leg at a server, or is detached and has had its last leg there.
+// IsOwnServer reports whether the connection has a leg at a server, or is detached and had its last leg there.
 func (s *StreamState) IsOwnServer(server uint16) bool {
 	return s.HasLegAt(server) || s.Phase == PhaseDetached && s.PrimaryLeg().Server == server
 }

@@ -8,9 +8,9 @@ import (
 // RealClient contains the addresses of a client's connection to the gateway.
 type RealClient struct {
 	From, To  netip.AddrPort
-	Announced netip.AddrPort // the destination in the PROXY header of a balancer in front, or zero
-	IsCheck   bool           // the client is that balancer itself, as in its health checks
+	Announced netip.AddrPort // the destination in an upstream load balancer's PROXY header, or zero
+	IsCheck   bool           // the client is that load balancer itself, for example running a health check
 }
 
-// Destination returns what the client has connected to. The servers' PROXY header and the log name it.
+// Destination returns the address to which the client connected. It appears in the servers' PROXY header and in the log.
 func (c RealClient) Destination() netip.AddrPort { return cmp.Or(c.Announced, c.To) }

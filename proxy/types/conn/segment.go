@@ -29,8 +29,8 @@ type Segment struct {
 // End returns the number after the last byte of Data.
 func (s Segment) End() uint32 { return s.Seq + uint32(len(s.Data)) }
 
-// ReleasedData is response data that the daemon hands to the data plane for delivery: data that were held until both servers had
-// sent them, or a retransmission.
+// ReleasedData is response data that the daemon hands to the data plane for delivery: data that was held until both servers had sent it, or
+// a retransmission.
 type ReleasedData struct {
 	Leg    int
 	Seq    uint32
@@ -38,5 +38,5 @@ type ReleasedData struct {
 	Urgent uint16 // urgent pointer, relative to Seq; 0: none
 }
 
-// MaxRelease is the most payload that fits an IP packet with all headers.
+// MaxRelease is the largest payload that fits into an IP packet with all headers.
 const MaxRelease = 65000

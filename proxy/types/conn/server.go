@@ -3,7 +3,7 @@ package conn
 // IsFailing reports whether the server's health checks fail.
 func (s ServerState) IsFailing() bool { return s == ServerDown || s == ServerDeclining }
 
-// serverStateNames contains the name of each state. Workers of former builds get these names, so they must not change.
+// serverStateNames contains the name of each state. Workers from older builds receive these names, so they must not change.
 var serverStateNames = map[ServerState]string{
 	ServerUp: "up", ServerDown: "down", ServerDrained: "drained", ServerOut: "out", ServerDeclining: "declining",
 }
@@ -11,15 +11,15 @@ var serverStateNames = map[ServerState]string{
 // String returns the state's name in lower case, such as "drained".
 func (s ServerState) String() string { return serverStateNames[s] }
 
-// ServerStateNamed returns the state with a name. An unknown name gives ServerDrained, which ends no connection.
+// ServerStateNamed returns the state with the given name. An unknown name yields ServerDrained, which does not end any connection.
 func ServerStateNamed(name string) ServerState { return named(serverStateNames, name, ServerDrained) }
 
-// PortState is the result of a check whether a server's program still accepts connections.
+// PortState is the result of checking whether a server's program still accepts connections.
 type PortState uint8
 
 // The values of PortState.
 const (
 	PortSilent  PortState = iota // the server has not answered
-	PortOpen                     // the program runs
+	PortOpen                     // the program is running
 	PortRefuses                  // the program has exited
 )

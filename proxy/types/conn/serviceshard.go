@@ -7,15 +7,15 @@ type ServiceShard uint16
 // serviceBits is the number of bits in a service's number.
 const serviceBits = 10
 
-// ServiceShardIn returns the service shard of a service in the shard with a number.
+// ServiceShardIn returns the service shard of a service in the shard with the given number.
 func ServiceShardIn(service uint16, shard uint8) ServiceShard {
 	return ServiceShard(shard)<<serviceBits | ServiceShard(service)
 }
 
-// Service returns the ID of the service shard's service.
+// Service returns the service ID.
 func (s ServiceShard) Service() uint16 { return uint16(s % (1 << serviceBits)) }
 
-// Shard returns the number of the service shard's shard.
+// Shard returns the shard number.
 func (s ServiceShard) Shard() uint8 { return uint8(s >> serviceBits) }
 
 // Part returns the service shard to which the connection belongs.

@@ -13,18 +13,18 @@ type Tap struct {
 	Server  uint16        // ID of the primary's server
 	Time    time.Duration // of the step, on the kernel's monotonic clock
 	Segment
-	Skipped      uint32    // number of bytes after Data that the data plane has left out
+	Skipped      uint32    // number of bytes after Data that the data plane did not copy
 	Digest       Digest    // before the step; only if the service resumes
 	Urgent       bool      // the segment has an urgent pointer
 	HasChanged   bool      // the connection's hold or join has changed
 	IsDigestVoid bool      // see StreamState
 	WasIdle      bool      // before the step, an HTTP connection was between two requests at Acked
-	HasAcked     bool      // a receiver has acknowledged data. After 4 GiB, Acked can equal First even so
+	HasAcked     bool      // a receiver has acknowledged data, even if Acked equals First again after 4 GiB
 	Attempt      uint8     // number of the last join
 	First        [2]uint32 // number of each stream's first byte
 	Acked        [2]uint32 // each stream's receiver has it up to here
 
-	SlowBackup OptionalServer // the backup, if a response has waited long for it
+	SlowBackup OptionalServer // the backup, if it kept a response waiting for a long time
 }
 
 // Tap decodes an event of the kind EventTap from the parts that follow it. The result refers to payload.

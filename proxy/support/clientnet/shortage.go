@@ -26,15 +26,15 @@ type Resource struct {
 // The resources without which the gateway cannot accept a client.
 var (
 	Table = Resource{
-		"table", "the connection table is full, so the addresses that hold most get no new connections",
+		"table", "the connection table is full, so the addresses that hold the most get no new connections",
 		"raise node.max_connections, or set idle_timeout",
 	}
 	Ports = Resource{
-		"ports", "the ports towards the servers are used up, so the addresses that hold most get no new connections",
+		"ports", "the ports towards the servers are used up, so the addresses that hold the most get no new connections",
 		"add source_addresses to the virtual IP, each for 30,720 connections, or set idle_timeout",
 	}
 	Worker = Resource{
-		"worker", "the worker is full, so the addresses that hold most get no new connections",
+		"worker", "the worker is full, so the addresses that hold the most get no new connections",
 		"raise node.worker.max_connections, and the open file limit (LimitNOFILE)",
 	}
 )
@@ -54,7 +54,7 @@ var (
 		"set maxconn_per_client",
 	}
 	ConnectionLog = Resource{
-		"connection_log", "too many connections end in a second, so the log omits some of the heaviest client",
+		"connection_log", "too many connections end in a second, so the log omits some of the heaviest client's connections",
 		"set log.connections to abnormal or off",
 	}
 	Log = Resource{
@@ -66,11 +66,11 @@ var (
 // The worker's other resources.
 var (
 	Handshakes = Resource{
-		"handshakes", "the worker has too many unfinished handshakes and logins, and resets those of the address that has most",
+		"handshakes", "the worker has too many unfinished handshakes and logins, and resets those of the address that has the most",
 		"raise node.worker.max_handshakes, unless it is an attack",
 	}
 	WorkerMemory = Resource{
-		"worker_memory", "the worker lacks memory, and resets clients", "raise node.worker.max_memory, unless it is an attack",
+		"worker_memory", "the worker lacks memory and resets clients", "raise node.worker.max_memory, unless it is an attack",
 	}
 	PassivePorts = Resource{
 		"passive_ports", "an FTP client has found no free passive port",
@@ -83,7 +83,7 @@ var OfWorker = []Resource{Worker, Handshakes, WorkerMemory, PassivePorts}
 
 // Sessions is the memory for the sessions that the gateway replays on another server.
 var Sessions = Resource{
-	"sessions", "the memory for sessions is full, so connections of the address that holds most cannot move to another server",
+	"sessions", "the memory for sessions is full, so connections of the address that holds the most cannot move to another server",
 	"raise node.session_memory",
 }
 

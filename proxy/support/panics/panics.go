@@ -16,7 +16,7 @@ import (
 )
 
 // Message is the log message of a contained panic.
-const Message = "a defect has caused a panic, which was contained; please report it"
+const Message = "a bug caused a panic, which was contained; please report it"
 
 // ErrContained is returned by a function whose panic was contained.
 var ErrContained = errors.New("a bug in the gateway; see its log")

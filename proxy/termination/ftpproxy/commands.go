@@ -35,7 +35,8 @@ func (s *session) execute(c wire.Command) wire.Reply {
 	case !s.isLoggedIn:
 		return "530 Please log in with USER and PASS."
 	case kind == wire.Unknown && s.isMirrored():
-		// ProFTPD closes the session at GET. That looks like the loss of all servers in a write, which makes a server stale.
+		// ProFTPD closes the session when it receives GET. That would look like the loss of all servers during a write, which makes a
+		// server stale.
 		return "500 The gateway does not know this command."
 	case s.isOnlyEPSV && (kind == wire.Active || c.Verb == "PASV"):
 		return badSequence
@@ -43,8 +44,8 @@ func (s *session) execute(c wire.Command) wire.Reply {
 	return s.executeForUser(c)
 }
 
-// allowsCR reports whether the primary takes a CR for a part of a name. A server that ends the line there would reply twice, and
-// the gateway would take the second reply for that of the next command.
+// allowsCR reports whether the primary treats a CR as part of a file name. A server that ends the line there would reply twice, and the
+// gateway would mistake the second reply for the reply to the next command.
 func (s *session) allowsCR() bool {
 	return s.isLoggedIn && s.atPrimary(func(l *leg) wire.Reply {
 		l.askFinal("NOOP \rNOOP")
@@ -99,13 +100,13 @@ func (s *session) read(c wire.Command) wire.Reply {
 	return reply
 }
 
-// usesDirectory reports whether a command may depend on the working directory. The other commands still work if a new leg cannot
-// enter that directory, because somebody has deleted it.
+// usesDirectory reports whether a command may depend on the working directory. The other commands still work if a new leg cannot enter that
+// directory because somebody has deleted it.
 func usesDirectory(c wire.Command) bool {
 	return !path.IsAbs(c.Argument) && !slices.Contains([]string{"NOOP", "QUIT", "FEAT", "SYST", "HELP"}, c.Verb)
 }
 
-// set sends a setting to the primary, and keeps it for the other servers if the primary accepts it.
+// set sends a setting to the primary, and records it for the other servers if the primary accepts it.
 func (s *session) set(c wire.Command) wire.Reply {
 	if !s.journal.hasRoomFor(c) {
 		return "504 The session has too many settings."
@@ -121,7 +122,7 @@ func (s *session) logIn(c wire.Command) wire.Reply {
 	switch {
 	case s.isLoggedIn && c.Verb == "USER":
 		return "530 Connect again to log in as another user."
-	case s.isLoggedIn && c.Verb == "PASS": // the server has not asked for it
+	case s.isLoggedIn && c.Verb == "PASS": // the server did not ask for a password
 		return "230 Already logged in."
 	case c.Verb == "USER":
 		s.journal.removeLogin()
@@ -137,7 +138,7 @@ func (s *session) logIn(c wire.Command) wire.Reply {
 	return reply
 }
 
-// changeDirectory keeps the absolute path of the new directory, which is all that another server needs.
+// changeDirectory executes a directory change and records the new absolute path, which is all that another server needs.
 func (s *session) changeDirectory(c wire.Command) wire.Reply {
 	return s.atPrimary(func(l *leg) wire.Reply {
 		if entered := l.enter(s.directory); !entered.IsPositive() && usesDirectory(c) {
@@ -159,7 +160,7 @@ func (s *session) changeDirectory(c wire.Command) wire.Reply {
 	})
 }
 
-// keepPrefix keeps REST or RNFR. The servers get it together with the command to which it belongs.
+// keepPrefix stores REST or RNFR, to be sent to the servers together with the command that it applies to.
 func (s *session) keepPrefix(c wire.Command) wire.Reply {
 	if c.Verb != "REST" {
 		s.source = c

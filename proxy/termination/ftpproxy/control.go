@@ -14,10 +14,10 @@ type controlConn[Message any] struct {
 	net.Conn
 	reader  *wire.Reader
 	parse   func(*wire.Reader) (Message, error)
-	pending chan readResult[Message] // nil: no read is under way, so TLS may begin
+	pending chan readResult[Message] // nil if no read is in progress, so that TLS may begin
 }
 
-// readResult is a message, or the end of its connection.
+// readResult is a message, or the error that ended the connection.
 type readResult[Message any] struct {
 	message Message
 	err     error
@@ -27,7 +27,7 @@ func newControlConn[Message any](socket net.Conn, parse func(*wire.Reader) (Mess
 	return &controlConn[Message]{Conn: socket, reader: wire.NewReader(socket), parse: parse}
 }
 
-// next returns a channel with the next message, for a select. The receiver must pass the value to take.
+// next returns a channel that delivers the next message, for use in a select. The receiver must pass the value to take.
 func (c *controlConn[Message]) next() <-chan readResult[Message] {
 	if c.pending == nil {
 		pending := make(chan readResult[Message], 1)
@@ -46,7 +46,7 @@ func (c *controlConn[Message]) take(r readResult[Message]) (Message, error) {
 	return r.message, r.err
 }
 
-// hasMessageBy waits until receive would not block, but at most until a deadline.
+// hasMessageBy waits until a message is available or the deadline passes, and reports whether a message is available.
 func (c *controlConn[Message]) hasMessageBy(deadline time.Time) bool {
 	select {
 	case r := <-c.next():
@@ -64,7 +64,7 @@ func (c *controlConn[Message]) receive() (Message, error) {
 	return c.parse(c.reader)
 }
 
-// end closes the connection, on which no read may be under way. The receiver still gets one last result.
+// end closes the connection and makes last the result of the next read. No read may be in progress.
 func (c *controlConn[Message]) end(last readResult[Message]) {
 	_ = c.Close()
 	c.pending = make(chan readResult[Message], 1)

@@ -19,7 +19,8 @@ const (
 	// stallTimeout ends a transfer in which the client makes no progress. It is just below the common servers' own limit of five
 	// minutes, at which they would end the whole session.
 	stallTimeout = 290 * time.Second
-	// orphanTimeout replaces it when the control connection has ended, because the client's next attempt may wait for vsftpd's lock.
+	// orphanTimeout replaces stallTimeout once the control connection has ended, because the client's next attempt may be waiting for
+	// vsftpd's lock.
 	orphanTimeout = 10 * time.Second
 
 	bufferSize = 256 << 10
@@ -27,18 +28,18 @@ const (
 
 var buffers = sync.Pool{New: func() any { return new([bufferSize]byte) }}
 
-// dataConn is a data connection to a client or a server. It ends by a RST unless finish is called, so that nobody takes a part of a
-// file for the whole.
+// dataConn is a data connection to a client or a server. It is closed with a RST unless finish is called, so that the peer cannot mistake a
+// partial file for a complete one.
 type dataConn struct {
 	io.ReadWriter // the plaintext
 	socket        *net.TCPConn
 	tls           *tls.Conn // nil: not encrypted
-	sawFIN        bool      // with tls: the peer has ended its stream without close_notify
+	sawFIN        bool      // with tls: the peer ended its stream without close_notify
 	isOrphan      atomic.Bool
 	detach        func() bool
 }
 
-// newDataConn returns a connection that the end of ctx resets.
+// newDataConn wraps socket in a connection that is reset when ctx ends.
 func newDataConn(ctx context.Context, socket *net.TCPConn) *dataConn {
 	_ = socket.SetLinger(0) // it fails only if the socket is closed
 	d := &dataConn{ReadWriter: socket, socket: socket}
@@ -46,7 +47,7 @@ func newDataConn(ctx context.Context, socket *net.TCPConn) *dataConn {
 	return d
 }
 
-// encrypt begins TLS with the first read or write. side is tls.Client or tls.Server.
+// encrypt starts TLS on the first read or write. side is tls.Client or tls.Server.
 func (d *dataConn) encrypt(side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) {
 	d.tls = side(tlsTransport{d.socket, &d.sawFIN}, config)
 	d.ReadWriter = d.tls
@@ -67,12 +68,12 @@ func (t tlsTransport) Read(buffer []byte) (int, error) {
 // SetWriteDeadline does nothing, because crypto/tls would give a slow reader only five seconds to make room for close_notify.
 func (tlsTransport) SetWriteDeadline(time.Time) error { return nil }
 
-// hasResumed reports whether the connection, which may be nil, has resumed the TLS session of its control connection.
+// hasResumed reports whether the connection, which may be nil, resumed the TLS session of its control connection.
 func (d *dataConn) hasResumed() bool {
 	return d != nil && d.tls != nil && d.tls.ConnectionState().DidResume
 }
 
-// allowStall begins the stallTimeout or the orphanTimeout anew.
+// allowStall restarts the stallTimeout or the orphanTimeout.
 func (d *dataConn) allowStall() {
 	_ = d.socket.SetDeadline(time.Now().Add(stallTimeout)) // it fails only if the socket is closed
 	if d.isOrphan.Load() {
@@ -97,10 +98,10 @@ func (d *dataConn) reset() {
 	}
 }
 
-// closeWrite ends the gateway's stream in order.
+// closeWrite shuts down the sending side gracefully.
 func (d *dataConn) closeWrite(withCloseNotify bool) (err error) {
 	if d.tls != nil {
-		err = d.tls.Handshake() // an empty file has not caused it
+		err = d.tls.Handshake() // with an empty file, no write has triggered the handshake
 		if err == nil && withCloseNotify {
 			err = d.tls.CloseWrite()
 		}
@@ -111,14 +112,14 @@ func (d *dataConn) closeWrite(withCloseNotify bool) (err error) {
 	return err
 }
 
-// finish closes the connection in order. The kernel delivers what remains.
+// finish closes the connection gracefully. The kernel delivers any remaining data.
 func (d *dataConn) finish() {
 	_ = d.closeWrite(true) // the peer may have closed already
 	_ = d.socket.SetLinger(-1)
 	d.reset()
 }
 
-// hasUnacknowledged reports whether the connection is open, and the peer has yet to acknowledge some bytes.
+// hasUnacknowledged reports whether the connection is open and the peer has yet to acknowledge some bytes.
 func (d *dataConn) hasUnacknowledged() (has bool) {
 	raw, err := d.socket.SyscallConn()
 	if err != nil {

@@ -9,12 +9,12 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// longestHeldListing is the length up to which a listing survives its server, even if the servers' listings differ.
+// longestHeldListing is the maximum length of a listing that can fail over even if the servers' listings differ.
 const longestHeldListing = 256 << 10
 
 const differs wire.Reply = "451 The server was lost, and the other server has different data."
 
-// download is a read with a data connection.
+// download is a read command that uses a data connection.
 type download struct {
 	*transferRequest
 	session  *session
@@ -25,8 +25,8 @@ type download struct {
 	isContinuing bool // the client has bytes from an earlier attempt
 }
 
-// download executes RETR or a listing. The client's data end in order only after a server's confirmation, because a server that
-// crashes ends its data by a FIN too.
+// download executes RETR or a listing. The client's data connection is closed gracefully only after a server has confirmed the transfer,
+// because a server that crashes also ends its data with a FIN.
 func (s *session) download(r *transferRequest) wire.Reply {
 	d := &download{transferRequest: r, session: s}
 	if isListing(r.command) {
@@ -63,7 +63,7 @@ func (d *download) fetch(l *leg) wire.Reply {
 			return cannotOpen
 		}
 	} else {
-		l.service.ReportTransfer(d.client.socket, l.control) // this leg may be younger than the download
+		l.service.ReportTransfer(d.client.socket, l.control) // this leg may have been opened after the download began
 	}
 	defer context.AfterFunc(d.ctx, l.data.interrupt)()
 	d.session.encryptData(l, d.client.hasResumed())
@@ -97,7 +97,7 @@ func (d *download) begin(l *leg) wire.Reply {
 func (d *download) deliver(data []byte, isSameFile bool) bool {
 	s := d.session
 	if !isSameFile {
-		s.legs[s.order[0]].warn("an FTP download cannot fail over, because the servers' data differ")
+		s.legs[s.order[0]].warn("an FTP download cannot fail over, because the servers' data differs")
 		d.failure = differs
 		return false
 	}
@@ -116,8 +116,8 @@ func (d *download) deliver(data []byte, isSameFile bool) bool {
 	return true
 }
 
-// receiveFile passes the bytes of the leg's data connection to consume, until that returns false. It returns the server's final
-// reply, which is positive only if all bytes were consumed.
+// receiveFile passes the bytes of the leg's data connection to consume, until consume returns false. It returns the server's final reply,
+// which is positive only if all bytes were consumed.
 func (l *leg) receiveFile(consume func([]byte) bool) wire.Reply {
 	buffer := buffers.Get().(*[bufferSize]byte)
 	defer buffers.Put(buffer)
@@ -139,8 +139,8 @@ func (l *leg) receiveFile(consume func([]byte) bool) wire.Reply {
 	return l.endOfTransfer(isWhole)
 }
 
-// endOfTransfer returns the server's final reply, or wire.Lost if the transfer has failed because the server is shutting down.
-// Some servers confirm a transfer that was broken off, and Pure-FTPd ends it with a second preliminary reply.
+// endOfTransfer returns the server's final reply, or wire.Lost if the transfer failed because the server is shutting down. Some servers
+// confirm a transfer that was interrupted, and Pure-FTPd ends it with a second preliminary reply.
 func (l *leg) endOfTransfer(isWhole bool) wire.Reply {
 	reply := l.reply()
 	if isWhole && reply.Class() == wire.Preliminary {

@@ -9,11 +9,12 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// This file finds the true end of a reply. Servers copy the names of files into their replies without escaping them, so a name can
-// look like the reply's last line, and further names like the replies to later commands. A forged reply to PASV would lead the
-// gateway to another program on the server, and a forged refusal of a write would make a server stale.
+// This file finds the true end of a reply. Servers copy file names into their replies without escaping them, so a name can look like the
+// last line of the reply, and further names can look like the replies to later commands. A forged reply to PASV would direct the gateway to
+// another program on the server, and a forged refusal of a write would make a server stale. The gateway therefore follows a suspicious
+// reply with a fence, a random sequence of commands whose replies cannot be forged (see wire.Fence).
 
-// namelessVerbs are the commands whose replies contain no names. Two replies may follow NOOP, see allowsCR and endOfTransfer.
+// namelessVerbs are the commands whose replies contain no file names. Two replies may follow NOOP; see allowsCR and endOfTransfer.
 var namelessVerbs = []string{"NOOP", "FEAT", "HELP", "QUIT"}
 
 // needsFence reports whether a reply that the leg has just received may have more lines.
@@ -21,7 +22,7 @@ func (l *leg) needsFence(reply wire.Reply) bool {
 	switch {
 	case l.owesReply, !l.isLoggedIn, slices.Contains(namelessVerbs, l.lastVerb):
 		return false
-	case reply.IsMultiline() && !reply.Has("226"): // a server may pause after any line. Pure-FTPd's 226 only has statistics
+	case reply.IsMultiline() && !reply.Has("226"): // a server may pause after any line; Pure-FTPd's 226 contains only statistics
 		return true
 	}
 	return l.control.reader.ReplyMayContinue()
@@ -30,7 +31,7 @@ func (l *leg) needsFence(reply wire.Reply) bool {
 // readUpToFence returns the whole reply that begins with first. If the fence fails, first is still valid, and the session learns of
 // the connection's end at its next read, as if the server had closed the connection after its reply.
 func (l *leg) readUpToFence(first wire.Reply) wire.Reply {
-	fence := wire.Fence(rand.Uint64()) // this generator cannot be predicted
+	fence := wire.Fence(rand.Uint64()) // this generator is unpredictable
 	rest, err := l.control.reader.UpToFence(fence, func(line string) {
 		l.control.send(line)
 		_ = l.control.SetReadDeadline(time.Now().Add(l.service.LagLimit())) // it fails only if the socket is closed

@@ -1,12 +1,12 @@
-// Package ftpproxy is the Handler for FTP (RFC 959) and FTPS (RFC 4217). It is the client's FTP server, and a passive client of
-// each real server. It has three rules:
+// Package ftpproxy is the Handler for FTP (RFC 959) and FTPS (RFC 4217). It acts as an FTP server to the client, and as a passive-mode
+// client of each real server. It follows three rules:
 //
 //   - One server executes a read. If that server fails, another server repeats the read, and must send the same bytes as the
-//     client has got so far. So listings, times and the texts of replies may differ between the servers.
-//   - All servers execute a write, in one order. The client gets the confirmation when each server has given it too, or is stale.
-//   - A server gets the session's login and settings when the session first needs it, and again after it has returned.
+//     client has received so far. Listings, times and reply texts may differ between the servers.
+//   - All servers execute a write, in the same order. The write is confirmed once each server has confirmed it or is stale.
+//   - The session's login and settings are sent to a server when it is first needed, and again after it returns.
 //
-// Package mirror makes the decisions, package wire parses, and this package has the sockets. See docs/design/ftp.md.
+// Package mirror makes the decisions, package wire parses, and this package does the I/O. See docs/design/ftp.md.
 package ftpproxy
 
 import (
@@ -58,7 +58,7 @@ func (h *Handler) Serve(ctx context.Context, client termination.Client) terminat
 	return end
 }
 
-// ClosingReply returns what the worker tells a client without TLS before it ends the connection, or "" for a reset.
+// ClosingReply returns the reply that the worker sends to a plaintext client before it closes the connection, or "" for a reset.
 func (h *Handler) ClosingReply(why conn.EndReason) string {
 	if h.isImplicit {
 		return ""
@@ -75,5 +75,6 @@ var closingReplies = map[conn.EndReason]string{
 // isMirrored reports whether all servers execute each write.
 func (h *Handler) isMirrored() bool { return h.service.Legs() > 1 }
 
-// encryptsForServers reports whether the servers get TLS wherever a client uses it, and so can apply their own rules about it.
+// encryptsForServers reports whether the gateway uses TLS to the servers wherever the client uses it, so that they can enforce their own
+// TLS policy.
 func (h *Handler) encryptsForServers() bool { return h.keys != nil && h.keys.ServerCAs != nil }

@@ -10,9 +10,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file finds a server that hangs. Its kernel still passes the default health check, and its silence alone proves nothing: it
-// may list a huge directory, or wait for a file's lock. So after half of lag.limit in silence, the gateway opens a new connection.
-// The server hangs if it sends no greeting within the other half, although another server does.
+// This file detects a hung server. Its kernel still passes the default health check, and silence alone proves nothing: the server may be
+// listing a huge directory or waiting for a file lock. After half of lag.limit without a reply, the gateway therefore opens a new
+// connection. The server is considered hung if it sends no greeting within the other half while another server does.
 
 // greetingProbe is one attempt to get a server's greeting. All sessions share it.
 type greetingProbe struct {
@@ -20,10 +20,10 @@ type greetingProbe struct {
 	done  chan struct{} // closed when the fields below are set
 
 	hasGreeted bool
-	isSilent   bool // the server's kernel has accepted the connection, but nothing has followed
+	isSilent   bool // the server's kernel accepted the connection, but no greeting followed
 }
 
-// await notes that the session waits for the server until the returned function is called.
+// await records that the session is waiting for the server until the returned function is called.
 func (l *leg) await() (end func()) {
 	l.waits.Add(1)
 	l.silence.Reset(l.service.LagLimit() / 2)
@@ -33,7 +33,7 @@ func (l *leg) await() (end func()) {
 	}
 }
 
-// examineSilence gives the leg up if its server hangs. Otherwise it lets the wait go on.
+// examineSilence abandons the leg if its server is hung. Otherwise the wait continues.
 func (l *leg) examineSilence() {
 	defer panics.Contain(l.drop)
 	wait := l.waits.Load()
@@ -46,14 +46,14 @@ func (l *leg) examineSilence() {
 	switch {
 	case l.waits.Load() != wait:
 	case hangs:
-		l.warn("an FTP server hangs, and a session goes on without it")
+		l.warn("an FTP server hangs, and a session continues without it")
 		l.giveUp()
 	default:
 		l.silence.Reset(l.service.LagLimit() / 2)
 	}
 }
 
-// probe returns a recent probe of a server when that is done.
+// probe returns the result of a recent probe of a server, starting a new probe and waiting for it if necessary.
 func (h *Handler) probe(realClient conn.RealClient, server uint16) *greetingProbe {
 	h.probesMu.Lock()
 	p := h.probes[server]

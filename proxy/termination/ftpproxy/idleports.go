@@ -10,8 +10,8 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// unusedPassivePorts has the passive ports of the sessions that wait for their next command or data connection. The servers usually see only
-// the gateway's address, so they cannot keep one client from holding all ports. Its methods may be called concurrently.
+// unusedPassivePorts holds the passive ports of sessions that are waiting for their next command or data connection. The servers usually
+// see only the gateway's address, so they cannot keep one client from holding all ports. Its methods may be called concurrently.
 type unusedPassivePorts struct {
 	mu  sync.Mutex
 	all map[*unusedPassivePort]bool
@@ -25,7 +25,7 @@ type unusedPassivePort struct {
 	legs     []*leg // a server keeps its port until the leg ends
 }
 
-// offer lets reclaim take a port, until withdraw is called.
+// offer makes a port available to reclaim until withdraw is called.
 func (p *unusedPassivePorts) offer(port *unusedPassivePort) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -35,7 +35,7 @@ func (p *unusedPassivePorts) offer(port *unusedPassivePort) {
 	p.all[port] = true
 }
 
-// withdraw ends an offer, and reports whether the session still has its port.
+// withdraw ends an offer and reports whether the session still has its port.
 func (p *unusedPassivePorts) withdraw(port *unusedPassivePort) (isKept bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -44,8 +44,8 @@ func (p *unusedPassivePorts) withdraw(port *unusedPassivePort) (isKept bool) {
 	return isKept
 }
 
-// reclaim frees the oldest ports of the client network that holds most, until that client network and the needy client network could
-// hold equally many. A single port would not do, because vsftpd tries only a few random ports.
+// reclaim frees the oldest ports of the client network that holds the most, until it and the needy client network could hold the same
+// number. Freeing a single port would not be enough, because vsftpd tries only a few random ports.
 func (p *unusedPassivePorts) reclaim(needy clientnet.ID) (heaviest clientnet.ID, hasFreed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

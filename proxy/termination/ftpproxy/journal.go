@@ -7,11 +7,11 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// maxSettings bounds a journal.
+// maxSettings limits the number of commands in a journal.
 const maxSettings = 32
 
-// commandJournal contains the commands that a server must have got before it can serve a session, in their order: AUTH, the login, and
-// the latest value of each setting.
+// commandJournal contains the commands that a server must receive before it can serve a session, in order: AUTH, the login, and the latest
+// value of each setting.
 type commandJournal []wire.Command
 
 // indexOf returns the index of the command that c would replace, or -1.
@@ -26,7 +26,7 @@ func (j *commandJournal) hasRoomFor(c wire.Command) bool {
 	return len(*j) < maxSettings || j.indexOf(c) >= 0
 }
 
-// keep adds a command, or replaces the former value of its setting. SITE UMASK without a value only asks for the value.
+// keep adds a command, or replaces the previous value of its setting. SITE UMASK without a value only queries the value.
 func (j *commandJournal) keep(c wire.Command) {
 	isQuestion := c.Verb == "SITE" && len(ascii.Fields(c.Argument)) == 1
 	switch i := j.indexOf(c); {

@@ -16,10 +16,10 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// errGivenUp is the cause of a leg's end if its server is down or hangs, so that a new leg would be of no use.
-var errGivenUp = errors.New("the gateway has given the server up")
+// errGivenUp is the cause of a leg's cancellation if its server is down or hangs, so that a new leg would be of no use.
+var errGivenUp = errors.New("the gateway has given up on the server")
 
-// gatewayFull stands for the greeting of a server to which the gateway cannot connect, see termination.ErrNoRoom.
+// gatewayFull stands for the greeting of a server to which the gateway cannot connect; see termination.ErrNoRoom.
 const gatewayFull wire.Reply = "421 The gateway has too many connections."
 
 // leg is a session's control connection to one server. One goroutine at a time may use it, but any goroutine may drop it.
@@ -27,13 +27,13 @@ type leg struct {
 	*Handler
 	realClient conn.RealClient
 	server     catalog.Server
-	ctx        context.Context // its end closes the leg's sockets
+	ctx        context.Context // cancelling it closes the leg's sockets
 	cancel     context.CancelCauseFunc
 
 	control      *controlConn[wire.Reply] // nil until the leg is connected
 	tls          *tls.Config              // nil: plaintext
 	repliedAt    time.Time
-	closingReply wire.Reply // why the server has ended or refused the session
+	closingReply wire.Reply // why the server ended or refused the session
 	owesReply    bool       // the last reply was preliminary
 	lastVerb     string
 	isLoggedIn   bool
@@ -45,7 +45,7 @@ type leg struct {
 	data       *dataConn      // for the next or the current transfer, or nil
 
 	silence *time.Timer   // runs while the session waits for the server
-	waits   atomic.Uint64 // counts the beginnings and ends of these waits
+	waits   atomic.Uint64 // incremented at the start and end of each such wait
 }
 
 func (h *Handler) newLeg(ctx context.Context, realClient conn.RealClient, server uint16) *leg {
@@ -74,10 +74,10 @@ func (l *leg) giveUp() { l.cancel(errGivenUp) }
 
 func (l *leg) isGivenUp() bool { return errors.Is(context.Cause(l.ctx), errGivenUp) }
 
-// wasClosedByServer reports whether a new leg may work where this leg has ended, as after an idle timeout or a restart.
+// wasClosedByServer reports whether a new leg may work although this leg has ended, as after an idle timeout or a restart.
 func (l *leg) wasClosedByServer() bool { return l.ctx.Err() != nil && !l.isGivenUp() }
 
-// watch gives the leg up when its server has failed, which ends all waiting for that server.
+// watch abandons the leg when its server fails, which interrupts any wait for that server.
 func (l *leg) watch() {
 	for l.ctx.Err() == nil {
 		_, changed := l.service.Servers()
@@ -94,7 +94,7 @@ func (l *leg) watch() {
 	}
 }
 
-// connect returns the server's greeting. Unless that is positive, it drops the leg.
+// connect returns the server's greeting. It drops the leg unless the greeting is positive.
 func (l *leg) connect() wire.Reply {
 	socket, err := l.service.DialPort(l.ctx, l.realClient, l.server.ID, 0)
 	if err != nil {
@@ -123,8 +123,8 @@ func (l *leg) connect() wire.Reply {
 	return greeting
 }
 
-// catchUp connects if necessary, and sends the commands of the session's journal that the server lacks. It returns a positive
-// reply, or else drops the leg and returns what has gone wrong.
+// catchUp connects if necessary, and sends the commands of the session's journal that the server has not received yet. It returns a
+// positive reply, or else drops the leg and returns the reply that describes the failure.
 func (l *leg) catchUp(wanted commandJournal) wire.Reply {
 	if l.control == nil {
 		if greeting := l.connect(); !greeting.IsPositive() {
@@ -149,18 +149,18 @@ func (l *leg) catchUp(wanted commandJournal) wire.Reply {
 	return accepted
 }
 
-// recordRefusal drops a leg whose server has not accepted a command of the journal.
+// recordRefusal drops a leg whose server rejected a command from the journal.
 func (l *leg) recordRefusal(c wire.Command, reply wire.Reply) wire.Reply {
 	l.drop()
 	if reply != wire.Lost {
 		l.warn("an FTP server refuses a session that another server has accepted", "command", c.Verb, "code", string(reply[:3]))
 	} else if c.Kind() == wire.Login {
-		return l.closingReply // a limit on a user's sessions
+		return l.closingReply // for example, a per-user session limit
 	}
 	return reply
 }
 
-// apply sends a command of the journal, and begins TLS after AUTH.
+// apply sends a command from the journal, and starts TLS after AUTH.
 func (l *leg) apply(c wire.Command) wire.Reply {
 	reply := l.askFinal(c.String())
 	if !reply.IsPositive() {
@@ -173,7 +173,7 @@ func (l *leg) apply(c wire.Command) wire.Reply {
 	return reply
 }
 
-// enter changes to the session's working directory, unless the leg is there.
+// enter changes to the session's working directory, unless the leg is already there.
 func (l *leg) enter(directory string) wire.Reply {
 	if l.directory == directory {
 		return accepted
@@ -185,8 +185,8 @@ func (l *leg) enter(directory string) wire.Reply {
 	return reply
 }
 
-// locate sets l.directory to the argument of CWD that leads to the server's working directory, or to "" if there is none. Of
-// several spellings, the right spelling is the one after which PWD gives the same path again.
+// locate sets l.directory to the argument of CWD that leads to the server's working directory, or to "" if there is none. If the path has
+// several possible spellings, the right one is the one after which PWD gives the same path again.
 func (l *leg) locate() {
 	l.directory = ""
 	spellings := l.askFinal("PWD").Directories()
@@ -211,13 +211,13 @@ func (l *leg) send(line string) {
 	}
 }
 
-// ask sends a command, and returns its first reply.
+// ask sends a command and returns its first reply.
 func (l *leg) ask(line string) wire.Reply {
 	l.send(line)
 	return l.reply()
 }
 
-// askFinal sends a command, and returns its final reply.
+// askFinal sends a command and returns its final reply.
 func (l *leg) askFinal(line string) wire.Reply {
 	l.send(line)
 	return l.finalReply()
@@ -231,7 +231,7 @@ func (l *leg) finalReply() wire.Reply {
 	}
 }
 
-// reply returns the next reply. A server that announces its close counts as lost.
+// reply returns the next reply. A server that announces its close is treated as lost.
 func (l *leg) reply() wire.Reply {
 	if !l.isOpen() {
 		return wire.Lost
@@ -252,7 +252,7 @@ func (l *leg) reply() wire.Reply {
 	return reply
 }
 
-// warnEvery is the minimum time between two warnings of a service, because clients can repeat their causes at will.
+// warnEvery is the minimum time between two warnings for a service, because clients can trigger them at will.
 const warnEvery = 10 * time.Second
 
 func (l *leg) warn(message string, attributes ...any) {

@@ -16,12 +16,12 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// This file opens the data connections, first those of the client, and then those to the servers.
+// This file opens data connections. The first half deals with the client's connections, the second with those to the servers.
 
-// portAttempts is how often the gateway asks a server for a passive port. Another session may hold the port that a server names.
+// portAttempts is how many times the gateway asks a server for a passive port. Another session may hold the port that a server offers.
 const portAttempts = 8
 
-// freeingTime lets a server notice the end of a leg, and close its passive port.
+// freeingTime is the time that a server is given to notice the end of a leg and close its passive port.
 const freeingTime = 100 * time.Millisecond
 
 const (
@@ -37,7 +37,7 @@ func (s *session) closeDataPort() {
 	s.active = netip.AddrPort{}
 }
 
-// enterPassiveMode executes PASV or EPSV. If no port is free, the address that holds most idle ports gives way.
+// enterPassiveMode executes PASV or EPSV. If no port is free, it reclaims ports from the address that holds the most idle ports.
 func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 	if c.Verb == "EPSV" && strings.EqualFold(c.Argument, "ALL") {
 		s.isOnlyEPSV = true
@@ -59,7 +59,7 @@ func (s *session) enterPassiveMode(c wire.Command) wire.Reply {
 	return reply
 }
 
-// listenForData listens at the port that the primary names, so the servers' range of passive ports stays in force.
+// listenForData listens on the port that the primary offers, so that the servers' passive port range still applies.
 func (s *session) listenForData(c wire.Command) wire.Reply {
 	return s.atPrimary(func(l *leg) wire.Reply {
 		for range portAttempts {
@@ -76,7 +76,8 @@ func (s *session) listenForData(c wire.Command) wire.Reply {
 	})
 }
 
-// askForPorts is askForPort for the primary. One upload is usually followed by another, so it then asks the backups at the same time.
+// askForPorts is like askForPort, for the primary. One upload is usually followed by another, so after an upload it also asks the backups
+// at the same time.
 func (s *session) askForPorts(primary *leg) wire.Reply {
 	legs := []*leg{primary}
 	expectsUpload := s.isMirrored() && time.Since(s.uploadedAt) < mirror.Fresh
@@ -91,7 +92,7 @@ func (s *session) askForPorts(primary *leg) wire.Reply {
 	return callSequentially(legs, s.service.LagLimit(), (*leg).receivePort)[0].Reply
 }
 
-// publicAddress returns the address for the client's data connection. A server names another address than its own only if it is
+// publicAddress returns the address for the client's data connection. A server announces an address other than its own only if it is
 // configured for NAT.
 func (l *leg) publicAddress() netip.Addr {
 	if named := l.passive.Addr(); named.IsGlobalUnicast() && named != l.server.Address {
@@ -105,7 +106,7 @@ func (l *leg) publicAddress() netip.Addr {
 func (s *session) connectEarly() {
 	for _, l := range s.legs {
 		if l.isOpen() && l.passive.Port() != 0 {
-			_ = l.dialPassive() // the transfer tries again
+			_ = l.dialPassive() // the transfer retries on failure
 		}
 	}
 }
@@ -122,7 +123,7 @@ func (s *session) enterActiveMode(c wire.Command) wire.Reply {
 	return "200 PORT command successful."
 }
 
-// openData returns the client's data connection, or nil. The end of the transfer resets it.
+// openData returns the client's data connection, or nil. The connection is reset when the transfer ends.
 func (s *session) openData(r *transferRequest) *dataConn {
 	defer s.closeDataPort()
 	opening, cancel := context.WithTimeout(r.waiting, dataTimeout)
@@ -199,7 +200,7 @@ func (l *leg) receivePort() wire.Reply {
 	return reply
 }
 
-// dialPassive connects to l.passive. If that works, l.data is set.
+// dialPassive connects to l.passive. On success, l.data is set.
 func (l *leg) dialPassive() error {
 	ctx, cancel := context.WithTimeout(l.ctx, l.service.LagLimit())
 	defer cancel()
@@ -212,7 +213,7 @@ func (l *leg) dialPassive() error {
 	return err
 }
 
-// openData connects to the server for the next transfer, unless that has happened. After a positive reply, l.data is set.
+// openData connects to the server for the next transfer, unless it is already connected. After a positive reply, l.data is set.
 func (l *leg) openData() wire.Reply {
 	var err error
 	for attempt := 0; l.data == nil; attempt++ {
@@ -239,8 +240,8 @@ func (l *leg) closeData() {
 	l.passive = netip.AddrPort{}
 }
 
-// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client has
-// done so, which leaves it to the server whether that is required. A client that cannot resume at the gateway is not held to that.
+// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client did, so that
+// the server decides whether resumption is required. A client that is unable to resume at the gateway is exempt.
 func (s *session) encryptData(l *leg, resumes bool) {
 	if !s.isPrivate || l.tls == nil {
 		return

@@ -14,7 +14,7 @@ import (
 
 // This file chooses the servers that execute a session's commands.
 
-// serversUp returns the servers that may get new commands.
+// serversUp returns the servers that may receive new commands.
 func (h *Handler) serversUp() (ids []uint16) {
 	servers, _ := h.service.Servers()
 	for _, server := range servers {
@@ -31,8 +31,8 @@ func withFirst(first uint16, all []uint16) []uint16 {
 	return slices.Insert(others, 0, first)
 }
 
-// usable returns the servers that may get the next command, the preferred one first. If no server is up, the session stays at its
-// primary, unless that is out of service.
+// usable returns the servers that may receive the next command, the preferred one first. If no server is up, the session stays with its
+// primary, unless the primary is out of service.
 func (s *session) usable() []uint16 {
 	up := s.serversUp()
 	if len(up) == 0 && s.service.StateOf(s.order[0]) != conn.ServerOut {
@@ -46,7 +46,7 @@ func (s *session) usable() []uint16 {
 	return up
 }
 
-// leaveUnusable closes the legs at servers that are drained or gone. Call it between two commands.
+// leaveUnusable closes the legs to servers that are drained or gone. Call it between two commands.
 func (s *session) leaveUnusable() {
 	usable := s.usable()
 	for server, l := range s.legs {
@@ -83,8 +83,8 @@ func (s *session) legAt(server uint16) *leg {
 	return s.legs[server]
 }
 
-// greet returns the greeting of the first server that sends one. With two legs, a full primary refuses the client, because the
-// other servers need their room for the sessions that write.
+// greet returns the greeting of the first server that sends one. With two legs, a full primary refuses the client, because the other
+// servers need their capacity for the sessions that write.
 func (s *session) greet() (greeting wire.Reply) {
 	for _, server := range s.service.Choose(s.realClient) {
 		s.order = append(s.order, server.ID)
@@ -99,7 +99,7 @@ func (s *session) greet() (greeting wire.Reply) {
 	return greeting
 }
 
-// atPrimary calls ask with the primary's leg. If that server is lost, the next server becomes the primary, and is asked too.
+// atPrimary calls ask with the primary's leg. If that server is lost, the next server becomes the primary and ask is called again.
 func (s *session) atPrimary(ask func(*leg) wire.Reply) wire.Reply {
 	if s.hasFailedToLogIn() && s.legs[s.order[0]] != nil { // a new leg would evade the server's limit on failed logins
 		return ask(s.legs[s.order[0]])
@@ -130,8 +130,8 @@ func (s *session) atServer(server uint16, ask func(*leg) wire.Reply) wire.Reply 
 	return ask(l)
 }
 
-// callSequentially calls ask for each leg in turn. It gives a leg up that needs lagLimit longer than the legs before it, unless these are lost.
-// So the first leg has no limit, because the client would wait for a single server too.
+// callSequentially calls ask for each leg in turn. It abandons a leg that takes lagLimit longer than the legs before it, unless those are
+// lost. The first leg has no limit, because the client would wait for a single server too.
 func callSequentially(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) (responses mirror.Responses) {
 	began := time.Now()
 	for _, l := range legs {

@@ -18,30 +18,30 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// abortGraceTime is how long a write may go on at the servers after the worker has aborted its client. A write that was cut off
-// at once would leave the servers with different files, and so cost the backup.
+// abortGraceTime is how long a write may continue on the servers after the worker has aborted its client. Cutting the write off immediately
+// would leave the servers with different files, and the backup would become stale.
 const abortGraceTime = 2 * time.Second
 
-// session is one client's control connection. Its goroutine owns all fields but shown.
+// session is one client's control connection. Its goroutine owns all fields except sessionStatus.
 type session struct {
 	*Handler
 	ctx        context.Context // ends when the worker aborts the client
-	legsCtx    context.Context // its end closes all connections to servers
+	legsCtx    context.Context // cancelling it closes all connections to servers
 	dropLegs   context.CancelFunc
 	owner      termination.Client
 	realClient conn.RealClient
 
 	client    *controlConn[wire.Command]
-	queued    []wire.Command // commands that have arrived during a transfer
-	clientErr error          // how the client's commands have ended, or nil
+	queued    []wire.Command // commands that arrived during a transfer
+	clientErr error          // the error that ended the client's command stream, or nil
 	tls       *tls.Config    // nil while the control connection is not encrypted
 	canResume bool           // with tls: the client's data connections can resume the TLS session
 	dismissal chan time.Duration
-	quiet     time.Duration // after a handover drain: the silence that ends the session
+	quiet     time.Duration // during a handover drain: the idle time after which the session ends
 
 	order        []uint16 // the servers in the order of this session's preference; the first is the primary
 	legs         map[uint16]*leg
-	closingReply wire.Reply // why a server has last ended or refused the session
+	closingReply wire.Reply // why a server last ended or refused the session
 
 	journal    commandJournal
 	user       string
@@ -122,7 +122,7 @@ func failedHandshake(err error) termination.CloseReason {
 	return termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: fmt.Sprintf("%.2000s", err)}
 }
 
-// serve executes a command, and replies. It returns nil unless that has ended the session.
+// serve executes a command and sends the reply. It returns nil unless the session has ended.
 func (s *session) serve(command wire.Command) *termination.CloseReason {
 	s.sessionStatus.count(len(command.String()+"\r\n"), 0)
 	s.sessionStatus.isBusy.Store(true)
@@ -155,12 +155,12 @@ func (s *session) reply(r wire.Reply) {
 	s.client.send(string(r))
 }
 
-// orClosingReply replaces wire.Lost by the reply with which the session then ends.
+// orClosingReply replaces wire.Lost with the reply that closes the session.
 func (s *session) orClosingReply(r wire.Reply) wire.Reply {
 	return cmp.Or(r, s.closingReply, "421 No server is available.")
 }
 
-// awaitCommand returns the client's next command, or else how the session has ended.
+// awaitCommand returns the client's next command, or the reason why the session ended.
 func (s *session) awaitCommand() (wire.Command, *termination.CloseReason) {
 	withdraw := s.offerIdlePort()
 	defer withdraw()
@@ -183,8 +183,8 @@ func (s *session) awaitCommand() (wire.Command, *termination.CloseReason) {
 	return command, nil
 }
 
-// awaitBriefly reports whether the client has sent something within a moment. A busy session thus saves the goroutine with which
-// idle watches the primary.
+// awaitBriefly waits a moment for the client's next command, and reports whether it arrived. This spares a busy session the goroutine that
+// idle needs to watch the primary.
 func (s *session) awaitBriefly() bool {
 	const moment = 20 * time.Millisecond
 	select {
@@ -197,7 +197,7 @@ func (s *session) awaitBriefly() bool {
 	}
 }
 
-// idle handles one event between two commands. It returns nil unless that has ended the session.
+// idle handles one event between two commands. It returns nil unless the session has ended.
 func (s *session) idle() *termination.CloseReason {
 	_, serversChanged := s.service.Servers()
 	s.leaveUnusable()
@@ -233,8 +233,8 @@ func (s *session) enqueue(r readResult[wire.Command]) {
 	}
 }
 
-// recordServerClose handles a primary that has ended an idle session. The server's idle timeout and its limit on failed logins end
-// the client's session too. After any other close, the next command finds a new leg.
+// recordServerClose handles a primary that closed an idle session. The server's idle timeout and its limit on failed logins end the
+// client's session too. After any other close, the next command opens a new leg.
 func (s *session) recordServerClose(last wire.Reply) *termination.CloseReason {
 	if !last.IsTimeout() && !s.hasFailedToLogIn() {
 		return nil

@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// sessionStatus is what other goroutines may read of a session.
+// sessionStatus is the part of a session that other goroutines may read.
 type sessionStatus struct {
 	primary, failovers   atomic.Uint32
 	fromClient, toClient atomic.Uint64 // bytes, including those of data connections
@@ -18,7 +18,7 @@ type sessionStatus struct {
 	writers              atomic.Pointer[[]uint16]
 }
 
-// startedAt lets an integer hold a reading of the monotonic clock.
+// startedAt is the base time that lets a monotonic clock reading be stored in an integer.
 var startedAt = time.Now()
 
 func (s *sessionStatus) count(fromClient, toClient int) {
@@ -31,8 +31,8 @@ func (s *sessionStatus) idleTime() time.Duration {
 	return time.Since(startedAt) - time.Duration(s.activeAt.Load())
 }
 
-// latestExchange is the callback of termination.Client.ShowExchange. A transfer takes several commands, so only a silence shows that
-// nothing is in flight.
+// latestExchange is the callback of termination.Client.ShowExchange. A transfer takes several commands, so only a period of silence shows
+// that nothing is in flight.
 func (s *sessionStatus) latestExchange(quiet time.Duration) termination.Exchange {
 	return termination.Exchange{IsOver: !s.isBusy.Load() && s.idleTime() >= quiet}
 }
@@ -50,8 +50,8 @@ func (s *session) describe() (conn.Conn, int) {
 	return state, 0
 }
 
-// shownServers returns the primary, and then the servers that could replace it. In a write, those are the servers that still take
-// part in it.
+// shownServers returns the primary, and then the servers that could replace it. During a write, those are the servers that still take part
+// in it.
 func (s *session) shownServers() []uint16 {
 	if writers := s.sessionStatus.writers.Load(); writers != nil {
 		return *writers

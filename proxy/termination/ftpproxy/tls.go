@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/termination/tlsproxy"
 )
 
-// explicitPort is the port at which a server begins in the clear, even if the clients use implicit FTPS.
+// explicitPort is the port at which a server starts in plaintext, even if the clients use implicit FTPS.
 const explicitPort = 21
 
 var authTLS = wire.Command{Verb: "AUTH", Argument: "TLS"}
@@ -44,7 +44,7 @@ func (s *session) bypassesCertificate(c wire.Command) bool {
 	return isRequired && s.tls == nil && !slices.Contains([]string{"FEAT", "HOST", "NOOP", "QUIT"}, c.Verb)
 }
 
-// agreeToTLS executes AUTH. Nothing that has arrived in the clear may count as encrypted: neither a command that follows AUTH
+// agreeToTLS executes AUTH. Nothing that arrived in the clear may be treated as encrypted: neither a command that follows AUTH
 // (CVE-2011-0411), nor an earlier USER (RFC 2228, 3).
 func (s *session) agreeToTLS(mechanism string) wire.Reply {
 	protectsData := mechanism == "SSL" || mechanism == "TLS-P" // older than RFC 4217
@@ -54,7 +54,7 @@ func (s *session) agreeToTLS(mechanism string) wire.Reply {
 	case !protectsData && !slices.Contains([]string{"TLS", "TLS-C"}, mechanism):
 		return "504 Use AUTH TLS."
 	case s.client.reader.HasMore():
-		return "421 Plaintext has followed AUTH."
+		return "421 Plaintext followed AUTH."
 	}
 	if s.user != "" {
 		s.user = ""
@@ -70,7 +70,7 @@ func (s *session) agreeToTLS(mechanism string) wire.Reply {
 	return reply
 }
 
-// startTLS shakes hands with the client. The session has its own key for tickets, so a data connection can resume no other
+// startTLS performs the TLS handshake with the client. Each session has its own ticket key, so a data connection cannot resume another
 // client's TLS session.
 func (s *session) startTLS() error {
 	var key [32]byte
@@ -87,8 +87,8 @@ func (s *session) startTLS() error {
 	return nil
 }
 
-// forData returns the TLS configuration for the client's data connections. Only a connection that has resumed the session gets a
-// valid ticket. Otherwise a thief whom the server has refused could resume at the next attempt, and would pass for the client.
+// forData returns the TLS configuration for the client's data connections. Only a connection that resumed the session receives a valid
+// ticket. Otherwise an attacker whom the server rejected could resume on the next attempt and pass for the client.
 func (s *session) forData() *tls.Config {
 	config := s.tls.Clone()
 	config.WrapSession = func(state tls.ConnectionState, ticket *tls.SessionState) ([]byte, error) {
@@ -124,7 +124,8 @@ func (s *session) protectByDefault() {
 	}
 }
 
-// startTLS shakes hands with the server, or drops the leg. The cache lets the data connections resume the leg's TLS session.
+// startTLS performs the TLS handshake with the server, and drops the leg if it fails. The cache lets the data connections resume the leg's
+// TLS session.
 func (l *leg) startTLS() (ok bool) {
 	defer l.await()()
 	l.tls = l.keys.ForServers("")

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// mostQueued bounds the commands that wait for the end of a transfer. Further commands wait in the socket.
+	// mostQueued limits the commands that are queued during a transfer. Further commands wait in the socket.
 	mostQueued = 64
 	// lingerTime is how long a transfer may still begin after the client has closed the control connection.
 	lingerTime = time.Second
@@ -23,7 +23,7 @@ const (
 type transferRequest struct {
 	command, prefix wire.Command
 	ctx             context.Context // ends at ABOR
-	waiting         context.Context // also ends when the client has gone; it limits the waits before any data flow
+	waiting         context.Context // also ends when the client disconnects; limits waits before any data flows
 
 	// The other fields are for the request log.
 	began   time.Time

@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// settleTime lets a server read the last bytes of a broken upload from its socket.
+// drainTime is the time that a server is given to read the last bytes of an interrupted upload from its socket.
 const settleTime = 100 * time.Millisecond
 
 // transfer carries out mirror.Transfer.
@@ -31,18 +31,18 @@ func (w *writeExecutor) transfer(legs []*leg, step mirror.Step) mirror.StepResul
 	return mirror.StepResult{HasFailed: quiet.lacksLocks, WasSilent: quiet.wasLong}
 }
 
-// idleLockReleaser releases the locks of a mirror.Transfer while the upload waits for its client for long.
+// idleLockReleaser releases the locks of a mirror.Transfer when the upload's client has been idle for too long.
 type idleLockReleaser struct {
 	write *writeExecutor
 	step  mirror.Step
 
 	timer      *time.Timer   // nil between two waits
 	released   chan struct{} // closed when the timer has released the locks
-	wasLong    bool          // the latest wait has exceeded the step's Timeout
+	wasLong    bool          // the latest wait exceeded the step's Timeout
 	lacksLocks bool
 }
 
-// begin begins a wait for the client. Until its end, the caller must not use the write's locks.
+// begin starts waiting for the client. The caller must not use the write's locks until the wait ends.
 func (r *idleLockReleaser) begin() {
 	r.released = make(chan struct{})
 	r.timer = time.AfterFunc(r.step.Timeout, func() {
@@ -65,8 +65,8 @@ func (r *idleLockReleaser) end() {
 	r.timer = nil
 }
 
-// interrupt ends the wait because the client has sent data, and takes the locks again. It cannot wait for them without a limit,
-// because vsftpd lets their holder wait for this upload.
+// interrupt ends the wait because the client has sent data, and reacquires the locks. It cannot wait for them indefinitely, because vsftpd
+// makes their holder wait for this upload.
 func (r *idleLockReleaser) interrupt() {
 	if r.end(); r.wasLong {
 		r.wasLong = false
@@ -102,7 +102,7 @@ func (w *writeExecutor) finish(legs []*leg) mirror.Responses {
 	})
 }
 
-// tee gives each server the client's bytes. It reports whether the client has ended them in order.
+// tee copies the client's data to each server. It reports whether the client closed the data connection gracefully.
 func (s *session) tee(r *transferRequest, client *dataConn, legs []*leg, quiet *idleLockReleaser) (isWhole bool) {
 	buffer := buffers.Get().(*[bufferSize]byte)
 	defer buffers.Put(buffer)
@@ -124,7 +124,7 @@ func (s *session) tee(r *transferRequest, client *dataConn, legs []*leg, quiet *
 	}
 }
 
-// sendToAll reports whether any server has taken the data.
+// sendToAll sends data to all legs, and reports whether any server accepted it.
 func (s *session) sendToAll(legs []*leg, data []byte) bool {
 	var writers []uint16
 	for _, taken := range callSequentially(legs, transferLagFactor*s.service.LagLimit(), func(l *leg) wire.Reply { return l.sendData(data) }) {
@@ -139,7 +139,7 @@ func (s *session) sendToAll(legs []*leg, data []byte) bool {
 	return true
 }
 
-// sendData returns wire.Lost if the leg's data connection has failed. The server then gets no later bytes either.
+// sendData returns wire.Lost if the leg's data connection has failed. No later bytes are sent to that server.
 func (l *leg) sendData(data []byte) wire.Reply {
 	if l.data == nil {
 		return wire.Lost
@@ -152,14 +152,15 @@ func (l *leg) sendData(data []byte) wire.Reply {
 	return accepted
 }
 
-// endFile ends the data as the client has done. So the server decides whether a missing close_notify means a truncated file.
+// endFile closes the data connection in the same way as the client did, so that the server decides whether a missing close_notify means a
+// truncated file.
 func (l *leg) endFile(client *dataConn) (ok bool) {
 	defer l.await()()
 	return l.data != nil && l.data.closeWrite(!client.sawFIN) == nil
 }
 
-// abortUpload resets the data connection of an incomplete upload. The server first gets the time to store what it was sent, so that
-// all servers keep the same part of the file. ABOR would stop each server at another byte.
+// abortUpload resets the data connection of an incomplete upload. The server is first given time to store what it was sent, so that all
+// servers keep the same part of the file. ABOR would stop each server at a different offset.
 func (l *leg) abortUpload() {
 	if l.data == nil {
 		return

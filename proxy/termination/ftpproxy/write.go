@@ -13,7 +13,8 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// transferLagFactor times lag.limit is how far a backup may lag in a transfer, where it may wait for its disk or for a file's lock.
+// transferLagFactor times lag.limit is how far a backup may lag in a transfer, during which it may be waiting for its disk or for a file
+// lock.
 const transferLagFactor = 16
 
 // writeExecutor carries out the steps of a mirror.Write.
@@ -22,13 +23,13 @@ type writeExecutor struct {
 	session     *session
 	lockSets    []lockSet // the oldest first
 	unlockOrder func()    // releases the locks of mirror.Order
-	end         func()    // of IntentLog.BeginWrite
-	hasBegun    bool      // the servers have got the write's command
-	client      *dataConn // of an upload whose client has ended the data in order, or nil
-	isSettled   bool      // the rules have run to their end, which only a panic prevents
+	end         func()    // returned by IntentLog.BeginWrite
+	hasBegun    bool      // the servers have been sent the write's command
+	client      *dataConn // the client's data connection if an upload ended gracefully, or nil
+	isSettled   bool      // Write.Run returned; only a panic prevents this
 }
 
-// lockSet is a set of locks that a write has taken together.
+// lockSet is a set of locks that a write took together.
 type lockSet struct {
 	names  []string
 	unlock func() // it may be called repeatedly and concurrently
@@ -43,7 +44,7 @@ func (s *session) write(r *transferRequest) wire.Reply {
 	}
 }
 
-// moved means that another client has renamed the working directory, so that the write needs other locks. No client gets it.
+// moved means that another client has renamed the working directory, so that the write needs different locks. It is never sent to a client.
 const moved wire.Reply = "450 The working directory has a new name."
 
 func (s *session) writeInDirectory(r *transferRequest) wire.Reply {
@@ -60,16 +61,16 @@ func (s *session) writeInDirectory(r *transferRequest) wire.Reply {
 
 func (w *writeExecutor) cleanUp() {
 	if writers := w.session.sessionStatus.writers.Load(); writers != nil && !w.isSettled && w.session.isMirrored() {
-		_ = w.session.service.KeepOnly(w.session.legsCtx, (*writers)[:1]) // the client gets no reply anyway
+		_ = w.session.service.KeepOnly(w.session.legsCtx, (*writers)[:1]) // the client receives no reply anyway
 	}
 	for _, l := range w.session.legs {
 		l.closeData()
-		if l.owesReply { // the server has begun the upload alone
+		if l.owesReply { // only this server began the upload
 			l.drop()
 		}
 	}
 	w.client.reset()
-	for _, h := range slices.Backward(w.lockSets) { // the next upload of this path must not take this upload for a namesake
+	for _, h := range slices.Backward(w.lockSets) { // in reverse, so that the next upload of this path sees no conflict with this one
 		h.unlock()
 	}
 	w.end()
@@ -142,8 +143,8 @@ func (w *writeExecutor) doAtServers(step mirror.Step) (stepResult mirror.StepRes
 	return stepResult
 }
 
-// open carries out mirror.Open. vsftpd does not reply before the file's downloads have ended, and only the primary has those. A
-// backup that got the command at once would empty its file, and would then wait for the data until its timeout.
+// open carries out mirror.Open. vsftpd does not reply until all downloads of the file have ended, and downloads run only on the primary. A
+// backup that received the command immediately would truncate its file, and would then wait for the data until its timeout.
 func (w *writeExecutor) open(legs []*leg) mirror.Responses {
 	s, began := w.session, time.Now()
 	first := legs[0].ask(w.command.String())
@@ -162,7 +163,7 @@ func (w *writeExecutor) open(legs []*leg) mirror.Responses {
 	})
 }
 
-// replaceEnded replaces each leg whose server has ended the session.
+// replaceEnded replaces each leg whose server has closed the session.
 func (s *session) replaceEnded(legs []*leg) {
 	for i, l := range legs {
 		inTime := time.AfterFunc(transferLagFactor*s.service.LagLimit(), l.giveUp).Stop
@@ -230,7 +231,7 @@ func (s *session) enterTogether(legs []*leg) mirror.Responses {
 // lock carries out mirror.Lock and mirror.Order.
 func (w *writeExecutor) lock(step mirror.Step) error {
 	ctx := w.waiting
-	if w.hasBegun { // the servers' files must be put in order even if the client has gone
+	if w.hasBegun { // the servers' files must be reconciled even if the client has disconnected
 		ctx = w.session.legsCtx
 	}
 	if step.Timeout > 0 {
@@ -250,7 +251,7 @@ func (w *writeExecutor) lock(step mirror.Step) error {
 	return nil
 }
 
-// lockAtMachines takes the locks for each machine of the service, so that they also hold for other services with the same files.
+// lockAtMachines takes the locks for each machine of the service, so that they also apply to other services with the same files.
 func (w *writeExecutor) lockAtMachines(ctx context.Context, exclusive, shared []string) (unlock func(), err error) {
 	servers, _ := w.session.service.Servers()
 	atMachines := func(names []string) (all []string) {
@@ -340,7 +341,8 @@ func (w *writeExecutor) prepareLeg(l *leg) wire.Reply {
 	return reply
 }
 
-// inspect is callSequentially for a question about a file of the write. It uses the type Image, because some servers refuse SIZE in ASCII.
+// inspect is like callSequentially, for a query about one of the write's files. It uses binary mode (TYPE I), because some servers refuse
+// SIZE in ASCII mode.
 func (w *writeExecutor) inspect(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
 	s := w.session
 	image := wire.Command{Verb: "TYPE", Argument: "I"}
@@ -348,7 +350,7 @@ func (w *writeExecutor) inspect(legs []*leg, lagLimit time.Duration, ask func(*l
 	if !hasType && !w.hasBegun { // the upload needs the server's default type, which only a new leg would restore
 		return callSequentially(legs, lagLimit, ask)
 	}
-	if w.hasBegun { // vsftpd ends the session after some errors, and after an upload that has waited for long
+	if w.hasBegun { // vsftpd ends the session after some errors, and after an upload that waited a long time
 		s.replaceEnded(legs)
 	}
 	// All servers open the file at once, because another user may delete it while the primary sends it.

@@ -1,7 +1,7 @@
 // Package keys reads and checks the certificates and keys of a service with TLS or SSH termination.
 //
-// The worker can open no file. So the daemon calls Read and passes the Files on, and the worker parses them.
-// Each error is a *configs.FileError, which names the key of the configuration, the file and the remedy.
+// The worker cannot open files, so the daemon calls Read and passes the Files to the worker, which parses them. Each error is a
+// *configs.FileError, which names the configuration key, the file and the remedy.
 package keys
 
 import (
@@ -26,12 +26,12 @@ type Files struct {
 	LoginKey         *File
 	Known            []KnownServer // nil: the servers must have one of HostKeys
 
-	LegacyAlgorithms bool // the key of that name, under tls or ssh
+	LegacyAlgorithms bool // the configuration key of that name, under tls or ssh
 }
 
 // File is a file with its content.
 type File struct {
-	Key  string // key of the service that names it, such as "tls.sni[0].cert"
+	Key  string // the configuration key that names the file, such as "tls.sni[0].cert"
 	Path string
 	Data []byte
 }

@@ -18,8 +18,8 @@ import (
 
 // SSH contains the parsed files of a service with `ssh`.
 type SSH struct {
-	HostKeys []ssh.Signer // the keys, and then the certificates with their keys
-	LoginKey ssh.Signer   // nil: no logins by public key
+	HostKeys []ssh.Signer // the plain keys, followed by the certified keys
+	LoginKey ssh.Signer   // if nil, public key logins are disabled
 	// ServerKeys returns the host keys that a server may present, or nil for an unknown server. It finds the server by
 	// hostName, or by address if hostName is empty.
 	ServerKeys func(address netip.AddrPort, hostName string) []ssh.PublicKey
@@ -27,11 +27,11 @@ type SSH struct {
 	LegacyAlgorithms bool // see configs.SSH
 }
 
-// KnownServer contains the keys that ssh.known_hosts has for a server.
+// KnownServer contains the keys that ssh.known_hosts lists for a server.
 type KnownServer struct {
 	HostName string // "" if the configuration gives an IP address
 	Address  netip.Addr
-	Port     uint16   // 0: each port of the service
+	Port     uint16   // 0 means every port of the service
 	Keys     [][]byte // in the format of RFC 4253, 6.6
 }
 
@@ -132,15 +132,15 @@ func (f *File) signer() (ssh.Signer, error) {
 	return signer, nil
 }
 
-// certifiedSigner parses the host certificate in f, and pairs it with the matching private key from hostKeys.
+// certifiedSigner parses the host certificate in f and pairs it with the matching private key from hostKeys.
 func (f *File) certifiedSigner(hostKeys []ssh.Signer) (ssh.Signer, error) {
-	key, _, _, _, _ := ssh.ParseAuthorizedKey(f.Data) // after an error, key is no certificate
+	key, _, _, _, _ := ssh.ParseAuthorizedKey(f.Data) // after an error, key is not a certificate
 	certificate, ok := key.(*ssh.Certificate)
 	if !ok || certificate.CertType != ssh.HostCert {
 		return nil, f.errorf("has no host certificate; give the file that sshd's HostCertificate names, which ends with -cert.pub")
 	}
 	for _, hostKey := range hostKeys {
-		if signer, err := ssh.NewCertSigner(certificate, hostKey); err == nil { // it fails for another key
+		if signer, err := ssh.NewCertSigner(certificate, hostKey); err == nil { // it fails if the key does not match
 			return signer, nil
 		}
 	}
@@ -162,7 +162,7 @@ func (f *Files) knownKeys(address netip.AddrPort, hostName string) (all []ssh.Pu
 			continue
 		}
 		for _, encoded := range server.Keys {
-			if key, err := ssh.ParsePublicKey(encoded); err == nil { // knownServers has encoded it
+			if key, err := ssh.ParsePublicKey(encoded); err == nil { // knownServers encoded it
 				all = append(all, key)
 			}
 		}
@@ -191,16 +191,16 @@ func knownServers(file *File, service *configs.Service) (all []KnownServer, err 
 	return all, nil
 }
 
-// keysAt returns the host keys that a known_hosts file accepts for a host. verify belongs to this file.
+// keysAt returns the host keys that a known_hosts file accepts for a host. verify must be the callback for that file.
 func keysAt(file *File, verify ssh.HostKeyCallback, host string, port uint16) (encoded [][]byte) {
 	address := net.JoinHostPort(host, fmt.Sprint(port))
 	try := func(key ssh.PublicKey) error { return verify(address, &net.TCPAddr{}, key) }
 	stranger, _ := ssh.NewPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize)) // the type and size are valid
-	mismatch, ok := errors.AsType[*knownhosts.KeyError](try(stranger))              // it lists the lines for the address
+	mismatch, ok := errors.AsType[*knownhosts.KeyError](try(stranger))              // the error lists the lines for the address
 	if !ok {
 		return nil
 	}
-	isAuthority := map[int]bool{} // by line number; knownhosts would take a CA's key for a host key
+	isAuthority := map[int]bool{} // by line number; knownhosts would mistake a CA's key for a host key
 	for i, line := range strings.Split(string(file.Data), "\n") {
 		isAuthority[i+1] = strings.HasPrefix(strings.TrimSpace(line), "@cert-authority")
 	}

@@ -19,14 +19,14 @@ type TLS struct {
 	Certificates []tls.Certificate // the first is the default if no name matches; Leaf is always set
 	ClientCAs    *x509.CertPool    // nil: clients are not asked for a certificate
 	ClientAuth   tls.ClientAuthType
-	ServerCAs    *x509.CertPool // nil: the servers get plaintext
-	ServerName   string         // empty: ServerCAs has the servers' own certificates
+	ServerCAs    *x509.CertPool // if nil, connections to the servers are plaintext
+	ServerName   string         // if empty, ServerCAs holds the servers' own certificates
 
 	LegacyAlgorithms bool // see configs.ServiceTLS
 }
 
-// LegacyCipherSuites returns the cipher suites of tls.legacy_algorithms: all that crypto/tls implements. crypto/tls chooses the
-// strongest suite that the peer has.
+// LegacyCipherSuites returns the cipher suites of tls.legacy_algorithms: all that crypto/tls implements. crypto/tls chooses the strongest
+// suite that the peer supports.
 func LegacyCipherSuites() (ids []uint16) {
 	for _, suite := range slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites()) {
 		ids = append(ids, suite.ID)
@@ -40,7 +40,8 @@ func admitLegacyServers(config *tls.Config) {
 	config.CipherSuites = LegacyCipherSuites()
 }
 
-// ForHealthChecks reads the files that a service's health checks need, and returns their configuration. It is nil for plaintext.
+// ForHealthChecks reads the files that a service's health checks need, and returns their configuration. The result is nil for plaintext
+// checks.
 func ForHealthChecks(service *configs.Service) (*tls.Config, error) {
 	if !service.ChecksByTLS() {
 		return nil, nil
@@ -79,9 +80,8 @@ func forCheckTLS(keys *configs.CheckTLS, hasLegacyAlgorithms bool) (*tls.Config,
 	return config, nil
 }
 
-// ForChecks returns a new TLS configuration for health checks of a service with tls.servers, or nil if the servers get
-// plaintext. The check offers ALPN only if alpn (tls.alpn) has exactly one entry, because it must know the protocol in
-// advance.
+// ForChecks returns a new TLS configuration for health checks of a service with tls.servers, or nil if the servers use plaintext. The check
+// offers ALPN only if alpn (tls.alpn) has exactly one entry, because it must know the protocol in advance.
 func (t *TLS) ForChecks(alpn []string) *tls.Config {
 	if t.ServerCAs == nil {
 		return nil
@@ -105,7 +105,7 @@ func (t *TLS) ForServers(clientsName string) *tls.Config {
 		config.InsecureSkipVerify = true // crypto/tls needs a name
 		config.VerifyConnection = t.verifyListed
 	case config.ServerName != t.ServerName:
-		config.InsecureSkipVerify = true // crypto/tls accepts only the name that it has sent
+		config.InsecureSkipVerify = true // crypto/tls accepts only the name that it sent
 		config.VerifyConnection = func(state tls.ConnectionState) error { return t.verifyServer(state, clientsName) }
 	}
 	return config
@@ -113,8 +113,8 @@ func (t *TLS) ForServers(clientsName string) *tls.Config {
 
 var errNotListed = errors.New("without tls.servers.name, the server's own certificate must be in tls.servers.ca")
 
-// verifyListed accepts a valid certificate that is itself in ServerCAs. A signature by a certificate of that pool is not enough,
-// because an authority also signs the certificates of strangers.
+// verifyListed accepts a valid certificate that is itself in ServerCAs. A signature by a certificate of that pool is not enough, because a
+// CA also signs certificates for third parties.
 func (t *TLS) verifyListed(state tls.ConnectionState) error {
 	chains, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: t.ServerCAs})
 	if slices.ContainsFunc(chains, func(chain []*x509.Certificate) bool { return len(chain) == 1 }) {
@@ -128,7 +128,7 @@ func (t *TLS) verifyListed(state tls.ConnectionState) error {
 
 // verifyServer verifies a server's chain as crypto/tls does, but accepts two names.
 func (t *TLS) verifyServer(state tls.ConnectionState, clientsName string) error {
-	if state.DidResume { // the cache has only sessions that were verified
+	if state.DidResume { // the cache holds only verified sessions
 		return nil
 	}
 	leaf := state.PeerCertificates[0] // crypto/tls refuses a server without one
@@ -143,13 +143,13 @@ func (t *TLS) verifyServer(state tls.ConnectionState, clientsName string) error 
 	return err
 }
 
-// Covers reports whether one of the certificates has a name, also by a wildcard.
+// Covers reports whether any of the certificates is valid for name, including by a wildcard.
 func (t *TLS) Covers(name string) bool {
 	return slices.ContainsFunc(t.Certificates, func(c tls.Certificate) bool { return c.Leaf.VerifyHostname(name) == nil })
 }
 
-// WithExactName is a tls.Config.GetCertificate. It returns a certificate that has the client's name without a wildcard. If it returns
-// none, crypto/tls chooses the first one that suits the client.
+// WithExactName implements tls.Config.GetCertificate. It returns a certificate that matches the requested name exactly, without a wildcard.
+// If it returns none, crypto/tls chooses the first one that suits the client.
 func (t *TLS) WithExactName(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	isAsked := func(name string) bool { return strings.EqualFold(name, hello.ServerName) }
 	for i := range t.Certificates {
@@ -258,11 +258,11 @@ func (f *File) certificates() (all []*x509.Certificate, err error) {
 	return all, nil
 }
 
-// pool returns the authorities of a PEM file. It skips those that it cannot parse, because a system's bundle may have some.
+// pool returns the CA certificates in a PEM file. It skips certificates that it cannot parse, because a system bundle may contain some.
 func (f *File) pool() (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(f.Data) {
-		return nil, f.errorf("has no certificate; give a PEM file with the certificates of the authorities")
+		return nil, f.errorf("has no certificate; give a PEM file with the CA certificates")
 	}
 	return pool, nil
 }

@@ -14,7 +14,7 @@ import (
 // certificate much earlier.
 const RenewalTime = 7 * 24 * time.Hour
 
-// Validity is the time in which a file with certificates can be used.
+// Validity is the validity period of a certificate file.
 type Validity struct {
 	Service   string    `json:"service"`
 	Key       string    `json:"key"` // key of the service that names the file, such as "tls.cert"
@@ -40,8 +40,8 @@ func ReadValidities(cfg *configs.Config) (all []Validity) {
 	return all
 }
 
-// HashCertificates returns hexadecimal digits that are equal on all gateways whose services have the same certificates and
-// authorities. It returns "" if there are none.
+// HashCertificates returns a hexadecimal hash that is equal on all gateways whose services have the same certificates and CAs. It returns
+// "" if there are none.
 func HashCertificates(cfg *configs.Config) string {
 	var all []byte
 	for _, v := range ReadValidities(cfg) {
@@ -59,7 +59,7 @@ func (f *Files) validities(service string) (all []Validity) {
 	type chooser = func([]*x509.Certificate, func(a, b *x509.Certificate) int) *x509.Certificate
 	add := func(file *File, choose chooser) {
 		certificates, err := file.certificates()
-		if err != nil { // a bundle of authorities that can be parsed only in part
+		if err != nil { // a CA bundle that can be parsed only in part
 			return
 		}
 		deciding := choose(certificates, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
@@ -86,12 +86,12 @@ func hashOf(certificates []*x509.Certificate) [sha256.Size]byte {
 	return sha256.Sum256(all)
 }
 
-// IsValid reports whether the file can be used at a time.
+// IsValid reports whether the file can be used at the given time.
 func (v Validity) IsValid(now time.Time) bool {
 	return !now.Before(v.NotBefore) && !now.After(v.NotAfter)
 }
 
-// Problem returns what is wrong at a time and the remedy, or "" if the file stays valid for more than RenewalTime.
+// Problem describes what is wrong at the given time and how to fix it, or "" if the file stays valid for more than RenewalTime.
 func (v Validity) Problem(now time.Time) string {
 	const renew = "renew it, then run sttcp reload"
 	describe := func(what string, at time.Time, remedy string) string {
@@ -102,7 +102,7 @@ func (v Validity) Problem(now time.Time) string {
 	case now.After(v.NotAfter):
 		return describe("has expired on", v.NotAfter, renew)
 	case now.Before(v.NotBefore):
-		return describe("is not valid before", v.NotBefore, "correct this host's clock, or use the former certificate until then")
+		return describe("is not valid before", v.NotBefore, "correct this host's clock, or use the previous certificate until then")
 	case v.NotAfter.Sub(now) <= RenewalTime:
 		return describe("expires soon, on", v.NotAfter, renew)
 	}

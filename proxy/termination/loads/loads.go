@@ -24,8 +24,8 @@ type legCount struct {
 // Table contains the counts. Its methods may be called concurrently.
 type Table struct{ servers *[Servers]legCount }
 
-// Open maps the file from Datapath.Loads into the process, for the rest of its life. Once the caller has closed the
-// file, it cannot write the counts: the kernel does not make a read-only mapping of an eBPF map writable.
+// Open maps the file from Datapath.Loads into the process, for the lifetime of the process. Once the caller has closed the file, it cannot
+// write the counts: the kernel does not make a read-only mapping of an eBPF map writable.
 func Open(file *os.File) (*Table, error) {
 	shared, err := unix.Mmap(int(file.Fd()), 0, int(unsafe.Sizeof([Servers]legCount{})), unix.PROT_READ, unix.MAP_SHARED)
 	if err != nil {
@@ -34,8 +34,8 @@ func Open(file *os.File) (*Table, error) {
 	return &Table{(*[Servers]legCount)(unsafe.Pointer(unsafe.SliceData(shared)))}, nil
 }
 
-// Legs returns the number of live legs of the server with an ID.
+// Legs returns the number of live legs of the server with the given ID.
 func (t *Table) Legs(server uint16) int { return int(t.servers[server%Servers].established.Load()) }
 
-// NoRoom returns how often the data plane has had no slot or port for a worker's connection to the server with an ID.
+// NoRoom returns how many times the data plane had no slot or port for a worker's connection to the given server.
 func (t *Table) NoRoom(server uint16) uint32 { return t.servers[server%Servers].noRoom.Load() }

@@ -1,8 +1,8 @@
-// Package locks has named locks that all workers of a gateway share. After a reload, the former worker keeps its sessions, and
-// their writes must be ordered with those of the new worker.
+// Package locks provides named locks that all workers of a gateway share. After a reload, the previous worker keeps its sessions, and their
+// writes must be ordered with those of the new worker.
 //
-// A lock is a range of a file (open file description locks, see fcntl(2)). So the locks need no daemon, and the kernel
-// releases those of a worker that dies. Workers of different versions meet at an upgrade, so offsetOf must never change.
+// A lock is a byte range of a file (open file description locks; see fcntl(2)), so the locks need no daemon, and the kernel releases those
+// of a worker that dies. Workers of different versions coexist during an upgrade, so offsetOf must never change.
 package locks
 
 import (
@@ -24,11 +24,11 @@ import (
 	"sttcp/proxy/support/wait"
 )
 
-// The pauses between the attempts to get a lock from another worker. A blocking fcntl could not be cancelled.
+// The pauses between attempts to acquire a lock held by another worker. A blocking fcntl could not be cancelled.
 const shortestPause, longestPause = 200 * time.Microsecond, 20 * time.Millisecond
 
-// precedence is how long a waiting request keeps later requests of its worker back. Without it, a stream of shared locks would
-// starve an exclusive lock. With more, one slow holder and one waiter could stall all who only want to share the lock.
+// precedence is how long a waiting request blocks later requests from the same worker. Without it, a stream of shared locks would starve an
+// exclusive lock. If it were longer, one slow holder and one waiter could stall everyone who only wants to share the lock.
 const precedence = 500 * time.Millisecond
 
 // Table is one worker's access to the locks. Its methods may be called concurrently.
@@ -40,22 +40,22 @@ type Table struct {
 	queues map[int64]*waitQueue // by offset
 }
 
-// waitQueue has the requests of this worker that hold or want one lock.
+// waitQueue holds this worker's requests that own or are waiting for one lock.
 type waitQueue struct {
 	requests []*lockRequest // the oldest first
-	holders  int            // how many of them have the kernel's lock, which belongs to the whole worker
+	holders  int            // how many of them hold the kernel's lock, which belongs to the whole worker
 }
 
 // lockRequest is a call of LockAll.
 type lockRequest struct {
 	isExclusive     map[int64]bool // by the offsets of its locks
 	began           time.Time
-	isFirstInQueues bool    // no request of this worker is in its way any more
+	isFirstInQueues bool    // no other request of this worker blocks it any more
 	held            []int64 // the locks that the kernel has granted
 	ended           chan struct{}
 }
 
-// The contents of the file are the stamps.
+// The file's contents are the stamps; see Stamp.
 const stamps, stampSize = 4096, 8
 
 // OpenFile opens or creates the file for one Table. It reserves the file's space, so that Touch cannot fail.
@@ -74,13 +74,13 @@ func OpenFile(path string) (*os.File, error) {
 	return file, nil
 }
 
-// New returns the locks in a file from OpenFile.
+// New returns a Table that uses a file from OpenFile.
 func New(file *os.File) *Table {
 	return &Table{file: file, fd: file.Fd(), queues: map[int64]*waitQueue{}}
 }
 
-// LockAll takes several locks, or none if ctx ends first. A lock has either one exclusive holder, or any number that share it.
-// If ctx has ended already, LockAll succeeds only if it need not wait.
+// LockAll acquires all the given locks, or none if ctx ends first. A lock has either one exclusive holder or any number of shared holders.
+// If ctx has already ended, LockAll succeeds only if it need not wait.
 func (t *Table) LockAll(ctx context.Context, exclusive, shared []string) (unlockAll func(), err error) {
 	r := &lockRequest{isExclusive: map[int64]bool{}, began: time.Now(), ended: make(chan struct{})}
 	for _, name := range shared {
@@ -106,7 +106,7 @@ func (t *Table) lock(ctx context.Context, r *lockRequest) error {
 			return ctx.Err()
 		}
 	}
-	for _, offset := range slices.Sorted(maps.Keys(r.isExclusive)) { // one order prevents deadlocks between workers
+	for _, offset := range slices.Sorted(maps.Keys(r.isExclusive)) { // a fixed order prevents deadlocks between workers
 		if err := t.acquireInOrder(ctx, r, offset); err != nil {
 			return err
 		}
@@ -114,7 +114,7 @@ func (t *Table) lock(ctx context.Context, r *lockRequest) error {
 	return nil
 }
 
-// tryPromote puts a request first at all its locks, or else returns a request that is in its way.
+// tryPromote moves a request to the front of all its queues, or returns a request that blocks it.
 func (t *Table) tryPromote(r *lockRequest) (rival *lockRequest) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -137,7 +137,7 @@ func (r *lockRequest) goesBefore(other *lockRequest) bool {
 func (t *Table) Stamp(name string) uint64 {
 	var stamp [stampSize]byte
 	if _, err := t.file.ReadAt(stamp[:], offsetOfStamp(name)); err != nil {
-		return rand.Uint64() // unknown is not equal
+		return rand.Uint64() // an unknown stamp must compare as changed
 	}
 	return binary.NativeEndian.Uint64(stamp[:])
 }
@@ -185,7 +185,8 @@ func (t *Table) leave(r *lockRequest) {
 	close(r.ended)
 }
 
-// acquireInOrder holds the next byte, the turnstile, while it waits. So a busy worker cannot take the lock again and again.
+// acquireInOrder acquires a lock. While it waits, it holds the next byte as a turnstile, so that a busy worker cannot keep retaking the
+// lock.
 func (t *Table) acquireInOrder(ctx context.Context, r *lockRequest, offset int64) error {
 	turnstile := offset + 1
 	if err := t.poll(ctx, func() error { return t.set(turnstile, unix.F_WRLCK) }); err != nil {
@@ -210,7 +211,7 @@ func (t *Table) acquire(r *lockRequest, offset int64) error {
 	return err
 }
 
-// poll repeats an attempt as long as another worker has the lock.
+// poll retries an attempt for as long as another worker holds the lock.
 func (t *Table) poll(ctx context.Context, attempt func() error) error {
 	for pause := shortestPause; ; pause = min(2*pause, longestPause) {
 		switch err := attempt(); {

@@ -2,26 +2,27 @@ package mirror
 
 import "hash/maphash"
 
-// Download decides which bytes a client gets, if several servers in turn send a file from its start. A later server must repeat
-// what the client has got, so the client never gets a mixture of two files. A Download must not be copied after its first use.
+// Download decides which bytes are sent to the client when several servers in turn send a file from its start. Each later server must
+// reproduce what the client has already received, so the client never receives a mixture of two files. A Download must not be copied after
+// first use.
 type Download struct {
-	// Hold is the length up to which the bytes wait for the server's confirmation. Another server can then replace them as a
-	// whole. That suits listings, which have each server's own times.
+	// Hold is the maximum number of bytes that are held back until the server confirms the transfer. Until then, another server can replace
+	// them entirely. This is meant for listings, which contain each server's own timestamps.
 	Hold int
 
 	held                      []byte
-	delivered, repeated       int64 // bytes that the client has got, and how many of these the current server has sent
+	delivered, repeated       int64 // bytes that the client has received, and how many of these the current server has sent
 	deliveredSum, repeatedSum maphash.Hash
 }
 
-// Restart announces the bytes of the next server.
+// Restart prepares for another server to send the file from its start.
 func (d *Download) Restart() {
 	d.held = nil
 	d.repeated = 0
 	d.repeatedSum.SetSeed(d.deliveredSum.Seed())
 }
 
-// Add takes the current server's next bytes, and returns those for the client. ok is false if the server has another file.
+// Add takes the current server's next bytes and returns the bytes to send to the client. ok is false if the server has a different file.
 func (d *Download) Add(data []byte) (forClient []byte, ok bool) {
 	if d.repeated < d.delivered {
 		known := min(int64(len(data)), d.delivered-d.repeated)
@@ -45,6 +46,6 @@ func (d *Download) Add(data []byte) (forClient []byte, ok bool) {
 	return data, true
 }
 
-// Finish takes the current server's confirmation, and returns the last bytes for the client. ok is false if the server's file is
-// shorter than what the client has got.
+// Finish handles the current server's confirmation and returns the last bytes for the client. ok is false if the server's file is shorter
+// than what the client has received.
 func (d *Download) Finish() (forClient []byte, ok bool) { return d.held, d.repeated == d.delivered }

@@ -9,13 +9,14 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// This file chooses the locks of a write. One file can have several paths: each user may have another root, a directory may be a
-// link, and a server may ignore case. So most locks have the name of one element of a path, wherever that element is.
+// This file chooses the locks that a write takes. One file can have several paths: each user may have a different root, a directory may be
+// a link, and a server may ignore case. Most locks are therefore named after a single path element, regardless of where in the path it
+// appears.
 
-// mostNames bounds the different names in a write's paths, because each lock slows the kernel's search for all other locks.
+// mostNames limits the number of distinct names in a write's paths, because each lock slows down the kernel's search for all other locks.
 const mostNames = 128
 
-// names returns the base names of the write's paths, and the names of the folders that lead there.
+// names returns the base names of the write's paths, and the names of the folders on those paths.
 func (w Write) names() (bases, folders []string) {
 	for _, file := range w.paths() {
 		above, base := wire.Elements(w.Directory, file)
@@ -28,7 +29,8 @@ func (w Write) names() (bases, folders []string) {
 	return bases, folders
 }
 
-// isTooDeep also counts repeated names, because ProFTPD needs many seconds to refuse a deep path, while the write holds its locks.
+// isTooDeep reports whether the write's paths have too many elements. It counts repeated names too, because ProFTPD takes many seconds to
+// reject a deep path, during which the write holds its locks.
 func (e *writeExecution) isTooDeep() bool {
 	slashes := max(strings.Count(e.Prefix.Argument, "/"), strings.Count(e.Command.Argument, "/"))
 	return slashes >= mostNames || len(e.bases)+len(e.folders) > mostNames
@@ -63,7 +65,7 @@ func (e *writeExecution) lock(step Step) StepResult {
 	return e.do(step)
 }
 
-// pathLocks returns the lock that keeps the writes apart that certainly concern the same file, if the write needs it.
+// pathLocks returns the lock that serializes writes that are certain to affect the same file, if the write needs that lock.
 func (w Write) pathLocks() []string {
 	var file string
 	switch {
@@ -79,28 +81,28 @@ func (w Write) pathLocks() []string {
 	return []string{"path " + w.identify(file)}
 }
 
-// identify returns a text that is the same for two paths only if they lead to the same file.
+// identify returns a string that is the same for two paths only if they lead to the same file.
 func (w Write) identify(file string) string {
 	return fmt.Sprintf("%q %s", w.User, wire.Resolve(w.Directory, file))
 }
 
-// fileLocks returns the locks of the write's source and destination. In contrast to the lock of a name, their holder is certainly
-// busy with the same file, so a write waits for them without a limit. An upload holds them only after its last byte.
+// fileLocks returns the locks of the write's source and destination. Unlike a lock on a name, these are held only by a write to the very
+// same file, so a write waits for them indefinitely. An upload holds them only after its last byte.
 func (w Write) fileLocks() []string {
 	paths := w.paths()
 	return locksOf("file", union(nil, w.identify(paths[0]), w.identify(paths[len(paths)-1])))
 }
 
-// lockPath waits without a limit, because each server could mix two uploads of one file in its own way. An upload does not hold
-// this lock while its client is silent: see Transfer.
+// lockPath takes the path lock. It waits indefinitely, because each server could interleave two uploads of one file differently. An upload
+// releases this lock while its client is silent; see Transfer.
 func (e *writeExecution) lockPath() (ok bool) {
 	return !e.lock(Step{Action: Lock, Exclusive: e.pathLocks()}).HasFailed
 }
 
-// joinUploads waits briefly for the other uploads of the same base name, and then shows this upload to meetsUpload.
+// joinUploads waits briefly for the other uploads of the same base name, and then makes this upload visible to meetsUpload.
 func (e *writeExecution) joinUploads() (ok bool) {
 	isSecond := e.lock(Step{Action: Lock, Exclusive: locksOf("upload", e.bases), Timeout: maxLockWait}).HasFailed
-	if isSecond || e.meetsUpload() { // an earlier upload may have gone on without that lock
+	if isSecond || e.meetsUpload() { // an earlier upload may have continued without that lock
 		e.contested = e.bases
 	}
 	return !e.lock(Step{Action: Lock, Shared: locksOf("transfer", e.bases)}).HasFailed
@@ -111,9 +113,9 @@ func (e *writeExecution) meetsUpload() bool {
 	return e.lock(Step{Action: Probe, Exclusive: locksOf("transfer", e.bases)}).HasFailed
 }
 
-// lockContents keeps those writes apart that could leave different files although all servers give the same replies. For example,
-// some servers create a file only at the end of its upload, so a deletion could hit the old file at one server, and the new file
-// at the other server. It returns how long it has waited.
+// lockContents serializes writes that could leave different files even though all servers give the same replies. For example, some servers
+// create a file only at the end of its upload, so a deletion could hit the old file on one server and the new file on the other. It returns
+// how long it waited.
 func (e *writeExecution) lockContents() time.Duration {
 	var waited time.Duration
 	step := Step{Shared: locksOf("tree", e.folders)}
@@ -134,8 +136,8 @@ func (e *writeExecution) lockContents() time.Duration {
 	return waited + e.lockOrContest(step)
 }
 
-// shareName keeps deletions, renames and copies away while the servers open or close an upload's file. In between, a deletion or
-// rename has the same effect at all servers, because they go on writing to the open file.
+// shareName blocks deletions, renames and copies while the servers open or close an upload's file. In between, a deletion or rename has the
+// same effect on all servers, because they keep writing to the open file.
 func (e *writeExecution) shareName() time.Duration {
 	return e.lockOrContest(Step{Shared: locksOf("name", e.bases)})
 }
@@ -148,8 +150,8 @@ func (e *writeExecution) lockEnd() {
 
 func (e *writeExecution) unlock(locks []string) { e.lock(Step{Action: Unlock, Text: locks[0]}) }
 
-// regainPath waits for the user's other sessions that have begun to write the upload's file while its client was silent. They
-// may need the locks of lockEnd meanwhile.
+// regainPath waits for the user's other sessions that began writing the upload's file while its client was silent. It releases the locks of
+// lockEnd during the wait, because those sessions may need them.
 func (e *writeExecution) regainPath() (ok bool) {
 	e.unlock(e.fileLocks())
 	e.unlock(locksOf("name", e.bases))
@@ -160,8 +162,9 @@ func (e *writeExecution) regainPath() (ok bool) {
 	return true
 }
 
-// lockOrContest waits only briefly for the locks of a step, because their holder may be busy with another file of the same name.
-// Then it takes the locks that are free, and contests the others. It returns how long it has waited.
+// lockOrContest waits only briefly for the locks of a step, because their holder may be busy with another file of the same name. After that
+// it takes the locks that are free and marks the other names as contested, so that their files are compared afterwards. It returns how long
+// it waited.
 func (e *writeExecution) lockOrContest(step Step) time.Duration {
 	step.Action, step.Timeout = Lock, maxLockWait
 	all := e.lock(step)
@@ -176,14 +179,14 @@ func (e *writeExecution) lockOrContest(step Step) time.Duration {
 		if e.lock(one).HasFailed {
 			_, name, _ := strings.Cut(lock, " ")
 			e.contested = union(e.contested, name)
-			e.do(Step{Action: Touch, Text: name}) // the holder may end first, and has to compare its own files
+			e.do(Step{Action: Touch, Text: name}) // the holder may finish first, and must compare its own files
 		}
 	}
 	return all.Took
 }
 
-// lockOrder waits for the writes that could change this write's reply, such as the creation of its folder. In different orders,
-// the servers would give different replies, and the backup would become stale.
+// lockOrder waits for the writes that could change this write's reply, such as the creation of its folder. If the servers executed these
+// writes in different orders, they would give different replies, and the backup would become stale.
 func (e *writeExecution) lockOrder() StepResult {
 	bases, folders := locksOf("entry", e.bases), locksOf("entry", e.folders)
 	if e.isUpload() {

@@ -6,15 +6,16 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// This file checks afterwards what the locks have not ensured: that overlapping writes of one name, or a broken upload, have left
-// the same files at all servers.
+// This file verifies after a write what the locks could not guarantee: that overlapping writes to one name, or an interrupted upload, left
+// identical files on all servers.
 
 const unreadable = "a write may have left different files, and its user may not read them"
 
-// renameStamp names the stamp that changes when a file of some base name is renamed during an upload. No name contains a slash.
+// renameStamp returns the name of the stamp that changes when a file with the given base name is renamed during an upload. No name contains
+// a slash.
 func renameStamp(base string) string { return "renamed/" + base }
 
-// announceRename tells the uploads in flight that a rename may have taken their file away.
+// announceRename tells the uploads in flight that a rename may have moved their file.
 func (e *writeExecution) announceRename() {
 	if e.is("RNTO") && e.meetsUpload() {
 		_, source := wire.Elements(e.Directory, e.Prefix.Argument)
@@ -22,7 +23,7 @@ func (e *writeExecution) announceRename() {
 	}
 }
 
-// watch remembers some stamps for wasTouched.
+// watch records the current values of the given stamps, for wasTouched.
 func (e *writeExecution) watch(stamps ...string) {
 	e.stamps = map[string]uint64{}
 	for _, name := range stamps {
@@ -34,8 +35,8 @@ func (e *writeExecution) wasTouched(stamp string) bool {
 	return e.do(Step{Action: Stamp, Text: stamp}).Stamp != e.stamps[stamp]
 }
 
-// overlaps returns the base names that another write may have changed at the same time. Call it when the servers have replied.
-// Only the last of several overlapping writes sees the final files, so a write that has contested a name tells the others.
+// overlaps returns the base names that another write may have changed at the same time. Call it when the servers have replied. Only the
+// last of several overlapping writes sees the final files, so a write that contested a name notifies the others.
 func (e *writeExecution) overlaps() (bases []string) {
 	for _, name := range e.contested {
 		e.do(Step{Action: Touch, Text: name})
@@ -48,7 +49,7 @@ func (e *writeExecution) overlaps() (bases []string) {
 	return bases
 }
 
-// compareChange compares the files that a write other than an upload has changed, if they have one of some base names.
+// compareChange compares the files changed by a write other than an upload, if their base names are in bases.
 func (e *writeExecution) compareChange(bases []string) {
 	if keepsContents := e.isOfEmptyFolder() || e.setsTime() || e.setsMode(); keepsContents {
 		return
@@ -56,7 +57,7 @@ func (e *writeExecution) compareChange(bases []string) {
 	paths := e.paths()
 	if e.mayStopHalfway() { // it may have changed a whole folder, and SIZE cannot tell a folder from a missing file
 		if hasOverlapped := len(bases)+len(e.contested) > 0; hasOverlapped && !e.compareFile(paths[len(paths)-1], true).IsPositive() {
-			e.doubt("a copy or a recursive command has overlapped with another write")
+			e.doubt("a copy or a recursive command overlapped with another write")
 		}
 		return
 	}
@@ -70,7 +71,7 @@ func (e *writeExecution) compareChange(bases []string) {
 	}
 }
 
-// compareUpload compares the file of an upload that has failed, has overlapped, or may have been renamed. sent is the outcome of
+// compareUpload compares the file of an upload that failed, overlapped with another write, or may have been renamed. sent is the outcome of
 // its Transfer.
 func (e *writeExecution) compareUpload(sent StepResult, reply wire.Reply) {
 	mayHaveOverlapped := len(e.overlaps()) > 0
@@ -78,7 +79,7 @@ func (e *writeExecution) compareUpload(sent StepResult, reply wire.Reply) {
 	if isCertain := reply.IsPositive() && !mayHaveMoved(); isCertain || reply == wire.Lost || len(e.servers) == 1 {
 		return
 	}
-	// The client may be repeating the upload in another session, and a file that is growing has another length at each server.
+	// The client may be retrying the upload in another session, and a growing file has a different length on each server.
 	if lacksPath := sent.HasFailed; lacksPath && !e.regainPath() {
 		e.doubt("an upload was killed while another session was writing its file")
 		return
@@ -87,8 +88,8 @@ func (e *writeExecution) compareUpload(sent StepResult, reply wire.Reply) {
 	switch {
 	case size.IsPositive():
 	case size.IsNoSuchFile():
-		// Some servers delete an incomplete file. And a client whose link has dropped repeats its upload, which then compares the
-		// file, and renames it.
+		// Some servers delete an incomplete file. Also, a client whose link dropped retries its upload, which compares the file, and then
+		// renames the file.
 		wasAbandoned := sent.WasSilent && reply.IsNegative()
 		if mayHaveMoved() && !wasAbandoned {
 			e.doubt("a file was moved before its upload could be compared")
@@ -100,8 +101,8 @@ func (e *writeExecution) compareUpload(sent StepResult, reply wire.Reply) {
 	}
 }
 
-// compareFile keeps the servers that have the same file as the primary, or lack it too. It returns the primary's reply to SIZE.
-// needsDigest means that files of equal length may still differ.
+// compareFile keeps the servers whose copy of a file matches the primary's, or on which it is missing too. It returns the primary's reply
+// to SIZE. needsDigest means that files of equal length may still differ.
 func (e *writeExecution) compareFile(file string, needsDigest bool) (size wire.Reply) {
 	size = e.compare(Size, file)
 	if size.IsPositive() && needsDigest && !e.compare(Digest, file).IsPositive() {
@@ -110,8 +111,8 @@ func (e *writeExecution) compareFile(file string, needsDigest bool) (size wire.R
 	return size
 }
 
-// compare keeps the servers that tell the same about a file as the primary does, and returns the primary's reply. A single server
-// is not asked.
+// compare keeps the servers that report the same property for a file as the primary does, and returns the primary's reply. It does nothing
+// if only one server is left.
 func (e *writeExecution) compare(property StepKind, file string) wire.Reply {
 	if len(e.servers) == 1 {
 		return wire.Lost
@@ -123,7 +124,7 @@ func (e *writeExecution) compare(property StepKind, file string) wire.Reply {
 	return e.followPrimary(all)
 }
 
-// doubt makes the service unverified, if the write has more than one server left.
+// doubt marks the service as unverified if the write has more than one server left.
 func (e *writeExecution) doubt(reason string) {
 	if len(e.servers) > 1 {
 		e.do(Step{Action: Doubt, Servers: e.servers[1:], Text: reason})

@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// The replies that the gateway gives by itself.
+// The replies that the gateway generates itself.
 const (
 	Aborted     wire.Reply = "426 The transfer was aborted."
 	Unavailable wire.Reply = "450 A server is not ready for this command; try again later."
@@ -17,14 +17,15 @@ const (
 )
 
 const (
-	// maxLockWait is how long a write waits for a namesake, which may be another file, and how long silent servers prolong an order lock.
+	// maxLockWait is how long a write waits for another write with the same base name, which may be a different file. It also limits how
+	// long silent servers can prolong an order lock.
 	maxLockWait = time.Second
 	// noWait is the Timeout of a lock that is taken only if it is free.
 	noWait = time.Nanosecond
-	// longestSilence is how long an upload without data keeps its file from the user's other sessions. The link of its client may
-	// have dropped. But the client may as well have paused, so the upload is not ended.
+	// longestSilence is how long an idle upload keeps its file locked against the user's other sessions. The client's link may have
+	// dropped, but the client may also just have paused, so the upload is not aborted.
 	longestSilence = 3 * time.Second
-	// Fresh is how long a server that has replied counts as ready. Afterwards its idle timeout may have ended the session.
+	// Fresh is how long a server that has replied is assumed to be ready. Afterwards its idle timeout may have ended the session.
 	Fresh = time.Second
 	// The pauses between the attempts to prepare the servers.
 	shortestPause, longestPause = 10 * time.Millisecond, 500 * time.Millisecond
@@ -36,22 +37,22 @@ type Write struct {
 	Prefix     wire.Command // REST or RNFR, or the zero value
 	User       string
 	Directory  string // the absolute working directory, or "" for the directory of the login
-	IsMirrored bool   // false: the service has one leg, so there is nothing to order or compare
+	IsMirrored bool   // false with one leg, where there is nothing to order or compare
 	LagLimit   time.Duration
 }
 
-// writeExecution is a Write on its way through the servers.
+// writeExecution is the state of a Write that is being executed.
 type writeExecution struct {
 	Write
 	do      func(Step) StepResult
-	servers []uint16 // those that have agreed so far, the primary first
+	servers []uint16 // the servers that have agreed so far, primary first
 	// bases and folders are the result of Write.names.
 	bases, folders []string
-	// contested has the names for which the write goes on although another write of that name is in flight.
+	// contested lists the names for which the write proceeded although another write to that name was in flight.
 	contested []string
-	// stamps has the stamps that the write watches, as they were before the servers got the command.
+	// stamps holds the values of the watched stamps from before the servers received the command.
 	stamps map[string]uint64
-	// overwrites means that an upload begins inside its file, so the length does not show how far it has come.
+	// overwrites means that an upload begins inside its file, so the length does not show its progress.
 	overwrites bool
 }
 
@@ -89,8 +90,8 @@ func (e *writeExecution) ask(c wire.Command) StepResult {
 	return e.do(Step{Action: Ask, Servers: e.servers, Text: c.String(), Timeout: maxLockWait})
 }
 
-// awaitLocks prepares the servers, and takes the last locks. A server gets several attempts, because a quick restart or a
-// passing lack of ports must not make it stale.
+// awaitLocks prepares the servers and takes the remaining locks. Each server is tried several times, because a quick restart or a temporary
+// port shortage must not make it stale.
 func (e *writeExecution) awaitLocks() wire.Reply {
 	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.IsOverload() }
 	prepared := e.do(Step{Action: Prepare})
@@ -106,7 +107,7 @@ func (e *writeExecution) awaitLocks() wire.Reply {
 	if !reply.IsPositive() {
 		return reply
 	}
-	waited := e.lockContents() // only now, because namesakes would otherwise wait for a slow login at the backup
+	waited := e.lockContents() // not earlier, or writes to the same name would wait for a slow login on the backup
 	switch locked := e.lockOrder(); {
 	case locked.HasFailed:
 		return Aborted
@@ -116,8 +117,8 @@ func (e *writeExecution) awaitLocks() wire.Reply {
 	return reply
 }
 
-// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server is
-// overloaded, because a stranger could otherwise make that server stale by filling it with connections.
+// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server is overloaded,
+// because an attacker could otherwise make that server stale by filling it with connections.
 func (e *writeExecution) retainReady(all Responses) wire.Reply {
 	if all.Leading().IsNegative() || all.any(wire.Reply.IsOverload) {
 		return Unavailable
@@ -125,7 +126,7 @@ func (e *writeExecution) retainReady(all Responses) wire.Reply {
 	return e.retain(all.where(wire.Reply.IsPositive))
 }
 
-// retain keeps the servers that have given some responses, and returns the first reply.
+// retain keeps only the servers that appear in chosen, and returns the first reply.
 func (e *writeExecution) retain(chosen Responses) wire.Reply {
 	e.servers = chosen.servers()
 	return chosen.Leading()
@@ -143,8 +144,8 @@ func (e *writeExecution) followPrimary(all Responses) wire.Reply {
 	return e.retain(all.where(func(r wire.Reply) bool { return r.Class() == leading.Class() }))
 }
 
-// sendSetupCommands sends the commands that come before the write and change nothing, up to the first error. CWD is among
-// them, because another client may have replaced the directory between the moments at which the servers have entered it.
+// sendSetupCommands sends the commands that precede the write and change nothing, stopping at the first error. CWD is among them, because
+// another client may have replaced the directory after one server entered it and before the other did.
 func (e *writeExecution) sendSetupCommands() wire.Reply {
 	reply := wire.Reply("200 Nothing to send.")
 	if e.Directory != "" && e.hasRelativePath() {
@@ -169,21 +170,21 @@ func (w Write) hasRelativePath() bool {
 
 func (w Write) mayStopHalfway() bool { return w.isCopy() || w.is("SITE RMDIR", "SITE MKDIR", "RMDA") }
 
-// change executes a write that is no upload.
+// change executes a write other than an upload.
 func (e *writeExecution) change() wire.Reply {
 	e.watch(e.bases...)
-	if e.isCopy() && e.meetsUpload() { // each server may have stored another part of the source
+	if e.isCopy() && e.meetsUpload() { // each server may have stored a different part of the source
 		e.contested = union(e.contested, e.bases...)
 	}
 	return e.conclude(e.ask(e.Command))
 }
 
-// conclude decides about the replies to a command. The primary's refusal wins. If no server has accepted the command, no server
-// becomes stale, so a client without the permission to write cannot take a server out.
+// conclude evaluates the replies to a command. The primary's refusal wins. If no server accepted the command, no server becomes stale, so a
+// client without write permission cannot take a server out.
 func (e *writeExecution) conclude(asked StepResult) wire.Reply {
 	// Any user can let the servers' timeouts expire during a command. 421 is a refusal, but it may interrupt the server's work.
 	if asked.IsDismissed && len(e.servers) > 1 && !e.mayStopHalfway() {
-		e.doubt("all servers have ended a session during a write")
+		e.doubt("all servers ended a session during a write")
 		return Dismissed
 	}
 	reply := e.followPrimary(asked.Responses)
@@ -201,11 +202,11 @@ func (e *writeExecution) conclude(asked StepResult) wire.Reply {
 	return e.confirm(reply)
 }
 
-// upload begins the transfer under its order locks, and then lets other writes go on. A server that stores the whole file
-// wins, also against the primary.
+// upload begins the transfer under its order locks, and then lets other writes proceed. A server that stores the whole file wins, even over
+// the primary.
 func (e *writeExecution) upload() wire.Reply {
 	e.watch(e.bases[0], renameStamp(e.bases[0]))
-	// vsftpd does not reply before the downloads of the same file have ended.
+	// vsftpd does not reply until the downloads of the same file have ended.
 	opened := e.do(Step{Action: Open, Servers: e.servers, Text: e.Command.String(), Timeout: maxLockWait})
 	if opened.Responses.Leading().Class() != wire.Preliminary {
 		return e.conclude(opened)
@@ -226,8 +227,8 @@ func (e *writeExecution) upload() wire.Reply {
 	return e.confirm(reply)
 }
 
-// confirm returns the client's reply when all servers that have left the write are stale. If all servers were lost, each may
-// have come to another point, so only one server is kept: a server that works, if there is any.
+// confirm returns the client's reply once all servers that dropped out of the write are stale. If all servers were lost, each may have
+// stopped at a different point, so only one server is kept: a server that works, if there is any.
 func (e *writeExecution) confirm(reply wire.Reply) wire.Reply {
 	if reply == wire.Lost {
 		working := e.do(Step{Action: Prepare}).Responses.where(wire.Reply.IsPositive)

@@ -17,7 +17,7 @@ var (
 	inParentheses = regexp.MustCompile(`\((\D{3}\d+\D)\)`)
 )
 
-// Address returns the address in PORT or EPRT. ok is false if it is malformed, or has a well-known port.
+// Address returns the address in PORT or EPRT. ok is false if it is malformed or has a well-known port.
 func (c Command) Address() (_ netip.AddrPort, ok bool) {
 	if c.Verb == "PORT" {
 		return parseNumbers(c.Argument)

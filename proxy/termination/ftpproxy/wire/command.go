@@ -12,8 +12,8 @@ import (
 	"sttcp/proxy/support/ascii"
 )
 
-// LongestCommand is the length of the longest command in bytes, with its line break. It is below the limits of the common
-// servers, which might otherwise take the rest of a line for another command.
+// LongestCommand is the length of the longest command in bytes, with its line break. It is below the limits of the common servers, which
+// might otherwise parse the rest of a line as another command.
 const LongestCommand = 4000
 
 // Command is a line from a client. The zero value stands for a malformed line.
@@ -36,7 +36,7 @@ func (c Command) Subcommand() string {
 	return ParseCommand(word).Verb
 }
 
-// cutWord returns the first word of a text, and what follows the space after that word.
+// cutWord returns the first word of text, and what follows the space after that word.
 func cutWord(text string) (word, rest string) {
 	text = strings.TrimLeft(text, ascii.Spaces)
 	if i := strings.IndexAny(text, ascii.Spaces); i >= 0 {
@@ -45,8 +45,8 @@ func cutWord(text string) (word, rest string) {
 	return text, ""
 }
 
-// ParseCommand parses a line without its line break. A line is malformed if a server could read another command in it than the
-// gateway does.
+// ParseCommand parses a line without its line break. A line is malformed if a server might parse it as a different command than the gateway
+// does.
 func ParseCommand(line string) Command {
 	verb, argument, _ := strings.Cut(line, " ")
 	if !plainVerb.MatchString(verb) || strings.ContainsAny(argument, "\x00\n") {
@@ -72,7 +72,7 @@ type Reader struct {
 // NewReader returns a Reader. Its buffer is small, because most sessions are idle.
 func NewReader(in io.Reader) *Reader { return &Reader{in: bufio.NewReaderSize(in, LongestCommand/8)} }
 
-// appendLine appends the next line to text. It returns bufio.ErrBufferFull if text reaches a length without the line's end.
+// appendLine appends the next line to text. It returns bufio.ErrBufferFull if text reaches limit before the line ends.
 func (r *Reader) appendLine(text []byte, limit int) ([]byte, error) {
 	for {
 		piece, err := r.in.ReadSlice('\n')
@@ -87,8 +87,8 @@ func (r *Reader) appendLine(text []byte, limit int) ([]byte, error) {
 // HasMore reports whether the Reader has read beyond the last message.
 func (r *Reader) HasMore() bool { return r.in.Buffered() > 0 }
 
-// Command returns the next command, or the error of the connection. It skips empty lines. A line that is too long is malformed,
-// and is returned at once, because it may never end.
+// Command returns the next command, or the connection's error. It skips empty lines. A line that is too long is malformed, and is returned
+// at once, because it may never end.
 func (r *Reader) Command() (Command, error) {
 	for {
 		line, err := r.appendLine(nil, LongestCommand)
@@ -107,14 +107,14 @@ func (r *Reader) Command() (Command, error) {
 	}
 }
 
-// The bytes of Telnet (RFC 854).
+// Telnet command bytes (RFC 854).
 const (
 	firstSignal        = 0xf0
 	will               = 0xfb
 	interpretAsCommand = 0xff
 )
 
-// withoutOptions removes the Telnet options at the start of a text. ProFTPD sends them if a command contains any.
+// withoutOptions removes the Telnet options at the start of text. ProFTPD sends them if a command contains any.
 func withoutOptions(text []byte) []byte {
 	const length = 3
 	for len(text) > length && text[0] == interpretAsCommand && text[1] >= will && text[1] != interpretAsCommand {
@@ -131,13 +131,13 @@ func withoutSignals(line []byte) []byte {
 	return line
 }
 
-// CommandKind says what a command does, and so which servers must execute it.
+// CommandKind classifies a command by its effect, which determines which servers must execute it.
 type CommandKind uint8
 
 // The kinds of commands.
 const (
 	Unknown     CommandKind = iota // the gateway cannot tell what it does
-	Write                          // it may change files. That includes all unknown subcommands of SITE
+	Write                          // it may change files; includes all unknown SITE subcommands
 	Upload                         // a write with a data connection
 	Read                           // it changes neither files nor the session
 	Download                       // a read with a data connection

@@ -9,9 +9,9 @@ import (
 // fenceLength is the number of commands in a Fence: the first command, and one for each bit.
 const fenceLength = 1 + 64
 
-// Fence is a random sequence of NOOP and SYST. No user can foresee the codes of their replies, so these replies mark the true end of
-// the reply before them. A bit is set where a command differs from the previous command. So it does not matter which codes a
-// server uses, or whether it refuses one of the two commands.
+// Fence is a random sequence of NOOP and SYST. No user can predict the reply codes, so these replies mark the true end of the reply before
+// them. A bit is set where a command differs from the previous command. It therefore does not matter which codes a server uses, or whether
+// it refuses one of the two commands.
 type Fence uint64
 
 func (f Fence) commands() []string {
@@ -26,7 +26,7 @@ func (f Fence) commands() []string {
 	return lines
 }
 
-// lastLine matches a line that a client may take for the last line of a reply.
+// lastLine matches a line that a client may mistake for the last line of a reply.
 var lastLine = regexp.MustCompile(`^\d\d\d[\x00- ]`)
 
 // UpToFence sends a fence, consumes its replies, and returns the text before them. After an error, it returns the text so far, and the
@@ -45,7 +45,7 @@ func (r *Reader) UpToFence(fence Fence, send func(line string)) (string, error) 
 	var (
 		text, code []byte
 		seen       Fence
-		starts     []int // of the latest last lines
+		starts     []int // offsets of the most recent lines that match lastLine
 	)
 	for len(text) < longestReply {
 		start := len(text)
@@ -71,8 +71,8 @@ func (r *Reader) UpToFence(fence Fence, send func(line string)) (string, error) 
 	return string(text), errLongReply
 }
 
-// Extend returns the reply with the text that has followed its apparent end. It indents the lines at which a client would end the
-// reply (RFC 959, 4.2).
+// Extend returns the reply extended by the text that followed its apparent end. It indents the lines at which a client would end the reply
+// (RFC 959, 4.2).
 func (r Reply) Extend(rest string) Reply {
 	if strings.Trim(rest, "\r\n") == "" {
 		return r

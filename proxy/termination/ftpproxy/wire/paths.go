@@ -35,7 +35,7 @@ func (c Command) Paths() []string {
 	return []string{c.Argument}
 }
 
-// Resolve returns the absolute path of a file. The directory of the login, which is "", counts as the root.
+// Resolve returns the absolute path of a file. The login directory, represented by "", is treated as the root.
 func Resolve(directory, file string) string {
 	if path.IsAbs(file) {
 		directory = ""
@@ -43,7 +43,8 @@ func Resolve(directory, file string) string {
 	return path.Join("/", directory, file)
 }
 
-// Elements splits the absolute path of a file. Paths with different base names do not lead to the same directory entry.
+// Elements splits the absolute path of a file into its folders and base name. Paths with different base names do not lead to the same
+// directory entry.
 func Elements(directory, file string) (folders []string, base string) {
 	var all []string
 	for element := range strings.SplitSeq(Resolve(directory, strings.ReplaceAll(file, `\`, "/"))[1:], "/") {

@@ -12,7 +12,7 @@ import (
 const (
 	// longestReply is the length of the longest reply in bytes. A reply to STAT can list a directory.
 	longestReply = 4 << 20
-	// longestUnsplit is the length up to which neither TCP nor a Reader's buffer splits what a server has written at once.
+	// longestUnsplit is the length up to which neither TCP nor a Reader's buffer splits what a server sends in a single write.
 	longestUnsplit = 400
 
 	codeLength = 3
@@ -45,13 +45,13 @@ func (r Reply) Class() ReplyClass {
 	return ReplyClass(r[0] - '0')
 }
 
-// Has reports whether the reply has a code, such as "226".
+// Has reports whether the reply has the given code, such as "226".
 func (r Reply) Has(code string) bool { return strings.HasPrefix(string(r), code) }
 
-// IsPositive reports whether the server has accepted the command.
+// IsPositive reports whether the server accepted the command.
 func (r Reply) IsPositive() bool { return r != Lost && !r.IsNegative() }
 
-// IsNegative reports whether the server has refused the command, or has failed to execute it.
+// IsNegative reports whether the server refused the command or failed to execute it.
 func (r Reply) IsNegative() bool { return r.Class() >= TransientFailure }
 
 // AnnouncesClose reports whether the server is about to close the control connection of its own accord.
@@ -60,30 +60,30 @@ func (r Reply) AnnouncesClose() bool { return r.Has("421") }
 // IsMultiline reports whether the reply has several lines.
 func (r Reply) IsMultiline() bool { return strings.Contains(string(r), "\n") }
 
-// CompletesLogin reports whether the user is logged in after this reply to a command with this verb. USER and PASS may end the login
-// with any code of completion (RFC 959, 6). A 202 to ACCT only says that the server has no accounts.
+// CompletesLogin reports whether the user is logged in after this reply to a command with this verb. USER and PASS may end the login with
+// any completion code (RFC 959, 6). A 202 to ACCT only means that the server has no accounts.
 func (r Reply) CompletesLogin(verb string) bool {
 	return r.Has("230") || r.Class() == Completion && (verb == "USER" || verb == "PASS")
 }
 
-// IsTimeout reports whether the server ends an idle session. Only the text tells that from the server's shutdown.
+// IsTimeout reports whether the server is closing an idle session. Only the text distinguishes this from a server shutdown.
 func (r Reply) IsTimeout() bool { return r.AnnouncesClose() && timeout.MatchString(string(r)) }
 
-// IsOverload reports whether the server lacks a resource, such as a session or a port. ProFTPD refuses a login then.
+// IsOverload reports whether the server has run out of a resource, such as sessions or ports. ProFTPD reports this by refusing the login.
 func (r Reply) IsOverload() bool {
 	return r.Class() == TransientFailure || r.Has("530") && limitReached.MatchString(string(r))
 }
 
-// IsFileTime reports whether a reply to MDTM tells a file's time (RFC 3659, 3.1), which means that the server has not set it.
+// IsFileTime reports whether a reply to MDTM returns a file's time (RFC 3659, 3.1), which means that the server did not set the time.
 func (r Reply) IsFileTime() bool { return fileTime.MatchString(string(r)) }
 
-// OnlyInforms reports whether a positive reply says that the server has executed nothing: the command is superfluous or
-// incomplete, or has asked for a status or for help (RFC 959, 4.2.1).
+// OnlyInforms reports whether a positive reply means that the server executed nothing: the command is superfluous or incomplete, or merely
+// asked for a status or for help (RFC 959, 4.2.1).
 func (r Reply) OnlyInforms() bool {
 	return r.Class() == Intermediate || slices.ContainsFunc([]string{"202", "211", "212", "214", "215"}, r.Has)
 }
 
-// IsNoSuchFile reports whether a file is missing. Only the text tells that from a lack of permission.
+// IsNoSuchFile reports whether a file is missing. Only the text distinguishes this from a permission error.
 func (r Reply) IsNoSuchFile() bool { return r.Has("550") && !denial.MatchString(string(r)) }
 
 var (
@@ -97,7 +97,7 @@ var (
 )
 
 var (
-	errNoReply   = errors.New("the text is no reply of FTP")
+	errNoReply   = errors.New("the text is not an FTP reply")
 	errLongReply = fmt.Errorf("the reply is longer than %d bytes", longestReply)
 )
 
@@ -127,8 +127,9 @@ func (r *Reader) Reply() (Reply, error) {
 // server's line has then either arrived too, or was split off because the line is long.
 func (r *Reader) ReplyMayContinue() bool { return r.HasMore() || r.consumed > longestUnsplit }
 
-// Directories returns the arguments of CWD that may lead to the path in a reply to PWD (RFC 959, appendix II). Most paths have only
-// one spelling. But Pure-FTPd does not double quotes, and the byte 0xFF is doubled in vsftpd's replies and in ProFTPD's commands.
+// Directories returns the arguments of CWD that may lead to the path in a reply to PWD (RFC 959, appendix II). Most paths have only one
+// spelling. However, Pure-FTPd does not escape quotes by doubling them, and the byte 0xFF is doubled in vsftpd's replies and in ProFTPD's
+// commands.
 func (r Reply) Directories() (spellings []string) {
 	match := quoted.FindStringSubmatch(string(r))
 	if match == nil {
@@ -138,7 +139,7 @@ func (r Reply) Directories() (spellings []string) {
 		return nil
 	}
 	text := match[1]
-	if strings.HasSuffix(text, "\r") { // it would count as a part of the line break
+	if strings.HasSuffix(text, "\r") { // it would be taken as part of the line break
 		text += "/"
 	}
 	for _, name := range []string{strings.ReplaceAll(text, `""`, `"`), text} {

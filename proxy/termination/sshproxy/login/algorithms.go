@@ -13,8 +13,8 @@ import (
 	"sttcp/proxy/termination/keys"
 )
 
-// version is what the gateway calls itself towards clients and servers. Both use OpenSSH's extensions only if it begins
-// with OpenSSH and a number. Without eow@openssh.com, `ssh host yes | head` would never end.
+// version is the version string that the gateway presents to clients and servers. Both use OpenSSH's extensions only if it begins with
+// OpenSSH and a number. Without eow@openssh.com, `ssh host yes | head` would never end.
 const version = "SSH-2.0-OpenSSH_9.2 sttcp"
 
 var errUnknownHostKey = errors.New("unknown host key")
@@ -24,16 +24,16 @@ var (
 	rsaWithSHA2 = []string{ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256}
 )
 
-// algorithms is the set of algorithms that a service admits.
+// algorithms is the set of algorithms that a service allows.
 type algorithms struct {
 	hasLegacy bool // ssh.legacy_algorithms
 }
 
 func algorithmsOf(keys *keys.SSH) algorithms { return algorithms{hasLegacy: keys.LegacyAlgorithms} }
 
-// forClients returns the algorithms of the transport. Unless they include the legacy algorithms, ssh-audit finds no failure in them.
-// Group 14 is for clients without Curve25519. JSch 0.1 has no other safe key exchange than the group exchange, although a stranger
-// can make that four times as costly. It also needs a MAC without "etm", as do older versions of libssh2.
+// forClients returns the transport algorithms offered to clients. Without the legacy algorithms, ssh-audit reports no failures for them.
+// Group 14 is for clients without Curve25519. The group exchange is the only safe key exchange in JSch 0.1, so it is included although an
+// attacker can make it four times as expensive. JSch also needs a MAC without "etm", as do older versions of libssh2.
 func (a algorithms) forClients() ssh.Config {
 	config := ssh.Config{
 		KeyExchanges: []string{
@@ -45,7 +45,7 @@ func (a algorithms) forClients() ssh.Config {
 		},
 		MACs: []string{ssh.HMACSHA256ETM, ssh.HMACSHA512ETM, ssh.HMACSHA256, ssh.HMACSHA512},
 	}
-	if fips140.Enabled() { // package ssh then keeps only ML-KEM, which few clients know
+	if fips140.Enabled() { // package ssh then keeps only ML-KEM, which few clients support
 		config.KeyExchanges = union(config.KeyExchanges, nistCurves)
 	}
 	if a.hasLegacy {
@@ -57,14 +57,14 @@ func (a algorithms) forClients() ssh.Config {
 	return config
 }
 
-// forServers is forClients with NIST's curves as the last choice, because a server's policy may allow only these.
+// forServers is like forClients, with the NIST curves as the last choice, because a server's policy may allow only these.
 func (a algorithms) forServers() ssh.Config {
 	config := a.forClients()
 	config.KeyExchanges = union(config.KeyExchanges, nistCurves)
 	return config
 }
 
-// forUserKeys returns the algorithms with which a client may sign. The servers must accept the client's choice too, see tryProvenKey.
+// forUserKeys returns the algorithms with which a client may sign. The servers must accept the client's choice too; see tryProvenKey.
 func (a algorithms) forUserKeys() []string {
 	if a.hasLegacy {
 		return union(ssh.SupportedAlgorithms().PublicKeyAuths, ssh.InsecureAlgorithms().PublicKeyAuths)
@@ -72,7 +72,7 @@ func (a algorithms) forUserKeys() []string {
 	return ssh.SupportedAlgorithms().PublicKeyAuths
 }
 
-// forKey returns the algorithms with which a key may sign, the best one first.
+// forKey returns the algorithms with which a key may sign, best first.
 func (a algorithms) forKey(key ssh.PublicKey) []string {
 	if certificate, ok := key.(*ssh.Certificate); ok {
 		key = certificate.Key
@@ -96,7 +96,7 @@ func (a algorithms) restrict(key ssh.Signer) ssh.Signer {
 	return key
 }
 
-// clientConfig returns the configuration for a server that must present one of some host keys.
+// clientConfig returns the configuration for a server that must present one of hostKeys.
 func (a algorithms) clientConfig(user string, hostKeys []ssh.PublicKey) *ssh.ClientConfig {
 	config := &ssh.ClientConfig{
 		Config:        a.forServers(),
@@ -127,7 +127,7 @@ func (a algorithms) names() []string {
 	return all
 }
 
-// union returns the names of several lists in their order, each name once.
+// union concatenates the lists and removes duplicates.
 func union(lists ...[]string) (all []string) {
 	for _, name := range slices.Concat(lists...) {
 		if !slices.Contains(all, name) {
@@ -137,7 +137,7 @@ func union(lists ...[]string) (all []string) {
 	return all
 }
 
-// isUnknownHostKey reports whether a handshake has failed because the server has none of the known host keys.
+// isUnknownHostKey reports whether a handshake failed because the server has none of the known host keys.
 func isUnknownHostKey(err error) bool {
 	if negotiation, ok := errors.AsType[*ssh.AlgorithmNegotiationError](err); ok {
 		return negotiation.What == "host key"
@@ -145,7 +145,7 @@ func isUnknownHostKey(err error) bool {
 	return errors.Is(err, errUnknownHostKey)
 }
 
-// hasNoCommonAlgorithm reports whether a handshake has failed in the negotiation of algorithms.
+// hasNoCommonAlgorithm reports whether a handshake failed during algorithm negotiation.
 func hasNoCommonAlgorithm(err error) bool {
 	_, isNegotiation := errors.AsType[*ssh.AlgorithmNegotiationError](err)
 	return isNegotiation

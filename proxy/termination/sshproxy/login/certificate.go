@@ -14,12 +14,12 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// clockTolerance is how far a server's clock may differ from the gateway's. A certificate is of no use after its login,
-// because its private key is discarded.
+// clockTolerance is how far a server's clock may differ from the gateway's. A certificate is useless after its login, because its private
+// key is discarded.
 const clockTolerance = time.Hour
 
 // issueCertificate returns a new key with a certificate, signed by the gateway's loginKey, which states that the client owns the key
-// proven. The certificate restricts nothing, so the client gets the rights that the server grants to its own key.
+// proven. The certificate restricts nothing, so the client has the rights that the server grants to its own key.
 func issueCertificate(loginKey ssh.Signer, proven ssh.PublicKey, client netip.AddrPort, now time.Time) (ssh.Signer, error) {
 	signer, err := newSignerLike(proven)
 	if err != nil {
@@ -43,7 +43,7 @@ func issueCertificate(loginKey ssh.Signer, proven ssh.PublicKey, client netip.Ad
 	return ssh.NewCertSigner(certificate, signer)
 }
 
-// principals returns the names of a key. The first is the key in base64, for an AuthorizedPrincipalsCommand. The others
+// principals returns the certificate principals for a key. The first is the key in base64, for an AuthorizedPrincipalsCommand. The others
 // are for SSHDLines: TYPE:KEY, with each type that sshd accepts for this key in authorized_keys.
 func principals(key ssh.PublicKey) []string {
 	types := []string{key.Type()}
@@ -61,11 +61,11 @@ func principals(key ssh.PublicKey) []string {
 	return names
 }
 
-// newSignerLike returns a new key, which imitates a FIDO security key if the client has used such a key. sshd enforces the
-// option verify-required only for security keys, so an ordinary key would bypass it.
+// newSignerLike returns a new key, which imitates a FIDO security key if the client used such a key. sshd enforces the option
+// verify-required only for security keys, so an ordinary key would bypass it.
 func newSignerLike(proven ssh.PublicKey) (ssh.Signer, error) {
 	if proven.Type() == ssh.KeyAlgoSKED25519 || proven.Type() == ssh.KeyAlgoSKECDSA256 {
-		// The library has demanded a touch. It does not report whether the user has also entered a PIN.
+		// The library required a touch. It does not report whether the user also entered a PIN.
 		return newSecurityKey(flagTouched)
 	}
 	_, private, err := ed25519.GenerateKey(nil)
@@ -80,7 +80,7 @@ const (
 	keyApplication = "ssh:"
 )
 
-// securityKey signs as a FIDO authenticator does, see OpenSSH's PROTOCOL.u2f.
+// securityKey signs as a FIDO authenticator does; see OpenSSH's PROTOCOL.u2f.
 type securityKey struct {
 	public  ssh.PublicKey
 	private ed25519.PrivateKey

@@ -11,33 +11,33 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file explains failed logins for the log, above all those that would have succeeded without the gateway.
+// This file explains failed logins for the log, especially those that would have succeeded without the gateway.
 
 // The values of login.obstacle.
 const (
 	rsaWithSHA1     = "the client signs with RSA and SHA-1 (ssh-rsa); set ssh.legacy_algorithms: true, or give the client an ECDSA key"
-	userCertificate = "the client has offered a user's certificate, which the gateway cannot pass on; put its key into authorized_keys"
-	onlyInteractive = "the client has sent a password, which the servers take only by keyboard-interactive; " +
+	userCertificate = "the client offered a user certificate, which the gateway cannot pass on; put its key into authorized_keys"
+	onlyInteractive = "the client sent a password, which the servers accept only by keyboard-interactive; " +
 		"let the client use that method, or set PasswordAuthentication yes"
-	secondServiceRequest = "the client has requested the service again for a second attempt, as paramiko does, and the SSH library " +
+	secondServiceRequest = "the client requested the service again for a second attempt, as paramiko does, and the SSH library " +
 		"refuses that (golang/go#75268); let its first attempt succeed, as with look_for_keys=False and allow_agent=False"
 )
 
-// The SSH library has no types for these errors, so the gateway recognises their texts.
+// The SSH library has no types for these errors, so the gateway recognises them by their text.
 const (
 	textOfSHA1Refusal    = `algorithm "ssh-rsa" not accepted`
 	textOfServiceRequest = "unexpected message type 5 " // SSH_MSG_SERVICE_REQUEST (RFC 4250, 4.1.2)
 )
 
-// recordAttempt sees each attempt, also those that the library refuses by itself.
+// recordAttempt is called for every attempt, including those that the library itself rejects.
 func (l *login) recordAttempt(_ ssh.ConnMetadata, _ string, err error) {
 	if err != nil && strings.Contains(err.Error(), textOfSHA1Refusal) {
 		l.obstacle = rsaWithSHA1
 	}
 }
 
-// failure returns why the client has not logged in. err is the library's error, or nil. It can quote the client's secrets, so
-// failure does not repeat it.
+// failure returns why the client failed to log in. err is the library's error, or nil. It may contain the client's secrets, so its text is
+// not included.
 func (l *login) failure(err error) *termination.CloseReason {
 	if l.end != nil {
 		return l.end
@@ -58,7 +58,7 @@ func (l *login) failure(err error) *termination.CloseReason {
 	return &termination.CloseReason{Reason: conn.EndLoginRefused, Detail: strings.Join(details, "; ")}
 }
 
-// describeNegotiation says what a client has offered, and which key could admit the client.
+// describeNegotiation describes what a client offered, and which configuration key would let it connect.
 func describeNegotiation(failed *ssh.AlgorithmNegotiationError) string {
 	remedy := "ssh.legacy_algorithms"
 	if isUnknownHostKey(failed) {

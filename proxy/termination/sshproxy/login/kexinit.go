@@ -13,10 +13,10 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// maxGreeting bounds a server's lines up to its version, together with its first packet, in bytes.
+// maxGreeting limits the total size in bytes of a server's lines up to its version, plus its first packet.
 const maxGreeting = 64 << 10
 
-// keyExchangeInit is the beginning of SSH_MSG_KEXINIT (RFC 4253, 7.1). The SSH library does not show a peer's message.
+// keyExchangeInit is the beginning of SSH_MSG_KEXINIT (RFC 4253, 7.1). The SSH library does not expose a peer's message.
 type keyExchangeInit struct {
 	Cookie                           [16]byte `sshtype:"20"`
 	KeyExchanges, HostKeys           []string

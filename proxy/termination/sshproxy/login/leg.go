@@ -22,7 +22,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// maxBanner bounds the banners that a server sends with one reply, in bytes.
+// maxBanner limits the banners that a server sends with one reply, in bytes.
 const maxBanner = 32 << 10
 
 // stepResult is the result of one login step at one server.
@@ -31,17 +31,17 @@ type stepResult uint8
 const (
 	lost     stepResult = iota // the connection has ended
 	pending                    // the server has not replied yet
-	refused                    // the attempt has failed
-	knowsKey                   // the server would accept a signature of the key
-	prompts                    // the server waits for keyboard-interactive responses
-	partial                    // the attempt has succeeded, and the server demands another one
+	refused                    // the attempt failed
+	knowsKey                   // the server would accept a signature made with the key
+	prompts                    // the server is waiting for keyboard-interactive responses
+	partial                    // the attempt succeeded, but the server requires another
 	admitted                   // the login is complete
 )
 
 // reply is a server's reply to a step.
 type reply struct {
 	stepResult stepResult
-	methods    []string // with which the login can go on
+	methods    []string // the methods with which the login can continue
 	prompt     prompt   // if the outcome is prompts
 	banner     string
 	peer       relay.Peer // if the outcome is admitted
@@ -55,8 +55,8 @@ type prompt struct {
 	echoes            []bool
 }
 
-// agreesWith reports whether two servers have the same outcome and the same questions, so that both can get the client's next
-// step.
+// agreesWith reports whether two replies have the same outcome and the same questions, so that the client's next step can be sent to both
+// servers.
 func (r reply) agreesWith(other reply) bool {
 	return r.stepResult == other.stepResult && slices.Equal(r.prompt.questions, other.prompt.questions)
 }
@@ -65,7 +65,7 @@ func (r reply) agreesWith(other reply) bool {
 type authStep struct {
 	method    func(*leg) ssh.AuthMethod // of a new attempt
 	responses []string
-	abandons  bool // the prompt gets no responses
+	abandons  bool // the prompt is left unanswered
 	isSecret  bool // a server may delay its refusal
 }
 
@@ -74,7 +74,7 @@ func query(key ssh.PublicKey, algorithms []string) authStep {
 	return authStep{method: func(l *leg) ssh.AuthMethod { return ssh.PublicKeys(publicKeyOnlySigner{l, key, algorithms}) }}
 }
 
-// publicKeyOnlySigner cannot sign. The library calls it for a signature only if the server has accepted its key.
+// publicKeyOnlySigner cannot sign. The library calls it for a signature only if the server accepted its key.
 type publicKeyOnlySigner struct {
 	leg        *leg
 	key        ssh.PublicKey
@@ -93,13 +93,13 @@ func (s publicKeyOnlySigner) SignWithAlgorithm(random io.Reader, data []byte, _ 
 	return s.Sign(random, data)
 }
 
-// leg is a login at one server. The library drives a login by callbacks, so each leg has a goroutine, which sends one
-// reply when it has connected, and one for each step.
+// leg is a login at one server. The library drives a login through callbacks, so each leg has a goroutine, which sends one reply when it
+// has connected, and one for each step.
 type leg struct {
 	server  catalog.Server
-	ctx     context.Context // its end closes the socket
+	ctx     context.Context // cancelling it closes the socket
 	drop    context.CancelFunc
-	steps   chan authStep // has room for one
+	steps   chan authStep // buffered, with capacity 1
 	replies chan<- legReply
 
 	reply         reply // the latest reply; only the client's goroutine uses it
@@ -107,7 +107,7 @@ type leg struct {
 
 	// These belong to the leg's goroutine until it has sent the outcome admitted.
 	banner   string // received since the last reply
-	knowsKey bool   // the server has accepted the key of the current query
+	knowsKey bool   // the server accepted the key of the current query
 	partials int
 	detach   func() bool // separates the socket from ctx
 }
@@ -173,9 +173,10 @@ func (l *leg) logInOnce(a *Acceptor, realClient conn.RealClient, user string) (r
 // busyPause is the time before a server that was busy is tried again.
 const busyPause = 50 * time.Millisecond
 
-var errBusy = errors.New("the server takes no further login now")
+var errBusy = errors.New("the server is not accepting more logins now")
 
-// refusals are what OpenSSH sends in place of its version at MaxStartups, before and since 9.8 (drop_connection in sshd.c).
+// refusals are the lines that OpenSSH sends instead of its version when it reaches MaxStartups, before and since version 9.8
+// (drop_connection in sshd.c).
 var refusals = []string{"Exceeded MaxStartups", "Not allowed at this time"}
 
 // bannerConn records a server's first bytes, from which isRefusal recognises a busy server.
@@ -208,8 +209,8 @@ func (c *bannerConn) isRefusal() bool {
 	return slices.ContainsFunc(refusals, func(refusal string) bool { return strings.HasPrefix(greeting, refusal) })
 }
 
-// handshake is like ssh.NewClientConn, but returns when the socket fails. The SSH library alone would report a broken socket
-// to AuthCallback as a refused attempt.
+// handshake is like ssh.NewClientConn, but returns when the socket fails. On its own, the SSH library would report a broken socket to
+// AuthCallback as a refused attempt.
 func handshake(socket net.Conn, config *ssh.ClientConfig) (relay.Peer, error) {
 	alive, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
@@ -224,7 +225,7 @@ func handshake(socket net.Conn, config *ssh.ClientConfig) (relay.Peer, error) {
 	return relay.Peer{Conn: conn, Channels: channels, Requests: requests}, err
 }
 
-// nextAttempt reports the end of an attempt that has not completed the login, and waits for the next one.
+// nextAttempt reports the end of an attempt that did not complete the login, and waits for the next one.
 func (l *leg) nextAttempt(state *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
 	result := refused
 	if l.knowsKey {
@@ -269,7 +270,7 @@ func (l *leg) send(r reply) {
 	}
 }
 
-// errorReportingConn reports the errors of a socket. The library reads it all the time, also while it waits for a callback.
+// errorReportingConn reports the errors of a socket. The library reads from the socket continuously, even while it waits for a callback.
 type errorReportingConn struct {
 	net.Conn
 	fail func(error)

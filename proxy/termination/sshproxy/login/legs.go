@@ -13,12 +13,11 @@ import (
 )
 
 const (
-	// replyTimeout bounds the wait for the first reply to a step. It is sshd's default for LoginGraceTime.
+	// replyTimeout limits the wait for the first reply to a step. It is sshd's default for LoginGraceTime.
 	replyTimeout = 2 * time.Minute
-	// refusalDelay is the time for which a server may hold back the refusal of a secret. pam_faildelay usually waits for
-	// 3 s, and varies that by half.
+	// refusalDelay is how long a server may delay rejecting a secret. pam_faildelay usually waits 3 s, plus or minus half.
 	refusalDelay = 5 * time.Second
-	// busyTimeout bounds the wait for a server that turns logins away.
+	// busyTimeout limits the wait for a server that turns logins away.
 	busyTimeout = 10 * time.Second
 )
 
@@ -29,7 +28,7 @@ type legs struct {
 	list       []*leg // the primary first
 	replies    chan legReply
 	lastLost   reply // of the last leg that was lost
-	hasMetBusy bool  // a server has turned the gateway away for busyTimeout
+	hasMetBusy bool  // a server turned the gateway away for busyTimeout
 }
 
 func newLegs(a *Acceptor, realClient conn.RealClient) *legs {
@@ -81,8 +80,8 @@ func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
 	go l.run(s.acceptor, s.realClient, user)
 }
 
-// exchange sends a login step to all servers, and waits for their replies. It drops a server that replies much later than the
-// fastest server.
+// exchange sends a login step to all servers and waits for their replies. It drops a server that replies much later than the fastest
+// server.
 func (s *legs) exchange(ctx context.Context, next authStep) {
 	for _, l := range s.list {
 		l.reply = reply{stepResult: pending}
@@ -90,8 +89,8 @@ func (s *legs) exchange(ctx context.Context, next authStep) {
 	}
 	s.await(ctx, replyTimeout, s.hasReply)
 	timeout := s.acceptor.service.LagLimit()
-	// Servers delay the refusal of a wrong password. Wait longer, or a quick success at the backup would drop the primary as
-	// slow, and overrule its refusal.
+	// Servers delay the refusal of a wrong password. Wait longer; otherwise a quick success on the backup would cause the primary to be
+	// dropped as slow, overruling its refusal.
 	if primary := s.reply().stepResult; next.isSecret && (primary == pending || primary == refused) {
 		timeout += refusalDelay
 	}
@@ -99,7 +98,7 @@ func (s *legs) exchange(ctx context.Context, next authStep) {
 	s.dropSilent(ctx)
 }
 
-// await receives replies until all legs have replied, isEnough is true, or a time has passed.
+// await receives replies until all legs have replied, isEnough is true, or limit has passed.
 func (s *legs) await(ctx context.Context, limit time.Duration, isEnough func() bool) {
 	ctx, cancel := wait.WithRunningTimeout(ctx, limit)
 	defer cancel()
@@ -147,7 +146,7 @@ func (s *legs) replied() (count int) {
 
 func (s *legs) hasReply() bool { return s.replied() > 0 }
 
-// dropSilent drops the legs that have not replied, and all if the client has gone.
+// dropSilent drops the legs that have not replied, or all legs if the client has disconnected.
 func (s *legs) dropSilent(ctx context.Context) {
 	s.dropIf(func(l *leg) bool { return l.reply.stepResult == pending || ctx.Err() != nil })
 }

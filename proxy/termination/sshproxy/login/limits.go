@@ -22,20 +22,20 @@ import (
 )
 
 const (
-	// A client network (a client's address or network, see package clientnet) may try guessBurst wrong passwords at once, and then one
+	// A client network (a client's address or network; see package clientnet) may try guessBurst wrong passwords at once, and then one
 	// password every guessEvery.
 	guessBurst = 10
 	guessEvery = 3 * time.Second
 	// guessRecheck is how often a delayed attempt checks whether its client network may guess again.
 	guessRecheck = 100 * time.Millisecond
 
-	// A login is idle when it has waited for its client for idleAfter. Each client network may have maxIdlers idle logins that keep
-	// connections to the servers open. By default, sshd begins to refuse connections at 10 unfinished logins (MaxStartups).
+	// A login is idle when it has waited for its client for longer than idleAfter. Each client network may have maxIdlers idle logins that
+	// keep connections to the servers open. By default, sshd begins to refuse connections at 10 unfinished logins (MaxStartups).
 	maxIdlers = 8
 	idleAfter = time.Second
 
-	// maxLoginBytes bounds what a client may send before it has logged in. While an attempt waits for the servers, the
-	// library would store 4 MiB.
+	// maxLoginBytes limits what a client may send before it has logged in. While an attempt waits for the servers, the library would buffer
+	// 4 MiB.
 	maxLoginBytes = 128 << 10
 
 	warnEvery = time.Minute
@@ -74,7 +74,7 @@ func (c *preAuthConn) Read(b []byte) (int, error) {
 		return n, nil
 	}
 	if err := c.client.TakeProcessor(); err != nil {
-		return 0, err // given the bytes, the SSH library would sign before it checks the error
+		return 0, err // if given the bytes, the SSH library would sign before checking the error
 	}
 	return n, nil
 }
@@ -109,9 +109,9 @@ func (c *preAuthConn) limit(key ssh.Signer) ssh.Signer {
 	return key
 }
 
-// keyExchangeLimiter is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman computation
-// before the login. limitedKey alone would act too late, because that computation precedes the signature, and costs more.
-// keyExchangeLimiter recognises a Diffie-Hellman secret by its size: no other read is as large.
+// keyExchangeLimiter is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman computation before
+// the login. limitedKey alone would act too late, because that computation precedes the signature and is more expensive. keyExchangeLimiter
+// recognises a Diffie-Hellman secret by its size: no other read is as large.
 type keyExchangeLimiter struct{ conn *preAuthConn }
 
 func (r keyExchangeLimiter) Read(b []byte) (int, error) {
@@ -128,7 +128,7 @@ type limitedKey struct {
 }
 
 func (k limitedKey) Sign(random io.Reader, data []byte) (*ssh.Signature, error) {
-	return k.SignWithAlgorithm(random, data, "") // the algorithm that is named like the key's type
+	return k.SignWithAlgorithm(random, data, "") // "" selects the algorithm named after the key's type
 }
 
 func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm string) (*ssh.Signature, error) {
@@ -143,7 +143,7 @@ func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm s
 type passwordLimiter struct {
 	now     func() time.Time
 	mu      sync.Mutex
-	paidAt  map[clientnet.ID]time.Time // when the client network has all its guesses again
+	paidAt  map[clientnet.ID]time.Time // when each client network's allowance is fully restored
 	sweptAt time.Time
 }
 
@@ -164,7 +164,7 @@ func (l *passwordLimiter) tryTake(from clientnet.ID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.now()
-	if now.Sub(l.sweptAt) > maxDebt { // so the map has only the client networks of the last minute
+	if now.Sub(l.sweptAt) > maxDebt { // keep only the client networks of the last minute
 		maps.DeleteFunc(l.paidAt, func(_ clientnet.ID, paidAt time.Time) bool { return paidAt.Before(now) })
 		l.sweptAt = now
 	}
@@ -176,7 +176,7 @@ func (l *passwordLimiter) tryTake(from clientnet.ID) bool {
 	return true
 }
 
-// refund undoes a take.
+// refund undoes a call of take.
 func (l *passwordLimiter) refund(to clientnet.ID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -185,22 +185,22 @@ func (l *passwordLimiter) refund(to clientnet.ID) {
 	}
 }
 
-// pendingLogins limits the logins that are waiting for their clients. Otherwise such logins could use up the servers' MaxStartups,
-// and lock out all other clients.
+// pendingLogins limits the logins that are waiting for their clients. Otherwise such logins could use up the servers' MaxStartups and lock
+// out all other clients.
 type pendingLogins struct {
 	after   time.Duration
 	mu      sync.Mutex                       // also held during giveWay
 	waiting map[clientnet.ID][]*pendingLogin // oldest first; no list is empty
 }
 
-// pendingLogin is a login that waits for its client.
+// pendingLogin is a login that is waiting for its client.
 type pendingLogin struct {
 	since   time.Time
-	giveWay func() // closes its legs; nil when it waits no longer
+	giveWay func() // closes its legs; nil once it is no longer waiting
 }
 
-// watch counts a login as idle once it has waited for i.after. If its client network already has maxIdlers idle logins, watch calls
-// giveWay instead. After stop has returned, the login is no longer counted, and giveWay does not run. stop is idempotent.
+// watch counts a login as idle once it has waited for l.after. If its client network already has maxIdlers idle logins, watch calls giveWay
+// instead. After stop has returned, the login is no longer counted, and giveWay does not run. stop is idempotent.
 func (l *pendingLogins) watch(from clientnet.ID, giveWay func()) (stop func()) {
 	login := &pendingLogin{since: time.Now(), giveWay: giveWay}
 	timer := time.AfterFunc(l.after, func() {
@@ -252,7 +252,7 @@ type warningLimiter struct {
 	loggedAt map[[2]string]time.Time // by message and server
 }
 
-// log logs a warning about a server, unless it has done so within warnEvery.
+// log logs a warning about a server, unless the same warning was logged within warnEvery.
 func (w *warningLimiter) log(log *slog.Logger, message, server string, attributes ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,9 +1,9 @@
-// Package login lets the servers decide whether an SSH client may log in.
+// Package login authenticates SSH clients by relaying their login attempts to the servers, which make the decision.
 //
-// The gateway opens an SSH connection (a leg) to each of the client's servers, and sends every login attempt to all legs. The
-// client gets the primary's reply, and a backup that disagrees is dropped. Passwords and keyboard-interactive responses are
-// forwarded. A signature is valid only for the client's own connection. So the gateway asks the servers whether they accept
-// the client's key, verifies the signature itself, and logs in with a certificate that names this key.
+// The gateway opens an SSH connection (a leg) to each of the client's servers, and sends every login attempt to all legs. The client
+// receives the primary's reply, and a backup that disagrees is dropped. Passwords and keyboard-interactive responses are forwarded. A
+// signature is valid only for the client's own connection, so for public keys the gateway asks the servers whether they accept the client's
+// key, verifies the signature itself, and logs in with a certificate that names this key.
 package login
 
 import (
@@ -23,13 +23,14 @@ import (
 )
 
 const (
-	// maxRefusals bounds the refused attempts of a connection. The servers' MaxAuthTries, 6 by default, ends it earlier.
+	// maxRefusals limits the refused attempts per connection. The servers' MaxAuthTries, 6 by default, normally ends the connection
+	// earlier.
 	maxRefusals = 20
-	// maxPrompts bounds the rounds of one keyboard-interactive attempt.
+	// maxPrompts limits the rounds of one keyboard-interactive attempt.
 	maxPrompts = 32
 )
 
-// The methods that the gateway can pass on (RFC 4252, RFC 4256).
+// The authentication methods that the gateway can relay (RFC 4252, RFC 4256).
 const (
 	methodPassword    = "password"
 	methodPublicKey   = "publickey"
@@ -44,7 +45,7 @@ type Acceptor struct {
 	keys            *keys.SSH
 	algorithms      algorithms
 	hostKeys        []ssh.Signer
-	methods         []string // those that the gateway can pass on
+	methods         []string // the methods that the gateway can relay
 	passwordLimiter passwordLimiter
 	pendingLogins   pendingLogins
 	warnings        warningLimiter
@@ -74,9 +75,8 @@ func NewAcceptor(service termination.Service, keys *keys.SSH) *Acceptor {
 	return a
 }
 
-// Accept does the key exchange and the login with a client. It returns the client's connection and one or two legs,
-// the primary first, which the caller must close. If the client has not logged in, Accept has closed them all, and
-// returns the reason instead.
+// Accept performs the key exchange and the login with a client. It returns the client's connection and one or two legs, the primary first,
+// which the caller must close. If the login fails, Accept closes all connections and returns the reason instead.
 func (a *Acceptor) Accept(ctx context.Context, client termination.Client) (relay.Peer, []relay.Leg, *termination.CloseReason) {
 	loginCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -107,7 +107,7 @@ func (a *Acceptor) Accept(ctx context.Context, client termination.Client) (relay
 // between pause and resume.
 type login struct {
 	*Acceptor
-	ctx        context.Context // ends when the client has gone, and closes the legs then
+	ctx        context.Context // ends when the client disconnects, which closes the legs
 	client     termination.Client
 	realClient conn.RealClient
 	origin     clientnet.ID
@@ -115,11 +115,11 @@ type login struct {
 
 	preAuth  ssh.ServerPreAuthConn // nil during the key exchange
 	user     *string               // nil before the first attempt
-	banner   string                // the last one that the client has got
-	usedKeys []string              // keys that have been a step of this login
+	banner   string                // the last banner sent to the client
+	usedKeys []string              // keys already used for a step of this login
 	refusals int
-	obstacle string                   // why the gateway has last failed an attempt that could have succeeded at a server, or ""
-	end      *termination.CloseReason // why the gateway has ended the login
+	obstacle string                   // why the gateway last failed an attempt that a server might have accepted, or ""
+	end      *termination.CloseReason // why the gateway ended the login
 	resume   func()                   // must be called between pause and the next use of legs
 }
 
@@ -150,7 +150,7 @@ func (l *login) config(socket *preAuthConn) *ssh.ServerConfig {
 	return config
 }
 
-// passable returns those of a server's methods that the gateway can pass on.
+// passable returns the server's methods that the gateway can relay.
 func (a *Acceptor) passable(methods []string) []string {
 	return slices.DeleteFunc(slices.Clone(a.methods), func(method string) bool { return !slices.Contains(methods, method) })
 }
@@ -208,7 +208,7 @@ func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiv
 			responses, err := ask(p.name, p.instruction, p.questions, p.echoes)
 			mayAnswer := round > 0 || l.passwordLimiter.take(l.ctx, l.origin)
 			l.resume()
-			if !mayAnswer || len(l.legs.list) == 0 { // the client has gone, or pendingLogins has closed the legs
+			if !mayAnswer || len(l.legs.list) == 0 { // the client has disconnected, or pendingLogins has closed the legs
 				l.legs.dropAll()
 				return refused
 			}
@@ -219,33 +219,33 @@ func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiv
 	})
 }
 
-// settleGuess refunds the attempt to the client's rate limit if the secret was correct.
+// refundIfCorrect refunds the attempt to the client's rate limit if the secret was correct.
 func (l *login) settleGuess(result stepResult) {
 	if result == admitted || result == partial {
 		l.passwordLimiter.refund(l.origin)
 	}
 }
 
-// askAboutKey reports whether the primary would accept a key. The client has proved nothing yet, and a nil error does
-// not let it in: the library now checks its signature, and calls tryProvenKey.
+// askAboutKey reports whether the primary would accept a key. The client has proved nothing yet, and a nil error does not let it in: the
+// library next verifies the signature and calls tryProvenKey.
 func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Permissions, error) {
 	if _, isCertificate := key.(*ssh.Certificate); isCertificate {
 		l.obstacle = userCertificate
 		return nil, errRefused
 	}
-	// Refuse a key that this login has used already. The servers get a new certificate each time, so they could not notice
-	// that one key serves as both factors of `publickey,publickey`.
+	// Refuse a key that this login has already used. The servers receive a new certificate each time, so they could not notice that one key
+	// serves as both factors of `publickey,publickey`.
 	if slices.Contains(l.usedKeys, string(key.Marshal())) {
 		return nil, errRefused
 	}
 	return nil, l.try(meta, methodPublicKey, func() stepResult {
-		// A backup that disagrees stays, because the client may go on with another key.
+		// Keep a backup that disagrees, because the client may continue with another key.
 		l.legs.exchange(l.ctx, query(key, l.algorithms.forKey(key)))
 		return l.conclude()
 	})
 }
 
-// tryProvenKey logs in for a client that has signed with a key.
+// tryProvenKey logs in on behalf of a client that has proved that it owns key.
 func (l *login) tryProvenKey(
 	meta ssh.ConnMetadata, key ssh.PublicKey, _ *ssh.Permissions, algorithm string,
 ) (*ssh.Permissions, error) {
@@ -255,7 +255,7 @@ func (l *login) tryProvenKey(
 		return nil, errRefused
 	}
 	return nil, l.try(meta, methodPublicKey, func() stepResult {
-		// Only a server that accepts the key itself, now and with the client's algorithm, may get the certificate.
+		// Only a server that accepts the key itself, now and with the client's algorithm, may be shown the certificate.
 		if result := l.exchange(query(key, []string{algorithm})); result != knowsKey {
 			return result
 		}
@@ -301,7 +301,7 @@ func (l *login) try(meta ssh.ConnMetadata, method string, attempt func() stepRes
 	}
 }
 
-// begin connects to the servers unless the login has legs. It reports whether an attempt can be made.
+// begin connects to the servers unless the login already has legs. It reports whether an attempt can be made.
 func (l *login) begin(meta ssh.ConnMetadata) bool {
 	l.resume()
 	user := meta.User()
@@ -309,7 +309,7 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 		l.user = &user
 	}
 	if *l.user != user { // sshd does not allow it either
-		l.abort(conn.EndLoginRefused, "the client has changed the user")
+		l.abort(conn.EndLoginRefused, "the client changed the user")
 	}
 	if l.end == nil && len(l.legs.list) == 0 {
 		l.usedKeys = nil // new legs begin with the first step
@@ -324,8 +324,8 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 	return l.end == nil
 }
 
-// pause marks the login as waiting for its client. If too many logins of the same client network wait for long, this login's server
-// connections are closed, and its next attempt reconnects. Connections that have already logged in are never closed.
+// pause marks the login as waiting for its client. If too many logins of the same client network have been waiting for a long time, this
+// login's server connections are closed, and its next attempt reconnects. Connections that have already logged in are never closed.
 func (l *login) pause() {
 	if last := l.legs.reply().stepResult; last != lost && last != admitted {
 		l.resume = l.pendingLogins.watch(l.origin, l.legs.dropAll)
@@ -339,7 +339,7 @@ func (l *login) exchange(s authStep) stepResult {
 	return l.conclude()
 }
 
-// conclude passes the primary's banner on, and returns its outcome. It ends the login if no leg is left.
+// conclude forwards the primary's banner and returns the primary's outcome. It ends the login if no leg is left.
 func (l *login) conclude() stepResult {
 	last := l.legs.reply()
 	if last.banner != "" && last.banner != l.banner {
@@ -349,8 +349,8 @@ func (l *login) conclude() stepResult {
 	switch {
 	case last.stepResult != lost:
 	case l.ctx.Err() != nil:
-		l.abort(conn.EndLoginRefused, "the client has gone during an attempt")
-	default: // sshd also closes the connection to refuse: after MaxAuthTries, and for an expired account
+		l.abort(conn.EndLoginRefused, "the client disconnected during an attempt")
+	default: // sshd also refuses by closing: after MaxAuthTries, or for an expired account
 		l.abort(conn.EndLoginRefused, "the server has ended the login")
 	}
 	return last.stepResult
@@ -359,13 +359,13 @@ func (l *login) conclude() stepResult {
 // demandMore returns the error that asks the client for one of a server's methods.
 func (l *login) demandMore(methods []string) error {
 	if len(l.passable(methods)) == 0 {
-		l.abort(conn.EndLoginRefused, fmt.Sprintf("the gateway can pass on none of the server's methods %.100q", methods))
+		l.abort(conn.EndLoginRefused, fmt.Sprintf("the gateway cannot relay any of the server's methods %.100q", methods))
 		return errRefused
 	}
 	return &ssh.PartialSuccessError{Next: l.offer(methods)}
 }
 
-// abort ends the login. The library cannot send a reason with its disconnect, so the client gets it as a banner.
+// abort ends the login. The library cannot send a reason with its disconnect, so the client receives the reason as a banner.
 func (l *login) abort(reason conn.EndReason, detail string) {
 	if l.end != nil {
 		return

@@ -200,7 +200,7 @@ func TestClientSeesServersBannerAndMethods(t *testing.T) {
 		{withKey, rig.SSHUser, "welcome\nkeyboard-interactive,publickey"},
 		{withKey, "root", "welcome\npublickey"},
 		{withoutKey, rig.SSHUser, "welcome\nkeyboard-interactive"},
-		{withoutKey, "root", "welcome\nsttcp: the gateway can pass on none of the server's methods [\"publickey\"]\r\n"},
+		{withoutKey, "root", "welcome\nsttcp: the gateway cannot relay any of the server's methods [\"publickey\"]\r\n"},
 	} {
 		var got string
 		config := b.as(c.user)

@@ -21,46 +21,46 @@ import (
 // probeUser is the name of a user that does not exist.
 const probeUser = "sttcp-doctor"
 
-// ProbeVerdict is what Probe has found out about logins at a server.
+// ProbeVerdict is what Probe found out about logins at a server.
 type ProbeVerdict uint8
 
 // The verdicts.
 const (
-	// Unknown: Probe has failed.
+	// Unknown: Probe failed.
 	Unknown ProbeVerdict = iota
-	// UnknownHostKey: the server presents none of the known host keys, so no client gets a leg there.
+	// UnknownHostKey: the server presents none of the known host keys, so no client can use it.
 	UnknownHostKey
-	// NoCommonAlgorithm: the server has only algorithms that the gateway does not offer, so no client gets a leg there.
+	// NoCommonAlgorithm: the server supports only algorithms that the gateway does not offer, so no client can use it.
 	NoCommonAlgorithm
 	// NoPublicKeys: the server offers no logins by public key, unless a Match block allows them for some users.
 	NoPublicKeys
-	// LinesMissing: the lines of SSHDLines are not in force for this login key and the probe's source address. The
-	// server refuses the login key, unless it has other lines with the same effect.
+	// LinesMissing: the lines of SSHDLines are not in effect for this login key and the probe's source address. The server refuses the
+	// login key, unless it has other lines with the same effect.
 	LinesMissing
-	// PathAssumed: the lines of SSHDLines are in force, but were generated without reading the server's sshd_config, so they
-	// may name the wrong AuthorizedKeysFile.
+	// PathAssumed: the lines of SSHDLines are in effect, but were generated without reading the server's sshd_config, so they may name the
+	// wrong AuthorizedKeysFile.
 	PathAssumed
-	// Ready: the host key is known. If the service has a login key, the lines of SSHDLines are in force, and were made from an
+	// Ready: the host key is known. If the service has a login key, the lines of SSHDLines are in effect and were generated from an
 	// sshd_config.
 	Ready
 )
 
-// ProbeReport is what Probe has found out about a server.
+// ProbeReport is what Probe found out about a server.
 type ProbeReport struct {
 	Verdict ProbeVerdict
-	// MissingHostKeys has the types of the server's host keys and host certificates that the gateway lacks, such as ssh-rsa.
+	// MissingHostKeys lists the types of the server's host keys and host certificates that the gateway does not have, such as ssh-rsa.
 	MissingHostKeys []string
-	// LegacyAlgorithms has the server's algorithms that the gateway offers its clients only with ssh.legacy_algorithms.
+	// LegacyAlgorithms lists the server's algorithms that the gateway offers its clients only with ssh.legacy_algorithms.
 	LegacyAlgorithms []string
-	// UnknownAlgorithms has the server's algorithms that the gateway never offers.
+	// UnknownAlgorithms lists the server's algorithms that the gateway never offers.
 	UnknownAlgorithms []string
-	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer,
-	// and Probe has not found the lines of ExemptionLines.
+	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer, and Probe did
+	// not find the lines of ExemptionLines.
 	MayPenalise bool
 }
 
-// The defaults of sshd's PerSourcePenalties. It refuses an address whose penalties add up to more than 15 s, and they run out
-// in real time.
+// The defaults of sshd's PerSourcePenalties. sshd refuses an address whose penalties add up to more than 15 s, and penalties expire in real
+// time.
 const (
 	noLoginPenalty     = time.Second
 	unknownUserPenalty = 5 * time.Second
@@ -68,13 +68,13 @@ const (
 	maxPenalty = 2 * unknownUserPenalty
 )
 
-// probeTimeout bounds each connection of Probe.
+// probeTimeout limits the duration of each connection of Probe.
 const probeTimeout = 10 * time.Second
 
-// Probe examines the server at an address without logging in. dial must connect to it from one of the sources of
-// SSHDLines. Probe connects up to five times, and asks for the methods of users that do not exist. If the server may penalise
-// that, Probe waits until the penalties have run out, for up to 21 s. The error explains the verdicts Unknown,
-// UnknownHostKey and NoCommonAlgorithm, and is nil with the others.
+// Probe examines the server at an address without logging in. dial must connect to it from one of the sources of SSHDLines. Probe connects
+// up to five times and asks for the login methods of users that do not exist. If the server may penalise that, Probe waits until the
+// penalties have expired, for up to 21 s. The error explains the verdicts Unknown, UnknownHostKey and NoCommonAlgorithm, and is nil with
+// the others.
 func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (ProbeReport, error) {
 	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server, ""), sleep: wait.Sleep}
 	return p.run(ctx)
@@ -87,9 +87,9 @@ type prober struct {
 	serverKeys []ssh.PublicKey
 	sleep      func(context.Context, time.Duration) bool
 
-	version  string // the server's; empty before the first reply
+	version  string // the server's version; empty before the first reply
 	isExempt bool
-	penalty  time.Duration // that of the connections since the last wait
+	penalty  time.Duration // accumulated by the connections since the last wait
 }
 
 func (p *prober) run(ctx context.Context) (ProbeReport, error) {
@@ -220,7 +220,7 @@ func hasPenalties(serverVersion string) bool {
 	return slices.Compare([]int{major, minor}, []int{9, 8}) >= 0
 }
 
-// missingTypes returns the types of key that a server's host key algorithms need, and that none of own has.
+// missingTypes returns the key types that a server's host key algorithms need and that are missing from own.
 func missingTypes(algorithms []string, own []ssh.Signer) (missing []string) {
 	toType := strings.NewReplacer(ssh.KeyAlgoRSASHA256, ssh.KeyAlgoRSA, ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSA)
 	for _, algorithm := range algorithms {

@@ -18,13 +18,13 @@ import (
 // ArchiveCommand prints the configuration of Debian's sshd for ReadSSHDConfig.
 const ArchiveCommand = "tar -chPf - /etc/ssh/sshd_config /etc/ssh/sshd_config.d"
 
-// maxIncluded bounds the files that ReadSSHDConfig includes, because a file can include itself.
+// maxIncluded limits the number of files that ReadSSHDConfig includes, because a file can include itself.
 const maxIncluded = 1000
 
 // SSHDConfig is the configuration of a server's sshd. The zero value has sshd's defaults.
 type SSHDConfig struct {
 	settings    []sshdSetting // in the order in which sshd reads them
-	assumedPath string        // if nobody has read the server's files: its AuthorizedKeysFile
+	assumedPath string        // the assumed AuthorizedKeysFile, if the server's files were not read
 }
 
 // sshdSetting is a line of sshd_config other than Match and Include.
@@ -36,19 +36,19 @@ type sshdSetting struct {
 
 func (s sshdSetting) is(keyword string) bool { return strings.EqualFold(s.keyword, keyword) }
 
-// explain adds the setting's place and keyword to an error.
+// explain adds the setting's location and keyword to an error.
 func (s sshdSetting) explain(err error) error {
 	return fmt.Errorf("%s: %s: %w", s.place, s.keyword, err)
 }
 
-// keysFile is the AuthorizedKeysFile of some logins.
+// keysFile is the AuthorizedKeysFile that applies to a set of logins.
 type keysFile struct {
 	criteria string // of Match; empty: all logins
 	path     string // absolute, with sshd's tokens; empty: none
 }
 
-// These patterns match the subset of sshd_config's syntax that the gateway understands. The gateway refuses anything else,
-// even if sshd accepts it.
+// These patterns match the subset of sshd_config's syntax that the gateway understands. The gateway rejects anything else, even if sshd
+// accepts it.
 var (
 	settingForm      = regexp.MustCompile(`^([[:alnum:]]+)(?:[ \t]*=[ \t]*|[ \t]+)(.*?)(?:[ \t]+#.*)?$`)
 	pathForm         = regexp.MustCompile(`^([-\w./@+,:]|%[huU])+$`)
@@ -58,7 +58,7 @@ var (
 	ownBlockForm     = regexp.MustCompile(`^Address (\S+)`)
 )
 
-// AssumeSSHDConfig returns the configuration of a server at which all users have the same AuthorizedKeysFile.
+// AssumeSSHDConfig returns the configuration of a server on which all users have the same AuthorizedKeysFile.
 func AssumeSSHDConfig(authorizedKeys string) (SSHDConfig, error) {
 	isAbsolute := path.IsAbs(authorizedKeys) || strings.HasPrefix(authorizedKeys, "%h/")
 	if !isAbsolute || !pathForm.MatchString(authorizedKeys) {
@@ -67,9 +67,9 @@ func AssumeSSHDConfig(authorizedKeys string) (SSHDConfig, error) {
 	return SSHDConfig{assumedPath: authorizedKeys}, nil
 }
 
-// ReadSSHDConfig reads a server's configuration. input is the text of sshd_config, or a tar archive that begins with this file
-// and has all that it includes. Concatenated files would not do: a Match block ends with its file, and only an archive shows
-// that a directory is empty.
+// ReadSSHDConfig reads a server's configuration. input is the text of sshd_config, or a tar archive that begins with this file and contains
+// all the files that it includes. Concatenated files would not work: a Match block ends with its file, and only an archive shows that a
+// directory is empty.
 func ReadSSHDConfig(input []byte) (SSHDConfig, error) {
 	files, err := unpack(input)
 	if err != nil {
@@ -89,7 +89,7 @@ func ReadSSHDConfig(input []byte) (SSHDConfig, error) {
 type configFiles struct {
 	first       string            // the name of sshd_config
 	texts       map[string]string // by absolute name
-	directories map[string]bool   // those whose files are all in texts
+	directories map[string]bool   // directories whose files are all in texts
 }
 
 func unpack(input []byte) (configFiles, error) {
@@ -127,12 +127,12 @@ func unpack(input []byte) (configFiles, error) {
 			}
 			files.texts[name] = string(text)
 		default:
-			return files, fmt.Errorf("%s is no regular file", name)
+			return files, fmt.Errorf("%s is not a regular file", name)
 		}
 	}
 }
 
-// find returns the names that a pattern of Include matches, in the order of glob(3).
+// find returns the names that an Include pattern matches, in the order of glob(3).
 func (f configFiles) find(pattern string) (names []string, err error) {
 	if !includeForm.MatchString(pattern) {
 		return nil, errors.New("only the last part of a path can have wildcards, and only * and ?; name the files in this way")
@@ -142,7 +142,7 @@ func (f configFiles) find(pattern string) (names []string, err error) {
 	}
 	pattern = path.Clean(pattern)
 	if _, isFile := f.texts[pattern]; !isFile && !f.directories[path.Dir(pattern)] {
-		return nil, fmt.Errorf("the input does not show these files; give an archive that has %s too, as from: ssh SERVER %s",
+		return nil, fmt.Errorf("the input does not show these files; give an archive that contains %s too, as from: ssh SERVER %s",
 			path.Dir(pattern), ArchiveCommand)
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.texts)) {
@@ -155,7 +155,7 @@ func (f configFiles) find(pattern string) (names []string, err error) {
 	return names, nil
 }
 
-// configBlock is the part of a configuration in which a line stands. The zero value is the global part.
+// configBlock is the part of a configuration that contains a line. The zero value is the global part.
 type configBlock struct {
 	isMatch  bool
 	criteria string // empty: all logins
@@ -169,7 +169,7 @@ func (b configBlock) narrowed(criteria string) configBlock {
 	return configBlock{isMatch: true, criteria: strings.TrimSpace(b.criteria + " " + criteria)}
 }
 
-// configReader collects the settings of a file, and of those that it includes.
+// configReader collects the settings of a file and of the files that it includes.
 type configReader struct {
 	files    configFiles
 	included int
@@ -187,7 +187,7 @@ func (r *configReader) readFile(name string, outer configBlock) error {
 		place := fmt.Sprintf("%s:%d", name, i+1)
 		parts := settingForm.FindStringSubmatch(line)
 		if parts == nil {
-			return fmt.Errorf("%s: this is no keyword with a value; correct the line", place)
+			return fmt.Errorf("%s: this is not a keyword with a value; correct the line", place)
 		}
 		s := sshdSetting{place: place, keyword: parts[1], value: parts[2], configBlock: current}
 		switch {
@@ -204,8 +204,8 @@ func (r *configReader) readFile(name string, outer configBlock) error {
 	return nil
 }
 
-// words splits a value at blanks, and removes the quotes around a whole word. Any other quote stays, so that the later syntax
-// check refuses it.
+// words splits a value at blanks and removes the quotes around a whole word. Any other quote stays, so that the later syntax check rejects
+// it.
 func words(value string) []string {
 	all := strings.FieldsFunc(value, func(c rune) bool { return c == ' ' || c == '\t' })
 	for i, word := range all {
@@ -257,14 +257,14 @@ func (c SSHDConfig) keysFiles(sources []netip.Addr) ([]keysFile, error) {
 			}
 		}
 	}
-	// Each Match block takes precedence over the global settings, and otherwise the first value counts.
+	// Each Match block takes precedence over the global settings, and otherwise the first value wins.
 	all := slices.Concat(matched, global, []keysFile{{path: cmp.Or(c.assumedPath, DefaultAuthorizedKeys)}})
 	last := slices.IndexFunc(all, func(file keysFile) bool { return file.criteria == "" })
 	return all[:last+1], nil
 }
 
-// checkAddressRules refuses sshd rules that depend on the client's address, because the server sees only the gateway's
-// addresses in sources. With empty sources, the server sees the real client, and such rules are allowed.
+// checkAddressRules rejects sshd rules that depend on the client's address, because the server sees only the gateway's addresses in
+// sources. With empty sources, the server sees the real client, and such rules are allowed.
 func (c SSHDConfig) checkAddressRules(sources []netip.Addr) error {
 	if len(sources) == 0 {
 		return nil
@@ -280,7 +280,7 @@ func (c SSHDConfig) checkAddressRules(sources []netip.Addr) error {
 	return nil
 }
 
-// exemptions returns the PerSourcePenaltyExemptList that counts, or nil.
+// exemptions returns the effective PerSourcePenaltyExemptList, or nil.
 func (c SSHDConfig) exemptions() []string {
 	for _, s := range c.settings {
 		if s.is("PerSourcePenaltyExemptList") {
@@ -292,16 +292,16 @@ func (c SSHDConfig) exemptions() []string {
 
 func (s sshdSetting) keysFile() (keysFile, error) {
 	if !criteriaForm.MatchString(s.criteria) {
-		return keysFile{}, fmt.Errorf("it depends on \"Match %s\", which may choose another file for the gateway than for its client; "+
+		return keysFile{}, fmt.Errorf("it depends on \"Match %s\", which may choose a different file for the gateway than for its client; "+
 			"match only plain names with User, Group or LocalPort", s.criteria)
 	}
 	only, err := onlyPath(words(s.value))
 	return keysFile{criteria: s.criteria, path: only}, err
 }
 
-// onlyPath returns the absolute path of the one file that AuthorizedKeysFile names, or "" for none. Of sshd's default it returns
-// the first file. It refuses other lists: sshd skips a file that others can write, and the command of SSHDLines does not. So sshd
-// could accept a key from one file, while the command takes its rights from another.
+// onlyPath returns the absolute path of the one file that AuthorizedKeysFile names, or "" for none. For sshd's default list, it returns the
+// first file. It rejects other lists: sshd skips a file that others can write, but the command of SSHDLines does not, so sshd could accept
+// a key from one file while the command takes its rights from another.
 func onlyPath(paths []string) (string, error) {
 	if len(paths) == 1 && strings.EqualFold(paths[0], "none") {
 		return "", nil
@@ -323,8 +323,8 @@ func onlyPath(paths []string) (string, error) {
 	return absolute[0], nil
 }
 
-// checkCommand refuses an existing AuthorizedKeysCommand that conflicts with the command in SSHDLines, because sshd runs only
-// one such command.
+// checkCommand rejects an existing AuthorizedKeysCommand that conflicts with the command in SSHDLines, because sshd runs only one such
+// command.
 func (s sshdSetting) checkCommand(sources []netip.Addr) error {
 	if strings.EqualFold(s.value, "none") && !s.isMatch {
 		return nil
@@ -338,7 +338,7 @@ func (s sshdSetting) checkCommand(sources []netip.Addr) error {
 	isCovered := func(source netip.Addr) bool { return slices.Contains(addresses, source.String()) }
 	coversAll := prev[1] == "*"
 	if coversAll || len(sources) == 0 || slices.ContainsFunc(sources, isCovered) {
-		return errors.New("the gateway's former lines would take precedence; remove them first")
+		return errors.New("the gateway's previous lines would take precedence; remove them first")
 	}
 	return nil
 }

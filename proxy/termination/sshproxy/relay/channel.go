@@ -16,17 +16,17 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// What the client gets on stderr.
+// Notices that the client receives on stderr.
 const (
 	driftedLine = "\r\nsttcp: this session now runs on another server, whose output has differed.\r\n"
 	lostLine    = "sttcp: the server was lost, and no other one can continue this output.\r\n"
 )
 
-// lostStatus is the exit status after a loss. ssh uses it for its own errors. Some clients would report 0 if they got none.
-// A server that closes its connection together with a channel counts as lost too. OpenSSH does not do that.
+// lostStatus is the exit status after the server is lost. ssh uses the same status for its own errors. Some clients would report 0 if they
+// received no status. A server that closes its connection together with a channel is also treated as lost, but OpenSSH does not do that.
 const lostStatus = 255
 
-// channel is a channel of the client, with its counterparts at the servers. The connection's mutex guards it.
+// channel is a client's channel, together with its counterparts on the servers. The connection's mutex guards it.
 type channel struct {
 	conn      *connection
 	kind      string
@@ -36,26 +36,26 @@ type channel struct {
 	changed   sync.Cond     // wakes the goroutines that read
 	wake      chan struct{} // wakes serve
 	timer     *time.Timer   // for the tee's deadline
-	due       time.Time     // of timer; zero if it does not run
+	due       time.Time     // when timer fires; zero if it is not running
 
 	client   ssh.Channel
 	stderr   sync.Mutex // the library allows one writer for each stream
 	sides    [tee.Legs]serverChannel
 	upload   upload
 	drifts   [tee.Legs]driftReport
-	lastSeen channelState // what serve has last seen
+	lastSeen channelState // the state that serve last saw
 	primary  int
 
-	pending      *tee.Input // the request whose reply the client waits for
+	pending      *tee.Input // the request whose reply the client is waiting for
 	wantsPTY     bool
-	hasProgram   bool // the client has requested one
+	hasProgram   bool // the client has requested a shell, command or subsystem
 	isSFTP       bool
 	started      bool // data flows
-	owesDrift    bool // the client must get driftedLine
+	owesDrift    bool // driftedLine must be sent to the client
 	clientKilled bool // the client has sent a signal
 	inputEnded   bool // all of the client's data is queued
 	closeQueued  bool
-	closed       bool // the client has got the channel's end
+	closed       bool // the close has been sent to the client
 }
 
 // serverChannel is a channel at one server.
@@ -65,20 +65,19 @@ type serverChannel struct {
 	opening  bool
 	refusal  error
 	exit     *ssh.Request
-	settled  chan struct{} // is closed at the exit status, or at the close without one
-	settling bool          // a goroutine finds out how it has ended
+	settled  chan struct{} // closed when the exit status arrives, or the channel closes without one
+	settling bool          // a goroutine is determining how the channel ended
 	reading  bool
 	closing  bool
 }
 
-// channelState is the part of a channel's state that serve acts on. serve wakes only when the view changes, not for each piece of
-// data.
+// channelState is the part of a channel's state that serve acts on. serve wakes only when this state changes, not for each piece of data.
 type channelState struct {
 	reply              tee.Reply
 	result             tee.Result
 	eof, done          bool
 	hasRoom, owesDrift bool
-	opening            bool // a server has not replied to the opening yet
+	opening            bool // a server has not replied to the open request yet
 	requests           [tee.Legs]<-chan *ssh.Request
 }
 
@@ -107,7 +106,7 @@ func (ch *channel) update(event func(now time.Time)) {
 	ch.conn.watchSoon(now)
 }
 
-// advance applies the tee's rules, and starts the I/O that they ask for.
+// advance applies the tee's rules and starts the I/O that they require.
 func (ch *channel) advance() {
 	c, now := ch.conn, time.Now()
 	for i, l := range c.legs {
@@ -135,12 +134,12 @@ func (ch *channel) advance() {
 	c.leaveUnwanted()
 }
 
-// driveSide sends a server its next inputs, starts to read it, and closes it when the tee has dropped it.
+// driveSide sends a server its next inputs, starts reading its output, and closes its channel when the tee has dropped it.
 func (ch *channel) driveSide(i int) {
 	s := &ch.sides[i]
 	for inputQueue := range tee.Lanes {
 		if in := ch.tee.NextInput(i, inputQueue); in != nil {
-			s.opening = s.channel == nil && s.refusal == nil // that is the first input
+			s.opening = s.channel == nil && s.refusal == nil // the first input is the open request
 			ch.conn.spawn(func() {
 				reply := in.Send(i)
 				ch.update(func(now time.Time) { ch.tee.Sent(now, i, inputQueue, reply) })
@@ -165,9 +164,9 @@ func (ch *channel) driveSide(i int) {
 	}
 }
 
-// leaveSide ends the channel at a server that the tee has dropped. Closing the channel would look like a regular EOF to a
-// program that still runs. So that program just gets no further input, and the whole connection to the server is closed once
-// no other channel needs it.
+// leaveSide ends the channel at a server that the tee has dropped. Closing the channel would look like a regular EOF to a program that is
+// still running. Instead, that program simply receives no more input, and the whole connection to the server is closed once no other
+// channel needs it.
 func (ch *channel) leaveSide(i int) {
 	c, l, s := ch.conn, ch.conn.legs[i], &ch.sides[i]
 	switch {
@@ -213,7 +212,7 @@ func (ch *channel) view() channelState {
 	return v
 }
 
-// currentState returns the current view, and notes that the channel's goroutine has seen it.
+// currentState returns the current state and records that the channel's goroutine has seen it.
 func (ch *channel) currentState() channelState {
 	ch.conn.mu.Lock()
 	defer ch.conn.mu.Unlock()
@@ -259,7 +258,7 @@ func (ch *channel) openSide(i int, open channelOpener) tee.Reply {
 		end = tee.Failed
 		reply = tee.Refused
 		if ch.kind == "direct-tcpip" && refusal.Reason == ssh.ConnectionFailed {
-			// the backup may reach its own target
+			// The backup may still be able to reach its own target.
 			end = tee.Killed
 			reply = tee.NoReply
 		}
@@ -274,8 +273,8 @@ func (ch *channel) openSide(i int, open channelOpener) tee.Reply {
 	return reply
 }
 
-// serve handles the channel requests of the client and the servers, and sends the client replies, EOF and the exit status. It
-// returns when the channel has ended on all sides. client is nil if the channel could not be opened.
+// serve handles the channel requests of the client and the servers, and sends replies, EOF and the exit status to the client. It returns
+// when the channel has ended on all sides. client is nil if the channel could not be opened.
 func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 	ch.update(func(time.Time) {
 		ch.client = client
@@ -344,7 +343,7 @@ func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 	ch.remove()
 }
 
-// forwardRequest queues a request of the client, and reports whether that waits for a reply.
+// forwardRequest queues a client request and reports whether it expects a reply.
 func (ch *channel) forwardRequest(r *ssh.Request) bool {
 	in := &tee.Input{InputQueue: tee.Requests, Size: len(r.Type) + len(r.Payload), Send: func(i int) tee.Reply {
 		if ch.sides[i].channel == nil {
@@ -386,7 +385,7 @@ func (ch *channel) reply(r *ssh.Request, ok bool) {
 	_ = r.Reply(ok, nil)
 }
 
-// startProgram notes what kind of program the client has requested.
+// startProgram records what kind of program the client has requested.
 func (ch *channel) startProgram(request, argument string) {
 	if ch.started {
 		return
@@ -403,8 +402,8 @@ func (ch *channel) startProgram(request, argument string) {
 	ch.start()
 }
 
-// start begins to forward the client's data. The SSH library delivers data and requests separately, so data that were
-// forwarded earlier could overtake the request that starts the program.
+// start begins forwarding the client's data. The SSH library delivers data and requests separately, so data forwarded any earlier could
+// overtake the request that starts the program.
 func (ch *channel) start() {
 	if !ch.started && ch.client != nil {
 		ch.conn.spawn(ch.readInput)
@@ -412,7 +411,7 @@ func (ch *channel) start() {
 	ch.started = true
 }
 
-// handleServerRequest keeps a server's exit status, and refuses its other requests. nil is the close of the channel.
+// handleServerRequest stores a server's exit status and refuses its other requests. A nil r means that the channel was closed.
 func (ch *channel) handleServerRequest(i int, r *ssh.Request) {
 	if r != nil {
 		ch.conn.refuse(r)
@@ -432,9 +431,9 @@ func (ch *channel) handleServerRequest(i int, r *ssh.Request) {
 	})
 }
 
-// settle finds out how a server has ended the channel, after the end of one of its streams. The library reports the loss of a
-// connection as the end of each channel, and sshd may send the exit status before the last output. So only a reply to a later
-// keep-alive shows that the output is complete.
+// determineEnd determines how a server ended the channel, once one of its streams has ended. The library reports a lost connection as the
+// end of each channel, and sshd may send the exit status before the last output. Only a reply to a later keep-alive therefore proves that
+// the output is complete.
 func (ch *channel) settle(i int) {
 	l, s, end := ch.conn.legs[i], &ch.sides[i], tee.Lost
 	if l.answers() {
@@ -452,7 +451,7 @@ func (ch *channel) settle(i int) {
 	ch.update(func(time.Time) { ch.tee.SetEnd(i, end) })
 }
 
-// endOf classifies an exit-status or exit-signal (RFC 4254, section 6.10). isIntended is true if the client has sent a signal.
+// endOf classifies an exit-status or exit-signal (RFC 4254, section 6.10). isIntended is true if the client sent a signal.
 func endOf(exit *ssh.Request, isIntended bool) tee.ChannelEnd {
 	var isKilled bool
 	if exit.Type == "exit-signal" {
@@ -471,7 +470,7 @@ func endOf(exit *ssh.Request, isIntended bool) tee.ChannelEnd {
 	return tee.Failed
 }
 
-// sendExitStatus sends the client the primary's exit status, if the primary has sent one.
+// sendExitStatus sends the client the primary's exit status, if the primary sent one.
 func (ch *channel) sendExitStatus() {
 	var exit *ssh.Request
 	ch.conn.locked(func() { exit = ch.sides[ch.primary].exit })
@@ -480,7 +479,7 @@ func (ch *channel) sendExitStatus() {
 	}
 }
 
-// closeClient closes the client's channel. If the channel could not continue, the client first gets an error.
+// closeClient closes the client's channel. If the channel could not continue, it first sends the client an error.
 func (ch *channel) closeClient(result tee.Result) {
 	c := ch.conn
 	isLost := result == tee.ServerLost || result == tee.OutputsDiffer
@@ -510,7 +509,7 @@ func (ch *channel) closeClient(result tee.Result) {
 	signal(c.wake)
 }
 
-// remove removes the channel when the tee is done. It keeps its slot until the servers have closed it too.
+// remove removes the channel when the tee is done. The channel keeps its slot until the servers have closed it too.
 func (ch *channel) remove() {
 	c := ch.conn
 	c.locked(func() { delete(c.channels, ch) })

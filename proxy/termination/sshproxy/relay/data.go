@@ -78,7 +78,7 @@ func (ch *channel) addData(data []byte) {
 	c.watchSoon(now)
 }
 
-// dataInput wraps send in an input that expects no reply. send may ignore errors, because settle notices a failed server.
+// dataInput wraps send in an input that expects no reply. send may ignore errors, because determineEnd notices a failed server.
 func (ch *channel) dataInput(size int, send func(i int, to ssh.Channel)) *tee.Input {
 	return &tee.Input{InputQueue: tee.Data, Size: size, Send: func(i int) tee.Reply {
 		if to := ch.sides[i].channel; to != nil {
@@ -144,7 +144,7 @@ func (ch *channel) readReplies(i int) {
 	}
 }
 
-// offer returns when the tee has compared a piece, or the client has got it.
+// offer passes a piece of output to the tee, and returns once the piece has been compared or sent to the client.
 func (ch *channel) offer(i int, stream tee.Stream, piece tee.OutputChunk) {
 	if data := ch.awaitVerdict(i, stream, piece); data != nil {
 		ch.write(stream, data)
@@ -159,7 +159,7 @@ func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.OutputChunk)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	c.legs[i].missed = 0 // the reply to a probe may wait behind much output
+	c.legs[i].missed = 0 // the reply to a probe may be queued behind a lot of output
 	ch.tee.Offer(i, stream, piece)
 	ch.advance()
 	c.watchSoon(now)
@@ -175,7 +175,7 @@ func (ch *channel) awaitVerdict(i int, stream tee.Stream, piece tee.OutputChunk)
 	return nil
 }
 
-// write writes to the client. It can ignore errors, because serve notices that the client has gone.
+// write writes to the client. It can ignore errors, because serve notices that the client has disconnected.
 func (ch *channel) write(stream tee.Stream, data []byte) {
 	if stream == tee.Stdout {
 		_, _ = ch.client.Write(data)

@@ -10,7 +10,7 @@ import (
 	"sttcp/proxy/termination/sshproxy/tee"
 )
 
-// This file handles drift: a channel has had different results on the two servers, so their data may differ.
+// This file handles drift: a channel had different results on the two servers, so their data may differ.
 
 // driftReport records whether a missed upload or drift has been reported to the daemon, and at which stage of the channel.
 type driftReport uint8
@@ -18,7 +18,7 @@ type driftReport uint8
 const (
 	unreported driftReport = iota
 	reportedEarly
-	reportedAtEnd // again, because an operator may have declared the server ready meanwhile
+	reportedAtEnd // reported again, in case an operator has since declared the server ready
 )
 
 func (ch *channel) dueReport() driftReport {
@@ -28,16 +28,16 @@ func (ch *channel) dueReport() driftReport {
 	return reportedEarly
 }
 
-// driftReasons complete "the server may differ from the others, because".
+// driftReasons complete the sentence "the server may differ from the others, because".
 var driftReasons = [...]string{
 	tee.Absent:      "it has missed an SSH command",
 	tee.Interrupted: "an SSH command was interrupted there",
-	tee.Late:        "an SSH command was still running there when its client went on",
-	tee.OtherEnd:    "an SSH command had another exit status there",
-	tee.OtherOutput: "an SSH command with input had another output there",
+	tee.Late:        "an SSH command was still running there when its client continued",
+	tee.OtherEnd:    "an SSH command had a different exit status there",
+	tee.OtherOutput: "an SSH command with input had different output there",
 }
 
-// checkDrift reports the servers that may have other data because of this channel.
+// checkDrift reports the servers that may have different data because of this channel.
 func (ch *channel) checkDrift() {
 	if mayChangeData := ch.hasProgram || ch.tee.HasData(); !ch.isForBoth || !mayChangeData {
 		return
@@ -53,8 +53,8 @@ func (ch *channel) checkDrift() {
 	}
 }
 
-// serversOf returns the ID of the server of leg i. If the connection should have a second leg but never got it, serversOf
-// returns all other servers, because all of them have missed the channel.
+// serversOf returns the ID of the server of leg i. If the connection should have a second leg but never had one, serversOf returns all
+// other servers, because all of them missed the channel.
 func (c *connection) serversOf(i int) (ids []uint16) {
 	if i < len(c.legs) {
 		return []uint16{c.legs[i].Server}
@@ -75,10 +75,10 @@ func (c *connection) serversOf(i int) (ids []uint16) {
 type remoteProgram struct {
 	channel ssh.Channel
 	ended   <-chan struct{}
-	// readsStream is true if the program could mistake the loss of the connection for the regular end of its input, even if
-	// no input has come yet. It is false for a terminal, which gets a hangup, and for SFTP, whose requests have lengths.
+	// readsStream is true if the program could mistake the loss of the connection for the regular end of its input, even if no input has
+	// arrived yet. It is false for a terminal, which receives a hangup, and for SFTP, whose requests have lengths.
 	readsStream bool
-	isCutShort  bool // it has got data, but not their end
+	isCutShort  bool // it received data, but not the EOF
 }
 
 func (ch *channel) programAt(i int) remoteProgram {
@@ -88,8 +88,8 @@ func (ch *channel) programAt(i int) remoteProgram {
 	return remoteProgram{channel: s.channel, ended: s.settled, readsStream: readsStream, isCutShort: readsStream && hasData && !hasGotEnd}
 }
 
-// terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH obeys since version 7.9,
-// except for forced commands.
+// terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH supports this since version
+// 7.9, except for forced commands.
 func (p remoteProgram) terminate() {
 	_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
 }
@@ -112,12 +112,12 @@ func (c *connection) disconnect(i int) {
 	})
 }
 
-// endPrograms waits until the programs have ended. A program with truncated input gets SIGTERM at once, and the other
-// programs after the timeout. The connection must stay open meanwhile: sshd discards its buffered input when the connection
-// ends, and a stalled server may not have handled the signal yet.
+// endPrograms waits until the programs have ended. A program with truncated input is sent SIGTERM immediately, and the other programs after
+// the timeout. The connection must stay open until then: sshd discards its buffered input when the connection ends, and a stalled server
+// may not have handled the signal yet.
 func (l *leg) endPrograms(programs []remoteProgram, timeout time.Duration) {
 	isLate := time.After(timeout)
-	giveUp := time.AfterFunc(2*timeout, func() { _ = l.Conn.Close() }) // that ends all programs for the gateway
+	giveUp := time.AfterFunc(2*timeout, func() { _ = l.Conn.Close() }) // from the gateway's point of view, this ends all programs
 	defer giveUp.Stop()
 	for _, p := range programs {
 		if p.isCutShort {

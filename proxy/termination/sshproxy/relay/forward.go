@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/termination/sshproxy/tee"
 )
 
-// forwardRequest passes on a global request of the client. Only one is under way at a time, because replies have no IDs.
+// forwardRequest forwards a client's global request. Only one is in flight at a time, because replies have no IDs.
 func (c *connection) forwardRequest(r *ssh.Request) {
 	// no-more-sessions could overtake the client's first channel, and sshd would then disconnect. A proof of host keys is
 	// valid only for the connection on which it was made.
@@ -38,8 +38,8 @@ type globalReply struct {
 	payload     []byte
 }
 
-// ask sends a global request to the servers, and returns the primary's reply. The backup gets it second, and only if the primary
-// has accepted it or is lost: a failover must not give the client what its server has refused.
+// ask sends a global request to the servers, and returns the primary's reply. The request goes to the backup second, and only if the
+// primary accepted it or is lost: a failover must not give the client what its server refused.
 func (c *connection) ask(r *ssh.Request) globalReply {
 	var primary int
 	c.locked(func() { primary = c.primary })
@@ -63,8 +63,8 @@ func (c *connection) ask(r *ssh.Request) globalReply {
 	return first
 }
 
-// withPort returns the payload of a request for the backup. If the primary has chosen a port for `ssh -R 0:...`, the backup must
-// listen on the same one (RFC 4254, section 7.1).
+// withPort returns the payload of a request for the backup. If the primary chose a port for `ssh -R 0:...`, the backup must listen on the
+// same port (RFC 4254, section 7.1).
 func withPort(r *ssh.Request, reply []byte) []byte {
 	const anyPort = "\x00\x00\x00\x00"
 	address, isAny := strings.CutSuffix(string(r.Payload), anyPort)
@@ -88,11 +88,11 @@ func (c *connection) refuseRequest(i int, server *Peer, r *ssh.Request) {
 	})
 }
 
-// maxKeepAlives bounds the servers' keep-alives that wait for the client. sshd gives up after three by default.
+// maxKeepAlives limits the server keep-alives that are waiting for the client. sshd gives up after three by default.
 const maxKeepAlives = 64
 
-// refuse refuses a request of a server. A keep-alive gets its reply only when the client has answered one, so that the server's
-// ClientAliveInterval finds a client that has vanished. All replies are equal, so their order does not matter.
+// refuse refuses a server's request. A keep-alive is answered only after the client has answered a keep-alive itself, so that the server's
+// ClientAliveInterval detects a client that has vanished. All replies are equal, so their order does not matter.
 func (c *connection) refuse(r *ssh.Request) {
 	var waits, isFirst bool
 	c.locked(func() {
@@ -124,7 +124,7 @@ func (c *connection) probeClient() {
 	}
 }
 
-// openForClient opens a channel of the client at the servers.
+// openForClient opens a client's channel on the servers.
 func (c *connection) openForClient(n ssh.NewChannel) {
 	var ch *channel
 	c.locked(func() {
@@ -147,13 +147,13 @@ func (c *connection) openForClient(n ssh.NewChannel) {
 			ch.serve(nil, nil)
 			return
 		}
-		client, requests, _ := n.Accept() // both are nil if the client has gone
+		client, requests, _ := n.Accept() // both are nil if the client has disconnected
 		ch.serve(client, requests)
 	})
 }
 
-// staysOnServer reports whether a channel ends on the server that opens it. A tunnel to a third host must go through only one
-// server, or that host would get each request twice.
+// staysOnServer reports whether a channel terminates on the server that opens it. A tunnel to a third host must go through only one server,
+// or that host would receive each request twice.
 func staysOnServer(n ssh.NewChannel) bool {
 	switch n.ChannelType() {
 	case "session", "direct-streamlocal@openssh.com":
@@ -185,7 +185,7 @@ func (c *connection) openForServer(i int, server *Peer, n ssh.NewChannel) {
 	}
 	c.spawn(func() {
 		client, requests, err := c.peer.Conn.OpenChannel(n.ChannelType(), n.ExtraData())
-		_ = ch.open(func(*leg) (ssh.Channel, <-chan *ssh.Request, error) { // the opener has told the server
+		_ = ch.open(func(*leg) (ssh.Channel, <-chan *ssh.Request, error) { // the opener has already told the server
 			if err != nil {
 				refusal := refusalOf(err)
 				_ = n.Reject(refusal.Reason, refusal.Message)
@@ -197,7 +197,7 @@ func (c *connection) openForServer(i int, server *Peer, n ssh.NewChannel) {
 	})
 }
 
-// refusalOf returns what the other side gets if a channel could not be opened.
+// refusalOf returns the error to send to the other side if a channel could not be opened.
 func refusalOf(err error) *ssh.OpenChannelError {
 	if refusal, ok := errors.AsType[*ssh.OpenChannelError](err); ok {
 		return refusal
@@ -205,7 +205,7 @@ func refusalOf(err error) *ssh.OpenChannelError {
 	return &ssh.OpenChannelError{Reason: ssh.ConnectionFailed, Message: "connection lost"}
 }
 
-// firstString returns the string at the beginning of a payload, or an empty one.
+// firstString returns the string at the beginning of a payload, or "" if there is none.
 func firstString(payload []byte) string {
 	var fields struct {
 		First string

@@ -11,8 +11,8 @@ import (
 
 const (
 	keepAlive = "keepalive@openssh.com"
-	// probesPerLimit is the number of keep-alives per lag.limit. A server counts as silent when the other server has answered
-	// this many, and it has answered none.
+	// probesPerLimit is the number of keep-alives per lag.limit. A server is considered silent when the other server has answered this many
+	// while it has answered none.
 	probesPerLimit = 8
 	// probesWhenDown is the lower threshold for a server whose health checks fail.
 	probesWhenDown = 2
@@ -23,16 +23,16 @@ type leg struct {
 	Leg
 	up                   bool
 	state                conn.ServerState
-	hasUnmirroredForward bool            // it has a forwarded port that the other leg lacks
-	probing              bool            // a probe has no reply yet
-	missed               int             // probes that the other leg has answered since then
-	interrupted          []remoteProgram // programs that still run here, although their channels have dropped this leg
+	hasUnmirroredForward bool            // it has a forwarded port that the other leg does not have
+	probing              bool            // a probe is awaiting its reply
+	missed               int             // probes that the other leg has answered in the meantime
+	interrupted          []remoteProgram // programs still running here, although their channels have dropped this leg
 }
 
 // probeTimer is the timer for probes.
 type probeTimer struct {
 	timer   *time.Timer
-	due     time.Time // zero if the timer does not run
+	due     time.Time // zero if the timer is not running
 	stopped bool
 }
 
@@ -68,9 +68,9 @@ func (l *leg) aversion() legPenalty {
 	return wanted
 }
 
-// isSilent reports whether the server has stopped answering, so that open channels must drop it. Failed health checks alone
-// are not enough, because sshd's sessions keep working when its listener has died.
-// "When a leg is dead" in docs/design/servers.md has the rule, and the reasons for these numbers.
+// isSilent reports whether the server has stopped answering, so that open channels must drop it. Failed health checks alone are not enough,
+// because sshd's sessions keep working when its listener has died. "When a leg is dead" in docs/design/servers.md explains the rule and the
+// reasons for these numbers.
 func (l *leg) isSilent() bool {
 	return !l.up || l.missed >= probesPerLimit || l.state == conn.ServerDown && l.missed >= probesWhenDown
 }
@@ -83,7 +83,7 @@ func (p Peer) answers() bool {
 
 func (c *connection) hasBackup() bool { return len(c.legs) == tee.Legs && c.legs[0].up && c.legs[1].up }
 
-// hasEqualLegs reports whether the connection has two legs, and no reason to prefer one.
+// hasEqualLegs reports whether the connection has two legs and no reason to prefer one.
 func (c *connection) hasEqualLegs() bool {
 	return c.hasBackup() && c.legs[0].aversion() == c.legs[1].aversion()
 }
@@ -111,8 +111,7 @@ func (c *connection) reconsider() {
 	c.leaveUnwanted()
 }
 
-// leaveUnwanted closes the connection to the worse of two servers (see penalty), as soon as no channel or forwarded port
-// needs it.
+// leaveUnwanted closes the connection to the worse of two servers (see legPenalty), as soon as no channel or forwarded port needs it.
 func (c *connection) leaveUnwanted() {
 	if !c.hasBackup() || c.hasEqualLegs() {
 		return
@@ -132,7 +131,7 @@ func (c *connection) leaveUnwanted() {
 	c.removeLeg(worse, aversionNames[c.legs[worse].aversion()])
 }
 
-// removeLeg ends the connection at one server. Its channels notice that by themselves.
+// removeLeg closes the connection to one server. The channels detect this on their own.
 func (c *connection) removeLeg(i int, reason string) {
 	l := c.legs[i]
 	if !l.up {
@@ -189,8 +188,8 @@ func (c *connection) watchIn(now time.Time, wait time.Duration) {
 	})
 }
 
-// probe sends a keep-alive to each server that has answered the previous keep-alive. A server's silence is measured in
-// replies of the other server, not in time, so the gateway blames neither server while it reaches neither.
+// probe sends a keep-alive to each server that has answered the previous keep-alive. A server's silence is measured in replies of the other
+// server, not in time, so neither server is blamed while the gateway can reach neither.
 func (c *connection) probe() {
 	c.probeTimer.due = time.Time{}
 	if !c.hasBackup() || !c.isWaiting() {
@@ -222,8 +221,8 @@ func (c *connection) awaitReply(l *leg) {
 		if c.legs[0].probing || c.legs[1].probing {
 			return
 		}
-		// Both servers have answered. Probe less often the longer the connection is idle, because a terminal whose outputs
-		// differ can count as waiting for days.
+		// Both servers have answered. Probe less often the longer the connection is idle, because a terminal whose outputs differ can
+		// appear to be waiting for days.
 		now := time.Now()
 		c.probeTimer.due = time.Time{}
 		c.watchIn(now, max(c.service.LagLimit()/probesPerLimit, now.Sub(c.activeAt)/2))

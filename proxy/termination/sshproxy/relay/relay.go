@@ -1,5 +1,5 @@
-// Package relay forwards a client's SSH channels to one or two servers, after the login. The SSH connection to each server is
-// called a leg. Package tee has the rules for each channel, and this package does the I/O.
+// Package relay forwards a client's SSH channels to one or two servers, after the login. The SSH connection to each server is called a leg.
+// Package tee implements the rules for each channel, and this package does the I/O.
 //
 // One mutex guards a connection and its channels, and is never held during I/O. An idle connection has few goroutines,
 // because the goroutines that send to a server exist only while there is something to send.
@@ -19,7 +19,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// MaxChannels bounds the channels of one connection, including those that only a server has not closed yet.
+// MaxChannels limits the channels of one connection, including those that remain open only on a server.
 const MaxChannels = 128
 
 // Peer is one SSH connection after its login. Nobody else may read its Go channels.
@@ -29,7 +29,7 @@ type Peer struct {
 	Requests <-chan *ssh.Request
 }
 
-// Leg is the connection at one server.
+// Leg is the connection to one server.
 type Leg struct {
 	Peer
 	Server uint16
@@ -41,25 +41,25 @@ type connection struct {
 	client  termination.Client
 	peer    Peer
 	wake    chan struct{} // makes run check the state again
-	done    chan struct{} // is closed when run has returned
+	done    chan struct{} // closed when run returns
 
 	aborted       context.Context // ends when abort has closed all connections
 	setAborted    context.CancelFunc
-	disconnecting sync.WaitGroup // disconnect, for each leg
+	disconnecting sync.WaitGroup // one call of disconnect per leg
 
 	mu                     sync.Mutex
 	legs                   []*leg
 	primary                int // the leg for new channels
 	channels               map[*channel]struct{}
 	slots                  int  // channels that count against MaxChannels
-	isGlobalRequestPending bool // a global request waits for the servers
+	isGlobalRequestPending bool // a global request is waiting for the servers
 	clientLeft             bool
-	broken                 bool // the client must get an error for all of its connection
+	broken                 bool // the client's whole connection must be failed
 	end                    termination.CloseReason
 	probeTimer             probeTimer
-	keepAlives             []*ssh.Request // of the servers; they wait for the client's reply to one
+	keepAlives             []*ssh.Request // the servers' keep-alives, waiting for the client to answer one
 
-	activeAt             time.Time // of the last payload
+	activeAt             time.Time // time of the last payload
 	fromClient, toClient uint64
 	failovers            int
 }
@@ -86,13 +86,13 @@ func Serve(ctx context.Context, service termination.Service, client termination.
 	return c.end
 }
 
-// run handles all that concerns the connection, until nothing is left to do for the client.
+// run handles all connection-level events, until nothing is left to do for the client.
 func (c *connection) run() {
 	defer close(c.done)
 	var (
-		client  = c.peer // its Go channels are nil after their end
+		client  = c.peer // each Go channel is set to nil once it is closed
 		servers [tee.Legs]Peer
-		opening ssh.NewChannel // waits for the global requests that the client has sent before it
+		opening ssh.NewChannel // waits for the global requests that the client sent before it
 		closing <-chan time.Time
 	)
 	for i, l := range c.legs {
@@ -107,7 +107,7 @@ func (c *connection) run() {
 			return
 		}
 		if isOver && closing == nil {
-			// A close with unread data would be a reset, and destroy output that is still on its way.
+			// Closing with unread data would send a RST, which would discard output that is still in flight.
 			_ = c.client.Conn().CloseWrite()
 			closing = time.After(tee.TimeoutFactor * c.service.LagLimit())
 		}
@@ -151,7 +151,7 @@ func (c *connection) run() {
 	}
 }
 
-// abandon ends all channels for a client whose connection has ended. The servers still get its input.
+// abandon ends all channels for a client whose connection has ended. The servers still receive its input.
 func (c *connection) abandon() {
 	c.clientLeft = true
 	for ch := range c.channels {
@@ -171,7 +171,7 @@ func (c *connection) isOver() bool {
 	return c.broken || !c.legs[c.primary].up
 }
 
-// fail records the first reason why the client has got an error.
+// fail records the first reason why the client received an error.
 func (c *connection) fail(end termination.CloseReason) {
 	if c.end.Reason == conn.EndClosed {
 		c.end = end
@@ -224,7 +224,7 @@ func (p Peer) close() {
 	p.discard()
 }
 
-// discard drains the peer's requests and new channels. Otherwise the SSH library would block on them, and leak its goroutine.
+// discard drains the peer's requests and new channels. Otherwise the SSH library would block on them and leak its goroutine.
 func (p Peer) discard() {
 	go ssh.DiscardRequests(p.Requests)
 	go func() {
@@ -248,7 +248,7 @@ func (c *connection) abortAfterPanic() {
 	signal(c.wake)
 }
 
-// locked runs f under the mutex, and unlocks it also at a panic.
+// locked runs f under the mutex, and unlocks it even if f panics.
 func (c *connection) locked(f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -279,7 +279,7 @@ func (c *connection) describe() (state conn.Conn, channels int) {
 	return state, c.slots
 }
 
-// signal wakes the goroutine that receives from a Go channel with room for one.
+// signal wakes the goroutine that receives from a Go channel of capacity 1.
 func signal(wake chan struct{}) {
 	select {
 	case wake <- struct{}{}:

@@ -11,18 +11,18 @@ import (
 	"sttcp/proxy/termination/sshproxy/tee"
 )
 
-// maxPreamble is more than scp and rsync send before the first byte of a file.
+// maxPreamble is an upper bound on what scp and rsync send before the first byte of a file.
 const maxPreamble = 8 << 10
 
 // upload is what is known about the files that a channel sends to the servers.
 type upload struct {
-	isCommand bool                        // the program is scp or rsync, and receives files
+	isCommand bool                        // the program is scp or rsync, and is receiving files
 	writes    [tee.Legs]sftp.WriteCounter // of SFTP
 	reports   [tee.Legs]driftReport
 
 	isRsync   bool
-	firstByte byte                          // of the client's data; with rsync, the version of its protocol
-	requests  [tee.Legs]*rsync.FileRequests // nil until a leg's whole output has been understood as that of rsync
+	firstByte byte                          // first byte of the client's data; for rsync, the protocol version
+	requests  [tee.Legs]*rsync.FileRequests // nil until a leg's whole output has been parsed as rsync's
 }
 
 // receivesFiles reports whether a command is the receiving end of scp or rsync.
@@ -65,8 +65,8 @@ func (w teeWriter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// lacksRequestedFile reports whether leg i is a backup whose rsync has requested a file that the client never sent. That
-// counts only if the primary has succeeded, because an interrupted primary may simply not have reached the file.
+// lacksRequestedFile reports whether leg i is a backup whose rsync requested a file that the client never sent. This applies only if the
+// primary succeeded, because an interrupted primary may simply not have reached the file.
 func (ch *channel) lacksRequestedFile(i int) bool {
 	own, other := ch.upload.requests[i], ch.upload.requests[1-i]
 	if own == nil || other == nil || i == ch.tee.Primary() {
@@ -75,7 +75,7 @@ func (ch *channel) lacksRequestedFile(i int) bool {
 	return ch.tee.EndOf(1-i) == tee.Succeeded && own.LacksFile(*other)
 }
 
-// checkUpload reports the servers that lack part of an upload.
+// checkUpload reports the servers that missed part of an upload.
 func (ch *channel) checkUpload() {
 	due := ch.dueReport()
 	for i, done := range ch.upload.reports {

@@ -1,9 +1,9 @@
-// Package rsync finds out which files a receiving rsync requests.
+// Package rsync determines which files a receiving rsync requests.
 //
-// The receiver compares the client's list of files with its own files, and requests those that differ. The client hears only
-// the primary. So the backup never gets a file that it alone has requested, and still exits with status 0.
+// The receiver compares the client's list of files with its own files, and requests those that differ. The client sees only the primary's
+// requests. The backup therefore never receives a file that only it requested, yet still exits with status 0.
 //
-// The protocol has no specification. This package follows compat.c, io.c and generator.c of rsync 3, from version 29 on.
+// The protocol has no specification. This package follows compat.c, io.c and generator.c of rsync 3, for protocol versions 29 and later.
 package rsync
 
 import (
@@ -14,7 +14,7 @@ import (
 	"math/bits"
 )
 
-// maxFiles bounds the memory of an upload, which is one byte for each file.
+// maxFiles limits the memory used for an upload, which is one byte for each file.
 const maxFiles = 1 << 22
 
 // Versions of the protocol.
@@ -23,7 +23,7 @@ const (
 	compactVersion = 30 // it negotiates features, and has short indexes
 )
 
-// The flags of an item, which is what the receiver says about a file.
+// The flags of an item, which is the receiver's message about a file.
 const (
 	otherChecksum = 1 << 1
 	otherSize     = 1 << 2
@@ -40,25 +40,25 @@ const (
 	statistics = -3 // the numbers of deleted files of five kinds follow
 )
 
-const dataTag = 7 // frames with other tags have messages for the user
+const dataTag = 7 // frames with other tags carry messages for the user
 
 var errUnknown = errors.New("not a known form of rsync's protocol")
 
-// requestReason is why a receiver has requested a file.
+// requestReason is why a receiver requested a file.
 type requestReason uint8
 
 const (
 	notRequested requestReason = iota
-	mayDiffer                  // the file has another time, but may have the same content
-	differs                    // the file is missing, or has another size or checksum
-	repeated                   // the first transfer has failed its verification
+	mayDiffer                  // the file has a different timestamp, but may have the same content
+	differs                    // the file is missing, or has a different size or checksum
+	repeated                   // the first transfer failed verification
 )
 
-// FileRequests has a receiver's need for each file in the client's list.
+// FileRequests records, for each file in the client's list, whether and why a receiver requested it.
 type FileRequests []requestReason
 
-// LacksFile reports whether the backup, whose requests are r, needs a file that the primary has not requested. The client
-// sees only the primary's requests, so it has not sent that file.
+// LacksFile reports whether the backup, whose requests are r, needs a file that the primary did not request. The client sees only the
+// primary's requests, so it did not send that file.
 func (r FileRequests) LacksFile(primary FileRequests) bool {
 	for file, own := range r {
 		served := notRequested
@@ -72,8 +72,8 @@ func (r FileRequests) LacksFile(primary FileRequests) bool {
 	return false
 }
 
-// Read reads the output of `rsync --server`, and reports whether it has understood all of it. It calls clientVersion, which
-// returns the first byte of the client's input, when the server has replied to that input.
+// Read reads the output of `rsync --server`, and reports whether it understood all of it. It calls clientVersion, which returns the first
+// byte of the client's input, when the server has replied to that input.
 func Read(output io.Reader, clientVersion func() byte) (FileRequests, bool) {
 	raw := bufio.NewReader(output)
 	d := decoder{from: raw, lastFile: -1}
@@ -109,10 +109,10 @@ func isAtSeed(raw *bufio.Reader) bool {
 	return err != nil || next[6] == 0
 }
 
-// frameReader reads the data in a sequence of frames. Each header has three bytes of length, and a tag.
+// frameReader reads the data in a sequence of frames. Each header consists of a three-byte length and a tag.
 type frameReader struct {
 	from io.Reader
-	left int // of the current frame
+	left int // bytes left in the current frame
 }
 
 func (f *frameReader) Read(p []byte) (int, error) {
@@ -185,7 +185,7 @@ func (d *decoder) recordRequest(file, flags int) {
 	}
 }
 
-// skipChecksums skips the description of the blocks that the receiver has of a file.
+// skipChecksums skips the description of the blocks in the receiver's copy of a file.
 func (d *decoder) skipChecksums() {
 	const weakLength, maxStrongLength = 4, 64
 	blocks := d.number(4)
@@ -198,7 +198,7 @@ func (d *decoder) skipChecksums() {
 	d.skip(blocks * (weakLength + strongLength))
 }
 
-// index reads a file's index, see read_ndx in io.c.
+// index reads a file's index; see read_ndx in io.c.
 func (d *decoder) index() int {
 	const isLong, isNegative, isAbsolute = 0xfe, 0xff, 0x80
 	if d.version < compactVersion {

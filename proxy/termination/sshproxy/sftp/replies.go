@@ -13,7 +13,7 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// Types of packets.
+// Packet types.
 const (
 	typeVersion       = 2
 	typeOpen          = 3
@@ -25,7 +25,7 @@ const (
 	typeExtendedReply = 201
 )
 
-// Flags of attributes, and parts of a file's mode.
+// Attribute flags, and bits of a file's mode.
 const (
 	hasSize        = 1
 	hasOwner       = 2
@@ -46,20 +46,20 @@ const (
 	MaxReply = 1 << 20
 )
 
-// ErrNotSFTP means that an output is no sequence of replies, for example because the key has a forced command.
+// ErrNotSFTP means that the output is not a sequence of replies, for example because the key has a forced command.
 var ErrNotSFTP = errors.New("not an SFTP reply")
 
 // seed is the key of all checksums. It never leaves the process.
 var seed = maphash.MakeSeed()
 
-// Read returns the next reply, with its length field. With ErrNotSFTP it returns the bytes that it has read. After other
-// errors it returns nothing, so that a client never gets a part of a reply.
+// Read returns the next reply, with its length field. With ErrNotSFTP it returns the bytes that it has read. After other errors it returns
+// nothing, so that a client never receives a partial reply.
 func Read(r io.Reader) ([]byte, error) {
 	head := make([]byte, lengthSize)
 	if _, err := io.ReadFull(r, head[:1]); err != nil {
 		return nil, err
 	}
-	if head[0] != 0 { // text is passed on at once, however short it is
+	if head[0] != 0 { // plain text is forwarded immediately, however short
 		return head[:1], ErrNotSFTP
 	}
 	if _, err := io.ReadFull(r, head[1:]); err != nil {
@@ -76,15 +76,15 @@ func Read(r io.Reader) ([]byte, error) {
 	return reply, nil
 }
 
-// Checksummer makes checksums of one server's replies. The zero value is ready for the first reply.
+// Checksummer computes checksums of one server's replies. The zero value is ready for the first reply.
 type Checksummer struct {
 	version uint32
 	handles uint64 // salts the checksums, so that equal names in different listings differ
 }
 
-// Checksum returns the checksum of a reply from Read. It leaves out times, owners, permissions, the sizes of directories, free
-// space and messages. Names are in unordered, whose sum over a listing does not depend on their order. All bytes count in
-// a reply that is malformed or of another version.
+// Checksum returns the checksum of a reply from Read. It ignores times, owners, permissions, the sizes of directories, free space and
+// messages. File names are hashed into unordered, whose sum over a listing does not depend on their order. For a malformed reply or another
+// protocol version, all bytes are included.
 func (d *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {
 	kind, body := reply[lengthSize], cryptobyte.String(reply[headerSize:])
 	switch kind {

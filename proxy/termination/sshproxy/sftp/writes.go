@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	// maxPending bounds the writes without a reply that WriteCounter knows. OpenSSH's client has 64.
+	// maxPending limits the unanswered writes that WriteCounter tracks. OpenSSH's client keeps 64 in flight.
 	maxPending = 4096
-	// maxOpen is the number of bytes of an OPEN request that WriteCounter reads: enough for the longest path of Linux.
+	// maxOpen is the number of bytes of an OPEN request that WriteCounter reads: enough for the longest Linux path.
 	maxOpen = headerSize + 4 + 4096 + 4
 	// changesFile are the flags of OPEN that create or truncate a file.
 	changesFile = 0x08 | 0x10
@@ -25,7 +25,7 @@ type WriteCounter struct {
 	skip    int                 // bytes of the current request that follow its beginning
 }
 
-// Request reads the next bytes that the server gets. They may begin and end anywhere.
+// Request reads the next bytes sent to the server. They may be split at any point.
 func (w *WriteCounter) Request(data []byte) {
 	for len(data) > 0 {
 		if w.skip > 0 {
@@ -73,7 +73,7 @@ func (w *WriteCounter) packetSize() int {
 	return max(lengthSize+int(binary.BigEndian.Uint32(w.head)), headerSize)
 }
 
-// record remembers the current request if it changes a file.
+// record tracks the current request if it changes a file.
 func (w *WriteCounter) record() {
 	if !isWrite(w.head) || len(w.pending) >= maxPending {
 		return

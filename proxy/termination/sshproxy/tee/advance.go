@@ -15,9 +15,9 @@ const (
 	ready
 )
 
-// Advance applies the rules. The caller calls it after each event, and at Deadline.
+// Advance applies the rules. Call it after each event and at Deadline.
 func (t *Tee) Advance(now time.Time) {
-	if wait.HasOverslept(now, t.deadline) { // the worker has not read the primary's output meanwhile
+	if wait.HasOverslept(now, t.deadline) { // the worker stalled, and has not been reading the primary's output
 		t.blockedSince = time.Time{}
 	}
 	t.now = now
@@ -33,7 +33,7 @@ func (t *Tee) Advance(now time.Time) {
 		t.checkPrimary()
 	}
 	if !primary.live && t.result == Open {
-		t.checkPrimary() // the new one may have ended already
+		t.checkPrimary() // the new primary may have ended already
 	}
 	if t.track(&t.endedSince, t.result != Open) {
 		t.finish()
@@ -45,8 +45,8 @@ func (t *Tee) Advance(now time.Time) {
 
 // checkBackup drops a backup that is dead or silent.
 //
-// A program that cannot write its output may stop reading. So if the backup has more output than the primary, it could wait for the
-// primary, which waits for the client, which waits for the backup. The outputs then count as different.
+// A program that cannot write its output may stop reading. If the backup has more output than the primary, it could wait for the primary,
+// which waits for the client, which waits for the backup. To break this deadlock, the outputs are treated as different.
 func (t *Tee) checkBackup() {
 	primary, backup := t.roles()
 	primaryHasFailed := primary.isSilent || primary.hasDied()
@@ -71,7 +71,7 @@ func (t *Tee) backupHoldsUpClient() bool {
 func (t *Tee) checkPrimary() {
 	primary, backup := t.roles()
 	isSilent := primary.isSilent && !backup.isSilent && !primary.hasExited()
-	// The reply to a request can be reported after the end of the program that it has started.
+	// The reply to a request can be reported after the end of the program that it started.
 	hasEnded := primary.isDrained() && !t.isWriting() && !primary.lanes[Requests].sending
 	hasDied := hasEnded && primary.hasDied()
 	// A session's EOF waits for the program's end. Many clients answer the EOF by closing the channel, and the SSH library confirms
@@ -90,21 +90,21 @@ func (t *Tee) checkPrimary() {
 			t.passOnDeath()
 		}
 	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, t.exitTimeout()):
-		// The client gets neither the end of the output nor the exit status yet.
+		// Withhold both the EOF and the exit status from the client for now.
 	case isAtEOF:
 		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
 	}
 }
 
-// exitWaitsForBackup reports whether the primary's program has exited and the backup's program has not. If the client learnt of the
-// end, its next command could overtake this one at the backup. A tunnel has no program that exits.
+// exitWaitsForBackup reports whether the primary's program has exited and the backup's program has not. If the client learned of the exit,
+// its next command could overtake this one on the backup. A tunnel has no program that exits.
 func (t *Tee) exitWaitsForBackup() bool {
 	primary, backup := t.roles()
 	return primary.hasExited() && backup.live && backup.end == Running
 }
 
-// exitTimeout returns how long an exit status waits for a backup that makes no progress. A person at a terminal gets only a short
-// pause. A script's `ssh -t` differs in that it types nothing, or ends its input.
+// exitTimeout returns how long an exit status waits for a backup that makes no progress. The wait is short for a person at a terminal. A
+// script that uses `ssh -t` is recognized because it types nothing or closes its input.
 func (t *Tee) exitTimeout() time.Duration {
 	if t.terminal && t.hasOpenInput() {
 		return t.lagLimit
@@ -112,11 +112,11 @@ func (t *Tee) exitTimeout() time.Duration {
 	return TimeoutFactor * t.lagLimit
 }
 
-// hasOpenInput reports whether the client has sent data, and may send more.
+// hasOpenInput reports whether the client has sent data and may send more.
 func (t *Tee) hasOpenInput() bool { return t.hasData && !t.inputEnded }
 
-// settleEOF decides whether the primary's EOF is a regular end or a crash. It passes the EOF on to the client, fails over, or
-// keeps waiting.
+// decideEOF decides whether the primary's EOF is a regular end or a crash. It passes the EOF on to the client, fails over, or keeps
+// waiting.
 func (t *Tee) settleEOF(waitedEnough bool) {
 	primary, backup := t.roles()
 	state := t.readiness()
@@ -159,7 +159,7 @@ func (t *Tee) readiness() failoverReadiness {
 	case !backup.live:
 		return unable
 	case t.eof && !backup.isAtEOF() && !t.differs:
-		return catchingUp // the backup must end where the client's output has ended
+		return catchingUp // the backup must end where the client's output ended
 	case t.terminal && !t.eof:
 		return t.terminalReadiness()
 	case t.differs:
@@ -172,8 +172,8 @@ func (t *Tee) readiness() failoverReadiness {
 	return ready
 }
 
-// terminalReadiness reports whether the backup can take over a terminal. The backup must have got all input. Its output must
-// also have reached the client's position, or have stalled for lag.limit.
+// terminalReadiness reports whether the backup can take over a terminal. The backup must have received all input. Its output must also have
+// reached the client's position, or have stalled for lag.limit.
 func (t *Tee) terminalReadiness() failoverReadiness {
 	primary, backup := t.roles()
 	switch {
@@ -214,8 +214,8 @@ func (t *Tee) finish() {
 	}
 }
 
-// timeToFinish returns how long a server may go without progress after the channel has ended for the client. A command that
-// the other server has finished gets at least Grace, unless it may be waiting for input that will never come.
+// timeToFinish returns how long a server may go without progress after the channel has ended for the client. A command that the other
+// server has finished is given at least Grace, unless it may be waiting for input that will never come.
 func (t *Tee) timeToFinish(leg int) time.Duration {
 	mayAwaitInput := t.hasOpenInput() || t.terminal && t.hasData // no EOF reaches a terminal's program
 	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {
@@ -232,7 +232,7 @@ func (l *leg) hasDied() bool { return l.end == Killed || l.end == Lost }
 
 func (l *leg) isInterrupted() bool { return l.isCut || l.end == Lost }
 
-// drop ends the use of a leg, and frees its queues.
+// drop stops using a leg and frees its queues.
 func (l *leg) drop() {
 	l.isCut = l.isCut || l.live && l.end == Running && !l.gotClose
 	l.live = false

@@ -8,14 +8,14 @@ import (
 const (
 	// QueueLimit is the number of bytes of input that may wait in one lane of one leg.
 	QueueLimit = 1 << 20
-	// inputOverhead is about the memory of an input without its payload, in bytes.
+	// inputOverhead is the approximate memory use of an input without its payload, in bytes.
 	inputOverhead = 256
-	// quiet is the pause after which a terminal's output counts as finished.
+	// quiet is the pause after which a terminal's output is considered finished.
 	quiet = 50 * time.Millisecond
 )
 
-// InputQueue is a queue of inputs. Requests overtake data that a server does not read, as they do in SSH. Data never overtakes a
-// request, because sshd discards what arrives before its program has been requested.
+// InputQueue identifies one of a leg's two input queues, or lanes. Requests overtake data that a server is not reading, as they do in SSH.
+// Data never overtakes a request, because sshd discards data that arrives before its program has been requested.
 type InputQueue uint8
 
 // The lanes of a leg.
@@ -30,7 +30,7 @@ type Reply uint8
 
 // The replies to an input.
 const (
-	NoReply Reply = iota // none is wanted, none has come yet, or the channel has ended
+	NoReply Reply = iota // none is wanted, none has arrived yet, or the channel has ended
 	Accepted
 	Refused
 )
@@ -45,13 +45,13 @@ type Input struct {
 	Send func(leg int) Reply
 
 	at         time.Time
-	seen       [Streams]outputPosition // what the client had got when it sent this
-	isBoundary bool                    // a terminal's comparison starts again here
+	seen       [Streams]outputPosition // what the client had received when it sent this
+	isBoundary bool                    // a terminal's comparison restarts here
 	replies    [Legs]Reply
 }
 
 type inputQueueState struct {
-	ready   []*Input // the first one may be on its way
+	ready   []*Input // the first input may be in flight
 	sending bool
 	bytes   int // including the leg's paced inputs
 }
@@ -63,8 +63,8 @@ func (t *Tee) HasRoom(inputQueue InputQueue) bool {
 
 // Add queues an input for all legs.
 //
-// If the gateway itself has closed the client's channel, Add drops a command's EOF. The client may have had more to send, and
-// the command must not take its truncated input for complete.
+// If the gateway itself has closed the client's channel, Add drops a command's EOF. The client may have had more to send, and the command
+// must not mistake its truncated input for complete input.
 func (t *Tee) Add(now time.Time, in *Input) {
 	isEndedByGateway := t.result != Open && t.result != Abandoned
 	endsCommandsData := (in.Ends || in.Closes) && !t.isTunnel && !t.isFramed
@@ -106,7 +106,7 @@ func (t *Tee) NextInput(leg int, which InputQueue) *Input {
 	return inputQueueState.ready[0]
 }
 
-// Sent reports that the input from NextInput has been sent, and the server's reply.
+// Sent reports that the input from NextInput has been sent, along with the server's reply.
 func (t *Tee) Sent(now time.Time, leg int, which InputQueue, reply Reply) {
 	l := &t.legs[leg]
 	if !l.live {
@@ -123,7 +123,7 @@ func (t *Tee) Sent(now time.Time, leg int, which InputQueue, reply Reply) {
 		l.fed += int64(in.Size)
 	}
 	if in.Closes && l.fed == 0 {
-		l.drop() // the server has nothing to store, and its program may run for long
+		l.drop() // the server has nothing to store, and its program may run for a long time
 	}
 	in.replies[leg] = reply
 	if other := in.replies[1-leg]; reply != NoReply && other != NoReply {
@@ -133,10 +133,10 @@ func (t *Tee) Sent(now time.Time, leg int, which InputQueue, reply Reply) {
 	}
 }
 
-// ReplyTo returns the reply that the client gets for an input.
+// ReplyTo returns the reply to send to the client for an input.
 func (t *Tee) ReplyTo(in *Input) Reply { return in.replies[t.primary] }
 
-// release lets the backup have its oldest delayed input if mayRelease allows that, and reports whether it has done so.
+// release passes the backup its oldest delayed input if mayRelease allows it, and reports whether it did.
 func (t *Tee) release() bool {
 	_, backup := t.roles()
 	if len(backup.paced) == 0 || !t.mayRelease(backup.paced[0]) {
@@ -156,8 +156,8 @@ func (t *Tee) release() bool {
 	return true
 }
 
-// mayRelease reports whether the backup has sent as much as the client had got before an input. Otherwise a slow backup
-// would get a password before its prompt, and discard it. A backup may never send as much, so the wait is bounded.
+// mayRelease reports whether the backup has sent as much as the client had received before an input. Otherwise a slow backup would receive
+// a password before its prompt and discard it. A backup may never send as much, so the wait is bounded.
 func (t *Tee) mayRelease(in *Input) bool {
 	_, backup := t.roles()
 	reached := backup.hasReached(in.seen)
@@ -175,8 +175,8 @@ func (t *Tee) mayRelease(in *Input) bool {
 	return slowsClient || t.elapsed(in.at, t.lagLimit)
 }
 
-// patienceBeforeEnd returns how long the client's EOF is withheld from a lagging backup that makes no progress. An early EOF
-// would lose data, because OpenSSH's SFTP server then exits, and discards the requests that it has not executed yet.
+// patienceBeforeEnd returns how long the client's EOF is withheld from a lagging backup that makes no progress. An early EOF would lose
+// data, because OpenSSH's SFTP server then exits and discards the requests that it has not executed yet.
 func (t *Tee) patienceBeforeEnd() time.Duration {
 	if t.differs {
 		return t.lagLimit // it may never send as much
@@ -184,7 +184,7 @@ func (t *Tee) patienceBeforeEnd() time.Duration {
 	return TimeoutFactor * t.lagLimit
 }
 
-// owesReply reports whether the client has got a reply that the backup has not sent yet.
+// owesReply reports whether the client has received a reply that the backup has not sent yet.
 func (t *Tee) owesReply() bool {
 	_, backup := t.roles()
 	isAnswered := func(in *Input) bool { return t.ReplyTo(in) != NoReply }

@@ -39,13 +39,13 @@ var mistakes = []mutation{
 	{"any number in a reset", "is_exact_reset", "return true;", 10},
 
 	// How connections and legs end.
-	{"FIN of one server", "settle_primary_close", "return close_client(c, s, data_sent(primary_leg(c)));", 10},
+	{"FIN of one server", "decide_primary_close", "return close_client(c, s, data_sent(primary_leg(c)));", 10},
 	{"reset of one server", "server_reset", "if (s->in.seq == leg_at(c, s->from)->snd_nxt && is_conn_open(c)) return abort_all(c, s);", 38},
 	{"servers get no reset", "reset_leg", "return;", 14},
 	{"refusal is silence", "is_refusal", "return false;", 561},
 	{"an outage counts as silence", "is_dead", "return is_only_one_not_up(s, l) || s->now - leg_at(c, l)->awaited_at > 2 * PROBE_EVERY;", 4284},
 	{"slow server stays", "is_slow", "return false;", 87},
-	{"wait: a reset that the client ignores is not repeated", "settle_reset", "return cancel_recheck(c), 0;", 21188},
+	{"wait: a reset that the client ignores is not repeated", "follow_up_reset", "return cancel_recheck(c), 0;", 21188},
 	{"dead server stays", "is_dead", "return false;", 1598},
 
 	// The phases. Both mutations are undone within their step, so only WATCH_TRANSITION shows them.
@@ -55,13 +55,13 @@ var mistakes = []mutation{
 	// The proof.
 	{"everything is proven", "owes_proof", "return false;", 325},
 	{"any backup can replace", "is_protected", "return true;", 325},
-	{"floor is ignored", "is_protected", "return !owes_proof(c);", 57528},
+	{"failover barrier is ignored", "is_protected", "return !owes_proof(c);", 57528},
 	{"all bytes are equal", "take_payload", "s->rx_plan.is_equal = 1;", 0},
 	{"all digests agree", "compare_digests", "c->proof.balance = 0;", 0},
 	{"acks pass the proof", "proof_limit", "return leg_at(c, l)->snd_nxt;", 40914},
 	{"no verdict counts", "is_current", "return false;", 99},
-	{"no twin can shift", "can_shift", "return false;", 99},
-	{"a splice never ends", "settle_splice", "return true;", 2255},
+	{"no shadow leg can shift", "can_shift", "return false;", 99},
+	{"a splice never ends", "advance_splice", "return true;", 2255},
 	{"P4: any primary is dropped", "is_irreplaceable", "return false;", 5487},
 
 	// Probes after a takeover.
@@ -108,7 +108,7 @@ var joinMistakes = []mutation{
 var resumeMistakes = []mutation{
 	{"R2: a new request does not stop a resume", "has_no_new_request", "return true;", 19548},
 	{"R3: the former leg goes before all is proven", "covers_client", "return true;", 96},
-	{"H1: a connection is detached within an exchange", "settle_idle", "if (s->command.kind == COMMAND_DETACH) c->client.is_idle = 1;", 0},
+	{"H1: a connection is detached within an exchange", "update_idle", "if (s->command.kind == COMMAND_DETACH) c->client.is_idle = 1;", 0},
 	{"an only leg is not digested", "keeps_digest", "return false;", 0},
 	{"a skip covers missing bytes", "has_all_earlier", "return true;", 0},
 }
@@ -131,7 +131,7 @@ var distantMistakes = []mutation{
 // crashMistakes are found by schedules that are steered at a gateway's crash. Each gives a client wrong bytes.
 var crashMistakes = []mutation{
 	{"P3: the standby need not confirm", "is_confirmed", "return true;", 0},
-	{"P3: masked text needs no confirmation", "request_confirmation", "if (status == GATE_UNCONFIRMED_FLOOR) return;", 0},
+	{"P3: masked text needs no confirmation", "request_confirmation", "if (status == GATE_UNCONFIRMED_BARRIER) return;", 0},
 	{"P3: the gate closes before the backup has caught up", "may_close", "return has_gate(c, s) && s->from == !c->primary;", 0},
 	{"P3: a missed verdict does not matter", "doubt_alignment", "c->proof.is_doubted = 0; return;", 0},
 }
@@ -149,18 +149,18 @@ var pauseMistakes = []mutation{
 // leaveMistakes are found by schedules whose client leaves.
 var leaveMistakes = []mutation{
 	{"leave: each early stop is a difference", "seems_abandoned", "return false;", 0},
-	{"leave: no early stop is a difference", "settle_early_stop", "return abandon_proof(c, s);", 0},
+	{"leave: no early stop is a difference", "handle_early_stop", "return abandon_proof(c, s);", 0},
 }
 
 // refusalMistakes are found by schedules whose servers refuse a request.
 var refusalMistakes = []mutation{
-	{"refusal: the primary gets no time to follow", "settle_reset_backup", "if (has_reset(backup_leg(c))) confirm_close(c, !c->primary);", 0},
+	{"refusal: the primary gets no time to follow", "handle_reset_backup", "if (has_reset(backup_leg(c))) confirm_close(c, !c->primary);", 0},
 	{"refusal: a FIN and a RST are not alike", "have_refused_alike", "return false;", 0},
 	{"refusal: a slow primary seems to go on", "is_primary_late", "return false;", 0},
 	{"refusal: the primary's FIN passes", "may_confirm_missing_data", "return false;", 0},
 	{"each RST of the backup is a refusal", "have_refused_alike", "return true;", 0},
 	{"a backup that resets with a closed window stays", "backup_blocks_client", "return backup_lacks_data(c);", 0},
-	{"a backup that resets alone stays", "settle_reset_backup", "return;", 0},
+	{"a backup that resets alone stays", "handle_reset_backup", "return;", 0},
 }
 
 // redispatchMistakes are found by schedules whose first servers have failed together.

@@ -279,17 +279,18 @@ func TestRefusedLegLeavesNoMSS(t *testing.T) {
 	}
 }
 
-// A verdict moves the twin's acknowledged bytes beyond the client's. See raise_floor().
-func TestShiftRaisesFloor(t *testing.T) {
+// A verdict moves the shadow leg's acknowledged bytes beyond the client's. See raise_failover_barrier().
+func TestShiftRaisesBarrier(t *testing.T) {
 	d := newPacketTest(t, false)
 	d.answer(leg0, 0, 103, 0)
 	d.acknowledge(50, openWindow)
 	d.answer(leg1, 0, 100, 0)
 	verdict := &d.step.command
-	verdict.at, verdict.floor, verdict.epoch = [2]u32{packetTestFirst + 103, packetTestFirst + 100}, packetTestFirst+10, d.conn.proof.epoch
+	verdict.at = [2]u32{packetTestFirst + 103, packetTestFirst + 100}
+	verdict.failover_barrier, verdict.epoch = packetTestFirst+10, d.conn.proof.epoch
 	d.command(commandSame, leg0)
-	if proof := &d.conn.proof; proof.has_floor == 0 || proof.floor != packetTestFirst+53 {
-		t.Errorf("the twin cannot retransmit the bytes before 53, and the proof is %+v", *proof)
+	if proof := &d.conn.proof; proof.has_failover_barrier == 0 || proof.failover_barrier != packetTestFirst+53 {
+		t.Errorf("the shadow leg cannot retransmit the bytes before 53, and the proof is %+v", *proof)
 	}
 }
 

@@ -218,7 +218,7 @@ func TestSilentBackupDoesNotOvertake(t *testing.T) {
 	}
 }
 
-// The primary falls silent while the client lacks a segment and the backup lags. See twin_must_repair().
+// The primary falls silent while the client lacks a segment and the backup lags. See shadow_must_repair().
 func TestLaggingBackupRepairsLoss(t *testing.T) {
 	d := newPacketTest(t, false)
 	d.answerNoise(leg0, 0, 4*chunk)

@@ -201,7 +201,7 @@ func TestKeepAlivesForSilentServer(t *testing.T) {
 	}
 }
 
-// A client that lacks bytes ignores the server's RST, and its challenge ACK is subject to a rate limit. See settle_reset().
+// A client that lacks bytes ignores the server's RST, and its challenge ACK is subject to a rate limit. See follow_up_reset().
 func TestResetAfterLostBytesIsRepeated(t *testing.T) {
 	for _, acked := range []uint32{0, 100} {
 		d := newPacketTest(t, false)

@@ -97,8 +97,8 @@ func (c *Controller) configurePlane() error {
 	}
 	err = errors.Join(err, c.config.setServices())
 	for _, s := range c.services {
-		c.plane.SetSettling(s.ID, false) // the previous daemon may have exited in the middle of an operation
-		if c.cfg.Cluster == nil {        // the previous daemon may have been a standby in a cluster
+		c.plane.SetHolding(s.ID, false) // the previous daemon may have exited in the middle of an operation
+		if c.cfg.Cluster == nil {       // the previous daemon may have been a standby in a cluster
 			err = errors.Join(err, c.shards.named(s.VIP.Name).setServiceStandby(s, false))
 		}
 	}

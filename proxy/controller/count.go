@@ -55,7 +55,7 @@ func (co *connCounter) loads(census func(yield func(conn.Conn, int)), counting *
 			missed, settling := co.plane.Missed(server.ID)
 			loads[s.Index][i].Missed = missed
 			loads[s.Index][i].Lacking += settling
-			loads[s.Index][i].Unsettled = !co.plane.IsSettled(s.FrozenID())
+			loads[s.Index][i].Unsettled = !co.plane.IsSafeToCopy(s.FrozenID())
 		}
 	}
 	return loads

@@ -52,8 +52,8 @@ func (k *fakeKernel) Serves(uint16) bool                                    { re
 func (k *fakeKernel) ShardOf(conn.ID) uint8                                 { return 0 }
 func (k *fakeKernel) Conflicts() map[uint16]int                             { return nil }
 func (k *fakeKernel) ServicesInUse() map[uint16]bool                        { return nil }
-func (k *fakeKernel) Settle(uint16)                                         {}
-func (k *fakeKernel) IsSettled(service uint16) bool {
+func (k *fakeKernel) MarkSafeToCopy(uint16)                                 {}
+func (k *fakeKernel) IsSafeToCopy(service uint16) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.frozen[service]
@@ -98,7 +98,7 @@ func (k *fakeKernel) Release(conn.ID, conn.ReleasedData) error        { return n
 func (k *fakeKernel) Progress(conn.ID) (conn.StreamState, bool)       { return conn.StreamState{}, false }
 func (k *fakeKernel) Replay(conn.ID, uint8, uint32, []byte) error     { return nil }
 func (k *fakeKernel) Reinject(conn.ID, conn.Segment) error            { return nil }
-func (k *fakeKernel) SetSettling(uint16, bool)                        {}
+func (k *fakeKernel) SetHolding(uint16, bool)                         {}
 func (k *fakeKernel) Key() *conn.DigestKey                            { return &conn.DigestKey{} }
 func (k *fakeKernel) RecordOutage(time.Duration)                      {}
 func (k *fakeKernel) SetStandby(conn.ServiceShard, bool) error        { return nil }

@@ -40,9 +40,9 @@ type serviceTable interface {
 type runtimeSettings interface {
 	Active(service uint16) uint16
 	SetFrozen(service uint16, on bool) (wasOn bool)
-	SetSettling(service uint16, on bool)
-	Settle(service uint16)
-	IsSettled(service uint16) bool
+	SetHolding(service uint16, on bool)
+	MarkSafeToCopy(service uint16)
+	IsSafeToCopy(service uint16) bool
 	LimitOptions(service uint16, most conn.TCPOptions)
 	SetGate(service uint16, open bool) (wasOpen bool)
 	SetRefusing(service uint16, on bool)

@@ -21,7 +21,7 @@ const (
 	firstPort  = 2048
 	lastPort   = firstPort + configs.PortsPerAddress - 1
 	defaultMSS = 1460
-	privileged = uint16(planeConstantC_PRIVILEGED) // only root can use lower ports, see open.h
+	privileged = uint16(planeConstantC_PRIVILEGED) // only root can use lower ports; see open.h
 )
 
 // LegPorts are the gateway's source ports towards servers with SourceVIP.
@@ -30,10 +30,10 @@ var LegPorts = configs.PortRange{First: firstPort, Last: lastPort}
 // Config describes the data plane's connection table.
 type Config struct {
 	Dir          string // directory for the pinned maps, on a bpffs
-	Connections  int    // size of the connection table, at most MaxConnections; an existing table is resized, see Slots
-	NeedsNoStore bool   // no service has two legs, see StoreSize
+	Connections  int    // size of the connection table, at most MaxConnections; an existing table is resized; see Slots
+	NeedsNoStore bool   // no service has two legs; see StoreSize
 	Replicates   bool   // connections are replicated to other gateways; see Changes
-	TracesAll    bool   // the flight recorder is always on, see trace.AllVariable
+	TracesAll    bool   // the flight recorder is always on; see trace.AllVariable
 
 	Shortages *clientnet.Shortages // is notified when the store is full; may be nil
 	KeySeed   *[32]byte            // secret from which all gateways derive the same digest key; nil: a random key

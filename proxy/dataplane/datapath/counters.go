@@ -38,7 +38,7 @@ type GateWaitCounters struct {
 // Traffic contains the counters of a service.
 type Traffic struct {
 	Connections, FromClient, ToClient uint64
-	DuplicateWrites                   uint64 // unsafe HTTP requests that both servers of a stateless service have got
+	DuplicateWrites                   uint64 // unsafe HTTP requests that both servers of a stateless service have received
 	Queued                            int    // number of clients in its queue now
 	Turns                             order.Counts
 }
@@ -76,7 +76,7 @@ func (r *CounterReader) Counters() (Counters, error) {
 	return sum, r.countServices(&sum)
 }
 
-// ResetTraffic sets the counters of the service with an ID to 0.
+// ResetTraffic sets the counters of the service with the given ID to 0.
 func (r *CounterReader) ResetTraffic(service uint16) error {
 	r.table.token(service).resetTokenCounts()
 	if err := r.traffic.Put(uint32(service), make([]planeTraffic, ebpf.MustPossibleCPU())); err != nil {

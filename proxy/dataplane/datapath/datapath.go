@@ -106,7 +106,7 @@ func (d *Datapath) open() (err error) {
 	return errors.Join(l.hooks.AttachCut(), l.hooks.Attach(d.vethPair.In))
 }
 
-// assemble repairs the table after a possible crash, and creates the components that use the table. Each component depends only on
+// assemble repairs the table after a possible crash and creates the components that use the table. Each component depends only on
 // components created before it.
 func (d *Datapath) assemble(t *connTable, ports *portAllocator, l layout) {
 	t.repair()
@@ -221,7 +221,7 @@ func (d *Datapath) Remove() error {
 	return nil
 }
 
-// Remove removes the data plane that a former daemon of any version left behind and describes each removed object. dir is that daemon's
+// Remove removes the data plane that a previous daemon of any version left behind and describes each removed object. dir is that daemon's
 // Config.Dir. A directory without the data plane's pins is left alone.
 func Remove(dir string) (removed []string, err error) {
 	removed, err = attach.RemoveAll(&netlink.Handle{}, bpffs.Dir(dir))

@@ -25,7 +25,7 @@ type gateWait struct {
 // beginRound forgets the waits that the last round did not see.
 func (d *deadlockDetector) beginRound() { d.prev, d.waits = d.waits, map[conn.ID]gateWait{} }
 
-// isDeadlocked records the wait of a connection in this round, and reports whether that wait has lasted too long.
+// isDeadlocked records the wait of a connection in this round and reports whether that wait has lasted too long.
 func (d *deadlockDetector) isDeadlocked(id conn.ID, e *tableEntry, now int64) bool {
 	isDown := func(l int) bool { return e.HasLeg(l) && d.table.serverState(e.Server[l]) == conn.ServerDown }
 	if !e.Conn.WaitsAtGate() || isDown(0) || isDown(1) {

@@ -1,8 +1,8 @@
 // Package datapath loads the data plane (proxy/dataplane/bpf) into the kernel, attaches it to the gateway's interfaces, and controls
 // it.
 //
-// The data plane forwards each client's connection to one or two servers, without a socket on the gateway. Its programs and
-// maps are pinned, so it keeps forwarding while no daemon runs. The next daemon takes them over with Open.
+// The data plane forwards each client's connection to one or two servers, without a socket on the gateway. Its programs and maps are
+// pinned, so it keeps forwarding while no daemon is running. The next daemon takes them over with Open.
 //
 // Start reading at datapath.go. A Datapath consists of these components, none of which refers back to the Datapath:
 //

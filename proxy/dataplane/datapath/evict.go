@@ -67,7 +67,7 @@ func (s *PayloadStore) eighthsFor(held int) int {
 	return 8 * (free - held) / size
 }
 
-// isFull reports whether the heaviest client network has so little room that its servers get the smallest window.
+// isFull reports whether the heaviest client network has so little room that its servers receive the smallest window.
 func (s *PayloadStore) isFull() bool {
 	if used, size := s.fill(); used <= size/4 {
 		return false

@@ -118,7 +118,7 @@ func (h *Housekeeping) mayAwaitHTTPResponse(id conn.ID, sessions SessionLookup) 
 	return sessions.MayAwaitResponse(id, e.EndOfRequests())
 }
 
-// overdueCommands refreshes the index, and returns the commands for connections that have waited for too long.
+// overdueCommands refreshes the index and returns the commands for connections that have waited for too long.
 func (h *Housekeeping) overdueCommands(tellUnreachable bool) (out []relay.Command) {
 	h.deadlocks.beginRound()
 	h.index.refresh(func(slot uint32, e *tableEntry, now int64) {
@@ -154,8 +154,8 @@ func (e *tableEntry) awaitsSilentServer(now int64) bool {
 	return e.IsLive() && e.Stateful != 0 && (isSilent(0) || isSilent(1))
 }
 
-// isUnreachable reports whether a client should get ICMP "host unreachable", because it has just retransmitted to a silent server. On an
-// established connection, the error stops the client's exponential backoff (RFC 6069), so the client continues soon after the server is
+// isUnreachable reports whether a client should receive ICMP "host unreachable", because it has just retransmitted to a silent server. On
+// an established connection, the error stops the client's exponential backoff (RFC 6069), so the client continues soon after the server is
 // back. During the handshake the error is fatal, so it is sent only if all servers are down and the kernel has failed to resolve their next
 // hops.
 func (t *connTable) isUnreachable(e *tableEntry, now int64) bool {

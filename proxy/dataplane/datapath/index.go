@@ -106,8 +106,8 @@ func (ci *connIndex) resting(serviceShards []conn.ServiceShard) (n int) {
 	return n
 }
 
-// refresh brings the index up to date, and calls visit with a copy of each busy entry. visit may be nil. It runs with the
-// index locked, and must not keep the copy.
+// refresh brings the index up to date and calls visit with a copy of each busy entry. visit may be nil. It runs with the index locked, and
+// must not keep the copy.
 func (ci *connIndex) refresh(visit func(slot uint32, e *tableEntry, now int64)) {
 	ci.mu.Lock()
 	defer ci.mu.Unlock()
@@ -161,8 +161,8 @@ func (ci *connIndex) classify(slot uint32, e *tableEntry, now int64) {
 	}
 }
 
-// isBusy reports whether a connection is opening, is waiting for something, or has closed while a stateful server may lack
-// data (see Missed).
+// isBusy reports whether a connection is opening, is waiting for something, or has closed while a stateful server may be missing data (see
+// Missed).
 func (ci *connIndex) isBusy(e *tableEntry, now int64) bool {
 	switch {
 	case e.IsHalfOpen():

@@ -48,7 +48,7 @@ func pinned(m *planeMaps) map[string]*ebpf.Map {
 		planeMapUsedPages:       m.UsedPages,
 		planeMapTraceControl:    m.TraceControl,
 		planeMapTraceRing:       m.TraceRing,
-		planeMapEvents:          m.Events, // contains packets that the former daemon has not handled yet
+		planeMapEvents:          m.Events, // contains packets that the previous daemon has not handled yet
 	}
 }
 
@@ -95,6 +95,8 @@ var externalNames = map[string]string{
 	"entry.real_client": "caller", "ticket.real_client": "caller", "entry.takeover_epoch": takeoverEpochField,
 	"conn.delivered": "passed", "stream.contiguous_end": "cursor", "gate.confirm_seq": "ticket",
 	"proof.digested_to": "mark", "proof.equal_at": "same_at", "proof.equal_to": "same",
+	"proof.failover_barrier": "floor", "proof.has_failover_barrier": "has_floor", "command.failover_barrier": "floor",
+	"gate_status.GATE_UNCONFIRMED_BARRIER": "GATE_UNCONFIRMED_FLOOR", "compare_event.visible_leg": "reference",
 	"globals.takeover_epoch": "tenure", "globals.promised_until": "pledged_until", "token.holder": "turn",
 	"charge.client_net": "origin", "load_table.client_net": "origin", "page.client_net": "origin", "usage.of_client_net": "of_origin",
 	"event_kind.EVENT_COMPARE": "EVENT_VIEW", "termination.TERMINATION_REENCRYPTORS": "TERMINATION_STAND_INS",
@@ -135,7 +137,7 @@ func (l layout) isReusable(name string, now layout) bool {
 		return reflect.DeepEqual(l, now)
 	}
 	if prev, exists := l.Maps[name]; exists && name == planeMapTickets {
-		// The former workers keep their tickets, so a new map would refuse the clients that they are still accepting.
+		// The previous workers keep their tickets, so a new map would refuse the clients that they are still accepting.
 		return now.Maps[name].Value.Extends(prev.Value)
 	}
 	return reflect.DeepEqual(l.Maps[name], now.Maps[name])
@@ -175,7 +177,7 @@ func readDescription(pins bpffs.Dir) (*layoutDescription, error) {
 	return &was, nil
 }
 
-// decodeDescription returns an error unless the description contains what an upgrade needs to stop the former program.
+// decodeDescription returns an error unless the description contains what an upgrade needs to stop the previous program.
 func decodeDescription(encoded []byte) (d layoutDescription, err error) {
 	if err := json.Unmarshal(encoded, &d); err != nil {
 		return d, err

@@ -22,7 +22,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// loader loads the programs once and takes over the maps that a former daemon pinned.
+// loader loads the programs once and takes over the maps that a previous daemon pinned.
 type loader struct {
 	cfg      Config
 	pins     bpffs.Dir
@@ -173,7 +173,7 @@ func nextSize(prev *ebpf.Map, wanted uint32, was *layoutDescription, now layout)
 	if wanted >= size {
 		return wanted, nil
 	}
-	opensBeyond := was.Connections == 0 || was.Connections > int(wanted) // the former program still runs
+	opensBeyond := was.Connections == 0 || was.Connections > int(wanted) // the previous program still runs
 	if opensBeyond || !reflect.DeepEqual(was.Layout, now) {
 		return size, nil
 	}

@@ -59,14 +59,14 @@ func (all *maxconnQueues) add(raw *conn.RawWaiter, packet []byte) {
 	all.of(raw.Service).Add(w)
 }
 
-// settle handles EventSettled.
-func (all *maxconnQueues) settle(service uint16, tuple conn.RawTuple) {
+// dequeue handles EventSettled, which reports that a client is no longer waiting.
+func (all *maxconnQueues) dequeue(service uint16, tuple conn.RawTuple) {
 	if q := all.byService[service]; q != nil {
 		q.Settle(clientOf(tuple))
 	}
 }
 
-// serve carries out the queues' pending decisions, and tells the data plane which services have a queue.
+// serve carries out the queues' pending decisions and tells the data plane which services have a queue.
 func (all *maxconnQueues) serve() {
 	for id, q := range all.byService {
 		s := all.services.get(id)
@@ -95,7 +95,7 @@ func (all *maxconnQueues) discard(service uint16) {
 	delete(all.byService, service)
 }
 
-// leave empties the queues, and stashes the waiting clients for the next daemon.
+// leave empties the queues and stashes the waiting clients for the next daemon.
 func (all *maxconnQueues) leave() error {
 	waiters := map[uint16][]queue.Waiter{}
 	for id, q := range all.byService {
@@ -105,7 +105,7 @@ func (all *maxconnQueues) leave() error {
 	return bpffs.StashQueues(all.pins, waitersMap, waiters)
 }
 
-// inherit takes over the waiters that the former daemon left behind.
+// inherit takes over the waiters that the previous daemon left behind.
 func (all *maxconnQueues) inherit() error {
 	return bpffs.UnstashQueues(all.pins, waitersMap, func(service uint16, w queue.Waiter) { all.of(service).Add(w) })
 }

@@ -35,8 +35,8 @@ type Network struct {
 	pins     bpffs.Dir
 }
 
-// Attach attaches the data plane to exactly these interfaces, and ignores those that no longer exist. It returns the names of the
-// interfaces from which something else had detached the data plane. Call it in the gateway's network namespace.
+// Attach attaches the data plane to exactly these interfaces and ignores those that no longer exist. It returns the names of the interfaces
+// from which something else had detached the data plane. Call it in the gateway's network namespace.
 func (n *Network) Attach(ifindexes []int) (missing []string, err error) {
 	links, err := netdev.List(n.net)
 	if err != nil {

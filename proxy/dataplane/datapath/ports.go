@@ -39,8 +39,8 @@ type address struct{ Word [4]uint32 }
 type portRange struct {
 	*planePortRange // memory shared with the data plane
 
-	// neededAt is the last time at which the port range was in a pool or had an established connection. It is saved for the next
-	// daemon, see saveNeed.
+	// neededAt is the last time at which the port range was in a pool or had an established connection. It is saved for the next daemon;
+	// see saveNeed.
 	neededAt time.Time
 	newestAt int64 // ms; when the newest connection of another gateway began; 0: there was none
 }
@@ -72,7 +72,7 @@ func (table *portAllocator) pin(a netip.Addr) string {
 	return table.pinPrefix + hex.EncodeToString(a.AsSlice())
 }
 
-// openPorts opens the port ranges that former daemons created for the map `banks`.
+// openPorts opens the port ranges that previous daemons created for the map `banks`.
 func openPorts(cfg *Config, objs *planeMaps, spec *ebpf.CollectionSpec) (*portAllocator, error) {
 	info, err := objs.Banks.Info()
 	if err != nil {
@@ -360,8 +360,8 @@ func (table *portAllocator) otherUser(p sourcePort, slot uint32) *tableEntry {
 	return nil
 }
 
-// claim assigns a connection's ports to its slot, and saves the last sequence number and timestamp for each port's next user.
-// Replicated records can arrive out of order, so a closed connection never takes a port from a live connection.
+// claim assigns a connection's ports to its slot and saves the last sequence number and timestamp for each port's next user. Replicated
+// records can arrive out of order, so a closed connection never takes a port from a live connection.
 func (table *portAllocator) claim(slot uint32, e *tableEntry) {
 	for _, p := range table.portsOf(e) {
 		if !e.IsLive() && table.otherUser(p, slot) != nil {
@@ -401,7 +401,7 @@ func (table *portAllocator) avoidAfter(e *tableEntry) {
 	}
 }
 
-// refill registers the connections in new port ranges, in an upgrade that cannot reuse the former ones.
+// refill registers the connections in new port ranges, in an upgrade that cannot reuse the previous ones.
 func (table *portAllocator) refill(entries *ebpf.Map) (err error) {
 	if table.entries, err = bpfmap.View[tableEntry](entries); err != nil {
 		return err

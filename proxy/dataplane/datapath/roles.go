@@ -9,6 +9,8 @@ import (
 	"sttcp/takeover/replica"
 )
 
+// This file switches the gateway between active and standby, one service shard at a time.
+
 // outdatedShards lists the service shards that this gateway took over with replicated records that may be out of date, for example because
 // it had lost contact with the active gateway. Such a record may claim that a connection's gate is closed although it has opened since, and
 // a failover would then mix two different responses. The records are therefore weakened, including those that arrive after the takeover.
@@ -29,6 +31,7 @@ func (s *outdatedShards) weaken(e *tableEntry) {
 	}
 }
 
+// end stops weakening the records of a service shard, because this gateway is a standby for it again.
 func (s *outdatedShards) end(serviceShard conn.ServiceShard) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,21 +53,21 @@ type ShardRoles struct {
 // SetStandby before the shard's address is added to this host, so that the first packets find the gateway ready.
 func (r *ShardRoles) SetStandby(serviceShard conn.ServiceShard, standby bool) error {
 	if standby != r.table.serves(serviceShard) {
-		return nil
+		return nil // the gateway already has this role
 	}
 	if standby {
 		r.outdatedShards.end(serviceShard)
 	}
 	now := monotonic()
-	atomic.StoreInt64(&r.table.globals.MovedAt, now)
+	atomic.StoreInt64(&r.table.globals.MovedAt, now) // records may still be in flight, so unknown connections get no RST for a moment
 	if !standby {
 		atomic.AddUint32(&r.table.globals.TakeoverEpoch[serviceShard], 1)
 	}
-	r.table.globals.Unsettled[serviceShard.Service()] = 1
+	r.table.globals.Unsettled[serviceShard.Service()] = 1 // another gateway may change a frozen service's data
 	r.table.globals.Standby[serviceShard] = conn.Flag(standby)
 	r.services.mu.Lock()
 	defer r.services.mu.Unlock()
-	r.services.shareSlots()
+	r.services.shareSlots() // only the active gateway opens connections in a shard's slots
 	return nil
 }
 

@@ -209,7 +209,7 @@ func (s *commandSchedule) restartIdleTimeout(slot uint32) {
 	s.sparedAt[slot] = planeClock()
 }
 
-// expiredTimers removes the timers that are due, and returns their commands. The next refresh rearms each slot's timer, even if the data
+// expiredTimers removes the timers that are due and returns their commands. The next refresh rearms each slot's timer, even if the data
 // plane ignores the command.
 func (s *commandSchedule) expiredTimers() (out []relay.Command) {
 	s.mu.Lock()

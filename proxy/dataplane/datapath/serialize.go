@@ -119,8 +119,8 @@ func (all *serializeQueues) holder(token *planeToken, current serializeLockOwner
 	return holder
 }
 
-// grant passes the token on, and reinjects the new holder's queued packets. It gives up if the data plane has changed the
-// time slice since the decision.
+// grant passes the token on and reinjects the new holder's queued packets. It gives up if the data plane has changed the time slice since
+// the decision.
 func (all *serializeQueues) grant(token *planeToken, current serializeLockOwner, q *order.Queue, d order.Decision) {
 	now := exactClock()
 	atomic.StoreUint64(&token.ActiveAt, uint64(now))
@@ -149,7 +149,7 @@ func (all *serializeQueues) probe(id conn.ID) {
 	_ = all.commands.inject(id, conn.OriginReturned, conn.Client, relay.Segment{Segment: keepAlive}) // the acknowledgements come later anyway
 }
 
-// leave empties the queues, and stashes their packets for the next daemon.
+// leave empties the queues and stashes their packets for the next daemon.
 func (all *serializeQueues) leave() error {
 	packets := map[uint16][]order.Packet{}
 	for service, q := range all.byService {

@@ -67,21 +67,21 @@ func (s *ServerTable) doubtAllAfterAbsence() {
 }
 
 // Missed returns the number of closed connections on which a stateful server has missed client data: the other server has acknowledged the
-// data, and this server has not. settling counts the connections that closed less than a second ago, for which the outcome is still open.
+// data, and this server has not. pending counts the connections that closed less than a second ago, for which the outcome is still open.
 // The data plane keeps counting while no daemon is running.
-func (s *ServerTable) Missed(server uint16) (missed, settling int) {
+func (s *ServerTable) Missed(server uint16) (missed, pending int) {
 	if server > maxServerID {
 		return 0, 0
 	}
-	s.eachEnded(server, func(_ uint32, e *tableEntry, leg int, settled bool) {
+	s.eachEnded(server, func(_ uint32, e *tableEntry, leg int, isFinal bool) {
 		switch lacks := e.lacksData(leg); {
-		case settled && lacks:
+		case isFinal && lacks:
 			missed++
-		case !settled && (lacks || e.owesResponse(leg)):
-			settling++
+		case !isFinal && (lacks || e.owesResponse(leg)):
+			pending++
 		}
 	})
-	return missed + int(atomic.LoadUint32(&s.table.globals.Missed[server])), settling // read last: reused slots add to it
+	return missed + int(atomic.LoadUint32(&s.table.globals.Missed[server])), pending // read last: reused slots add to it
 }
 
 // ClearMissed resets the number of missed connections that Missed returns for a server.
@@ -89,8 +89,8 @@ func (s *ServerTable) ClearMissed(server uint16) {
 	if server > maxServerID {
 		return
 	}
-	s.eachEnded(server, func(slot uint32, ended *tableEntry, leg int, settled bool) {
-		if settled && ended.lacksData(leg) {
+	s.eachEnded(server, func(slot uint32, ended *tableEntry, leg int, isFinal bool) {
+		if isFinal && ended.lacksData(leg) {
 			s.evictEnded(conn.ID{Slot: slot, Generation: ended.Generation}, leg)
 		}
 	})
@@ -118,11 +118,11 @@ func (s *ServerTable) evictEnded(id conn.ID, leg int) {
 
 // eachEnded calls do for a server's leg in each closed connection on which some server may have missed data. Connections
 // whose slots were reused are counted in globals.Missed instead.
-func (s *ServerTable) eachEnded(server uint16, do func(slot uint32, e *tableEntry, leg int, settled bool)) {
+func (s *ServerTable) eachEnded(server uint16, do func(slot uint32, e *tableEntry, leg int, isFinal bool)) {
 	s.index.refresh(func(slot uint32, e *tableEntry, now int64) {
 		for l := range e.Conn.Leg {
 			if e.Stateful != 0 && !e.IsLive() && e.Server[l] == server && e.wasInSync(l) {
-				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= settle)
+				do(slot, e, l, conn.Elapsed(now, e.SeenAt) >= lastAckWait)
 			}
 		}
 	})

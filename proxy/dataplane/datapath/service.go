@@ -55,9 +55,9 @@ type Service struct {
 	IdleTimeout  time.Duration   // a connection that is idle for this long is reset; 0: never
 	IsHTTP       bool            // IdleTimeout spares a client that waits for a response
 	IsFTP        bool            // the worker's direct connections may go to data ports
-	ProxyHeader  int             // version of the PROXY header that the servers get; 0: none
+	ProxyHeader  int             // version of the PROXY header that the servers receive; 0: none
 	Stateful     bool            // the servers keep the same data; the data plane drops their legs only in state ServerOut
-	Leased       bool            // the data plane answers clients only while it has a lease, see SetLease
+	Leased       bool            // the data plane answers clients only while it has a lease; see SetLease
 
 	MaxConn          int          // maximum number of established connections; additional clients wait. 0: unlimited
 	MaxConnPerClient int          // the same for each client address
@@ -210,7 +210,7 @@ func (s *Service) inShard(server Server, number uint8) Server {
 // pool returns the source addresses of legs to a server.
 func (x *Server) pool() []netip.Addr { return append([]netip.Addr{x.Source}, x.MoreSources...) }
 
-// tier returns when the server gets new connections.
+// tier returns when the server receives new connections.
 func (x *Server) tier() planeTier {
 	switch {
 	case x.Weight == 0:

@@ -14,7 +14,7 @@ import (
 // serviceMaps are the maps that only the ServiceTable writes.
 type serviceMaps struct{ services, destinations, addresses, shardAddresses, spreads *ebpf.Map }
 
-// ServiceTable contains the services as they were last set, and keeps the data plane's copy up to date.
+// ServiceTable contains the services as they were last set and keeps the data plane's copy up to date.
 type ServiceTable struct {
 	table           *connTable
 	maps            serviceMaps
@@ -46,7 +46,7 @@ func (table *ServiceTable) at(to netip.AddrPort) (s Service, ok bool) {
 	return s, false
 }
 
-// get returns the service with an ID, or the zero value.
+// get returns the service with the given ID, or the zero value.
 func (table *ServiceTable) get(id uint16) Service {
 	table.mu.Lock()
 	defer table.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 type RuntimeSettings struct{ globals *planeGlobals }
 
 // Active returns the server whose responses the clients of a stateful service get, or NoServer. The data plane keeps this state while no
-// daemon runs. It switches to NoServer if the active server may have lost data.
+// daemon is running. It switches to NoServer if the active server may have lost data.
 func (s *RuntimeSettings) Active(service uint16) uint16 {
 	if service > maxID || s.globals.Silence[service].Slot != 0 {
 		return NoServer
@@ -39,23 +39,22 @@ func (s *RuntimeSettings) SetFrozen(service uint16, frozen bool) (wasFrozen bool
 	return wasFrozen
 }
 
-// Settle records that the servers of a frozen service have answered all requests, so that their data can be copied.
-func (s *RuntimeSettings) Settle(service uint16) { s.globals.Unsettled[service&maxID] = 0 }
+// MarkSafeToCopy records that the servers of a frozen service have answered all requests, so that their data can be copied.
+func (s *RuntimeSettings) MarkSafeToCopy(service uint16) { s.globals.Unsettled[service&maxID] = 0 }
 
-// IsSettled reports whether a frozen service's data is still safe to copy: Settle was called during this freeze, and since then no client
-// has got a response, and no other gateway has served the service. The data plane tracks this even while no daemon runs.
-func (s *RuntimeSettings) IsSettled(service uint16) bool {
+// IsSafeToCopy reports whether a frozen service's data is still safe to copy: MarkSafeToCopy was called during this freeze, and since then no client
+// has received a response, and no other gateway has served the service. The data plane tracks this even while no daemon is running.
+func (s *RuntimeSettings) IsSafeToCopy(service uint16) bool {
 	return s.globals.Frozen[service&maxID] != 0 && s.globals.Unsettled[service&maxID] == 0
 }
 
-// SetSettling sets whether the data plane holds back new client data on all connections of a service that has a session.
-func (s *RuntimeSettings) SetSettling(service uint16, on bool) {
+// SetHolding sets whether the data plane holds back new client data on all connections of a service that has a session.
+func (s *RuntimeSettings) SetHolding(service uint16, on bool) {
 	s.globals.Sessions[service&maxID].Settling = conn.Flag(on)
 }
 
-// SetGate opens or closes the gate of a stateful service, and returns the previous setting. While the gate is open, responses
-// do not wait for the backup. Open it once the backup is marked as diverged on disk. The setting survives a restart of the
-// daemon.
+// SetGate opens or closes the gate of a stateful service and returns the previous setting. While the gate is open, responses do not wait
+// for the backup. Open it once the backup is marked as diverged on disk. The setting survives a restart of the daemon.
 func (s *RuntimeSettings) SetGate(service uint16, open bool) (wasOpen bool) {
 	c := &s.globals.Comparison[service&maxID]
 	wasOpen = c.GateOpen != 0

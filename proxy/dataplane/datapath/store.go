@@ -206,7 +206,7 @@ func (s *PayloadStore) Stored(v *conn.CompareEvent, leg int, from, to uint32) []
 		return nil
 	}
 	data := s.read(v.Slot, leg, from-v.Shift[leg], to-from)
-	if !isStored() { // a page that was freed during the lookup may have got another connection's bytes
+	if !isStored() { // a page that was freed during the lookup may have received another connection's bytes
 		return nil
 	}
 	return data

@@ -44,7 +44,7 @@ func mapTable(maps *planeMaps, key flowKey, usable int) (*connTable, error) {
 	}, nil
 }
 
-// repair fixes any inconsistencies that a killed daemon may have left in the table, and makes the index read all connections.
+// repair fixes any inconsistencies that a killed daemon may have left in the table and makes the index read all connections.
 func (t *connTable) repair() {
 	t.unlockAll()
 	t.bitmaps.clearBeyond(len(t.entries))
@@ -112,8 +112,8 @@ func (t *connTable) serverState(id uint16) conn.ServerState {
 	return conn.ServerState(t.globals.Server[id&maxServerID])
 }
 
-// readKey reads the secret key of the digests, and creates it for a new table. An existing table switches to the cluster's
-// key only if this gateway serves no connection, because a new key would invalidate the digests of open connections.
+// readKey reads the secret key of the digests and creates it for a new table. An existing table switches to the cluster's key only if this
+// gateway serves no connection, because a new key would invalidate the digests of open connections.
 func (t *connTable) readKey(seed *[32]byte) error {
 	k := &t.globals.Key
 	source := rand.Reader

@@ -80,7 +80,7 @@ func (r *ConnTableSync) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPo
 		return nil
 	}
 	e := &r.table.entries[f.slot()]
-	// The entry's lock would make the connection drop packets. If the slot has just been reused, a client gets a needless ACK.
+	// The entry's lock would make the connection drop packets. If the slot has just been reused, a client receives a needless ACK.
 	e.Transfer = conn.RawTransfer{ClientPort: conn.BigEndian(clientPort), GatewayPort: conn.BigEndian(gatewayPort)}
 	return r.commands.SendCommand(conn.ID{Slot: f.slot(), Generation: e.Generation}, conn.Command{Kind: conn.CommandReplicate})
 }

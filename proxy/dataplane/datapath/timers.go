@@ -76,8 +76,8 @@ func (t *slotTimerHeap) Pop() any {
 	return last
 }
 
-// outsideHeap allocates n values outside the Go heap, and never frees them. T must contain no pointer. The garbage
-// collector's threshold grows with the live heap, so a large array there would let several times its size in garbage pile up.
+// outsideHeap allocates n values outside the Go heap and never frees them. T must contain no pointer. The garbage collector's threshold
+// grows with the live heap, so a large array there would let several times its size in garbage pile up.
 func outsideHeap[T any](n int) []T {
 	size := n * int(unsafe.Sizeof(*new(T)))
 	if size < os.Getpagesize() {

@@ -48,7 +48,7 @@ func RefusingChains() (names []string, err error) {
 	return names, nil
 }
 
-// ChainForClients reports whether SYNs to this host may traverse a chain, and returns its name for `nft list chain`.
+// ChainForClients reports whether SYNs to this host may traverse a chain and returns its name for `nft list chain`.
 func ChainForClients(c *nftables.Chain) (name string, meetsClients bool) {
 	family, isIP := map[nftables.TableFamily]string{
 		nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",

@@ -96,7 +96,7 @@ func (in *Interceptor) Close() error {
 	return errors.Join(errs...)
 }
 
-// Remove removes the nftables table and the policy routing, and stops the keeper, even if a previous daemon created them. It returns a
+// Remove removes the nftables table and the policy routing and stops the keeper, even if a previous daemon created them. It returns a
 // description of each thing that it removed.
 func Remove(path string) (removed []string, err error) {
 	for _, part := range []struct {
@@ -159,7 +159,7 @@ func listen(local netip.Addr, backlog int, prepare func(fd int) error) (fd int, 
 	return fd, nil
 }
 
-// prepare attaches the filter to a socket of the data plane, and makes the socket transparent.
+// prepare attaches the filter to a socket of the data plane and makes the socket transparent.
 func prepare(fd int, filter *ebpf.Program) error {
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ATTACH_BPF, filter.FD()); err != nil {
 		return fmt.Errorf("attach filter: %w", err)

@@ -17,12 +17,12 @@ import (
 )
 
 // The socket keeper is a child process of the daemon that keeps the listening sockets open, so that new connections are admitted while no
-// daemon is running. The next daemon gets the sockets from the keeper over a Unix socket.
+// daemon is running. The next daemon receives the sockets from the keeper over a Unix socket.
 
 // KeeperCommand is the command-line argument of the keeper. A program that gets it must call RunKeeper.
 const KeeperCommand = "keep-listeners"
 
-// KeeperVersion must increase if a daemon can no longer use the keepers of former versions. A reload is then refused.
+// KeeperVersion must increase if a daemon can no longer use the keepers of previous versions. A reload is then refused.
 const KeeperVersion = 1
 
 // firstInherited is the file descriptor of the keeper's Unix socket. The listening sockets have the next numbers.

@@ -111,7 +111,7 @@ func (in *Interceptor) RestoreTable() (restored bool, err error) {
 	return restored, err
 }
 
-// noticeConntrack sets hasConntrack if the host tracks a connection now, and reports whether that is new.
+// noticeConntrack sets hasConntrack if the host tracks a connection now and reports whether that is new.
 func (t *table) noticeConntrack() (isNew bool) {
 	if t.hasConntrack {
 		return false
@@ -161,7 +161,7 @@ func (t *table) ensure() (written bool, err error) {
 		return false, nil
 	}
 	err = writeTable(t, t.hasConntrack)
-	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) { // the kernel may lack CONFIG_NF_CONNTRACK_TIMEOUT
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) { // the kernel may be missing CONFIG_NF_CONNTRACK_TIMEOUT
 		err = writeTable(t, false)
 	}
 	if err != nil {

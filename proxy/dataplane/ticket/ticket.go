@@ -111,7 +111,7 @@ func Open(file *os.File) (*Registry, error) {
 		return nil, fmt.Errorf("map the tickets: %w", err)
 	}
 	registry := &Registry{sharedTable: (*sharedTable)(unsafe.Pointer(unsafe.SliceData(shared)))}
-	registry.sharedTable.serial.CompareAndSwap(0, rand.Uint64N(sources)) // sockets of a former registry may still exist
+	registry.sharedTable.serial.CompareAndSwap(0, rand.Uint64N(sources)) // sockets of a previous registry may still exist
 	return registry, nil
 }
 

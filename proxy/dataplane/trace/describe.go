@@ -92,7 +92,7 @@ func (n Names) eventsOf(r *Record) (e eventTexts) {
 	case r.HasEntry == 0:
 		return eventTexts{"dropped a packet: " + reason}
 	case !r.IsStep():
-		return eventTexts{"dropped a packet of " + sender + ": " + reason}
+		return eventTexts{"dropped a packet from " + sender + ": " + reason}
 	}
 	e.addIf(r.Before.Phase == conn.PhaseRecovering && r.After.Phase != conn.PhaseRecovering,
 		"takeover: this gateway has taken the connection over")
@@ -101,7 +101,7 @@ func (n Names) eventsOf(r *Record) (e eventTexts) {
 		e.addIf(commandTexts[command.Kind] != "", "%s", commandTexts[command.Kind])
 		e.addIf(true, legCommandTexts[command.Kind], n.end(r, int(command.Leg%2)))
 	case r.Drop != conn.DropNone && r.Step.Effects.Send == 0:
-		e = append(e, "dropped a packet of "+sender+": "+reason)
+		e = append(e, "dropped a packet from "+sender+": "+reason)
 	case r.Step.Origin == conn.OriginWire:
 		e.addSegment(r, sender)
 	}
@@ -188,7 +188,7 @@ func (n Names) waitsAfter(r *Record) map[string]uint32 {
 		waits["the client to reply after a takeover"] = 0
 	case c.Phase == conn.PhaseParked:
 		waits["the daemon to find another server"] = 0
-	case c.Gate.Holds != 0 && (c.Gate.Status == conn.GateUnconfirmedOpen || c.Gate.Status == conn.GateUnconfirmedFloor):
+	case c.Gate.Holds != 0 && (c.Gate.Status == conn.GateUnconfirmedOpen || c.Gate.Status == conn.GateUnconfirmedBarrier):
 		waits["the standby gateway to confirm the connection's record"] = uint32(c.Gate.ConfirmSeq)
 	case isClientFull(c):
 		waits["the client to read (its window is full)"] = c.Client.Acked

@@ -93,7 +93,7 @@ func NewReader(r io.Reader) (*Reader, error) {
 	return &Reader{h.Names, decoder}, nil
 }
 
-// Each passes all records to do, and stops at the first error.
+// Each passes all records to do and stops at the first error.
 func (r *Reader) Each(do func(*Record) error) error {
 	for {
 		var record Record

@@ -106,7 +106,7 @@ func (t *Timeline) addGap(missed uint64) {
 	}
 }
 
-// historyOf returns the history of a record's connection, and introduces a new connection.
+// historyOf returns the history of a record's connection and introduces a new connection.
 func (t *Timeline) historyOf(r *Record) *connHistory {
 	key := historyKey{realClient: r.RealClient}
 	if r.HasEntry != 0 {
@@ -143,7 +143,7 @@ func (t *Timeline) addEvent(s *connHistory, event string) {
 	s.events[event] = seen
 }
 
-// updateWaits ends the waits that are over or have made progress, and begins the new waits.
+// updateWaits ends the waits that are over or have made progress and begins the new waits.
 func (t *Timeline) updateWaits(s *connHistory, current map[string]uint32) {
 	for _, what := range slices.Sorted(maps.Keys(s.waits)) {
 		w := s.waits[what]
@@ -183,7 +183,7 @@ func (t *Timeline) printWaiting(s *connHistory, what string) {
 	t.printf(s, "still waiting, since %s, for %s", s.waits[what].since.Format("15:04:05.000"), what)
 }
 
-// sumUp prints a connection's totals, and resets them.
+// sumUp prints a connection's totals and resets them.
 func (t *Timeline) sumUp(s *connHistory) {
 	for _, what := range slices.Sorted(maps.Keys(s.waits)) {
 		t.printWaiting(s, what)

@@ -74,8 +74,8 @@ type DataPlane interface {
 	Progress(conn.ID) (conn.StreamState, bool)
 	SendCommand(conn.ID, conn.Command) error
 	Doubt(servers ...uint16)
-	Settle(service uint16)
-	IsSettled(service uint16) bool
+	MarkSafeToCopy(service uint16)
+	IsSafeToCopy(service uint16) bool
 }
 
 // Runner runs the operations of a gateway. Its methods may be called concurrently.
@@ -184,7 +184,7 @@ func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	}
 	if err == nil && !isAboutService(o.Action) && hasMoved(before[0], e.target) {
 		err = e.unfinished(fmt.Errorf("the host name of server %s now resolves to a different address; repeat the command", o.Name))
-		e.outcome.Summary = "" // it would speak of both addresses
+		e.outcome.Summary = "" // the summary would mix up both addresses
 	}
 	err = e.withGap(err)
 	return e.outcome, err

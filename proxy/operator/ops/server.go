@@ -408,7 +408,7 @@ func (o *runningOperation) isFrozenForCopy(s *catalog.Service) bool {
 // that received responses during the freeze to the outcome.
 func (o *runningOperation) checkCopy() error {
 	for _, s := range o.concerned() {
-		if !o.isFrozenForCopy(s) || o.plane.IsSettled(s.FrozenID()) {
+		if !o.isFrozenForCopy(s) || o.plane.IsSafeToCopy(s.FrozenID()) {
 			continue
 		}
 		frozenFor := time.Since(o.freezeCompletedAt(s))

@@ -16,7 +16,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file contains the operations about a service.
+// This file contains the operations on a service.
 
 // freeze freezes a service. If it has a session, its connections first stop at their next boundaries.
 func (o *runningOperation) freeze(ctx context.Context) error {
@@ -49,7 +49,7 @@ func (o *runningOperation) freeze(ctx context.Context) error {
 		return err
 	}
 	if o.now(s).FreezeID != o.outcome.FreezeID {
-		return fmt.Errorf("freeze %s: its time limit or another command has ended the freeze before it was complete; see sttcp status", s.Name)
+		return fmt.Errorf("freeze %s: its time limit or another command ended the freeze before it was complete; see sttcp status", s.Name)
 	}
 	if !s.Config.HasSession() {
 		return nil
@@ -61,9 +61,8 @@ func (o *runningOperation) freeze(ctx context.Context) error {
 	return o.unfinished(err)
 }
 
-// awaitResponses waits until the servers have answered all requests, which completes a freeze. Silence is not enough, because
-// a server may still be working. If a request stays unanswered, it undoes the freeze that this command has begun, unless the
-// operator has passed --yes.
+// awaitResponses waits until the servers have answered all requests, which completes a freeze. Silence is not enough, because a server may
+// still be working. If a request stays unanswered, it undoes the freeze that this command started, unless the operator passed --yes.
 func (o *runningOperation) awaitResponses(ctx context.Context, s *catalog.Service, wasFrozen bool) error {
 	if err := o.awaitWorkersFrozen(ctx, s); err != nil {
 		return o.unfinished(err)
@@ -75,10 +74,10 @@ func (o *runningOperation) awaitResponses(ctx context.Context, s *catalog.Servic
 			return err
 		}
 	case o.overrides(err) && s.Config.IsFTP():
-		o.conclude(rest, "The writes of these connections go on, so no copy is accepted yet. Repeat this command when they have ended.")
+		o.conclude(rest, "These connections are still writing, so no copy is accepted yet. Repeat this command when they have ended.")
 		return nil
 	case o.overrides(err):
-		o.conclude(rest, "The servers may still be working on requests of these connections. A copy of the data may lack them.")
+		o.conclude(rest, "The servers may still be working on requests from these connections. A copy of the data may not include them.")
 	case errors.Is(err, ErrTimeout) && !wasFrozen:
 		o.conclude(rest, "Service %s is not frozen, and its clients continue. If these connections expect no response, "+
 			"end them with sttcp connections kill, or add --yes.", s.Name)
@@ -90,7 +89,7 @@ func (o *runningOperation) awaitResponses(ctx context.Context, s *catalog.Servic
 	return o.unfinished(o.everywhere(ctx, stepAwaitQuiet, s))
 }
 
-// awaitWorkersFrozen waits until no worker begins another write to an FTP service. The data plane freezes all other services.
+// awaitWorkersFrozen waits until all workers have stopped starting new writes to an FTP service. The data plane freezes all other services.
 func (o *runningOperation) awaitWorkersFrozen(ctx context.Context, s *catalog.Service) error {
 	if !s.Config.IsFTP() {
 		return nil
@@ -100,17 +99,17 @@ func (o *runningOperation) awaitWorkersFrozen(ctx context.Context, s *catalog.Se
 	})
 }
 
-// resetsAfter reports whether the freeze resets the connections for which a wait has ended with err.
+// resetsAfter reports whether the freeze should reset the blocking connections after a wait ended with err.
 func (o *runningOperation) resetsAfter(err error) bool {
 	return o.ResetsBlockers && errors.Is(err, ErrTimeout)
 }
 
-// resetBlockers resets the connections that keep a freeze from becoming complete. The freeze must be in force already, so that
-// a client that reconnects at once is held, and cannot block it again.
+// resetBlockers resets the connections that keep a freeze from completing. The freeze must already be in effect, so that a client that
+// reconnects immediately is held and cannot block it again.
 func (o *runningOperation) resetBlockers(ctx context.Context, which gatewayStep, s *catalog.Service) error {
 	reset, err := o.remainder(ctx, which, s)
 	if reset.Count() > 0 {
-		o.conclude(reset, "%d connections have blocked the freeze, so they were reset.", reset.Count())
+		o.conclude(reset, "%d connections blocked the freeze, so they were reset.", reset.Count())
 	}
 	return o.unfinished(err)
 }
@@ -137,12 +136,12 @@ func (o *runningOperation) awaitQuiet(ctx context.Context, s *catalog.Service) e
 	if err != nil || hasEnded() {
 		return err
 	}
-	o.plane.Settle(s.FrozenID())
+	o.plane.MarkSafeToCopy(s.FrozenID())
 	o.freezeCompletions.Store(s.ID, time.Now())
 	return nil
 }
 
-// endFreeze ends the freeze with an ID, because it has not become complete.
+// endFreeze ends the freeze with the given ID after it failed to complete.
 func (o *runningOperation) endFreeze(s *catalog.Service, id string) error {
 	thaw := servers.Operation{Action: servers.ThawService, Target: s.Index, Name: s.Name, FreezeIDs: []string{id}}
 	if _, err := o.group.Do(thaw, o.group.Loads(o.inventory(s)), false); err != nil {
@@ -171,7 +170,7 @@ func whyUnanswered(c inventory.Connection) string {
 	return ""
 }
 
-// freezeCompletedAt returns when the last freeze of a service was complete, or the zero time if this daemon does not know that.
+// freezeCompletedAt returns when a service's last freeze completed, or the zero time if this daemon does not know.
 func (r *Runner) freezeCompletedAt(s *catalog.Service) time.Time {
 	stored, _ := r.freezeCompletions.Load(s.ID)
 	at, _ := stored.(time.Time)
@@ -179,7 +178,7 @@ func (r *Runner) freezeCompletedAt(s *catalog.Service) time.Time {
 }
 
 // isQuiet returns a function that reports whether the servers of a frozen service have neither received nor sent data for
-// inventory.RestFor. The function must be called repeatedly. With FTP only writes count, because downloads go on.
+// inventory.RestFor. The function must be called repeatedly. With FTP only writes are considered, because downloads continue.
 func (o *runningOperation) isQuiet(s *catalog.Service) func() bool {
 	if s.Config.IsFTP() {
 		return func() bool {
@@ -207,7 +206,7 @@ func (o *runningOperation) isQuiet(s *catalog.Service) func() bool {
 	}
 }
 
-// whyBusy selects the connections for which a freeze must wait.
+// whyBusy selects the connections that have not stopped at a boundary yet, so that a freeze must wait for them.
 func whyBusy(c inventory.Connection) string {
 	if c.State == conn.StateOpening || c.Joins.IsSettled || !c.Joins.IsFollowed && !c.MayBeFollowedSoon() {
 		return ""
@@ -235,7 +234,7 @@ func (o *runningOperation) thaw(ctx context.Context) error {
 		return err
 	}
 	if err := o.everywhere(ctx, stepConfirmHealth, s); err != nil && !o.overrides(err) {
-		return fmt.Errorf("thaw %s: %w; a freeze stays in force: repeat the command, or add --yes", s.Name, err)
+		return fmt.Errorf("thaw %s: %w; any freeze remains in effect: repeat the command, or add --yes", s.Name, err)
 	}
 	defer o.endTasksEverywhere(ctx, s)
 	if err := o.everywhere(ctx, stepMove, s); err != nil {
@@ -244,14 +243,14 @@ func (o *runningOperation) thaw(ctx context.Context) error {
 	o.restartTimeout()
 	_, err := o.awaitNone(ctx, "until the connections have moved", selectJoiningInFreeze, s)
 	if err != nil && !errors.Is(err, ErrTimeout) {
-		return fmt.Errorf("thaw %s: %w; a freeze stays in force", s.Name, err)
+		return fmt.Errorf("thaw %s: %w; any freeze remains in effect", s.Name, err)
 	}
 	rest, inventoryErr := o.remainder(ctx, selectNotMoved, s)
 	if _, err := o.enforce(ctx); err != nil {
 		return err
 	}
 	if rest.Count() > 0 {
-		o.conclude(rest, "Service %s continues, but these connections stay at a server that is not up, or that has closed them.", s.Name)
+		o.conclude(rest, "Service %s continues, but these connections remain on a server that is not up or has closed them.", s.Name)
 		return o.unfinished(fmt.Errorf("%d connections %w", rest.Count(), errNotMoved))
 	}
 	return o.unfinished(inventoryErr)
@@ -261,8 +260,8 @@ func movesAtThaw(s *catalog.Service) bool { return s.Config.Traits().MovesOnDrai
 
 var errNotMoved = errors.New("have not moved")
 
-// confirmHealth has a service's servers checked, and waits until a new check has confirmed the state of each one. The
-// operator may just have changed their roles.
+// confirmHealth triggers health checks of a service's servers and waits until a new check has confirmed the state of each one. The operator
+// may have just changed their roles.
 func (o *runningOperation) confirmHealth(ctx context.Context, s *catalog.Service) error {
 	checks := o.group.Health(s.Index)
 	since := time.Now()
@@ -278,7 +277,7 @@ func (o *runningOperation) confirmHealth(ctx context.Context, s *catalog.Service
 	return nil
 }
 
-// whyNotMoved selects the connections with one leg that should be at another server.
+// whyNotMoved selects the connections with one leg that should be on another server.
 func whyNotMoved(c inventory.Connection) string {
 	if c.State != conn.StateOpen || c.Joins.NeedsNoLeg {
 		return ""

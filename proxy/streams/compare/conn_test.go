@@ -113,9 +113,9 @@ func (s *script) decide(after time.Duration) Result {
 }
 
 // wantEqualAt checks that a verdict joins the streams after these numbers of bytes. If it has a balance, that must be right.
-func (s *script) wantEqualAt(have *conn.Command, lengths [2]int, floor int) {
+func (s *script) wantEqualAt(have *conn.Command, lengths [2]int, barrier int) {
 	s.t.Helper()
-	want := conn.Command{Kind: conn.CommandSame, Floor: firstResponse + uint32(floor)}
+	want := conn.Command{Kind: conn.CommandSame, FailoverBarrier: firstResponse + uint32(barrier)}
 	for l, n := range lengths {
 		want.At[l] = firstResponse + uint32(n)
 	}
@@ -154,8 +154,8 @@ var idMask = NewMasks(regexp.MustCompile(`id=[0-9]+`))
 
 func TestMaskCoversTextsOfDifferentLengths(t *testing.T) {
 	for name, responses := range map[string][2]string{
-		"longer twin":  {"hello id=7 bye", "hello id=1234 bye"},
-		"shorter twin": {"hello id=1234 bye", "hello id=7 bye"}, // the data plane never compares these
+		"longer shadow":  {"hello id=7 bye", "hello id=1234 bye"},
+		"shorter shadow": {"hello id=1234 bye", "hello id=7 bye"}, // the data plane never compares these
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
@@ -170,7 +170,7 @@ func TestMaskCoversTextsOfDifferentLengths(t *testing.T) {
 	}
 }
 
-func TestTwinThatLagsCostsNoMemoryUntilItDiffers(t *testing.T) {
+func TestShadowThatLagsCostsNoMemoryUntilItDiffers(t *testing.T) {
 	s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
 	s.answer(0, "hello wor")
 	s.answer(0, "ld id=1234 bye")
@@ -207,23 +207,23 @@ const (
 )
 
 func TestEndOfResponseIsBoundary(t *testing.T) {
-	const primary, twin = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\none", "HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\nanother"
+	const primary, shadow = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\none", "HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\nanother"
 	s := newScript(t, Config{Boundary: configs.BoundaryHTTP})
 	s.ask(get)
 	s.answer(0, primary)
-	s.answer(1, twin[:len(twin)-1])
+	s.answer(1, shadow[:len(shadow)-1])
 	s.wantDifference(s.decide(0), conn.ProofDiffers)
 	s.wantNoVerdict()
-	s.answer(1, twin[len(twin)-1:])
-	s.wantEqualAt(s.decide(0).Verdict, [2]int{len(primary), len(twin)}, len(primary))
+	s.answer(1, shadow[len(shadow)-1:])
+	s.wantEqualAt(s.decide(0).Verdict, [2]int{len(primary), len(shadow)}, len(primary))
 }
 
 func TestNoBoundarySkipsResponseToWrite(t *testing.T) {
 	const one, two = "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n1", "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n2"
-	exchange := func(s *script, requests, primary, twin string) *script {
+	exchange := func(s *script, requests, primary, shadow string) *script {
 		s.ask(requests)
 		s.answer(0, primary)
-		s.answer(1, twin)
+		s.answer(1, shadow)
 		return s
 	}
 	rules := Config{Boundary: configs.BoundaryHTTP}
@@ -240,16 +240,16 @@ func TestNoBoundarySkipsResponseToWrite(t *testing.T) {
 }
 
 func TestResponseToHeadEndsWithItsHeader(t *testing.T) {
-	const primary, twin = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 70\r\n\r\n"
+	const primary, shadow = "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 70\r\n\r\n"
 	play := func(request string) *script {
 		s := newScript(t, Config{Boundary: configs.BoundaryHTTP})
 		s.ask(request)
 		s.answer(0, primary)
-		s.answer(1, twin)
+		s.answer(1, shadow)
 		return s
 	}
 	s := play(head)
-	s.wantEqualAt(s.decide(0).Verdict, [2]int{len(primary), len(twin)}, len(primary))
+	s.wantEqualAt(s.decide(0).Verdict, [2]int{len(primary), len(shadow)}, len(primary))
 	s = play(get) // the same bytes lack their bodies
 	s.wantDifference(s.decide(0), conn.ProofDiffers)
 }
@@ -260,7 +260,7 @@ func TestMaskForHeadsSparesBodies(t *testing.T) {
 	response := func(date, body string) string {
 		return fmt.Sprintf("HTTP/1.1 200 OK\r\nDate: %s\r\nContent-Length: %d\r\n\r\n%s", date, len(body), body)
 	}
-	play := func(hasFramer bool, primary, twin string) Result {
+	play := func(hasFramer bool, primary, shadow string) Result {
 		s := newScript(t, Config{Boundary: configs.BoundaryNone, Masks: NewMasks(date)})
 		for i := range 2 {
 			if i == 1 && !hasFramer {
@@ -272,7 +272,7 @@ func TestMaskForHeadsSparesBodies(t *testing.T) {
 		}
 		s.ask(get)
 		s.answer(0, primary)
-		s.answer(1, twin)
+		s.answer(1, shadow)
 		if r := s.decide(0); r.Verdict != nil {
 			return r
 		}
@@ -330,11 +330,11 @@ func TestDifferenceWithoutDaemonIsReported(t *testing.T) {
 // A daemon that is behind with its compare events must not take the time since a verdict for the data plane's refusal.
 func TestOnlyAViewShowsARefusal(t *testing.T) {
 	s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})
-	const length, floor = len("id=1 bye"), len("id=1")
+	const length, barrier = len("id=1 bye"), len("id=1")
 	s.answer(0, "id=1 bye")
 	s.answer(1, "id=2 bye")
-	s.wantEqualAt(s.decide(0).Verdict, [2]int{length, length}, floor)
-	s.wantEqualAt(s.decide(time.Hour).Verdict, [2]int{length, length}, floor)
+	s.wantEqualAt(s.decide(0).Verdict, [2]int{length, length}, barrier)
+	s.wantEqualAt(s.decide(time.Hour).Verdict, [2]int{length, length}, barrier)
 
 	unchanged := s.compareEvent
 	unchanged.AfterSame = true
@@ -345,11 +345,11 @@ func TestOnlyAViewShowsARefusal(t *testing.T) {
 }
 
 func TestTurnIsBoundary(t *testing.T) {
-	play := func(t *testing.T, twin string) *script {
+	play := func(t *testing.T, shadow string) *script {
 		s := newScript(t, Config{Boundary: configs.BoundaryTurn})
 		s.ask("time\n")
 		s.answer(0, "12:00:00\n")
-		s.answer(1, twin)
+		s.answer(1, shadow)
 		s.wantDifference(s.decide(0), conn.ProofDiffers)
 		s.wantNoVerdict() // silence is no boundary
 		s.ask("next\n")
@@ -389,12 +389,12 @@ func TestShortSegmentIsNotSplit(t *testing.T) {
 		}
 		return s
 	}
-	t.Run("when the twin completes it", func(t *testing.T) {
+	t.Run("when the shadow completes it", func(t *testing.T) {
 		s := provenInPart(t)
 		s.answer(1, "world")
 		wantRelease(t, s.decide(0), "hello world")
 	})
-	t.Run("unless the twin waits", func(t *testing.T) { wantRelease(t, provenInPart(t).decide(segmentTimeout), "hello ") })
+	t.Run("unless the shadow waits", func(t *testing.T) { wantRelease(t, provenInPart(t).decide(segmentTimeout), "hello ") })
 	t.Run("unless it is part of a long response", func(t *testing.T) {
 		s := provenInPart(t)
 		s.answer(0, strings.Repeat("!", shortSegment))
@@ -466,12 +466,12 @@ func contentOf(t *testing.T, s *streamCopy, first uint32) (content [512]byte) {
 }
 
 func TestStoreCompletesCopies(t *testing.T) {
-	const primary, twin = "hello id=1 bye", "hello id=22 bye"
+	const primary, shadow = "hello id=1 bye", "hello id=22 bye"
 	s := newScript(t, Config{Masks: idMask})
 	s.compareEvent.GateClosed, s.hasStore = true, true
 	s.answerInPart(0, primary, 3)
-	s.answerInPart(1, twin, 0)
-	s.wantEqualAt(s.decide(0).Verdict, [2]int{len(primary), len(twin)}, len("hello id=1"))
+	s.answerInPart(1, shadow, 0)
+	s.wantEqualAt(s.decide(0).Verdict, [2]int{len(primary), len(shadow)}, len("hello id=1"))
 
 	s.compareEvent.State = conn.ProofEqual
 	s.prove(len(primary))

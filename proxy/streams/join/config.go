@@ -17,7 +17,7 @@ type DataPlane interface {
 	follow.DataPlane
 	pool.DataPlane
 	// SetQuiescing sets whether the data plane holds the new data of all connections of a service.
-	SetSettling(service uint16, on bool)
+	SetHolding(service uint16, on bool)
 }
 
 // Config connects a Joiner to the rest of the gateway. The Joiner holds its lock while it calls the functions.

@@ -149,7 +149,7 @@ func (j *Joiner) UpdateService(now *state.Service) {
 		was := r.service.Service
 		r.follow(now)
 		if now.StopsClients() != was.StopsClients() {
-			j.config.Plane.SetSettling(now.ID, now.StopsClients())
+			j.config.Plane.SetHolding(now.ID, now.StopsClients())
 		}
 		return true
 	})

@@ -126,7 +126,7 @@ func (s *Service) Termination() conn.Termination {
 	return conn.TerminationNone
 }
 
-// Find returns the index of the server with an ID, or -1.
+// Find returns the index of the server with the given ID, or -1.
 func (s *Service) Find(id uint16) int {
 	return slices.IndexFunc(s.Servers, func(server Server) bool { return server.ID == id })
 }
@@ -139,15 +139,15 @@ func (s *Service) ServerNames() (names []string) {
 	return names
 }
 
-// FullName returns SERVICE/SERVER for the server with an index.
+// FullName returns SERVICE/SERVER for the server at the given index.
 func (s *Service) FullName(server int) string { return s.Name + "/" + s.Servers[server].Name }
 
-// ServerAddr returns the address and port of the program on the server with an index.
+// ServerAddr returns the address and port of the program on the server at the given index.
 func (s *Service) ServerAddr(server int) netip.AddrPort {
 	return s.Config.ServerAddr(s.Servers[server].Server)
 }
 
-// ServerName returns the name of the server with an ID, or "removed" if it is no longer in the configuration.
+// ServerName returns the name of the server with the given ID, or "removed" if it is no longer in the configuration.
 func (s *Service) ServerName(id uint16) string {
 	if i := s.Find(id); i >= 0 {
 		return s.Servers[i].Name

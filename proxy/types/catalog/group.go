@@ -21,7 +21,7 @@ func (g Group) Stateful() (services []*Service) {
 
 func isStateful(s *Service) bool { return s.Config.Stateful }
 
-// Find returns the service with an ID, or nil.
+// Find returns the service with the given ID, or nil.
 func (g Group) Find(id uint16) *Service {
 	if i := slices.IndexFunc(g, func(s *Service) bool { return s.ID == id }); i >= 0 {
 		return g[i]
@@ -29,7 +29,7 @@ func (g Group) Find(id uint16) *Service {
 	return nil
 }
 
-// ServerName returns the name of the server with an index: in the first stateful service, or else in the first service.
+// ServerName returns the name of the server at the given index: in the first stateful service, or else in the first service.
 func (g Group) ServerName(server int) string {
 	return g[max(0, slices.IndexFunc(g, isStateful))].Servers[server].Name
 }

@@ -75,9 +75,9 @@ type Table interface {
 	Connections(yield func(conn.Conn) bool) error
 }
 
-// AssignIDs assigns IDs to services and servers, and stores them in the file at path. A service or server whose location is
-// already in the file keeps its ID. New IDs avoid all those that open connections still use. File errors are only logged,
-// because a full disk is no reason to refuse clients.
+// AssignIDs assigns IDs to services and servers and stores them in the file at path. A service or server whose location is already in the
+// file keeps its ID. New IDs avoid all those that open connections still use. File errors are only logged, because a full disk is no reason
+// to refuse clients.
 func AssignIDs(services []*Service, table Table, path string, log *slog.Logger) (*IDAllocator, error) {
 	was, err := readNumbers(path)
 	if errors.Is(err, statefile.ErrDamaged) { // otherwise the new numbers could not be stored
@@ -222,7 +222,7 @@ func (l *IDAllocator) keep(s *Service, prev numberedService) {
 	s.HasLostServer = slices.ContainsFunc(prev.Servers, func(was numberedServer) bool { return !was.HasLeft && s.Find(was.ID) < 0 })
 }
 
-// complete allocates the IDs that keep left unassigned, and fills in s.RemovedServers.
+// complete allocates the IDs that keep left unassigned and fills in s.RemovedServers.
 func (l *IDAllocator) complete(s *Service, prev numberedService) {
 	if s.IsNew {
 		l.serials++

@@ -7,9 +7,9 @@ import (
 	"sttcp/configs"
 )
 
-// This file handles servers whose host names resolve to new addresses. A server's ID is tied to its address, so the server
-// gets a new ID. Open connections stay at the old address, which is listed in Service.RemovedServers. The effect is the same as
-// editing the address and reloading.
+// This file handles servers whose host names resolve to new addresses. A server's ID is tied to its address, so the server receives a new
+// ID. Open connections stay at the old address, which is listed in Service.RemovedServers. The effect is the same as editing the address
+// and reloading.
 
 // Latest returns the current version of the service. It differs from s only after a host name has resolved to a new address
 // (see IDAllocator.Move), and then only in Servers and RemovedServers.
@@ -29,7 +29,7 @@ func (g Group) Latest() Group {
 	return latest
 }
 
-// ClusterName is FullName for other gateways, see configs.Server.ClusterName.
+// ClusterName is FullName for other gateways; see configs.Server.ClusterName.
 func (s *Service) ClusterName(server int) string {
 	return s.Name + "/" + s.Latest().Servers[server].ClusterName()
 }
@@ -81,7 +81,7 @@ func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Se
 	return &next, nil
 }
 
-// takeServerIDs marks the IDs of all current and former servers as taken, and no others.
+// takeServerIDs marks the IDs of all current and previous servers as taken, and no others.
 func (l *IDAllocator) takeServerIDs() {
 	l.servers.taken = map[uint16]bool{}
 	for _, s := range l.all.Latest() {

@@ -4,7 +4,7 @@ package conn
 //
 //	PortOpen, PortRefuses, Fails, FailOver, Leave   Leg
 //	ProbeLeg                                        Leg
-//	Same, Differs, Diverged (the verdicts)          Leg, Epoch, At, From, Balance, Floor, Uncompared
+//	Same, Differs, Diverged (the verdicts)          Leg, Epoch, At, From, Balance, FailoverBarrier, Uncompared
 //	Confirm                                         Attempt
 //	Join                                            Attempt, Leg, Server, Room, MSS
 //	Acknowledge                                     Attempt, Received, Room, SACK
@@ -15,11 +15,11 @@ package conn
 //	SkipRequests, SkipResponses, MarkIdle, Detach   Ends
 type Command struct {
 	Kind CommandKind
-	Leg  int // in a verdict: CompareEvent.Reference
+	Leg  int // in a verdict: CompareEvent.VisibleLeg
 
-	Epoch uint8     // CompareEvent.Epoch
-	At    [2]uint32 // where the legs' streams correspond, or begin to differ
-	Floor uint32    // end of the last bytes that differ, in the numbers of Leg
+	Epoch           uint8     // CompareEvent.Epoch
+	At              [2]uint32 // where the legs' streams correspond, or begin to differ
+	FailoverBarrier uint32    // end of the last bytes that differ, in the numbers of Leg
 	// Balance is the digest of leg 0's bytes between From and At, minus that of leg 1's. The data plane needs it if At is before
 	// CompareEvent.DigestedTo, and From must then be CompareEvent.EqualTo.
 	From    uint32
@@ -37,7 +37,7 @@ type Command struct {
 	Room               uint32    // how many more bytes the joining server may send
 	SACK               [2]uint32 // offsets of that server's bytes that the daemon has received out of order
 	Replaces           bool      // the new leg replaces the old leg
-	Resumes            bool      // the new leg takes over in the middle of a request or response; with CommandRelease: the leg goes on
+	Resumes            bool      // the new leg takes over in the middle of a request or response; with CommandRelease: the leg continues
 	Digest             uint64    // the Sum of the Digest at the end of the responses
 }
 
@@ -46,7 +46,7 @@ type Command struct {
 func (c *Command) Encode() RawCommand {
 	return RawCommand{
 		Kind: c.Kind, Leg: uint8(c.Leg),
-		Epoch: c.Epoch, At: c.At, From: c.From, Balance: c.Balance, Floor: c.Floor, Uncompared: Flag(c.Uncompared),
+		Epoch: c.Epoch, At: c.At, From: c.From, Balance: c.Balance, FailoverBarrier: c.FailoverBarrier, Uncompared: Flag(c.Uncompared),
 		Attempt: c.Attempt, RequestEnd: c.Ends[0], ResponseEnd: c.Ends[1], Replayed: c.Replayed, Received: c.Received,
 		Room: c.Room, Mss: c.MSS, SackFrom: c.SACK[0], SackTo: c.SACK[1],
 		Replaces: Flag(c.Replaces), Resumes: Flag(c.Resumes), Digest: c.Digest, OnlyReads: Flag(c.OnlyReads),

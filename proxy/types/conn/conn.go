@@ -28,12 +28,12 @@ type Conn struct {
 	State       State
 	IsForeign   bool           // another gateway serves it
 	IsDirect    bool           // a connection from the worker to one server; see TerminationDirect
-	IsDetached  bool           // an idle HTTP connection that has no server now; its primary leg is the former one
+	IsDetached  bool           // an idle HTTP connection that has no server now; its primary leg is the previous one
 	IsCheck     bool           // the client is an upstream load balancer, for example running a health check
 	Client      netip.AddrPort // the real client, even if the connection is terminated
 	Destination netip.AddrPort
 	Legs        []Leg
-	Primary     int    // index in Legs of the server whose responses the client gets
+	Primary     int    // index in Legs of the server whose responses the client receives
 	FromClient  uint64 // payload bytes that the client has sent
 	ToClient    uint64
 	Age         time.Duration  // time since the client's SYN
@@ -68,7 +68,7 @@ func (s OptionalServer) ID() (id uint16, exists bool) { return uint16(s) - 1, s 
 // HasPrimary reports whether Primary is an index in Legs. It need not be while the connection opens, or in another gateway's record.
 func (c Conn) HasPrimary() bool { return c.Primary < len(c.Legs) }
 
-// HasTwoLegs reports whether two servers get the client's bytes.
+// HasTwoLegs reports whether two servers receive the client's bytes.
 func (c Conn) HasTwoLegs() bool { return len(c.Legs) == 2 && c.Legs[0].Up && c.Legs[1].Up }
 
 // HasOpenLeg reports whether the connection has an open leg to the server with the given ID.
@@ -80,7 +80,7 @@ func (c Conn) HasOpenLeg(server uint16) bool {
 type Leg struct {
 	Server uint16
 	Addr   netip.AddrPort // address and port of the server
-	Source netip.AddrPort // address from which the server gets its packets
+	Source netip.AddrPort // address from which the server receives its packets
 	Up     bool           // false if the connection continues without this server
 	Acked  uint32         // sequence number up to which the server has acknowledged the client's data
 	Sent   uint32         // sequence number after the last byte that the server has sent

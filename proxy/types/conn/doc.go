@@ -4,9 +4,9 @@
 // The enums and the types whose names begin with Raw are generated from proxy/dataplane/bpf (generated.go). Only package datapath
 // and the model handle raw values. Their methods decode them into the one form that all other code uses:
 //
-//	RawEntry           -> Conn, StreamState
-//	RawEvent, RawCompareEvent  -> CompareEvent
-//	RawEvent, RawTap   -> Tap
-//	RawEvent, RawEntry -> LegLost
-//	RawCommand         <- Command
+//	RawEntry                  -> Conn, StreamState
+//	RawEvent, RawCompareEvent -> CompareEvent
+//	RawEvent, RawTap          -> Tap
+//	RawEvent, RawEntry        -> LegLost
+//	RawCommand                <- Command
 package conn

@@ -8,7 +8,7 @@ import (
 // Client is the index of the client in RawEntry.End, and its value in CompareEvent.From and Packet.From. The legs are 0 and 1.
 const Client = 2
 
-// HasLeg reports whether the server of leg l gets packets, like is_live in conn.h.
+// HasLeg reports whether the server of leg l receives packets, like is_live in conn.h.
 func (c *RawConn) HasLeg(l int) bool { return c.Leg[l].State >= LegSynSent }
 
 // FirstRequest returns the number of the client's first byte, or a later base in a long stream, like first_request in conn.h.
@@ -41,8 +41,8 @@ func (e *RawEntry) IsLive() bool {
 	return e.Conn.Phase != PhaseNew && !e.Conn.Phase.IsFinal()
 }
 
-// AwaitsRecheck reports whether the data plane has asked for CommandRecheck. A closed connection does that if its client may have
-// missed the RST (settle_reset in takeover.h).
+// AwaitsRecheck reports whether the data plane has asked for CommandRecheck. A closed connection does that if its client may have missed
+// the RST (follow_up_reset in takeover.h).
 func (e *RawEntry) AwaitsRecheck() bool { return e.Conn.Waits != 0 && e.Conn.Phase != PhaseFinished }
 
 // Differs reports whether the responses differ since the last boundary, or cannot be compared.

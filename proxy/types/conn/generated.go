@@ -10,7 +10,7 @@ type CommandKind uint8
 // The values of CommandKind.
 const (
 	CommandNone          CommandKind = 0
-	CommandPortOpen      CommandKind = 1  // the leg's server accepts new connections, so it has ended this one on purpose
+	CommandPortOpen      CommandKind = 1  // the leg's server accepts new connections, so it ended this one on purpose
 	CommandPortRefuses   CommandKind = 2  // the leg's server refuses new connections, so its program has exited
 	CommandSame          CommandKind = 3  // verdict: the streams correspond at `at`; before that, masks or a boundary cover differences
 	CommandDiffers       CommandKind = 4  // verdict: the responses differ after at[leg], until a boundary
@@ -21,30 +21,30 @@ const (
 	CommandKill          CommandKind = 9  // reset the client and both servers
 	CommandFails         CommandKind = 10 // the leg's server reports an error, but the other one does not
 	CommandUnreachable   CommandKind = 11 // send the client an ICMP error (tc/icmp.h)
-	CommandKeepAlive     CommandKind = 12 // probe the client, or end the connection if it has not answered the former probes
-	CommandIdleTimeout   CommandKind = 13 // as COMMAND_KILL, because no data have passed for too long
+	CommandKeepAlive     CommandKind = 12 // probe the client, or end the connection if earlier probes went unanswered
+	CommandIdleTimeout   CommandKind = 13 // like COMMAND_KILL, because the connection has been idle for too long
 	CommandJoin          CommandKind = 14 // open a connection to the server for `leg`
 	CommandAcknowledge   CommandKind = 15 // acknowledge the joining server's bytes, and let it send more
 	CommandSwitchOn      CommandKind = 16 // turn the connection to the joining server into a leg
 	CommandCancelJoin    CommandKind = 17
-	CommandLeave         CommandKind = 18 // drop the leg, if the other one can go on, so that another server can join
+	CommandLeave         CommandKind = 18 // drop the leg to make room for a join, if the other leg can continue
 	CommandHold          CommandKind = 19 // make a serving connection with one leg enter PHASE_HOLDING
 	CommandPark          CommandKind = 20 // make a serving or holding connection with one leg enter PHASE_PARKED
-	CommandRelease       CommandKind = 21 // end a parking; the client gets the server's FIN or RST
-	CommandEndHold       CommandKind = 22 // end what COMMAND_HOLD has begun, unless the connection has been parked since
+	CommandRelease       CommandKind = 21 // resume a parked connection; the client receives the server's FIN or RST
+	CommandEndHold       CommandKind = 22 // undo COMMAND_HOLD, unless the connection has been parked since
 	CommandSkipRequests  CommandKind = 23 // the daemon needs no taps before request_end
 	CommandSkipResponses CommandKind = 24 // the daemon needs no taps before response_end
 	CommandEndTaps       CommandKind = 25
-	CommandProbe         CommandKind = 26 // probe the ends whose numbers are unknown since a takeover, or else the only leg
+	CommandProbe         CommandKind = 26 // probe the ends whose numbers are unknown after a takeover, or else the only leg
 	CommandFailOver      CommandKind = 27 // probe the backup; if it has just answered a probe, drop the primary
 	CommandProbeLeg      CommandKind = 28 // ask the leg's server whether it still has the connection
-	CommandDropBackup    CommandKind = 29 // go on with the primary alone
-	CommandReplicate     CommandKind = 30 // replicate the connection again, as when it has become idle (tc/replicate.h)
+	CommandDropBackup    CommandKind = 29 // continue with the primary alone
+	CommandReplicate     CommandKind = 30 // replicate the connection again, for example once it is idle (tc/replicate.h)
 	CommandMarkIdle      CommandKind = 31 // the HTTP connection is between two requests, and any server could answer the next request
-	CommandDetach        CommandKind = 32 // as COMMAND_MARK_IDLE, and disconnect from the server
+	CommandDetach        CommandKind = 32 // like COMMAND_MARK_IDLE, but also disconnect from the server
 	CommandClose         CommandKind = 33 // send the client of a detached connection a FIN; a late COMMAND_RELEASE must not do that
 	CommandConfirm       CommandKind = 34 // the standby gateways have the record as it was when gate.confirm_seq became `attempt`
-	CommandGateTimeout   CommandKind = 35 // as COMMAND_KILL, because the gate has held the client's next bytes for too long
+	CommandGateTimeout   CommandKind = 35 // like COMMAND_KILL, because the gate has held the client's next bytes for too long
 )
 
 // CommandKindNames has the name of each value.
@@ -94,34 +94,34 @@ type DropReason uint8
 const (
 	DropNone         DropReason = 0
 	DropOutOfWindow  DropReason = 1 // sequence or acknowledgement number that the endpoint would not accept
-	DropClosed       DropReason = 2 // the connection was reset or refused before
+	DropClosed       DropReason = 2 // the connection was already reset or refused
 	DropUnknown      DropReason = 3 // the packet belongs to no connection
 	DropOpening      DropReason = 4 // the handshake is not complete, and this packet is not part of it
-	DropHeld         DropReason = 5 // a takeover or a proof has not ended, or the packet's server is not active
+	DropHeld         DropReason = 5 // a takeover or proof is still in progress, or the packet's server is not active
 	DropMalformed    DropReason = 6
-	DropTableFull    DropReason = 7  // no slot is free, apart from those that the client must leave to others
-	DropPortTaken    DropReason = 8  // other connections have each tuple that the legs could use
-	DropNoPort       DropReason = 9  // the same for the ports of each source address
-	DropNotAdmitted  DropReason = 10 // the host's firewall has not accepted the SYN
+	DropTableFull    DropReason = 7  // no slot is free, except those reserved for other clients
+	DropPortTaken    DropReason = 8  // every tuple that the legs could use belongs to another connection
+	DropNoPort       DropReason = 9  // likewise for the ports of every source address
+	DropNotAdmitted  DropReason = 10 // the host's firewall did not accept the SYN
 	DropNoServer     DropReason = 11
-	DropLocked       DropReason = 12 // another CPU has held the connection's lock for too long
+	DropLocked       DropReason = 12 // another CPU held the connection's lock for too long
 	DropNoRoute      DropReason = 13
-	DropTooBig       DropReason = 14 // for the MTU of its route
-	DropExpired      DropReason = 15 // the TTL of a SYN shows that it circulates between gateways
+	DropTooBig       DropReason = 14 // the packet exceeds the MTU of its route
+	DropExpired      DropReason = 15 // the TTL of a SYN shows that it is looping between gateways
 	DropServerFull   DropReason = 16 // the servers have maxconn legs
 	DropServiceFull  DropReason = 17 // the service has maxconn connections
 	DropClientFull   DropReason = 18 // the client's address has maxconn_per_client connections
-	DropQueued       DropReason = 19 // other clients wait for a place, and have come first
+	DropQueued       DropReason = 19 // other clients are ahead in the queue
 	DropQueueFull    DropReason = 20 // the service's queue has maxqueue clients
 	DropQueueTimeout DropReason = 21 // the client has waited for queue_timeout
 	DropOtherShard   DropReason = 22 // this gateway does not serve the packet's shard, and must not pass it on
 	DropMoving       DropReason = 23 // the service is moving to another gateway
 	DropNoLease      DropReason = 24 // this gateway has no lease
-	DropNoDaemon     DropReason = 25 // a SYN has found no listening socket that could admit it
-	DropOutOfTurn    DropReason = 26 // the client's data must wait for the token, and the daemon cannot take them
-	DropUnsent       DropReason = 27 // the kernel or an interface has refused the packet
+	DropNoDaemon     DropReason = 25 // no listening socket was there to admit a SYN
+	DropOutOfTurn    DropReason = 26 // client data must wait for the token, and the daemon cannot buffer it
+	DropUnsent       DropReason = 27 // the kernel or an interface rejected the packet
 	DropNotStored    DropReason = 28 // a server's payload has no place in its stream (PLACED_NOWHERE)
-	DropReloading    DropReason = 29 // the daemon restarts, and the ring buffer has no room for a copy of the payload
+	DropReloading    DropReason = 29 // the daemon is restarting, and the ring buffer has no room to copy the payload
 	Drops            DropReason = 30
 )
 
@@ -159,24 +159,24 @@ var DropReasonNames = map[DropReason]string{
 	DropReloading:    "reloading",
 }
 
-// EndReason is enum end_reason. Reasons for the end of a connection. package proxy has the names for the log.
+// EndReason is enum end_reason. Why a connection ended. Package proxy maps these values to the names in the log.
 type EndReason uint8
 
 // The values of EndReason.
 const (
 	EndNone           EndReason = 0
-	EndClientClosed   EndReason = 1 // the client has sent the first FIN
-	EndServerClosed   EndReason = 2 // the server has sent the first FIN
+	EndClientClosed   EndReason = 1 // the client sent the first FIN
+	EndServerClosed   EndReason = 2 // the server sent the first FIN
 	EndClientReset    EndReason = 3
-	EndServerReset    EndReason = 4  // the last remaining server has reset the connection
-	EndRefused        EndReason = 5  // all servers have refused the connection
-	EndServersOut     EndReason = 6  // an operator has taken out all servers of the connection, or they are stale
+	EndServerReset    EndReason = 4  // the last remaining server reset the connection
+	EndRefused        EndReason = 5  // all servers refused the connection
+	EndServersOut     EndReason = 6  // all of the connection's servers are in maintenance or stale
 	EndDiffers        EndReason = 7  // the primary was lost, and the other server's response differs
-	EndUnproven       EndReason = 8  // the primary was lost, and the other server has not proven the same response in time
-	EndKilled         EndReason = 9  // the daemon has reset it, on an operator's command or because the gateway stops
-	EndClientVanished EndReason = 10 // the client has not answered keep-alives
+	EndUnproven       EndReason = 8  // the primary was lost, and the other server did not match its response in time
+	EndKilled         EndReason = 9  // the daemon reset it, on an operator's command or at shutdown
+	EndClientVanished EndReason = 10 // the client did not answer keep-alives
 	EndIdleTimeout    EndReason = 11
-	EndGateTimeout    EndReason = 12 // the gate has held the client's next bytes for too long
+	EndGateTimeout    EndReason = 12 // the gate held the client's next bytes for too long
 )
 
 // EventKind is enum event_kind. The kinds of events that the data plane sends to the daemon.
@@ -190,9 +190,9 @@ const (
 	EventLost     EventKind = 3
 	EventEnd      EventKind = 4  // the connection's entry follows
 	EventTap      EventKind = 5  // a struct tap and payload follow
-	EventFailover EventKind = 6  // the IDs of the former and the new reference's servers follow, each as __u16
+	EventFailover EventKind = 6  // the IDs of the previous and the new visible leg's servers follow, each as __u16
 	EventWaiter   EventKind = 7  // a struct waiter and its packet follow
-	EventSettled  EventKind = 8  // the tuple of a client that does not wait follows
+	EventSettled  EventKind = 8  // followed by the tuple of a client that is no longer waiting
 	EventEarly    EventKind = 9  // a struct segment and payload follow, which wait for their connection's time slice
 	EventLegEnd   EventKind = 10 // the entry follows, with a leg that no EVENT_END will report
 )
@@ -202,10 +202,10 @@ type GateStatus uint8
 
 // The values of GateStatus.
 const (
-	GateOpen             GateStatus = 0 // the primary's bytes pass at once, so the client may have bytes that are not proven
-	GateUnconfirmedOpen  GateStatus = 1 // nothing new passes until the standby gateways know that the gate opens
-	GateUnconfirmedFloor GateStatus = 2 // nothing new passes until they know the floor and the shift of the last verdict
-	GateClosed           GateStatus = 3 // only proven bytes pass
+	GateOpen               GateStatus = 0 // the primary's bytes pass at once, so the client may have bytes that are not proven
+	GateUnconfirmedOpen    GateStatus = 1 // nothing new passes until the standby gateways know that the gate opens
+	GateUnconfirmedBarrier GateStatus = 2 // nothing new passes until they know the failover barrier and the shift of the last verdict
+	GateClosed             GateStatus = 3 // only proven bytes pass
 )
 
 // Termination is enum termination. What the worker does for a service or a connection (termination.h).
@@ -229,7 +229,7 @@ const (
 	JoinReplaying  JoinState = 2
 	JoinSwitchedOn JoinState = 3
 	JoinRefused    JoinState = 4 // the server has refused the connection
-	JoinUnsuitable JoinState = 5 // it lacks a TCP option that is in use, or has a smaller MSS
+	JoinUnsuitable JoinState = 5 // the server does not support a TCP option in use, or has a smaller MSS
 	JoinEnded      JoinState = 6 // it has closed or reset the connection
 	JoinCancelled  JoinState = 7
 )
@@ -251,7 +251,7 @@ type LegLag uint8
 const (
 	LagNone     LegLag = 0
 	LagBehind   LegLag = 1 // the other server has acknowledged or answered more
-	LagRepeated LegLag = 2 // since then, the client has retransmitted data that this server lacks
+	LagRepeated LegLag = 2 // the client has also retransmitted data that this server is missing
 )
 
 // LegState is enum leg_state.
@@ -259,10 +259,10 @@ type LegState uint8
 
 // The values of LegState.
 const (
-	LegNone        LegState = 0 // the connection never had this leg, or the server has refused it
-	LegDropped     LegState = 1 // the data plane has given the leg up
-	LegEvicted     LegState = 2 // the daemon has taken the server out: it is stale or in maintenance
-	LegSynSent     LegState = 3 // this state and the following ones are live: the server gets packets
+	LegNone        LegState = 0 // the leg never existed, or the server refused it
+	LegDropped     LegState = 1 // the data plane gave up on the leg
+	LegEvicted     LegState = 2 // the daemon removed the server: it is stale or in maintenance
+	LegSynSent     LegState = 3 // this state and the following ones are live: the server receives packets
 	LegRecovering  LegState = 4 // after a takeover: snd_nxt and rcv_nxt are only lower bounds
 	LegEstablished LegState = 5 // the server has answered, and its numbers are known
 )
@@ -275,10 +275,10 @@ const (
 	LostNone    LostReason = 0
 	LostSilent  LostReason = 1 // the server does not reply, but the other one does; or it is not up
 	LostLags    LostReason = 2 // the server has been behind for longer than lag_limit
-	LostRefused LostReason = 3 // the server has refused the connection
-	LostEnded   LostReason = 4 // the server has closed the connection, but the other one has not
-	LostReset   LostReason = 5 // the server has reset the connection
-	LostMissed  LostReason = 6 // a stateful backup has reset the connection, and the primary goes on with more data of the client
+	LostRefused LostReason = 3 // the server refused the connection
+	LostEnded   LostReason = 4 // the server closed the connection, but the other one did not
+	LostReset   LostReason = 5 // the server reset the connection
+	LostMissed  LostReason = 6 // a stateful backup reset the connection, but the primary accepted more client data
 	LostDiffers LostReason = 7 // its responses differ from those of the other server
 	LostManual  LostReason = 8 // COMMAND_FAIL_OVER or COMMAND_DROP_BACKUP; nothing is wrong with the server
 	LostDrained LostReason = 9 // only for the log, instead of LOST_SILENT: the server takes no new connections, but its kernel replies
@@ -295,17 +295,17 @@ const (
 	OptMss    Option = 8
 )
 
-// Origin is enum origin. How a segment has reached the data plane.
+// Origin is enum origin. How a segment reached the data plane.
 type Origin uint8
 
 // The values of Origin.
 const (
 	OriginWire     Origin = 0
-	OriginDelayed  Origin = 1 // the daemon injects a client's segment that has waited for the token (tc/order.h)
-	OriginReleased Origin = 2 // the daemon injects response bytes that the client lacks, in the client's numbers
-	OriginReturned Origin = 3 // the daemon injects client data that the data plane has held (hold.h)
+	OriginDelayed  Origin = 1 // the daemon reinjects a client segment that waited for the token (tc/order.h)
+	OriginReleased Origin = 2 // the daemon injects held response bytes, in the client's sequence space
+	OriginReturned Origin = 3 // the daemon reinjects client data that the data plane held back (hold.h)
 	OriginReplayed Origin = 4 // the daemon sends a joining server a part of the journal, or of the open requests (join.h)
-	OriginRestored Origin = 5 // the daemon injects a server's bytes that the former gateway had in its store, in the server's numbers
+	OriginRestored Origin = 5 // the daemon injects a server's bytes that the previous gateway had in its store, in the server's numbers
 )
 
 // Phase is enum phase. The phase of a connection selects the handler of its next step. phase.h has the transitions.
@@ -315,11 +315,11 @@ type Phase uint8
 const (
 	PhaseNew        Phase = 0 // the entry has no connection yet
 	PhaseOpening    Phase = 1 // the client waits until the servers have answered its SYN
-	PhaseServing    Phase = 2 // data pass in both directions
+	PhaseServing    Phase = 2 // data flows in both directions
 	PhaseFinished   Phase = 3 // both directions have ended with a FIN, but late packets are still handled
 	PhaseClosed     Phase = 4 // the connection was reset or refused
-	PhaseHolding    Phase = 5 // the client's new data go to the daemon instead of the only server
-	PhaseParked     Phase = 6 // no new data pass in either direction, because the only server may be replaced
+	PhaseHolding    Phase = 5 // the client's new data goes to the daemon instead of the only server
+	PhaseParked     Phase = 6 // no new data passes in either direction, because the only server may be replaced
 	PhaseDetached   Phase = 7 // an idle HTTP connection has no leg until its next request
 	PhaseSplicing   Phase = 8 // the backup has become the primary, but has yet to match what the client has
 	PhaseRecovering Phase = 9 // the connection was taken over, and only its record is known
@@ -359,7 +359,7 @@ const (
 	ServerDown      ServerState = 1 // its health checks fail: connections leave it, and a new one tries it only if no other server is up
 	ServerDrained   ServerState = 2
 	ServerOut       ServerState = 3 // nothing: it loses all its legs at once
-	ServerDeclining ServerState = 4 // as down, but no new connection tries it: it has answered "no", or has not been checked yet
+	ServerDeclining ServerState = 4 // like down, but never tried: it explicitly failed a check or has not been checked yet
 )
 
 // TakeoverState is enum takeover_state.
@@ -380,10 +380,10 @@ type TapKind uint8
 const (
 	TapNone     TapKind = 0
 	TapOpened   TapKind = 1 // no payload; the client has completed the handshake
-	TapRequest  TapKind = 2 // client data that are forwarded to the servers
-	TapResponse TapKind = 3 // server data that are forwarded to the client
-	TapHeld     TapKind = 4 // client data that are held back from the servers
-	TapJoining  TapKind = 5 // data of the joining server
+	TapRequest  TapKind = 2 // client data that is forwarded to the servers
+	TapResponse TapKind = 3 // server data that is forwarded to the client
+	TapHeld     TapKind = 4 // client data that is held back from the servers
+	TapJoining  TapKind = 5 // data from the joining server
 )
 
 // TraceKind is enum trace_kind. What a record of the flight recorder describes.
@@ -392,26 +392,26 @@ type TraceKind uint8
 // The values of TraceKind.
 const (
 	TraceStep    TraceKind = 0 // the core has handled a packet or a command
-	TraceDropped TraceKind = 1 // a packet or command has not reached the core
+	TraceDropped TraceKind = 1 // a packet or command did not reach the core
 	TraceUnsent  TraceKind = 2 // a segment of the previous step could not be sent
 	TraceEarly   TraceKind = 3 // the client's data must wait for the token (order.h)
 )
 
-// TokenState is enum token_state. How far the servers have come with the data of the token's holder.
+// TokenState is enum token_state. How far the servers have progressed with the token holder's data.
 type TokenState uint8
 
 // The values of TokenState.
 const (
-	TokenFree           TokenState = 0 // the token has no holder, or the holder's data need no order any more
+	TokenFree           TokenState = 0 // the token has no holder, or the holder's data no longer needs ordering
 	TokenGranted        TokenState = 1 // the daemon is returning the holder's packets
 	TokenUnused         TokenState = 2 // these packets had nothing for the servers: they were duplicates, or a freeze holds them
-	TokenUnacknowledged TokenState = 3 // a server may lack some of the data
-	TokenServerLags     TokenState = 4 // one server has responded less than the other, and nothing hinders it
+	TokenUnacknowledged TokenState = 3 // a server may be missing some of the data
+	TokenServerLags     TokenState = 4 // one server has sent less of its response than the other, although nothing blocks it
 	TokenClientLags     TokenState = 5 // the same, but that server may be waiting for the client's acknowledgement
 	TokenWindowFull     TokenState = 6 // the client does not read, so the servers cannot respond
 	TokenSilent         TokenState = 7 // both servers have the data, and neither has responded
-	TokenResponding     TokenState = 8 // both have responded equally far, but the data may have been several requests
-	TokenAnswered       TokenState = 9 // both have responded equally far to one short segment
+	TokenResponding     TokenState = 8 // both have sent equally much, but the data may have contained several requests
+	TokenAnswered       TokenState = 9 // both have sent equally much in response to one short segment
 )
 
 // WaitCause is enum wait_cause. Why a client may be waiting although its sequence numbers do not show that (stall.h).
@@ -427,30 +427,30 @@ const (
 
 // RawCommand is struct command.
 type RawCommand struct {
-	_           structs.HostLayout
-	Balance     uint64
-	Digest      uint64
-	From        uint32
-	At          [2]uint32
-	Floor       uint32
-	Kind        CommandKind
-	Leg         uint8
-	Epoch       uint8
-	Attempt     uint8
-	RequestEnd  uint32
-	ResponseEnd uint32
-	Replayed    uint32
-	Received    uint32
-	Room        uint32
-	SackFrom    uint32
-	SackTo      uint32
-	Random      uint32
-	Replaces    uint8
-	Resumes     uint8
-	Uncompared  uint8
-	OnlyReads   uint8
-	Mss         uint16
-	Padding     [6]uint8
+	_               structs.HostLayout
+	Balance         uint64
+	Digest          uint64
+	From            uint32
+	At              [2]uint32
+	FailoverBarrier uint32
+	Kind            CommandKind
+	Leg             uint8
+	Epoch           uint8
+	Attempt         uint8
+	RequestEnd      uint32
+	ResponseEnd     uint32
+	Replayed        uint32
+	Received        uint32
+	Room            uint32
+	SackFrom        uint32
+	SackTo          uint32
+	Random          uint32
+	Replaces        uint8
+	Resumes         uint8
+	Uncompared      uint8
+	OnlyReads       uint8
+	Mss             uint16
+	Padding         [6]uint8
 }
 
 // RawCommandFrame is struct command_frame.
@@ -617,23 +617,23 @@ type RawConn struct {
 			}
 			ContiguousEnd uint32
 		}
-		Kept        [2]uint32
-		Shift       [2]uint32
-		EqualTo     uint32
-		DigestedTo  uint32
-		Floor       uint32
-		Sample      uint32
-		State       ProofState
-		HasFloor    uint8
-		Epoch       uint8
-		IsProtected uint8
-		IsDoubted   uint8
-		Uncompared  uint8
-		IsResumed   uint8
-		WasPaused   uint8
-		IsAbandoned uint8
-		HadOpenGate uint8
-		Padding     [6]uint8
+		Kept               [2]uint32
+		Shift              [2]uint32
+		EqualTo            uint32
+		DigestedTo         uint32
+		FailoverBarrier    uint32
+		Sample             uint32
+		State              ProofState
+		HasFailoverBarrier uint8
+		Epoch              uint8
+		IsProtected        uint8
+		IsDoubted          uint8
+		Uncompared         uint8
+		IsResumed          uint8
+		WasPaused          uint8
+		IsAbandoned        uint8
+		HadOpenGate        uint8
+		Padding            [6]uint8
 	}
 	Delivered struct {
 		_      structs.HostLayout
@@ -1088,7 +1088,7 @@ type RawCompareEvent struct {
 	From               uint8
 	State              ProofState
 	Primary            uint8
-	Reference          uint8
+	VisibleLeg         uint8
 	Epoch              uint8
 	IsProving          uint8
 	IsGateClosed       uint8

@@ -5,10 +5,10 @@ package conn
 // IsOpen reports whether a connection is established, and its servers' numbers are known.
 func (p Phase) IsOpen() bool { return p == PhaseServing || p == PhaseSplicing || p.IsHeld() }
 
-// IsHeld reports whether the client's new data go to the daemon instead of the servers.
+// IsHeld reports whether the client's new data goes to the daemon instead of the servers.
 func (p Phase) IsHeld() bool { return p == PhaseHolding || p.IsSuspended() }
 
-// IsSuspended reports whether no new data pass in either direction, because the connection waits to move or has no server.
+// IsSuspended reports whether no new data passes in either direction, because the connection waits to move or has no server.
 func (p Phase) IsSuspended() bool { return p == PhaseParked || p == PhaseDetached }
 
 // IsFinal reports whether a connection has ended.

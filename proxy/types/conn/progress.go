@@ -2,8 +2,8 @@ package conn
 
 import "net/netip"
 
-// StreamState describes a connection for code that sends commands about it: the positions of its streams, whether its data are
-// held back, and the state of its last join. Unlike Conn, it always has two legs, at the indexes that commands use.
+// StreamState describes a connection for code that sends commands about it: the positions of its streams, whether its data is held back,
+// and the state of its last join. Unlike Conn, it always has two legs, at the indexes that commands use.
 type StreamState struct {
 	Client, Destination netip.AddrPort
 	Legs                [2]Leg
@@ -11,7 +11,7 @@ type StreamState struct {
 
 	IsClosing    bool      // the client has sent a FIN or is being sent one
 	IsSeqUnknown bool      // the handshake, a takeover or a change of the primary is not complete
-	IsIdle       bool      // no data have passed since CommandMarkIdle
+	IsIdle       bool      // no data has passed since CommandMarkIdle
 	HasAsked     bool      // the client has sent data
 	IsLegUnused  bool      // the primary has acknowledged no client data since the newest leg began
 	HasResponse  bool      // the primary has responded since the newest leg began, and since a takeover
@@ -68,13 +68,13 @@ func (e *RawEntry) Progress() StreamState {
 	return p
 }
 
-// PrimaryLeg returns the leg whose responses the client gets.
+// PrimaryLeg returns the leg whose responses the client receives.
 func (s *StreamState) PrimaryLeg() *Leg { return &s.Legs[s.Primary] }
 
 // BackupLeg returns the other leg. It is not Up if the connection has only one.
 func (s *StreamState) BackupLeg() *Leg { return &s.Legs[1-s.Primary] }
 
-// HasLegAt reports whether a server gets the connection's packets.
+// HasLegAt reports whether a server receives the connection's packets.
 func (s *StreamState) HasLegAt(server uint16) bool {
 	return s.Legs[0].Up && s.Legs[0].Server == server || s.Legs[1].Up && s.Legs[1].Server == server
 }

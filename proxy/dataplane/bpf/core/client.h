@@ -5,8 +5,8 @@
 
 #include "hold.h"
 
-/* client_may_have returns the highest acknowledgement number that is valid from the client. After a takeover the bound is
- * higher than what this gateway has sent, because the former gateway may have delivered more data. */
+/* client_may_have returns the highest acknowledgement number that is valid from the client. After a takeover the bound is higher
+ * than what this gateway has sent, because the previous gateway may have delivered more data. */
 INLINE __u32 client_may_have(const struct conn *c)
 {
 	if (!was_taken_over(c))
@@ -36,7 +36,7 @@ INLINE void strip_early_content(const struct conn *c, struct segment *in)
 
 /* awaits_closed_primary reports whether the client's data must be withheld from leg l, the backup of a stateful service, because
  * the primary has closed and has not acknowledged the data. The primary will probably answer with a RST, and the backup would
- * then have executed a write that the primary did not. If the primary does accept the data, the backup gets the client's
+ * then have executed a write that the primary did not. If the primary does accept the data, the backup receives the client's
  * retransmission. */
 INLINE bool awaits_closed_primary(const struct conn *c, const struct step *s, __u32 l)
 {
@@ -47,12 +47,12 @@ INLINE bool awaits_closed_primary(const struct conn *c, const struct step *s, __
 	return has_closed(primary) && !has_closed(leg_at(c, l)) && seq_after(s->in.seq + s->in.len, primary->rcv_nxt);
 }
 
-/* gets_client_sacks reports whether the client's SACK blocks are forwarded to leg l. A server does not retransmit SACKed
- * bytes. So a backup that is being compared gets the blocks only behind a closed gate, where all delivered bytes are already
+/* gets_client_sacks reports whether the client's SACK blocks are forwarded to leg l. A server does not retransmit SACKed bytes.
+ * As a result, a backup that is being compared gets the blocks only behind a closed gate, where all delivered bytes are already
  * proven equal. A diverged backup (runs_free) gets none, because the blocks describe the other server's stream. */
 INLINE bool gets_client_sacks(const struct conn *c, const struct step *s, __u32 l)
 {
-	if (is_twin(c, l) && is_proving(c))
+	if (is_shadow(c, l) && is_proving(c))
 		return is_gate_closed(c, s) && !owes_proof(c);
 	return !runs_free(c, l);
 }
@@ -65,7 +65,7 @@ INLINE bool hides_gap(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool may_be_late = s->now - c->client.gap_at < REORDERING;
 
-	return may_be_late && is_proving(c) && is_twin(c, l) && seq_after(stream_at(c, l)->contiguous_end, c->client.acked);
+	return may_be_late && is_proving(c) && is_shadow(c, l) && seq_after(stream_at(c, l)->contiguous_end, c->client.acked);
 }
 
 /* needs_duplicate_ack reports whether leg l should receive the client's duplicate ACK. */
@@ -228,7 +228,7 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	s->found.is_waiting = is_probe || (has_content && !seq_after(end, c->client.snd_nxt));
 	if (is_first)
 		replace_estimates(c, in);
-	bool has_unseen_bytes = seq_after(in->ack, c->sent.end); /* the former gateway has delivered them */
+	bool has_unseen_bytes = seq_after(in->ack, c->sent.end); /* the previous gateway has delivered them */
 
 	if ((is_first || has_unseen_bytes) && is_tapped(c, s))
 		s->effects.tap.has_changed = 1; /* lets the daemon check that its session checkpoint is current */

@@ -34,9 +34,9 @@ INLINE bool backup_goes_on(const struct conn *c, const struct step *s)
 	return has_sent_beyond(c, s, backup_leg(c), data_sent(primary_leg(c)));
 }
 
-/* may_have_crashed reports whether the primary's FIN is withheld until the daemon has checked that the server still listens.
- * The responses differ, so the backup cannot take over. If the primary has crashed, the client must get a RST: a FIN would
- * make a truncated response look complete. */
+/* may_have_crashed reports whether the primary's FIN is withheld until the daemon has checked that the server still listens. The
+ * responses differ, so the backup cannot take over. If the primary has crashed, the client must receive a RST: a FIN would make a
+ * truncated response look complete. */
 INLINE bool may_have_crashed(const struct conn *c, const struct step *s)
 {
 	return has_difference(c) && s->policy.daemon_runs && !primary_leg(c)->close_confirmed;
@@ -129,11 +129,11 @@ INLINE void drop_short_backup(struct conn *c, struct step *s)
 		fail_leg(s, !c->primary, LOST_ENDED);
 }
 
-/* settle_primary_close decides what to do with the FIN of a stateless service's primary:
- *   - The backup has closed at the same number, or there is no usable backup: the client gets the FIN.
+/* decide_primary_close decides what to do with the FIN of a stateless service's primary:
+ *   - The backup has closed at the same number, or there is no usable backup: the client receives the FIN.
  *   - The backup has sent more of the same stream: the connection fails over to the backup.
  *   - The backup's bytes seem equal, but it has not closed yet: the FIN is withheld. */
-INLINE void settle_primary_close(struct conn *c, struct step *s)
+INLINE void decide_primary_close(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 	bool backup_has_more = backup_goes_on(c, s);
@@ -144,12 +144,12 @@ INLINE void settle_primary_close(struct conn *c, struct step *s)
 		close_client(c, s, data_sent(primary));
 		return;
 	}
-	/* If the backup has sent more than masked text could explain, the primary's response is probably truncated. A FIN would
-	 * make it look complete, so the client must get either the rest or a RST. */
+	/* If the backup has sent more than masked text could explain, the primary's response is probably truncated. A FIN would make
+	 * it look complete, so the client must receive either the rest or a RST. */
 	bool seems_cut_off = seems_equal(c) && has_sent_beyond(c, s, backup, data_sent(primary) + SHORT_HEAD);
 
-	/* The client gets the primary's held bytes first: the backup's response may be a different, longer response rather than the
-	 * rest of the same response. */
+	/* The client receives the primary's held bytes first: the backup's response may be a different, longer response rather than
+	 * the rest of the same response. */
 	bool backup_continues = is_protected(c) && !has_undelivered(c);
 
 	if (backup_has_more && (backup_continues || (seems_cut_off && is_proof_late(c, s)))) {
@@ -181,7 +181,7 @@ INLINE bool may_be_masked(const struct conn *c, const struct step *s)
 }
 
 /* has_last_words reports whether the only server has sent bytes that the gate held back and the daemon can still release. A
- * server that closes with unread input sends a RST right after its last response. On a direct connection the client would get
+ * server that closes with unread input sends a RST right after its last response. On a direct connection the client would receive
  * that response, so the RST waits. */
 INLINE bool has_last_words(const struct conn *c, const struct step *s)
 {
@@ -190,7 +190,7 @@ INLINE bool has_last_words(const struct conn *c, const struct step *s)
 	return !has_two_legs(c) && can_be_released && has_undelivered(c);
 }
 
-/* is_fin_out_of_reach reports whether the FIN to the client waits for bytes that will never come: a former primary set its
+/* is_fin_out_of_reach reports whether the FIN to the client waits for bytes that will never come: a previous primary set its
  * sequence number, and the only remaining server has closed before that number. */
 INLINE bool is_fin_out_of_reach(const struct conn *c)
 {
@@ -200,9 +200,9 @@ INLINE bool is_fin_out_of_reach(const struct conn *c)
 	return has_sole_leg(c) && !is_splicing(c) && has_closed(primary) && lacks_bytes;
 }
 
-/* settle_short_successor handles a new primary that has closed after fewer bytes than the former primary. Disputed bytes are a
+/* handle_short_successor handles a new primary that has closed after fewer bytes than the previous primary. Disputed bytes are a
  * response of their own, which ends at this server's FIN. Otherwise the response is truncated, and must not look complete. */
-INLINE void settle_short_successor(struct conn *c, struct step *s)
+INLINE void handle_short_successor(struct conn *c, struct step *s)
 {
 	if (c->proof.state == PROOF_DISPUTED)
 		close_client(c, s, data_sent(primary_leg(c)));
@@ -210,8 +210,8 @@ INLINE void settle_short_successor(struct conn *c, struct step *s)
 		fail_leg(s, c->primary, LOST_ENDED);
 }
 
-/* settle_stateless_close evaluates the FINs of a stateless service's servers. */
-INLINE void settle_stateless_close(struct conn *c, struct step *s)
+/* decide_stateless_close evaluates the FINs of a stateless service's servers. */
+INLINE void decide_stateless_close(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 
@@ -225,7 +225,7 @@ INLINE void settle_stateless_close(struct conn *c, struct step *s)
 			if (is_live(&c->leg[l]) && seq_after(data_sent(&c->leg[l]), c->sent.fin - 1))
 				fail_leg(s, l, LOST_DIFFERS); /* the server has sent data after the end of the client's stream */
 		if (is_fin_out_of_reach(c))
-			settle_short_successor(c, s);
+			handle_short_successor(c, s);
 		return;
 	}
 	bool backup_ends_short = is_live(backup) && has_closed(backup) && has_sent_beyond(c, s, primary, data_sent(backup));
@@ -234,7 +234,7 @@ INLINE void settle_stateless_close(struct conn *c, struct step *s)
 	if (backup_ends_short && !ends_anyway && !may_be_masked(c, s))
 		drop_short_backup(c, s);
 	else if (is_live(primary) && has_closed(primary))
-		settle_primary_close(c, s);
+		decide_primary_close(c, s);
 }
 
 /* why_closed returns the reason to report to the daemon for a stateful server's FIN or RST. */
@@ -281,8 +281,8 @@ FUNCTION seems_abandoned(const struct conn *c, const struct step *s)
 	return has_stopped_early(c, s, c->primary) && is_compared(c, primary_leg(c)) && !c->sent.closed;
 }
 
-/* apply_abandoned carries out COMMAND_ABANDONED. The client gets the rest of the primary's stream. If that rest could confirm a write
- * which the backup has not completed, the client is reset instead. */
+/* apply_abandoned carries out COMMAND_ABANDONED. The client receives the rest of the primary's stream. If that rest could confirm
+ * a write which the backup has not completed, the client is reset instead. */
 INLINE void apply_abandoned(struct conn *c, struct step *s)
 {
 	if (s->command.request_end != data_requested(c) || !seems_abandoned(c, s))
@@ -292,19 +292,19 @@ INLINE void apply_abandoned(struct conn *c, struct step *s)
 		abort_all(c, s);
 }
 
-/* settle_early_stop handles a stateful server that has stopped early. That counts as a different response, unless the client may
+/* handle_early_stop handles a stateful server that has stopped early. That counts as a different response, unless the client may
  * have caused it. */
-INLINE void settle_early_stop(struct conn *c, struct step *s)
+INLINE void handle_early_stop(struct conn *c, struct step *s)
 {
 	if (!seems_abandoned(c, s))
 		diverge(c);
 	s->found.disputed = 1;
 }
 
-/* settle_short_backup handles a stateful backup that has closed without sending the response that the primary has sent, and
- * that the gate holds. First the leg is reported, so that the daemon checks the server. If the server is healthy, it has
- * closed on purpose. Its bytes are still compared first: they may differ, or be shorter only in masked text. */
-INLINE void settle_short_backup(struct conn *c, struct step *s)
+/* handle_short_backup handles a stateful backup that has closed without sending the response that the primary has sent, and that
+ * the gate holds. First the leg is reported, so that the daemon checks the server. If the server is healthy, it has closed on
+ * purpose. Its bytes are still compared first: they may differ, or be shorter only in masked text. */
+INLINE void handle_short_backup(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 
@@ -315,7 +315,7 @@ INLINE void settle_short_backup(struct conn *c, struct step *s)
 	if (!backup->close_confirmed)
 		fail_leg(s, !c->primary, why_closed(backup));
 	else if (!awaits_backup_bytes(c))
-		settle_early_stop(c, s);
+		handle_early_stop(c, s);
 }
 
 INLINE bool backup_lacks_data(const struct conn *c) { return has_two_legs(c) && has_bit(lacking_legs(c), !c->primary); }
@@ -342,13 +342,13 @@ INLINE bool backup_blocks_client(const struct conn *c)
 	return backup_lacks_data(c) || (has_two_legs(c) && is_full(c, backup_leg(c)) && !c->client.closed);
 }
 
-/* settle_reset_backup handles a stateful backup that has reset the connection and would block the client forever. Either the
+/* handle_reset_backup handles a stateful backup that has reset the connection and would block the client forever. Either the
  * backup or the connection must be dropped.
  *
  * The primary may be about to reject the same input, and an arbitrary client must not be able to make the backup stale. The
  * daemon therefore checks the backup first, which gives the primary a second to follow suit. The backup has missed a write only
  * if the primary continues. */
-INLINE void settle_reset_backup(struct conn *c, struct step *s)
+INLINE void handle_reset_backup(struct conn *c, struct step *s)
 {
 	const struct leg *backup = backup_leg(c);
 
@@ -381,26 +381,26 @@ INLINE bool gate_holds_fin(const struct conn *c, const struct step *s)
 	return !seems_equal(c) || backup_goes_on(c, s) || backup_owes_response;
 }
 
-/* settle_stateful_fin forwards a stateful primary's FIN when the gate permits. */
-INLINE void settle_stateful_fin(struct conn *c, struct step *s)
+/* decide_stateful_fin forwards a stateful primary's FIN when the gate permits. */
+INLINE void decide_stateful_fin(struct conn *c, struct step *s)
 {
 	if (!gate_holds_fin(c, s))
 		close_client(c, s, data_sent(primary_leg(c)));
 	else if (backup_goes_on(c, s) && seems_equal(c) && !gate_holds(c) && is_compared(c, primary_leg(c)))
-		settle_early_stop(c, s);
+		handle_early_stop(c, s);
 	else if (!seems_equal(c) && s->from != DAEMON)
 		s->found.disputed = 1; /* the daemon reports the difference until the gate opens */
 }
 
-/* settle_stateful_close decides whether the FIN or RST of the active server ends the client's connection. It does if the other
+/* decide_stateful_close decides whether the FIN or RST of the active server ends the client's connection. It does if the other
  * server has also closed without more data, or if the daemon has found that the active server is healthy. */
-INLINE void settle_stateful_close(struct conn *c, struct step *s)
+INLINE void decide_stateful_close(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
 	bool is_news = has_reset(primary) || (has_closed(primary) && !c->sent.closed);
 
-	settle_short_backup(c, s);
-	settle_reset_backup(c, s);
+	handle_short_backup(c, s);
+	handle_reset_backup(c, s);
 	if (has_closed_idle(c, s, !c->primary))
 		fail_leg(s, !c->primary, why_closed(backup));
 	if (!is_live(primary) || !is_news || !is_active(c, s))
@@ -410,17 +410,17 @@ INLINE void settle_stateful_close(struct conn *c, struct step *s)
 	else if (has_reset(primary))
 		abort_all(c, s);
 	else if (!is_splicing(c))
-		settle_stateful_fin(c, s);
+		decide_stateful_fin(c, s);
 }
 
-/* settle_close is the stage that evaluates the servers' FINs and RSTs. */
-FUNCTION settle_close(struct conn *c, struct step *s)
+/* decide_close is the stage that evaluates the servers' FINs and RSTs. */
+FUNCTION decide_close(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	if (s->policy.stateful)
-		settle_stateful_close(c, s);
+		decide_stateful_close(c, s);
 	else
-		settle_stateless_close(c, s);
+		decide_stateless_close(c, s);
 	return 0;
 }
 
@@ -439,8 +439,8 @@ INLINE bool is_finished(const struct conn *c)
 	return has_client_finished(c) && is_fin_last && !seq_after(c->client.fin, common_ack(c));
 }
 
-/* settle_finish is the stage that ends a connection after an orderly close. */
-INLINE void settle_finish(struct conn *c)
+/* finish_if_done is the stage that ends a connection after an orderly close. */
+INLINE void finish_if_done(struct conn *c)
 {
 	if (is_conn_open(c) && is_finished(c))
 		enter(c, PHASE_FINISHED);
@@ -507,7 +507,7 @@ FUNCTION server_reset(struct conn *c, struct step *s)
 		mark_reset(c, s->from);
 		enter(c, PHASE_PARKED);
 	} else if (is_server_reset(leg, &s->in) && is_too_early_to_park(c, s)) {
-		s->found.accepted = 1; /* settle_splice() probes the client */
+		s->found.accepted = 1; /* advance_splice() probes the client */
 		if (lacks_syn_ack(c))
 			send_syn_ack(c, s); /* the client's ACK may be lost, and a client that awaits a greeting sends no other */
 	} else if (is_server_reset(leg, &s->in)) {
@@ -565,7 +565,7 @@ INLINE void port_refuses(const struct conn *c, struct step *s, __u32 l)
 	const struct leg *leg = leg_at(c, l);
 	bool is_in_doubt = is_live(leg) && has_closed(leg) && !c->sent.closed;
 	bool other_is_worse = has_closed(other_leg(c, l)) && seq_after(leg->fin, other_leg(c, l)->fin) && seems_equal(c);
-	bool must_fill_gap = is_proving(c) && !is_twin(c, l) && reference_has_gap(c);
+	bool must_fill_gap = is_proving(c) && !is_shadow(c, l) && visible_leg_has_gap(c);
 
 	if (is_in_doubt && !other_is_worse && !must_fill_gap)
 		fail_leg(s, l, LOST_ENDED);

@@ -14,17 +14,17 @@ struct compare_event {
 	__u32 equal_to, digested_to;
 	__u32 delivered;                       /* end of the bytes that the data plane has sent to the client */
 	__u32 contiguous;                      /* every byte before this number has been sent */
-	__u32 releasable;                      /* the client may get the reference's bytes up to here */
+	__u32 releasable;                      /* the client may receive the visible leg's bytes up to here */
 	__u32 first_response;                  /* see first_response() */
 	__u32 first_request;                   /* see first_request() */
 	__u32 joined_response, joined_request; /* if joins is not 0: where the newest leg began */
 	__u32 requested;                       /* end of the client's data */
 	__u32 turn;                            /* see struct client */
-	__u32 seq, len;                        /* the payload; the daemon gets only the part in effects.copy */
+	__u32 seq, len;                        /* the payload; the daemon receives only the part in effects.copy */
 	__u32 ack;                             /* the segment's acknowledgement number */
 	__u8 from;                             /* enum sender */
 	__u8 state;                            /* enum proof_state */
-	__u8 primary, reference;
+	__u8 primary, visible_leg;
 	__u8 epoch;
 	__u8 is_proving;
 	__u8 is_gate_closed;
@@ -176,7 +176,7 @@ INLINE void describe_step(const struct conn *c, const struct step *s, struct com
 	comparison->from = s->from;
 	comparison->state = c->proof.state;
 	comparison->primary = c->primary;
-	comparison->reference = reference_of(c);
+	comparison->visible_leg = visible_leg(c);
 	comparison->epoch = c->proof.epoch;
 	comparison->is_proving = is_proving(c);
 	comparison->is_gate_closed = is_gate_closed(c, s);

@@ -28,7 +28,7 @@ enum leg_state {
 	LEG_NONE,        /* the leg never existed, or the server refused it */
 	LEG_DROPPED,     /* the data plane gave up on the leg */
 	LEG_EVICTED,     /* the daemon removed the server: it is stale or in maintenance */
-	LEG_SYN_SENT,    /* this state and the following ones are live: the server gets packets */
+	LEG_SYN_SENT,    /* this state and the following ones are live: the server receives packets */
 	LEG_RECOVERING,  /* after a takeover: snd_nxt and rcv_nxt are only lower bounds */
 	LEG_ESTABLISHED, /* the server has answered, and its numbers are known */
 };
@@ -62,31 +62,78 @@ struct leg {
 	__s64 probed_at;   /* time of the last probe */
 	__s64 awaited_at;  /* time since which the data plane expects a packet; valid if awaited */
 	__s64 behind_at;   /* time since which the server is behind; valid unless lag is LAG_NONE */
+
+	/* Translate sequence numbers between the client's view and this server's, one map for each direction. Each server picks its
+	 * own initial sequence number, a PROXY header inserts bytes, and a verdict can shift the responses. The handshake or a join
+	 * sets both maps. They are replicated, because no endpoint could tell another gateway these offsets. */
 	struct seqmap from_server, to_server;
-	__u32 snd_nxt;               /* after the last byte or FIN that the server has sent */
-	__u32 data_end;              /* after the last data byte that the data plane has seen */
-	__u32 fin;                   /* after the server's FIN; valid unless close is CLOSE_NONE */
-	__u32 rcv_nxt;               /* highest acknowledgement number of the server */
-	__u32 rcv_edge;              /* right edge of the server's receive window */
-	__u32 acked;                 /* highest acknowledgement number sent to the server */
-	__u32 tsval;                 /* highest timestamp (TSval) that the server has sent */
-	__u32 syn_ack_tsval;         /* timestamp of the server's latest SYN-ACK */
-	__u32 ts_offset;             /* timestamp that the client sees = tsval + ts_offset */
-	__u16 window, mss;           /* both from the server's SYN-ACK */
-	__u8 state;                  /* enum leg_state */
-	__u8 close;                  /* enum leg_close */
-	__u8 close_confirmed;        /* the daemon has found that the server works, so it has closed on purpose */
-	__u8 answers_fin;            /* the server has sent its FIN after it had received the client's FIN */
-	__u8 lag;                    /* enum leg_lag */
-	__u8 awaited;                /* a packet from this server is expected */
-	__u8 probes;                 /* number of unanswered probes, sent a second apart */
-	__u8 idle_probes;            /* number of unanswered background probes (ask_leg) */
-	__u8 syn_acks;               /* number of SYN-ACKs, a second apart, at most 3 */
-	__u8 wscale;                 /* window scale of the server's segments */
-	__u8 options;                /* TCP options in the server's SYN-ACK (bits OPT_*) */
-	__u8 sacks;                  /* number of blocks in sack */
-	__u8 has_loss;               /* a segment of this server was lost before the gateway, and its stream still has that gap */
-	__u8 is_probing;             /* the server's last segment began at or before `acked`, as a window probe does */
+
+	/* The number after the last byte or FIN that the server has sent; record_server() raises it. The data plane never
+	 * acknowledges beyond it (P2), because the server would drop the whole segment, including the client's data. */
+	__u32 snd_nxt;
+
+	/* The number after the last data byte that the data plane has seen. It trails snd_nxt after a FIN, or when a bare ACK reveals
+	 * that data was lost on the way. The gate and the lag detection use it, so that they do not wait for bytes that never
+	 * arrived. */
+	__u32 data_end;
+
+	__u32 fin; /* after the server's FIN; valid unless close is CLOSE_NONE */
+
+	/* The server's highest acknowledgement number. The client is acknowledged only up to the lowest rcv_nxt of all live legs
+	 * (P1). The client thus keeps every byte that some server is missing, and the gateway needs no buffer for requests. */
+	__u32 rcv_nxt;
+
+	__u32 rcv_edge; /* right edge of the server's receive window */
+
+	/* The highest acknowledgement number sent to the server; to_leg() raises it. The server has discarded the bytes before it and
+	 * can never retransmit them. After a takeover, the replicated value is the starting point for the first probe. */
+	__u32 acked;
+
+	__u32 tsval;         /* highest timestamp (TSval) that the server has sent */
+	__u32 syn_ack_tsval; /* timestamp of the server's latest SYN-ACK */
+
+	/* Added to the server's timestamps to form those that the client sees. Each server has its own clock, and the client drops
+	 * segments whose timestamps go backward (PAWS, RFC 7323). start_leg() therefore aligns both clocks, and continue_clock()
+	 * moves a new primary's clock ahead at a failover. */
+	__u32 ts_offset;
+
+	__u16 window, mss; /* both from the server's SYN-ACK */
+	__u8 state;        /* enum leg_state */
+	__u8 close;        /* enum leg_close */
+
+	/* The daemon checked the server after its FIN or RST and found it healthy (COMMAND_PORT_OPEN), so the server closed on
+	 * purpose. The kernel of a crashed program sends the same FIN, which would make a truncated response look complete if it were
+	 * forwarded unchecked. */
+	__u8 close_confirmed;
+
+	/* The server sent its FIN after it had received the client's FIN, so this is not an idle timeout. */
+	__u8 answers_fin;
+
+	__u8 lag;     /* enum leg_lag */
+	__u8 awaited; /* a packet from this server is expected */
+
+	/* The number of unanswered probes, sent a second apart; any segment from the server clears it. The leg fails after two, but
+	 * only if the other server has replied in the meantime. Otherwise a network outage would be blamed on this server. */
+	__u8 probes;
+
+	/* The number of unanswered background probes (ask_leg). They only reveal that a firewall may have forgotten an idle leg, and
+	 * never fail the leg, because no client is waiting for it. */
+	__u8 idle_probes;
+
+	__u8 syn_acks; /* number of SYN-ACKs, a second apart, at most 3 */
+	__u8 wscale;   /* window scale of the server's segments */
+	__u8 options;  /* TCP options in the server's SYN-ACK (bits OPT_*) */
+	__u8 sacks;    /* number of blocks in sack */
+
+	/* A segment from this server was lost on its way to the gateway, and its stream still has that gap. record_server() sets it.
+	 * It distinguishes a real loss, which the data plane may report at once, from the gap that a takeover leaves
+	 * (must_report_gap). */
+	__u8 has_loss;
+
+	/* The server's last segment began at or before `acked`, as a window probe does. While the client has shrunk its window, only
+	 * such a server is sent duplicate ACKs; they could make lwIP hang otherwise (has_shrunk_window). */
+	__u8 is_probing;
+
 	__u16 max_window;            /* largest recent window of the server, in units of its scale */
 	__u32 sack[2 * SACK_BLOCKS]; /* SACK blocks of the server's last packet */
 };
@@ -171,7 +218,7 @@ struct stream {
 struct delivered {
 	struct stream stream;
 	__u32 unsummed;  /* bytes by which stream.contiguous_end has advanced since the stream was last gap-free */
-	__u64 sum;       /* the running digest at that time, see digest_end() */
+	__u64 sum;       /* the running digest at that time; see digest_end() */
 	__u64 ahead_sum; /* the digest of the bytes that have passed since */
 	__u32 surplus;   /* bytes digested minus bytes recorded in `stream` */
 	__u8 is_void;    /* the digest missed a byte of the open responses, or counted one twice */
@@ -193,39 +240,104 @@ enum proof_state {
  *
  *   equal_to <= digested_to                     The bytes between them are known only by `balance`, so they are not proven.
  *   equal_to <= contiguous_end of both streams  A byte is proven only when both servers have sent it, and all bytes before it.
- *   balance == 0 if equal_to == digested_to     If both streams reach digested_to with another balance, they differ.
- *
- * The daemon's verdict is accepted only if it carries the current `epoch`. The streams may have been renumbered while the daemon
- * was examining them, and an older verdict would then declare the wrong bytes equal.
- *
- * `floor` exists because masked text differs between the servers. Until the client has acknowledged such text, only the server
- * that has sent it can retransmit it. The other server's copy could complete a segment that the client has in part. */
+ *   balance == 0 if equal_to == digested_to     If both streams reach digested_to with another balance, they differ. */
 struct proof {
-	__s64 equal_at;    /* unless is_protected: the oldest unproven byte was delivered at this time or later */
-	__s64 sample_at;   /* the time that equal_at gets when the proof reaches `sample` */
+	__s64 equal_at;  /* unless is_protected: the oldest unproven byte was delivered at this time or later */
+	__s64 sample_at; /* the time that equal_at gets when the proof reaches `sample` */
+
+	/* A failover that makes no progress must not hang the client forever, so has_stalled() resets the client once this timestamp
+	 * is too old. take_payload() refreshes it whenever a lagging server catches up a little, and begin_splice() when a failover
+	 * starts. */
 	__s64 progress_at; /* time when the proof last made progress, or began to wait for a server */
-	__u64 balance;     /* of the bytes between `equal_to` and `digested_to`: the digest of leg 0 minus that of leg 1 */
+
+	/* Stands in for the unproven bytes that are no longer in the store, those between equal_to and digested_to: it is the digest
+	 * of leg 0's bytes minus the digest of leg 1's. take_payload() updates it. If it is not 0 once both streams have reached
+	 * digested_to, the streams differ. Without it, a late backup would be lost as soon as the primary's lead outgrew the
+	 * store. */
+	__u64 balance;
+
+	/* Which bytes each server has sent, including any gaps. A server is never sent an ACK beyond its stream's contiguous end
+	 * (proof_limit), because it would discard bytes that the comparison still needs. */
 	struct stream stream[LEGS];
-	__u32 kept[LEGS];   /* the store has each stream's bytes from here on */
-	__u32 shift[LEGS];  /* total by which the daemon has renumbered each stream; see shift_leg() */
-	__u32 equal_to;     /* both streams are equal from the last boundary up to here, but see keep_equal_to_near() */
-	__u32 digested_to;  /* unproven bytes are digested before this number, and stored from it on; usually it equals `equal_to` */
-	__u32 floor;        /* if has_floor: the client must not get the twin's bytes before this number */
-	__u32 sample;       /* the end of the bytes that were delivered by sample_at */
-	__u8 state;         /* enum proof_state */
-	__u8 has_floor;     /* the client has not yet acknowledged bytes that the twin cannot retransmit identically */
-	__u8 epoch;         /* changes when the streams restart or shift, which invalidates pending verdicts */
-	__u8 is_protected;  /* the value of is_protected() after the last step, for the daemon */
-	__u8 is_doubted;    /* this gateway may have missed a floor or a shift of the former gateway; see doubt_alignment() */
-	__u8 uncompared;    /* the daemon could not apply its masks in time, so nobody knows whether the responses differ */
-	__u8 is_resumed;    /* the newest leg has joined within an exchange, so the proof has not begun at a boundary */
-	__u8 was_paused;    /* the client has not read for LONG_PAUSE since its last request, so a server may have timed out */
-	__u8 is_abandoned;  /* the client has left, and the servers have stopped at different bytes; neither is blamed */
-	__u8 had_open_gate; /* the record from which the connection was taken over has two legs and an open gate */
+
+	/* The store holds each stream's bytes from this number on. plan_store() advances it past the bytes that have been both
+	 * compared and delivered. Pages are reused without being cleared, so reading before it could return another connection's
+	 * data. */
+	__u32 kept[LEGS];
+
+	/* The total offset by which verdicts have renumbered each stream, because masked text had different lengths on the two
+	 * servers. Only shift_leg() changes it. The store subtracts it from sequence numbers, so that a verdict never has to move
+	 * stored bytes. */
+	__u32 shift[LEGS];
+
+	/* Both streams are proven equal, apart from masked text, from the last boundary up to this number. The comparison and the
+	 * daemon's verdicts advance it. A closed gate releases bytes up to it, and a failover requires that it covers everything that
+	 * the client has received; otherwise the client could see a mix of two responses (P3). keep_equal_to_near() also moves it,
+	 * but only in a way that proves nothing. */
+	__u32 equal_to;
+
+	/* Unproven bytes before this number exist only in `balance`; later ones are in the store. It normally equals equal_to. It
+	 * moves ahead when the primary outruns the store behind an open gate (next_digested_to), or when a leg joins in the middle of
+	 * a response (renew_proof). A verdict cannot shift digested bytes, because a digest depends on their sequence numbers. */
+	__u32 digested_to;
+
+	/* Masked text differed before this number, so a retransmission by the shadow leg would contradict what the client has, for
+	 * example by completing a segment that arrived only in part. There is no failover until the client has acknowledged this
+	 * number. A verdict raises it (raise_failover_barrier), and it is replicated before the masked text is released. It is valid
+	 * only if has_failover_barrier is set. */
+	__u32 failover_barrier;
+
+	/* The end of the bytes that had been delivered at sample_at. Together they let record_unproven_time() keep equal_at current
+	 * for a backup that is always a little behind. This is used only for the status and statistics. */
+	__u32 sample;
+
+	__u8 state; /* enum proof_state */
+
+	/* Set while the client has yet to acknowledge `failover_barrier`. record_client_ack() clears it. The connection is not
+	 * protected while it is set. */
+	__u8 has_failover_barrier;
+
+	/* Incremented whenever the streams restart or shift, or the store loses their bytes. The daemon copies it from a compare
+	 * event into its verdict, and is_current() rejects a verdict with an old value. Such a verdict refers to outdated sequence
+	 * numbers and would declare the wrong bytes equal. */
+	__u8 epoch;
+
+	/* The result of is_protected() at the end of the last step, set by publish_protection(). The daemon reads it instead of
+	 * reimplementing the rule, so that the status always agrees with what a failover would do. */
+	__u8 is_protected;
+
+	/* This gateway took over a stateful connection from a record that may be missing the last verdict, and with it a shift or a
+	 * failover barrier. The daemon sets it before the takeover. The backup must then match one more byte before it may replace
+	 * the primary (doubt_alignment), because its stream may be misaligned. */
+	__u8 is_doubted;
+
+	/* The responses are treated as different only because they could not be compared, for example because no daemon was there to
+	 * apply the masks. give_up() or a verdict sets it. It keeps the gateway from blaming a server for a difference that nobody saw. */
+	__u8 uncompared;
+
+	/* The newest leg joined in the middle of an exchange, so the proof did not start at a boundary. renew_proof() sets it. The
+	 * daemon must not assume that a response begins where that leg began. */
+	__u8 is_resumed;
+
+	/* The client stopped reading for at least LONG_PAUSE since its last request. record_pause() sets it, and the next request
+	 * clears it. A healthy server may time out on such a client, so a response that ends early is not automatically blamed on the
+	 * server (has_client_left). */
+	__u8 was_paused;
+
+	/* The client left, and the servers of a stateful service stopped at different bytes. COMMAND_ABANDONED sets it once the
+	 * daemon has found that no request is in doubt. Neither server is blamed, but any further request resets the connection,
+	 * because only one server would execute it. */
+	__u8 is_abandoned;
+
+	/* The record from which this connection was taken over had two legs and an open gate. copy_replicated() sets it. The previous
+	 * gateway may then have failed over after its last record, so the recorded primary is not trusted until the client's numbers
+	 * confirm it (may_lack_failover). */
+	__u8 had_open_gate;
+
 	__u8 padding[6];
 };
 
-/*   CLOSED <-> UNCONFIRMED_FLOOR
+/*   CLOSED <-> UNCONFIRMED_BARRIER
  *    ^  |       |
  *    |  v       v
  *    | UNCONFIRMED_OPEN
@@ -233,26 +345,26 @@ struct proof {
  *    |  v
  *    OPEN
  *
- * A change of the primary also leads from both open states to UNCONFIRMED_FLOOR; see hold_for_standbys(). GATE_OPEN must be 0, so
- * that a record or table without this field is read as unproven. */
+ * A change of the primary also leads from both open states to UNCONFIRMED_BARRIER; see hold_for_standbys(). GATE_OPEN must be 0,
+ * so that a record or table without this field is read as unproven. */
 enum gate_status {
-	GATE_OPEN,              /* the primary's bytes pass at once, so the client may have bytes that are not proven */
-	GATE_UNCONFIRMED_OPEN,  /* nothing new passes until the standby gateways know that the gate opens */
-	GATE_UNCONFIRMED_FLOOR, /* nothing new passes until they know the floor and the shift of the last verdict */
-	GATE_CLOSED,            /* only proven bytes pass */
+	GATE_OPEN,                /* the primary's bytes pass at once, so the client may have bytes that are not proven */
+	GATE_UNCONFIRMED_OPEN,    /* nothing new passes until the standby gateways know that the gate opens */
+	GATE_UNCONFIRMED_BARRIER, /* nothing new passes until they know the failover barrier and the shift of the last verdict */
+	GATE_CLOSED,              /* only proven bytes pass */
 };
 
 /* The state of the gate, which holds a response until both servers have sent it.
  *
- * Invariant: a standby whose record says GATE_CLOSED may continue with either server. So the gate becomes GATE_OPEN only by way of
- * GATE_UNCONFIRMED_OPEN, in which nothing new passes, and only a COMMAND_CONFIRM with the current confirm_seq ends that wait. A
- * gateway without standbys needs no confirmation. */
+ * Invariant: a standby whose record says GATE_CLOSED may continue with either server. As a result, the gate becomes GATE_OPEN
+ * only by way of GATE_UNCONFIRMED_OPEN, in which nothing new passes, and only a COMMAND_CONFIRM with the current confirm_seq ends
+ * that wait. A gateway without standbys needs no confirmation. */
 struct gate {
 	__s64 since; /* if holds: time since which the bytes before `end` are held */
 	__u32 end;
-	__u8 status;      /* enum gate_status */
-	__u8 confirm_seq; /* numbers the confirmation requests, so that a late COMMAND_CONFIRM is ignored */
-	__u8 holds;       /* the primary has sent bytes that may not pass yet */
+	__u8 status;            /* enum gate_status */
+	__u8 confirm_seq;       /* numbers the confirmation requests, so that a late COMMAND_CONFIRM is ignored */
+	__u8 holds;             /* the primary has sent bytes that may not pass yet */
 	__u8 is_open_elsewhere; /* another gateway has handed the connection over with an open gate, and may still pass packets */
 };
 
@@ -301,7 +413,7 @@ struct join {
 	__u16 mss;
 	__u8 wscale, options;
 	__u8 state;   /* enum join_state of the last join */
-	__u8 leg;     /* index of the leg that the joining server will get */
+	__u8 leg;     /* index of the leg that the joining server will receive */
 	__u8 attempt; /* the daemon's ID of this join attempt */
 	__u8 count;   /* counts completed joins; skips 0 when it wraps around */
 };
@@ -324,8 +436,35 @@ struct taps {
 	__u8 announced_end; /* enum announced_end of the response that skip_to[RESPONSES] belongs to */
 };
 
-/* record.h creates a connection. From then on, each field is written only by the file that its comment begins with.
- * TestWriters in e2e/model checks that. */
+/* The complete state of a connection.
+ *
+ * record.h creates it. From then on, each field is written only by the file named at the start of its comment. TestWriters in
+ * e2e/model checks that. These fields need more explanation:
+ *
+ * `primary` selects the leg that serves the client. change_primary() flips it immediately, but the client receives the new
+ * primary's bytes only once the proof permits (PHASE_SPLICING). It is replicated, and a standby that missed the change could let
+ * the old primary continue the new one's response (P3), so an open gate waits for the standbys first.
+ *
+ * `waits` and `waiting_since` take the place of a timer, which the data plane does not have. plan_recheck() sets them, and the
+ * daemon sends COMMAND_RECHECK lag_limit after waiting_since. To get a different delay, the core backdates or postdates
+ * waiting_since. Without them, a timeout would go unnoticed until an endpoint retransmits, which can take a minute.
+ *
+ * `ts_shift` is added to the client's timestamps on their way to the servers. Source ports are reused for different clients, and
+ * a server in TIME-WAIT may reject a SYN whose timestamp is older than the previous connection's (RFC 6191). init_conn() sets it,
+ * and shift_client_clock() can raise it after a join.
+ *
+ * `recorded_phase` is meaningful only in a record. A connection that was taken over stays in PHASE_RECOVERING until its servers
+ * have answered, and then enters this phase. Without it, a takeover in the middle of a failover would skip the rest of the proof.
+ *
+ * `takeover` tells how far the sequence numbers can be trusted after a takeover. Until the client's first segment they are
+ * estimates, so nothing is compared and the checks on incoming segments are relaxed. Strict checks would reject a client that
+ * received more from the previous gateway than this gateway knows.
+ *
+ * `options` is fixed once the SYN-ACK is sent, because TCP cannot renegotiate. It includes timestamps and SACK only if all legs
+ * support them, and a server without them cannot join later.
+ *
+ * `spare` matters only during the handshake of a connection with one leg. It names a second server to try if the first one
+ * refuses or stays silent, so that the client is not refused in the seconds before the health checks notice a failure. */
 struct conn {
 	struct client client; /* frontend.h */
 	struct sent sent;     /* frontend.h */
@@ -337,7 +476,7 @@ struct conn {
 	__u8 phase;           /* phase.h: enum phase */
 	__u8 recorded_phase;  /* record.h: enum phase, in which a recovering connection will continue */
 	__u8 takeover;        /* frontend.h: enum takeover_state */
-	__u8 primary;         /* failover.h: the leg whose bytes the client gets */
+	__u8 primary;         /* failover.h: the leg whose bytes the client receives */
 	__u8 options;         /* handshake.h: TCP options that the client and all legs use (bits OPT_*) */
 	__u8 changes;         /* failover.h: how often the primary has changed, at most 255 */
 	__u8 spare;           /* handshake.h: bit l means that leg l replaces the other leg if that cannot connect */
@@ -417,7 +556,7 @@ INLINE __u32 data_acked(const struct conn *c) { return seq_min(c->client.acked, 
 /* lacks_delivered reports whether the client has not acknowledged all data that the data plane has sent to it. */
 INLINE bool lacks_delivered(const struct conn *c) { return seq_after(data_delivered(c), c->client.acked); }
 
-/* is_download reports whether the client has got more than DOWNLOAD bytes since its last request. */
+/* is_download reports whether the client has received more than DOWNLOAD bytes since its last request. */
 INLINE bool is_download(const struct conn *c) { return seq_after(c->sent.end, c->client.turn + DOWNLOAD); }
 
 INLINE bool gate_holds(const struct conn *c) { return c->gate.holds; }
@@ -435,7 +574,7 @@ INLINE __u32 leading_leg(const struct conn *c)
 
 INLINE bool is_unconfirmed(const struct conn *c)
 {
-	return c->gate.status == GATE_UNCONFIRMED_OPEN || c->gate.status == GATE_UNCONFIRMED_FLOOR;
+	return c->gate.status == GATE_UNCONFIRMED_OPEN || c->gate.status == GATE_UNCONFIRMED_BARRIER;
 }
 
 /* common_ack returns the number up to which every live leg has acknowledged the client's data (P1). A detached connection has no
@@ -471,7 +610,8 @@ INLINE bool is_full(const struct conn *c, const struct leg *leg)
 	return !window_field(leg->rcv_nxt, leg->rcv_edge, c->sent.wscale);
 }
 
-/* is_window_closed reports whether a server that has sent its bytes up to a number sees a window of 0 from the client. */
+/* is_window_closed reports whether a server that has sent its bytes up to a given sequence number sees a window of 0 from the
+ * client. */
 INLINE bool is_window_closed(const struct conn *c, __u32 from) { return !window_field(from, c->client.edge, c->client.wscale); }
 
 /* has_shrunk_window reports whether the client shrank its window to zero with data still in flight, as Linux does when it is out
@@ -494,7 +634,7 @@ INLINE __u32 window_bound(const struct conn *c)
 	return is_client_seq_unknown(c) ? 65535u << (c->client.wscale & 15) : max64(c->client.max_window, 65535);
 }
 
-/* is_window_small reports whether the client's window after a number has no room for a full segment. */
+/* is_window_small reports whether the client's window after a given sequence number has no room for a full segment. */
 INLINE bool is_window_small(const struct conn *c, __u32 from) { return lacks_room(c, from, c->client.edge, c->client.mss); }
 
 /* was_in_sync reports whether a leg's server was meant to receive all of the connection's data. */

@@ -13,26 +13,29 @@
  *   leg              the connection between the gateway and one server (conn.h)
  *   phase            the state of a connection as a whole: opening, serving, parked and so on (phase.h)
  *   proof            the comparison that shows how far both servers have sent the same bytes (proof.h)
- *   reference, twin  the leg whose bytes the client has, normally the primary; and the other leg (proof.h)
+ *   visible leg      the leg whose bytes the client has received, normally the primary (proof.h)
+ *   shadow leg       the other leg, whose bytes are only compared (proof.h)
  *   gate             holds a response until both servers have sent it (gate.h)
  *   store            keeps the bytes that only one server has sent (store.h)
  *   takeover         this gateway continues a connection that another gateway was serving (takeover.h)
  *   join             adds a server to an open connection (join.h)
- *   compare event, tap  events with payload for the daemon, to compare responses (compare_event.h) and to follow a session (tap.h)
+ *   compare event    gives the daemon the state of the comparison, with payload (compare_event.h)
+ *   tap              copies payload to the daemon, so that it can follow a session (tap.h)
  *
  * These rules always hold; e2e/model checks them after each step:
  *   P1  The data plane acknowledges a client's byte, by ACK or SACK, only when every live leg has it.
  *   P2  No server receives an ACK for data that it has not sent, nor any data that the client has not sent.
- *   P3  After a change of the primary, the client gets the new primary's bytes only if both servers' bytes are proven
+ *   P3  After a change of the primary, the client receives the new primary's bytes only if both servers' bytes are proven
  *       equal from the last boundary to the point of the change. Unknown counts as different.
- *   P4  A FIN or RST from one server does not end the connection while the other server can go on.
+ *   P4  A FIN or RST from one server does not end the connection while the other server can continue.
  *   P5  The data plane accepts only packets whose numbers the endpoints would accept.
  *   P6  No endpoint measures a round trip that is shorter than the path between client and server. A server that lags is the
  *       exception: the data plane acknowledges its bytes so that it can catch up.
- *   P7  The client gets no bytes beyond its window, unless its server would send them on a direct connection too.
+ *   P7  The client receives no bytes beyond its window, unless its server would send them on a direct connection too.
  *   P8  Each server's stream begins with the gateway's own PROXY header, if the service has one.
  *   P9  When the gateway stops counting a connection, its servers have ended that connection too, if a RST can reach them.
- *   P10 A client cannot harm other clients of a stateless service. In the core, this means that a healthy server is never taken for hung.
+ *   P10 A client cannot harm other clients of a stateless service. In the core, this means that a healthy server is never
+ *       mistaken for a hung one.
  *
  * Each file includes the one before it and calls only into earlier files:
  *   limits seq conn phase step leg frontend stream delivered proof gate store emit failover progress close handshake hold client
@@ -76,26 +79,26 @@ FUNCTION begin_step(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* settle_legs runs the stages that decide which legs survive. The second settle_close() sees the new primary. */
-FUNCTION settle_legs(struct conn *c, struct step *s)
+/* decide_legs runs the stages that decide which legs survive. The second decide_close() sees the new primary. */
+FUNCTION decide_legs(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	apply_failures(c, s);
 	if (has_two_legs(c) || is_gate_closed(c, s))
-		settle_gate(c, s);
+		update_gate(c, s);
 	if (is_conn_open(c))
 		watch_legs(c, s);
 	for (int round = 0; round < 2 && c->phase != PHASE_CLOSED; round++) {
 		apply_failures(c, s);
-		s->found.splice_failed = is_splicing(c) && !settle_splice(c, s);
+		s->found.splice_failed = is_splicing(c) && !advance_splice(c, s);
 		if (s->found.splice_failed)
 			return abort_all(c, s);
 		if (c->sent.closed || has_closed(&c->leg[LEG0]) || has_closed(&c->leg[LEG1]))
-			settle_close(c, s);
+			decide_close(c, s);
 	}
 	apply_failures(c, s);
 	if ((!has_two_legs(c) || is_unconfirmed(c)) && is_gate_closed(c, s))
-		settle_gate(c, s); /* a leg may have been lost since, or the primary may have changed */
+		update_gate(c, s); /* a leg may have been lost since, or the primary may have changed */
 	return has_no_leg(c) && c->phase != PHASE_CLOSED ? abort_all(c, s) : 0;
 }
 
@@ -122,8 +125,8 @@ FUNCTION send_results(struct conn *c, struct step *s)
 	to_client(c, s);
 	if (!is_conn_open(c))
 		return 0;
-	acknowledge_twin(c, s);
-	settle_proof(c, s);
+	acknowledge_shadow(c, s);
+	update_proof(c, s);
 	if (gate_holds(c))
 		record_held(c, s);
 	plan_recheck(c, s);
@@ -131,7 +134,7 @@ FUNCTION send_results(struct conn *c, struct step *s)
 		keep_bases_near(c, s);
 	report_comparison(c, s);
 	park_after_fin(c, s);
-	settle_finish(c);
+	finish_if_done(c);
 	return 0;
 }
 
@@ -139,7 +142,7 @@ FUNCTION send_results(struct conn *c, struct step *s)
 INLINE void run_stages(struct conn *c, struct step *s)
 {
 	if (s->found.accepted || s->found.failed) {
-		settle_legs(c, s);
+		decide_legs(c, s);
 		if (c->phase != PHASE_CLOSED)
 			send_results(c, s);
 	} else if (is_client_due(s)) {
@@ -167,15 +170,15 @@ FUNCTION decide(struct conn *c, struct step *s)
 			run_stages(c, s);
 	}
 	if (c->phase == PHASE_CLOSED)
-		settle_reset(c, s, prev);
-	settle_join(c, s);
+		follow_up_reset(c, s, prev);
+	cancel_unwanted_join(c, s);
 	if (s->from == DAEMON || c->phase == PHASE_PARKED)
-		settle_idle(c, s);
+		update_idle(c, s);
 	report_hold(c, s, prev);
 	if (s->policy.has_session)
 		report_tap(c, s);
 	if (uses_store(c) || s->found.is_taken)
-		settle_store(c, s);
+		plan_store(c, s);
 	publish_protection(c);
 	return 0;
 }

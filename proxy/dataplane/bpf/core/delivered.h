@@ -31,12 +31,13 @@ INLINE bool is_gate_done(const struct conn *c) { return c->gate.status == GATE_O
 /* tracks_delivered reports whether delivered.stream is kept up to date. Otherwise the primary's segments pass as they arrive. */
 INLINE bool tracks_delivered(const struct conn *c, const struct step *s)
 {
-	bool gate_may_hold = (has_twin(c) && c->proof.state != PROOF_DIVERGED) || !is_gate_done(c);
+	bool gate_may_hold = (has_shadow(c) && c->proof.state != PROOF_DIVERGED) || !is_gate_done(c);
 
 	return keeps_digest(c, s) || (gate_may_hold && knows_numbers(c));
 }
 
-/* restart_delivered records that the client has exactly the bytes before a number, and that the digest has the value `sum` there. */
+/* restart_delivered records that the client has exactly the bytes before a given sequence number, and that the digest has the
+ * value `sum` there. */
 INLINE void restart_delivered(struct conn *c, __u32 at, __u64 sum)
 {
 	struct delivered *delivered = &c->delivered;
@@ -49,9 +50,9 @@ INLINE void restart_delivered(struct conn *c, __u32 at, __u64 sum)
 /* digest_end returns the number up to which delivered.sum covers the client's stream. */
 INLINE __u32 digest_end(const struct conn *c) { return c->delivered.stream.contiguous_end - c->delivered.unsummed; }
 
-/* settle_digest runs after the stream has grown beyond prev_contiguous_end. When the last gap closes, it brings the running
+/* update_digest runs after the stream has grown beyond prev_contiguous_end. When the last gap closes, it brings the running
  * digest up to date. Each byte must have been digested exactly once by then; otherwise the open responses cannot be resumed. */
-INLINE void settle_digest(struct conn *c, struct step *s, __u32 prev_contiguous_end)
+INLINE void update_digest(struct conn *c, struct step *s, __u32 prev_contiguous_end)
 {
 	struct delivered *delivered = &c->delivered;
 
@@ -82,7 +83,7 @@ FUNCTION record_delivered(struct conn *c, struct step *s)
 		s->digest.known = delivered->stream;
 	}
 	delivered->surplus += extend_stream(&delivered->stream, s->in.seq, end);
-	settle_digest(c, s, contiguous_end);
+	update_digest(c, s, contiguous_end);
 	return 0;
 }
 
@@ -109,7 +110,7 @@ FUNCTION record_acked_as_delivered(struct conn *c, struct step *s)
 
 	extend_stream(&delivered->stream, contiguous_end, acked);
 	delivered->surplus = digested - count_seen(&delivered->stream);
-	settle_digest(c, s, contiguous_end);
+	update_digest(c, s, contiguous_end);
 	return 0;
 }
 

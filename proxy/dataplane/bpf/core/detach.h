@@ -25,8 +25,8 @@ INLINE void detach(struct conn *c, struct step *s)
 /* close_detached sends the client a FIN. No server would retransmit a lost FIN, so the daemon repeats COMMAND_CLOSE. */
 INLINE void close_detached(struct conn *c, struct step *s) { close_client(c, s, data_delivered(c)); }
 
-/* settle_idle is the stage that marks a connection as idle, and detaches it. */
-FUNCTION settle_idle(struct conn *c, struct step *s)
+/* update_idle is the stage that marks a connection as idle and detaches it. */
+FUNCTION update_idle(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	__u32 command = command_of(s);
@@ -43,9 +43,9 @@ FUNCTION settle_idle(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* recover_detached closes a detached connection after a takeover. The replicated state may be out of date: the former gateway may
- * already have forwarded the next request to a server. If this gateway connected to a server too, a retransmitted write would be
- * executed twice. */
+/* recover_detached closes a detached connection after a takeover. The replicated state may be out of date: the previous gateway
+ * may already have forwarded the next request to a server. If this gateway connected to a server too, a retransmitted write would
+ * be executed twice. */
 INLINE void recover_detached(struct conn *c, struct step *s)
 {
 	estimate_prev_leg(c, s);

@@ -42,7 +42,7 @@ INLINE __u32 leg_ack(const struct conn *c, const struct step *s, __u32 l)
 		return is_difference_unreplicated ? leg->acked : leg->snd_nxt;
 	if (s->from == CLIENT)
 		ack = seq_min(ack, s->in.ack); /* the client may send an old number, for example in a probe */
-	if (is_twin(c, l) && is_proving(c) && is_unconfirmed(c))
+	if (is_shadow(c, l) && is_proving(c) && is_unconfirmed(c))
 		ack = seq_min(ack, leg->acked); /* a gateway that takes over without the last shift would need the later bytes */
 	return seq_min(ack, seq_min(proof_limit(c, l), leg->snd_nxt));
 }
@@ -67,16 +67,16 @@ INLINE bool may_echo_former_primary(const struct conn *c, const struct leg *leg,
  * the nearby gateway would give far too short a time, and mislead the server's congestion control (P6). After the handshake, only
  * the primary therefore receives an echo, namely the client's own. Other segments carry 0, which Linux and BSD ignore.
  *
- * Without any sample, however, a twin that only retransmits would double its timeout at each loss and never reset it (RFC 6298,
- * 5), while the client waits for its proof. A twin that has backed off therefore receives an echo that suggests a long round
- * trip. */
+ * Without any sample, however, a shadow leg that only retransmits would double its timeout at each loss and never reset it (RFC
+ * 6298, 5), while the client waits for its proof. A shadow leg that has backed off therefore receives an echo that suggests a
+ * long round trip. */
 INLINE __u32 leg_echo(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
 	bool has_echo = s->from == CLIENT && s->in.options & OPT_TS && s->in.tsecr;
 
 	if (may_be_accepting(c, leg) && !has_closed(leg))
-		return was_taken_over(c) ? 0 : leg->syn_ack_tsval; /* only the former gateway has seen the SYN-ACK */
+		return was_taken_over(c) ? 0 : leg->syn_ack_tsval; /* only the previous gateway has seen the SYN-ACK */
 	if (s->found.echo_age && s->from == l)
 		return leg->tsval - s->found.echo_age;
 	if (!has_echo || !is_primary(c, l))
@@ -96,35 +96,35 @@ INLINE void add_leg_sack(struct segment *out, const struct leg *leg, __u32 left,
 /* is_muted reports whether a server's packets are only compared or held, instead of being forwarded as they arrive. */
 INLINE bool is_muted(const struct conn *c, const struct step *s, __u32 l)
 {
-	return is_proving(c) && (is_twin(c, l) || is_gate_closed(c, s));
+	return is_proving(c) && (is_shadow(c, l) || is_gate_closed(c, s));
 }
 
 /* full_segment returns how far a window must reach beyond a byte for a server to send that byte at once. It is one MSS, because a
  * sender avoids small segments (RFC 9293, 3.8.6.2.1), plus one unit of the window scale, which rounding may lose. */
 INLINE __u32 full_segment(const struct conn *c) { return c->client.mss + (1 << (c->client.wscale & 15)); }
 
-/* must_catch_up reports whether leg l is a twin that has sent less than was already forwarded to the client. */
+/* must_catch_up reports whether leg l is a shadow leg that has sent less than was already forwarded to the client. */
 INLINE bool must_catch_up(const struct conn *c, __u32 l)
 {
-	return is_proving(c) && is_twin(c, l) && seq_after(c->sent.end, leg_at(c, l)->snd_nxt);
+	return is_proving(c) && is_shadow(c, l) && seq_after(c->sent.end, leg_at(c, l)->snd_nxt);
 }
 
-/* must_fill_window reports whether leg l is a twin that is out of step with the primary within a small window. The servers would
- * take turns filling that window whenever their persist timers expire. Each would mistake the other's timer for its round-trip
- * time and back off further. A paused client would also round its remaining window up after each turn (RFC 7323, 2.4), so this
- * would never end. */
+/* must_fill_window reports whether leg l is a shadow leg that is out of step with the primary within a small window. The servers
+ * would take turns filling that window whenever their persist timers expire. Each would mistake the other's timer for its
+ * round-trip time and back off further. A paused client would also round its remaining window up after each turn (RFC 7323, 2.4),
+ * so this would never end. */
 INLINE bool must_fill_window(const struct conn *c, const struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);
 
 	if (!is_window_small(c, c->client.acked) || !seq_after(c->client.edge, leg->snd_nxt))
 		return false;
-	return is_proving(c) && is_twin(c, l) && is_gate_closed(c, s) && leg->snd_nxt != other_leg(c, l)->snd_nxt;
+	return is_proving(c) && is_shadow(c, l) && is_gate_closed(c, s) && leg->snd_nxt != other_leg(c, l)->snd_nxt;
 }
 
 /* splits_last_segment reports whether an open window from ack to edge ends within the last segment that a server has sent. That
- * happens after a twin has caught up with a slow reader. The window must not shrink then (RFC 9293, 3.8.6): lwIP 2.1 would split
- * the partly acknowledged segment and never send again. */
+ * happens after a shadow leg has caught up with a slow reader. The window must not shrink then (RFC 9293, 3.8.6): lwIP 2.1 would
+ * split the partly acknowledged segment and never send again. */
 INLINE bool splits_last_segment(const struct conn *c, const struct leg *leg, __u32 ack, __u32 edge)
 {
 	bool is_open = window_field(ack, edge, c->client.wscale);
@@ -315,8 +315,8 @@ FUNCTION add_header(struct conn *c, struct step *s, __u32 l)
 
 /* ---- the segment to the client ---- */
 
-/* trim_sack reduces one server's SACK block to the longest part that the other server has received too (P1). Otherwise the
- * client would not retransmit bytes that the other server lacks. */
+/* trim_sack reduces one server's SACK block to the longest part that the other server has received too (P1). Otherwise the client
+ * would not retransmit bytes that the other server is missing. */
 INLINE void trim_sack(const struct leg *other, __u32 *from, __u32 *to)
 {
 	__u32 left = *from, right = *to;
@@ -344,8 +344,8 @@ INLINE bool was_needless(const struct conn *c, const struct step *s, __u32 from)
 	return !is_live(other) || (other->sacks && other->sack[0] == from);
 }
 
-/* common_sacks copies a server's SACK blocks to the segment to the client, omitting data that the other leg lacks. It returns the
- * number of bytes from the last acknowledgement to the end of the highest block. */
+/* common_sacks copies a server's SACK blocks to the segment to the client, omitting data that the other leg is missing. It
+ * returns the number of bytes from the last acknowledgement to the end of the highest block. */
 FUNCTION common_sacks(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -389,7 +389,7 @@ INLINE void stamp(const struct conn *c, const struct step *s, struct segment *ou
 	out->tsecr = server_has_stamped ? s->in.tsecr : c->client.tsval;
 }
 
-/* recent_number chooses between a sequence number that the former gateway replicated and a number seen in a packet. It returns
+/* recent_number chooses between a sequence number that the previous gateway replicated and a number seen in a packet. It returns
  * the replicated number if that is at most NEAR behind, and otherwise the number seen. */
 INLINE __u32 recent_number(__u32 recorded, __u32 seen) { return seen - recorded > NEAR ? seen : recorded; }
 
@@ -417,7 +417,7 @@ INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 	if (c->client.keep_alives % 2)
 		return c->sent.end; /* the record may be stale, so every other keep-alive assumes that everything arrived */
 	/* Masked text shifts a backup's numbers, perhaps beyond the client's. The client would not answer a probe within its window. */
-	return primary_leg(c)->acked - (c->proof.has_floor ? SHORT_HEAD : 0);
+	return primary_leg(c)->acked - (c->proof.has_failover_barrier ? SHORT_HEAD : 0);
 }
 
 /* bare_number returns the sequence number of a segment to the client without payload: the one that the client expects
@@ -455,9 +455,9 @@ INLINE bool has_closed_idle(const struct conn *c, const struct step *s, __u32 l)
 	return !c->client.unanswered && common_ack(c) == c->client.snd_nxt;
 }
 
-/* must_pause_client reports whether the client gets a window of 0: during a freeze, or while only one stateful server has closed
- * an idle connection. In the second case only one server could execute a new request, and the other server would become stale.
- * Closing the window is better than dropping the request, which would cause a retransmission timeout. */
+/* must_pause_client reports whether the client receives a window of 0: during a freeze, or while only one stateful server has
+ * closed an idle connection. In the second case only one server could execute a new request, and the other server would become
+ * stale. Closing the window is better than dropping the request, which would cause a retransmission timeout. */
 FUNCTION must_pause_client(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -476,12 +476,12 @@ FUNCTION to_client(struct conn *c, struct step *s)
 	__u32 ack = common_ack(c), edge = must_pause_client(c, s) ? ack : common_edge(c), sacked = 0;
 
 	if (has_bit(s->effects.send, CLIENT))
-		return 0; /* the client gets a SYN-ACK instead */
+		return 0; /* the client receives a SYN-ACK instead */
 	out->sacks = 0;
 	if (s->in.sacks && s->from < LEGS && s->in.ack == ack)
 		sacked = common_sacks(c, s);
 	if (seq_after(c->sent.fin - 1, c->sent.end))
-		found->fin = 0; /* the client must get all data before the FIN */
+		found->fin = 0; /* the client must receive all data before the FIN */
 	bool acknowledges_more = seq_after(ack, c->sent.ack) || (sacked && seq_after(ack + sacked, c->sent.sack));
 
 	if (!is_client_due(s) && !acknowledges_more && !changes_window(c, ack, edge))

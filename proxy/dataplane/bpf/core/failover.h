@@ -18,7 +18,7 @@ INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
 INLINE void set_primary(struct conn *c, __u32 l) { c->primary = l & 1; }
 
 /* hold_for_standbys pauses an open gate until the standby gateways know the new primary. Otherwise a successor could let the
- * former primary continue the new primary's bytes (P3). A closed gate requests that confirmation when it opens.
+ * previous primary continue the new primary's bytes (P3). A closed gate requests that confirmation when it opens.
  *
  * If the failover is only waiting for the client, the gate closes in the meantime. The connection then stays protected even if
  * the daemon finds a difference in bytes that the client has not received. */
@@ -27,7 +27,7 @@ INLINE void hold_for_standbys(struct conn *c)
 	bool awaits_only_client = is_splicing(c) && !has_two_legs(c) && is_protected(c);
 	bool closes = awaits_only_client && !c->gate.is_open_elsewhere;
 
-	request_confirmation(c, closes ? GATE_UNCONFIRMED_FLOOR : GATE_UNCONFIRMED_OPEN);
+	request_confirmation(c, closes ? GATE_UNCONFIRMED_BARRIER : GATE_UNCONFIRMED_OPEN);
 }
 
 /* change_primary makes the backup the primary. The client receives its bytes once the proof permits (proof.h). */
@@ -81,7 +81,7 @@ INLINE void apply_failures(struct conn *c, struct step *s)
 	s->found.failed = 0;
 }
 
-/* apply_policy drops the legs whose servers the daemon has taken out of service, and makes a stateful service's active server the
+/* apply_policy drops the legs whose servers the daemon has taken out of service and makes a stateful service's active server the
  * primary. */
 FUNCTION apply_policy(struct conn *c, struct step *s)
 {
@@ -103,10 +103,11 @@ FUNCTION apply_policy(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* may_be_below_floor reports whether the client of a recovering connection has yet to show that it has passed the record's floor. */
-INLINE bool may_be_below_floor(const struct conn *c)
+/* may_be_before_barrier reports whether the client of a recovering connection has yet to show that it has passed the record's
+ * failover barrier. */
+INLINE bool may_be_before_barrier(const struct conn *c)
 {
-	return c->proof.has_floor && (is_client_silent(c) || seq_after(c->proof.floor, c->client.acked));
+	return c->proof.has_failover_barrier && (is_client_silent(c) || seq_after(c->proof.failover_barrier, c->client.acked));
 }
 
 /* is_irreplaceable reports whether leg l is a stateless primary that the client must wait for, as on a direct connection:
@@ -116,7 +117,7 @@ INLINE bool may_be_below_floor(const struct conn *c)
  *   - No daemon would replicate the failover, so a successor could let this server continue the backup's bytes (P3). */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
-	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) || may_be_below_floor(c) : !is_protected(c);
+	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) || may_be_before_barrier(c) : !is_protected(c);
 	bool cannot_replicate = s->policy.has_peers && s->policy.daemon_is_late;
 
 	return !s->policy.stateful && is_primary(c, l) && (is_unproven || ignores_probes(backup_leg(c)) || cannot_replicate);

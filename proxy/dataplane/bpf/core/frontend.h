@@ -82,7 +82,8 @@ INLINE void replace_estimates(struct conn *c, const struct segment *in)
 	c->client.acked = c->client.turn = in->ack;
 	c->client.edge = c->client.max_edge = c->sent.end; /* initial values, which record_client() raises */
 	c->sent.end = in->ack;
-	if (in->options & OPT_TS && c->client.tsval - in->tsval > MSL) /* the estimate came from a server's echo, which may be arbitrarily old */
+	if (in->options & OPT_TS &&
+	    c->client.tsval - in->tsval > MSL) /* the estimate came from a server's echo, which may be arbitrarily old */
 		c->client.tsval = in->tsval;
 }
 
@@ -130,10 +131,10 @@ INLINE void shift_client_clock(struct conn *c, const struct step *s)
 		c->ts_shift += s->in.tsecr - c->client.tsval;
 }
 
-/* record_ambiguity records that the servers may have got different streams. One server may accept a segment that the other server
- * rejects for its window, acknowledgement number or timestamp, and two TCPs may keep different bytes of segments that overlap. A
- * client can exploit this to make either server appear hung. Loss and reordering look the same, so the segment is forwarded, but
- * the daemon does not judge a server by this connection (P10). */
+/* record_ambiguity records that the servers may have received different streams. One server may accept a segment that the other
+ * server rejects for its window, acknowledgement number or timestamp, and two TCPs may keep different bytes of segments that
+ * overlap. A client can exploit this to make either server appear hung. Loss and reordering look the same, so the segment is
+ * forwarded, but the daemon does not judge a server by this connection (P10). */
 FUNCTION record_ambiguity(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -182,7 +183,7 @@ INLINE void record_client(struct conn *c, struct step *s)
 	}
 }
 
-/* advance_bases moves first_request() and first_response() along with long streams, and reports whether one of them has moved. The
+/* advance_bases moves first_request() and first_response() along with long streams and reports whether one of them has moved. The
  * beginnings of the current request and response move too. */
 INLINE bool advance_bases(struct conn *c)
 {
@@ -307,7 +308,7 @@ INLINE void estimate_requests(struct conn *c, const struct step *s)
 }
 
 /* estimate_client sets the client's numbers from the servers'. They are estimates until the client sends something. `end` and
- * `tsval` are the highest sequence number and timestamp that the client can have got. */
+ * `tsval` are the highest sequence number and timestamp that the client can have received. */
 INLINE void estimate_client(struct conn *c, __u32 end, __u32 tsval)
 {
 	c->sent.end = end;
@@ -332,7 +333,7 @@ INLINE void recover_idle_client(struct conn *c, const struct step *s)
 	c->takeover = TAKEOVER_SETTLED;
 }
 
-/* assume_forwarded records that the former gateway may have forwarded the client's bytes before a number. */
+/* assume_forwarded records that the previous gateway may have forwarded the client's bytes before a given sequence number. */
 INLINE void assume_forwarded(struct conn *c, __u32 end)
 {
 	c->client.ends_with_data &= !seq_after(end, c->client.snd_nxt);

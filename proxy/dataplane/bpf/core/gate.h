@@ -11,7 +11,7 @@
  * A gateway that takes over trusts the backup if its record says that the gate is closed. The standbys must therefore confirm a
  * new record before the gate opens and before masked text passes. The daemon collects the confirmations (COMMAND_CONFIRM).
  *
- * A byte is forwarded when its second copy arrives. The data plane drops the packet of the server that sends the byte first and
+ * A byte is forwarded when its second copy arrives. The data plane drops the packet from the server that sends the byte first and
  * keeps the byte in the store. It forwards the other server's packet, truncated where the first server's bytes end. Bytes that
  * are unblocked without a packet, by a verdict or because the gate opens, are injected by the daemon (ORIGIN_RELEASED) or
  * forwarded when they are retransmitted.
@@ -63,7 +63,7 @@ INLINE __u32 window_limit(const struct conn *c)
 	return accepts_nothing ? c->sent.end : seq_max(c->client.max_edge, c->sent.end);
 }
 
-/* gate_limit returns the sequence number up to which the gate lets the reference's bytes pass. During a failover this still
+/* gate_limit returns the sequence number up to which the gate lets the visible leg's bytes pass. During a failover this still
  * includes the failed server's proven bytes, because the new primary sends different bytes where text is masked. */
 INLINE __u32 gate_limit(const struct conn *c, const struct step *s)
 {
@@ -76,7 +76,7 @@ INLINE __u32 gate_limit(const struct conn *c, const struct step *s)
 	return is_proving(c) ? stream_at(c, c->primary)->contiguous_end : primary_leg(c)->data_end;
 }
 
-/* releasable returns the sequence number up to which the reference's bytes may be sent to the client now. */
+/* releasable returns the sequence number up to which the visible leg's bytes may be sent to the client now. */
 INLINE __u32 releasable(const struct conn *c, const struct step *s) { return seq_min(gate_limit(c, s), window_limit(c)); }
 
 /* has_backlog reports whether there are releasable bytes that no packet has carried to the client yet. */
@@ -93,27 +93,28 @@ INLINE __u32 gated_end(const struct conn *c, const struct step *s)
 	return s->found.matches_ahead && !is_unconfirmed(c) ? s->rx_plan.match.to : releasable(c, s);
 }
 
-/* twin_may_pass reports whether a closed gate may forward the backup's payload up to a number, in place of the primary's. Some
- * of the bytes must pass for the first time, or the client would get each lost segment twice. */
-INLINE bool twin_may_pass(const struct conn *c, const struct step *s, __u32 end)
+/* shadow_may_pass reports whether a closed gate may forward the backup's payload up to a given sequence number, in place of the
+ * primary's. Some of the bytes must pass for the first time, or the client would receive each lost segment twice. */
+INLINE bool shadow_may_pass(const struct conn *c, const struct step *s, __u32 end)
 {
 	bool is_new = seq_after(end, run_end(&c->delivered.stream, s->in.seq));
-	bool is_below_floor = c->proof.has_floor && seq_after(c->proof.floor, s->in.seq);
+	bool is_before_barrier = c->proof.has_failover_barrier && seq_after(c->proof.failover_barrier, s->in.seq);
 
-	return is_new && !is_below_floor;
+	return is_new && !is_before_barrier;
 }
 
-/* twin_must_repair reports whether only the twin can retransmit what the client lost behind an open gate, because the primary is
- * silent. A lagging twin would otherwise get no further acknowledgement, and so could never catch up and replace the primary. */
-INLINE bool twin_must_repair(const struct conn *c, const struct step *s)
+/* shadow_must_repair reports whether only the shadow leg can retransmit what the client lost behind an open gate, because the
+ * primary is silent. A lagging shadow leg would otherwise get no further acknowledgement, and so could never catch up and replace
+ * the primary. */
+INLINE bool shadow_must_repair(const struct conn *c, const struct step *s)
 {
 	bool is_comparable = is_proving(c) && seems_equal(c) && !is_client_seq_unknown(c);
 
 	return owes_probe_reply(primary_leg(c), s->now) && is_comparable && !is_gate_closed(c, s);
 }
 
-/* deliverable_end returns the number up to which the client may get a server's payload. Unless that is after in.seq, the client
- * gets none of it. */
+/* deliverable_end returns the number up to which the client may receive a server's payload. Unless that is after in.seq, the
+ * client receives none of it. */
 FUNCTION deliverable_end(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -122,11 +123,13 @@ FUNCTION deliverable_end(const struct conn *c, const struct step *s)
 	if (!is_active(c, s))
 		return none;
 	end = seq_min(end, window_limit(c));
-	if (is_splicing(c) || twin_must_repair(c, s))
-		return is_twin(c, s->from) && !c->proof.has_floor ? seq_min(end, seq_min(c->proof.equal_to, releasable(c, s))) : none;
+	if (is_splicing(c) || shadow_must_repair(c, s))
+		return is_shadow(c, s->from) && !c->proof.has_failover_barrier
+		           ? seq_min(end, seq_min(c->proof.equal_to, releasable(c, s)))
+		           : none;
 	if (is_gate_closed(c, s)) {
 		end = seq_min(end, gated_end(c, s));
-		return is_primary(c, s->from) || twin_may_pass(c, s, end) ? end : none;
+		return is_primary(c, s->from) || shadow_may_pass(c, s, end) ? end : none;
 	}
 	if (!is_primary(c, s->from) || s->rx_plan.placement == PLACED_NOWHERE)
 		return none;
@@ -143,7 +146,7 @@ INLINE __u32 store_window_end(const struct conn *c, const struct step *s)
 	return seq_min(c->client.edge, released_seq(c) + max64(s->policy.gate_window + c->client.mss, two_units));
 }
 
-/* primary_window_end returns the right edge of the window that the primary gets. */
+/* primary_window_end returns the right edge of the window that the primary receives. */
 INLINE __u32 primary_window_end(const struct conn *c, const struct step *s)
 {
 	return is_gate_closed(c, s) ? store_window_end(c, s) : c->client.edge;
@@ -216,7 +219,7 @@ FUNCTION has_held_too_long(const struct conn *c, const struct step *s)
 /* needs_verdict reports whether only the daemon can let the held bytes pass. */
 INLINE bool needs_verdict(const struct conn *c) { return gate_holds(c) && !seems_equal(c); }
 
-/* must_open reports whether the client must get the primary's bytes without the backup. */
+/* must_open reports whether the client must receive the primary's bytes without the backup. */
 INLINE bool must_open(const struct conn *c, const struct step *s)
 {
 	if (is_splicing(c) || must_wait_for_backup(c, s))
@@ -285,8 +288,8 @@ INLINE bool is_backup_late(const struct conn *c, const struct step *s)
 	return has_gate(c, s) && seems_equal(c) && seq_after(c->gate.end, backup->data_end) && !needs_client(c, backup);
 }
 
-/* settle_gate is the stage that opens and closes the gate. It may run several times in a step. */
-FUNCTION settle_gate(struct conn *c, struct step *s)
+/* update_gate is the stage that opens and closes the gate. It may run several times in a step. */
+FUNCTION update_gate(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	struct gate *gate = &c->gate;
@@ -297,7 +300,7 @@ FUNCTION settle_gate(struct conn *c, struct step *s)
 		s->found.was_late = is_backup_late(c, s);
 		request_confirmation(c, GATE_UNCONFIRMED_OPEN);
 	} else if (!has_gate_opened(c) && s->found.realigned) {
-		request_confirmation(c, GATE_UNCONFIRMED_FLOOR);
+		request_confirmation(c, GATE_UNCONFIRMED_BARRIER);
 	}
 	s->found.realigned = 0;
 	if (is_unconfirmed(c) && is_confirmed(c, s))

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* One handler for each phase: step_new() for PHASE_NEW, and so on. A handler updates the connection from the step's input and
  * records what happened in step.found. If it sets found.accepted or fails a leg, decide() then runs all stages, which evaluate
- * FINs, drop legs and answer the client. If it only sets found.reply, the client gets an ACK. */
+ * FINs, drop legs and answer the client. If it only sets found.reply, the client receives an ACK. */
 #ifndef CORE_HANDLERS_H
 #define CORE_HANDLERS_H
 
@@ -19,7 +19,7 @@ INLINE void follow_daemon(struct conn *c, struct step *s)
 }
 
 /* run_command carries out a command from the daemon. The stages run after any command. A command that is not listed here is
- * carried out by the phase's handler or by a stage (settle_gate, settle_idle, report_tap), or means nothing in this phase. */
+ * carried out by the phase's handler or by a stage (update_gate, update_idle, report_tap), or means nothing in this phase. */
 FUNCTION run_command(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -53,7 +53,7 @@ FUNCTION run_command(struct conn *c, struct step *s)
 		return 0;
 	case COMMAND_RECHECK:
 		s->found.is_waiting = 1;
-		s->found.reply = s->policy.stateful; /* a freeze may have ended, so the client must get its new window */
+		s->found.reply = s->policy.stateful; /* a freeze may have ended, so the client must receive its new window */
 		return 0;
 	case COMMAND_PROBE:
 		s->found.probe = s->found.reply = is_client_seq_unknown(c);
@@ -135,7 +135,7 @@ INLINE void run_client_command(struct conn *c, struct step *s)
 		keep_alive(c, s);
 		break;
 	case COMMAND_RECHECK:
-		s->found.reply = 1; /* a freeze may have ended, so the client must get its new window */
+		s->found.reply = 1; /* a freeze may have ended, so the client must receive its new window */
 		break;
 	}
 }
@@ -153,7 +153,7 @@ FUNCTION step_new(struct conn *c, struct step *s)
 	enter(c, PHASE_OPENING);
 	begin_opening(c, s);
 	opening_syn(c, s);
-	return settle_opening(c, s);
+	return decide_opening(c, s);
 }
 
 /* step_opening collects the servers' replies to the SYN. */
@@ -161,7 +161,7 @@ FUNCTION step_opening(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	follow_daemon(c, s);
-	s->found.accepted = 0; /* settle_opening() is the only stage of a handshake */
+	s->found.accepted = 0; /* decide_opening() is the only stage of a handshake */
 	if (command_of(s) == COMMAND_KILL) {
 		refuse(c, s);
 		return 0;
@@ -183,7 +183,7 @@ FUNCTION step_opening(struct conn *c, struct step *s)
 		s->effects.drop = DROP_OPENING;
 		break;
 	}
-	return settle_opening(c, s);
+	return decide_opening(c, s);
 }
 
 /* step_serving serves the client, unless the daemon parks the connection. */
@@ -210,12 +210,12 @@ INLINE int step_holding(struct conn *c, struct step *s)
 	return serve(c, s);
 }
 
-/* step_splicing serves the client too, but deliverable_end() lets only proven bytes pass. The stage settle_splice() ends the
+/* step_splicing serves the client too, but deliverable_end() lets only proven bytes pass. The stage advance_splice() ends the
  * phase. It also runs in the step in which the primary changes, so most splices end within that step. */
 INLINE int step_splicing(struct conn *c, struct step *s) { return serve(c, s); }
 
 /* step_parked stops traffic between the client and its only server until the connection is released (park.h). If the server
- * closes an idle HTTP connection, settle_idle() then detaches the connection. */
+ * closes an idle HTTP connection, update_idle() then detaches the connection. */
 INLINE int step_parked(struct conn *c, struct step *s)
 {
 	if (is_released(c, s)) {
@@ -273,7 +273,7 @@ FUNCTION step_detached(struct conn *c, struct step *s)
 		break;
 	}
 	s->found.fin &= seq_after(c->sent.fin, c->client.acked); /* an acknowledged FIN is not repeated */
-	settle_finish(c);
+	finish_if_done(c);
 	return 0;
 }
 

@@ -19,7 +19,7 @@ INLINE __u8 common_options(const struct conn *c)
 	return c->options & (of_both | (of_either & OPT_WSCALE));
 }
 
-/* establish opens the connection with the legs that have answered, and sends the client the SYN-ACK. */
+/* establish opens the connection with the legs that have answered and sends the client the SYN-ACK. */
 FUNCTION establish(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -234,9 +234,9 @@ INLINE bool overlaps_reset_stream(const struct conn *c, const struct segment *sy
 	return may_have_missed_reset && seq_within(syn->seq + 1, c->sent.ack, c->client.snd_nxt + MAX_HEADER);
 }
 
-/* settle_opening is the stage that opens a connection when all live legs have answered, and refuses it when none
- * accepts it. If only one server of a stateful service accepts it, the daemon decides. */
-FUNCTION settle_opening(struct conn *c, struct step *s)
+/* decide_opening is the stage that opens a connection when all live legs have answered and refuses it when none accepts it. If
+ * only one server of a stateful service accepts it, the daemon decides. */
+FUNCTION decide_opening(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	bool all_refuse = true, all_accept = true;
@@ -270,9 +270,9 @@ FUNCTION settle_opening(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* repeated_syn_ack handles a server's SYN-ACK on an open connection. If the client has already acknowledged
- * the SYN-ACK, a probe makes it repeat this ACK, so that the server measures a real round trip (P6). Otherwise the client
- * gets the SYN-ACK again. */
+/* repeated_syn_ack handles a server's SYN-ACK on an open connection. If the client has already acknowledged the SYN-ACK, a probe
+ * makes it repeat this ACK, so that the server measures a real round trip (P6). Otherwise the client receives the SYN-ACK
+ * again. */
 FUNCTION repeated_syn_ack(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

@@ -50,7 +50,7 @@ INLINE void strip_content(struct segment *in)
 	in->flags &= ~(TCP_FIN | TCP_PSH | TCP_URG);
 }
 
-/* hold_back strips payload and FIN from the client's segment if the servers must not get them yet, which leaves a bare ACK.
+/* hold_back strips payload and FIN from the client's segment if the servers must not receive them yet, which leaves a bare ACK.
  * The client's later segments have sequence numbers beyond the held bytes. hold_back lowers these numbers too, so that
  * client.snd_nxt stays at the end of the forwarded data. */
 FUNCTION hold_back(struct conn *c, struct step *s)
@@ -64,7 +64,7 @@ FUNCTION hold_back(struct conn *c, struct step *s)
 	bool follows_held_bytes = s->policy.frozen && seq_after(in->seq, c->client.snd_nxt);
 
 	if (is_frozen_out(c, s))
-		s->found.reply = 1; /* the client gets a window of 0, and continues with window probes */
+		s->found.reply = 1; /* the client receives a window of 0, and continues with window probes */
 	else if (!follows_held_bytes && !(is_new && is_held(c, s)))
 		return 0;
 	if (has_content && s->origin != ORIGIN_RETURNED)

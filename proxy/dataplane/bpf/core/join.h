@@ -21,7 +21,7 @@
 
 #include "detach.h"
 
-/* to_joining sends the joining server a segment without payload, and returns it. */
+/* to_joining sends the joining server a segment without payload and returns it. */
 INLINE struct segment *to_joining(const struct conn *c, struct step *s, __u32 seq, __u32 flags)
 {
 	const struct join *join = &c->join;
@@ -96,7 +96,7 @@ INLINE void begin_join(struct conn *c, struct step *s)
 	if (!is_primary(c, join->leg))
 		set_leg_state(c, join->leg, LEG_NONE);
 	else if (is_live(leg))
-		mark_reset(c, join->leg); /* if the server still has the former connection, joining_reply() resets it */
+		mark_reset(c, join->leg); /* if the server still has the previous connection, joining_reply() resets it */
 	s->effects.readdress = 1;
 }
 
@@ -375,8 +375,8 @@ FUNCTION handle_join(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* settle_join is the stage that cancels a join if the connection is closing or the daemon is no longer running. */
-INLINE void settle_join(struct conn *c, struct step *s)
+/* cancel_unwanted_join is the stage that cancels a join if the connection is closing or the daemon is no longer running. */
+INLINE void cancel_unwanted_join(struct conn *c, struct step *s)
 {
 	if (is_joining(c) && !(is_in_use(c) && s->policy.daemon_runs))
 		abort_join(c, s, JOIN_CANCELLED);

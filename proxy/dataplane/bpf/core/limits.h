@@ -39,7 +39,7 @@
 #define ROUTES_SETTLE 120000       /* how long client data may still reach the previous gateway (maximum RTO) */
 #define PRIMARY_OUTAGE 120000      /* how long to wait for a silent primary while another server is up */
 #define MSL 120000                 /* maximum segment lifetime: no segment is delayed for longer (RFC 9293, 3.4.2) */
-#define OUTAGE 900000 /* how long to wait for silent servers while none is up; matches Linux's tcp_retries2 */
+#define OUTAGE 900000              /* how long to wait for silent servers while none is up; matches Linux's tcp_retries2 */
 
 #define GAPS 8           /* maximum number of gaps in a stream; each takes 24 bytes per connection */
 #define KEEP_ALIVES 8    /* unanswered keep-alives after which a client is considered dead */
@@ -50,7 +50,7 @@
 #define DEFAULT_MSS 536          /* assumed if a SYN has no MSS option: RFC 9293, 3.7.1 */
 #define MAX_OPTIONS 40           /* maximum size of TCP options, by which a full segment can fall short of the MSS */
 #define MAX_HEADER 128           /* longer than any PROXY header that the gateway sends */
-#define MAX_FLIGHT (4 << 20)     /* unacknowledged bytes that the former gateway may have sent */
+#define MAX_FLIGHT (4 << 20)     /* unacknowledged bytes that the previous gateway may have sent */
 #define DOWNLOAD (128 << 10)     /* a longer response counts as a download */
 #define LONG_DOWNLOAD (1 << 20)  /* from this length, the FIN that ends a response without a length waits for the daemon (H5) */
 #define HEAD (16 << 10)          /* the first bytes of each request and response, which are copied to the daemon */

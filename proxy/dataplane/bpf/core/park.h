@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Parking pauses a connection with one leg while its server may be replaced. No new data pass in either direction, so the client
- * sees no goodbye message, FIN or RST from a server that shuts down, and the server gets no further request. Retransmissions to
- * the client still pass.
+/* Parking pauses a connection with one leg while its server may be replaced. No new data passes in either direction, so the
+ * client sees no goodbye message, FIN or RST from a server that shuts down, and the server receives no further request.
+ * Retransmissions to the client still pass.
  *
- * Parking ends when another server joins (join.h). If none does, the daemon releases the connection, and the client gets what the
- * old server sent in the meantime.
+ * Parking ends when another server joins (join.h). If none does, the daemon releases the connection, and the client receives what
+ * the old server sent in the meantime.
  *
  * A connection whose client has sent its FIN does not move. Nor does a connection whose server ended a response by closing, so
  * lost packets of that response are not recovered. */
@@ -73,7 +73,7 @@ INLINE bool is_released(const struct conn *c, const struct step *s)
 }
 
 /* unpark resumes a parked connection without a new server. If the server sent a RST in the meantime, its leg fails now. If it
- * sent a FIN, settle_close() forwards the FIN. */
+ * sent a FIN, decide_close() forwards the FIN. */
 INLINE void unpark(struct conn *c, struct step *s)
 {
 	if (has_reset(primary_leg(c)))
@@ -98,7 +98,7 @@ INLINE void pass_repeat(const struct conn *c, struct step *s)
 INLINE bool keeps_fin(const struct leg *leg, const struct step *s) { return has_closed(leg) && !s->policy.resumes; }
 
 /* parked_server_segment handles a server's segment on a parked connection. It records a FIN or RST, answers keep-alives, and
- * forwards retransmissions. New data are dropped; the server retransmits them later. */
+ * forwards retransmissions. New data is dropped; the server retransmits them later. */
 FUNCTION parked_server_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -143,7 +143,7 @@ FUNCTION parked_client_segment(struct conn *c, struct step *s)
 	record_acked_as_delivered(c, s);
 	if (needs_repair && !s->in.len && !has_reset(primary_leg(c)))
 		forward(c, s, c->primary);
-	if (s->in.len && is_tapped(c, s)) /* a retransmission, which may complete a request that another server can get */
+	if (s->in.len && is_tapped(c, s)) /* a retransmission, which may complete a request that another server can receive */
 		plan_tap(s, TAP_REQUEST, s->in.seq);
 	s->effects.tap.has_changed = 1; /* the tap event that reported the parked connection can be lost */
 	s->found.reply |= seq_after(c->sent.ack, s->in.seq);

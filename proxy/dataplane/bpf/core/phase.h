@@ -60,7 +60,7 @@ INLINE void enter(struct conn *c, enum phase phase)
 
 /* Sets of phases, as bit masks. */
 #define FORWARDING_PHASES (1 << PHASE_SERVING | 1 << PHASE_HOLDING | 1 << PHASE_SPLICING) /* the servers' new data is accepted */
-#define SUSPENDED_PHASES (1 << PHASE_PARKED | 1 << PHASE_DETACHED) /* no new data pass in either direction */
+#define SUSPENDED_PHASES (1 << PHASE_PARKED | 1 << PHASE_DETACHED) /* no new data passes in either direction */
 #define HELD_PHASES (1 << PHASE_HOLDING | SUSPENDED_PHASES)        /* the client's new data goes to the daemon */
 #define OPEN_PHASES (FORWARDING_PHASES | SUSPENDED_PHASES) /* the connection is established, and its servers' numbers are known */
 #define FINAL_PHASES (1 << PHASE_FINISHED | 1 << PHASE_CLOSED) /* a new SYN may reuse the entry */
@@ -87,7 +87,7 @@ INLINE bool is_in_use(const struct conn *c)
 /* has_sole_leg reports whether the primary is the only live leg, and no failover to it is still waiting for its proof. */
 INLINE bool has_sole_leg(const struct conn *c) { return is_live(primary_leg(c)) && !has_two_legs(c) && !is_splicing(c); }
 
-/* has_twin reports whether there are two streams to compare. During a splice, the former primary's leg may be gone. */
-INLINE bool has_twin(const struct conn *c) { return has_two_legs(c) || is_splicing(c); }
+/* has_shadow reports whether there are two streams to compare. During a splice, the previous primary's leg may be gone. */
+INLINE bool has_shadow(const struct conn *c) { return has_two_legs(c) || is_splicing(c); }
 
 #endif

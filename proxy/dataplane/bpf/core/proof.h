@@ -9,8 +9,8 @@
  * byte by byte and advances `equal_to`.
  *
  * Behind an open gate, the primary's lead is unbounded, but the store is not. The data plane therefore advances `digested_to` and
- * keeps only a digest of the bytes before it. The twin's bytes are digested up to `digested_to` too, and both digests must agree
- * there. A leg that joins in the middle of a response catches up in the same way:
+ * keeps only a digest of the bytes before it. The shadow leg's bytes are digested up to `digested_to` too, and both digests must
+ * agree there. A leg that joins in the middle of a response catches up in the same way:
  *
  *           equal_to           digested_to contiguous_end
  *   leader  ----|····· digested ·····|= stored =|
@@ -25,8 +25,8 @@
 
 #include "delivered.h"
 
-INLINE __u32 reference_of(const struct conn *c) { return (c->primary ^ is_splicing(c)) & 1; }
-INLINE bool is_twin(const struct conn *c, __u32 l) { return (l & 1) != reference_of(c); }
+INLINE __u32 visible_leg(const struct conn *c) { return (c->primary ^ is_splicing(c)) & 1; }
+INLINE bool is_shadow(const struct conn *c, __u32 l) { return (l & 1) != visible_leg(c); }
 /* balance_of returns what a digest of leg l's bytes adds to proof.balance. */
 INLINE __u64 balance_of(__u32 l, __u64 sum) { return l & 1 ? -sum : sum; }
 
@@ -45,22 +45,22 @@ INLINE bool has_difference(const struct conn *c) { return c->proof.state >= PROO
 INLINE bool is_known_to_differ(const struct conn *c) { return has_difference(c) && !c->proof.uncompared; }
 
 /* is_proving reports whether the data plane is comparing the streams of two servers. */
-INLINE bool is_proving(const struct conn *c) { return has_twin(c) && knows_numbers(c) && c->proof.state != PROOF_DIVERGED; }
+INLINE bool is_proving(const struct conn *c) { return has_shadow(c) && knows_numbers(c) && c->proof.state != PROOF_DIVERGED; }
 
 /* has_just_resumed reports whether the newest leg joined in the middle of an exchange and has no proven bytes yet. */
 INLINE bool has_just_resumed(const struct conn *c) { return c->proof.is_resumed && c->proof.equal_to == c->join.first_response; }
 
-/* owes_proof reports whether the client has, or may have, bytes that the twin has not sent identically. Only an open gate lets
- * such bytes pass. */
+/* owes_proof reports whether the client has, or may have, bytes that the shadow leg has not sent identically. Only an open gate
+ * lets such bytes pass. */
 INLINE bool owes_proof(const struct conn *c)
 {
 	return has_gate_opened(c) && (!is_proving(c) || seq_after(data_delivered(c), c->proof.equal_to));
 }
 
-/* is_protected reports whether the twin could continue the client's stream now: it has matched every byte that the client may
- * have, and can retransmit those that are unacknowledged. Failovers, the records for other gateways and the status all rely on
- * this function. */
-INLINE bool is_protected(const struct conn *c) { return !owes_proof(c) && !c->proof.has_floor; }
+/* is_protected reports whether the shadow leg could continue the client's stream now: it has matched every byte that the client
+ * may have, and can retransmit those that are unacknowledged. Failovers, the records for other gateways and the status all rely
+ * on this function. */
+INLINE bool is_protected(const struct conn *c) { return !owes_proof(c) && !c->proof.has_failover_barrier; }
 
 /* runs_free reports whether leg l is a backup that has diverged permanently. In a stateless service it is dropped at once
  * (drop_diverged). A stateful backup still gets all requests, but its responses are discarded. The data plane acknowledges them
@@ -72,7 +72,7 @@ INLINE bool runs_free(const struct conn *c, __u32 l)
 	return is_useless && !is_primary(c, l);
 }
 
-/* proof_limit returns the highest acknowledgement number that leg l may get. A server discards acknowledged bytes, so the
+/* proof_limit returns the highest acknowledgement number that leg l may receive. A server discards acknowledged bytes, so the
  * limit stays below any byte that it may have to retransmit for the comparison. */
 INLINE __u32 proof_limit(const struct conn *c, __u32 l)
 {
@@ -81,7 +81,7 @@ INLINE __u32 proof_limit(const struct conn *c, __u32 l)
 
 	if (!is_proving(c))
 		return leg->snd_nxt;
-	if (is_twin(c, l) && c->proof.state == PROOF_DISPUTED)
+	if (is_shadow(c, l) && c->proof.state == PROOF_DISPUTED)
 		return c->proof.equal_to;
 	return has_closed(leg) && contiguous_end == leg->fin - 1 ? leg->fin : contiguous_end;
 }
@@ -110,7 +110,7 @@ INLINE void compare_digests(struct conn *c, struct step *s)
 }
 
 /* record_match records what the caller of begin_step() found about the bytes in rx_plan.match. A difference beyond a gap means
- * nothing yet, because masked text within the gap may shift the twin. */
+ * nothing yet, because masked text within the gap may shift the shadow leg. */
 INLINE void record_match(struct conn *c, struct step *s)
 {
 	const struct rx_plan *rx_plan = &s->rx_plan;
@@ -127,7 +127,7 @@ INLINE void record_match(struct conn *c, struct step *s)
 	}
 }
 
-/* take_payload adds a server's payload to its stream as planned, and advances the proof. */
+/* take_payload adds a server's payload to its stream as planned and advances the proof. */
 FUNCTION take_payload(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -191,7 +191,7 @@ INLINE void renew_proof(struct conn *c, const struct step *s)
 		extend_stream(&proof->stream[leg_index(c->primary)], held.from, held.to);
 	proof->balance = balance_of(c->primary, delivered->sum + delivered->ahead_sum - sum);
 	proof->state = PROOF_EQUAL;
-	proof->has_floor = proof->is_doubted = proof->uncompared = proof->is_abandoned = 0;
+	proof->has_failover_barrier = proof->is_doubted = proof->uncompared = proof->is_abandoned = 0;
 	proof->is_resumed = s->command.resumes;
 }
 
@@ -222,67 +222,68 @@ INLINE void shift_leg(struct conn *c, __u32 l, __u32 by)
 	c->proof.epoch++;
 }
 
-/* is_current reports whether the daemon's verdict still applies: neither the epoch nor the reference has changed since the daemon
- * saw them. */
+/* is_current reports whether the daemon's verdict still applies: neither the epoch nor the visible leg has changed since the
+ * daemon saw them. */
 INLINE bool is_current(const struct conn *c, const struct command *verdict)
 {
-	return is_proving(c) && verdict->epoch == c->proof.epoch && verdict->leg == reference_of(c);
+	return is_proving(c) && verdict->epoch == c->proof.epoch && verdict->leg == visible_leg(c);
 }
 
-/* can_shift reports whether the twin's stream can be renumbered, so that its byte twin_at gets the number `at`. The later bytes
- * of both streams must be in the store, because a digest depends on the numbers. Also, a closed gate must not have forwarded any
- * of them, because they were compared under the former numbers. */
-INLINE bool can_shift(const struct conn *c, __u32 at, __u32 twin_at)
+/* can_shift reports whether the shadow leg's stream can be renumbered, so that its byte shadow_at gets the number `at`. The later
+ * bytes of both streams must be in the store, because a digest depends on the numbers. Also, a closed gate must not have
+ * forwarded any of them, because they were compared under the previous numbers. */
+INLINE bool can_shift(const struct conn *c, __u32 at, __u32 shadow_at)
 {
-	bool are_stored = !seq_after(c->proof.digested_to, at) && !seq_after(c->proof.kept[leg_index(!reference_of(c))], twin_at);
+	bool are_stored = !seq_after(c->proof.digested_to, at) && !seq_after(c->proof.kept[leg_index(!visible_leg(c))], shadow_at);
 
 	return are_stored && (c->gate.status == GATE_OPEN || !seq_after(data_delivered(c), at));
 }
 
-/* raise_floor records that the twin cannot retransmit the bytes before `to` in the reference's place. That blocks a failover
- * until the client has acknowledged them. */
-INLINE void raise_floor(struct conn *c, __u32 to)
+/* raise_failover_barrier records that the shadow leg cannot retransmit the bytes before `to` in the visible leg's place. That
+ * blocks a failover until the client has acknowledged them. */
+INLINE void raise_failover_barrier(struct conn *c, __u32 to)
 {
 	if (!seq_after(to, c->client.acked))
 		return;
-	c->proof.floor = c->proof.has_floor ? seq_max(c->proof.floor, to) : to;
-	c->proof.has_floor = 1;
+	c->proof.failover_barrier = c->proof.has_failover_barrier ? seq_max(c->proof.failover_barrier, to) : to;
+	c->proof.has_failover_barrier = 1;
 }
 
 /* apply_same carries out COMMAND_SAME: the daemon has found that the streams match again at verdict.at. If the two positions
- * differ, the twin's whole stream is renumbered. That gives its earlier bytes wrong numbers, which is harmless: they lie
- * before the floor, so the client never gets them. */
+ * differ, the shadow leg's whole stream is renumbered. That gives its earlier bytes wrong numbers, which is harmless: they lie
+ * before the failover barrier, so the client never gets them. */
 FUNCTION apply_same(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	const struct command *verdict = &s->command;
-	__u32 reference = reference_of(c), twin = !reference;
-	__u32 at = verdict->at[leg_index(reference)], twin_at = verdict->at[leg_index(twin)];
+	__u32 visible = visible_leg(c), shadow = !visible;
+	__u32 at = verdict->at[leg_index(visible)], shadow_at = verdict->at[leg_index(shadow)];
 	bool is_news = has_difference(c) || seq_after(at, c->proof.equal_to);
 	bool leaves_digested = seq_after(c->proof.digested_to, at);
 
 	if (!is_current(c, verdict) || !is_news)
 		return 0;
 	if (!is_active(c, s) || has_reset(primary_leg(c)))
-		return 0; /* the twin may become the primary, and the client would then need its masked text */
+		return 0; /* the shadow leg may become the primary, and the client would then need its masked text */
 	if (leaves_digested && verdict->from != c->proof.equal_to)
 		return 0; /* the verdict does not include the balance of the remaining bytes */
-	if (at != twin_at) {
-		if (!can_shift(c, at, twin_at))
+	if (at != shadow_at) {
+		if (!can_shift(c, at, shadow_at))
 			return 0;
-		shift_leg(c, twin, at - twin_at);
+		shift_leg(c, shadow, at - shadow_at);
 	}
-	bool skips_difference = has_difference(c) || seq_after(verdict->floor, c->proof.equal_to);
+	bool skips_difference = has_difference(c) || seq_after(verdict->failover_barrier, c->proof.equal_to);
 
 	if (skips_difference)
-		raise_floor(c, verdict->floor);
-	if (at != twin_at)
-		raise_floor(c, leg_at(c, twin)->acked); /* the shift may have moved what the twin cannot retransmit any more */
+		raise_failover_barrier(c, verdict->failover_barrier);
+	if (at != shadow_at)
+		raise_failover_barrier(
+			c, leg_at(c, shadow)->acked); /* the shift may have moved what the shadow leg cannot retransmit any more */
 	c->proof.balance = leaves_digested ? c->proof.balance - verdict->balance : 0;
 	c->proof.digested_to = seq_max(c->proof.digested_to, at);
 	c->proof.equal_to = at;
 	c->proof.state = PROOF_EQUAL;
-	s->found.realigned = skips_difference || at != twin_at;
+	s->found.realigned = skips_difference || at != shadow_at;
 	s->found.proved = 1;
 	compare_digests(c, s);
 	return 0;
@@ -324,12 +325,12 @@ INLINE void record_pause(struct conn *c, const struct step *s)
 		c->proof.was_paused = 1;
 }
 
-/* awaits_ack reports whether the twin has sent bytes that are still unacknowledged, and will therefore retransmit. */
+/* awaits_ack reports whether the shadow leg has sent bytes that are still unacknowledged, and will therefore retransmit. */
 INLINE bool awaits_ack(const struct conn *c)
 {
-	const struct leg *twin = leg_at(c, !reference_of(c));
+	const struct leg *shadow = leg_at(c, !visible_leg(c));
 
-	return seq_after(twin->snd_nxt, twin->acked);
+	return seq_after(shadow->snd_nxt, shadow->acked);
 }
 
 /* ---- the bytes in the store ---- */
@@ -385,7 +386,7 @@ INLINE bool is_client_position_known(const struct conn *c, const struct step *s)
 	return !c->client.keep_alives && s->now - c->client.checked_at <= LONG_ROUND_TRIP;
 }
 
-/* begin_splice records that primary and backup have just swapped roles. The former primary stays the reference until the new
+/* begin_splice records that primary and backup have just swapped roles. The previous primary stays the visible leg until the new
  * primary has matched the client's bytes. A second swap before that restores the original roles and ends the splice. */
 INLINE void begin_splice(struct conn *c, const struct step *s)
 {
@@ -402,11 +403,11 @@ INLINE bool awaits_boundary(const struct conn *c)
 	return c->proof.state == PROOF_DIFFERS && data_sent(primary_leg(c)) == data_delivered(c);
 }
 
-/* reference_has_gap reports whether the client may have bytes that follow a segment which the gateway missed. Only the
- * reference's retransmission lets the proof cover these bytes. */
-INLINE bool reference_has_gap(const struct conn *c)
+/* visible_leg_has_gap reports whether the client may have bytes that follow a segment which the gateway missed. Only the visible
+ * leg's retransmission lets the proof cover these bytes. */
+INLINE bool visible_leg_has_gap(const struct conn *c)
 {
-	return seq_after(data_delivered(c), stream_at(c, reference_of(c))->contiguous_end);
+	return seq_after(data_delivered(c), stream_at(c, visible_leg(c))->contiguous_end);
 }
 
 /* is_unprovable reports whether the new primary can never prove that it continues the client's stream. */
@@ -415,11 +416,11 @@ INLINE bool is_unprovable(const struct conn *c, const struct step *s)
 	const struct leg *primary = primary_leg(c);
 	bool ends_short = seems_equal(c) && has_closed(primary) && seq_after(data_delivered(c), data_sent(primary));
 	bool lacks_verdict = !seems_equal(c) && !s->policy.daemon_runs;
-	bool awaits_client = is_client_seq_unknown(c) && seems_equal(c); /* its acknowledgement may pass the floor */
+	bool awaits_client = is_client_seq_unknown(c) && seems_equal(c); /* its acknowledgement may pass the failover barrier */
 
 	if (awaits_client)
 		return false;
-	return !is_proving(c) || reference_has_gap(c) || ends_short || lacks_verdict;
+	return !is_proving(c) || visible_leg_has_gap(c) || ends_short || lacks_verdict;
 }
 
 /* has_stalled reports whether a failover has waited too long for its proof. The timeout is normally lag_limit. It is
@@ -428,16 +429,16 @@ INLINE bool is_unprovable(const struct conn *c, const struct step *s)
 INLINE bool has_stalled(const struct conn *c, const struct step *s)
 {
 	bool owes_bytes = seq_after(seq_max(data_delivered(c), c->proof.digested_to), stream_at(c, c->primary)->contiguous_end);
-	bool can_go_on = seems_equal(c) && !c->proof.has_floor && !lacks_delivered(c);
+	bool can_go_on = seems_equal(c) && !c->proof.has_failover_barrier && !lacks_delivered(c);
 
 	if (awaits_ack(c) && owes_bytes && can_go_on)
 		return s->now - c->proof.progress_at > PRIMARY_OUTAGE;
 	return is_overdue(s, c->proof.progress_at);
 }
 
-/* settle_splice completes a failover once the new primary has matched all that the client has. It returns false if that is
+/* advance_splice completes a failover once the new primary has matched all that the client has. It returns false if that is
  * impossible or has timed out; the client must then be reset. */
-INLINE bool settle_splice(struct conn *c, struct step *s)
+INLINE bool advance_splice(struct conn *c, struct step *s)
 {
 	if (is_protected(c) && !is_client_position_known(c, s)) {
 		s->found.probe = s->found.reply = 1;
@@ -458,15 +459,15 @@ INLINE bool settle_splice(struct conn *c, struct step *s)
 /* is_proof_idle reports whether the proof has not advanced for a second. */
 INLINE bool is_proof_idle(const struct conn *c, const struct step *s) { return s->now - c->proof.progress_at > PROBE_EVERY; }
 
-/* skip_to_client restarts the comparison after the bytes that the client has acknowledged, or that a floor covers. */
+/* skip_to_client restarts the comparison after the bytes that the client has acknowledged, or that a failover barrier covers. */
 FUNCTION skip_to_client(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
-	begin_proof(c, s, c->proof.has_floor && !c->proof.is_doubted ? c->proof.floor : data_acked(c));
+	begin_proof(c, s, c->proof.has_failover_barrier && !c->proof.is_doubted ? c->proof.failover_barrier : data_acked(c));
 	return 0;
 }
 
-/* lacks_proven_bytes reports whether a stream is missing bytes that the client received through a former gateway's closed
+/* lacks_proven_bytes reports whether a stream is missing bytes that the client received through a previous gateway's closed
  * gate. */
 INLINE bool lacks_proven_bytes(const struct conn *c)
 {
@@ -485,25 +486,25 @@ FUNCTION end_reneging(struct conn *c, const struct step *s)
 }
 
 /* record_client_ack updates the proof from the client's acknowledgement. Around a takeover the client can have bytes that this
- * gateway has not seen, so the comparison restarts. If its gate was closed, the former gateway already proved these bytes, and
- * all bytes before a floor too. Other bytes that are not proven yet can no longer be compared.
+ * gateway has not seen, so the comparison restarts. If its gate was closed, the previous gateway already proved these bytes, and
+ * all bytes before a failover barrier too. Other bytes that are not proven yet can no longer be compared.
  *
  * If the client has more gaps, the servers would retransmit only these gaps. The comparison would restart after each gap and
  * discard the held retransmissions, causing a timeout. The data plane therefore reneges instead: its acknowledgement stops before
- * the SACKed bytes (proof_limit). The servers then forget the former gateway's SACK blocks and retransmit everything in order
+ * the SACKed bytes (proof_limit). The servers then forget the previous gateway's SACK blocks and retransmit everything in order
  * (RFC 2018, 8). */
 INLINE void record_client_ack(struct conn *c, const struct step *s, bool is_first)
 {
 	struct proof *proof = &c->proof;
 	bool reneges = !is_first && s->in.sacks && lacks_proven_bytes(c);
 
-	if (proof->has_floor && !seq_after(proof->floor, c->client.acked))
-		proof->has_floor = proof->is_doubted = 0;
+	if (proof->has_failover_barrier && !seq_after(proof->failover_barrier, c->client.acked))
+		proof->has_failover_barrier = proof->is_doubted = 0;
 	if (reneges && s->found.acknowledges)
 		proof->progress_at = s->now;
 	if (reneges || !was_taken_over(c) || !is_proving(c))
 		return;
-	if (!is_first && !seq_after(data_acked(c), stream_at(c, reference_of(c))->contiguous_end))
+	if (!is_first && !seq_after(data_acked(c), stream_at(c, visible_leg(c))->contiguous_end))
 		return;
 	skip_to_client(c, s);
 	bool had_unproven = has_gate_opened(c) && !proof->is_protected; /* before this acknowledgement */
@@ -515,28 +516,30 @@ INLINE void record_client_ack(struct conn *c, const struct step *s, bool is_firs
 /* doubt_alignment runs after a takeover if this gateway may have missed the last verdicts on a stateful connection. The servers'
  * bytes were equal apart from masked text, or the backup would be recorded as diverged. But the backup's numbers may need a
  * shift, and masked text may be in flight. The backup may therefore replace the primary only after it has matched at least one
- * more byte. Without the primary's numbers the client's position is unknown, so the floor is put out of the client's reach. */
+ * more byte. Without the primary's numbers the client's position is unknown, so the failover barrier is put out of the client's
+ * reach. */
 INLINE void doubt_alignment(struct conn *c)
 {
 	bool can_compare = has_two_legs(c) && !has_reset(primary_leg(c));
 
-	c->proof.floor = c->sent.end + (can_compare ? 1 : FAR / 2);
-	c->proof.has_floor = 1;
+	c->proof.failover_barrier = c->sent.end + (can_compare ? 1 : FAR / 2);
+	c->proof.has_failover_barrier = 1;
 }
 
 /* is_far_behind reports whether `equal_to` is so far behind that comparisons of sequence numbers would soon wrap around. */
 INLINE bool is_far_behind(const struct conn *c) { return seq_after(c->sent.end, c->proof.equal_to + FAR); }
 
-/* keep_equal_to_near moves `equal_to` along with a twin that never reaches `digested_to`, so that it does not fall far behind. That proves
- * nothing: the skipped bytes stay in the balance, and `equal_to` stays so far before `digested_to` that no verdict can bridge the distance. */
+/* keep_equal_to_near moves `equal_to` along with a shadow leg that never reaches `digested_to`, so that it does not fall far
+ * behind. That proves nothing: the skipped bytes stay in the balance, and `equal_to` stays so far before `digested_to` that no
+ * verdict can bridge the distance. */
 INLINE void keep_equal_to_near(struct conn *c)
 {
 	if (is_proving(c) && seems_equal(c) && seq_after(common_contiguous_end(c), c->proof.equal_to + FAR / 4))
 		c->proof.equal_to = common_contiguous_end(c) - FAR / 8;
 }
 
-/* record_unproven_time updates equal_at. A twin that is always behind never makes the connection protected, so the data plane
- * samples the position of the client's stream and notes when the proof reaches it. */
+/* record_unproven_time updates equal_at. A shadow leg that is always behind never makes the connection protected, so the data
+ * plane samples the position of the client's stream and notes when the proof reaches it. */
 INLINE void record_unproven_time(struct conn *c, const struct step *s)
 {
 	struct proof *proof = &c->proof;
@@ -549,8 +552,8 @@ INLINE void record_unproven_time(struct conn *c, const struct step *s)
 	proof->sample_at = s->now;
 }
 
-/* settle_proof is the stage that updates the proof after the segment to the client has been composed. */
-FUNCTION settle_proof(struct conn *c, struct step *s)
+/* update_proof is the stage that updates the proof after the segment to the client has been composed. */
+FUNCTION update_proof(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	struct proof *proof = &c->proof;

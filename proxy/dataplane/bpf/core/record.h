@@ -4,7 +4,9 @@
  * A record is the part of struct conn that the active gateway replicates to its standbys. It contains only what a standby cannot
  * learn from the endpoints after a takeover: the sequence number translation, the negotiated options, which leg is the primary,
  * and whether the backup can be trusted. The current sequence numbers change with every packet, so the standby probes the servers
- * for them instead (takeover.h). */
+ * for them instead (takeover.h).
+ *
+ * A field that copy_replicated() reads must also be listed in replicatedFields (proxy/dataplane/datapath/records.go). */
 #ifndef CORE_RECORD_H
 #define CORE_RECORD_H
 
@@ -39,6 +41,10 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	__builtin_memset(to, 0, sizeof(*to));
 	to->recorded_phase = phase_after_takeover(from);
 	enter(to, to->recorded_phase == PHASE_CLOSED ? PHASE_CLOSED : PHASE_RECOVERING);
+
+	/* The roles and the negotiated parameters. They were exchanged only in the handshake, so no later packet reveals them. The
+	 * bases keep a long stream's numbers comparable (first_request). A recorded FIN keeps its sequence number from being mistaken
+	 * for a byte of data. sent.ack is only a lower bound, from which the first probes are numbered. */
 	to->primary = from->primary;
 	to->options = from->options;
 	to->ts_shift = from->ts_shift;
@@ -55,12 +61,20 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 	to->sent.wscale = from->sent.wscale;
 	to->sent.closed = from->sent.closed;
 	to->sent.fin = from->sent.fin;
+
+	/* Whether the backup can be trusted. The bytes themselves are not replicated, so the new gateway relies on the gate: if it
+	 * was closed, both servers sent everything that the client has. The failover barrier must come along, or the backup could
+	 * retransmit its own version of masked text. */
 	to->proof.equal_to = from->proof.equal_to;
 	to->proof.is_doubted = from->proof.is_doubted;
-	to->proof.has_floor = from->proof.has_floor;
-	to->proof.floor = from->proof.floor;
+	to->proof.has_failover_barrier = from->proof.has_failover_barrier;
+	to->proof.failover_barrier = from->proof.failover_barrier;
 	to->proof.had_open_gate = has_two_legs(from) && has_gate_opened(from);
 	copy_gate(to, from);
+
+	/* Each leg's translation of sequence numbers and timestamps, without which its server would reject every segment. A live leg
+	 * is marked as recovering until its server has answered a probe. A RST is recorded as a plain close, because the probe will
+	 * trigger it again. */
 	for (int l = 0; l < LEGS; l++) {
 		const struct leg *leg = &from->leg[l];
 		struct leg *copy = &to->leg[l];
@@ -77,11 +91,17 @@ INLINE void copy_replicated(struct conn *to, const struct conn *from)
 		copy->close = has_closed(leg) ? CLOSE_FIN : CLOSE_NONE;
 		copy->fin = leg->fin;
 	}
-	bool had_twin = has_two_legs(from) || to->recorded_phase == PHASE_SPLICING || !seems_equal(from);
 
-	to->proof.state = had_twin && owes_proof(to) ? PROOF_DIVERGED : PROOF_EQUAL; /* the store is not replicated */
+	/* If the client may have unproven bytes, they can never be compared, because the store stays on the old gateway. The streams
+	 * then count as diverged. Unless a real difference was known, they are also marked as uncompared, so that no server is
+	 * blamed. */
+	bool had_shadow = has_two_legs(from) || to->recorded_phase == PHASE_SPLICING || !seems_equal(from);
+
+	to->proof.state = had_shadow && owes_proof(to) ? PROOF_DIVERGED : PROOF_EQUAL;
 	to->proof.uncompared = !seems_equal(to) && !is_known_to_differ(from);
-	if (to->recorded_phase == PHASE_DETACHED) { /* there is no server to ask for these numbers */
+
+	/* A detached connection has no server to probe, so its record carries the current numbers. */
+	if (to->recorded_phase == PHASE_DETACHED) {
 		to->sent.end = data_delivered(from);
 		to->client.snd_nxt = from->client.snd_nxt;
 		to->sent.tsval = from->sent.tsval;

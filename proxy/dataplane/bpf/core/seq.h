@@ -50,8 +50,8 @@ INLINE void seqmap_insert(struct seqmap *m, __u32 at, __u32 len)
 	m->after += len;
 }
 
-/* seqmap_settle forgets the insertion. The sender must have nothing left to retransmit before it. */
-INLINE void seqmap_settle(struct seqmap *m) { m->before = m->after; }
+/* seqmap_forget_insertion forgets the insertion. The sender must have nothing left to retransmit before it. */
+INLINE void seqmap_forget_insertion(struct seqmap *m) { m->before = m->after; }
 
 /* seqmap_shift moves the whole stream. */
 INLINE void seqmap_shift(struct seqmap *m, __u32 by)

@@ -48,11 +48,11 @@ INLINE bool is_acceptable_from_server(const struct conn *c, const struct step *s
 	return in->flags & TCP_ACK && ack_fits && seq_fits;
 }
 
-/* has_backed_off reports whether the twin retransmits bytes that the client already has, after a second in which the proof
+/* has_backed_off reports whether the shadow leg retransmits bytes that the client already has, after a second in which the proof
  * has not advanced. */
 INLINE bool has_backed_off(const struct conn *c, const struct step *s)
 {
-	if (!is_proving(c) || !is_twin(c, s->from))
+	if (!is_proving(c) || !is_shadow(c, s->from))
 		return false;
 	bool repeats_delivered = s->in.len && !s->found.is_new && !seq_after(segment_end(&s->in), c->client.acked);
 
@@ -128,7 +128,7 @@ FUNCTION server_segment(struct conn *c, struct step *s)
 	classify(c, s);
 	record_server(c, s);
 	shift_client_clock(c, s);
-	settle_header(c, s);
+	forget_acked_header(c, s);
 	take_payload(c, s);
 	if (in->flags & TCP_FIN && segment_end(in) == leg->snd_nxt) /* not a late FIN of the port's previous connection */
 		record_fin(c, s);
@@ -146,7 +146,7 @@ INLINE void released_segment(const struct conn *c, struct step *s)
 {
 	__u32 end = s->in.seq + s->in.len;
 	bool may_serve = knows_numbers(c) && is_active(c, s);
-	bool is_next = !is_twin(c, s->from) && !seq_after(s->in.seq, c->sent.end) && !seq_after(end, releasable(c, s));
+	bool is_next = !is_shadow(c, s->from) && !seq_after(s->in.seq, c->sent.end) && !seq_after(end, releasable(c, s));
 
 	s->found.pass = s->found.accepted = may_serve && is_next;
 	if (s->found.pass)
@@ -156,8 +156,8 @@ INLINE void released_segment(const struct conn *c, struct step *s)
 		s->effects.report = REPORT_LATER;
 }
 
-/* restored_segment handles bytes that a server sent to the former gateway, beyond the window of a paused client. The server would
- * repeat them only after a timeout that has doubled throughout the pause. The segment is not a sign of life. */
+/* restored_segment handles bytes that a server sent to the previous gateway, beyond the window of a paused client. The server
+ * would repeat them only after a timeout that has doubled throughout the pause. The segment is not a sign of life. */
 INLINE void restored_segment(struct conn *c, struct step *s)
 {
 	if (s->rx_plan.placement != PLACED_IN_ORDER)
@@ -235,19 +235,19 @@ FUNCTION answer_server(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* acknowledge_twin sends the twin an ACK that was delayed until its bytes had been compared, or a window update that lets it
- * follow the primary into a small window. */
-FUNCTION acknowledge_twin(struct conn *c, struct step *s)
+/* acknowledge_shadow sends the shadow leg an ACK that was delayed until its bytes had been compared, or a window update that lets
+ * it follow the primary into a small window. */
+FUNCTION acknowledge_shadow(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
-	__u32 l = !reference_of(c);
-	const struct leg *twin = leg_at(c, l);
+	__u32 l = !visible_leg(c);
+	const struct leg *shadow = leg_at(c, l);
 
-	if (!is_live(twin) || has_reset(twin) || is_client_seq_unknown(c))
+	if (!is_live(shadow) || has_reset(shadow) || is_client_seq_unknown(c))
 		return 0; /* a server that has lost the connection would answer each ACK with another RST */
 	bool needs_room = s->found.is_new && must_fill_window(c, s, l);
 
-	if (!has_bit(s->effects.send, l) && (needs_room || seq_after(leg_ack(c, s, l), twin->acked)))
+	if (!has_bit(s->effects.send, l) && (needs_room || seq_after(leg_ack(c, s, l), shadow->acked)))
 		acknowledge_leg(c, s, l);
 	return 0;
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The input and output of one step of the core: see decide.h. */
-/* proof.h explains the reference and the twin, the balance and the floor. */
+/* proof.h explains the visible and shadow legs; struct proof explains the balance and the failover barrier. */
 #ifndef CORE_STEP_H
 #define CORE_STEP_H
 
@@ -27,7 +27,7 @@ enum origin {
 	ORIGIN_RELEASED, /* the daemon injects held response bytes, in the client's sequence space */
 	ORIGIN_RETURNED, /* the daemon reinjects client data that the data plane held back (hold.h) */
 	ORIGIN_REPLAYED, /* the daemon sends a joining server a part of the journal, or of the open requests (join.h) */
-	ORIGIN_RESTORED, /* the daemon injects a server's bytes that the former gateway had in its store, in the server's numbers */
+	ORIGIN_RESTORED, /* the daemon injects a server's bytes that the previous gateway had in its store, in the server's numbers */
 };
 
 /* What the daemon and the configuration have decided for the connection's service and servers. */
@@ -38,9 +38,9 @@ struct policy {
 	__u32 store_room;        /* bytes that the store accepts per leg; above gate_window unless it is nearly full */
 	__u8 not_up;             /* bit l: the server of leg l is down, declining, drained or out */
 	__u8 drained;            /* bit l: leg l's server is only drained, so its kernel still replies */
-	__u8 out;                /* bit l: leg l's server must get no packets: it is stale or in maintenance */
+	__u8 out;                /* bit l: leg l's server must receive no packets: it is stale or in maintenance */
 	__u8 stateful;           /* the servers keep the same data, so only the daemon may drop a server */
-	__u8 active;             /* if stateful: the leg whose responses the client may get, or NOBODY */
+	__u8 active;             /* if stateful: the leg whose responses the client may receive, or NOBODY */
 	__u8 frozen;             /* the data plane must not forward new client data */
 	__u8 gated;              /* 0: a stateful backup is recorded as diverged, so the gate does not wait for it */
 	__u8 copies_requests;    /* the daemon needs the client's requests, to find boundaries or to judge an early stop */
@@ -109,7 +109,7 @@ enum command_kind {
 	COMMAND_PROBE,        /* probe the ends whose numbers are unknown after a takeover, or else the only leg */
 	COMMAND_FAIL_OVER,    /* probe the backup; if it has just answered a probe, drop the primary */
 	COMMAND_PROBE_LEG,    /* ask the leg's server whether it still has the connection */
-	COMMAND_DROP_BACKUP,  /* go on with the primary alone */
+	COMMAND_DROP_BACKUP,  /* continue with the primary alone */
 	COMMAND_REPLICATE,    /* replicate the connection again, for example once it is idle (tc/replicate.h) */
 	COMMAND_MARK_IDLE,    /* the HTTP connection is between two requests, and any server could answer the next request */
 	COMMAND_DETACH,       /* like COMMAND_MARK_IDLE, but also disconnect from the server */
@@ -123,22 +123,22 @@ struct command {
 	__u64 digest;  /* COMMAND_SWITCH_ON: the value of delivered.sum at response_end */
 	__u32 from;
 	__u32 at[LEGS];
-	__u32 floor;                     /* COMMAND_SAME: the end of the last bytes that differ, in the reference's numbers */
+	__u32 failover_barrier;          /* COMMAND_SAME: the end of the last bytes that differ, in the visible leg's numbers */
 	__u8 kind;                       /* enum command_kind */
-	__u8 leg;                        /* the leg that the command concerns; in a verdict: the reference (proof.h) */
+	__u8 leg;                        /* the leg that the command concerns; in a verdict: the visible leg (proof.h) */
 	__u8 epoch;                      /* in a verdict: proof.epoch as the daemon saw it */
 	__u8 attempt;                    /* in a command about a join: the ID of the attempt; COMMAND_CONFIRM: gate.confirm_seq */
 	__u32 request_end, response_end; /* the ends of both streams, as far as the daemon has followed them */
-	__u32 replayed;                  /* COMMAND_SWITCH_ON: number of bytes that the joining server has got */
+	__u32 replayed;                  /* COMMAND_SWITCH_ON: number of bytes that the joining server has received */
 	__u32 received;                  /* COMMAND_ACKNOWLEDGE, COMMAND_SWITCH_ON: bytes consumed from the joining server */
 	__u32 room;                      /* COMMAND_JOIN, COMMAND_ACKNOWLEDGE: how many more bytes this server may send */
 	__u32 sack_from, sack_to;        /* COMMAND_ACKNOWLEDGE: offsets of a range that has arrived out of order */
 	__u32 random;                    /* COMMAND_JOIN: for the initial sequence number */
-	__u8 replaces;                   /* COMMAND_SWITCH_ON: drop the former leg */
-	__u8 resumes;    /* COMMAND_SWITCH_ON: response_end is within an exchange; COMMAND_RELEASE: the leg stays */
-	__u8 uncompared; /* COMMAND_DIFFERS, COMMAND_DIVERGED: see struct proof */
-	__u8 only_reads; /* COMMAND_ABANDONED: the open requests change no data */
-	__u16 mss;       /* COMMAND_JOIN: the MSS of the server's link, if its SYN-ACK is known to announce less */
+	__u8 replaces;                   /* COMMAND_SWITCH_ON: drop the previous leg */
+	__u8 resumes;                    /* COMMAND_SWITCH_ON: response_end is within an exchange; COMMAND_RELEASE: the leg stays */
+	__u8 uncompared;                 /* COMMAND_DIFFERS, COMMAND_DIVERGED: see struct proof */
+	__u8 only_reads;                 /* COMMAND_ABANDONED: the open requests change no data */
+	__u16 mss;                       /* COMMAND_JOIN: the MSS of the server's link, if its SYN-ACK is known to announce less */
 	__u8 padding[6];
 };
 
@@ -234,9 +234,9 @@ enum urgency {
 enum tap_kind {
 	TAP_NONE,
 	TAP_OPENED,   /* no payload; the client has completed the handshake */
-	TAP_REQUEST,  /* client data that are forwarded to the servers */
-	TAP_RESPONSE, /* server data that are forwarded to the client */
-	TAP_HELD,     /* client data that are held back from the servers */
+	TAP_REQUEST,  /* client data that is forwarded to the servers */
+	TAP_RESPONSE, /* server data that is forwarded to the client */
+	TAP_HELD,     /* client data that is held back from the servers */
 	TAP_JOINING,  /* data from the joining server */
 };
 
@@ -289,14 +289,14 @@ struct findings {
 	__u8 is_new;              /* a server has advanced its sequence number */
 	__u8 made_progress;       /* a server that was behind has advanced */
 	__u8 proved;              /* the proof has advanced */
-	__u8 realigned;           /* a verdict has raised the floor, or has shifted the twin */
+	__u8 realigned;           /* a verdict has raised the failover barrier, or has shifted the shadow leg */
 	__u8 was_late;            /* the gate opens because the backup is late */
 	__u8 was_timely;          /* the backup has matched bytes in time */
 	__u8 unblocks;            /* held bytes can pass now, or after a confirmation, so the daemon must act */
 	__u8 disputed;            /* the streams have just been found to differ */
-	__u8 pass;                /* the client gets the payload */
-	__u8 reply;               /* the client gets a packet even if it contains nothing new */
-	__u8 fin;                 /* the client gets a FIN */
+	__u8 pass;                /* the client receives the payload */
+	__u8 reply;               /* the client receives a packet even if it contains nothing new */
+	__u8 fin;                 /* the client receives a FIN */
 	__u8 probe;               /* the packet to the client has an old sequence number, as a probe */
 	__u8 forwarded;           /* step.in is a client segment that is forwarded to the servers */
 	__u8 connects;            /* with that segment the client completes the handshake */
@@ -375,7 +375,7 @@ INLINE bool is_only_one_not_up(const struct step *s, __u32 l) { return (s->polic
 
 INLINE bool is_drained(const struct step *s, __u32 l) { return has_bit(s->policy.drained, l & 1); }
 
-/* is_active reports whether the client may get the primary's bytes. */
+/* is_active reports whether the client may receive the primary's bytes. */
 INLINE bool is_active(const struct conn *c, const struct step *s)
 {
 	return !s->policy.stateful || s->policy.active == c->primary;
@@ -396,7 +396,7 @@ INLINE void report_lost(struct step *s, __u32 l, enum lost_reason why)
 		s->effects.lost[LEG0] = why;
 }
 
-/* fail_leg records that the connection cannot go on with a leg. apply_failures() acts on that. */
+/* fail_leg records that the connection cannot continue with a leg. apply_failures() acts on that. */
 INLINE void fail_leg(struct step *s, __u32 l, enum lost_reason why)
 {
 	report_lost(s, l, why);

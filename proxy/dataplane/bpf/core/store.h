@@ -39,9 +39,9 @@ INLINE bool outruns_store(const struct conn *c, const struct step *s)
 
 /* next_digested_to returns where `digested_to` moves when the primary outruns the store.
  *
- * The twin gets no acknowledgement beyond the client's. If the primary dies before it has repaired a loss on the client's path,
- * the twin can therefore reach `digested_to` only if it lies before that loss. Unacknowledged bytes therefore stay in the store
- * while there is room. */
+ * The shadow leg receives no acknowledgement beyond the client's. If the primary dies before it has repaired a loss on the
+ * client's path, the shadow leg can therefore reach `digested_to` only if it lies before that loss. Unacknowledged bytes
+ * therefore stay in the store while there is room. */
 INLINE __u32 next_digested_to(const struct conn *c, const struct step *s)
 {
 	__u32 end = s->in.seq + s->in.len;
@@ -78,8 +78,8 @@ INLINE void plan_digests(const struct conn *c, struct step *s)
  * payload lies beyond a gap of either server, its first bytes are compared instead, so that a loss does not hold back all later
  * bytes.
  *
- * Masked text within the gap may shift the twin, which is impossible once later bytes have passed a closed gate (can_shift). A
- * stateless service then opens its gate. A stateful service cannot, so its later bytes wait for the gap. */
+ * Masked text within the gap may shift the shadow leg, which is impossible once later bytes have passed a closed gate
+ * (can_shift). A stateless service then opens its gate. A stateful service cannot, so its later bytes wait for the gap. */
 FUNCTION plan_match(const struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -123,8 +123,8 @@ FUNCTION plan_rx_plan(const struct conn *c, struct step *s)
 
 /* ---- after each step ---- */
 
-/* settle_store is the stage that frees the stored bytes that are no longer needed and selects the payload to store. */
-FUNCTION settle_store(struct conn *c, struct step *s)
+/* plan_store is the stage that frees the stored bytes that are no longer needed and selects the payload to store. */
+FUNCTION plan_store(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	for (int l = 0; l < LEGS; l++)

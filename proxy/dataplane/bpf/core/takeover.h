@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Takeover: the gateway continues a connection for which it has only the replicated state.
  *
- * First the data plane probes each live leg with a segment whose sequence number is too old. The server answers with an
- * ACK that contains its SND.NXT and RCV.NXT (RFC 9293, 3.10.7.4). Until all legs have answered or are lost, the client
- * gets no data. Then the data plane probes the client in the same way. The daemon starts this for all connections
- * (COMMAND_RECHECK), so that most are ready when their next packet arrives.
+ * First the data plane probes each live leg with a segment whose sequence number is too old. The server answers with an ACK that
+ * contains its SND.NXT and RCV.NXT (RFC 9293, 3.10.7.4). Until all legs have answered or are lost, the client receives no data.
+ * Then the data plane probes the client in the same way. The daemon starts this for all connections (COMMAND_RECHECK), so that
+ * most are ready when their next packet arrives.
  *
  * A firewall that tracks windows passes a probe only if its numbers are recent. They come from the connection's last record,
  * or from the packets that have arrived since (docs/design/cluster.md). */
@@ -39,9 +39,9 @@ INLINE bool may_carry_data(const struct conn *c, const struct step *s, const str
 	return !s->policy.frozen && !c->sent.is_killed && (has_two_legs(c) || !is_tapped(c, s));
 }
 
-/* probe_seq returns the sequence number of a probe without payload: that of the last byte which the server has acknowledged.
- * If the client's segment is far beyond it, the replicated number is outdated, and a firewall may drop the probe. The
- * client's number is used then, since its retransmissions begin at the first byte that some server lacks. */
+/* probe_seq returns the sequence number of a probe without payload: that of the last byte which the server has acknowledged. If
+ * the client's segment is far beyond it, the replicated number is outdated, and a firewall may drop the probe. The client's
+ * number is used then, since its retransmissions begin at the first byte that some server is missing. */
 INLINE __u32 probe_seq(const struct step *s, const struct leg *leg)
 {
 	return (s->from == CLIENT ? recent_number(leg->rcv_nxt, s->in.seq) : leg->rcv_nxt) - 1;
@@ -151,12 +151,12 @@ FUNCTION request_client_numbers(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* settle_reset is the stage that ensures that a silent client learns of a reset. The RST can be lost or carry a number that the
- * client ignores. Each recheck therefore sends a keep-alive, whose reply triggers a RST with the right number (closed_segment). A
- * client that has already seen the reset replies with a RST. A server's RST that is forwarded immediately is as reliable as on a
- * direct connection, unless the client's numbers are estimated, or the client may lack bytes or a FIN before the RST. `prev` is
- * the phase before the step. */
-FUNCTION settle_reset(struct conn *c, struct step *s, __u32 prev)
+/* follow_up_reset is the stage that ensures that a silent client learns of a reset. The RST can be lost or carry a number that
+ * the client ignores. Each recheck therefore sends a keep-alive, whose reply triggers a RST with the right number
+ * (closed_segment). A client that has already seen the reset replies with a RST. A server's RST that is forwarded immediately is
+ * as reliable as on a direct connection, unless the client's numbers are estimated, or the client may be missing bytes or a FIN
+ * before the RST. `prev` is the phase before the step. */
+FUNCTION follow_up_reset(struct conn *c, struct step *s, __u32 prev)
 {
 	GIVEN(c, s);
 	bool ends_failover = prev == PHASE_SPLICING || s->found.splice_failed;
@@ -212,7 +212,7 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 	if (in->flags & TCP_SYN && in->ack != c->client.iss + 1)
 		return 0; /* the SYN-ACK belongs to another connection */
 	learn_bounds(c, s);
-	settle_header(c, s);
+	forget_acked_header(c, s);
 	bool answers_probe = segment_end(in) == in->seq && leg->awaited;
 
 	if (!has_answered(leg) && !answers_probe)
@@ -224,8 +224,8 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 
 INLINE bool owes_numbers(const struct leg *leg) { return leg->state == LEG_RECOVERING && !has_reset(leg); }
 
-/* may_never_catch_up reports whether the primary lacks bytes that the backup has, and that the client may have discarded after a
- * failover. The recovery then waits until the client retransmits these bytes, because the primary would wait forever. */
+/* may_never_catch_up reports whether the primary is missing bytes that the backup has, and that the client may have discarded
+ * after a failover. The recovery then waits until the client retransmits these bytes, because the primary would wait forever. */
 INLINE bool may_never_catch_up(const struct conn *c, const struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -235,7 +235,7 @@ INLINE bool may_never_catch_up(const struct conn *c, const struct step *s)
 	return may_lack_failover(c, s) && lacks_bytes && !client_has_them;
 }
 
-/* most_delivered returns the end of the data that the former gateway can have sent to the client. */
+/* most_delivered returns the end of the data that the previous gateway can have sent to the client. */
 INLINE __u32 most_delivered(const struct conn *c)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -298,7 +298,7 @@ INLINE void begin_recovery(struct conn *c, const struct step *s)
 }
 
 /* kill_client_first resets only the client of a killed stateful connection, because the servers must first show how much each has
- * got (lacking_legs). The RST needs the client's number, which a keep-alive fetches. */
+ * received (lacking_legs). The RST needs the client's number, which a keep-alive fetches. */
 INLINE void kill_client_first(struct conn *c, struct step *s)
 {
 	record_kill(c);
@@ -328,7 +328,7 @@ FUNCTION recover(struct conn *c, struct step *s)
 		recover_leg(c, s);
 		request_client_numbers(c, s);
 	}
-	if (s->from != CLIENT && may_be_below_floor(c) && is_overdue_reply(primary_leg(c), s->now))
+	if (s->from != CLIENT && may_be_before_barrier(c) && is_overdue_reply(primary_leg(c), s->now))
 		probe_client(c, s, common_ack(c), common_edge(c)); /* the reply shows whether the backup can replace the primary */
 	request_numbers(c, s, LEG0);
 	request_numbers(c, s, LEG1);

@@ -75,7 +75,7 @@ INLINE void record_http_lengths(struct conn *c, const struct step *s, enum direc
 		c->taps.announced_end = s->http_lengths.announced_end;
 }
 
-/* is_skipped_to reports whether the daemon needs none of a stream's next bytes before a number. */
+/* is_skipped_to reports whether the daemon needs none of a stream's next bytes before a given sequence number. */
 INLINE bool is_skipped_to(const struct taps *taps, enum direction d, __u32 end)
 {
 	return taps->is_skipping[d] && !seq_after(end, taps->skip_to[d]);
@@ -104,7 +104,8 @@ INLINE void tap_stream(struct conn *c, struct step *s, enum direction d)
 	s->effects.tap.skipped = s->in.len - head;
 }
 
-/* is_carried_by_probes reports whether the servers get the client's data while the connection recovers (carry_client_data). */
+/* is_carried_by_probes reports whether the servers receive the client's data while the connection recovers
+ * (carry_client_data). */
 INLINE bool is_carried_by_probes(const struct conn *c, const struct step *s)
 {
 	return c->phase == PHASE_RECOVERING && s->effects.twice;
@@ -122,7 +123,7 @@ INLINE void report_hold(const struct conn *c, struct step *s, enum phase prev)
 		s->effects.tap.has_changed |= holds || c->client.is_idle;
 }
 
-/* report_tap is the stage that decides whether the daemon gets the step's payload. */
+/* report_tap is the stage that decides whether the daemon receives the step's payload. */
 FUNCTION report_tap(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

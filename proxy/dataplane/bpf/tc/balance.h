@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Load balancing: chooses the servers of a new connection. Each eligible server gets a numeric rank, and the server with the
- * lowest rank becomes the primary. The remaining servers are then ranked again for the second leg. proxy/servers/balance makes the
- * same choice in Go, for joins and SSH. */
+/* Load balancing: chooses the servers of a new connection. Each eligible server is given a numeric rank, and the server with the
+ * lowest rank becomes the primary. The remaining servers are then ranked again for the second leg. proxy/servers/balance makes
+ * the same choice in Go, for joins and SSH. */
 #ifndef BALANCE_H
 #define BALANCE_H
 
@@ -31,7 +31,8 @@ static __always_inline const struct server *server_at(const struct service *serv
 
 static __always_inline __u32 weight_of(const struct server *server) { return server->weight ? server->weight : 1; }
 
-/* wait_of returns the virtual time until a server's next pick. An overdue server gets 0 and does not catch up on missed picks. */
+/* wait_of returns the virtual time until a server's next pick. An overdue server gets 0 and does not catch up on missed
+ * picks. */
 static __always_inline __u32 wait_of(const struct load *load, const struct ranking *ranking)
 {
 	__u32 wait = load->due[ranking->role & 1] - ranking->present;

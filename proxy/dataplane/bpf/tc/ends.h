@@ -98,7 +98,7 @@ static __always_inline bool holds_fin(const struct step *s)
 	return s->effects.tap.kind == TAP_HELD && s->effects.tap.flags & TCP_FIN;
 }
 
-/* record_end records which end closes the connection first, and reports the end of the connection. */
+/* record_end records which end closes the connection first and reports the end of the connection. */
 static __always_inline void record_end(const struct workspace *w, struct entry *e, __u8 before)
 {
 	const struct conn *c = &e->conn;
@@ -144,7 +144,7 @@ __noinline int record_resume(const struct workspace *w, struct entry *e)
 	__u8 *why = &e->reported[leg_index(e->conn.primary + 1)];
 
 	begin_resume_wait(w, e);
-	if (w->before.reference == e->conn.primary)
+	if (w->before.visible_leg == e->conn.primary)
 		return 0; /* the same server continues */
 	if (has_closed(prev))
 		*why = has_reset(prev) ? LOST_RESET : LOST_ENDED;

@@ -170,7 +170,7 @@ static __always_inline int load_chunk(struct __sk_buff *skb, const struct worksp
 
 static __always_inline bool is_last_chunk(const struct event *event, __u32 total) { return total - event->offset <= CHUNK; }
 
-_Static_assert(HEAD <= CHUNK && MASK_CONTEXT <= PAGE, "a view must fit into one event, and its context into two pages");
+_Static_assert(HEAD <= CHUNK && MASK_CONTEXT <= PAGE, "copied payload must fit into one event, and its context into two pages");
 
 /* output_compare_event sends the daemon the prepared compare event, with the bytes of a range in copy->payload. */
 __noinline int output_compare_event(const struct workspace *w, struct copy *copy, struct counts *counts, __u32 from, __u32 len)
@@ -200,9 +200,9 @@ __noinline int load_context(const struct workspace *w, const struct entry *e, st
 	return !len || read_stored(key_of(w->slot, l, position), position, len, copy->payload + masked(offset, PAGE)) ? 0 : len;
 }
 
-/* send_compare_event sends the daemon the state of the comparison, with the payload that the core selected. While no daemon runs,
- * compare events may fill only a quarter of the ring buffer, to leave room for taps and for reports of closed connections. The
- * caller holds the entry's lock, so that a connection's compare events arrive in order. */
+/* send_compare_event sends the daemon the state of the comparison, with the payload that the core selected. While no daemon is
+ * running, compare events may fill only a quarter of the ring buffer, to leave room for taps and for reports of closed
+ * connections. The caller holds the entry's lock, so that a connection's compare events arrive in order. */
 __noinline int send_compare_event(struct __sk_buff *skb, const struct workspace *w, const struct entry *e, struct counts *counts)
 {
 	__u32 zero = 0;
@@ -238,7 +238,7 @@ __noinline int send_compare_event(struct __sk_buff *skb, const struct workspace 
 	return 0;
 }
 
-/* send_tap_chunk sends the daemon the prepared tap with the next part of the payload, and returns this part's length. */
+/* send_tap_chunk sends the daemon the prepared tap with the next part of the payload and returns this part's length. */
 __noinline int send_tap_chunk(struct __sk_buff *skb, const struct workspace *w, struct copy *copy, __u64 flags)
 {
 	if (!w || !copy)
@@ -369,12 +369,12 @@ __noinline int send_tap(struct __sk_buff *skb, const struct workspace *w, const 
 	return 0;
 }
 
-/* send_failover reports that the client gets the bytes of the other server from now on. The caller holds the entry's lock. */
+/* send_failover reports that the client receives the bytes of the other server from now on. The caller holds the entry's lock. */
 __noinline int send_failover(const struct workspace *w, const struct entry *e)
 {
 	if (!w || !e)
 		return 0;
-	__u32 prev = leg_index(w->before.reference);
+	__u32 prev = leg_index(w->before.visible_leg);
 	struct {
 		struct event event;
 		__u16 from, to;
@@ -390,8 +390,8 @@ static __always_inline __u8 logged_reason(const struct step *s, __u32 l, __u8 wh
 	return why == LOST_SILENT && is_drained(s, l) ? LOST_DRAINED : why;
 }
 
-/* send_leg_events asks the daemon to check whether a server still listens, and reports lost legs. It repeats the report of
- * the same loss at most once in REPORT_EVERY. The caller holds the entry's lock. */
+/* send_leg_events asks the daemon to check whether a server still listens and reports lost legs. It repeats the report of the
+ * same loss at most once in REPORT_EVERY. The caller holds the entry's lock. */
 #define REPORT_EVERY 1000 /* ms */
 __noinline int send_leg_events(const struct workspace *w, struct entry *e)
 {

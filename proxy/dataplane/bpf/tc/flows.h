@@ -132,7 +132,7 @@ __noinline int swap_flow(const struct tuple *tuple, __u32 from, __u32 to)
 static __always_inline void put_flow(const struct tuple *tuple, __u32 flow)
 {
 	if (!swap_flow(tuple, find_flow(tuple), flow))
-		swap_flow(tuple, NO_FLOW, flow); /* the former connection's slot has just been reused */
+		swap_flow(tuple, NO_FLOW, flow); /* the previous connection's slot has just been reused */
 }
 
 #endif

@@ -54,9 +54,8 @@ static __always_inline int drop_fragment(void)
 	return 0;
 }
 
-/* add_fragment copies a fragment's payload into its datagram, and reports whether the datagram
- * is complete. A duplicate fragment makes it complete too early. Then the segment's checksum is
- * wrong, the receiver drops it, and the client retransmits it. */
+/* add_fragment copies a fragment's payload into its datagram and reports whether the datagram is complete. A duplicate fragment
+ * makes it complete too early. Then the segment's checksum is wrong, the receiver drops it, and the client retransmits it. */
 static __always_inline int add_fragment(struct __sk_buff *skb, const struct packet *p, struct datagram *datagram)
 {
 	__u32 offset = (bpf_ntohs(p->ip4.frag_off) & IP_OFFSET) * 8, len = bpf_ntohs(p->ip4.tot_len) - sizeof(p->ip4);

@@ -96,7 +96,7 @@ static __always_inline __u32 write_v2(struct packet *p, const struct tuple *clie
 	return at + 36;
 }
 
-/* write_header writes the header for the connection with the client's addresses, and returns its length. */
+/* write_header writes the header for the connection with the client's addresses and returns its length. */
 __noinline int write_header(struct packet *p, const struct tuple *client, int version)
 {
 	if (!p || !client || !version)

@@ -76,8 +76,8 @@ static __always_inline __u32 room_in(__u32 mtu, __u32 header)
 	return mtu - header < most ? mtu - header : most;
 }
 
-/* read_error parses an ICMP error about a TCP packet, and returns its kind (ERROR_*). It fills in p and `in` as if the
- * receiver of that TCP packet had answered with a RST, so that the usual code can find the connection and handle a refusal. */
+/* read_error parses an ICMP error about a TCP packet and returns its kind (ERROR_*). It fills in p and `in` as if the receiver of
+ * that TCP packet had answered with a RST, so that the usual code can find the connection and handle a refusal. */
 __noinline int read_error(struct __sk_buff *skb, struct packet *p, struct segment *in)
 {
 	struct error *error = error_scratch();
@@ -195,9 +195,8 @@ static __always_inline void compose_error6(struct error *error, const struct tup
 	icmp->icmp.check = checksum(&icmp->ip.saddr, 8 + 14, checksum_fold((__u64)bpf_htonl(len) + bpf_htonl(IPPROTO_ICMPV6)));
 }
 
-/* send_error overwrites the frame with the ICMP error in error_scratch(), and sends a copy to end i. seq is the sequence number
- * of the offending segment, as end i sent it. The copy goes through the veth pair, where the kernel detects its IP version
- * again. */
+/* send_error overwrites the frame with the ICMP error in error_scratch() and sends a copy to end i. seq is the sequence number of
+ * the offending segment, as end i sent it. The copy goes through the veth pair, where the kernel detects its IP version again. */
 __noinline int send_error(struct __sk_buff *skb, struct workspace *w, __u32 i, __u32 seq)
 {
 	struct error *error = error_scratch();
@@ -254,9 +253,9 @@ static __noinline void report_too_big(struct __sk_buff *skb, struct workspace *w
 
 /* report_narrow_route turns a packet that exceeds the MTU towards the end w->too_narrow into an ICMP "packet too big".
  *
- * With checksum offload, a device may still write a TCP checksum into the packet, and no eBPF helper can cancel that. To keep
- * the error intact, the packet is shifted until the former TCP header lies on the zeros at the error's end. The checksum of
- * zeros is 0xffff, which does not change the error's own checksum (RFC 1071). */
+ * With checksum offload, a device may still write a TCP checksum into the packet, and no eBPF helper can cancel that. To keep the
+ * error intact, the packet is shifted until the previous TCP header lies on the zeros at the error's end. The checksum of zeros
+ * is 0xffff, which does not change the error's own checksum (RFC 1071). */
 __noinline int report_narrow_route(struct __sk_buff *skb, struct workspace *w)
 {
 	struct error *error = error_scratch();
@@ -281,8 +280,8 @@ __noinline int report_narrow_route(struct __sk_buff *skb, struct workspace *w)
 	return TC_ACT_SHOT;
 }
 
-/* report_unreachable turns the frame of a command into "host unreachable" about the client's first
- * unacknowledged segment, and sends it. It unlocks the entry. */
+/* report_unreachable turns the frame of a command into "host unreachable" about the client's first unacknowledged segment and
+ * sends it. It unlocks the entry. */
 static __noinline int report_unreachable(struct __sk_buff *skb, struct workspace *w, struct entry *e)
 {
 	struct error *error = error_scratch();

@@ -138,8 +138,8 @@ __noinline int client_load(__u64 client)
 	return sum;
 }
 
-/* take_cell increments a client's count, and returns the cell's index + 1, or 0 on failure. The first pass looks for a cell
- * that the client already has; the second pass also accepts a free cell. */
+/* take_cell increments a client's count and returns the cell's index + 1, or 0 on failure. The first pass looks for a cell that
+ * the client already has; the second pass also accepts a free cell. */
 __noinline int take_cell(__u64 client)
 {
 	struct client_bucket *bucket = client_bucket_of(client);
@@ -387,7 +387,7 @@ static __always_inline bool overloads_server(const struct globals *set, const st
 
 #define RESERVED 0xff /* not a real summary: reserve_room() has charged the slot in advance */
 
-/* http_lengths_of summarizes the state on which an entry's charge depends, so that settle_charge() can detect a change cheaply.
+/* http_lengths_of summarizes the state on which an entry's charge depends, so that update_charge() can detect a change cheaply.
  * The summary does not cover which server a leg leads to. */
 static __always_inline __u8 http_lengths_of(const struct entry *e)
 {
@@ -414,8 +414,8 @@ __noinline int reserve_joining_leg(const struct workspace *w, struct charge *cha
 }
 
 /* reserve_room reserves a place below maxconn before a step that may complete a handshake or begin a join. It increments the
- * counters first and checks them afterwards, so that two CPUs cannot both take the last place. It returns the drop reason of
- * the exceeded limit, or DROP_NONE. Either way the caller must then call settle_charge(). */
+ * counters first and checks them afterwards, so that two CPUs cannot both take the last place. It returns the drop reason of the
+ * exceeded limit, or DROP_NONE. Either way the caller must then call update_charge(). */
 __noinline int reserve_room(struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)
@@ -443,8 +443,8 @@ __noinline int reserve_room(struct workspace *w, const struct entry *e, const st
 	return overloads_server(set, &charge, LEG0) || overloads_server(set, &charge, LEG1) ? DROP_SERVER_FULL : DROP_NONE;
 }
 
-/* settle_charge updates a slot's charge after a step. Most steps change nothing and read no additional memory here. */
-__noinline int settle_charge(struct workspace *w, const struct entry *e, const struct globals *set)
+/* update_charge updates a slot's charge after a step. Most steps change nothing and read no additional memory here. */
+__noinline int update_charge(struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set || w->http_lengths == http_lengths_of(e))
 		return 0;
@@ -452,7 +452,7 @@ __noinline int settle_charge(struct workspace *w, const struct entry *e, const s
 
 	find_charge(&charge, w->slot, e, set, is_established_entry(e));
 	set_charge(w->slot, &charge, w->now);
-	record_settled(w, e, set);
+	report_to_queue(w, e, set);
 	return 0;
 }
 

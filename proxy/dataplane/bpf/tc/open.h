@@ -268,8 +268,8 @@ static __always_inline void start_conn(struct workspace *w, struct entry *e, __u
 	init_conn(&e->conn, seq_shift, ts_shift, header_len);
 }
 
-/* open_connection creates the table entry of a new connection for a SYN, and returns it locked. If it returns null,
- * w->refusal is the reason. */
+/* open_connection creates the table entry of a new connection for a SYN and returns it locked. If it returns null, w->refusal is
+ * the reason. */
 static __always_inline struct entry *open_connection(struct __sk_buff *skb, struct workspace *w, const struct service *service,
                                                      struct globals *set)
 {
@@ -614,9 +614,9 @@ __noinline int record_no_room(const struct workspace *w)
 	return 0;
 }
 
-/* new_connection creates a connection for a SYN that is admitted or has a ticket, and returns the locked entry. For other
- * packets it returns null. `action` then stays unchanged if the packet must go up the host's network stack: a SYN that waits
- * for admission, a packet for the worker, or one that is not for a service. */
+/* new_connection creates a connection for a SYN that is admitted or has a ticket and returns the locked entry. For other packets
+ * it returns null. `action` then stays unchanged if the packet must go up the host's network stack: a SYN that waits for
+ * admission, a packet for the worker, or one that is not for a service. */
 static __noinline struct entry *new_connection(struct __sk_buff *skb, struct workspace *w, struct globals *set, int *action)
 {
 	struct service *service;
@@ -652,10 +652,6 @@ static __noinline struct entry *new_connection(struct __sk_buff *skb, struct wor
 		count_connection(e->service);
 	return e;
 }
-
-#define KIND_END 0 /* kinds of TCP options: RFC 9293, 3.2 */
-#define KIND_NOP 1
-#define KIND_MSS 2
 
 /* read_mss returns the MSS option of a SYN at a socket filter, or 0. end is the length of the TCP header. */
 static __always_inline __u16 read_mss(struct __sk_buff *skb, __u32 end)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* With `serialize: true`, both servers get the requests of all clients in the same order (docs/design/order.md).
+/* With `serialize: true`, both servers receive the requests of all clients in the same order (docs/design/order.md).
  *
  * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts the
  * packets of other connections to the daemon, and records in the token how far the servers have progressed with the holder's
@@ -19,7 +19,7 @@ enum token_state {
 	TOKEN_FREE,           /* the token has no holder, or the holder's data no longer needs ordering */
 	TOKEN_GRANTED,        /* the daemon is returning the holder's packets */
 	TOKEN_UNUSED,         /* these packets had nothing for the servers: they were duplicates, or a freeze holds them */
-	TOKEN_UNACKNOWLEDGED, /* a server may lack some of the data */
+	TOKEN_UNACKNOWLEDGED, /* a server may be missing some of the data */
 	TOKEN_SERVER_LAGS,    /* one server has sent less of its response than the other, although nothing blocks it */
 	TOKEN_CLIENT_LAGS,    /* the same, but that server may be waiting for the client's acknowledgement */
 	TOKEN_WINDOW_FULL,    /* the client does not read, so the servers cannot respond */
@@ -177,9 +177,9 @@ static __always_inline void record_holder_response(const struct workspace *w, st
 		t->responded |= 1 << leg_index(w->from);
 }
 
-/* settle_token updates the token after a step of its holder, and wakes the daemon if the time slice may be over. Call it after
+/* update_token updates the token after a step of its holder and wakes the daemon if the time slice may be over. Call it after
  * send_tap(): the daemon consults the session's parser, which must have seen this step's data. */
-__noinline int settle_token(const struct workspace *w, const struct entry *e, struct token *t)
+__noinline int update_token(const struct workspace *w, const struct entry *e, struct token *t)
 {
 	if (!w || !e || !t)
 		return 0;
@@ -203,7 +203,7 @@ __noinline int settle_token(const struct workspace *w, const struct entry *e, st
 	return 0;
 }
 
-/* send_early_chunk sends the daemon the prepared header with the next part of the payload, and returns this part's length. */
+/* send_early_chunk sends the daemon the prepared header with the next part of the payload and returns this part's length. */
 __noinline int send_early_chunk(struct __sk_buff *skb, const struct workspace *w, struct copy *copy)
 {
 	if (!w || !copy)

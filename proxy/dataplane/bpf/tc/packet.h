@@ -26,6 +26,28 @@
 #define IP_MF 0x2000
 #define IP_OFFSET 0x1fff /* mask of the fragment offset, which counts units of 8 bytes */
 
+/* TCP option kinds: RFC 9293, 3.2; RFC 7323; RFC 2018. */
+#define KIND_END 0
+#define KIND_NOP 1
+#define KIND_MSS 2
+#define KIND_WSCALE 3
+#define KIND_SACK_OK 4
+#define KIND_SACK 5
+#define KIND_TS 8
+
+/* The length of each option in bytes, including its kind and length fields. */
+#define LEN_MSS 4
+#define LEN_WSCALE 3
+#define LEN_SACK_OK 2
+#define LEN_SACK 2 /* without the blocks */
+#define LEN_SACK_BLOCK 8
+#define LEN_TS 10
+
+/* OPTION_WORD packs four bytes of options into a word, in host byte order. */
+#define OPTION_WORD(a, b, c, d) ((a) << 24 | (b) << 16 | (c) << 8 | (d))
+#define PADDED_TS OPTION_WORD(KIND_NOP, KIND_NOP, KIND_TS, LEN_TS) /* the usual layout: RFC 7323, appendix A */
+#define SACK_OK_AND_TS OPTION_WORD(KIND_SACK_OK, LEN_SACK_OK, KIND_TS, LEN_TS)
+
 struct address {
 	__be32 word[4];
 }; /* an IPv6 address, or an IPv4 address in the form ::ffff:a.b.c.d */
@@ -130,32 +152,32 @@ static __always_inline __u32 option_u32(const struct packet *p, __u32 i)
 	       option_byte(p, i + 3);
 }
 
-/* read_option reads the option at offset i of the header, and returns the offset of the next
- * one. Like Linux, it stops at a malformed option. */
+/* read_option reads the option at offset i of the header and returns the offset of the next one. Like Linux, it stops at a
+ * malformed option. */
 __noinline int read_option(struct packet *p, struct segment *in, __u32 i)
 {
 	if (!p || !in)
 		return 0;
 	__u8 kind = option_byte(p, i), len = option_byte(p, i + 1);
 
-	if (kind == 1)
+	if (kind == KIND_NOP)
 		return i + 1;
-	if (kind == 0 || len < 2 || i + len > p->tcp_len)
+	if (kind == KIND_END || len < 2 || i + len > p->tcp_len)
 		return p->tcp_len;
-	if (kind == 2 && len == 4) {
+	if (kind == KIND_MSS && len == LEN_MSS) {
 		in->options |= OPT_MSS;
 		in->mss = option_byte(p, i + 2) << 8 | option_byte(p, i + 3);
-	} else if (kind == 3 && len == 3) {
+	} else if (kind == KIND_WSCALE && len == LEN_WSCALE) {
 		in->options |= OPT_WSCALE;
 		in->wscale = min64(option_byte(p, i + 2), MAX_WSCALE);
-	} else if (kind == 4 && len == 2) {
+	} else if (kind == KIND_SACK_OK && len == LEN_SACK_OK) {
 		in->options |= OPT_SACK_OK;
-	} else if (kind == 8 && len == 10) {
+	} else if (kind == KIND_TS && len == LEN_TS) {
 		in->options |= OPT_TS;
 		in->tsval = option_u32(p, i + 2);
 		in->tsecr = option_u32(p, i + 6);
-	} else if (kind == 5 && len <= 34) {
-		in->sacks = (len - 2) / 8;
+	} else if (kind == KIND_SACK && len <= LEN_SACK + SACK_BLOCKS * LEN_SACK_BLOCK) {
+		in->sacks = (len - LEN_SACK) / LEN_SACK_BLOCK;
 		for (__u32 k = 0; k < 2 * SACK_BLOCKS; k++)
 			in->sack[k] = option_u32(p, i + 2 + 4 * k);
 	}
@@ -190,7 +212,7 @@ static __always_inline int read_tcp(struct __sk_buff *skb, struct packet *p, str
 	if (header == 32) { /* most packets have only timestamps */
 		if (bpf_skb_load_bytes(skb, at + 20, p->tcp + TCP_WORDS, 12))
 			return -1;
-		if (p->tcp[5] == bpf_htonl(0x0101080a)) {
+		if (p->tcp[5] == bpf_htonl(PADDED_TS)) {
 			in->options = OPT_TS;
 			in->tsval = bpf_ntohl(p->tcp[6]);
 			in->tsecr = bpf_ntohl(p->tcp[7]);
@@ -290,22 +312,22 @@ static __always_inline __u32 compose_tcp_header(struct packet *p, const struct s
 	if (!(out->flags & TCP_URG)) /* clears the urgent pointer; write_packet() updates the checksum */
 		p->next[4] &= bpf_htonl(0xffff0000);
 	if (out->options & OPT_MSS && words + 1 <= room)
-		words = put_word(p, words, bpf_htonl(0x02040000 | out->mss));
+		words = put_word(p, words, bpf_htonl(OPTION_WORD(KIND_MSS, LEN_MSS, 0, 0) | out->mss));
 	if (ts && words + 3 <= room) {
-		words = put_word(p, words, bpf_htonl(sack_ok ? 0x0402080a : 0x0101080a));
+		words = put_word(p, words, bpf_htonl(sack_ok ? SACK_OK_AND_TS : PADDED_TS));
 		words = put_word(p, words, bpf_htonl(out->tsval));
 		words = put_word(p, words, bpf_htonl(out->tsecr));
 	} else if (sack_ok && words + 1 <= room) {
-		words = put_word(p, words, bpf_htonl(0x01010402));
+		words = put_word(p, words, bpf_htonl(OPTION_WORD(KIND_NOP, KIND_NOP, KIND_SACK_OK, LEN_SACK_OK)));
 	}
 	if (out->options & OPT_WSCALE && words + 1 <= room)
-		words = put_word(p, words, bpf_htonl(0x01030300 | out->wscale));
+		words = put_word(p, words, bpf_htonl(OPTION_WORD(KIND_NOP, KIND_WSCALE, LEN_WSCALE, 0) | out->wscale));
 	__u32 blocks = out->sacks;
 
 	if (blocks && words + 3 <= room) {
 		if (blocks > (room - words - 1) / 2)
 			blocks = (room - words - 1) / 2;
-		words = put_word(p, words, bpf_htonl(0x01010502 + 8 * blocks));
+		words = put_word(p, words, bpf_htonl(OPTION_WORD(KIND_NOP, KIND_NOP, KIND_SACK, LEN_SACK) + LEN_SACK_BLOCK * blocks));
 		for (__u32 i = 0; i < SACK_BLOCKS; i++)
 			if (i < blocks) {
 				words = put_word(p, words, bpf_htonl(out->sack[2 * i]));
@@ -315,7 +337,7 @@ static __always_inline __u32 compose_tcp_header(struct packet *p, const struct s
 	if (out->len) /* fill the header with NOPs, because the payload stays where it is */
 		for (int i = 0; i < TCP_WORDS_MAX - TCP_WORDS; i++)
 			if (words < room)
-				words = put_word(p, words, bpf_htonl(0x01010101));
+				words = put_word(p, words, bpf_htonl(OPTION_WORD(KIND_NOP, KIND_NOP, KIND_NOP, KIND_NOP)));
 	p->next[3] = bpf_htonl(words << 28 | (__u32)out->flags << 16 | out->window);
 	return words;
 }

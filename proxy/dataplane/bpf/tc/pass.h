@@ -34,7 +34,7 @@ static __always_inline struct address arrived_at(const struct packet *p)
 	return p->ip_len == sizeof(p->ip4) ? mapped_ip4(p->ip4.daddr) : *(const struct address *)&p->ip6.daddr;
 }
 
-/* set_destination rewrites the packet's destination address, and corrects the checksums (RFC 1624). It returns 0 on success.
+/* set_destination rewrites the packet's destination address and corrects the checksums (RFC 1624). It returns 0 on success.
  *
  * The device may have stored a checksum of the whole packet in the skb. In IPv4 that sum stays valid, because the new header
  * checksum cancels out the new address. IPv6 has no header checksum, so the kernel must update the sum. */
@@ -115,9 +115,9 @@ __noinline int pass_on(struct __sk_buff *skb, struct workspace *w)
 	return bpf_redirect_neigh(w->fib.ifindex, &next_hop, sizeof(next_hop), 0);
 }
 
-/* is_served_here reports whether this gateway serves a service shard. While no daemon runs, the host can lose the shard's address
- * without an update of `standby`: the address expires, or takeover/guard removes it because another host has it. The routing
- * table is therefore checked too. */
+/* is_served_here reports whether this gateway serves a service shard. While no daemon is running, the host can lose the shard's
+ * address without an update of `standby`: the address expires, or takeover/guard removes it because another host has it. The
+ * routing table is therefore checked too. */
 static __always_inline bool is_served_here(struct __sk_buff *skb, struct workspace *w, const struct globals *set,
                                            __u32 service_shard)
 {

@@ -1,18 +1,17 @@
 // SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause
 //go:build ignore
 
-// The data plane: a client's connection on two servers, without a socket on the gateway.
+// The data plane forwards a client's connection to one or two servers, without a socket on the gateway. It has these programs:
 //
-//	plane  the program on the gateway's interfaces. It finds the packet's connection (here),
-//	       or opens one (open.h), calls decide() to choose what to do (../core), and sends the
-//	       segments that decide() has composed (send.h).
-//	cut    shortens a packet of which the client may only get a part (cut.h).
-//	steer  leads the SYNs of new connections to the gateway's listening sockets, or to the worker's (open.h).
-//	admit  the filter of the gateway's sockets. It records that the host's firewall has accepted a SYN (open.h).
-//	recount  updates the counts of connections after the daemon has written entries (load.h).
+//	plane    runs on the gateway's interfaces. It finds the packet's connection (here) or opens one (open.h),
+//	         calls decide() to choose what to do (../core), and sends the resulting segments (send.h).
+//	cut      truncates a packet if the client may receive only part of it (cut.h).
+//	steer    directs the SYNs of new connections to the gateway's listening sockets or to the worker's (open.h).
+//	admit    is the filter on the gateway's sockets. It records that the host's firewall accepted a SYN (open.h).
+//	recount  updates the connection counts after the daemon has written entries (load.h).
 //
-// Some variables have the same letter in all files: e is an entry of the table, c its connection, l the index of a leg,
-// w the work on the current packet, p that packet, and s the step of the core.
+// These variable names are the same in all files: e is a table entry, c its connection, l the index of a leg,
+// w the workspace for the current packet, p that packet, and s the core's step.
 #include <linux/bpf.h>
 #include <linux/if_packet.h>
 #include <linux/pkt_cls.h>
@@ -34,7 +33,7 @@
 
 /* ---- one packet of a connection ---- */
 
-/* active_leg returns the leg whose responses a stateful service's client may get, or NOBODY. */
+/* active_leg returns the leg whose responses a stateful service's client may receive, or NOBODY. */
 static __always_inline __u32 active_leg(const struct globals *set, const struct entry *e)
 {
 	__u32 service = e->service & (SERVICES - 1), active = set->active[service];
@@ -45,9 +44,9 @@ static __always_inline __u32 active_leg(const struct globals *set, const struct 
 	return active == e->server[0] + 1u ? LEG0 : active == e->server[1] + 1u ? LEG1 : NOBODY;
 }
 
-/* silence_service keeps clients of a stateful service from reading lost data while no daemon runs. If only the active server has
- * closed a connection, its process may have died, and a restarted process may have lost data. New connections then get no
- * responses until the other server has closed that connection too, or until a daemon has decided. */
+/* silence_service keeps clients of a stateful service from reading lost data while no daemon is running. If only the active
+ * server has closed a connection, its process may have died, and a restarted process may have lost data. New connections then get
+ * no responses until the other server has closed that connection too, or until a daemon has decided. */
 static __always_inline void silence_service(struct workspace *w, const struct entry *e, struct globals *set)
 {
 	struct silence *by = &set->silence[e->service & (SERVICES - 1)];
@@ -161,7 +160,7 @@ static __always_inline void remember_before(struct before *was, const struct con
 	was->ack = c->sent.ack;
 	was->phase = c->phase;
 	was->changes = c->changes;
-	was->reference = reference_of(c);
+	was->visible_leg = visible_leg(c);
 }
 
 /* new_bytes returns the amount to add to a byte counter when the end of its stream has moved. `moved` is negative when the
@@ -199,7 +198,7 @@ static __always_inline void record_lateness(const struct workspace *w, const str
 		set->is_late[masked(e->server[leg_index(e->conn.primary + 1)], SERVERS)] = s->found.was_late;
 }
 
-/* record_response records that a client has got a response during a freeze, which means that the server may still have been
+/* record_response records that a client has received a response during a freeze, which means that the server may still have been
  * changing its data. A greeting is ignored, because it does not answer a request. */
 static __always_inline void record_response(const struct workspace *w, const struct entry *e, struct globals *set)
 {
@@ -221,7 +220,7 @@ static __always_inline bool has_failed_over(const struct workspace *w, const str
 		return false; /* the client never needed a byte from the new primary */
 	if (has_client_left(c) && backup_leg(c)->close_confirmed)
 		return false; /* the previous primary is healthy; see replace_short_primary() */
-	return w->before.reference != reference_of(c) && is_among(w->before.phase, OPEN_PHASES) && is_open_or_finished(c);
+	return w->before.visible_leg != visible_leg(c) && is_among(w->before.phase, OPEN_PHASES) && is_open_or_finished(c);
 }
 
 /* record_step updates counters, the entry's own fields and the service's state after decide(). */
@@ -237,7 +236,7 @@ __noinline int record_step(struct workspace *w, struct entry *e, struct globals 
 	record_slot(w->slot, e);
 	if (was->is_established != is_established_entry(e))
 		record_ports(w->slot, e, !was->is_established);
-	settle_charge(w, e, set);
+	update_charge(w, e, set);
 	if (replicates)
 		record_change(w, e, set);
 	counts->packets++;
@@ -269,7 +268,7 @@ __noinline int run_step(struct __sk_buff *skb, struct workspace *w, struct entry
 	if (!w || !e || !set)
 		return 0;
 	struct step *s = &w->step;
-	bool may_be_proven = w->from < LEGS && (s->policy.stateful || has_twin(&e->conn));
+	bool may_be_proven = w->from < LEGS && (s->policy.stateful || has_shadow(&e->conn));
 	bool is_read = s->in.len && (may_be_proven || s->policy.has_session);
 
 	/* The core must not act on a client's segment that the servers would drop, such as a RST with a wrong checksum (P9). */
@@ -350,7 +349,7 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct workspa
 	if (w->refusal || !run_step(skb, w, e, set)) {
 		if (w->is_traced)
 			trace_drop(w, e, TRACE_DROPPED, w->refusal ? w->refusal : DROP_MALFORMED);
-		settle_charge(w, e, set);
+		update_charge(w, e, set);
 		w->waits = is_queued(w->refusal) && describe_ack(w, e);
 		entry_unlock(e);
 		inform_queue(skb, w);
@@ -363,7 +362,7 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct workspa
 	if (has_tap(&e->conn, &w->step))
 		send_tap(skb, w, e);
 	if (token->timeout)
-		settle_token(w, e, token);
+		update_token(w, e, token);
 	if (w->step.in.len && !e->stateful)
 		count_duplicate_write(skb, w, e);
 	address_outputs(w, e);
@@ -383,9 +382,9 @@ static __always_inline int decide_and_send(struct __sk_buff *skb, struct workspa
 
 /* ---- the packet's connection ---- */
 
-/* find_entry returns the entry of the packet's connection, and sets w->from to the sender. A server's packet is usually found
- * by its destination port (ports.h). Clients' packets are looked up in `flows`, and so are the packets of legs that use the
- * client's address or a privileged port (has_flow). */
+/* find_entry returns the entry of the packet's connection and sets w->from to the sender. A server's packet is usually found by
+ * its destination port (ports.h). Clients' packets are looked up in `flows`, and so are the packets of legs that use the client's
+ * address or a privileged port (has_flow). */
 static __always_inline struct entry *find_entry(struct workspace *w)
 {
 	const struct tuple *tuple = &w->packet.tuple;
@@ -438,8 +437,8 @@ static __always_inline struct entry *find_connection(struct workspace *w, int *a
 
 /* ---- frames on the data plane's own veth pair ---- */
 
-/* read_returned reads a packet from the daemon, and returns the locked entry of its connection. The frame's first
- * byte is the packet's origin. */
+/* read_returned reads a packet from the daemon and returns the locked entry of its connection. The frame's first byte is the
+ * packet's origin. */
 static __always_inline struct entry *read_returned(struct __sk_buff *skb, struct workspace *w)
 {
 	int action = TC_ACT_UNSPEC;

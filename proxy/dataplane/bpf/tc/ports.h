@@ -245,9 +245,9 @@ static long next_port_range(__u32 i, struct pool_visit *of)
 	return search->is_found || search->candidates >= 2 * MAX_HALF_OPEN_SCAN;
 }
 
-/* take_port gives w->slot a free port of an address in a pool, and stores both in w->port_search. The caller holds the
- * entry's lock. FTP uses only the first address, because a server accepts data connections only from the address of the
- * control connection. `held` is for has_room(). If it returns false, w->refusal is the reason. */
+/* take_port gives w->slot a free port of an address in a pool and stores both in w->port_search. The caller holds the entry's
+ * lock. FTP uses only the first address, because a server accepts data connections only from the address of the control
+ * connection. `held` is for has_room(). If it returns false, w->refusal is the reason. */
 __noinline int take_port(struct workspace *w, __u32 pool, int is_ftp, __u32 held)
 {
 	if (!w)

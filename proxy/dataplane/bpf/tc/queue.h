@@ -59,8 +59,8 @@ __noinline int describe_ack(struct workspace *w, const struct entry *e)
 	return w->step.in.seq == e->conn.client.iss + 1 && w->step.in.ack == e->conn.sent.iss + 1;
 }
 
-/* send_waiter sends the daemon a copy of the packet, starting at the IP header. If no daemon runs, the next daemon reads it.
- * Waiters may fill only an eighth of the ring buffer, so that a SYN flood cannot crowd out other events. Damaged packets are
+/* send_waiter sends the daemon a copy of the packet, starting at the IP header. If no daemon is running, the next daemon reads
+ * it. Waiters may fill only an eighth of the ring buffer, so that a SYN flood cannot crowd out other events. Damaged packets are
  * skipped, because the daemon would give them a valid checksum. */
 __noinline int send_waiter(struct __sk_buff *skb, const struct workspace *w)
 {
@@ -87,8 +87,8 @@ __noinline int send_waiter(struct __sk_buff *skb, const struct workspace *w)
 	return 0;
 }
 
-/* send_settled tells the daemon that the client with this tuple no longer waits, and that a place may have become free. */
-__noinline int send_settled(__u32 service, const struct tuple *tuple)
+/* send_dequeued tells the daemon that the client with this tuple no longer waits, and that a place may have become free. */
+__noinline int send_dequeued(__u32 service, const struct tuple *tuple)
 {
 	if (!tuple)
 		return 0;
@@ -105,13 +105,13 @@ __noinline int send_settled(__u32 service, const struct tuple *tuple)
 	return 0;
 }
 
-/* record_settled tells a service's queue about a connection whose charge has changed. It overwrites w->syn. */
-static __always_inline void record_settled(struct workspace *w, const struct entry *e, const struct globals *set)
+/* report_to_queue tells a service's queue about a connection whose charge has changed. It overwrites w->syn. */
+static __always_inline void report_to_queue(struct workspace *w, const struct entry *e, const struct globals *set)
 {
 	if (!has_queue(set, e->service, w->now) || is_half_open(e))
 		return;
 	w->syn.tuple = tuple_reverse(&e->end[CLIENT].to);
-	send_settled(e->service, &w->syn.tuple);
+	send_dequeued(e->service, &w->syn.tuple);
 }
 
 /* inform_queue runs after a packet that no connection has accepted. It sends the packet to the queue if the client must wait.
@@ -121,7 +121,7 @@ static __always_inline void inform_queue(struct __sk_buff *skb, const struct wor
 	if (w->waits)
 		send_waiter(skb, w);
 	else if (is_offer(w))
-		send_settled(w->offer.service, &w->packet.tuple);
+		send_dequeued(w->offer.service, &w->packet.tuple);
 }
 
 #endif

@@ -13,7 +13,7 @@
 #define NO_CLAMP 0xffff
 
 /* Each packet leaves with a TTL of the data plane's choice. If the client's TTL were kept, a client could send a packet that the
- * gateway acts on, but that expires before a server gets it.
+ * gateway acts on, but that expires before a server receives it.
  *
  * Two gateways that are each other's servers would then pass a SYN around forever. A SYN therefore leaves with SYN_HOPS, and a
  * TTL that derives from SYN_HOPS is decremented. No common initial TTL leads to a value between HIGHEST_USUAL_HOPS and
@@ -43,8 +43,8 @@ enum {
 struct before {
 	__u32 requested, delivered, ack;
 	__u8 phase, changes;
-	__u16 is_established, reference;
-	/* Only for a command, see read_command(): */
+	__u16 is_established, visible_leg;
+	/* Only for a command; see read_command(): */
 	__s64 data_at;   /* of the primary */
 	__u16 joins;     /* join.count */
 	__u16 leg_state; /* of the leg that the command names */
@@ -253,7 +253,7 @@ static __always_inline bool is_too_big(const struct __sk_buff *skb, const struct
 
 #define NET_XMIT_CN 2 /* a queue is congested, but may have taken the packet */
 
-/* send_copy sends a copy of the frame to an interface, and counts a failure. */
+/* send_copy sends a copy of the frame to an interface and counts a failure. */
 static __always_inline void send_copy(struct __sk_buff *skb, __u32 ifindex, __u64 flags)
 {
 	int result = bpf_clone_redirect(skb, ifindex, flags);
@@ -280,7 +280,7 @@ static __always_inline int relay(struct __sk_buff *skb, bool is_direct)
 	skb->mark = 0;
 	if (is_direct)
 		return bpf_redirect(ifindex, 0);
-	/* With PACKET_OTHERHOST, the kernel sends no ICMP error if the neighbour is silent: that would count as a refusal. But the
+	/* With PACKET_OTHERHOST, the kernel sends no ICMP error if the neighbor is silent: that would count as a refusal. But the
 	 * host would drop such a packet on lo. */
 	bpf_skb_change_type(skb, ifindex == LOOPBACK ? PACKET_HOST : PACKET_OTHERHOST);
 	return bpf_redirect_neigh(ifindex, 0, 0, 0);
@@ -304,11 +304,11 @@ static __always_inline void clear_flow(struct __sk_buff *skb, struct packet *p)
 		*(__be32 *)&p->ip6 &= ~bpf_htonl(IP6_FLOW_LABEL);
 }
 
-/* send_to writes the segment for an end into the packet, and sends a copy. The last segment usually needs no copy: the packet
+/* send_to writes the segment for an end into the packet and sends a copy. The last segment usually needs no copy: the packet
  * itself leaves after the program has ended. send_to returns the program's action.
  *
- * A packet with a cached hop goes directly to the device. Once per HOP_LIFE, a packet goes through the kernel's neighbour table,
- * so that the kernel keeps the neighbour's MAC address up to date. */
+ * A packet with a cached hop goes directly to the device. Once per HOP_LIFE, a packet goes through the kernel's neighbor table,
+ * so that the kernel keeps the neighbor's MAC address up to date. */
 __noinline int send_to(struct __sk_buff *skb, struct workspace *w, __u32 i, int last)
 {
 	if (!w || i >= ENDS)
@@ -361,7 +361,7 @@ __noinline int send_to(struct __sk_buff *skb, struct workspace *w, __u32 i, int 
 	}
 	if (last && !is_cut && !must_leave_now)
 		return is_direct ? bpf_redirect(hop->ifindex, 0) : bpf_redirect_neigh(hop->ifindex, 0, 0, 0);
-	if (is_cut || !is_direct) /* no helper sends a copy through the neighbour table */
+	if (is_cut || !is_direct) /* no helper sends a copy through the neighbor table */
 		hand_to_cut(skb, is_cut ? splitter : relay_in, hop->ifindex, is_direct, end);
 	else
 		send_copy(skb, hop->ifindex, 0);

@@ -42,7 +42,7 @@ static __always_inline __u32 bucket_of(const struct tuple *client)
 }
 
 /* choose_shard returns the shard of a new connection to a service that spreads. The hash decides, except for a client on this
- * host: its source is the shared address, so another gateway's replies would never reach it. Such a client gets the first
+ * host: its source is the shared address, so another gateway's replies would never reach it. Such a client is given the first
  * shard that this gateway serves. */
 __noinline int choose_shard(const struct tuple *client, __u32 service, const struct globals *set)
 {

@@ -201,7 +201,7 @@ __noinline int visit_slot(struct search *search)
 
 static long next_visit(__u32 i, struct search **search) { return !!visit_slot(*search); }
 
-/* take_slot returns a locked entry for a new connection, and sets w->slot. It allocates slots round robin, so that a closed
+/* take_slot returns a locked entry for a new connection and sets w->slot. It allocates slots round robin, so that a closed
  * connection's entry survives as long as possible. If it returns null, w->refusal is the reason. */
 static __always_inline struct entry *take_slot(struct workspace *w, struct globals *globals)
 {

@@ -9,7 +9,7 @@
 #define FIRST_TIMEOUT 300 /* ms within which a nearby endpoint first retransmits a lost segment */
 #define REFUSAL_SKEW 1000 /* maximum time between two servers rejecting the same input, in ms */
 
-/* client_lacks reports whether a server has sent data that the client has not got. */
+/* client_lacks reports whether a server has sent data that the client has not received. */
 static __always_inline int client_lacks(const struct conn *c, const struct leg *leg)
 {
 	return is_live(leg) && seems_equal(c) && seq_after(leg->data_end, c->sent.end);
@@ -139,8 +139,8 @@ static __always_inline void record_late_backup(const struct workspace *w, const 
 		count_lateness(e, l);
 }
 
-/* may_be_refused reports whether the former backup has just ended the connection, although its server is up. Servers that reject
- * oversized input never do so at the same byte, so the primary is probably about to follow. */
+/* may_be_refused reports whether the previous backup has just ended the connection, although its server is up. Servers that
+ * reject oversized input never do so at the same byte, so the primary is probably about to follow. */
 static __always_inline bool may_be_refused(const struct workspace *w, const struct entry *e)
 {
 	__u32 l = leg_index(e->conn.primary + 1);
@@ -149,7 +149,8 @@ static __always_inline bool may_be_refused(const struct workspace *w, const stru
 	return has_ended && w->now - e->reported_at[l] < REFUSAL_SKEW && !has_bit(w->step.policy.not_up, l);
 }
 
-/* has_dropped_request reports whether this step has dropped a leg that lacks a request, or has not begun to respond in time. */
+/* has_dropped_request reports whether this step has dropped a leg that is missing a request, or has not begun to respond in
+ * time. */
 static __always_inline bool has_dropped_request(const struct step *s, const struct conn *c)
 {
 	const struct leg *prev = backup_leg(c);
@@ -178,7 +179,7 @@ static __always_inline void record_sole_server(const struct workspace *w, const 
 		sole->alone++;
 }
 
-/* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the former server
+/* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the previous server
  * was not just slow, so the wait is backdated to the last payload. A client with a full window has not waited. */
 static __always_inline void begin_resume_wait(const struct workspace *w, struct entry *e)
 {
@@ -247,8 +248,9 @@ __noinline int continue_wait(const struct workspace *w, struct entry *e, const s
 	return false;
 }
 
-/* record_stall measures how long the client waits for an acknowledgement, for the slower server's window, for data that a server has
- * already sent, or for a new primary to catch up. If the client lacks data, an acknowledgement does not end the stall. */
+/* record_stall measures how long the client waits for an acknowledgement, for the slower server's window, for data that a server
+ * has already sent, or for a new primary to catch up. If the client is missing data, an acknowledgement does not end the
+ * stall. */
 __noinline int record_stall(const struct workspace *w, struct entry *e, const struct globals *set)
 {
 	if (!w || !e || !set)

@@ -106,7 +106,7 @@ __noinline int room_for(const struct entry *e)
  * evenly. A full store takes only each connection's next bytes, so that a client network's downloads leave room for its short responses. */
 static __always_inline void share_store(struct policy *policy, const struct entry *e)
 {
-	bool may_store = has_twin(&e->conn) || e->conn.gate.status != GATE_OPEN;
+	bool may_store = has_shadow(&e->conn) || e->conn.gate.status != GATE_OPEN;
 	int room = may_store ? room_for(e) : store_pages; /* all CPUs write the counts, so reading them is not free */
 	int crowded = store_pages / 8 * CROWDED_EIGHTHS, full = store_pages / 8 * FULL_EIGHTHS;
 
@@ -205,7 +205,7 @@ __noinline int pages_differ(const struct page *own, const struct page *other, __
 	return difference != 0;
 }
 
-/* load_own copies up to len bytes from the start of w->walk from the sender's stream into `own`, and returns how many it copied.
+/* load_own copies up to len bytes from the start of w->walk from the sender's stream into `own` and returns how many it copied.
  * They come from the payload if it has them, and otherwise from the store. */
 __noinline int load_own(struct __sk_buff *skb, const struct workspace *w, const struct entry *e, struct page *own, __u32 len)
 {
@@ -223,7 +223,7 @@ __noinline int load_own(struct __sk_buff *skb, const struct workspace *w, const 
 	return read_stored(key_of(w->slot, w->from, position), position, len, own->byte) ? 0 : len;
 }
 
-/* compare_page advances w->walk over the next bytes if they are equal in both legs. It reports whether to go on. */
+/* compare_page advances w->walk over the next bytes if they are equal in both legs. It reports whether to continue. */
 __noinline int compare_page(struct __sk_buff *skb, struct workspace *w, const struct entry *e)
 {
 	struct page *own = cpu_page(OWN_PAGE);
@@ -274,7 +274,7 @@ static __always_inline long load_into(struct __sk_buff *skb, struct page *page, 
 	return bpf_dynptr_write(&to, at, detour->byte, page_length(len), 0);
 }
 
-/* store_page stores the next bytes of w->walk, and advances it. It reports whether to go on. */
+/* store_page stores the next bytes of w->walk and advances it. It reports whether to continue. */
 __noinline int store_page(struct __sk_buff *skb, struct workspace *w, const struct entry *e)
 {
 	if (!w || !e)
@@ -311,8 +311,8 @@ static long next_free(__u32 i, struct freeing *freeing)
 	return 0;
 }
 
-/* hold_pages sets the positions at which leg l has pages, and frees the leg's other pages. A range moves forward, unless its
- * stream has restarted and needs none of its former bytes. */
+/* hold_pages sets the positions at which leg l has pages and frees the leg's other pages. A range moves forward, unless its
+ * stream has restarted and needs none of its previous bytes. */
 __noinline int hold_pages(struct workspace *w, struct entry *e, __u32 l, __u32 from, __u32 to)
 {
 	if (!w || !e)

@@ -42,7 +42,7 @@ struct end {
 	struct hop hop;
 };
 
-/* Which traffic a server gets, according to health checks and operators' commands. For a stateful service, only SERVER_OUT
+/* Which traffic a server receives, according to health checks and operators' commands. For a stateful service, only SERVER_OUT
  * removes legs. */
 enum server_state {
 	SERVER_UP,        /* new connections */
@@ -169,7 +169,7 @@ struct entry {
 	__be16 service_port; /* unless TERMINATION_NONE: 0, or the service's port if the real client has an announced destination */
 	struct tuple real_client; /* unless TERMINATION_NONE: addresses and ports of the real client's packets */
 	__u8 shard;               /* 0 without spread */
-	__u8 has_duplicate_write; /* both servers have got an unsafe HTTP request, whose response has not begun (http.h) */
+	__u8 has_duplicate_write; /* both servers have received an unsafe HTTP request, whose response has not begun (http.h) */
 	__u16 stall_server;       /* 1 + the number of the server that caused most of `stall`; 0: none */
 
 	__u32 lock;                   /* 1 while a CPU handles a packet of this connection, 2 while the daemon writes the entry */
@@ -243,7 +243,7 @@ struct token {
 	__u64 active_at;               /* when data last passed or the state changed, in ns of CLOCK_MONOTONIC */
 	__u64 waits, waited, timeouts; /* the daemon's counters; `waited` is in ns */
 	__u32 has_queue;               /* packets wait for the token */
-	__u32 timeout;  /* ms of silence that end a time slice while no daemon runs; 0: the service is not serialized */
+	__u32 timeout;  /* ms of silence that end a time slice while no daemon is running; 0: the service is not serialized */
 	__u8 responded; /* bit l: the server of leg l has responded to the holder's last data */
 	__u8 is_batch;  /* that data may have contained several requests */
 	__u8 padding[6];
@@ -251,7 +251,7 @@ struct token {
 
 /* State that the daemon sets for the data plane. */
 struct globals {
-	__s64 alive_at;          /* ms; last heartbeat of the daemon */
+	__s64 alive_at;          /* ms; last heartbeat from the daemon */
 	__s64 left_at;           /* ms; when a daemon last set has_left; 0: never */
 	__u32 has_left;          /* the daemon stopped reading events on purpose, for example to reload */
 	__u32 has_spread;        /* a virtual IP has `spread: true` */
@@ -270,7 +270,7 @@ struct globals {
 	__u8 frozen[SERVICES];        /* the data plane does not forward new client data */
 	__u8 refuses[SERVICES];       /* stateful: only an operator can make a server active, so no connection keeps its legs */
 	__u8 has_server_up[SERVICES]; /* see struct policy */
-	__u16 active[SERVICES];       /* stateful: 1 + the number of the server whose responses clients get; 0: none */
+	__u16 active[SERVICES];       /* stateful: 1 + the number of the server whose responses clients receive; 0: none */
 	/* State that the data plane itself sets, even while no daemon is running: */
 	struct token token[SERVICES];
 	struct silence silence[SERVICES];
@@ -326,7 +326,7 @@ enum event_kind {
 	EVENT_LOST,
 	EVENT_END,      /* the connection's entry follows */
 	EVENT_TAP,      /* a struct tap and payload follow */
-	EVENT_FAILOVER, /* the IDs of the former and the new reference's servers follow, each as __u16 */
+	EVENT_FAILOVER, /* the IDs of the previous and the new visible leg's servers follow, each as __u16 */
 	EVENT_WAITER,   /* a struct waiter and its packet follow */
 	EVENT_SETTLED,  /* followed by the tuple of a client that is no longer waiting */
 	EVENT_EARLY,    /* a struct segment and payload follow, which wait for their connection's time slice */
@@ -363,7 +363,7 @@ struct waiter {
  * addresses. */
 struct offer {
 	__u8 mark;    /* OFFER_MARK */
-	__u8 refusal; /* enum drop_reason: why the client must get a RST; DROP_NONE: it may have a place */
+	__u8 refusal; /* enum drop_reason: why the client must receive a RST; DROP_NONE: it may have a place */
 	__u16 service;
 	__u32 ifindex;
 	__u16 clamp;

@@ -153,7 +153,7 @@ static __always_inline bool follow_servers(struct trace_selection *wanted, const
 	return *followed == id;
 }
 
-/* open_record begins a record, and sets w->record to its number. It sets 0 if the packet is not recorded. e may be null. */
+/* open_record begins a record and sets w->record to its number. It sets 0 if the packet is not recorded. e may be null. */
 __noinline int open_record(struct workspace *w, const struct entry *e, __u32 service)
 {
 	struct tracer *tracer = find_tracer();

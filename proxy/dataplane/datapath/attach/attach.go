@@ -39,8 +39,8 @@ func NewHooks(h *netlink.Handle, pins bpffs.Dir, own *relay.VethPair, plane, cut
 	return Hooks{net: h, pins: linkPins(pins), vethPair: own, program: plane, id: id, cut: cut, hasTCX: HasTCX()}, err
 }
 
-// AttachOnly attaches the data plane to these interfaces and to its own, and detaches it from all other links. It returns the links to
-// which it was not attached before.
+// AttachOnly attaches the data plane to these interfaces and to its own and detaches it from all other links. It returns the links to which
+// it was not attached before.
 func (h Hooks) AttachOnly(ifindexes []int, links []netlink.Link) (added []netlink.Link, err error) {
 	errs := []error{h.pins.detachLinksExcept(ifindexes), h.AttachCut()}
 	for _, l := range links {
@@ -107,7 +107,7 @@ func (h Hooks) Attach(ifindex int) error {
 	return nil
 }
 
-// ReplaceAll attaches this program wherever a former daemon's program is attached.
+// ReplaceAll attaches this program wherever a previous daemon's program is attached.
 func (h Hooks) ReplaceAll() error {
 	links, err := netdev.List(h.net)
 	if err != nil {
@@ -148,8 +148,8 @@ func ProgramsBefore(ifindex int) ([]string, error) {
 	return filtersBefore(ifindex)
 }
 
-// Steer attaches the data plane's program `steer` to the network namespace. It removes the attachment of a
-// former daemon, which may be to another namespace if the gateway runs in a container.
+// Steer attaches the data plane's program `steer` to the network namespace. It removes the attachment of a previous daemon, which may be to
+// another namespace if the gateway runs in a container.
 func Steer(pins bpffs.Dir, steer *ebpf.Program) error {
 	ns, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {

@@ -53,7 +53,7 @@ func clsact(ifindex int) netlink.Qdisc {
 	}
 }
 
-// attach attaches a program. It replaces a former daemon's filter atomically.
+// attach attaches a program. It replaces a previous daemon's filter atomically.
 func (p filterPlace) attach(h *netlink.Handle, program *ebpf.Program) error {
 	if err := h.QdiscAdd(clsact(p.ifindex)); err != nil && !errors.Is(err, unix.EEXIST) {
 		return netdev.UnlessGone(fmt.Errorf("attach data plane to interface %d: add clsact: %w", p.ifindex, err))

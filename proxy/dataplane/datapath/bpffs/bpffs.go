@@ -1,4 +1,4 @@
-// Package bpffs manages the directory in which the data plane's maps stay pinned while no daemon runs. It replaces a set of pins
+// Package bpffs manages the directory in which the data plane's maps stay pinned while no daemon is running. It replaces a set of pins
 // atomically (commit.go), and keeps data for the next daemon (stash.go).
 package bpffs
 
@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Dir is the directory on a bpffs in which the maps remain while no daemon runs.
+// Dir is the directory on a bpffs in which the maps remain while no daemon is running.
 type Dir string
 
 // Pin returns the path of a map's pin.
@@ -24,7 +24,7 @@ func (pins Dir) Pin(name string) string { return filepath.Join(string(pins), "ma
 // systemBPF is where most hosts mount a bpffs.
 const systemBPF = "/sys/fs/bpf"
 
-// Create creates the directory for pins, and mounts a bpffs there if necessary.
+// Create creates the directory for pins and mounts a bpffs there if necessary.
 func (pins Dir) Create() error {
 	dir := string(pins)
 	if strings.HasPrefix(filepath.Clean(dir), systemBPF+"/") {
@@ -57,7 +57,7 @@ func isInBPFFS(dir string) (bool, error) {
 	return st.Type == unix.BPF_FS_MAGIC, nil
 }
 
-// OpenMaps opens those of the named maps that are pinned, and returns them by name. The caller must pass them to CloseMaps.
+// OpenMaps opens those of the named maps that are pinned and returns them by name. The caller must pass them to CloseMaps.
 func (pins Dir) OpenMaps(names []string) (map[string]*ebpf.Map, error) {
 	all := map[string]*ebpf.Map{}
 	for _, name := range names {

@@ -58,7 +58,7 @@ func (r *Ring) Wait(timeout time.Duration) error {
 	return err
 }
 
-// Interrupt ends the current wait, and makes all later ones return at once.
+// Interrupt ends the current wait and makes all later ones return at once.
 func (r *Ring) Interrupt() {
 	r.isInterrupted.Store(true)
 	_ = r.file.SetReadDeadline(time.Now()) // it fails only if the ring is closed

@@ -12,7 +12,7 @@ import (
 // Converter copies a value of one shape to a zeroed value of another. It returns false if a number does not fit.
 type Converter func(to, from []byte) bool
 
-// NewConverter matches fields and enum constants by name. Fields that `from` lacks stay 0.
+// NewConverter matches fields and enum constants by name. Fields that are missing from `from` stay 0.
 func NewConverter(to, from *Type) Converter {
 	a, b := *to, *from
 	a.Offset = 0

@@ -47,9 +47,8 @@ func SetUpWithoutAddress(h *netlink.Handle, name string) error {
 	return nil
 }
 
-// SetSysctl sets a kernel parameter, and returns a function that restores the old value. It ignores parameters
-// that do not exist, as on a host without IPv6. It does not write a value that is already set, because
-// /proc/sys can be read-only in a container.
+// SetSysctl sets a kernel parameter and returns a function that restores the old value. It ignores parameters that do not exist, as on a
+// host without IPv6. It does not write a value that is already set, because /proc/sys can be read-only in a container.
 func SetSysctl(key, value string) (restore func() error, err error) {
 	path := "/proc/sys/" + key
 	old, err := os.ReadFile(path)

@@ -11,7 +11,7 @@ import (
 
 // These features of an interface merge received segments into a packet that the data plane cannot forward.
 const (
-	// The merged packet lacks the offset of its TCP header, so the kernel drops the packet, or writes the checksum over the
+	// The merged packet is missing the offset of its TCP header, so the kernel drops the packet, or writes the checksum over the
 	// destination address. Linux switches this feature off when it forwards (dev_disable_lro).
 	largeReceive = "rx-lro"
 	// Each segment keeps its own TCP header, so only the first segment would leave with translated sequence numbers.
@@ -40,9 +40,9 @@ func HarmfulOffloads() ([]Offload, error) {
 	return all.harmfulOffloads()
 }
 
-// DisableOffloads switches the harmful offloads off, and returns those that are off now. A failure does not stop the gateway,
-// because the interface may carry no connections. Instead, the status reports what HarmfulOffloads still finds, or its error.
-// socket is any socket in the network namespace of h.
+// DisableOffloads switches the harmful offloads off and returns those that are off now. A failure does not stop the gateway, because the
+// interface may carry no connections. Instead, the status reports what HarmfulOffloads still finds, or its error. socket is any socket in
+// the network namespace of h.
 func DisableOffloads(h *netlink.Handle, socket int) []Offload {
 	all, err := listDevices(h, socket)
 	if err != nil {

@@ -30,7 +30,7 @@ type Command struct {
 	Leg  int
 }
 
-// Send sends commands in their order, and stops at the first error.
+// Send sends commands in their order and stops at the first error.
 func (p *VethPair) Send(commands ...Command) error {
 	for _, c := range commands {
 		command := conn.RawCommand{Kind: c.Kind, Leg: uint8(c.Leg)}

@@ -22,14 +22,14 @@ const (
 // generates from commands and for its ICMP errors.
 type VethPair struct {
 	Out, In  int // interface indexes: a frame that is sent to Out arrives at In
-	Splitter int // interface index, see splitter.go
+	Splitter int // interface index; see splitter.go
 	Socket   int // packet socket that sends frames to Out
 
 	commandType uint16
 }
 
-// Open opens the data plane's own interfaces, and creates them if necessary.
-// commandType is the Ethernet type by which the data plane recognizes a command.
+// Open opens the data plane's own interfaces and creates them if necessary. commandType is the Ethernet type by which the data plane
+// recognizes a command.
 func Open(h *netlink.Handle, commandType uint16) (*VethPair, error) {
 	if _, err := h.LinkByName(OutName); errors.As(err, new(netlink.LinkNotFoundError)) {
 		if err := makeRelay(h); err != nil {
@@ -70,7 +70,7 @@ func makeRelay(h *netlink.Handle) error {
 	return err
 }
 
-// makePair creates a veth pair without addresses, and sets it up.
+// makePair creates a veth pair without addresses and sets it up.
 func makePair(h *netlink.Handle, outName, inName string) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = outName
@@ -82,7 +82,7 @@ func makePair(h *netlink.Handle, outName, inName string) error {
 	return errors.Join(netdev.SetUpWithoutAddress(h, outName), netdev.SetUpWithoutAddress(h, inName))
 }
 
-// virtioHeader describes the offload work that the kernel must do for a frame (struct virtio_net_hdr, see packet(7)). Offsets count from
+// virtioHeader describes the offload work that the kernel must do for a frame (struct virtio_net_hdr; see packet(7)). Offsets count from
 // the frame's first byte.
 type virtioHeader struct {
 	flags, gsoType                uint8

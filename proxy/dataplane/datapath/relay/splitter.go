@@ -17,7 +17,7 @@ const splitter = "sttcp-split"
 // values.
 const splitSize = 576
 
-// openSplitter creates the splitter if necessary, and makes the splitter and InName accept only single segments.
+// openSplitter creates the splitter if necessary and makes the splitter and InName accept only single segments.
 func (p *VethPair) openSplitter(h *netlink.Handle) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = splitter

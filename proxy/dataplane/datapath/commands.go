@@ -113,8 +113,8 @@ func (c *CommandSender) Release(id conn.ID, r conn.ReleasedData) error {
 	return nil
 }
 
-// Replay sends recorded requests to a server that is joining a connection. data has at most conn.MaxRelease bytes, and starts
-// at the given offset in the stream to that server.
+// Replay sends recorded requests to a server that is joining a connection. data has at most conn.MaxRelease bytes and starts at the given
+// offset in the stream to that server.
 func (c *CommandSender) Replay(id conn.ID, attempt uint8, offset uint32, data []byte) error {
 	segment := relay.Segment{Segment: conn.Segment{Seq: offset, Data: data}, TCPHeader: conn.TCPHeader{Ack: uint32(attempt)}}
 	if err := c.inject(id, conn.OriginReplayed, conn.Client, segment); err != nil {

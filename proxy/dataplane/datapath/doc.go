@@ -9,7 +9,7 @@
 //	Network          attaches the data plane to interfaces and listeners, and gives it the routes
 //	ServiceTable     writes the services, with their servers and shards
 //	RuntimeSettings  sets a service's gate, freeze and lease
-//	ServerTable      sets the states of servers, and counts what they have missed
+//	ServerTable      sets the states of servers and counts what they have missed
 //	RecheckQueue     applies such changes to idle connections
 //	ConnReader       reads connections
 //	CommandSender    sends commands and segments for a connection

@@ -103,8 +103,8 @@ func (e *tableEntry) heldPages() (pages int) {
 	return pages
 }
 
-// releasePages makes a connection's next step free its pages (drop_stored in core/proof.h), and reports whether it has done so. It
-// spares a connection that would lose bytes or its proof.
+// releasePages makes a connection's next step free its pages (drop_stored in core/proof.h) and reports whether it has done so. It spares a
+// connection that would lose bytes or its proof.
 func (s *PayloadStore) releasePages(id conn.ID) bool {
 	e := &s.table.entries[id.Slot]
 	seen := e.read()

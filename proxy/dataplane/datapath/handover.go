@@ -31,9 +31,8 @@ func (r *ConnTableSync) handedOver(serviceShards []conn.ServiceShard) slotSet {
 	return slots
 }
 
-// HandOver begins a planned move of some service shards to another gateway. It pauses the service shards until a deadline (see
-// Pause), and then yields the complete state of their connections. The batches form a separate stream, for the successor's
-// ApplyHandover.
+// HandOver begins a planned move of some service shards to another gateway. It pauses the service shards until a deadline (see Pause) and
+// then yields the complete state of their connections. The batches form a separate stream, for the successor's ApplyHandover.
 func (r *ConnTableSync) HandOver(serviceShards []conn.ServiceShard, until uint64, yield func(batch []byte) bool) {
 	for _, serviceShard := range serviceShards {
 		r.roles.Pause(serviceShard, until)

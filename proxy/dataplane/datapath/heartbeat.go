@@ -15,9 +15,9 @@ type Heartbeater struct {
 // Heartbeat tells the data plane that the daemon is alive. Call it every 200 ms: after a second without a heartbeat, the data
 // plane stops waiting for the daemon's checks.
 //
-// isolated means that no server is reachable. In that case, or after a gap in the heartbeats (the host was suspended),
-// another gateway may have taken over. For a while, packets of unknown connections then get no RST, which could kill that
-// gateway's connections.
+// isolated means that no server is reachable. In that case, or after a gap in the heartbeats (the host was suspended), another gateway may
+// have taken over. For a while, packets for unknown connections are then dropped silently, because a RST could kill that gateway's
+// connections.
 func (h *Heartbeater) Heartbeat(isolated bool) error {
 	now := monotonic()
 	if before := atomic.SwapInt64(&h.globals.AliveAt, now); isolated || before > 0 && now-before > 500 {

@@ -29,7 +29,7 @@ type replicatedGateData struct {
 
 	mu     sync.Mutex
 	byConn map[uint32]replicatedGateSegments // by slot
-	size   int                               // of all data
+	size   int                               // total size of all pieces, in bytes
 	sizeOf map[clientnet.ID]int
 }
 

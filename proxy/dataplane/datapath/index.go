@@ -16,7 +16,7 @@ import (
 // and refresh reads only the marked slots and the busy slots. Each slot is in one of three conditions:
 //
 //   - busy: a timeout may expire, because an endpoint waits or lags. Each query reads the entry.
-//   - resting: the connection is established and idle. The index counts such connections by class, and does not read their
+//   - resting: the connection is established and idle. The index counts such connections by class and does not read their
 //     entries. The worker's direct connections are not counted.
 //   - free: neither of these.
 type connIndex struct {
@@ -106,7 +106,7 @@ func (ci *connIndex) resting(serviceShards []conn.ServiceShard) (n int) {
 	return n
 }
 
-// refresh brings the index up to date and calls visit with a copy of each busy entry. visit may be nil. It runs with the index locked, and
+// refresh brings the index up to date and calls visit with a copy of each busy entry. visit may be nil. It runs with the index locked and
 // must not keep the copy.
 func (ci *connIndex) refresh(visit func(slot uint32, e *tableEntry, now int64)) {
 	ci.mu.Lock()

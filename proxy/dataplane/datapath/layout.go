@@ -72,7 +72,7 @@ func sizesFor(slots uint32) map[string]uint32 {
 type layout struct {
 	ConnVersion int
 	Maps        map[string]ctypes.Map
-	Events      []*ctypes.Type // of struct event, struct compare_event and struct tap
+	Events      []*ctypes.Type // the shapes of struct event, struct compare_event and struct tap
 }
 
 // Indexes in layout.Events.

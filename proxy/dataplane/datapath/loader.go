@@ -192,7 +192,7 @@ func (e *tableEntry) isNeeded() bool {
 }
 
 // keepCountsTogether ensures that the three maps of load.h are reused either together or not at all. They refer to each other and to the
-// table's size, so an upgrade cannot convert them one by one. It discards them, and recounts the connections.
+// table's size, so an upgrade cannot convert them one by one. It discards them and recounts the connections.
 func keepCountsTogether(prev, reused map[string]*ebpf.Map) {
 	names := []string{planeMapLoads, planeMapCharges, planeMapClients}
 	if !slices.ContainsFunc(names, func(name string) bool { return reused[name] == nil }) {

@@ -62,7 +62,7 @@ func (all *maxconnQueues) add(raw *conn.RawWaiter, packet []byte) {
 // dequeue handles EventSettled, which reports that a client is no longer waiting.
 func (all *maxconnQueues) dequeue(service uint16, tuple conn.RawTuple) {
 	if q := all.byService[service]; q != nil {
-		q.Settle(clientOf(tuple))
+		q.Forget(clientOf(tuple))
 	}
 }
 

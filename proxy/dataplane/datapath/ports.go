@@ -49,10 +49,10 @@ type portRange struct {
 // CAP_SYS_ADMIN.
 type portAllocator struct {
 	portRangeMap, poolMap *ebpf.Map
-	entries               []tableEntry // of the table
+	entries               []tableEntry // the connection table
 	perPortRange          uint32       // number of ports that the data plane uses in each port range
 	dir                   string
-	spec                  *ebpf.MapSpec // of a port range
+	spec                  *ebpf.MapSpec // the specification of a port range's map
 	pinPrefix             string        // contains the ID of the map `banks`, so that no other map adopts these port ranges
 
 	mu         sync.Mutex

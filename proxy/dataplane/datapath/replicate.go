@@ -7,7 +7,7 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// ConnTableSync sends the table's connections to other gateways, and writes theirs to the table. Its methods may be called concurrently,
+// ConnTableSync sends the table's connections to other gateways and writes theirs to the table. Its methods may be called concurrently,
 // except as noted for Changes.
 type ConnTableSync struct {
 	table    *connTable

@@ -22,8 +22,7 @@ const (
 	orphanKeepAlive = 500 * time.Millisecond
 	// crowdedKeepAlive is the longest silence of a client before keep-alives begin, while the table is crowded.
 	crowdedKeepAlive = 30 * time.Second
-	// The table becomes crowded when the free fraction of its slots falls below crowdedBelow, and stays so until it exceeds
-	// uncrowdedAbove.
+	// The table becomes crowded when the free fraction of its slots falls below crowdedBelow and stays so until it exceeds uncrowdedAbove.
 	crowdedBelow, uncrowdedAbove = 0.1, 0.2
 )
 

@@ -65,7 +65,7 @@ func (all *serializeQueues) add(service uint16, early conn.DeferredSegment) {
 // beginBatch reads the clock for the next call of serve. Call it before reading the events. Timeouts are judged by this time,
 // so a delay in the daemon cannot time out a time slice whose progress is still unread in the ring buffer.
 func (all *serializeQueues) beginBatch() {
-	if len(all.byService) > 0 { // the clock costs a system call
+	if len(all.byService) > 0 { // reading the clock takes a system call
 		all.now = exactClock()
 	}
 }
@@ -161,8 +161,8 @@ func (all *serializeQueues) leave() error {
 	return bpffs.StashQueues(all.pins, earlyMap, packets)
 }
 
-// inherit takes over the packets that the previous daemon has stashed. After a crash there are no packets, but HasQueue may
-// still be set. Such a service gets an empty queue, so that serve clears the flag.
+// inherit takes over the packets that the previous daemon stashed. After a crash there are no packets, but HasQueue may still be set. Such
+// a service gets an empty queue, so that serve clears the flag.
 func (all *serializeQueues) inherit() error {
 	for service := range maxID + 1 {
 		if atomic.LoadUint32(&all.table.token(service).HasQueue) != 0 {

@@ -42,8 +42,9 @@ func (s *RuntimeSettings) SetFrozen(service uint16, frozen bool) (wasFrozen bool
 // MarkSafeToCopy records that the servers of a frozen service have answered all requests, so that their data can be copied.
 func (s *RuntimeSettings) MarkSafeToCopy(service uint16) { s.globals.Unsettled[service&maxID] = 0 }
 
-// IsSafeToCopy reports whether a frozen service's data is still safe to copy: MarkSafeToCopy was called during this freeze, and since then no client
-// has received a response, and no other gateway has served the service. The data plane tracks this even while no daemon is running.
+// IsSafeToCopy reports whether a frozen service's data is still safe to copy: MarkSafeToCopy was called during this freeze, and since then
+// no client has received a response, and no other gateway has served the service. The data plane tracks this even while no daemon is
+// running.
 func (s *RuntimeSettings) IsSafeToCopy(service uint16) bool {
 	return s.globals.Frozen[service&maxID] != 0 && s.globals.Unsettled[service&maxID] == 0
 }

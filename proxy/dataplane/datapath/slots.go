@@ -68,8 +68,8 @@ func (b *slotBitmaps) isEstablished(slot uint32) bool {
 	return atomic.LoadUint64(&b.bits[slot/wordSlots].Established)&bitOf(slot) != 0
 }
 
-// setEstablished sets or clears a slot's Established bit. This can race with the data plane, and leave a wrong bit. But the
-// data plane then also marks the slot as touched, so the next refresh corrects the bit.
+// setEstablished sets or clears a slot's Established bit. This can race with the data plane and leave a wrong bit. But the data plane then
+// also marks the slot as touched, so the next refresh corrects the bit.
 func (b *slotBitmaps) setEstablished(slot uint32, isEstablished bool) {
 	word := &b.bits[slot/wordSlots].Established
 	switch lived := b.isEstablished(slot); {

@@ -192,8 +192,8 @@ func (s *PayloadStore) freeOrphan(key planePageKey) {
 	}
 }
 
-// Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's contiguous end in the compare event. It
-// returns nil if the store no longer has the first byte, or if the compare event's numbers are out of date.
+// Stored returns a leg's bytes from the data plane's store. The range must end at or before the leg's contiguous end in the compare event.
+// It returns nil if the store no longer has the first byte, or if the compare event's numbers are out of date.
 func (s *PayloadStore) Stored(v *conn.CompareEvent, leg int, from, to uint32) []byte {
 	isStored := func() bool {
 		e := s.table.entries[v.Slot].read()

@@ -94,7 +94,7 @@ func (t *connTable) mayAnswer(e *tableEntry) bool {
 	return atomic.LoadUint64(&t.globals.Paused[e.Part()]) <= now && now < atomic.LoadUint64(&t.globals.Lease[e.Service])
 }
 
-// isForwardedHere reports whether this gateway serves a connection, and has handled one of its packets since the takeover.
+// isForwardedHere reports whether this gateway serves a connection and has handled one of its packets since the takeover.
 func (t *connTable) isForwardedHere(e *tableEntry) bool {
 	return t.serves(e.Part()) && e.TakeoverEpoch == t.globals.TakeoverEpoch[e.Part()]
 }

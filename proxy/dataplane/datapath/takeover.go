@@ -54,9 +54,9 @@ func (r *ConnTableSync) Distrust(serviceShards []conn.ServiceShard, trust replic
 	}
 }
 
-// RecordOverlap records that another gateway has served some service shards at the same time as this gateway, so that their entries may
-// be outdated (recover_if_outdated in replicate.h). It skips stateful and terminated connections: without the lease and the
-// worker's sockets, the other gateway cannot have advanced them.
+// RecordOverlap records that another gateway served the given service shards at the same time as this gateway, so that their entries may be
+// outdated (recover_if_outdated in replicate.h). It skips stateful and terminated connections: without the lease and the worker's sockets,
+// the other gateway cannot have advanced them.
 func (r *ConnTableSync) RecordOverlap(serviceShards []conn.ServiceShard) {
 	for slot := range r.table.bitmaps.establishedSlots().all() {
 		e := &r.table.entries[slot]
@@ -73,7 +73,7 @@ func (r *ConnTableSync) TakeRealClients(serviceShard conn.ServiceShard) []conn.R
 }
 
 // RecordTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeRealClients returns it too. It stores
-// them with the worker's direct connection from the address leg, and does nothing if that connection has ended.
+// them with the worker's direct connection from the address leg and does nothing if that connection has ended.
 func (r *ConnTableSync) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
 	f := r.table.flows.find(conn.TupleBetween(leg, ticket.Rendezvous))
 	if f == noFlow {

@@ -21,7 +21,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// upgrade moves the state from maps with a different layout or size to the new ones, and replaces the program. First it locks all old
+// upgrade moves the state from maps with a different layout or size to the new ones and replaces the program. First it locks all old
 // entries permanently. The old program then drops their packets and opens no connection, so the copy is exact.
 func (l *loader) upgrade(prev, reused map[string]*ebpf.Map, was, now layout) error {
 	from, err := bpfmap.Memory(prev[planeMapEntries])
@@ -132,8 +132,8 @@ func recountAll(objs *planeObjects) error {
 	return nil
 }
 
-// Check returns an error if Open could not take over the maps that are pinned in a directory. It converts their content as an upgrade
-// would, and discards the result. It changes nothing, so the data plane and its daemon can keep running.
+// Check returns an error if Open could not take over the maps that are pinned in a directory. It converts their content as an upgrade would
+// and discards the result. It changes nothing, so the data plane and its daemon can keep running.
 func Check(dir string) error {
 	pins := bpffs.Dir(dir)
 	if pins.IsPrepared() {

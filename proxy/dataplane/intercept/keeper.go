@@ -68,8 +68,8 @@ func RunKeeper(alongside func(dir string)) error {
 	}
 }
 
-// inherited returns the listening sockets that the keeper has inherited. It closes all other inherited files,
-// such as a pipe whose reader waits for its end.
+// inherited returns the listening sockets that the keeper has inherited. It closes all other inherited files, such as a pipe whose reader
+// is waiting for EOF.
 func inherited() (listeners []int) {
 	next := firstInherited + 1
 	for ; ; next++ {

@@ -36,8 +36,8 @@ const (
 	// does not match.
 	chainPriority = 200
 
-	// synTimeout is how long conntrack keeps the entry of an intercepted SYN, in seconds. Conntrack sees
-	// no later packet of the connection, and would keep the entry for two minutes.
+	// synTimeout is how long conntrack keeps the entry of an intercepted SYN, in seconds. Conntrack sees no later packet of the connection
+	// and would keep the entry for two minutes.
 	synTimeout = 2
 
 	// perRule limits the destinations of one rule, because their netlink attribute must be below 64 KiB.
@@ -73,7 +73,7 @@ type rule struct {
 // those that Route brings to this host. Destinations may repeat, but must not overlap otherwise. Without destinations, it removes the
 // table. If the table already has these rules, it is left alone.
 //
-// After an error, RestoreTable tries again. Until then, the data plane's program `steer` steers the SYNs.
+// After an error, RestoreTable tries again. Until then, the data plane's program `steer` handles the SYNs.
 func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	var rules []rule
 	for _, fd := range slices.Concat(in.listeners, in.workerListeners) {
@@ -289,7 +289,7 @@ func (r rule) addSet(conn *nftables.Conn, t *nftables.Table, id int) (*nftables.
 type ipVersion struct {
 	family         byte
 	addressType    nftables.SetDatatype
-	offset, length uint32 // of the destination address in the IP header, in bytes
+	offset, length uint32 // location of the destination address in the IP header, in bytes
 }
 
 func (r rule) version() ipVersion {

@@ -89,7 +89,7 @@ func setRulesOf(version netip.Addr, want []netlink.Rule) error {
 	return replaceRules(slices.DeleteFunc(has, func(r netlink.Rule) bool { return r.Priority == endPriority }), want)
 }
 
-// replaceRules adds the wanted rules in their order, and then deletes the old ones. It leaves equal rules alone.
+// replaceRules adds the wanted rules in their order and then deletes the old ones. It leaves equal rules alone.
 func replaceRules(old, want []netlink.Rule) error {
 	if slices.EqualFunc(old, want, isSame) {
 		return nil

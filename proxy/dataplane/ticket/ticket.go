@@ -1,10 +1,9 @@
 // Package ticket lets the worker, which terminates TLS and SSH, open a connection through the data plane on behalf of a
 // client.
 //
-// The worker has no privileges, so it cannot connect from the client's address. Instead it writes a ticket to memory that it
-// shares with the data plane, and connects to the loopback address Rendezvous. The ticket names the worker's socket, the real
-// client and the service. The data plane opens one connection for each ticket (proxy/dataplane/bpf/tc/termination.h), and refuses a SYN
-// without a ticket.
+// The worker has no privileges, so it cannot connect from the client's address. Instead it writes a ticket to memory that it shares with
+// the data plane and connects to the loopback address Rendezvous. The ticket names the worker's socket, the real client and the service.
+// The data plane opens one connection for each ticket (proxy/dataplane/bpf/tc/termination.h) and refuses a SYN without a ticket.
 package ticket
 
 import (

@@ -29,7 +29,7 @@ type Service struct {
 	Index          int             // index in the group, which identifies the service in package servers
 	ID             uint16          // number in the data plane's tables
 	DirectID       uint16          // with Config.EncryptsForServers: number for the worker's direct connections to single servers
-	IsNew          bool            // the previous daemon did not have this service, and may have used its ID for another
+	IsNew          bool            // the previous daemon did not have this service and may have used its ID for another
 	HasLostServer  bool            // the previous daemon had a server for it that is missing from this configuration
 
 	latest *atomic.Pointer[Service] // shared with its copies

@@ -48,7 +48,7 @@ func (l *IDAllocator) Release(table Table) error {
 
 var errNoID = errors.New("connections still have legs at too many old addresses; end them with sttcp connections kill")
 
-// Move updates a service's servers to the current addresses of their host names, and publishes the result as s.Latest. A server's Novelty
+// Move updates a service's servers to the current addresses of their host names and publishes the result as s.Latest. A server's Novelty
 // becomes Added if its address is new to the service, and Kept otherwise. On error, nothing is changed.
 func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Service, error) {
 	was := s.Latest()

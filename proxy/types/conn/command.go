@@ -31,8 +31,8 @@ type Command struct {
 
 	Attempt            uint8 // number of the join, or CompareEvent.ConfirmSeq
 	Server             uint16
-	MSS                uint16    // of that server's link, if its SYN-ACK is known to announce less; otherwise 0
-	Ends               [2]uint32 // of the requests and of the responses
+	MSS                uint16    // MSS of that server's link, if its SYN-ACK is known to announce less; otherwise 0
+	Ends               [2]uint32 // the ends of the request and response streams
 	Replayed, Received uint32    // bytes sent to the joining server, and bytes consumed from it by the daemon
 	Room               uint32    // how many more bytes the joining server may send
 	SACK               [2]uint32 // offsets of that server's bytes that the daemon has received out of order

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Client is the index of the client in RawEntry.End, and its value in CompareEvent.From and Packet.From. The legs are 0 and 1.
+// Client is the index of the client in RawEntry.End, and its value in CompareEvent.From. The legs are 0 and 1.
 const Client = 2
 
 // HasLeg reports whether the server of leg l receives packets, like is_live in conn.h.

@@ -8,7 +8,7 @@ import (
 // ID returns the connection that the event concerns.
 func (event *RawEvent) ID() ID { return ID{event.Slot, event.Generation} }
 
-// Payload returns the event's payload. rest is what follows the event's structs, and may end with padding.
+// Payload returns the event's payload. rest is what follows the event's structs and may end with padding.
 func (event *RawEvent) Payload(rest []byte) []byte { return rest[:min(len(rest), int(event.Len))] }
 
 // PortCheck asks the daemon to check whether a server's port accepts connections.

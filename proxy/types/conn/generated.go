@@ -114,7 +114,7 @@ const (
 	DropQueued       DropReason = 19 // other clients are ahead in the queue
 	DropQueueFull    DropReason = 20 // the service's queue has maxqueue clients
 	DropQueueTimeout DropReason = 21 // the client has waited for queue_timeout
-	DropOtherShard   DropReason = 22 // this gateway does not serve the packet's shard, and must not pass it on
+	DropOtherShard   DropReason = 22 // this gateway does not serve the packet's shard and must not pass it on
 	DropMoving       DropReason = 23 // the service is moving to another gateway
 	DropNoLease      DropReason = 24 // this gateway has no lease
 	DropNoDaemon     DropReason = 25 // no listening socket was there to admit a SYN
@@ -214,7 +214,7 @@ type Termination uint8
 // The values of Termination.
 const (
 	TerminationNone         Termination = 0
-	TerminationClients      Termination = 1 // the worker terminates the client's side, and is the data plane's client
+	TerminationClients      Termination = 1 // the worker terminates the client's side and is the data plane's client
 	TerminationReencryptors Termination = 2 // the same, and the legs lead back to the worker, which encrypts them
 	TerminationDirect       Termination = 3 // the worker connects to a single server of its own choice
 )
@@ -421,7 +421,7 @@ type WaitCause uint8
 const (
 	WaitPlain    WaitCause = 0 // the sequence numbers show whether it waits
 	WaitHold     WaitCause = 1 // the gateway holds its request, or drops payload during a reload
-	WaitResume   WaitCause = 2 // another server repeats its request, and has sent nothing new yet
+	WaitResume   WaitCause = 2 // another server repeats its request and has sent nothing new yet
 	WaitTakeover WaitCause = 3 // no payload has arrived since this gateway took over
 )
 

@@ -61,7 +61,7 @@ func (e *RawEntry) Progress() StreamState {
 		ReplayAcked:  c.Join.Acked - c.Join.Iss - 1,
 		ReplayEdge:   c.Join.Edge - c.Join.Iss - 1,
 	}
-	if c.IsDetached() { // the recovery needs no server, and ends with the next command
+	if c.IsDetached() { // the recovery needs no server and ends with the next command
 		p.Phase = PhaseDetached
 	}
 	p.Client, p.Destination = e.RealClientAddrs()

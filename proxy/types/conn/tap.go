@@ -11,7 +11,7 @@ type Tap struct {
 	Service uint16
 	Kind    TapKind
 	Server  uint16        // ID of the primary's server
-	Time    time.Duration // of the step, on the kernel's monotonic clock
+	Time    time.Duration // time of the step, on the kernel's monotonic clock
 	Segment
 	Skipped      uint32    // number of bytes after Data that the data plane did not copy
 	Digest       Digest    // before the step; only if the service resumes

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Handles the client's segments on an open connection, and forwards them to both servers. */
+/* Handles the client's segments on an open connection and forwards them to both servers. */
 #ifndef CORE_CLIENT_H
 #define CORE_CLIENT_H
 
@@ -19,7 +19,8 @@ INLINE bool is_acceptable_from_client(const struct conn *c, const struct segment
 {
 	bool ack_fits = !seq_after(in->ack, client_may_have(c)) && !seq_after(c->client.acked - window_bound(c), in->ack);
 	bool seq_fits = !seq_after(in->seq, c->sent.max_edge) && !seq_after(c->sent.ack - c->sent.max_window, in->seq + in->len);
-	/* A SYN cookie is valid with any numbers that have the same difference, and the server's stream would then begin elsewhere. */
+	/* A SYN cookie stays valid if both numbers are offset by the same amount, which would make the server's stream start at the
+	 * wrong position. */
 	bool completes_handshake = !lacks_syn_ack(c) || seq_after(in->ack, c->sent.iss);
 
 	return is_ack(in) && ack_fits && seq_fits && completes_handshake;
@@ -113,7 +114,7 @@ FUNCTION forward_sack(const struct conn *c, struct step *s, __u32 l, __u32 left,
 	return 0;
 }
 
-/* may_ignore_window reports whether leg l may ignore the open window in the step's bare ACK, and would then never send again.
+/* may_ignore_window reports whether leg l may ignore the open window in the step's bare ACK and would then never send again.
  *
  * A server that is short of memory drops data and shrinks its window, so the ACKs get lower sequence numbers than the dropped
  * data had. Most versions of Linux take a window only from a segment with the highest number so far (SND.WL1), or from one that

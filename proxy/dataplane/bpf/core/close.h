@@ -107,7 +107,7 @@ INLINE void drop_without_blame(struct conn *c, struct step *s, __u32 l)
 	s->effects.tap.has_changed |= is_tapped(c, s);
 }
 
-/* replace_short_primary lets the backup continue a response that the primary has ended early. If the client may be the reason, the
+/* replace_short_primary lets the backup continue a response that the primary ended early. If the client may have caused that, the
  * daemon checks the server's port first, so that only a crash is reported as a failure (port_refuses). */
 INLINE void replace_short_primary(struct conn *c, struct step *s)
 {
@@ -200,8 +200,9 @@ INLINE bool is_fin_out_of_reach(const struct conn *c)
 	return has_sole_leg(c) && !is_splicing(c) && has_closed(primary) && lacks_bytes;
 }
 
-/* handle_short_successor handles a new primary that has closed after fewer bytes than the previous primary. Disputed bytes are a
- * response of their own, which ends at this server's FIN. Otherwise the response is truncated, and must not look complete. */
+/* handle_short_successor handles a new primary that closed after fewer bytes than the previous primary. Disputed bytes are
+ * treated as a separate response that ends at this server's FIN. Otherwise the response is truncated and must not look
+ * complete. */
 INLINE void handle_short_successor(struct conn *c, struct step *s)
 {
 	if (c->proof.state == PROOF_DISPUTED)
@@ -254,8 +255,8 @@ INLINE bool has_stopped_early(const struct conn *c, const struct step *s, __u32 
 	return leg->close_confirmed && has_sent_beyond(c, s, other_leg(c, l), data_sent(leg));
 }
 
-/* awaits_backup_bytes reports whether a backup that has closed has sent bytes that have yet to be compared. Its TCP must be able
- * to retransmit these bytes, and they must reach `digested_to`, at which the digests are compared. */
+/* awaits_backup_bytes reports whether a closed backup has sent bytes that have yet to be compared. Its TCP must be able to
+ * retransmit these bytes, and they must reach `digested_to`, at which the digests are compared. */
 INLINE bool awaits_backup_bytes(const struct conn *c)
 {
 	const struct leg *backup = backup_leg(c);
@@ -265,7 +266,7 @@ INLINE bool awaits_backup_bytes(const struct conn *c)
 }
 
 /* seems_abandoned reports whether the client may have caused a stateful server to stop early. The daemon decides whether both
- * servers executed the same requests, and replies with COMMAND_ABANDONED or COMMAND_DIVERGED. */
+ * servers executed the same requests and replies with COMMAND_ABANDONED or COMMAND_DIVERGED. */
 FUNCTION seems_abandoned(const struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -301,9 +302,9 @@ INLINE void handle_early_stop(struct conn *c, struct step *s)
 	s->found.disputed = 1;
 }
 
-/* handle_short_backup handles a stateful backup that has closed without sending the response that the primary has sent, and that
- * the gate holds. First the leg is reported, so that the daemon checks the server. If the server is healthy, it has closed on
- * purpose. Its bytes are still compared first: they may differ, or be shorter only in masked text. */
+/* handle_short_backup handles a stateful backup that closed without sending the response that the gate is holding from the
+ * primary. First the leg is reported, so that the daemon checks the server. If the server is healthy, it closed on purpose. Its
+ * bytes are still compared first: they may differ, or be shorter only in masked text. */
 INLINE void handle_short_backup(struct conn *c, struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -324,8 +325,8 @@ INLINE bool backup_lacks_data(const struct conn *c) { return has_two_legs(c) && 
  * This happens when both reject an oversized request, because they never stop reading at the same byte. */
 INLINE bool have_refused_alike(const struct conn *c) { return have_closed_alike(c) && !has_gate_opened(c) && !gate_holds(c); }
 
-/* is_primary_late reports whether the primary may be giving the same last response as the backup, only later: it still has time to
- * send the rest, or has just sent the last byte. */
+/* is_primary_late reports whether the primary may be giving the same last response as the backup, only later: it still has time
+ * to send the rest, or has just sent the last byte. */
 INLINE bool is_primary_late(const struct conn *c, const struct step *s)
 {
 	const struct leg *primary = primary_leg(c), *backup = backup_leg(c);
@@ -424,14 +425,14 @@ FUNCTION decide_close(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* has_client_finished reports whether the client has sent its FIN, and has acknowledged the servers' FIN. */
+/* has_client_finished reports whether the client has sent its FIN and has acknowledged the servers' FIN. */
 INLINE bool has_client_finished(const struct conn *c)
 {
 	return c->client.closed && c->sent.closed && !seq_after(c->sent.fin, c->client.acked);
 }
 
-/* is_finished reports whether both directions are closed and acknowledged. If the client has also sent data at or after the number of
- * its FIN, a server may have acknowledged that data instead, and would keep the connection (P9). */
+/* is_finished reports whether both directions are closed and acknowledged. If the client has also sent data at or after the
+ * number of its FIN, a server may have acknowledged that data instead, and would keep the connection (P9). */
 INLINE bool is_finished(const struct conn *c)
 {
 	bool is_fin_last = c->client.fin == c->client.snd_nxt && !c->client.ends_with_data;
@@ -558,8 +559,8 @@ FUNCTION client_reset(struct conn *c, struct step *s)
 }
 
 /* port_refuses handles the daemon's report that a server no longer listens. The server's FIN was then caused by its program's
- * exit, so the leg fails. The leg stays if the client was already sent a FIN, or if the other server has closed even earlier.
- * The leg also stays until the server's kernel has filled a gap, because a failover with that gap would reset the client. */
+ * exit, so the leg fails. The leg stays if the client was already sent a FIN, or if the other server closed even earlier. The leg
+ * also stays until the server's kernel has filled a gap, because a failover with that gap would reset the client. */
 INLINE void port_refuses(const struct conn *c, struct step *s, __u32 l)
 {
 	const struct leg *leg = leg_at(c, l);

@@ -57,7 +57,7 @@ INLINE struct range head_of(const struct step *s, __u32 first)
 }
 
 /* response_copy returns the part of a server's payload that is copied to the daemon. The store keeps a byte only until it is
- * proven or digested, and does not record segment boundaries. The daemon therefore receives the start of each response, to find
+ * proven or digested and does not record segment boundaries. The daemon therefore receives the start of each response, to find
  * its end, and each short or urgent segment. That is also where masked text usually is. */
 INLINE struct range response_copy(const struct conn *c, const struct step *s)
 {
@@ -74,8 +74,8 @@ INLINE struct range response_copy(const struct conn *c, const struct step *s)
 	return head_of(s, in->flags & TCP_URG || (is_short && s->policy.has_budget) ? in->seq : c->client.turn);
 }
 
-/* context_copy returns the last bytes that the step has proven. Masked text may begin there, and differ only in the next segment.
- * The daemon has the start of a response anyway, though less of it if the rate limit was reached a moment ago. A stateful service
+/* context_copy returns the last bytes that the step proved. Masked text may begin there and differ only in the next segment. The
+ * daemon has the start of a response anyway, though less of it if the rate limit was reached a moment ago. A stateful service
  * cannot take that chance, because it would lose its backup. */
 INLINE struct range context_copy(const struct conn *c, const struct step *s)
 {

@@ -47,7 +47,7 @@ enum leg_lag {
  * Invariants of an established leg (<= compares sequence numbers; e2e/model/invariants.go checks them after each step):
  *
  *   data_end <= snd_nxt        snd_nxt may be higher, because a bare ACK or a FIN also shows what the server has sent.
- *   rcv_nxt <= client.snd_nxt  An ACK of bytes that the client has not sent is forged, and would make the client discard data.
+ *   rcv_nxt <= client.snd_nxt  An ACK of bytes that the client has not sent is forged and would make the client discard data.
  *   rcv_nxt <= rcv_edge        Otherwise the window would seem to be almost 4 GiB.
  *
  * `acked` never passes what the server has sent (P2), because the server would ignore such a segment, including its data. But
@@ -140,8 +140,8 @@ struct leg {
 
 /* What the client has sent.
  *
- * Invariant: edge <= max_edge. A client may shrink its window, but a server has already been offered max_edge. So max_edge decides
- * which of the servers' segments are acceptable.
+ * Invariant: edge <= max_edge. A client may shrink its window, but a server has already been offered max_edge. So max_edge
+ * decides which of the servers' segments are acceptable.
  *
  * While `takeover` is TAKEOVER_ESTIMATED, the sequence numbers other than `iss` are estimates. See is_client_seq_unknown(). */
 struct client {
@@ -167,7 +167,7 @@ struct client {
 	__u8 keep_alives;    /* number of keep-alives that were due since its last segment */
 	__u8 is_idle;        /* HTTP: the daemon has marked it as between two requests; new data clears this (detach.h) */
 	__u8 awaits_leg;     /* it has sent a request while the connection has no leg */
-	__u8 lacks_syn_ack;  /* it has been sent the SYN-ACK, and has not acknowledged it */
+	__u8 lacks_syn_ack;  /* it has been sent the SYN-ACK and has not acknowledged it */
 	__u8 is_ambiguous;   /* it has sent a segment that two servers may treat differently; see record_ambiguity() */
 	__u8 ends_with_data; /* it has sent a byte of data with the number before snd_nxt */
 	__u8 padding;
@@ -195,7 +195,7 @@ struct sent {
 	__u32 tsval;      /* highest timestamp (TSval) */
 	__u8 wscale;      /* window scale */
 	__u8 closed;      /* the data plane has decided to send a FIN after the last byte */
-	__u8 had_overlap; /* another gateway was active too, and may have sent more (tc/replicate.h) */
+	__u8 had_overlap; /* another gateway was active too and may have sent more (tc/replicate.h) */
 	__u8 is_killed;   /* a stateful connection was killed in its recovery, and only waits for the servers' numbers */
 };
 
@@ -312,7 +312,8 @@ struct proof {
 	__u8 is_doubted;
 
 	/* The responses are treated as different only because they could not be compared, for example because no daemon was there to
-	 * apply the masks. give_up() or a verdict sets it. It keeps the gateway from blaming a server for a difference that nobody saw. */
+	 * apply the masks. give_up() or a verdict sets it. It keeps the gateway from blaming a server for a difference that nobody
+	 * saw. */
 	__u8 uncompared;
 
 	/* The newest leg joined in the middle of an exchange, so the proof did not start at a boundary. renew_proof() sets it. The
@@ -365,7 +366,7 @@ struct gate {
 	__u8 status;            /* enum gate_status */
 	__u8 confirm_seq;       /* numbers the confirmation requests, so that a late COMMAND_CONFIRM is ignored */
 	__u8 holds;             /* the primary has sent bytes that may not pass yet */
-	__u8 is_open_elsewhere; /* another gateway has handed the connection over with an open gate, and may still pass packets */
+	__u8 is_open_elsewhere; /* another gateway has handed the connection over with an open gate and may still pass packets */
 };
 
 /* The phase of a connection selects the handler of its next step. phase.h has the transitions. */

@@ -4,10 +4,10 @@
  * and in the simulation (e2e/model). Handling one packet or command is a step, which has these parts:
  *
  *   1. begin_step() translates a server's sequence numbers and selects the bytes to compare or to digest (step.rx_plan).
- *   2. The caller does that, and may read the lengths of an HTTP message (step.http_lengths).
+ *   2. The caller does that and may read the lengths of an HTTP message (step.http_lengths).
  *   3. decide() calls the handler of the connection's phase, which records what happened (handlers.h). Then a fixed series of
  *      functions, the stages, act on that. A join is independent of the phases, and its steps go to handle_join() instead.
- *   4. The caller updates the store, and digests the bytes that pass (step.digest). end_step() records that digest.
+ *   4. The caller updates the store and digests the bytes that pass (step.digest). end_step() records that digest.
  *
  * The core's terms, each with the file that explains it:
  *   leg              the connection between the gateway and one server (conn.h)

@@ -401,7 +401,7 @@ INLINE bool repeats_probe(const struct conn *c, const struct step *s)
 }
 
 /* likely_client_ack guesses the client's last acknowledgement number before a takeover, for use in a probe. client.acked is only
- * a lower bound at that point, and may be so low that a firewall which tracks windows may drop a probe based on it. */
+ * a lower bound at that point and may be so low that a firewall which tracks windows may drop a probe based on it. */
 INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 {
 	bool is_unanswered = s->now - c->opened_at > ACK_TIMEOUT;
@@ -416,7 +416,8 @@ INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 		return recent_number(leg_at(c, s->from)->acked, s->in.seq);
 	if (c->client.keep_alives % 2)
 		return c->sent.end; /* the record may be stale, so every other keep-alive assumes that everything arrived */
-	/* Masked text shifts a backup's numbers, perhaps beyond the client's. The client would not answer a probe within its window. */
+	/* Masked text shifts a backup's numbers, perhaps beyond the client's. The client would not answer a probe within its
+	 * window. */
 	return primary_leg(c)->acked - (c->proof.has_failover_barrier ? SHORT_HEAD : 0);
 }
 

@@ -17,8 +17,8 @@ INLINE bool may_drop_alone(const struct step *s) { return !s->policy.stateful; }
 /* set_primary chooses the primary where the client notices no change: in the handshake, or between two HTTP requests. */
 INLINE void set_primary(struct conn *c, __u32 l) { c->primary = l & 1; }
 
-/* hold_for_standbys pauses an open gate until the standby gateways know the new primary. Otherwise a successor could let the
- * previous primary continue the new primary's bytes (P3). A closed gate requests that confirmation when it opens.
+/* hold_for_standbys pauses an open gate until the standby gateways know the new primary. Otherwise a gateway that takes over
+ * could let the previous primary continue the new primary's bytes (P3). A closed gate requests that confirmation when it opens.
  *
  * If the failover is only waiting for the client, the gate closes in the meantime. The connection then stays protected even if
  * the daemon finds a difference in bytes that the client has not received. */
@@ -114,7 +114,7 @@ INLINE bool may_be_before_barrier(const struct conn *c)
  *
  *   - The backup is not proven to have sent the same bytes, so dropping the leg could break the connection.
  *   - The backup does not answer probes.
- *   - No daemon would replicate the failover, so a successor could let this server continue the backup's bytes (P3). */
+ *   - No daemon would replicate the failover, so after a takeover this server could continue the backup's bytes (P3). */
 INLINE bool is_irreplaceable(const struct conn *c, const struct step *s, __u32 l)
 {
 	bool is_unproven = c->phase == PHASE_RECOVERING ? owes_proof(c) || may_be_before_barrier(c) : !is_protected(c);

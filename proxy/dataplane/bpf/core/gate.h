@@ -16,9 +16,9 @@
  * are unblocked without a packet, by a verdict or because the gate opens, are injected by the daemon (ORIGIN_RELEASED) or
  * forwarded when they are retransmitted.
  *
- * When a client's window closes, one server has usually sent a few bytes more than the other server. Only that server could repeat
- * these bytes, so they are not acknowledged. The server times out repeatedly, and Linux lowers its slow-start threshold to two
- * segments. That is why a download restarts slowly after a pause. */
+ * When a client's window closes, one server has usually sent a few bytes more than the other server. Only that server could
+ * repeat these bytes, so they are not acknowledged. The server times out repeatedly, and Linux lowers its slow-start threshold to
+ * two segments. That is why a download restarts slowly after a pause. */
 #ifndef CORE_GATE_H
 #define CORE_GATE_H
 
@@ -54,8 +54,8 @@ INLINE __u32 released_seq(const struct conn *c)
  * one extra segment (leg_edge, offer_room). The client would drop that segment, and the server's timeout would double throughout
  * the pause. The gateway therefore holds the segment and releases it when the window opens (P7).
  *
- * The byte of a window probe, which BSD and Windows send, is held too. Otherwise later ACKs would have the number after that byte, and
- * the client would ignore them while its window is closed. */
+ * The byte of a window probe, which BSD and Windows send, is held too. Otherwise later ACKs would have the number after that
+ * byte, and the client would ignore them while its window is closed. */
 INLINE __u32 window_limit(const struct conn *c)
 {
 	bool accepts_nothing = is_window_closed(c, c->client.acked); /* otherwise earlier windows remain valid: RFC 7323, 2.4 */
@@ -136,8 +136,8 @@ FUNCTION deliverable_end(const struct conn *c, const struct step *s)
 	return s->rx_plan.placement == UNTRACKED ? end : seq_min(end, s->rx_plan.end);
 }
 
-/* store_window_end returns the right edge of a window that limits how many bytes of a server wait in the store. The window has room for
- * full segments, because a sender avoids small ones (RFC 9293, 3.8.6.2.1). */
+/* store_window_end returns the right edge of a window that limits how many bytes of a server wait in the store. The window has
+ * room for full segments, because a sender avoids small ones (RFC 9293, 3.8.6.2.1). */
 INLINE __u32 store_window_end(const struct conn *c, const struct step *s)
 {
 	__u32 two_units =

@@ -226,7 +226,7 @@ INLINE void drop_syn(struct conn *c)
 INLINE bool has_had_server(const struct conn *c) { return c->leg[LEG0].state != LEG_NONE || c->leg[LEG1].state != LEG_NONE; }
 
 /* overlaps_reset_stream reports whether a SYN would begin a stream where a server may still expect the bytes of a connection that
- * was reset. That server's ACK would then seem to belong to the new connection, and would not trigger a RST (P9). */
+ * was reset. That server's ACK would then seem to belong to the new connection and would not trigger a RST (P9). */
 INLINE bool overlaps_reset_stream(const struct conn *c, const struct segment *syn)
 {
 	bool may_have_missed_reset = c->phase == PHASE_CLOSED && c->client.is_ambiguous && !is_client_seq_unknown(c);

@@ -64,7 +64,7 @@ FUNCTION hold_back(struct conn *c, struct step *s)
 	bool follows_held_bytes = s->policy.frozen && seq_after(in->seq, c->client.snd_nxt);
 
 	if (is_frozen_out(c, s))
-		s->found.reply = 1; /* the client receives a window of 0, and continues with window probes */
+		s->found.reply = 1; /* the client receives a window of 0 and continues with window probes */
 	else if (!follows_held_bytes && !(is_new && is_held(c, s)))
 		return 0;
 	if (has_content && s->origin != ORIGIN_RETURNED)

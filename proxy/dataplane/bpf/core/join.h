@@ -67,7 +67,7 @@ FUNCTION abort_join(struct conn *c, struct step *s, __u32 how)
 
 /* ---- opening ---- */
 
-/* takes_new_leg reports whether a connection is in use, and has at most one leg. */
+/* takes_new_leg reports whether a connection is in use and has at most one leg. */
 INLINE bool takes_new_leg(const struct conn *c) { return is_in_use(c) && (has_sole_leg(c) || is_detached(c)); }
 
 /* may_join reports whether a join may use leg l. Normally that is the unused leg. A parked connection may also reuse its only

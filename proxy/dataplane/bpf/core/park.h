@@ -94,11 +94,11 @@ INLINE void pass_repeat(const struct conn *c, struct step *s)
 }
 
 /* keeps_fin reports whether a parked server's FIN remains valid after its RST. The client may be waiting for that FIN, which a
- * new server would never send. With HTTP the daemon knows where a response ends, and treats the RST as the sign of a failure. */
+ * new server would never send. With HTTP the daemon knows where a response ends and treats the RST as the sign of a failure. */
 INLINE bool keeps_fin(const struct leg *leg, const struct step *s) { return has_closed(leg) && !s->policy.resumes; }
 
 /* parked_server_segment handles a server's segment on a parked connection. It records a FIN or RST, answers keep-alives, and
- * forwards retransmissions. New data is dropped; the server retransmits them later. */
+ * forwards retransmissions. New data is dropped; the server retransmits it later. */
 FUNCTION parked_server_segment(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);

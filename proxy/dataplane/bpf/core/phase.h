@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The phases of a connection: the table of their transitions, the only function that changes the phase, and predicates on the
- * phase. handlers.h has the handler of each phase. */
+ * phase. The handler for each phase is in handlers.h. */
 #ifndef CORE_PHASE_H
 #define CORE_PHASE_H
 

@@ -58,8 +58,8 @@ INLINE bool owes_proof(const struct conn *c)
 }
 
 /* is_protected reports whether the shadow leg could continue the client's stream now: it has matched every byte that the client
- * may have, and can retransmit those that are unacknowledged. Failovers, the records for other gateways and the status all rely
- * on this function. */
+ * may have and can retransmit those that are unacknowledged. Failovers, the records for other gateways and the status all rely on
+ * this function. */
 INLINE bool is_protected(const struct conn *c) { return !owes_proof(c) && !c->proof.has_failover_barrier; }
 
 /* runs_free reports whether leg l is a backup that has diverged permanently. In a stateless service it is dropped at once

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Handles the servers' segments on an open connection, and decides which of them reach the client. */
+/* Handles the servers' segments on an open connection and decides which of them reach the client. */
 #ifndef CORE_SERVER_H
 #define CORE_SERVER_H
 
@@ -23,9 +23,9 @@ FUNCTION translate_from_server(struct conn *c, struct step *s)
 	return 0;
 }
 
-/* is_padded_keep_alive reports whether a server's segment is a keep-alive with one meaningless byte (RFC 1122, 4.2.3.6), as Windows
- * sends it. Only the client may answer it, or the server would never learn that its client has vanished. The retransmission of a
- * last byte whose ACK was lost looks the same, and the client's answer serves that server too. */
+/* is_padded_keep_alive reports whether a server's segment is a keep-alive with one meaningless byte (RFC 1122, 4.2.3.6), as
+ * Windows sends it. Only the client may answer it, or the server would never learn that its client has vanished. The
+ * retransmission of a last byte whose ACK was lost looks the same, and the client's answer serves that server too. */
 INLINE bool is_padded_keep_alive(const struct conn *c, const struct step *s)
 {
 	const struct leg *leg = leg_at(c, s->from);
@@ -72,7 +72,8 @@ INLINE __u32 long_round_trip(const struct leg *leg, const struct step *s)
 }
 
 /* has_probe_number reports whether a server's segment has a number that is already acknowledged. A number before snd_nxt is not
- * enough: a server that has sent beyond its window gives each ACK the number of the window's edge (tcp_acceptable_seq in Linux). */
+ * enough: a server that has sent beyond its window gives each ACK the number of the window's edge (tcp_acceptable_seq in
+ * Linux). */
 INLINE bool has_probe_number(const struct conn *c, const struct step *s)
 {
 	const struct leg *leg = leg_at(c, s->from);
@@ -183,7 +184,8 @@ INLINE bool answers_client(const struct conn *c, const struct step *s)
 }
 
 /* must_probe_client reports whether to send the client a probe: either to get the answer to a server's probe, or to learn the
- * client's sequence numbers after a takeover. Payload beyond the window is a probe too; without an answer, the server would give up. */
+ * client's sequence numbers after a takeover. Payload beyond the window is a probe too; without an answer, the server would give
+ * up. */
 INLINE bool must_probe_client(const struct conn *c, const struct step *s)
 {
 	bool is_beyond_window = s->in.len && !seq_after(c->client.edge, s->in.seq);

@@ -212,7 +212,7 @@ enum drop_reason {
 	DROP_QUEUED,        /* other clients are ahead in the queue */
 	DROP_QUEUE_FULL,    /* the service's queue has maxqueue clients */
 	DROP_QUEUE_TIMEOUT, /* the client has waited for queue_timeout */
-	DROP_OTHER_SHARD,   /* this gateway does not serve the packet's shard, and must not pass it on */
+	DROP_OTHER_SHARD,   /* this gateway does not serve the packet's shard and must not pass it on */
 	DROP_MOVING,        /* the service is moving to another gateway */
 	DROP_NO_LEASE,      /* this gateway has no lease */
 	DROP_NO_DAEMON,     /* no listening socket was there to admit a SYN */
@@ -246,7 +246,7 @@ struct tap_plan {
 	__u32 seq, len;
 	__u32 skipped;    /* number of payload bytes after these, which the daemon does not need */
 	__u8 kind;        /* enum tap_kind */
-	__u8 flags;       /* of the segment */
+	__u8 flags;       /* the segment's TCP flags */
 	__u8 has_changed; /* the connection's hold or join has changed */
 	__u8 was_idle;    /* client.is_idle before the step */
 	__u8 padding[4];

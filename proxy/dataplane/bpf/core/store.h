@@ -51,8 +51,8 @@ INLINE __u32 next_digested_to(const struct conn *c, const struct step *s)
 	return seq_max(c->proof.digested_to, seq_max(data_acked(c), end - MAX_FLIGHT / 2));
 }
 
-/* rx_plan_limit returns the number from which a server's payload is treated as lost, because the store has no room. Digested bytes
- * need no room, nor do next bytes that the other server has already sent. */
+/* rx_plan_limit returns the number from which a server's payload is treated as lost, because the store has no room. Digested
+ * bytes need no room, nor do next bytes that the other server has already sent. */
 INLINE __u32 rx_plan_limit(const struct conn *c, const struct step *s)
 {
 	__u32 limit = first_needed(c) + s->policy.store_room;

@@ -16,18 +16,18 @@ struct tap {
 	__u32 first_request, first_response; /* the numbers of both streams' first bytes, which identify the connection */
 	__u32 requests_acked;                /* the primary has the client's bytes up to here */
 	__u32 responses_acked;               /* the client has the responses up to here */
-	__u32 seq;                           /* of the payload; with TAP_JOINING: its offset in the joining server's stream */
-	__u8 kind;                           /* enum tap_kind */
-	__u8 flags;                          /* of the segment */
-	__u8 has_changed;                    /* the connection's hold or join has changed */
-	__u8 attempt;                        /* ID of the last join attempt */
-	__u8 was_idle;                       /* before the step, the connection was idle at both acknowledged numbers (detach.h) */
-	__u8 is_digest_void;                 /* see struct delivered */
-	__u8 has_acked;                      /* a receiver has acknowledged data */
+	__u32 seq;           /* sequence number of the payload; with TAP_JOINING: its offset in the joining server's stream */
+	__u8 kind;           /* enum tap_kind */
+	__u8 flags;          /* the segment's TCP flags */
+	__u8 has_changed;    /* the connection's hold or join has changed */
+	__u8 attempt;        /* ID of the last join attempt */
+	__u8 was_idle;       /* before the step, the connection was idle at both acknowledged numbers (detach.h) */
+	__u8 is_digest_void; /* see struct delivered */
+	__u8 has_acked;      /* a receiver has acknowledged data */
 	__u8 padding;
 	__u16 slow_backup; /* see slow_backup() in tc/events.h */
 	__u16 server;      /* number of the primary's server; set by send_tap(), as is `time` */
-	__u64 time;        /* of the step, in ns of CLOCK_MONOTONIC */
+	__u64 time;        /* time of the step, in ns of CLOCK_MONOTONIC */
 };
 
 INLINE void begin_skip(struct taps *taps, enum direction d, __u32 to)

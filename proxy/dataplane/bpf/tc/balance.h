@@ -109,7 +109,7 @@ __noinline int has_tried(const struct tried *tried, __u32 server)
 	return false;
 }
 
-/* rank_server is the loop body of find_best(). It ranks server i, and remembers it in w->ranking if it is the best so far. */
+/* rank_server is the loop body of find_best(). It ranks server i and remembers it in w->ranking if it is the best so far. */
 __noinline int rank_server(struct workspace *w, const struct service *service, const struct globals *set, __u32 i)
 {
 	const struct load_table *all = all_loads();

@@ -66,7 +66,7 @@ static __always_inline __u64 digest_block(const struct block *b, const struct ke
 #pragma unroll
 	for (int i = 0; i < KEY_WORDS; i++) {
 		sum += b->word[i] * key->word[i];
-		asm volatile("" : "+r"(sum) : : "memory"); /* otherwise the compiler loads all words first, and spills them */
+		asm volatile("" : "+r"(sum) : : "memory"); /* otherwise the compiler loads all words first and spills them */
 	}
 	factor = (factor ^ factor >> 32) * 0xd6e8feb86659fd93;
 	return sum * ((factor ^ factor >> 32) | 1);
@@ -180,7 +180,8 @@ static __always_inline __u64 digest_seen(struct __sk_buff *skb, struct workspace
 	return w->sum;
 }
 
-/* digest_fresh returns the digest of the payload in a range after a stream's contiguous end, without the bytes that the stream has. */
+/* digest_fresh returns the digest of the payload in a range after a stream's contiguous end, without the bytes that the stream
+ * has. */
 static __always_inline __u64 digest_fresh(struct __sk_buff *skb, struct workspace *w, const struct entry *e,
                                           const struct key *key, const struct stream *stream, const struct range *fresh)
 {

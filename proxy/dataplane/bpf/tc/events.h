@@ -2,8 +2,8 @@
 /* Sends events to the daemon through a ring buffer. Waking the daemon costs more than all other work for a packet. While events
  * keep coming, the daemon therefore polls about 50 times a second, and the data plane wakes it only if a connection is waiting.
  *
- * Two frequent events carry payload. A compare event is a snapshot of the comparison of both servers' responses (core/compare_event.h). A tap
- * is a copy of stream data, from which the daemon tracks the session (core/tap.h). */
+ * Two frequent events carry payload. A compare event is a snapshot of the comparison of both servers' responses
+ * (core/compare_event.h). A tap is a copy of stream data, from which the daemon tracks the session (core/tap.h). */
 #ifndef EVENTS_H
 #define EVENTS_H
 
@@ -331,7 +331,8 @@ __noinline int must_await_daemon(const struct workspace *w, const struct entry *
 	       backlog_exceeds(backlog_of_client(e), PAYLOAD_QUOTA * room);
 }
 
-/* slow_backup returns 1 + the number of the backup's server if the gate has held the latest bytes for LONG_WAIT, and otherwise 0. */
+/* slow_backup returns 1 + the number of the backup's server if the gate has held the latest bytes for LONG_WAIT, and otherwise
+ * 0. */
 static __always_inline __u16 slow_backup(const struct entry *e)
 {
 	const struct conn *c = &e->conn;

@@ -7,8 +7,8 @@
  * a and b, and a new flow takes the first empty cell in the order a0, b0, a1, b1, ... The table is at most half full, so in
  * practice there is always an empty cell.
  *
- * The daemon reads and writes the same cells (proxy/dataplane/datapath/flows.go). An upgrade reuses the map if its type is unchanged.
- * So if you change the hash or the meaning of a cell, rename the field `cell` to force a rebuild. */
+ * The daemon reads and writes the same cells (proxy/dataplane/datapath/flows.go). An upgrade reuses the map if its type is
+ * unchanged. If you change the hash or the meaning of a cell, rename the field `cell` to force a rebuild. */
 #ifndef FLOWS_H
 #define FLOWS_H
 

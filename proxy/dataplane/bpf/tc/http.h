@@ -69,7 +69,7 @@ static __always_inline bool begins_response(struct __sk_buff *skb, const struct 
 	return word == WORD('H', 'T', 'T', 'P');
 }
 
-/* count_duplicate_write runs after decide(). It notes a write that both servers receive, and counts it when the response
+/* count_duplicate_write runs after decide(). It notes a write that both servers receive and counts it when the response
  * arrives. */
 __noinline int count_duplicate_write(struct __sk_buff *skb, const struct workspace *w, struct entry *e)
 {

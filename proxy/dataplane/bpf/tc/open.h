@@ -236,7 +236,7 @@ __noinline int limit_mss(struct __sk_buff *skb, struct workspace *w, struct entr
 	return 0;
 }
 
-/* limit_options removes from a client's SYN the TCP options that some server of the service does not support, and lowers the MSS
+/* limit_options removes from a client's SYN the TCP options that some server of the service does not support and lowers the MSS
  * to the servers' minimum. Otherwise the connection might negotiate something that another server cannot continue. */
 static __always_inline void limit_options(struct entry *e, struct segment *syn, const struct globals *set)
 {
@@ -428,7 +428,7 @@ static __always_inline bool asks_to_connect(const struct segment *in)
 	return (in->flags & (TCP_SYN | TCP_ACK | TCP_RST)) == TCP_SYN;
 }
 
-/* is_admitted reports whether the host's firewall accepted a SYN. It deletes the entry in `admitted`, and notes whether the
+/* is_admitted reports whether the host's firewall accepted a SYN. It deletes the entry in `admitted` and notes whether the
  * firewall lowered the MSS. */
 static __always_inline int is_admitted(struct workspace *w)
 {
@@ -548,8 +548,8 @@ static __always_inline bool is_valid_ticket(const struct ticket *ticket, const s
 	return fits_termination && service_at(&ticket->real_client) == service->parent;
 }
 
-/* ticket_service is like admitted_service(), for a packet that the worker sends to the rendezvous address (termination.h). Such a packet
- * never goes up the host's network stack. */
+/* ticket_service is like admitted_service(), for a packet that the worker sends to the rendezvous address (termination.h). Such a
+ * packet never goes up the host's network stack. */
 static __always_inline struct service *ticket_service(struct workspace *w, const struct globals *set, int *action)
 {
 	bool has_ticket = asks_to_connect(&w->step.in) && read_ticket(w);

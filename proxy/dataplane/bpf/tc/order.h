@@ -2,7 +2,7 @@
 /* With `serialize: true`, both servers receive the requests of all clients in the same order (docs/design/order.md).
  *
  * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts the
- * packets of other connections to the daemon, and records in the token how far the servers have progressed with the holder's
+ * packets of other connections to the daemon and records in the token how far the servers have progressed with the holder's
  * request. The daemon decides when the holder's time slice ends, passes the token on, and reinjects the next connection's packets
  * (proxy/streams/order). The core sees these as ordinary delayed packets. */
 #ifndef ORDER_H
@@ -28,8 +28,8 @@ enum token_state {
 	TOKEN_ANSWERED,       /* both have sent equally much in response to one short segment */
 };
 
-/* token.holder packs the holder's slot, the time slice's state and the end of the request into one word. A single compare-and-swap
- * thus prevents the daemon from moving the token just while the data plane forwards a packet of the holder. */
+/* token.holder packs the holder's slot, the time slice's state and the end of the request into one word. A single
+ * compare-and-swap thus prevents the daemon from moving the token just while the data plane forwards a packet of the holder. */
 #define HOLDER_SLOT_BITS 24
 
 static __always_inline __u64 make_holder(__u32 slot, enum token_state state, __u32 request_end)

@@ -297,8 +297,8 @@ static __always_inline __u32 put_word(struct packet *p, __u32 n, __be32 word)
 	return n + 1;
 }
 
-/* compose_tcp_header builds the TCP header of a segment in at most `room` words. It omits options that do
- * not fit, and returns the length in words. */
+/* compose_tcp_header builds the TCP header of a segment in at most `room` words. It omits options that do not fit and returns the
+ * length in words. */
 static __always_inline __u32 compose_tcp_header(struct packet *p, const struct segment *out, const struct tuple *tuple,
                                                 __u32 room)
 {

@@ -15,7 +15,7 @@
 #define NO_SERVICE_SHARD SERVICE_SHARDS
 
 struct shard_address {
-	struct address shared; /* of the same IP version */
+	struct address shared; /* the shared address with the same IP version */
 	__u32 shard;
 };
 

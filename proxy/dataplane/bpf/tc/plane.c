@@ -124,7 +124,7 @@ static __always_inline void readdress_leg(struct workspace *w, struct entry *e)
 }
 
 /* address_outputs prepares the outgoing segments for send_all(), which may run without the entry's lock: it copies their
- * destinations out of the entry, and limits the MSS. It also records the highest sequence number and timestamp, for
+ * destinations out of the entry and limits the MSS. It also records the highest sequence number and timestamp, for
  * start_conn(). */
 __noinline int address_outputs(struct workspace *w, struct entry *e)
 {
@@ -510,9 +510,9 @@ static __always_inline bool stays_here(struct __sk_buff *skb, struct workspace *
 	return elsewhere == TC_ACT_UNSPEC;
 }
 
-/* receive_error handles an ICMP error about a packet that the data plane has sent. If a SYN to a server
- * was refused, it returns the connection's entry, and the error counts as a RST. It marks an error about
- * a packet of the worker, whose source address need not be the host's. */
+/* receive_error handles an ICMP error about a packet that the data plane has sent. If a SYN to a server was refused, it returns
+ * the connection's entry, and the error counts as a RST. It marks an error about a packet from the worker, whose source address
+ * need not be the host's. */
 static __always_inline struct entry *receive_error(struct __sk_buff *skb, struct workspace *w, const struct globals *set,
                                                    int *action)
 {
@@ -573,8 +573,8 @@ __noinline int check_offer(struct workspace *w, struct entry *e, const struct gl
 	return false;
 }
 
-/* receive returns the locked entry for a packet from one of the gateway's interfaces or for an offer, or null. If it returns null,
- * `action` determines what happens to the packet. */
+/* receive returns the locked entry for a packet from one of the gateway's interfaces or for an offer, or null. If it returns
+ * null, `action` determines what happens to the packet. */
 static __always_inline struct entry *receive(struct __sk_buff *skb, struct workspace *w, struct globals *set, int *action)
 {
 	struct entry *e;

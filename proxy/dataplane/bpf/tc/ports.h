@@ -5,7 +5,7 @@
  * Each port stores the slot that took it last, which is how a server's packet finds its connection. Ports are never released
  * explicitly: a port is free once that slot's connection has ended or uses other ports.
  *
- * The daemon creates the port ranges, and registers the connections of other gateways (proxy/dataplane/datapath/ports.go). Legs
+ * The daemon creates the port ranges and registers the connections of other gateways (proxy/dataplane/datapath/ports.go). Legs
  * that use the client's own port or a privileged port need no port range (open.h). */
 #ifndef PORTS_H
 #define PORTS_H
@@ -132,8 +132,8 @@ __noinline int record_ports(__u32 slot, const struct entry *e, int is_establishe
 }
 
 /* can_take reports whether a port may be taken from the connection that uses it, whose entry the caller has locked. Only
- * half-open connections lose their port: abandoned ones at once, and any after MAX_HALF_OPEN_SCAN tries, so that a SYN flood cannot
- * lock clients out. */
+ * half-open connections lose their port: abandoned ones at once, and any after MAX_HALF_OPEN_SCAN tries, so that a SYN flood
+ * cannot lock clients out. */
 static __always_inline bool can_take(const struct port_search *search, const struct entry *owner, __s64 now)
 {
 	bool is_abandoned = owner->seen_at + HANDSHAKE <= now;
@@ -226,7 +226,7 @@ struct pool_visit {
 	const struct pool *pool;
 };
 
-/* next_port_range is the loop body of take_port(), and searches the ports of one source address. It allocates them round robin, so
+/* next_port_range is the loop body of take_port() and searches the ports of one source address. It allocates them round robin, so
  * that a port is reused as late as possible. */
 static long next_port_range(__u32 i, struct pool_visit *of)
 {

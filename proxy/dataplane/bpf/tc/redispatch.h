@@ -22,8 +22,8 @@ static __always_inline void direct_leg(struct workspace *w, struct entry *e, __u
 	e->reported[l] = 0;
 }
 
-/* take_frame_port gives the leg in w->frame a source address and port from a pool. It is needed if the new server cannot be reached
- * from the source addresses that the connection already has. `held` is for has_room(). */
+/* take_frame_port gives the leg in w->frame a source address and port from a pool. It is needed if the new server cannot be
+ * reached from the source addresses that the connection already has. `held` is for has_room(). */
 static __always_inline bool take_frame_port(struct workspace *w, __u32 pool, __u32 held)
 {
 	if (!take_port(w, pool, false, held))
@@ -50,8 +50,8 @@ static __always_inline void add_tried(struct tried *tried, __u32 server)
 		tried->server[masked(tried->count++, MAX_TRIED)] = server;
 }
 
-/* find_further_server sets w->ranking.best to the best server that is up, has room, and has not been tried. It returns false if there
- * is none. */
+/* find_further_server sets w->ranking.best to the best server that is up, has room, and has not been tried. It returns false if
+ * there is none. */
 __noinline int find_further_server(struct workspace *w, const struct service *service, const struct globals *set)
 {
 	struct load_table *all = all_loads();

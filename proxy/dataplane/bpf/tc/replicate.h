@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Replication between gateways, and takeover.
  *
- * The data plane marks each connection whose replicated state has changed. The daemon sends the marked connections to the
- * other gateways, which write them into their own tables (proxy/dataplane/datapath/replicate.go). Replication is asynchronous. Only a
+ * The data plane marks each connection whose replicated state has changed. The daemon sends the marked connections to the other
+ * gateways, which write them into their own tables (proxy/dataplane/datapath/replicate.go). Replication is asynchronous. Only a
  * gate that opens, or lets masked text pass, waits for it (core/gate.h).
  *
  * Each service shard (the connections of one service in one shard) has a takeover epoch: a counter that increases when this
@@ -42,8 +42,8 @@ static __always_inline __u32 hash_replicated(const struct conn *c)
 	return sum >> 32;
 }
 
-/* record_change marks a connection whose replicated state has changed. It ignores half-open connections, so that a SYN flood is not
- * replicated. After a takeover, their clients retransmit the SYN, or get a RST if they already have the SYN-ACK. */
+/* record_change marks a connection whose replicated state has changed. It ignores half-open connections, so that a SYN flood is
+ * not replicated. After a takeover, their clients retransmit the SYN, or get a RST if they already have the SYN-ACK. */
 __noinline int record_change(struct workspace *w, struct entry *e, struct globals *set)
 {
 	if (!w || !e || !set)
@@ -72,8 +72,8 @@ static __always_inline void reduce_to_replicated(struct workspace *w, struct ent
 	copy_replicated(&e->conn, &w->prev);
 }
 
-/* begin_takeover_epoch detects a connection's first packet after a takeover. It discards all but the replicated state, and recover()
- * rebuilds the rest. A half-open connection needs no recovery: its client retransmits the SYN. */
+/* begin_takeover_epoch detects a connection's first packet after a takeover. It discards all but the replicated state, and
+ * recover() rebuilds the rest. A half-open connection needs no recovery: its client retransmits the SYN. */
 static __always_inline void begin_takeover_epoch(struct workspace *w, struct entry *e, const struct globals *set)
 {
 	__u32 takeover_epoch = set->takeover_epoch[service_shard_of(e)];
@@ -118,8 +118,8 @@ static __always_inline bool needs_confirmation(const struct globals *set, const 
 /* is_before reports whether a deadline, in ns of CLOCK_BOOTTIME, is in the future. For 0 it does not read the clock. */
 static __always_inline bool is_before(__u64 until) { return until && bpf_ktime_get_boot_ns() < until; }
 
-/* is_paused reports whether a service shard's packets must be dropped so that its connections do not change. That is the case while a
- * handover copies their exact state, or while the route to the virtual IP has not moved yet. */
+/* is_paused reports whether a service shard's packets must be dropped so that its connections do not change. That is the case
+ * while a handover copies their exact state, or while the route to the virtual IP has not moved yet. */
 static __always_inline bool is_paused(const struct globals *set, __u32 service_shard)
 {
 	return is_before(set->paused[masked(service_shard, SERVICE_SHARDS)]);

@@ -45,9 +45,9 @@ struct before {
 	__u8 phase, changes;
 	__u16 is_established, visible_leg;
 	/* Only for a command; see read_command(): */
-	__s64 data_at;   /* of the primary */
+	__s64 data_at;   /* the primary's data_at */
 	__u16 joins;     /* join.count */
-	__u16 leg_state; /* of the leg that the command names */
+	__u16 leg_state; /* state of the leg that the command names */
 };
 
 /* The state of take_slot(). It is not on the stack, where the verifier of Linux 6.12 would track each value through the loop. */
@@ -68,7 +68,7 @@ struct port_search {
 	__u32 next, left;              /* the next port of the current port range, and how many remain */
 	__u32 candidates;              /* ports that were tried */
 	__u32 held;                    /* see has_room() */
-	struct address address;        /* of the current port range */
+	struct address address;        /* address of the current port range */
 	__be16 port;
 	__u8 is_found;
 	__u8 has_last;           /* an earlier connection used one of the ports chosen for the legs */
@@ -272,7 +272,8 @@ static __always_inline void relay_copy(struct __sk_buff *skb, __u32 entrance, __
 	skb->mark = mark;
 }
 
-/* relay sends a copy from relay_copy() to its interface. Unless the copy is direct, the kernel resolves the next hop's MAC address. */
+/* relay sends a copy from relay_copy() to its interface. Unless the copy is direct, the kernel resolves the next hop's MAC
+ * address. */
 static __always_inline int relay(struct __sk_buff *skb, bool is_direct)
 {
 	__u32 ifindex = skb->mark;

@@ -122,7 +122,8 @@ static __always_inline bool skip_slots(struct search *search, __u32 count)
 	return false;
 }
 
-/* With `spread`, the slots are divided among the shards, so that two gateways never use the same slot. A shard's slots are its share. */
+/* With `spread`, the slots are divided among the shards, so that two gateways never use the same slot. A shard's slots are its
+ * share. */
 
 /* available_slots returns the slots of this slot's bitmap word that are neither established nor reserved for other gateways. */
 static __always_inline __u64 available_slots(__u32 slot, const struct slot_bits *bits, const struct globals *globals)

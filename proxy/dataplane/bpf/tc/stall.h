@@ -235,7 +235,7 @@ __noinline int continue_wait(const struct workspace *w, struct entry *e, const s
 		if (!has_response && !has_request)
 			return true;
 		if (!has_response)
-			e->waits_since = 0; /* the client had its whole response, and has been idle since */
+			e->waits_since = 0; /* the client had its whole response and has been idle since */
 		break;
 	case WAIT_TAKEOVER:
 		if (!has_payload)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* The store: pages of payload, which all connections share. The core decides which bytes it keeps (core/store.h).
  *
- * A page has the bytes of one leg at their position in the stream, and belongs to a slot of the table. Only the holder of the
+ * A page holds the bytes of one leg at their position in the stream and belongs to a slot of the table. Only the holder of the
  * entry's lock changes it. Pages are not cleared, so only bytes that the core knows to be stored may be read. */
 #ifndef STORE_H
 #define STORE_H
@@ -103,7 +103,8 @@ __noinline int room_for(const struct entry *e)
 }
 
 /* share_store tells the core how much of the store a connection may use. Between a crowded and a full store, the window narrows
- * evenly. A full store takes only each connection's next bytes, so that a client network's downloads leave room for its short responses. */
+ * evenly. A full store takes only each connection's next bytes, so that a client network's downloads leave room for its short
+ * responses. */
 static __always_inline void share_store(struct policy *policy, const struct entry *e)
 {
 	bool may_store = has_shadow(&e->conn) || e->conn.gate.status != GATE_OPEN;
@@ -141,8 +142,8 @@ static __always_inline __u32 within_page(__u32 position, __u32 len) { return at_
 /* page_length returns a length between 1 and PAGE in a form whose bounds the verifier sees. */
 static __always_inline __u32 page_length(__u32 len) { return masked(len - 1, PAGE) + 1; }
 
-/* read_stored copies bytes of one page to `to`, which has room for a page. It returns 0 on success. A function may call it only once,
- * because Linux 6.1 refuses to initialize a dynptr again. */
+/* read_stored copies bytes of one page to `to`, which has room for a page. It returns 0 on success. A function may call it only
+ * once, because Linux 6.1 refuses to initialize a dynptr again. */
 static __always_inline long read_stored(struct page_key key, __u32 position, __u32 len, __u8 *to)
 {
 	struct page *page = bpf_map_lookup_elem(&pages, &key);
@@ -199,7 +200,7 @@ __noinline int pages_differ(const struct page *own, const struct page *other, __
 #pragma unroll
 		for (int k = 0; k < RUN / 8; k++) {
 			difference |= p[k] ^ q[k];
-			asm volatile("" : "+r"(difference) : : "memory"); /* otherwise the compiler loads all words first, and spills them */
+			asm volatile("" : "+r"(difference) : : "memory"); /* otherwise the compiler loads all words first and spills them */
 		}
 	}
 	return difference != 0;

@@ -30,7 +30,7 @@ const volatile __u32 wall_clock;        /* wall clock minus monotonic clock, in 
 struct hop {
 	__s64 until; /* ms; time after which the data plane looks the hop up again */
 	__u32 ifindex;
-	__u16 mtu;   /* of the route; 0: no limit is known */
+	__u16 mtu;   /* MTU of the route; 0: no limit is known */
 	__u8 direct; /* dst and src are valid, so packets can go directly to the device */
 	__u8 dst[6], src[6];
 	__u8 padding[5];
@@ -60,7 +60,7 @@ enum tier { TIER_REGULAR, TIER_BACKUP, TIER_UNUSED };
 /* What the worker does for a service or a connection (termination.h). */
 enum termination {
 	TERMINATION_NONE,
-	TERMINATION_CLIENTS,      /* the worker terminates the client's side, and is the data plane's client */
+	TERMINATION_CLIENTS,      /* the worker terminates the client's side and is the data plane's client */
 	TERMINATION_REENCRYPTORS, /* the same, and the legs lead back to the worker, which encrypts them */
 	TERMINATION_DIRECT,       /* the worker connects to a single server of its own choice */
 };
@@ -140,7 +140,7 @@ struct transfer {
 enum wait_cause {
 	WAIT_PLAIN,    /* the sequence numbers show whether it waits */
 	WAIT_HOLD,     /* the gateway holds its request, or drops payload during a reload */
-	WAIT_RESUME,   /* another server repeats its request, and has sent nothing new yet */
+	WAIT_RESUME,   /* another server repeats its request and has sent nothing new yet */
 	WAIT_TAKEOVER, /* no payload has arrived since this gateway took over */
 };
 
@@ -165,7 +165,7 @@ struct entry {
 	__u32 replicated;         /* hash of the replicated state when it was last marked for the other gateways */
 	struct transfer transfer; /* the real client's latest data connection, or zero; the daemon writes it for the standbys */
 	__u8 termination;         /* enum termination */
-	__u8 store_id;            /* of the store that has the pages in `held`; 0 after an eviction, or if the store was full */
+	__u8 store_id;            /* ID of the store that has the pages in `held`; 0 after an eviction, or if it was full */
 	__be16 service_port; /* unless TERMINATION_NONE: 0, or the service's port if the real client has an announced destination */
 	struct tuple real_client; /* unless TERMINATION_NONE: addresses and ports of the real client's packets */
 	__u8 shard;               /* 0 without spread */
@@ -336,7 +336,7 @@ enum event_kind {
 struct event {
 	__u32 slot, generation;
 	__u32 len;    /* number of bytes of the payload or packet that follow */
-	__u32 offset; /* of these bytes in the payload */
+	__u32 offset; /* offset of these bytes in the payload */
 	__u16 service;
 	__u16 urgent; /* the segment's urgent pointer; 0: none */
 	__u8 kind;    /* enum event_kind */
@@ -516,7 +516,8 @@ static __always_inline __u32 masked(__u32 index, __u32 size)
 
 static __always_inline __u32 at_most(__u32 a, __u32 b) { return a < b ? a : b; }
 
-/* service_shard_in returns the number of a service shard: the connections of one service in one shard. They move between gateways together. */
+/* service_shard_in returns the number of a service shard: the connections of one service in one shard. They move between gateways
+ * together. */
 static __always_inline __u32 service_shard_in(__u32 service, __u32 shard)
 {
 	return masked(shard * SERVICES + service, SERVICE_SHARDS);
@@ -594,9 +595,9 @@ static __always_inline bool is_suspect(const struct globals *set, const struct e
 
 /* ---- locks ---- */
 
-/* A packet that cannot lock its entry is dropped, which costs the sender a retransmission timeout. If the data plane on another
- * CPU holds the lock, the packet spins for a long time: an interrupt or the hypervisor may have delayed that CPU. If the daemon
- * holds the lock, the packet spins only briefly: the daemon may be dead, or preempted by this very packet. */
+/* A packet that cannot lock its entry is dropped, which makes the sender wait for a retransmission timeout. If the data plane on
+ * another CPU holds the lock, the packet spins for a long time: an interrupt or the hypervisor may have delayed that CPU. If the
+ * daemon holds the lock, the packet spins only briefly: the daemon may be dead, or preempted by this very packet. */
 #define PLANE_LOCK 1        /* entry.lock while the data plane holds it */
 #define PLANE_SPINS 1000000 /* attempts to lock an entry; they take about 5 ms */
 #define DAEMON_SPINS 20000  /* about 100 us */

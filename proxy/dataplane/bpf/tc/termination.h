@@ -2,10 +2,9 @@
 /* Services with FTP, tls, ssh or accept_proxy. The worker terminates the clients' TCP and any encryption, so the data
  * plane leaves the clients' packets to the host's network stack.
  *
- * The worker then acts as the data plane's client. It writes a ticket into shared memory, and connects to the rendezvous address, a fixed
- * address on lo (proxy/dataplane/ticket). The ticket names the service and the real client's connection. If
- * the servers need encryption too, each leg leads back to the worker, at a re-encryptor: an address on lo that represents one
- * server. */
+ * The worker then acts as the data plane's client. It writes a ticket into shared memory, and connects to the rendezvous address,
+ * a fixed address on lo (proxy/dataplane/ticket). The ticket names the service and the real client's connection. If the servers
+ * need encryption too, each leg leads back to the worker, at a re-encryptor: an address on lo that represents one server. */
 #ifndef TERMINATION_H
 #define TERMINATION_H
 
@@ -94,7 +93,8 @@ static __always_inline bool is_for_ftp_data(const struct ticket *ticket, const s
 	return service->is_ftp && ticket->data_port;
 }
 
-/* is_leg_to_reencryptor reports whether a tuple belongs to a live or joining leg that leads to one of the worker's re-encryptors. */
+/* is_leg_to_reencryptor reports whether a tuple belongs to a live or joining leg that leads to one of the worker's
+ * re-encryptors. */
 static __always_inline bool is_leg_to_reencryptor(const struct tuple *tuple)
 {
 	__u32 slot = slot_at(&tuple->src, tuple->sport);

@@ -28,8 +28,8 @@ enum trace_kind {
 struct trace_record {
 	__u64 number;             /* counts from 1; BEING_WRITTEN while the record is incomplete */
 	__u64 time;               /* ns of CLOCK_MONOTONIC */
-	struct tuple real_client; /* of the real client's packets */
-	struct tuple leg[LEGS];   /* of the packets to each server */
+	struct tuple real_client; /* the tuple of the real client's packets */
+	struct tuple leg[LEGS];   /* the tuple of the packets to each server */
 	struct segment in;        /* as it arrived; the core modifies step.in */
 	__u16 service, server[LEGS];
 	__u8 kind; /* enum trace_kind */
@@ -45,7 +45,7 @@ struct trace_record {
 /* The connections that the reader wants. A connection must match all parts. */
 struct trace_selection {
 	struct address client, mask;
-	__be16 port; /* of the client; 0: any */
+	__be16 port; /* the client's port; 0: any */
 	__u8 any_service, any_server;
 	__u8 service[SERVICES], server[SERVERS];
 	/* Connections that have used a selected server, so that their trace continues when another server replaces it. */

@@ -15,7 +15,7 @@ import (
 // relay.InName.
 var ownPairs = [][2]string{{relay.OutName, relay.InName}, {"sttcp-cut", "sttcp-cut-in"}}
 
-// RemoveAll detaches the data plane from all interfaces, and then deletes its veth pairs. It continues after an error.
+// RemoveAll detaches the data plane from all interfaces and then deletes its veth pairs. It continues after an error.
 func RemoveAll(h *netlink.Handle, dir bpffs.Dir) (removed []string, err error) {
 	links, err := netdev.List(h)
 	for _, l := range links {

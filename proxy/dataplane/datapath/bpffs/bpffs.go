@@ -1,5 +1,5 @@
 // Package bpffs manages the directory in which the data plane's maps stay pinned while no daemon is running. It replaces a set of pins
-// atomically (commit.go), and keeps data for the next daemon (stash.go).
+// atomically (commit.go) and keeps data for the next daemon (stash.go).
 package bpffs
 
 import (

@@ -44,7 +44,7 @@ func (pins Dir) Stash(name string, batches [][]byte) error {
 	return m.Pin(pins.Pin(name))
 }
 
-// Unstash passes the batches of a stash to apply, and erases the stash. It returns fs.ErrNotExist if there is no such stash.
+// Unstash passes the batches of a stash to apply and erases the stash. It returns fs.ErrNotExist if there is no such stash.
 func (pins Dir) Unstash(name string, apply func(batch []byte) error) error {
 	m, err := ebpf.LoadPinnedMap(pins.Pin(name), nil)
 	if err != nil {

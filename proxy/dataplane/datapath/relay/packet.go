@@ -36,7 +36,7 @@ type Segment struct {
 	conn.TCPHeader
 }
 
-// SendSegment passes a segment to the data plane. The kernel splits the segment to fit the MSS, and computes the checksums.
+// SendSegment passes a segment to the data plane. The kernel splits the segment to fit the MSS and computes the checksums.
 func (p *VethPair) SendSegment(origin conn.Origin, from, to netip.AddrPort, segment Segment, mss int) error {
 	headers := packetHeaders(from, to, segment)
 	ip := len(headers) - releaseHeader

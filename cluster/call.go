@@ -18,7 +18,7 @@ func (h linkHandler) Accept(node string) (link.Responder, error) {
 	return h.accept(node), nil
 }
 
-// RequestFunc sends a request within a call, and returns the response. See link.Call.Ask.
+// RequestFunc sends a request within a call and returns the response. See link.Call.Ask.
 type RequestFunc func(request []byte, progress func([]byte)) ([]byte, error)
 
 // Call opens a stream for requests to another node. The stream lasts until ctx ends.

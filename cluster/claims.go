@@ -9,7 +9,7 @@ import (
 )
 
 // A firewall can block the link between two gateways while gossip still works. Each gateway therefore also publishes by gossip
-// which shards it serves, and in which term: its claims. Otherwise both gateways could stay active for ever.
+// which shards it serves, and in which term: its claims. Otherwise both gateways could stay active forever.
 
 // publishClaims passes this gateway's claims to gossip.
 func (m *LocalNode) publishClaims() {

@@ -11,7 +11,7 @@ type condMutex struct {
 	changed chan struct{} // nil while nobody waits
 }
 
-// change calls f with the mutex held, and wakes all waiters.
+// change calls f with the mutex held and wakes all waiters.
 func (mu *condMutex) change(f func()) {
 	mu.Lock()
 	defer mu.Unlock()

@@ -28,7 +28,7 @@ func (m *LocalNode) AwaitStandbys(ctx context.Context) (late []string) {
 	return late
 }
 
-// requestBarrier makes sendUpdates send a new barrier to all gateways, and returns its number.
+// requestBarrier makes sendUpdates send a new barrier to all gateways and returns its number.
 func (m *LocalNode) requestBarrier() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -208,7 +208,7 @@ func (h linkHandler) applyConnections(node string, encoded []byte) error {
 	return nil
 }
 
-// update applies change to a node's receiver, and passes the result to the elections.
+// update applies change to a node's receiver and passes the result to the elections.
 func (h linkHandler) update(node string, change func(*incomingStream)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -29,7 +29,7 @@ const (
 // ticksPerHeartbeat is how often per heartbeat a gateway reads its eligibility and its decisions.
 const ticksPerHeartbeat = 2
 
-// ShardElection runs the role.StateMachine of one shard: it passes events to the machine, and carries out the machine's effects.
+// ShardElection runs the role.StateMachine of one shard: it passes events to the machine and carries out the machine's effects.
 type ShardElection struct {
 	m          *LocalNode
 	localShard LocalShard // nil for a witness
@@ -118,7 +118,7 @@ func now() time.Time {
 	return time.Unix(t.Unix())
 }
 
-// query calls question on the election's machine with the lock held, and returns the result.
+// query calls question on the election's machine with the lock held and returns the result.
 func query[T any](e *ShardElection, question func(*role.StateMachine) T) T {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -141,7 +141,7 @@ func (e *ShardElection) update(change func(*role.StateMachine)) {
 	})
 }
 
-// notify passes an event to the machine, and wakes run to carry out the effects.
+// notify passes an event to the machine and wakes run to carry out the effects.
 func (e *ShardElection) notify(event func(*role.StateMachine)) {
 	e.update(event)
 	signal(e.news)

@@ -54,7 +54,7 @@ func (all tableSnapshots) advance(from ConnTableSync) {
 	}
 }
 
-// sendSome sends up to the given number of batches, and reports whether the snapshot is complete.
+// sendSome sends up to the given number of batches and reports whether the snapshot is complete.
 func (s tableSnapshot) sendSome(to recipients, batches int) (isComplete bool) {
 	for range batches {
 		batch, ok := s.next()

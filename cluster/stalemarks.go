@@ -10,7 +10,7 @@ import (
 // Decisions flow only from the active gateway to the standbys. But a standby may have been active earlier, and know of a stale
 // server that the active gateway does not know of. So all gateways also send each other their stale marks.
 
-// exchangeMarks publishes this gateway's marks, and passes the other nodes' marks to the LocalShard, if they have changed. Only run calls
+// exchangeMarks publishes this gateway's marks and passes the other nodes' marks to the LocalShard, if they have changed. Only run calls
 // it.
 func (e *ShardElection) exchangeMarks() {
 	if own := e.localShard.Marks(); !bytes.Equal(own, e.ownMarks) {

@@ -120,7 +120,7 @@ func (e *ShardElection) waitForStandby(ctx context.Context) bool {
 	return e.await(ctx, func(machine *role.StateMachine) bool { return !machine.IsServing() }) == nil
 }
 
-// HandOver hands all virtual IPs over to other gateways, and returns the names of those that have moved. It waits at most
+// HandOver hands all virtual IPs over to other gateways and returns the names of those that have moved. It waits at most
 // limit for a successor, which may first have to receive all connections. Cancelling ctx only cuts short the wait for clients
 // (see LocalShard.DisconnectClients).
 func (m *LocalNode) HandOver(ctx context.Context, limit time.Duration) (moved []string) {

@@ -8,7 +8,7 @@ import (
 	"sttcp/cluster/link"
 )
 
-// This file is the active gateway's side of sync promises: it gives them, and keeps them. Package insync explains what they are for,
+// This file is the active gateway's side of sync promises: it gives them and keeps them. Package insync explains what they are for,
 // and trust.go is the standby's side.
 
 const (

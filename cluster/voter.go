@@ -24,7 +24,7 @@ func votesPath(node configs.Node) string { return filepath.Join(node.StateDir, "
 // and must not come back if the node joins a cluster again.
 func RemoveVotes(node configs.Node) error { return os.RemoveAll(votesPath(node)) }
 
-// readVotes returns the record on a node's disk, and changes nothing.
+// readVotes returns the record on a node's disk and changes nothing.
 func readVotes(node configs.Node) (record lease.VoterState, err error) {
 	content, err := statefile.Read(votesPath(node), statefile.DefaultSize)
 	if len(content) > 0 {
@@ -77,7 +77,7 @@ func (v *persistentVoter) vote(node string, r lease.Request) {
 	}
 }
 
-// run keeps the file up to date until ctx ends. It repeats a failed write at each heartbeat, and logs the first failure.
+// run keeps the file up to date until ctx ends. It repeats a failed write at each heartbeat and logs the first failure.
 func (v *persistentVoter) run(ctx context.Context) {
 	for isFailing := false; ctx.Err() == nil; {
 		err := v.save()

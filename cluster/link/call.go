@@ -50,7 +50,7 @@ func (l *Link) Call(ctx context.Context, node, address string) (*Call, error) {
 	return c, nil
 }
 
-// Ask sends a request, and returns the response. It waits as long as the node sends keep-alives, and passes interim reports
+// Ask sends a request and returns the response. It waits as long as the node sends keep-alives and passes interim reports
 // to progress. An error ends the call.
 func (c *Call) Ask(request []byte, progress func([]byte)) ([]byte, error) {
 	silence := c.limitSilence()
@@ -77,7 +77,7 @@ func (c *Call) limitSilence() *time.Timer {
 	return time.AfterFunc(c.timeout, func() { c.fail(errNoReply) })
 }
 
-// end ends the call after a gRPC error, and returns the reason in a form for operators.
+// end ends the call after a gRPC error and returns the reason in a form for operators.
 func (c *Call) end(err error) error {
 	reason := status.Convert(err).Message()
 	if status.Code(err) == codes.Unavailable {

@@ -84,7 +84,7 @@ type clientStream[Out, In any] struct {
 	received       func(*In)
 }
 
-// keepOpen runs the stream, and reconnects with backoff until ctx ends. It logs an outage that lasts longer than
+// keepOpen runs the stream and reconnects with backoff until ctx ends. It logs an outage that lasts longer than
 // Options.Timeout.
 func (s clientStream[Out, In]) keepOpen(ctx context.Context, to *remoteNode) {
 	pause, failingSince := firstPause, time.Now()
@@ -108,7 +108,7 @@ func (s clientStream[Out, In]) keepOpen(ctx context.Context, to *remoteNode) {
 	}
 }
 
-// run opens the stream on a new connection, and carries its messages. It returns why the stream ended.
+// run opens the stream on a new connection and carries its messages. It returns why the stream ended.
 func (s clientStream[Out, In]) run(ctx context.Context, to *remoteNode) error {
 	conn, err := to.dial()
 	if err != nil {
@@ -143,7 +143,7 @@ func (s clientStream[Out, In]) run(ctx context.Context, to *remoteNode) error {
 	}
 }
 
-// openAndAwaitHeader opens the stream, and returns when the node has accepted or refused it.
+// openAndAwaitHeader opens the stream and returns when the node has accepted or refused it.
 func (s clientStream[Out, In]) openAndAwaitHeader(ctx context.Context, conn *grpc.ClientConn) (grpc.BidiStreamingClient[Out, In], error) {
 	call, err := s.open(NewLinkClient(conn), ctx)
 	if err != nil {
@@ -156,7 +156,7 @@ func (s clientStream[Out, In]) openAndAwaitHeader(ctx context.Context, conn *grp
 	return call, err
 }
 
-// receive passes on the node's messages, and returns why the stream ended.
+// receive passes on the node's messages and returns why the stream ended.
 func (s clientStream[Out, In]) receive(call grpc.BidiStreamingClient[Out, In]) error {
 	for {
 		message, err := call.Recv()

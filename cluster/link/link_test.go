@@ -183,7 +183,7 @@ func TestSlowNode(t *testing.T) {
 func TestStrangers(t *testing.T) {
 	server := start(t, "w1", secret, timeout)
 	for _, c := range []struct{ name, claims, secret, callee, want string }{
-		{"w2", "w2", otherSecret, "w1", "not of this cluster"},
+		{"w2", "w2", otherSecret, "w1", "does not belong to this cluster"},
 		{"w2", "w2", secret, "w3", "the peer is not w3"},
 		{"w2", "w3", secret, "w1", "is not for the node name"},
 		{"outsider", "outsider", secret, "w1", "not admitted"},

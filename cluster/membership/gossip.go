@@ -82,7 +82,7 @@ type nameConflict struct {
 	seenAt        time.Time
 }
 
-// Start listens at cluster.gossip, and joins the nodes of cluster.join in the background. ctx only limits the wait
+// Start listens at cluster.gossip and joins the nodes of cluster.join in the background. ctx only limits the wait
 // for the network, see AwaitNetwork. Unless Start returns an error, the caller must call Leave.
 func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, error) {
 	var own netip.Addr

@@ -11,7 +11,7 @@ import (
 type Effect interface{ isEffect() }
 
 type (
-	// Activate adds the address to the host, and makes the data plane serve.
+	// Activate adds the address to the host and makes the data plane serve.
 	Activate struct {
 		Term     uint64
 		Handover [][]byte // the predecessor's connections, or nil if their state may be outdated

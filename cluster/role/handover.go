@@ -3,7 +3,7 @@ package role
 import "time"
 
 // In a planned handover, the successor asks the active gateway for the exact state of the connections. The active gateway
-// pauses them for one lease period, and replies. The pause starts after the request was sent, so the successor can tell by
+// pauses them for one lease period and replies. The pause starts after the request was sent, so the successor can tell by
 // its own clock how long the state stays valid.
 
 // maxHandoverBatches limits the memory for a handover. A regular handover, including its sessions, needs fewer batches.
@@ -25,7 +25,7 @@ func (m *StateMachine) awaitsHandover() bool {
 	return m.handover.term != m.State().Term || !m.handover.hasEnded
 }
 
-// requestHandover asks the predecessor for its connections, and waits for them for at most half a lease.
+// requestHandover asks the predecessor for its connections and waits for them for at most half a lease.
 func (m *StateMachine) requestHandover(now time.Time) Effect {
 	if !m.awaitsHandover() {
 		return nil

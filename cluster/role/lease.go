@@ -171,7 +171,7 @@ func (m *StateMachine) whyStepDown() StandbyReason {
 	return ""
 }
 
-// continueWrite hands the pending decisions to the candidate, and completes the write when a majority has them. It repeats this at every
+// continueWrite hands the pending decisions to the candidate and completes the write when a majority has them. It repeats this at every
 // step, because a lapse may have started a new ballot since Propose was called.
 func (m *StateMachine) continueWrite() {
 	w := m.leasePeriod.proposal

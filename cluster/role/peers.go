@@ -39,7 +39,7 @@ func (m *StateMachine) Report(now time.Time) ShardReport {
 // SetDecisions sets the decisions about servers that this gateway reports. Call it only while the gateway serves.
 func (m *StateMachine) SetDecisions(decisions []byte) { m.decisions = decisions }
 
-// SetPeerReport applies another gateway's report, and keeps that gateway's decisions if it is active.
+// SetPeerReport applies another gateway's report and keeps that gateway's decisions if it is active.
 func (m *StateMachine) SetPeerReport(now time.Time, node string, r ShardReport) {
 	m.SetPeerState(now, node, r.Advertisement)
 	prev := m.peers[node]

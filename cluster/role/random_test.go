@@ -260,7 +260,7 @@ func TestHungDisksAreAnObstacle(t *testing.T) {
 	active.fsync = 0
 	w.decide()
 	w.pass(2 * leaseTime)
-	if obstacle := active.shards[0].Obstacle(w.clock(active)); !strings.Contains(obstacle, "waits for the disks of g2, ") {
+	if obstacle := active.shards[0].Obstacle(w.clock(active)); !strings.Contains(obstacle, "waiting for the disks of g2, ") {
 		t.Errorf("obstacle: %q", obstacle)
 	}
 }

@@ -2,7 +2,7 @@
 // (package election) with the lease that stateful services need (package lease). It also controls planned handovers, and the
 // lifetime of the address.
 //
-// The caller reports events through the StateMachine's methods, and then calls Step until it returns nil. A StateMachine does no I/O
+// The caller reports events through the StateMachine's methods and then calls Step until it returns nil. A StateMachine does no I/O
 // and reads no clock. Its times count from the host's boot, so Time.UnixNano is CLOCK_BOOTTIME, which the data plane reads
 // too.
 //

@@ -131,7 +131,7 @@ func (c *Connections) Merge(other Connections) {
 	c.trim()
 }
 
-// trim sorts the list, and keeps the first maxConnections.
+// trim sorts the list and keeps the first maxConnections.
 func (c *Connections) trim() {
 	slices.SortFunc(c.Connections, func(a, b status.Connection) int {
 		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(b.AgeMS, a.AgeMS), cmp.Compare(a.ID, b.ID))

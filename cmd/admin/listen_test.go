@@ -61,7 +61,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 func TestLiveSocketIsLeftAlone(t *testing.T) {
 	path := serveUnix(t, newFake())
 	_, err := Serve(newFake(), Options{Network: "unix", Address: path, Log: quiet})
-	if err == nil || !strings.Contains(err.Error(), "another process listens on "+path) {
+	if err == nil || !strings.Contains(err.Error(), "another process is listening on "+path) {
 		t.Errorf("second server: %v", err)
 	}
 	if _, err := dial(t, path, "").Status(context.Background()); err != nil {

@@ -62,7 +62,7 @@ func (s *Server) untilClosing(ctx context.Context) (context.Context, context.Can
 	}
 }
 
-// operate carries out a command about a server or a service, and returns the servers that it names or has changed.
+// operate carries out a command about a server or a service and returns the servers that it names or has changed.
 func (s *Server) operate(ctx context.Context, o OperationRequest, progress func(ops.Progress)) (out OperationResult, err error) {
 	if !slices.Contains(servers.Actions, o.Op) {
 		return out, fmt.Errorf("op %q is not one of %v", o.Op, servers.Actions)

@@ -35,7 +35,7 @@ func main() {
 	}
 }
 
-// compile compiles schemas in the working directory, and returns the encoded request for the plugins.
+// compile compiles schemas in the working directory and returns the encoded request for the plugins.
 func compile(schemas []string) ([]byte, error) {
 	compiler := protocompile.Compiler{
 		Resolver:       protocompile.WithStandardImports(&protocompile.SourceResolver{}),

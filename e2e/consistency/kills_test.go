@@ -64,7 +64,7 @@ func TestKills(t *testing.T) {
 }
 
 // crashMoments are messages of the resynchronisation after which its gateway crashes.
-var crashMoments = []string{"copying the rest while clients wait", "server is back", "copying while clients go on"}
+var crashMoments = []string{"copying the rest while clients wait", "server is back", "copying while clients are still being served"}
 
 // killer is the operator of TestKills, who only causes faults.
 type killer struct {

@@ -19,7 +19,7 @@ type addressUpdater struct {
 	config *dataplaneConfig
 }
 
-// move updates the addresses of all servers in the data plane in one step, and then lets their groups continue. It runs in the loop.
+// move updates the addresses of all servers in the data plane in one step and then lets their groups continue. It runs in the loop.
 func (u *addressUpdater) move(addresses configs.ResolvedAddresses) (err error) {
 	var continuations []func()
 	for _, g := range u.groups {

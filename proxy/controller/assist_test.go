@@ -106,7 +106,7 @@ func TestAssistant(t *testing.T) {
 	_, err := remoteExecutor.Do(ended, ops.Request{Operation: freeze, Step: "settle", Services: []string{"web"}})
 	during := p.groups[0].State()[0].Task.Kind
 	remoteExecutor.Close()
-	if after := p.groups[0].State()[0].Task.Kind; during != state.Settle || after != state.NoTask {
+	if after := p.groups[0].State()[0].Task.Kind; during != state.Quiesce || after != state.NoTask {
 		t.Errorf("the task is %d during the call and %d after it; %v", during, after, err)
 	}
 }

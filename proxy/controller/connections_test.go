@@ -61,7 +61,7 @@ func TestUnansweredIsNoted(t *testing.T) {
 		t.Errorf("notes: %s", notes())
 	}
 	c.Legs[0].Source = netip.MustParseAddrPort("10.9.0.100:2048")
-	if got := notes(); strings.Contains(got, "source: vip") || !strings.Contains(got, "from 10.9.0.100. If they run, their firewall") {
+	if got := notes(); strings.Contains(got, "source: vip") || !strings.Contains(got, "from 10.9.0.100. If they are running, their firewall") {
 		t.Errorf("with source: vip, notes: %s", got)
 	}
 	p.services[0].Config.Source = configs.SourceClient

@@ -330,7 +330,7 @@ func (c *Controller) recordStop() error {
 	return c.stateWriter.write()
 }
 
-// Close ends the loop, and closes all files and sockets. It also removes the data plane from the kernel, unless connections
+// Close ends the loop and closes all files and sockets. It also removes the data plane from the kernel, unless connections
 // remain, or Detach was called.
 func (c *Controller) Close() error {
 	mayHaveClients := func() bool { return countConnections(c.plane) > 0 || c.workers.MayHaveWorkers() }

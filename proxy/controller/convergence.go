@@ -65,7 +65,7 @@ type routeConvergence struct {
 	yielding uint64     // end of the pause in favour of another gateway, in nanoseconds of CLOCK_BOOTTIME; 0: none
 }
 
-// changeRole cancels the current wait for the route, and starts a new wait if this gateway has become active.
+// changeRole cancels the current wait for the route and starts a new wait if this gateway has become active.
 func (c *routeConvergence) changeRole(isActive bool, timeout time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,7 +104,7 @@ func (c *routeConvergence) yield(until uint64) {
 	c.applyPause()
 }
 
-// recordRound records a round's result, and pauses or resumes the data plane. It returns false if the wait is no longer current.
+// recordRound records a round's result and pauses or resumes the data plane. It returns false if the wait is no longer current.
 func (c *routeConvergence) recordRound(wait *routeWait, found probeRound, isOver bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

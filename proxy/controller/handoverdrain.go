@@ -91,7 +91,7 @@ func (d *handoverDrain) awaitNoIntents(ctx context.Context) {
 	})
 }
 
-// setLeaving tells the workers to close idle connections, and makes new clients wait until a deadline of datapath.BootTime. 0
+// setLeaving tells the workers to close idle connections and makes new clients wait until a deadline of datapath.BootTime. 0
 // cancels both.
 func (d *handoverDrain) setLeaving(until uint64) {
 	shard := d.shard

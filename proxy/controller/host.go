@@ -59,7 +59,7 @@ func (h *hostNetwork) prepare() (missing []string, err error) {
 	return missing, err
 }
 
-// reroute looks up the routes to the servers' new addresses, and then calls move in the loop.
+// reroute looks up the routes to the servers' new addresses and then calls move in the loop.
 func (h *hostNetwork) reroute(resolved *configs.Config, move func() error) error {
 	h.readingRoutes.Lock()
 	defer h.readingRoutes.Unlock()

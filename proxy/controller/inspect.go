@@ -21,7 +21,7 @@ const (
 	handshakesPause = time.Minute            // how long it skips that check after a warning
 )
 
-// periodicChecker does the periodic work: it sends heartbeats to the data plane, and looks for problems that no event reports.
+// periodicChecker does the periodic work: it sends heartbeats to the data plane and looks for problems that no event reports.
 type periodicChecker struct {
 	services serviceList
 	plane    interface {
@@ -70,7 +70,7 @@ func (in *periodicChecker) sendHeartbeats(ctx context.Context) {
 	_ = heartbeat.do() // if this fails, the next daemon is merely more cautious
 }
 
-// inspectHost keeps the interception intact, and finds out why new connections fail, until ctx ends.
+// inspectHost keeps the interception intact and finds out why new connections fail, until ctx ends.
 func (in *periodicChecker) inspectHost(ctx context.Context, h *hostNetwork) {
 	repeat(ctx, in.log, inspectEvery,
 		periodicTask{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},

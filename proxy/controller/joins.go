@@ -13,7 +13,7 @@ import (
 	"sttcp/takeover/replica"
 )
 
-// joinRunner runs the joiner, and carries its sessions from one daemon to the next. For other gateways, see replication.go.
+// joinRunner runs the joiner and carries its sessions from one daemon to the next. For other gateways, see replication.go.
 type joinRunner struct {
 	services serviceList
 	plane    interface {
@@ -28,7 +28,7 @@ type joinRunner struct {
 	ports       health.PortChecks
 }
 
-// newJoinRunner completes config, and creates the joiner for the services that have a session. Their IDs must already be assigned.
+// newJoinRunner completes config and creates the joiner for the services that have a session. Their IDs must already be assigned.
 func newJoinRunner(config join.Config, services serviceList, plane fullDataplane, aggregated *logsum.Aggregator, log *slog.Logger) *joinRunner {
 	j := &joinRunner{services: services, plane: plane, log: log, aggregated: aggregated}
 	config.Plane = plane

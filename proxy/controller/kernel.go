@@ -110,7 +110,7 @@ type pinnedMaps interface {
 	Unstash(apply func(batch []byte) error) error
 }
 
-// fullDataplane is the whole data plane. Only the Controller holds it, and passes it to the functions that create the components.
+// fullDataplane is the whole data plane. Only the Controller holds it and passes it to the functions that create the components.
 type fullDataplane interface {
 	network
 	serviceTable

@@ -12,7 +12,7 @@ import (
 // This file gives a group a new state machine: when the daemon starts, when another gateway's decisions arrive, and when this gateway wins
 // a lease. The functions run in the loop, or before the loop starts.
 
-// newMachine replaces the group's state machine, and returns its first effects.
+// newMachine replaces the group's state machine and returns its first effects.
 //
 // A new machine reports each server that is not up as a change. These effects are left out, and the caller logs the states.
 func (g *group) newMachine(decisions servers.Decisions, start servers.StartupState) (effects []servers.Effect) {

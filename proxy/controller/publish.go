@@ -11,7 +11,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// statePublisher publishes the state of a service, and passes it to the joiner and the workers. The methods run in the loop.
+// statePublisher publishes the state of a service and passes it to the joiner and the workers. The methods run in the loop.
 type statePublisher struct {
 	service *service
 	prev    *removedServers

@@ -37,7 +37,7 @@ func (r *ConnTableSync) Snapshot(yield func(batch []byte) bool) { r.table.Snapsh
 // Sessions yields the sessions of these connections, for Apply after the Snapshot.
 func (r *ConnTableSync) Sessions(yield func(batch []byte) bool) { r.checkpoints.Snapshot(yield) }
 
-// Apply stores another gateway's connections in the data plane's table, and keeps their sessions. It returns the error from
+// Apply stores another gateway's connections in the data plane's table and keeps their sessions. It returns the error from
 // datapath.ConnTableSync.Apply.
 func (r *ConnTableSync) Apply(batch *replica.Batch) error {
 	err := r.table.Apply(batch)
@@ -48,7 +48,7 @@ func (r *ConnTableSync) Apply(batch *replica.Batch) error {
 // SyncPromise is datapath.ConnTableSync.SyncPromise.
 func (r *ConnTableSync) SyncPromise(until time.Time) { r.table.SyncPromise(until) }
 
-// applyHandover stores the exact state of connections, and keeps their sessions. It returns the first error, but continues after it,
+// applyHandover stores the exact state of connections and keeps their sessions. It returns the first error, but continues after it,
 // because the other batches are still useful.
 func (r *ConnTableSync) applyHandover(handover [][]byte) (first error) {
 	var stream replica.Reader

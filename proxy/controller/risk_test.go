@@ -33,10 +33,10 @@ func TestCommandsAgreeAboutRisk(t *testing.T) {
 		{"backup lags", func(_ *Controller, c *conn.Conn) { c.Legs[1].Lag = time.Hour }, "s2 lags", ""},
 		{"proof lags", func(_ *Controller, c *conn.Conn) { c.Unproven = time.Hour }, "s2 lags", ""},
 		{"difference", func(_ *Controller, c *conn.Conn) { c.Differs = true }, "the servers' responses differ", ""},
-		{"unconfirmed", func(_ *Controller, c *conn.Conn) { c.Unconfirmed = true }, "no response of s2 has been compared", ""},
+		{"unconfirmed", func(_ *Controller, c *conn.Conn) { c.Unconfirmed = true }, "no response from s2 has been compared", ""},
 		{"dispute", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed, c.IsGateOpen = true, true, true }, "masks", "status failover"},
-		{"dispute at the gate", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed = true, true }, "to match", "status drain maint failover"},
-		{"backup is behind", func(_ *Controller, c *conn.Conn) { c.IsExposed = true }, "to match", "status drain maint failover"},
+		{"dispute at the gate", func(_ *Controller, c *conn.Conn) { c.Differs, c.Disputed = true, true }, "compared with", "status drain maint failover"},
+		{"backup is behind", func(_ *Controller, c *conn.Conn) { c.IsExposed = true }, "compared with", "status drain maint failover"},
 		{"silent backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].IsSilent = true }, "s2 does not answer its probes", ""},
 		{"unheard backup", func(_ *Controller, c *conn.Conn) { c.Legs[1].IsSuspect = true }, "s2 has not answered a probe", ""},
 	} {

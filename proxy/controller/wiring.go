@@ -26,7 +26,7 @@ import (
 
 // This file creates the components and injects their dependencies.
 
-// New loads the data plane, and takes over the state of a previous daemon. The data plane keeps that daemon's services until
+// New loads the data plane and takes over the state of a previous daemon. The data plane keeps that daemon's services until
 // Intercept is called. `ended` is the logger for closed connections, and requests may be nil. The caller must call Close.
 func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) (*Controller, error) {
 	setup, err := supervisor.NewSetup(cfg)

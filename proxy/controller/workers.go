@@ -63,7 +63,7 @@ func (w *workerManager) setUpTransfers(s *service, to *control.Service) {
 	}
 }
 
-// start adopts the workers of previous daemons, and starts one if a service needs it.
+// start adopts the workers of previous daemons and starts one if a service needs it.
 func (w *workerManager) start(listeners []int) error {
 	if len(w.services) == 0 {
 		w.Start(nil)

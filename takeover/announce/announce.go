@@ -1,8 +1,8 @@
 // Package announce speaks ARP (RFC 826, RFC 5227) and neighbour discovery (RFC 4861) for the virtual IPs.
 //
-// An Announcer tells the neighbours that this host has an address, and after a takeover also tells clients that their
-// connections are lost. FindConflict asks whether another host has it.
-// SilentRouters, NextHop and RemoveNeighbours work with the kernel's neighbour table. Package vip adds the addresses.
+// An Announcer tells the neighbours that this host has an address, and after a takeover also tells clients that their connections are lost.
+// FindConflict checks whether another host has an address. SilentRouters, NextHop and RemoveNeighbours work with the kernel's neighbour
+// table. Package vip adds the addresses.
 package announce
 
 import (
@@ -74,9 +74,8 @@ func New(addrs []vip.Addr, log *slog.Logger) (*Announcer, error) {
 	return a, nil
 }
 
-// Announce announces addresses at once, several times within 5 s, and then every 30 s until Stop. It also
-// announces them when their interface has returned. It returns after the first round has been sent. Errors
-// are logged, and the next round follows anyway.
+// Announce announces addresses immediately, several times within 5 s, and then every 30 s until Stop. It also announces them when their
+// interface comes back up. It returns after the first round has been sent. Errors are logged, and the next round follows anyway.
 func (a *Announcer) Announce(addrs []vip.Addr) {
 	a.mu.Lock()
 	fresh := a.replace(locations(addrs))
@@ -84,7 +83,7 @@ func (a *Announcer) Announce(addrs []vip.Addr) {
 	a.start(fresh)
 }
 
-// Repeat starts the rounds of Announce again, for those of the addresses that are being announced.
+// Repeat starts the rounds of Announce again, for those addresses that are currently being announced.
 func (a *Announcer) Repeat(addrs []vip.Addr) { a.again(locations(addrs)) }
 
 func (a *Announcer) again(list []interfaceAddr) {
@@ -95,7 +94,7 @@ func (a *Announcer) again(list []interfaceAddr) {
 	a.start(fresh)
 }
 
-// Stop stops announcing the addresses. A frame that is just being sent can still follow.
+// Stop stops announcing the addresses. A frame that is already being sent may still go out.
 func (a *Announcer) Stop(addrs []vip.Addr) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -139,7 +138,7 @@ func (a *Announcer) Close() error {
 	return errors.Join(err, a.wire.close())
 }
 
-// start sends the first round of new announcements, and starts their repetition.
+// start sends the first round of new announcements and starts their repetition.
 func (a *Announcer) start(fresh []*announcement) {
 	for _, an := range fresh {
 		a.send(an)
@@ -206,7 +205,7 @@ func (a *Announcer) linksChanged() {
 	a.mu.Lock()
 	var back []interfaceAddr
 	for name, was := range a.devices { // zero if the interface is missing
-		is, _ := a.wire.device(name) // zero if it has gone
+		is, _ := a.wire.device(name) // zero if the interface has disappeared
 		a.devices[name] = is
 		if is == was || !is.up {
 			continue

@@ -17,7 +17,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// conflictTime is how long FindConflict waits for replies of other hosts, for each IP version.
+// conflictTime is how long FindConflict waits for replies from other hosts, for each IP version.
 const conflictTime = 300 * time.Millisecond
 
 // ErrConflict means that another host has answered for an address.
@@ -26,7 +26,7 @@ var ErrConflict = errors.New("another host has virtual IP")
 // Conflict is the form in which FindConflict returns ErrConflict.
 type Conflict struct {
 	Addr vip.Addr
-	From net.HardwareAddr // of the host that has answered
+	From net.HardwareAddr // of the host that answered
 }
 
 func (c Conflict) Error() string {
@@ -58,9 +58,9 @@ func CheckConflict(addrs []vip.Addr) error {
 	}))
 }
 
-// FindConflict asks for the addresses by ARP and neighbour discovery, and returns ErrConflict if another host answers.
-// A device that answers for any address does not count: the virtual switches of some clouds do that.
-// It uses packet sockets, because the kernel does not ask for its own addresses. The host's firewall has no effect on them.
+// FindConflict probes for the addresses with ARP and neighbour discovery, and returns ErrConflict if another host answers. A device that
+// answers for any address is ignored: the virtual switches of some clouds do that. It uses packet sockets, because the kernel does not
+// probe for its own addresses. The host's firewall has no effect on them.
 func FindConflict(ctx context.Context, addrs []vip.Addr) error {
 	v4 := slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return a.IP().Is6() })
 	v6 := slices.DeleteFunc(slices.Clone(addrs), func(a vip.Addr) bool { return a.IP().Is4() })
@@ -118,7 +118,7 @@ type reply struct {
 	from mac
 }
 
-// maxReplies limits the different replies that ask keeps.
+// maxReplies limits the number of distinct replies that ask keeps.
 const maxReplies = 1 << 14
 
 func (s *frameSender) askFor(addrs ...vip.Addr) {
@@ -129,7 +129,7 @@ func (s *frameSender) askFor(addrs ...vip.Addr) {
 	}
 }
 
-// nextReply receives a frame. It returns false if the time is over.
+// nextReply receives a frame. It returns false once the deadline has passed.
 func (s *frameSender) nextReply(ctx context.Context, deadline time.Time) (reply, bool) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
@@ -144,9 +144,9 @@ func (s *frameSender) nextReply(ctx context.Context, deadline time.Time) (reply,
 // decoyCount is the number of decoys. A host that has many addresses may have some of them by chance.
 const decoyCount = 4
 
-// decoys returns random addresses in or near the subnet of a virtual IP. A device that answers for all decoys answers for any
-// address, so its reply for the virtual IP is no conflict. The host's own addresses are left out, because its DHCP client
-// would take such a reply for a conflict.
+// decoys returns random addresses in or near the subnet of a virtual IP. A device that answers for all decoys answers for any address, so
+// its reply for the virtual IP is not a conflict. The host's own addresses are left out, because its DHCP client would mistake such a reply
+// for a conflict.
 func decoys(a vip.Addr) (out []vip.Addr) {
 	const hostBits = 8
 	subnet, taken := netip.PrefixFrom(a.IP(), a.IP().BitLen()-hostBits), map[netip.Addr]bool{a.IP(): true}
@@ -159,7 +159,7 @@ func decoys(a vip.Addr) (out []vip.Addr) {
 			subnet = p
 		}
 	}
-	for ip := subnet.Masked().Addr().Next(); subnet.Contains(ip.Next()); ip = ip.Next() { // without the first and the last
+	for ip := subnet.Masked().Addr().Next(); subnet.Contains(ip.Next()); ip = ip.Next() { // excluding the first and last addresses
 		if !taken[ip] {
 			out = append(out, vip.Addr{Address: ip, Interface: a.Interface})
 		}

@@ -70,10 +70,10 @@ func ndp(toMAC, own mac, src, dst netip.Addr, kind, flags byte, target netip.Add
 // checksum returns the checksum of an ICMPv6 message in an IPv6 packet (RFC 4443, 2.3). It includes a
 // pseudo-header: addresses, length and protocol.
 func checksum(packet []byte) uint16 {
-	return finishChecksum(uint32(len(packet)-40)+unix.IPPROTO_ICMPV6, packet[8:]) // from the source address on
+	return finishChecksum(uint32(len(packet)-40)+unix.IPPROTO_ICMPV6, packet[8:]) // starting at the source address
 }
 
-// finishChecksum adds data of an even length to a sum, and returns the Internet checksum (RFC 1071).
+// finishChecksum adds data of an even length to a sum and returns the Internet checksum (RFC 1071).
 func finishChecksum(sum uint32, data []byte) uint16 {
 	for i := 0; i < len(data); i += 2 {
 		sum += uint32(binary.BigEndian.Uint16(data[i:]))

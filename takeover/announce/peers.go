@@ -10,17 +10,17 @@ import (
 
 const (
 	maxLookups  = 1024 // peers whose routes are looked up
-	maxRequests = 256  // frames of a round; each is a broadcast
+	maxRequests = 256  // frames per round; each is a broadcast
 )
 
 // peerPauses are the pauses before the rounds of ContactPeers. The later rounds replace lost packets, and outlast a late route.
 var peerPauses = []time.Duration{0, time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second}
 
-// ContactPeers completes Announce after a takeover. It returns at once, and works for 15 s, or until Stop.
+// ContactPeers supplements Announce after a takeover. It returns immediately and runs in the background for 15 s or until Stop.
 //
-// Some hosts ignore gratuitous ARP, but every host learns from a request for its own address. So the default routers and the
-// next hops towards peers get such a request from each of addrs. If there are too many, the first peers are preferred.
-// The clients of the lost connections get a reset, see provokeResets.
+// Some hosts ignore gratuitous ARP, but every host learns from a request for its own address. The default routers and the next hops towards
+// peers are therefore sent such a request from each of addrs. If there are too many, the first peers are preferred. The clients of the lost
+// connections receive a reset; see provokeResets.
 func (a *Announcer) ContactPeers(addrs []vip.Addr, peers []netip.Addr, lost []Connection) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -42,7 +42,7 @@ func (a *Announcer) contactPeers(own []interfaceAddr, peers []netip.Addr, lost [
 		}
 		a.ask(neighbours, own)
 		if err := provokeResets(lost); err != nil {
-			a.log.Warn("some clients of the former gateway may get no reset", "error", err)
+			a.log.Warn("some clients of the previous gateway may not receive a reset", "error", err)
 		}
 	}
 }
@@ -71,7 +71,8 @@ func hopsTo(peers []netip.Addr) (hops []neighbourAddr) {
 	return hops
 }
 
-// ask sends each neighbour a request from each of the own addresses on its link. The announcements log the errors of interfaces.
+// ask sends each neighbour a request from each of this host's addresses on its link. Interface errors are ignored here, because the
+// announcements log them.
 func (a *Announcer) ask(neighbours []neighbourAddr, own []interfaceAddr) {
 	devices := make([]device, len(own))
 	for i, from := range own {

@@ -15,7 +15,7 @@ import (
 
 // SendsBack tests whether a router forwards packets with a given source address. It hands the router a packet from source to
 // own, an address of this host, and reports whether the packet comes back before ctx ends. The test bypasses the host's
-// firewall, and needs CAP_NET_RAW and an Ethernet interface.
+// firewall and needs CAP_NET_RAW and an Ethernet interface.
 func SendsBack(ctx context.Context, router netlink.Neigh, source, own netip.Addr) bool {
 	link, err := net.InterfaceByIndex(router.LinkIndex)
 	if err != nil || len(router.HardwareAddr) != len(mac{}) {

@@ -14,11 +14,11 @@ import (
 // Connection is a client's TCP connection to a virtual IP.
 type Connection struct{ Client, Service netip.AddrPort }
 
-// provokeResets ends connections whose sockets were on another host. It returns the first error, and goes on after it.
+// provokeResets ends connections whose sockets were on another host. It returns the first error but continues after it.
 //
-// A client accepts a RST only with the exact sequence number (RFC 5961, 3.2), which this host does not know. But the client answers
-// a segment outside its window with an ACK that has this number, and this host's kernel answers that ACK with the exact RST
-// (RFC 9293, 3.10.7.4 and 3.10.7.1). If the client has meanwhile connected to this host from the same port, nothing happens.
+// A client accepts a RST only with the exact sequence number (RFC 5961, 3.2), which this host does not know. But the client answers a
+// segment outside its window with an ACK that has this number, and this host's kernel answers that ACK with the exact RST (RFC 9293,
+// 3.10.7.4 and 3.10.7.1). If the client has since connected to this host from the same port, nothing happens.
 func provokeResets(lost []Connection) (first error) {
 	for _, c := range lost {
 		if err := c.sendToClient(c.strayACK()); err != nil {

@@ -14,7 +14,7 @@ import (
 	"sttcp/takeover/vip"
 )
 
-// Addresses for documentation (RFC 5737, RFC 3849), to which usually only the default route leads.
+// Documentation addresses (RFC 5737, RFC 3849), which usually match only the default route.
 var (
 	anywhere4 = netip.MustParseAddr("192.0.2.1")
 	anywhere6 = netip.MustParseAddr("2001:db8::1")
@@ -31,8 +31,8 @@ func AnywhereLike(a netip.Addr) netip.Addr {
 // discardPort is the port of a datagram that only makes the kernel look for its next hop (RFC 863).
 const discardPort = 9
 
-// SilentRouters returns the default routers behind the interfaces of these addresses that do not reply to ARP or
-// neighbour discovery within three seconds. It makes the kernel ask them again, so call it every second.
+// SilentRouters returns the default routers behind the interfaces of these addresses that do not reply to ARP or neighbour discovery within
+// three seconds. It makes the kernel probe them again, so call it every second.
 func SilentRouters(addrs []vip.Addr) (silent []string) {
 	isAsked := map[interfaceAddr]bool{}
 	for _, a := range addrs {
@@ -60,8 +60,8 @@ func SilentRouters(addrs []vip.Addr) (silent []string) {
 	return silent
 }
 
-// RemoveNeighbours removes the kernel's neighbour entries for these addresses, except for an administrator's. The next
-// packet to an address then causes an ARP request or a neighbour solicitation at once. It needs CAP_NET_ADMIN.
+// RemoveNeighbours removes the kernel's neighbour entries for these addresses, except static ones. The next packet to an address then
+// causes an ARP request or a neighbour solicitation immediately. It needs CAP_NET_ADMIN.
 func RemoveNeighbours(addrs []vip.Addr) error {
 	var errs []error
 	for _, a := range addrs {
@@ -77,8 +77,8 @@ func RemoveNeighbours(addrs []vip.Addr) error {
 	return errors.Join(errs...)
 }
 
-// NextHop returns the kernel's neighbour entry for the next hop to an address. If link is not "", it considers only
-// routes by this interface. Without an entry, only IP is set; without a route, nothing.
+// NextHop returns the kernel's neighbour entry for the next hop to an address. If link is not "", it considers only routes via this
+// interface. Without an entry, only IP is set; without a route, no field is set.
 func NextHop(to netip.Addr, link string) netlink.Neigh {
 	next, exists := hopTo(to, link)
 	if !exists {
@@ -96,7 +96,7 @@ type neighbourAddr struct {
 	link int
 }
 
-// hopTo returns the router towards an address, or the address itself if it needs none. link is that of NextHop.
+// hopTo returns the router towards an address, or the address itself if it needs none. link has the same meaning as in NextHop.
 func hopTo(to netip.Addr, link string) (next neighbourAddr, exists bool) {
 	routes, err := netlink.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{Oif: link})
 	if err != nil || len(routes) == 0 {
@@ -108,7 +108,7 @@ func hopTo(to netip.Addr, link string) (next neighbourAddr, exists bool) {
 	return neighbourAddr{to, routes[0].LinkIndex}, true
 }
 
-// neighbour asks the kernel for one entry. Package netlink can only list them all, which takes long in a large network.
+// neighbour asks the kernel for one entry. Package netlink can only list them all, which is slow in a large network.
 func neighbour(link int, ip net.IP) (*netlink.Neigh, error) {
 	if short := ip.To4(); short != nil {
 		ip = short

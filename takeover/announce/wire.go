@@ -14,7 +14,7 @@ import (
 // also works with recreated ones. Its methods may be called concurrently.
 type frameSender struct{ out *socket.Conn }
 
-// openWire returns a wire that also receives the frames of an Ethernet protocol, or none if protocol is 0.
+// openWire returns a frameSender that also receives the frames of an Ethernet protocol, or none if protocol is 0.
 func openWire(protocol uint16) (*frameSender, error) {
 	protocol = binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, protocol))
 	out, err := socket.Socket(unix.AF_PACKET, unix.SOCK_RAW, int(protocol), "announcer", nil)

@@ -1,8 +1,8 @@
 // Package clock passes times to another daemon, so that a step of the wall clock does not change their age.
 //
-// Within a process, a time.Time has a reading of the monotonic clock, by which Go compares it. Go's encodings drop that reading.
-// This package encodes it as CLOCK_MONOTONIC, together with an ID of the clock, which is that of the host's boot. The reader
-// converts the reading to a time.Time of its own process:
+// Within a process, a time.Time has a reading of the monotonic clock, by which Go compares it. Go's encodings drop that reading. This
+// package encodes it as CLOCK_MONOTONIC, together with an ID of the clock, which is derived from the host's boot ID. The reader converts
+// the reading to a time.Time of its own process:
 //
 //	the time is from                        its age follows from
 //	this boot of this host                  the reading
@@ -42,7 +42,7 @@ func readBoth() (time.Time, Reading) {
 
 func bootID() uint64 {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil { // no gateway starts on such a host
+	if err != nil { // a gateway cannot start on such a host
 		return 0
 	}
 	hash := fnv.New64a()
@@ -50,7 +50,7 @@ func bootID() uint64 {
 	return hash.Sum64()
 }
 
-// ReadingAt returns the reading of this host's clock at t, which must stem from time.Now.
+// ReadingAt returns the reading of this host's clock at t, which must come from time.Now.
 func ReadingAt(t time.Time) Reading {
 	return Reading{startReading.Boot, startReading.SinceBoot + t.Sub(start)}
 }
@@ -80,7 +80,7 @@ func Format(t time.Time) string {
 	return fmt.Sprintf("%s_%016x_%016x", t.UTC().Format(layout), r.Boot, uint64(r.SinceBoot))
 }
 
-// Parse reads what Format has written.
+// Parse reads what Format wrote.
 func Parse(text string) (time.Time, error) {
 	var boot, sinceBoot uint64
 	date, reading, _ := strings.Cut(text, "_")
@@ -94,7 +94,7 @@ func Parse(text string) (time.Time, error) {
 	return convert(wall, Reading{boot, time.Duration(sinceBoot)}), nil
 }
 
-// convert implements the table in the package's comment.
+// convert implements the table in the package comment.
 func convert(wall time.Time, r Reading) time.Time {
 	switch offset, hasResponded := offsets.Load(r.Boot); {
 	case r.Boot == 0: // a constant, such as the zero time
@@ -108,7 +108,7 @@ func convert(wall time.Time, r Reading) time.Time {
 	return now.Add(min(0, wall.Sub(now)))
 }
 
-// Time is a time.Time that JSON encodes by Format. Use it for each stored time on which a decision depends.
+// Time is a time.Time that is encoded in JSON with Format. Use it for each stored time on which a decision depends.
 type Time struct{ time.Time }
 
 // Of returns t as a Time.

@@ -1,14 +1,13 @@
 // Package guard resolves address conflicts on a gateway whose daemon is not running.
 //
-// Such a gateway keeps its virtual IPs, because its data plane still forwards. If its host is then cut off, another gateway
-// takes over, and when the network returns, two hosts have the same address. The guard runs in a child process that survives
-// the daemon. While no daemon runs, it asks for the addresses by ARP and neighbour discovery, and removes them if another
-// host answers.
+// Such a gateway keeps its virtual IPs, because its data plane still forwards. If its host is then cut off, another gateway takes over, and
+// when the network returns, two hosts have the same address. The guard runs in a child process that survives the daemon. While no daemon
+// runs, it probes for the addresses with ARP and neighbour discovery, and removes them if another host answers.
 //
-// So the host without a daemon gives the address up even if it has taken over last, and the connections that only this host knows
-// are reset. If both hosts lack a daemon, either host may keep the address, or rarely neither.
+// As a result, the host without a daemon gives the address up even if it was the last to take over, and connections that only this host
+// knows about are reset. If neither host has a daemon, either host may keep the address, or rarely neither.
 //
-// The daemon lists the virtual IPs in the file "guard" of node.run_dir, and locks that file while it runs.
+// The daemon lists the virtual IPs in the file "guard" of node.run_dir and locks that file while it runs.
 package guard
 
 import (
@@ -32,7 +31,7 @@ import (
 
 const (
 	fileName = "guard"
-	pause    = 500 * time.Millisecond // between two rounds of questions
+	pause    = 500 * time.Millisecond // between two rounds of probes
 )
 
 // VirtualIP is what the guard knows about a virtual IP.
@@ -60,7 +59,7 @@ func Suspend(runDir string, vips []VirtualIP) (io.Closer, error) {
 	return file, nil
 }
 
-// Run is the guard. It never returns. It has no log, and repeats in the next round whatever has failed.
+// Run is the guard. It never returns. It has no log and retries whatever failed in the next round.
 func Run(runDir string) {
 	path := filepath.Join(runDir, fileName)
 	watches := map[netip.Addr]*addressHistory{} // the key is the first address of the virtual IP
@@ -88,8 +87,8 @@ func Run(runDir string) {
 	}
 }
 
-// readList returns what the last daemon has passed to Suspend. That may be a later build than the guard. The error is
-// EWOULDBLOCK if a daemon runs.
+// readList returns what the last daemon passed to Suspend. That daemon may be a newer build than the guard. The error is EWOULDBLOCK if a
+// daemon is running.
 func readList(path string) (vips []VirtualIP, err error) {
 	err = unlessSuspended(path, func(file io.Reader) error { return json.NewDecoder(file).Decode(&vips) })
 	return vips, err
@@ -103,8 +102,8 @@ func awaitEndOfDaemon(path string) {
 	}
 }
 
-// unlessSuspended calls do with the open file, and keeps a starting daemon waiting meanwhile. It returns EWOULDBLOCK if
-// a daemon runs.
+// unlessSuspended calls do with the open file, blocking any starting daemon until do returns. It returns EWOULDBLOCK if a daemon is
+// running.
 func unlessSuspended(path string, do func(file io.Reader) error) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -117,10 +116,10 @@ func unlessSuspended(path string, do func(file io.Reader) error) error {
 	return do(file)
 }
 
-// addressHistory is what the guard has seen of one virtual IP since the daemon has died.
+// addressHistory is what the guard has seen of one virtual IP since the daemon died.
 type addressHistory struct {
-	wasAlone      bool      // once no other host has answered
-	conflictSince time.Time // since when another host answers; zero if none does
+	wasAlone      bool      // at least one check found no other host
+	conflictSince time.Time // when another host began answering; zero if none is
 }
 
 // check asks once whether another host has the virtual IP, and removes it from this host if it must yield.
@@ -139,9 +138,9 @@ func (h *addressHistory) check(path string, v VirtualIP) {
 	}
 }
 
-// mustYield records the result of one conflict check, and reports whether this host must remove the address. A router that
-// has answered every check is using proxy ARP, and is ignored. Any other host counts even if it has answered from the start,
-// because it may have taken over before the first check.
+// mustYield records the result of one conflict check and reports whether this host must remove the address. A router that has answered
+// every check is using proxy ARP, and is ignored. Any other host is treated as a conflict even if it has answered from the start, because
+// it may have taken over before the first check.
 func (h *addressHistory) mustYield(now time.Time, hasConflict, isRouter bool, timeout time.Duration) bool {
 	if !hasConflict {
 		h.wasAlone = true

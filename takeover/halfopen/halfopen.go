@@ -1,6 +1,5 @@
-// Package halfopen tests a TCP port without the knowledge of the program that listens there, as HAProxy's checks do. Health
-// checks and the election use it, because a complete connection can harm a server: inetd starts a process for it, and a small
-// device closes its only other connection.
+// Package halfopen tests a TCP port without the listening program noticing, as HAProxy's checks do. Health checks and the election use it,
+// because a complete connection can harm a server: inetd starts a process for it, and a small device closes its only other connection.
 package halfopen
 
 import (
@@ -11,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Dialer returns a copy of d whose connections end by a RST instead of the last ACK of the handshake. So the server's program
-// cannot accept them, and no TIME_WAIT state remains. The caller must close each connection at once, because the kernel delays
-// the ACK only for 200 ms.
+// Dialer returns a copy of d whose connections end with a RST instead of the final ACK of the handshake. The server's program therefore
+// never accepts them, and no TIME_WAIT state remains. The caller must close each connection immediately, because the kernel delays the ACK
+// for only 200 ms.
 func Dialer(d net.Dialer) net.Dialer {
 	prepare := d.Control
 	d.Control = func(network, addr string, c syscall.RawConn) error {

@@ -1,7 +1,7 @@
 // Package listen opens the daemon's own ports: those of the cluster, the admin interface and the metrics. It protects them
 // in three ways:
 //
-//   - A port that listens at all addresses of the host does not serve the clients of a virtual IP.
+//   - A port that listens on all addresses of the host does not serve the clients of a virtual IP.
 //   - Only a limited number of strangers can be connected. A stranger is a caller that has not authenticated yet.
 //   - The ports stay bound during a reload, so that no other program can take them, see Keep.
 package listen
@@ -22,8 +22,8 @@ import (
 // maxStrangers limits the connections of strangers at one port.
 const maxStrangers = 128
 
-// Listener is a TCP listener that limits the connections of strangers. At the limit, a new connection displaces the oldest
-// connection of the client network that has the most. So a flood displaces only its own connections, and nobody waits behind it.
+// Listener is a TCP listener that limits the connections of strangers. At the limit, a new connection displaces the oldest connection of
+// the client network that has the most. A flood therefore displaces only its own connections, and other clients do not wait behind it.
 type Listener struct {
 	*net.TCPListener
 	socketKey socketKey
@@ -38,7 +38,7 @@ type unauthenticatedConn struct {
 	origin netip.Prefix // an IPv4 address, or an IPv6 /64, because one host can use all of its addresses
 }
 
-// TCP listens at address, HOST:PORT. virtual has the addresses of the virtual IPs.
+// TCP listens at address, HOST:PORT. virtual lists the addresses of the virtual IPs.
 func TCP(address string, virtual []netip.Addr) (*Listener, error) {
 	n := socketKey{"tcp", address}
 	var config net.ListenConfig
@@ -50,8 +50,8 @@ func TCP(address string, virtual []netip.Addr) (*Listener, error) {
 	return &Listener{TCPListener: l.(*net.TCPListener), socketKey: n, refused: refusedAt(l.Addr(), virtual)}, nil
 }
 
-// Accept returns the next connection, which counts as a stranger's until Trust. It closes connections to a virtual IP unread.
-// Their handshake succeeds, because standbys test by this handshake whether a host has the virtual IP.
+// Accept returns the next connection, which is treated as a stranger's until Trust is called. Connections to a virtual IP are closed
+// without being read. Their handshake is allowed to succeed, because standbys use it to test whether a host has the virtual IP.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		conn, err := l.AcceptTCP()
@@ -68,7 +68,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 
 func (l *Listener) addStranger(conn *net.TCPConn) {
 	from := ipOf(conn.RemoteAddr())
-	origin, _ := from.Prefix(min(from.BitLen(), 64)) // the length suits the address
+	origin, _ := from.Prefix(min(from.BitLen(), 64)) // cannot fail: the length is valid for the address
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.strangers = append(slices.DeleteFunc(l.strangers, unauthenticatedConn.hasLeft), unauthenticatedConn{conn, origin})
@@ -103,7 +103,7 @@ func (l *Listener) Close() error {
 	return l.TCPListener.Close()
 }
 
-// UDPSocket is a UDP socket.
+// UDPSocket is a UDP socket that ignores datagrams addressed to a virtual IP.
 type UDPSocket struct {
 	*net.UDPConn
 	refused []netip.Addr
@@ -121,7 +121,7 @@ func UDP(address string, virtual []netip.Addr) (*UDPSocket, error) {
 	return &UDPSocket{UDPConn: c.(*net.UDPConn), refused: refusedAt(c.LocalAddr(), virtual)}, nil
 }
 
-// reportDestinations makes a socket report the destination of each datagram. An IPv6 socket also gets IPv4 datagrams.
+// reportDestinations makes a socket report the destination of each datagram. An IPv6 socket also receives IPv4 datagrams.
 func reportDestinations(network, _ string, raw syscall.RawConn) (err error) {
 	controlErr := raw.Control(func(fd uintptr) {
 		err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_RECVORIGDSTADDR, 1)
@@ -146,9 +146,9 @@ func (s *UDPSocket) ReadFrom(b []byte) (n int, from net.Addr, err error) {
 	}
 }
 
-// destinationIn returns the address in the control message that reportDestinations has asked for.
+// destinationIn returns the address in the control message that reportDestinations requested.
 func destinationIn(control []byte) netip.Addr {
-	messages, _ := unix.ParseSocketControlMessage(control) // the kernel has written it
+	messages, _ := unix.ParseSocketControlMessage(control) // the kernel wrote it, so it is well-formed
 	for _, message := range messages {
 		switch to, _ := unix.ParseOrigDstAddr(&message); to := to.(type) {
 		case *unix.SockaddrInet4:
@@ -177,6 +177,6 @@ func explain(err error) error {
 	if !errors.Is(err, unix.EADDRINUSE) {
 		return err
 	}
-	return fmt.Errorf("%w: stop the program that has the port (ss -tulnap shows it), "+
-		"or choose a port below 1024, which users without privileges cannot take", err)
+	return fmt.Errorf("%w: stop the program that is using the port (ss -tulnap shows it), "+
+		"or choose a port below 1024, which unprivileged users cannot bind", err)
 }

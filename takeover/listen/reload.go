@@ -28,14 +28,14 @@ func (k socketKey) hasPortOf(other socketKey) bool {
 
 type socket interface{ File() (*os.File, error) }
 
-// sockets belongs to the process, as its file descriptors do.
+// sockets is global because file descriptors belong to the whole process.
 var sockets = struct {
 	sync.Mutex
 	opened map[socketKey]socket
-	kept   map[socketKey]*os.File // from Keep, or from the former daemon until Release
+	kept   map[socketKey]*os.File // from Keep, or from the previous daemon until Release
 }{opened: map[socketKey]socket{}, kept: inherit()}
 
-// inherit returns the sockets that the former daemon has passed on. No child of this process gets them.
+// inherit returns the sockets that the previous daemon passed on. Child processes do not inherit them.
 func inherit() map[socketKey]*os.File {
 	defer os.Unsetenv(variable)
 	files := map[socketKey]*os.File{}
@@ -50,7 +50,7 @@ func inherit() map[socketKey]*os.File {
 	return files
 }
 
-// open resumes the former daemon's socket, or creates a socket if there is none.
+// open resumes the previous daemon's socket, or creates a socket if there is none.
 func open[Socket any](n socketKey, resume func(*os.File) (Socket, error), create func() (Socket, error)) (s Socket, err error) {
 	sockets.Lock()
 	defer sockets.Unlock()
@@ -71,18 +71,19 @@ func open[Socket any](n socketKey, resume func(*os.File) (Socket, error), create
 	return s, explain(err)
 }
 
-// connections is the network of a connection in sockets. Its address there is a label, "#", and the connection's local address.
+// connections is the pseudo-network under which sockets stores a TCP connection. The address in such a key is a label, "#" and the
+// connection's local address.
 const connections = "connection"
 
-// PassOnConnection lets the daemon after a reload inherit a connection, under a label without spaces. The caller must end the
-// connection by CloseConnection.
+// PassOnConnection lets the daemon after a reload inherit a connection, under a label without spaces. The caller must close the connection
+// with CloseConnection.
 func PassOnConnection(label string, conn *net.TCPConn) {
 	sockets.Lock()
 	defer sockets.Unlock()
 	sockets.opened[socketKey{connections, label + "#" + conn.LocalAddr().String()}] = conn
 }
 
-// CloseConnection closes a connection of PassOnConnection. After Keep, the connection stays open for the next daemon.
+// CloseConnection closes a connection that was given to PassOnConnection. After Keep, the connection stays open for the next daemon.
 func CloseConnection(conn *net.TCPConn) error {
 	sockets.Lock()
 	defer sockets.Unlock()
@@ -90,7 +91,7 @@ func CloseConnection(conn *net.TCPConn) error {
 	return conn.Close()
 }
 
-// InheritConnections returns the former daemon's connections with the lowest label that has a prefix. Call it before Release.
+// InheritConnections returns the previous daemon's connections that have the lowest label with the given prefix. Call it before Release.
 func InheritConnections(prefix string) (label string, conns []*net.TCPConn) {
 	sockets.Lock()
 	defer sockets.Unlock()
@@ -113,13 +114,13 @@ func Keep() {
 	sockets.Lock()
 	defer sockets.Unlock()
 	for n, s := range sockets.opened {
-		if file, err := s.File(); err == nil { // otherwise the next daemon binds the port anew
+		if file, err := s.File(); err == nil { // otherwise the next daemon binds the port again
 			sockets.kept[n] = file
 		}
 	}
 }
 
-// PassOn makes the next program inherit the kept sockets, and returns the environment variable that names them.
+// PassOn makes the next program inherit the kept sockets and returns the environment variable that names them.
 func PassOn() string {
 	sockets.Lock()
 	defer sockets.Unlock()
@@ -131,7 +132,7 @@ func PassOn() string {
 	return list
 }
 
-// Release closes the former daemon's sockets, except those in use. A daemon calls it when its start has succeeded.
+// Release closes the previous daemon's sockets, except those in use. A daemon calls it when its start has succeeded.
 func Release() {
 	sockets.Lock()
 	defer sockets.Unlock()
@@ -148,11 +149,11 @@ func stopListening(n socketKey) {
 	defer sockets.Unlock()
 	if file := sockets.kept[n]; file != nil {
 		_ = unix.SetsockoptInt(int(file.Fd()), unix.SOL_SOCKET, unix.SO_REUSEADDR, 0)
-		_ = unix.Shutdown(int(file.Fd()), unix.SHUT_RD) // it fails only if the socket has stopped already
+		_ = unix.Shutdown(int(file.Fd()), unix.SHUT_RD) // fails only if the socket has already stopped
 	}
 }
 
-// resumeListening undoes stopListening. SO_REUSEADDR comes first, because connections of the former daemon still have the port.
+// resumeListening undoes stopListening. SO_REUSEADDR comes first, because the previous daemon's connections still use the port.
 func resumeListening(file *os.File) (net.Listener, error) {
 	const backlog = 1 << 16 // the kernel limits it to net.core.somaxconn
 	fd := int(file.Fd())

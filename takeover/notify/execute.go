@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// gracePeriod is the time between SIGTERM and SIGKILL. Clients' new connections wait for it during a reload.
+	// gracePeriod is the time between SIGTERM and SIGKILL. During a reload, new client connections can be delayed by this long.
 	gracePeriod = 250 * time.Millisecond
-	// keptOutput limits what the log gets of a failed command's output, in bytes.
+	// keptOutput limits how many bytes of a failed command's output are logged.
 	keptOutput = 512
 )
 
-// execute runs a command, and returns the end of its output. After the timeout, or when ctx ends, it ends the command
-// together with its children.
+// execute runs a command and returns the end of its output. After the timeout, or when ctx ends, it kills the command together with its
+// children.
 func execute(ctx context.Context, arguments, environment []string, timeout time.Duration) (output string, err error) {
 	runtime.LockOSThread() // the kernel sends Pdeathsig when the thread ends
 	defer runtime.UnlockOSThread()
@@ -43,8 +43,8 @@ func execute(ctx context.Context, arguments, environment []string, timeout time.
 	switch err = cmd.Run(); {
 	case wasEnded:
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // it fails if no child is left
-		err = fmt.Errorf("it has not ended within notify.timeout (%v)", timeout)
-	case errors.Is(err, exec.ErrWaitDelay): // it has succeeded, and has left a child that keeps the output open
+		err = fmt.Errorf("it did not finish within notify.timeout (%v)", timeout)
+	case errors.Is(err, exec.ErrWaitDelay): // the command succeeded but left a child that keeps the output open
 		err = nil
 	}
 	return strings.TrimSpace(string(out)), err

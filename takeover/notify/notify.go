@@ -1,10 +1,10 @@
-// Package notify runs an operator's command when this gateway's role for a virtual IP changes. The command can move the
-// address in a network without ARP, for example by a cloud's API.
+// Package notify runs an operator's command when this gateway's role for a virtual IP changes. The command can move the address in a
+// network without ARP, for example through a cloud provider's API.
 //
-// One command runs at a time for each virtual IP. A change of the role kills a command that still runs, because it could take
-// the address away from the gateway that is active now. A failed command is retried.
+// One command runs at a time for each virtual IP. A role change kills a command that is still running, because it could take the address
+// away from the currently active gateway. A failed command is retried.
 //
-// A file in node.run_dir identifies the last command that has succeeded, so that the next daemon does not repeat it.
+// A file in node.run_dir identifies the last command that succeeded, so that the next daemon does not repeat it.
 package notify
 
 import (
@@ -24,7 +24,7 @@ import (
 	"sttcp/takeover/statefile"
 )
 
-// Role is this gateway's role for a virtual IP. The command gets it as its last argument.
+// Role is this gateway's role for a virtual IP. The command receives it as its last argument.
 type Role string
 
 // The roles.
@@ -39,7 +39,7 @@ type Status struct {
 	VirtualIP string `json:"virtual_ip"`
 	Role      Role   `json:"role"`            // "" before the first one is known
 	Succeeded bool   `json:"succeeded"`       // the command has succeeded for this role
-	Error     string `json:"error,omitempty"` // why its last attempt for this role has failed
+	Error     string `json:"error,omitempty"` // why its last attempt for this role failed
 	Failures  uint64 `json:"failures"`        // failed attempts of this daemon
 }
 
@@ -61,7 +61,7 @@ type Notifier struct {
 	vip       string
 	variables []string
 	log       *slog.Logger
-	last      *statefile.File // the fingerprint of the last command, if that has succeeded; only the current task uses it
+	last      *statefile.File // the fingerprint of the last command, if it succeeded; used only by the current task
 
 	mu       sync.Mutex // guards the following fields
 	status   Status
@@ -70,7 +70,7 @@ type Notifier struct {
 	ended    chan struct{}      // closed when the current task and all earlier ones have ended
 }
 
-// Open returns the Notifier of a virtual IP, or nil if that has no command.
+// Open returns the Notifier of a virtual IP, or nil if it has no command.
 func Open(node configs.Node, v *configs.VirtualIP, log *slog.Logger) (*Notifier, error) {
 	if v.Notify == nil {
 		return nil, nil
@@ -125,8 +125,8 @@ func variables(node configs.Node, v *configs.VirtualIP) []string {
 	}
 }
 
-// Begin sets the role with which this daemon begins. The command runs unless it has succeeded for a former daemon
-// with this role. Call Begin before Set. It does not wait.
+// Begin sets the role that this daemon starts with. The command runs unless it already succeeded for this role under the previous daemon.
+// Call Begin before Set. It does not wait.
 func (n *Notifier) Begin(role Role) {
 	n.replaceTask(role, func(ctx context.Context) {
 		if bytes.Equal(n.last.Content(), n.fingerprint(role)) {
@@ -137,19 +137,19 @@ func (n *Notifier) Begin(role Role) {
 	})
 }
 
-// Set runs the command for a role, even if that is the present one. It does not wait.
+// Set runs the command for a role, even if that is the current role. It does not wait.
 func (n *Notifier) Set(role Role) {
 	n.replaceTask(role, func(ctx context.Context) { n.runUntilSuccess(ctx, role) })
 }
 
-// Stop runs the command once for the role Stopped, and waits for it. It does nothing before Begin.
+// Stop runs the command once for the role Stopped and waits for it. It does nothing before Begin.
 func (n *Notifier) Stop() {
 	if n.Status().Role != "" {
 		<-n.replaceTask(Stopped, func(ctx context.Context) { n.attempt(ctx, Stopped) })
 	}
 }
 
-// Close ends a command that still runs. The next daemon repeats it.
+// Close kills a command that is still running. The next daemon repeats it.
 func (n *Notifier) Close() error {
 	if n == nil {
 		return nil
@@ -173,8 +173,8 @@ func (n *Notifier) Status() Status {
 	return n.status
 }
 
-// replaceTask ends the current task, and starts another when that has returned. It returns a channel that is closed at the
-// end of the new task.
+// replaceTask cancels the current task and starts a new one once the old one has returned. It returns a channel that is closed at the end
+// of the new task.
 func (n *Notifier) replaceTask(role Role, task func(context.Context)) <-chan struct{} {
 	if n == nil {
 		return nil
@@ -210,9 +210,9 @@ func (n *Notifier) runUntilSuccess(ctx context.Context, role Role) {
 	}
 }
 
-// attempt runs the command once, and reports whether it has succeeded.
+// attempt runs the command once and reports whether it succeeded.
 func (n *Notifier) attempt(ctx context.Context, role Role) bool {
-	n.store(nil) // also if ctx has ended: the role has changed, so the former success does not count any more
+	n.store(nil) // even if ctx has ended: the role has changed, so the previous success no longer applies
 	began := time.Now()
 	output, err := execute(ctx, n.arguments(role), n.environment(), n.cfg.Timeout)
 	switch {

@@ -1,9 +1,9 @@
-// Package statefile writes all state files of the gateway. A file holds what must survive a power loss,
-// such as which servers lack data. After Write has returned, the content is safe.
+// Package statefile writes all state files of the gateway. A file holds what must survive a power loss, such as which servers are missing
+// data. Once Write returns, the content is durable.
 //
-// Open allocates the whole file, and Write only overwrites it. So Write also works if the disk is full, except on a
-// copy-on-write file system. Open each file when the daemon starts, and keep it open. A file grows if a content does not
-// fit, which needs free space. Reserve does that in advance.
+// Open allocates the whole file, and Write only overwrites it, so Write works even if the disk is full, except on a copy-on-write file
+// system. Open each file when the daemon starts, and keep it open. A file grows if the content does not fit, which needs free space.
+// Reserve does that in advance.
 //
 // The file has two slots with the same content. If a write to one slot is interrupted, the other one is still valid.
 package statefile
@@ -25,10 +25,10 @@ import (
 //	0 magic | 8 version | 12 length of content | 16 sequence number | 24 zero | 28 CRC-32C | 32 content
 const headerSize = 32
 
-// DefaultSize is the size of a slot with Open, in bytes. The content can be 32 bytes shorter than a slot.
+// DefaultSize is the slot size that Open uses, in bytes. A slot holds a 32-byte header and the content.
 const DefaultSize = 64 << 10
 
-// ErrDamaged means that a file has no valid slot. The caller knows what the operator must do, and adds that.
+// ErrDamaged means that a file has no valid slot. The caller knows what the operator must do, and adds the remedy.
 var ErrDamaged = errors.New("damaged, or written by another version")
 
 var (
@@ -44,11 +44,11 @@ type File struct {
 	content    []byte
 	seq        uint64 // sequence number of the newest valid slot
 	next       int64  // index (0 or 1) of the slot that the next Write overwrites first
-	isUnsynced bool   // the disk may lack the newest slot
-	isRenamed  bool   // the file may have grown, and the disk may still have the former one under its name
+	isUnsynced bool   // the newest slot may not be on disk yet
+	isRenamed  bool   // the file may have been replaced by a larger one, and the rename may not be on disk yet
 }
 
-// device is a file, or a disk that a test simulates.
+// device is a file, or a simulated disk in tests.
 type device interface {
 	io.WriterAt
 	io.Closer
@@ -75,8 +75,8 @@ func OpenSized(path string, slotSize int64) (*File, error) {
 	return s, nil
 }
 
-// Read returns the content that OpenSized would find, or nil if there is none. It changes nothing, and another process may
-// write to the file meanwhile.
+// Read returns the content that OpenSized would find, or nil if there is none. It changes nothing, and another process may write to the
+// file concurrently.
 func Read(path string, slotSize int64) ([]byte, error) {
 	var previous []byte
 	for {
@@ -136,7 +136,7 @@ func (fi *File) load(f *os.File) error {
 	if err := fi.read(all); err != nil {
 		return err
 	}
-	fi.isRenamed = true  // the previous daemon may have ended between grow and Write
+	fi.isRenamed = true  // the previous daemon may have exited between grow and Write
 	fi.isUnsynced = true // or before its last write was on disk
 	return nil
 }
@@ -235,7 +235,7 @@ func (fi *File) Write(content []byte) error {
 	return nil
 }
 
-// WriteUnsynced replaces the content for the next daemon, and does not wait for the disk. A power loss may bring back the
+// WriteUnsynced replaces the content for the next daemon and does not wait for the disk. A power loss may bring back the
 // content of the last Write. After two such writes in a row, a power loss may damage the file.
 func (fi *File) WriteUnsynced(content []byte) error {
 	if err := fi.Reserve(len(content)); err != nil {
@@ -249,14 +249,14 @@ func (fi *File) WriteUnsynced(content []byte) error {
 	return nil
 }
 
-// advance records that the next slot has got a content.
+// advance records that content was written to the next slot.
 func (fi *File) advance(content []byte) {
 	fi.content = content
 	fi.seq++
 	fi.next = 1 - fi.next
 }
 
-// Reserve makes room for a content of some bytes. After an error or a power loss, the file has its former content.
+// Reserve makes room for length bytes of content. After an error or a power loss, the file keeps its previous content.
 func (fi *File) Reserve(length int) error {
 	slotSize := fi.slotSize
 	for slotSize < int64(headerSize+length) {
@@ -271,7 +271,7 @@ func (fi *File) Reserve(length int) error {
 	return nil
 }
 
-// grow replaces the file by one with larger slots and the same content.
+// grow replaces the file with one that has larger slots and the same content.
 func (fi *File) grow(slotSize int64) error {
 	all := make([]byte, 2*slotSize)
 	if fi.seq > 0 {
@@ -293,7 +293,7 @@ func (fi *File) grow(slotSize int64) error {
 	if err != nil {
 		return errors.Join(err, larger.Close(), os.Remove(larger.Name()))
 	}
-	_ = fi.file.Close() // it has no name any more
+	_ = fi.file.Close() // the old file has been unlinked
 	fi.file = larger
 	fi.slotSize = slotSize
 	fi.isRenamed = true

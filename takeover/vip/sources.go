@@ -61,8 +61,8 @@ func SharedOf(v *configs.VirtualIP) (all []Addr) {
 	return all
 }
 
-// OfHost returns the addresses that this host has by its own network configuration, in the kernel's order. It leaves out loopback
-// and link-local addresses, and the temporary addresses of RFC 8981, which are for outgoing connections.
+// OfHost returns the addresses that this host has from its own network configuration, in the kernel's order. It leaves out loopback and
+// link-local addresses, and the temporary addresses of RFC 8981, which are for outgoing connections.
 func OfHost() (all []configs.VIPAddress, err error) {
 	present, err := list(unix.AF_UNSPEC)
 	for _, a := range present {

@@ -1,10 +1,9 @@
 // Package vip adds virtual IPs to this host and removes them.
 //
-// Each virtual IP is on the interface towards its clients, so that the kernel answers ARP for it
-// even with arp_ignore=1. An IPv4 one is also on lo, because other software rarely removes
-// addresses there. The host's own connections prefer other source addresses: on that interface, IPv4
-// addresses have scope host, and IPv6 addresses have preferred lifetime 0. Duplicate address detection
-// is off, because another gateway may still have the address.
+// Each virtual IP is on the interface towards its clients, so that the kernel answers ARP for it even with arp_ignore=1. An IPv4 address is
+// also on lo, because other software rarely removes addresses there. The host's own connections prefer other source addresses: on that
+// interface, IPv4 addresses have scope host, and IPv6 addresses have preferred lifetime 0. Duplicate address detection is off, because
+// another gateway may still have the address.
 //
 // The addresses have a protocol number (IFA_PROTO, Linux 5.18), which `ip addr` shows. It distinguishes them
 // from an administrator's addresses, even after the daemon was killed and restarted.
@@ -36,11 +35,11 @@ import (
 // (include/uapi/linux/if_addr.h).
 const Protocol = 173
 
-// label is the label of IPv4 addresses. Old programs look up an interface's address by its name; because of
-// the label they do not get a virtual IP.
+// label is the label of IPv4 addresses. Old programs look up an interface's address by its name; the label keeps them from picking up a
+// virtual IP.
 const label = "sttcp"
 
-// attrProtocol is IFA_PROTO, which golang.org/x/sys lacks.
+// attrProtocol is IFA_PROTO, which golang.org/x/sys does not define.
 const attrProtocol = 11
 
 // Addr is an address of a virtual IP, with the interface towards its clients.
@@ -51,8 +50,8 @@ var ErrNoInterface = errors.New("this host has no such interface")
 
 func (a Addr) String() string { return a.IP().String() + " of " + a.Interface }
 
-// Ensure adds missing addresses to the host and returns them. It does not change existing ones. It tries
-// all addresses, and joins their errors. One wraps ErrNoInterface if an interface is missing.
+// Ensure adds missing addresses to the host and returns them. It does not change existing ones. It tries all addresses and joins their
+// errors. The result wraps ErrNoInterface if an interface is missing.
 func Ensure(addrs []Addr) (added []Addr, err error) {
 	present, err := list(unix.AF_UNSPEC)
 	if err != nil {
@@ -71,8 +70,7 @@ func Ensure(addrs []Addr) (added []Addr, err error) {
 	return added, errors.Join(errs...)
 }
 
-// Remove removes the addresses that Ensure has added, in this daemon or an earlier one, and returns them. It
-// continues after an error.
+// Remove removes the addresses that Ensure added, in this daemon or an earlier one, and returns them. It continues after an error.
 func Remove(addrs []Addr) (removed []netip.Addr, err error) {
 	return removeIf(func(f hostAddr) bool { return slices.ContainsFunc(addrs, func(a Addr) bool { return a.IP() == f.ip }) })
 }
@@ -100,8 +98,8 @@ func Lifetime(addrs []Addr) (time.Duration, error) {
 	return slices.Min(lifetimes), nil
 }
 
-// EnsureFor adds addresses for the time d, or extends their time. The kernel removes them up to two seconds after d has
-// passed. d is rounded up to whole seconds, and must be positive. It tries all addresses, and joins their errors.
+// EnsureFor adds addresses with the lifetime d, or extends their lifetime. The kernel removes them up to two seconds after d has passed. d
+// is rounded up to whole seconds, and must be positive. It tries all addresses and joins their errors.
 func EnsureFor(addrs []Addr, d time.Duration) error {
 	var errs []error
 	known := interfaces{}
@@ -135,7 +133,7 @@ func Has(addrs []Addr) (bool, error) {
 	return true, nil
 }
 
-// Own returns the addresses that Ensure has added to any interface, in this daemon or an earlier one.
+// Own returns the addresses that Ensure added to any interface, in this daemon or an earlier one.
 func Own() (own []netip.Addr, err error) {
 	all, err := list(unix.AF_UNSPEC)
 	for _, f := range all {
@@ -146,7 +144,7 @@ func Own() (own []netip.Addr, err error) {
 	return own, err
 }
 
-// Foreign returns those of the addresses that the host has on any interface, but not from Ensure.
+// Foreign returns the addresses in addrs that the host has on any interface, but that Ensure did not add.
 func Foreign(addrs []Addr) (out []Addr, err error) {
 	all, err := list(unix.AF_UNSPEC)
 	if err != nil {
@@ -160,8 +158,8 @@ func Foreign(addrs []Addr) (out []Addr, err error) {
 	return out, nil
 }
 
-// RemoveOthers removes all addresses that Ensure has added, in this daemon or an earlier one, except for
-// addrs. It returns those that it has removed, and continues after an error.
+// RemoveOthers removes all addresses that Ensure added, in this daemon or an earlier one, except for addrs. It returns the removed
+// addresses and continues after an error.
 func RemoveOthers(addrs []Addr) (removed []netip.Addr, err error) {
 	keep := map[hostAddr]bool{}
 	for _, a := range addrs {
@@ -225,7 +223,7 @@ func (known interfaces) named(name string) (link netlink.Link, err error) {
 	return known[name], err
 }
 
-// placesOf implements Addr.places, with cached lookups.
+// placesOf implements Addr.links, with cached lookups.
 func (known interfaces) placesOf(a Addr) ([]netlink.Link, error) {
 	if !a.Address.IsValid() {
 		return nil, errors.New("invalid address")
@@ -366,7 +364,7 @@ func parse(m []byte) (f hostAddr, err error) {
 	return f, nil
 }
 
-// hint adds the usual cause to an error of the kernel.
+// hint adds the usual cause to a kernel error.
 func hint(err error, link netlink.Link) error {
 	switch {
 	case errors.Is(err, unix.EACCES):

@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watcher calls a function whenever interfaces, addresses, routing rules, IPsec policies or tc programs of a
-// network namespace have changed. The function must read the current state itself, so that a lost
-// notification does no harm. A longer lifetime of an address is no change.
+// Watcher calls a function whenever interfaces, addresses, routing rules, IPsec policies or tc programs of a network namespace change. The
+// function must read the current state itself, so that a lost notification does no harm. Extending an address's lifetime is not reported as
+// a change.
 type Watcher struct {
 	conn     *netlink.Conn
-	policies *netlink.Conn // nil if the kernel has no IPsec, or the daemon lacks CAP_NET_ADMIN
+	policies *netlink.Conn // nil if the kernel has no IPsec or the daemon does not have CAP_NET_ADMIN
 	reader   sync.WaitGroup
 }
 
@@ -25,8 +25,8 @@ type Watcher struct {
 const groups = unix.RTMGRP_LINK | unix.RTMGRP_TC | unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV6_IFADDR |
 	1<<(unix.RTNLGRP_IPV4_RULE-1) | 1<<(unix.RTNLGRP_IPV6_RULE-1)
 
-// Watch starts a Watcher for the network namespace of the calling thread. If a program has removed an
-// address, a routing rule or a tc program, changed gets the name of that program, otherwise "". Calls may be concurrent.
+// Watch starts a Watcher for the network namespace of the calling thread. If a program has removed an address, a routing rule or a tc
+// program, changed receives the name of that program; otherwise it receives "". Calls may be concurrent.
 func Watch(changed func(remover string)) (*Watcher, error) {
 	conn, err := netlink.Dial(unix.NETLINK_ROUTE, &netlink.Config{Groups: groups})
 	if err != nil {
@@ -66,11 +66,11 @@ func (w *Watcher) watchPolicies(changed func(remover string)) {
 	}
 }
 
-// knownAddresses contains the addresses of which the kernel has sent a notification since it last removed one. The key
-// is the notification without the address's lifetime.
+// knownAddresses contains the addresses about which the kernel has sent a notification since it last removed one. The key is the
+// notification without the address's lifetime.
 type knownAddresses map[string]bool
 
-// onlyRenewed records notifications, and reports whether they only extend the lifetimes of known addresses. A gateway
+// onlyRenewed records notifications and reports whether they only extend the lifetimes of known addresses. A gateway
 // with a lease does that several times a second.
 func (known knownAddresses) onlyRenewed(messages []netlink.Message) bool {
 	renewed := len(messages) > 0
@@ -104,8 +104,8 @@ func withoutLifetime(m netlink.Message) (content string, isAddress bool) {
 	return content, true
 }
 
-// remover returns the name of the program that requested a removal. The kernel's message has the
-// port ID of that program's netlink socket, which is usually its PID.
+// remover returns the name of the program that requested a removal. The kernel's message contains the port ID of that program's netlink
+// socket, which is usually its PID.
 func remover(messages []netlink.Message) string {
 	for _, m := range messages {
 		switch m.Header.Type {
@@ -117,7 +117,7 @@ func remover(messages []netlink.Message) string {
 	return ""
 }
 
-// Close stops the watcher. Afterwards the function is not called any more.
+// Close stops the watcher. Afterwards the function is no longer called.
 func (w *Watcher) Close() error {
 	err := w.conn.Close()
 	if w.policies != nil {

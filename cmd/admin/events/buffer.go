@@ -1,6 +1,6 @@
 // Package events stores the last events of a node: log lines of level info and higher.
 //
-// Events are numbered, so that a client that polls receives each one exactly once. The next daemon reads them from a file, and continues
+// Events are numbered, so that a client that polls receives each one exactly once. The next daemon reads them from a file and continues
 // the numbering. A killed daemon cannot write its last events, so their numbers are used again. A Cursor therefore contains an ID of the
 // daemon.
 package events
@@ -91,7 +91,7 @@ func (b *Buffer) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// add gives an event the next number, and stores it. The caller holds mu.
+// add gives an event the next number and stores it. The caller holds mu.
 func (b *Buffer) add(e Event) {
 	b.last++
 	e.Seq = b.last

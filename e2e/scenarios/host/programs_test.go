@@ -34,5 +34,5 @@ func TestProgramBeforeDataPlane(t *testing.T) {
 		_, err = w.Gateway.Host.Run(w.Ctx, "sh", "-c", "tc filter add dev eth0 ingress prio 1 u32 match u32 0 0")
 	}
 	w.Must(err)
-	w.WaitFinding(status.HostSetting, "gets the packets of eth0 before the data plane")
+	w.WaitFinding(status.HostSetting, "receives the packets of eth0 before the data plane")
 }

@@ -250,7 +250,7 @@ func TestFallback(t *testing.T) {
 	c.Services = append(c.Services, rig.Service{Name: "more", Ports: "8", Servers: []string{"s1:7", "s2:7"}})
 	w.Must(w.Gateway.Configure(c))
 	editFile(w, w.Gateway, "    services:", "    notify: {command: [/bin/true]}\n    services:")
-	w.Refused("the former program runs with the former configuration", "reload")
+	w.Refused("the previous program is running with the previous configuration", "reload")
 	w.WaitFinding(status.ReloadFailed, obstacle)
 	w.WaitStates("s1 up, s2 up")
 	w.Echoes(open)
@@ -284,7 +284,7 @@ func TestFallbackAfterRemovals(t *testing.T) {
 	w.Must(w.Gateway.Configure(rig.Config{Services: []rig.Service{db, web}}))
 	obstructNotify(w)
 	editFile(w, w.Gateway, "    services:", "    notify: {command: [/bin/true]}\n    services:")
-	w.Refused("the former program runs with the former configuration", "reload")
+	w.Refused("the previous program is running with the previous configuration", "reload")
 	now, err := w.Gateway.Admin.Status(w.Ctx)
 	w.Must(err)
 	if s2, s3 := now.Servers[1].State, now.Servers[3].State; s2 != "stale" || s3 != "in maintenance" {
@@ -343,6 +343,6 @@ func TestRemovedServiceKeepsItsServer(t *testing.T) {
 	w.Echoes(c)
 	w.Reload(rig.Config{Services: []rig.Service{stays}})
 	w.WaitStates("s1 up, s2 up")
-	w.WantOutput(w.Command("server drain s1", true), c.LocalAddr().String(), "has left the configuration")
+	w.WantOutput(w.Command("server drain s1", true), c.LocalAddr().String(), "was removed from the configuration")
 	w.Echoes(c)
 }

@@ -187,7 +187,7 @@ func handOverExactly(w *world.World) {
 	w.Must(c.HangUp())
 	client := "client=" + c.LocalAddr().String()
 	w.Until("the end", func() error { return w.Logged("connection ended", client) })
-	if w.Logged("digests begin anew") == nil {
+	if w.Logged("digests are restarted") == nil {
 		w.Errorf("%s has not got the exact state: %s", w.Gateway.Host.Name, w.Gateway.Log())
 	}
 }

@@ -93,7 +93,7 @@ func TestFreezeAwaitsResponses(t *testing.T) {
 	if got, err := world.ReadReply(c); got != "late" {
 		t.Fatalf("the response is %q: %v", got, err)
 	}
-	w.WantOutput(w.Command("server ready s1 --copied --yes", false), address, "it has got a response during the freeze")
+	w.WantOutput(w.Command("server ready s1 --copied --yes", false), address, "it received a response during the freeze")
 	w.WaitStates("s1 stale, s2 up")
 
 	w.Operate("service", "freeze", "svc")

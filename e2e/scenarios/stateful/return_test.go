@@ -111,7 +111,7 @@ func TestFTPServerReturns(t *testing.T) {
 	w.WaitStates("s1 stale, s2 up")
 
 	w.Operate("service", "freeze", "files")
-	w.WantOutput(w.Command("server ready s1 --copied --from s2", true), "it is safe to go on")
+	w.WantOutput(w.Command("server ready s1 --copied --from s2", true), "it is safe to proceed")
 	ask("MKD /up/both", 257)
 	askHomeless("CWD /up", 250)
 	askHomeless("RMD both", 250)

@@ -42,7 +42,7 @@ func TestHandoverCarriesProof(t *testing.T) {
 			}
 			d.Must(equal.Close())
 			d.Until("the end", func() error { return d.Logged("connection ended", "client="+equal.LocalAddr().String()) })
-			if d.Logged("digests begin anew") == nil {
+			if d.Logged("digests are restarted") == nil {
 				t.Error("the log says that digests began anew")
 			}
 		})

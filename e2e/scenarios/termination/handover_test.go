@@ -218,7 +218,7 @@ func (f *httpsFixture) beginHandover(handOver func(*httpsFixture) error) (await 
 		if f.repeated.Load() > 0 {
 			return nil
 		}
-		return f.Logged("the handover waits for requests in flight")
+		return f.Logged("the handover is waiting for requests in flight")
 	})
 	return func() { f.Must(<-result) }
 }
@@ -315,7 +315,7 @@ func TestHandoverCutsOnlyOverdueDownload(t *testing.T) {
 	}
 	awaitHandover()
 	labtest.Within(t, "the switchover", time.Since(began), limit+time.Second)
-	e.Must(e.Logged("have not come to rest", "connections=1"))
+	e.Must(e.Logged("are still busy", "connections=1"))
 	finish() // each client first connects to the next gateway
 	labtest.Within(t, "the pause of the other clients", time.Since(dismissed), 1500*time.Millisecond)
 }

@@ -59,7 +59,7 @@ func TestGatewaysWithOtherCertificates(t *testing.T) {
 	w.NewSite("www")
 	_, err := standby.Command(w.Ctx, "reload")
 	w.Must(err)
-	text := "node " + standby.Host.Name + " uses other certificates"
+	text := "node " + standby.Host.Name + " uses different certificates"
 	w.WaitFinding(status.CertificatesDiffer, text)
 	out, _ := active.Command(w.Ctx, "doctor") // its other checks may fail in a lab
 	w.WantOutput(out, text)

@@ -35,7 +35,7 @@ func (o *Observer) keepPrevLeg(id conn.ID, leg conn.Leg) {
 	o.prev[id.Slot] = replacedLegs{id, append(legs, leg)}
 }
 
-// takePrevLegs returns the previous legs of a connection, and forgets them.
+// takePrevLegs returns the previous legs of a connection and forgets them.
 func (o *Observer) takePrevLegs(id conn.ID) []conn.Leg {
 	prev := o.prev[id.Slot]
 	delete(o.prev, id.Slot)

@@ -171,7 +171,7 @@ func (o *Observer) TrustBackup(service uint16) { o.services[service].trusts.Add(
 // The connection can never pass the gate again, so it ends; otherwise it would mark the backup as diverged once more.
 func (p *connProof) isTrustedAgain() bool { return p.differed && p.trusts != p.service.trusts.Load() }
 
-// reportDifference passes a difference to the service's group, and keeps a sample. It logs at most one difference a minute.
+// reportDifference passes a difference to the service's group and keeps a sample. It logs at most one difference a minute.
 func (o *Observer) reportDifference(p *connProof, difference *compare.Difference) {
 	s := p.service
 	if !p.differed {

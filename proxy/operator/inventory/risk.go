@@ -63,7 +63,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	OtherServerNotUp:   {"$other is $state", "$help"},
 	OtherServerClosed:  {"$other has closed it", "$help"},
 	OtherServerSilent:  {"$other does not answer its probes", "look for a firewall between the gateway and $other, and set keepalive below its idle timeout"},
-	OtherServerLags:    {"$other is lagging by more than lag.limit", "find out why $other is slower, or raise lag.limit"},
+	OtherServerLags:    {"$other lags by more than lag.limit", "find out why $other is slower, or raise lag.limit"},
 	Differs:            {"the servers' responses differ", "`sttcp compare $service` shows the difference"},
 	Disputed:           {"the masks have not been applied to its last response yet", "wait a moment"},
 	Uncompared:         {"a response was not compared during a restart or takeover of the gateway", "try a new connection"},

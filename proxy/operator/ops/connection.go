@@ -50,7 +50,7 @@ func (r *Runner) Kill(ctx context.Context, ids []uint64) error {
 	})
 }
 
-// FailOver drops the primary leg of a connection, and waits a while for a new backup. id is status.Connection.ID. The data plane drops the
+// FailOver drops the primary leg of a connection and waits a while for a new backup. id is status.Connection.ID. The data plane drops the
 // leg only when the proof is complete and the backup is keeping up and has answered a probe.
 func (r *Runner) FailOver(ctx context.Context, id uint64) (Failover, error) {
 	var c inventory.Connection

@@ -20,7 +20,7 @@ import (
 
 // PeerGateways are the other gateways that serve the affected services, for the duration of one operation.
 type PeerGateways interface {
-	// Ask passes a request to the RemoteExecutor of each gateway, and returns the responses of those that answer.
+	// Ask passes a request to the RemoteExecutor of each gateway and returns the responses of those that answer.
 	Ask(Request) []Response
 	// Gap returns an error if the results so far may not cover all connections, for example because a gateway has not
 	// answered.
@@ -36,7 +36,7 @@ func (noGateways) Gap() error             { return nil }
 // Request asks another gateway to carry out a step. It identifies services and servers by name, because indexes and IDs may
 // differ between gateways.
 type Request struct {
-	Operation Operation   `json:"operation"` // its timeout is the time that is left
+	Operation Operation   `json:"operation"` // its timeout is the remaining time
 	Step      gatewayStep `json:"step"`
 	Services  []string    `json:"services"`
 	Host      string      `json:"host,omitempty"` // of the server

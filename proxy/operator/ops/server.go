@@ -64,7 +64,7 @@ func (o *runningOperation) awaited(services []*catalog.Service, isAwaited func(*
 	return only(services, isAwaited)
 }
 
-// withdraw submits a drain or maint to the group, and waits for the group's decision. It does not wait for connections.
+// withdraw submits a drain or maint to the group and waits for the group's decision. It does not wait for connections.
 func (o *runningOperation) withdraw(ctx context.Context) error {
 	if isUrgent := o.Action == servers.MaintServer && o.Confirmed; !isUrgent {
 		if err := o.everywhere(ctx, stepProbe, o.concerned()...); err != nil {
@@ -374,7 +374,7 @@ func (o *runningOperation) promote(ctx context.Context) error {
 	return o.unfinished(awaitStep(ctx, "until "+o.Name+" is in sync", isInSync))
 }
 
-// ready puts the server back into service, and waits until it has joined the connections that it can join.
+// ready puts the server back into service and waits until it has joined the connections that it can join.
 func (o *runningOperation) ready(ctx context.Context) (err error) {
 	defer func() { err = o.withFrozen(err) }()
 	if err := o.awaitHealthy(ctx); err != nil {
@@ -494,7 +494,7 @@ func (o *runningOperation) isDiverged() bool {
 	return slices.ContainsFunc(o.concerned(), func(s *catalog.Service) bool { return o.server(s).State == servers.Diverged })
 }
 
-// discard makes a diverged server stale, and waits until the server gets no more requests. A server that the status already
+// discard makes a diverged server stale and waits until the server gets no more requests. A server that the status already
 // calls stale needs that wait too, because it keeps its legs until the decision is stored.
 func (o *runningOperation) discard(ctx context.Context) error {
 	if o.isDiverged() {
@@ -548,7 +548,7 @@ func whyNotReplayed(c inventory.Connection) string {
 	return inventory.WhyJoiningInFreeze(c)
 }
 
-// awaitReturn waits for the end of the server's return, and lists the connections that it closed.
+// awaitReturn waits for the end of the server's return and lists the connections that it closed.
 func (o *runningOperation) awaitReturn(ctx context.Context, returned <-chan inventory.ConnSummary) error {
 	hasEnded := func() bool { return len(returned) > 0 }
 	if err := awaitStep(ctx, "until "+o.Name+" is in sync", hasEnded); err != nil {

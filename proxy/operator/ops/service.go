@@ -114,7 +114,7 @@ func (o *runningOperation) resetBlockers(ctx context.Context, which gatewayStep,
 	return o.unfinished(err)
 }
 
-// resetSelected resets the selected connections of a service on this gateway, and returns them.
+// resetSelected resets the selected connections of a service on this gateway and returns them.
 func (o *runningOperation) resetSelected(ctx context.Context, s *catalog.Service, selector inventory.Selector) (inventory.ConnSummary, error) {
 	var ids []uint64
 	selected, err := o.inventory(s).Select(func(c inventory.Connection) string {
@@ -208,7 +208,7 @@ func (o *runningOperation) isQuiet(s *catalog.Service) func() bool {
 
 // whyBusy selects the connections that have not stopped at a boundary yet, so that a freeze must wait for them.
 func whyBusy(c inventory.Connection) string {
-	if c.State == conn.StateOpening || c.Joins.IsSettled || !c.Joins.IsFollowed && !c.MayBeFollowedSoon() {
+	if c.State == conn.StateOpening || c.Joins.IsQuiescent || !c.Joins.IsFollowed && !c.MayBeFollowedSoon() {
 		return ""
 	}
 	return c.Joins.WhyBusy()

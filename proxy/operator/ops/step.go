@@ -65,12 +65,12 @@ const (
 	selectStuck           gatewayStep = "select_stuck"             // cannot get a new leg during the freeze
 )
 
-// coversAllServices reports whether a step examines all services of a gateway, and so names none.
+// coversAllServices reports whether a step examines all of a gateway's services, in which case its Request lists none.
 func (s gatewayStep) coversAllServices() bool {
 	return s == selectNeedsProgram || s == selectNeedsMachine
 }
 
-// gatewayStepResult is what one gateway, or all of them, have found in a step.
+// gatewayStepResult is the result of a step on one gateway, or the sum of the results of all gateways.
 type gatewayStepResult struct {
 	Rest    inventory.ConnSummary         `json:"rest"`              // the connections that the step selected or reset
 	Losses  map[string]affectedConns      `json:"losses,omitempty"`  // from stepCount, by service name
@@ -78,8 +78,8 @@ type gatewayStepResult struct {
 	Failing string                        `json:"failing,omitempty"` // from stepFindFailing
 }
 
-// add adds what another gateway has found about the same services. Only stateful services need the other fields of a load,
-// and they do not spread.
+// add merges another gateway's result for the same services into r. Of a load, it adds only Legs and Without: only stateful services need
+// the other fields, and those services are never spread over several gateways.
 func (r *gatewayStepResult) add(other gatewayStepResult) {
 	r.Rest.Merge(other.Rest)
 	r.Failing = cmp.Or(r.Failing, other.Failing)
@@ -96,7 +96,8 @@ func (r *gatewayStepResult) add(other gatewayStepResult) {
 	}
 }
 
-// here carries out a step for some of the group's services on this gateway. The steps of freeze and thaw have one service.
+// here runs a step on this gateway, for the given services of the operation's group. The steps of freeze and thaw are always given exactly
+// one service.
 func (o *runningOperation) here(ctx context.Context, what gatewayStep, services []*catalog.Service) (f gatewayStepResult, err error) {
 	switch what {
 	case stepProbe:
@@ -106,7 +107,7 @@ func (o *runningOperation) here(ctx context.Context, what gatewayStep, services 
 	case stepLeaveIdle:
 		err = o.leaveIdle(ctx, services)
 	case stepHoldAtBoundary:
-		err = o.assign(services[0], state.Settle)
+		err = o.assign(services[0], state.Quiesce)
 	case stepMove:
 		err = o.assign(services[0], state.Move)
 	case stepEndTask:
@@ -135,7 +136,7 @@ func (o *runningOperation) here(ctx context.Context, what gatewayStep, services 
 	return f, err
 }
 
-// selectors contains the steps that select connections without regard to the operation.
+// selectors maps each select step whose filter does not depend on the operation to that filter.
 var selectors = map[gatewayStep]inventory.Selector{
 	selectJoining:         whyJoining,
 	selectJoiningInFreeze: inventory.WhyJoiningInFreeze,
@@ -147,7 +148,8 @@ var selectors = map[gatewayStep]inventory.Selector{
 	selectStuck:           whyStuck,
 }
 
-// check returns an error unless an operation with an action can have the step for so many services.
+// check validates a step that another gateway has requested. The step must be one that the action uses, and it must name at least one
+// service unless it covers all of them.
 func (s gatewayStep) check(action servers.Action, services int) error {
 	own := []gatewayStep{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram, selectNeedsMachine}
 	if isAboutService(action) {
@@ -155,7 +157,7 @@ func (s gatewayStep) check(action servers.Action, services int) error {
 	}
 	isCommon := s == stepCount || s == stepAwaitDecision || selectors[s] != nil
 	if !isCommon && !slices.Contains(own, s) {
-		return fmt.Errorf("its version does not know the step %q of %s", s, action)
+		return fmt.Errorf("its version does not support the step %q of %s", s, action)
 	}
 	if services == 0 && !s.coversAllServices() {
 		return fmt.Errorf("the step %q names no service", s)
@@ -163,7 +165,8 @@ func (s gatewayStep) check(action servers.Action, services int) error {
 	return nil
 }
 
-// count counts what the cost of the operation depends on. After an error, the numbers lack the connections of a worker.
+// count implements stepCount: it counts the connections that the operation would affect, so that the operator can be told its cost. After
+// an error, a worker's connections are missing from the counts.
 func (o *runningOperation) count(services []*catalog.Service) (gatewayStepResult, error) {
 	connections := o.inventory(services...)
 	f := gatewayStepResult{Losses: o.countLosses(connections), Loads: map[string]servers.ConnCounts{}}
@@ -176,7 +179,7 @@ func (o *runningOperation) count(services []*catalog.Service) (gatewayStepResult
 	return f, connections.Workers.Err()
 }
 
-// loadsOf returns the loads by the indexes of service and server.
+// loadsOf converts r.Loads, which is keyed by name, to the form that Group.Do takes: indexed by service and then by server.
 func (r *gatewayStepResult) loadsOf(group catalog.Group) [][]servers.ConnCounts {
 	loads := make([][]servers.ConnCounts, len(group))
 	for _, s := range group {
@@ -187,7 +190,8 @@ func (r *gatewayStepResult) loadsOf(group catalog.Group) [][]servers.ConnCounts 
 	return loads
 }
 
-// assign gives the joiner a task until endTasks.
+// assign gives the joiner a task for a service, such as holding connections at their next boundary. The task lasts until endTasks is
+// called.
 func (o *runningOperation) assign(s *catalog.Service, kind state.JoinTaskKind) error {
 	end, err := o.group.Assign(s.Index, state.JoinTask{Kind: kind})
 	if err == nil {

@@ -9,14 +9,14 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// connCounts contains the numbers of a service's connections, and the paths on which it can have no legs.
+// connCounts holds the connection counts of a service, and the paths on which its legs are blocked.
 type connCounts struct {
 	HalfOpen    int `json:"half_open"`
 	Established int `json:"established"` // open or closing
 	Protected   int `json:"protected"`
-	Unprotected int `json:"unprotected"` // of those that are closing, only those whose primary may still answer
+	Unprotected int `json:"unprotected"` // includes closing connections only if their primary may still answer
 	Unverified  int `json:"unverified"`  // of the unprotected ones
-	Agreed      int `json:"agreed"`      // those on which two servers have given equal bytes
+	Agreed      int `json:"agreed"`      // connections on which two servers sent equal bytes
 	Streams     int `json:"streams"`     // WebSockets and event streams that have one leg
 
 	TwoLegs          int `json:"two_legs"` // established ones whose requests reach two servers
@@ -25,7 +25,7 @@ type connCounts struct {
 	BlockedPaths []BlockedPath `json:"blocked_paths,omitempty"`
 }
 
-// BlockedPath says that a server which is up does not reply to the address of a shard.
+// BlockedPath records that a server which is up does not reply to the address of a shard.
 type BlockedPath struct {
 	Server string     `json:"server"` // SERVICE/SERVER
 	Shard  netip.Addr `json:"shard"`
@@ -65,9 +65,9 @@ func (sum *connCounts) add(c inventory.Connection, n int) {
 	}
 }
 
-// subtractSessions corrects the counts of a service with one leg: a connection is unprotected if its session cannot resume,
-// or is not tracked. Only the number of such sessions is known. So it assumes the worst case, in which all of them have one
-// leg and were counted as protected.
+// subtractSessions corrects the counts of a service with one leg: a connection is unprotected if its session cannot resume, or is not
+// tracked. Only the number of such sessions is known, so it assumes the worst case, in which all of them have one leg and were counted as
+// protected.
 func (sum *connCounts) subtractSessions(sessions join.Counters) {
 	hindered := max(0, sum.Established-sessions.Sessions)
 	for riskReason, n := range sessions.ConnsByStage {
@@ -84,13 +84,13 @@ func (sum *connCounts) subtractSessions(sessions join.Counters) {
 	sum.Unprotected += hindered
 }
 
-// toleratedByStatus lists the risks that do not make a connection count as unprotected. Disputed and Pending occur
-// briefly for masked or late responses, so a service's verdict and its alert would flap with them; after lag.limit they become
-// OtherServerLags. NotMovedYet is the normal state of a resumable connection, which moves only when its server fails.
+// toleratedByStatus lists the risks that the status ignores when it counts unprotected connections. Disputed and Pending occur briefly for
+// masked or late responses, so a service's verdict and its alert would flap with them; after lag.limit they become OtherServerLags.
+// NotMovedYet is the normal state of a resumable connection, which moves only when its server fails.
 var toleratedByStatus = []inventory.RiskKind{inventory.Disputed, inventory.Pending, inventory.NotMovedYet}
 
-// toleratedWhileClosing are the risks with which a closing connection counts neither as protected nor as unprotected. Others
-// still matter, because a client may send its FIN right after its request, long before the end of the response.
+// toleratedWhileClosing lists the risks with which a closing connection is counted as neither protected nor unprotected. Other risks still
+// matter, because a client may send its FIN right after its request, long before the response ends.
 var toleratedWhileClosing = slices.Concat(toleratedByStatus, []inventory.RiskKind{inventory.Closing, inventory.OtherServerClosed})
 
 // count counts the connections by the ID of their service.
@@ -114,7 +114,7 @@ func count(connections *inventory.Inventory, joins inventory.JoinReader) map[uin
 	return all
 }
 
-// countJoins returns the numbers of a service, or nil if it has no session. Failed has all reasons.
+// countJoins returns a service's join statistics, or nil if it has no session. The Failed map has an entry for every reason.
 func countJoins(joins inventory.JoinReader, service uint16) *JoinCounts {
 	counters, hasSession := joins.Counters(service)
 	if !hasSession {

@@ -17,19 +17,19 @@ type DropCounter struct {
 	Remedy  func() string // called after the counter has grown; may be slow
 }
 
-// Refusals counts the new connections that this host has not let through to the listening sockets.
+// Refusals counts the new connections that this host did not let through to the listening sockets.
 var Refusals = DropCounter{Counter: "not_admitted", Kind: Refused, Message: "this host refuses new connections", Remedy: intercept.ExplainRefusals}
 
-// Translations counts the clients whom only DNAT leads to a service. intercept.CountTranslated returns its counter.
+// Translations counts the clients that reach a service only through DNAT. intercept.CountTranslated returns its counter.
 var Translations = DropCounter{
 	Counter: "translated", Kind: Refused,
-	Message: "this host translates the destination of new connections to a service (DNAT), and the data plane cannot serve these",
+	Message: "this host translates the destination of new connections to a service (DNAT), and the data plane cannot serve them",
 	Remedy: func() string {
 		return "make the original address a virtual IP and the original port one of the service's, or translate on another host"
 	},
 }
 
-// TakenPort counts the SYNs for which the data plane has found no source port that their server would accept.
+// TakenPort counts the SYNs for which the data plane found no source port that their server would accept.
 var TakenPort = DropCounter{
 	Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
 	Remedy: func() string {
@@ -45,9 +45,10 @@ var (
 		"raise maxconn, or set idle_timeout; sttcp status shows each service's connections")
 	FullClient = limitDrop("client_full", "new connections wait, because their client has maxconn_per_client connections",
 		"sttcp connections shows the clients; raise the limit if many share an address")
-	FullQueue = limitDrop("queue_full", "new connections are refused, because maxqueue clients wait at a maxconn or for a promotion",
+	FullQueue = limitDrop("queue_full", "new connections are refused, because maxqueue clients are already waiting at a maxconn or for a promotion",
 		"add a server, or raise maxconn or maxqueue; sttcp status shows each service's queue")
-	QueueTimeout = limitDrop("queue_timeout", "new connections are refused, because they have waited for queue_timeout at a maxconn or for a promotion",
+	QueueTimeout = limitDrop("queue_timeout",
+		"new connections are refused, because they waited longer than queue_timeout at a maxconn or for a promotion",
 		"add a server, or raise maxconn or queue_timeout; sttcp status shows each service's queue")
 )
 
@@ -55,7 +56,7 @@ func limitDrop(counter, message, remedy string) DropCounter {
 	return DropCounter{Counter: counter, Kind: MaxConn, Message: message, Remedy: func() string { return remedy }}
 }
 
-// DropMonitor turns the growth of counters into findings and warnings. One goroutine calls Update; all may call Findings.
+// DropMonitor turns the growth of counters into findings and warnings. One goroutine calls Update; any goroutine may call Findings.
 type DropMonitor struct {
 	log     *slog.Logger
 	watched []watchedDrop
@@ -72,7 +73,7 @@ type watchedDrop struct {
 	grewAt  time.Time
 }
 
-// NewDropMonitor watches counters. dropped contains their current values, which a former daemon has reported.
+// NewDropMonitor watches counters. dropped contains their current values, which the previous daemon has already reported.
 func NewDropMonitor(log *slog.Logger, dropped map[string]uint64, drops ...DropCounter) *DropMonitor {
 	d := &DropMonitor{log: log}
 	for _, drop := range drops {
@@ -86,7 +87,7 @@ func (d *DropMonitor) Update(dropped map[string]uint64) {
 	for i := range d.watched {
 		w := &d.watched[i]
 		hasGrown := dropped[w.Counter] > w.count
-		w.count = dropped[w.Counter] // a counter of nftables begins anew with its table
+		w.count = dropped[w.Counter] // an nftables counter resets when its table is recreated
 		if !hasGrown {
 			continue
 		}

@@ -22,7 +22,7 @@ import (
 // client networks together get twice as many.
 const linesPerSecond = 1000
 
-// failedEnds are the ends that a client suffers because of its servers.
+// failedEnds lists the end reasons for which a server is at fault.
 var failedEnds = []conn.EndReason{
 	conn.EndRequestLost, conn.EndServerReset, conn.EndServersOut, conn.EndDiffers, conn.EndUnproven, conn.EndServerLost,
 	conn.EndGateTimeout,
@@ -37,12 +37,12 @@ type ConnectionLog struct {
 
 	mu     sync.Mutex // guards the fields below
 	counts map[uint16]map[string]uint64
-	failed map[uint16]uint64 // connections that have failed, by the ID of the server that is to blame
+	failed map[uint16]uint64 // failed connections, by the ID of the server at fault
 	lines  clientnet.Quota   // the log lines of the current second
 	left   int               // number of closed connections that were not logged in the current second
 }
 
-// NewConnectionLog returns a ConnectionLog that writes the connections that mode selects to log.
+// NewConnectionLog returns a ConnectionLog that writes to log. mode selects which connections are logged.
 func NewConnectionLog(mode configs.LogConnections, log *slog.Logger) *ConnectionLog {
 	return &ConnectionLog{
 		log: log, lines: clientnet.Quota{Size: 2 * linesPerSecond},
@@ -50,7 +50,7 @@ func NewConnectionLog(mode configs.LogConnections, log *slog.Logger) *Connection
 	}
 }
 
-// Add counts a closed connection of a service, and logs it unless linesPerSecond is reached.
+// Add counts a closed connection of a service and logs it unless linesPerSecond is reached.
 func (ends *ConnectionLog) Add(s *catalog.Service, e conn.FinalState) {
 	if slices.Contains(failedEnds, e.End) {
 		ends.countFailure(e)
@@ -67,7 +67,7 @@ func (ends *ConnectionLog) Add(s *catalog.Service, e conn.FinalState) {
 	_ = handler.Handle(ctx, line)
 }
 
-// AddDirect logs the end of a connection that the worker has opened to a server for a client, if all connections are logged.
+// AddDirect logs the end of a connection that the worker opened to a server for a client, if all connections are logged.
 func (ends *ConnectionLog) AddDirect(s *catalog.Service, c conn.Conn, leg conn.Leg) {
 	if ends.mode != configs.LogConnectionsAll || c.IsCheck {
 		return
@@ -77,28 +77,28 @@ func (ends *ConnectionLog) AddDirect(s *catalog.Service, c conn.Conn, leg conn.L
 	}
 }
 
-// AddLost logs the clients whose connections have ended with the previous gateway's worker. Only their addresses are known here.
+// AddLost logs the clients whose connections died with the previous gateway's worker. Only their addresses are known here.
 func (ends *ConnectionLog) AddLost(s *catalog.Service, realClients []conn.RawTuple) {
 	if ends.mode == configs.LogConnectionsOff {
 		return
 	}
 	for _, realClient := range realClients {
 		client, address := realClient.AddrPorts()
-		isTransfer := s.Config.IsFTP() && !s.Config.HasPort(address.Port()) // it may have been complete long ago
+		isTransfer := s.Config.IsFTP() && !s.Config.HasPort(address.Port()) // the transfer may have completed long ago
 		if !isTransfer && ends.takeLine(client) {
 			ends.log.Info("connection lost in a takeover", "service", s.Name, "client", client, "address", address)
 		}
 	}
 }
 
-// AddFailedUpload logs an FTP upload that has failed. The line of its session does not show that, because the session goes on.
+// AddFailedUpload logs a failed FTP upload. The session's own log line would not show it, because the session continues.
 func (ends *ConnectionLog) AddFailedUpload(service string, client netip.AddrPort, file, reply string) {
 	if ends.mode != configs.LogConnectionsOff && ends.takeLine(client) {
 		ends.log.Info("upload failed", "service", service, "client", client, "file", file, "reply", fmt.Sprintf("%.200s", reply))
 	}
 }
 
-// count counts a closed connection, and reports whether the configuration asks to log it.
+// count counts a closed connection and reports whether the configuration asks to log it.
 func (ends *ConnectionLog) count(e conn.FinalState) bool {
 	ends.mu.Lock()
 	defer ends.mu.Unlock()
@@ -127,7 +127,7 @@ func (ends *ConnectionLog) takeLine(client netip.AddrPort) bool {
 	return false
 }
 
-// countFailure counts a failed connection for the server that its client has lost.
+// countFailure counts a failed connection for the server that its client lost.
 func (ends *ConnectionLog) countFailure(e conn.FinalState) {
 	if !e.HasPrimary() || e.End == conn.EndGateTimeout { // no server is known to be the cause
 		return
@@ -135,7 +135,7 @@ func (ends *ConnectionLog) countFailure(e conn.FinalState) {
 	lost := e.Primary
 	isFailedFailover := e.End == conn.EndDiffers || e.End == conn.EndUnproven
 	if isFailedFailover && e.Changes > 0 && len(e.Legs) == 2 {
-		lost = 1 - e.Primary // the backup has become the primary, but could not continue
+		lost = 1 - e.Primary // the backup became the primary but could not continue
 	}
 	ends.mu.Lock()
 	defer ends.mu.Unlock()
@@ -158,13 +158,14 @@ func isNormal(e conn.FinalState) bool {
 	return isClosed && e.Changes == 0 && !hasLostLeg && !e.IsTakenOver
 }
 
-// isUsualCheck reports whether a connection was the health check of a balancer in front, and no server has failed it. HAProxy ends its
-// checks by a RST.
+// isUsualCheck reports whether a connection was the health check of an upstream load balancer, and no server caused it to fail. HAProxy
+// ends its checks with a RST.
 func isUsualCheck(e conn.FinalState) bool {
 	return e.IsCheck && (isNormal(e) || e.End == conn.EndClientReset)
 }
 
-// endSecond ends the second that has begun with a log line. It logs how many connections were left out in it.
+// endSecond ends the one-second rate-limit window that began with a log line. It logs how many connections were left out during that
+// window.
 func (ends *ConnectionLog) endSecond() {
 	ends.mu.Lock()
 	left := ends.left
@@ -215,7 +216,7 @@ func endAttrs(s *catalog.Service, e conn.FinalState) []any {
 	if e.IsTakenOver {
 		out = append(out, "takeover", true)
 	}
-	// With re-encryptors, the legs end on this host. AddDirect logs what the servers have seen.
+	// With re-encryptors, the legs end on this host. AddDirect logs what the servers saw.
 	if seen := sources(s, legs); seen != "" && !s.Config.HasReencryptors() {
 		out = append(out, "sources", seen)
 	}
@@ -229,7 +230,7 @@ func wasBackup(s *catalog.Service, e conn.FinalState, l conn.Leg) bool {
 	return l.Up || mayHaveStayed
 }
 
-// sources returns each leg's server with the source address and port that this server has seen, as text for the log.
+// sources returns each leg's server with the source address and port that this server saw, as text for the log.
 func sources(s *catalog.Service, legs []conn.Leg) string {
 	var out []string
 	for _, l := range legs {

@@ -7,9 +7,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// findAtFormerAddresses returns, by service ID, the connections whose clients use an address that their service has lost by a change
-// of the configuration, such as the host's own address. No other gateway can take them over. It walks the whole table, but
-// once is enough, because no such connection can begin.
+// findAtFormerAddresses returns, by service ID, the connections to an address that a configuration change has removed from their service,
+// such as the host's own address. No other gateway can take these connections over. It walks the whole table, but only needs to run once,
+// because no new connection to such an address can be opened.
 func (r *Reporter) findAtFormerAddresses() map[uint16][]conn.ID {
 	found := map[uint16][]conn.ID{}
 	if !r.reporterInputs.HasCluster {

@@ -16,11 +16,11 @@ import (
 const (
 	// unansweredAfter is how long a client may wait for a SYN-ACK without a finding.
 	unansweredAfter = 2 * time.Second
-	// maxLookups limits the clients whose routes Handshakes looks up, because a SYN flood leaves many.
+	// maxLookups limits the clients whose routes Handshakes looks up, because a SYN flood produces many.
 	maxLookups = 16
 )
 
-// Handshakes returns the reasons why clients wait for a SYN-ACK. It may ask the kernel for routes.
+// Handshakes returns the reasons why clients are waiting for a SYN-ACK. It may ask the kernel for routes.
 func Handshakes(connections *inventory.Inventory) (out []Finding) {
 	unanswered, sources := map[uint16]int{}, map[uint16]netip.Addr{} // by the ID of the service
 	var answered []netip.Addr                                        // clients that have not replied to a server's SYN-ACK
@@ -48,13 +48,13 @@ func Handshakes(connections *inventory.Inventory) (out []Finding) {
 	return out
 }
 
-// describeUnanswered returns the text about n connections to which a service's servers have not answered.
+// describeUnanswered returns the finding's text for n connections that a service's servers have not answered.
 func describeUnanswered(s *catalog.Service, n int, source netip.Addr) string {
 	problem := fmt.Sprintf("service %s: servers have not answered %d new connections", s.Name, n)
 	if s.Config.Source == configs.SourceClient {
 		return problem + ". Their answers must return through this gateway. With `source: client` the servers' route to the " +
 			"clients must lead through it; clients in the servers' own network need `source: vip`"
 	}
-	return fmt.Sprintf("%s from %s. If they run, their firewall must accept this address, their route to it must lead to this "+
+	return fmt.Sprintf("%s from %s. If they are running, their firewall must accept this address, their route to it must lead to this "+
 		"gateway, and they must not have the address themselves (LVS needed it on lo)", problem, source)
 }

@@ -20,15 +20,15 @@ func duplicateWrites(s *state.Service, n connCounts, writes uint64) (f Finding, 
 	}
 	remedy := fmt.Sprintf("set protocol: http and legs: 1; if each server has data of its own, add acknowledge: [%s]", configs.NoteSharedState)
 	if s.Config.Legs == 1 {
-		remedy = fmt.Sprintf("end the %d connections that still have two legs, see sttcp connections; new ones have one", n.TwoLegs)
+		remedy = fmt.Sprintf("end the %d connections that still have two legs (see sttcp connections); new connections have one leg", n.TwoLegs)
 	}
-	text := fmt.Sprintf("service %s: both servers execute every write, so a shared database gets it twice "+
+	text := fmt.Sprintf("service %s: both servers execute every write, so a shared database receives it twice "+
 		"(HTTP requests such as POST so far: %d). To fix it: %s", s.Name, writes, remedy)
 	return Finding{Kind: DuplicateWrites, Service: s.Name, Text: text}, true
 }
 
-// streamsWithOneLeg returns the finding that WebSockets or event streams would end with their server. ok is false if there
-// are none, or if the operator accepts that.
+// streamsWithOneLeg returns the finding that WebSockets or event streams would die with their server. ok is false if there are none, or if
+// the operator accepts that.
 func streamsWithOneLeg(s *state.Service, n connCounts) (f Finding, ok bool) {
 	if n.Streams == 0 || s.Config.Acknowledges(configs.NoteNeedsTwoLegs) {
 		return Finding{}, false
@@ -47,7 +47,8 @@ func resumesDiffer(s *state.Service, joins *JoinCounts) (f Finding, ok bool) {
 	if joins == nil || time.Since(joins.Differences.LastAt) > differenceCountsFor {
 		return Finding{}, false
 	}
-	text := fmt.Sprintf("service %s: %d responses could not continue at another server, which sent other bytes; the last difference was in the %s. "+
+	text := fmt.Sprintf("service %s: %d responses could not continue on another server, which sent different bytes; "+
+		"the last difference was in the %s. "+
 		"To fix it: give all servers the same files with the same modification times, or cover a harmless header with compare.mask",
 		s.Name, joins.Differences.Count, joins.Differences.Last)
 	return Finding{Kind: ResumesDiffer, Service: s.Name, Text: text}, true

@@ -11,11 +11,11 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// missPause is how long a server must miss no request, before the log names that server again.
+// missPause is how long a server must go without missing a request before it is logged again.
 const missPause = time.Minute
 
-// MissedRequestMonitor finds the servers that have missed requests, because a service with two legs has gone on without them. The
-// zero value is ready, and its methods may be called concurrently.
+// MissedRequestMonitor finds the servers that have missed requests because a service with two legs continued without them. The zero value
+// is ready to use, and its methods may be called concurrently.
 type MissedRequestMonitor struct {
 	mu     sync.Mutex
 	alone  map[uint16]uint64              // GateWaitCounters.Alone at the last Update, by the ID of the server
@@ -25,7 +25,7 @@ type MissedRequestMonitor struct {
 // missedRequestPeriod is the time from a server's first missed request to its last.
 type missedRequestPeriod struct{ first, last time.Time }
 
-// Update takes the counters of a service's servers, and logs each server that begins to miss requests.
+// Update takes the counters of a service's servers and logs each server that begins to miss requests.
 func (m *MissedRequestMonitor) Update(s *catalog.Service, counters map[uint16]datapath.GateWaitCounters, now time.Time, log *slog.Logger) {
 	if !s.Config.WarnsOfMissedRequests() {
 		return
@@ -48,7 +48,7 @@ func (m *MissedRequestMonitor) Update(s *catalog.Service, counters map[uint16]da
 	}
 }
 
-// extend records that a server has missed a request, and reports whether that is news.
+// extend records that a server has missed a request, and reports whether this should be logged.
 func (m *MissedRequestMonitor) extend(server uint16, now time.Time) (isNews bool) {
 	p, isKnown := m.missed[server]
 	if !isKnown {
@@ -60,7 +60,7 @@ func (m *MissedRequestMonitor) extend(server uint16, now time.Time) (isNews bool
 
 // findings returns a finding for each server of a service that has missed requests.
 func (m *MissedRequestMonitor) findings(s *catalog.Service) (out []Finding) {
-	const text = "service %s: server %s has missed requests since %s, the last at %s. To fix it: %s"
+	const text = "service %s: server %s has missed requests since %s, most recently at %s. To fix it: %s"
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, server := range s.Servers {

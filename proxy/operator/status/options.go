@@ -27,7 +27,7 @@ func differingOptions(s *state.Service) (f Finding, ok bool) {
 	return Finding{Kind: OptionsDiffer, Service: s.Name, Text: text}, true
 }
 
-// missingOptions describes what the server with an index lacks, although another server has it.
+// missingOptions describes the TCP options that another server has, but the server at the given index does not.
 func missingOptions(s *state.Service, server int) (lacks []string) {
 	own := s.States[server].TCPOptions
 	if !own.IsKnown() {

@@ -5,7 +5,7 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// OverflowMonitor notes a shortage whenever the data plane has found a resource full. Only one goroutine may use it.
+// OverflowMonitor records a shortage whenever the data plane finds a resource full. Only one goroutine may use it.
 type OverflowMonitor struct {
 	shortages *clientnet.Shortages
 	counts    map[clientnet.Resource]uint64
@@ -20,7 +20,7 @@ func overflowsOf(counters datapath.Counters) map[clientnet.Resource]uint64 {
 	}
 }
 
-// NewOverflowMonitor begins with the current counters, which a former daemon has reported.
+// NewOverflowMonitor returns a monitor that starts from the current counters, which the previous daemon has already reported.
 func NewOverflowMonitor(shortages *clientnet.Shortages, counters datapath.Counters) *OverflowMonitor {
 	return &OverflowMonitor{shortages, overflowsOf(counters)}
 }

@@ -9,8 +9,8 @@ import (
 	"sttcp/proxy/servers/state"
 )
 
-// ServiceProtection says what would become of a service's connections if a server or the active gateway were lost now.
-// `sttcp status` and the status page both show it as it is.
+// ServiceProtection describes what would happen to a service's connections if a server or the active gateway were lost now. `sttcp status`
+// and the status page both show it unchanged.
 type ServiceProtection struct {
 	Service   string     `json:"service"`
 	VirtualIP string     `json:"virtual_ip"`
@@ -18,10 +18,10 @@ type ServiceProtection struct {
 	Gateway   Protection `json:"gateway"`
 }
 
-// Protection says whether a service's connections would survive one kind of loss.
+// Protection describes whether a service's connections would survive one kind of loss.
 type Protection struct {
 	Survives ProtectionLevel `json:"survives"`
-	Reason   string          `json:"reason,omitempty"` // for people; never empty unless Survives is SurvivalYes
+	Reason   string          `json:"reason,omitempty"` // human-readable; never empty unless Survives is SurvivalYes
 	Help     string          `json:"help,omitempty"`   // a command or a change that helps, if there is one
 }
 
@@ -32,11 +32,11 @@ type ProtectionLevel string
 const (
 	SurvivalYes          ProtectionLevel = "yes"
 	SurvivalSafeRequests ProtectionLevel = "safe_requests" // one leg with resume: idle connections and safe requests would survive
-	SurvivalOneLeg       ProtectionLevel = "one_leg"       // a connection ends with its server, as the configuration intends
+	SurvivalOneLeg       ProtectionLevel = "one_leg"       // a connection dies with its server, as the configuration intends
 	SurvivalPartly       ProtectionLevel = "partly"        // new connections would survive, but some open ones would not
 	SurvivalNo           ProtectionLevel = "no"
-	SurvivalUnverified   ProtectionLevel = "unverified" // no problem is known, but the gateway lacks evidence
-	SurvivalUnknown      ProtectionLevel = "unknown"    // this node cannot know it
+	SurvivalUnverified   ProtectionLevel = "unverified" // no problem is known, but the gateway has no evidence yet
+	SurvivalUnknown      ProtectionLevel = "unknown"    // this node cannot tell
 )
 
 // IsAsConfigured reports whether a service has all the protection that its configuration can give.
@@ -62,10 +62,10 @@ func (s *Service) setProtection(p Protection) {
 	}
 }
 
-// protectionOf returns what the loss of a server would mean for a service. Its status, findings and metrics follow from this.
+// protectionOf returns what the loss of a server would mean for a service. Its status, findings and metrics are derived from this.
 func protectionOf(s *state.Service, n connCounts) Protection {
 	p := s.Redundancy
-	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a web server that says "no" is broken
+	awaitsPromotion := p.MayHaveReplica && s.Config.Session.Framing != configs.FramingHTTP // a failing web server is not a replica
 	switch {
 	case len(n.BlockedPaths) > 0 && !p.Out:
 		return Protection{
@@ -98,7 +98,7 @@ func protectionOf(s *state.Service, n connCounts) Protection {
 	return Protection{Survives: SurvivalYes}
 }
 
-// describeBlocked names the first blocked path. The log has all paths.
+// describeBlocked names the first blocked path. The log lists all paths.
 func describeBlocked(paths []BlockedPath) string {
 	text := fmt.Sprintf("server %s does not reply to the shard %v, whose clients cannot use it", paths[0].Server, paths[0].Shard)
 	if len(paths) > 1 {
@@ -107,17 +107,17 @@ func describeBlocked(paths []BlockedPath) string {
 	return text
 }
 
-// describeResume returns what becomes of the clients of a service that resumes when their server fails.
+// describeResume describes what happens to the clients of a resuming service when their server fails.
 func describeResume(n connCounts) string {
 	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; " +
-		"a begun response survives if the other server sends the same bytes; a write under way fails"
+		"a response in progress survives if the other server sends the same bytes; a write in flight fails"
 	if n.Unprotected > 0 {
 		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.Unprotected, n.Established)
 	}
 	return rule
 }
 
-// describeOlder returns a clause about the connections that have kept two legs through a reload to one leg, or "".
+// describeOlder returns a clause about the connections that kept two legs after a reload to one leg, or "".
 func describeOlder(n connCounts) string {
 	if n.TwoLegs == 0 {
 		return ""
@@ -125,7 +125,7 @@ func describeOlder(n connCounts) string {
 	return fmt.Sprintf("; %d older connections still have two legs, so both servers execute their writes", n.TwoLegs)
 }
 
-// describeOneLeg returns what becomes of the clients of a service with one leg when their server fails.
+// describeOneLeg describes what happens to the clients of a service with one leg when their server fails.
 func describeOneLeg(s *state.Service) string {
 	switch {
 	case !s.Redundancy.Protected:

@@ -31,7 +31,7 @@ type ReporterInputs struct {
 	BlockedPaths func() map[uint16][]BlockedPath
 	// SlotConflicts returns the values of ProtectionInputs.SlotConflicts, by the ID of the service.
 	SlotConflicts func() map[uint16]int
-	// IsHealthy reports whether this gateway's own health checks do not find a service's server down.
+	// IsHealthy reports whether this gateway's own health checks have not marked a service's server as down.
 	IsHealthy func(s *catalog.Service, server int) bool
 	// IsConfirmed reports whether a check that began at or after `since` has confirmed the result of IsHealthy.
 	IsConfirmed func(s *catalog.Service, server int, since time.Time) bool
@@ -51,7 +51,7 @@ type ReporterInputs struct {
 	Log        *slog.Logger
 }
 
-// Reporter makes the status of a gateway. Its methods may be called concurrently.
+// Reporter builds the status of a gateway. Its methods may be called concurrently.
 type Reporter struct {
 	reporterInputs    ReporterInputs
 	resyncs           resyncReports
@@ -65,7 +65,8 @@ func NewReporter(reporterInputs ReporterInputs) *Reporter {
 	return r
 }
 
-// inventory inventories all services. Those with termination are out of service while no worker accepts clients.
+// inventory returns an inventory of all services. Services with termination are marked as out of service while no worker is accepting
+// clients.
 func (r *Reporter) inventory() *inventory.Inventory {
 	connections := r.reporterInputs.QuickInventory(r.reporterInputs.States())
 	for _, s := range connections.Services {
@@ -101,7 +102,7 @@ func (r *Reporter) readCounters() datapath.Counters {
 	return counters
 }
 
-// queuedOf returns the number of clients that wait at a maxconn of a service.
+// queuedOf returns the number of clients that are queued because of a service's maxconn limits.
 func queuedOf(s *state.Service, traffic map[uint16]datapath.Traffic) (clients int) {
 	for _, id := range s.IDs() {
 		clients += traffic[id].Queued
@@ -168,7 +169,7 @@ func (r *Reporter) Servers() (out []Server) {
 		for i, server := range s.Servers {
 			now := s.States[i]
 			address, _ := server.Address.MarshalText() // it never fails
-			// This comes before IsHealthy, so that a check that fails in between cannot confirm the former result.
+			// This comes before IsHealthy, so that a check that fails in between cannot confirm the previous result.
 			awaitsCheck := now.CopyFrom != "" && !r.reporterInputs.IsConfirmed(s.Service, i, now.Since)
 			out = append(out, Server{
 				Service: s.Name, Name: server.Name, Address: string(address), HostName: server.HostName(),
@@ -228,8 +229,8 @@ func findingsOf(s *state.Service, p Protection, n connCounts, writes uint64, joi
 	return out
 }
 
-// Connections yields the connections whose handshake is complete, in no order. A caller that stops early does not pay for
-// the others.
+// Connections yields the connections whose handshake is complete, in no particular order. If the caller stops early, the remaining
+// connections are not read.
 func (r *Reporter) Connections(yield func(Connection) bool) {
 	err := r.inventory().WithRemoved().Walk(func(c inventory.Connection) bool { return c.State == conn.StateOpening || yield(describe(c)) })
 	if err != nil {

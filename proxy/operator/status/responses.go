@@ -8,11 +8,12 @@ import (
 	"sttcp/proxy/servers/state"
 )
 
-// ResponseCounts counts the final HTTP responses that clients have got since the daemon started. A response's time runs from the
-// head of the request to the head of the response.
+// ResponseCounts counts the final HTTP responses that clients have received since the daemon started. A response's time runs from the head
+// of the request to the head of the response.
 type ResponseCounts struct {
 	Classes map[string]uint64 `json:"classes"` // by the class of the status code, such as "5xx"
-	// Within is a cumulative histogram: the number of responses that have taken at most so many seconds, such as "0.25" or AnyTime.
+	// Within is a cumulative histogram: the number of responses that took at most the number of seconds in the key, such as "0.25" or
+	// AnyTime.
 	Within  map[string]uint64 `json:"within"`
 	Seconds float64           `json:"seconds"` // sum of the times in Within
 }

@@ -10,9 +10,9 @@ import (
 	"sttcp/proxy/servers/state"
 )
 
-// This file contains what the daemon knows about `sttcp resync`, which is a process of its own.
+// This file tracks the state of `sttcp resync`, which runs as a separate process.
 
-// ResyncState is what `sttcp resync` does for a service.
+// ResyncState is what `sttcp resync` is doing for a service.
 type ResyncState string
 
 // The values of ResyncState.
@@ -26,16 +26,16 @@ const (
 const (
 	// ResyncReportEvery is the interval at which `sttcp resync` repeats its report.
 	ResyncReportEvery = time.Second
-	resyncSilence     = 3 * ResyncReportEvery // after this time without a report, the unit counts as stopped
+	resyncSilence     = 3 * ResyncReportEvery // after this long without a report, the unit is considered stopped
 )
 
 // ResyncStatus is the status of the unit that restores a service's servers.
 type ResyncStatus struct {
 	State    ResyncState `json:"state"`
-	Failures int         `json:"failures"` // attempts that have failed in a row
+	Failures int         `json:"failures"` // consecutive failed attempts
 }
 
-// ResyncReport is a message of `sttcp resync` to its daemon.
+// ResyncReport is a message from `sttcp resync` to its daemon.
 type ResyncReport struct {
 	Service string `json:"service"`
 	ResyncStatus
@@ -62,7 +62,7 @@ func (r *resyncReports) of(service string) ResyncStatus {
 	return report.ResyncStatus
 }
 
-// RecordResync stores a report of `sttcp resync`.
+// RecordResync stores a report from `sttcp resync`.
 func (r *Reporter) RecordResync(report ResyncReport) error {
 	if !slices.ContainsFunc(r.reporterInputs.States(), func(s *state.Service) bool { return s.Name == report.Service }) {
 		return fmt.Errorf("service %q is not configured", report.Service)
@@ -71,7 +71,7 @@ func (r *Reporter) RecordResync(report ResyncReport) error {
 	return nil
 }
 
-// resyncAdvice returns a sentence for the remedy of a service, if its unit would compete with a copy by hand. Otherwise it
+// resyncAdvice returns a sentence to append to a service's remedy if its resync unit would conflict with a manual copy. Otherwise it
 // returns "".
 func resyncAdvice(s *state.Service, unit ResyncStatus) string {
 	isLeftToUnit := func(server state.Server) bool { return server.CopyFrom != "" && server.AdminState == servers.Ready }
@@ -80,8 +80,8 @@ func resyncAdvice(s *state.Service, unit ResyncStatus) string {
 	}
 	switch {
 	case unit.State == ResyncFailed, unit.Failures > 0:
-		return fmt.Sprintf(". The unit sttcp-resync@%s has failed, and its log says why. It will try again, "+
-			"so drain the server before you copy by hand", s.Name)
+		return fmt.Sprintf(". The unit sttcp-resync@%s has failed; see its log for the reason. It will try again, "+
+			"so drain the server before you copy manually", s.Name)
 	case unit.State == ResyncWaiting, unit.State == ResyncCopying:
 		return fmt.Sprintf(". The unit sttcp-resync@%s is running: leave the copy to it", s.Name)
 	}

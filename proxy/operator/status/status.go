@@ -1,5 +1,5 @@
-// Package status contains what a gateway tells operators: the status of services, servers and connections, findings,
-// and the log of closed connections. It reads the published state and inventories of the connections, and decides nothing.
+// Package status builds what a gateway reports to operators: the status of services, servers and connections, findings, and the log of
+// closed connections. It reads the published state and inventories of the connections, but makes no decisions.
 //
 // Scripts depend on the JSON keys: keep them and their meaning.
 package status
@@ -14,7 +14,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// LogServerState is the message in the log about a change of Server.State. Package events knows it.
+// LogServerState is the log message for a change of Server.State. Package events matches on this text.
 const LogServerState = "server state changed"
 
 // Service is the status of a service.
@@ -23,7 +23,7 @@ type Service struct {
 	VirtualIP   string   `json:"virtual_ip"` // the name of its virtual IP
 	Addresses   []string `json:"addresses"`  // each with the ports, such as "10.9.0.100:80,443"
 	Legs        int      `json:"legs"`       // as configured
-	Check       string   `json:"check"`      // describes the health check, for people
+	Check       string   `json:"check"`      // human-readable description of the health check
 	Connections int      `json:"connections"`
 	// ProtectedConnections is the number of connections that would survive the loss of a server now.
 	ProtectedConnections int `json:"two_legs"`
@@ -38,17 +38,17 @@ type Service struct {
 	ThawAt   time.Time `json:"thaw_at,omitzero"`
 	// AtFormerAddresses is the number of connections to addresses that the service no longer has. It is 0 without a cluster.
 	AtFormerAddresses int `json:"-"`
-	// Spreads is true if all shards of its virtual IP get connections.
+	// Spreads is true if all shards of its virtual IP receive connections.
 	Spreads bool `json:"spreads,omitempty"`
-	// Termination is what the worker terminates: "tls", "ssh", or "tcp" with only accept_proxy. Such connections end with the gateway's
+	// Termination is what the worker terminates: "tls", "ssh", or "tcp" with only accept_proxy. Such connections die with the gateway's
 	// machine.
 	Termination string `json:"termination,omitempty"`
 
-	// The following counters start when the data plane first gets the service.
+	// The following counters start when the data plane is first configured with the service.
 	Accepted uint64 `json:"accepted"`
 	BytesIn  uint64 `json:"bytes_in"`  // bytes that clients have sent
 	BytesOut uint64 `json:"bytes_out"` // bytes that were sent to clients
-	// DuplicateWrites is the number of unsafe HTTP requests that both servers of a stateless service have got.
+	// DuplicateWrites is the number of unsafe HTTP requests that both servers of a stateless service have received.
 	DuplicateWrites uint64 `json:"duplicate_writes,omitempty"`
 	// Turns counts the waits that serialize: true causes.
 	Turns order.Counts `json:"turns,omitzero"`
@@ -56,8 +56,8 @@ type Service struct {
 	Drifts uint64 `json:"drifts,omitempty"`
 	// Ended is the number of closed connections since the daemon started, by reason.
 	Ended         map[string]uint64 `json:"ended"`
-	FailureCounts                   // the sum of its servers'
-	// Responses is the sum of its servers' too.
+	FailureCounts                   // summed over its servers
+	// Responses is also summed over its servers.
 	Responses *ResponseCounts `json:"responses,omitempty"`
 
 	ProtectionInputs ProtectionInputs `json:"-"`
@@ -75,10 +75,10 @@ type Service struct {
 	Resync ResyncStatus `json:"resync,omitzero"`
 }
 
-// JoinCounts contains the numbers of a service with a session. The counters start with the daemon.
+// JoinCounts holds the join statistics of a service with a session. The counters start with the daemon.
 type JoinCounts struct {
-	Joined       uint64            `json:"joined"`        // legs that open connections have got
-	Failed       map[string]uint64 `json:"failed"`        // joins that have failed, by reason
+	Joined       uint64            `json:"joined"`        // legs added to open connections
+	Failed       map[string]uint64 `json:"failed"`        // failed joins, by reason
 	Sessions     int               `json:"sessions"`      // connections whose streams the gateway follows now; on a standby: its checkpoints
 	JournalBytes int               `json:"journal_bytes"` // memory of their journals and buffers
 
@@ -95,14 +95,14 @@ type Workers struct {
 type Worker struct {
 	PID     int    `json:"pid"`
 	State   string `json:"state"`   // starting, accepting, draining, stopping, aborting or silent
-	Clients int    `json:"clients"` // with those that have not finished their handshake or login
+	Clients int    `json:"clients"` // including those that have not finished their handshake or login
 }
 
 // Server is the status of a service's server.
 type Server struct {
 	Service   string        `json:"service"`
 	Name      string        `json:"name"`
-	Address   string        `json:"address"` // "" while its host name has none
+	Address   string        `json:"address"` // "" while its host name does not resolve
 	HostName  string        `json:"host_name,omitempty"`
 	State     servers.State `json:"state"`
 	Reason    string        `json:"reason,omitempty"` // why the server is in this state
@@ -112,10 +112,10 @@ type Server struct {
 	Primaries int           `json:"primaries"`        // number of connections of which this server is the primary
 	// AdminState is "drain" or "maint" if an operator has taken the server out. State does not show that for a stale server.
 	AdminState servers.AdminState `json:"admin_state,omitempty"`
-	// CopyFrom is the name of the server whose data a stale or diverged server should get. It is empty if no source is safe.
+	// CopyFrom is the name of the server whose data should be copied to a stale or diverged server. It is empty if no source is safe.
 	CopyFrom string `json:"copy_from,omitempty"`
-	// AwaitsCheck qualifies Healthy for a server with CopyFrom: no check has confirmed Healthy since the state began. So the
-	// server may have died without the checks having noticed.
+	// AwaitsCheck qualifies Healthy for a server with CopyFrom: no check has confirmed Healthy since the state began, so the server may
+	// have died without the checks having noticed.
 	AwaitsCheck bool `json:"awaits_check,omitempty"`
 	// DataLoss is why the server may have lost data although it is in use.
 	DataLoss string `json:"data_loss,omitempty"`
@@ -123,7 +123,7 @@ type Server struct {
 	WaitSeconds float64 `json:"wait_seconds,omitempty"`
 	// IsLocal is true if the server has an address of this gateway's host. admin.Status.Protection shows the consequence.
 	IsLocal bool `json:"-"`
-	// Incomplete is true if the numbers and the state lack a shard, see the finding of this name.
+	// Incomplete is true if a shard is missing from the counts and the state; see the finding of the same name.
 	Incomplete bool `json:"incomplete,omitempty"`
 	FailureCounts
 	Responses *ResponseCounts `json:"responses,omitempty"` // nil unless the gateway frames the service's HTTP
@@ -131,8 +131,8 @@ type Server struct {
 
 // FailureCounts counts how a server's failures and drains have affected clients since the daemon started.
 type FailureCounts struct {
-	SavedRequests     uint64 `json:"saved_requests"`     // another server has answered or continued them
-	FailedConnections uint64 `json:"failed_connections"` // they have ended with an error, or without a complete response
+	SavedRequests     uint64 `json:"saved_requests"`     // requests that another server answered or resumed
+	FailedConnections uint64 `json:"failed_connections"` // connections that ended with an error or without a complete response
 }
 
 // Connection is the status of an open connection.
@@ -140,8 +140,8 @@ type Connection struct {
 	Service     string `json:"service"`
 	ID          uint64 `json:"id"` // identifies the connection for Kill
 	Client      string `json:"client"`
-	Address     string `json:"address"` // virtual IP and port to which the client has connected
-	Primary     string `json:"primary"` // the server whose responses the client gets
+	Address     string `json:"address"` // virtual IP and port to which the client connected
+	Primary     string `json:"primary"` // the server whose responses the client receives
 	In          uint64 `json:"in"`      // number of bytes that the client has sent
 	Out         uint64 `json:"out"`     // number of bytes that were sent to the client
 	AgeMS       int64  `json:"age_ms"`
@@ -157,7 +157,8 @@ type Connection struct {
 	Risk        inventory.RiskKind `json:"risk,omitempty"`
 	Unprotected string             `json:"unprotected,omitempty"`
 	Unverified  bool               `json:"unverified,omitempty"` // no problem is known, but evidence is missing; see Unprotected
-	// Resumes is why a connection with one leg is protected: "between requests" or "safe request". A begun response adds its condition.
+	// Resumes is why a connection with one leg is protected: "between requests" or "safe request". If the response has already begun, a
+	// condition is appended.
 	Resumes string `json:"resumes,omitempty"`
 
 	// Unanswered is true if the gateway has seen no response to the last request. Such a connection prevents a freeze.
@@ -165,9 +166,9 @@ type Connection struct {
 
 	// CannotJoin is the reason why no server can join the connection now. If it is empty, a join can still fail.
 	CannotJoin  string `json:"cannot_join,omitempty"`
-	AwaitsJoin  string `json:"awaits_join,omitempty"`  // why a connection that needs a new leg, and can join, has not got it yet
-	JoinFailure string `json:"join_failure,omitempty"` // why its last join has failed, if it has
-	Joins       int    `json:"joins,omitempty"`        // number of legs that have joined since this daemon follows it
+	AwaitsJoin  string `json:"awaits_join,omitempty"`  // why a connection that needs a new leg, and can join, has not received one yet
+	JoinFailure string `json:"join_failure,omitempty"` // why its last join failed, if it did
+	Joins       int    `json:"joins,omitempty"`        // number of legs that have joined since this daemon began following it
 
 	Legs []Leg `json:"legs"`
 }

@@ -10,9 +10,9 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// This file adds up what the gateways of a virtual IP with spread say about a service.
+// This file adds up what the gateways of a virtual IP with spread report about a service.
 
-// ProtectionInputs contains one gateway's inputs for computing a service's protection and findings. Other nodes get it as JSON.
+// ProtectionInputs contains one gateway's inputs for computing a service's protection and findings. Other nodes receive it as JSON.
 type ProtectionInputs struct {
 	Counts     connCounts         `json:"counts"`
 	Redundancy servers.Redundancy `json:"redundancy"`
@@ -35,9 +35,9 @@ type ServiceView struct {
 	Findings   []Finding // only in a sum
 }
 
-// Sum combines the views that several gateways have of a service. views must not be empty, and may be modified. The result
-// has the protection of the weakest gateway. A non-nil gap says why the views may be incomplete, and makes the protection
-// unknown. slotConflicts is the total of ProtectionInputs.SlotConflicts, including the service's standbys.
+// Sum combines the views that several gateways have of a service. views must not be empty, and may be modified. The result has the
+// protection of the weakest gateway. A non-nil gap explains why the views may be incomplete, and makes the protection unknown.
+// slotConflicts is the total of ProtectionInputs.SlotConflicts, including the service's standbys.
 func Sum(s *catalog.Service, views []ServiceView, slotConflicts int, gap error) ServiceView {
 	sum := ServiceView{Service: views[0].Service, Protection: ServiceProtection{Service: s.Name, VirtualIP: s.VIP.Name}}
 	for _, view := range views[1:] {
@@ -63,7 +63,7 @@ func Sum(s *catalog.Service, views []ServiceView, slotConflicts int, gap error) 
 		sum.Findings = findingsOf(weakest.Service.ProtectionInputs.stateOf(s), sum.Protection.Server, n, sum.Service.DuplicateWrites, sum.Service.Joins)
 	}
 	if gap != nil {
-		const help = "if this lasts, see sttcp events on the gateways"
+		const help = "if this persists, see sttcp events on the gateways"
 		sum.Protection.Server = Protection{Survives: SurvivalUnknown, Reason: gap.Error(), Help: help}
 		sum.Protection.Gateway = sum.Protection.Server
 	}
@@ -75,7 +75,7 @@ func Sum(s *catalog.Service, views []ServiceView, slotConflicts int, gap error) 
 func withoutGateway(views []ServiceView, slotConflicts int) Protection {
 	weakest, _ := weakestOf(views, func(v ServiceView) Protection { return v.Protection.Gateway })
 	if weakest.Survives.IsAsConfigured() && slotConflicts > 0 {
-		return Protection{Survives: SurvivalPartly, Reason: "another gateway lacks some connections", Help: "see the findings of sttcp status"}
+		return Protection{Survives: SurvivalPartly, Reason: "another gateway is missing some connections", Help: "see the findings of sttcp status"}
 	}
 	return weakest
 }
@@ -86,7 +86,7 @@ func (v ServiceView) hasCompared() bool {
 	return redundancy.Protected && !redundancy.LacksComparison
 }
 
-// byStrength lists the values of ProtectionLevel from the one that promises least.
+// byStrength lists the values of ProtectionLevel from the weakest to the strongest.
 var byStrength = []ProtectionLevel{
 	SurvivalNo, SurvivalUnknown, SurvivalUnverified, SurvivalPartly, SurvivalOneLeg, SurvivalSafeRequests, SurvivalYes,
 }
@@ -96,7 +96,7 @@ func CompareStrength(a, b Protection) int {
 	return cmp.Compare(slices.Index(byStrength, a.Survives), slices.Index(byStrength, b.Survives))
 }
 
-// weakestOf returns the weakest protection of some gateways, and the first one that has it.
+// weakestOf returns the weakest protection among the views, and the first view that has it.
 func weakestOf(views []ServiceView, protection func(ServiceView) Protection) (Protection, ServiceView) {
 	weakest := slices.MinFunc(views, func(a, b ServiceView) int { return CompareStrength(protection(a), protection(b)) })
 	p := protection(weakest)
@@ -118,7 +118,8 @@ func where(views []ServiceView, holds func(ServiceView) bool) string {
 	return "on " + strings.Join(names, ", ") + ": "
 }
 
-// sumOfServer adds up the views of a server, which is one of the first view. It is up only if it is up for all gateways.
+// sumOfServer adds up the views of a server, starting from sum, the server's entry in the first view. The server is up only if it is up for
+// all gateways.
 func sumOfServer(sum Server, views []ServiceView) Server {
 	isSame := func(s Server) bool { return s.Name == sum.Name }
 	for _, v := range views[1:] {

@@ -9,23 +9,25 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// SlowServerMonitor finds the servers that keep clients waiting. The zero value is ready, and its methods may be called concurrently.
+// SlowServerMonitor finds the servers that keep clients waiting. The zero value is ready to use, and its methods may be called
+// concurrently.
 type SlowServerMonitor struct {
 	mu      sync.Mutex
 	servers map[uint16]waitHistory // by the ID of the server
 }
 
-// waitHistory has a server's counters at each of the last seconds, the oldest first.
+// waitHistory holds a server's counters for each recent second, oldest first.
 type waitHistory []datapath.GateWaitCounters
 
-// Equal servers on busy machines make clients wait too, but rarely or in turn. These limits tell a slow server from them.
+// Identical servers on busy machines also make clients wait, but only rarely or alternately. These thresholds distinguish a slow server
+// from that.
 const (
 	waitSeconds    = 60 // length of a waitHistory
-	calmSeconds    = 10 // without a slow second, after which a server is no longer slow
+	calmSeconds    = 10 // a server is no longer slow after this many seconds without a slow one
 	minSlowSeconds = 5  // a single pause can delay many connections
 	minLongWaits   = 20
-	oneSided       = 10 // a slow server is behind so many times as often as it is ahead
-	rare           = 20 // fewer long waits than one in so many responses do not make a second slow
+	oneSided       = 10 // a slow server is behind this many times as often as it is ahead
+	rare           = 20 // a second is slow only if at least one in this many responses had a long wait
 )
 
 // Update takes the counters of all servers. It must be called once a second.
@@ -43,7 +45,7 @@ func (m *SlowServerMonitor) Update(counters map[uint16]datapath.GateWaitCounters
 // findings returns a finding for each slow server of a service.
 func (m *SlowServerMonitor) findings(s *catalog.Service) (out []Finding) {
 	const text = "service %s: server %s is slow: in the last minute, it was late %d times with data that the other server " +
-		"had already sent, and clients have waited %v in all. Look at this server's load and network"
+		"had already sent, and clients waited %v in total. Check this server's load and network"
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, server := range s.Servers {
@@ -56,7 +58,7 @@ func (m *SlowServerMonitor) findings(s *catalog.Service) (out []Finding) {
 	return out
 }
 
-// sum returns by how much the counters have grown during the history, which must not be empty.
+// sum returns how much the counters have grown during the history, which must not be empty.
 func (h waitHistory) sum() datapath.GateWaitCounters {
 	first, last := h[0], h[len(h)-1]
 	return datapath.GateWaitCounters{

@@ -17,10 +17,10 @@ func (a *app) cleanupCmd() *cobra.Command {
 		Short: "Remove what a dead gateway left behind on this host",
 		Long: `Remove what a gateway left behind when its daemon exited without a clean
 stop: the workers, the virtual IPs, the routing rules, the nftables table, the
-socket keeper and the data plane. The connections that the kernel still forwards
-end. To keep them, start the gateway instead.
+socket keeper and the data plane. Connections that the kernel still forwards
+are lost. To keep them, start the gateway instead.
 
-The command prints what it removes, and refuses while a gateway runs. It reads
+The command prints what it removes, and fails if a gateway is running. It reads
 no configuration, so it runs no notify command. It keeps node.state_dir, which
 lists the stale servers.`,
 		Args: exactly(),

@@ -20,7 +20,7 @@ type nagiosResult page.Check
 
 func (r nagiosResult) Error() string { return r.Text }
 
-// finishPlugin prints the result of the check as one line, and returns the exit status. Any other error, even a usage error, means that the
+// finishPlugin prints the result of the check as one line and returns the exit status. Any other error, even a usage error, means that the
 // state is unknown.
 func (a *app) finishPlugin(err error) int {
 	var result nagiosResult

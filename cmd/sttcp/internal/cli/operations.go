@@ -290,6 +290,6 @@ func printFailover(w io.Writer, f ops.Failover) {
 	case f.AwaitsJoin != "":
 		fmt.Fprintf(w, "it is still waiting for a new backup: %s\n", f.AwaitsJoin)
 	default:
-		fmt.Fprintf(w, "it will not get a new backup: %s\n", f.CannotJoin)
+		fmt.Fprintf(w, "it will get no new backup: %s\n", f.CannotJoin)
 	}
 }

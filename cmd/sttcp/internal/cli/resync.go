@@ -28,7 +28,8 @@ The package includes the copy command copy-tree, which RESYNC.md describes.`,
 		Args: exactly("SERVICE"),
 	}
 	var r resync.Resync
-	command := cmd.Flags().String("copy", "", "the shell `COMMAND` that copies the data; its arguments are a step, the source address and the target address")
+	command := cmd.Flags().String("copy", "",
+		"the shell `COMMAND` that copies the data; its arguments are a step, the source address and the target address")
 	cmd.Flags().DurationVar(&r.PrepareTimeout, "prepare-timeout", time.Hour, "copy for at most this `DURATION` while clients are still being served")
 	cmd.Flags().DurationVar(&r.FreezeTimeout, "freeze-timeout", 10*time.Second, "make clients wait for at most this `DURATION`")
 	cmd.Flags().IntVar(&r.CopiesPerHour, "copies-per-hour", 3, "start at most this `NUMBER` of copies per hour")

@@ -22,7 +22,7 @@ type rollbackFiles struct{ program, configuration *os.File }
 // The daemons pass descriptors in the environment.
 const (
 	fallbackVariable = "_STTCP_FALLBACK" // to the successor: the descriptors of the program and the configuration
-	refusalVariable  = "_STTCP_REFUSAL"  // back from it, with the same descriptors: why it could not start
+	refusalVariable  = "_STTCP_REFUSAL"  // from the successor on a rollback: why it could not start
 )
 
 // newRollbackFiles returns the files with which a successor can roll back to this daemon.
@@ -56,7 +56,7 @@ func inheritFallback() (f *rollbackFiles, refusal string) {
 	return f, os.Getenv(refusalVariable)
 }
 
-// passOn makes the next program inherit the files, and returns the variable that names them.
+// passOn makes the next program inherit the files and returns the variable that names them.
 func (f *rollbackFiles) passOn() string {
 	for _, file := range []*os.File{f.program, f.configuration} {
 		_, _ = unix.FcntlInt(file.Fd(), unix.F_SETFD, 0) // it fails only for a closed file

@@ -23,12 +23,12 @@ func (a *app) runCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run [-c FILE]",
 		Short: "Run a node until SIGTERM or SIGINT",
-		Long: `Run a node in the foreground. Its log goes to standard error. When the node
-serves its services, it logs "ready" and notifies systemd (Type=notify).
+		Long: `Run a node in the foreground. Its log goes to standard error. Once the node is
+serving its services, it logs "ready" and notifies systemd (Type=notify).
 
 SIGTERM and SIGINT stop the node after its connections have ended, or after the
-time of "drain" in the configuration. A second signal closes the connections at
-once. SIGHUP reloads the configuration. SIGUSR2 stops the daemon but keeps the
+configured "drain" time. A second signal closes the connections immediately.
+SIGHUP reloads the configuration. SIGUSR2 stops the daemon but keeps the
 connections for the next one.
 
 Flags and environment variables override the keys outside the services, so

@@ -35,7 +35,7 @@ func (a *app) connectionsCmd() *cobra.Command {
 		last, err = c.Connections(ctx, f)
 		return last, err
 	}
-	cmd := showCmd(a, "connections", "Show open connections, and whether each would survive a server failure",
+	cmd := showCmd(a, "connections", "Show open connections and whether each would survive a failure",
 		list, printConnections)
 	cmd.PostRunE = func(*cobra.Command, []string) error { // a script must not mistake an incomplete list for an empty one
 		if last.Unknown != "" {

@@ -36,13 +36,13 @@ authorized_keys, with that key's options. Passwords need no change. SERVICE may
 be left out if only one has "ssh".
 
 The lines must read the same AuthorizedKeysFile as sshd, or a key may get more
-rights through the gateway. So give the server's configuration, which only root
+rights through the gateway. Pass the server's configuration, which only root
 can read in full:
 
   ssh SERVER ` + login.ArchiveCommand + ` |
       sttcp sshd-config --from -
 
-Without --from, the lines assume a path, and "sttcp doctor" warns of that.`,
+Without --from, the lines assume a path, and "sttcp doctor" warns about it.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	source := configFlags(cmd)

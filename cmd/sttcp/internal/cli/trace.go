@@ -33,7 +33,7 @@ func (a *app) traceCmd() *cobra.Command {
 		Use: "trace", Short: "Show what happens to connections: waits, losses and failovers", Args: exactly(),
 		Long: `Print a timeline of the selected connections, including those that open later:
 what each connection waits for, retransmissions, full windows, different
-responses, failed servers and takeovers. Ctrl-C ends it, and prints the totals.
+responses, failed servers and takeovers. Ctrl-C stops it and prints the totals.
 
 Run it as root on the gateway's host. It sees only this gateway's packets, from
 now on. It records no payload.`,
@@ -91,7 +91,7 @@ func (a *app) traceLive(ctx context.Context, c *admin.Client, o traceOptions) er
 	return nil
 }
 
-// record switches the recorder on, and prints and saves its records.
+// record switches the recorder on and prints and saves its records.
 func (a *app) record(ctx context.Context, readerConfig trace.ReaderConfig, o traceOptions) error {
 	if readerConfig.Host != trace.HostID() {
 		return errors.New("run this command on the gateway's host")

@@ -28,7 +28,7 @@ The command is a small proxy in front of two servers, each given as HOST:PORT.
 Both servers execute each request. Point the real client at the proxy, use it
 as at least two different users, and press Ctrl-C. The command then shows the
 differences, a verdict, and the service's YAML. With -- COMMAND, it runs
-the client itself, and ends with it. The output contains the clients' data.
+the client itself and exits with it. The output contains the clients' data.
 
 The exit status is 0 if two legs work, 4 if you must decide, 5 if they cannot
 work, and 6 if the gateway must terminate TLS, SSH or FTP.`
@@ -160,7 +160,7 @@ func (a *app) try(ctx context.Context, t tryRun) error {
 	stop()
 	evidence := <-served
 	if errors.As(err, new(*exec.ExitError)) {
-		evidence.Doubt(fmt.Sprintf("The client failed (%v), so the exchange may be incomplete.", err))
+		evidence.Doubt(fmt.Sprintf("The client has failed (%v), so the exchange may be incomplete.", err))
 	} else if err != nil {
 		return fmt.Errorf("run the client: %w", err)
 	}

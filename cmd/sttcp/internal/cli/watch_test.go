@@ -113,7 +113,7 @@ func TestWatchEvents(t *testing.T) {
 		func() { add(two, "m3"); eventNode(t, sock, two) },
 		nothing,
 	}, "events", "--json")
-	if code != 0 || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, "no node runs there") {
+	if code != 0 || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, "no node is running there") {
 		t.Fatalf("exit status %d, stderr %q", code, stderr)
 	}
 	got := strings.Join(shown, "")

@@ -48,7 +48,8 @@ func (ci *checkInput) checkHealth(service *configs.Service) (out []finding) {
 		}
 	}
 	if failures == len(service.Servers) {
-		out = append(out, fail("correct the service's health key, or fix the servers", "no server of service %s passes its health check", service.Name))
+		out = append(out, fail("correct the service's health key, or fix the servers",
+			"no server of service %s passes its health check", service.Name))
 	}
 	return out
 }

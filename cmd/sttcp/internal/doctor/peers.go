@@ -23,7 +23,7 @@ import (
 // responseTime is how long the checks wait for a server or another node.
 var responseTime = time.Second
 
-// serverAnswers connects to each server, and checks whether full-sized packets reach it. If possible, it connects from the
+// serverAnswers connects to each server and checks whether full-sized packets reach it. If possible, it connects from the
 // data plane's source address, which also tests the server's route back to that address.
 func serverAnswers(h *checkInput) []finding {
 	var out []finding

@@ -103,7 +103,7 @@ func ownerOf(info fs.FileInfo) uint32 { return info.Sys().(*syscall.Stat_t).Uid 
 // permissionFlaw is a weakness that lets another user modify or replace a file, such as a writable parent directory.
 type permissionFlaw struct{ cause, fix string }
 
-// openingsOf resolves a path as the kernel does, and examines each directory and link on the way, and the file itself.
+// openingsOf resolves a path as the kernel does and examines each directory and link on the way, and the file itself.
 func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
 	path := file.path
 	if !filepath.IsAbs(path) {

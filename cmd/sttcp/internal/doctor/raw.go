@@ -20,7 +20,7 @@ func ignoredSYN(from, to uint16) []byte {
 	return []byte{byte(from >> 8), byte(from), byte(to >> 8), byte(to), 12: 5 << 4, 13: 2, 19: 0}
 }
 
-// sendRaw sends an IP packet, and returns its source address. This host need not have the address from; if that is
+// sendRaw sends an IP packet and returns its source address. This host need not have the address from; if that is
 // invalid, the kernel chooses one. The error wraps EPERM only if this host's firewall drops the packet.
 func sendRaw(protocol int, from, to netip.Addr, payload []byte) (source netip.Addr, err error) {
 	network, level, transparent := "ip6", unix.SOL_IPV6, unix.IPV6_TRANSPARENT

@@ -176,7 +176,7 @@ func (ci *checkInput) strangerLike(like netip.Addr) (stranger netip.Addr, exists
 }
 
 // repliesBehindOneRouter reports whether the gateway at a shard's address is at most one router away. It connects with a TTL
-// of 2, and counts a refusal as a reply.
+// of 2 and counts a refusal as a reply.
 func (ci *checkInput) repliesBehindOneRouter(shard netip.Addr) bool {
 	const hops = 2
 	dialer := net.Dialer{Timeout: responseTime, Control: func(_, _ string, c syscall.RawConn) error {

@@ -42,7 +42,7 @@ func TestSpreadReport(t *testing.T) {
 		expect(t, out, "ok", "service web spreads over 2 shards")
 		expect(t, out, "warn", "service web", "maxconn is a soft limit")
 		expect(t, out, "warn", "service manual does not spread", "rejoin: manual")
-		expect(t, out, "FAIL", "interface eth7 is not there")
+		expect(t, out, "FAIL", "interface eth7 does not exist")
 		expect(t, out, "ok", "fd06::100 cross no router")
 		expect(t, out, "ok", "fd06::100 arrive on eth0, as the clients' own do")
 		h := newCheckInput(cfg, "/proc/sys")
@@ -109,6 +109,6 @@ func TestPassedAtRouters(t *testing.T) {
 
 	cfg = spreadExample(t, "10.6.1.0/31")
 	out = reportAfter("sysctl -w net.ipv4.conf.all.rp_filter=0; nft flush ruleset; " + nft("filter", "forward", "iif eth2 oif eth2 reject"))
-	expect(t, out, "warn", "unknown", "router 10.1.0.254 returns no probe")
-	expect(t, out, "warn", "unknown", "shard 10.6.1.1", "further routers")
+	expect(t, out, "warn", "unknown", "router 10.1.0.254 did not return the probe")
+	expect(t, out, "warn", "unknown", "shard 10.6.1.1", "more than one router away")
 }

@@ -43,7 +43,7 @@ var (
 	startTLSConsent = regexp.MustCompile(`(?im)^(220|234|a OK)\s`)
 )
 
-// run sends the step's command, and returns the reply.
+// run sends the step's command and returns the reply.
 func (step plaintextCommand) run(conn net.Conn) (reply string, err error) {
 	const longestReply = 16 << 10
 	_, err = io.WriteString(conn, step.command)

@@ -128,7 +128,8 @@ func missingHostKey(s server, keyType string) finding {
 			s, name)
 	}
 	return warn("copy the file that its HostKey names, and add it to ssh.host_keys",
-		"%s has a type of host key (%s) that the gateway does not have, so clients that know only this key are warned that the host has changed", s, name)
+		"%s has a type of host key (%s) that the gateway does not have, "+
+			"so clients that know only this key are warned that the host has changed", s, name)
 }
 
 // sshLogins returns the finding for the verdict and the error of a probe from source.

@@ -108,7 +108,8 @@ func (t *Trial) assessReturn(f *differingField) (j reasonedVerdict, found bool) 
 		}
 		evidence := fmt.Sprintf("Only the first server sent %s, and a later request contains it: %s. ", quote(value), quote(request))
 		if len(value) < minUnique || p.hasNearValues() {
-			return reasonedVerdict{Unsure, evidence + "That may be a coincidence. If not, the backup does the wrong thing, and no mask is safe."}, true
+			return reasonedVerdict{Unsure, evidence + "That may be a coincidence. " +
+				"If not, the backup does the wrong thing, and no mask is safe."}, true
 		}
 		return reasonedVerdict{CannotWork, evidence + "The backup does not know this value."}, true
 	}

@@ -181,8 +181,8 @@ func resegment(random *rand.Rand, steps []step) (cut []step) {
 }
 
 // boilerplate matches the parts of a report that only the command "report" shows.
-var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway does not|Only you|With .legs|A write of|Difference \d+:).*\n` +
-	`(?:    .*\n)*|(?:This is a whole|services:|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|(?:# )+If)).*\n|\n)`)
+var boilerplate = regexp.MustCompile(`(?m)^(?:  - (?:Both servers execute|Not seen: other|The gateway does not|Only you|With .legs|A write in|Difference \d+:).*\n` +
+	`(?:    .*\n)*|(?:This is a complete|services:|Compared| +(?:- name|ports|servers|(?:# )?stateful|- \{|(?:# )+If)).*\n|\n)`)
 
 // TestScripts compares the reports with those in testdata; STTCP_UPDATE=1 stores them. The commands are "try" and "report". Files in
 // testdata/programs have the bytes of two real instances.

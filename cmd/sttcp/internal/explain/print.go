@@ -35,7 +35,7 @@ type printer struct{ strings.Builder }
 func (out *printer) line(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
 func (out *printer) item(text string)                { out.line("%s", Wrap("  - ", "    ", text, width)) }
 
-// difference prints the line of each server, and marks the span below them.
+// difference prints the line of each server and marks the span below them.
 func (out *printer) difference(servers [2]string, p responsePair, s diffRange) {
 	const columnsBefore, columnsOfValue, columnsAfter = 36, 44, 16
 	var before, rest [2]string

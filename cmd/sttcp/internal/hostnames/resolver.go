@@ -97,7 +97,7 @@ func (r *Resolver) Close() {
 // resolveTime allows for the timeouts of two dead name servers, with the defaults of resolv.conf.
 const resolveTime = 12 * time.Second
 
-// Resolve looks up the names of a configuration once, and sets the addresses of its servers.
+// Resolve looks up the names of a configuration once and sets the addresses of its servers.
 func Resolve(ctx context.Context, cfg *configs.Config) {
 	r := NewResolver(cfg.HostNames())
 	defer r.Close()

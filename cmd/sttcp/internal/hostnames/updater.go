@@ -84,7 +84,7 @@ func (u *AddressUpdater) follow(ctx context.Context, servers Servers) {
 		}
 		for _, key := range u.cfg.AddressKeys() {
 			if now := addressSelector.Addresses[key]; now != was[key] {
-				u.log.Info("host name has a new address", "name", key, "from", was[key], "to", now)
+				u.log.Info("host name has another address", "name", key, "from", was[key], "to", now)
 			}
 		}
 		u.resolved.Store(u.cfg.WithAddresses(addressSelector.Addresses))

@@ -94,7 +94,7 @@ func writePages(cmd *cobra.Command, folder, documents string) error {
 	})
 }
 
-// takeOptions returns the section about flags, and hides them from cobra, whose own section runs each flag into its text.
+// takeOptions returns the section about flags and hides them from cobra, whose own section runs each flag into its text.
 func takeOptions(flags *pflag.FlagSet) string {
 	section := "\n\n# OPTIONS"
 	flags.VisitAll(func(flag *pflag.Flag) {

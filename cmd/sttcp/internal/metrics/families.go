@@ -252,7 +252,8 @@ func families() []metricFamily {
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.CopiesLost }),
 		},
 		{
-			"data_plane_store_used_bytes", "Memory used by responses that are waiting for the other server. Downloads slow down if it exceeds half of the size.",
+			"data_plane_store_used_bytes",
+			"Memory used by responses that are waiting for the other server. Downloads slow down if it exceeds half of the size.",
 			gauge, nil, counters(func(p *datapath.Counters) uint64 { return p.StoreUsed }),
 		},
 		{

@@ -1,6 +1,6 @@
 // Package page serves the status page: a few embedded files, and status.json, which the page's script polls.
 //
-// The page is read-only, and has no authentication. So that nothing private leaks by accident, it publishes only the fields
+// The page is read-only and has no authentication. So that nothing private leaks by accident, it publishes only the fields
 // that snapshot lists, and the events that timeline.go lists.
 package page
 

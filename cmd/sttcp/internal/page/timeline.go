@@ -60,7 +60,7 @@ type timeline struct {
 	incidents []eventGroup // newest first
 }
 
-// update reads the new events, and returns all entries, newest first.
+// update reads the new events and returns all entries, newest first.
 func (t *timeline) update() (entries []timelineEntry) {
 	unread := t.log.Since(t.read)
 	t.read = unread.Cursor

@@ -15,7 +15,7 @@ import (
 // The names of the steps.
 const (
 	claim   = "claim"   // lock all earlier attempts out of the target, and change no data
-	prepare = "prepare" // copy while clients go on
+	prepare = "prepare" // copy while clients are still being served
 	finish  = "finish"  // copy the rest while clients wait, and give the claim up
 	abort   = "abort"   // detach the target, and give the claim up
 )

@@ -150,7 +150,7 @@ func wantPlay(t *testing.T, at string, change func(*world), lasts time.Duration,
 func TestObstacles(t *testing.T) {
 	for reason, change := range map[string]func(*world){
 		"not the active gateway": func(w *world) { w.active = "g2" },
-		"gives no status":        func(w *world) { w.silentUntil = time.Now().Add(time.Hour) },
+		"returns no status":      func(w *world) { w.silentUntil = time.Now().Add(time.Hour) },
 		"no server is a safe source for a: b is unverified. To fix it: confirm b": func(w *world) {
 			w.target.CopyFrom, w.service.Unprotected, w.service.Help = "", "b is unverified", "confirm b"
 		},

@@ -80,7 +80,7 @@ func (b *Backend) delegate(ctx context.Context, gateway string, q request, progr
 }
 
 // peerSet is the set of other gateways that one command must ask, because they serve its shards. The caller handles the local
-// connections itself, and then calls Gap to learn whether the combined result is complete.
+// connections itself and then calls Gap to learn whether the combined result is complete.
 type peerSet struct {
 	shards  []string
 	holders map[string]string // each shard's gateway when the command began
@@ -106,7 +106,7 @@ func (p *peerSet) peer(name string) *peerSession {
 	return lists.Find(p.peers, func(other *peerSession) bool { return other.name == name })
 }
 
-// ask sends a request to all gateways concurrently, and returns the responses of those that answer.
+// ask sends a request to all gateways concurrently and returns the responses of those that answer.
 func (p *peerSet) ask(q request) []response {
 	responses := make([]response, len(p.peers))
 	var asking sync.WaitGroup

@@ -85,7 +85,7 @@ func (p *Proxy) Serve(ctx context.Context, listener *net.TCPListener) *explain.T
 	return p.trial
 }
 
-// locked runs do with the trial's lock, and passes the current time.
+// locked runs do with the trial's lock and passes the current time.
 func (p *Proxy) locked(do func(now time.Time)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -152,7 +152,7 @@ func TestFindingsInACluster(t *testing.T) {
 		"virtual IP front: no second gateway is in sync": func(c *fakeCluster) { c.vips[0].Synced = []string{"g2"} },
 		"of the daemon on g2, but not of that host":      func(c *fakeCluster) { c.nodes[0].Alive = false },
 		"node g2: its configuration differs":             func(c *fakeCluster) { c.nodes[1].ConfigMatches = false },
-		"the node at 10.9.0.3:7946 is called g2 too":     func(c *fakeCluster) { c.nodes[1].Namesake = "10.9.0.3:7946" },
+		"the node at 10.9.0.3:7946 is also called g2":    func(c *fakeCluster) { c.nodes[1].Namesake = "10.9.0.3:7946" },
 		"node g2 has no connection to this node":         func(c *fakeCluster) { c.nodes[1].Connected = false },
 	} {
 		c := newFakeCluster()

@@ -77,7 +77,7 @@ func (a *Addresses) Remove(addrs []vip.Addr) error {
 // InterfaceLimit limits how long a start waits for an interface of the configuration.
 const InterfaceLimit = 30 * time.Second
 
-// ensure adds addresses to the host. It waits for missing interfaces, and attaches the data plane to them first.
+// ensure adds addresses to the host. It waits for missing interfaces and attaches the data plane to them first.
 func (a *Addresses) ensure(ctx context.Context, plane DataPlane, all []vip.Addr) (added []vip.Addr, err error) {
 	for limit := time.After(InterfaceLimit); ; {
 		more, err := a.addressFuncs.Ensure(all)

@@ -41,7 +41,7 @@ func (i *Inspector) Start() (stop func()) {
 	})
 }
 
-// inspect returns the host's current problems, and logs the problems that are not in known.
+// inspect returns the host's current problems and logs the problems that are not in known.
 func (i *Inspector) inspect(known []string) []string {
 	found := doctor.FirewallProblems(i.resolved())
 	i.firewallProblems.Store(&found)

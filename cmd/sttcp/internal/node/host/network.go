@@ -1,6 +1,6 @@
 // Package host keeps a gateway's host in the state that the gateway needs.
 //
-// Addresses watches the host's network, and restores what other software removes. A DesiredAddresses decides which addresses the host must
+// Addresses watches the host's network and restores what other software removes. A DesiredAddresses decides which addresses the host must
 // have: Standalone without a cluster, and package member in a cluster. Notifiers runs the operator's commands for the virtual IPs,
 // and an Inspector looks for harmful settings.
 package host

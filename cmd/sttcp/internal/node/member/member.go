@@ -125,7 +125,7 @@ func newShard(cfg *configs.Shard, notifier *notify.Notifier, o Options) *shard {
 	return v
 }
 
-// Join passes the first roles to the notify commands, and starts the elections. Call it when the gateway can serve.
+// Join passes the first roles to the notify commands and starts the elections. Call it when the gateway can serve.
 func (g *Gateway) Join(ctx context.Context) error {
 	for _, v := range g.shards {
 		if v.HasAddress() {

@@ -95,7 +95,7 @@ func (v *shard) Activate(handover [][]byte, outage time.Duration, trust replica.
 	v.isActive = true
 }
 
-// StandBy removes the addresses from the host, and makes the data plane a standby.
+// StandBy removes the addresses from the host and makes the data plane a standby.
 func (v *shard) StandBy() {
 	v.mu.Lock()
 	defer v.mu.Unlock() // so that restore does not add the addresses again

@@ -70,7 +70,7 @@ const (
 	withdrawalQuiet = 200 * time.Millisecond // this long without a packet means that the route is withdrawn
 )
 
-// withdraw removes the shared addresses after the shards were handed over, and waits until the routers have noticed that. A gateway that
+// withdraw removes the shared addresses after the shards were handed over and waits until the routers have noticed that. A gateway that
 // found no successor for a shard keeps the address for its connections.
 func (h *sharedAddresses) withdraw(ctx context.Context) error {
 	if len(host.SharedAddrs(h.cfg)) == 0 {

@@ -12,7 +12,7 @@ import (
 )
 
 // CheckState returns an error if this program cannot read the state that earlier daemons left on this host. It reads with the same code as
-// a real start, and changes nothing. It skips the event history, whose loss is not a reason to refuse a reload.
+// a real start and changes nothing. It skips the event history, whose loss is not a reason to refuse a reload.
 func CheckState(cfg *configs.Config) error {
 	if err := CheckRequiredState(cfg); err != nil {
 		return fmt.Errorf("this program cannot start with the state on this host: %w", err)

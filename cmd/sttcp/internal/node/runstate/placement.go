@@ -31,7 +31,7 @@ func placementOf(v *configs.VirtualIP) ShardPlacement {
 	return p
 }
 
-// HarmfulChange compares p with the new configuration v, and describes a change that would break open connections, or returns
+// HarmfulChange compares p with the new configuration v and describes a change that would break open connections, or returns
 // "". The text completes "a reload cannot ...". hasConnections reports whether a service has open connections.
 func (p ShardPlacement) HarmfulChange(v *configs.VirtualIP, hasConnections func(service string) bool) string {
 	if wasSpread := len(p.Shards) > 0; wasSpread != v.Spread {

@@ -1,8 +1,8 @@
-// Polls status.json and shows it. The gateway determines all protection; this script only withdraws it when it loses contact.
-// Data reach the document as text nodes and attribute values, never as markup.
+// Polls status.json and shows it. The gateway determines all protection; this script only marks it as unknown after losing contact.
+// Data reaches the document as text nodes and attribute values, never as markup.
 
 const pollEvery = 300; // ms between a response and the next request
-const patience = 3000; // ms without a response after which the page stops promising
+const patience = 3000; // ms without a response after which the page shows protection as unknown
 const graphSpan = 60_000; // ms that a graph shows
 const sampleEvery = 1000; // ms between two points of a graph
 
@@ -18,7 +18,7 @@ function h(tag, attributes, ...children) {
   return element;
 }
 
-// patch gives a parent the wanted children. It keeps each node that is there already, and with it the reader's focus,
+// patch gives a parent the wanted children. It keeps each node that already exists, and with it the reader's focus,
 // selection and scroll position. A node is known by its data-key, or else by its position.
 function patch(parent, wanted) {
   const keyOf = (node, i) => `${node.nodeName} ${node.dataset?.key ?? i}`;
@@ -31,7 +31,7 @@ function patch(parent, wanted) {
   });
 }
 
-// adapt makes a present node equal to the wanted one, and returns it. Without a present node it returns the wanted one.
+// adapt updates an existing node to match the wanted one and returns it. If there is none, it returns the wanted one.
 function adapt(present, wanted) {
   if (!present) return wanted;
   if (present.isEqualNode(wanted)) return present;
@@ -166,7 +166,7 @@ function showGateways({ gateways = [], shares = [], node }) {
 
 const serverTones = { up: "good", down: "bad", stale: "bad", diverged: "warning" };
 
-// showServers shows a row for each server, with the sums of its services. It names them at each state that they find.
+// showServers shows a row for each server, with the sums of its services. Each state lists the services that see it.
 function showServers({ servers = [], started }) {
   const address = (s) => s.host_name ?? s.address;
   const state = (same) => statement(serverTones[same[0].state] ?? "neutral",
@@ -253,7 +253,7 @@ function showConnections({ connections = [], services = [], shares }, hasContact
     if (c.protected) return statement("good", "yes", remark(c.resumes));
     if (c.risk === "one_leg") return statement("neutral", "one leg, as configured");
     if (c.risk === "unsafe_request") return statement("neutral", "not now", remark(c.unprotected));
-    const joins = c.cannot_join ? `cannot join: ${c.cannot_join}` : c.awaits_join && `waits for a join: ${c.awaits_join}`;
+    const joins = c.cannot_join ? `cannot join: ${c.cannot_join}` : c.awaits_join && `waiting for a join: ${c.awaits_join}`;
     const isNews = !c.unprotected.includes(c.cannot_join ?? c.awaits_join);
     const remarks = [c.unprotected, isNews && joins, c.join_failure && `its last join failed: ${c.join_failure}`].map(remark);
     return statement(c.unverified ? "neutral" : "warning", c.unverified ? "unverified" : "no", ...remarks);
@@ -296,10 +296,11 @@ function showAll(status, hasContact) {
   showTimeline(status);
 }
 
-// withdrawn returns an old status without its promises.
+// withdrawn returns an outdated status with its protection marked as unknown.
 function withdrawn(status) {
   const unknown = { survives: "unknown" };
-  const detail = `Its last response came at ${clock(answeredAt)}, and all below is that old. If another gateway has taken over, open its page.`;
+  const detail = `Its last response came at ${clock(answeredAt)}, and everything below is from that time. ` +
+    `If another gateway has taken over, open its page.`;
   return {
     ...status,
     summary: { tone: "bad", title: `This page has lost contact with ${status.node}`, detail },

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// maxForwardedLine limits the bytes of a line, which a ForwardedRewriter holds until the line is complete. Servers allow 8 to 16 KiB
-// by default.
+// maxForwardedLine limits the bytes of a line, which a ForwardedRewriter holds until the line is complete. Servers allow 8 to
+// 16 KiB by default.
 const maxForwardedLine = 64 << 10
 
 // The reasons for which a ForwardedRewriter rejects a request. They never quote the request, which may contain a password.
@@ -23,9 +23,9 @@ var reservedFields = []string{"x-forwarded-for", "x-forwarded-proto", "x-forward
 // carriersOfHTTP lists the Upgrade protocols that would carry more HTTP requests, hidden from the ForwardedRewriter.
 var carriersOfHTTP = []string{"h2c", "h2", "http", "tls"}
 
-// ForwardedRewriter adds X-Forwarded-For and X-Forwarded-Proto to each request of one HTTPS connection, and removes any such headers sent
-// by the client. It refuses any data that RequestParser cannot parse, because a lenient server might find a smuggled request with forged
-// headers in it.
+// ForwardedRewriter adds X-Forwarded-For and X-Forwarded-Proto to each request of one HTTPS connection, and removes any such
+// headers sent by the client. It refuses any data that RequestParser cannot parse, because a lenient server might find a
+// smuggled request with forged headers in it.
 type ForwardedRewriter struct {
 	client  netip.Addr
 	held    []byte // the beginning of the current line; nil between lines
@@ -174,8 +174,8 @@ func isReserved(name []byte) bool {
 	return slices.ContainsFunc(reservedFields, func(field string) bool { return isSpellingOf(name, field) })
 }
 
-// isSpellingOf reports whether an application could mistake name for field, which must be in lower case. Any non-letter is treated as a
-// hyphen, because CGI and PHP map X-Real-IP, X_Real_IP and X.Real.IP to the same variable.
+// isSpellingOf reports whether an application could mistake name for field, which must be in lower case. Any non-letter is
+// treated as a hyphen, because CGI and PHP map X-Real-IP, X_Real_IP and X.Real.IP to the same variable.
 func isSpellingOf(name []byte, field string) bool {
 	if len(name) != len(field) {
 		return false

@@ -7,8 +7,8 @@ import "bytes"
 // handshakeWithin is the number of bytes at the beginning of a server's stream in which such a handshake is expected.
 const handshakeWithin = 4 << 10
 
-// IsHandshake reports whether the bytes at an offset of a server's stream look like the beginning of SSH (RFC 4253, 4.2) or TLS. Other
-// protocols can have the same bytes, so the result must only be used to explain a difference.
+// IsHandshake reports whether the bytes at an offset of a server's stream look like the beginning of SSH (RFC 4253, 4.2) or
+// TLS. Other protocols can have the same bytes, so the result must only be used to explain a difference.
 func IsHandshake(response []byte, offset int64) bool {
 	isSSH := offset == 0 && bytes.HasPrefix(response, []byte("SSH-"))
 	return isSSH || offset < handshakeWithin && isServerHello(response)

@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// Printable escapes the unprintable characters in text, such as an error that quotes a server's bytes. On an operator's terminal, such
-// characters could forge or erase lines.
+// Printable escapes the unprintable characters in text, such as an error that quotes a server's bytes. On an operator's
+// terminal, such characters could forge or erase lines.
 func Printable(text string) string {
 	var out strings.Builder
 	for text != "" {

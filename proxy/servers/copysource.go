@@ -10,9 +10,9 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// copySourceSelector decides which server an operator may copy the data from. Usually that is the primary. However, the last server in sync
-// stays in use even after it has lost data, for example in a restart. A stale server may then have the only copy of the lost data, and
-// copying from the primary would destroy it.
+// copySourceSelector decides which server an operator may copy the data from. Usually that is the primary. However, the last
+// server in sync stays in use even after it has lost data, for example in a restart. A stale server may then have the only copy
+// of the lost data, and copying from the primary would destroy it.
 type copySourceSelector struct {
 	catalog   catalog.Group
 	hardState *hardState
@@ -58,9 +58,9 @@ func (ss *copySourceSelector) isSource(svc, srv int) bool {
 	return true
 }
 
-// checkCopy refuses `ready --copied` if the copy's source may be missing data. Without --from, an earlier loss is tolerated, because the
-// operator may have restored the data. A loss during the freeze is never tolerated: it may have happened after the copy, and the servers
-// would then differ.
+// checkCopy refuses `ready --copied` if the copy's source may be missing data. Without --from, an earlier loss is tolerated,
+// because the operator may have restored the data. A loss during the freeze is never tolerated: it may have happened after the
+// copy, and the servers would then differ.
 func (ss *copySourceSelector) checkCopy(c command) error {
 	for _, s := range c.services {
 		svc := s.Index

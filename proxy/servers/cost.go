@@ -101,8 +101,8 @@ func (pl *commandPlanner) copyCost(c command) (cost []string) {
 	return cost
 }
 
-// statelessCost returns the consequences of drain or maint for each stateless service affected. Which connections survive a maint is not
-// known here.
+// statelessCost returns the consequences of drain or maint for each stateless service affected. Which connections survive a
+// maint is not known here.
 func (pl *commandPlanner) statelessCost(c command, loads [][]ConnCounts) (cost []string) {
 	for _, s := range c.stateless {
 		l := loads[s.Index][c.Target]

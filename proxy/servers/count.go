@@ -45,8 +45,8 @@ func (c *connCounter) needs() countReasons {
 	return n
 }
 
-// request requests a count of the connections if there is a reason. If the reasons have changed, the count is given a new ID, and results
-// of older counts are ignored.
+// request requests a count of the connections if there is a reason. If the reasons have changed, the count is given a new ID,
+// and results of older counts are ignored.
 func (c *connCounter) request() {
 	n := c.needs()
 	if n != c.counting {
@@ -76,9 +76,9 @@ func (c *connCounter) onConnectionsCounted(e ConnectionsCounted) {
 	}
 }
 
-// hasCaughtUp reports whether server srv has executed all requests whose responses clients already have. It must have received all of them,
-// and normally have sent as many bytes as the clients have received. The second condition is waived after catchUpTimeout; otherwise a
-// server with a shorter response would block the failover forever.
+// hasCaughtUp reports whether server srv has executed all requests whose responses clients already have. It must have received
+// all of them, and normally have sent as many bytes as the clients have received. The second condition is waived after
+// catchUpTimeout; otherwise a server with a shorter response would block the failover forever.
 func (c *connCounter) hasCaughtUp(srv int, loads [][]ConnCounts) bool {
 	l := totalLoad(loads, c.hardState.stateful, srv)
 	hasAllRequests := c.hardState.server(srv).Missed == nil && l.Lacking == 0

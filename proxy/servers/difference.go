@@ -77,8 +77,8 @@ func (ds *differenceTracker) onResponsesCompared(e ResponsesCompared) {
 	}
 }
 
-// recordAgreement records that responses matched. A match does not override a recent difference, which may have come from a different
-// request.
+// recordAgreement records that responses matched. A match does not override a recent difference, which may have come from a
+// different request.
 func (ds *differenceTracker) recordAgreement(svc int) {
 	if known := ds.hardState.service(svc); !known.HasAgreed && !ds.step.now.Before(known.unprotectedUntil()) {
 		ds.hardState.changeNow(func(d *Decisions) { d.Services[svc].HasAgreed = true })
@@ -100,9 +100,9 @@ func (ds *differenceTracker) recordPartialWrite(svc int) {
 
 // partialWrite describes a service as unverified after a recent partial write. ok is false otherwise.
 //
-// Failover remains possible, because the gate marks the backup as diverged before any client receives a response that the backup did not
-// send. However, such a divergence may be imminent. The warning expires like the warning about a difference; otherwise every aborted upload
-// would need an operator's attention.
+// Failover remains possible, because the gate marks the backup as diverged before any client receives a response that the
+// backup did not send. However, such a divergence may be imminent. The warning expires like the warning about a difference;
+// otherwise every aborted upload would need an operator's attention.
 func (ds *differenceTracker) partialWrite(svc int, now time.Time) (p Redundancy, ok bool) {
 	at := ds.hardState.service(svc).PartialWriteAt.Time
 	until := at.Add(differenceLimit)
@@ -117,11 +117,11 @@ func (ds *differenceTracker) partialWrite(svc int, now time.Time) (p Redundancy,
 	}, true
 }
 
-// decide marks the backups as diverged if the servers' responses differed. It first waits until all servers have passed a new check. The
-// difference may be the last output of a dying primary, and marking the healthy backup would then block the failover. Waiting is safe,
-// because the data plane withholds the differing bytes from the client. The difference is also dismissed if a server is known to be missing
-// data.
-func (ds *differenceTracker) settle() {
+// decide marks the backups as diverged if the servers' responses differed. It first waits until all servers have passed a new
+// check. The difference may be the last output of a dying primary, and marking the healthy backup would then block the
+// failover. Waiting is safe, because the data plane withholds the differing bytes from the client. The difference is also
+// dismissed if a server is known to be missing data.
+func (ds *differenceTracker) decide() {
 	for _, svc := range ds.hardState.stateful {
 		differs := ds.services[svc].differs
 		if differs == nil {
@@ -155,8 +155,8 @@ func (ds *differenceTracker) inherit(prev Decisions) {
 // redundancy returns the Redundancy that follows from the comparison of the responses.
 func (ds *differenceTracker) redundancy(svc int, now time.Time) Redundancy {
 	known := ds.hardState.service(svc).ResponseAgreement
-	if unsettled := ds.services[svc].differs; unsettled != nil {
-		known = agreementAfter(unsettled)
+	if pending := ds.services[svc].differs; pending != nil {
+		known = agreementAfter(pending)
 	}
 	lacksComparison := !known.HasAgreed && !ds.catalog[svc].Config.IsFTP()
 	last := known.LastDifference

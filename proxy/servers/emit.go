@@ -91,9 +91,9 @@ func (e *effectEmitter) emitRefusal(svc int) {
 	}
 }
 
-// emitFreeze emits a pending change of a service's freeze, but only in the direction given by on. A new stateful service is frozen until
-// the fact that it has been served is on disk. Otherwise the next daemon would skip the restart check for programs that have executed
-// writes.
+// emitFreeze emits a pending change of a service's freeze, but only in the direction given by on. A new stateful service is
+// frozen until the fact that it has been served is on disk. Otherwise the next daemon would skip the restart check for programs
+// that have executed writes.
 func (e *effectEmitter) emitFreeze(svc int, on bool) {
 	holdsRequests := e.freezes.isFrozen(svc) || e.hardState.service(svc).IsNew
 	if last := e.frozen[svc]; holdsRequests == on && (last == nil || last.On != on) {

@@ -27,7 +27,7 @@ type primarySelector struct {
 // while an earlier decision is still being written to disk.
 func (ps *primarySelector) decide() {
 	ps.restartChecks.advance()
-	ps.reports.settle()
+	ps.reports.prune()
 	ps.successor = None
 	p := ps.hardState.primary()
 	if ps.hardState.isStoring() {
@@ -35,7 +35,7 @@ func (ps *primarySelector) decide() {
 	}
 	ps.startup.advance()
 	ps.readmission.advance()
-	ps.restarts.settleUnproven()
+	ps.restarts.decideUnproven()
 	ps.cancelLeaving()
 	if ps.hardState.isStale(p) {
 		return
@@ -43,7 +43,7 @@ func (ps *primarySelector) decide() {
 	if ps.hardState.isLastInSync(p) {
 		ps.lastActive = p // no other server can have more data
 	}
-	ps.differences.settle()
+	ps.differences.decide()
 	for srv := range ps.hardState.servers {
 		if srv != p && !ps.hardState.isStale(srv) && ps.mustBecomeStale(srv) {
 			ps.makeStale(srv, p)
@@ -76,8 +76,8 @@ func (ps *primarySelector) activeServer() int {
 	return p
 }
 
-// needsOperator reports whether the primary has lost data, and only a diverged server could replace it. In that case no server becomes
-// active automatically, so clients receive an error instead of waiting.
+// needsOperator reports whether the primary has lost data, and only a diverged server could replace it. In that case no server
+// becomes active automatically, so clients receive an error instead of waiting.
 func (ps *primarySelector) needsOperator() bool {
 	p := ps.hardState.primary()
 	if ps.hardState.server(p).Missed == nil || ps.hardState.isLastInSync(p) {
@@ -98,7 +98,8 @@ func (ps *primarySelector) nextActive() int {
 	return ps.hardState.primary()
 }
 
-// setLastActive records which server has executed everything that clients have seen. If that is the successor, decide makes it primary.
+// setLastActive records which server has executed everything that clients have seen. If that is the successor, decide makes it
+// primary.
 func (ps *primarySelector) setLastActive(srv int) { ps.lastActive = srv }
 
 // beginLeaving begins a drain or maint of server srv.
@@ -125,9 +126,9 @@ func (ps *primarySelector) isReplaceable(srv int) bool {
 	return slices.ContainsFunc(ps.hardState.servers, func(o int) bool { return o != srv && ps.isEligible(o, time.Time{}) })
 }
 
-// mustBecomeStale reports whether backup srv must become stale, because it is unreliable or an operator is taking it out. The primary must
-// have passed a check since the problem began, so that the group never gives up its only working server. If both servers have missed data,
-// the backup becomes stale.
+// mustBecomeStale reports whether backup srv must become stale, because it is unreliable or an operator is taking it out. The
+// primary must have passed a check since the problem began, so that the group never gives up its only working server. If both
+// servers have missed data, the backup becomes stale.
 func (ps *primarySelector) mustBecomeStale(srv int) bool {
 	p := ps.hardState.primary()
 	lost := ps.reports.whyUnreliable(srv)
@@ -180,8 +181,8 @@ func (ps *primarySelector) canSucceed(srv int, since time.Time) bool {
 	return ps.isEligible(srv, since) && !ps.restartChecks.isInDoubt(srv)
 }
 
-// isEligible reports whether a server is in sync and not diverged, there is no unresolved problem with it, and it has passed its checks
-// since the given time.
+// isEligible reports whether a server is in sync and not diverged, there is no unresolved problem with it, and it has passed
+// its checks since the given time.
 func (ps *primarySelector) isEligible(srv int, since time.Time) bool {
 	r := ps.hardState.server(srv)
 	return r.Stale == nil && r.Diverged == nil && ps.reports.whyUnreliable(srv) == nil && ps.checks.worksSince(srv, since)

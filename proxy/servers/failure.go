@@ -8,7 +8,7 @@ type FailureCode string
 const (
 	CheckFailed      FailureCode = "failed" // any failure without a more specific code
 	CheckRefused     FailureCode = "refused"
-	CheckUnreachable FailureCode = "unreachable" // the TCP handshake has got no reply
+	CheckUnreachable FailureCode = "unreachable" // the TCP handshake received no reply
 	CheckSilent      FailureCode = "silent"
 	CheckDeclined    FailureCode = "declined"
 	Hanging          FailureCode = "hangs"

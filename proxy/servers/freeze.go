@@ -23,8 +23,8 @@ func (f *freezeManager) isFrozen(svc int) bool { return !f.hardState.service(svc
 // id returns the ID of a service's freeze, or "" if the service is not frozen.
 func (f *freezeManager) id(svc int) string { return f.hardState.service(svc).FreezeID }
 
-// begin starts a freeze of service svc, replacing any current freeze. The new freeze has a new ID, so that a copy made during the previous
-// freeze, which may be outdated, is not accepted for it.
+// begin starts a freeze of service svc, replacing any current freeze. The new freeze has a new ID, so that a copy made during
+// the previous freeze, which may be outdated, is not accepted for it.
 func (f *freezeManager) begin(svc int, limit time.Duration) {
 	f.hardState.changeNow(func(d *Decisions) {
 		d.thaw(svc)
@@ -37,9 +37,9 @@ func (f *freezeManager) begin(svc int, limit time.Duration) {
 	}
 }
 
-// resume restarts the timers of freezes that a previous daemon started, possibly on another gateway. After a reboot, only the wall clock
-// records when a freeze began. If that clock has stepped forward, the freeze ends early, which is safe because the copy is then refused. If
-// it has stepped back, the whole limit may begin again.
+// resume restarts the timers of freezes that a previous daemon started, possibly on another gateway. After a reboot, only the
+// wall clock records when a freeze began. If that clock has stepped forward, the freeze ends early, which is safe because the
+// copy is then refused. If it has stepped back, the whole limit may begin again.
 func (f *freezeManager) resume() {
 	for _, s := range f.hardState.decided.Services {
 		if s.FreezeLimit > 0 {
@@ -66,8 +66,8 @@ func (f *freezeManager) expire() {
 	}
 }
 
-// missingCommands returns the command lines that would freeze the stateful services that are not frozen yet, or "". It omits the service
-// with the index except, which may be None.
+// missingCommands returns the command lines that would freeze the stateful services that are not frozen yet, or "". It omits
+// the service with the index except, which may be None.
 func (f *freezeManager) missingCommands(except int) string {
 	var all []string
 	for _, svc := range f.hardState.stateful {
@@ -89,8 +89,8 @@ func (f *freezeManager) checkLimit(c command) error {
 	return nil
 }
 
-// checkThaw refuses a thaw that names freeze IDs if the current freeze is not among them. This keeps a script from ending somebody else's
-// freeze.
+// checkThaw refuses a thaw that names freeze IDs if the current freeze is not among them. This keeps a script from ending
+// somebody else's freeze.
 func (f *freezeManager) checkThaw(c command) error {
 	if len(c.FreezeIDs) == 0 || !f.isFrozen(c.Target) {
 		return nil
@@ -125,8 +125,8 @@ func (f *freezeManager) checkCopy(c command) error {
 	return nil
 }
 
-// ofFiles returns the IDs of the FTP and SSH freezes that a command covers. These freezes must last until the server's return is complete:
-// the whole machine is out of service until then, and would miss the first write.
+// ofFiles returns the IDs of the FTP and SSH freezes that a command covers. These freezes must last until the server's return
+// is complete: the whole machine is out of service until then, and would miss the first write.
 func (f *freezeManager) ofFiles(c command) (ids []string) {
 	for _, s := range c.services {
 		id := f.id(s.Index)
@@ -138,8 +138,8 @@ func (f *freezeManager) ofFiles(c command) (ids []string) {
 	return ids
 }
 
-// coversCopy reports whether a command's --copied applies to the stateless service svc. If the command also covers stateful services, the
-// operator may have copied only their data, so svc is covered only if it is frozen too.
+// coversCopy reports whether a command's --copied applies to the stateless service svc. If the command also covers stateful
+// services, the operator may have copied only their data, so svc is covered only if it is frozen too.
 func (f *freezeManager) coversCopy(c command, svc int) bool {
 	return c.Copied && (f.isFrozen(svc) || !c.concernsStateful())
 }

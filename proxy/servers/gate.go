@@ -1,7 +1,8 @@
 package servers
 
-// divergenceState tracks whether a backup's divergence has reached the disk. Only then may the gate open, so that clients receive responses
-// that the backup did not send. If it opened earlier and the gateway crashed, the next daemon could fail over to the diverged backup.
+// divergenceState tracks whether a backup's divergence has reached the disk. Only then may the gate open, so that clients
+// receive responses that the backup did not send. If it opened earlier and the gateway crashed, the next daemon could fail over
+// to the diverged backup.
 type divergenceState uint8
 
 const (

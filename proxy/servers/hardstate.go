@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// hardState holds a group's decisions and tracks which of their versions have been written to disk. Other components change the decisions
-// only through its methods.
+// hardState holds a group's decisions and tracks which of their versions have been written to disk. Other components change the
+// decisions only through its methods.
 type hardState struct {
 	servers  []int // indexes of all servers
 	stateful []int // indexes of the stateful services
 
-	// decided is the version currently in effect. next is a version that is being written to disk. It replaces decided when the version
-	// with the number `awaited`, or a later one, is on disk.
+	// decided is the version currently in effect. next is a version that is being written to disk. It replaces decided when the
+	// version with the number `awaited`, or a later one, is on disk.
 	decided    Decisions
 	next       *Decisions
 	awaited    uint64
@@ -117,9 +117,9 @@ func (s *hardState) makesStale() bool {
 	return slices.ContainsFunc(s.servers, func(srv int) bool { return s.next.Servers[srv].Stale != nil && !s.isStale(srv) })
 }
 
-// revoke cancels a promotion or a return of server srv that is still being written to disk, by writing the old state again. The cancelled
-// version may already be on disk. After a cancelled promotion, no server is therefore active until the old state is stored. Otherwise a
-// crash could leave server srv as the primary, without the writes made in the interim.
+// revoke cancels a promotion or a return of server srv that is still being written to disk, by writing the old state again. The
+// cancelled version may already be on disk. After a cancelled promotion, no server is therefore active until the old state is
+// stored. Otherwise a crash could leave server srv as the primary, without the writes made in the interim.
 func (s *hardState) revoke(srv int) {
 	if s.next == nil {
 		return
@@ -151,7 +151,8 @@ func (s *hardState) onDecisionsStored(e DecisionsStored) {
 	s.revoked = false
 }
 
-// pendingDiskWrite tracks a change to the decisions until it is on disk. The zero value means that this Group has made no such change.
+// pendingDiskWrite tracks a change to the decisions until it is on disk. The zero value means that this Group has made no such
+// change.
 type pendingDiskWrite struct {
 	number   uint64    // the first version that includes the change
 	storedAt time.Time // zero until that version is on disk

@@ -11,19 +11,19 @@ import (
 
 // This file defines the stale marks that gateways exchange for FTP and SSH servers. A mark records that a server missed a write.
 //
-// The voters order the decisions about stateful services. FTP and SSH need no majority, so two gateways can each have marks that the other
-// has not seen. The gateways therefore exchange their marks and merge them (Decisions.Unite).
+// The voters order the decisions about stateful services. FTP and SSH need no majority, so two gateways can each have marks
+// that the other has not seen. The gateways therefore exchange their marks and merge them (Decisions.Unite).
 
-// MissedWriteHistory distinguishes a mark that another gateway has not learned of yet from a mark that has since been cleared by a copy. It
-// is a version vector (Parker et al., 1983) with an entry for each gateway that has seen the program miss a write. A MissedWriteHistory is
-// immutable.
+// MissedWriteHistory distinguishes a mark that another gateway has not learned of yet from a mark that has since been cleared
+// by a copy. It is a version vector (Parker et al., 1983) with an entry for each gateway that has seen the program miss a
+// write. A MissedWriteHistory is immutable.
 type MissedWriteHistory struct {
 	ByGateway map[string]MissedWrite `json:"by_gateway"`
 }
 
 // MissedWrite is a gateway's latest record that a program has missed a write.
 type MissedWrite struct {
-	Version  int64 `json:"version"` // grows with each record of this gateway. It is a time, so it also grows after the loss of a disk
+	Version  int64 `json:"version"` // a timestamp, so that it keeps increasing even if the gateway loses its disk
 	IsCopied bool  `json:"copied,omitempty"`
 }
 

@@ -30,9 +30,9 @@ const (
 	DrainServer   Action = "drain"   // the server gets no new connections
 	MaintServer   Action = "maint"   // the server gets no connections at all
 	ReadyServer   Action = "ready"   // the server may be used again
-	PromoteServer Action = "promote" // make the server primary although it lacks data
-	DiscardServer Action = "discard" // a diverged server becomes stale, so that it gets no requests while its data are overwritten
-	FreezeService Action = "freeze"  // forward no new data of the service's clients
+	PromoteServer Action = "promote" // make the server primary although it is missing data
+	DiscardServer Action = "discard" // a diverged server becomes stale, so that it gets no requests while its data is overwritten
+	FreezeService Action = "freeze"  // forward no new data from the service's clients
 	ThawService   Action = "thaw"
 )
 

@@ -11,14 +11,15 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// PersistentState is the stored form of all decisions. A gateway passes it to its next daemon and to other gateways, whose configuration
-// may differ. Restore matches servers by address and port, so a stale server stays stale even if it is renamed, or removed and added again.
+// PersistentState is the stored form of all decisions. A gateway passes it to its next daemon and to other gateways, whose
+// configuration may differ. Restore matches servers by address and port, so a stale server stays stale even if it is renamed,
+// or removed and added again.
 type PersistentState struct {
 	Groups []Decisions `json:"groups"`
 	// Prev contains stateful groups that were removed from the configuration, newest first.
 	Prev []Decisions `json:"former,omitempty"`
-	// Stale lists programs that may be missing data. It is consulted for programs that are not in Groups, because they were removed from
-	// the configuration.
+	// Stale lists programs that may be missing data. It is consulted for programs that are not in Groups, because they were
+	// removed from the configuration.
 	Stale []StaleProgram `json:"stale,omitempty"`
 }
 
@@ -29,8 +30,8 @@ type StaleProgram struct {
 	History *MissedWriteHistory `json:"history,omitempty"`
 }
 
-// maxRemembered limits how many removed programs are remembered, both in PersistentState.Stale and in PersistentState.Prev. A configuration
-// cannot have more, so all programs that a single edit removes fit.
+// maxRemembered limits how many removed programs are remembered, both in PersistentState.Stale and in PersistentState.Prev. A
+// configuration cannot have more, so all programs that a single edit removes fit.
 const maxRemembered = configs.MaxServers
 
 // Encode returns the state as one line of JSON.
@@ -42,10 +43,11 @@ func (ps PersistentState) Encode() ([]byte, error) {
 	return b, nil
 }
 
-// Decode decodes the output of Encode. Empty input yields an empty PersistentState. Decode fails on trailing data and on invalid decisions.
+// Decode decodes the output of Encode. Empty input yields an empty PersistentState. Decode fails on trailing data and on
+// invalid decisions.
 //
-// Unknown fields are ignored, so that an older build can take over during a rolling upgrade. That build drops these fields at its next
-// write, so it must always be safe for a new field to be absent.
+// Unknown fields are ignored, so that an older build can take over during a rolling upgrade. That build drops these fields at
+// its next write, so it must always be safe for a new field to be absent.
 func Decode(b []byte) (m PersistentState, err error) {
 	if len(b) > 0 {
 		err = json.Unmarshal(b, &m)
@@ -152,8 +154,8 @@ func (ps PersistentState) Restore(services catalog.Group, now time.Time) Decisio
 	return d
 }
 
-// lastInUse returns d.BeforeEdit, with d's version, if an edit left all servers stale, and d otherwise. The older decisions are still
-// valid, because no client could write without a server.
+// lastInUse returns d.BeforeEdit, with d's version, if an edit left all servers stale, and d otherwise. The older decisions are
+// still valid, because no client could write without a server.
 func (d Decisions) lastInUse() Decisions {
 	if d.BeforeEdit == nil {
 		return d
@@ -164,9 +166,9 @@ func (d Decisions) lastInUse() Decisions {
 	return before
 }
 
-// Predate reports whether d is obsolete because, according to other, a service has since been stateless and become stateful again. Both
-// must describe the same group. A cluster's voters can return such obsolete decisions, because they receive no updates while a virtual IP
-// has no stateful service.
+// Predate reports whether d is obsolete because, according to other, a service has since been stateless and become stateful
+// again. Both must describe the same group. A cluster's voters can return such obsolete decisions, because they receive no
+// updates while a virtual IP has no stateful service.
 func (d Decisions) Predate(other Decisions) bool {
 	for svc, s := range d.Services {
 		if s.Conversions < other.Services[svc].Conversions {
@@ -183,8 +185,9 @@ type storedService struct {
 	index int
 }
 
-// find returns the remembered service whose decisions s inherits. It prefers ps.Groups. It uses a service from ps.Prev that shares a server
-// with s if the match in ps.Groups shares none, or if s needs stateful decisions and that match is an unrelated stateless service.
+// find returns the remembered service whose decisions s inherits. It prefers ps.Groups. It uses a service from ps.Prev that
+// shares a server with s if the match in ps.Groups shares none, or if s needs stateful decisions and that match is an unrelated
+// stateless service.
 func (ps PersistentState) find(s ServiceDecisions) (best storedService, exists bool) {
 	best, exists = findIn(ps.Groups, s)
 	left, _ := findIn(ps.Prev, s)
@@ -239,8 +242,8 @@ func (s storedService) indexOf(at catalog.Endpoints) int {
 	return slices.IndexFunc(s.Programs, at.HasNameOf)
 }
 
-// addServer sets the initial state of a program that is new to its service. It is stale if it was stale when it left the configuration, or
-// if the service has already mirrored writes to other servers.
+// addServer sets the initial state of a program that is new to its service. It is stale if it was stale when it left the
+// configuration, or if the service has already mirrored writes to other servers.
 func (d *Decisions) addServer(svc, srv int, remembered []StaleProgram, hasMirrored bool, now time.Time) {
 	isSame := func(p StaleProgram) bool { return p.Location.Overlaps(d.Services[svc].Programs[srv]) }
 	if k := slices.IndexFunc(remembered, isSame); k >= 0 {
@@ -284,8 +287,8 @@ func (d *Decisions) inheritService(svc int, prev storedService) {
 	s.HasUploads = prev.HasUploads && prev.knows(*s) > 0
 }
 
-// inheritServer copies the decisions about the previous service's server k to server srv. If the service has only now begun to mirror
-// writes, all servers but the previous primary become stale.
+// inheritServer copies the decisions about the previous service's server k to server srv. If the service has only now begun to
+// mirror writes, all servers but the previous primary become stale.
 func (d *Decisions) inheritServer(svc, srv int, prev storedService, k int, now time.Time) {
 	s, was := &d.Servers[srv], prev.group.Servers[k]
 	s.Programs[svc] = was.Programs[prev.index]
@@ -311,8 +314,8 @@ func (d *Decisions) inheritServer(svc, srv int, prev storedService, k int, now t
 	}
 }
 
-// indexForAdminState returns the index of the previous server whose admin state the server at `at` inherits, or -1. Unlike indexOf, it
-// prefers the host name to the address. next is the service that `at` belongs to.
+// indexForAdminState returns the index of the previous server whose admin state the server at `at` inherits, or -1. Unlike
+// indexOf, it prefers the host name to the address. next is the service that `at` belongs to.
 func (s storedService) indexForAdminState(at catalog.Endpoints, next ServiceDecisions) int {
 	named := slices.IndexFunc(s.Programs, at.HasNameOf)
 	if named < 0 {
@@ -321,8 +324,8 @@ func (s storedService) indexForAdminState(at catalog.Endpoints, next ServiceDeci
 	if !at.IsReplica() { // two host names may have swapped their addresses
 		return named
 	}
-	// Another gateway may have assigned the name's addresses to the replicas in a different order. The state therefore follows the address,
-	// as long as that address is still in use.
+	// Another gateway may have assigned the name's addresses to the replicas in a different order. The state therefore follows the
+	// address, as long as that address is still in use.
 	if s.indexOf(at) >= 0 || slices.ContainsFunc(next.Programs, s.Programs[named].Overlaps) {
 		return s.indexOf(at)
 	}
@@ -342,8 +345,8 @@ func (d *Decisions) inheritAdminState(svc, srv int, prev storedService) {
 	s.Programs[svc].Waits = was.Programs[prev.index].Waits
 }
 
-// replacePrimary chooses a new primary after an edit has removed the primary or made it stale. Backups that may be missing data are made
-// stale first, because only an operator may promote such a server.
+// replacePrimary chooses a new primary after an edit has removed the primary or made it stale. Backups that may be missing data
+// are made stale first, because only an operator may promote such a server.
 func (d *Decisions) replacePrimary() {
 	d.Primary = None
 	for _, svc := range d.servicesThatAre(true) {

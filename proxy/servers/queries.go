@@ -83,13 +83,13 @@ func (g *Group) MayLackData(svc, srv int) bool {
 	return g.hardState.lacksData(srv) || g.hardState.program(svc, srv).Loss != nil
 }
 
-// Loss returns why server srv, although in use, may have lost data of service svc, or nil. It reports a loss only while another server
-// needs a copy. For example, servers that were all restarted while the gateway was stopped are considered in sync, but if they differ
-// later, either may have the newer data.
+// Loss returns why server srv, although in use, may have lost data of service svc, or nil. It reports a loss only while another
+// server needs a copy. For example, servers that were all restarted while the gateway was stopped are considered in sync, but
+// if they differ later, either may have the newer data.
 func (g *Group) Loss(svc, srv int) *TimedReason { return g.sources.loss(svc, srv) }
 
-// CopySource returns the server from which server srv should receive the data of service svc. It returns None if server srv needs no copy,
-// or if no source is known to be safe.
+// CopySource returns the server from which server srv should receive the data of service svc. It returns None if server srv
+// needs no copy, or if no source is known to be safe.
 func (g *Group) CopySource(svc, srv int) int { return g.sources.find(svc, srv) }
 
 // MayReturn reports whether server srv is stale for service svc, and could be added to the open connections now, given passing
@@ -111,7 +111,8 @@ func (g *Group) ReturnsTo(svc int) bool { return g.readmission.includes(svc) }
 // Intents returns the intents of service svc. The caller must not change them.
 func (g *Group) Intents(svc int) WriteIntents { return g.hardState.service(svc).Intents }
 
-// IntentsStoredAt returns when the WriteIntents of service svc were written to disk, or the zero time if they have not been written yet.
+// IntentsStoredAt returns when the WriteIntents of service svc were written to disk, or the zero time if they have not been
+// written yet.
 func (g *Group) IntentsStoredAt(svc int) time.Time {
 	if !g.writes.intents[svc].exists() { // they were inherited from a previous daemon
 		return g.writes.began
@@ -119,8 +120,8 @@ func (g *Group) IntentsStoredAt(svc int) time.Time {
 	return g.writes.intents[svc].storedAt
 }
 
-// MissStoredAt returns when the record that server srv misses the writes of the stateless service svc was written to disk. Until then it
-// returns the zero time, and no client may receive confirmation of a write that the server missed.
+// MissStoredAt returns when the record that server srv misses the writes of the stateless service svc was written to disk.
+// Until then it returns the zero time, and no client may receive confirmation of a write that the server missed.
 func (g *Group) MissStoredAt(svc, srv int) time.Time {
 	if !g.staleness.isStaleFor(svc, srv) {
 		return time.Time{}

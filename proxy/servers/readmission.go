@@ -6,9 +6,9 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// staleReadmission brings back a stale server that has received a copy of the data. The stateful services stay frozen, and the server stays
-// stale, until each connection has a leg at the server or is closed. Otherwise the server would miss the next write. A stateless service
-// takes a server back immediately; see acceptCopies.
+// staleReadmission brings back a stale server that has received a copy of the data. The stateful services stay frozen, and the
+// server stays stale, until each connection has a leg at the server or is closed. Otherwise the server would miss the next
+// write. A stateless service takes a server back immediately; see acceptCopies.
 type staleReadmission struct {
 	catalog       catalog.Group
 	step          *currentEvent
@@ -47,8 +47,8 @@ func (r *staleReadmission) willThaw(svc int) bool {
 	return r.includes(svc) || r.replicas.joining != None && slices.Contains(r.heldFreezes, r.freezes.id(svc))
 }
 
-// advance ends a return that cannot or need not continue: the server has failed, the freeze has ended so that the copy may be outdated, or
-// the server is in sync.
+// advance ends a return that cannot or need not continue: the server has failed, the freeze has ended so that the copy may be
+// outdated, or the server is in sync.
 func (r *staleReadmission) advance() {
 	srv := r.replicas.joining
 	if srv == None {
@@ -111,8 +111,8 @@ func (r *staleReadmission) acceptCopies(c command) {
 	}
 }
 
-// copyAcceptor returns a change that records that server srv has the data of service svc. If the server in use has a mark too, the operator
-// has merged the files, so that mark is cleared as well.
+// copyAcceptor returns a change that records that server srv has the data of service svc. If the server in use has a mark too,
+// the operator has merged the files, so that mark is cleared as well.
 func (r *staleReadmission) copyAcceptor(svc, srv int) func(*Decisions) {
 	copied := []int{srv}
 	if r.staleness.isLastResort(svc, r.hardState.primary()) {

@@ -11,7 +11,8 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// redundancyAdvisor tells operators whether a service would survive the loss of a server, and what they can do if not. It changes nothing.
+// redundancyAdvisor tells operators whether a service would survive the loss of a server, and what they can do if not. It
+// changes nothing.
 type redundancyAdvisor struct {
 	catalog       catalog.Group
 	hardState     *hardState
@@ -78,8 +79,8 @@ func (a *redundancyAdvisor) redundancy(service int, now time.Time) Redundancy {
 	return p
 }
 
-// whyUncertain returns why a server that is up may not be able to replace another server, or "". The server's next checks will resolve the
-// doubt.
+// whyUncertain returns why a server that is up may not be able to replace another server, or "". The server's next checks will
+// resolve the doubt.
 func (a *redundancyAdvisor) whyUncertain(svc int) string {
 	for srv, name := range a.catalog[svc].ServerNames() {
 		switch {
@@ -284,7 +285,8 @@ func (a *redundancyAdvisor) drift(svc int) (p Redundancy, ok bool) {
 	return p, false
 }
 
-// unverified describes a service with two servers in use, one of which may be missing data. ok is false if both are known to be complete.
+// unverified describes a service with two servers in use, one of which may be missing data. ok is false if both are known to be
+// complete.
 func (a *redundancyAdvisor) unverified(svc int) (p Redundancy, ok bool) {
 	s := a.catalog[svc]
 	var names, commands []string

@@ -38,8 +38,8 @@ func (rs *replicaTracker) setBackupsMissed(why string) {
 	}
 }
 
-// distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response that they did
-// not send. It also cancels a pending failover or return.
+// distrustBackups marks the backups as diverged without waiting for health checks, because a client has received a response
+// that they did not send. It also cancels a pending failover or return.
 func (rs *replicaTracker) distrustBackups(svc int, why *TimedReason) {
 	for srv, s := range rs.hardState.decided.Servers {
 		switch {

@@ -77,7 +77,8 @@ func (ps *restartChecks) leastTrust(srv int) noRestartConfidence {
 // isInDoubt reports whether any program of server srv may have restarted.
 func (ps *restartChecks) isInDoubt(srv int) bool { return ps.leastTrust(srv) < trusted }
 
-// setTrust changes the trust in a program. The change is also recorded in the decisions, so that a new daemon demands the evidence again.
+// setTrust changes the trust in a program. The change is also recorded in the decisions, so that a new daemon demands the
+// evidence again.
 func (ps *restartChecks) setTrust(svc, srv int, to noRestartConfidence, awaySince time.Time) {
 	ps.programs[svc][srv].trust = to
 	ps.programs[svc][srv].isProbing = false
@@ -87,8 +88,8 @@ func (ps *restartChecks) setTrust(svc, srv int, to noRestartConfidence, awaySinc
 	})
 }
 
-// require demands evidence that a program has not restarted since seenAt. level is suspected or suspended. A new demand preserves any
-// earlier sign of a restart, and any earlier seenAt.
+// require demands evidence that a program has not restarted since seenAt. level is suspected or suspended. A new demand
+// preserves any earlier sign of a restart, and any earlier seenAt.
 func (ps *restartChecks) require(svc, srv int, level noRestartConfidence, seenAt time.Time) {
 	if !ps.isUsableReplica(svc, srv) {
 		return
@@ -142,8 +143,8 @@ func (ps *restartChecks) endGap(svc, srv int) {
 	}
 }
 
-// suspectOthers demands evidence from the other servers before server srv is taken out. One of them may have lost power since its last
-// check, and the drain would then remove the only server with the data.
+// suspectOthers demands evidence from the other servers before server srv is taken out. One of them may have lost power since
+// its last check, and the drain would then remove the only server with the data.
 func (ps *restartChecks) suspectOthers(srv int) {
 	for svc, o := range ps.hardState.statefulPrograms() {
 		if o != srv {
@@ -158,8 +159,8 @@ func (ps *restartChecks) isUsableReplica(svc, srv int) bool {
 	return !ps.hardState.lacksData(srv) && ps.checks.of(svc, srv).hasRun
 }
 
-// hasIdentity reports whether health.expect has captured a text that identifies the program's process. Text that another server may share,
-// such as a version number, does not qualify.
+// hasIdentity reports whether health.expect has captured a text that identifies the program's process. Text that another server
+// may share, such as a version number, does not qualify.
 func (ps *restartChecks) hasIdentity(svc, srv int) bool {
 	identity := ps.hardState.program(svc, srv).Identity
 	mayShareIt := func(o int) bool {
@@ -175,8 +176,8 @@ func (ps *restartChecks) hasSameIdentity(svc, srv int) bool {
 	return ps.hasIdentity(svc, srv) && p.identity == ps.hardState.program(svc, srv).Identity && !p.replied.Before(ps.programs[svc][srv].demandedAt)
 }
 
-// advance ends each precautionary check that an unchanged identity makes unnecessary, and starts the probes that are due. After a sign of a
-// restart, lost connections outweigh the identity, because health.expect may capture text that never changes.
+// advance ends each precautionary check that an unchanged identity makes unnecessary, and starts the probes that are due. After
+// a sign of a restart, lost connections outweigh the identity, because health.expect may capture text that never changes.
 func (ps *restartChecks) advance() {
 	for svc, srv := range ps.hardState.statefulPrograms() {
 		switch p := &ps.programs[svc][srv]; {

@@ -16,7 +16,8 @@ import (
 // header's name, which must not inflate the state file.
 const maxReason = 256
 
-// intentsSize is enough for the WriteIntents of a service in JSON, even if reloads have left dozens of workers that are all writing.
+// intentsSize is enough for the WriteIntents of a service in JSON, even if reloads have left dozens of workers that are all
+// writing.
 const intentsSize = 4 << 10
 
 // newTimedReason returns a TimedReason whose text is truncated to maxReason.

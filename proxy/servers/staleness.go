@@ -7,9 +7,9 @@ import (
 	"sttcp/proxy/types/catalog"
 )
 
-// staleMarkIndex tracks which machines have a stale mark, in this group or in another group. A mark records which service's data a server
-// is missing, but it applies to the whole machine, because other services may serve the same data. Only the last server stays in use
-// despite its mark.
+// staleMarkIndex tracks which machines have a stale mark, in this group or in another group. A mark records which service's
+// data a server is missing, but it applies to the whole machine, because other services may serve the same data. Only the last
+// server stays in use despite its mark.
 type staleMarkIndex struct {
 	catalog   catalog.Group
 	hardState *hardState
@@ -36,8 +36,8 @@ func (s *staleMarkIndex) areOthersMarked(srv int) bool {
 	return !slices.ContainsFunc(s.hardState.servers, func(o int) bool { return o != srv && s.staleMarkOf(o) == nil })
 }
 
-// isLastResort reports whether the stateless service svc uses server srv although the machine has a mark. This applies to the primary if
-// every machine has a mark, unless the server has never had the service's data.
+// isLastResort reports whether the stateless service svc uses server srv although the machine has a mark. This applies to the
+// primary if every machine has a mark, unless the server has never had the service's data.
 func (s *staleMarkIndex) isLastResort(svc, srv int) bool {
 	p := s.hardState.program(svc, srv)
 	isNew := p.Stale != nil && !p.History.lacksCopy()

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// StartupState describes the state of the data plane when the daemon starts. Ballot, Plane, Active and SeenAt apply only to stateful
-// services.
+// StartupState describes the state of the data plane when the daemon starts. Ballot, Plane, Active and SeenAt apply only to
+// stateful services.
 type StartupState struct {
 	Ballot uint64 // ballot with which this gateway obtained its lease; 0 without a cluster
 	// Plane is the name of the data plane's connection table. Each new table must have a new, non-empty name.
@@ -84,9 +84,9 @@ func (su *startupRecovery) mayHaveConnections() bool {
 
 func (su *startupRecovery) isComplete() bool { return su.mayHaveConnections() && su.fresh.IsZero() }
 
-// advance completes a start after a clean stop, once every server has been checked. Until then no server is active. If the primary was
-// restarted while the gateway was stopped, and no other server has all data, all servers that are not stale are considered in sync again.
-// No client has received a response since the stop, so none of these servers has missed a write.
+// advance completes a start after a clean stop, once every server has been checked. Until then no server is active. If the
+// primary was restarted while the gateway was stopped, and no other server has all data, all servers that are not stale are
+// considered in sync again. No client has received a response since the stop, so none of these servers has missed a write.
 func (su *startupRecovery) advance() {
 	if su.fresh.IsZero() {
 		return

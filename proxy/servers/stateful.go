@@ -6,7 +6,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// statefulPolicy is the policy of the stateful services: they share one active server, and send requests to every server that is not stale.
+// statefulPolicy is the policy of the stateful services: they share one active server, and send requests to every server that
+// is not stale.
 type statefulPolicy struct {
 	hardState *hardState
 	checks    *checkScheduler

@@ -10,8 +10,8 @@ const (
 	Down     State = "down"           // the health checks fail
 	Drained  State = "drained"        // an operator has decided that the server gets no new connections
 	InMaint  State = "in maintenance" // an operator has decided that the server gets no connections
-	Stale    State = "stale"          // the server lacks data
-	Diverged State = "diverged"       // the server has responded differently, and does not become primary by itself
+	Stale    State = "stale"          // the server is missing data
+	Diverged State = "diverged"       // the server responded differently, and does not become primary automatically
 )
 
 // Status is the state of a server, with the reason.
@@ -31,16 +31,17 @@ type Redundancy struct {
 	Reason     string `json:"reason"`     // reason why a connection could end, or why clients get no service
 	Help       string `json:"help"`       // command or configuration key that solves the problem
 
-	// Until is when this result expires, because a past difference between the responses is no longer taken into account. Zero means never.
+	// Until is when this result expires, because a past difference between the responses is no longer taken into account. Zero
+	// means never.
 	Until time.Time `json:"-"`
 
-	// LacksComparison qualifies Protected: no matching responses have been reported to the group since the last difference expired. An open
-	// connection may still show some.
+	// LacksComparison qualifies Protected: no matching responses have been reported to the group since the last difference
+	// expired. An open connection may still show some.
 	LacksComparison bool `json:"lacks_comparison"`
 	// LastDifference qualifies Protected: it describes the last difference between the responses, if there has been one.
 	LastDifference string `json:"last_difference,omitempty"`
 
-	// MayHaveReplica means that the service has one leg and that a server explicitly declines clients in its health check. That need not be
-	// a fault: a database's replica does so by design.
+	// MayHaveReplica means that the service has one leg and that a server explicitly declines clients in its health check. That
+	// need not be a fault: a database's replica does so by design.
 	MayHaveReplica bool `json:"may_have_replica"`
 }

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// currentEvent is the event or command that the group is handling. All components read the time from it and add their effects to it.
+// currentEvent is the event or command that the group is handling. All components read the time from it and add their effects
+// to it.
 type currentEvent struct {
 	now     time.Time
 	effects []Effect

@@ -10,10 +10,10 @@ import (
 
 // writeTracker tracks file changes made through FTP and SSH, and marks each server that misses such a write as stale.
 //
-// A worker that dies in the middle of a write cannot report which servers executed it. The decisions therefore record in advance that the
-// worker is writing, like the dirty flag of a RAID array. This record is called an intent. It covers a whole burst of writes, so that a
-// busy service does not wait for the disk. If an intent outlives its worker, one server is kept and the others become stale. Any server in
-// use can be the one that is kept, because each has all confirmed writes.
+// A worker that dies in the middle of a write cannot report which servers executed it. The decisions therefore record in
+// advance that the worker is writing, like the dirty flag of a RAID array. This record is called an intent. It covers a whole
+// burst of writes, so that a busy service does not wait for the disk. If an intent outlives its worker, one server is kept and
+// the others become stale. Any server in use can be the one that is kept, because each has all confirmed writes.
 type writeTracker struct {
 	catalog   catalog.Group
 	step      *currentEvent
@@ -42,8 +42,8 @@ func (w *writeTracker) onDrifted(e ReplicaDrifted) {
 	}
 }
 
-// onPartialWrite makes the other servers stale. If the write reached only servers that are already out of service, an earlier write takes
-// precedence. These servers then need a copy of this service's files too, and the client receives an error.
+// onPartialWrite makes the other servers stale. If the write reached only servers that are already out of service, an earlier
+// write takes precedence. These servers then need a copy of this service's files too, and the client receives an error.
 func (w *writeTracker) onPartialWrite(e PartialWrite) {
 	stands := slices.ContainsFunc(e.Servers, func(srv int) bool { return !w.staleness.isOut(e.Service, srv) })
 	losers := e.Servers
@@ -90,8 +90,8 @@ func (w *writeTracker) keepOneServer(svc int) {
 	w.onPartialWrite(PartialWrite{Service: svc, Servers: []int{kept}})
 }
 
-// recordMiss marks a server as having missed a write. Each Group records a miss once, even if the mark already exists: another gateway may
-// have cleared that mark after a copy while this gateway was away, and this write is newer than the copy.
+// recordMiss marks a server as having missed a write. Each Group records a miss once, even if the mark already exists: another
+// gateway may have cleared that mark after a copy while this gateway was away, and this write is newer than the copy.
 func (w *writeTracker) recordMiss(svc, srv int) {
 	isLast := !w.staleness.isOut(svc, srv) && w.staleness.areOthersMarked(srv)
 	isRecorded := w.hardState.decided.whyStale(svc, srv) != nil && w.misses[svc][srv].exists()

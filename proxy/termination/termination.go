@@ -1,15 +1,15 @@
 // Package termination defines the interfaces between the worker, which terminates TLS, SSH and FTP, and its protocol handlers.
 //
-// Two servers never produce the same ciphertext, so their responses can be compared only as plaintext. For a service with
-// `tls` or `ssh`, the worker, a child process without privileges, therefore accepts the clients and decrypts. It also accepts
-// the clients of a service with `accept_proxy`, because the PROXY header must be read before the data plane chooses a server.
-// The packages in this folder are:
+// Two servers never produce the same ciphertext, so their responses can be compared only as plaintext. For a service with `tls`
+// or `ssh`, the worker, an unprivileged child process, therefore accepts the clients and decrypts their traffic. It also
+// accepts the clients of a service with `accept_proxy`, because the PROXY header must be read before the data plane chooses a
+// server. The packages in this folder are:
 //
 //	supervisor  starts and watches the workers; it runs in the daemon
 //	control     the messages between the supervisor and a worker
 //	keys        reads and checks certificates and keys
 //	worker      accepts clients, enforces limits, and passes each client to a Handler
-//	ticket      lets the worker connect through the data plane on behalf of a client
+//	ticket      (in proxy/dataplane) lets the worker connect through the data plane on behalf of a client
 //	loads       each server's number of connections, for load balancing
 //	locks       orders the writes of all workers
 //	tlsproxy    the Handlers for TLS and for plain TCP
@@ -38,28 +38,27 @@ type Handler interface {
 	Serve(ctx context.Context, client Client) CloseReason
 }
 
-// Client is a connection that the worker has accepted, as a Handler sees it.
+// Client is a connection that the worker has accepted, as seen by a Handler.
 type Client interface {
 	// Conn returns the socket, from which the worker has already read any PROXY header. The worker closes the socket after
 	// Serve, or earlier if the handshake times out or the worker has too many clients.
 	Conn() *net.TCPConn
 	// RealClient returns the real client. Behind a balancer, that is not the socket's peer.
 	RealClient() conn.RealClient
-	// TakeProcessor waits for a permit to spend CPU time on the handshake, so that a flood of handshakes cannot starve the
-	// open connections. The Handler calls it when input has arrived, and calls ReleaseProcessor before it waits for the
-	// client again. Both methods are idempotent, and do nothing outside a handshake. An error means that the worker has
-	// aborted the client.
+	// TakeProcessor waits for a permit to spend CPU time on the handshake, so that a flood of handshakes cannot starve the open
+	// connections. The Handler calls it when input has arrived, and calls ReleaseProcessor before it waits for the client again. Both
+	// methods are idempotent and do nothing outside a handshake. An error means that the worker has aborted the client.
 	TakeProcessor() error
 	ReleaseProcessor()
 	// EndHandshake reports that the key exchange is complete. The login timeout now replaces the handshake timeout, and
 	// covers the SSH login or the wait for a server.
 	EndHandshake()
 	// BeginLateHandshake reports that a key exchange begins after EndHandshake or Admit, as after STARTTLS. Until the Handler
-	// calls end, the limits and the timeout of a handshake apply again. A login timeout keeps running meanwhile. A client has
-	// only one handshake at a time.
+	// calls end, the limits and the timeout of a handshake apply again. A login timeout keeps running during that time. A client
+	// has only one handshake at a time.
 	BeginLateHandshake() (end func())
-	// Admit reports that the handshake and the login are complete, so their timeouts and limits no longer apply. The worker
-	// calls describe to list the connection. Pass nil if the data plane's connection table lists it already.
+	// Admit reports that the handshake and the login are complete, so their timeouts and limits no longer apply. The worker calls
+	// describe to list the connection. Pass nil if the data plane's connection table already lists it.
 	Admit(describe DescribeFunc)
 	// OnDrain registers a callback for a planned handover or stop. After the call, the Handler must close the connection
 	// gracefully as soon as no request is in flight. If the protocol does not reveal that moment, the Handler waits for a
@@ -72,19 +71,18 @@ type Client interface {
 
 // Exchange is the traffic between two idle moments of a connection, such as a request and its response.
 type Exchange struct {
-	Number uint64 // increases when a client of HTTP/1 begins its next exchange
+	Number uint64 // increases when an HTTP/1 client begins its next exchange
 	IsOver bool   // nothing is in flight, so the connection could be closed at once
 }
 
-// ClientHello contains the SNI name and the ALPN protocol of a TLS client, if the gateway has accepted them. Any field may be
-// empty.
+// ClientHello contains the SNI name and the ALPN protocol of a TLS client, if the gateway accepted them. Any field may be empty.
 type ClientHello struct {
 	ServerName string // RFC 6066, 3
 	Protocol   string // RFC 7301
-	// Arrival is the gateway's address at which the connection has arrived (Caller.To). It is set only if a balancer has
-	// announced another destination, because the data plane then tells a re-encryptor only the announced destination.
+	// Arrival is the gateway's address at which the connection arrived (Caller.To). It is set only if a balancer announced a different
+	// destination, because the data plane then tells a re-encryptor only the announced destination.
 	Arrival netip.AddrPort
-	// AcceptedAttempt says which of the client's STARTTLS commands has led to TLS, counted from 1. It is 0 if none has.
+	// AcceptedAttempt is the number, counted from 1, of the client's STARTTLS command that led to TLS. It is 0 if none did.
 	AcceptedAttempt uint64
 }
 
@@ -97,16 +95,15 @@ func RealClientOf(c net.Conn) conn.RealClient {
 	return conn.RealClient{From: unmap(c.RemoteAddr()), To: unmap(c.LocalAddr())}
 }
 
-// Reset closes a connection by a RST.
+// Reset closes a connection with a RST.
 func Reset(conn *net.TCPConn) {
-	_ = conn.SetLinger(0) // both fail only if it is closed already
+	_ = conn.SetLinger(0) // both fail only if it is already closed
 	_ = conn.Close()
 }
 
-// Service is what a Handler knows about its service. All methods may be called concurrently.
+// Service is a Handler's view of its service. All methods may be called concurrently.
 type Service interface {
-	// Dial connects through the data plane on behalf of a client. The data plane chooses the servers, and compares their
-	// responses.
+	// Dial connects through the data plane on behalf of a client. The data plane chooses the servers and compares their responses.
 	Dial(ctx context.Context, realClient conn.RealClient) (*net.TCPConn, error)
 	// DialServer connects to one given server on behalf of a client. The data plane applies the service's source address and
 	// PROXY header.
@@ -116,8 +113,7 @@ type Service interface {
 	// Servers returns the servers, and a channel that is closed when they or their states change. The caller must not
 	// modify the slice.
 	Servers() (servers []catalog.Server, changed <-chan struct{})
-	// StateOf returns the state of a server. A server that a reload has removed counts as up, so that it keeps its
-	// connections.
+	// StateOf returns the state of a server. A server that a reload has removed is reported as up, so that it keeps its connections.
 	StateOf(server uint16) conn.ServerState
 	// Choose returns the servers for a new connection, in the order in which to try them. The connection uses the first
 	// Legs() servers that answer, and the first of those is its primary.
@@ -126,7 +122,7 @@ type Service interface {
 	Legs() int
 	// LagLimit returns lag.limit.
 	LagLimit() time.Duration
-	// ReportMissedUpload reports that a server lacks part of an upload that another server has.
+	// ReportMissedUpload reports that a server missed part of an upload that another server has.
 	ReportMissedUpload(server uint16)
 	// ReportDrift reports that an SSH channel may have left a server with different data than the other servers. reason must
 	// not contain text from a client. isNew is false if the same channel has been reported before.
@@ -137,7 +133,7 @@ type Service interface {
 	Log() *slog.Logger
 }
 
-// ServerName returns the name of the server with an ID, or "removed" if it is no longer in the configuration.
+// ServerName returns the name of the server with the given ID, or "removed" if it is no longer in the configuration.
 func ServerName(service Service, id uint16) string {
 	servers, _ := service.Servers()
 	return (&catalog.Service{Servers: servers}).ServerName(id)
@@ -148,12 +144,12 @@ func ServerName(service Service, id uint16) string {
 // which the worker estimates its memory. The function may be called concurrently.
 type DescribeFunc func() (state conn.Conn, channels int)
 
-// CloseReason is the way in which a connection has ended.
+// CloseReason describes how a connection ended.
 type CloseReason struct {
 	Reason conn.EndReason
 	Detail string // for the log; without secrets or payload
 }
 
-// ErrNoRoom means that the gateway has no slot or source port for a connection to a server. A Handler must not go on without
+// ErrNoRoom means that the gateway has no slot or source port for a connection to a server. A Handler must not continue without
 // that server, because any client that fills the table could then make the server stale.
 var ErrNoRoom = errors.New("the gateway has no room for another connection")

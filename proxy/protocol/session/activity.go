@@ -1,7 +1,7 @@
 package session
 
-// ServerActivity describes what a server is doing for one connection, to the extent that it can affect other clients. With `serialize:
-// true`, it determines when the next client may send (see package order).
+// ServerActivity describes what a server is doing for one connection, to the extent that it can affect other clients. With
+// `serialize: true`, it determines when the next client may send (see package order).
 type ServerActivity uint8
 
 // The activities.

@@ -50,8 +50,8 @@ const (
 
 // imapFramer parses IMAP (RFC 9051). Its journal holds the login, ENABLE and the last SELECT.
 //
-// A client refers to messages by sequence number. A new server must therefore describe the mailbox exactly as the first server did, and the
-// mailbox must not have changed since.
+// A client refers to messages by sequence number. A new server must therefore describe the mailbox exactly as the first server
+// did, and the mailbox must not have changed since.
 type imapFramer struct {
 	greeted  bool
 	input    imapInputState

@@ -51,7 +51,8 @@ type OpenExchange struct {
 	isTooLong   bool
 }
 
-// InFlightRequests holds a connection's HTTP requests in flight, so that another server can retry them and continue a partial response.
+// InFlightRequests holds a connection's HTTP requests in flight, so that another server can retry them and continue a partial
+// response.
 type InFlightRequests struct {
 	Open     []OpenExchange // oldest first; the spare capacity holds empty buffers for reuse
 	Answered int64          // length of the stream of responses
@@ -124,8 +125,8 @@ func (f *InFlightRequests) currentRequest() *OpenExchange {
 	return x
 }
 
-// addResponse records the next n bytes of the responses, which belong to one response. head holds those bytes that belong to the response
-// head.
+// addResponse records the next n bytes of the responses, which belong to one response. head holds those bytes that belong to
+// the response head.
 func (f *InFlightRequests) addResponse(head []byte, n int, ended bool) {
 	f.Answered += int64(n)
 	i := slices.IndexFunc(f.Open, func(x OpenExchange) bool { return !x.IsAnswered })

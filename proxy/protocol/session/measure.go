@@ -8,7 +8,8 @@ import (
 
 // This file counts HTTP responses, and measures the time from the head of each request to the head of its response.
 
-// StatusClasses names the elements of ResponseCounts.Classes. The only final response of the first class is 101 Switching Protocols.
+// StatusClasses names the elements of ResponseCounts.Classes. The only final response of the first class is 101 Switching
+// Protocols.
 var StatusClasses = [...]string{"1xx", "2xx", "3xx", "4xx", "5xx"}
 
 // TimeBounds contains the upper bounds of ResponseCounts.Buckets: the Prometheus defaults, plus one extra bound at each end.
@@ -39,9 +40,9 @@ func (c *ResponseCounts) addTime(took time.Duration) {
 	c.Seconds += took.Seconds()
 }
 
-// Measure prepares the HTTP statistics for the next calls of Read. now is when those bytes reached the gateway, on any monotonic clock, or
-// 0 if unknown. Responses are counted in counts, unless it is nil. If they were delayed by a slow backup, their response times are recorded
-// in slowBackup instead. Other protocols ignore Measure.
+// Measure prepares the HTTP statistics for the next calls of Read. now is when those bytes reached the gateway, on any
+// monotonic clock, or 0 if unknown. Responses are counted in counts, unless it is nil. If they were delayed by a slow backup,
+// their response times are recorded in slowBackup instead. Other protocols ignore Measure.
 func (s *Session) Measure(now time.Duration, counts, slowBackup *ResponseCounts) {
 	s.now = now
 	s.counts = counts

@@ -137,8 +137,8 @@ func (t *RequestTracker) finishAll(outcome requestlog.Outcome, now time.Duration
 	}
 }
 
-// EndRequests reports the requests that are open at the end of the connection. now is on the clock of Measure. unseen is the number of
-// bytes sent to the client beyond those that the session has parsed. The session must have a tracker.
+// EndRequests reports the requests that are open at the end of the connection. now is on the clock of Measure. unseen is the
+// number of bytes sent to the client beyond those that the session has parsed. The session must have a tracker.
 func (s *Session) EndRequests(now time.Duration, unseen int) {
 	t := s.tracker
 	if !t.HasOpen() {

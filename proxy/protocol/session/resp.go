@@ -106,8 +106,8 @@ func (r *respReader) transcode(c *codec.Codec) {
 	c.Require(r.afterBody || r.body == 0)
 }
 
-// redisArgReader iterates over the words of a request, which is either an inline command or an array that respReader has accepted. The
-// array may be truncated.
+// redisArgReader iterates over the words of a request, which is either an inline command or an array that respReader has
+// accepted. The array may be truncated.
 type redisArgReader struct {
 	rest     []byte
 	isInline bool

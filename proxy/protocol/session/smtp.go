@@ -80,8 +80,8 @@ func (f *smtpFramer) beginCommand(s *Session) {
 	}
 }
 
-// readMail consumes at most one line of a mail. It rejects a bare CR or LF, because servers disagree on whether a dot next to it ends the
-// mail.
+// readMail consumes at most one line of a mail. It rejects a bare CR or LF, because servers disagree on whether a dot next to
+// it ends the mail.
 func (f *smtpFramer) readMail(s *Session, data []byte) int {
 	const end = ".\r\n"
 	line := &f.response

@@ -49,7 +49,8 @@ func (d *smtpDialogue) readCommand(s *Session, data []byte) (n int, complete boo
 
 func isLetter(c byte) bool { return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' }
 
-// readReply consumes at most one line. If the line ends a reply, it calls handle with the reply's code. The greeting is not passed on.
+// readReply consumes at most one line. If the line ends a reply, it calls handle with the reply's code. The greeting is not
+// passed on.
 func (d *smtpDialogue) readReply(s *Session, data []byte, handle func(s *Session, code int)) int {
 	if !d.awaitsReply() {
 		s.Abandon(unsolicited)
@@ -97,7 +98,8 @@ func (d *smtpDialogue) endReply(s *Session, handle func(s *Session, code int)) {
 	d.reply.reset()
 }
 
-// replyPattern matches any reply with the given code. The text is ignored, because it may contain the name of the server or the time.
+// replyPattern matches any reply with the given code. The text is ignored, because it may contain the name of the server or the
+// time.
 func replyPattern(code int) string { return fmt.Sprintf(`^(%d-(.*\n)+)?%[1]d[ \r].*\n$`, code) }
 
 // exchange returns the oldest command with the code of the current reply.

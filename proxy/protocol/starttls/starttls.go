@@ -1,9 +1,10 @@
-// Package starttls finds the point at which an SMTP (RFC 3207) or IMAP (RFC 9051, 6.2.1) connection switches to TLS. It does no I/O.
+// Package starttls finds the point at which an SMTP (RFC 3207) or IMAP (RFC 9051, 6.2.1) connection switches to TLS. It does no
+// I/O.
 //
-// The worker parses each conversation several times: once on the client side, and once for each server. All of these parsers must agree on
-// which line is the STARTTLS request, even if the servers reply differently or at different times. Only the client's bytes therefore
-// determine what is a request, and replies are merely counted. The framers of package session interpret replies, so they cannot be used
-// here.
+// The worker parses each conversation several times: once on the client side, and once for each server. All of these parsers
+// must agree on which line is the STARTTLS request, even if the servers reply differently or at different times. Only the
+// client's bytes therefore determine what is a request, and replies are merely counted. The framers of package session
+// interpret replies, so they cannot be used here.
 package starttls
 
 import (
@@ -38,8 +39,8 @@ var introductions = map[configs.Protocol][]string{
 	configs.ProtocolIMAP: {"CAPABILITY", "ID", "NOOP", "LOGOUT", "STARTTLS"},
 }
 
-// plainBeginnings match the lines in which all servers find the same verb. Servers disagree on whether a no-break space ends a word, and
-// whether an IMAP tag may be empty or quoted. On other lines, a server could see a login where the gateway sees NOOP.
+// plainBeginnings match the lines in which all servers find the same verb. Servers disagree on whether a no-break space ends a
+// word, and whether an IMAP tag may be empty or quoted. On other lines, a server could see a login where the gateway sees NOOP.
 var plainBeginnings = map[configs.Protocol]*regexp.Regexp{
 	configs.ProtocolSMTP: regexp.MustCompile(`^ *([[:graph:]]+ |[[:graph:]]*$)`),
 	configs.ProtocolIMAP: regexp.MustCompile(`^[^[:^graph:](){%*"\\]+ +[[:alpha:]]+( |$)`),
@@ -73,8 +74,8 @@ func (r *Recogniser) Attempts() int { return r.attempts }
 // HasBegunWork reports whether the client has sent more than it needs to start TLS, such as a login or a sender's address.
 func (r *Recogniser) HasBegunWork() bool { return r.hasBegunWork || r.phase == Opaque }
 
-// ReadRequests consumes bytes from the client and returns how many it consumed. After STARTTLS, it consumes nothing unless the server
-// refuses the command.
+// ReadRequests consumes bytes from the client and returns how many it consumed. After STARTTLS, it consumes nothing unless the
+// server refuses the command.
 func (r *Recogniser) ReadRequests(data []byte) (n int) {
 	for part := range bytes.Lines(data) {
 		switch r.phase {

@@ -1,6 +1,6 @@
-// Package balance implements load balancing in Go: it ranks the servers for a new leg (a connection from the gateway to one server). The
-// data plane usually makes this choice, in proxy/dataplane/bpf/tc/balance.h. This package makes it for SSH, and for servers that join an
-// open connection.
+// Package balance implements load balancing in Go: it ranks the servers for a new leg (a connection from the gateway to one
+// server). The data plane usually makes this choice, in proxy/dataplane/bpf/tc/balance.h. This package makes it for SSH, and
+// for servers that join an open connection.
 //
 // Both implementations use exactly the same arithmetic, so a client gets the same server from either. TestRankAgrees in
 // proxy/dataplane/datapath checks that. The only difference is that the data plane also counts half-open legs.
@@ -34,7 +34,8 @@ type Request struct {
 	Method configs.Balance
 	Client netip.Addr
 	Role   LegRole
-	// Primary is the index of the service's primary or, for a second leg, of the connection's primary. Ties go to the servers after it.
+	// Primary is the index of the service's primary or, for a second leg, of the connection's primary. Ties go to the servers
+	// after it.
 	Primary int
 	// AllBackups means that backup servers share the legs by Method. Otherwise they are used in index order.
 	AllBackups bool

@@ -8,8 +8,8 @@ import (
 	"sttcp/configs"
 )
 
-// A hash of the client's address and port selects a bucket, and each bucket belongs to a shard. All gateways must agree on both mappings,
-// even during an upgrade, so the hash is not keyed and must never change between versions.
+// A hash of the client's address and port selects a bucket, and each bucket belongs to a shard. All gateways must agree on both
+// mappings, even during an upgrade, so the hash is not keyed and must never change between versions.
 
 // Buckets is the number of buckets.
 const Buckets = 4096
@@ -19,8 +19,8 @@ func Bucket(client netip.AddrPort) int {
 	return int(mix(hashAddress(client.Addr())+uint32(client.Port())) % Buckets)
 }
 
-// Deal assigns each bucket to a shard, and returns the shards' numbers. It uses rendezvous hashing, so the order of the shards does not
-// matter, and adding a shard moves only the buckets assigned to the new shard.
+// Deal assigns each bucket to a shard, and returns the shards' numbers. It uses rendezvous hashing, so the order of the shards
+// does not matter, and adding a shard moves only the buckets assigned to the new shard.
 func Deal(shards []*configs.Shard) (numbers [Buckets]uint8) {
 	var highest [Buckets]uint32
 	for _, shard := range shards {

@@ -16,8 +16,8 @@ import (
 	"sttcp/takeover/halfopen"
 )
 
-// Port checks once whether a TCP port accepts connections. The server's program does not see the connection. It returns nil if the port
-// accepts within timeout, and the cause of the failure otherwise.
+// Port checks once whether a TCP port accepts connections. The server's program does not see the connection. It returns nil if
+// the port accepts within timeout, and the cause of the failure otherwise.
 func Port(ctx context.Context, path Path, timeout time.Duration) error {
 	_, err := check(ctx, Config{Timeout: timeout, Dialer: path.Dialer()}, path.To)
 	return err
@@ -30,8 +30,8 @@ func Handshake(ctx context.Context, path Path, header configs.ProxyProtocol, con
 	return err
 }
 
-// Service runs a service's health check once. path leads to a server's own port, and encryption is the configuration for a check over TLS,
-// or nil.
+// Service runs a service's health check once. path leads to a server's own port, and encryption is the configuration for a
+// check over TLS, or nil.
 func Service(ctx context.Context, s *configs.Service, path Path, encryption *tls.Config, timeout time.Duration) error {
 	cfg := configOf(s, encryption)
 	cfg.Timeout = timeout

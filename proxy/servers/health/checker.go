@@ -1,15 +1,18 @@
-// Package health implements server health checks. A service's Monitor runs the checks, keeps a connection open to each stateful server, and
-// detects servers that hang. PortChecks tells the data plane whether a server that closed a connection is still listening.
+// Package health implements server health checks. A service's Monitor runs the checks, keeps a connection open to each stateful
+// server, and detects servers that hang. PortChecks tells the data plane whether a server that closed a connection is still
+// listening.
 //
-// A check is a TCP handshake. If configured, it also verifies the server with a TLS handshake, sends a request, and expects a response.
+// A check is a TCP handshake. If configured, it also verifies the server with a TLS handshake, sends a request, and expects a
+// response.
 //
-// Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall failed ones. CheckNow
-// requests an additional check at once. It does not count towards Rise and Fall, because those counts are meant to represent a period of
-// time. If nothing is known about a server, its first check decides.
+// Regular checks run at an interval. A server is up after Rise successful checks in a row, and down after Fall failed ones.
+// CheckNow requests an additional check at once. It does not count towards Rise and Fall, because those counts are meant to
+// represent a period of time. If nothing is known about a server, its first check decides.
 //
-// A check can also fail because this daemon was starved of CPU time, or because the host is out of resources. Such a result is not
-// reported, and the check is retried. However, if the kernel confirms that the retry's SYN went unanswered, the failure counts no matter
-// how late the daemon is. Otherwise a starved standby would appear to reach a server that the active gateway has lost.
+// A check can also fail because this daemon was starved of CPU time, or because the host is out of resources. Such a result is
+// not reported, and the check is retried. However, if the kernel confirms that the retry's SYN went unanswered, the failure
+// counts no matter how late the daemon is. Otherwise a starved standby would appear to reach a server that the active gateway
+// has lost.
 package health
 
 import (
@@ -114,8 +117,8 @@ func (t *target) check(ctx context.Context, cfg Config) (captured string, err er
 	return captured, err
 }
 
-// New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is called with each result, from
-// one goroutine per server. It must not call Close.
+// New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is called with each
+// result, from one goroutine per server. It must not call Close.
 func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 	c := &Checker{cfg: cfg, report: report}
 	c.check = func(ctx context.Context, server int) (string, error) {

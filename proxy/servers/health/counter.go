@@ -18,8 +18,8 @@ type riseFallCounter struct {
 	good, bad int // consecutive regular checks that have passed or failed
 }
 
-// add counts a check. It returns true if the server's state (up or down) agrees with the result. A check that CheckNow requested does not
-// count towards Rise or Fall, but resets the opposite count.
+// add counts a check. It returns true if the server's state (up or down) agrees with the result. A check that CheckNow
+// requested does not count towards Rise or Fall, but resets the opposite count.
 func (c *riseFallCounter) add(cfg Config, ok, regular bool) bool {
 	n := 0
 	if regular {

@@ -83,8 +83,9 @@ func (m *Monitor) SetUpElsewhere(server int, isUp bool) {
 	m.with(server, func(s *serverState) { s.isUpElsewhere = isUp })
 }
 
-// TakeOver must be called when this gateway may have become active. A server that has failed only this standby's checks may simply reject
-// every source address except the virtual IP. TakeOver therefore checks such a server at once, and a single success marks it up.
+// TakeOver must be called when this gateway may have become active. A server that has failed only this standby's checks may
+// simply reject every source address except the virtual IP. TakeOver therefore checks such a server at once, and a single
+// success marks it up.
 func (m *Monitor) TakeOver() {
 	for server := range m.states {
 		m.with(server, func(s *serverState) {
@@ -97,8 +98,8 @@ func (m *Monitor) TakeOver() {
 	}
 }
 
-// Diagnosis returns a server's health according to this gateway's checks. isSure is false if there is no result yet, or if the server is
-// still considered up but failed its last check.
+// Diagnosis returns a server's health according to this gateway's checks. isSure is false if there is no result yet, or if the
+// server is still considered up but failed its last check.
 func (m *Monitor) Diagnosis(server int) (diagnosis servers.HealthChanged, isSure bool) {
 	m.with(server, func(s *serverState) {
 		diagnosis = s.diagnosis
@@ -113,8 +114,8 @@ func (m *Monitor) IsDown(server int) (isDown bool) {
 	return isDown
 }
 
-// IsUnreached reports whether a server fails the checks from this host's own address. Only those checks can be compared between gateways,
-// because a standby does not have the virtual IP. It is false without a cluster.
+// IsUnreached reports whether a server fails the checks from this host's own address. Only those checks can be compared between
+// gateways, because a standby does not have the virtual IP. It is false without a cluster.
 func (m *Monitor) IsUnreached(server int) (isUnreached bool) {
 	m.with(server, func(s *serverState) { isUnreached = s.reach.state.isDown() })
 	return isUnreached
@@ -191,9 +192,9 @@ func (m *Monitor) report(r Result) {
 	m.with(r.Server, func(s *serverState) { s.isKnown = true })
 }
 
-// excuseHandshake reports whether to ignore a stateful server's check whose TCP handshake timed out. That timeout is short, to detect a
-// dead machine quickly. However, a machine that still answers on older connections is alive: its accept queue is full, or only the checks
-// are lost. Like any slow server, it is given lag.limit to recover.
+// excuseHandshake reports whether to ignore a stateful server's check whose TCP handshake timed out. That timeout is short, to
+// detect a dead machine quickly. However, a machine that still answers on older connections is alive: its accept queue is full,
+// or only the checks are lost. Like any slow server, it is given lag.limit to recover.
 func (m *Monitor) excuseHandshake(r Result) bool {
 	var since time.Time
 	m.with(r.Server, func(s *serverState) {
@@ -220,11 +221,12 @@ func isUnaccepted(r Result) bool { return isOfConnect(r.Err) && classify(r) == s
 // A server can stay unreachable for that long after the network has returned.
 const neighborRetry = time.Second
 
-// mayBeOwnNetwork reports whether the gateway's own network may have caused a check to fail. A server's silence counts only if another
-// server has been up and answering since neighborRetry before the check.
+// mayBeOwnNetwork reports whether the gateway's own network may have caused a check to fail. A server's silence counts only if
+// another server has been up and answering since neighborRetry before the check.
 //
-// When a gateway recovers from isolation, it briefly holds the virtual IP at the same time as its successor, and each server replies to
-// only one of them. A server that answers the host's own address is therefore given lag.limit to answer the virtual IP again.
+// When a gateway recovers from isolation, it briefly holds the virtual IP at the same time as its successor, and each server
+// replies to only one of them. A server that answers the host's own address is therefore given lag.limit to answer the virtual
+// IP again.
 func (m *Monitor) mayBeOwnNetwork(r Result) bool {
 	var networkWorks, mayReplyElsewhere bool
 	since := r.Began.Add(-neighborRetry)

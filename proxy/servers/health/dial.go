@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unansweredSYNError is the timeout of a handshake for which the kernel confirms that the server did not answer in time. Any other timeout
-// can also mean that this daemon was starved of CPU time and missed the answer.
+// unansweredSYNError is the timeout of a handshake for which the kernel confirms that the server did not answer in time. Any
+// other timeout can also mean that this daemon was starved of CPU time and missed the answer.
 type unansweredSYNError struct{ error }
 
 func (e unansweredSYNError) Unwrap() error { return e.error }
@@ -22,8 +22,8 @@ func isSYNUnanswered(err error) bool {
 	return isUnanswered
 }
 
-// dial connects within d.Timeout. It returns an unansweredSYNError if the socket is still waiting for the SYN-ACK and the SYN was sent at
-// least half the timeout ago. A more recent SYN means that the daemon stalled before sending it.
+// dial connects within d.Timeout. It returns an unansweredSYNError if the socket is still waiting for the SYN-ACK and the SYN
+// was sent at least half the timeout ago. A more recent SYN means that the daemon stalled before sending it.
 func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, error) {
 	socket := socketCopy{fd: -1} // package net closes its descriptor on a timeout
 	defer socket.close()

@@ -21,14 +21,14 @@ const (
 // timestampsSize is the space that timestamps occupy in each segment. The kernel subtracts it from the MSS that it reports.
 const timestampsSize = 12
 
-// TCPOptions returns the TCP options from a server's last successful handshake, even if the server is down now. The result is a lower
-// bound: it omits the options that this host has disabled, and the route limits the MSS.
+// TCPOptions returns the TCP options from a server's last successful handshake, even if the server is down now. The result is a
+// lower bound: it omits the options that this host has disabled, and the route limits the MSS.
 func (m *Monitor) TCPOptions(server int) conn.TCPOptions {
 	return *m.checker.targets[server].options.Load()
 }
 
-// Limits for the handshakes that verify a small MSS. They are low, because a check's result waits for such a handshake, and a server's
-// firewall may drop them all.
+// Limits for the handshakes that verify a small MSS. They are low, because a check's result waits for such a handshake, and a
+// server's firewall may drop them all.
 const (
 	secondHandshakeTimeout = 250 * time.Millisecond
 	maxSecondHandshakes    = 3
@@ -59,9 +59,10 @@ func (h *handshake) read(socket *net.TCPConn) {
 
 // mssCheck finds the MSS of a server's link.
 //
-// A check comes from the address that all clients share. After one client's "packet too big", a server remembers a narrow path to that
-// address, and announces a smaller MSS (RFC 1191), although it can still receive large segments. A small MSS is therefore verified by a
-// second handshake from the host's own address. If the server does not reply to that address, the small MSS is used.
+// A check comes from the address that all clients share. After one client's "packet too big", a server remembers a narrow path
+// to that address, and announces a smaller MSS (RFC 1191), although it can still receive large segments. A small MSS is
+// therefore verified by a second handshake from the host's own address. If the server does not reply to that address, the small
+// MSS is used.
 type mssCheck struct {
 	addr      netip.AddrPort
 	announced uint16 // in the last handshake of a check

@@ -18,9 +18,9 @@ const (
 	closeTimeout = 200 * time.Millisecond
 )
 
-// PortChecks determines whether a server that closed a connection is still listening, which distinguishes a normal close from a crash.
-// Concurrent requests for the same port share a check. A request never uses a check that began earlier, because that check may predate the
-// crash. The zero value is ready for use.
+// PortChecks determines whether a server that closed a connection is still listening, which distinguishes a normal close from a
+// crash. Concurrent requests for the same port share a check. A request never uses a check that began earlier, because that
+// check may predate the crash. The zero value is ready for use.
 type PortChecks struct {
 	mu      sync.Mutex                      // guards waiting
 	waiting map[Path][]func(conn.PortState) // has a key for each check that is running
@@ -44,8 +44,8 @@ func (p *PortChecks) Request(path Path, answer func(conn.PortState)) {
 	}
 }
 
-// Close gives the running checks a moment to answer. No callback is called after it returns. The caller must not call Request during or
-// after Close.
+// Close gives the running checks a moment to answer. No callback is called after it returns. The caller must not call Request
+// during or after Close.
 func (p *PortChecks) Close() {
 	done := make(chan struct{})
 	go func() {

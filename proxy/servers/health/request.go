@@ -7,8 +7,8 @@ import (
 	"sttcp/proxy/support/wait"
 )
 
-// This file decides which checks send the request. With Config.RequestInterval, most checks of a healthy server are only TCP handshakes,
-// which detect a dead machine early and put no load on the server's program.
+// This file decides which checks send the request. With Config.RequestInterval, most checks of a healthy server are only TCP
+// handshakes, which detect a dead machine early and put no load on the server's program.
 
 // checkOnce runs a server's next check.
 func (c *Checker) checkOnce(server int, isRegular bool) (r Result) {
@@ -54,8 +54,8 @@ func (c *Checker) shakeHands(ctx context.Context, server int) Result {
 	return r
 }
 
-// askWhileReachable is like ask, but keeps running TCP checks while it waits for the response. If a TCP check fails, that is the result.
-// This detects an unreachable server without waiting for the request's long timeout.
+// askWhileReachable is like ask, but keeps running TCP checks while it waits for the response. If a TCP check fails, that is
+// the result. This detects an unreachable server without waiting for the request's long timeout.
 func (c *Checker) askWhileReachable(server int, isRegular bool) Result {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()

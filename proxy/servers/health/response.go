@@ -105,8 +105,8 @@ type ResponseError struct {
 func (e *ResponseError) Error() string { return e.problem }
 func (e *ResponseError) Unwrap() error { return e.cause }
 
-// describe returns the text of a connection error. Any other error comes from package http, which quotes the input that it cannot parse, so
-// its text is withheld.
+// describe returns the text of a connection error. Any other error comes from package http, which quotes the input that it
+// cannot parse, so its text is withheld.
 func describe(err error) string {
 	if failed, isOfConnection := errors.AsType[*net.OpError](err); isOfConnection {
 		return failed.Error()

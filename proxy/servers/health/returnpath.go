@@ -21,8 +21,8 @@ const (
 // maxArrivalTimeout limits the wait for a reply in CheckArrival, because clients wait for the result.
 const maxArrivalTimeout = time.Second
 
-// CheckArrival tests whether a server's packets to an address of this host arrive here. The server's program does not see the connections.
-// It takes at most three times health.timeout, or three seconds.
+// CheckArrival tests whether a server's packets to an address of this host arrive here. The server's program does not see the
+// connections. It takes at most three times health.timeout, or three seconds.
 func (m *Monitor) CheckArrival(ctx context.Context, server int, at netip.Addr) ReturnPath {
 	to := m.service.Latest().ServerAddr(server)
 	own, moved := Path{To: to}, Path{From: at, To: to}

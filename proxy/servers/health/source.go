@@ -14,9 +14,9 @@ import (
 	"sttcp/configs"
 )
 
-// SourcePorts are the ports from which the gateway's own sockets connect to servers. The kernel must not choose them: ip_local_port_range
-// can contain the ports of legs, and the data plane would mistake the server's replies for those of a leg. These ports lie above the
-// default range, so they do not compete with other programs.
+// SourcePorts are the ports from which the gateway's own sockets connect to servers. The kernel must not choose them:
+// ip_local_port_range can contain the ports of legs, and the data plane would mistake the server's replies for those of a leg.
+// These ports lie above the default range, so they do not compete with other programs.
 var SourcePorts = configs.PortRange{First: 61000, Last: 65535}
 
 // bindAttempts is the number of source ports that a socket tries. Other programs may use some.
@@ -49,8 +49,8 @@ func Dialer(source func(server netip.Addr) netip.Addr) net.Dialer {
 	}}
 }
 
-// bind gives a socket a source address and a random port. SO_REUSEADDR lets connections to different servers share a port. If a connection
-// to the same server already uses the port, connect(2) fails with EADDRNOTAVAIL.
+// bind gives a socket a source address and a random port. SO_REUSEADDR lets connections to different servers share a port. If a
+// connection to the same server already uses the port, connect(2) fails with EADDRNOTAVAIL.
 func bind(fd int, from netip.Addr) error {
 	err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
 	if err != nil {

@@ -29,32 +29,34 @@ import (
 //	C       |-----------x
 //	D             |-----------x
 //
-// An open connection alone is not a sign of life, because a child process can keep it open after the program dies, for example during a
-// Redis snapshot. A new connection would then lead to the next process. The watch therefore opens a connection only after the program has
-// closed one of the two connections and kept the other, either at its idle timeout (A, C) or in response to the watch's FIN (B).
+// An open connection alone is not a sign of life, because a child process can keep it open after the program dies, for example
+// during a Redis snapshot. A new connection would then lead to the next process. The watch therefore opens a connection only
+// after the program has closed one of the two connections and kept the other, either at its idle timeout (A, C) or in response
+// to the watch's FIN (B).
 
 const (
 	keepAliveEvery = time.Second
-	// overlap is how long an older connection must outlive the handshake of a new connection to prove that both belong to the same process.
-	// It covers the retransmission of a crashed program's FIN.
+	// overlap is how long an older connection must outlive the handshake of a new connection to prove that both belong to the same
+	// process. It covers the retransmission of a crashed program's FIN.
 	overlap = 300 * time.Millisecond
-	// finTimeout is how long a program may take to respond to a FIN before it is considered unwatched. The resync unit waits for longer
-	// than this before it overwrites a server.
+	// finTimeout is how long a program may take to respond to a FIN before it is considered unwatched. The resync unit waits for
+	// longer than this before it overwrites a server.
 	finTimeout = 600 * time.Millisecond
-	// redialAfter is the pause after a failed attempt to connect. After each chain that lasted less than shortChain, the pause doubles, up
-	// to maxWatchPause.
+	// redialAfter is the pause after a failed attempt to connect. After each chain that lasted less than shortChain, the pause
+	// doubles, up to maxWatchPause.
 	redialAfter, shortChain, maxWatchPause = 250 * time.Millisecond, 2 * time.Second, time.Minute
 )
 
-// Until the server has closed a connection, the gap between the chain's two connections doubles from firstGap up to lastGap. A server that
-// closes idle connections in periodic sweeps needs a gap longer than its period: Redis sweeps every second, and Node.js every 30 s.
-// However, each connection may start a process, and closing it may upset an old server. If the health checks leave the program alone, the
-// only gaps are quietGap and lastGap.
+// Until the server has closed a connection, the gap between the chain's two connections doubles from firstGap up to lastGap. A
+// server that closes idle connections in periodic sweeps needs a gap longer than its period: Redis sweeps every second, and
+// Node.js every 30 s. However, each connection may start a process, and closing it may upset an old server. If the health
+// checks leave the program alone, the only gaps are quietGap and lastGap.
 const firstGap, quietGap, lastGap = 600 * time.Millisecond, 1200 * time.Millisecond, 75 * time.Second
 
 var keepAlives = net.KeepAliveConfig{Enable: true, Idle: keepAliveEvery, Interval: keepAliveEvery, Count: 100}
 
-// sentinelConnChain contains the open connections that are known to lead to one process, oldest first. The zero value is an empty chain.
+// sentinelConnChain contains the open connections that are known to lead to one process, oldest first. The zero value is an
+// empty chain.
 type sentinelConnChain struct {
 	since time.Time
 	conns []*net.TCPConn
@@ -67,8 +69,8 @@ func (c sentinelConnChain) gap() time.Duration {
 	return gapBetween(infoOf(c.conns[0]).Last_data_sent, infoOf(c.conns[len(c.conns)-1]).Last_data_sent)
 }
 
-// gapBetween returns the difference between two connection ages reported by the kernel. The ages are in milliseconds and wrap around after
-// 49.7 days, which makes the older connection look like the newer one.
+// gapBetween returns the difference between two connection ages reported by the kernel. The ages are in milliseconds and wrap
+// around after 49.7 days, which makes the older connection look like the newer one.
 func gapBetween(older, newer uint32) time.Duration {
 	return milliseconds(min(older-newer, newer-older))
 }
@@ -218,8 +220,8 @@ type sentinelRenewal struct {
 	due       <-chan time.Time
 }
 
-// extend keeps the chain unbroken. It returns when the chain breaks, with the last time at which the process is known to have run, or when
-// ctx ends.
+// extend keeps the chain unbroken. It returns when the chain breaks, with the last time at which the process is known to have
+// run, or when ctx ends.
 func (w *RestartWatch) extend(ctx context.Context) (lastSeenAt time.Time) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -311,8 +313,8 @@ func (r *sentinelRenewal) openCandidate(ctx context.Context) {
 	r.due = time.After(r.overlap)
 }
 
-// setUnresponsive reports a change of sentinelConnChain.isUnresponsive. The program may only be busy, so it keeps its clients. Until it
-// responds, however, the service is unverified, and the program cannot be the source of a copy.
+// setUnresponsive reports a change of sentinelConnChain.isUnresponsive. The program may only be busy, so it keeps its clients.
+// Until it responds, however, the service is unverified, and the program cannot be the source of a copy.
 func (w *RestartWatch) setUnresponsive(is bool) {
 	if c := w.chain(); c.isUnresponsive != is {
 		c.isUnresponsive = is
@@ -371,8 +373,8 @@ func (w *RestartWatch) sendPreamble(conn *net.TCPConn) {
 	_, _ = sendPreamble(conn, Config{Header: w.service.Config.ProxyProtocol, TLS: w.monitorFuncs.TLS})
 }
 
-// showsReboot reports whether the server's kernel answered a keep-alive with a RST because it lost the connection. A RST at any other time
-// comes from a program that aborted the connection.
+// showsReboot reports whether the server's kernel answered a keep-alive with a RST because it lost the connection. A RST at any
+// other time comes from a program that aborted the connection.
 func (e sentinelClose) showsReboot() bool {
 	return errors.Is(e.err, unix.ECONNRESET) && infoOf(e.conn).Probes > 0
 }
@@ -390,8 +392,8 @@ func (w *RestartWatch) IsOpen() bool {
 	return len(c.conns) > 0 && !c.isUnresponsive
 }
 
-// LastSeen returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if their chain
-// began before openedBy, and its break has not been reported.
+// LastSeen returns the time of a stateful server's last acknowledgement on the connections of the watch. isOpen is true only if
+// their chain began before openedBy, and its break has not been reported.
 func (w *RestartWatch) LastSeen(openedBy time.Time) (lastSeenAt time.Time, isOpen bool) {
 	c := w.chain()
 	if len(c.conns) == 0 || !c.since.Before(openedBy) {

@@ -1,11 +1,11 @@
 // Package queue implements the queue of clients that wait because of maxconn. It does no I/O and reads no clock.
 //
-// At a limit, the data plane drops a client's packet and gives the daemon a copy (proxy/dataplane/bpf/tc/queue.h). When there is room,
-// the Queue makes an offer: it returns the first waiting packet to the data plane. Only the data plane enforces the limits,
-// so a surplus offer is harmless: the packet comes back, and the client keeps its position.
+// At a limit, the data plane drops a client's packet and gives the daemon a copy (proxy/dataplane/bpf/tc/queue.h). When there
+// is room, the Queue makes an offer: it returns the first waiting packet to the data plane. Only the data plane enforces the
+// limits, so a surplus offer is harmless: the packet comes back, and the client keeps its position.
 //
-// While no daemon runs, the client that retransmits first takes a free place. A reload keeps the order of the queue, but a crash or a
-// takeover loses it.
+// While no daemon runs, the client that retransmits first takes a free place. A reload keeps the order of the queue, but a
+// crash or a takeover loses it.
 package queue
 
 import (
@@ -120,9 +120,9 @@ func (q *Queue) Return(w Waiter, now time.Time) {
 	q.pausedUntil = now.Add(pause)
 }
 
-// Forget removes a client whose connection has been established or has ended, and resumes paused offers. The client need not be in the
-// queue.
-func (q *Queue) Settle(client ClientTuple) {
+// Forget removes a client whose connection has been established or has ended, and resumes paused offers. The client need not be
+// in the queue.
+func (q *Queue) Forget(client ClientTuple) {
 	q.pausedUntil = time.Time{}
 	if p := q.byClient[client]; p != nil {
 		q.remove(p)
@@ -134,8 +134,8 @@ func (q *Queue) remove(p *entry) {
 	delete(q.byClient, p.Client)
 }
 
-// Step returns the decisions that are due. room returns how many more established connections the given servers can accept. Call Step after
-// the other methods, and every few milliseconds while the queue is needed.
+// Step returns the decisions that are due. room returns how many more established connections the given servers can accept.
+// Call Step after the other methods, and every few milliseconds while the queue is needed.
 func (q *Queue) Step(now time.Time, limits Limits, room func(WantedServers) int) (decisions []Decision) {
 	q.removeSilent(now)
 	q.tidy()

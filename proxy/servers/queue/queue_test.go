@@ -64,7 +64,7 @@ func TestOrder(t *testing.T) {
 	s.want(0, 2, "1 2")
 	s.syn(5)
 	s.want(0, 2, "") // their handshakes are under way
-	s.Settle(client(2))
+	s.Forget(client(2))
 	s.want(0, 2, "3")
 	s.want(0, 4, "4 5")
 	if !s.IsNeeded() {
@@ -108,7 +108,7 @@ func TestReturnedOfferKeepsItsPlace(t *testing.T) {
 	s.want(0, 1, "") // the data plane sees no room, so an offer would come back at once
 	s.want(pause, 1, "1")
 	s.Return(Waiter{Client: client(1)}, s.now)
-	s.Settle(client(9))
+	s.Forget(client(9))
 	s.want(0, 1, "1")
 }
 
@@ -121,14 +121,14 @@ func TestHalfOpenWaiters(t *testing.T) {
 	s.ack(4, b, 0)
 	s.room[b] = 1
 	s.want(0, 2, "4 1") // nobody waits for the server of 3
-	s.Settle(client(4))
+	s.Forget(client(4))
 	s.room[b] = 0
 	s.ack(1, b, 0)
 	s.room[a] = 1
 	if got := s.step(0, 1); len(got) != 1 || got[0].Client != client(3) || got[0].Payload != 10 {
 		t.Fatalf("decisions %v, want the packet of 3 that has its request", got)
 	}
-	s.Settle(client(3))
+	s.Forget(client(3))
 	s.room[b] = 1
 	s.want(0, 1, "1")
 }

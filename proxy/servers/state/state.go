@@ -65,7 +65,7 @@ type JoinTaskKind uint8
 const (
 	NoTask JoinTaskKind = iota
 	// Quiesce: each connection stops at its next boundary, before a freeze. With one leg it is parked there.
-	Settle
+	Quiesce
 	// Replay: the connections of a stateful service replay their logins to JoinTask.Server. The new legs are not used yet.
 	Replay
 	// SwitchOn: like Replay, but the new legs are then switched on. The service must be frozen, and the server must not be out.
@@ -75,7 +75,7 @@ const (
 )
 
 // Joins reports whether the task gives connections new legs.
-func (t JoinTask) Joins() bool { return t.Kind != NoTask && t.Kind != Settle }
+func (t JoinTask) Joins() bool { return t.Kind != NoTask && t.Kind != Quiesce }
 
 // Of builds the snapshot of one service from its group's state machine. task is the task of a running operation. It is
 // overridden while a stale server is being brought back.
@@ -110,13 +110,13 @@ func Undecided(s *catalog.Service) *Service {
 }
 
 // StopsClients reports whether the service is frozen or about to be frozen.
-func (s *Service) StopsClients() bool { return s.IsFrozen || s.Task.Kind == Settle }
+func (s *Service) StopsClients() bool { return s.IsFrozen || s.Task.Kind == Quiesce }
 
 // Resumes reports whether the service has one leg and retries safe HTTP requests on another server after a failure.
 func (s *Service) Resumes() bool { return s.Config.Mode() == configs.ModeResume }
 
-// CommonOptions returns the TCP options that all servers support, as far as they are known. A server that is down is included, because it
-// should be able to continue the open connections when it returns.
+// CommonOptions returns the TCP options that all servers support, as far as they are known. A server that is down is included,
+// because it should be able to continue the open connections when it returns.
 func (s *Service) CommonOptions() (common conn.TCPOptions) {
 	for _, server := range s.States {
 		common = common.Intersect(server.TCPOptions)
@@ -124,8 +124,8 @@ func (s *Service) CommonOptions() (common conn.TCPOptions) {
 	return common
 }
 
-// Server returns the state of the server with the given ID. A server that was removed from the configuration is considered up while it
-// still serves its connections.
+// Server returns the state of the server with the given ID. A server that was removed from the configuration is considered up
+// while it still serves its connections.
 func (s *Service) Server(id uint16) Server {
 	if i := s.Find(id); i >= 0 {
 		return s.States[i]

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// These constants limit the rate of Changes to 5,000 checkpoints and about 10 MB a second. Changes sends a session once the connection
-	// has been idle for changesEvery.
+	// These constants limit the rate of Changes to 5,000 checkpoints and about 10 MB a second. Changes sends a session once the
+	// connection has been idle for changesEvery.
 	changesEvery = 100 * time.Millisecond
 	maxChanges   = 500
 	maxChanged   = 1 << 20
@@ -38,8 +38,8 @@ type Table interface {
 	Find(slot uint32, first [2]uint32) (id conn.ID, serviceShard conn.ServiceShard, isLive bool)
 }
 
-// Cache stores the checkpoints of connections for which this gateway is a standby. Initially it is a standby for all service shards; see
-// Serve. Its methods may be called concurrently.
+// Cache stores the checkpoints of connections for which this gateway is a standby. Initially it is a standby for all service
+// shards; see Serve. Its methods may be called concurrently.
 type Cache struct {
 	joiner Joiner
 	table  Table
@@ -65,8 +65,9 @@ func NewCache(joiner Joiner, table Table, budget *join.MemoryBudget) *Cache {
 	return &Cache{joiner: joiner, table: table, budget: budget, served: map[conn.ServiceShard]bool{}, kept: map[uint32]*cachedCheckpoint{}}
 }
 
-// Serve hands a service shard's checkpoints to the joiner when this gateway becomes active, and ignores checkpoints that arrive later. Call
-// it before the joiner receives the service shard's traffic. The error reports how many checkpoints the joiner rejected.
+// Serve hands a service shard's checkpoints to the joiner when this gateway becomes active, and ignores checkpoints that arrive
+// later. Call it before the joiner receives the service shard's traffic. The error reports how many checkpoints the joiner
+// rejected.
 func (c *Cache) Serve(serviceShard conn.ServiceShard) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -7,9 +7,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file handles the case in which the servers of a stateful service stop at different offsets because their client disconnected or
-// stopped reading. During a download, that is harmless. If a write was in progress or pending, however, the server that got further may
-// have changed more data.
+// This file handles the case in which the servers of a stateful service stop at different offsets because their client
+// disconnected or stopped reading. During a download, that is harmless. If a write was in progress or pending, however, the
+// server that got further may have changed more data.
 
 const (
 	// maxInput is how many bytes of the open requests a connection keeps. Web servers limit a header to this size.
@@ -81,8 +81,8 @@ func (c *Conn) onlyReads() bool {
 	return c.input.hasOnlyReads(v.Requested)
 }
 
-// isSingleDownload reports whether both servers have begun a long response, and there is no sign of a second request. The headers of an
-// HTTP request look like several commands, so HTTP writes never qualify.
+// isSingleDownload reports whether both servers have begun a long response, and there is no sign of a second request. The
+// headers of an HTTP request look like several commands, so HTTP writes never qualify.
 func (c *Conn) isSingleDownload() bool {
 	v, in := &c.compareEvent, &c.input
 	if in.isPipelined || protocol.HasSeveralCommands(in.beginning) {

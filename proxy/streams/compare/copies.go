@@ -12,8 +12,8 @@ import (
 type MemoryBudget struct {
 	Free int
 
-	// Most copies are proven and freed within milliseconds. Their buffers are reused, because allocating and collecting them would cost
-	// more than all other work for an equal response.
+	// Most copies are proven and freed within milliseconds. Their buffers are reused, because allocating and collecting them would
+	// cost more than all other work for an equal response.
 	spare     map[int][][]byte // by capacity
 	spareSize int              // bytes
 }
@@ -83,8 +83,8 @@ type streamCopy struct {
 	size   int
 }
 
-// add stores the new bytes of a segment. A retransmission does not replace earlier bytes, because the data plane compared the earlier
-// bytes.
+// add stores the new bytes of a segment. A retransmission does not replace earlier bytes, because the data plane compared the
+// earlier bytes.
 func (s *streamCopy) add(budget *MemoryBudget, c chunk) {
 	for len(c.data) > 0 {
 		i := s.find(c.seq)

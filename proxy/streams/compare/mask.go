@@ -46,24 +46,24 @@ type MaskedComparison struct {
 	// Masked is the end of the last masked text that differed, or where the comparison began if there was none.
 	// The texts are literally equal from Masked to Equal.
 	Masked [2]int
-	// Differs is true if the bytes at Equal differ, and no mask covers the difference with the bytes available. It is false if a text ends
-	// at Equal.
+	// Differs is true if the bytes at Equal differ, and no mask covers the difference with the bytes available. It is false if a
+	// text ends at Equal.
 	Differs bool
 }
 
-// UnderMasks compares two texts from the positions in from, which must correspond. The bytes before them are already proven and serve as
-// context; pass 2 KiB of them, or all since the stream's beginning.
+// UnderMasks compares two texts from the positions in from, which must correspond. The bytes before them are already proven and
+// serve as context; pass 2 KiB of them, or all since the stream's beginning.
 //
-// A mask covers a difference if it matches both texts, and the masked text begins at corresponding positions. The masked texts may have
-// different lengths, including zero. If a mask has groups named "masked", only their text is masked; otherwise the whole match is. The
-// matches of one mask do not overlap.
+// A mask covers a difference if it matches both texts, and the masked text begins at corresponding positions. The masked texts
+// may have different lengths, including zero. If a mask has groups named "masked", only their text is masked; otherwise the
+// whole match is. The matches of one mask do not overlap.
 //
-// A mask matches bytes: "." is one byte, and \xff is the byte 255. Only a mask that contains a non-ASCII character reads the texts as
-// UTF-8.
+// A mask matches bytes: "." is one byte, and \xff is the byte 255. Only a mask that contains a non-ASCII character reads the
+// texts as UTF-8.
 //
-// A match that reaches the end of its text is accepted if no further bytes could change it, as with `id=\w+;`. Otherwise it is accepted
-// only if complete is true and the mask ends with fixed text, as `a.*;` does, because a pause in the stream does not prove that masked text
-// has ended.
+// A match that reaches the end of its text is accepted if no further bytes could change it, as with `id=\w+;`. Otherwise it is
+// accepted only if complete is true and the mask ends with fixed text, as `a.*;` does, because a pause in the stream does not
+// prove that masked text has ended.
 func UnderMasks(masks []*regexp.Regexp, text [2][]byte, from [2]int, complete bool) MaskedComparison {
 	m := MaskedComparison{Equal: from, Masked: from}
 	d := mismatchPosition{text: text, complete: complete}
@@ -230,8 +230,9 @@ func (m *maskMatches) reach(mask *regexp.Regexp, text []byte, begin, end int) {
 	*m = maskMatches{begin, end, findAll(mask, text[begin:end])}
 }
 
-// findAll returns the matches of a mask with their groups. Package regexp reads UTF-8, in which a pattern can neither name nor count bytes
-// above 127. An ASCII mask is therefore matched against a copy of the text in which each byte is encoded as one character.
+// findAll returns the matches of a mask with their groups. Package regexp reads UTF-8, in which a pattern can neither name nor
+// count bytes above 127. An ASCII mask is therefore matched against a copy of the text in which each byte is encoded as one
+// character.
 func findAll(mask *regexp.Regexp, text []byte) [][]int {
 	if isASCII(text) || !isASCII(mask.String()) {
 		return mask.FindAllSubmatchIndex(text, -1)
@@ -262,8 +263,8 @@ func isASCII[T string | []byte](text T) bool {
 	return true
 }
 
-// compiledMask is a mask's regular expression program. Package regexp does not report whether more input could change a match, so this file
-// runs the same instructions itself to find out.
+// compiledMask is a mask's regular expression program. Package regexp does not report whether more input could change a match,
+// so this file runs the same instructions itself to find out.
 type compiledMask struct {
 	*syntax.Prog
 	readsUTF8         bool
@@ -365,8 +366,8 @@ const (
 	allAssertions = lookahead | syntax.EmptyBeginLine | syntax.EmptyBeginText
 )
 
-// nfa runs all threads of a program in lockstep, as package regexp does. A thread is one way in which the mask may match. The lists are in
-// order of preference: an earlier beginning, the left alternative and the greedy choice come first.
+// nfa runs all threads of a program in lockstep, as package regexp does. A thread is one way in which the mask may match. The
+// lists are in order of preference: an earlier beginning, the left alternative and the greedy choice come first.
 type nfa struct {
 	*compiledMask
 	threads   []uint32       // the next instruction of each thread
@@ -383,8 +384,8 @@ func (c *compiledMask) newMachine() *nfa {
 	}
 }
 
-// find returns the end of the first match at or after position at. isFinal is false if there is no match, or if a preferred thread still
-// needs more bytes.
+// find returns the end of the first match at or after position at. isFinal is false if there is no match, or if a preferred
+// thread still needs more bytes.
 func (n *nfa) find(text []byte, at int) (end int, isFinal bool) {
 	hasMatched := false
 	n.threads = n.threads[:0]
@@ -420,8 +421,8 @@ func (n *nfa) find(text []byte, at int) (end int, isFinal bool) {
 	return end, true
 }
 
-// advance runs each thread until it needs a character, has matched, or meets an undecided assertion. A thread ends at any other assertion
-// that does not hold.
+// advance runs each thread until it needs a character, has matched, or meets an undecided assertion. A thread ends at any other
+// assertion that does not hold.
 func (n *nfa) advance(holding, undecided syntax.EmptyOp) {
 	n.step++
 	n.stops = n.stops[:0]
@@ -488,8 +489,8 @@ var (
 	headerName = regexp.MustCompile(`\A([A-Za-z][A-Za-z0-9-]{0,63}):`)
 )
 
-// Place describes a position in text for operators: ", in the header Set-Cookie" within the head of an HTTP response, and "" elsewhere. It
-// reveals no other payload.
+// Place describes a position in text for operators: ", in the header Set-Cookie" within the head of an HTTP response, and ""
+// elsewhere. It reveals no other payload.
 func Place(text []byte, at int) string {
 	if name := HeaderAt(text, at); name != "" {
 		return ", in the header " + name

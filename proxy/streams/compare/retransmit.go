@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// maxBacklog limits a RetransmitBuffer's bytes. A client can be missing at most one window, and Linux offers up to 6 MiB by default.
+	// maxBacklog limits a RetransmitBuffer's bytes. A client can be missing at most one window, and Linux offers up to 6 MiB by
+	// default.
 	maxBacklog = 32 << 20
 	// firstRepair and lastRepair are the shortest and the longest time that a RetransmitBuffer waits for an acknowledgement.
 	firstRepair, lastRepair = 300 * time.Millisecond, time.Second
@@ -17,9 +18,9 @@ const (
 	backlogTimeout = 15 * time.Minute
 )
 
-// RetransmitBuffer holds bytes that the data plane has sent to a client, that the client has not acknowledged, and that no server will
-// retransmit. It retransmits them as a simple TCP sender does: it waits for a timeout, goes back to the first unacknowledged byte, and
-// sends more with each acknowledgement (RFC 5681, 3.1).
+// RetransmitBuffer holds bytes that the data plane has sent to a client, that the client has not acknowledged, and that no
+// server will retransmit. It retransmits them as a simple TCP sender does: it waits for a timeout, goes back to the first
+// unacknowledged byte, and sends more with each acknowledgement (RFC 5681, 3.1).
 type RetransmitBuffer struct {
 	acked uint32 // sequence number of data[0]
 	data  []byte
@@ -43,8 +44,8 @@ func (b *RetransmitBuffer) Len() int { return len(b.data) }
 // End returns the sequence number after the last byte.
 func (b *RetransmitBuffer) End() uint32 { return b.acked + uint32(len(b.data)) }
 
-// Add appends the part of data that directly follows the RetransmitBuffer's end, as far as there is room. data starts at the sequence
-// number seq.
+// Add appends the part of data that directly follows the RetransmitBuffer's end, as far as there is room. data starts at the
+// sequence number seq.
 func (b *RetransmitBuffer) Add(seq uint32, data []byte) {
 	if old := int(int32(b.End() - seq)); 0 <= old && old < len(data) {
 		data = data[old:]

@@ -14,8 +14,8 @@ type DifferenceSample struct {
 	Client  string    `json:"client"`  // address and port, or "-" if unknown
 	Place   string    `json:"place"`   // see Difference
 	Servers [2]string `json:"servers"` // their names, or "-" if unknown
-	// Text holds the response of each of Servers from the beginning of the line that differs. Each text may end anywhere, because the rest
-	// was too long or had not arrived. Both are empty if the gateway had no copy of the bytes.
+	// Text holds the response of each of Servers from the beginning of the line that differs. Each text may end anywhere, because
+	// the rest was too long or had not arrived. Both are empty if the gateway had no copy of the bytes.
 	Text [2][]byte `json:"text"`
 }
 

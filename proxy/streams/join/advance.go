@@ -47,18 +47,19 @@ func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
 	if c.service.ClosesIdle {
 		c.http.DetachForStop(now, st, c.attempt != nil)
 	}
-	c.hold.settle(now, st, n, c.attempt, c.failure)
+	c.hold.reconcile(now, st, n, c.attempt, c.failure)
 }
 
-// recordLostBackup notifies the session if a working server was dropped before its responses were proven equal. Unproven responses are
-// treated as different.
+// recordLostBackup notifies the session if a working server was dropped before its responses were proven equal. Unproven
+// responses are treated as different.
 func (c *trackedConn) recordLostBackup(st *conn.StreamState) {
 	if lost := st.BackupLeg().Lost; c.mirror() != nil && (lost == conn.LostLags || lost == conn.LostDiffers) {
 		c.conn.Session.RecordDivergence()
 	}
 }
 
-// recordReset delays the join of a new backup when a server has just reset its leg. The LegLost event may arrive too late for this purpose.
+// recordReset delays the join of a new backup when a server has just reset its leg. The LegLost event may arrive too late for
+// this purpose.
 func (c *trackedConn) recordReset(now time.Time, st *conn.StreamState) {
 	mirror := c.mirror()
 	if mirror == nil {
@@ -71,8 +72,8 @@ func (c *trackedConn) recordReset(now time.Time, st *conn.StreamState) {
 	}
 }
 
-// recordFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client is now
-// waiting for the next join.
+// recordFailure records whether the connection's only server has failed. A new failure resets the backoff, because the client
+// is now waiting for the next join.
 func (c *trackedConn) recordFailure(now time.Time, st *conn.StreamState) {
 	hadFailed := c.conn.HasFailed
 	c.conn.HasFailed = c.policy.WatchServer(now, st)

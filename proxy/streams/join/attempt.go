@@ -14,8 +14,8 @@ import (
 const (
 	// firstTimeout is the first retransmission timeout towards a joining server. It doubles with each retry (RFC 6298, 5.5).
 	firstTimeout = 100 * time.Millisecond
-	// clearingTimeout is the first SYN timeout when reconnecting to the same server. The new leg has the same ports as the previous leg, so
-	// the first SYN may only clear the server's old socket, and is retried quickly.
+	// clearingTimeout is the first SYN timeout when reconnecting to the same server. The new leg has the same ports as the
+	// previous leg, so the first SYN may only clear the server's old socket, and is retried quickly.
 	clearingTimeout = 3 * time.Millisecond
 	// connectTimeout limits the handshake with a joining server.
 	connectTimeout = 4 * time.Second
@@ -23,8 +23,8 @@ const (
 	boundaryTimeout = 10 * time.Second
 )
 
-// attempt is the state of one running join: connect, replay the journal, switch the leg on. Its methods that return a FailureReason return
-// "" unless the join has failed.
+// attempt is the state of one running join: connect, replay the journal, switch the leg on. Its methods that return a
+// FailureReason return "" unless the join has failed.
 type attempt struct {
 	conn     *follow.Conn
 	service  *pool.Service
@@ -112,8 +112,8 @@ func (a *attempt) step(now time.Time, st *conn.StreamState, isHeldTooLong bool) 
 	return ""
 }
 
-// replayRoom returns the receive window for a joining server during the replay. It is 0 for HTTP, which has no responses to replay. The
-// server then keeps the response to a retried request in its own buffer until the window opens.
+// replayRoom returns the receive window for a joining server during the replay. It is 0 for HTTP, which has no responses to
+// replay. The server then keeps the response to a retried request in its own buffer until the window opens.
 func (a *attempt) replayRoom() uint32 {
 	if a.service.Config.Traits().RetriesReads {
 		return 0
@@ -189,8 +189,9 @@ func (a *attempt) wantsHold() bool {
 	return a.stage == Replayed && a.maySwitchOn() && a.conn.Session.Obstacle() == ""
 }
 
-// awaitsFIN reports whether the drained server that the new leg replaces may still end its last response with a FIN, which the new server
-// would never send. A client that has already sent its next request expects no FIN, and HTTP announces one in a header.
+// awaitsFIN reports whether the drained server that the new leg replaces may still end its last response with a FIN, which the
+// new server would never send. A client that has already sent its next request expects no FIN, and HTTP announces one in a
+// header.
 func (a *attempt) awaitsFIN(now time.Time, st *conn.StreamState) bool {
 	mayClose := st.PrimaryLeg().IsOpen() && a.service.StateOf(a.prev) == conn.ServerDrained
 	mayExpectFIN := !a.service.Resumes() && !a.conn.HasHeldRequest()

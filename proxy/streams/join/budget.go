@@ -25,13 +25,13 @@ func (b *MemoryBudget) Add(n int) (fits bool) { return b.used.Add(int64(n)) <= i
 // Used returns the bytes in use.
 func (b *MemoryBudget) Used() int { return int(b.used.Load()) }
 
-// One goroutine parses the taps of all connections. A client that sends millions of empty lines could keep that goroutine busy until the
-// ring buffer overflows, and other connections would then lose taps. Each client is therefore limited to maxParts parts per parsingPeriod,
-// which takes about a fifth of a CPU (H11).
+// One goroutine parses the taps of all connections. A client that sends millions of empty lines could keep that goroutine busy
+// until the ring buffer overflows, and other connections would then lose taps. Each client is therefore limited to maxParts
+// parts per parsingPeriod, which takes about a fifth of a CPU (H11).
 const (
 	maxParts, parsingPeriod = 500_000, 100 * time.Millisecond
-	// ordinaryParts is the number of parts up to which a tap is exempt from the limit. This lets the client's ordinary connections keep
-	// their sessions, along with those of other users behind the same address.
+	// ordinaryParts is the number of parts up to which a tap is exempt from the limit. This lets the client's ordinary connections
+	// keep their sessions, along with those of other users behind the same address.
 	ordinaryParts = 128
 )
 

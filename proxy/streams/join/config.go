@@ -16,7 +16,7 @@ import (
 type DataPlane interface {
 	follow.DataPlane
 	pool.DataPlane
-	// SetQuiescing sets whether the data plane holds the new data of all connections of a service.
+	// SetHolding sets whether the data plane holds the new data of all connections of a service.
 	SetHolding(service uint16, on bool)
 }
 
@@ -33,13 +33,14 @@ type Config struct {
 	// FlushTaps passes all pending taps of the data plane to Joiner.Tap. It may be nil. Unlike the other functions, it is
 	// called without the lock.
 	FlushTaps func()
-	// StandbysKnow reports whether the standby gateways have confirmed the connection's current legs. A join polls it, and connects only
-	// when it is true: a standby with older state could confuse the new leg with the previous leg. It is nil without a cluster.
+	// StandbysKnow reports whether the standby gateways have confirmed the connection's current legs. A join polls it, and
+	// connects only when it is true: a standby with older state could confuse the new leg with the previous leg. It is nil without
+	// a cluster.
 	StandbysKnow func(now time.Time, id conn.ID) bool
 	// ShardOf returns the number of a connection's shard. It is nil if there is only one shard.
 	ShardOf func(conn.ID) uint8
-	// Budget limits the memory of the sessions. If it is exhausted, no server can join the connections of the clients that use the most. It
-	// is nil if there is no limit.
+	// Budget limits the memory of the sessions. If it is exhausted, no server can join the connections of the clients that use the
+	// most. It is nil if there is no limit.
 	Budget *MemoryBudget
 	// Shortages is notified when the MemoryBudget is exceeded. It may be nil.
 	Shortages *clientnet.Shortages

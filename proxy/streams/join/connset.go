@@ -46,7 +46,7 @@ func hasNews(was, now *state.Service) bool {
 		return a.Use == b.Use && a.IsDown == b.IsDown && a.IsUnreachable == b.IsUnreachable && a.TCPOptions == b.TCPOptions
 	}
 	hasSameServers := slices.EqualFunc(was.States, now.States, hasSameUse) && maps.Equal(was.PrevUses, now.PrevUses)
-	hasMoved := was.Service != now.Service // a host name has a new address
+	hasMoved := was.Service != now.Service // a host name has another address
 	hasSameRules := was.IsFrozen == now.IsFrozen && was.Task == now.Task
 	return hasMoved || !hasSameRules || !hasSameServers
 }

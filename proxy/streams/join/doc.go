@@ -4,9 +4,9 @@
 // a server, the Joiner has the data plane connect to one, replays the client's login there, and then has the data plane start
 // using the new server (proxy/dataplane/bpf/core/join.h). With HTTP, the new server can also continue a response (package resume).
 //
-// The Joiner is a reconciliation loop. Whatever wakes a connection, advance reads the data plane's state, compares it with what the
-// connection needs, and sends the missing commands. A lost command or event therefore only causes a delay. The package does no I/O, and
-// only Run reads a clock.
+// The Joiner is a reconciliation loop. Whatever wakes a connection, advance reads the data plane's state, compares it with what
+// the connection needs, and sends the missing commands. A lost command or event therefore only causes a delay. The package does
+// no I/O, and only Run reads a clock.
 //
 // This package runs the steps of a join. Its subpackages, which do not import it, provide the rest:
 //   - follow holds the daemon's view of a connection, and schedules the connection's next check.

@@ -41,8 +41,8 @@ func (j *Joiner) Tap(t *conn.Tap) {
 	}
 }
 
-// releaseUnknown releases a held connection whose service no longer has the key `session` after a reload. A detached connection is closed,
-// because it could never be given a server again.
+// releaseUnknown releases a held connection whose service no longer has the key `session` after a reload. A detached connection
+// is closed, because it could never be given a server again.
 func (j *Joiner) releaseUnknown(t *conn.Tap) {
 	if t.Kind == conn.TapHeld || t.HasChanged {
 		for _, kind := range []conn.CommandKind{conn.CommandRelease, conn.CommandClose} {
@@ -51,8 +51,8 @@ func (j *Joiner) releaseUnknown(t *conn.Tap) {
 	}
 }
 
-// recordNew begins to follow a connection at its first tap. It schedules advance only if the connection already needs another leg, or the
-// gateway is stopping, so that a healthy new connection causes no further work.
+// recordNew begins to follow a connection at its first tap. It schedules advance only if the connection already needs another
+// leg, or the gateway is stopping, so that a healthy new connection causes no further work.
 func (j *Joiner) recordNew(c *trackedConn, first *conn.Tap) {
 	st, exists := j.config.Plane.Progress(c.conn.ID)
 	c.conn.BeginAt(first, &st)
@@ -62,8 +62,9 @@ func (j *Joiner) recordNew(c *trackedConn, first *conn.Tap) {
 	}
 }
 
-// Lost records that the data plane has dropped a connection's leg. The next join is delayed, unless the leg had been working or an operator
-// dropped it. Without this backoff, a server that closes idle connections early, or always lags, would cause an endless loop of joins.
+// Lost records that the data plane has dropped a connection's leg. The next join is delayed, unless the leg had been working or
+// an operator dropped it. Without this backoff, a server that closes idle connections early, or always lags, would cause an
+// endless loop of joins.
 func (j *Joiner) Lost(now time.Time, id conn.ID, serverID uint16, why conn.LostReason) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -86,8 +87,8 @@ func (j *Joiner) Lost(now time.Time, id conn.ID, serverID uint16, why conn.LostR
 	c.conn.MarkDue()
 }
 
-// Differed records that a connection's responses differ. Call it before telling the data plane. If this is a new leg's first response, the
-// replay did not rebuild the whole session, so the leg is dropped.
+// Differed records that a connection's responses differ. Call it before telling the data plane. If this is a new leg's first
+// response, the replay did not rebuild the whole session, so the leg is dropped.
 func (j *Joiner) Differed(id conn.ID) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -116,9 +117,9 @@ func (j *Joiner) Diverged(id conn.ID) {
 	}
 }
 
-// PortChecked records the result of a port check after a server has closed a leg. A single refusal is taken as evidence of a crash for all
-// connections, because their own checks can miss it: a program with many connections closes them long before its listening socket, and may
-// restart at once.
+// PortChecked records the result of a port check after a server has closed a leg. A single refusal is taken as evidence of a
+// crash for all connections, because their own checks can miss it: a program with many connections closes them long before its
+// listening socket, and may restart at once.
 func (j *Joiner) PortChecked(id conn.ID, serverID uint16, refuses bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

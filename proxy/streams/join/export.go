@@ -66,9 +66,10 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 	return nil
 }
 
-// Changed returns new checkpoints for the connections that have changed, and have been idle since the previous call. Busy connections are
-// skipped, because their checkpoints would be outdated at once. Changed stops after maxCount checkpoints or maxBytes, and resumes from
-// there in the next call. It also returns an empty checkpoint for each exported connection that has ended.
+// Changed returns new checkpoints for the connections that have changed, and have been idle since the previous call. Busy
+// connections are skipped, because their checkpoints would be outdated at once. Changed stops after maxCount checkpoints or
+// maxBytes, and resumes from there in the next call. It also returns an empty checkpoint for each exported connection that has
+// ended.
 func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -14,15 +14,16 @@ const (
 	// parkTimeout is how long a connection whose only server is gone waits for another server, unless the service is frozen.
 	parkTimeout = 10 * time.Second
 	// inFlightTimeout is how long a parked connection waits for retransmissions, acknowledgements and taps that are still in flight.
-	settleTimeout = time.Second
-	// requestTimeout is how long a failed server's FIN is withheld, in case the client sends a request and thereby shows that it does not
-	// expect that FIN.
+	inFlightTimeout = time.Second
+	// requestTimeout is how long a failed server's FIN is withheld, in case the client sends a request and thereby shows that it
+	// does not expect that FIN.
 	requestTimeout = 3 * time.Second
 	// holdTimeout is how long a join may hold a request while the client waits for an earlier response (J5).
 	holdTimeout = 300 * time.Millisecond
 )
 
-// connPauser pauses one connection for a join or a freeze, by holding its requests or by parking it, and lets it continue afterwards.
+// connPauser pauses one connection for a join or a freeze, by holding its requests or by parking it, and lets it continue
+// afterwards.
 type connPauser struct {
 	config   *Config
 	conn     *follow.Conn
@@ -34,8 +35,8 @@ type connPauser struct {
 	heldSince time.Time // when a held segment began waiting for a boundary, or zero
 }
 
-// recordParking records whether the connection is parked. If the server has closed the connection, it checks the server's port where
-// needed, to tell a crash from an intentional close.
+// recordParking records whether the connection is parked. If the server has closed the connection, it checks the server's port
+// where needed, to tell a crash from an intentional close.
 func (p *connPauser) recordParking(now time.Time, st *conn.StreamState) {
 	p.conn.RecordParking(now, st, p.service.Service)
 	awaitsServer := st.Phase.IsSuspended() && !p.service.StopsClients()
@@ -74,11 +75,11 @@ func (p *connPauser) staysParked(now time.Time, st *conn.StreamState, n pool.Leg
 	case p.service.StopsClients():
 		return !p.conn.Parking.IsEnding && (couldMove || p.conn.IsBehind(st))
 	case p.requests.IsResuming():
-		return st.PrimaryLeg().Ended || p.requests.CatchUp().IsLevel() || waited < settleTimeout
-	case st.PrimaryLeg().Ended && p.requests.IsUnsettled(st) && waited < settleTimeout:
+		return st.PrimaryLeg().Ended || p.requests.CatchUp().IsLevel() || waited < inFlightTimeout
+	case st.PrimaryLeg().Ended && p.requests.IsUndecided(st) && waited < inFlightTimeout:
 		return true
 	case st.PrimaryLeg().WasReset() && resume.HasGap(st) && n.Detaches: // the bytes in the gap cannot be reproduced
-		return waited < settleTimeout
+		return waited < inFlightTimeout
 	case n.Detaches && p.conn.CanJoinNow(): // the client may still have to acknowledge its last response
 		return waited < parkLimit
 	case !n.IsWanted && !p.service.Resumes() && p.conn.MayAwaitFIN(st):
@@ -90,8 +91,8 @@ func (p *connPauser) staysParked(now time.Time, st *conn.StreamState, n pool.Leg
 	return (mayMove || p.needsPortCheck(st)) && waited < parkLimit
 }
 
-// parkLimit returns how long the connection may wait for a server. An HTTP request waits for busy servers for as long as a new client
-// would.
+// parkLimit returns how long the connection may wait for a server. An HTTP request waits for busy servers for as long as a new
+// client would.
 func (p *connPauser) parkLimit(n pool.LegChange, lastFailure FailureReason) time.Duration {
 	serversAreBusy := len(n.Servers) > 0 && (p.choice.IsInLine() || lastFailure != ServerRefuses)
 	if p.service.Resumes() && serversAreBusy {
@@ -106,13 +107,13 @@ func (p *connPauser) isHeldTooLong(now time.Time) bool {
 	return isByJoin && !p.heldSince.IsZero() && now.Sub(p.heldSince) >= holdTimeout
 }
 
-// reconcile starts or ends holding or parking the connection, and returns to the data plane the held segments that may now be forwarded.
-// running is the connection's join, or nil.
-func (p *connPauser) settle(now time.Time, st *conn.StreamState, n pool.LegChange, running *attempt, lastFailure FailureReason) {
+// reconcile starts or ends holding or parking the connection, and returns to the data plane the held segments that may now be
+// forwarded. running is the connection's join, or nil.
+func (p *connPauser) reconcile(now time.Time, st *conn.StreamState, n pool.LegChange, running *attempt, lastFailure FailureReason) {
 	parkLimit := p.parkLimit(n, lastFailure)
 	if st.Phase == conn.PhaseDetached {
 		p.heldSince = time.Time{}
-		p.http.SettleDetached(now, st, n, parkLimit)
+		p.http.ExpireDetached(now, st, n, parkLimit)
 		return
 	}
 	isJoining := running != nil
@@ -120,7 +121,7 @@ func (p *connPauser) settle(now time.Time, st *conn.StreamState, n pool.LegChang
 	wantsHold := awaitsSwitchOn || p.http.HoldsNextRequest(now, n, p.isHeldTooLong(now))
 	switch {
 	case st.Phase == conn.PhaseParked && p.staysParked(now, st, n, isJoining, parkLimit):
-		for _, timeout := range []time.Duration{settleTimeout, requestTimeout, parkLimit} {
+		for _, timeout := range []time.Duration{inFlightTimeout, requestTimeout, parkLimit} {
 			if deadline := p.conn.Parking.Since.Add(timeout); now.Before(deadline) {
 				p.conn.WakeAt(deadline)
 			}
@@ -161,9 +162,9 @@ func (p *connPauser) returnRepeated(forwarded uint32) {
 	}
 }
 
-// returnHeld hands held segments back to the data plane for forwarding. If mustRest is set, the connection must stop at its next boundary,
-// so returnHeld forwards at most one segment, and only if the session needs it to get there. The tap of that segment triggers the next
-// call.
+// returnHeld hands held segments back to the data plane for forwarding. If mustRest is set, the connection must stop at its
+// next boundary, so returnHeld forwards at most one segment, and only if the session needs it to get there. The tap of that
+// segment triggers the next call.
 func (p *connPauser) returnHeld(now time.Time, mustRest bool) {
 	position, next := p.conn.Session.Position(), p.conn.Streams[session.Requests].Next
 	for !p.conn.Held.IsEmpty() {

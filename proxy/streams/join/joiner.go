@@ -138,8 +138,9 @@ func (j *Joiner) change(id uint16, do func(*serviceConns) (hasChanged bool)) {
 	}
 }
 
-// UpdateService gives the Joiner a new state of a service. It ignores a service without a session. Call it from a single goroutine, after
-// the data plane has been updated. Do not skip any state, or the Joiner could miss that a server went down and came back.
+// UpdateService gives the Joiner a new state of a service. It ignores a service without a session. Call it from a single
+// goroutine, after the data plane has been updated. Do not skip any state, or the Joiner could miss that a server went down and
+// came back.
 func (j *Joiner) UpdateService(now *state.Service) {
 	r := j.table.connSets[now.ID]
 	if r == nil || !hasNews(r.service.Service, now) { // checked without the lock, because most states change nothing relevant
@@ -155,8 +156,8 @@ func (j *Joiner) UpdateService(now *state.Service) {
 	})
 }
 
-// SetStandby sets whether another gateway serves one shard of a service. If so, the Joiner forgets that shard's connections and ignores
-// their taps.
+// SetStandby sets whether another gateway serves one shard of a service. If so, the Joiner forgets that shard's connections and
+// ignores their taps.
 func (j *Joiner) SetStandby(serviceShard conn.ServiceShard, isStandby bool) {
 	j.change(serviceShard.Service(), func(r *serviceConns) bool {
 		r.isStandby[serviceShard.Shard()] = isStandby
@@ -231,8 +232,8 @@ func (j *Joiner) Activity(id conn.ID, requestEnd uint32) session.ServerActivity 
 	return session.Unframed
 }
 
-// MayAwaitResponse reports whether an HTTP client is waiting for a response, or whether that is unknown. The client's bytes were forwarded
-// up to requestEnd.
+// MayAwaitResponse reports whether an HTTP client is waiting for a response, or whether that is unknown. The client's bytes
+// were forwarded up to requestEnd.
 func (j *Joiner) MayAwaitResponse(id conn.ID, requestEnd uint32) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()

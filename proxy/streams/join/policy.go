@@ -13,8 +13,8 @@ import (
 // joinPolicy decides when one connection needs a new leg. The service's mode selects one of four types: statefulPolicy,
 // mirrorPolicy, movePolicy and resume.Policy.
 type joinPolicy interface {
-	// WatchServer reports whether the connection's only server has failed. With two legs the data plane fails over automatically, so the
-	// result is false. Each advance calls it once.
+	// WatchServer reports whether the connection's only server has failed. With two legs the data plane fails over automatically,
+	// so the result is false. Each advance calls it once.
 	WatchServer(now time.Time, st *conn.StreamState) (hasFailed bool)
 	// Need returns how the connection's legs should change, whether or not its session permits a join. It changes nothing.
 	Need(st *conn.StreamState) pool.LegChange
@@ -96,8 +96,9 @@ func (p *mirrorPolicy) hasLostServer(leg conn.Leg) bool {
 	return p.service.StateOf(leg.Server) != conn.ServerUp || hasCrashed
 }
 
-// hasUselessBackup reports whether the backup should be replaced because it has closed. A backup that a healthy server closed is replaced
-// only when the primary is drained. Otherwise the gateway would reconnect after each idle timeout, and idle connections would never end.
+// hasUselessBackup reports whether the backup should be replaced because it has closed. A backup that a healthy server closed
+// is replaced only when the primary is drained. Otherwise the gateway would reconnect after each idle timeout, and idle
+// connections would never end.
 func (p *mirrorPolicy) hasUselessBackup(st *conn.StreamState) bool {
 	hasClosedAlone := st.BackupLeg().Ended && !st.PrimaryLeg().Ended
 	return hasClosedAlone && p.service.StateOf(st.PrimaryLeg().Server) == conn.ServerDrained

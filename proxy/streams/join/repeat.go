@@ -8,10 +8,11 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file implements the part of a join that retries open HTTP requests. It exchanges bytes with the joining server, and resume.CatchUp
-// compares the server's responses with what the client has already received.
+// This file implements the part of a join that retries open HTTP requests. It exchanges bytes with the joining server, and
+// resume.CatchUp compares the server's responses with what the client has already received.
 
-// repeatTimeout is how long a server may be silent after a retried request. It can be long, because health checks detect a hung server.
+// repeatTimeout is how long a server may be silent after a retried request. It can be long, because health checks detect a hung
+// server.
 const repeatTimeout = 5 * time.Minute
 
 // beginResume sends the open requests to the joining server.
@@ -57,7 +58,7 @@ func (a *attempt) checkResume(now time.Time, st *conn.StreamState) FailureReason
 	hasSentAll := replay.hasEnded && len(replay.unmatched) == 0
 	isIncomplete := !r.HasReachedGoal() || a.conn.IsUnanswered()
 	owesBytes := !r.HasReachedGoal() || len(replay.unacked) > 0
-	gapStays := r.IsStuckAtGap(st) && silence >= settleTimeout
+	gapStays := r.IsStuckAtGap(st) && silence >= inFlightTimeout
 	switch {
 	case st.IsDigestVoid:
 		return Interrupted
@@ -79,8 +80,8 @@ func (a *attempt) checkResume(now time.Time, st *conn.StreamState) FailureReason
 	return ""
 }
 
-// isRoundComplete reports whether the joining server has sent everything that this round needs. While the previous server may still respond
-// first, its leg is kept until the joining server begins its response (H3).
+// isRoundComplete reports whether the joining server has sent everything that this round needs. While the previous server may
+// still respond first, its leg is kept until the joining server begins its response (H3).
 func (a *attempt) isRoundComplete() bool {
 	awaitsFirstResponder := a.http.MayStillRespond() && a.replay.received == 0
 	return a.requests.CatchUp().HasReachedGoal() && !awaitsFirstResponder

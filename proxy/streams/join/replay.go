@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// responseTimeout is how long a joining server may be silent while it owes a response. Some servers delay their greeting on purpose.
+	// responseTimeout is how long a joining server may be silent while it owes a response. Some servers delay their greeting on
+	// purpose.
 	responseTimeout = 12 * time.Second
 	// differenceTimeout is how long to wait for more bytes when a response does not match. It allows for a retransmission.
 	differenceTimeout = time.Second
@@ -96,8 +97,8 @@ func (r *replay) recordNews(now time.Time) {
 	}
 }
 
-// advance checks the server's responses and writes the journal's next request whenever a response matches. isComplete means that the server
-// has answered the whole journal and sent nothing else. Otherwise `again` is the next timeout.
+// advance checks the server's responses and writes the journal's next request whenever a response matches. isComplete means
+// that the server has answered the whole journal and sent nothing else. Otherwise `again` is the next timeout.
 func (r *replay) advance(now time.Time, journal []session.Exchange) (isComplete bool, again time.Time, failure FailureReason) {
 	r.recordNews(now)
 	if len(r.unmatched) > maxUnmatched {

@@ -12,8 +12,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// trackedConnTable holds all connections that the Joiner tracks. It adds and removes them, keeps their memory within the budget, and
-// records which checkpoints are out of date.
+// trackedConnTable holds all connections that the Joiner tracks. It adds and removes them, keeps their memory within the
+// budget, and records which checkpoints are out of date.
 type trackedConnTable struct {
 	config    *Config
 	scheduler *follow.Scheduler
@@ -91,8 +91,8 @@ func (t *trackedConnTable) awaitEndEvent(c *trackedConn) {
 	}
 }
 
-// giveUpAfterPanic drops a connection's session, so that the connection continues with its current servers. If even that panics, nothing
-// could release a held request, so the client is reset.
+// giveUpAfterPanic drops a connection's session, so that the connection continues with its current servers. If even that
+// panics, nothing could release a held request, so the client is reset.
 func (t *trackedConnTable) giveUpAfterPanic(c *trackedConn) {
 	switch {
 	case c.conn.IsRemoved():
@@ -106,9 +106,9 @@ func (t *trackedConnTable) giveUpAfterPanic(c *trackedConn) {
 	}
 }
 
-// keepWithinBudget frees memory if a connection's growth has exceeded the budget. It drops the sessions of the client that uses the most
-// memory, so that one greedy client cannot take failover away from all others (H11). Finding that client means scanning all connections, so
-// a sixteenth of the budget is freed at once.
+// keepWithinBudget frees memory if a connection's growth has exceeded the budget. It drops the sessions of the client that uses
+// the most memory, so that one greedy client cannot take failover away from all others (H11). Finding that client means
+// scanning all connections, so a sixteenth of the budget is freed at once.
 func (t *trackedConnTable) keepWithinBudget(c *trackedConn) {
 	if c.charge() {
 		return
@@ -136,8 +136,8 @@ func (t *trackedConnTable) keepWithinBudget(c *trackedConn) {
 	}
 }
 
-// largestFirst returns the connections that use memory, starting with those of the heaviest client. A client's usage is summed per service,
-// because the client may be a proxy in front of all services.
+// largestFirst returns the connections that use memory, starting with those of the heaviest client. A client's usage is summed
+// per service, because the client may be a proxy in front of all services.
 func (t *trackedConnTable) largestFirst() []clientnet.RankedItem[*trackedConn] {
 	type client struct {
 		service *pool.Service

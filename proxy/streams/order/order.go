@@ -1,5 +1,5 @@
-// Package order schedules the clients of a service with `serialize: true`, so that both servers execute all requests in the same order. It
-// does no I/O and reads no clock. docs/design/order.md explains the rules.
+// Package order schedules the clients of a service with `serialize: true`, so that both servers execute all requests in the
+// same order. It does no I/O and reads no clock. docs/design/order.md explains the rules.
 //
 // Only the connection that holds the service's token may send; this period is its time slice. The packets of other connections wait
 // in a Queue. Queue.Step decides when the time slice is over, from two inputs: the servers' progress, as the data plane sees it,
@@ -41,7 +41,7 @@ type Timeouts struct {
 type Counts struct {
 	Waits       uint64  `json:"waits"`        // how often a connection has waited for its time slice
 	WaitSeconds float64 `json:"wait_seconds"` // the sum of these waits
-	Timeouts    uint64  `json:"timeouts"`     // time slices that have ended before the servers were known to be done
+	Timeouts    uint64  `json:"timeouts"`     // time slices that ended before the servers were known to be done
 }
 
 // TokenHolder is the connection that holds the token.
@@ -80,8 +80,9 @@ type holderState struct {
 	probedAt time.Duration // TokenHolder.ActiveAt at the last probe
 }
 
-// Step decides what to do next. The queue must not be empty. After Grant or Preempt, the caller tries to update the token atomically, and
-// calls Take on success. On failure, the holder's state has changed in the meantime, and the caller calls Step again.
+// Step decides what to do next. The queue must not be empty. After Grant or Preempt, the caller tries to update the token
+// atomically, and calls Take on success. On failure, the holder's state has changed in the meantime, and the caller calls Step
+// again.
 func (q *Queue) Step(now time.Duration, h TokenHolder, timeouts Timeouts) Decision {
 	q.holderState.observe(now, h)
 	// The holder's own activity extends the time slice only up to a limit. Otherwise one client could block all others.

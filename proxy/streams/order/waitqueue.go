@@ -11,9 +11,9 @@ import (
 // timeSlice is how long the connections of one client address may hold the token in succession.
 const timeSlice = 50 * time.Millisecond
 
-// waitQueue orders the waiting connections. Client addresses are served round robin. During its turn, an address is granted one time slice
-// for each connection that was waiting. A connection pool with short requests therefore waits only once for a slow client, and a slow
-// client gains nothing by opening many connections.
+// waitQueue orders the waiting connections. Client addresses are served round robin. During its turn, an address is granted one
+// time slice for each connection that was waiting. A connection pool with short requests therefore waits only once for a slow
+// client, and a slow client gains nothing by opening many connections.
 type waitQueue struct {
 	clients     []netip.Addr             // the first client is being served
 	connections map[netip.Addr][]conn.ID // by client, in arrival order

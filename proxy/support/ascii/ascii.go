@@ -1,5 +1,5 @@
-// Package ascii splits and case-folds protocol text the way servers do. Package strings follows Unicode instead: it ends a word at a
-// no-break space, turns "ſ" into "S", and replaces each byte that is not valid UTF-8 with three bytes.
+// Package ascii splits and case-folds protocol text the way servers do. Package strings follows Unicode instead: it ends a word
+// at a no-break space, turns "ſ" into "S", and replaces each byte that is not valid UTF-8 with three bytes.
 package ascii
 
 import "strings"

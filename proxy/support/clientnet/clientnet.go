@@ -8,7 +8,8 @@ import (
 	"slices"
 )
 
-// ID identifies what the limits treat as one client: an IPv4 address or an IPv6 /64, since a single host can use every address in its /64.
+// ID identifies what the limits treat as one client: an IPv4 address or an IPv6 /64, since a single host can use every address
+// in its /64.
 type ID struct{ netip.Prefix }
 
 // Of returns the client network of a client's address.
@@ -31,9 +32,10 @@ func (id ID) String() string {
 // ReserveRatio is the number of units that a client network may hold for each unit that it leaves free.
 const ReserveRatio = 32
 
-// MayTake reports whether a client network that already holds `held` units of a resource may take one of the `free` units. The more a
-// client network holds, the more it must leave for others (dynamic thresholds; Choudhury and Hahne, 1998). The heaviest client network is
-// therefore refused first, nothing has to be taken back, and a proxy that carries all clients can still use 97% of the resource.
+// MayTake reports whether a client network that already holds `held` units of a resource may take one of the `free` units. The
+// more a client network holds, the more it must leave for others (dynamic thresholds; Choudhury and Hahne, 1998). The heaviest
+// client network is therefore refused first, nothing has to be taken back, and a proxy that carries all clients can still use
+// 97% of the resource.
 func MayTake(held, free int) bool { return free > held/ReserveRatio }
 
 // RankedItem is an item in the result of HeaviestFirst.
@@ -42,8 +44,8 @@ type RankedItem[Item any] struct {
 	Left int // the weight of this item and of its owner's later items
 }
 
-// HeaviestFirst sorts items into eviction order. The next item is always the heaviest item of the owner with the largest remaining total,
-// so a flood displaces only its own items.
+// HeaviestFirst sorts items into eviction order. The next item is always the heaviest item of the owner with the largest
+// remaining total, so a flood displaces only its own items.
 func HeaviestFirst[Item any, Owner comparable](items []Item, ownerOf func(Item) Owner, weightOf func(Item) int) []RankedItem[Item] {
 	ranked := make([]RankedItem[Item], 0, len(items))
 	sums := map[Owner]int{}

@@ -1,7 +1,7 @@
 package clientnet
 
-// Quota shares a resource that cannot be taken back, such as log lines. A client network is given another unit only while it has fewer
-// units than remain. One client network can therefore take at most half, and the heaviest is the first to be refused.
+// Quota shares a resource that cannot be taken back, such as log lines. A client network is given another unit only while it
+// has fewer units than remain. One client network can therefore take at most half, and the heaviest is the first to be refused.
 type Quota struct {
 	Size int // total units for all client networks
 

@@ -15,8 +15,8 @@ const (
 	LoggedEvery = time.Minute
 )
 
-// Resource is something that all clients share. docs/SECURITY.md lists each resource's limit, and which clients are evicted when it is
-// reached.
+// Resource is something that all clients share. docs/SECURITY.md lists each resource's limit, and which clients are evicted
+// when it is reached.
 type Resource struct {
 	Name    string // machine-readable name
 	Problem string // what happens while the resource is full; a constant phrase for the log

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// Events with the same message and attributes are collected for gatherFor, and then logged as one line. After `burst` such lines in a row,
-// the rate drops to one line per steadyEvery.
+// Events with the same message and attributes are collected for gatherFor, and then logged as one line. After `burst` such
+// lines in a row, the rate drops to one line per steadyEvery.
 const (
 	gatherFor   = 250 * time.Millisecond
 	burst       = 4
@@ -85,8 +85,8 @@ func (a *aggregate) reserve(now time.Time) time.Duration {
 // Flush logs all pending counts immediately. Call it before the daemon exits.
 func (ag *Aggregator) Flush() { ag.writeDue(time.Now().Add(burst * steadyEvery)) }
 
-// writeDue logs and resets the counts that are due at the given time. It sorts them, because timers can fire out of order, and a join must
-// not be logged before the failover that caused it.
+// writeDue logs and resets the counts that are due at the given time. It sorts them, because timers can fire out of order, and
+// a join must not be logged before the failover that caused it.
 func (ag *Aggregator) writeDue(at time.Time) {
 	ag.mu.Lock()
 	defer ag.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package panics keeps a bug in a parser from crashing the whole process. Code that handles the bytes of one client or server defers
-// Contain, and specifies how to give up on that connection after a panic.
+// Package panics keeps a bug in a parser from crashing the whole process. Code that handles the bytes of one client or server
+// defers Contain, and specifies how to give up on that connection after a panic.
 //
 // The logger and the counter are process-wide. All functions may be called concurrently.
 package panics
@@ -32,8 +32,8 @@ var report struct {
 	loggedAt time.Time
 }
 
-// LogTo makes Contain recover from panics and log them to log. Without a log, a panic crashes the process as usual, so that tests and
-// fuzzers notice it.
+// LogTo makes Contain recover from panics and log them to log. Without a log, a panic crashes the process as usual, so that
+// tests and fuzzers notice it.
 func LogTo(log *slog.Logger) {
 	report.Lock()
 	defer report.Unlock()
@@ -41,7 +41,8 @@ func LogTo(log *slog.Logger) {
 	report.loggedAt = time.Time{}
 }
 
-// Contain recovers from a panic, logs and counts it, and then calls giveUp. Contain works only if it is itself the deferred function.
+// Contain recovers from a panic, logs and counts it, and then calls giveUp. Contain works only if it is itself the deferred
+// function.
 func Contain(giveUp func()) {
 	if cause := recover(); cause != nil {
 		logOrRepeat(cause)

@@ -1,7 +1,7 @@
 // Package requestlog writes a line for each HTTP request and each FTP transfer (key log.requests).
 //
-// A busy gateway handles 100,000 requests a second, so this package formats the lines without slog and without allocations, and writes them
-// in batches. The lines look like those of slog, and their fields have the names of nginx's variables.
+// A busy gateway handles 100,000 requests a second, so this package formats the lines without slog and without allocations, and
+// writes them in batches. The lines look like those of slog, and their fields have the names of nginx's variables.
 package requestlog
 
 import (
@@ -30,7 +30,7 @@ const (
 	Complete   Outcome = "complete"
 	Incomplete Outcome = "incomplete"
 	UntilClose Outcome = "until_close" // the response has no length, so nobody can tell whether it was cut short
-	Unfollowed Outcome = "unknown"     // the gateway has stopped following the connection
+	Unfollowed Outcome = "unknown"     // the gateway stopped tracking the connection
 )
 
 // Line describes a request. Empty strings appear as "-".

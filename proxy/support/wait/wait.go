@@ -44,8 +44,8 @@ func Go(loop func(context.Context)) (stop func()) {
 // precision is how late a timer may fire in a process that is running normally.
 const precision = 100 * time.Millisecond
 
-// HasOverslept reports whether this process missed a deadline, for example because it was stopped or starved of CPU. Replies may then be
-// waiting unread, so the expiry is not evidence against a peer. The zero time means no deadline.
+// HasOverslept reports whether this process missed a deadline, for example because it was stopped or starved of CPU. Replies
+// may then be waiting unread, so the expiry is not evidence against a peer. The zero time means no deadline.
 func HasOverslept(now, deadline time.Time) bool {
 	return !deadline.IsZero() && now.Sub(deadline) > precision
 }

@@ -1,8 +1,8 @@
 // Package control defines the messages between the supervisor, which runs in the daemon, and a worker, the child process that
 // terminates TLS, SSH and FTP.
 //
-// A worker receives its Setup and some file descriptors when it starts. Afterwards it serves the gRPC service of control.proto, first to
-// the daemon that started it, and then to each later daemon.
+// A worker receives its Setup and some file descriptors when it starts. Afterwards it serves the gRPC service of control.proto,
+// first to the daemon that started it, and then to each later daemon.
 package control
 
 import (
@@ -34,8 +34,8 @@ const (
 // HeartbeatEvery is the interval of a worker's heartbeats.
 const HeartbeatEvery = time.Second
 
-// Setup contains the settings that never change during a worker's lifetime, including private keys. The worker reads it from its standard
-// input, as JSON. The writer and the reader are the same binary, so the format may change freely.
+// Setup contains the settings that never change during a worker's lifetime, including private keys. The worker reads it from
+// its standard input, as JSON. The writer and the reader are the same binary, so the format may change freely.
 type Setup struct {
 	User      *User // if nil, the worker does not change its user
 	Limits    configs.Worker

@@ -20,8 +20,8 @@ func (x *Service) ShardOf(client netip.AddrPort, to netip.Addr) uint8 {
 	return x.Buckets[balance.Bucket(client)]
 }
 
-// HasLost reports whether this gateway can no longer serve a connection that was opened in shard. Either another gateway now serves that
-// shard, or a configuration change has moved the client to another shard.
+// HasLost reports whether this gateway can no longer serve a connection that was opened in shard. Either another gateway now
+// serves that shard, or a configuration change has moved the client to another shard.
 func (x *Service) HasLost(shard uint8, client netip.AddrPort, to netip.Addr) bool {
 	followsHash := x != nil && client.Addr() != to
 	return x.IsStandby(shard) || followsHash && x.ShardOf(client, to) != shard

@@ -44,8 +44,8 @@ func (s *session) execute(c wire.Command) wire.Reply {
 	return s.executeForUser(c)
 }
 
-// allowsCR reports whether the primary treats a CR as part of a file name. A server that ends the line there would reply twice, and the
-// gateway would mistake the second reply for the reply to the next command.
+// allowsCR reports whether the primary treats a CR as part of a file name. A server that ends the line there would reply twice,
+// and the gateway would mistake the second reply for the reply to the next command.
 func (s *session) allowsCR() bool {
 	return s.isLoggedIn && s.atPrimary(func(l *leg) wire.Reply {
 		l.askFinal("NOOP \rNOOP")
@@ -100,8 +100,8 @@ func (s *session) read(c wire.Command) wire.Reply {
 	return reply
 }
 
-// usesDirectory reports whether a command may depend on the working directory. The other commands still work if a new leg cannot enter that
-// directory because somebody has deleted it.
+// usesDirectory reports whether a command may depend on the working directory. The other commands still work if a new leg
+// cannot enter that directory because somebody has deleted it.
 func usesDirectory(c wire.Command) bool {
 	return !path.IsAbs(c.Argument) && !slices.Contains([]string{"NOOP", "QUIT", "FEAT", "SYST", "HELP"}, c.Verb)
 }

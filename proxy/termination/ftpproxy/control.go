@@ -9,7 +9,8 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// controlConn is the gateway's end of a control connection, on which it receives commands or replies. One goroutine at a time may use it.
+// controlConn is the gateway's end of a control connection, on which it receives commands or replies. One goroutine at a time
+// may use it.
 type controlConn[Message any] struct {
 	net.Conn
 	reader  *wire.Reader

@@ -28,8 +28,8 @@ const (
 
 var buffers = sync.Pool{New: func() any { return new([bufferSize]byte) }}
 
-// dataConn is a data connection to a client or a server. It is closed with a RST unless finish is called, so that the peer cannot mistake a
-// partial file for a complete one.
+// dataConn is a data connection to a client or a server. It is closed with a RST unless finish is called, so that the peer
+// cannot mistake a partial file for a complete one.
 type dataConn struct {
 	io.ReadWriter // the plaintext
 	socket        *net.TCPConn

@@ -25,8 +25,8 @@ type download struct {
 	isContinuing bool // the client has bytes from an earlier attempt
 }
 
-// download executes RETR or a listing. The client's data connection is closed gracefully only after a server has confirmed the transfer,
-// because a server that crashes also ends its data with a FIN.
+// download executes RETR or a listing. The client's data connection is closed gracefully only after a server has confirmed the
+// transfer, because a server that crashes also ends its data with a FIN.
 func (s *session) download(r *transferRequest) wire.Reply {
 	d := &download{transferRequest: r, session: s}
 	if isListing(r.command) {
@@ -116,8 +116,8 @@ func (d *download) deliver(data []byte, isSameFile bool) bool {
 	return true
 }
 
-// receiveFile passes the bytes of the leg's data connection to consume, until consume returns false. It returns the server's final reply,
-// which is positive only if all bytes were consumed.
+// receiveFile passes the bytes of the leg's data connection to consume, until consume returns false. It returns the server's
+// final reply, which is positive only if all bytes were consumed.
 func (l *leg) receiveFile(consume func([]byte) bool) wire.Reply {
 	buffer := buffers.Get().(*[bufferSize]byte)
 	defer buffers.Put(buffer)
@@ -139,8 +139,8 @@ func (l *leg) receiveFile(consume func([]byte) bool) wire.Reply {
 	return l.endOfTransfer(isWhole)
 }
 
-// endOfTransfer returns the server's final reply, or wire.Lost if the transfer failed because the server is shutting down. Some servers
-// confirm a transfer that was interrupted, and Pure-FTPd ends it with a second preliminary reply.
+// endOfTransfer returns the server's final reply, or wire.Lost if the transfer failed because the server is shutting down. Some
+// servers confirm a transfer that was interrupted, and Pure-FTPd ends it with a second preliminary reply.
 func (l *leg) endOfTransfer(isWhole bool) wire.Reply {
 	reply := l.reply()
 	if isWhole && reply.Class() == wire.Preliminary {

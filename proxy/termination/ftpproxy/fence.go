@@ -9,10 +9,11 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// This file finds the true end of a reply. Servers copy file names into their replies without escaping them, so a name can look like the
-// last line of the reply, and further names can look like the replies to later commands. A forged reply to PASV would direct the gateway to
-// another program on the server, and a forged refusal of a write would make a server stale. The gateway therefore follows a suspicious
-// reply with a fence, a random sequence of commands whose replies cannot be forged (see wire.Fence).
+// This file finds the true end of a reply. Servers copy file names into their replies without escaping them, so a name can look
+// like the last line of the reply, and further names can look like the replies to later commands. A forged reply to PASV would
+// direct the gateway to another program on the server, and a forged refusal of a write would make a server stale. The gateway
+// therefore follows a suspicious reply with a fence, a random sequence of commands whose replies cannot be forged (see
+// wire.Fence).
 
 // namelessVerbs are the commands whose replies contain no file names. Two replies may follow NOOP; see allowsCR and endOfTransfer.
 var namelessVerbs = []string{"NOOP", "FEAT", "HELP", "QUIT"}

@@ -1,5 +1,5 @@
-// Package ftpproxy is the Handler for FTP (RFC 959) and FTPS (RFC 4217). It acts as an FTP server to the client, and as a passive-mode
-// client of each real server. It follows three rules:
+// Package ftpproxy is the Handler for FTP (RFC 959) and FTPS (RFC 4217). It acts as an FTP server to the client, and as a
+// passive-mode client of each real server. It follows three rules:
 //
 //   - One server executes a read. If that server fails, another server repeats the read, and must send the same bytes as the
 //     client has received so far. Listings, times and reply texts may differ between the servers.
@@ -75,6 +75,6 @@ var closingReplies = map[conn.EndReason]string{
 // isMirrored reports whether all servers execute each write.
 func (h *Handler) isMirrored() bool { return h.service.Legs() > 1 }
 
-// encryptsForServers reports whether the gateway uses TLS to the servers wherever the client uses it, so that they can enforce their own
-// TLS policy.
+// encryptsForServers reports whether the gateway uses TLS to the servers wherever the client uses it, so that they can enforce
+// their own TLS policy.
 func (h *Handler) encryptsForServers() bool { return h.keys != nil && h.keys.ServerCAs != nil }

@@ -10,9 +10,10 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file detects a hung server. Its kernel still passes the default health check, and silence alone proves nothing: the server may be
-// listing a huge directory or waiting for a file lock. After half of lag.limit without a reply, the gateway therefore opens a new
-// connection. The server is considered hung if it sends no greeting within the other half while another server does.
+// This file detects a hung server. Its kernel still passes the default health check, and silence alone proves nothing: the
+// server may be listing a huge directory or waiting for a file lock. After half of lag.limit without a reply, the gateway
+// therefore opens a new connection. The server is considered hung if it sends no greeting within the other half while another
+// server does.
 
 // greetingProbe is one attempt to get a server's greeting. All sessions share it.
 type greetingProbe struct {

@@ -10,8 +10,9 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// unusedPassivePorts holds the passive ports of sessions that are waiting for their next command or data connection. The servers usually
-// see only the gateway's address, so they cannot keep one client from holding all ports. Its methods may be called concurrently.
+// unusedPassivePorts holds the passive ports of sessions that are waiting for their next command or data connection. The
+// servers usually see only the gateway's address, so they cannot keep one client from holding all ports. Its methods may be
+// called concurrently.
 type unusedPassivePorts struct {
 	mu  sync.Mutex
 	all map[*unusedPassivePort]bool
@@ -44,8 +45,8 @@ func (p *unusedPassivePorts) withdraw(port *unusedPassivePort) (isKept bool) {
 	return isKept
 }
 
-// reclaim frees the oldest ports of the client network that holds the most, until it and the needy client network could hold the same
-// number. Freeing a single port would not be enough, because vsftpd tries only a few random ports.
+// reclaim frees the oldest ports of the client network that holds the most, until it and the needy client network could hold
+// the same number. Freeing a single port would not be enough, because vsftpd tries only a few random ports.
 func (p *unusedPassivePorts) reclaim(needy clientnet.ID) (heaviest clientnet.ID, hasFreed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

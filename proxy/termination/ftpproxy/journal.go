@@ -10,8 +10,8 @@ import (
 // maxSettings limits the number of commands in a journal.
 const maxSettings = 32
 
-// commandJournal contains the commands that a server must receive before it can serve a session, in order: AUTH, the login, and the latest
-// value of each setting.
+// commandJournal contains the commands that a server must receive before it can serve a session, in order: AUTH, the login, and
+// the latest value of each setting.
 type commandJournal []wire.Command
 
 // indexOf returns the index of the command that c would replace, or -1.

@@ -185,8 +185,8 @@ func (l *leg) enter(directory string) wire.Reply {
 	return reply
 }
 
-// locate sets l.directory to the argument of CWD that leads to the server's working directory, or to "" if there is none. If the path has
-// several possible spellings, the right one is the one after which PWD gives the same path again.
+// locate sets l.directory to the argument of CWD that leads to the server's working directory, or to "" if there is none. If
+// the path has several possible spellings, the right one is the one after which PWD gives the same path again.
 func (l *leg) locate() {
 	l.directory = ""
 	spellings := l.askFinal("PWD").Directories()

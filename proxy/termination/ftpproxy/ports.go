@@ -18,7 +18,8 @@ import (
 
 // This file opens data connections. The first half deals with the client's connections, the second with those to the servers.
 
-// portAttempts is how many times the gateway asks a server for a passive port. Another session may hold the port that a server offers.
+// portAttempts is how many times the gateway asks a server for a passive port. Another session may hold the port that a server
+// offers.
 const portAttempts = 8
 
 // freeingTime is the time that a server is given to notice the end of a leg and close its passive port.
@@ -76,8 +77,8 @@ func (s *session) listenForData(c wire.Command) wire.Reply {
 	})
 }
 
-// askForPorts is like askForPort, for the primary. One upload is usually followed by another, so after an upload it also asks the backups
-// at the same time.
+// askForPorts is like askForPort, for the primary. One upload is usually followed by another, so after an upload it also asks
+// the backups at the same time.
 func (s *session) askForPorts(primary *leg) wire.Reply {
 	legs := []*leg{primary}
 	expectsUpload := s.isMirrored() && time.Since(s.uploadedAt) < mirror.Fresh
@@ -92,8 +93,8 @@ func (s *session) askForPorts(primary *leg) wire.Reply {
 	return callSequentially(legs, s.service.LagLimit(), (*leg).receivePort)[0].Reply
 }
 
-// publicAddress returns the address for the client's data connection. A server announces an address other than its own only if it is
-// configured for NAT.
+// publicAddress returns the address for the client's data connection. A server announces an address other than its own only if
+// it is configured for NAT.
 func (l *leg) publicAddress() netip.Addr {
 	if named := l.passive.Addr(); named.IsGlobalUnicast() && named != l.server.Address {
 		return named
@@ -178,7 +179,7 @@ func (l *leg) requestPort() {
 	l.closeData()
 	verb := "EPSV"
 	if l.server.Address.Is4() {
-		verb = "PASV" // old servers know no other, and only its reply has the public address
+		verb = "PASV" // old servers support nothing else, and only its reply has the public address
 	}
 	l.send(verb)
 }
@@ -240,8 +241,8 @@ func (l *leg) closeData() {
 	l.passive = netip.AddrPort{}
 }
 
-// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client did, so that
-// the server decides whether resumption is required. A client that is unable to resume at the gateway is exempt.
+// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client
+// did, so that the server decides whether resumption is required. A client that is unable to resume at the gateway is exempt.
 func (s *session) encryptData(l *leg, resumes bool) {
 	if !s.isPrivate || l.tls == nil {
 		return

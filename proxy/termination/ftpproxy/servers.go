@@ -31,8 +31,8 @@ func withFirst(first uint16, all []uint16) []uint16 {
 	return slices.Insert(others, 0, first)
 }
 
-// usable returns the servers that may receive the next command, the preferred one first. If no server is up, the session stays with its
-// primary, unless the primary is out of service.
+// usable returns the servers that may receive the next command, the preferred one first. If no server is up, the session stays
+// with its primary, unless the primary is out of service.
 func (s *session) usable() []uint16 {
 	up := s.serversUp()
 	if len(up) == 0 && s.service.StateOf(s.order[0]) != conn.ServerOut {
@@ -83,8 +83,8 @@ func (s *session) legAt(server uint16) *leg {
 	return s.legs[server]
 }
 
-// greet returns the greeting of the first server that sends one. With two legs, a full primary refuses the client, because the other
-// servers need their capacity for the sessions that write.
+// greet returns the greeting of the first server that sends one. With two legs, a full primary refuses the client, because the
+// other servers need their capacity for the sessions that write.
 func (s *session) greet() (greeting wire.Reply) {
 	for _, server := range s.service.Choose(s.realClient) {
 		s.order = append(s.order, server.ID)
@@ -130,8 +130,8 @@ func (s *session) atServer(server uint16, ask func(*leg) wire.Reply) wire.Reply 
 	return ask(l)
 }
 
-// callSequentially calls ask for each leg in turn. It abandons a leg that takes lagLimit longer than the legs before it, unless those are
-// lost. The first leg has no limit, because the client would wait for a single server too.
+// callSequentially calls ask for each leg in turn. It abandons a leg that takes lagLimit longer than the legs before it, unless
+// those are lost. The first leg has no limit, because the client would wait for a single server too.
 func callSequentially(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) (responses mirror.Responses) {
 	began := time.Now()
 	for _, l := range legs {

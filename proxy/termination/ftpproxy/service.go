@@ -27,11 +27,11 @@ type Service interface {
 
 // SocketFactory opens the connections of a session, apart from the client's control connection.
 type SocketFactory interface {
-	// DialPort connects to a server on behalf of a client, regardless of how many connections that client already has. port is the server's
-	// passive port for a data connection, or 0 for a control connection.
+	// DialPort connects to a server on behalf of a client, regardless of how many connections that client already has. port is the
+	// server's passive port for a data connection, or 0 for a control connection.
 	DialPort(ctx context.Context, realClient conn.RealClient, server, port uint16) (*net.TCPConn, error)
-	// ListenForData listens for a client's data connection on a port of the address to which the client connected. It fails if that port is
-	// in use.
+	// ListenForData listens for a client's data connection on a port of the address to which the client connected. It fails if
+	// that port is in use.
 	ListenForData(realClient conn.RealClient, port uint16) (*net.TCPListener, error)
 	// DialClient opens a data connection in active mode.
 	DialClient(ctx context.Context, realClient conn.RealClient, to netip.AddrPort) (*net.TCPConn, error)
@@ -44,10 +44,10 @@ type SocketFactory interface {
 
 // IntentLog records which servers have the clients' writes.
 type IntentLog interface {
-	// BeginWrite waits until a write may begin, that is, until any freeze has ended. The write is in flight until end is called. It fails
-	// if ctx ends, or if a reload has removed the service.
+	// BeginWrite waits until a write may begin, that is, until any freeze has ended. The write is in flight until end is called.
+	// It fails if ctx ends, or if a reload has removed the service.
 	BeginWrite(ctx context.Context) (end func(), err error)
-	// KeepOnly reports a write that only some servers executed. It returns nil once all other servers are recorded on disk as stale. It
-	// fails if the given servers are stale themselves, or if ctx ends, which does not withdraw the report.
+	// KeepOnly reports a write that only some servers executed. It returns nil once all other servers are recorded on disk as
+	// stale. It fails if the given servers are stale themselves, or if ctx ends, which does not withdraw the report.
 	KeepOnly(ctx context.Context, servers []uint16) error
 }

@@ -18,8 +18,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// abortGraceTime is how long a write may continue on the servers after the worker has aborted its client. Cutting the write off immediately
-// would leave the servers with different files, and the backup would become stale.
+// abortGraceTime is how long a write may continue on the servers after the worker has aborted its client. Cutting the write off
+// immediately would leave the servers with different files, and the backup would become stale.
 const abortGraceTime = 2 * time.Second
 
 // session is one client's control connection. Its goroutine owns all fields except sessionStatus.
@@ -183,8 +183,8 @@ func (s *session) awaitCommand() (wire.Command, *termination.CloseReason) {
 	return command, nil
 }
 
-// awaitBriefly waits a moment for the client's next command, and reports whether it arrived. This spares a busy session the goroutine that
-// idle needs to watch the primary.
+// awaitBriefly waits a moment for the client's next command, and reports whether it arrived. This spares a busy session the
+// goroutine that idle needs to watch the primary.
 func (s *session) awaitBriefly() bool {
 	const moment = 20 * time.Millisecond
 	select {

@@ -31,8 +31,8 @@ func (s *sessionStatus) idleTime() time.Duration {
 	return time.Since(startedAt) - time.Duration(s.activeAt.Load())
 }
 
-// latestExchange is the callback of termination.Client.ShowExchange. A transfer takes several commands, so only a period of silence shows
-// that nothing is in flight.
+// latestExchange is the callback of termination.Client.ShowExchange. A transfer takes several commands, so only a period of
+// silence shows that nothing is in flight.
 func (s *sessionStatus) latestExchange(quiet time.Duration) termination.Exchange {
 	return termination.Exchange{IsOver: !s.isBusy.Load() && s.idleTime() >= quiet}
 }
@@ -50,8 +50,8 @@ func (s *session) describe() (conn.Conn, int) {
 	return state, 0
 }
 
-// shownServers returns the primary, and then the servers that could replace it. During a write, those are the servers that still take part
-// in it.
+// shownServers returns the primary, and then the servers that could replace it. During a write, those are the servers that
+// still take part in it.
 func (s *session) shownServers() []uint16 {
 	if writers := s.sessionStatus.writers.Load(); writers != nil {
 		return *writers

@@ -70,8 +70,8 @@ func (s *session) agreeToTLS(mechanism string) wire.Reply {
 	return reply
 }
 
-// startTLS performs the TLS handshake with the client. Each session has its own ticket key, so a data connection cannot resume another
-// client's TLS session.
+// startTLS performs the TLS handshake with the client. Each session has its own ticket key, so a data connection cannot resume
+// another client's TLS session.
 func (s *session) startTLS() error {
 	var key [32]byte
 	_, _ = rand.Read(key[:]) // it never fails
@@ -87,8 +87,8 @@ func (s *session) startTLS() error {
 	return nil
 }
 
-// forData returns the TLS configuration for the client's data connections. Only a connection that resumed the session receives a valid
-// ticket. Otherwise an attacker whom the server rejected could resume on the next attempt and pass for the client.
+// forData returns the TLS configuration for the client's data connections. Only a connection that resumed the session receives
+// a valid ticket. Otherwise an attacker whom the server rejected could resume on the next attempt and pass for the client.
 func (s *session) forData() *tls.Config {
 	config := s.tls.Clone()
 	config.WrapSession = func(state tls.ConnectionState, ticket *tls.SessionState) ([]byte, error) {
@@ -124,8 +124,8 @@ func (s *session) protectByDefault() {
 	}
 }
 
-// startTLS performs the TLS handshake with the server, and drops the leg if it fails. The cache lets the data connections resume the leg's
-// TLS session.
+// startTLS performs the TLS handshake with the server, and drops the leg if it fails. The cache lets the data connections
+// resume the leg's TLS session.
 func (l *leg) startTLS() (ok bool) {
 	defer l.await()()
 	l.tls = l.keys.ForServers("")

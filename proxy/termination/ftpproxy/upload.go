@@ -11,7 +11,7 @@ import (
 )
 
 // drainTime is the time that a server is given to read the last bytes of an interrupted upload from its socket.
-const settleTime = 100 * time.Millisecond
+const drainTime = 100 * time.Millisecond
 
 // transfer carries out mirror.Transfer.
 func (w *writeExecutor) transfer(legs []*leg, step mirror.Step) mirror.StepResult {
@@ -65,8 +65,8 @@ func (r *idleLockReleaser) end() {
 	r.timer = nil
 }
 
-// interrupt ends the wait because the client has sent data, and reacquires the locks. It cannot wait for them indefinitely, because vsftpd
-// makes their holder wait for this upload.
+// interrupt ends the wait because the client has sent data, and reacquires the locks. It cannot wait for them indefinitely,
+// because vsftpd makes their holder wait for this upload.
 func (r *idleLockReleaser) interrupt() {
 	if r.end(); r.wasLong {
 		r.wasLong = false
@@ -152,23 +152,23 @@ func (l *leg) sendData(data []byte) wire.Reply {
 	return accepted
 }
 
-// endFile closes the data connection in the same way as the client did, so that the server decides whether a missing close_notify means a
-// truncated file.
+// endFile closes the data connection in the same way as the client did, so that the server decides whether a missing
+// close_notify means a truncated file.
 func (l *leg) endFile(client *dataConn) (ok bool) {
 	defer l.await()()
 	return l.data != nil && l.data.closeWrite(!client.sawFIN) == nil
 }
 
-// abortUpload resets the data connection of an incomplete upload. The server is first given time to store what it was sent, so that all
-// servers keep the same part of the file. ABOR would stop each server at a different offset.
+// abortUpload resets the data connection of an incomplete upload. The server is first given time to store what it was sent, so
+// that all servers keep the same part of the file. ABOR would stop each server at a different offset.
 func (l *leg) abortUpload() {
 	if l.data == nil {
 		return
 	}
 	defer l.await()()
 	for l.data.hasUnacknowledged() {
-		time.Sleep(settleTime / 10)
+		time.Sleep(drainTime / 10)
 	}
-	wait.Sleep(l.ctx, settleTime)
+	wait.Sleep(l.ctx, drainTime)
 	l.closeData()
 }

@@ -13,8 +13,8 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// transferLagFactor times lag.limit is how far a backup may lag in a transfer, during which it may be waiting for its disk or for a file
-// lock.
+// transferLagFactor times lag.limit is how far a backup may lag in a transfer, during which it may be waiting for its disk or
+// for a file lock.
 const transferLagFactor = 16
 
 // writeExecutor carries out the steps of a mirror.Write.
@@ -26,7 +26,7 @@ type writeExecutor struct {
 	end         func()    // returned by IntentLog.BeginWrite
 	hasBegun    bool      // the servers have been sent the write's command
 	client      *dataConn // the client's data connection if an upload ended gracefully, or nil
-	isSettled   bool      // Write.Run returned; only a panic prevents this
+	hasFinished bool      // Write.Run returned; only a panic prevents this
 }
 
 // lockSet is a set of locks that a write took together.
@@ -44,7 +44,8 @@ func (s *session) write(r *transferRequest) wire.Reply {
 	}
 }
 
-// moved means that another client has renamed the working directory, so that the write needs different locks. It is never sent to a client.
+// moved means that another client has renamed the working directory, so that the write needs different locks. It is never sent
+// to a client.
 const moved wire.Reply = "450 The working directory has a new name."
 
 func (s *session) writeInDirectory(r *transferRequest) wire.Reply {
@@ -55,12 +56,12 @@ func (s *session) writeInDirectory(r *transferRequest) wire.Reply {
 		Command: r.command, Prefix: r.prefix, User: s.user, Directory: s.directory,
 		IsMirrored: s.isMirrored(), LagLimit: s.service.LagLimit(),
 	}.Run(w.do)
-	w.isSettled = true
+	w.hasFinished = true
 	return reply
 }
 
 func (w *writeExecutor) cleanUp() {
-	if writers := w.session.sessionStatus.writers.Load(); writers != nil && !w.isSettled && w.session.isMirrored() {
+	if writers := w.session.sessionStatus.writers.Load(); writers != nil && !w.hasFinished && w.session.isMirrored() {
 		_ = w.session.service.KeepOnly(w.session.legsCtx, (*writers)[:1]) // the client receives no reply anyway
 	}
 	for _, l := range w.session.legs {
@@ -143,8 +144,9 @@ func (w *writeExecutor) doAtServers(step mirror.Step) (stepResult mirror.StepRes
 	return stepResult
 }
 
-// open carries out mirror.Open. vsftpd does not reply until all downloads of the file have ended, and downloads run only on the primary. A
-// backup that received the command immediately would truncate its file, and would then wait for the data until its timeout.
+// open carries out mirror.Open. vsftpd does not reply until all downloads of the file have ended, and downloads run only on the
+// primary. A backup that received the command immediately would truncate its file, and would then wait for the data until its
+// timeout.
 func (w *writeExecutor) open(legs []*leg) mirror.Responses {
 	s, began := w.session, time.Now()
 	first := legs[0].ask(w.command.String())
@@ -341,8 +343,8 @@ func (w *writeExecutor) prepareLeg(l *leg) wire.Reply {
 	return reply
 }
 
-// inspect is like callSequentially, for a query about one of the write's files. It uses binary mode (TYPE I), because some servers refuse
-// SIZE in ASCII mode.
+// inspect is like callSequentially, for a query about one of the write's files. It uses binary mode (TYPE I), because some
+// servers refuse SIZE in ASCII mode.
 func (w *writeExecutor) inspect(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.Reply) mirror.Responses {
 	s := w.session
 	image := wire.Command{Verb: "TYPE", Argument: "I"}

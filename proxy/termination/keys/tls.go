@@ -25,8 +25,8 @@ type TLS struct {
 	LegacyAlgorithms bool // see configs.ServiceTLS
 }
 
-// LegacyCipherSuites returns the cipher suites of tls.legacy_algorithms: all that crypto/tls implements. crypto/tls chooses the strongest
-// suite that the peer supports.
+// LegacyCipherSuites returns the cipher suites of tls.legacy_algorithms: all that crypto/tls implements. crypto/tls chooses the
+// strongest suite that the peer supports.
 func LegacyCipherSuites() (ids []uint16) {
 	for _, suite := range slices.Concat(tls.CipherSuites(), tls.InsecureCipherSuites()) {
 		ids = append(ids, suite.ID)
@@ -40,8 +40,8 @@ func admitLegacyServers(config *tls.Config) {
 	config.CipherSuites = LegacyCipherSuites()
 }
 
-// ForHealthChecks reads the files that a service's health checks need, and returns their configuration. The result is nil for plaintext
-// checks.
+// ForHealthChecks reads the files that a service's health checks need, and returns their configuration. The result is nil for
+// plaintext checks.
 func ForHealthChecks(service *configs.Service) (*tls.Config, error) {
 	if !service.ChecksByTLS() {
 		return nil, nil
@@ -80,8 +80,8 @@ func forCheckTLS(keys *configs.CheckTLS, hasLegacyAlgorithms bool) (*tls.Config,
 	return config, nil
 }
 
-// ForChecks returns a new TLS configuration for health checks of a service with tls.servers, or nil if the servers use plaintext. The check
-// offers ALPN only if alpn (tls.alpn) has exactly one entry, because it must know the protocol in advance.
+// ForChecks returns a new TLS configuration for health checks of a service with tls.servers, or nil if the servers use
+// plaintext. The check offers ALPN only if alpn (tls.alpn) has exactly one entry, because it must know the protocol in advance.
 func (t *TLS) ForChecks(alpn []string) *tls.Config {
 	if t.ServerCAs == nil {
 		return nil
@@ -113,8 +113,8 @@ func (t *TLS) ForServers(clientsName string) *tls.Config {
 
 var errNotListed = errors.New("without tls.servers.name, the server's own certificate must be in tls.servers.ca")
 
-// verifyListed accepts a valid certificate that is itself in ServerCAs. A signature by a certificate of that pool is not enough, because a
-// CA also signs certificates for third parties.
+// verifyListed accepts a valid certificate that is itself in ServerCAs. A signature by a certificate of that pool is not
+// enough, because a CA also signs certificates for third parties.
 func (t *TLS) verifyListed(state tls.ConnectionState) error {
 	chains, err := state.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: t.ServerCAs})
 	if slices.ContainsFunc(chains, func(chain []*x509.Certificate) bool { return len(chain) == 1 }) {
@@ -148,8 +148,8 @@ func (t *TLS) Covers(name string) bool {
 	return slices.ContainsFunc(t.Certificates, func(c tls.Certificate) bool { return c.Leaf.VerifyHostname(name) == nil })
 }
 
-// WithExactName implements tls.Config.GetCertificate. It returns a certificate that matches the requested name exactly, without a wildcard.
-// If it returns none, crypto/tls chooses the first one that suits the client.
+// WithExactName implements tls.Config.GetCertificate. It returns a certificate that matches the requested name exactly, without
+// a wildcard. If it returns none, crypto/tls chooses the first one that suits the client.
 func (t *TLS) WithExactName(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	isAsked := func(name string) bool { return strings.EqualFold(name, hello.ServerName) }
 	for i := range t.Certificates {
@@ -258,7 +258,8 @@ func (f *File) certificates() (all []*x509.Certificate, err error) {
 	return all, nil
 }
 
-// pool returns the CA certificates in a PEM file. It skips certificates that it cannot parse, because a system bundle may contain some.
+// pool returns the CA certificates in a PEM file. It skips certificates that it cannot parse, because a system bundle may
+// contain some.
 func (f *File) pool() (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(f.Data) {

@@ -17,9 +17,9 @@ const RenewalTime = 7 * 24 * time.Hour
 // Validity is the validity period of a certificate file.
 type Validity struct {
 	Service   string    `json:"service"`
-	Key       string    `json:"key"` // key of the service that names the file, such as "tls.cert"
+	Key       string    `json:"key"` // configuration key that names the file, such as "tls.cert"
 	Path      string    `json:"path"`
-	Subject   string    `json:"subject"` // of the certificate that decides about NotAfter
+	Subject   string    `json:"subject"` // of the certificate that determines NotAfter
 	NotBefore time.Time `json:"not_before"`
 	NotAfter  time.Time `json:"not_after"`
 
@@ -40,8 +40,8 @@ func ReadValidities(cfg *configs.Config) (all []Validity) {
 	return all
 }
 
-// HashCertificates returns a hexadecimal hash that is equal on all gateways whose services have the same certificates and CAs. It returns
-// "" if there are none.
+// HashCertificates returns a hexadecimal hash that is equal on all gateways whose services have the same certificates and CAs.
+// It returns "" if there are none.
 func HashCertificates(cfg *configs.Config) string {
 	var all []byte
 	for _, v := range ReadValidities(cfg) {

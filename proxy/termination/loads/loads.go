@@ -24,8 +24,8 @@ type legCount struct {
 // Table contains the counts. Its methods may be called concurrently.
 type Table struct{ servers *[Servers]legCount }
 
-// Open maps the file from Datapath.Loads into the process, for the lifetime of the process. Once the caller has closed the file, it cannot
-// write the counts: the kernel does not make a read-only mapping of an eBPF map writable.
+// Open maps the file from Datapath.Loads into the process, for the lifetime of the process. Once the caller has closed the
+// file, it cannot write the counts: the kernel does not make a read-only mapping of an eBPF map writable.
 func Open(file *os.File) (*Table, error) {
 	shared, err := unix.Mmap(int(file.Fd()), 0, int(unsafe.Sizeof([Servers]legCount{})), unix.PROT_READ, unix.MAP_SHARED)
 	if err != nil {

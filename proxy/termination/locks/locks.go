@@ -1,8 +1,8 @@
-// Package locks provides named locks that all workers of a gateway share. After a reload, the previous worker keeps its sessions, and their
-// writes must be ordered with those of the new worker.
+// Package locks provides named locks that all workers of a gateway share. After a reload, the previous worker keeps its
+// sessions, and their writes must be ordered with those of the new worker.
 //
-// A lock is a byte range of a file (open file description locks; see fcntl(2)), so the locks need no daemon, and the kernel releases those
-// of a worker that dies. Workers of different versions coexist during an upgrade, so offsetOf must never change.
+// A lock is a byte range of a file (open file description locks; see fcntl(2)), so the locks need no daemon, and the kernel
+// releases those of a worker that dies. Workers of different versions coexist during an upgrade, so offsetOf must never change.
 package locks
 
 import (
@@ -27,8 +27,9 @@ import (
 // The pauses between attempts to acquire a lock held by another worker. A blocking fcntl could not be cancelled.
 const shortestPause, longestPause = 200 * time.Microsecond, 20 * time.Millisecond
 
-// precedence is how long a waiting request blocks later requests from the same worker. Without it, a stream of shared locks would starve an
-// exclusive lock. If it were longer, one slow holder and one waiter could stall everyone who only wants to share the lock.
+// precedence is how long a waiting request blocks later requests from the same worker. Without it, a stream of shared locks
+// would starve an exclusive lock. If it were longer, one slow holder and one waiter could stall everyone who only wants to
+// share the lock.
 const precedence = 500 * time.Millisecond
 
 // Table is one worker's access to the locks. Its methods may be called concurrently.
@@ -79,8 +80,8 @@ func New(file *os.File) *Table {
 	return &Table{file: file, fd: file.Fd(), queues: map[int64]*waitQueue{}}
 }
 
-// LockAll acquires all the given locks, or none if ctx ends first. A lock has either one exclusive holder or any number of shared holders.
-// If ctx has already ended, LockAll succeeds only if it need not wait.
+// LockAll acquires all the given locks, or none if ctx ends first. A lock has either one exclusive holder or any number of
+// shared holders. If ctx has already ended, LockAll succeeds only if it need not wait.
 func (t *Table) LockAll(ctx context.Context, exclusive, shared []string) (unlockAll func(), err error) {
 	r := &lockRequest{isExclusive: map[int64]bool{}, began: time.Now(), ended: make(chan struct{})}
 	for _, name := range shared {
@@ -185,8 +186,8 @@ func (t *Table) leave(r *lockRequest) {
 	close(r.ended)
 }
 
-// acquireInOrder acquires a lock. While it waits, it holds the next byte as a turnstile, so that a busy worker cannot keep retaking the
-// lock.
+// acquireInOrder acquires a lock. While it waits, it holds the next byte as a turnstile, so that a busy worker cannot keep
+// retaking the lock.
 func (t *Table) acquireInOrder(ctx context.Context, r *lockRequest, offset int64) error {
 	turnstile := offset + 1
 	if err := t.poll(ctx, func() error { return t.set(turnstile, unix.F_WRLCK) }); err != nil {

@@ -23,7 +23,7 @@ import (
 	"sttcp/proxy/termination/control"
 )
 
-// The limits of a worker's messages, in bytes.
+// Size limits for a worker's messages, in bytes.
 const (
 	maxListing = 64 << 20 // fits 200,000 connections
 	maxEvent   = 128 << 10
@@ -36,21 +36,21 @@ type process struct {
 	// These fields do not change after follow.
 	Pid       int
 	handle    *os.Process
-	isAdopted bool // a former daemon has started it
+	isAdopted bool // a previous daemon started it
 	client    control.WorkerClient
 	interrupt context.CancelCauseFunc // ends the watch
 	unsent    chan struct{}           // signals that its settings have changed
 
-	missed atomic.Int32 // heartbeats since the last one that has come
-	isSlow atomic.Bool  // it has not answered a call in time, and has sent no heartbeat since
+	missed atomic.Int32 // heartbeats missed since the last one arrived
+	isSlow atomic.Bool  // a call timed out, and no heartbeat has arrived since
 
 	// Supervisor.mu guards the other fields.
 	wanted     control.Phase
-	phase      control.Phase              // as it has reported
-	counts     map[string]*control.Counts // of its latest listing
+	phase      control.Phase              // as reported by the worker
+	counts     map[string]*control.Counts // from its latest listing
 	hasDrained bool                       // it has sent its last event
 	isDetached bool                       // it is left to the next daemon
-	end        error                      // why the watch has ended; written once
+	end        error                      // why the watch ended; written once
 }
 
 func (p *process) resend() {
@@ -60,8 +60,8 @@ func (p *process) resend() {
 	}
 }
 
-// follow registers a worker, and opens its control stream. It tells a new worker to accept clients, and leaves the phase of
-// an adopted worker unchanged.
+// follow registers a worker and opens its control stream. It tells a new worker to accept clients, and leaves the phase of an
+// adopted worker unchanged.
 func (s *Supervisor) follow(handle *os.Process, isAdopted bool) *process {
 	p := &process{Pid: handle.Pid, handle: handle, isAdopted: isAdopted, unsent: make(chan struct{}, 1)}
 	if !isAdopted {
@@ -132,7 +132,7 @@ func (s *Supervisor) sendSettings(ctx context.Context, p *process, stream contro
 		s.mu.Lock()
 		settings, isLast := &control.Settings{Phase: p.wanted, Services: maps.Clone(s.services)}, p.isDetached
 		s.mu.Unlock()
-		if stream.Send(settings) != nil || isLast { // watch gets the error
+		if stream.Send(settings) != nil || isLast { // watch receives the error
 			_ = stream.CloseSend()
 			return
 		}
@@ -148,7 +148,7 @@ func (s *Supervisor) handle(p *process, event *control.Event) {
 		s.cfg.Writes(p.Pid, e.Heartbeat.GetWrites())
 		panics.Add(e.Heartbeat.GetPanics())
 		if lost := e.Heartbeat.GetLostEvents(); lost > 0 {
-			s.cfg.Log.Warn("a worker has dropped log lines and ends of connections: its buffer was full", "pid", p.Pid, "events", lost)
+			s.cfg.Log.Warn("a worker has dropped log lines and connection end events: its buffer was full", "pid", p.Pid, "events", lost)
 		}
 	case *control.Event_Record:
 		s.writeRecord(p, e.Record)
@@ -183,7 +183,7 @@ func (s *Supervisor) recordShortage(shortage *control.Shortage) {
 }
 
 // answer asks all workers for a client's TLS hello (SNI name and ALPN protocol), and sends the result to asker. If an older
-// worker lacks this call, the answer is an empty hello, which is what that worker has sent to the servers.
+// worker does not implement this call, the answer is an empty hello, which is what that worker sent to the servers.
 func (s *Supervisor) answer(asker *process, question *control.Hello) {
 	answer := question
 	for _, p := range s.processes() {
@@ -221,7 +221,7 @@ func (s *Supervisor) writeRecord(p *process, r *control.Record) {
 func (s *Supervisor) retire(p *process, cause error) {
 	s.mu.Lock()
 	hasDrained, isLeft := p.hasDrained, p.isDetached && !p.hasDrained
-	isRestarted := !p.isAdopted && s.ctx.Err() == nil // then keepWorker logs the end
+	isRestarted := !p.isAdopted && s.ctx.Err() == nil // in that case keepWorker logs the exit
 	s.mu.Unlock()
 	if isLeft {
 		_ = p.handle.Release()

@@ -16,8 +16,8 @@ import (
 	"sttcp/proxy/termination/keys"
 )
 
-// NewSetup returns the setup of a configuration's worker. It reads the keys, and checks that this daemon can give the
-// worker its user. An error names the remedy. Without a service that has termination, the setup is empty.
+// NewSetup returns the worker's setup for a configuration. It reads the keys and checks that this daemon can switch the worker
+// to its user. An error names the remedy. If no service uses termination, the setup is empty.
 func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	for vip, s := range cfg.Services() {
 		if !s.HasTermination() {
@@ -39,7 +39,7 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	}
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err != nil {
-		return setup, fmt.Errorf("read the limit of open files: %w", err)
+		return setup, fmt.Errorf("read the open file limit: %w", err)
 	}
 	setup.Limits = cfg.Node.Worker
 	setup.Limits.MaxConnections = min(setup.Limits.MaxConnections, clientsWithin(files.Max, cfg))
@@ -50,7 +50,7 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 	return setup, mayChangeUser()
 }
 
-// clientsWithin returns how many clients a worker can serve within a limit of open files. A worker without free file
+// clientsWithin returns how many clients a worker can serve within the given open file limit. A worker without free file
 // descriptors could not accept a new client, not even to evict an attacker's connection in its favour.
 func clientsWithin(files uint64, cfg *configs.Config) int {
 	const own = 64 // files that belong to no client
@@ -61,10 +61,10 @@ func clientsWithin(files uint64, cfg *configs.Config) int {
 	return max(1, (int(min(files, math.MaxInt32))-own)/perClient)
 }
 
-// nobody is the worker's user if the host has no other. A container may have no list of users at all.
+// nobody is the worker's user if the host has no dedicated user. A container may have no user database at all.
 var nobody = control.User{UID: 65534, GID: 65534}
 
-// findUser returns the user for node.worker.user, or nil if the worker keeps that of this daemon.
+// findUser returns the user for node.worker.user, or nil if the worker runs as this daemon's user.
 func findUser(configured string) (*control.User, error) {
 	isRoot := os.Geteuid() == 0
 	if configured == "" && !isRoot {
@@ -87,7 +87,7 @@ func findUser(configured string) (*control.User, error) {
 	return &control.User{UID: uid, GID: gid}, nil
 }
 
-// mayChangeUser returns an error if this daemon cannot start and end a worker of another user.
+// mayChangeUser returns an error if this daemon cannot start and kill a worker that runs as another user.
 func mayChangeUser() error {
 	const needed = 1<<unix.CAP_SETUID | 1<<unix.CAP_SETGID | 1<<unix.CAP_KILL
 	var sets [2]unix.CapUserData
@@ -97,7 +97,7 @@ func mayChangeUser() error {
 	if sets[0].Effective&needed != needed {
 		return errors.New("the worker for FTP, tls, ssh and accept_proxy runs as another user, so this daemon needs CAP_SETUID, CAP_SETGID and " +
 			"CAP_KILL: with systemd, add them to CapabilityBoundingSet and run systemctl restart sttcp, which keeps the connections; " +
-			"with Docker, create the container anew with --cap-add for each")
+			"with Docker, recreate the container with --cap-add for each")
 	}
 	return nil
 }

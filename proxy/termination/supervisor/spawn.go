@@ -19,13 +19,13 @@ import (
 	"sttcp/proxy/termination/locks"
 )
 
-// A worker has two files in Config.Dir, whose names are its process ID and one of these endings.
+// A worker has two files in Config.Dir, named after its process ID with these suffixes.
 const (
 	socketFile = ".sock"
-	outputFile = ".err" // its standard error, which has the cause of a crash
+	outputFile = ".err" // its standard error, which shows the cause of a crash
 )
 
-// locksFile is the name of the file in Config.Dir that all workers share, see package locks.
+// locksFile is the name of the file in Config.Dir that all workers share; see package locks.
 const locksFile = "locks"
 
 // pendingPID replaces the process ID in the names of files whose worker has not started yet.
@@ -43,7 +43,8 @@ func (s *Supervisor) removeFiles(pid int) {
 	}
 }
 
-// removeDir removes Config.Dir, unless a worker still has files in it. It does not exist if there has never been a worker.
+// removeDir removes Config.Dir, unless a worker still has files in it. The directory does not exist if there has never been a
+// worker.
 func (s *Supervisor) removeDir() {
 	if !s.MayHaveWorkers() {
 		_ = os.Remove(filepath.Join(s.cfg.Dir, locksFile))
@@ -70,8 +71,7 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 	if err := lowerPriority(child.Pid); err != nil {
 		s.cfg.Log.Warn("the worker keeps the daemon's priority", "error", err)
 	}
-	// If a rename fails, the next daemon could not find this worker. The worker then gets an empty setup, which makes it
-	// exit.
+	// If a rename fails, the next daemon could not find this worker. The worker then is given an empty setup, which makes it exit.
 	for _, ending := range []string{outputFile, socketFile} {
 		err = errors.Join(err, os.Rename(s.path(pendingPID, ending), s.path(child.Pid, ending)))
 	}
@@ -79,7 +79,7 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 		encoded = nil
 	}
 	go func() {
-		_, _ = input.Write(encoded) // it fails if the worker has ended, which watch reports
+		_, _ = input.Write(encoded) // it fails if the worker has exited, which watch reports
 		_ = input.Close()
 	}()
 	p := s.follow(child, false)
@@ -89,15 +89,15 @@ func (s *Supervisor) spawn(inherited []*os.File) (*process, error) {
 // lowerPriority resets the negative nice value that a worker may have inherited from the daemon. Otherwise a flood of
 // handshakes could delay health checks and lease renewals. Call it before the worker changes its user.
 func lowerPriority(pid int) error {
-	const normal = 20 // the system call returns 20 minus the nice value, see getpriority(2)
+	const normal = 20 // the system call returns 20 minus the nice value; see getpriority(2)
 	priority, err := syscall.Getpriority(syscall.PRIO_PROCESS, pid)
 	if err != nil || priority <= normal {
 		return err
 	}
-	return syscall.Setpriority(syscall.PRIO_PGRP, pid, 0) // each thread has a value of its own, and the group includes them all
+	return syscall.Setpriority(syscall.PRIO_PGRP, pid, 0) // each thread has its own value, and the process group includes them all
 }
 
-// execute starts this program as a worker, with the files of unborn. It returns the worker's standard input.
+// execute starts this program as a worker, with the files named after pendingPID. It returns the worker's standard input.
 func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error) {
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: s.path(pendingPID, socketFile), Net: "unix"})
 	if err != nil {
@@ -139,13 +139,13 @@ func (s *Supervisor) execute(inherited []*os.File) (*os.Process, *os.File, error
 	return cmd.Process, input, nil
 }
 
-// MayHaveWorkers reports whether any worker may be running. It also finds the workers of former daemons, even before Start.
+// MayHaveWorkers reports whether any worker may be running. It also finds the workers of previous daemons, even before Start.
 func (s *Supervisor) MayHaveWorkers() bool {
 	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
 	return slices.ContainsFunc(files, func(file os.DirEntry) bool { return file.Name() != locksFile })
 }
 
-// adopt watches the workers that former daemons have left, and removes the files of those that have ended.
+// adopt watches the workers left by previous daemons, and removes the files of those that have exited.
 func (s *Supervisor) adopt() {
 	files, _ := os.ReadDir(s.cfg.Dir) // it does not exist if there has never been a worker
 	for _, file := range files {
@@ -159,8 +159,8 @@ func (s *Supervisor) adopt() {
 			s.removeFiles(pid)
 			continue
 		}
-		// Take the process handle before testing the socket. If the socket still listens afterwards, the worker was alive all
-		// along, so the handle cannot belong to another process that has reused the PID.
+		// Take the process handle before testing the socket. If the socket is still listening afterwards, the worker was alive all along,
+		// so the handle cannot belong to another process that reused the PID.
 		handle, _ := os.FindProcess(pid) // it never fails on Linux
 		conn, err := net.Dial("unix", s.path(pid, socketFile))
 		if err == nil {
@@ -169,7 +169,7 @@ func (s *Supervisor) adopt() {
 			_ = handle.Release()
 			_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a reload it is a child of this daemon
 			if output := s.output(pid); output != "" {
-				s.cfg.Log.Error("a worker of a former daemon has failed", "pid", pid, "error", output)
+				s.cfg.Log.Error("a worker of a previous daemon has failed", "pid", pid, "error", output)
 			}
 			s.removeFiles(pid)
 			continue
@@ -180,17 +180,17 @@ func (s *Supervisor) adopt() {
 
 // output returns the beginning of what a worker has written to its standard error.
 func (s *Supervisor) output(pid int) string {
-	text, _ := os.ReadFile(s.path(pid, outputFile)) // it only adds to a message; the worker has limited its size
+	text, _ := os.ReadFile(s.path(pid, outputFile)) // best effort; the worker limits the file's size
 	return strings.TrimSpace(string(text[:min(len(text), 2<<10)]))
 }
 
-// reap kills a worker if it still runs, and removes its files. It returns an error with the cause or the exit status, and the
+// reap kills a worker if it is still running, and removes its files. It returns an error with the cause or the exit status, and the
 // worker's stderr.
 func (s *Supervisor) reap(p *process, cause error) error {
 	if err := p.handle.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("process %d: %w; it cannot be killed (that needs CAP_KILL): %w", p.Pid, cause, err)
 	}
-	state, err := p.handle.Wait() // it fails if the worker is no child of this daemon
+	state, err := p.handle.Wait() // it fails if the worker is not a child of this daemon
 	if err == nil && !errors.Is(cause, errSilent) {
 		cause = errors.New(state.String())
 	}

@@ -19,19 +19,19 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Times for which a call waits for a worker.
+// Timeouts for calls to a worker.
 const (
 	brief   = time.Second                                   // after such a timeout, brief calls fail at once until the next heartbeat
-	patient = (defaultTimeout + 2) * control.HeartbeatEvery // a worker that hangs is killed meanwhile
+	patient = (defaultTimeout + 2) * control.HeartbeatEvery // long enough for a hung worker to be killed
 )
 
-// ErrSlow means that a worker has not answered in time.
+// ErrSlow means that a worker did not answer in time.
 var ErrSlow = errors.New("it does not answer")
 
-// Connection is a connection that only a worker can list, a session of SSH or FTP.
+// Connection is a connection that only a worker can list, that is, an SSH or FTP session.
 type Connection struct {
-	conn.Conn         // without the ID of the service, sequence numbers, and the addresses of legs
-	ServiceKey string // the configuration may no longer have it
+	conn.Conn         // without the service ID, sequence numbers or leg addresses
+	ServiceKey string // the service may no longer be configured
 }
 
 // slot returns the Slot in the IDs of this worker's connections. It lies beyond the data plane's table, so the IDs cannot
@@ -64,7 +64,7 @@ func (p *process) ended(e *control.Ended) conn.FinalState {
 	}
 }
 
-// call makes an RPC to the worker with a timeout. A worker that has exited is no error, because it has no connections left.
+// call makes an RPC to the worker with a timeout. It is not an error if the worker has exited, because it has no connections left.
 func (p *process) call(limit time.Duration, do func(context.Context) error) error {
 	if limit > brief || !p.isSlow.Load() {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
@@ -120,7 +120,7 @@ func (s *Supervisor) Exchanges(shard uint8) (map[conn.RealClient]termination.Exc
 	return latest, nil
 }
 
-// socketAddress parses ADDRESS:PORT. It drops a zone, which the kernel's list of sockets does not have.
+// socketAddress parses ADDRESS:PORT. It drops a zone, which the kernel's list of sockets does not include.
 func socketAddress(text string) netip.AddrPort {
 	at, _ := netip.ParseAddrPort(text) // an invalid address matches no socket
 	return netip.AddrPortFrom(at.Addr().WithZone(""), at.Port())
@@ -131,8 +131,8 @@ type WorkersStatus struct {
 	Workers     []Worker // oldest first
 	Connections []Connection
 	Pending     map[string]int     // by service: clients that have not finished their handshake or login
-	Traffic     map[string]Traffic // by service: of Connections, also ended ones
-	Restarts    uint64             // how often this daemon's worker has failed
+	Traffic     map[string]Traffic // by service: traffic of Connections, including ended ones
+	Restarts    uint64             // how many times this daemon's worker has failed
 	Failure     error              // why this daemon has no accepting worker; nil during the first start
 }
 
@@ -154,7 +154,7 @@ func (s WorkersStatus) Err() (err error) {
 	return err
 }
 
-// KnowsFreeze reports whether all workers have got the freeze of an FTP service, so that no further write begins.
+// KnowsFreeze reports whether all workers have received the freeze of an FTP service, so that no new write can begin.
 func (s WorkersStatus) KnowsFreeze(service, id string) bool {
 	return s.Err() == nil && !slices.ContainsFunc(s.Workers, func(w Worker) bool {
 		freeze, hasService := w.freezes[service]
@@ -175,7 +175,7 @@ func (s WorkersStatus) Accepts() bool {
 // Survey asks all workers for their state. It takes at most a second.
 func (s *Supervisor) Survey() WorkersStatus { return s.inventory(brief) }
 
-// FullSurvey is like Survey, but waits for a busy worker, and for the end of one that hangs.
+// FullSurvey is like Survey, but waits for a busy worker, and for a hung worker to be killed.
 func (s *Supervisor) FullSurvey() WorkersStatus { return s.inventory(patient) }
 
 func (s *Supervisor) inventory(limit time.Duration) WorkersStatus {

@@ -1,9 +1,9 @@
-// Package supervisor runs in the daemon, and starts and watches the workers: the child processes that terminate TLS, SSH and FTP.
+// Package supervisor starts and watches the workers, the child processes that terminate TLS, SSH and FTP. It runs in the daemon.
 //
-// Each daemon starts its own worker, and replaces it after a crash or hang. The daemon also adopts the workers of former
+// Each daemon starts its own worker and replaces it after a crash or hang. The daemon also adopts the workers of previous
 // daemons, and drains them as soon as its own worker accepts clients.
 //
-// A worker may be compromised. So the supervisor validates a worker's messages, and waits for a worker only briefly.
+// A worker may be compromised, so the supervisor validates a worker's messages and waits for a worker only briefly.
 package supervisor
 
 import (
@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	firstPause   = 50 * time.Millisecond // before a worker is started again; it doubles while workers end early
+	firstPause   = 50 * time.Millisecond // delay before a worker is restarted; doubles while workers keep exiting early
 	longestPause = 5 * time.Second
 	// defaultTimeout is the number of heartbeats that a worker may miss. A flood of handshakes can delay some.
 	defaultTimeout = 10
@@ -34,18 +34,19 @@ const (
 // Config describes the workers.
 type Config struct {
 	Dir   string        // for the workers' sockets and output
-	Setup control.Setup // without services, the supervisor only drains the workers of former daemons
+	Setup control.Setup // without services, the supervisor only drains the workers of previous daemons
 	Log   *slog.Logger
-	// Shortages learns of the full resources of workers. It may be nil.
+	// Shortages is notified when a worker's resource is full. It may be nil.
 	Shortages *clientnet.Shortages
 
 	// The supervisor calls these functions concurrently, from Start until Detach or Abort returns.
-	Ended        func(service string, finalState conn.FinalState) // also of a client that was never admitted; without the ID of the service
+	Ended        func(service string, finalState conn.FinalState) // also for clients that were never admitted; without the service ID
 	MissedUpload func(service string, server uint16)
 	Drift        func(service string, server uint16, reason string)
 	Transfer     func(leg netip.AddrPort, clientPort, gatewayPort uint16) // see control.Transfer
 	Request      func(*control.Request)
-	// For each worker, it calls Watched, then Writes at each heartbeat, and Exited unless the worker is left to the next daemon.
+	// For each worker, the supervisor calls Watched, then Writes at each heartbeat, and Exited unless the worker is left to the next
+	// daemon.
 	Watched func(pid int)
 	Writes  func(pid int, byService map[string]*control.Writes)
 	Exited  func(pid int)
@@ -62,13 +63,13 @@ type Supervisor struct {
 	starter sync.WaitGroup // keepWorker
 	running sync.WaitGroup // watch, for each worker
 
-	mu       sync.Mutex    // guards the fields below and those of each process; nobody holds it while waiting
+	mu       sync.Mutex    // guards the fields below and those of each process; never held while waiting
 	changed  chan struct{} // closed and replaced after each change that await may wait for
 	services map[string]*control.Service
 	workers  []*process         // oldest first
 	retired  map[string]Traffic // of the workers that have ended, by service
 	restarts uint64
-	failure  error // why this daemon's latest worker has ended or has not started
+	failure  error // why this daemon's latest worker exited or failed to start
 }
 
 // New returns a Supervisor that has no workers yet.
@@ -92,7 +93,7 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	next := &control.Service{}
-	proto.Merge(next, s.services[service]) // a copy, because the former settings may be on their way
+	proto.Merge(next, s.services[service]) // copy, because the previous settings may still be being sent
 	if change(next); !proto.Equal(next, s.services[service]) {
 		s.services[service] = next
 		for _, p := range s.workers {
@@ -101,7 +102,7 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 	}
 }
 
-// Start adopts the workers of former daemons, and starts a new one in the background. inherited contains the data plane's
+// Start adopts the workers of previous daemons, and starts a new worker in the background. inherited contains the data plane's
 // tickets, its loads and the worker listeners, unless Config.Setup is empty. The supervisor closes these files.
 func (s *Supervisor) Start(inherited []*os.File) {
 	s.adopt()
@@ -140,7 +141,7 @@ func (s *Supervisor) keepWorker(inherited []*os.File) {
 	}
 }
 
-// runWorker starts a worker, and returns why it has ended. It returns earlier when s.ctx ends.
+// runWorker starts a worker and returns why it exited. It returns early if s.ctx ends.
 func (s *Supervisor) runWorker(inherited []*os.File) error {
 	p, err := s.spawn(inherited)
 	if err != nil {
@@ -173,7 +174,7 @@ func (s *Supervisor) advanceAll(phase control.Phase, except *process) {
 	})
 }
 
-// change calls f under the lock, and wakes those who wait.
+// change calls f under the lock and wakes all waiters.
 func (s *Supervisor) change(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -182,7 +183,7 @@ func (s *Supervisor) change(f func()) {
 	s.changed = make(chan struct{})
 }
 
-// await waits until a condition holds, which it checks under the lock. It returns false if ctx has ended before.
+// await waits until a condition holds, which it checks under the lock. It returns false if ctx ends first.
 func (s *Supervisor) await(ctx context.Context, holds func() bool) bool {
 	for {
 		s.mu.Lock()
@@ -199,8 +200,8 @@ func (s *Supervisor) await(ctx context.Context, holds func() bool) bool {
 	}
 }
 
-// AwaitReady waits until this daemon's worker accepts clients, and the former workers no longer do. It returns early if the
-// new worker fails, or ctx ends.
+// AwaitReady waits until this daemon's worker accepts clients and the previous workers no longer do. It returns early if the
+// new worker fails or ctx ends.
 func (s *Supervisor) AwaitReady(ctx context.Context) {
 	s.await(ctx, func() bool {
 		prevAccepts := slices.ContainsFunc(s.workers, func(p *process) bool { return p.isAdopted && p.phase < control.Phase_DRAINING })
@@ -209,7 +210,7 @@ func (s *Supervisor) AwaitReady(ctx context.Context) {
 	})
 }
 
-// stopStarting returns when no more workers will start.
+// stopStarting stops the restart loop and waits until no more workers can start.
 func (s *Supervisor) stopStarting() {
 	s.cancel()
 	s.starter.Wait()
@@ -223,12 +224,12 @@ func (s *Supervisor) Drain(ctx context.Context) {
 	s.await(ctx, func() bool { return len(s.workers) == 0 })
 }
 
-// abortTime is the time that workers get to reset their clients, and to report that.
+// abortTime is how long workers are given to reset their clients and report back.
 const abortTime = 2 * time.Second
 
-var errNotAborted = errors.New("it has not reset its clients in time")
+var errNotAborted = errors.New("it did not reset its clients in time")
 
-// Abort resets all clients and ends all workers, also those of former daemons if Start was not called.
+// Abort resets all clients and ends all workers, including those of previous daemons if Start was not called.
 func (s *Supervisor) Abort() {
 	s.stopStarting()
 	s.adopt()
@@ -237,7 +238,7 @@ func (s *Supervisor) Abort() {
 	s.removeDir()
 }
 
-// AbortPrev is Abort for a daemon that starts no worker. It returns the process IDs of the workers that have ended.
+// AbortPrev is like Abort, for a daemon that starts no worker. It returns the process IDs of the workers that it ended.
 func AbortPrev(cfg Config) (pids []int, err error) {
 	s := New(cfg)
 	s.adopt()
@@ -253,8 +254,8 @@ func AbortPrev(cfg Config) (pids []int, err error) {
 	return pids, err
 }
 
-// detachTime limits how long Detach waits for the workers' last events. It is short, because clients that need the daemon
-// wait meanwhile.
+// detachTime limits how long Detach waits for the workers' last events. It is short, because clients that need the daemon are
+// waiting during that time.
 const detachTime = 100 * time.Millisecond
 
 // Detach leaves the workers to the next daemon.
@@ -269,7 +270,7 @@ func (s *Supervisor) Detach() {
 	s.endWatches(detachTime, context.DeadlineExceeded)
 }
 
-// endWatches waits until no worker is watched any more. After a time, it interrupts the watches with a cause.
+// endWatches waits until no worker is watched any more. After the given time, it interrupts the remaining watches with cause.
 func (s *Supervisor) endWatches(after time.Duration, cause error) {
 	timer := time.AfterFunc(after, func() {
 		for _, p := range s.processes() {

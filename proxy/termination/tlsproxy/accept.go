@@ -8,9 +8,9 @@ import (
 	"sttcp/proxy/termination"
 )
 
-// Accept shakes hands with a client, for a Handler that speaks the client's protocol itself. The worker's limits and timeout
-// for handshakes apply, also after EndHandshake or Admit; Accept calls neither of them. The result is an ordinary blocking
-// connection with deadlines, and the client's hello. config must come from ForClients.
+// Accept performs the TLS handshake with a client, for a Handler that speaks the client's protocol itself. The worker's limits
+// and timeout for handshakes apply even after EndHandshake or Admit; Accept calls neither of them. The result is an ordinary
+// blocking connection with deadlines, and the client's hello. config must come from ForClients.
 func Accept(ctx context.Context, client termination.Client, config *tls.Config) (*tls.Conn, *tls.ClientHelloInfo, error) {
 	end := client.BeginLateHandshake()
 	defer end()
@@ -24,7 +24,8 @@ func Accept(ctx context.Context, client termination.Client, config *tls.Config) 
 	return conn, hello, nil
 }
 
-// limitedConn makes a handshake hold a processor while it computes, but not while it waits for its client.
+// limitedConn makes a handshake hold a CPU permit (see termination.Client.TakeProcessor) while it computes, but not while it
+// waits for its client.
 type limitedConn struct {
 	net.Conn
 	client termination.Client // nil after the handshake
@@ -44,8 +45,8 @@ func (c *limitedConn) Write(p []byte) (int, error) {
 	return c.withoutProcessor(c.Conn.Write, p)
 }
 
-// withoutProcessor reads or writes, and then waits for a processor. That is necessary after a write too, because crypto/tls
-// may have the client's next message in its buffer already.
+// withoutProcessor releases the CPU permit, reads or writes, and then waits for a permit again. That is necessary after a write
+// too, because crypto/tls may already have the client's next message in its buffer.
 func (c *limitedConn) withoutProcessor(move func([]byte) (int, error), p []byte) (int, error) {
 	c.client.ReleaseProcessor()
 	n, err := move(p)

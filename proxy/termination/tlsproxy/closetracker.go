@@ -5,20 +5,20 @@ import (
 	"sync"
 )
 
-// closeKind is how a peer of TLS ends its stream.
+// closeKind is how a TLS peer ends its stream.
 type closeKind uint8
 
 const (
-	byFIN closeKind = iota // without close_notify: many programs close so, but so does a crash, and an attacker can forge it
+	byFIN closeKind = iota // no close_notify: common, but also the result of a crash or a forged FIN
 	byCloseNotify
 )
 
-// closeTracker records whether the client and the servers of one connection have ended with close_notify or with a bare FIN. The
-// data plane between them carries only a FIN in both cases. With this record, a client gets close_notify only if its server
-// has sent it, and vice versa.
+// closeTracker records whether the client and the servers of one connection ended with close_notify or with a bare FIN. The
+// data plane between them carries only a FIN in both cases. With this record, a client receives close_notify only if its server
+// sent it, and vice versa.
 //
-// After a reload, a newly added server is handled by the new worker, which does not know the client's ending. An unknown
-// ending counts as byFIN.
+// After a reload, a newly added server is handled by the new worker, which does not know how the client closed. An unknown
+// ending is treated as byFIN.
 type closeTracker struct {
 	mu      sync.Mutex
 	client  closeKind
@@ -44,7 +44,7 @@ func (t *closeTracker) forServer(int64) closeKind {
 	return t.client
 }
 
-// watchServer makes the stream to a server record the server's ending, and repeat the client's ending.
+// watchServer makes the stream to a server record how the server closes, and close the same way as the client.
 func (t *closeTracker) watchServer(server *tlsStream) {
 	server.onEnd = func(how closeKind, length int64) { t.recordServer(server.transport(), how, length) }
 	server.endAfter = t.forServer
@@ -63,8 +63,8 @@ func (t *closeTracker) dropServer(server *socket) {
 	delete(t.servers, server)
 }
 
-// forClient returns how to end the client's stream: in the same way as the server whose FIN the data plane has forwarded. It
-// picks the server whose stream is closest in length to the client's stream, because masked text can make the lengths differ.
+// forClient returns how to end the client's stream: in the same way as the server whose FIN the data plane forwarded. It picks
+// the server whose stream is closest in length to the client's stream, because masked text can make the lengths differ.
 func (t *closeTracker) forClient(length int64) closeKind {
 	t.mu.Lock()
 	defer t.mu.Unlock()

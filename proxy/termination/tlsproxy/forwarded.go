@@ -8,18 +8,18 @@ import (
 	"sttcp/proxy/protocol"
 )
 
-// This file runs a client's HTTP requests through a protocol.ForwardedRewriter, which adds headers with the client's address, and
-// handles the requests that the Forwarder refuses.
+// This file runs a client's HTTP requests through a protocol.ForwardedRewriter, which adds headers with the client's address,
+// and handles the requests that the rewriter rejects.
 
 const badRequest = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 12\r\nConnection: close\r\n\r\nBad Request\n"
 
-// The data plane's side of a dialogue reads one of these errors after a refused request.
+// planeSide.read returns one of these errors after a rejected request.
 var (
-	errRefused = errors.New("refused")                   // the client has been sent an orderly end
-	errCutOff  = errors.New("refused within a response") // the client needs a reset, or it could take a part for the whole
+	errRefused = errors.New("refused")                   // the client's stream was closed gracefully
+	errCutOff  = errors.New("refused within a response") // the client must be reset, or it could take a partial response as complete
 )
 
-// forwarderFor returns the forwarder for a client of HTTP/1, or nil if the client's requests pass unchanged.
+// forwarderFor returns the rewriter for an HTTP/1 client, or nil if the client's requests pass unchanged.
 func (h *Handler) forwarderFor(client netip.Addr) *protocol.ForwardedRewriter {
 	if !h.options.SetsForwarded || h.options.KeepForwarded.Contains(client) {
 		return nil
@@ -27,8 +27,8 @@ func (h *Handler) forwarderFor(client netip.Addr) *protocol.ForwardedRewriter {
 	return protocol.NewForwardedRewriter(client)
 }
 
-// readRequests parses the HTTP requests in a chunk. With a forwarder, it replaces the chunk's data by the rewritten requests.
-// The caller holds d.mu.
+// readRequests parses the HTTP requests in a chunk. With a rewriter, it replaces the chunk's data with the rewritten requests.
+// The caller holds t.mu.
 func (t *idleTracker) readRequests(c *chunk) {
 	if t.forwardedRewriter == nil {
 		t.requests.Write(c.data)
@@ -46,8 +46,8 @@ func (t *idleTracker) readRequests(c *chunk) {
 	}
 }
 
-// isRefusalDue reports whether the forwarder has refused a request, and all earlier requests have their responses. After an upgrade or
-// a malformed response, the end of those responses will never be known.
+// isRefusalDue reports whether the rewriter has rejected a request and all earlier requests have been answered. After an
+// upgrade or a malformed response, the end of those responses will never be known.
 func (t *idleTracker) isRefusalDue() bool {
 	if t.forwardedRewriter == nil || t.forwardedRewriter.Err() == nil {
 		return false
@@ -56,8 +56,8 @@ func (t *idleTracker) isRefusalDue() bool {
 	return t.responses.Count() >= t.forwardedRewriter.Passed() || isUnframed
 }
 
-// refuse ends the stream to the client after a refused request, and returns the error for the relay. It needs no lock, because the
-// forwarder and the responses do not change after the close.
+// refuse ends the stream to the client after a refused request, and returns the error for the relay. It needs no lock, because
+// the rewriter and the responses do not change after the close.
 func (t *idleTracker) refuse() error {
 	if !t.responses.BetweenMessages() {
 		return fmt.Errorf("%w: %w", errCutOff, t.forwardedRewriter.Err())
@@ -66,8 +66,8 @@ func (t *idleTracker) refuse() error {
 	if !isAnswered && !t.responses.Closing() {
 		c := newChunk()
 		c.data = append(c.data, badRequest...)
-		_ = t.client.write(c) // it fails only if the client has gone
+		_ = t.client.write(c) // it fails only if the client has disconnected
 	}
-	_ = t.client.dismiss() // the same
+	_ = t.client.dismiss() // likewise
 	return fmt.Errorf("%w: %w", errRefused, t.forwardedRewriter.Err())
 }

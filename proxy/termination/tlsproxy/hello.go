@@ -8,18 +8,18 @@ import (
 	"strings"
 )
 
-// helloKey is the key of a handshake's context. Its value is the **tls.ClientHelloInfo to which recordHello writes.
+// helloKey is a key in a handshake's context. Its value is the **tls.ClientHelloInfo to which recordHello writes.
 type helloKey struct{}
 
-// recordHello passes a client's hello to the shakeHands that is reading it.
+// recordHello passes a client's hello to the shakeHands call that is reading it.
 func recordHello(hello *tls.ClientHelloInfo) {
 	if recorded, isWanted := hello.Context().Value(helloKey{}).(**tls.ClientHelloInfo); isWanted {
 		*recorded = hello
 	}
 }
 
-// shakeHands completes a handshake. If the peer is a client, shakeHands returns its hello, and an error of the negotiation names
-// what the client has offered.
+// shakeHands completes a handshake. If the peer is a client, shakeHands returns its hello, and a negotiation error lists what
+// the client offered.
 func shakeHands(ctx context.Context, conn *tls.Conn) (hello *tls.ClientHelloInfo, err error) {
 	err = onOwnStack(func() error { return conn.HandshakeContext(context.WithValue(ctx, helloKey{}, &hello)) })
 	if err == nil || hello == nil || conn.ConnectionState().CipherSuite != 0 {
@@ -30,7 +30,7 @@ func shakeHands(ctx context.Context, conn *tls.Conn) (hello *tls.ClientHelloInfo
 		problem, names(hello.SupportedVersions, tls.VersionName), names(hello.CipherSuites, tls.CipherSuiteName))
 }
 
-// maxNames bounds a list of a client's offers in the log.
+// maxNames limits how many of a client's offered versions or cipher suites are logged.
 const maxNames = 32
 
 func names(ids []uint16, nameOf func(uint16) string) string {
@@ -41,11 +41,11 @@ func names(ids []uint16, nameOf func(uint16) string) string {
 	return strings.Join(all, ",")
 }
 
-// sessionTicket is the type of the extension by which a client before TLS 1.3 accepts tickets (RFC 5077, 3.2).
+// sessionTicket is the type of the extension with which a pre-1.3 TLS client signals support for tickets (RFC 5077, 3.2).
 const sessionTicket = 35
 
 // CanResume reports whether the client of a connection from Accept could resume its session. crypto/tls resumes sessions only
-// by tickets, but before TLS 1.3 many clients use session IDs instead.
+// with tickets, but before TLS 1.3 many clients use session IDs instead.
 func CanResume(conn *tls.Conn, hello *tls.ClientHelloInfo) bool {
 	return conn.ConnectionState().Version >= tls.VersionTLS13 || slices.Contains(hello.Extensions, sessionTicket)
 }

@@ -13,8 +13,8 @@ import (
 var errDismissed = errors.New("the gateway has closed the connection")
 
 // idleTracker tracks the requests and responses of a connection, so that a planned handover or stop can close it while nothing
-// is in flight. A request either passes before the close and gets its response, or reaches no server, so that the client may
-// retry it (RFC 9112, 9.3.1).
+// is in flight. A request either passes before the close and receives its response, or reaches no server, so that the client
+// may retry it (RFC 9112, 9.3.1).
 type idleTracker struct {
 	client *clientSide
 	plane  *planeSide
@@ -24,8 +24,8 @@ type idleTracker struct {
 	responses         protocol.ResponseParser
 	forwardedRewriter *protocol.ForwardedRewriter // nil: requests pass unchanged
 	isFramed          bool                        // see configs.Service.IsFramed
-	awaits            bool                        // the client has sent the last bytes
-	passedAt          time.Time                   // when the last bytes have passed
+	awaits            bool                        // the most recent bytes came from the client
+	passedAt          time.Time                   // when the last bytes passed
 	exchanges         uint64                      // see termination.Exchange.Number
 	quiet             time.Duration
 	timer             *time.Timer // nil until the handover drain
@@ -35,11 +35,11 @@ type idleTracker struct {
 // clientStream is a stream to a client.
 type clientStream interface {
 	stream
-	// dismiss ends the stream to the client in order, whatever the servers have done.
+	// dismiss closes the stream to the client gracefully, regardless of what the servers have done.
 	dismiss() error
 }
 
-// clientSide and planeSide are the streams of a dialogue.
+// clientSide and planeSide wrap the two streams of a connection, so that the idleTracker sees all their data.
 type (
 	clientSide struct {
 		clientStream
@@ -69,7 +69,7 @@ func (s *clientSide) read() (*chunk, error) {
 	}
 }
 
-// read returns the servers' next bytes. Once the dialogue is closed, it ends the stream to the client instead.
+// read returns the servers' next bytes. Once the idleTracker has closed the connection, it ends the stream to the client instead.
 func (s *planeSide) read() (*chunk, error) {
 	c, err := s.socket.read()
 	if s.talk.passResponse(c) {
@@ -81,11 +81,11 @@ func (s *planeSide) read() (*chunk, error) {
 	if s.talk.isRefusalDue() {
 		return nil, s.talk.refuse()
 	}
-	_ = s.talk.client.dismiss() // it fails only if the client has gone
+	_ = s.talk.client.dismiss() // it fails only if the client has disconnected
 	return nil, errDismissed
 }
 
-// passRequest reports whether a chunk of the client may go to the servers. It may rewrite the chunk.
+// passRequest reports whether a chunk from the client may go to the servers. It may rewrite the chunk.
 func (t *idleTracker) passRequest(c *chunk) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -99,7 +99,7 @@ func (t *idleTracker) passRequest(c *chunk) bool {
 }
 
 // passResponse tracks a chunk from the servers, and reports whether it may go to the client. c is nil after a read error. A
-// pending handover drain takes effect before the client gets the end of the response, so that a busy client cannot keep the
+// pending handover drain takes effect before the client receives the end of the response, so that a busy client cannot keep the
 // connection open with its next request.
 func (t *idleTracker) passResponse(c *chunk) bool {
 	t.mu.Lock()
@@ -147,12 +147,12 @@ func (t *idleTracker) checkQuiet() {
 		t.close()
 	case left > 0:
 		t.timer.Reset(left)
-	default: // the connection can rest only after further bytes
+	default: // the connection can become idle only after more traffic
 		t.timer.Reset(t.quiet)
 	}
 }
 
-// latestExchange serves termination.Client.ShowExchange.
+// latestExchange is the callback for termination.Client.ShowExchange.
 func (t *idleTracker) latestExchange(quiet time.Duration) termination.Exchange {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -173,8 +173,8 @@ func (t *idleTracker) isIdle(quiet time.Duration) bool {
 	return isUnused || isFramed && !t.awaits
 }
 
-// hasAnsweredAll reports whether every HTTP/1 request has got its response. It requires at least one response, because
-// clients retry a request only if it has failed on a reused connection.
+// hasAnsweredAll reports whether every HTTP/1 request has been answered. It requires at least one response, because clients
+// retry a request only if it failed on a reused connection.
 func (t *idleTracker) hasAnsweredAll() bool { return t.isBetweenRequests() && t.responses.Count() > 0 }
 
 func (t *idleTracker) isBetweenRequests() bool {
@@ -187,7 +187,7 @@ func (t *idleTracker) close() {
 	_ = t.plane.tcp.SetReadDeadline(time.Unix(0, 1)) // it fails only if the socket is closed
 }
 
-// stop ends the timer, after the relay.
+// stop stops the timer after the relay has ended.
 func (t *idleTracker) stop() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -6,8 +6,8 @@ import (
 	"sttcp/proxy/termination"
 )
 
-// PlainHandler serves the clients of a service without encryption, which the worker accepts only to read their PROXY headers. Its methods may
-// be called concurrently.
+// PlainHandler serves the clients of a service without encryption, which the worker accepts only to read their PROXY headers.
+// Its methods may be called concurrently.
 type PlainHandler struct {
 	service  termination.Service
 	isFramed bool

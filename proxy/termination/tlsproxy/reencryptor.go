@@ -15,7 +15,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// connectTimeout limits the time in which a re-encryptor gets its PROXY header, connects, and completes the handshake.
+// connectTimeout limits the time for a re-encryptor to read its PROXY header, connect, and complete the handshake.
 const connectTimeout = 10 * time.Second
 
 // ServeReencryptor accepts the plaintext connection that the data plane has opened for a server (a leg), and relays it over TLS
@@ -27,7 +27,7 @@ func (h *Handler) ServeReencryptor(ctx context.Context, leg *net.TCPConn, server
 	outer, ends, err := h.connect(ctx, leg, server)
 	if err != nil {
 		termination.Reset(leg)
-		h.service.Log().Debug("stand-in not connected", "server_id", server, "err", err) // the health checks report a lasting failure
+		h.service.Log().Debug("stand-in not connected", "server_id", server, "err", err) // the health checks report persistent failures
 		return
 	}
 	if failed := runRelay(ctx, outer, newSocket(leg, h.timeout)); failed != nil && failed.at != outer {
@@ -35,7 +35,7 @@ func (h *Handler) ServeReencryptor(ctx context.Context, leg *net.TCPConn, server
 	}
 }
 
-// connect opens the connection to a server for the caller that a leg names.
+// connect opens the connection to a server for the client named in a leg's PROXY header.
 func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) (stream, *closeTracker, error) {
 	opening, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -60,7 +60,7 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 	outer, err := handshake(opening, plain, nil, tls.Client, h.configFor(server, c.hello))
 	if err != nil {
 		termination.Reset(conn)
-		return nil, nil, fmt.Errorf("shake hands: %w", err)
+		return nil, nil, fmt.Errorf("TLS handshake: %w", err)
 	}
 	if c.hello.Protocol == configs.HTTP2 && outer.conn.ConnectionState().NegotiatedProtocol != configs.HTTP2 {
 		termination.Reset(conn)
@@ -71,8 +71,8 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 	return outer, c.closeTracker, nil
 }
 
-// errNoHTTP2 means that a server has not accepted h2 by ALPN, and so expects HTTP/1 (RFC 9113, 3.2). Other protocols work
-// without the server's confirmation.
+// errNoHTTP2 means that a server did not accept h2 in ALPN, and so expects HTTP/1 (RFC 9113, 3.2). Other protocols work without the
+// server's confirmation.
 var errNoHTTP2 = errors.New("the client speaks HTTP/2, but the server does not; remove h2 from tls.alpn")
 
 // callOf finds the client that a leg's PROXY header names. If another worker serves that client, callOf fetches its hello,
@@ -88,7 +88,7 @@ func (h *Handler) callOf(ctx context.Context, realClient conn.RealClient) (*clie
 	return &clientInfo{realClient: realClient, hello: hello, closeTracker: newCloseTracker(), isElsewhere: true}, err
 }
 
-// sessionsPerServer is the number of names for which a server's session is kept.
+// sessionsPerServer is the number of SNI names for which a TLS session is cached per server.
 const sessionsPerServer = 64
 
 // configFor returns the TLS configuration for a connection to a server. Each server needs its own session cache, because the

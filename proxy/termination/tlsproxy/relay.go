@@ -14,9 +14,9 @@ import (
 
 var errBroken = errors.New("the connection has broken")
 
-// stream is one side of a relay. One goroutine reads it, and another one writes it.
+// stream is one side of a relay. One goroutine reads it, and another writes it.
 type stream interface {
-	// read returns the next bytes, or io.EOF at the stream's orderly end. The caller owns the chunk.
+	// read returns the next bytes, or io.EOF when the stream is closed gracefully. The caller owns the chunk.
 	read() (*chunk, error)
 	// write sends a chunk and frees it.
 	write(*chunk) error
@@ -24,22 +24,22 @@ type stream interface {
 	transport() *socket
 }
 
-// resetReason is why a relay has reset its streams.
+// resetReason is why a relay reset its streams.
 type resetReason struct {
-	at  stream // the one that has failed first; nil if the context has ended
+	at  stream // the stream that failed first; nil if the context ended
 	err error
 }
 
-// relay copies between two streams, and supports half-close. If one stream fails, the other stream gets the data that were
-// already read, and then a RST.
+// relay copies between two streams and supports half-close. If one stream fails, the other stream receives the data that was
+// already read, followed by a RST.
 type relay struct {
 	sides    [2]stream
-	finished atomic.Int32 // directions that have ended in order
+	finished atomic.Int32 // directions that have ended gracefully
 	ended    sync.Once
 	failure  *resetReason
 }
 
-// runRelay returns when it has closed both streams. It returns nil if both directions have ended in order.
+// runRelay returns when it has closed both streams. It returns nil if both directions ended gracefully.
 func runRelay(ctx context.Context, a, b stream) *resetReason {
 	r := &relay{sides: [2]stream{a, b}}
 	a.transport().source, b.transport().source = b.transport(), a.transport()
@@ -51,7 +51,7 @@ func runRelay(ctx context.Context, a, b stream) *resetReason {
 	back.Go(func() { r.forward(b, a) })
 	r.forward(a, b)
 	back.Wait()
-	r.end(&resetReason{a, errBroken}) // if both sockets broke, each direction has left this call to the other
+	r.end(&resetReason{a, errBroken}) // if both sockets broke, each direction left this call to the other
 	return r.failure
 }
 
@@ -61,13 +61,13 @@ func (r *relay) forward(from, to stream) {
 	readErr, writeErr := copyStream(from, to)
 	switch {
 	case readErr == errDismissed:
-		to.transport().awaitDelivery() // a close with unread data is a reset
+		to.transport().awaitDelivery() // closing with unread data would send a RST
 		r.end(nil, from, to)
 	case errors.Is(readErr, errRefused):
 		to.transport().awaitDelivery()
 		r.end(&resetReason{to, readErr}, to) // after a FIN, a server could execute the beginning of the refused request
 	case writeErr != nil && to.transport().isBroken():
-		// The other direction ends the relay, when it has passed on what this peer has sent before.
+		// The other direction ends the relay once it has forwarded what this peer sent earlier.
 	case writeErr != nil:
 		r.end(&resetReason{from, writeErr})
 	case readErr != nil:
@@ -80,12 +80,12 @@ func (r *relay) forward(from, to stream) {
 		if to.transport().awaitDelivery() {
 			r.end(&resetReason{from, errBroken})
 		} else {
-			r.end(&resetReason{from, errBroken}, to) // its stream is complete, so the kernel may go on trying
+			r.end(&resetReason{from, errBroken}, to) // its stream is complete, so the kernel may keep retransmitting
 		}
 	}
 }
 
-// copyStream copies one direction with its end.
+// copyStream copies one direction, including its EOF.
 func copyStream(from, to stream) (readErr, writeErr error) {
 	for {
 		c, err := from.read()
@@ -101,7 +101,8 @@ func copyStream(from, to stream) (readErr, writeErr error) {
 	}
 }
 
-// end closes both sockets, which ends all waiting. It resets those that are not spared. Only its first call counts.
+// end closes both sockets, which interrupts all blocked calls. It resets those that are not spared. Only the first call has any
+// effect.
 func (r *relay) end(f *resetReason, spared ...stream) {
 	r.ended.Do(func() {
 		r.failure = f

@@ -14,14 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// chunkSize is the maximum number of bytes of one read.
+// chunkSize is the maximum number of bytes per read.
 const chunkSize = 128 << 10
 
 // chunk holds bytes on their way from one socket to another. An idle connection has none.
 type chunk struct{ data []byte }
 
 var chunks = sync.Pool{New: func() any {
-	const recordOverhead = chunkSize / 32 // of TLS, if the records are as short as a TCP segment
+	const recordOverhead = chunkSize / 32 // TLS overhead if the records are as short as a TCP segment
 	return &chunk{make([]byte, 0, chunkSize+recordOverhead)}
 }}
 
@@ -38,7 +38,7 @@ func (c *chunk) free() {
 // discard removes the first n bytes.
 func (c *chunk) discard(n int) { c.data = c.data[:copy(c.data, c.data[n:])] }
 
-// errStalled means that a peer takes no more of the data of a connection that has been reset.
+// errStalled means that a peer stopped reading the remaining data of a connection whose other side was reset.
 var errStalled = errors.New("the peer has stopped reading")
 
 // socket is an unencrypted stream over a TCP connection. It reliably distinguishes a FIN from a RST.
@@ -47,21 +47,21 @@ type socket struct {
 	raw syscall.RawConn
 	// timeout is how long to wait for a peer that does not read, once the source socket has broken.
 	timeout    time.Duration
-	source     *socket // where the data for this socket come from; nil during a handshake
+	source     *socket // where the data for this socket comes from; nil during a handshake
 	hasSentFIN atomic.Bool
 
 	receiving, sending syscallState
 }
 
 func newSocket(tcp *net.TCPConn, timeout time.Duration) *socket {
-	raw, _ := tcp.SyscallConn() // fails only for a connection that the package net has not made
+	raw, _ := tcp.SyscallConn() // fails only for a connection that package net did not create
 	s := &socket{tcp: tcp, raw: raw, timeout: timeout}
 	s.receiving.try = s.tryReceive
 	s.sending.try = s.trySend
 	return s
 }
 
-// syscallState has the arguments and results of a direction's system calls. A closure would allocate them for each call.
+// syscallState holds the arguments and results of a direction's system calls. A closure would allocate them for each call.
 type syscallState struct {
 	try   func(fd uintptr) (isDone bool) // for syscall.RawConn
 	chunk *chunk                         // what has been received
@@ -69,9 +69,9 @@ type syscallState struct {
 	errno syscall.Errno
 }
 
-// transfer runs recvfrom or sendto, which never wait, without telling Go's scheduler. The kernel carries a packet through
-// the data plane to both servers within the call. That takes so long that the scheduler would pass the processor to another
-// thread each time, and its monitor thread would never rest.
+// transfer runs recvfrom or sendto, which never block, without notifying Go's scheduler. The kernel carries a packet through
+// the data plane to both servers within the call. That takes so long that the scheduler would hand the processor to another
+// thread each time, and its monitor thread would never sleep.
 func transfer(trap, fd uintptr, data []byte) (int, syscall.Errno) {
 	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
 	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(unsafe.SliceData(data))), uintptr(len(data)), flags, 0, 0)
@@ -100,7 +100,7 @@ func (s *socket) trySend(fd uintptr) (isDone bool) {
 	return true
 }
 
-// read waits for data, and only then takes a chunk. It returns io.EOF only after a FIN.
+// read waits for data, and only then allocates a chunk. It returns io.EOF only after a FIN.
 func (s *socket) read() (*chunk, error) {
 	waitErr := s.raw.Read(s.receiving.try)
 	c := s.receiving.chunk
@@ -112,7 +112,7 @@ func (s *socket) read() (*chunk, error) {
 		return nil, s.receiving.errno
 	case c != nil:
 		return c, nil
-	case s.isBroken(): // Linux reports a RST once. If a write has got the error, a read returns 0 as after a FIN.
+	case s.isBroken(): // Linux reports a RST only once; if a write consumed the error, reads return 0
 		return nil, unix.ECONNRESET
 	}
 	return nil, io.EOF
@@ -123,7 +123,7 @@ func (s *socket) write(c *chunk) error {
 	return s.send(c.data)
 }
 
-// send sends data. Usually the kernel takes them at once, so that no timer is needed.
+// send sends data. Usually the kernel accepts it all at once, so that no timer is needed.
 func (s *socket) send(data []byte) error {
 	s.sending.data = data
 	err := s.raw.Write(s.sending.try)
@@ -140,11 +140,11 @@ func (s *socket) send(data []byte) error {
 	return nil
 }
 
-// sendPatiently waits for the peer without a limit, unless the source has broken.
+// sendPatiently waits for the peer indefinitely, unless the source has broken.
 func (s *socket) sendPatiently(data []byte) error {
-	defer func() { _ = s.tcp.SetWriteDeadline(time.Time{}) }() // or a later send would fail
+	defer func() { _ = s.tcp.SetWriteDeadline(time.Time{}) }() // otherwise a later send would fail
 	for {
-		_ = s.tcp.SetWriteDeadline(time.Now().Add(s.timeout)) // if the socket is closed, Write says so
+		_ = s.tcp.SetWriteDeadline(time.Now().Add(s.timeout)) // if the socket is closed, Write reports it
 		n, err := s.tcp.Write(data)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
@@ -165,14 +165,14 @@ func (s *socket) dismiss() error { return s.closeWrite() }
 
 func (s *socket) transport() *socket { return s }
 
-// isBroken reports whether the connection was reset, has timed out, or was closed here.
+// isBroken reports whether the connection was reset, timed out, or was closed locally.
 func (s *socket) isBroken() bool {
 	broken := true
 	_ = s.raw.Control(func(fd uintptr) { broken = s.isHungUp(fd) }) // fails if the socket is closed
 	return broken
 }
 
-// isHungUp asks the kernel without taking the socket's error. POLLHUP means that both directions have ended.
+// isHungUp polls the socket without consuming its pending error. POLLHUP means that both directions have ended.
 func (s *socket) isHungUp(fd uintptr) bool {
 	state := []unix.PollFd{{Fd: int32(fd)}}
 	_, err := unix.Poll(state, 0)
@@ -183,9 +183,9 @@ func (s *socket) isHungUp(fd uintptr) bool {
 	return hasError || state[0].Revents&unix.POLLHUP != 0 && !s.hasSentFIN.Load()
 }
 
-// awaitHangUp returns when isBroken holds. It is for a peer that has sent its FIN. If that peer has closed its socket, its
-// kernel soon forgets the connection, and answers a keep-alive by a RST. Otherwise a client that never closes could keep
-// its place in the worker, although its server has long ended the connection.
+// awaitHangUp blocks until isBroken is true. It is used for a peer that has sent its FIN. If that peer has closed its socket,
+// its kernel soon forgets the connection and answers a keep-alive with a RST. Otherwise a client that never closes could keep
+// its place in the worker, although its server closed the connection long ago.
 func (s *socket) awaitHangUp() {
 	_ = s.tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: s.timeout, Interval: -1, Count: -1})
 	_ = s.raw.Read(s.isHungUp) // both fail only if the socket is closed
@@ -214,7 +214,7 @@ func (s *socket) awaitDelivery() bool {
 	return false
 }
 
-// info returns nil if the socket is closed.
+// info returns the socket's TCP_INFO, or nil if the socket is closed.
 func (s *socket) info() (info *unix.TCPInfo) {
 	_ = s.raw.Control(func(fd uintptr) { info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) })
 	return info
@@ -224,7 +224,7 @@ func (s *socket) info() (info *unix.TCPInfo) {
 // truncated stream look complete.
 func resetOnClose(tcp *net.TCPConn) { _ = tcp.SetLinger(0) }
 
-// closeInOrder closes a connection, and lets the kernel deliver the rest.
+// closeInOrder closes a connection gracefully, so that the kernel delivers the remaining data.
 func closeInOrder(tcp *net.TCPConn) {
 	_ = tcp.SetLinger(-1)
 	_ = tcp.Close()

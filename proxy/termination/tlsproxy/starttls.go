@@ -15,31 +15,32 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file has the streams of a service with tls.starttls. The command STARTTLS and its answer pass through the data plane
-// like any others. Then the worker shakes hands with the client, and each re-encryptor with its server. A server must get a byte
-// within TLS if, and only if, the client has sent it within TLS.
+// This file implements the streams of a service with tls.starttls. The STARTTLS command and its reply pass through the data
+// plane like any others. The worker then performs a TLS handshake with the client, and each re-encryptor with its server. A
+// server must receive a byte inside TLS if and only if the client sent it inside TLS.
 
 var (
 	errPipelined        = errors.New("plaintext follows STARTTLS") // an attacker may have inserted it (CVE-2011-0411)
-	errNeedsCertificate = errors.New("tls.clients requires a certificate, but the client goes on without STARTTLS")
+	errNeedsCertificate = errors.New("tls.clients requires a certificate, but the client continued without STARTTLS")
 	errNotStarted       = errors.New("STARTTLS was not completed")
-	errOtherAnswer      = errors.New("the client has got another answer to STARTTLS than that of this server")
+	errOtherAnswer      = errors.New("the client received a different answer to STARTTLS than this server gave")
 )
 
-// startTLSStream has what the streams to a client and to a server share. The goroutine that reads the stream does the handshake.
+// startTLSStream is the state common to the client and server streams. The goroutine that reads the stream performs the handshake.
 type startTLSStream struct {
 	*socket
 	secure atomic.Pointer[tlsStream] // nil until the handshake is complete
-	// settled tells the writer that a STARTTLS is over. It has room for one signal, and is closed when the reader ends.
-	settled chan struct{}
-	writing sync.Mutex // keeps the handshake from using the socket before the last write of plaintext has returned
+	// decided signals to the writer that a STARTTLS has completed or was refused. It has capacity 1 and is closed when the reader
+	// ends.
+	decided chan struct{}
+	writing sync.Mutex // keeps the handshake from using the socket before the last plaintext write has returned
 
 	mu         sync.Mutex // guards the recogniser
 	recogniser *starttls.Recogniser
 }
 
 func (h *Handler) newStarter(plain *socket) *startTLSStream {
-	return &startTLSStream{socket: plain, settled: make(chan struct{}, 1), recogniser: starttls.New(h.options.Protocol)}
+	return &startTLSStream{socket: plain, decided: make(chan struct{}, 1), recogniser: starttls.New(h.options.Protocol)}
 }
 
 // current returns the stream that carries the connection now.
@@ -50,12 +51,12 @@ func (s *startTLSStream) current() clientStream {
 	return s.socket
 }
 
-// readWith reads from TLS if that has begun, and otherwise calls readPlain, which may return no chunk.
+// readWith reads from TLS if TLS has begun, and otherwise calls readPlain, which may return no chunk.
 func (s *startTLSStream) readWith(readPlain func() (*chunk, error)) (*chunk, error) {
 	for s.secure.Load() == nil {
 		c, err := readPlain()
 		if err != nil {
-			close(s.settled)
+			close(s.decided)
 			return nil, err
 		}
 		if c != nil {
@@ -65,7 +66,7 @@ func (s *startTLSStream) readWith(readPlain func() (*chunk, error)) (*chunk, err
 	return s.current().read()
 }
 
-// follow passes data to a method of the recogniser. It returns the number of consumed bytes, and the phases around them.
+// follow passes data to a method of the recogniser. It returns the number of consumed bytes and the phases before and after them.
 func (s *startTLSStream) follow(read func([]byte) int, data []byte) (n int, before, after starttls.Phase) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,11 +82,12 @@ func (s *startTLSStream) progress() (attempts int, hasBegunWork bool) {
 	return s.recogniser.Attempts(), s.recogniser.HasBegunWork()
 }
 
-// awaitSettled lets the writer wait for the reader. The timeout covers a reader that the relay no longer calls.
-func (s *startTLSStream) awaitSettled() error {
+// awaitDecided blocks the writer until the reader has finished a STARTTLS. The timeout covers a reader that the relay no longer
+// calls.
+func (s *startTLSStream) awaitDecided() error {
 	select {
-	case _, isSettled := <-s.settled:
-		if isSettled {
+	case _, isDecided := <-s.decided:
+		if isDecided {
 			return nil
 		}
 	case <-time.After(s.timeout):
@@ -142,7 +144,7 @@ func (s *clientStartTLS) readPlain() (*chunk, error) {
 	return c, nil
 }
 
-// onlyIntroductions keeps a client from evading tls.clients by never asking for TLS. It holds an unfinished line back, because
+// onlyIntroductions keeps a client from evading tls.clients by never asking for TLS. It holds back an unfinished line, because
 // a server may execute that line when the connection ends.
 func (s *clientStartTLS) onlyIntroductions(c *chunk) (*chunk, error) {
 	if _, hasBegunWork := s.progress(); hasBegunWork {
@@ -159,7 +161,7 @@ func (s *clientStartTLS) onlyIntroductions(c *chunk) (*chunk, error) {
 	return c, nil
 }
 
-// shakeHands begins TLS. first has the first bytes of the client's handshake.
+// shakeHands performs the TLS handshake. first holds the first bytes of the client's handshake.
 func (s *clientStartTLS) shakeHands(first *chunk) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
@@ -174,11 +176,12 @@ func (s *clientStartTLS) shakeHands(first *chunk) error {
 	attempts, _ := s.progress()
 	s.clientInfo.acceptedAttempt.Store(uint64(attempts))
 	s.secure.Store(secure)
-	s.settled <- struct{}{}
+	s.decided <- struct{}{}
 	return nil
 }
 
-// write sends the servers' bytes. A server has sent those after its consent within TLS, so they wait for the client's handshake.
+// write sends the servers' bytes. Bytes that follow the acceptance of STARTTLS were sent inside TLS, so they wait for the client's
+// handshake.
 func (s *clientStartTLS) write(c *chunk) error {
 	if s.endHandshake == nil {
 		if err := s.writePlain(c); err != nil || len(c.data) == 0 {
@@ -187,14 +190,14 @@ func (s *clientStartTLS) write(c *chunk) error {
 		}
 	}
 	if s.secure.Load() == nil {
-		if err := s.awaitSettled(); err != nil {
+		if err := s.awaitDecided(); err != nil {
 			return err
 		}
 	}
 	return s.secure.Load().write(c)
 }
 
-// writePlain sends the bytes up to the end of the consent to STARTTLS, and removes them from the chunk.
+// writePlain sends the bytes up to the end of the reply that accepts STARTTLS, and removes them from the chunk.
 func (s *clientStartTLS) writePlain(c *chunk) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
@@ -219,7 +222,8 @@ type serverStartTLS struct {
 
 func (s *serverStartTLS) read() (*chunk, error) { return s.readWith(s.readPlain) }
 
-// readPlain returns the end of a consent only after the handshake, so that a server with a false certificate never gives one.
+// readPlain withholds the end of the reply that accepts STARTTLS until the handshake has succeeded, so that the reply of a
+// server with a bad certificate is never forwarded.
 func (s *serverStartTLS) readPlain() (*chunk, error) {
 	c, err := s.socket.read()
 	if err != nil {
@@ -235,12 +239,13 @@ func (s *serverStartTLS) readPlain() (*chunk, error) {
 		}
 	}
 	if before == starttls.Asked && after != starttls.Asked {
-		s.settled <- struct{}{}
+		s.decided <- struct{}{}
 	}
 	return c, nil
 }
 
-// shakeHands begins TLS. The client's handshake comes later, so the server gets neither its SNI name nor its ALPN protocol.
+// shakeHands performs the TLS handshake. The client's handshake comes later, so the server receives neither its SNI name nor
+// its ALPN protocol.
 func (s *serverStartTLS) shakeHands() error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
@@ -256,7 +261,7 @@ func (s *serverStartTLS) shakeHands() error {
 	return nil
 }
 
-// warnOfCertificate logs once for each server that its certificate was refused. The health checks stay in the clear, so they
+// warnOfCertificate logs once for each server that its certificate was rejected. The health checks use plaintext, so they
 // cannot report that.
 func (h *Handler) warnOfCertificate(server uint16, err error) {
 	if _, isOfCertificate := errors.AsType[*tls.CertificateVerificationError](err); !isOfCertificate {
@@ -268,7 +273,7 @@ func (h *Handler) warnOfCertificate(server uint16, err error) {
 	}
 }
 
-// write sends the client's bytes. Those after STARTTLS can arrive before the server's answer if the server is a slow backup.
+// write sends the client's bytes. Bytes that follow STARTTLS can arrive before the server's answer if the server is a slow backup.
 func (s *serverStartTLS) write(c *chunk) error {
 	for len(c.data) > 0 {
 		if s.hasAsked {
@@ -298,11 +303,11 @@ func (s *serverStartTLS) writePlain(c *chunk) error {
 	return s.send(c.data[:n])
 }
 
-// awaitSameAnswer waits for the server's answer to STARTTLS, and fails unless the client has got the same answer. The data
-// plane keeps feeding a backup whose responses differ. Without this check, a backup that has refused would get the client's
-// password in the clear, and a backup that has accepted alone would take the client's plaintext for encrypted.
+// awaitSameAnswer waits for the server's answer to STARTTLS, and fails unless the client received the same answer. The data
+// plane keeps feeding a backup whose responses differ. Without this check, a backup that refused would receive the client's
+// password in the clear, and a backup that alone accepted would treat the client's plaintext as having been encrypted.
 func (s *serverStartTLS) awaitSameAnswer() error {
-	if err := s.awaitSettled(); err != nil {
+	if err := s.awaitDecided(); err != nil {
 		return err
 	}
 	acceptedAttempt := 0
@@ -316,7 +321,7 @@ func (s *serverStartTLS) awaitSameAnswer() error {
 	return err
 }
 
-// clientsAttempt returns the present value of the client's termination.ClientHello.AcceptedAttempt.
+// clientsAttempt returns the current value of the client's termination.ClientHello.AcceptedAttempt.
 func (s *serverStartTLS) clientsAttempt() (uint64, error) {
 	if !s.clientInfo.isElsewhere {
 		return s.clientInfo.acceptedAttempt.Load(), nil

@@ -1,5 +1,5 @@
-// Package tlsproxy terminates the TLS of a service's clients, and passes the plaintext to the data plane, which compares
-// responses and fails over as for any other connection.
+// Package tlsproxy terminates TLS for a service's clients and passes the plaintext to the data plane, which compares responses
+// and fails over as for any other connection.
 //
 // If the servers use TLS too, the data plane's connection to each server (a leg) leads back to the worker. There a re-encryptor
 // encrypts the leg for the real server:
@@ -7,7 +7,7 @@
 //	client ==TLS== Serve --- plane -+- ServeReencryptor ==TLS== server 1
 //	                                +- ServeReencryptor ==TLS== server 2
 //
-// Plain is the same relay for a service without encryption.
+// PlainHandler is the same relay for a service without encryption.
 package tlsproxy
 
 import (
@@ -31,7 +31,7 @@ import (
 // flushTimeout is how long the relay waits for a peer that does not read the remaining data after the other side has failed.
 const flushTimeout = 30 * time.Second
 
-// cipherSuites are those for TLS 1.2: with forward secrecy, and without CBC (RFC 9325, 4.2).
+// cipherSuites are the TLS 1.2 suites, all with forward secrecy and without CBC (RFC 9325, 4.2).
 var cipherSuites = []uint16{
 	tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
 	tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -48,11 +48,11 @@ type Handler struct {
 	options    configs.TLSOptions
 	forClients *tls.Config
 	sessions   sync.Map // server's ID -> tls.ClientSessionCache
-	calls      sync.Map // clientInfo.key -> *call, for each open connection
+	calls      sync.Map // clientInfo.key -> *clientInfo, for each open connection
 	timeout    time.Duration
 
 	warnOfHTTP2 sync.Once
-	distrusted  sync.Map // has the ID of each server whose false certificate is in the log
+	distrusted  sync.Map // IDs of the servers whose bad certificate has been logged
 }
 
 // clientInfo contains what the TLS connections to the servers (re-encryptors) need to know about their client.
@@ -65,7 +65,7 @@ type clientInfo struct {
 	acceptedAttempt atomic.Uint64 // see termination.ClientHello.AcceptedAttempt
 }
 
-// key returns the addresses in the PROXY header of the call's legs.
+// key returns the addresses in the PROXY header of the client's legs.
 func (c *clientInfo) key() conn.RealClient {
 	return conn.RealClient{From: c.realClient.From, To: c.realClient.Destination()}
 }
@@ -86,7 +86,7 @@ func ForClients(parsed *keys.TLS, options configs.TLSOptions) *tls.Config {
 	}
 	withALPN := config.Clone()
 	withALPN.NextProtos = options.ALPN
-	// With NextProtos, crypto/tls refuses a client that offers only other names. HAProxy serves it without a name.
+	// With NextProtos, crypto/tls rejects a client that offers only other protocols. Like HAProxy, serve such a client without ALPN.
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		recordHello(hello)
 		if slices.ContainsFunc(options.ALPN, func(name string) bool { return slices.Contains(hello.SupportedProtos, name) }) {
@@ -97,7 +97,7 @@ func ForClients(parsed *keys.TLS, options configs.TLSOptions) *tls.Config {
 	return config
 }
 
-// Serve implements termination.Handler. Without tls.starttls, no server hears of a client before its handshake is complete.
+// Serve implements termination.Handler. Without tls.starttls, no server is contacted for a client before its handshake is complete.
 func (h *Handler) Serve(ctx context.Context, client termination.Client) termination.CloseReason {
 	if h.options.StartTLS {
 		return h.serveStartTLS(ctx, client)
@@ -116,7 +116,7 @@ func (h *Handler) Serve(ctx context.Context, client termination.Client) terminat
 	defer h.calls.CompareAndDelete(c.key(), c)
 	outer.onEnd = c.closeTracker.recordClient
 	outer.endAfter = c.closeTracker.forClient
-	if h.keys.ServerCAs == nil { // a FIN is all that a server without TLS can say
+	if h.keys.ServerCAs == nil { // a server without TLS can only send a FIN
 		outer.endAfter = func(int64) closeKind { return byCloseNotify }
 	}
 	isHTTP2 := c.hello.Protocol == configs.HTTP2
@@ -129,8 +129,8 @@ func (h *Handler) Serve(ctx context.Context, client termination.Client) terminat
 
 var errSameRealClient = errors.New("the PROXY header of an open connection has the same addresses and ports")
 
-// addCall registers a client under its addresses, by which the re-encryptors find it. It refuses duplicate addresses, which only
-// a balancer's PROXY header can cause. Otherwise a re-encryptor could send its server the SNI name of the wrong client.
+// addCall registers a client under its addresses, by which the re-encryptors find it. It rejects duplicate addresses, which only a
+// balancer's PROXY header can cause. Otherwise a re-encryptor could send its server the SNI name of the wrong client.
 func (h *Handler) addCall(c *clientInfo) error {
 	hasReencryptors := h.keys.ServerCAs != nil
 	if !hasReencryptors || !c.realClient.Announced.IsValid() {
@@ -150,10 +150,10 @@ type protocolTraits struct {
 	forwardedRewriter *protocol.ForwardedRewriter // nil: requests pass unchanged
 }
 
-// idleTime returns how long this connection must be silent to count as idle. quiet is the usual time.
+// idleTime returns how long this connection must be silent to be considered idle. quiet is the usual time.
 func (t protocolTraits) idleTime(quiet time.Duration) time.Duration {
 	if t.isHTTP2 {
-		return 4 * quiet // a server also sends frames while it works on a request, so silence after its last frame shows little
+		return 4 * quiet // servers also send frames mid-request, so a short silence proves little
 	}
 	return quiet
 }
@@ -161,8 +161,8 @@ func (t protocolTraits) idleTime(quiet time.Duration) time.Duration {
 // relayClient connects a client's stream to the data plane, and returns when it has closed both.
 func relayClient(ctx context.Context, service termination.Service, client termination.Client, outer clientStream, how protocolTraits) termination.CloseReason {
 	resetOnClose(client.Conn())
-	// Dial comes before Admit, because it can wait at maxconn_per_client. The worker can evict a client that is not admitted
-	// yet, so waiting clients cannot crowd out other clients.
+	// Dial comes before Admit, because it can wait at maxconn_per_client. The worker can evict a client that is not admitted yet, so
+	// waiting clients cannot crowd out other clients.
 	plane, err := service.Dial(ctx, client.RealClient())
 	if err != nil {
 		termination.Reset(client.Conn())
@@ -212,7 +212,8 @@ func (h *Handler) HelloOf(realClient conn.RealClient) (hello termination.ClientH
 	return hello, true
 }
 
-// endOf describes an end by an error. An error of a handshake can quote a client's long lists.
+// endOf returns the CloseReason for an error. It truncates the text, because a handshake error can quote long lists from the
+// client.
 func endOf(ctx context.Context, reason conn.EndReason, err error) termination.CloseReason {
 	if ctx.Err() != nil {
 		return termination.CloseReason{Reason: conn.EndKilled}

@@ -21,8 +21,8 @@ type tlsStream struct {
 	wire *tlsTransport
 
 	received, sent int64 // bytes of plaintext
-	readErr        error // what has followed the last plaintext
-	// onEnd learns how the peer has ended its stream, before the relay passes that on.
+	readErr        error // the error that followed the last plaintext
+	// onEnd is called with how the peer closed its stream, before the relay forwards the close.
 	onEnd func(how closeKind, received int64)
 	// endAfter returns how to end the stream to the peer.
 	endAfter func(sent int64) closeKind
@@ -36,7 +36,7 @@ func handshake(
 	return w.handshake(ctx, side, config)
 }
 
-// handshake begins TLS on a wire, which may have input already.
+// handshake starts TLS on the transport, which may already have buffered input.
 func (t *tlsTransport) handshake(ctx context.Context, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) (*tlsStream, error) {
 	t.waits = true
 	conn := side(t, config)
@@ -48,8 +48,8 @@ func (t *tlsTransport) handshake(ctx context.Context, side func(net.Conn, *tls.C
 	return &tlsStream{conn: conn, wire: t}, nil
 }
 
-// onOwnStack runs f in another goroutine, and returns its error. A key exchange needs a large stack, which the goroutine of an
-// idle connection would otherwise keep.
+// onOwnStack runs f in another goroutine and returns its error. A key exchange needs a large stack, which the goroutine of an idle
+// connection would otherwise keep.
 func onOwnStack(f func() error) error {
 	result := make(chan error)
 	go func() {
@@ -59,7 +59,7 @@ func onOwnStack(f func() error) error {
 	return <-result
 }
 
-// read returns the plaintext of all records that have arrived, as far as it fits into a chunk.
+// read returns the plaintext of all records that have arrived, up to the size of a chunk.
 func (s *tlsStream) read() (*chunk, error) {
 	for s.readErr == nil {
 		plain := newChunk()
@@ -91,7 +91,7 @@ func (s *tlsStream) decrypt(plain *chunk) {
 	}
 }
 
-// reportEnd calls onEnd. crypto/tls returns io.EOF for both endings, but after a close_notify it asks for no more input.
+// reportEnd calls onEnd. crypto/tls returns io.EOF for both kinds of close, but after a close_notify it asks for no more input.
 func (s *tlsStream) reportEnd() {
 	how := byCloseNotify
 	if s.wire.inputErr != nil {
@@ -100,7 +100,7 @@ func (s *tlsStream) reportEnd() {
 	s.onEnd(how, s.received)
 }
 
-// write sends all records of a chunk by one system call.
+// write sends all records of a chunk in one system call.
 func (s *tlsStream) write(plain *chunk) error {
 	s.wire.beginBatch()
 	n, err := s.conn.Write(plain.data)
@@ -118,8 +118,8 @@ func (s *tlsStream) closeWrite() error {
 	return s.wire.socket.closeWrite()
 }
 
-// dismiss sends the client close_notify and a FIN, whatever the servers have done. It also records a clean end of the client,
-// so that the servers get close_notify too.
+// dismiss sends the client close_notify and a FIN, regardless of what the servers have done. It also records a clean close by
+// the client, so that the servers receive close_notify too.
 func (s *tlsStream) dismiss() error {
 	s.onEnd(byCloseNotify, 0)
 	return errors.Join(s.conn.CloseWrite(), s.wire.socket.closeWrite())
@@ -127,8 +127,8 @@ func (s *tlsStream) dismiss() error {
 
 func (s *tlsStream) transport() *socket { return s.wire.socket }
 
-// errNoInput makes crypto/tls return from Read, so that the caller can wait without a chunk. A connection stays usable
-// after a read that has timed out.
+// errNoInput makes crypto/tls return from Read, so that the caller can wait without a chunk. A connection stays usable after a
+// read that timed out.
 var errNoInput = os.ErrDeadlineExceeded
 
 // tlsTransport is the net.Conn under crypto/tls. It batches reads and writes, because crypto/tls would make a system call for each
@@ -136,12 +136,12 @@ var errNoInput = os.ErrDeadlineExceeded
 type tlsTransport struct {
 	net.Conn // for the addresses, and for Close
 	socket   *socket
-	waits    bool               // Read waits for input, which a handshake needs
-	client   termination.Client // during a client's handshake, which needs a processor for each input
+	waits    bool               // Read blocks for input, as a handshake requires
+	client   termination.Client // set during a client's handshake, which needs a CPU permit for each input
 
-	input    *chunk // nil: used up
-	unread   []byte // of input
-	inputErr error  // what has followed the last input
+	input    *chunk // nil once consumed
+	unread   []byte // the unread part of input
+	inputErr error  // the error that followed the last input
 	records  recordSplitter
 
 	mu    sync.Mutex // keeps the records in order: the reader sends alerts and key updates
@@ -186,7 +186,7 @@ func (t *tlsTransport) releaseProcessor() {
 }
 
 func (t *tlsTransport) Write(p []byte) (int, error) {
-	t.releaseProcessor() // the client may not read
+	t.releaseProcessor() // the write may block if the client is not reading
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.batch != nil {
@@ -214,15 +214,15 @@ func (t *tlsTransport) sendBatch() error {
 // SetWriteDeadline does nothing. crypto/tls would give a slow reader only five seconds to make room for close_notify.
 func (t *tlsTransport) SetWriteDeadline(time.Time) error { return nil }
 
-// recordSplitter cuts a stream at the ends of TLS records and of their headers (RFC 8446, 5.1). crypto/tls never shrinks
-// its buffer for input. If it gets no more than one record at a time, the buffer stays as small as a record.
+// recordSplitter cuts a stream at the ends of TLS records and of their headers (RFC 8446, 5.1). crypto/tls never shrinks its
+// input buffer. If it is given no more than one record at a time, the buffer stays as small as a record.
 type recordSplitter struct {
 	header [5]byte // type, version, length
 	filled int     // bytes of header
 	left   int     // bytes of the record's body that are still to come
 }
 
-// cut consumes and returns the beginning of data, up to the next end.
+// cut consumes and returns the beginning of data, up to the next end of a header or record.
 func (r *recordSplitter) cut(data []byte) []byte {
 	if r.left > 0 {
 		n := min(r.left, len(data))

@@ -17,7 +17,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// acceptPause is the time after an error of accept(2), such as a lack of file descriptors.
+// acceptPause is the delay after an error from accept(2), such as running out of file descriptors.
 const acceptPause = 100 * time.Millisecond
 
 // accept accepts connections until the listener is closed.
@@ -40,7 +40,7 @@ func (w *worker) accept(l *net.TCPListener) {
 	}
 }
 
-// dispatch starts to serve a connection. It does not wait.
+// dispatch starts serving a connection. It does not block.
 func (w *worker) dispatch(socket *net.TCPConn) {
 	realClient := termination.RealClientOf(socket)
 	if server, isReencryptor := ticket.ServerOf(realClient.To.Addr()); isReencryptor {
@@ -48,7 +48,7 @@ func (w *worker) dispatch(socket *net.TCPConn) {
 		return
 	}
 	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(realClient.To) })
-	if i < 0 { // a reload has removed the service, or a local program has connected to the listener's own address
+	if i < 0 { // a reload removed the service, or a local program connected to the listener's own address
 		termination.Reset(socket)
 		return
 	}
@@ -86,7 +86,7 @@ func (w *worker) newClient(socket *net.TCPConn, realClient conn.RealClient, s *s
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.lastSerial++; w.clients[w.lastSerial] != nil; { // after 2^32 clients, an old one may still have the number
+	for w.lastSerial++; w.clients[w.lastSerial] != nil; { // after 2^32 clients, an old client may still have the number
 		w.lastSerial++
 	}
 	c.serial = w.lastSerial
@@ -105,7 +105,7 @@ func (w *worker) newClient(socket *net.TCPConn, realClient conn.RealClient, s *s
 
 func (c *client) from() clientnet.ID { return clientnet.Of(c.realClient.From.Addr()) }
 
-// count adds 1 or -1 to the numbers of clients. The caller holds mu.
+// count adds 1 or -1 to the client counts. The caller holds mu.
 func (w *worker) count(c *client, change int) {
 	w.occupied += change
 	w.held[c.from()] += change
@@ -114,8 +114,8 @@ func (w *worker) count(c *client, change int) {
 	}
 }
 
-// makeRoomFor evicts a client of the limiter if the pending client c has exceeded a limit. That may be c itself. The caller
-// holds mu.
+// makeRoomFor evicts a pending client if the pending client c has exceeded a limit. The evicted client may be c itself. The
+// caller holds mu.
 func (w *worker) makeRoomFor(c *client) {
 	heldBefore, freeBefore := w.held[c.from()]-1, w.limits.MaxConnections-w.occupied+1
 	switch {

@@ -7,7 +7,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// Choose implements termination.Service. It leaves out servers that are full, unless the primary must wait for one.
+// Choose implements termination.Service. It omits servers that are full, unless the primary must wait for one.
 func (s *service) Choose(realClient conn.RealClient) (order []catalog.Server) {
 	now := s.now.Load()
 	if now.settings == nil {

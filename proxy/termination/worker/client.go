@@ -13,14 +13,14 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// clientStage says how far a client's connection has come. It only increases.
+// clientStage is the progress of a client's connection. It only increases.
 type clientStage uint8
 
 const (
 	inHandshake clientStage = iota
-	inLogin                 // with TLS: it waits for a server
+	inLogin                 // with TLS: waiting for a server
 	admitted
-	aborted // the worker resets the connection
+	aborted // the worker is resetting the connection
 	ended   // its goroutine has nothing left to do
 )
 
@@ -40,15 +40,15 @@ type client struct {
 	realClient  conn.RealClient // only the client's goroutine writes it, before the Handler runs
 	stage       clientStage
 	clientNet   *clientGroup              // in the limiter, while it is pending or in a late handshake
-	place       *list.Element             // in its client network
+	place       *list.Element             // its element in clientNet.clients
 	dismiss     func(quiet time.Duration) // may be nil
-	timer       *time.Timer               // limits the stage
+	timer       *time.Timer               // the timeout of the current stage
 	describe    termination.DescribeFunc  // nil unless the worker lists the connection
 	isInPlane   bool                      // the data plane's table shows the connection, and the data plane reports its end
 	isEncrypted bool                      // a late handshake has begun
 	abortedBy   conn.EndReason            // in stage aborted
 
-	lateHandshake  *time.Timer                                    // limits a late handshake; nil outside of it
+	lateHandshake  *time.Timer                                    // the timeout of a late handshake; nil otherwise
 	latestExchange func(quiet time.Duration) termination.Exchange // may be nil
 }
 
@@ -73,8 +73,8 @@ func (c *client) EndHandshake() {
 	}
 }
 
-// BeginLateHandshake implements termination.Client. An admitted client returns to the limiter meanwhile, so that it counts for
-// max_handshakes, and takes turns with the other clients of its client network.
+// BeginLateHandshake implements termination.Client. During the handshake, an admitted client returns to the limiter, so that it
+// counts towards max_handshakes and takes turns with the other clients of its client network.
 func (c *client) BeginLateHandshake() (end func()) {
 	w := c.worker
 	w.mu.Lock()
@@ -103,7 +103,7 @@ func (c *client) BeginLateHandshake() (end func()) {
 	}
 }
 
-// endLateHandshake frees a client from the limits of its late handshake, if it is in one. The caller holds mu.
+// endLateHandshake releases a client from the limits of its late handshake, if it is in one. The caller holds mu.
 func (w *worker) endLateHandshake(c *client) {
 	if c.lateHandshake == nil {
 		return
@@ -151,14 +151,14 @@ func (c *client) ShowExchange(latest func(quiet time.Duration) termination.Excha
 	c.latestExchange = latest
 }
 
-// If the protocol does not show whether a request is in flight, a connection counts as idle after this much silence. The time
-// is shorter at a handover, which will soon end the connection anyway.
+// If the protocol does not show whether a request is in flight, a connection is considered idle after this much silence. The
+// time is shorter at a handover, which will soon end the connection anyway.
 const (
 	quietAtHandover = time.Second
 	quietAtStop     = 10 * time.Second
 )
 
-// drainIfDue asks the Handler to close the connection between requests, if a planned handover or a stop is near. The caller
+// drainIfDue asks the Handler to close the connection between requests, if a planned handover or a stop is imminent. The caller
 // holds mu.
 func (w *worker) drainIfDue(c *client) {
 	switch {
@@ -170,7 +170,7 @@ func (w *worker) drainIfDue(c *client) {
 	}
 }
 
-// advance is the only writer of a client's stage. It stops the former stage's timeout. The caller holds mu.
+// advance is the only writer of a client's stage. It stops the previous stage's timeout. The caller holds mu.
 func (w *worker) advance(c *client, next clientStage) {
 	w.endLateHandshake(c)
 	if c.stage == inHandshake {
@@ -186,7 +186,7 @@ func (w *worker) advance(c *client, next clientStage) {
 	c.stage = next
 }
 
-// abort cuts a client off, unless that has happened or it has ended. It does not wait. The caller holds mu.
+// abort disconnects a client, unless it has already been aborted or has ended. It does not block. The caller holds mu.
 func (w *worker) abort(c *client, why conn.EndReason) {
 	if c.stage >= aborted {
 		return
@@ -197,10 +197,11 @@ func (w *worker) abort(c *client, why conn.EndReason) {
 	c.cancel() // before advance wakes a handshake that waits for a processor
 	w.advance(c, aborted)
 	c.abortedBy = why
-	go c.conn.Close() // Close waits for those who read or write
+	go c.conn.Close() // Close blocks until pending reads and writes return
 }
 
-// sendClosingReply reports whether it has told the client why its connection ends. It does not wait. The caller holds mu.
+// sendClosingReply tells the client why its connection is ending, if the protocol allows it, and reports whether it did. It
+// does not block. The caller holds mu.
 func (c *client) sendClosingReply(why conn.EndReason) (isSent bool) {
 	handler, isPolite := c.service.handler.(gracefulCloser)
 	if !isPolite || c.isEncrypted || handler.ClosingReply(why) == "" {
@@ -215,7 +216,7 @@ func (c *client) sendClosingReply(why conn.EndReason) (isSent bool) {
 	return isSent
 }
 
-// limit aborts the client if it is still in its present stage after a time. The caller holds mu.
+// limit aborts the client if it is still in its current stage after the given time. The caller holds mu.
 func (c *client) limit(after time.Duration, why conn.EndReason) {
 	limited := c.stage
 	c.timer = time.AfterFunc(after, func() {
@@ -227,7 +228,8 @@ func (c *client) limit(after time.Duration, why conn.EndReason) {
 	})
 }
 
-// checkIdle aborts a listed connection after idle_timeout, or sets the timer to the time when that can be reached.
+// checkIdle aborts a listed connection after idle_timeout, or rearms the timer for the earliest time at which the timeout could
+// expire.
 func (c *client) checkIdle() {
 	left := c.service.IdleTimeout - time.Duration(c.connection(c.describe).IdleNanos)
 	c.worker.mu.Lock()
@@ -239,14 +241,14 @@ func (c *client) checkIdle() {
 	}
 }
 
-// The keep-alives after the first one are as by default in Linux (tcp(7)).
+// After the first keep-alive, the interval and count are the Linux defaults (tcp(7)).
 const (
-	longestSilence = 32767 * time.Second // the most that TCP_KEEPIDLE accepts
+	longestSilence = 32767 * time.Second // the maximum that TCP_KEEPIDLE accepts
 	probeEvery     = 75 * time.Second
 	probes         = 9
 )
 
-// serve is the goroutine of a client.
+// serve runs in the client's goroutine.
 func (c *client) serve() {
 	defer c.cancel()
 	idle := min(c.service.KeepAlive, longestSilence)
@@ -260,7 +262,7 @@ func (c *client) serve() {
 	c.finish(end)
 }
 
-// handle passes the client to the Handler, unless it lacks a PROXY header that the service needs.
+// handle passes the client to the Handler, unless a required PROXY header is missing or invalid.
 func (c *client) handle() termination.CloseReason {
 	if len(c.service.Balancers) > 0 {
 		if err := c.meetBalancer(); err != nil {
@@ -281,7 +283,7 @@ func (c *client) contain(f func()) {
 	f()
 }
 
-// finish removes the client, and reports its end unless the data plane does.
+// finish removes the client and reports its end unless the data plane does.
 func (c *client) finish(end termination.CloseReason) {
 	w := c.worker
 	w.mu.Lock()

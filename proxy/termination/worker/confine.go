@@ -15,10 +15,10 @@ import (
 	"sttcp/proxy/termination/control"
 )
 
-// maxOutput limits the file that is the worker's standard error, in bytes.
+// maxOutput limits the size of the worker's standard error file, in bytes.
 const maxOutput = 64 << 10
 
-// confine sandboxes all threads of the process. It switches to user unless that is nil, drops all capabilities, disables core
+// confine sandboxes all threads of the process. It switches to user unless user is nil, drops all capabilities, disables core
 // dumps, and allows only systemCalls.
 func confine(user *control.User) error {
 	if err := closeStrayFiles(); err != nil {
@@ -46,7 +46,7 @@ func confine(user *control.User) error {
 	return nil
 }
 
-// closeStrayFiles closes file descriptors that have leaked from the daemon's own parent. It recognises them by the missing
+// closeStrayFiles closes file descriptors that leaked from the daemon's own parent. It recognises them by the missing
 // FD_CLOEXEC, which Go sets on all its files.
 func closeStrayFiles() error {
 	open, err := os.ReadDir("/proc/self/fd")
@@ -70,7 +70,7 @@ func become(user control.User) error {
 	return syscall.Setresuid(user.UID, user.UID, user.UID)
 }
 
-// dropCapabilities empties the capability sets of all threads. A change from root to another user has usually done that.
+// dropCapabilities empties the capability sets of all threads. A change from root to another user has usually done so already.
 func dropCapabilities() error {
 	header := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	sets := new([2]unix.CapUserData)
@@ -87,8 +87,8 @@ func dropCapabilities() error {
 	return nil
 }
 
-// systemCalls returns what Go's runtime and TCP sockets need. All other calls fail with EPERM. So the worker cannot open a
-// file or a Unix socket, use eBPF, start a program, or signal or trace another process.
+// systemCalls returns the policy that allows what Go's runtime and TCP sockets need. All other calls fail with EPERM, so the
+// worker cannot open a file or a Unix socket, use eBPF, start a program, or signal or trace another process.
 func systemCalls() seccomp.Policy {
 	first := func(operation seccomp.Operation, value int) seccomp.ArgumentConditions {
 		return seccomp.ArgumentConditions{{Argument: 0, Operation: operation, Value: uint64(value)}}

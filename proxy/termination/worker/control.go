@@ -19,12 +19,12 @@ import (
 type controlServer struct {
 	control.UnimplementedWorkerServer
 	*worker
-	following sync.Mutex    // held by Follow; the stream of a daemon that has ended may still be open when the next one begins
+	following sync.Mutex    // held by Follow; a dead daemon's stream may still be open when the next one begins
 	listSlot  chan struct{} // full while List runs
 	exit      func()
 }
 
-// serveControl serves supervisors until the worker has drained, and one of them has got its last event.
+// serveControl serves supervisors until the worker has drained and one of them has received its last event.
 func (w *worker) serveControl(socket net.Listener) error {
 	server := grpc.NewServer()
 	control.RegisterWorkerServer(server, &controlServer{worker: w, listSlot: make(chan struct{}, 1), exit: server.GracefulStop})
@@ -132,8 +132,8 @@ func (s *controlServer) ListExchanges(_ context.Context, shard *control.Shard) (
 	return out, nil
 }
 
-// List implements control.WorkerServer. Only one listing runs at a time, so that a Handler that hangs in its DescribeFunc blocks only
-// one goroutine.
+// List implements control.WorkerServer. Only one listing runs at a time, so that a Handler that hangs in its DescribeFunc
+// blocks only one goroutine.
 func (s *controlServer) List(ctx context.Context, _ *control.Nothing) (*control.Listing, error) {
 	select {
 	case s.listSlot <- struct{}{}:

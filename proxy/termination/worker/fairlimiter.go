@@ -7,10 +7,10 @@ import (
 	"sttcp/proxy/support/clientnet"
 )
 
-// pendingClientLimiter contains the clients that have not finished their handshake or login, grouped by client network (address or network). The
-// zero value is empty.
+// pendingClientLimiter contains the clients that have not finished their handshake or login, grouped by client network (address
+// or network). The zero value is empty.
 //
-// At a limit, the worker evicts the oldest client of the largest group. So a flood evicts only its own connections. Even a
+// At a limit, the worker evicts the oldest client of the largest group, so a flood evicts only its own connections. Even a
 // legitimate client at the attacker's address survives for as long as the flood needs to fill the limit once.
 type pendingClientLimiter struct {
 	size       int
@@ -22,8 +22,8 @@ type pendingClientLimiter struct {
 type clientGroup struct {
 	id       clientnet.ID
 	clients  list.List // of *client, oldest first; never empty
-	rank     int       // index in the ranking
-	servedAt uint64    // handshakeLimiter.served when it last got a processor
+	rank     int       // index in groupHeap
+	servedAt uint64    // handshakeLimiter.served when it was last granted a CPU permit
 }
 
 func (g *clientGroup) oldest() *client { return g.clients.Front().Value.(*client) }
@@ -61,10 +61,11 @@ func (cr *pendingClientLimiter) remove(c *client) {
 	heap.Fix(&cr.groupHeap, o.rank)
 }
 
-// worst returns the client that has to go first. The limiter must not be empty.
+// worst returns the client to evict first. The limiter must not be empty.
 func (cr *pendingClientLimiter) worst() *client { return cr.groupHeap[0].oldest() }
 
-// groupHeap is a heap.Interface. Its first client network has the most clients, and of such client networks the oldest client.
+// groupHeap is a heap.Interface. Its top is the client network with the most clients; ties go to the network with the oldest
+// client.
 type groupHeap []*clientGroup
 
 func (h groupHeap) Len() int { return len(h) }

@@ -24,7 +24,7 @@ func (s *service) ListenForData(realClient conn.RealClient, port uint16) (*net.T
 		return nil, fmt.Errorf("listen at port %d, which belongs to a service or to the gateway: %w", port, unix.EADDRINUSE)
 	}
 	var config net.ListenConfig
-	config.SetMultipathTCP(false) // further paths could come from other addresses than the client's
+	config.SetMultipathTCP(false) // additional paths could come from addresses other than the client's
 	listener, err := config.Listen(context.Background(), "tcp", netip.AddrPortFrom(realClient.To.Addr(), port).String())
 	if err != nil {
 		return nil, err
@@ -32,8 +32,8 @@ func (s *service) ListenForData(realClient conn.RealClient, port uint16) (*net.T
 	return listener.(*net.TCPListener), nil
 }
 
-// isTaken reports whether a port belongs to a service or to the gateway. The kernel would let the worker bind it: services
-// have no sockets at their ports, and the daemon has none while it restarts.
+// isTaken reports whether a port belongs to a service or to the gateway. The kernel would let the worker bind it: services have
+// no sockets on their ports, and the daemon has none while it restarts.
 func (s *service) isTaken(port uint16) bool {
 	return slices.ContainsFunc(s.settings().GetTakenPorts(), func(r *control.PortRange) bool {
 		return r.First <= uint32(port) && uint32(port) <= r.Last
@@ -41,7 +41,7 @@ func (s *service) isTaken(port uint16) bool {
 }
 
 // DialClient implements ftpproxy.SocketFactory. It connects from the port below the control port (RFC 959, 3.2) if it can, and
-// otherwise from any port. The worker may bind port 20 only if net.ipv4.ip_unprivileged_port_start permits that.
+// otherwise from any port. The worker may bind port 20 only if net.ipv4.ip_unprivileged_port_start allows it.
 func (s *service) DialClient(ctx context.Context, realClient conn.RealClient, to netip.AddrPort) (*net.TCPConn, error) {
 	own := realClient.To.Addr()
 	if usual := realClient.To.Port() - 1; !s.isTaken(usual) {
@@ -81,7 +81,7 @@ func (s *service) ReportLackOfPorts(heaviest clientnet.ID) {
 // LogsRequests implements ftpproxy.Service.
 func (s *service) LogsRequests() bool { return s.settings().GetLogsRequests() }
 
-// LogRequest implements ftpproxy.Service. It leaves half of the outbox to more important events.
+// LogRequest implements ftpproxy.Service. It leaves half of the outbox for more important events.
 func (s *service) LogRequest(line requestlog.Line) {
 	request := &control.Request{
 		Service: s.Key, Client: line.Client, Server: line.Server, Method: line.Method, Path: clean(line.Path),

@@ -10,26 +10,26 @@ import (
 // handshakeLimiter is a semaphore that limits how many handshakes compute at once. Go's scheduler treats all goroutines alike, so
 // without a limit, open connections and the heartbeat would queue behind a flood of handshakes. worker.mu guards it.
 //
-// Two rules alternate in choosing the next handshake. The first is round robin among client networks (client addresses or networks),
-// so that no client network starves another. The second prefers the client network with the fewest pending clients, so that a single client
-// gets through a flood from very many addresses. In a tie, the newest client wins, because the oldest clients are about to be
-// evicted.
+// Two rules alternate in choosing the next handshake. The first is round robin among client networks (client addresses or
+// networks), so that no client network starves another. The second prefers the client network with the fewest pending clients,
+// so that a single client gets through even a flood from very many addresses. In a tie, the newest client wins, because the
+// oldest clients are about to be evicted.
 type handshakeLimiter struct {
-	count   int           // it never changes
+	count   int           // the number of permits; constant
 	crowded chan struct{} // signals that a handshake has had to wait
 	holders []*client
 	waiters []waiter // oldest first
-	served  uint64   // number of waiters that have got a processor
+	served  uint64   // number of waiters that have been granted a permit
 }
 
 func newHandshakeLimiter() handshakeLimiter {
 	return handshakeLimiter{count: runtime.GOMAXPROCS(0), crowded: make(chan struct{}, 1)}
 }
 
-// addThreadsInFloods lets Go run spare threads while handshakes wait for processors. A spare thread waits for the network, and the
-// kernel prefers it to the handshakes when an open connection has data. A single spare thread is not enough, because the garbage
-// collector takes a quarter of all threads, and the flood's connections must be accepted and closed. Without a flood, spare threads
-// would cost each request a tenth more. addThreadsInFloods never returns.
+// addThreadsInFloods lets Go run spare threads while handshakes wait for processors. A spare thread waits for the network, and
+// the kernel prefers it to the handshakes when an open connection has data. A single spare thread is not enough, because the
+// garbage collector takes a quarter of all threads, and the flood's connections must be accepted and closed. Without a flood,
+// spare threads would make each request about 10% more expensive. addThreadsInFloods never returns.
 func (l *handshakeLimiter) addThreadsInFloods() {
 	const calm = 100 * time.Millisecond // short, because a browser's six connections can already make a handshake wait
 	spare := l.count + 4
@@ -47,10 +47,10 @@ func (l *handshakeLimiter) addThreadsInFloods() {
 	}
 }
 
-// waiter is a client that waits for a processor.
+// waiter is a client that is waiting for a CPU permit.
 type waiter struct {
 	client *client
-	woken  chan struct{} // is closed when it has one, or has left its handshake
+	woken  chan struct{} // closed when it is granted a permit or leaves its handshake
 }
 
 // TakeProcessor implements termination.Client.
@@ -75,7 +75,7 @@ func (c *client) ReleaseProcessor() {
 	c.worker.handshakeLimiter.release(c)
 }
 
-// ask gives a client a processor, or returns the channel on which it must wait for one.
+// ask grants a client a permit, or returns the channel on which it must wait for one.
 func (l *handshakeLimiter) ask(c *client) <-chan struct{} {
 	switch {
 	case slices.Contains(l.holders, c):
@@ -91,7 +91,7 @@ func (l *handshakeLimiter) ask(c *client) <-chan struct{} {
 	return woken
 }
 
-// release passes a client's processor on, if it has one.
+// release hands a client's permit, if it has one, to the next waiter.
 func (l *handshakeLimiter) release(c *client) {
 	i := slices.Index(l.holders, c)
 	if i < 0 {
@@ -106,7 +106,7 @@ func (l *handshakeLimiter) release(c *client) {
 	}
 }
 
-// next returns the index of the waiter that gets the next processor.
+// next returns the index of the waiter that is granted the next permit.
 func (l *handshakeLimiter) next() (best int) {
 	rank := func(o *clientGroup) uint64 { return uint64(o.clients.Len()) }
 	if l.served%2 == 1 {
@@ -120,7 +120,7 @@ func (l *handshakeLimiter) next() (best int) {
 	return best
 }
 
-// dequeue removes and wakes the waiter with an index, and returns its client.
+// dequeue removes and wakes the waiter at index i and returns its client.
 func (l *handshakeLimiter) dequeue(i int) *client {
 	chosen := l.waiters[i]
 	l.waiters = slices.Delete(l.waiters, i, i+1)

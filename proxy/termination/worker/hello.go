@@ -11,15 +11,15 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// After a reload, the new worker opens all new TLS connections to the servers, even for clients of the former worker. It
+// After a reload, the new worker opens all new TLS connections to the servers, even for clients of the previous worker. It
 // needs those clients' SNI names and ALPN protocols (their hellos), and asks for them through the supervisor.
 
 var errUnknownRealClient = errors.New("no worker has its client")
 
-// clientHelloWaiter is a re-encryptor that waits for a hello.
+// clientHelloWaiter is a re-encryptor that is waiting for a hello.
 type clientHelloWaiter struct {
 	realClient conn.RealClient
-	answer     chan *control.Hello // has room for one
+	answer     chan *control.Hello // buffered, with capacity 1
 }
 
 // AskForHello implements termination.Service.
@@ -45,7 +45,7 @@ func (s *service) AskForHello(ctx context.Context, realClient conn.RealClient) (
 	}
 }
 
-// takeQuestions removes some questions, and returns them.
+// takeQuestions removes and returns the questions that isChosen selects.
 func (s *service) takeQuestions(isChosen func(*clientHelloWaiter) bool) (taken []*clientHelloWaiter) {
 	s.questionsMu.Lock()
 	defer s.questionsMu.Unlock()

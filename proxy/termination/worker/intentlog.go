@@ -13,19 +13,20 @@ import (
 )
 
 const (
-	// intentLingers is how long an intent outlasts the last change of files, so that the next write need not wait for the disk.
+	// intentLingers is how long an intent outlasts the last file change, so that the next write need not wait for the disk.
 	intentLingers = time.Second
-	// intentTimeout limits the wait until an intent is stored. Writes go on while the daemon is away or its disk is slow.
+	// intentTimeout limits the wait until an intent is stored. Writes continue while the daemon is down or its disk is slow.
 	intentTimeout = 250 * time.Millisecond
 )
 
 var (
-	errStale   = errors.New("the servers that have executed the write are stale")
+	errStale   = errors.New("the servers that executed the write are stale")
 	errStandby = errors.New("another gateway has taken over")
 )
 
-// intentLog is the ftpproxy.IntentLog of a service. Each heartbeat carries its whole state to the daemon, and the settings carry the
-// answers back. So nothing is lost if a daemon ends before it has stored a decision: the next daemon gets the same state.
+// intentLog is the ftpproxy.IntentLog of a service. Each heartbeat carries its whole state to the daemon, and the settings
+// carry the answers back, so nothing is lost if a daemon exits before it has stored a decision: the next daemon receives the
+// same state.
 type intentLog struct {
 	beatNow chan<- struct{} // asks for a heartbeat
 
@@ -33,22 +34,24 @@ type intentLog struct {
 	latest     *control.Service
 	thawed     chan struct{} // closed at the end of the freeze; nil if there is no freeze
 	inFlight   int
-	intent     *writeIntent // nil while clients do not write
+	intent     *writeIntent // nil while clients are not writing
 	partials   []*underReplicatedWrite
 	hasUploads bool
 }
 
-// writeIntent announces a burst of writes, so that the servers do not count as equal if this worker dies. See servers.WriteIntents.
+// writeIntent announces a burst of writes, so that the servers are not assumed to be equal if this worker dies. See
+// servers.WriteIntents.
 type writeIntent struct {
 	id        uint64
 	stored    chan struct{} // closed when isStored is set
 	isStored  bool
 	waitUntil time.Time   // writes do not wait for stored after this time
-	changedAt time.Time   // when a write has last changed files
+	changedAt time.Time   // when a write last changed files
 	lingering *time.Timer // runs endIntentIfDue; may be nil
 }
 
-// underReplicatedWrite stands for the writes that only certain servers have executed, until the daemon has decided about them.
+// underReplicatedWrite represents the writes that only certain servers have executed, until the daemon has decided how to
+// handle them.
 type underReplicatedWrite struct {
 	servers []uint32 // sorted
 	decided chan struct{}
@@ -79,7 +82,8 @@ func (l *intentLog) isRemoved() bool {
 	return l.latest == nil
 }
 
-// tryBegin counts a write as in flight, and returns its intent unless that is stored. During a freeze it only returns thawed.
+// tryBegin counts a write as in flight, and returns its intent unless the intent is already stored. During a freeze it only
+// returns thawed.
 func (l *intentLog) tryBegin() (unstored *writeIntent, thawed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -148,7 +152,7 @@ func (l *intentLog) endIntentIfDue() {
 func (l *intentLog) endLastIntent() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.inFlight == 0 { // a write that has never ended counts as interrupted
+	if l.inFlight == 0 { // a write that never ended is treated as interrupted
 		l.intent = nil
 	}
 }
@@ -183,7 +187,7 @@ func (l *intentLog) KeepOnly(ctx context.Context, servers []uint16) error {
 	}
 }
 
-// enter enters a write that some servers have executed. It returns either what to wait for, or the result of KeepOnly.
+// enter registers a write that the given servers executed. It returns either a record to wait on, or the result of KeepOnly.
 func (l *intentLog) enter(servers []uint32) (undecided *underReplicatedWrite, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -202,12 +206,12 @@ func (l *intentLog) enter(servers []uint32) (undecided *underReplicatedWrite, er
 	return undecided, nil
 }
 
-// verdict returns what the settings say about a write that some servers have executed. The caller holds mu.
+// verdict returns the outcome, according to the current settings, of a write that the given servers executed. The caller holds mu.
 func (l *intentLog) verdict(servers []uint32) (isDecided bool, err error) {
 	if l.latest == nil {
 		return true, errRemoved
 	}
-	// The successor has found the intent, and has chosen a server. A report could make just that server stale.
+	// The gateway that took over found the intent and chose a server. A report could make that very server stale.
 	if l.latest.IsStandby(control.FirstShard) && l.intent != nil && l.intent.isStored {
 		return true, errStandby
 	}
@@ -227,7 +231,7 @@ func (l *intentLog) verdict(servers []uint32) (isDecided bool, err error) {
 	return lacking == 0, nil
 }
 
-// follow applies new settings, which may be nil, and wakes the writes that have waited for them.
+// follow applies new settings, which may be nil, and wakes the writes that were waiting for them.
 func (l *intentLog) follow(settings *control.Service) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -12,10 +12,10 @@ import (
 
 const (
 	memoryCheckEvery = 200 * time.Millisecond
-	// freeingTime lets aborted connections free their memory before the next check.
+	// freeingTime is the time that aborted connections are given to free their memory before the next check.
 	freeingTime = time.Second
-	// channelWeight is the weight of an SSH channel; a connection has 1. The library gives each channel a window of 2 MiB,
-	// and does not tell how much of it is in use. A stalled TLS connection holds about 128 KiB.
+	// channelWeight is the weight of an SSH channel; a connection weighs 1. The library gives each channel a window of 2 MiB and
+	// does not report how much of it is in use. A stalled TLS connection holds about 128 KiB.
 	channelWeight = 16
 )
 
@@ -45,7 +45,7 @@ func lacksMemory(limit int) bool {
 	return usedMemory() > limit/4*3
 }
 
-// usedMemory returns the bytes of all stacks and objects, including garbage.
+// usedMemory returns the total size in bytes of all stacks and objects, including garbage.
 func usedMemory() int {
 	samples := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
 	metrics.Read(samples)
@@ -60,8 +60,8 @@ type evictionCandidate struct {
 	weight    int
 }
 
-// shed frees memory. It finds the client network with the highest estimated memory use, and resets that client network's largest clients
-// until the estimate has halved.
+// shed frees memory. It finds the client network with the highest estimated memory use and resets that client network's largest
+// clients until the estimate has halved.
 func (w *worker) shed() {
 	ranked := clientnet.HeaviestFirst(w.weigh(), func(l evictionCandidate) clientnet.ID { return l.clientNet }, func(l evictionCandidate) int { return l.weight })
 	if len(ranked) == 0 {
@@ -78,7 +78,7 @@ func (w *worker) shed() {
 	}
 }
 
-// weigh returns the clients that are not aborted.
+// weigh returns the clients that have not been aborted, with their weights.
 func (w *worker) weigh() (loads []evictionCandidate) {
 	w.mu.Lock()
 	for _, c := range w.clients {

@@ -15,14 +15,14 @@ import (
 )
 
 const (
-	outboxSize = 4096    // events that wait for a supervisor
-	maxText    = 4 << 10 // bytes of one text in an event
+	outboxSize = 4096    // events waiting for a supervisor
+	maxText    = 4 << 10 // bytes per string in an event
 )
 
-// eventOutbox keeps events until a supervisor takes them. Its methods may be called concurrently, and never wait.
+// eventOutbox buffers events until a supervisor takes them. Its methods may be called concurrently and never block.
 type eventOutbox struct {
 	filled  chan struct{} // signals that there are events
-	beatNow chan struct{} // signals that a heartbeat should not wait for its time
+	beatNow chan struct{} // requests an immediate heartbeat
 
 	mu     sync.Mutex // guards the fields below
 	events []*control.Event
@@ -80,7 +80,7 @@ func (o *eventOutbox) claimShortage(resource clientnet.Resource) (isDue bool) {
 	return isDue
 }
 
-// wake signals a channel with room for one signal.
+// wake signals a channel of capacity 1 without blocking.
 func wake(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -114,7 +114,7 @@ func (o *eventOutbox) takeLost() (lost uint64) {
 	return lost
 }
 
-// clean truncates a text to maxText, and replaces invalid UTF-8, which a client may have sent and which protobuf refuses.
+// clean truncates text to maxText and replaces invalid UTF-8, which a client may have sent and which protobuf rejects.
 func clean(text string) string { return strings.ToValidUTF8(text[:min(len(text), maxText)], "?") }
 
 // logHandler is a slog.Handler that puts records into an outbox. It turns values into text, and ignores groups.

@@ -34,7 +34,7 @@ type service struct {
 	sums    *logsum.Aggregator
 
 	now    atomic.Pointer[serviceSettings]                 // written by apply
-	counts struct{ admitted, fromClient, toClient uint64 } // the bytes are those of ended connections; worker.mu guards it
+	counts struct{ admitted, fromClient, toClient uint64 } // bytes are counted when a connection ends; guarded by worker.mu
 	drifts atomic.Uint64
 
 	scheduleMu sync.Mutex
@@ -44,12 +44,12 @@ type service struct {
 	questions   []*clientHelloWaiter
 }
 
-// serviceSettings contains a service's settings. It never changes.
+// serviceSettings contains a service's settings. It is immutable.
 type serviceSettings struct {
 	settings *control.Service // nil: the configuration no longer has the service
 	servers  []catalog.Server
 	states   []conn.ServerState // in the order of servers
-	changed  chan struct{}      // closed when a later view has other servers or states
+	changed  chan struct{}      // closed when later settings change the servers or their states
 }
 
 var errRemoved = errors.New("a reload has removed the service")
@@ -74,13 +74,13 @@ func (s *service) apply(settings *control.Service) {
 		defer close(prev.changed)
 	}
 	s.now.Store(next)
-	s.follow(settings) // last, so that a write that has waited for a thaw sees the server that has returned
+	s.follow(settings) // last, so that a write that waited for a thaw sees the server that returned
 }
 
-// decodeServers returns the servers of a message, and their states. Each server has its port.
+// decodeServers returns the servers in a message and their states. Each server's Port is set.
 func decodeServers(sent []*control.Server) (servers []catalog.Server, states []conn.ServerState) {
 	for _, server := range sent {
-		address, _ := netip.ParseAddrPort(server.Address) // the supervisor has formatted it
+		address, _ := netip.ParseAddrPort(server.Address) // the supervisor formatted it
 		servers = append(servers, catalog.Server{ID: uint16(server.Id), Server: configs.Server{
 			Name: server.Name, Host: server.HostName, Address: address.Addr(), Port: address.Port(),
 			Weight: int(server.Weight), Backup: server.IsBackup, MaxConn: int(server.MaxLegs),
@@ -132,7 +132,7 @@ func (s *service) StateOf(server uint16) conn.ServerState {
 	if i := slices.IndexFunc(now.servers, func(each catalog.Server) bool { return each.ID == server }); i >= 0 {
 		return now.states[i]
 	}
-	return conn.ServerUp // it has left the configuration, and keeps its connections
+	return conn.ServerUp // it was removed from the configuration, but keeps its connections
 }
 
 // Legs implements termination.Service.

@@ -1,7 +1,7 @@
-// Package worker is the process that terminates TLS and SSH, and reads the PROXY headers of balancers. It accepts clients,
+// Package worker is the process that terminates TLS, SSH and FTP, and reads the PROXY headers of balancers. It accepts clients,
 // enforces limits and timeouts, and passes each client to the termination.Handler of its service.
 //
-// The worker parses untrusted input, so it first drops its privileges, see confine. If the daemon ends, the worker continues
+// The worker parses untrusted input, so it first drops its privileges (see confine). If the daemon exits, the worker continues
 // with its last settings until the next daemon connects. See package control.
 package worker
 
@@ -32,20 +32,20 @@ import (
 // HandlerFactory returns the Handler of a service.
 type HandlerFactory func(termination.Service, control.ServiceSetup) (termination.Handler, error)
 
-// reencryptorHandler is a Handler that encrypts for the servers.
+// reencryptorHandler is a Handler that can re-encrypt connections to the servers.
 type reencryptorHandler interface {
 	ServeReencryptor(ctx context.Context, conn *net.TCPConn, server uint16)
 	// HelloOf returns the hello of one of the Handler's clients.
 	HelloOf(realClient conn.RealClient) (hello termination.ClientHello, exists bool)
 }
 
-// gracefulCloser is a Handler whose protocol can tell a client why its connection ends.
+// gracefulCloser is a Handler whose protocol can tell a client why its connection is ending.
 type gracefulCloser interface {
 	// ClosingReply returns the last bytes for a client that has not begun TLS, or "" for a reset.
 	ClosingReply(why conn.EndReason) string
 }
 
-// dataPlane is what the worker uses of the data plane: Dial of ticket.Registry, and Legs of loads.Table.
+// dataPlane is the part of the data plane that the worker uses: Dial of ticket.Registry, and Legs of loads.Table.
 type dataPlane interface {
 	Dial(context.Context, ticket.Ticket) (*net.TCPConn, error)
 	Legs(server uint16) int
@@ -57,8 +57,8 @@ type sharedMemory struct {
 	*loads.Table
 }
 
-// Dial returns termination.ErrNoRoom if the data plane has lacked room for the ticket's server meanwhile. That may have concerned
-// another connection. The client then gets a needless error, but no server is blamed.
+// Dial returns termination.ErrNoRoom if the data plane ran out of room for the ticket's server during the call. The shortage
+// may have affected a different connection, in which case the client receives a spurious error, but no server is blamed.
 func (m sharedMemory) Dial(ctx context.Context, t ticket.Ticket) (*net.TCPConn, error) {
 	before := m.NoRoom(t.Server)
 	socket, err := m.Registry.Dial(ctx, t)
@@ -76,22 +76,22 @@ type worker struct {
 	services  []*service
 	outbox    *eventOutbox
 	log       *slog.Logger
-	running   sync.WaitGroup // the loops that accept, and all connections
+	running   sync.WaitGroup // the accept loops and all connections
 	drained   chan struct{}  // closed when nothing runs any more, and the last event is in the outbox
 
 	mu               sync.Mutex // guards the fields below, service.counts, and the stages of clients
 	phase            control.Phase
 	clients          map[uint32]*client   // by serial number
 	occupied         int                  // number of clients that are not aborted
-	held             map[clientnet.ID]int // the same for each client network that has any
-	pending          pendingClientLimiter // those of them that are not admitted
+	held             map[clientnet.ID]int // occupied, broken down by client network
+	pending          pendingClientLimiter // the clients that have not been admitted yet
 	handshakeLimiter handshakeLimiter
 	lastSerial       uint32
 }
 
-// Run is the whole life of a worker that the supervisor has started. It returns nil after a drain.
+// Run is the main function of a worker started by the supervisor. It returns nil after a drain.
 func Run(handlerFactory HandlerFactory) error {
-	// Only the supervisor ends a worker, although `killall -HUP sttcp` or a service manager signals all processes.
+	// Only the supervisor may end a worker, so ignore signals: `killall -HUP sttcp` or a service manager signals all processes.
 	signal.Ignore(syscall.SIGHUP, syscall.SIGUSR2, syscall.SIGINT, syscall.SIGTERM)
 	var setup control.Setup
 	if err := json.NewDecoder(os.Stdin).Decode(&setup); err != nil {
@@ -189,7 +189,7 @@ func (w *worker) apply(settings *control.Settings) {
 	}
 }
 
-// enter begins a later phase. The caller holds mu.
+// enter moves to a later phase. The caller holds mu.
 func (w *worker) enter(phase control.Phase) {
 	prev := w.phase
 	w.phase = max(prev, phase)

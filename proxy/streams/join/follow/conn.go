@@ -1,5 +1,5 @@
-// Package follow maintains the joiner's view of each connection. It reassembles the taps for the session's parser, records why a connection
-// is parked, and schedules the connection's next check. It decides nothing about servers.
+// Package follow maintains the joiner's view of each connection. It reassembles the taps for the session's parser, records why
+// a connection is parked, and schedules the connection's next check. It decides nothing about servers.
 //
 // Package join explains the terms, and its lock guards all state here.
 package follow
@@ -11,8 +11,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// DataPlane is the part of the data plane that concerns a single connection. Commands are asynchronous: they are delivered in order but may
-// be lost.
+// DataPlane is the part of the data plane that concerns a single connection. Commands are asynchronous: they are delivered in
+// order but may be lost.
 type DataPlane interface {
 	// Progress returns a connection's state as of its last packet, or false if the connection has ended.
 	Progress(conn.ID) (conn.StreamState, bool)
@@ -64,9 +64,9 @@ func New(id conn.ID, first [2]uint32, rules *session.Config, plane DataPlane, sc
 	return c
 }
 
-// BeginAt handles the first tap that this daemon sees of a connection. If earlier bytes were missed, the session cannot be followed. The
-// exception is an HTTP connection that was marked idle, because it has no state between requests (H2). The previous daemon's last command
-// may have set that mark after the tap, so the connection's current state is checked too.
+// BeginAt handles the first tap that this daemon sees of a connection. If earlier bytes were missed, the session cannot be
+// followed. The exception is an HTTP connection that was marked idle, because it has no state between requests (H2). The
+// previous daemon's last command may have set that mark after the tap, so the connection's current state is checked too.
 func (c *Conn) BeginAt(t *conn.Tap, st *conn.StreamState) {
 	switch {
 	case t.WasIdle:
@@ -102,7 +102,8 @@ func (c *Conn) Read(t *conn.Tap) {
 // skipKinds maps each direction to the command that skips its taps.
 var skipKinds = [2]conn.CommandKind{session.Requests: conn.CommandSkipRequests, session.Responses: conn.CommandSkipResponses}
 
-// LimitTaps tells the data plane to omit what the session does not need: a long body, or everything once the session cannot be followed.
+// LimitTaps tells the data plane to omit what the session does not need: a long body, or everything once the session cannot be
+// followed.
 func (c *Conn) LimitTaps() {
 	if c.Session.Position() == session.Unknown {
 		c.DropOutOfOrder()
@@ -133,8 +134,8 @@ func (c *Conn) Size() int {
 // Ends returns how far the session has followed both streams.
 func (c *Conn) Ends() [2]uint32 { return [2]uint32{c.Streams[0].Next, c.Streams[1].Next} }
 
-// IsBehind reports whether the data plane has forwarded bytes that the session has yet to parse. The session's position is then outdated,
-// and no decision may be based on it.
+// IsBehind reports whether the data plane has forwarded bytes that the session has yet to parse. The session's position is then
+// outdated, and no decision may be based on it.
 func (c *Conn) IsBehind(st *conn.StreamState) bool {
 	for d, end := range st.Ends {
 		if c.Lacks(session.Direction(d), end) {
@@ -182,8 +183,8 @@ func (c *Conn) HoldsOnlyFIN(st *conn.StreamState) bool {
 	return !c.Held.IsEmpty() && c.Held.First().FIN && c.Held.First().End() == st.Ends[session.Requests]
 }
 
-// Send sends a command to the data plane and reports whether it was sent. Most callers ignore the result, because the next check repeats a
-// command that had no effect.
+// Send sends a command to the data plane and reports whether it was sent. Most callers ignore the result, because the next
+// check repeats a command that had no effect.
 func (c *Conn) Send(command conn.Command) bool {
 	return c.Plane.SendCommand(c.ID, command) == nil
 }

@@ -9,15 +9,15 @@ import (
 )
 
 const (
-	// exitTime is how long an exiting program may keep its port open after closing a connection. A process with many connections closes
-	// them first, and a master process outlives its workers.
+	// exitTime is how long an exiting program may keep its port open after closing a connection. A process with many connections
+	// closes them first, and a master process outlives its workers.
 	exitTime = 700 * time.Millisecond
 	// shortExitTime replaces exitTime while a client request is waiting.
 	shortExitTime = 300 * time.Millisecond
 )
 
-// CloseCause records why a server closed a parked connection, as found by connecting to the server's port. If the program has exited, the
-// connection moves to another server. If the close was intentional, it is forwarded to the client.
+// CloseCause records why a server closed a parked connection, as found by connecting to the server's port. If the program has
+// exited, the connection moves to another server. If the close was intentional, it is forwarded to the client.
 //
 //	Unchecked -> InCheck -> Exited
 //	              ^  |----> StillRuns -> OnPurpose
@@ -89,22 +89,22 @@ func (c *Conn) RecordParking(now time.Time, st *conn.StreamState, service *state
 // closesAfterResponse reports whether the server's FIN directly followed its last byte.
 func closesAfterResponse(l *conn.Leg) bool { return !l.WasReset() && l.IdleToFIN < conn.FINFollows }
 
-// MayEndResponse reports whether the client may be waiting for a leg's FIN as the end of a response. The FIN of a server that exited does
-// not end a response.
+// MayEndResponse reports whether the client may be waiting for a leg's FIN as the end of a response. The FIN of a server that
+// exited does not end a response.
 func (p *ParkState) MayEndResponse(l *conn.Leg) bool {
 	return l.Ended && closesAfterResponse(l) && p.Cause != Exited
 }
 
-// MayAwaitFIN reports whether the client may be waiting for the FIN that directly followed its last response. Even a server that has since
-// failed may have sent that FIN on purpose, and a new server would never send it. Only another request proves that the client is not
-// waiting.
+// MayAwaitFIN reports whether the client may be waiting for the FIN that directly followed its last response. Even a server
+// that has since failed may have sent that FIN on purpose, and a new server would never send it. Only another request proves
+// that the client is not waiting.
 func (c *Conn) MayAwaitFIN(st *conn.StreamState) bool {
 	leg := st.PrimaryLeg()
 	return st.HasResponse && leg.Ended && closesAfterResponse(leg) && !c.HasHeldRequest()
 }
 
-// exitTime returns how long the port must stay open before a server's close is considered intentional. A FIN directly after a response gets
-// only one check, because the client may be waiting for that FIN.
+// exitTime returns how long the port must stay open before a server's close is considered intentional. A FIN directly after a
+// response gets only one check, because the client may be waiting for that FIN.
 func (c *Conn) exitTime(st *conn.StreamState) time.Duration {
 	switch {
 	case closesAfterResponse(st.PrimaryLeg()):
@@ -115,8 +115,8 @@ func (c *Conn) exitTime(st *conn.StreamState) time.Duration {
 	return exitTime
 }
 
-// FindCause starts a check of the server's port, unless a check is running or the backoff has not expired. checkPort must call answer
-// later, under the joiner's lock.
+// FindCause starts a check of the server's port, unless a check is running or the backoff has not expired. checkPort must call
+// answer later, under the joiner's lock.
 func (c *Conn) FindCause(now time.Time, checkPort func(answer func(conn.PortState))) {
 	p := &c.Parking
 	if p.Cause == InCheck {

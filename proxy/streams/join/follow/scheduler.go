@@ -19,8 +19,8 @@ const (
 	MaxConnPause = time.Minute
 )
 
-// RecheckAfter returns the delay before a refused command is retried. The delay grows the longer the command has been refused, up to a
-// second.
+// RecheckAfter returns the delay before a refused command is retried. The delay grows the longer the command has been refused,
+// up to a second.
 func RecheckAfter(refusedFor time.Duration) time.Duration {
 	return min(max(refusedFor/4, RecheckSoon), time.Second)
 }

@@ -53,8 +53,8 @@ func (q *SegmentQueue) count(s conn.Segment) {
 	q.buffers += cap(s.Data)
 }
 
-// Size returns the queue's memory use in bytes. If only the payload were counted, a client that sends single bytes could take fifty times
-// its share of the budget.
+// Size returns the queue's memory use in bytes. If only the payload were counted, a client that sends single bytes could take
+// fifty times its share of the budget.
 func (q *SegmentQueue) Size() int { return q.buffers + (q.popped+cap(q.segments))*slotSize }
 
 // IsEmpty reports whether the queue has no segment.
@@ -104,7 +104,8 @@ func (q *SegmentQueue) Transcode(c *codec.Codec) {
 	c.Require(q.payload <= maxQueued && len(q.segments) <= maxSegments)
 }
 
-// StreamReassembler reassembles one direction of a connection from its taps, so that the session receives each byte once and in order.
+// StreamReassembler reassembles one direction of a connection from its taps, so that the session receives each byte once and in
+// order.
 type StreamReassembler struct {
 	Next   uint32       // sequence number of the next byte that the session needs
 	Ahead  SegmentQueue // segments after a gap
@@ -155,7 +156,8 @@ func (st *StreamReassembler) skip(s *session.Session, d session.Direction, to ui
 	st.Next = to
 }
 
-// catchUp skips missing bytes that the receiver has already acknowledged. They will not be retransmitted, so no tap will ever deliver them.
+// catchUp skips missing bytes that the receiver has already acknowledged. They will not be retransmitted, so no tap will ever
+// deliver them.
 func (st *StreamReassembler) catchUp(s *session.Session, d session.Direction, acked uint32) {
 	for conn.Before(st.Next, acked) {
 		if st.Ahead.IsEmpty() || conn.Before(acked, st.Ahead.First().Seq) {

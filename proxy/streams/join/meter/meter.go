@@ -1,5 +1,5 @@
-// Package meter measures the HTTP requests that the joiner follows, for the response metrics and the request log. It never affects a
-// connection. The lock of package join guards all state here.
+// Package meter measures the HTTP requests that the joiner follows, for the response metrics and the request log. It never
+// affects a connection. The lock of package join guards all state here.
 package meter
 
 import (
@@ -38,8 +38,8 @@ func (m *RequestMeter) Measure(s *session.Session, service *catalog.Service, t *
 	}
 }
 
-// holdDelay remembers when held client bytes first arrived. A request may be held for a new leg, at a maxconn, or during a freeze, and the
-// measured response time must include that wait.
+// holdDelay remembers when held client bytes first arrived. A request may be held for a new leg, at a maxconn, or during a
+// freeze, and the measured response time must include that wait.
 type holdDelay struct {
 	since time.Duration // conn.Tap.Time of the first held bytes; 0: all held bytes have been forwarded
 	end   uint32        // sequence number after the last held byte
@@ -78,8 +78,8 @@ func (d *holdDelay) forward(t *conn.Tap) time.Duration {
 	return arrival
 }
 
-// responsesOf returns the response counters of a server. If the ID belongs to a server's previous address, it returns those of the current
-// server with that name. The result is nil if the service is not HTTP, or a reload has removed the server.
+// responsesOf returns the response counters of a server. If the ID belongs to a server's previous address, it returns those of
+// the current server with that name. The result is nil if the service is not HTTP, or a reload has removed the server.
 func (m *RequestMeter) responsesOf(s *catalog.Service, id uint16) *session.ResponseCounts {
 	if m.responses == nil {
 		return nil

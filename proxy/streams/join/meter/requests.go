@@ -17,10 +17,11 @@ import (
 // maxWaitingLines limits how many log lines a connection buffers until its client's address is known.
 const maxWaitingLines = 1024
 
-// RequestLogger passes the HTTP requests of one connection to the request log. Its own exported methods are no-ops on a nil receiver.
+// RequestLogger passes the HTTP requests of one connection to the request log. Its own exported methods are no-ops on a nil
+// receiver.
 //
-// A tap does not include the client's address, and a short connection has often left the connection table before the daemon reads its first
-// tap. Its lines then wait for the connection's end event, which includes the address.
+// A tap does not include the client's address, and a short connection has often left the connection table before the daemon
+// reads its first tap. Its lines then wait for the connection's end event, which includes the address.
 type RequestLogger struct {
 	session.RequestTracker
 	log             *requestlog.Log

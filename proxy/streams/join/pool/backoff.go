@@ -39,8 +39,8 @@ func (b *Backoff) PauseAfterLag(now time.Time) {
 // resetPause is how long after one server's reset the other server is expected to reset too, if both reject the same input.
 const resetPause = time.Second
 
-// PauseAfterReset delays the next join after a server has reset its leg. If that server rejected the client's input, the other server is
-// about to reset too. A new backup would never see that input, and would keep the connection open forever.
+// PauseAfterReset delays the next join after a server has reset its leg. If that server rejected the client's input, the other
+// server is about to reset too. A new backup would never see that input, and would keep the connection open forever.
 func (b *Backoff) PauseAfterReset(now time.Time) {
 	if until := now.Add(resetPause); until.After(b.pausedTo) {
 		b.pausedTo = until

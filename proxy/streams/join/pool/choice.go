@@ -104,8 +104,9 @@ func (c *ServerChoice) RecordDrain(st *conn.StreamState) {
 	}
 }
 
-// Choose returns the server for a join, or nil if the eligible servers are at their maxconn. Within the best tier of servers, it prefers
-// those without recently failed joins, then the server in whose queue the connection waited, and then follows the balancing method.
+// Choose returns the server for a join, or nil if the eligible servers are at their maxconn. Within the best tier of servers,
+// it prefers those without recently failed joins, then the server in whose queue the connection waited, and then follows the
+// balancing method.
 func (c *ServerChoice) Choose(now time.Time, st *conn.StreamState, n LegChange) *Server {
 	s := c.service
 	if hasNoChoice := s.Config.Stateful || st.HasLegAt(n.Servers[0].ID); hasNoChoice {
@@ -150,8 +151,8 @@ func prefer(all []*Server, condition func(*Server) bool) []*Server {
 	return slices.DeleteFunc(all, func(s *Server) bool { return !condition(s) })
 }
 
-// advanceRoundRobin advances the round-robin schedule when a connection is assigned to a server. A connection that waited in this server's
-// queue has already been counted.
+// advanceRoundRobin advances the round-robin schedule when a connection is assigned to a server. A connection that waited in
+// this server's queue has already been counted.
 func (c *ServerChoice) advanceRoundRobin(n LegChange, at *Server) {
 	if s := c.service; at != c.waitedAt && at.Weight > 0 {
 		s.roundRobin.Advance(n.role(), balance.Candidate{Server: at.Server, Index: s.Find(at.ID)})

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// maxLogins limits the concurrent joins that are connecting or replaying to one server. Otherwise a restarted server would receive the
-	// logins of all connections at once.
+	// maxLogins limits the concurrent joins that are connecting or replaying to one server. Otherwise a restarted server would
+	// receive the logins of all connections at once.
 	maxLogins = 32
 	// maxServerPause limits the backoff after failed joins at a server.
 	maxServerPause = 2 * time.Second
@@ -66,8 +66,8 @@ func (s *Server) EndPause() {
 	s.pausedTo = time.Time{}
 }
 
-// hasFailedLately reports whether a join has recently failed at this server, so that other servers are preferred. The condition expires;
-// otherwise no request would ever try the server again.
+// hasFailedLately reports whether a join has recently failed at this server, so that other servers are preferred. The condition
+// expires; otherwise no request would ever try the server again.
 func (s *Server) hasFailedLately(now time.Time) bool {
 	return s.failures > 0 && now.Sub(s.pausedTo) < maxServerPause
 }

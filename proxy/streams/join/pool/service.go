@@ -73,8 +73,8 @@ func (s *Service) BeginAnew() {
 	}
 }
 
-// ResetSchedule restarts the round robin when a server returns. Otherwise the server that missed its turns would get two in a row, which
-// skews a small pool.
+// ResetSchedule restarts the round robin when a server returns. Otherwise the server that missed its turns would get two in a
+// row, which skews a small pool.
 func (s *Service) ResetSchedule() { s.roundRobin = balance.RoundRobin{} }
 
 // PoolHash returns a number that changes when a reload adds a server or changes a weight. All gateways compute the same number.

@@ -10,11 +10,11 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file resumes an HTTP response on another server. The joining server is sent the open requests again, and must reproduce what the
-// client already has. The daemon compares the headers, ignoring masked text, and digests the bodies.
+// This file resumes an HTTP response on another server. The joining server is sent the open requests again, and must reproduce
+// what the client already has. The daemon compares the headers, ignoring masked text, and digests the bodies.
 //
-// The previous server may still be sending, so the new server catches up in rounds. Each round takes the data plane's current digest of the
-// delivered bytes as its goal, reads the new server's response up to there, and compares the two digests:
+// The previous server may still be sending, so the new server catches up in rounds. Each round takes the data plane's current
+// digest of the delivered bytes as its goal, reads the new server's response up to there, and compares the two digests:
 //
 //	          head                        goal   the previous server continues
 //	client  |------|------------------------|- - - - ->
@@ -22,12 +22,12 @@ import (
 //	                           digest
 
 const (
-	// shortRound determines when the new server has nearly caught up. After a shorter round the previous server is paused, so that the next
-	// round is the last.
+	// shortRound determines when the new server has nearly caught up. After a shorter round the previous server is paused, so that
+	// the next round is the last.
 	shortRound = 100 * time.Millisecond
-	// A server that regenerates a response without Content-Length has feedTimeout to catch up, and one more second for every feedRate bytes
-	// that it sends. Without this limit, the client of a live feed would hang for as long as it had been listening (H6). The server may
-	// continue if, at its pace so far, it will have caught up within feedLimit.
+	// A server that regenerates a response without Content-Length has feedTimeout to catch up, and one more second for every
+	// feedRate bytes that it sends. Without this limit, the client of a live feed would hang for as long as it had been listening
+	// (H6). The server may continue if, at its pace so far, it will have caught up within feedLimit.
 	feedTimeout, feedLimit, feedRate = 3 * time.Second, 5 * time.Second, 8 << 20
 	// maxLag is how many bytes a new backup may still be behind when it is switched on. The data plane accepts up to FAR / 2.
 	maxLag = 256 << 20
@@ -159,8 +159,8 @@ func (r *CatchUp) nextPart(f *session.InFlightRequests, limit int64, server []by
 	return server[:n], n, true
 }
 
-// IsOvertaken reports whether the connection has moved on, so that the resume must be cancelled: the previous server finished the response
-// first, or received a new request, which must not reach two servers (R2).
+// IsOvertaken reports whether the connection has moved on, so that the resume must be cancelled: the previous server finished
+// the response first, or received a new request, which must not reach two servers (R2).
 func (r *CatchUp) IsOvertaken(st *conn.StreamState) bool {
 	if !r.requests.MayResume(st) || st.Ends[session.Requests] != r.requestEnd {
 		return true
@@ -198,8 +198,8 @@ func (r *CatchUp) IsStuckAtGap(st *conn.StreamState) bool {
 // IsRepairAbandoned reports whether the client has ignored the retransmissions of Repair for too long.
 func (r *CatchUp) IsRepairAbandoned(now time.Time) bool { return r.retransmitBuffer.IsAbandoned(now) }
 
-// Room returns the receive window for the joining server: what it needs to reach the goal, limited to its share of allRoom. unmatched is
-// the number of its bytes that Compare left unconsumed.
+// Room returns the receive window for the joining server: what it needs to reach the goal, limited to its share of allRoom.
+// unmatched is the number of its bytes that Compare left unconsumed.
 func (r *CatchUp) Room(unmatched int) uint32 {
 	needed := max(r.goalOffset-r.offset, int64(unmatched)+1) // the new server's headers may be longer
 	return uint32(min(needed, int64(max(allRoom/r.requests.shared.catchUps, minRoom))))

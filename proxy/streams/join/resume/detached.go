@@ -9,8 +9,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file decides how long an idle HTTP connection stays open while it is detached, that is, has no server. If no server could take the
-// next request, the client must receive a FIN before it sends that request, so that no request fails (H2).
+// This file decides how long an idle HTTP connection stays open while it is detached, that is, has no server. If no server
+// could take the next request, the client must receive a FIN before it sends that request, so that no request fails (H2).
 
 // How long an idle connection may stay detached (H1).
 const (
@@ -19,9 +19,9 @@ const (
 	idleWhileFull  = time.Second      // a new client is queued at the service's maxconn
 )
 
-// ExpireDetached closes a detached connection if no server can take it any more, or if it has waited too long. Otherwise it schedules the
-// next check. parkLimit is how long a request may wait for a server.
-func (p *Policy) SettleDetached(now time.Time, st *conn.StreamState, n pool.LegChange, parkLimit time.Duration) {
+// ExpireDetached closes a detached connection if no server can take it any more, or if it has waited too long. Otherwise it
+// schedules the next check. parkLimit is how long a request may wait for a server.
+func (p *Policy) ExpireDetached(now time.Time, st *conn.StreamState, n pool.LegChange, parkLimit time.Duration) {
 	isClosing := st.IsClosing || p.conn.HoldsOnlyFIN(st) || p.service.ClosesIdle
 	mayGetLeg := p.service.Config.Traits().RetriesReads && p.conn.CanJoinNow()
 	deadline := p.conn.Parking.Since.Add(p.detachedLimit(st, n, parkLimit))

@@ -9,8 +9,8 @@ import (
 	"sttcp/proxy/streams/compare"
 )
 
-// This file compares the head (status line and headers) of the HTTP response that a client has received with the head from a server that
-// answers the same request again (H7).
+// This file compares the head (status line and headers) of the HTTP response that a client has received with the head from a
+// server that answers the same request again (H7).
 
 var endOfHead = []byte("\r\n\r\n")
 
@@ -80,8 +80,8 @@ func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, isE
 
 func essentialLines(head []byte) []byte { return slices.Concat(essentialLine.FindAll(head, -1)...) }
 
-// nameDifference names the line at which two heads begin to differ. If the lines have different fields, it prefers the field that is
-// missing from the other head. It never returns a field's value, which may be secret.
+// nameDifference names the line at which two heads begin to differ. If the lines have different fields, it prefers the field
+// that is missing from the other head. It never returns a field's value, which may be secret.
 func nameDifference(heads [2][]byte, at [2]int) string {
 	difference := "status"
 	for i, head := range heads {

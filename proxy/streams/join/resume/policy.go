@@ -10,9 +10,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file decides when an HTTP connection with one leg changes its server. The gateway connects to a server only when a request is
-// waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight (probe.go).
-// docs/design/resume.md lists the rules H1 to H11.
+// This file decides when an HTTP connection with one leg changes its server. The gateway connects to a server only when a
+// request is waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight
+// (probe.go). docs/design/resume.md lists the rules H1 to H11.
 
 // holdPause is how long requests pass freely after a hold has timed out, as happens when a client keeps pipelining.
 const holdPause = time.Second
@@ -44,8 +44,8 @@ func (p *Policy) IsGivenUp() bool { return p.isGivenUp }
 // IsDetaching reports whether the last check found that the connection must give up its leg.
 func (p *Policy) IsDetaching() bool { return p.isDetaching }
 
-// Need decides whether an HTTP connection with one leg must retry its requests elsewhere, leave its server, or get a server for a new
-// request.
+// Need decides whether an HTTP connection with one leg must retry its requests elsewhere, leave its server, or get a server for
+// a new request.
 func (p *Policy) Need(st *conn.StreamState) pool.LegChange {
 	s := p.service
 	switch {
@@ -104,8 +104,8 @@ func (p *Policy) mustDetach(st *conn.StreamState) bool {
 	return p.service.WaitQueue.IsCrowded()
 }
 
-// serversForRepeat returns the servers that may retry the open requests. The server that just closed the connection is used only if there
-// is no other.
+// serversForRepeat returns the servers that may retry the open requests. The server that just closed the connection is used
+// only if there is no other.
 func (p *Policy) serversForRepeat(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
 	hasClosed := st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended
@@ -115,9 +115,9 @@ func (p *Policy) serversForRepeat(st *conn.StreamState) []*pool.Server {
 	return others
 }
 
-// serversForRequest returns the servers among which a new request is balanced. They include the connection's last server; otherwise
-// `balance: source` and backup servers would not work. If all other servers have proved unusable, for example because they do not support a
-// TCP option, the last server is included even while drained, so that the request does not fail.
+// serversForRequest returns the servers among which a new request is balanced. They include the connection's last server;
+// otherwise `balance: source` and backup servers would not work. If all other servers have proved unusable, for example because
+// they do not support a TCP option, the last server is included even while drained, so that the request does not fail.
 func (p *Policy) serversForRequest(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
 	if own == nil || !p.choice.Retry.MayTry(own.ID) {
@@ -130,8 +130,8 @@ func (p *Policy) serversForRequest(st *conn.StreamState) []*pool.Server {
 	return others
 }
 
-// MarkIdleOrDetach tells the data plane that a connection is between two requests, and detaches the connection if it must give up its
-// leg.
+// MarkIdleOrDetach tells the data plane that a connection is between two requests, and detaches the connection if it must give
+// up its leg.
 func (p *Policy) MarkIdleOrDetach(now time.Time, st *conn.StreamState, n pool.LegChange, isJoining bool) {
 	p.isDetaching = n.Detaches
 	switch {
@@ -154,8 +154,8 @@ func (p *Policy) MarkIdleOrDetach(now time.Time, st *conn.StreamState, n pool.Le
 	}
 }
 
-// HoldsNextRequest reports whether the client's next request must wait for the daemon, because it may go to another server. A request that
-// has waited too long, as in a pipeline, goes to the current server (J5).
+// HoldsNextRequest reports whether the client's next request must wait for the daemon, because it may go to another server. A
+// request that has waited too long, as in a pipeline, goes to the current server (J5).
 func (p *Policy) HoldsNextRequest(now time.Time, n pool.LegChange, isHeldTooLong bool) bool {
 	if isHeldTooLong {
 		p.noHoldUntil = now.Add(holdPause)
@@ -190,15 +190,15 @@ func (p *Policy) IsBalancing() bool {
 	return p.service.Resumes() && !p.requests.IsResuming() && !p.conn.Parking.WasDown
 }
 
-// pendingFailover is a change of server that is reported only once the new server has responded. The previous server may have closed the
-// connection on purpose, as nginx does with `return 444`. If the new server does the same, no request was saved.
+// pendingFailover is a change of server that is reported only once the new server has responded. The previous server may have
+// closed the connection on purpose, as nginx does with `return 444`. If the new server does the same, no request was saved.
 type pendingFailover struct {
 	conn.Failover
 	requests int // number of repeated requests
 }
 
-// RecordMoved updates the HTTP state after a successful join. Unless the join was ordinary load balancing, it records a failover. from and
-// to are the servers' IDs, and hasResponded indicates whether the new server sent bytes during the join.
+// RecordMoved updates the HTTP state after a successful join. Unless the join was ordinary load balancing, it records a
+// failover. from and to are the servers' IDs, and hasResponded indicates whether the new server sent bytes during the join.
 func (p *Policy) RecordMoved(from, to uint16, hasResponded bool) {
 	p.legProber = legProber{}
 	p.choice.MustRebalance = false

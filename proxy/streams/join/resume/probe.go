@@ -8,9 +8,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file determines whether the only leg of an HTTP connection is dead (H3, H10). A failed health check does not prove that, because an
-// overloaded server fails its checks too, and retrying its requests would overload the other servers. The daemon therefore sends TCP probes
-// on the leg itself. "When a leg is dead" in docs/design/servers.md describes the rule.
+// This file determines whether the only leg of an HTTP connection is dead (H3, H10). A failed health check does not prove that,
+// because an overloaded server fails its checks too, and retrying its requests would overload the other servers. The daemon
+// therefore sends TCP probes on the leg itself. "When a leg is dead" in docs/design/servers.md describes the rule.
 
 const (
 	probeEvery = 250 * time.Millisecond
@@ -42,9 +42,9 @@ func (p *Policy) WatchServer(now time.Time, st *conn.StreamState) (hasFailed boo
 	return !st.PrimaryLeg().IsOpen() || p.legProber.isConfirmed()
 }
 
-// watchLeg probes a connection's only leg while the client is waiting for a server that is down. If the leg stays dead and the requests
-// cannot be retried elsewhere, the client is reset. Without the reset the client would wait forever, because the data plane answers its
-// keep-alives.
+// watchLeg probes a connection's only leg while the client is waiting for a server that is down. If the leg stays dead and the
+// requests cannot be retried elsewhere, the client is reset. Without the reset the client would wait forever, because the data
+// plane answers its keep-alives.
 func (p *Policy) watchLeg(now time.Time, st *conn.StreamState) {
 	d, server, lagLimit := &p.legProber, p.service.Server(st.PrimaryLeg().Server), p.service.Config.Lag.Limit
 	mayHaveLostLeg := d.unanswered > 0 // even if the server is up again
@@ -133,8 +133,9 @@ func (p *Policy) MayStillRespond() bool {
 	return p.legProber.seemsHung && !p.legProber.isDead() && hasWholeRequest
 }
 
-// IsResumingAtBusyServer reports whether the server that is retrying the open requests fails its checks, but may still respond. The retried
-// request itself can be what keeps the server busy. id is that server's ID, and silence is how long it has made no progress.
+// IsResumingAtBusyServer reports whether the server that is retrying the open requests fails its checks, but may still respond.
+// The retried request itself can be what keeps the server busy. id is that server's ID, and silence is how long it has made no
+// progress.
 func (p *Policy) IsResumingAtBusyServer(id uint16, silence time.Duration) bool {
 	if !p.requests.IsResuming() || !p.service.Resumes() {
 		return false

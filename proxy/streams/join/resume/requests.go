@@ -24,16 +24,16 @@ const (
 	ackGrace    = 300 * time.Millisecond // for the client's acknowledgement of a complete response
 	drainGrace  = 250 * time.Millisecond // for the rest of a response, if the server works
 	backupGrace = time.Second            // for the rest of a response, if the new leg is only a backup
-	// maxDoublings limits the backoff of drainGrace and backupGrace. They double each time that a resume is wasted because the exchange
-	// finished first.
+	// maxDoublings limits the backoff of drainGrace and backupGrace. They double each time that a resume is wasted because the
+	// exchange finished first.
 	maxDoublings = 4
 )
 
 // longDownload is LONG_DOWNLOAD in proxy/dataplane/bpf/core/limits.h.
 const longDownload = 1 << 20
 
-// OpenRequests extends a connection's session.InFlightRequests with the state that a resume needs: digests, failures and grace periods. It
-// is used with both one and two legs. A session without a Flight never has open requests.
+// OpenRequests extends a connection's session.InFlightRequests with the state that a resume needs: digests, failures and grace
+// periods. It is used with both one and two legs. A session without a Flight never has open requests.
 type OpenRequests struct {
 	FailedServers FailedServers
 
@@ -78,8 +78,8 @@ func (o *OpenRequests) HasBegunResponse() bool {
 	return o.HasOpen() && len(o.conn.Session.Flight().Open[0].Head) > 0
 }
 
-// RecordAcked forgets the requests whose responses the client has acknowledged. It does nothing during a resume, which still needs every
-// request that it has resent.
+// RecordAcked forgets the requests whose responses the client has acknowledged. It does nothing during a resume, which still
+// needs every request that it has resent.
 func (o *OpenRequests) RecordAcked(acked uint32) {
 	if o.HasOpen() && !o.IsResuming() {
 		o.conn.Session.Flight().Acked(o.offsetOf(acked))
@@ -137,12 +137,12 @@ func (o *OpenRequests) DropDigests() {
 	}
 }
 
-// HasGap reports whether the digest ends before the forwarded bytes, usually because a segment from the server is late or lost. The client
-// may have the bytes after that gap, and they cannot be compared with another server's.
+// HasGap reports whether the digest ends before the forwarded bytes, usually because a segment from the server is late or lost.
+// The client may have the bytes after that gap, and they cannot be compared with another server's.
 func HasGap(st *conn.StreamState) bool { return st.Digest.At != st.Ends[session.Responses] }
 
-// resumeObstacle returns why no other server may retry the open requests, or "" if a server may. The connection must have open requests.
-// end is the sequence number after the forwarded responses.
+// resumeObstacle returns why no other server may retry the open requests, or "" if a server may. The connection must have open
+// requests. end is the sequence number after the forwarded responses.
 func (o *OpenRequests) resumeObstacle(end uint32, hasGap bool) session.JoinObstacle {
 	if obstacle := o.conn.Session.ResumeObstacle(); obstacle != "" || o.IsResuming() {
 		return obstacle
@@ -176,8 +176,8 @@ func (o *OpenRequests) ForeseenObstacle(end uint32, hasGap bool) session.JoinObs
 	return ""
 }
 
-// isCutOff reports whether the server's close has truncated a response that another server may complete. After a RST, this includes a fully
-// sent response, because the server no longer retransmits lost segments.
+// isCutOff reports whether the server's close has truncated a response that another server may complete. After a RST, this
+// includes a fully sent response, because the server no longer retransmits lost segments.
 func (o *OpenRequests) isCutOff(st *conn.StreamState) bool {
 	isIncomplete := o.conn.Session.Position() != session.AtBoundary && !o.conn.Session.EndsWithClose()
 	mayBeComplete := o.conn.IsBehind(st) && !o.IsResuming()
@@ -194,9 +194,9 @@ func (o *OpenRequests) EndsLongDownload(st *conn.StreamState) bool {
 	return o.offsetOf(st.Ends[session.Responses])-o.conn.Session.Flight().Open[0].Start >= longDownload
 }
 
-// IsUndecided reports whether it is too early to decide that a connection cannot move: a tap, an acknowledgement or a retransmission that
-// is still in flight may remove the obstacle.
-func (o *OpenRequests) IsUnsettled(st *conn.StreamState) bool {
+// IsUndecided reports whether it is too early to decide that a connection cannot move: a tap, an acknowledgement or a
+// retransmission that is still in flight may remove the obstacle.
+func (o *OpenRequests) IsUndecided(st *conn.StreamState) bool {
 	if o.conn.IsBehind(st) {
 		return true
 	}
@@ -212,12 +212,13 @@ func (o *OpenRequests) IsUnsettled(st *conn.StreamState) bool {
 // AwaitRepair schedules another check if a retransmission or an acknowledgement may still make a resume possible. Such
 // packets cause no tap, so nothing else would wake the connection.
 func (o *OpenRequests) AwaitRepair(now time.Time, st *conn.StreamState) {
-	if o.IsUnsettled(st) {
+	if o.IsUndecided(st) {
 		o.conn.WakeAt(now.Add(follow.RecheckLater))
 	}
 }
 
-// exchangeProgress is the state of the open exchanges, and the time at which the daemon first saw it. The grace periods start at that time.
+// exchangeProgress is the state of the open exchanges, and the time at which the daemon first saw it. The grace periods start
+// at that time.
 type exchangeProgress struct {
 	requestEnd uint32
 	hasBegun   bool
@@ -237,7 +238,8 @@ func (o *OpenRequests) RecordProgress(now time.Time) {
 	}
 }
 
-// IsResumeDue reports whether a connection that needs a leg should have its open requests retried now, instead of waiting for a boundary.
+// IsResumeDue reports whether a connection that needs a leg should have its open requests retried now, instead of waiting for a
+// boundary.
 func (o *OpenRequests) IsResumeDue(now time.Time, st *conn.StreamState, replaces bool) bool {
 	if !o.MayResume(st) {
 		o.AwaitRepair(now, st)
@@ -262,7 +264,8 @@ func (o *OpenRequests) IsResumeDue(now time.Time, st *conn.StreamState, replaces
 	return o.conn.Ends()[session.Requests] == st.Ends[session.Requests] // otherwise a tap is in flight
 }
 
-// RecordFailedServer records that the joining server has failed. The failure is counted only if the server had been sent the open requests.
+// RecordFailedServer records that the joining server has failed. The failure is counted only if the server had been sent the
+// open requests.
 func (o *OpenRequests) RecordFailedServer(st *conn.StreamState) {
 	if o.IsResuming() {
 		o.FailedServers.add(st.Ends[session.Responses])

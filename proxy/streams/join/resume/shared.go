@@ -3,8 +3,8 @@
 //   - CatchUp checks that the new server reproduces what the client already has.
 //   - Policy decides when a connection with one leg leaves its server, and how long it stays without a server.
 //
-// Package join calls these types, connects to the new server and switches the leg on. Its documentation explains the terms, and its lock
-// guards all state here. Labels such as R3 and H1 name the rules in docs/design/resume.md.
+// Package join calls these types, connects to the new server and switches the leg on. Its documentation explains the terms, and
+// its lock guards all state here. Labels such as R3 and H1 name the rules in docs/design/resume.md.
 package resume
 
 import (
@@ -44,8 +44,8 @@ func (s *SharedState) recordRecent(p *Policy) {
 	}
 }
 
-// Tick queues the connections with recent traffic for a check, once reviewAfter has passed. It returns the time of the next review, or zero
-// if no connection is waiting.
+// Tick queues the connections with recent traffic for a check, once reviewAfter has passed. It returns the time of the next
+// review, or zero if no connection is waiting.
 func (s *SharedState) Tick(now time.Time) (next time.Time) {
 	switch {
 	case len(s.recent) == 0:

@@ -2,12 +2,12 @@ package mirror
 
 import "hash/maphash"
 
-// Download decides which bytes are sent to the client when several servers in turn send a file from its start. Each later server must
-// reproduce what the client has already received, so the client never receives a mixture of two files. A Download must not be copied after
-// first use.
+// Download decides which bytes are sent to the client when several servers in turn send a file from its start. Each later
+// server must reproduce what the client has already received, so the client never receives a mixture of two files. A Download
+// must not be copied after first use.
 type Download struct {
-	// Hold is the maximum number of bytes that are held back until the server confirms the transfer. Until then, another server can replace
-	// them entirely. This is meant for listings, which contain each server's own timestamps.
+	// Hold is the maximum number of bytes that are held back until the server confirms the transfer. Until then, another server
+	// can replace them entirely. This is meant for listings, which contain each server's own timestamps.
 	Hold int
 
 	held                      []byte
@@ -22,7 +22,8 @@ func (d *Download) Restart() {
 	d.repeatedSum.SetSeed(d.deliveredSum.Seed())
 }
 
-// Add takes the current server's next bytes and returns the bytes to send to the client. ok is false if the server has a different file.
+// Add takes the current server's next bytes and returns the bytes to send to the client. ok is false if the server has a
+// different file.
 func (d *Download) Add(data []byte) (forClient []byte, ok bool) {
 	if d.repeated < d.delivered {
 		known := min(int64(len(data)), d.delivered-d.repeated)
@@ -46,6 +47,6 @@ func (d *Download) Add(data []byte) (forClient []byte, ok bool) {
 	return data, true
 }
 
-// Finish handles the current server's confirmation and returns the last bytes for the client. ok is false if the server's file is shorter
-// than what the client has received.
+// Finish handles the current server's confirmation and returns the last bytes for the client. ok is false if the server's file
+// is shorter than what the client has received.
 func (d *Download) Finish() (forClient []byte, ok bool) { return d.held, d.repeated == d.delivered }

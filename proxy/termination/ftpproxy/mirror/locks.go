@@ -9,11 +9,12 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// This file chooses the locks that a write takes. One file can have several paths: each user may have a different root, a directory may be
-// a link, and a server may ignore case. Most locks are therefore named after a single path element, regardless of where in the path it
-// appears.
+// This file chooses the locks that a write takes. One file can have several paths: each user may have a different root, a
+// directory may be a link, and a server may ignore case. Most locks are therefore named after a single path element, regardless
+// of where in the path it appears.
 
-// mostNames limits the number of distinct names in a write's paths, because each lock slows down the kernel's search for all other locks.
+// mostNames limits the number of distinct names in a write's paths, because each lock slows down the kernel's search for all
+// other locks.
 const mostNames = 128
 
 // names returns the base names of the write's paths, and the names of the folders on those paths.
@@ -29,8 +30,8 @@ func (w Write) names() (bases, folders []string) {
 	return bases, folders
 }
 
-// isTooDeep reports whether the write's paths have too many elements. It counts repeated names too, because ProFTPD takes many seconds to
-// reject a deep path, during which the write holds its locks.
+// isTooDeep reports whether the write's paths have too many elements. It counts repeated names too, because ProFTPD takes many
+// seconds to reject a deep path, during which the write holds its locks.
 func (e *writeExecution) isTooDeep() bool {
 	slashes := max(strings.Count(e.Prefix.Argument, "/"), strings.Count(e.Command.Argument, "/"))
 	return slashes >= mostNames || len(e.bases)+len(e.folders) > mostNames
@@ -86,15 +87,15 @@ func (w Write) identify(file string) string {
 	return fmt.Sprintf("%q %s", w.User, wire.Resolve(w.Directory, file))
 }
 
-// fileLocks returns the locks of the write's source and destination. Unlike a lock on a name, these are held only by a write to the very
-// same file, so a write waits for them indefinitely. An upload holds them only after its last byte.
+// fileLocks returns the locks of the write's source and destination. Unlike a lock on a name, these are held only by a write to
+// the very same file, so a write waits for them indefinitely. An upload holds them only after its last byte.
 func (w Write) fileLocks() []string {
 	paths := w.paths()
 	return locksOf("file", union(nil, w.identify(paths[0]), w.identify(paths[len(paths)-1])))
 }
 
-// lockPath takes the path lock. It waits indefinitely, because each server could interleave two uploads of one file differently. An upload
-// releases this lock while its client is silent; see Transfer.
+// lockPath takes the path lock. It waits indefinitely, because each server could interleave two uploads of one file
+// differently. An upload releases this lock while its client is silent; see Transfer.
 func (e *writeExecution) lockPath() (ok bool) {
 	return !e.lock(Step{Action: Lock, Exclusive: e.pathLocks()}).HasFailed
 }
@@ -113,9 +114,9 @@ func (e *writeExecution) meetsUpload() bool {
 	return e.lock(Step{Action: Probe, Exclusive: locksOf("transfer", e.bases)}).HasFailed
 }
 
-// lockContents serializes writes that could leave different files even though all servers give the same replies. For example, some servers
-// create a file only at the end of its upload, so a deletion could hit the old file on one server and the new file on the other. It returns
-// how long it waited.
+// lockContents serializes writes that could leave different files even though all servers give the same replies. For example,
+// some servers create a file only at the end of its upload, so a deletion could hit the old file on one server and the new file
+// on the other. It returns how long it waited.
 func (e *writeExecution) lockContents() time.Duration {
 	var waited time.Duration
 	step := Step{Shared: locksOf("tree", e.folders)}
@@ -136,8 +137,8 @@ func (e *writeExecution) lockContents() time.Duration {
 	return waited + e.lockOrContest(step)
 }
 
-// shareName blocks deletions, renames and copies while the servers open or close an upload's file. In between, a deletion or rename has the
-// same effect on all servers, because they keep writing to the open file.
+// shareName blocks deletions, renames and copies while the servers open or close an upload's file. In between, a deletion or
+// rename has the same effect on all servers, because they keep writing to the open file.
 func (e *writeExecution) shareName() time.Duration {
 	return e.lockOrContest(Step{Shared: locksOf("name", e.bases)})
 }
@@ -150,8 +151,8 @@ func (e *writeExecution) lockEnd() {
 
 func (e *writeExecution) unlock(locks []string) { e.lock(Step{Action: Unlock, Text: locks[0]}) }
 
-// regainPath waits for the user's other sessions that began writing the upload's file while its client was silent. It releases the locks of
-// lockEnd during the wait, because those sessions may need them.
+// regainPath waits for the user's other sessions that began writing the upload's file while its client was silent. It releases
+// the locks of lockEnd during the wait, because those sessions may need them.
 func (e *writeExecution) regainPath() (ok bool) {
 	e.unlock(e.fileLocks())
 	e.unlock(locksOf("name", e.bases))
@@ -162,9 +163,9 @@ func (e *writeExecution) regainPath() (ok bool) {
 	return true
 }
 
-// lockOrContest waits only briefly for the locks of a step, because their holder may be busy with another file of the same name. After that
-// it takes the locks that are free and marks the other names as contested, so that their files are compared afterwards. It returns how long
-// it waited.
+// lockOrContest waits only briefly for the locks of a step, because their holder may be busy with another file of the same
+// name. After that it takes the locks that are free and marks the other names as contested, so that their files are compared
+// afterwards. It returns how long it waited.
 func (e *writeExecution) lockOrContest(step Step) time.Duration {
 	step.Action, step.Timeout = Lock, maxLockWait
 	all := e.lock(step)
@@ -185,8 +186,8 @@ func (e *writeExecution) lockOrContest(step Step) time.Duration {
 	return all.Took
 }
 
-// lockOrder waits for the writes that could change this write's reply, such as the creation of its folder. If the servers executed these
-// writes in different orders, they would give different replies, and the backup would become stale.
+// lockOrder waits for the writes that could change this write's reply, such as the creation of its folder. If the servers
+// executed these writes in different orders, they would give different replies, and the backup would become stale.
 func (e *writeExecution) lockOrder() StepResult {
 	bases, folders := locksOf("entry", e.bases), locksOf("entry", e.folders)
 	if e.isUpload() {

@@ -6,13 +6,13 @@ import (
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
-// This file verifies after a write what the locks could not guarantee: that overlapping writes to one name, or an interrupted upload, left
-// identical files on all servers.
+// This file verifies after a write what the locks could not guarantee: that overlapping writes to one name, or an interrupted
+// upload, left identical files on all servers.
 
 const unreadable = "a write may have left different files, and its user may not read them"
 
-// renameStamp returns the name of the stamp that changes when a file with the given base name is renamed during an upload. No name contains
-// a slash.
+// renameStamp returns the name of the stamp that changes when a file with the given base name is renamed during an upload. No
+// name contains a slash.
 func renameStamp(base string) string { return "renamed/" + base }
 
 // announceRename tells the uploads in flight that a rename may have moved their file.
@@ -35,8 +35,8 @@ func (e *writeExecution) wasTouched(stamp string) bool {
 	return e.do(Step{Action: Stamp, Text: stamp}).Stamp != e.stamps[stamp]
 }
 
-// overlaps returns the base names that another write may have changed at the same time. Call it when the servers have replied. Only the
-// last of several overlapping writes sees the final files, so a write that contested a name notifies the others.
+// overlaps returns the base names that another write may have changed at the same time. Call it when the servers have replied.
+// Only the last of several overlapping writes sees the final files, so a write that contested a name notifies the others.
 func (e *writeExecution) overlaps() (bases []string) {
 	for _, name := range e.contested {
 		e.do(Step{Action: Touch, Text: name})
@@ -71,8 +71,8 @@ func (e *writeExecution) compareChange(bases []string) {
 	}
 }
 
-// compareUpload compares the file of an upload that failed, overlapped with another write, or may have been renamed. sent is the outcome of
-// its Transfer.
+// compareUpload compares the file of an upload that failed, overlapped with another write, or may have been renamed. sent is
+// the outcome of its Transfer.
 func (e *writeExecution) compareUpload(sent StepResult, reply wire.Reply) {
 	mayHaveOverlapped := len(e.overlaps()) > 0
 	mayHaveMoved := func() bool { return mayHaveOverlapped || e.wasTouched(renameStamp(e.bases[0])) }
@@ -101,8 +101,8 @@ func (e *writeExecution) compareUpload(sent StepResult, reply wire.Reply) {
 	}
 }
 
-// compareFile keeps the servers whose copy of a file matches the primary's, or on which it is missing too. It returns the primary's reply
-// to SIZE. needsDigest means that files of equal length may still differ.
+// compareFile keeps the servers whose copy of a file matches the primary's, or on which it is missing too. It returns the
+// primary's reply to SIZE. needsDigest means that files of equal length may still differ.
 func (e *writeExecution) compareFile(file string, needsDigest bool) (size wire.Reply) {
 	size = e.compare(Size, file)
 	if size.IsPositive() && needsDigest && !e.compare(Digest, file).IsPositive() {
@@ -111,8 +111,8 @@ func (e *writeExecution) compareFile(file string, needsDigest bool) (size wire.R
 	return size
 }
 
-// compare keeps the servers that report the same property for a file as the primary does, and returns the primary's reply. It does nothing
-// if only one server is left.
+// compare keeps the servers that report the same property for a file as the primary does, and returns the primary's reply. It
+// does nothing if only one server is left.
 func (e *writeExecution) compare(property StepKind, file string) wire.Reply {
 	if len(e.servers) == 1 {
 		return wire.Lost

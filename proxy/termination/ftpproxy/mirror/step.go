@@ -1,8 +1,8 @@
-// Package mirror implements the rules that keep the files of several FTP servers identical: all servers execute each write in the same
-// order, and the client receives its reply only when each server has given the same reply or is stale.
+// Package mirror implements the rules that keep the files of several FTP servers identical: all servers execute each write in
+// the same order, and the client receives its reply only when each server has given the same reply or is stale.
 //
-// The package is pure: it has no goroutine, socket or clock. A Write emits one Step at a time, and continues with the StepResult of that
-// step. A Download decides what a client receives after a failover. docs/design/ftp.md describes the rules.
+// The package is pure: it has no goroutine, socket or clock. A Write emits one Step at a time, and continues with the
+// StepResult of that step. A Download decides what a client receives after a failover. docs/design/ftp.md describes the rules.
 package mirror
 
 import (
@@ -16,8 +16,8 @@ type StepKind string
 
 // The kinds of steps. The caller releases whatever a write still holds when Write.Run returns.
 const (
-	// Lock takes the locks Exclusive and Shared. It fails after Timeout unless that is 0, or if the client gives up before the servers have
-	// been sent the command.
+	// Lock takes the locks Exclusive and Shared. It fails after Timeout unless that is 0, or if the client gives up before the
+	// servers have been sent the command.
 	Lock StepKind = "lock"
 	// Order is like Lock, for the write's order locks, which Ask and Open can release early.
 	Order StepKind = "order"
@@ -33,23 +33,23 @@ const (
 	Begin StepKind = "begin"
 	// Pause waits for Timeout. It fails if the client gives up.
 	Pause StepKind = "pause"
-	// Prepare sends the session's login and settings to Servers, and opens a data connection for an upload. Without Servers, it prepares
-	// all servers that are up, the primary first. A positive reply means that the server is ready.
+	// Prepare sends the session's login and settings to Servers, and opens a data connection for an upload. Without Servers, it
+	// prepares all servers that are up, the primary first. A positive reply means that the server is ready.
 	Prepare StepKind = "prepare"
 	// Enter sends CWD to Servers, unless the primary's working directory has been renamed, which gives a negative reply.
 	Enter StepKind = "enter"
 	// Ask sends the command Text to Servers, and waits for their final replies. It releases the order locks if no server has replied
 	// after Timeout.
 	Ask StepKind = "ask"
-	// Open sends the upload's command Text to Servers, one at a time, waiting for each server's first reply. It releases the order locks
-	// when it has all replies, or after Timeout, in which case it fails.
+	// Open sends the upload's command Text to Servers, one at a time, waiting for each server's first reply. It releases the order
+	// locks when it has all replies, or after Timeout, in which case it fails.
 	Open StepKind = "open"
-	// Transfer sends the reply Text to the client, and copies the client's data to Servers. The write holds the locks Exclusive, and
-	// releases them whenever the client is silent for Timeout. When the client resumes, Transfer waits up to Timeout to reacquire them. It
-	// fails if it ends without these locks.
+	// Transfer sends the reply Text to the client, and copies the client's data to Servers. The write holds the locks Exclusive,
+	// and releases them whenever the client is silent for Timeout. When the client resumes, Transfer waits up to Timeout to
+	// reacquire them. It fails if it ends without these locks.
 	Transfer StepKind = "transfer"
-	// Finish closes the data connections to Servers in the same way as the client closed its own, and waits for the final replies. Only a
-	// server that has received the whole file can give a positive reply.
+	// Finish closes the data connections to Servers in the same way as the client closed its own, and waits for the final replies.
+	// Only a server that has received the whole file can give a positive reply.
 	Finish StepKind = "finish"
 	// Size asks Servers for the length in bytes of the file Text.
 	Size StepKind = "size"

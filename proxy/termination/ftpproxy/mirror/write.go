@@ -17,8 +17,8 @@ const (
 )
 
 const (
-	// maxLockWait is how long a write waits for another write with the same base name, which may be a different file. It also limits how
-	// long silent servers can prolong an order lock.
+	// maxLockWait is how long a write waits for another write with the same base name, which may be a different file. It also
+	// limits how long silent servers can prolong an order lock.
 	maxLockWait = time.Second
 	// noWait is the Timeout of a lock that is taken only if it is free.
 	noWait = time.Nanosecond
@@ -90,8 +90,8 @@ func (e *writeExecution) ask(c wire.Command) StepResult {
 	return e.do(Step{Action: Ask, Servers: e.servers, Text: c.String(), Timeout: maxLockWait})
 }
 
-// awaitLocks prepares the servers and takes the remaining locks. Each server is tried several times, because a quick restart or a temporary
-// port shortage must not make it stale.
+// awaitLocks prepares the servers and takes the remaining locks. Each server is tried several times, because a quick restart or
+// a temporary port shortage must not make it stale.
 func (e *writeExecution) awaitLocks() wire.Reply {
 	mayPass := func(r wire.Reply) bool { return r == wire.Lost || r.IsOverload() }
 	prepared := e.do(Step{Action: Prepare})
@@ -117,8 +117,8 @@ func (e *writeExecution) awaitLocks() wire.Reply {
 	return reply
 }
 
-// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server is overloaded,
-// because an attacker could otherwise make that server stale by filling it with connections.
+// retainReady keeps the servers that are ready. The write fails if the primary is not ready. It also fails if any server is
+// overloaded, because an attacker could otherwise make that server stale by filling it with connections.
 func (e *writeExecution) retainReady(all Responses) wire.Reply {
 	if all.Leading().IsNegative() || all.any(wire.Reply.IsOverload) {
 		return Unavailable
@@ -144,8 +144,8 @@ func (e *writeExecution) followPrimary(all Responses) wire.Reply {
 	return e.retain(all.where(func(r wire.Reply) bool { return r.Class() == leading.Class() }))
 }
 
-// sendSetupCommands sends the commands that precede the write and change nothing, stopping at the first error. CWD is among them, because
-// another client may have replaced the directory after one server entered it and before the other did.
+// sendSetupCommands sends the commands that precede the write and change nothing, stopping at the first error. CWD is among
+// them, because another client may have replaced the directory after one server entered it and before the other did.
 func (e *writeExecution) sendSetupCommands() wire.Reply {
 	reply := wire.Reply("200 Nothing to send.")
 	if e.Directory != "" && e.hasRelativePath() {
@@ -179,8 +179,8 @@ func (e *writeExecution) change() wire.Reply {
 	return e.conclude(e.ask(e.Command))
 }
 
-// conclude evaluates the replies to a command. The primary's refusal wins. If no server accepted the command, no server becomes stale, so a
-// client without write permission cannot take a server out.
+// conclude evaluates the replies to a command. The primary's refusal wins. If no server accepted the command, no server becomes
+// stale, so a client without write permission cannot take a server out.
 func (e *writeExecution) conclude(asked StepResult) wire.Reply {
 	// Any user can let the servers' timeouts expire during a command. 421 is a refusal, but it may interrupt the server's work.
 	if asked.IsDismissed && len(e.servers) > 1 && !e.mayStopHalfway() {
@@ -202,8 +202,8 @@ func (e *writeExecution) conclude(asked StepResult) wire.Reply {
 	return e.confirm(reply)
 }
 
-// upload begins the transfer under its order locks, and then lets other writes proceed. A server that stores the whole file wins, even over
-// the primary.
+// upload begins the transfer under its order locks, and then lets other writes proceed. A server that stores the whole file
+// wins, even over the primary.
 func (e *writeExecution) upload() wire.Reply {
 	e.watch(e.bases[0], renameStamp(e.bases[0]))
 	// vsftpd does not reply until the downloads of the same file have ended.
@@ -227,8 +227,8 @@ func (e *writeExecution) upload() wire.Reply {
 	return e.confirm(reply)
 }
 
-// confirm returns the client's reply once all servers that dropped out of the write are stale. If all servers were lost, each may have
-// stopped at a different point, so only one server is kept: a server that works, if there is any.
+// confirm returns the client's reply once all servers that dropped out of the write are stale. If all servers were lost, each
+// may have stopped at a different point, so only one server is kept: a server that works, if there is any.
 func (e *writeExecution) confirm(reply wire.Reply) wire.Reply {
 	if reply == wire.Lost {
 		working := e.do(Step{Action: Prepare}).Responses.where(wire.Reply.IsPositive)

@@ -12,8 +12,8 @@ import (
 	"sttcp/proxy/support/ascii"
 )
 
-// LongestCommand is the length of the longest command in bytes, with its line break. It is below the limits of the common servers, which
-// might otherwise parse the rest of a line as another command.
+// LongestCommand is the length of the longest command in bytes, with its line break. It is below the limits of the common
+// servers, which might otherwise parse the rest of a line as another command.
 const LongestCommand = 4000
 
 // Command is a line from a client. The zero value stands for a malformed line.
@@ -45,8 +45,8 @@ func cutWord(text string) (word, rest string) {
 	return text, ""
 }
 
-// ParseCommand parses a line without its line break. A line is malformed if a server might parse it as a different command than the gateway
-// does.
+// ParseCommand parses a line without its line break. A line is malformed if a server might parse it as a different command than
+// the gateway does.
 func ParseCommand(line string) Command {
 	verb, argument, _ := strings.Cut(line, " ")
 	if !plainVerb.MatchString(verb) || strings.ContainsAny(argument, "\x00\n") {
@@ -87,8 +87,8 @@ func (r *Reader) appendLine(text []byte, limit int) ([]byte, error) {
 // HasMore reports whether the Reader has read beyond the last message.
 func (r *Reader) HasMore() bool { return r.in.Buffered() > 0 }
 
-// Command returns the next command, or the connection's error. It skips empty lines. A line that is too long is malformed, and is returned
-// at once, because it may never end.
+// Command returns the next command, or the connection's error. It skips empty lines. A line that is too long is malformed, and
+// is returned at once, because it may never end.
 func (r *Reader) Command() (Command, error) {
 	for {
 		line, err := r.appendLine(nil, LongestCommand)

@@ -9,9 +9,9 @@ import (
 // fenceLength is the number of commands in a Fence: the first command, and one for each bit.
 const fenceLength = 1 + 64
 
-// Fence is a random sequence of NOOP and SYST. No user can predict the reply codes, so these replies mark the true end of the reply before
-// them. A bit is set where a command differs from the previous command. It therefore does not matter which codes a server uses, or whether
-// it refuses one of the two commands.
+// Fence is a random sequence of NOOP and SYST. No user can predict the reply codes, so these replies mark the true end of the
+// reply before them. A bit is set where a command differs from the previous command. It therefore does not matter which codes a
+// server uses, or whether it refuses one of the two commands.
 type Fence uint64
 
 func (f Fence) commands() []string {
@@ -29,8 +29,8 @@ func (f Fence) commands() []string {
 // lastLine matches a line that a client may mistake for the last line of a reply.
 var lastLine = regexp.MustCompile(`^\d\d\d[\x00- ]`)
 
-// UpToFence sends a fence, consumes its replies, and returns the text before them. After an error, it returns the text so far, and the
-// connection is of no further use.
+// UpToFence sends a fence, consumes its replies, and returns the text before them. After an error, it returns the text so far,
+// and the connection is of no further use.
 //
 // Each command waits for what looks like the reply to the previous command, because a server need not accept pipelined commands.
 func (r *Reader) UpToFence(fence Fence, send func(line string)) (string, error) {
@@ -71,8 +71,8 @@ func (r *Reader) UpToFence(fence Fence, send func(line string)) (string, error) 
 	return string(text), errLongReply
 }
 
-// Extend returns the reply extended by the text that followed its apparent end. It indents the lines at which a client would end the reply
-// (RFC 959, 4.2).
+// Extend returns the reply extended by the text that followed its apparent end. It indents the lines at which a client would
+// end the reply (RFC 959, 4.2).
 func (r Reply) Extend(rest string) Reply {
 	if strings.Trim(rest, "\r\n") == "" {
 		return r

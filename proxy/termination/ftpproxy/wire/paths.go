@@ -43,8 +43,8 @@ func Resolve(directory, file string) string {
 	return path.Join("/", directory, file)
 }
 
-// Elements splits the absolute path of a file into its folders and base name. Paths with different base names do not lead to the same
-// directory entry.
+// Elements splits the absolute path of a file into its folders and base name. Paths with different base names do not lead to
+// the same directory entry.
 func Elements(directory, file string) (folders []string, base string) {
 	var all []string
 	for element := range strings.SplitSeq(Resolve(directory, strings.ReplaceAll(file, `\`, "/"))[1:], "/") {

@@ -60,8 +60,8 @@ func (r Reply) AnnouncesClose() bool { return r.Has("421") }
 // IsMultiline reports whether the reply has several lines.
 func (r Reply) IsMultiline() bool { return strings.Contains(string(r), "\n") }
 
-// CompletesLogin reports whether the user is logged in after this reply to a command with this verb. USER and PASS may end the login with
-// any completion code (RFC 959, 6). A 202 to ACCT only means that the server has no accounts.
+// CompletesLogin reports whether the user is logged in after this reply to a command with this verb. USER and PASS may end the
+// login with any completion code (RFC 959, 6). A 202 to ACCT only means that the server has no accounts.
 func (r Reply) CompletesLogin(verb string) bool {
 	return r.Has("230") || r.Class() == Completion && (verb == "USER" || verb == "PASS")
 }
@@ -69,16 +69,18 @@ func (r Reply) CompletesLogin(verb string) bool {
 // IsTimeout reports whether the server is closing an idle session. Only the text distinguishes this from a server shutdown.
 func (r Reply) IsTimeout() bool { return r.AnnouncesClose() && timeout.MatchString(string(r)) }
 
-// IsOverload reports whether the server has run out of a resource, such as sessions or ports. ProFTPD reports this by refusing the login.
+// IsOverload reports whether the server has run out of a resource, such as sessions or ports. ProFTPD reports this by refusing
+// the login.
 func (r Reply) IsOverload() bool {
 	return r.Class() == TransientFailure || r.Has("530") && limitReached.MatchString(string(r))
 }
 
-// IsFileTime reports whether a reply to MDTM returns a file's time (RFC 3659, 3.1), which means that the server did not set the time.
+// IsFileTime reports whether a reply to MDTM returns a file's time (RFC 3659, 3.1), which means that the server did not set the
+// time.
 func (r Reply) IsFileTime() bool { return fileTime.MatchString(string(r)) }
 
-// OnlyInforms reports whether a positive reply means that the server executed nothing: the command is superfluous or incomplete, or merely
-// asked for a status or for help (RFC 959, 4.2.1).
+// OnlyInforms reports whether a positive reply means that the server executed nothing: the command is superfluous or
+// incomplete, or merely asked for a status or for help (RFC 959, 4.2.1).
 func (r Reply) OnlyInforms() bool {
 	return r.Class() == Intermediate || slices.ContainsFunc([]string{"202", "211", "212", "214", "215"}, r.Has)
 }
@@ -127,9 +129,9 @@ func (r *Reader) Reply() (Reply, error) {
 // server's line has then either arrived too, or was split off because the line is long.
 func (r *Reader) ReplyMayContinue() bool { return r.HasMore() || r.consumed > longestUnsplit }
 
-// Directories returns the arguments of CWD that may lead to the path in a reply to PWD (RFC 959, appendix II). Most paths have only one
-// spelling. However, Pure-FTPd does not escape quotes by doubling them, and the byte 0xFF is doubled in vsftpd's replies and in ProFTPD's
-// commands.
+// Directories returns the arguments of CWD that may lead to the path in a reply to PWD (RFC 959, appendix II). Most paths have
+// only one spelling. However, Pure-FTPd does not escape quotes by doubling them, and the byte 0xFF is doubled in vsftpd's
+// replies and in ProFTPD's commands.
 func (r Reply) Directories() (spellings []string) {
 	match := quoted.FindStringSubmatch(string(r))
 	if match == nil {

@@ -13,8 +13,8 @@ import (
 	"sttcp/proxy/termination/keys"
 )
 
-// version is the version string that the gateway presents to clients and servers. Both use OpenSSH's extensions only if it begins with
-// OpenSSH and a number. Without eow@openssh.com, `ssh host yes | head` would never end.
+// version is the version string that the gateway presents to clients and servers. Both use OpenSSH's extensions only if it
+// begins with OpenSSH and a number. Without eow@openssh.com, `ssh host yes | head` would never end.
 const version = "SSH-2.0-OpenSSH_9.2 sttcp"
 
 var errUnknownHostKey = errors.New("unknown host key")
@@ -31,9 +31,10 @@ type algorithms struct {
 
 func algorithmsOf(keys *keys.SSH) algorithms { return algorithms{hasLegacy: keys.LegacyAlgorithms} }
 
-// forClients returns the transport algorithms offered to clients. Without the legacy algorithms, ssh-audit reports no failures for them.
-// Group 14 is for clients without Curve25519. The group exchange is the only safe key exchange in JSch 0.1, so it is included although an
-// attacker can make it four times as expensive. JSch also needs a MAC without "etm", as do older versions of libssh2.
+// forClients returns the transport algorithms offered to clients. Without the legacy algorithms, ssh-audit reports no failures
+// for them. Group 14 is for clients without Curve25519. The group exchange is the only safe key exchange in JSch 0.1, so it is
+// included although an attacker can make it four times as expensive. JSch also needs a MAC without "etm", as do older versions
+// of libssh2.
 func (a algorithms) forClients() ssh.Config {
 	config := ssh.Config{
 		KeyExchanges: []string{
@@ -64,7 +65,8 @@ func (a algorithms) forServers() ssh.Config {
 	return config
 }
 
-// forUserKeys returns the algorithms with which a client may sign. The servers must accept the client's choice too; see tryProvenKey.
+// forUserKeys returns the algorithms with which a client may sign. The servers must accept the client's choice too; see
+// tryProvenKey.
 func (a algorithms) forUserKeys() []string {
 	if a.hasLegacy {
 		return union(ssh.SupportedAlgorithms().PublicKeyAuths, ssh.InsecureAlgorithms().PublicKeyAuths)
@@ -116,7 +118,8 @@ func (a algorithms) clientConfig(user string, hostKeys []ssh.PublicKey) *ssh.Cli
 	return config
 }
 
-// names returns the names of all algorithms that a client may choose in the key exchange, if the gateway has a host key of each type.
+// names returns the names of all algorithms that a client may choose in the key exchange, if the gateway has a host key of each
+// type.
 func (a algorithms) names() []string {
 	config := a.forClients()
 	config.SetDefaults() // adds the aliases

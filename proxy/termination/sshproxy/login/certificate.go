@@ -14,12 +14,12 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// clockTolerance is how far a server's clock may differ from the gateway's. A certificate is useless after its login, because its private
-// key is discarded.
+// clockTolerance is how far a server's clock may differ from the gateway's. A certificate is useless after its login, because
+// its private key is discarded.
 const clockTolerance = time.Hour
 
-// issueCertificate returns a new key with a certificate, signed by the gateway's loginKey, which states that the client owns the key
-// proven. The certificate restricts nothing, so the client has the rights that the server grants to its own key.
+// issueCertificate returns a new key with a certificate, signed by the gateway's loginKey, which states that the client owns
+// the key proven. The certificate restricts nothing, so the client has the rights that the server grants to its own key.
 func issueCertificate(loginKey ssh.Signer, proven ssh.PublicKey, client netip.AddrPort, now time.Time) (ssh.Signer, error) {
 	signer, err := newSignerLike(proven)
 	if err != nil {
@@ -43,8 +43,8 @@ func issueCertificate(loginKey ssh.Signer, proven ssh.PublicKey, client netip.Ad
 	return ssh.NewCertSigner(certificate, signer)
 }
 
-// principals returns the certificate principals for a key. The first is the key in base64, for an AuthorizedPrincipalsCommand. The others
-// are for SSHDLines: TYPE:KEY, with each type that sshd accepts for this key in authorized_keys.
+// principals returns the certificate principals for a key. The first is the key in base64, for an AuthorizedPrincipalsCommand.
+// The others are for SSHDLines: TYPE:KEY, with each type that sshd accepts for this key in authorized_keys.
 func principals(key ssh.PublicKey) []string {
 	types := []string{key.Type()}
 	switch key.Type() {

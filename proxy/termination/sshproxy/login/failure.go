@@ -36,8 +36,8 @@ func (l *login) recordAttempt(_ ssh.ConnMetadata, _ string, err error) {
 	}
 }
 
-// failure returns why the client failed to log in. err is the library's error, or nil. It may contain the client's secrets, so its text is
-// not included.
+// failure returns why the client failed to log in. err is the library's error, or nil. It may contain the client's secrets, so
+// its text is not included.
 func (l *login) failure(err error) *termination.CloseReason {
 	if l.end != nil {
 		return l.end

@@ -58,7 +58,8 @@ func (k *keyExchangeInit) parse(stream io.Reader) (err error) {
 	return ssh.Unmarshal(payload, k)
 }
 
-// names returns the offered algorithms, without the names that only announce an extension (RFC 8308, 2.1; OpenSSH's PROTOCOL, 1.10).
+// names returns the offered algorithms, without the names that only announce an extension (RFC 8308, 2.1; OpenSSH's PROTOCOL,
+// 1.10).
 func (k *keyExchangeInit) names() []string {
 	all := union(k.KeyExchanges, k.HostKeys, k.CiphersToServer, k.CiphersToClient, k.MACsToServer, k.MACsToClient)
 	return slices.DeleteFunc(all, func(name string) bool {

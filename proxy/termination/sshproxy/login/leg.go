@@ -55,8 +55,8 @@ type prompt struct {
 	echoes            []bool
 }
 
-// agreesWith reports whether two replies have the same outcome and the same questions, so that the client's next step can be sent to both
-// servers.
+// agreesWith reports whether two replies have the same outcome and the same questions, so that the client's next step can be
+// sent to both servers.
 func (r reply) agreesWith(other reply) bool {
 	return r.stepResult == other.stepResult && slices.Equal(r.prompt.questions, other.prompt.questions)
 }
@@ -93,8 +93,8 @@ func (s publicKeyOnlySigner) SignWithAlgorithm(random io.Reader, data []byte, _ 
 	return s.Sign(random, data)
 }
 
-// leg is a login at one server. The library drives a login through callbacks, so each leg has a goroutine, which sends one reply when it
-// has connected, and one for each step.
+// leg is a login at one server. The library drives a login through callbacks, so each leg has a goroutine, which sends one
+// reply when it has connected, and one for each step.
 type leg struct {
 	server  catalog.Server
 	ctx     context.Context // cancelling it closes the socket
@@ -209,8 +209,8 @@ func (c *bannerConn) isRefusal() bool {
 	return slices.ContainsFunc(refusals, func(refusal string) bool { return strings.HasPrefix(greeting, refusal) })
 }
 
-// handshake is like ssh.NewClientConn, but returns when the socket fails. On its own, the SSH library would report a broken socket to
-// AuthCallback as a refused attempt.
+// handshake is like ssh.NewClientConn, but returns when the socket fails. On its own, the SSH library would report a broken
+// socket to AuthCallback as a refused attempt.
 func handshake(socket net.Conn, config *ssh.ClientConfig) (relay.Peer, error) {
 	alive, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
@@ -270,7 +270,8 @@ func (l *leg) send(r reply) {
 	}
 }
 
-// errorReportingConn reports the errors of a socket. The library reads from the socket continuously, even while it waits for a callback.
+// errorReportingConn reports the errors of a socket. The library reads from the socket continuously, even while it waits for a
+// callback.
 type errorReportingConn struct {
 	net.Conn
 	fail func(error)

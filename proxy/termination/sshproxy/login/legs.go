@@ -80,8 +80,8 @@ func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
 	go l.run(s.acceptor, s.realClient, user)
 }
 
-// exchange sends a login step to all servers and waits for their replies. It drops a server that replies much later than the fastest
-// server.
+// exchange sends a login step to all servers and waits for their replies. It drops a server that replies much later than the
+// fastest server.
 func (s *legs) exchange(ctx context.Context, next authStep) {
 	for _, l := range s.list {
 		l.reply = reply{stepResult: pending}
@@ -89,8 +89,8 @@ func (s *legs) exchange(ctx context.Context, next authStep) {
 	}
 	s.await(ctx, replyTimeout, s.hasReply)
 	timeout := s.acceptor.service.LagLimit()
-	// Servers delay the refusal of a wrong password. Wait longer; otherwise a quick success on the backup would cause the primary to be
-	// dropped as slow, overruling its refusal.
+	// Servers delay the refusal of a wrong password. Wait longer; otherwise a quick success on the backup would cause the primary
+	// to be dropped as slow, overruling its refusal.
 	if primary := s.reply().stepResult; next.isSecret && (primary == pending || primary == refused) {
 		timeout += refusalDelay
 	}

@@ -29,13 +29,14 @@ const (
 	// guessRecheck is how often a delayed attempt checks whether its client network may guess again.
 	guessRecheck = 100 * time.Millisecond
 
-	// A login is idle when it has waited for its client for longer than idleAfter. Each client network may have maxIdlers idle logins that
-	// keep connections to the servers open. By default, sshd begins to refuse connections at 10 unfinished logins (MaxStartups).
+	// A login is idle when it has waited for its client for longer than idleAfter. Each client network may have maxIdlers idle
+	// logins that keep connections to the servers open. By default, sshd begins to refuse connections at 10 unfinished logins
+	// (MaxStartups).
 	maxIdlers = 8
 	idleAfter = time.Second
 
-	// maxLoginBytes limits what a client may send before it has logged in. While an attempt waits for the servers, the library would buffer
-	// 4 MiB.
+	// maxLoginBytes limits what a client may send before it has logged in. While an attempt waits for the servers, the library
+	// would buffer 4 MiB.
 	maxLoginBytes = 128 << 10
 
 	warnEvery = time.Minute
@@ -109,9 +110,9 @@ func (c *preAuthConn) limit(key ssh.Signer) ssh.Signer {
 	return key
 }
 
-// keyExchangeLimiter is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman computation before
-// the login. limitedKey alone would act too late, because that computation precedes the signature and is more expensive. keyExchangeLimiter
-// recognises a Diffie-Hellman secret by its size: no other read is as large.
+// keyExchangeLimiter is the connection's source of randomness. It keeps a client from forcing a second Diffie-Hellman
+// computation before the login. limitedKey alone would act too late, because that computation precedes the signature and is
+// more expensive. keyExchangeLimiter recognises a Diffie-Hellman secret by its size: no other read is as large.
 type keyExchangeLimiter struct{ conn *preAuthConn }
 
 func (r keyExchangeLimiter) Read(b []byte) (int, error) {
@@ -138,8 +139,8 @@ func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm s
 	return k.MultiAlgorithmSigner.SignWithAlgorithm(random, data, algorithm)
 }
 
-// passwordLimiter rate-limits wrong passwords for each client network (a client's address or network). It only delays attempts and never
-// refuses them, so a user who shares an address with an attacker can still log in.
+// passwordLimiter rate-limits wrong passwords for each client network (a client's address or network). It only delays attempts
+// and never refuses them, so a user who shares an address with an attacker can still log in.
 type passwordLimiter struct {
 	now     func() time.Time
 	mu      sync.Mutex
@@ -185,8 +186,8 @@ func (l *passwordLimiter) refund(to clientnet.ID) {
 	}
 }
 
-// pendingLogins limits the logins that are waiting for their clients. Otherwise such logins could use up the servers' MaxStartups and lock
-// out all other clients.
+// pendingLogins limits the logins that are waiting for their clients. Otherwise such logins could use up the servers'
+// MaxStartups and lock out all other clients.
 type pendingLogins struct {
 	after   time.Duration
 	mu      sync.Mutex                       // also held during giveWay
@@ -199,8 +200,8 @@ type pendingLogin struct {
 	giveWay func() // closes its legs; nil once it is no longer waiting
 }
 
-// watch counts a login as idle once it has waited for l.after. If its client network already has maxIdlers idle logins, watch calls giveWay
-// instead. After stop has returned, the login is no longer counted, and giveWay does not run. stop is idempotent.
+// watch counts a login as idle once it has waited for l.after. If its client network already has maxIdlers idle logins, watch
+// calls giveWay instead. After stop has returned, the login is no longer counted, and giveWay does not run. stop is idempotent.
 func (l *pendingLogins) watch(from clientnet.ID, giveWay func()) (stop func()) {
 	login := &pendingLogin{since: time.Now(), giveWay: giveWay}
 	timer := time.AfterFunc(l.after, func() {
@@ -222,7 +223,8 @@ func (l *pendingLogins) watch(from clientnet.ID, giveWay func()) (stop func()) {
 	}
 }
 
-// makeRoom closes the server connections of one idle login, if any exists: the oldest login of the client network that has the most.
+// makeRoom closes the server connections of one idle login, if any exists: the oldest login of the client network that has the
+// most.
 func (l *pendingLogins) makeRoom() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

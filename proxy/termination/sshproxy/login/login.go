@@ -1,9 +1,9 @@
 // Package login authenticates SSH clients by relaying their login attempts to the servers, which make the decision.
 //
-// The gateway opens an SSH connection (a leg) to each of the client's servers, and sends every login attempt to all legs. The client
-// receives the primary's reply, and a backup that disagrees is dropped. Passwords and keyboard-interactive responses are forwarded. A
-// signature is valid only for the client's own connection, so for public keys the gateway asks the servers whether they accept the client's
-// key, verifies the signature itself, and logs in with a certificate that names this key.
+// The gateway opens an SSH connection (a leg) to each of the client's servers, and sends every login attempt to all legs. The
+// client receives the primary's reply, and a backup that disagrees is dropped. Passwords and keyboard-interactive responses are
+// forwarded. A signature is valid only for the client's own connection, so for public keys the gateway asks the servers whether
+// they accept the client's key, verifies the signature itself, and logs in with a certificate that names this key.
 package login
 
 import (
@@ -75,8 +75,8 @@ func NewAcceptor(service termination.Service, keys *keys.SSH) *Acceptor {
 	return a
 }
 
-// Accept performs the key exchange and the login with a client. It returns the client's connection and one or two legs, the primary first,
-// which the caller must close. If the login fails, Accept closes all connections and returns the reason instead.
+// Accept performs the key exchange and the login with a client. It returns the client's connection and one or two legs, the
+// primary first, which the caller must close. If the login fails, Accept closes all connections and returns the reason instead.
 func (a *Acceptor) Accept(ctx context.Context, client termination.Client) (relay.Peer, []relay.Leg, *termination.CloseReason) {
 	loginCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -193,7 +193,7 @@ func (l *login) tryPassword(meta ssh.ConnMetadata, password []byte) (*ssh.Permis
 	}
 	return nil, l.try(meta, methodPassword, func() stepResult {
 		result := l.exchange(authStep{method: func(*leg) ssh.AuthMethod { return ssh.Password(string(password)) }, isSecret: true})
-		l.settleGuess(result)
+		l.refundIfCorrect(result)
 		return result
 	})
 }
@@ -213,28 +213,28 @@ func (l *login) tryInteractive(meta ssh.ConnMetadata, ask ssh.KeyboardInteractiv
 				return refused
 			}
 			result = l.exchange(authStep{responses: responses, abandons: err != nil || round == maxPrompts, isSecret: true})
-			l.settleGuess(result)
+			l.refundIfCorrect(result)
 		}
 		return result
 	})
 }
 
 // refundIfCorrect refunds the attempt to the client's rate limit if the secret was correct.
-func (l *login) settleGuess(result stepResult) {
+func (l *login) refundIfCorrect(result stepResult) {
 	if result == admitted || result == partial {
 		l.passwordLimiter.refund(l.origin)
 	}
 }
 
-// askAboutKey reports whether the primary would accept a key. The client has proved nothing yet, and a nil error does not let it in: the
-// library next verifies the signature and calls tryProvenKey.
+// askAboutKey reports whether the primary would accept a key. The client has proved nothing yet, and a nil error does not let
+// it in: the library next verifies the signature and calls tryProvenKey.
 func (l *login) askAboutKey(meta ssh.ConnMetadata, key ssh.PublicKey) (*ssh.Permissions, error) {
 	if _, isCertificate := key.(*ssh.Certificate); isCertificate {
 		l.obstacle = userCertificate
 		return nil, errRefused
 	}
-	// Refuse a key that this login has already used. The servers receive a new certificate each time, so they could not notice that one key
-	// serves as both factors of `publickey,publickey`.
+	// Refuse a key that this login has already used. The servers receive a new certificate each time, so they could not notice
+	// that one key serves as both factors of `publickey,publickey`.
 	if slices.Contains(l.usedKeys, string(key.Marshal())) {
 		return nil, errRefused
 	}
@@ -324,8 +324,9 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 	return l.end == nil
 }
 
-// pause marks the login as waiting for its client. If too many logins of the same client network have been waiting for a long time, this
-// login's server connections are closed, and its next attempt reconnects. Connections that have already logged in are never closed.
+// pause marks the login as waiting for its client. If too many logins of the same client network have been waiting for a long
+// time, this login's server connections are closed, and its next attempt reconnects. Connections that have already logged in
+// are never closed.
 func (l *login) pause() {
 	if last := l.legs.reply().stepResult; last != lost && last != admitted {
 		l.resume = l.pendingLogins.watch(l.origin, l.legs.dropAll)

@@ -37,8 +37,8 @@ const (
 	// LinesMissing: the lines of SSHDLines are not in effect for this login key and the probe's source address. The server refuses the
 	// login key, unless it has other lines with the same effect.
 	LinesMissing
-	// PathAssumed: the lines of SSHDLines are in effect, but were generated without reading the server's sshd_config, so they may name the
-	// wrong AuthorizedKeysFile.
+	// PathAssumed: the lines of SSHDLines are in effect, but were generated without reading the server's sshd_config, so they may
+	// name the wrong AuthorizedKeysFile.
 	PathAssumed
 	// Ready: the host key is known. If the service has a login key, the lines of SSHDLines are in effect and were generated from an
 	// sshd_config.
@@ -54,13 +54,13 @@ type ProbeReport struct {
 	LegacyAlgorithms []string
 	// UnknownAlgorithms lists the server's algorithms that the gateway never offers.
 	UnknownAlgorithms []string
-	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer, and Probe did
-	// not find the lines of ExemptionLines.
+	// MayPenalise means that the server may block the gateway's address after failed logins. It runs OpenSSH 9.8 or newer, and
+	// Probe did not find the lines of ExemptionLines.
 	MayPenalise bool
 }
 
-// The defaults of sshd's PerSourcePenalties. sshd refuses an address whose penalties add up to more than 15 s, and penalties expire in real
-// time.
+// The defaults of sshd's PerSourcePenalties. sshd refuses an address whose penalties add up to more than 15 s, and penalties
+// expire in real time.
 const (
 	noLoginPenalty     = time.Second
 	unknownUserPenalty = 5 * time.Second
@@ -71,10 +71,10 @@ const (
 // probeTimeout limits the duration of each connection of Probe.
 const probeTimeout = 10 * time.Second
 
-// Probe examines the server at an address without logging in. dial must connect to it from one of the sources of SSHDLines. Probe connects
-// up to five times and asks for the login methods of users that do not exist. If the server may penalise that, Probe waits until the
-// penalties have expired, for up to 21 s. The error explains the verdicts Unknown, UnknownHostKey and NoCommonAlgorithm, and is nil with
-// the others.
+// Probe examines the server at an address without logging in. dial must connect to it from one of the sources of SSHDLines.
+// Probe connects up to five times and asks for the login methods of users that do not exist. If the server may penalise that,
+// Probe waits until the penalties have expired, for up to 21 s. The error explains the verdicts Unknown, UnknownHostKey and
+// NoCommonAlgorithm, and is nil with the others.
 func Probe(ctx context.Context, dial func(context.Context) (net.Conn, error), server netip.AddrPort, keys *keys.SSH) (ProbeReport, error) {
 	p := &prober{dial: dial, keys: keys, serverKeys: keys.ServerKeys(server, ""), sleep: wait.Sleep}
 	return p.run(ctx)

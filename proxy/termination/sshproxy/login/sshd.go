@@ -13,8 +13,8 @@ import (
 // DefaultAuthorizedKeys is the first file of sshd's default for AuthorizedKeysFile.
 const DefaultAuthorizedKeys = "%h/.ssh/authorized_keys"
 
-// Extended regular expressions for a line of authorized_keys; see sshd(8). They have no backslash before a quote or another backslash,
-// because sshd would remove it.
+// Extended regular expressions for a line of authorized_keys; see sshd(8). They have no backslash before a quote or another
+// backslash, because sshd would remove it.
 const (
 	blanks = `[[:blank:]]+`
 	// optionPart is a character of the options, or a whole quoted value. A quote after a backslash does not end the
@@ -27,8 +27,8 @@ const (
 		`(AAAA[+/=[:alnum:]]+)([[:space:]].*)?$`
 )
 
-// stopAtOddSpace makes sed quit at a line with a CR, VT or FF before a word. sshd ignores these within a key. It also makes sed quit at any
-// other control character, because a NUL ends the line for sshd.
+// stopAtOddSpace makes sed quit at a line with a CR, VT or FF before a word. sshd ignores these within a key. It also makes sed
+// quit at any other control character, because a NUL ends the line for sshd.
 const stopAtOddSpace = `h; s/[[:blank:]]/-/g; /[[:space:]][^-[:space:]]/q; s/[[:space:]]//g; /[[:cntrl:]]/q; g`
 
 // keysCommand begins the AuthorizedKeysCommand of SSHDLines. In sshd's own locale, sed would skip each line with a byte that is
@@ -38,9 +38,9 @@ const keysCommand = "/usr/bin/env LC_ALL=C /bin/sed -nE"
 // SSHDLines returns the lines for the end of sshd_config with which a server accepts the gateway's certificates.
 // sources are the addresses from which the gateways connect; none means any, as with `source: client`.
 //
-// The command turns each line of a user's AuthorizedKeysFile into one that accepts a certificate of loginKey for that line's key, with that
-// line's options. As a result, sshd chooses among the lines and applies the options as it does for the key itself. The command must not
-// skip a line that sshd accepts, because a later line may give the same key more rights.
+// The command turns each line of a user's AuthorizedKeysFile into one that accepts a certificate of loginKey for that line's
+// key, with that line's options. As a result, sshd chooses among the lines and applies the options as it does for the key
+// itself. The command must not skip a line that sshd accepts, because a later line may give the same key more rights.
 func SSHDLines(sources []netip.Addr, loginKey ssh.PublicKey, config SSHDConfig) (string, error) {
 	const block = `Match %s
   AuthorizedKeysCommandUser %%u
@@ -73,8 +73,8 @@ func SSHDLines(sources []netip.Addr, loginKey ssh.PublicKey, config SSHDConfig) 
 	return lines.String() + markerLines(sources, marker), nil
 }
 
-// ExemptionLines returns the lines for the end of sshd_config with which OpenSSH 9.8 or newer does not penalise the sources for the wrong
-// passwords of their clients. Older versions reject these lines.
+// ExemptionLines returns the lines for the end of sshd_config with which OpenSSH 9.8 or newer does not penalise the sources for
+// the wrong passwords of their clients. Older versions reject these lines.
 func ExemptionLines(sources []netip.Addr, config SSHDConfig) (string, error) {
 	marker := markerLines(sources, exemptMarker)
 	exempt := config.exemptions()

@@ -47,8 +47,8 @@ type keysFile struct {
 	path     string // absolute, with sshd's tokens; empty: none
 }
 
-// These patterns match the subset of sshd_config's syntax that the gateway understands. The gateway rejects anything else, even if sshd
-// accepts it.
+// These patterns match the subset of sshd_config's syntax that the gateway understands. The gateway rejects anything else, even
+// if sshd accepts it.
 var (
 	settingForm      = regexp.MustCompile(`^([[:alnum:]]+)(?:[ \t]*=[ \t]*|[ \t]+)(.*?)(?:[ \t]+#.*)?$`)
 	pathForm         = regexp.MustCompile(`^([-\w./@+,:]|%[huU])+$`)
@@ -67,9 +67,9 @@ func AssumeSSHDConfig(authorizedKeys string) (SSHDConfig, error) {
 	return SSHDConfig{assumedPath: authorizedKeys}, nil
 }
 
-// ReadSSHDConfig reads a server's configuration. input is the text of sshd_config, or a tar archive that begins with this file and contains
-// all the files that it includes. Concatenated files would not work: a Match block ends with its file, and only an archive shows that a
-// directory is empty.
+// ReadSSHDConfig reads a server's configuration. input is the text of sshd_config, or a tar archive that begins with this file
+// and contains all the files that it includes. Concatenated files would not work: a Match block ends with its file, and only an
+// archive shows that a directory is empty.
 func ReadSSHDConfig(input []byte) (SSHDConfig, error) {
 	files, err := unpack(input)
 	if err != nil {
@@ -204,8 +204,8 @@ func (r *configReader) readFile(name string, outer configBlock) error {
 	return nil
 }
 
-// words splits a value at blanks and removes the quotes around a whole word. Any other quote stays, so that the later syntax check rejects
-// it.
+// words splits a value at blanks and removes the quotes around a whole word. Any other quote stays, so that the later syntax
+// check rejects it.
 func words(value string) []string {
 	all := strings.FieldsFunc(value, func(c rune) bool { return c == ' ' || c == '\t' })
 	for i, word := range all {
@@ -299,9 +299,9 @@ func (s sshdSetting) keysFile() (keysFile, error) {
 	return keysFile{criteria: s.criteria, path: only}, err
 }
 
-// onlyPath returns the absolute path of the one file that AuthorizedKeysFile names, or "" for none. For sshd's default list, it returns the
-// first file. It rejects other lists: sshd skips a file that others can write, but the command of SSHDLines does not, so sshd could accept
-// a key from one file while the command takes its rights from another.
+// onlyPath returns the absolute path of the one file that AuthorizedKeysFile names, or "" for none. For sshd's default list, it
+// returns the first file. It rejects other lists: sshd skips a file that others can write, but the command of SSHDLines does
+// not, so sshd could accept a key from one file while the command takes its rights from another.
 func onlyPath(paths []string) (string, error) {
 	if len(paths) == 1 && strings.EqualFold(paths[0], "none") {
 		return "", nil
@@ -323,8 +323,8 @@ func onlyPath(paths []string) (string, error) {
 	return absolute[0], nil
 }
 
-// checkCommand rejects an existing AuthorizedKeysCommand that conflicts with the command in SSHDLines, because sshd runs only one such
-// command.
+// checkCommand rejects an existing AuthorizedKeysCommand that conflicts with the command in SSHDLines, because sshd runs only
+// one such command.
 func (s sshdSetting) checkCommand(sources []netip.Addr) error {
 	if strings.EqualFold(s.value, "none") && !s.isMatch {
 		return nil

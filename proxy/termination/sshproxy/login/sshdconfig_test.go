@@ -134,7 +134,7 @@ func TestSSHDConfigIsRefused(t *testing.T) {
 	for input, want := range map[string]string{
 		"":                                      "it is empty",
 		"Include /etc/ssh/sshd_config.d/*.conf": ArchiveCommand,
-		`"AuthorizedKeysFile" /a`:               "sshd_config:1: this is no keyword",
+		`"AuthorizedKeysFile" /a`:               "sshd_config:1: this is not a keyword",
 		"AuthorizedKeysFile /a /b":              "name only one",
 		"AuthorizedKeysFile /keys/*":            "cannot name",
 		`AuthorizedKeysFile "/a b"`:             "cannot name",

@@ -22,8 +22,9 @@ const (
 	lostLine    = "sttcp: the server was lost, and no other one can continue this output.\r\n"
 )
 
-// lostStatus is the exit status after the server is lost. ssh uses the same status for its own errors. Some clients would report 0 if they
-// received no status. A server that closes its connection together with a channel is also treated as lost, but OpenSSH does not do that.
+// lostStatus is the exit status after the server is lost. ssh uses the same status for its own errors. Some clients would
+// report 0 if they received no status. A server that closes its connection together with a channel is also treated as lost, but
+// OpenSSH does not do that.
 const lostStatus = 255
 
 // channel is a client's channel, together with its counterparts on the servers. The connection's mutex guards it.
@@ -60,18 +61,19 @@ type channel struct {
 
 // serverChannel is a channel at one server.
 type serverChannel struct {
-	channel  ssh.Channel // nil until it is open
-	requests <-chan *ssh.Request
-	opening  bool
-	refusal  error
-	exit     *ssh.Request
-	settled  chan struct{} // closed when the exit status arrives, or the channel closes without one
-	settling bool          // a goroutine is determining how the channel ended
-	reading  bool
-	closing  bool
+	channel        ssh.Channel // nil until it is open
+	requests       <-chan *ssh.Request
+	opening        bool
+	refusal        error
+	exit           *ssh.Request
+	ended          chan struct{} // closed when the exit status arrives, or the channel closes without one
+	determiningEnd bool          // a goroutine is determining how the channel ended
+	reading        bool
+	closing        bool
 }
 
-// channelState is the part of a channel's state that serve acts on. serve wakes only when this state changes, not for each piece of data.
+// channelState is the part of a channel's state that serve acts on. serve wakes only when this state changes, not for each
+// piece of data.
 type channelState struct {
 	reply              tee.Reply
 	result             tee.Result
@@ -164,9 +166,9 @@ func (ch *channel) driveSide(i int) {
 	}
 }
 
-// leaveSide ends the channel at a server that the tee has dropped. Closing the channel would look like a regular EOF to a program that is
-// still running. Instead, that program simply receives no more input, and the whole connection to the server is closed once no other
-// channel needs it.
+// leaveSide ends the channel at a server that the tee has dropped. Closing the channel would look like a regular EOF to a
+// program that is still running. Instead, that program simply receives no more input, and the whole connection to the server is
+// closed once no other channel needs it.
 func (ch *channel) leaveSide(i int) {
 	c, l, s := ch.conn, ch.conn.legs[i], &ch.sides[i]
 	switch {
@@ -248,7 +250,7 @@ func (ch *channel) openSide(i int, open channelOpener) tee.Reply {
 		ch.update(func(time.Time) {
 			s.channel = channel
 			s.requests = requests
-			s.settled = make(chan struct{})
+			s.ended = make(chan struct{})
 			s.opening = false
 		})
 		return tee.Accepted
@@ -273,8 +275,8 @@ func (ch *channel) openSide(i int, open channelOpener) tee.Reply {
 	return reply
 }
 
-// serve handles the channel requests of the client and the servers, and sends replies, EOF and the exit status to the client. It returns
-// when the channel has ended on all sides. client is nil if the channel could not be opened.
+// serve handles the channel requests of the client and the servers, and sends replies, EOF and the exit status to the client.
+// It returns when the channel has ended on all sides. client is nil if the channel could not be opened.
 func (ch *channel) serve(client ssh.Channel, requests <-chan *ssh.Request) {
 	ch.update(func(time.Time) {
 		ch.client = client
@@ -402,8 +404,8 @@ func (ch *channel) startProgram(request, argument string) {
 	ch.start()
 }
 
-// start begins forwarding the client's data. The SSH library delivers data and requests separately, so data forwarded any earlier could
-// overtake the request that starts the program.
+// start begins forwarding the client's data. The SSH library delivers data and requests separately, so data forwarded any
+// earlier could overtake the request that starts the program.
 func (ch *channel) start() {
 	if !ch.started && ch.client != nil {
 		ch.conn.spawn(ch.readInput)
@@ -423,7 +425,7 @@ func (ch *channel) handleServerRequest(i int, r *ssh.Request) {
 		s := &ch.sides[i]
 		if s.exit == nil {
 			s.exit = r
-			close(s.settled)
+			close(s.ended)
 		}
 		if r == nil {
 			s.requests = nil
@@ -431,14 +433,14 @@ func (ch *channel) handleServerRequest(i int, r *ssh.Request) {
 	})
 }
 
-// determineEnd determines how a server ended the channel, once one of its streams has ended. The library reports a lost connection as the
-// end of each channel, and sshd may send the exit status before the last output. Only a reply to a later keep-alive therefore proves that
-// the output is complete.
-func (ch *channel) settle(i int) {
+// determineEnd determines how a server ended the channel, once one of its streams has ended. The library reports a lost
+// connection as the end of each channel, and sshd may send the exit status before the last output. Only a reply to a later
+// keep-alive therefore proves that the output is complete.
+func (ch *channel) determineEnd(i int) {
 	l, s, end := ch.conn.legs[i], &ch.sides[i], tee.Lost
 	if l.answers() {
 		ch.update(func(time.Time) { ch.tee.ConfirmEOF(i) })
-		<-s.settled
+		<-s.ended
 		var exit *ssh.Request
 		var isIntended bool
 		ch.conn.locked(func() { exit, isIntended = s.exit, ch.clientKilled })

@@ -119,11 +119,11 @@ func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP, isRsync bool) {
 	var isFirst bool
 	ch.update(func(time.Time) {
 		ch.tee.Drain(i, stream)
-		isFirst = !s.settling
-		s.settling = true
+		isFirst = !s.determiningEnd
+		s.determiningEnd = true
 	})
 	if isFirst {
-		ch.settle(i)
+		ch.determineEnd(i)
 	}
 }
 

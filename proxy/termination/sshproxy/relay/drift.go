@@ -53,8 +53,8 @@ func (ch *channel) checkDrift() {
 	}
 }
 
-// serversOf returns the ID of the server of leg i. If the connection should have a second leg but never had one, serversOf returns all
-// other servers, because all of them missed the channel.
+// serversOf returns the ID of the server of leg i. If the connection should have a second leg but never had one, serversOf
+// returns all other servers, because all of them missed the channel.
 func (c *connection) serversOf(i int) (ids []uint16) {
 	if i < len(c.legs) {
 		return []uint16{c.legs[i].Server}
@@ -75,8 +75,8 @@ func (c *connection) serversOf(i int) (ids []uint16) {
 type remoteProgram struct {
 	channel ssh.Channel
 	ended   <-chan struct{}
-	// readsStream is true if the program could mistake the loss of the connection for the regular end of its input, even if no input has
-	// arrived yet. It is false for a terminal, which receives a hangup, and for SFTP, whose requests have lengths.
+	// readsStream is true if the program could mistake the loss of the connection for the regular end of its input, even if no
+	// input has arrived yet. It is false for a terminal, which receives a hangup, and for SFTP, whose requests have lengths.
 	readsStream bool
 	isCutShort  bool // it received data, but not the EOF
 }
@@ -85,11 +85,11 @@ func (ch *channel) programAt(i int) remoteProgram {
 	s := &ch.sides[i]
 	hasData, hasGotEnd := ch.tee.HasData(), ch.tee.HasGotEnd(i)
 	readsStream := (hasData || !hasGotEnd) && !ch.wantsPTY && !ch.isSFTP
-	return remoteProgram{channel: s.channel, ended: s.settled, readsStream: readsStream, isCutShort: readsStream && hasData && !hasGotEnd}
+	return remoteProgram{channel: s.channel, ended: s.ended, readsStream: readsStream, isCutShort: readsStream && hasData && !hasGotEnd}
 }
 
-// terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH supports this since version
-// 7.9, except for forced commands.
+// terminate signals a program (RFC 4254, 6.9), so that `cat >tmp && mv tmp data` does not reach mv. OpenSSH supports this since
+// version 7.9, except for forced commands.
 func (p remoteProgram) terminate() {
 	_, _ = p.channel.SendRequest("signal", false, ssh.Marshal(struct{ Name string }{string(ssh.SIGTERM)}))
 }
@@ -112,9 +112,9 @@ func (c *connection) disconnect(i int) {
 	})
 }
 
-// endPrograms waits until the programs have ended. A program with truncated input is sent SIGTERM immediately, and the other programs after
-// the timeout. The connection must stay open until then: sshd discards its buffered input when the connection ends, and a stalled server
-// may not have handled the signal yet.
+// endPrograms waits until the programs have ended. A program with truncated input is sent SIGTERM immediately, and the other
+// programs after the timeout. The connection must stay open until then: sshd discards its buffered input when the connection
+// ends, and a stalled server may not have handled the signal yet.
 func (l *leg) endPrograms(programs []remoteProgram, timeout time.Duration) {
 	isLate := time.After(timeout)
 	giveUp := time.AfterFunc(2*timeout, func() { _ = l.Conn.Close() }) // from the gateway's point of view, this ends all programs

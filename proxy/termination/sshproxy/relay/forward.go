@@ -38,8 +38,8 @@ type globalReply struct {
 	payload     []byte
 }
 
-// ask sends a global request to the servers, and returns the primary's reply. The request goes to the backup second, and only if the
-// primary accepted it or is lost: a failover must not give the client what its server refused.
+// ask sends a global request to the servers, and returns the primary's reply. The request goes to the backup second, and only
+// if the primary accepted it or is lost: a failover must not give the client what its server refused.
 func (c *connection) ask(r *ssh.Request) globalReply {
 	var primary int
 	c.locked(func() { primary = c.primary })
@@ -63,8 +63,8 @@ func (c *connection) ask(r *ssh.Request) globalReply {
 	return first
 }
 
-// withPort returns the payload of a request for the backup. If the primary chose a port for `ssh -R 0:...`, the backup must listen on the
-// same port (RFC 4254, section 7.1).
+// withPort returns the payload of a request for the backup. If the primary chose a port for `ssh -R 0:...`, the backup must
+// listen on the same port (RFC 4254, section 7.1).
 func withPort(r *ssh.Request, reply []byte) []byte {
 	const anyPort = "\x00\x00\x00\x00"
 	address, isAny := strings.CutSuffix(string(r.Payload), anyPort)
@@ -91,8 +91,8 @@ func (c *connection) refuseRequest(i int, server *Peer, r *ssh.Request) {
 // maxKeepAlives limits the server keep-alives that are waiting for the client. sshd gives up after three by default.
 const maxKeepAlives = 64
 
-// refuse refuses a server's request. A keep-alive is answered only after the client has answered a keep-alive itself, so that the server's
-// ClientAliveInterval detects a client that has vanished. All replies are equal, so their order does not matter.
+// refuse refuses a server's request. A keep-alive is answered only after the client has answered a keep-alive itself, so that
+// the server's ClientAliveInterval detects a client that has vanished. All replies are equal, so their order does not matter.
 func (c *connection) refuse(r *ssh.Request) {
 	var waits, isFirst bool
 	c.locked(func() {
@@ -110,8 +110,8 @@ func (c *connection) refuse(r *ssh.Request) {
 	}
 }
 
-// probeClient sends the client a keep-alive, and then replies to those of the servers. It also replies if the client's connection has
-// ended, because a server may still be finishing a command.
+// probeClient sends the client a keep-alive, and then replies to those of the servers. It also replies if the client's
+// connection has ended, because a server may still be finishing a command.
 func (c *connection) probeClient() {
 	c.peer.answers()
 	var waiting []*ssh.Request
@@ -152,8 +152,8 @@ func (c *connection) openForClient(n ssh.NewChannel) {
 	})
 }
 
-// staysOnServer reports whether a channel terminates on the server that opens it. A tunnel to a third host must go through only one server,
-// or that host would receive each request twice.
+// staysOnServer reports whether a channel terminates on the server that opens it. A tunnel to a third host must go through only
+// one server, or that host would receive each request twice.
 func staysOnServer(n ssh.NewChannel) bool {
 	switch n.ChannelType() {
 	case "session", "direct-streamlocal@openssh.com":

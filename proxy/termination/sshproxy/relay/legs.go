@@ -11,8 +11,8 @@ import (
 
 const (
 	keepAlive = "keepalive@openssh.com"
-	// probesPerLimit is the number of keep-alives per lag.limit. A server is considered silent when the other server has answered this many
-	// while it has answered none.
+	// probesPerLimit is the number of keep-alives per lag.limit. A server is considered silent when the other server has answered
+	// this many while it has answered none.
 	probesPerLimit = 8
 	// probesWhenDown is the lower threshold for a server whose health checks fail.
 	probesWhenDown = 2
@@ -68,9 +68,9 @@ func (l *leg) aversion() legPenalty {
 	return wanted
 }
 
-// isSilent reports whether the server has stopped answering, so that open channels must drop it. Failed health checks alone are not enough,
-// because sshd's sessions keep working when its listener has died. "When a leg is dead" in docs/design/servers.md explains the rule and the
-// reasons for these numbers.
+// isSilent reports whether the server has stopped answering, so that open channels must drop it. Failed health checks alone are
+// not enough, because sshd's sessions keep working when its listener has died. "When a leg is dead" in docs/design/servers.md
+// explains the rule and the reasons for these numbers.
 func (l *leg) isSilent() bool {
 	return !l.up || l.missed >= probesPerLimit || l.state == conn.ServerDown && l.missed >= probesWhenDown
 }
@@ -111,7 +111,8 @@ func (c *connection) reconsider() {
 	c.leaveUnwanted()
 }
 
-// leaveUnwanted closes the connection to the worse of two servers (see legPenalty), as soon as no channel or forwarded port needs it.
+// leaveUnwanted closes the connection to the worse of two servers (see legPenalty), as soon as no channel or forwarded port
+// needs it.
 func (c *connection) leaveUnwanted() {
 	if !c.hasBackup() || c.hasEqualLegs() {
 		return
@@ -188,8 +189,8 @@ func (c *connection) watchIn(now time.Time, wait time.Duration) {
 	})
 }
 
-// probe sends a keep-alive to each server that has answered the previous keep-alive. A server's silence is measured in replies of the other
-// server, not in time, so neither server is blamed while the gateway can reach neither.
+// probe sends a keep-alive to each server that has answered the previous keep-alive. A server's silence is measured in replies
+// of the other server, not in time, so neither server is blamed while the gateway can reach neither.
 func (c *connection) probe() {
 	c.probeTimer.due = time.Time{}
 	if !c.hasBackup() || !c.isWaiting() {

@@ -1,5 +1,5 @@
-// Package relay forwards a client's SSH channels to one or two servers, after the login. The SSH connection to each server is called a leg.
-// Package tee implements the rules for each channel, and this package does the I/O.
+// Package relay forwards a client's SSH channels to one or two servers, after the login. The SSH connection to each server is
+// called a leg. Package tee implements the rules for each channel, and this package does the I/O.
 //
 // One mutex guards a connection and its channels, and is never held during I/O. An idle connection has few goroutines,
 // because the goroutines that send to a server exist only while there is something to send.

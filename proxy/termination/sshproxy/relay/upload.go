@@ -65,8 +65,8 @@ func (w teeWriter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// lacksRequestedFile reports whether leg i is a backup whose rsync requested a file that the client never sent. This applies only if the
-// primary succeeded, because an interrupted primary may simply not have reached the file.
+// lacksRequestedFile reports whether leg i is a backup whose rsync requested a file that the client never sent. This applies
+// only if the primary succeeded, because an interrupted primary may simply not have reached the file.
 func (ch *channel) lacksRequestedFile(i int) bool {
 	own, other := ch.upload.requests[i], ch.upload.requests[1-i]
 	if own == nil || other == nil || i == ch.tee.Primary() {

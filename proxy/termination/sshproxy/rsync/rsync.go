@@ -1,9 +1,10 @@
 // Package rsync determines which files a receiving rsync requests.
 //
-// The receiver compares the client's list of files with its own files, and requests those that differ. The client sees only the primary's
-// requests. The backup therefore never receives a file that only it requested, yet still exits with status 0.
+// The receiver compares the client's list of files with its own files, and requests those that differ. The client sees only the
+// primary's requests. The backup therefore never receives a file that only it requested, yet still exits with status 0.
 //
-// The protocol has no specification. This package follows compat.c, io.c and generator.c of rsync 3, for protocol versions 29 and later.
+// The protocol has no specification. This package follows compat.c, io.c and generator.c of rsync 3, for protocol versions 29
+// and later.
 package rsync
 
 import (
@@ -57,8 +58,8 @@ const (
 // FileRequests records, for each file in the client's list, whether and why a receiver requested it.
 type FileRequests []requestReason
 
-// LacksFile reports whether the backup, whose requests are r, needs a file that the primary did not request. The client sees only the
-// primary's requests, so it did not send that file.
+// LacksFile reports whether the backup, whose requests are r, needs a file that the primary did not request. The client sees
+// only the primary's requests, so it did not send that file.
 func (r FileRequests) LacksFile(primary FileRequests) bool {
 	for file, own := range r {
 		served := notRequested
@@ -72,8 +73,8 @@ func (r FileRequests) LacksFile(primary FileRequests) bool {
 	return false
 }
 
-// Read reads the output of `rsync --server`, and reports whether it understood all of it. It calls clientVersion, which returns the first
-// byte of the client's input, when the server has replied to that input.
+// Read reads the output of `rsync --server`, and reports whether it understood all of it. It calls clientVersion, which returns
+// the first byte of the client's input, when the server has replied to that input.
 func Read(output io.Reader, clientVersion func() byte) (FileRequests, bool) {
 	raw := bufio.NewReader(output)
 	d := decoder{from: raw, lastFile: -1}

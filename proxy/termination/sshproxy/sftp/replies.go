@@ -52,8 +52,8 @@ var ErrNotSFTP = errors.New("not an SFTP reply")
 // seed is the key of all checksums. It never leaves the process.
 var seed = maphash.MakeSeed()
 
-// Read returns the next reply, with its length field. With ErrNotSFTP it returns the bytes that it has read. After other errors it returns
-// nothing, so that a client never receives a partial reply.
+// Read returns the next reply, with its length field. With ErrNotSFTP it returns the bytes that it has read. After other errors
+// it returns nothing, so that a client never receives a partial reply.
 func Read(r io.Reader) ([]byte, error) {
 	head := make([]byte, lengthSize)
 	if _, err := io.ReadFull(r, head[:1]); err != nil {
@@ -82,9 +82,9 @@ type Checksummer struct {
 	handles uint64 // salts the checksums, so that equal names in different listings differ
 }
 
-// Checksum returns the checksum of a reply from Read. It ignores times, owners, permissions, the sizes of directories, free space and
-// messages. File names are hashed into unordered, whose sum over a listing does not depend on their order. For a malformed reply or another
-// protocol version, all bytes are included.
+// Checksum returns the checksum of a reply from Read. It ignores times, owners, permissions, the sizes of directories, free
+// space and messages. File names are hashed into unordered, whose sum over a listing does not depend on their order. For a
+// malformed reply or another protocol version, all bytes are included.
 func (d *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {
 	kind, body := reply[lengthSize], cryptobyte.String(reply[headerSize:])
 	switch kind {

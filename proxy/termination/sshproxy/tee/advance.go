@@ -45,8 +45,9 @@ func (t *Tee) Advance(now time.Time) {
 
 // checkBackup drops a backup that is dead or silent.
 //
-// A program that cannot write its output may stop reading. If the backup has more output than the primary, it could wait for the primary,
-// which waits for the client, which waits for the backup. To break this deadlock, the outputs are treated as different.
+// A program that cannot write its output may stop reading. If the backup has more output than the primary, it could wait for
+// the primary, which waits for the client, which waits for the backup. To break this deadlock, the outputs are treated as
+// different.
 func (t *Tee) checkBackup() {
 	primary, backup := t.roles()
 	primaryHasFailed := primary.isSilent || primary.hasDied()
@@ -92,19 +93,19 @@ func (t *Tee) checkPrimary() {
 	case isAtEOF && t.exitWaitsForBackup() && !t.elapsed(waitingSince, t.exitTimeout()):
 		// Withhold both the EOF and the exit status from the client for now.
 	case isAtEOF:
-		t.settleEOF(t.elapsed(waitingSince, t.lagLimit))
+		t.decideEOF(t.elapsed(waitingSince, t.lagLimit))
 	}
 }
 
-// exitWaitsForBackup reports whether the primary's program has exited and the backup's program has not. If the client learned of the exit,
-// its next command could overtake this one on the backup. A tunnel has no program that exits.
+// exitWaitsForBackup reports whether the primary's program has exited and the backup's program has not. If the client learned
+// of the exit, its next command could overtake this one on the backup. A tunnel has no program that exits.
 func (t *Tee) exitWaitsForBackup() bool {
 	primary, backup := t.roles()
 	return primary.hasExited() && backup.live && backup.end == Running
 }
 
-// exitTimeout returns how long an exit status waits for a backup that makes no progress. The wait is short for a person at a terminal. A
-// script that uses `ssh -t` is recognized because it types nothing or closes its input.
+// exitTimeout returns how long an exit status waits for a backup that makes no progress. The wait is short for a person at a
+// terminal. A script that uses `ssh -t` is recognized because it types nothing or closes its input.
 func (t *Tee) exitTimeout() time.Duration {
 	if t.terminal && t.hasOpenInput() {
 		return t.lagLimit
@@ -117,7 +118,7 @@ func (t *Tee) hasOpenInput() bool { return t.hasData && !t.inputEnded }
 
 // decideEOF decides whether the primary's EOF is a regular end or a crash. It passes the EOF on to the client, fails over, or keeps
 // waiting.
-func (t *Tee) settleEOF(waitedEnough bool) {
+func (t *Tee) decideEOF(waitedEnough bool) {
 	primary, backup := t.roles()
 	state := t.readiness()
 	backupHasMore := state == ready && backup.outputs[Stdout].holds() && !t.terminal
@@ -172,8 +173,8 @@ func (t *Tee) readiness() failoverReadiness {
 	return ready
 }
 
-// terminalReadiness reports whether the backup can take over a terminal. The backup must have received all input. Its output must also have
-// reached the client's position, or have stalled for lag.limit.
+// terminalReadiness reports whether the backup can take over a terminal. The backup must have received all input. Its output
+// must also have reached the client's position, or have stalled for lag.limit.
 func (t *Tee) terminalReadiness() failoverReadiness {
 	primary, backup := t.roles()
 	switch {
@@ -214,8 +215,8 @@ func (t *Tee) finish() {
 	}
 }
 
-// timeToFinish returns how long a server may go without progress after the channel has ended for the client. A command that the other
-// server has finished is given at least Grace, unless it may be waiting for input that will never come.
+// timeToFinish returns how long a server may go without progress after the channel has ended for the client. A command that the
+// other server has finished is given at least Grace, unless it may be waiting for input that will never come.
 func (t *Tee) timeToFinish(leg int) time.Duration {
 	mayAwaitInput := t.hasOpenInput() || t.terminal && t.hasData // no EOF reaches a terminal's program
 	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {

@@ -14,8 +14,8 @@ const (
 	quiet = 50 * time.Millisecond
 )
 
-// InputQueue identifies one of a leg's two input queues, or lanes. Requests overtake data that a server is not reading, as they do in SSH.
-// Data never overtakes a request, because sshd discards data that arrives before its program has been requested.
+// InputQueue identifies one of a leg's two input queues, or lanes. Requests overtake data that a server is not reading, as they
+// do in SSH. Data never overtakes a request, because sshd discards data that arrives before its program has been requested.
 type InputQueue uint8
 
 // The lanes of a leg.
@@ -63,8 +63,8 @@ func (t *Tee) HasRoom(inputQueue InputQueue) bool {
 
 // Add queues an input for all legs.
 //
-// If the gateway itself has closed the client's channel, Add drops a command's EOF. The client may have had more to send, and the command
-// must not mistake its truncated input for complete input.
+// If the gateway itself has closed the client's channel, Add drops a command's EOF. The client may have had more to send, and
+// the command must not mistake its truncated input for complete input.
 func (t *Tee) Add(now time.Time, in *Input) {
 	isEndedByGateway := t.result != Open && t.result != Abandoned
 	endsCommandsData := (in.Ends || in.Closes) && !t.isTunnel && !t.isFramed
@@ -156,8 +156,8 @@ func (t *Tee) release() bool {
 	return true
 }
 
-// mayRelease reports whether the backup has sent as much as the client had received before an input. Otherwise a slow backup would receive
-// a password before its prompt and discard it. A backup may never send as much, so the wait is bounded.
+// mayRelease reports whether the backup has sent as much as the client had received before an input. Otherwise a slow backup
+// would receive a password before its prompt and discard it. A backup may never send as much, so the wait is bounded.
 func (t *Tee) mayRelease(in *Input) bool {
 	_, backup := t.roles()
 	reached := backup.hasReached(in.seen)
@@ -175,8 +175,8 @@ func (t *Tee) mayRelease(in *Input) bool {
 	return slowsClient || t.elapsed(in.at, t.lagLimit)
 }
 
-// patienceBeforeEnd returns how long the client's EOF is withheld from a lagging backup that makes no progress. An early EOF would lose
-// data, because OpenSSH's SFTP server then exits and discards the requests that it has not executed yet.
+// patienceBeforeEnd returns how long the client's EOF is withheld from a lagging backup that makes no progress. An early EOF
+// would lose data, because OpenSSH's SFTP server then exits and discards the requests that it has not executed yet.
 func (t *Tee) patienceBeforeEnd() time.Duration {
 	if t.differs {
 		return t.lagLimit // it may never send as much

@@ -18,7 +18,8 @@ const (
 // OutputChunk is a part of a server's output. It is not empty.
 type OutputChunk struct {
 	Data []byte
-	// Key, if not nil, is compared instead of Data, and the client gets all of Data or none. All keys have one length.
+	// Key, if not nil, is compared instead of Data, and the client receives either all of Data or none of it. All keys have the same
+	// length.
 	Key []byte
 	// Unordered is a checksum of content whose order does not matter, such as the names in a directory. The tee compares the
 	// sums over all pieces.
@@ -27,10 +28,10 @@ type OutputChunk struct {
 
 // output is one stream of one leg.
 type output struct {
-	count     int64 // bytes of data and keys that have been passed on or compared
+	count     int64 // bytes of data and keys forwarded or compared
 	sum       maphash.Hash
 	unordered uint64
-	held      OutputChunk // what the caller has offered, and the tee has not counted yet
+	held      OutputChunk // offered by the caller, but not consumed yet
 	drained   bool
 }
 
@@ -40,8 +41,8 @@ type outputPosition struct {
 	sum   uint64
 }
 
-// Offer passes on a piece that a server has sent. The caller keeps the piece unchanged, and offers no other one for this
-// stream, while Holds is true.
+// Offer hands the tee a piece of a server's output. While Holds is true, the caller must keep the piece unchanged and must not
+// offer another piece for this stream.
 func (t *Tee) Offer(leg int, s Stream, piece OutputChunk) {
 	if l := &t.legs[leg]; l.live {
 		l.outputs[s].held = piece
@@ -69,10 +70,10 @@ func (t *Tee) NextOutput(now time.Time, leg int, s Stream) []byte {
 // Written reports that the data from NextOutput has been written.
 func (t *Tee) Written(s Stream) { t.writing[s] = false }
 
-// Drain reports that no piece follows on a stream, for whatever reason.
+// Drain reports that no more pieces will follow on a stream, for whatever reason.
 func (t *Tee) Drain(leg int, s Stream) { t.legs[leg].outputs[s].drained = true }
 
-// compare consumes the backup's pieces as far as the primary has come.
+// compare consumes the backup's pieces up to the primary's position.
 func (t *Tee) compare() {
 	primary, backup := t.roles()
 	beforeBoundary := len(backup.paced) > 0 && backup.paced[0].isBoundary
@@ -105,7 +106,7 @@ func (t *Tee) recordDifference() {
 	t.hasDiffered = true
 }
 
-// isBehind reports whether the client has got more than the backup has sent.
+// isBehind reports whether the client has received more than the backup has sent.
 func (t *Tee) isBehind() bool {
 	primary, backup := t.roles()
 	return backup.outputs[Stdout].count < primary.outputs[Stdout].count ||
@@ -133,7 +134,7 @@ func (o *output) holds() bool { return len(o.held.Data) > 0 }
 
 func (o *output) position() outputPosition { return outputPosition{o.count, o.sum.Sum64()} }
 
-// compared returns the bytes of the held piece that count.
+// compared returns the bytes of the held piece that are compared.
 func (o *output) compared() []byte {
 	if o.held.Key != nil {
 		return o.held.Key
@@ -141,7 +142,7 @@ func (o *output) compared() []byte {
 	return o.held.Data
 }
 
-// consume counts the first n compared bytes of the held piece.
+// consume adds the first n compared bytes of the held piece to the checksum.
 func (o *output) consume(n int) {
 	compared := o.compared()
 	_, _ = o.sum.Write(compared[:n]) // never fails

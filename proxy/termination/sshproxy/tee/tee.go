@@ -1,12 +1,12 @@
-// Package tee has the rules for one SSH channel that runs on two servers. Both servers get the client's input, and the client
-// gets the primary's output. The tee stores no output: it reads the backup's output only up to the primary's position, and
-// compares keyed checksums. A leg is the channel at one server.
+// Package tee implements the rules for one SSH channel that runs on two servers. Both servers receive the client's input, and
+// the client receives the primary's output. The tee stores no output: it reads the backup's output only up to the primary's
+// position, and compares keyed checksums. A leg is the channel on one server.
 //
-// The tee never sends an EOF that the client has not sent, because a program would treat its truncated input as complete. So
-// the client waits for a slow program, and the tee gives up only a server that has stopped answering.
+// The tee never sends an EOF that the client has not sent, because a program would treat its truncated input as complete. The
+// client therefore waits for a slow program, and the tee drops only a server that has stopped answering.
 //
-// The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what to
-// do. docs/design/termination.md has the rules in prose.
+// The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what to do.
+// docs/design/termination.md describes the rules.
 package tee
 
 import (
@@ -14,26 +14,26 @@ import (
 	"time"
 )
 
-// Legs is the number of servers of a channel. A leg is an index below it.
+// Legs is the number of servers per channel. A leg is identified by its index, 0 or 1.
 const Legs = 2
 
 // TimeoutFactor times lag.limit is the timeout for a server without progress when there is no alternative to waiting, for example
 // for the backup of a dead primary.
 const TimeoutFactor = 16
 
-// Grace is how long a server may work in silence on a command that the other server has finished.
+// Grace is how long a server may work silently on a command that the other server has finished.
 const Grace = time.Hour
 
-// ChannelEnd is how a channel has ended at a server.
+// ChannelEnd is how a channel ended on a server.
 type ChannelEnd uint8
 
-// The ends of a leg.
+// The values of ChannelEnd.
 const (
 	Running   ChannelEnd = iota
-	Succeeded            // the program has exited with status 0
-	Failed               // the program has exited with another status, or by a signal that the client can cause
-	Closed               // the server has closed the channel without a status
-	Killed               // the program was killed, or the server has not reached a tunnel's target
+	Succeeded            // the program exited with status 0
+	Failed               // the program exited with another status, or on a signal that the client can cause
+	Closed               // the server closed the channel without a status
+	Killed               // the program was killed, or the server could not reach a tunnel's target
 	Lost                 // the connection to the server has ended
 )
 
@@ -43,21 +43,21 @@ type DriftReason uint8
 // The kinds of drift.
 const (
 	NoDrift     DriftReason = iota
-	Absent                  // the channel has had no backup
-	Interrupted             // a server has not run it to its end
-	Late                    // the client has learnt of its end while a server still ran it
-	OtherEnd                // it has succeeded at only one server
-	OtherOutput             // it has had input, and the outputs have differed
+	Absent                  // the channel had no backup
+	Interrupted             // a server did not run it to completion
+	Late                    // the client saw it end while a server was still running it
+	OtherEnd                // it succeeded on only one server
+	OtherOutput             // it had input, and the outputs differed
 )
 
-// Result is how the channel has ended for the client.
+// Result is how the channel ended for the client.
 type Result uint8
 
 // The results of a channel.
 const (
 	Open          Result = iota
-	Complete             // the client has got all of the primary's output, and gets its exit status
-	Abandoned            // the client has closed the channel first
+	Complete             // the client received all of the primary's output, and is sent its exit status
+	Abandoned            // the client closed the channel first
 	ServerLost           // the primary is lost, and no backup can continue
 	OutputsDiffer        // the primary is lost, and the backup's output differs
 )
@@ -74,8 +74,8 @@ type Config struct {
 type Tee struct {
 	lagLimit time.Duration
 	isTunnel bool
-	isAlone  bool      // it has never had a backup
-	now      time.Time // of the last Advance
+	isAlone  bool      // the channel never had a backup
+	now      time.Time // time of the last Advance
 	deadline time.Time // when Advance must run again
 
 	legs    [Legs]leg
@@ -83,39 +83,39 @@ type Tee struct {
 	result  Result
 
 	terminal    bool
-	differs     bool          // the backup's output is not the client's; in a terminal: since the last input
-	hasDiffered bool          // the outputs have differed at some time
+	differs     bool          // the backup's output differs; for a terminal, since the last input
+	hasDiffered bool          // the outputs have differed at some point
 	isFramed    bool          // see SetFramed
 	hasData     bool          // the client has sent data
-	inputEnded  bool          // the client has ended them
+	inputEnded  bool          // the client has sent EOF
 	isOvertaken bool          // see Late
-	writing     [Streams]bool // a piece is on its way to the client
-	eof         bool          // the client gets the end of the output
+	writing     [Streams]bool // a piece is being written to the client
+	eof         bool          // EOF is to be sent to the client
 
-	// Since when these conditions have held, or zero.
+	// When each of these conditions began to hold, or zero if it does not hold.
 	behindSince, blockedSince, awaitedSince, endedSince time.Time
 }
 
-// leg is the channel at one server.
+// leg is the channel on one server.
 type leg struct {
 	live     bool
 	isSilent bool
-	isCut    bool // it was dropped while its program ran, and the client has not asked for that
+	isCut    bool // dropped while its program was running, without the client asking for that
 	end      ChannelEnd
 	eof      bool // the server itself has ended the output
 
 	outputs  [Streams]output
-	paced    []*Input // inputs that wait for the backup's output
+	paced    []*Input // inputs held back until the backup's output catches up
 	lanes    [Lanes]inputQueueState
 	fed      int64 // bytes of data sent
 	gotEnd   bool  // the end of the data has been sent
 	gotClose bool  // the close of the channel has been sent
 
-	readAt     time.Time // of the last output
-	progressAt time.Time // of the last input released or sent, or of the last output that the client had got before
+	readAt     time.Time // time of the last output
+	progressAt time.Time // when input was last released or sent, or output last caught up with the client's
 }
 
-// New returns the state of a channel that has not been opened at its servers yet.
+// New returns the state of a channel that has not been opened on its servers yet.
 func New(now time.Time, config Config) *Tee {
 	t := &Tee{now: now, lagLimit: config.LagLimit, isTunnel: config.IsTunnel, isAlone: !config.HasBackup, primary: config.Primary}
 	seed := maphash.MakeSeed()
@@ -144,21 +144,21 @@ func (t *Tee) SetSilent(leg int, isSilent bool) { t.legs[leg].isSilent = isSilen
 // ConfirmEOF reports that a server itself has ended its output. Pieces may still follow, until Drain.
 func (t *Tee) ConfirmEOF(leg int) { t.legs[leg].eof = true }
 
-// SetEnd reports how a leg has ended. Pieces may still follow, until Drain.
+// SetEnd reports how a leg ended. Pieces may still follow, until Drain.
 func (t *Tee) SetEnd(leg int, end ChannelEnd) {
 	if l := &t.legs[leg]; l.live {
 		l.end = end
 	}
 }
 
-// Abandon reports that the client has closed the channel, or its connection. Its remaining input may still follow.
+// Abandon reports that the client has closed the channel or its connection. Its remaining input may still follow.
 func (t *Tee) Abandon() {
 	if t.result == Open {
 		t.result = Abandoned
 	}
 }
 
-// Primary returns the leg whose output the client gets.
+// Primary returns the leg whose output the client receives.
 func (t *Tee) Primary() int { return t.primary }
 
 // Live reports whether the channel still uses a leg.
@@ -174,22 +174,22 @@ func (t *Tee) HasData() bool { return t.hasData }
 // HasGotEnd reports whether a leg has been sent the end of the client's data.
 func (t *Tee) HasGotEnd(leg int) bool { return t.legs[leg].gotEnd }
 
-// EndOf returns how a leg has ended.
+// EndOf returns how a leg ended.
 func (t *Tee) EndOf(leg int) ChannelEnd { return t.legs[leg].end }
 
-// Fed returns the bytes of data that a leg has been sent.
+// Fed returns the number of data bytes sent to a leg.
 func (t *Tee) Fed(leg int) int64 { return t.legs[leg].fed }
 
-// EOF reports whether the client gets the end of the output.
+// EOF reports whether the end of the output is to be sent to the client.
 func (t *Tee) EOF() bool { return t.eof }
 
-// Result returns how the channel has ended for the client.
+// Result returns how the channel ended for the client.
 func (t *Tee) Result() Result { return t.result }
 
-// Done reports whether the channel has ended for the client and at all servers.
+// Done reports whether the channel has ended for the client and on all servers.
 func (t *Tee) Done() bool { return t.result != Open && !t.legs[0].live && !t.legs[1].live }
 
-// OutputsHaveDiffered reports whether the servers' outputs have differed at some time.
+// OutputsHaveDiffered reports whether the servers' outputs have differed at any point.
 func (t *Tee) OutputsHaveDiffered() bool { return t.hasDiffered }
 
 // Drift returns why this channel may have left a server with different data than the client expects, or NoDrift. The result
@@ -221,7 +221,7 @@ func (t *Tee) Protected() bool {
 	return t.readiness() != unable
 }
 
-// Lag returns for how long the backup has been behind the client, or has kept it from sending.
+// Lag returns how long the backup has been behind the client, or has kept it from sending.
 func (t *Tee) Lag(now time.Time) time.Duration {
 	if t.behindSince.IsZero() {
 		return 0
@@ -242,7 +242,7 @@ func (t *Tee) Waiting() bool {
 	return inputWaits || outputWaits || areUnequal
 }
 
-// Deadline returns when Advance must be called again without an event. It is zero if no time matters.
+// Deadline returns when Advance must be called again without an event. It is zero if no timer is needed.
 func (t *Tee) Deadline() time.Time { return t.deadline }
 
 func (t *Tee) roles() (primary, backup *leg) { return &t.legs[t.primary], &t.legs[1-t.primary] }
@@ -260,7 +260,7 @@ func (t *Tee) elapsed(since time.Time, period time.Duration) bool {
 	return false
 }
 
-// track keeps the time since which a condition has held, and returns the condition.
+// track records when a condition began to hold, and returns the condition.
 func (t *Tee) track(since *time.Time, holds bool) bool {
 	if !holds {
 		*since = time.Time{}

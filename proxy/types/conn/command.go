@@ -1,18 +1,21 @@
 package conn
 
-// Command is what the daemon sends the data plane about a connection. Each kind uses only some fields:
+// Command is what the daemon sends the data plane about a connection. Each kind uses only some fields.
+// The verdicts are CommandSame, CommandDiffers and CommandDiverged.
 //
-//	PortOpen, PortRefuses, Fails, FailOver, Leave   Leg
-//	ProbeLeg                                        Leg
-//	Same, Differs, Diverged (the verdicts)          Leg, Epoch, At, From, Balance, FailoverBarrier, Uncompared
-//	Confirm                                         Attempt
-//	Join                                            Attempt, Leg, Server, Room, MSS
-//	Acknowledge                                     Attempt, Received, Room, SACK
-//	SwitchOn                                        Attempt, Ends, Replayed, Received, Replaces, Resumes, Digest
-//	CancelJoin                                      Attempt
-//	Park                                            Ends; or Attempt, Resumes
-//	Release                                         Resumes
-//	SkipRequests, SkipResponses, MarkIdle, Detach   Ends
+//	CommandPortOpen, CommandPortRefuses           Leg
+//	CommandFails, CommandFailOver                 Leg
+//	CommandLeave, CommandProbeLeg                 Leg
+//	CommandSame, CommandDiffers, CommandDiverged  Leg, Epoch, At, From, Balance, FailoverBarrier, Uncompared
+//	CommandConfirm                                Attempt
+//	CommandJoin                                   Attempt, Leg, Server, Room, MSS
+//	CommandAcknowledge                            Attempt, Received, Room, SACK
+//	CommandSwitchOn                               Attempt, Ends, Replayed, Received, Replaces, Resumes, Digest
+//	CommandCancelJoin                             Attempt
+//	CommandPark                                   Ends; or Attempt, Resumes
+//	CommandRelease                                Resumes
+//	CommandSkipRequests, CommandSkipResponses     Ends
+//	CommandMarkIdle, CommandDetach                Ends
 type Command struct {
 	Kind CommandKind
 	Leg  int // in a verdict: CompareEvent.VisibleLeg

@@ -37,7 +37,7 @@
  *   P10 A client cannot harm other clients of a stateless service. In the core, this means that a healthy server is never
  *       mistaken for a hung one.
  *
- * Each file includes the one before it and calls only into earlier files:
+ * Each file includes the one before it, and calls only earlier ones:
  *   limits seq conn phase step leg frontend stream delivered proof gate store emit failover progress close handshake hold client
  *   server record takeover park detach join compare_event tap handlers decide */
 #ifndef CORE_DECIDE_H

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Reports to the daemon that a connection has ended. Each report contains the connection's table entry.
  *
- * A connection that ends just as the gateway crashes may never be logged. The gateway that takes over may log it as server_reset,
- * because the servers no longer know it. */
+ * A connection that ends just as the gateway crashes may lack its line in the log. The gateway that takes over may log it as
+ * server_reset, because the servers no longer know it. */
 #ifndef ENDS_H
 #define ENDS_H
 

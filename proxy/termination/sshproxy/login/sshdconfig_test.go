@@ -145,7 +145,7 @@ func TestSSHDConfigIsRefused(t *testing.T) {
 		"Match User a\nAuthorizedKeysCommand none":               "only one such command",
 		"Match User a Address 10.0.0.0/8\nAuthorizedKeysFile /a": "match only plain names",
 		string(archiveOf("\nAuthorizedKeysFile /a /b")):          "/etc/ssh/sshd_config.d/a.conf:2: AuthorizedKeysFile",
-		string(archiveOf("Include /etc/other/*")):                "has /etc/other too",
+		string(archiveOf("Include /etc/other/*")):                "contains /etc/other too",
 		string(archiveOf("Include /etc/*/a.conf")):               "only the last part",
 		string(archiveOf("Include sshd_config")):                 "includes itself",
 		string(archiveOf("AuthorizedKeysFile /a")[:3*512]):       "unexpected EOF",

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// Merge combines the encoded PersistentStates (memories) of several leases, after an edit has moved their servers to one
+// Merge combines the encoded states (memories) of several leases, after an edit has moved their servers to one
 // virtual IP. memories yields them newest first, each with the server addresses that its lease covered. If a memory is invalid,
 // Merge returns that memory unchanged, so that the error surfaces in Decode.
 func Merge(memories iter.Seq2[[]string, []byte]) []byte {

@@ -135,7 +135,7 @@ func TestErrorsNameTheOverride(t *testing.T) {
 		`sttcp.env: STTCP_DRAIN: drain: expected a duration`:                    {keys: named, environmentFile: "STTCP_DRAIN=5"},
 		`--node-role: node.role: expected gateway or witness`:                   {keys: named, flags: "--node-role boss"},
 		`--set: cluster.join[1]: expected HOST:PORT`:                            {keys: named, flags: "--set cluster.join=a:1,b"},
-		`--set: cluster.voters[1]: g1 is already used in --set`:                {keys: named, flags: "--set cluster.voters=g1,g1"},
+		`--set: cluster.voters[1]: g1 is already used in --set`:                 {keys: named, flags: "--set cluster.voters=g1,g1"},
 		`--set: cluster.link: 0.0.0.0:7946 has the port of cluster.gossip`:      {keys: named, flags: "--set cluster.link=0.0.0.0:7946"},
 		`--set node.colour: unknown key`:                                        {keys: named, flags: "--set node.colour=red"},
 		`--set virtual_ips: unknown key`:                                        {keys: named, flags: "--set virtual_ips=front"},

@@ -105,7 +105,7 @@ func planeLinks(h *checkInput) []finding {
 		link, err := netlink.LinkByName(name)
 		if err == nil && link.Attrs().MasterIndex != 0 { // interfaces reports errors
 			out = append(out, fail("use the bridge or bond instead",
-				"%s is reached via %s, which is a member of a bridge or bond", what, name))
+				"%s is reached by %s, which is a member of a bridge or bond", what, name))
 		}
 	}
 	for _, a := range h.addresses() {

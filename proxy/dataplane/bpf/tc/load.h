@@ -387,9 +387,9 @@ static __always_inline bool overloads_server(const struct globals *set, const st
 
 #define RESERVED 0xff /* not a real summary: reserve_room() has charged the slot in advance */
 
-/* http_lengths_of summarizes the state on which an entry's charge depends, so that update_charge() can detect a change cheaply.
+/* charge_summary summarizes the state on which an entry's charge depends, so that update_charge() can detect a change cheaply.
  * The summary does not cover which server a leg leads to. */
-static __always_inline __u8 http_lengths_of(const struct entry *e)
+static __always_inline __u8 charge_summary(const struct entry *e)
 {
 	__u8 places = occupies_server(&e->conn, LEG0) | occupies_server(&e->conn, LEG1) << 1 | occupies_service(&e->conn) << 2;
 
@@ -423,14 +423,14 @@ __noinline int reserve_room(struct workspace *w, const struct entry *e, const st
 	struct charge charge = {};
 	bool joins = w->from == DAEMON && w->step.command.kind == COMMAND_JOIN;
 
-	w->http_lengths = http_lengths_of(e);
+	w->charge_summary = charge_summary(e);
 	if (!joins && !may_complete_handshake(w, e))
 		return DROP_NONE;
 	int refusal = joins ? DROP_NONE : client_net_refusal(w->slot, e, set);
 
 	if (refusal)
 		return refusal;
-	w->http_lengths = RESERVED;
+	w->charge_summary = RESERVED;
 	find_charge(&charge, w->slot, e, set, true);
 	if (!charge.service)
 		return DROP_NONE;
@@ -446,7 +446,7 @@ __noinline int reserve_room(struct workspace *w, const struct entry *e, const st
 /* update_charge updates a slot's charge after a step. Most steps change nothing and read no additional memory here. */
 __noinline int update_charge(struct workspace *w, const struct entry *e, const struct globals *set)
 {
-	if (!w || !e || !set || w->http_lengths == http_lengths_of(e))
+	if (!w || !e || !set || w->charge_summary == charge_summary(e))
 		return 0;
 	struct charge charge = {};
 

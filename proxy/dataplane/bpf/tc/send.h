@@ -119,24 +119,24 @@ struct workspace {
 	__s32 new_pages;   /* by how many pages the step has changed the store */
 	__u32 shard;       /* number of the shard of a client's packet */
 	__u32 slot, generation;
-	__s64 now;         /* time of the current packet, in ms */
-	__u32 from;        /* the end that has sent the packet, or DAEMON */
-	__u32 first_leg;   /* the leg that should get its segment first */
-	__u32 usable;      /* bit l: a new connection can have leg l */
-	__u8 server[LEGS]; /* for a new connection: index of each leg's server in the service */
-	__u8 renewed;      /* send_to() has looked up a next hop, which must be stored */
-	__u8 keeps_lock;   /* the entry stays locked until the payload for the client has left */
-	__u8 too_narrow;   /* the end whose route's MTU is too small for the packet, or ENDS */
-	__u8 syn_hops;     /* TTL of a SYN to a server */
-	__u8 rejected;     /* the packet belongs to no connection, and the data plane must send a RST */
-	__u8 waits;        /* the packet must go to the queue that `waiter` names */
-	__u8 header_len;   /* length of the PROXY header */
-	__u8 http_lengths; /* http_lengths_of() the entry before the step (load.h) */
-	__u8 refusal;      /* enum drop_reason: why a packet did not reach the core */
-	__u8 is_traced;    /* the flight recorder is on */
-	__u8 has_leg_port; /* the search for a privileged port has found one */
-	__u16 clamp;       /* for a new connection: the MSS as clamped by the firewall, or NO_CLAMP */
-	__be16 leg_port;   /* for a new connection: source port of its legs; 0: they get ports from a port range */
+	__s64 now;           /* time of the current packet, in ms */
+	__u32 from;          /* the end that has sent the packet, or DAEMON */
+	__u32 first_leg;     /* the leg that should get its segment first */
+	__u32 usable;        /* bit l: a new connection can have leg l */
+	__u8 server[LEGS];   /* for a new connection: index of each leg's server in the service */
+	__u8 renewed;        /* send_to() has looked up a next hop, which must be stored */
+	__u8 keeps_lock;     /* the entry stays locked until the payload for the client has left */
+	__u8 too_narrow;     /* the end whose route's MTU is too small for the packet, or ENDS */
+	__u8 syn_hops;       /* TTL of a SYN to a server */
+	__u8 rejected;       /* the packet belongs to no connection, and the data plane must send a RST */
+	__u8 waits;          /* the packet must go to the queue that `waiter` names */
+	__u8 header_len;     /* length of the PROXY header */
+	__u8 charge_summary; /* charge_summary() of the entry before the step (load.h) */
+	__u8 refusal;        /* enum drop_reason: why a packet did not reach the core */
+	__u8 is_traced;      /* the flight recorder is on */
+	__u8 has_leg_port;   /* the search for a privileged port has found one */
+	__u16 clamp;         /* for a new connection: the MSS as clamped by the firewall, or NO_CLAMP */
+	__be16 leg_port;     /* for a new connection: source port of its legs; 0: they get ports from a port range */
 };
 
 struct {

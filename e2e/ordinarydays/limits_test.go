@@ -88,7 +88,7 @@ var excuses = []knownLimit{
 		isKeptLonger := p.gateway.end == hanging && r.hadVictim(p)
 		return r.service.mode == configs.ModeResume && (p.gateway.end == byFIN || isKeptLonger)
 	}, awaitsOnlyIdleTimeout},
-	{"A server's idle timeout begins anew when a connection moves", nil, func(r *record, p *pair) bool {
+	{"A server's idle timeout restarts when a connection moves", nil, func(r *record, p *pair) bool {
 		return r.service.does().MovesOnDrain && r.hadVictim(p) && p.hasLogged("changes=1")
 	}, awaitsOnlyIdleTimeout},
 	{"A stateful backup diverges if a client leaves with a request", ofDivergence, func(r *record, _ *pair) bool {

@@ -105,7 +105,7 @@ type linkHandler struct{ *LocalNode }
 
 func (h linkHandler) Admit(node string) error {
 	if !slices.Contains(h.cfg.Cluster.Voters, node) {
-		return fmt.Errorf("node %s is not in cluster.voters of %s", node, h.cfg.Node.Name)
+		return fmt.Errorf("node %s is not in cluster.voters on %s", node, h.cfg.Node.Name)
 	}
 	return nil
 }

@@ -82,7 +82,7 @@ func (e *ShardElection) needsLease() bool { return e.localShard != nil && e.cfg.
 func (e *ShardElection) inherit() (left role.InheritedState) {
 	var err error
 	if left.Term, err = readTerm(e.m.cfg.Node, e.cfg.Name); err != nil {
-		e.log.Error("cannot read the term of the previous daemon", "error", err)
+		e.log.Error("cannot read the previous daemon's term", "error", err)
 	}
 	left.HasAddress = e.localShard != nil && e.localShard.HasAddress()
 	if left.HasAddress {

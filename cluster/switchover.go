@@ -86,7 +86,7 @@ func (e *ShardElection) chooseSuccessor(to string) (string, error) {
 	ranking := candidates(e.cfg.Prefer, e.m.cfg.Cluster.Voters)
 	prefersSelf := slices.Index(ranking, to) > slices.Index(ranking, self)
 	if e.cfg.Preempt && prefersSelf {
-		return "", fmt.Errorf("virtual IP %s prefers %s to %s and would return (preempt: true): "+
+		return "", fmt.Errorf("virtual IP %s prefers %s to %s and would move back (preempt: true): "+
 			"stop this gateway, or set preempt: false", shard, self, to)
 	}
 	return to, nil

@@ -35,7 +35,7 @@ func readVotes(node configs.Node) (record lease.VoterState, err error) {
 	}
 	remedy := "stop this node and remove the file; the active gateway will write the votes again"
 	if errors.Is(err, syscall.EISDIR) {
-		remedy = "a different version wrote them; stop all nodes, remove this directory on each, and start them with one version"
+		remedy = "a different version wrote them; stop all nodes, remove this directory on each, and start them on the same version"
 	}
 	return record, fmt.Errorf("read the votes in %s: %w: %s", votesPath(node), err, remedy)
 }
@@ -66,7 +66,7 @@ func newPersistentVoter(cfg *configs.Config, log *slog.Logger, reply func(node s
 	return v, err
 }
 
-// vote handles the request of a node, which may be this node.
+// vote handles a request from any node, including this one.
 func (v *persistentVoter) vote(node string, r lease.Request) {
 	v.mu.Lock()
 	a, hasReply := v.voter.Vote(now().UnixNano(), node, r)

@@ -59,7 +59,7 @@ func (r *ruleChecker) sparesSSHD(s serviceInFile) {
 		return
 	}
 	if at, found := r.host.FindSSHD(s.vip, s.Service); found {
-		r.at(s.path+".ports", "the SSH server of this host listens at %s, and the service would take its clients, so you could lock yourself "+
+		r.at(s.path+".ports", "the SSH server of this host listens at %s, and the service would intercept its connections, so you could lock yourself "+
 			"out; move that server to another port or address; "+
 			"if you have another way to log in, add acknowledge: [%s] to the service", at, NoteHostSSHD)
 	}

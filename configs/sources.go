@@ -126,7 +126,7 @@ func (r *ruleChecker) checkHostAddresses(path string, p netip.Prefix) {
 		}
 		for _, a := range addressesIn(p) {
 			if network.Contains(a) && isNetworkOrBroadcast(netip.PrefixFrom(a, network.Bits())) {
-				r.at(path, "%s is the network or broadcast address of %s; give a prefix without it", a, network.Masked())
+				r.at(path, "%s is the network or broadcast address of %s; choose a prefix without it", a, network.Masked())
 				return
 			}
 		}

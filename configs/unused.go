@@ -12,7 +12,7 @@ func unusedKeys(mode Mode) map[string]string {
 		}
 	}
 	inMode := "in mode " + mode.String()
-	const orTwoLegs = "; remove it, or set legs: 2, with which both servers execute every write"
+	const orTwoLegs = "; remove it, or set legs: 2, in which case both servers execute every write"
 
 	if mode != ModeStateful {
 		add(inMode+", because only a stateful service uses it; remove it", "serialize_timeout", "health.watch")
@@ -26,7 +26,7 @@ func unusedKeys(mode Mode) map[string]string {
 		add(inMode+", where each server gets each connection; remove it", "balance", "allbackups", "on_marked_up")
 	case ModeFTP, ModeMirrorFTP:
 		add("with FTP, where the gateway knows when each write has ended; remove it", "serialize_timeout")
-		add("with FTP, where the gateway always repeats the login, the settings and the directory at another server; remove it", "session")
+		add("with FTP, where the gateway always repeats the login, the settings and the directory on another server; remove it", "session")
 		add("with FTP, where all servers in use must always confirm a write; remove it", "lag.hold")
 		add("with FTP, where only the reply codes of writes are compared; remove it", "boundary", "compare")
 	case ModeSSH, ModeMirrorSSH:

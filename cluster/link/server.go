@@ -171,7 +171,7 @@ func callerName(ctx context.Context) (string, error) {
 	certificate := caller.AuthInfo.(credentials.TLSInfo).State.PeerCertificates[0] // the handshake has verified it
 	names := metadata.ValueFromIncomingContext(ctx, nodeHeader)
 	if len(names) != 1 || !isNamed(certificate, names[0]) {
-		return "", fmt.Errorf("certificate of %v is not for the node name %q", caller.Addr, names)
+		return "", fmt.Errorf("certificate from %v is not for the node name %q", caller.Addr, names)
 	}
 	return names[0], nil
 }

@@ -91,7 +91,7 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("find the address at which the others reach this node; set cluster.gossip: %w", err)
+		return nil, fmt.Errorf("find this node's address for other nodes; set cluster.gossip: %w", err)
 	}
 	if opt.Link.Addr().IsUnspecified() {
 		opt.Link = netip.AddrPortFrom(own, opt.Link.Port())
@@ -122,7 +122,7 @@ func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error)
 	at := g.cfg.Cluster.Gossip
 	sockets, err := newTransport(at, g.cfg.VirtualAddresses())
 	if err != nil {
-		return nil, fmt.Errorf("listen at cluster.gossip %v: %w", at, err)
+		return nil, fmt.Errorf("listen on cluster.gossip %v: %w", at, err)
 	}
 	c := timing(g.cfg.Cluster.Timing)
 	c.Name = g.cfg.Node.Name
@@ -181,7 +181,7 @@ func (g *Gossip) join(ctx context.Context) {
 	for {
 		if c := g.cfg.Cluster; len(c.Join) > 0 && g.list.NumMembers() < len(c.Voters) {
 			if _, err := g.list.Join(c.Join); err != nil {
-				g.opt.Log.Debug("some nodes of cluster.join are unreachable", "error", err)
+				g.opt.Log.Debug("some nodes in cluster.join are unreachable", "error", err)
 			}
 		}
 		select {
@@ -236,7 +236,7 @@ func decodeNode(name string, encoded []byte, ownConfigHash string) (Node, []uint
 		return node, nil, err
 	}
 	if _, err := netip.ParseAddrPort(meta.Link); err != nil {
-		return node, nil, fmt.Errorf("address of its link: %w", err)
+		return node, nil, fmt.Errorf("its link address: %w", err)
 	}
 	node.Daemon = meta.Daemon
 	node.Link = meta.Link

@@ -110,7 +110,7 @@ func (m *StateMachine) Obstacle(now time.Time) string {
 	}
 	obstacle := m.candidate.Obstacle()
 	if m.pause(now) > 0 {
-		return "stateful services pause: " + cmp.Or(obstacle, "the voters or their disks are slow")
+		return "stateful services are paused: " + cmp.Or(obstacle, "the voters or their disks are slow")
 	}
 	if w := m.leasePeriod.proposal; w.isPending() && now.Sub(w.beganAt) > m.c.Timeout {
 		return "a decision about servers is waiting for the disks of " + strings.Join(m.candidate.LateVoters(), ", ")

@@ -18,7 +18,7 @@ import (
 	"sttcp/proxy/operator/status"
 )
 
-// ErrToken means that the token of a request is missing or wrong.
+// ErrToken means that the request's token is missing or wrong.
 var ErrToken = errors.New("the token is missing or wrong")
 
 // timeout is the maximum duration of a request. For an operation, it is added to the operation's own timeout.
@@ -64,7 +64,7 @@ func call[Out any](ctx context.Context, c *Client, name string, in any) (out Out
 	}
 	defer body.Close()
 	if err := json.NewDecoder(body).Decode(&out); err != nil {
-		return out, fmt.Errorf("read response of %s: %w", c.addr, err)
+		return out, fmt.Errorf("read response from %s: %w", c.addr, err)
 	}
 	return out, nil
 }
@@ -92,7 +92,7 @@ func (c *Client) send(ctx context.Context, name, accept string, in any) (io.Read
 	text, err := io.ReadAll(response.Body)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("read response of %s: %w", c.addr, err)
+		return nil, fmt.Errorf("read response from %s: %w", c.addr, err)
 	case response.StatusCode == http.StatusUnauthorized:
 		return nil, ErrToken
 	}

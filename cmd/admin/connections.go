@@ -208,8 +208,8 @@ func (s *Server) failOver(ctx context.Context, f ConnFilter) (done ops.Failover,
 	ctx, cancel := s.untilClosing(ctx)
 	defer cancel()
 	if done, err = s.table.DropPrimary(ctx, c); err != nil {
-		return done, fmt.Errorf("fail over the connection of %s: %w", c.Client, cmp.Or(context.Cause(ctx), err))
+		return done, fmt.Errorf("fail over the connection from %s: %w", c.Client, cmp.Or(context.Cause(ctx), err))
 	}
-	s.o.Log.Info("command carried out", "op", "failover", "service", done.Service, "client", done.Client)
+	s.o.Log.Info("command executed", "op", "failover", "service", done.Service, "client", done.Client)
 	return done, nil
 }

@@ -50,7 +50,7 @@ func (s *Server) serveOperation(w http.ResponseWriter, r *http.Request) {
 }
 
 // errClosing is the reason why operations stop waiting when the server closes.
-var errClosing = errors.New("the daemon is exiting; repeat the command")
+var errClosing = errors.New("the daemon is exiting; retry the command")
 
 // untilClosing returns a context that also ends when the server closes, with the cause errClosing.
 func (s *Server) untilClosing(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -77,7 +77,7 @@ func (s *Server) operate(ctx context.Context, o OperationRequest, progress func(
 	if err != nil && !out.Unfinished {
 		return out, err
 	}
-	s.o.Log.Info("command carried out", "name", o.Name, "op", o.Op)
+	s.o.Log.Info("command executed", "name", o.Name, "op", o.Op)
 	for _, x := range s.backend.Servers() {
 		hasChanged := slices.ContainsFunc(before, func(was status.Server) bool {
 			return was.Service == x.Service && was.Name == x.Name && was.State != x.State
@@ -108,10 +108,10 @@ func (c *Client) Operate(ctx context.Context, o OperationRequest, progress func(
 		err := lines.Decode(&line)
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			return OperationResult{}, fmt.Errorf("the node at %s exited before it answered; "+
+			return OperationResult{}, fmt.Errorf("the node at %s exited before responding; "+
 				"sttcp status shows whether the command took effect", c.addr)
 		case err != nil:
-			return OperationResult{}, fmt.Errorf("read response of %s: %w", c.addr, err)
+			return OperationResult{}, fmt.Errorf("read response from %s: %w", c.addr, err)
 		case line.Error != "":
 			return line.OperationResult, errors.New(line.Error)
 		case line.Progress == nil:

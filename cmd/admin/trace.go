@@ -14,7 +14,7 @@ func (c *Client) PlanTrace(ctx context.Context, f ConnFilter) (trace.ReaderConfi
 
 func (s *Server) planTrace(_ context.Context, f ConnFilter) (trace.ReaderConfig, error) {
 	if s.o.PlanTrace == nil {
-		return trace.ReaderConfig{}, errors.New("this node forwards no packets; use a gateway")
+		return trace.ReaderConfig{}, errors.New("this node does not forward packets; use a gateway")
 	}
 	readerConfig, err := s.o.PlanTrace(f.Service, f.Server)
 	if err == nil && f.Client != "" {

@@ -549,7 +549,7 @@ virtual_ips:  # (none)
         health:
 
           # The gateway keeps two idle connections to each server of a stateful service, because their closing reveals a restart. Switch
-          # that off for a server that takes only one connection at a time. A quick restart can then go unnoticed, unless
+          # that off for a server that accepts only one connection at a time. A quick restart can then go unnoticed, unless
           # `health.expect` captures the server's identity.
           # Example: stateful: true, health: {watch: false}
           watch: true  # (default)

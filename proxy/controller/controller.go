@@ -22,6 +22,17 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
+// This file contains the life cycle of the Controller, whose components are created in wiring.go. The daemon calls, in order:
+//
+//  1. Intercept, which configures the data plane and steers the services' connections to it.
+//  2. Start, which starts the workers, the health checks and the other background work.
+//  3. Detach or Stop. Detach leaves the connections running in the kernel for the next daemon, as in a reload. Stop refuses new
+//     connections, waits for the open ones, and resets those that remain.
+//  4. Close, which releases the daemon's resources, and removes the data plane unless it is left to the next daemon.
+//
+// "The previous daemon" and "the next daemon" are the processes that control the same data plane before and after this one. "The
+// loop" is the goroutine that makes all decisions about servers (loop.go).
+
 // Controller controls a gateway's data plane. Its methods may be called concurrently, except for those that start and stop it:
 // Intercept, Start, Detach or Stop, and Close, which one goroutine calls in this order.
 type Controller struct {
@@ -130,7 +141,7 @@ func (c *Controller) Start() error {
 		return err
 	}
 	if err := c.host.interceptor.StartKeeper(); err != nil {
-		c.log.Warn("clients that connect while this daemon is away will have to wait", "error", err)
+		c.log.Warn("clients that connect while this daemon is down will have to wait", "error", err)
 	}
 	if err := c.workers.start(c.host.interceptor.WorkerListeners()); err != nil {
 		return err
@@ -284,7 +295,7 @@ func (c *Controller) Stop(ctx context.Context) (cut int) {
 	rest := c.source.QuickInventory(c.services.latest())
 	cut, err = rest.KillInTable(isUnfinished)
 	if err != nil {
-		c.log.Error("connections end without a reset", "error", err)
+		c.log.Error("connections will end without a reset", "error", err)
 	}
 	cut += len(rest.Workers.Connections)
 	c.workers.Abort()
@@ -294,7 +305,7 @@ func (c *Controller) Stop(ctx context.Context) (cut int) {
 	c.tasks.end()
 	c.ending = stopped
 	if err := c.recordStop(); err != nil {
-		c.log.Error("the next start will trust the primary alone", "error", err)
+		c.log.Error("the next start will trust only the primary", "error", err)
 	}
 	return cut
 }

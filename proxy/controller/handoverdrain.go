@@ -76,7 +76,7 @@ func (d *handoverDrain) awaitEnds(ctx context.Context) {
 		return d.countOlderThan(exchangeTime) == d.open
 	})
 	if d.open > 0 {
-		d.log.Warn("some connections of the worker are still busy and will end with the handover",
+		d.log.Warn("some of the worker's connections are still busy and will end with the handover",
 			"virtual_ip", d.shard.cfg.Name, "connections", d.open)
 	}
 }

@@ -120,7 +120,7 @@ func (in *periodicChecker) handshakeLogger() func() error {
 		}
 		next = time.Now().Add(handshakesEvery)
 		for _, finding := range status.Handshakes(in.source.InTable(in.services.latest())) {
-			in.log.Warn("new connections get no reply", "problem", finding.Text)
+			in.log.Warn("new connections are getting no reply", "problem", finding.Text)
 			next = time.Now().Add(handshakesPause)
 		}
 		return nil

@@ -77,7 +77,7 @@ func (r *removedServers) recordHealth(prev *removedServer, isUp bool) {
 	}
 }
 
-// evict drops the legs to removed servers in two cases: the service is stateful, so that clients would wait for the
+// evict drops the legs to removed servers in two cases: the service is stateful, so clients would otherwise wait for the
 // removed server; or it is a backup server that on_marked_up displaces. Call it once the decisions without these servers are
 // stored. It runs in the loop.
 func (r *removedServers) evict(machine *servers.Group) {

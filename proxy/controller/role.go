@@ -65,7 +65,7 @@ func (r *shardRole) whereActive() string {
 	if active := r.election.Active(); active != "" {
 		return fmt.Sprintf("%s is the active gateway of virtual IP %s; run the command there", active, r.cfg.Name)
 	}
-	return fmt.Sprintf("no gateway is active for virtual IP %s now; see sttcp status", r.cfg.Name)
+	return fmt.Sprintf("no gateway is active for virtual IP %s at the moment; see sttcp status", r.cfg.Name)
 }
 
 // groupLeadership determines which gateway decides about a group's servers.

@@ -178,7 +178,7 @@ func (w *routeProber) recheck() {
 		err = errors.Join(err, w.plane.Recheck(s.ID))
 	}
 	if err != nil {
-		w.log.Error("some connections will continue only at their next packet", "virtual_ip", w.role.cfg.Name, "error", err)
+		w.log.Error("some connections will resume only on their next packet", "virtual_ip", w.role.cfg.Name, "error", err)
 	}
 }
 

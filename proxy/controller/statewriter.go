@@ -60,7 +60,7 @@ func (w *stateWriter) writeLast(preferred ...servers.Decisions) {
 	select {
 	case <-w.file.unsaved:
 		if err := w.write(preferred...); err != nil {
-			w.log.Error("the next daemon may not know the last decisions about servers", "error", err)
+			w.log.Error("the next daemon may not know the latest decisions about servers", "error", err)
 		}
 	default:
 	}

@@ -107,7 +107,7 @@ func (c *Controller) Samples(name string) ([]compare.DifferenceSample, error) {
 func checkComparable(s *state.Service) error {
 	switch {
 	case s.Config.SSH != nil:
-		return fmt.Errorf("service %s has ssh, whose output only the worker sees; "+
+		return fmt.Errorf("service %s uses ssh, whose output only the worker sees; "+
 			"run the command on each server's own address, and compare the outputs with diff", s.Name)
 	case s.Config.IsFTP():
 		return fmt.Errorf("service %s is FTP, where only one server executes a read, so there is no second response; "+

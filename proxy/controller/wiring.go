@@ -150,7 +150,7 @@ func (c *Controller) restore(grouped []serviceList) error {
 	c.addressUpdater = &addressUpdater{groups: c.groups, ids: ids, plane: c.plane, config: c.config}
 	c.stateWriter = &stateWriter{file: c.decisions, groups: c.groups, shards: c.roles, loop: c.loop, log: c.log}
 	if err := c.stateWriter.reserve(votersOf(c.cfg)); err != nil {
-		c.log.Warn("decisions about servers may not fit into their file", "error", err, "remedy", "free some space in node.state_dir")
+		c.log.Warn("decisions about servers may not fit in their file", "error", err, "remedy", "free some space in node.state_dir")
 	}
 	c.loop.start(c.loop.run)
 	return nil

@@ -28,9 +28,9 @@ func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error
 		for _, l := range loads[c.Target] {
 			open = max(open, l.Legs+l.Without)
 		}
-		cost := []string{fmt.Sprintf("%d clients of service %s wait until sttcp service thaw %[2]s; some may give up.", open, name)}
+		cost := []string{fmt.Sprintf("%d clients of service %s will wait until sttcp service thaw %[2]s; some may give up.", open, name)}
 		if pl.catalog[c.Target].Config.IsFTP() {
-			cost[0] = fmt.Sprintf("New writes to service %s wait until the freeze ends; logins and downloads continue.", name)
+			cost[0] = fmt.Sprintf("New writes to service %s will wait until the freeze ends; logins and downloads continue.", name)
 		}
 		if c.Limit > 0 {
 			cost = append(cost, fmt.Sprintf("The freeze ends automatically after %v.", c.Limit))
@@ -45,7 +45,7 @@ func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error
 	switch p {
 	case planLeave:
 		return append([]string{
-			fmt.Sprintf("Server %s will be stale: it gets no more data, and needs a copy of the data to return.", name),
+			fmt.Sprintf("Server %s will be stale: it will receive no more data, and needs a copy of the data to return.", name),
 			"Until it returns, no other server can take over.",
 		}, pl.statelessCost(c, loads)...), nil
 	case planPromote:
@@ -108,10 +108,10 @@ func (pl *commandPlanner) statelessCost(c command, loads [][]ConnCounts) (cost [
 		l := loads[s.Index][c.Target]
 		switch does := s.Config.Traits(); {
 		case c.Action == DrainServer && (does.MovesOnDrain || does.WritesTo == configs.TwoServers):
-			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d open ones leave it if they can.",
+			cost = append(cost, fmt.Sprintf("Service %s: %s will receive no new connections; %d open ones leave it if they can.",
 				s.Name, s.Servers[c.Target].Name, l.Legs))
 		case c.Action == DrainServer:
-			cost = append(cost, fmt.Sprintf("Service %s: %s gets no new connections; %d continue until they end.",
+			cost = append(cost, fmt.Sprintf("Service %s: %s will receive no new connections; %d continue until they end.",
 				s.Name, s.Servers[c.Target].Name, l.Legs))
 		}
 		if !slices.ContainsFunc(pl.hardState.servers, func(o int) bool { return o != c.Target && pl.stateless.serves(s.Index, o) }) {

@@ -20,7 +20,7 @@ const (
 
 const (
 	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or disable encryption on the servers"
-	refusesTLS = "a client has begun a TLS or SSH handshake, which only one server can complete"
+	refusesTLS = "a client has started a TLS or SSH handshake, which only one server can complete"
 )
 
 // differenceTracker tracks whether the servers of each service send identical responses.

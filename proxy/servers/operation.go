@@ -20,7 +20,7 @@ var (
 	ErrUnconfirmed = errors.New("needs a confirmation")
 )
 
-var errCheckFails = fmt.Errorf("%w: its health check fails; start it first", ErrNotReady)
+var errCheckFails = fmt.Errorf("%w: its health check is failing; start it first", ErrNotReady)
 
 // Action is what an operator's command does.
 type Action string

@@ -353,7 +353,7 @@ func (d *Decisions) replacePrimary() {
 		for srv, s := range d.Servers {
 			d.makeStale(svc, srv, d.whyMayLackData(svc, srv))
 			if since := s.Programs[svc].AwaySince; !since.IsZero() && !s.Programs[svc].IsPrecaution {
-				d.makeStale(svc, srv, newTimedReason("it was away when the primary left the configuration", since.Time))
+				d.makeStale(svc, srv, newTimedReason("it was away when the primary was removed from the configuration", since.Time))
 			}
 		}
 	}

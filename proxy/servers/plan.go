@@ -129,7 +129,7 @@ func (pl *commandPlanner) planPromote(c command) (commandPlan, error) {
 	primaryWorks := pl.failover.activeServer() != None && pl.reports.whyUnreliable(p) == nil && pl.checks.isWorking(p)
 	switch {
 	case !pl.hardState.isStateful(), primaryWorks && !hasLoss:
-		return 0, fmt.Errorf("promote %s: %w: the primary works; use sttcp server ready", c.Name, ErrNotReady)
+		return 0, fmt.Errorf("promote %s: %w: the primary is working; use sttcp server ready", c.Name, ErrNotReady)
 	case !pl.checks.isWorking(c.Target):
 		return 0, fmt.Errorf("promote %s: %w", c.Name, errCheckFails)
 	}

@@ -85,7 +85,7 @@ func (a *redundancyAdvisor) whyUncertain(svc int) string {
 	for srv, name := range a.catalog[svc].ServerNames() {
 		switch {
 		case a.catalog[svc].Config.Stateful && a.restartChecks.isInDoubt(srv):
-			return "it is not known yet whether " + name + " was restarted"
+			return "it is not yet known whether " + name + " was restarted"
 		case a.checks.of(svc, srv).isFailing && a.stateless.serves(svc, srv):
 			return name + " has failed its last health check"
 		}
@@ -176,7 +176,7 @@ func (a *redundancyAdvisor) primaryProblem(names []string) (Redundancy, bool) {
 	}
 	effect := "clients wait"
 	if a.failover.needsOperator() {
-		effect = "clients are refused"
+		effect = "clients are being refused"
 	}
 	why := fmt.Sprintf("%s: primary %s cannot answer (%s)", effect, names[srv], lost.Reason)
 	for o, r := range a.hardState.decided.Servers {
@@ -305,10 +305,10 @@ func (a *redundancyAdvisor) unverified(svc int) (p Redundancy, ok bool) {
 		p.Help = "inspect the data, and confirm that it is complete: " + strings.Join(commands, "; ")
 	case unwatched != None && s.Config.Health.Watch:
 		p.Reason = s.Servers[unwatched].Name + " refuses or ignores the gateway's idle connections, so a quick restart would go unnoticed"
-		p.Help = "check that the program runs and accepts two of them, or let health.expect capture text that changes at each start"
+		p.Help = "check that the program is running and accepts two of them, or let health.expect capture text that changes on each start"
 	case unwatched != None:
 		p.Reason = "with health.watch: false, a quick restart of a server would go unnoticed"
-		p.Help = "let health.expect capture text that changes at each start"
+		p.Help = "let health.expect capture text that changes on each start"
 	case a.staleness.mayBeIncomplete(svc) && a.staleness.externalState.MayHaveBeenAway:
 		p.Reason, p.Help = a.describeUnheard(svc)
 	}

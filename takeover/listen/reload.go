@@ -158,7 +158,7 @@ func resumeListening(file *os.File) (net.Listener, error) {
 	const backlog = 1 << 16 // the kernel limits it to net.core.somaxconn
 	fd := int(file.Fd())
 	if err := errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.Listen(fd, backlog)); err != nil {
-		return nil, fmt.Errorf("listen again at %s: %w", file.Name(), err)
+		return nil, fmt.Errorf("listen again on %s: %w", file.Name(), err)
 	}
 	return net.FileListener(file)
 }

@@ -22,7 +22,14 @@ import (
 	"sttcp/takeover/clock"
 )
 
-// This file manages the port ranges and pools from which legs get their source ports; see ports.h.
+// This file manages the source ports of legs. The data plane picks the port of each new leg (ports.h). The daemon creates and
+// removes the maps that it picks from, and reserves the ports of connections that other gateways have replicated.
+//
+//   - A port range is the array of ports of one source address. Each is an eBPF map of its own, inside the map `banks`, and is
+//     pinned so that the next daemon can open it.
+//   - A pool lists the source addresses from which a server can be reached.
+//   - A port's owner is the slot of the connection that took it last, stored as slot+1 so that 0 means none. It is not cleared
+//     when the connection ends: the port is free once that slot no longer uses it.
 
 const (
 	portRangePorts = uint32(planeConstantC_RANGE_PORTS)

@@ -11,6 +11,19 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
+// This file is the daemon's half of `serialize: true`, which makes both servers of a service execute the requests of all clients
+// in the same order, so that their copies of the data stay equal. TCP orders requests only within a connection, so the gateway
+// lets only one connection of the service send at a time (docs/design/order.md; the data plane's half is order.h).
+//
+//   - The token is the permission to send. Each service has one, in memory shared with the data plane.
+//   - The holder is the connection that has the token. The type serializeLockOwner is the word that identifies it.
+//   - A time slice is the period for which one connection holds the token.
+//   - An early, or deferred, segment is client data that arrived during another connection's time slice. The data plane diverts
+//     it to the daemon (conn.EventEarly), where it waits in the service's queue.
+//
+// After each batch of events, serve asks each order.Queue whether the holder's time slice is over, which is normally the case
+// once the servers have answered. If so, grant gives the token to a waiting connection and reinjects that connection's segments.
+
 const (
 	// earlyMap is the stash in which a daemon leaves the packets that wait for their time slices.
 	earlyMap = "early"
@@ -18,7 +31,9 @@ const (
 	holderSlotBits = int(planeConstantC_HOLDER_SLOT_BITS)
 )
 
-// serializeLockOwner is the word in a token that names the holder; see make_holder in order.h.
+// serializeLockOwner identifies a token's holder. From the lowest bits up, it packs the holder's slot in the connection table,
+// the state of its time slice, and the sequence number at which its request ends, so that one compare-and-swap covers all three.
+// See make_holder in order.h.
 type serializeLockOwner uint64
 
 func grantedHolder(slot, requestEnd uint32) serializeLockOwner {
@@ -55,7 +70,7 @@ func (all *serializeQueues) of(service uint16) *order.Queue {
 	return all.byService[service]
 }
 
-// add handles EventEarly.
+// add queues a segment that arrived during another connection's time slice (conn.EventEarly).
 func (all *serializeQueues) add(service uint16, early conn.DeferredSegment) {
 	client, _ := all.table.entries[early.ID.Slot].RealClientAddrs()
 	q := all.of(service)
@@ -70,7 +85,7 @@ func (all *serializeQueues) beginBatch() {
 	}
 }
 
-// serve moves each token whose time slice is over.
+// serve passes on the token of each service whose current time slice is over, and records when to call serve again.
 func (all *serializeQueues) serve(activity activityFunc) {
 	all.wait = 0
 	for service, q := range all.byService {
@@ -100,7 +115,7 @@ func (all *serializeQueues) serveQueue(service uint16, q *order.Queue, activity 
 	return 0
 }
 
-// holder describes the connection that has a time slice.
+// holder describes the connection that holds the token. It returns the zero value if there is no such connection any more.
 func (all *serializeQueues) holder(token *planeToken, current serializeLockOwner, activity activityFunc) order.TokenHolder {
 	if token.Timeout == 0 || int(current.slot()) >= len(all.table.entries) {
 		return order.TokenHolder{} // a reload disabled serialize or shrank the table

@@ -6,7 +6,18 @@ import (
 	"sync/atomic"
 )
 
-// This file divides the slots among the shards, so that two gateways never open connections in the same slot.
+// This file divides the slots of the connection table among the shards, so that two gateways never open connections in the same
+// slot. That matters because a connection is replicated into the same slot on the other gateways.
+//
+// A shard is the unit that one gateway serves at a time: a virtual IP or, with `spread`, a part of its connections. A share is
+// the set of slots reserved for one shard: with n shards, share i consists of the slots for which slot%n == i. (In the name
+// freeShare, however, "share" just means a fraction.) ServiceTable.shareSlots decides which shares this gateway may use.
+//
+// The data plane searches for a free slot one bitmap word (wordSlots slots) at a time, guided by these globals (slots.h):
+//   - Shares is n.
+//   - Foreign masks the slots of the shards that this gateway does not serve. Word w of a bitmap uses Foreign[w%n].
+//   - FirstShare masks the slots of share 0 in word 0. Shifting it gives the mask of any share in any word.
+//   - NextSlots holds, for each share, the slot at which the next search starts.
 
 // anyShare stands for all slots of the shards that this gateway serves.
 const anyShare = int(planeConstantC_ANY_SHARE)
@@ -34,6 +45,8 @@ func (t *connTable) setShares(shares []bool) {
 		}
 		t.bitmaps.touchEstablished() // the data plane counts the connections of each share
 	}
+	// The data plane marks a word as full if all of its slots are established or foreign, and skips it from then on. Some of
+	// those slots may have just become available to this gateway.
 	t.bitmaps.clearFullBits()
 }
 
@@ -49,7 +62,8 @@ func (t *connTable) avoidSlotsAfter(slot uint32, share int) {
 	}
 }
 
-// freeShare returns the fraction of this gateway's slots that have no established connection.
+// freeShare returns the fraction, from 0 to 1, of this gateway's slots that have no established connection. It covers all shares
+// that the gateway serves, and returns 1 if there are none.
 func (t *connTable) freeShare() float64 {
 	var own, free int
 	shares := max(int(atomic.LoadUint32(&t.globals.Shares)), 1)

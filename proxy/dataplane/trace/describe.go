@@ -19,7 +19,7 @@ var lostTexts = map[conn.LostReason]string{
 	conn.LostSilent:  "it does not reply, or is not up",
 	conn.LostLags:    "it has fallen behind the other server",
 	conn.LostRefused: "it has refused the connection",
-	conn.LostEnded:   "it alone closed the connection, as a killed program does",
+	conn.LostEnded:   "it alone closed the connection, as happens when a process is killed",
 	conn.LostReset:   "it has reset the connection",
 	conn.LostMissed:  "it reset the connection and is missing client data",
 	conn.LostDiffers: "its responses differ, or could not be compared",
@@ -28,26 +28,26 @@ var lostTexts = map[conn.LostReason]string{
 
 // commandTexts omits routine commands, and those whose effect is described elsewhere. Describe shows all commands.
 var commandTexts = map[conn.CommandKind]string{
-	conn.CommandKill:        "the daemon resets the connection",
-	conn.CommandIdleTimeout: "the daemon resets the connection, because it was idle for too long",
-	conn.CommandGateTimeout: "the daemon resets the connection, because the gate has held its response for too long",
-	conn.CommandKeepAlive:   "the daemon checks whether the silent client is alive",
-	conn.CommandFailOver:    "the daemon asks for a failover",
-	conn.CommandDropBackup:  "the daemon asks to drop the backup",
+	conn.CommandKill:        "the daemon is resetting the connection",
+	conn.CommandIdleTimeout: "the daemon is resetting the connection, because it was idle for too long",
+	conn.CommandGateTimeout: "the daemon is resetting the connection, because the gate has held its response for too long",
+	conn.CommandKeepAlive:   "the daemon is checking whether the silent client is alive",
+	conn.CommandFailOver:    "the daemon requested a failover",
+	conn.CommandDropBackup:  "the daemon requested dropping the backup",
 }
 
 var legCommandTexts = map[conn.CommandKind]string{
-	conn.CommandPortOpen:    "the daemon finds that %s still accepts connections",
-	conn.CommandPortRefuses: "the daemon finds that %s no longer accepts connections",
-	conn.CommandFails:       "the daemon finds that only %s responds with an error",
-	conn.CommandLeave:       "the daemon asks to leave %s",
+	conn.CommandPortOpen:    "the daemon found that %s still accepts connections",
+	conn.CommandPortRefuses: "the daemon found that %s no longer accepts connections",
+	conn.CommandFails:       "the daemon found that only %s responds with an error",
+	conn.CommandLeave:       "the daemon requested a move away from %s",
 }
 
 var proofTexts = map[conn.ProofState]string{
 	conn.ProofEqual:    "earlier differences no longer matter",
 	conn.ProofDisputed: "the servers' bytes are not identical; a mask may allow that",
 	conn.ProofDiffers:  "the responses differ; no failover is possible until the next response",
-	conn.ProofDiverged: "the responses differ, or cannot be compared; no failover is possible any more",
+	conn.ProofDiverged: "the responses differ, or cannot be compared; failover is no longer possible",
 }
 
 var joinTexts = map[conn.JoinState]string{
@@ -142,7 +142,7 @@ func (e *eventTexts) addProof(r *Record) {
 		text = "the responses could not be compared in time; no failover is possible for now"
 	}
 	e.addIf(was.State != now.State, "%s", text)
-	e.addIf(r.Step.Found.WasLate != 0, "the backup is later than lag.hold, so the gate opens: responses no longer wait for it")
+	e.addIf(r.Step.Found.WasLate != 0, "the backup is lagging by more than lag.hold, so the gate opens: responses no longer wait for it")
 	hasClosedAgain := r.Before.Gate.Status == conn.GateOpen && r.After.Gate.Status == conn.GateClosed
 	e.addIf(hasClosedAgain && r.Before.Phase.IsOpen(), "the gate closes: responses wait for both servers")
 }

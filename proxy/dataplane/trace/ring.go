@@ -113,7 +113,7 @@ func mapValues[T any](r *Ring, name string) (_ []T, err error) {
 	}
 	defer m.Close()
 	if uintptr(m.ValueSize()) != unsafe.Sizeof(*new(T)) {
-		return nil, errors.New("the gateway runs a different version than this command")
+		return nil, errors.New("the gateway is running a different version than this command")
 	}
 	memory, err := unix.Mmap(m.FD(), 0, int(m.MaxEntries()*m.ValueSize()), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {

@@ -44,7 +44,7 @@ func (r JoinReport) WhyCannotJoin() string {
 	case r.Stage == join.CannotJoin && r.Failure != "":
 		return join.Reasons[r.Failure]
 	case r.Stage == join.CannotJoin:
-		return "no remaining server may take its session"
+		return "no remaining server can take over its session"
 	}
 	return ""
 }

@@ -75,7 +75,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	ServiceUnverified:  {"$reason", "$help"},
 
 	NeedsTwoLegs: {
-		"$obstacle, so it needs legs: 2, with which both servers execute every write",
+		"$obstacle, so it needs legs: 2, in which case both servers execute every write",
 		TwoLegsRemedy,
 	},
 	NoOtherServer: {"no other server is up", "$help"},

@@ -21,7 +21,30 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file contains the operations on a server. "The server" is the one that the operation names.
+// This file implements the operator's commands on a server. "The server" always means the one that the command names.
+//
+//   - drain stops sending new connections to the server, waits until no connection needs it, and reports whether it is safe to
+//     stop the server's program and its machine.
+//   - maint takes the server out at once, which closes the connections that no other server can continue. It is implemented by
+//     withdraw, which is also the first part of a drain.
+//   - ready puts the server back into service, and waits until it has joined the open connections. A stale server (one that has
+//     missed writes) or a diverged one (its responses have differed) first needs a copy of the data, made during a freeze.
+//   - promote makes a stale server the primary, although it is missing data.
+//   - discard makes a diverged server stale, so that it gets no more requests.
+//
+// The decisions are made by the group, the state machine of the services that share these servers. A command checks its
+// preconditions, submits itself to the group, waits for the effect, and reports the outcome. It uses these helpers from other
+// files:
+//
+//   - enforce counts the affected connections, submits the command, and waits until the other gateways have applied it.
+//   - everywhere runs a step (step.go) on each gateway that serves the given services, including this one.
+//   - remainder does the same for a step that lists connections, and returns the combined list.
+//   - awaitNone repeats remainder until the list is empty or the deadline has passed.
+//   - conclude adds a sentence and a list of connections to the report for the operator. It does not end the operation.
+//   - unfinished wraps an error to say that the command has taken effect nevertheless.
+//
+// The functions whose names begin with "why" are the filters behind those lists (inventory.Selector). Each returns the reason why
+// a connection belongs on the list, as a phrase for the operator, or "" if it does not.
 
 // concerned returns the services that the operation concerns.
 func (o *runningOperation) concerned() catalog.Group {
@@ -191,7 +214,7 @@ func (o *runningOperation) drain(ctx context.Context) error {
 
 // concludeDrain reports what the operator may stop, now that no connection needs the server's program.
 func (o *runningOperation) concludeDrain(ctx context.Context) error {
-	const onlyProgram = "No connection needs the program of %s, so you may stop that program. Do not stop its machine: "
+	const onlyProgram = "No connection needs the process on %s, so you may stop that process. Do not stop its machine: "
 	rest, err := o.remainder(ctx, selectNeedsMachine)
 	switch others := o.readyOnMachine(); {
 	case err != nil:
@@ -199,7 +222,7 @@ func (o *runningOperation) concludeDrain(ctx context.Context) error {
 	case len(others) > 0:
 		o.conclude(rest, onlyProgram+"first drain %s at the same address.", o.Name, strings.Join(others, ", "))
 	case rest.Count() > 0:
-		o.conclude(rest, onlyProgram+"these connections use other programs at the same address.", o.Name)
+		o.conclude(rest, onlyProgram+"these connections use other processes on the same address.", o.Name)
 	default:
 		o.conclude(rest, "No connection needs %s: it is safe to stop it.", o.Name)
 	}
@@ -257,7 +280,7 @@ func (o *runningOperation) riskOf(c inventory.Connection) inventory.Risk {
 
 var toleratedAtStop = []inventory.RiskKind{inventory.ServiceUnverified, inventory.Closing, inventory.Pending}
 
-// whyNeedsServer selects the connections that would be lost with the server.
+// whyNeedsServer returns why a connection would be lost if the server stopped, or "" if it would survive.
 func (o *runningOperation) whyNeedsServer(c inventory.Connection) string {
 	return c.Explain(o.riskOf(c))
 }
@@ -285,7 +308,7 @@ func (o *runningOperation) whyNeedsProgram(c inventory.Connection) string {
 	return ""
 }
 
-// whyNeedsMachine selects the connections that would be lost with another server at this server's address.
+// whyNeedsMachine returns why a connection would be lost if all servers at this server's address stopped, or "".
 func (o *runningOperation) whyNeedsMachine(c inventory.Connection) string {
 	isOnMachine := func(leg conn.Leg) bool {
 		i := c.Service.Find(leg.Server)
@@ -419,8 +442,8 @@ func (o *runningOperation) checkCopy() error {
 			return ""
 		})
 		o.conclude(rest, "The copy must be repeated: run sttcp service freeze %s again, copy the data, and repeat this command. "+
-			"If a server keeps sending to a client, first end that connection with sttcp connections kill.", s.Name)
-		return fmt.Errorf("ready %s: %w: the data of service %s may have changed since its freeze was complete: "+
+			"If a server keeps sending to a client, first close that connection with sttcp connections kill.", s.Name)
+		return fmt.Errorf("ready %s: %w: the data of service %s may have changed since its freeze completed: "+
 			"a client has received a response, or another gateway has taken over", o.Name, servers.ErrNotReady, s.Name)
 	}
 	return nil
@@ -540,7 +563,7 @@ func (o *runningOperation) bringBack(ctx context.Context) error {
 	return o.awaitReturn(ctx, result.Returned)
 }
 
-// whyNotReplayed selects the connections whose logins have not been replayed to the returning server yet.
+// whyNotReplayed returns why a connection's login has not been replayed to the returning server yet, or "" if none is pending.
 func whyNotReplayed(c inventory.Connection) string {
 	if c.Joins.Stage == join.Replayed || !c.Service.IsFrozen {
 		return ""
@@ -637,7 +660,7 @@ func (o *runningOperation) findFailing(ctx context.Context, services []*catalog.
 	return "", nil
 }
 
-// whyJoining selects the connections whose join is still in progress.
+// whyJoining returns what a connection's join is still waiting for, or "" if no join is in progress.
 func whyJoining(c inventory.Connection) string {
 	if c.Joins.IsUnderWay() {
 		return c.Joins.WhyNotJoined()
@@ -668,7 +691,7 @@ func awaitsSettings(c inventory.Connection) bool {
 	return up >= config.Legs
 }
 
-// whyUnprotected selects the open connections that should have a backup, but would not survive the loss of a server.
+// whyUnprotected returns why an open connection that should have a backup would not survive the loss of a server, or "".
 func whyUnprotected(c inventory.Connection) string {
 	if c.State != conn.StateOpen || c.Service.Config.Legs == 1 {
 		return ""

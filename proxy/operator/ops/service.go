@@ -16,7 +16,15 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file contains the operations on a service.
+// This file implements the operator's commands on a service. A freeze holds back the requests of all clients, so that the
+// servers' data stops changing and can be copied. A thaw ends the freeze.
+//
+// freeze has three stages. If the service has a session, each connection is first held at its next boundary, a point between
+// requests and outside any transaction. Then the command is submitted to the group. Finally, freeze waits until the servers have
+// answered all requests and stopped sending; only then is the freeze complete and the data safe to copy. A blocker is a
+// connection that keeps a freeze from completing, because it does not reach a boundary or its request stays unanswered.
+//
+// server.go explains the shared helpers, such as enforce and conclude, and the functions whose names begin with "why".
 
 // freeze freezes a service. If it has a session, its connections first stop at their next boundaries.
 func (o *runningOperation) freeze(ctx context.Context) error {
@@ -49,7 +57,7 @@ func (o *runningOperation) freeze(ctx context.Context) error {
 		return err
 	}
 	if o.now(s).FreezeID != o.outcome.FreezeID {
-		return fmt.Errorf("freeze %s: its time limit or another command ended the freeze before it was complete; see sttcp status", s.Name)
+		return fmt.Errorf("freeze %s: its time limit or another command ended the freeze before it completed; see sttcp status", s.Name)
 	}
 	if !s.Config.HasSession() {
 		return nil
@@ -74,7 +82,7 @@ func (o *runningOperation) awaitResponses(ctx context.Context, s *catalog.Servic
 			return err
 		}
 	case o.overrides(err) && s.Config.IsFTP():
-		o.conclude(rest, "These connections are still writing, so no copy is accepted yet. Repeat this command when they have ended.")
+		o.conclude(rest, "These connections are still writing, so no copy can be accepted yet. Repeat this command when they have ended.")
 		return nil
 	case o.overrides(err):
 		o.conclude(rest, "The servers may still be working on requests from these connections. A copy of the data may not include them.")
@@ -159,7 +167,7 @@ func (o *runningOperation) endTasksEverywhere(ctx context.Context, s *catalog.Se
 	_ = o.everywhere(ctx, stepEndTask, s) // this step cannot fail
 }
 
-// whyUnanswered selects the connections whose last request may still be running.
+// whyUnanswered returns why a connection's last request may still be running, or "" if it is not.
 func whyUnanswered(c inventory.Connection) string {
 	if c.Service.Config.IsFTP() && c.Unanswered {
 		return "it is in the middle of an upload or another write"
@@ -206,7 +214,7 @@ func (o *runningOperation) isQuiet(s *catalog.Service) func() bool {
 	}
 }
 
-// whyBusy selects the connections that have not stopped at a boundary yet, so that a freeze must wait for them.
+// whyBusy returns why a connection has not stopped at a boundary yet, or "" if a freeze need not wait for it.
 func whyBusy(c inventory.Connection) string {
 	if c.State == conn.StateOpening || c.Joins.IsQuiescent || !c.Joins.IsFollowed && !c.MayBeFollowedSoon() {
 		return ""
@@ -214,7 +222,7 @@ func whyBusy(c inventory.Connection) string {
 	return c.Joins.WhyBusy()
 }
 
-// whyStuck selects the connections of a frozen service that cannot get a new leg.
+// whyStuck returns why a connection of a frozen service cannot get a new leg, or "" if nothing is known to prevent it.
 func whyStuck(c inventory.Connection) string {
 	switch {
 	case c.State != conn.StateOpen || c.MayBeFollowedSoon():
@@ -277,7 +285,7 @@ func (o *runningOperation) confirmHealth(ctx context.Context, s *catalog.Service
 	return nil
 }
 
-// whyNotMoved selects the connections with one leg that should be on another server.
+// whyNotMoved returns why a connection with one leg has not moved to another server, or "" if it need not move.
 func whyNotMoved(c inventory.Connection) string {
 	if c.State != conn.StateOpen || c.Joins.NeedsNoLeg {
 		return ""

@@ -23,7 +23,7 @@ var Refusals = DropCounter{Counter: "not_admitted", Kind: Refused, Message: "thi
 // Translations counts the clients that reach a service only through DNAT. intercept.CountTranslated returns its counter.
 var Translations = DropCounter{
 	Counter: "translated", Kind: Refused,
-	Message: "this host translates the destination of new connections to a service (DNAT), and the data plane cannot serve them",
+	Message: "this host is translating the destination of new connections to a service (DNAT), and the data plane cannot serve them",
 	Remedy: func() string {
 		return "make the original address a virtual IP and the original port one of the service's, or translate on another host"
 	},
@@ -31,7 +31,7 @@ var Translations = DropCounter{
 
 // TakenPort counts the SYNs for which the data plane found no source port that their server would accept.
 var TakenPort = DropCounter{
-	Counter: "port_taken", Kind: PortTaken, Message: "new connections are refused, because no source port to their server is free",
+	Counter: "port_taken", Kind: PortTaken, Message: "new connections are being refused, because there is no free source port towards their server",
 	Remedy: func() string {
 		return "let clients use ports above 1023; with `source: client`, give each port of the service its own port on the servers"
 	},
@@ -39,16 +39,16 @@ var TakenPort = DropCounter{
 
 // The configured limits, at which new connections wait or are refused.
 var (
-	FullServers = limitDrop("server_full", "new connections wait, because their servers have maxconn legs",
+	FullServers = limitDrop("server_full", "new connections are waiting, because their servers have reached maxconn",
 		"add a server, or raise the servers' maxconn; sttcp servers shows their legs")
-	FullService = limitDrop("service_full", "new connections wait, because their service has maxconn connections",
+	FullService = limitDrop("service_full", "new connections are waiting, because their service has reached maxconn",
 		"raise maxconn, or set idle_timeout; sttcp status shows each service's connections")
-	FullClient = limitDrop("client_full", "new connections wait, because their client has maxconn_per_client connections",
+	FullClient = limitDrop("client_full", "new connections are waiting, because their client has reached maxconn_per_client",
 		"sttcp connections shows the clients; raise the limit if many share an address")
-	FullQueue = limitDrop("queue_full", "new connections are refused, because maxqueue clients are already waiting at a maxconn or for a promotion",
+	FullQueue = limitDrop("queue_full", "new connections are being refused, because maxqueue clients are already waiting at a maxconn or for a promotion",
 		"add a server, or raise maxconn or maxqueue; sttcp status shows each service's queue")
 	QueueTimeout = limitDrop("queue_timeout",
-		"new connections are refused, because they waited longer than queue_timeout at a maxconn or for a promotion",
+		"new connections are being refused, because they waited longer than queue_timeout at a maxconn or for a promotion",
 		"add a server, or raise maxconn or queue_timeout; sttcp status shows each service's queue")
 )
 

@@ -53,7 +53,7 @@ func describeUnanswered(s *catalog.Service, n int, source netip.Addr) string {
 	problem := fmt.Sprintf("service %s: servers have not answered %d new connections", s.Name, n)
 	if s.Config.Source == configs.SourceClient {
 		return problem + ". Their answers must return through this gateway. With `source: client` the servers' route to the " +
-			"clients must lead through it; clients in the servers' own network need `source: vip`"
+			"clients must go through it; clients in the servers' own network need `source: vip`"
 	}
 	return fmt.Sprintf("%s from %s. If they are running, their firewall must accept this address, their route to it must lead to this "+
 		"gateway, and they must not have the address themselves (LVS needed it on lo)", problem, source)

@@ -22,7 +22,7 @@ func differingOptions(s *state.Service) (f Finding, ok bool) {
 	if len(clauses) == 0 {
 		return Finding{}, false
 	}
-	text := fmt.Sprintf("service %s offers new clients only what all its servers have, which can slow transfers: %s. "+
+	text := fmt.Sprintf("service %s offers new clients only what all its servers support, which can slow transfers: %s. "+
 		"To fix it: give the servers the same TCP settings and MTU", s.Name, strings.Join(clauses, "; "))
 	return Finding{Kind: OptionsDiffer, Service: s.Name, Text: text}, true
 }

@@ -87,7 +87,7 @@ func protectionOf(s *state.Service, n connCounts) Protection {
 		}
 	case p.LacksComparison && n.Agreed == 0:
 		reason := cmp.Or(p.LastDifference, "no response has been compared yet")
-		return Protection{Survives: SurvivalUnverified, Reason: reason, Help: "let a client use the service"}
+		return Protection{Survives: SurvivalUnverified, Reason: reason, Help: "wait for a client to use the service"}
 	case n.Unverified > 0:
 		return Protection{
 			Survives: SurvivalPartly,
@@ -112,7 +112,7 @@ func describeResume(n connCounts) string {
 	const rule = "idle connections move, and another server repeats GET, HEAD and OPTIONS; " +
 		"a response in progress survives if the other server sends the same bytes; a write in flight fails"
 	if n.Unprotected > 0 {
-		return fmt.Sprintf("%s; %d of %d open connections would not survive now", rule, n.Unprotected, n.Established)
+		return fmt.Sprintf("%s; %d of %d open connections would not survive right now", rule, n.Unprotected, n.Established)
 	}
 	return rule
 }
@@ -149,7 +149,7 @@ func findingOf(s *state.Service, p Protection, n connCounts) (f Finding, ok bool
 		return Finding{}, false
 	case s.Redundancy.Out && triesServersThatAreDown(s):
 		kind = NoHealthyServer
-		problem = "has no healthy server, so new clients try those that are down"
+		problem = "has no healthy server, so new clients are sent to servers that are down"
 	case s.Redundancy.Out:
 		kind = Outage
 		problem = "cannot serve new clients"
@@ -160,7 +160,7 @@ func findingOf(s *state.Service, p Protection, n connCounts) (f Finding, ok bool
 		problem = "may not survive the loss of a server"
 	case p.Survives == SurvivalPartly:
 		kind = UnprotectedConnections
-		problem = "would survive the loss of a server only in part"
+		problem = "would only partly survive the loss of a server"
 	}
 	return Finding{Kind: kind, Service: s.Name, Text: fmt.Sprintf("service %s %s: %s. To fix it: %s", s.Name, problem, p.Reason, p.Help)}, true
 }

@@ -71,7 +71,7 @@ func (r *Reporter) inventory() *inventory.Inventory {
 	connections := r.reporterInputs.QuickInventory(r.reporterInputs.States())
 	for _, s := range connections.Services {
 		if s.Config.HasTermination() && !connections.Workers.Accepts() {
-			s.Redundancy = servers.Redundancy{Out: true, Reason: "no worker accepts its clients", Help: "see sttcp events"}
+			s.Redundancy = servers.Redundancy{Out: true, Reason: "no worker is accepting its clients", Help: "see sttcp events"}
 		}
 		s.Redundancy.Help += resyncAdvice(s, r.resyncs.of(s.Name))
 	}
@@ -97,7 +97,7 @@ func (r *Reporter) readCounters() datapath.Counters {
 	counters, err := r.Counters()
 	isClosed := errors.Is(err, unix.EBADF) // a reload does not wait for a long status
 	if err != nil && !isClosed {
-		r.reporterInputs.Log.Error("cannot read the counters of services", "error", err)
+		r.reporterInputs.Log.Error("cannot read the service counters", "error", err)
 	}
 	return counters
 }

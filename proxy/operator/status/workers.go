@@ -31,7 +31,7 @@ func workerFindings(found supervisor.WorkersStatus) (out []Finding) {
 	}
 	if found.Failure != nil {
 		cause, _, _ := strings.Cut(found.Failure.Error(), "\n")
-		add(WorkerFailed, "the worker for tls and ssh has failed, so new clients wait or reach an older worker: "+
+		add(WorkerFailed, "the worker for tls and ssh has failed, so new clients are waiting or reaching an older worker: "+
 			"%q; see sttcp events", cause)
 	}
 	for _, w := range found.Workers {

@@ -10,12 +10,33 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
+// This file drives the join of one connection. Whenever the connection is woken, advance records what has happened, works out
+// how the legs must change, and takes the next step. It never blocks: if it has to wait, it returns and runs again later.
+//
+// The required change is a pool.LegChange, called n throughout:
+//   - n.IsWanted: the connection needs a new leg, at one of n.Servers.
+//   - n.Replaces: the new leg replaces the only leg, instead of becoming a backup.
+//   - n.Leaves: a live leg must be dropped first.
+//   - n.Repeats (HTTP): the new server must retry the requests that are in progress.
+//   - n.Detaches (HTTP): the connection must give up its leg at the next boundary, and stay without a server while it is idle.
+//   - n.Rebalances (HTTP): the next request must wait until a server is chosen for it, which may be the current server.
+//
+// An attempt is one try at a join (attempt.go). begin starts it, and recordEnd, fail or cancelUnwanted ends it. Before it starts,
+// the connection may have to wait in two different queues:
+//   - The "line" (WaitInLine, LeaveLine) belongs to the service. HTTP requests wait in it until a server is below its maxconn.
+//   - The "queue" (QueueAt, LeaveQueue) belongs to the chosen server, and limits how many joins log in there at once.
+//
+// A join may have to pause the connection (hold.go). A hold diverts the client's new data to the daemon. Parking stops new data
+// in both directions, and hides the server's close from the client. After the join, a backup that has replayed a login is on
+// trial: in a stateless service it is dropped if its first live response differs from the primary's (Joiner.Differed).
+
 // recheckFull is how long a connection waits before it looks again for a server that is below its maxconn.
 const recheckFull = time.Second
 
 // advance reconciles one connection. From the data plane's state, it works out whether the connection needs a new leg, and
 // starts, continues or cancels the join and the hold accordingly. It is safe to call at any time.
 func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
+	// Bring the daemon's view of the connection up to date.
 	c.recordEnd(now, st)
 	c.recordLostBackup(st)
 	c.recordReset(now, st)
@@ -26,9 +47,11 @@ func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
 	c.choice.RecordDrain(st)
 	c.recordSuitability(st)
 	n := c.need(st)
+	// After a takeover, a join, a detach or a freeze needs the sequence numbers, which an idle connection reveals only if probed.
 	if st.IsSeqUnknown && (n.IsWanted || n.Detaches || c.service.StopsClients()) {
 		c.conn.Probe(now)
 	}
+	// Cancel, start or continue the attempt.
 	c.cancelUnwanted(now, st, n)
 	if c.attempt == nil && n.IsWanted {
 		c.begin(now, st, n)
@@ -38,15 +61,18 @@ func (c *trackedConn) advance(now time.Time, st *conn.StreamState) {
 			c.fail(now, failure)
 		}
 	}
+	// Leave the maxconn queue if there is no server to wait for, or if one has been chosen.
 	if len(n.Servers) == 0 || c.attempt != nil || c.choice.IsQueued() {
 		c.choice.LeaveLine()
 	}
+	// Between HTTP requests, give up the leg if n.Detaches or a graceful stop requires it.
 	if c.service.Resumes() {
 		c.http.MarkIdleOrDetach(now, st, n, c.attempt != nil)
 	}
 	if c.service.ClosesIdle {
 		c.http.DetachForStop(now, st, c.attempt != nil)
 	}
+	// Finally, pause or release the connection to match the decisions above.
 	c.hold.reconcile(now, st, n, c.attempt, c.failure)
 }
 
@@ -120,11 +146,13 @@ func (c *trackedConn) cancelUnwanted(now time.Time, st *conn.StreamState, n pool
 	a := c.attempt
 	switch {
 	case a == nil && st.Join.IsRunning():
+		// The data plane is running a join that this daemon does not know.
 		c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: st.Attempt})
 	case a == nil:
 	case c.conn.Session.Position() == session.Unknown:
 		c.fail(now, NoBoundary)
 	case n.IsWanted && c.http.IsResumingAtBusyServer(a.server.ID, now.Sub(a.replay.changedAt)):
+		// Keep the attempt: the server may be failing its checks only because it is busy with the retried request.
 	case !n.IsWanted, !slices.Contains(n.Servers, a.server):
 		if c.service.StateOf(a.server.ID).IsFailing() {
 			c.requests.RecordFailedServer(st)
@@ -143,11 +171,13 @@ func (c *trackedConn) mayJoin(st *conn.StreamState) bool {
 // connection, or schedules a retry.
 func (c *trackedConn) begin(now time.Time, st *conn.StreamState, n pool.LegChange) {
 	if !c.mayJoin(st) {
+		// The session has an obstacle. Look again at its next boundary.
 		c.awaitsBoundary = true
 		c.requests.AwaitRepair(now, st)
 		return
 	}
 	if n.Leaves {
+		// Drop the old leg now. A later call starts the join.
 		c.conn.Send(conn.Command{Kind: conn.CommandLeave, Leg: n.Leg})
 		c.conn.WakeAt(now.Add(follow.RecheckLater))
 		return
@@ -155,27 +185,36 @@ func (c *trackedConn) begin(now time.Time, st *conn.StreamState, n pool.LegChang
 	if len(n.Servers) == 0 || c.choice.IsQueued() {
 		return
 	}
+	// A response in progress may get time to finish, which makes the retry unnecessary.
 	if n.Repeats && !c.requests.IsResumeDue(now, st, n.Replaces) {
 		return
 	}
 	target := c.choice.Choose(now, st, n)
+	// If the only failure so far was a missed boundary, retry at the next boundary without waiting for the backoff to end.
 	hasMissedOneBoundary := c.failure == NoBoundary && c.choice.Retry.Failures() == 1
 	maySkipPause := hasMissedOneBoundary && c.conn.CanJoinNow()
 	switch {
 	case now.Before(c.choice.Retry.PausedTo()) && !maySkipPause:
+		// The connection is still backing off.
 		c.awaitsBoundary = hasMissedOneBoundary
 		c.conn.WakeAt(c.choice.Retry.PausedTo())
 	case st.IsSeqUnknown || st.PrimaryLeg().Ended && !n.Replaces:
+		// A takeover is still recovering the sequence numbers, or the primary that would get a backup has ended its leg.
 		c.conn.WakeAt(now.Add(follow.RecheckLater))
 	case n.Rebalances && (target == nil || st.IsOwnServer(target.ID)):
+		// The balancer chose the current server again, or found none, so the connection does not move.
 		c.choice.Stay(n, target)
 	case c.service.Resumes() && (target == nil || c.choice.HasEarlierWaiter(now)):
+		// No server is below its maxconn, or another client has waited longer: wait in the maxconn queue.
 		c.choice.WaitInLine(now)
 	case target == nil:
+		// No server is available, and only HTTP requests use the maxconn queue, so poll.
 		c.conn.WakeAt(now.Add(recheckFull))
 	case c.config.StandbysKnow != nil && !c.config.StandbysKnow(now, c.conn.ID):
+		// The standbys must know the current legs first, or they could confuse the new leg with the previous one.
 		c.conn.WakeAt(now.Add(follow.RecheckSoon))
 	case target.Room(now) <= 0:
+		// The server has too many logins in progress, or is backing off: wait in its login queue.
 		c.choice.QueueAt(n, target)
 	default:
 		c.choice.BeginLogin(n, target)
@@ -186,6 +225,8 @@ func (c *trackedConn) begin(now time.Time, st *conn.StreamState, n pool.LegChang
 	}
 }
 
+// newAttempt prepares a join at target. The new leg takes the index that the primary does not use, unless it reconnects to the
+// primary's own server.
 func (c *trackedConn) newAttempt(now time.Time, st *conn.StreamState, target *pool.Server, replaces bool) *attempt {
 	a := &attempt{
 		conn: c.conn, service: c.service, requests: c.requests, http: c.http, log: c.meter.Log,
@@ -245,6 +286,7 @@ func (c *trackedConn) count(server uint16, failure FailureReason) {
 	}
 }
 
+// dropAttempt forgets the running attempt and releases its resources. It sends no command to the data plane.
 func (c *trackedConn) dropAttempt() {
 	if c.attempt.replayedAt.IsZero() {
 		c.attempt.server.CancelLogin()

@@ -29,7 +29,7 @@ var Reasons = map[FailureReason]string{
 	ServerRefuses:        "the server refuses connections",
 	TimedOut:             "the server did not answer in time",
 	OptionsDiffer:        "the server lacks TCP timestamps or SACK, or has a smaller MSS",
-	NoPath:               "the connection's addresses or its MSS do not fit the path to the server",
+	NoPath:               "the connection's addresses or its MSS are incompatible with the path to the server",
 	ServerEnded:          "the server closed the new leg",
 	ResponseDiffers:      "the server answered a replayed request differently",
 	TooSlow:              "the server did not catch up with a response without Content-Length, which may be a live feed",
@@ -58,7 +58,7 @@ const (
 	Waiting                // in a queue, or backing off after Report.Failure
 	Connecting
 	InReplay
-	Replayed // waiting for a boundary, or for an operator's command to reach the switch-on
+	Replayed // waiting for a boundary, or for an operator's command to reach the point where the new leg is activated
 )
 
 // RiskReason is the reason why a session could not move to another server now. The zero value means that it could. There are

@@ -26,15 +26,15 @@ type Resource struct {
 // The resources without which the gateway cannot accept a client.
 var (
 	Table = Resource{
-		"table", "the connection table is full, so the addresses that hold the most get no new connections",
+		"table", "the connection table is full, so the addresses with the most connections are denied new connections",
 		"raise node.max_connections, or set idle_timeout",
 	}
 	Ports = Resource{
-		"ports", "the ports towards the servers are used up, so the addresses that hold the most get no new connections",
+		"ports", "the ports towards the servers are exhausted, so the addresses with the most connections are denied new connections",
 		"add source_addresses to the virtual IP, each for 30,720 connections, or set idle_timeout",
 	}
 	Worker = Resource{
-		"worker", "the worker is full, so the addresses that hold the most get no new connections",
+		"worker", "the worker is full, so the addresses with the most connections are denied new connections",
 		"raise node.worker.max_connections, and the open file limit (LimitNOFILE)",
 	}
 )
@@ -42,11 +42,11 @@ var (
 // The resources whose shortage slows down the heaviest client network, or makes it lose protection or log lines.
 var (
 	Store = Resource{
-		"store", "the store of responses is full, so the heaviest client's responses slow down",
+		"store", "the response store is full, so the heaviest client's responses slow down",
 		"raise node.max_connections, or set maxconn_per_client",
 	}
 	Events = Resource{
-		"events", "the ring buffer of events is full, so the heaviest client loses protection and log lines",
+		"events", "the ring buffer for events is full, so the heaviest client loses protection and log lines",
 		"give the daemon more CPU time, or set maxconn_per_client",
 	}
 	Copies = Resource{
@@ -54,11 +54,11 @@ var (
 		"set maxconn_per_client",
 	}
 	ConnectionLog = Resource{
-		"connection_log", "too many connections end in a second, so the log omits some of the heaviest client's connections",
+		"connection_log", "too many connections are ending per second, so the log omits some of the heaviest client's connections",
 		"set log.connections to abnormal or off",
 	}
 	Log = Resource{
-		"log", "the log's reader is too slow, so the log omits lines, first those of the heaviest client",
+		"log", "the log reader is too slow, so the log omits lines, starting with those of the heaviest client",
 		"check the reader, or log less with log.requests and log.connections",
 	}
 )
@@ -70,10 +70,10 @@ var (
 		"raise node.worker.max_handshakes, unless it is an attack",
 	}
 	WorkerMemory = Resource{
-		"worker_memory", "the worker lacks memory and resets clients", "raise node.worker.max_memory, unless it is an attack",
+		"worker_memory", "the worker is low on memory and is resetting clients", "raise node.worker.max_memory, unless it is an attack",
 	}
 	PassivePorts = Resource{
-		"passive_ports", "an FTP client has found no free passive port",
+		"passive_ports", "no passive port is free for an FTP client",
 		"widen the servers' range of passive ports, and give each FTP service its own range",
 	}
 )

@@ -133,7 +133,7 @@ func (l *leg) startTLS() (ok bool) {
 	encrypted := tls.Client(l.control.Conn, l.tls)
 	if err := encrypted.HandshakeContext(l.ctx); err != nil {
 		if l.ctx.Err() == nil {
-			l.warn("no TLS with an FTP server", "error", err)
+			l.warn("cannot establish TLS with an FTP server", "error", err)
 		}
 		l.drop()
 		return false

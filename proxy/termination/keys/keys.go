@@ -94,7 +94,7 @@ func (r *fileReader) read(key, path string) *File {
 	case errors.Is(err, fs.ErrNotExist):
 		r.err = file.errorf("does not exist; create the file or correct the path")
 	case err != nil:
-		r.err = file.errorf("cannot be read: %w; give a file that the gateway's user owns (systemd: root, outside /home and /root)",
+		r.err = file.errorf("cannot be read: %w; use a file owned by the gateway's user (systemd: root, outside /home and /root)",
 			errors.Unwrap(err))
 	}
 	return file

@@ -107,7 +107,7 @@ func (f *Files) SSH() (*SSH, error) {
 			return nil, err
 		}
 		if containsKey(own, parsed.LoginKey.PublicKey()) {
-			return nil, f.LoginKey.errorf("is a host key, so each server could log in to the other; make a new key: %s", makeKey)
+			return nil, f.LoginKey.errorf("is a host key, so each server could log in to the other; generate a new key: %s", makeKey)
 		}
 	}
 	if f.Known == nil {
@@ -127,7 +127,7 @@ func (f *File) signer() (ssh.Signer, error) {
 	case errors.As(err, &encrypted):
 		return nil, f.errorf("has a passphrase; remove it: ssh-keygen -p -N '' -f %s", f.Path)
 	case err != nil:
-		return nil, f.errorf("has no private key (%w); give the file without .pub, or make a key: %s", err, makeKey)
+		return nil, f.errorf("has no private key (%w); give the file without .pub, or generate a key: %s", err, makeKey)
 	}
 	return signer, nil
 }

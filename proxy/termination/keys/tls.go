@@ -235,7 +235,7 @@ func (p *KeyPair) parse() (tls.Certificate, error) {
 	certificate, err := tls.X509KeyPair(p.Cert.Data, p.Key.Data)
 	if err != nil {
 		return tls.Certificate{}, p.Key.errorf("does not match the certificate %s (%w); "+
-			"give the private key of that file's first certificate, in PEM", p.Cert.Path, err)
+			"use the private key for that file's first certificate, in PEM", p.Cert.Path, err)
 	}
 	return certificate, nil
 }
@@ -253,7 +253,7 @@ func (f *File) certificates() (all []*x509.Certificate, err error) {
 		all = append(all, certificate)
 	}
 	if len(all) == 0 {
-		return nil, f.errorf("has no certificate; give a PEM file with BEGIN CERTIFICATE (from DER: openssl x509 -inform der)")
+		return nil, f.errorf("has no certificate; use a PEM file with BEGIN CERTIFICATE (from DER: openssl x509 -inform der)")
 	}
 	return all, nil
 }
@@ -263,7 +263,7 @@ func (f *File) certificates() (all []*x509.Certificate, err error) {
 func (f *File) pool() (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(f.Data) {
-		return nil, f.errorf("has no certificate; give a PEM file with the CA certificates")
+		return nil, f.errorf("has no certificate; use a PEM file with the CA certificates")
 	}
 	return pool, nil
 }

@@ -169,7 +169,7 @@ func (s *Supervisor) adopt() {
 			_ = handle.Release()
 			_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a reload it is a child of this daemon
 			if output := s.output(pid); output != "" {
-				s.cfg.Log.Error("a worker of a previous daemon has failed", "pid", pid, "error", output)
+				s.cfg.Log.Error("a worker from a previous daemon has failed", "pid", pid, "error", output)
 			}
 			s.removeFiles(pid)
 			continue

@@ -153,7 +153,7 @@ func (s *Supervisor) runWorker(inherited []*os.File) error {
 		return accepts || p.end != nil
 	})
 	if accepts {
-		s.cfg.Log.Info("the worker accepts clients", "pid", p.Pid, "max_connections", s.cfg.Setup.Limits.MaxConnections)
+		s.cfg.Log.Info("the worker is accepting clients", "pid", p.Pid, "max_connections", s.cfg.Setup.Limits.MaxConnections)
 		s.advanceAll(control.Phase_DRAINING, p)
 	}
 	if !s.await(s.ctx, func() bool { return p.end != nil }) {

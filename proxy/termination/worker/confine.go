@@ -36,7 +36,7 @@ func confine(user *control.User) error {
 		return fmt.Errorf("drop the worker's capabilities: %w", err)
 	}
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil { // after become, which resets it
-		return fmt.Errorf("forbid the worker's core dumps: %w", err)
+		return fmt.Errorf("disable the worker's core dumps: %w", err)
 	}
 	runtime.LockOSThread() // no_new_privs reaches the other threads only with the filter
 	defer runtime.UnlockOSThread()

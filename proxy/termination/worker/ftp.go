@@ -21,7 +21,7 @@ import (
 // ListenForData implements ftpproxy.SocketFactory.
 func (s *service) ListenForData(realClient conn.RealClient, port uint16) (*net.TCPListener, error) {
 	if s.isTaken(port) {
-		return nil, fmt.Errorf("listen at port %d, which belongs to a service or to the gateway: %w", port, unix.EADDRINUSE)
+		return nil, fmt.Errorf("listen on port %d, which belongs to a service or to the gateway: %w", port, unix.EADDRINUSE)
 	}
 	var config net.ListenConfig
 	config.SetMultipathTCP(false) // additional paths could come from addresses other than the client's

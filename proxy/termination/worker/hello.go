@@ -14,7 +14,7 @@ import (
 // After a reload, the new worker opens all new TLS connections to the servers, even for clients of the previous worker. It
 // needs those clients' SNI names and ALPN protocols (their hellos), and asks for them through the supervisor.
 
-var errUnknownRealClient = errors.New("no worker has its client")
+var errUnknownRealClient = errors.New("no worker is serving its client")
 
 // clientHelloWaiter is a re-encryptor that is waiting for a hello.
 type clientHelloWaiter struct {

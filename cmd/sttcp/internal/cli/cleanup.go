@@ -26,8 +26,8 @@ lists the stale servers.`,
 		Args: exactly(),
 	}
 	var dirs configs.Node
-	cmd.Flags().StringVar(&dirs.RunDir, "run-dir", "/run/sttcp", "the `DIR` that was the gateway's node.run_dir")
-	cmd.Flags().StringVar(&dirs.BPFDir, "bpf-dir", "/sys/fs/bpf/sttcp", "the `DIR` that was the gateway's node.bpf_dir")
+	cmd.Flags().StringVar(&dirs.RunDir, "run-dir", "/run/sttcp", "the `DIR` the gateway used as node.run_dir")
+	cmd.Flags().StringVar(&dirs.BPFDir, "bpf-dir", "/sys/fs/bpf/sttcp", "the `DIR` the gateway used as node.bpf_dir")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if !filepath.IsAbs(dirs.RunDir) || !filepath.IsAbs(dirs.BPFDir) {
 			return usagef(cmd, "--run-dir and --bpf-dir must be absolute paths")

@@ -74,7 +74,7 @@ func (s *configInput) findAdmin(warnings io.Writer) (address, tokenFile string, 
 	}
 	if s.content != nil {
 		if address, tokenFile, ok := s.content.FindAdmin(); ok {
-			fmt.Fprintf(warnings, "sttcp: warning: %s has an error (see sttcp check); asking the node at %s\n", s.file, address)
+			fmt.Fprintf(warnings, "sttcp: warning: %s has an error (see sttcp check); querying the node at %s\n", s.file, address)
 			return address, tokenFile, nil
 		}
 	}

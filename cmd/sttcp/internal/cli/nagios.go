@@ -63,7 +63,7 @@ const selectPage = "give the address of admin.metrics with --socket HOST:PORT"
 func askPage(cmd *cobra.Command, address string) error {
 	check, err := page.ReadCheck(cmd.Context(), address)
 	if err != nil {
-		return fmt.Errorf("ask the status page at %s: %w; if the node is running, %s", address, err, selectPage)
+		return fmt.Errorf("query the status page at %s: %w; if the node is running, %s", address, err, selectPage)
 	}
 	return nagiosResult(check)
 }

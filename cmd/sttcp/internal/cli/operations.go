@@ -22,7 +22,7 @@ import (
 func onNode(cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, args []string) error) *cobra.Command {
 	source := configFlags(cmd)
 	socket := cmd.Flags().String("socket", "", "the node's admin socket, a `PATH` or HOST:PORT, instead of -c")
-	token := cmd.Flags().String("token-file", "", "the `FILE` with the token, for --socket HOST:PORT")
+	token := cmd.Flags().String("token-file", "", "the `FILE` containing the token, for --socket HOST:PORT")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *socket == "" {
 			address, tokenFile, err := source.findAdmin(cmd.ErrOrStderr())
@@ -74,7 +74,7 @@ connections that still do. If the service cannot move open connections (it has
 one leg and no "session"), the command waits only with --timeout.
 
 A drained server of a stateful service misses writes. It becomes stale, and
-needs a copy of the data before it can return.`
+needs a copy of the data before it can return to service.`
 	aboutMaint = `
 
 Connections fail over to another server where possible. The rest are closed.`
@@ -90,7 +90,7 @@ it refuses the copy if a client has received a response since the freeze was
 complete. The command fails if a stateful server does not come up.`
 	aboutPromote = `
 
-Use this only if no server with all data can return. The writes that the
+Use this only if no server with all the data can be recovered. Writes that the
 promoted server has missed are lost.`
 	aboutFreeze = `
 
@@ -105,12 +105,12 @@ server that passes the health check, such as a newly promoted replica.`
 	aboutExit = `
 
 The exit status is 0 if the command is done, 1 if it was refused or failed,
-and 3 if it has taken effect, but timed out while waiting.`
+and 3 if it took effect but timed out while waiting.`
 )
 
 func (a *app) serverCmd() *cobra.Command {
-	return group("server", "Drain, take out, return or promote a server",
-		a.operationCmd(servers.DrainServer, "Send no new connections to a server", aboutDrain+aboutNames),
+	return group("server", "Drain, disable, enable or promote a server",
+		a.operationCmd(servers.DrainServer, "Stop sending new connections to a server", aboutDrain+aboutNames),
 		a.operationCmd(servers.MaintServer, "Take a server out of service immediately", aboutMaint+aboutNames),
 		a.operationCmd(servers.ReadyServer, "Put a server back into service", aboutReady+aboutNames),
 		a.operationCmd(servers.PromoteServer, "Make a server the primary even though it is missing data", aboutPromote+aboutNames))
@@ -119,7 +119,7 @@ func (a *app) serverCmd() *cobra.Command {
 func (a *app) serviceCmd() *cobra.Command {
 	return group("service", "Pause (freeze) or continue (thaw) the requests of a service",
 		a.operationCmd(servers.FreezeService, "Hold back new requests to a service; connections stay open", aboutFreeze),
-		a.operationCmd(servers.ThawService, "Forward requests again after a freeze", aboutThaw))
+		a.operationCmd(servers.ThawService, "Resume forwarding requests after a freeze", aboutThaw))
 }
 
 // operationCmd returns a command that carries out an operation, and prints its progress and its result.
@@ -131,7 +131,7 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 	switch flags := cmd.Flags(); op {
 	case servers.ReadyServer:
 		flags.BoolVar(&operation.Copied, "copied", false, "confirm that the data was copied to the server after the freeze completed")
-		flags.StringVar(&operation.From, "from", "", "with --copied: refuse the copy unless the server `SOURCE` has all data")
+		flags.StringVar(&operation.From, "from", "", "with --copied: refuse the copy unless the server `SOURCE` has all the data")
 		flags.StringArrayVar(&operation.FreezeIDs, "freeze", nil, "with --copied: refuse the copy unless the freeze with this `ID` is still active")
 	case servers.FreezeService:
 		flags.DurationVar(&limit, "for", 0, "end the freeze after this `DURATION`, even if nobody thaws the service")
@@ -211,7 +211,7 @@ func (a *app) switchoverCmd() *cobra.Command {
 		Long: `Hand a virtual IP that this node serves over to another gateway, with its
 connections.
 
-With spread, VIP is one shard as sttcp status names it, and you can run the
+With spread, VIP is one shard as shown by sttcp status, and you can run the
 command on any node. With --rebalance, each shard of the virtual IP moves to its
 preferred gateway among those that are alive. Use this after a gateway has
 returned.`,
@@ -219,7 +219,7 @@ returned.`,
 	}
 	to := cmd.Flags().String("to", "", "the `NODE` that takes over (default: the best one)")
 	rebalance := cmd.Flags().Bool("rebalance", false, "with spread: give each gateway its own shards")
-	yes := cmd.Flags().Bool("yes", false, "hand over even if this closes connections of services with FTP, tls, ssh or accept_proxy")
+	yes := cmd.Flags().Bool("yes", false, "hand over even if this closes connections to services with FTP, tls, ssh or accept_proxy")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if *rebalance && *to != "" {
 			return usagef(cmd, "--rebalance and --to are mutually exclusive")
@@ -240,11 +240,11 @@ func (a *app) killCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "kill [CLIENT:PORT]", Short: "Reset connections on the client's and the servers' side",
 		Long: `Reset connections on the client's and the servers' side: the connection of
-CLIENT:PORT, or all that match the flags. Several connections require --yes.`,
+CLIENT:PORT, or all that match the flags. More than one match requires --yes.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	filterFlags(cmd, &o.ConnFilter)
-	cmd.Flags().BoolVar(&o.Confirmed, "yes", false, "reset several connections")
+	cmd.Flags().BoolVar(&o.Confirmed, "yes", false, "reset multiple connections")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if len(args) == 1 {
 			o.Client = args[0]
@@ -260,8 +260,8 @@ CLIENT:PORT, or all that match the flags. Several connections require --yes.`,
 func (a *app) failoverCmd() *cobra.Command {
 	var f admin.ConnFilter
 	cmd := &cobra.Command{
-		Use: "failover CLIENT", Short: "Try a failover with one connection, without touching a server",
-		Long: `Disconnect one connection from its primary server, so that it continues with its
+		Use: "failover CLIENT", Short: "Test failover on one connection, without touching a server",
+		Long: `Disconnect one connection from its primary server, so that it continues on its
 backup, as if the primary had failed. The server and all other connections are
 not affected. CLIENT is ADDRESS:PORT, or an ADDRESS that has only one
 connection.
@@ -283,7 +283,7 @@ the failover and for a new backup.`,
 }
 
 func printFailover(w io.Writer, f ops.Failover) {
-	fmt.Fprintf(w, "the connection of %s to service %s has failed over from %s to %s\n", f.Client, f.Service, f.From, f.To)
+	fmt.Fprintf(w, "the connection from %s to service %s has failed over from %s to %s\n", f.Client, f.Service, f.From, f.To)
 	switch {
 	case f.Backup != "":
 		fmt.Fprintf(w, "%s has joined it as its new backup\n", f.Backup)

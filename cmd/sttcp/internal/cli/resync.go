@@ -23,7 +23,7 @@ the active gateway.
 
 The command overwrites that server's data with a copy from the server that has
 all data. It then freezes the service, copies what has changed since, and
-makes the server ready. It leaves an operator's freeze, drain and maint alone.
+marks the server ready. It leaves an operator's freeze, drain and maint alone.
 The package includes the copy command copy-tree, which RESYNC.md describes.`,
 		Args: exactly("SERVICE"),
 	}
@@ -36,7 +36,7 @@ The package includes the copy command copy-tree, which RESYNC.md describes.`,
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		switch {
 		case *command == "":
-			return usagef(cmd, "--copy is missing")
+			return usagef(cmd, "--copy is required")
 		case min(r.PrepareTimeout, r.FreezeTimeout) < time.Second:
 			return usagef(cmd, "--prepare-timeout and --freeze-timeout must be at least 1s")
 		case r.CopiesPerHour < 1:

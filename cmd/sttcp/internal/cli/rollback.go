@@ -75,7 +75,7 @@ func (f *rollbackFiles) resume() (content *configs.File, err error) {
 	defer f.close()
 	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel named the process after the descriptor
 	if err := json.NewDecoder(io.NewSectionReader(f.configuration, 0, math.MaxInt64)).Decode(&content); err != nil {
-		return nil, fmt.Errorf("read the configuration of the previous daemon: %w", err)
+		return nil, fmt.Errorf("read the previous daemon's configuration: %w", err)
 	}
 	return content, nil
 }

@@ -26,7 +26,7 @@ func (a *app) runCmd() *cobra.Command {
 		Long: `Run a node in the foreground. Its log goes to standard error. Once the node is
 serving its services, it logs "ready" and notifies systemd (Type=notify).
 
-SIGTERM and SIGINT stop the node after its connections have ended, or after the
+SIGTERM and SIGINT stop the node after its connections have closed, or after the
 configured "drain" time. A second signal closes the connections immediately.
 SIGHUP reloads the configuration. SIGUSR2 stops the daemon but keeps the
 connections for the next one.
@@ -34,7 +34,7 @@ connections for the next one.
 Flags and environment variables override the keys outside the services, so
 all nodes can share one file. For node.name, the order of precedence is: --set
 node.name=g1 or --node-name g1; STTCP_NODE_NAME=g1 in the environment; the same
-line in the file beside FILE with the extension .env; FILE itself. A reload
+line in the file next to FILE with the extension .env; FILE itself. A reload
 keeps the overrides.`,
 		Args: exactly(),
 	}
@@ -65,7 +65,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	case err != nil && o.Fallback != nil:
 		return o.Fallback.Exec(err)
 	case err != nil && refusal != "":
-		return fmt.Errorf("the new daemon could not start after the reload: %s; the previous configuration fails too: %w", refusal, err)
+		return fmt.Errorf("the new daemon could not start after the reload: %s; the previous configuration also failed: %w", refusal, err)
 	case err != nil:
 		return err
 	}

@@ -72,7 +72,7 @@ func showCmd[T any](
 	a *app, use, short string, get func(*admin.Client, context.Context) (T, error), text func(io.Writer, T),
 ) *cobra.Command {
 	cmd := &cobra.Command{Use: use, Short: short, Args: exactly()}
-	asJSON := cmd.Flags().Bool("json", false, "print JSON; with --watch, one line each time")
+	asJSON := cmd.Flags().Bool("json", false, "print JSON; with --watch, one line per update")
 	watch := cmd.Flags().Bool("watch", false, "repeat every second until interrupted")
 	return onNode(cmd, func(ctx context.Context, c *admin.Client, _ []string) error {
 		show := func(ctx context.Context) ([]byte, error) {

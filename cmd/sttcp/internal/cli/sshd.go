@@ -28,8 +28,8 @@ type sshdFlags struct {
 func (a *app) sshdConfigCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sshd-config [SERVICE] [--from FILE] [-c FILE]",
-		Short: "Print the servers' sshd_config lines for logins by public key",
-		Long: `Print the lines with which a server of a service with "ssh" accepts its login
+		Short: "Print the servers' sshd_config lines for public-key logins",
+		Long: `Print the lines with which a server of a service with "ssh" accept its login
 key. Append them to the server's /etc/ssh/sshd_config, check the file with "sshd
 -t", and reload sshd. The gateway can then log in for each key in a user's
 authorized_keys, with that key's options. Passwords need no change. SERVICE may
@@ -50,15 +50,15 @@ Without --from, the lines assume a path, and "sttcp doctor" warns about it.`,
 	cmd.Flags().StringVar(&flags.from, "from", "",
 		"the server's sshd_config, or a tar archive of it and the files it includes; use - as `FILE` for standard input")
 	cmd.Flags().StringVar(&flags.authorizedKeys, "authorized-keys", login.DefaultAuthorizedKeys,
-		"without --from, the absolute `PATH` that is assumed as AuthorizedKeysFile; %h is the user's home, %u the user's name")
+		"without --from, the absolute `PATH` to assume for AuthorizedKeysFile; %h is the user's home, %u the user's name")
 	cmd.Flags().BoolVar(&flags.exempt, "exempt", false,
-		"also exempt the gateway from PerSourcePenalties; needs --from, and OpenSSH 9.8 or newer on the server")
+		"also exempt the gateway from PerSourcePenalties; requires --from, and OpenSSH 9.8 or newer on the server")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if flags.from != "" && cmd.Flags().Changed("authorized-keys") {
 			return usagef(cmd, "--authorized-keys cannot be combined with --from")
 		}
 		if flags.exempt && flags.from == "" {
-			return usagef(cmd, "--exempt needs --from, because sshd uses only its first PerSourcePenaltyExemptList")
+			return usagef(cmd, "--exempt requires --from, because sshd uses only its first PerSourcePenaltyExemptList")
 		}
 		sshd, err := login.AssumeSSHDConfig(flags.authorizedKeys)
 		if err != nil {
@@ -84,7 +84,7 @@ Without --from, the lines assume a path, and "sttcp doctor" warns about it.`,
 		}
 		if flags.from == "" {
 			fmt.Fprintf(a.err, "sttcp: these lines assume that AuthorizedKeysFile is %s for all users; a user with a different one "+
-				"can gain extra rights through the gateway; pass the server's sshd_config with --from\n", flags.authorizedKeys)
+				"can gain extra privileges through the gateway; pass the server's sshd_config with --from\n", flags.authorizedKeys)
 		}
 		// The server's file may not end with a newline.
 		fmt.Fprintf(a.out, "\n# ST-TCP gateway, service %s. Put other settings above these lines.\n%s", service.Name, lines)
@@ -124,9 +124,9 @@ func findSSHService(cfg *configs.Config, args []string) (vip *configs.VirtualIP,
 	}
 	switch {
 	case len(names) == 0:
-		return nil, nil, errors.New("no service has the key ssh; see configs/examples/encrypted.yaml")
+		return nil, nil, errors.New("no service has ssh configured; see configs/examples/encrypted.yaml")
 	case len(names) > 1 || len(args) > 0:
-		return nil, nil, fmt.Errorf("name one of the services with ssh: %s", strings.Join(names, ", "))
+		return nil, nil, fmt.Errorf("specify one of the services with ssh: %s", strings.Join(names, ", "))
 	}
 	return vip, service, nil
 }
@@ -144,7 +144,7 @@ func sshdLines(service *configs.Service, sources []netip.Addr, sshd login.SSHDCo
 	}
 	switch {
 	case exempt && service.ServersSeeClients():
-		return "", errors.New("its servers see each client's own address, so they need no exemption; leave out --exempt")
+		return "", errors.New("its servers see each client's own address, so they need no exemption; omit --exempt")
 	case exempt:
 		exemption, err := login.ExemptionLines(sources, sshd)
 		return lines + exemption, err

@@ -28,14 +28,14 @@ and the loss of the active gateway:
   one leg        requests in flight would fail with their server, as configured
   partly         new connections would survive, but some open ones would not
   unverified     no problem is known, but the gateway has no proof yet
-  no             open connections would end
+  no             open connections would drop
   unknown        this node cannot tell; on a standby, ask the active gateway
 
 Scripts should use --json. For Nagios or Icinga, --check prints one line, and
 exits with 0 (protected as configured), 1 (unprotected), 2 (an outage) or
-3 (unknown, as on a standby). Without root, --check asks the status page at
+3 (unknown, as on a standby). Without root, --check queries the status page at
 admin.metrics. If that is not the default address, and the user cannot read the
-configuration, give the address with --socket HOST:PORT.`
+configuration, specify the address with --socket HOST:PORT.`
 
 func (a *app) statusCmd() *cobra.Command {
 	var details, check bool
@@ -47,7 +47,7 @@ func (a *app) statusCmd() *cobra.Command {
 		return st, err
 	}
 	text := func(w io.Writer, st admin.Status) { printStatus(a.prose(w), st, details) }
-	cmd := showCmd(a, "status", "Show whether each service works, and would survive a failure", get, text)
+	cmd := showCmd(a, "status", "Show whether each service is working and would survive a failure", get, text)
 	cmd.Long = aboutStatus
 	askAdmin := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -204,7 +204,7 @@ func printFooter(w textWrapper, st admin.Status, details bool) {
 	}
 	w.paragraph("  ", node)
 	if len(st.Shares) > 0 {
-		w.paragraph("  ", "with spread, the figures of services and servers cover all gateways; workers and data plane are this node's")
+		w.paragraph("  ", "with spread, service and server statistics cover all gateways; workers and data plane are this node's")
 	}
 	if st.Page != "" {
 		fmt.Fprintf(w, "status page: %s\n", st.Page)

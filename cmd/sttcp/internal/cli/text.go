@@ -82,7 +82,7 @@ func formatJoin(c status.Connection) string {
 	case c.Risk.ExplainsJoins():
 		return ""
 	case c.AwaitsJoin != "":
-		return "; waiting for a join: " + c.AwaitsJoin
+		return "; waiting to join: " + c.AwaitsJoin
 	case c.CannotJoin == "" && c.JoinFailure != "":
 		return "; its last join failed: " + c.JoinFailure
 	case c.CannotJoin == "", c.CannotJoin == inventory.NoSession && c.Protected:
@@ -245,7 +245,7 @@ func printServers(w io.Writer, servers []status.Server) {
 	}
 	table(w, "SERVICE|SERVER|ADDRESS|STATE|SINCE|CHECKS|LEGS|PRIMARY FOR|SAVED|FAILED", rows)
 	if slices.ContainsFunc(servers, func(s status.Server) bool { return s.Incomplete }) {
-		fmt.Fprintln(w, "other legs are unknown: no gateway answered for some shards")
+		fmt.Fprintln(w, "other legs are unknown: no gateway responded for some shards")
 	}
 }
 

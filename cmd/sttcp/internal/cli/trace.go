@@ -36,14 +36,14 @@ what each connection waits for, retransmissions, full windows, different
 responses, failed servers and takeovers. Ctrl-C stops it and prints the totals.
 
 Run it as root on the gateway's host. It sees only this gateway's packets, from
-now on. It records no payload.`,
+now on. It does not record payloads.`,
 	}
 	var o traceOptions
 	filterFlags(cmd, &o.filter)
-	cmd.Flags().StringVar(&o.save, "save", "", "also save the records in `FILE`")
+	cmd.Flags().StringVar(&o.save, "save", "", "also save the records to `FILE`")
 	cmd.Flags().StringVar(&o.read, "read", "", "print the saved `FILE`; this needs no gateway")
 	cmd.Flags().BoolVar(&o.packets, "packets", false, "also print each packet, and each command from the daemon")
-	cmd.Flags().DurationVar(&o.duration, "for", 0, "end after this `DURATION`")
+	cmd.Flags().DurationVar(&o.duration, "for", 0, "stop after this `DURATION`")
 	onNode(cmd, func(ctx context.Context, c *admin.Client, _ []string) error { return a.traceLive(ctx, c, o) })
 	live := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -21,7 +21,7 @@ import (
 	"sttcp/configs"
 )
 
-const aboutTry = `Find out whether a service can have two legs. This needs no root, no gateway
+const aboutTry = `Find out whether a service can have two legs. This requires no root, no gateway
 and no configuration.
 
 The command is a small proxy in front of two servers, each given as HOST:PORT.
@@ -53,9 +53,9 @@ func (a *app) tryCmd() *cobra.Command {
 	var t tryRun
 	cmd := &cobra.Command{Use: "try SERVER SERVER [-- COMMAND]", Short: "Find out whether a service can have two legs", Long: aboutTry}
 	flags := cmd.Flags()
-	flags.StringVar(&t.listen, "listen", "", "accept clients at `ADDRESS:PORT` (default: 127.0.0.1, if possible at the first server's port)")
-	flags.BoolVar(&t.showsAll, "all", false, "show all differences, and each of their occurrences")
-	protocol := flags.String("protocol", "", "compare by the profile with this `NAME` (default: detected from the first bytes)")
+	flags.StringVar(&t.listen, "listen", "", "accept clients on `ADDRESS:PORT` (default: 127.0.0.1, if possible at the first server's port)")
+	flags.BoolVar(&t.showsAll, "all", false, "show all differences, and every occurrence of each")
+	protocol := flags.String("protocol", "", "compare using the profile with this `NAME` (default: detected from the first bytes)")
 	service := flags.String("service", "", "take the servers, protocol and masks from the service with this `NAME`")
 	input := configFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
@@ -64,13 +64,13 @@ func (a *app) tryCmd() *cobra.Command {
 		}
 		switch {
 		case *protocol != "" && !slices.Contains(configs.Protocols(), *protocol):
-			return usagef(cmd, "--protocol %s has no profile; leave the flag out, or use one of: %s", *protocol, strings.Join(configs.Protocols(), ", "))
+			return usagef(cmd, "--protocol %s has no profile; omit the flag, or use one of: %s", *protocol, strings.Join(configs.Protocols(), ", "))
 		case *service != "" && len(args) == 0:
 			err = t.readService(input, *service)
 		case *service == "" && len(args) == 2 && !flags.Changed("config"):
 			err = t.parseServers(cmd, args)
 		default:
-			return usagef(cmd, "give either two servers as HOST:PORT, or --service NAME of a configuration")
+			return usagef(cmd, "specify either two servers as HOST:PORT, or --service NAME from a configuration")
 		}
 		if err != nil {
 			return err
@@ -92,7 +92,7 @@ func (t *tryRun) parseServers(cmd *cobra.Command, args []string) error {
 		host, digits, _ := net.SplitHostPort(address)
 		port, err := strconv.ParseUint(digits, 10, 16)
 		if err != nil || host == "" {
-			return usagef(cmd, "write the server %q as HOST:PORT, such as 10.9.0.11:4949 or [2001:db8::11]:4949", address)
+			return usagef(cmd, "specify server %q as HOST:PORT, such as 10.9.0.11:4949 or [2001:db8::11]:4949", address)
 		}
 		t.service.Servers[i] = explain.Server{Name: notInName.ReplaceAllString(host, "-"), Host: host, Port: uint16(port)}
 	}

@@ -104,12 +104,12 @@ func translatedServers(h *checkInput) (out []finding) {
 		switch {
 		case err != nil: // conntrack has no entry, so there is no NAT; other checks report missing routes
 		case newTo != to:
-			out = append(out, fail(fmt.Sprintf("give the server's own address and port, such as %v", newTo),
+			out = append(out, fail(fmt.Sprintf("specify the server's own address and port, such as %v", newTo),
 				"this host translates %v to %v (DNAT), but not in the data plane's packets, so clients do not reach %s", to, newTo, s))
 		case from.IsValid() && newFrom != from:
 			out = append(out, warn(fmt.Sprintf("route %v to the gateway on the server, then exempt that address from NAT", from),
 				"this host translates the source %v to %v (SNAT), but not in the data plane's packets, so %s may pass its checks and "+
-					"serve no client", from, newFrom, s))
+					"still fail to serve clients", from, newFrom, s))
 		}
 	}
 	return out
@@ -157,7 +157,7 @@ func firewallRules(h *checkInput) (out []finding) {
 					"these clients", r.chain, r.newAddress, s.Name))
 		}
 		if r, found := h.firewall().find(limitsService); found {
-			out = append(out, warn("set maxconn or maxconn_per_client, and name other ports in that rule",
+			out = append(out, warn("set maxconn or maxconn_per_client, and restrict that rule to other ports",
 				"chain %s limits connections (ct count, connlimit), but conntrack sees only the SYNs of service %s, "+
 					"so the limit is not enforced", r.chain, s.Name))
 		}
@@ -168,7 +168,7 @@ func firewallRules(h *checkInput) (out []finding) {
 // redirects warns if this host would send ICMP redirects to servers, after which their replies would bypass the gateway. Linux sends a
 // redirect when it forwards a packet, such as a ping, through the interface on which the packet arrived.
 func redirects(h *checkInput) (out []finding) {
-	const problem = "this host sends %s redirects on %s, after which the replies of %s bypass the gateway"
+	const problem = "this host sends %s redirects on %s, after which the replies from %s bypass the gateway"
 	seen := map[string]bool{}
 	for _, s := range h.servers() {
 		isRouted := s.service.IsRouted(s.vip) || s.service.Source == configs.SourceClient

@@ -32,7 +32,7 @@ func checkClockOffsets(path string) error {
 		if offset := seconds*time.Second + nanoseconds; offset != 0 {
 			return fmt.Errorf("this process runs in a time namespace that shifts the %s clock by %v, "+
 				"but the data plane reads the host's clock: start it in the host's time namespace, "+
-				"or remove the offsets (timeOffsets of a container)", clock, offset)
+				"or remove the offsets (timeOffsets in a container)", clock, offset)
 		}
 	}
 	return nil

@@ -45,11 +45,11 @@ func planePrograms(*checkInput) []finding {
 		return []finding{fail("", "%v", err)}
 	}
 	if !capable(unix.CAP_SYS_ADMIN) {
-		return []finding{ok("this process has the capabilities of a gateway (loading the data plane is not tried without CAP_SYS_ADMIN)")}
+		return []finding{ok("this process has the capabilities of a gateway (loading the data plane is not attempted without CAP_SYS_ADMIN)")}
 	}
 	if err := tryPlane(); err != nil {
 		return []finding{fail("check the kernel against docs/reference/host.md; modprobe -a veth macvlan sch_ingress cls_bpf",
-			"the data plane does not load (%v)", err)}
+			"the data plane failed to load (%v)", err)}
 	}
 	return []finding{ok("the data plane loads")}
 }
@@ -65,7 +65,7 @@ func foreignPrograms(h *checkInput) []finding {
 		}
 		ahead, err := attach.ProgramsBefore(link.Attrs().Index)
 		if err != nil {
-			return []finding{warn("run as root", "tc programs cannot be listed (%v)", err)}
+			return []finding{warn("run as root", "cannot list tc programs (%v)", err)}
 		}
 		if x := link.Attrs().Xdp; x != nil && x.Attached {
 			ahead = append(ahead, "an XDP program")
@@ -77,7 +77,7 @@ func foreignPrograms(h *checkInput) []finding {
 		}
 	}
 	if out == nil {
-		out = append(out, ok("no other tc or XDP program comes before the data plane"))
+		out = append(out, ok("no other tc or XDP program runs before the data plane"))
 	}
 	return out
 }
@@ -92,7 +92,7 @@ func conntrackRoom(h *checkInput) []finding {
 	case !there || most == 0:
 		return nil // connection tracking is off
 	case n > most/10*9:
-		return []finding{fail(set(key, 4*most), "connection tracking is full (%d of %d): new connections are dropped", n, most)}
+		return []finding{fail(set(key, 4*most), "connection tracking is full (%d of %d): new connections are being dropped", n, most)}
 	}
 	return []finding{ok("connection tracking has room (%d of %d)", n, most)}
 }
@@ -105,7 +105,7 @@ func planeLinks(h *checkInput) []finding {
 		link, err := netlink.LinkByName(name)
 		if err == nil && link.Attrs().MasterIndex != 0 { // interfaces reports errors
 			out = append(out, fail("use the bridge or bond instead",
-				"%s is reached by %s, which is a member of a bridge or bond", what, name))
+				"%s is reached via %s, which is a member of a bridge or bond", what, name))
 		}
 	}
 	for _, a := range h.addresses() {

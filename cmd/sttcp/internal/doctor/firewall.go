@@ -76,7 +76,7 @@ func (f *firewallState) readNftables() {
 	}
 	defer conn.CloseLasting() //nolint:errcheck // nothing was written
 	chains, err := conn.ListChains()
-	f.recordUnread("the chains of nftables", err)
+	f.recordUnread("the nftables chains", err)
 	for _, c := range chains {
 		f.hasNAT = f.hasNAT || c.Type == nftables.ChainTypeNAT
 		name, meetsClients := intercept.ChainForClients(c)

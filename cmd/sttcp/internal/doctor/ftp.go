@@ -20,9 +20,9 @@ func ftpPorts(h *checkInput) (out []finding) {
 		chains, _ := intercept.RefusingChains() // unreadFirewall reports the error
 		if len(chains) > 0 {
 			out = append(out, warn("make sure that it accepts "+s.FTPFirewall(),
-				"the firewall (%s) may refuse the FTP transfers of service %s", strings.Join(chains, ", "), s.Name))
+				"the firewall (%s) may block FTP transfers for service %s", strings.Join(chains, ", "), s.Name))
 		} else {
-			out = append(out, ok("service %s is FTP, so firewalls must accept %s", s.Name, s.FTPFirewall()))
+			out = append(out, ok("service %s uses FTP, so firewalls must accept %s", s.Name, s.FTPFirewall()))
 		}
 		const key = "net/ipv4/ip_unprivileged_port_start"
 		usual := int(s.Ports[0].First) - 1

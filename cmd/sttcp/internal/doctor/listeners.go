@@ -38,7 +38,7 @@ func publishedPorts(h *checkInput) (out []finding) {
 		}
 		if r, found := h.firewall().find(func(r firewallRule) bool { return r.newAddress.IsValid() && s.HasPort(r.port) }); found {
 			out = append(out, warn("remove that rule, or give the container or the service a different port",
-				"chain %s translates port %d to %v (DNAT), but service %s has that port too, so clients that match the rule are not served",
+				"chain %s translates port %d to %v (DNAT), but service %s also uses that port, so clients that match the rule are not served",
 				r.chain, r.port, r.newAddress, s.Name))
 		}
 	}
@@ -116,7 +116,7 @@ func newAddresses(h *checkInput) (out []finding) {
 			sharesInterface := func(known configs.VIPAddress) bool { return known.Interface == a.Interface }
 			isKnown := slices.Contains(v.Addresses, a) || slices.Contains(h.addresses(), vip.Addr(a))
 			if !isKnown && slices.ContainsFunc(v.Addresses, sharesInterface) {
-				out = append(out, warn("sttcp reload", "the address %s is new, so no service accepts clients there", vip.Addr(a)))
+				out = append(out, warn("sttcp reload", "the address %s is new, so no service is accepting clients there", vip.Addr(a)))
 			}
 		}
 	}

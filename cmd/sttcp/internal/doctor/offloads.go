@@ -16,7 +16,7 @@ func offloads(h *checkInput) []finding {
 	}
 	harmful, err := netdev.HarmfulOffloads()
 	if err != nil {
-		return []finding{warn("permit the ioctl SIOCETHTOOL, and run ethtool -K INTERFACE lro off",
+		return []finding{warn("permit the SIOCETHTOOL ioctl, and run ethtool -K INTERFACE lro off",
 			"large receive offload (LRO) may be on, which stalls transfers (%v)", err)}
 	}
 	if harmful == nil {
@@ -31,16 +31,16 @@ func offloads(h *checkInput) []finding {
 }
 
 func offloadFinding(o netdev.Offload, gatewayRuns bool) finding {
-	const problem = "the receive offload %s of %s is on, so transfers through this interface stall"
+	const problem = "receive offload %s is enabled on %s, so transfers through this interface stall"
 	switch {
 	case o.IsFixed:
 		return fail("the driver does not allow changing it; switch LRO off on the underlying card, in the driver's options, "+
 			"or in the hypervisor", problem, o.Feature, o.Interface)
 	case gatewayRuns:
-		return fail(fmt.Sprintf("the gateway has not switched it off; try ethtool -K %s %s off, and see dmesg", o.Interface, o.Feature),
+		return fail(fmt.Sprintf("the gateway has not disabled it; try ethtool -K %s %s off, and see dmesg", o.Interface, o.Feature),
 			problem, o.Feature, o.Interface)
 	}
-	return ok("the gateway will switch off the receive offload %s of %s", o.Feature, o.Interface)
+	return ok("the gateway will switch off receive offload %s on %s", o.Feature, o.Interface)
 }
 
 // bigTCP finds interfaces that merge received segments into longer packets than an IP header can describe.

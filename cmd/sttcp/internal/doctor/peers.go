@@ -44,7 +44,7 @@ func serverAnswers(h *checkInput) []finding {
 		isProbed[s.Address] = true
 		name, _ := outgoing(s.Address)
 		if l, err := net.InterfaceByName(name); err == nil && receives(s.Address, 100) && !receives(s.Address, l.MTU) {
-			out = append(out, warn("correct the MTU of the switches and tunnels on the way, or give the route to it a smaller mtu",
+			out = append(out, warn("correct the MTU on the switches and tunnels along the path, or set a smaller mtu on the route to it",
 				"packets of %d bytes to %s are lost, but small ones are not", l.MTU, s))
 		}
 	}
@@ -97,12 +97,12 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 	case errors.Is(err, unix.ECONNREFUSED):
 		return "connection refused", "start its program, and make it listen on this address, not only on 127.0.0.1 (on the server: ss -ltn)"
 	case unresolved:
-		return fmt.Sprintf("no host has the address %s in this network", entry.IP), "start the host, or correct its address, cable or VLAN"
+		return fmt.Sprintf("no host has the address %s on this network", entry.IP), "start the host, or correct its address, cable or VLAN"
 	case entry.State&unix.NUD_PERMANENT != 0:
 		return fmt.Sprintf("%s has the static hardware address %s here", entry.IP, entry.HardwareAddr),
 			"if that is not its address: ip neigh del " + entry.IP.String() + " dev INTERFACE"
 	}
-	return err.Error(), "start it, or check its firewall and its route back (on the server: ip route get ADDRESS OF THIS HOST)"
+	return err.Error(), "start it, or check its firewall and its return route (on the server: ip route get ADDRESS OF THIS HOST)"
 }
 
 // nodesReply finds firewalls between the nodes of a cluster, and nodes with a different secret. It connects to the link of each node in
@@ -117,7 +117,7 @@ func nodesReply(h *checkInput) (out []finding) {
 		name, _, _ := net.SplitHostPort(node) // the configuration is valid
 		isAlive[net.JoinHostPort(name, fmt.Sprint(c.Link.Port()))] = false
 	}
-	const remedy = "accept TCP port %d from all nodes in the firewall of %s, also at the virtual IPs"
+	const remedy = "accept TCP port %d from all nodes in the firewall on %s, including on the virtual IPs"
 	for _, n := range h.daemonStatus().Nodes {
 		if n.Alive && n.Link != "" && !n.Self {
 			isAlive[n.Link] = true
@@ -140,7 +140,7 @@ func nodesReply(h *checkInput) (out []finding) {
 			out = append(out, fail(fmt.Sprintf(remedy, to.Port(), "that host"),
 				"another node's host is up, but its cluster.link %s does not reply (%v)", at, err))
 		default:
-			out = append(out, warn("start that host, or accept this port in its firewall",
+			out = append(out, warn("start that host, or allow this port in its firewall",
 				"no reply from another node's cluster.link %s (%v)", at, err))
 		}
 	}

@@ -31,11 +31,11 @@ func writableFiles(h *checkInput) (out []finding) {
 	users := h.trustedUsers()
 	for _, file := range files {
 		for _, o := range users.openingsOf(file) {
-			out = append(out, warn(o.fix, "another user can write %s %s, because %s", file.role, file.path, o.cause))
+			out = append(out, warn(o.fix, "another user can write to %s %s, because %s", file.role, file.path, o.cause))
 		}
 	}
 	if out == nil {
-		out = append(out, ok("no other user can write the configuration, a notify command or the node's directories"))
+		out = append(out, ok("no other user can write to the configuration, a notify command or the node's directories"))
 	}
 	return out
 }
@@ -139,7 +139,7 @@ func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
 	// The sticky bit does not protect a directory of the gateway, because another user can add a file before the daemon does.
 	if info, err := os.Stat(path); err == nil && file.isDirectory && isSticky(info) && writersOf(info) != "" {
 		flaw := writableBy(writersOf(info), at)
-		flaw.fix += " # or, if other programs need it, choose a directory for the gateway alone"
+		flaw.fix += " # or, if other programs need it, choose a dedicated directory for the gateway"
 		all = append(all, flaw)
 	}
 	return all

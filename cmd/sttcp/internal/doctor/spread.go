@@ -106,7 +106,7 @@ func passedAtRouters(h *checkInput) (out []finding) {
 }
 
 const (
-	loosenRouters = "use loose mode on the routers' ports towards the gateways (Linux: rp_filter=2; a cloud: no source check), " +
+	loosenRouters = "use loose mode on the routers' ports towards the gateways (Linux: rp_filter=2; cloud: disable the source check), " +
 		"or take source_addresses from a network that all gateways are in"
 	routersUnknown = "passed packets for %s keep the clients' addresses, and it is unknown whether strict reverse-path " +
 		"filtering (uRPF) at a router drops them, because %s"
@@ -115,7 +115,7 @@ const (
 // checkRouters checks whether the routers towards the other gateways forward packets with a client's source address.
 func (ci *checkInput) checkRouters(shared netip.Addr, shards []netip.Addr) (out []finding) {
 	if len(shards) == 0 {
-		return []finding{warn(loosenRouters, routersUnknown, shared, "no other gateway has a shard now")}
+		return []finding{warn(loosenRouters, routersUnknown, shared, "no other gateway currently has a shard")}
 	}
 	far := slices.IndexFunc(shards, func(a netip.Addr) bool { return !ci.repliesBehindOneRouter(a) }) // also resolves the routers
 	isProbed := map[string]bool{}
@@ -126,7 +126,7 @@ func (ci *checkInput) checkRouters(shared netip.Addr, shards []netip.Addr) (out 
 		}
 	}
 	if far >= 0 {
-		why := fmt.Sprintf("shard %s is not served now, or is more than one router away", shards[far])
+		why := fmt.Sprintf("shard %s is not served at the moment, or is more than one router away", shards[far])
 		out = append(out, warn(loosenRouters, routersUnknown, shared, why))
 	}
 	return out
@@ -146,9 +146,9 @@ func (ci *checkInput) probeRouter(router netlink.Neigh, shared, shard netip.Addr
 	stranger, exists := ci.strangerLike(shard)
 	switch {
 	case forwards(stranger):
-		return ok("router %s forwards packets from this host that have a different source address, as passed packets do", router.IP)
+		return ok("router %s forwards packets from this host with a different source address, like passed packets", router.IP)
 	case exists && forwards(own): // loose mode may also drop an address that does not exist
-		return fail(loosenRouters, "router %s drops packets from this host that have the source %s, as strict reverse-path filtering "+
+		return fail(loosenRouters, "router %s drops packets from this host with source address %s, as strict reverse-path filtering "+
 			"(uRPF) does, so it would drop the passed packets for %s", router.IP, stranger, shared)
 	}
 	return warn(loosenRouters, routersUnknown, shared, fmt.Sprintf("router %s did not return the probe", router.IP))

@@ -180,7 +180,7 @@ func forwarding(h *checkInput) []finding {
 // enableForwarding returns the commands that turn on IP forwarding safely. For IPv6 they may also set accept_ra to 2, because
 // a forwarding host would otherwise lose the routes from router advertisements.
 func (ci *checkInput) enableForwarding(family int, key string) string {
-	commands, notes := []string{}, "let the firewall's forward chain accept only what is needed"
+	commands, notes := []string{}, "restrict the firewall's forward chain to what is needed"
 	links, _ := netlink.LinkList()
 	for _, l := range links {
 		name := l.Attrs().Name

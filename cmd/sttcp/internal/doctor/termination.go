@@ -63,12 +63,12 @@ func tlsServer(s server, path health.Path) finding {
 	if s.service.AsksServerForTLS(s.Server) {
 		if err := tryStartTLS(s, path, parsed.ForServers("")); err != nil {
 			command := tlsCommand(s.service)
-			return fail("switch on its "+command+"; "+remedy, "%s cannot serve clients that use %s (%v)", s, command, err)
+			return fail("enable its "+command+"; "+remedy, "%s cannot serve clients that use %s (%v)", s, command, err)
 		}
 	} else {
 		config := parsed.ForChecks(s.service.TLS.ALPN)
 		if err := health.Handshake(context.Background(), path, s.service.ProxyProtocol, config, handshakeTime); err != nil {
-			return fail(remedy+"; if it speaks plaintext, remove tls.servers", "%s gets no clients (%v)", s, err)
+			return fail(remedy+"; if it speaks plaintext, remove tls.servers", "%s will receive no traffic (%v)", s, err)
 		}
 	}
 	if parsed.ServerName == "" {
@@ -107,7 +107,7 @@ func sshServer(s server, path health.Path) []finding {
 	if report.MayPenalise && !s.service.ServersSeeClients() {
 		out = append(out, warn(sshdRemedy(s, "--from - --exempt"),
 			"%s is OpenSSH 9.8 or newer, and shows no exemption for connections from %s: "+
-				"unless its PerSourcePenaltyExemptList has the virtual IP, a few wrong passwords lock out all clients", s, source))
+				"unless its PerSourcePenaltyExemptList includes the virtual IP, a few wrong passwords lock out all clients", s, source))
 	}
 	return out
 }
@@ -124,11 +124,11 @@ func missingHostKey(s server, keyType string) finding {
 	name := strings.ToUpper(strings.TrimPrefix(plainType, "ssh-"))
 	if isCertificate {
 		return warn("copy the file that its HostCertificate names, and add it to ssh.host_certificates",
-			"%s has a host certificate (%s) that the gateway does not have, so clients that know only its authority do not recognise the gateway",
+			"%s has a host certificate (%s) that the gateway does not have, so clients that trust only its CA will not recognise the gateway",
 			s, name)
 	}
 	return warn("copy the file that its HostKey names, and add it to ssh.host_keys",
-		"%s has a type of host key (%s) that the gateway does not have, "+
+		"%s has a host key type (%s) that the gateway does not have, "+
 			"so clients that know only this key are warned that the host has changed", s, name)
 }
 
@@ -137,12 +137,12 @@ func sshLogins(s server, source netip.Addr, verdict login.ProbeVerdict, err erro
 	switch {
 	case verdict == login.UnknownHostKey:
 		return fail("give it one of ssh.host_keys, or add its own key to the file ssh.known_hosts",
-			"%s gets no clients, because its host key is unknown (%v)", s, err)
+			"%s will receive no traffic because its host key is unknown (%v)", s, err)
 	case verdict == login.NoCommonAlgorithm:
-		return fail("set ssh.legacy_algorithms: true, or allow current algorithms in its sshd_config", "%s gets no clients (%v)", s, err)
+		return fail("set ssh.legacy_algorithms: true, or allow modern algorithms in its sshd_config", "%s will receive no traffic (%v)", s, err)
 	case verdict == login.NoPublicKeys:
 		return warn("set PubkeyAuthentication yes in its sshd_config, or remove ssh.login_key",
-			"%s does not accept the login key, because it does not offer logins by public key", s)
+			"%s does not accept the login key, because it does not offer public key authentication", s)
 	case verdict == login.LinesMissing: // not a FAIL: passwords work, and the operator may have written different lines
 		return warn(sshdRemedy(s, "--from -"),
 			"%s may not accept the login key (ssh.login_key): it is missing the gateway's lines for connections from %s", s, source)
@@ -150,9 +150,9 @@ func sshLogins(s server, source netip.Addr, verdict login.ProbeVerdict, err erro
 		return warn(sshdRemedy(s, "--from -"), "%s has lines for the login key that only assume its AuthorizedKeysFile: "+
 			"a user with a different one can gain extra rights through the gateway, such as a shell", s)
 	case verdict != login.Ready:
-		return warn("see the log of its sshd", "it is unknown whether %s accepts the gateway's logins (%v)", s, err)
+		return warn("check its sshd log", "it is unknown whether %s accepts the gateway's logins (%v)", s, err)
 	case s.service.SSH.LoginKey == "":
-		return ok("%s has a known host key; without ssh.login_key, nobody can log in by public key", s)
+		return ok("%s has a known host key; without ssh.login_key, nobody can log in with a public key", s)
 	}
 	return ok("%s has a known host key, and the lines for the login key", s)
 }

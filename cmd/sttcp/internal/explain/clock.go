@@ -177,6 +177,6 @@ func (t *Trial) doubtClock(e *exchange, masks []*regexp.Regexp) {
 	if clock := e.unmaskedClock(masks); clock != nil {
 		t.hasClock = true
 		t.Doubt("A response contains the current time: " + quote(clock) + ". If each server reads its own clock for it, the responses " +
-			"will differ sooner or later, and the backup is then dropped. If the value is harmless, write a mask for it.")
+			"will differ sooner or later, and the backup is then dropped. If the value is harmless, add a mask for it.")
 	}
 }

@@ -39,7 +39,7 @@ type reasonedVerdict struct {
 var (
 	usesTLS = reasonedVerdict{NeedsTermination, "The client uses TLS, for which each server chooses its own keys. Two legs need the key `tls`, " +
 		"with which the gateway compares the plaintext (docs/TERMINATION.md). To try the plaintext, repeat this command without TLS."}
-	usesSSH = reasonedVerdict{NeedsTermination, "The client uses SSH, for which each server chooses its own keys. Two legs need the key `ssh`, " +
+	usesSSH = reasonedVerdict{NeedsTermination, "The client uses SSH, for which each server chooses its own keys. Two legs need the `ssh` key, " +
 		"with which the gateway compares the channels (docs/TERMINATION.md)."}
 	usesFTP = reasonedVerdict{NeedsTermination, "The client uses FTP, whose data connections this command cannot follow: a transfer fails, or reaches " +
 		"only the first server. With `protocol: ftp`, the gateway serves FTP with two legs too (docs/FTP.md)."}
@@ -54,7 +54,7 @@ func (t *Trial) assess(f *differingField) reasonedVerdict {
 	}
 	switch first := f.places[0]; {
 	case first.class == masked:
-		return reasonedVerdict{Works, "A mask of the service or of its protocol covers this difference."}
+		return reasonedVerdict{Works, "A service or protocol mask covers this difference."}
 	case f.all(differenceLocation.isReordered):
 		return reasonedVerdict{CannotWork, "Both servers sent the same messages, but in a different order."}
 	case slices.ContainsFunc(f.places, func(p differenceLocation) bool { return p.isOfOneServer }):
@@ -70,7 +70,7 @@ func (t *Trial) assess(f *differingField) reasonedVerdict {
 		return reasonedVerdict{Unsure, "This command found no narrow mask. If the servers' data, names or settings differ, make them " +
 			"equal. If the value is harmless, write a mask from the protocol's specification."}
 	case first.header() == "last-modified", first.header() == "etag":
-		return reasonedVerdict{Unsure, "HTTP clients send the value of this header back. Copy the servers' files with their modification times."}
+		return reasonedVerdict{Unsure, "HTTP clients send this header's value back. Copy the servers' files with their modification times."}
 	case len(f.places) > 1 && f.isConstant():
 		return reasonedVerdict{NeedsMasks, "Each server always sent the same value here. Making the servers identical is better than using a mask."}
 	}
@@ -109,7 +109,7 @@ func (t *Trial) assessReturn(f *differingField) (j reasonedVerdict, found bool) 
 		evidence := fmt.Sprintf("Only the first server sent %s, and a later request contains it: %s. ", quote(value), quote(request))
 		if len(value) < minUnique || p.hasNearValues() {
 			return reasonedVerdict{Unsure, evidence + "That may be a coincidence. " +
-				"If not, the backup does the wrong thing, and no mask is safe."}, true
+				"If not, the backup will misbehave, and no mask is safe."}, true
 		}
 		return reasonedVerdict{CannotWork, evidence + "The backup does not know this value."}, true
 	}

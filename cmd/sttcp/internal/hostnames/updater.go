@@ -93,7 +93,7 @@ func (u *AddressUpdater) follow(ctx context.Context, servers Servers) {
 			text = err.Error()
 		}
 		if text != "" && text != lastError {
-			u.log.Error("servers cannot follow their host names; will retry", "error", text)
+			u.log.Error("cannot update server addresses from their host names; will retry", "error", text)
 		}
 		lastError = text
 	}
@@ -134,7 +134,7 @@ func CheckNew(cfg *configs.Config, running *AddressSelector) (err error) {
 	answers := resolver.Answers()
 	for _, s := range dependent {
 		if !slices.ContainsFunc(s.Servers, func(server configs.Server) bool { return len(answers[server.Host]) > 0 }) {
-			err = errors.Join(err, fmt.Errorf("service %s would have no server, because none of its host names has an address; "+
+			err = errors.Join(err, fmt.Errorf("service %s would have no server, because none of its host names resolves; "+
 				"check them with getent hosts %s", s.Name, s.Servers[0].Host))
 		}
 	}

@@ -27,14 +27,14 @@ func families() []metricFamily {
 	return []metricFamily{
 		{"info", "Always 1; the labels describe the node.", gauge, labels("node", "role", "version"), info},
 		{
-			"log_lines_lost_total", "Log lines that were dropped because their reader was too slow.",
+			"log_lines_lost_total", "Log lines dropped because the reader was too slow.",
 			counter, nil, func(st *admin.Status, add addSampleFunc) { add(float64(st.LogLost)) },
 		},
 		{
 			"panics_total", "Panics caused by a defect that affected only one connection or health check.",
 			counter, nil, func(st *admin.Status, add addSampleFunc) { add(float64(st.Panics)) },
 		},
-		{"findings", "Problems that sttcp status reports, by kind.", gauge, labels("kind", "service"), findings},
+		{"findings", "Problems reported by sttcp status, by kind.", gauge, labels("kind", "service"), findings},
 
 		{
 			"virtual_ip_active", "1 if this node serves the virtual IP.",
@@ -45,7 +45,7 @@ func families() []metricFamily {
 			gauge, ofVIP, vips(func(_ *admin.Status, v cluster.VirtualIP) float64 { return float64(v.Term) }),
 		},
 		{
-			"virtual_ip_standbys", "Standby gateways that know all connections.",
+			"virtual_ip_standbys", "Standby gateways that are tracking all connections.",
 			gauge, ofVIP,
 			vips(func(st *admin.Status, v cluster.VirtualIP) float64 { return float64(len(v.Standby(st.Nodes))) }),
 		},
@@ -77,7 +77,7 @@ func families() []metricFamily {
 		},
 
 		{
-			"service_active", "1 if this gateway serves the service. A standby also counts the connections that it knows.",
+			"service_active", "1 if this gateway serves the service. A standby also counts the connections that it tracks.",
 			gauge, labels("service", "virtual_ip"), activeServices,
 		},
 		{
@@ -85,11 +85,11 @@ func families() []metricFamily {
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.Connections) }),
 		},
 		{
-			"service_protected_connections", "Open connections that would survive the loss of a server now.",
+			"service_protected_connections", "Open connections that would currently survive the loss of a server.",
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.ProtectedConnections) }),
 		},
 		{
-			"service_protected", "1 if the service survives the loss of a server now. Absent while its protection is one_leg.",
+			"service_protected", "1 if the service currently survives the loss of a server. Absent while its protection is one_leg.",
 			gauge, ofService, protected,
 		},
 		{
@@ -109,7 +109,7 @@ func families() []metricFamily {
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.FailedConnections) }),
 		},
 		{
-			"service_half_open", "Connections whose handshake is not complete.",
+			"service_half_open", "Connections with an incomplete handshake.",
 			gauge, ofService, services(func(s status.Service) float64 { return float64(s.HalfOpen) }),
 		},
 		{
@@ -125,7 +125,7 @@ func families() []metricFamily {
 			gauge, labels("service", "state"), resyncs(func(s status.Service, add addSampleFunc) { add(1, s.Name, string(s.Resync.State)) }),
 		},
 		{
-			"service_resync_failures", "Consecutive failed attempts of sttcp resync.",
+			"service_resync_failures", "Consecutive failed sttcp resync attempts.",
 			gauge, ofService, resyncs(func(s status.Service, add addSampleFunc) { add(float64(s.Resync.Failures), s.Name) }),
 		},
 		{
@@ -167,7 +167,7 @@ func families() []metricFamily {
 		},
 		{"service_joins_failed_total", "Failed joins, by reason.", counter, labels("service", "reason"), failedJoins},
 		{
-			"service_sessions", "Connections whose streams the gateway follows.",
+			"service_sessions", "Connections whose streams the gateway is tracking.",
 			gauge, ofService, joins(func(j *status.JoinCounts) float64 { return float64(j.Sessions) }),
 		},
 		{
@@ -176,7 +176,7 @@ func families() []metricFamily {
 		},
 
 		{
-			"certificate_expiry_timestamp_seconds", "When the certificate that a key of the service names expires, as Unix time.",
+			"certificate_expiry_timestamp_seconds", "Expiry of the certificate specified by a service's config key, as Unix time.",
 			gauge, labels("service", "key"), certificates,
 		},
 		{
@@ -203,7 +203,7 @@ func families() []metricFamily {
 			gauge, ofServer, servers(func(s status.Server) float64 { return one(s.DataLoss != "") }),
 		},
 		{
-			"server_healthy", "1 if the server's health checks succeed.",
+			"server_healthy", "1 if the server's health checks are passing.",
 			gauge, ofServer, servers(func(s status.Server) float64 { return one(s.Healthy) }),
 		},
 		{
@@ -240,11 +240,11 @@ func families() []metricFamily {
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Connections }),
 		},
 		{
-			"data_plane_switches_total", "Connections that continued with their other server.",
+			"data_plane_switches_total", "Connections that continued on their other server.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Switches }),
 		},
 		{
-			"data_plane_passed_packets_total", "Packets that were passed on to the gateway of their shard.",
+			"data_plane_passed_packets_total", "Packets forwarded to their shard's gateway.",
 			counter, nil, counters(func(p *datapath.Counters) uint64 { return p.Passed }),
 		},
 		{
@@ -257,7 +257,7 @@ func families() []metricFamily {
 			gauge, nil, counters(func(p *datapath.Counters) uint64 { return p.StoreUsed }),
 		},
 		{
-			"data_plane_store_size_bytes", "Size of the store for responses; 0 if no service has two legs.",
+			"data_plane_store_size_bytes", "Size of the response store; 0 if no service has two legs.",
 			gauge, nil, counters(func(p *datapath.Counters) uint64 { return p.StoreSize }),
 		},
 		{

@@ -67,7 +67,7 @@ func (g *gateway) atShutdown(what string, do func(drain context.Context) error) 
 func (g *gateway) inherit() {
 	var err error
 	if g.prev, g.isSuccessor, err = runstate.Read(g.cfg.Node); err != nil {
-		g.Log.Warn("this daemon resolves host names and counts health checks from scratch", "error", err)
+		g.Log.Warn("this daemon will resolve host names and count health checks from scratch", "error", err)
 	}
 	g.record = runstate.NewFile(g.cfg.Node, g.prev, g.Log)
 	g.atShutdown("remove the record", func(context.Context) error { return g.record.Remove() })
@@ -116,7 +116,7 @@ func (g *gateway) openNotifiers() (err error) {
 		return err
 	}
 	g.backend.Notifiers = g.notifiers
-	g.done.add("end the notify commands", func(context.Context) error { return g.notifiers.Close(!g.life.keepsGateway()) })
+	g.done.add("stop the notify commands", func(context.Context) error { return g.notifiers.Close(!g.life.keepsGateway()) })
 	return nil
 }
 

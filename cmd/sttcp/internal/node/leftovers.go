@@ -31,7 +31,7 @@ func CleanUp(node configs.Node, log *slog.Logger) (removed []string, err error) 
 	if _, err := os.Stat(node.RunDir); !errors.Is(err, fs.ErrNotExist) {
 		dir, err := lockDir(node.RunDir)
 		if errors.Is(err, ErrLocked) {
-			return nil, fmt.Errorf("a node runs with the directory %s; stop it, and it will clean up automatically", node.RunDir)
+			return nil, fmt.Errorf("a node is running with directory %s; stop it, and it will clean up automatically", node.RunDir)
 		} else if err != nil {
 			return nil, err
 		}
@@ -91,6 +91,6 @@ func removePrevFiles(cfg *configs.Config, log *slog.Logger) {
 		}
 	}
 	if err != nil {
-		log.Warn("cannot remove files of a previous configuration", "error", err)
+		log.Warn("cannot remove files left by a previous configuration", "error", err)
 	}
 }

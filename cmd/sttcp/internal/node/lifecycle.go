@@ -73,7 +73,7 @@ func (l *lifecycle) Reload() error {
 	if err := check(); err != nil {
 		return fmt.Errorf("nothing has changed: %w", err)
 	}
-	l.log.Info("reloading: the next daemon replaces this one")
+	l.log.Info("reloading: the next daemon is replacing this one")
 	l.stop(replace)
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrLocked means that another process uses the directory.
-var ErrLocked = errors.New("another process uses it: stop that process, or configure other directories for this node")
+var ErrLocked = errors.New("in use by another process: stop that process, or configure different directories for this node")
 
 // lockDir creates a directory and locks it. The lock is released when the returned file is closed or the daemon exits. It is on a private
 // file, because any user who can read the directory could lock the directory itself.

@@ -28,7 +28,7 @@ func tuneCollector() {
 // with CAP_SYS_PTRACE can then read it. See PR_SET_DUMPABLE in prctl(2).
 func forbidCoreDumps() error {
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
-		return fmt.Errorf("forbid core dumps: %w", err)
+		return fmt.Errorf("disable core dumps: %w", err)
 	}
 	return nil
 }

@@ -72,7 +72,7 @@ func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	if !isDirect(r.Host) {
-		const text = "Open the status page by an IP address or as localhost. A proxy must send one of these in the Host header."
+		const text = "Open the status page using an IP address or localhost. A proxy must send one of these in the Host header."
 		http.Error(w, text, http.StatusMisdirectedRequest)
 		return
 	}
@@ -81,7 +81,7 @@ func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer func() { <-p.requests }()
 		p.routes.ServeHTTP(w, r)
 	default:
-		http.Error(w, "The status page has too many requests.", http.StatusServiceUnavailable)
+		http.Error(w, "Too many requests to the status page.", http.StatusServiceUnavailable)
 	}
 }
 

@@ -34,7 +34,7 @@ func (b *Backend) Compare(ctx context.Context, service string) (admin.ResponseCo
 		whyNone = cmp.Or(whyNone, r.err())
 	}
 	if gap := gateways.Gap(); gap != nil {
-		return all, fmt.Errorf("the responses of some connections are unknown: %w", gap)
+		return all, fmt.Errorf("the responses on some connections are unknown: %w", gap)
 	}
 	if len(all.Samples) == 0 {
 		return all, whyNone

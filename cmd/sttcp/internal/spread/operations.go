@@ -57,7 +57,7 @@ func (r *responder) run(ctx context.Context, o ops.Operation, progress func([]by
 	}
 	outcome, err := r.b.runHere(ctx, o)
 	if err == nil || outcome.Unfinished {
-		r.b.log.Info("command carried out", "name", o.Name, "op", o.Action, "node", r.caller)
+		r.b.log.Info("command executed", "name", o.Name, "op", o.Action, "node", r.caller)
 	}
 	return outcome, err
 }

@@ -69,7 +69,7 @@ func (b *Backend) Status() admin.Status {
 	st.Findings = b.findingsOf(own, others)
 	st.Shares = b.shares(gateways, all)
 	if gap := gateways.Gap(); gap != nil {
-		text := fmt.Sprintf("%v: the numbers omit some connections, and their protection is unknown", gap)
+		text := fmt.Sprintf("%v: the counts omit some connections, and their protection is unknown", gap)
 		st.Findings = append(st.Findings, status.Finding{Kind: status.Incomplete, Text: text})
 	}
 	for _, s := range b.services {
@@ -111,7 +111,7 @@ func (b *Backend) sum(s *catalog.Service, gateways *peerSet, own response, all [
 		switch view := r.viewOf(s); {
 		case !hasShard:
 		case view.Service.Name == "":
-			gap = cmp.Or(gap, fmt.Errorf("the configuration of gateway %s does not contain the service", r.gateway))
+			gap = cmp.Or(gap, fmt.Errorf("gateway %s does not have the service in its configuration", r.gateway))
 		default:
 			views = append(views, view)
 		}

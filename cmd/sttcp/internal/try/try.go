@@ -53,7 +53,7 @@ func New(ctx context.Context, service explain.Service, header configs.ProxyProto
 		return nil, err
 	}
 	if primary == backup {
-		return nil, fmt.Errorf("both servers are %s, which would execute each request twice; name two different servers", primary)
+		return nil, fmt.Errorf("both servers are %s, which would execute each request twice; specify two different servers", primary)
 	}
 	return p, nil
 }

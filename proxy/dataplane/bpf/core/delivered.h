@@ -65,8 +65,8 @@ INLINE void update_digest(struct conn *c, struct step *s, __u32 prev_contiguous_
 	delivered->ahead_sum = delivered->unsummed = delivered->surplus = 0;
 }
 
-/* record_delivered records that the step's payload passes. If a digest is kept, the caller of decide() digests the new
- * bytes, and end_step() adds that sum.
+/* record_delivered records that the step's payload is being forwarded. If a digest is kept, the caller of decide() digests
+ * the new bytes, and end_step() adds that sum.
  *
  * Bytes are never held back because there are too many gaps. The stream forgets a range instead, and the client's acknowledgement
  * restores it later. The digest stays correct unless a forgotten byte is forwarded again before that. */

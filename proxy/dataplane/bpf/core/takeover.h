@@ -1,13 +1,34 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* Takeover: the gateway continues a connection for which it has only the replicated state.
  *
+ * That state, the connection's "record", is not sent for every packet, so its sequence numbers are usually out of date. The code
+ * in this file, the "recovery", learns the current ones from the endpoints. recover() is the entry point.
+ *
  * First the data plane probes each live leg with a segment whose sequence number is too old. The server answers with an ACK that
  * contains its SND.NXT and RCV.NXT (RFC 9293, 3.10.7.4). Until all legs have answered or are lost, the client receives no data.
  * Then the data plane probes the client in the same way. The daemon starts this for all connections (COMMAND_RECHECK), so that
  * most are ready when their next packet arrives.
  *
- * A firewall that tracks windows passes a probe only if its numbers are recent. They come from the connection's last record,
- * or from the packets that have arrived since (docs/design/cluster.md). */
+ * A firewall that tracks windows passes a probe only if its sequence and acknowledgement numbers are recent. They come from the
+ * connection's last record, or from the packets that have arrived since (docs/design/cluster.md).
+ *
+ * Terms:
+ *   - An endpoint's "numbers" are its SND.NXT and RCV.NXT. A segment's "numbers" are its sequence and acknowledgement numbers.
+ *   - The gate holds back a response until both servers have sent it. While it is closed, the client gets only bytes that both
+ *     have sent. While it is open, the primary serves alone.
+ *   - A backup "runs free" if it has diverged for good: it still gets the requests, but the data plane discards and acknowledges
+ *     its responses, so the client's ACKs say nothing about its stream (runs_free).
+ *   - The failover barrier is the end of text that differed between the servers, such as masked text. The backup cannot replace
+ *     the primary until the client has acknowledged that point.
+ *   - A record is "doubtful" (is_doubted) if it may be missing the latest result of the comparison, and with it a barrier or a
+ *     shift between the two servers' sequence numbers.
+ *   - may_lack_failover() means that the record may be missing a failover: the previous gateway may have switched to the backup
+ *     after it sent the record, so the recorded primary may not be the server whose bytes the client last received.
+ *
+ * The comments cite these rules, from join.h (J) and docs/ARCHITECTURE.md (P):
+ *   J4  If a new leg replaces the only leg, no client data reaches both servers, except what the join deliberately repeats.
+ *   P2  No server gets an acknowledgement of data that it has not sent, or data that the client has not sent.
+ *   P8  With `proxy_protocol`, each server's stream begins with the gateway's own PROXY header. */
 #ifndef CORE_TAKEOVER_H
 #define CORE_TAKEOVER_H
 
@@ -57,8 +78,8 @@ INLINE __u32 probe_ack(const struct conn *c, const struct step *s, __u32 l)
 		return leg->snd_nxt;
 	if (is_client_silent(c))
 		return leg->acked;
-	/* A closed gate has waited for both servers. But a doubtful record may be missing a shift of the server's sequence
-	 * numbers. */
+	/* If the gate has stayed closed, this server has sent every byte that the client acknowledges. That does not help with a
+	 * doubtful record, which may be missing a shift of the server's sequence numbers. */
 	bool has_sent_all = !has_gate_opened(c) && s->policy.gated && !c->proof.is_doubted;
 	bool is_only_source = has_sole_leg(c) && c->recorded_phase != PHASE_SPLICING && !may_lack_failover(c, s);
 
@@ -222,6 +243,7 @@ FUNCTION recover_leg(struct conn *c, struct step *s)
 	return 0;
 }
 
+/* owes_numbers reports whether the recovery is still waiting for a server's reply to a probe. */
 INLINE bool owes_numbers(const struct leg *leg) { return leg->state == LEG_RECOVERING && !has_reset(leg); }
 
 /* may_never_catch_up reports whether the primary is missing bytes that the backup has, and that the client may have discarded

@@ -70,7 +70,7 @@ func (f *Field) Translate(value uint64, names map[uint64]string) (uint64, error)
 	if f.Enum != nil {
 		own, isKnown := f.Enum[names[value]]
 		if !isKnown {
-			return 0, fmt.Errorf("%s has the unknown value %d (%q)", f.Name, value, names[value])
+			return 0, fmt.Errorf("%s has an unknown value %d (%q)", f.Name, value, names[value])
 		}
 		value = own
 	}

@@ -77,7 +77,7 @@ func (e ethtool) switchOff(device, feature string) error {
 	block, mask := e.locate(feature)
 	request.blocks[block].valid = mask
 	if err := e.call(device, unsafe.Pointer(&request)); err != nil {
-		return fmt.Errorf("switch %s of %s off: %w", feature, device, err)
+		return fmt.Errorf("turn off %s on %s: %w", feature, device, err)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func (p *VethPair) openSplitter(h *netlink.Handle) error {
 	// The TSO of a macvlan cannot be switched off.
 	err = errors.Join(h.LinkSetGSOMaxSegs(l, 1), h.LinkSetGSOMaxSize(l, splitSize), netdev.SwitchOffTSO(p.Socket, InName))
 	if err != nil {
-		return fmt.Errorf("set offloads of %s, %s: %w", splitter, InName, err)
+		return fmt.Errorf("set offloads on %s, %s: %w", splitter, InName, err)
 	}
 	return netdev.SetUpWithoutAddress(h, splitter)
 }

@@ -14,8 +14,8 @@ import (
 const (
 	undigested      session.JoinObstacle = "the gateway has missed some bytes of its response"
 	responseDiffers session.JoinObstacle = "another server did not reproduce its response"
-	poisonous       session.JoinObstacle = "two servers have failed on its request"
-	lastChance      session.JoinObstacle = "another server has already failed on its request"
+	poisonous       session.JoinObstacle = "two servers have failed while handling its request"
+	lastChance      session.JoinObstacle = "another server has already failed while handling its request"
 	withoutLength   session.JoinObstacle = "its response has no length, so the failure of a worker process would look like its end"
 )
 

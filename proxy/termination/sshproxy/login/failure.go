@@ -18,7 +18,7 @@ const (
 	rsaWithSHA1     = "the client signs with RSA and SHA-1 (ssh-rsa); set ssh.legacy_algorithms: true, or give the client an ECDSA key"
 	userCertificate = "the client offered a user's certificate, which the gateway cannot pass on; put its key into authorized_keys"
 	onlyInteractive = "the client sent a password, which the servers accept only by keyboard-interactive; " +
-		"let the client use that method, or set PasswordAuthentication yes"
+		"make the client use that method, or set PasswordAuthentication yes"
 	secondServiceRequest = "the client requested the service again for a second attempt, as paramiko does, and the SSH library " +
 		"refuses that (golang/go#75268); let its first attempt succeed, as with look_for_keys=False and allow_agent=False"
 )

@@ -127,7 +127,7 @@ func (s *legs) receive(r legReply) {
 		s.acceptor.warnings.log(log, "server has an unknown host key", r.leg.server.Name,
 			"error", r.err, "remedy", "add its key to ssh.known_hosts")
 	} else if hasNoCommonAlgorithm(r.err) {
-		s.acceptor.warnings.log(log, "server has none of the gateway's algorithms", r.leg.server.Name,
+		s.acceptor.warnings.log(log, "server supports none of the gateway's algorithms", r.leg.server.Name,
 			"error", r.err, "remedy", "see ssh.legacy_algorithms")
 	} else {
 		log.Debug("server lost during a login", "server", r.leg.server.Name, "client", s.realClient.From, "error", r.err)

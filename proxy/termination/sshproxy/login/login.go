@@ -309,7 +309,7 @@ func (l *login) begin(meta ssh.ConnMetadata) bool {
 		l.user = &user
 	}
 	if *l.user != user { // sshd does not allow it either
-		l.abort(conn.EndLoginRefused, "the client changed the user")
+		l.abort(conn.EndLoginRefused, "the client changed the user name")
 	}
 	if l.end == nil && len(l.legs.list) == 0 {
 		l.usedKeys = nil // new legs begin with the first step

@@ -73,7 +73,7 @@ func AssumeSSHDConfig(authorizedKeys string) (SSHDConfig, error) {
 func ReadSSHDConfig(input []byte) (SSHDConfig, error) {
 	files, err := unpack(input)
 	if err != nil {
-		return SSHDConfig{}, fmt.Errorf("read the archive: %w; make it as root with: %s", err, ArchiveCommand)
+		return SSHDConfig{}, fmt.Errorf("read the archive: %w; create it as root with: %s", err, ArchiveCommand)
 	}
 	if strings.TrimSpace(files.texts[files.first]) == "" {
 		return SSHDConfig{}, errors.New("it is empty; give the server's sshd_config, or the output of: " + ArchiveCommand)
@@ -135,14 +135,14 @@ func unpack(input []byte) (configFiles, error) {
 // find returns the names that an Include pattern matches, in the order of glob(3).
 func (f configFiles) find(pattern string) (names []string, err error) {
 	if !includeForm.MatchString(pattern) {
-		return nil, errors.New("only the last part of a path can have wildcards, and only * and ?; name the files in this way")
+		return nil, errors.New("only the last part of a path can have wildcards, and only * and ?; rewrite the path accordingly")
 	}
 	if !path.IsAbs(pattern) {
 		pattern = "/etc/ssh/" + pattern
 	}
 	pattern = path.Clean(pattern)
 	if _, isFile := f.texts[pattern]; !isFile && !f.directories[path.Dir(pattern)] {
-		return nil, fmt.Errorf("the input does not show these files; give an archive that contains %s too, as from: ssh SERVER %s",
+		return nil, fmt.Errorf("the input does not include these files; pass an archive that contains %s too, such as the output of: ssh SERVER %s",
 			path.Dir(pattern), ArchiveCommand)
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.texts)) {
@@ -225,7 +225,7 @@ func (r *configReader) include(s sshdSetting) error {
 		for _, name := range names {
 			r.included++
 			if r.included > maxIncluded {
-				return s.explain(errors.New("too many files; remove the Include by which a file includes itself"))
+				return s.explain(errors.New("too many files; remove the Include through which a file includes itself"))
 			}
 			if err := r.readFile(name, s.configBlock); err != nil {
 				return err
@@ -274,7 +274,7 @@ func (c SSHDConfig) checkAddressRules(sources []netip.Addr) error {
 		listsHosts := (s.is("AllowUsers") || s.is("DenyUsers")) && strings.Contains(s.value, "@")
 		if listsHosts || addressCriterion.MatchString(s.criteria) && !isOwn {
 			return s.explain(errors.New("it depends on the client's address, but the server sees only the gateway's; " +
-				"give the service source: client, or remove the rule"))
+				"set source: client on the service, or remove the rule"))
 		}
 	}
 	return nil

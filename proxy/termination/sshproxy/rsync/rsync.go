@@ -43,7 +43,7 @@ const (
 
 const dataTag = 7 // frames with other tags carry messages for the user
 
-var errUnknown = errors.New("not a known form of rsync's protocol")
+var errUnknown = errors.New("unrecognized variant of the rsync protocol")
 
 // requestReason is why a receiver requested a file.
 type requestReason uint8

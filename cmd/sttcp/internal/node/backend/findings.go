@@ -19,7 +19,7 @@ import (
 func namesakes(nodes []cluster.Node) (out []status.Finding) {
 	for _, n := range nodes {
 		if n.Namesake != "" {
-			const text = "the node at %s is also called %s: give each node its own node.name, or STTCP_NODE_NAME in /etc/sttcp/sttcp.env"
+			const text = "the node at %s is also called %s: set a unique node.name, or STTCP_NODE_NAME in /etc/sttcp/sttcp.env"
 			out = append(out, status.Findingf(status.SameName, text, n.Namesake, n.Name))
 		}
 	}
@@ -43,7 +43,7 @@ func unprotected(vips []cluster.VirtualIP, nodes []cluster.Node) (out []status.F
 			add(status.Findingf(status.NoActiveGateway, "virtual IP %s: some shards have no gateway as far as this node knows", v.ShardOf))
 		case v.Active == "":
 			add(status.Findingf(status.NoActiveGateway, "virtual IP %s: no gateway is active as far as this node knows; "+
-				"for stateful services a majority of cluster.voters must be running, and in a new cluster all of them", v.Name))
+				"for stateful services a majority of cluster.voters must be running (all of them in a new cluster)", v.Name))
 		case len(v.Standby(nodes)) == 0:
 			found := status.Findingf(status.NoStandby, "virtual IP %s: no second gateway is in sync: "+
 				"connections survive a restart of the daemon on %s, but not of that host", cmp.Or(v.ShardOf, v.Name), v.Active)
@@ -68,7 +68,7 @@ func lastMajority(cfg *configs.Config, nodes []cluster.Node) []status.Finding {
 	}
 	for _, s := range cfg.Services() {
 		if s.Stateful && alive < voters && alive == voters/2+1 {
-			const text = "only %d of %d voters are alive: if one more fails, no gateway serves service %s and its virtual IP"
+			const text = "only %d of %d voters are alive: if one more fails, no gateway will serve service %s and its virtual IP"
 			return []status.Finding{status.Findingf(status.LastMajority, text, alive, voters, s.Name)}
 		}
 	}
@@ -109,7 +109,7 @@ func smallerTables(nodes []cluster.Node) (out []status.Finding) {
 	gateways := slices.DeleteFunc(slices.Clone(nodes), func(n cluster.Node) bool { return !n.Alive || n.MaxConnections == 0 })
 	for _, n := range gateways {
 		if i := slices.IndexFunc(gateways, func(other cluster.Node) bool { return other.MaxConnections > n.MaxConnections }); i >= 0 {
-			const text = "node %s has room for %d connections, but node %s has room for %d: give all gateways the same node.max_connections"
+			const text = "node %s has room for %d connections, but node %s has room for %d: set the same node.max_connections on all gateways"
 			out = append(out, status.Findingf(status.TableTooSmall, text, n.Name, n.MaxConnections, gateways[i].Name, gateways[i].MaxConnections))
 		}
 	}

@@ -59,10 +59,10 @@ func (a *Addresses) signalChange(remover string) {
 func (a *Addresses) removeOthers() []netip.Addr {
 	removed, err := a.addressFuncs.RemoveOthers(AllAddrs(a.cfg))
 	if len(removed) > 0 {
-		a.log.Info("removed virtual IPs of a previous configuration", "addresses", removed)
+		a.log.Info("removed virtual IPs left by a previous configuration", "addresses", removed)
 	}
 	if err != nil {
-		a.log.Error("cannot remove virtual IPs of a previous configuration", "error", err)
+		a.log.Error("cannot remove virtual IPs left by a previous configuration", "error", err)
 	}
 	return removed
 }

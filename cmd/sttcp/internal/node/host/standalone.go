@@ -60,7 +60,7 @@ func (s *Standalone) whyMissing() map[vip.Addr]error {
 // Findings returns a finding for each missing address.
 func (s *Standalone) Findings() (out []status.Finding) {
 	for a, reason := range s.whyMissing() {
-		out = append(out, status.Findingf(status.AddressMissing, "address %v is not served until this is fixed: %v", a, reason))
+		out = append(out, status.Findingf(status.AddressMissing, "address %v is not served until this problem is fixed: %v", a, reason))
 	}
 	slices.SortFunc(out, func(a, b status.Finding) int { return strings.Compare(a.Text, b.Text) })
 	return out

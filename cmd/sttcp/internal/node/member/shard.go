@@ -80,7 +80,7 @@ func (v *shard) Activate(handover [][]byte, outage time.Duration, trust replica.
 		err = vip.EnsureFor(v.addrs, vip.Forever) // Ensure would list all addresses of the host for each virtual IP
 	}
 	if err != nil {
-		v.log.Error("cannot activate virtual IP completely", "error", err)
+		v.log.Error("cannot fully activate virtual IP", "error", err)
 	}
 	v.announcer.Announce(v.addrs)
 	v.notifier.Set(notify.Active)
@@ -110,7 +110,7 @@ func (v *shard) StandBy() {
 	}
 	v.notifier.Set(notify.Standby)
 	if err := errors.Join(leaseErr, removeErr, standbyErr); err != nil {
-		v.log.Error("cannot remove virtual IP completely", "error", err)
+		v.log.Error("cannot fully remove virtual IP", "error", err)
 	}
 }
 

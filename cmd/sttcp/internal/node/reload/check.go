@@ -52,7 +52,7 @@ func checkFixed(cfg *configs.Config, fixed []string) error {
 	for _, line := range fixed {
 		key, was, _ := strings.Cut(line, "=")
 		if is, ok := own[key]; ok && is != was {
-			how := "systemctl restart sttcp changes it, and keeps the connections"
+			how := "systemctl restart sttcp applies it without dropping connections"
 			if key == "node.role" || strings.HasSuffix(key, "_dir") {
 				how = "stop and start the node"
 			}
@@ -90,7 +90,7 @@ func checkPlacements(cfg *configs.Config, running runstate.State, liveState Live
 		for _, v := range cfg.VirtualIPs {
 			if change := prev.HarmfulChange(&v, hasConnections); change != "" && prev.IsContinuedBy(&v) {
 				return fmt.Errorf("virtual IP %s has open connections, so a reload cannot %s: "+
-					"wait until they have ended, or stop all gateways and start them again", v.Name, change)
+					"wait until they have closed, or stop all gateways and start them again", v.Name, change)
 			}
 		}
 	}

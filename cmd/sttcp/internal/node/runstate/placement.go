@@ -44,7 +44,7 @@ func (p ShardPlacement) HarmfulChange(v *configs.VirtualIP, hasConnections func(
 		case now < 0:
 			return fmt.Sprintf("remove or change the shard %v in source_addresses", prev)
 		case number == 0 && now != 0:
-			return "change the first of source_addresses"
+			return "change the first entry in source_addresses"
 		}
 	}
 	for _, s := range v.Services {

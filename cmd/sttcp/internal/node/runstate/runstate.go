@@ -24,7 +24,7 @@ type State struct {
 	// of them.
 	VirtualIPs map[string][]netip.Addr
 	Addresses  []netip.Addr              // the addresses of VirtualIPs plus the source addresses
-	Placements map[string]ShardPlacement // by the name of the virtual IP
+	Placements map[string]ShardPlacement // keyed by virtual IP name
 	Metrics    string                    // the value of admin.metrics
 	Names      hostnames.AddressSelector
 	Checks     controller.HealthProgress // empty unless the daemon exited cleanly

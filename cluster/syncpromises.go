@@ -8,8 +8,9 @@ import (
 	"sttcp/cluster/link"
 )
 
-// This file is the active gateway's side of sync promises: it gives them and keeps them. Package insync explains what they are for,
-// and trust.go is the standby's side.
+// This file is the active gateway's side of sync promises: it gives them and keeps them. A sync promise tells a standby:
+// "you have all my records, and until time T no gate opens without your confirmation". Package insync explains why a takeover needs
+// this guarantee, and trust.go is the standby's side.
 
 const (
 	syncPromiseHeartbeats = 2 // the length of a sync promise, in heartbeats

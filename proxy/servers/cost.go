@@ -45,7 +45,7 @@ func (pl *commandPlanner) cost(c command, loads [][]ConnCounts) ([]string, error
 	switch p {
 	case planLeave:
 		return append([]string{
-			fmt.Sprintf("Server %s will be stale: it will receive no more data, and needs a copy of the data to return.", name),
+			fmt.Sprintf("Server %s will be stale: it will receive no more data, and needs a copy of the data before it can rejoin.", name),
 			"Until it returns, no other server can take over.",
 		}, pl.statelessCost(c, loads)...), nil
 	case planPromote:

@@ -67,7 +67,7 @@ func (s *ServerTable) doubtAllAfterAbsence() {
 }
 
 // Missed returns the number of closed connections on which a stateful server has missed client data: the other server has acknowledged the
-// data, and this server has not. pending counts the connections that closed less than a second ago, for which the outcome is still open.
+// data, and this server has not. pending counts the connections that closed less than a second ago, for which the outcome is not yet known.
 // The data plane keeps counting while no daemon is running.
 func (s *ServerTable) Missed(server uint16) (missed, pending int) {
 	if server > maxServerID {

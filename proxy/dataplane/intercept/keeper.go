@@ -199,6 +199,6 @@ func (in *Interceptor) StartKeeper() error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the socket keeper: %w", err)
 	}
-	go cmd.Wait() //nolint:errcheck // the keeper ends after this daemon, or when Remove is called
+	go cmd.Wait() //nolint:errcheck // the keeper exits after this daemon does, or when Remove is called
 	return nil
 }

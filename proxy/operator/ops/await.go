@@ -13,7 +13,7 @@ import (
 // In the functions in this file, `what` describes the awaited condition and begins with "until". On timeout, their errors wrap ErrTimeout.
 
 const (
-	stepTimeout   = 20 * time.Second // limits a wait for the gateway itself, such as for a decision
+	stepTimeout   = 20 * time.Second // is the timeout for waiting on the gateway itself, e.g. for a decision
 	progressEvery = time.Second      // the minimum time between two progress reports
 )
 

@@ -151,8 +151,8 @@ type runningOperation struct {
 	tasks    []func()     // each ends a task of the joiner, see assign
 }
 
-// Run carries out an operation and waits until it has taken full effect. If it needs a confirmation that is missing, Run changes nothing,
-// and the error describes the consequences. After an error, Outcome.Unfinished reports whether the command was applied nevertheless.
+// Run carries out an operation and waits until it has taken full effect. If a required confirmation is missing, Run changes nothing,
+// and the error describes the consequences. After an error, Outcome.Unfinished reports whether the command was applied anyway.
 func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
 	e, err := r.newExecution(o)
 	if err != nil {

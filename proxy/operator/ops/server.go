@@ -471,7 +471,7 @@ func (o *runningOperation) withFrozen(err error) error {
 var readyRemedies = map[servers.State]string{
 	servers.Down:  "Start it, and repeat this command",
 	servers.Stale: "Freeze its services, copy the data again, and repeat this command with --copied",
-	servers.Diverged: "Remove the cause: for example, the server may still be a replica that refuses writes. " +
+	servers.Diverged: "Fix the underlying problem: for example, the server may still be a replica that refuses writes. " +
 		"Then freeze its services, copy the data again, and repeat this command with --copied",
 }
 

@@ -33,7 +33,7 @@ const (
 	SeverityCritical                  // some clients are not being served: the check reports CRITICAL
 )
 
-// FindingTrait is a further property of a FindingKind.
+// FindingTrait is an additional property of a FindingKind.
 type FindingTrait int
 
 // The traits.

@@ -52,7 +52,7 @@ func Handshakes(connections *inventory.Inventory) (out []Finding) {
 func describeUnanswered(s *catalog.Service, n int, source netip.Addr) string {
 	problem := fmt.Sprintf("service %s: servers have not answered %d new connections", s.Name, n)
 	if s.Config.Source == configs.SourceClient {
-		return problem + ". Their answers must return through this gateway. With `source: client` the servers' route to the " +
+		return problem + ". Their replies must return through this gateway. With `source: client` the servers' route to the " +
 			"clients must go through it; clients in the servers' own network need `source: vip`"
 	}
 	return fmt.Sprintf("%s from %s. If they are running, their firewall must accept this address, their route to it must lead to this "+

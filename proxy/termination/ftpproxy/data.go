@@ -16,8 +16,8 @@ import (
 const (
 	// dataTimeout limits the wait for a client's data connection and its handshake.
 	dataTimeout = time.Minute
-	// stallTimeout ends a transfer in which the client makes no progress. It is just below the common servers' own limit of five
-	// minutes, at which they would end the whole session.
+	// stallTimeout ends a transfer in which the client makes no progress. It is just below the five-minute timeout of most FTP
+	// servers, which would end the whole session.
 	stallTimeout = 290 * time.Second
 	// orphanTimeout replaces stallTimeout once the control connection has ended, because the client's next attempt may be waiting for
 	// vsftpd's lock.

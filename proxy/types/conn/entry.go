@@ -11,7 +11,8 @@ const Client = 2
 // HasLeg reports whether the server of leg l receives packets, like is_live in conn.h.
 func (c *RawConn) HasLeg(l int) bool { return c.Leg[l].State >= LegSynSent }
 
-// FirstRequest returns the number of the client's first byte, or a later base in a long stream, like first_request in conn.h.
+// FirstRequest returns the sequence number of the client's first byte, like first_request in conn.h. In a long stream
+// the result moves forward (Base), because sequence numbers wrap around.
 func (c *RawConn) FirstRequest() uint32 { return c.Client.Iss + 1 + uint32(c.Client.Base) }
 
 // FirstResponse is FirstRequest for the servers' bytes.
@@ -20,7 +21,7 @@ func (c *RawConn) FirstResponse() uint32 { return c.Sent.Iss + 1 + uint32(c.Sent
 // HasRoom reports whether the client's window is open.
 func (c *RawConn) HasRoom() bool { return !Before(c.Client.Edge, c.Client.Acked+1<<c.Client.Wscale) }
 
-// HasShrunkWindow reports whether a probe would harm a server, like has_shrunk_window in conn.h.
+// HasShrunkWindow reports whether the client's window is closed while sent data is unacknowledged, like has_shrunk_window in conn.h.
 func (c *RawConn) HasShrunkWindow() bool { return !c.HasRoom() && Before(c.Client.Acked, c.Sent.End) }
 
 // GateTimeout is how long a client may wait at the gate. It is Linux's longest retransmission timeout, so no endpoint's timer would
@@ -83,9 +84,10 @@ func (e *RawEntry) AwaitsVerdict() bool { return e.Conn.Proof.State == ProofDisp
 // data plane evaluated at its last step.
 func (e *RawEntry) IsExposed() bool { return e.Conn.Proof.IsProtected == 0 }
 
-// Distrust removes the guarantees from a record that may have been superseded. A stateless connection may have passed bytes through an open
-// gate. The gate of a stateful connection opens only by a decision that the voters have stored, so such a record can only be missing a
-// verdict on masks (doubt_alignment in proof.h).
+// Distrust makes a replicated record assume the worst, because the previous gateway may have changed the connection without telling
+// this standby. A stateless connection is marked as having an open gate, since it may have forwarded bytes that only one server had
+// sent. A stateful gate opens only after the voters have stored that decision, so the standby would know. What it may have missed is
+// that the daemon accepted a difference as masked text (mayLackVerdict); see doubt_alignment in proof.h.
 func (e *RawEntry) Distrust(mayLackVerdict bool) {
 	switch {
 	case e.Stateful == 0:

@@ -97,7 +97,7 @@ func passedAtRouters(h *checkInput) (out []finding) {
 			}
 		}
 		if routed == nil {
-			out = append(out, ok("passed packets for %s cross no router", shared.Address))
+			out = append(out, ok("passed packets for %s do not go through a router", shared.Address))
 		} else {
 			out = append(out, h.checkRouters(shared.Address, slices.DeleteFunc(routed, isOwnAddress))...)
 		}

@@ -43,7 +43,7 @@ func TestSpreadReport(t *testing.T) {
 		expect(t, out, "warn", "service web", "maxconn is a soft limit")
 		expect(t, out, "warn", "service manual does not spread", "rejoin: manual")
 		expect(t, out, "FAIL", "interface eth7 does not exist")
-		expect(t, out, "ok", "fd06::100 cross no router")
+		expect(t, out, "ok", "fd06::100 do not go through a router")
 		expect(t, out, "ok", "fd06::100 arrive on eth0, as the clients' own do")
 		h := newCheckInput(cfg, "/proc/sys")
 		if from := h.pathTo(h.servers()[0]).From; from.String() != "10.9.0.103" {

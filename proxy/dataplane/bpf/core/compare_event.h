@@ -1,6 +1,11 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* A compare event gives the daemon the state of the comparison and a copy of the payload. proxy/streams/compare uses compare
- * events to apply masks and to release bytes that the gate held back. */
+ * events to apply masks and to release bytes that the gate held back.
+ *
+ * The data plane compares the two servers' bytes itself (proof.h); a byte is "proven" once both servers have sent it identically.
+ * Copying every byte to the daemon would be too slow, so this file selects the few parts that the daemon needs, mainly the start of
+ * each request and response. The visible leg is the leg whose bytes the client receives, and the store (store.h) keeps the bytes
+ * that only one server has sent so far. */
 #ifndef CORE_COMPARE_EVENT_H
 #define CORE_COMPARE_EVENT_H
 

@@ -1,7 +1,11 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
 /* All updates to the client's side of a connection: what the client has sent (struct client), what the data plane has sent to it
  * (struct sent), and how well these numbers are known after a takeover. These functions only record facts; decisions are made in
- * later files. */
+ * later files.
+ *
+ * "Numbers" are TCP sequence numbers. A gateway that takes a connection over has only a replicated record, whose numbers may be out
+ * of date, so it treats them as estimates until the endpoints' packets confirm them; takeover.h describes that recovery. P10 and
+ * similar labels name the properties in docs/ARCHITECTURE.md. */
 #ifndef CORE_FRONTEND_H
 #define CORE_FRONTEND_H
 

@@ -204,7 +204,7 @@ struct prefix {
 
 /* A stateful service that does not answer new connections; see silence_service(). */
 struct silence {
-	__s64 since; /* ms; time since which new connections get no replies */
+	__s64 since; /* ms; when new connections stopped getting replies */
 	__u32 slot;  /* 1 + slot of the connection that caused this; 0: the service answers normally */
 	__u32 padding;
 };

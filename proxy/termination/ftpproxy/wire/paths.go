@@ -9,6 +9,10 @@ import (
 	"sttcp/proxy/support/ascii"
 )
 
+// This file finds the paths that an FTP command may change, so that the gateway can detect two writes that touch the same file.
+// Servers differ in how they read a name, so names are normalised lossily: two names for one file must compare equal, while
+// treating two different files as the same file is harmless.
+
 // Name returns the command's verb, and after SITE also its subcommand.
 func (c Command) Name() string {
 	if c.Verb == "SITE" {
@@ -17,7 +21,8 @@ func (c Command) Name() string {
 	return c.Verb
 }
 
-// Paths returns the paths in a write or in its prefix. Where the syntax varies or is unknown, each word may be a path.
+// Paths returns the paths that a write command names, or a command that prepares a write, such as RNFR.
+// Where the syntax varies or is unknown, each word may be a path.
 func (c Command) Paths() []string {
 	_, afterOneWord := cutWord(c.Argument)
 	_, afterTwoWords := cutWord(afterOneWord)

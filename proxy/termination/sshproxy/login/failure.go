@@ -20,7 +20,7 @@ const (
 	onlyInteractive = "the client sent a password, which the servers accept only by keyboard-interactive; " +
 		"make the client use that method, or set PasswordAuthentication yes"
 	secondServiceRequest = "the client requested the service again for a second attempt, as paramiko does, and the SSH library " +
-		"refuses that (golang/go#75268); let its first attempt succeed, as with look_for_keys=False and allow_agent=False"
+		"refuses that (golang/go#75268); make sure that its first attempt succeeds, e.g. with look_for_keys=False and allow_agent=False"
 )
 
 // The SSH library has no types for these errors, so the gateway recognises them by their text.

@@ -17,7 +17,7 @@ import (
 // Addresses manages the addresses of the virtual IPs on this host. Its exported fields are constant.
 type Addresses struct {
 	Announcer Announcer
-	Inherited []netip.Addr // the addresses of virtual IPs that the host had before the start
+	Inherited []netip.Addr // the addresses of virtual IPs that the host already had at startup
 	Lost      []netip.Addr // the addresses that were in the previous configuration but are not in the current one
 
 	cfg          *configs.Config

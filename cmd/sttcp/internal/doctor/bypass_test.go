@@ -42,7 +42,7 @@ func TestBypassed(t *testing.T) {
 	cases := map[string]string{ // the command, and a part of the problem; "": there is none
 		policy + "src 10.9.0.0/24 dst 10.7.0.0/24 dir out tmpl proto esp":                   "does not serve the clients",
 		policy + "src 10.7.0.0/24 dst 10.9.0.0/24 dir in tmpl proto esp":                    "does not serve the clients",
-		policy + "src fd09::/64 dst fd09::12 proto tcp dport 80 dir out tmpl proto esp":     "demands for server s2",
+		policy + "src fd09::/64 dst fd09::12 proto tcp dport 80 dir out tmpl proto esp":     "requires for server s2",
 		policy + "src 10.9.0.1 dst 10.9.0.0/24 dir out tmpl proto esp":                      "",
 		nft("nat", "output", "ip daddr 10.9.0.11 tcp dport 80 dnat ip to 10.9.0.21:81"):     toOther,
 		nft("nat", "output", "dnat ip6 to ip6 daddr map { fd09::12 : fd09::22 }"):           "to [fd09::22]:80 (DNAT)",

@@ -79,7 +79,7 @@ func TestIPsecPolicy(t *testing.T) {
 	w.Must(w.Dial(lab.VIP4, 7).HangUp())
 	_, err := w.Gateway.Command(w.Ctx, "reload")
 	w.Must(err)
-	w.Until("the next daemon to name the policy", func() error { return w.Logged("level=WARN", "demands for server s2") })
+	w.Until("the next daemon to name the policy", func() error { return w.Logged("level=WARN", "requires for server s2") })
 	w.Must(w.Gateway.Signal(unix.SIGTERM))
 	w.Must(w.Gateway.Signal(unix.SIGINT)) // closes the connections that wait for s2
 	w.Must(w.Gateway.Wait(w.Ctx))

@@ -59,7 +59,8 @@ func (w *world) wouldWaitDirectly() bool {
 	v := w.servers[w.awaitedServer()]
 	isThinking := slices.ContainsFunc(v.handlers, func(h *handler) bool { return h.tcp == v.tcp && (h.work.due != 0 || h.accepting.due != 0) })
 	hasVanished := v.wasRebooted || v.timedOut || v.hasEndedUnheard() // it has sent neither a FIN nor a RST
-	isServerSilent := v.hangs() || isThinking || hasVanished || w.unreachable(v.node) || w.client.state == synSent && v.ignoresSYNs()
+	leavesSYNUnanswered := w.client.state == synSent && v.ignoresSYNs()
+	isServerSilent := v.hangs() || isThinking || hasVanished || w.unreachable(v.node) || leavesSYNUnanswered
 	isClientAway := w.unreachable(clientEnd) || w.client.unread() > 0
 	return isServerSilent || isClientAway || w.wait.hasLostReset || w.frozen.has(w.now)
 }

@@ -33,7 +33,7 @@ func foreignListeners(h *checkInput) (out []finding) {
 // clients from the gateway, and the data plane resets the translated connections, which have no socket here.
 func publishedPorts(h *checkInput) (out []finding) {
 	for v, s := range h.config().Services() {
-		if !v.IsHost || s.IsRouted(v) {
+		if !isAtHost(v, s) {
 			continue
 		}
 		if r, found := h.firewall().find(func(r firewallRule) bool { return r.newAddress.IsValid() && s.HasPort(r.port) }); found {
@@ -45,13 +45,15 @@ func publishedPorts(h *checkInput) (out []finding) {
 	return out
 }
 
+// isAtHost reports whether clients reach a service at the host's own addresses.
+func isAtHost(v *configs.VirtualIP, s *configs.Service) bool { return v.IsHost && !s.IsRouted(v) }
+
 // takenBy returns the listeners that would receive a service's clients if there were no gateway. A wildcard listener is considered only for
 // the host's own addresses, because nobody expects such a program at a virtual IP.
 func takenBy(v *configs.VirtualIP, s *configs.Service, listeners []netip.AddrPort) []netip.AddrPort {
 	destinations := s.Destinations(v)
-	isAtHost := v.IsHost && !s.IsRouted(v)
 	return slices.DeleteFunc(slices.Clone(listeners), func(at netip.AddrPort) bool {
-		acceptsAt := func(a netip.Addr) bool { return at.Addr() == a || isAtHost && isWildcardFor(at.Addr(), a) }
+		acceptsAt := func(a netip.Addr) bool { return at.Addr() == a || isAtHost(v, s) && isWildcardFor(at.Addr(), a) }
 		return !s.HasPort(at.Port()) || !slices.ContainsFunc(destinations, acceptsAt)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/rig"
 )
 
 // otherLayout lists the changes of the data plane's source for the other build. They move each field of a connection, change
@@ -45,9 +46,24 @@ var furtherFields = []struct{ file, old, new string }{
 // root is the top of the repository, seen from a folder of scenarios.
 const root = "../../.."
 
-// BuildOtherLayout builds the gateway with otherLayout and furtherFields, and returns the program's path. It changes
+// formerRelease is the program of the previous release, if the user has named it.
+var formerRelease = os.Getenv("STTCP_FORMER")
+
+// UpgradeBuilds returns the programs before and after an upgrade: this build, and a later build with another layout.
+// With STTCP_FORMER=PATH, they are the program at that absolute path and this build.
+func UpgradeBuilds(t *testing.T) [2]string {
+	t.Helper()
+	own, err := rig.Program()
+	labtest.Must(t, err)
+	if formerRelease != "" {
+		return [2]string{formerRelease, own}
+	}
+	return [2]string{own, buildOtherLayout(t)}
+}
+
+// buildOtherLayout builds the gateway with otherLayout and furtherFields, and returns the program's path. It changes
 // no file of the project.
-func BuildOtherLayout(t *testing.T) string {
+func buildOtherLayout(t *testing.T) string {
 	t.Helper()
 	run := func(dir string, args ...string) {
 		t.Helper()
@@ -101,13 +117,13 @@ func BuildOtherLayout(t *testing.T) string {
 	return dir + "/sttcp"
 }
 
-// Upgrade points the symbolic link from which the gateway runs to a build with another layout, and reloads the gateway.
+// Upgrade points the symbolic link from which the gateway runs to the other of the UpgradeBuilds, and reloads the gateway.
 func (w *World) Upgrade(link, build string) {
 	w.Helper()
 	size := w.entrySize()
 	w.Must(os.Remove(link), os.Symlink(build, link))
 	w.Operate("reload")
-	if w.entrySize() == size {
+	if mustConvert := formerRelease == ""; mustConvert && w.entrySize() == size {
 		w.Fatalf("an entry still has %d bytes after the upgrade to %s", size, build)
 	}
 }

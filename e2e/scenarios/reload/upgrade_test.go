@@ -24,11 +24,7 @@ import (
 func TestUpgradeToOtherLayout(t *testing.T) {
 	labtest.NeedRoot(t)
 	t.Parallel()
-	own, err := rig.Program()
-	if err != nil {
-		t.Fatal(err)
-	}
-	builds := [2]string{own, world.BuildOtherLayout(t)}
+	builds := world.UpgradeBuilds(t)
 	t.Run("reload", func(t *testing.T) { reloadBetween(t, builds) })
 	t.Run("session", func(t *testing.T) { upgradeSession(t, builds) })
 	t.Run("downloads", func(t *testing.T) { reloadAmidTaps(t, nil, builds) })

@@ -172,11 +172,13 @@ func (w *workerWorld) waitEnd(m *mirror, end string) {
 // TestWorkerOutlivesDaemon keeps connections through a reload, an upgrade and a crash of the daemon. Then
 // they must still survive their server. With STTCP_FULL, the upgrade changes the layout of the data plane's maps.
 func TestWorkerOutlivesDaemon(t *testing.T) {
-	var next string // the program of the next daemon; "": the same one
+	var builds [2]string // the programs of the first daemon and of the next; "": this build
 	if labtest.Full() {
-		next = world.BuildOtherLayout(t) // first, because it can outlast the clients' patience
+		builds = world.UpgradeBuilds(t) // first, because it can outlast the clients' patience
 	}
-	w := newWorkerWorld(t, "")
+	w := prepareWorkerWorld(t, "")
+	w.config.Program = builds[0]
+	w.MustStart(w.config)
 	all := w.dialBoth()
 	w.renew()
 	w.Operate("reload")
@@ -186,7 +188,7 @@ func TestWorkerOutlivesDaemon(t *testing.T) {
 	w.Must(w.Gateway.Signal(unix.SIGUSR2))
 	w.WaitExit()
 	w.reflect(all...)
-	w.config.Program = next
+	w.config.Program = builds[1]
 	w.MustStart(w.config)
 	w.reflect(all...)
 

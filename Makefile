@@ -10,7 +10,7 @@ export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS 2>/dev/null))
 COMPILE = GOGC=400 GOMEMLIMIT=2GiB $(GO)
 
 # The first heading of CHANGELOG.md names the release. Any other build adds the time and hash of its commit.
-# VERSION=0.3.1 replaces both.
+# VERSION=0.4.1 replaces both.
 release_version = $(or $(VERSION),$(shell awk '/^## / { print $$2; exit }' CHANGELOG.md))
 build_version   = $(or $(VERSION),$(release_version)+$(shell git log -1 --format=%cd.%h --date=format:%Y%m%d.%H%M%S))
 VERSION_SYMBOL := sttcp/cmd/sttcp/internal/cli.version
@@ -38,8 +38,13 @@ help:
 install: build ## installs the program, its manual and its systemd units below PREFIX
 	GO=$(GO) configs/package/install.sh $(BIN) '$(DESTDIR)' '$(PREFIX)'
 
+# A release contains Go's standard library, so it is built with this version, whichever is installed. Go downloads it if necessary.
+# Raise it when `make vulncheck` names the standard library.
+RELEASE_GO ?= go1.26.12
+release vulncheck: export GOTOOLCHAIN = $(RELEASE_GO)
+
 # Builds the packages, an SBOM for each architecture, and their checksums into dist.
-# The same commit and version of Go give the same bytes. An SBOM has the checksum of its generator, so it also depends on
+# The same commit gives the same bytes. An SBOM has the checksum of its generator, so it also depends on
 # the architecture of the host that builds it.
 # `make release ARCHS=amd64 FORMATS=deb` builds only one package.
 ARCHS   ?= amd64 arm64

@@ -23,7 +23,7 @@ func (l *leg) needsFence(reply wire.Reply) bool {
 	switch {
 	case l.owesReply, !l.isLoggedIn, slices.Contains(namelessVerbs, l.lastVerb):
 		return false
-	case reply.IsMultiline() && !reply.Has("226"): // a server may pause after any line; Pure-FTPd's 226 contains only statistics
+	case l.lastVerb == "STAT" && reply.IsMultiline(): // a listing has many names, and the server may pause after any of them
 		return true
 	}
 	return l.control.reader.ReplyMayContinue()

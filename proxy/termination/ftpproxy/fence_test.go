@@ -21,7 +21,7 @@ func TestNamesDoNotPassForReplies(t *testing.T) {
 			reply         any
 		}{
 			"slow listing":  {"STAT d", "213", splitReply{"213-STAT\r\n213 x", forged + "\r\n213 End."}},
-			"facts":         {"MLST", "250", splitReply{"250-Start of /d\n250 x", forged + "\r\n250 End."}},
+			"facts":         {"MLST", "250", "250-Start of /d\n250 x\r\n" + forged + "\r\n250 End."},
 			"error":         {"SIZE l", "550", "550 /d\r\n" + forged + ": not a file"},
 			"write":         {"MKD l/e", "257", "257 \"/d\n" + forged + "/e\" created"},
 			"two segments":  {"PWD", "257", splitReply{"257 \"/" + strings.Repeat("d", 500), forged + "\""}},
@@ -69,6 +69,19 @@ func TestListingKeepsTheSession(t *testing.T) {
 			u.check("abcdef", 0, 1)
 		})
 	}
+}
+
+// A fence is slow, and servers may ban a client for so many commands. These servers would not even survive a fence.
+func TestOrdinaryRepliesNeedNoFence(t *testing.T) {
+	u := newFixture(t).logIn()
+	u.store("x") // the backup has now logged in too
+	u.atBoth("PASS", "530")
+	u.atBoth("SYST", "421 Too many commands.")
+	u.atBoth("MLST", "250-Start of f\r\n type=file;size=3; /f\r\n250 End.")
+	u.atBoth("CWD", "250-Welcome to this folder.\r\n250 Directory successfully changed.")
+	u.talk("MLST f", "250", "CWD d", "250")
+	u.store("abc")
+	u.check("abc", 0, 1)
 }
 
 func TestServerThatRefusesTheFenceGetsNewLeg(t *testing.T) {

@@ -115,6 +115,24 @@ func TestExitStatusOfSilentJob(t *testing.T) {
 	}
 }
 
+// TestParamikoGetsEOFBeforeExit runs a job that closes its output, and exits only when the client has reacted to that.
+func TestParamikoGetsEOFBeforeExit(t *testing.T) {
+	const script = `import paramiko, sys
+transport = paramiko.Transport(sys.argv[1])
+transport.connect(username=sys.argv[2], password=sys.argv[3])
+channel = transport.open_session()
+channel.exec_command("echo started; exec >log 2>&1; read status; exit $status")
+sys.stdout.buffer.write(channel.makefile().read())
+channel.sendall(b"3\n")
+sys.exit(channel.recv_exit_status())`
+	for legs := 1; legs <= 2; legs++ {
+		t.Run(fmt.Sprint("legs ", legs), func(t *testing.T) {
+			w := newSSHWorld(t, legs, false)
+			w.Must(w.run(library("/usr/bin/python3", "-c", script)(w, lab.VIP4.String(), ""), "started\n", 3))
+		})
+	}
+}
+
 // TestClientMatrix logs in with each client, by password and by an RSA key. A direct connection is the oracle. Without
 // ssh.legacy_algorithms, a client with a key may fail if the log names the remedy.
 func TestClientMatrix(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -83,6 +84,13 @@ type channelState struct {
 	requests           [tee.Legs]<-chan *ssh.Request
 }
 
+// mayCloseAtEOF reports whether a client with this identification string (RFC 4253, 4.2) may close a session at the EOF, and so miss
+// its exit status. OpenSSH's ControlMaster, PuTTY, Dropbear and libssh2 do that. Only paramiko is known never to do it, and its users
+// commonly read a command's output up to the EOF.
+func mayCloseAtEOF(clientVersion string) bool {
+	return !strings.HasPrefix(clientVersion, "SSH-2.0-paramiko_")
+}
+
 // addChannel returns a new channel, or nil if the connection has too many or has ended.
 func (c *connection) addChannel(kind string, primary int, isForBoth bool) *channel {
 	if c.slots >= MaxChannels || c.clientLeft {
@@ -91,6 +99,7 @@ func (c *connection) addChannel(kind string, primary int, isForBoth bool) *chann
 	ch := &channel{conn: c, kind: kind, isSession: kind == "session", isForBoth: isForBoth, wake: make(chan struct{}, 1), primary: primary}
 	ch.tee = tee.New(time.Now(), tee.Config{
 		Primary: primary, HasBackup: isForBoth && c.hasEqualLegs(), IsTunnel: !ch.isSession, LagLimit: c.service.LagLimit(),
+		MayCloseAtEOF: mayCloseAtEOF(string(c.peer.Conn.ClientVersion())),
 	})
 	ch.changed.L = &c.mu
 	c.channels[ch] = struct{}{}

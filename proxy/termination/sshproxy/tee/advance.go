@@ -77,7 +77,7 @@ func (t *Tee) checkPrimary() {
 	hasDied := hasEnded && primary.hasDied()
 	// A session's EOF waits for the program's end. Many clients answer the EOF by closing the channel, and the SSH library confirms
 	// the close at once. No exit status could follow, and these clients would report success while the program still runs.
-	isAtEOF := hasEnded && primary.eof && (t.isTunnel || primary.end != Running)
+	isAtEOF := hasEnded && primary.eof && (!t.holdsEOF || primary.end != Running)
 
 	// The timeout restarts whenever the backup makes progress.
 	t.track(&t.awaitedSince, hasDied || isAtEOF)

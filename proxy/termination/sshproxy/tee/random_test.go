@@ -70,6 +70,7 @@ func newSchedule(random *rand.Rand) *schedule {
 	} else if random.IntN(2) == 0 {
 		s.SetTerminal() // with equal outputs it is exact too
 	}
+	s.holdsEOF = random.IntN(4) != 0
 	return s
 }
 

@@ -67,13 +67,16 @@ type Config struct {
 	Primary   int
 	HasBackup bool
 	IsTunnel  bool // its ends are sockets, which have no exit status
-	LagLimit  time.Duration
+	// MayCloseAtEOF is set if the client may answer the EOF by closing the channel, although it wants the exit status.
+	MayCloseAtEOF bool
+	LagLimit      time.Duration
 }
 
 // Tee is the state of one channel. Its methods must not be called concurrently.
 type Tee struct {
 	lagLimit time.Duration
 	isTunnel bool
+	holdsEOF bool      // the EOF waits for the program's end; see checkPrimary
 	isAlone  bool      // the channel never had a backup
 	now      time.Time // time of the last Advance
 	deadline time.Time // when Advance must run again
@@ -118,6 +121,7 @@ type leg struct {
 // New returns the state of a channel that has not been opened on its servers yet.
 func New(now time.Time, config Config) *Tee {
 	t := &Tee{now: now, lagLimit: config.LagLimit, isTunnel: config.IsTunnel, isAlone: !config.HasBackup, primary: config.Primary}
+	t.holdsEOF = config.MayCloseAtEOF && !config.IsTunnel
 	seed := maphash.MakeSeed()
 	for i := range t.legs {
 		l := &t.legs[i]

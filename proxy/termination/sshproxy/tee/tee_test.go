@@ -30,7 +30,7 @@ type fixture struct {
 
 func newFixture() *fixture {
 	start := time.Unix(1e9, 0)
-	return &fixture{Tee: New(start, Config{HasBackup: true, LagLimit: lagLimit}), clock: start}
+	return &fixture{Tee: New(start, Config{HasBackup: true, MayCloseAtEOF: true, LagLimit: lagLimit}), clock: start}
 }
 
 func (f *fixture) input(inputQueue InputQueue, text string, size int) {
@@ -135,7 +135,9 @@ func (f *fixture) do(line string) bool {
 	case "terminal":
 		f.SetTerminal()
 	case "tunnel":
-		f.isTunnel = true
+		f.isTunnel, f.holdsEOF = true, false
+	case "paramiko":
+		f.holdsEOF = false
 	case "silent":
 		f.SetSilent(leg, true)
 	case "ends":

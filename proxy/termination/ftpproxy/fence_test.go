@@ -71,12 +71,10 @@ func TestListingKeepsTheSession(t *testing.T) {
 	}
 }
 
-// A fence is slow, and servers may ban a client for so many commands. These servers would not even survive a fence.
+// A fence is slow, and servers may ban a client for so many commands.
 func TestOrdinaryRepliesNeedNoFence(t *testing.T) {
 	u := newFixture(t).logIn()
-	u.store("x") // the backup has now logged in too
-	u.atBoth("PASS", "530")
-	u.atBoth("SYST", "421 Too many commands.")
+	u.atBoth("SYST", func() { t.Error("a server has received a fence") })
 	u.atBoth("MLST", "250-Start of f\r\n type=file;size=3; /f\r\n250 End.")
 	u.atBoth("CWD", "250-Welcome to this folder.\r\n250 Directory successfully changed.")
 	u.talk("MLST f", "250", "CWD d", "250")

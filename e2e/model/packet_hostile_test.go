@@ -135,6 +135,23 @@ func TestResetDoesNotEndRecovery(t *testing.T) {
 	}
 }
 
+// A client with a fixed port must be able to connect again, although the servers of its previous connection have died.
+func TestNewSYNEndsRecoveryWithSilentServers(t *testing.T) {
+	d := newPacketTest(t, false)
+	prev := d.conn
+	copyReplicated(&d.conn, &prev)
+	d.command(commandRecheck, 0)
+	d.wait(1000)
+	d.receive(clientEnd, segment{seq: packetTestFirst + 70_000, flags: flagSYN})
+	challenge := d.sent(clientEnd)
+	if challenge == nil {
+		t.Fatal("the SYN gets no reply")
+	}
+	if d.receive(clientEnd, segment{seq: challenge.ack, flags: flagRST}); !phaseOf(&d.conn).IsFinal() {
+		t.Error("the previous connection still blocks the port")
+	}
+}
+
 // The client's next connection from the same port has another server.
 func TestOlderConnectionOfUnusedLegIsReset(t *testing.T) {
 	d := newOpeningPacketTest(t, false)
@@ -144,15 +161,19 @@ func TestOlderConnectionOfUnusedLegIsReset(t *testing.T) {
 	}
 }
 
-// The client has sent bytes out of order, so a server may expect any number from 20 to 120.
+// The client has sent bytes out of order, so a server may expect any number from 20 to 120. A later number must be accepted, because
+// lwIP's initial numbers grow by only 2 a second.
 func TestSYNMayNotOverlapResetStream(t *testing.T) {
 	d := newPacketTest(t, false)
 	d.receive(clientEnd, clientSegment(50, 70, 0))
 	d.receive(clientEnd, clientSegment(120, 0, flagRST))
-	for first, want := range map[uint32]bool{0: false, 50: true, 120: true, 70_000: false} {
-		if got := overlapsResetStream(&d.conn, &segment{seq: packetTestFirst + first - 1}); got != want {
+	for first, want := range map[uint32]bool{0: false, 50: true, 120: true, 121: false, 70_000: false} {
+		if got := overlapsResetStream(&d.conn, &segment{seq: packetTestFirst + first - 1}, false); got != want {
 			t.Errorf("a stream that begins at %d overlaps: %v", first, got)
 		}
+	}
+	if !overlapsResetStream(&d.conn, &segment{seq: packetTestFirst + 120}, true) {
+		t.Error("a stream whose PROXY header begins before 120 does not overlap")
 	}
 }
 

@@ -227,11 +227,11 @@ INLINE bool has_had_server(const struct conn *c) { return c->leg[LEG0].state != 
 
 /* overlaps_reset_stream reports whether a SYN would begin a stream where a server may still expect the bytes of a connection that
  * was reset. That server's ACK would then seem to belong to the new connection and would not trigger a RST (P9). */
-INLINE bool overlaps_reset_stream(const struct conn *c, const struct segment *syn)
+INLINE bool overlaps_reset_stream(const struct conn *c, const struct segment *syn, bool has_header)
 {
 	bool may_have_missed_reset = c->phase == PHASE_CLOSED && c->client.is_ambiguous && !is_client_seq_unknown(c);
 
-	return may_have_missed_reset && seq_within(syn->seq + 1, c->sent.ack, c->client.snd_nxt + MAX_HEADER);
+	return may_have_missed_reset && seq_within(syn->seq + 1, c->sent.ack, c->client.snd_nxt + (has_header ? MAX_HEADER : 0));
 }
 
 /* decide_opening is the stage that opens a connection when all live legs have answered and refuses it when none accepts it. If

@@ -330,18 +330,35 @@ INLINE void kill_client_first(struct conn *c, struct step *s)
 		reset_sender(c, s);
 }
 
+/* are_servers_silent reports whether each live server has left the recovery's probes unanswered. A connection that ends now
+ * cannot reset its servers, so a client may end it only if it would otherwise be locked out of its port (P9). */
+INLINE bool are_servers_silent(const struct conn *c, const struct step *s)
+{
+	for (__u32 l = 0; l < LEGS; l++)
+		if (is_live(leg_at(c, l)) && !is_overdue_reply(leg_at(c, l), s->now))
+			return false;
+	return true;
+}
+
 /* recover handles a packet or command of a connection whose servers' sequence numbers are still unknown. */
 FUNCTION recover(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
 	if (!was_taken_over(c))
 		begin_recovery(c, s);
-	if (s->from == CLIENT && s->in.flags & TCP_RST)
-		return 0; /* the servers' numbers are still unknown; the client will answer a probe with another RST */
+	if (s->from == CLIENT && s->in.flags & TCP_RST) { /* other numbers are still unknown; the client will repeat the RST */
+		if (s->in.seq == c->client.iss + 1 && !s->policy.stateful && are_servers_silent(c, s))
+			enter(c, PHASE_CLOSED);
+		return 0;
+	}
 	if (command_of(s) == COMMAND_KILL && !s->policy.stateful)
 		return abort_all(c, s);
 	if (command_of(s) == COMMAND_KILL || c->sent.is_killed)
 		kill_client_first(c, s);
+	if (s->from == CLIENT && s->in.flags & TCP_SYN && s->in.seq != c->client.iss) {
+		send_syn_ack(c, s);         /* a client that no longer has this connection replies with a RST */
+		s->out[CLIENT].options = 0; /* the current timestamp is still unknown */
+	}
 	if (s->from == CLIENT && s->in.flags & TCP_ACK) {
 		record_unchecked_ack(c, s->in.ack);
 		record_unchecked_fin(c, &s->in);

@@ -413,7 +413,9 @@ static __always_inline int is_new(const struct workspace *w, const struct entry 
 	const struct segment *in = &w->step.in;
 	bool is_repeated = e->conn.phase != PHASE_NEW && has_had_server(&e->conn) && in->seq == e->conn.client.iss;
 
-	return w->from == CLIENT && is_syn(in) && is_reusable(e) && !is_repeated && !overlaps_reset_stream(&e->conn, in);
+	if (w->from != CLIENT || !is_syn(in))
+		return false;
+	return is_reusable(e) && !is_repeated && !overlaps_reset_stream(&e->conn, in, e->proxy);
 }
 
 /* find_connection returns the locked entry of the packet's connection, or null if there is none. If it cannot lock

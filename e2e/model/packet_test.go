@@ -236,6 +236,20 @@ func TestSmallWindowIsNoLag(t *testing.T) {
 	}
 }
 
+// uIP answers only a keep-alive with a byte.
+func TestKeepAliveKeepsItsByte(t *testing.T) {
+	d := newPacketTest(t, false)
+	d.answer(leg0, 0, 100, 0)
+	d.answer(leg1, 0, 100, 0)
+	d.acknowledge(100, openWindow)
+	for _, l := range []uint8{leg0, leg1} {
+		d.answer(l, 99, 100, 0)
+		if probe := d.sent(clientEnd); probe == nil || probe.seq != packetTestFirst+99 || probe.length != 1 {
+			t.Errorf("the keep-alive of s%d reaches the client as %+v", l, probe)
+		}
+	}
+}
+
 // After a takeover, some keep-alives have the number that an idle client expects, which a strict firewall lets pass.
 func TestKeepAliveAfterTakeover(t *testing.T) {
 	d := newPacketTest(t, false)

@@ -69,7 +69,8 @@ FUNCTION begin_step(struct conn *c, struct step *s)
 
 	if (is_of_server)
 		translate_from_server(c, s);
-	if (is_of_server && is_padded_keep_alive(c, s))
+	s->found.is_padded = is_of_server && is_padded_keep_alive(c, s);
+	if (s->found.is_padded)
 		s->in.len = 0;
 	bool has_data = s->in.len && !(s->in.flags & (TCP_SYN | TCP_RST));
 

@@ -434,6 +434,13 @@ INLINE __u32 bare_number(const struct conn *c, const struct step *s)
 	return seq_max(c->sent.end, c->client.acked);
 }
 
+/* padding_len returns 1 if a probe keeps the byte of a server's keep-alive. Some clients, such as uIP, answer no empty probe
+ * (RFC 1122, 4.2.3.6). The client must certainly have acknowledged the probe's number, so that it discards the byte. */
+INLINE __u32 padding_len(const struct conn *c, const struct step *s)
+{
+	return s->found.is_padded && s->found.probe && !is_client_seq_unknown(c) && is_active(c, s);
+}
+
 /* changes_window reports whether the window from ack to edge has opened or closed, so that the client needs a window update. */
 INLINE bool changes_window(const struct conn *c, __u32 ack, __u32 edge)
 {
@@ -488,7 +495,7 @@ FUNCTION to_client(struct conn *c, struct step *s)
 	if (!is_client_due(s) && !acknowledges_more && !changes_window(c, ack, edge))
 		return 0;
 	out->seq = found->pass ? s->in.seq : bare_number(c, s);
-	out->len = found->pass ? s->in.len : 0;
+	out->len = found->pass ? s->in.len : padding_len(c, s);
 	out->flags = TCP_ACK | (found->pass ? s->in.flags & (TCP_PSH | TCP_URG) : 0);
 	bool is_last = c->sent.closed && out->seq + out->len == c->sent.fin - 1;
 

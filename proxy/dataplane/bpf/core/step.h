@@ -282,6 +282,7 @@ struct findings {
 	__u8 is_turn;             /* the client has sent new data */
 	__u8 is_waiting;          /* the sender is retransmitting or probing, so it is waiting for something */
 	__u8 is_probe;            /* a server's keep-alive or window probe */
+	__u8 is_padded;           /* a keep-alive with a byte, which step.in omits */
 	__u8 is_duplicate;        /* a server's acknowledgement that contains nothing new */
 	__u8 is_unsolicited;      /* that acknowledgement does not answer any data or probe from the client */
 	__u8 answers_idle_probe;  /* it only answers ask_leg() */

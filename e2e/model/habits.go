@@ -101,7 +101,7 @@ func (v *server) ignoresSYNs() bool {
 // hasEndedUnheard reports whether a server with silent ports has ended its connection by no FIN or RST that a receiver could accept.
 // A RST after a lost segment only draws a challenge ACK (RFC 5961, 3.2), which such a server does not answer.
 func (v *server) hasEndedUnheard() bool {
-	return v.habits().hasSilentPorts && v.tcp.state == closed && !v.tcp.hasToldGateway
+	return v.habits().hasSilentPorts && v.tcp.state == closed && !v.tcp.reset && !v.tcp.hasToldGateway
 }
 
 // resumeTime returns how soon a paused client must get new bytes when it reads again, in ms. A takeover can lose the client's window

@@ -247,6 +247,22 @@ func TestHandshakesCompleteOnlyWithinLimit(t *testing.T) {
 	}
 }
 
+// With TTL security (RFC 5082), both ends send with a TTL of 255, and drop packets that have passed too many routers.
+func TestHighTTLIsKept(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	for _, host := range []string{world.ClientHost, "s1", "s2"} {
+		w.Must(w.Lab.Host(host).Sysctl("net.ipv4.ip_default_ttl=255"))
+	}
+	w.Serve(world.TestServer(echoPort))
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "echo", Ports: fmt.Sprint(echoPort)}}})
+	for _, host := range []string{world.ClientHost, "s1", "s2"} {
+		_, err := w.Lab.Host(host).DropArriving("tcp sport < 32768 ip ttl < 253") // after the gateway and a router; not for health checks
+		w.Must(err)
+	}
+	w.Echoes(w.Dial(lab.VIP4, echoPort))
+}
+
 // A SYN with any usual TTL reaches a server behind a router. But a SYN that has passed many gateways is refused.
 func TestTTLOfSYN(t *testing.T) {
 	t.Parallel()

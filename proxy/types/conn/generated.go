@@ -940,6 +940,7 @@ type RawStep struct {
 		IsTurn           uint8
 		IsWaiting        uint8
 		IsProbe          uint8
+		IsPadded         uint8
 		IsDuplicate      uint8
 		IsUnsolicited    uint8
 		AnswersIdleProbe uint8
@@ -964,8 +965,10 @@ type RawStep struct {
 		WantsHttpLengths uint8
 		SpliceFailed     uint8
 		MovedBase        uint8
+		_                [3]byte
 	}
 	Out [3]RawSegment
+	_   [4]byte
 }
 
 // RawTap is struct tap.

@@ -12,8 +12,8 @@
 #define LOOPBACK 1    /* index of lo in every network namespace */
 #define NO_CLAMP 0xffff
 
-/* Each packet leaves with a TTL of the data plane's choice. If the client's TTL were kept, a client could send a packet that the
- * gateway acts on, but that expires before a server receives it.
+/* Each packet leaves with a TTL of at least HOPS. If a low TTL were kept, a client could send a packet that the gateway acts on,
+ * but that expires before a server receives it. A higher TTL is decremented, as TTL security needs it (RFC 5082).
  *
  * Two gateways that are each other's servers would then pass a SYN around forever. A SYN therefore leaves with SYN_HOPS, and a
  * TTL that derives from SYN_HOPS is decremented. No common initial TTL leads to a value between HIGHEST_USUAL_HOPS and
@@ -27,6 +27,8 @@ static __always_inline __u8 hops_of_syn(const struct packet *p)
 {
 	return hops_left(p) > HIGHEST_USUAL_HOPS ? hops_left(p) - 1 : SYN_HOPS;
 }
+
+static __always_inline __u8 hops_of_segment(const struct packet *p) { return hops_left(p) > HOPS ? hops_left(p) - 1 : HOPS; }
 
 static __always_inline bool has_looped(const struct packet *p)
 {
@@ -128,6 +130,7 @@ struct workspace {
 	__u8 keeps_lock;     /* the entry stays locked until the payload for the client has left */
 	__u8 too_narrow;     /* the end whose route's MTU is too small for the packet, or ENDS */
 	__u8 syn_hops;       /* TTL of a SYN to a server */
+	__u8 hops;           /* TTL of any other segment */
 	__u8 rejected;       /* the packet belongs to no connection, and the data plane must send a RST */
 	__u8 waits;          /* the packet must go to the queue that `waiter` names */
 	__u8 header_len;     /* length of the PROXY header */
@@ -336,7 +339,7 @@ __noinline int send_to(struct __sk_buff *skb, struct workspace *w, __u32 i, int 
 	if (made || out->flags & TCP_RST) /* a firewall could drop a RST for a field of the client's IP header */
 		new_ip(&w->packet, ip4);
 	w->packet.own_len = has_bit(w->step.effects.headers, i) ? w->header_len : 0;
-	w->packet.hops = is_syn(out) ? w->syn_hops : HOPS;
+	w->packet.hops = is_syn(out) ? w->syn_hops : w->hops;
 	__builtin_memcpy(w->packet.eth.h_dest, hop->dst, 6);
 	__builtin_memcpy(w->packet.eth.h_source, hop->src, 6);
 	w->packet.eth.h_proto = ip4 ? bpf_htons(ETH_P_IP) : bpf_htons(ETH_P_IPV6);
@@ -417,6 +420,7 @@ static __always_inline int send_all(struct __sk_buff *skb, struct workspace *w)
 	int action = TC_ACT_SHOT;
 
 	w->syn_hops = hops_of_syn(&w->packet);
+	w->hops = w->from == DAEMON ? HOPS : hops_of_segment(&w->packet);
 	add_link_header(skb, &w->packet);
 	for (int bare = 0; bare < 2; bare++)
 		for (int n = 0; n < ENDS; n++) {

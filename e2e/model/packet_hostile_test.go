@@ -141,7 +141,7 @@ func TestNewSYNEndsRecoveryWithSilentServers(t *testing.T) {
 	prev := d.conn
 	copyReplicated(&d.conn, &prev)
 	d.command(commandRecheck, 0)
-	d.wait(1000)
+	d.wait(2500)
 	d.receive(clientEnd, segment{seq: packetTestFirst + 70_000, flags: flagSYN})
 	challenge := d.sent(clientEnd)
 	if challenge == nil {
@@ -174,6 +174,15 @@ func TestSYNMayNotOverlapResetStream(t *testing.T) {
 	}
 	if !overlapsResetStream(&d.conn, &segment{seq: packetTestFirst + 120}, true) {
 		t.Error("a stream whose PROXY header begins before 120 does not overlap")
+	}
+}
+
+// A tail loss probe repeats bytes that a server has not acknowledged yet.
+func TestRetransmissionIsNotAmbiguous(t *testing.T) {
+	d := newPacketTest(t, false)
+	d.receive(clientEnd, clientSegment(20, 100, 0))
+	if d.receive(clientEnd, clientSegment(70, 50, 0)); d.conn.client.is_ambiguous != 0 {
+		t.Error("the connection is ambiguous")
 	}
 }
 

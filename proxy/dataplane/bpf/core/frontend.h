@@ -138,13 +138,14 @@ INLINE void shift_client_clock(struct conn *c, const struct step *s)
 /* record_ambiguity records that the servers may have received different streams. One server may accept a segment that the other
  * server rejects for its window, acknowledgement number or timestamp, and two TCPs may keep different bytes of segments that
  * overlap. A client can exploit this to make either server appear hung. Loss and reordering look the same, so the segment is
- * forwarded, but the daemon does not judge a server by this connection (P10). */
+ * forwarded, but the daemon does not judge a server by this connection (P10). A mere retransmission does not count, because
+ * both servers have received its bytes before, and a hung server's delayed ACK causes one in most uploads. */
 FUNCTION record_ambiguity(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
 	const struct segment *in = &s->in;
 	struct client *client = &c->client;
-	bool has_content = segment_end(in) != in->seq && seq_after(segment_end(in), c->sent.ack);
+	bool has_content = segment_end(in) != in->seq && seq_after(segment_end(in), client->snd_nxt);
 	bool has_news = has_content || in->ack != client->acked || in->ack + client_window(c, in) != client->edge;
 	bool is_out_of_order = has_news ? in->seq != client->snd_nxt : seq_after(in->seq, client->snd_nxt);
 	bool may_not_fit = has_content && (seq_after(segment_end(in), c->sent.edge) || seq_after(client->acked, in->ack));

@@ -330,14 +330,28 @@ INLINE void kill_client_first(struct conn *c, struct step *s)
 		reset_sender(c, s);
 }
 
-/* are_servers_silent reports whether each live server has left the recovery's probes unanswered. A connection that ends now
- * cannot reset its servers, so a client may end it only if it would otherwise be locked out of its port (P9). */
-INLINE bool are_servers_silent(const struct conn *c, const struct step *s)
+/* may_still_answer reports whether the recovery can expect the reply of leg l. A server that ignores two probes is silent. */
+INLINE bool may_still_answer(const struct conn *c, const struct step *s, __u32 l)
 {
+	const struct leg *leg = leg_at(c, l);
+	bool is_silent = leg->awaited && s->now - leg->awaited_at > 2 * PROBE_EVERY;
+
+	return is_live(leg) && !is_silent;
+}
+
+/* recover_client_reset handles a client's RST. The servers cannot be reset before their numbers are known (P9), and the client
+ * will answer a probe with another RST. But if the servers are silent, the client must be able to reuse its port. Its RST then
+ * answers the SYN-ACK that recover() sends for a new SYN. */
+INLINE void recover_client_reset(struct conn *c, struct step *s)
+{
+	bool answers_syn_ack = s->in.seq == c->client.iss + 1;
+
+	if (!answers_syn_ack || s->policy.stateful || may_still_answer(c, s, LEG0) || may_still_answer(c, s, LEG1))
+		return;
 	for (__u32 l = 0; l < LEGS; l++)
-		if (is_live(leg_at(c, l)) && !is_overdue_reply(leg_at(c, l), s->now))
-			return false;
-	return true;
+		if (is_live(leg_at(c, l)))
+			report_lost(s, l, LOST_SILENT);
+	enter(c, PHASE_CLOSED);
 }
 
 /* recover handles a packet or command of a connection whose servers' sequence numbers are still unknown. */
@@ -346,9 +360,8 @@ FUNCTION recover(struct conn *c, struct step *s)
 	GIVEN(c, s);
 	if (!was_taken_over(c))
 		begin_recovery(c, s);
-	if (s->from == CLIENT && s->in.flags & TCP_RST) { /* other numbers are still unknown; the client will repeat the RST */
-		if (s->in.seq == c->client.iss + 1 && !s->policy.stateful && are_servers_silent(c, s))
-			enter(c, PHASE_CLOSED);
+	if (s->from == CLIENT && s->in.flags & TCP_RST) {
+		recover_client_reset(c, s);
 		return 0;
 	}
 	if (command_of(s) == COMMAND_KILL && !s->policy.stateful)

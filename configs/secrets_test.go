@@ -43,7 +43,9 @@ func TestRandomSecretsPass(t *testing.T) {
 
 func TestGuessableTokenIsWarnedOf(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
-	for token, want := range map[string]bool{"a": true, "OurSecretAdminToken2027": true, "9f86d081884c7d659a2feaa0c55ad015": false} {
+	for token, want := range map[string]bool{
+		"a": true, "OurSecretAdminToken2027": true, "9f86d081884c7d659a2feaa0c55ad015": false, "9f86d081-884c-4d65-9a2f-eaa0c55ad015": false,
+	} {
 		if err := os.WriteFile(file, []byte(token+"\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -127,6 +127,19 @@ func TestHostKeepsItsOtherPorts(t *testing.T) {
 	report = w.Command("check", true)
 	w.WantOutput(report, "warning", shared)
 	w.WantOutput(report, "warning", "translates port 7 to 172.17.0.2")
+
+	for program, command := range map[string]string{
+		"nft":          "add chain inet nat out { type nat hook postrouting priority 100 ; masquerade fully-random ; }",
+		"iptables-nft": "-t nat -A POSTROUTING -j MASQUERADE --random-fully",
+	} {
+		_, err = g1.Run(w.Ctx, program, strings.Fields(command)...)
+		w.Must(err)
+		w.WantOutput(w.Command("check", true), "warning", "masquerades with random ports")
+		_, err = g1.Run(w.Ctx, "nft", "flush table inet nat")
+		w.Must(err)
+		_, err = g1.Run(w.Ctx, "iptables-nft", "-t", "nat", "-F")
+		w.Must(err)
+	}
 }
 
 // TestHostsAddressesChange also moves the service to a virtual IP and back. The host keeps its addresses, and the client its connection.

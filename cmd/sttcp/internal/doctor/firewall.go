@@ -19,10 +19,11 @@ import (
 
 // firewallState is a summary of the host's nftables and iptables rules.
 type firewallState struct {
-	hasNAT bool
-	clamps mssClampRules
-	rules  []firewallRule // the rules that new connections to this host may traverse
-	unread []error        // why parts of the firewall are unknown
+	hasNAT           bool
+	randomPortsChain string // a chain that masquerades with random source ports, or ""
+	clamps           mssClampRules
+	rules            []firewallRule // the rules that new connections to this host may traverse
+	unread           []error        // why parts of the firewall are unknown
 }
 
 type firewallRule struct {
@@ -83,6 +84,9 @@ func (f *firewallState) readNftables() {
 		rules, err := conn.GetRules(c.Table, c)
 		f.recordUnread("chain "+c.Table.Name+" "+c.Name, err)
 		f.clamps.readChain(c, name, meetsClients, rules)
+		if slices.ContainsFunc(rules, func(r *nftables.Rule) bool { return slices.ContainsFunc(r.Exprs, choosesRandomPort) }) {
+			f.randomPortsChain = c.Table.Name + " " + c.Name
+		}
 		if !meetsClients {
 			continue
 		}
@@ -128,6 +132,18 @@ func (r *firewallRule) readExpressions(all []expr.Any) {
 			}
 		}
 	}
+}
+
+// choosesRandomPort reports whether an expression masquerades a connection with a random source port.
+func choosesRandomPort(e expr.Any) bool {
+	switch e := e.(type) {
+	case *expr.Masq:
+		return e.Random || e.FullyRandom
+	case *expr.Target:
+		ranges, hasRanges := e.Info.(*xt.NatIPv4MultiRangeCompat)
+		return hasRanges && e.Name == "MASQUERADE" && len(*ranges) > 0 && (*ranges)[0].Flags&uint(xt.NatRangeProtoRandomAll) != 0
+	}
+	return false
 }
 
 func loadsDestinationPort(e expr.Any) bool {

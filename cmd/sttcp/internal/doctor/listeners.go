@@ -45,6 +45,19 @@ func publishedPorts(h *checkInput) (out []finding) {
 	return out
 }
 
+// randomPorts finds masquerading with random ports beside a service at the host's addresses. A translated connection can then get
+// a port that legs use. If its peer is a server's machine, the data plane takes the replies for those of a leg that has ended.
+func randomPorts(h *checkInput) []finding {
+	for v, s := range h.config().Services() {
+		if isAtHost(v, s) && h.firewall().randomPortsChain != "" {
+			return []finding{warn("give the services a virtual IP, or let the rule keep the source ports",
+				"chain %s masquerades with random ports, so about half of its connections to the machines of service %s fail",
+				h.firewall().randomPortsChain, s.Name)}
+		}
+	}
+	return nil
+}
+
 // isAtHost reports whether clients reach a service at the host's own addresses.
 func isAtHost(v *configs.VirtualIP, s *configs.Service) bool { return v.IsHost && !s.IsRouted(v) }
 

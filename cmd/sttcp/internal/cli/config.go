@@ -32,14 +32,23 @@ func configFlags(cmd *cobra.Command) *configInput {
 	return s
 }
 
+// readOnce sets s.content. It does not read the file again, which may have changed or may be a pipe.
+func (s *configInput) readOnce() error {
+	if s.content != nil {
+		return nil
+	}
+	content, err := configs.ReadFile(s.file, s.flags)
+	if err != nil {
+		return err
+	}
+	s.content = content
+	return nil
+}
+
 // read returns the configuration, or all its errors. Later calls check the same content again.
 func (s *configInput) read(host configs.HostChecks) (*configs.Config, error) {
-	if s.content == nil {
-		content, err := configs.ReadFile(s.file, s.flags)
-		if err != nil {
-			return nil, err
-		}
-		s.content = content
+	if err := s.readOnce(); err != nil {
+		return nil, err
 	}
 	if host.Files {
 		host.Keys = keys.Check

@@ -20,7 +20,11 @@ import (
 
 // onNode adds the flags that select a node, and makes the command run f with a client of this node.
 func onNode(cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, args []string) error) *cobra.Command {
-	source := configFlags(cmd)
+	return onNodeOf(configFlags(cmd), cmd, f)
+}
+
+// onNodeOf is onNode for a command that needs the configuration by which it has found the node.
+func onNodeOf(source *configInput, cmd *cobra.Command, f func(ctx context.Context, c *admin.Client, args []string) error) *cobra.Command {
 	socket := cmd.Flags().String("socket", "", "the node's admin socket, a `PATH` or HOST:PORT, instead of -c")
 	token := cmd.Flags().String("token-file", "", "the `FILE` containing the token, for --socket HOST:PORT")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

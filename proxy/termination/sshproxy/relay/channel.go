@@ -85,7 +85,7 @@ type channelState struct {
 }
 
 // mayCloseAtEOF reports whether a client with this identification string (RFC 4253, 4.2) may close a session at the EOF, and so miss
-// its exit status. OpenSSH's ControlMaster, PuTTY, Dropbear and libssh2 do that. Only paramiko is known never to do it, and its users
+// its exit status. PuTTY, Dropbear, libssh2 and a multiplexing OpenSSH do that. Only paramiko is known never to do it, and its users
 // commonly read a command's output up to the EOF.
 func mayCloseAtEOF(clientVersion string) bool {
 	return !strings.HasPrefix(clientVersion, "SSH-2.0-paramiko_")

@@ -8,10 +8,13 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"strconv"
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/sttcp/internal/explain"
 	"sttcp/configs"
@@ -203,14 +206,36 @@ func (r relay) Write(request []byte) (int, error) {
 	r.locked(func(now time.Time) { r.conn.Request(now, request) })
 	_, _ = r.legs[0].Write(request)
 	r.skewOnce()
-	began := time.Now()
-	_, _ = r.legs[1].Write(request)
-	if time.Since(began) >= linger {
-		r.locked(func(time.Time) {
-			r.trial.Doubt("The second server stopped reading a request that the first server had accepted.")
-		})
-	}
+	r.writeToBackup(request)
 	return len(request), nil
+}
+
+// writeToBackup sends a request to the backup, and records a doubt if the backup does not read it. A backup is not blamed while its
+// response waits for the proxy, because a slow client also blocks a healthy server that responds before it reads more.
+func (r relay) writeToBackup(request []byte) {
+	backup := r.legs[1]
+	for {
+		_ = backup.SetWriteDeadline(time.Now().Add(linger)) // the write reports an error
+		n, err := backup.Write(request)
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return
+		}
+		request = request[n:]
+		if !hasUnreadBytes(backup) {
+			r.locked(func(time.Time) {
+				r.trial.Doubt("The second server stopped reading a request that the first server had accepted.")
+			})
+		}
+	}
+}
+
+// hasUnreadBytes reports whether a leg's receive queue holds bytes (SIOCINQ in tcp(7)). It reports false after an error.
+func hasUnreadBytes(leg *net.TCPConn) bool {
+	var unread int
+	if socket, err := leg.SyscallConn(); err == nil {
+		_ = socket.Control(func(fd uintptr) { unread, _ = unix.IoctlGetInt(int(fd), unix.SIOCINQ) })
+	}
+	return unread > 0
 }
 
 // read sends a server's bytes to out, followed by an empty slice at the end of the stream. Each slice is valid until the next slice is

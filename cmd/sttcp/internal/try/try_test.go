@@ -128,6 +128,49 @@ func TestUploadWithHalfClose(t *testing.T) {
 	})
 }
 
+// uploadUntilBlocked sends bytes until the proxy has accepted none for long enough to blame a backup, and then closes its side.
+func uploadUntilBlocked(c *net.TCPConn) {
+	block := randomBlock(0)
+	for n := 1; n > 0; {
+		c.SetWriteDeadline(time.Now().Add(linger + time.Second))
+		n, _ = c.Write(block)
+	}
+	c.CloseWrite()
+}
+
+func TestBackupStopsReading(t *testing.T) {
+	t.Parallel()
+	blocked := make(chan struct{})
+	run(t, explain.Unsure, func(side int, c net.Conn) {
+		if side == 1 {
+			<-blocked
+		}
+		io.Copy(io.Discard, c)
+		io.WriteString(c, "stored\n")
+	}, func(c *net.TCPConn) {
+		uploadUntilBlocked(c)
+		close(blocked)
+		io.Copy(io.Discard, c)
+	})
+}
+
+// The backup reads only after it has sent its response, and the client reads that response late.
+func TestSlowClientBlocksBackup(t *testing.T) {
+	t.Parallel()
+	response := bytes.Repeat(randomBlock(0), 20)
+	run(t, explain.Works, func(side int, c net.Conn) {
+		c.(*net.TCPConn).SetWriteBuffer(readSize)
+		if side == 0 {
+			go io.Copy(io.Discard, c)
+		}
+		c.Write(response)
+		io.Copy(io.Discard, c)
+	}, func(c *net.TCPConn) {
+		uploadUntilBlocked(c)
+		io.Copy(io.Discard, c)
+	})
+}
+
 // Neither a client that gives a download up nor a client that stops reading makes the servers differ.
 func TestUnfinishedDownload(t *testing.T) {
 	block := randomBlock(0)

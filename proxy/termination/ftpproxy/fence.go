@@ -25,6 +25,8 @@ func (l *leg) needsFence(reply wire.Reply) bool {
 		return false
 	case l.lastVerb == "STAT" && reply.IsMultiline(): // a listing has many names, and the server may pause after any of them
 		return true
+	case wire.Command{Verb: l.lastVerb}.Kind() == wire.Directory && reply.IsPositive(): // a folder's message makes the reply long
+		return l.control.reader.HasMore()
 	}
 	return l.control.reader.ReplyMayContinue()
 }

@@ -76,7 +76,7 @@ func TestOrdinaryRepliesNeedNoFence(t *testing.T) {
 	u := newFixture(t).logIn()
 	u.atBoth("SYST", func() { t.Error("a server has received a fence") })
 	u.atBoth("MLST", "250-Start of f\r\n type=file;size=3; /f\r\n250 End.")
-	u.atBoth("CWD", "250-Welcome to this folder.\r\n250 Directory successfully changed.")
+	u.atBoth("CWD", strings.Repeat("250-Welcome to this folder.\r\n", 30)+"250 Directory successfully changed.")
 	u.talk("MLST f", "250", "CWD d", "250")
 	u.store("abc")
 	u.check("abc", 0, 1)

@@ -186,6 +186,22 @@ func TestRetransmissionIsNotAmbiguous(t *testing.T) {
 	}
 }
 
+// The backup misses some duplicate ACKs. After five large steps, the client's clock seems to have run backwards for that server.
+func TestClockThatWrapsIsAmbiguous(t *testing.T) {
+	for tick, want := range map[uint32]bool{1: false, 1_000_000: false, 858_983_459: true} {
+		d := newPacketTest(t, false)
+		ack := clientSegment(20, 0, 0)
+		ack.options = optTimestamps
+		for range 5 {
+			ack.tsval += tick
+			d.receive(clientEnd, ack)
+		}
+		if got := d.conn.client.is_ambiguous != 0; got != want {
+			t.Errorf("with steps of %d, the connection is ambiguous: %v", tick, got)
+		}
+	}
+}
+
 // A server's acknowledgement of the FIN's number is ambiguous if a byte of data has had that number too.
 func TestConnectionFinishesOnlyAfterUnambiguousFIN(t *testing.T) {
 	for name, test := range map[string]struct {

@@ -135,6 +135,14 @@ INLINE void shift_client_clock(struct conn *c, const struct step *s)
 		c->ts_shift += s->in.tsecr - c->client.tsval;
 }
 
+/* may_fail_paws reports whether a server may reject a client's timestamp as too old (RFC 7323, 5). A server does not record every
+ * timestamp, so a clock that advances in several large steps can wrap around for only one of the servers. Such a clock must pass a
+ * multiple of FAR, which an honest clock with ticks of 1 ms does only every 12 days. */
+INLINE bool may_fail_paws(const struct client *client, __u32 tsval)
+{
+	return seq_after(client->tsval - 1, tsval) || tsval / FAR != client->tsval / FAR;
+}
+
 /* record_ambiguity records that the servers may have received different streams. One server may accept a segment that the other
  * server rejects for its window, acknowledgement number or timestamp, and two TCPs may keep different bytes of segments that
  * overlap. A client can exploit this to make either server appear hung. Loss and reordering look the same, so the segment is
@@ -149,10 +157,10 @@ FUNCTION record_ambiguity(struct conn *c, const struct step *s)
 	bool has_news = has_content || in->ack != client->acked || in->ack + client_window(c, in) != client->edge;
 	bool is_out_of_order = has_news ? in->seq != client->snd_nxt : seq_after(in->seq, client->snd_nxt);
 	bool may_not_fit = has_content && (seq_after(segment_end(in), c->sent.edge) || seq_after(client->acked, in->ack));
-	bool has_old_timestamp = in->options & OPT_TS && !seq_within(in->tsval, client->tsval - 1, client->tsval + FAR);
+	bool may_seem_old = in->options & OPT_TS && may_fail_paws(client, in->tsval);
 	bool may_lose_fin = in->flags & TCP_FIN && !in->len && awaits_header(c); /* see add_header() */
 
-	client->is_ambiguous |= is_out_of_order || may_not_fit || has_old_timestamp;
+	client->is_ambiguous |= is_out_of_order || may_not_fit || may_seem_old;
 	client->is_ambiguous |= may_lose_fin || in->flags & TCP_URG;
 	return 0;
 }

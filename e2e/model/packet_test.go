@@ -250,6 +250,17 @@ func TestKeepAliveKeepsItsByte(t *testing.T) {
 	}
 }
 
+// The servers' FINs were lost. A TCP that does not trim its retransmissions repeats the last byte with the FIN.
+func TestLastByteWithFINIsNoKeepAlive(t *testing.T) {
+	d := newPacketTest(t, false)
+	d.answer(leg0, 0, 100, flagFIN)
+	d.answer(leg1, 0, 100, flagFIN)
+	d.acknowledge(100, openWindow)
+	if d.answer(leg0, 99, 100, flagFIN); !d.clientGets(flagFIN) {
+		t.Errorf("the client gets %+v", d.sent(clientEnd))
+	}
+}
+
 // After a takeover, some keep-alives have the number that an idle client expects, which a strict firewall lets pass.
 func TestKeepAliveAfterTakeover(t *testing.T) {
 	d := newPacketTest(t, false)

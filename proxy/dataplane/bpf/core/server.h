@@ -31,7 +31,7 @@ INLINE bool is_padded_keep_alive(const struct conn *c, const struct step *s)
 	const struct leg *leg = leg_at(c, s->from);
 	bool repeats_last_byte = s->in.len == 1 && segment_end(&s->in) == leg->snd_nxt && s->in.seq + 1 == leg->acked;
 
-	return repeats_last_byte && is_live(leg) && knows_numbers(c);
+	return repeats_last_byte && !(s->in.flags & TCP_FIN) && is_live(leg) && knows_numbers(c);
 }
 
 /* is_acceptable_from_server checks a segment's numbers as the client would (P5). A segment is too old if it ends more than a

@@ -8,12 +8,13 @@ import (
 )
 
 // newHeaderPacketTest has sent the client the SYN-ACK. Both servers still lack the PROXY header.
-func newHeaderPacketTest(t *testing.T) *packetTest {
+func newHeaderPacketTest(t *testing.T, serverWindow uint16) *packetTest {
 	d := newOpeningPacketTest(t, false)
 	initConn(&d.conn, len(headerV1))
 	d.receive(clientEnd, packetTestSYN)
 	synACK := packetTestSYNACK
 	synACK.ack -= uint32(len(headerV1))
+	synACK.window = serverWindow
 	d.receive(leg0, synACK)
 	d.receive(leg1, synACK)
 	return d
@@ -35,7 +36,7 @@ func TestClientCannotReachHeader(t *testing.T) {
 		"early bytes with a FIN": {clientSegment(-5, 5, flagFIN), false},
 		"early urgent pointer":   {clientSegment(-1, 1, flagURG), false},
 	} {
-		d := newHeaderPacketTest(t)
+		d := newHeaderPacketTest(t, openWindow)
 		if d.receive(clientEnd, test.segment); d.forwards(leg0) != test.passes {
 			t.Errorf("%s: s0 gets %+v", name, d.sent(leg0))
 		}
@@ -44,7 +45,7 @@ func TestClientCannotReachHeader(t *testing.T) {
 
 // A server with SYN cookies would accept a connection that the gateway takes for half-open.
 func TestHandshakeNeedsExactAcknowledgement(t *testing.T) {
-	d := newHeaderPacketTest(t)
+	d := newHeaderPacketTest(t, openWindow)
 	if d.receive(clientEnd, clientSegment(-1, 0, 0).acknowledging(-1)); d.sent(leg0) != nil {
 		t.Errorf("s0 gets %+v", d.sent(leg0))
 	}
@@ -61,7 +62,7 @@ func TestCrowdedStoreLeavesAWindow(t *testing.T) {
 
 // A probe carries the client's data, with a number that is lower by FAR.
 func TestRecoveryCarriesNoDataToHeader(t *testing.T) {
-	d := newHeaderPacketTest(t)
+	d := newHeaderPacketTest(t, openWindow)
 	prev := d.conn
 	copyReplicated(&d.conn, &prev)
 	if d.receive(clientEnd, clientSegment(far-len(headerV1), 100, 0)); d.forwards(leg0) {
@@ -71,11 +72,24 @@ func TestRecoveryCarriesNoDataToHeader(t *testing.T) {
 
 // The header is repeated for a server that reports its loss. But a server that rejects the header replies in the same way.
 func TestHeaderIsRepeatedOnceForEachSegment(t *testing.T) {
-	d := newHeaderPacketTest(t)
+	d := newHeaderPacketTest(t, openWindow)
 	d.receive(clientEnd, clientSegment(0, 10, 0))
+	d.wantHeaderRepeatedOnce(t)
+}
+
+// A SYN proxy announces a window of 0, and discards the header. The server behind it may wait for the header before it greets.
+func TestHeaderIsRepeatedWhenWindowOpens(t *testing.T) {
+	d := newHeaderPacketTest(t, 0)
+	d.receive(clientEnd, clientSegment(0, 0, 0))
+	d.wantHeaderRepeatedOnce(t)
+}
+
+// wantHeaderRepeatedOnce lets s0 send two ACKs that do not cover the header. Only the first ACK may draw the header.
+func (p *packetTest) wantHeaderRepeatedOnce(t *testing.T) {
+	t.Helper()
 	for _, want := range []u8{1 << leg0, 0} {
-		d.receive(leg0, clientSegment(0, 0, 0).acknowledging(-len(headerV1)))
-		if got := d.step.effects.headers; got != want {
+		p.receive(leg0, clientSegment(0, 0, 0).acknowledging(-len(headerV1)))
+		if got := p.step.effects.headers; got != want {
 			t.Fatalf("the legs that get the header are %02b, want %02b", got, want)
 		}
 	}

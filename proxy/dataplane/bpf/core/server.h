@@ -92,12 +92,14 @@ INLINE void classify(const struct conn *c, struct step *s)
 	 * server was behind with acknowledgements or had closed its window. */
 	bool had_to_catch_up = seq_after(other->rcv_nxt, leg->rcv_nxt) || is_full(c, leg);
 	bool fills_gap = s->rx_plan.placement == PLACED_IN_ORDER;
+	/* A SYN proxy discards all data, including the PROXY header, until it has reached the server and opens its window. */
+	bool opens_window = leg->rcv_edge == leg->rcv_nxt && in->window;
 
 	found->accepted = found->from_server = 1;
 	found->is_new = seq_after(segment_end(in), leg->snd_nxt);
 	found->is_probe = !has_content && has_probe_number(c, s);
 	found->is_duplicate = !has_content && in->ack == leg->rcv_nxt;
-	found->is_unsolicited = found->is_duplicate && !found->is_probe && !leg->awaited;
+	found->is_unsolicited = found->is_duplicate && !found->is_probe && !leg->awaited && !opens_window;
 	found->answers_idle_probe = found->is_unsolicited && leg->idle_probes;
 	found->is_waiting = found->is_probe || (has_content && !found->is_new);
 	found->repeats_acked = in->len && !seq_after(in->seq + in->len, leg->acked);

@@ -284,7 +284,7 @@ struct findings {
 	__u8 is_probe;            /* a server's keep-alive or window probe */
 	__u8 is_padded;           /* a keep-alive with a byte, which step.in omits */
 	__u8 is_duplicate;        /* a server's acknowledgement that contains nothing new */
-	__u8 is_unsolicited;      /* that acknowledgement does not answer any data or probe from the client */
+	__u8 is_unsolicited;      /* that acknowledgement answers no data or probe, and does not open a closed window */
 	__u8 answers_idle_probe;  /* it only answers ask_leg() */
 	__u8 repeats_acked;       /* the server's whole payload had already been acknowledged */
 	__u8 is_new;              /* a server has advanced its sequence number */

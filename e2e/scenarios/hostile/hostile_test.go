@@ -3,6 +3,7 @@ package hostile
 import (
 	"bufio"
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -17,6 +18,7 @@ import (
 	"time"
 
 	"github.com/gopacket/gopacket/layers"
+	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin/events"
 	"sttcp/e2e/harness/lab"
@@ -261,6 +263,19 @@ func TestHighTTLIsKept(t *testing.T) {
 		w.Must(err)
 	}
 	w.Echoes(w.Dial(lab.VIP4, echoPort))
+}
+
+// The RST must pass a router, even if it is the first packet that the data plane sends.
+func TestTTLOfRefusal(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	w.Serve(world.TestServer(echoPort))
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "echo", Ports: fmt.Sprint(echoPort)}}})
+	w.Operate("server", "maint", "s1", "--yes")
+	w.Operate("server", "maint", "s2", "--yes")
+	if _, err := rig.Dial(w.Ctx, w.Lab.Host(world.ClientHost), netip.AddrPortFrom(lab.VIP4, echoPort)); !errors.Is(err, unix.ECONNREFUSED) {
+		t.Errorf("the client was not refused: %v", err)
+	}
 }
 
 // A SYN with any usual TTL reaches a server behind a router. But a SYN that has passed many gateways is refused.

@@ -644,6 +644,7 @@ int plane(struct __sk_buff *skb)
 	inform_queue(skb, w);
 	if (!w->rejected)
 		return is_offer(w) ? TC_ACT_SHOT : action;
+	w->hops = hops_of_segment(&w->packet);
 	add_link_header(skb, &w->packet);
 	return send_to(skb, w, CLIENT, 1);
 }

@@ -180,3 +180,25 @@ func TestPortCheckAwaitsOtherFIN(t *testing.T) {
 		}
 	}
 }
+
+// The connection log blames a server for a lost request if the server closed first. A FIN that the client never got proves nothing.
+func TestOnlySentFINCountsAsServerClose(t *testing.T) {
+	const afterFIN = 1001
+	for name, c := range map[string]struct {
+		firstClose conn.EndReason
+		sentEnd    uint32
+		want       bool
+	}{
+		"the client has got the FIN":      {conn.EndServerClosed, afterFIN, true},
+		"the FIN waits behind held bytes": {conn.EndServerClosed, afterFIN - 100, false},
+		"the client closed first":         {conn.EndClientClosed, afterFIN, false},
+	} {
+		got := &recorder{ended: make(chan conn.FinalState, 1)}
+		var e tableEntry
+		e.Closed, e.Conn.Sent.Fin, e.Conn.Sent.End = uint8(c.firstClose), afterFIN, c.sentEnd
+		(&EventReader{handler: got}).handleEnd(&conn.RawEvent{Kind: conn.EventEnd, Why: uint8(conn.EndServerReset)}, &e)
+		if state := <-got.ended; state.ServerClosedFirst != c.want {
+			t.Errorf("%s: ServerClosedFirst is %v, want %v", name, state.ServerClosedFirst, c.want)
+		}
+	}
+}

@@ -58,12 +58,18 @@ func (c *client) TakeProcessor() error {
 	w := c.worker
 	var woken <-chan struct{}
 	w.mu.Lock()
-	if c.isInHandshake() {
+	needsPermit := c.isInHandshake() && !slices.Contains(w.handshakeLimiter.holders, c)
+	if needsPermit {
 		woken = w.handshakeLimiter.ask(c)
 	}
 	w.mu.Unlock()
-	if woken != nil {
+	switch {
+	case woken != nil:
 		<-woken
+	case needsPermit:
+		// Go preempts a goroutine only after 10 ms. Shorter handshakes would run one after the other and always find a free permit,
+		// so a flood would wait in Go's run queue, ahead of the open connections. The yield moves the flood into the limiter.
+		runtime.Gosched()
 	}
 	return c.ctx.Err()
 }
@@ -75,12 +81,9 @@ func (c *client) ReleaseProcessor() {
 	c.worker.handshakeLimiter.release(c)
 }
 
-// ask grants a client a permit, or returns the channel on which it must wait for one.
+// ask grants a permit to a client that has none, or returns the channel on which the client must wait for one.
 func (l *handshakeLimiter) ask(c *client) <-chan struct{} {
-	switch {
-	case slices.Contains(l.holders, c):
-		return nil
-	case len(l.holders) < l.count:
+	if len(l.holders) < l.count {
 		l.holders = append(l.holders, c)
 		return nil
 	}

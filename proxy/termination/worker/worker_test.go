@@ -10,8 +10,10 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -326,6 +328,27 @@ func TestProcessorsPreferQuietOrigins(t *testing.T) {
 	}
 	fmt.Fprintln(b.connect(3), "take") // the stop must wake it
 	labtest.WaitFor(t, func() bool { return waiting() == 1 })
+}
+
+// TestShortHandshakesWaitInLimiter has a flood of handshakes that are too short for Go to preempt them.
+func TestShortHandshakesWaitInLimiter(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	w := &worker{handshakeLimiter: newHandshakeLimiter()}
+	const handshakes = 200
+	var flood sync.WaitGroup
+	for range handshakes {
+		c := &client{worker: w, ctx: t.Context(), clientNet: &clientGroup{}}
+		flood.Go(func() {
+			if err := c.TakeProcessor(); err != nil {
+				t.Error(err)
+			}
+			c.ReleaseProcessor()
+		})
+	}
+	flood.Wait()
+	if waited := w.handshakeLimiter.served; waited < handshakes/2 {
+		t.Errorf("only %d of %d handshakes have waited in the limiter; the others were in Go's run queue", waited, handshakes)
+	}
 }
 
 // TestSmallFloodStarvesNoBrowser has a flood that always has fewer pending clients than a browser, and always one that waits.

@@ -103,6 +103,7 @@ func play(t testing.TB, service Service, steps []step) (string, Verdict, *config
 		case s.sender == client && len(s.data) > 0:
 			await(c)
 			c.Request(now, s.data)
+			c.Sent(now)
 		case s.sender == client:
 			c.Leave()
 		case s.sender < client && c.Accepts(s.sender):

@@ -207,6 +207,7 @@ func (r relay) Write(request []byte) (int, error) {
 	_, _ = r.legs[0].Write(request)
 	r.skewOnce()
 	r.writeToBackup(request)
+	r.locked(r.conn.Sent)
 	return len(request), nil
 }
 

@@ -138,6 +138,22 @@ func uploadUntilBlocked(c *net.TCPConn) {
 	c.CloseWrite()
 }
 
+// TestResponseToBlockedUpload has servers that respond, at different times, while they keep an upload waiting.
+func TestResponseToBlockedUpload(t *testing.T) {
+	t.Parallel()
+	run(t, explain.Works, func(side int, c net.Conn) {
+		for range 2 {
+			time.Sleep(700*time.Millisecond + time.Duration(side)*100*time.Millisecond) // the servers' work
+			io.WriteString(c, "making room\n")
+		}
+		io.Copy(io.Discard, c)
+	}, func(c *net.TCPConn) {
+		c.Write(bytes.Repeat(randomBlock(0), 20))
+		c.CloseWrite()
+		io.Copy(io.Discard, c)
+	})
+}
+
 func TestBackupStopsReading(t *testing.T) {
 	t.Parallel()
 	blocked := make(chan struct{})

@@ -19,10 +19,11 @@ var endOfHead = []byte("\r\n\r\n")
 var connectionFields = regexp.MustCompile(`(?i)\n(?P<masked>(?:(?:Connection|Keep-Alive):[^\n]*\n)*)[^\n]`)
 
 var (
-	// validatorField matches a header with which a server identifies the version of a body (RFC 9110, 8.8).
-	validatorField = regexp.MustCompile(`(?i)\n(?:ETag|Last-Modified):`)
-	// essentialLine matches the lines that are compared if the response has an ETag or Last-Modified. Other headers, such as
-	// Expires, may differ, because they do not change what the body means.
+	// strongETag matches the only header that promises an identical body (RFC 9110, 8.8.1). A page with a new token in each
+	// response can still have a constant Last-Modified, or a weak ETag.
+	strongETag = regexp.MustCompile(`(?i)\nETag:[ \t]*("[^"\r\n]*")[ \t]*\r`)
+	// essentialLine matches the lines that are compared if both heads have the same strong ETag (RFC 9110, 15.3.7.3). Other headers,
+	// such as Expires, may then differ, because they do not change what the body means.
 	essentialLine = regexp.MustCompile(`(?im)^(?:HTTP/1|Content-|(?:Transfer-Encoding|ETag|Last-Modified|Set-Cookie|(?:Repr-)?Digest):|\r).*\n`)
 	lengthField   = regexp.MustCompile(`(?i)\nContent-Length:`)
 	fieldName     = regexp.MustCompile(`^([\w-]{1,64}):`)
@@ -38,7 +39,7 @@ func lacksLength(head []byte) bool {
 // difference names the line, as in join.Result.Difference. If neither is known, the server has yet to send more.
 func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, isEqual bool, difference string) {
 	masks = append(slices.Clip(masks), connectionFields)
-	if bytes.HasSuffix(head, endOfHead) && validatorField.Match(head) {
+	if bytes.HasSuffix(head, endOfHead) && strongETag.Match(head) {
 		return matchValidatedHead(head, server, masks)
 	}
 	both := [2][]byte{head, server}
@@ -54,7 +55,7 @@ func matchHead(head, server []byte, masks []*regexp.Regexp) (n int, isEqual bool
 	return m.Equal[1], true, ""
 }
 
-// matchValidatedHead is like matchHead, for a complete head with an ETag or Last-Modified. It compares only the essential lines.
+// matchValidatedHead is like matchHead, for a complete head with a strong ETag.
 func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, isEqual bool, difference string) {
 	for ours := range bytes.SplitAfterSeq(head, endOfHead) {
 		if len(ours) == 0 {
@@ -68,7 +69,10 @@ func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, isE
 			return 0, false, ""
 		}
 		theirs := server[n : n+length+len(endOfHead)]
-		both := [2][]byte{essentialLines(ours), essentialLines(theirs)}
+		both := [2][]byte{ours, theirs}
+		if haveSameStrongETag(ours, theirs) {
+			both = [2][]byte{essentialLines(ours), essentialLines(theirs)}
+		}
 		m := compare.UnderMasks(masks, both, [2]int{}, true)
 		if m.Equal != [2]int{len(both[0]), len(both[1])} {
 			return 0, false, nameDifference(both, m.Equal)
@@ -76,6 +80,12 @@ func matchValidatedHead(head, server []byte, masks []*regexp.Regexp) (n int, isE
 		n += len(theirs)
 	}
 	return n, true, ""
+}
+
+// haveSameStrongETag ignores the masks, because a masked ETag says nothing about the body.
+func haveSameStrongETag(a, b []byte) bool {
+	ofA, ofB := strongETag.FindSubmatch(a), strongETag.FindSubmatch(b)
+	return ofA != nil && ofB != nil && bytes.Equal(ofA[1], ofB[1])
 }
 
 func essentialLines(head []byte) []byte { return slices.Concat(essentialLine.FindAll(head, -1)...) }

@@ -26,6 +26,8 @@ func (s *session) execute(c wire.Command) wire.Reply {
 		return s.secure(c)
 	case s.bypassesCertificate(c):
 		return "534 The gateway requires TLS with a client certificate."
+	case kind == wire.Login && s.isDowngraded:
+		return s.refuseDowngradedLogin()
 	case kind == wire.Login:
 		return s.logIn(c)
 	case kind == wire.Setting:

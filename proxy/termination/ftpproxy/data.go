@@ -68,11 +68,6 @@ func (t tlsTransport) Read(buffer []byte) (int, error) {
 // SetWriteDeadline does nothing, because crypto/tls would give a slow reader only five seconds to make room for close_notify.
 func (tlsTransport) SetWriteDeadline(time.Time) error { return nil }
 
-// hasResumed reports whether the connection, which may be nil, resumed the TLS session of its control connection.
-func (d *dataConn) hasResumed() bool {
-	return d != nil && d.tls != nil && d.tls.ConnectionState().DidResume
-}
-
 // allowStall restarts the stallTimeout or the orphanTimeout.
 func (d *dataConn) allowStall() {
 	_ = d.socket.SetDeadline(time.Now().Add(stallTimeout)) // it fails only if the socket is closed

@@ -66,7 +66,7 @@ func (d *download) fetch(l *leg) wire.Reply {
 		l.service.ReportTransfer(d.client.socket, l.control) // this leg may have been opened after the download began
 	}
 	defer context.AfterFunc(d.ctx, l.data.interrupt)()
-	d.session.encryptData(l, d.client.hasResumed())
+	d.session.encryptData(l, !d.lacksSession)
 	reply = l.receiveFile(func(data []byte) bool { return d.deliver(d.progress.Add(data)) })
 	switch {
 	case d.failure != wire.Lost:

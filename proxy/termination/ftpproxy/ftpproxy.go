@@ -78,3 +78,13 @@ func (h *Handler) isMirrored() bool { return h.service.Legs() > 1 }
 // encryptsForServers reports whether the gateway uses TLS to the servers wherever the client uses it, so that they can enforce
 // their own TLS policy.
 func (h *Handler) encryptsForServers() bool { return h.keys != nil && h.keys.ServerCAs != nil }
+
+// warnEvery is the minimum time between two warnings for a service, because clients can trigger them at will.
+const warnEvery = 10 * time.Second
+
+func (h *Handler) warn(message string, attributes ...any) {
+	now := time.Now()
+	if last := h.warnedAt.Load(); (last == nil || now.Sub(*last) > warnEvery) && h.warnedAt.CompareAndSwap(last, &now) {
+		h.service.Log().Warn(message, attributes...)
+	}
+}

@@ -247,17 +247,3 @@ func TestLoginEndsWithAnyCompletion(t *testing.T) {
 	u.store("abc")
 	b.check("abc", 0, 1)
 }
-
-// The servers demand a resumed session. A client with TLS 1.2 and session IDs, such as curl, cannot resume at the gateway.
-func TestClientWithoutTicketsTransfers(t *testing.T) {
-	for version, code := range map[uint16]string{tls.VersionTLS12: "226", tls.VersionTLS13: "522"} {
-		t.Run(tls.VersionName(version), func(t *testing.T) {
-			u := newFixture(t).connect()
-			u.talk("", "220", "AUTH TLS", "234")
-			u.startTLS()
-			u.tls.MaxVersion, u.tls.SessionTicketsDisabled = version, true
-			u.talk("USER alice", "331", "PASS sesame", "230", "PROT P", "200")
-			u.fetch(code)
-		})
-	}
-}

@@ -252,12 +252,6 @@ func (l *leg) reply() wire.Reply {
 	return reply
 }
 
-// warnEvery is the minimum time between two warnings for a service, because clients can trigger them at will.
-const warnEvery = 10 * time.Second
-
 func (l *leg) warn(message string, attributes ...any) {
-	now := time.Now()
-	if last := l.warnedAt.Load(); (last == nil || now.Sub(*last) > warnEvery) && l.warnedAt.CompareAndSwap(last, &now) {
-		l.service.Log().With("server", l.server.Name, "client", l.realClient.From).Warn(message, attributes...)
-	}
+	l.Handler.warn(message, append([]any{"server", l.server.Name, "client", l.realClient.From}, attributes...)...)
 }

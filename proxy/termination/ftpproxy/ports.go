@@ -146,6 +146,11 @@ func (s *session) openData(r *transferRequest) *dataConn {
 			data.reset()
 			return nil
 		}
+		r.lacksSession = !data.tls.ConnectionState().DidResume && !s.needsNoResumption
+	}
+	if r.lacksSession && !s.encryptsForServers() { // otherwise the servers decide; see encryptData
+		data.reset()
+		return nil
 	}
 	return data
 }
@@ -241,14 +246,14 @@ func (l *leg) closeData() {
 	l.passive = netip.AddrPort{}
 }
 
-// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the TLS session only if the client
-// did, so that the server decides whether resumption is required. A client that is unable to resume at the gateway is exempt.
+// encryptData encrypts a leg's data connection if the client encrypts its own. It resumes the server's TLS session only if resumes is
+// true, so that the server decides whether a client must resume.
 func (s *session) encryptData(l *leg, resumes bool) {
 	if !s.isPrivate || l.tls == nil {
 		return
 	}
 	config := l.tls.Clone()
-	if s.canResume && !resumes {
+	if !resumes {
 		config.ClientSessionCache = nil
 	}
 	l.data.encrypt(tls.Client, config)

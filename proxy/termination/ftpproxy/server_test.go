@@ -102,7 +102,7 @@ func (v *visit) run() {
 		default:
 			v.send(fault)
 		}
-		if c.Verb == "AUTH" {
+		if c.Verb == "AUTH" && fault == nil {
 			v.Conn = tls.Server(v.Conn, v.tls)
 			v.in = wire.NewReader(v.Conn)
 		}

@@ -35,9 +35,11 @@ type session struct {
 	queued    []wire.Command // commands that arrived during a transfer
 	clientErr error          // the error that ended the client's command stream, or nil
 	tls       *tls.Config    // nil while the control connection is not encrypted
-	canResume bool           // with tls: the client's data connections can resume the TLS session
 	dismissal chan time.Duration
 	quiet     time.Duration // during a handover drain: the idle time after which the session ends
+
+	isDowngraded      bool // the client has asked for TLS and the server has agreed, but the gateway has no certificate
+	needsNoResumption bool // the client cannot resume its TLS session here, and tls.legacy_algorithms admits it anyway
 
 	order        []uint16 // the servers in the order of this session's preference; the first is the primary
 	legs         map[uint16]*leg

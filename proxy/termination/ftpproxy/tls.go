@@ -13,14 +13,26 @@ import (
 // explicitPort is the port at which a server starts in plaintext, even if the clients use implicit FTPS.
 const explicitPort = 21
 
+const (
+	noCertificate wire.Reply = "502 The gateway has no certificate."
+	// lftp silently retries a login after a 421, and after a 530 with words such as "too many" or "later".
+	needsCertificate wire.Reply = "530 The server offers TLS, but its gateway has no certificate, so your password would not be encrypted."
+	needsSession     wire.Reply = "522 The data connection must resume the TLS session of the control connection."
+)
+
 var authTLS = wire.Command{Verb: "AUTH", Argument: "TLS"}
+
+// tlsMechanisms are the arguments of AUTH that mean TLS. All but the first are older than RFC 4217.
+var tlsMechanisms = []string{"TLS", "TLS-C", "TLS-P", "SSL"}
 
 // secure executes AUTH, PBSZ and PROT (RFC 4217).
 func (s *session) secure(c wire.Command) wire.Reply {
 	c.Argument = ascii.ToUpper(c.Argument)
 	switch {
+	case s.keys == nil && c.Verb == "AUTH":
+		return s.declineTLS(c)
 	case s.keys == nil:
-		return "502 The gateway has no certificate."
+		return noCertificate
 	case c.Verb == "AUTH":
 		return s.agreeToTLS(c.Argument)
 	case s.tls == nil:
@@ -38,6 +50,30 @@ func (s *session) secure(c wire.Command) wire.Reply {
 	return reply
 }
 
+// declineTLS executes AUTH in a service without tls. Most clients continue in the clear after any refusal, so the session must not
+// log in if a direct connection would have been encrypted. Only the server's reply to AUTH shows that: Pure-FTPd lists the command
+// in FEAT even if it has no certificate.
+func (s *session) declineTLS(c wire.Command) wire.Reply {
+	if s.isLoggedIn || s.isDowngraded || !slices.Contains(tlsMechanisms, c.Argument) {
+		return noCertificate
+	}
+	return s.atPrimary(func(l *leg) wire.Reply {
+		if reply := l.askFinal(c.String()); !reply.IsPositive() {
+			return reply
+		}
+		l.drop() // the server now awaits a handshake
+		s.isDowngraded = true
+		return noCertificate
+	})
+}
+
+// refuseDowngradedLogin answers a login command after declineTLS has withheld the server's TLS.
+func (s *session) refuseDowngradedLogin() wire.Reply {
+	s.warn("an FTP login is refused, because the client and the server would use TLS, but the service has no certificate",
+		"client", s.realClient.From, "remedy", "give the service tls and tls.servers (docs/FTP.md)")
+	return needsCertificate
+}
+
 // bypassesCertificate reports whether a command would let a client work in the clear, although tls.clients requires a certificate.
 func (s *session) bypassesCertificate(c wire.Command) bool {
 	isRequired := s.keys != nil && s.keys.ClientAuth == tls.RequireAndVerifyClientCert
@@ -47,11 +83,11 @@ func (s *session) bypassesCertificate(c wire.Command) bool {
 // agreeToTLS executes AUTH. Nothing that arrived in the clear may be treated as encrypted: neither a command that follows AUTH
 // (CVE-2011-0411), nor an earlier USER (RFC 2228, 3).
 func (s *session) agreeToTLS(mechanism string) wire.Reply {
-	protectsData := mechanism == "SSL" || mechanism == "TLS-P" // older than RFC 4217
+	protectsData := mechanism == "SSL" || mechanism == "TLS-P"
 	switch {
 	case s.tls != nil, s.isLoggedIn:
 		return badSequence
-	case !protectsData && !slices.Contains([]string{"TLS", "TLS-C"}, mechanism):
+	case !slices.Contains(tlsMechanisms, mechanism):
 		return "504 Use AUTH TLS."
 	case s.client.reader.HasMore():
 		return "421 Plaintext followed AUTH."
@@ -82,7 +118,7 @@ func (s *session) startTLS() error {
 		return err
 	}
 	s.tls = config
-	s.canResume = tlsproxy.CanResume(encrypted, hello)
+	s.needsNoResumption = s.keys.LegacyAlgorithms && !tlsproxy.CanResume(encrypted, hello)
 	s.client = newControlConn(encrypted, (*wire.Reader).Command)
 	return nil
 }
@@ -106,6 +142,17 @@ func (s *session) forData() *tls.Config {
 		return withALPN, err
 	}
 	return config
+}
+
+// refuseStranger returns the reply for a failed transfer whose data connection has not resumed the TLS session, and logs the remedy.
+// With tls.servers, the servers have decided, and their reply stands.
+func (s *session) refuseStranger(reply wire.Reply) wire.Reply {
+	s.warn("an FTP transfer is refused, because its data connection does not resume the TLS session", "client", s.realClient.From,
+		"remedy", "tls.legacy_algorithms: true admits clients that resume only by a session ID, such as curl with TLS 1.2 (docs/FTP.md)")
+	if s.encryptsForServers() || reply == wire.Lost {
+		return reply
+	}
+	return needsSession
 }
 
 func (s *session) startImplicitTLS() error {

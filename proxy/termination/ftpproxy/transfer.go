@@ -25,6 +25,10 @@ type transferRequest struct {
 	ctx             context.Context // ends at ABOR
 	waiting         context.Context // also ends when the client disconnects; limits waits before any data flows
 
+	// lacksSession is set if the client's data connection has not resumed the TLS session of the control connection. It may then be
+	// the connection of another user at the client's address.
+	lacksSession bool
+
 	// The other fields are for the request log.
 	began   time.Time
 	lastLeg *leg // the last leg that was asked for a download, or whose reply ends an upload; nil if there is none
@@ -43,6 +47,9 @@ func (r *transferRequest) countData(n int) {
 func (s *session) transfer(c wire.Command) wire.Reply {
 	r := &transferRequest{command: c, began: time.Now(), line: requestlog.Line{FirstByte: requestlog.Unknown}}
 	reply := s.runTransfer(r)
+	if r.lacksSession && !reply.IsPositive() {
+		reply = s.refuseStranger(reply)
+	}
 	if c.Kind() == wire.Upload && !reply.IsPositive() {
 		r.line.Refusal = string(s.orClosingReply(reply))
 	}

@@ -21,7 +21,7 @@ func (w *writeExecutor) transfer(legs []*leg, step mirror.Step) mirror.StepResul
 	s.reply(wire.Reply(step.Text))
 	w.client = s.openData(w.transferRequest)
 	for _, l := range legs {
-		s.encryptData(l, w.client.hasResumed())
+		s.encryptData(l, !w.lacksSession)
 	}
 	if isWhole := w.client != nil && s.tee(w.transferRequest, w.client, legs, quiet); !isWhole {
 		w.client.reset()

@@ -40,5 +40,5 @@ func refusedAuthTLS(s server, path health.Path) []finding {
 		return nil
 	}
 	return []finding{warn("give the service a certificate with tls and tls.servers (docs/FTP.md)",
-		"%s offers AUTH TLS, which the gateway refuses, so clients fail or send their passwords in the clear", s)}
+		"%s offers AUTH TLS, but the gateway has no certificate, so it refuses the login of each client that asks for TLS", s)}
 }

@@ -68,6 +68,9 @@ func tryStartTLS(s server, path health.Path, config *tls.Config) error {
 	if _, err := steps.greeting.run(conn); err != nil {
 		return err
 	}
+	if config == nil && s.service.IsFTP() { // Pure-FTPd lists AUTH TLS even if it has no certificate
+		return requestTLS(conn, steps.start)
+	}
 	if reply, err := steps.capabilities.run(conn); err != nil {
 		return err
 	} else if !startTLSOffer.MatchString(reply) {
@@ -90,12 +93,19 @@ func tlsCommand(s *configs.Service) string {
 	return "STARTTLS"
 }
 
+// requestTLS returns nil if the server agrees to start TLS.
+func requestTLS(conn net.Conn, start plaintextCommand) error {
+	reply, err := start.run(conn)
+	if err == nil && !startTLSConsent.MatchString(reply) {
+		return errors.New("it refuses to start TLS")
+	}
+	return err
+}
+
 // startTLS requests TLS and performs the handshake.
 func startTLS(conn net.Conn, start plaintextCommand, config *tls.Config) (net.Conn, error) {
-	if reply, err := start.run(conn); err != nil {
+	if err := requestTLS(conn, start); err != nil {
 		return nil, err
-	} else if !startTLSConsent.MatchString(reply) {
-		return nil, errors.New("it refuses to start TLS")
 	}
 	encrypted := tls.Client(conn, config)
 	return encrypted, encrypted.Handshake()

@@ -154,7 +154,8 @@ func (r Reply) Directories() (spellings []string) {
 	return spellings
 }
 
-// Features turns a server's reply to FEAT (RFC 2389) into the gateway's reply.
+// Features turns a server's reply to FEAT (RFC 2389) into the gateway's reply. A gateway without TLS still lists the server's
+// security commands. Otherwise lftp would not ask for TLS, and would send its password in the clear.
 func Features(ofServer Reply, hasTLS bool) Reply {
 	lines := strings.Split(strings.ReplaceAll(string(ofServer), "\r\n", "\n"), "\n")
 	if ofServer.Class() != Completion || len(lines) == 1 {
@@ -165,7 +166,7 @@ func Features(ofServer Reply, hasTLS bool) Reply {
 	}
 	lines = slices.DeleteFunc(lines, func(line string) bool {
 		kind := ParseCommand(strings.TrimSpace(line)).Kind()
-		return kind == Security || kind == Unsupported
+		return kind == Unsupported || kind == Security && hasTLS
 	})
 	if hasTLS {
 		lines = slices.Insert(lines, 1, " AUTH TLS", " PBSZ", " PROT") // RFC 4217, 6

@@ -154,7 +154,7 @@ func TestNoBreakSpaceBelongsToPath(t *testing.T) {
 }
 
 func TestFeatures(t *testing.T) {
-	if got := Features("211-Features:\r\n AUTH SSL\r\n CCC\r\n SIZE\r\n211 End", false); got != "211-Features:\r\n SIZE\r\n211 End" {
+	if got := Features("211-Features:\r\n AUTH SSL\r\n CCC\r\n SIZE\r\n211 End", false); got != "211-Features:\r\n AUTH SSL\r\n SIZE\r\n211 End" {
 		t.Errorf("without TLS: %q", got)
 	}
 	if got := Features("500 What?", true); got != "211-Features:\r\n AUTH TLS\r\n PBSZ\r\n PROT\r\n211 End" {
